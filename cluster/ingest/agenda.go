@@ -112,7 +112,7 @@ func (s *source) steady() bool {
 		return false
 	}
 	for _, sl := range s.ordered {
-		if !sl.phase.Writes() || sl.heal.active() || sl.reg.Standing != sl.standing.seen {
+		if !sl.Phase.Writes() || sl.heal.Active() || sl.Reg.Standing != sl.standing.seen {
 			return false
 		}
 	}
@@ -129,8 +129,7 @@ func (s *source) flowing(now time.Time) bool {
 	cfg := s.loop.cfg
 	recent := now.Sub(s.changed) < max(settleTicks*cfg.Tick, cfg.CursorEvery)
 	for _, sl := range s.ordered {
-		st := sl.stream()
-		if sl.acked.waits || recent && st != nil && (!st.Cursor.Set || sl.sentCursor.next != st.Cursor.Seq+1) {
+		if sl.Acked.Waits || recent && sl.stream != nil && !sl.CursorSent() {
 			return true
 		}
 	}

@@ -84,7 +84,7 @@ func benchStreams(tb testing.TB, w indexer.Writer, blockSize uint32, n int) (out
 	for _, spec := range c.View().Sources() {
 		s := newSource(l, &entry{}, spec)
 		s.update(spec, nil)
-		s.streams = []*stream{newStream(s, -1)}
+		s.addStream(-1)
 		s.connected, s.sock = true, noSocket{}
 		s.streams[0].onConnect()
 		out = append(out, s.streams[0])
@@ -157,7 +157,7 @@ func BenchmarkStream(b *testing.B) {
 			cpu := (cpuTime() - start).Seconds()
 			b.ReportMetric(float64(b.N)/cpu, "batches/cpu-s")
 			b.ReportMetric(float64(2*b.N*c.blocks)/cpu/1e6, "Mblockops/cpu-s")
-			if n := st.src.slots[0].n; n.Stored < uint64(b.N*c.blocks) || n.Batches != seq || st.src.n.Gaps != 0 {
+			if n := st.src.slots[0].N; n.Stored < uint64(b.N*c.blocks) || n.Batches != seq || st.src.n.Gaps != 0 {
 				b.Fatalf("the stream did not do its work: %+v", n)
 			}
 		})
@@ -187,7 +187,7 @@ func BenchmarkTurns(b *testing.B) {
 	cpu := (cpuTime() - start).Seconds()
 	b.ReportMetric(float64(2*b.N*blocks)/cpu/1e6, "Mblockops/cpu-s")
 	for _, st := range streams {
-		if n := st.src.slots[0].n; n.Stored < 2*prompts*blocks || st.src.n.Gaps != 0 {
+		if n := st.src.slots[0].N; n.Stored < 2*prompts*blocks || st.src.n.Gaps != 0 {
 			b.Fatalf("a stream did not do its work: %+v", n)
 		}
 	}

@@ -180,8 +180,7 @@ func (s *source) pushed(in wire.Batch) {
 		s.fail("rank %d refused: %d ranks already", rank, len(s.streams))
 		return
 	}
-	st := newStream(s, int64(rank))
-	s.streams = append(s.streams, st)
+	st := s.addStream(int64(rank))
 	st.onConnect()
 	st.onLive(in, b)
 }

@@ -15,40 +15,29 @@ import (
 
 // pollCatchUp proposes Filled once the slot has caught up. late is how overdue this poll is.
 func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
-	f, s, l := &sl.failover, sl.src, sl.src.loop
-	if late >= l.cfg.Tick && !f.waitedFrom.IsZero() { // time in which this loop was stalled does not count
-		f.waitedFrom = extended(f.waitedFrom, late, now)
+	f, s, l := &sl.report.Failover, sl.src, sl.src.loop
+	if late >= l.cfg.Tick && !sl.waitedFrom.IsZero() { // time in which this loop was stalled does not count
+		sl.waitedFrom = extended(sl.waitedFrom, late, now)
 	}
-	if sl.phase.Writes() {
-		f.waitedFrom = cmp.Or(f.waitedFrom, now)
+	if sl.Phase.Writes() {
+		sl.waitedFrom = cmp.Or(sl.waitedFrom, now)
 	}
-	if st := sl.stream(); sl.phase == transfer.Unproved && now.Sub(f.waitedFrom) >= l.cfg.FillPatience && (st == nil || st.Phase == sequence.Idle) {
+	if st := sl.stream; sl.Phase == transfer.Unproved && now.Sub(sl.waitedFrom) >= l.cfg.FillPatience && (st == nil || st.Phase == sequence.Idle) {
 		sl.clear(sequence.Failover, "its engine is gone, and its evictions since then are unknown")
 	}
-	if sl.phase != transfer.Active || !sl.historyReplayed(now) {
+	if sl.Phase != transfer.Active || !sl.historyReplayed(now) {
 		sl.catchUpApplied = nil
 		return
 	}
 	if sl.catchUpApplied == nil {
-		sl.catchUpApplied, f.engine = sl.appliedBarrier(), now
+		sl.catchUpApplied, f.Engine = sl.appliedBarrier(), now
 	}
 	if sl.catchUpApplied() {
 		l.propose(&sl.caughtUp, nil, l.cfg.RetryMax, func(done func(error)) {
-			f.applied = now
-			l.m.deps.Log.Filled(s.spec.Instance, sl.rank, sl.reg.Life, s.epoch, done)
+			f.Applied = now
+			l.m.deps.Log.Filled(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, done)
 		}, nil)
 	}
-}
-
-// logFailover logs the duration of each stage of a failover, once Raft has committed Filled.
-func (sl *slot) logFailover() {
-	f, now := &sl.failover, sl.src.loop.tl.Now()
-	if f.begun.IsZero() || f.applied.IsZero() {
-		return
-	}
-	ms := func(from, to time.Time) time.Duration { return to.Sub(from).Round(time.Millisecond) }
-	sl.src.loop.log.Info("failover complete", "instance", sl.src.spec.Instance, "rank", sl.rank, "continued", sl.kept != nil, "took", ms(f.begun, now),
-		"owners", ms(f.begun, f.owners), "engine", ms(f.owners, f.engine), "applied", ms(f.engine, f.applied), "log", ms(f.applied, now))
 }
 
 // appliedBarrier returns a predicate that becomes true once every in-sync replica of the slot has applied all
@@ -62,7 +51,7 @@ func (sl *slot) appliedBarrier() func() bool {
 	if r, ok := w.(interface {
 		Reach(indexer.GroupID, indexer.Slot) func() bool
 	}); ok {
-		return r.Reach(sl.src.group(), indexer.Slot(sl.reg.Slot))
+		return r.Reach(sl.src.group(), indexer.Slot(sl.Reg.Slot))
 	}
 	mark := w.Written()
 	return func() bool { return w.Applied() >= mark }
@@ -71,10 +60,10 @@ func (sl *slot) appliedBarrier() func() bool {
 // historyReplayed reports whether no more old batches are expected: the replay is done, is impossible, or is
 // not making progress after Config.FillPatience.
 func (sl *slot) historyReplayed(now time.Time) bool {
-	switch st := sl.stream(); {
+	switch st := sl.stream; {
 	case !sl.hasReplayEndpoint():
 		return true
-	case now.Sub(sl.failover.waitedFrom) >= sl.src.loop.cfg.FillPatience:
+	case now.Sub(sl.waitedFrom) >= sl.src.loop.cfg.FillPatience:
 		return st == nil || !st.Phase.Replays() || st.Answer.Stage != sequence.Progressed && st.rep.turn != waitsForTurn
 	case st == nil:
 		return len(sl.src.streams) > 0
@@ -83,11 +72,12 @@ func (sl *slot) historyReplayed(now time.Time) bool {
 	}
 }
 
-// hasReplayEndpoint reports whether a replay endpoint is registered for the slot's stream.
-func (sl *slot) hasReplayEndpoint() bool {
-	rank := int64(-1)
+// replayEndpoint returns the replay endpoint of the slot's stream, which need not exist yet, or "".
+func (sl *slot) replayEndpoint() string {
 	if sl.src.bindsHere() {
-		rank = int64(sl.rank)
+		return sl.src.replayEndpoint(int64(sl.rank))
 	}
-	return sl.src.replayEndpoint(rank) != ""
+	return sl.src.replayEndpoint(-1)
 }
+
+func (sl *slot) hasReplayEndpoint() bool { return sl.replayEndpoint() != "" }

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -42,7 +43,7 @@ func (m *Manager) AppendCleared(dst []Cleared) []Cleared {
 func (l *loop) noteCleared(s *source, ranks []RankStatus, now time.Time) {
 	c, n := &l.cleared, 0
 	for i := range ranks {
-		if now.Sub(ranks[i].LastCleared) < reportedFor && l.sources[s.spec.ID] == s {
+		if now.Sub(ranks[i].LastCleared) < diagnose.ReportedFor && l.sources[s.spec.ID] == s {
 			n++
 		}
 	}

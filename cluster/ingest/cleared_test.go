@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 )
 
 func TestClearedRanksAreListedUntilTheyExpireOrLeave(t *testing.T) {
@@ -36,7 +38,7 @@ func TestClearedRanksAreListedUntilTheyExpireOrLeave(t *testing.T) {
 			w.unregister(fmt.Sprint("w", i), nil)
 		}
 		want(workers-10, workers-10)
-		w.wait(reportedFor - time.Minute)
+		w.wait(diagnose.ReportedFor - time.Minute)
 		want(workers-10, workers-10)
 		w.wait(time.Minute + 10*time.Second)
 		want(0, 0)

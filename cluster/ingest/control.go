@@ -8,8 +8,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -65,6 +67,19 @@ func (m *Manager) Lag() LagHistogram {
 		l.lag.addTo(&h)
 	}
 	return h
+}
+
+// Totals returns the counters summed over all past and present sources. They never decrease.
+func (m *Manager) Totals() (SourceCounters, RankCounters) {
+	m.totals.Lock()
+	defer m.totals.Unlock()
+	return m.totals.Sources, m.totals.Ranks
+}
+
+// CollectMetrics implements metric.Source.
+func (m *Manager) CollectMetrics(out metric.Sink) {
+	sources, ranks := m.Totals()
+	diagnose.CollectMetrics(out, sources, ranks, m.Lag().Skewed)
 }
 
 // Memory returns the bytes that the translators' hash tables have reserved from the operating system, and
@@ -162,9 +177,9 @@ func (m *Manager) Explain(ctx context.Context, instance string, rank uint32, has
 	}
 	out := make([]translate.HashState, len(hashes))
 	err = e.loop.runAndWait(ctx, func() {
-		if sl := e.source.slots[rank]; sl != nil && sl.tr != nil {
+		if sl := e.source.slots[rank]; sl != nil && sl.Tr != nil {
 			for i, h := range hashes {
-				out[i] = sl.tr.Lookup(h)
+				out[i] = sl.Tr.Lookup(h)
 			}
 		}
 	})
@@ -199,38 +214,14 @@ func (m *Manager) Shed(share float64, in func(indexer.PartitionID) bool) {
 	m.mu.Unlock()
 	for _, h := range all {
 		h.e.loop.tl.Post(func() {
-			if sl := h.e.source.slots[h.rank]; sl != nil && !sl.src.hand.phase.Buffers() {
-				sl.shed(min(1, share), in)
+			if sl := h.e.source.slots[h.rank]; sl != nil && sl.Tr != nil && !sl.Inheriting() && !sl.src.hand.phase.Buffers() {
+				sl.BeginSynthetic()
+				sl.N.Shed += uint64(sl.Tr.Shed(min(1, share), in).Shed)
+				sl.Flush()
+				sl.src.markDirty()
 			}
 		})
 	}
-}
-
-func (sl *slot) shed(share float64, in func(indexer.PartitionID) bool) {
-	h, inherits := sl.tr.(translate.Heir)
-	if sl.tr == nil || inherits && h.Inheriting() {
-		return // while it replays batches that owners already have, its frames have no valid applied position
-	}
-	sl.beginSynthetic()
-	sl.n.Shed += uint64(sl.tr.Shed(share, in).Shed)
-	sl.endSynthetic()
-}
-
-// beginSynthetic begins a translator batch for changes that no engine batch caused, such as shedding and
-// healing. Each such batch gets its own applied position, up to indexer.MaxSince per engine batch.
-func (sl *slot) beginSynthetic() {
-	if sl.since < indexer.MaxSince {
-		sl.since++
-	} else {
-		sl.void(sl.syntheticSequence()) // replicas with different content may now have the same applied position
-	}
-	sl.tr.Begin(sl.syntheticSequence())
-}
-
-// endSynthetic writes the frames of the batch that beginSynthetic began.
-func (sl *slot) endSynthetic() {
-	sl.src.loop.noteWriteError(sl.tr.End(sl.src.loop.emitFn))
-	sl.src.markDirty()
 }
 
 // Flush waits until the index has applied all frames that the loops wrote before the call.

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -356,24 +357,24 @@ func TestBacklog(t *testing.T) {
 }
 
 func TestDigests(t *testing.T) {
-	var d digests
-	if _, ok := d.get(0); ok {
+	var d sequence.Digests
+	if _, ok := d.Get(0); ok {
 		t.Error("an empty one knows something")
 	}
 	for i := range uint64(1000) {
-		d.add(i, i*7)
+		d.Add(i, i*7)
 	}
 	for _, c := range []struct {
 		seq uint64
 		ok  bool
-	}{{999, true}, {1000 - digestWindow, true}, {1000 - digestWindow - 1, false}, {1000, false}, {0, false}, {1 << 63, false}} {
-		v, ok := d.get(c.seq)
+	}{{999, true}, {1000 - sequence.DigestWindow, true}, {1000 - sequence.DigestWindow - 1, false}, {1000, false}, {0, false}, {1 << 63, false}} {
+		v, ok := d.Get(c.seq)
 		if ok != c.ok || ok && v != c.seq*7 {
 			t.Errorf("get %d: %d, %v", c.seq, v, ok)
 		}
 	}
-	d.add(5000, 1) // a jump empties the window
-	if _, ok := d.get(999); ok {
+	d.Add(5000, 1) // a jump empties the window
+	if _, ok := d.Get(999); ok {
 		t.Error("remembers across a jump")
 	}
 }

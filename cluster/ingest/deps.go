@@ -1,8 +1,10 @@
 package ingest
 
 import (
+	"context"
 	"log/slog"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -39,6 +41,9 @@ type Cursor struct {
 	Sequence, Digest uint64
 }
 
+// Unsound reports whether the cursor forbids other ingest nodes to continue its incarnation.
+func (c Cursor) Unsound() bool { return write.Cursor(c).Unsound() }
+
 // Takeover fetches the owners' replicas of a slot in a failover or handover. The slot was written by another
 // ingest node, or by an earlier process of this one (rules T1, T2).
 type Takeover interface {
@@ -59,6 +64,21 @@ type Inheritance struct {
 	// Parts has one entry per partition of the layout. Each names the batch up to which it is complete: its
 	// node's cursor, or its latest frame if that is later.
 	Parts []translate.Inherited
+}
+
+// Prompt is the token sequence and namespace of a query.
+type Prompt struct {
+	Group      indexer.GroupID
+	Tokens     []uint32
+	Lora, Salt string
+}
+
+// HealDeps are the sources from which a Manager learns what engine hashes mean.
+type HealDeps struct {
+	// Prompts returns a bounded sample of the prompts queried in the groups since its last call.
+	Prompts func(ctx context.Context, groups []indexer.GroupID) []Prompt
+	// DumpSlot visits the blocks of an incarnation, on whichever nodes own them.
+	DumpSlot func(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error
 }
 
 // Decoder is the part of engine.Decoder that a loop uses. It need not be safe for concurrent use.

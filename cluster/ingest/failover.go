@@ -7,7 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -17,17 +19,6 @@ import (
 // An incarnation that is older than the assignment epoch was written by another ingest node. The slot
 // adopts the owners' replicas, and continues if the engine proves the same run (rules T1 to T4).
 
-// failover records the progress of a slot's latest failover or handover. Only the loop goroutine uses it.
-type failover struct {
-	recent   bool   // the current incarnation was inherited, or replaces an inherited one
-	why      string // why the inherited incarnation was replaced
-	resumed  bool   // the stream is live again
-	replayed uint64 // the source's count of replayed batches at that moment
-	// The first four times are for logFailover: the slot was inherited, the owners responded, the engine's
-	// replay ended, and the owners had applied it. waitedFrom is the start of the Config.FillPatience timeout.
-	begun, owners, engine, applied, waitedFrom time.Time
-}
-
 // adoption is the state of a slot in the phases Adopting and Unproved. Every phase change resets it.
 type adoption struct {
 	deadline time.Time             // Adopting: for the owners' response
@@ -35,35 +26,12 @@ type adoption struct {
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
 }
 
-// reportedFor is how long a failover, a loss or an oversized batch is reported.
-const reportedFor = 10 * time.Minute
-
-// failoverNote describes a recent failover for the status, or returns "".
-func (sl *slot) failoverNote(now time.Time) string {
-	const from = "taken over from another node: "
-	switch f := &sl.failover; {
-	case !f.recent || now.Sub(f.begun) > reportedFor:
-		return ""
-	case sl.phase == transfer.Adopting:
-		return from + "asking the owners for its blocks"
-	case !f.resumed && sl.kept != nil:
-		return fmt.Sprintf("%s%d blocks kept, asking the engine what came since", from, *sl.kept)
-	case !f.resumed:
-		return from + "starting over"
-	case sl.kept != nil:
-		return fmt.Sprintf("%s%d blocks kept, %d batches replayed", from, *sl.kept, f.replayed)
-	case f.why != "":
-		return fmt.Sprintf("%sstarted over (%s), %d batches replayed", from, f.why, f.replayed)
-	}
-	return fmt.Sprintf("%sstarted over, %d batches replayed", from, sl.failover.replayed)
-}
-
 // noteResumed marks the source's slots as resumed when a stream goes live. Each newly resumed slot saves the
-// source's total of batches applied from replays, for failoverNote.
+// source's total of batches applied from replays.
 func (s *source) noteResumed() {
 	for _, sl := range s.slots {
-		if f := &sl.failover; !f.resumed {
-			f.resumed, f.replayed = true, s.n.ReplayedBatches
+		if f := &sl.report.Failover; !f.Resumed {
+			f.Resumed, f.Replayed = true, s.n.ReplayedBatches
 		}
 	}
 }
@@ -72,8 +40,8 @@ func (s *source) noteResumed() {
 // continued, the slot starts over.
 func (sl *slot) inherit(r catalog.Rank) {
 	s, l, now := sl.src, sl.src.loop, sl.src.loop.tl.Now()
-	sl.release()
-	sl.reg, sl.incarnation, sl.failover = r, incarnation{own: l.m.deps.Takeover != nil}, failover{recent: true, begun: now}
+	sl.setIncarnation(r, l.m.deps.Takeover != nil)
+	sl.report.Failover, sl.waitedFrom = diagnose.Failover{Recent: true, Begun: now}, time.Time{}
 	sl.become(transfer.Inherited)
 	switch {
 	case l.m.deps.Takeover == nil:
@@ -84,7 +52,8 @@ func (sl *slot) inherit(r catalog.Rank) {
 		sl.adoption.deadline = now.Add(l.cfg.AdoptTimeout)
 		l.m.deps.Takeover.Adopt(s.group(), indexer.Slot(r.Slot), r.Life, s.epoch, func(in Inheritance, err error) {
 			l.tl.Post(func() {
-				if l.adopted = l.tl.Now(); sl.phase == transfer.Adopting && sl.reg.Life == r.Life {
+				l.adopted = l.tl.Now()
+				if sl.Phase == transfer.Adopting && sl.Reg.Life == r.Life {
 					sl.adopt(in, err)
 				}
 			})
@@ -95,7 +64,7 @@ func (sl *slot) inherit(r catalog.Rank) {
 // tickAdoption fails the adoption if the owners do not respond. Adoptions are queued, so it also requires
 // that no other adoption of this loop has completed within the timeout.
 func (sl *slot) tickAdoption(now time.Time) {
-	if l := sl.src.loop; sl.phase == transfer.Adopting && !now.Before(sl.adoption.deadline) && now.Sub(l.adopted) >= l.cfg.AdoptTimeout {
+	if l := sl.src.loop; sl.Phase == transfer.Adopting && !now.Before(sl.adoption.deadline) && now.Sub(l.adopted) >= l.cfg.AdoptTimeout {
 		sl.adopt(Inheritance{}, errors.New("the owners did not answer"))
 	}
 }
@@ -105,7 +74,7 @@ func (sl *slot) adopt(in Inheritance, err error) {
 	s, handover := sl.src, sl.src.hand.phase.Successor()
 	empty := len(in.Cursors) == 0 && !slices.ContainsFunc(in.Parts, func(p translate.Inherited) bool { return len(p.Stretches) > 0 })
 	if err == nil && handover && empty { // the engine has not published yet
-		sl.tr = sl.newTranslator()
+		sl.openTranslator()
 		sl.become(transfer.AdoptedEmpty)
 	} else if err == nil {
 		err = sl.rebuild(in)
@@ -118,8 +87,8 @@ func (sl *slot) adopt(in Inheritance, err error) {
 		sl.startOver(err.Error())
 	default:
 		// During a handover the replicas count in scores even while they are unproved.
-		sl.used = handover && !empty
-		sl.failover.owners = s.loop.tl.Now()
+		sl.Used = handover && !empty
+		sl.report.Failover.Owners = s.loop.tl.Now()
 		s.resumeStreams()
 	}
 }
@@ -128,11 +97,11 @@ func (sl *slot) adopt(in Inheritance, err error) {
 func (sl *slot) startOver(why string) {
 	s, now := sl.src, sl.src.loop.tl.Now()
 	sl.own = sl.own && !s.loop.m.disown(sl.retiredName())
-	sl.failover.why, sl.failover.owners = why, now
-	sl.noteDiscard(sequence.Failover)
+	sl.report.Failover.Why, sl.report.Failover.Owners = why, now
+	sl.report.NoteDiscard(sequence.Failover, now)
 	sl.become(transfer.AdoptionFailed)
 	sl.tick(now)
-	s.logWarning("failover: the slot starts over", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "tenure", s.epoch, "why", why)
+	s.logWarning("failover: the slot starts over", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Life, "tenure", s.epoch, "why", why)
 }
 
 // errUnsound means that an owner has an unsound cursor: the slot had state that its dumps cannot restore.
@@ -157,22 +126,23 @@ func (sl *slot) rebuild(in Inheritance) error {
 			return fmt.Errorf("partition %d at batch %d", p.Partition, indexer.LastBatch(p.Cursor))
 		}
 	}
-	sl.tr = sl.newTranslator()
+	sl.openTranslator()
 	kept, loose, err := 0, 0, translate.ErrInherit
-	if heir, ok := sl.tr.(translate.Heir); ok {
-		kept, loose, err = heir.Inherit(in.Parts)
+	if sl.Heir != nil {
+		kept, loose, err = sl.Heir.Inherit(in.Parts)
 	}
 	if err != nil {
-		sl.release()
+		sl.SetTranslator(nil)
 		return err
 	}
 	sl.become(transfer.Adopted)
 	sl.adoption = adoption{dump: in.Parts, proof: sequence.Cursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}}
-	sl.kept, sl.groups = &kept, groupOf(noteOf(low.Digest)&^missedNote)
-	sl.heal.exact = sl.reg.Standing != catalog.Untracked && !slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return noteOf(c.Digest)&missedNote != 0 })
-	sl.n.Inherited += uint64(kept)
-	sl.n.InheritedLoose += uint64(loose)
-	sl.missed = true // older releases do not record whether batches were missed
+	sl.report.Failover.Kept = &kept
+	sl.events.Restart(write.Cursor(low).CacheGroup())
+	sl.Exact = sl.Reg.Standing != catalog.Untracked && !slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Missed() })
+	sl.N.Inherited += uint64(kept)
+	sl.N.InheritedLoose += uint64(loose)
+	sl.Missed = true // older releases do not record whether batches were missed
 	return nil
 }
 
@@ -189,14 +159,14 @@ func (st *stream) hasSlot(is func(*slot) bool) bool {
 // heldBySlot reports whether the stream must wait until a slot is adopted or replaced. The wait lets the
 // first replay go straight into the translators instead of a bounded queue.
 func (st *stream) heldBySlot() bool {
-	return st.hasSlot(func(sl *slot) bool { return sl.phase.HoldsStream() })
+	return st.hasSlot(func(sl *slot) bool { return sl.Phase.HoldsStream() })
 }
 
 // disprove ends the stream's unproved incarnations. If why is empty, the reason is that the engine did not
 // send the proof batch.
 func (st *stream) disprove(why string) {
 	for _, sl := range st.src.sorted() {
-		if st.feeds(sl) && sl.phase == transfer.Unproved {
+		if st.feeds(sl) && sl.Phase == transfer.Unproved {
 			sl.clear(sequence.Failover, cmp.Or(why, fmt.Sprintf("the engine does not know batch %d", sl.adoption.proof.Seq)))
 		}
 	}
@@ -208,7 +178,7 @@ func (st *stream) resumeAtProof() {
 	switch {
 	case st.Cursor.Set || st.heldBySlot():
 		return
-	case st.hasSlot(func(sl *slot) bool { return sl.failover.recent && sl.phase != transfer.Unproved }):
+	case st.hasSlot(func(sl *slot) bool { return sl.report.Failover.Recent && sl.Phase != transfer.Unproved }):
 		st.disprove("another rank of its stream starts over")
 	case !st.CanReplay(st.facts()):
 		st.disprove("no replay")
@@ -229,7 +199,8 @@ func (st *stream) verify(seq, digest uint64) {
 		case !p.Set || p.Seq != seq || !st.feeds(sl):
 		case p.Is(digest):
 			sl.become(transfer.Proved)
-			sl.used, sl.hasSeq, sl.seq, sl.since, sl.acked.behind = true, true, seq, 0, true
+			sl.Advance(seq)
+			sl.Used = true
 		default:
 			sl.clear(sequence.Restart, fmt.Sprintf("batch %d has other content than before: the engine restarted", seq))
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -101,7 +102,7 @@ func TestFailoverStartsOver(t *testing.T) {
 			t.Errorf("notes %q, warnings %q", r.Notes, r.Warnings)
 		}
 		equal(t, "purged by ingest", len(w.purged), 0) // this node never wrote the old incarnation
-		w.wait(reportedFor)
+		w.wait(diagnose.ReportedFor)
 		if w := w.source("w1").Ranks[0].Notes; len(w) > 0 {
 			t.Errorf("notes %q", w)
 		}

@@ -6,10 +6,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
-	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -100,7 +98,10 @@ func (s *source) pollHandover(now time.Time) bool {
 			cmd := state.AdvanceHandover{Source: s.spec.ID, Tenure: h.Tenure, ID: h.ID, Step: a.Step, Position: a.At}
 			if a.Step == state.HandoverRelease {
 				st := s.streams[0]
-				cmd.Loss = s.loss()
+				s.account()
+				for rank, sl := range s.slots {
+					sl.report.AddLoss(&cmd.Loss, state.RankBit(rank), l.tl.Now())
+				}
 				cmd.Loss.Silent = st.Endpoint == sequence.Silent && s.connected
 				if st.Provisional() {
 					cmd.Loss.Base = st.Base
@@ -141,8 +142,8 @@ func (s *source) progress(now time.Time) transfer.Progress {
 		x.First = state.Position{Set: true, Sequence: st.held.front().Seq}
 	}
 	for _, sl := range s.slots {
-		x.Busy = x.Busy || !sl.phase.Writes() || sl.reg.Filling
-		x.Stranded = x.Stranded || sl.phase == transfer.Stranded
+		x.Busy = x.Busy || !sl.Phase.Writes() || sl.Reg.Filling
+		x.Stranded = x.Stranded || sl.Phase == transfer.Stranded
 	}
 	return x
 }
@@ -150,7 +151,7 @@ func (s *source) progress(now time.Time) transfer.Progress {
 // continuable reports whether a successor can rebuild the slots' state from their replicas.
 func (s *source) continuable() bool {
 	for _, sl := range s.ordered {
-		if heir, ok := sl.tr.(translate.Heir); !ok || sl.cursorNote(heir.Sound()) == unsound {
+		if !sl.Continuable(sl.events.IndexedGroup()) {
 			return false
 		}
 	}
@@ -167,8 +168,7 @@ func (st *stream) position() state.Position {
 	return state.Position{Set: st.Cursor.Set, Sequence: st.Cursor.Seq, Digest: st.Cursor.Digest}
 }
 
-// freeze stops the stream and sends its final cursor to the owners. The cursor is exact unless the successor
-// is to replay orphans.
+// freeze stops the stream and sends its final cursor to the owners.
 func (s *source) freeze() {
 	st := s.streams[0]
 	if st.Phase.Current() {
@@ -176,23 +176,17 @@ func (s *source) freeze() {
 		s.hand.position = st.position()
 	}
 	for _, sl := range s.slots {
-		sl.sentCursor.next = 0
-		switch {
-		case sl.replaysOrphans():
-			sl.sendCursor()
-		case st.Cursor.Set && !st.Cursor.Inherited && sl.phase == transfer.Active:
-			s.loop.m.deps.Cursor(sl.cursor(indexer.Sequence(st.Cursor.Seq, 0), st.Cursor.Digest, sl.cursorNote(true)))
-		}
+		sl.FinalCursor(s.loop.tl.Now(), &st.seen, sl.events.IndexedGroup(), sl.replaysOrphans())
 	}
 }
 
 // replaysOrphans reports whether the successor should replay from before the slot's orphans (rule N9).
 func (sl *slot) replaysOrphans() bool {
-	heir, ok := sl.tr.(translate.Heir)
-	if ok {
-		_, ok = heir.Orphaned()
+	if sl.Heir == nil {
+		return false
 	}
-	return ok && sl.hasReplayEndpoint() && !sl.stream().NeedsCheck()
+	_, ok := sl.Heir.Orphaned()
+	return ok && sl.hasReplayEndpoint() && !sl.stream.NeedsCheck()
 }
 
 // thaw processes what was buffered while the source was frozen.
@@ -231,7 +225,8 @@ func (st *stream) splice() transfer.Splice {
 		s.become(transfer.Lagged)
 		return outcome
 	}
-	if s.become(transfer.Compared); outcome == transfer.SpliceContinue {
+	s.become(transfer.Compared)
+	if outcome == transfer.SpliceContinue {
 		if o.Same {
 			held.pop()
 		}

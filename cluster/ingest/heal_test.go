@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/engines/recorded"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -283,7 +284,7 @@ func TestPoolIsCreditedFromHashes(t *testing.T) {
 
 		worker.publish(batch(store("", "xyz")))
 		master.publish(batch(pooled(hash("x")), pooled(hash("xy")), pooled(hash("xyz")), on("cpu", remove("xyz"))))
-		w.wait(maxDumpDelay)
+		w.wait(heal.MaxDumpDelay)
 		equal(t, "through another worker", w.tier("xyz", indexer.Host), 2)
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -63,7 +64,7 @@ func (l positionChecker) Write(f indexer.Frame) error {
 	k := replicaKey{h.Slot, h.Partition}
 	old := l.x.positions[k]
 	c := l.x.cursors[h.Slot]
-	over := c.Life == h.Life && noteOf(c.Digest) == unsound // no successor will continue it
+	over := c.Life == h.Life && c.Unsound() // no successor will continue it
 	if old.Life == h.Life && !over && (old.Tenure > h.Tenure || old.Tenure == h.Tenure && old.Sequence >= h.Sequence || h.Sequence == 0) && f.NumOps() > 0 && !clears(f) {
 		l.x.w.faults = append(l.x.w.faults, fmt.Sprintf("label %+v after %+v", h, old))
 	}
@@ -213,9 +214,9 @@ func TestInheritShed(t *testing.T) {
 }
 
 // Dumps do not contain orphans. The cursor stays before the oldest orphan's batch, so that the successor replays
-// them. That works only within digestWindow batches.
+// them. That works only within sequence.DigestWindow batches.
 func TestInheritOrphans(t *testing.T) {
-	for back, kept := range map[int]bool{0: true, 3: true, digestWindow - 3: true, digestWindow - 2: false} {
+	for back, kept := range map[int]bool{0: true, 3: true, sequence.DigestWindow - 3: true, sequence.DigestWindow - 2: false} {
 		runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 			e := w.engine("e1", true)
 			w.register("w1", e)

@@ -74,26 +74,3 @@ func (m *lagMeter) addTo(h *LagHistogram) {
 	h.Sum += time.Duration(m.sum.Load())
 	h.Skewed += m.skewed.Load()
 }
-
-// acknowledged tracks the latest batch of an incarnation that all owners have applied (invariant I5). It
-// waits for one batch at a time. Only the loop goroutine uses it.
-type acknowledged struct {
-	has    bool   // seq is set
-	seq    uint64 // the latest acknowledged batch
-	behind bool   // a batch newer than next has been applied here
-	// While waits is true, batch next is acknowledged once the writer's Applied count reaches mark.
-	waits      bool
-	next, mark uint64
-}
-
-// tickAcknowledged completes the pending acknowledgement if possible, and then waits for the latest batch.
-func (sl *slot) tickAcknowledged() {
-	a, l := &sl.acked, sl.src.loop
-	if a.waits && l.w.Applied() >= a.mark {
-		a.has, a.seq, a.waits = true, a.next, false
-		sl.src.markFlow()
-	}
-	if !a.waits && a.behind && sl.phase.Writes() {
-		a.waits, a.behind, a.next, a.mark = true, false, sl.seq, l.w.Written()
-	}
-}

@@ -8,8 +8,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/interpret"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -49,15 +51,13 @@ type loop struct {
 	adopted  time.Time          // when the latest adoption got its response
 	slow     slowResponse       // see replay.excused
 	cleared  clearedRanks       // see Manager.AppendCleared
-	// writeErr is the writer's first error: the index is closed or broken.
-	writeErr error
-	emitFn   func(indexer.Frame) error // l.emit, stored to avoid allocating a closure per batch
+	out      write.Output       // after its first error the sources have the state Failed, so no frame is dropped silently
 	// flush sends the messages that the writer has batched. It is nil unless the writer is a Gatherer.
 	flush       func()
 	flushPosted bool               // flushBatch has been posted and has not run yet
 	trimmed     time.Time          // when loop 0 last trimmed the translators' memory
-	scratch     scratch            // buffers for translating events
-	chain       ancestry.Chain     // buffer for the chain that is being healed
+	scratch     interpret.Scratch  // buffers for translating events
+	healing     heal.Loop          // shared by its slots
 	decoding    *slot              // slot of the payload that is being decoded; nil = unknown
 	prefetched  int                // blocks of that payload that the slot's translator has prefetched
 	shared      *translate.Scratch // shared by the loop's translators, whose batches never overlap
@@ -154,12 +154,12 @@ func (s *source) decode(in wire.Batch, sl *slot) (*engine.Batch, error) {
 // prefetchEvent is the Decoder's callback for each event of the payload that is being decoded.
 func (l *loop) prefetchEvent(hasParent bool, parent uint64, hashes []uint64) {
 	sl := l.decoding
-	if sl == nil || sl.tr == nil || l.prefetched >= maxPrefetched {
+	if sl == nil || sl.Tr == nil || l.prefetched >= maxPrefetched {
 		return
 	}
 	hashes = hashes[:min(len(hashes), maxPrefetched-l.prefetched)]
 	l.prefetched += len(hashes)
-	sl.tr.Ahead(hasParent, parent, hashes)
+	sl.Tr.Ahead(hasParent, parent, hashes)
 }
 
 func (l *loop) emit(f indexer.Frame) error {
@@ -173,15 +173,6 @@ func (l *loop) emit(f indexer.Frame) error {
 func (l *loop) flushBatch() {
 	l.flushPosted = false
 	l.flush()
-}
-
-// noteWriteError records the writer's first error. From then on the loop's sources have the state Failed, so
-// frames are never dropped silently.
-func (l *loop) noteWriteError(err error) {
-	if err != nil && l.writeErr == nil {
-		l.writeErr = err
-		l.log.Error("writing frames failed", "loop", l.index, "error", err)
-	}
 }
 
 // sampleLag begins a sample for a batch whose frames have just been written.

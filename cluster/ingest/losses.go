@@ -27,9 +27,3 @@ func (m *Manager) MergeLosses(list []losses.Loss) {
 		})
 	}
 }
-
-// syncLoss shares the slot's latest loss, or adopts a later one of an earlier ingest node.
-func (sl *slot) syncLoss(now time.Time) {
-	h := &sl.history
-	h.clearedAt = sl.src.loop.m.losses.Latest(losses.Rank{Source: sl.src.spec.ID, Number: sl.rank}, h.clearedAt, now)
-}

@@ -10,7 +10,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
@@ -32,9 +35,9 @@ type Manager struct {
 	bigrams sync.Map          // set of the indexer.GroupID values for which Bigram is true
 	memory  *translate.Memory // allocator of all translators
 	orphans *translate.Room   // enforces Config.AllOrphanBytes
-	totals  totals            // has its own lock
+	totals  diagnose.Totals   // has its own lock
 	losses  losses.Table      // has its own lock
-	healer  *healer           // has its own lock
+	healer  *heal.Healer      // has its own lock
 
 	unconnected   atomic.Uint64 // see UnconnectedVersion
 	behindChanged chan struct{} // see BehindChanged
@@ -91,7 +94,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		return nil, errors.New("ingest: Deps needs Network, Log and NewWriter")
 	}
 	deps.applyDefaults()
-	m := &Manager{cfg: cfg, deps: deps, healer: newHealer(), memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
+	m := &Manager{cfg: cfg, deps: deps, healer: heal.NewHealer(), memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
 	m.behindChanged = make(chan struct{}, 1)
 	m.mu.entries, m.mu.standby = map[uint64]*entry{}, map[uint64]*entry{}
 	m.mu.byInstance = map[string][]*entry{}
@@ -109,7 +112,12 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 			sources: map[uint64]*source{}, watched: map[*source]bool{}, bound: map[string]*bound{},
 			buffers: budget{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), turns: turns{size: initialResponseSize},
 		}
-		l.emitFn, l.agenda.sources, l.cleared.ranks = l.emit, map[int64][]*source{}, map[*source]int{}
+		l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
+		if deps.Cursor != nil {
+			l.out.Cursor = func(c write.Cursor) { deps.Cursor(Cursor(c)) }
+		}
+		l.healing = heal.Loop{Healer: m.healer, Seed: cfg.HashSeed}
+		l.agenda.sources, l.cleared.ranks = map[int64][]*source{}, map[*source]int{}
 		l.backlogs, _ = tl.(transport.BacklogLoop)
 		l.intake.origin = time.Now().Add(-time.Hour) // the time 0 means "never"
 		l.turns.admitted = func() int { return l.limit(admission.Replay) }
@@ -151,7 +159,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		l.w.Close()
 		for _, s := range l.sources {
 			for _, sl := range s.slots {
-				sl.release()
+				sl.SetTranslator(nil)
 			}
 		}
 	}
@@ -159,6 +167,22 @@ func (m *Manager) Run(ctx context.Context) error {
 		m.deps.Logger.Error("translators have been left open", "bytes", left)
 	}
 	return errors.Join(errs...)
+}
+
+// Heal lets slots recover blocks whose announcements they missed, until ctx is done. Without
+// it, such blocks count only when the engine announces them again. Call it at most once.
+func (m *Manager) Heal(ctx context.Context, deps HealDeps) {
+	prompts := func(ctx context.Context, groups []indexer.GroupID) (out []heal.Prompt) {
+		for _, p := range deps.Prompts(ctx, groups) {
+			out = append(out, heal.Prompt(p))
+		}
+		return out
+	}
+	m.healer.Run(ctx, heal.Deps{Prompts: prompts, DumpSlot: deps.DumpSlot, View: func() *catalog.View {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.mu.view
+	}})
 }
 
 // own records the incarnations that the entry's source may write from now on. It skips those in had, the

@@ -4,18 +4,18 @@ import (
 	"errors"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
-	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
-	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // become is the only function that changes a slot's phase. It returns false if the phase ignores the event.
 func (sl *slot) become(e transfer.SlotEvent) bool {
-	next, ok := sl.phase.Next(e)
+	next, ok := sl.Phase.Next(e)
 	if ok {
-		sl.phase, sl.adoption = next, adoption{}
+		sl.Phase, sl.adoption = next, adoption{}
 		sl.src.markDirty()
 		sl.src.loop.log.Debug("slot phase changed", "instance", sl.src.spec.Instance, "rank", sl.rank, "phase", next)
 	}
@@ -25,11 +25,11 @@ func (sl *slot) become(e transfer.SlotEvent) bool {
 // follow applies the rank from a new view, whose incarnation is the current one, an inherited one or a new one.
 func (sl *slot) follow(r catalog.Rank) {
 	switch {
-	case r.Life == sl.reg.Life:
-		if sl.reg.Filling && !r.Filling {
-			sl.logFailover()
+	case r.Life == sl.Reg.Life:
+		if sl.Reg.Filling && !r.Filling {
+			sl.report.LogFailover(sl.src.loop.tl.Now())
 		}
-		sl.reg = r
+		sl.Reg = r
 	case r.Life < sl.src.epoch:
 		sl.inherit(r)
 	default:
@@ -39,25 +39,25 @@ func (sl *slot) follow(r catalog.Rank) {
 
 // begin starts an empty incarnation and applies the queued batches.
 func (sl *slot) begin(r catalog.Rank) {
-	s := sl.src
-	unasked, healing := sl.phase.Writes(), sl.heal.active()
-	if unasked && sl.used {
-		sl.noteDiscard(sequence.Failover)
+	s, now := sl.src, sl.src.loop.tl.Now()
+	unasked, healing := sl.Phase.Writes(), sl.heal.Active()
+	if unasked && sl.Used {
+		sl.report.NoteDiscard(sequence.Failover, now)
 	}
-	if sl.reg.Life != 0 {
-		sl.wipe()
+	if sl.Reg.Life != 0 {
+		sl.Wipe()
 		sl.retire()
-		sl.n.Lives++
+		sl.N.Lives++
 		s.logWarning("new incarnation", "rank", sl.rank, "slot", r.Slot, "life", r.Life)
 	}
-	sl.reg, sl.incarnation = r, incarnation{own: true}
+	sl.setIncarnation(r, true)
 	sl.become(transfer.Begun)
 	if healing {
-		sl.startHealing(s.loop.tl.Now())
+		sl.heal.Start(now)
 	}
-	sl.tr = sl.newTranslator()
+	sl.openTranslator()
 	sl.drain()
-	if st := sl.stream(); unasked && st != nil { // a previous ingest node proposed it, so it lacks the batches that were applied here
+	if st := sl.stream; unasked && st != nil { // a previous ingest node proposed it, so it lacks the batches that were applied here
 		st.do(st.Clear(st.facts(), sequence.Restart, 0, "another node ended the incarnation"))
 	}
 }
@@ -66,43 +66,66 @@ func (sl *slot) begin(r catalog.Rank) {
 // and proposes a new incarnation (rule G1). If the engine may still hold the blocks, their chains are first
 // salvaged for healing. Under KeepOnLoss, a loss only degrades the slot. An unused slot keeps its incarnation.
 func (sl *slot) clear(cause sequence.Cause, why string) {
-	switch held := sl.used && sl.phase.Writes() || sl.phase == transfer.Unproved; {
+	now := sl.src.loop.tl.Now()
+	switch held := sl.Used && sl.Phase.Writes() || sl.Phase == transfer.Unproved; {
 	case cause.Loss() && sl.src.loop.cfg.OnLoss == KeepOnLoss:
-		sl.degrade(why)
+		sl.heal.DropProofs()
+		if sl.Degrade(why) {
+			sl.src.logWarning("slot degraded", "rank", sl.rank, "why", why)
+		}
 		return
 	case cause.Loss():
-		sl.n.Degraded++
-		sl.n.Clears[cause]++
+		sl.N.Degraded++
+		sl.N.Clears[cause]++
 	case held && cause == sequence.Refill:
-		sl.n.Clears[cause]++
+		sl.N.Clears[cause]++
 	case held:
-		sl.noteDiscard(cause)
+		sl.report.NoteDiscard(cause, now)
 	}
 	switch {
-	case !sl.phase.Writes():
+	case !sl.Phase.Writes():
 		sl.queue.clear()
 		return
-	case sl.phase == transfer.Active && !sl.used:
-		sl.degraded = ""
+	case sl.Phase == transfer.Active && !sl.Used:
+		sl.Degraded = ""
 		return
 	}
-	now, event := sl.src.loop.tl.Now(), transfer.Ended
-	if sl.failover.recent = sl.phase == transfer.Unproved; sl.failover.recent {
-		event, sl.failover.why = transfer.Disproved, why
+	event, f := transfer.Ended, &sl.report.Failover
+	f.Recent = sl.Phase == transfer.Unproved
+	if f.Recent {
+		event, f.Why = transfer.Disproved, why
 	}
 	if cause >= sequence.Unproved {
 		if sl.salvage() {
 			event = transfer.Lost
 		}
-		sl.startHealing(now)
+		sl.heal.Start(now)
 	}
 	if event != transfer.Lost {
-		sl.wipe()
+		sl.Wipe()
 	}
-	sl.src.logWarning("incarnation ended", "rank", sl.rank, "slot", sl.reg.Slot, "life", sl.reg.Life, "why", why)
-	sl.lastError, sl.renewal.retryAt = remark{why, now}, sl.renewalTime(now)
+	sl.src.logWarning("incarnation ended", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Life, "why", why)
+	sl.report.Error, sl.renewal.retryAt = diagnose.Message{Text: why, At: now}, sl.renewalTime(now)
 	sl.become(event)
 	sl.tick(now)
+}
+
+// salvage lets healing read the ended incarnation. It returns true if the slot must be dumped first. The slot is
+// then cleared when the dump ends or heal.SalvageTimeout expires.
+func (sl *slot) salvage() bool {
+	l, incarnation := sl.src.loop, sl.Reg.Life
+	finish := func() {
+		if sl.Reg.Life == incarnation && sl.Phase == transfer.Salvaging {
+			sl.become(transfer.Salvaged)
+			sl.Wipe()
+			sl.tick(l.tl.Now())
+		}
+	}
+	if !sl.heal.Salvage(sl.adoption.dump, func() { l.tl.Post(finish) }) {
+		return false
+	}
+	l.tl.AfterFunc(heal.SalvageTimeout, finish)
+	return sl.adoption.dump == nil
 }
 
 // renewalTime returns when the next incarnation may be proposed. Repeated restarts back off exponentially, so
@@ -113,7 +136,8 @@ func (sl *slot) renewalTime(now time.Time) time.Time {
 		sl.renewed, sl.renewGap = now, cfg.RestartBackoff
 		return now
 	}
-	if sl.renewed, sl.renewGap = now, min(2*sl.renewGap, cfg.RestartBackoffMax); due.After(now) {
+	sl.renewed, sl.renewGap = now, min(2*sl.renewGap, cfg.RestartBackoffMax)
+	if due.After(now) {
 		sl.renewed = due
 	}
 	return sl.renewed
@@ -122,12 +146,12 @@ func (sl *slot) renewalTime(now time.Time) time.Time {
 // proposeIncarnation proposes the slot's first or next incarnation to Raft.
 func (sl *slot) proposeIncarnation() {
 	s, l, what := sl.src, sl.src.loop, "new incarnation"
-	send := func(done func(error)) { l.m.deps.Log.NewLife(s.spec.Instance, sl.rank, sl.reg.Life, s.epoch, done) }
-	if sl.phase == transfer.Unassigned {
+	send := func(done func(error)) { l.m.deps.Log.NewLife(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, done) }
+	if sl.Phase == transfer.Unassigned {
 		what, send = "slot for discovered rank", func(done func(error)) { l.m.deps.Log.Discover(s.spec.ID, sl.rank, done) }
 	}
 	l.propose(&sl.renewal, nil, l.cfg.RetryMax, send, func(err error) {
-		if err == nil || sl.phase == transfer.Gone {
+		if err == nil || sl.Phase == transfer.Gone {
 			return
 		}
 		sl.fail("%s: %v", what, err)
@@ -145,33 +169,9 @@ func (sl *slot) leave(ended bool) {
 	sl.become(transfer.Left)
 	sl.queue.clear()
 	if ended {
-		sl.wipe()
+		sl.Wipe()
 	}
-	sl.release()
-}
-
-// wipe clears the slot's blocks in the index and releases its translator.
-func (sl *slot) wipe() {
-	if sl.tr == nil {
-		return
-	}
-	if h, ok := sl.tr.(translate.Heir); ok {
-		h.Disinherit()
-		sl.void(sl.syntheticSequence())
-	}
-	sl.tr.Begin(sl.syntheticSequence())
-	sl.tr.Clear(indexer.AllTiers)
-	sl.src.loop.noteWriteError(sl.tr.End(sl.src.loop.emitFn))
-	sl.release()
-	sl.used = false
-}
-
-// release closes the translator and frees its memory, without changing the index.
-func (sl *slot) release() {
-	if c, ok := sl.tr.(interface{ Close() }); ok {
-		c.Close()
-	}
-	sl.tr = nil
+	sl.SetTranslator(nil)
 }
 
 // retire queues the slot's purge report, if this node owns the incarnation.
@@ -183,5 +183,5 @@ func (sl *slot) retire() {
 }
 
 func (sl *slot) retiredName() catalog.Retired {
-	return catalog.Retired{Group: sl.src.spec.Group.ID, Slot: sl.reg.Slot, Life: sl.reg.Life}
+	return catalog.Retired{Group: sl.src.spec.Group.ID, Slot: sl.Reg.Slot, Life: sl.Reg.Life}
 }

@@ -22,16 +22,14 @@ func (c subscriber) Prefetch(stage int) {
 	case 1:
 		cpucache.Prefetch(s.streams[0])
 		cpucache.PrefetchFront(s.spec.Ranks, 1)
-		cpucache.PrefetchBytes(unsafe.Pointer(sl), int(unsafe.Offsetof(sl.failover)))
+		cpucache.PrefetchBytes(unsafe.Pointer(sl), int(unsafe.Offsetof(sl.report)+unsafe.Offsetof(sl.report.Slot)))
 		cpucache.PrefetchFront(s.ordered, 1)
 	case 2:
 		sl.footprint.Prefetch()
-		if d := &s.streams[0].seen; d.ring != nil {
-			cpucache.Prefetch(&d.ring[d.next%digestWindow])
-		}
+		s.streams[0].seen.Prefetch()
 		fallthrough
 	default:
-		if p, ok := sl.tr.(interface{ Prefetch(stage int) }); ok {
+		if p, ok := sl.Tr.(interface{ Prefetch(stage int) }); ok {
 			p.Prefetch(stage - 2)
 		}
 	}
@@ -42,7 +40,7 @@ func (s *source) noteFootprint() {
 	w, ok := s.loop.w.(interface {
 		Footprint(indexer.GroupID, indexer.Slot) cpucache.Footprint
 	})
-	if sl := s.sole; ok && sl != nil && sl.phase.Writes() {
-		sl.footprint = w.Footprint(s.group(), indexer.Slot(sl.reg.Slot))
+	if sl := s.sole; ok && sl != nil && sl.Phase.Writes() {
+		sl.footprint = w.Footprint(s.group(), indexer.Slot(sl.Reg.Slot))
 	}
 }

@@ -64,13 +64,13 @@ func (l *loop) poll() {
 	for s := range l.watched {
 		again := s.pollHandover(now)
 		for _, sl := range s.slots {
-			if sl.reg.Filling {
+			if sl.Reg.Filling {
 				sl.pollCatchUp(now, late)
 			}
 			if sl.currentApplied != nil {
 				sl.tickStanding(now)
 			}
-			again = again || sl.reg.Filling || sl.currentApplied != nil
+			again = again || sl.Reg.Filling || sl.currentApplied != nil
 		}
 		if !again {
 			delete(l.watched, s)

@@ -1,10 +1,14 @@
 package ingest
 
 import (
+	"cmp"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/losses"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -31,15 +35,57 @@ func (s *source) publish(now time.Time) {
 		st.Waiting = st.Waiting || x.waits() || x.watch != nil && x.watch.Lag >= admission.MarkFrom
 	}
 	for _, sl := range s.sorted() {
-		st.Ranks = append(st.Ranks, sl.snapshot(now))
+		st.Ranks = append(st.Ranks, sl.status(st, now))
 	}
 	st.State = s.state(nil)
 	st.Movable = s.movable()
-	st.LastError = s.lastError.shown(now, st.State)
+	st.LastError = s.lastError.Shown(now, st.State)
 	s.entry.status.Store(st)
 	s.loop.noteCleared(s, st.Ranks, now)
 	if !st.Connected && !st.Binds {
 		s.loop.m.unconnected.Add(1)
+	}
+}
+
+// status returns a snapshot of the rank. of is that of its source.
+func (sl *slot) status(of *SourceStatus, now time.Time) RankStatus {
+	s := sl.src
+	f := diagnose.Facts{
+		Source: of, State: s.state(sl), Error: s.lastError, Note: s.lastNote,
+		ReplayEndpoint: sl.replayEndpoint(), Waiting: sl.queue.len(), Mooncake: s.mooncake,
+	}
+	if st := sl.stream; st != nil {
+		f.Oversized, f.TopicProblem, f.ReplayDepth = st.oversized, cmp.Or(st.otherTopic, s.topicCheck.problem), st.depth
+	}
+	return sl.report.Status(sl.rank, &f, now)
+}
+
+// account adds the source's counter increments since the last call to the totals, and shares its ranks' losses
+// with the other nodes. It must run before the source or one of its slots is discarded.
+func (s *source) account() {
+	m, now := s.loop.m, s.loop.tl.Now()
+	m.totals.Lock()
+	defer m.totals.Unlock()
+	diagnose.AddGrowth(&m.totals.Sources, &s.accounted, &s.n)
+	s.accounted = s.n
+	for _, sl := range s.ordered {
+		sl.report.Account(&m.totals.Ranks, m.cfg.OnLoss == KeepOnLoss, now)
+		sl.report.ClearedAt = m.losses.Latest(losses.Rank{Source: s.spec.ID, Number: sl.rank}, sl.report.ClearedAt, now)
+	}
+}
+
+// continueHistory carries over the losses of a handover, and the counters of the closed source, if any, that s
+// replaces under a new assignment epoch. Both sources export the same series, which must not decrease.
+func (s *source) continueHistory(closed *source, loss state.Loss) {
+	if closed != nil {
+		diagnose.AddGrowth(&s.n, &SourceCounters{}, &closed.accounted)
+		s.accounted = closed.accounted
+	}
+	for rank, sl := range s.slots {
+		if closed != nil && closed.slots[rank] != nil {
+			sl.report.Continue(&closed.slots[rank].report)
+		}
+		sl.report.ContinueLoss(loss, state.RankBit(rank), s.loop.tl.Now())
 	}
 }
 
@@ -48,7 +94,7 @@ func (s *source) state(sl *slot) State {
 	switch {
 	case s.paused:
 		return Paused
-	case s.openErr != nil || s.loop.writeErr != nil:
+	case s.openErr != nil || s.loop.out.Err != nil:
 		return Failed
 	}
 	st := Pending

@@ -57,7 +57,8 @@ func (m *Manager) reconcileCatalog(view *catalog.View, ids []uint64, mine func(i
 	m.reconcile(view, slices.Compact(ids), func(id uint64) (Handover, bool) {
 		h := m.mu.handovers[id]
 		spec, ok := view.Source(id)
-		if ok = ok && mine(id); ok {
+		ok = ok && mine(id)
+		if ok {
 			h.Source, h.Tenure = spec, m.cfg.Tenure(spec)
 		}
 		return h, ok
@@ -138,7 +139,8 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 	if e != nil {
 		m.leave(e)
 	} else {
-		if e = standby; e == nil {
+		e = standby
+		if e == nil {
 			e = &entry{loop: m.loops[m.place(spec)]}
 		}
 		delete(m.mu.standby, spec.ID)
@@ -150,7 +152,8 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 	e.loop.tl.Post(func() {
 		var closed *source
 		if e != standby {
-			if closed = e.source; closed != nil {
+			closed = e.source
+			if closed != nil {
 				closed.close(func(catalog.Rank) bool { return false })
 			}
 			e.source = newSource(e.loop, e, spec)
@@ -159,8 +162,8 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 		s.epoch, e.loop.sources[spec.ID] = h.Tenure, s
 		s.followHandover(h)
 		s.update(spec, foreign)
-		s.continueCounters(closed)
-		if s.continueLoss(h.Loss); e != standby {
+		s.continueHistory(closed, h.Loss)
+		if e != standby {
 			s.open()
 		}
 		s.publish(e.loop.tl.Now())
@@ -180,7 +183,8 @@ func (m *Manager) drop(view *catalog.View, id uint64, e *entry) {
 	}
 	m.mu.load[e.loop.index]--
 	if use := m.mu.bound[e.spec.Endpoint]; use != nil {
-		if use.sources--; use.sources == 0 {
+		use.sources--
+		if use.sources == 0 {
 			delete(m.mu.bound, e.spec.Endpoint)
 		}
 	}

@@ -3,6 +3,8 @@ package ingest
 import (
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 )
 
 func TestRemarksExpire(t *testing.T) {
@@ -23,7 +25,7 @@ func TestRemarksExpire(t *testing.T) {
 		e.sendRaw()
 		w.settle()
 		equal(t, "an error after a malformed message", rank().LastError != "", true)
-		w.wait(remarkLifetime + 10*time.Second)
+		w.wait(diagnose.MessageLifetime + 10*time.Second)
 		equal(t, "expired error", rank().LastError+w.source("w1").LastError, "")
 		equal(t, "expired notes", len(rank().Notes), 0)
 	})

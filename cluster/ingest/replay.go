@@ -112,7 +112,7 @@ func (r *replay) OnDisconnect() {
 }
 
 func (st *stream) noteOversize(limit int64) {
-	st.oversized = st.src.remark("a batch exceeds --max-message (%d bytes), so its events are lost; raise the limit", limit)
+	st.oversized = st.src.message("a batch exceeds --max-message (%d bytes), so its events are lost; raise the limit", limit)
 }
 
 // OnReply implements wire.Receiver.
@@ -167,13 +167,16 @@ func (r *replay) batch(in wire.Batch) {
 	st.do(step)
 	switch {
 	case step.Fate == sequence.Proof && cursor.Inherited:
-		st.seen.add(seq, digest)
+		st.seen.Add(seq, digest)
 		fallthrough
 	case step.Fate == sequence.Proof:
 		st.verify(seq, digest)
 	case step.Fate == sequence.Apply:
 		if !cursor.Set {
-			st.depth.began(r.start, seq)
+			st.oldest = 0
+			if seq > r.start+1 { // some publishers count from 1
+				st.oldest = seq
+			}
 		}
 		st.src.n.ReplayedBatches++
 		st.process(in, nil, true)

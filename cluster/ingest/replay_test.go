@@ -3,6 +3,8 @@ package ingest
 import (
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 )
 
 // replayFault is a misbehavior of a replay endpoint, with its expected outcome.
@@ -248,11 +250,11 @@ func TestReplayOvertakesLive(t *testing.T) {
 	})
 }
 
-// A replay may overtake more live batches than digestWindow. They must not be mistaken for a restart.
+// A replay may overtake more live batches than sequence.DigestWindow. They must not be mistaken for a restart.
 func TestLongOverlapIsNoRestart(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
-		for range 3 * digestWindow {
+		for range 3 * sequence.DigestWindow {
 			e.record(batch())
 		}
 		e.record(batch(store("", "ab")))

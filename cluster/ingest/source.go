@@ -2,11 +2,13 @@ package ingest
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
@@ -53,17 +55,17 @@ type source struct {
 	openAt   time.Time     // time of the next attempt to open it
 	openWait time.Duration // backoff after the next failure
 
-	topicLock  topicLock      // only if engines push and no topic is registered
-	topicCheck topicCheck     // only if the source dials and has a topic
-	accounted  SourceCounters // the part of n that is already in Manager.totals
-	lastError  remark         // see fail
-	lastNote   remark         // the latest event that needs no action
-	hand       handover       // the handover in progress, if any
-	opened     time.Time      // when the source was created
-	changed    time.Time      // the latest time at which it was found dirty or flowed
-	publishAt  time.Time      // earliest time at which a tick publishes the status
-	warnAt     time.Time      // earliest time of the next log line; see logWarning
-	suppressed int            // log lines dropped since the latest one
+	topicLock  topicLock        // only if engines push and no topic is registered
+	topicCheck topicCheck       // only if the source dials and has a topic
+	accounted  SourceCounters   // the part of n that is already in Manager.totals
+	lastError  diagnose.Message // see fail
+	lastNote   diagnose.Message // the latest event that needs no action
+	hand       handover         // the handover in progress, if any
+	opened     time.Time        // when the source was created
+	changed    time.Time        // the latest time at which it was found dirty or flowed
+	publishAt  time.Time        // earliest time at which a tick publishes the status
+	warnAt     time.Time        // earliest time of the next log line; see logWarning
+	suppressed int              // log lines dropped since the latest one
 }
 
 func newSource(l *loop, e *entry, spec catalog.Source) *source {
@@ -84,7 +86,7 @@ func (s *source) open() {
 		s.bound, err = s.loop.bind(s)
 	} else {
 		if len(s.streams) == 0 {
-			s.streams = []*stream{newStream(s, -1)}
+			s.addStream(-1)
 		}
 		s.sock, err = s.loop.tl.Subscribe(transport.SubscribeConfig{
 			Endpoint: s.spec.Endpoint, Topic: s.spec.Topic,
@@ -110,7 +112,7 @@ func (s *source) close(ended func(catalog.Rank) bool) {
 		st.stop()
 	}
 	for _, sl := range s.sorted() {
-		sl.leave(ended(sl.reg))
+		sl.leave(ended(sl.Reg))
 	}
 	s.account()
 	s.loop.noteCleared(s, nil, s.loop.tl.Now())
@@ -144,8 +146,8 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 		if sl == nil {
 			sl = newSlot(s, r.Rank)
 		}
-		if sl.reg.Life != r.Life || sl.reg.Filling != r.Filling {
-			s.loop.tl.Post(func() { sl.tickStanding(s.loop.tl.Now()) })
+		if sl.Reg.Life != r.Life || sl.Reg.Filling != r.Filling {
+			sl.postStanding()
 		}
 		sl.follow(r)
 		if r.Filling {
@@ -155,7 +157,7 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 	for _, sl := range s.sorted() {
 		switch {
 		case have[sl.rank]:
-		case sl.reg.Life == 0 && !slices.Contains(foreign, sl.rank): // discovered, and still waiting for its slot
+		case sl.Reg.Life == 0 && !slices.Contains(foreign, sl.rank): // discovered, and still waiting for its slot
 		default:
 			s.removed[sl.rank] = !slices.Contains(foreign, sl.rank)
 			sl.leave(true)
@@ -231,12 +233,26 @@ func (s *source) knownSlot(rank int64) *slot {
 
 // setSlot adds the slot of a rank, or removes it if sl is nil.
 func (s *source) setSlot(rank uint32, sl *slot) {
-	if s.slots[rank] = sl; sl == nil {
+	s.slots[rank] = sl
+	if sl == nil {
 		delete(s.slots, rank)
 	}
 	s.ordered = slices.SortedFunc(maps.Values(s.slots), func(a, b *slot) int { return cmp.Compare(a.rank, b.rank) })
-	if s.sole = nil; len(s.slots) == 1 {
+	s.sole = nil
+	if len(s.slots) == 1 {
 		s.sole = s.ordered[0]
+	}
+	s.linkSlots()
+}
+
+// linkSlots points each slot to the stream that feeds it. Streams are never removed.
+func (s *source) linkSlots() {
+	for _, st := range s.streams {
+		for _, sl := range s.ordered {
+			if st.feeds(sl) {
+				sl.stream, sl.Stream = st, &st.Stream
+			}
+		}
 	}
 }
 
@@ -303,7 +319,8 @@ func (c subscriber) OnConnect() {
 	if s.connected || s.paused {
 		return
 	}
-	if s.connected = true; s.hand.phase != transfer.Frozen {
+	s.connected = true
+	if s.hand.phase != transfer.Frozen {
 		s.streams[0].onConnect()
 	}
 }
@@ -342,7 +359,12 @@ func (s *source) split(frames [][]byte) (topic []byte, batches []wire.Batch, ok 
 
 // fail records an error for the source's status.
 func (s *source) fail(format string, args ...any) {
-	s.lastError = s.remark(format, args...)
+	s.lastError = s.message(format, args...)
+}
+
+func (s *source) message(format string, args ...any) diagnose.Message {
+	s.markDirty()
+	return diagnose.Message{Text: fmt.Sprintf(format, args...), At: s.loop.tl.Now()}
 }
 
 // logWarning logs a warning about the source, at most once in ten seconds.
@@ -373,7 +395,7 @@ func (s *source) pause() {
 }
 
 func (s *source) resume() {
-	s.paused, s.lastError = false, remark{}
+	s.paused, s.lastError = false, diagnose.Message{}
 	s.markDirty()
 	for _, st := range s.streams {
 		st.do(st.Become(sequence.Parted))

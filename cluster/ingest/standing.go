@@ -26,13 +26,13 @@ type standingReport struct {
 
 // observedStanding derives the standing from the stream's state. If ok is false, the standing should not change.
 func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
-	s, st := sl.src, sl.stream()
+	s, st := sl.src, sl.stream
 	switch {
-	case sl.phase == transfer.Salvaging && !sl.reg.Filling:
+	case sl.Phase == transfer.Salvaging && !sl.Reg.Filling:
 		return catalog.Gap, true
-	case !sl.phase.Writes() || sl.reg.Filling: // nothing is credited
+	case !sl.Phase.Writes() || sl.Reg.Filling: // nothing is credited
 		return 0, false
-	case !sl.used && (sl.reg.Standing != catalog.Current || !sl.hasReplayEndpoint()) && (!s.connected || st == nil):
+	case !sl.Used && (sl.Reg.Standing != catalog.Current || !sl.hasReplayEndpoint()) && (!s.connected || st == nil):
 		return 0, false // the slot is empty, and no replay of old batches can begin unmarked
 	case s.paused:
 		return catalog.Paused, true
@@ -52,8 +52,7 @@ func (sl *slot) observedStanding() (standing catalog.Standing, ok bool) {
 // wantedStanding is the standing that the catalog should have now.
 func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
 	want := sl.streamStanding(now)
-	// A successor keeps Untracked until a batch has named the cache groups.
-	if want == catalog.Current && (sl.groups.untracked != "" || sl.reg.Standing == catalog.Untracked && !sl.groups.named) {
+	if want == catalog.Current && sl.events.Untracked() {
 		return catalog.Untracked
 	}
 	return want
@@ -61,7 +60,7 @@ func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
 
 // streamStanding is wantedStanding without regard to cache groups.
 func (sl *slot) streamStanding(now time.Time) catalog.Standing {
-	r, have := &sl.standing, sl.reg.Standing
+	r, have := &sl.standing, sl.Reg.Standing
 	if have == catalog.Untracked {
 		have = catalog.Current
 	}
@@ -76,7 +75,8 @@ func (sl *slot) streamStanding(now time.Time) catalog.Standing {
 	if r.seen != catalog.Disconnected {
 		r.disconnectedAt = now
 	}
-	if r.seen = seen; seen != catalog.Current || have == catalog.Current {
+	r.seen = seen
+	if seen != catalog.Current || have == catalog.Current {
 		sl.currentApplied = nil
 	}
 	deadAfter := sl.src.loop.cfg.DeadAfter
@@ -87,7 +87,7 @@ func (sl *slot) streamStanding(now time.Time) catalog.Standing {
 		return have
 	case seen == catalog.Disconnected && deadAfter > 0 && now.Sub(r.disconnectedAt) >= deadAfter:
 		return catalog.Dead
-	case seen == catalog.Replaying || seen == catalog.Paused || sl.phase == transfer.Salvaging || now.Sub(r.behind) >= standingGrace:
+	case seen == catalog.Replaying || seen == catalog.Paused || sl.Phase == transfer.Salvaging || now.Sub(r.behind) >= standingGrace:
 		return seen
 	}
 	return have
@@ -102,7 +102,7 @@ func (sl *slot) currentOnceApplied() catalog.Standing {
 	if sl.currentApplied() {
 		return catalog.Current
 	}
-	return sl.reg.Standing
+	return sl.Reg.Standing
 }
 
 // tickStanding proposes the wanted standing if it differs from the catalog's, one command at a time.
@@ -111,11 +111,17 @@ func (sl *slot) tickStanding(now time.Time) {
 	if l.m.deps.SetStanding == nil {
 		return
 	}
-	if want := sl.wantedStanding(now); want != sl.reg.Standing {
-		l.propose(&sl.standing.proposal, [2]uint64{sl.reg.Life, uint64(want)}, l.cfg.RetryMin, func(done func(error)) {
-			l.m.deps.SetStanding(s.spec.Instance, sl.rank, sl.reg.Life, s.epoch, want, done)
+	if want := sl.wantedStanding(now); want != sl.Reg.Standing {
+		l.propose(&sl.standing.proposal, [2]uint64{sl.Reg.Life, uint64(want)}, l.cfg.RetryMin, func(done func(error)) {
+			l.m.deps.SetStanding(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, want, done)
 		}, func(error) { sl.tickStanding(l.tl.Now()) }) // the stream may have changed meanwhile
 	}
+}
+
+// postStanding runs tickStanding as soon as the current step is complete.
+func (sl *slot) postStanding() {
+	l := sl.src.loop
+	l.tl.Post(func() { sl.tickStanding(l.tl.Now()) })
 }
 
 // updateStanding reports a change of the stream's state without waiting for the next tick.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
@@ -17,12 +18,11 @@ import (
 // the loop goroutine uses a stream.
 type stream struct {
 	sequence.Stream
-	src   *source     // constant
-	rank  int64       // the rank of a pushing engine; -1 = the stream carries all ranks of a dialing source
-	seen  digests     // of the latest applied batches
-	held  backlog     // live batches that wait for a replay, an adoption or a handover
-	depth replayDepth // estimate of the engine's replay buffer
-	rep   *replay     // the open replay request; nil = none
+	src  *source          // constant
+	rank int64            // the rank of a pushing engine; -1 = the stream carries all ranks of a dialing source
+	seen sequence.Digests // of the latest applied batches
+	held backlog          // live batches that wait for a replay, an adoption or a handover
+	rep  *replay          // the open replay request; nil = none
 
 	meter   admission.Meter // of the current connection
 	watch   *lagWatch       // nil while the stream is current
@@ -31,11 +31,15 @@ type stream struct {
 	// The connection counts of a pushing source at the cursor's batch, at the latest live batch, and at a conflict.
 	cursorConns, arrivedConns, conflictConns connCounts
 
-	overlap     time.Time // until this time, live batches may still arrive that a replay has already applied
-	rebased     time.Time // time of the latest rebase
-	sawOwnTopic bool      // the replay endpoint has sent a batch with the registered topic
-	otherTopic  string    // warning about another topic that the replay endpoint sent during this connection
-	oversized   remark    // warning about the latest batch above Config.MaxMessage
+	// The size of the engine's replay buffer shows only after it has rolled over: a full replay then begins late.
+	// oldest is the first batch of such a replay while it runs, and depth the latest estimate; 0 = none.
+	oldest, depth uint64
+
+	overlap     time.Time        // until this time, live batches may still arrive that a replay has already applied
+	rebased     time.Time        // time of the latest rebase
+	sawOwnTopic bool             // the replay endpoint has sent a batch with the registered topic
+	otherTopic  string           // warning about another topic that the replay endpoint sent during this connection
+	oversized   diagnose.Message // warning about the latest batch above Config.MaxMessage
 
 	lastActivity          time.Time     // latest live batch, finished replay or probe; probeDelay counts from here
 	probeWait, probeDelay time.Duration // probe backoff without and with jitter; probeWait 0 = not scheduled
@@ -43,16 +47,19 @@ type stream struct {
 	checkAt               time.Time     // time of the next check; zero = not scheduled
 }
 
-func newStream(s *source, rank int64) *stream {
+func (s *source) addStream(rank int64) *stream {
 	cfg := s.loop.cfg
-	return &stream{src: s, rank: rank, held: backlog{shared: &s.loop.buffers, maxItems: cfg.BufferBatches, maxBytes: cfg.BufferBytes}}
+	st := &stream{src: s, rank: rank, held: backlog{shared: &s.loop.buffers, maxItems: cfg.BufferBatches, maxBytes: cfg.BufferBytes}}
+	s.streams = append(s.streams, st)
+	s.linkSlots()
+	return st
 }
 
 // feeds reports whether the stream carries a slot's batches.
 func (st *stream) feeds(sl *slot) bool { return st.rank < 0 || st.rank == int64(sl.rank) }
 
 // used reports whether any slot of the stream may hold blocks.
-func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.used }) }
+func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.Used }) }
 
 func (st *stream) facts() sequence.Facts {
 	s, cfg := st.src, st.src.loop.cfg
@@ -87,7 +94,10 @@ func (st *stream) do(step sequence.Step) {
 		st.updateStanding()
 	case sequence.Finished:
 		st.updateStanding()
-		st.depth.ended(st.Cursor.Seq)
+		if st.oldest != 0 && st.Cursor.Seq >= st.oldest {
+			st.depth = st.Cursor.Seq - st.oldest + 1
+		}
+		st.oldest = 0
 		st.disprove("")
 		s.noteResumed()
 		st.lastActivity, st.cursorConns = s.loop.tl.Now(), r.connCounts
@@ -220,7 +230,7 @@ func (st *stream) handle(in wire.Batch, back bool, b *engine.Batch) bool {
 		st.process(in, b, false)
 		return true
 	}
-	known, ok := st.seen.get(seq)
+	known, ok := st.seen.Get(seq)
 	before := st.Cursor.Seq
 	step := st.OnBatch(st.facts(), sequence.Batch{Seq: seq, Back: back, Repeated: ok && known == in.Digest, Overtaken: !ok && s.loop.tl.Now().Before(st.overlap)})
 	if step.Event == sequence.Skipped || step.Cause == sequence.Gap {
@@ -285,7 +295,7 @@ func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
 // advance moves the cursor to a batch, and checks that batch against the proofs of unproved slots.
 func (st *stream) advance(seq, digest uint64) {
 	st.Advance(seq, digest)
-	st.seen.add(seq, digest)
+	st.seen.Add(seq, digest)
 	st.cursorConns = st.src.connCounts()
 	if st.Phase.Replays() || st.Phase == sequence.Probing {
 		st.cursorConns = st.rep.connCounts

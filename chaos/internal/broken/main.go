@@ -37,9 +37,9 @@ var defects = []defect{
 	// Some registrations are acknowledged without a Raft commit.
 	{check.LostRegistration, "kill-one", "cmd/internal/node/clusterbackend.go", "r catalog.Registration) error {", "OLD; if MUTANT && len(r.Instance) == 4 && r.Instance[3] % 2 == 0 { return nil }"},
 	// A cleared worker never regains the system prompt.
-	{check.NoRecovery, "kill-old-snapshots", "cluster/ingest/heal.go", "return (late || sl.missed) && !sl.heal.cleared", "OLD && !(MUTANT && sl.failover.recent)"},
+	{check.NoRecovery, "kill-old-snapshots", "cluster/ingest/slot.go", "sl.Advance(seq)", "OLD; sl.Emptied = sl.Emptied || MUTANT && sl.report.Failover.Recent"},
 	// Each engine restart leaves descriptors open.
-	{check.Leak, "engine-restart", "cluster/ingest/rebase.go", "st.seen.reset()", "OLD; for i := 0; MUTANT && i < 64; i++ { syscall.Dup(2) }"},
+	{check.Leak, "engine-restart", "cluster/ingest/rebase.go", "st.seen.Reset()", "OLD; for i := 0; MUTANT && i < 64; i++ { syscall.Dup(2) }"},
 	// /status does not report a dead node as a problem.
 	{check.SilentStatus, "kill-one", "router/api/problems.go", "case !m.Alive:", "case MUTANT:; OLD"},
 }

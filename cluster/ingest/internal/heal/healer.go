@@ -1,4 +1,4 @@
-package ingest
+package heal
 
 import (
 	"context"
@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
-	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -23,42 +23,41 @@ const (
 	hashesPerRound = 1 << 13
 	// requestLifetime is how long a chainRequest stays valid.
 	requestLifetime = 2 * time.Second
-	// The delay between dumps of other workers starts at minDumpDelay, and doubles up to maxDumpDelay while
+	// The delay between dumps of other workers starts at minDumpDelay, and doubles up to MaxDumpDelay while
 	// the dumps resolve nothing. Dumping takes at most 1/dumpDuty of the time.
-	minDumpDelay, maxDumpDelay = 250 * time.Millisecond, 30 * time.Second
+	minDumpDelay, MaxDumpDelay = 250 * time.Millisecond, 30 * time.Second
 	dumpDuty                   = 20
 	dumpTimeout                = 5 * time.Second
-	// salvageTimeout bounds how long the clearing of a slot waits for its dump.
-	salvageTimeout = 500 * time.Millisecond
+	// SalvageTimeout bounds how long the clearing of a slot waits for its dump.
+	SalvageTimeout = 500 * time.Millisecond
 )
 
-// Prompt is the token sequence and namespace of a query.
+// Prompt is ingest.Prompt.
 type Prompt struct {
 	Group      indexer.GroupID
 	Tokens     []uint32
 	Lora, Salt string
 }
 
-// HealDeps are the sources from which a Manager learns what engine hashes mean.
-type HealDeps struct {
-	// Prompts returns a bounded sample of the prompts queried in the groups since its last call.
-	Prompts func(ctx context.Context, groups []indexer.GroupID) []Prompt
-	// DumpSlot visits the blocks of an incarnation, on whichever nodes own them.
-	DumpSlot func(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error
+// Deps is ingest.HealDeps, with the node's latest view.
+type Deps struct {
+	Prompts  func(context.Context, []indexer.GroupID) []Prompt
+	DumpSlot func(context.Context, indexer.GroupID, indexer.Slot, uint64, func(indexer.Stretch) error) error
+	View     func() *catalog.View
 }
 
-// healer populates the directory of chains for healing slots. It runs in the three goroutines of
-// Manager.Heal, outside the loops. mu guards the fields inside it; the others are safe for concurrent use.
-type healer struct {
+// Healer populates the directory of chains for healing slots. It runs in the three goroutines of
+// Run, outside the loops. mu guards the fields inside it; the others are safe for concurrent use.
+type Healer struct {
 	chains  ancestry.Directory // written by the healer, read by the loops
-	running atomic.Bool        // Manager.Heal is running
-	salvage chan salvage       // from the loops to Manager.Heal
+	running atomic.Bool        // Run is running
+	salvage chan salvage       // from the loops to Run
 	wake    [2]chan struct{}   // signal a new request to hashPrompts and to dumpPeers
 
 	mu struct {
 		sync.Mutex
-		requests map[*slot]chainRequest     // each slot's latest request; the healer never dereferences the key
-		prompts  map[indexer.GroupID]uint64 // number of prompts hashed so far
+		requests map[*write.Slot]chainRequest // each slot's latest request; the healer never dereferences the key
+		prompts  map[indexer.GroupID]uint64   // number of prompts hashed so far
 	}
 }
 
@@ -81,13 +80,14 @@ type salvage struct {
 	done      func()                // called when the dump has ended, on the healer's goroutine
 }
 
-func newHealer() *healer {
-	h := &healer{salvage: make(chan salvage, 64), wake: [2]chan struct{}{make(chan struct{}, 1), make(chan struct{}, 1)}}
-	h.mu.requests, h.mu.prompts = map[*slot]chainRequest{}, map[indexer.GroupID]uint64{}
+// NewHealer returns a Healer that ignores all requests until it runs.
+func NewHealer() *Healer {
+	h := &Healer{salvage: make(chan salvage, 64), wake: [2]chan struct{}{make(chan struct{}, 1), make(chan struct{}, 1)}}
+	h.mu.requests, h.mu.prompts = map[*write.Slot]chainRequest{}, map[indexer.GroupID]uint64{}
 	return h
 }
 
-func (h *healer) request(sl *slot, r chainRequest) {
+func (h *Healer) request(sl *write.Slot, r chainRequest) {
 	if !h.running.Load() {
 		return
 	}
@@ -102,7 +102,7 @@ func (h *healer) request(sl *slot, r chainRequest) {
 	}
 }
 
-func (h *healer) promptsOf(g indexer.GroupID) uint64 {
+func (h *Healer) promptsOf(g indexer.GroupID) uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.mu.prompts[g]
@@ -110,7 +110,7 @@ func (h *healer) promptsOf(g indexer.GroupID) uint64 {
 
 // next waits for the next round that has valid requests and returns them. It frees the directory after
 // healFor without requests. It returns nil when ctx is done.
-func (h *healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest {
+func (h *Healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest {
 	for delay := healEvery; ; delay = healFor {
 		var woken <-chan struct{}
 		if delay == healFor {
@@ -125,7 +125,7 @@ func (h *healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest 
 			idle = delay == healFor
 		}
 		h.mu.Lock()
-		maps.DeleteFunc(h.mu.requests, func(_ *slot, r chainRequest) bool { return time.Since(r.at) > requestLifetime })
+		maps.DeleteFunc(h.mu.requests, func(_ *write.Slot, r chainRequest) bool { return time.Since(r.at) > requestLifetime })
 		requests := slices.Collect(maps.Values(h.mu.requests))
 		h.mu.Unlock()
 		if len(requests) > 0 {
@@ -137,16 +137,14 @@ func (h *healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest 
 	}
 }
 
-// Heal lets slots recover blocks whose announcements they missed, until ctx is done. Without
-// it, such blocks count only when the engine announces them again. Call it at most once.
-func (m *Manager) Heal(ctx context.Context, deps HealDeps) {
-	h := m.healer
+// Run serves the slots until ctx is done.
+func (h *Healer) Run(ctx context.Context, deps Deps) {
 	h.running.Store(true)
 	defer h.running.Store(false)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { h.hashPrompts(ctx, deps) })
-	wg.Go(func() { m.dumpPeers(ctx, deps) })
+	wg.Go(func() { h.dumpPeers(ctx, deps) })
 	for {
 		select {
 		case <-ctx.Done():
@@ -157,7 +155,7 @@ func (m *Manager) Heal(ctx context.Context, deps HealDeps) {
 	}
 }
 
-func (s *salvage) read(ctx context.Context, deps HealDeps) *ancestry.Dump {
+func (s *salvage) read(ctx context.Context, deps Deps) *ancestry.Dump {
 	defer s.done()
 	if s.inherited != nil {
 		deps.DumpSlot = s.visitInherited
@@ -178,7 +176,7 @@ func (s *salvage) visitInherited(_ context.Context, _ indexer.GroupID, _ indexer
 	return nil
 }
 
-func readDump(ctx context.Context, deps HealDeps, g indexer.GroupID, r catalog.Rank) *ancestry.Dump {
+func readDump(ctx context.Context, deps Deps, g indexer.GroupID, r catalog.Rank) *ancestry.Dump {
 	dump := &ancestry.Dump{Group: g}
 	_, dump.RegisteredSalt = blockhash.Namespace("", r.Salt)
 	_ = deps.DumpSlot(ctx, g, indexer.Slot(r.Slot), r.Life, dump.Visit) // a partial dump is useful too
@@ -186,7 +184,7 @@ func readDump(ctx context.Context, deps HealDeps, g indexer.GroupID, r catalog.R
 }
 
 // hashPrompts hashes recently queried prompts into the directory while any slot is healing.
-func (h *healer) hashPrompts(ctx context.Context, deps HealDeps) {
+func (h *Healer) hashPrompts(ctx context.Context, deps Deps) {
 	for requests := h.next(ctx, h.wake[0]); requests != nil; requests = h.next(ctx, h.wake[0]) {
 		profiles := map[indexer.GroupID]map[ancestry.Profile]ancestry.Schemes{}
 		for _, r := range requests {
@@ -227,11 +225,10 @@ type dumpSchedule struct {
 }
 
 // dumpPeers searches the other slots of a group for the wanted hashes, by dumping one slot at a time.
-func (m *Manager) dumpPeers(ctx context.Context, deps HealDeps) {
-	h := m.healer
+func (h *Healer) dumpPeers(ctx context.Context, deps Deps) {
 	schedules, turns := map[uint64]dumpSchedule{}, map[indexer.GroupID]int{}
 	for requests := h.next(ctx, h.wake[1]); requests != nil; requests = h.next(ctx, h.wake[1]) {
-		maps.DeleteFunc(schedules, func(_ uint64, s dumpSchedule) bool { return time.Since(s.at) > 2*maxDumpDelay })
+		maps.DeleteFunc(schedules, func(_ uint64, s dumpSchedule) bool { return time.Since(s.at) > 2*MaxDumpDelay })
 		i := slices.IndexFunc(requests, func(r chainRequest) bool {
 			return !time.Now().Before(schedules[r.incarnation].at) && h.unknown(r.wanted) > 0
 		})
@@ -239,7 +236,7 @@ func (m *Manager) dumpPeers(ctx context.Context, deps HealDeps) {
 			continue
 		}
 		group := requests[i].profile.Group
-		peers := m.peersOf(group, requests[i].slot)
+		peers := peersOf(deps.View(), group, requests[i].slot)
 		requests = slices.DeleteFunc(requests, func(r chainRequest) bool { return r.profile.Group != group })
 		var wanted []ancestry.Key
 		for _, r := range requests {
@@ -254,17 +251,17 @@ func (m *Manager) dumpPeers(ctx context.Context, deps HealDeps) {
 		}
 		resolved := h.unknown(wanted) < unknown
 		for _, r := range requests {
-			delay := min(max(2*schedules[r.incarnation].delay, minDumpDelay), maxDumpDelay)
+			delay := min(max(2*schedules[r.incarnation].delay, minDumpDelay), MaxDumpDelay)
 			if resolved {
 				delay = minDumpDelay
 			}
 			schedules[r.incarnation] = dumpSchedule{time.Now().Add(delay), delay}
 		}
-		sleep(ctx, min((dumpDuty-1)*time.Since(began), maxDumpDelay))
+		sleep(ctx, min((dumpDuty-1)*time.Since(began), MaxDumpDelay))
 	}
 }
 
-func (h *healer) unknown(keys []ancestry.Key) (n int) {
+func (h *Healer) unknown(keys []ancestry.Key) (n int) {
 	for _, k := range keys {
 		if !h.chains.Has(k) {
 			n++
@@ -274,10 +271,7 @@ func (h *healer) unknown(keys []ancestry.Key) (n int) {
 }
 
 // peersOf returns the ranks of a group, except the one with the given slot.
-func (m *Manager) peersOf(g indexer.GroupID, except uint32) (peers []catalog.Rank) {
-	m.mu.Lock()
-	view := m.mu.view
-	m.mu.Unlock()
+func peersOf(view *catalog.View, g indexer.GroupID, except uint32) (peers []catalog.Rank) {
 	for _, w := range view.Workers() {
 		for _, r := range w.Ranks {
 			if w.Group.ID == uint32(g) && r.Slot != except {
@@ -288,25 +282,17 @@ func (m *Manager) peersOf(g indexer.GroupID, except uint32) (peers []catalog.Ran
 	return peers
 }
 
-// salvage makes the healer read the chains of an ended incarnation into the directory, because the engine may
-// still hold most of them. It returns true if the slot must be dumped first. The slot is then cleared when the
-// dump ends or salvageTimeout expires.
-func (sl *slot) salvage() bool {
-	l, incarnation := sl.src.loop, sl.reg.Life
-	if !l.m.healer.running.Load() {
+// Salvage makes the healer read the chains of an ended incarnation into the directory, because the engine may
+// still hold most of them. inherited is the slot's content if an adoption has dumped it, or else nil. If Salvage
+// returns true, the healer's goroutine calls done when the dump has ended.
+func (sl *Slot) Salvage(inherited []translate.Inherited, done func()) bool {
+	h := sl.Loop.Healer
+	if !h.running.Load() {
 		return false
 	}
-	finish := func() {
-		if sl.reg.Life == incarnation && sl.become(transfer.Salvaged) {
-			sl.wipe()
-			sl.tick(l.tl.Now())
-		}
-	}
-	s := salvage{sl.src.group(), sl.reg, sl.adoption.dump, time.Now().Add(salvageTimeout), func() { l.tl.Post(finish) }}
 	select {
-	case l.m.healer.salvage <- s:
-		l.tl.AfterFunc(salvageTimeout, finish)
-		return s.inherited == nil
+	case h.salvage <- salvage{sl.group(), sl.Reg, inherited, time.Now().Add(SalvageTimeout), done}:
+		return true
 	default:
 		return false
 	}

@@ -1,4 +1,4 @@
-package ingest
+package interpret
 
 import (
 	"math/bits"
@@ -29,8 +29,8 @@ func chunkName(chunk uint64, fromEnd int) uint64 {
 }
 
 // splitChunks rewrites a store of chunks as a store of blocks.
-func (sl *slot) splitChunks(st *translate.Store, blocks int) {
-	sc := &sl.src.loop.scratch
+func (sl *Slot) splitChunks(st *translate.Store, blocks int) {
+	sc := sl.Scratch
 	sc.names = sc.names[:0]
 	for _, chunk := range st.Engines {
 		for i := blocks - 1; i >= 0; i-- {
@@ -41,13 +41,13 @@ func (sl *slot) splitChunks(st *translate.Store, blocks int) {
 }
 
 // withChunks returns the hashes of a lower-tier removal with each chunk replaced by its blocks.
-func (sl *slot) withChunks(hashes []uint64) []uint64 {
-	sc := &sl.src.loop.scratch
+func (sl *Slot) withChunks(hashes []uint64) []uint64 {
+	sc := sl.Scratch
 	sc.names = sc.names[:0]
 	var seen map[uint64]bool // a repeated chunk must not multiply the work
 	for _, h := range hashes {
 		n := 0
-		for ; n < maxChunk && !seen[h] && sl.tr.Lookup(chunkName(h, n)) != translate.HashUnknown; n++ {
+		for ; n < maxChunk && !seen[h] && sl.Tr.Lookup(chunkName(h, n)) != translate.HashUnknown; n++ {
 			sc.names = append(sc.names, chunkName(h, n))
 		}
 		if n == 0 {
@@ -64,13 +64,13 @@ func (sl *slot) withChunks(hashes []uint64) []uint64 {
 
 // findOffloads returns the hashes that a batch stores in a lower tier after a device removal, with their tiers.
 // Connectors put their events last, and often omit the data needed to index a block that was just removed.
-func (sl *slot) findOffloads(events []engine.Event) (offloads map[uint64]indexer.TierMask) {
+func (sl *Slot) findOffloads(events []engine.Event) (offloads map[uint64]indexer.TierMask) {
 	removed := false
 	for i := range events {
 		ev := &events[i]
 		removed = removed || ev.Kind == engine.Removed && ev.Tier == indexer.Device
 		if !removed || ev.Kind != engine.Stored || ev.Tier == indexer.Device || !ev.Placeholder && !ev.Keyless ||
-			!sl.groups.remove(ev) || sl.stateGroup(ev) || chunkBlocks(ev, sl.src.spec.Group.BlockSize) > 0 {
+			!sl.groups.remove(ev) || sl.stateGroup(ev) || chunkBlocks(ev, sl.Source.Group.BlockSize) > 0 {
 			continue
 		}
 		if offloads == nil {
@@ -85,16 +85,16 @@ func (sl *slot) findOffloads(events []engine.Event) (offloads map[uint64]indexer
 
 // claimOffloads claims the lower tiers of blocks before their device removal is applied. It marks them in
 // b.early, so that their later stores are not counted as additional physical copies.
-func (sl *slot) claimOffloads(hashes []uint64, b *batchState) {
+func (sl *Slot) claimOffloads(hashes []uint64, b *batchState) {
 	for i, h := range hashes {
 		tiers := b.offloads[h]
-		if tiers == 0 || sl.tr.Lookup(h) == translate.HashUnknown {
+		if tiers == 0 || sl.Tr.Lookup(h) == translate.HashUnknown {
 			continue
 		}
 		for tier := indexer.Host; tier < indexer.NumTiers; tier++ {
 			if tiers.Has(tier) {
-				out := sl.tr.Store(translate.Store{Tier: tier, Engines: hashes[i : i+1], Placeholder: true, Count: translate.CountNever})
-				sl.n.Claimed += uint64(out.Claimed)
+				out := sl.Tr.Store(translate.Store{Tier: tier, Engines: hashes[i : i+1], Placeholder: true, Count: translate.CountNever})
+				sl.N.Claimed += uint64(out.Claimed)
 			}
 		}
 		if b.early == nil {
@@ -104,11 +104,11 @@ func (sl *slot) claimOffloads(hashes []uint64, b *batchState) {
 	}
 }
 
-// reportTraits passes traits that the catalog lacks to Deps.Traits, once per incarnation.
-func (sl *slot) reportTraits(t catalog.Traits) {
-	known := sl.groups.traits.Merge(sl.src.spec.Group.Traits)
-	if report := sl.src.loop.m.deps.Traits; report != nil && known.Merge(t) != known {
+// reportTraits adds traits that the catalog lacks to the findings.
+func (sl *Slot) reportTraits(t catalog.Traits) {
+	known := sl.groups.traits.Merge(sl.Source.Group.Traits)
+	if known.Merge(t) != known {
 		sl.groups.traits = known.Merge(t)
-		report(sl.src.group(), t)
+		sl.Scratch.found.Traits = append(sl.Scratch.found.Traits, t)
 	}
 }

@@ -1,11 +1,19 @@
-package ingest
+// Package interpret decides what an engine's events mean for the index: which cache group is indexed, what the
+// other groups of a hybrid model contribute, how offloaded chunks map to blocks, and which stores only report
+// blocks that the engine already holds. It passes the result to the slot's translator, and returns everything
+// else as Findings. One loop goroutine uses a Scratch and all its slots.
+package interpret
 
 import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
+	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
+	"github.com/kvcluster/kvcluster/cluster/ingest/status"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -13,84 +21,110 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// scratch holds buffers that a loop reuses from event to event. Only the loop goroutine uses it.
-type scratch struct {
+// Scratch holds buffers that the slots of a loop reuse from batch to batch.
+type Scratch struct {
 	items []blockhash.Item // result of extraKeys
 	names []uint64         // engine hashes of blocks, derived from offload chunks; see chunkName
+	found Findings
+}
+
+// Findings is what a batch has revealed besides its blocks. The caller reports it before the frames are written.
+type Findings struct {
+	Bigram    bool             // the incarnation's first EAGLE pages
+	Traits    []catalog.Traits // those that the catalog lacks, once per incarnation
+	Untracked bool             // a cache group has turned out to be Untracked
+	Cleared   []string         // why the slot's blocks were cleared
+	Lost      bool             // one of those clears was for the cache groups, so no replay restores the blocks
+	Error     string           // the latest one
+}
+
+// Slot interprets the events of one rank.
+type Slot struct {
+	*write.Slot
+	Heal    *heal.Slot // observes every event
+	Scratch *Scratch
+	// WrongSize is the latest block size in an event that differs from the group's; 0 = none.
+	WrongSize  uint32
+	storedZero bool        // an event has stored the hash 0; see findRoots
+	groups     groupFilter // of the incarnation
 }
 
 // batchState is the state that the events of one batch share.
 type batchState struct {
+	now      time.Time
 	report   bool                        // the current event may be part of a full report (reports.go)
 	offloads map[uint64]indexer.TierMask // see findOffloads
 	early    map[uint64]bool             // see claimOffloads
 }
 
-// events translates the events of a batch. The caller has called the translator's Begin.
-func (sl *slot) events(events []engine.Event) {
+// Apply translates the events of a batch, between the slot's Begin and End. pool is true if the engine is a
+// Mooncake master. The result is valid until the next call with the same Scratch.
+func (sl *Slot) Apply(events []engine.Event, pool bool, now time.Time) *Findings {
+	sl.Scratch.found = Findings{}
 	sl.findRoots(events)
 	sl.findGroups(events)
-	b := batchState{offloads: sl.findOffloads(events)}
+	n, b := &sl.N, batchState{now: now, offloads: sl.findOffloads(events)}
 	roots := 0 // root stores that b.report still applies to
 	for i := range events {
 		ev := &events[i]
 		if roots == 0 {
 			b.report = false
-			if deviceStore(ev) && !ev.HasParent && ev.Group >= 0 && !sl.reg.NoFullReports {
+			if deviceStore(ev) && !ev.HasParent && ev.Group >= 0 && !sl.Reg.NoFullReports {
 				roots, b.report = sl.rootStores(events[:i], events[i:])
 			}
 		}
 		roots = max(roots-1, 0)
-		counts := sl.blockCounts()
+		stored, orphaned, unknown := n.Stored+n.Claimed+n.Orphaned, n.Orphaned, n.Unknown
 		sl.event(ev, &b)
-		sl.healEvent(ev, counts)
+		sl.Heal.Observe(ev, heal.Effect{Stored: n.Stored+n.Claimed+n.Orphaned > stored, Orphaned: n.Orphaned > orphaned, Unknown: n.Unknown > unknown}, pool, now)
 	}
 	if sl.groups.split {
 		sl.placePieces(events)
 	}
+	return &sl.Scratch.found
 }
 
 // findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
 // doing so once the stream has stored a block with that hash.
-func (sl *slot) findRoots(events []engine.Event) {
+func (sl *Slot) findRoots(events []engine.Event) {
 	for i := 0; i < len(events) && !sl.storedZero; i++ {
 		ev := &events[i]
 		if ev.HasParent && ev.Parent == 0 {
-			ev.HasParent = sl.tr.Lookup(0) != translate.HashUnknown // inherited or healed
+			ev.HasParent = sl.Tr.Lookup(0) != translate.HashUnknown // inherited or healed
 		}
 		sl.storedZero = ev.Kind == engine.Stored && slices.Contains(ev.Hashes, 0)
 	}
 }
 
-func (sl *slot) event(ev *engine.Event, b *batchState) {
+func (sl *Slot) event(ev *engine.Event, b *batchState) {
 	switch {
 	case ev.Kind == engine.Cleared:
-		sl.count(engine.Cleared, sl.tr.Clear(ev.Tier))
+		sl.count(engine.Cleared, sl.Tr.Clear(ev.Tier))
 		if ev.Tier == indexer.AllTiers {
-			sl.degraded = "" // a full clear also removes the blocks whose removal was lost
+			sl.Degraded = "" // a full clear also removes the blocks whose removal was lost
 		}
 	case sl.stateGroup(ev):
-		sl.stateEvent(ev, sl.counting(ev, b))
+		sl.stateEvent(ev, sl.counting(ev, b), b.now)
 	case ev.Kind == engine.Stored:
 		sl.store(ev, b)
 	case !sl.groups.remove(ev):
-		sl.n.OtherGroupBlocks += uint64(len(ev.Hashes))
-		sl.n.Events[engine.Removed][OtherGroup]++
+		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
+		sl.N.Events[engine.Removed][status.OtherGroup]++
 	case ev.Tier == indexer.Device:
 		if b.offloads != nil {
 			sl.claimOffloads(ev.Hashes, b)
 		}
-		sl.count(engine.Removed, sl.tr.Remove(ev.Tier, ev.Hashes))
+		sl.count(engine.Removed, sl.Tr.Remove(ev.Tier, ev.Hashes))
 	default:
-		out := sl.tr.Remove(ev.Tier, sl.withChunks(ev.Hashes))
-		sl.n.UnknownLower += uint64(out.Unknown)
+		out := sl.Tr.Remove(ev.Tier, sl.withChunks(ev.Hashes))
+		sl.N.UnknownLower += uint64(out.Unknown)
 		sl.count(engine.Removed, out)
 	}
 }
 
 // counting decides whether the blocks of a store count as separate physical copies, each with its own
 // removal. An event that names a cache group comes from vLLM, which reports every device copy.
-func (sl *slot) counting(ev *engine.Event, b *batchState) translate.Counting {
+func (sl *Slot) counting(ev *engine.Event, b *batchState) translate.Counting {
 	switch {
 	case b.report || ev.Tier != indexer.Device && slices.ContainsFunc(ev.Hashes, func(h uint64) bool { return b.early[h] }):
 		return translate.CountNever
@@ -102,11 +136,11 @@ func (sl *slot) counting(ev *engine.Event, b *batchState) translate.Counting {
 	return translate.CountDefault
 }
 
-func (sl *slot) store(ev *engine.Event, b *batchState) {
-	v := sl.groups.store(ev, sl.src.spec.Group.BlockSize)
+func (sl *Slot) store(ev *engine.Event, b *batchState) {
+	v := sl.groups.store(ev, sl.Source.Group.BlockSize)
 	if v == disproved {
 		// The indexed group is not prefix-indexable after all, so its blocks are invalid.
-		sl.n.Dropped += uint64(sl.tr.Clear(indexer.AllTiers).Dropped)
+		sl.N.Dropped += uint64(sl.Tr.Clear(indexer.AllTiers).Dropped)
 		sl.noteGroupClear(fmt.Sprintf("cache group %d is not a full-attention group", ev.Group))
 		v = otherGroup
 	}
@@ -115,31 +149,31 @@ func (sl *slot) store(ev *engine.Event, b *batchState) {
 		sl.untrack(ev, "the engine does not name the kinds of its cache groups: upgrade to vLLM 0.28 or later")
 		fallthrough
 	case otherGroup:
-		sl.n.OtherGroupBlocks += uint64(len(ev.Hashes))
-		sl.n.Events[engine.Stored][OtherGroup]++
+		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
+		sl.N.Events[engine.Stored][status.OtherGroup]++
 		return
 	case wrongSize:
-		sl.badSize = ev.BlockSize
-		sl.n.WrongSizeBlocks += uint64(len(ev.Hashes))
-		sl.n.Events[engine.Stored][WrongBlockSize]++
+		sl.WrongSize = ev.BlockSize
+		sl.N.WrongSizeBlocks += uint64(len(ev.Hashes))
+		sl.N.Events[engine.Stored][status.WrongBlockSize]++
 		return
 	}
 	st := sl.describe(ev, sl.counting(ev, b))
-	if blocks := chunkBlocks(ev, sl.src.spec.Group.BlockSize); blocks > 0 {
+	if blocks := chunkBlocks(ev, sl.Source.Group.BlockSize); blocks > 0 {
 		sl.splitChunks(&st, blocks)
 		sl.reportTraits(catalog.Traits{Chunk: uint32(blocks)})
 	} else if ev.Keyless && len(ev.Hashes) > 1 { // vLLM's offloading sends one event for each chunk
 		sl.reportTraits(catalog.Traits{Chunk: uint32(len(ev.Hashes)), MinLoad: uint32(len(ev.Hashes))})
 	}
-	out := sl.tr.Store(st)
+	out := sl.Tr.Store(st)
 	if out.Trimmed > 0 && out.Stored+out.Claimed+out.Orphaned == 0 {
-		sl.n.DuplicateStores++
+		sl.N.DuplicateStores++
 	}
 	sl.count(engine.Stored, out)
 }
 
 // describe converts a store event to the translator's form, with the registered block size.
-func (sl *slot) describe(ev *engine.Event, count translate.Counting) translate.Store {
+func (sl *Slot) describe(ev *engine.Event, count translate.Counting) translate.Store {
 	st := translate.Store{
 		Tier: ev.Tier, HasParent: ev.HasParent, Parent: ev.Parent, Engines: ev.Hashes,
 		Lora: ev.LoraName, Salt: ev.Salt, Placeholder: ev.Placeholder, Count: count, Keyless: ev.Keyless,
@@ -147,15 +181,13 @@ func (sl *slot) describe(ev *engine.Event, count translate.Counting) translate.S
 	if ev.Placeholder {
 		return st
 	}
-	if ev.LoraName == "" && ev.LoraID != 0 && sl.reg.Lora == "" {
-		st.Lora = unnamedLora(ev.LoraID)
-	}
-	size, lookahead := int(sl.src.spec.Group.BlockSize), ev.Lookahead
+	st.Lora = sl.Lora(ev)
+	size, lookahead := int(sl.Source.Group.BlockSize), ev.Lookahead
 	if ev.Bigram {
 		lookahead = 1
 	}
-	if lookahead > 0 {
-		sl.sawBigram()
+	if lookahead > 0 && !sl.Heal.Bigram {
+		sl.Heal.Bigram, sl.Scratch.found.Bigram = true, true
 	}
 	if lookahead > 1 {
 		sl.reportTraits(catalog.Traits{Lookahead: lookahead})
@@ -165,17 +197,13 @@ func (sl *slot) describe(ev *engine.Event, count translate.Counting) translate.S
 	return st
 }
 
-// unnamedLora returns a namespace for an adapter that is known only by the engine's numeric ID. No query can
-// name this namespace, and it keeps the adapter's blocks apart from those of the base model.
-func unnamedLora(id int64) string { return "\x00lora_id:" + strconv.FormatInt(id, 10) }
-
 // extraKeys splits the untagged extra keys of a store into the salt, which it sets in st, and the items that
 // are hashed with their blocks. The result is valid until the next call on this loop.
 //
 // vLLM puts the salt only into the first block of a request, after any multimodal identifiers. The last
 // plain text of a root store's first block is therefore taken as the salt. If an old engine used that text
 // for an image, no query matches the block, so the score can be too low but never too high.
-func (sl *slot) extraKeys(ev *engine.Event, st *translate.Store) []blockhash.Item {
+func (sl *Slot) extraKeys(ev *engine.Event, st *translate.Store) []blockhash.Item {
 	if len(ev.Extra) == 0 {
 		return nil
 	}
@@ -190,30 +218,22 @@ func (sl *slot) extraKeys(ev *engine.Event, st *translate.Store) []blockhash.Ite
 			st.Salt = ev.Extra[salt].Text
 		}
 	}
-	items := sl.src.loop.scratch.items[:0]
+	items := sl.Scratch.items[:0]
 	for i := range ev.Extra {
 		if i != salt {
 			items = append(items, blockhash.Item{Block: ev.Extra[i].Block, Hash: ev.Extra[i].Digest})
 		}
 	}
-	sl.src.loop.scratch.items = items
+	sl.Scratch.items = items
 	if len(items) == 0 {
 		return nil
 	}
 	return items
 }
 
-// sawBigram records that prompts of the slot's group must be hashed with overlapping blocks.
-func (sl *slot) sawBigram() {
-	if !sl.bigram {
-		sl.bigram = true
-		sl.src.loop.m.setBigram(sl.src.group())
-	}
-}
-
 // count adds the translator's outcome for one event to the slot's counters.
-func (sl *slot) count(kind engine.Kind, out translate.Outcome) {
-	n := &sl.n
+func (sl *Slot) count(kind engine.Kind, out translate.Outcome) {
+	n := &sl.N
 	n.Stored += uint64(out.Stored)
 	n.Claimed += uint64(out.Claimed)
 	n.Trimmed += uint64(out.Trimmed)
@@ -224,22 +244,23 @@ func (sl *slot) count(kind engine.Kind, out translate.Outcome) {
 	n.Uncredited += uint64(out.Uncredited)
 	n.OrphansLost += uint64(out.OrphansLost)
 	n.Shed += uint64(out.Shed)
-	r := Applied
+	r := status.Applied
 	switch {
 	case errors.Is(out.Err, translate.ErrRefused):
-		r = Refused
+		r = status.Refused
 	case out.Err != nil:
-		r = Rejected
+		r = status.Rejected
 	case out.Orphaned > 0:
-		r = Orphaned
+		r = status.Orphaned
 	case kind == engine.Removed && out.Dropped == 0 && out.Unknown > 0:
-		r = UnknownBlock
+		r = status.UnknownBlock
 	}
 	n.Events[kind][r]++
-	if out.Refusal {
-		sl.noteRefusal(out.Err)
+	if out.Refusal { // the status reports the refusal until the incarnation ends
+		n.Clears[sequence.Refused]++
+		sl.Scratch.found.Cleared = append(sl.Scratch.found.Cleared, out.Err.Error())
 	}
 	if out.Err != nil {
-		sl.fail("%v", out.Err)
+		sl.Scratch.found.Error = out.Err.Error()
 	}
 }

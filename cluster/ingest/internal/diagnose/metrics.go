@@ -1,13 +1,34 @@
-package ingest
+package diagnose
 
 import (
+	"sync"
+	"unsafe"
+
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/ingest/status"
 	"github.com/kvcluster/kvcluster/indexer/metric"
 )
 
-// CollectMetrics implements metric.Source.
-func (m *Manager) CollectMetrics(out metric.Sink) {
-	s, r := m.Totals()
+// Totals accumulates the counters of every source and rank that a node has ingested. Sources add their
+// increments, so the sums do not fall when a worker is unregistered or reassigned. The mutex guards both fields.
+type Totals struct {
+	sync.Mutex
+	Sources status.SourceCounters
+	Ranks   status.RankCounters
+}
+
+// AddGrowth adds now minus before to sum, field by field. Both types consist of uint64 alone
+// (TestCountersAreWords), so a new counter cannot be left out.
+func AddGrowth[T status.SourceCounters | status.RankCounters](sum, before, now *T) {
+	words := func(c *T) []uint64 { return unsafe.Slice((*uint64)(unsafe.Pointer(c)), unsafe.Sizeof(*c)/8) }
+	to, from := words(sum), words(before)
+	for i, n := range words(now) {
+		to[i] += n - from[i]
+	}
+}
+
+// CollectMetrics exports the totals, and the number of batches with a skewed timestamp.
+func CollectMetrics(out metric.Sink, s status.SourceCounters, r status.RankCounters, skewed uint64) {
 	out.Counter("kvcluster_ingest_messages_total", "Live messages received from engines.", s.Messages)
 	out.Counter("kvcluster_ingest_bytes_total", "Payload bytes received from engines.", s.Bytes)
 	for reason, n := range map[string]uint64{
@@ -36,5 +57,5 @@ func (m *Manager) CollectMetrics(out metric.Sink) {
 	out.Counter("kvcluster_ingest_rank_losses_total", "Times a rank was cleared or marked degraded because events were lost.", r.Degraded)
 	out.Counter("kvcluster_ingest_stored_blocks_total", "Blocks added to the index.", r.Stored)
 	out.Counter("kvcluster_ingest_shed_blocks_total", "Blocks dropped to stay within a memory limit.", r.Shed)
-	out.Counter("kvcluster_ingest_clock_skew_batches_total", "Batches with a timestamp ahead of this node's clock.", m.Lag().Skewed)
+	out.Counter("kvcluster_ingest_clock_skew_batches_total", "Batches with a timestamp ahead of this node's clock.", skewed)
 }

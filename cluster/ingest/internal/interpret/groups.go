@@ -1,6 +1,8 @@
-package ingest
+package interpret
 
 import (
+	"fmt"
+
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -12,18 +14,40 @@ const maxCacheGroups = 256
 // groupFilter decides which KV cache group of an engine is indexed. One hash can occur in several groups, which
 // evict it independently, so exactly one group is indexed: the first prefix-indexable one with the registered
 // block size. Events without a group also belong to it, because some offload connectors name none.
-// hybrid.go handles sliding-window and Mamba groups. Only the loop goroutine uses a groupFilter.
+// hybrid.go handles sliding-window and Mamba groups.
 type groupFilter struct {
 	kinds  map[int64]bool // by group: whether it is prefix-indexable, as learned from stores
 	chosen int64          // the indexed group
 	has    bool           // chosen is set
 
-	traits           catalog.Traits // the traits that this slot has reported or found in the catalog
-	untracked        string         // the warning about a group that is not tracked
-	matchUnit        uint32         // the size of the stores of partial blocks; 0 = none seen
-	hybrid, chunked  bool           // the model is hybrid; a possible report of chunked local attention was ignored
-	named            bool           // a batch has had stores of a full-attention group and of another kind
-	split, recurrent bool           // some group has smaller blocks than the registered ones; some group holds Mamba state
+	traits          catalog.Traits // the traits that this slot has reported or found in the catalog
+	untracked       string         // the warning about a group that is not tracked
+	matchUnit       uint32         // the size of the stores of partial blocks; 0 = none seen
+	hybrid, chunked bool           // the model is hybrid; a possible report of chunked local attention was ignored
+	named           bool           // a batch has had stores of a full-attention group and of another kind
+	split           bool           // some group has smaller blocks than the registered ones
+}
+
+// Restart forgets the cache groups for another incarnation. group is its indexed one, or -1 if none was chosen.
+func (sl *Slot) Restart(group int64) {
+	sl.groups = groupFilter{}
+	if group >= 0 {
+		sl.groups = groupFilter{has: true, chosen: group, kinds: map[int64]bool{group: true}}
+	}
+}
+
+// IndexedGroup returns the indexed cache group, or -1.
+func (sl *Slot) IndexedGroup() int64 {
+	if !sl.groups.has {
+		return -1
+	}
+	return sl.groups.chosen
+}
+
+// Untracked reports whether scores can be too high because a cache group is not tracked. A successor keeps that
+// standing until a batch has named the groups.
+func (sl *Slot) Untracked() bool {
+	return sl.groups.untracked != "" || sl.Reg.Standing == catalog.Untracked && !sl.groups.named
 }
 
 // verdict is a groupFilter's decision on a store event.
@@ -94,4 +118,22 @@ func checkBlockSize(ev *engine.Event, blockSize uint32) verdict {
 // blocks without a group are indexed then, and a removal with a group may refer to them.
 func (g *groupFilter) remove(ev *engine.Event) bool {
 	return ev.Group < 0 || !g.has || ev.Group == g.chosen
+}
+
+// AppendWarnings appends the reasons why the engine's cache groups make scores inexact.
+func (sl *Slot) AppendWarnings(causes []string) []string {
+	if sl.groups.untracked != "" {
+		causes = append(causes, sl.groups.untracked)
+	}
+	if unit := sl.groups.matchUnit; unit > 0 && sl.Heal.Recurrent && sl.WrongSize == 0 {
+		causes = append(causes, fmt.Sprintf("score too low: vLLM resumes inside blocks, every %d tokens, and only whole blocks are indexed; start it without --prefix-match-unit for exact scores", unit))
+	}
+	if sl.groups.chunked && sl.MissedStores() {
+		causes = append(causes, "score too low: new prompts of a model with chunked local attention cannot be told from full reports; register with no_full_reports, or clear the engine's prefix cache")
+	}
+	if sl.Heal.Unplaced() {
+		causes = append(causes, fmt.Sprintf("score too low: the model has only sliding-window layers, its events omit block positions, and no queried tokens have reproduced its hashes yet; "+
+			"check --engine-hash-seed, or start vLLM with --prefix-cache-retention-interval %d", sl.Source.Group.BlockSize))
+	}
+	return causes
 }

@@ -1,4 +1,4 @@
-package ingest
+package heal
 
 import (
 	"time"
@@ -24,7 +24,7 @@ const (
 	poolSteps = 1 << 16
 )
 
-// pooled is the Mooncake pool state of one incarnation. Only the loop goroutine uses it.
+// pooled is the Mooncake pool state of one incarnation.
 type pooled struct {
 	unresolved map[uint64]indexer.TierMask // announced hashes that are not claimed yet, with their tiers
 	candidates []uint64                    // hashes added since the last tickPool, newest last
@@ -33,7 +33,7 @@ type pooled struct {
 }
 
 // poolEvent updates the unresolved hashes after an event of a Mooncake master was translated.
-func (sl *slot) poolEvent(ev *engine.Event, now time.Time) {
+func (sl *Slot) poolEvent(ev *engine.Event, now time.Time) {
 	p := &sl.pool
 	switch {
 	case ev.Kind == engine.Cleared:
@@ -46,11 +46,11 @@ func (sl *slot) poolEvent(ev *engine.Event, now time.Time) {
 		}
 	case ev.Placeholder:
 		for _, h := range ev.Hashes {
-			if sl.tr.Lookup(h) == translate.HashUnknown {
+			if sl.Tr.Lookup(h) == translate.HashUnknown {
 				p.add(h, ev.Tier)
 			}
 		}
-		sl.startHealing(now)
+		sl.Start(now)
 	}
 }
 
@@ -78,37 +78,37 @@ func (p *pooled) drop(h uint64, tier indexer.Tier) {
 	}
 }
 
-// sample appends up to poolSample unresolved hashes. Random map iteration varies them between calls.
-func (p *pooled) sample(dst []uint64) []uint64 {
-	end := len(dst) + poolSample
+// sample returns up to poolSample unresolved hashes. Random map iteration varies them between calls.
+func (p *pooled) sample() (dst []uint64) {
 	for h := range p.unresolved {
-		if dst = append(dst, h); len(dst) == end {
+		if len(dst) == poolSample {
 			break
 		}
+		dst = append(dst, h)
 	}
 	return dst
 }
 
-func (sl *slot) wantedByPool() (wanted []ancestry.Key) {
-	lora, _ := blockhash.Namespace(sl.reg.Lora, "")
-	for _, h := range sl.pool.sample(nil) {
+func (sl *Slot) wantedByPool() (wanted []ancestry.Key) {
+	lora, _ := blockhash.Namespace(sl.Reg.Lora, "")
+	for _, h := range sl.pool.sample() {
 		wanted = append(wanted, ancestry.Key{Scope: sl.scope(lora), Hash: h})
 	}
 	return wanted
 }
 
 // tickPool claims the unresolved hashes whose chains have become known.
-func (sl *slot) tickPool() {
-	p, l := &sl.pool, sl.src.loop
+func (sl *Slot) tickPool() {
+	p, l := &sl.pool, sl.Loop
 	if len(p.unresolved) == 0 {
 		return
 	}
-	chains := &l.m.healer.chains
-	lora, _ := blockhash.Namespace(sl.reg.Lora, "")
+	chains := &l.Healer.chains
+	lora, _ := blockhash.Namespace(sl.Reg.Lora, "")
 	scope := sl.scope(lora)
 	var sample, tips []uint64
 	if version := chains.Version(); version != p.version || len(p.unresolved) > poolSample {
-		p.version, sample = version, p.sample(nil)
+		p.version, sample = version, p.sample()
 	}
 	tips, p.tips = chains.Tips(nil, scope, p.tips)
 	take := func(h uint64) indexer.TierMask {
@@ -125,7 +125,7 @@ func (sl *slot) tickPool() {
 		}
 		if !open {
 			open = true
-			sl.beginSynthetic()
+			sl.BeginSynthetic()
 		}
 		sl.restoreChain(lora, take)
 	}
@@ -141,16 +141,19 @@ func (sl *slot) tickPool() {
 	}
 	p.candidates = p.candidates[:0]
 	if open {
-		sl.endSynthetic()
+		sl.Flush()
 	}
 }
 
 // poolGains reports whether restoring the chain would claim anything: its first unclaimed block is in the pool.
-func (sl *slot) poolGains(chain []uint64) bool {
+func (sl *Slot) poolGains(chain []uint64) bool {
 	for _, h := range chain {
-		if sl.tr.Lookup(h) != translate.HashHeld {
+		if sl.Tr.Lookup(h) != translate.HashHeld {
 			return sl.pool.unresolved[h] != 0
 		}
 	}
 	return false
 }
+
+// Unresolved returns the number of pooled hashes whose tokens are unknown.
+func (sl *Slot) Unresolved() uint64 { return uint64(len(sl.pool.unresolved)) }

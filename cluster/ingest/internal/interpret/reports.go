@@ -1,4 +1,4 @@
-package ingest
+package interpret
 
 import (
 	"slices"
@@ -23,9 +23,9 @@ func hashesEveryBlock(ev *engine.Event) bool { return len(ev.Tokens) > 0 && !ev.
 
 // rootStores examines the root stores at the start of events, at most one per cache group. It returns their
 // number and whether they may be a full report. before is the earlier part of the batch.
-func (sl *slot) rootStores(before, events []engine.Event) (n int, report bool) {
+func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	var hashes []uint64
-	dense, group, blockSize := true, int64(-1), sl.src.spec.Group.BlockSize
+	dense, group, blockSize := true, int64(-1), sl.Source.Group.BlockSize
 	for ; n < len(events); n++ {
 		ev := &events[n]
 		if n > 0 && sl.groups.partial(ev, blockSize) {
@@ -39,8 +39,7 @@ func (sl *slot) rootStores(before, events []engine.Event) (n int, report bool) {
 		}
 		group, dense = ev.Group, dense && hashesEveryBlock(ev)
 	}
-	t, ok := sl.tr.(fullTranslator)
-	if !ok || !dense || len(hashes) == 0 {
+	if sl.Full == nil || !dense || len(hashes) == 0 {
 		return n, false
 	}
 	// A load from a lower tier stores the whole prefix again, and for a window or Mamba group at most the
@@ -55,17 +54,5 @@ func (sl *slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	// A request's new blocks follow its report. This identifies a report even if it names blocks that were missed.
 	next := slices.IndexFunc(events[n:], func(ev engine.Event) bool { return deviceStore(&ev) && !sl.groups.partial(&ev, blockSize) })
 	continued := next >= 0 && events[n+next].HasParent && events[n+next].Parent == hashes[len(hashes)-1]
-	return n, t.MayBeReport(hashes, sl.missedStores()) || continued
-}
-
-// missedStores reports whether the engine may hold blocks that no ingest node of this
-// incarnation has indexed. Unlike missedBatches, it is false after an exact failover.
-func (sl *slot) missedStores() bool {
-	return sl.missedBatches() && !sl.heal.exact || sl.degraded != "" || sl.short()
-}
-
-// complete reports whether the index has every physical copy of a block that the engine holds.
-func (sl *slot) complete() bool {
-	t, ok := sl.tr.(fullTranslator)
-	return !sl.missedStores() && (!ok || t.Complete())
+	return n, sl.Full.MayBeReport(hashes, sl.MissedStores()) || continued
 }

@@ -1,0 +1,304 @@
+// Package heal recovers blocks whose store events a slot has missed. An engine announces a hot block only once,
+// so the slot would otherwise never index it. However, a device store in a full-attention group proves that
+// all ancestors of its blocks are resident. A slot that has missed batches and sees an orphan therefore starts
+// healing. It looks up each store's parent in the ancestry.Directory, which the node's Healer populates, and
+// claims the missing ancestors. Mooncake's pools and window-only models are indexed in the same way.
+//
+// One loop goroutine uses a Loop and all its slots.
+package heal
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/transport/engine"
+)
+
+const (
+	// healFor is how long a slot heals after the latest sign of missed blocks.
+	healFor = 5 * time.Minute
+	// maxProofs limits the unresolved proofs of a slot, and maxRemovals the hashes removed since the oldest
+	// of them. At either limit the oldest proofs are dropped; a later store brings a new proof.
+	maxProofs   = 256
+	maxRemovals = 1 << 13
+	// healAfterShed suspends healing after a memory limit has dropped blocks, so that it does not restore them.
+	healAfterShed = time.Minute
+)
+
+// restorer is implemented by translators that support healing.
+type restorer interface {
+	Restore(translate.Chain, func(uint64) indexer.TierMask) translate.Outcome
+}
+
+// Loop is what the slots of one loop share.
+type Loop struct {
+	Healer *Healer
+	Seed   string         // PYTHONHASHSEED of the workers that are registered without one
+	chain  ancestry.Chain // buffer for the chain that is being healed
+}
+
+// Slot is the healing state of one incarnation.
+type Slot struct {
+	*write.Slot
+	Loop *Loop
+	// The engine has announced EAGLE pages, and a cache group with Mamba state. Both affect its hashes.
+	Bigram, Recurrent bool
+
+	until    time.Time        // when healing ends; zero = not healing
+	restored bool             // see Restored
+	lora     bool             // the latest orphan has an adapter
+	noPrefix bool             // the engine's hashes do not cover the prefix, so healing is impossible
+	scheme   ancestry.Schemes // hash schemes that have resolved a chain of this engine; 0 = none yet
+	proofs   []proof          // proofs whose chain is still unknown, oldest first
+	removals []uint64         // hashes removed from the device since the oldest proof
+	version  uint64           // the directory's version when the proofs were last tried
+	prompts  uint64           // the healer's count of the group's prompts when healing began
+	pool     pooled           // used only for a Mooncake pool
+}
+
+// Active reports whether the slot is healing, and so needs every Tick.
+func (sl *Slot) Active() bool { return !sl.until.IsZero() }
+
+// Restored reports whether healing may have claimed blocks since the previous call.
+func (sl *Slot) Restored() (restored bool) {
+	restored, sl.restored = sl.restored, false
+	return restored
+}
+
+// DropProofs must be called if removals may have been lost.
+func (sl *Slot) DropProofs() { sl.proofs = nil }
+
+func (sl *Slot) group() indexer.GroupID { return indexer.GroupID(sl.Source.Group.ID) }
+
+// proof is evidence that the chain ending in parent was on the device. Slot.removals[since:] lists the
+// hashes that have been removed since then.
+type proof struct {
+	parent     uint64 // engine hash of the chain's last block
+	lora, salt uint64 // namespace hashes; salt 0 = the event names none
+	since      int
+}
+
+// Start starts or prolongs healing.
+func (sl *Slot) Start(now time.Time) {
+	began := !sl.Active()
+	sl.until = now.Add(healFor)
+	if began {
+		sl.prompts = sl.Loop.Healer.promptsOf(sl.group())
+		sl.requestChains(now)
+	}
+}
+
+// Effect says what the translator did with an event's blocks: it stored, claimed or orphaned some, it orphaned
+// some, and it did not know some.
+type Effect struct{ Stored, Orphaned, Unknown bool }
+
+// Observe updates healing after an event was translated. pool is true if the engine is a Mooncake master.
+func (sl *Slot) Observe(ev *engine.Event, effect Effect, pool bool, now time.Time) {
+	if pool || ev.Backend != "" {
+		sl.poolEvent(ev, now)
+	}
+	switch {
+	case ev.Kind == engine.Cleared && ev.Tier.Mask().Has(indexer.Device):
+		sl.proofs, sl.removals, sl.Emptied = nil, nil, true
+	case !sl.Active() && !effect.Orphaned || !sl.MissedBatches() && sl.Complete():
+	case ev.Tier != indexer.Device || sl.WindowOnly(): // a window-only chain does not prove residency; see PlaceWindow
+	case ev.Kind == engine.Removed:
+		if effect.Unknown {
+			sl.Start(now)
+		}
+		sl.noteRemoval(ev.Hashes)
+	case effect.Stored && provesAncestors(ev):
+		sl.healStore(ev, effect.Orphaned, now)
+	}
+}
+
+// provesAncestors reports whether a store proves that its ancestors are resident. Stores of window and
+// state-space groups do not, because those groups free blocks of running requests.
+func provesAncestors(ev *engine.Event) bool {
+	full, known := ev.SpecKind.PrefixIndexable()
+	return ev.HasParent && !ev.Placeholder && (full || !known)
+}
+
+// newProof returns a proof, valid from now, for the chain that ends in last, in the namespace of ev.
+func (sl *Slot) newProof(last uint64, ev *engine.Event) proof {
+	p := proof{parent: last, since: len(sl.removals)}
+	p.lora, p.salt = blockhash.Namespace(cmp.Or(sl.Lora(ev), sl.Reg.Lora), ev.Salt)
+	return p
+}
+
+// keep saves a proof until the directory knows its chain. It replaces an older proof of the same chain.
+func (sl *Slot) keep(p proof) {
+	sl.proofs = slices.DeleteFunc(sl.proofs, func(o proof) bool { return o.parent == p.parent })
+	if len(sl.proofs) == maxProofs {
+		sl.proofs = slices.Delete(sl.proofs, 0, 1)
+	}
+	sl.proofs = append(sl.proofs, p)
+}
+
+// healStore claims the ancestors of a store, or saves the proof if the store is an orphan with an unknown chain.
+func (sl *Slot) healStore(ev *engine.Event, orphaned bool, now time.Time) {
+	p := sl.newProof(ev.Parent, ev)
+	if orphaned {
+		sl.lora = ev.LoraName != "" || ev.LoraID != 0
+		sl.noPrefix = sl.noPrefix || ancestry.IgnoresPrefix(ev.Hashes[0], ev.Tokens[:ev.BlockSize])
+	}
+	if !sl.restore(p, now) && orphaned && sl.Tr.Lookup(p.parent) == translate.HashUnknown {
+		sl.keep(p)
+	}
+	if orphaned {
+		sl.Start(now)
+	}
+}
+
+// noteRemoval records device removals, so that saved proofs do not restore the removed blocks.
+func (sl *Slot) noteRemoval(hashes []uint64) {
+	if len(sl.proofs) == 0 || len(hashes) > maxRemovals/2 {
+		sl.proofs, sl.removals = sl.proofs[:0], sl.removals[:0]
+		return
+	}
+	sl.removals = append(sl.removals, hashes...)
+	if len(sl.removals) <= maxRemovals {
+		return
+	}
+	const drop = maxRemovals / 2
+	sl.removals = slices.Delete(sl.removals, 0, drop)
+	sl.proofs = slices.DeleteFunc(sl.proofs, func(p proof) bool { return p.since < drop })
+	for i := range sl.proofs {
+		sl.proofs[i].since -= drop
+	}
+}
+
+func (sl *Slot) scope(lora uint64) ancestry.Scope {
+	_, salt := blockhash.Namespace("", sl.Reg.Salt)
+	return ancestry.NewScope(sl.group(), lora, salt)
+}
+
+func (sl *Slot) mayRestore(now time.Time) bool {
+	_, ok := sl.Tr.(restorer)
+	return ok && !sl.Inheriting() && sl.Phase == transfer.Active && !sl.noPrefix && now.Sub(sl.ShedAt) > healAfterShed
+}
+
+// restore claims the blocks of a proof's chain that have not been removed since. It returns false if the chain
+// is unknown or the slot may not heal now. The caller must have begun a translator batch.
+func (sl *Slot) restore(p proof, now time.Time) bool {
+	l := sl.Loop
+	if !sl.mayRestore(now) || !l.Healer.chains.Resolve(ancestry.Key{Scope: sl.scope(p.lora), Hash: p.parent}, &l.chain) {
+		return false
+	}
+	if p.salt != 0 && p.salt != l.chain.Salt {
+		return false
+	}
+	removed := make(map[uint64]bool)
+	for _, h := range sl.removals[p.since:] {
+		removed[h] = true
+	}
+	sl.restoreChain(p.lora, func(h uint64) indexer.TierMask {
+		if removed[h] {
+			return 0
+		}
+		return indexer.Device.Mask()
+	})
+	return true
+}
+
+// restoreChain claims each block of Loop.chain in the tiers that proved returns for its hash.
+func (sl *Slot) restoreChain(lora uint64, proved func(uint64) indexer.TierMask) {
+	c := &sl.Loop.chain
+	out := sl.Tr.(restorer).Restore(translate.Chain{Engines: c.Engines, Locals: c.Locals, Lora: lora, Salt: c.Salt}, proved)
+	sl.scheme |= c.Scheme
+	sl.N.Healed += uint64(out.Stored + out.Claimed)
+	sl.N.Attached += uint64(out.Attached)
+	sl.N.Uncredited += uint64(out.Uncredited)
+	sl.N.Shed += uint64(out.Shed)
+	sl.restored = true
+}
+
+// Tick applies proofs whose chains have become known.
+func (sl *Slot) Tick(now time.Time) {
+	l := sl.Loop
+	if !sl.Active() {
+		return
+	}
+	if now.After(sl.until) && len(sl.pool.unresolved) == 0 {
+		sl.until, sl.proofs, sl.removals = time.Time{}, nil, nil
+		return
+	}
+	sl.requestChains(now)
+	if !sl.mayRestore(now) {
+		return
+	}
+	sl.tickPool()
+	version := l.Healer.chains.Version()
+	if version == sl.version || sl.Exhausted() {
+		return
+	}
+	sl.version = version
+	known := func(p proof) bool {
+		return l.Healer.chains.Has(ancestry.Key{Scope: sl.scope(p.lora), Hash: p.parent})
+	}
+	if slices.ContainsFunc(sl.proofs, known) {
+		sl.BeginSynthetic()
+		sl.proofs = slices.DeleteFunc(sl.proofs, func(p proof) bool { return sl.restore(p, now) })
+		sl.Flush()
+		sl.restored = true
+	}
+}
+
+func (sl *Slot) hashProfile() ancestry.Profile {
+	return ancestry.Profile{
+		Group: sl.group(), BlockSize: int(sl.Source.Group.BlockSize), Salt: sl.Reg.Salt,
+		Seed: cmp.Or(sl.Reg.HashSeed, sl.Loop.Seed), Continued: sl.Recurrent && sl.WindowOnly(),
+	}
+}
+
+// requestChains requests the chains that the slot lacks from the healer. A request expires unless repeated.
+func (sl *Slot) requestChains(now time.Time) {
+	if sl.noPrefix {
+		return
+	}
+	r := chainRequest{
+		at: now, incarnation: sl.Reg.Life, slot: sl.Reg.Slot, schemes: cmp.Or(sl.scheme, ancestry.AllSchemes),
+		profile: sl.hashProfile(), wanted: sl.wantedByPool(),
+	}
+	if !sl.Bigram {
+		r.schemes &^= ancestry.SGLangBigram
+	}
+	for _, p := range sl.proofs {
+		r.wanted = append(r.wanted, ancestry.Key{Scope: sl.scope(p.lora), Hash: p.parent})
+	}
+	sl.Loop.Healer.request(sl.Slot, r)
+}
+
+// Unhealed explains why the slot's orphans or pooled hashes are unresolved, and suggests a remedy.
+func (sl *Slot) Unhealed(now time.Time) string {
+	resend := `send each system prompt to a vLLM worker once with "vllm_xargs":{"kv_cache_report_mode":"full"}`
+	if sl.Reg.NoFullReports { // a report would be counted as a further physical copy
+		resend = "clear the engine's prefix cache"
+	}
+	remedy := ", or " + resend
+	if len(sl.pool.unresolved) > 0 {
+		remedy = ""
+	}
+	switch {
+	case len(sl.pool.unresolved) == 0 && !sl.MissedBatches() && sl.Complete() && !sl.WindowOnly():
+		return "no batch is known to be missing, so nothing is healed; " + resend
+	case sl.noPrefix:
+		return "the engine's hashes do not cover the prefix; upgrade the engine or clear its prefix cache"
+	case now.Sub(sl.ShedAt) <= healAfterShed:
+		return "healing is suspended while blocks are dropped for --memory-limit; raise the limit"
+	case sl.lora:
+		return "the hashes of LoRA blocks cannot be recomputed and no other worker holds them; " + resend
+	case sl.scheme != 0:
+		return "no query has contained these prefixes yet; they heal with the next one"
+	case sl.Loop.Healer.promptsOf(sl.group()) == sl.prompts:
+		return "no other worker holds these hashes and no query with token_ids has arrived; query such a prompt by its tokens" + remedy
+	}
+	return "no other worker holds these hashes and hashing the queried tokens does not reproduce them; if the engine sets PYTHONHASHSEED, pass its value as --engine-hash-seed" + remedy
+}

@@ -1,0 +1,140 @@
+package write
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// Cursor is ingest.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
+// note: slot state as of that batch that a dump does not contain. The note is either unsound, or the indexed
+// cache group's number plus 1, with the flag missed.
+type Cursor struct {
+	Group                          indexer.GroupID
+	Slot                           indexer.Slot
+	Life, Tenure, Sequence, Digest uint64
+}
+
+const (
+	unsound = 0xffff // no other ingest node may continue the incarnation
+	missed  = 0x8000 // the slot is not complete; a successor that runs protocol 7 heals only then
+)
+
+// Unsound reports whether no other ingest node may continue the incarnation.
+func (c Cursor) Unsound() bool { return uint16(c.Digest) == unsound }
+
+// Missed reports whether the slot was not Complete.
+func (c Cursor) Missed() bool { return c.Digest&missed != 0 }
+
+// CacheGroup returns the indexed cache group, or -1 if none was chosen.
+func (c Cursor) CacheGroup() int64 { return int64(uint16(c.Digest)&^missed) - 1 }
+
+// note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
+func (s *Slot) note(group int64, sound bool) uint16 {
+	switch {
+	case !sound || s.sent.voided || s.Degraded != "" || group >= missed-2:
+		return unsound
+	case !s.Complete():
+		return missed | uint16(group+1)
+	}
+	return uint16(group + 1)
+}
+
+// Continuable reports whether a successor can rebuild the slot's state from its replicas.
+func (s *Slot) Continuable(group int64) bool {
+	return s.Heir != nil && s.note(group, s.Heir.Sound()) != unsound
+}
+
+// sentCursor records which Cursor of an incarnation was last sent to the owners.
+type sentCursor struct {
+	next    uint64    // batch number of the latest Cursor plus 1; 0 = none
+	voided  bool      // an unsound Cursor was sent, so no other node may continue the incarnation
+	at, due time.Time // when sendCursor last sent a Cursor, and when TickCursor next calls it
+}
+
+// resendIntervals is the number of CursorEvery intervals after which an unchanged cursor is resent.
+// Owners that were added in the meantime do not have it yet.
+const resendIntervals = 10
+
+// CursorSent reports whether the owners were sent the cursor of the slot's stream.
+func (s *Slot) CursorSent() bool { return s.Stream.Cursor.Set && s.sent.next == s.Stream.Cursor.Seq+1 }
+
+// TickCursor sends the slot's cursor to the owners if it has changed or is due to be resent.
+func (s *Slot) TickCursor(now time.Time, seen *sequence.Digests, group int64) {
+	if !now.Before(s.sent.due) {
+		s.sent.due = now.Add(s.Out.CursorEvery)
+		s.sendCursor(now, seen, group)
+	}
+}
+
+// FinalCursor sends the cursor at which a handover has stopped the stream. It is exact unless the successor is to
+// replay orphans.
+func (s *Slot) FinalCursor(now time.Time, seen *sequence.Digests, group int64, replaysOrphans bool) {
+	s.sent.next = 0
+	if c := s.Stream.Cursor; replaysOrphans {
+		s.sendCursor(now, seen, group)
+	} else if c.Set && !c.Inherited && s.Phase == transfer.Active {
+		s.send(indexer.Sequence(c.Seq, 0), c.Digest, s.note(group, true))
+	}
+}
+
+// sendCursor keeps the cursor before the batch that brought the oldest orphan, as long as seen has that earlier
+// batch, because dumps do not contain orphans. A successor that replays from there receives them again (rule N9).
+// Partitions that are further ahead skip those batches (rule T4).
+func (s *Slot) sendCursor(now time.Time, seen *sequence.Digests, group int64) {
+	st := s.Stream
+	if s.Out.Cursor == nil || s.Heir == nil || s.Phase != transfer.Active || s.Inheriting() || st == nil || !st.Cursor.Set || st.Cursor.Inherited || st.Phase == sequence.Conflicted {
+		return
+	}
+	seq, digest := st.Cursor.Seq, st.Cursor.Digest
+	if at, waits := s.Heir.Orphaned(); waits {
+		first := uint64(indexer.LastBatch(at))
+		if d, ok := seen.Get(first - 1); ok && first > 0 && first <= seq {
+			seq, digest = first-1, d
+		}
+	}
+	if seq+1 != s.sent.next || now.Sub(s.sent.at) >= resendIntervals*s.Out.CursorEvery {
+		s.sent.next, s.sent.at = seq+1, now
+		s.send(indexer.Sequence(seq, 0), digest, s.note(group, s.Heir.Sound() && !s.Short()))
+	}
+}
+
+// void sends an unsound cursor, so that no other ingest node continues this incarnation. It must precede
+// any frame that makes the incarnation unsound.
+func (s *Slot) void(at uint64) {
+	s.sent.voided = true
+	s.send(at, 0, unsound)
+}
+
+func (s *Slot) send(at, digest uint64, note uint16) {
+	if s.Out.Cursor != nil {
+		s.Out.Cursor(Cursor{indexer.GroupID(s.Source.Group.ID), indexer.Slot(s.Reg.Slot), s.Reg.Life, s.Epoch, at, digest&^0xffff | uint64(note)})
+	}
+}
+
+// Acknowledged tracks the latest batch of an incarnation that all owners have applied (invariant I5). It
+// waits for one batch at a time.
+type Acknowledged struct {
+	Has    bool   // Seq is set
+	Seq    uint64 // the latest acknowledged batch
+	behind bool   // a batch newer than next has been applied here
+	// While Waits is true, batch next is acknowledged once the writer's Applied count reaches mark.
+	Waits      bool
+	next, mark uint64
+}
+
+// TickAcknowledged completes the pending acknowledgement if possible, and reports that. It then waits for the
+// latest batch.
+func (s *Slot) TickAcknowledged(w indexer.Writer) (advanced bool) {
+	a := &s.Acked
+	advanced = a.Waits && w.Applied() >= a.mark
+	if advanced {
+		a.Has, a.Seq, a.Waits = true, a.next, false
+	}
+	if !a.Waits && a.behind && s.Phase.Writes() {
+		a.Waits, a.behind, a.next, a.mark = true, false, s.Seq, w.Written()
+	}
+	return advanced
+}

@@ -1,0 +1,200 @@
+// Package write is the last stage of an event's path. A Slot holds the translator of one rank, writes its frames
+// at increasing applied positions, and records what the index may lack of the engine's cache. It also sends the
+// owners the cursor that a successor needs. One loop goroutine uses an Output and all its slots.
+package write
+
+import (
+	"log/slog"
+	"strconv"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/ingest/status"
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport/engine"
+)
+
+// Output is the destination of a loop's frames and cursors.
+type Output struct {
+	Emit        func(indexer.Frame) error
+	Cursor      func(Cursor) // nil = no other node continues a slot
+	CursorEvery time.Duration
+	Log         *slog.Logger
+	Err         error // the first one of Emit: the index is closed or broken
+}
+
+// Slot is the indexed content of one rank, across its incarnations.
+type Slot struct {
+	Out    *Output
+	Source *catalog.Source    // in the latest view
+	Epoch  uint64             // the source's assignment epoch
+	Stream *sequence.Stream   // read-only; nil until the engine has pushed something
+	Reg    catalog.Rank       // the rank in the latest view; Life 0 = no slot ID yet
+	Phase  transfer.SlotPhase // changed only by ingest's slot.become
+	Incarnation
+
+	N      status.RankCounters
+	HasSeq bool      // Seq is set
+	Missed bool      // batches were lost to this slot alone, or possibly before its failover
+	Seq    uint64    // the latest batch
+	since  uint64    // synthetic batches since that batch
+	ShedAt time.Time // when a memory limit last dropped blocks
+}
+
+// Incarnation is the part of a Slot that is replaced when it begins or inherits an incarnation.
+type Incarnation struct {
+	Tr       translate.Interface // nil before adoption and once cleared
+	Heir     translate.Heir      // Tr, or nil if it cannot be inherited
+	Full     FullTranslator      // Tr, or nil if it lacks these methods
+	Used     bool                // the incarnation has seen events, so it may hold blocks
+	Exact    bool                // it was inherited from a complete slot
+	Emptied  bool                // the engine cleared its device after the missed batches
+	Degraded string              // why the blocks may differ from the engine's; "" = not degraded
+	Acked    Acknowledged
+	sent     sentCursor
+}
+
+// FullTranslator has the methods of *translate.Translator that translate.Interface lacks. With a translator
+// that does not implement it, ingest indexes only the full-attention group and recognizes no full reports.
+type FullTranslator interface {
+	MayBeReport(engines []uint64, missed bool) bool
+	Complete() bool
+	Hybrid() (hybrid, pathOnly bool)
+	SetHybrid(pathOnly bool)
+	AddGroup(translate.Group) bool
+	Group(id uint16) (translate.Group, bool)
+	StoreGroup(id uint16, tier indexer.Tier, engines []uint64, count translate.Counting) translate.Outcome
+	PlacePieces(id uint16, parent uint64, engines []uint64)
+	RemoveGroup(id uint16, tier indexer.Tier, engines []uint64) translate.Outcome
+}
+
+var _ FullTranslator = (*translate.Translator)(nil)
+
+// SetTranslator closes the slot's translator, without changing the index, and replaces it. tr may be nil.
+func (s *Slot) SetTranslator(tr translate.Interface) {
+	if c, ok := s.Tr.(interface{ Close() }); ok {
+		c.Close()
+	}
+	s.Tr = tr
+	s.Heir, _ = tr.(translate.Heir)
+	s.Full, _ = tr.(FullTranslator)
+}
+
+// Advance makes seq the slot's latest batch.
+func (s *Slot) Advance(seq uint64) { s.HasSeq, s.Seq, s.since, s.Acked.behind = true, seq, 0, true }
+
+// position returns the applied position of the latest batch, which may be synthetic.
+func (s *Slot) position() uint64 {
+	if !s.HasSeq {
+		return 0
+	}
+	return indexer.Sequence(s.Seq, s.since)
+}
+
+// Begin begins the translation of the latest batch.
+func (s *Slot) Begin() {
+	s.Used = true
+	s.Tr.Begin(s.position())
+}
+
+// End writes the frames of the latest batch. If the batch has made the translator unsound, the incarnation is
+// voided first, so that no owner has those frames without the unsound cursor.
+func (s *Slot) End() {
+	if s.Heir != nil && !s.sent.voided && !s.Heir.Sound() {
+		s.void(indexer.Sequence(s.Seq-1, 0))
+	}
+	s.Flush()
+}
+
+// Flush ends the translator's batch and writes its frames.
+func (s *Slot) Flush() {
+	if err := s.Tr.End(s.Out.Emit); err != nil && s.Out.Err == nil {
+		s.Out.Err = err
+		s.Out.Log.Error("writing frames failed", "error", err)
+	}
+}
+
+// BeginSynthetic begins a batch of changes that no engine batch caused, such as shedding and healing. Flush ends
+// it. Each such batch gets its own applied position, until the slot is Exhausted.
+func (s *Slot) BeginSynthetic() {
+	if s.Exhausted() {
+		s.void(s.position()) // replicas with different content may now have the same applied position
+	} else {
+		s.since++
+	}
+	s.Tr.Begin(s.position())
+}
+
+// Exhausted reports whether no applied position is left before the engine's next batch.
+func (s *Slot) Exhausted() bool { return s.since == indexer.MaxSince }
+
+// Inheriting reports whether the slot replays batches that owners already have. A synthetic batch has no valid
+// applied position then.
+func (s *Slot) Inheriting() bool { return s.Heir != nil && s.Heir.Inheriting() }
+
+// Wipe clears the slot's blocks in the index and closes its translator.
+func (s *Slot) Wipe() {
+	if s.Tr == nil {
+		return
+	}
+	if s.Heir != nil {
+		s.Heir.Disinherit()
+		s.void(s.position())
+	}
+	s.Tr.Begin(s.position())
+	s.Tr.Clear(indexer.AllTiers)
+	s.Flush()
+	s.SetTranslator(nil)
+	s.Used = false
+}
+
+// Degrade marks the slot's blocks as possibly different from the engine's, and reports whether that is new.
+func (s *Slot) Degrade(why string) bool {
+	s.Emptied = false
+	if !s.Used || s.Degraded != "" {
+		return false
+	}
+	s.N.Degraded++
+	s.Degraded = why
+	s.void(s.position())
+	return true
+}
+
+// Short reports whether the slot's stream began late and may still start over to replay older batches. Only
+// a handover can pass that state on, so a failover must not continue the slot.
+func (s *Slot) Short() bool { return s.Stream != nil && s.Stream.Provisional() }
+
+// MissedBatches reports whether the engine may hold blocks whose stores this incarnation never saw. It is
+// conservative: it is also true for an inherited incarnation.
+func (s *Slot) MissedBatches() bool {
+	return (s.Missed || s.Stream != nil && s.Stream.Missed()) && !s.Emptied
+}
+
+// MissedStores reports whether the engine may hold blocks that no ingest node of this
+// incarnation has indexed. Unlike MissedBatches, it is false after an exact failover.
+func (s *Slot) MissedStores() bool {
+	return s.MissedBatches() && !s.Exact || s.Degraded != "" || s.Short()
+}
+
+// Complete reports whether the index has every physical copy of a block that the engine holds.
+func (s *Slot) Complete() bool { return !s.MissedStores() && (s.Full == nil || s.Full.Complete()) }
+
+// WindowOnly reports whether the model has no full-attention group.
+func (s *Slot) WindowOnly() (only bool) {
+	if s.Full != nil {
+		_, only = s.Full.Hybrid()
+	}
+	return only
+}
+
+// Lora returns the adapter that an event names. One that is known only by the engine's numeric ID gets a namespace
+// that no query can name, which keeps its blocks apart from those of the base model.
+func (s *Slot) Lora(ev *engine.Event) string {
+	if ev.LoraName == "" && ev.LoraID != 0 && s.Reg.Lora == "" {
+		return "\x00lora_id:" + strconv.FormatInt(ev.LoraID, 10)
+	}
+	return ev.LoraName
+}
