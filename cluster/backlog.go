@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 )
 
 // Backlog reports that a node has not applied some engine events in time, so scores may be outdated.
@@ -20,13 +21,15 @@ type Backlog struct {
 	// Cause and Paused are those of ingest.Behind. Release 0.4 reports neither.
 	Cause  ingest.Cause
 	Paused int
+	// Workers is that of ingest.Behind. If it is empty, any worker that Node ingests may be late.
+	Workers admission.WorkerSet `msgpack:",omitempty"`
 }
 
 // AppendBacklogs appends the backlogs of the streams that this node ingests.
 func (n *Node) AppendBacklogs(dst []Backlog, now time.Time) []Backlog {
 	var buffer [4]ingest.Behind
 	for _, b := range n.Ingest().AppendBehind(buffer[:0], now) {
-		dst = append(dst, Backlog{Node: n.cfg.Name, Age: now.Sub(b.Since), Streams: b.Streams, Group: uint32(b.Group), Instance: b.Instance, Cause: b.Cause, Paused: b.Paused})
+		dst = append(dst, Backlog{Node: n.cfg.Name, Age: now.Sub(b.Since), Streams: b.Streams, Group: uint32(b.Group), Instance: b.Instance, Cause: b.Cause, Paused: b.Paused, Workers: b.Workers})
 	}
 	return dst
 }

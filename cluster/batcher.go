@@ -83,7 +83,7 @@ func (b *batcher) flush(ctx context.Context) {
 		}
 		b.proposeBatch(ctx, all)
 		switch {
-		case b.load != nil && b.load.Overloaded():
+		case b.load != nil && b.load.Pressure().Shared:
 			time.Sleep(overloadDelay)
 		case n >= burstSize:
 			time.Sleep(burstDelay)

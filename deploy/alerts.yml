@@ -74,7 +74,7 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}"
-          description: "A full node falls behind the engines. Add nodes, or follow the remedy in kvcluster status."
+          description: "A full node falls behind the engines. Follow the remedy in kvcluster status."
       - alert: KVClusterEventsOutOfBalance
         # Uneven events do no harm while every node is mostly idle.
         expr: max by (job) (kvcluster_event_balance_ratio and on (job) max by (job) (kvcluster_utilization_ratio) > 0.4) > 1.5
@@ -125,7 +125,15 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is up to {{ $value | humanizeDuration }} behind the engines"
-          description: "Scores are outdated and responses are partial. Give the node more CPU, raise --loops and --lanes, or add nodes."
+          description: "Scores are outdated and responses are partial. kvcluster status names the cause, and says whether more nodes would help."
+      - alert: KVClusterNodeQuarantined
+        # Every node reports it, because the slow one may not be scraped.
+        expr: max by (job, member, cause) (kvcluster_member_quarantined) > 0
+        for: 30s
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.member }} is quarantined because of its {{ $labels.cause }}"
+          description: "The other nodes have its work, so more nodes are not needed. Check that machine. It returns by itself in steps."
       - alert: KVClusterIndexStalled
         expr: kvcluster_index_stalled == 1
         for: 1m
@@ -176,7 +184,7 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "events take {{ $value | humanizeDuration }} from the engine to the index (p99)"
-          description: "Scores reflect stores and evictions that much later. Clock skew on a worker also shows here."
+          description: "Scores reflect stores and evictions that much later. A constant skew of a worker's clock does not count."
 
   - name: kvcluster-index
     rules:

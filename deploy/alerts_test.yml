@@ -183,6 +183,16 @@ tests:
         eval_time: 8m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterBehind", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterNodeQuarantined
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_member_quarantined{instance="n1", job="kvcluster", member="n2", cause="network"}', values: _x11 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterNodeQuarantined 'ALERTS{alertname="KVClusterNodeQuarantined", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterNodeQuarantined
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterNodeQuarantined", alertstate="firing", severity="warn", job="kvcluster", member="n2", cause="network"}', value: 1}
   - name: KVClusterIndexStalled
     interval: 30s
     input_series:

@@ -588,6 +588,7 @@ components:
         free_bytes: {type: integer}
         low: {type: boolean}
         full: {type: boolean, description: Raft entries cannot be stored}
+        stalled: {type: boolean, description: A write of the Raft log makes no progress}
         damaged_snapshot: {type: string, description: Path of a snapshot that was discarded at a start in the last 10 minutes}
     Explanation:
       type: object
@@ -702,8 +703,15 @@ components:
         address: {type: string}
         http: {type: string}
         role: {type: string, description: "leader, voter, follower (a non-voter) or unknown"}
-        phase: {type: string, description: "active, leaving, joining, refused or stuck"}
-        reason: {type: string, description: Why it is refused or stuck}
+        phase: {type: string, description: "active, leaving, joining, refused, stuck, quarantined or returning"}
+        reason: {type: string, description: Explains the last four phases}
+        quarantine:
+          type: object
+          description: Present while the leader limits the work of a member that was slow
+          required: [cause, share]
+          properties:
+            cause: {type: string, description: "cpu, network or disk"}
+            share: {type: number, description: The part of its share of the streams that it may have}
         alive: {type: boolean}
         since_seconds: {type: integer, description: Since alive last changed; 0 if unknown}
         boot: {type: string, description: "Hexadecimal, because JSON numbers lose bits"}

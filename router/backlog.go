@@ -11,6 +11,19 @@ type Backlog struct {
 	api.Backlog
 	// Group is the index group of the streams. It is valid only if Streams is not 0.
 	Group uint32
+	// Scope tells which workers the late streams belong to; nil = any.
+	Scope BacklogScope
+}
+
+// BacklogScope narrows a Backlog of streams.
+type BacklogScope interface {
+	// Delays reports whether the backlog can include events of one of the workers.
+	Delays(instances []string) bool
+}
+
+// replicaReader is a Searcher that knows whose replicas its request has used.
+type replicaReader interface {
+	ReadFrom(node string) bool
 }
 
 // Backlogs is a Cluster that knows which of its nodes are behind.
@@ -27,12 +40,13 @@ func (r *Router) backlogs() []Backlog {
 }
 
 // begin starts a request of s on an index group. It records backlogs before the read, because they may end
-// before the response. A backlog marks the response whichever ranks it credits, because the unapplied events
-// include stores.
-func (c *call) begin(s *searcher, group uint32) {
+// before the response. A backlog of a candidate marks the response whichever ranks it credits, because the unapplied
+// events include stores.
+func (c *call) begin(s *searcher, group uint32, l *limits) {
 	for _, b := range c.router.backlogs() {
-		if (b.Streams == 0 || b.Group == group) && len(s.behind.backlogs) < maxBehind {
-			s.behind.backlogs = append(s.behind.backlogs, describeBacklog(b.Backlog))
+		spared := l.restricted && !b.Replicas && b.Scope != nil && !b.Scope.Delays(l.candidates)
+		if (b.Streams == 0 || b.Group == group) && !spared {
+			s.behind.backlogs = append(s.behind.backlogs, b.Backlog)
 		}
 	}
 	if losses, ok := c.router.cluster.(Losses); ok {

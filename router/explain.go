@@ -57,7 +57,7 @@ func (c *call) explain(q *request, p prompt) error {
 		return err
 	}
 	c.search = s
-	c.begin(s, g.ID)
+	c.begin(s, g.ID, &limits{restricted: true, candidates: []string{w.Instance}})
 	e := r.explanation(s, g, w, rank, p)
 	if rank.Standing != catalog.Current && e.walk != (depths{}) {
 		s.behind.add(w.Instance, rank.Rank, rank.Standing)

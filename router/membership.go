@@ -14,11 +14,13 @@ type MemberStatus struct {
 	HTTP    string // address of its API
 	// Role is its Raft role: "leader", "voter", "follower" (a non-voter) or "unknown".
 	Role string
-	// Phase is "active", "leaving", "joining" (not yet in the Raft log), "refused" (not admitted), or "stuck"
-	// (visible in gossip but not participating).
+	// Phase is "active", "leaving", "joining" (not yet in the Raft log), "refused" (not admitted), "stuck"
+	// (visible in gossip but not participating), "quarantined", or "returning" from a quarantine.
 	Phase string
-	// Reason explains the phases "refused" and "stuck".
+	// Reason explains the last four phases.
 	Reason string
+	// Quarantine is zero unless the leader limits its work.
+	Quarantine api.Quarantine
 	// Alive is its liveness according to gossip. Since is how long it has been in that state; 0 = unknown.
 	Alive   bool
 	Since   time.Duration
@@ -99,7 +101,8 @@ type PeerTraffic struct {
 
 // DiskStatus describes the file system of a node's data directory.
 type DiskStatus struct {
-	Free int64 // available bytes; 0 unless Known
+	Stalled bool  // a write of the Raft log makes no progress
+	Free    int64 // available bytes; 0 unless Known
 	// Low is set if space is so short that this node avoids leadership while another node can lead.
 	Low   bool
 	Known bool

@@ -115,7 +115,7 @@ func (c *call) respondScores(p prompt) error {
 		return err
 	}
 	c.search, s.scoring = s, c
-	c.begin(s, g.ID)
+	c.begin(s, g.ID, &p.limits)
 	found := r.search(s, g, p)
 	if q.dialect != dynamo {
 		return c.respondMooncake(s, &found, &p.limits)
@@ -151,7 +151,7 @@ func (c *call) completeWith(s *searcher, hinted bool) (Completeness, error) {
 		c.router.metrics.refused.Inc()
 		return m, err
 	}
-	s.behind.mark(&m)
+	s.behind.mark(&m, s.Searcher)
 	c.router.metrics.countResponse(m)
 	m.Stale = m.Stale || hinted // not in the metric, whose alert means an outdated shard map
 	c.announce(m)

@@ -23,7 +23,7 @@ const maxBehind = 16
 type behind struct {
 	named    []laggard      // at most maxBehind
 	more     bool           // further ranks were omitted
-	backlogs []string       // entries of Missing; see call.begin
+	backlogs []api.Backlog  // see call.begin
 	lost     api.EventsLost // of the whole group, because a cleared rank may not be credited at all
 }
 
@@ -49,10 +49,13 @@ func (b *behind) add(instance string, rank uint32, standing catalog.Standing) {
 func (b *behind) reset() { *b = behind{named: b.named[:0]} }
 
 // mark makes a response partial and names the ranks. Lost events alone do not make it partial.
-func (b *behind) mark(m *Completeness) {
+func (b *behind) mark(m *Completeness, s Searcher) {
 	m.EventsLost = b.lost
-	if len(b.backlogs) > 0 {
-		m.Partial, m.Missing = true, append(m.Missing, b.backlogs...)
+	listed := 0
+	for _, x := range b.backlogs {
+		if reader, knows := s.(replicaReader); listed < maxBehind && (!x.Replicas || !knows || reader.ReadFrom(x.Node)) {
+			m.Partial, m.Missing, listed = true, append(m.Missing, describeBacklog(x)), listed+1
+		}
 	}
 	for _, l := range b.named {
 		m.Partial = true

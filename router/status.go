@@ -100,7 +100,7 @@ func describeCluster(s *ClusterStatus) *api.Cluster {
 		Changes: s.Changes, Grace: uint64(s.Grace.Seconds()), Strangers: s.Strangers, Stalled: s.Stalled, Zones: s.Zones,
 	}
 	if s.Disk.Known {
-		out.Disk = &api.Disk{Free: uint64(max(0, s.Disk.Free)), Low: s.Disk.Low, Full: s.Disk.Full, DamagedSnapshot: s.Disk.DamagedSnapshot}
+		out.Disk = &api.Disk{Free: uint64(max(0, s.Disk.Free)), Low: s.Disk.Low, Full: s.Disk.Full, Stalled: s.Disk.Stalled, DamagedSnapshot: s.Disk.DamagedSnapshot}
 	}
 	return out
 }

@@ -1,5 +1,7 @@
 package transport
 
+import "time"
+
 // FlowSocket is a connecting subscription whose intake can be measured and limited. Its methods must run on the
 // loop, and affect only the current connection.
 type FlowSocket interface {
@@ -26,4 +28,9 @@ type CongestionLoop interface {
 	// SetCongested suspends the fast detection of unreachable hosts, which would close working connections.
 	// Heartbeats still detect them. It must run on the loop.
 	SetCongested(bool)
+}
+
+// Clock is a MeshNetwork with its own clock, as every Loop has. Links then use it instead of the system's.
+type Clock interface {
+	Now() time.Time
 }

@@ -21,6 +21,16 @@ const (
 // often it stopped the process. It charges CPU time, as a cgroup's quota does, so other work on the machine does not
 // reduce the share. Unlike a cgroup, it needs no privileges and leaves nothing behind.
 func (p *Process) Throttle(ctx context.Context, share float64) (stops int) {
+	return p.throttle(ctx, share, maxRepayment)
+}
+
+// Starve is Throttle for a share so small that the process overruns it at every start. It forgives less, so its
+// stops last up to a second.
+func (p *Process) Starve(ctx context.Context, share float64) (stops int) {
+	return p.throttle(ctx, share, time.Duration(share*float64(time.Second)))
+}
+
+func (p *Process) throttle(ctx context.Context, share float64, maxRepayment time.Duration) (stops int) {
 	earned := func(d time.Duration) time.Duration { return time.Duration(float64(d) * share) }
 	var credit time.Duration
 	used, err := p.CPU()

@@ -23,7 +23,7 @@
 // In some schedules, links to a starting node open up to 4 s after gossip and Raft reach it.
 //
 // The schedules of bandwidth.go limit each node's network card, which events, replays, links and Raft share.
-// Gossip does not use it.
+// Gossip does not use it. Those of badnode.go keep nodes slow, hang disks, add distance, and slew and step clocks.
 //
 // One kind of engine holds duplicate copies of a block (duplicates.go). In some schedules engines
 // offload to the host and the disk (offload.go), and one has a sliding window (hybrid.go).
@@ -56,6 +56,7 @@
 //     stream is ingested, all nodes have the same members and view, and every process stops on request.
 //   - Catch-up: once limited cards suffice, every stream becomes current and responses unmarked, while the
 //     engines keep publishing (bandwidth.go).
+//   - Pressure: only a minority is quarantined, and every member returns. Clocks and distance cause no backlog.
 //   - Hygiene: the steps account for all elections, members end with equal numbers of partitions, and a
 //     fault explains every logged error (hygiene.go). A leaked goroutine or a panic fails the test,
 //     because the bubble waits for all goroutines.

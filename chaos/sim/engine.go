@@ -35,7 +35,8 @@ type engine struct {
 	// still waits for the previous run's next sequence number, which the field expected holds.
 	unseen   bool
 	expected uint64
-	frozen   bool      // the network holds back its batches
+	frozen   bool // the network holds back its batches
+	clock    clock
 	enrolled time.Time // when the final checks last registered it
 
 	// published models what an ingest node knows if it has every batch since the last lost one.
@@ -271,7 +272,7 @@ func (e *engine) payload() []byte {
 	if e.hybrid() {
 		e.pending = append(e.groupStores(), e.pending...)
 	}
-	out := encode.Append(nil, e.format, &encode.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Events: e.pending})
+	out := encode.Append(nil, e.format, &encode.Batch{Time: float64(e.clock.Now().UnixMicro()) / 1e6, Events: e.pending})
 	if e.w.cfg.Bandwidth > 0 {
 		out = append(out, make([]byte, batchPadding)...)
 	}

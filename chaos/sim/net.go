@@ -44,6 +44,7 @@ type network struct {
 		deposed     string               // the node that isolate cut off last
 		paused      map[string]time.Time // when each node's pause ends
 		weather     weather
+		distance    time.Duration      // added to every message
 		arrival     map[pair]time.Time // of the last message on a link, to preserve order
 		silentSince map[pair]time.Time // since when no link message can get through
 		known       map[pair]bool      // pairs that connect has set up
@@ -102,7 +103,7 @@ func (n *network) onLink(p pair) []time.Duration {
 
 // delayLocked is how long a message takes, pauses included.
 func (n *network) delayLocked(p pair, now time.Time) time.Duration {
-	d := time.Duration(n.mu.rng.Int64N(int64(n.mu.weather.delay) + 1))
+	d := n.mu.distance + time.Duration(n.mu.rng.Int64N(int64(n.mu.weather.delay)+1))
 	for _, name := range []string{p.from, p.to} {
 		d = max(d, n.mu.paused[name].Sub(now))
 	}
@@ -229,6 +230,12 @@ func (n *network) pauseLeft(name string) time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return time.Until(n.mu.paused[name])
+}
+
+func (n *network) setDistance(d time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.mu.distance = d
 }
 
 func (n *network) setWeather(w weather) {

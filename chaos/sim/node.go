@@ -44,7 +44,9 @@ type node struct {
 	disk      *memory.Disk
 	leaving   bool // a leave has been requested
 	left      bool // it has left, and only a "return" step restarts it
-	diskFull  bool
+	diskFull  bool // or hung
+	starved   bool
+	clock     clock                   // of its links
 	bandwidth int                     // of its card; below Config.Bandwidth during a fault
 	loadTime  time.Duration           // how long its next process takes to open the index
 	removed   atomic.Pointer[process] // the latest process at the time of a removal; the next one gets an empty disk
@@ -160,7 +162,7 @@ func (n *node) start(bootstrap bool) error {
 		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
 		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: w.bounded(p), Logger: logger, Broken: w.cfg.Broken,
 	}, member.Deps{
-		Links: w.net.mem, Network: &p.network, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
+		Links: clockedMesh{w.net.mem, &n.clock}, Network: &p.network, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			time.Sleep(loadTime)
 			wrong := func(problem string) {

@@ -19,6 +19,9 @@ import (
 // the resyncs after it and the linger time of former owners, with a wide margin.
 const quietFor = 90 * time.Second
 
+// maxReturn is the documented ten minutes, scaled like world.stuckAfter.
+const maxReturn = 3 * time.Minute
+
 // finish ends all faults, waits for the cluster to converge, and runs the final checks.
 func (w *world) finish() {
 	w.logf("all faults end")
@@ -30,6 +33,13 @@ func (w *world) finish() {
 	if w.cfg.Room > 0 {
 		w.liftMemoryLimit()
 	}
+	w.awaitAll(maxReturn, func() string {
+		w.revive()
+		if len(w.quarantined) > 0 {
+			return "a member is quarantined" // the wait below reports it
+		}
+		return ""
+	})
 	for _, e := range w.engines {
 		e.random(w.rng)
 		e.addMarkers()
@@ -118,6 +128,9 @@ func (w *world) layoutProblem(v *state.View) string {
 	for _, m := range v.Members {
 		if m.Stuck != "" {
 			return fmt.Sprintf("%s is stuck: %s", m.Name, m.Stuck)
+		}
+		if !m.Quarantine.IsZero() {
+			return fmt.Sprintf("%s is quarantined: %+v", m.Name, m.Quarantine)
 		}
 	}
 	for _, n := range w.up() {

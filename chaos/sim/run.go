@@ -7,25 +7,25 @@ import (
 
 // Counts holds the statistics of one or more schedules.
 type Counts struct {
-	Steps                 map[string]int // by kind
-	Batches, Acknowledged int            // published batches; states acknowledged through markers
-	Believed, Timely      int            // states acknowledged on the ingest node's report; timeliness checks of owners
-	Lives                 int            // incarnations that replaced an earlier one
-	LateLinks             int
-	Asked, None           int64 // queries; those without a response
-	Partial, Stale        int64
-	PartialLate           int64         // partial responses to queries that began after every engine's first acknowledgement
-	Judged, Moving, Rows  int64         // checked responses; those concurrent with writes; those of Moving with a score above 0
-	Full                  int64         // scores with a lower bound above 0
-	Host, Disk            int64         // scores to which that tier had to add blocks
-	Resumed, Cut          int64         // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
-	Striped               int64         // checked responses from striped partitions
-	Jobs, Takeovers       int           // layout changes; stream reassignments
-	Survived, Refused     int           // incarnations that survived a full outage; nodes that rejected a damaged snapshot
-	Shed                  int           // blocks missing at the end because of the memory limit
-	Decided, Undecided    int           // commands in the ledger with and without a response
-	Reads, Vouched        int           // checked read indexes; checked age claims for outdated shard maps
-	Virtual               time.Duration // elapsed virtual time
+	Steps                  map[string]int // by kind
+	Batches, Acknowledged  int            // published batches; states acknowledged through markers
+	Believed, Timely       int            // states acknowledged on the ingest node's report; timeliness checks of owners
+	Lives                  int            // incarnations that replaced an earlier one
+	LateLinks, Quarantines int
+	Asked, None            int64 // queries; those without a response
+	Partial, Stale         int64
+	PartialLate            int64         // partial responses to queries that began after every engine's first acknowledgement
+	Judged, Moving, Rows   int64         // checked responses; those concurrent with writes; those of Moving with a score above 0
+	Full                   int64         // scores with a lower bound above 0
+	Host, Disk             int64         // scores to which that tier had to add blocks
+	Resumed, Cut           int64         // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
+	Striped                int64         // checked responses from striped partitions
+	Jobs, Takeovers        int           // layout changes; stream reassignments
+	Survived, Refused      int           // incarnations that survived a full outage; nodes that rejected a damaged snapshot
+	Shed                   int           // blocks missing at the end because of the memory limit
+	Decided, Undecided     int           // commands in the ledger with and without a response
+	Reads, Vouched         int           // checked read indexes; checked age claims for outdated shard maps
+	Virtual                time.Duration // elapsed virtual time
 }
 
 // Add adds o to c.
@@ -42,6 +42,7 @@ func (c *Counts) Add(o Counts) {
 	c.Timely += o.Timely
 	c.Lives += o.Lives
 	c.LateLinks += o.LateLinks
+	c.Quarantines += o.Quarantines
 	c.Jobs += o.Jobs
 	c.Takeovers += o.Takeovers
 	c.Survived += o.Survived

@@ -73,6 +73,11 @@ var kinds = []struct {
 	{"register anew", 2, (*world).engineRegistersAnew, false}, // the leader may then move another stream for balance
 	{"hand over", 2, (*world).handOver, false},
 	{"slow card", 0, (*world).slowCard, false}, // needs Config.Bandwidth
+	{"starve", 0, (*world).starve, false},      // the same
+	{"hang disk", 0, (*world).hangDisk, false},
+	{"far", 0, (*world).far, true},
+	{"node clock", 0, (*world).nodeClock, true},
+	{"engine clock", 0, (*world).engineClock, true},
 }
 
 // do executes a step.
@@ -154,6 +159,7 @@ func (w *world) restart(n *node) {
 		w.logf("%s starts", n.name)
 	}
 	n.left, n.leaving = false, false
+	n.disk.SetHung(false) // a process could not even start on it
 	if err := n.start(false); err != nil {
 		w.fail("start %s: %v", n.name, err)
 	}
@@ -294,9 +300,10 @@ func (w *world) heal(*Step) {
 	w.healAll()
 }
 
-// healAll ends all persistent faults: network partitions, bad weather, slow cards, slow and full disks, frozen engines.
+// healAll ends all persistent faults: network partitions, bad weather, distance, slow nodes, bad disks, frozen engines.
 func (w *world) healAll() {
 	w.net.heal()
+	w.setDistance(0)
 	for _, e := range w.engines {
 		w.thaw(e)
 	}
@@ -304,7 +311,8 @@ func (w *world) healAll() {
 		n.disk.SetSyncDelay(0)
 		n.disk.SetFileDelay(0)
 		n.disk.SetFull(false)
-		n.diskFull = false
+		n.disk.SetHung(false)
+		n.diskFull, n.starved = false, false
 		n.setBandwidth(w.cfg.Bandwidth)
 	}
 	w.changed()

@@ -58,6 +58,8 @@ type Config struct {
 	Timely bool
 	// Whole forbids partial responses once the streams have started. The schedule must have no failures.
 	Whole bool
+	// Unpressed forbids backlogs and congestion.
+	Unpressed bool
 	// Broken lists the rules to switch off; see member.Config.
 	Broken []string
 	// Log, if set, receives the log lines of the nodes and the driver.
@@ -90,7 +92,9 @@ type world struct {
 	commandsInFlight atomic.Int64         // number of commands in flight
 	given            atomic.Int64         // number of commands in the ledger; the latest command ID
 	memoryLimit      memoryLimit
-	neverStuck       bool // the leader takes no streams from members that are alive in gossip
+	pressureChecked  uint64          // the latest view whose quarantines were checked
+	quarantined      map[string]bool // in that view
+	neverStuck       bool            // the leader takes no streams from members that are alive in gossip
 	// maintenance means that only planned maintenance happens, so staleness bounds every unmarked response.
 	maintenance atomic.Bool
 	counts      Counts
@@ -230,8 +234,10 @@ func (w *world) tick(d time.Duration) {
 	for _, n := range w.nodes {
 		n.reap()
 	}
+	w.stopStarved()
 	w.net.note(w.nodeNames())
 	w.observe()
+	w.checkPressure()
 }
 
 // observe checks the shard maps, records new incarnations, and advances the acknowledged states.
@@ -381,6 +387,7 @@ func (w *world) register(e *engine) {
 func (w *world) end() {
 	w.asks.Wait()
 	for _, n := range w.nodes {
+		n.disk.SetHung(false)
 		if n.process != nil && n.running() {
 			n.shutDown()
 		}

@@ -2,13 +2,12 @@ package control
 
 import (
 	"context"
-	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/plan"
-	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
 const (
@@ -48,14 +47,9 @@ func (c *Control) bypassPartition(ctx context.Context, peers map[string]gossip.P
 	if to == nil {
 		return nil
 	}
-	defer c.deps.Log.Hold()()
-	if _, has := c.awaitStatus(ctx, to, func(st *status) bool { return st.Last >= c.deps.Log.LastIndex() }); !has {
-		return nil
+	err = c.transferTo(ctx, to, servers[to.id], true, slog.LevelWarn, "transferring leadership because Raft does not reach a live member", "member", member)
+	if err != nil {
+		c.lastBypass = time.Now()
 	}
-	c.lastBypass = time.Now()
-	c.log.Warn("transferring leadership because Raft does not reach a live member", "member", member, "to", to.name)
-	if err := c.deps.Log.TransferLeadership(servers[to.id]); err != nil {
-		return err
-	}
-	return fmt.Errorf("%w: given to %s", raftlog.ErrNoLeader, to.name)
+	return err
 }

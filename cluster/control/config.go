@@ -62,7 +62,7 @@ type Config struct {
 	StartGrace time.Duration
 	// StuckAfter is how long a member that is alive in gossip must fail health checks to count as dead,
 	// and how long it must then pass them to recover. The default of 5 s is longer than an election or
-	// a short pause, and shorter than an operator's reaction time.
+	// a short pause, and shorter than an operator's reaction time. The times of a quarantine are multiples of it.
 	StuckAfter time.Duration
 	// Settle is how long rebalancing of replicas waits after a new member is admitted. Default 2 s.
 	Settle time.Duration
@@ -144,9 +144,11 @@ type Deps struct {
 	Unreached func() []string
 	// Intake describes the streams that this node ingests. It may be nil.
 	Intake func() Intake
-	// Slow reports whether a member is alive, and overload explains its late responses. It may be nil.
+	// Behind returns why this node is behind at this moment, or "". It may be nil.
+	Behind func() (cause string)
+	// Slow reports whether a member still sends, and its or this node's pressure explains late responses. It may be nil.
 	Slow func(member string) bool
-	// Congested reports whether messages have recently reached this node late. It may be nil.
+	// Congested reports whether this node is under pressure, so that it accuses no member. It may be nil.
 	Congested func() bool
 	// Weights returns the measured weight of every partition, without blocking. While it returns nil,
 	// replicas are not rebalanced. If Weights itself is nil, all partitions have the same weight.

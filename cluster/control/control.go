@@ -31,11 +31,13 @@ type Control struct {
 	leaving atomic.Bool                // this node's phase was Leaving in the last view that listed it
 	ending  atomic.Bool                // the process is shutting down; set by Drain and HandOver
 	// The fields from tracker to lastAdmissionCheck belong to the goroutine of Run.
-	tracker *tracker    // member health, derived from gossip
-	leader  leaderState // reset whenever this node is not the leader
-	vacancy vacancy     // reset whenever this node is the leader
+	tracker    *tracker    // member health, derived from gossip
+	leader     leaderState // reset whenever this node is not the leader
+	quarantine quarantine
+	vacancy    vacancy // reset whenever this node is the leader
 	// lastTransfer is when this node last tried to transfer leadership. It outlasts a term as leader.
 	lastTransfer       time.Time
+	keptUp             time.Time      // see staysBehind
 	lastBypass         time.Time      // last leadership transfer by bypassPartition
 	lastAdmissionCheck time.Time      // when this node was last a member with a leader, or last sent methodWhy
 	statusRPCs         sync.WaitGroup // background status RPCs; Run waits for them before returning
@@ -66,6 +68,9 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	if deps.Intake == nil {
 		deps.Intake = func() Intake { return Intake{} }
 	}
+	if deps.Behind == nil {
+		deps.Behind = func() string { return "" }
+	}
 	if deps.Congested == nil {
 		deps.Congested = func() bool { return false }
 	}
@@ -78,7 +83,7 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	c := &Control{
 		cfg: cfg, deps: deps, log: cfg.Logger.With("component", "control"),
 		wake: make(chan struct{}, 1), removed: make(chan struct{}),
-		tracker: newTracker(cfg, time.Now()), lastAdmissionCheck: time.Now(),
+		tracker: newTracker(cfg, time.Now()), lastAdmissionCheck: time.Now(), quarantine: quarantine{period: cfg.StuckAfter},
 	}
 	c.mu.admissionErr = errNoPeers
 	deps.Log.Subscribe(c.onView)
@@ -196,6 +201,15 @@ func (c *Control) peers() map[string]gossip.Peer {
 	return out
 }
 
+// staysBehind reports whether this node has been behind for two rounds of health checks. As the leader it would
+// delay every repair, and could not check the other members.
+func (c *Control) staysBehind(now time.Time) bool {
+	if c.keptUp.IsZero() || c.deps.Behind() == "" {
+		c.keptUp = now
+	}
+	return now.Sub(c.keptUp) >= 2*c.cfg.StuckAfter/stuckRounds
+}
+
 // step updates member health and runs the leader's or the follower's duties once.
 func (c *Control) step(ctx context.Context) (leads bool) {
 	peers := c.peers()
@@ -204,6 +218,9 @@ func (c *Control) step(ctx context.Context) (leads bool) {
 	c.mu.Lock()
 	c.mu.health = health
 	c.mu.Unlock()
+	c.quarantine.follow(time.Now(), view)
+	self, _ := view.Member(c.cfg.Self.Name)
+	c.deps.Log.SetReluctant(c.staysBehind(time.Now()) || !self.Quarantine.IsZero())
 	if err := errors.Join(c.deps.Log.PaceElections(), c.resign(ctx, peers, health)); err != nil && !errors.Is(err, raftlog.ErrNoLeader) && ctx.Err() == nil {
 		c.log.Warn("cannot stay out of leadership", "error", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -90,7 +91,7 @@ type handoverClock map[uint64]handoverProgress
 type handoverProgress struct {
 	state.Handover
 	epoch uint64 // the source's assignment epoch
-	since time.Time
+	due   admission.Deadline
 }
 
 // handoverQueue is the work that a handover waits behind: the outgoing node's reading, or the successor's adoptions.
@@ -121,20 +122,9 @@ func (clock handoverClock) served(v *state.View) map[handoverQueue]uint64 {
 	return out
 }
 
-// excuse restarts the clocks of the released handovers between nodes that are slow. A failover would repeat their
-// work and may lose the blocks. A successor whose adoption fails still forces one.
-func (clock handoverClock) excuse(now time.Time, slow func(member string) bool) {
-	for source, p := range clock {
-		if p.Released() && (slow(p.From) || slow(p.To)) {
-			p.since = now
-			clock[source] = p
-		}
-	}
-}
-
 // overdue returns the commands that end handovers which cannot complete. The planner fails
-// over those whose ingest node is dead.
-func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[string]plan.Health) (out []state.Command) {
+// over those whose ingest node is dead. slow is Deps.Slow.
+func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[string]plan.Health, slow func(member string) bool) (out []state.Command) {
 	seen, ending, served := handoverClock{}, map[uint64]state.HandoverStep{}, clock.served(v)
 	for _, source := range v.Handovers() {
 		a := v.Assignments[source]
@@ -143,16 +133,18 @@ func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[str
 			continue
 		}
 		last := (*clock)[source]
-		since := last.since
+		due := last.due
 		q, entered := last.queue()
 		if ahead, ok := served[q]; last.ID != h.ID || last.epoch != a.Tenure || ok && ahead <= entered {
-			since = now
+			due = admission.NewDeadline(now, handoverTimeout)
 		}
-		seen[source] = handoverProgress{h, a.Tenure, since}
 		from, _ := v.Member(h.From)
-		late := now.Sub(since) >= handoverTimeout
+		optional := h.Offered() && from.TakesStreams() // balance is not worth a failover
+		// A failover would repeat the work and may lose the blocks. A successor whose adoption fails still forces one.
+		late := due.Expired(now, !optional && (slow(h.From) || slow(h.To)))
+		seen[source] = handoverProgress{h, a.Tenure, due}
 		switch {
-		case !isAlive(health, h.To), late && h.Offered() && from.TakesStreams(): // balance is not worth a failover
+		case !isAlive(health, h.To), late && optional:
 			ending[source] = state.HandoverCancel
 		case late:
 			ending[source] = state.HandoverForce

@@ -36,6 +36,8 @@ func TestOnlyLiveNodesHandOver(t *testing.T) {
 	}
 }
 
+func never(string) bool { return false }
+
 func TestOverdueHandovers(t *testing.T) {
 	health := map[string]plan.Health{"a": plan.Alive, "b": plan.Alive, "c": plan.Dead}
 	s := state.New()
@@ -57,16 +59,16 @@ func TestOverdueHandovers(t *testing.T) {
 	}
 	var clock handoverClock
 	start := time.Now()
-	if got := clock.overdue(start, offer("b"), health); len(got) > 0 {
+	if got := clock.overdue(start, offer("b"), health, never); len(got) > 0 {
 		t.Errorf("a new handover is ended: %+v", got[0].Handover)
 	}
-	got := clock.overdue(start.Add(handoverTimeout), s.View(), health)
+	got := clock.overdue(start.Add(handoverTimeout), s.View(), health, never)
 	if len(got) != 1 || got[0].Handover.Step != state.HandoverCancel {
 		t.Errorf("want the stream to stay at a node that is not stopping, got %+v", got)
 	}
 	offer("c")
 	apply(state.Command{Drain: &state.Drain{Member: "a", Boot: 1}})
-	got = clock.overdue(start.Add(handoverTimeout), s.View(), health)
+	got = clock.overdue(start.Add(handoverTimeout), s.View(), health, never)
 	if len(got) != 2 || got[0].Handover.Step != state.HandoverForce || got[1].Handover.Step != state.HandoverCancel {
 		t.Errorf("want a forced and a cancelled handover, got %+v", got)
 	}

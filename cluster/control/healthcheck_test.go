@@ -6,8 +6,10 @@ import (
 	"maps"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport/link"
@@ -23,7 +25,7 @@ type rounds struct {
 }
 
 func newRounds(t *testing.T, members ...string) *rounds {
-	r := &rounds{t: t, s: state.New()}
+	r := &rounds{t: t, s: state.New(), r: healthCheck{period: time.Second, clock: time.Now()}}
 	r.do(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 1, Replicas: 1}})
 	for _, m := range members {
 		r.do(state.Command{Introduce: &state.Member{Name: m, ServerID: "id-" + m, Boot: 1, Link: m + ":7948"}})
@@ -44,7 +46,7 @@ var errSilent = errors.New("silent")
 // stuck members' names. respond supplies each member's status or RPC error.
 func (r *rounds) stuckAfter(respond func(m state.Member) (status, error)) (n int, requester string) {
 	r.t.Helper()
-	for n = 1; n <= 10*stuckRounds; n++ {
+	for n = 1; n <= 20*stuckRounds; n++ {
 		r.r.commitIndex = r.s.Index()
 		var replies []reply
 		for _, m := range r.s.View().Members {
@@ -97,16 +99,27 @@ func TestHealthCheck(t *testing.T) {
 			}
 		}
 	}
-	never := 10*stuckRounds + 1
+	never := 20*stuckRounds + 1
 	want("all is well", never, "")(r.stuckAfter(well))
-	want("too busy to say", never, "")(r.stuckAfter(failing(fmt.Errorf("call: %w", link.ErrBusy), "b", "c")))
+	excused := stuckRounds + int(admission.MaxExtension/time.Second)
+	want("too busy to say", excused, "bc")(r.stuckAfter(failing(fmt.Errorf("call: %w", link.ErrBusy), "b", "c")))
+	want("no longer busy", stuckRounds, "")(r.stuckAfter(well))
 	r.slow = true
-	want("a congested member", never, "")(r.stuckAfter(silent("b")))
+	want("a congested member", excused, "b")(r.stuckAfter(silent("b")))
+	want("its return", stuckRounds, "")(r.stuckAfter(well))
+	want("a hung disk, which congestion does not excuse", stuckRounds, "b")(r.stuckAfter(func(m state.Member) (status, error) {
+		st, err := well(m)
+		if m.Name == "b" {
+			st.Intake.Cause = "disk"
+		}
+		return st, err
+	}))
+	want("its return", stuckRounds, "")(r.stuckAfter(well))
 	r.slow = false
 	want("a blocked port", stuckRounds, "b")(r.stuckAfter(silent("b")))
 	want("an open port", stuckRounds, "")(r.stuckAfter(well))
 	r.congested = true
-	want("a silent member of a congested leader", congestedStuckRounds, "b")(r.stuckAfter(silent("b")))
+	want("a silent member of a congested leader", excused, "b")(r.stuckAfter(silent("b")))
 	want("its return", stuckRounds, "")(r.stuckAfter(well))
 	r.congested = false
 	want("a leader that nobody answers judges nobody", never, "")(r.stuckAfter(silent("b", "c")))

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -61,7 +62,7 @@ func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health
 		func() error { return c.introduce(ctx, peers) },
 		func() error { return c.raiseProtocol(ctx, peers) },
 		func() error { return c.evict(ctx, peers, health) },
-		func() error { return c.checkMembers(ctx, peers) },
+		func() error { return c.checkMembers(ctx, peers, health) },
 		func() error { return c.transferLeadership(ctx, peers, health) },
 		func() error { return c.bypassPartition(ctx, peers, health) },
 		func() error { return c.resignUnheard(ctx, peers, health) },
@@ -138,7 +139,7 @@ func (c *Control) reconcileServers(ctx context.Context, peers map[string]gossip.
 	return nil
 }
 
-// resign transfers the leadership of a node that is stalled or cannot append. It precedes the
+// resign transfers the leadership of a node that is stalled, slow or cannot append. It precedes the
 // other duties, because they wait for commands that such a node may be unable to apply.
 func (c *Control) resign(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	if id, _ := c.deps.Log.Leader(); string(id) != c.cfg.Self.ServerID || !c.deps.Log.Abstains() {
@@ -177,14 +178,22 @@ func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossi
 		}
 		return nil
 	}
+	return c.transferTo(ctx, to, servers[to.id], !isolated, slog.LevelInfo, "transferring leadership",
+		"leaving", leaving, "ending", ending, "low_space", low, "unanswered", isolated, "unfit", unfit)
+}
+
+// transferTo transfers leadership, logs the reason, and returns raftlog.ErrNoLeader. With await, it returns nil instead if
+// the successor does not get the whole log in time.
+func (c *Control) transferTo(ctx context.Context, to *seat, server raftlog.Server, await bool, level slog.Level, reason string, args ...any) error {
 	defer c.deps.Log.Hold()()
-	if !isolated { // the successor has followed this leader, so its last index refers to the same log
+	if await { // the successor has followed this leader, so its last index refers to the same log
 		if _, has := c.awaitStatus(ctx, to, func(st *status) bool { return st.Last >= c.deps.Log.LastIndex() }); !has {
 			return nil
 		}
 	}
-	c.log.Info("transferring leadership", "to", to.name, "leaving", leaving, "ending", ending, "low_space", low, "unanswered", isolated, "unfit", unfit)
-	if err := c.deps.Log.TransferLeadership(servers[to.id]); err != nil {
+	c.lastTransfer = time.Now()
+	c.log.Log(ctx, level, reason, append([]any{"to", to.name}, args...)...)
+	if err := c.deps.Log.TransferLeadership(server); err != nil {
 		return err
 	}
 	return fmt.Errorf("%w: given to %s", raftlog.ErrNoLeader, to.name)
@@ -286,13 +295,14 @@ type planInput struct {
 	index     uint64
 	health    map[string]plan.Health
 	hold      [3]bool // for members that join, streams that move, and members that are behind
+	evacuated int
 	rebalance bool
 	weights   []float64
 	loads     *plan.Loads
 }
 
 func (p *planInput) equal(o *planInput) bool {
-	return p != nil && p.index == o.index && p.hold == o.hold && p.rebalance == o.rebalance && p.loads == o.loads &&
+	return p != nil && p.index == o.index && p.hold == o.hold && p.rebalance == o.rebalance && p.evacuated == o.evacuated && p.loads == o.loads &&
 		maps.Equal(p.health, o.health) && slices.Equal(p.weights, o.weights)
 }
 
@@ -304,8 +314,11 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 	c.leader.noteLeaving(input.View, now)
 	relief := &c.leader.relief
 	relief.follow(now, input.View, health)
-	c.leader.handovers.excuse(now, c.deps.Slow)
-	if cmds := c.leader.handovers.overdue(now, input.View, health); len(cmds) > 0 {
+	evacuation := evacuation{input.View, c.quarantine.evacuated(input.View, health), &relief.rates}
+	if cmds := evacuation.withdrawOffers(); len(cmds) > 0 {
+		return c.proposePlan(ctx, input.View.Index, cmds)
+	}
+	if cmds := c.leader.handovers.overdue(now, input.View, health, c.deps.Slow); len(cmds) > 0 {
 		for _, cmd := range cmds {
 			if h := cmd.Handover; h.Step == state.HandoverCancel {
 				relief.cancelled(now, h.Source, input.View.Assignments[h.Source].Handover)
@@ -332,7 +345,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 	in := &planInput{
 		index: input.View.Index, health: health, hold: [3]bool{input.Hold, input.Streams.Balancing, input.Streams.Relieving},
 		rebalance: batch > 0 && relief.due(now, input.Streams) && !c.leader.reroutes.recent(input.View, now) && len(input.Unready) == 0,
-		weights:   input.Weights, loads: input.Loads,
+		weights:   input.Weights, loads: input.Loads, evacuated: len(evacuation.from),
 	}
 	if now.Before(c.leader.planAgain) || c.leader.planned.equal(in) {
 		return nil
@@ -344,8 +357,10 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 	if in.rebalance {
 		relief.planned(now, slices.ContainsFunc(cmds, func(cmd state.Command) bool { return movesForBalance(input.View, health, cmd) }), running > 0)
 		in.rebalance = false
+		relief.joining = relief.joining && (input.Hold || relief.balancing)
 	}
-	cmds, later := offerInstead(input.View, health, limit, cmds), false
+	failovers, cmds := evacuation.split(cmds)
+	cmds, later := append(failovers, offerInstead(input.View, health, limit, cmds)...), false
 	cmds = slices.DeleteFunc(cmds, func(cmd state.Command) bool {
 		wait := cmd.Remove != nil && (c.votes(*cmd.Remove) || c.stillServes(*cmd.Remove, now))
 		later = later || wait

@@ -16,21 +16,26 @@ const (
 type Intake struct {
 	Behind  bool // it has paused streams, or is about to
 	Sources []SourceIntake
+	// Cause is the result of Deps.Behind. Utilization is that of its card or CPU, if it knows
+	// their limits. Release 0.5 reports neither.
+	Cause       string  `msgpack:",omitempty"`
+	Utilization float64 `msgpack:",omitempty"`
 }
 
 // SourceIntake describes one source in an Intake.
 type SourceIntake struct {
-	ID      uint64 `msgpack:"i"`
-	Bytes   uint64 `msgpack:"b"`           // of live events, since the member opened the source
-	Waiting bool   `msgpack:"w,omitempty"` // it has a backlog, so Bytes understates its load
-	Fixed   bool   `msgpack:"f,omitempty"` // a handover could lose its blocks
+	ID       uint64 `msgpack:"i"`
+	Bytes    uint64 `msgpack:"b"`           // of live events, since the member opened the source
+	Waiting  bool   `msgpack:"w,omitempty"` // it has a backlog, so Bytes understates its load
+	Fixed    bool   `msgpack:"f,omitempty"` // a handover could lose its blocks
+	NoReplay bool   `msgpack:"n,omitempty"` // its replay endpoint does not respond
 }
 
 // streamRates measures the event rate of each source, across its ingest nodes.
 type streamRates struct {
-	meters  map[uint64]*rateMeter
-	rates   map[uint64]float64 // see plan.Streams
-	movable map[uint64]bool
+	meters            map[uint64]*rateMeter
+	rates             map[uint64]float64 // see plan.Streams
+	movable, noReplay map[uint64]bool
 }
 
 // rateMeter has decaying sums of the intervals between two reports in which a source was current.
@@ -42,7 +47,7 @@ type rateMeter struct {
 
 func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 	if r.meters == nil {
-		*r = streamRates{map[uint64]*rateMeter{}, map[uint64]float64{}, map[uint64]bool{}}
+		*r = streamRates{map[uint64]*rateMeter{}, map[uint64]float64{}, map[uint64]bool{}, map[uint64]bool{}}
 	}
 	for _, a := range replies {
 		for _, s := range a.status.Intake.Sources {
@@ -58,6 +63,7 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 			if v.Supports(state.Protocol8) { // before it, a move is a failover
 				r.movable[s.ID] = !s.Fixed && !s.Waiting
 			}
+			r.noReplay[s.ID] = s.NoReplay
 			if !s.Waiting {
 				m.add(now, assigned.Tenure, s.Bytes)
 			}
@@ -71,6 +77,7 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 			delete(r.meters, id)
 			delete(r.rates, id)
 			delete(r.movable, id)
+			delete(r.noReplay, id)
 		}
 	}
 }

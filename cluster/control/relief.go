@@ -35,6 +35,7 @@ type relief struct {
 	held    map[uint64]time.Time   // until when a source stays where it is
 
 	balancing bool          // see plan.Streams.Balancing
+	joining   bool          // a new member has yet to get its streams
 	fresh     bool          // members have reported since the latest plan that could move streams
 	checked   time.Time     // of the latest plan that could move streams
 	moved     time.Time     // when a stream last moved for balance
@@ -45,6 +46,7 @@ type relief struct {
 // memberLoad is the history of one process of a member.
 type memberLoad struct {
 	boot       uint64
+	share      float64   // see state.Quarantine.Share
 	unknown    bool      // it has not reported to this leader, and may have been behind under the previous one
 	behind     bool      // it has recently paused streams, and some still wait
 	behindAt   time.Time // when it last had
@@ -63,8 +65,9 @@ func (r *relief) follow(now time.Time, v *state.View, health map[string]plan.Hea
 			continue
 		}
 		members[m.Name] = r.members[m.Name]
-		if l := members[m.Name]; l == nil || l.boot != m.Boot {
-			members[m.Name] = &memberLoad{boot: m.Boot, unknown: r.members == nil}
+		if l := members[m.Name]; l == nil || l.boot != m.Boot || l.share != m.Quarantine.Share() {
+			members[m.Name] = &memberLoad{boot: m.Boot, share: m.Quarantine.Share(), unknown: r.members == nil}
+			r.joining = r.joining || r.members != nil && len(v.Assignments) > 0 && progressOf(v, m.Name).Partitions == 0
 		}
 	}
 	if !maps.Equal(members, r.members) {
@@ -144,7 +147,9 @@ func (r *relief) cancelled(now time.Time, source uint64, h state.Handover) {
 func (r *relief) streams(now time.Time) plan.Streams {
 	s := plan.Streams{
 		Rates: r.rates.rates, Movable: r.rates.movable, Balancing: r.balancing,
-		Capacity: map[string]float64{}, Unsuitable: map[string]bool{},
+		// A member that is only just full shows no backlog until a resync adds to its load.
+		Relieving: r.joining && min(now.Sub(r.moved), now.Sub(r.changed)) < changingFor,
+		Capacity:  map[string]float64{}, Unsuitable: map[string]bool{},
 	}
 	if len(r.held) > 0 {
 		s.Movable = map[uint64]bool{}

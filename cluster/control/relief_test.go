@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -87,6 +88,20 @@ func TestNewLeaderAddsNoReplicasBeforeMembersReport(t *testing.T) {
 	}
 }
 
+// A member that is only just full reports no backlog.
+func TestStreamsPrecedeTheReplicasOfANewMember(t *testing.T) {
+	r := newReliefRounds()
+	r.run(time.Minute, Intake{}, Intake{})
+	r.view.Members = append(r.view.Members, state.Member{Name: "c", Phase: state.Active})
+	r.follow(r.now, r.view, map[string]plan.Health{"a": plan.Alive, "b": plan.Alive, "c": plan.Alive})
+	if !r.streams(r.now).Relieving {
+		t.Error("replicas do not wait for the streams")
+	}
+	if r.streams(r.now.Add(changingFor)).Relieving {
+		t.Error("replicas wait although no stream moves")
+	}
+}
+
 func TestFluctuatingLoadIsNotChased(t *testing.T) {
 	r, rebalancings := newReliefRounds(), 0
 	for range 3600 {
@@ -125,8 +140,7 @@ func TestAdvancingHandoversAreNotForced(t *testing.T) {
 	now := time.Now()
 	want := func(when string, slow bool, forced int) {
 		now = now.Add(handoverTimeout)
-		clock.excuse(now, func(string) bool { return slow })
-		if got := clock.overdue(now, r.s.View(), health); len(got) != forced {
+		if got := clock.overdue(now, r.s.View(), health, func(string) bool { return slow }); len(got) != forced {
 			t.Errorf("%s: %d handovers are forced, want %d", when, len(got), forced)
 		}
 	}
@@ -134,5 +148,8 @@ func TestAdvancingHandoversAreNotForced(t *testing.T) {
 	want("between slow nodes", true, 0)
 	step(sources[0], state.HandoverFinish)
 	want("behind one that has finished", false, 0)
-	want("without progress", false, 1)
+	for range admission.MaxExtension / handoverTimeout {
+		want("between nodes that stay slow", true, 0)
+	}
+	want("at the bound", true, 1)
 }

@@ -214,11 +214,13 @@ func (c *Control) serveStatus(context.Context, string, []byte) ([]byte, error) {
 func (c *Control) status() status {
 	l := c.deps.Log
 	_, led := l.Leader()
+	intake := c.deps.Intake()
+	intake.Cause = c.deps.Behind()
 	return status{
 		ServerID: c.cfg.Self.ServerID, Applied: l.AppliedIndex(), Committed: l.CommitIndex(), Last: l.LastIndex(), Follows: l.Follows(),
 		Removed: c.isRemoved(), LowSpace: c.deps.LowSpace(), Member: c.isMember(), Leaderless: !led,
 		Abstains: l.Abstains(), Stalled: c.deps.Stalled(), LeaderUnheard: c.leaderUnheard(), Unreached: c.deps.Unreached(),
-		Intake: c.deps.Intake(),
+		Intake: intake,
 	}
 }
 

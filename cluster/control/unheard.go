@@ -2,7 +2,9 @@ package control
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -46,13 +48,8 @@ func (c *Control) resignUnheard(ctx context.Context, peers map[string]gossip.Pee
 	if st.Abstains || time.Since(c.lastTransfer) < minTransferInterval {
 		return held
 	}
-	defer c.deps.Log.Hold()()
-	if _, has := c.awaitStatus(ctx, &to, func(st *status) bool { return st.Last >= c.deps.Log.LastIndex() }); !has {
-		return held
-	}
-	c.lastTransfer = time.Now()
-	c.log.Warn("transferring leadership because the other nodes consider this one dead: check the gossip port", "to", to.name)
-	if err := c.deps.Log.TransferLeadership(servers[to.id]); err != nil {
+	err = c.transferTo(ctx, &to, servers[to.id], true, slog.LevelWarn, "transferring leadership because the other nodes consider this one dead: check the gossip port")
+	if err != nil && !errors.Is(err, raftlog.ErrNoLeader) {
 		c.log.Warn("cannot transfer leadership", "error", err)
 	}
 	return held

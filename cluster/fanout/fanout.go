@@ -312,7 +312,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 			if !missing.empty() {
 				idle = false
 				reachable = true
-				deferred := s.isNew(now) && (t.catchingUp[s] || f.appearsDead(pe))
+				deferred := s.isNew(now) && (t.catchingUp[s] || f.appearsDead(pe)) || t.isolates(pe)
 				if c.resync == nil && !deferred && !now.Before(c.retryAt) && !c.sess.lapsed.Load() {
 					needs = append(needs, resyncNeed{s, pe})
 				}

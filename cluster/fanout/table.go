@@ -28,6 +28,12 @@ type table struct {
 // mayHave returns the partitions that p may have on disk. A restarted owner still has those it held before.
 func (t *table) mayHave(p *peer) set { return t.setOf(t.everReceived, p) }
 
+// isolates reports whether a peer is about to lose its replicas to a quarantine. A resync would only add to its load.
+func (t *table) isolates(p *peer) bool {
+	m, _ := t.view.Member(p.name)
+	return m.Quarantine.Isolated() && !p.self()
+}
+
 // recordReceivers sets t.everReceived to that of old plus t's receivers.
 func (t *table) recordReceivers(old *table) {
 	for _, before := range old.everReceived {

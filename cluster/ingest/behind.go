@@ -2,10 +2,12 @@ package ingest
 
 import (
 	"cmp"
+	"iter"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/intake"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport"
@@ -18,7 +20,7 @@ type Cause string
 const (
 	CPU     Cause = "cpu"     // events wait in this node's sockets
 	Network Cause = "network" // they wait in the network, or at the publisher for the network
-	Engine  Cause = "engine"  // they are already old when the publisher sends them
+	Engine  Cause = "engine"  // they are already old when the publisher sends them; only release 0.5 reports it
 )
 
 // Behind describes the streams of one index group whose events are read late.
@@ -31,6 +33,8 @@ type Behind struct {
 	Since    time.Time // no unread event is older
 	Cause    Cause
 	Paused   int // how many of the streams are not read, so that the others stay current
+	// Workers has the late workers if the node's others are known to be current. Otherwise it is empty.
+	Workers admission.WorkerSet
 }
 
 // AppendBehind appends the streams that have unread events older than transport.LateAfter in their sockets,
@@ -54,18 +58,18 @@ func (m *Manager) AppendBehind(dst []Behind, now time.Time) []Behind {
 	return dst
 }
 
-// BehindChanged returns a channel that receives a value when a group falls behind or catches up. Only one
+// BehindChanged returns a channel that receives a value when a group or worker falls behind or catches up. Only one
 // goroutine may receive from it.
 func (m *Manager) BehindChanged() <-chan struct{} { return m.behindChanged }
 
 // noteBacklog groups the transport's late connections by index group and publishes the result.
 func (l *loop) noteBacklog(late []transport.Backlog) {
 	var groups behindGroups
-	now := l.tl.Now()
+	unread := false
 	add := func(s *source, since time.Time) {
-		if len(s.streams) == 0 || !s.streams[0].waits() { // otherwise publishLagging has it
+		if len(s.streams) == 0 || !s.streams[0].flow.Waits() { // otherwise publishLagging has it
 			groups.add(s, since, CPU, false)
-			l.intake.noteUnread(now)
+			unread = true
 		}
 	}
 	pushed := map[*bound]time.Time{} // a late connection may belong to any source of its socket
@@ -84,20 +88,21 @@ func (l *loop) noteBacklog(late []transport.Backlog) {
 			add(s, since)
 		}
 	}
+	l.cfg.Admission.Observe(admission.Sample{Unread: unread})
 	l.publishBehind(&l.behind, groups)
 }
 
 // publishLagging publishes the watched streams that are too far behind their engines.
-func (l *loop) publishLagging(now time.Time) {
+func (l *loop) publishLagging(now time.Time, late iter.Seq[intake.Late]) {
 	var groups behindGroups
-	at := l.clock(now)
-	for _, w := range l.intake.watches {
-		switch st := w.st; {
-		case st.waits(), w.Lag >= admission.MarkFrom:
-			groups.add(st.src, now.Add(-w.Lag), cmp.Or(l.intake.cause, Network), w.paused)
-		case st.meter.InEngine(at):
-			groups.add(st.src, now.Add(-st.meter.Age(at)), Engine, false)
-		}
+	p, workers := l.cfg.Admission.Pressure(), map[indexer.GroupID][]string{}
+	for x := range late {
+		s := x.Owner.(*stream).src
+		groups.add(s, now.Add(-x.Lag), cmp.Or(Cause(p.Cause), Network), x.Paused)
+		workers[s.group()] = append(workers[s.group()], s.spec.Instance)
+	}
+	for i := 0; i < len(groups) && p.Level < admission.Full; i++ { // on a full node, any stream may be next
+		groups[i].Workers = admission.NewWorkerSet(workers[groups[i].Group])
 	}
 	if old := l.lagging.Load(); len(groups) > 0 || old != nil && len(*old) > 0 {
 		l.publishBehind(&l.lagging, groups)
@@ -128,7 +133,7 @@ func (g *behindGroups) add(s *source, since time.Time, cause Cause, paused bool)
 func (l *loop) publishBehind(to *atomic.Pointer[[]Behind], groups []Behind) {
 	slices.SortFunc(groups, func(a, b Behind) int { return int(a.Group) - int(b.Group) })
 	old := to.Swap(&groups)
-	if old == nil || !slices.EqualFunc(*old, groups, func(a, b Behind) bool { return a.Group == b.Group }) {
+	if old == nil || !slices.EqualFunc(*old, groups, func(a, b Behind) bool { return a.Group == b.Group && a.Workers == b.Workers }) {
 		select {
 		case l.m.behindChanged <- struct{}{}:
 		default:

@@ -154,9 +154,10 @@ func TestLag(t *testing.T) {
 		w.register("w1", e)
 		w.wait(10 * time.Second)
 		at := func(d time.Duration) float64 { return float64(time.Now().Add(-d).UnixNano()) / 1e9 }
-		for i, d := range []time.Duration{30 * time.Millisecond, 3 * time.Second, -time.Minute} {
-			e.publish(encode.Append(nil, encode.VLLMMap, &encode.Batch{Time: at(d), Events: []encode.Event{store(letters(i), letters(3)[i:i+1])}}))
-			w.wait(5 * time.Millisecond)
+		const skew = 40 * time.Second
+		for i, d := range []time.Duration{skew, skew + 30*time.Millisecond, skew + 3*time.Second, -time.Minute} {
+			e.publish(encode.Append(nil, encode.VLLMMap, &encode.Batch{Time: at(d), Events: []encode.Event{store(letters(i), letters(4)[i:i+1])}}))
+			w.wait(4 * time.Second)
 		}
 		h := w.m.Lag()
 		var n uint64
@@ -166,11 +167,11 @@ func TestLag(t *testing.T) {
 				t.Logf("up to %v: %d", h.Bounds[i], c)
 			}
 		}
-		equal(t, "samples", n, 3)
+		equal(t, "samples", n, 4)
+		equal(t, "above 5 s, as the skew is", h.Sum > 5*time.Second, false)
 		equal(t, "skewed", h.Skewed, 1)
 		equal(t, "up to 50 ms", h.Counts[slices.Index(h.Bounds, 50*time.Millisecond)], 1)
 		equal(t, "up to 5 s", h.Counts[slices.Index(h.Bounds, 5*time.Second)], 1)
-		equal(t, "last lag", w.source("w1").Ranks[0].Lag, 0)
 	})
 }
 

@@ -131,9 +131,9 @@ func (s *source) progress(now time.Time) transfer.Progress {
 	switch {
 	case h.phase == transfer.Offering && h.Step == state.HandoverSubscribed && !h.Position.Set:
 		h.subscribed = cmp.Or(h.subscribed, now)
-		x.Quiet = x.Quiet && st.confirmedSince(h.subscribed)
+		x.Quiet = x.Quiet && st.flow.ConfirmedSince(h.subscribed)
 	case h.phase == transfer.Standby:
-		x.Settled = x.Settled && st.confirmedSince(s.lastConn)
+		x.Settled = x.Settled && st.flow.ConfirmedSince(s.lastConn)
 	}
 	if h.phase == transfer.Frozen {
 		x.Cursor = h.position

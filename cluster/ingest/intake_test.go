@@ -117,16 +117,63 @@ func TestConstantBacklogStaysMarked(t *testing.T) {
 	})
 }
 
-func TestLateEngineIsNamedAndItsClockStepForgiven(t *testing.T) {
+// Only unread bytes and round trips confirm a lag, so an engine that publishes late is like one with a slow clock.
+func TestClocksPauseAndMarkNothing(t *testing.T) {
+	for name, change := range map[string]func(batch int) (seconds float64){
+		"8 % slow":  func(int) float64 { return -0.008 },
+		"10 % slow": func(int) float64 { return -0.01 },
+		"10 % fast": func(int) float64 { return 0.01 },
+		"steps": func(batch int) float64 {
+			return map[int]float64{50: -0.6, 100: -1, 150: -60, 200: 0.6, 250: 1, 300: 60}[batch]
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var f cardFleet
+			run(t, []option{f.option}, func(w *world) {
+				f.start(w, 8)
+				exact, offset, batch := f.clock, 0.0, 0
+				f.clock = func() float64 { return exact() + offset }
+				check := func() {
+					batch++
+					offset += change(batch)
+					equal(w.t, "cause", f.cause(), "")
+					equal(w.t, "pressure", w.m.cfg.Admission.Pressure(), admission.Pressure{})
+				}
+				f.play(time.Minute, 10, check)
+				w.wait(time.Minute)
+				offset -= 20 // the timestamps stay in order
+				f.play(5*time.Second, 10, check)
+				if lag := w.rank("w0", 0).Lag; lag > 2*admission.CurrentWithin {
+					w.t.Errorf("the status shows a lag of %v", lag)
+				}
+			})
+		})
+	}
+}
+
+func TestOnlyLateWorkersAreNamed(t *testing.T) {
 	var f cardFleet
 	run(t, []option{f.option}, func(w *world) {
-		f.start(w, 1)
-		exact, delay := f.clock, 0.0
-		f.clock = func() float64 { return exact() - delay }
-		f.play(5*time.Second, 10, func() { delay += 0.05 })
-		equal(w.t, "cause of a growing delay", f.cause(), Engine)
-		f.play(4*time.Second, 10, func() {})
-		equal(w.t, "cause of a constant one", f.cause(), "")
+		f.start(w, 20)
+		f.play(15*time.Second, 1/1.3, func() {})
+		named := 0
+		f.play(20*time.Second, 1/1.3, func() {
+			for _, b := range w.m.AppendBehind(nil, time.Now()) {
+				spared := 0
+				for i, e := range f.engines {
+					id := fmt.Sprint("w", i)
+					if b.Workers.MayHold(id) {
+						continue
+					}
+					spared++
+					if lag := time.Duration(e.next-w.rank(id, 0).Sequence) * cardBatchEvery; lag > 2*time.Second {
+						w.t.Fatalf("%s is %v behind, and not named", id, lag)
+					}
+				}
+				named += min(spared, 1)
+			}
+		})
+		equal(w.t, "some workers were spared", named > 0, true)
 	})
 }
 

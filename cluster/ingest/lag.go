@@ -15,10 +15,11 @@ var lagBounds = [...]time.Duration{
 }
 
 // LagHistogram is the distribution of the time from a batch's engine timestamp until the index has applied
-// it. A replayed batch that predates the connection is measured from the time of the connection.
+// it, less that time for the stream's fastest batch. Skew between the clocks therefore cancels out.
+// A replayed batch that predates the connection is measured from the time of the connection.
 type LagHistogram struct {
 	indexer.Histogram
-	Skewed uint64 // batches with a timestamp ahead of this node's clock; their lag counts as 0
+	Skewed uint64 // batches with a timestamp ahead of this node's clock
 }
 
 // lagMeter samples the lag of one loop's batches. A sample completes when the writer's Applied count reaches
@@ -55,10 +56,7 @@ func (m *lagMeter) settle(applied uint64, now time.Time) {
 }
 
 func (m *lagMeter) observe(d time.Duration) {
-	if d < 0 {
-		m.skewed.Add(1)
-		d = 0
-	}
+	d = max(0, d)
 	i := 0
 	for i < len(lagBounds) && d > lagBounds[i] {
 		i++

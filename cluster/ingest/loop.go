@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/intake"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/interpret"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
@@ -43,7 +44,7 @@ type loop struct {
 	purges   []*purge           // retired slots whose Purged command has not succeeded yet
 	buffers  budget             // memory limit of all backlogs
 	turns    turns              // admission of replays
-	intake   intake             // admission of late streams
+	intake   *intake.Loop       // admission of late streams
 	lag      lagMeter           // lag histogram
 	lagTick  bool               // settleLag is scheduled
 	tickDue  time.Time          // time of the next tick
@@ -105,7 +106,7 @@ func (l *loop) followLinks() {
 		return
 	}
 	paced.SetPace(func() time.Duration {
-		if load := l.cfg.Admission; load.Overloaded() && load.Level() == admission.Clear {
+		if p := l.cfg.Admission.Pressure(); p.Shared && p.Level == admission.Clear {
 			return 2 * writer.GatherPeriod() // each message wakes the node that is behind
 		}
 		if !l.pollDue.IsZero() { // a failover or handover is in progress
@@ -119,7 +120,8 @@ func (l *loop) followLinks() {
 func (l *loop) tick() {
 	now := l.tl.Now()
 	l.noteTick(now)
-	l.tickIntake(now)
+	l.intake.Tick(now)
+	l.turns.next()
 	l.visitDue(now)
 	l.lag.settle(l.w.Applied(), now)
 	if l.dec.Rest() >= largeGarbage {

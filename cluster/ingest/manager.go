@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
@@ -119,8 +118,8 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		l.healing = heal.Loop{Healer: m.healer, Seed: cfg.HashSeed}
 		l.agenda.sources, l.cleared.ranks = map[int64][]*source{}, map[*source]int{}
 		l.backlogs, _ = tl.(transport.BacklogLoop)
-		l.intake.origin = time.Now().Add(-time.Hour) // the time 0 means "never"
-		l.turns.admitted = func() int { return l.limit(admission.Replay) }
+		l.intake = l.newIntake()
+		l.turns.admitted = func() int { return l.intake.Limit(admission.Replay) }
 		l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
 		l.dec.Announce(l.prefetchEvent)
 		m.loops = append(m.loops, l)

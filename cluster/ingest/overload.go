@@ -15,8 +15,6 @@ import (
 const (
 	// probesPerTick limits a loop's probes per tick. A busy loop ticks less often, and so probes less.
 	probesPerTick = 128
-	// maxExcused limits how long a replay may be excused past its deadline.
-	maxExcused = time.Minute
 )
 
 // noteTick begins a tick. If the tick is late by Config.Tick or more, it extends the timeouts by that delay.
@@ -55,11 +53,11 @@ func isShortage(err error) bool {
 // loop has not read yet. It is also the case if the node is full, or another engine has recently responded slowly,
 // which suggests congestion on a shared path. A new request would only add load.
 func (r *replay) excused(now time.Time) bool {
-	if r.err != nil || r.stuck || now.Sub(r.deadline) >= maxExcused {
+	if r.err != nil || r.stuck || now.Sub(r.deadline) >= admission.MaxExtension {
 		return false
 	}
 	l := r.st.src.loop
-	congested := l.cfg.Admission.Level() >= admission.Full || l.slow.source != r.st.src.spec.ID && now.Sub(l.slow.at) < 2*l.cfg.ReplayTimeout
+	congested := l.cfg.Admission.Pressure().Level >= admission.Full || l.slow.source != r.st.src.spec.ID && now.Sub(l.slow.at) < 2*l.cfg.ReplayTimeout
 	return congested && r.st.Phase.Replays() || !r.sock.Idle()
 }
 

@@ -41,8 +41,8 @@ func (st *stream) tick(now time.Time) {
 		st.checkAt = now.Add(l.jitter(st.checkWait))
 	case !st.NeedsCheck() && st.probeWait == 0:
 		st.probeWait, st.probeDelay = cfg.ProbeAfter, l.jitter(cfg.ProbeAfter)
-	case st.watch != nil || l.intake.busy(l.clock(now)): // a replay would send its backlog a second time
-	case l.probes >= min(probesPerTick, l.limit(admission.Probe)):
+	case st.flow.Watched() || cfg.Admission.Pressure().Unread: // a replay would send its backlog a second time
+	case l.probes >= min(probesPerTick, l.intake.Limit(admission.Probe)):
 	case st.NeedsCheck():
 		l.probes++
 		st.checkAt = time.Time{}

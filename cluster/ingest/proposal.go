@@ -79,7 +79,7 @@ func (l *loop) poll() {
 	l.reportPurges()
 	if l.pollDue = (time.Time{}); len(l.watched)+len(l.purges) > 0 {
 		every := pollEvery
-		if l.cfg.Admission.Overloaded() { // responses are marked anyway
+		if l.cfg.Admission.Pressure().Shared { // responses are marked anyway
 			every = admission.StepEvery
 		}
 		l.pollDue = now.Add(every)

@@ -6,7 +6,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -32,7 +31,7 @@ func (s *source) publish(now time.Time) {
 	}
 	for _, x := range s.streams {
 		st.Held += x.held.len()
-		st.Waiting = st.Waiting || x.waits() || x.watch != nil && x.watch.Lag >= admission.MarkFrom
+		st.Waiting = st.Waiting || x.flow.Waits() || x.flow.Behind()
 	}
 	for _, sl := range s.sorted() {
 		st.Ranks = append(st.Ranks, sl.status(st, now))

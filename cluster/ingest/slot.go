@@ -158,7 +158,7 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 		sl.Begin()
 		sl.announce(sl.events.Apply(b.Events, sl.src.mooncake, now), now)
 		sl.End()
-		if from := sl.lagFrom(b); !from.IsZero() {
+		if from := sl.lagFrom(b, now); !from.IsZero() {
 			sl.report.Lag = max(0, now.Sub(from))
 			if l.w.Written() != before {
 				l.sampleLag(from)
@@ -198,14 +198,20 @@ func (sl *slot) announce(f *interpret.Findings, now time.Time) {
 	}
 }
 
-// lagFrom returns the start of a batch's lag: its engine timestamp, or the time of the connection if that is
-// later. It returns the zero time if the batch has no valid timestamp.
-func (sl *slot) lagFrom(b *engine.Batch) time.Time {
-	sent, connected := engineTime(b.Time), sl.src.lastConn
-	if !sent.IsZero() && sent.Before(connected) {
-		return connected
+// lagFrom returns the start of a batch's lag: its timestamp without the skew of the engine's clock, or the time of
+// the connection if that is later. It returns the zero time if the batch has no valid timestamp.
+func (sl *slot) lagFrom(b *engine.Batch, now time.Time) time.Time {
+	stamp, st := engineTime(b.Time), sl.stream
+	if stamp.IsZero() || st == nil {
+		return time.Time{}
 	}
-	return sent
+	if stamp.After(now) {
+		sl.src.loop.lag.skewed.Add(1)
+	}
+	if sent, known := st.flow.Sent(b.Time); known && sent.After(sl.src.lastConn) {
+		return sent
+	}
+	return sl.src.lastConn
 }
 
 // engineTime converts an engine timestamp in Unix seconds. It returns the zero time for an implausible value.

@@ -123,7 +123,7 @@ func (s *source) closeSocket() {
 	if s.sock != nil {
 		s.sock.Close()
 		s.sock = nil
-		s.streams[0].forgetLag()
+		s.streams[0].flow.OnDisconnect()
 	}
 	s.topicCheck.reset()
 	if s.bound != nil {
@@ -423,7 +423,9 @@ func (s *source) tick(now time.Time) {
 	}
 	if s.flowed {
 		s.noteFootprint()
-		s.sampleUntimed(now)
+		if s.sock != nil {
+			s.streams[0].flow.SampleUntimed(now)
+		}
 	}
 	s.tickTopic(now)
 	for _, st := range s.streams {

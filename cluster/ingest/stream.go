@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/intake"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
@@ -24,9 +24,7 @@ type stream struct {
 	held backlog          // live batches that wait for a replay, an adoption or a handover
 	rep  *replay          // the open replay request; nil = none
 
-	meter   admission.Meter // of the current connection
-	watch   *lagWatch       // nil while the stream is current
-	drained time.Duration   // when the latest ping was sent that found no backlog
+	flow intake.Stream // the lag of the current connection
 
 	// The connection counts of a pushing source at the cursor's batch, at the latest live batch, and at a conflict.
 	cursorConns, arrivedConns, conflictConns connCounts
@@ -50,6 +48,7 @@ type stream struct {
 func (s *source) addStream(rank int64) *stream {
 	cfg := s.loop.cfg
 	st := &stream{src: s, rank: rank, held: backlog{shared: &s.loop.buffers, maxItems: cfg.BufferBatches, maxBytes: cfg.BufferBytes}}
+	st.flow = s.loop.intake.NewStream(st)
 	s.streams = append(s.streams, st)
 	s.linkSlots()
 	return st
@@ -113,7 +112,7 @@ func (st *stream) do(step sequence.Step) {
 // stop handles the end of the subscription's connection.
 func (st *stream) stop() {
 	st.do(st.OnDisconnect(st.used()))
-	st.forgetLag()
+	st.flow.OnDisconnect()
 	st.held.clear()
 	st.otherTopic, st.checkWait, st.checkAt = "", 0, time.Time{} // the next connection may reach another process
 }
@@ -154,7 +153,7 @@ func (st *stream) join() {
 func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
 	s, seq := st.src, in.Seq
 	st.lastActivity, st.probeWait = s.lastMsg, 0
-	st.measure(in)
+	st.flow.OnBatch(s.lastMsg, in.Time, len(in.Payload))
 	st.forgetOldRun()
 	back := st.Arrive(seq)
 	st.arrivedConns = s.connCounts()
@@ -173,8 +172,8 @@ func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
 		back = back || st.held.back // a dropped batch has revealed a restart
 		st.held.back, st.held.afterDrop = false, false
 		if st.handle(in, back, b) {
-			if st.watch != nil {
-				st.watch.stopAtOverlap(seq)
+			if st.flow.Watched() {
+				st.stopAtOverlap(seq)
 			}
 			return
 		}

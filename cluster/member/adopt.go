@@ -159,7 +159,7 @@ func (t *adopter) fence(ctx context.Context, l copywire.SlotLife, epoch uint64, 
 		method, handler = methodAdoptHandover, m.serveAdoptHandover
 	}
 	for _, x := range v.Members {
-		if x.Name != m.cfg.Self.Name && !m.alive(x.Name) && !live(x.Name) {
+		if x.Name != m.cfg.Self.Name && (!m.alive(x.Name) || x.Quarantine.Isolated()) && !live(x.Name) {
 			continue
 		}
 		wg.Go(func() {
@@ -205,8 +205,8 @@ func (t *adopter) fence(ctx context.Context, l copywire.SlotLife, epoch uint64, 
 // failure before this node did. A slow node is awaited, because a second request would queue behind the first.
 func (m *Member) cancelUnresponsive(ctx context.Context, name string, live func(name string) bool, cancel func()) {
 	m.pending.Go(func() {
-		for began := time.Now(); m.wait(ctx, alivePollInterval); {
-			if name != m.cfg.Self.Name && !live(name) || time.Since(began) >= fenceTimeout && !m.slow(name) {
+		for due := admission.NewDeadline(time.Now(), fenceTimeout); m.wait(ctx, alivePollInterval); {
+			if name != m.cfg.Self.Name && !live(name) || due.Expired(time.Now(), m.slow(name)) {
 				cancel()
 				return
 			}

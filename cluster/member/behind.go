@@ -36,9 +36,15 @@ type notice struct {
 	Boot, Number uint64 // the sender's boot ID, and a counter that orders its notices
 	Backlogs     []cluster.Backlog
 	Cleared      []ingest.Cleared
-	Overloaded   bool // see Member.slow
+	Overloaded   bool // see Member.underPressure
 
-	received time.Time // set by the receiver; not encoded
+	// The receiver sets these. They are not encoded.
+	peer     string
+	received time.Time
+}
+
+func (x *notice) paused() bool {
+	return slices.ContainsFunc(x.Backlogs, func(b cluster.Backlog) bool { return b.Paused > 0 })
 }
 
 // notices holds the latest notice of each peer.
@@ -68,11 +74,22 @@ func (n *notices) add(peer string, x notice) {
 	n.active.Store(&active)
 }
 
-// overloaded reports whether a peer's latest notice says that it is overloaded.
-func (n *notices) overloaded(peer string) bool {
+// pressed reports whether a peer's latest notice says that it is under pressure.
+func (n *notices) pressed(peer string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.latest[peer].Overloaded && time.Since(n.latest[peer].received) <= noticeTTL
+}
+
+func (n *notices) anyPressed() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, x := range n.latest {
+		if x.Overloaded && time.Since(x.received) <= noticeTTL {
+			return true
+		}
+	}
+	return false
 }
 
 // valid yields the notices that are not empty and have not expired.
@@ -86,13 +103,23 @@ func (n *notices) valid(yield func(*notice) bool) {
 	}
 }
 
-// AppendBacklogs appends the current backlogs of this node and of the other members.
+// AppendBacklogs appends the current backlogs of this node and of the other members, as far as they can affect a score.
 func (m *Member) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
-	dst = m.appendOwnBacklogs(dst, time.Now())
+	now, from := time.Now(), len(dst)
+	dst = m.appendOwnBacklogs(dst, now)
 	for x := range m.notices.valid {
-		dst = append(dst, x.Backlogs...)
+		for _, b := range x.Backlogs {
+			if now.Sub(x.received) > renewEvery+2*noticeEvery { // further workers may have fallen behind
+				b.Workers = ""
+			}
+			dst = append(dst, b)
+		}
 	}
-	return dst
+	if len(dst) == from {
+		return dst
+	}
+	r := m.roles()
+	return dst[:from+len(slices.DeleteFunc(dst[from:], func(b cluster.Backlog) bool { return !r.affectsScores(b) }))]
 }
 
 // AppendCleared appends the recently cleared ranks of this node and of the other members.
@@ -120,48 +147,43 @@ func (m *Member) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []clust
 }
 
 func (m *Member) serveBehind(_ context.Context, peer string, req []byte) ([]byte, error) {
-	x := notice{received: time.Now()}
+	x := notice{peer: peer, received: time.Now()}
 	if err := msgpack.Unmarshal(req, &x); err != nil {
 		return nil, fmt.Errorf("backlog notice from %s: %w", peer, err)
 	}
 	m.notices.add(peer, x)
-	if slices.ContainsFunc(x.Backlogs, func(b cluster.Backlog) bool { return b.Paused > 0 }) {
-		m.admission.ReportPeerBehind()
-	}
 	return nil, nil
 }
 
-// markedGroups returns the index groups whose responses the backlogs mark, in order. -1 stands for all groups.
-func markedGroups(backlogs []cluster.Backlog) (groups []int64) {
-	for _, b := range backlogs {
-		if b.Streams == 0 {
-			return []int64{-1}
-		}
-		groups = append(groups, int64(b.Group))
-	}
-	slices.Sort(groups)
-	return slices.Compact(groups)
+// sameMarks reports whether two lists of backlogs mark the same responses.
+func sameMarks(a, b []cluster.Backlog) bool {
+	return slices.EqualFunc(a, b, func(x, y cluster.Backlog) bool {
+		return x.Replicas == y.Replicas && (x.Streams == 0) == (y.Streams == 0) && x.Group == y.Group && x.Workers == y.Workers
+	})
 }
 
-// announceBacklogs sends notices while this node is behind or has cleared ranks, and a few more after a change.
+// announceBacklogs samples the pressure. It sends notices while this node is behind or has cleared ranks, and
+// a few more after a change.
 func (m *Member) announceBacklogs(ctx context.Context) error {
 	const allClears = 3 // one may be lost
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	x, left, sent := notice{Boot: m.cfg.Self.Boot}, 0, time.Time{}
 	for {
-		timer.Reset(transport.UntilTogether(time.Now(), noticeEvery))
+		wait := transport.UntilTogether(time.Now(), noticeEvery)
+		due := time.Now().Add(wait)
+		timer.Reset(wait)
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-timer.C:
 		case <-m.node.Ingest().BehindChanged():
 		}
-		m.reportLinks(x.Backlogs)
-		now, before, marked := time.Now(), x.Cleared, markedGroups(x.Backlogs)
-		x.Overloaded = m.overloaded()
-		x.Backlogs, x.Cleared = m.appendOwnBacklogs(x.Backlogs[:0], now), m.node.Ingest().AppendCleared(nil)
-		if !slices.Equal(markedGroups(x.Backlogs), marked) || !reflect.DeepEqual(x.Cleared, before) {
+		m.samplePressure(time.Since(due))
+		now, before, marked := time.Now(), x.Cleared, x.Backlogs
+		x.Overloaded = m.underPressure()
+		x.Backlogs, x.Cleared = m.appendOwnBacklogs(nil, now), m.node.Ingest().AppendCleared(nil)
+		if !sameMarks(x.Backlogs, marked) || !reflect.DeepEqual(x.Cleared, before) {
 			left = allClears + 1
 		}
 		if left == 0 && (len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded || now.Sub(sent) < renewEvery) {

@@ -53,17 +53,19 @@ type Member struct {
 	runCtx  context.Context
 	pending sync.WaitGroup
 	// The remaining fields synchronize themselves, except for began.
-	admission  admission.Node
-	transitLag atomic.Int64                   // see reportLinks
-	ingest     atomic.Pointer[ingest.Manager] // for components that start before it
-	snapshots  snapshotState
-	shed       shedding
-	sizes      sizing
-	fenced     atomic.Uint64 // index of the latest view whose fences the owner has
-	warmUp     warmUp
-	survey     survey
-	draining   atomic.Bool // set when the shutdown drain begins
-	began      time.Time   // when ingest and search started; written once, before fenced becomes nonzero
+	admission   admission.Node
+	transitLag  atomic.Int64 // see samplePressure
+	latestRoles atomic.Pointer[roles]
+	utilization atomic.Pointer[func() float64] // see SetUtilization
+	ingest      atomic.Pointer[ingest.Manager] // for components that start before it
+	snapshots   snapshotState
+	shed        shedding
+	sizes       sizing
+	fenced      atomic.Uint64 // index of the latest view whose fences the owner has
+	warmUp      warmUp
+	survey      survey
+	draining    atomic.Bool // set when the shutdown drain begins
+	began       time.Time   // when ingest and search started; written once, before fenced becomes nonzero
 }
 
 // New returns a member that does nothing until Run.
@@ -128,7 +130,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	}
 	g.run("links", m.hub.Run)
 	if gossip, ok := m.deps.Gossip.(interface{ Vouch(func(name string) bool) }); ok {
-		gossip.Vouch(m.slow)
+		gossip.Vouch(m.vouch)
 	}
 	forwarder := control.NewForwarder(m.hub, peers{g: m.deps.Gossip})
 	raftConfig := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, Logger: m.cfg.Logger}
@@ -144,7 +146,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	m.control, err = control.New(control.Config{
 		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, MaxProtocol: m.cfg.MaxProtocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
 		StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, DrainDelay: m.cfg.DrainDelay, Logger: m.cfg.Logger,
-	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Slow: m.slow, Congested: m.linksLate, Weights: m.weights, Loads: m.loads})
+	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Behind: m.behind, Slow: m.slow, Congested: m.underPressure, Weights: m.weights, Loads: m.loads})
 	if err != nil {
 		return err
 	}
@@ -206,7 +208,7 @@ func (m *Member) makeParts() error {
 	h := &handler{}
 	links := link.Config{
 		Name: m.cfg.Self.Name, Cluster: m.cfg.ClusterID, Boot: m.cfg.Self.Boot, Bind: m.cfg.Self.Link,
-		Timeout: m.cfg.LinkTimeout, Errors: calls, Congested: m.overloadedWith, Logger: m.cfg.Logger,
+		Timeout: m.cfg.LinkTimeout, Errors: calls, Congested: m.pressed, Logger: m.cfg.Logger,
 	}
 	ownerConfig := owner.Config{
 		Name: m.cfg.Self.Name, Index: m.index, Broken: m.requestResync, Logger: m.cfg.Logger,
@@ -377,14 +379,14 @@ func (m *Member) alive(name string) bool {
 }
 
 // seemsAlive is a cached version of alive that is cheap enough for every read. It is also false for
-// another member that is stuck.
+// another member that is stuck or isolated by a quarantine.
 func (m *Member) seemsAlive(name string) bool { return (*m.liveNodes.Load())[name] }
 
 // updateLiveNodes recomputes the set behind seemsAlive. followPeers calls it after gossip and view changes.
 func (m *Member) updateLiveNodes() {
 	v, liveNodes := m.control.View(), map[string]bool{}
 	for _, p := range m.deps.Gossip.Peers() {
-		if x, _ := v.Member(p.Name); p.Alive && (x.Stuck == "" || p.Name == m.cfg.Self.Name) {
+		if x, _ := v.Member(p.Name); p.Alive && (x.Stuck == "" && !x.Quarantine.Isolated() || p.Name == m.cfg.Self.Name) {
 			liveNodes[p.Name] = true
 		}
 	}

@@ -30,7 +30,7 @@ func (m *Member) Fanout() *fanout.Fanout { return m.fanout }
 // Links returns the statistics of the link to each peer.
 func (m *Member) Links() map[string]link.PeerStats { return m.hub.PeerStats() }
 
-// Alive reports whether a member is alive in gossip.
+// Alive reports whether a member is alive in gossip, or is under pressure and still sends over the links.
 func (m *Member) Alive(name string) bool { return m.alive(name) }
 
 // Handle registers the handler for an RPC method.

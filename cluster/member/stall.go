@@ -9,8 +9,10 @@ import (
 
 // Reasons of Ready for a node that cannot keep its data current.
 const (
-	NotReadyStalled  = "stalled"
-	NotReadyDiskFull = "disk_full"
+	NotReadyStalled     = "stalled"
+	NotReadyDiskFull    = "disk_full"
+	NotReadyDiskStalled = "disk_stalled"
+	NotReadyQuarantined = "quarantined"
 )
 
 // Stalled names the lane or event loop that makes no progress, or returns "".
@@ -23,6 +25,9 @@ func (m *Member) Stalled() string {
 
 // DiskFull reports whether this node cannot append to the Raft log for lack of disk space.
 func (m *Member) DiskFull() bool { return m.raft.Full() }
+
+// DiskStalled reports whether a write of the Raft log makes no progress.
+func (m *Member) DiskStalled() bool { return m.raft.DiskStalled() }
 
 // watchProgress makes a stalled node behave like an unresponsive one until it makes progress again.
 func (m *Member) watchProgress(ctx context.Context) error {
@@ -66,6 +71,12 @@ func (m *Member) setStalled(part string) {
 func (m *Member) impaired() (reason, detail string) {
 	if part := m.Stalled(); part != "" {
 		return NotReadyStalled, part + " makes no progress"
+	}
+	if self, _ := m.control.View().Member(m.cfg.Self.Name); self.Quarantine.Share() == 0 {
+		return NotReadyQuarantined, "this node is quarantined because of its " + self.Quarantine.Cause
+	}
+	if m.DiskStalled() && m.surveyOthers().Healthy != "" {
+		return NotReadyDiskStalled, "the disk makes no progress"
 	}
 	// The other nodes are stale too if there is no leader, or if too many disks are full for it to commit.
 	if _, led := m.raft.Leader(); led && m.DiskFull() && !m.search.Stats().LeaseHeld && m.surveyOthers().Healthy != "" {

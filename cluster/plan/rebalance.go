@@ -35,7 +35,8 @@ type Streams struct {
 	Balancing bool
 	// Behind is set while some member has paused streams. Sources then move without waiting for replicas.
 	Behind bool
-	// Relieving is set while such a member is recovering. New replicas would add to its load, so they wait.
+	// Relieving is set while such a member is recovering, and until a new member has its streams. New replicas
+	// would add to the load of a member that may be full, so they wait.
 	Relieving bool
 }
 

@@ -16,17 +16,17 @@ import (
 // together. A failover gets no such slack, because the remaining members may be nearly full.
 const newSourceLoad = 1.25
 
-// candidates returns the members that may ingest sources: alive, active and not draining.
+// candidates returns the members that may ingest sources: alive, active, and neither draining nor quarantined.
 func (p *planner) candidates() (out []shard.Member) {
 	for _, m := range p.View.Members {
 		if m.TakesStreams() && p.health(m.Name) == Alive {
-			out = append(out, shard.Member{Name: m.Name, Zone: m.Zone, Weight: m.Weight})
+			out = append(out, shard.Member{Name: m.Name, Zone: m.Zone, Weight: weightOf(shard.Member{Weight: m.Weight}) * m.Quarantine.Share()})
 		}
 	}
 	return out
 }
 
-// assignments assigns every source that has no ingest node, or whose node is dead, leaving or draining.
+// assignments assigns every source that has no ingest node, or whose node is no candidate.
 // balance.place chooses the node.
 //
 // Other sources move only for balance. A source whose engines connect to its ingest node stays there, even on a

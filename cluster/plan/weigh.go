@@ -62,11 +62,13 @@ func allMembers(v *state.View) (out []shard.Member) {
 	return out
 }
 
-// members returns the members that may own partitions: those that are active and not Gone.
+// members returns the members that may own partitions: those that are active and not Gone. An isolated member keeps
+// its replicas until its streams have left, because every move waits for each ingest node.
 func (p *planner) members() (out []shard.Member) {
 	for _, m := range p.View.Members {
-		if m.Phase == state.Active && p.health(m.Name) != Gone {
-			out = append(out, shard.Member{Name: m.Name, Zone: m.Zone, Weight: m.Weight, Away: p.health(m.Name) != Alive})
+		isolated := m.Quarantine.Isolated()
+		if m.Phase == state.Active && p.health(m.Name) != Gone && (!isolated || p.ingestsMovableSource(m.Name)) {
+			out = append(out, shard.Member{Name: m.Name, Zone: m.Zone, Weight: m.Weight, Away: isolated || p.health(m.Name) != Alive})
 		}
 	}
 	return out

@@ -28,6 +28,7 @@ type candidacy struct {
 	hold     time.Duration             // how long to abstain after failedAt; immutable
 	failedAt atomic.Pointer[time.Time] // time of the latest failed append to a store that was not full; nil after a success
 	unfit    atomic.Bool               // see Log.SetUnfit
+	yields   atomic.Bool               // see Log.SetReluctant
 }
 
 // StoreLog implements raft.LogStore.
@@ -54,7 +55,7 @@ func (c *candidacy) unwritable() bool {
 	return at != nil && time.Since(*at) < c.hold || c.full()
 }
 
-func (c *candidacy) abstains() bool { return c.unfit.Load() || c.unwritable() }
+func (c *candidacy) abstains() bool { return c.unfit.Load() || c.yields.Load() || c.unwritable() }
 
 // RequestVote implements raft.Transport. An abstaining server gets here only when a leadership
 // transfer made it skip the pre-vote.
@@ -78,8 +79,15 @@ func (t gatedPreVoteTransport) RequestPreVote(id raft.ServerID, target raft.Serv
 // SetUnfit keeps this server out of elections for a reason other than its disk, or lets it back in.
 func (l *Log) SetUnfit(unfit bool) { l.candidacy.unfit.Store(unfit) }
 
+// SetReluctant keeps this server out of elections, unless the others have failed to elect a leader: it may be the only
+// voter with the whole log. One goroutine must call it periodically.
+func (l *Log) SetReluctant(reluctant bool) {
+	_, led := l.Leader()
+	l.candidacy.yields.Store(reluctant && (led || time.Since(l.raft.LastContact()) < 3*l.cfg.Heartbeat))
+}
+
 // Abstains reports whether this server declines to stand for election. It still votes.
-func (l *Log) Abstains() bool { return l.candidacy.abstains() }
+func (l *Log) Abstains() bool { return l.candidacy.abstains() || l.DiskStalled() }
 
 // Full reports whether the log's disk is too full for appends.
 func (l *Log) Full() bool { return l.candidacy.full() }

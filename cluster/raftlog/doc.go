@@ -28,6 +28,7 @@
 //   - Entries for an unreachable server wait until a heartbeat succeeds (replicationGate). Otherwise Raft's
 //     backoff would delay them by up to ten seconds after the server returns.
 //   - A server that cannot append, or is unfit to lead, votes but does not stand for election (candidacy).
+//   - A leader whose write does not return stops its heartbeats, so that another is elected (diskWatch).
 //   - Raft futures are awaited through await, so that Close can let them resolve before it shuts Raft down.
 //   - A server ID belongs to a data directory and never changes, but addresses may. Raft accepts entries and
 //     votes from any peer, so a new server at a removed server's address could vote in its place. Together

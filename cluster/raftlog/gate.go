@@ -15,8 +15,9 @@ import (
 // timeout. After a failure, the gate blocks the next request until a heartbeat succeeds, so Raft counts only one
 // failure per maxGateWait and its backoff stays short.
 type replicationGate struct {
-	raft atomic.Pointer[raft.Raft] // nil until Open has created it
-	mu   struct {
+	raft    atomic.Pointer[raft.Raft] // nil until Open has created it
+	stalled func() bool               // see Log.DiskStalled; immutable
+	mu      struct {
 		sync.Mutex
 		unreachable map[raft.ServerID]bool // set when a request other than a heartbeat fails; cleared by any success
 	}
@@ -53,6 +54,9 @@ func (t gatedTransport) Close() error {
 
 // AppendEntries implements raft.Transport.
 func (t gatedTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if t.stalled() {
+		return errDiskStalled
+	}
 	beat := isHeartbeat(args)
 	if !beat {
 		t.waitReachable(id, args.Term)
@@ -63,7 +67,7 @@ func (t gatedTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 }
 
 func newReplicationGate() *replicationGate {
-	p := &replicationGate{}
+	p := &replicationGate{stalled: func() bool { return false }}
 	p.mu.unreachable = map[raft.ServerID]bool{}
 	return p
 }

@@ -23,6 +23,7 @@ type Log struct {
 	entries   raft.LogStore    // the log store as Raft sees it, including entries that tail keeps in memory
 	stable    raft.StableStore // current term and vote
 	candidacy *candidacy       // decides whether this server stands for election
+	disk      *diskWatch
 	raft      *raft.Raft
 	trans     raft.Transport // the caller's transport, without the gatedTransport wrapper
 	fwd       Forwarder      // nil = commands are not forwarded
@@ -48,9 +49,10 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	candidacy := &candidacy{LogStore: stores.Log, hold: failureHold * cfg.Heartbeat}
+	disk := &diskWatch{LogStore: stores.Log, stable: stores.Stable, after: stalledHeartbeats * cfg.Heartbeat}
+	candidacy := &candidacy{LogStore: disk, hold: failureHold * cfg.Heartbeat}
 	entries := &tail{LogStore: candidacy}
-	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, barrierTerm: make(chan uint64, 1), entries: entries, stable: stores.Stable, candidacy: candidacy}
+	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, barrierTerm: make(chan uint64, 1), entries: entries, stable: disk, disk: disk, candidacy: candidacy}
 	l.barrierTerm <- 0
 	l.fsm = newFSM(l.log)
 	l.fsm.subscribe(func(*state.View) { l.applied.Notify() })
@@ -64,7 +66,8 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	rc.ShutdownOnRemove = false // the whole process exits when it learns of its removal
 	rc.Logger = HCLog(l.log)
 	gate := newReplicationGate()
-	r, err := raft.NewRaft(rc, l.fsm, entries, stores.Stable, stores.Snapshots, newGatedTransport(transport, gate, candidacy.abstains))
+	gate.stalled = disk.stalled
+	r, err := raft.NewRaft(rc, l.fsm, entries, disk, stores.Snapshots, newGatedTransport(transport, gate, candidacy.abstains))
 	if err != nil {
 		return nil, fmt.Errorf("open raft log: %w", err)
 	}

@@ -135,7 +135,7 @@ func (l *Log) Lead(ctx context.Context, c state.Command) (state.Result, error) {
 // ensureCaughtUp waits until this leader's state machine has applied everything committed before its term.
 // That takes one barrier per term. On other servers it returns ErrNoLeader.
 func (l *Log) ensureCaughtUp(ctx context.Context) error {
-	if l.raft.State() != raft.Leader {
+	if l.raft.State() != raft.Leader || l.DiskStalled() { // Raft could not even step down
 		return ErrNoLeader
 	}
 	term := l.raft.CurrentTerm()

@@ -15,6 +15,9 @@ func (x *Searcher) wanted() shard.StripeSet { return x.pending | x.unreadStripes
 // disjoint union: the first response for a stripe supplies its readable slots, and later responses
 // supply the slots in x.unread. This node's view must have reached a.index.
 func (x *Searcher) merge(owner string, a *readResponse) {
+	if !x.ReadFrom(owner) {
+		x.readFrom = append(x.readFrom, owner)
+	}
 	if !a.current {
 		x.shortfall.markStale(owner, a.age)
 	}

@@ -2,6 +2,7 @@ package search
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -26,7 +27,8 @@ type Searcher struct {
 	ctx        context.Context
 	deadline   time.Time // zero until the first remote read
 	shortfall  shortfall
-	mostOwners int // the most owners that any one read has used
+	readFrom   []string // the nodes whose replicas have been read
+	mostOwners int      // the most owners that any one read has used
 
 	// State of the current read.
 	req           readRequest
@@ -59,8 +61,11 @@ func (x *Searcher) OnWait(fn func()) { x.onWait = fn }
 func (x *Searcher) Begin(ctx context.Context) {
 	x.ctx, x.deadline = ctx, time.Time{}
 	x.shortfall.reset()
-	x.mostOwners = 0
+	x.mostOwners, x.readFrom = 0, x.readFrom[:0]
 }
+
+// ReadFrom reports whether the request has used a node's replicas.
+func (x *Searcher) ReadFrom(node string) bool { return slices.Contains(x.readFrom, node) }
 
 // Pin returns the map index of the last read. This node's view is at or above it. To resolve a slot in
 // the result, take a view after the read. Credit the slot's incarnation in that view only if it began

@@ -46,6 +46,9 @@ type Command struct {
 	// This needs Protocol9.
 	DrainWorker *catalog.Drain `msgpack:",omitempty"`
 
+	// This needs Protocol10.
+	Quarantine *SetQuarantine `msgpack:",omitempty"`
+
 	// RaiseProtocol raises the cluster's protocol version. Boots lists every member's process.
 	RaiseProtocol *int `msgpack:",omitempty"`
 	// Protocol is the highest version that the node of a Found or Introduce supports; 0 = unknown.
@@ -348,6 +351,8 @@ func (s *State) apply(c Command, r *Result) error {
 		return s.abort(*c.Abort)
 	case c.Excuse != nil:
 		return s.excuse(c.Excuse.Job, c.Excuse.Node)
+	case c.Quarantine != nil && s.supports(Protocol10):
+		return s.setQuarantine(*c.Quarantine)
 	case c.Stuck != nil:
 		return s.setStuck(*c.Stuck)
 	}

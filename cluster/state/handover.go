@@ -93,7 +93,9 @@ type Drain struct {
 }
 
 // TakesStreams reports whether sources may be assigned to the member.
-func (m Member) TakesStreams() bool { return m.Phase == Active && !m.Draining }
+func (m Member) TakesStreams() bool {
+	return m.Phase == Active && !m.Draining && m.Quarantine.Share() > 0
+}
 
 func (s *State) drain(c Drain) error {
 	m, err := s.targetMember(c.Member, []uint64{c.Boot})

@@ -37,7 +37,8 @@ type purgeImage struct {
 
 // imageFormat changes when an older version could misread an image. Format 2 adds stripes;
 // an image of format 1 reads as one without any. Format 3 adds drained workers and NoFullReports.
-const imageFormat = 3
+// Format 4 adds quarantined members.
+const imageFormat = 4
 
 // formatOf returns the oldest format that can hold a catalog, because a leader sends its image to
 // older members during an upgrade.
@@ -60,6 +61,9 @@ func (s *State) Snapshot() ([]byte, error) {
 	im.Format = formatOf(im.Catalog)
 	for n, m := range s.members {
 		im.Members[n] = *m
+		if !m.Quarantine.IsZero() {
+			im.Format = 4
+		}
 	}
 	waiting := map[catalog.Retired][]string{}
 	for m, list := range s.toPurge {

@@ -84,6 +84,8 @@ type Member struct {
 	Stuck string `msgpack:",omitempty"`
 	// Draining is set while this process shuts down and hands its sources over.
 	Draining bool `msgpack:",omitempty"`
+	// Quarantine limits this process. A restart ends it.
+	Quarantine Quarantine `msgpack:",omitempty"`
 }
 
 // Removal identifies a process of a removed member, which may not rejoin. A new process on the same data
@@ -183,7 +185,10 @@ func (s *State) introduce(m Member) error {
 	}
 	m.Phase, m.Stuck = old.Phase, old.Stuck
 	rebooted := old.Boot != m.Boot
-	m.Draining = old.Draining && !rebooted
+	m.Draining, m.Quarantine = old.Draining && !rebooted, Quarantine{}
+	if !rebooted {
+		m.Quarantine = old.Quarantine
+	}
 	*old = m
 	if rebooted {
 		s.rebooted(m.Name)

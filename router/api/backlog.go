@@ -29,7 +29,7 @@ type Backlog struct {
 	// Both are empty if any stream may be late.
 	Streams  int    `json:"streams,omitempty"`
 	Instance string `json:"instance_id,omitempty"`
-	// Cause is the likely bottleneck: "cpu", "network" or "engine". Nodes before 0.5 report none.
+	// Cause is the likely bottleneck: "cpu" or "network". Only release 0.5 reports "engine", and earlier ones none.
 	Cause string `json:"cause,omitempty"`
 	// Paused counts the streams that the node does not read, so that its others stay current.
 	Paused int `json:"paused,omitempty"`
@@ -41,7 +41,7 @@ func (b Backlog) Age() time.Duration {
 }
 
 // backlogs adds one problem for each node that is behind.
-func (d *diagnosis) backlogs(all []Backlog) {
+func (d *diagnosis) backlogs(all []Backlog, members []Member) {
 	nodes := map[string]Backlog{}
 	for _, b := range all {
 		sum := nodes[b.Node]
@@ -51,6 +51,10 @@ func (d *diagnosis) backlogs(all []Backlog) {
 		sum.Streams, sum.Paused = sum.Streams+b.Streams, sum.Paused+b.Paused
 		nodes[b.Node] = sum
 	}
+	grow := moreNodesHelp(members, func(m Member) bool {
+		_, behind := nodes[m.Name]
+		return behind || m.Load.nearlyFull()
+	})
 	for _, name := range slices.Sorted(maps.Keys(nodes)) {
 		b, streams := nodes[name], ""
 		if b.Streams > 0 {
@@ -59,16 +63,20 @@ func (d *diagnosis) backlogs(all []Backlog) {
 		if b.Paused > 0 {
 			streams += fmt.Sprintf(" (%d paused)", b.Paused)
 		}
-		d.add("behind", Critical, "%s is up to %v behind%s, so responses are partial; %s", name, b.Age(), streams, b.remedy())
+		d.add("behind", Critical, "%s is up to %v behind%s, so responses are partial; %s", name, b.Age(), streams, b.remedy(grow))
 	}
 }
 
-func (b Backlog) remedy() string {
-	switch b.Cause {
-	case "network":
-		return "events wait in the network: if this lasts, add nodes or bandwidth"
-	case "engine":
+func (b Backlog) remedy(moreNodes bool) string {
+	switch {
+	case b.Cause == "engine":
 		return fmt.Sprintf("instance %q publishes its events late: check its CPU and clock", b.Instance)
+	case b.Cause == "network" && moreNodes:
+		return "events wait in the network: if this lasts, add nodes or bandwidth"
+	case b.Cause == "network":
+		return "events wait in the network, and the other nodes keep up: check this node's card and its paths to the engines"
+	case moreNodes:
+		return "if this lasts, give it more CPU, --loops and --lanes, or add nodes"
 	}
-	return "if this lasts, give it more CPU, --loops and --lanes, or add nodes"
+	return "the other nodes keep up: check this node's CPU, --loops and --lanes"
 }

@@ -11,8 +11,8 @@ type Member struct {
 	Address    string  `json:"address"`
 	HTTP       string  `json:"http"`
 	Role       string  `json:"role"`   // leader, voter, follower (a non-voter) or unknown
-	Phase      string  `json:"phase"`  // active, leaving, joining, refused or stuck
-	Reason     string  `json:"reason"` // why it is refused or stuck
+	Phase      string  `json:"phase"`  // active, leaving, joining, refused, stuck, quarantined or returning
+	Reason     string  `json:"reason"` // explains the last four phases
 	Alive      bool    `json:"alive"`
 	Since      uint64  `json:"since_seconds"` // since Alive last changed; 0 if unknown
 	Boot       string  `json:"boot"`          // hexadecimal, because JSON numbers lose bits
@@ -27,6 +27,8 @@ type Member struct {
 	MaxProtocol int `json:"max_protocol,omitempty"` // highest supported version; absent if unknown
 
 	Load *NodeLoad `json:"load,omitempty"` // nil if the node did not report
+
+	Quarantine Quarantine `json:"quarantine,omitzero"`
 }
 
 // Shards is the response of GET /shards.

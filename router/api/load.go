@@ -15,6 +15,10 @@ type NodeLoad struct {
 	CardSpeed uint64  `json:"card_bits_per_second,omitempty"`
 }
 
+func (l *NodeLoad) nearlyFull() bool {
+	return l != nil && max(l.Card, l.CPU, l.Lane, l.Loop) >= NearlyFull
+}
+
 // EventBalance returns the busiest live member's event bytes over its weighted share; 1 is even.
 // It returns 0 if there are no events, or if the load of a live member is unknown.
 func EventBalance(members []Member) float64 {
@@ -42,9 +46,13 @@ func EventBalance(members []Member) float64 {
 // loads adds one problem for each node that is nearly full. A full card or CPU comes first, because more
 // loops or lanes would not help then.
 func (d *diagnosis) loads(members []Member) {
+	orGrow := ""
+	if moreNodesHelp(members, func(m Member) bool { return m.Load.nearlyFull() }) {
+		orGrow = ", or add nodes"
+	}
 	for _, m := range members {
 		warn := func(part string, used float64, remedy string) {
-			d.add("nearly_full", Warning, "%s is nearly full: its %s is %.0f %% busy; %s, or add nodes", m.Name, part, 100*used, remedy)
+			d.add("nearly_full", Warning, "%s is nearly full: its %s is %.0f %% busy; %s%s", m.Name, part, 100*used, remedy, orGrow)
 		}
 		switch l := m.Load; {
 		case l == nil:

@@ -37,7 +37,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	if s.Cluster != nil {
 		d.cluster(s.Cluster, members)
 	}
-	d.backlogs(s.Backlogs)
+	d.backlogs(s.Backlogs, members)
 	d.loads(members)
 	d.routing(s.Routing)
 	d.workers(workers, s.Routing)
@@ -92,6 +92,9 @@ func (d *diagnosis) disk(disk *Disk) {
 		d.add("disk_full", Critical, "the disk is full (%.1f MiB free): this node cannot lead or follow the Raft log; free disk space", free)
 	case disk.Low:
 		d.add("disk_low", Warning, "the disk is nearly full: %.1f MiB free", free)
+	}
+	if disk.Stalled {
+		d.add("disk_stalled", Critical, "the disk makes no progress: this node cannot lead or follow the Raft log; check the disk")
 	}
 	if disk.DamagedSnapshot != "" {
 		d.add("snapshot_damaged", Warning, "the snapshot %s was unusable and was skipped at start-up; check the disk", disk.DamagedSnapshot)

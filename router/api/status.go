@@ -134,9 +134,10 @@ type Cluster struct {
 
 // Disk describes the file system of the data directory.
 type Disk struct {
-	Free uint64 `json:"free_bytes"`
-	Low  bool   `json:"low"`
-	Full bool   `json:"full,omitempty"` // Raft entries cannot be stored
+	Free    uint64 `json:"free_bytes"`
+	Low     bool   `json:"low"`
+	Full    bool   `json:"full,omitempty"`    // Raft entries cannot be stored
+	Stalled bool   `json:"stalled,omitempty"` // a write of the Raft log makes no progress
 	// DamagedSnapshot is the path of a snapshot that was discarded at a start in the last 10 minutes.
 	DamagedSnapshot string `json:"damaged_snapshot,omitempty"`
 }

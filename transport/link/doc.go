@@ -52,7 +52,7 @@
 //
 // t0 precedes heardAt, so b is silent before the session lapses at a, regardless of delays and pauses. The two
 // clocks need not agree. Their rates must differ by less than Margin per Timeout. a uses stamps as times only to
-// measure delay (Hub.TransitDelay).
+// suspect a delay, which a round trip on its own clock must confirm (transit.go).
 //
 // b sends Over if it will never be current in a session again: when it shuts down, or when it gets a message
 // for a session of this process that it no longer knows. The session then lapses at a without the timeout.

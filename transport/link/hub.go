@@ -30,6 +30,7 @@ type Hub struct {
 	handler    Handler
 	log        *slog.Logger
 	tag        uint32                           // clusterTag of the cluster's name
+	clock      transport.Clock                  // nil = the system's
 	start      time.Time                        // origin of the hub's clock
 	frames     atomic.Uint64                    // frames accepted so far
 	load       batching.Load                    // derives GatherPeriod from the rate of frames
@@ -111,7 +112,7 @@ type peer struct {
 		at        clock          // when the last acknowledgement was sent
 	}
 
-	transit      transit      // see Hub.TransitDelay
+	transit      transit      // see Hub.AppendTransits
 	backlogSince atomic.Int64 // clock of acks.backlog[0], 0 = none; stored under acks
 	serving      atomic.Int64 // RPCs of this peer that are being served
 
@@ -140,9 +141,13 @@ func New(cfg Config, net transport.MeshNetwork, handler Handler) (*Hub, error) {
 		ready:      make(chan struct{}),
 		start:      clockOrigin(time.Now(), cfg.Idle),
 	}
+	if h.clock, _ = net.(transport.Clock); h.clock != nil {
+		h.start = clockOrigin(h.clock.Now(), cfg.Idle)
+	}
 	h.dispatch.logged = map[string]bool{}
 	h.peers.Store(&map[string]*peer{})
 	h.calls = newCalls(h)
+	h.HandleQuickly(methodRoundTrip, func(string, []byte) ([]byte, bool) { return nil, true })
 	return h, nil
 }
 
@@ -153,7 +158,12 @@ func clockOrigin(now time.Time, idle time.Duration) time.Time {
 	return now.Add(transport.UntilTogether(now, idle) - idle - 1)
 }
 
-func (h *Hub) now() clock { return time.Since(h.start) }
+func (h *Hub) now() clock {
+	if h.clock != nil {
+		return h.clock.Now().Sub(h.start)
+	}
+	return time.Since(h.start)
+}
 
 // Listen binds the hub's socket and returns the endpoint in use. Incoming messages block until Run starts, so a
 // hub that listens must also be run.

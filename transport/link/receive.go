@@ -163,7 +163,9 @@ func (h *Hub) onFormerPeerOver(from string, message []byte) bool {
 }
 
 func (h *Hub) onAck(p *peer, now clock, m ack) {
-	p.transit.note(now, m.session.ReceiverBoot, clockOf(m.stamp))
+	if p.transit.note(now, m.session.ReceiverBoot, clockOf(m.stamp)) {
+		h.timeRoundTrip(p)
+	}
 	p.out.Lock()
 	p.out.onAck(now, m, p.tx)
 	h.deliverEvents(p)

@@ -5,18 +5,63 @@ import (
 	"time"
 )
 
+const second = clock(time.Second)
+
 func TestBurstThatEndsFreshCountsAsLate(t *testing.T) {
-	const second = clock(time.Second)
 	var tr transit
 	tr.note(10*second, 1, 50*second)
 	tr.note(13*second, 1, 53*second)
 	tr.note(14*second, 2, 7*second)
-	if at := tr.lateAt.Load(); at != 0 {
-		t.Errorf("silence or a restart counts as late at %v", time.Duration(at))
+	if _, _, at := tr.state(14 * second); at != 0 {
+		t.Errorf("silence or a restart counts as late at %v", at)
 	}
 	tr.note(17*second, 2, 8*second)
 	tr.note(17*second, 2, 10*second)
-	if at, delay := clock(tr.lateAt.Load()), tr.delay.Load(); at != 17*second || delay != 0 {
-		t.Errorf("after a burst: late at %v, delay %v", at, time.Duration(delay))
+	if delay, _, at := tr.state(17 * second); at != 17*second || delay != 0 {
+		t.Errorf("after a burst: late at %v, delay %v", at, delay)
+	}
+}
+
+// play sends a message every interval for a minute. It returns the highest and the last confirmed delay.
+func play(interval clock, stamp, queue func(now clock) clock) (highest, last clock) {
+	const distance = 50 * time.Millisecond
+	var tr transit
+	var respondAt clock
+	for now := 100 * second; now < 160*second; now += time.Millisecond {
+		if now == respondAt {
+			tr.onRoundTrip(now, true)
+		}
+		if now%interval == 0 && tr.note(now, 1, stamp(now-queue(now))) {
+			respondAt = now + distance + queue(now).Round(time.Millisecond)
+		}
+		last, _, _ = tr.state(now)
+		highest = max(highest, last)
+	}
+	return highest, last
+}
+
+func TestClocksAndDistanceAreNoDelay(t *testing.T) {
+	for name, stamp := range map[string]func(clock) clock{
+		"5 hours ahead": func(now clock) clock { return now + 5*time.Hour },
+		"10 % slow":     func(now clock) clock { return now * 9 / 10 },
+		"10 % fast":     func(now clock) clock { return now * 11 / 10 },
+		"0.6 s at 83 ms a second": func(now clock) clock {
+			return now - min(max(now-110*second, 0)/12, 600*time.Millisecond)
+		},
+		"steps back":    func(now clock) clock { return now - now/(10*second)*second },
+		"steps forward": func(now clock) clock { return now + now/(10*second)*second },
+	} {
+		for _, interval := range []clock{20 * time.Millisecond, 500 * time.Millisecond} {
+			if highest, _ := play(interval, stamp, func(clock) clock { return 0 }); highest > 50*time.Millisecond {
+				t.Errorf("%s, a message every %v: a delay of %v", name, interval, highest)
+			}
+		}
+	}
+}
+
+func TestSlowlyGrowingQueueIsMeasured(t *testing.T) {
+	queue := func(now clock) clock { return min((now-100*second)/25, 2*second) }
+	if _, last := play(20*time.Millisecond, func(now clock) clock { return now }, queue); last < 1900*time.Millisecond || last > 2*second {
+		t.Errorf("a delay of %v, want 2 s", last)
 	}
 }

@@ -234,6 +234,7 @@ func (c *conn) read(b []byte) int {
 	default:
 		c.readable, c.unanswered = n == len(b) || c.hungUp, 0
 		c.received += int64(n)
+		c.tcpWindow.onInput(c.fd, c.received, c.loop.lastPoll)
 	}
 	return n
 }

@@ -2,6 +2,7 @@ package zmq
 
 import (
 	"encoding/binary"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -21,6 +22,7 @@ type flow struct {
 	awaitsPong         bool   // the latest Ping is unanswered
 	pingNumber         uint32 // of the latest Ping; it is the PING's context
 	pingOffset         int64  // the bytes that had arrived when it was sent
+	pingedAt           time.Time
 }
 
 // CanPing implements transport.FlowSocket.
@@ -32,7 +34,7 @@ func (d *dialer) CanPing() bool {
 func (d *dialer) Ping() {
 	if c := d.conn; d.CanPing() {
 		c.pingNumber++
-		c.awaitsPong, c.pingOffset = true, c.received+int64(c.unread())
+		c.awaitsPong, c.pingOffset, c.pingedAt = true, c.received+int64(c.unread()), time.Now()
 		c.sendPing()
 	}
 }
@@ -53,7 +55,8 @@ func (c *conn) pong(context []byte, offset int64) {
 	}
 	c.awaitsPong, c.pausedSweeps = false, 0
 	if h, ok := c.subscription.SubscribeHandler.(transport.PongHandler); ok {
-		h.OnPong(offset-c.pingOffset < drainedBytes)
+		ahead := offset - c.pingOffset
+		h.OnPong(ahead < drainedBytes || c.tcpWindow.inFlight(ahead, time.Since(c.pingedAt)))
 	}
 }
 

@@ -126,3 +126,39 @@ func TestWindowFollowsTheRate(t *testing.T) {
 		}
 	}
 }
+
+// carry models a path that delivers one window per round trip, while the node is congested. It returns the bytes.
+func carry(w *receiveWindow, roundTrip, d time.Duration, offered func(elapsed time.Duration) int64) (received int64) {
+	start := time.Now()
+	for at := roundTrip; at <= d; at += roundTrip {
+		received = min(received+int64(w.size), offered(at))
+		w.onInput(-1, received, start.Add(at))
+		if at%sweepEvery < roundTrip {
+			w.sweep(-1, received, true)
+		}
+	}
+	return received
+}
+
+func TestDistanceIsNoCongestion(t *testing.T) {
+	for _, distance := range []time.Duration{30 * time.Millisecond, 50 * time.Millisecond} {
+		far := func() *receiveWindow {
+			return &receiveWindow{size: minWindow, buffer: minBuffer, roundTrip: distance}
+		}
+		const batch, rate = 5_900_000, 1_500_000
+		if got := carry(far(), distance, time.Second, func(time.Duration) int64 { return batch }); got < batch {
+			t.Errorf("%v: %d bytes of a large batch arrive within a second", distance, got)
+		}
+		withBacklog := func(elapsed time.Duration) int64 { return int64(rate * (10 + elapsed.Seconds())) }
+		if got := carry(far(), distance, 6*time.Second, withBacklog); got < withBacklog(6*time.Second) {
+			t.Errorf("%v: a stream does not catch up: %d bytes", distance, got)
+		}
+		queued := far()
+		if carry(queued, 3*distance, 5*time.Second, withBacklog); queued.size != minWindow {
+			t.Errorf("%v: the window grows to %d behind a queue", distance, queued.size)
+		}
+		if w := far(); !w.inFlight(10<<10, distance) || w.inFlight(10<<10, 2*distance) || w.inFlight(minWindow, distance) {
+			t.Errorf("%v: bytes in flight are confused with a backlog", distance)
+		}
+	}
+}

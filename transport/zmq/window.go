@@ -1,10 +1,14 @@
 package zmq
 
-import "golang.org/x/sys/unix"
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+)
 
 // A connection that is not read goes on using bandwidth until its TCP window closes. Linux grows windows and
 // buffers to megabytes, which is minutes of a typical stream, and a window cannot be withdrawn once offered.
-// A subscription therefore sizes its own window, by its rate.
+// A subscription therefore sizes its own window, by its rate and its distance.
 
 const (
 	// minWindow and maxWindow bound a subscription's bytes in flight.
@@ -23,6 +27,10 @@ type receiveWindow struct {
 	swept, applied  int64 // the bytes received at the latest sweep, and when size was last applied
 	closing, closed bool  // close has begun, and has fixed the buffer
 	released        bool  // the kernel may grow the buffer
+	// roundTrip is that of the path without a queue. A whole window has not arrived since marked.
+	roundTrip time.Duration
+	marked    int64
+	markedAt  time.Time
 	// The kernel's counters at the latest sweep while paused, and the sweeps in which it has refused data.
 	segments uint32
 	bytes    uint64
@@ -45,10 +53,39 @@ func (w *receiveWindow) begin(fd int) {
 		return
 	}
 	if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-		w.least = 4 * int(info.Advmss)
+		w.least, w.roundTrip = 4*int(info.Advmss), time.Duration(info.Min_rtt)*time.Microsecond
 	}
 	w.size, w.buffer = max(w.size, w.least), max(w.buffer, packetOverhead*w.least)
 	w.open(fd)
+}
+
+// onInput doubles a window that arrives within about two round trips. Distance then limits the stream, and
+// a queue does not, so this also holds during congestion.
+func (w *receiveWindow) onInput(fd int, received int64, now time.Time) {
+	if w.size == 0 || received-w.marked < int64(w.size) {
+		return
+	}
+	fast := func() bool { return now.Sub(w.markedAt) < w.roundTrip*5/2 }
+	if w.far() && w.size < maxWindow && !w.closing && !w.released && fast() {
+		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+			w.roundTrip = time.Duration(info.Min_rtt) * time.Microsecond // the handshake may have met a queue
+		}
+		if fast() {
+			w.size = min(2*w.size, maxWindow)
+			w.buffer = max(w.buffer, packetOverhead*w.size)
+			w.open(fd)
+		}
+	}
+	w.marked, w.markedAt = received, now
+}
+
+// far reports whether the smallest window limits the path to less than 32 MB a second.
+func (w *receiveWindow) far() bool { return w.roundTrip > time.Millisecond }
+
+// inFlight reports whether distance explains the bytes that preceded a PONG. One that waits behind a full socket
+// buffer takes at least two round trips.
+func (w *receiveWindow) inFlight(bytes int64, took time.Duration) bool {
+	return w.far() && bytes < int64(w.size/2) && took < w.roundTrip*3/2
 }
 
 // sweep sets the window to a quarter of the input since the previous sweep. It repeats an unchanged size, because

@@ -40,10 +40,16 @@ func (f *Folder) write(needsSpace bool, fn func(*content) error) error {
 	defer func() { <-f.writeLock }()
 	d := f.disk
 	d.mu.Lock()
-	delay, alive := d.mu.syncDelay, d.mu.dir == f
+	delay, hung, alive := d.mu.syncDelay, d.mu.hung, d.mu.dir == f
 	d.mu.Unlock()
 	if !alive {
 		return ErrKilled
+	}
+	if hung != nil {
+		select {
+		case <-hung:
+		case <-f.dead:
+		}
 	}
 	if delay > 0 {
 		t := time.NewTimer(delay)

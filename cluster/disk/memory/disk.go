@@ -32,6 +32,7 @@ type Disk struct {
 		rng       *rand.Rand    // decides whether an interrupted write survives
 		syncDelay time.Duration // see SetSyncDelay
 		fileDelay time.Duration // see SetFileDelay
+		hung      chan struct{} // see SetHung; closed when the hang ends, and nil without one
 		full      bool          // see SetFull
 		low       bool          // see SetLow
 		lying     bool          // see SetLying
@@ -113,6 +114,19 @@ func (d *Disk) SetSyncDelay(delay time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.syncDelay = delay
+}
+
+// SetHung keeps writes from returning, or lets them continue.
+func (d *Disk) SetHung(hung bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case hung && d.mu.hung == nil:
+		d.mu.hung = make(chan struct{})
+	case !hung && d.mu.hung != nil:
+		close(d.mu.hung)
+		d.mu.hung = nil
+	}
 }
 
 // SetFileDelay adds a delay to each Sync of a file in Files, to simulate a large index snapshot. It does not

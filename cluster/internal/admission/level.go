@@ -2,13 +2,15 @@
 // cannot be slowed, but a connection that is not read leaves its backlog at the publisher. A full node therefore
 // keeps most streams current, pauses the others, and lets a few of those catch up at a time.
 //
-//	Meter   how far one stream is behind its engine
-//	Queue   which of a loop's late streams are read
-//	Level   how much recovery work may run, from the state of the queues and links
-//	Node    the level that all components of a node share, and the permits for transfers
+//	Meter      how far one stream is behind its engine
+//	Queue      which of a loop's late streams are read
+//	History    the node's Pressure, from the samples of its loops, links and disk
+//	Level      how much recovery work may run under that pressure
+//	Deadline   a timeout that pressure extends, within a bound
+//	Node       the history that all components of a node share, and the permits for transfers
 //
-// Only Node has a lock or a clock. Elsewhere a time is the duration since an origin that the caller chooses.
-// docs/overload.md describes the behavior, and a test keeps its table equal to Level.Limits.
+// Only Node has a lock or a clock. In Meter and Queue, a time is the duration since an origin that the caller chooses.
+// docs/overload.md describes the behavior, and tests keep its tables equal to History.Step and Level.Limits.
 package admission
 
 import (
@@ -29,12 +31,15 @@ const (
 
 func (l Level) String() string { return [...]string{"clear", "behind", "full", "starved"}[l] }
 
-// LinkLevel returns the level of a node whose incoming links have the given delay.
-func LinkLevel(delay time.Duration) Level {
+// LinkLate is a delay of a link that takes a long queue or repeated retransmission.
+const LinkLate = 400 * time.Millisecond
+
+// linkLevel returns the level of a node whose incoming links have the given delay.
+func linkLevel(delay time.Duration) Level {
 	switch {
-	case delay >= 400*time.Millisecond:
+	case delay >= LinkLate:
 		return Starved
-	case delay >= 150*time.Millisecond:
+	case delay >= LinkLate*3/8:
 		return Full
 	}
 	return Clear

@@ -7,14 +7,13 @@ const (
 	CurrentWithin = 250 * time.Millisecond
 	// MarkFrom is the lag from which responses are marked.
 	MarkFrom = time.Second
-	// An age that varies by less than steadyWithin for steadyFor is a clock offset: a real queue grows or shrinks.
-	steadyWithin, steadyFor = 100 * time.Millisecond, 3 * time.Second
 )
 
 // Meter measures a stream's lag without trusting the engine's clock. It has two kinds of evidence:
 //
-//   - Timestamps are free. A batch's age is its delay beyond that of the fastest batch, so skew cancels out.
-//   - A ping needs no clock. It shows that the network and the publisher's socket were empty when it was sent.
+//   - Timestamps are free, but only raise a suspicion. A batch's age is its delay beyond that of the fastest batch.
+//   - A ping needs no second clock. It shows that the network and the publisher's socket were empty when it was
+//     sent. No later batch is older than that, so a ping corrects a clock that was slewed or stepped.
 //
 // The zero value has seen no batch.
 type Meter struct {
@@ -22,11 +21,8 @@ type Meter struct {
 	base    time.Duration // arrival minus stamp of a batch without delay
 	age     time.Duration // of the latest batch
 	through time.Duration // all that the publisher sent before this time has been read
-	// steadyAge is the age that has lasted since steadySince.
-	steadyAge, steadySince time.Duration
-
-	timed    bool // the latest batch had a usable timestamp
-	inEngine bool // the latest batch was already old when the publisher sent it
+	drained time.Duration // the same, as far as a ping has proved it
+	timed   bool          // the latest batch had a usable timestamp
 }
 
 // OnBatch records a live batch, and reports whether it seems late. stamp is 0 if the batch has none.
@@ -39,24 +35,21 @@ func (m *Meter) OnBatch(now, stamp time.Duration) (late bool) {
 	if m.stamp == 0 || stamp < m.stamp || offset < m.base-MarkFrom { // the clock has stepped, and the backlog has not
 		m.base = offset - min(m.age, now-m.through)
 	}
-	m.stamp, m.base = stamp, min(m.base, offset)
-	m.age = offset - m.base
-	switch {
-	case m.age < CurrentWithin || (m.age-m.steadyAge).Abs() > steadyWithin:
-		m.steadyAge, m.steadySince = m.age, now
-	case now-m.steadySince >= steadyFor:
-		m.base, m.age = offset, 0
-	}
-	m.inEngine = m.age >= MarkFrom && now-m.age < m.through-CurrentWithin
-	m.through = max(m.through, now-m.age)
+	m.age = max(0, min(offset-m.base, now-m.drained))
+	m.stamp, m.base, m.through = stamp, offset-m.age, max(m.through, now-m.age)
 	return m.age >= CurrentWithin
 }
 
 // OnDrained records that all that the publisher sent before the given time has been read.
-func (m *Meter) OnDrained(at time.Duration) { m.through = max(m.through, at) }
+func (m *Meter) OnDrained(at time.Duration) {
+	m.through, m.drained = max(m.through, at), max(m.drained, at)
+}
 
-// OnBacklog records that pings show a backlog, so that an age is not taken for a clock offset however constant it is.
-func (m *Meter) OnBacklog(now time.Duration) { m.steadySince = now }
+// Drained returns the latest time given to OnDrained.
+func (m *Meter) Drained() time.Duration { return m.drained }
+
+// AssumeCurrent takes the silence so far for idleness, so that Lag counts from now.
+func (m *Meter) AssumeCurrent(now time.Duration) { m.through = max(m.through, now-CurrentWithin) }
 
 // Timed reports whether the engine's timestamps would reveal a backlog.
 func (m *Meter) Timed() bool { return m.timed }
@@ -65,14 +58,34 @@ func (m *Meter) Timed() bool { return m.timed }
 // caller pings it.
 func (m *Meter) Lag(now time.Duration) time.Duration { return now - m.through }
 
-// Age returns the age of the latest batch at its arrival, or 0 if that has not changed for too long to tell it
-// from a clock offset.
-func (m *Meter) Age(now time.Duration) time.Duration {
-	if now-m.steadySince >= steadyFor {
-		return 0
-	}
-	return m.age
+// Age returns the age of the latest batch at its arrival.
+func (m *Meter) Age() time.Duration { return m.age }
+
+// Sent converts an engine's timestamp to this node's clock. It fails until a live batch has had one.
+func (m *Meter) Sent(stamp time.Duration) (_ time.Duration, ok bool) {
+	return stamp + m.base, m.stamp != 0
 }
 
-// InEngine reports whether batches wait inside the engine, where reading faster does not help.
-func (m *Meter) InEngine(now time.Duration) bool { return m.inEngine && m.Age(now) > 0 }
+// An age that varies by less than CurrentWithin/2 plus 1/maxSlew of the elapsed time, for steadyFor, is a clock's
+// offset. chrony slews by a twelfth at most.
+const maxSlew, steadyFor = 8, 3 * time.Second
+
+// Trend tells a backlog from a clock correction on a stream that cannot be pinged. A step changes the age once, and
+// a slew slowly. A queue keeps growing or shrinking. The zero value has seen no batch.
+type Trend struct {
+	age, since time.Duration // the age that has lasted, within the tolerance, since that time
+	changes    int
+}
+
+// OnBatch records the age of a late batch.
+func (t *Trend) OnBatch(now, age time.Duration) {
+	if t.since == 0 || (age-t.age).Abs() > CurrentWithin/2+(now-t.since)/maxSlew {
+		t.age, t.since, t.changes = age, now, t.changes+1
+	}
+}
+
+// Backlog reports whether the age has changed again since it became notable.
+func (t *Trend) Backlog() bool { return t.changes > 1 }
+
+// Steady reports whether the age has lasted long enough to be a clock's offset.
+func (t *Trend) Steady(now time.Duration) bool { return now-t.since >= steadyFor }

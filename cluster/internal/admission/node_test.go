@@ -37,8 +37,8 @@ func TestPermitsFollowTheLevel(t *testing.T) {
 				t.Fatalf("%d granted and %d refused, want %d and %d", granted.Load(), refused.Load(), g, r)
 			}
 		}
-		n.Report(Full)
-		n.Report(Clear) // another loop
+		n.Observe(Sample{Streams: Full})
+		n.Observe(Sample{Late: true}) // another loop
 		ctx, cancel := context.WithCancel(t.Context())
 		for range 8 {
 			go func() {
@@ -61,9 +61,9 @@ func TestPermitsFollowTheLevel(t *testing.T) {
 func TestResyncsStaySlowAfterAnOverload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var n Node
-		n.ReportPeerBehind()
+		n.Observe(Sample{PeerBehind: true})
 		for _, want := range []time.Duration{resyncRest * time.Millisecond, 0} {
-			time.Sleep(strainedFor / 2)
+			time.Sleep(MaxExtension / 2)
 			if got := n.ResyncDelay(time.Millisecond); got != want {
 				t.Errorf("delay %v, want %v", got, want)
 			}

@@ -13,8 +13,8 @@ const (
 	MaxDebt = 5 * time.Minute
 
 	// A stream is late if its lag is lateFrom after it has been watched for lateAfter. The second condition lets
-	// a node absorb a burst or a short pause.
-	lateFrom, lateAfter = 500 * time.Millisecond, 300 * time.Millisecond
+	// a node absorb a burst or a short pause, and lets a ping refute what a clock suggests.
+	lateFrom, lateAfter = 2 * CurrentWithin, 3 * StepEvery
 	// These are the shares of all streams that may be paused per second. A pause saves CPU at once, but bandwidth
 	// only when the socket's buffer is full. Once deepPause of them are paused, the node mostly waits for that.
 	pauseRate, deepPauseRate = 0.5, 0.05
@@ -56,8 +56,11 @@ type Stream struct {
 
 // Late reports whether batches arrive, but not in time.
 func (s *Stream) Late(now time.Duration) bool {
-	return s.Arriving && s.Lag >= lateFrom && now-s.Watched >= lateAfter
+	return s.Arriving && s.Lag >= lateFrom && s.Confirmed(now)
 }
+
+// Confirmed reports whether a ping has had time to refute the lag.
+func (s *Stream) Confirmed(now time.Duration) bool { return now-s.Watched >= lateAfter }
 
 // Queue decides which late streams of one loop are read.
 type Queue struct {
@@ -79,12 +82,16 @@ type Load struct {
 	Congested       bool // the network is the bottleneck, and not the CPU
 }
 
-// Step updates the states, and returns the level that the loop observes. It reorders streams.
+// Step updates the states, and returns what the loop observes. It reorders streams.
 //
 // The smallest backlog is read first. That makes the most streams current with the least work, and on a node
 // that stays full it leaves the debt with the same streams.
-func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Level {
+func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Sample {
+	repaying := 0.0
 	for _, s := range streams {
+		if s.State == CatchingUp && s.Late(now) {
+			repaying++
+		}
 		if s.State == CatchingUp && now-s.turnAt >= turnFor {
 			if s.Lag >= s.turnLag {
 				s.yielded = now
@@ -97,7 +104,7 @@ func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Level {
 	})
 	elapsed := min(now-q.stepped, time.Second).Seconds()
 	q.stepped = now
-	level := q.pauseLate(now, elapsed, streams, load)
+	level, late := q.pauseLate(now, elapsed, streams, load)
 	q.followBandwidth(now, elapsed, max(level, load.Level) >= Full, load)
 	// Short turns end between two steps, so their number grows for as long as they do. Under congestion such
 	// a turn has only emptied its socket, which shows no spare bandwidth.
@@ -123,7 +130,7 @@ func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Level {
 		}
 		turns--
 	}
-	return level
+	return Sample{Streams: level, Late: late, Repaying: repaying >= max(1, fullShare*float64(load.Streams))}
 }
 
 // followBandwidth sets how many turns may run and begin, from the input at which the network was last full.
@@ -161,8 +168,8 @@ func (s *Stream) priority() time.Duration {
 	return s.yielded
 }
 
-// pauseLate pauses some of the admitted streams that are late, beginning with the last.
-func (q *Queue) pauseLate(now time.Duration, elapsed float64, streams []*Stream, load Load) Level {
+// pauseLate pauses some of the admitted streams that are late, beginning with the last. It reports whether any is late.
+func (q *Queue) pauseLate(now time.Duration, elapsed float64, streams []*Stream, load Load) (Level, bool) {
 	all := float64(load.Streams)
 	admitted, late := all, 0.0
 	for _, s := range streams {
@@ -186,7 +193,7 @@ func (q *Queue) pauseLate(now time.Duration, elapsed float64, streams []*Stream,
 		}
 	}
 	if late >= max(2, fullShare*admitted) {
-		return Full
+		return Full, true
 	}
-	return Clear
+	return Clear, late > 0
 }

@@ -61,7 +61,7 @@ func (f *fleet) run(d time.Duration, capacity float64) (current float64) {
 			}
 		}
 		f.load.Turns = f.load.Level.Limits()[CatchUp]
-		f.load.Level = f.queue.Step(f.now, watched, f.load)
+		f.load.Level = f.queue.Step(f.now, watched, f.load).Streams
 		current = min(current, 1-marked/float64(len(f.streams)))
 	}
 	return current

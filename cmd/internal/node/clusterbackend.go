@@ -18,6 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/node/nodeload"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -136,6 +137,12 @@ func (b *clusterBackend) Members() []router.MemberStatus {
 		}
 		if alive[m.Name] {
 			x.Ready = m.Ready
+		}
+		if q := m.Quarantine; !q.IsZero() {
+			x.Quarantine = api.Quarantine{Cause: q.Cause, Share: q.Share()}
+			if m.Standing == control.StandingAlive {
+				x.Phase, x.Reason = x.Quarantine.Describe(q.Isolated())
+			}
 		}
 		switch m.Standing {
 		case control.StandingJoining, control.StandingRefused, control.StandingStuck:

@@ -28,7 +28,7 @@ func (b *clusterBackend) readCounters() *blockingCounters {
 }
 
 func (b *clusterBackend) diskStatus() router.DiskStatus {
-	s := router.DiskStatus{Free: b.disk.FreeSpace(), Full: b.m.DiskFull(), Known: true}
+	s := router.DiskStatus{Free: b.disk.FreeSpace(), Full: b.m.DiskFull(), Stalled: b.m.DiskStalled(), Known: true}
 	s.Low = s.Full || b.disk.LowSpace()
 	if time.Since(b.began) < damageShownFor {
 		s.DamagedSnapshot = cmp.Or(b.disk.DamagedSnapshot(), b.m.DamagedSnapshot())

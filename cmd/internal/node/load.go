@@ -48,8 +48,12 @@ func (b *backend) withOwnLoad(loads map[string]api.NodeLoad) map[string]api.Node
 	return loads
 }
 
-// exchangeLoads sets up both ends of methodLoad.
+// exchangeLoads sets up both ends of methodLoad, and the utilization that the leader sees.
 func (b *clusterBackend) exchangeLoads() {
+	b.m.SetUtilization(func() float64 {
+		own, _ := b.meter.Load()
+		return max(own.Card, own.CPU)
+	})
 	b.m.Handle(methodLoad, func(context.Context, string, []byte) ([]byte, error) {
 		own, ok := b.meter.Load()
 		if !ok {

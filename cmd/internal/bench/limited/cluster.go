@@ -29,6 +29,8 @@ type Config struct {
 	Hosts       int
 	CardMbit    float64 // of every host, in each direction; 0 = unlimited
 
+	Disks bool // enables HangDisk
+
 	Workers, PageSize int
 	Decodes           int // batches of one block after each prompt
 	Replay            bool
@@ -62,6 +64,7 @@ type node struct {
 	stopWatching func()
 	unthrottle   func()
 	observed     observed
+	leaving      bool // its process exits by itself
 }
 
 // Open starts the first nodes and registers the fleet. It returns when every worker is credited with the system
@@ -70,6 +73,11 @@ func Open(ctx context.Context, cfg Config, nodes int, out io.Writer) (c *Cluster
 	rig.ClearSettings()
 	if err := rig.CreateHosts(cfg.Hosts); err != nil {
 		return nil, err
+	}
+	if cfg.Disks {
+		if err := rig.InterceptSyncs(); err != nil {
+			return nil, err
+		}
 	}
 	c = &Cluster{Config: cfg, ctx: ctx, out: out}
 	for h := rig.Host(1); int(h) <= cfg.Hosts; h++ {
@@ -115,7 +123,7 @@ func (c *Cluster) Start(i int) error {
 	}
 	n.process = p.Process
 	n.stopWatching = c.background(func(ctx context.Context) { c.watch(ctx, n) })
-	c.throttle(n)
+	c.throttle(n, c.cpuShare, (*rig.Process).Throttle)
 	return nil
 }
 
@@ -135,14 +143,14 @@ func (c *Cluster) Kill(i int) {
 func (c *Cluster) LimitCPU(share float64) {
 	c.cpuShare = share
 	for _, n := range c.running() {
-		c.throttle(n)
+		c.throttle(n, c.cpuShare, (*rig.Process).Throttle)
 	}
 }
 
-func (c *Cluster) throttle(n *node) {
+func (c *Cluster) throttle(n *node, share float64, hold func(*rig.Process, context.Context, float64) int) {
 	n.unthrottle()
-	if share := c.cpuShare; share > 0 {
-		n.unthrottle = c.background(func(ctx context.Context) { n.process.Throttle(ctx, share) })
+	if share > 0 {
+		n.unthrottle = c.background(func(ctx context.Context) { hold(n.process, ctx, share) })
 	}
 }
 
@@ -169,7 +177,7 @@ func (c *Cluster) running() (out []*node) {
 // failure returns an error if the run was interrupted or a node has exited by itself.
 func (c *Cluster) failure() error {
 	for _, n := range c.running() {
-		if err := n.process.Failure(); err != nil {
+		if err := n.process.Failure(); err != nil && !n.leaving {
 			return err
 		}
 	}

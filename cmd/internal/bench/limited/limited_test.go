@@ -35,7 +35,7 @@ func TestOnlyAMarkExplainsAWrongScore(t *testing.T) {
 func TestAReturningNodeIsAccusedOnlyAfterItWasSeenAlive(t *testing.T) {
 	o := observed{ready: true, aliveAt: map[string]bool{}}
 	for i, m := range []api.Member{{}, {Alive: true}, {Alive: true, Phase: "stuck"}} {
-		o.note("n1", m)
+		o.note("n1", false, m)
 		if o.accused != (i == 2) {
 			t.Errorf("after %+v: accused is %v", m, o.accused)
 		}

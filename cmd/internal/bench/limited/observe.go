@@ -25,10 +25,11 @@ const (
 
 // observed is what the nodes have reported about one process.
 type observed struct {
-	ready, leader bool            // ready stays set
-	streams       int             // that it ingests
-	aliveAt       map[string]bool // by observer, from the first time that the observer saw it alive
-	accused       bool            // an observer has declared it dead or stuck since the last sample
+	ready, leader        bool            // ready stays set
+	avoided, quarantined bool            // see FollowReadiness; another node reports a quarantine
+	streams              int             // that it ingests
+	aliveAt              map[string]bool // by observer, from the first time that the observer saw it alive
+	accused              bool            // an observer has declared it dead or stuck since the last sample
 }
 
 func (n *node) fetch(ctx context.Context, url string, timeout time.Duration) ([]byte, error) {
@@ -75,14 +76,14 @@ func (c *Cluster) watch(ctx context.Context, n *node) {
 		c.mu.Lock()
 		for _, m := range members {
 			if i := c.indexOf(m.Name); i >= 0 {
-				c.nodes[i].observed.note(n.name, m)
+				c.nodes[i].observed.note(n.name, n.observed.avoided, m)
 			}
 		}
 		c.mu.Unlock()
 	}
 }
 
-func (o *observed) note(observer string, m api.Member) {
+func (o *observed) note(observer string, observerSlow bool, m api.Member) {
 	if !o.ready {
 		return
 	}
@@ -91,6 +92,8 @@ func (o *observed) note(observer string, m api.Member) {
 	o.aliveAt[observer] = o.aliveAt[observer] || alive
 	if observer == m.Name {
 		o.streams, o.leader = m.Sources, m.Role == "leader"
+	} else if !observerSlow {
+		o.quarantined = m.Quarantine.Cause != ""
 	}
 }
 
@@ -108,7 +111,7 @@ func (c *Cluster) indexOf(name string) int {
 func (c *Cluster) ready() []*node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return !n.observed.ready })
+	return slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return !n.observed.ready || n.observed.avoided })
 }
 
 // Leader returns the index of the Raft leader, or 0 if there is none.
@@ -176,7 +179,10 @@ func (c *Cluster) WriteProfile(i, seconds int, file string) error {
 // Finish saves each node's view beside its log, and returns how often the running nodes cleared a worker for lost events.
 func (c *Cluster) Finish() (losses int, errs error) {
 	c.LimitCPU(0)
-	for _, n := range c.ready() {
+	for _, n := range c.running() {
+		if n.leaving {
+			continue
+		}
 		for _, route := range []string{"status", "members", "shards", "workers", "metrics"} {
 			body, err := n.fetch(c.ctx, n.url(route), observeTimeout)
 			errs = errors.Join(errs, err, os.WriteFile(filepath.Join(c.Dir, n.name+"."+route), body, 0o644))

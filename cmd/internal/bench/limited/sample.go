@@ -39,7 +39,7 @@ func (c *Cluster) count() (counters, error) {
 }
 
 func (n *node) count(to *nodeCounters) (err error) {
-	if to.received, to.sent, err = n.host.CardBytes(); err != nil || n.process == nil {
+	if to.received, to.sent, err = n.host.CardBytes(); err != nil || n.process == nil || n.leaving {
 		return err
 	}
 	if to.cpu, err = n.process.CPU(); err != nil {
@@ -102,7 +102,7 @@ func (c *Cluster) sample(before, now counters) Sample {
 		a, b := before.nodes[i], now.nodes[i]
 		s.Nodes = append(s.Nodes, NodeSample{
 			MbitIn: mbit(b.received - a.received), MbitOut: mbit(b.sent - a.sent), Cores: max(0, b.cpu-a.cpu).Seconds() / seconds,
-			PeakMiB: b.peakKiB / 1024, Streams: n.observed.streams, Accused: n.observed.accused,
+			PeakMiB: b.peakKiB / 1024, Streams: n.observed.streams, Accused: n.observed.accused && !n.leaving, Quarantined: n.observed.quarantined,
 		})
 		n.observed.accused = false
 	}

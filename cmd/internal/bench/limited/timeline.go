@@ -16,6 +16,9 @@ const longStall = 50 * time.Millisecond
 type Scores struct {
 	Exact, ExactMarked, WrongMarked, WrongUnmarked, Failed int
 
+	// Unrestricted counts the probes without candidates, which any backlog marks, and UnrestrictedExact the unmarked ones.
+	Unrestricted, UnrestrictedExact int
+
 	Cleared int    // the most workers that a response reported as events_lost
 	Example string `json:",omitempty"` // of a probe that was not exact and unmarked
 }
@@ -42,6 +45,7 @@ type Sample struct {
 type NodeSample struct {
 	MbitIn, MbitOut, Cores, PeakMiB float64
 	Streams                         int
+	Quarantined                     bool // or it is returning
 	Accused                         bool // it was running, and a node reported it as dead or stuck
 }
 
@@ -67,6 +71,9 @@ func (s Sample) String() string {
 		in += fmt.Sprintf("%4.0f", n.MbitIn)
 		cpu += fmt.Sprintf("%4.0f", 100*n.Cores)
 		streams += fmt.Sprintf("%4d", n.Streams)
+		if n.Quarantined {
+			notes += fmt.Sprintf("n%d quarantined; ", i+1)
+		}
 		if n.Accused {
 			notes += fmt.Sprintf("n%d DECLARED DEAD; ", i+1)
 		}

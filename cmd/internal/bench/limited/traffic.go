@@ -30,6 +30,8 @@ const (
 type Load struct {
 	Mbit    float64 // of event payloads per second
 	Queries float64 // per second, spread over the ready nodes; each is a probe
+	// Unrestricted has every fifth probe ask for all workers.
+	Unrestricted bool
 	// Bound is the age up to which a score counts as exact.
 	Bound time.Duration
 }
@@ -148,18 +150,21 @@ func (c *Cluster) play() {
 			}
 			t.probes++
 			if p, ok := t.fleet.Probe(worker, time.Now().Add(-t.load.Bound), back); ok {
-				go c.probe(ready[t.random.IntN(len(ready))], worker, p, back == 0)
+				go c.probe(ready[t.random.IntN(len(ready))], worker, p, back == 0, t.load.Unrestricted && t.probes%5 == 0)
 			}
 		}
 		t.mu.Unlock()
 	}
 }
 
-func (c *Cluster) probe(n *node, worker int, p pacedfleet.Probe, latest bool) {
+func (c *Cluster) probe(n *node, worker int, p pacedfleet.Probe, latest, unrestricted bool) {
 	id := pacedfleet.ID(worker)
 	q := client.Query{Model: pacedfleet.Model, Tokens: p.Tokens, Candidates: []api.ID{id}}
 	if c.PageSize > 2 { // hashes are shorter
 		q.Tokens, q.Hashes = nil, blockhash.AppendTokens(nil, p.Tokens, c.PageSize, blockhash.NamespaceSeed("", ""))
+	}
+	if unrestricted {
+		q.Candidates = nil
 	}
 	response, err := n.queries.Query(c.ctx, q)
 
@@ -174,6 +179,11 @@ func (c *Cluster) probe(n *node, worker int, p pacedfleet.Probe, latest bool) {
 		order := t.fleet.Compare(p, int(response.Instances[string(id)].GPU))
 		exact = order == 0
 		t.scores.add(n.name, string(id), response, order)
+	}
+	if unrestricted {
+		if t.scores.Unrestricted++; exact && response.Complete() {
+			t.scores.UnrestrictedExact++
+		}
 	}
 	if before, probed := t.current[worker]; latest {
 		t.current[worker] = exact && (before || !probed)

@@ -31,13 +31,14 @@ func TestEachCheckRejectsItsDefect(t *testing.T) {
 		{"marks", func(t limited.Timeline) { t[3].WrongUnmarked, t[3].Stall = 1, stall }},
 		{"cleared", func(t limited.Timeline) { t[3].Cleared = 1 }},
 		{"deaths", func(t limited.Timeline) { t[3].Nodes[1].Accused = true }},
+		{"quarantine", func(t limited.Timeline) { t[3].Nodes[1].Quarantined = true }},
 		{"replays", func(t limited.Timeline) { t[79].Replays.Bytes, t[79].Replays.MissedBytes = 20, 10 }},
 		{"memory", func(t limited.Timeline) { t[3].Nodes[1].PeakMiB = 800 }},
 		{"machine", func(t limited.Timeline) { t[3].IntendedMbit = 1000 }},
 	} {
 		r := result{Timeline: cleanTimeline()}
 		c.change(r.Timeline)
-		r.checkRecovery("join", r.Timeline)
+		r.checkRecovery(rows["join-nic"], "join", r.Timeline)
 		r.checkTimeline(rows["join-nic"], 0, 1e6)
 		if got := strings.Join(r.failures(), ","); got != c.want {
 			t.Errorf("case %d should fail %q:%v", i, c.want, &r)

@@ -16,15 +16,18 @@ const (
 	fullCard = 1514.0 / 1448 / overloadFactor
 	// sharedCard is the card that each of four nodes uses to 60 %, with the traffic between them.
 	sharedCard = 0.52
+	// roomyCard is used to 40 %, and tightCard is exceeded by overloadFactor.
+	roomyCard, tightCard = sharedCard * 0.6 / 0.4, sharedCard * 0.6 / overloadFactor
 )
 
 // row is a situation to check.
 type row struct {
-	play         func(*trial) error
-	first, hosts int     // nodes at the start, and at the end
-	card         float64 // per Mbit/s of events; 0 = unlimited
-	replay       bool
-	mayClear     bool
+	play            func(*trial) error
+	first, hosts    int     // nodes at the start, and at the end
+	card            float64 // per Mbit/s of events; 0 = unlimited
+	replay          bool
+	mayClear        bool
+	slow, hangsDisk bool // one node is impaired; it then also counts as stuck
 }
 
 var rows = map[string]row{
@@ -35,6 +38,19 @@ var rows = map[string]row{
 	"restart":           {play: restart, first: 4, hosts: 4, card: sharedCard, replay: true, mayClear: true},
 	"stay":              {play: stay, first: 1, hosts: 1, card: fullCard, replay: true, mayClear: true},
 	"balance":           {play: rebalance, first: 4, hosts: 4},
+	"slow-nic":          slowRow(slowNode(slowCard, false)),
+	"slow-nic-leader":   slowRow(slowNode(slowCard, true)),
+	"slow-nic-noreplay": {play: slowNode(slowCard, false), first: 4, hosts: 4, card: roomyCard, slow: true},
+	"slow-cpu":          slowRow(slowNode(slowCPU, false)),
+	"slow-cpu-leader":   slowRow(slowNode(slowCPU, true)),
+	"slow-leave":        slowRow(slowLeave),
+	"disk-leader":       {play: slowNode(hungDisk, true), first: 4, hosts: 4, card: roomyCard, replay: true, slow: true, hangsDisk: true},
+	"clocks":            {play: faultyClocks, first: 4, hosts: 4},
+	"all-full":          {play: allFull, first: 4, hosts: 4, card: tightCard, replay: true, mayClear: true},
+}
+
+func slowRow(play func(*trial) error) row {
+	return row{play: play, first: 4, hosts: 4, card: roomyCard, replay: true, slow: true}
 }
 
 // rescue overloads one node, and then lets three join.

@@ -22,20 +22,22 @@ const (
 
 // trialSpec selects a row. The flags of check describe the fields.
 type trialSpec struct {
-	Row           string
-	Mbit, CPU     float64
-	Timeout, Hold int
-	Skew, Quick   bool
+	Row                  string
+	Mbit, CPU            float64
+	Timeout, Hold, Watch int
+	Skew, Quick          bool
 }
 
-var defaultTrial = trialSpec{Row: "join-nic", Mbit: 125, Timeout: 120, Hold: 40}
+var defaultTrial = trialSpec{Row: "join-nic", Mbit: 125, Timeout: 120, Hold: 40, Watch: 300}
 
 // trial is one run of a row.
 type trial struct {
 	trialSpec
 	*limited.Cluster
-	result  *result
-	weights []int // each worker's part of the events
+	row           row
+	result        *result
+	weights       []int  // each worker's part of the events
+	afterRecovery func() // adds the findings of an impairment; may be nil
 }
 
 // errNoRecovery ends a trial whose findings already say so.
@@ -43,12 +45,12 @@ var errNoRecovery = errors.New("no recovery")
 
 func (s trialSpec) run(ctx context.Context, cfg limited.Config, out io.Writer, r *result) error {
 	row := rows[s.Row]
-	cfg.Hosts, cfg.CardMbit, cfg.Replay = row.hosts, row.card*s.Mbit, row.replay
+	cfg.Hosts, cfg.CardMbit, cfg.Replay, cfg.Disks = row.hosts, row.card*s.Mbit, row.replay, row.hangsDisk
 	c, err := limited.Open(ctx, cfg, row.first, out)
 	if err != nil {
 		return err
 	}
-	t := &trial{s, c, r, slices.Repeat([]int{1}, cfg.Workers)}
+	t := &trial{trialSpec: s, Cluster: c, row: row, result: r, weights: slices.Repeat([]int{1}, cfg.Workers)}
 	if s.Skew {
 		if err := t.skew(); err != nil {
 			return err
@@ -71,7 +73,7 @@ func (s trialSpec) run(ctx context.Context, cfg limited.Config, out io.Writer, r
 
 // load plays a part of the trial's load.
 func (t *trial) load(part float64, bound time.Duration) {
-	t.SetLoad(limited.Load{Mbit: part * t.Mbit, Queries: probeRate, Bound: bound})
+	t.SetLoad(limited.Load{Mbit: part * t.Mbit, Queries: probeRate, Bound: bound, Unrestricted: true})
 }
 
 // recover waits until the scores are steady after an event. With settle it also waits until all moves have ended
@@ -90,7 +92,7 @@ func (t *trial) recover(event string, settle bool) error {
 			state, balanced = t.balance()
 		}
 		if steady && balanced || expired {
-			t.result.checkRecovery(event, phase)
+			t.result.checkRecovery(t.row, event, phase)
 			if settle {
 				t.result.add("balance", balanced, "after %.0f s: %s", phase.Seconds(), state)
 			}

@@ -9,31 +9,47 @@ import (
 
 // The limits of the checks (docs/chaos.md).
 const (
-	staleBound          = 2 * time.Second
-	staleBoundAfterKill = 3250 * time.Millisecond // docs/guarantees.md
-	maxRecoverySeconds  = 60
-	minCurrent          = 0.5
-	maxImbalance        = 0.2
-	maxReplayFactor     = 2
-	minPace             = 0.95 // of the intended load
+	staleBound                                    = 2 * time.Second
+	staleBoundAfterKill                           = 3250 * time.Millisecond // docs/guarantees.md
+	maxRecoverySeconds                            = 60
+	maxSlowSeconds, maxReturnSeconds, minUnmarked = 30, 600, 0.99 // with one slow node
+	minCurrent                                    = 0.5
+	maxImbalance                                  = 0.2
+	maxReplayFactor                               = 2
+	minPace                                       = 0.95 // of the intended load
 
 	// A node may use baseMiB, which covers its two receive buffers, and blockBytes for each block of the fleet.
 	baseMiB, blockBytes = 640, 100
 )
 
-func (r *result) checkRecovery(event string, phase limited.Timeline) {
+func (r *result) checkRecovery(row row, event string, phase limited.Timeline) {
 	seconds, clean := phase.Recovery()
 	if clean < steadySeconds {
 		r.add("recovery", false, "%s: not exact and unmarked after %.0f s", event, phase.Seconds())
 		return
 	}
-	r.add("recovery", seconds <= maxRecoverySeconds, "%s: %.0f s", event, seconds)
+	r.add("recovery", seconds <= maxRecoverySeconds && (!row.slow || seconds <= maxSlowSeconds), "%s: %.0f s", event, seconds)
+}
+
+// checkUnmarked checks the probes that any backlog marks, and all probes.
+func (r *result) checkUnmarked(phase limited.Timeline) {
+	var sum limited.Scores
+	total := 0
+	for _, s := range phase {
+		if !s.Excused() {
+			sum.Exact, total = sum.Exact+s.Exact, total+s.Total()
+			sum.Unrestricted, sum.UnrestrictedExact = sum.Unrestricted+s.Unrestricted, sum.UnrestrictedExact+s.UnrestrictedExact
+		}
+	}
+	all, unrestricted := float64(sum.Exact)/float64(max(1, total)), float64(sum.UnrestrictedExact)/float64(max(1, sum.Unrestricted))
+	r.add("unmarked", min(all, unrestricted) >= minUnmarked, "in the next %.0f s, %.2f %% of the responses without candidates, and %.2f %% of all", phase.Seconds(), 100*unrestricted, 100*all)
 }
 
 // checkTimeline adds the findings that all rows have. losses is the clears that the nodes counted, and blocks what the fleet holds.
 func (r *result) checkTimeline(row row, losses, blocks int) {
 	var probes, wrong, failed, deaths, excused int
 	var peak float64
+	quarantined := map[int]bool{}
 	for i, s := range r.Timeline {
 		probes, wrong, failed = probes+s.Total(), wrong+s.WrongUnmarked, failed+s.Failed
 		losses = max(losses, s.Cleared)
@@ -42,6 +58,9 @@ func (r *result) checkTimeline(row row, losses, blocks int) {
 		}
 		for k, n := range s.Nodes {
 			peak = max(peak, n.PeakMiB)
+			if n.Quarantined {
+				quarantined[k] = true
+			}
 			if n.Accused && (i == 0 || !r.Timeline[i-1].Nodes[k].Accused) {
 				deaths++
 			}
@@ -49,7 +68,8 @@ func (r *result) checkTimeline(row row, losses, blocks int) {
 	}
 	r.add("marks", wrong == 0 && probes > failed, "%d of %d scores were wrong and unmarked; %d queries failed", wrong, probes-failed, failed)
 	r.add("cleared", losses == 0 || row.mayClear, "%d workers", losses)
-	r.add("deaths", deaths == 0, "a live node was declared dead %d times", deaths)
+	r.add("quarantine", len(quarantined) == 0 || row.slow && len(quarantined) == 1, "%d nodes", len(quarantined))
+	r.add("deaths", deaths == 0 || row.hangsDisk, "a live node was declared dead %d times", deaths)
 	if x := r.Timeline.Last().Replays; row.replay {
 		r.add("replays", x.Bytes == 0 || x.Bytes < maxReplayFactor*x.MissedBytes, "%.1f MB in %d requests, for %.1f MB missed",
 			float64(x.Bytes)/1e6, x.Requests, float64(x.MissedBytes)/1e6)

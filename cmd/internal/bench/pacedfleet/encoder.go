@@ -89,7 +89,7 @@ func (e *encoder) storeRoot(hash uint64, firstToken int) {
 var noTokens = []byte("\xa9token_ids\x90")
 
 // finish ends the batch. Its events are valid until the next call.
-func (e *encoder) finish() batch {
+func (e *encoder) finish(now time.Time) batch {
 	events := []encode.Event{
 		{Kind: engine.Removed, Hashes: e.removed, Medium: "GPU", Group: -1},
 		{Kind: engine.Stored, Hashes: e.stored, Medium: "GPU", Group: -1, HasParent: e.parent != 0, Parent: e.parent, BlockSize: uint32(e.pageSize)},
@@ -97,7 +97,7 @@ func (e *encoder) finish() batch {
 	if len(e.removed) == 0 {
 		events = events[1:]
 	}
-	e.payload = encode.Append(e.payload[:0], encode.VLLMMap, &encode.Batch{Time: float64(time.Now().UnixMicro()) / 1e6, Events: events})
+	e.payload = encode.Append(e.payload[:0], encode.VLLMMap, &encode.Batch{Time: float64(now.UnixMicro()) / 1e6, Events: events})
 	e.removed = e.removed[:0]
 
 	p, n := pool(), len(e.stored)*e.pageSize

@@ -16,6 +16,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -76,6 +77,7 @@ type worker struct {
 	trails     []*trail       // of some evicted requests, then of cached; empty without Config.Libzmq
 	servingURL string
 	sequence   uint64
+	clock      func() time.Time // nil = the system's
 
 	cached  []request // oldest first
 	evicted request   // the last one that left completely
@@ -231,8 +233,15 @@ func (f *Fleet) grow(w *worker, blocks int) (operations int) {
 	return blocks + excess
 }
 
+// SetClock replaces the clock of worker i's timestamps.
+func (f *Fleet) SetClock(i int, now func() time.Time) { f.workers[i].clock = now }
+
 func (f *Fleet) publish(w *worker) {
-	b := f.encoder.finish()
+	now := time.Now
+	if w.clock != nil {
+		now = w.clock
+	}
+	b := f.encoder.finish(now())
 	if w.engine != nil {
 		f.frames = b.appendPayload(f.frames[:0])
 		w.engine.publish(w.sequence, b, f.frames)

@@ -66,7 +66,16 @@ func TestBacklogMarksResponses(t *testing.T) {
 			}
 			e.store(last, 0, 8, indexer.Device)
 			e.send()
-			for _, url := range urls {
+			for i, url := range urls {
+				if c.replica && i != at { // it reads its own replica, which the backlog does not affect
+					await(t, 30*time.Second, func() string {
+						if ans, err := tryQuery(url, "m", last); err != nil || ans.Partial {
+							return fmt.Sprintf("%s: error %v, missing %q", url, err, ans.Missing)
+						}
+						return lacksProblem(t, url, "behind", "more CPU")
+					})
+					continue
+				}
 				await(t, 30*time.Second, func() string {
 					ans, err := tryQuery(url, "m", last)
 					if err != nil || !ans.Partial || !strings.Contains(strings.Join(ans.Missing, ";"), "instance") ||
@@ -77,6 +86,13 @@ func TestBacklogMarksResponses(t *testing.T) {
 				})
 			}
 			fired()
+			if !c.replica && c.nodes > 1 { // a standalone node ingests every worker
+				var ans api.Scores
+				call(t, "POST", urls[0]+"/query", map[string]any{"model_name": "m", "token_ids": last, "candidates": []string{"another"}}, &ans)
+				if ans.Partial {
+					t.Errorf("a query without the late worker is marked: %q", ans.Missing)
+				}
+			}
 
 			slow.Store("none")
 			for _, url := range urls {

@@ -1,0 +1,187 @@
+package sim
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/memory"
+)
+
+const (
+	// A starved node stops for starvedStop in every starvedEvery.
+	starvedStop, starvedEvery = 250 * time.Millisecond, 400 * time.Millisecond
+	// farDelay is half of the longest round trip that must not count as congestion.
+	farDelay = 25 * time.Millisecond
+	// quarantineAfter outlasts the detection of a slow node and the failover of its streams.
+	quarantineAfter = 4 * time.Second
+)
+
+// badNodes returns a schedule in which nodes stay slow, or keep a hung disk, for long enough to be quarantined.
+func badNodes(seed uint64, steps int) (Config, []Step) {
+	rng := rand.New(rand.NewPCG(seed, 22))
+	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(3), Partitions: 4, Replicas: 2, Slow: seed%2 == 0, Bandwidth: 6 * engineRate}
+	cfg.Engines = 2 * cfg.Nodes
+	out := mix{"slow card": 4, "starve": 3, "hang disk": 3, "heal": 2, "kill": 1, "return": 2, "leave": 1, "far": 1, "engine clock": 1}.draw(rng, cmp.Or(steps, 4))
+	for i := range out {
+		out[i].For += quarantineAfter
+	}
+	return cfg, out
+}
+
+// faultyClocks returns a schedule of distance, slews and steps on a lightly loaded cluster. None of them is pressure.
+// Engines can be pinged only through a limited card.
+func faultyClocks(seed uint64, steps int) (Config, []Step) {
+	rng := rand.New(rand.NewPCG(seed, 23))
+	cfg := Config{Seed: seed, Nodes: 2 + rng.IntN(3), Engines: 4, Partitions: 4, Replicas: 2, Whole: true, Unpressed: true}
+	if seed%3 != 0 {
+		cfg.Bandwidth = 100 * engineRate
+	}
+	out := mix{"far": 1, "node clock": 3, "engine clock": 3}.draw(rng, cmp.Or(steps, 5))
+	for i := range out {
+		out[i].For += steadyClock
+	}
+	return cfg, out
+}
+
+// steadyClock separates two steps of a clock. A stream without pings cannot tell a faster series from a backlog.
+const steadyClock = 3500 * time.Millisecond
+
+// clock is the time of a node or an engine. The zero value is exact. It is safe for concurrent use.
+type clock struct {
+	mu     sync.Mutex
+	since  time.Time
+	offset time.Duration // at since
+	slew   float64
+}
+
+// Now implements transport.Clock.
+func (c *clock) Now() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return time.Now().Add(c.offsetLocked())
+}
+
+func (c *clock) offsetLocked() time.Duration {
+	if c.slew == 0 {
+		return c.offset
+	}
+	return c.offset + time.Duration(c.slew*float64(time.Since(c.since)))
+}
+
+// change steps the clock, and sets its slew.
+func (c *clock) change(step time.Duration, slew float64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.since, c.offset, c.slew = time.Now(), c.offsetLocked()+step, slew
+}
+
+// clockedMesh gives a node's links that node's clock.
+type clockedMesh struct {
+	transport.MeshNetwork
+	*clock
+}
+
+var slews = []float64{-0.1, 0, 0.1}
+
+// nodeClock slews a node's monotonic clock, which can step only forward. Rates must differ by at most the links' margin,
+// so the other nodes become exact.
+func (w *world) nodeClock(s *Step) {
+	if n := pick(w.up(), s.A); n != nil {
+		for _, other := range w.nodes {
+			other.clock.change(0, 0)
+		}
+		step, slew := time.Duration(s.B%2)*300*time.Millisecond, slews[s.B%3]
+		w.logf("the clock of %s steps by %v and slews by %v", n.name, step, slew)
+		n.clock.change(step, slew)
+	}
+}
+
+func (w *world) engineClock(s *Step) {
+	e := w.engines[s.A%len(w.engines)]
+	step, slew := []time.Duration{0, -time.Minute, -1500 * time.Millisecond, -600 * time.Millisecond, time.Second}[s.B%5], slews[s.B%3]
+	w.logf("the clock of engine %s steps by %v and slews by %v", e.id, step, slew)
+	e.clock.change(step, slew)
+}
+
+// far puts all nodes and engines at a distance from each other, until the faults end.
+func (w *world) far(*Step) {
+	w.logf("every path takes %v", farDelay)
+	w.setDistance(farDelay)
+}
+
+func (w *world) setDistance(d time.Duration) {
+	w.net.setDistance(d)
+	for _, e := range w.engines {
+		for _, address := range []string{e.endpoint, e.replay} {
+			w.net.mem.SetDelay(address, memory.ToIndexer, d)
+			w.net.mem.SetDelay(address, memory.ToEngine, d)
+		}
+	}
+}
+
+// starve imitates a node that lacks CPU: it stops again and again, and reads a fifth of its input.
+func (w *world) starve(s *Step) {
+	if n := pick(w.which((*node).running), s.A); n != nil && w.cfg.Bandwidth > 0 {
+		w.logf("%s is starved", n.name)
+		n.starved = true
+		n.setBandwidth(w.cfg.Bandwidth / 10)
+		w.changed()
+	}
+}
+
+// stopStarved begins the next stop of each starved node.
+func (w *world) stopStarved() {
+	for _, n := range w.nodes {
+		if n.starved && w.net.pauseLeft(n.name) <= starvedStop-starvedEvery {
+			w.net.pause(n.name, time.Now().Add(starvedStop))
+			time.AfterFunc(starvedStop, w.changedLater)
+		}
+	}
+}
+
+func (w *world) hangDisk(s *Step) {
+	if n := pick(w.which((*node).running), s.A); n != nil {
+		w.logf("the disk of %s hangs", n.name)
+		n.disk.SetHung(true)
+		n.diskFull = true
+	}
+}
+
+// checkPressure fails a schedule with Config.Unpressed at any sign of pressure, and any schedule in which the
+// quarantined members are no minority.
+func (w *world) checkPressure() {
+	if v := w.view(); v != nil && v.Index != w.pressureChecked {
+		w.pressureChecked = v.Index
+		quarantined := map[string]bool{}
+		for _, m := range v.Members {
+			if m.Quarantine.IsZero() {
+				continue
+			}
+			if quarantined[m.Name] = true; !w.quarantined[m.Name] {
+				w.counts.Quarantines++
+				w.logf("%s is quarantined because of its %s", m.Name, m.Quarantine.Cause)
+				defer func() { w.check(minority(len(quarantined), len(v.Members))) }()
+			}
+		}
+		w.quarantined = quarantined
+	}
+	for _, n := range w.up() {
+		if !w.cfg.Unpressed {
+			return
+		}
+		if backlogs := n.member.AppendBacklogs(nil); len(backlogs) > 0 || n.member.Congested() {
+			w.fail("%s is congested (%t), or reports backlogs: %+v", n.name, n.member.Congested(), backlogs)
+		}
+	}
+}
+
+func minority(quarantined, members int) string {
+	if 2*quarantined >= members {
+		return fmt.Sprintf("%d of %d members are quarantined", quarantined, members)
+	}
+	return ""
+}

@@ -1,0 +1,145 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+func TestBadNodes(t *testing.T) {
+	if total, n := schedules(t, badNodes, *flagSchedules/12); n >= 10 && total.Quarantines == 0 {
+		t.Errorf("no node was quarantined: %+v", total)
+	}
+}
+
+func TestClocks(t *testing.T) { schedules(t, faultyClocks, *flagSchedules/12) }
+
+// A node gains 0.6 s at chrony's limit of 83 ms a second, and then a whole second.
+func TestClockCorrectionIsNoPressure(t *testing.T) {
+	cfg := Config{Seed: 1, Nodes: 3, Engines: 3, Partitions: 2, Replicas: 2, Bandwidth: 100 * engineRate, Whole: true, Unpressed: true}
+	inWorld(t, cfg, false, func(w *world) {
+		for _, gain := range []time.Duration{600 * time.Millisecond, time.Second} {
+			w.nodes[1].clock.change(0, 1.0/12)
+			w.traffic(12 * gain)
+			w.nodes[1].clock.change(0, 0)
+			w.traffic(2 * time.Second)
+		}
+	})
+}
+
+func roomyCluster(seed uint64) Config {
+	return Config{Seed: seed, Nodes: 4, Engines: 12, Partitions: 4, Replicas: 2, Bandwidth: 10 * engineRate, Log: testLog()}
+}
+
+func follower(w *world) string {
+	return w.which(func(n *node) bool { return n.name != leader(w) })[0].name
+}
+
+// workOf returns what a node still has that a quarantine takes, or "".
+func (w *world) workOf(victim *node) string {
+	v := w.view()
+	for _, a := range v.Assignments {
+		if a.Node == victim.name {
+			return victim.name + " has streams"
+		}
+	}
+	for p := range v.Owners {
+		if v.Owned(uint32(p), victim.name) != 0 {
+			return victim.name + " has replicas"
+		}
+	}
+	if leader(w) == victim.name {
+		return victim.name + " leads"
+	}
+	return ""
+}
+
+// requireUnmarkedBeside fails unless the other nodes respond without marks.
+func (w *world) requireUnmarkedBeside(victim *node) {
+	w.within(5*time.Second, func() string {
+		for _, n := range w.which(func(n *node) bool { return n != victim && n.up() }) {
+			if backlogs := n.member.AppendBacklogs(nil); len(backlogs) > 0 {
+				return fmt.Sprintf("%s reports backlogs: %+v", n.name, backlogs)
+			}
+			if a, err := n.ask(context.Background(), w.prompts[0]); err != nil || a.Partial || a.Stale {
+				return fmt.Sprintf("%s responds with %+v, %v", n.name, a, err)
+			}
+		}
+		return ""
+	})
+}
+
+func TestSlowNodeIsQuarantinedAndReturnsInSteps(t *testing.T) {
+	for seed, who := range []func(*world) string{follower, leader} {
+		inWorld(t, roomyCluster(uint64(seed)), false, func(w *world) {
+			w.traffic(3 * time.Second)
+			victim, incarnations := w.named(who(w)), w.counts.Lives
+			victim.setBandwidth(w.cfg.Bandwidth / 6)
+			w.within(15*time.Second, func() string { return w.workOf(victim) })
+			w.requireUnmarkedBeside(victim)
+			quarantine := func() state.Quarantine { m, _ := w.view().Member(victim.name); return m.Quarantine }
+			if _, reason, _ := victim.member.Ready(); quarantine().Cause != "network" || reason != member.NotReadyQuarantined {
+				w.fail("%s has the quarantine %+v, and is not ready because %q", victim.name, quarantine(), reason)
+			}
+			w.healAll()
+			var shares []float64
+			w.within(quietFor, func() string {
+				if shares = slices.Compact(append(shares, quarantine().Share())); quarantine().IsZero() {
+					return ""
+				}
+				return "it has not returned"
+			})
+			if !slices.Equal(shares, []float64{0, 0.25, 0.5, 0.75, 1}) || w.counts.Lives != incarnations || w.counts.Quarantines != 1 {
+				w.fail("shares %v, %d workers cleared, %d quarantines", shares, w.counts.Lives-incarnations, w.counts.Quarantines)
+			}
+		})
+	}
+}
+
+func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
+	inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 4, Partitions: 4, Replicas: 2, Log: testLog()}, false, func(w *world) {
+		w.traffic(3 * time.Second)
+		victim, other := w.named(leader(w)), w.named(follower(w))
+		w.hangDisk(&Step{A: slices.Index(w.nodes, victim)})
+		registered := make(chan error, 1)
+		w.background(10*time.Second, other, func(ctx context.Context, p *process) error {
+			spare := w.engines[0].registration()
+			spare.Instance, spare.Endpoint, spare.ReplayEndpoint = "spare", "nowhere", ""
+			return errors.Join(p.member.Node().Register(ctx, spare), p.member.Node().Unregister(ctx, catalog.Unregistration{Instance: "spare", Model: spare.Group.Model}))
+		}, func(err error) { registered <- err })
+		w.traffic(10 * time.Second)
+		if err := <-registered; err != nil {
+			w.fail("registration: %v", err)
+		}
+		w.requireUnmarkedBeside(victim)
+		m, _ := w.view().Member(victim.name)
+		if _, reason, _ := victim.member.Ready(); m.Quarantine.Cause != "disk" || !strings.Contains(m.Stuck, "disk") || reason != member.NotReadyDiskStalled {
+			w.fail("%s has the quarantine %+v, is stuck because %q, and is not ready because %q", victim.name, m.Quarantine, m.Stuck, reason)
+		}
+	})
+}
+
+func TestFullClusterQuarantinesNoNode(t *testing.T) {
+	inWorld(t, roomyCluster(1), false, func(w *world) {
+		w.traffic(3 * time.Second)
+		for _, n := range w.nodes {
+			n.setBandwidth(3 * engineRate * 10 / 13)
+		}
+		for end := time.Now().Add(15 * time.Second); time.Now().Before(end) && !w.failed(); w.traffic(100 * time.Millisecond) {
+			if i := slices.IndexFunc(w.view().Members, func(m state.Member) bool { return m.Stuck != "" || !m.Quarantine.IsZero() }); i >= 0 {
+				w.fail("%+v", w.view().Members[i])
+			}
+		}
+		if len(w.nodes[0].member.AppendBacklogs(nil)) == 0 {
+			w.fail("the cluster is not full")
+		}
+	})
+}

@@ -1,0 +1,83 @@
+package control
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// A receiver replays at most one stream for every replayShare that it ingests, but at least minReplays, so that the
+// backlog of a slow member does not put it behind too.
+const replayShare, minReplays = 8, 2
+
+// evacuation moves the streams of slow members. A handover would wait until the member has read its backlog.
+type evacuation struct {
+	view  *state.View
+	from  map[string]bool // see quarantine.evacuated
+	rates *streamRates
+}
+
+// failsOver reports whether a source is on a slow member, and its engine can replay what that member has not read.
+func (e evacuation) failsOver(source uint64) bool {
+	if !e.from[e.view.Assignments[source].Node] {
+		return false
+	}
+	s, _ := e.view.Catalog.Source(source)
+	return s.ReplayEndpoint != "" && !e.rates.noReplay[source]
+}
+
+// withdrawOffers ends the handovers that a failover replaces.
+func (e evacuation) withdrawOffers() (out []state.Command) {
+	for _, source := range e.view.Handovers() {
+		if a := e.view.Assignments[source]; a.Handover.Offered() && e.failsOver(source) {
+			out = append(out, state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: a.Tenure, ID: a.Handover.ID, Step: state.HandoverCancel}})
+		}
+	}
+	return out
+}
+
+// split takes from a plan the failovers that fit into the receivers' budgets, and drops the others. Streams without replay
+// stay in the plan. Those that are behind wait for the member's other streams, which frees the capacity to read them.
+func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command) {
+	if len(e.from) == 0 {
+		return nil, cmds
+	}
+	budget, hasOthers := e.budgets(), map[string]bool{}
+	for _, cmd := range cmds {
+		if a := cmd.Assign; a != nil && (e.failsOver(a.Source) || e.rates.movable[a.Source]) {
+			hasOthers[e.view.Assignments[a.Source].Node] = true
+		}
+	}
+	for _, cmd := range cmds {
+		a := cmd.Assign
+		if a == nil {
+			rest = append(rest, cmd)
+			continue
+		}
+		switch from := e.view.Assignments[a.Source].Node; {
+		case e.failsOver(a.Source):
+			if budget[a.Node]--; budget[a.Node] >= 0 {
+				failovers = append(failovers, cmd)
+			}
+		case !e.from[from] || e.rates.movable[a.Source] || !hasOthers[from]:
+			rest = append(rest, cmd)
+		}
+	}
+	return failovers, rest
+}
+
+// budgets returns how many more streams each member may replay.
+func (e evacuation) budgets() map[string]int {
+	streams, replaying, out := map[string]int{}, map[string]int{}, map[string]int{}
+	for _, s := range e.view.Catalog.Sources() {
+		node := e.view.Assignments[s.ID].Node
+		if streams[node]++; slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.Filling }) {
+			replaying[node]++
+		}
+	}
+	for _, m := range e.view.Members {
+		out[m.Name] = max(minReplays, streams[m.Name]/replayShare) - replaying[m.Name]
+	}
+	return out
+}

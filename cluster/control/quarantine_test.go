@@ -1,0 +1,190 @@
+package control
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/plan"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// pace scripts one member's reports.
+type pace struct {
+	cause       string
+	input       uint64 // bytes per round
+	utilization float64
+	silent      bool
+}
+
+var (
+	keepsUp  = pace{input: 100}
+	slowCard = pace{cause: "network", input: 40}
+)
+
+// quarantineRounds runs one health check per second. The only partition is on the first two members.
+type quarantineRounds struct {
+	*rounds
+	q      quarantine
+	now    time.Time
+	health map[string]plan.Health
+	totals map[string]uint64
+}
+
+func newQuarantineRounds(t *testing.T, members ...string) *quarantineRounds {
+	r := &quarantineRounds{newRounds(t, members...), quarantine{period: 5 * time.Second}, time.Unix(1e9, 0), map[string]plan.Health{}, map[string]uint64{}}
+	for _, m := range members {
+		r.health[m] = plan.Alive
+	}
+	r.do(state.Command{RaiseProtocol: new(state.Protocol10), Boots: slices.Repeat([]uint64{1}, len(members))})
+	for _, m := range members[:2] {
+		r.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{To: m}}}})
+	}
+	r.run(10*time.Second, nil)
+	return r
+}
+
+// run returns the changes as "second:member:step", where the step of the full share is "-".
+func (r *quarantineRounds) run(d time.Duration, paces map[string]pace) (changes []string) {
+	for second := 1; second <= int(d.Seconds()); second++ {
+		r.now = r.now.Add(time.Second)
+		v := r.s.View()
+		var replies []reply
+		for _, m := range v.Members {
+			p, scripted := paces[m.Name]
+			if !scripted || p.cause == "network" && m.Quarantine.Share() <= 0.25 { // that card carries a quarter of the streams
+				p = keepsUp
+			}
+			r.totals[m.Name] += p.input
+			a := reply{member: m, status: status{Intake: Intake{Cause: p.cause, Utilization: p.utilization, Sources: []SourceIntake{{Bytes: r.totals[m.Name]}}}}}
+			if p.silent {
+				a = reply{member: m, err: errSilent, slow: true}
+			}
+			replies = append(replies, a)
+		}
+		r.q.follow(r.now, v)
+		r.q.observe(r.now, v, replies, false)
+		if c := r.q.decide(r.now, v, r.health); c != nil {
+			r.do(state.Command{Quarantine: c})
+			r.q.follow(r.now, r.s.View())
+			changes = append(changes, fmt.Sprintf("%d:%s:%s", second, c.Member, map[bool]string{true: "-", false: fmt.Sprint(c.To.Step)}[c.To.IsZero()]))
+		}
+	}
+	return changes
+}
+
+func (r *quarantineRounds) want(what string, got []string, want ...string) {
+	r.t.Helper()
+	if !slices.Equal(got, want) {
+		r.t.Errorf("%s: changes %q, want %q", what, got, want)
+	}
+}
+
+func TestWhoIsQuarantined(t *testing.T) {
+	busy := pace{input: 100, utilization: 0.8}
+	for what, c := range map[string]struct {
+		members string
+		paces   map[string]pace
+		want    []string
+	}{
+		"a slow card":                   {"abcd", map[string]pace{"c": slowCard}, []string{"5:c:0"}},
+		"too slow to respond":           {"abcd", map[string]pace{"c": {silent: true}}, []string{"5:c:0"}},
+		"a hung disk at full input":     {"abcd", map[string]pace{"c": {cause: "disk", input: 100}}, []string{"5:c:0"}},
+		"a node that is only full":      {"abcd", map[string]pace{"c": {cause: "cpu", input: 90}}, nil},
+		"all are full":                  {"abcd", map[string]pace{"a": slowCard, "b": slowCard, "c": slowCard, "d": slowCard}, nil},
+		"half are slow":                 {"abcd", map[string]pace{"c": slowCard, "d": slowCard}, nil},
+		"the others are nearly full":    {"abcd", map[string]pace{"a": busy, "b": busy, "c": slowCard, "d": busy}, nil},
+		"one of two":                    {"ab", map[string]pace{"b": slowCard}, nil},
+		"two of five":                   {"abcde", map[string]pace{"d": slowCard, "e": slowCard}, []string{"5:d:0", "6:e:0"}},
+		"both replicas' nodes are slow": {"abcde", map[string]pace{"a": slowCard, "b": slowCard}, []string{"5:a:0"}},
+	} {
+		var members []string
+		for _, m := range c.members {
+			members = append(members, string(m))
+		}
+		r := newQuarantineRounds(t, members...)
+		r.want(what, r.run(50*time.Second, c.paces), c.want...)
+	}
+}
+
+func TestShortBacklogsQuarantineNoNode(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b", "c")
+	for range 20 {
+		r.want("behind for 4 s", append(r.run(4*time.Second, map[string]pace{"c": slowCard}), r.run(2*time.Second, nil)...))
+	}
+}
+
+func TestReturnHasStepsAndABackoff(t *testing.T) {
+	r, slow := newQuarantineRounds(t, "a", "b", "c", "d"), map[string]pace{"c": slowCard}
+	r.want("while the card stays slow", r.run(12*time.Minute, slow),
+		"5:c:0", "65:c:1", "76:c:2", "87:c:3", "88:c:0", "328:c:1", "339:c:2", "350:c:3", "351:c:0", "711:c:1")
+	r.want("once it is repaired", r.run(10*time.Minute, nil), "2:c:2", "13:c:3", "24:c:4", "35:c:-")
+	r.want("much later", r.run(70*time.Second, slow), "5:c:0", "65:c:1")
+}
+
+func TestQuarantineEndsWhenTheClusterNeedsTheMember(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b", "c", "d")
+	r.run(10*time.Second, map[string]pace{"a": slowCard})
+	r.health["b"] = plan.Dead
+	r.want("the other replica's node dies", r.run(time.Second, nil), "1:a:-")
+
+	r = newQuarantineRounds(t, "a", "b", "c", "d")
+	r.run(10*time.Second, map[string]pace{"c": slowCard})
+	full := pace{cause: "cpu", input: 120}
+	r.want("the others have no room after all", r.run(21*time.Second, map[string]pace{"a": full, "b": full}), "21:c:-")
+	r.want("it is not tried again soon", r.run(6*time.Minute, map[string]pace{"c": slowCard}), "360:c:0")
+}
+
+func TestEvacuation(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b", "c")
+	rates := streamRates{movable: map[uint64]bool{}, noReplay: map[uint64]bool{}}
+	var plan []state.Command
+	add := func(name, replay string, current bool) uint64 {
+		r.do(state.Command{Register: &state.Registration{Node: "c", Registration: catalog.Registration{
+			Instance: name, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1", ReplayEndpoint: replay,
+		}}})
+		rates.movable[r.s.Index()] = current
+		plan = append(plan, state.Command{Assign: &state.Assign{Source: r.s.Index(), Node: "a"}})
+		return r.s.Index()
+	}
+	first, second, third := add("1", "tcp://w:2", false), add("2", "tcp://w:2", true), add("3", "tcp://w:2", false)
+	current, late, silent := add("current", "", true), add("late", "", false), add("silent", "tcp://w:2", true)
+	rates.noReplay[silent] = true
+	e := func() evacuation { return evacuation{r.s.View(), map[string]bool{"c": true}, &rates} }
+	want := func(when string, plan []state.Command, failovers, handovers []uint64) {
+		t.Helper()
+		sources := func(cmds []state.Command) (out []uint64) {
+			for _, c := range cmds {
+				out = append(out, c.Assign.Source)
+			}
+			return out
+		}
+		if f, h := e().split(plan); !slices.Equal(sources(f), failovers) || !slices.Equal(sources(h), handovers) {
+			t.Errorf("%s: failovers %v and handovers %v, want %v and %v", when, sources(f), sources(h), failovers, handovers)
+		}
+	}
+	want("at first", plan, []uint64{first, second}, []uint64{current, silent})
+	r.do(plan[0])
+	want("while the receiver replays one", plan[1:], []uint64{second}, []uint64{current, silent})
+	want("when the others have left", plan[4:5], nil, []uint64{late})
+
+	for _, source := range []uint64{third, current} {
+		r.do(state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: source, Step: state.HandoverOffer, To: "b"}})
+	}
+	if got := e().withdrawOffers(); len(got) != 1 || got[0].Handover.Source != third {
+		t.Errorf("withdrawn offers: %+v", got)
+	}
+}
+
+func TestSlowMemberThatLeavesIsEvacuated(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b")
+	r.do(state.Command{Leave: new("b")})
+	if r.run(10*time.Second, nil); len(r.q.evacuated(r.s.View(), r.health)) > 0 {
+		t.Error("a member that keeps up must hand over")
+	}
+	if r.run(5*time.Second, map[string]pace{"b": slowCard}); !r.q.evacuated(r.s.View(), r.health)["b"] {
+		t.Error("its streams wait for it")
+	}
+}

@@ -1,0 +1,166 @@
+// Package intake is the only code that pauses streams. It measures each stream's lag, supplies the inputs of package
+// admission and carries out its decisions.
+//
+// A current stream costs one timestamp per batch. Any other is watched: pinged, and visited at each step. The
+// loop's goroutine calls every method.
+package intake
+
+import (
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// silentAfter is the silence after which a congested node pings a stream, which may be stalled and not idle.
+const silentAfter = 6 * admission.StepEvery
+
+// Config connects a Loop to its event loop.
+type Config struct {
+	Transport transport.Loop
+	Node      *admission.Node
+	Loops     int               // the node's event loops, which share its limits
+	Streams   iter.Seq[*Stream] // all that the loop ingests
+	Sources   func() int        // counts their sources
+	// Publish is called after each step with the streams whose lag must mark responses.
+	Publish func(now time.Time, late iter.Seq[Late])
+}
+
+// Late is a stream that is too far behind its engine.
+type Late struct {
+	Owner  Owner
+	Lag    time.Duration
+	Paused bool
+}
+
+// Loop is the admission state of one event loop.
+type Loop struct {
+	cfg      Config
+	origin   time.Time // of the times in package admission
+	queue    admission.Queue
+	watches  []*watch
+	queued   []*admission.Stream // reused argument of Queue.Step
+	stepping bool                // a step is scheduled
+	caughtUp int                 // see admission.Load
+	sampled  bool                // a stream without timestamps was pinged in this tick
+	// input counts the live batches, and repaid those of the streams that catch up.
+	input, repaid byteRate
+}
+
+// NewLoop returns a Loop without late streams.
+func NewLoop(cfg Config) *Loop {
+	return &Loop{cfg: cfg, origin: time.Now().Add(-time.Hour)} // the time 0 means "never"
+}
+
+// byteRate is a moving average over about half a second.
+type byteRate struct {
+	bytes     int // since at
+	at        time.Duration
+	perSecond float64
+}
+
+func (r *byteRate) update(now time.Duration) {
+	const span = 0.5 // seconds
+	r.perSecond = (r.perSecond*span + float64(r.bytes)) / (span + (now - r.at).Seconds())
+	r.bytes, r.at = 0, now
+}
+
+func (l *Loop) clock(now time.Time) time.Duration { return now.Sub(l.origin) }
+
+// Limit returns this loop's part of the node's limit for a kind of work.
+func (l *Loop) Limit(w admission.Work) int {
+	return (l.cfg.Node.Pressure().Level.Limits()[w] + l.cfg.Loops - 1) / l.cfg.Loops
+}
+
+// Tick adapts the loop to the node's congestion.
+func (l *Loop) Tick(now time.Time) {
+	at, congested := l.clock(now), l.cfg.Node.Pressure().Cause == admission.Network
+	l.input.update(at)
+	l.repaid.update(at)
+	l.sampled = false
+	if c, ok := l.cfg.Transport.(transport.CongestionLoop); ok {
+		c.SetCongested(congested)
+	}
+	l.scheduleStep()
+	if congested {
+		l.verifySilent(at)
+	}
+}
+
+func (l *Loop) verifySilent(now time.Duration) {
+	for s := range l.cfg.Streams {
+		if s.meter.Lag(now) >= silentAfter {
+			s.verify(now)
+		}
+	}
+}
+
+func (l *Loop) scheduleStep() {
+	if !l.stepping && (len(l.watches) > 0 || l.cfg.Node.Pressure().Level == admission.Starved) {
+		l.stepping = true
+		l.cfg.Transport.AfterFunc(admission.StepEvery, l.step)
+	}
+}
+
+// step pauses and resumes the watched streams, and publishes those that are behind.
+func (l *Loop) step() {
+	now, node := l.cfg.Transport.Now(), l.cfg.Node
+	at, p := l.clock(now), node.Pressure()
+	l.watches = slices.DeleteFunc(l.watches, func(w *watch) bool {
+		if w.stream.watch == w {
+			w.observe(at, p)
+		}
+		return w.stream.watch != w
+	})
+	unpaced := false // a late stream that cannot be paused
+	for _, w := range l.watches {
+		if w.sock != nil && w.stream.owner.Move() != Frozen {
+			l.queued = append(l.queued, &w.Stream)
+		}
+		unpaced = unpaced || w.sock == nil && w.Late(at)
+	}
+	sample := l.queue.Step(at, l.queued, admission.Load{
+		Streams: l.cfg.Sources(), Level: p.Level, Turns: l.Limit(admission.CatchUp), CaughtUp: l.caughtUp,
+		Input: l.input.perSecond, Admitted: l.input.perSecond - l.repaid.perSecond, Congested: p.Cause == admission.Network,
+	})
+	sample.Late = sample.Late || unpaced
+	node.Observe(sample)
+	if p = node.Pressure(); p.Level == admission.Starved {
+		l.yieldToLinks(at)
+	}
+	for _, w := range l.watches {
+		if w.sock != nil {
+			w.carryOut(at, p)
+		}
+	}
+	clear(l.queued)
+	l.queued, l.caughtUp, l.stepping = l.queued[:0], 0, false
+	l.cfg.Publish(now, func(yield func(Late) bool) {
+		for _, w := range l.watches {
+			if w.behind && !yield(Late{w.stream.owner, w.Lag, w.paused}) {
+				return
+			}
+		}
+	})
+	l.scheduleStep()
+}
+
+// yieldToLinks pauses some current streams.
+func (l *Loop) yieldToLinks(now time.Duration) {
+	all := l.cfg.Sources()
+	left := l.queue.Spare(all-len(l.watches), all)
+	for s := range l.cfg.Streams {
+		if left == 0 {
+			return
+		}
+		if s.watch != nil || s.owner.Move() != Staying {
+			continue
+		}
+		if s.verify(now); s.watch != nil && s.watch.sock != nil {
+			s.watch.State = admission.Paused
+			left--
+		}
+	}
+}

@@ -1,0 +1,138 @@
+package intake
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// Move is a stream's part in a handover.
+type Move uint8
+
+// The values of Move.
+const (
+	Staying Move = iota
+	Moving       // the handover waits for it, so it is always read
+	Frozen       // its successor has the remainder
+)
+
+// Owner is the stream as ingest knows it.
+type Owner interface {
+	// FlowSocket returns the connected subscription, or nil if the stream cannot be pinged and paused.
+	FlowSocket() transport.FlowSocket
+	Move() Move
+	// OnLag is called at each step while the stream is not known to be current. changed is set if it has been paused,
+	// resumed or admitted.
+	OnLag(changed bool)
+	// DropBacklog must reconnect, because the lag has reached admission.MaxDebt.
+	DropBacklog(lag time.Duration)
+}
+
+// Stream is the lag of one stream's current connection.
+type Stream struct {
+	loop    *Loop
+	owner   Owner
+	meter   admission.Meter
+	watch   *watch        // nil while the stream is current
+	arrived time.Duration // when its latest batch did
+}
+
+// NewStream returns a stream that is current. It must not be copied after its first use.
+func (l *Loop) NewStream(owner Owner) Stream { return Stream{loop: l, owner: owner} }
+
+// OnBatch records the arrival of a live batch. stamp is its time in Unix seconds, or 0.
+func (s *Stream) OnBatch(now time.Time, stamp float64, bytes int) {
+	l := s.loop
+	s.arrived = l.clock(now)
+	l.input.bytes += bytes
+	if s.Waits() {
+		l.repaid.bytes += bytes
+	}
+	late := s.meter.OnBatch(s.arrived, duration(stamp))
+	if late && s.watch == nil {
+		s.beginWatch(s.arrived)
+	}
+	if s.watch != nil {
+		s.watch.onBatch()
+	}
+}
+
+func duration(seconds float64) time.Duration { return time.Duration(min(seconds, 9e9) * 1e9) }
+
+// Sent converts a batch's timestamp to this node's clock. It fails until a live batch has had one.
+func (s *Stream) Sent(stamp float64) (_ time.Time, ok bool) {
+	at, ok := s.meter.Sent(duration(stamp))
+	return s.loop.origin.Add(at), ok
+}
+
+// OnPong records the response to a ping; see transport.PongHandler.
+func (s *Stream) OnPong(drained bool) {
+	w := s.watch
+	if w == nil {
+		return
+	}
+	if drained {
+		s.meter.OnDrained(w.pingedAt)
+	}
+	w.pingedAt = 0
+	w.endIfCurrent(s.loop.clock(s.loop.cfg.Transport.Now()))
+}
+
+// OnDisconnect discards the measurements of a connection that has ended.
+func (s *Stream) OnDisconnect() { s.meter, s.watch = admission.Meter{}, nil }
+
+// Watched reports whether the stream may have a backlog.
+func (s *Stream) Watched() bool { return s.watch != nil }
+
+// Waits reports whether the stream has a backlog that admission has paused or limited.
+func (s *Stream) Waits() bool { return s.watch != nil && s.watch.State != admission.Admitted }
+
+// Behind reports whether its lag marks responses.
+func (s *Stream) Behind() bool { return s.watch != nil && s.watch.behind }
+
+// Pause stops reading a watched stream that has become Frozen.
+func (s *Stream) Pause() {
+	if w := s.watch; w != nil && w.sock != nil {
+		w.State, w.paused, w.pingedAt = admission.Paused, true, 0
+		w.sock.SetIntake(true, false)
+	}
+}
+
+// ConfirmedSince reports whether the publisher has received all that this node sent before t, and this node all
+// that the publisher sent. It pings until that is so. Without pings the caller must rely on time alone.
+func (s *Stream) ConfirmedSince(t time.Time) bool {
+	if s.owner.FlowSocket() == nil || s.meter.Drained() >= s.loop.clock(t) {
+		return true
+	}
+	s.verify(s.loop.clock(s.loop.cfg.Transport.Now()))
+	return false
+}
+
+// SampleUntimed pings one flowing stream without timestamps per tick. A full node delays all its streams, and
+// one late response has the others pinged too.
+func (s *Stream) SampleUntimed(now time.Time) {
+	l := s.loop
+	if at := l.clock(now); !l.sampled && !s.meter.Timed() && s.watch == nil && s.meter.Lag(at) >= silentAfter {
+		s.verify(at)
+		l.sampled = s.watch != nil
+	}
+}
+
+// verify pings a stream for which nothing suggests a backlog, and nothing rules it out.
+func (s *Stream) verify(now time.Duration) {
+	if s.watch == nil && s.owner.FlowSocket() != nil {
+		s.meter.AssumeCurrent(now)
+		s.beginWatch(now)
+	}
+}
+
+func (s *Stream) beginWatch(now time.Duration) {
+	l := s.loop
+	s.watch = &watch{stream: s, sock: s.owner.FlowSocket(), from: now - s.meter.Lag(now), Stream: admission.Stream{Watched: now}}
+	if s.watch.sock != nil {
+		s.watch.ping(now, l.cfg.Node.Pressure())
+	}
+	l.watches = append(l.watches, s.watch)
+	l.scheduleStep()
+}

@@ -1,0 +1,32 @@
+package admission
+
+import "time"
+
+// MaxExtension bounds the time by which pressure postpones a Deadline.
+const MaxExtension = time.Minute
+
+// Deadline is a timeout that counts only time without pressure, so that overload is not taken for a failure.
+// It always ends. The zero value is not set, and never expires.
+type Deadline struct {
+	due, checked, last time.Time
+}
+
+// NewDeadline returns a deadline that begins now.
+func NewDeadline(now time.Time, timeout time.Duration) Deadline {
+	return Deadline{due: now.Add(timeout), checked: now, last: now.Add(timeout + MaxExtension)}
+}
+
+// Set reports whether the deadline has begun.
+func (d *Deadline) Set() bool { return !d.due.IsZero() }
+
+// Expired reports whether the deadline has passed. With pressure, the time since the previous call does not count.
+func (d *Deadline) Expired(now time.Time, pressure bool) bool {
+	if !d.Set() {
+		return false
+	}
+	if pressure {
+		d.due = d.due.Add(now.Sub(d.checked))
+	}
+	d.checked = now
+	return !now.Before(d.due) || !now.Before(d.last)
+}

@@ -1,0 +1,143 @@
+package link
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// methodRoundTrip has no body. Releases up to 0.5 respond with ErrMethod, which serves as well.
+	methodRoundTrip = "link.roundtrip"
+	// suspectFrom is a delay that is worth a round trip. A faster round trip shows that there is no queue.
+	suspectFrom = 100 * time.Millisecond
+	// lateFrom is a delay that takes a long queue or repeated retransmission.
+	lateFrom = 4 * suspectFrom
+)
+
+// transit measures how long a peer's messages wait in the network. The stamps in its acknowledgements give the delay
+// beyond that of the fastest one. That compares two clocks, so it counts only as far as a round trip on this node's
+// clock confirms it. A round trip alone would blame both ends for one slow direction.
+type transit struct {
+	mu        sync.Mutex
+	boot      uint64 // the process whose clock base refers to
+	base      clock  // arrival minus stamp of a message without delay
+	delay, at clock  // of the latest message, and its arrival
+	lateAt    clock  // when a message last had a delay of lateFrom; 0 = never
+
+	askedAt   clock // when the latest round trip began
+	pending   bool
+	roundTrip clock // the latest one of the current suspicion
+}
+
+// note records a message, and reports whether the caller must begin a round trip.
+func (t *transit) note(now clock, boot uint64, stamp clock) (ask bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	offset := now - stamp
+	if boot != t.boot {
+		t.boot, t.base = boot, offset
+	}
+	t.base = min(t.base, offset)
+	t.delay, t.at = offset-t.base, now
+	if t.delay >= lateFrom {
+		t.lateAt = now
+	}
+	if t.delay < suspectFrom {
+		t.roundTrip = 0
+		return false
+	}
+	if t.pending || now-t.askedAt < 2*suspectFrom {
+		return false
+	}
+	t.askedAt, t.pending = now, true
+	return true
+}
+
+// onRoundTrip ends the round trip. If it was fast, the rest of the delay is a change of either clock.
+func (t *transit) onRoundTrip(now clock, responded bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.pending = false; !responded {
+		return
+	}
+	t.roundTrip = now - t.askedAt
+	if t.roundTrip < suspectFrom && t.roundTrip < t.delay {
+		t.base, t.delay = t.base+t.delay-t.roundTrip, t.roundTrip
+	}
+}
+
+// state returns the confirmed delay of the latest message, its arrival, and lateAt.
+func (t *transit) state(now clock) (delay, at, lateAt clock) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	confirmed := t.roundTrip
+	if t.pending {
+		confirmed = max(confirmed, now-t.askedAt)
+	}
+	return min(t.delay, confirmed), t.at, t.lateAt
+}
+
+// timeRoundTrip measures one round trip to a peer. It does not wait.
+func (h *Hub) timeRoundTrip(p *peer) {
+	cancel := h.Ask(p.name, methodRoundTrip, h.cfg.Timeout, nil, func(_ []byte, err error) {
+		p.transit.onRoundTrip(h.now(), err == nil || errors.Is(err, ErrMethod) || errors.Is(err, context.DeadlineExceeded))
+	})
+	time.AfterFunc(h.cfg.Timeout, func() { cancel(context.DeadlineExceeded) })
+}
+
+// Transit describes the path from one peer.
+type Transit struct {
+	Peer string
+	// Delay is how long its messages wait in the network. It is valid unless the peer is Silent.
+	Delay  time.Duration
+	Silent bool
+	// SinceLate is the time since a message seemed late. It sees a burst of retransmissions that ends with a fresh
+	// message, but no round trip has confirmed it.
+	SinceLate time.Duration
+}
+
+// AppendTransits appends one entry for each peer.
+func (h *Hub) AppendTransits(dst []Transit) []Transit {
+	now := h.now()
+	for _, p := range *h.peers.Load() {
+		delay, at, lateAt := p.transit.state(now)
+		x := Transit{Peer: p.name, Delay: delay, Silent: at == 0 || now-at >= 3*h.cfg.Idle, SinceLate: math.MaxInt64}
+		if lateAt != 0 {
+			x.SinceLate = now - lateAt
+		}
+		dst = append(dst, x)
+	}
+	return dst
+}
+
+// SinceLate returns the lowest Transit.SinceLate.
+func (h *Hub) SinceLate() time.Duration {
+	since := time.Duration(math.MaxInt64)
+	for _, x := range h.AppendTransits(nil) {
+		since = min(since, x.SinceLate)
+	}
+	return since
+}
+
+// TransitDelay returns the Delays of all peers.
+func (h *Hub) TransitDelay() (worst, common time.Duration) { return Delays(h.AppendTransits(nil)) }
+
+// Delays returns the highest delay, and the highest that a majority of the peers have, which points to this node's
+// own network card. Silent peers do not count.
+func Delays(transits []Transit) (worst, common time.Duration) {
+	delays := make([]time.Duration, 0, 16)
+	for _, x := range transits {
+		if !x.Silent {
+			delays = append(delays, x.Delay)
+		}
+	}
+	if len(delays) == 0 {
+		return 0, 0
+	}
+	slices.Sort(delays)
+	return delays[len(delays)-1], delays[(len(delays)-1)/2]
+}
