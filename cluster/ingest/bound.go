@@ -86,7 +86,6 @@ func (b *bound) OnMessage(frames [][]byte) {
 		return
 	}
 	topic, batches, ok := to.split(frames)
-	defer clear(batches)
 	if ok && to.admitTopic(topic) {
 		for _, in := range batches {
 			to.pushed(in)
@@ -97,19 +96,14 @@ func (b *bound) OnMessage(frames [][]byte) {
 func (b *bound) OnConnect() {
 	b.connects++
 	for _, s := range b.sources {
-		s.connected = true
-		s.markDirty()
-		s.n.Connects++
-		s.lastConn = b.loop.tl.Now()
+		s.noteConnect(true)
 	}
 }
 
 func (b *bound) OnDisconnect() {
 	b.disconnects++
 	for _, s := range b.sources {
-		s.connected = b.connects > b.disconnects
-		s.markDirty()
-		s.n.Disconnects++
+		s.noteDisconnect(b.connects > b.disconnects)
 	}
 }
 
@@ -150,7 +144,7 @@ func (s *source) admitTopic(topic []byte) bool {
 // names the rank, so the batch is decoded before its sequence is checked.
 func (s *source) pushed(in wire.Batch) {
 	s.connected = true
-	b, err := s.decode(in, s.knownSlot(-1))
+	b, err := s.decode(in, s.sole)
 	if err != nil {
 		if len(s.streams) == 1 {
 			s.streams[0].onLive(in, nil) // the only stream handles the decoding failure
@@ -166,21 +160,19 @@ func (s *source) pushed(in wire.Batch) {
 		s.fail("batch %d names no rank, and %d are registered", in.Seq, len(s.spec.Ranks))
 		return
 	}
-	for _, st := range s.streams {
-		if st.rank == int64(rank) {
-			if st.Phase == sequence.Idle {
-				st.onConnect() // after a pause
-			}
-			st.onLive(in, b)
-			return
-		}
-	}
-	if len(s.streams) >= s.loop.cfg.MaxRanks {
+	var st *stream
+	switch i := slices.IndexFunc(s.streams, func(st *stream) bool { return st.rank == int64(rank) }); {
+	case i >= 0:
+		st = s.streams[i]
+	case len(s.streams) < s.loop.cfg.MaxRanks:
+		st = s.addStream(int64(rank))
+	default:
 		s.n.NoRank++
 		s.fail("rank %d refused: %d ranks already", rank, len(s.streams))
 		return
 	}
-	st := s.addStream(int64(rank))
-	st.onConnect()
+	if st.Phase == sequence.Idle { // it is new, or was paused
+		st.onConnect()
+	}
 	st.onLive(in, b)
 }

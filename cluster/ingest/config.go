@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -98,83 +99,62 @@ type Config struct {
 	Tenure func(catalog.Source) uint64
 }
 
-func orDefault[T int | int64 | time.Duration](v *T, def T) {
-	if *v == 0 {
-		*v = def
+// positive gives a setting its default if it is 0, and returns an error if it is negative.
+func positive[T int | int64 | time.Duration](name string, v *T, def T) error {
+	*v = cmp.Or(*v, def)
+	if *v <= 0 {
+		return fmt.Errorf("ingest config: %s is %d, must be above 0", name, *v)
 	}
+	return nil
 }
 
-func (c *Config) applyDefaults() {
-	orDefault(&c.Loops, 1)
-	orDefault(&c.BufferBatches, 16_384)
-	orDefault(&c.BufferBytes, 32<<20)
-	orDefault(&c.LoopBufferBytes, 256<<20)
-	orDefault(&c.OrphanBytes, 64<<20)
-	orDefault(&c.AllOrphanBytes, 512<<20)
-	orDefault(&c.ReplayTimeout, 3*time.Second)
-	orDefault(&c.ReplayAttempts, 3)
-	orDefault(&c.ProbeAfter, 5*time.Second)
-	orDefault(&c.ProbeMax, 60*time.Second)
-	orDefault(&c.MaxRanks, 1024)
-	orDefault(&c.RestartBackoff, time.Second)
-	orDefault(&c.RestartBackoffMax, 60*time.Second)
-	orDefault(&c.RetryMin, 500*time.Millisecond)
-	orDefault(&c.RetryMax, 30*time.Second)
-	orDefault(&c.LogTimeout, 10*time.Second)
-	orDefault(&c.AdoptTimeout, 30*time.Second)
-	orDefault(&c.CursorEvery, time.Second)
-	orDefault(&c.FillPatience, 10*time.Second)
-	orDefault(&c.DeadAfter, 30*time.Second)
-	orDefault(&c.Tick, 200*time.Millisecond)
-	if c.Admission == nil {
-		c.Admission = new(admission.Node)
+func atLeast(name string, v time.Duration, of string, min time.Duration) error {
+	if v < min {
+		return fmt.Errorf("ingest config: %s is %v, must be at least %s (%v)", name, v, of, min)
 	}
-	if c.HashSeed == "" {
-		c.HashSeed = "0"
-	}
+	return nil
+}
+
+// complete applies the defaults and reports all invalid values.
+func (c *Config) complete() error {
+	c.ProbeAfter = cmp.Or(c.ProbeAfter, 5*time.Second)
+	c.ProbeMax = cmp.Or(c.ProbeMax, 60*time.Second)
+	c.RestartBackoffMax = cmp.Or(c.RestartBackoffMax, 60*time.Second)
+	c.RetryMax = cmp.Or(c.RetryMax, 30*time.Second)
+	c.DeadAfter = cmp.Or(c.DeadAfter, 30*time.Second)
+	c.HashSeed = cmp.Or(c.HashSeed, "0")
+	c.Admission = cmp.Or(c.Admission, new(admission.Node))
 	if c.Tenure == nil {
 		c.Tenure = func(s catalog.Source) uint64 { return s.ID }
 	}
-}
-
-// Validate applies the defaults to a copy of c and reports all invalid values.
-func (c Config) Validate() error {
-	c.applyDefaults()
-	var errs []error
-	positive := func(name string, v int64) {
-		if v <= 0 {
-			errs = append(errs, fmt.Errorf("ingest config: %s is %d, must be above 0", name, v))
-		}
+	errs := []error{
+		positive("Loops", &c.Loops, 1),
+		positive("Layout.Partitions", new(int64(c.Layout.Partitions)), 0),
+		positive("BufferBatches", &c.BufferBatches, 16_384),
+		positive("BufferBytes", &c.BufferBytes, 32<<20),
+		positive("LoopBufferBytes", &c.LoopBufferBytes, 256<<20),
+		positive("OrphanBytes", &c.OrphanBytes, 64<<20),
+		positive("AllOrphanBytes", &c.AllOrphanBytes, 512<<20),
+		positive("ReplayTimeout", &c.ReplayTimeout, 3*time.Second),
+		positive("ReplayAttempts", &c.ReplayAttempts, 3),
+		positive("MaxRanks", &c.MaxRanks, 1024),
+		positive("RestartBackoff", &c.RestartBackoff, time.Second),
+		positive("RetryMin", &c.RetryMin, 500*time.Millisecond),
+		positive("LogTimeout", &c.LogTimeout, 10*time.Second),
+		positive("AdoptTimeout", &c.AdoptTimeout, 30*time.Second),
+		positive("CursorEvery", &c.CursorEvery, time.Second),
+		positive("FillPatience", &c.FillPatience, 10*time.Second),
+		positive("Tick", &c.Tick, 200*time.Millisecond),
 	}
-	positive("Loops", int64(c.Loops))
-	positive("Layout.Partitions", int64(c.Layout.Partitions))
-	positive("BufferBatches", int64(c.BufferBatches))
-	positive("BufferBytes", c.BufferBytes)
-	positive("LoopBufferBytes", c.LoopBufferBytes)
-	positive("OrphanBytes", c.OrphanBytes)
-	positive("AllOrphanBytes", c.AllOrphanBytes)
-	positive("ReplayTimeout", int64(c.ReplayTimeout))
-	positive("ReplayAttempts", int64(c.ReplayAttempts))
-	positive("MaxRanks", int64(c.MaxRanks))
-	positive("RestartBackoff", int64(c.RestartBackoff))
-	positive("RetryMin", int64(c.RetryMin))
-	positive("LogTimeout", int64(c.LogTimeout))
-	positive("AdoptTimeout", int64(c.AdoptTimeout))
-	positive("CursorEvery", int64(c.CursorEvery))
-	positive("FillPatience", int64(c.FillPatience))
-	positive("Tick", int64(c.Tick))
-	atLeast := func(name string, v time.Duration, of string, min time.Duration) {
-		if v < min {
-			errs = append(errs, fmt.Errorf("ingest config: %s is %v, must be at least %s (%v)", name, v, of, min))
-		}
-	}
-	atLeast("RestartBackoffMax", c.RestartBackoffMax, "RestartBackoff", c.RestartBackoff)
-	atLeast("RetryMax", c.RetryMax, "RetryMin", c.RetryMin)
+	errs = append(errs, atLeast("RestartBackoffMax", c.RestartBackoffMax, "RestartBackoff", c.RestartBackoff), atLeast("RetryMax", c.RetryMax, "RetryMin", c.RetryMin))
 	if c.ProbeAfter > 0 {
-		atLeast("ProbeMax", c.ProbeMax, "ProbeAfter", c.ProbeAfter)
+		errs = append(errs, atLeast("ProbeMax", c.ProbeMax, "ProbeAfter", c.ProbeAfter))
 	}
 	if c.OnLoss > KeepOnLoss {
 		errs = append(errs, fmt.Errorf("ingest config: OnLoss is %d", c.OnLoss))
 	}
 	return errors.Join(errs...)
 }
+
+// Validate applies the defaults to a copy of c and reports all invalid values.
+func (c Config) Validate() error { return c.complete() }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
@@ -25,7 +26,7 @@ var (
 )
 
 // Status returns a snapshot of every source, ordered by ID, without involving the loops. The snapshots lag
-// changes by a short time (see agenda.go and publishEvery). The caller must not modify them.
+// changes by a short time (see schedule.go and publishEvery). The caller must not modify them.
 func (m *Manager) Status() []*SourceStatus {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -125,41 +126,30 @@ func (l *loop) runAndWait(ctx context.Context, fn func()) error {
 // Pause closes the socket of the rank's source, which pauses all ranks of that source. It returns ErrState
 // if the rank is paused or failed.
 func (m *Manager) Pause(ctx context.Context, instance string, rank uint32) error {
-	return m.switchSource(ctx, instance, rank, "paused", func(s *source, st State) bool {
-		if st == Paused || st == Failed {
-			return false
-		}
-		s.pause()
-		return true
-	})
+	return m.switchSource(ctx, instance, rank, "paused", true, (*source).pause)
 }
 
 // Resume reopens a paused or failed source. The pause counts as a lost connection: the incarnation continues
 // if a replay proves the same engine run, and otherwise a new one begins.
 func (m *Manager) Resume(ctx context.Context, instance string, rank uint32) error {
-	return m.switchSource(ctx, instance, rank, "resumed", func(s *source, st State) bool {
-		if st != Paused && st != Failed {
-			return false
-		}
-		s.resume()
-		return true
-	})
+	return m.switchSource(ctx, instance, rank, "resumed", false, (*source).resume)
 }
 
-// switchSource runs do on the loop of the rank's source. If do returns false, it returns an ErrState that
-// names the operation what.
-func (m *Manager) switchSource(ctx context.Context, instance string, rank uint32, what string, do func(*source, State) bool) error {
+// switchSource runs do on the loop of the rank's source, which must be running or not, as given. Otherwise it
+// returns an ErrState that names the operation what.
+func (m *Manager) switchSource(ctx context.Context, instance string, rank uint32, what string, running bool, do func(*source)) error {
 	e, err := m.find(instance, rank)
 	if err != nil {
 		return err
 	}
 	var refused error
 	err = e.loop.runAndWait(ctx, func() {
-		st := e.source.state(e.source.slots[rank])
-		if !do(e.source, st) {
+		st := e.source.state(e.source.slot(rank))
+		if running == (st == Paused || st == Failed) {
 			refused = fmt.Errorf("%w: instance %s dp_rank %d cannot be %s from status %s", ErrState, instance, rank, what, st)
 			return
 		}
+		do(e.source)
 		e.source.publish(e.loop.tl.Now())
 	})
 	if err != nil {
@@ -177,7 +167,7 @@ func (m *Manager) Explain(ctx context.Context, instance string, rank uint32, has
 	}
 	out := make([]translate.HashState, len(hashes))
 	err = e.loop.runAndWait(ctx, func() {
-		if sl := e.source.slots[rank]; sl != nil && sl.Tr != nil {
+		if sl := e.source.slot(rank); sl != nil && sl.Tr != nil {
 			for i, h := range hashes {
 				out[i] = sl.Tr.Lookup(h)
 			}
@@ -196,31 +186,25 @@ func (m *Manager) Shed(share float64, in func(indexer.PartitionID) bool) {
 	if !(share > 0) {
 		return
 	}
-	type held struct {
-		e    *entry
-		rank uint32
-	}
-	var all []held
 	m.mu.Lock()
+	defer m.mu.Unlock()
 	for _, e := range m.mu.entries {
 		if st := e.status.Load(); st != nil {
 			for _, r := range st.Ranks {
 				if r.Translator.Mapped > 0 {
-					all = append(all, held{e, r.Rank})
+					e.loop.tl.Post(func() { e.source.shed(r.Rank, min(1, share), in) })
 				}
 			}
 		}
 	}
-	m.mu.Unlock()
-	for _, h := range all {
-		h.e.loop.tl.Post(func() {
-			if sl := h.e.source.slots[h.rank]; sl != nil && sl.Tr != nil && !sl.Inheriting() && !sl.src.hand.phase.Buffers() {
-				sl.BeginSynthetic()
-				sl.N.Shed += uint64(sl.Tr.Shed(min(1, share), in).Shed)
-				sl.Flush()
-				sl.src.markDirty()
-			}
-		})
+}
+
+func (s *source) shed(rank uint32, share float64, in func(indexer.PartitionID) bool) {
+	if sl := s.slot(rank); sl != nil && sl.Tr != nil && !sl.Inheriting() && !s.hand.phase.Buffers() {
+		sl.BeginSynthetic()
+		sl.N.Shed += uint64(sl.Tr.Shed(share, in).Shed)
+		sl.Flush()
+		s.markDirty()
 	}
 }
 
@@ -242,4 +226,28 @@ func (m *Manager) Flush(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// probeTopic is a subscription that no publisher serves.
+const probeTopic = "\x00kvcluster-probe"
+
+// CanReach reports whether a publisher completes a handshake at the endpoint before ctx is done.
+func (m *Manager) CanReach(ctx context.Context, endpoint string) bool {
+	l, reached := m.loops[0], make(chan struct{})
+	probe := observer{message: func([][]byte) {}, connect: sync.OnceFunc(func() { close(reached) })}
+	var sock transport.Socket
+	l.tl.Post(func() {
+		sock, _ = l.tl.Subscribe(transport.SubscribeConfig{Endpoint: endpoint, Topic: probeTopic}, probe)
+	})
+	defer l.tl.Post(func() {
+		if sock != nil {
+			sock.Close()
+		}
+	})
+	select {
+	case <-reached:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }

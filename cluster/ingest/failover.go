@@ -96,7 +96,7 @@ func (sl *slot) adopt(in Inheritance, err error) {
 // startOver replaces an inherited incarnation to which this node has written nothing.
 func (sl *slot) startOver(why string) {
 	s, now := sl.src, sl.src.loop.tl.Now()
-	sl.own = sl.own && !s.loop.m.disown(sl.retiredName())
+	sl.own = sl.own && !s.loop.m.disown(incarnationOf(sl.src.spec, sl.Reg))
 	sl.report.Failover.Why, sl.report.Failover.Owners = why, now
 	sl.report.NoteDiscard(sequence.Failover, now)
 	sl.become(transfer.AdoptionFailed)
@@ -146,15 +146,7 @@ func (sl *slot) rebuild(in Inheritance) error {
 	return nil
 }
 
-// hasSlot reports whether any slot that the stream feeds satisfies is.
-func (st *stream) hasSlot(is func(*slot) bool) bool {
-	for _, sl := range st.src.slots {
-		if st.feeds(sl) && is(sl) {
-			return true
-		}
-	}
-	return false
-}
+func (st *stream) hasSlot(is func(*slot) bool) bool { return slices.ContainsFunc(st.slots, is) }
 
 // heldBySlot reports whether the stream must wait until a slot is adopted or replaced. The wait lets the
 // first replay go straight into the translators instead of a bounded queue.
@@ -165,8 +157,8 @@ func (st *stream) heldBySlot() bool {
 // disprove ends the stream's unproved incarnations. If why is empty, the reason is that the engine did not
 // send the proof batch.
 func (st *stream) disprove(why string) {
-	for _, sl := range st.src.sorted() {
-		if st.feeds(sl) && sl.Phase == transfer.Unproved {
+	for _, sl := range st.slots {
+		if sl.Phase == transfer.Unproved {
 			sl.clear(sequence.Failover, cmp.Or(why, fmt.Sprintf("the engine does not know batch %d", sl.adoption.proof.Seq)))
 		}
 	}
@@ -183,8 +175,8 @@ func (st *stream) resumeAtProof() {
 	case !st.CanReplay(st.facts()):
 		st.disprove("no replay")
 	}
-	for _, sl := range st.src.slots {
-		if p := sl.adoption.proof; st.feeds(sl) && p.Set && (!st.Cursor.Set || p.Seq < st.Cursor.Seq) {
+	for _, sl := range st.slots {
+		if p := sl.adoption.proof; p.Set && (!st.Cursor.Set || p.Seq < st.Cursor.Seq) {
 			st.Cursor = p
 		}
 	}
@@ -194,9 +186,9 @@ func (st *stream) resumeAtProof() {
 // other content under the same sequence means a restart. Until its proof batch, a slot receives only batches
 // that its owners already have.
 func (st *stream) verify(seq, digest uint64) {
-	for _, sl := range st.src.ordered {
+	for _, sl := range st.slots {
 		switch p := &sl.adoption.proof; {
-		case !p.Set || p.Seq != seq || !st.feeds(sl):
+		case !p.Set || p.Seq != seq:
 		case p.Is(digest):
 			sl.become(transfer.Proved)
 			sl.Advance(seq)

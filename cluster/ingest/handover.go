@@ -99,8 +99,8 @@ func (s *source) pollHandover(now time.Time) bool {
 			if a.Step == state.HandoverRelease {
 				st := s.streams[0]
 				s.account()
-				for rank, sl := range s.slots {
-					sl.report.AddLoss(&cmd.Loss, state.RankBit(rank), l.tl.Now())
+				for _, sl := range s.slots {
+					sl.report.AddLoss(&cmd.Loss, state.RankBit(sl.rank), l.tl.Now())
 				}
 				cmd.Loss.Silent = st.Endpoint == sequence.Silent && s.connected
 				if st.Provisional() {
@@ -150,13 +150,8 @@ func (s *source) progress(now time.Time) transfer.Progress {
 
 // continuable reports whether a successor can rebuild the slots' state from their replicas.
 func (s *source) continuable() bool {
-	for _, sl := range s.ordered {
-		if !sl.Continuable(sl.events.IndexedGroup()) {
-			return false
-		}
-	}
 	st := s.streams[0]
-	return !st.Provisional() || st.History == sequence.Short && s.connected
+	return !st.hasSlot(func(sl *slot) bool { return !sl.Continuable(sl.events.IndexedGroup()) }) && (!st.Provisional() || st.History == sequence.Short && s.connected)
 }
 
 // movable reports whether a handover that began now would keep the source's blocks.
@@ -176,7 +171,7 @@ func (s *source) freeze() {
 		s.hand.position = st.position()
 	}
 	for _, sl := range s.slots {
-		sl.FinalCursor(s.loop.tl.Now(), &st.seen, sl.events.IndexedGroup(), sl.replaysOrphans())
+		sl.FinalCursor(s.loop.tl.Now(), sl.events.IndexedGroup(), sl.replaysOrphans())
 	}
 }
 
@@ -208,8 +203,8 @@ func (st *stream) splice() transfer.Splice {
 		return !p.Set || p.Seq != at.Sequence || !p.Is(at.Digest)
 	})}
 	o.Restarted, held.back = held.back, false
-	for i := range held.len() {
-		r := &held.items[held.head+i]
+	for i := range held.items {
+		r := &held.items[i]
 		o.Earlier, o.Later = o.Earlier || r.Seq < at.Sequence, r.Seq > at.Sequence
 		if r.Seq == at.Sequence {
 			o.Same = r.Digest == at.Digest

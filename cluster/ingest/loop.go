@@ -36,14 +36,14 @@ type loop struct {
 	log      *slog.Logger       // has the loop index as an attribute
 	rnd      *rand.Rand         // for jitter
 	sources  map[uint64]*source // by ID; excludes sources on standby for a handover
-	agenda   agenda             // schedules the sources' ticks
+	schedule schedule           // schedules the sources' ticks
 	watched  map[*source]bool   // sources that poll visits; see watch
 	pollDue  time.Time          // time of the next poll; zero = none is scheduled
 	attempts uint64             // ID of the latest proposal attempt
 	bound    map[string]*bound  // listening sockets, by endpoint
 	purges   []*purge           // retired slots whose Purged command has not succeeded yet
 	buffers  budget             // memory limit of all backlogs
-	turns    turns              // admission of replays
+	replays  replayQueue        // admission of replays
 	intake   *intake.Loop       // admission of late streams
 	lag      lagMeter           // lag histogram
 	lagTick  bool               // settleLag is scheduled
@@ -89,7 +89,7 @@ const (
 const largeGarbage = 64 << 20
 
 func (l *loop) start() {
-	l.agenda.start = l.tl.Now().Add(-l.cfg.Tick) // the first tick has number 1
+	l.schedule.start = l.tl.Now().Add(-l.cfg.Tick) // the first tick has number 1
 	if l.backlogs != nil {
 		l.backlogs.OnBacklog(l.noteBacklog)
 	}
@@ -121,9 +121,10 @@ func (l *loop) tick() {
 	now := l.tl.Now()
 	l.noteTick(now)
 	l.intake.Tick(now)
-	l.turns.next()
+	l.replays.next()
 	l.visitDue(now)
 	l.lag.settle(l.w.Applied(), now)
+	clear(l.batches[:cap(l.batches)]) // they would keep a large message in memory
 	if l.dec.Rest() >= largeGarbage {
 		go debug.FreeOSMemory()
 	}
@@ -188,7 +189,8 @@ func (l *loop) sampleLag(sent time.Time) {
 
 func (l *loop) settleLag() {
 	l.lag.settle(l.w.Applied(), l.tl.Now())
-	if l.lagTick = len(l.lag.pending) > 0; l.lagTick {
+	l.lagTick = len(l.lag.pending) > 0
+	if l.lagTick {
 		l.tl.AfterFunc(5*time.Millisecond, l.settleLag)
 	}
 }

@@ -85,8 +85,7 @@ type boundUse struct{ loop, sources int }
 
 // New creates a manager and its loops, which start with Run. Follow and Reconcile may be called before Run.
 func New(cfg Config, deps Deps) (*Manager, error) {
-	cfg.applyDefaults()
-	if err := cfg.Validate(); err != nil {
+	if err := cfg.complete(); err != nil {
 		return nil, err
 	}
 	if deps.Network == nil || deps.Log == nil || deps.NewWriter == nil {
@@ -109,17 +108,17 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 			m: m, cfg: &m.cfg, index: i, tl: tl, dec: deps.NewDecoder(),
 			log: deps.Logger.With("loop", i), rnd: rand.New(rand.NewPCG(uint64(i), rand.Uint64())),
 			sources: map[uint64]*source{}, watched: map[*source]bool{}, bound: map[string]*bound{},
-			buffers: budget{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), turns: turns{size: initialResponseSize},
+			buffers: budget{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), replays: replayQueue{size: initialResponseSize},
 		}
 		l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
 		if deps.Cursor != nil {
 			l.out.Cursor = func(c write.Cursor) { deps.Cursor(Cursor(c)) }
 		}
 		l.healing = heal.Loop{Healer: m.healer, Seed: cfg.HashSeed}
-		l.agenda.sources, l.cleared.ranks = map[int64][]*source{}, map[*source]int{}
+		l.schedule.sources, l.cleared.ranks = map[int64][]*source{}, map[*source]int{}
 		l.backlogs, _ = tl.(transport.BacklogLoop)
 		l.intake = l.newIntake()
-		l.turns.admitted = func() int { return l.intake.Limit(admission.Replay) }
+		l.replays.admitted = func() int { return l.intake.Limit(admission.Replay) }
 		l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
 		l.dec.Announce(l.prefetchEvent)
 		m.loops = append(m.loops, l)
@@ -192,7 +191,7 @@ func (m *Manager) own(e *entry, had []catalog.Rank) {
 			continue
 		}
 		if r.Life >= e.epoch || m.deps.Takeover != nil {
-			k := catalog.Retired{Group: e.spec.Group.ID, Slot: r.Slot, Life: r.Life}
+			k := incarnationOf(e.spec, r)
 			old := m.mu.owned[k]
 			m.mu.owned[k] = &ownedIncarnation{loop: e.loop, reassigned: old != nil && (m.mu.left[k] || old.reassigned)}
 			delete(m.mu.left, k)
@@ -203,8 +202,7 @@ func (m *Manager) own(e *entry, had []catalog.Rank) {
 // leave records that the entry's source has stopped writing its incarnations. The caller holds m.mu.
 func (m *Manager) leave(e *entry) {
 	for _, r := range e.spec.Ranks {
-		k := catalog.Retired{Group: e.spec.Group.ID, Slot: r.Slot, Life: r.Life}
-		if m.mu.owned[k] != nil {
+		if k := incarnationOf(e.spec, r); m.mu.owned[k] != nil {
 			m.mu.left[k] = true
 		}
 	}
@@ -269,7 +267,7 @@ func (m *Manager) place(spec catalog.Source) int {
 		}
 	}
 	for _, r := range spec.Ranks {
-		if l := m.mu.owned[catalog.Retired{Group: spec.Group.ID, Slot: r.Slot, Life: r.Life}]; l != nil {
+		if l := m.mu.owned[incarnationOf(spec, r)]; l != nil {
 			best = l.loop.index
 		}
 	}
@@ -297,9 +295,9 @@ func foreignRanks(view *catalog.View, spec catalog.Source) (out []uint32) {
 	return out
 }
 
-// holds reports whether the rank's incarnation is still current in the view.
-func holds(view *catalog.View, group uint32, r catalog.Rank) bool {
-	return isLive(view, catalog.Retired{Group: group, Slot: r.Slot, Life: r.Life})
+// incarnationOf returns the name under which a rank's incarnation is purged.
+func incarnationOf(spec catalog.Source, r catalog.Rank) catalog.Retired {
+	return catalog.Retired{Group: spec.Group.ID, Slot: r.Slot, Life: r.Life}
 }
 
 // isLive reports whether the slot still belongs to the given incarnation in the view.

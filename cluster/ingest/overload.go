@@ -38,10 +38,10 @@ func (l *loop) noteTick(now time.Time) {
 
 // extended postpones a deadline by the given duration, but not beyond limit.
 func extended(deadline time.Time, by time.Duration, limit time.Time) time.Time {
-	if deadline = deadline.Add(by); deadline.After(limit) {
+	if deadline.Add(by).After(limit) {
 		return limit
 	}
-	return deadline
+	return deadline.Add(by)
 }
 
 // isShortage reports whether err is a local resource shortage, and thus no fault of the endpoint.

@@ -23,7 +23,7 @@ func (c subscriber) Prefetch(stage int) {
 		cpucache.Prefetch(s.streams[0])
 		cpucache.PrefetchFront(s.spec.Ranks, 1)
 		cpucache.PrefetchBytes(unsafe.Pointer(sl), int(unsafe.Offsetof(sl.report)+unsafe.Offsetof(sl.report.Slot)))
-		cpucache.PrefetchFront(s.ordered, 1)
+		cpucache.PrefetchFront(s.slots, 1)
 	case 2:
 		sl.footprint.Prefetch()
 		s.streams[0].seen.Prefetch()

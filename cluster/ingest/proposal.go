@@ -35,7 +35,8 @@ func (l *loop) propose(p *proposal, command any, maxDelay time.Duration, send fu
 				return
 			}
 			p.attempt, p.delay = 0, min(max(2*p.delay, l.cfg.RetryMin), maxDelay)
-			if p.retryAt = l.tl.Now().Add(p.delay); responded != nil {
+			p.retryAt = l.tl.Now().Add(p.delay)
+			if responded != nil {
 				responded(err)
 			}
 		})
@@ -77,7 +78,8 @@ func (l *loop) poll() {
 		}
 	}
 	l.reportPurges()
-	if l.pollDue = (time.Time{}); len(l.watched)+len(l.purges) > 0 {
+	l.pollDue = time.Time{}
+	if len(l.watched)+len(l.purges) > 0 {
 		every := pollEvery
 		if l.cfg.Admission.Pressure().Shared { // responses are marked anyway
 			every = admission.StepEvery

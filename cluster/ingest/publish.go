@@ -33,7 +33,7 @@ func (s *source) publish(now time.Time) {
 		st.Held += x.held.len()
 		st.Waiting = st.Waiting || x.flow.Waits() || x.flow.Behind()
 	}
-	for _, sl := range s.sorted() {
+	for _, sl := range s.slots {
 		st.Ranks = append(st.Ranks, sl.status(st, now))
 	}
 	st.State = s.state(nil)
@@ -67,7 +67,7 @@ func (s *source) account() {
 	defer m.totals.Unlock()
 	diagnose.AddGrowth(&m.totals.Sources, &s.accounted, &s.n)
 	s.accounted = s.n
-	for _, sl := range s.ordered {
+	for _, sl := range s.slots {
 		sl.report.Account(&m.totals.Ranks, m.cfg.OnLoss == KeepOnLoss, now)
 		sl.report.ClearedAt = m.losses.Latest(losses.Rank{Source: s.spec.ID, Number: sl.rank}, sl.report.ClearedAt, now)
 	}
@@ -80,11 +80,11 @@ func (s *source) continueHistory(closed *source, loss state.Loss) {
 		diagnose.AddGrowth(&s.n, &SourceCounters{}, &closed.accounted)
 		s.accounted = closed.accounted
 	}
-	for rank, sl := range s.slots {
-		if closed != nil && closed.slots[rank] != nil {
-			sl.report.Continue(&closed.slots[rank].report)
+	for _, sl := range s.slots {
+		if closed != nil && closed.slot(sl.rank) != nil {
+			sl.report.Continue(&closed.slot(sl.rank).report)
 		}
-		sl.report.ContinueLoss(loss, state.RankBit(rank), s.loop.tl.Now())
+		sl.report.ContinueLoss(loss, state.RankBit(sl.rank), s.loop.tl.Now())
 	}
 }
 
@@ -98,10 +98,8 @@ func (s *source) state(sl *slot) State {
 	}
 	st := Pending
 	for _, x := range s.streams {
-		if sl != nil && !x.feeds(sl) {
-			continue
-		}
 		switch {
+		case sl != nil && x != sl.stream:
 		case x.Phase == sequence.Conflicted:
 			return Failed
 		case x.Phase.Replays() || x.Phase == sequence.Waiting:

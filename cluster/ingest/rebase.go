@@ -31,11 +31,9 @@ func (st *stream) rebase(step sequence.Step) {
 		s.n.Restarts++
 		s.lastError, s.lastNote = diagnose.Message{}, s.message("the stream started over, as after an engine restart (%s)", why)
 	}
-	for _, sl := range s.sorted() {
-		if st.feeds(sl) {
-			sl.Missed = sl.Missed && cause.Loss()
-			sl.clear(cause, why)
-		}
+	for _, sl := range st.slots {
+		sl.Missed = sl.Missed && cause.Loss()
+		sl.clear(cause, why)
 	}
 	st.dropHeldBefore(step.Next)
 	st.seen.Reset()

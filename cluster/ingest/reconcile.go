@@ -175,11 +175,9 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 // their blocks, and the other node writes them from now on. The caller holds m.mu.
 func (m *Manager) drop(view *catalog.View, id uint64, e *entry) {
 	delete(m.mu.entries, id)
-	remaining := slices.DeleteFunc(m.mu.byInstance[e.spec.Instance], func(o *entry) bool { return o == e })
-	if len(remaining) == 0 {
+	m.mu.byInstance[e.spec.Instance] = slices.DeleteFunc(m.mu.byInstance[e.spec.Instance], func(o *entry) bool { return o == e })
+	if len(m.mu.byInstance[e.spec.Instance]) == 0 {
 		delete(m.mu.byInstance, e.spec.Instance)
-	} else {
-		m.mu.byInstance[e.spec.Instance] = remaining
 	}
 	m.mu.load[e.loop.index]--
 	if use := m.mu.bound[e.spec.Endpoint]; use != nil {
@@ -192,6 +190,6 @@ func (m *Manager) drop(view *catalog.View, id uint64, e *entry) {
 	moved := feeds(view, e.spec)
 	e.loop.tl.Post(func() {
 		delete(e.loop.sources, id)
-		e.source.close(func(r catalog.Rank) bool { return !moved && !holds(view, e.spec.Group.ID, r) })
+		e.source.close(func(r catalog.Rank) bool { return !moved && !isLive(view, incarnationOf(e.spec, r)) })
 	})
 }

@@ -19,7 +19,7 @@ type replay struct {
 	requestedAt time.Time              // when the request was sent; before that, when the socket was opened
 	start       uint64                 // first requested batch
 	connCounts  connCounts             // the source's counts at opening; the response describes the engine run of that time
-	turn        turn                   // see turns
+	turn        turn                   // see replayQueue
 	bytes       int64                  // payload bytes received so far
 	ended       bool                   // the end marker has arrived
 	stuck       bool                   // the latest reply made no progress
@@ -82,7 +82,7 @@ func (r *replay) tick(now time.Time) {
 		st.do(st.OnTimeout(st.facts(), r.err != nil))
 		st.settle()
 	case r.turn == hasTurn && (now.Sub(r.requestedAt) > maxTurn || r.deadline.Sub(now) < timeout-timeout/4 && r.sock.Idle()):
-		l.turns.release(r) // the replay continues, but a slow or silent engine must not block other replays
+		l.replays.release(r) // the replay continues, but a slow or silent engine must not block other replays
 	}
 }
 
@@ -92,7 +92,7 @@ func (st *stream) dropReplay() {
 	st.rep = nil
 	if r != nil && r.sock != nil {
 		r.sock.Close()
-		st.src.loop.turns.release(r)
+		st.src.loop.replays.release(r)
 	}
 }
 
@@ -100,7 +100,7 @@ func (st *stream) dropReplay() {
 func (r *replay) OnConnect() {
 	r.responded(r.requestedAt)
 	if r.turn == needsTurn {
-		r.st.src.loop.turns.wait(r)
+		r.st.src.loop.replays.wait(r)
 	}
 }
 
@@ -192,8 +192,8 @@ func (r *replay) dump(in wire.Batch) {
 	if step.Fate == sequence.Postpone {
 		return
 	}
-	for _, sl := range st.src.ordered { // whatever they inherited is about to be replaced, or is as of this batch
-		if p := sl.adoption.proof; p.Set && p.Seq <= in.Seq && st.feeds(sl) {
+	for _, sl := range st.slots { // whatever they inherited is about to be replaced, or is as of this batch
+		if p := sl.adoption.proof; p.Set && p.Seq <= in.Seq {
 			st.verify(p.Seq, p.Digest)
 		}
 	}

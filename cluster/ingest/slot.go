@@ -1,9 +1,9 @@
 package ingest
 
 import (
-	"bytes"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
@@ -55,13 +55,13 @@ type incarnation struct {
 }
 
 func newSlot(s *source, rank uint32) *slot {
-	cfg := s.loop.cfg
-	sl := &slot{src: s, rank: rank, queue: backlog{shared: &s.loop.buffers, maxItems: cfg.BufferBatches, maxBytes: cfg.BufferBytes}}
+	sl := &slot{src: s, rank: rank, queue: s.loop.newBacklog()}
 	sl.Slot = write.Slot{Out: &s.loop.out, Source: &s.spec, Epoch: s.epoch}
 	sl.events = interpret.Slot{Slot: &sl.Slot, Heal: &sl.heal, Scratch: &s.loop.scratch}
 	sl.report = diagnose.Rank{Slot: &sl.Slot, Events: &sl.events}
 	sl.setIncarnation(catalog.Rank{}, false)
-	s.setSlot(rank, sl)
+	i, _ := s.position(rank)
+	s.setSlots(slices.Insert(slices.Clone(s.slots), i, sl))
 	s.markDirty()
 	return sl
 }
@@ -109,7 +109,6 @@ func (sl *slot) deliver(in wire.Batch, b *engine.Batch) {
 		sl.apply(in.Seq, b)
 		return
 	}
-	in.Payload = bytes.Clone(in.Payload)
 	dropped := sl.queue.push(bufferedBatch{Batch: in})
 	sl.N.DroppedWait += uint64(dropped)
 	if dropped > 0 {
@@ -120,11 +119,7 @@ func (sl *slot) deliver(in wire.Batch, b *engine.Batch) {
 // tick drives the slot's timeouts and proposals.
 func (sl *slot) tick(now time.Time) {
 	sl.tickAdoption(now)
-	var seen *sequence.Digests
-	if sl.stream != nil {
-		seen = &sl.stream.seen
-	}
-	sl.TickCursor(now, seen, sl.events.IndexedGroup())
+	sl.TickCursor(now, sl.events.IndexedGroup())
 	if sl.TickAcknowledged(sl.src.loop.w) {
 		sl.src.markFlow()
 	}

@@ -3,7 +3,6 @@ package ingest
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -24,7 +23,7 @@ import (
 type source struct {
 	dirty   bool  // state other than counters and positions has changed since the status was published
 	flowed  bool  // counters or positions have changed since then
-	dueTick int64 // see agenda; 0 = none
+	dueTick int64 // see schedule; 0 = none
 
 	loop     *loop          // constant
 	kind     wire.Kind      // constant
@@ -34,7 +33,7 @@ type source struct {
 	sock    transport.Socket // the dialing socket; nil while closed, and if engines push
 	bound   *bound           // the listening socket if engines push; nil while closed
 	streams []*stream        // see stream.rank
-	ordered []*slot          // the values of slots, sorted by rank; replaced on change, never modified
+	slots   []*slot          // sorted by rank; replaced on change, never modified
 	sole    *slot            // the only entry of slots, if there is just one
 
 	connected bool           // at least one publisher is connected
@@ -44,12 +43,11 @@ type source struct {
 	n         SourceCounters // counters since the source was opened
 
 	// An in-order batch uses none of the fields from here on, so Prefetch omits them.
-	entry   *entry           // receives the published status
-	slots   map[uint32]*slot // by rank
-	foreign []uint32         // ranks of the worker that other sources feed
-	removed map[uint32]bool  // ranks that were unregistered while the source remained; they are not rediscovered
-	epoch   uint64           // assignment epoch; 0 while on standby
-	orphans *translate.Room  // enforces Config.OrphanBytes
+	entry   *entry          // receives the published status
+	foreign []uint32        // ranks of the worker that other sources feed
+	removed map[uint32]bool // ranks that were unregistered while the source remained; they are not rediscovered
+	epoch   uint64          // assignment epoch; 0 while on standby
+	orphans *translate.Room // enforces Config.OrphanBytes
 
 	openErr  error         // why the socket could not be opened; nil = no failure
 	openAt   time.Time     // time of the next attempt to open it
@@ -71,8 +69,8 @@ type source struct {
 func newSource(l *loop, e *entry, spec catalog.Source) *source {
 	s := &source{
 		loop: l, entry: e, kind: l.kindOf(spec), spec: spec,
-		removed: map[uint32]bool{}, slots: map[uint32]*slot{},
-		opened: l.tl.Now(), openWait: l.cfg.RetryMin,
+		removed: map[uint32]bool{},
+		opened:  l.tl.Now(), openWait: l.cfg.RetryMin,
 		orphans: translate.NewRoom(l.cfg.OrphanBytes, l.m.orphans),
 	}
 	s.markDirty()
@@ -111,7 +109,7 @@ func (s *source) close(ended func(catalog.Rank) bool) {
 	for _, st := range s.streams {
 		st.stop()
 	}
-	for _, sl := range s.sorted() {
+	for _, sl := range s.slots {
 		sl.leave(ended(sl.Reg))
 	}
 	s.account()
@@ -142,7 +140,7 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 	for _, r := range spec.Ranks {
 		have[r.Rank] = true
 		delete(s.removed, r.Rank)
-		sl := s.slots[r.Rank]
+		sl := s.slot(r.Rank)
 		if sl == nil {
 			sl = newSlot(s, r.Rank)
 		}
@@ -154,7 +152,7 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 			s.loop.watch(s)
 		}
 	}
-	for _, sl := range s.sorted() {
+	for _, sl := range s.slots {
 		switch {
 		case have[sl.rank]:
 		case sl.Reg.Life == 0 && !slices.Contains(foreign, sl.rank): // discovered, and still waiting for its slot
@@ -163,7 +161,7 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 			sl.leave(true)
 			sl.retire()
 			s.account()
-			s.setSlot(sl.rank, nil)
+			s.setSlots(slices.DeleteFunc(slices.Clone(s.slots), func(o *slot) bool { return o == sl }))
 		}
 	}
 	s.resumeStreams()
@@ -182,9 +180,6 @@ func (s *source) resumeStreams() {
 // engineMayBeUp reports whether a replay request is worth sending. On a listening socket a disconnection
 // proves nothing, because a port check causes one too.
 func (s *source) engineMayBeUp() bool { return s.connected || s.bound != nil }
-
-// sorted returns the slots in rank order. The result stays valid if the caller adds or removes slots.
-func (s *source) sorted() []*slot { return s.ordered }
 
 // replayEndpoint returns the replay endpoint of the stream with the given rank, or "". If engines push, each
 // rank is a separate publisher, and an unregistered rank has no endpoint.
@@ -222,36 +217,16 @@ func (s *source) rankOf(b *engine.Batch) (uint32, bool) {
 	return 0, false
 }
 
-// knownSlot returns the slot that receives all batches of the stream with the given rank (see stream.rank).
-// It returns nil if there is no such slot or the slot depends on the batch.
-func (s *source) knownSlot(rank int64) *slot {
-	if rank >= 0 {
-		return s.slots[uint32(rank)]
+// setSlots is the only function that changes the source's slots. It links them with the streams that feed them.
+func (s *source) setSlots(slots []*slot) {
+	s.slots, s.sole = slots, nil
+	if len(slots) == 1 {
+		s.sole = slots[0]
 	}
-	return s.sole
-}
-
-// setSlot adds the slot of a rank, or removes it if sl is nil.
-func (s *source) setSlot(rank uint32, sl *slot) {
-	s.slots[rank] = sl
-	if sl == nil {
-		delete(s.slots, rank)
-	}
-	s.ordered = slices.SortedFunc(maps.Values(s.slots), func(a, b *slot) int { return cmp.Compare(a.rank, b.rank) })
-	s.sole = nil
-	if len(s.slots) == 1 {
-		s.sole = s.ordered[0]
-	}
-	s.linkSlots()
-}
-
-// linkSlots points each slot to the stream that feeds it. Streams are never removed.
-func (s *source) linkSlots() {
 	for _, st := range s.streams {
-		for _, sl := range s.ordered {
-			if st.feeds(sl) {
-				sl.stream, sl.Stream = st, &st.Stream
-			}
+		st.slots = slices.DeleteFunc(slices.Clone(slots), func(sl *slot) bool { return st.rank >= 0 && st.rank != int64(sl.rank) })
+		for _, sl := range st.slots {
+			sl.stream, sl.Stream, sl.Seen = st, &st.Stream, &st.seen
 		}
 	}
 }
@@ -261,15 +236,18 @@ func (s *source) slot(rank uint32) *slot {
 	if s.sole != nil && s.sole.rank == rank {
 		return s.sole
 	}
-	return s.slots[rank]
+	if i, ok := s.position(rank); ok {
+		return s.slots[i]
+	}
+	return nil
 }
 
-// slotOrDiscover returns the slot of a rank, and proposes one if the rank is new. It returns nil if the rank's
-// batches must be dropped.
-func (s *source) slotOrDiscover(rank uint32) *slot {
-	if sl := s.slots[rank]; sl != nil {
-		return sl
-	}
+func (s *source) position(rank uint32) (int, bool) {
+	return slices.BinarySearchFunc(s.slots, rank, func(sl *slot, rank uint32) int { return cmp.Compare(sl.rank, rank) })
+}
+
+// discover proposes a slot for a new rank. It returns nil if the rank's batches must be dropped.
+func (s *source) discover(rank uint32) *slot {
 	switch {
 	case slices.Contains(s.foreign, rank):
 		s.fail("rank %d is fed by another endpoint of instance %s", rank, s.spec.Instance)
@@ -294,7 +272,6 @@ func (c subscriber) OnMessage(frames [][]byte) {
 		return
 	}
 	_, batches, ok := s.split(frames)
-	defer clear(batches) // they would keep a large message in memory
 	if !ok {
 		return
 	}
@@ -313,27 +290,32 @@ func (c subscriber) OnMessage(frames [][]byte) {
 
 func (c subscriber) OnConnect() {
 	s := c.s
-	s.markDirty()
-	s.n.Connects++
-	s.lastConn = s.loop.tl.Now()
-	if s.connected || s.paused {
-		return
-	}
-	s.connected = true
-	if s.hand.phase != transfer.Frozen {
+	was := s.connected
+	s.noteConnect(was || !s.paused)
+	if s.connected && !was && s.hand.phase != transfer.Frozen {
 		s.streams[0].onConnect()
 	}
 }
 
 func (c subscriber) OnDisconnect() {
-	s := c.s
+	was := c.s.connected
+	c.s.noteDisconnect(false)
+	if was {
+		c.s.streams[0].stop()
+	}
+}
+
+// noteConnect and noteDisconnect count an event of the socket, and record whether a publisher is now connected.
+func (s *source) noteConnect(connected bool) {
+	s.markDirty()
+	s.n.Connects++
+	s.connected, s.lastConn = connected, s.loop.tl.Now()
+}
+
+func (s *source) noteDisconnect(connected bool) {
 	s.markDirty()
 	s.n.Disconnects++
-	if !s.connected {
-		return
-	}
-	s.connected = false
-	s.streams[0].stop()
+	s.connected = connected
 }
 
 // OnOversize implements transport.OversizeHandler.
@@ -431,7 +413,7 @@ func (s *source) tick(now time.Time) {
 	for _, st := range s.streams {
 		st.tick(now)
 	}
-	for _, sl := range s.ordered {
+	for _, sl := range s.slots {
 		sl.tick(now)
 	}
 	if (s.dirty || s.flowed) && !now.Before(s.publishAt) || now.Sub(s.publishAt) > 4*time.Second {

@@ -1,7 +1,6 @@
 package ingest
 
 import (
-	"bytes"
 	"slices"
 	"time"
 
@@ -18,11 +17,12 @@ import (
 // the loop goroutine uses a stream.
 type stream struct {
 	sequence.Stream
-	src  *source          // constant
-	rank int64            // the rank of a pushing engine; -1 = the stream carries all ranks of a dialing source
-	seen sequence.Digests // of the latest applied batches
-	held backlog          // live batches that wait for a replay, an adoption or a handover
-	rep  *replay          // the open replay request; nil = none
+	src   *source          // constant
+	rank  int64            // the rank of a pushing engine; -1 = the stream carries all ranks of a dialing source
+	slots []*slot          // that it feeds; see source.setSlots
+	seen  sequence.Digests // of the latest applied batches
+	held  backlog          // live batches that wait for a replay, an adoption or a handover
+	rep   *replay          // the open replay request; nil = none
 
 	flow intake.Stream // the lag of the current connection
 
@@ -46,16 +46,20 @@ type stream struct {
 }
 
 func (s *source) addStream(rank int64) *stream {
-	cfg := s.loop.cfg
-	st := &stream{src: s, rank: rank, held: backlog{shared: &s.loop.buffers, maxItems: cfg.BufferBatches, maxBytes: cfg.BufferBytes}}
+	st := &stream{src: s, rank: rank, held: s.loop.newBacklog()}
 	st.flow = s.loop.intake.NewStream(st)
 	s.streams = append(s.streams, st)
-	s.linkSlots()
+	s.setSlots(s.slots)
 	return st
 }
 
-// feeds reports whether the stream carries a slot's batches.
-func (st *stream) feeds(sl *slot) bool { return st.rank < 0 || st.rank == int64(sl.rank) }
+// sole returns the slot that receives all batches of the stream, or nil if the slot depends on the batch.
+func (st *stream) sole() *slot {
+	if st.rank >= 0 {
+		return st.src.slot(uint32(st.rank))
+	}
+	return st.src.sole
+}
 
 // used reports whether any slot of the stream may hold blocks.
 func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.Used }) }
@@ -184,7 +188,6 @@ func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
 		// and would be mistaken for the history of those batches.
 		st.held.clear()
 	}
-	in.Payload = bytes.Clone(in.Payload)
 	s.n.Overflow += uint64(st.held.push(bufferedBatch{Batch: in, back: back}))
 	st.do(st.Merge(st.facts()))
 	st.settle()
@@ -255,16 +258,17 @@ func (st *stream) handle(in wire.Batch, back bool, b *engine.Batch) bool {
 // process decodes and delivers the stream's first batch, or the one that follows its cursor.
 func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
 	s, seq := st.src, in.Seq
+	var err error
 	if b == nil {
-		var err error
-		if b, err = s.decode(in, s.knownSlot(st.rank)); err != nil {
-			step := st.OnUnreadable(st.facts(), seq, !fromReplay)
-			if !step.Ask {
-				s.n.Undecodable++
-			}
-			st.do(step)
-			return
+		b, err = s.decode(in, st.sole())
+	}
+	if err != nil {
+		step := st.OnUnreadable(st.facts(), seq, !fromReplay)
+		if !step.Ask {
+			s.n.Undecodable++
 		}
+		st.do(step)
+		return
 	}
 	if b.Trailing {
 		s.n.Trailing++
@@ -273,8 +277,9 @@ func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
 	var sl *slot
 	switch {
 	case ok:
-		if sl = s.slot(rank); sl == nil && len(b.Events) > 0 {
-			sl = s.slotOrDiscover(rank)
+		sl = s.slot(rank)
+		if sl == nil && len(b.Events) > 0 {
+			sl = s.discover(rank)
 		}
 	case len(b.Events) > 0 || b.LostRemovals > 0:
 		s.n.NoRank++

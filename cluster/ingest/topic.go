@@ -65,20 +65,23 @@ func (s *source) tickTopic(now time.Time) {
 		}
 		c.reset()
 	case c.sock == nil && c.problem == "":
-		if sock, err := s.loop.tl.Subscribe(transport.SubscribeConfig{Endpoint: s.spec.Endpoint, HighWater: 1, MaxMessage: s.loop.cfg.MaxMessage}, anyTopic{s}); err == nil {
+		if sock, err := s.loop.tl.Subscribe(transport.SubscribeConfig{Endpoint: s.spec.Endpoint, HighWater: 1, MaxMessage: s.loop.cfg.MaxMessage}, observer{message: s.checkTopic, connect: func() {}}); err == nil {
 			c.sock = sock
 		}
 	}
 }
 
-// anyTopic handles the subscription of a topicCheck.
-type anyTopic struct{ s *source }
+// observer handles a subscription that feeds no stream.
+type observer struct {
+	message func(frames [][]byte)
+	connect func()
+}
 
-func (anyTopic) OnConnect()    {}
-func (anyTopic) OnDisconnect() {}
+func (o observer) OnMessage(frames [][]byte) { o.message(frames) }
+func (o observer) OnConnect()                { o.connect() }
+func (observer) OnDisconnect()               {}
 
-func (a anyTopic) OnMessage(frames [][]byte) {
-	s := a.s
+func (s *source) checkTopic(frames [][]byte) {
 	topic, _, err := s.kind.Split(nil, frames)
 	switch {
 	case err != nil:

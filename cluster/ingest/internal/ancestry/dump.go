@@ -47,7 +47,8 @@ func (u *Dump) Visit(s indexer.Stretch) error {
 	scope := NewScope(u.Group, s.Mark.Note[0], u.RegisteredSalt)
 	b := block{parent: s.Parent.Engine, root: s.Parent.Root, salt: s.Mark.Note[1]}
 	for i, h := range s.Engines {
-		if b.local = s.Locals[i]; min(h, -h) >= minDigest {
+		b.local = s.Locals[i]
+		if min(h, -h) >= minDigest {
 			u.blocks[Key{scope, h}] = dumped{block: b}
 		}
 		b.parent, b.root = h, false
@@ -91,7 +92,8 @@ func (d *Directory) learnChain(u *Dump, k Key) (learned int) {
 		}
 		b.visited = true
 		u.blocks[k], chain = b, append(chain, k)
-		if rooted = b.root; rooted {
+		if b.root {
+			rooted = true
 			break
 		}
 		k.Hash = b.parent

@@ -80,7 +80,8 @@ func (d *Directory) LearnContinuation(p Profile, parent uint64, tokens []uint32)
 // hash sets c.Engines by c.Scheme, and returns the digests if the chain may be continued. Only the schemes of
 // vLLM take a parent.
 func (p Profile) hash(c *Chain, parent *enginehash.Digest, tokens []uint32, salt string) (digests []enginehash.Digest) {
-	switch c.Engines = c.Engines[:0]; c.Scheme {
+	c.Engines = c.Engines[:0]
+	switch c.Scheme {
 	case Sequence:
 		c.Engines = blockhash.AppendSequence(c.Engines, c.Locals)
 	case SGLang, SGLangBigram:
@@ -98,7 +99,8 @@ func (p Profile) hash(c *Chain, parent *enginehash.Digest, tokens []uint32, salt
 		}
 		for i := range c.Locals {
 			digest, salt = next(&digest, tokens[i*p.BlockSize:][:p.BlockSize], salt), ""
-			if c.Engines = append(c.Engines, enginehash.FoldVLLM(digest)); p.Continued {
+			c.Engines = append(c.Engines, enginehash.FoldVLLM(digest))
+			if p.Continued {
 				digests = append(digests, digest)
 			}
 		}

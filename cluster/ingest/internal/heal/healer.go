@@ -51,7 +51,7 @@ type Deps struct {
 type Healer struct {
 	chains  ancestry.Directory // written by the healer, read by the loops
 	running atomic.Bool        // Run is running
-	salvage chan salvage       // from the loops to Run
+	salvage chan dumpRequest   // from the loops to Run
 	wake    [2]chan struct{}   // signal a new request to hashPrompts and to dumpPeers
 
 	mu struct {
@@ -71,18 +71,18 @@ type chainRequest struct {
 	wanted      []ancestry.Key   // last blocks of the missing chains
 }
 
-// salvage is a request to read the chains of a slot that is about to be cleared.
-type salvage struct {
+// dumpRequest is a request to read the chains of a slot.
+type dumpRequest struct {
 	group     indexer.GroupID
 	rank      catalog.Rank
 	inherited []translate.Inherited // the slot's content, if an adoption has already dumped it
 	deadline  time.Time             // for the dump
-	done      func()                // called when the dump has ended, on the healer's goroutine
+	done      func()                // see Slot.Salvage
 }
 
 // NewHealer returns a Healer that ignores all requests until it runs.
 func NewHealer() *Healer {
-	h := &Healer{salvage: make(chan salvage, 64), wake: [2]chan struct{}{make(chan struct{}, 1), make(chan struct{}, 1)}}
+	h := &Healer{salvage: make(chan dumpRequest, 64), wake: [2]chan struct{}{make(chan struct{}, 1), make(chan struct{}, 1)}}
 	h.mu.requests, h.mu.prompts = map[*write.Slot]chainRequest{}, map[indexer.GroupID]uint64{}
 	return h
 }
@@ -150,36 +150,26 @@ func (h *Healer) Run(ctx context.Context, deps Deps) {
 		case <-ctx.Done():
 			return
 		case s := <-h.salvage:
-			h.chains.LearnDump(s.read(ctx, deps), nil)
+			dump := readDump(ctx, deps, s)
+			s.done()
+			h.chains.LearnDump(dump, nil)
 		}
 	}
 }
 
-func (s *salvage) read(ctx context.Context, deps Deps) *ancestry.Dump {
-	defer s.done()
-	if s.inherited != nil {
-		deps.DumpSlot = s.visitInherited
-	}
-	ctx, cancel := context.WithDeadline(ctx, s.deadline)
+func readDump(ctx context.Context, deps Deps, r dumpRequest) *ancestry.Dump {
+	ctx, cancel := context.WithDeadline(ctx, r.deadline)
 	defer cancel()
-	return readDump(ctx, deps, s.group, s.rank)
-}
-
-func (s *salvage) visitInherited(_ context.Context, _ indexer.GroupID, _ indexer.Slot, _ uint64, visit func(indexer.Stretch) error) error {
-	for _, part := range s.inherited {
+	dump := &ancestry.Dump{Group: r.group}
+	_, dump.RegisteredSalt = blockhash.Namespace("", r.rank.Salt)
+	if r.inherited == nil {
+		_ = deps.DumpSlot(ctx, r.group, indexer.Slot(r.rank.Slot), r.rank.Life, dump.Visit) // a partial dump is useful too
+	}
+	for _, part := range r.inherited {
 		for _, stretch := range part.Stretches {
-			if err := visit(stretch); err != nil {
-				return err
-			}
+			_ = dump.Visit(stretch) // it only fails when it has enough
 		}
 	}
-	return nil
-}
-
-func readDump(ctx context.Context, deps Deps, g indexer.GroupID, r catalog.Rank) *ancestry.Dump {
-	dump := &ancestry.Dump{Group: g}
-	_, dump.RegisteredSalt = blockhash.Namespace("", r.Salt)
-	_ = deps.DumpSlot(ctx, g, indexer.Slot(r.Slot), r.Life, dump.Visit) // a partial dump is useful too
 	return dump
 }
 
@@ -245,9 +235,8 @@ func (h *Healer) dumpPeers(ctx context.Context, deps Deps) {
 		began, unknown := time.Now(), h.unknown(wanted)
 		if len(peers) > 0 {
 			turns[group]++
-			dumping, cancel := context.WithTimeout(ctx, dumpTimeout)
-			h.chains.LearnDump(readDump(dumping, deps, group, peers[turns[group]%len(peers)]), wanted)
-			cancel()
+			peer := dumpRequest{group: group, rank: peers[turns[group]%len(peers)], deadline: time.Now().Add(dumpTimeout)}
+			h.chains.LearnDump(readDump(ctx, deps, peer), wanted)
 		}
 		resolved := h.unknown(wanted) < unknown
 		for _, r := range requests {
@@ -291,7 +280,7 @@ func (sl *Slot) Salvage(inherited []translate.Inherited, done func()) bool {
 		return false
 	}
 	select {
-	case h.salvage <- salvage{sl.group(), sl.Reg, inherited, time.Now().Add(SalvageTimeout), done}:
+	case h.salvage <- dumpRequest{sl.group(), sl.Reg, inherited, time.Now().Add(SalvageTimeout), done}:
 		return true
 	default:
 		return false

@@ -77,7 +77,9 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 		if _, have := g.kinds[ev.Group]; have || len(g.kinds) < maxCacheGroups {
 			g.kinds[ev.Group] = ok
 		}
-	} else if ok, known = g.kinds[ev.Group]; !known {
+	} else if kind, learned := g.kinds[ev.Group]; learned {
+		ok = kind
+	} else {
 		if ev.Group > 0 && ev.Tier == indexer.Device {
 			return unnamedGroup
 		}

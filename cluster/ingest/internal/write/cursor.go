@@ -62,28 +62,28 @@ const resendIntervals = 10
 func (s *Slot) CursorSent() bool { return s.Stream.Cursor.Set && s.sent.next == s.Stream.Cursor.Seq+1 }
 
 // TickCursor sends the slot's cursor to the owners if it has changed or is due to be resent.
-func (s *Slot) TickCursor(now time.Time, seen *sequence.Digests, group int64) {
+func (s *Slot) TickCursor(now time.Time, group int64) {
 	if !now.Before(s.sent.due) {
 		s.sent.due = now.Add(s.Out.CursorEvery)
-		s.sendCursor(now, seen, group)
+		s.sendCursor(now, group)
 	}
 }
 
 // FinalCursor sends the cursor at which a handover has stopped the stream. It is exact unless the successor is to
 // replay orphans.
-func (s *Slot) FinalCursor(now time.Time, seen *sequence.Digests, group int64, replaysOrphans bool) {
+func (s *Slot) FinalCursor(now time.Time, group int64, replaysOrphans bool) {
 	s.sent.next = 0
 	if c := s.Stream.Cursor; replaysOrphans {
-		s.sendCursor(now, seen, group)
+		s.sendCursor(now, group)
 	} else if c.Set && !c.Inherited && s.Phase == transfer.Active {
 		s.send(indexer.Sequence(c.Seq, 0), c.Digest, s.note(group, true))
 	}
 }
 
-// sendCursor keeps the cursor before the batch that brought the oldest orphan, as long as seen has that earlier
+// sendCursor keeps the cursor before the batch that brought the oldest orphan, as long as Seen has that earlier
 // batch, because dumps do not contain orphans. A successor that replays from there receives them again (rule N9).
 // Partitions that are further ahead skip those batches (rule T4).
-func (s *Slot) sendCursor(now time.Time, seen *sequence.Digests, group int64) {
+func (s *Slot) sendCursor(now time.Time, group int64) {
 	st := s.Stream
 	if s.Out.Cursor == nil || s.Heir == nil || s.Phase != transfer.Active || s.Inheriting() || st == nil || !st.Cursor.Set || st.Cursor.Inherited || st.Phase == sequence.Conflicted {
 		return
@@ -91,7 +91,7 @@ func (s *Slot) sendCursor(now time.Time, seen *sequence.Digests, group int64) {
 	seq, digest := st.Cursor.Seq, st.Cursor.Digest
 	if at, waits := s.Heir.Orphaned(); waits {
 		first := uint64(indexer.LastBatch(at))
-		if d, ok := seen.Get(first - 1); ok && first > 0 && first <= seq {
+		if d, ok := s.Seen.Get(first - 1); ok && first > 0 && first <= seq {
 			seq, digest = first-1, d
 		}
 	}

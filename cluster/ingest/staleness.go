@@ -1,13 +1,11 @@
 package ingest
 
 import (
-	"context"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 // A rank's standing (catalog.Standing) records whether its stream is behind its engine. Each slot reports its
@@ -120,57 +118,14 @@ func (sl *slot) tickStanding(now time.Time) {
 
 // postStanding runs tickStanding as soon as the current step is complete.
 func (sl *slot) postStanding() {
-	l := sl.src.loop
-	l.tl.Post(func() { sl.tickStanding(l.tl.Now()) })
+	if l := sl.src.loop; l.m.deps.SetStanding != nil {
+		l.tl.Post(func() { sl.tickStanding(l.tl.Now()) })
+	}
 }
 
 // updateStanding reports a change of the stream's state without waiting for the next tick.
 func (st *stream) updateStanding() {
-	l := st.src.loop
-	if l.m.deps.SetStanding == nil {
-		return
-	}
-	l.tl.Post(func() {
-		for _, sl := range st.src.slots {
-			if st.feeds(sl) {
-				sl.tickStanding(l.tl.Now())
-			}
-		}
-	})
-}
-
-// probeTopic is a subscription that no publisher serves.
-const probeTopic = "\x00kvcluster-probe"
-
-// CanReach reports whether a publisher completes a handshake at the endpoint before ctx is done.
-func (m *Manager) CanReach(ctx context.Context, endpoint string) bool {
-	l, probe := m.loops[0], reachProbe(make(chan struct{}, 1))
-	var sock transport.Socket
-	l.tl.Post(func() {
-		sock, _ = l.tl.Subscribe(transport.SubscribeConfig{Endpoint: endpoint, Topic: probeTopic}, probe)
-	})
-	defer l.tl.Post(func() {
-		if sock != nil {
-			sock.Close()
-		}
-	})
-	select {
-	case <-probe:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
-// reachProbe is the socket handler of CanReach. It signals a connection.
-type reachProbe chan struct{}
-
-func (reachProbe) OnMessage([][]byte) {}
-func (reachProbe) OnDisconnect()      {}
-
-func (p reachProbe) OnConnect() {
-	select {
-	case p <- struct{}{}:
-	default:
+	for _, sl := range st.slots {
+		sl.postStanding()
 	}
 }

@@ -91,7 +91,7 @@ func TestSilentEnginesHaveNoTurn(t *testing.T) {
 
 // The limit of concurrent full replays follows the size of the largest recent response.
 func TestTurnsFollowTheResponseSize(t *testing.T) {
-	ts := turns{size: initialResponseSize}
+	ts := replayQueue{size: initialResponseSize}
 	end := func(bytes int64) {
 		ts.running++
 		ts.release(&replay{turn: hasTurn, bytes: bytes})

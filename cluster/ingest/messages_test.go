@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 )
 
-func TestRemarksExpire(t *testing.T) {
+func TestMessagesExpire(t *testing.T) {
 	run(t, nil, func(w *world) {
 		e := w.engine("e1", true)
 		w.register("w1", e)

@@ -20,30 +20,31 @@ const (
 	flowingPerTick = 48
 )
 
-// agenda schedules a loop's sources by tick number. Only the loop goroutine uses it.
-type agenda struct {
+// schedule orders the visits of a loop's sources by tick number. Only the loop goroutine uses it.
+type schedule struct {
 	start   time.Time           // time of tick 0
 	current int64               // number of the latest tick
 	sources map[int64][]*source // by tick number; an entry is stale unless the number equals source.dueTick
 }
 
 // add schedules s for tick n, or for the next tick if n has passed. It keeps an earlier scheduled visit.
-func (a *agenda) add(s *source, n int64) {
-	if n = max(n, a.current+1); s.dueTick == 0 || n < s.dueTick {
+func (c *schedule) add(s *source, n int64) {
+	n = max(n, c.current+1)
+	if s.dueTick == 0 || n < s.dueTick {
 		s.dueTick = n
-		a.sources[n] = append(a.sources[n], s)
+		c.sources[n] = append(c.sources[n], s)
 	}
 }
 
 // visitDue ticks the sources that are due. A late tick also visits the sources of the ticks that it skipped.
 func (l *loop) visitDue(now time.Time) {
-	a := &l.agenda
-	a.current = max(a.current+1, int64(now.Sub(a.start)/l.cfg.Tick))
-	for n, due := range a.sources {
-		if n > a.current {
+	c := &l.schedule
+	c.current = max(c.current+1, int64(now.Sub(c.start)/l.cfg.Tick))
+	for n, due := range c.sources {
+		if n > c.current {
 			continue
 		}
-		delete(a.sources, n)
+		delete(c.sources, n)
 		for _, s := range due {
 			switch {
 			case s.dueTick != n:
@@ -64,15 +65,15 @@ func (l *loop) flowTicks() int64 {
 // markDirty schedules the source for the next tick and marks its published status as outdated.
 func (s *source) markDirty() {
 	s.dirty = true
-	s.loop.agenda.add(s, 0)
+	s.loop.schedule.add(s, 0)
 }
 
 // markFlow records progress that changes only counters and positions, and so needs no prompt visit.
 func (s *source) markFlow() {
 	if !s.flowed {
 		s.flowed = true
-		if l := s.loop; s.dueTick > l.agenda.current+l.flowTicks()+1 || l.flowTicks() == 1 { // it was idle
-			l.agenda.add(s, s.spreadTick())
+		if l := s.loop; s.dueTick > l.schedule.current+l.flowTicks()+1 || l.flowTicks() == 1 { // it was idle
+			l.schedule.add(s, s.spreadTick())
 		}
 	}
 }
@@ -80,7 +81,7 @@ func (s *source) markFlow() {
 // spreadTick returns one of the next flowTicks ticks, chosen by a hash of the source ID. Sources that become
 // active together are thus visited in different ticks and do not stall the loop.
 func (s *source) spreadTick() int64 {
-	return s.loop.agenda.current + 1 + int64(s.spec.ID*0x9e3779b97f4a7c15>>33)%s.loop.flowTicks()
+	return s.loop.schedule.current + 1 + int64(s.spec.ID*0x9e3779b97f4a7c15>>33)%s.loop.flowTicks()
 }
 
 // plan schedules the source's next visit. wasDirty is true if markDirty caused the current visit.
@@ -88,14 +89,15 @@ func (s *source) plan(now time.Time, wasDirty bool) {
 	l := s.loop
 	s.dueTick = 0
 	if s.dirty || !s.steady() {
-		l.agenda.add(s, 0)
+		l.schedule.add(s, 0)
 		return
 	}
 	// Idle sources are visited in the same tick, so that their cursors share network packets.
 	until := now.Add(transport.UntilTogether(now, quietTicks*l.cfg.Tick))
 	if s.flowing(now) {
-		if until = now.Add(time.Duration(l.flowTicks()) * l.cfg.Tick); wasDirty || l.flowTicks() == 1 {
-			l.agenda.add(s, s.spreadTick())
+		until = now.Add(time.Duration(l.flowTicks()) * l.cfg.Tick)
+		if wasDirty || l.flowTicks() == 1 {
+			l.schedule.add(s, s.spreadTick())
 		}
 	}
 	for _, st := range s.streams {
@@ -103,7 +105,7 @@ func (s *source) plan(now time.Time, wasDirty bool) {
 			until = due
 		}
 	}
-	l.agenda.add(s, int64((until.Sub(l.agenda.start)+l.cfg.Tick-1)/l.cfg.Tick))
+	l.schedule.add(s, int64((until.Sub(l.schedule.start)+l.cfg.Tick-1)/l.cfg.Tick))
 }
 
 // steady reports whether the source has no pending timeout or proposal, apart from probes and checks.
@@ -111,7 +113,7 @@ func (s *source) steady() bool {
 	if !s.connected || s.topicCheckDue() {
 		return false
 	}
-	for _, sl := range s.ordered {
+	for _, sl := range s.slots {
 		if !sl.Phase.Writes() || sl.heal.Active() || sl.Reg.Standing != sl.standing.seen {
 			return false
 		}
@@ -128,7 +130,7 @@ func (s *source) steady() bool {
 func (s *source) flowing(now time.Time) bool {
 	cfg := s.loop.cfg
 	recent := now.Sub(s.changed) < max(settleTicks*cfg.Tick, cfg.CursorEvery)
-	for _, sl := range s.ordered {
+	for _, sl := range s.slots {
 		if sl.Acked.Waits || recent && sl.stream != nil && !sl.CursorSent() {
 			return true
 		}

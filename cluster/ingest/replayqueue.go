@@ -7,13 +7,13 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 )
 
-// turns is a loop's admission queue for full replays, which request an engine's whole buffer. A node that starts
+// replayQueue is a loop's admission queue for full replays, which request an engine's whole buffer. A node that starts
 // with many engines makes many such requests. An engine sends its buffer at once and silently drops the replies
 // that are not read in time, so all responses must fit into the sockets' read-ahead budget. The number of
 // concurrent full replays is therefore turnBytes divided by the largest recent response.
 //
-// Replays from the cursor wait only while the node is behind. Only the loop goroutine uses turns.
-type turns struct {
+// Replays from the cursor wait only while the node is behind.
+type replayQueue struct {
 	admitted func() int // the limit that the node's load allows
 	running  int        // replays that have a turn
 	size     int64      // estimated bytes per response: a decaying maximum
@@ -44,12 +44,12 @@ const (
 )
 
 // limit returns how many full replays may run concurrently.
-func (t *turns) limit() int {
+func (t *replayQueue) limit() int {
 	return int(min(max(turnBytes/max(t.size, 1), minTurns), maxTurns))
 }
 
 // wait queues a replay. Its request is sent when it gets a turn, which may be immediately.
-func (t *turns) wait(r *replay) {
+func (t *replayQueue) wait(r *replay) {
 	r.turn = waitsForTurn
 	if r.st.Phase == sequence.Joining && r.st.Cursor.Set { // it continues an earlier response, and is usually short
 		t.waiting = slices.Insert(t.waiting, 0, r)
@@ -60,7 +60,7 @@ func (t *turns) wait(r *replay) {
 }
 
 // release ends a replay's turn, or removes it from the queue.
-func (t *turns) release(r *replay) {
+func (t *replayQueue) release(r *replay) {
 	had := r.turn == hasTurn
 	r.turn = noTurn
 	if had {
@@ -72,7 +72,7 @@ func (t *turns) release(r *replay) {
 	}
 }
 
-func (t *turns) next() {
+func (t *replayQueue) next() {
 	for len(t.waiting) > 0 && t.running < min(t.limit(), t.admitted()) {
 		r := t.waiting[0]
 		t.waiting[0] = nil

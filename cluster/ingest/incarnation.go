@@ -11,15 +11,13 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// become is the only function that changes a slot's phase. It returns false if the phase ignores the event.
-func (sl *slot) become(e transfer.SlotEvent) bool {
-	next, ok := sl.Phase.Next(e)
-	if ok {
+// become is the only function that changes a slot's phase.
+func (sl *slot) become(e transfer.SlotEvent) {
+	if next, ok := sl.Phase.Next(e); ok {
 		sl.Phase, sl.adoption = next, adoption{}
 		sl.src.markDirty()
 		sl.src.loop.log.Debug("slot phase changed", "instance", sl.src.spec.Instance, "rank", sl.rank, "phase", next)
 	}
-	return ok
 }
 
 // follow applies the rank from a new view, whose incarnation is the current one, an inherited one or a new one.
@@ -155,7 +153,8 @@ func (sl *slot) proposeIncarnation() {
 			return
 		}
 		sl.fail("%s: %v", what, err)
-		if sl.become(transfer.RenewalRefused) { // the other ranks of the stream do not wait for it
+		if sl.Phase == transfer.Replacing { // the other ranks of the stream do not wait for it
+			sl.become(transfer.RenewalRefused)
 			s.resumeStreams()
 		}
 		if errors.Is(err, catalog.ErrExhausted) {
@@ -178,10 +177,6 @@ func (sl *slot) leave(ended bool) {
 func (sl *slot) retire() {
 	if sl.own {
 		sl.own = false
-		sl.src.loop.retire(sl.retiredName())
+		sl.src.loop.retire(incarnationOf(sl.src.spec, sl.Reg))
 	}
-}
-
-func (sl *slot) retiredName() catalog.Retired {
-	return catalog.Retired{Group: sl.src.spec.Group.ID, Slot: sl.Reg.Slot, Life: sl.Reg.Life}
 }
