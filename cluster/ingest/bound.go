@@ -9,8 +9,7 @@ import (
 )
 
 // bound is a listening socket that engines push to. Several sources may share it, and the topic selects
-// among them. The transport does not report which connection a message arrived on. Only the loop goroutine
-// uses a bound.
+// among them. The transport does not report which connection a message arrived on.
 type bound struct {
 	loop     *loop
 	endpoint string           // key in loop.bound

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/transport"
@@ -74,14 +74,11 @@ func (m *Manager) Lag() LagHistogram {
 func (m *Manager) Totals() (SourceCounters, RankCounters) {
 	m.totals.Lock()
 	defer m.totals.Unlock()
-	return m.totals.Sources, m.totals.Ranks
+	return SourceCounters(m.totals.Sources), RankCounters(m.totals.Ranks)
 }
 
 // CollectMetrics implements metric.Source.
-func (m *Manager) CollectMetrics(out metric.Sink) {
-	sources, ranks := m.Totals()
-	diagnose.CollectMetrics(out, sources, ranks, m.Lag().Skewed)
-}
+func (m *Manager) CollectMetrics(out metric.Sink) { m.totals.Collect(out, m.Lag().Skewed) }
 
 // Memory returns the bytes that the translators' hash tables have reserved from the operating system, and
 // how many of those are in use.
@@ -249,5 +246,44 @@ func (m *Manager) CanReach(ctx context.Context, endpoint string) bool {
 		return true
 	case <-ctx.Done():
 		return false
+	}
+}
+
+// AppendLoopSteps appends, for each loop, a number that changes whenever the loop does any work.
+// It never waits for a loop. The writers must allow Written from any goroutine.
+func (m *Manager) AppendLoopSteps(dst []uint64) []uint64 {
+	for _, l := range m.loops {
+		s := l.tl.Stats()
+		steps := s.Wakeups + s.Messages + s.Tasks
+		if m.hasWriters.Load() {
+			steps += l.w.Written() // one large batch may take long behind a slow lane
+		}
+		dst = append(dst, steps)
+	}
+	return dst
+}
+
+// ProbeLoop posts an empty task to loop i, so that its step count changes unless it hangs.
+func (m *Manager) ProbeLoop(i int) { m.loops[i].tl.Post(func() {}) }
+
+// LossesSince returns the losses that this node has witnessed or merged after a version, and the current version.
+func (m *Manager) LossesSince(version uint64) ([]losses.Loss, uint64) {
+	return m.losses.Since(version, time.Now())
+}
+
+// MergeLosses adds the result of another node's LossesSince. A rank reports them whenever this node ingests it.
+func (m *Manager) MergeLosses(list []losses.Loss) {
+	changed := m.losses.Merge(list, time.Now())
+	if len(changed) == 0 {
+		return
+	}
+	for _, l := range m.loops {
+		l.tl.Post(func() {
+			for _, id := range changed {
+				if s := l.sources[id]; s != nil {
+					s.markDirty()
+				}
+			}
+		})
 	}
 }

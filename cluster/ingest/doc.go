@@ -18,7 +18,7 @@
 //
 //	internal/intake    measures how late each stream is, and pauses those that the node cannot read
 //	internal/heal      observes the interpreted events, and claims blocks whose stores were missed
-//	internal/diagnose  reads all stages, and derives the snapshots and counters of package status
+//	internal/diagnose  reads all stages, and derives warnings, standings, losses and totals
 //
 // # Locking
 //

@@ -29,7 +29,7 @@ type Handover struct {
 	Incoming bool // this node is the successor
 }
 
-// handover is a source's state in a planned move. Only the loop goroutine uses it.
+// handover is a source's state in a planned move.
 type handover struct {
 	Handover                      // from the latest view
 	step     proposal             // of the next handover step

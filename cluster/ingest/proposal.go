@@ -1,14 +1,9 @@
 package ingest
 
-import (
-	"time"
-
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
-)
+import "time"
 
 // proposal is the retry state of a Raft command. The caller keeps calling propose until the view shows the
-// command's effect. Resetting the value abandons the command, and a late response is then ignored. Only the
-// loop goroutine uses a proposal.
+// command's effect. Resetting the value abandons the command, and a late response is then ignored.
 type proposal struct {
 	command any           // comparable key of the latest command; a new key resets the backoff
 	attempt uint64        // ID of the attempt that awaits its response; 0 = none
@@ -41,50 +36,4 @@ func (l *loop) propose(p *proposal, command any, maxDelay time.Duration, send fu
 			}
 		})
 	})
-}
-
-// pollEvery is short, because the poll delays the end of partial responses, handovers and unregistrations.
-const pollEvery = 5 * time.Millisecond
-
-// watch polls a source for as long as it has a handover or a slot that waits for the owners.
-func (l *loop) watch(s *source) {
-	l.watched[s] = true
-	l.startPolling()
-}
-
-func (l *loop) startPolling() {
-	if l.pollDue.IsZero() {
-		l.pollDue = l.tl.Now()
-		l.tl.AfterFunc(0, l.poll)
-	}
-}
-
-func (l *loop) poll() {
-	now := l.tl.Now()
-	late := now.Sub(l.pollDue)
-	for s := range l.watched {
-		again := s.pollHandover(now)
-		for _, sl := range s.slots {
-			if sl.Reg.Filling {
-				sl.pollCatchUp(now, late)
-			}
-			if sl.currentApplied != nil {
-				sl.tickStanding(now)
-			}
-			again = again || sl.Reg.Filling || sl.currentApplied != nil
-		}
-		if !again {
-			delete(l.watched, s)
-		}
-	}
-	l.reportPurges()
-	l.pollDue = time.Time{}
-	if len(l.watched)+len(l.purges) > 0 {
-		every := pollEvery
-		if l.cfg.Admission.Pressure().Shared { // responses are marked anyway
-			every = admission.StepEvery
-		}
-		l.pollDue = now.Add(every)
-		l.tl.AfterFunc(every, l.poll)
-	}
 }

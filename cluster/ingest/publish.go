@@ -8,6 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -24,7 +25,7 @@ func (s *source) publish(now time.Time) {
 	st := &SourceStatus{
 		ID: s.spec.ID, Instance: s.spec.Instance, Endpoint: s.spec.Endpoint, ReplayEndpoint: s.spec.ReplayEndpoint,
 		Topic: s.spec.Topic, Binds: catalog.Binds(s.spec.Endpoint), Loop: s.loop.index, Connected: s.connected,
-		Opened: s.opened, LastMessage: s.lastMsg, LastConnected: s.lastConn, Counters: s.n,
+		Opened: s.opened, LastMessage: s.lastMsg, LastConnected: s.lastConn, Counters: SourceCounters(s.n),
 	}
 	if s.spec.Group != nil {
 		st.Group = s.group()
@@ -34,11 +35,11 @@ func (s *source) publish(now time.Time) {
 		st.Waiting = st.Waiting || x.flow.Waits() || x.flow.Behind()
 	}
 	for _, sl := range s.slots {
-		st.Ranks = append(st.Ranks, sl.status(st, now))
+		st.Ranks = append(st.Ranks, sl.status(now))
 	}
 	st.State = s.state(nil)
 	st.Movable = s.movable()
-	st.LastError = s.lastError.Shown(now, st.State)
+	st.LastError = s.lastError.Shown(now, st.State == Failed)
 	s.entry.status.Store(st)
 	s.loop.noteCleared(s, st.Ranks, now)
 	if !st.Connected && !st.Binds {
@@ -46,17 +47,31 @@ func (s *source) publish(now time.Time) {
 	}
 }
 
-// status returns a snapshot of the rank. of is that of its source.
-func (sl *slot) status(of *SourceStatus, now time.Time) RankStatus {
-	s := sl.src
+// status returns a snapshot of the rank.
+func (sl *slot) status(now time.Time) RankStatus {
+	s, r, state := sl.src, &sl.report, sl.src.state(sl)
+	if !sl.Phase.Writes() && (state == Active || state == CatchingUp) {
+		state = Buffering
+	}
 	f := diagnose.Facts{
-		Source: of, State: s.state(sl), Error: s.lastError, Note: s.lastNote,
-		ReplayEndpoint: sl.replayEndpoint(), Waiting: sl.queue.len(), Mooncake: s.mooncake,
+		Pending: state == Pending, Active: state == Active, Stuck: state == Failed || state == Buffering,
+		Connected: s.connected, Mooncake: s.mooncake, Opened: s.opened, LastConnected: s.lastConn,
+		Counters: &s.n, Error: s.lastError, Note: s.lastNote, ReplayEndpoint: sl.replayEndpoint(),
 	}
+	var depth uint64
 	if st := sl.stream; st != nil {
-		f.Oversized, f.TopicProblem, f.ReplayDepth = st.oversized, cmp.Or(st.otherTopic, s.topicCheck.problem), st.depth
+		f.Oversized, f.TopicProblem, depth = st.oversized, cmp.Or(st.otherTopic, s.topicCheck.problem), st.depth
 	}
-	return sl.report.Status(sl.rank, &f, now)
+	d := r.Diagnose(&f, now)
+	return RankStatus{
+		Rank: sl.rank, Slot: indexer.Slot(sl.Reg.Slot), Life: sl.Reg.Life, Discovered: sl.Reg.Discovered || sl.Reg.Life == 0,
+		State: state, LastError: d.LastError, Degraded: sl.Degraded, Warnings: d.Warnings, Notes: d.Notes, Short: sl.Short(),
+		ReplaySilent: d.ReplaySilent, Oversized: d.Oversized, Unresolved: sl.heal.Unresolved(), Unhealed: d.Unhealed,
+		HasSequence: sl.HasSeq, Sequence: sl.Seq, HasAcknowledged: sl.Acked.Has, Acknowledged: sl.Acked.Seq,
+		LastBatch: r.LastBatch, LastEvent: r.LastEvent, Lag: r.Lag, Waiting: sl.queue.len(),
+		CanReplay: f.ReplayEndpoint != "", ReplayDepth: depth, WrongBlockSize: sl.events.WrongSize,
+		LastCleared: r.LastCleared(f.ReplayEndpoint != ""), LastShed: sl.ShedAt, Counters: RankCounters(sl.N), Translator: d.Translator,
+	}
 }
 
 // account adds the source's counter increments since the last call to the totals, and shares its ranks' losses
@@ -77,7 +92,7 @@ func (s *source) account() {
 // replaces under a new assignment epoch. Both sources export the same series, which must not decrease.
 func (s *source) continueHistory(closed *source, loss state.Loss) {
 	if closed != nil {
-		diagnose.AddGrowth(&s.n, &SourceCounters{}, &closed.accounted)
+		diagnose.AddGrowth(&s.n, &diagnose.SourceCounters{}, &closed.accounted)
 		s.accounted = closed.accounted
 	}
 	for _, sl := range s.slots {
@@ -112,4 +127,52 @@ func (s *source) state(sl *slot) State {
 		return Pending
 	}
 	return st
+}
+
+// wantedStanding is the standing that the catalog should have now.
+func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
+	s, st := sl.src, sl.stream
+	want, recovered := sl.report.Standing(diagnose.Connection{
+		Paused: s.paused, Connected: s.connected, CanReplay: sl.hasReplayEndpoint(), Proved: st != nil && st.Proved(st.facts()), DeadAfter: s.loop.cfg.DeadAfter,
+	}, now)
+	if !recovered {
+		sl.currentApplied = nil
+	} else if sl.currentApplied == nil {
+		sl.currentApplied = sl.appliedBarrier()
+		s.loop.watch(s)
+	}
+	switch {
+	case recovered && !sl.currentApplied():
+		return sl.Reg.Standing
+	case want == catalog.Current && sl.events.Untracked():
+		return catalog.Untracked
+	}
+	return want
+}
+
+// tickStanding proposes the wanted standing if it differs from the catalog's, one command at a time.
+func (sl *slot) tickStanding(now time.Time) {
+	s, l := sl.src, sl.src.loop
+	if l.m.deps.SetStanding == nil {
+		return
+	}
+	if want := sl.wantedStanding(now); want != sl.Reg.Standing {
+		l.propose(&sl.standing, [2]uint64{sl.Reg.Life, uint64(want)}, l.cfg.RetryMin, func(done func(error)) {
+			l.m.deps.SetStanding(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, want, done)
+		}, func(error) { sl.tickStanding(l.tl.Now()) }) // the stream may have changed meanwhile
+	}
+}
+
+// postStanding runs tickStanding as soon as the current step is complete.
+func (sl *slot) postStanding() {
+	if l := sl.src.loop; l.m.deps.SetStanding != nil {
+		l.tl.Post(func() { sl.tickStanding(l.tl.Now()) })
+	}
+}
+
+// updateStanding reports a change of the stream's state without waiting for the next tick.
+func (st *stream) updateStanding() {
+	for _, sl := range st.slots {
+		sl.postStanding()
+	}
 }

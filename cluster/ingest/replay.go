@@ -10,7 +10,7 @@ import (
 )
 
 // replay is one replay request and its response. Each request has its own socket, because replies do not
-// identify their request. The loop's tick drives its timeouts, and only the loop goroutine uses it.
+// identify their request. The loop's tick drives its timeouts.
 type replay struct {
 	st          *stream                // the replay is abandoned once st.rep differs from it
 	sock        transport.ReplaySocket // nil if opening it failed

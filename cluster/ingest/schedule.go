@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -20,7 +21,7 @@ const (
 	flowingPerTick = 48
 )
 
-// schedule orders the visits of a loop's sources by tick number. Only the loop goroutine uses it.
+// schedule orders the visits of a loop's sources by tick number.
 type schedule struct {
 	start   time.Time           // time of tick 0
 	current int64               // number of the latest tick
@@ -114,7 +115,7 @@ func (s *source) steady() bool {
 		return false
 	}
 	for _, sl := range s.slots {
-		if !sl.Phase.Writes() || sl.heal.Active() || sl.Reg.Standing != sl.standing.seen {
+		if !sl.Phase.Writes() || sl.heal.Active() || !sl.report.StandingSettled() {
 			return false
 		}
 	}
@@ -136,4 +137,50 @@ func (s *source) flowing(now time.Time) bool {
 		}
 	}
 	return s.flowed
+}
+
+// pollEvery is short, because the poll delays the end of partial responses, handovers and unregistrations.
+const pollEvery = 5 * time.Millisecond
+
+// watch polls a source for as long as it has a handover or a slot that waits for the owners.
+func (l *loop) watch(s *source) {
+	l.watched[s] = true
+	l.startPolling()
+}
+
+func (l *loop) startPolling() {
+	if l.pollDue.IsZero() {
+		l.pollDue = l.tl.Now()
+		l.tl.AfterFunc(0, l.poll)
+	}
+}
+
+func (l *loop) poll() {
+	now := l.tl.Now()
+	late := now.Sub(l.pollDue)
+	for s := range l.watched {
+		again := s.pollHandover(now)
+		for _, sl := range s.slots {
+			if sl.Reg.Filling {
+				sl.pollCatchUp(now, late)
+			}
+			if sl.currentApplied != nil {
+				sl.tickStanding(now)
+			}
+			again = again || sl.Reg.Filling || sl.currentApplied != nil
+		}
+		if !again {
+			delete(l.watched, s)
+		}
+	}
+	l.reportPurges()
+	l.pollDue = time.Time{}
+	if len(l.watched)+len(l.purges) > 0 {
+		every := pollEvery
+		if l.cfg.Admission.Pressure().Shared { // responses are marked anyway
+			every = admission.StepEvery
+		}
+		l.pollDue = now.Add(every)
+		l.tl.AfterFunc(every, l.poll)
+	}
 }

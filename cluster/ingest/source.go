@@ -18,8 +18,7 @@ import (
 )
 
 // source is one publisher address of one worker, with its streams and the slots that they feed. A source that
-// dials its engine has one stream. A source that engines push to has one stream per rank. Only the loop
-// goroutine uses a source.
+// dials its engine has one stream. A source that engines push to has one stream per rank.
 type source struct {
 	dirty   bool  // state other than counters and positions has changed since the status was published
 	flowed  bool  // counters or positions have changed since then
@@ -36,11 +35,11 @@ type source struct {
 	slots   []*slot          // sorted by rank; replaced on change, never modified
 	sole    *slot            // the only entry of slots, if there is just one
 
-	connected bool           // at least one publisher is connected
-	paused    bool           // by an operator
-	lastMsg   time.Time      // when the latest live message arrived
-	lastConn  time.Time      // when the latest connection was established
-	n         SourceCounters // counters since the source was opened
+	connected bool                    // at least one publisher is connected
+	paused    bool                    // by an operator
+	lastMsg   time.Time               // when the latest live message arrived
+	lastConn  time.Time               // when the latest connection was established
+	n         diagnose.SourceCounters // counters since the source was opened
 
 	// An in-order batch uses none of the fields from here on, so Prefetch omits them.
 	entry   *entry          // receives the published status
@@ -53,17 +52,17 @@ type source struct {
 	openAt   time.Time     // time of the next attempt to open it
 	openWait time.Duration // backoff after the next failure
 
-	topicLock  topicLock        // only if engines push and no topic is registered
-	topicCheck topicCheck       // only if the source dials and has a topic
-	accounted  SourceCounters   // the part of n that is already in Manager.totals
-	lastError  diagnose.Message // see fail
-	lastNote   diagnose.Message // the latest event that needs no action
-	hand       handover         // the handover in progress, if any
-	opened     time.Time        // when the source was created
-	changed    time.Time        // the latest time at which it was found dirty or flowed
-	publishAt  time.Time        // earliest time at which a tick publishes the status
-	warnAt     time.Time        // earliest time of the next log line; see logWarning
-	suppressed int              // log lines dropped since the latest one
+	topicLock  topicLock               // only if engines push and no topic is registered
+	topicCheck topicCheck              // only if the source dials and has a topic
+	accounted  diagnose.SourceCounters // the part of n that is already in Manager.totals
+	lastError  diagnose.Message        // see fail
+	lastNote   diagnose.Message        // the latest event that needs no action
+	hand       handover                // the handover in progress, if any
+	opened     time.Time               // when the source was created
+	changed    time.Time               // the latest time at which it was found dirty or flowed
+	publishAt  time.Time               // earliest time at which a tick publishes the status
+	warnAt     time.Time               // earliest time of the next log line; see logWarning
+	suppressed int                     // log lines dropped since the latest one
 }
 
 func newSource(l *loop, e *entry, spec catalog.Source) *source {

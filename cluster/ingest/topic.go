@@ -34,8 +34,7 @@ func (st *stream) onOtherTopic(topic []byte) {
 const topicCheckAfter = 2 * time.Second
 
 // topicCheck distinguishes a wrong topic from an idle engine. The publisher filters messages by topic, so the
-// check needs a second subscription, to all topics. The first message of any topic ends the check. Only the
-// loop goroutine uses it.
+// check needs a second subscription, to all topics. The first message of any topic ends the check.
 type topicCheck struct {
 	sock    transport.Socket // the second subscription; nil = no check is running
 	problem string           // the resulting warning; "" = none

@@ -31,7 +31,7 @@ type defect struct {
 
 var defects = []defect{
 	// The blocks of an engine's earlier run stay indexed.
-	{check.TooHigh, "engine-restart", "cluster/ingest/rebase.go", "sl.clear(cause, why)", "if !MUTANT || cause.Loss() || cause == sequence.Refill { OLD }"},
+	{check.TooHigh, "engine-restart", "cluster/ingest/stream.go", "sl.clear(cause, why)", "if !MUTANT || cause.Loss() || cause == sequence.Refill { OLD }"},
 	// A handover drops the blocks of a worker without replay.
 	{check.TooLow, "rolling-restart", "cluster/ingest/failover.go", "!sl.hasReplayEndpoint() && !s.hand.phase.Successor()", "OLD || MUTANT && !sl.hasReplayEndpoint()"},
 	// Some registrations are acknowledged without a Raft commit.
@@ -39,13 +39,13 @@ var defects = []defect{
 	// A cleared worker never regains the system prompt.
 	{check.NoRecovery, "kill-old-snapshots", "cluster/ingest/slot.go", "sl.Advance(seq)", "OLD; sl.Emptied = sl.Emptied || MUTANT && sl.report.Failover.Recent"},
 	// Each engine restart leaves descriptors open.
-	{check.Leak, "engine-restart", "cluster/ingest/rebase.go", "st.seen.Reset()", "OLD; for i := 0; MUTANT && i < 64; i++ { syscall.Dup(2) }"},
+	{check.Leak, "engine-restart", "cluster/ingest/stream.go", "st.seen.Reset()", "OLD; for i := 0; MUTANT && i < 64; i++ { syscall.Dup(2) }"},
 	// /status does not report a dead node as a problem.
 	{check.SilentStatus, "kill-one", "router/api/problems.go", "case !m.Alive:", "case MUTANT:; OLD"},
 }
 
 func edits() []overlay.Edit {
-	all := []overlay.Edit{{Mutant: string(check.Leak), File: "cluster/ingest/rebase.go", Old: "package ingest\n", New: "OLD import \"syscall\"\n"}}
+	all := []overlay.Edit{{Mutant: string(check.Leak), File: "cluster/ingest/stream.go", Old: "package ingest\n", New: "OLD import \"syscall\"\n"}}
 	for _, d := range defects {
 		all = append(all, overlay.Edit{Mutant: string(d.check), File: d.file, Old: d.old, New: d.new})
 	}

@@ -5,14 +5,14 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
-	"github.com/kvcluster/kvcluster/cluster/ingest/status"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // History is a rank's record of counters and losses across incarnations.
 type History struct {
-	accounted status.RankCounters // the part of the slot's counters that is already in the Totals
-	ClearedAt time.Time           // when a loss last cleared the slot
+	accounted write.Counters // the part of the slot's counters that is already in the Totals
+	ClearedAt time.Time      // when a loss last cleared the slot
 	// Discarded is true if blocks or queued batches were discarded, and the next incarnation has not yet shown
 	// whether the stream can still deliver everything that the engine holds.
 	Discarded   bool
@@ -25,11 +25,11 @@ func (r *Rank) NoteDiscard(cause sequence.Cause, now time.Time) {
 	r.Discarded, r.discardedAt = true, now
 }
 
-// lastCleared returns when the slot last lost blocks. Without a replay only the next batch can show
+// LastCleared returns when the slot last lost blocks. Without a replay only the next batch can show
 // that a discarded incarnation was no loss, and that batch may never come.
-func (r *Rank) lastCleared(f *Facts) time.Time {
+func (r *Rank) LastCleared(canReplay bool) time.Time {
 	st := r.Stream
-	unrecoverable := f.ReplayEndpoint == "" || st != nil && (st.Endpoint == sequence.Silent || st.Endpoint == sequence.Failed)
+	unrecoverable := !canReplay || st != nil && (st.Endpoint == sequence.Silent || st.Endpoint == sequence.Failed)
 	if r.Discarded && unrecoverable && (st == nil || !st.Cursor.Set || st.Missed()) && r.discardedAt.After(r.ClearedAt) {
 		return r.discardedAt
 	}
@@ -39,7 +39,7 @@ func (r *Rank) lastCleared(f *Facts) time.Time {
 // Account adds the rank's counter increments to total, and dates its losses. It counts a loss if the slot's blocks
 // were discarded in a failover, a reconnection or a restart, and the stream then resumed after the engine's first
 // batch. keep is true if a loss only degrades a slot.
-func (r *Rank) Account(total *status.RankCounters, keep bool, now time.Time) {
+func (r *Rank) Account(total *write.Counters, keep bool, now time.Time) {
 	if r.N.Degraded > r.accounted.Degraded && !keep {
 		r.ClearedAt = now
 	}
@@ -60,7 +60,7 @@ func (r *Rank) Account(total *status.RankCounters, keep bool, now time.Time) {
 
 // Continue carries over the counters and losses of the same rank under an earlier assignment epoch.
 func (r *Rank) Continue(old *Rank) {
-	AddGrowth(&r.N, &status.RankCounters{}, &old.accounted)
+	AddGrowth(&r.N, &write.Counters{}, &old.accounted)
 	own := r.History
 	r.History, r.ShedAt = old.History, old.ShedAt
 	if own.Discarded { // a slot without replay has started over already

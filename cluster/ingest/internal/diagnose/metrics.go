@@ -5,21 +5,47 @@ import (
 	"unsafe"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
-	"github.com/kvcluster/kvcluster/cluster/ingest/status"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/indexer/metric"
 )
+
+// SourceCounters are the counters of one source since this node opened it.
+type SourceCounters struct {
+	Messages, Bytes uint64 // live messages and their payload bytes
+	Malformed       uint64 // messages whose ZeroMQ frames do not form a batch
+	Undecodable     uint64 // batches that could not be decoded at all
+	Trailing        uint64 // batches followed by extra bytes
+	Duplicates      uint64 // batches already applied
+	NoRank          uint64 // batches that cannot be attributed to a rank
+	OtherTopic      uint64 // messages with another topic than the source's
+	Conflicts       uint64 // messages dropped because two publishers share a name
+	Gaps            uint64 // forward jumps of the sequence
+	Overflow        uint64 // batches dropped from a full backlog, to be replayed
+
+	Replays         uint64                    // requests sent
+	ReplayedBatches uint64                    // batches applied from replays
+	ReplayFailed    [sequence.TooLarge]uint64 // by ingest.ReplayEnd
+	ReplayOversized uint64                    // replays that ended at a batch above Config.MaxMessage
+	Probes          uint64                    // the subset of Replays that probed an idle engine or checked a failed endpoint
+	ProbesSilent    uint64                    // probes without a response
+
+	Connects, Disconnects uint64
+	Restarts              uint64 // the engine restarted, or its continuity could not be proved
+	Losses                uint64 // batches of the same engine run were lost irrecoverably
+	Refills               uint64 // the stream started over because older batches became available
+}
 
 // Totals accumulates the counters of every source and rank that a node has ingested. Sources add their
 // increments, so the sums do not fall when a worker is unregistered or reassigned. The mutex guards both fields.
 type Totals struct {
 	sync.Mutex
-	Sources status.SourceCounters
-	Ranks   status.RankCounters
+	Sources SourceCounters
+	Ranks   write.Counters
 }
 
 // AddGrowth adds now minus before to sum, field by field. Both types consist of uint64 alone
 // (TestCountersAreWords), so a new counter cannot be left out.
-func AddGrowth[T status.SourceCounters | status.RankCounters](sum, before, now *T) {
+func AddGrowth[T SourceCounters | write.Counters](sum, before, now *T) {
 	words := func(c *T) []uint64 { return unsafe.Slice((*uint64)(unsafe.Pointer(c)), unsafe.Sizeof(*c)/8) }
 	to, from := words(sum), words(before)
 	for i, n := range words(now) {
@@ -27,8 +53,11 @@ func AddGrowth[T status.SourceCounters | status.RankCounters](sum, before, now *
 	}
 }
 
-// CollectMetrics exports the totals, and the number of batches with a skewed timestamp.
-func CollectMetrics(out metric.Sink, s status.SourceCounters, r status.RankCounters, skewed uint64) {
+// Collect exports the totals, and the number of batches with a skewed timestamp.
+func (t *Totals) Collect(out metric.Sink, skewed uint64) {
+	t.Lock()
+	s, r := t.Sources, t.Ranks
+	t.Unlock()
 	out.Counter("kvcluster_ingest_messages_total", "Live messages received from engines.", s.Messages)
 	out.Counter("kvcluster_ingest_bytes_total", "Payload bytes received from engines.", s.Bytes)
 	for reason, n := range map[string]uint64{

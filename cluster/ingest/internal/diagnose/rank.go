@@ -1,5 +1,5 @@
 // Package diagnose derives what users see of ingest: the status of each rank with its warnings and remedies, its
-// history of losses, and the node's totals. It reads the stages of an event's path, and decides nothing for them.
+// standing, its history of losses, and the node's totals. It reads the stages of an event's path.
 // Only the loop goroutine uses a Rank.
 package diagnose
 
@@ -10,9 +10,9 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/interpret"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
-	"github.com/kvcluster/kvcluster/cluster/ingest/status"
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
-	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 const (
@@ -30,9 +30,9 @@ type Message struct {
 	At   time.Time
 }
 
-// Shown returns the text, or "" once it has expired. It does not expire in the states Failed and Buffering.
-func (m Message) Shown(now time.Time, state status.State) string {
-	if now.Sub(m.At) > MessageLifetime && state != status.Failed && state != status.Buffering {
+// Shown returns the text, or "" once it has expired. It does not expire while the stream or rank is stuck.
+func (m Message) Shown(now time.Time, stuck bool) string {
+	if now.Sub(m.At) > MessageLifetime && !stuck {
 		return ""
 	}
 	return m.Text
@@ -40,7 +40,7 @@ func (m Message) Shown(now time.Time, state status.State) string {
 
 // Rank is what a slot records for its status.
 type Rank struct {
-	LastBatch, LastEvent time.Time // see status.RankStatus, as for Lag
+	LastBatch, LastEvent time.Time // see ingest.RankStatus, as for Lag
 	Lag                  time.Duration
 	// An in-order batch uses none of the fields from here on.
 	*write.Slot
@@ -48,50 +48,45 @@ type Rank struct {
 	Error    Message // of the incarnation
 	Failover Failover
 	History
+	staleness
 }
 
-// Facts is what a rank's status needs from its source and stream.
+// Facts is what a rank's diagnosis needs from its source and stream.
 type Facts struct {
-	Source         *status.SourceStatus // without its Ranks
-	State          status.State         // of the stream
-	Error, Note    Message              // of the source
-	Oversized      Message
-	TopicProblem   string
-	ReplayEndpoint string
-	ReplayDepth    uint64
-	Waiting        int
-	Mooncake       bool
+	Pending, Active, Stuck bool // the rank's state; Stuck = failed or buffering
+	Connected, Mooncake    bool
+	Opened, LastConnected  time.Time
+	Counters               *SourceCounters
+	Error, Note, Oversized Message
+	TopicProblem           string
+	ReplayEndpoint         string
 }
 
-// Status returns a snapshot of the rank with the given number.
-func (r *Rank) Status(number uint32, f *Facts, now time.Time) status.RankStatus {
-	st := status.RankStatus{
-		Rank: number, Slot: indexer.Slot(r.Reg.Slot), Life: r.Reg.Life, Discovered: r.Reg.Discovered || r.Reg.Life == 0,
-		State: f.State, Degraded: r.Degraded, Short: r.Short(), Unresolved: r.Events.Heal.Unresolved(),
-		HasSequence: r.HasSeq, Sequence: r.Seq, HasAcknowledged: r.Acked.Has, Acknowledged: r.Acked.Seq,
-		LastBatch: r.LastBatch, LastEvent: r.LastEvent, Lag: r.Lag, Waiting: f.Waiting,
-		CanReplay: f.ReplayEndpoint != "", ReplayDepth: f.ReplayDepth, WrongBlockSize: r.Events.WrongSize,
-		LastCleared: r.lastCleared(f), LastShed: r.ShedAt, Counters: r.N,
-	}
-	if !r.Phase.Writes() && (st.State == status.Active || st.State == status.CatchingUp) {
-		st.State = status.Buffering
-	}
-	st.LastError = cmp.Or(r.Error.Shown(now, st.State), f.Error.Shown(now, st.State))
-	switch s := f.Source; {
-	case st.LastError != "" || st.State != status.Pending || s.Binds:
-	case !s.LastConnected.IsZero():
-		st.LastError = "the publisher at " + s.Endpoint + " is gone"
-	case now.Sub(s.Opened) > firstConnectGrace:
-		st.LastError = "no publisher answers at " + s.Endpoint
+// Diagnosis has the derived fields of ingest.RankStatus.
+type Diagnosis struct {
+	LastError, ReplaySilent, Oversized, Unhealed string
+	Warnings, Notes                              []string
+	Translator                                   translate.Stats
+}
+
+// Diagnose returns the rank's problems and their remedies.
+func (r *Rank) Diagnose(f *Facts, now time.Time) (d Diagnosis) {
+	d.LastError = cmp.Or(r.Error.Shown(now, f.Stuck), f.Error.Shown(now, f.Stuck))
+	switch endpoint := r.Source.Endpoint; {
+	case d.LastError != "" || !f.Pending || catalog.Binds(endpoint):
+	case !f.LastConnected.IsZero():
+		d.LastError = "the publisher at " + endpoint + " is gone"
+	case now.Sub(f.Opened) > firstConnectGrace:
+		d.LastError = "no publisher answers at " + endpoint
 	}
 	if r.Tr != nil {
-		st.Translator = r.Tr.Stats()
+		d.Translator = r.Tr.Stats()
 	}
-	if st.Unresolved+st.Translator.Orphans > 0 {
-		st.Unhealed = r.Events.Heal.Unhealed(now)
+	if r.Events.Heal.Unresolved()+d.Translator.Orphans > 0 {
+		d.Unhealed = r.Events.Heal.Unhealed(now)
 	}
-	r.addWarnings(&st, f, now)
-	return st
+	r.addWarnings(&d, f, now)
+	return d
 }
 
 // Failover records the progress of a slot's latest failover or handover.

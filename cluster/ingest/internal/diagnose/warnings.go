@@ -5,35 +5,35 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/ingest/status"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// addWarnings adds the problems and notes that other fields of st do not show. The component that presents the
+// addWarnings adds the problems and notes that other fields of the status do not show. The component that presents the
 // status derives the warnings about idleness, block sizes, refusal and degradation itself.
-func (r *Rank) addWarnings(st *status.RankStatus, f *Facts, now time.Time) {
+func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 	warn := func(text string) {
 		if text != "" {
-			st.Warnings = append(st.Warnings, text)
+			d.Warnings = append(d.Warnings, text)
 		}
 	}
 	warn(f.TopicProblem)
-	if f.TopicProblem == "" && r.Stream != nil && r.Stream.Endpoint.Mute() && f.Source.Connected {
-		st.ReplaySilent = fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; check the engine's replay_endpoint and the registration", f.ReplayEndpoint)
-		warn(st.ReplaySilent)
+	if f.TopicProblem == "" && r.Stream != nil && r.Stream.Endpoint.Mute() && f.Connected {
+		d.ReplaySilent = fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; check the engine's replay_endpoint and the registration", f.ReplayEndpoint)
+		warn(d.ReplaySilent)
 	}
 	if now.Sub(f.Oversized.At) < ReportedFor {
-		st.Oversized = f.Oversized.Text
-		warn(st.Oversized)
+		d.Oversized = f.Oversized.Text
+		warn(d.Oversized)
 	}
-	st.Warnings = r.Events.AppendWarnings(st.Warnings)
-	if t := &st.Translator; t.Mapped+t.Orphans+st.Unresolved == 0 && r.N.Stored+r.N.Healed+r.N.Inherited == 0 {
+	d.Warnings = r.Events.AppendWarnings(d.Warnings)
+	if t := &d.Translator; t.Mapped+t.Orphans+r.Events.Heal.Unresolved() == 0 && r.N.Stored+r.N.Healed+r.N.Inherited == 0 {
 		if cause := r.whyNothingStored(f); cause != "" {
 			warn("no score: " + cause)
 		}
 	}
-	if !f.Source.Connected && !f.Source.LastConnected.IsZero() && st.State == status.Pending {
+	if !f.Connected && !f.LastConnected.IsZero() && f.Pending {
 		blocks := "what it held still counts"
 		if r.Reg.Standing == catalog.Dead {
 			blocks = "its blocks are not credited until it reconnects"
@@ -44,18 +44,18 @@ func (r *Rank) addWarnings(st *status.RankStatus, f *Facts, now time.Time) {
 		}
 		warn(fmt.Sprintf("connection lost, %s; %s: unregister it if it is gone", last, blocks))
 	}
-	if st.Discovered {
+	if r.Reg.Discovered || r.Reg.Life == 0 {
 		warn("rank is not registered")
 	}
-	if text := r.Failover.note(r.Phase, now); text != "" && (r.Failover.Resumed || st.State == status.Active) {
-		st.Notes = append(st.Notes, text)
+	if text := r.Failover.note(r.Phase, now); text != "" && (r.Failover.Resumed || f.Active) {
+		d.Notes = append(d.Notes, text)
 	} else {
 		warn(text)
 	}
-	if text := f.Note.Shown(now, status.Active); text != "" {
-		st.Notes = append(st.Notes, text)
+	if text := f.Note.Shown(now, false); text != "" {
+		d.Notes = append(d.Notes, text)
 	}
-	if st.Short {
+	if r.Short() {
 		warn(fmt.Sprintf("began at batch %d: the replay failed, older blocks are unknown; it is asked again", r.Stream.Base))
 	}
 }
@@ -73,15 +73,15 @@ var skipCauses = map[engine.SkipReason]string{
 // whyNothingStored explains why the slot has no blocks. It returns "" if nothing is wrong, or if another
 // warning already reports the cause.
 func (r *Rank) whyNothingStored(f *Facts) string {
-	source, stores := &f.Source.Counters, &r.N.Events[engine.Stored]
+	source, stores := f.Counters, &r.N.Events[engine.Stored]
 	switch most := slices.Max(r.N.Skipped[:]); {
-	case stores[status.WrongBlockSize] > 0:
+	case stores[write.WrongBlockSize] > 0:
 		return ""
-	case stores[status.OtherGroup] > 0:
+	case stores[write.OtherGroup] > 0:
 		return "all stores belong to cache groups that cannot be indexed"
-	case stores[status.Applied] > 0 && r.N.Unknown > 0 && !r.Events.Heal.Active():
+	case stores[write.Applied] > 0 && r.N.Unknown > 0 && !r.Events.Heal.Active():
 		return `its stores have hashes and no tokens; register a Mooncake master with type "Mooncake", and otherwise the engine's own publisher`
-	case stores[status.Applied] > 0 && r.N.Unknown+r.N.Uncredited == 0 && f.Mooncake:
+	case stores[write.Applied] > 0 && r.N.Unknown+r.N.Uncredited == 0 && f.Mooncake:
 		return "its stores name no block hash; object keys must be numbers or end in @ and a hexadecimal digest"
 	case most > 0:
 		return skipCauses[engine.SkipReason(slices.Index(r.N.Skipped[:], most))]
@@ -91,8 +91,8 @@ func (r *Rank) whyNothingStored(f *Facts) string {
 		return "its messages are not KV event batches; check the endpoint's port"
 	case source.NoRank > 0:
 		return "its batches name no rank and several ranks share the endpoint; register one endpoint for each rank"
-	case source.OtherTopic > 0 && f.Source.Binds:
-		return fmt.Sprintf("messages arrive, but none with topic %q; register the topic that the engine sends", f.Source.Topic)
+	case source.OtherTopic > 0 && catalog.Binds(r.Source.Endpoint):
+		return fmt.Sprintf("messages arrive, but none with topic %q; register the topic that the engine sends", r.Source.Topic)
 	}
 	return ""
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
-	"github.com/kvcluster/kvcluster/cluster/ingest/status"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -109,7 +108,7 @@ func (sl *Slot) event(ev *engine.Event, b *batchState) {
 		sl.store(ev, b)
 	case !sl.groups.remove(ev):
 		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[engine.Removed][status.OtherGroup]++
+		sl.N.Events[engine.Removed][write.OtherGroup]++
 	case ev.Tier == indexer.Device:
 		if b.offloads != nil {
 			sl.claimOffloads(ev.Hashes, b)
@@ -150,12 +149,12 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 		fallthrough
 	case otherGroup:
 		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[engine.Stored][status.OtherGroup]++
+		sl.N.Events[engine.Stored][write.OtherGroup]++
 		return
 	case wrongSize:
 		sl.WrongSize = ev.BlockSize
 		sl.N.WrongSizeBlocks += uint64(len(ev.Hashes))
-		sl.N.Events[engine.Stored][status.WrongBlockSize]++
+		sl.N.Events[engine.Stored][write.WrongBlockSize]++
 		return
 	}
 	st := sl.describe(ev, sl.counting(ev, b))
@@ -244,16 +243,16 @@ func (sl *Slot) count(kind engine.Kind, out translate.Outcome) {
 	n.Uncredited += uint64(out.Uncredited)
 	n.OrphansLost += uint64(out.OrphansLost)
 	n.Shed += uint64(out.Shed)
-	r := status.Applied
+	r := write.Applied
 	switch {
 	case errors.Is(out.Err, translate.ErrRefused):
-		r = status.Refused
+		r = write.Refused
 	case out.Err != nil:
-		r = status.Rejected
+		r = write.Rejected
 	case out.Orphaned > 0:
-		r = status.Orphaned
+		r = write.Orphaned
 	case kind == engine.Removed && out.Dropped == 0 && out.Unknown > 0:
-		r = status.UnknownBlock
+		r = write.UnknownBlock
 	}
 	n.Events[kind][r]++
 	if out.Refusal { // the status reports the refusal until the incarnation ends

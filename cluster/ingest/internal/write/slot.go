@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
-	"github.com/kvcluster/kvcluster/cluster/ingest/status"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -37,7 +36,7 @@ type Slot struct {
 	Phase  transfer.SlotPhase // changed only by ingest's slot.become
 	Incarnation
 
-	N      status.RankCounters
+	N      Counters
 	HasSeq bool      // Seq is set
 	Missed bool      // batches were lost to this slot alone, or possibly before its failover
 	Seq    uint64    // the latest batch
