@@ -137,6 +137,24 @@ func TestRoutingDoesNotDependOnTheHTTPServer(t *testing.T) {
 	}
 }
 
+// The stages of ingest that decide what events mean know no socket.
+func TestIngestStagesKnowNoSocket(t *testing.T) {
+	stages := []string{"sequence", "interpret", "heal", "write", "diagnose"}
+	checked := 0
+	for _, p := range packages(t) {
+		if !slices.Contains(stages, strings.TrimPrefix(p.ImportPath, module+"cluster/ingest/internal/")) {
+			continue
+		}
+		checked++
+		if slices.Contains(p.Deps, module+"transport") {
+			t.Errorf("%s depends on package transport; pass it the facts instead", p.ImportPath)
+		}
+	}
+	if checked != len(stages) {
+		t.Errorf("found %d of the packages %v", checked, stages)
+	}
+}
+
 func packages(t *testing.T) []pkg {
 	t.Helper()
 	cmd := exec.Command("go", "list", "-json=ImportPath,Imports,Deps,TestImports,XTestImports", "./...")

@@ -62,10 +62,10 @@ func (m *Manager) RankStatus(instance string, rank uint32) (RankStatus, *SourceS
 }
 
 // Lag returns the histogram of the time from a batch's engine timestamp until the index has applied it.
-func (m *Manager) Lag() LagHistogram {
-	h := LagHistogram{Histogram: indexer.Histogram{Bounds: lagBounds[:], Counts: make([]uint64, len(lagBounds)+1)}}
+func (m *Manager) Lag() (h LagHistogram) {
 	for _, l := range m.loops {
-		l.lag.addTo(&h)
+		l.lag.AddTo(&h.Histogram)
+		h.Skewed += l.lag.Skewed.Load()
 	}
 	return h
 }

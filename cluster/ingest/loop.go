@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/intake"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/interpret"
@@ -45,7 +46,7 @@ type loop struct {
 	buffers  budget             // memory limit of all backlogs
 	replays  replayQueue        // admission of replays
 	intake   *intake.Loop       // admission of late streams
-	lag      lagMeter           // lag histogram
+	lag      diagnose.LagMeter  // lag histogram
 	lagTick  bool               // settleLag is scheduled
 	tickDue  time.Time          // time of the next tick
 	probes   int                // probes and checks begun in this tick
@@ -123,7 +124,7 @@ func (l *loop) tick() {
 	l.intake.Tick(now)
 	l.replays.next()
 	l.visitDue(now)
-	l.lag.settle(l.w.Applied(), now)
+	l.lag.Settle(l.w.Applied(), now)
 	clear(l.batches[:cap(l.batches)]) // they would keep a large message in memory
 	if l.dec.Rest() >= largeGarbage {
 		go debug.FreeOSMemory()
@@ -180,7 +181,7 @@ func (l *loop) flushBatch() {
 
 // sampleLag begins a sample for a batch whose frames have just been written.
 func (l *loop) sampleLag(sent time.Time) {
-	l.lag.add(l.w.Written(), sent)
+	l.lag.Add(l.w.Written(), sent)
 	if !l.lagTick {
 		l.lagTick = true
 		l.tl.AfterFunc(time.Millisecond, l.settleLag)
@@ -188,8 +189,7 @@ func (l *loop) sampleLag(sent time.Time) {
 }
 
 func (l *loop) settleLag() {
-	l.lag.settle(l.w.Applied(), l.tl.Now())
-	l.lagTick = len(l.lag.pending) > 0
+	l.lagTick = l.lag.Settle(l.w.Applied(), l.tl.Now())
 	if l.lagTick {
 		l.tl.AfterFunc(5*time.Millisecond, l.settleLag)
 	}

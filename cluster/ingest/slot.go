@@ -19,11 +19,6 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// bindsHere reports whether this node listens and engines push to it. Having no connection is then normal.
-func (s *source) bindsHere() bool { return catalog.Binds(s.spec.Endpoint) }
-
-func (s *source) group() indexer.GroupID { return indexer.GroupID(s.spec.Group.ID) }
-
 // slot is one rank of a source, across its incarnations. It takes each batch through the stages interpret and
 // write. In a phase that does not write, the slot queues its batches while the stream and the other ranks continue.
 type slot struct {
@@ -201,7 +196,7 @@ func (sl *slot) lagFrom(b *engine.Batch, now time.Time) time.Time {
 		return time.Time{}
 	}
 	if stamp.After(now) {
-		sl.src.loop.lag.skewed.Add(1)
+		sl.src.loop.lag.Skewed.Add(1)
 	}
 	if sent, known := st.flow.Sent(b.Time); known && sent.After(sl.src.lastConn) {
 		return sent

@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -223,7 +224,13 @@ func (s *source) setSlots(slots []*slot) {
 		s.sole = slots[0]
 	}
 	for _, st := range s.streams {
-		st.slots = slices.DeleteFunc(slices.Clone(slots), func(sl *slot) bool { return st.rank >= 0 && st.rank != int64(sl.rank) })
+		st.slots = slots // shared, so that Prefetch loads both
+		if st.rank >= 0 {
+			st.slots = nil
+			if i, ok := s.position(uint32(st.rank)); ok {
+				st.slots = slots[i : i+1]
+			}
+		}
 		for _, sl := range st.slots {
 			sl.stream, sl.Stream, sl.Seen = st, &st.Stream, &st.seen
 		}
@@ -419,3 +426,8 @@ func (s *source) tick(now time.Time) {
 		s.publish(now)
 	}
 }
+
+// bindsHere reports whether this node listens and engines push to it. Having no connection is then normal.
+func (s *source) bindsHere() bool { return catalog.Binds(s.spec.Endpoint) }
+
+func (s *source) group() indexer.GroupID { return indexer.GroupID(s.spec.Group.ID) }

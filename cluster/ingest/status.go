@@ -136,3 +136,11 @@ type SourceStatus struct {
 	Counters                           SourceCounters
 	Ranks                              []RankStatus // ordered by rank
 }
+
+// LagHistogram is the distribution of the time from a batch's engine timestamp until the index has applied
+// it, less that time for the stream's fastest batch. Skew between the clocks therefore cancels out.
+// A replayed batch that predates the connection is measured from the time of the connection.
+type LagHistogram struct {
+	indexer.Histogram
+	Skewed uint64 // batches with a timestamp ahead of this node's clock
+}

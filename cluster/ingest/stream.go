@@ -54,10 +54,10 @@ func (s *source) addStream(rank int64) *stream {
 
 // sole returns the slot that receives all batches of the stream, or nil if the slot depends on the batch.
 func (st *stream) sole() *slot {
-	if st.rank >= 0 {
-		return st.src.slot(uint32(st.rank))
+	if len(st.slots) == 1 {
+		return st.slots[0]
 	}
-	return st.src.sole
+	return nil
 }
 
 // used reports whether any slot of the stream may hold blocks.

@@ -11,13 +11,14 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/interpret"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 const (
 	// ReportedFor is how long a failover, a loss or an oversized batch is reported.
-	ReportedFor = 10 * time.Minute
+	ReportedFor = losses.ReportedFor
 	// MessageLifetime is how long the status shows any other past event. A lasting fault renews its Message.
 	MessageLifetime = time.Minute
 	// firstConnectGrace is how long the first connection may take before the status reports an error.
