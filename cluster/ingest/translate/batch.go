@@ -41,7 +41,8 @@ func (m *blockMap) add(k uint64, p *probe) bool {
 			}
 		}
 		ends := found&probeEnds != 0 || m.bucket(b)[bucketSlots]&spillBit(p.tag) == 0
-		if b++; b == m.buckets {
+		b++
+		if b == m.buckets {
 			b = 0
 		}
 		if ends || b == uint64(p.home) {
@@ -63,7 +64,8 @@ func (m *blockMap) undoEnter(p *probe) {
 			}
 		}
 		ends := bucket[bucketSlots]&spillBit(p.tag) == 0
-		if b++; b == m.buckets {
+		b++
+		if b == m.buckets {
 			b = 0
 		}
 		if ends || b == uint64(p.home) {
@@ -83,7 +85,8 @@ func (m *blockMap) take(keys []uint64, blocks []probe) {
 	for _, i := range deferred[:left] {
 		p := &blocks[i]
 		id, b, slot := m.search(keys[i], uint64(p.home), p.tag)
-		if p.id = id; id != 0 {
+		p.id = id
+		if id != 0 {
 			m.eraseAt(uint64(p.home), b, slot)
 		}
 	}

@@ -7,7 +7,8 @@ func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
 	if s.HasParent {
 		keys = append(keys, s.Parent)
 	}
-	if t.scratch.keys = keys; t.scratch.duplicate(keys, t.blocks.mul) {
+	t.scratch.keys = keys
+	if t.scratch.duplicate(keys, t.blocks.mul) {
 		return "a hash occurs twice"
 	}
 	known := at.kind == atRoot || at.id != 0 // the path so far is known

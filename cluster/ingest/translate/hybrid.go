@@ -143,7 +143,8 @@ func (y *hybrid) link(root bool, parent uint64, engines []uint64) {
 		n.parent, n.depth = above, 1
 		if above != nil {
 			n.depth += above.depth
-			if n.next = above.child; n.next != nil {
+			n.next = above.child
+			if n.next != nil {
 				n.next.prev = n
 			}
 			above.child = n

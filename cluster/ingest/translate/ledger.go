@@ -218,14 +218,16 @@ func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
 		}
 		t.addRange(indexer.OpDrop, indexer.Device, r.run, t.runs.at(r.run), int(r.pos), 1+r.format())
 		l.count--
-		if l.live[r.run]--; l.live[r.run] == 0 {
+		l.live[r.run]--
+		if l.live[r.run] == 0 {
 			delete(l.live, r.run)
 			t.namespaces.release(0)
 			t.runs.retire(&t.parts, r.run)
 		}
 		return true
 	})
-	if l.records[h] = left; len(left) == 0 {
+	l.records[h] = left
+	if len(left) == 0 {
 		delete(l.records, h)
 	}
 }

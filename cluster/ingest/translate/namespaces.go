@@ -67,7 +67,8 @@ func (s *namespaceTable) hold(ns uint32) uint32 {
 }
 
 func (s *namespaceTable) release(ns uint32) {
-	if s.list[ns].runs--; s.list[ns].runs == 0 {
+	s.list[ns].runs--
+	if s.list[ns].runs == 0 {
 		delete(s.byKey, s.list[ns].namespaceKey)
 		s.list[ns] = namespace{}
 		s.free = append(s.free, ns)

@@ -159,7 +159,8 @@ func (p *orphanPool) remove(h uint64) {
 		b.prev = o.prev
 		p.blocks[o.next] = b
 	}
-	if o.group.refs--; o.group.refs == 0 {
+	o.group.refs--
+	if o.group.refs == 0 {
 		p.content -= o.group.bytes()
 	}
 	if p.peak > 4*len(p.blocks)+64 {

@@ -60,7 +60,8 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	probes := t.scratch.probes(len(engines))
 	if tier == indexer.Device && m.lower == nil {
 		if len(t.copies.extra[tier]) > 0 {
-			if engines = t.takeCopies(engines, out); len(engines) == 0 {
+			engines = t.takeCopies(engines, out)
+			if len(engines) == 0 {
 				return
 			}
 			probes = probes[:len(engines)]
@@ -137,7 +138,8 @@ func (t *Translator) dropTaken(engines []uint64, blocks []probe, out *Outcome) {
 		gone += bits.OnesCount32(dead)
 		t.dropPositions(indexer.Device, run, rec, unitPos(word), dead)
 		word &^= uint64(dead) << maskShift
-		if unit[0] = word; word&maskBits == 0 {
+		unit[0] = word
+		if word&maskBits == 0 {
 			m.freeUnit(u)
 			t.releaseUnit(run, rec)
 		}
@@ -195,7 +197,8 @@ func (t *Translator) dropUnit(u, dead uint32, tier indexer.Tier) {
 
 // releaseUnit decrements a run's unit count after a unit was freed, and retires the run if it is empty.
 func (t *Translator) releaseUnit(run uint32, rec *runRecord) {
-	if rec.extent -= oneUnit; rec.units() == 0 {
+	rec.extent -= oneUnit
+	if rec.units() == 0 {
 		t.namespaces.release(rec.ns)
 		t.runs.retire(&t.parts, run)
 	}

@@ -134,7 +134,8 @@ func (r *runTable) acknowledge(parts *partTable, seq uint64) {
 		n++
 	}
 	r.batch -= n
-	if r.retired = append(r.retired[:0], r.retired[n:]...); len(r.retired) == 0 && cap(r.retired) > 1024 {
+	r.retired = append(r.retired[:0], r.retired[n:]...)
+	if len(r.retired) == 0 && cap(r.retired) > 1024 {
 		r.retired = nil
 	}
 }

@@ -21,7 +21,8 @@ func (s *Scratch) startReinsert(m *blockMap) *reinserter {
 
 func (r *reinserter) add(key uint64, id uint32) {
 	r.keys[r.n], r.ids[r.n] = key, id
-	if r.n++; r.n == len(r.keys) {
+	r.n++
+	if r.n == len(r.keys) {
 		r.flush()
 	}
 }

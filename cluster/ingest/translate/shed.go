@@ -43,7 +43,8 @@ func (t *Translator) shed(n int, wanted []bool, out *Outcome) {
 	for n > 0 && m.len() > 0 {
 		size := uint32(len(m.free) * 64)
 		if hand.at <= hand.low {
-			if hand.low = hand.top; hand.low == 0 || hand.low >= size {
+			hand.low = hand.top
+			if hand.low == 0 || hand.low >= size {
 				hand.low = 0
 				hand.pass = (hand.pass + 1) &^ touchedMark
 			}

@@ -130,7 +130,8 @@ func (m *Memory) Trim(max int) (bytes uint64) {
 		if !s.needsTrim {
 			continue
 		}
-		if max--; max < 0 {
+		max--
+		if max < 0 {
 			break
 		}
 		s.needsTrim = false

@@ -114,14 +114,16 @@ func (m *blockMap) search(k, home uint64, tag uint32) (id uint32, b uint64, slot
 		found := m.scan(b, tag)
 		for f := found & probeMatch; f != 0; f &= f - 1 {
 			slot = bits.TrailingZeros32(f)
-			if id = m.bucket(b)[slot] &^ m.tagMask; m.key(id) == k {
+			id = m.bucket(b)[slot] &^ m.tagMask
+			if m.key(id) == k {
 				return id, b, slot
 			}
 		}
 		if found&probeEnds != 0 || m.bucket(b)[bucketSlots]&spillBit(tag) == 0 {
 			return 0, 0, 0
 		}
-		if b++; b == m.buckets {
+		b++
+		if b == m.buckets {
 			b = 0
 		}
 		if b == home {
@@ -137,7 +139,8 @@ func (m *blockMap) resolve(k uint64, p *probe) uint32 {
 		if p.found&probeEnds != 0 {
 			return 0
 		}
-		if home++; home == m.buckets {
+		home++
+		if home == m.buckets {
 			home = 0
 		}
 	} else if m.key(p.id) == k {
@@ -166,7 +169,8 @@ func (m *blockMap) recordSpill(b uint64, entry uint32) uint64 {
 		*spill++
 	}
 	*spill |= spillBit(entry & m.tagMask)
-	if b++; b == m.buckets {
+	b++
+	if b == m.buckets {
 		b = 0
 	}
 	return b
@@ -190,7 +194,8 @@ func (m *blockMap) eraseAt(home, b uint64, slot int) {
 		default:
 			*spill--
 		}
-		if home++; home == m.buckets {
+		home++
+		if home == m.buckets {
 			home = 0
 		}
 	}

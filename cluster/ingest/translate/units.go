@@ -165,7 +165,8 @@ func (m *blockMap) allocUnit() uint32 {
 	}
 	w := m.rotor
 	for m.free[w] == 0 {
-		if w++; w == len(m.free) {
+		w++
+		if w == len(m.free) {
 			w = 0
 		}
 	}

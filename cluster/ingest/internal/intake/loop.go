@@ -127,7 +127,8 @@ func (l *Loop) step() {
 	})
 	sample.Late = sample.Late || unpaced
 	node.Observe(sample)
-	if p = node.Pressure(); p.Level == admission.Starved {
+	p = node.Pressure()
+	if p.Level == admission.Starved {
 		l.yieldToLinks(at)
 	}
 	for _, w := range l.watches {
@@ -158,7 +159,8 @@ func (l *Loop) yieldToLinks(now time.Duration) {
 		if s.watch != nil || s.owner.Move() != Staying {
 			continue
 		}
-		if s.verify(now); s.watch != nil && s.watch.sock != nil {
+		s.verify(now)
+		if s.watch != nil && s.watch.sock != nil {
 			s.watch.State = admission.Paused
 			left--
 		}
