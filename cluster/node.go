@@ -287,6 +287,11 @@ func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
 			return fmt.Errorf("%w: %w", catalog.ErrConflict, err) // not an outage, so not retried
 		}
 	}
+	if r.DynamoPublisher != 0 {
+		if err := n.View().RequireProtocol(state.Protocol10, "dynamo_publisher_id"); err != nil {
+			return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
+		}
+	}
 	ingestNode := n.cfg.Name
 	if n.deps.Spread != nil && !catalog.Binds(r.Endpoint) {
 		ingestNode = ""

@@ -26,6 +26,7 @@ func TestChartValues(t *testing.T) {
 		{image + proxy + "auth: {existingSecret: s}", "key: register-token", "report-token"},
 		{image + proxy + "auth: {existingSecret: s, routerRole: report}", "--report-token-file", "key: register-token"},
 		{image + proxy + "auth: {from: admin}", "--admin-token-file", "--token-file"},
+		{image + "engineKeySecret: s\ndynamo: {enabled: true, env: {DYN_TCP_RPC_PORT: 20261}}", `value: "20261"`, "--engine-key-file"},
 	} {
 		helm := exec.Command("helm", "template", "kvcluster", "helm", "--values", "-")
 		helm.Stdin = strings.NewReader(c.values)

@@ -482,6 +482,8 @@ components:
         cache_salt: {type: string, nullable: true}
         count_copies: {type: boolean, nullable: true, description: Count repeated stores of a block as separate copies}
         no_full_reports: {type: boolean, nullable: true, description: "No request to this vLLM sets kv_cache_report_mode=full, so duplicate blocks are counted exactly. 409 before protocol 9."}
+        dynamo_publisher_id: {type: integer, description: "Marks a rank on Dynamo's event plane; set by kvcluster dynamo. 409 before protocol 10."}
+        dynamo_recovery_path: {type: string, description: "Path of that rank's recovery endpoint at replay_endpoint"}
         serving_url: {type: string, nullable: true, description: Base URL of the engine's OpenAI API}
     Unregistration:
       type: object
@@ -662,6 +664,8 @@ components:
         cache_salt: {type: string}
         count_copies: {type: boolean}
         no_full_reports: {type: boolean}
+        dynamo_publisher_id: {type: integer}
+        dynamo_recovery_path: {type: string}
         serving_url: {type: string, description: "Base URL of the engine's OpenAI-compatible API"}
         status: {type: string, description: "pending, catching_up, active, paused or failed"}
         reader: {type: string, description: The ingest node}
@@ -840,7 +844,7 @@ components:
         unreachable: {type: array, items: {type: string}, description: "Members, with their addresses"}
         node: {type: string}
         version: {type: string}
-        features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports"}
+        features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports, dynamo_publisher_id"}
         cannot_lose: {type: string, description: A node failure that the cluster would not tolerate; empty if there is none}
         uptime_seconds: {type: integer}
         worker_gate: {$ref: "#/components/schemas/WorkerGate"}
@@ -931,6 +935,7 @@ components:
         last_rejection: {type: string, maxLength: 256}
         models_without_workers: {type: string, maxLength: 256}
         route_without_scores: {type: string, maxLength: 256, description: "A route that an engine has recently refused to tokenize"}
+        dynamo_fault: {type: string, maxLength: 4096, description: "What keeps a Dynamo front end from giving scores"}
     RoutedEngine:
       type: object
       description: One rank, with its Traffic summed over the routers

@@ -91,9 +91,14 @@ func (l *AllowList) allowsEndpoint(endpoint string) bool {
 	return err == nil && l.allowsHost(host)
 }
 
+// AllowsIP reports whether one of the list's networks and addresses covers ip.
+func (l *AllowList) AllowsIP(ip netip.Addr) bool {
+	return slices.ContainsFunc(l.networks, func(n netip.Prefix) bool { return n.Contains(ip.Unmap()) })
+}
+
 func (l *AllowList) allowsHost(host string) bool {
 	if ip, err := netip.ParseAddr(host); err == nil {
-		return slices.ContainsFunc(l.networks, func(n netip.Prefix) bool { return n.Contains(ip.Unmap()) })
+		return l.AllowsIP(ip)
 	}
 	host = canonicalHost(host)
 	return hostName.MatchString(host) && slices.ContainsFunc(l.names, func(name string) bool {

@@ -40,6 +40,8 @@ const (
 	fCountCopies
 	fServingURL
 	fNoFullReports
+	fDynamoPublisher
+	fDynamoRecoveryPath
 	fMultimodal
 	fTopK
 	fCandidates
@@ -52,6 +54,7 @@ var fieldNames = [numFields]string{
 	"endpoint", "replay_endpoint", "lora_name", "lora_id", "cache_salt", "additional_salt", "additionalsalt", "type",
 	"token_ids", "block_hashes", "seq_hashes", "block_hash", "url", "cache_group", "hash_profile", "topic", "count_copies",
 	"serving_url", "no_full_reports",
+	"dynamo_publisher_id", "dynamo_recovery_path",
 	"multimodal",
 	"top_k", "candidates",
 	"by",
@@ -95,7 +98,8 @@ var (
 
 	registerBody = body{
 		accept: modelFields | set(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
-			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports),
+			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports,
+			fDynamoPublisher, fDynamoRecoveryPath),
 		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports),
 		mooncake: set(fType, fCacheGroup, fHashProfile),
 	}
@@ -222,6 +226,10 @@ func (q *request) read(f field, v wire.Value) (err error) {
 		q.topic, err = v.String()
 	case fNoFullReports:
 		q.noReports, err = v.Bool()
+	case fDynamoPublisher:
+		q.dynamoPublisher, err = v.Uint(math.MaxUint64)
+	case fDynamoRecoveryPath:
+		q.dynamoRecoveryPath, err = v.String()
 	case fCountCopies:
 		q.countCopies, err = v.Bool()
 	}

@@ -113,6 +113,7 @@ func checkNames(r *catalog.Registration) error {
 		{"replay_endpoint", r.ReplayEndpoint}, {"topic", r.Topic}, {"lora_name", r.Lora}, {"salt", r.Salt}, {"type", r.EngineType},
 		{"serving_url", r.ServingURL}, {"hash_profile.python_hash_seed", r.HashSeed},
 		{"hash_profile.strategy", r.HashStrategy}, {"hash_profile.algorithm", r.HashAlgorithm},
+		{"dynamo_recovery_path", r.DynamoRecoveryPath},
 	} {
 		if len(x.text) > maxName {
 			return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("%s has %d bytes, at most %d", x.field, len(x.text), maxName), field: x.field}
@@ -165,6 +166,7 @@ func (q *request) registration() catalog.Registration {
 		Instance: q.instance, Rank: q.rank, Group: q.group(), BlockSize: q.blockSize,
 		Endpoint: q.endpoint, ReplayEndpoint: q.replay, Topic: q.topic,
 		Lora: q.lora, EngineType: q.engineType, CountCopies: q.countCopies, ServingURL: q.servingURL, NoFullReports: q.noReports,
+		DynamoPublisher: q.dynamoPublisher, DynamoRecoveryPath: q.dynamoRecoveryPath,
 	}
 	if q.profile != nil {
 		q.profile.store(&reg)

@@ -50,6 +50,9 @@ type request struct {
 	noReports    bool
 	profile      *hashProfile
 
+	dynamoPublisher    uint64
+	dynamoRecoveryPath string
+
 	spans      []blockhash.Span
 	topK       uint32
 	candidates []string

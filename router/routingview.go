@@ -90,6 +90,9 @@ func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth
 		for i := range w.Ranks {
 			r := &w.Ranks[i]
 			b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Rank)), uint64(w.Drainers))
+			if r.DynamoPublisher != 0 {
+				b = binary.AppendUvarint(b, r.DynamoPublisher)
+			}
 			for _, text := range [...]string{w.Instance, w.Group.Key.Model, w.Group.Key.RoutingGroup, r.ServingURL, r.EngineType, streams[streamKey{w.Instance, r.Rank}].fault} {
 				b = append(binary.AppendUvarint(b, uint64(len(text))), text...)
 			}

@@ -55,6 +55,9 @@ func (c *call) status() error {
 	if out.Cluster == nil || out.Cluster.Protocol >= 9 {
 		out.Features = []string{api.FeatureNoFullReports}
 	}
+	if out.Cluster == nil || out.Cluster.Protocol >= 10 {
+		out.Features = append(out.Features, api.FeatureDynamo)
+	}
 	r.describeConnectivity(out.Cluster)
 	countStreams(&out, workers)
 	members := r.describeMembers()

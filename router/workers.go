@@ -33,7 +33,7 @@ func (r *Router) streamsByRank() map[streamKey]*StreamStatus {
 			shares = fmt.Sprintf("worker %s has another endpoint and the same replay endpoint %s: one of them gets the other's blocks", other.Instance, src.ReplayEndpoint)
 		}
 		publishers[at] = src.Instance
-		if src.ReplayEndpoint != "" {
+		if src.ReplayEndpoint != "" && !src.IsDynamo() { // Dynamo's workers in one process share a port
 			replays[src.ReplayEndpoint] = src
 		}
 		for _, rank := range src.Ranks {
@@ -104,6 +104,7 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 	l := api.Listener{Status: string(StreamPending), Registration: api.Registration{
 		Endpoint: rank.Endpoint, Replay: rank.ReplayEndpoint, Topic: rank.Topic, Lora: rank.Lora, Salt: rank.Salt, CountCopies: rank.CountCopies,
 		ServingURL: rank.ServingURL, NoFullReports: rank.NoFullReports,
+		DynamoPublisher: rank.DynamoPublisher, DynamoRecoveryPath: rank.DynamoRecoveryPath,
 	}}
 	l.Type, l.HashProfile, l.Discovered = rank.EngineType, describeProfile(rank.Registration), rank.Discovered
 	if s == nil {

@@ -2,6 +2,7 @@
 // between nodes. It has no knowledge of the index or of placement. Its subpackages are:
 //
 //	transport/engine          the formats of engine batches
+//	transport/dynamo          the event and request planes of NVIDIA Dynamo
 //	transport/zmq             engine sockets: thousands of connections on a few loops
 //	transport/zmtp            the mesh between nodes, using ZeroMQ's wire protocol
 //	transport/memory          in-memory fakes of both, which work with virtual time

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dynamokind"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -89,6 +90,9 @@ type Config struct {
 	// AllOrphanBytes limits the sum over all sources. At a limit, the translator that adds orphans drops
 	// its own oldest ones. Defaults 64 MiB and 512 MiB.
 	OrphanBytes, AllOrphanBytes int64
+
+	// DynamoCaller recovers events from Dynamo's workers. It is normally a *dynamo.Caller; nil = none.
+	DynamoCaller dynamokind.Caller
 
 	// Admission is shared with the node's other components. The default is one for this Manager alone.
 	Admission *admission.Node

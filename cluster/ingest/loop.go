@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dynamokind"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/intake"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/interpret"
@@ -33,6 +34,7 @@ type loop struct {
 	w        indexer.Writer     // receives the frames of all slots of this loop
 	dec      Decoder            // of engines
 	engines  wire.Kind          // see kindOf
+	dynamo   dynamokind.Shared  // see kindOf
 	batches  []wire.Batch       // buffer for those of one message
 	log      *slog.Logger       // has the loop index as an attribute
 	rnd      *rand.Rand         // for jitter
@@ -126,6 +128,7 @@ func (l *loop) tick() {
 	l.visitDue(now)
 	l.lag.Settle(l.w.Applied(), now)
 	clear(l.batches[:cap(l.batches)]) // they would keep a large message in memory
+	l.dynamo.Rest()
 	if l.dec.Rest() >= largeGarbage {
 		go debug.FreeOSMemory()
 	}
@@ -142,7 +145,12 @@ func (l *loop) tick() {
 const maxPrefetched = 2048
 
 // kindOf returns the kind of a source's streams.
-func (l *loop) kindOf(catalog.Source) wire.Kind { return l.engines }
+func (l *loop) kindOf(s catalog.Source) wire.Kind {
+	if s.IsDynamo() {
+		return l.dynamo.Kind(s)
+	}
+	return l.engines
+}
 
 // decode decodes a batch for slot sl, which is nil if only the payload can identify the slot. Meanwhile the
 // slot's translator prefetches the table entries for the events' hashes. Decoding the tokens takes long enough

@@ -120,6 +120,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		l.intake = l.newIntake()
 		l.replays.admitted = func() int { return l.intake.Limit(admission.Replay) }
 		l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
+		l.dynamo.Loop, l.dynamo.Caller = tl, cfg.DynamoCaller
 		l.dec.Announce(l.prefetchEvent)
 		m.loops = append(m.loops, l)
 	}

@@ -40,7 +40,7 @@ func (st *stream) begin() {
 	case err != nil:
 		r.failed(err)
 	case !st.Endpoint.Mute() && (st.Phase == sequence.Joining || !st.Cursor.Set || r.start != st.Cursor.Seq),
-		st.Phase.Replays() && l.cfg.Admission.Pressure().Level != admission.Clear:
+		st.Phase.Replays() && (l.cfg.Admission.Pressure().Level != admission.Clear || s.spec.IsDynamo() && !st.Endpoint.Mute()): // Dynamo may send a dump
 		r.sock, r.turn = sock, needsTurn
 	default:
 		r.sock = sock

@@ -231,9 +231,9 @@ func (st *stream) handle(in wire.Batch, back bool, b *engine.Batch) bool {
 		st.process(in, b, false)
 		return true
 	}
-	known, ok := st.seen.Get(seq)
+	known, ok := st.seen.Get(seq) // a Dynamo source is one run, so it needs no digest to show a repeat
 	before := st.Cursor.Seq
-	step := st.OnBatch(st.facts(), sequence.Batch{Seq: seq, Back: back, Repeated: ok && known == in.Digest, Overtaken: !ok && s.loop.tl.Now().Before(st.overlap)})
+	step := st.OnBatch(st.facts(), sequence.Batch{Seq: seq, Back: back, Repeated: ok && known == in.Digest || s.spec.IsDynamo(), Overtaken: !ok && s.loop.tl.Now().Before(st.overlap)})
 	if step.Event == sequence.Skipped || step.Cause == sequence.Gap {
 		s.n.Gaps++
 		s.fail("gap: batch %d came after %d", seq, before)

@@ -31,3 +31,20 @@ func TestNoFullReportsNeedsProtocol9(t *testing.T) {
 	}
 	register(1, true, 3)
 }
+
+// An older member would read a Dynamo worker as an engine, so its image has a format that they refuse.
+func TestImageWithADynamoWorkerHasFormat4(t *testing.T) {
+	s, apply := stripeLog(t)
+	c := registerWorker(0, true)
+	c.Register.Instance, c.Register.DynamoPublisher = "7", 1<<63
+	err := apply(c)
+	image, snapshotErr := s.Snapshot()
+	restored, restoreErr := Restore(image)
+	var header struct{ Format int }
+	if err := errors.Join(err, snapshotErr, restoreErr, msgpack.Unmarshal(image, &header)); err != nil {
+		t.Fatal(err)
+	}
+	if w, _ := restored.View().Catalog.Worker("7"); w.Ranks[0].DynamoPublisher != 1<<63 || header.Format != 4 {
+		t.Errorf("image of format %d with %+v", header.Format, w.Ranks[0])
+	}
+}

@@ -37,12 +37,15 @@ type purgeImage struct {
 
 // imageFormat changes when an older version could misread an image. Format 2 adds stripes;
 // an image of format 1 reads as one without any. Format 3 adds drained workers and NoFullReports.
-// Format 4 adds quarantined members.
+// Format 4 adds quarantined members and Dynamo's workers.
 const imageFormat = 4
 
 // formatOf returns the oldest format that can hold a catalog, because a leader sends its image to
 // older members during an upgrade.
 func formatOf(c catalog.Image) int {
+	if c.HasDynamoWorkers() {
+		return 4
+	}
 	if slices.ContainsFunc(c.Workers, func(w catalog.WorkerImage) bool {
 		return w.Drainers != 0 || slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.NoFullReports })
 	}) {

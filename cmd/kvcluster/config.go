@@ -131,7 +131,7 @@ func (r *fileResolver) parts(ctx *kong.Context, flag *kong.Flag) ([]string, erro
 		return nil, nil
 	}
 	// A router without engine URLs runs no node, and may share its file with nodes on other machines.
-	if flag.Tag.Group == ownNodeGroup && !slices.ContainsFunc(ctx.Path, func(p *kong.Path) bool { return p.Positional != nil }) {
+	if flag.Tag.Group == ownNodeGroup && !mayRunNode(ctx) {
 		return nil, nil
 	}
 	var parts []string

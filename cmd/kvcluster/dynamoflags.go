@@ -13,10 +13,13 @@ type dynamoFlags struct {
 	Port     *uint16 `help:"Listen on this port of every interface, as Dynamo does. Replaces --listen." env:"-" group:"dynamo"`
 	Threads  uint16  `help:"Same as --lanes, which takes precedence." group:"dynamo"`
 	TenantID string  `help:"Ignored, as in Dynamo; use --routing-group." name:"tenant-id" group:"dynamo"`
+
+	DynamoRecoveryPort uint16 `help:"Port on which the workers of kvcluster dynamo send recovered events; 0 = any free one. It opens with the first such worker." default:"0" group:"ingest"`
 }
 
 func (f dynamoFlags) apply(cfg *node.Config) error {
 	cfg.Index.Lanes = cmp.Or(cfg.Index.Lanes, int(f.Threads))
+	cfg.DynamoRecoveryPort = f.DynamoRecoveryPort
 	if f.Port == nil {
 		return nil
 	}

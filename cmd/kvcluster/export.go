@@ -104,8 +104,8 @@ func (c *importCmd) Run(a *app) error {
 		drain := r.Draining
 		r.Draining = false // not part of the registration
 		var err error
-		if r.NoFullReports && !existing[r] {
-			err = cl.RequireFeature(a.ctx, api.FeatureNoFullReports)
+		if !existing[r] {
+			err = cl.RequireFeaturesOf(a.ctx, r.Registration.Registration)
 		}
 		if err == nil && !existing[r] {
 			err = cl.Post(a.ctx, "/register", r.request(), nil)

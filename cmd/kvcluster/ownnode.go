@@ -49,10 +49,13 @@ type ownNodeFlags struct {
 	NodeFlag          []string `help:"Any flag of serve for the node, such as zone=a. Repeatable. The node reads no environment variables." placeholder:"NAME=VALUE" sep:"none" group:"own node"`
 }
 
-// runsOwnNode reports whether the command is a router with engine URLs and without --server.
+// runsOwnNode reports whether the command is dynamo or a router with engine URLs, and has no --server.
 func runsOwnNode(line *kong.Context) bool {
-	return flagNamed(line, "node-flag") != nil && !isGiven(line, flagNamed(line, "server")) &&
-		slices.ContainsFunc(line.Path, func(p *kong.Path) bool { return p.Positional != nil })
+	return flagNamed(line, "node-flag") != nil && !isGiven(line, flagNamed(line, "server")) && mayRunNode(line)
+}
+
+func mayRunNode(line *kong.Context) bool {
+	return line.Command() == "dynamo" || slices.ContainsFunc(line.Path, func(p *kong.Path) bool { return p.Positional != nil })
 }
 
 // serveArgs translates the router's flags into the command line of serve.

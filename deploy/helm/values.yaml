@@ -99,6 +99,20 @@ picker:
     requests: {cpu: 500m, memory: 256Mi}
     limits: {memory: 1Gi}
 
+# Front ends that replace Dynamo's served indexer. Install the chart in the namespace of Dynamo's frontends.
+dynamo:
+  enabled: false
+  # All requests fail while none runs.
+  replicas: 2
+  # Dynamo's variables, such as {DYN_NAMESPACE: prod}. Discovery defaults to kubernetes, and the port to 9005.
+  env: {}
+  # A Secret with further variables, such as ETCD_AUTH_PASSWORD.
+  envSecret: ""
+  extraArgs: []
+  resources:
+    requests: {cpu: 250m, memory: 128Mi}
+    limits: {memory: 1Gi}
+
 # Requires the Prometheus Operator.
 serviceMonitor:
   enabled: false

@@ -27,6 +27,9 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 			unscored = append(unscored, fmt.Sprintf("%d of %d at %s", c.Unscored, c.Routed, r.Name))
 		}
 		first.RouteWithoutScores = cmp.Or(first.RouteWithoutScores, c.RouteWithoutScores)
+		if !r.Vanished {
+			first.DynamoFault = cmp.Or(first.DynamoFault, c.DynamoFault)
+		}
 		if c.ModelsWithoutWorkers != "" && !slices.Contains(models, c.ModelsWithoutWorkers) {
 			models = append(models, c.ModelsWithoutWorkers)
 		}
@@ -42,6 +45,9 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 	}
 	if route := first.RouteWithoutScores; route != "" {
 		d.add("route_without_scores", Warning, "requests to %s have no cache scores, because an engine refuses to tokenize them; start vLLM with --enable-scale-out", route)
+	}
+	if first.DynamoFault != "" {
+		d.add("dynamo", Warning, "%s", first.DynamoFault)
 	}
 	if n := len(models); n > 0 {
 		d.add("model_without_workers", Warning, "no worker serves %s: its requests receive 503; start one, or undo a drain", firstOf(models, n))

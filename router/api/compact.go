@@ -14,7 +14,7 @@ import (
 // size follows the number of score changes between neighboring ranks, not the number of ranks.
 //
 //	ID of the rank table: u64, little-endian
-//	flags: 1 = partial, 2 = stale, 4 = the table follows
+//	flags: 1 = partial, 2 = stale, 4 = the table follows, 8 = runs end with their external tokens
 //	number of ranks
 //	the table, for each rank: length of the worker ID, its bytes, the rank number
 //	runs, to the end of the body: ranks skipped, ranks in the run, device tokens,
@@ -24,6 +24,9 @@ import (
 // out if the request names its ID in RankTableHeader. Older nodes respond with JSON.
 const CompactScores = "application/vnd.kvcluster.scores"
 
+// CompactScoresExternal in Accept asks for CompactScores with flag 8. Nodes before version 0.6 leave it out.
+const CompactScoresExternal = CompactScores + ";external=apart"
+
 // RankTableHeader holds the ID of the client's rank table, in decimal.
 const RankTableHeader = "X-Kvcluster-Rank-Table"
 
@@ -31,6 +34,7 @@ const (
 	flagPartial = 1 << iota
 	flagStale
 	flagTable
+	flagExternal
 )
 
 // RankID names one data-parallel rank.
@@ -74,6 +78,8 @@ type RankScores struct {
 	Table          *RankTable
 	Runs           []Run // ascending and disjoint
 	Partial, Stale bool  // as in Scores
+	// External, if not nil, has for each run the part of Disk-CPU that only external storage holds.
+	External []uint64
 }
 
 // AppendCompact appends s as CompactScores, without the table if its ID is known.
@@ -88,15 +94,21 @@ func (s *RankScores) AppendCompact(b []byte, known uint64) []byte {
 	if s.Table.ID != known {
 		flags |= flagTable
 	}
+	if s.External != nil {
+		flags |= flagExternal
+	}
 	b = append(binary.LittleEndian.AppendUint64(b, s.Table.ID), flags)
 	b = binary.AppendUvarint(b, uint64(len(s.Table.Ranks)))
 	if flags&flagTable != 0 {
 		b = appendRanks(b, s.Table.Ranks)
 	}
 	end := 0
-	for _, r := range s.Runs {
+	for i, r := range s.Runs {
 		for _, n := range [...]uint64{uint64(r.First - end), uint64(r.End - r.First), r.GPU, r.CPU - r.GPU, r.Disk - r.CPU} {
 			b = binary.AppendUvarint(b, n)
+		}
+		if s.External != nil {
+			b = binary.AppendUvarint(b, s.External[i])
 		}
 		end = r.End
 	}
@@ -159,6 +171,9 @@ func ParseCompactScores(body []byte, known *RankTable) (*RankScores, error) {
 		r.CPU = r.GPU + v.next(maxTokens)
 		r.Disk = r.CPU + v.next(maxTokens)
 		s.Runs = append(s.Runs, r)
+		if flags&flagExternal != 0 {
+			s.External = append(s.External, v.next(r.Disk-r.CPU))
+		}
 	}
 	if v.bad {
 		return nil, errCompact

@@ -39,7 +39,7 @@ type Outage struct {
 // Router is one proxy or endpoint picker.
 type Router struct {
 	Name    string `json:"name"`
-	Kind    string `json:"kind"` // "proxy" or "picker"
+	Kind    string `json:"kind"` // "proxy", "picker" or "dynamo"
 	Group   string `json:"routing_group"`
 	Version string `json:"version"`
 	AgeMs   uint64 `json:"age_ms"` // of its last report
@@ -69,6 +69,8 @@ type Clients struct {
 	ModelsWithoutWorkers string `json:"models_without_workers,omitempty"`
 	// RouteWithoutScores is a route that an engine has recently refused to tokenize.
 	RouteWithoutScores string `json:"route_without_scores,omitempty"`
+	// DynamoFault is what keeps a Dynamo front end from giving scores, with the remedy.
+	DynamoFault string `json:"dynamo_fault,omitempty"`
 }
 
 // RoutedEngine is one rank, summed over the routers.

@@ -20,6 +20,9 @@ type Starting struct {
 // FeatureNoFullReports in Status.Features means that all nodes apply Registration.NoFullReports.
 const FeatureNoFullReports = "no_full_reports"
 
+// FeatureDynamo in Status.Features means that all nodes can read the workers of Registration.DynamoPublisher.
+const FeatureDynamo = "dynamo_publisher_id"
+
 // Status is the response of GET /status. Index and Queries describe the responding node;
 // the worker and stream counts cover the whole cluster.
 type Status struct {

@@ -57,6 +57,10 @@ type Registration struct {
 	// NoFullReports promises that no request to this vLLM sets kv_cache_report_mode=full.
 	// Duplicate blocks are then counted exactly. It needs FeatureNoFullReports.
 	NoFullReports bool `json:"no_full_reports,omitempty"`
+	// DynamoPublisher marks a rank on Dynamo's event plane. Replay and DynamoRecoveryPath then locate its
+	// recovery endpoint. It needs FeatureDynamo.
+	DynamoPublisher    uint64 `json:"dynamo_publisher_id,omitempty"`
+	DynamoRecoveryPath string `json:"dynamo_recovery_path,omitempty"`
 }
 
 // Listener describes one rank of a worker.

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // ErrUnsupported means that a node is too old for a request field.
@@ -23,8 +25,23 @@ func (c *Client) RequireFeature(ctx context.Context, feature string) error {
 		return err
 	}
 	if !slices.Contains(status.Features, feature) {
-		return fmt.Errorf("%s is %w: it requires version 0.3 or later on all nodes; upgrade them or omit it", feature, ErrUnsupported)
+		since := "0.3"
+		if feature == api.FeatureDynamo {
+			since = "0.6"
+		}
+		return fmt.Errorf("%s is %w: it requires version %s or later on all nodes; upgrade them or omit it", feature, ErrUnsupported, since)
 	}
 	c.features.Store(feature, true)
 	return nil
+}
+
+// RequireFeaturesOf calls RequireFeature for each feature that a registration uses.
+func (c *Client) RequireFeaturesOf(ctx context.Context, r api.Registration) (err error) {
+	if r.NoFullReports {
+		err = c.RequireFeature(ctx, api.FeatureNoFullReports)
+	}
+	if err == nil && r.DynamoPublisher != 0 {
+		err = c.RequireFeature(ctx, api.FeatureDynamo)
+	}
+	return err
 }

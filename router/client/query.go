@@ -26,6 +26,8 @@ type Query struct {
 	TopK int `json:"top_k,omitempty"`
 	// Candidates limits the result to these workers; nil = all.
 	Candidates []api.ID `json:"candidates,omitzero"`
+	// ExternalApart makes QueryRanks fill RankScores.External.
+	ExternalApart bool `json:"-"`
 }
 
 // Media is a multimodal item of a prompt: the engine's identifier for it, and its placeholder tokens.

@@ -20,6 +20,9 @@ func (c *Client) QueryRanks(ctx context.Context, q Query) (*api.RankScores, erro
 	key := indexGroup{q.Model, q.Group}
 	known := c.tables.get(key)
 	r.accept = api.CompactScores + ", application/json"
+	if q.ExternalApart {
+		r.accept = api.CompactScoresExternal + ", application/json"
+	}
 	if known != nil {
 		r.header = http.Header{api.RankTableHeader: {strconv.FormatUint(known.ID, 10)}}
 	}

@@ -27,7 +27,15 @@ type WorkerList struct {
 // RoutingWorkers lists the workers of a routing group for a caller that polls. It returns last
 // itself, which may be nil at first, if the node confirms that it is current.
 func (c *Client) RoutingWorkers(ctx context.Context, group string, last *WorkerList) (*WorkerList, error) {
-	params := url.Values{"view": {api.RoutingView}, "routing_group": {cmp.Or(group, "default")}}
+	return c.pollWorkers(ctx, url.Values{"view": {api.RoutingView}, "routing_group": {cmp.Or(group, "default")}}, last)
+}
+
+// AllRoutingWorkers is RoutingWorkers for all routing groups.
+func (c *Client) AllRoutingWorkers(ctx context.Context, last *WorkerList) (*WorkerList, error) {
+	return c.pollWorkers(ctx, url.Values{"view": {api.RoutingView}}, last)
+}
+
+func (c *Client) pollWorkers(ctx context.Context, params url.Values, last *WorkerList) (*WorkerList, error) {
 	r := call{method: http.MethodGet, path: "/workers?" + params.Encode(), readOnly: true}
 	if last != nil && last.tag != "" {
 		r.header = http.Header{"If-None-Match": {last.tag}}
@@ -58,12 +66,10 @@ type Registration struct {
 
 // Register adds one rank. It is idempotent: created is false if an identical registration
 // exists. A different registration of the same rank is an *Error with status 409.
-// With NoFullReports, an older cluster gives ErrUnsupported and registers nothing.
+// With NoFullReports or DynamoPublisher, an older cluster gives ErrUnsupported and registers nothing.
 func (c *Client) Register(ctx context.Context, r Registration) (created bool, err error) {
-	if r.NoFullReports {
-		if err := c.RequireFeature(ctx, api.FeatureNoFullReports); err != nil {
-			return false, err
-		}
+	if err := c.RequireFeaturesOf(ctx, r.Registration); err != nil {
+		return false, err
 	}
 	err = c.Post(ctx, "/register", r, nil)
 	var refused *Error

@@ -37,6 +37,10 @@ type Registration struct {
 	// NoFullReports: no request to this vLLM sets kv_cache_report_mode=full, so every store is a
 	// new copy. It needs protocol 9.
 	NoFullReports bool `msgpack:",omitempty"`
+	// DynamoPublisher, if not 0, means that Endpoint belongs to Dynamo's event plane, and names one run of the
+	// rank. ReplayEndpoint and DynamoRecoveryPath then locate its recovery endpoint. They need protocol 10.
+	DynamoPublisher    uint64 `msgpack:",omitempty"`
+	DynamoRecoveryPath string `msgpack:",omitempty"`
 }
 
 // Group is one index group in a View. It is immutable.

@@ -60,6 +60,8 @@ type Event struct {
 	Tokens    []uint32
 	BlockSize uint32
 	Bigram    bool
+	// Locals holds one local hash per block, from a publisher that sends them in place of Tokens and BlockSize.
+	Locals []uint64
 	// Placeholder marks a store that has hashes but no tokens. It yields no local hashes, so it can only
 	// add a tier to a block that is already known.
 	Placeholder bool

@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/dynamo"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
@@ -39,6 +40,9 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		return err
 	}
 	defer closing("network", sockets.Close)
+	caller := &dynamo.Caller{Port: cfg.DynamoRecoveryPort}
+	defer caller.Close()
+	cfg.Ingest.DynamoCaller = caller
 	var net transport.Network = sockets
 	if cfg.WrapNetwork != nil {
 		net = cfg.WrapNetwork(net)

@@ -104,6 +104,8 @@ func (p parser) clientsField(c *api.Clients, key []byte) (err error) {
 		c.LastRejection, err = p.text(api.MaxReportText)
 	case "models_without_workers":
 		c.ModelsWithoutWorkers, err = p.text(api.MaxReportText)
+	case "dynamo_fault":
+		c.DynamoFault, err = p.text(api.MaxReportID)
 	case "route_without_scores":
 		c.RouteWithoutScores, err = p.text(api.MaxReportText)
 	default:

@@ -123,7 +123,7 @@ func (sl *Slot) Observe(ev *engine.Event, effect Effect, pool bool, now time.Tim
 // state-space groups do not, because those groups free blocks of running requests.
 func provesAncestors(ev *engine.Event) bool {
 	full, known := ev.SpecKind.PrefixIndexable()
-	return ev.HasParent && !ev.Placeholder && (full || !known)
+	return ev.HasParent && !ev.Placeholder && ev.Locals == nil && (full || !known) // healing needs tokens
 }
 
 // newProof returns a proof, valid from now, for the chain that ends in last, in the namespace of ev.

@@ -180,6 +180,10 @@ func (sl *Slot) describe(ev *engine.Event, count translate.Counting) translate.S
 	if ev.Placeholder {
 		return st
 	}
+	if ev.Locals != nil { // Dynamo's workers report only the last removal of a block
+		st.Content, st.Count = blockhash.Content{Locals: ev.Locals}, translate.CountNever
+		return st
+	}
 	st.Lora = sl.Lora(ev)
 	size, lookahead := int(sl.Source.Group.BlockSize), ev.Lookahead
 	if ev.Bigram {

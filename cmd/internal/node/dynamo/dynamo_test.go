@@ -1,0 +1,147 @@
+package dynamo
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+func environment(settings ...string) Environment {
+	return func(name string) string {
+		for _, s := range settings {
+			if value, ok := strings.CutPrefix(s, name+"="); ok {
+				return value
+			}
+		}
+		return ""
+	}
+}
+
+func TestUnsupportedSettingsNameTheirRemedy(t *testing.T) {
+	for setting, remedy := range map[string]string{
+		"DYN_EVENT_PLANE=nats": "set it to zmq", "DYN_ZMQ_BROKER_URL=xsub=a;xpub=b": "unset it", "DYN_ZMQ_BROKER_ENABLED=True": "unset it",
+		"DYN_REQUEST_PLANE=nats": "set it to tcp", "DYN_RESPONSE_PLANE=quic": "set it to tcp", "DYN_TCP_TLS_CERT_PATH=/c": "unset DYN_TCP_TLS_*",
+		"DYN_ROUTER_USE_KV_EVENTS=false": "remove --no-router-kv-events",
+	} {
+		if err := environment(setting).Check(); err == nil || !strings.Contains(err.Error(), remedy) {
+			t.Errorf("%s: %v", setting, err)
+		}
+	}
+	if err := environment("DYN_EVENT_PLANE= ZMQ", "DYN_REQUEST_PLANE=tcp", "DYN_ZMQ_BROKER_ENABLED=0", "DYN_ROUTER_USE_KV_EVENTS=true").Check(); err != nil {
+		t.Error(err)
+	}
+	for settings, want := range map[string]string{
+		"DYN_DISCOVERY_BACKEND=mem": "expected etcd, kubernetes or file", "DYN_DISCOVERY_BACKEND=kubernetes": "POD_NAME and POD_UID",
+		"ETCD_LEASE_TTL=0": "above 0", "ETCD_AUTH_CA=/ca.pem": "PEM text",
+	} {
+		if _, _, err := environment(settings).Backend(nil); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v", settings, err)
+		}
+	}
+}
+
+func TestNamespaces(t *testing.T) {
+	all := []string{"a", "a-0123abcd", "ab", "b"}
+	for settings, want := range map[string][]string{
+		"": all, "DYN_NAMESPACE=dynamo": all, "DYN_NAMESPACE=a": all[:2], "DYN_NAMESPACE=b DYN_NAMESPACE_PREFIX=a": all[:3],
+		"DYN_NAMESPACE_PREFIX=a DYN_NAMESPACE_PREFIX_STRICT=1": all[:2],
+	} {
+		e := environment(strings.Fields(settings)...)
+		if got := slices.DeleteFunc(slices.Clone(all), func(n string) bool { return !e.Serves(n) }); !slices.Equal(got, want) {
+			t.Errorf("%q serves %q, want %q", settings, got, want)
+		}
+	}
+}
+
+func card(component string, worker uint64) *registry.Record {
+	r := &registry.Record{Type: registry.Model, Namespace: "ns", Component: component, Endpoint: "generate", InstanceID: worker}
+	r.Card.Name, r.Card.BlockSize, r.Card.Runtime.FirstRank, r.Card.Runtime.Ranks = "m", 16, 2, 2
+	return r
+}
+
+// rank returns a source and its channel.
+func rank(component string, worker uint64, rank uint32, publisher uint64) []*registry.Record {
+	source := &registry.Record{Type: registry.Source, Topic: "kv-events", Publisher: publisher}
+	source.Scope.Endpoint = registry.EndpointID{Namespace: "ns", Component: component, Name: "generate"}
+	source.Metadata.Worker.ID, source.Metadata.Worker.Rank = worker, rank
+	return []*registry.Record{source, {Type: registry.Channel, Topic: "kv-events", InstanceID: publisher, Transport: registry.Transport{Kind: "Zmq"}}}
+}
+
+func TestSurvey(t *testing.T) {
+	type records = []*registry.Record
+	moved, decode, nats := card("a", 1), card("decode", 2), rank("a", 1, 2, 10)
+	moved.Card.Runtime.EventScope = &registry.EndpointID{Namespace: "ns", Component: "state", Name: "generate"}
+	decode.Card.WorkerType, nats[1].Transport.Kind = "decode", "Nats"
+	for name, c := range map[string]struct {
+		records      records
+		ranks, fault string
+	}{
+		"ranks in and outside the card": {slices.Concat(records{card("a", 1), decode}, rank("a", 1, 1, 10), rank("a", 1, 3, 11), rank("a", 1, 4, 12)), "[1:3:11]", ""},
+		"a source without a card":       {rank("a", 1, 2, 10), "[]", "has no workers"},
+		"sources in another scope":      {slices.Concat(records{moved}, rank("a", 1, 2, 10), rank("state", 1, 2, 11)), "[1:2:11]", ""},
+		"two components in one process": {slices.Concat(records{card("a", 1), card("b", 1)}, rank("a", 1, 2, 10), rank("b", 1, 2, 11)), "[1/ns/b/m:2:11 1:2:10]", ""},
+		"two runs of a rank":            {slices.Concat(records{card("a", 1)}, rank("a", 1, 2, 10), rank("a", 1, 2, 11)), "[]", "two event sources"},
+		"a release before 1.4":          {records{card("a", 1), rank("a", 1, 2, 10)[1]}, "[]", "1.4 or later"},
+		"NATS":                          {append(nats, card("a", 1)), "[]", "DYN_EVENT_PLANE=zmq"},
+		"an indexer without events":     {records{decode, {Type: registry.Endpoint, Endpoint: recordEndpoint}}, "[]", "--no-router-kv-events"},
+	} {
+		s := registry.Snapshot{Records: map[registry.Key]*registry.Record{}}
+		for i, r := range c.records {
+			s.Records[registry.Key{Name: fmt.Sprint(i)}] = r
+		}
+		f := survey(s, environment().Serves)
+		var ranks []string
+		for r := range maps.Values(f.ranks) {
+			ranks = append(ranks, fmt.Sprintf("%s:%d:%d", r.Instance, r.Rank, r.DynamoPublisher))
+		}
+		if slices.Sort(ranks); fmt.Sprint(ranks) != c.ranks || !strings.Contains(f.unsupported, c.fault) || (c.fault == "") != (f.unsupported == "") {
+			t.Errorf("%s: ranks %v, fault %q", name, ranks, f.unsupported)
+		}
+	}
+}
+
+// A front end whose watch lags must not remove what another has just registered.
+func TestUnknownRankIsRemovedOnlyAfterANewerList(t *testing.T) {
+	key, registration := rankKey{instance: "1"}, client.Registration{Instance: "1"}
+	registration.DynamoPublisher = 10
+	with, without, before := &fleet{ranks: map[rankKey]client.Registration{key: registration}}, &fleet{groups: map[string]bool{"a/b": true}}, time.Now().Add(-time.Second)
+	for name, rounds := range map[string][]struct {
+		fleet  *fleet
+		listed time.Time
+	}{
+		"never seen":    {{without, before}, {without, before}, {without, time.Now().Add(time.Hour)}},
+		"no workers":    {{&fleet{}, before}, {&fleet{}, time.Now().Add(time.Hour)}, {without, before}, {without, time.Now().Add(time.Hour)}},
+		"seen and gone": {{without, before}, {with, before}, {without, before}},
+	} {
+		r := registrar{FrontEnd: &FrontEnd{table: registry.NewTable()}, have: with.ranks}
+		for i, round := range rounds {
+			if removed, last := len(r.outdated(round.fleet, round.listed)) > 0, i == len(rounds)-1; removed != last {
+				t.Errorf("%s, round %d: removed is %v", name, i, removed)
+			}
+		}
+	}
+}
+
+func TestOnlyADeadPeerLosesItsRecords(t *testing.T) {
+	ping := map[rune]error{'+': nil, 'r': syscall.ECONNREFUSED, 't': os.ErrDeadlineExceeded, 'e': errors.New("reset")}
+	for pings, want := range map[string]int{"+t+t+": 0, "+tt": 1, "+ee": 1, "rr": 1, "tttt": 0, "+tttttt": 1, "rrrrrr": 1, "+tt+tt": 2} {
+		p, removals := peer{}, 0
+		for _, result := range pings {
+			if p.observe(ping[result]) {
+				p, removals = peer{removed: time.Now()}, removals+1
+			}
+		}
+		if removals != want {
+			t.Errorf("%s: %d removals, want %d", pings, removals, want)
+		}
+	}
+}

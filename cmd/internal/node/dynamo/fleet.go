@@ -1,0 +1,161 @@
+package dynamo
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+	plane "github.com/kvcluster/kvcluster/transport/dynamo"
+)
+
+// indexGroup is a model in a routing group. The routing group is a Dynamo component, as NAMESPACE/COMPONENT.
+type indexGroup struct{ group, model string }
+
+type rankKey struct {
+	instance api.ID
+	rank     uint32
+}
+
+// fleet is what one version of the records says about the served namespaces. It is immutable.
+type fleet struct {
+	version uint64
+	groups  map[string]bool                 // routing groups with a model card
+	models  map[indexGroup]string           // the base model of each model and adapter
+	ranks   map[rankKey]client.Registration // that can be indexed
+	indexed map[indexGroup]uint32           // the block sizes of the groups with such ranks
+	peers   map[string][]registry.Key       // the records of kvcluster's front ends, by address
+	// unsupported describes the first record that keeps a worker from being indexed; "" = none.
+	unsupported string
+}
+
+const eventsRemedy = "kvcluster needs Dynamo 1.4 or later, with KV events on, DYN_EVENT_PLANE=zmq and no DYN_ZMQ_BROKER_* variable"
+
+// recordEndpoint is announced by Dynamo's own indexer for frontends that use no events.
+const recordEndpoint = "kv_indexer_record_routing_decision"
+
+// publisher identifies the sources that belong to a card.
+type publisher struct {
+	scope  registry.EndpointID
+	worker uint64
+}
+
+// survey joins cards, sources and channels into ranks. It is pure.
+func survey(s registry.Snapshot, serves func(namespace string) bool) *fleet {
+	f := &fleet{
+		version: s.Version, groups: map[string]bool{}, models: map[indexGroup]string{},
+		ranks: map[rankKey]client.Registration{}, indexed: map[indexGroup]uint32{}, peers: map[string][]registry.Key{},
+	}
+	var cards, adapters []*registry.Record
+	sources, channels := map[publisher][]*registry.Record{}, map[uint64]*registry.Record{}
+	for key, r := range s.Records {
+		switch {
+		case r.Type == registry.Unreadable:
+			f.fault("the discovery record %.200q is unreadable (%.200s); %s", key.Name, r.Endpoint, eventsRemedy)
+		case r.Type == registry.Source && r.Topic == plane.Topic:
+			p := publisher{r.Scope.Endpoint, r.Metadata.Worker.ID}
+			sources[p] = append(sources[p], r)
+		case r.Type == registry.Channel && r.Topic == plane.Topic:
+			channels[r.InstanceID] = r
+		case !serves(r.Namespace):
+		case r.Type == registry.Endpoint:
+			f.addEndpoint(key, r)
+		case r.Type == registry.Model && r.Adapter != "":
+			adapters = append(adapters, r)
+		case r.Type == registry.Model:
+			cards = append(cards, r)
+		}
+	}
+	slices.SortFunc(cards, func(a, b *registry.Record) int { // so that all front ends choose the same instance names
+		return cmp.Or(cmp.Compare(a.InstanceID, b.InstanceID), cmp.Compare(a.Key(), b.Key()))
+	})
+	baseOf, taken := map[string]string{}, map[uint64]indexGroup{}
+	for _, card := range cards {
+		g := groupOf(card)
+		f.groups[g.group], f.models[g], baseOf[card.Key()] = true, g.model, g.model
+		scope := cmp.Or(card.Card.Runtime.EventScope, &registry.EndpointID{Namespace: card.Namespace, Component: card.Component, Name: card.Endpoint})
+		own := sources[publisher{*scope, card.InstanceID}]
+		if len(own) == 0 {
+			f.noteSilent(card)
+			continue
+		}
+		instance := strconv.FormatUint(card.InstanceID, 10)
+		if first, ok := taken[card.InstanceID]; !ok {
+			taken[card.InstanceID] = g
+		} else if first != g {
+			instance += "/" + g.group + "/" + g.model
+		}
+		f.addRanks(api.ID(instance), card, own, channels)
+	}
+	for _, card := range adapters {
+		if g, base := groupOf(card), baseOf[card.Key()]; base != "" && f.models[g] == "" {
+			f.models[g] = base
+		}
+	}
+	if len(cards) == 0 {
+		f.fault("Dynamo's discovery has no workers; if some are running, give kvcluster their DYN_DISCOVERY_BACKEND, its settings and DYN_NAMESPACE")
+	}
+	return f
+}
+
+func groupOf(card *registry.Record) indexGroup {
+	return indexGroup{card.Namespace + "/" + card.Component, card.Card.Name}
+}
+
+// fault keeps the first text in sort order, so that it does not depend on the order of a map.
+func (f *fleet) fault(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); f.unsupported == "" || text < f.unsupported {
+		f.unsupported = text
+	}
+}
+
+func (f *fleet) addEndpoint(key registry.Key, r *registry.Record) {
+	switch address, path, _ := strings.Cut(r.Transport.TCP, "/"); {
+	case r.Endpoint == recordEndpoint:
+		f.fault("an indexer with --no-router-kv-events serves %.80q, which fails all queries; stop it, and remove that flag from the frontends", r.Namespace+"/"+r.Component)
+	case r.Endpoint == plane.QueryEndpoint && strings.HasPrefix(path, pathPrefix):
+		f.peers[address] = append(f.peers[address], key)
+	}
+}
+
+// noteSilent reports a worker without sources, unless its role needs none.
+func (f *fleet) noteSilent(card *registry.Record) {
+	c := &card.Card
+	if c.WorkerType != "decode" && c.WorkerType != "encode" && (c.Runtime.Publishes == nil || *c.Runtime.Publishes) {
+		f.fault("worker %d of %.80q announces no KV events; %s", card.InstanceID, groupOf(card).group, eventsRemedy)
+	}
+}
+
+func (f *fleet) addRanks(instance api.ID, card *registry.Record, sources []*registry.Record, channels map[uint64]*registry.Record) {
+	g, runtime, perRank := groupOf(card), card.Card.Runtime, map[uint32]int{}
+	for _, s := range sources {
+		perRank[s.Metadata.Worker.Rank]++
+	}
+	for _, s := range sources {
+		rank, channel := s.Metadata.Worker.Rank, channels[s.Publisher]
+		fault := func(text string) { f.fault("worker %s rank %d of %.80q %s", instance, rank, g.group, text) }
+		switch {
+		case runtime.Ranks > 0 && rank-runtime.FirstRank >= runtime.Ranks: // Dynamo does not route to it
+			continue
+		case perRank[rank] > 1:
+			fault("has two event sources, so neither is used; stop the process that should have ended")
+			continue
+		case channel == nil || channel.Transport.Kind != "Zmq":
+			fault("publishes through NATS or a broker, where a node cannot subscribe to single workers; " + eventsRemedy)
+			continue
+		}
+		r := client.Registration{Instance: instance, Model: g.model, Group: g.group, BlockSize: card.Card.BlockSize, Rank: rank}
+		r.Endpoint, r.DynamoPublisher = channel.Transport.Config.Endpoint, s.Publisher
+		if target := s.Metadata.Recovery; target != nil && target.Transport.TCP == "" {
+			fault("is on the NATS request plane, so lost events cannot be recovered; set DYN_REQUEST_PLANE=tcp")
+		} else if target != nil {
+			address, path, _ := strings.Cut(target.Transport.TCP, "/")
+			r.Replay, r.DynamoRecoveryPath = "tcp://"+address, path
+		}
+		f.ranks[rankKey{instance, rank}], f.indexed[g] = r, r.BlockSize
+	}
+}

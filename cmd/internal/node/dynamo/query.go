@@ -1,0 +1,101 @@
+package dynamo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+	plane "github.com/kvcluster/kvcluster/transport/dynamo"
+)
+
+// maxQueryBlocks keeps a query within a node's limit for a request body, even in JSON.
+const maxQueryBlocks = 1 << 18
+
+// query appends the response to a request. After any failure that response has no scores, because an error would
+// fail the user's request.
+func (f *FrontEnd) query(dst []byte, r plane.Request) []byte {
+	began, scores := time.Now(), f.scores.Get().(*plane.Scores)
+	defer f.scores.Put(scores)
+	scores.Reset()
+	if !f.score(scores, r) {
+		f.counts.unscored.Add(1)
+	}
+	f.counts.queries.Add(1)
+	f.counts.micros.Add(uint64(time.Since(began).Microseconds()))
+	return scores.Append(dst)
+}
+
+// score reports whether the index has responded.
+func (f *FrontEnd) score(scores *plane.Scores, r plane.Request) bool {
+	q, err := plane.ParseQuery(r)
+	if err != nil {
+		f.faults.note(faultRequest, "a query is unreadable: %v; kvcluster needs Dynamo 1.4 or later", err)
+		return false
+	}
+	if len(q.Hashes) == 0 {
+		return true
+	}
+	fleet, g := f.fleet.Load(), indexGroup{strings.TrimPrefix(r.Path, pathPrefix), q.Model}
+	g.model = cmp.Or(fleet.models[g], g.model)
+	blockSize := uint64(cmp.Or((*f.blockSizes.Load())[g], fleet.indexed[g]))
+	if blockSize == 0 {
+		f.faults.note(faultQuery, "model %.80q of %.80q is queried, but none of its workers publishes KV events; %s", g.model, g.group, eventsRemedy)
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 2*f.cfg.QueryTimeout)
+	defer cancel()
+	found, err := f.cfg.Queries.QueryRanks(ctx, client.Query{Model: g.model, Group: g.group, Hashes: q.Hashes[:min(len(q.Hashes), maxQueryBlocks)], ExternalApart: true})
+	if err != nil {
+		if !errors.Is(err, client.ErrNotFound) { // the registration is under way, or is a fault of its own
+			f.faults.note(faultQuery, "a query got no scores: %v; check the nodes, or raise --index-timeout", err)
+		}
+		return false
+	}
+	if found.Partial || found.Stale {
+		f.counts.partial.Add(1)
+	}
+	names := f.namesOf(g, found.Table)
+	for i, run := range found.Runs {
+		var external uint64
+		if found.External != nil {
+			external = found.External[i]
+		}
+		blocks := [...]uint32{uint32(run.GPU / blockSize), uint32((run.CPU - run.GPU) / blockSize), uint32((run.Disk - run.CPU - external) / blockSize), uint32(external / blockSize)}
+		if q.DeviceOnly {
+			clear(blocks[1:])
+		}
+		scores.Add(names[run.First:run.End], blocks)
+	}
+	return true
+}
+
+// rankNames holds the encoded names of a table's ranks. A worker that is not Dynamo's has none.
+type rankNames struct {
+	table *api.RankTable
+	names []plane.Rank
+}
+
+func (f *FrontEnd) namesOf(g indexGroup, table *api.RankTable) []plane.Rank {
+	if cached, ok := f.names.Load(g); ok && cached.(*rankNames).table == table {
+		return cached.(*rankNames).names
+	}
+	names := make([]plane.Rank, len(table.Ranks))
+	for i, r := range table.Ranks {
+		if id, ok := catalog.DynamoWorkerID(string(r.Instance)); ok {
+			names[i] = plane.NewRank(id, r.Rank)
+		}
+	}
+	indexed := f.fleet.Load().indexed
+	for other := range f.names.Range { // each rollout brings a new routing group
+		if indexed[other.(indexGroup)] == 0 {
+			f.names.Delete(other)
+		}
+	}
+	f.names.Store(g, &rankNames{table, names})
+	return names
+}

@@ -1,0 +1,156 @@
+package dynamo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+const (
+	// listEvery is how often the registrations are checked while the records do not change.
+	listEvery = 2 * time.Second
+	// unregisterWait limits the wait for the purge that ends an unregistration, which continues regardless.
+	unregisterWait = time.Second
+	// concurrentChanges lets Raft commit several registrations at a time.
+	concurrentChanges = 8
+)
+
+// registrar makes the cluster's registrations equal the fleet. Several front ends do so at once, and each may lag
+// behind the others. It therefore removes a rank only if it has seen the rank's publisher come and go, or if a
+// list of the records that began after it noticed the rank lacks it.
+type registrar struct {
+	*FrontEnd
+	list      *client.WorkerList
+	have      map[rankKey]client.Registration // the Dynamo ranks of the served namespaces in list
+	announced map[uint64]bool                 // publishers that were in a fleet, and are still wanted or registered
+	noticed   map[uint64]time.Time            // when each other registered publisher was first found
+	relisted  time.Time                       // when a list was last requested
+}
+
+func (f *FrontEnd) register(ctx context.Context) {
+	r := &registrar{FrontEnd: f}
+	var done *fleet
+	var next time.Time
+	every(ctx, 2*surveyEvery, func() {
+		s, fleet := f.table.Snapshot(), f.fleet.Load()
+		if s.Err != nil || fleet == done && time.Now().Before(next) {
+			return
+		}
+		listed := s.Listed
+		if s.Version != fleet.version { // the fleet is not from that list
+			listed = time.Time{}
+		}
+		pending, err := r.reconcile(ctx, fleet, listed)
+		if ctx.Err() == nil {
+			f.faults.set(faultRegister, err, "cannot register Dynamo's workers")
+		}
+		done, next = fleet, time.Now().Add(listEvery)
+		if pending && err == nil {
+			next = time.Now().Add(listEvery / 8)
+		}
+	})
+}
+
+// reconcile reports whether a difference was found, which the next round must confirm as gone.
+func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Time) (pending bool, err error) {
+	if err := r.cfg.Control.RequireFeature(ctx, api.FeatureDynamo); err != nil {
+		return true, err
+	}
+	if err := r.refresh(ctx); err != nil {
+		return true, err
+	}
+	outdated := r.outdated(fleet, listed)
+	var changes errgroup.Group
+	changes.SetLimit(concurrentChanges)
+	for _, rank := range outdated {
+		changes.Go(func() error { return r.unregister(ctx, rank) })
+	}
+	_ = changes.Wait() // the next Wait returns the error too
+	for key, rank := range fleet.ranks {
+		_, taken := r.have[key]
+		if _, freed := outdated[key]; taken && !freed {
+			continue
+		}
+		pending = true
+		changes.Go(func() error {
+			// A conflict with another front end is gone by the next round, before it counts as a fault.
+			if err := r.cfg.Control.Post(ctx, "/register", rank, nil); err != nil {
+				return fmt.Errorf("worker %s rank %d: %w", rank.Instance, rank.Rank, err)
+			}
+			return nil
+		})
+	}
+	return pending || len(outdated)+len(r.noticed) > 0, changes.Wait()
+}
+
+func (r *registrar) refresh(ctx context.Context) error {
+	list, err := r.cfg.Control.AllRoutingWorkers(ctx, r.list)
+	if err != nil || list == r.list {
+		return err
+	}
+	r.have = map[rankKey]client.Registration{}
+	sizes := map[indexGroup]uint32{}
+	for _, w := range list.Workers {
+		if namespace, _, _ := strings.Cut(w.Group, "/"); !r.cfg.Serves(namespace) {
+			continue
+		}
+		sizes[indexGroup{w.Group, w.Model}] = w.BlockSize
+		for key, l := range w.Listeners {
+			if rank, err := strconv.ParseUint(key, 10, 32); err == nil && l.DynamoPublisher != 0 {
+				r.have[rankKey{w.Instance, uint32(rank)}] = client.Registration{
+					Instance: w.Instance, Model: w.Model, Group: w.Group, BlockSize: w.BlockSize, Rank: uint32(rank), Registration: l.Registration,
+				}
+			}
+		}
+	}
+	r.list, list.Workers = list, nil // only its tag is needed again
+	r.blockSizes.Store(&sizes)
+	return nil
+}
+
+// outdated returns the registrations that are known to be wrong. listed is when the fleet's list of records began.
+func (r *registrar) outdated(fleet *fleet, listed time.Time) map[rankKey]client.Registration {
+	announced, noticed, outdated := map[uint64]bool{}, map[uint64]time.Time{}, map[rankKey]client.Registration{}
+	for _, rank := range fleet.ranks {
+		announced[rank.DynamoPublisher] = true
+	}
+	relist := false
+	for key, rank := range r.have {
+		id := rank.DynamoPublisher
+		switch since, ok := r.noticed[id]; {
+		case fleet.ranks[key] == rank:
+		case announced[id] || r.announced[id] || ok && listed.After(since) && len(fleet.groups) > 0:
+			announced[id], outdated[key] = true, rank
+		case len(fleet.groups) == 0: // more likely, this front end reads the wrong discovery
+		case ok:
+			noticed[id] = since
+			relist = relist || r.relisted.Before(since) && time.Since(since) > listEvery/2 // usually the watch brings it first
+		default:
+			noticed[id] = time.Now()
+		}
+	}
+	if relist && !listed.Before(r.relisted) {
+		r.relisted = time.Now()
+		r.table.Relist()
+	}
+	r.announced, r.noticed = announced, noticed
+	return outdated
+}
+
+func (r *registrar) unregister(ctx context.Context, rank client.Registration) error {
+	body := map[string]any{"instance_id": rank.Instance, "model_name": rank.Model, "routing_group": rank.Group, "dp_rank": rank.Rank}
+	ctx, cancel := context.WithTimeout(ctx, unregisterWait)
+	defer cancel()
+	if err := r.cfg.Control.Post(ctx, "/unregister", body, nil); err != nil && ctx.Err() == nil && !errors.Is(err, client.ErrNotFound) {
+		return fmt.Errorf("unregister worker %s rank %d: %w", rank.Instance, rank.Rank, err)
+	}
+	return nil
+}

@@ -1,0 +1,266 @@
+package registry
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/watch"
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/rest"
+)
+
+// Dynamo's watchers select by this label alone.
+const discoveryLabel = "nvidia.com/dynamo-discovery-enabled=true"
+
+var (
+	metadataResource = schema.GroupVersionResource{Group: "nvidia.com", Version: "v1alpha1", Resource: "dynamoworkermetadatas"}
+	sliceResource    = schema.GroupVersionResource{Group: "discovery.k8s.io", Version: "v1", Resource: "endpointslices"}
+	podResource      = schema.GroupVersionResource{Version: "v1", Resource: "pods"}
+)
+
+// Pod identifies the pod of this process.
+type Pod struct {
+	Namespace, Name, UID string
+	// Container is set if Dynamo counts the readiness of containers, and not that of pods.
+	Container string
+}
+
+// owner is a DynamoWorkerMetadata resource of one pod. It counts while that pod or container is ready.
+type owner struct{ resource, podUID string }
+
+func resourceName(pod, container string) string {
+	if container == "" || container == "main" {
+		return pod
+	}
+	return pod + "-" + container
+}
+
+// kubernetes keeps the records of each pod in one DynamoWorkerMetadata resource.
+type kubernetes struct {
+	pod       Pod
+	metadata  dynamic.ResourceInterface
+	readiness dynamic.ResourceInterface // EndpointSlices, or pods if containers count
+	applied   []byte                    // the latest announcement
+
+	mu        sync.Mutex          // guards the fields below
+	resources map[string]resource // by name
+	readyIn   map[string][]owner  // by EndpointSlice or pod
+}
+
+type resource struct {
+	podUID  string
+	records map[Key]*Record
+}
+
+// NewKubernetes returns the back end for the namespace of pod.
+func NewKubernetes(cfg *rest.Config, pod Pod) (Backend, error) {
+	client, err := dynamic.NewForConfig(cfg)
+	if err != nil {
+		return nil, err
+	}
+	readiness := sliceResource
+	if pod.Container != "" {
+		readiness = podResource
+	}
+	return &kubernetes{pod: pod, metadata: client.Resource(metadataResource).Namespace(pod.Namespace), readiness: client.Resource(readiness).Namespace(pod.Namespace)}, nil
+}
+
+func (*kubernetes) Close() {}
+
+func (k *kubernetes) Follow(ctx context.Context, t *Table) error {
+	began := time.Now()
+	resources, metadataVersion, err := list(ctx, k.metadata, "", readResource)
+	if err != nil {
+		return fmt.Errorf("list %s: %w", metadataResource.Resource, err)
+	}
+	readyIn, readinessVersion, err := list(ctx, k.readiness, discoveryLabel, readReady)
+	if err != nil {
+		return fmt.Errorf("list the ready pods: %w", err)
+	}
+	k.mu.Lock()
+	k.resources, k.readyIn = resources, readyIn
+	k.mu.Unlock()
+	t.replace(k.join(), began)
+
+	// The end of either watch ends both. Changes are joined in batches, because each join visits all records.
+	ctx, cancel := context.WithCancel(ctx)
+	changed := make(chan struct{}, 1)
+	var watches errgroup.Group
+	watches.Go(func() error {
+		defer cancel()
+		return follow(ctx, k.metadata, "", metadataVersion, readResource, resources, &k.mu, changed)
+	})
+	watches.Go(func() error {
+		defer cancel()
+		return follow(ctx, k.readiness, discoveryLabel, readinessVersion, readReady, readyIn, &k.mu, changed)
+	})
+	for {
+		select {
+		case <-changed:
+			t.replace(k.join(), began)
+			time.Sleep(pollEvery)
+		case <-ctx.Done():
+			return watches.Wait()
+		}
+	}
+}
+
+// join returns the records of the ready pods.
+func (k *kubernetes) join() map[Key]*Record {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	records := map[Key]*Record{}
+	for _, owners := range k.readyIn {
+		for _, o := range owners {
+			if r := k.resources[o.resource]; r.podUID == o.podUID {
+				for key, record := range r.records {
+					records[key] = record
+				}
+			}
+		}
+	}
+	return records
+}
+
+func list[T any](ctx context.Context, api dynamic.ResourceInterface, selector string, read func(*unstructured.Unstructured) T) (objects map[string]T, version string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	objects = map[string]T{}
+	for options := (metav1.ListOptions{LabelSelector: selector, Limit: 500}); ; {
+		page, err := api.List(ctx, options)
+		if err != nil {
+			return nil, "", err
+		}
+		for i := range page.Items {
+			objects[page.Items[i].GetName()] = read(&page.Items[i])
+		}
+		options.Continue = page.GetContinue()
+		if options.Continue == "" {
+			return objects, page.GetResourceVersion(), nil
+		}
+	}
+}
+
+// follow applies a watch to objects, which mu guards.
+func follow[T any](ctx context.Context, api dynamic.ResourceInterface, selector, version string, read func(*unstructured.Unstructured) T,
+	objects map[string]T, mu *sync.Mutex, changed chan<- struct{}) error {
+	w, err := api.Watch(ctx, metav1.ListOptions{LabelSelector: selector, ResourceVersion: version})
+	if err != nil {
+		return fmt.Errorf("watch: %w", err)
+	}
+	defer w.Stop()
+	for event := range w.ResultChan() {
+		u, ok := event.Object.(*unstructured.Unstructured)
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case event.Type == watch.Error:
+			return fmt.Errorf("watch: %w", apierrors.FromObject(event.Object))
+		case !ok || event.Type == watch.Bookmark:
+			continue
+		}
+		object := read(u)
+		mu.Lock()
+		if event.Type == watch.Deleted {
+			delete(objects, u.GetName())
+		} else {
+			objects[u.GetName()] = object
+		}
+		mu.Unlock()
+		select {
+		case changed <- struct{}{}:
+		default:
+		}
+	}
+	return nil
+}
+
+// field returns the value at a path of keys, or the zero value if it is absent or of another type.
+func field[T any](object any, path ...string) T {
+	for _, key := range path {
+		fields, _ := object.(map[string]any)
+		object = fields[key]
+	}
+	value, _ := object.(T)
+	return value
+}
+
+func readResource(u *unstructured.Unstructured) resource {
+	r := resource{records: map[Key]*Record{}}
+	for _, ref := range u.GetOwnerReferences() {
+		if ref.Kind == "Pod" {
+			r.podUID = string(ref.UID)
+		}
+	}
+	for bucket, name := range buckets {
+		for key, value := range field[map[string]any](u.Object, "spec", "data", name) {
+			if matters(bucket, key) {
+				data, _ := json.Marshal(value) // it was decoded from JSON
+				r.records[Key{u.GetName(), bucket, key}] = parse(data)
+			}
+		}
+	}
+	return r
+}
+
+// readReady returns the ready pods of an EndpointSlice, or the ready containers of a pod.
+func readReady(u *unstructured.Unstructured) (ready []owner) {
+	for _, e := range field[[]any](u.Object, "endpoints") {
+		if field[bool](e, "conditions", "ready") {
+			ready = append(ready, owner{field[string](e, "targetRef", "name"), field[string](e, "targetRef", "uid")})
+		}
+	}
+	for _, c := range field[[]any](u.Object, "status", "containerStatuses") {
+		if field[bool](c, "ready") {
+			ready = append(ready, owner{resourceName(u.GetName(), field[string](c, "name")), string(u.GetUID())})
+		}
+	}
+	return ready
+}
+
+type object = map[string]any
+
+// Announce uses server-side apply, which leaves alone the records of a Dynamo process in the same pod.
+func (k *kubernetes) Announce(ctx context.Context, _ *Table, endpoints []*Record) error {
+	name, records, present := resourceName(k.pod.Name, k.pod.Container), object{}, true
+	k.mu.Lock()
+	for _, r := range endpoints {
+		records[r.Key()] = r
+		present = present && k.resources[name].records[Key{name, endpointBucket, r.Key()}] != nil
+	}
+	k.mu.Unlock()
+	body, err := json.Marshal(object{
+		"apiVersion": metadataResource.GroupVersion().String(), "kind": "DynamoWorkerMetadata",
+		"metadata": object{"name": name, "ownerReferences": []object{{"apiVersion": "v1", "kind": "Pod", "name": k.pod.Name, "uid": k.pod.UID}}},
+		"spec":     object{"data": object{buckets[endpointBucket]: records}},
+	})
+	if err != nil || present && bytes.Equal(body, k.applied) {
+		return err
+	}
+	k.applied = nil // a write that fails may still take effect
+	if _, err = k.metadata.Patch(ctx, name, types.ApplyPatchType, body, metav1.PatchOptions{FieldManager: "kvcluster", Force: new(true)}); err == nil {
+		k.applied = body
+	}
+	return err
+}
+
+func (k *kubernetes) Remove(ctx context.Context, key Key) error {
+	body, err := json.Marshal(object{"spec": object{"data": object{buckets[key.Bucket]: object{key.Name: nil}}}})
+	if err == nil {
+		_, err = k.metadata.Patch(ctx, key.Resource, types.MergePatchType, body, metav1.PatchOptions{})
+	}
+	if apierrors.IsNotFound(err) {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,261 @@
+package dynamo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
+	plane "github.com/kvcluster/kvcluster/transport/dynamo"
+	"github.com/kvcluster/kvcluster/transport/engine"
+	"github.com/kvcluster/kvcluster/transport/zmq"
+)
+
+// mockWorker is a worker with one rank, listed in file discovery.
+type mockWorker struct {
+	*mockdynamo.Rank
+	t       *testing.T
+	root    string
+	listing mockdynamo.Listing
+	socket  transport.Publisher
+}
+
+func newWorker(t *testing.T, root, namespace string, who mockdynamo.Identity) *mockWorker {
+	w := &mockWorker{Rank: mockdynamo.NewRank(who, 4), t: t, root: root}
+	network, err := zmq.New(zmq.Config{})
+	must(t, err)
+	w.socket, err = network.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
+	must(t, err)
+	recovery, stop, err := mockdynamo.Serve("127.0.0.1", func(dst []byte, r plane.Request) []byte { return w.Recover(dst, r.Body) })
+	must(t, err)
+	t.Cleanup(func() { stop(); must(t, errors.Join(w.socket.Close(), network.Close())) })
+	w.listing = mockdynamo.Listing{Identity: who, Namespace: namespace, Model: model, BlockSize: 16, Endpoint: w.socket.Endpoint(), Recovery: recovery}
+	must(t, mockdynamo.Write(root, w.listing.Records()))
+	return w
+}
+
+func (w *mockWorker) publish(events ...mockdynamo.Event) {
+	must(w.t, w.socket.SendRaw(w.Record(events...)...))
+}
+
+func (w *mockWorker) unlist() {
+	for key := range w.listing.Records() {
+		must(w.t, os.Remove(mockdynamo.File(w.root, key)))
+	}
+}
+
+// chain returns the local hashes of a prompt. A block's engine hash is its local hash plus 1.
+func chain(prompt uint64, blocks int) (locals []uint64) {
+	for i := range uint64(blocks) {
+		locals = append(locals, 1<<63|prompt<<32|i<<1)
+	}
+	return locals
+}
+
+// blocks returns an event for the blocks [from, to) of a prompt.
+func blocks(kind engine.Kind, tier indexer.Tier, prompt uint64, from, to int) mockdynamo.Event {
+	all := chain(prompt, to)
+	ev := mockdynamo.Event{Kind: kind, Tier: tier, Locals: all[from:]}
+	for _, local := range ev.Locals {
+		ev.Hashes = append(ev.Hashes, local+1)
+	}
+	if from > 0 {
+		ev.HasParent, ev.Parent = true, all[from-1]+1
+	}
+	return ev
+}
+
+func store(prompt uint64, from, to int) mockdynamo.Event {
+	return blocks(engine.Stored, indexer.Device, prompt, from, to)
+}
+
+func device(worker uint64, blocks int) mockdynamo.Scores {
+	return mockdynamo.Scores{{Worker: worker, Tier: "device"}: blocks}
+}
+
+// mockFrontEnd is a front end in this process.
+type mockFrontEnd struct {
+	t        *testing.T
+	listener net.Listener
+	stop     func()
+}
+
+func runFrontEnd(t *testing.T, root, servers string, drain time.Duration) mockFrontEnd {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	f := dynamo.New(dynamo.Config{
+		Name: l.Addr().String(), Address: netip.MustParseAddrPort(l.Addr().String()), Serves: func(namespace string) bool { return namespace != "foreign" },
+		Queries: connect(t, servers), Control: connect(t, servers), QueryTimeout: time.Second, Drain: drain,
+	}, registry.NewFiles(root), slog.New(slog.DiscardHandler))
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { f.Run(ctx, l) })
+	stop := func() { cancel(); running.Wait() }
+	t.Cleanup(stop)
+	return mockFrontEnd{t, l, stop}
+}
+
+func (f mockFrontEnd) target(namespace string) string {
+	return f.listener.Addr().String() + "/kvcluster/" + namespace + "/backend"
+}
+
+func (f mockFrontEnd) await(namespace, model string, prompt uint64, want mockdynamo.Scores) {
+	f.t.Helper()
+	await(f.t, fmt.Sprint("the scores of prompt ", prompt), func() error {
+		if got := ask(f.t, f.target(namespace), model, chain(prompt, 100)); !maps.Equal(got, want) {
+			return fmt.Errorf("got %v, want %v", got, want)
+		}
+		return nil
+	})
+}
+
+func awaitAnnounced(t *testing.T, root string, want ...string) {
+	t.Helper()
+	await(t, "the indexers are announced", func() error {
+		var got []string
+		paths, _ := filepath.Glob(root + "/v1/instances/*kv%5Findexer%5Fquery*")
+		for _, path := range paths {
+			record, _ := os.ReadFile(path)
+			got = append(got, gjson.GetBytes(record, "transport.tcp").Str)
+		}
+		return expect("records", fmt.Sprint(slices.Sorted(slices.Values(got))), fmt.Sprint(slices.Sorted(slices.Values(want))))
+	})
+}
+
+func TestNoLossIsPermanent(t *testing.T) {
+	t.Parallel()
+	root, server := t.TempDir(), startNode(t, 0.2)
+	const id = 1<<63 + 5
+	w := newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: id, Rank: 3, Publisher: 11})
+	w.Record(store(1, 0, 20), blocks(engine.Stored, indexer.Host, 1, 0, 50), blocks(engine.Stored, indexer.Disk, 1, 50, 57), blocks(engine.Stored, indexer.External, 1, 57, 60))
+	f := runFrontEnd(t, root, server, 0)
+	held := func(tier string) mockdynamo.Holder { return mockdynamo.Holder{Worker: id, Rank: 3, Tier: tier} }
+	f.await("dynamo", model, 1, mockdynamo.Scores{held("device"): 20, held("host_pinned"): 30, held("disk"): 7, held("external"): 3})
+
+	for i := range 60 {
+		w.publish(store(2, i, i+1), store(2, 0, i+1)) // a repeated store is no second copy
+	}
+	w.publish(blocks(engine.Removed, indexer.Device, 2, 55, 60))
+	f.await("dynamo", model, 2, mockdynamo.Scores{held("device"): 55})
+
+	dumps := w.Dumps()
+	w.Record(store(3, 0, 1), mockdynamo.Event{Kind: engine.Cleared}, store(3, 0, 9)) // the response begins with the clear
+	f.await("dynamo", model, 3, mockdynamo.Scores{held("device"): 9})
+	f.await("dynamo", model, 1, nil)
+	must(t, expect("dumps for a short gap", w.Dumps(), dumps))
+
+	w.Record(blocks(engine.Removed, indexer.Device, 3, 4, 9), store(4, 0, 1), store(4, 1, 2), store(4, 2, 3), store(4, 3, 4))
+	must(t, w.socket.SendRaw([]byte("kv-events"), []byte("garbage")))
+	f.await("dynamo", model, 3, mockdynamo.Scores{held("device"): 4})
+	f.await("dynamo", model, 4, mockdynamo.Scores{held("device"): 4})
+	must(t, expect("losses", ranks(t, connect(t, server))[0].Stats().Losses, 0))
+}
+
+func TestWorkersComeAndGo(t *testing.T) {
+	t.Parallel()
+	root, server := t.TempDir(), startNode(t, 0)
+	index := connect(t, server)
+	left := newWorker(t, t.TempDir(), "dynamo", mockdynamo.Identity{Worker: 9, Publisher: 9}) // it left while no front end ran
+	must(t, index.Post(t.Context(), "/register", struct {
+		api.Registration
+		ID    int    `json:"instance_id"`
+		Model string `json:"model_name"`
+		Group string `json:"routing_group"`
+		Size  int    `json:"block_size"`
+	}{left.Registration(left.listing.Endpoint, left.listing.Recovery), 9, model, "dynamo/backend", 16}, nil))
+	a, b := runFrontEnd(t, root, server, 0), runFrontEnd(t, root, server, 0)
+	newWorker(t, root, "foreign", mockdynamo.Identity{Worker: 8, Publisher: 8})
+	w := newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11})
+	w.publish(store(1, 0, 5))
+	a.await("dynamo", model, 1, device(1, 5))
+	awaitActive(t, index, 1)
+
+	card := w.listing.Records()["mdc/dynamo/backend/generate/1"]
+	card["model_suffix"], card["card_json"].(map[string]any)["display_name"] = "lora", "adapter"
+	must(t, mockdynamo.Write(root, map[string]map[string]any{"mdc/dynamo/backend/generate/1/lora": card}))
+	b.await("dynamo", "adapter", 1, device(1, 5))
+	b.await("dynamo", "unknown", 1, nil)
+
+	w.unlist() // in Kubernetes, a restarted worker keeps its ID
+	w = newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 12})
+	w.publish(store(1, 0, 2))
+	b.await("dynamo", model, 1, device(1, 2))
+
+	next := newWorker(t, root, "dynamo-0123abcd", mockdynamo.Identity{Worker: 2, Publisher: 21})
+	next.publish(store(1, 0, 7))
+	a.await("dynamo-0123abcd", model, 1, device(2, 7))
+	a.await("dynamo", model, 1, device(1, 2))
+	w.unlist()
+	a.await("dynamo", model, 1, nil)
+	awaitActive(t, index, 1)
+	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"), a.target("dynamo-0123abcd"), b.target("dynamo-0123abcd"))
+}
+
+func TestNoQueryFails(t *testing.T) {
+	t.Parallel()
+	root := t.TempDir()
+	mute, err := net.Listen("tcp", "127.0.0.1:0") // a node that never responds
+	must(t, err)
+	defer mute.Close()
+	newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11})
+	a, b := runFrontEnd(t, root, mute.Addr().String(), 0), runFrontEnd(t, root, mute.Addr().String(), 0)
+	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"))
+	a.await("dynamo", model, 1, nil)
+
+	// The record of a dead front end is removed. Those of Dynamo's own indexers are not ours to remove.
+	gone, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	gone.Close()
+	theirs := gone.Addr().String() + "/2/dynamo/backend/kv_indexer_query"
+	for id, target := range []string{gone.Addr().String() + "/kvcluster/dynamo/backend", theirs} {
+		must(t, mockdynamo.Write(root, map[string]map[string]any{fmt.Sprint("instances/dynamo/backend/kv_indexer_query/", id): {
+			"type": "Endpoint", "namespace": "dynamo", "component": "backend", "endpoint": plane.QueryEndpoint, "instance_id": id, "transport": map[string]any{"tcp": target},
+		}}))
+	}
+	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"), theirs)
+
+	must(t, os.Rename(root+"/v1/instances", root+"/expired"))
+	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"))
+	mute.Close()
+	a.stop()
+	awaitAnnounced(t, root, b.target("dynamo"))
+}
+
+func TestStatusExplainsMissingScores(t *testing.T) {
+	t.Parallel()
+	root, server := t.TempDir(), startNode(t, 0)
+	w := newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11})
+	for key := range w.listing.Records() {
+		if strings.HasPrefix(key, "event_channels") { // as with a broker
+			must(t, os.Remove(mockdynamo.File(root, key)))
+		}
+	}
+	runFrontEnd(t, root, server, 0)
+	index := connect(t, server)
+	await(t, "status names the remedy", func() error {
+		var status api.Status
+		must(t, index.Get(t.Context(), "/status", nil, &status))
+		if !slices.ContainsFunc(status.Problems, func(p api.Problem) bool { return p.Kind == "dynamo" && strings.Contains(p.Text, "DYN_ZMQ_BROKER") }) {
+			return fmt.Errorf("%+v", status.Problems)
+		}
+		return expect("kind of router", status.Routing.Routers[0].Kind, "dynamo")
+	})
+}

@@ -1,0 +1,143 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"strconv"
+	"time"
+
+	"github.com/alecthomas/kong"
+	"k8s.io/client-go/rest"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+type dynamoCmd struct {
+	Server           string        `help:"Comma-separated addresses of index nodes. Default: run a node in this process." short:"s" placeholder:"ADDRESS"`
+	IndexTimeout     time.Duration `help:"Query the next node after this time. After twice this time, respond without scores." default:"250ms"`
+	Drain            time.Duration `help:"Time to keep serving at shutdown, once the records are withdrawn." default:"3s"`
+	MetricsListen    string        `help:"Serve /metrics, /health and /ready at this HTTP address. Default: DYN_SYSTEM_PORT, if set." placeholder:"ADDRESS"`
+	AllowFrontends   []string      `help:"Networks and IP addresses that this process may connect to: Dynamo's frontends and the other front ends. Default: all." placeholder:"CIDR"`
+	NoRouterKVEvents bool          `name:"no-router-kv-events" hidden:""`
+	credentialFlags
+	ownNodeFlags
+}
+
+// Help lists the variables.
+func (dynamoCmd) Help() string {
+	return `Replaces python -m dynamo.router --serve-indexer for frontends with --use-remote-indexer. It finds
+the workers in Dynamo's discovery and registers them with the nodes, which read their events. Run
+two or more with --server, so that requests do not depend on one process.
+
+It reads Dynamo's variables: DYN_DISCOVERY_BACKEND (etcd, kubernetes or file), ETCD_ENDPOINTS,
+ETCD_AUTH_*, DYN_FILE_KV, POD_NAME, POD_NAMESPACE, POD_UID, DYN_NAMESPACE, DYN_NAMESPACE_PREFIX,
+DYN_TCP_RPC_HOST and DYN_TCP_RPC_PORT.
+
+Examples:
+  kvcluster dynamo
+  ETCD_ENDPOINTS=http://10.0.0.9:2379 kvcluster dynamo --server 10.0.0.1,10.0.0.2,10.0.0.3`
+}
+
+// Run serves until interrupted.
+func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
+	env := dynamo.Environment(os.Getenv)
+	cfg, err := c.config(env, line)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
+	}
+	options, err := c.clientOptions(0)
+	if err != nil {
+		return err
+	}
+	backend, where, err := env.Backend(func() (*rest.Config, string, error) { return loadKubeconfig("") })
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
+	}
+	defer backend.Close()
+	l, address, err := env.Listen()
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	host, _ := os.Hostname() // without one, the port still tells front ends apart
+	cfg.Address, cfg.Name = address, net.JoinHostPort(host, strconv.Itoa(int(address.Port())))
+
+	ctx, index := a.ctx, routing.Config{Index: c.Server, IndexToken: options.Token, IndexTLS: options.TLS}
+	if runsOwnNode(line) {
+		var stopNode func() error
+		if ctx, stopNode, err = c.startNode(a, line, &index); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, stopNode()) }()
+	}
+	options = client.Options{Timeout: c.IndexTimeout, Token: index.IndexToken, TLS: index.IndexTLS}
+	if cfg.Queries, err = client.NewWithOptions(index.Index, options); err != nil {
+		return fmt.Errorf("%w: --server: %w", errUsage, err)
+	}
+	defer cfg.Queries.Close()
+	options.Timeout = registerTimeout
+	cfg.Control, _ = client.NewWithOptions(index.Index, options) // the same addresses
+	defer cfg.Control.Close()
+
+	f := dynamo.New(cfg, backend, a.log)
+	if at := c.metricsAddress(env); at != "" {
+		metrics, err := listenTCP("--metrics-listen", at)
+		if err != nil {
+			return err
+		}
+		server := &http.Server{Handler: f.Monitoring(), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
+		defer server.Close()
+		go func() { _ = server.Serve(metrics) }() // returns when closed
+	}
+	a.log.Info("serving Dynamo's frontends", "listen", address.String(), "discovery", where, "index", index.Index, "version", version)
+	f.Run(ctx, l)
+	return nil
+}
+
+func (c *dynamoCmd) config(env dynamo.Environment, line *kong.Context) (dynamo.Config, error) {
+	cfg := dynamo.Config{Version: version, Serves: env.Serves, QueryTimeout: c.IndexTimeout, Drain: c.Drain}
+	switch {
+	case c.NoRouterKVEvents:
+		return cfg, errors.New(dynamo.NoEventsRemedy)
+	case c.IndexTimeout <= 0 || c.Drain < 0:
+		return cfg, errors.New("--index-timeout must be above 0, and --drain must not be negative")
+	}
+	for _, p := range line.Path {
+		if p.Flag != nil && !p.Resolved && p.Flag.Tag.Group == ownNodeGroup && !runsOwnNode(line) {
+			return cfg, fmt.Errorf("--%s configures the node in this process, which runs only without --server or KVCLUSTER_SERVER", p.Flag.Name)
+		}
+	}
+	for _, entry := range c.AllowFrontends {
+		_, notNetwork := netip.ParsePrefix(entry)
+		if _, notIP := netip.ParseAddr(entry); notNetwork != nil && notIP != nil {
+			return cfg, fmt.Errorf("invalid --allow-frontends %q: expected a CIDR network or an IP address", entry)
+		}
+	}
+	allowed, err := router.ParseAllowList(c.AllowFrontends)
+	if len(c.AllowFrontends) > 0 {
+		cfg.MayRespond = func(ip netip.Addr) error {
+			if !allowed.AllowsIP(ip) {
+				return fmt.Errorf("the response address %s is not allowed; add it to --allow-frontends", ip)
+			}
+			return nil
+		}
+	}
+	return cfg, cmp.Or(err, env.Check())
+}
+
+// metricsAddress returns "" for none. Dynamo turns its system port off with a negative number.
+func (c *dynamoCmd) metricsAddress(env dynamo.Environment) string {
+	port := env("DYN_SYSTEM_PORT")
+	if _, err := strconv.ParseUint(port, 10, 16); c.MetricsListen != "" || err != nil {
+		return c.MetricsListen
+	}
+	return net.JoinHostPort(env("DYN_SYSTEM_HOST"), port)
+}

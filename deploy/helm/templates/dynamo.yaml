@@ -1,0 +1,116 @@
+{{- $d := .Values.dynamo | default dict }}
+{{- if $d.enabled }}
+{{- $name := printf "%s-dynamo" (include "kvcluster.name" .) }}
+{{- $labels := include "kvcluster.labels" (list . "dynamo") }}
+{{- $found := merge (dict "nvidia.com/dynamo-discovery-backend" "kubernetes" "nvidia.com/dynamo-discovery-enabled" "true") (fromJson $labels) | toJson }}
+{{- $env := merge (deepCopy ($d.env | default dict)) (dict "DYN_DISCOVERY_BACKEND" "kubernetes" "DYN_TCP_RPC_PORT" 9005 "CONTAINER_NAME" "main") }}
+{{- $kubernetes := eq $env.DYN_DISCOVERY_BACKEND "kubernetes" }}
+{{- $containers := eq ($env.DYN_KUBE_DISCOVERY_MODE | default "") "container" }}
+{{- if $kubernetes }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+rules:
+  - {apiGroups: [nvidia.com], resources: [dynamoworkermetadatas], verbs: [list, watch, create, patch]}
+  {{- if $containers }}
+  - {apiGroups: [""], resources: [pods], verbs: [list, watch]}
+  {{- else }}
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch]}
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
+---
+# Dynamo counts a pod's records while an EndpointSlice with these labels lists it as ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: {{ $found }}
+spec:
+  selector: {{ $labels }}
+  ports:
+    - {name: dynamo-metrics, port: 9090}
+---
+{{- end }}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {{ $labels }}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  replicas: {{ $d.replicas }}
+  strategy: {rollingUpdate: {maxUnavailable: 0}}
+  selector: {matchLabels: {{ $labels }}}
+  template:
+    metadata:
+      labels: {{ ternary $found $labels $containers }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "kvcluster.pod" . | nindent 6 }}
+      {{- include "kvcluster.spread" (list . "dynamo") | nindent 6 }}
+      {{- if $kubernetes }}
+      serviceAccountName: {{ $name }}
+      {{- else }}
+      automountServiceAccountToken: false
+      {{- end }}
+      containers:
+        - name: main
+          {{- include "kvcluster.container" . | nindent 10 }}
+          args:
+            - dynamo
+            - --metrics-listen=:9090
+            {{- include "kvcluster.clientArgs" (list . "register") | replace "\n- --engine-key-file=/etc/kvcluster/engine-key" "" | nindent 12 }}
+            {{- range $d.extraArgs }}
+            - {{ include "kvcluster.text" . | quote }}
+            {{- end }}
+          env:
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+            - {name: DYN_TCP_RPC_HOST, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            {{- range $variable, $value := $env }}
+            - {name: {{ quote $variable }}, value: {{ include "kvcluster.text" $value | quote }}}
+            {{- end }}
+          {{- with $d.envSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
+          ports:
+            - {name: metrics, containerPort: 9090}
+          livenessProbe:
+            httpGet: {path: /health, port: metrics}
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /ready, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources: {{ toJson $d.resources }}
+          volumeMounts:
+            - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
+      volumes:
+        {{- include "kvcluster.clientVolume" (list . "register") | nindent 8 }}
+{{- end }}

@@ -1,0 +1,17 @@
+DYNAMO_TEST = deploy/dynamo.sh $(BIN)
+
+.PHONY: test-dynamo dynamo-record dynamo-stack
+test-dynamo: build dynamo-stack ## kvcluster dynamo with Dynamo's own frontend, mockers and indexer; installs them, etcd and a Kubernetes API server (10 minutes)
+	@$(DYNAMO_TEST) $(DYNAMO_ARGS)
+
+.PHONY: bench-served
+bench-served: build dynamo-stack ## only the rows of bench-peer in which kvcluster dynamo runs beside Dynamo's served indexer
+	$(IN_NAMESPACE) $(BIN) bench peer --only served16,served1 --out bench-out $(DYNAMO) $(PEER_ARGS)
+
+dynamo-record: build dynamo-stack ## record the bytes of Dynamo that make test checks again
+	@$(DYNAMO_TEST) -test.run Recording -record $(abspath transport/dynamo/testdata/recording.json)
+
+# ai-dynamo is installed without its dependencies, one of which downloads from another index. These are what it imports.
+dynamo-stack: dynamo
+	@deploy/venv.sh bin/.dynamo --no-warn-conflicts aiohttp certifi 'kubernetes<33' msgspec prometheus-client pyzmq 'redis<9' tqdm transformers \
+		typing-extensions zstandard uvloop
