@@ -30,7 +30,8 @@ type engine struct {
 	endpoint string // address of the event socket
 	replay   string // address of the replay socket
 	pub      transport.Publisher
-	seq      uint64 // sequence number of the next batch
+	dynamo   *dynamoWorker // nil unless it publishes in Dynamo's format
+	seq      uint64        // sequence number of the next batch
 	// unseen means that the engine has restarted in place and published nothing since. Its ingest node
 	// still waits for the previous run's next sequence number, which the field expected holds.
 	unseen   bool
@@ -84,12 +85,16 @@ func (w *world) newEngine(number int) *engine {
 		published: model.New[string](model.Config{}), window: map[windowBlock]int{},
 	}
 	e.begin(held{})
+	if w.cfg.Dynamo && number == w.cfg.Engines-1 && !e.hybrid() {
+		e.becomeDynamo()
+		w.dynamo.Store(e.dynamo.Rank)
+	}
 	e.open()
 	return e
 }
 
 func (e *engine) open() {
-	pub, err := e.w.net.mem.NewPublisher(transport.PublisherConfig{Endpoint: e.endpoint, ReplayEndpoint: e.replay, FourFrames: true})
+	pub, err := e.w.net.mem.NewPublisher(transport.PublisherConfig{Endpoint: e.endpoint, ReplayEndpoint: e.endpoint + "-replay", FourFrames: true})
 	if err != nil {
 		e.w.fail("engine %s: %v", e.id, err)
 		return
@@ -104,10 +109,14 @@ func (e *engine) check(what string, err error) {
 }
 
 func (e *engine) registration() catalog.Registration {
-	return catalog.Registration{
+	r := catalog.Registration{
 		Instance: e.id, Group: groupKey, BlockSize: blockTokens, Endpoint: e.endpoint, ReplayEndpoint: e.replay,
 		CountCopies: e.countsCopies(),
 	}
+	if e.dynamo != nil {
+		r.DynamoPublisher, r.DynamoRecoveryPath = e.dynamo.Publisher, e.dynamo.Path()
+	}
+	return r
 }
 
 // state returns the blocks that the cluster must credit to the engine.
@@ -148,6 +157,9 @@ func (e *engine) add(ev encode.Event, modelEvent model.Event) {
 	e.pending = append(e.pending, ev)
 	e.published.Apply(e.id, modelEvent)
 	e.begin(e.state())
+	if e.dynamo != nil {
+		e.addDynamo(modelEvent)
+	}
 }
 
 // remove adds a removal of blocks of a prompt to the batch.
@@ -276,12 +288,16 @@ func (e *engine) payload() []byte {
 	if e.w.cfg.Bandwidth > 0 {
 		out = append(out, make([]byte, batchPadding)...)
 	}
+	e.endBatch()
+	e.after = append(e.after, e.last())
+	return out
+}
+
+func (e *engine) endBatch() {
 	e.pending = nil
 	if e.mark != nil && e.mark.state == 0 {
 		e.mark.state, e.mark.sent = e.last(), time.Now()
 	}
-	e.after = append(e.after, e.last())
-	return out
 }
 
 // send publishes the batch.
@@ -289,6 +305,10 @@ func (e *engine) send() {
 	e.w.counts.Batches++
 	if e.w.cfg.Log != nil {
 		e.w.debugf("engine %s publishes %d:%s", e.id, e.seq, e.text())
+	}
+	if e.dynamo != nil {
+		e.check("publish", e.pub.SendRaw(e.recordDynamo()...))
+		return
 	}
 	e.check("publish", e.pub.Publish("", e.seq, e.payload()))
 	e.seq++
@@ -306,6 +326,10 @@ func (e *engine) text() string {
 
 // withhold keeps the batch for replay and does not send it.
 func (e *engine) withhold() {
+	if e.dynamo != nil {
+		e.recordDynamo()
+		return
+	}
 	e.check("record", e.pub.Record("", e.seq, e.payload()))
 	e.seq++
 }
@@ -314,6 +338,11 @@ func (e *engine) withhold() {
 // gap must drop all earlier blocks, because the batch may have removed any of them. A node that starts
 // with a replay credits the earlier blocks until the replay reaches the gap.
 func (e *engine) lose() {
+	if e.dynamo != nil {
+		e.recordDynamo()
+		e.dynamo.Outrun()
+		return
+	}
 	e.payload()
 	e.seq++
 	e.published.Remove(e.id)
@@ -325,6 +354,12 @@ func (e *engine) lose() {
 
 // forget resets the engine to a new run, with no blocks and sequence number 0.
 func (e *engine) forget() {
+	if e.dynamo != nil {
+		e.mark = nil
+		e.clear()
+		e.recordDynamo()
+		return
+	}
 	e.markers, e.mark, e.pending, e.spares = nil, nil, nil, nil
 	e.seq, e.after = 0, nil
 	e.published.Remove(e.id)
@@ -335,7 +370,7 @@ func (e *engine) forget() {
 
 // restartInPlace restarts the engine without closing its sockets.
 func (e *engine) restartInPlace() {
-	if !e.unseen {
+	if !e.unseen && e.dynamo == nil {
 		e.unseen, e.expected = true, e.seq
 	}
 	e.forget()

@@ -156,7 +156,7 @@ func (n *node) start(bootstrap bool) error {
 		Ingest: ingest.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,
 			ProbeAfter: 500 * time.Millisecond, ProbeMax: 2 * time.Second, ReplayTimeout: time.Second, CursorEvery: 200 * time.Millisecond,
-			AdoptTimeout: 3 * time.Second,
+			AdoptTimeout: 3 * time.Second, DynamoCaller: w,
 		},
 		Deadline: deadline, TServe: tServe, LinkTimeout: linkTimeout, Heartbeat: heartbeat, Grace: w.unlessPinned(grace), Settle: w.unlessPinned(settle),
 		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),

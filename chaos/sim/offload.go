@@ -10,7 +10,7 @@ import (
 )
 
 // offloads reports whether the engine has a connector, which announces offloaded blocks by hash alone.
-func (e *engine) offloads() bool { return e.w.cfg.Offload && !e.countsCopies() }
+func (e *engine) offloads() bool { return e.w.cfg.Offload && !e.countsCopies() && e.dynamo == nil }
 
 func (e *engine) tiersByHash() map[uint64]indexer.TierMask {
 	tiers := map[uint64]indexer.TierMask{}

@@ -42,6 +42,13 @@ func (c Config) withEngineKinds() Config {
 	return c
 }
 
+// DynamoWorkers returns a schedule of one of three other families, in which one engine is a Dynamo worker.
+func DynamoWorkers(seed uint64, steps int) (Config, []Step) {
+	cfg, out := [...]func(uint64, int) (Config, []Step){Schedule, Takeovers, Handovers}[seed%3](seed, steps)
+	cfg.Dynamo = !cfg.Holes // a dump omits the parents that holes lack
+	return cfg, out
+}
+
 // Churn returns a schedule that consists mostly of membership changes, restarts and network faults.
 func Churn(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 4))

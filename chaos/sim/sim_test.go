@@ -81,6 +81,8 @@ func TestMoves(t *testing.T)     { schedules(t, Moves, *flagSchedules/6) }
 func TestRebalance(t *testing.T) { schedules(t, Rebalance, *flagSchedules/12) }
 func TestFailovers(t *testing.T) { schedules(t, Takeovers, *flagSchedules/6) }
 
+func TestDynamoWorkers(t *testing.T) { schedules(t, DynamoWorkers, *flagSchedules/6) }
+
 func TestHandovers(t *testing.T) {
 	if total, n := schedules(t, Handovers, *flagSchedules/6); n > 1 && total.Takeovers == 0 {
 		t.Errorf("no stream moved: %+v", total)

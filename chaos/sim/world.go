@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -48,6 +49,8 @@ type Config struct {
 	Offload bool
 	// Hybrid gives the first engine a sliding-window group (hybrid.go).
 	Hybrid bool
+	// Dynamo makes the last engine a Dynamo worker (dynamo.go).
+	Dynamo bool
 	// Relays lets nodes forward link messages. Without them a cut pair stays cut, which reaches more of the repair code.
 	Relays bool
 	// LateLinks opens links to a restarted or joining node seconds after gossip and Raft reach it.
@@ -100,6 +103,7 @@ type world struct {
 	counts      Counts
 	tally       tally
 	latest      processes
+	dynamo      atomic.Pointer[mockdynamo.Rank] // of the engine in Dynamo's format
 
 	mu struct {
 		sync.Mutex
