@@ -12,7 +12,7 @@ import (
 // bootstrap adds a node and bootstraps a cluster on it.
 func (w *world) bootstrap(name string) *node {
 	n := w.add(name)
-	id, err := Found(w.t.Context(), n.p().log, &testGossip{n}, Founding{First: n.member(), ClusterID: "c", Partitions: parts, Replicas: 2})
+	id, err := Found(w.t.Context(), n.p().log, &testGossip{n}, Founding{First: n.member(), ClusterID: "c", Partitions: parts, Replicas: 2, Protocol: w.protocol})
 	if err != nil {
 		w.t.Fatal(err)
 	}

@@ -57,6 +57,8 @@ type Config struct {
 	// Grace is how long a member must be dead before its replicas are rebuilt elsewhere. The default
 	// of 60 s outlasts a restart, and limits the exposure to a second failure.
 	Grace time.Duration
+	// RemoveAfter is how long a member must be dead before the leader removes it. 0 means never.
+	RemoveAfter time.Duration
 	// StartGrace is how long after startup a node assumes that members not yet seen in gossip are
 	// alive. The default of 10 s is slightly longer than joining gossip takes.
 	StartGrace time.Duration

@@ -41,6 +41,7 @@
 //   - A node is admitted only after it has announced its link address. Otherwise an exit during startup
 //     would leave a member that never appears. If an operator stops a node during its first join, the
 //     join is undone (Control.Withdraw), unless the node already holds data that the cluster needs.
+//   - A member that is dead for Config.RemoveAfter is removed, unless no other can replace it (evict.go).
 //   - A node never bootstraps if it has data, was started with join, or sees a node with data in gossip.
 //     Nodes that start together choose the bootstrap node beforehand (docs/decisions/0015).
 //
@@ -53,8 +54,9 @@
 //     that the leader had when the check began. A lagging server may know an older configuration and
 //     would not vote for newer voters. For the same reason, a lagging voter does not count as alive
 //     during a configuration change.
-//   - A voter that is gone is replaced once another server can take its place, and not before. A leaving
-//     voter is demoted before its removal. A removed voter keeps running until it is demoted, because
+//   - A member that is gone or shutting down does not count. Its vote moves to another server, or else the
+//     number of voters falls, but not below three. A leaving voter is demoted before its removal.
+//     A removed voter keeps running until it is demoted, because
 //     the quorum may depend on it. No change leaves the live voters without a quorum.
 //
 // # Leadership

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -20,19 +21,16 @@ const (
 // member is dead or shutting down too.
 var ErrNoSuccessor = errors.New("no other node can take over")
 
-// Drain hands this node's leadership and streams to other nodes. It also waits for resyncs of
-// partitions of which this node has the only in-sync replica, and then until notBefore.
+// Drain hands this node's leadership and streams to other nodes. It waits until the members that keep running have
+// a quorum and a replica of every partition, as far as they can, and then until notBefore.
 func (c *Control) Drain(ctx context.Context, notBefore time.Time) error {
 	for {
 		v := c.View()
 		self, _ := v.Member(c.cfg.Self.Name)
-		streams, partitions := streamsToHandOver(v, self.Name), c.soleReplicas(v)
 		switch {
 		case !c.isMember() || !c.hasSuccessor(v):
 			return ErrNoSuccessor
-		case !v.Supports(state.Protocol8):
-			streams = 0 // they fail over when this process ends
-		case !self.Draining:
+		case v.Supports(state.Protocol8) && !self.Draining:
 			actx, cancel := context.WithTimeout(ctx, drainAttempt)
 			_ = c.propose(actx, state.Command{Drain: &state.Drain{Member: self.Name, Boot: self.Boot}}) // the view shows the outcome
 			cancel()
@@ -40,18 +38,47 @@ func (c *Control) Drain(ctx context.Context, notBefore time.Time) error {
 		if !c.ending.Swap(true) {
 			c.poke()
 		}
-		if streams == 0 && partitions == 0 && !time.Now().Before(notBefore) {
+		needed := c.neededFor(c.View())
+		if needed == "" && !time.Now().Before(notBefore) {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
-			if streams == 0 && partitions == 0 {
+			if needed == "" {
 				return nil
 			}
-			return fmt.Errorf("%d streams are not handed over, and %d partitions have no other in-sync replica: %w", streams, partitions, ctx.Err())
+			return fmt.Errorf("%s: %w", needed, ctx.Err())
 		case <-time.After(drainPoll):
 		}
 	}
+}
+
+// neededFor returns why this draining node should not exit yet, or "".
+func (c *Control) neededFor(v *state.View) string {
+	others, streams := c.successors(v), 0
+	if v.Supports(state.Protocol8) { // otherwise they fail over when this process ends
+		streams = streamsToHandOver(v, c.cfg.Self.Name)
+	}
+	// An older leader moves neither replicas nor votes for a drain.
+	relieved := v.Supports(state.Protocol10) && plan.OutlastsDrain(v, len(others))
+	switch partitions := c.soleReplicas(v, others, relieved); {
+	case streams > 0 || partitions > 0:
+		return fmt.Sprintf("%d streams are not handed over, and %d partitions have no other in-sync replica", streams, partitions)
+	case relieved && !c.othersHaveQuorum(v):
+		return "the members that keep running have no quorum yet"
+	}
+	return ""
+}
+
+// othersHaveQuorum reports whether the other voters that keep running are a quorum.
+func (c *Control) othersHaveQuorum(v *state.View) bool {
+	peers, roles, votes := c.peers(), c.roles(), 0
+	for _, m := range v.Members {
+		if role := roles[m.ServerID]; peers[m.ServerID].Alive && !m.Draining && (role == RoleVoter || role == RoleLeader) {
+			votes++
+		}
+	}
+	return votes >= c.Quorum().Needed
 }
 
 func (c *Control) hasSuccessor(v *state.View) bool {
@@ -70,13 +97,19 @@ func (c *Control) successors(v *state.View) map[string]bool {
 	return out
 }
 
-// soleReplicas counts the partitions that are in sync only here while another owner resyncs them.
-func (c *Control) soleReplicas(v *state.View) (n int) {
-	others := c.successors(v)
+// soleReplicas counts the partitions that are in sync here and on none of others. Unless the leader copies them, it
+// counts only those that one of others resyncs.
+func (c *Control) soleReplicas(v *state.View, others map[string]bool, copied bool) (n int) {
 	for i, owners := range v.Owners {
 		p := uint32(i)
 		resyncs := slices.ContainsFunc(owners, func(o state.Owner) bool { return others[o.Name] && !v.Ready(p, o.Name) })
-		if resyncs && v.Ready(p, c.cfg.Self.Name) && v.ReadyReplicas(p, func(name string) bool { return others[name] }) == 0 {
+		unique := v.Owned(p, c.cfg.Self.Name)
+		for _, o := range owners {
+			if others[o.Name] && v.Ready(p, o.Name) {
+				unique &= o.Except
+			}
+		}
+		if (copied || resyncs) && v.Ready(p, c.cfg.Self.Name) && unique != 0 {
 			n++
 		}
 	}

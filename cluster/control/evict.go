@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
@@ -10,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// The leader removes a dead member without an operator in two cases. Both are ordinary removals:
+// The leader removes a dead member without an operator in three cases. All are ordinary removals:
 // they need a quorum, and the removed process is never admitted again.
 
 // maxPurgeBacklog is how many retired slot IDs a dead member may keep from reuse (rule G2).
@@ -28,7 +29,23 @@ func (c *Control) awaitsReplacement(p gossip.Peer, peers map[string]gossip.Peer)
 	return p.Name != c.cfg.Self.Name && replaces(c.View(), p, peers) && c.incompatible(p) == ""
 }
 
-// evict removes at most one dead member: one that a new node replaces, or that exceeds maxPurgeBacklog.
+// staysAway reports whether a member has been dead for Config.RemoveAfter. Time in which it was only stuck does
+// not count.
+func (c *Control) staysAway(m state.Member, p gossip.Peer) bool {
+	return c.cfg.RemoveAfter > 0 && !p.Alive && min(time.Since(c.tracker.dead[m.Name]), time.Since(p.Since)) >= c.cfg.RemoveAfter
+}
+
+// isIrreplaceable reports whether a member has the last replica of a partition, or a stream that its engine pushes
+// to that member.
+func (c *Control) isIrreplaceable(v *state.View, name string) bool {
+	_, alone := c.soleOwnedPartition(name)
+	return alone || slices.ContainsFunc(v.Catalog.Sources(), func(s catalog.Source) bool {
+		return v.Assignments[s.ID].Node == name && catalog.Binds(s.Endpoint)
+	})
+}
+
+// evict removes at most one dead member: one that a new node replaces, that exceeds maxPurgeBacklog, or that
+// stays away.
 func (c *Control) evict(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	v, replaced := c.View(), map[string]bool{}
 	for _, p := range peers {
@@ -43,6 +60,8 @@ func (c *Control) evict(ctx context.Context, peers map[string]gossip.Peer, healt
 			why = "a node with its name and an empty data directory replaces it"
 		case h == plan.Gone && len(v.ToPurge[m.Name]) >= maxPurgeBacklog && c.mayRemove(m) == nil:
 			why = "it keeps too many slot IDs from being reused"
+		case h == plan.Gone && c.staysAway(m, peers[m.ServerID]) && !c.isIrreplaceable(v, m.Name):
+			why = "it has been dead for " + c.cfg.RemoveAfter.String()
 		default:
 			continue
 		}

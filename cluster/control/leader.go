@@ -100,7 +100,7 @@ func (c *Control) seats(peers map[string]gossip.Peer, health map[string]plan.Hea
 		one.alive = one.self || peers[id].Alive
 		one.removed = !member
 		one.stays = member && m.Phase == state.Active
-		one.fit = one.stays && health[m.Name] != plan.Gone
+		one.fit = one.stays && !m.Draining && health[m.Name] != plan.Gone
 		one.ready = one.alive && one.fit
 		seats = append(seats, one)
 	}

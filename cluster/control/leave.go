@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -70,6 +71,31 @@ func (c *Control) Leave(ctx context.Context, name string, progress func(Progress
 			return fmt.Errorf("%s is still leaving, with %d partitions and %d streams left: %w", name, p.Partitions, p.Sources, ctx.Err())
 		}
 	}
+}
+
+// LeaveAtShutdown makes this node leave, and waits until it is removed. It fails with ErrNoSuccessor as soon as
+// the other members cannot take over, as when all of them shut down.
+func (c *Control) LeaveAtShutdown(ctx context.Context) error {
+	for !c.isRemoved() {
+		v := c.View()
+		switch self, _ := v.Member(c.cfg.Self.Name); {
+		case !c.isMember(): // about to be admitted, or just removed
+		case !c.hasSuccessor(v):
+			return ErrNoSuccessor
+		case self.Phase != state.Leaving:
+			actx, cancel := context.WithTimeout(ctx, drainAttempt)
+			_ = c.BeginLeave(actx, self.Name) // the view shows the outcome
+			cancel()
+		}
+		select {
+		case <-ctx.Done():
+			p := progressOf(v, c.cfg.Self.Name)
+			return fmt.Errorf("%d partitions and %d streams are left: %w", p.Partitions, p.Sources, ctx.Err())
+		case <-c.removed:
+		case <-time.After(c.cfg.Tick):
+		}
+	}
+	return nil
 }
 
 func progressOf(v *state.View, name string) (p Progress) {

@@ -166,7 +166,7 @@ func (w *world) votersUnsettled(l *node, v *state.View, up func(state.Member) bo
 	for _, m := range v.Members {
 		seats = append(seats, seat{zone: m.Zone, fit: up(m)})
 	}
-	want := min(wantedVoters(len(v.Members)), zoneLimit(seats))
+	want := targetVoters(seats, len(v.Members))
 	if voters > want || voters < want && spare > 0 && voters+spare >= want || deadVoters > 0 && spare > 0 {
 		return fmt.Sprintf("%d voters (%d of them dead), %d could vote, %d wanted", voters, deadVoters, spare, want)
 	}

@@ -15,7 +15,7 @@ type seat struct {
 	alive          bool // alive in gossip; checkCaughtUp clears it for a lagging voter
 	removed        bool // not a member; its process is exiting or has exited
 	stays          bool // a member that is not leaving
-	fit            bool // stays and is not plan.Gone, so it may remain a voter
+	fit            bool // stays, is not shutting down and is not plan.Gone, so it may remain a voter
 	ready          bool // alive, fit and caught up, so it may be promoted
 	full           bool // its disk is nearly full; set by checkCaughtUp
 	abstains       bool // it does not stand for election; set by checkCaughtUp
@@ -23,6 +23,22 @@ type seat struct {
 
 // wantedVoters returns the largest odd number that exceeds neither members nor raftlog.MaxVoters, at least 1.
 func wantedVoters(members int) int { return max(1, min(raftlog.MaxVoters, members-1+members%2)) }
+
+// minVoters is the number of voters that absent members do not reduce. A single voter would tolerate no more
+// failures, and the loss of its disk would end the cluster.
+const minVoters = 3
+
+// targetVoters returns the number of voters that the seats should have. staying counts the members that are not
+// leaving, present or absent.
+func targetVoters(seats []seat, staying int) int {
+	fit := 0
+	for _, s := range seats {
+		if s.fit {
+			fit++
+		}
+	}
+	return min(wantedVoters(max(fit, min(staying, minVoters))), zoneLimit(seats))
+}
 
 // zoneLimit returns 3 if the cluster could lose any zone with three voters but not with five, which need a
 // second member in two zones. Otherwise it returns raftlog.MaxVoters. A member without a zone is its own zone.
@@ -49,11 +65,10 @@ func zoneLimit(seats []seat) int {
 // nextVoter returns the next server to promote or demote. It returns neither if the configuration is
 // right or no change would help. Repeated application terminates.
 //
-// staying counts the members that are not leaving, dead or alive, so a dead voter is replaced and not
-// simply dropped. A leaving voter is demoted even without a replacement. No step leaves the live voters
+// A leaving voter is demoted even without a replacement. No step leaves the live voters
 // without a quorum. Such a change could not commit, because it needs a quorum of the new configuration.
 func nextVoter(seats []seat, staying int) (promote, demote *seat) {
-	want, voters := min(wantedVoters(staying), zoneLimit(seats)), 0
+	want, voters := targetVoters(seats, staying), 0
 	var unfit []*seat
 	ready, leaving := 0, false
 	for i := range seats {

@@ -69,6 +69,10 @@ func TestNextVoter(t *testing.T) {
 		{"LVGv", "n3", ""}, // promote the replacement first
 		{"LVGV", "", "n2"}, // then demote the voter that is gone
 		{"LVVVGv", "", "n4"},
+		{"LVVVG", "", "n4"}, // four members need three voters
+		{"LVVGG", "", "n4"},
+		{"LVVgg", "", ""},
+		{"LVGgg", "", ""}, // never fewer than three
 		{"LVVVv", "n4", ""},
 		{"LVG", "", ""}, // no replacement is available
 		{"LV", "", "n1"},

@@ -31,9 +31,11 @@ const (
 // reachability, and RPCs as function calls. A fake fanout on each node reports every job complete
 // shortly after it begins.
 type world struct {
-	t         *testing.T
-	heartbeat time.Duration // Raft's heartbeat timeout; 0 selects the default
-	mu        struct {
+	t           *testing.T
+	heartbeat   time.Duration // Raft's heartbeat timeout; 0 selects the default
+	protocol    int           // the highest version of new nodes and clusters; 0 = none
+	removeAfter time.Duration // Config.RemoveAfter
+	mu          struct {
 		sync.Mutex
 		nodes    map[string]*node     // by name; a node keeps its stores across restarts
 		isolated map[string]bool      // by name: partitioned from all other nodes
@@ -133,7 +135,7 @@ func (w *world) close() {
 // add creates a node with an empty data directory and starts its first process. The name "a.1" puts it in zone a.
 func (w *world) add(name string) *node {
 	n := &node{w: w, name: name, serverID: fmt.Sprintf("id-%s-%d", name, len(w.all())), poke: make(chan struct{}, 1)}
-	n.mu.protocol = 1
+	n.mu.protocol, n.mu.maxProtocol = 1, w.protocol
 	if zone, _, ok := strings.Cut(name, "."); ok {
 		n.mu.zone = zone
 	}
@@ -167,7 +169,7 @@ func (n *node) start() {
 	p.log.Subscribe(n.w.notePlannedEmpty)
 	p.ctl, err = New(Config{
 		Self: n.member(), ClusterID: p.clusterID, Protocol: p.protocol, MaxProtocol: p.maxProtocol, Grace: testGrace, StartGrace: 5 * time.Second,
-		Settle: time.Second, MaxMoves: moveBound, Logger: n.logger(),
+		RemoveAfter: n.w.removeAfter, Settle: time.Second, MaxMoves: moveBound, Logger: n.logger(),
 	}, Deps{Log: p.log, Gossip: gossip, Calls: n, LowSpace: func() bool { return n.p().low }, Weights: n.weights})
 	if err != nil {
 		n.w.t.Fatal(err)

@@ -39,6 +39,7 @@ type Config struct {
 	LinkTimeout time.Duration // silence after which a link session is not current
 	Heartbeat   time.Duration // Raft's heartbeat timeout
 	Grace       time.Duration // how long a member is dead before its replicas are rebuilt
+	RemoveAfter time.Duration // how long it is dead before it is removed; 0 = never
 	Settle      time.Duration // delay of rebalancing after a member joins
 	StuckAfter  time.Duration // how long a member must fail health checks to count as dead
 	WeighEvery  time.Duration // interval between the leader's comparisons of load and placement

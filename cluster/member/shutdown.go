@@ -16,6 +16,20 @@ const (
 	FarewellTimeout = time.Second
 )
 
+// Leave moves this node's partitions and streams to other nodes, and reports whether the node has been removed
+// before ctx ended. The caller should then allow Run time to return control.ErrLeft.
+func (m *Member) Leave(ctx context.Context) bool {
+	if m.entry.CompareAndSwap(outside, ended) {
+		return false
+	}
+	m.log.Info("leaving the cluster before shutting down")
+	if err := m.control.LeaveAtShutdown(ctx); err != nil {
+		m.log.Warn("shutting down before this node has left; see --leave-timeout", "error", err)
+		return false
+	}
+	return true
+}
+
 // drain fails readiness and hands this node's duties over while all its parts still run.
 func (m *Member) drain() {
 	m.draining.Store(true)

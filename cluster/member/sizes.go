@@ -53,7 +53,7 @@ func (s *Sizes) Held(member string) (sum uint64) {
 // Balance returns the fullest member's blocks divided by its weighted share; 1 is even. For an empty
 // index it counts partitions instead. Sizes older than maxAge are refreshed in the background.
 func (m *Member) Balance(maxAge time.Duration) float64 {
-	v, s := m.control.View(), m.Sizes(maxAge)
+	v, s := plan.WithoutVacated(m.control.View(), m.seemsAlive), m.Sizes(maxAge)
 	if s == nil || len(s.held) == 0 {
 		return plan.Balance(v, nil)
 	}

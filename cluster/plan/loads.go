@@ -2,6 +2,7 @@ package plan
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
@@ -113,4 +114,12 @@ func (l *Loads) of(partition uint32, stripes shard.StripeSet) (sum float64) {
 func HeldBalance(v *state.View, held ByStripe) float64 {
 	p := newPlanner(Input{View: v, Loads: NewLoads(len(v.Owners), held, nil, 0)})
 	return p.owners().Balance(p.unitLoads(), allMembers(v))
+}
+
+// WithoutVacated returns a view for Balance and HeldBalance that lacks the absent members without partitions.
+// They can take no share.
+func WithoutVacated(v *state.View, present func(name string) bool) *state.View {
+	p, out := planner{Input: Input{View: v}}, *v
+	out.Members = slices.DeleteFunc(slices.Clone(v.Members), func(m state.Member) bool { return !present(m.Name) && !p.owns(m.Name) })
+	return &out
 }

@@ -21,7 +21,7 @@ func (p *planner) aborts() (out []state.Command) {
 	return out
 }
 
-// shouldAbort reports whether a job has a target that is dead, leaving or removed, or would drop a replica
+// shouldAbort reports whether a job has a target that is dead, draining, leaving or removed, or would drop a replica
 // while it waits for a node for which mayReturnWithBoundSources is true.
 func (p *planner) shouldAbort(j state.Job) bool {
 	if drops(j) {
@@ -33,7 +33,7 @@ func (p *planner) shouldAbort(j state.Job) bool {
 	}
 	return slices.ContainsFunc(j.Moves, func(m state.Move) bool {
 		to, ok := p.View.Member(m.To)
-		return m.To != "" && (!ok || to.Phase != state.Active || p.health(m.To) != Alive)
+		return m.To != "" && (!ok || to.Phase != state.Active || to.Draining || p.health(m.To) != Alive)
 	})
 }
 
@@ -77,7 +77,7 @@ func (p *planner) excuses() (out []state.Command) {
 // Except for striping, each target has its own jobs, so its death does not abort the work for other targets.
 // Moves that drop a replica are in a separate job from those that only add one, because they may be aborted alone.
 func (p *planner) moves() (out []state.Command) {
-	p.noDrops = slices.ContainsFunc(p.View.Members, func(m state.Member) bool { return p.mayReturnWithBoundSources(m.Name) })
+	p.noDrops = slices.ContainsFunc(p.View.Members, func(m state.Member) bool { return p.mayReturnWithBoundSources(m.Name) || p.drains(m) })
 	m := moveList{budget: p.MaxMoves, busy: map[uint32]shard.StripeSet{}, jobs: map[jobKey][]state.Move{}}
 	for _, j := range p.View.Jobs {
 		if !p.shouldAbort(j) { // aborted jobs do not count: their Abort precedes this plan's moves
@@ -88,6 +88,7 @@ func (p *planner) moves() (out []state.Command) {
 		}
 	}
 	p.resyncRestarted(&m)
+	p.copyFromDraining(&m)
 	// Moves that only improve the balance wait until nothing else is in progress, and all moves of a step begin
 	// together. Each step therefore starts from the result of the previous one, which makes planning converge.
 	fixed := p.Hold || p.noDrops || len(p.View.Jobs) > 0 || len(m.jobs) > 0
@@ -154,7 +155,7 @@ func (p *planner) resyncRestarted(l *moveList) {
 	for part, owners := range p.View.Owners {
 		for _, o := range owners {
 			m, ok := p.View.Member(o.Name)
-			if ok && o.Boot != m.Boot && m.Phase == state.Active && p.health(o.Name) == Alive {
+			if ok && o.Boot != m.Boot && m.Phase == state.Active && !m.Draining && p.health(o.Name) == Alive {
 				l.add(state.Move{Partition: uint32(part), To: o.Name, Except: o.Except})
 			}
 		}
@@ -236,7 +237,7 @@ func (p *planner) approach(u unit, wanted []string, l *moveList) {
 		}
 		complete = false
 		restarted := p.View.Owned(part, w) != 0 && !p.View.Ready(part, w) // its own stripes must be resynced first
-		if p.health(w) != Alive || restarted {
+		if to, _ := p.View.Member(w); p.health(w) != Alive || to.Draining || restarted {
 			continue
 		}
 		m := state.Move{Partition: part, To: w, Except: ^u.stripes}
