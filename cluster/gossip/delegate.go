@@ -43,6 +43,9 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		return fmt.Errorf("%w: it calls itself %s", ErrMeta, nodeName(m))
 	}
 	own, cluster := d.g.table.own()
+	if cluster == "" && m.ClusterID != "" { // its members may seek a dead node that had this address
+		return fmt.Errorf("%w: node %q at %s has cluster %s, and this node has joined none", errNotOurs, m.Name, n.Address(), m.ClusterID)
+	}
 	if otherCluster(cluster, m) {
 		d.g.stats.refused.Add(1)
 		return fmt.Errorf("%w: node %q at %s has cluster %s, not %s", errNotOurs, m.Name, n.Address(), m.ClusterID, cluster)

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Stranger is a foreign node: it has this node's label but another cluster ID. One of the two clusters was
-// bootstrapped by mistake, usually because a bootstrap node restarted after losing its data directory.
+// Stranger is a foreign node: it has this node's label but another cluster ID. Either an address was
+// reused, or a node bootstrapped again after losing its data directory.
 type Stranger struct {
 	Meta
 	Last time.Time // time of the latest greeting to or from the node
@@ -21,14 +21,14 @@ const (
 	maxForeignNodes   = 64
 )
 
-// noteForeignNode records a foreign node after a greeting in either direction, and logs a warning if it is new.
+// noteForeignNode records a foreign node after a greeting in either direction, and logs it if it is new.
 // Nodes that are known only through gossip are not recorded, because they may be dead.
 func (g *Gossip) noteForeignNode(m Meta) {
 	if !g.table.recordForeign(m, foreignNodeRounds*g.cfg.Rejoin) {
 		return
 	}
 	_, cluster := g.table.own()
-	g.log.emit(slog.LevelWarn, "foreign "+m.ServerID, "another cluster uses this cluster's name; ignoring its nodes",
+	g.log.emit(slog.LevelInfo, "foreign "+m.ServerID, "another cluster uses this cluster's name; ignoring its nodes",
 		"label", g.cfg.Label, "its_node", m.Name, "its_http", m.HTTP, "its_cluster", m.ClusterID, "cluster", cluster)
 }
 

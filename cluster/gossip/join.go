@@ -29,7 +29,8 @@ func (g *Gossip) Join(ctx context.Context, addrs []string) error {
 	return err
 }
 
-// join returns the number of nodes that it joined. Clock skew is an error if strict, and otherwise a warning.
+// join returns the number of nodes that it joined. Unless strict, it is a retry: clock skew is only a warning, and
+// a node with a cluster skips nodes without one, which choose theirs by their own seeds.
 func (g *Gossip) join(ctx context.Context, addrs []string, strict bool) (int, error) {
 	list, err := g.running()
 	if err != nil {
@@ -46,6 +47,8 @@ func (g *Gossip) join(ctx context.Context, addrs []string, strict bool) (int, er
 			return 0, r.err
 		case r.err != nil:
 			errs = append(errs, r.err)
+		case !strict && r.meta.ClusterID == "" && g.Cluster() != "":
+			errs = append(errs, fault(ErrNobody, "The node %q at %s belongs to no cluster yet.", r.meta.Name, r))
 		default:
 			found = append(found, r)
 		}
@@ -124,6 +127,12 @@ func singleLine(err error) string {
 		return "no reason given"
 	}
 	return strings.Join(strings.Fields(err.Error()), " ")
+}
+
+// Cluster returns this node's cluster ID: that of its Meta, or else of the first node that it joined, or else "".
+func (g *Gossip) Cluster() string {
+	_, cluster := g.table.own()
+	return cluster
 }
 
 // adopt records id as this node's cluster if it has none, so that the node cannot bridge two clusters.

@@ -44,7 +44,7 @@ func (g *Gossip) tryLost(ctx context.Context) {
 	for _, p := range g.table.peers() {
 		if p.Alive {
 			alive[p.Address] = true
-		} else {
+		} else if g.Cluster() != "" { // only a seed may decide this node's cluster
 			lost = append(lost, p.Address)
 		}
 	}

@@ -271,11 +271,14 @@ func (b *clusterBackend) Status() router.NodeStatus {
 		Replicas: min(v.Cluster.Replicas, len(v.Members)), Changes: len(v.Jobs), LogLag: b.m.LogLag(), Grace: b.cfg.Cluster.Grace,
 		Disk: b.diskStatus(), Stalled: b.m.Stalled(),
 	}
-	for _, s := range b.gossip.Strangers() {
-		c.Strangers = append(c.Strangers, fmt.Sprintf("%s (%s) of cluster %s", s.Name, s.HTTP, s.ClusterID))
-	}
 	members := b.m.Control().Members()
 	alive := aliveMembers(members)
+	for _, s := range b.gossip.Strangers() {
+		// Only the namesake of a dead member may have bootstrapped again. Any other node just reuses an address.
+		if _, member := v.Member(s.Name); member && !alive[s.Name] {
+			c.Strangers = append(c.Strangers, fmt.Sprintf("%s (%s) of cluster %s", s.Name, s.HTTP, s.ClusterID))
+		}
+	}
 	for _, m := range members {
 		if m.Role == control.RoleLeader {
 			c.Leader = m.Name

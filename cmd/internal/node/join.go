@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/disk"
@@ -69,7 +70,7 @@ func join(ctx context.Context, seeds []string, g *gossip.Gossip, logger *slog.Lo
 		}
 		return "", err
 	}
-	if id, err = awaitClusterID(ctx, g); err != nil {
+	if id, err = awaitClusterID(ctx, seeds, g); err != nil {
 		return "", fmt.Errorf("no node at %v belongs to a cluster: start one node with `kvcluster serve --data DIR`, then join it", seeds)
 	}
 	return id, nil
@@ -87,29 +88,31 @@ func joinStarting(ctx context.Context, seeds []string, g *gossip.Gossip) error {
 		select {
 		case <-ctx.Done():
 			return err
-		case <-time.After(200 * time.Millisecond):
+		case <-time.After(seedRetry):
 		}
 	}
 }
+
+// seedRetry is the delay between attempts to join a seed that has just started.
+const seedRetry = 200 * time.Millisecond
 
 // seedStartupWait is how long a joining node waits for a seed that has just started: once for it to listen,
 // and once more for it to bootstrap.
 const seedStartupWait = 5 * time.Second
 
-// awaitClusterID waits until a live gossip peer announces a cluster ID, and returns that ID.
-func awaitClusterID(ctx context.Context, g *gossip.Gossip) (string, error) {
+// awaitClusterID returns the ID of the seeds' cluster. It greets them again while they have none.
+func awaitClusterID(ctx context.Context, seeds []string, g *gossip.Gossip) (string, error) {
 	self := g.Meta().ServerID
 	ctx, cancel := context.WithTimeout(ctx, seedStartupWait)
 	defer cancel()
-	changed := g.Watch()
 	for {
-		for _, p := range g.Peers() {
-			if p.Alive && p.ClusterID != "" && p.ServerID != self {
-				return p.ClusterID, nil
-			}
+		id := g.Cluster()
+		if id != "" && slices.ContainsFunc(g.Peers(), func(p gossip.Peer) bool { return p.Alive && p.ClusterID == id && p.ServerID != self }) {
+			return id, nil
 		}
 		select {
-		case <-changed:
+		case <-time.After(seedRetry):
+			_ = g.Join(ctx, seeds) // the next round shows the outcome
 		case <-ctx.Done():
 			return "", ctx.Err()
 		}
