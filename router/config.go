@@ -25,6 +25,11 @@ type Config struct {
 	// Connection timeouts. ReadTimeout covers a whole request, WriteTimeout a response (a dump renews it while
 	// the client reads), and IdleTimeout the time between requests. Defaults 5 s, 30 s, 60 s, 120 s.
 	ReadHeaderTimeout, ReadTimeout, WriteTimeout, IdleTimeout time.Duration
+	// MaxConnections bounds the open connections to Address. At the limit, a new one replaces the one that has been
+	// idle longest, or waits. 0 = unlimited.
+	MaxConnections int
+	// ClusterID is sent in api.ClusterHeader, and requests for another cluster are refused. "" disables both.
+	ClusterID string
 	// MaxConcurrentQueries bounds the queries that run at the same time. Further ones wait up to QueueTimeout
 	// and then get 503. Up to 512 queries that wait for other nodes do not count. Defaults 4 x GOMAXPROCS, 1 s.
 	MaxConcurrentQueries int

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+
+	"github.com/kvcluster/kvcluster/router/internal/connlimit"
 )
 
 // ErrAddressInUse is wrapped by the error of Run and Listen when another process listens on the port.
@@ -51,11 +53,14 @@ func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *s
 	g := &guard{access: cfg.Access, log: logger}
 	g.warnIfExposed(main.Addr())
 	s.handler.Store(g.protectStarting(startingHandler(starting)))
+	s.servers = []*http.Server{s.server(requests, http.HandlerFunc(s.serve))}
+	if cfg.MaxConnections > 0 {
+		main, s.servers[0].ConnState = connlimit.New(main, cfg.MaxConnections, logger), connlimit.Track
+	}
 	if cfg.Access.TLS != nil {
 		main = tls.NewListener(main, cfg.Access.TLS)
 	}
 	listeners := []net.Listener{main}
-	s.servers = []*http.Server{s.server(requests, http.HandlerFunc(s.serve))}
 	if cfg.DebugAddress != "" {
 		debug, err := listen(ctx, cfg.DebugAddress)
 		if err != nil {
@@ -118,7 +123,7 @@ func (r *Router) Serve(ctx context.Context, s *Server) error {
 	recovering, stopRecovery := context.WithCancel(ctx)
 	defer stopRecovery()
 	r.running.Go(func() { r.recoverFromPeers(recovering) })
-	s.handler.Store(http.HandlerFunc(r.serve))
+	s.handler.Store(asCluster(r.cfg.ClusterID, r.serve))
 	r.log.Info("serving HTTP", "address", s.main.String(), "tls", s.cfg.Access.TLS != nil)
 	if r.cfg.OnListen != nil {
 		r.cfg.OnListen(s.main)

@@ -92,6 +92,11 @@ func TestCommandsWithHTTPSAndTokens(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	running, err := (&serverFlags{Server: node, Timeout: time.Minute, credentialFlags: credentialFlags{CAFile: ca, TokenFile: query}}).client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer running.Close()
 	certPEM, keyPEM = selfSigned(t)
 	for path, text := range map[string]string{cert: certPEM, key: keyPEM, ca: certPEM, query: "secret-after-rotation", admin: "", register: "secret with a typo"} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -101,6 +106,7 @@ func TestCommandsWithHTTPSAndTokens(t *testing.T) {
 	eventually(t, "the files are reloaded", func() bool {
 		return strings.Count(log.String(), "reloaded a secret file") == 3 && strings.Contains(log.String(), "cannot reload") && following() == "secret-after-rotation"
 	})
+	eventually(t, "a running client trusts the new certificate", func() bool { return running.Get(t.Context(), "/workers", nil, nil) == nil })
 	ok(t, "workers")
 	ok(t, "workers", "--token-file", inputFile(t, "secret-for-register"))
 	for _, revoked := range []string{"secret-for-query", "secret-for-admin"} {

@@ -63,7 +63,7 @@ func (f *accessFlags) access(files *secrets, ownTokens ...string) (a router.Acce
 		a.Register.Replace(ownTokens)
 	}
 	a.Admin, errs[3] = loadTokenSet(files, "--admin-token-file", f.AdminTokenFile)
-	a.PeerTLS, errs[4] = clientTLS("--peer-ca-file", f.PeerCAFile)
+	a.PeerTLS, _, errs[4] = clientTLS("--peer-ca-file", f.PeerCAFile)
 	var token func() string
 	if token, errs[5] = clientToken("--peer-token-file", f.PeerTokenFile); token != nil {
 		a.PeerToken = token()

@@ -2,6 +2,7 @@ package main
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"sync"
@@ -18,11 +19,11 @@ type credentialFlags struct {
 
 func (f *credentialFlags) clientOptions(timeout time.Duration) (client.Options, error) {
 	token, tokenErr := clientToken("--token-file", f.TokenFile)
-	trust, trustErr := clientTLS("--ca-file", f.CAFile)
+	trust, roots, trustErr := clientTLS("--ca-file", f.CAFile)
 	if err := errors.Join(tokenErr, trustErr); err != nil {
 		return client.Options{}, fmt.Errorf("%w: %w", errUsage, err)
 	}
-	return client.Options{Timeout: timeout, Token: token, TLS: trust}, nil
+	return client.Options{Timeout: timeout, Token: token, TLS: trust, RootCAs: roots}, nil
 }
 
 // clientToken returns a function that follows the first token of a file, or nil without a path.
@@ -61,15 +62,29 @@ func clientToken(flag, path string) (func() string, error) {
 	}, nil
 }
 
-// clientTLS trusts only the certificates of a file. It returns nil without a path.
-func clientTLS(flag, path string) (*tls.Config, error) {
+// clientTLS trusts only the certificates of a file, and roots reads that file again. Both are nil without a path.
+func clientTLS(flag, path string) (cfg *tls.Config, roots func() *x509.CertPool, err error) {
 	if path == "" {
-		return nil, nil
+		return nil, nil, nil
 	}
-	cfg := &tls.Config{}
-	_, err := loadSecret(flag, func(contents [][]byte) (err error) {
-		cfg.RootCAs, err = parseCertificates(contents[0])
+	var pool *x509.CertPool
+	file, err := loadSecret(flag, func(contents [][]byte) error {
+		parsed, err := parseCertificates(contents[0])
+		if err == nil {
+			pool = parsed
+		}
 		return err
 	}, path)
-	return cfg, err
+	if err != nil {
+		return nil, nil, err
+	}
+	var mu sync.Mutex
+	return &tls.Config{RootCAs: pool}, func() *x509.CertPool {
+		mu.Lock()
+		defer mu.Unlock()
+		// As for the token, a change needs two reads, and an error keeps the previous content.
+		_, _ = file.poll()
+		_, _ = file.poll()
+		return pool
+	}, nil
 }

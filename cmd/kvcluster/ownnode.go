@@ -169,6 +169,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 		return nil, nil, cmp.Or(stop(), ctx.Err())
 	}
 	core.Index, core.IndexToken, core.IndexTLS = "http://"+dialable(at), func() string { return token }, nil
+	core.IndexRoots = nil
 	if server := cfg.Router.Access.TLS; server != nil {
 		core.Index, core.IndexTLS = "https://"+dialable(at), trustOnly(server)
 	}

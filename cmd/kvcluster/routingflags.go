@@ -114,7 +114,7 @@ func (f *routingFlags) routingConfig() (routing.Config, error) {
 		return cfg, err
 	}
 	index, err := f.clientOptions(0)
-	cfg.IndexToken, cfg.IndexTLS = index.Token, index.TLS
+	cfg.IndexToken, cfg.IndexTLS, cfg.IndexRoots = index.Token, index.TLS, index.RootCAs
 	return cfg, err
 }
 

@@ -3,7 +3,8 @@
 // A Client holds the addresses of several nodes of one cluster. It uses one node until that
 // node fails, then retries on the next and stays there. The timeout given to New limits each
 // attempt; the context limits the whole call. After a partial or stale response, it also leaves
-// a node that is isolated from the cluster if another node is healthy.
+// a node that is isolated from the cluster if another node is healthy. It leaves a frozen node
+// after three seconds, and skips addresses that belong to another cluster than most.
 //
 // Query, QueryRanks, Workers, RoutingWorkers, Register, Unregister, Drain, Undrain, Routing and Report are typed.
 // Get, Post and Delete reach every other route.
@@ -19,6 +20,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"net"
 	"net/http"
@@ -57,6 +59,7 @@ type Client struct {
 	checking atomic.Bool // an isolation check is running or has just run; see avoidIsolated
 	packing  []packing   // parallel to bases
 	tables   rankTables  // cache of QueryRanks
+	identity identity
 }
 
 // defaultPort is a node's default HTTP port.
@@ -75,6 +78,9 @@ func NewWithOptions(server string, opts Options) (*Client, error) {
 		scheme, t.TLSClientConfig = "https://", opts.TLS.Clone()
 	}
 	c := &Client{http: &http.Client{Timeout: opts.Timeout, Transport: t}, token: opts.Token}
+	if opts.TLS != nil && opts.RootCAs != nil {
+		c.http.Transport = newTrusting(t, opts.RootCAs)
+	}
 	for _, s := range strings.Split(server, ",") {
 		s = strings.TrimSpace(s)
 		plain := !strings.Contains(s, "://")
@@ -91,6 +97,7 @@ func NewWithOptions(server string, opts Options) (*Client, error) {
 		c.bases = append(c.bases, strings.TrimRight(u.String(), "/"))
 	}
 	c.packing = make([]packing, len(c.bases))
+	c.identity.init(c.bases, cmp.Or(opts.Logger, slog.Default()))
 	return c, nil
 }
 
@@ -146,6 +153,7 @@ type call struct {
 	contentType          string // "" = JSON
 	query                *Query // replaces body
 	header               http.Header
+	cluster              []string // api.ClusterHeader; nil = none
 	// readOnly calls are also retried after a 5xx status or a truncated response.
 	readOnly bool
 }
@@ -175,7 +183,7 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 	first, n := c.at.Load(), uint32(len(c.bases))
 	for i := range n {
 		at := (first + i) % n
-		err := c.attempt(ctx, at, r, out)
+		err := c.attemptInCluster(ctx, at, r, out)
 		if err != nil && ctx.Err() != nil {
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) { // a stalled node must not use up the next deadline too
 				c.at.CompareAndSwap(at, (at+1)%n)
@@ -198,6 +206,9 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 		return err
 	}
 	maps.Copy(req.Header, r.header)
+	if r.cluster != nil {
+		req.Header[api.ClusterHeader] = r.cluster
+	}
 	if r.body != nil {
 		req.Header.Set("Content-Type", cmp.Or(r.contentType, "application/json"))
 	}
@@ -212,6 +223,7 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 		return noServer(base, errors.Unwrap(err), c.http.Timeout)
 	}
 	defer resp.Body.Close()
+	c.identity.observe(at, resp.Header.Get(api.ClusterHeader))
 	c.avoidIsolated(at, resp.Header)
 	if r.query != nil {
 		c.packing[at].observe(resp.Header)

@@ -2,6 +2,8 @@ package client
 
 import (
 	"crypto/tls"
+	"crypto/x509"
+	"log/slog"
 	"time"
 )
 
@@ -13,6 +15,11 @@ type Options struct {
 	Token func() string
 	// TLS configures HTTPS. If it is set, an address without a scheme defaults to HTTPS.
 	TLS *tls.Config
+	// RootCAs replaces TLS.RootCAs, so that renewed certificates are followed. It is called at most once a second,
+	// and never concurrently. A nil result keeps the previous roots. It needs TLS.
+	RootCAs func() *x509.CertPool
+	// Logger receives warnings of addresses that belong to another cluster; nil = slog.Default().
+	Logger *slog.Logger
 }
 
 // New is NewWithOptions with only a timeout.

@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"math"
 	"syscall"
-
-	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
 const (
@@ -19,8 +17,8 @@ const (
 	ampleStreams = 2000
 )
 
-// reserveDescriptors fits the engine sockets into the limit on open files, which Go has raised to the hard limit.
-func reserveDescriptors(cfg *zmq.Config, logger *slog.Logger) error {
+// reserveDescriptors fits the engine sockets and HTTP connections into the limit on open files, which Go has raised to the hard limit.
+func reserveDescriptors(cfg *Config, logger *slog.Logger) error {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		return fmt.Errorf("read the limit on open files: %w", err)
@@ -28,14 +26,16 @@ func reserveDescriptors(cfg *zmq.Config, logger *slog.Logger) error {
 	return divideDescriptors(limit.Cur, cfg, logger)
 }
 
-func divideDescriptors(limit uint64, cfg *zmq.Config, logger *slog.Logger) error {
+func divideDescriptors(limit uint64, cfg *Config, logger *slog.Logger) error {
 	const remedy = "raise it with ulimit -n 65536 or LimitNOFILE=65536"
 	if least := uint64(minReserved + minSockets); limit < least {
 		return fmt.Errorf("the limit on open files is %d, but a node needs at least %d; %s", limit, least, remedy)
 	}
-	cfg.MaxSockets = int(min(limit-max(minReserved, limit/4), math.MaxUint16))
-	cfg.ReplaySockets = cfg.MaxSockets / 8
-	if streams := cfg.MaxSockets - cfg.ReplaySockets; streams < ampleStreams {
+	sockets := min(limit-max(minReserved, limit/4), math.MaxUint16)
+	cfg.ZMQ.MaxSockets, cfg.ZMQ.ReplaySockets = int(sockets), int(sockets/8)
+	reserved := int(min(limit-sockets, math.MaxInt32))
+	cfg.Router.MaxConnections = reserved - max(minReserved/2, reserved/8) // the rest is for files and other nodes
+	if streams := cfg.ZMQ.MaxSockets - cfg.ZMQ.ReplaySockets; streams < ampleStreams {
 		logger.Warn("the limit on open files restricts the streams that this node can ingest; "+remedy, "limit", limit, "streams", streams)
 	}
 	return nil

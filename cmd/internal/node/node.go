@@ -26,7 +26,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	if err := cfg.Validate(); err != nil {
 		return err
 	}
-	if err := reserveDescriptors(&cfg.ZMQ, logger); err != nil {
+	if err := reserveDescriptors(&cfg, logger); err != nil {
 		return err
 	}
 	closing := func(what string, close func() error) {

@@ -3,6 +3,7 @@ package routing
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"hash/maphash"
 	"log/slog"
 	"net"
@@ -30,17 +31,18 @@ import (
 
 // Config configures a Core. Every duration must be positive.
 type Config struct {
-	Name, Version   string          // in reports; Name defaults to the host name and listen port
-	Index           string          // comma-separated node addresses
-	IndexToken      func() string   // bearer token for the nodes; nil = none
-	IndexTLS        *tls.Config     // for HTTPS to the nodes; may be nil
-	Group           string          // routing group
-	EngineKey       string          // API key for model lists and probes; "" = none
-	Static          StaticEngines   // engines that are served even without the index; nil = none
-	Tokenizers      []*url.URL      // servers that tokenize instead of the engines
-	Peers           []peers.Address // monitoring addresses of the replicas
-	SessionHeader   string          // names a conversation, for requests without scores; "" = none
-	IndexTimeout    time.Duration   // per node; a query tries for at most twice as long
+	Name, Version   string                // in reports; Name defaults to the host name and listen port
+	Index           string                // comma-separated node addresses
+	IndexToken      func() string         // bearer token for the nodes; nil = none
+	IndexTLS        *tls.Config           // for HTTPS to the nodes; may be nil
+	IndexRoots      func() *x509.CertPool // see client.Options.RootCAs
+	Group           string                // routing group
+	EngineKey       string                // API key for model lists and probes; "" = none
+	Static          StaticEngines         // engines that are served even without the index; nil = none
+	Tokenizers      []*url.URL            // servers that tokenize instead of the engines
+	Peers           []peers.Address       // monitoring addresses of the replicas
+	SessionHeader   string                // names a conversation, for requests without scores; "" = none
+	IndexTimeout    time.Duration         // per node; a query tries for at most twice as long
 	TokenizeTimeout time.Duration
 	Refresh         time.Duration // between two reads of the worker list
 	ProbeInterval   time.Duration // between two health probes of a silent engine with requests in flight
@@ -114,7 +116,7 @@ func New(cfg Config, log *slog.Logger) (_ *Core, err error) {
 	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1)}
 	c.watcher.nextSweep.Store(new(make(chan struct{})))
 	for to, timeout := range map[**client.Client]time.Duration{&c.index: cfg.IndexTimeout, &c.watcher.registry: listTimeout, &c.reports: reportTimeout} {
-		*to, err = client.NewWithOptions(cfg.Index, client.Options{Timeout: timeout, Token: cfg.IndexToken, TLS: cfg.IndexTLS})
+		*to, err = client.NewWithOptions(cfg.Index, client.Options{Timeout: timeout, Token: cfg.IndexToken, TLS: cfg.IndexTLS, RootCAs: cfg.IndexRoots, Logger: log})
 		if err != nil {
 			return nil, err
 		}

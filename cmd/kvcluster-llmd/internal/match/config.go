@@ -61,16 +61,29 @@ func (c Config) validate() error {
 func (c Config) connect(token func() string) (*client.Client, error) {
 	options := client.Options{Token: token}
 	if c.CAFile != "" {
-		certificates, err := os.ReadFile(c.CAFile)
+		roots, err := readRoots(c.CAFile)
 		if err != nil {
-			return nil, fmt.Errorf("caFile: %w", err)
+			return nil, err
 		}
-		options.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
-		if !options.TLS.RootCAs.AppendCertsFromPEM(certificates) {
-			return nil, fmt.Errorf("caFile %q has no certificate: expected PEM", c.CAFile)
+		options.TLS = &tls.Config{RootCAs: roots}
+		options.RootCAs = func() *x509.CertPool {
+			roots, _ := readRoots(c.CAFile) // after an error the previous ones stay
+			return roots
 		}
 	}
 	return client.NewWithOptions(c.Server, options)
+}
+
+func readRoots(path string) (*x509.CertPool, error) {
+	certificates, err := os.ReadFile(path)
+	if err != nil {
+		return nil, fmt.Errorf("caFile: %w", err)
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(certificates) {
+		return nil, fmt.Errorf("caFile %q has no certificate: expected PEM", path)
+	}
+	return roots, nil
 }
 
 // bearerToken is the token syntax of RFC 6750.

@@ -1,0 +1,73 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+)
+
+// frozenAfter is how long a node may leave a health check unanswered while another node answers.
+const frozenAfter = 2 * time.Second
+
+var errFrozen = errors.New("it does not respond to a health check, and another node does")
+
+// attemptUnlessFrozen ends an attempt early if its node is frozen. A short timeout would not do, because a healthy
+// node may take long for a dump or a commit.
+func (c *Client) attemptUnlessFrozen(ctx context.Context, at uint32, r call, out any) error {
+	deadline, bounded := ctx.Deadline()
+	if bounded && time.Until(deadline) <= frozenAfter || c.http.Timeout > 0 && c.http.Timeout <= frozenAfter {
+		return c.attempt(ctx, at, r, out)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer time.AfterFunc(checkEvery, func() {
+		for !c.isFrozen(ctx, at) {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(checkEvery):
+			}
+		}
+		cancel(errFrozen)
+	}).Stop()
+	err := c.attempt(ctx, at, r, out)
+	if errors.Is(err, ErrNoServer) && errors.Is(context.Cause(ctx), errFrozen) {
+		return fmt.Errorf("%w at %s: %w", ErrNoServer, c.bases[at], errFrozen)
+	}
+	return err
+}
+
+// isFrozen reports whether a health check of a node times out, while another node responds. A node that refuses
+// connections is not frozen: it may be finishing its requests before it exits.
+func (c *Client) isFrozen(ctx context.Context, at uint32) bool {
+	ctx, cancel := context.WithTimeout(ctx, frozenAfter)
+	defer cancel()
+	other := false
+	for probes, n := c.probeAll(ctx), len(c.bases); n > 0; n-- {
+		p := <-probes
+		if p.at == at && ctx.Err() == nil {
+			return false
+		}
+		other = other || p.at != at && p.responded
+	}
+	return other
+}
+
+type probe struct {
+	at        uint32
+	responded bool
+}
+
+// probeAll requests the health of every node at once, and sends one result for each. Any status is a response.
+func (c *Client) probeAll(ctx context.Context) <-chan probe {
+	results := make(chan probe, len(c.bases))
+	for at := range uint32(len(c.bases)) {
+		go func() {
+			err := c.once(ctx, at, call{method: http.MethodGet, path: "/health"}, nil)
+			results <- probe{at, !errors.Is(err, ErrNoServer)}
+		}()
+	}
+	return results
+}
