@@ -43,7 +43,7 @@ func startControlPlane(t *testing.T, names ...string) *controlPlane {
 	t.Cleanup(c.printLogs)
 	c.makeCertificate(names)
 	cert, key := c.write("tls.crt", c.cert), c.write("tls.key", c.key)
-	c.admin = c.kubeconfig("admin", c.token)
+	c.admin = c.kubeconfig("admin", "default", c.token)
 	c.spawn("etcd", nil, "etcd", "--data-dir", c.dir+"/etcd", "--listen-client-urls", "http://127.0.0.1:2379",
 		"--advertise-client-urls", "http://127.0.0.1:2379", "--listen-peer-urls", "http://127.0.0.1:2380")
 	c.spawn("apiserver", nil, "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
@@ -89,9 +89,9 @@ func (c *controlPlane) write(name string, data []byte) string {
 	return path
 }
 
-func (c *controlPlane) kubeconfig(name, token string) string {
-	return c.write(name+".kubeconfig", fmt.Appendf(nil, `{"current-context":"c","contexts":[{"name":"c","context":{"cluster":"c","user":"u"}}],
-"clusters":[{"name":"c","cluster":{"server":%q,"certificate-authority":%q}}],"users":[{"name":"u","user":{"token":%q}}]}`, apiServer, c.dir+"/tls.crt", token))
+func (c *controlPlane) kubeconfig(name, namespace, token string) string {
+	return c.write(name+".kubeconfig", fmt.Appendf(nil, `{"current-context":"c","contexts":[{"name":"c","context":{"cluster":"c","user":"u","namespace":%q}}],
+"clusters":[{"name":"c","cluster":{"server":%q,"certificate-authority":%q}}],"users":[{"name":"u","user":{"token":%q}}]}`, namespace, apiServer, c.dir+"/tls.crt", token))
 }
 
 // process is a child that ends with the test.

@@ -157,7 +157,7 @@ func (k *fakeKubelet) start(pod podObject) {
 		args = append(args, strings.NewReplacer(replacements...).Replace(arg))
 	}
 	if account := p.Spec.ServiceAccountName; account != "" {
-		args = append(args, "--kubeconfig", k.kubeconfig(account, k.serviceAccountToken(p.Metadata.Namespace, account)))
+		env = append(env, "KUBECONFIG="+k.kubeconfig(name, p.Metadata.Namespace, k.serviceAccountToken(p.Metadata.Namespace, account)))
 	}
 	p.process = k.spawn(name, env, k.binary, args...)
 	k.running[name] = p

@@ -201,12 +201,7 @@ func (k *fakeKubelet) testDefaults() {
 
 	first := k.running["a-kvcluster-0"]
 	k.install("a", "plain", "--set", "nodes=3")
-	k.await("the fourth node has stopped and is removed", func() error {
-		if k.running["a-kvcluster-3"] != nil {
-			return errors.New("it still runs")
-		}
-		return k.exec("a-kvcluster-0", new(any), "remove", "a-kvcluster-3")
-	})
+	k.await("the fourth node has stopped", func() error { return expect(k.running["a-kvcluster-3"] == nil, "it still runs") })
 	k.awaitMembers("a-kvcluster", 3)
 	k.check(expect(k.running["a-kvcluster-0"] == first, "scaling from 4 to 3 nodes restarted a pod"))
 	k.uninstall("a")

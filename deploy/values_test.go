@@ -19,6 +19,8 @@ func TestChartValues(t *testing.T) {
 		{image + "discovery: {selector: a=b, namespaces: [20261228], defaults: {model: 20261228}}", "--default=model=20261228", "e+07"},
 		{image + "proxy: {enabled: true, extraArgs: [--body-memory, 100000000]}", `- "100000000"`, "e+08"},
 		{image + "proxy: {enable: true}", "enable", "StatefulSet"},
+		{image + "extraArgs: [--leave-timeout=10m]", "terminationGracePeriodSeconds: 650", "Error"},
+		{image + "leaveOnScaleDown: false", "terminationGracePeriodSeconds: 45", "kind: Role"},
 		{image + "storage: {class: fast}", "class", "StatefulSet"},
 		{image + proxy, "key: report-token", "key: register-token"},
 		{image + "inferencePool: {matchLabels: {a: b}}", "key: report-token", "Error"},

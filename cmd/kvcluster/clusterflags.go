@@ -31,8 +31,13 @@ type clusterFlags struct {
 	StaleReads    string        `help:"Action when this node cannot confirm that its shard map is current: mark the response stale, or refuse with HTTP 503." enum:"mark,refuse" default:"mark" group:"cluster"`
 	Detection     time.Duration `help:"Typical time to detect an unresponsive node and start failover. A process exit is detected immediately. Keep it above the longest expected pause, and equal on all nodes." default:"1.7s" group:"cluster"`
 	Grace         time.Duration `help:"Delay before a dead node's replicas are rebuilt on other nodes." default:"60s" group:"cluster"`
-	DrainTimeout  time.Duration `help:"Longest wait at shutdown for other nodes to take over this node's streams; 0 = exit without a handover." default:"15s" group:"cluster"`
+	RemoveAfter   time.Duration `help:"Delay before a dead node is removed from the cluster, and no less than --grace; 0 = never. Keep it equal on all nodes." default:"1h" group:"cluster"`
+	DrainTimeout  time.Duration `help:"Longest wait at shutdown for other nodes to take over this node's streams, and its vote and last replicas; 0 = exit without a handover." default:"15s" group:"cluster"`
 	DrainDelay    time.Duration `help:"Shortest time that this node keeps serving after /ready fails at shutdown or leave. Set it above the clients' readiness polling interval, and equal on all nodes." default:"2s" group:"cluster"`
+
+	LeaveOnShutdown bool          `help:"Leave the cluster at shutdown, as kvcluster leave does. For nodes that do not return." group:"cluster"`
+	StatefulSet     string        `help:"Kubernetes StatefulSet of this pod, whose name must be --name. The node leaves at shutdown if the set was scaled below it. It needs permission to get statefulsets/scale." placeholder:"NAME" group:"cluster"`
+	LeaveTimeout    time.Duration `help:"Longest wait at shutdown for a leave. The drain follows if it is incomplete." default:"5m" group:"cluster"`
 
 	CopyRate      string        `help:"Limit outgoing replica resync traffic, in bytes per second (for example 200M). Default: unlimited." default:"" group:"cluster"`
 	SnapshotEvery time.Duration `help:"Longest interval between index snapshots, which preserve blocks across a full restart. Fast streams shorten it; 0 = only at shutdown and on request." default:"5m" group:"cluster"`
@@ -58,7 +63,7 @@ func (f *clusterFlags) apply(cfg *node.Config, join string) error {
 		Data: f.Data, Label: f.Cluster, Host: f.Host, Advertise: f.Advertise, Gossip: f.Gossip, Raft: f.Raft, Link: f.Link, MaxProtocol: f.MaxProtocol,
 		Zone: f.Zone, Weight: f.Weight, Replicas: f.Replicas, RefuseStale: f.StaleReads == "refuse", QueryDeadline: f.QueryDeadline, Grace: f.Grace,
 		Seeds: seeds, Founders: join == "" && len(seeds) > 0, SnapshotEvery: f.SnapshotEvery, Detection: f.Detection, StripeFrom: f.StripeFrom,
-		DrainTimeout: f.DrainTimeout, DrainDelay: f.DrainDelay,
+		DrainTimeout: f.DrainTimeout, DrainDelay: f.DrainDelay, RemoveAfter: f.RemoveAfter, LeaveOnShutdown: f.LeaveOnShutdown, LeaveTimeout: f.LeaveTimeout,
 	}
 	rate, err := parseSize(f.CopyRate)
 	if err != nil {

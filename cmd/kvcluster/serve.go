@@ -125,6 +125,9 @@ func (c *serveCmd) securedConfig(join string, files *secrets, log *slog.Logger, 
 	if err == nil && cfg.Cluster != nil {
 		cfg.Cluster.Keys, err = c.loadKeys(files, log)
 	}
+	if err == nil && cfg.Cluster != nil {
+		cfg.Cluster.ScaledAway, err = c.scaledAway(cfg.Name, log)
+	}
 	return cfg, cmp.Or(err, cfg.Router.Validate())
 }
 

@@ -9,6 +9,9 @@ imagePullSecrets: []
 # Tolerating a node failure requires at least three nodes.
 # Each has a persistent volume. A disruption budget allows one eviction at a time.
 nodes: 3
+# Pods that are scaled away leave the cluster. For that, they may read their StatefulSet's scale.
+# With false they get no API token, and stay dead members until --remove-after.
+leaveOnScaleDown: true
 # Replicas of each partition at bootstrap.
 replicas: 2
 # Index memory limit. Keep the container's limit at about twice this.

@@ -14,6 +14,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -90,6 +91,12 @@ type ClusterConfig struct {
 	SnapshotEvery            time.Duration // 0 = only at shutdown and on request
 	Detection                time.Duration // typical time to detect a dead node; 0 = the default of package gossip
 	DrainTimeout, DrainDelay time.Duration // see member.Config
+	RemoveAfter              time.Duration // how long a dead node stays a member; 0 = forever
+	// At shutdown the node leaves the cluster, within LeaveTimeout, if LeaveOnShutdown is set or ScaledAway, which
+	// may be nil, returns true.
+	LeaveOnShutdown bool
+	ScaledAway      func(context.Context) bool
+	LeaveTimeout    time.Duration
 	// Keys authenticate and encrypt all traffic between nodes; nil = none.
 	Keys *keyring.Keyring
 	// MaxProtocol caps the protocol version that this node announces; 0 = member.MaxProtocol.
@@ -144,6 +151,12 @@ func (c *ClusterConfig) validate() error {
 	}
 	if p := c.MaxProtocol; p != 0 && (p < member.Protocol || p > member.MaxProtocol) {
 		errs = append(errs, fmt.Errorf("invalid --max-protocol %d: this release supports %d to %d", p, member.Protocol, member.MaxProtocol))
+	}
+	if c.RemoveAfter < 0 {
+		errs = append(errs, fmt.Errorf("--remove-after is %v, must be positive, or 0 for never", c.RemoveAfter))
+	}
+	if c.LeaveTimeout < 0 || c.LeaveTimeout == 0 && c.LeaveOnShutdown {
+		errs = append(errs, fmt.Errorf("--leave-timeout is %v, must be above 0", c.LeaveTimeout))
 	}
 	if c.Grace < 0 {
 		errs = append(errs, fmt.Errorf("grace period is %v", c.Grace))

@@ -151,7 +151,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	m, err := member.New(member.Config{
 		Self: self, ClusterID: id, Found: bootstrap, Partitions: cfg.Partitions, Replicas: c.Replicas, MaxProtocol: c.MaxProtocol,
 		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logger,
-		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay,
+		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay, RemoveAfter: c.RemoveAfter,
 		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: cfg.Index.MemoryLimit > 0,
 	}, member.Deps{
 		Links: translatedNetwork{zmtp.Network{Security: c.security()}, "tcp://" + bound.Link}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: dataDir.LowSpace,
@@ -166,7 +166,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		return err
 	}
 	start.member.Store(m)
-	running, withdrawn, stop := memberContext(ctx, m)
+	running, withdrawn, stop := memberContext(ctx, m, c)
 	defer stop()
 	err = m.Run(running, func(ctx context.Context) error {
 		warnOfIgnoredFlags(cfg, m.Node().View(), logger)
@@ -186,6 +186,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		if err := registerWorkers(ctx, b, cfg.Workers, logger); err != nil {
 			return err
 		}
+		cfg.Router.ClusterID = id
 		r := router.New(cfg.Router, b, logger)
 		b.receiveReports(r)
 		r.RegisterMetrics(metric.Collector(m, g, dataDir, c.Keys), libraryCollector{libraries, m.Node().View})

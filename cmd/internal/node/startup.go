@@ -25,14 +25,21 @@ var ErrInterrupted = errors.New("interrupted")
 // resume after a restart.
 const withdrawTimeout = 10 * time.Second
 
-// memberContext returns the context in which a member runs. It ends with ctx, unless a first join must be
-// withdrawn: then withdrawn is set, and the context ends up to withdrawTimeout later. The caller must call
-// stop after the member has stopped.
-func memberContext(ctx context.Context, m *member.Member) (running context.Context, withdrawn *atomic.Bool, stop func()) {
+// memberContext returns the context in which a member runs. It ends with ctx, unless the node must leave first, or
+// withdraw its first join; the latter sets withdrawn. The caller must call stop after the member has stopped.
+func memberContext(ctx context.Context, m *member.Member, c *ClusterConfig) (running context.Context, withdrawn *atomic.Bool, stop func()) {
 	running, end := context.WithCancel(context.WithoutCancel(ctx))
 	withdrawn = &atomic.Bool{}
 	ignore := context.AfterFunc(ctx, func() {
 		defer end()
+		if c.LeaveOnShutdown || c.ScaledAway != nil && c.ScaledAway(running) {
+			leaving, cancel := context.WithTimeout(running, c.LeaveTimeout)
+			defer cancel()
+			if m.Leave(leaving) {
+				<-leaving.Done() // until the timeout, or until the member exits and stop is called
+			}
+			return
+		}
 		if !errors.Is(context.Cause(ctx), ErrInterrupted) {
 			return
 		}

@@ -4,6 +4,8 @@
 {{- $scheme := include "kvcluster.scheme" . }}
 {{- $domain := printf "%s-nodes.%s.svc" $name .Release.Namespace }}
 {{- $resources := deepCopy (.Values.resources | default dict) }}
+{{- $leaves := ne (toString .Values.leaveOnScaleDown) "false" }}
+{{- $leave := ternary (add 5 (include "kvcluster.seconds" (list .Values.extraArgs "leave-timeout" "5m"))) 0 $leaves }}
 {{- with .Values.dedicatedCores }}
 {{- /* The kubelet reserves cores only if requests equal limits. */}}
 {{- $memory := required "dedicatedCores needs resources.limits.memory" ($resources.limits).memory }}
@@ -30,9 +32,12 @@ spec:
       {{- include "kvcluster.pod" . | nindent 6 }}
       {{- include "kvcluster.spread" (list . "node") | nindent 6 }}
       affinity: {{ toJson .Values.affinity }}
-      automountServiceAccountToken: false
-      # Covers the drain, the HTTP shutdown and the final snapshot (10 s).
-      terminationGracePeriodSeconds: {{ add 25 (include "kvcluster.seconds" (list .Values.extraArgs "drain-delay" "5s")) (include "kvcluster.seconds" (list .Values.extraArgs "drain-timeout" "15s")) }}
+      automountServiceAccountToken: {{ $leaves }}
+      {{- if $leaves }}
+      serviceAccountName: {{ $name }}-node
+      {{- end }}
+      # Covers a leave, the drain, the HTTP shutdown and the final snapshot (10 s).
+      terminationGracePeriodSeconds: {{ add 25 $leave (include "kvcluster.seconds" (list .Values.extraArgs "drain-delay" "5s")) (include "kvcluster.seconds" (list .Values.extraArgs "drain-timeout" "15s")) }}
       containers:
         - name: node
           {{- include "kvcluster.container" . | nindent 10 }}
@@ -55,6 +60,9 @@ spec:
             - --cpus=auto
             {{- end }}
             - --drain-delay=5s
+            {{- if $leaves }}
+            - --stateful-set={{ $name }}
+            {{- end }}
             - --key-file=/etc/kvcluster/key
             {{- range $roles }}
             - --{{ . }}-token-file=/etc/kvcluster/{{ . }}-token
@@ -161,3 +169,29 @@ metadata:
 spec:
   maxUnavailable: 1
   selector: {matchLabels: {{ $labels }}}
+{{- if $leaves }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}-node
+  labels: {{ $labels }}
+---
+# A stopping node reads the number of replicas, to tell a scale-down from a restart.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}-node
+  labels: {{ $labels }}
+rules:
+  - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [{{ quote $name }}], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}-node
+  labels: {{ $labels }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-node}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}-node, namespace: {{ quote .Release.Namespace }}}
+{{- end }}

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -69,6 +70,8 @@ type manualEngine struct {
 	model    string
 	format   encode.Format
 	noReplay bool
+	buffer   int    // batches kept for replay; 0 = 10,000
+	host     string // "" = loopback
 	serving  string // its serving URL, if any
 	pub      transport.Publisher
 	seq      uint64               // sequence of the next batch
@@ -106,7 +109,8 @@ func newManualEngine(tb testing.TB, net transport.Network, url, model string, id
 	if edit != nil {
 		edit(e)
 	}
-	e.open("tcp://127.0.0.1:0", "tcp://127.0.0.1:0")
+	anyPort := "tcp://" + cmp.Or(e.host, "127.0.0.1") + ":0"
+	e.open(anyPort, anyPort)
 	tb.Cleanup(func() { e.close() })
 	e.register()
 	return e
@@ -117,7 +121,7 @@ func (e *manualEngine) open(endpoint, replay string) {
 	if e.noReplay {
 		replay = ""
 	}
-	pub, err := e.net.NewPublisher(transport.PublisherConfig{Endpoint: endpoint, ReplayEndpoint: replay, FourFrames: true})
+	pub, err := e.net.NewPublisher(transport.PublisherConfig{Endpoint: endpoint, ReplayEndpoint: replay, Buffer: e.buffer, FourFrames: true})
 	if err != nil {
 		e.tb.Fatalf("engine %s: %v", e.id, err)
 	}
