@@ -80,7 +80,7 @@ test: setup ## lint, unit, quick end-to-end and smoke tests, with stage times
 
 # The stages in real time wait much, so those that only compute fill the idle CPU time.
 test-long: setup ## the rest of CI: whole clusters, searches, models, benchmarks, chaos, browser, race detector, mutants, fuzzing
-	@deploy/stages.sh --background 'test-searches test-invariants test-sim test-models test-llmd test-race-simulated' chaos-short \
+	@deploy/stages.sh --background 'test-searches test-invariants test-sim test-models test-llmd test-race-simulated' chaos-short overload-short \
 		--beside 'test-benchmarks test-envoy test-readme test-ui' test-e2e test-cluster \
 		--wait test-race-cmd test-race-realtime test-mutants fuzz-short
 
@@ -275,9 +275,12 @@ chaos-broken: setup ## prove that the chaos checks fail on builds with deliberat
 	@deploy/setup.sh chaos
 	@$(GO) run ./chaos/internal/broken $(DEFECTS)
 
-.PHONY: overload bench-scale-out overload-runner
-overload: overload-runner ## full nodes under a real-time fleet: rescue by join, restarts, marks and balance; OVERLOAD_ARGS selects rows
+.PHONY: overload overload-short bench-scale-out overload-runner
+overload: overload-runner ## full and slow nodes under a real-time fleet: rescue, quarantine, restarts, marks and balance; OVERLOAD_ARGS selects rows
 	@bin/overload check -binary '$(BINARY)' $(OVERLOAD_ARGS)
+
+overload-short: OVERLOAD_ARGS = -rows join-nic,slow-nic -workers 32 -mbit 30 -quick
+overload-short: overload ## the rows of CI: one rescue and one quarantine under a light load
 
 bench-scale-out: overload-runner ## the highest real-time load of 1 to 8 nodes with limited cards or CPU; SCALE_ARGS selects cases; charts in bench-out/
 	@bin/overload scale -binary '$(BINARY)' $(SCALE_ARGS)

@@ -24,8 +24,9 @@ const (
 	// The first backoff is minBackoffPeriods. It grows fourfold with each relapse, up to maxBackoffPeriods.
 	minBackoffPeriods, maxBackoffPeriods = 12, 72
 
-	// slowerThan is the part of its peers' input below which a member is slow. One that reads more is only full,
-	// and its load would overwhelm the next member too.
+	// A member is slow at once if it reads less than slowerThan of what its peers read. One that reads about as much may
+	// only be full, so a smaller share is tried for noRoomPeriods. One that reads far more than each peer has a
+	// load that would overwhelm the next member too.
 	slowerThan = 0.75
 )
 
@@ -134,10 +135,15 @@ func (q *quarantine) calm(now time.Time, p *memberPace) bool {
 	return now.Sub(p.reported) < q.period && now.Sub(p.behindAt) >= q.period
 }
 
+func (q *quarantine) staysLong(p *memberPace) bool {
+	return p.stays && p.behindAt.Sub(p.behindSince) >= noRoomPeriods*q.period
+}
+
 // peersOf describes the live members, other than one, that have their full share.
 type peersOf struct {
 	live, all, calm, overloaded int     // live also counts the members without a full share, and that one
 	read, utilization           float64 // sums over the calm ones; read is per weight
+	mostRead                    float64 // of any calm one
 }
 
 func (q *quarantine) peers(now time.Time, v *state.View, health map[string]plan.Health, of string) (s peersOf) {
@@ -152,8 +158,9 @@ func (q *quarantine) peers(now time.Time, v *state.View, health map[string]plan.
 		s.all++
 		switch {
 		case q.calm(now, p):
-			s.calm, s.read, s.utilization = s.calm+1, s.read+p.read/cmp.Or(m.Weight, 1), s.utilization+p.utilization
-		case p.stays && p.behindAt.Sub(p.behindSince) >= noRoomPeriods*q.period:
+			read := p.read / cmp.Or(m.Weight, 1)
+			s.calm, s.read, s.mostRead, s.utilization = s.calm+1, s.read+read, max(s.mostRead, read), s.utilization+p.utilization
+		case q.staysLong(p):
 			s.overloaded++
 		}
 	}
@@ -190,8 +197,9 @@ func (q *quarantine) next(now time.Time, v *state.View, health map[string]plan.H
 		}
 	}
 	dispensable := 2*(others+1) < len(v.Members) && peers.all > 0 && !holdsLastReplica(v, health, m.Name)
+	read := p.read / cmp.Or(m.Weight, 1)
 	slower := p.cause == string(admission.Disk) || !current.IsZero() || !m.TakesStreams() ||
-		p.read/cmp.Or(m.Weight, 1)*float64(peers.calm) <= slowerThan*peers.read
+		read*float64(peers.calm) <= slowerThan*peers.read || q.staysLong(p) && slowerThan*read <= peers.mostRead
 	switch {
 	case !current.IsZero() && 2*(others+1) >= len(v.Members), current.Isolated() && !dispensable:
 		return state.Quarantine{}

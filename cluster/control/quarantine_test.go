@@ -89,16 +89,17 @@ func TestWhoIsQuarantined(t *testing.T) {
 		paces   map[string]pace
 		want    []string
 	}{
-		"a slow card":                   {"abcd", map[string]pace{"c": slowCard}, []string{"5:c:0"}},
-		"too slow to respond":           {"abcd", map[string]pace{"c": {silent: true}}, []string{"5:c:0"}},
-		"a hung disk at full input":     {"abcd", map[string]pace{"c": {cause: "disk", input: 100}}, []string{"5:c:0"}},
-		"a node that is only full":      {"abcd", map[string]pace{"c": {cause: "cpu", input: 90}}, nil},
-		"all are full":                  {"abcd", map[string]pace{"a": slowCard, "b": slowCard, "c": slowCard, "d": slowCard}, nil},
-		"half are slow":                 {"abcd", map[string]pace{"c": slowCard, "d": slowCard}, nil},
-		"the others are nearly full":    {"abcd", map[string]pace{"a": busy, "b": busy, "c": slowCard, "d": busy}, nil},
-		"one of two":                    {"ab", map[string]pace{"b": slowCard}, nil},
-		"two of five":                   {"abcde", map[string]pace{"d": slowCard, "e": slowCard}, []string{"5:d:0", "6:e:0"}},
-		"both replicas' nodes are slow": {"abcde", map[string]pace{"a": slowCard, "b": slowCard}, []string{"5:a:0"}},
+		"a slow card":                               {"abcd", map[string]pace{"c": slowCard}, []string{"5:c:0"}},
+		"too slow to respond":                       {"abcd", map[string]pace{"c": {silent: true}}, []string{"5:c:0"}},
+		"a hung disk at full input":                 {"abcd", map[string]pace{"c": {cause: "disk", input: 100}}, []string{"5:c:0"}},
+		"a node that a smaller share does not help": {"abcd", map[string]pace{"c": {cause: "cpu", input: 90}}, []string{"21:c:0"}},
+		"a stream that is too fast for any node":    {"abcd", map[string]pace{"c": {cause: "cpu", input: 200}}, nil},
+		"all are full":                              {"abcd", map[string]pace{"a": slowCard, "b": slowCard, "c": slowCard, "d": slowCard}, nil},
+		"half are slow":                             {"abcd", map[string]pace{"c": slowCard, "d": slowCard}, nil},
+		"the others are nearly full":                {"abcd", map[string]pace{"a": busy, "b": busy, "c": slowCard, "d": busy}, nil},
+		"one of two":                                {"ab", map[string]pace{"b": slowCard}, nil},
+		"two of five":                               {"abcde", map[string]pace{"d": slowCard, "e": slowCard}, []string{"5:d:0", "6:e:0"}},
+		"both replicas' nodes are slow":             {"abcde", map[string]pace{"a": slowCard, "b": slowCard}, []string{"5:a:0"}},
 	} {
 		var members []string
 		for _, m := range c.members {

@@ -20,6 +20,10 @@ func (j *checker) faults() {
 		if f.Growth > maxGrowth {
 			j.fail(Leak, f.End, "an overloaded node grew by %d MiB; the limit is %d", f.Growth>>20, maxGrowth>>20)
 		}
+		slow := f.Effect == history.NodeImpaired || f.Effect == history.CardFull || f.Effect == history.Overload
+		if !slow && j.reported([]string{"node_quarantined"}, f.Start, f.Settled) {
+			j.fail(NeedlessMark, f.Start, "a node was quarantined although none was slow")
+		}
 		if len(f.Problems) > 0 && !j.reported(f.Problems, f.Start, f.End) {
 			j.fail(SilentStatus, f.Start, "no node's /status reported any of %q while the fault lasted", f.Problems)
 		}

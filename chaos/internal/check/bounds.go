@@ -15,6 +15,11 @@ const (
 	healing = 5 * time.Second
 	// RecoveryLimit bounds the time from the end of a fault until the cluster has recovered.
 	RecoveryLimit = 60 * time.Second
+	// ReturnLimit replaces it after a quarantine.
+	ReturnLimit = 10 * time.Minute
+	// SlowLimit bounds the time for which a slow node affects the others. HandoverLimit is added if it ingests a stream
+	// without replay.
+	SlowLimit, HandoverLimit = 30 * time.Second, 70 * time.Second
 	// Calm is how long a cluster must be whole and exact to count as recovered.
 	Calm = 2 * time.Second
 )
@@ -25,6 +30,7 @@ var staleness = map[history.Effect]time.Duration{
 	history.EngineRestart: time.Second,
 	history.ReplaySilent:  time.Second,
 	history.Overload:      300 * time.Millisecond,
+	history.CardFull:      2*time.Second - transit,
 	history.NodeExit:      3 * time.Second,
 	history.NodeSilent:    5 * time.Second,
 	history.EngineCut:     8 * time.Second,

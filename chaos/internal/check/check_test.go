@@ -215,6 +215,7 @@ func TestChecks(t *testing.T) {
 		{"descriptors", Leak, func(h H) { h.Usage[1].Nodes[0].Descriptors *= 2 }},
 		{"goroutines", Leak, func(h H) { h.Usage[1].Nodes[0].Goroutines *= 2 }},
 		{"third replica", Leak, func(h H) { h.Usage[1].Nodes[0].Blocks *= 1.5 }},
+		{"quarantine", NeedlessMark, func(h H) { h.Statuses[0].Problems = append(h.Statuses[0].Problems, "node_quarantined") }},
 		{"panic", Crash, func(h H) { h.Crashes = []string{"panic: nil map"} }},
 		{"other problem", SilentStatus, func(h H) { h.Statuses[0].Problems = []string{"disk_low"} }},
 		{"problem only after the fault", SilentStatus, func(h H) { h.Statuses[0].At = 16 * sec }},

@@ -11,7 +11,8 @@ const (
 	Planned       Effect = "planned"        // join, leave, rolling restart: ready nodes stay exact, and mark only slow handovers
 	NodeExit      Effect = "node-exit"      // processes end and their sockets close
 	NodeSilent    Effect = "node-silent"    // pause, or a network partition between nodes
-	NodeImpaired  Effect = "node-impaired"  // packet loss, CPU starvation, full disk, one plane cut
+	NodeImpaired  Effect = "node-impaired"  // packet loss, CPU starvation, bad disk, one plane cut
+	CardFull      Effect = "card-full"      // a node gets less bandwidth than it uses
 	EngineCut     Effect = "engine-cut"     // a silent network partition between a node and the engines
 	EngineRestart Effect = "engine-restart" // an engine loses its cache and its replay buffer
 	ReplaySilent  Effect = "replay-silent"  // a subscription breaks while the replay endpoint does not respond

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 )
 
@@ -90,6 +91,11 @@ type Status struct {
 	// no move is in progress.
 	Whole   bool
 	Striped bool
+}
+
+// Quarantine reports whether some member is quarantined or returning.
+func (s Status) Quarantine() bool {
+	return slices.Contains(s.Problems, "node_quarantined") || slices.Contains(s.Problems, "node_returning")
 }
 
 // Listing is one response of GET /workers.

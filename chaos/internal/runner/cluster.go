@@ -63,6 +63,11 @@ func startCluster(ctx context.Context, s spec) (c *cluster, err error) {
 	if c.net, err = netlab.Create(hosts); err != nil {
 		return nil, err
 	}
+	if slices.ContainsFunc(slices.Concat(s.Units...), func(x step) bool { return x.Kind == hungDisk }) {
+		if err := rig.InterceptSyncs(); err != nil {
+			return nil, err
+		}
+	}
 	if c.secrets, err = newSecrets("/run"); err != nil {
 		return nil, err
 	}

@@ -21,6 +21,9 @@ var (
 	silent = []string{"replay_silent"}
 )
 
+// hungDisk is the kind that needs rig.InterceptSyncs.
+const hungDisk = "disk-hung"
+
 var kinds = []kind{
 	{"kill-one", killSome(1), history.NodeExit, history.LossNoReplay, dead},
 	{"kill-two", killSome(2), history.NodeExit, history.LossAll, dead},
@@ -41,11 +44,12 @@ var kinds = []kind{
 	{"cut-engines", cutEngines, history.EngineCut, history.LossNoReplay, []string{"no_publisher"}},
 	{"packet-loss", losePackets, history.NodeImpaired, history.LossNoReplay, nil},
 	{"disk-full", fillDisk, history.NodeImpaired, history.LossNoReplay, []string{"disk_full"}},
+	{hungDisk, hangDisk, history.NodeImpaired, history.LossNoReplay, []string{"disk_stalled"}},
 	{"corrupt-snapshot", corruptSnapshot, history.NodeExit, history.LossNoReplay, []string{"snapshot_damaged"}},
 	{"disk-lost", loseDisk, history.NodeExit, history.LossNoReplay, dead},
 	{"cpu-starvation", starve, history.NodeImpaired, history.LossNoReplay, nil},
 	{"cpu-share", shareCPU, history.NodeImpaired, history.LossNoReplay, nil},
-	{"slow-card", slowCard, history.NodeImpaired, history.LossNoReplay, nil},
+	{"slow-card", slowCard, history.CardFull, history.LossNoReplay, nil},
 	{"overload", overload, history.Overload, history.LossNoReplay, []string{"behind"}},
 	{"silent-replay", silenceReplay, history.ReplaySilent, history.LossNoReplay, silent},
 	{"engine-restart", restartEngine, history.EngineRestart, history.LossNoReplay, nil},

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/internal/check"
 )
 
 const (
@@ -27,20 +29,32 @@ func (t *trial) shortage(read func() (float64, error)) (float64, error) {
 	return (after - before) / time.Since(began).Seconds() * (0.4 + 0.4*t.rng.Float64()), err
 }
 
+// whileImpaired injects a fault that stays until the other nodes have recovered, which must take no longer than documented.
+func (t *trial) whileImpaired(n *node, inject func() error) error {
+	limit := check.SlowLimit
+	handsOver, err := t.traffic.IngestsWithoutReplay(t.ctx, n.name)
+	if handsOver {
+		limit += check.HandoverLimit
+	}
+	began := t.traffic.Now()
+	if err = errors.Join(err, inject()); err != nil {
+		return err
+	}
+	return t.traffic.AwaitRecoveryBeside(t.ctx, n.name, began, pastImpairedBound, limit)
+}
+
 // slowCard gives a node less bandwidth than it uses.
 func slowCard(t *trial) error {
-	host := t.victims(1)[0].host
+	n := t.victims(1)[0]
+	host := n.host
 	bits, err := t.shortage(func() (float64, error) {
 		received, _, err := host.CardBytes()
 		return 8 * float64(received), err
 	})
-	if err == nil {
-		err = host.LimitCard(bits)
-	}
 	if err != nil {
 		return err
 	}
-	err = sleep(t.ctx, pastImpairedBound)
+	err = t.whileImpaired(n, func() error { return host.LimitCard(bits) })
 	delays, restoreErr := host.RestoreCard()
 	if delays > 0 {
 		t.observed("a card of %.0f kbit/s delayed packets %d times", bits/1000, delays)
@@ -58,10 +72,32 @@ func shareCPU(t *trial) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(t.ctx, pastImpairedBound)
-	defer cancel()
-	if stops := n.Throttle(ctx, share); stops > 0 {
-		t.observed("a share of %.3f cores stopped it %d times", share, stops)
+	ctx, cancel := context.WithCancel(t.ctx)
+	stops := make(chan int)
+	err = t.whileImpaired(n, func() error {
+		go func() { stops <- n.Throttle(ctx, share) }()
+		return nil
+	})
+	cancel()
+	if count := <-stops; count > 0 {
+		t.observed("a share of %.3f cores stopped it %d times", share, count)
 	}
-	return errors.Join(t.ctx.Err(), n.Failure())
+	return errors.Join(err, n.Failure())
+}
+
+// hangDisk keeps a node's writes from returning while Raft commits.
+func hangDisk(t *trial) error {
+	n, resume := t.victims(1)[0], func() int { return 0 }
+	err := t.whileImpaired(n, func() error {
+		end, err := n.HangDisk()
+		if err != nil {
+			return err
+		}
+		resume = end
+		return t.commitEntries(t.except(n)[0])
+	})
+	if resume() > 0 {
+		t.observed("its fsync did not return")
+	}
+	return err
 }

@@ -90,7 +90,7 @@ func (t *Traffic) status(ctx context.Context, n *target) {
 	}
 	if c := s.Cluster; c != nil {
 		out.Striped = c.Striped > 0
-		out.Whole = s.Ready && c.Leader != "" && c.Alive == c.Members && c.Unready+c.Unowned+c.Unreadable+c.Changes == 0
+		out.Whole = s.Ready && c.Leader != "" && c.Alive == c.Members && c.Unready+c.Unowned+c.Unreadable+c.Changes == 0 && !out.Quarantine()
 	}
 	t.record(func() {
 		out.At = t.Now()

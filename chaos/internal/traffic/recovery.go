@@ -24,10 +24,13 @@ func (t *Traffic) SuspendRegistrations() { t.settling.Store(true) }
 // AwaitRecovery records a fault that has ended. It waits until the cluster has been whole and
 // exact for check.Calm, then samples registrations and resource usage.
 func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
-	ctx, cancel := context.WithTimeout(ctx, check.RecoveryLimit)
-	defer cancel()
 	t.settling.Store(true)
 	defer t.settling.Store(false)
+	returning, cancel := context.WithTimeout(ctx, check.ReturnLimit-check.RecoveryLimit)
+	defer cancel()
+	_ = poll(returning, t.noQuarantine) // calm reports one that remains
+	ctx, cancel = context.WithTimeout(ctx, check.RecoveryLimit)
+	defer cancel()
 	var usage history.Usage
 	err := poll(ctx, func() (err error) {
 		if err = t.calm(f.End); err == nil {
@@ -53,6 +56,69 @@ func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
 		t.h.Usage = append(t.h.Usage, usage)
 	})
 	return err
+}
+
+// noQuarantine fails if a recent status shows a quarantine.
+func (t *Traffic) noQuarantine() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, s := range slices.Backward(t.h.Statuses) {
+		if s.At < t.Now()-check.Calm {
+			break
+		}
+		if s.Quarantine() {
+			return errors.New("a member is quarantined")
+		}
+	}
+	return nil
+}
+
+// AwaitRecoveryBeside waits until all nodes but a slow one have been exact for check.Calm. Their responses count from
+// notBefore after the fault began.
+func (t *Traffic) AwaitRecoveryBeside(ctx context.Context, slow string, began, notBefore, limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, began+limit+check.Calm-t.Now())
+	defer cancel()
+	err := poll(ctx, func() error {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		from := t.Now() - check.Calm
+		if from < began+notBefore {
+			return errors.New("the fault has just begun")
+		}
+		_, err := t.exactSince(from, slow)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("%s still affects the others after %v: %w", slow, limit, err)
+	}
+	return nil
+}
+
+// exactSince checks the responses of all nodes but one, and returns the nodes that were ready. The caller holds t.mu.
+func (t *Traffic) exactSince(from time.Duration, except string) (responded map[string]bool, err error) {
+	responded = map[string]bool{}
+	for _, r := range slices.Backward(t.h.Responses) {
+		if r.Done < from {
+			break
+		}
+		if responded[r.Node] = r.Ready; r.Node != except && !t.truth.Exact(&r) {
+			return nil, fmt.Errorf("%s is not exact for prompt %d: scores %v %s%s", r.Node, r.Prompt, r.Scores, r.Mark, r.Error)
+		}
+	}
+	return responded, nil
+}
+
+// IngestsWithoutReplay reports whether a node reads an engine that cannot replay.
+func (t *Traffic) IngestsWithoutReplay(ctx context.Context, node string) (bool, error) {
+	for _, w := range t.h.Workers {
+		if w.Buffer > 0 {
+			continue
+		}
+		if reader, err := t.Reader(ctx, w.Name); err != nil || reader == node {
+			return err == nil, err
+		}
+	}
+	return false, nil
 }
 
 // poll calls try until it succeeds. When ctx ends, it returns the last error that ctx did not cause.
@@ -81,7 +147,7 @@ func (t *Traffic) calm(after time.Duration) error {
 	if from < after {
 		return errors.New("the fault has just ended")
 	}
-	responded, whole := map[string]bool{}, map[string]bool{}
+	whole := map[string]bool{}
 	for _, s := range slices.Backward(t.h.Statuses) {
 		if s.At < from {
 			break
@@ -90,13 +156,9 @@ func (t *Traffic) calm(after time.Duration) error {
 			return fmt.Errorf("%s is not ready or not fully replicated; its problems are %q", s.Node, s.Problems)
 		}
 	}
-	for _, r := range slices.Backward(t.h.Responses) {
-		if r.Done < from {
-			break
-		}
-		if responded[r.Node] = r.Ready; !t.truth.Exact(&r) {
-			return fmt.Errorf("%s is not exact for prompt %d: scores %v %s%s", r.Node, r.Prompt, r.Scores, r.Mark, r.Error)
-		}
+	responded, err := t.exactSince(from, "")
+	if err != nil {
+		return err
 	}
 	for _, n := range t.members {
 		if !responded[n.Name] || !whole[n.Name] {
