@@ -134,6 +134,16 @@ func TestLowSpaceTransfersLeadership(t *testing.T) {
 	})
 }
 
+func TestCongestedLeaderResignsWithoutResponses(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.cluster(3)
+		time.Sleep(3 * time.Second)
+		old := w.leader()
+		old.set(func(p *process) { p.congested = true })
+		w.await("another leads", 5*time.Second, func() bool { l := w.leader(); return l != nil && l != old })
+	})
+}
+
 // Leadership does not move from one full disk to another, and stays put when all disks are full.
 func TestLowSpaceElsewhere(t *testing.T) {
 	inWorld(t, func(w *world) {

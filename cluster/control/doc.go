@@ -28,6 +28,8 @@
 //     links. If one does not respond, is stalled or does not apply the log for Config.StuckAfter, the
 //     leader commits that with the reason. It clears the mark after an equally long recovery. If most
 //     members do not respond, the leader itself is isolated: it marks no member and transfers leadership.
+//   - A member that stays behind is quarantined (quarantine), and its streams are moved without waiting for
+//     it (evacuation). A leader that is behind resigns first.
 //   - Members also report which others they have no link to. A stream that must move goes to a member
 //     that lacks the fewest links. No stream is rebalanced while a live member lacks any.
 //

@@ -170,7 +170,10 @@ func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossi
 			c.checkCaughtUp(ctx, seats)
 		}
 	}
-	to := successor(seats, orFull)
+	to, deaf := successor(seats, orFull), unfit && c.deps.Congested() // a full card loses the responses
+	if to == nil && deaf {
+		to = pick(seats, func(s seat) bool { return s.voter && s.fit && s.silent && c.quarantine.keptUp(s.name) }, byName)
+	}
 	if to == nil {
 		if low {
 			c.lastTransfer = time.Now()
@@ -178,7 +181,7 @@ func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossi
 		}
 		return nil
 	}
-	return c.transferTo(ctx, to, servers[to.id], !isolated, slog.LevelInfo, "transferring leadership",
+	return c.transferTo(ctx, to, servers[to.id], !isolated && !deaf, slog.LevelInfo, "transferring leadership",
 		"leaving", leaving, "ending", ending, "low_space", low, "unanswered", isolated, "unfit", unfit)
 }
 
@@ -221,7 +224,7 @@ func (c *Control) checkCaughtUp(ctx context.Context, seats []seat) {
 		}
 		wg.Go(func() {
 			st, follows := c.awaitStatus(ctx, s, func(st *status) bool { return st.Committed >= all })
-			s.full, s.abstains = st.LowSpace, st.Abstains
+			s.full, s.abstains, s.silent = st.LowSpace, st.Abstains, st.ServerID == ""
 			s.ready = s.ready && follows
 			s.alive = s.alive && (follows || !s.voter)
 		})
@@ -229,17 +232,19 @@ func (c *Control) checkCaughtUp(ctx context.Context, seats []seat) {
 	wg.Wait()
 }
 
-// awaitStatus polls a server until good accepts its status, for at most catchUpTimeout.
+// awaitStatus polls a server until good accepts its status, for at most catchUpTimeout. It returns the latest status.
 func (c *Control) awaitStatus(ctx context.Context, s *seat, good func(*status) bool) (st status, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	for {
-		if st, err := c.fetchStatus(ctx, s.name); err == nil && st.ServerID == s.id && good(&st) {
-			return st, true
+		if got, err := c.fetchStatus(ctx, s.name); err == nil && got.ServerID == s.id {
+			if st = got; good(&st) {
+				return st, true
+			}
 		}
 		select {
 		case <-ctx.Done():
-			return status{}, false
+			return st, false
 		case <-time.After(catchUpPollInterval):
 		}
 	}

@@ -135,6 +135,12 @@ func (q *quarantine) calm(now time.Time, p *memberPace) bool {
 	return now.Sub(p.reported) < q.period && now.Sub(p.behindAt) >= q.period
 }
 
+// keptUp reports whether a member was not behind in its latest report.
+func (q *quarantine) keptUp(name string) bool {
+	p := q.members[name]
+	return p != nil && p.current.IsZero() && p.reported.After(p.behindAt)
+}
+
 func (q *quarantine) staysLong(p *memberPace) bool {
 	return p.stays && p.behindAt.Sub(p.behindSince) >= noRoomPeriods*q.period
 }

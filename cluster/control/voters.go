@@ -18,6 +18,7 @@ type seat struct {
 	fit            bool // stays, is not shutting down and is not plan.Gone, so it may remain a voter
 	ready          bool // alive, fit and caught up, so it may be promoted
 	full           bool // its disk is nearly full; set by checkCaughtUp
+	silent         bool // it did not respond; set by checkCaughtUp
 	abstains       bool // it does not stand for election; set by checkCaughtUp
 }
 
@@ -173,13 +174,15 @@ func worstVoter(seats []seat) *seat {
 // set, it falls back to a voter whose disk is nearly full.
 func successor(seats []seat, orFull bool) *seat {
 	may := func(full bool) *seat {
-		return pick(seats, func(s seat) bool { return s.voter && !s.self && s.alive && s.fit && !s.abstains && s.full == full }, func(a, b seat) int { return cmp.Compare(a.name, b.name) })
+		return pick(seats, func(s seat) bool { return s.voter && !s.self && s.alive && s.fit && !s.abstains && s.full == full }, byName)
 	}
 	if orFull {
 		return cmp.Or(may(false), may(true))
 	}
 	return may(false)
 }
+
+func byName(a, b seat) int { return cmp.Compare(a.name, b.name) }
 
 func pick(seats []seat, may func(seat) bool, compare func(a, b seat) int) *seat {
 	var best *seat

@@ -69,6 +69,7 @@ type process struct {
 	maxProtocol     int
 	boot            uint64
 	low             bool // its disk is nearly full
+	congested       bool // it is behind, and its card loses the responses to its RPCs
 	noRaft          bool // Raft traffic is dropped in both directions
 	seemsDead       bool // other nodes see it as dead in gossip
 	noGossip        bool // gossip is dropped in both directions
@@ -170,7 +171,11 @@ func (n *node) start() {
 	p.ctl, err = New(Config{
 		Self: n.member(), ClusterID: p.clusterID, Protocol: p.protocol, MaxProtocol: p.maxProtocol, Grace: testGrace, StartGrace: 5 * time.Second,
 		RemoveAfter: n.w.removeAfter, Settle: time.Second, MaxMoves: moveBound, Logger: n.logger(),
-	}, Deps{Log: p.log, Gossip: gossip, Calls: n, LowSpace: func() bool { return n.p().low }, Weights: n.weights})
+	}, Deps{Log: p.log, Gossip: gossip, Calls: n, LowSpace: func() bool { return n.p().low }, Weights: n.weights,
+		Congested: func() bool { return n.p().congested },
+		Slow:      func(string) bool { return n.p().congested },
+		Behind:    func() string { return map[bool]string{true: "network"}[n.p().congested] },
+	})
 	if err != nil {
 		n.w.t.Fatal(err)
 	}
@@ -365,7 +370,7 @@ func (n *node) Call(ctx context.Context, peer, method string, req []byte) ([]byt
 		to.mu.Unlock()
 		go func() {
 			body, err := fn(ctx, n.name, slices.Clone(req))
-			if n.w.reach(peer, n.name) {
+			if n.w.reach(peer, n.name) && !n.p().congested {
 				got <- response{body, err}
 			}
 		}()

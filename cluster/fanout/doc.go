@@ -35,6 +35,7 @@
 //     Content is never guessed.
 //   - Closing. A Close message is sent before the frames stop. Acknowledgements wait for it, so no owner
 //     serves a replica that lacks an acknowledged frame.
+//   - Quarantine. The replicas of an isolated member are closed if another member has them, and are not resynced.
 //   - Adoption. After a failover or handover, Adopt keeps the replicas that are at the adopted position.
 //     It clears and closes the others before anything can be acknowledged without them. Their resync waits
 //     until the slot has caught up (state.Filled), or for maxResyncDeferral, because one of them is usually

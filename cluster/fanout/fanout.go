@@ -300,6 +300,9 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 			if c == nil {
 				continue
 			}
+			if t.isolates(pe) {
+				s.closeRedundant(t, pe)
+			}
 			covered.or(c.open)
 			idle = idle && !stale
 			if stale && !now.Before(c.retryAt) {

@@ -133,6 +133,21 @@ func (s *slot) close(pe *peer, parts set) {
 	s.f.sendControl(c.sess, copywire.AppendClose(nil, s.name, s.epoch, parts.list()))
 }
 
+// closeRedundant closes those of pe's replicas with content that are also open on a healthy node. Their frames could
+// fill the card that pe needs to hand over its streams. The caller holds s.mu.
+func (s *slot) closeRedundant(t *table, pe *peer) {
+	redundant := newSet(t.partitions)
+	for _, other := range s.f.peers.all() {
+		if c := s.live(other); c != nil && !t.isolates(other) && !s.f.appearsDead(other) {
+			open := c.open.clone()
+			open.and(t.want(s, other))
+			redundant.or(open)
+		}
+	}
+	redundant.and(s.touched)
+	s.close(pe, redundant)
+}
+
 // cancel cancels the running resync to pe if it includes any of parts. The caller holds s.mu.
 func (s *slot) cancel(pe *peer, parts set) {
 	if pe.index < len(s.replicas) {

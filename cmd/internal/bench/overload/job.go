@@ -31,6 +31,8 @@ type result struct {
 	Findings []finding
 	Capacity *capacity `json:",omitempty"`
 	Timeline limited.Timeline
+
+	halted map[int]bool // nodes whose process or disk the row holds up, and that may therefore count as dead
 }
 
 // finding is a figure, and whether it fails its check.

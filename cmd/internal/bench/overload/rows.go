@@ -27,7 +27,7 @@ type row struct {
 	card            float64 // per Mbit/s of events; 0 = unlimited
 	replay          bool
 	mayClear        bool
-	slow, hangsDisk bool // one node is impaired; it then also counts as stuck
+	slow, hangsDisk bool // one node is impaired
 }
 
 var rows = map[string]row{

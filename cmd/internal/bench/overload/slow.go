@@ -25,6 +25,7 @@ func slowCard(t *trial, node int) (func() error, error) {
 
 func slowCPU(t *trial, node int) (func() error, error) {
 	t.LimitCPUOf(node, slowCores)
+	t.result.halted = map[int]bool{node: true}
 	from := len(t.Timeline)
 	t.afterRecovery = func() {
 		used := t.Timeline[from:].Mean(func(s limited.Sample) float64 { return s.Nodes[node].Cores })
@@ -39,6 +40,7 @@ func hungDisk(t *trial, node int) (func() error, error) {
 	if err != nil {
 		return nil, err
 	}
+	t.result.halted = map[int]bool{node: true}
 	registered := t.RegisterSpare((node+1)%t.Hosts, maxSlowSeconds*time.Second)
 	t.afterRecovery = func() {
 		took, err := registered()

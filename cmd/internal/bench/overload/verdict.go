@@ -13,6 +13,7 @@ const (
 	staleBoundAfterKill                           = 3250 * time.Millisecond // docs/guarantees.md
 	maxRecoverySeconds                            = 60
 	maxSlowSeconds, maxReturnSeconds, minUnmarked = 30, 600, 0.99 // with one slow node
+	maxHandoverSeconds                            = 70            // from a slow node, for streams without replay
 	minCurrent                                    = 0.5
 	maxImbalance                                  = 0.2
 	maxReplayFactor                               = 2
@@ -28,7 +29,13 @@ func (r *result) checkRecovery(row row, event string, phase limited.Timeline) {
 		r.add("recovery", false, "%s: not exact and unmarked after %.0f s", event, phase.Seconds())
 		return
 	}
-	r.add("recovery", seconds <= maxRecoverySeconds && (!row.slow || seconds <= maxSlowSeconds), "%s: %.0f s", event, seconds)
+	limit := float64(maxRecoverySeconds)
+	if row.slow {
+		if limit = maxSlowSeconds; !row.replay {
+			limit += maxHandoverSeconds
+		}
+	}
+	r.add("recovery", seconds <= limit, "%s: %.0f s", event, seconds)
 }
 
 // checkUnmarked checks the probes that any backlog marks, and all probes.
@@ -61,7 +68,7 @@ func (r *result) checkTimeline(row row, losses, blocks int) {
 			if n.Quarantined {
 				quarantined[k] = true
 			}
-			if n.Accused && (i == 0 || !r.Timeline[i-1].Nodes[k].Accused) {
+			if n.Accused && !r.halted[k] && (i == 0 || !r.Timeline[i-1].Nodes[k].Accused) {
 				deaths++
 			}
 		}
@@ -69,9 +76,13 @@ func (r *result) checkTimeline(row row, losses, blocks int) {
 	r.add("marks", wrong == 0 && probes > failed, "%d of %d scores were wrong and unmarked; %d queries failed", wrong, probes-failed, failed)
 	r.add("cleared", losses == 0 || row.mayClear, "%d workers", losses)
 	r.add("quarantine", len(quarantined) == 0 || row.slow && len(quarantined) == 1, "%d nodes", len(quarantined))
-	r.add("deaths", deaths == 0 || row.hangsDisk, "a live node was declared dead %d times", deaths)
+	r.add("deaths", deaths == 0, "a live node was declared dead %d times", deaths)
 	if x := r.Timeline.Last().Replays; row.replay {
-		r.add("replays", x.Bytes == 0 || x.Bytes < maxReplayFactor*x.MissedBytes, "%.1f MB in %d requests, for %.1f MB missed",
+		needed := x.MissedBytes
+		if row.hangsDisk { // the node misses nothing, but its successors start at its last cursor, up to a second back
+			needed += int(r.Timeline.Last().Mbit * 1e6 / 8 / float64(row.hosts))
+		}
+		r.add("replays", x.Bytes == 0 || x.Bytes < maxReplayFactor*needed, "%.1f MB in %d requests, for %.1f MB missed",
 			float64(x.Bytes)/1e6, x.Requests, float64(x.MissedBytes)/1e6)
 	}
 	r.add("memory", peak <= float64(baseMiB+blocks*blockBytes>>20), "at most %.0f MiB per node, for %.1f million blocks", peak, float64(blocks)/1e6)
