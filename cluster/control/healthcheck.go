@@ -114,7 +114,9 @@ func (c *Control) pollMembers(ctx context.Context, peers map[string]gossip.Peer,
 			}
 			all.Go(func() {
 				st, err := c.fetchStatus(ctx, m.Name)
-				replies[i] = reply{m, st, err, c.deps.Slow(m.Name)}
+				if replies[i] = (reply{m, st, err, c.deps.Slow(m.Name)}); err != nil && replies[i].slow && c.deps.Cause != nil {
+					replies[i].status.Intake.Cause = c.deps.Cause(m.Name)
+				}
 			})
 		}
 		all.Wait()

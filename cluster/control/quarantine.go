@@ -54,6 +54,7 @@ type memberPace struct {
 	stays       bool               // that deadline has expired
 	cause       string
 	utilization float64
+	queued      bool              // see Intake.Queued
 	totals      map[uint64]uint64 // SourceIntake.Bytes in its latest report
 	read        float64           // event bytes; each round halves those of the earlier ones
 }
@@ -98,7 +99,7 @@ func (q *quarantine) observe(now time.Time, v *state.View, replies []reply, pres
 		if a.err == nil {
 			p.noteReport(now, in)
 		}
-		if behind := in.Cause != "" || in.Behind || a.err != nil && a.slow && !pressed; behind {
+		if behind := a.err == nil && (in.Cause != "" || in.Behind) || a.err != nil && a.slow && !pressed; behind {
 			_, target := resyncing[a.member.Name]
 			q.noteBehind(now, p, in.Cause, target && len(p.totals) == 0) // a resync is a passing load
 		} else if a.err == nil && now.Sub(p.behindAt) > q.period*3/(2*stuckRounds) { // one good round is no recovery
@@ -115,7 +116,7 @@ func (p *memberPace) noteReport(now time.Time, in Intake) {
 		}
 		totals[s.ID] = s.Bytes
 	}
-	p.reported, p.totals, p.utilization = now, totals, in.Utilization
+	p.reported, p.totals, p.utilization, p.queued = now, totals, in.Utilization, in.Queued
 }
 
 func (q *quarantine) noteBehind(now time.Time, p *memberPace, cause string, excused bool) {
@@ -227,6 +228,8 @@ func (q *quarantine) next(now time.Time, v *state.View, health map[string]plan.H
 		p.step = admission.NewDeadline(now, stepPeriods*q.period)
 		return current
 	case !p.step.Expired(now, len(v.Jobs)+len(v.Handovers()) > 0): // the step's load has not arrived yet
+		return current
+	case p.queued: // its card is full, and more streams would mark responses
 		return current
 	}
 	return current.Next()

@@ -13,10 +13,10 @@ import (
 
 // pace scripts one member's reports.
 type pace struct {
-	cause       string
-	input       uint64 // bytes per round
-	utilization float64
-	silent      bool
+	cause          string
+	input          uint64 // bytes per round
+	utilization    float64
+	silent, queued bool
 }
 
 var (
@@ -58,7 +58,7 @@ func (r *quarantineRounds) run(d time.Duration, paces map[string]pace) (changes 
 				p = keepsUp
 			}
 			r.totals[m.Name] += p.input
-			a := reply{member: m, status: status{Intake: Intake{Cause: p.cause, Utilization: p.utilization, Sources: []SourceIntake{{Bytes: r.totals[m.Name]}}}}}
+			a := reply{member: m, status: status{Intake: Intake{Cause: p.cause, Utilization: p.utilization, Queued: p.queued, Sources: []SourceIntake{{Bytes: r.totals[m.Name]}}}}}
 			if p.silent {
 				a = reply{member: m, err: errSilent, slow: true}
 			}
@@ -187,5 +187,16 @@ func TestSlowMemberThatLeavesIsEvacuated(t *testing.T) {
 	}
 	if r.run(5*time.Second, map[string]pace{"b": slowCard}); !r.q.evacuated(r.s.View(), r.health)["b"] {
 		t.Error("its streams wait for it")
+	}
+}
+
+func TestReturnWaitsWhileTheLinksHaveAQueue(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b", "c", "d")
+	r.run(10*time.Second, map[string]pace{"d": slowCard})
+	if changes := r.run(5*time.Minute, map[string]pace{"d": {input: 25, queued: true}}); len(changes) != 1 {
+		t.Errorf("want only the replicas to return: %v", changes)
+	}
+	if changes := r.run(time.Minute, nil); len(changes) != 4 {
+		t.Errorf("want the remaining steps: %v", changes)
 	}
 }

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -79,6 +80,16 @@ func (n *notices) pressed(peer string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.latest[peer].Overloaded && time.Since(n.latest[peer].received) <= noticeTTL
+}
+
+// cause returns the cause of a peer's backlog, or "".
+func (n *notices) cause(peer string) (cause string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, b := range n.latest[peer].Backlogs {
+		cause = cmp.Or(cause, string(b.Cause))
+	}
+	return cause
 }
 
 func (n *notices) anyPressed() bool {

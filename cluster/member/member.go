@@ -146,7 +146,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	m.control, err = control.New(control.Config{
 		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, MaxProtocol: m.cfg.MaxProtocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
 		RemoveAfter: m.cfg.RemoveAfter, StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, DrainDelay: m.cfg.DrainDelay, Logger: m.cfg.Logger,
-	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Behind: m.behind, Slow: m.slow, Congested: m.underPressure, Weights: m.weights, Loads: m.loads})
+	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Behind: m.behind, Slow: m.slow, Cause: m.notices.cause, Congested: m.underPressure, Weights: m.weights, Loads: m.loads})
 	if err != nil {
 		return err
 	}

@@ -79,6 +79,7 @@ func (m *Member) intake() (in control.Intake) {
 	if measure := m.utilization.Load(); measure != nil {
 		in.Utilization = (*measure)()
 	}
+	in.Queued = m.admission.Pressure().Queued
 	manager := m.ingest.Load()
 	if manager == nil {
 		return in

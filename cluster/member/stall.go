@@ -72,7 +72,7 @@ func (m *Member) impaired() (reason, detail string) {
 	if part := m.Stalled(); part != "" {
 		return NotReadyStalled, part + " makes no progress"
 	}
-	if self, _ := m.control.View().Member(m.cfg.Self.Name); self.Quarantine.Share() == 0 {
+	if self, _ := m.control.View().Member(m.cfg.Self.Name); !self.Quarantine.IsZero() {
 		return NotReadyQuarantined, "this node is quarantined because of its " + self.Quarantine.Cause
 	}
 	if m.DiskStalled() && m.surveyOthers().Healthy != "" {

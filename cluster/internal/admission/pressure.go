@@ -38,14 +38,15 @@ type Pressure struct {
 	Unread, DiskStalled bool // see Sample
 	// Shared is set while this node or a peer is behind, and Strained for MaxExtension afterwards.
 	Shared, Strained bool
+	Queued           bool // most links have had a queue within causeFor, which need not raise the level
 }
 
 // History is when each kind of evidence was last observed. The zero value has observed none.
 type History struct {
-	levels                [Starved + 1]time.Time
-	late, disk, peer      time.Time
-	unreadSince, unreadAt time.Time // the latest period of unread input
-	cause                 Cause
+	levels                   [Starved + 1]time.Time
+	late, disk, peer, queued time.Time
+	unreadSince, unreadAt    time.Time // the latest period of unread input
+	cause                    Cause
 }
 
 // Step returns the history after a sample.
@@ -63,6 +64,9 @@ func (h History) Step(now time.Time, s Sample) History {
 		if s.Late || level >= Full || known == "" { // a backlog keeps the cause with which it began
 			h.cause = h.bottleneck(now, known)
 		}
+	}
+	if linkLevel(2*s.LinkDelay) > Clear {
+		h.queued = now
 	}
 	if s.DiskStalled {
 		h.disk = now
@@ -94,6 +98,7 @@ func (h *History) At(now time.Time) (p Pressure) {
 		p.Cause = h.cause
 	}
 	p.Unread, p.DiskStalled = within(h.unreadAt, levelFor), within(h.disk, levelFor)
+	p.Queued = within(h.queued, causeFor)
 	p.Shared = p.Level > Clear || within(h.peer, levelFor)
 	p.Strained = within(h.levels[Behind], MaxExtension) || within(h.peer, MaxExtension)
 	return p
