@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -21,7 +22,7 @@ import (
 
 // adoption is the state of a slot in the phases Adopting and Unproved. Every phase change resets it.
 type adoption struct {
-	deadline time.Time             // Adopting: for the owners' response
+	deadline admission.Deadline    // Adopting: for the owners' response
 	proof    sequence.Cursor       // Unproved: the batch that the engine must send again to prove the same run
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
 }
@@ -41,7 +42,7 @@ func (s *source) noteResumed() {
 func (sl *slot) inherit(r catalog.Rank) {
 	s, l, now := sl.src, sl.src.loop, sl.src.loop.tl.Now()
 	sl.setIncarnation(r, l.m.deps.Takeover != nil)
-	sl.report.Failover, sl.waitedFrom = diagnose.Failover{Recent: true, Begun: now}, time.Time{}
+	sl.report.Failover, sl.patience = diagnose.Failover{Recent: true, Begun: now}, admission.Deadline{}
 	sl.become(transfer.Inherited)
 	switch {
 	case l.m.deps.Takeover == nil:
@@ -49,7 +50,7 @@ func (sl *slot) inherit(r catalog.Rank) {
 	case !sl.hasReplayEndpoint() && !s.hand.phase.Successor():
 		sl.startOver("no replay endpoint")
 	default:
-		sl.adoption.deadline = now.Add(l.cfg.AdoptTimeout)
+		sl.adoption.deadline = admission.NewDeadline(now, l.cfg.AdoptTimeout)
 		l.m.deps.Takeover.Adopt(s.group(), indexer.Slot(r.Slot), r.Life, s.epoch, func(in Inheritance, err error) {
 			l.tl.Post(func() {
 				l.adopted = l.tl.Now()
@@ -64,7 +65,7 @@ func (sl *slot) inherit(r catalog.Rank) {
 // tickAdoption fails the adoption if the owners do not respond. Adoptions are queued, so it also requires
 // that no other adoption of this loop has completed within the timeout.
 func (sl *slot) tickAdoption(now time.Time) {
-	if l := sl.src.loop; sl.Phase == transfer.Adopting && !now.Before(sl.adoption.deadline) && now.Sub(l.adopted) >= l.cfg.AdoptTimeout {
+	if l := sl.src.loop; sl.Phase == transfer.Adopting && sl.adoption.deadline.Expired(now, l.stalled) && now.Sub(l.adopted) >= l.cfg.AdoptTimeout {
 		sl.adopt(Inheritance{}, errors.New("the owners did not answer"))
 	}
 }
@@ -206,16 +207,14 @@ func (st *stream) verify(seq, digest uint64) {
 // pollCatchUp proposes Filled once the slot has caught up. late is how overdue this poll is.
 func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
 	f, s, l := &sl.report.Failover, sl.src, sl.src.loop
-	if late >= l.cfg.Tick && !sl.waitedFrom.IsZero() { // time in which this loop was stalled does not count
-		sl.waitedFrom = extended(sl.waitedFrom, late, now)
+	if sl.Phase.Writes() && !sl.patience.Set() {
+		sl.patience = admission.NewDeadline(now, l.cfg.FillPatience)
 	}
-	if sl.Phase.Writes() {
-		sl.waitedFrom = cmp.Or(sl.waitedFrom, now)
-	}
-	if st := sl.stream; sl.Phase == transfer.Unproved && now.Sub(sl.waitedFrom) >= l.cfg.FillPatience && (st == nil || st.Phase == sequence.Idle) {
+	overdue := sl.patience.Expired(now, late >= l.cfg.Tick)
+	if st := sl.stream; sl.Phase == transfer.Unproved && overdue && (st == nil || st.Phase == sequence.Idle) {
 		sl.clear(sequence.Failover, "its engine is gone, and its evictions since then are unknown")
 	}
-	if sl.Phase != transfer.Active || !sl.historyReplayed(now) {
+	if sl.Phase != transfer.Active || !sl.historyReplayed(overdue) {
 		sl.catchUpApplied = nil
 		return
 	}
@@ -249,11 +248,11 @@ func (sl *slot) appliedBarrier() func() bool {
 
 // historyReplayed reports whether no more old batches are expected: the replay is done, is impossible, or is
 // not making progress after Config.FillPatience.
-func (sl *slot) historyReplayed(now time.Time) bool {
+func (sl *slot) historyReplayed(overdue bool) bool {
 	switch st := sl.stream; {
 	case !sl.hasReplayEndpoint():
 		return true
-	case now.Sub(sl.waitedFrom) >= sl.src.loop.cfg.FillPatience:
+	case overdue:
 		return st == nil || !st.Phase.Replays() || st.Answer.Stage != sequence.Progressed && st.rep.turn != waitsForTurn
 	case st == nil:
 		return len(sl.src.streams) > 0

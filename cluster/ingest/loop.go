@@ -53,6 +53,7 @@ type loop struct {
 	tickDue  time.Time          // time of the next tick
 	probes   int                // probes and checks begun in this tick
 	adopted  time.Time          // when the latest adoption got its response
+	stalled  bool               // the latest tick was late, so the time before it counts towards no deadline
 	slow     slowResponse       // see replay.excused
 	cleared  clearedRanks       // see Manager.AppendCleared
 	out      write.Output       // after its first error the sources have the state Failed, so no frame is dropped silently
@@ -122,7 +123,7 @@ func (l *loop) followLinks() {
 // tick drives all timeouts, so a loop needs one timer instead of one per source.
 func (l *loop) tick() {
 	now := l.tl.Now()
-	l.noteTick(now)
+	l.probes, l.stalled = 0, !l.tickDue.IsZero() && now.Sub(l.tickDue) >= l.cfg.Tick
 	l.intake.Tick(now)
 	l.replays.next()
 	l.visitDue(now)

@@ -15,7 +15,7 @@ type replay struct {
 	st          *stream                // the replay is abandoned once st.rep differs from it
 	sock        transport.ReplaySocket // nil if opening it failed
 	err         error                  // from opening the socket or sending the request
-	deadline    time.Time              // extended by every reply that makes progress
+	deadline    admission.Deadline     // restarted by every reply that makes progress
 	requestedAt time.Time              // when the request was sent; before that, when the socket was opened
 	start       uint64                 // first requested batch
 	connCounts  connCounts             // the source's counts at opening; the response describes the engine run of that time
@@ -29,7 +29,7 @@ type replay struct {
 // did not respond last time. On a node that is behind, every replay does.
 func (st *stream) begin() {
 	s, l := st.src, st.src.loop
-	r := &replay{st: st, start: st.RequestFrom(), connCounts: s.connCounts(), requestedAt: l.tl.Now(), deadline: l.tl.Now().Add(l.cfg.ReplayTimeout)}
+	r := &replay{st: st, start: st.RequestFrom(), connCounts: s.connCounts(), requestedAt: l.tl.Now(), deadline: admission.NewDeadline(l.tl.Now(), l.cfg.ReplayTimeout)}
 	st.rep = r
 	s.n.Replays++
 	if !st.Phase.Replays() {
@@ -52,7 +52,7 @@ func (st *stream) begin() {
 func (r *replay) sendRequest() {
 	l := r.st.src.loop
 	r.requestedAt = l.tl.Now()
-	r.deadline = r.requestedAt.Add(l.cfg.ReplayTimeout)
+	r.deadline = admission.NewDeadline(r.requestedAt, l.cfg.ReplayTimeout)
 	if err := r.sock.Request(r.start); err != nil {
 		r.failed(err)
 	}
@@ -62,26 +62,29 @@ func (r *replay) sendRequest() {
 func (r *replay) failed(err error) {
 	s := r.st.src
 	s.fail("replay from %s: %v", s.replayEndpoint(r.st.rank), err)
-	r.err, r.deadline = err, s.loop.tl.Now()
+	var wait time.Duration
 	if isShortage(err) {
-		r.deadline = r.deadline.Add(s.loop.jitter(s.loop.cfg.RetryMin))
+		wait = s.loop.jitter(s.loop.cfg.RetryMin)
 	}
+	r.err, r.deadline = err, admission.NewDeadline(s.loop.tl.Now(), wait)
 }
 
 // tick handles the replay's timeouts. They do not run while the replay waits for its turn.
 func (r *replay) tick(now time.Time) {
 	st, l := r.st, r.st.src.loop
-	switch timeout := l.cfg.ReplayTimeout; {
-	case r.turn == waitsForTurn:
-	case !now.Before(r.deadline) && isShortage(r.err):
+	if r.turn == waitsForTurn {
+		return
+	}
+	switch timeout, expired := l.cfg.ReplayTimeout, r.deadline.Expired(now, r.excused(now)); {
+	case expired && isShortage(r.err):
 		st.do(sequence.Step{Ask: true})
-	case !now.Before(r.deadline) && !r.excused(now):
+	case expired:
 		if !st.Phase.Replays() && st.Answer.Stage < sequence.Begun {
 			st.src.n.ProbesSilent++
 		}
 		st.do(st.OnTimeout(st.facts(), r.err != nil))
 		st.settle()
-	case r.turn == hasTurn && (now.Sub(r.requestedAt) > maxTurn || r.deadline.Sub(now) < timeout-timeout/4 && r.sock.Idle()):
+	case r.turn == hasTurn && (now.Sub(r.requestedAt) > maxTurn || r.deadline.Waited(now) > timeout/4 && r.sock.Idle()):
 		l.replays.release(r) // the replay continues, but a slow or silent engine must not block other replays
 	}
 }
@@ -106,9 +109,7 @@ func (r *replay) OnConnect() {
 
 // OnDisconnect shortens the timeout, because the remaining replies will not arrive on this connection.
 func (r *replay) OnDisconnect() {
-	if soon := r.st.src.loop.tl.Now().Add(r.st.src.loop.cfg.RetryMin); soon.Before(r.deadline) {
-		r.deadline = soon
-	}
+	r.deadline.Shorten(r.st.src.loop.tl.Now(), r.st.src.loop.cfg.RetryMin)
 }
 
 func (st *stream) noteOversize(limit int64) {
@@ -154,7 +155,7 @@ func (r *replay) receive(reply wire.Reply) {
 	}
 	// Only progress extends the deadline: a response that repeats itself must not block the live batches.
 	if st.rep == r && st.Answer != before && st.Answer.Stage >= sequence.Begun {
-		r.stuck, r.deadline = false, s.loop.tl.Now().Add(s.loop.cfg.ReplayTimeout)
+		r.stuck, r.deadline = false, admission.NewDeadline(s.loop.tl.Now(), s.loop.cfg.ReplayTimeout)
 	}
 	st.settle()
 }

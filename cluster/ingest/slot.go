@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -33,11 +34,11 @@ type slot struct {
 	report    diagnose.Rank      // Prefetch omits most of it and all later fields, which an in-order batch does not use
 
 	incarnation
-	standing   proposal      // for Deps.SetStanding
-	queue      backlog       // batches that wait for a phase that writes
-	waitedFrom time.Time     // start of the Config.FillPatience timeout of the latest failover
-	renewed    time.Time     // scheduled time of the latest new incarnation; see renewalTime
-	renewGap   time.Duration // minimum delay from renewed to the next one
+	standing proposal           // for Deps.SetStanding
+	queue    backlog            // batches that wait for a phase that writes
+	patience admission.Deadline // Config.FillPatience of the latest failover
+	renewed  time.Time          // scheduled time of the latest new incarnation; see renewalTime
+	renewGap time.Duration      // minimum delay from renewed to the next one
 }
 
 // incarnation is the part of a slot's own state that setIncarnation replaces.

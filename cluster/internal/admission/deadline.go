@@ -8,16 +8,26 @@ const MaxExtension = time.Minute
 // Deadline is a timeout that counts only time without pressure, so that overload is not taken for a failure.
 // It always ends. The zero value is not set, and never expires.
 type Deadline struct {
-	due, checked, last time.Time
+	began, checked, due, last time.Time
 }
 
 // NewDeadline returns a deadline that begins now.
 func NewDeadline(now time.Time, timeout time.Duration) Deadline {
-	return Deadline{due: now.Add(timeout), checked: now, last: now.Add(timeout + MaxExtension)}
+	return Deadline{began: now, due: now.Add(timeout), checked: now, last: now.Add(timeout + MaxExtension)}
 }
 
 // Set reports whether the deadline has begun.
 func (d *Deadline) Set() bool { return !d.due.IsZero() }
+
+// Waited returns the time since the deadline began, with or without pressure.
+func (d *Deadline) Waited(now time.Time) time.Duration { return now.Sub(d.began) }
+
+// Shorten leaves at most the given time without pressure.
+func (d *Deadline) Shorten(now time.Time, left time.Duration) {
+	if soon := now.Add(left); soon.Before(d.due) {
+		d.due, d.checked = soon, now
+	}
+}
 
 // Expired reports whether the deadline has passed. With pressure, the time since the previous call does not count.
 func (d *Deadline) Expired(now time.Time, pressure bool) bool {
