@@ -40,11 +40,12 @@ type quarantine struct {
 
 // memberPace is the history of one process of a member.
 type memberPace struct {
-	boot     uint64
-	current  state.Quarantine
-	since    time.Time // when current began
-	relapses int
-	step     admission.Deadline // ends the current step of a return
+	boot       uint64
+	current    state.Quarantine
+	since      time.Time // when current began
+	relapses   int
+	isolatedAt time.Time
+	step       admission.Deadline // ends the current step of a return
 
 	// Only the leader has these.
 	reported    time.Time          // when it last responded
@@ -72,7 +73,7 @@ func (q *quarantine) follow(now time.Time, v *state.View) {
 			continue
 		}
 		if m.Quarantine.Isolated() {
-			p.relapses++
+			p.relapses, p.isolatedAt = p.relapses+1, now
 			if p.current.IsZero() && now.Sub(p.since) >= maxBackoffPeriods*q.period {
 				p.relapses = 0
 			}
@@ -229,7 +230,7 @@ func (q *quarantine) next(now time.Time, v *state.View, health map[string]plan.H
 		return current
 	case !p.step.Expired(now, len(v.Jobs)+len(v.Handovers()) > 0): // the step's load has not arrived yet
 		return current
-	case p.queued: // its card is full, and more streams would mark responses
+	case p.queued && now.Sub(p.isolatedAt) < maxBackoffPeriods*q.period: // more streams would put it behind, and mark responses
 		return current
 	}
 	return current.Next()

@@ -190,13 +190,19 @@ func TestSlowMemberThatLeavesIsEvacuated(t *testing.T) {
 	}
 }
 
-func TestReturnWaitsWhileTheLinksHaveAQueue(t *testing.T) {
-	r := newQuarantineRounds(t, "a", "b", "c", "d")
-	r.run(10*time.Second, map[string]pace{"d": slowCard})
-	if changes := r.run(5*time.Minute, map[string]pace{"d": {input: 25, queued: true}}); len(changes) != 1 {
-		t.Errorf("want only the replicas to return: %v", changes)
-	}
-	if changes := r.run(time.Minute, nil); len(changes) != 4 {
-		t.Errorf("want the remaining steps: %v", changes)
+func TestReturnWaitsWhileWorkIsQueued(t *testing.T) {
+	queued := map[string]pace{"d": {input: 25, queued: true}}
+	for _, later := range []struct {
+		paces  map[string]pace
+		within time.Duration
+	}{{nil, 40 * time.Second}, {queued, 2 * time.Minute}} {
+		r := newQuarantineRounds(t, "a", "b", "c", "d")
+		r.run(10*time.Second, map[string]pace{"d": slowCard})
+		if changes := r.run(5*time.Minute, queued); len(changes) != 1 {
+			t.Errorf("want only the replicas to return: %v", changes)
+		}
+		if changes := r.run(later.within, later.paces); len(changes) != 4 {
+			t.Errorf("want the remaining steps within %v: %v", later.within, changes)
+		}
 	}
 }

@@ -20,7 +20,7 @@ type Intake struct {
 	// their limits. Release 0.5 reports neither.
 	Cause       string  `msgpack:",omitempty"`
 	Utilization float64 `msgpack:",omitempty"`
-	Queued      bool    `msgpack:",omitempty"` // its links have recently had a queue, perhaps too short to put it behind
+	Queued      bool    `msgpack:",omitempty"` // see admission.Pressure
 }
 
 // SourceIntake describes one source in an Intake.

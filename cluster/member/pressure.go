@@ -21,7 +21,9 @@ func (m *Member) samplePressure(overdue time.Duration) {
 	r := m.roles()
 	// A quarantined peer is known to be slow, and says nothing about this node.
 	transits := slices.DeleteFunc(m.hub.AppendTransits(make([]link.Transit, 0, 16)), func(x link.Transit) bool { return r.quarantined[x.Peer] && !r.ingests[x.Peer] })
-	s := admission.Sample{Unread: max(overdue, m.hub.Lag()) >= transport.LateAfter, DiskStalled: m.raft.DiskStalled()}
+	waited := max(overdue, m.hub.Lag())
+	s := admission.Sample{Unread: waited >= transport.LateAfter, DiskStalled: m.raft.DiskStalled()}
+	s.Queued = waited >= transport.LateAfter/2 || m.hub.SinceSuspect() < renewEvery
 	_, s.LinkDelay = link.Delays(transits)
 	// Retransmission timeouts delay one link after another.
 	late, fresh := 0, false

@@ -28,7 +28,7 @@ type transit struct {
 	delay, at clock  // of the latest message, and its arrival
 	lateAt    clock  // when a message last had a delay of lateFrom; 0 = never
 
-	askedAt   clock // when the latest round trip began
+	askedAt   clock // when the latest round trip began; 0 = never
 	pending   bool
 	roundTrip clock // the latest one of the current suspicion
 }
@@ -112,6 +112,19 @@ func (h *Hub) AppendTransits(dst []Transit) []Transit {
 		dst = append(dst, x)
 	}
 	return dst
+}
+
+// SinceSuspect returns the time since a message on any link seemed to have waited, as after a retransmission.
+func (h *Hub) SinceSuspect() time.Duration {
+	since := time.Duration(math.MaxInt64)
+	for _, p := range *h.peers.Load() {
+		p.transit.mu.Lock()
+		if p.transit.askedAt != 0 {
+			since = min(since, h.now()-p.transit.askedAt)
+		}
+		p.transit.mu.Unlock()
+	}
+	return since
 }
 
 // SinceLate returns the lowest Transit.SinceLate.

@@ -19,12 +19,13 @@ const (
 	Disk    Cause = "disk" // only a quarantine has it; see Pressure.DiskStalled
 )
 
-// Sample is what a loop or the member observes at one moment. No field rests on the difference of two clocks alone.
+// Sample is what a loop or the member observes at one moment. Only Queued may rest on the difference of two clocks alone.
 type Sample struct {
 	Streams     Level         // the result of Queue.Step
 	Late        bool          // admitted streams, or half of the links, deliver late
 	Repaying    bool          // a notable share of the streams is catching up
 	Unread      bool          // input waits inside this process
+	Queued      bool          // a message or timer seemed to wait, if only briefly. It never raises the level.
 	LinkDelay   time.Duration // that most links have
 	DiskStalled bool
 	PeerBehind  bool // a member that is not quarantined has paused streams
@@ -38,7 +39,7 @@ type Pressure struct {
 	Unread, DiskStalled bool // see Sample
 	// Shared is set while this node or a peer is behind, and Strained for MaxExtension afterwards.
 	Shared, Strained bool
-	Queued           bool // most links have had a queue within causeFor, which need not raise the level
+	Queued           bool // within causeFor; see Sample
 }
 
 // History is when each kind of evidence was last observed. The zero value has observed none.
@@ -65,7 +66,7 @@ func (h History) Step(now time.Time, s Sample) History {
 			h.cause = h.bottleneck(now, known)
 		}
 	}
-	if linkLevel(2*s.LinkDelay) > Clear {
+	if s.Queued {
 		h.queued = now
 	}
 	if s.DiskStalled {

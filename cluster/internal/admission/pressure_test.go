@@ -97,3 +97,10 @@ func TestDeadlineCountsOnlyTimeWithoutPressureAndEnds(t *testing.T) {
 		t.Error("a deadline that is not set expires")
 	}
 }
+
+func TestShortQueuesRaiseNoLevel(t *testing.T) {
+	h := History{}.Step(start, Sample{Queued: true})
+	if got := h.At(start.Add(causeFor - 1)); got != (Pressure{Queued: true}) || h.At(start.Add(causeFor)).Queued {
+		t.Errorf("%+v", got)
+	}
+}

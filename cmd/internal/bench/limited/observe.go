@@ -76,7 +76,7 @@ func (c *Cluster) watch(ctx context.Context, n *node) {
 		c.mu.Lock()
 		for _, m := range members {
 			if i := c.indexOf(m.Name); i >= 0 {
-				c.nodes[i].observed.note(n.name, n.observed.avoided, m)
+				c.nodes[i].observed.note(n.name, n.observed.avoided || n.observed.quarantined, m)
 			}
 		}
 		c.mu.Unlock()
@@ -88,7 +88,7 @@ func (o *observed) note(observer string, observerSlow bool, m api.Member) {
 		return
 	}
 	alive := m.Alive && m.Phase != "stuck"
-	o.accused = o.accused || o.aliveAt[observer] && !alive
+	o.accused = o.accused || o.aliveAt[observer] && !alive && !observerSlow // no node acts on the opinion of a quarantined one
 	o.aliveAt[observer] = o.aliveAt[observer] || alive
 	if observer == m.Name {
 		o.streams, o.leader = m.Sources, m.Role == "leader"
