@@ -1,5 +1,5 @@
 # Every target works on a fresh Debian machine with Go: what is missing is installed
-# first (see setup). Targets with ## are listed by `make help`.
+# first (see setup). Targets with ## are listed by `make help-all`.
 
 GO        ?= go
 # Builds use the patched toolchain that go.mod names; go fetches it from the module proxy, also
@@ -41,8 +41,22 @@ export RAPID_SEED ?= 1
 .DEFAULT_GOAL := help
 .PHONY: help setup build install run test test-long test-unit test-models test-invariants test-mutants test-cluster test-race test-race-cmd test-ui screenshot fuzz smoke conformance test-sim parity soak survive oplist protocol sim bench verify fix clean
 
-help: ## list the targets
-	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+# describe prints the targets whose names match the first pattern and not the second.
+describe = awk -F':.*\#\# ' '/^[a-z0-9-]+:.*\#\# / && $$1 ~ /^($(1))$$/ && $$1 !~ /^($(2))$$/ { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+BUILD_TARGETS  := help.*|setup|build.*|install|dist|run|fix|clean
+ENGINE_TARGETS := engines.*|conformance.*|demo-model|dynamo.*|test-(dynamo|envoy|ai-gateway|kubernetes|llmd.*)
+FAULT_TARGETS  := chaos.*|overload.*|sim|soak|survive|protocol|parity|oplist|fuzz.*
+
+help: ## list the main targets
+	@$(call describe,help-all|build|install|run|test|test-long|verify|fix|sim|chaos|overload|bench|dist|clean)
+
+.PHONY: help-all
+help-all: ## list all targets, in groups
+	@echo 'Build and run'; $(call describe,$(BUILD_TARGETS))
+	@echo 'Tests and checks'; $(call describe,.*,$(BUILD_TARGETS)|$(ENGINE_TARGETS)|$(FAULT_TARGETS)|bench.*)
+	@echo 'Faults and long searches'; $(call describe,$(FAULT_TARGETS))
+	@echo 'With real engines, gateways and Kubernetes'; $(call describe,$(ENGINE_TARGETS))
+	@echo 'Benchmarks'; $(call describe,bench.*)
 
 setup: ## install system packages that are missing (libzmq3-dev, pkg-config, a C compiler)
 	@deploy/setup.sh

@@ -36,14 +36,18 @@ func TestHelpListsEveryDescribedTarget(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	help, err := exec.Command("make", "help").Output()
+	help, err := exec.Command("make", "help-all").Output()
 	targets := regexp.MustCompile(`(?m)^(\S+):.*## `).FindAllStringSubmatch(string(makefile), -1)
 	if err != nil || len(targets) == 0 {
 		t.Fatalf("%d targets: %v", len(targets), err)
 	}
 	for _, m := range targets {
-		if !strings.Contains(string(help), "make "+m[1]+" ") {
-			t.Errorf("make help omits %s", m[1])
+		if n := strings.Count(string(help), "  make "+m[1]+" "); n != 1 {
+			t.Errorf("make help-all lists %s %d times", m[1], n)
 		}
+	}
+	help, err = exec.Command("make", "help").Output()
+	if n := strings.Count(string(help), "  make "); err != nil || n > 16 || !strings.Contains(string(help), "make help-all") {
+		t.Errorf("make help lists %d targets: %v", n, err)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -237,13 +238,20 @@ func TestFreeSpaceUnknown(t *testing.T) {
 	}
 }
 
-// tinyDisk mounts a tmpfs of the given size. It reports false if the process may not mount, in which case only
-// the tests with failingStore cover a full disk.
+// tinyDisk mounts a tmpfs of the given size. If the process may not mount, it runs the test again in a user
+// namespace, and reports false.
 func tinyDisk(t *testing.T, size string) (dir string, ok bool) {
 	t.Helper()
 	dir = t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size="+size); err != nil {
-		t.Logf("no tiny disk: %v", err)
+		if os.Getenv("KVCLUSTER_TEST_IN_NAMESPACE") != "" {
+			t.Fatalf("mount in a user namespace: %v", err)
+		}
+		again := exec.Command("unshare", "--map-root-user", "--mount", os.Args[0], "-test.run=^"+t.Name()+"$")
+		again.Env = append(os.Environ(), "KVCLUSTER_TEST_IN_NAMESPACE=1")
+		if out, err := again.CombinedOutput(); err != nil {
+			t.Fatalf("this test needs root or user namespaces: %v\n%s", err, out)
+		}
 		return "", false
 	}
 	t.Cleanup(func() {

@@ -209,6 +209,6 @@ func printScores(w io.Writer, ans api.Scores, given int) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintln(w, "numbers are leading tokens already held")
+	_, err := fmt.Fprintln(w, "numbers are leading tokens already held; +CPU and +DISK include the columns to their left")
 	return err
 }

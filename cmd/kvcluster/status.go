@@ -31,11 +31,14 @@ Terms:
   balance    blocks of the fullest node over its weighted share; 1.00 is even
   changes    partition moves in progress
   striped    partitions that are spread over several nodes by worker
+  loop       the busiest thread that reads streams, with its busy share
   lane       an index writer thread, with its busy share and queue
 
 With a proxy or picker, for the last minute:
   REQS       requests that ended; ERRS are those that an engine failed or refused
   LOAD       requests in flight now
+  ranks out  ranks that get no requests at present
+  unscored   share of requests that were routed without the index's scores
   PREDICTED  share of prompt tokens that the index expected to be cached
   REPORTED   share that the engines found cached, if their responses state it
   TTFT       median time to first token of streamed responses

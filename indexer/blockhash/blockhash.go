@@ -1,6 +1,6 @@
 // Package blockhash computes local block hashes and namespace seeds. A local hash is XXH3-64 over the tokens
 // of one block, as in NVIDIA Dynamo's routers. Events and queries therefore produce the same value for every
-// engine.
+// engine. The package is meant for import.
 //
 // A local hash covers only the block's own tokens, not its prefix. All functions are pure. Hashing a
 // text-only prompt allocates only to grow dst.

@@ -1,6 +1,6 @@
 // Package api declares the JSON responses of the admin routes. The server encodes these
 // types; the CLI, the tests and other Go clients decode them.
 //
-// Fields may be added in any release and are never renamed or removed. /query and /dump
+// The package is meant for import. Fields may be added in any release and are never renamed or removed. /query and /dump
 // have their own allocation-free writers in package router.
 package api

@@ -29,7 +29,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	for _, m := range members {
 		switch {
 		case !m.Alive:
-			d.add("node_dead", Warning, "%s is dead", m.Name)
+			d.add("node_dead", Warning, "%s is dead: restart it, or run kvcluster remove", m.Name)
 		case m.Reason != "":
 			d.add("node_"+m.Phase, Warning, "%s is %s: %s", m.Name, m.Phase, m.Reason)
 		}

@@ -1,4 +1,4 @@
-// Package client is the Go client of kvcluster's HTTP API. It needs no cgo.
+// Package client is the Go client of kvcluster's HTTP API. It is meant for import, and needs no cgo.
 //
 // A Client holds the addresses of several nodes of one cluster. It uses one node until that
 // node fails, then retries on the next and stays there. The timeout given to New limits each

@@ -65,7 +65,7 @@ func reportJoin(ctx context.Context, read func() joinProgress, logger *slog.Logg
 			log.Info("join in progress", "moving_streams", p.movingStreams, "moving_replicas", p.movingReplicas)
 			reported = time.Now()
 		case quiet && p.streams+p.partitions > 0:
-			log.Info("join complete", "took", reported.Sub(began).Round(time.Second))
+			log.Info("join complete", "took", reported.Sub(began).Round(time.Second), "then_quiet_for", joinQuiet)
 			return
 		}
 		last = p

@@ -22,7 +22,7 @@ func TestJoinIsCompleteOnlyAfterItsMoves(t *testing.T) {
 			}
 			return joinProgress{streams: 4, allStreams: 8, partitions: 32}
 		}, slog.New(slog.NewTextHandler(&out, nil)))
-		if got := out.String(); strings.Count(got, "moving_replicas=32") != 2 || !strings.HasSuffix(got, `"join complete" streams=4/8 partitions=32 took=40s`+"\n") {
+		if got := out.String(); strings.Count(got, "moving_replicas=32") != 2 || !strings.HasSuffix(got, `"join complete" streams=4/8 partitions=32 took=40s then_quiet_for=10s`+"\n") {
 			t.Error(got)
 		}
 	})
@@ -38,7 +38,7 @@ func TestJoinCompletesWhileWorkersRegister(t *testing.T) {
 			p.streams, p.allStreams = p.streams+1, p.allStreams+2
 			return p
 		}, slog.New(slog.NewTextHandler(&out, nil)))
-		if got := out.String(); !strings.HasSuffix(got, `"join complete" streams=10/20 partitions=32 took=2s`+"\n") {
+		if got := out.String(); !strings.HasSuffix(got, `"join complete" streams=10/20 partitions=32 took=2s then_quiet_for=10s`+"\n") {
 			t.Error(got)
 		}
 	})
