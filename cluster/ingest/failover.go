@@ -42,7 +42,7 @@ func (s *source) noteResumed() {
 func (sl *slot) inherit(r catalog.Rank) {
 	s, l, now := sl.src, sl.src.loop, sl.src.loop.tl.Now()
 	sl.setIncarnation(r, l.m.deps.Takeover != nil)
-	sl.report.Failover, sl.patience = diagnose.Failover{Recent: true, Begun: now}, admission.Deadline{}
+	sl.report.Failover, sl.catchUpBy = diagnose.Failover{Recent: true, Begun: now}, admission.Deadline{}
 	sl.become(transfer.Inherited)
 	switch {
 	case l.m.deps.Takeover == nil:
@@ -207,10 +207,10 @@ func (st *stream) verify(seq, digest uint64) {
 // pollCatchUp proposes Filled once the slot has caught up. late is how overdue this poll is.
 func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
 	f, s, l := &sl.report.Failover, sl.src, sl.src.loop
-	if sl.Phase.Writes() && !sl.patience.Set() {
-		sl.patience = admission.NewDeadline(now, l.cfg.FillPatience)
+	if sl.Phase.Writes() && !sl.catchUpBy.Set() {
+		sl.catchUpBy = admission.NewDeadline(now, l.cfg.FillPatience)
 	}
-	overdue := sl.patience.Expired(now, late >= l.cfg.Tick)
+	overdue := sl.catchUpBy.Expired(now, late >= l.cfg.Tick)
 	if st := sl.stream; sl.Phase == transfer.Unproved && overdue && (st == nil || st.Phase == sequence.Idle) {
 		sl.clear(sequence.Failover, "its engine is gone, and its evictions since then are unknown")
 	}

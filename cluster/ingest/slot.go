@@ -34,11 +34,11 @@ type slot struct {
 	report    diagnose.Rank      // Prefetch omits most of it and all later fields, which an in-order batch does not use
 
 	incarnation
-	standing proposal           // for Deps.SetStanding
-	queue    backlog            // batches that wait for a phase that writes
-	patience admission.Deadline // Config.FillPatience of the latest failover
-	renewed  time.Time          // scheduled time of the latest new incarnation; see renewalTime
-	renewGap time.Duration      // minimum delay from renewed to the next one
+	standing  proposal           // for Deps.SetStanding
+	queue     backlog            // batches that wait for a phase that writes
+	catchUpBy admission.Deadline // Config.FillPatience of the latest failover
+	renewed   time.Time          // scheduled time of the latest new incarnation; see renewalTime
+	renewGap  time.Duration      // minimum delay from renewed to the next one
 }
 
 // incarnation is the part of a slot's own state that setIncarnation replaces.
