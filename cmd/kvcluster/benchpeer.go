@@ -9,7 +9,7 @@ type benchPeerCmd struct {
 	Python string   `help:"Python interpreter that has the ai-dynamo package." placeholder:"FILE"`
 	Chain  string   `help:"Program that runs smg's chain index, built from chaos/oplist/chain." placeholder:"FILE"`
 	Trace  string   `help:"Trace of requests (Mooncake JSON lines); without it one is generated." type:"existingfile" short:"t"`
-	Only   []string `help:"Rows to measure: realtime, block16, page1, decode, hashes, lag, chain, chain-small. Default: all whose peer is given."`
+	Only   []string `help:"Rows to measure: realtime, served16, served1, block16, page1, decode, hashes, lag, chain, chain-small. Default: all whose peer is given."`
 	Repeat int      `help:"Repetitions, with fresh processes." default:"5" short:"n"`
 	Quick  bool     `help:"Small inputs, to check that it runs."`
 	Out    string   `help:"Write peer.json and the chart peer.svg into this directory." type:"path" placeholder:"DIR"`

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"time"
@@ -32,6 +33,7 @@ type PacedArm struct {
 	name, Dir string
 	Fleet     *pacedfleet.Fleet
 	EmptyRSS  float64
+	served    *servedIndexer // nil unless the fleet is in Dynamo's format
 }
 
 // StartPaced starts Dynamo or n nodes with harness.StartCluster, and publishes prompts until the
@@ -47,18 +49,21 @@ func (b *Bench) StartPaced(ctx context.Context, arm string, n int, fleet pacedfl
 		return nil, err
 	}
 	b.Stage(arm + ": start")
-	if arm == ArmDynamo {
+	if a.Fleet, err = pacedfleet.Open(ctx, fleet); err != nil {
+		return nil, err
+	}
+	switch {
+	case fleet.Dynamo:
+		err = a.launchServed(ctx, b)
+	case arm == ArmDynamo:
 		err = a.launchDynamo(ctx, slices.Concat(harness.LowPriority, []string{b.Python}), a.Dir)
-	} else {
+	default:
 		a.Nodes, err = harness.StartCluster(ctx, harness.Options{Command: b.Command(arm), Replicas: PacedReplicas, Lanes: 1}, a.Dir, n, false, false)
 	}
 	if err != nil {
 		return nil, err
 	}
 	a.EmptyRSS = a.RSS("RssAnon")
-	if a.Fleet, err = pacedfleet.Open(ctx, fleet); err != nil {
-		return nil, err
-	}
 	b.Stage(arm + ": register")
 	if err := a.eachGroup(ctx, a.register); err != nil {
 		return nil, err
@@ -84,6 +89,9 @@ func (a *PacedArm) Close() {
 	for _, n := range a.Nodes {
 		n.Kill()
 		n.HTTP.Close()
+	}
+	if a.served != nil {
+		a.served.caller.Close()
 	}
 	if a.Fleet != nil {
 		a.Fleet.Close()
@@ -112,7 +120,7 @@ func (a *PacedArm) eachGroup(ctx context.Context, publish func(ctx context.Conte
 func (a *PacedArm) register(ctx context.Context, from, to int) error {
 	var g errgroup.Group
 	g.SetLimit(PacedGroup / 2)
-	for i := from; i < to; i++ {
+	for i := from; i < to && a.served == nil; i++ { // a served indexer finds them itself
 		g.Go(func() error { return a.Nodes[0].HTTP.Post(ctx, "/register", a.Fleet.Registration(i), nil) })
 	}
 	if err := g.Wait(); err != nil {
@@ -154,6 +162,30 @@ func (a *PacedArm) await(ctx context.Context, ok func() error) error {
 		err = fmt.Errorf("%w; streams: %v; problems: %v", err, status.Listeners, status.Problems)
 	}
 	return err
+}
+
+// Holders is Arm.Holders over the arm's protocol.
+func (a *PacedArm) Holders(ctx context.Context, node int, tokens []uint32) (n int, err error) {
+	if a.served == nil {
+		return a.Arm.Holders(ctx, node, tokens)
+	}
+	scores, err := a.served.scores(ctx, tokens)
+	for _, matched := range scores {
+		if matched == len(tokens) {
+			n++
+		}
+	}
+	return n, err
+}
+
+// Query asks as a router does, and reports whether it got complete scores.
+func (a *PacedArm) Query(ctx context.Context, node int, tokens []uint32) bool {
+	if a.served != nil {
+		response, err := a.served.query(ctx, tokens)
+		return err == nil && len(response) > 4*a.Fleet.Workers // every worker has a score; decoding them would slow the fleet
+	}
+	scores, err := a.Nodes[node%len(a.Nodes)].HTTP.Query(ctx, client.Query{Model: workload.Model, Tokens: tokens, TopK: workload.TopK})
+	return err == nil && scores.Complete()
 }
 
 // AwaitMarker waits until the index credits the given number of workers with a marker.
@@ -221,6 +253,13 @@ func (a *PacedArm) Verify(ctx context.Context) error {
 
 // Check compares a node's scores for a prompt with the fleet's caches.
 func (a *PacedArm) Check(ctx context.Context, node int, p pacedfleet.Prompt) error {
+	if a.served != nil {
+		got, err := a.served.scores(ctx, p.Tokens)
+		if err == nil && !maps.Equal(got, p.Scores(a.Fleet.Workers)) {
+			err = fmt.Errorf("%w: %d workers have a score, and its own is %d, expected %d", bench.ErrWrongAnswers, len(got), got[string(p.Worker)], p.Cached)
+		}
+		return err
+	}
 	var response harness.Response
 	if err := a.Nodes[node%len(a.Nodes)].HTTP.Post(ctx, "/query", client.Query{Model: workload.Model, Tokens: p.Tokens}, &response); err != nil {
 		return err

@@ -16,6 +16,7 @@ const (
 	poolStarts = 1 << 22
 	maxBlocks  = 4096 // of a request
 	vocabulary = 128_000
+	poolSize   = SystemTokens + poolStarts + maxBlocks*BlockSize
 )
 
 // tokenPool holds the tokens of all prompts, of which the system prompt comes first.
@@ -26,8 +27,7 @@ type tokenPool struct {
 }
 
 var pool = sync.OnceValue(func() *tokenPool {
-	const size = SystemTokens + poolStarts + maxBlocks*BlockSize
-	p := &tokenPool{make([]uint32, size), make([]byte, 0, 5*size), make([]uint32, size+1)}
+	p := &tokenPool{make([]uint32, poolSize), make([]byte, 0, 5*poolSize), make([]uint32, poolSize+1)}
 	random := rand.New(rand.NewPCG(3, 4))
 	for i := range p.tokens {
 		t := random.Uint32N(vocabulary)

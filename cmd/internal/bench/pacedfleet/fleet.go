@@ -18,6 +18,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
@@ -48,6 +49,8 @@ type Config struct {
 	Seed uint64
 	// Libzmq publishes as an engine does, so a slow subscriber does not slow the fleet. It also enables probes.
 	Libzmq *Libzmq
+	// Dynamo publishes in the format of Dynamo's event plane. It excludes Libzmq.
+	Dynamo bool
 }
 
 // Fleet is a set of workers. Only Close is safe for concurrent use.
@@ -59,6 +62,8 @@ type Fleet struct {
 	sockets   *sockets
 	engines   *engines // nil without Config.Libzmq
 	encoder   encoder
+	tokens    []uint32 // of all prompts
+	recovery  string   // the address of all ranks' recovery server, with Config.Dynamo
 	frames    []byte
 	published Totals
 
@@ -75,6 +80,7 @@ type worker struct {
 	publisher  *publisher     // nil with Config.Libzmq
 	engine     *engineSockets // nil without it
 	trails     []*trail       // of some evicted requests, then of cached; empty without Config.Libzmq
+	dynamo     *dynamoRank    // nil without Config.Dynamo
 	servingURL string
 	sequence   uint64
 	clock      func() time.Time // nil = the system's
@@ -115,8 +121,22 @@ func Open(ctx context.Context, c Config) (*Fleet, error) {
 			f.Close()
 			return nil, fmt.Errorf("open the sockets of worker %d of %d: %w; check ulimit -n", i+1, c.Workers, err)
 		}
+		if c.Dynamo {
+			w.dynamo = &dynamoRank{Identity: mockdynamo.Identity{Worker: uint64(i + 1), Publisher: 1<<52 + uint64(i)}}
+		}
 		f.workers = append(f.workers, w)
 	}
+	if !c.Dynamo {
+		f.tokens = pool().tokens
+		return f, nil
+	}
+	var stop func()
+	if f.recovery, stop, err = mockdynamo.Serve("127.0.0.1", f.recover); err != nil {
+		f.Close()
+		return nil, err
+	}
+	f.tokens = wideTokens()
+	f.sockets.running.Go(func() { <-f.sockets.ctx.Done(); stop() })
 	return f, nil
 }
 
@@ -148,7 +168,8 @@ func (f *Fleet) Subscribed(i int) bool {
 	if e := f.workers[i].engine; e != nil {
 		return e.hasSubscriber()
 	}
-	return len(f.workers[i].publisher.subscribers()) > 0
+	w := f.workers[i]
+	return len(w.publisher.subscribers()) > 0 && (w.dynamo == nil || w.dynamo.wasDumped())
 }
 
 // Full reports whether worker i has reached its capacity.
@@ -237,6 +258,17 @@ func (f *Fleet) grow(w *worker, blocks int) (operations int) {
 func (f *Fleet) SetClock(i int, now func() time.Time) { f.workers[i].clock = now }
 
 func (f *Fleet) publish(w *worker) {
+	if w.dynamo != nil {
+		f.published.Bytes += f.publishDynamo(w)
+	} else {
+		f.published.Bytes += f.publishBatch(w)
+	}
+	f.published.Batches++
+	w.sequence++
+}
+
+// publishBatch sends the encoder's batch in vLLM's format, and returns its size.
+func (f *Fleet) publishBatch(w *worker) int {
 	now := time.Now
 	if w.clock != nil {
 		now = w.clock
@@ -249,9 +281,7 @@ func (f *Fleet) publish(w *worker) {
 		f.frames = b.appendFrames(f.frames[:0], w.sequence)
 		w.publisher.write(f.frames)
 	}
-	f.published.Batches++
-	f.published.Bytes += b.size()
-	w.sequence++
+	return b.size()
 }
 
 // Mark has workers from to to-1 replace their marker with a new one, and returns its tokens.
@@ -267,7 +297,7 @@ func (f *Fleet) Mark(from, to int) []uint32 {
 		f.encoder.storeRoot(hash, start)
 		f.publish(w)
 	}
-	return pool().tokens[start : start+f.PageSize]
+	return f.tokens[start : start+f.PageSize]
 }
 
 // Prompt is a request with its right scores: Cached at Worker, and SystemTokens at all others.
@@ -277,15 +307,15 @@ type Prompt struct {
 	Cached int
 }
 
-func (r request) prompt(worker, pageSize int) Prompt {
-	tokens := pool().tokens
+func (f *Fleet) prompt(worker int, r request) Prompt {
+	tokens, pageSize := f.tokens, f.PageSize
 	return Prompt{ID(worker), slices.Concat(tokens[:SystemTokens], tokens[r.start:][:r.stored*pageSize]), SystemTokens + r.held*pageSize}
 }
 
 // Newest returns the request that worker i is serving.
 func (f *Fleet) Newest(i int) Prompt {
 	cached := f.workers[i].cached
-	return cached[len(cached)-1].prompt(i, f.PageSize)
+	return f.prompt(i, cached[len(cached)-1])
 }
 
 // Samples returns n prompts from all over the fleet: in turn a worker's newest, its oldest, which
@@ -294,7 +324,7 @@ func (f *Fleet) Samples(n int) (out []Prompt) {
 	for k := range n {
 		i := k * f.Workers / n
 		w := f.workers[i]
-		out = append(out, []request{w.cached[len(w.cached)-1], w.cached[0], w.evicted}[k%3].prompt(i, f.PageSize))
+		out = append(out, f.prompt(i, []request{w.cached[len(w.cached)-1], w.cached[0], w.evicted}[k%3]))
 	}
 	return out
 }

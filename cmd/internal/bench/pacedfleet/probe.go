@@ -62,7 +62,7 @@ func (f *Fleet) Probe(i int, since time.Time, back int) (Probe, bool) {
 		return Probe{}, false
 	}
 	t := w.trails[n-1-back%n]
-	return Probe{request{start: t.start, stored: t.stored}.prompt(i, f.PageSize).Tokens, w, t, since}, true
+	return Probe{f.prompt(i, request{start: t.start, stored: t.stored}).Tokens, w, t, since}, true
 }
 
 // Compare returns 0 if the worker held that many tokens of the probe at some time between the probe's since and now.

@@ -145,7 +145,7 @@ func (p *publisher) serve(from io.Reader, w io.Writer) {
 		switch text := string(body); {
 		case strings.HasPrefix(text, ping) && len(text) >= len(ping)+ttlSize:
 			_, err = w.Write(append([]byte{flagCommand, frame[1] - ttlSize}, "\x04PONG"+text[len(ping)+ttlSize:]...))
-		case text == "\x01" || text == "\x09SUBSCRIBE": // of ZMTP 3.0 and 3.1
+		case strings.HasPrefix(text, "\x01") || strings.HasPrefix(text, "\x09SUBSCRIBE"): // of ZMTP 3.0 and 3.1
 			p.setSubscribed(w, true)
 		}
 	}

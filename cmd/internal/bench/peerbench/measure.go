@@ -20,8 +20,7 @@ func Rows() []compare.Row {
 		return compare.Measures(compare.ArmOne, compare.ArmDynamo, "rate", "block operations", "M/CPU-s", true, must, aim)
 	}
 	lag := compare.Measures(compare.ArmThree, compare.ArmDynamo, "p50", "p50", "ms", false, 4, 2)
-	return []compare.Row{
-		realtimebench.BesideDynamo(),
+	return append(realtimebench.BesideDynamo(), []compare.Row{
 		{Row: report.Row{Name: "block16", Title: "saturated ingest, block size 16", Arms: two,
 			Measures: append(rate(7, 12), compare.Measures(compare.ArmOne, compare.ArmDynamo, "rss", "RSS per held block", "B", false, 0.25, 0.15)...)}, Prepare: prepareBlock16},
 		{Row: report.Row{Name: "page1", Title: "saturated ingest, page size 1", Arms: two, Measures: rate(6, 10)}, Prepare: preparePage1},
@@ -31,7 +30,7 @@ func Rows() []compare.Row {
 			Measures: append(compare.Measures(compare.ArmOne, compare.ArmDynamo, "p50", "p50", "ms", false, 1.5, 1), lag[0], lag[2])}, Prepare: prepareLag},
 		chainRow("chain", oplist.Config{Copies: 4, Workers: 128, Capacity: 8192}),
 		chainRow("chain-small", oplist.Config{Copies: 1, Workers: 16, Capacity: 2048}),
-	}
+	}...)
 }
 
 // Measure gives kvcluster and another indexer the same input in interleaved runs of fresh

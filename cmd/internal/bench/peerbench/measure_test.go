@@ -13,7 +13,7 @@ func TestRowsFollowTheGivenPeers(t *testing.T) {
 		config compare.Config
 		rows   int // 0 = a usage error
 	}{
-		{compare.Config{Python: "p"}, 6},
+		{compare.Config{Python: "p"}, 8},
 		{compare.Config{Chain: "c"}, 2},
 		{compare.Config{Python: "p", Chain: "c", Only: []string{"chain"}}, 1},
 		{compare.Config{Python: "p", Only: []string{"chain"}}, 0},

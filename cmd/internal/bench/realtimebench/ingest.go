@@ -17,8 +17,6 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/meter"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
-	"github.com/kvcluster/kvcluster/router/client"
 )
 
 const (
@@ -76,6 +74,18 @@ func prepareBesideDynamo(_ context.Context, b *compare.Bench) (compare.Repetitio
 		fleet.Workers = min(fleet.Workers, max(1, (int(min(files.Max, 1<<20))-spareFiles)/dynamoFiles))
 	}
 	return pacedRepetition(b, 1, fleet, cmp.Or(b.Queries, dynamoQueryRate)), nil
+}
+
+// prepareServed plays the fleet in Dynamo's format, with one query per 1,800 block operations. Smaller pages
+// multiply the blocks of a worker, so there are fewer workers.
+func prepareServed(pageSize int) func(context.Context, *compare.Bench) (compare.Repetition, error) {
+	return func(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
+		fleet, split := b.Fleet(), pacedfleet.BlockSize/pageSize
+		fleet.Dynamo, fleet.PageSize = true, pageSize
+		fleet.Workers, fleet.PromptBlocks, fleet.Capacity = max(2, fleet.Workers/split), fleet.PromptBlocks*split, fleet.Capacity*split
+		operations := b.RequestRate(fleet) * 2 * float64(fleet.PromptBlocks+pacedfleet.RequestBatches-1)
+		return pacedRepetition(b, 1, fleet, cmp.Or(b.Queries, operations/1800)), nil
+	}
 }
 
 // pacedRepetition measures each arm with fresh processes and a fresh fleet.
@@ -200,13 +210,13 @@ func (r *IngestRun) mixed(ctx context.Context) error {
 	random := rand.New(rand.NewPCG(5, 6))
 	query := func(n int, _ time.Duration) {
 		sent++
-		q, began := client.Query{Model: workload.Model, Tokens: r.Fleet.Newest(random.IntN(r.Fleet.Workers)).Tokens, TopK: workload.TopK}, time.Now()
+		tokens, began := r.Fleet.Newest(random.IntN(r.Fleet.Workers)).Tokens, time.Now()
 		queries.TryGo(func() error {
-			scores, err := r.Nodes[n%len(r.Nodes)].HTTP.Query(ctx, q)
+			ok := r.Query(ctx, n, tokens)
 			took := time.Since(began)
 			mu.Lock()
 			defer mu.Unlock()
-			if latencies = append(latencies, took); err == nil && scores.Complete() {
+			if latencies = append(latencies, took); ok {
 				complete++
 			}
 			return nil

@@ -1,0 +1,85 @@
+package compare
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
+	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/transport/dynamo"
+)
+
+// servedIndexer is the client of an arm that speaks Dynamo's request plane.
+type servedIndexer struct {
+	caller dynamo.Caller
+	target string // host:port/path
+	fleet  *pacedfleet.Fleet
+}
+
+// launchServed starts Dynamo's served indexer, or kvcluster dynamo with its own node, for a fleet in Dynamo's format.
+func (a *PacedArm) launchServed(ctx context.Context, b *Bench) error {
+	root := filepath.Join(a.Dir, "discovery")
+	if err := a.Fleet.List(root); err != nil {
+		return err
+	}
+	at, err := rig.FreeAddresses(1)
+	if err != nil {
+		return err
+	}
+	command := slices.Concat(b.Command(a.name), []string{"dynamo", "--node-listen", at[0], "--index-timeout", "30s"})
+	if a.name == ArmDynamo {
+		command = []string{b.Python, "-c", strings.Replace(dynamoMain, "dynamo.indexer", "dynamo.router", 1),
+			"--endpoint", "dynamo.backend.generate", "--router-block-size", strconv.Itoa(a.Fleet.PageSize), "--serve-indexer"}
+	}
+	p, err := (&rig.Launcher{Command: slices.Concat(harness.LowPriority, command), Dir: a.Dir, Env: []string{
+		"DYN_DISCOVERY_BACKEND=file", "DYN_FILE_KV=" + root, "DYN_TCP_RPC_HOST=127.0.0.1", "DYN_TCP_RESPONSE_STREAM_HOST=lo", "DYN_EVENT_PLANE_HOST=127.0.0.1", "DYN_LOG=warn",
+	}}).Run(a.name)
+	if err != nil {
+		return err
+	}
+	n, err := harness.NewNode(p, "http://"+at[0], 30*time.Second)
+	if err != nil {
+		return err
+	}
+	a.Nodes, a.served = []*harness.Node{n}, &servedIndexer{fleet: a.Fleet}
+	return a.await(ctx, func() error {
+		paths, _ := filepath.Glob(mockdynamo.File(root, "instances/dynamo/backend/"+dynamo.QueryEndpoint) + "*")
+		if len(paths) == 0 {
+			return fmt.Errorf("no indexer is announced: %s", rig.LastLines(p.Log, 5))
+		}
+		record, err := os.ReadFile(paths[0])
+		a.served.target = gjson.GetBytes(record, "transport.tcp").Str
+		return err
+	})
+}
+
+func (s *servedIndexer) query(ctx context.Context, tokens []uint32) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, harness.ReadyTimeout)
+	defer cancel()
+	address, path, _ := strings.Cut(s.target, "/")
+	return s.caller.Call(ctx, dynamo.Call{Address: address, Path: path, Body: mockdynamo.Query(pacedfleet.Model, s.fleet.Hashes(tokens))})
+}
+
+// scores returns the matched tokens by worker.
+func (s *servedIndexer) scores(ctx context.Context, tokens []uint32) (map[string]int, error) {
+	response, err := s.query(ctx, tokens)
+	if err != nil {
+		return nil, err
+	}
+	scores, err := mockdynamo.ParseScores(response)
+	out := map[string]int{}
+	for holder, blocks := range scores {
+		out[strconv.FormatUint(holder.Worker, 10)] += blocks * s.fleet.PageSize
+	}
+	return out, err
+}
