@@ -24,7 +24,7 @@ const (
 
 // overload sends a throttled node twice what it can read, on one stream.
 func overload(t *trial) error {
-	workers := t.traffic.Workers()
+	workers := t.traffic.Overloadable()
 	worker := workers[t.rng.IntN(len(workers))]
 	reader, err := t.traffic.Reader(t.ctx, worker)
 	if err != nil {

@@ -1,6 +1,7 @@
 package traffic
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,9 +11,12 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
 const (
@@ -33,7 +37,11 @@ var fleet = []struct {
 	{mockengine.SGLangMap, longBuffer},
 	{mockengine.VLLMMap, shortBuffer}, {mockengine.SGLangArray, shortBuffer},
 	{mockengine.VLLMMap, 0}, {mockengine.SGLangMap, 0},
+	converted: {mockengine.SGLangMap, longBuffer},
 }
+
+// converted is the engine that publishes through a Dynamo worker. Its dumps make up for its short buffer.
+const converted, dynamoBuffer = 8, 12
 
 // silenceable is the engine whose replay endpoint SilenceReplay affects.
 const silenceable = 1
@@ -43,22 +51,53 @@ type engine struct {
 	relay *relay   // nil unless its replay endpoint can be silent
 	held  []uint64 // by prompt, as last recorded
 	down  bool
+
+	// These are set only for the converted engine.
+	dynamo       *mockdynamo.Rank
+	recovery     string // the address of its recovery server
+	stopRecovery func()
 }
 
-func (t *Traffic) openEngine(w history.Worker) (*mockengine.Server, error) {
+func (t *Traffic) openEngine(w history.Worker, network transport.Network) (*mockengine.Server, error) {
 	return mockengine.NewServer(mockengine.Config{
 		Host: t.cfg.Host, Model: model, Formats: []mockengine.Format{mockengine.Format(w.Format)}, BlockSize: blockSize,
 		Capacity: w.Capacity, Buffer: w.Buffer, NoReplay: w.Buffer == 0, AnnounceCopies: w.Duplicates, SingleRemovals: w.Duplicates,
-	}, t.network)
+	}, network)
 }
 
-func (t *Traffic) openEngines() (err error) {
+func (t *Traffic) openDynamoWorker(w history.Worker) (err error) {
+	e := &engine{held: make([]uint64, len(t.prompts)), dynamo: mockdynamo.NewRank(mockdynamo.Identity{Worker: converted + 1, Publisher: 1}, dynamoBuffer)}
+	if e.Server, err = t.openEngine(w, mockdynamo.Network(t.network, e.dynamo)); err != nil {
+		return err
+	}
+	t.engines, t.h.Workers = append(t.engines, e), append(t.h.Workers, w)
+	e.recovery, e.stopRecovery, err = mockdynamo.Serve(cmp.Or(t.cfg.Host, "127.0.0.1"), func(dst []byte, r dynamo.Request) []byte { return e.dynamo.Recover(dst, r.Body) })
+	return err
+}
+
+// readsDynamo reports whether a node's release can read Dynamo's workers. An older one may be run for comparison.
+func (t *Traffic) readsDynamo(ctx context.Context, node Node) bool {
+	c, err := client.NewWithOptions(node.URL, client.Options{Timeout: requestTimeout, TLS: t.cfg.TLS, Token: func() string { return t.cfg.Token }})
+	if err != nil {
+		return false
+	}
+	defer c.Close()
+	return !errors.Is(c.RequireFeature(ctx, api.FeatureDynamo), client.ErrUnsupported)
+}
+
+func (t *Traffic) openEngines(withDynamo bool) (err error) {
 	for i, e := range fleet {
 		w := history.Worker{
 			Name: strconv.Itoa(i + 1), Format: string(e.format), Capacity: capacity, Buffer: e.buffer,
 			Duplicates: e.format == mockengine.VLLMMap || e.format == mockengine.VLLMArray,
 		}
-		server, err := t.openEngine(w)
+		if i == converted && withDynamo {
+			if err := t.openDynamoWorker(w); err != nil {
+				return err
+			}
+			continue
+		}
+		server, err := t.openEngine(w, t.network)
 		if err != nil {
 			return err
 		}
@@ -80,13 +119,16 @@ func (t *Traffic) openEngines() (err error) {
 		}
 		t.h.Workers = append(t.h.Workers, w)
 	}
-	t.spare, err = t.openEngine(t.h.Workers[0])
+	t.spare, err = t.openEngine(t.h.Workers[0], t.network)
 	return err
 }
 
 func (t *Traffic) closeEngines() (err error) {
 	for _, e := range t.engines {
 		err = errors.Join(err, e.Close())
+		if e.stopRecovery != nil {
+			e.stopRecovery()
+		}
 		if e.relay != nil {
 			err = errors.Join(err, e.relay.close())
 		}

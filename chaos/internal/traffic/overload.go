@@ -27,6 +27,9 @@ type Load struct {
 	Moved           bool // the stream went to another node
 }
 
+// Overloadable returns the workers for Overload. A Dynamo worker's stream counts events, and not batches.
+func (t *Traffic) Overloadable() []string { return t.Workers()[:converted] }
+
 // Reader returns the ingest node of a worker.
 func (t *Traffic) Reader(ctx context.Context, worker string) (string, error) {
 	running := t.running()

@@ -92,7 +92,7 @@ func Start(ctx context.Context, cfg Config, nodes []Node) (*Traffic, error) {
 func (t *Traffic) start(nodes []Node) error {
 	ctx, cancel := context.WithTimeout(t.ctx, startTimeout)
 	defer cancel()
-	if err := t.openEngines(); err != nil {
+	if err := t.openEngines(len(nodes) > 0 && t.readsDynamo(ctx, nodes[0])); err != nil {
 		return err
 	}
 	t.truth = check.NewTruth(t.h)
@@ -106,6 +106,9 @@ func (t *Traffic) start(nodes []Node) error {
 		r := registration(t.h.Workers[i].Name, model, e.Server)
 		if e.relay != nil {
 			r.Replay = e.relay.endpoint()
+		}
+		if e.dynamo != nil {
+			r.Registration = e.dynamo.Registration(r.Endpoint, e.recovery)
 		}
 		err := poll(ctx, func() error {
 			_, err := running[0].client.Register(ctx, r)

@@ -18,7 +18,7 @@ func engines(t *testing.T) *Traffic {
 		t.Fatal(err)
 	}
 	tr := &Traffic{began: time.Now(), cancel: func() {}, network: network, prompts: newPrompts(), h: &history.History{}}
-	if err := tr.openEngines(); err != nil {
+	if err := tr.openEngines(true); err != nil {
 		t.Fatal(err)
 	}
 	return tr
