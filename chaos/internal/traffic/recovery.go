@@ -26,13 +26,16 @@ func (t *Traffic) SuspendRegistrations() { t.settling.Store(true) }
 func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
 	t.settling.Store(true)
 	defer t.settling.Store(false)
-	returning, cancel := context.WithTimeout(ctx, check.ReturnLimit-check.RecoveryLimit)
+	ctx, cancel := context.WithTimeout(ctx, check.ReturnLimit)
 	defer cancel()
-	_ = poll(returning, t.noQuarantine) // calm reports one that remains
-	ctx, cancel = context.WithTimeout(ctx, check.RecoveryLimit)
-	defer cancel()
+	limit := time.AfterFunc(check.RecoveryLimit, cancel)
+	defer limit.Stop()
 	var usage history.Usage
 	err := poll(ctx, func() (err error) {
+		if err = t.noQuarantine(); err != nil { // the status shows none while that member is also stuck
+			limit.Reset(check.RecoveryLimit)
+			return err
+		}
 		if err = t.calm(f.End); err == nil {
 			usage, err = t.audit(ctx)
 		}
