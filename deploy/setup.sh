@@ -33,6 +33,12 @@ fi
 if [ "${1:-}" = kubernetes ] || [ "${1:-}" = namespaces ] || [ "${1:-}" = chaos ] || [ "${1:-}" = readme ]; then
 	PATH=$PATH:/usr/sbin:/sbin command -v ip >/dev/null || missing+=(iproute2)
 fi
+if [ "${1:-}" = machine ]; then
+	PATH=$PATH:/usr/sbin:/sbin command -v debootstrap >/dev/null || missing+=(debootstrap)
+	command -v nsenter >/dev/null || missing+=(util-linux)
+	command -v python3 >/dev/null || missing+=(python3)
+	command -v ps >/dev/null || missing+=(procps)
+fi
 if [ "${1:-}" = readme ]; then
 	command -v curl >/dev/null || missing+=(curl)
 fi

@@ -38,7 +38,7 @@ if [ ${#python[@]} -gt 0 ]; then
 		unavailable "ruff and mypy"
 	fi
 fi
-for script in deploy/*.sh deploy/dist/*.sh .ci/run; do
+for script in deploy/*.sh deploy/dist/*.sh deploy/machine/*.sh .ci/run; do
 	bash -n "$script" || bad=1
 done
 exit $bad
