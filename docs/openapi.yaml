@@ -936,6 +936,7 @@ components:
         models_without_workers: {type: string, maxLength: 256}
         route_without_scores: {type: string, maxLength: 256, description: "A route that an engine has recently refused to tokenize"}
         dynamo_fault: {type: string, maxLength: 4096, description: "What keeps a Dynamo front end from giving scores"}
+        history_rewritten: {type: string, maxLength: 256, description: "A model whose chat template has recently changed cached tokens, and at what message"}
     RoutedEngine:
       type: object
       description: One rank, with its Traffic summed over the routers

@@ -30,6 +30,7 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 		if !r.Vanished {
 			first.DynamoFault = cmp.Or(first.DynamoFault, c.DynamoFault)
 		}
+		first.HistoryRewritten = cmp.Or(first.HistoryRewritten, c.HistoryRewritten)
 		if c.ModelsWithoutWorkers != "" && !slices.Contains(models, c.ModelsWithoutWorkers) {
 			models = append(models, c.ModelsWithoutWorkers)
 		}
@@ -48,6 +49,10 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 	}
 	if first.DynamoFault != "" {
 		d.add("dynamo", Warning, "%s", first.DynamoFault)
+	}
+	if where := first.HistoryRewritten; where != "" {
+		d.add("history_rewritten", Warning, "the chat template rewrites earlier turns for %s, so engines compute them again; "+
+			"set the template's option that keeps reasoning, or use a template that only appends (see Conversations in docs/proxy.md)", where)
 	}
 	if n := len(models); n > 0 {
 		d.add("model_without_workers", Warning, "no worker serves %s: its requests receive 503; start one, or undo a drain", firstOf(models, n))

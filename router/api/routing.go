@@ -71,6 +71,8 @@ type Clients struct {
 	RouteWithoutScores string `json:"route_without_scores,omitempty"`
 	// DynamoFault is what keeps a Dynamo front end from giving scores, with the remedy.
 	DynamoFault string `json:"dynamo_fault,omitempty"`
+	// HistoryRewritten names a model whose chat template has recently changed cached tokens, and at what message.
+	HistoryRewritten string `json:"history_rewritten,omitempty"`
 }
 
 // RoutedEngine is one rank, summed over the routers.

@@ -17,8 +17,8 @@ import (
 type clients struct {
 	mu sync.Mutex
 	api.Clients
-	refusedRoute string
-	refusedAt    time.Time
+	refusedRoute, rewrite  string
+	refusedAt, rewrittenAt time.Time
 }
 
 // refusalLasts is longer than a tokenizer remembers a missing route, so the report has no gaps while such requests arrive.
@@ -29,6 +29,15 @@ func (c *Core) renderRefused(path string, engine *url.URL) {
 	c.clients.mu.Lock()
 	defer c.clients.mu.Unlock()
 	c.clients.refusedRoute, c.clients.refusedAt = path, time.Now()
+}
+
+// rewriteLasts covers the time between the user messages of a few agents.
+const rewriteLasts = 10 * time.Minute
+
+func (c *Core) rewritten(model, message string) {
+	c.clients.mu.Lock()
+	defer c.clients.mu.Unlock()
+	c.clients.rewrite, c.clients.rewrittenAt = clip(model+" at "+message), time.Now()
 }
 
 func (c *Core) routed(basis string, delay time.Duration) {
@@ -73,6 +82,9 @@ func (c *Core) takeClients() (counts api.Clients) {
 	counts, c.clients.Clients = c.clients.Clients, counts
 	if time.Since(c.clients.refusedAt) < refusalLasts {
 		counts.RouteWithoutScores = c.clients.refusedRoute
+	}
+	if time.Since(c.clients.rewrittenAt) < rewriteLasts {
+		counts.HistoryRewritten = c.clients.rewrite
 	}
 	c.clients.mu.Unlock()
 	counts.ModelsWithoutWorkers = clip(strings.Join(c.modelsWithoutWorkers(), ", "))

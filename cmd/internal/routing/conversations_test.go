@@ -176,12 +176,19 @@ func (s *chatSite) wantBases(c *chat, bases ...string) {
 	}
 }
 
+// teach shows the router that further turns of a chat only append tokens.
+func (s *chatSite) teach(path string) {
+	s.Helper()
+	s.wantBases(&chat{path: path, id: 900 + len(path), tokens: 999}, "cache", "cache", "prefix")
+}
+
 func TestLaterTurnsWaitForNoTokenizer(t *testing.T) {
 	runChats(t, func(s *chatSite) {
 		s.start(1)
 		for i, path := range chatPaths {
 			c := &chat{path: path, id: i, tokens: 1000}
 			s.renderWith(s.render)
+			s.teach(path)
 			s.wantBases(c, "cache")
 			s.renderWith(routingtest.Stall)
 			s.wantBases(c, slices.Repeat([]string{"prefix"}, 8)...)
@@ -221,6 +228,7 @@ func TestRefreshesTokenizeLittleAndLoseNoReuse(t *testing.T) {
 func TestDoubtfulMemoryIsReplacedByTokens(t *testing.T) {
 	runChats(t, func(s *chatSite) {
 		s.start(1)
+		s.teach("")
 		id := 0
 		for name, change := range map[string]func(c *chat, home int) (header []string){
 			"evicted, and cached elsewhere": func(c *chat, home int) []string {
@@ -273,6 +281,9 @@ func TestConversationsKeepTheirCacheWithoutTokensOrIndex(t *testing.T) {
 					c.ConversationMemory = 0
 				}
 			})
+			if basis != "tokenizer_failed" {
+				s.teach("")
+			}
 			var chats []*chat
 			for i := range 8 {
 				chats = append(chats, &chat{id: i, tokens: tokens})

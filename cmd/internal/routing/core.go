@@ -130,7 +130,7 @@ func New(cfg Config, log *slog.Logger) (_ *Core, err error) {
 		dedicated = append(dedicated, c.newEngine(u))
 	}
 	c.tokenizer, c.metrics = tokenizer.New(dedicated, cfg.TokenizeTimeout), newMetrics(c)
-	c.scorer = scoring.New(c.ctx, scoring.Config{Query: c.query, Tokenize: c.tokenizer.Tokenize, Memory: cfg.ConversationMemory, Warn: c.warn})
+	c.scorer = scoring.New(c.ctx, scoring.Config{Query: c.query, Tokenize: c.tokenizer.Tokenize, Memory: cfg.ConversationMemory, Warn: c.warn, Rewritten: c.rewritten})
 	c.scheduler = scheduler.New(scheduler.Config{
 		ProbeInterval: cfg.ProbeInterval, ProbeTimeout: cfg.ProbeTimeout, Peers: c.peers, Log: log, Warn: c.warn, Returned: c.watcher.recheck,
 		Ejected: func(reason string) {

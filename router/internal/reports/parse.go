@@ -106,6 +106,8 @@ func (p parser) clientsField(c *api.Clients, key []byte) (err error) {
 		c.ModelsWithoutWorkers, err = p.text(api.MaxReportText)
 	case "dynamo_fault":
 		c.DynamoFault, err = p.text(api.MaxReportID)
+	case "history_rewritten":
+		c.HistoryRewritten, err = p.text(api.MaxReportText)
 	case "route_without_scores":
 		c.RouteWithoutScores, err = p.text(api.MaxReportText)
 	default:

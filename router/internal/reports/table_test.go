@@ -290,7 +290,7 @@ func fullReport() *api.RouterReport {
 	counts := api.Counts{Requests: 2, Errors: 1, InFlight: 3, PromptTokens: 7, PredictedTokens: 4, ReportedPromptTokens: 6, ReportedTokens: 5, FirstTokens: []uint32{0, 8}}
 	return &api.RouterReport{
 		Name: "<p>\x1b", Kind: "proxy", Group: "g", Version: "v", Boot: math.MaxUint64, Number: 9, Final: true, Ranks: 12, RanksOut: 10, RanksDrained: 2, Counts: counts,
-		Clients: api.Clients{Requests: 9, Failed: 4, Rejected: 3, Routed: 8, Unscored: 2, RoutingMicros: 70, LastFailure: "f", LastRejection: "r", ModelsWithoutWorkers: "m", RouteWithoutScores: "/r"},
+		Clients: api.Clients{Requests: 9, Failed: 4, Rejected: 3, Routed: 8, Unscored: 2, RoutingMicros: 70, LastFailure: "f", LastRejection: "r", ModelsWithoutWorkers: "m", RouteWithoutScores: "/r", HistoryRewritten: "h"},
 		Engines: []api.EngineReport{{Instance: "é", Rank: 11, Counts: counts, Out: "probe", OutDetail: `"why"`, Unindexed: true}},
 	}
 }

@@ -108,7 +108,7 @@ func (w *clientWindow) add(step int64, c api.Clients) {
 }
 
 func (w *clientWindow) sum(step int64) api.Clients {
-	sum := api.Clients{ModelsWithoutWorkers: w.last.ModelsWithoutWorkers, RouteWithoutScores: w.last.RouteWithoutScores, DynamoFault: w.last.DynamoFault}
+	sum := api.Clients{ModelsWithoutWorkers: w.last.ModelsWithoutWorkers, RouteWithoutScores: w.last.RouteWithoutScores, DynamoFault: w.last.DynamoFault, HistoryRewritten: w.last.HistoryRewritten}
 	for s := max(0, step-windowSteps+1); s <= step; s++ {
 		if w.numbers[s%windowSteps] == s {
 			addClients(&sum, w.steps[s%windowSteps])

@@ -22,16 +22,23 @@ const (
 // shapingFields affect a conversation's tokens or its cache namespace, besides its messages.
 var shapingFields = slices.Concat(dialect.VLLM.ChatFields(), dialect.SGLang.ChatFields(), []string{"system", "instructions", "cache_salt", "output_config", "text"})
 
+// textFields are the shaping fields that differ between conversations without selecting another template.
+var textFields = []string{"tools", "documents", "system", "instructions", "cache_salt", "response_format", "text"}
+
 // Mark is the end of a message in a conversation.
 type Mark struct {
 	Digest  uint64 // of the messages so far, and of all else that shapes their tokens
 	Bytes   int    // of that text
 	Replies int    // of the model so far
+	Traits  Traits // of this message
+	Media   bool   // in this message
+	Open    Traits // of the messages after the last user message, which templates often render in more detail
 }
 
 // History describes the messages of a request without their text.
 type History struct {
 	Marks          []Mark // none unless it is a chat, Messages or Responses request
+	Template       uint64 // a digest of the scope, the API and the options of the chat template
 	Media          bool   // it has an image, a video, audio or a file
 	OpensWithMedia bool   // before the model's first reply
 }
@@ -44,14 +51,14 @@ func (h *History) Last() Mark {
 	return h.Marks[len(h.Marks)-1]
 }
 
-// PreviousBytes returns the size of the conversation's previous request, or 0.
-func (h *History) PreviousBytes() int {
+// Previous returns the end of the conversation's previous request, or a zero Mark.
+func (h *History) Previous() Mark {
 	for _, m := range slices.Backward(h.Marks) {
 		if m.Replies < h.Last().Replies {
-			return m.Bytes
+			return m
 		}
 	}
-	return 0
+	return Mark{}
 }
 
 // History reads the messages. Digests of different seeds or scopes are unrelated.
@@ -66,12 +73,18 @@ func (f Fields) History(path string, seed maphash.Seed, scope string) History {
 	}
 	w.hash.SetSeed(seed)
 	w.label(path + "\x00" + scope)
+	template := w.hash.Sum64()
 	for i, name := range shapingFields {
 		if value, ok := f[name]; ok && name != "messages" && slices.Index(shapingFields, name) == i {
 			w.label(name)
 			w.content(value.Raw, 0)
+			if slices.Contains(textFields, name) {
+				value.Raw = ""
+			}
+			template = maphash.Comparable(seed, [...]uint64{template, uint64(i), maphash.String(seed, value.Raw)})
 		}
 	}
+	w.Template = template
 	if list.IsArray() {
 		eachItem(list.Raw, w.message)
 	} else if list.Type == gjson.String {
@@ -86,7 +99,8 @@ type historyWriter struct {
 	History
 	hash  maphash.Hash
 	mark  Mark
-	asked bool // the last message was not the model's
+	asked bool   // the last message was not the model's
+	found Traits // in the current message
 }
 
 func (w *historyWriter) label(s string) {
@@ -97,6 +111,7 @@ func (w *historyWriter) label(s string) {
 // message, content and object read the value with which from begins, and return the text after it.
 func (w *historyWriter) message(_, from string) (rest string) {
 	role, kind := "user", ""
+	w.found, w.mark.Media = 0, false
 	if from[0] == '{' {
 		role, kind, rest = w.object(from, 0)
 	} else {
@@ -104,6 +119,11 @@ func (w *historyWriter) message(_, from string) (rest string) {
 	}
 	w.label(role)
 	reply := role == "assistant" || kind == "reasoning" || strings.HasSuffix(kind, "_call")
+	w.mark.Traits = traitsOfMessage(role, from[:len(from)-len(rest)], reply, w.found)
+	w.mark.Open |= w.mark.Traits
+	if w.mark.Traits == User { // text beside a tool result may or may not count as a user message
+		w.mark.Open = 0
+	}
 	if reply && w.asked {
 		w.mark.Replies++
 	}
@@ -150,12 +170,18 @@ func (w *historyWriter) object(from string, depth int) (role, kind, rest string)
 		default:
 			w.label(key)
 			rest = w.content(from, maxNesting)
+			w.found |= traitsOfField(key, from[:len(from)-len(rest)])
 		}
 		return rest
 	})
 	role, kind = strings.Trim(role, `"`), strings.Trim(kind, `"`)
+	traits := traitsOfType(kind)
+	if traits == 0 && depth == 1 {
+		traits = User
+	}
+	w.found |= traits
 	if isMedia(kind) {
-		w.Media, w.mark.Bytes = true, before+mediaBytes
+		w.Media, w.mark.Media, w.mark.Bytes = true, true, before+mediaBytes
 	}
 	return role, kind, rest
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
 const (
@@ -21,8 +22,19 @@ const (
 type prefix struct {
 	request.Mark
 	hashes            []uint64
+	rest              uint64 // see restOf
 	blockSize, tokens int
 	refreshing        atomic.Bool
+	contradicted      atomic.Bool // an engine reported fewer cached tokens
+}
+
+// restOf hashes the tokens between the prefix's last block and its templateTail. With large blocks,
+// a rewrite may show only there.
+func (p *prefix) restOf(tokens []uint32) (hash uint64) {
+	if rest := tokens[len(p.hashes)*p.blockSize : p.tokens-templateTail]; len(rest) > 0 {
+		hash = blockhash.AppendTokens(nil, rest, len(rest), blockhash.Seed)[0]
+	}
+	return hash
 }
 
 func (p *prefix) size() int { return prefixOverhead + 8*cap(p.hashes) }
@@ -40,9 +52,10 @@ type memory struct {
 
 // recollection is what a memory has about the earlier turns of a request.
 type recollection struct {
-	rank   uint64  // that served the latest known turn; 0 = none
-	unseen bool    // later turns went through other replicas, or were edited
-	prefix *prefix // the longest; may be nil
+	rank   uint64         // that served the latest known turn; 0 = none
+	unseen bool           // later turns went through other replicas, or were edited
+	prefix *prefix        // the longest; may be nil
+	added  request.Traits // of the messages after it
 }
 
 func (m *memory) recall(h *request.History, session uint64) (r recollection) {
@@ -56,7 +69,9 @@ func (m *memory) recall(h *request.History, session uint64) (r recollection) {
 			m.byUse.MoveToBack(e)
 			r.prefix = e.Value.(*prefix)
 		}
-		if r.rank != 0 && r.prefix != nil {
+		if r.prefix == nil {
+			r.added |= mark.Traits &^ request.Reasoning // which matters only once it is in the history
+		} else if r.rank != 0 {
 			break
 		}
 	}
@@ -74,6 +89,15 @@ func (m *memory) served(rank uint64, keys ...uint64) {
 		if key != 0 {
 			m.ranks.Put(key, rank)
 		}
+	}
+}
+
+// contradict has the next turn of a prefix tokenized first, which also shows whether it was rewritten.
+func (m *memory) contradict(digest uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if e := m.prefixes[digest]; e != nil {
+		e.Value.(*prefix).contradicted.Store(true)
 	}
 }
 

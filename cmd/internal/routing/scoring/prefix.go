@@ -37,18 +37,24 @@ func (p *pass) remember(tokens engineapi.Tokens) {
 	}
 	content := blockhash.Content{Tokens: tokens.IDs, BlockSize: size, Window: size}.WithSpans(spans)
 	hashes := content.AppendLocals(make([]uint64, 0, content.Len()), blockhash.NamespaceSeed(p.Model.Lora, p.Fields["cache_salt"].Str))
-	p.memory.replace(p.known.prefix, &prefix{Mark: p.history.Last(), hashes: hashes[:n/size], blockSize: size, tokens: len(tokens.IDs)})
+	now := &prefix{Mark: p.history.Last(), hashes: hashes[:n/size], blockSize: size, tokens: len(tokens.IDs)}
+	now.rest = now.restOf(tokens.IDs)
+	p.learn(now, tokens.IDs)
+	p.memory.replace(p.known.prefix, now)
 }
 
-// byPrefix reports whether the request needs no tokens. It does need them if the prefix leaves open
-// where the rest is cached: after an eviction, on a model that keeps only its latest state, or
-// if another replica may have moved the conversation.
+// byPrefix reports whether the request needs no tokens. It does need them if its template may have
+// rewritten the prefix, or if the prefix leaves open where the rest is cached: after an eviction, on
+// a model that keeps only its latest state, or if another replica may have moved the conversation.
 func (p *pass) byPrefix(ctx context.Context) bool {
 	known, last, home := p.known.prefix, p.history.Last(), p.home()
 	if known == nil || home == nil || !p.remembers() || known.Digest == last.Digest || known.blockSize != p.Model.BlockSize {
 		return false
 	}
 	p.q.Prompt.Tokens = known.tokens * last.Bytes / known.Bytes
+	if known.contradicted.Load() || !p.appends() {
+		return false
+	}
 	// Near the end of the shortest context, only the exact length tells which ranks can hold the prompt.
 	if most := known.tokens + last.Bytes - known.Bytes + p.Fields.OutputTokens(); len(p.Fleet.Fitting(p.q.Targets, most)) != len(p.Fleet.Fitting(p.q.Targets, known.tokens)) {
 		return false
@@ -69,7 +75,7 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 	p.use(found, Prefix)
 	p.creditHome(home)
 	p.informed, p.out.prefix = true, known.Digest
-	if float64(known.Bytes) < RefreshBelow*float64(last.Bytes) {
+	if due := p.lessons.trusted(p.kind()); due || float64(known.Bytes) < RefreshBelow*float64(last.Bytes) {
 		p.refresh(ctx)
 	}
 	return true

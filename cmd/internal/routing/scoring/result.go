@@ -3,7 +3,6 @@ package scoring
 import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
 )
 
@@ -57,9 +56,9 @@ func (r *Result) Served(t *scheduler.Target) {
 	}
 }
 
-// Check drops a remembered prefix if the engine reports fewer cached tokens than it predicted.
+// Check stops trusting a remembered prefix if the engine reports fewer cached tokens than it predicted.
 func (r *Result) Check(p Prediction, cached int) {
 	if r.prefix != 0 && cached < p.Tokens {
-		r.memory.replace(&prefix{Mark: request.Mark{Digest: r.prefix}}, nil)
+		r.memory.contradict(r.prefix)
 	}
 }

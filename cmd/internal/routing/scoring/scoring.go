@@ -1,7 +1,8 @@
 // Package scoring finds out what each rank caches of a request. It takes the first way that works:
 //
-//  1. A later turn is scored by the remembered block hashes of an earlier one, if the index confirms
-//     that the conversation's rank still holds them. It waits for no tokenizer (prefix.go).
+//  1. A later turn is scored by the remembered block hashes of an earlier one, if turns of its kind
+//     are known to keep them (turns.go) and the index confirms that the conversation's rank still
+//     holds them. It waits for no tokenizer (prefix.go).
 //  2. The whole prompt is tokenized and scored.
 //  3. If that fails or cannot see the whole prompt, the request stays with its conversation: on the
 //     remembered rank, or else on one that all replicas derive from its first messages.
@@ -52,6 +53,8 @@ type Config struct {
 	Tokenize func(context.Context, tokenizer.Job) (engineapi.Tokens, error)
 	Memory   int // bytes for block hashes; 0 = every request is tokenized
 	Warn     func(message string, args ...any)
+	// Rewritten is called when a model's chat template has again changed cached tokens at such a message.
+	Rewritten func(model, message string)
 }
 
 // Scorer is safe for concurrent use.
@@ -60,13 +63,14 @@ type Scorer struct {
 	ctx       context.Context
 	seed      maphash.Seed
 	memory    memory
+	lessons   lessons
 	refreshes *budget.Memory // for their bodies and tokens
 }
 
 // New returns a scorer whose background work ends with ctx.
 func New(ctx context.Context, cfg Config) *Scorer {
 	return &Scorer{
-		cfg: cfg, ctx: ctx, seed: maphash.MakeSeed(), refreshes: budget.New(refreshMemory),
+		cfg: cfg, ctx: ctx, seed: maphash.MakeSeed(), refreshes: budget.New(refreshMemory), lessons: lessons{kinds: recent.New[turnKind, lesson](maxKinds)},
 		memory: memory{limit: cfg.Memory, ranks: recent.New[uint64, uint64](maxTurns), prefixes: map[uint64]*list.Element{}},
 	}
 }
@@ -155,7 +159,7 @@ func (p *pass) home() *scheduler.Target {
 
 // creditHome assumes that home caches the conversation's previous request.
 func (p *pass) creditHome(home *scheduler.Target) {
-	p.q.Holder, p.q.Held = home.ID, p.q.Prompt.Tokens*p.history.PreviousBytes()/max(p.history.Last().Bytes, 1)
+	p.q.Holder, p.q.Held = home.ID, p.q.Prompt.Tokens*p.history.Previous().Bytes/max(p.history.Last().Bytes, 1)
 }
 
 // byTokens scores the whole prompt, and returns its tokens if it got any.
@@ -182,11 +186,25 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 		p.use(found, Prefix)
 		p.informed = p.informed && !p.history.OpensWithMedia && p.known.rank == 0
 	}
-	for _, m := range tokens.Media { // different images have equal tokens
-		ids[m.Offset] = uint32(blockhash.ItemHash([]byte(m.Identifier)))
-	}
+	p.separateMedia(tokens)
 	p.q.Prompt = policy.NewPrompt(ids, blockhash.NamespaceSeed(p.Model.Base+"\x00"+p.Model.Lora, salt))
 	return ids
+}
+
+// separateMedia changes a token of each image, because different images have equal tokens. Without
+// their positions, it takes the estimated start of each message that has one.
+func (p *pass) separateMedia(tokens engineapi.Tokens) {
+	for _, m := range tokens.Media {
+		tokens.IDs[m.Offset] = uint32(blockhash.ItemHash([]byte(m.Identifier)))
+	}
+	start := 0
+	for i := 0; p.Media && tokens.Media == nil && i < len(p.history.Marks); i++ {
+		m := p.history.Marks[i]
+		if m.Media {
+			tokens.IDs[min(start, len(tokens.IDs)-1)] ^= uint32(m.Digest)
+		}
+		start = len(tokens.IDs) * m.Bytes / max(p.history.Last().Bytes, 1)
+	}
 }
 
 // query returns nil if the index fails.

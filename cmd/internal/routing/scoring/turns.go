@@ -1,0 +1,113 @@
+package scoring
+
+import (
+	"sync"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+)
+
+const (
+	// maxKinds bounds the lessons, which take up to 1 MiB. A forgotten kind is tokenized first again.
+	maxKinds = 1 << 14
+	// sampleEvery is the turns of a trusted kind after which one is checked, unless a refresh has done
+	// so. A kind that rewrote its prefix must keep it as many times in a row to be trusted again.
+	sampleEvery = 32
+)
+
+// turnKind is the turns that a chat template is expected to treat alike. Its scope includes the
+// client and the template's options, so that one client cannot mislead the predictions for another.
+type turnKind struct {
+	scope uint64         // History.Template
+	open  request.Traits // of the earlier prompt; see Mark.Open
+	added request.Traits // of the messages after it
+}
+
+// lesson is what the tokenized turns of one kind have shown.
+type lesson struct {
+	doubt     uint8 // checks that must still pass; 0 = it keeps the earlier tokens
+	unchecked uint8 // turns that were trusted since the last check
+}
+
+// lessons learns which kinds of turn keep the tokens of the earlier prompt. It compares only the
+// router's own tokenizations, because engines need not report cached tokens.
+type lessons struct {
+	mu    sync.Mutex
+	kinds *recent.Map[turnKind, lesson]
+}
+
+// keeps reports whether the kind is known to keep the earlier tokens, and whether it was seen at all.
+func (l *lessons) keeps(k turnKind) (keeps, seen bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	x, seen := l.kinds.Get(k)
+	return seen && x.doubt == 0, seen
+}
+
+// trusted counts a turn that was not tokenized, and reports whether a check is due.
+func (l *lessons) trusted(k turnKind) (due bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	x, seen := l.kinds.Get(k)
+	x.unchecked = (x.unchecked + 1) % sampleEvery
+	if seen {
+		l.kinds.Put(k, x)
+	}
+	return x.unchecked == 0
+}
+
+// checked records whether a turn kept the earlier tokens, and reports whether the kind was in doubt before.
+func (l *lessons) checked(k turnKind, kept bool) (doubted bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	x, _ := l.kinds.Get(k)
+	next := lesson{doubt: sampleEvery}
+	if kept {
+		next.doubt = max(x.doubt, 1) - 1
+	}
+	l.kinds.Put(k, next)
+	return x.doubt > 0
+}
+
+// kind returns the kind of the messages after the remembered prefix.
+func (p *pass) kind() turnKind {
+	return turnKind{p.history.Template, p.known.prefix.Open, p.known.added}
+}
+
+// appends reports whether the request is known to begin with the remembered prefix. The turns since
+// are credited to their rank too, so it must not be known to rewrite those either.
+func (p *pass) appends() bool {
+	k := p.kind()
+	keepsPrefix, _ := p.lessons.keeps(k)
+	k.open = p.history.Previous().Open
+	keepsRest, seen := p.lessons.keeps(k)
+	return keepsPrefix && (keepsRest || !seen)
+}
+
+// learn compares the prefix of a tokenized request with the remembered one.
+func (p *pass) learn(now *prefix, tokens []uint32) {
+	old := p.known.prefix
+	if old == nil || old.Digest == now.Digest || old.blockSize != now.blockSize {
+		return
+	}
+	same := 0
+	for same < min(len(old.hashes), len(now.hashes)) && old.hashes[same] == now.hashes[same] {
+		same++
+	}
+	kept := same == len(old.hashes) && len(tokens) >= old.tokens-templateTail && old.rest == old.restOf(tokens)
+	// A single rewrite may be a new date. A client's own template is not the operator's to fix.
+	if doubted := p.lessons.checked(p.kind(), kept); doubted && same+1 < len(old.hashes) && !p.Fields.HasAny("chat_template") {
+		p.cfg.Rewritten(p.Model.Base, describe(p.known.added))
+	}
+}
+
+// describe names the message that most likely caused a rewrite.
+func describe(added request.Traits) string {
+	switch {
+	case added&request.System != 0:
+		return "a later system message"
+	case added&request.User != 0:
+		return "a user message"
+	}
+	return "a reply or a tool result"
+}
