@@ -97,3 +97,16 @@ func TestMechanismsOfAFleetThatIsAllDown(t *testing.T) {
 		}
 	})
 }
+
+// A sleeping engine queues requests and passes its probes. The client gives up before a test is late.
+func TestMechanismsOfARankThatSleeps(t *testing.T) {
+	withHome(t, func(s *simulation, home *simRank) {
+		s.locked(func() { home.fault = stalls })
+		for range 8 {
+			s.send(simRequest{tokens: 4000, stream: true, timeout: 1200 * time.Millisecond})
+		}
+		if home.requests > 3 {
+			t.Errorf("%d tries hung", home.requests)
+		}
+	})
+}

@@ -220,6 +220,9 @@ func (s *Scheduler) step(t *Target, event health.Event, fingerprint uint64, caus
 		t.state.cause = cause
 	}
 	if h.WantsTest(event, now) {
+		if event == health.Abandoned && t.state.testing { // the test has outlasted a client's timeout
+			h.Apply(health.TestLate, 0, now, s.cfg.ProbeInterval)
+		}
 		s.test(t)
 	}
 	return h.State() != from && max(h.State(), from) >= health.Failing
