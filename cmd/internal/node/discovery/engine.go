@@ -134,7 +134,11 @@ func (d *Discoverer) server(ctx context.Context, p target, httpPort uint32) (ser
 		}
 	} else {
 		var err error
-		if reported, err = d.describe(ctx, at("http", httpPort), s); err != nil {
+		reported, err = d.describe(ctx, at("http", httpPort), s)
+		if errors.Is(err, engineapi.ErrExpectsTLS) {
+			err = fmt.Errorf("%w; discovery cannot verify a pod's certificate: start llm-d's sidecar with --secure-serving=false, or supply the settings model, block-size, events-port and replay-port", err)
+		}
+		if err != nil {
 			return server{}, err
 		}
 	}

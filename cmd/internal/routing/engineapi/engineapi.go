@@ -20,7 +20,9 @@ var (
 	ErrNoResponse = errors.New("no response")
 	// ErrUnauthorized is wrapped when an engine refused the API key, or the lack of one.
 	ErrUnauthorized = errors.New("HTTP 401: the engine requires a valid API key")
-	errNoRoute      = errors.New("HTTP 404")
+	// ErrExpectsTLS is wrapped when an HTTPS server received plain HTTP, and said so as Go's does.
+	ErrExpectsTLS = errors.New("HTTP 400: the port expects HTTPS")
+	errNoRoute    = errors.New("HTTP 404")
 )
 
 const (
@@ -62,11 +64,17 @@ func (e *StatusError) Error() string {
 	if e.Status == http.StatusUnauthorized {
 		return ErrUnauthorized.Error()
 	}
+	if e.Is(ErrExpectsTLS) {
+		return ErrExpectsTLS.Error()
+	}
 	return fmt.Sprint("HTTP ", e.Status)
 }
 
-// Is matches errNoRoute and ErrUnauthorized by their status.
+// Is matches errNoRoute, ErrUnauthorized and ErrExpectsTLS.
 func (e *StatusError) Is(target error) bool {
+	if target == ErrExpectsTLS {
+		return e.Status == http.StatusBadRequest && bytes.HasPrefix(e.Body, []byte("Client sent an HTTP request to an HTTPS server"))
+	}
 	return target == errNoRoute && e.Status == http.StatusNotFound || target == ErrUnauthorized && e.Status == http.StatusUnauthorized
 }
 
