@@ -9,6 +9,7 @@
 //	+ output tokens × (a pass + n × its addition to a pass)
 //	+ a weight that grows with the fleet's load × the rank's recent work
 //
+// The prefills ahead of it weigh more, up to prefillWeight, while requests mostly find their rank idle.
 // The last term spreads new conversations while the fleet is idle, and predicts the next turns
 // while it is busy. It alone leaves out the work of other routers, so that those which decide at
 // the same moment prefer different candidates.
@@ -81,6 +82,8 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		output = min(output, float64(p.MaxOutput))
 	}
 	recentWeight, usual := l.recentWeight(), max(l.batch, assumedSlots)
+	// An idle fleet has capacity to spare, so a prefill ahead of the request then weighs as much as its own.
+	idleWeight := (prefillWeight - waitWeight) * max(1-l.batch, 0)
 	cached, work := -1, 0.0 // most candidates have the same score
 	for i := range candidates {
 		c := &candidates[i]
@@ -98,6 +101,7 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		if c.Awaited > 0 { // waiting for a prefix that the request needs anyway costs nothing
 			wait = max(wait-token*prefillWork(cached-int(c.Awaited), cached), 0)
 		}
+		cost += idleWeight * min(wait, max(k.prefillEnd-seconds, 0)) // an overdue token may be noise
 		if k.slots.confidence > 0 {
 			wait += k.slots.wait(n, l.meanOutput()*pass)
 		}
