@@ -22,14 +22,14 @@ TEMPLATE = (
     "{% if add_generation_prompt %}<|im_start|>assistant\n{% endif %}")
 
 
-def write_model(directory: Path, tokenizer: Path, context: int) -> None:
+def write_model(directory: Path, tokenizer: Path, context: int, template: str = TEMPLATE) -> None:
     """Write a model that has a real tokenizer and no weights."""
     directory.mkdir()
     config = json.loads((Path(__file__).parent / "model/config.json").read_text())
     (directory / "config.json").write_text(json.dumps({**config, "max_position_embeddings": context}))
     shutil.copy(tokenizer, directory / "tokenizer.json")
     (directory / "tokenizer_config.json").write_text(
-        json.dumps({"tokenizer_class": "PreTrainedTokenizerFast", "eos_token": "<|endoftext|>", "chat_template": TEMPLATE}))
+        json.dumps({"tokenizer_class": "PreTrainedTokenizerFast", "eos_token": "<|endoftext|>", "chat_template": template}))
 
 
 class Corpus:
@@ -52,26 +52,36 @@ class Turn:
     cached: int
     worker: str  # this and the basis are "" without kvcluster
     basis: str
+    predicted: int = 0
 
 
 class Agent:
     """One conversation. Agents of one seed differ only in their name, which keeps their caches apart."""
 
-    def __init__(self, corpus: Corpus, name: str, seed: int, system: str = "You are a coding agent.") -> None:
-        self.corpus, self.draw = corpus, random.Random(seed)
+    def __init__(self, corpus: Corpus, name: str, seed: int, system: str = "You are a coding agent.", reasons: bool = False) -> None:
+        self.corpus, self.draw, self.reasons = corpus, random.Random(seed), reasons
         self.messages: list[dict[str, Any]] = [{"role": "system", "content": f"{name}. {system}"}, {"role": "user", "content": f"Do task {seed}."}]
         self.turns: list[Turn] = []
 
     def work(self, tokens: int) -> None:
         """Add about this many tokens, as tool calls of up to 2,000. A tenth are user messages instead."""
         for done in range(0, tokens, 2000):
-            text, call = self.corpus.excerpt(self.draw, min(tokens - done, 2000)), f"call{len(self.messages)}"
-            if self.draw.random() < 0.1:
-                self.messages += [{"role": "assistant", "content": "Done."}, {"role": "user", "content": text}]
-                continue
-            function = {"name": "read", "arguments": json.dumps({"offset": done})}
-            self.messages += [{"role": "assistant", "content": "", "tool_calls": [{"id": call, "type": "function", "function": function}]},
-                              {"role": "tool", "tool_call_id": call, "content": text}]
+            add = self.continue_with_user if self.draw.random() < 0.1 else self.call_tool
+            add(min(tokens - done, 2000))
+
+    def reply(self, **fields: Any) -> None:
+        if self.reasons:
+            fields["reasoning_content"] = self.corpus.excerpt(self.draw, 40)
+        self.messages.append({"role": "assistant", **fields})
+
+    def continue_with_user(self, tokens: int) -> None:
+        self.reply(content="Done.")
+        self.messages.append({"role": "user", "content": self.corpus.excerpt(self.draw, tokens)})
+
+    def call_tool(self, tokens: int) -> None:
+        call, function = f"call{len(self.messages)}", {"name": "read", "arguments": json.dumps({"offset": len(self.messages)})}
+        self.reply(content="", tool_calls=[{"id": call, "type": "function", "function": function}])
+        self.messages.append({"role": "tool", "tool_call_id": call, "content": self.corpus.excerpt(self.draw, tokens)})
 
     def ask(self, port: int) -> Turn:
         body = json.dumps({"model": MODEL, "messages": self.messages, "tools": TOOLS, "tool_choice": "none", "max_tokens": 8, "ignore_eos": True,
@@ -87,5 +97,6 @@ class Agent:
             raise RuntimeError(f"port {port} responded with {response.status}: {events[-1]:.500}")
         usage = json.loads(events[-2].removeprefix("data: "))["usage"]
         cached = (usage.get("prompt_tokens_details") or {}).get("cached_tokens", 0)
-        self.turns.append(Turn(seconds, usage["prompt_tokens"], cached, *(response.getheader(f"X-Kvcluster-{name}", "") for name in ("Worker", "Basis"))))
+        worker, basis, predicted = (response.getheader(f"X-Kvcluster-{name}", "") for name in ("Worker", "Basis", "Predicted-Tokens"))
+        self.turns.append(Turn(seconds, usage["prompt_tokens"], cached, worker, basis, int(predicted or 0)))
         return self.turns[-1]

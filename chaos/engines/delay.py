@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
+import templates
 from agents import MODEL, Agent, Corpus, Turn, write_model
 from nodes import Cluster, wait_for
 from scenario import BLOCK, events_config
@@ -42,15 +43,15 @@ Arm = list[int]  # one way to the engines: the ports that take turns
 class Site:
     """Two engines and an index node. Closing stack ends them."""
 
-    def __init__(self, stack: ExitStack, args: argparse.Namespace, layers: str, tokens: int) -> None:
+    def __init__(self, stack: ExitStack, args: argparse.Namespace, layers: str, tokens: int, model: str = "model", *flags: str) -> None:
         self.args, self.directory = args, Path(tempfile.mkdtemp(dir=args.directory))
         self.ports = [next(args.ports) for _ in range(2)]
         self.urls = [f"http://127.0.0.1:{port}" for port in self.ports]
         os.environ["NOMODEL_LAYERS"] = layers
         self.engines = [start(stack, self.directory / f"vllm{port}.log", [
-            VLLM, "serve", str(args.directory / "model"), f"--served-model-name={MODEL}", "--host=127.0.0.1", f"--port={port}", "--enforce-eager",
+            VLLM, "serve", str(args.directory / model), f"--served-model-name={MODEL}", "--host=127.0.0.1", f"--port={port}", "--enforce-eager",
             f"--block-size={BLOCK}", f"--num-gpu-blocks-override={tokens // BLOCK}", f"--max-model-len={min(CONTEXT, tokens // 2)}",
-            "--max-num-batched-tokens=8192", "--enable-prefix-caching", "--enable-prompt-tokens-details",
+            "--max-num-batched-tokens=8192", "--enable-prefix-caching", "--enable-prompt-tokens-details", *flags,
             "--kv-events-config", json.dumps(events_config("vllm", port + 1))]) for port in self.ports]
         for url, process in zip(self.urls, self.engines):
             await_http(process, url + "/health")
@@ -60,12 +61,12 @@ class Site:
             subprocess.run([str(args.binary), "register", url, self.server], check=True, stdout=subprocess.DEVNULL)
         wait_for("active streams", lambda: all(s["status"] == "active" for s in cluster.streams().values()))
 
-    def proxies(self, stack: ExitStack, count: int, *flags: str) -> Arm:
+    def proxies(self, stack: ExitStack, count: int, *flags: str, binary: Path | None = None) -> Arm:
         arm = [next(self.args.ports) for _ in range(count)]
         peers = ",".join(f"127.0.0.1:{port + 1}" for port in arm)
         for port in arm:
             process = start(stack, self.directory / f"proxy{port}.log", [
-                str(self.args.binary), "proxy", self.server, f"--listen=127.0.0.1:{port}", f"--metrics-listen=127.0.0.1:{port + 1}", f"--load-peers={peers}", *flags])
+                str(binary or self.args.binary), "proxy", self.server, f"--listen=127.0.0.1:{port}", f"--metrics-listen=127.0.0.1:{port + 1}", f"--load-peers={peers}", *flags])
             await_http(process, f"http://127.0.0.1:{port + 1}/ready")
         return arm
 
@@ -96,15 +97,15 @@ def bases(turns: list[Turn]) -> str:
     return ", ".join(f"{count} {basis}" for basis, count in Counter(t.basis for t in turns if t.basis).most_common())
 
 
-def measure_delay(site: Site, corpus: Corpus, arms: dict[str, Arm], size: int, turns: int) -> Iterator[str]:
+def measure_delay(site: Site, corpus: Corpus, arms: dict[str, Arm], size: int, turns: int, tools_only: bool = False) -> Iterator[str]:
     """Hold one conversation through each arm, turn by turn in random order. It grows from 0.7 to 1.3 times size. Yield the misses."""
-    agents = {name: Agent(corpus, f"{name}, {size}", size) for name in arms}
+    agents = {name: Agent(corpus, f"{name}, {size}", size, reasons=tools_only) for name in arms}
     api, order = dict.fromkeys(arms, 0.0), random.Random(size)
     spent = site.settled_cpu()
     for turn in range(turns + 1):
         for name in order.sample(list(arms), len(arms)):
             arm, agent = arms[name], agents[name]
-            agent.work(int(0.6 * size / turns if turn else 0.7 * size))
+            (agent.call_tool if tools_only else agent.work)(int(0.6 * size / turns if turn else 0.7 * size))
             agent.ask(arm[turn % len(arm)])
             spent, before = site.settled_cpu(), spent
             if turn:
@@ -163,6 +164,29 @@ def measure_reuse(site: Site, corpus: Corpus, arms: dict[str, Arm], title: str) 
         yield summary
 
 
+def measure_template(args: argparse.Namespace, corpus: Corpus, name: str) -> Iterator[str]:
+    """Compare predictions with hits and reuse with exact tokenizing. Then time the tool calls of one long task."""
+    template = templates.read_template(name)
+    write_model(args.directory / name, args.tokenizer, CONTEXT, template)
+    templates.add_markers(args.directory / name / "tokenizer.json", template)
+    with ExitStack() as stack:
+        site = Site(stack, args, "full", 1_000_000, name, "--enable-scale-out")
+        arms = {"exact": site.proxies(stack, 1, *PATIENT, "--conversation-memory=0"), "proxy": site.proxies(stack, 1, *PATIENT)}
+        if args.baseline:
+            arms["baseline"] = site.proxies(stack, 1, *PATIENT, binary=args.baseline)
+        found = {arm: templates.play(corpus, ports[0], f"{name}, {arm}", 1, 120) + templates.play_reminders(corpus, ports[0], f"{name}, {arm}", 8)
+                 for arm, ports in arms.items()}
+        for arm, turns in found.items():
+            misses = list(templates.judge(f"{name}, {arm}, {reuse(turns):.1f}% reuse ({bases(turns)})", turns))
+            yield from misses if arm != "baseline" else []
+        if reuse(found["proxy"]) < reuse(found["exact"]) - MAX_REUSE_LOSS:
+            yield f"{name}: {reuse(found['proxy']):.1f}% reuse, and {reuse(found['exact']):.1f}% with exact tokenizing"
+        status = subprocess.run([str(args.binary), "status", site.server], check=False, capture_output=True, text=True).stdout
+        print(f"{name}: status {'warns' if 'rewrites earlier turns' in status else 'does not warn'} of the template", flush=True)
+        del arms["exact"]
+        yield from measure_delay(site, corpus, {"direct": site.ports[:1], **arms}, min(args.sizes), args.turns, tools_only=True)
+
+
 def run(args: argparse.Namespace) -> Iterator[str]:
     write_model(args.directory / "model", args.tokenizer, CONTEXT)
     corpus = Corpus(args.tokenizer)
@@ -177,6 +201,8 @@ def run(args: argparse.Namespace) -> Iterator[str]:
                         yield from measure_delay(site, corpus, arms, size, args.turns)
             if "bursts" in args.only:
                 yield from measure_bursts(site, corpus, site.proxies(stack, 1))
+    for name in args.templates if "templates" in args.only else ():
+        yield from measure_template(args, corpus, name)
     for title, layers, tokens in ("eviction", "full", 16_000), ("hybrid", "mamba,full", 18_000):
         if title in args.only:
             with ExitStack() as stack:
@@ -188,9 +214,11 @@ def run(args: argparse.Namespace) -> Iterator[str]:
 
 
 def main() -> None:
-    parts = ["delay", "bursts", "eviction", "hybrid"]
+    parts = ["delay", "bursts", "templates", "eviction", "hybrid"]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", type=Path, required=True, help="kvcluster binary to measure")
+    parser.add_argument("--baseline", type=Path, help="another kvcluster binary, whose proxy runs beside it in templates")
+    parser.add_argument("--templates", nargs="+", default=templates.TEMPLATES, help="names of trl's chat templates")
     parser.add_argument("--smg", type=Path, required=True, help="smg program")
     parser.add_argument("--tokenizer", type=Path, required=True, help="tokenizer.json of a model")
     parser.add_argument("--only", nargs="+", choices=parts, default=parts, help="parts to run")
