@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from nodes import Cluster
-from scenario import BLOCK, Check, Scenario
+from scenario import BLOCK, Chats, Check, Scenario
 
 KILL_AT = 70  # request number; the caches are evicting by then
 
@@ -101,10 +101,12 @@ def main() -> int:
     parser.add_argument("engine", choices=("vllm", "sglang"))
     parser.add_argument("scenarios", nargs="*", help="default: all")
     parser.add_argument("--port", type=int, default=16100, help="first of 150 loopback ports")
+    parser.add_argument("--seed", type=int, default=Chats.seed, help="of the chats")
     mode = parser.add_mutually_exclusive_group(required=True)
     mode.add_argument("--binary", type=Path, help="kvcluster binary to check")
     mode.add_argument("--record", type=Path, help="directory for recordings")
     args = parser.parse_intermixed_args()
+    Chats.seed = args.seed
     driver = importlib.import_module(f"{args.engine}_driver")
     if unknown := set(args.scenarios) - set(driver.SCENARIOS):
         parser.error(f"unknown scenarios {sorted(unknown)}: choose from {', '.join(driver.SCENARIOS)}")

@@ -60,15 +60,17 @@ def span(first: int, count: int) -> list[int]:
 class Chats:
     """Twelve conversations below two system prompts.
 
-    again is the share of repeated requests, edit the share that truncate the history.
-    Each conversation takes its options from one of kinds.
+    again is the share of repeated requests, edit the share that truncate the history, and rewind
+    the share that truncate it anywhere and add one token. Each conversation takes its options from one of kinds.
     """
 
+    seed = 1
+
     def __init__(
-        self, system: int = 200, longest: int = 1200, again: float = 0, edit: float = 0, kinds: Sequence[Prompt] = (Prompt(),)
+        self, system: int = 200, longest: int = 1200, again: float = 0, edit: float = 0, rewind: float = 0, kinds: Sequence[Prompt] = (Prompt(),)
     ) -> None:
-        self.random = random.Random(1)
-        self.system, self.longest, self.again, self.edit, self.kinds = system, longest, again, edit, kinds
+        self.random = random.Random(self.seed)
+        self.system, self.longest, self.again, self.edit, self.rewind, self.kinds = system, longest, again, edit, rewind, kinds
         self.systems = [self.words(system) for _ in range(2)]
         self.chats = [self.fresh() for _ in range(12)]
         self.current, self.last = 0, Prompt()
@@ -88,8 +90,11 @@ class Chats:
         if len(chat.tokens) > self.longest:
             chat = self.fresh()
         history = chat.tokens
+        if self.rewind and self.random.random() < self.rewind:
+            self.last = replace(chat, tokens=history[: self.random.randint(1, len(history))] + self.words(1))
+            return self.last
         if self.random.random() < self.edit:
-            history = history[: self.random.randint(self.system, len(history))]
+            history = history[: self.random.randint(min(self.system, len(history)), len(history))]
         self.last = replace(chat, tokens=history + self.words(self.random.randint(20, 90)))
         return self.last
 

@@ -177,6 +177,10 @@ WINDOW = {"layers": "swa:128,full", "blocks": 800}
 MAMBA = {"layers": "mamba,full", "blocks": 600}
 DEEPSEEK = {"layers": "full@256,swa:128@64,swa:8@4,swa:128@8", "blocks": 500, "max_num_batched_tokens": 512}
 GEMMA = {"layers": "swa:128@16,full@64", "blocks": 300}
+# vLLM recomputes a prompt from the root when its window is gone, although the full-attention blocks are cached.
+# A shared system prompt would prevent that, because its window stays in use.
+REWINDS = chat(300, system=4, longest=1500, again=0.05, edit=0.2, rewind=0.15)
+STEPS = {"blocks": 300, "max_num_batched_tokens": 256}
 SCENARIOS = {
     "chat": Scenario(chat(500)),
     "salt-lora": Scenario(chat(edit=0.2, kinds=(*SALTS, Prompt(lora="a"), Prompt(lora="a", salt="a"))), recorded=False),
@@ -195,6 +199,14 @@ SCENARIOS = {
     "gemma": Scenario(chat(system=512, again=0.1, edit=0.2), GEMMA, block=64),
     "half-blocks": Scenario(chat(again=0.1, edit=0.2), {"layers": "swa:1024@16,full@32", "blocks": 600}, block=32),
     "double-blocks": Scenario(chat(again=0.1, edit=0.2), {"layers": "swa:1024@32,full@16", "blocks": 600}),
+    "rewind": Scenario(REWINDS, STEPS | {"layers": "swa:512,full"}),
+    "rewind-full-first": Scenario(REWINDS, STEPS | {"layers": "full,swa:1024,swa:1024", "blocks": 450}, recorded=False),
+    "rewind-half-blocks": Scenario(REWINDS, STEPS | {"layers": "swa:1024@16,full@32", "blocks": 220}, block=32),
+    "rewind-double-blocks": Scenario(REWINDS, STEPS | {"layers": "full@16,swa:512@32", "blocks": 220}, recorded=False),
+    "two-full": Scenario(REWINDS, STEPS | {"layers": "full@16,full@64", "blocks": 180}),
+    "two-full-window": Scenario(REWINDS, STEPS | {"layers": "swa:128@16,full@32,full@16"}),
+    "two-full-mamba": Scenario(chat(120, again=0.1, edit=0.2), MAMBA | {"layers": "mamba@32,full@32,full@16"}, recorded=False),
+    "two-full-larger": Scenario(REWINDS, STEPS | {"layers": "swa:128@16,full@32,full@64"}, block=32, recorded=False),
     "deepseek-mixed": Scenario(chat(copies=2, again=0.1, edit=0.2, kinds=(REPORT, *SALTS)), DEEPSEEK, block=256, recorded=False),
     "gemma-mixed": Scenario(chat(copies=2, again=0.1, edit=0.2, kinds=(REPORT, *SALTS)), GEMMA, block=64, recorded=False),
     "gemma-dense": Scenario(chat(edit=0.2), GEMMA | {"layers": "full@64,swa:100@16", "prefix_cache_retention_interval": 64}, block=64, recorded=False),

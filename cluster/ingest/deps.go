@@ -122,6 +122,8 @@ type Deps struct {
 	// Ready, if set, reports whether this node can reach the owners. Until it can, it accepts no
 	// handover. It is called on a loop and must not block.
 	Ready func() bool
+	// Supports is state.View.Supports of the current view; nil = every version. It must not block.
+	Supports func(protocol int) bool
 	// Bigram, if set, is called on a loop, once per group, when an engine of the group announces EAGLE pages.
 	// Prompts of that group must then be hashed with overlapping blocks. It must not block.
 	Bigram func(indexer.GroupID)

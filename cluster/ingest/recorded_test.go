@@ -40,7 +40,7 @@ func (w *world) reusable(locals []uint64) (device, host int) {
 // partitions already have.
 func TestRecordedStreamsAcrossFailover(t *testing.T) {
 	for _, name := range []string{"min-duplicate", "concurrent", "logprobs", "full-report", "window-report", "mamba", "three-groups", "window-only", "offload-window", "local",
-		"deepseek", "gemma", "half-blocks", "double-blocks"} {
+		"deepseek", "gemma", "half-blocks", "double-blocks", "rewind", "rewind-half-blocks", "two-full", "two-full-window"} {
 		t.Run(name, func(t *testing.T) {
 			steps, err := recorded.Load("vllm-" + name)
 			if err != nil {

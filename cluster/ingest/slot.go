@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -80,6 +81,7 @@ func (sl *slot) openTranslator() {
 			return indexer.PartitionID(l.cfg.Layout.Partition(s.spec.Group.ID, first, r.Slot))
 		},
 		Lora: r.Lora, Salt: r.Salt, CountCopies: r.CountCopies, PersistCounts: true, TrustDevice: true,
+		PersistDoubts:   func() bool { return l.m.deps.Supports == nil || l.m.deps.Supports(state.Protocol10) },
 		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks, OrphanRoom: s.orphans, MaxTainted: l.cfg.MaxTainted, MaxBlocks: l.cfg.MaxBlocks,
 		Memory: l.m.memory, Scratch: l.shared,
 	}))

@@ -41,6 +41,9 @@ func (t *Translator) refresh(n *node) {
 		t.pool.remove(n.hash)
 	}
 	if tiers := t.tiersOf(n.hash); !tiers.Has(indexer.Device) && !tiers.Has(indexer.Host) {
+		if n.depth > 0 {
+			t.noteUnmapped(n)
+		}
 		y.unlink(n)
 		t.ledger.touch(n.hash)
 	}
@@ -77,7 +80,8 @@ func (y *hybrid) nextState(n *node, g int, tier indexer.Tier) state {
 		above = n.parent.state(g, tier)
 	}
 	atEnd := above.offset+1 >= group.Span // the group's next block ends here
-	if s.count == 0 {
+	// A further full-attention group may hold a partial block, which does not end the streak.
+	if s.count == 0 || !atEnd && group.Window == WholePrefix {
 		if !atEnd && above.streak > 0 {
 			s.offset, s.streak = above.offset+1, above.streak
 		}

@@ -18,10 +18,11 @@ const (
 // copyCounts counts an engine's duplicate copies of blocks, for engines that announce and remove each physical
 // copy. It stays empty if no store is counted.
 type copyCounts struct {
-	on        bool                               // the store being translated is counted
-	extra     [indexer.NumTiers]map[uint64]uint8 // per tier and hash: copies beyond the first
-	ledger    *ledger                            // notified of every change; nil without Config.PersistCounts
-	uncounted *uncountedFilter                   // hashes whose device count may be too low; nil = none
+	on         bool                               // the store being translated is counted
+	extra      [indexer.NumTiers]map[uint64]uint8 // per tier and hash: copies beyond the first
+	ledger     *ledger                            // notified of every change; nil without Config.PersistCounts
+	uncounted  *uncountedFilter                   // hashes whose device count may be too low; nil = none
+	unrecorded bool                               // some of those have no doubt in the ledger
 }
 
 func (c *copyCounts) len() (n int) {

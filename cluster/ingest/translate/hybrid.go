@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Group is a sliding-window or Mamba cache group.
+// Group is a sliding-window or Mamba cache group, or a further full-attention group.
 type Group struct {
 	ID uint16
 	// Window is the number of its own consecutive blocks that the group must hold before a position
@@ -232,6 +232,13 @@ func (t *Translator) SetHybrid(pathOnly bool) {
 	t.hybrid = &hybrid{pathOnly: pathOnly, nodes: map[uint64]*node{}}
 }
 
+// Untracked reports whether the previous ingest node claimed checkpoints without regard to a group, as an
+// earlier release may have. It must be called before the first AddGroup after Inherit.
+func (t *Translator) Untracked(id uint16) bool {
+	y := t.hybrid
+	return y != nil && y.inherited && y.group(id) < 0 && t.stats.Held[indexer.DeviceCheckpoint] > 0
+}
+
 // AddGroup adds a group to a hybrid slot. From then on, a checkpoint also requires that group. AddGroup
 // returns false if the window is 0, if both Split and Span are set, if the group exists with other values, or if
 // the slot already has MaxGroups.
@@ -289,6 +296,9 @@ func (t *Translator) changeGroup(id uint16, tier indexer.Tier, engines []uint64,
 			out.Settled++
 		case n != nil:
 			y.setCount(n, g, tier, change(n.state(g, tier).count))
+			if tier == indexer.Device && n.state(g, tier).count == maxCopies {
+				t.copies.markUncounted(h)
+			}
 		case change(0) == 0:
 		case len(y.nodes)-t.blocks.len() < maxUnplaced:
 			y.setCount(y.node(h), g, tier, change(0))

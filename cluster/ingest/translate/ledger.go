@@ -25,6 +25,9 @@ import (
 //
 // Release 0.4 reads format 1 as an invalid tier, so it starts the slot over instead of inheriting it.
 //
+// Format 2 is a doubt (doubts.go): one block with count 1 and no other field. Release 0.5 would start the slot
+// over, so it is written only with Config.PersistDoubts.
+//
 // Window 0 marks the extra copies of the block itself. Counts of unmapped hashes have no partition and are not
 // recorded. Losing them only lowers scores.
 type ledger struct {
@@ -46,8 +49,15 @@ type record struct {
 // encodedCount is a countRecord as it is stored. piece and shape are 0 in format 0.
 type encodedCount struct{ word, piece, shape uint64 }
 
-// format returns the record's format, which is also the number of blocks that follow its first.
 func (e encodedCount) format() int { return int(e.word >> 12 & 7) }
+
+// blocks returns the number of blocks that store the record.
+func (e encodedCount) blocks() int {
+	if e.format() == resizedFormat {
+		return 2
+	}
+	return 1
+}
 
 const (
 	// ledgerRun limits the blocks of one run, because a run's storage is freed only with its last record.
@@ -56,6 +66,7 @@ const (
 	hashBytes, recordBytes = 64, 48
 	// resizedFormat is the format for a Group with Split or Span.
 	resizedFormat = 1
+	doubtFormat   = 2
 )
 
 // countRecord is a decoded record.
@@ -118,6 +129,7 @@ func (l *ledger) bytes() uint64 {
 // wantedRecords appends the records that represent the current counts of a hash.
 func (t *Translator) wantedRecords(dst []record, h uint64) []record {
 	id := t.blocks.find(h)
+	dst = t.wantedDoubt(dst, h, id != 0)
 	if id == 0 {
 		return dst
 	}
@@ -165,8 +177,8 @@ func (t *Translator) writeLedger() {
 	slices.SortStableFunc(fresh, func(a, b record) int { return cmp.Compare(a.part, b.part) })
 	for left := fresh; len(left) > 0; {
 		n, blocks := 0, 0
-		for ; n < len(left) && blocks+left[n].format() < ledgerRun && left[n].part == left[0].part; n++ {
-			blocks += 1 + left[n].format()
+		for ; n < len(left) && blocks+left[n].blocks() <= ledgerRun && left[n].part == left[0].part; n++ {
+			blocks += left[n].blocks()
 		}
 		t.storeRecords(left[:n], blocks)
 		left = left[n:]
@@ -198,7 +210,7 @@ func (t *Translator) storeRecords(records []record, blocks int) {
 		}
 		r.run, r.pos = run, uint16(i)
 		t.ledger.add(r)
-		i += 1 + r.format()
+		i += r.blocks()
 	}
 }
 
@@ -216,7 +228,7 @@ func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
 		if !obsolete(r) {
 			return false
 		}
-		t.addRange(indexer.OpDrop, indexer.Device, r.run, t.runs.at(r.run), int(r.pos), 1+r.format())
+		t.addRange(indexer.OpDrop, indexer.Device, r.run, t.runs.at(r.run), int(r.pos), r.blocks())
 		l.count--
 		l.live[r.run]--
 		if l.live[r.run] == 0 {
@@ -274,18 +286,20 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
 	for len(blocks) > 0 {
 		r := blocks[0]
 		switch {
-		case r.format() > resizedFormat:
+		case r.format() > doubtFormat:
 			return fmt.Errorf("record of format %d, which a later release wrote", r.format())
-		case r.format() < resizedFormat:
+		case r.format() != resizedFormat:
 		case len(blocks) == 1 || blocks[1].pos != r.pos+1:
 			return errors.New("truncated record")
 		default:
 			r.piece, r.shape = blocks[1].hash, blocks[1].word
 		}
-		blocks = blocks[1+r.format():]
+		blocks = blocks[r.blocks():]
 		t.ledger.add(r)
 		switch c := r.decode(); {
-		case c.tier >= indexer.NumTiers || c.count == 0 && c.offset == 0:
+		case r.encodedCount == doubtRecord:
+			t.keepDoubt(r.hash, r.part)
+		case r.format() == doubtFormat || c.tier >= indexer.NumTiers || c.count == 0 && c.offset == 0:
 			return errors.New("malformed record")
 		case c.group.Window == 0:
 			t.copies.set(r.hash, c.tier, min(c.count, maxCopies-1))
@@ -309,7 +323,7 @@ func (t *Translator) checkInherited(parts []Inherited) error {
 	for h, records := range t.ledger.records {
 		id := t.blocks.find(h)
 		for _, r := range records {
-			if id == 0 || t.runs.at(t.blocks.run(id)).part != r.part {
+			if r.encodedCount != doubtRecord && (id == 0 || t.runs.at(t.blocks.run(id)).part != r.part) {
 				return errors.New("a count describes a block that its partition does not hold")
 			}
 		}

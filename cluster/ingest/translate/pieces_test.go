@@ -101,7 +101,7 @@ func TestResizedRecordFixture(t *testing.T) {
 	}
 	for name, bad := range map[string][]uint64{
 		"truncated":                words[:3],
-		"a later format":           {count + 0x1000, 0},
+		"a later format":           {count + 0x2000, 0},
 		"an offset beyond a block": {count, 0x0003_0000, count, 0x0003_0003},
 		"smaller and larger":       {count, 0x0002_0003_0000},
 	} {

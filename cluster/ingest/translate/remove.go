@@ -219,6 +219,7 @@ func (t *Translator) Clear(tier indexer.Tier) Outcome {
 	}
 	if t.heir == nil && tier.Mask().Has(indexer.Device) {
 		t.copies.uncounted, t.lossesAtClear = nil, t.losses()
+		t.dropDoubts()
 	}
 	t.clearGroups(tier, out.Dropped > 0)
 	if out.Dropped > 0 {
@@ -233,6 +234,7 @@ func (t *Translator) clearAll() int {
 	if t.blocks.len() == 0 && t.pool.len() == 0 {
 		return 0
 	}
+	t.dropDoubts()
 	t.ledger.reset()
 	t.sendClear(indexer.AllTiers)
 	n := 0

@@ -10,7 +10,13 @@ import (
 // Such a block can outlive its claim. A false positive only lowers a count.
 type uncountedFilter [1 << 10]uint64
 
+// markUncounted marks a hash for which no doubt is recorded.
 func (c *copyCounts) markUncounted(h uint64) {
+	c.filter(h)
+	c.unrecorded = true
+}
+
+func (c *copyCounts) filter(h uint64) {
 	if c.uncounted == nil {
 		c.uncounted = new(uncountedFilter)
 	}
@@ -33,6 +39,26 @@ func (t *Translator) losses() uint64 {
 // blocks. If it returns true, the caller must use CountNever for the store. missed must be true if events of
 // the stream were missed.
 func (t *Translator) MayBeReport(engines []uint64, missed bool) bool {
+	return t.mayBeReport(engines, missed || t.heir != nil)
+}
+
+// StoreMayBeReport is MayBeReport for a root store with its content, which names its partition. It can therefore
+// rule out a report during a replay too, unless that partition has already applied the batch.
+func (t *Translator) StoreMayBeReport(root Store, missed bool) bool {
+	if t.heir == nil || root.HasParent || root.Content.Len() == 0 || len(root.Engines) == 0 {
+		return t.MayBeReport(root.Engines, missed)
+	}
+	at, _ := t.startPlace(&root, 0)
+	defer t.namespaces.release(t.namespaces.hold(at.ns))
+	applied := t.storeIsApplied(&root, at, nil)
+	// If the previous ingest node had not counted the store, its first hash would have a doubt.
+	if _, doubted := t.doubts.parts[root.Engines[0]]; applied && !doubted && t.recordsDoubts() && len(t.doubts.parts) < maxDoubts {
+		return true
+	}
+	return t.mayBeReport(root.Engines, missed || applied)
+}
+
+func (t *Translator) mayBeReport(engines []uint64, missed bool) bool {
 	_, pathOnly := t.Hybrid()
 	absent := func(h uint64) bool {
 		if pathOnly {
@@ -44,13 +70,22 @@ func (t *Translator) MayBeReport(engines []uint64, missed bool) bool {
 	if pathOnly { // a hit needs only the last window
 		needed = engines[max(0, len(engines)-1):]
 	}
-	if !missed && t.heir == nil && t.losses() == t.lossesAtClear && slices.ContainsFunc(needed, absent) {
+	if !missed && t.losses() == t.lossesAtClear && slices.ContainsFunc(needed, absent) {
 		return false
 	}
-	for _, h := range engines {
-		t.copies.markUncounted(h)
-	}
+	t.doubt(engines)
 	return true
+}
+
+// Lacks reports whether a group provably lacks one of the hashes in the device tier. If a hit needs them all,
+// a root store that lists them is a recomputation and no report. No events of the stream may have been missed.
+// Only mapped hashes are evidence, because the counts of others do not survive a failover.
+func (t *Translator) Lacks(id uint16, engines []uint64) bool {
+	g := t.hybrid.group(id)
+	return g >= 0 && !t.hybrid.pathOnly && t.losses() == t.lossesAtClear && slices.ContainsFunc(engines, func(h uint64) bool {
+		n := t.hybrid.nodes[h]
+		return n != nil && n.state(g, indexer.Device).count == 0 && t.blocks.find(h) != 0 && !t.hashHasBatch(h) && !t.copies.uncounted.has(h)
+	})
 }
 
 // Complete reports whether a dump contains every device copy that the engine announced. That is never certain
@@ -58,4 +93,11 @@ func (t *Translator) MayBeReport(engines []uint64, missed bool) bool {
 func (t *Translator) Complete() bool {
 	_, pathOnly := t.Hybrid()
 	return !pathOnly && t.copies.uncounted == nil && t.losses() == t.lossesAtClear
+}
+
+// Inheritable reports whether an heir would know every device copy that the engine announced, or have a doubt
+// about its hash.
+func (t *Translator) Inheritable() bool {
+	recorded := !t.copies.unrecorded && t.doubts.queued == 0 && t.pool.len() == 0
+	return t.Complete() || recorded && t.recordsDoubts() && t.losses() == t.lossesAtClear
 }

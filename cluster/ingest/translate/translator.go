@@ -26,8 +26,9 @@ type Translator struct {
 	taint   map[uint64]struct{}            // tainted hashes (rule N2)
 	copies  copyCounts                     // the engine's duplicate copies of blocks
 	ledger  *ledger                        // nil without Config.PersistCounts
-	hybrid  *hybrid                        // nil for full-attention models
-	stats   Stats                          // counters and Held; Stats computes the other gauges
+	doubts  doubts
+	hybrid  *hybrid // nil for full-attention models
+	stats   Stats   // counters and Held; Stats computes the other gauges
 
 	runs       runTable       // run numbers and lengths
 	parts      partTable      // partitions and their open frames
@@ -107,6 +108,9 @@ func (t *Translator) End(emit func(indexer.Frame) error) error {
 	if t.hybrid != nil {
 		t.refreshCheckpoints()
 	}
+	if t.doubts.queued > 0 {
+		t.placeDoubts()
+	}
 	if t.ledger != nil && len(t.ledger.dirty) > 0 {
 		t.writeLedger()
 	}
@@ -157,7 +161,7 @@ func (t *Translator) Stats() Stats {
 	if t.hybrid != nil {
 		s.Held[indexer.DeviceCheckpoint], s.Held[indexer.HostCheckpoint] = 0, 0
 	}
-	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)) +
+	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)) +
 		t.ledger.bytes() + t.hybrid.bytes()
 	return s
 }

@@ -139,8 +139,7 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 	v := sl.groups.store(ev, sl.Source.Group.BlockSize)
 	if v == disproved {
 		// The indexed group is not prefix-indexable after all, so its blocks are invalid.
-		sl.N.Dropped += uint64(sl.Tr.Clear(indexer.AllTiers).Dropped)
-		sl.noteGroupClear(fmt.Sprintf("cache group %d is not a full-attention group", ev.Group))
+		sl.dropIndexedGroup(fmt.Sprintf("cache group %d is not a full-attention group", ev.Group))
 		v = otherGroup
 	}
 	switch v {

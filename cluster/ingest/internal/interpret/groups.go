@@ -2,6 +2,7 @@ package interpret
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -14,7 +15,7 @@ const maxCacheGroups = 256
 // groupFilter decides which KV cache group of an engine is indexed. One hash can occur in several groups, which
 // evict it independently, so exactly one group is indexed: the first prefix-indexable one with the registered
 // block size. Events without a group also belong to it, because some offload connectors name none.
-// hybrid.go handles sliding-window and Mamba groups.
+// hybrid.go handles sliding-window and Mamba groups, and further.go the other full-attention groups.
 type groupFilter struct {
 	kinds  map[int64]bool // by group: whether it is prefix-indexable, as learned from stores
 	chosen int64          // the indexed group
@@ -26,6 +27,11 @@ type groupFilter struct {
 	hybrid, chunked bool           // the model is hybrid; a possible report of chunked local attention was ignored
 	named           bool           // a batch has had stores of a full-attention group and of another kind
 	split           bool           // some group has smaller blocks than the registered ones
+
+	otherSizes            []int64 // the full-attention groups without the registered block size
+	unindexed             uint32  // the size of one of them, if they are several and none is indexed
+	stateSize, windowSize uint32  // the largest blocks of the Mamba groups, and of the windows
+	windowOptional        bool    // a request has continued a report without its window; see rootStores
 }
 
 // Restart forgets the cache groups for another incarnation. group is its indexed one, or -1 if none was chosen.
@@ -47,7 +53,7 @@ func (sl *Slot) IndexedGroup() int64 {
 // Untracked reports whether scores can be too high because a cache group is not tracked. A successor keeps that
 // standing until a batch has named the groups.
 func (sl *Slot) Untracked() bool {
-	return sl.groups.untracked != "" || sl.Reg.Standing == catalog.Untracked && !sl.groups.named
+	return sl.groups.untracked != "" || sl.groups.unindexed > 0 || sl.Reg.Standing == catalog.Untracked && !sl.groups.named
 }
 
 // verdict is a groupFilter's decision on a store event.
@@ -87,7 +93,6 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 	}
 	switch {
 	case g.has && ev.Group == g.chosen && !ok:
-		g.has = false
 		return disproved
 	case !ok || g.has && ev.Group != g.chosen:
 		return otherGroup
@@ -96,6 +101,9 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 	if v == wrongSize && g.partial(ev, blockSize) {
 		v, g.matchUnit = otherGroup, ev.BlockSize
 	}
+	if v == admit && !g.has && slices.Contains(g.otherSizes, ev.Group) {
+		v = otherGroup // a partial store
+	}
 	if v == admit && !g.has {
 		g.chosen, g.has = ev.Group, true
 	}
@@ -103,7 +111,7 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 }
 
 // partial reports whether a store announces the end of a prompt inside a full-attention block. vLLM does so if
-// it hashes smaller blocks, but resumes there only with a Mamba group and --prefix-match-unit.
+// it hashes smaller blocks, but resumes there only with a Mamba group; see resumesInside.
 func (g *groupFilter) partial(ev *engine.Event, blockSize uint32) bool {
 	return g.hybrid && deviceStore(ev) && ev.SpecKind != engine.SpecOther && len(ev.Hashes) == 1 &&
 		ev.BlockSize > 0 && ev.BlockSize < blockSize && blockSize%ev.BlockSize == 0
@@ -127,8 +135,15 @@ func (sl *Slot) AppendWarnings(causes []string) []string {
 	if sl.groups.untracked != "" {
 		causes = append(causes, sl.groups.untracked)
 	}
-	if unit := sl.groups.matchUnit; unit > 0 && sl.Heal.Recurrent && sl.WrongSize == 0 {
-		causes = append(causes, fmt.Sprintf("score too low: vLLM resumes inside blocks, every %d tokens, and only whole blocks are indexed; start it without --prefix-match-unit for exact scores", unit))
+	if size := sl.groups.unindexed; size > 0 {
+		causes = append(causes, fmt.Sprintf("no score: the model's full-attention layers have several block sizes, which vLLM does not report; unregister its workers and register them with --block-size %d", size))
+	}
+	if unit := sl.groups.matchUnit; unit > 0 && sl.groups.resumesInside(unit) && sl.WrongSize == 0 {
+		why := "start it without --prefix-match-unit for exact scores"
+		if sl.groups.split {
+			why = "vLLM does so because a cache group has smaller blocks than the Mamba layers"
+		}
+		causes = append(causes, fmt.Sprintf("score too low: vLLM resumes inside blocks, every %d tokens, and only whole blocks are indexed; %s", unit, why))
 	}
 	if sl.groups.chunked && sl.MissedStores() {
 		causes = append(causes, "score too low: new prompts of a model with chunked local attention cannot be told from full reports; register with no_full_reports, or clear the engine's prefix cache")

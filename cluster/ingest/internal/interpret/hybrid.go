@@ -3,6 +3,7 @@ package interpret
 import (
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
@@ -51,14 +52,15 @@ func (sl *Slot) untrack(ev *engine.Event, remedy string) {
 	}
 }
 
-// findGroups learns the sliding-window and Mamba groups of a batch before it is applied,
+// findGroups learns the groups that a batch has besides the indexed one before it is applied,
 // because their stores may precede those of the full-attention group.
 func (sl *Slot) findGroups(events []engine.Event) {
 	t := sl.Full
 	if t == nil {
 		return
 	}
-	full, other := false, false
+	further := sl.findSizes(events)
+	full, other := false, further
 	for i := range events {
 		if ev := &events[i]; deviceStore(ev) {
 			full = full || ev.SpecKind != engine.SpecOther
@@ -72,10 +74,22 @@ func (sl *Slot) findGroups(events []engine.Event) {
 		sl.setHybrid(false)
 		pathOnly = false
 	}
+	tracked := func(ev *engine.Event) bool {
+		return deviceStore(ev) && ev.Group >= 0 && !(sl.groups.has && ev.Group == sl.groups.chosen) &&
+			(ev.SpecKind == engine.SpecOther || further && otherSize(ev, sl.Source.Group.BlockSize))
+	}
+	if other && slices.ContainsFunc(events, func(ev engine.Event) bool { return tracked(&ev) && t.Untracked(uint16(ev.Group)) }) {
+		sl.noteLoss("an earlier release did not track one of the engine's cache groups")
+	}
 	for i := 0; other && i < len(events); i++ {
 		ev := &events[i]
-		if !deviceStore(ev) || ev.SpecKind != engine.SpecOther || ev.Group < 0 || sl.groups.has && ev.Group == sl.groups.chosen {
+		if !tracked(ev) {
 			continue
+		}
+		if ev.Recurrent {
+			sl.groups.stateSize = max(sl.groups.stateSize, ev.BlockSize)
+		} else if ev.SpecKind == engine.SpecOther {
+			sl.groups.windowSize = max(sl.groups.windowSize, ev.BlockSize)
 		}
 		group := groupOfStore(ev, sl.Source.Group.BlockSize, full)
 		if group.Window > 0 && !hybrid {
@@ -101,19 +115,19 @@ func (sl *Slot) setHybrid(pathOnly bool) {
 	sl.WrongSize, sl.groups.untracked = 0, "" // both were set without knowing the model's groups
 	if dropped := sl.Tr.Stats().Dropped - before; dropped > 0 {
 		sl.N.Dropped += dropped
-		sl.Missed, sl.Exact, sl.Emptied = true, false, false // the engine still holds them
-		sl.noteGroupClear("the engine revealed another kind of cache group")
+		sl.noteLoss("the engine revealed another kind of cache group")
 	}
 }
 
-// noteGroupClear counts and reports a clear that the engine's cache groups caused. The incarnation continues.
-func (sl *Slot) noteGroupClear(why string) {
+// noteLoss counts and reports that blocks no longer score because of the engine's cache groups. The incarnation continues.
+func (sl *Slot) noteLoss(why string) {
 	f := &sl.Scratch.found
+	sl.Missed, sl.Exact, sl.Emptied = true, false, false // the engine still holds them
 	sl.N.Clears[sequence.CacheGroups]++
 	f.Cleared, f.Lost, f.Error = append(f.Cleared, why), true, "blocks cleared: "+why
 }
 
-// stateGroup reports whether an event belongs to a tracked sliding-window or Mamba group.
+// stateGroup reports whether an event belongs to a tracked group besides the indexed one.
 func (sl *Slot) stateGroup(ev *engine.Event) bool {
 	if sl.Full == nil || ev.Group < 0 || ev.Group > math.MaxUint16 {
 		return false
@@ -122,19 +136,22 @@ func (sl *Slot) stateGroup(ev *engine.Event) bool {
 	return ok
 }
 
-// stateEvent translates a store or removal of a tracked sliding-window or Mamba group.
+// stateEvent translates a store or removal of such a group.
 func (sl *Slot) stateEvent(ev *engine.Event, count translate.Counting, now time.Time) {
 	t, id, hashes := sl.Full, uint16(ev.Group), ev.Hashes
 	if ev.Kind == engine.Removed {
 		sl.count(engine.Removed, t.RemoveGroup(id, ev.Tier, hashes))
 		return
 	}
-	if ev.Tier == indexer.Device && count == translate.CountNever {
-		if group, _ := t.Group(id); group.Window == translate.WholePrefix {
-			hashes, sl.groups.chunked = nil, true // a report does not show where the last attention chunk begins
-		} else {
-			hashes = hashes[max(0, len(hashes)-int(group.Window)):] // a report proves only the last window
-		}
+	group, _ := t.Group(id)
+	switch {
+	case inside(ev, group, sl.Source.Group.BlockSize) && !sl.groups.resumesInside(ev.BlockSize):
+		return
+	case ev.Tier == indexer.Device && count == translate.CountNever && sl.groups.windowOptional && ev.SlidingWindow > 0:
+		hashes = nil
+	case ev.Tier == indexer.Device && count == translate.CountNever:
+		hashes = neededForHit(ev, group)
+		sl.groups.chunked = sl.groups.chunked || len(hashes) < len(ev.Hashes) && group.Window == translate.WholePrefix
 	}
 	out := t.StoreGroup(id, ev.Tier, hashes, count)
 	if sl.WindowOnly() && ev.Tier == indexer.Device {

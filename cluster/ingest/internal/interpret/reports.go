@@ -3,6 +3,7 @@ package interpret
 import (
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
@@ -13,7 +14,8 @@ import (
 // every position, including those that a window group does not hold.
 //
 // Mistaking a store for a report lowers a score, and the opposite mistake raises one. A store of this form is
-// therefore counted only if it has a block that the engine cannot have held before.
+// therefore counted only if the engine cannot have hit it, because some group lacked a block that the hit needs.
+// That is the usual case: vLLM recomputes a prompt from the root as soon as its window is gone.
 
 func deviceStore(ev *engine.Event) bool {
 	return ev.Kind == engine.Stored && ev.Tier == indexer.Device
@@ -21,21 +23,43 @@ func deviceStore(ev *engine.Event) bool {
 
 func hashesEveryBlock(ev *engine.Event) bool { return len(ev.Tokens) > 0 && !ev.Sparse }
 
+// neededForHit returns the hashes of a root store that its group must hold for a hit at the store's end. They
+// are all that a report proves. Events do not show where the last chunk of chunked local attention begins.
+func neededForHit(ev *engine.Event, g translate.Group) []uint64 {
+	if g.Window == translate.WholePrefix && !fullStore(ev) {
+		return nil
+	}
+	return ev.Hashes[len(ev.Hashes)-int(min(uint32(len(ev.Hashes)), g.Window)):]
+}
+
+// lacksState reports whether a group besides the indexed one provably rules out a hit at the hash last.
+func (sl *Slot) lacksState(roots []engine.Event, last uint64) bool {
+	for i := range roots {
+		if ev := &roots[i]; sl.stateGroup(ev) && len(ev.Hashes) > 0 && ev.Hashes[len(ev.Hashes)-1] == last {
+			if g, _ := sl.Full.Group(uint16(ev.Group)); sl.Full.Lacks(g.ID, neededForHit(ev, g)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // rootStores examines the root stores at the start of events, at most one per cache group. It returns their
 // number and whether they may be a full report. before is the earlier part of the batch.
 func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	var hashes []uint64
+	var root *engine.Event // has them
 	dense, group, blockSize := true, int64(-1), sl.Source.Group.BlockSize
 	for ; n < len(events); n++ {
 		ev := &events[n]
-		if n > 0 && sl.groups.partial(ev, blockSize) {
+		if n > 0 && sl.partial(ev) {
 			continue
 		}
 		if !deviceStore(ev) || ev.HasParent || ev.Group <= group {
 			break
 		}
 		if ev.BlockSize == blockSize {
-			hashes = ev.Hashes
+			root, hashes = ev, ev.Hashes
 		}
 		group, dense = ev.Group, dense && hashesEveryBlock(ev)
 	}
@@ -52,7 +76,23 @@ func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 		return n, false
 	}
 	// A request's new blocks follow its report. This identifies a report even if it names blocks that were missed.
-	next := slices.IndexFunc(events[n:], func(ev engine.Event) bool { return deviceStore(&ev) && !sl.groups.partial(&ev, blockSize) })
+	next := slices.IndexFunc(events[n:], func(ev engine.Event) bool { return deviceStore(&ev) && !sl.partial(&ev) })
 	continued := next >= 0 && events[n+next].HasParent && events[n+next].Parent == hashes[len(hashes)-1]
-	return n, sl.Full.MayBeReport(hashes, sl.MissedStores()) || continued
+	recomputed := !sl.MissedStores() && sl.lacksState(events[:n], hashes[len(hashes)-1])
+	// A DFlash drafter's window looks like any other, but a long continuation hits without it.
+	sl.groups.windowOptional = sl.groups.windowOptional || recomputed && continued
+	if recomputed && !sl.groups.windowOptional {
+		return n, false
+	}
+	// A hybrid slot must mark every uncounted store, because it then lacks the blocks before the last window.
+	return n, sl.Full.StoreMayBeReport(sl.describe(root, translate.CountNever), sl.MissedStores() || continued && sl.groups.hybrid) || continued
+}
+
+// partial reports whether a store ends inside a block of a full-attention group.
+func (sl *Slot) partial(ev *engine.Event) bool {
+	if !sl.stateGroup(ev) {
+		return sl.groups.partial(ev, sl.Source.Group.BlockSize)
+	}
+	g, _ := sl.Full.Group(uint16(ev.Group))
+	return inside(ev, g, sl.Source.Group.BlockSize)
 }

@@ -36,7 +36,7 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	switch {
 	case !sound || s.sent.voided || s.Degraded != "" || group >= missed-2:
 		return unsound
-	case !s.Complete():
+	case s.MissedStores() || s.Full != nil && !s.Full.Inheritable():
 		return missed | uint16(group+1)
 	}
 	return uint16(group + 1)

@@ -60,8 +60,11 @@ type Incarnation struct {
 // FullTranslator has the methods of *translate.Translator that translate.Interface lacks. With a translator
 // that does not implement it, ingest indexes only the full-attention group and recognizes no full reports.
 type FullTranslator interface {
-	MayBeReport(engines []uint64, missed bool) bool
+	StoreMayBeReport(root translate.Store, missed bool) bool
+	Lacks(id uint16, engines []uint64) bool
 	Complete() bool
+	Inheritable() bool
+	Untracked(id uint16) bool
 	Hybrid() (hybrid, pathOnly bool)
 	SetHybrid(pathOnly bool)
 	AddGroup(translate.Group) bool

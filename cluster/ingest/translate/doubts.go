@@ -1,0 +1,114 @@
+package translate
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// A doubt is a ledger record of format 2. It says that the engine may hold device copies of a hash that no
+// other record counts, so that an heir does not take the hash's absence as proof against a report (reports.go).
+// A hybrid slot records one
+//
+//   - while a group holds a hash that is no longer mapped, in the partition that had its counts, and
+//   - from an uncounted store or the inheritance of a doubt until the device is cleared.
+
+// maxDoubts limits the doubts that uncounted stores add. Beyond it, the slot is not Inheritable. Its cursor says so
+// only later, so as many further stores still get a doubt about their first hash; see StoreMayBeReport.
+const maxDoubts = 1 << 12
+
+// doubtRecord is the only value of a doubt.
+var doubtRecord = encodedCount{word: doubtFormat<<12 | 1}
+
+// doubts holds the doubts that last until a clear.
+type doubts struct {
+	parts   map[uint64]uint16 // by hash: the index in partTable
+	pending [][]uint64        // hashes of uncounted stores, each beginning with the store's first
+	queued  int               // number of these hashes
+}
+
+func (t *Translator) recordsDoubts() bool {
+	return t.ledger != nil && t.hybrid != nil && !t.hybrid.pathOnly && t.cfg.PersistDoubts != nil && t.cfg.PersistDoubts()
+}
+
+// doubt marks the hashes of an uncounted root store, and prepares their doubts.
+func (t *Translator) doubt(engines []uint64) {
+	if len(engines) == 0 {
+		return
+	}
+	d, record := &t.doubts, t.recordsDoubts()
+	wanted := []uint64{engines[0]}
+	for i, h := range engines {
+		t.copies.filter(h)
+		if _, known := d.parts[h]; record && !known && i > 0 && !t.copies.unrecorded {
+			wanted = append(wanted, h)
+		}
+	}
+	if !record || len(d.parts)+d.queued+len(wanted) > maxDoubts {
+		t.copies.unrecorded, wanted = true, wanted[:1]
+	}
+	if record && len(d.parts)+d.queued < 2*maxDoubts {
+		d.pending, d.queued = append(d.pending, wanted), d.queued+len(wanted)
+	}
+}
+
+// placeDoubts gives the pending doubts the partition of their store. Those of a partition that has already
+// applied the batch stay pending.
+func (t *Translator) placeDoubts() {
+	d := &t.doubts
+	d.pending = slices.DeleteFunc(d.pending, func(engines []uint64) bool {
+		part, known := d.parts[engines[0]]
+		if id := t.blocks.find(engines[0]); id != 0 {
+			part, known = t.runs.at(t.blocks.run(id)).part, true
+		}
+		switch {
+		case !known:
+			t.copies.unrecorded = true
+		case t.hasBatch(t.parts.list[part].id):
+			return false
+		default:
+			for _, h := range engines {
+				t.keepDoubt(h, part)
+			}
+		}
+		d.queued -= len(engines)
+		return true
+	})
+}
+
+func (t *Translator) keepDoubt(h uint64, part uint16) {
+	if t.doubts.parts == nil {
+		t.doubts.parts = map[uint64]uint16{}
+	}
+	t.doubts.parts[h] = part
+	t.copies.filter(h)
+	t.ledger.touch(h)
+}
+
+// dropDoubts forgets the doubts, but not the marks in the filter.
+func (t *Translator) dropDoubts() {
+	for h := range t.doubts.parts {
+		t.ledger.touch(h)
+	}
+	t.doubts, t.copies.unrecorded = doubts{}, t.copies.uncounted != nil
+}
+
+// wantedDoubt appends the doubt that a hash needs, if any.
+func (t *Translator) wantedDoubt(dst []record, h uint64, mapped bool) []record {
+	part, wanted := t.doubts.parts[h]
+	if had := t.ledger.records[h]; !wanted && !mapped && len(had) > 0 && t.recordsDoubts() {
+		n := t.hybrid.nodes[h]
+		part, wanted = had[0].part, n != nil && n.heldIn(indexer.Device)
+	}
+	if wanted {
+		dst = append(dst, record{hash: h, encodedCount: doubtRecord, part: part})
+	}
+	return dst
+}
+
+// noteUnmapped handles a node that has left the tree. Without an earlier record, its doubt has no partition.
+func (t *Translator) noteUnmapped(n *node) {
+	if n.heldIn(indexer.Device) && t.recordsDoubts() && len(t.ledger.records[n.hash]) == 0 {
+		t.copies.markUncounted(n.hash)
+	}
+}

@@ -1,0 +1,84 @@
+package translate
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+)
+
+func doubtingSlot(t *testing.T, enabled bool) *splitSlot {
+	s := newSplitSlot(t)
+	s.cfg.PersistDoubts = func() bool { return enabled }
+	s.batch(1, s.store)
+	return s
+}
+
+func (s *splitSlot) failOver(seq uint64, parts []Inherited) {
+	cfg := s.cfg
+	s.Close()
+	s.Translator = New(cfg)
+	if _, _, err := s.Inherit(parts); err != nil {
+		s.t.Fatal(err)
+	}
+	s.batch(seq+1, func() { s.SetHybrid(false); s.AddGroup(Group{ID: 7, Window: 5, Split: 3}) })
+}
+
+func recordWords(parts []Inherited) (words []uint64) {
+	for _, st := range parts[0].Stretches {
+		for i := 0; st.Anchor == indexer.LedgerAnchor && i < len(st.Engines); i++ {
+			words = append(words, st.Locals[i]^st.Engines[i]*tagMul)
+		}
+	}
+	return words
+}
+
+// Snapshots hold ledger records, so this word of format 2 must stay readable. Release 0.5 cannot read it.
+func TestDoubtRecordFixture(t *testing.T) {
+	const doubt = 0x2001
+	for enabled, want := range map[bool][]uint64{true: {doubt}, false: nil} {
+		s := doubtingSlot(t, enabled)
+		s.batch(2, func() { s.Remove(indexer.Device, []uint64{30}) }) // the window outlives it
+		parts := s.dump(2)
+		if got := recordWords(parts); !slices.Equal(got, want) {
+			t.Fatalf("enabled %v: records %x", enabled, got)
+		}
+		s.failOver(2, parts)
+		s.batch(4, func() { s.Store(Store{Engines: []uint64{30}, Content: blockhash.Content{Locals: []uint64{1}}}) })
+		if enabled && s.Lacks(7, []uint64{30}) {
+			t.Error("the heir rules out a window that the engine holds")
+		}
+	}
+}
+
+func TestDoubtsEndWithTheirCause(t *testing.T) {
+	s := doubtingSlot(t, true)
+	s.batch(2, func() { s.Remove(indexer.Device, []uint64{30}) })
+	s.batch(3, func() { s.RemoveGroup(7, indexer.Device, []uint64{30}) })
+	if s.ledger.count > 0 {
+		t.Error("a doubt outlives the window's block")
+	}
+	s.batch(4, s.store)
+	s.batch(5, func() { s.MayBeReport([]uint64{30}, false) })
+	if s.Complete() || !s.Inheritable() {
+		t.Errorf("after an uncounted store: complete %v, inheritable %v", s.Complete(), s.Inheritable())
+	}
+	s.batch(6, func() { s.Clear(indexer.AllTiers) })
+	if s.ledger.count > 0 || !s.Complete() {
+		t.Error("a doubt outlives a clear")
+	}
+}
+
+func TestDoubtsAreBounded(t *testing.T) {
+	s := doubtingSlot(t, true)
+	s.batch(2, func() {
+		for h := range uint64(3 * maxDoubts) {
+			s.Store(Store{Engines: []uint64{100 + h}, Content: blockhash.Content{Locals: []uint64{100 + h}}})
+			s.MayBeReport([]uint64{100 + h}, false)
+		}
+	})
+	if n := len(s.doubts.parts); n > 2*maxDoubts || s.Inheritable() {
+		t.Errorf("%d doubts, inheritable %v", n, s.Inheritable())
+	}
+}
