@@ -17,9 +17,11 @@ func (m *Member) CollectMetrics(out metric.Sink) {
 	out.Gauge("kvcluster_index_stalled", "1 while a lane or event loop of this node makes no progress.", stalled)
 	out.Gauge("kvcluster_disk_full", "1 while the disk is too full for this node to append to the Raft log.", full)
 	for _, x := range m.control.View().Members {
+		quarantined := 0.0
 		if !x.Quarantine.IsZero() {
-			out.Gauge("kvcluster_member_quarantined", "1 for each member that is quarantined or returning.", 1, "member", x.Name, "cause", x.Quarantine.Cause)
+			quarantined = 1
 		}
+		out.Gauge("kvcluster_member_quarantined", "1 while a member is quarantined or returning.", quarantined, "member", x.Name, "cause", x.Quarantine.Cause)
 	}
 	out.Gauge("kvcluster_protocol_version", "Node protocol version of the cluster.", float64(m.control.Protocol()))
 	out.Gauge("kvcluster_striped_partitions", "Partitions whose stripes have different owners.", float64(m.control.View().StripedPartitions()))
