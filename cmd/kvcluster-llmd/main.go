@@ -3,10 +3,8 @@
 package main
 
 import (
-	"log/slog"
 	"os"
 
-	"github.com/go-logr/logr"
 	"github.com/llm-d/llm-d-router/cmd/epp/runner"
 	"github.com/llm-d/llm-d-router/pkg/epp/framework/interface/plugin"
 	"github.com/llm-d/llm-d-router/pkg/epp/framework/plugins/requestcontrol/dataproducer/tokenizer"
@@ -16,7 +14,7 @@ import (
 )
 
 func main() {
-	log := slog.New(logr.ToSlogHandler(ctrl.Log.WithName(producer.Type)))
+	log := producer.NewLogger(ctrl.Log.WithName(producer.Type))
 	plugin.Register(producer.Type, plugin.StabilityBeta, producer.Factory(tokenizer.TokenizedPromptDataKey, log))
 	if runner.NewRunner().Run(ctrl.SetupSignalHandler()) != nil {
 		os.Exit(1) // the runner has logged the error

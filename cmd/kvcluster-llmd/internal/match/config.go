@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// maxTimeout is the default timeout of llm-d's tokenizer, which bounds all producers together.
+// maxTimeout bounds the delay that a stalled index adds to requests before an outage begins.
 const maxTimeout = 5 * time.Second
 
 // Config holds the plugin's parameters. docs/llm-d.md describes them.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"time"
 
 	"github.com/llm-d/llm-d-router/pkg/epp/framework/interface/plugin"
 	"github.com/llm-d/llm-d-router/pkg/epp/framework/interface/requestcontrol"
@@ -22,21 +23,26 @@ import (
 // Type is the plugin's type in llm-d's configuration.
 const Type = "kvcluster"
 
+// produceMargin is llm-d's default timeout of a producer. Here it covers the work besides the queries.
+const produceMargin = 400 * time.Millisecond
+
 var errEstimates = errors.New("kvcluster needs real tokens, but token-producer only estimates them: set its parameters modelName and vllm.url")
 
 // Producer puts a prefix match on every candidate of a request.
 type Producer struct {
 	name                    string
 	index                   *match.Index
+	timeout                 time.Duration // of its queries
 	tokens, matches, result plugin.DataKey
 	ready                   func() error
 }
 
 var (
-	_ requestcontrol.DataProducer = (*Producer)(nil)
-	_ requestcontrol.PreRequest   = (*Producer)(nil)
-	_ plugin.ConsumerPlugin       = (*Producer)(nil)
-	_ plugin.ReadinessChecker     = (*Producer)(nil)
+	_ requestcontrol.DataProducer         = (*Producer)(nil)
+	_ requestcontrol.TimeoutAwareProducer = (*Producer)(nil)
+	_ requestcontrol.PreRequest           = (*Producer)(nil)
+	_ plugin.ConsumerPlugin               = (*Producer)(nil)
+	_ plugin.ReadinessChecker             = (*Producer)(nil)
 )
 
 // Factory returns the plugin's factory. The key of the tokens is an argument, because its package is slow to compile.
@@ -53,7 +59,7 @@ func Factory(tokens plugin.DataKey, log *slog.Logger) plugin.FactoryFunc {
 			return nil, err
 		}
 		return &Producer{
-			name: name, index: index, tokens: tokens,
+			name: name, index: index, timeout: time.Duration(cfg.Timeout), tokens: tokens,
 			matches: prefix.PrefixCacheMatchInfoDataKey.WithNonEmptyProducerName(name), result: plugin.NewDataKey("KvclusterResult", name),
 			// The tokenizer may be created after this plugin, so it cannot be checked here.
 			ready: sync.OnceValue(func() error { return checkTokenizer(h, log) }),
@@ -86,6 +92,10 @@ func (p *Producer) Produces() map[plugin.DataKey]any {
 func (p *Producer) Consumes() plugin.DataDependencies {
 	return plugin.DataDependencies{Required: map[plugin.DataKey]any{p.tokens: scheduling.TokenizedRequest{}}}
 }
+
+// ProduceTimeout lets a query time out before llm-d gives up on Produce. The endpoints would otherwise
+// get no match, and the failure would not count toward an outage.
+func (p *Producer) ProduceTimeout() time.Duration { return p.timeout + produceMargin }
 
 // Produce never fails, since an error would skip llm-d's remaining producers.
 func (p *Producer) Produce(ctx context.Context, r *scheduling.InferenceRequest, endpoints []scheduling.Endpoint) error {

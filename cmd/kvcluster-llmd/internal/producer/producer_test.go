@@ -37,7 +37,11 @@ func start(t *testing.T, parameters string, queries chan<- client.Query) (*Produ
 			_ = json.NewEncoder(w).Encode(workers)
 			return
 		}
-		queries <- q
+		select {
+		case queries <- q:
+		case <-t.Context().Done():
+			return
+		}
 		w.Header().Set("Content-Type", api.CompactScores)
 		_, _ = w.Write(scores.AppendCompact(nil, 0))
 	}))
