@@ -205,7 +205,7 @@ SCENARIOS = {
     "rewind-double-blocks": Scenario(REWINDS, STEPS | {"layers": "full@16,swa:512@32", "blocks": 220}, recorded=False),
     "two-full": Scenario(REWINDS, STEPS | {"layers": "full@16,full@64", "blocks": 180}),
     "two-full-window": Scenario(REWINDS, STEPS | {"layers": "swa:128@16,full@32,full@16"}),
-    "two-full-mamba": Scenario(chat(120, again=0.1, edit=0.2), MAMBA | {"layers": "mamba@32,full@32,full@16"}, recorded=False),
+    "two-full-mamba": Scenario(chat(120, again=0.1, edit=0.2), MAMBA | {"layers": "mamba@32,full@32,full@16"}),
     "two-full-larger": Scenario(REWINDS, STEPS | {"layers": "swa:128@16,full@32,full@64"}, block=32, recorded=False),
     "deepseek-mixed": Scenario(chat(copies=2, again=0.1, edit=0.2, kinds=(REPORT, *SALTS)), DEEPSEEK, block=256, recorded=False),
     "gemma-mixed": Scenario(chat(copies=2, again=0.1, edit=0.2, kinds=(REPORT, *SALTS)), GEMMA, block=64, recorded=False),
