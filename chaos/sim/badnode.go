@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/memory"
 )
@@ -23,7 +25,7 @@ const (
 // badNodes returns a schedule in which nodes stay slow, or keep a hung disk, for long enough to be quarantined.
 func badNodes(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 22))
-	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(3), Partitions: 4, Replicas: 2, Slow: seed%2 == 0, Bandwidth: 6 * engineRate}
+	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(3), Partitions: 4, Replicas: 2, Slow: seed%2 == 0, Bandwidth: 6 * engineRate, SlowVoters: true}
 	cfg.Engines = 2 * cfg.Nodes
 	out := mix{"slow card": 4, "starve": 3, "hang disk": 3, "heal": 2, "kill": 1, "return": 2, "leave": 1, "far": 1, "engine clock": 1}.draw(rng, cmp.Or(steps, 4))
 	for i := range out {
@@ -169,6 +171,9 @@ func (w *world) checkPressure() {
 		}
 		w.quarantined = quarantined
 	}
+	if w.cfg.SlowVoters {
+		w.raft.setSlowQuorum(w.quorumIsSlow())
+	}
 	for _, n := range w.up() {
 		if !w.cfg.Unpressed {
 			return
@@ -177,6 +182,26 @@ func (w *world) checkPressure() {
 			w.fail("%s is congested (%t), or reports backlogs: %+v", n.name, n.member.Congested(), backlogs)
 		}
 	}
+}
+
+// quorumIsSlow reports whether a slow node is needed for a quorum, in any node's Raft configuration.
+func (w *world) quorumIsSlow() bool {
+	healthy, anySlow := map[string]bool{}, false
+	for _, n := range w.up() {
+		slow := n.bandwidth > 0 && n.bandwidth < w.cfg.Bandwidth
+		healthy[n.name], anySlow = !slow && !n.diskFull, anySlow || slow
+	}
+	return anySlow && slices.ContainsFunc(w.up(), func(n *node) bool {
+		voters, good := 0, 0
+		for _, m := range n.member.Control().Members() {
+			if m.Role == control.RoleLeader || m.Role == control.RoleVoter {
+				if voters++; healthy[m.Name] {
+					good++
+				}
+			}
+		}
+		return voters > 0 && 2*good <= voters
+	})
 }
 
 func minority(quarantined, members int) string {

@@ -21,7 +21,7 @@ const firstTerms = 3
 func (r *raftNet) tooManyTerms(steps int) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.term > uint64(firstTerms+steps) {
+	if r.mu.term-r.mu.excused > uint64(firstTerms+steps) {
 		return fmt.Sprintf("hygiene: %d steps have brought the log to term %d", steps, r.mu.term)
 	}
 	return ""

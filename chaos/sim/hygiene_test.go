@@ -68,4 +68,9 @@ func TestTerms(t *testing.T) {
 	if r.tooManyTerms(1) == "" {
 		t.Error("an election without a reason is not found")
 	}
+	r.setSlowQuorum(true)
+	r.noteCandidacy(firstTerms + 9)
+	if r.tooManyTerms(2) != "" || r.tooManyTerms(1) == "" {
+		t.Error("exactly the elections of a slow quorum must be excused")
+	}
 }

@@ -23,6 +23,9 @@ type raftNet struct {
 		sync.Mutex
 		at   map[raft.ServerAddress]*raftTransport // the latest process of each node
 		term uint64                                // the highest term of any vote request
+
+		slowQuorum bool
+		excused    uint64 // terms that began while slowQuorum was set
 	}
 }
 
@@ -62,7 +65,17 @@ func (r *raftNet) listen(name, serverID string) *raftTransport {
 func (r *raftNet) noteCandidacy(term uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.mu.slowQuorum && term > r.mu.term {
+		r.mu.excused += term - r.mu.term
+	}
 	r.mu.term = max(r.mu.term, term)
+}
+
+// setSlowQuorum says whether every quorum includes a slow node. Raft's timeouts then cause elections, which tooManyTerms excuses.
+func (r *raftNet) setSlowQuorum(slow bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.mu.slowQuorum = slow
 }
 
 // Close implements raft.WithClose.

@@ -63,6 +63,8 @@ type Config struct {
 	Whole bool
 	// Unpressed forbids backlogs and congestion.
 	Unpressed bool
+	// SlowVoters excuses the elections that take place while every quorum includes a slow node.
+	SlowVoters bool
 	// Broken lists the rules to switch off; see member.Config.
 	Broken []string
 	// Log, if set, receives the log lines of the nodes and the driver.
