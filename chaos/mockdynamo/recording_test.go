@@ -2,6 +2,7 @@ package mockdynamo
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
@@ -47,7 +48,7 @@ func eventsOf(t *testing.T, list dynamo.Events) (out []Event) {
 		next, err := d.Next(&list)
 		must(t, err)
 		ev := next.Batch.Events[0]
-		out = append(out, Event{ev.Kind, ev.Tier, ev.HasParent, ev.Parent, ev.Hashes, ev.Locals})
+		out = append(out, Event{ev.Kind, ev.Tier, ev.HasParent, ev.Parent, ev.Hashes, *cmp.Or(ev.Locals, new([]uint64))})
 	}
 	return out
 }

@@ -52,9 +52,11 @@ func TestRegisterByURLAndChatThroughTheProxy(t *testing.T) {
 
 	// The hashes that the proxy remembers are those of a real index.
 	first := `{"cache_salt":"s","model":"chat","messages":[{"role":"user","content":"` + strings.Repeat("word ", 1000) + `"}`
+	turn := 0 // each is new, because the first of its kind is tokenized and then cached
 	routingtest.Await(t, "prefix: 984 of 100", func() string {
 		chat(first + "]}")
-		return chat(first + `,{"role":"assistant","content":"a"},{"role":"user","content":"q"}]}`)
+		turn++
+		return chat(first + fmt.Sprintf(`,{"role":"assistant","content":"a"},{"role":"user","content":"q%d"}]}`, turn))
 	})
 }
 

@@ -61,7 +61,7 @@ func (c cache) apply(events []engine.Event) {
 	for _, ev := range events {
 		for i, h := range ev.Hashes {
 			if ev.Kind == engine.Stored {
-				c[claim{ev.Tier, h}] = ev.Locals[i]
+				c[claim{ev.Tier, h}] = (*ev.Locals)[i]
 			} else {
 				delete(c, claim{ev.Tier, h})
 			}
@@ -244,7 +244,7 @@ func TestJSONCallerGetsJSON(t *testing.T) {
 
 func checkEvents(t *testing.T, events []engine.Event) {
 	for _, ev := range events {
-		if ev.Kind == engine.Stored && (len(ev.Hashes) == 0 || len(ev.Locals) != len(ev.Hashes)) || ev.Kind != engine.Cleared && ev.Tier >= indexer.NumTiers {
+		if ev.Kind == engine.Stored && (len(ev.Hashes) == 0 || len(*ev.Locals) != len(ev.Hashes)) || ev.Kind != engine.Cleared && ev.Tier >= indexer.NumTiers {
 			t.Fatalf("invalid event %+v", ev)
 		}
 	}

@@ -71,7 +71,8 @@ func ParseMessage(frames [][]byte) (m Message, err error) {
 // Decoder turns events into batches. Its results are valid until Reset, Decode or Rest. The zero value is ready.
 type Decoder struct {
 	batch          engine.Batch
-	hashes, locals []uint64 // back the batch's events
+	hashes, locals []uint64   // back the batch's events
+	lists          [][]uint64 // the events point to these parts of locals
 }
 
 // Event is one event of a list.
@@ -133,7 +134,7 @@ func (d *Decoder) Rest() {
 // Reset lets the decoder reuse the memory of its results.
 func (d *Decoder) Reset() {
 	d.batch = engine.Batch{Rank: -1, Events: d.batch.Events[:0]}
-	d.hashes, d.locals = d.hashes[:0], d.locals[:0]
+	d.hashes, d.locals, d.lists = d.hashes[:0], d.locals[:0], d.lists[:0]
 }
 
 // event adds one event to the batch, or counts it as skipped, and returns its ID.
@@ -236,7 +237,8 @@ func (d *Decoder) stored(r *reader, ev *engine.Event) {
 			r.skip()
 		}
 	}
-	ev.Kind, ev.Hashes, ev.Locals = engine.Stored, d.hashes[hashes:len(d.hashes):len(d.hashes)], d.locals[locals:len(d.locals):len(d.locals)]
+	d.lists = append(d.lists, d.locals[locals:len(d.locals):len(d.locals)])
+	ev.Kind, ev.Hashes, ev.Locals = engine.Stored, d.hashes[hashes:len(d.hashes):len(d.hashes)], &d.lists[len(d.lists)-1]
 }
 
 // Nearly every block has these bytes around its two hashes.

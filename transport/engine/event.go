@@ -33,35 +33,39 @@ type Batch struct {
 
 // Event is one store, removal or clear.
 type Event struct {
-	Kind Kind
-	Tier indexer.Tier
-	// Owned means that a storage backend (KVCR) holds the blocks, independently of the engine's own cache.
-	Owned bool
 	// Hashes are engine hashes: integers bit-cast to u64, digests folded to their
 	// last 8 bytes, big-endian.
 	Hashes []uint64
 	// Group is the engine's KV-cache group, -1 when absent.
 	Group int64
+	Kind  Kind
+	Tier  indexer.Tier
+	// Owned means that a storage backend (KVCR) holds the blocks, independently of the engine's own cache.
+	Owned bool
 
-	// The remaining fields apply only to stores, except where noted.
+	// The remaining fields apply only to stores, except where noted. Their order avoids padding.
 
-	// Lookahead is the number of tokens after each block that its hash covers (vLLM with
-	// EAGLE or MTP). Tokens has that many more.
-	Lookahead uint32
 	// Keyless marks a lower-tier store from a vLLM connector that omits the extra keys that its hashes cover.
-	Keyless bool
-
+	Keyless   bool
 	HasParent bool // false if the parent is nil; 0 is a valid hash
+	// SpecKind is the cache group's kind; see PrefixIndexable.
+	SpecKind  SpecKind
+	Recurrent bool // the group holds Mamba state
 	Parent    uint64
+	// Locals points to one local hash per block, from a publisher that sends them in place of Tokens and BlockSize.
+	Locals *[]uint64
 	// Tokens holds the token IDs of all blocks: len(Hashes) x BlockSize of them. Bigram pages have one more,
 	// because the pairs (t0,t1)(t1,t2).. are folded to t0 t1 t2 ... Tokens may be nil for a group that is not
 	// prefix-indexable. Such groups send few hashes for many tokens, and the decoder drops tokens that do not
 	// match the hashes.
 	Tokens    []uint32
 	BlockSize uint32
-	Bigram    bool
-	// Locals holds one local hash per block, from a publisher that sends them in place of Tokens and BlockSize.
-	Locals []uint64
+	// Lookahead is the number of tokens after each block that its hash covers (vLLM with
+	// EAGLE or MTP). Tokens has that many more.
+	Lookahead uint32
+	// SlidingWindow is the group's window in tokens, 0 = none.
+	SlidingWindow uint32
+	Bigram        bool
 	// Placeholder marks a store that has hashes but no tokens. It yields no local hashes, so it can only
 	// add a tier to a block that is already known.
 	Placeholder bool
@@ -75,13 +79,8 @@ type Event struct {
 	Salt   string // "" = none
 	// Extra holds the untagged extra keys, one entry per key that is neither the
 	// LoRA name nor nil, ordered by block.
-	Extra []ExtraKey
-	// SpecKind is the cache group's kind; see PrefixIndexable.
-	SpecKind  SpecKind
-	Recurrent bool // the group holds Mamba state
-	// SlidingWindow is the group's window in tokens, 0 = none.
-	SlidingWindow uint32
-	Session       string // the request that caused the store, "" = absent
+	Extra   []ExtraKey
+	Session string // the request that caused the store, "" = absent
 	// Backend is the Mooncake backend that owns the pooled block, "" = none. Removals have it too. It is not
 	// a routing target.
 	Backend string

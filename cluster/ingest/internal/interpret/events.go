@@ -180,7 +180,7 @@ func (sl *Slot) describe(ev *engine.Event, count translate.Counting) translate.S
 		return st
 	}
 	if ev.Locals != nil { // Dynamo's workers report only the last removal of a block
-		st.Content, st.Count = blockhash.Content{Locals: ev.Locals}, translate.CountNever
+		st.Content, st.Count = blockhash.Content{Locals: *ev.Locals}, translate.CountNever
 		return st
 	}
 	st.Lora = sl.Lora(ev)

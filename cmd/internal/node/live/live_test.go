@@ -93,7 +93,7 @@ func TestOnePage(t *testing.T) {
 	if n := strings.Count(b.String(), "\n"); n > 40 {
 		t.Errorf("%d lines", n)
 	}
-	if _, health, _ := strings.Cut(b.String(), "\n\n"); !strings.HasPrefix(health, "  health    n2 is dead\n") {
+	if _, health, _ := strings.Cut(b.String(), "\n\n"); !strings.HasPrefix(health, "  health    n2 is dead: ") {
 		t.Errorf("it begins with\n%s", health[:200])
 	}
 	*now = Snapshot{At: now.At, Ready: true, Cluster: &api.Cluster{Leader: "n1", LeaseHeld: true}}
