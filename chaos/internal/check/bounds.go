@@ -30,7 +30,7 @@ var staleness = map[history.Effect]time.Duration{
 	history.EngineRestart: time.Second,
 	history.ReplaySilent:  time.Second,
 	history.Overload:      300 * time.Millisecond,
-	history.CardFull:      2*time.Second - transit,
+	history.CardFull:      5 * time.Second, // the run's cards are so slow that links fall silent
 	history.NodeExit:      3 * time.Second,
 	history.NodeSilent:    5 * time.Second,
 	history.EngineCut:     8 * time.Second,

@@ -26,18 +26,18 @@ func (t *Traffic) SuspendRegistrations() { t.settling.Store(true) }
 func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
 	t.settling.Store(true)
 	defer t.settling.Store(false)
-	ctx, cancel := context.WithTimeout(ctx, check.ReturnLimit)
+	recovering, cancel := context.WithTimeout(ctx, check.ReturnLimit)
 	defer cancel()
 	limit := time.AfterFunc(check.RecoveryLimit, cancel)
 	defer limit.Stop()
 	var usage history.Usage
-	err := poll(ctx, func() (err error) {
+	err := poll(recovering, func() (err error) {
 		if err = t.noQuarantine(); err != nil { // the status shows none while that member is also stuck
 			limit.Reset(check.RecoveryLimit)
 			return err
 		}
 		if err = t.calm(f.End); err == nil {
-			usage, err = t.audit(ctx)
+			usage, err = t.audit(recovering)
 		}
 		return err
 	})
@@ -46,8 +46,9 @@ func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
 		f.Error = cmp.Or(f.Error, err.Error())
 	}
 	f.Settled = t.Now()
-	// Resources may be released later than scores recover.
-	for ctx.Err() == nil && len(check.Leaks(t.h, usage)) > 0 {
+	// Resources may be released later than scores recover. The live heap is that of the latest collection,
+	// which an idle Go process runs every two minutes.
+	for end := time.Now().Add(2*time.Minute + check.Calm); err == nil && ctx.Err() == nil && time.Now().Before(end) && len(check.Leaks(t.h, usage)) > 0; {
 		sleep(ctx, time.Second)
 		if later, err := t.audit(ctx); err == nil {
 			usage = later
