@@ -93,8 +93,9 @@ test: setup ## lint, unit, quick end-to-end and smoke tests, with stage times
 	@deploy/stages.sh build --background verify --beside 'test-e2e-quick smoke' test-unit
 
 # The stages in real time wait much, so those that only compute fill the idle CPU time.
+# overload-short runs alone, because it measures how soon responses are unmarked.
 test-long: setup ## the rest of CI: whole clusters, searches, models, benchmarks, chaos, browser, race detector, mutants, fuzzing
-	@deploy/stages.sh --background 'test-searches test-invariants test-sim test-models test-llmd test-race-simulated' chaos-short overload-short \
+	@deploy/stages.sh overload-short --background 'test-searches test-invariants test-sim test-models test-llmd test-race-simulated' chaos-short \
 		--beside 'test-benchmarks test-envoy test-readme test-ui' test-e2e test-cluster \
 		--wait test-race-cmd test-race-realtime test-mutants fuzz-short
 
