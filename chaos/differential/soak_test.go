@@ -21,14 +21,18 @@ func soakAll(t *testing.T, setup Setup) {
 	} {
 		t.Run(m.Name, func(t *testing.T) {
 			k := Soak{Setup: setup, Mode: m, Seed: 1, Rounds: int(*soakFor / (500 * time.Millisecond))}
-			got, err := k.Do()
-			if err != nil {
-				t.Fatal(err)
+			for range 4 { // a round is a period of real time, in which a busy machine does less
+				got, err := k.Do()
+				if err != nil {
+					t.Fatal(err)
+				}
+				t.Logf("%+v", got)
+				if got.Batches >= 100 && got.Ends > 0 && got.Moving > 0 && got.Rows > 0 {
+					return
+				}
+				k.Rounds = 2 * max(k.Rounds, 4)
 			}
-			t.Logf("%+v", got)
-			if got.Batches < 100 || got.Ends == 0 || got.Moving == 0 || got.Rows == 0 {
-				t.Errorf("the soak has seen too little: %+v", got)
-			}
+			t.Error("the soak has seen too little")
 		})
 	}
 }

@@ -17,7 +17,8 @@ import (
 // awaitCurrent polls until a response is unmarked, and requires that one to have the final score.
 func awaitCurrent(t *testing.T, url string, e *manualEngine, prompt []uint32, blocks int) {
 	t.Helper()
-	if got := queryPrompt(t, url, e.model, prompt).Scores[e.id]["0"] / blockTokens; got != blocks {
+	first := queryWithin(t, time.Minute, url, e.model, prompt, func([]string) bool { return false }) // a backlog takes CPU-seconds
+	if got := first.Scores[e.id]["0"] / blockTokens; got != blocks {
 		t.Errorf("%s: the first unmarked response credits %d blocks, want %d", url, got, blocks)
 	}
 }

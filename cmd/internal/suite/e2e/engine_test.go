@@ -377,7 +377,12 @@ func queryPrompt(tb testing.TB, url, model string, prompt []uint32) queryRespons
 // queryAccepting is queryPrompt for a test whose own load causes some marks.
 func queryAccepting(tb testing.TB, url, model string, prompt []uint32, expected func(missing []string) bool) (ans queryResponse) {
 	tb.Helper()
-	await(tb, 10*time.Second, func() string {
+	return queryWithin(tb, 10*time.Second, url, model, prompt, expected)
+}
+
+func queryWithin(tb testing.TB, limit time.Duration, url, model string, prompt []uint32, expected func(missing []string) bool) (ans queryResponse) {
+	tb.Helper()
+	await(tb, limit, func() string {
 		var err error
 		if ans, err = tryQuery(url, model, prompt); err != nil {
 			tb.Fatalf("query: %v", err)

@@ -76,7 +76,7 @@ func testRoutersOfTwoReleases(t *testing.T, from release) {
 	for i, bin := range []string{current, old} {
 		c.kill("n1")
 		c.bin = bin
-		c.start("n1", "--listen", node)
+		c.start("n1", "--listen", node, "--max-protocol", fmt.Sprint(from.protocol)) // that keeps the way back open
 		// A new worker shows that the routers have read this node's list.
 		m.register(2)
 		m.followsCaches(2)
