@@ -36,6 +36,7 @@ type watchdog struct {
 type stepMeter struct {
 	steps uint64
 	polls int
+	busy  bool // it had work at the previous poll; work that came later may have waited only a moment
 }
 
 func newWatchdog(index indexer.Index, l loops) *watchdog {
@@ -50,9 +51,9 @@ func (w *watchdog) poll(elapsed time.Duration) (stalled string) {
 	counts := !late || w.wasLate
 	w.wasLate = late
 	observe := func(meters map[int]stepMeter, i int, p indexer.Progress) int {
-		m, known := meters[i]
-		if !known || p.Idle || p.Steps != m.steps {
-			m = stepMeter{steps: p.Steps}
+		m := meters[i]
+		if !m.busy || p.Idle || p.Steps != m.steps {
+			m = stepMeter{steps: p.Steps, busy: !p.Idle}
 		} else if counts {
 			m.polls++
 		}

@@ -38,6 +38,7 @@ func TestWatchdog(t *testing.T) {
 	}{
 		{"idle", func(f *fakeParts, _ int) { f.lane.Idle = true }, nil, "", never},
 		{"starved: a step every other poll", func(f *fakeParts, poll int) { f.lane.Steps = uint64(poll / 2) }, nil, "", never},
+		{"slow step after an idle poll", func(f *fakeParts, poll int) { f.lane.Idle, f.lane.Steps = poll%3 == 0, uint64(poll/3) }, nil, "", never},
 		{"hung lane", func(*fakeParts, int) {}, nil, "lane 0", stallPolls},
 		{"hung loop", func(f *fakeParts, _ int) { f.lane.Idle, f.loopHangs = true, true }, nil, "event loop 0", stallPolls},
 		{"loop blocked by a hung lane", func(f *fakeParts, _ int) { f.loopHangs = true }, nil, "lane 0", stallPolls},
