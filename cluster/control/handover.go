@@ -33,19 +33,20 @@ func handoverLimit(v *state.View, loads *plan.Loads) int {
 }
 
 // reliefLimit replaces handoverLimit while a member is behind. Its streams should all leave while they are still
-// current, but the successors must buffer them for seconds, and an overflow loses batches.
-func reliefLimit(limit int, s plan.Streams) int {
+// current, but the successors must buffer them for seconds, and an overflow loses batches. rate is
+// streamRates.mean.
+func reliefLimit(limit int, s plan.Streams, rate float64) int {
 	const factor, bytesPerSecond = 16, 12 << 20 // the latter for each successor
-	total, successors := 1.0, 0
-	for _, rate := range s.Rates {
-		total += rate
+	if rate == 0 {
+		return limit
 	}
+	successors := 0
 	for _, unsuitable := range s.Unsuitable {
 		if !unsuitable {
 			successors++
 		}
 	}
-	return max(limit, min(factor*limit, int(float64(successors*len(s.Rates))*bytesPerSecond/total)))
+	return max(limit, int(min(factor*float64(limit), float64(successors)*bytesPerSecond/rate)))
 }
 
 // movesForBalance reports whether a planned command takes a source from a member that could keep it.

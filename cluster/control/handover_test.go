@@ -86,9 +86,9 @@ func TestLargeStreamsAreHandedOverFewAtATime(t *testing.T) {
 }
 
 func TestReliefIsBoundedByTheSuccessorsBuffers(t *testing.T) {
-	for rate, want := range map[float64]int{30e3: 512, 250e3: 100, 50e6: maxHandovers} {
-		s := plan.Streams{Rates: map[uint64]float64{1: rate}, Unsuitable: map[string]bool{"a": true, "b": false, "c": false}}
-		if got := reliefLimit(maxHandovers, s); got != want {
+	for rate, want := range map[float64]int{0: maxHandovers, 30e3: 512, 250e3: 100, 50e6: maxHandovers} {
+		s := plan.Streams{Unsuitable: map[string]bool{"a": true, "b": false, "c": false}}
+		if got := reliefLimit(maxHandovers, s, rate); got != want {
 			t.Errorf("%d streams of %v bytes per second at once, want %d", got, rate, want)
 		}
 	}

@@ -344,7 +344,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 	limit, running := handoverLimit(input.View, input.Loads), len(input.View.Handovers())
 	batch := min(limit, balanceHandovers) - running
 	if input.Streams.Behind {
-		limit = reliefLimit(limit, input.Streams)
+		limit = reliefLimit(limit, input.Streams, relief.rates.mean())
 		batch = limit - running
 	}
 	in := &planInput{

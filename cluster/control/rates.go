@@ -91,3 +91,16 @@ func (m *rateMeter) add(now time.Time, epoch, total uint64) {
 	}
 	m.epoch, m.total, m.at = epoch, total, now
 }
+
+// mean returns the average rate of the sources, or 0 if none was measured. It needs no minRateSpan, so a leader that
+// has just replaced a full one has it after two reports.
+func (r *streamRates) mean() float64 {
+	var bytes, seconds float64
+	for _, m := range r.meters {
+		bytes, seconds = bytes+m.bytes, seconds+m.seconds
+	}
+	if seconds == 0 {
+		return 0
+	}
+	return bytes / seconds
+}

@@ -57,6 +57,16 @@ func TestRatesSurvivePausesAndMoves(t *testing.T) {
 	}
 }
 
+func TestNewLeaderKnowsTheMeanRateAfterTwoReports(t *testing.T) {
+	r := newReliefRounds()
+	for i, want := range []float64{0, 100} {
+		r.run(time.Second, Intake{Sources: []SourceIntake{{ID: 1, Bytes: uint64(5000 + 100*i)}}}, Intake{})
+		if got := r.rates.mean(); got != want {
+			t.Errorf("the mean rate after %d reports is %v, want %v", i+1, got, want)
+		}
+	}
+}
+
 func TestSlowMemberGetsASmallerShare(t *testing.T) {
 	r, behind := newReliefRounds(), Intake{Behind: true, Sources: []SourceIntake{{ID: 1, Waiting: true}}}
 	if s := r.run(2*time.Second, behind, behind); !s.Behind || !s.Relieving {
