@@ -90,7 +90,7 @@ func emitStream(e emitter, w catalog.Worker, rank catalog.Rank, s *StreamStatus)
 	e.counter(descInherited, s.Inherited-s.Loose, with("checked")...)
 	e.counter(descInherited, s.Loose, with("loose")...)
 	e.gauge(descCatchUp, boolValue(rank.Filling), id...)
-	e.gauge(descBehind, boolValue(rank.Standing != catalog.Current && rank.Standing != catalog.Dead && rank.Standing != catalog.Untracked), id...)
+	e.gauge(descBehind, boolValue(!rank.Standing.Follows() && rank.Standing != catalog.Dead), id...)
 	e.gauge(descDead, boolValue(rank.Standing == catalog.Dead), id...)
 	e.counter(descHealed, s.Healed, id...)
 	if s.Life == rank.Life && s.Acknowledged >= 0 && s.Sequence >= s.Acknowledged {

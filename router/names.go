@@ -46,6 +46,7 @@ type groupNames struct {
 	ranks      []rankName     // by place
 	settled    []uint64       // by place: the lowest pin at which the rank is credited without a mark
 	uncredited []indexer.Slot // dead or joining
+	unindexed  []place        // see catalog.Unindexed; at most one more than a response lists
 	matched    []atomic.Bool  // by place: usage.matched is known to be set
 	queries    *atomic.Uint64 // the group's queries without top_k or candidates; shared across views
 
@@ -112,6 +113,9 @@ func (n *nameCache) build(v *catalog.View, g *catalog.Group) *groupNames {
 			joining := isJoining(v, g.ID, r)
 			if joining || r.Standing == catalog.Dead {
 				out.uncredited = append(out.uncredited, indexer.Slot(r.Slot))
+			}
+			if r.Standing == catalog.Unindexed && len(out.unindexed) <= maxBehind {
+				out.unindexed = append(out.unindexed, place(len(out.ranks)))
 			}
 			settled := max(r.Life, r.StandingSince)
 			if r.Standing != catalog.Current {

@@ -83,6 +83,9 @@ func (r *Router) search(s *searcher, g *catalog.Group, p prompt) scores {
 			s.collect(out.names, i, before)
 		}
 	}
+	for _, p := range out.names.unindexed { // never credited, although they may hold the prompt
+		s.behind.add(out.names.ranks[p].instance, out.names.ranks[p].rank, catalog.Unindexed)
+	}
 	if s.hinted = s.hinted[:0]; p.hints != nil {
 		p.hints.raise(s, out.names, &p, out.paths[0])
 	}

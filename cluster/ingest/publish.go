@@ -144,8 +144,8 @@ func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
 	switch {
 	case recovered && !sl.currentApplied():
 		return sl.Reg.Standing
-	case want == catalog.Current && sl.events.Untracked():
-		return catalog.Untracked
+	case want == catalog.Current:
+		return sl.events.Standing()
 	}
 	return want
 }

@@ -17,7 +17,11 @@ const (
 	Paused                // by an operator
 	Dead                  // disconnected for too long: its blocks are kept and not credited
 	Untracked             // current, but a hit also depends on a cache group that is not indexed
+	Unindexed             // current, but no cache group has the registered block size, so it never scores
 )
+
+// Follows reports whether the stream is current, however much of its engine's cache is indexed.
+func (s Standing) Follows() bool { return s == Current || s == Untracked || s == Unindexed }
 
 // String describes the standing for a response.
 func (s Standing) String() string {
@@ -36,6 +40,8 @@ func (s Standing) String() string {
 		return "its engine is unreachable, so its blocks are not credited"
 	case Untracked:
 		return "a cache group of its model is not tracked, so its score can be too high"
+	case Unindexed:
+		return "its model's full-attention layers lack the registered block size, so its score is 0; kvcluster workers names the size to register"
 	}
 	return fmt.Sprintf("standing %d", uint8(s))
 }

@@ -247,6 +247,13 @@ func TestEventShapes(t *testing.T) {
 			r.wantWarning("cache group 1 (block size 24, window 32) is not tracked")
 			r.wantMark(plain, "instance w rank 0: a cache group of its model is not tracked")
 		},
+		"two full-attention groups, of which none has the registered block size": func(r *engineRig) {
+			double := blocks("GPU", 1, 4, sized(32, 102, 104), inGroup(1, "full_attention", 0))
+			r.send(blocks("GPU", 1, 4, inGroup(0, "sliding_window", 32)), double, blocks("GPU", 1, 4, sized(64, 104), inGroup(2, "full_attention", 0)))
+			r.send(double)
+			r.wantMark(plain, "instance w rank 0: its model's full-attention layers lack the registered block size")
+			r.wantWarning("register them with --block-size 32")
+		},
 		"a second copy beside a window with smaller blocks": func(r *engineRig) {
 			window, full := inGroup(0, "sliding_window", 16), inGroup(1, "full_attention", 0)
 			r.send(blocks("GPU", 1, 6, window, sized(8, 106, 6)), blocks("GPU", 1, 6, full))

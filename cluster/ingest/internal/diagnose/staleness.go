@@ -59,7 +59,7 @@ func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok boo
 // stream has become current again, which holds only once the replicas have applied its catch-up.
 func (r *Rank) Standing(c Connection, now time.Time) (standing catalog.Standing, recovered bool) {
 	have := r.Reg.Standing
-	if have == catalog.Untracked {
+	if have.Follows() {
 		have = catalog.Current
 	}
 	seen, ok := r.observedStanding(c)

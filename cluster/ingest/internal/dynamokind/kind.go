@@ -110,7 +110,10 @@ func (k *kind) stamp(published float64) float64 {
 func (k *kind) Decode(b wire.Batch) (_ *engine.Batch, err error) {
 	if len(k.decoded) > 0 && len(b.Payload) > 0 && &k.decoded[0].Payload[0] == &b.Payload[0] {
 		k.batch, k.decoded = k.decoded[0].Batch, k.decoded[1:]
-	} else if k.batch, err = k.other.Decode(b.Payload); err != nil {
+	} else {
+		k.batch, err = k.other.Decode(b.Payload)
+	}
+	if err != nil {
 		return nil, err
 	}
 	k.batch.Time, k.batch.Rank = b.Time, int64(k.rank)

@@ -31,7 +31,7 @@ type Scratch struct {
 type Findings struct {
 	Bigram    bool             // the incarnation's first EAGLE pages
 	Traits    []catalog.Traits // those that the catalog lacks, once per incarnation
-	Untracked bool             // a cache group has turned out to be Untracked
+	Untracked bool             // the cache groups have changed the slot's Standing
 	Cleared   []string         // why the slot's blocks were cleared
 	Lost      bool             // one of those clears was for the cache groups, so no replay restores the blocks
 	Error     string           // the latest one

@@ -52,9 +52,10 @@ func (sl *Slot) findSizes(events []engine.Event) (further bool) {
 	indexed := g.has || slices.ContainsFunc(events, func(ev engine.Event) bool {
 		return fullStore(&ev) && ev.BlockSize == blockSize && !slices.Contains(g.otherSizes, ev.Group)
 	})
-	g.unindexed = 0
-	if !indexed && several {
-		g.unindexed = events[first].BlockSize
+	if indexed {
+		g.unindexed = 0
+	} else if several && g.unindexed == 0 {
+		g.unindexed, sl.Scratch.found.Untracked = events[first].BlockSize, true
 	}
 	return further && indexed
 }

@@ -50,10 +50,16 @@ func (sl *Slot) IndexedGroup() int64 {
 	return sl.groups.chosen
 }
 
-// Untracked reports whether scores can be too high because a cache group is not tracked. A successor keeps that
-// standing until a batch has named the groups.
-func (sl *Slot) Untracked() bool {
-	return sl.groups.untracked != "" || sl.groups.unindexed > 0 || sl.Reg.Standing == catalog.Untracked && !sl.groups.named
+// Standing returns the standing of a current stream, which says whether its cache groups make scores wrong.
+// A successor keeps the catalog's until a batch has shown the groups.
+func (sl *Slot) Standing() catalog.Standing {
+	switch g := &sl.groups; {
+	case g.unindexed > 0, sl.Reg.Standing == catalog.Unindexed && !g.has:
+		return catalog.Unindexed
+	case g.untracked != "", sl.Reg.Standing == catalog.Untracked && !g.named:
+		return catalog.Untracked
+	}
+	return catalog.Current
 }
 
 // verdict is a groupFilter's decision on a store event.
