@@ -60,10 +60,11 @@ type loop struct {
 	}
 	// lastPoll is when the last poll began.
 	lastPoll  time.Time
-	load      batching.Load // message rate, which determines the batch delay
-	caughtUp  time.Time     // when the loop last had nothing to read
-	sweeping  bool          // a sweep is scheduled
-	congested bool          // see SetCongested
+	load      batching.Load  // message rate, which determines the batch delay
+	usage     batching.Usage // shortens that delay while the loop has time to spare
+	caughtUp  time.Time      // when the loop last had nothing to read
+	sweeping  bool           // a sweep is scheduled
+	congested bool           // see SetCongested
 
 	// replays counts the open replay sockets, and newReplays those without a reply.
 	replays, newReplays int

@@ -99,7 +99,7 @@ func (w *waiter) arm(on bool) {
 func (l *loop) SetPace(period func() time.Duration) { l.pace = period }
 
 // batchDelay sleeps to let messages accumulate for the next turn, if they arrive so fast that waking up for
-// each would cost more than handling it. It also sleeps when many new replays are open, such as the probes
+// each would cost more than handling it, and the loop has little time to spare. It also sleeps when many new replays are open, such as the probes
 // of one tick, whose handshakes and replies arrive in many small pieces. It never sleeps while a socket is
 // queued.
 func (l *loop) batchDelay(onlyReplays bool) {
@@ -113,7 +113,9 @@ func (l *loop) batchDelay(onlyReplays bool) {
 	l.served = 0
 	var posted <-chan struct{}
 	// Do not pace while a replay is open: it needs several round trips, and the engine drops unread replies.
-	if delay > 0 && l.pace != nil && l.replays == 0 {
+	paced := delay > 0 && l.pace != nil && l.replays == 0
+	delay = l.usage.Shorten(l.lastPoll, time.Duration(l.count.busy.Load()), delay)
+	if paced {
 		if period := l.pace(); period > 0 {
 			delay, posted = transport.UntilTogether(time.Now(), period), l.posted
 		}

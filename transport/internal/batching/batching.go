@@ -13,6 +13,10 @@ const (
 	// freeRate is the rate, in messages per second, up to which messages are not delayed. A wake-up costs
 	// tens of microseconds, so this rate costs about one percent of a core.
 	freeRate = 200
+	// fullShare is the share of its time from which a busy loop gets the longest delay.
+	fullShare = 0.5
+	// shortestDelay is the least delay worth a timer. The runtime rounds a sleep up to about a millisecond.
+	shortestDelay = 100 * time.Microsecond
 )
 
 // Load measures the rate of a counter. The zero value is ready, and safe for concurrent use.
@@ -43,4 +47,24 @@ func (l *Load) Delay(now time.Time, total uint64, longest time.Duration) time.Du
 		return longest / 2
 	}
 	return longest
+}
+
+// Usage measures the share of its time that a loop is busy. The zero value is ready. It belongs to that loop.
+type Usage struct {
+	start time.Time     // start of the current window
+	base  time.Duration // the busy time at start
+	share float64       // averaged over the latest windows
+}
+
+// Shorten takes the total busy time so far, and shortens a delay as far as the loop has time to spare. A shorter
+// delay makes the loop busier, so the share settles below fullShare for as long as batching can keep it there.
+func (u *Usage) Shorten(now time.Time, busy, delay time.Duration) time.Duration {
+	if elapsed := now.Sub(u.start); elapsed >= window {
+		u.start, u.base, u.share = now, busy, (u.share+float64(busy-u.base)/float64(elapsed))/2
+	}
+	need := min(u.share/fullShare, 1)
+	if delay = time.Duration(float64(delay) * need * need); delay < shortestDelay {
+		return 0
+	}
+	return delay
 }

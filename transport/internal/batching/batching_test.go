@@ -33,3 +33,22 @@ func TestFirstMessageAfterAPauseDoesNotWait(t *testing.T) {
 		t.Errorf("the next message, 2s later, waits %v", got)
 	}
 }
+
+func TestDelayFollowsTheBusyShare(t *testing.T) {
+	const longest = 10 * time.Millisecond
+	var usage Usage
+	now, busy := time.Unix(1, 0), time.Duration(0)
+	for _, step := range []struct {
+		share float64
+		want  time.Duration
+	}{{0.02, 0}, {0.25, longest / 4}, {0.9, longest}, {0.1, longest / 25}, {0.02, 0}} {
+		var got time.Duration
+		for range 2000 {
+			now, busy = now.Add(time.Millisecond), busy+time.Duration(step.share*float64(time.Millisecond))
+			got = usage.Shorten(now, busy, longest)
+		}
+		if (got - step.want).Abs() > step.want/100 {
+			t.Errorf("a loop that is %.0f %% busy waits %v, want %v", 100*step.share, got, step.want)
+		}
+	}
+}
