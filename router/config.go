@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
 	"runtime"
 	"strings"
 	"time"
@@ -64,6 +65,9 @@ type Config struct {
 	OnPrompt func(group uint32, tokens []uint32, lora, salt string)
 	// OnListen, when set, is called with the real address once the port is open.
 	OnListen func(net.Addr)
+	// OnHandler, when set, is called with the handler of that port, for clients in the same process. It may be
+	// called before the node serves. The handler responds with 503 once the port is closed.
+	OnHandler func(http.Handler)
 }
 
 func (c *Config) applyDefaults() {

@@ -71,6 +71,9 @@ func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *s
 		pprofServer.WriteTimeout = 0 // the client chooses a profile's duration
 		s.servers, listeners = append(s.servers, pprofServer), append(listeners, debug)
 	}
+	if cfg.OnHandler != nil {
+		cfg.OnHandler(s.servers[0].Handler)
+	}
 	s.ended = make(chan error, len(s.servers))
 	for i, x := range s.servers {
 		s.serving.Go(func() { s.ended <- x.Serve(listeners[i]) })
@@ -99,6 +102,9 @@ func (s *Server) Close() {
 			}
 		}
 		s.serving.Wait()
+		s.handler.Store(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			http.Error(w, "the node has stopped", http.StatusServiceUnavailable)
+		}))
 	})
 }
 

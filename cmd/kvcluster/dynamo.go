@@ -14,6 +14,7 @@ import (
 	"github.com/alecthomas/kong"
 	"k8s.io/client-go/rest"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/router"
@@ -70,21 +71,26 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 	host, _ := os.Hostname() // without one, the port still tells front ends apart
 	cfg.Address, cfg.Name = address, net.JoinHostPort(host, strconv.Itoa(int(address.Port())))
 
-	ctx, index := a.ctx, routing.Config{Index: c.Server, IndexToken: options.Token, IndexTLS: options.TLS}
+	ctx, index := a.ctx, routing.Config{Index: c.Server}
+	var local node.Local
 	if runsOwnNode(line) {
 		var stopNode func() error
-		if ctx, stopNode, err = c.startNode(a, line, &index); err != nil {
+		if ctx, stopNode, err = c.startNode(a, line, &index, local.Attach); err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, stopNode()) }()
+		options.Token, options.TLS, options.RootCAs = index.IndexToken, index.IndexTLS, nil
 	}
-	options = client.Options{Timeout: c.IndexTimeout, Token: index.IndexToken, TLS: index.IndexTLS}
-	if cfg.Queries, err = client.NewWithOptions(index.Index, options); err != nil {
+	options.Timeout = registerTimeout
+	if cfg.Control, err = client.NewWithOptions(index.Index, options); err != nil {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)
 	}
+	options.Timeout = c.IndexTimeout
+	if runsOwnNode(line) { // there is no next node to try
+		options.Timeout, options.Transport = 0, &local
+	}
+	cfg.Queries, _ = client.NewWithOptions(index.Index, options) // the same addresses
 	defer cfg.Queries.Close()
-	options.Timeout = registerTimeout
-	cfg.Control, _ = client.NewWithOptions(index.Index, options) // the same addresses
 	defer cfg.Control.Close()
 
 	f := dynamo.New(cfg, backend, a.log)

@@ -62,7 +62,7 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, core *routing.Conf
 	}
 	ctx, stopNode := a.ctx, func() error { return nil }
 	if runsOwnNode(line) {
-		ctx, stopNode, err = f.startNode(a, line, core)
+		ctx, stopNode, err = f.startNode(a, line, core, nil)
 	} else {
 		err = refuseNodeFlags(line)
 	}

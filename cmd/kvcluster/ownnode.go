@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -111,7 +112,8 @@ func (f *ownNodeFlags) serveCommand(line *kong.Context, log *slog.Logger) (*serv
 
 // startNode runs a node and makes it core's index. The router uses the node's HTTP API like any client, with a
 // token that never leaves the process. ctx ends with a.ctx or with the node, which runs until stop is called.
-func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Config) (ctx context.Context, stop func() error, err error) {
+// onHandler is its router.Config.OnHandler.
+func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Config, onHandler func(http.Handler)) (ctx context.Context, stop func() error, err error) {
 	s, err := f.serveCommand(line, a.log)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", errUsage, err)
@@ -123,6 +125,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 		return nil, nil, fmt.Errorf("%w: %w", errUsage, err)
 	}
 	opened, serving := make(chan net.Addr, 2), make(chan struct{})
+	cfg.Router.OnHandler = onHandler
 	cfg.OnMemberPort = func(at net.Addr) { opened <- at }
 	cfg.Router.OnListen = func(at net.Addr) {
 		s.writeAddress(at, a.log)

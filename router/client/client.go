@@ -78,7 +78,9 @@ func NewWithOptions(server string, opts Options) (*Client, error) {
 		scheme, t.TLSClientConfig = "https://", opts.TLS.Clone()
 	}
 	c := &Client{http: &http.Client{Timeout: opts.Timeout, Transport: t}, token: opts.Token}
-	if opts.TLS != nil && opts.RootCAs != nil {
+	if opts.Transport != nil {
+		c.http.Transport = opts.Transport
+	} else if opts.TLS != nil && opts.RootCAs != nil {
 		c.http.Transport = newTrusting(t, opts.RootCAs)
 	}
 	for _, s := range strings.Split(server, ",") {

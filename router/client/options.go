@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"log/slog"
+	"net/http"
 	"time"
 )
 
@@ -18,6 +19,8 @@ type Options struct {
 	// RootCAs replaces TLS.RootCAs, so that renewed certificates are followed. It is called at most once a second,
 	// and never concurrently. A nil result keeps the previous roots. It needs TLS.
 	RootCAs func() *x509.CertPool
+	// Transport, if set, replaces the client's own connections, and with them TLS and RootCAs.
+	Transport http.RoundTripper
 	// Logger receives warnings of addresses that belong to another cluster; nil = slog.Default().
 	Logger *slog.Logger
 }

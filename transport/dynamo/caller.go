@@ -61,6 +61,11 @@ func (c *Caller) Call(ctx context.Context, call Call) ([]byte, error) {
 		return nil, err
 	}
 	defer conn.Close()
+	return c.CallOn(ctx, conn, call)
+}
+
+// CallOn is Call on an open TCP connection to the server. After a success it can carry the next call.
+func (c *Caller) CallOn(ctx context.Context, conn net.Conn, call Call) (_ []byte, err error) {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	request := Request{Path: call.Path, Body: call.Body, subject: rand.Text()}
 	arrived := make(chan incoming, 1)

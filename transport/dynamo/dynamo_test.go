@@ -204,6 +204,26 @@ func TestCall(t *testing.T) {
 	}
 }
 
+func TestHungHandlerStillGetsAResponseOut(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	s := &Server{Timeout: time.Millisecond, Late: msgp.AppendString(nil, "late"), OnError: func(error) {}, Handle: func(dst []byte, _ Request) []byte {
+		<-t.Context().Done()
+		return dst
+	}}
+	go s.Serve(t.Context(), l)
+	conn, err := net.Dial("tcp", l.Addr().String())
+	must(t, err)
+	defer conn.Close()
+	var c Caller
+	defer c.Close()
+	for range 2 {
+		if got, err := c.CallOn(t.Context(), conn, Call{}); err != nil || !bytes.Equal(got, s.Late) {
+			t.Errorf("%q, %v", got, err)
+		}
+	}
+}
+
 func TestServerNamesWhatItCannotServe(t *testing.T) {
 	address, errs := serve(t, nil)
 	frame := Request{Path: "p", replyTo: netip.MustParseAddrPort(address)}.appendFrame(nil)

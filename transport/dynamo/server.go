@@ -30,8 +30,11 @@ const (
 
 // Server responds to calls on the request plane. Its fields must not change once it serves.
 type Server struct {
-	// Handle appends the msgpack response to dst. It must return in bounded time.
+	// Handle appends the msgpack response to dst.
 	Handle func(dst []byte, r Request) []byte
+	// Late is the response if Handle has not returned within Timeout; 0 = no limit.
+	Late    []byte
+	Timeout time.Duration
 	// MayRespond, if set, restricts the addresses that the server connects to. Its error refuses the request.
 	MayRespond func(netip.Addr) error
 	// OnError is told of every request that gets no response.
@@ -121,9 +124,7 @@ func (s *Server) read(ctx context.Context, conn net.Conn, running *sync.WaitGrou
 		}
 		running.Go(func() {
 			defer s.memory.Release(weight)
-			if err := s.respond(request); err != nil {
-				s.OnError(fmt.Errorf("respond to %s: %w", request.replyTo, err))
-			}
+			s.respond(request)
 		})
 		if err := acknowledge(conn, ""); err != nil {
 			return err
@@ -159,10 +160,26 @@ func dial(ctx context.Context, address string) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", address)
 }
 
-func (s *Server) respond(r Request) (err error) {
+func (s *Server) respond(r Request) {
+	send := func(b *responseBuffers) {
+		if err := r.send(b); err != nil {
+			s.OnError(fmt.Errorf("respond to %s: %w", r.replyTo, err))
+		}
+	}
+	var late *time.Timer
+	if s.Timeout > 0 {
+		late = time.AfterFunc(s.Timeout, func() { send(&responseBuffers{data: s.Late}) })
+	}
 	b := s.buffers.Get().(*responseBuffers)
-	b.data = s.Handle(b.data[:0], r)
 	defer s.buffers.Put(b)
+	b.data = s.Handle(b.data[:0], r)
+	if late == nil || late.Stop() {
+		send(b)
+	}
+}
+
+// send delivers b.data as the response.
+func (r Request) send(b *responseBuffers) (err error) {
 	if b.wire, err = r.appendResponse(b.wire[:0], b.data); err != nil {
 		return err
 	}

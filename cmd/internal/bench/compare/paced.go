@@ -91,7 +91,7 @@ func (a *PacedArm) Close() {
 		n.HTTP.Close()
 	}
 	if a.served != nil {
-		a.served.caller.Close()
+		a.served.close()
 	}
 	if a.Fleet != nil {
 		a.Fleet.Close()

@@ -3,6 +3,7 @@ package compare
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -24,6 +25,7 @@ type servedIndexer struct {
 	caller dynamo.Caller
 	target string // host:port/path
 	fleet  *pacedfleet.Fleet
+	idle   chan net.Conn // Dynamo's frontends pool the connections for their requests
 }
 
 // launchServed starts Dynamo's served indexer, or kvcluster dynamo with its own node, for a fleet in Dynamo's format.
@@ -51,7 +53,7 @@ func (a *PacedArm) launchServed(ctx context.Context, b *Bench) error {
 	if err != nil {
 		return err
 	}
-	a.Nodes, a.served = []*harness.Node{n}, &servedIndexer{fleet: a.Fleet}
+	a.Nodes, a.served = []*harness.Node{n}, &servedIndexer{fleet: a.Fleet, idle: make(chan net.Conn, 64)}
 	return a.await(ctx, func() error {
 		paths, _ := filepath.Glob(mockdynamo.File(root, "instances/dynamo/backend/"+dynamo.QueryEndpoint) + "*")
 		if len(paths) == 0 {
@@ -63,11 +65,35 @@ func (a *PacedArm) launchServed(ctx context.Context, b *Bench) error {
 	})
 }
 
-func (s *servedIndexer) query(ctx context.Context, tokens []uint32) ([]byte, error) {
+func (s *servedIndexer) query(ctx context.Context, tokens []uint32) (response []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, harness.ReadyTimeout)
 	defer cancel()
 	address, path, _ := strings.Cut(s.target, "/")
-	return s.caller.Call(ctx, dynamo.Call{Address: address, Path: path, Body: mockdynamo.Query(pacedfleet.Model, s.fleet.Hashes(tokens))})
+	var conn net.Conn
+	select {
+	case conn = <-s.idle:
+	default:
+		if conn, err = new(net.Dialer).DialContext(ctx, "tcp", address); err != nil {
+			return nil, err
+		}
+	}
+	response, err = s.caller.CallOn(ctx, conn, dynamo.Call{Path: path, Body: mockdynamo.Query(pacedfleet.Model, s.fleet.Hashes(tokens))})
+	if err == nil {
+		select {
+		case s.idle <- conn:
+			return response, nil
+		default:
+		}
+	}
+	conn.Close()
+	return response, err
+}
+
+func (s *servedIndexer) close() {
+	s.caller.Close()
+	for len(s.idle) > 0 {
+		(<-s.idle).Close()
+	}
 }
 
 // scores returns the matched tokens by worker.

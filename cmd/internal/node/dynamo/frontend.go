@@ -35,7 +35,7 @@ type Config struct {
 	Serves func(namespace string) bool
 	// MayRespond, if set, restricts the addresses that responses go to.
 	MayRespond func(netip.Addr) error
-	// Queries and Control are clients of the same nodes. The timeout of Queries is QueryTimeout.
+	// Queries and Control are clients of the same nodes. Queries tries the next node after QueryTimeout.
 	Queries, Control *client.Client
 	// QueryTimeout is the time for one node. After twice this time, a query gets no scores.
 	QueryTimeout time.Duration
@@ -77,6 +77,7 @@ func (f *FrontEnd) Run(ctx context.Context, l net.Listener) {
 		f.counts.failed.Add(1)
 		f.faults.note(faultRequest, "%v", err)
 	}}
+	server.Timeout, server.Late = 2*f.cfg.QueryTimeout, new(plane.Scores).Append(nil) // a node in this process may hang
 	var running sync.WaitGroup
 	running.Go(func() { server.Serve(serving, l) })
 	running.Go(func() { f.table.Follow(serving, f.backend) })

@@ -70,12 +70,26 @@ func TestClusterReusedAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.kill("n4")
-	await(t, time.Minute, func() string {
-		var s api.Status
-		if call(t, "GET", a.anyURL()+"/status", nil, &s); s.Cluster.Alive != 3 || s.Cluster.Unready > 0 || s.Cluster.Balance > 1.2 {
-			return fmt.Sprintf("three even members and a dead one: %+v", s.Cluster)
+	t.Run("a dead member does not count towards the balance", func(t *testing.T) {
+		await(t, time.Minute, func() string {
+			var s api.Status
+			if call(t, "GET", a.anyURL()+"/status", nil, &s); s.Cluster.Alive != 3 || s.Cluster.Unready > 0 || s.Cluster.Balance > 1.2 {
+				return fmt.Sprintf("three even members and a dead one: %+v", s.Cluster)
+			}
+			return ""
+		})
+	})
+	servers := strings.Join([]string{b.anyURL(), a.nodes["n1"].url, a.nodes["n2"].url}, ",")
+	t.Run("a client's first address is the other cluster's", func(t *testing.T) {
+		if _, out := a.runCommand("status", "--json", "--server", servers); !strings.Contains(out, `"`+idA+`"`) || !strings.Contains(out, "belongs to another cluster") {
+			t.Errorf("status: %s", out)
 		}
-		return ""
+	})
+	t.Run("a client's first address is frozen", func(t *testing.T) {
+		b.signal("n1", syscall.SIGSTOP)
+		if code, out := a.runCommand("workers", "--timeout", "1h", "--server", servers); code != 0 {
+			t.Errorf("workers: exit code %d: %s", code, out)
+		}
 	})
 
 	seed := b.seed
@@ -93,7 +107,7 @@ func TestClusterReusedAddress(t *testing.T) {
 	}
 	p.url = p.URL
 	if id, _ := clusterOf(t, p.url); id != idB {
-		t.Fatalf("b2 has joined %s; A is %s and B is %s", id, idA, idB)
+		t.Errorf("b2 has joined %s; A is %s and B is %s", id, idA, idB)
 	}
 	a.awaitLog(a.nodes["n1"], "another cluster uses this cluster's name")
 	for _, url := range append(a.urls(), b.urls()...) {
@@ -101,14 +115,6 @@ func TestClusterReusedAddress(t *testing.T) {
 			t.Errorf("%s reports the foreign node %s", url, foreign)
 		}
 	}
-
-	// Clients whose first address is B's, and then frozen.
-	servers := strings.Join([]string{p.url, a.nodes["n1"].url, a.nodes["n2"].url}, ",")
-	if out := a.succeeds("status", "--json", "--server", servers); !strings.Contains(out, `"`+idA+`"`) || !strings.Contains(out, "belongs to another cluster") {
-		t.Errorf("status, with B's node first: %s", out)
-	}
-	b.signal("b2", syscall.SIGSTOP)
-	a.succeeds("workers", "--timeout", "1h", "--server", servers)
 }
 
 // A client leaks more connections than the node has descriptors, and then a batch is lost.
