@@ -4,7 +4,9 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"net/http"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -35,15 +37,18 @@ func (p *packing) refuse() {
 	p.accepted.Store(false)
 }
 
-// pack encodes the query as api.PackedQuery.
-func (q Query) pack() ([]byte, error) {
+// packedBodies holds buffers for pack, because fresh memory costs a long prompt more than its encoding.
+var packedBodies = sync.Pool{New: func() any { return new([]byte) }}
+
+// pack encodes the query as api.PackedQuery. It reuses the memory of b.
+func (q Query) pack(b []byte) ([]byte, error) {
 	tokens, hashes := q.Tokens, q.Hashes
 	q.Tokens, q.Hashes = nil, nil
 	fields, err := json.Marshal(q)
 	if err != nil {
 		return nil, err
 	}
-	b := make([]byte, 0, 4+len(fields)+4*len(tokens)+8*len(hashes))
+	b = slices.Grow(b[:0], 4+len(fields)+4*len(tokens)+8*len(hashes))
 	b = append(binary.LittleEndian.AppendUint32(b, uint32(len(fields))), fields...)
 	for _, token := range tokens {
 		b = binary.LittleEndian.AppendUint32(b, token)

@@ -76,7 +76,7 @@ func (c *Caller) CallOn(ctx context.Context, conn net.Conn, call Call) (_ []byte
 	if _, err := conn.Write(request.appendFrame(nil)); err != nil {
 		return nil, err
 	}
-	switch refusal, err := readSized(conn, 4, maxHeader); {
+	switch refusal, err := readSized(nil, conn, 4, maxHeader); {
 	case err != nil:
 		return nil, fmt.Errorf("no acknowledgement (TLS on the request plane is not supported): %w", err)
 	case len(refusal) > 0:

@@ -124,11 +124,11 @@ func TestRecordedEventsAddUpToTheDump(t *testing.T) {
 
 func TestResponseToTheRecordedQueryIsFramedAsByDynamo(t *testing.T) {
 	r := recorded(t)
-	path, message, err := readFrame(bytes.NewReader(r.Query))
+	path, message, err := readFrame(nil, bytes.NewReader(r.Query))
 	must(t, err)
 	request, err := parseRequest(path, message)
 	must(t, err)
-	if q, err := ParseQuery(request); err != nil || q.Model != "tiny" || !slices.Equal(q.Hashes, r.hashes()) {
+	if q, err := ParseQuery(request, nil); err != nil || q.Model != "tiny" || !slices.Equal(q.Hashes, r.hashes()) {
 		t.Fatalf("%+v, %v", q, err)
 	}
 	theirs := bytes.NewReader(r.Response)
@@ -138,6 +138,26 @@ func TestResponseToTheRecordedQueryIsFramedAsByDynamo(t *testing.T) {
 	must(t, err)
 	if ours, err := request.appendResponse(nil, data); err != nil || !bytes.Equal(ours, r.Response) {
 		t.Errorf("got  %q, %v\nwant %q", ours, err, r.Response)
+	}
+}
+
+func TestIntegersOfAnyWidth(t *testing.T) {
+	all := []uint64{1 << 63, 1 << 40, 5, 1 << 20, 1<<64 - 1, 0, 1 << 33}
+	encoded := msgp.AppendArrayHeader(nil, uint32(len(all)))
+	for _, v := range all {
+		encoded = msgp.AppendUint64(encoded, v)
+	}
+	for limit := range len(all) + 2 {
+		r := reader{rest: encoded}
+		if got := r.firstUints(nil, limit); r.err != nil || len(r.rest) > 0 || !slices.Equal(got, all[:min(limit, len(all))]) {
+			t.Errorf("limit %d: %v, %v", limit, got, r.err)
+		}
+	}
+	for n := range encoded {
+		r := reader{rest: encoded[:n]}
+		if r.uints(nil); r.err == nil {
+			t.Errorf("no error for the first %d bytes", n)
+		}
 	}
 }
 
@@ -250,7 +270,7 @@ func TestServerNamesWhatItCannotServe(t *testing.T) {
 
 func TestJSONCallerGetsJSON(t *testing.T) {
 	request := Request{JSON: true, Body: []byte(`{"model_name":"m","block_hashes":[18446744073709551615]}`)}
-	if q, err := ParseQuery(request); err != nil || !slices.Equal(q.Hashes, []uint64{1<<64 - 1}) {
+	if q, err := ParseQuery(request, nil); err != nil || !slices.Equal(q.Hashes, []uint64{1<<64 - 1}) {
 		t.Errorf("%+v, %v", q, err)
 	}
 	var s Scores
@@ -321,12 +341,12 @@ func FuzzRequestPlane(f *testing.F) {
 		if data, err := readResponse(bytes.NewReader(input)); err == nil && !bytes.Contains(input, data) {
 			t.Fatalf("the data %q is not from the input", data)
 		}
-		path, message, err := readFrame(bytes.NewReader(input))
+		path, message, err := readFrame(nil, bytes.NewReader(input))
 		if err != nil {
 			return
 		}
 		if request, err := parseRequest(path, message); err == nil {
-			if q, _ := ParseQuery(request); len(q.Hashes) > len(input) || !request.replyTo.IsValid() {
+			if q, _ := ParseQuery(request, nil); len(q.Hashes) > len(input) || !request.replyTo.IsValid() {
 				t.Fatalf("%d hashes, to %v", len(q.Hashes), request.replyTo)
 			}
 		}

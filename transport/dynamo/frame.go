@@ -44,14 +44,13 @@ type Request struct {
 	subject string // tells the caller which request a response belongs to
 }
 
-// readN allocates as the bytes arrive, so that a length alone costs little memory.
-func readN(r io.Reader, n uint64, limit int) ([]byte, error) {
+// readN allocates as the bytes arrive, so that a length alone costs little memory. It reuses the memory of b.
+func readN(b []byte, r io.Reader, n uint64, limit int) ([]byte, error) {
 	if n > uint64(limit) {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrTooLarge, n, limit)
 	}
-	var b []byte
-	for len(b) < int(n) {
-		have, more := len(b), min(int(n)-len(b), max(3*len(b), 64<<10))
+	for b = b[:0]; len(b) < int(n); {
+		have, more := len(b), min(int(n)-len(b), max(3*len(b), 64<<10, cap(b)-len(b)))
 		b = slices.Grow(b, more)[:have+more]
 		if _, err := io.ReadFull(r, b[have:]); err != nil {
 			return nil, err
@@ -61,12 +60,12 @@ func readN(r io.Reader, n uint64, limit int) ([]byte, error) {
 }
 
 // readSized reads a length of width bytes, and then that many bytes.
-func readSized(r io.Reader, width, limit int) ([]byte, error) {
+func readSized(b []byte, r io.Reader, width, limit int) ([]byte, error) {
 	var size [8]byte
 	if _, err := io.ReadFull(r, size[8-width:]); err != nil {
 		return nil, err
 	}
-	return readN(r, binary.BigEndian.Uint64(size[:]), limit)
+	return readN(b, r, binary.BigEndian.Uint64(size[:]), limit)
 }
 
 func readMessage(r io.Reader, maxBody int) (header, body []byte, err error) {
@@ -74,10 +73,10 @@ func readMessage(r io.Reader, maxBody int) (header, body []byte, err error) {
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return nil, nil, err
 	}
-	if header, err = readN(r, binary.BigEndian.Uint64(head[:]), maxHeader); err != nil {
+	if header, err = readN(nil, r, binary.BigEndian.Uint64(head[:]), maxHeader); err != nil {
 		return nil, nil, err
 	}
-	body, err = readN(r, binary.BigEndian.Uint64(head[8:]), maxBody)
+	body, err = readN(nil, r, binary.BigEndian.Uint64(head[8:]), maxBody)
 	return header, body, err
 }
 
@@ -95,15 +94,15 @@ func appendMessage(b []byte, header string, body ...[]byte) []byte {
 	return b
 }
 
-// readFrame returns the path and the message of a frame.
-func readFrame(r io.Reader) (path, message []byte, err error) {
-	if path, err = readSized(r, 2, maxHeader); err != nil {
+// readFrame returns the path and the message of a frame. The message reuses the memory of b.
+func readFrame(b []byte, r io.Reader) (path, message []byte, err error) {
+	if path, err = readSized(nil, r, 2, maxHeader); err != nil {
 		return nil, nil, err
 	}
-	if _, err = readSized(r, 2, maxHeader); err != nil {
+	if _, err = readSized(nil, r, 2, maxHeader); err != nil {
 		return nil, nil, err
 	}
-	message, err = readSized(r, 4, MaxRequest)
+	message, err = readSized(b, r, 4, MaxRequest)
 	return path, message, err
 }
 

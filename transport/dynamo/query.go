@@ -19,8 +19,8 @@ type Query struct {
 	DeviceOnly bool     `json:"device_only"`
 }
 
-// ParseQuery reads the body of a request. It drops the hashes after MaxQueryBlocks.
-func ParseQuery(request Request) (q Query, err error) {
+// ParseQuery reads the body of a request. It drops the hashes after MaxQueryBlocks. It may reuse the memory of hashes.
+func ParseQuery(request Request, hashes []uint64) (q Query, err error) {
 	if request.JSON {
 		if err := json.Unmarshal(request.Body, &q); err != nil {
 			return Query{}, malformed("%v", err)
@@ -34,13 +34,7 @@ func ParseQuery(request Request) (q Query, err error) {
 		case "model_name":
 			q.Model = string(r.text())
 		case "block_hashes":
-			n := r.array()
-			q.Hashes = make([]uint64, min(n, MaxQueryBlocks))
-			for i := 0; i < n && r.err == nil; i++ {
-				if h := r.uint(); i < len(q.Hashes) {
-					q.Hashes[i] = h
-				}
-			}
+			q.Hashes = r.firstUints(hashes[:0], MaxQueryBlocks)
 		case "device_only":
 			q.DeviceOnly = r.bool()
 		default:

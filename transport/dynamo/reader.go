@@ -1,8 +1,11 @@
 package dynamo
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 
 	"github.com/tinylib/msgp/msgp"
 )
@@ -82,9 +85,25 @@ func (r *reader) bool() bool {
 }
 
 // uints appends an array of integers to dst.
-func (r *reader) uints(dst []uint64) []uint64 {
-	for n := r.array(); n > 0 && r.err == nil; n-- {
-		dst = append(dst, r.uint())
+func (r *reader) uints(dst []uint64) []uint64 { return r.firstUints(dst, math.MaxInt) }
+
+// firstUints consumes an array of integers, and appends at most limit of them to dst.
+func (r *reader) firstUints(dst []uint64, limit int) []uint64 {
+	const uint64Tag = 0xcf // of nearly every hash
+	all := r.array()
+	n := min(all, limit)
+	dst = slices.Grow(dst, min(n, len(r.rest)/9))
+	for i := 0; i < n && r.err == nil; {
+		b := r.rest
+		for ; i < n && len(b) >= 9 && b[0] == uint64Tag; i, b = i+1, b[9:] {
+			dst = append(dst, binary.BigEndian.Uint64(b[1:]))
+		}
+		if r.rest = b; i < n {
+			dst, i = append(dst, r.uint()), i+1
+		}
+	}
+	for ; n < all && r.err == nil; n++ {
+		r.uint()
 	}
 	return dst
 }

@@ -30,7 +30,7 @@ const (
 
 // Server responds to calls on the request plane. Its fields must not change once it serves.
 type Server struct {
-	// Handle appends the msgpack response to dst.
+	// Handle appends the msgpack response to dst. It must not keep the request's body.
 	Handle func(dst []byte, r Request) []byte
 	// Late is the response if Handle has not returned within Timeout; 0 = no limit.
 	Late    []byte
@@ -41,16 +41,17 @@ type Server struct {
 	OnError func(error)
 
 	memory  *semaphore.Weighted
-	buffers sync.Pool // *responseBuffers
+	buffers sync.Pool // *callBuffers
 }
 
-type responseBuffers struct{ data, wire []byte }
+// callBuffers has the message of a request, the result of Server.Handle, and the framed response.
+type callBuffers struct{ message, data, wire []byte }
 
 // Serve accepts connections until ctx ends. It then closes l, and returns once all acknowledged requests have
 // their responses.
 func (s *Server) Serve(ctx context.Context, l net.Listener) {
 	s.memory = semaphore.NewWeighted(serverMemory)
-	s.buffers.New = func() any { return new(responseBuffers) }
+	s.buffers.New = func() any { return new(callBuffers) }
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
@@ -97,10 +98,12 @@ func (s *Server) read(ctx context.Context, conn net.Conn, running *sync.WaitGrou
 			return nil
 		}
 		_ = conn.SetReadDeadline(time.Now().Add(ioTimeout))
-		path, message, err := readFrame(r)
+		b := s.buffers.Get().(*callBuffers)
+		path, message, err := readFrame(b.message, r)
 		if err != nil {
 			return err
 		}
+		b.message = message
 		if len(message) == 0 { // see Ping
 			if err := acknowledge(conn, ""); err != nil {
 				return err
@@ -124,7 +127,8 @@ func (s *Server) read(ctx context.Context, conn net.Conn, running *sync.WaitGrou
 		}
 		running.Go(func() {
 			defer s.memory.Release(weight)
-			s.respond(request)
+			s.respond(request, b)
+			s.buffers.Put(b)
 		})
 		if err := acknowledge(conn, ""); err != nil {
 			return err
@@ -144,7 +148,7 @@ func Ping(ctx context.Context, address string) error {
 	if _, err := conn.Write(make([]byte, 2+2+4)); err != nil {
 		return err
 	}
-	_, err = readSized(conn, 4, 0)
+	_, err = readSized(nil, conn, 4, 0)
 	return err
 }
 
@@ -160,18 +164,16 @@ func dial(ctx context.Context, address string) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", address)
 }
 
-func (s *Server) respond(r Request) {
-	send := func(b *responseBuffers) {
+func (s *Server) respond(r Request, b *callBuffers) {
+	send := func(b *callBuffers) {
 		if err := r.send(b); err != nil {
 			s.OnError(fmt.Errorf("respond to %s: %w", r.replyTo, err))
 		}
 	}
 	var late *time.Timer
 	if s.Timeout > 0 {
-		late = time.AfterFunc(s.Timeout, func() { send(&responseBuffers{data: s.Late}) })
+		late = time.AfterFunc(s.Timeout, func() { send(&callBuffers{data: s.Late}) })
 	}
-	b := s.buffers.Get().(*responseBuffers)
-	defer s.buffers.Put(b)
 	b.data = s.Handle(b.data[:0], r)
 	if late == nil || late.Stop() {
 		send(b)
@@ -179,7 +181,7 @@ func (s *Server) respond(r Request) {
 }
 
 // send delivers b.data as the response.
-func (r Request) send(b *responseBuffers) (err error) {
+func (r Request) send(b *callBuffers) (err error) {
 	if b.wire, err = r.appendResponse(b.wire[:0], b.data); err != nil {
 		return err
 	}

@@ -35,6 +35,8 @@ const (
 	dynamoQueryRate = 20
 	// dynamoFiles is the descriptors that Dynamo needs for a worker without a replay endpoint.
 	dynamoFiles, spareFiles = 11, 1000
+	// servedWorkers limits the fleet, because Dynamo's served indexer subscribed to none of 1,200.
+	servedWorkers = 1000
 )
 
 func ingestFigures(must, aim, noise float64) []figure {
@@ -82,7 +84,7 @@ func prepareServed(pageSize int) func(context.Context, *compare.Bench) (compare.
 	return func(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
 		fleet, split := b.Fleet(), pacedfleet.BlockSize/pageSize
 		fleet.Dynamo, fleet.PageSize = true, pageSize
-		fleet.Workers, fleet.PromptBlocks, fleet.Capacity = max(2, fleet.Workers/split), fleet.PromptBlocks*split, fleet.Capacity*split
+		fleet.Workers, fleet.PromptBlocks, fleet.Capacity = max(2, min(fleet.Workers, servedWorkers)/split), fleet.PromptBlocks*split, fleet.Capacity*split
 		operations := b.RequestRate(fleet) * 2 * float64(fleet.PromptBlocks+pacedfleet.RequestBatches-1)
 		return pacedRepetition(b, 1, fleet, cmp.Or(b.Queries, operations/1800)), nil
 	}

@@ -64,7 +64,7 @@ type FrontEnd struct {
 func New(cfg Config, backend registry.Backend, log *slog.Logger) *FrontEnd {
 	f := &FrontEnd{cfg: cfg, log: log, id: 1 + rand.Uint64N(1<<53-1), backend: backend, table: registry.NewTable()}
 	f.faults.log = log
-	f.scores.New = func() any { return new(plane.Scores) }
+	f.scores.New = func() any { return new(queryMemory) }
 	f.fleet.Store(survey(registry.Snapshot{}, cfg.Serves))
 	f.blockSizes.Store(new(map[indexGroup]uint32))
 	return f

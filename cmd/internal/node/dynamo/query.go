@@ -16,10 +16,16 @@ import (
 // maxQueryBlocks keeps a query within a node's limit for a request body, even in JSON.
 const maxQueryBlocks = 1 << 18
 
+// queryMemory is reused from query to query.
+type queryMemory struct {
+	plane.Scores
+	hashes []uint64
+}
+
 // query appends the response to a request. After any failure that response has no scores, because an error would
 // fail the user's request.
 func (f *FrontEnd) query(dst []byte, r plane.Request) []byte {
-	began, scores := time.Now(), f.scores.Get().(*plane.Scores)
+	began, scores := time.Now(), f.scores.Get().(*queryMemory)
 	defer f.scores.Put(scores)
 	scores.Reset()
 	if !f.score(scores, r) {
@@ -31,8 +37,9 @@ func (f *FrontEnd) query(dst []byte, r plane.Request) []byte {
 }
 
 // score reports whether the index has responded.
-func (f *FrontEnd) score(scores *plane.Scores, r plane.Request) bool {
-	q, err := plane.ParseQuery(r)
+func (f *FrontEnd) score(scores *queryMemory, r plane.Request) bool {
+	q, err := plane.ParseQuery(r, scores.hashes)
+	scores.hashes = q.Hashes
 	if err != nil {
 		f.faults.note(faultRequest, "a query is unreadable: %v; kvcluster needs Dynamo 1.4 or later", err)
 		return false
