@@ -20,3 +20,19 @@ func TestACardThatStaysTooSlowFailsTheCatchUp(t *testing.T) {
 		t.Errorf("failures: %q", r.Failures)
 	}
 }
+
+// The quorum needs the only node with replicas, so a leader elsewhere would be stalled by that node's card.
+func TestFullNodeLeadsItsOwnRescue(t *testing.T) {
+	cfg := Config{Seed: 1, Nodes: 1, Engines: 8, Partitions: 4, Replicas: 2, Bandwidth: 8 * engineRate * 10 / 13}
+	inWorld(t, cfg, false, func(w *world) {
+		w.traffic(10 * time.Second)
+		full := leader(w)
+		w.join(&Step{})
+		w.join(&Step{})
+		for range 30 {
+			if w.traffic(100 * time.Millisecond); leader(w) != full {
+				w.fail("%q leads instead of %s", leader(w), full)
+			}
+		}
+	})
+}

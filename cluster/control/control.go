@@ -220,7 +220,9 @@ func (c *Control) step(ctx context.Context) (leads bool) {
 	c.mu.Unlock()
 	c.quarantine.follow(time.Now(), view)
 	self, _ := view.Member(c.cfg.Self.Name)
-	c.deps.Log.SetReluctant(c.staysBehind(time.Now()) || !self.Quarantine.IsZero())
+	// A node with a last replica cannot be quarantined. It is usually being rescued, and then the quorum needs it: a
+	// leader elsewhere would have to push every command through its full card.
+	c.deps.Log.SetReluctant(c.staysBehind(time.Now()) && !holdsLastReplica(view, health, self.Name) || !self.Quarantine.IsZero())
 	if err := errors.Join(c.deps.Log.PaceElections(), c.resign(ctx, peers, health)); err != nil && !errors.Is(err, raftlog.ErrNoLeader) && ctx.Err() == nil {
 		c.log.Warn("cannot stay out of leadership", "error", err)
 	}
