@@ -156,7 +156,7 @@ func (st *stream) join() {
 func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
 	s, seq := st.src, in.Seq
 	st.lastActivity, st.probeWait = s.lastMsg, 0
-	st.flow.OnBatch(s.lastMsg, in.Time, len(in.Payload))
+	st.flow.OnBatch(s.lastMsg, in.Time)
 	st.forgetOldRun()
 	back := st.Arrive(seq)
 	st.arrivedConns = s.connCounts()

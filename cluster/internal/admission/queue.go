@@ -12,20 +12,11 @@ const (
 	// MaxDebt is the lag at which a backlog is dropped, which bounds the memory that it takes in the engine.
 	MaxDebt = 5 * time.Minute
 
-	// A stream is late if its lag is lateFrom after it has been watched for lateAfter. The second condition lets
-	// a node absorb a burst or a short pause, and lets a ping refute what a clock suggests.
-	lateFrom, lateAfter = 2 * CurrentWithin, 3 * StepEvery
-	// These are the shares of all streams that may be paused per second. A pause saves CPU at once, but bandwidth
-	// only when the socket's buffer is full. Once deepPause of them are paused, the node mostly waits for that.
-	pauseRate, deepPauseRate = 0.5, 0.05
-	deepPause                = 0.4
-	// For cautiousFor after its network was full, a node whose admitted streams use nearlyFull of the input that
-	// it had then readmits only cautiousRate of its streams per second. The remainder is for gossip, Raft and queries.
-	cautiousFor              = 20 * time.Second
-	nearlyFull, cautiousRate = 0.8, 0.005
-	// TCP is slow to speed up after losses. While the input is below nearlyFull, the number of turns therefore
-	// grows by extraRate of the streams per second, up to maxExtra of them.
-	extraRate, maxExtra = 0.04, 0.15
+	// A stream is late if it is not current after it has been watched for lateAfter. That lets a node absorb
+	// a burst or a short pause, and lets a ping refute what a clock suggests.
+	lateAfter = 3 * StepEvery
+	// pauseRate is the share of all streams that may be paused per second.
+	pauseRate = 0.5
 	// fullShare is the share of late streams that indicates a full node, and not a few slow engines.
 	fullShare = 0.05
 	// A stream that has not reduced its lag in turnFor yields to the others, because its own path may be slow.
@@ -56,7 +47,7 @@ type Stream struct {
 
 // Late reports whether batches arrive, but not in time.
 func (s *Stream) Late(now time.Duration) bool {
-	return s.Arriving && s.Lag >= lateFrom && s.Confirmed(now)
+	return s.Arriving && s.Lag >= CurrentWithin && s.Confirmed(now)
 }
 
 // Confirmed reports whether a ping has had time to refute the lag.
@@ -64,22 +55,17 @@ func (s *Stream) Confirmed(now time.Duration) bool { return now-s.Watched >= lat
 
 // Queue decides which late streams of one loop are read.
 type Queue struct {
-	pauses, starts float64       // how many streams may be paused now, and may begin a turn while the node is cautious
-	stepped        time.Duration // time of the previous step
-	fullAt         time.Duration // when the network was last full
-	capacity       float64       // Load.Input at that time, or the highest since
-	extra          float64       // further turns, as a share of the streams; see extraRate
+	pauses  float64       // how many streams may be paused now
+	stepped time.Duration // time of the previous step
 }
 
 // Load describes the loop around the streams of a step.
 type Load struct {
-	Streams  int   // all of them, including the current ones
-	Level    Level // of the node
-	Turns    int   // the loop's part of the node's limit for CatchUp
-	CaughtUp int   // streams that have finished catching up since the previous step
-	// Input is the loop's bytes per second, and Admitted is the part of it from admitted streams.
-	Input, Admitted float64
-	Congested       bool // the network is the bottleneck, and not the CPU
+	Streams   int   // all of them, including the current ones
+	Level     Level // of the node
+	Turns     int   // the loop's part of the node's limit for CatchUp
+	CaughtUp  int   // streams that have finished catching up since the previous step
+	Congested bool  // the network is the bottleneck, and not the CPU
 }
 
 // Step updates the states, and returns what the loop observes. It reorders streams.
@@ -105,14 +91,10 @@ func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Sample {
 	elapsed := min(now-q.stepped, time.Second).Seconds()
 	q.stepped = now
 	level, late := q.pauseLate(now, elapsed, streams, load)
-	q.followBandwidth(now, elapsed, max(level, load.Level) >= Full, load)
 	// Short turns end between two steps, so their number grows for as long as they do. Under congestion such
 	// a turn has only emptied its socket, which shows no spare bandwidth.
 	turns := min(load.Turns, max(1, load.Streams/8))
-	switch {
-	case load.Congested:
-		turns += int(q.extra * float64(load.Streams))
-	case turns > 0:
+	if turns > 0 && !load.Congested {
 		turns += 2 * load.CaughtUp
 	}
 	for _, s := range streams {
@@ -121,35 +103,12 @@ func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Sample {
 			continue
 		case turns <= 0 && !s.Urgent:
 			s.State, level = Paused, max(level, Behind)
-		case s.State == Paused && q.starts < 1 && !s.Urgent:
-			level = max(level, Behind)
-			continue
 		case s.State == Paused:
-			q.starts--
 			s.State, s.turnAt, s.turnLag = CatchingUp, now, s.Lag
 		}
 		turns--
 	}
 	return Sample{Streams: level, Late: late, Repaying: repaying >= max(1, fullShare*float64(load.Streams))}
-}
-
-// followBandwidth sets how many turns may run and begin, from the input at which the network was last full.
-func (q *Queue) followBandwidth(now time.Duration, elapsed float64, full bool, load Load) {
-	q.capacity = max(q.capacity, load.Input)
-	switch {
-	case !load.Congested:
-		q.fullAt, q.capacity, q.extra = 0, 0, 0
-	case full:
-		q.fullAt, q.capacity, q.extra = now, load.Input, 0
-	case load.Input < nearlyFull*q.capacity:
-		q.extra = min(q.extra+elapsed*extraRate, maxExtra)
-	default:
-		q.extra = max(q.extra-4*elapsed*extraRate, 0)
-	}
-	q.starts = min(q.starts, 1) + elapsed*max(cautiousRate*float64(load.Streams), 0.5)
-	if q.fullAt == 0 || now-q.fullAt >= cautiousFor || !full && load.Admitted < nearlyFull*q.capacity {
-		q.starts = Unlimited
-	}
 }
 
 // Spare returns how many current streams a starved node pauses after this step, to make room for its links. It
@@ -177,11 +136,7 @@ func (q *Queue) pauseLate(now time.Duration, elapsed float64, streams []*Stream,
 			admitted--
 		}
 	}
-	rate := pauseRate
-	if load.Congested && admitted < (1-deepPause)*all {
-		rate = deepPauseRate
-	}
-	q.pauses = min(q.pauses, 1) + elapsed*rate*all
+	q.pauses = min(q.pauses, 1) + elapsed*pauseRate*all
 	for _, s := range slices.Backward(streams) {
 		if s.State != Admitted || !s.Late(now) {
 			continue

@@ -37,16 +37,14 @@ func (f *fleet) run(d time.Duration, capacity float64) (current float64) {
 		}
 		slices.SortStableFunc(read, func(a, b *Stream) int { return cmp.Compare(a.Lag, b.Lag) })
 		left := time.Duration(capacity * float64(len(f.streams)) * float64(StepEvery))
-		f.load.Input, f.load.Admitted, f.load.CaughtUp = 0, 0, 0
+		f.load.CaughtUp = 0
 		for i, s := range read {
 			got := min(s.Lag, left/time.Duration(len(read)-i))
 			if f.slow[s] {
 				got = min(got, StepEvery/2)
 			}
-			s.Lag, left, f.load.Input = s.Lag-got, left-got, f.load.Input+got.Seconds()
-			if s.State == Admitted {
-				f.load.Admitted += got.Seconds()
-			} else if s.Lag < CurrentWithin {
+			s.Lag, left = s.Lag-got, left-got
+			if s.State != Admitted && s.Lag < CurrentWithin {
 				f.load.CaughtUp++
 			}
 		}

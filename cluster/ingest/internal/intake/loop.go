@@ -45,26 +45,11 @@ type Loop struct {
 	stepping bool                // a step is scheduled
 	caughtUp int                 // see admission.Load
 	sampled  bool                // a stream without timestamps was pinged in this tick
-	// input counts the live batches, and repaid those of the streams that catch up.
-	input, repaid byteRate
 }
 
 // NewLoop returns a Loop without late streams.
 func NewLoop(cfg Config) *Loop {
 	return &Loop{cfg: cfg, origin: time.Now().Add(-time.Hour)} // the time 0 means "never"
-}
-
-// byteRate is a moving average over about half a second.
-type byteRate struct {
-	bytes     int // since at
-	at        time.Duration
-	perSecond float64
-}
-
-func (r *byteRate) update(now time.Duration) {
-	const span = 0.5 // seconds
-	r.perSecond = (r.perSecond*span + float64(r.bytes)) / (span + (now - r.at).Seconds())
-	r.bytes, r.at = 0, now
 }
 
 func (l *Loop) clock(now time.Time) time.Duration { return now.Sub(l.origin) }
@@ -77,8 +62,6 @@ func (l *Loop) Limit(w admission.Work) int {
 // Tick adapts the loop to the node's congestion.
 func (l *Loop) Tick(now time.Time) {
 	at, congested := l.clock(now), l.cfg.Node.Pressure().Cause == admission.Network
-	l.input.update(at)
-	l.repaid.update(at)
 	l.sampled = false
 	if c, ok := l.cfg.Transport.(transport.CongestionLoop); ok {
 		c.SetCongested(congested)
@@ -123,7 +106,7 @@ func (l *Loop) step() {
 	}
 	sample := l.queue.Step(at, l.queued, admission.Load{
 		Streams: l.cfg.Sources(), Level: p.Level, Turns: l.Limit(admission.CatchUp), CaughtUp: l.caughtUp,
-		Input: l.input.perSecond, Admitted: l.input.perSecond - l.repaid.perSecond, Congested: p.Cause == admission.Network,
+		Congested: p.Cause == admission.Network,
 	})
 	sample.Late = sample.Late || unpaced
 	node.Observe(sample)

@@ -42,13 +42,8 @@ type Stream struct {
 func (l *Loop) NewStream(owner Owner) Stream { return Stream{loop: l, owner: owner} }
 
 // OnBatch records the arrival of a live batch. stamp is its time in Unix seconds, or 0.
-func (s *Stream) OnBatch(now time.Time, stamp float64, bytes int) {
-	l := s.loop
-	s.arrived = l.clock(now)
-	l.input.bytes += bytes
-	if s.Waits() {
-		l.repaid.bytes += bytes
-	}
+func (s *Stream) OnBatch(now time.Time, stamp float64) {
+	s.arrived = s.loop.clock(now)
 	late := s.meter.OnBatch(s.arrived, duration(stamp))
 	if late && s.watch == nil {
 		s.beginWatch(s.arrived)
