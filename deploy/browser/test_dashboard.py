@@ -70,7 +70,14 @@ class DashboardTest(BrowserTest):
         durations = page.evaluate("import('/ui/dom.js').then(m => [90, 480, 3 * 3600, 4 * 86400].map(m.duration))")
         self.assertEqual(durations, ["90 s", "8 min", "3 h", "4 d"])
 
+        silent = {"instance_id": "silent", "model_name": "a-first", "block_size": 16, "endpoint": "inproc://silent"}
+        call(url + "/register", silent)
+        expect(page.locator("[name=group] option")).to_have_count(2)
+        page.evaluate("document.querySelector('[name=group]').selectedIndex = 0")  # as if it had been preselected
         self.explain(page, json.dumps(PROMPT))
+        expect(page.locator("[name=group]")).to_have_value(re.compile("demo"))
+        call(url + "/unregister", {"instance_id": "silent", "model_name": "a-first"})
+        expect(page.locator("#workers tbody tr")).to_have_count(8)
         result = page.locator("#explanation")
         expect(result).to_contain_text("Of 48 tokens: 16 on the device")
         expect(result).to_contain_text("stops at block 1 (token 16)")

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+	"unicode/utf8"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -90,7 +91,34 @@ const maxNodes, maxLanes = 8, 4
 
 // Table writes a full screen. top limits the lines for engines and workers; 0 omits both.
 func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
-	const indent = "\n            "
+	return table(w, title, prev, now, top, 0)
+}
+
+// indent begins a line that continues the one above.
+const indent = "\n            "
+
+// wrap breaks the lines of an indented text between words, so that they end within columns; 0 = no limit.
+func wrap(text string, columns int) string {
+	width := columns - len(indent) + 1
+	if width <= 0 {
+		return text
+	}
+	var lines []string
+	for paragraph := range strings.SplitSeq(text, indent) {
+		line := ""
+		for word := range strings.FieldsSeq(paragraph) {
+			if line != "" && utf8.RuneCountInString(line+word) > width {
+				lines, line = append(lines, strings.TrimSpace(line)), ""
+			}
+			line += word + " "
+		}
+		lines = append(lines, strings.TrimSpace(line))
+	}
+	return strings.Join(lines, indent)
+}
+
+// table is Table for a screen with the given columns, as in wrap.
+func table(w io.Writer, title string, prev, now *Snapshot, top, columns int) error {
 	ready := "ready"
 	if !now.Ready {
 		ready = "NOT READY"
@@ -106,7 +134,7 @@ func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
 	case now.Frail != "":
 		health += indent + "cannot lose " + now.Frail
 	}
-	fmt.Fprintf(w, "  health    %s\n", health)
+	fmt.Fprintf(w, "  health    %s\n", wrap(health, columns))
 	if c := now.Cluster; c != nil {
 		leader := c.Leader
 		if leader == "" {

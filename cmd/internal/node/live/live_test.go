@@ -116,7 +116,7 @@ func TestPageFits(t *testing.T) {
 			return strings.Repeat("below\n", max(0, min(lines, 20)))
 		}
 		for name, f := range map[string]Footer{"alone": nil, "with a footer": footer, "with one that is too long": func(int) string { return strings.Repeat("x\n", 300) }} {
-			text, err := page("x", prev, now, rows, f)
+			text, err := page("x", prev, now, rows, 0, f)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -129,6 +129,24 @@ func TestPageFits(t *testing.T) {
 		}
 		if rows >= 23 && got < 8 {
 			t.Errorf("%d rows: %d lines for the footer", rows, got)
+		}
+	}
+}
+
+func TestSmallScreenShowsWholeProblemsAndAWorker(t *testing.T) {
+	prev, now := snapshots()
+	now.Problems = []api.Problem{{Text: strings.Repeat("a long problem ", 8) + "with its remedy"}}
+	now.Lanes = make([]api.Lane, maxLanes)
+	for range 3 {
+		now.Nodes = append(now.Nodes, api.Member{Name: "m", Load: &api.NodeLoad{}})
+	}
+	text, err := page("x", prev, now, 23, 80, nil)
+	if err != nil || !strings.Contains(text, "look at me") {
+		t.Errorf("no worker: %v\n%s", err, text)
+	}
+	for line := range strings.Lines(text) {
+		if (strings.Contains(line, "problem") || strings.Contains(line, "remedy")) && len(line) > 81 {
+			t.Errorf("cut off: %s", line)
 		}
 	}
 }

@@ -57,7 +57,7 @@ func TestRoutingOfALargeFleetFitsTheScreen(t *testing.T) {
 	prev, now := snapshots()
 	now.Routing = largeRouting(t)
 	for _, rows := range []int{23, 30, 50} {
-		text, err := page("x", prev, now, rows, nil)
+		text, err := page("x", prev, now, rows, 0, nil)
 		if err != nil || strings.Count(text, "\n") > rows {
 			t.Fatalf("%d rows: %v\n%s", rows, err, text)
 		}
@@ -80,12 +80,12 @@ func TestRoutingOfALargeFleetFitsTheScreen(t *testing.T) {
 func TestRoutingYieldsToTheFooter(t *testing.T) {
 	prev, now := snapshots()
 	footer := func(lines int) string { return strings.Repeat("footer\n", lines) }
-	want, _ := page("x", prev, now, 23, footer)
+	want, _ := page("x", prev, now, 23, 0, footer)
 	now.Routing = largeRouting(t)
-	if got, err := page("x", prev, now, 23, footer); got != want || err != nil {
+	if got, err := page("x", prev, now, 23, 0, footer); got != want || err != nil {
 		t.Errorf("error %v, screen:\n%s\nwant:\n%s", err, got, want)
 	}
-	large, _ := page("x", prev, now, 60, footer)
+	large, _ := page("x", prev, now, 60, 0, footer)
 	wantInOrder(t, large, "ranks out 1 of 2000", "footer")
 }
 

@@ -72,19 +72,19 @@ type Footer func(lines int) string
 // Screen draws on out: on a terminal a table in place, elsewhere a line. footer may be nil.
 func Screen(out io.Writer, c *client.Client, footer Footer) Draw {
 	return func(prev, now *Snapshot) error {
-		screen, rows := terminal(out) // the window may have been resized
+		screen, rows, columns := terminal(out) // the window may have been resized
 		if !screen {
 			return Line(out, prev, now)
 		}
-		return redraw(out, c.Base(), prev, now, rows, footer)
+		return redraw(out, c.Base(), prev, now, rows, columns, footer)
 	}
 }
 
 // redraw writes a whole screen in one write, to avoid flicker: it moves the cursor home, clears each line to
-// its end, and clears the rest. Lines are not wrapped and never exceed the screen's rows, because the first
+// its end, and clears the rest. Only the problems are wrapped. Lines never exceed the screen's rows, because the first
 // ones, which show the problems, would scroll away.
-func redraw(out io.Writer, title string, prev, now *Snapshot, rows int, footer Footer) error {
-	text, err := page(title, prev, now, rows-1, footer)
+func redraw(out io.Writer, title string, prev, now *Snapshot, rows, columns int, footer Footer) error {
+	text, err := page(title, prev, now, rows-1, columns, footer)
 	if err != nil {
 		return err
 	}
@@ -96,22 +96,29 @@ func redraw(out io.Writer, title string, prev, now *Snapshot, rows int, footer F
 // smallScreenFooterLines is the number of lines offered to the footer before any worker is shown.
 const smallScreenFooterLines = 12
 
+// fewestWorkers is the number of workers for which a small screen omits the loads and lanes.
+const fewestWorkers = 3
+
 // page returns at most the given number of lines: the cluster's state, then as many workers and as much of
 // the footer as fit.
-func page(title string, prev, now *Snapshot, lines int, footer Footer) (string, error) {
+func page(title string, prev, now *Snapshot, lines, columns int, footer Footer) (string, error) {
 	var b strings.Builder
-	if err := Table(&b, title, prev, now, 0); err != nil {
+	if err := table(&b, title, prev, now, 0, columns); err != nil {
 		return "", err
 	}
 	left, foot := lines-strings.Count(b.String(), "\n"), ""
 	if footer != nil && left < smallScreenFooterLines && now.Routing != nil { // the footer has priority over routing
 		short := *now
 		short.Routing = nil
-		return page(title, prev, &short, lines, footer)
+		return page(title, prev, &short, lines, columns, footer)
 	}
-	if left < 0 || footer != nil && left < smallScreenFooterLines {
-		if short, shorter := now.withoutLoads(); shorter {
-			return page(title, prev, short, lines, footer)
+	if left < tableFrame+fewestWorkers || footer != nil && left < smallScreenFooterLines {
+		short, shorter := now.withoutLoads()
+		if !shorter && footer == nil {
+			shorter, short.Lanes = len(short.Lanes) > 0, nil
+		}
+		if shorter {
+			return page(title, prev, short, lines, columns, footer)
 		}
 	}
 	if footer != nil {
@@ -120,7 +127,7 @@ func page(title string, prev, now *Snapshot, lines int, footer Footer) (string, 
 	}
 	if top := left - tableFrame; top > 0 {
 		b.Reset()
-		if err := Table(&b, title, prev, now, top); err != nil {
+		if err := table(&b, title, prev, now, top, columns); err != nil {
 			return "", err
 		}
 	}
@@ -128,15 +135,15 @@ func page(title string, prev, now *Snapshot, lines int, footer Footer) (string, 
 	return strings.Join(all[:min(len(all), lines)], ""), nil
 }
 
-// terminal reports whether out is a terminal that can be redrawn, and its rows.
-func terminal(out io.Writer) (bool, int) {
+// terminal reports whether out is a terminal that can be redrawn, and its size.
+func terminal(out io.Writer) (screen bool, rows, columns int) {
 	f, ok := out.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) || os.Getenv("TERM") == "dumb" {
-		return false, 0
+		return false, 0, 0
 	}
-	_, rows, err := term.GetSize(int(f.Fd()))
+	columns, rows, err := term.GetSize(int(f.Fd()))
 	if err != nil || rows <= 0 {
-		rows = 24
+		return true, 24, 80
 	}
-	return true, rows
+	return true, rows, columns
 }

@@ -4,11 +4,14 @@ import { $, bar, cell, el, plural, update, whole } from "./dom.js";
 import { groupLabel } from "./workers.js";
 
 const rankingSize = 10;
+const maxTriedGroups = 16;
 const blockStates = { device: "on the device", lower: "in a lower tier", evicted: "evicted", absent: "not held" };
 const form = $("#explorer");
 const fields = form.elements;
 const groupKey = ({ model, group }) => JSON.stringify([model, group]);
 let latestRequest = 0;
+let groupChosen = false;
+fields.group.onchange = () => (groupChosen = true);
 
 export function showGroups(ranks) {
   const selected = fields.group.value;
@@ -19,6 +22,7 @@ export function showGroups(ranks) {
 
 export function selectWorker(rank) {
   fields.group.value = groupKey(rank);
+  groupChosen = true;
   fields.worker.value = rank.id;
   fields.rank.value = rank.rank;
   fields.prompt.focus();
@@ -53,9 +57,26 @@ function readTokens(text) {
   });
 }
 
-async function explain() {
+// scoreAnyModel moves the selection to the first model that matches, unless the user has chosen one.
+async function scoreAnyModel() {
   const query = readQuery();
   const scores = await request("query", query);
+  const matches = ({ instances }) => Object.keys(instances).length > 0;
+  const others = groupChosen || matches(scores) || fields.prompt.value.trim().startsWith("{") ? [] : [...fields.group.options];
+  for (const { value } of others.slice(0, maxTriedGroups)) {
+    const [model, group] = JSON.parse(value);
+    const other = { ...query, model_name: model, routing_group: group };
+    const found = await request("query", other);
+    if (matches(found)) {
+      fields.group.value = value;
+      return [other, found];
+    }
+  }
+  return [query, scores];
+}
+
+async function explain() {
+  const [query, scores] = await scoreAnyModel();
   const ranking = Object.entries(scores.instances).sort(([, a], [, b]) => b.longest_matched - a.longest_matched);
   const worker = fields.worker.value.trim() || ranking[0]?.[0];
   const summary = [...incomplete(scores), ...rankingTable(ranking, query.token_ids.length)];
