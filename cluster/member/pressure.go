@@ -38,8 +38,18 @@ func (m *Member) samplePressure(overdue time.Duration) {
 	}
 	m.admission.Observe(s)
 
-	worst, _ := link.Delays(slices.DeleteFunc(transits, func(x link.Transit) bool { return !r.ingests[x.Peer] }))
-	m.transitLag.Store(int64(worst))
+	feeding := slices.DeleteFunc(transits, func(x link.Transit) bool { return !r.ingests[x.Peer] })
+	m.transitLag.Store(int64(replicaLag(feeding, m.Congested())))
+}
+
+// replicaLag returns how long the frames of the given peers wait in the network. A full card stalls a connection for
+// seconds, so there a silent link counts too. Elsewhere its peer has probably failed, and has no frames.
+func replicaLag(transits []link.Transit, congested bool) time.Duration {
+	lag, _ := link.Delays(transits)
+	for i := 0; congested && i < len(transits); i++ {
+		lag = max(lag, transits[i].Overdue)
+	}
+	return lag
 }
 
 // Congested reports whether this node's network has recently delivered events or frames late.

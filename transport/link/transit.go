@@ -95,6 +95,8 @@ type Transit struct {
 	// Delay is how long its messages wait in the network. It is valid unless the peer is Silent.
 	Delay  time.Duration
 	Silent bool
+	// Overdue is the age of its latest message, if an idle peer's next one should have arrived by now; otherwise 0.
+	Overdue time.Duration
 	// SinceLate is the time since a message seemed late. It sees a burst of retransmissions that ends with a fresh
 	// message, but no round trip has confirmed it.
 	SinceLate time.Duration
@@ -106,6 +108,9 @@ func (h *Hub) AppendTransits(dst []Transit) []Transit {
 	for _, p := range *h.peers.Load() {
 		delay, at, lateAt := p.transit.state(now)
 		x := Transit{Peer: p.name, Delay: delay, Silent: at == 0 || now-at >= 3*h.cfg.Idle, SinceLate: math.MaxInt64}
+		if age := now - at + delay; at != 0 && age >= 3*h.cfg.Idle {
+			x.Overdue = age
+		}
 		if lateAt != 0 {
 			x.SinceLate = now - lateAt
 		}
