@@ -7,7 +7,9 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -15,6 +17,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
@@ -150,6 +153,48 @@ func TestRealPrefillAndDecode(t *testing.T) {
 	s.startFrontend()
 	time.Sleep(3 * time.Second)
 	s.checkRepeats()
+}
+
+// Events go straight to the nodes, which divide them.
+func TestRealClusterDividesTheEvents(t *testing.T) {
+	const workers = 64
+	s := newSite(t, "file", 16)
+	s.startCluster()
+	nodes := append(slices.Clone(s.nodes), s.startMember("n3"))
+	s.startFrontEnd("a", s.servers)
+	var fleet []*mockWorker
+	for id := range uint64(workers) {
+		fleet = append(fleet, newWorker(t, s.dir+"/store", "dynamo", mockdynamo.Identity{Worker: 1 + id, Publisher: 1000 + id}))
+	}
+	awaitActive(t, s.index, workers)
+	received := func() (each []float64, sum float64) {
+		for _, n := range nodes {
+			var metrics []byte
+			must(t, connect(t, n.URL).Get(t.Context(), "/metrics", nil, &metrics))
+			bytes, err := strconv.ParseFloat(string(regexp.MustCompile(`(?m)^kvcluster_ingest_bytes_total (.*)$`).FindSubmatch(metrics)[1]), 64)
+			must(t, err)
+			each, sum = append(each, bytes), sum+bytes
+		}
+		return each, sum
+	}
+	prompt := uint64(0)
+	await(t, "no node receives more than 30 % of the bytes", func() error {
+		before, sumBefore := received()
+		for _, w := range fleet {
+			prompt++
+			w.publish(store(prompt, 0, 100))
+		}
+		time.Sleep(time.Second)
+		shares, sum := received()
+		for i := range shares {
+			shares[i] = (shares[i] - before[i]) / (sum - sumBefore)
+		}
+		if !(slices.Max(shares) <= 0.3) {
+			return fmt.Errorf("shares %.2f", shares)
+		}
+		t.Logf("shares %.2f", shares)
+		return nil
+	})
 }
 
 // servedIndexer starts Dynamo's own, and returns its target.
