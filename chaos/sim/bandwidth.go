@@ -15,7 +15,8 @@ const (
 	// raftMessageBytes is what each Raft message takes of the cards.
 	raftMessageBytes = 200
 
-	// Within catchUpLimit after the last fault, a cluster must keep up with the engines for keepsUpFor.
+	// Within catchUpLimit after the last fault, or after fewer streams were late than before, a cluster
+	// must keep up with the engines for keepsUpFor.
 	// A stream keeps up if its last acknowledged state is younger than maxAckAge.
 	catchUpLimit, keepsUpFor, maxAckAge = 60 * time.Second, 3 * time.Second, 2 * time.Second
 )
@@ -56,23 +57,30 @@ func (n *node) setBandwidth(bytesPerSecond int) {
 // awaitCatchUp checks that the cluster converges while the engines publish and the cards stay limited. The other
 // final checks stop the engines, which ends any overload.
 func (w *world) awaitCatchUp() {
-	// A shrunk schedule may have lost the joins that make the cards suffice.
-	for n := len(w.nodes); n < w.cfg.Engines && 2*n*w.cfg.Bandwidth < 3*w.cfg.Engines*engineRate; n++ {
-		w.join(nil)
-	}
-	began := time.Now()
+	began, fewest := time.Now(), 0
 	for since := began; time.Since(since) < keepsUpFor && !w.failed(); {
 		w.revive()
+		// Nodes may have left, and a shrunk schedule may have lost the joins that make the cards suffice.
+		for n := len(w.which(func(n *node) bool { return !n.left })); n < w.cfg.Engines && 2*n*w.cfg.Bandwidth < 3*w.cfg.Engines*engineRate; n++ {
+			w.join(nil)
+		}
 		marked := w.markedResponses()
 		w.traffic(250 * time.Millisecond)
 		problem := w.backlogProblem(w.markedResponses() - marked)
 		if problem == "" {
 			continue
 		}
+		// A node that took the streams of several others repays one backlog at a time, while the rest grow.
+		if late := len(w.lateEngines()); late > 0 && (fewest == 0 || late < fewest) {
+			began, fewest = time.Now(), late
+		}
 		since = time.Now()
 		if time.Since(began) > catchUpLimit {
 			w.fail("the cards have sufficed for %v, but %s", catchUpLimit, problem)
 			w.logf("streams:%s", w.streams())
+			for _, n := range w.up() {
+				w.logf("backlogs at %s: %+q", n.name, fmt.Sprintf("%+v", n.member.AppendBacklogs(nil)))
+			}
 		}
 	}
 }
@@ -81,16 +89,25 @@ func (w *world) markedResponses() int64 {
 	return w.tally.partial.Load() + w.tally.stale.Load() + w.tally.none.Load()
 }
 
+// lateEngines returns those whose streams do not keep up. New markers replace those that are awaited, so a stream
+// that is far behind gets no acknowledgement.
+func (w *world) lateEngines() (late []*engine) {
+	for _, e := range w.engines {
+		if e.mark != nil && time.Since(e.causes.lastAckSent) > maxAckAge {
+			late = append(late, e)
+		}
+	}
+	return late
+}
+
 // backlogProblem returns why the cluster does not keep up, or "".
 func (w *world) backlogProblem(marked int64) string {
 	if v := w.view(); v == nil || len(v.Jobs) > 0 || len(w.up()) < len(v.Members) {
 		return "a member is down, or replicas still move"
 	}
-	for _, e := range w.engines {
-		// New markers replace those that are awaited, so a stream that is far behind gets no acknowledgement.
-		if age := time.Since(e.causes.lastAckSent); e.mark != nil && age > maxAckAge {
-			return fmt.Sprintf("the latest acknowledged batch of engine %s is %v old", e.id, min(age, time.Since(w.began)).Round(time.Millisecond))
-		}
+	if late := w.lateEngines(); len(late) > 0 {
+		age := min(time.Since(late[0].causes.lastAckSent), time.Since(w.began))
+		return fmt.Sprintf("the latest acknowledged batch of engine %s is %v old", late[0].id, age.Round(time.Millisecond))
 	}
 	for _, n := range w.up() { // the HTTP server, which is not simulated, adds these marks
 		if backlogs := n.member.AppendBacklogs(nil); len(backlogs) > 0 {
