@@ -88,7 +88,11 @@ func TestRealDiscovery(t *testing.T) {
 			awaitActive(t, s.index, 4)
 			s.checkRepeats()
 
-			s.failsNothing("restart of a front end", func() { a.Stop(); s.startFrontEnd("a2", s.servers) })
+			// Dynamo cancels the queries that await a response from an instance whose record goes. This client has one at most.
+			failed, _ := s.during(func() { a.Stop(); s.startFrontEnd("a2", s.servers) })
+			if t.Logf("a restarted front end failed %d requests", failed); failed > 1 {
+				t.Error("only one can have been in flight")
+			}
 			failed, last := s.during(func() { b.Kill() })
 			t.Logf("a killed front end failed %d requests, the last after %v", failed, last)
 			if last > 3*time.Second {
