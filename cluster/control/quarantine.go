@@ -55,7 +55,7 @@ type memberPace struct {
 	stays       bool               // that deadline has expired
 	cause       string
 	utilization float64
-	queued      bool              // see Intake.Queued
+	queuedAt    time.Time         // when it last reported Intake.Queued
 	totals      map[uint64]uint64 // SourceIntake.Bytes in its latest report
 	read        float64           // event bytes; each round halves those of the earlier ones
 }
@@ -117,7 +117,10 @@ func (p *memberPace) noteReport(now time.Time, in Intake) {
 		}
 		totals[s.ID] = s.Bytes
 	}
-	p.reported, p.totals, p.utilization, p.queued = now, totals, in.Utilization, in.Queued
+	p.reported, p.totals, p.utilization = now, totals, in.Utilization
+	if in.Queued {
+		p.queuedAt = now
+	}
 }
 
 func (q *quarantine) noteBehind(now time.Time, p *memberPace, cause string, excused bool) {
@@ -230,7 +233,8 @@ func (q *quarantine) next(now time.Time, v *state.View, health map[string]plan.H
 		return current
 	case !p.step.Expired(now, len(v.Jobs)+len(v.Handovers()) > 0): // the step's load has not arrived yet
 		return current
-	case p.queued && now.Sub(p.isolatedAt) < maxBackoffPeriods*q.period: // more streams would put it behind, and mark responses
+	case p.queuedAt.After(p.since) && now.Sub(p.queuedAt) < minBackoffPeriods*q.period && now.Sub(p.isolatedAt) < maxBackoffPeriods*q.period:
+		// More streams would put it behind, and mark responses. A card that is nearly full shows a queue only now and then.
 		return current
 	}
 	return current.Next()

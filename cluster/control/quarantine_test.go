@@ -193,12 +193,17 @@ func TestSlowMemberThatLeavesIsEvacuated(t *testing.T) {
 func TestReturnWaitsWhileWorkIsQueued(t *testing.T) {
 	queued := map[string]pace{"d": {input: 25, queued: true}}
 	for _, later := range []struct {
+		after  int // half minutes, each of which has one report of a queue
 		paces  map[string]pace
 		within time.Duration
-	}{{nil, 40 * time.Second}, {queued, 2 * time.Minute}} {
+	}{{5, nil, 70 * time.Second}, {10, queued, 2 * time.Minute}} {
 		r := newQuarantineRounds(t, "a", "b", "c", "d")
 		r.run(10*time.Second, map[string]pace{"d": slowCard})
-		if changes := r.run(5*time.Minute, queued); len(changes) != 1 {
+		changes := r.run(70*time.Second, queued)
+		for range later.after - 2 {
+			changes = slices.Concat(changes, r.run(time.Second, queued), r.run(29*time.Second, nil))
+		}
+		if len(changes) != 1 {
 			t.Errorf("want only the replicas to return: %v", changes)
 		}
 		if changes := r.run(later.within, later.paces); len(changes) != 4 {
