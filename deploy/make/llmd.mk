@@ -7,6 +7,10 @@ VLLM_CPU    ?= bin/.vllm-cpu
 build-llmd: ## build bin/kvcluster-llmd, llm-d's picker with the kvcluster plugin (about ten CPU-minutes the first time)
 	$(GO) build -C $(LLMD_MODULE) -ldflags '-s -w' -o $(abspath $(LLMD)) .
 
+# Only llm-d needs these packages, and they compile about 40 % faster without optimization.
+LLMD_ONLY := k8s.io/api k8s.io/apiserver k8s.io/apiextensions-apiserver sigs.k8s.io/controller-runtime github.com/llm-d \
+	github.com/google/cel-go github.com/redis $(addprefix k8s.io/client-go/,applyconfigurations informers kubernetes listers)
+test-llmd: export GOFLAGS += $(foreach tree,$(LLMD_ONLY),'-gcflags=$(tree)/...=-N -l')
 test-llmd: ## lint and test the llm-d plugin, which compiles llm-d
 	$(GO) mod tidy -C $(LLMD_MODULE) -diff
 	GOBIN=$(CURDIR)/bin $(GO) install honnef.co/go/tools/cmd/staticcheck@v0.8.2
