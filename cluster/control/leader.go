@@ -341,6 +341,9 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 		input.Hold = input.Hold || input.Weights == nil
 	}
 	input.Streams = relief.streams(now)
+	for name := range input.Streams.Unsuitable {
+		input.Streams.Unsuitable[name] = input.Streams.Unsuitable[name] || c.quarantine.holds(now, c.quarantine.members[name])
+	}
 	limit, running := handoverLimit(input.View, input.Loads), len(input.View.Handovers())
 	batch := min(limit, balanceHandovers) - running
 	if input.Streams.Behind {

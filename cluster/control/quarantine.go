@@ -233,11 +233,17 @@ func (q *quarantine) next(now time.Time, v *state.View, health map[string]plan.H
 		return current
 	case !p.step.Expired(now, len(v.Jobs)+len(v.Handovers()) > 0): // the step's load has not arrived yet
 		return current
-	case p.queuedAt.After(p.since) && now.Sub(p.queuedAt) < minBackoffPeriods*q.period && now.Sub(p.isolatedAt) < maxBackoffPeriods*q.period:
-		// More streams would put it behind, and mark responses. A card that is nearly full shows a queue only now and then.
+	case q.holds(now, p):
 		return current
 	}
 	return current.Next()
+}
+
+// holds reports whether a returning member gets no further streams, because they would put it behind and mark
+// responses. A card that is nearly full shows a queue only now and then.
+func (q *quarantine) holds(now time.Time, p *memberPace) bool {
+	return p != nil && !p.current.IsZero() && p.queuedAt.After(p.since) &&
+		now.Sub(p.queuedAt) < minBackoffPeriods*q.period && now.Sub(p.isolatedAt) < maxBackoffPeriods*q.period
 }
 
 // holdsLastReplica reports whether a member serves a partition that no other live member outside quarantine can.
