@@ -70,6 +70,27 @@ func TestDoubtsEndWithTheirCause(t *testing.T) {
 	}
 }
 
+// Only a frame that begins with a clear may go back to an earlier batch, as that of an unproved incarnation does.
+func TestRecordsWithoutBlocksAreClearedAndNotDropped(t *testing.T) {
+	s := doubtingSlot(t, true)
+	s.batch(2, func() { s.Remove(indexer.Device, []uint64{30}) })
+	if s.blocks.len() > 0 || s.ledger.count == 0 {
+		t.Fatalf("%d blocks and %d records", s.blocks.len(), s.ledger.count)
+	}
+	s.Begin(0)
+	s.Clear(indexer.AllTiers)
+	var kinds []indexer.OpKind
+	err := s.End(func(f indexer.Frame) error {
+		var first indexer.Op
+		f.Next(0, &first)
+		kinds = append(kinds, first.Kind)
+		return nil
+	})
+	if err != nil || !slices.Equal(kinds, []indexer.OpKind{indexer.OpClear}) {
+		t.Errorf("the frames begin with %v; %v", kinds, err)
+	}
+}
+
 func TestDoubtsAreBounded(t *testing.T) {
 	s := doubtingSlot(t, true)
 	s.batch(2, func() {

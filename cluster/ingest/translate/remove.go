@@ -231,7 +231,7 @@ func (t *Translator) Clear(tier indexer.Tier) Outcome {
 
 // clearAll drops every claim and every orphan, and returns the number of claims.
 func (t *Translator) clearAll() int {
-	if t.blocks.len() == 0 && t.pool.len() == 0 {
+	if t.blocks.len() == 0 && t.pool.len() == 0 && t.ledger.bytes() == 0 {
 		return 0
 	}
 	t.dropDoubts()
