@@ -69,16 +69,6 @@ func TestClusterReusedAddress(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a.kill("n4")
-	t.Run("a dead member does not count towards the balance", func(t *testing.T) {
-		await(t, time.Minute, func() string {
-			var s api.Status
-			if call(t, "GET", a.anyURL()+"/status", nil, &s); s.Cluster.Alive != 3 || s.Cluster.Unready > 0 || s.Cluster.Balance > 1.2 {
-				return fmt.Sprintf("three even members and a dead one: %+v", s.Cluster)
-			}
-			return ""
-		})
-	})
 	servers := strings.Join([]string{b.anyURL(), a.nodes["n1"].url, a.nodes["n2"].url}, ",")
 	t.Run("a client's first address is the other cluster's", func(t *testing.T) {
 		if _, out := a.runCommand("status", "--json", "--server", servers); !strings.Contains(out, `"`+idA+`"`) || !strings.Contains(out, "belongs to another cluster") {
@@ -92,15 +82,27 @@ func TestClusterReusedAddress(t *testing.T) {
 		}
 	})
 
+	// The address is reused at once, while A's members still probe it.
 	seed := b.seed
 	b.kill("n1")
+	a.kill("n4")
 	b.initialMembers = map[string][3]string{"n1": {seed}}
 	p, err := b.begin("b2", "--gossip", reused)
 	if err != nil {
 		t.Fatal(err)
 	}
 	b.nodes["b2"], b.initialMembers, b.seed = p, nil, ""
-	time.Sleep(7 * time.Second) // A's members retry their dead peer meanwhile
+	seedReturns := time.After(20 * time.Second)
+	t.Run("a dead member does not count towards the balance", func(t *testing.T) {
+		await(t, time.Minute, func() string {
+			var s api.Status
+			if call(t, "GET", a.anyURL()+"/status", nil, &s); s.Cluster.Alive != 3 || s.Cluster.Unready > 0 || s.Cluster.Balance > 1.2 {
+				return fmt.Sprintf("three even members and a dead one: %+v", s.Cluster)
+			}
+			return ""
+		})
+	})
+	<-seedReturns
 	b.start("n1")
 	if err := p.AwaitListener(t.Context()); err != nil {
 		t.Fatal(err)
