@@ -98,22 +98,31 @@ func TestLargeMessagesDoNotDelayOtherStreams(t *testing.T) {
 	}
 }
 
-// arrivalRecorder is a handler that reports the arrival time of each message.
-type arrivalRecorder struct{ arrivals chan time.Time }
+// arrivalRecorder is a handler that reports the arrival time of each message, and then keeps the loop busy.
+type arrivalRecorder struct {
+	arrivals chan time.Time
+	work     time.Duration
+}
 
-func (arrivalRecorder) OnConnect()           {}
-func (arrivalRecorder) OnDisconnect()        {}
-func (h arrivalRecorder) OnMessage([][]byte) { h.arrivals <- time.Now() }
+func (arrivalRecorder) OnConnect()    {}
+func (arrivalRecorder) OnDisconnect() {}
+func (h arrivalRecorder) OnMessage([][]byte) {
+	arrival := time.Now()
+	h.arrivals <- arrival
+	for time.Since(arrival) < h.work {
+	}
+}
 
-// TestBusyLoopBatchesMessages checks that messages at a high rate do not wake the loop one by one, and that
+// TestBusyLoopBatchesMessages checks that messages at a high rate do not wake a busy loop one by one, and that
 // the first message after a pause is not delayed.
 func TestBusyLoopBatchesMessages(t *testing.T) {
 	const delay, messages = 5 * time.Millisecond, 10_000
-	const untilBusy = 120 // messages after which the loop uses the full delay
+	const interval = 100 * time.Microsecond
+	const untilBusy = 6000 // messages after which the loop has measured its load, and uses the full delay
 	n := newNetwork(t, zmq.Config{})
 	l := startLoop(t, n)
 	p := newPublisher(t, n, transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
-	h := arrivalRecorder{make(chan time.Time, 10*messages)}
+	h := arrivalRecorder{make(chan time.Time, 10*messages), interval * 7 / 10}
 	subscribe(t, l, transport.SubscribeConfig{Endpoint: p.Endpoint()}, h)
 	publish := func(seq uint64) {
 		if err := p.Publish("", seq, nil); err != nil {
@@ -132,14 +141,20 @@ func TestBusyLoopBatchesMessages(t *testing.T) {
 	}
 
 	pause()
-	before, begin := l.Stats().Wakeups, time.Now()
-	for seq := range uint64(messages) {
+	var before uint64
+	start, begin := time.Now(), time.Time{}
+	for seq := range uint64(untilBusy + messages) {
+		if seq == untilBusy {
+			before, begin = l.Stats().Wakeups, time.Now()
+		}
 		publish(seq)
-		time.Sleep(time.Until(begin.Add(time.Duration(seq) * 100 * time.Microsecond)))
+		time.Sleep(time.Until(start.Add(time.Duration(seq) * interval)))
 	}
-	await(t, "the messages", func() (string, bool) { return fmt.Sprint(len(h.arrivals), " came"), len(h.arrivals) == messages })
+	await(t, "the messages", func() (string, bool) {
+		return fmt.Sprint(len(h.arrivals), " came"), len(h.arrivals) == untilBusy+messages
+	})
 	took := time.Since(begin)
-	if woke, most := l.Stats().Wakeups-before, uint64(took/delay+took/(10*delay))+untilBusy; woke > most {
+	if woke, most := l.Stats().Wakeups-before, uint64(took/delay+took/(10*delay)); woke > most {
 		t.Errorf("the loop woke %d times in %v, want %d at most", woke, took, most)
 	}
 
