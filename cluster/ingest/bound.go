@@ -65,22 +65,17 @@ func (b *bound) leave(s *source) {
 // OnMessage routes a message to the source whose topic matches exactly, or else to the source without a
 // topic. A prefix match would be wrong here: kv@pod-1 would receive the messages of kv@pod-10.
 func (b *bound) OnMessage(frames [][]byte) {
-	var to *source
-	for _, s := range b.sources {
-		if len(frames) > 0 && s.spec.Topic == string(frames[0]) {
-			to = s
-			break
-		}
-		if s.spec.Topic == "" {
-			to = s
-		}
+	i := slices.IndexFunc(b.sources, func(s *source) bool { return len(frames) > 0 && s.spec.Topic == string(frames[0]) })
+	if i < 0 {
+		i = slices.IndexFunc(b.sources, func(s *source) bool { return s.spec.Topic == "" })
 	}
-	if to == nil {
+	if i < 0 {
 		for _, s := range b.sources {
 			s.n.OtherTopic++
 		}
 		return
 	}
+	to := b.sources[i]
 	if to.paused {
 		return
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/metric"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -51,11 +52,9 @@ func (m *Manager) RankStatus(instance string, rank uint32) (RankStatus, *SourceS
 		return RankStatus{}, nil, err
 	}
 	st := e.status.Load()
-	if st != nil {
-		for _, r := range st.Ranks {
-			if r.Rank == rank {
-				return r, st, nil
-			}
+	for i := 0; st != nil && i < len(st.Ranks); i++ {
+		if st.Ranks[i].Rank == rank {
+			return st.Ranks[i], st, nil
 		}
 	}
 	return RankStatus{Rank: rank}, st, nil
@@ -97,27 +96,34 @@ func (m *Manager) find(instance string, rank uint32) (*entry, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range m.mu.byInstance[instance] {
-		for _, r := range e.spec.Ranks {
-			if r.Rank == rank {
-				return e, nil
-			}
+		if slices.ContainsFunc(e.spec.Ranks, func(r catalog.Rank) bool { return r.Rank == rank }) {
+			return e, nil
 		}
 	}
 	return nil, fmt.Errorf("%w: instance %s dp_rank %d", ErrUnknownRank, instance, rank)
 }
 
 // runAndWait runs fn on the loop and waits for it. If ctx ends first, fn may still run later.
-func (l *loop) runAndWait(ctx context.Context, fn func()) error {
-	done := make(chan struct{})
-	if !l.tl.Post(func() { fn(); close(done) }) {
+func (l *loop) runAndWait(ctx context.Context, fn func() error) error {
+	done := make(chan error, 1)
+	if !l.tl.Post(func() { done <- fn() }) {
 		return ErrStopped
 	}
 	select {
-	case <-done:
-		return nil
+	case err := <-done:
+		return err
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+}
+
+// onSource is runAndWait for the source of a rank.
+func (m *Manager) onSource(ctx context.Context, instance string, rank uint32, fn func(*source) error) error {
+	e, err := m.find(instance, rank)
+	if err != nil {
+		return err
+	}
+	return e.loop.runAndWait(ctx, func() error { return fn(e.source) })
 }
 
 // Pause closes the socket of the rank's source, which pauses all ranks of that source. It returns ErrState
@@ -135,43 +141,29 @@ func (m *Manager) Resume(ctx context.Context, instance string, rank uint32) erro
 // switchSource runs do on the loop of the rank's source, which must be running or not, as given. Otherwise it
 // returns an ErrState that names the operation what.
 func (m *Manager) switchSource(ctx context.Context, instance string, rank uint32, what string, running bool, do func(*source)) error {
-	e, err := m.find(instance, rank)
-	if err != nil {
-		return err
-	}
-	var refused error
-	err = e.loop.runAndWait(ctx, func() {
-		st := e.source.state(e.source.slot(rank))
-		if running == (st == Paused || st == Failed) {
-			refused = fmt.Errorf("%w: instance %s dp_rank %d cannot be %s from status %s", ErrState, instance, rank, what, st)
-			return
+	return m.onSource(ctx, instance, rank, func(s *source) error {
+		if st := s.state(s.slot(rank)); running == (st == Paused || st == Failed) {
+			return fmt.Errorf("%w: instance %s dp_rank %d cannot be %s from status %s", ErrState, instance, rank, what, st)
 		}
-		do(e.source)
-		e.source.publish(e.loop.tl.Now())
+		do(s)
+		s.publish(s.loop.tl.Now())
+		return nil
 	})
-	if err != nil {
-		return err // the loop may still write refused
-	}
-	return refused
 }
 
 // Explain returns the translator's state of each engine hash for one rank: held, waiting for a parent,
 // tainted or unknown. The lookup runs on the rank's loop, between two batches.
 func (m *Manager) Explain(ctx context.Context, instance string, rank uint32, hashes []uint64) ([]translate.HashState, error) {
-	e, err := m.find(instance, rank)
-	if err != nil {
-		return nil, err
-	}
 	out := make([]translate.HashState, len(hashes))
-	err = e.loop.runAndWait(ctx, func() {
-		if sl := e.source.slot(rank); sl != nil && sl.Tr != nil {
-			for i, h := range hashes {
-				out[i] = sl.Tr.Lookup(h)
-			}
+	err := m.onSource(ctx, instance, rank, func(s *source) error {
+		sl := s.slot(rank)
+		for i := 0; sl != nil && sl.Tr != nil && i < len(hashes); i++ {
+			out[i] = sl.Tr.Lookup(hashes[i])
 		}
+		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("explain instance %s dp_rank %d: %w", instance, rank, err)
+		return nil, err
 	}
 	return out, nil
 }
@@ -209,7 +201,7 @@ func (s *source) shed(rank uint32, share float64, in func(indexer.PartitionID) b
 func (m *Manager) Flush(ctx context.Context) error {
 	for _, l := range m.loops {
 		var mark uint64
-		if err := l.runAndWait(ctx, func() { mark = l.w.Written() }); err != nil {
+		if err := l.runAndWait(ctx, func() error { mark = l.w.Written(); return nil }); err != nil {
 			return err
 		}
 		poll := time.NewTicker(time.Millisecond)

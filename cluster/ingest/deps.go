@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 
@@ -140,7 +141,5 @@ func (d *Deps) applyDefaults() {
 	if d.NewDecoder == nil {
 		d.NewDecoder = func() Decoder { return engine.NewDecoder(engine.DecoderConfig{KeepSparse: true}) }
 	}
-	if d.Logger == nil {
-		d.Logger = slog.New(slog.DiscardHandler)
-	}
+	d.Logger = cmp.Or(d.Logger, slog.New(slog.DiscardHandler))
 }

@@ -261,12 +261,5 @@ func (sl *slot) historyReplayed(overdue bool) bool {
 	}
 }
 
-// replayEndpoint returns the replay endpoint of the slot's stream, which need not exist yet, or "".
-func (sl *slot) replayEndpoint() string {
-	if sl.src.bindsHere() {
-		return sl.src.replayEndpoint(int64(sl.rank))
-	}
-	return sl.src.replayEndpoint(-1)
-}
-
-func (sl *slot) hasReplayEndpoint() bool { return sl.replayEndpoint() != "" }
+// hasReplayEndpoint reports whether the slot's stream, which need not exist yet, can be replayed.
+func (sl *slot) hasReplayEndpoint() bool { return sl.src.replayEndpoint(int64(sl.rank)) != "" }

@@ -260,13 +260,7 @@ func (m *Manager) reported(r catalog.Retired) {
 // this node gets its former loop, so that all frames of a slot pass through one writer. Sources with the same
 // listening endpoint share a socket and thus a loop, which takes precedence. The caller holds m.mu.
 func (m *Manager) place(spec catalog.Source) int {
-	endpoint := spec.Endpoint
-	best := 0
-	for i, n := range m.mu.load {
-		if n < m.mu.load[best] {
-			best = i
-		}
-	}
+	best, endpoint := slices.Index(m.mu.load, slices.Min(m.mu.load)), spec.Endpoint
 	for _, r := range spec.Ranks {
 		if l := m.mu.owned[incarnationOf(spec, r)]; l != nil {
 			best = l.loop.index

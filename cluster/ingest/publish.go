@@ -23,12 +23,9 @@ func (s *source) publish(now time.Time) {
 	}
 	s.publishAt = now.Add(publishEvery)
 	st := &SourceStatus{
-		ID: s.spec.ID, Instance: s.spec.Instance, Endpoint: s.spec.Endpoint, ReplayEndpoint: s.spec.ReplayEndpoint,
-		Topic: s.spec.Topic, Binds: catalog.Binds(s.spec.Endpoint), Loop: s.loop.index, Connected: s.connected,
+		ID: s.spec.ID, Instance: s.spec.Instance, Group: s.group(), Endpoint: s.spec.Endpoint, ReplayEndpoint: s.spec.ReplayEndpoint,
+		Topic: s.spec.Topic, Binds: s.bindsHere(), Loop: s.loop.index, Connected: s.connected,
 		Opened: s.opened, LastMessage: s.lastMsg, LastConnected: s.lastConn, Counters: SourceCounters(s.n),
-	}
-	if s.spec.Group != nil {
-		st.Group = s.group()
 	}
 	for _, x := range s.streams {
 		st.Held += x.held.len()
@@ -56,7 +53,7 @@ func (sl *slot) status(now time.Time) RankStatus {
 	f := diagnose.Facts{
 		Pending: state == Pending, Active: state == Active, Stuck: state == Failed || state == Buffering,
 		Connected: s.connected, Mooncake: s.mooncake, Opened: s.opened, LastConnected: s.lastConn,
-		Counters: &s.n, Error: s.lastError, Note: s.lastNote, ReplayEndpoint: sl.replayEndpoint(),
+		Counters: &s.n, Error: s.lastError, Note: s.lastNote, ReplayEndpoint: s.replayEndpoint(int64(sl.rank)),
 	}
 	var depth uint64
 	if st := sl.stream; st != nil {

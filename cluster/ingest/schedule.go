@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
@@ -111,32 +112,16 @@ func (s *source) plan(now time.Time, wasDirty bool) {
 
 // steady reports whether the source has no pending timeout or proposal, apart from probes and checks.
 func (s *source) steady() bool {
-	if !s.connected || s.topicCheckDue() {
-		return false
-	}
-	for _, sl := range s.slots {
-		if !sl.Phase.Writes() || sl.heal.Active() || !sl.report.StandingSettled() {
-			return false
-		}
-	}
-	for _, st := range s.streams {
-		if st.Phase != sequence.Live {
-			return false
-		}
-	}
-	return true
+	return s.connected && !s.topicCheckDue() &&
+		!slices.ContainsFunc(s.slots, func(sl *slot) bool { return !sl.Phase.Writes() || sl.heal.Active() || !sl.report.StandingSettled() }) &&
+		!slices.ContainsFunc(s.streams, func(st *stream) bool { return st.Phase != sequence.Live })
 }
 
 // flowing reports whether the source has recent batches that its status or the owners do not reflect yet.
 func (s *source) flowing(now time.Time) bool {
 	cfg := s.loop.cfg
 	recent := now.Sub(s.changed) < max(settleTicks*cfg.Tick, cfg.CursorEvery)
-	for _, sl := range s.slots {
-		if sl.Acked.Waits || recent && sl.stream != nil && !sl.CursorSent() {
-			return true
-		}
-	}
-	return s.flowed
+	return s.flowed || slices.ContainsFunc(s.slots, func(sl *slot) bool { return sl.Acked.Waits || recent && sl.stream != nil && !sl.CursorSent() })
 }
 
 // pollEvery is short, because the poll delays the end of partial responses, handovers and unregistrations.

@@ -2,7 +2,6 @@ package ingest
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -194,24 +193,15 @@ func (sl *slot) announce(f *interpret.Findings, now time.Time) {
 // lagFrom returns the start of a batch's lag: its timestamp without the skew of the engine's clock, or the time of
 // the connection if that is later. It returns the zero time if the batch has no valid timestamp.
 func (sl *slot) lagFrom(b *engine.Batch, now time.Time) time.Time {
-	stamp, st := engineTime(b.Time), sl.stream
-	if stamp.IsZero() || st == nil {
+	st := sl.stream
+	if b.Time <= 0 || b.Time > 1e11 || st == nil {
 		return time.Time{}
 	}
-	if stamp.After(now) {
+	if b.Time > float64(now.UnixNano())/1e9 {
 		sl.src.loop.lag.Skewed.Add(1)
 	}
 	if sent, known := st.flow.Sent(b.Time); known && sent.After(sl.src.lastConn) {
 		return sent
 	}
 	return sl.src.lastConn
-}
-
-// engineTime converts an engine timestamp in Unix seconds. It returns the zero time for an implausible value.
-func engineTime(t float64) time.Time {
-	if t <= 0 || t > 1e11 {
-		return time.Time{}
-	}
-	sec, frac := math.Modf(t)
-	return time.Unix(int64(sec), int64(frac*1e9))
 }

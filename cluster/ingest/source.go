@@ -80,7 +80,7 @@ func newSource(l *loop, e *entry, spec catalog.Source) *source {
 // open subscribes to the endpoint. After a failure, tick retries with a backoff.
 func (s *source) open() {
 	var err error
-	if catalog.Binds(s.spec.Endpoint) {
+	if s.bindsHere() {
 		s.bound, err = s.loop.bind(s)
 	} else {
 		if len(s.streams) == 0 {
@@ -123,7 +123,7 @@ func (s *source) closeSocket() {
 		s.sock = nil
 		s.streams[0].flow.OnDisconnect()
 	}
-	s.topicCheck.reset()
+	s.topicCheck.end("")
 	if s.bound != nil {
 		s.bound.leave(s)
 		s.bound = nil
@@ -184,7 +184,7 @@ func (s *source) engineMayBeUp() bool { return s.connected || s.bound != nil }
 // replayEndpoint returns the replay endpoint of the stream with the given rank, or "". If engines push, each
 // rank is a separate publisher, and an unregistered rank has no endpoint.
 func (s *source) replayEndpoint(rank int64) string {
-	if rank < 0 {
+	if !s.bindsHere() {
 		return s.spec.ReplayEndpoint
 	}
 	for _, r := range s.spec.Ranks {
@@ -204,17 +204,13 @@ func (s *source) rankOf(b *engine.Batch) (uint32, bool) {
 	only, n := uint32(0), 0
 	for _, r := range s.spec.Ranks {
 		if !r.Discovered {
-			only = r.Rank
-			n++
+			only, n = r.Rank, n+1
 		}
 	}
 	if n == 1 {
 		return only, true
 	}
-	if b.Rank >= 0 {
-		return uint32(b.Rank), true
-	}
-	return 0, false
+	return uint32(b.Rank), b.Rank >= 0
 }
 
 // setSlots is the only function that changes the source's slots. It links them with the streams that feed them.

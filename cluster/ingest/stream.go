@@ -52,14 +52,6 @@ func (s *source) addStream(rank int64) *stream {
 	return st
 }
 
-// sole returns the slot that receives all batches of the stream, or nil if the slot depends on the batch.
-func (st *stream) sole() *slot {
-	if len(st.slots) == 1 {
-		return st.slots[0]
-	}
-	return nil
-}
-
 // used reports whether any slot of the stream may hold blocks.
 func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.Used }) }
 
@@ -259,7 +251,7 @@ func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
 	s, seq := st.src, in.Seq
 	var err error
 	if b == nil {
-		b, err = s.decode(in, st.sole())
+		b, err = s.decode(in, s.sole)
 	}
 	if err != nil {
 		step := st.OnUnreadable(st.facts(), seq, !fromReplay)

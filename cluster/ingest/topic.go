@@ -40,11 +40,11 @@ type topicCheck struct {
 	problem string           // the resulting warning; "" = none
 }
 
-func (c *topicCheck) reset() {
+func (c *topicCheck) end(problem string) {
 	if c.sock != nil {
 		c.sock.Close()
 	}
-	*c = topicCheck{}
+	*c = topicCheck{problem: problem}
 }
 
 // topicSilent reports whether the source has a topic filter and has received nothing since it connected.
@@ -62,7 +62,7 @@ func (s *source) tickTopic(now time.Time) {
 		if c.problem != "" {
 			s.markDirty()
 		}
-		c.reset()
+		c.end("")
 	case c.sock == nil && c.problem == "":
 		if sock, err := s.loop.tl.Subscribe(transport.SubscribeConfig{Endpoint: s.spec.Endpoint, HighWater: 1, MaxMessage: s.loop.cfg.MaxMessage}, observer{message: s.checkTopic, connect: func() {}}); err == nil {
 			c.sock = sock
@@ -81,15 +81,12 @@ func (o observer) OnConnect()                { o.connect() }
 func (observer) OnDisconnect()               {}
 
 func (s *source) checkTopic(frames [][]byte) {
-	topic, _, err := s.kind.Split(nil, frames)
-	switch {
+	c := &s.topicCheck
+	switch topic, _, err := s.kind.Split(nil, frames); {
 	case err != nil:
-		s.topicCheck.reset()
-		s.topicCheck.problem = s.spec.Endpoint + " sends messages that are not KV event batches; check the endpoint's port"
+		c.end(s.spec.Endpoint + " sends messages that are not KV event batches; check the endpoint's port")
 	case !s.acceptsTopic(topic):
-		problem := s.topicProblem(s.spec.Endpoint, topic)
-		s.topicCheck.reset()
-		s.topicCheck.problem = problem
+		c.end(s.topicProblem(s.spec.Endpoint, topic))
 	}
 	s.markDirty()
 }

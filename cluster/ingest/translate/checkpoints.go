@@ -131,26 +131,17 @@ func (t *Translator) dropCheckpoint(h uint64, tier indexer.Tier) {
 
 // setTier claims or drops one tier of a hash, if it is mapped. The caller must call flushRanges afterwards.
 func (t *Translator) setTier(h uint64, tier indexer.Tier, held bool) {
-	m := &t.blocks
-	id := m.find(h)
-	if id == 0 || m.tiers(id).Has(tier) == held {
+	id := t.blocks.find(h)
+	if id == 0 || t.blocks.tiers(id).Has(tier) == held {
 		return
 	}
-	run := m.run(id)
-	rec := t.runs.at(run)
 	if held {
-		m.setTier(id, tier)
-		t.stats.Held[tier]++
-		t.addRange(indexer.OpClaim, tier, run, rec, m.pos(id), 1)
+		t.addTier(id, tier)
 		return
 	}
-	if m.tiers(id) == tier.Mask() {
+	if t.blocks.tiers(id) == tier.Mask() {
 		delete(t.loose, h)
 		t.flushRanges() // an owner must receive pending claims while the name is live
 	}
-	t.stats.Held[tier]--
-	t.addRange(indexer.OpDrop, tier, run, rec, m.pos(id), 1)
-	if _, freed := m.dropTiers(id>>2, 1<<(id&3), tier); freed {
-		t.releaseUnit(run, rec)
-	}
+	t.dropTiers(id>>2, 1<<(id&3), tier.Mask(), true)
 }

@@ -70,7 +70,7 @@ func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 	known, loose := false, s.HasParent && t.isLoose(s.Parent)
 	for i, id := range ids {
 		if id != 0 && !known && at.kind == atRoot {
-			at.ns = t.runs.at(t.blocks.run(id)).ns
+			at.ns = t.runOf(id).ns
 		}
 		known, loose = known || id != 0, loose || id != 0 && t.isLoose(s.Engines[i])
 	}
@@ -82,11 +82,7 @@ func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 	case loose || at.kind == atTainted || t.contradiction(s, at, ids) != "":
 		t.placeholder(s, out)
 	default:
-		t.scratch.fresh = t.scratch.fresh[:0]
-		t.apply(s, at, ids, out)
-		t.attach(out)
-		t.checkTaint(out)
-		t.enforceMaxBlocks(out)
+		t.apply(s, at, ids, nil, out)
 	}
 }
 
@@ -95,9 +91,7 @@ func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 func (t *Translator) yieldToDevice(s *Store, ids []uint32) (dropped []looseBlock) {
 	for i, h := range s.Engines {
 		if ids[i] != 0 && !t.blocks.tiers(ids[i]).Has(indexer.Device) {
-			dropped = append(dropped, looseBlock{h, t.blocks.tiers(ids[i])})
-			t.dropLoose(h, ids[i])
-			ids[i] = 0
+			dropped, ids[i] = append(dropped, t.dropLoose(h, ids[i])), 0
 		} else if o, ok := t.pool.get(h); ok && !o.tiers.Has(indexer.Device) {
 			dropped = append(dropped, looseBlock{h, o.tiers})
 			t.pool.remove(h)

@@ -20,7 +20,7 @@ func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
 			if why := t.mappedElsewhere(s, id, known, ns, prev, tag, above, hasAbove); why != "" {
 				return why
 			}
-			known, ns, tag, prev = true, t.runs.at(t.blocks.run(id)).ns, t.blocks.tag(id), id
+			known, ns, tag, prev = true, t.runOf(id).ns, t.blocks.tag(id), id
 		} else {
 			if o, ok := t.pool.get(h); ok {
 				if !hasAbove || o.parent != above {
@@ -41,7 +41,7 @@ func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
 // whether the path before that position is known, and ns and tag are then its namespace and path tag. prev is
 // the preceding block if it is mapped, and above is the preceding hash.
 func (t *Translator) mappedElsewhere(s *Store, id uint32, known bool, ns, prev uint32, tag uint16, above uint64, hasAbove bool) string {
-	rec := t.runs.at(t.blocks.run(id))
+	rec := t.runOf(id)
 	if !known {
 		if !t.namespaces.agrees(rec.ns, s.Lora, s.Salt) {
 			return "a mapped hash is stored in another namespace"

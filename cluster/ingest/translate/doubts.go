@@ -59,7 +59,7 @@ func (t *Translator) placeDoubts() {
 	d.pending = slices.DeleteFunc(d.pending, func(engines []uint64) bool {
 		part, known := d.parts[engines[0]]
 		if id := t.blocks.find(engines[0]); id != 0 {
-			part, known = t.runs.at(t.blocks.run(id)).part, true
+			part, known = t.runOf(id).part, true
 		}
 		switch {
 		case !known:

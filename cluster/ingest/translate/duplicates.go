@@ -99,20 +99,6 @@ func (t *Translator) clearCopies(tier indexer.Tier) {
 	}
 }
 
-// takeCopies removes one device copy of each hash that has several, and returns the remaining hashes.
-func (t *Translator) takeCopies(engines []uint64, out *Outcome) []uint64 {
-	left := t.scratch.keys[:0]
-	for _, h := range engines {
-		if t.copies.take(h, indexer.Device) {
-			out.Trimmed++
-		} else {
-			left = append(left, h)
-		}
-	}
-	t.scratch.keys = left
-	return left
-}
-
 // Holds reports whether the tier holds all of the hashes.
 func (t *Translator) Holds(tier indexer.Tier, engines []uint64) bool {
 	for i := len(engines) - 1; i >= 0; i-- { // the last one is the most likely to be new

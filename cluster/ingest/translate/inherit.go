@@ -3,7 +3,7 @@ package translate
 import (
 	"errors"
 	"fmt"
-	"math/bits"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -196,9 +196,7 @@ type inheritedRun struct {
 func (t *Translator) inheritNames(b *inheritedRun, st *indexer.Stretch) bool {
 	m := &t.blocks
 	pos := int(st.Start)
-	for left := st.Engines; len(left) > 0; {
-		hashes := left[:min(len(left), removeBatch)]
-		left = left[len(hashes):]
+	for hashes := range slices.Chunk(st.Engines, removeBatch) {
 		m.reserve(len(hashes))
 		m.reserveUnits(len(hashes)/4 + 2)
 		blocks := t.scratch.probes(len(hashes))
@@ -213,9 +211,8 @@ func (t *Translator) inheritNames(b *inheritedRun, st *indexer.Stretch) bool {
 			blocks[i].id = id
 			m.unit(b.unit)[1+off] = h
 			for tiers := st.Tiers; tiers != 0; tiers &= tiers - 1 {
-				tier := lowest(tiers)
-				m.setTier(id, tier)
-				t.stats.Held[tier]++
+				m.setTier(id, lowest(tiers))
+				t.stats.Held[lowest(tiers)]++
 			}
 			b.tag = mixTag(b.tag, h)
 			if !b.known {
@@ -237,7 +234,7 @@ func (t *Translator) hasBatch(p indexer.PartitionID) bool {
 
 // blockHasBatch is hasBatch for the partition of a block.
 func (t *Translator) blockHasBatch(id uint32) bool {
-	return t.hasBatch(t.parts.list[t.runs.at(t.blocks.run(id)).part].id)
+	return t.hasBatch(t.parts.list[t.runOf(id).part].id)
 }
 
 // hashHasBatch reports whether a hash is mapped in a partition that has already applied the current batch.
@@ -257,12 +254,8 @@ func (t *Translator) storeIsApplied(s *Store, at place, ids []uint32) bool {
 	case atBlock:
 		return t.blockHasBatch(at.id)
 	}
-	for _, id := range ids {
-		if id != 0 {
-			return t.blockHasBatch(id)
-		}
-	}
-	return false
+	first := slices.IndexFunc(ids, func(id uint32) bool { return id != 0 })
+	return first >= 0 && t.blockHasBatch(ids[first])
 }
 
 // replayAppliedStore handles a store that its partition has already applied. It emits nothing, but recovers
@@ -293,21 +286,6 @@ func (t *Translator) replayAppliedStore(s *Store, at place, ids []uint32, out *O
 	out.Settled -= out.Orphaned
 }
 
-// unappliedRemovals returns the hashes without those whose partition has already applied the current batch.
-func (t *Translator) unappliedRemovals(engines []uint64) []uint64 {
-	if t.blocks.len() == 0 {
-		return engines
-	}
-	left := t.scratch.engines[:0]
-	for _, h := range engines {
-		if id := t.blocks.find(h); id == 0 || !t.blockHasBatch(id) {
-			left = append(left, h)
-		}
-	}
-	t.scratch.engines = left
-	return left
-}
-
 // clearUnapplied applies a clear during the replay: to the orphans, and to the partitions that have not
 // applied the current batch. It returns the number of claims dropped.
 func (t *Translator) clearUnapplied(tier indexer.Tier) (n int) {
@@ -317,29 +295,13 @@ func (t *Translator) clearUnapplied(tier indexer.Tier) (n int) {
 			t.builder(uint32(p)).Clear(tier)
 		}
 	}
-	m := &t.blocks
-	m.eachUnit(func(u uint32) {
-		run := uint32(m.unit(u)[0] & runMask)
-		rec := t.runs.at(run)
-		if t.hasBatch(t.parts.list[rec.part].id) {
-			return
-		}
-		for tiers := tier.Mask(); tiers != 0; tiers &= tiers - 1 {
-			one := lowest(tiers)
-			set := m.tierBits(u, one)
-			if set == 0 {
-				continue
-			}
-			n += bits.OnesCount32(set)
-			t.stats.Held[one] -= uint64(bits.OnesCount32(set))
-			if _, freed := m.dropTiers(u, set, one); freed {
-				t.releaseUnit(run, rec)
-				return
-			}
+	t.blocks.eachUnit(func(u uint32) {
+		if !t.blockHasBatch(u << 2) {
+			n += t.dropTiers(u, wholeUnit, tier.Mask(), false)
 		}
 	})
 	t.pool.clear(tier)
 	t.clearCopies(tier)
-	m.fit()
+	t.blocks.fit()
 	return n
 }

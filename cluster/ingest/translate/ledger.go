@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -136,7 +137,7 @@ func (t *Translator) wantedRecords(dst []record, h uint64) []record {
 	add := func(c countRecord) {
 		// An evicted piece keeps its place, because the store of another block may bring it back.
 		if c.count > 0 || c.offset > 0 && c.tier == indexer.Device {
-			dst = append(dst, record{hash: h, encodedCount: c.encode(), part: t.runs.at(t.blocks.run(id)).part})
+			dst = append(dst, record{hash: h, encodedCount: c.encode(), part: t.runOf(id).part})
 		}
 	}
 	for tier, extra := range t.copies.extra {
@@ -251,11 +252,7 @@ func (t *Translator) dropLedgerForClear(tier indexer.Tier) {
 	if l == nil || len(l.records) == 0 || !tier.Mask().Has(indexer.Device) {
 		return
 	}
-	hashes := make([]uint64, 0, len(l.records))
-	for h := range l.records {
-		hashes = append(hashes, h)
-	}
-	slices.Sort(hashes) // frames must not depend on map order
+	hashes := slices.Sorted(maps.Keys(l.records)) // frames must not depend on map order
 	for _, h := range hashes {
 		t.dropRecords(h, func(r record) bool { return !t.hasBatch(t.parts.list[r.part].id) })
 	}
@@ -323,7 +320,7 @@ func (t *Translator) checkInherited(parts []Inherited) error {
 	for h, records := range t.ledger.records {
 		id := t.blocks.find(h)
 		for _, r := range records {
-			if r.encodedCount != doubtRecord && (id == 0 || t.runs.at(t.blocks.run(id)).part != r.part) {
+			if r.encodedCount != doubtRecord && (id == 0 || t.runOf(id).part != r.part) {
 				return errors.New("a count describes a block that its partition does not hold")
 			}
 		}

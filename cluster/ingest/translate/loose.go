@@ -1,7 +1,7 @@
 package translate
 
 import (
-	"math/bits"
+	"maps"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -34,31 +34,21 @@ func (t *Translator) isLoose(h uint64) bool {
 func (t *Translator) dropLooseBlocks(s *Store, ids []uint32) (dropped []looseBlock) {
 	for i, h := range s.Engines {
 		if ids[i] != 0 && t.isLoose(h) {
-			dropped = append(dropped, looseBlock{h, t.blocks.tiers(ids[i])})
-			t.dropLoose(h, ids[i])
-			ids[i] = 0
+			dropped, ids[i] = append(dropped, t.dropLoose(h, ids[i])), 0
 		}
 	}
 	return dropped
 }
 
 // dropLoose drops one mapped block from all its tiers. The caller must call flushRanges afterwards.
-func (t *Translator) dropLoose(h uint64, id uint32) {
+func (t *Translator) dropLoose(h uint64, id uint32) looseBlock {
+	dropped := looseBlock{h, t.blocks.tiers(id)}
 	delete(t.loose, h)
 	t.copies.forget(h)
 	t.copies.markUncounted(h)
 	t.hybrid.touch(h)
-	m := &t.blocks
-	run, pos, bit := m.run(id), m.pos(id), uint32(1)<<(id&3)
-	rec := t.runs.at(run)
-	for tiers := m.tiers(id); tiers != 0; tiers &= tiers - 1 {
-		tier := indexer.Tier(bits.TrailingZeros8(uint8(tiers)))
-		t.stats.Held[tier]--
-		t.addRange(indexer.OpDrop, tier, run, rec, pos, 1)
-		if _, freed := m.dropTiers(id>>2, bit, tier); freed {
-			t.releaseUnit(run, rec)
-		}
-	}
+	t.dropTiers(id>>2, 1<<(id&3), dropped.tiers, true)
+	return dropped
 }
 
 // restoreTiers restores the tiers of blocks that dropLooseBlocks or yieldToDevice dropped. Call it after the
@@ -88,9 +78,5 @@ func (t *Translator) forgetLoose(hashes []uint64) {
 
 // sweepLoose removes all unmapped hashes from the loose set.
 func (t *Translator) sweepLoose() {
-	for h := range t.loose {
-		if t.blocks.find(h) == 0 {
-			delete(t.loose, h)
-		}
-	}
+	maps.DeleteFunc(t.loose, func(h uint64, _ struct{}) bool { return t.blocks.find(h) == 0 })
 }

@@ -57,9 +57,8 @@ const (
 	groupBytes  = 160
 )
 
-func (p *orphanPool) init() {
-	p.blocks = map[uint64]orphan{}
-	p.children = map[uint64]uint64{}
+func newOrphanPool(max int, budget *Room) orphanPool {
+	return orphanPool{blocks: map[uint64]orphan{}, children: map[uint64]uint64{}, max: max, budget: budget}
 }
 
 func (p *orphanPool) len() int { return len(p.blocks) }
@@ -86,17 +85,11 @@ func (p *orphanPool) has(h uint64) bool {
 }
 
 func (p *orphanPool) get(h uint64) (orphan, bool) {
-	if len(p.blocks) == 0 {
-		return orphan{}, false
-	}
 	o, ok := p.blocks[h]
 	return o, ok
 }
 
-func (p *orphanPool) holds(h uint64, tier indexer.Tier) bool {
-	o, ok := p.get(h)
-	return ok && o.tiers.Has(tier)
-}
+func (p *orphanPool) holds(h uint64, tier indexer.Tier) bool { return p.blocks[h].tiers.Has(tier) }
 
 func (p *orphanPool) firstChild(parent uint64) (uint64, bool) {
 	c, ok := p.children[parent]
@@ -219,28 +212,22 @@ func (p *orphanPool) shrink(copies *copyCounts) (lost int) {
 	return lost
 }
 
-// dropTier removes an orphan from one tier, and reports whether the tier held it.
-func (p *orphanPool) dropTier(h uint64, tier indexer.Tier) bool {
-	o, ok := p.get(h)
-	if !ok || !o.tiers.Has(tier) {
-		return false
-	}
-	if o.tiers == tier.Mask() {
+// dropTier removes an orphan from one tier.
+func (p *orphanPool) dropTier(h uint64, tier indexer.Tier) {
+	if o := p.blocks[h]; o.tiers == tier.Mask() {
 		p.remove(h)
-		return true
+	} else if o.tiers.Has(tier) {
+		o.tiers &^= tier.Mask()
+		p.blocks[h] = o
+		p.held[tier]--
 	}
-	o.tiers &^= tier.Mask()
-	p.blocks[h] = o
-	p.held[tier]--
-	return true
 }
 
 // clear removes all orphans from one tier or from all tiers.
 func (p *orphanPool) clear(tier indexer.Tier) {
 	if tier == indexer.AllTiers {
 		p.budget.add(-p.charged)
-		*p = orphanPool{stamp: p.stamp, max: p.max, budget: p.budget}
-		p.init()
+		*p = newOrphanPool(p.max, p.budget)
 		return
 	}
 	if p.held[tier] == 0 {
@@ -285,11 +272,8 @@ func (t *Translator) attach(out *Outcome) {
 	for len(sc.fresh) > 0 && t.pool.len() > 0 {
 		id := sc.fresh[len(sc.fresh)-1]
 		sc.fresh = sc.fresh[:len(sc.fresh)-1]
-		for {
-			c, ok := t.pool.firstChild(t.blocks.key(id))
-			if !ok {
-				break
-			}
+		parent := t.blocks.key(id)
+		for c, ok := t.pool.firstChild(parent); ok; c, ok = t.pool.firstChild(parent) {
 			t.attachChain(id, c, out)
 		}
 	}
@@ -299,7 +283,7 @@ func (t *Translator) attach(out *Outcome) {
 // attachChain stores orphan h below block id. The same store includes h's first child, and so on, while their
 // lowest tier and namespace match. attach finds the other descendants through Scratch.fresh.
 func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
-	ns := t.runs.at(t.blocks.run(id)).ns
+	ns := t.runOf(id).ns
 	o, _ := t.pool.get(h)
 	if g := o.group; !t.namespaces.agrees(ns, g.lora, g.salt) {
 		if t.cfg.TrustDevice && !o.tiers.Has(indexer.Device) {
@@ -378,9 +362,6 @@ func appendLocals(dst []uint64, c blockhash.Content, i, j int, seed uint64) []ui
 }
 
 func firstLocal(c blockhash.Content, i int, seed uint64) uint64 {
-	if c.Locals != nil {
-		return c.Locals[i]
-	}
 	var one [1]uint64
-	return subContent(c, i, i+1).AppendLocals(one[:0], seed)[0]
+	return appendLocals(one[:0], c, i, i+1, seed)[0]
 }

@@ -105,7 +105,6 @@ func TestDoubling(t *testing.T) {
 // Allocations from a Memory must not overlap, and freed slabs must be returned to the kernel.
 func TestMemory(t *testing.T) {
 	m := NewMemory()
-	a := allocator{m}
 	rng := rand.New(rand.NewPCG(5, 5))
 	held := map[int][]uint32{}
 	for i := range 3000 {
@@ -116,7 +115,7 @@ func TestMemory(t *testing.T) {
 						t.Fatalf("piece %d was overwritten by %d", k, x)
 					}
 				}
-				a.freeWords(w)
+				release(m, w)
 				delete(held, k)
 				break
 			}
@@ -126,7 +125,9 @@ func TestMemory(t *testing.T) {
 		if i%500 == 0 {
 			n = 1_500_000 // more than a slab
 		}
-		w := a.words(n)
+		table := blockMap{mem: m}
+		table.newTable(uint64(n/bucketWords+1), maxIDBits)
+		w := table.table
 		for j := range w {
 			if w[j] != 0 {
 				t.Fatal("words are not zero")
@@ -136,7 +137,7 @@ func TestMemory(t *testing.T) {
 		held[i] = w
 	}
 	for k, w := range held {
-		a.freeWords(w)
+		release(m, w)
 		delete(held, k)
 	}
 	if reserved, used := m.Reserved(); used != 0 || reserved > 2<<20 {

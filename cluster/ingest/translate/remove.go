@@ -2,6 +2,7 @@ package translate
 
 import (
 	"math/bits"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -22,15 +23,12 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 		t.count(&out)
 		return out
 	}
-	if t.heir != nil {
-		all := len(engines)
-		engines = t.unappliedRemovals(engines)
-		out.Settled = all - len(engines)
+	if t.heir != nil { // omit the partitions that have already applied the batch
+		t.scratch.engines = slices.DeleteFunc(append(t.scratch.engines[:0], engines...), t.hashHasBatch)
+		out.Settled, engines = len(engines)-len(t.scratch.engines), t.scratch.engines
 	}
-	for left := engines; len(left) > 0; {
-		n := min(len(left), removeBatch)
-		t.remove(tier, left[:n], &out)
-		left = left[n:]
+	for part := range slices.Chunk(engines, removeBatch) {
+		t.remove(tier, part, &out)
 	}
 	if t.hybrid != nil {
 		for _, h := range engines {
@@ -60,7 +58,8 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	probes := t.scratch.probes(len(engines))
 	if tier == indexer.Device && m.lower == nil {
 		if len(t.copies.extra[tier]) > 0 {
-			engines = t.takeCopies(engines, out)
+			t.scratch.keys = slices.DeleteFunc(append(t.scratch.keys[:0], engines...), func(h uint64) bool { return t.copies.take(h, tier) })
+			out.Trimmed, engines = out.Trimmed+len(engines)-len(t.scratch.keys), t.scratch.keys
 			if len(engines) == 0 {
 				return
 			}
@@ -83,7 +82,7 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 			continue
 		}
 		if id>>2 != cur {
-			t.dropUnit(cur, dead, tier)
+			t.dropUnit(cur, dead, tier, true)
 			cur, dead = id>>2, 0
 			have = m.tierBits(cur, tier)
 		}
@@ -109,7 +108,7 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 			m.erase(h)
 		}
 	}
-	t.dropUnit(cur, dead, tier)
+	t.dropUnit(cur, dead, tier, true)
 }
 
 // dropTaken completes the fast path of remove. It drops the blocks whose entries take has removed, and frees
@@ -176,23 +175,39 @@ func (t *Translator) removeUnmapped(h uint64, tier indexer.Tier, out *Outcome) {
 	}
 }
 
-// dropUnit drops a unit's positions in the bit set dead from one tier. The caller must erase the table entries
-// of the positions that no tier holds any more.
-func (t *Translator) dropUnit(u, dead uint32, tier indexer.Tier) {
+// dropUnit drops a unit's positions in the bit set dead from one tier. send is false if the frame clears the tier.
+// The caller must erase the table entries of the positions that no tier holds any more.
+func (t *Translator) dropUnit(u, dead uint32, tier indexer.Tier, send bool) {
 	if dead == 0 {
 		return
 	}
 	m := &t.blocks
-	word := m.unit(u)[0]
-	run, base := uint32(word&runMask), unitPos(word)
-	rec := t.runs.at(run)
+	run := m.run(u << 2)
 	t.stats.Held[tier] -= uint64(bits.OnesCount32(dead))
-	t.dropPositions(tier, run, rec, base, dead)
+	if send {
+		t.dropPositions(tier, run, t.runs.at(run), m.pos(u<<2), dead)
+	}
 	m.clearTierBits(u, dead, tier)
 	if m.liveBits(u) == 0 {
 		m.freeUnit(u)
-		t.releaseUnit(run, rec)
+		t.releaseUnit(run, t.runs.at(run))
 	}
+}
+
+// dropTiers is dropUnit for several tiers, which need not hold the positions. It also erases the table entries,
+// and returns the number of claims dropped.
+func (t *Translator) dropTiers(u, set uint32, tiers indexer.TierMask, send bool) (claims int) {
+	m := &t.blocks
+	before := m.liveBits(u)
+	for ; tiers != 0; tiers &= tiers - 1 {
+		held := set & m.tierBits(u, lowest(tiers))
+		claims += bits.OnesCount32(held)
+		t.dropUnit(u, held, lowest(tiers), send)
+	}
+	for dead := before &^ m.liveBits(u); dead != 0; dead &= dead - 1 {
+		m.erase(m.unit(u)[1+bits.TrailingZeros32(dead)])
+	}
+	return claims
 }
 
 // releaseUnit decrements a run's unit count after a unit was freed, and retires the run if it is empty.
@@ -270,19 +285,8 @@ func (t *Translator) clearTier(tier indexer.Tier) int {
 			t.dropLedgerForClear(tier)
 			t.sendClear(tier)
 		}
-		t.blocks.eachHeld(tier, n, func(u, set uint32) {
-			word := t.blocks.unit(u)[0]
-			run := uint32(word & runMask)
-			rec := t.runs.at(run)
-			if few {
-				t.dropPositions(tier, run, rec, unitPos(word), set)
-			}
-			if _, freed := t.blocks.dropTiers(u, set, tier); freed {
-				t.releaseUnit(run, rec)
-			}
-		})
+		t.blocks.eachHeld(tier, n, func(u, set uint32) { t.dropTiers(u, set, tier.Mask(), few) })
 		t.flushRanges()
-		t.stats.Held[tier] = 0
 		t.blocks.fit()
 	}
 	t.pool.clear(tier)

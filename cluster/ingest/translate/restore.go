@@ -24,8 +24,7 @@ func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask)
 	for i, h := range c.Engines {
 		tiers, id := proved(h), t.blocks.find(h)
 		if id != 0 && tiers != 0 && t.isLoose(h) { // a loose block cannot be a parent, so map it again
-			tiers |= t.blocks.tiers(id)
-			t.dropLoose(h, id)
+			tiers |= t.dropLoose(h, id).tiers
 			t.flushRanges()
 			id = 0
 		}
@@ -36,7 +35,7 @@ func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask)
 			t.restoreBlock(&c, i, lowest(tiers), &out)
 			id = t.blocks.find(h)
 		}
-		if id == 0 || t.namespaces.list[t.runs.at(t.blocks.run(id)).ns].namespaceKey != space {
+		if id == 0 || t.namespaces.list[t.runOf(id).ns].namespaceKey != space {
 			break
 		}
 		if tiers&^t.blocks.tiers(id) != 0 {

@@ -1,10 +1,6 @@
 package translate
 
-import (
-	"unsafe"
-
-	"github.com/kvcluster/kvcluster/indexer"
-)
+import "github.com/kvcluster/kvcluster/indexer"
 
 // runRecord describes one run of the slot in 16 bytes, without pointers. A free record keeps its run number
 // and is reused only within its partition. That keeps the numbers of each partition dense without a second
@@ -38,7 +34,7 @@ type runTable struct {
 	live    int                    // number of live runs
 	retired []retiredRun           // emptied runs that are not yet reusable, oldest first
 	batch   int                    // retired[batch:] were emptied in the open batch
-	mem     allocator              // allocates the chunks
+	mem     *Memory                // allocates the chunks
 }
 
 // retiredRun is an emptied run, with the sequence of the batch that emptied it.
@@ -47,9 +43,12 @@ type retiredRun struct {
 	run uint32
 }
 
-func (r *runTable) init(mem *Memory) { *r = runTable{made: 1, mem: allocator{mem}} }
+func (r *runTable) init(mem *Memory) { *r = runTable{made: 1, mem: mem} }
 
 func (r *runTable) at(run uint32) *runRecord { return &r.chunks[run/runChunk][run%runChunk] }
+
+// runOf returns the run of a block.
+func (t *Translator) runOf(id uint32) *runRecord { return t.runs.at(t.blocks.run(id)) }
 
 func (r *runTable) bytes() uint64 {
 	return uint64(len(r.chunks))*(runChunk*16+8) + uint64(cap(r.retired))*16
@@ -79,7 +78,7 @@ func (r *runTable) make(rec runRecord) uint32 {
 	}
 	r.made++
 	if int(run/runChunk) == len(r.chunks) {
-		r.chunks = append(r.chunks, r.mem.runs())
+		r.chunks = append(r.chunks, (*[runChunk]runRecord)(allocate[runRecord](r.mem, runChunk)))
 	}
 	*r.at(run) = rec
 	return run
@@ -87,8 +86,7 @@ func (r *runTable) make(rec runRecord) uint32 {
 
 // cancel frees a run that was opened but never appeared in a frame, so its number is reusable immediately.
 func (r *runTable) cancel(parts *partTable, run uint32) {
-	rec := r.at(run)
-	parts.list[rec.part].runs--
+	parts.list[r.at(run).part].runs--
 	r.live--
 	r.recycle(parts, run)
 }
@@ -149,20 +147,9 @@ func (r *runTable) each(visit func(run uint32, rec *runRecord)) {
 	}
 }
 
-func (a allocator) runs() *[runChunk]runRecord {
-	if a.mem == nil {
-		return new([runChunk]runRecord)
-	}
-	c := (*[runChunk]runRecord)(a.mem.alloc(int(unsafe.Sizeof([runChunk]runRecord{}))))
-	clear(c[:]) // a record that was never opened has extent 0
-	return c
-}
-
 func (r *runTable) close() {
-	if r.mem.mem != nil {
-		for _, c := range r.chunks {
-			r.mem.mem.release(unsafe.Pointer(c), int(unsafe.Sizeof(*c)))
-		}
+	for _, c := range r.chunks {
+		release(r.mem, c[:])
 	}
 	*r = runTable{}
 }

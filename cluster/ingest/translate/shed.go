@@ -17,7 +17,11 @@ func (t *Translator) Shed(share float64, in func(indexer.PartitionID) bool) Outc
 		for i := range t.parts.list {
 			wanted = append(wanted, in(t.parts.list[i].id))
 		}
-		have = t.mappedIn(wanted)
+		t.blocks.eachUnit(func(u uint32) {
+			if !wanted[t.runOf(u<<2).part] {
+				have -= bits.OnesCount32(t.blocks.liveBits(u))
+			}
+		})
 	}
 	if n := int(math.Ceil(share * float64(have))); n > 0 {
 		t.shed(min(n, have), wanted, &out)
@@ -53,11 +57,10 @@ func (t *Translator) shed(n int, wanted []bool, out *Outcome) {
 		}
 		hand.at--
 		u := hand.at
-		if u == 0 || u >= size || m.chunks[u/chunkUnits] == nil || m.free[u>>6]>>(u&63)&1 != 0 {
+		if u >= size || m.usedUnits(int(u/chunkUnits))>>(u%chunkUnits)&1 == 0 {
 			continue
 		}
-		run := uint32(m.unit(u)[0] & runMask)
-		rec := t.runs.at(run)
+		rec := t.runOf(u << 2)
 		if wanted != nil && !wanted[rec.part] {
 			continue
 		}
@@ -68,53 +71,15 @@ func (t *Translator) shed(n int, wanted []bool, out *Outcome) {
 		if rec.mark == hand.pass {
 			continue
 		}
-		got := t.shedUnit(u, run, rec)
-		out.Shed += got
-		n -= got
+		for live := m.liveBits(u); live != 0; live &= live - 1 {
+			h := m.unit(u)[1+bits.TrailingZeros32(live)]
+			t.copies.forget(h)
+			t.hybrid.forget(h, indexer.AllTiers.Mask())
+			out.Shed++
+			n--
+		}
+		t.dropTiers(u, wholeUnit, indexer.AllTiers.Mask(), true)
 	}
 	t.flushRanges()
 	m.fit()
-}
-
-// mappedIn counts the blocks of the wanted partitions.
-func (t *Translator) mappedIn(wanted []bool) (n int) {
-	m := &t.blocks
-	for u := uint32(1); u < uint32(len(m.free)*64); u++ {
-		if m.chunks[u/chunkUnits] == nil || m.free[u>>6]>>(u&63)&1 != 0 {
-			continue
-		}
-		if wanted[t.runs.at(uint32(m.unit(u)[0]&runMask)).part] {
-			n += bits.OnesCount32(m.liveBits(u))
-		}
-	}
-	return n
-}
-
-// shedUnit drops all blocks of a unit and returns their number.
-func (t *Translator) shedUnit(u, run uint32, rec *runRecord) int {
-	m := &t.blocks
-	unit := m.unit(u)
-	base := unitPos(unit[0])
-	live := m.liveBits(u)
-	for l := live; l != 0; l &= l - 1 {
-		h := unit[1+bits.TrailingZeros32(l)]
-		t.copies.forget(h)
-		t.hybrid.forget(h, indexer.AllTiers.Mask())
-	}
-	for tier := range indexer.Tier(indexer.NumTiers) {
-		set := m.tierBits(u, tier)
-		t.stats.Held[tier] -= uint64(bits.OnesCount32(set))
-		for d := set; d != 0; {
-			from := bits.TrailingZeros32(d)
-			k := bits.TrailingZeros32(^(d >> from))
-			t.addRange(indexer.OpDrop, tier, run, rec, base+from, k)
-			d &^= (1<<k - 1) << from
-		}
-		if set != 0 {
-			if _, freed := m.dropTiers(u, set, tier); freed {
-				t.releaseUnit(run, rec)
-			}
-		}
-	}
-	return bits.OnesCount32(live)
 }

@@ -96,9 +96,7 @@ func (m *Memory) release(p unsafe.Pointer, n int) {
 		s.put(int(off/granule), g)
 		if s.left == slabBytes/granule && len(m.mu.slabs) > 1 {
 			m.unmap(s.data)
-			last := len(m.mu.slabs) - 1
-			m.mu.slabs[i] = m.mu.slabs[last]
-			m.mu.slabs = m.mu.slabs[:last]
+			m.mu.slabs = slices.Delete(m.mu.slabs, i, i+1)
 		}
 		return
 	}
@@ -127,15 +125,11 @@ func (m *Memory) Trim(max int) (bytes uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, s := range m.mu.slabs {
-		if !s.needsTrim {
-			continue
+		if s.needsTrim && max > 0 {
+			max--
+			s.needsTrim = false
+			bytes += s.trimPages(m.kernel)
 		}
-		max--
-		if max < 0 {
-			break
-		}
-		s.needsTrim = false
-		bytes += s.trimPages(m.kernel)
 	}
 	return bytes
 }

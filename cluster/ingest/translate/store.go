@@ -2,7 +2,6 @@ package translate
 
 import (
 	"fmt"
-	"math/bits"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -123,12 +122,7 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 		t.checkTaint(out)
 		return
 	}
-	t.scratch.fresh = t.scratch.fresh[:0]
-	t.apply(s, at, ids, out)
-	t.restoreTiers(dropped, out)
-	t.attach(out)
-	t.checkTaint(out)
-	t.enforceMaxBlocks(out)
+	t.apply(s, at, ids, dropped, out)
 }
 
 // fastPathAllowed reports whether the translator has no replay, loose blocks, tainted hashes or orphans to
@@ -147,13 +141,9 @@ func (t *Translator) enforceMaxBlocks(out *Outcome) {
 
 // lookupAll returns the block of each hash, or 0 if it is not mapped. The result is valid until the next call.
 func (t *Translator) lookupAll(engines []uint64) (ids []uint32) {
-	sc := t.scratch
-	if cap(sc.ids) < len(engines) {
-		sc.ids = make([]uint32, len(engines)*3/2)
-	}
-	ids = sc.ids[:len(engines)]
+	ids = sized(&t.scratch.ids, len(engines))
 	clear(ids)
-	probes := sc.probes(len(engines))
+	probes := t.scratch.probes(len(engines))
 	open := t.blocks.probe(engines, probes)
 	for i := 0; open > 0; i++ {
 		if p := &probes[i]; p.found&probeMatch != 0 || p.found&probeEnds == 0 {
@@ -182,7 +172,7 @@ func (t *Translator) startPlace(s *Store, parent uint32) (at place, why string) 
 	}
 	at = place{kind: atOrphan, id: parent, hash: s.Parent}
 	if parent != 0 {
-		at.kind, at.ns = atBlock, t.runs.at(t.blocks.run(parent)).ns
+		at.kind, at.ns = atBlock, t.runOf(parent).ns
 		if !t.namespaces.agrees(at.ns, s.Lora, s.Salt) {
 			why = "namespace differs from the parent's"
 		}
@@ -193,8 +183,9 @@ func (t *Translator) startPlace(s *Store, parent uint32) (at place, why string) 
 	return at, why
 }
 
-// apply applies a store that has passed the check for contradictions.
-func (t *Translator) apply(s *Store, at place, ids []uint32, out *Outcome) {
+// apply applies a store that has passed the check for contradictions. See restoreTiers for dropped.
+func (t *Translator) apply(s *Store, at place, ids []uint32, dropped []looseBlock, out *Outcome) {
+	t.scratch.fresh = t.scratch.fresh[:0]
 	n := len(s.Engines)
 	for i := 0; i < n; {
 		h := s.Engines[i]
@@ -210,7 +201,7 @@ func (t *Translator) apply(s *Store, at place, ids []uint32, out *Outcome) {
 		case ids[i] != 0:
 			id := ids[i]
 			t.claim(id, h, s.Tier, out)
-			at = place{kind: atBlock, id: id, ns: t.runs.at(t.blocks.run(id)).ns}
+			at = place{kind: atBlock, id: id, ns: t.runOf(id).ns}
 			i++
 		default:
 			j := i + 1
@@ -228,22 +219,29 @@ func (t *Translator) apply(s *Store, at place, ids []uint32, out *Outcome) {
 		}
 	}
 	t.flushRanges()
+	t.restoreTiers(dropped, out)
+	t.attach(out)
+	t.checkTaint(out)
+	t.enforceMaxBlocks(out)
 }
 
 // claim adds a tier to a mapped block. If the tier already holds the block, it counts a duplicate.
 func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome) {
-	rec := t.runs.at(t.blocks.run(id))
-	rec.touch()
+	t.runOf(id).touch()
 	t.hybrid.touch(h)
 	if t.blocks.tiers(id).Has(tier) {
 		t.copies.add(h, tier)
 		out.Trimmed++
 		return
 	}
+	out.Claimed++
+	t.addTier(id, tier)
+}
+
+func (t *Translator) addTier(id uint32, tier indexer.Tier) {
 	t.blocks.setTier(id, tier)
 	t.stats.Held[tier]++
-	out.Claimed++
-	t.addRange(indexer.OpClaim, tier, t.blocks.run(id), rec, t.blocks.pos(id), 1)
+	t.addRange(indexer.OpClaim, tier, t.blocks.run(id), t.runOf(id), t.blocks.pos(id), 1)
 }
 
 // storeStretch maps hashes below at, adds the stores to the frame, and returns the place after the last hash.
@@ -312,7 +310,7 @@ func (t *Translator) adoptPooled(s *Store, i, j int, out *Outcome) {
 // claimMissingTiers claims the tiers in mask that do not hold the block yet.
 func (t *Translator) claimMissingTiers(id uint32, h uint64, mask indexer.TierMask, out *Outcome) {
 	for mask &^= t.blocks.tiers(id); mask != 0; mask &= mask - 1 {
-		t.claim(id, h, indexer.Tier(bits.TrailingZeros8(uint8(mask))), out)
+		t.claim(id, h, lowest(mask), out)
 	}
 }
 

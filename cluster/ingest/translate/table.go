@@ -3,8 +3,7 @@ package translate
 import (
 	"math/bits"
 	"math/rand/v2"
-
-	"github.com/kvcluster/kvcluster/indexer"
+	"slices"
 )
 
 // The hash table of a blockMap consists of buckets of one cache line, each with 16 words of 32 bits:
@@ -55,15 +54,15 @@ type blockMap struct {
 	lowestHole int           // chunks has no nil entry below this index
 	empty      []uint32      // chunks that became empty since the last trimUnits
 
-	removed int       // entries removed since the last size check in fit
-	burst   int       // largest single store or removal since then
-	churned bool      // fit has checked the size, so the initial growth is over
-	mem     allocator // allocates table and chunks
-	scratch *Scratch  // shared buffers and the kernel selection
+	removed int      // entries removed since the last size check in fit
+	burst   int      // largest single store or removal since then
+	churned bool     // fit has checked the size, so the initial growth is over
+	mem     *Memory  // allocates table and chunks
+	scratch *Scratch // shared buffers and the kernel selection
 }
 
 func (m *blockMap) init(mem *Memory, scratch *Scratch) {
-	*m = blockMap{mem: allocator{mem}, scratch: scratch, mul: rand.Uint64() | 1}
+	*m = blockMap{mem: mem, scratch: scratch, mul: rand.Uint64() | 1}
 }
 
 func (m *blockMap) len() int { return m.count }
@@ -82,10 +81,10 @@ func (m *blockMap) bytes() uint64 {
 func (m *blockMap) reset() {
 	for _, c := range m.chunks {
 		if c != nil {
-			m.mem.freeChunk(c)
+			release(m.mem, c[:])
 		}
 	}
-	m.mem.freeWords(m.table)
+	release(m.mem, m.table)
 	*m = blockMap{mem: m.mem, scratch: m.scratch, mul: m.mul}
 }
 
@@ -96,6 +95,13 @@ func (m *blockMap) hash(k uint64) (home uint64, tag uint32) {
 
 func (m *blockMap) bucket(b uint64) *[bucketWords]uint32 {
 	return (*[bucketWords]uint32)(m.table[b*bucketWords:])
+}
+
+func (m *blockMap) next(b uint64) uint64 {
+	if b+1 == m.buckets {
+		return 0
+	}
+	return b + 1
 }
 
 // find returns the block of a hash, or 0 if it is not mapped.
@@ -122,10 +128,7 @@ func (m *blockMap) search(k, home uint64, tag uint32) (id uint32, b uint64, slot
 		if found&probeEnds != 0 || m.bucket(b)[bucketSlots]&spillBit(tag) == 0 {
 			return 0, 0, 0
 		}
-		b++
-		if b == m.buckets {
-			b = 0
-		}
+		b = m.next(b)
 		if b == home {
 			return 0, 0, 0 // visited all buckets: in a small table, every filter may have the bit
 		}
@@ -139,10 +142,7 @@ func (m *blockMap) resolve(k uint64, p *probe) uint32 {
 		if p.found&probeEnds != 0 {
 			return 0
 		}
-		home++
-		if home == m.buckets {
-			home = 0
-		}
+		home = m.next(home)
 	} else if m.key(p.id) == k {
 		return p.id // the candidate's chunk still exists, because trimUnits runs only between events
 	}
@@ -152,28 +152,18 @@ func (m *blockMap) resolve(k uint64, p *probe) uint32 {
 
 // place inserts an entry into the first bucket with a free entry, starting at home.
 func (m *blockMap) place(home uint64, entry uint32) {
-	for b := home; ; {
+	for b := home; ; b = m.next(b) {
 		if free := m.scan(b, 0) >> probeFreeShift & probeMatch; free != 0 {
 			m.bucket(b)[bits.TrailingZeros32(free)] = entry
 			m.count++
 			return
 		}
-		b = m.recordSpill(b, entry)
+		spill := &m.bucket(b)[bucketSlots]
+		if *spill&spillMask < spillMask {
+			*spill++
+		}
+		*spill |= spillBit(entry & m.tagMask)
 	}
-}
-
-// recordSpill records that an entry spilled past bucket b, and returns the next bucket.
-func (m *blockMap) recordSpill(b uint64, entry uint32) uint64 {
-	spill := &m.bucket(b)[bucketSlots]
-	if *spill&spillMask < spillMask {
-		*spill++
-	}
-	*spill |= spillBit(entry & m.tagMask)
-	b++
-	if b == m.buckets {
-		b = 0
-	}
-	return b
 }
 
 // erase removes the entry of a mapped hash.
@@ -186,17 +176,13 @@ func (m *blockMap) erase(k uint64) {
 // eraseAt frees an entry in bucket b, and decrements the spill counts of the buckets from home up to b.
 func (m *blockMap) eraseAt(home, b uint64, slot int) {
 	m.bucket(b)[slot] = 0
-	for home != b {
+	for ; home != b; home = m.next(home) {
 		switch spill := &m.bucket(home)[bucketSlots]; *spill & spillMask {
 		case 1:
 			*spill = 0
 		case spillMask:
 		default:
 			*spill--
-		}
-		home++
-		if home == m.buckets {
-			home = 0
 		}
 	}
 	m.count--
@@ -241,25 +227,29 @@ func (m *blockMap) reserve(n int) {
 // entries of a bucket whose predecessor has spilled are rehashed from their keys, because their home is
 // unknown.
 func (m *blockMap) double(idBits int) {
-	old, oldMask, n := m.table, m.tagMask, m.buckets
-	m.table = m.mem.words(int(2*n) * bucketWords)
-	m.buckets, m.tagMask, m.count = 2*n, ^uint32(0)<<idBits, 0
+	oldMask := m.tagMask
+	old := m.newTable(2*m.buckets, idBits)
 	m.split(old, oldMask)
-	reinsert := m.scratch.startReinsert(m)
-	spill := old[(n-1)*bucketWords+bucketSlots] & spillMask
-	for b := range n {
-		from := (*[bucketWords]uint32)(old[b*bucketWords:])
-		if spill != 0 {
-			for _, e := range from[:bucketSlots] {
-				if id := e &^ oldMask; e != 0 {
-					reinsert.add(m.key(id), id)
+	m.reinsert(func(add func(uint32)) {
+		spill := old[len(old)-1] & spillMask
+		for from := range slices.Chunk(old, bucketWords) {
+			for i := 0; spill != 0 && i < bucketSlots; i++ {
+				if from[i] != 0 {
+					add(from[i] &^ oldMask)
 				}
 			}
+			spill = from[bucketSlots] & spillMask
 		}
-		spill = from[bucketSlots] & spillMask
-	}
-	reinsert.end()
-	m.mem.freeWords(old)
+	})
+	release(m.mem, old)
+}
+
+// newTable replaces the table by an empty one. The caller must release the old one.
+func (m *blockMap) newTable(buckets uint64, idBits int) (old []uint32) {
+	old, m.table = m.table, allocate[uint32](m.mem, int(buckets)*bucketWords)
+	m.buckets, m.tagMask, m.count = buckets, ^uint32(0)<<idBits, 0
+	clear(m.table)
+	return old
 }
 
 // splitGo is the portable kernel of split.
@@ -316,20 +306,14 @@ func (m *blockMap) retable(buckets uint64, idBits int) {
 	if idBits > maxIDBits {
 		panic("translate: block ids exhausted") // unreachable, because MaxBlocks <= maxHeld
 	}
-	old := m.table
-	m.table = m.mem.words(int(buckets) * bucketWords)
-	m.buckets, m.tagMask = buckets, ^uint32(0)<<idBits
-	m.count = 0
-	reinsert := m.scratch.startReinsert(m)
-	m.eachUnit(func(u uint32) {
-		unit := m.unit(u)
-		for live := m.liveBits(u); live != 0; live &= live - 1 {
-			off := uint32(bits.TrailingZeros32(live))
-			reinsert.add(unit[1+off], u<<2|off)
-		}
+	release(m.mem, m.newTable(buckets, idBits))
+	m.reinsert(func(add func(uint32)) {
+		m.eachUnit(func(u uint32) {
+			for live := m.liveBits(u); live != 0; live &= live - 1 {
+				add(u<<2 | uint32(bits.TrailingZeros32(live)))
+			}
+		})
 	})
-	reinsert.end()
-	m.mem.freeWords(old)
 }
 
 // reserveUnits ensures that n units are free. It rebuilds the table with wider IDs if they no longer fit.
@@ -388,21 +372,4 @@ func (m *blockMap) moveUnit(from uint32) {
 		_, b, slot := m.search(k, home, tag)
 		m.bucket(b)[slot] = tag | to<<2 | off
 	}
-}
-
-// dropTiers removes a unit's positions in set from one tier, and erases those that no tier holds any more. It
-// returns their number, and whether it freed the unit. Removal events use a faster path.
-func (m *blockMap) dropTiers(u uint32, set uint32, tier indexer.Tier) (gone int, freed bool) {
-	before := m.liveBits(u)
-	m.clearTierBits(u, set, tier)
-	dead := before &^ m.liveBits(u)
-	unit := m.unit(u)
-	for d := dead; d != 0; d &= d - 1 {
-		m.erase(unit[1+bits.TrailingZeros32(d)])
-	}
-	if before == dead {
-		m.freeUnit(u)
-		freed = true
-	}
-	return bits.OnesCount32(dead), freed
 }

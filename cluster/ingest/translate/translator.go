@@ -1,6 +1,7 @@
 package translate
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"unsafe"
@@ -53,17 +54,11 @@ func New(cfg Config) *Translator {
 	if cfg.Partition == nil {
 		panic("translate: Config.Partition is nil")
 	}
-	if cfg.MaxOrphanBlocks <= 0 {
-		cfg.MaxOrphanBlocks = defaultMaxOrphanBlocks
-	}
+	cfg.MaxOrphanBlocks = cmp.Or(max(cfg.MaxOrphanBlocks, 0), defaultMaxOrphanBlocks)
+	cfg.MaxTainted = cmp.Or(max(cfg.MaxTainted, 0), defaultMaxTainted)
+	cfg.MaxBlocks = min(cmp.Or(max(cfg.MaxBlocks, 0), maxHeld), maxHeld)
 	if cfg.OrphanRoom == nil {
 		cfg.OrphanRoom = NewRoom(defaultOrphanBytes, nil)
-	}
-	if cfg.MaxTainted <= 0 {
-		cfg.MaxTainted = defaultMaxTainted
-	}
-	if cfg.MaxBlocks <= 0 || cfg.MaxBlocks > maxHeld {
-		cfg.MaxBlocks = maxHeld
 	}
 	t := &Translator{cfg: cfg, scratch: cfg.Scratch, taint: map[uint64]struct{}{}}
 	if t.scratch == nil {
@@ -72,8 +67,7 @@ func New(cfg Config) *Translator {
 	t.blocks.init(cfg.Memory, t.scratch)
 	t.runs.init(cfg.Memory)
 	t.namespaces.init(cfg.Lora, cfg.Salt)
-	t.pool = orphanPool{max: cfg.MaxOrphanBlocks, budget: cfg.OrphanRoom}
-	t.pool.init()
+	t.pool = newOrphanPool(cfg.MaxOrphanBlocks, cfg.OrphanRoom)
 	if cfg.PersistCounts {
 		t.ledger = newLedger()
 		t.copies.ledger = t.ledger
@@ -140,7 +134,7 @@ func (t *Translator) Lookup(engine uint64) HashState {
 	if t.blocks.find(engine) != 0 {
 		return HashHeld
 	}
-	if _, ok := t.taint[engine]; ok {
+	if t.tainted(engine) {
 		return HashTainted
 	}
 	if t.pool.has(engine) {
@@ -173,9 +167,6 @@ func (t *Translator) mustBeOpen() {
 }
 
 func (t *Translator) tainted(h uint64) bool {
-	if len(t.taint) == 0 {
-		return false
-	}
 	_, ok := t.taint[h]
 	return ok
 }

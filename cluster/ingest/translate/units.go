@@ -15,7 +15,8 @@ import (
 // are computed from it. A block ID is unit*4 + position%4. Unit 0 is unused, so that no block has ID 0.
 const (
 	unitWords  = 5
-	chunkUnits = 64 // one word of the free bitmap; hard-coded in the assembly kernels
+	chunkUnits = 64  // one word of the free bitmap; hard-coded in the assembly kernels
+	wholeUnit  = 0xf // the set of all positions
 	chunkIDs   = chunkUnits * 4
 	chunkBytes = chunkUnits * unitWords * 8
 
@@ -91,13 +92,10 @@ func (m *blockMap) tiers(id uint32) indexer.TierMask {
 
 // lowerOf returns the lower tiers of a unit.
 func (m *blockMap) lowerOf(u uint32) uint16 {
-	if m.lower == nil {
+	if m.lower == nil || m.lower[u/chunkUnits] == nil {
 		return 0
 	}
-	if l := m.lower[u/chunkUnits]; l != nil {
-		return l[u%chunkUnits]
-	}
-	return 0
+	return m.lower[u/chunkUnits][u%chunkUnits]
 }
 
 // liveBits returns the set of a unit's positions that any tier holds.
@@ -147,14 +145,7 @@ func (m *blockMap) tierBits(u uint32, tier indexer.Tier) uint32 {
 
 // follows reports whether block id is the next position of prev's run.
 func (m *blockMap) follows(prev, id uint32) bool {
-	if prev == 0 {
-		return false
-	}
-	if prev>>2 == id>>2 {
-		return prev+1 == id
-	}
-	a, b := m.unit(prev >> 2)[0], m.unit(id >> 2)[0]
-	return a&runMask == b&runMask && prev&3 == 3 && id&3 == 0 && unitPos(a)+4 == unitPos(b)
+	return prev != 0 && m.run(prev) == m.run(id) && m.pos(prev)+1 == m.pos(id)
 }
 
 // allocUnit allocates a unit. It continues upwards from the chunk of the previous allocation, so that the
@@ -221,7 +212,7 @@ func (m *blockMap) addChunk() {
 			m.lower = append(m.lower, nil)
 		}
 	}
-	m.chunks[at] = m.mem.chunk()
+	m.chunks[at] = (*chunk)(allocate[uint64](m.mem, len(chunk{})))
 	m.free[at] = ^uint64(0)
 	m.freeUnits += chunkUnits
 	if at == 0 {
@@ -233,7 +224,7 @@ func (m *blockMap) addChunk() {
 
 // dropChunk releases an empty chunk.
 func (m *blockMap) dropChunk(at int) {
-	m.mem.freeChunk(m.chunks[at])
+	release(m.mem, m.chunks[at][:])
 	m.chunks[at] = nil
 	m.free[at] = 0
 	m.freeUnits -= chunkUnits
