@@ -43,7 +43,7 @@ export RAPID_SEED ?= 1
 
 # describe prints the targets whose names match the first pattern and not the second.
 describe = awk -F':.*\#\# ' '/^[a-z0-9-]+:.*\#\# / && $$1 ~ /^($(1))$$/ && $$1 !~ /^($(2))$$/ { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-BUILD_TARGETS  := help.*|setup|build.*|install|dist|run|fix|clean
+BUILD_TARGETS  := help.*|setup|build.*|install|dist|run.*|fix|clean
 ENGINE_TARGETS := engines.*|conformance.*|demo-model|dynamo.*|test-(dynamo|envoy|ai-gateway|kubernetes|llmd.*)
 FAULT_TARGETS  := chaos.*|overload.*|sim|soak|survive|protocol|parity|oplist|fuzz.*
 

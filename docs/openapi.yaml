@@ -194,6 +194,8 @@ paths:
     get:
       operationId: status
       summary: Problems and summary of this node
+      parameters:
+        - {name: activity, in: query, description: Adds the last five minutes of this node, schema: {type: boolean}}
       responses:
         "200":
           description: Starting is returned until the node has joined its cluster
@@ -859,6 +861,18 @@ components:
         problems: {type: array, items: {$ref: "#/components/schemas/Problem"}, description: Most severe first}
         query_latency: {$ref: "#/components/schemas/Latency"}
         routing: {$ref: "#/components/schemas/RoutingSummary"}
+        activity: {type: array, items: {$ref: "#/components/schemas/ActivitySample"}, description: Oldest first}
+    ActivitySample:
+      type: object
+      description: Five seconds of this node. A quantile is absent if nothing was measured.
+      required: [age_seconds, events_per_second]
+      properties:
+        age_seconds: {type: integer}
+        events_per_second: {type: number}
+        lag_p50_seconds: {type: number}
+        lag_p99_seconds: {type: number}
+        query_p50_seconds: {type: number}
+        query_p99_seconds: {type: number}
     Traffic:
       type: object
       description: The requests that ended in a period, and the load at its end

@@ -1,9 +1,26 @@
 package router
 
-import "github.com/kvcluster/kvcluster/router/internal/ui"
+import (
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/internal/activity"
+	"github.com/kvcluster/kvcluster/router/internal/ui"
+)
 
 // dashboard serves GET /ui and its assets.
 func (c *call) dashboard() error {
 	c.code = ui.Serve(c.w, c.r)
 	return nil
+}
+
+// ingestTotals is a Cluster that can read this node's totals without waiting for its lanes, unlike Status.
+type ingestTotals interface {
+	IngestTotals() (events uint64, lag indexer.Histogram)
+}
+
+func (r *Router) activityTotals() (t activity.Totals) {
+	if c, ok := r.cluster.(ingestTotals); ok {
+		t.Events, t.Lag = c.IngestTotals()
+	}
+	t.Queries = r.metrics.latency("/query", "/query_by_hash")
+	return t
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/internal/activity"
 	"github.com/kvcluster/kvcluster/router/internal/reports"
 	"github.com/kvcluster/kvcluster/router/internal/ui"
 )
@@ -34,9 +35,10 @@ type Router struct {
 	shed    shedder                   // closes client connections while the node is impaired
 	reports *reports.Table            // of proxies and pickers
 	started time.Time
-	running sync.WaitGroup // requests in progress, and recoverFromPeers
+	running sync.WaitGroup // requests in progress, and the goroutines of Serve
 
 	streamHealth streamHealthCache
+	activity     activity.History
 }
 
 // route holds the handlers of one path; a nil handler means that the method is not allowed. It is immutable.

@@ -126,9 +126,10 @@ func (r *Router) Serve(ctx context.Context, s *Server) error {
 	if err := r.access.reopen(); err != nil {
 		return err
 	}
-	recovering, stopRecovery := context.WithCancel(ctx)
-	defer stopRecovery()
-	r.running.Go(func() { r.recoverFromPeers(recovering) })
+	serving, stop := context.WithCancel(ctx)
+	defer stop()
+	r.running.Go(func() { r.recoverFromPeers(serving) })
+	r.running.Go(func() { r.activity.Run(serving, r.activityTotals) })
 	s.handler.Store(asCluster(r.cfg.ClusterID, r.serve))
 	r.log.Info("serving HTTP", "address", s.main.String(), "tls", s.cfg.Access.TLS != nil)
 	if r.cfg.OnListen != nil {

@@ -58,6 +58,9 @@ func (c *call) status() error {
 	if out.Cluster == nil || out.Cluster.Protocol >= 10 {
 		out.Features = append(out.Features, api.FeatureDynamo)
 	}
+	if c.r.URL.Query().Get("activity") == "true" {
+		out.Activity = r.activity.Samples()
+	}
 	r.describeConnectivity(out.Cluster)
 	countStreams(&out, workers)
 	members := r.describeMembers()

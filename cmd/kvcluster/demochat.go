@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -46,7 +47,7 @@ func startDemoChat(ctx context.Context, nodes []string, listen string) (_ *demoC
 	if err != nil {
 		return nil, err
 	}
-	idle, err := mockfleet.Start(idleEngines, mockengine.Config{Model: "chat", BlockSize: 4, Buffer: 500}, nil, quiet)
+	idle, err := mockfleet.Start(idleEngines, mockengine.Config{Model: "chat", BlockSize: 4, Buffer: 500}, withRender, quiet)
 	if err != nil {
 		return nil, errors.Join(err, busy.Close())
 	}
@@ -87,6 +88,14 @@ func startDemoChat(ctx context.Context, nodes []string, listen string) (_ *demoC
 		running.Go(func() { user.run(ctx) })
 	}
 	return &demoChat{address: address, stop: stop}, nil
+}
+
+// withRender adds the route with which llm-d's picker tokenizes.
+func withRender(_ int, engine *mockengine.Server) http.Handler {
+	routes := http.NewServeMux()
+	routes.Handle("/", engine)
+	routes.HandleFunc("POST /v1/completions/render", mockengine.Render)
+	return routes
 }
 
 // keepPublishing sends an engine a new prompt now and then, so that it is not reported as silent.

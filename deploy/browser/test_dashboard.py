@@ -63,10 +63,11 @@ class DashboardTest(BrowserTest):
             for _ in range(10):
                 call(url + "/query", {"model_name": "demo", "token_ids": PROMPT})
             legends = " ".join(page.locator("#overview .legend").all_inner_texts())
-            return bool(re.search(r"(?s)events/s [1-9].*max [1-9].*p99 [1-9]", legends))
+            return bool(re.search(r"(?s)events/s [1-9].*p99 [1-9].*p99 [1-9]", legends))
 
         wait_for("values in every plot", query_and_look)
-        expect(page.locator("#overview .plots path")).to_have_count(5)
+        page.reload()  # the node has the history
+        expect(page.locator("#overview .plots path[d^=M]")).to_have_count(5)
         durations = page.evaluate("import('/ui/dom.js').then(m => [90, 480, 3 * 3600, 4 * 86400].map(m.duration))")
         self.assertEqual(durations, ["90 s", "8 min", "3 h", "4 d"])
 

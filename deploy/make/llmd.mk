@@ -3,9 +3,12 @@ LLMD_MODULE := cmd/kvcluster-llmd
 LLMD        := bin/kvcluster-llmd
 VLLM_CPU    ?= bin/.vllm-cpu
 
-.PHONY: build-llmd test-llmd test-llmd-engines bench-llmd
+.PHONY: build-llmd run-llmd test-llmd test-llmd-engines bench-llmd
 build-llmd: ## build bin/kvcluster-llmd, llm-d's picker with the kvcluster plugin (about ten CPU-minutes the first time)
 	$(GO) build -C $(LLMD_MODULE) -ldflags '-s -w' -o $(abspath $(LLMD)) .
+
+run-llmd: build-llmd $(ENVOY) ## that picker and Envoy in front of the chat engines of make run; LLMD_ARGS='NODE MODEL' selects others
+	@deploy/llmd/local.sh $(LLMD) $(ENVOY) $(LLMD_ARGS)
 
 # Only llm-d needs these packages, and they compile about 40 % faster without optimization.
 LLMD_ONLY := k8s.io/api k8s.io/apiserver k8s.io/apiextensions-apiserver sigs.k8s.io/controller-runtime github.com/llm-d \

@@ -47,6 +47,18 @@ type Status struct {
 	Queries       Latency        `json:"query_latency"`      // of /query and /query_by_hash
 
 	Routing *RoutingSummary `json:"routing,omitempty"` // nil without routers
+	// Activity covers the last five minutes, oldest first. It is present only if the request has activity=true.
+	Activity []ActivitySample `json:"activity,omitempty"`
+}
+
+// ActivitySample describes 5 s of the responding node. Quantiles are in seconds, and 0 if nothing was measured.
+type ActivitySample struct {
+	AgeSeconds      uint64  `json:"age_seconds"`
+	EventsPerSecond float64 `json:"events_per_second"`
+	LagP50          float64 `json:"lag_p50_seconds,omitempty"`
+	LagP99          float64 `json:"lag_p99_seconds,omitempty"`
+	QueryP50        float64 `json:"query_p50_seconds,omitempty"`
+	QueryP99        float64 `json:"query_p99_seconds,omitempty"`
 }
 
 // WorkerGate compares the registered workers with the number required for readiness.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/nodeload"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -29,6 +30,17 @@ func (b *backend) measureLoad(ctx context.Context) {
 		}
 		return c
 	})
+}
+
+// IngestTotals feeds the router's history.
+func (b *backend) IngestTotals() (events uint64, lag indexer.Histogram) {
+	_, c := b.node.Ingest().Totals()
+	for _, results := range c.Events {
+		for _, n := range results {
+			events += n
+		}
+	}
+	return events, b.node.Ingest().Lag().Histogram
 }
 
 // NodeLoads implements router.Loads.

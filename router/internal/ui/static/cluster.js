@@ -29,6 +29,7 @@ function showTotals(status, members, ranks) {
     "Leader": status.cluster ? status.cluster.leader || "none" : "standalone",
     "Workers": whole(status.worker_gate.workers),
     "Streams active": `${whole(status.listeners.active)} of ${whole(ranks.length)}${unknown ? `, ${whole(unknown)} unknown` : ""}`,
+    "Events per second": compact(sum(ranks.map((r) => r.rate))),
     "Blocks held": (unknown ? "≥ " : "") + compact(sum(ranks.map((r) => r.blocks))),
     "Index memory, this node": bytes(status.index.reserved_bytes + status.index.translators_bytes),
   };

@@ -1,7 +1,7 @@
-// Polls the node and feeds the visible page. The overview's plots start when it opens; Prometheus keeps history.
+// Polls the node and feeds the visible page.
 import { request } from "./api.js";
 import { showCluster, showProblems, showStatus } from "./cluster.js";
-import { $, compact, duration, sum } from "./dom.js";
+import { $, compact, duration } from "./dom.js";
 import { selectWorker, showGroups } from "./explorer.js";
 import { Plot } from "./plot.js";
 import { showRouting, showRoutingError, showRoutingLine } from "./routing.js";
@@ -9,34 +9,21 @@ import { flatten, initWorkers, showWorkers } from "./workers.js";
 
 const pollMs = 2000;
 const registeredMs = 10000; // the routing page needs only the names in /workers, which rarely change
-const plots = {
-  events: new Plot($("#plot-events"), ["events/s"], compact, "Collecting samples"),
-  lag: new Plot($("#plot-lag"), ["median", "max"], duration, "No events since the page opened"),
-  latency: new Plot($("#plot-latency"), ["p50", "p99"], duration, "No queries since the page opened"),
-};
-let previous; // the overview's last poll; undefined after a gap
+// Each plot has the fields of an activity sample that it draws.
+const plots = [
+  [new Plot($("#plot-events"), ["events/s"], compact, "Collecting samples"), ["events_per_second"]],
+  [new Plot($("#plot-lag"), ["p50", "p99"], duration, "No events at this node"), ["lag_p50_seconds", "lag_p99_seconds"]],
+  [new Plot($("#plot-latency"), ["p50", "p99"], duration, "No queries at this node"), ["query_p50_seconds", "query_p99_seconds"]],
+];
+let previous; // the overview's last poll, for the workers' rates; undefined after a gap
 let registered = { time: -Infinity, ranks: [] };
 let pageChosen = location.href.includes("#");
 let wake = () => {}; // ends the wait for the next poll
 
 const onRoutingPage = () => location.hash === "#routing";
 
-// latencyQuantiles interpolates p50 and p99 of the requests between two cumulative histograms.
-function latencyQuantiles(now, before) {
-  const total = now.count - before.count;
-  if (total <= 0) return undefined;
-  const bounds = now.bounds_seconds;
-  const counts = now.cumulative_counts.map((n, i) => n - before.cumulative_counts[i]);
-  return [0.5, 0.99].map((q) => {
-    const i = counts.findIndex((n) => n >= q * total);
-    if (i < 0) return bounds.at(-1);
-    const [low, below] = i === 0 ? [0, 0] : [bounds[i - 1], counts[i - 1]];
-    return low + ((bounds[i] - low) * (q * total - below)) / (counts[i] - below);
-  });
-}
-
 async function refresh() {
-  const status = await request("status");
+  const status = await request("status?activity=true");
   if ("waiting_seconds" in status) return interrupt(`node ${status.node} is starting: ${status.waiting_for ?? status.reason}`);
   // A standalone node with routers is usually the one inside a proxy, whose user came for the routing.
   if (!pageChosen && !status.cluster && status.routing?.routers?.length) location.replace("#routing");
@@ -47,7 +34,7 @@ async function refresh() {
 }
 
 async function refreshRouting() {
-  breakPlots();
+  previous = undefined;
   if (performance.now() - registered.time > registeredMs) {
     registered = { ranks: flatten(await request("workers"), [], 0), time: performance.now() };
   }
@@ -69,25 +56,17 @@ async function refreshOverview(status) {
   showRoutingLine(status.routing);
   showWorkers(ranks, ejected);
   showGroups(ranks);
-  if (previous) {
-    const lags = ranks.filter((r) => r.rate > 0).map((r) => r.lag).sort((a, b) => a - b);
-    plots.events.add(time, [sum(ranks.map((r) => r.rate))]);
-    plots.lag.add(time, lags.length ? [lags[lags.length >> 1], lags.at(-1)] : undefined);
-    plots.latency.add(time, latencyQuantiles(status.query_latency, previous.latency));
+  for (const [plot, fields] of plots) {
+    const samples = (status.activity ?? []).map((s) => ({ time: -1000 * s.age_seconds, values: fields.map((name) => s[name]) }));
+    plot.show(samples, 0, samples.at(-1)?.values);
   }
-  previous = { time, ranks, latency: status.query_latency };
+  previous = { time, ranks };
 }
 
 // interrupt dims the last data, so that it is not mistaken for current.
 function interrupt(text) {
   showProblems([{ severity: "critical", text }]);
   $("main").classList.add("outdated");
-  breakPlots();
-}
-
-// breakPlots leaves a gap in the overview's plots.
-function breakPlots() {
-  for (const plot of Object.values(plots)) plot.add(performance.now());
   previous = undefined;
 }
 

@@ -2,7 +2,6 @@
 import { compact, duration, el, whole } from "./dom.js";
 
 const minSpanMs = 60000;
-const maxSpanMs = 300000;
 const maxBars = 50;
 const height = 130;
 const margin = { left: 52, right: 6, top: 10, bottom: 18 };
@@ -60,11 +59,6 @@ export class Plot extends Chart {
   constructor(section, names, format, emptyText, minTop = 0) {
     super(section);
     Object.assign(this, { names, format, emptyText, minTop });
-  }
-
-  // add appends a sample, and forgets those older than five minutes.
-  add(time, values) {
-    this.show([...this.samples.filter((s) => time - s.time <= maxSpanMs), { time, values }], time, values);
   }
 
   // show replaces all samples. The legend shows the current values.

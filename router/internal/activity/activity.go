@@ -1,0 +1,96 @@
+// Package activity keeps a node's event rate, ingest lag and query latency of the last minutes, so that the
+// dashboard's plots are filled when it opens.
+package activity
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+const (
+	step = 5 * time.Second
+	kept = 60 // steps
+)
+
+// Totals are a node's counters since its start. They never decrease.
+type Totals struct {
+	Events  uint64
+	Lag     indexer.Histogram
+	Queries api.Latency
+}
+
+type sample struct {
+	api.ActivitySample
+	end time.Time
+}
+
+// History holds the latest samples. The zero value is empty, and safe for concurrent use.
+type History struct {
+	mu      sync.Mutex
+	samples []sample // oldest first
+}
+
+// Run adds a sample at every step until ctx ends.
+func (h *History) Run(ctx context.Context, read func() Totals) {
+	before, began := read(), time.Now()
+	for tick := time.Tick(step); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick:
+		}
+		now, s := read(), sample{end: time.Now()}
+		s.EventsPerSecond = float64(now.Events-before.Events) / max(s.end.Sub(began), step).Seconds()
+		s.LagP50, s.LagP99 = quantiles(cumulative(now.Lag), cumulative(before.Lag))
+		s.QueryP50, s.QueryP99 = quantiles(now.Queries, before.Queries)
+		before, began = now, s.end
+		h.mu.Lock()
+		h.samples = append(h.samples[max(0, len(h.samples)-kept+1):], s)
+		h.mu.Unlock()
+	}
+}
+
+// Samples returns the history, oldest first.
+func (h *History) Samples() (out []api.ActivitySample) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, s := range h.samples {
+		s.AgeSeconds = uint64(time.Since(s.end) / time.Second)
+		out = append(out, s.ActivitySample)
+	}
+	return out
+}
+
+func cumulative(h indexer.Histogram) (l api.Latency) {
+	for i, n := range h.Counts {
+		l.Count += n
+		if i < len(h.Bounds) {
+			l.Bounds, l.Cumulative = append(l.Bounds, h.Bounds[i].Seconds()), append(l.Cumulative, l.Count)
+		}
+	}
+	return l
+}
+
+// quantiles interpolates p50 and p99 of the values between two readings of a histogram. They are 0 without values,
+// and at most the highest bound.
+func quantiles(now, before api.Latency) (p50, p99 float64) {
+	if now.Count == before.Count {
+		return 0, 0
+	}
+	at := func(quantile float64) float64 {
+		rank, low, below := quantile*float64(now.Count-before.Count), 0.0, 0.0
+		for i, bound := range now.Bounds {
+			upTo := float64(now.Cumulative[i] - before.Cumulative[i])
+			if upTo >= rank {
+				return low + (bound-low)*(rank-below)/(upTo-below)
+			}
+			low, below = bound, upTo
+		}
+		return low
+	}
+	return at(0.5), at(0.99)
+}
