@@ -26,7 +26,9 @@ type transit struct {
 	boot      uint64 // the process whose clock base refers to
 	base      clock  // arrival minus stamp of a message without delay
 	delay, at clock  // of the latest message, and its arrival
-	lateAt    clock  // when a message last had a delay of lateFrom; 0 = never
+	lateAt    clock  // when a delay of lateFrom was last confirmed; 0 = never
+	// peak is the highest arrival minus stamp among the recent messages with that delay, and peakAt its arrival.
+	peak, peakAt clock // peakAt 0 = none
 
 	askedAt   clock // when the latest round trip began; 0 = never
 	pending   bool
@@ -39,13 +41,11 @@ func (t *transit) note(now clock, boot uint64, stamp clock) (ask bool) {
 	defer t.mu.Unlock()
 	offset := now - stamp
 	if boot != t.boot {
-		t.boot, t.base = boot, offset
+		t.boot, t.base, t.peakAt = boot, offset, 0
 	}
 	t.base = min(t.base, offset)
 	t.delay, t.at = offset-t.base, now
-	if t.delay >= lateFrom {
-		t.lateAt = now
-	}
+	t.noteLate(now, offset)
 	if t.delay < suspectFrom {
 		t.roundTrip = 0
 		return false
@@ -55,6 +55,26 @@ func (t *transit) note(now clock, boot uint64, stamp clock) (ask bool) {
 	}
 	t.askedAt, t.pending = now, true
 	return true
+}
+
+// noteLate confirms a late message by a slow round trip, or by the end of its burst. A step of a clock delays all
+// later messages alike, and a slew changes their delay only gradually.
+func (t *transit) noteLate(now, offset clock) {
+	recent := t.peakAt != 0 && now-t.peakAt <= 2*lateFrom
+	switch {
+	case recent && t.peak-offset >= lateFrom-suspectFrom, min(t.delay, t.confirmed(now)) >= lateFrom:
+		t.lateAt, t.peakAt = now, 0
+	case t.delay >= lateFrom && (!recent || offset > t.peak):
+		t.peak, t.peakAt = offset, now
+	}
+}
+
+// confirmed returns the delay that round trips have shown.
+func (t *transit) confirmed(now clock) clock {
+	if t.pending {
+		return max(t.roundTrip, now-t.askedAt)
+	}
+	return t.roundTrip
 }
 
 // onRoundTrip ends the round trip. If it was fast, the rest of the delay is a change of either clock.
@@ -74,11 +94,7 @@ func (t *transit) onRoundTrip(now clock, responded bool) {
 func (t *transit) state(now clock) (delay, at, lateAt clock) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	confirmed := t.roundTrip
-	if t.pending {
-		confirmed = max(confirmed, now-t.askedAt)
-	}
-	return min(t.delay, confirmed), t.at, t.lateAt
+	return min(t.delay, t.confirmed(now)), t.at, t.lateAt
 }
 
 // timeRoundTrip measures one round trip to a peer. It does not wait.
@@ -97,8 +113,8 @@ type Transit struct {
 	Silent bool
 	// Overdue is the age of its latest message, if an idle peer's next one should have arrived by now; otherwise 0.
 	Overdue time.Duration
-	// SinceLate is the time since a message seemed late. It sees a burst of retransmissions that ends with a fresh
-	// message, but no round trip has confirmed it.
+	// SinceLate is the time since a message was late. Unlike Delay, it sees a burst of retransmissions that ends
+	// with a fresh message.
 	SinceLate time.Duration
 }
 

@@ -22,8 +22,9 @@ func TestBurstThatEndsFreshCountsAsLate(t *testing.T) {
 	}
 }
 
-// play sends a message every interval for a minute. It returns the highest and the last confirmed delay.
-func play(interval clock, stamp, queue func(now clock) clock) (highest, last clock) {
+// play sends a message every interval for a minute. It returns the highest and the last confirmed delay, and when
+// a message was last late.
+func play(interval clock, stamp, queue func(now clock) clock) (highest, last, lateAt clock) {
 	const distance = 50 * time.Millisecond
 	var tr transit
 	var respondAt clock
@@ -34,10 +35,10 @@ func play(interval clock, stamp, queue func(now clock) clock) (highest, last clo
 		if now%interval == 0 && tr.note(now, 1, stamp(now-queue(now))) {
 			respondAt = now + distance + queue(now).Round(time.Millisecond)
 		}
-		last, _, _ = tr.state(now)
+		last, _, lateAt = tr.state(now)
 		highest = max(highest, last)
 	}
-	return highest, last
+	return highest, last, lateAt
 }
 
 func TestClocksAndDistanceAreNoDelay(t *testing.T) {
@@ -48,12 +49,13 @@ func TestClocksAndDistanceAreNoDelay(t *testing.T) {
 		"0.6 s at 83 ms a second": func(now clock) clock {
 			return now - min(max(now-110*second, 0)/12, 600*time.Millisecond)
 		},
-		"steps back":    func(now clock) clock { return now - now/(10*second)*second },
-		"steps forward": func(now clock) clock { return now + now/(10*second)*second },
+		"steps back, 10 % fast": func(now clock) clock { return now*11/10 - now/(10*second)*second },
+		"steps back":            func(now clock) clock { return now - now/(10*second)*second },
+		"steps forward":         func(now clock) clock { return now + now/(10*second)*second },
 	} {
 		for _, interval := range []clock{20 * time.Millisecond, 500 * time.Millisecond} {
-			if highest, _ := play(interval, stamp, func(clock) clock { return 0 }); highest > 50*time.Millisecond {
-				t.Errorf("%s, a message every %v: a delay of %v", name, interval, highest)
+			if highest, _, lateAt := play(interval, stamp, func(clock) clock { return 0 }); highest > 50*time.Millisecond || lateAt != 0 {
+				t.Errorf("%s, a message every %v: a delay of %v, late at %v", name, interval, highest, lateAt)
 			}
 		}
 	}
@@ -61,7 +63,14 @@ func TestClocksAndDistanceAreNoDelay(t *testing.T) {
 
 func TestSlowlyGrowingQueueIsMeasured(t *testing.T) {
 	queue := func(now clock) clock { return min((now-100*second)/25, 2*second) }
-	if _, last := play(20*time.Millisecond, func(now clock) clock { return now }, queue); last < 1900*time.Millisecond || last > 2*second {
+	if _, last, _ := play(20*time.Millisecond, func(now clock) clock { return now }, queue); last < 1900*time.Millisecond || last > 2*second {
 		t.Errorf("a delay of %v, want 2 s", last)
+	}
+}
+
+func TestLastingQueueCountsAsLate(t *testing.T) {
+	queue := func(now clock) clock { return min(max(now-110*second, 0)/10, 2*lateFrom) }
+	if _, _, lateAt := play(20*time.Millisecond, func(now clock) clock { return now }, queue); lateAt < 159*second {
+		t.Errorf("last late at %v, want at the end", lateAt)
 	}
 }
