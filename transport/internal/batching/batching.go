@@ -15,6 +15,8 @@ const (
 	freeRate = 200
 	// fullShare is the share of its time from which a busy loop gets the longest delay.
 	fullShare = 0.5
+	// stallFrom is a time between two turns that traffic above freeRate rarely leaves, unless the process cannot run.
+	stallFrom = 4 * time.Second / freeRate
 	// shortestDelay is the least delay worth a timer. The runtime rounds a sleep up to about a millisecond.
 	shortestDelay = 100 * time.Microsecond
 )
@@ -49,18 +51,30 @@ func (l *Load) Delay(now time.Time, total uint64, longest time.Duration) time.Du
 	return longest
 }
 
-// Usage measures the share of its time that a loop is busy. The zero value is ready. It belongs to that loop.
+// Usage measures the share of its time that a loop is busy or stalled, as by a CPU quota. The zero value is ready.
+// It belongs to that loop.
 type Usage struct {
 	start time.Time     // start of the current window
-	base  time.Duration // the busy time at start
+	last  time.Time     // the previous turn
+	busy  time.Duration // the busy time at last
+	used  time.Duration // in the current window
 	share float64       // averaged over the latest windows
 }
 
 // Shorten takes the total busy time so far, and shortens a delay as far as the loop has time to spare. A shorter
 // delay makes the loop busier, so the share settles below fullShare for as long as batching can keep it there.
 func (u *Usage) Shorten(now time.Time, busy, delay time.Duration) time.Duration {
+	if u.last.IsZero() {
+		u.start, u.last = now, now
+	}
+	if gap := now.Sub(u.last); gap >= stallFrom && delay > 0 {
+		u.used += gap
+	} else {
+		u.used += busy - u.busy
+	}
+	u.last, u.busy = now, busy
 	if elapsed := now.Sub(u.start); elapsed >= window {
-		u.start, u.base, u.share = now, busy, (u.share+float64(busy-u.base)/float64(elapsed))/2
+		u.start, u.used, u.share = now, 0, (u.share+float64(u.used)/float64(elapsed))/2
 	}
 	need := min(u.share/fullShare, 1)
 	if delay = time.Duration(float64(delay) * need * need); delay < shortestDelay {

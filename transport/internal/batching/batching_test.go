@@ -52,3 +52,20 @@ func TestDelayFollowsTheBusyShare(t *testing.T) {
 		}
 	}
 }
+
+// A CPU quota stops the process for the rest of each period, mostly while the loop waits for input.
+func TestStalledLoopHasNoTimeToSpare(t *testing.T) {
+	const longest = 10 * time.Millisecond
+	var usage Usage
+	now, busy, got := time.Unix(1, 0), time.Duration(0), time.Duration(0)
+	for turn := range 2000 {
+		now, busy = now.Add(time.Millisecond), busy+100*time.Microsecond
+		if turn%30 == 0 {
+			now = now.Add(70 * time.Millisecond)
+		}
+		got = usage.Shorten(now, busy, longest)
+	}
+	if got != longest {
+		t.Errorf("the loop waits %v, want %v", got, longest)
+	}
+}
