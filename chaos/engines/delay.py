@@ -25,6 +25,7 @@ from scenario import BLOCK, events_config
 from servers import VLLM, await_http, start
 
 CONTEXT = 140_000
+FIRST_TURNS = 5
 # The highest time to first byte and API CPU, over those of a direct request.
 LIMITS = {"proxy": (1.15, 1.3), "four proxies": (1.2, 1.6)}
 MAX_REUSE_LOSS = 1.0  # percentage points
@@ -122,6 +123,21 @@ def measure_delay(site: Site, corpus: Corpus, arms: dict[str, Arm], size: int, t
             yield f"{name} at {size} tokens: {delay:.2f} times the wait and {cpu:.2f} times the CPU (limits {LIMITS[name]}), and {reuse(later):.1f}% reuse"
 
 
+def measure_first_turns(corpus: Corpus, arms: dict[str, Arm], size: int) -> None:
+    """Begin conversations of that size through each arm, in random order. The proxy tokenizes these before it routes them."""
+    waits: dict[str, list[float]] = {name: [] for name in arms}
+    order = random.Random(size)
+    for seed in range(FIRST_TURNS):
+        for name in order.sample(list(arms), len(arms)):
+            agent = Agent(corpus, f"{name}, {size}, first turn {seed}", seed)
+            agent.work(size)
+            waits[name].append(agent.ask(arms[name][seed % len(arms[name])]).seconds)
+    print(f"\n{FIRST_TURNS} first turns of {size} tokens\n{'':13} {'first byte':>10}  over direct (quartiles)")
+    for name, seconds in waits.items():
+        low, delay, high = statistics.quantiles(s / d for s, d in zip(seconds, waits["direct"]))
+        print(f"{name:13} {1000 * statistics.median(seconds):7.0f} ms  {delay:.2f} ({low:.2f} to {high:.2f})", flush=True)
+
+
 def measure_bursts(site: Site, corpus: Corpus, arm: Arm) -> Iterator[str]:
     """Send the turns of eight long conversations at once. The first burst is of new ones, and overwhelms the tokenizers."""
     agents = [Agent(corpus, "burst", seed) for seed in range(8)]
@@ -199,6 +215,7 @@ def run(args: argparse.Namespace) -> Iterator[str]:
                             "proxy": site.proxies(routers, 1, *PATIENT), "four proxies": site.proxies(routers, 4, *PATIENT)}
                     for size in args.sizes:
                         yield from measure_delay(site, corpus, arms, size, args.turns)
+                        measure_first_turns(corpus, arms, size)
             if "bursts" in args.only:
                 yield from measure_bursts(site, corpus, site.proxies(stack, 1))
     for name in args.templates if "templates" in args.only else ():

@@ -23,7 +23,7 @@ type fleetLoadFlags struct {
 
 type benchRealtimeCmd struct {
 	Baseline string   `help:"Another kvcluster binary to compare with in interleaved runs." type:"existingfile" placeholder:"FILE"`
-	Only     []string `help:"Rows to measure: one, eight, idle, proxy, picker. Default: all."`
+	Only     []string `help:"Rows to measure: one, eight, page1, idle, proxy, picker. Default: all."`
 	Repeat   int      `help:"Runs of each binary." default:"5" short:"n"`
 	fleetLoadFlags
 	Quick bool   `help:"Small inputs, to check that it runs."`
@@ -37,6 +37,7 @@ with evictions. Sampled scores and all routing decisions are checked.
 
 Rows:
   one, eight     cores, memory, publish-to-visible lag and query latency of one and eight nodes
+  page1          the same for one node at page size 1, with a sixteenth of the workers
   idle           CPU of a proxy without requests
   proxy, picker  CPU per request of the router and its node, with 16 workers and with all
 

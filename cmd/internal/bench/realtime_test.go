@@ -16,7 +16,7 @@ import (
 func TestRealtimeInItsShortForm(t *testing.T) {
 	t.Parallel()
 	bin := []string{buildCommand(t)}
-	for row, baseline := range map[string][]string{"one": bin, "idle": nil, "proxy": nil, "picker": nil} {
+	for row, baseline := range map[string][]string{"one": bin, "page1": nil, "idle": nil, "proxy": nil, "picker": nil} {
 		t.Run(row, func(t *testing.T) {
 			t.Parallel()
 			r, err := realtimebench.Measure(t.Context(), compare.Config{Ours: bin, Baseline: baseline, Only: []string{row}, Repeat: 1, Quick: true})

@@ -1,3 +1,15 @@
 // Package realtimebench plays a large fleet in real time. It measures the CPU, memory, lag and query
 // latency of nodes, and the CPU of the proxy and the picker.
+//
+// The loop is open: the generator sends what is due every millisecond, and reports its own CPU and lateness.
+// Every run has fresh nodes and full caches, and eight nodes are measured once they are balanced.
+//
+//  1. The first window has only events. It gives the memory, and the ingest CPU until the nodes have caught up.
+//     RSS per held block is the growth of anonymous resident memory, so it includes both replicas.
+//  2. The second window adds whole-prompt queries with top_k 8, and 25 one-block markers per second. A marker's
+//     lag ends with the first response that shows it.
+//  3. The number of held blocks, and all scores of 60 cached, partly evicted and evicted prompts, must be exact.
+//
+// In the routing rows, every worker has its own HTTP address, responds at once and publishes nothing. A fresh
+// router with one core gets completions of 2,048 tokens, one at a time, and its idle CPU is subtracted.
 package realtimebench

@@ -58,11 +58,20 @@ func ingestFigures(must, aim, noise float64) []figure {
 }
 
 // pacedIngest gives every request of the fleet one query by default.
-func pacedIngest(nodes int) func(context.Context, *compare.Bench) (compare.Repetition, error) {
+func pacedIngest(nodes, pageSize int) func(context.Context, *compare.Bench) (compare.Repetition, error) {
 	return func(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
-		fleet := b.Fleet()
+		fleet := withPageSize(b.Fleet(), pageSize)
 		return pacedRepetition(b, nodes, fleet, cmp.Or(b.Queries, b.RequestRate(fleet))), nil
 	}
+}
+
+// withPageSize keeps the fleet's number of blocks. Smaller pages multiply those of a worker, so there are fewer workers.
+func withPageSize(fleet pacedfleet.Config, pageSize int) pacedfleet.Config {
+	if split := pacedfleet.BlockSize / pageSize; split > 1 {
+		fleet.Workers, fleet.PromptBlocks, fleet.Capacity = max(2, fleet.Workers/split), fleet.PromptBlocks*split, fleet.Capacity*split
+	}
+	fleet.PageSize = pageSize
+	return fleet
 }
 
 // prepareBesideDynamo plays as many workers as Dynamo has descriptors for.
@@ -78,13 +87,12 @@ func prepareBesideDynamo(_ context.Context, b *compare.Bench) (compare.Repetitio
 	return pacedRepetition(b, 1, fleet, cmp.Or(b.Queries, dynamoQueryRate)), nil
 }
 
-// prepareServed plays the fleet in Dynamo's format, with one query per 1,800 block operations. Smaller pages
-// multiply the blocks of a worker, so there are fewer workers.
+// prepareServed plays the fleet in Dynamo's format, with one query per 1,800 block operations.
 func prepareServed(pageSize int) func(context.Context, *compare.Bench) (compare.Repetition, error) {
 	return func(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
-		fleet, split := b.Fleet(), pacedfleet.BlockSize/pageSize
-		fleet.Dynamo, fleet.PageSize = true, pageSize
-		fleet.Workers, fleet.PromptBlocks, fleet.Capacity = max(2, min(fleet.Workers, servedWorkers)/split), fleet.PromptBlocks*split, fleet.Capacity*split
+		fleet := b.Fleet()
+		fleet.Dynamo, fleet.Workers = true, max(2, min(fleet.Workers, servedWorkers))
+		fleet = withPageSize(fleet, pageSize)
 		operations := b.RequestRate(fleet) * 2 * float64(fleet.PromptBlocks+pacedfleet.RequestBatches-1)
 		return pacedRepetition(b, 1, fleet, cmp.Or(b.Queries, operations/1800)), nil
 	}

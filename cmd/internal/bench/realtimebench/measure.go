@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/routerload"
 )
@@ -44,8 +45,9 @@ func fleetRow(name, title, other string, prepare func(context.Context, *compare.
 func Rows(other string) []compare.Row {
 	busiest := figure{key: "busiest", title: "cores of the busiest node, ingest", unit: "cores", must: 0.7, aim: 0.4}
 	return []compare.Row{
-		fleetRow("one", "real-time ingest and queries, one node", other, pacedIngest(1), ingestFigures(0.75, 0.5, 1.1)...),
-		fleetRow("eight", "real-time ingest and queries, eight nodes", other, pacedIngest(8), slices.Insert(ingestFigures(0, 0, 1.1), 0, busiest)...),
+		fleetRow("one", "real-time ingest and queries, one node", other, pacedIngest(1, pacedfleet.BlockSize), ingestFigures(0.75, 0.5, 1.1)...),
+		fleetRow("eight", "real-time ingest and queries, eight nodes", other, pacedIngest(8, pacedfleet.BlockSize), slices.Insert(ingestFigures(0, 0, 1.1), 0, busiest)...),
+		fleetRow("page1", "real-time ingest and queries, one node, page size 1", other, pacedIngest(1, 1), ingestFigures(0, 0, 1.1)...),
 		fleetRow("idle", "a proxy without requests", other, prepareIdleProxy, figure{key: "cores", title: "CPU", unit: "cores", must: 0.25, aim: 0.1}),
 		fleetRow("proxy", "CPU per request of a proxy and its node", other, routedRequests(routerload.Proxy), requestFigures...),
 		fleetRow("picker", "CPU per request of a picker and its node", other, routedRequests(routerload.Picker), requestFigures...),

@@ -62,7 +62,8 @@ func (d *deployment) startReplicas(ctx context.Context, g *generation) error {
 }
 
 // command returns the command line of one replica, which serves on at[0] and has its metrics
-// on at[1]. docs/routers.md gives the reasons for the rivals' settings.
+// on at[1]. smg's manual advises a low threshold for bursts. Its event-driven mode needs gRPC engines.
+// SMGSticky has no mesh: the load balancer keeps each session on one replica.
 func (d *deployment) command(at []string) (command []string, ready string) {
 	listen, url := at[0], "http://"+at[0]
 	switch d.policy {

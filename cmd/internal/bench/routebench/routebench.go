@@ -6,6 +6,9 @@
 // the machine. The replay never waits for a router's view of the caches. Running faster than
 // the trace therefore magnifies every delay in that view, which Matrix.Speeds bounds.
 //
+// In Compare, time to first token includes the router's measured delay, and 5 ms plus 4.4 µs a token for each
+// tokenizing that the request waits for. Tokenizers do not queue, and replicas never decide at the same instant.
+//
 // This package checks real programs. To tune the policy, use package goodput, which is far faster.
 package routebench
 
