@@ -162,8 +162,10 @@ func (m *Manager) Explain(ctx context.Context, instance string, rank uint32, has
 		}
 		return nil
 	})
-	if err != nil {
+	if errors.Is(err, ErrUnknownRank) { // it names the rank already
 		return nil, err
+	} else if err != nil {
+		return nil, fmt.Errorf("explain instance %s dp_rank %d: %w", instance, rank, err)
 	}
 	return out, nil
 }
