@@ -2,7 +2,6 @@ package ingest
 
 import (
 	"cmp"
-	"iter"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -93,10 +92,10 @@ func (l *loop) noteBacklog(late []transport.Backlog) {
 }
 
 // publishLagging publishes the watched streams that are too far behind their engines.
-func (l *loop) publishLagging(now time.Time, late iter.Seq[intake.Late]) {
+func (l *loop) publishLagging(now time.Time, late []intake.Late) {
 	var groups behindGroups
 	p, workers := l.cfg.Admission.Pressure(), map[indexer.GroupID][]string{}
-	for x := range late {
+	for _, x := range late {
 		s := x.Owner.(*stream).src
 		groups.add(s, now.Add(-x.Lag), cmp.Or(Cause(p.Cause), Network), x.Paused)
 		workers[s.group()] = append(workers[s.group()], s.spec.Instance)

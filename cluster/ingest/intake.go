@@ -14,6 +14,7 @@ func (l *loop) newIntake() *intake.Loop {
 	return intake.NewLoop(intake.Config{
 		Transport: l.tl, Node: l.cfg.Admission, Loops: l.cfg.Loops, Publish: l.publishLagging,
 		Sources: func() int { return len(l.sources) },
+		Frames:  func() (written, applied uint64) { return l.w.Written(), l.w.Applied() },
 		Streams: func(yield func(*intake.Stream) bool) {
 			for _, s := range l.sources {
 				if s.sock != nil && !yield(&s.streams[0].flow) {

@@ -2,11 +2,13 @@ package ingest
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
@@ -115,6 +117,28 @@ func TestConstantBacklogStaysMarked(t *testing.T) {
 		f.play(6*time.Second, 0.5, func() {})
 		f.play(20*time.Second, 1, func() { equal(w.t, "cause", f.cause(), Network) })
 	})
+}
+
+func TestMarkLastsUntilTheReplicasHaveTheBacklog(t *testing.T) {
+	for name, acknowledge := range map[string]bool{"acknowledged": true, "never acknowledged": false} {
+		t.Run(name, func(t *testing.T) {
+			var f cardFleet
+			var lazy atomic.Bool
+			run(t, []option{f.option, func(_ *Config, d *Deps) {
+				inner := d.NewWriter
+				d.NewWriter = func() indexer.Writer { return lazyWriter{inner(), &lazy} }
+			}}, func(w *world) {
+				f.start(w, 1)
+				f.play(6*time.Second, 0.5, func() {})
+				lazy.Store(true)
+				f.play(1500*time.Millisecond, 100, func() { equal(w.t, "cause in transit", f.cause(), Network) })
+				equal(w.t, "outdated", f.outdated(), 0)
+				lazy.Store(!acknowledge)
+				f.play(map[bool]time.Duration{true: 2 * admission.StepEvery, false: time.Second}[acknowledge], 100, func() {})
+				equal(w.t, "cause afterwards", f.cause(), "")
+			})
+		})
+	}
 }
 
 // Only unread bytes and round trips confirm a lag, so an engine that publishes late is like one with a slow clock.

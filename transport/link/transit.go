@@ -31,6 +31,7 @@ type transit struct {
 	peak, peakAt clock // peakAt 0 = none
 
 	askedAt   clock // when the latest round trip began; 0 = never
+	ageAtAsk  clock // the age that the message before it had reached
 	pending   bool
 	roundTrip clock // the latest one of the current suspicion
 }
@@ -39,7 +40,7 @@ type transit struct {
 func (t *transit) note(now clock, boot uint64, stamp clock) (ask bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	offset := now - stamp
+	offset, before := now-stamp, t.ageLocked(now)
 	if boot != t.boot {
 		t.boot, t.base, t.peakAt = boot, offset, 0
 	}
@@ -53,7 +54,7 @@ func (t *transit) note(now clock, boot uint64, stamp clock) (ask bool) {
 	if t.pending || now-t.askedAt < 2*suspectFrom {
 		return false
 	}
-	t.askedAt, t.pending = now, true
+	t.askedAt, t.ageAtAsk, t.pending = now, before, true
 	return true
 }
 
@@ -97,6 +98,22 @@ func (t *transit) state(now clock) (delay, at, lateAt clock) {
 	return min(t.delay, t.confirmed(now)), t.at, t.lateAt
 }
 
+// age returns how long ago the latest message was sent. When a stalled connection resumes, its first messages are old,
+// but a round trip has only begun. The silence before them confirms their delay meanwhile.
+func (t *transit) age(now clock) clock {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.ageLocked(now)
+}
+
+func (t *transit) ageLocked(now clock) clock {
+	confirmed := t.roundTrip
+	if t.pending {
+		confirmed = max(confirmed, t.ageAtAsk+now-t.askedAt)
+	}
+	return now - t.at + min(t.delay, confirmed)
+}
+
 // timeRoundTrip measures one round trip to a peer. It does not wait.
 func (h *Hub) timeRoundTrip(p *peer) {
 	cancel := h.Ask(p.name, methodRoundTrip, h.cfg.Timeout, nil, func(_ []byte, err error) {
@@ -124,7 +141,7 @@ func (h *Hub) AppendTransits(dst []Transit) []Transit {
 	for _, p := range *h.peers.Load() {
 		delay, at, lateAt := p.transit.state(now)
 		x := Transit{Peer: p.name, Delay: delay, Silent: at == 0 || now-at >= 3*h.cfg.Idle, SinceLate: math.MaxInt64}
-		if age := now - at + delay; at != 0 && age >= 3*h.cfg.Idle {
+		if age := p.transit.age(now); at != 0 && age >= 3*h.cfg.Idle {
 			x.Overdue = age
 		}
 		if lateAt != 0 {

@@ -74,3 +74,33 @@ func TestLastingQueueCountsAsLate(t *testing.T) {
 		t.Errorf("last late at %v, want at the end", lateAt)
 	}
 }
+
+func TestResumedConnectionStaysOldUntilItsBacklogHasArrived(t *testing.T) {
+	const step = 100 * time.Millisecond
+	var tr transit
+	tr.note(10*second, 1, 10*second)
+	// After 2 s of silence, the backlog arrives at twice the pace at which it was sent.
+	for now, sent := 12*second, 10*second; sent <= now; now, sent = now+step, sent+2*step {
+		tr.note(now, 1, sent)
+		if age := tr.age(now); age != now-sent {
+			t.Fatalf("at %v: an age of %v, want %v", now, age, now-sent)
+		}
+	}
+}
+
+func TestClockStepAddsNoAge(t *testing.T) {
+	const idle = 500 * time.Millisecond
+	for _, roundTrip := range []clock{time.Millisecond, 150 * time.Millisecond} {
+		var tr transit
+		tr.note(10*second, 1, 70*second)
+		for now := 10*second + idle; now < 30*second; now += idle {
+			asked := tr.note(now, 1, now)
+			if age := tr.age(now + roundTrip); age >= 2*idle {
+				t.Fatalf("round trips of %v: an age of %v at %v", roundTrip, age, now)
+			}
+			if asked {
+				tr.onRoundTrip(now+roundTrip, true)
+			}
+		}
+	}
+}

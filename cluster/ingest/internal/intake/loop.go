@@ -24,15 +24,10 @@ type Config struct {
 	Loops     int               // the node's event loops, which share its limits
 	Streams   iter.Seq[*Stream] // all that the loop ingests
 	Sources   func() int        // counts their sources
-	// Publish is called after each step with the streams whose lag must mark responses.
-	Publish func(now time.Time, late iter.Seq[Late])
-}
-
-// Late is a stream that is too far behind its engine.
-type Late struct {
-	Owner  Owner
-	Lag    time.Duration
-	Paused bool
+	// Frames returns how many frames the loop has written, and how many of them all replicas have applied.
+	Frames func() (written, applied uint64)
+	// Publish is called after each step with the streams whose lag must mark responses. It must not keep the slice.
+	Publish func(now time.Time, late []Late)
 }
 
 // Loop is the admission state of one event loop.
@@ -41,6 +36,7 @@ type Loop struct {
 	origin   time.Time // of the times in package admission
 	queue    admission.Queue
 	watches  []*watch
+	late     []Late              // as last published
 	queued   []*admission.Stream // reused argument of Queue.Step
 	stepping bool                // a step is scheduled
 	caughtUp int                 // see admission.Load
@@ -81,7 +77,7 @@ func (l *Loop) verifySilent(now time.Duration) {
 }
 
 func (l *Loop) scheduleStep() {
-	if !l.stepping && (len(l.watches) > 0 || l.cfg.Node.Pressure().Level == admission.Starved) {
+	if !l.stepping && (len(l.watches)+len(l.late) > 0 || l.cfg.Node.Pressure().Level == admission.Starved) {
 		l.stepping = true
 		l.cfg.Transport.AfterFunc(admission.StepEvery, l.step)
 	}
@@ -121,13 +117,8 @@ func (l *Loop) step() {
 	}
 	clear(l.queued)
 	l.queued, l.caughtUp, l.stepping = l.queued[:0], 0, false
-	l.cfg.Publish(now, func(yield func(Late) bool) {
-		for _, w := range l.watches {
-			if w.behind && !yield(Late{w.stream.owner, w.Lag, w.paused}) {
-				return
-			}
-		}
-	})
+	l.updateLate(at)
+	l.cfg.Publish(now, l.late)
 	l.scheduleStep()
 }
 
