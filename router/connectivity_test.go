@@ -90,6 +90,11 @@ func TestStatusReportsCutLinksAndIsolation(t *testing.T) {
 	}
 }
 
+func TestStatusRefusesAnInvalidActivity(t *testing.T) {
+	f, _ := setupDivided(t)
+	f.get("/status?activity=perhaps").want(t, 400, `{"error":"query parameter activity: want true or false, not \"perhaps\""}`)
+}
+
 func TestEveryReadIsMarkedStale(t *testing.T) {
 	f, _ := setupDivided(t)
 	asMsgpack := func(model string, blockSize int) response {

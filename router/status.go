@@ -35,6 +35,10 @@ func readiness(ready bool, w Wait) api.Readiness {
 
 // status serves GET /status, a summary of the node. /workers has the details of each rank.
 func (c *call) status() error {
+	withActivity, err := queryBool(c.r.URL.Query(), "activity")
+	if err != nil {
+		return err
+	}
 	r := c.router
 	workers, node := r.describeWorkers(), r.cluster.Status()
 	out := api.Status{
@@ -58,7 +62,7 @@ func (c *call) status() error {
 	if out.Cluster == nil || out.Cluster.Protocol >= 10 {
 		out.Features = append(out.Features, api.FeatureDynamo)
 	}
-	if c.r.URL.Query().Get("activity") == "true" {
+	if withActivity {
 		out.Activity = r.activity.Samples()
 	}
 	r.describeConnectivity(out.Cluster)
