@@ -12,7 +12,8 @@ var (
 	ErrUnresolved = errors.New("host name not resolved")
 	// ErrNobody means that no other node responds at the addresses.
 	ErrNobody = errors.New("no node responded")
-	// ErrNotGossip means that the listener at the address is not a kvcluster gossip port.
+	// ErrNotGossip means that the listener at the address is not a kvcluster gossip port. If the listener
+	// only closed the connection, the error is also ErrNobody, because a later attempt may succeed.
 	ErrNotGossip = errors.New("not a gossip port")
 	// ErrOtherLabel means that the peer has another cluster label.
 	ErrOtherLabel = errors.New("other cluster label")

@@ -312,7 +312,18 @@ func (g *Gossip) greet(t target) (greeting, error) {
 	if errors.As(err, &timeout) && timeout.Timeout() {
 		return greeting{}, fault(ErrNobody, "The listener at %s did not respond within %v. Check that it is the gossip port of a healthy node.", t, g.cfg.DialTimeout)
 	}
-	return greeting{}, fault(ErrNotGossip, "%s is not a kvcluster gossip port. Use the node's --gossip port (default 7946), not its HTTP, link or Raft port.", t)
+	if errors.Is(err, errGreeting) {
+		return greeting{}, notGossip(t)
+	}
+	// A node that is starting, stopping or overloaded also closes connections, and so does a proxy in front of it.
+	return greeting{}, fault(errors.Join(ErrNobody, ErrNotGossip),
+		"%s closed the connection: its node is not ready, or it is not a kvcluster gossip port. %s", t, useGossipPort)
+}
+
+const useGossipPort = "Use the node's --gossip port (default 7946), not its HTTP, link or Raft port."
+
+func notGossip(t target) error {
+	return fault(ErrNotGossip, "%s is not a kvcluster gossip port. %s", t, useGossipPort)
 }
 
 func unreachable(t target, err error, waited time.Duration) error {
@@ -329,7 +340,7 @@ func (g *Gossip) checkResponse(t target, reply *greeting) error {
 		return fault(ErrOtherProtocol, "The node at %s speaks version %d of the gossip, and this node %d. Run the same release on all nodes.", t, reply.version, greetingVersion)
 	}
 	if !reply.isResponse {
-		return fault(ErrNotGossip, "%s is not a kvcluster gossip port. Use the node's --gossip port (default 7946), not its HTTP, link or Raft port.", t)
+		return notGossip(t)
 	}
 	v := reply.verdict
 	if v == welcome && reply.label != g.cfg.Label {

@@ -212,7 +212,11 @@ func TestJoinNoGossipPort(t *testing.T) {
 					_, _ = conn.Write([]byte(serve))
 					conn.Close()
 				}()
-				wantOperatorError(t, n.Join(t.Context(), []string{addrOf(5)}), ErrNotGossip, addrOf(5), "not its HTTP")
+				refused := n.Join(t.Context(), []string{addrOf(5)})
+				wantOperatorError(t, refused, ErrNotGossip, addrOf(5), "not its HTTP")
+				if cutShort := strings.HasPrefix(greetingMagic, serve); errors.Is(refused, ErrNobody) != cutShort {
+					t.Errorf("%v: want ErrNobody = %t", refused, cutShort)
+				}
 				go func() { // accepts the stream and never responds
 					conn := <-other.StreamCh()
 					buf := make([]byte, 1024)

@@ -36,8 +36,8 @@ func findCluster(ctx context.Context, c *ClusterConfig, dataDir *disk.Folder, g 
 }
 
 // rejoin contacts the seeds of a node that already belongs to a cluster. The cluster may need this node, so
-// it starts even if a seed is unreachable or has moved to another cluster. Gossip also tries the peers that
-// are saved in the data directory.
+// it starts even if a seed is unreachable, or another service or cluster has its address. Gossip also tries
+// the peers that are saved in the data directory.
 func rejoin(ctx context.Context, seeds []string, dataDir *disk.Folder, g *gossip.Gossip, logger *slog.Logger) error {
 	if len(seeds) == 0 {
 		return nil
@@ -51,7 +51,7 @@ func rejoin(ctx context.Context, seeds []string, dataDir *disk.Folder, g *gossip
 			return err // the node is a one-node cluster, and its seeds belong to a different one
 		}
 		logger.Warn("a seed belongs to another cluster and is ignored; check whether it bootstrapped again after losing its data directory", "error", err)
-	case errors.Is(err, gossip.ErrNobody), errors.Is(err, gossip.ErrUnresolved):
+	case errors.Is(err, gossip.ErrNobody), errors.Is(err, gossip.ErrUnresolved), errors.Is(err, gossip.ErrNotGossip):
 		logger.Warn("the seed does not answer; using known peers and retrying", "error", err)
 	default:
 		return err
