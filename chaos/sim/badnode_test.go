@@ -124,6 +124,11 @@ func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
 		if _, reason, _ := victim.member.Ready(); m.Quarantine.Cause != "disk" || !strings.Contains(m.Stuck, "disk") || reason != member.NotReadyDiskStalled {
 			w.fail("%s has the quarantine %+v, is stuck because %q, and is not ready because %q", victim.name, m.Quarantine, m.Stuck, reason)
 		}
+		// Raft's main goroutine hangs, so the node still takes itself for the leader.
+		term := w.raft.term()
+		if w.traffic(6 * time.Second); w.raft.term() != term {
+			w.fail("%s causes elections: term %d, was %d", victim.name, w.raft.term(), term)
+		}
 	})
 }
 
@@ -142,4 +147,10 @@ func TestFullClusterQuarantinesNoNode(t *testing.T) {
 			w.fail("the cluster is not full")
 		}
 	})
+}
+
+func (r *raftNet) term() uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.mu.term
 }

@@ -195,10 +195,10 @@ func (c *Control) transferTo(ctx context.Context, to *seat, server raftlog.Serve
 		}
 	}
 	c.lastTransfer = time.Now()
-	c.log.Log(ctx, level, reason, append([]any{"to", to.name}, args...)...)
 	if err := c.deps.Log.TransferLeadership(server); err != nil {
 		return err
 	}
+	c.log.Log(ctx, level, reason, append([]any{"to", to.name}, args...)...)
 	return fmt.Errorf("%w: given to %s", raftlog.ErrNoLeader, to.name)
 }
 

@@ -36,8 +36,11 @@ func (d *diskWatch) begin() (end func()) {
 	}
 }
 
-func (d *diskWatch) stalled() bool {
-	return d.writes.Load() > 0 && time.Since(*d.progressAt.Load()) >= d.after
+func (d *diskWatch) stalled() bool { return d.stalledFor(0) }
+
+// stalledFor reports whether a write has counted as stalled for the given time.
+func (d *diskWatch) stalledFor(least time.Duration) bool {
+	return d.writes.Load() > 0 && time.Since(*d.progressAt.Load()) >= d.after+least
 }
 
 // StoreLog implements raft.LogStore.

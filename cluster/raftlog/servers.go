@@ -122,13 +122,18 @@ func (l *Log) Hold() (release func()) {
 
 // TransferLeadership makes another voter start an election immediately, and waits up to one heartbeat timeout
 // for this server to step down. That voter wins if it has the whole log, which the caller must ensure with
-// Hold. Otherwise any voter may win, including this one.
+// Hold. Otherwise any voter may win, including this one. A server that no longer leads gets ErrNoLeader.
 //
 // This is only the last step of Raft's LeadershipTransferToServer, which first waits for the target and refuses
 // entries meanwhile. In v1.8.0, if the target does not respond and this server loses leadership during a second
 // attempt, it refuses entries forever, even after it is reelected: leadershipTransfer sends its request to a
 // replication goroutine that has exited.
 func (l *Log) TransferLeadership(to Server) error {
+	// The target does not check the sender's term, so a former leader would depose its successor. A leader whose
+	// disk hangs cannot step down, and has lost its followers one timeout after its last heartbeat.
+	if l.raft.State() != raft.Leader || l.disk.stalledFor(l.cfg.Heartbeat) {
+		return fmt.Errorf("transfer leadership to %s: %w", to.ID, ErrNoLeader)
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), l.cfg.Heartbeat)
 	defer cancel()
 	if err := l.callElection(ctx, to); err != nil {
