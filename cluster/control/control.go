@@ -38,6 +38,7 @@ type Control struct {
 	// lastTransfer is when this node last tried to transfer leadership. It outlasts a term as leader.
 	lastTransfer       time.Time
 	keptUp             time.Time      // see staysBehind
+	ledLast            bool           // see deposed
 	lastBypass         time.Time      // last leadership transfer by bypassPartition
 	lastAdmissionCheck time.Time      // when this node was last a member with a leader, or last sent methodWhy
 	statusRPCs         sync.WaitGroup // background status RPCs; Run waits for them before returning
@@ -157,7 +158,7 @@ func (c *Control) Run(ctx context.Context) error {
 			removed = nil // still a voter: poll until the leader has demoted this node
 		default:
 		}
-		if leads || removed == nil || !c.vacancy.since.IsZero() {
+		if leads || c.deposed() || removed == nil || !c.vacancy.since.IsZero() {
 			timer.Reset(c.cfg.Tick)
 		} else {
 			timer.Reset(followerTicks * c.cfg.Tick)
@@ -210,6 +211,29 @@ func (c *Control) staysBehind(now time.Time) bool {
 	return now.Sub(c.keptUp) >= 2*c.cfg.StuckAfter/stuckRounds
 }
 
+// deposed reports whether this node has lost its leadership, and knows no successor.
+func (c *Control) deposed() bool {
+	id, led := c.deps.Log.Leader()
+	if led {
+		c.ledLast = string(id) == c.cfg.Self.ServerID
+	}
+	return c.ledLast && !led
+}
+
+// reluctant reports whether this node should leave the leadership to others.
+func (c *Control) reluctant(view *state.View, health map[string]plan.Health) bool {
+	self, _ := view.Member(c.cfg.Self.Name)
+	// A node with a last replica cannot be quarantined. It is usually being rescued, and then the quorum needs it: a
+	// leader elsewhere would have to push every command through its full card.
+	slow := c.staysBehind(time.Now()) && !holdsLastReplica(view, health, self.Name)
+	// A deposed leader often has the longest log. Under pressure it would win each election, and lose its quorum again.
+	if c.deposed() && c.deps.Congested() {
+		q := c.Quorum()
+		slow = slow || q.Alive > q.Needed
+	}
+	return slow || !self.Quarantine.IsZero()
+}
+
 // step updates member health and runs the leader's or the follower's duties once.
 func (c *Control) step(ctx context.Context) (leads bool) {
 	peers := c.peers()
@@ -219,10 +243,7 @@ func (c *Control) step(ctx context.Context) (leads bool) {
 	c.mu.health = health
 	c.mu.Unlock()
 	c.quarantine.follow(time.Now(), view)
-	self, _ := view.Member(c.cfg.Self.Name)
-	// A node with a last replica cannot be quarantined. It is usually being rescued, and then the quorum needs it: a
-	// leader elsewhere would have to push every command through its full card.
-	c.deps.Log.SetReluctant(c.staysBehind(time.Now()) && !holdsLastReplica(view, health, self.Name) || !self.Quarantine.IsZero())
+	c.deps.Log.SetReluctant(c.reluctant(view, health))
 	if err := errors.Join(c.deps.Log.PaceElections(), c.resign(ctx, peers, health)); err != nil && !errors.Is(err, raftlog.ErrNoLeader) && ctx.Err() == nil {
 		c.log.Warn("cannot stay out of leadership", "error", err)
 	}

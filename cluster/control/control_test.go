@@ -144,6 +144,34 @@ func TestCongestedLeaderResignsWithoutResponses(t *testing.T) {
 	})
 }
 
+// A leader that loses its quorum under pressure leaves the next election to the others, if they are a quorum.
+func TestDeposedLeaderYields(t *testing.T) {
+	for name, c := range map[string]struct{ congested, needed, yields bool }{
+		"under pressure":      {congested: true, yields: true},
+		"healthy":             {},
+		"needed for a quorum": {congested: true, needed: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				w.cluster(3)
+				old := w.leader()
+				if c.needed {
+					w.kill(map[bool]string{false: "n1", true: "n2"}[old.name == "n1"])
+				}
+				time.Sleep(5 * time.Second)
+				old.set(func(p *process) { p.noRaft = true })
+				w.connect()
+				w.await("it steps down", 5*time.Second, old.p().log.Follows)
+				old.set(func(p *process) { p.congested = c.congested })
+				time.Sleep(old.p().ctl.cfg.Tick + 2*debounceDelay)
+				if got := old.p().log.Abstains(); got != c.yields {
+					t.Errorf("it abstains: %t, want %t", got, c.yields)
+				}
+			})
+		})
+	}
+}
+
 // Leadership does not move from one full disk to another, and stays put when all disks are full.
 func TestLowSpaceElsewhere(t *testing.T) {
 	inWorld(t, func(w *world) {
