@@ -23,6 +23,7 @@
 //   - Commands carry IDs and are idempotent, so a command with an unknown outcome may be proposed again.
 //   - A leader accepts no proposal and serves no ReadIndex until a barrier of its term has been applied,
 //     because its state machine may be behind until then.
+//   - A ReadIndex needs a quorum's responses to requests that were sent after the call (acks).
 //   - Followers learn of a commit with the next entry, or else after CommitTimeout. The leader therefore
 //     appends a barrier after commands (announceCommit).
 //   - Entries for an unreachable server wait until a heartbeat succeeds (replicationGate). Otherwise Raft's

@@ -24,11 +24,12 @@ type replicationGate struct {
 }
 
 // gatedTransport wraps the transport that Raft uses. It applies the replicationGate, suppresses the vote
-// requests of an abstaining server, and disables pipelining. Its fields are immutable.
+// requests of an abstaining server, records acks, and disables pipelining. Its fields are immutable.
 type gatedTransport struct {
 	raft.Transport
 	*replicationGate
 	abstains func() bool // see candidacy
+	acks     *acks
 }
 
 // gatedPreVoteTransport is a gatedTransport over a transport that supports pre-votes.
@@ -37,11 +38,11 @@ type gatedPreVoteTransport struct {
 	raft.WithPreVote
 }
 
-func newGatedTransport(t raft.Transport, p *replicationGate, abstains func() bool) raft.Transport {
+func newGatedTransport(t raft.Transport, p *replicationGate, abstains func() bool, a *acks) raft.Transport {
 	if v, ok := t.(raft.WithPreVote); ok {
-		return gatedPreVoteTransport{gatedTransport{t, p, abstains}, v}
+		return gatedPreVoteTransport{gatedTransport{t, p, abstains, a}, v}
 	}
-	return gatedTransport{t, p, abstains}
+	return gatedTransport{t, p, abstains, a}
 }
 
 // Close implements raft.WithClose. It closes the underlying transport if that supports it.
@@ -61,8 +62,12 @@ func (t gatedTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 	if !beat {
 		t.waitReachable(id, args.Term)
 	}
+	request := t.acks.sent.Add(1)
 	err := t.Transport.AppendEntries(id, target, args, resp)
 	t.record(id, beat, err)
+	if err == nil && resp.Success {
+		t.acks.record(id, ack{args.Term, request})
+	}
 	return err
 }
 

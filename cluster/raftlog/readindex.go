@@ -69,6 +69,7 @@ func (l *Log) prove(p *proof) {
 	defer close(p.done)
 	ctx, cancel := context.WithTimeout(context.Background(), l.cfg.Heartbeat)
 	defer cancel()
+	sent, term := l.acks.sent.Load(), l.raft.CurrentTerm()
 	if p.err = l.ensureCaughtUp(ctx); p.err != nil {
 		return
 	}
@@ -76,7 +77,29 @@ func (l *Log) prove(p *proof) {
 	if l.cfg.broken.noProof {
 		return
 	}
-	if _, err := await(ctx, &l.futures, l.raft.VerifyLeader); err != nil {
+	if err := l.confirmTerm(ctx, term, sent); err != nil {
 		p.err = fmt.Errorf("%w: %w", ErrNoLeader, err)
+	}
+}
+
+// confirmTerm waits until a quorum has accepted this server's term in response to a later request than sent.
+func (l *Log) confirmTerm(ctx context.Context, term, sent uint64) error {
+	if _, err := await(ctx, &l.futures, l.raft.VerifyLeader); err != nil { // also makes Raft send heartbeats now
+		return err
+	}
+	for {
+		changed := l.acks.changed.Next()
+		servers, err := l.Servers()
+		switch {
+		case err != nil:
+			return err
+		case l.raft.State() != raft.Leader || l.raft.CurrentTerm() != term:
+			return raft.ErrLeadershipLost
+		case l.acks.quorumAfter(sent, term, servers, raft.ServerID(l.cfg.ServerID)):
+			return nil
+		}
+		if err := l.pause(ctx, changed); err != nil {
+			return err
+		}
 	}
 }

@@ -3,9 +3,12 @@ package raftlog
 import (
 	"errors"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // A proof is shared by the calls that arrive before it starts, and by no later one. The index is therefore
@@ -62,4 +65,59 @@ func TestProofAsksTheVoters(t *testing.T) {
 			}
 		})
 	}
+}
+
+// slowResponses delivers requests at once and their responses late, as a full card does.
+type slowResponses struct {
+	raft.Transport
+	delay *atomic.Int64
+}
+
+func (s slowResponses) AppendEntries(id raft.ServerID, at raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	err := s.Transport.AppendEntries(id, at, req, resp)
+	time.Sleep(time.Duration(s.delay.Load()))
+	return err
+}
+
+func TestProofIgnoresResponsesFromBeforeTheCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var delay atomic.Int64
+		r := newTestCluster(t)
+		defer r.close()
+		r.wrap = func(tr raft.Transport) raft.Transport { return slowResponses{tr, &delay} }
+		r.start("a")
+		r.wrap = nil
+		r.start("b")
+		r.start("c")
+		r.bootstrap()
+		lead := r.logs["a"]
+		delay.Store(int64(250 * time.Millisecond))
+		if _, err := lead.ReadIndex(t.Context()); err != nil {
+			t.Errorf("a slow leader has no proof: %v", err)
+		}
+		lead.raft.VerifyLeader()
+		time.Sleep(100 * time.Millisecond) // responses are in flight
+		r.isolate("a")
+		if _, err := lead.ReadIndex(t.Context()); !errors.Is(err, ErrNoLeader) {
+			t.Errorf("an isolated leader responds: %v", err)
+		}
+	})
+}
+
+func TestProofIgnoresNonVoters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestCluster(t, "a", "b", "c", "d")
+		defer r.close()
+		r.bootstrap()
+		lead := r.logs["a"]
+		if err := lead.AddServer("d", "d"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		r.trans["a"].Disconnect("b")
+		r.trans["a"].Disconnect("c")
+		if _, err := lead.ReadIndex(t.Context()); !errors.Is(err, ErrNoLeader) {
+			t.Errorf("a leader that reaches only a non-voter responds: %v", err)
+		}
+	})
 }
