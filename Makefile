@@ -11,8 +11,9 @@ LDFLAGS   := -s -w -X main.version=$(VERSION)
 # Packages without goroutines or threads gain nothing from the race detector.
 SEQUENTIAL := cluster/(copywire|ingest/translate|ingest/internal/sequence|internal/transfer|plan|state)|transport/engine(/.*)?|indexer/reference
 RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... | grep -vE '/($(SEQUENTIAL)|cluster/fanout)$$')
-# Slow tests of indexer/tree that never read and write at the same time.
-SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|ChildrenSpread)$$|^TestContract/^(random|size|tiers|dump)$$
+# Slow tests of the other packages that never read and write at the same time.
+SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|ChildrenSpread|FrameQueue)$$|^TestContract/^(random|size|tiers|dump)$$
+SEQUENTIAL_CMD_TESTS := ^Test(HelpOfEveryCommandHasExamplesThatParse|EverySettingIsReadOrNamed)$$
 # Each pattern and package list below is run by one stage and skipped by the others, so that every test runs once.
 MODEL_PKGS := ./chaos/differential ./chaos/protocol
 OTHER_STAGES := /(chaos/(differential|protocol)|suite/e2e|cmd/internal/bench(/.*)?)$$
@@ -163,7 +164,7 @@ test-race-realtime: setup
 
 # The other end-to-end tests start uninstrumented processes, measure time or memory, or repeat these paths. The omitted routing packages are pure.
 test-race-cmd: setup ## the commands and in-process nodes under the race detector
-	$(GO) test -race -short -timeout 30m -skip InItsShortForm $$($(GO) list ./cmd/... | grep -vE '/(e2e|compat|routing/(affinity|jsonscan|policy))$$')
+	$(GO) test -race -short -timeout 30m -skip 'InItsShortForm|$(SEQUENTIAL_CMD_TESTS)' $$($(GO) list ./cmd/... | grep -vE '/(e2e|compat|routing/(affinity|jsonscan|policy))$$')
 	$(GO) test -race $(E2E) -run '^Test(Contract|Promise[16]|BadRequests)'
 
 test-ui: build ## the dashboard in headless Chromium; installs Chromium and Playwright

@@ -78,6 +78,7 @@ func (w *world) requireUnmarkedBeside(victim *node) {
 }
 
 func TestSlowNodeIsQuarantinedAndReturnsInSteps(t *testing.T) {
+	t.Parallel()
 	for seed, who := range []func(*world) string{follower, leader} {
 		inWorld(t, roomyCluster(uint64(seed)), false, func(w *world) {
 			w.traffic(3 * time.Second)
@@ -105,6 +106,7 @@ func TestSlowNodeIsQuarantinedAndReturnsInSteps(t *testing.T) {
 }
 
 func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
+	t.Parallel()
 	inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 4, Partitions: 4, Replicas: 2, Log: testLog()}, false, func(w *world) {
 		w.traffic(3 * time.Second)
 		victim, other := w.named(leader(w)), w.named(follower(w))
@@ -133,6 +135,7 @@ func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
 }
 
 func TestFullClusterQuarantinesNoNode(t *testing.T) {
+	t.Parallel()
 	inWorld(t, roomyCluster(1), false, func(w *world) {
 		w.traffic(3 * time.Second)
 		for _, n := range w.nodes {

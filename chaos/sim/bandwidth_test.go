@@ -23,6 +23,7 @@ func TestACardThatStaysTooSlowFailsTheCatchUp(t *testing.T) {
 
 // The quorum needs the only node with replicas, so a leader elsewhere would be stalled by that node's card.
 func TestFullNodeLeadsItsOwnRescue(t *testing.T) {
+	t.Parallel()
 	cfg := Config{Seed: 1, Nodes: 1, Engines: 8, Partitions: 4, Replicas: 2, Bandwidth: 8 * engineRate * 10 / 13}
 	inWorld(t, cfg, false, func(w *world) {
 		w.traffic(10 * time.Second)

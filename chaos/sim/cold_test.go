@@ -8,6 +8,7 @@ import (
 // All nodes are killed or stopped at once and then restart. Incarnations that the snapshots and the engines'
 // replay can prove continue, and a damaged snapshot is rejected.
 func TestAllDown(t *testing.T) {
+	t.Parallel()
 	var total Counts
 	for seed := range uint64(4) {
 		all := "kill all"

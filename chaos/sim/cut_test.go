@@ -68,6 +68,7 @@ func (w *world) wantIsolation(want string, nodes ...*node) {
 }
 
 func TestCutPairIsBypassed(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name           string
 		size, from, to int // node 0 leads
@@ -109,6 +110,7 @@ func TestCutPairIsBypassed(t *testing.T) {
 }
 
 func TestIsolatedNodeReportsIsolation(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		victim int
 		planes plane
@@ -136,6 +138,7 @@ func TestIsolatedNodeReportsIsolation(t *testing.T) {
 
 // Two of five nodes reach each other, and neither may defer to the other.
 func TestWithoutAQuorumEveryResponseIsStale(t *testing.T) {
+	t.Parallel()
 	withStripedCluster(t, 5, func(w *world, nodes []*node) {
 		for _, n := range nodes[2:] {
 			n.kill()

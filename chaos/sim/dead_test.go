@@ -13,6 +13,7 @@ import (
 
 // A dead member that is never removed does not slow down Raft commits, however long it stays dead.
 func TestDeadMemberDoesNotSlowCommits(t *testing.T) {
+	t.Parallel()
 	for _, nodes := range []int{3, 5} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(Config{Seed: uint64(nodes), Nodes: nodes, Engines: 1, Partitions: 4, Replicas: 2})
@@ -50,7 +51,8 @@ func TestDeadMemberDoesNotSlowCommits(t *testing.T) {
 // An ingest node that is cut off serves its own replicas until its lease ends. Its successor must
 // acknowledge nothing until then, although the link between them times out sooner.
 func TestNoAckWhileFormerIngestNodeMayServe(t *testing.T) {
-	for seed := range uint64(60) {
+	t.Parallel()
+	for seed := range seeds(60) {
 		r := run(t, Config{Seed: seed, Nodes: 2, Engines: 4, Partitions: 4, Replicas: 2, Slow: true}, []Step{
 			{"calm", 0, 0, 2*time.Second + time.Duration(seed)*10*time.Millisecond, seed}, {"cut", 0, 0, 900 * time.Millisecond, seed + 100},
 			{"stall index", 1, 999, 1500 * time.Millisecond, seed + 200},

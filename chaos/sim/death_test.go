@@ -9,6 +9,7 @@ import (
 // Promise 5: a second after a death is detected, every response is complete again, so failover
 // waits for no timeout. Each node is killed in turn, which includes the leader and the ingest nodes.
 func TestResponsesAreCompleteSoonAfterADeath(t *testing.T) {
+	t.Parallel()
 	const nodes = 3
 	for i := range nodes {
 		inWorld(t, Config{Seed: 1, Nodes: nodes, Engines: 3, Partitions: 4, Replicas: 2}, false, func(w *world) {

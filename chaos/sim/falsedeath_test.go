@@ -14,6 +14,7 @@ import (
 // Gossip reports both owners of a partition dead, but at least one responds on its link. The
 // failover of the other's stream must keep the incarnation.
 func TestFalseDeathClearsNoWorker(t *testing.T) {
+	t.Parallel()
 	for name, fail := range map[string]func(*world, *node){
 		"the ingest node is dead":  func(_ *world, n *node) { n.kill() },
 		"the ingest node is alive": (*world).cutGossip,

@@ -8,6 +8,7 @@ import (
 // The successor of a stream cannot reach the outgoing node, which then loses Raft at some point of
 // the handover. That node serves its old replicas until its lease ends (rule H3).
 func TestHandoverPastAnOwnerThatIsCutOff(t *testing.T) {
+	t.Parallel()
 	for _, cut := range []time.Duration{2400, 3000} {
 		r := run(t, Config{Seed: 503, Nodes: 4, Engines: 3, Partitions: 4, Replicas: 2}, []Step{
 			{"restart ahead", 272, 375, 313 * time.Millisecond, 0x14d55a5f177b132e},

@@ -59,6 +59,7 @@ func rollingRestarts(t *testing.T, lateLinks bool, check func(*world)) {
 }
 
 func TestRollingRestartMarksNothing(t *testing.T) {
+	t.Parallel()
 	rollingRestarts(t, false, func(w *world) {
 		if n := w.tally.handover.Load(); n > 0 {
 			w.fail("%d answers were marked for a slow handover", n)
@@ -68,6 +69,7 @@ func TestRollingRestartMarksNothing(t *testing.T) {
 
 // Ready nodes may mark a slow handover, and no unmarked response is older than the bound.
 func TestRollingRestartWithLateLinks(t *testing.T) {
+	t.Parallel()
 	late := 0
 	rollingRestarts(t, true, func(w *world) {
 		late += w.counts.LateLinks

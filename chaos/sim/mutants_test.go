@@ -33,6 +33,7 @@ func TestMutants(t *testing.T) {
 	edited := buildEdited(t)
 	for _, m := range mutants {
 		t.Run(m.name, func(t *testing.T) {
+			t.Parallel()
 			child := exec.CommandContext(t.Context(), edited, "-test.run=^TestMutants$", "-test.timeout=15m", fmt.Sprint("-sim.rate=", *flagRate))
 			child.Env = append(os.Environ(), mutantVariable+"="+m.name, "GOMAXPROCS=1", "GOGC=400")
 			out, err := child.CombinedOutput()

@@ -14,6 +14,7 @@ const early = 4 * time.Second
 
 // When a node leaves, stops or dies, its streams are reassigned and catch up without waiting for it.
 func TestStreamsRecoverQuickly(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name  string
 		nodes int
@@ -27,7 +28,7 @@ func TestStreamsRecoverQuickly(t *testing.T) {
 		{"kill", 3, 3 * time.Second, func(_ *world, n *node) { n.kill() }}, // includes failure detection
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			for seed := range uint64(5) {
+			for seed := range seeds(5) {
 				synctest.Test(t, func(t *testing.T) { checkStreamRecovery(t, seed, c.nodes, c.most, c.do) })
 			}
 		})

@@ -8,6 +8,7 @@ import (
 // n0 drains, restarts and is removed while the leader introduces its new process. It must take
 // streams again, or the other members can never leave.
 func TestMemberReturnsDuringItsRemoval(t *testing.T) {
+	t.Parallel()
 	for range 10 { // the seed does not fix the order of the two commands
 		r := run(t, Config{Seed: 76355, Nodes: 3, Engines: 1, Partitions: 4, Replicas: 2, SnapshotEvery: 4 * time.Second, Relays: true}, []Step{
 			{"stop", 36, 142, 87 * time.Millisecond, 0x329a34eb3d914f},

@@ -29,6 +29,14 @@ func run(t *testing.T, cfg Config, steps []Step) (r Report) {
 	return r
 }
 
+// seeds returns how many of a scenario's n seeds to run. The race detector's stage, which sets -short, takes a fifth.
+func seeds(n uint64) uint64 {
+	if testing.Short() {
+		return max(1, n/5)
+	}
+	return n
+}
+
 // testLog returns the Config.Log that the flags select.
 func testLog() func(string) {
 	if !*flagLog {
@@ -103,6 +111,7 @@ func TestPauses(t *testing.T) {
 
 // schedules runs about n schedules, as the flags select, and returns their statistics and number.
 func schedules(t *testing.T, schedule family, n int) (total Counts, _ int) {
+	t.Parallel()
 	first := *flagFirst
 	if *flagSeed != 0 {
 		first, n = *flagSeed, 1

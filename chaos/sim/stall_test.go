@@ -59,6 +59,7 @@ func (w *world) within(limit time.Duration, problem func() string) {
 }
 
 func TestHungNodeLosesItsWorkAndReturns(t *testing.T) {
+	t.Parallel()
 	for part, hang := range hangs {
 		for seed, who := range []func(*world) string{firstIngestNode, leader} {
 			inWorld(t, Config{Seed: uint64(seed), Nodes: 4, Engines: 4, Partitions: 4, Replicas: 2, Slow: true}, false, func(w *world) {
@@ -83,6 +84,7 @@ func TestHungNodeLosesItsWorkAndReturns(t *testing.T) {
 
 // No failover helps here, as without a quorum or for a stream that its engine pushes.
 func TestHungNodeCausesNoFrozenResponse(t *testing.T) {
+	t.Parallel()
 	for part, hang := range hangs {
 		inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 3, Partitions: 4, Replicas: 2, Slow: true}, true, func(w *world) {
 			hang(w.named(firstIngestNode(w)))

@@ -14,6 +14,7 @@ import (
 // and delays no repair, even when another member dies. Other nodes report it as stuck, and it recovers
 // automatically when the fault ends.
 func TestStuck(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name string
 		do   func(*world, *Step)
@@ -25,7 +26,7 @@ func TestStuck(t *testing.T) {
 		{"disk of the leader", (*world).fullDisk, leader},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			for seed := range uint64(3) {
+			for seed := range seeds(3) {
 				synctest.Test(t, func(t *testing.T) { stuck(t, seed, c.do, c.from) })
 			}
 		})

@@ -10,6 +10,7 @@ import (
 // Each zone fails in turn, by a crash or a network partition, and returns after the grace period. The others
 // keep a leader and every partition.
 func TestZoneOutages(t *testing.T) {
+	t.Parallel()
 	for seed, zones := range []string{"aaabc", "aaabbc"} {
 		inWorld(t, Config{Seed: uint64(seed), Nodes: len(zones), Zones: zones, Engines: 2, Partitions: 4, Replicas: 2}, false, func(w *world) {
 			for i, zone := range []string{"a", "b", "c"} {

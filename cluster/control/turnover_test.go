@@ -155,7 +155,11 @@ func TestLastReplicaIsNotRemoved(t *testing.T) {
 // Nodes join, stop, die and return, each after the previous one's grace period, and no operator removes any.
 func TestRandomTurnover(t *testing.T) {
 	first, _ := strconv.ParseUint(os.Getenv("KVCLUSTER_SEED"), 10, 64)
-	for seed := first; seed < first+6; seed++ {
+	seeds := uint64(6)
+	if testing.Short() {
+		seeds = 2
+	}
+	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { inWorld(t, func(w *world) { turnOver(w, seed) }) })
 	}
 }

@@ -79,6 +79,7 @@ func first(errs []string) string {
 // Frames reach all owners. A new replica is resynced while frames keep flowing, and the layout change then
 // commits automatically.
 func TestDualWriteAndMove(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
 		time.Sleep(2 * time.Second)

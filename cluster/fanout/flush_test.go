@@ -68,6 +68,7 @@ func TestFlushLocalWhileAWriterCloses(t *testing.T) {
 
 // FlushLocal ends a resync of a local replica before another node writes that replica.
 func TestFlushLocalCancelsResync(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, mutant{}, func(c *Config) { c.Throttle = 2_000 })
 		w.open = newLateIndex

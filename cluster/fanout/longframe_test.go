@@ -12,6 +12,7 @@ import (
 // A frame that exceeds the link's payload limit arrives during a resync of its replica. The resync restarts
 // from a new dump, and the session stays usable.
 func TestFrameTooLongForTheLink(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, func(c *Config) { c.Throttle = 20_000 })
 		time.Sleep(2 * time.Second)

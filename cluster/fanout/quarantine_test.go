@@ -10,6 +10,7 @@ import (
 
 // An isolated member gets no frames of the replicas that another member has, and is resynced when it returns.
 func TestIsolatedMemberGetsNoFrames(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
 		w.must(state.Command{RaiseProtocol: new(state.Protocol10), Boots: []uint64{w.node("a").boot, w.node("b").boot, w.node("c").boot}})

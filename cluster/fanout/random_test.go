@@ -245,6 +245,7 @@ func (x *chaos) move(pick func() string) {
 // Under random faults and layout changes, a readable replica never scores more than was written or less than
 // was acknowledged. At the end, all replicas equal a reference index that received the same frames.
 func TestRandomWorlds(t *testing.T) {
+	t.Parallel()
 	first, n := int64(1), *seedsFlag
 	if testing.Short() {
 		n = min(n, 2)

@@ -16,6 +16,7 @@ import (
 // An owner restarts with content from its disk. It is replaced before its replicas are resynced, or before the
 // ingest node can reach it. In both cases it must free all of that content.
 func TestReplacedOwnerHadContentOnDisk(t *testing.T) {
+	t.Parallel()
 	t.Run("before it is filled", func(t *testing.T) { replacedOwner(t, false) })
 	t.Run("before it is reached", func(t *testing.T) { replacedOwner(t, true) })
 }

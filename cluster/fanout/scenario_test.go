@@ -57,6 +57,7 @@ func (n *node) injectFault(instance string, p indexer.PartitionID) {
 
 // A local or remote replica that a fault took out of sync is resynced.
 func TestOutOfSyncReplicaIsResynced(t *testing.T) {
+	t.Parallel()
 	for _, where := range []string{"a", "b"} {
 		t.Run(where, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -79,6 +80,7 @@ func TestOutOfSyncReplicaIsResynced(t *testing.T) {
 
 // A corrupt frame ends its session. All of the session's replicas are resynced in the next one.
 func TestDamagedFrame(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
 		time.Sleep(time.Second)
@@ -101,6 +103,7 @@ func TestDamagedFrame(t *testing.T) {
 
 // If a partition's only replica is lost, its content cannot be recovered and the slot starts a new incarnation.
 func TestOnlyReplicaLost(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, mutant{}, nil)
 		for _, name := range []string{"a", "b"} {
@@ -130,6 +133,7 @@ func TestOnlyReplicaLost(t *testing.T) {
 
 // Frames written before any receiver is reachable are buffered for the first one that connects.
 func TestPending(t *testing.T) {
+	t.Parallel()
 	for name, hold := range map[string]int64{"room": 0, "too many": 2 << 10} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -170,6 +174,7 @@ func TestPending(t *testing.T) {
 // A paused node affects only its own replicas. Frames keep flowing, and are acknowledged once its session
 // has lapsed.
 func TestSlowNode(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
 		time.Sleep(time.Second)
@@ -271,6 +276,7 @@ func TestReportAgainAfterAssignment(t *testing.T) {
 // An owner is dropped without a replacement only once another owner is in sync. An owner in the shard map may
 // have out-of-sync replicas that must be resynced from the departing one.
 func TestDropWaitsForOtherReplica(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := threeNodes(t, mutant{}, nil)
 		time.Sleep(time.Second)
@@ -326,6 +332,7 @@ func lateOwner(t *testing.T, linger time.Duration) *world {
 // A replaced owner receives frames and counts for acknowledgements while it may still be queried, so a layout
 // change never makes slots unreadable. Afterwards its replicas are freed.
 func TestLinger(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := lateOwner(t, 3500*time.Millisecond)
 		if r := w.mu.read; r.unreadable > 0 || r.complete < 1000 {

@@ -62,7 +62,11 @@ func mixedTraffic(random *rand.Rand) (requests []simRequest) {
 }
 
 func TestNeverWorseThanRoundRobin(t *testing.T) {
-	for seed := range 18 {
+	seeds := 18
+	if testing.Short() {
+		seeds = 6
+	}
+	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { compareWithRoundRobin(t, seed) })
 		})
