@@ -28,7 +28,7 @@ type Log struct {
 	trans     raft.Transport // the caller's transport, without the gatedTransport wrapper
 	fwd       Forwarder      // nil = commands are not forwarded
 	proofs    proofs         // batches ReadIndex calls; has its own mutex
-	acks      acks           // the evidence for proofs; has its own mutex
+	acks      *acks          // the evidence for proofs; has its own mutex
 	futures   pendingFutures // unresolved Raft futures; has its own mutex
 
 	// These fields synchronize themselves.
@@ -53,7 +53,7 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	disk := &diskWatch{LogStore: stores.Log, stable: stores.Stable, after: stalledHeartbeats * cfg.Heartbeat}
 	candidacy := &candidacy{LogStore: disk, hold: failureHold * cfg.Heartbeat}
 	entries := &tail{LogStore: candidacy}
-	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, barrierTerm: make(chan uint64, 1), entries: entries, stable: disk, disk: disk, candidacy: candidacy}
+	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, barrierTerm: make(chan uint64, 1), entries: entries, stable: disk, disk: disk, candidacy: candidacy, acks: new(acks)}
 	l.barrierTerm <- 0
 	l.fsm = newFSM(l.log)
 	l.fsm.subscribe(func(*state.View) { l.applied.Notify() })
@@ -68,7 +68,7 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	rc.Logger = HCLog(l.log)
 	gate := newReplicationGate()
 	gate.stalled = disk.stalled
-	r, err := raft.NewRaft(rc, l.fsm, entries, disk, stores.Snapshots, newGatedTransport(transport, gate, candidacy.abstains, &l.acks))
+	r, err := raft.NewRaft(rc, l.fsm, entries, disk, stores.Snapshots, newGatedTransport(transport, gate, candidacy.abstains, l.acks))
 	if err != nil {
 		return nil, fmt.Errorf("open raft log: %w", err)
 	}
