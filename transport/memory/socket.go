@@ -148,10 +148,15 @@ func (s *socket) handle(e event) {
 		}
 		s.recv.deliver(e.frames[:min(len(e.frames), transport.MaxFrames)])
 		for _, f := range e.frames {
-			for i := range f {
-				f[i] = poisonByte
-			}
+			poison(f)
 		}
+	}
+}
+
+// poison fills by copying, because the race detector checks a range much faster than its single bytes.
+func poison(frame []byte) {
+	for n := copy(frame, []byte{poisonByte}); n < len(frame); n *= 2 {
+		copy(frame[n:], frame[:n])
 	}
 }
 
