@@ -1,6 +1,7 @@
 package differential
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/chaos/model"
@@ -32,13 +33,26 @@ func (e *engine) anywhere(path []uint64) bool {
 	return false
 }
 
+// prefixes yields each block's index in a prompt, and whether the tier holds the block.
+func (e *engine) prefixes(prompt []uint64, tier int) iter.Seq2[int, bool] {
+	return func(yield func(int, bool) bool) {
+		whole := key(prompt)
+		for i := range prompt {
+			if !yield(i, e.has[tier][whole[:8*(i+1)]] > 0) {
+				return
+			}
+		}
+	}
+}
+
 // lead returns the number of leading blocks of a prompt that the tier holds.
 func (e *engine) lead(prompt []uint64, tier int) int {
-	n := 0
-	for n < len(prompt) && e.resident(prompt[:n+1], tier) {
-		n++
+	for i, held := range e.prefixes(prompt, tier) {
+		if !held {
+			return i
+		}
 	}
-	return n
+	return len(prompt)
 }
 
 // accept applies a batch to the cache and returns its valid part. It drops the events and blocks that the

@@ -235,8 +235,8 @@ func (s *Stream) removals(e *engine) []Event {
 func (s *Stream) evict(e *engine, tier int) (out [][]uint64) {
 	prompt := s.prompt()
 	var has [][]uint64
-	for i := range prompt {
-		if e.resident(prompt[:i+1], tier) {
+	for i, held := range e.prefixes(prompt, tier) {
+		if held {
 			has = append(has, prompt[:i+1])
 		}
 	}

@@ -50,12 +50,13 @@ func (p *paths) child(above path, block uint64) path {
 }
 
 // blocks returns the blocks of a path.
-func (p *paths) blocks(n path) (out []uint64) {
+func (p *paths) blocks(n path) []uint64 {
+	reversed := make([]uint64, 0, 64) // on the stack
 	for ; n != 0; n = p.edges[n].above {
-		out = append(out, p.edges[n].block)
+		reversed = append(reversed, p.edges[n].block)
 	}
-	slices.Reverse(out)
-	return out
+	slices.Reverse(reversed)
+	return append([]uint64(nil), reversed...)
 }
 
 // claim is one engine hash of a holder, in all the tiers that it is held in.

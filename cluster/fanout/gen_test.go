@@ -24,7 +24,7 @@ type history struct {
 
 // genReplica is the expected content of one partition.
 type genReplica struct {
-	runs map[indexer.Run]*genRun
+	runs []*genRun // by number
 	// held counts the live device-tier names of each path. changes records, for each path, the operations at
 	// which it became held or stopped being held.
 	held    map[string]int
@@ -37,6 +37,7 @@ type genRun struct {
 	above   []uint64
 	locals  []uint64
 	tiers   []indexer.TierMask
+	live    int // names in any tier
 	emptied int // index of the frame that removed the run's last name
 }
 
@@ -53,7 +54,7 @@ type genFrame struct {
 func newHistory(name copywire.SlotLife, epoch uint64, partitions int, seed uint64) *history {
 	h := &history{name: name, epoch: epoch, rng: rand.New(rand.NewPCG(seed, uint64(name.Slot)<<32|name.Life))}
 	for range partitions {
-		h.replicas = append(h.replicas, &genReplica{runs: map[indexer.Run]*genRun{}, held: map[string]int{}, changes: map[string][]change{}})
+		h.replicas = append(h.replicas, &genReplica{held: map[string]int{}, changes: map[string][]change{}})
 	}
 	return h
 }
@@ -140,7 +141,7 @@ func (h *history) clearAll(b *indexer.FrameBuilder, c *genReplica) {
 // clear removes all names in tier t. A later frame may reuse the number of a run without live names.
 func (h *history) clear(c *genReplica, t indexer.Tier) {
 	for _, r := range c.runs {
-		for pos := range r.tiers {
+		for pos := 0; pos < len(r.tiers) && r.live > 0; pos++ {
 			for each := range indexer.Tier(indexer.NumTiers) {
 				if t.Mask().Has(each) && r.tiers[pos].Has(each) {
 					c.set(r, pos, each, false, len(c.frames))
@@ -152,15 +153,24 @@ func (h *history) clear(c *genReplica, t indexer.Tier) {
 }
 
 func (c *genReplica) set(r *genRun, pos int, t indexer.Tier, on bool, frame int) {
+	if r.tiers[pos] != 0 {
+		r.live--
+	}
 	if on {
 		r.tiers[pos] |= t.Mask()
-	} else if r.tiers[pos] &^= t.Mask(); r.live() == 0 {
+	} else {
+		r.tiers[pos] &^= t.Mask()
+	}
+	if r.tiers[pos] != 0 {
+		r.live++
+	}
+	if r.live == 0 {
 		r.emptied = frame
 	}
 	if t != indexer.Device {
 		return
 	}
-	k := key(append(slices.Clone(r.above), r.locals[:pos+1]...))
+	k := key(r.above) + key(r.locals[:pos+1])
 	before := c.held[k] > 0
 	if on {
 		c.held[k]++
@@ -172,27 +182,17 @@ func (c *genReplica) set(r *genRun, pos int, t indexer.Tier, on bool, frame int)
 	}
 }
 
-func (r *genRun) live() (n int) {
-	for _, m := range r.tiers {
-		if m != 0 {
-			n++
-		}
-	}
-	return n
-}
-
 // pick returns a run with live names.
 func (h *history) pick(c *genReplica) (indexer.Run, *genRun) {
 	var live []indexer.Run
 	for k, r := range c.runs {
-		if r.live() > 0 {
-			live = append(live, k)
+		if r.live > 0 {
+			live = append(live, indexer.Run(k))
 		}
 	}
 	if len(live) == 0 {
 		return 0, nil
 	}
-	slices.Sort(live)
 	k := live[h.rng.IntN(len(live))]
 	return k, c.runs[k]
 }
@@ -224,9 +224,11 @@ func (h *history) store(b *indexer.FrameBuilder, c *genReplica) {
 		path = append(slices.Clone(r.above), r.locals[:pos+1]...)
 	}
 	if start == 0 {
-		for old := c.runs[run]; old != nil && (old.live() > 0 || old.emptied >= len(c.frames)); old = c.runs[run] {
-			run++
+		free := slices.IndexFunc(c.runs, func(old *genRun) bool { return old.live == 0 && old.emptied < len(c.frames) })
+		if free < 0 {
+			free, c.runs = len(c.runs), append(c.runs, nil)
 		}
+		run = indexer.Run(free)
 		r = &genRun{above: path}
 		c.runs[run] = r
 	}
@@ -295,22 +297,24 @@ func (h *history) bounds(p indexer.PartitionID, path []uint64, acked uint64) (lo
 	defer h.mu.Unlock()
 	c := h.replicas[p]
 	since := 0
-	for _, f := range c.frames {
+	for _, f := range slices.Backward(c.frames) {
 		if f.number <= acked {
 			since = f.ops
+			break
 		}
 	}
 	low, high = -1, -1
+	whole := key(path)
 	for i := range path {
-		always, mayHave := false, false
-		for _, ch := range c.changes[key(path[:i+1])] {
-			if ch.op <= since {
-				always, mayHave = ch.held, ch.held
-				continue
+		// The states that count are the one at since and all later ones. A path starts as not held.
+		always, mayHave, known := true, false, false
+		for _, ch := range slices.Backward(c.changes[whole[:8*(i+1)]]) {
+			always, mayHave = always && ch.held, mayHave || ch.held
+			if known = ch.op <= since; known {
+				break
 			}
-			always = always && ch.held
-			mayHave = mayHave || ch.held
 		}
+		always = always && known
 		if !always && low < 0 {
 			low = i
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -212,8 +213,8 @@ func (w *world) compare() (replicas int, errs []string) {
 					}
 					want, _ := dumpOf(w.truth, l, p)
 					replicas++
-					if d := cmp.Diff(want, got); d != "" {
-						errs = append(errs, fmt.Sprintf("%v, partition %d at %s differs (-want +got):\n%s", l, p, n.name, d))
+					if !reflect.DeepEqual(want, got) { // much faster than cmp
+						errs = append(errs, fmt.Sprintf("%v, partition %d at %s differs (-want +got):\n%s", l, p, n.name, cmp.Diff(want, got)))
 					}
 				}
 			}
