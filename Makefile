@@ -101,7 +101,7 @@ test-long: setup ## the rest of CI: whole clusters, searches, models, benchmarks
 		--wait test-race-cmd test-race-realtime test-mutants fuzz-short
 
 # These stages allocate much and measure no memory, so they collect garbage less often.
-verify test-searches test-invariants: export GOGC ?= 400
+verify test-searches test-invariants test-models: export GOGC ?= 400
 
 # The cluster tests mostly wait, and the models only compute.
 .PHONY: test-overlapped
@@ -141,8 +141,9 @@ test-captures: setup ## recompute the hashes of two captured vLLM events, vllm-k
 test-models: setup ## random streams against the reference model, and the exhaustive protocol models
 	$(GO) test -timeout 30m -skip $(MUTANTS) $(MODEL_PKGS)
 
+# The tag changes only the tree, so other stages cover the reference index.
 test-invariants: setup ## the index with its internal checks compiled in
-	$(GO) test -short -timeout 30m -tags invariants -skip $(MUTANTS) ./indexer/... ./chaos/differential
+	$(GO) test -short -timeout 30m -tags invariants -skip '$(MUTANTS)|^Test(TranslatorAnd|Soak|OpList)Reference$$' ./indexer/tree ./chaos/differential
 
 test-mutants: setup ## check that the tests detect deliberately broken code
 	$(GO) test -timeout 30m -run '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/suite/e2e $$($(call tests_with,^func Test.*$(MUTANTS)))
