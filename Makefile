@@ -16,8 +16,8 @@ SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|Chil
 SEQUENTIAL_CMD_TESTS := ^Test(HelpOfEveryCommandHasExamplesThatParse|EverySettingIsReadOrNamed)$$
 # Each pattern and package list below is run by one stage and skipped by the others, so that every test runs once.
 MODEL_PKGS := ./chaos/differential ./chaos/protocol
-OTHER_STAGES := /(chaos/(differential|protocol)|suite/e2e|cmd/internal/bench(/.*)?)$$
-SEARCHES  := Test(Random|Explore|Schedules|Stuck|[A-Za-z]*Exhaustive|(Failover|Hub|Machines)Random)
+OTHER_STAGES := /(chaos/(differential|protocol|sim)|suite/e2e|cmd/internal/bench(/.*)?)$$
+SEARCHES  := Test(Random|Explore|Schedules|Stuck|[A-Za-z]*Exhaustive|(Failover|Hub|Machines)Random|AgainstModel|FullLane|ContractOneLane|[A-Za-z]*AtTheExtremes)
 MUTANTS   := Mutant
 PROMISE_MUTANTS := ^TestPromise/^mutant
 # End-to-end tests whose nodes run inside the test process.
@@ -101,7 +101,7 @@ test-long: setup ## the rest of CI: whole clusters, searches, models, benchmarks
 		--wait test-race-cmd test-race-realtime test-mutants fuzz-short
 
 # These stages allocate much and measure no memory, so they collect garbage less often.
-verify test-searches test-invariants test-models: export GOGC ?= 400
+verify test-searches test-invariants test-models test-sim: export GOGC ?= 400
 
 # The cluster tests mostly wait, and the models only compute.
 .PHONY: test-overlapped
@@ -151,7 +151,8 @@ test-mutants: setup ## check that the tests detect deliberately broken code
 test-cluster: setup ## the promise, parity and bad-input tests on three nodes
 	KVCLUSTER_TEST_NODES=3 $(GO) test $(E2E) -run '^Test(Promise|Parity|$(BAD_INPUT))'
 
-test-sim: setup ## 560 clusters in virtual time under random faults
+test-sim: setup ## clusters in virtual time: the scripted scenarios, and 560 under random faults
+	$(GO) test -timeout 30m -skip $(MUTANTS) ./chaos/sim
 	@deploy/sim.sh 560
 
 .PHONY: test-race-simulated test-race-realtime
