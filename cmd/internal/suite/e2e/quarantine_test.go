@@ -65,12 +65,15 @@ func TestClusterQuarantinesASlowNode(t *testing.T) {
 		e.store(prompt, 4, 8, indexer.Device)
 		e.send()
 	}
+	// The quarantine may be complete already, and an unmarked score may lack a batch that is younger than this.
+	stalenessBound := time.After(550 * time.Millisecond)
 	await(t, time.Minute, func() string {
 		if m := members()[2]; m.Phase != "quarantined" || m.Sources+m.Partitions > 0 {
 			return fmt.Sprintf("the slow node: %+v", m)
 		}
 		return lacksProblem(t, urls[0], "node_quarantined", "n3 is quarantined: its CPU")
 	})
+	<-stalenessBound
 	for _, e := range engines {
 		awaitCurrent(t, urls[0], e, prompt, 8)
 	}
