@@ -49,6 +49,9 @@ type Command struct {
 	// This needs Protocol10.
 	Quarantine *SetQuarantine `msgpack:",omitempty"`
 
+	// AtShutdown accompanies a Leave that applies only to the current process. It is ignored before Protocol11.
+	AtShutdown bool `msgpack:",omitempty"`
+
 	// RaiseProtocol raises the cluster's protocol version. Boots lists every member's process.
 	RaiseProtocol *int `msgpack:",omitempty"`
 	// Protocol is the highest version that the node of a Found or Introduce supports; 0 = unknown.
@@ -280,7 +283,7 @@ func (s *State) apply(c Command, r *Result) error {
 	case c.RaiseProtocol != nil:
 		return s.raiseProtocol(*c.RaiseProtocol, c.Boots)
 	case c.Leave != nil:
-		return s.leave(*c.Leave, c.Boots)
+		return s.leave(*c.Leave, c.Boots, c.AtShutdown && s.supports(Protocol11))
 	case c.Remove != nil:
 		return s.remove(*c.Remove, c.Boots)
 	case c.Register != nil:

@@ -20,8 +20,10 @@ const (
 	Protocol9 = 9
 	// Protocol10 adds the quarantine of slow members.
 	Protocol10 = 10
+	// Protocol11 adds Member.Machine, Member.Reduced and Member.LeavesAtShutdown.
+	Protocol11 = 11
 	// LatestProtocol is the highest version that this build can apply.
-	LatestProtocol = Protocol10
+	LatestProtocol = Protocol11
 )
 
 // Supports reports whether every member, present or future, supports a protocol version.

@@ -33,11 +33,12 @@ func (q Quarantine) Next() Quarantine {
 	return Quarantine{q.Cause, q.Step + 1}
 }
 
-// SetQuarantine replaces Member.Quarantine. It applies only to the process with boot ID Boot.
+// SetQuarantine replaces Member.Quarantine and Member.Reduced. It applies only to the process with boot ID Boot.
 type SetQuarantine struct {
-	Member string
-	Boot   uint64
-	To     Quarantine
+	Member  string
+	Boot    uint64
+	To      Quarantine
+	Reduced uint8 `msgpack:",omitempty"` // ignored before Protocol11
 }
 
 func (s *State) setQuarantine(c SetQuarantine) error {
@@ -45,7 +46,11 @@ func (s *State) setQuarantine(c SetQuarantine) error {
 	if err != nil {
 		return err
 	}
-	if m.Quarantine = c.To; c.To.Isolated() {
+	if s.supports(Protocol11) {
+		m.Reduced = c.Reduced
+	}
+	m.Quarantine = c.To
+	if c.To.Isolated() {
 		s.cancelOffersTo(m.Name)
 		s.abortImpossibleJobs(m.Name)
 	}

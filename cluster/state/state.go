@@ -86,6 +86,18 @@ type Member struct {
 	Draining bool `msgpack:",omitempty"`
 	// Quarantine limits this process. A restart ends it.
 	Quarantine Quarantine `msgpack:",omitempty"`
+	// Reduced is how many quarters of its share of the streams this process has lost outside a quarantine.
+	Reduced uint8 `msgpack:",omitempty"`
+	// LeavesAtShutdown is set if this process itself asked for the phase Leaving. A restart ends that leave.
+	LeavesAtShutdown bool `msgpack:",omitempty"`
+	// Machine is equal for members that run on one machine; "" = unknown.
+	Machine string `msgpack:",omitempty"`
+}
+
+// Announced returns the member without what the log has decided about it.
+func (m Member) Announced() Member {
+	m.Phase, m.Stuck, m.Draining, m.Quarantine, m.Reduced, m.LeavesAtShutdown = "", "", false, Quarantine{}, 0, false
+	return m
 }
 
 // Removal identifies a process of a removed member, which may not rejoin. A new process on the same data
@@ -173,6 +185,9 @@ func (s *State) introduce(m Member) error {
 		return fmt.Errorf("%w: the process of member %s was removed from the cluster; start it again to join with an empty index", ErrRefused, m.Name)
 	}
 	m.Phase = Active
+	if !s.supports(Protocol11) { // older members ignore it
+		m.Machine = ""
+	}
 	if old == nil || old.Boot != m.Boot {
 		// A new process does not know which incarnations have ended, and a lagging peer may still send it
 		// their data. It must therefore purge those slots too.
@@ -187,7 +202,9 @@ func (s *State) introduce(m Member) error {
 	rebooted := old.Boot != m.Boot
 	m.Draining, m.Quarantine = old.Draining && !rebooted, Quarantine{}
 	if !rebooted {
-		m.Quarantine = old.Quarantine
+		m.Quarantine, m.Reduced, m.LeavesAtShutdown = old.Quarantine, old.Reduced, old.LeavesAtShutdown
+	} else if old.LeavesAtShutdown {
+		m.Phase = Active
 	}
 	*old = m
 	if rebooted {
@@ -226,7 +243,7 @@ func (s *State) targetMember(name string, boots []uint64) (*Member, error) {
 }
 
 // leave marks a member as Leaving. The leader then moves its partitions and sources to other nodes.
-func (s *State) leave(name string, boots []uint64) error {
+func (s *State) leave(name string, boots []uint64, atShutdown bool) error {
 	m, err := s.targetMember(name, boots)
 	if err != nil {
 		return err
@@ -234,6 +251,7 @@ func (s *State) leave(name string, boots []uint64) error {
 	if s.lastActive(name) {
 		return fmt.Errorf("%w: %s is the last member that stays; add a node that can take over its partitions first", ErrRefused, name)
 	}
+	m.LeavesAtShutdown = atShutdown && (m.Phase == Active || m.LeavesAtShutdown) // an operator's request prevails
 	m.Phase = Leaving
 	s.cancelOffersTo(name)
 	s.abortImpossibleJobs(name) // a leaving member receives no new replicas
