@@ -207,6 +207,22 @@ func (s *Stats) CountsDistinct(n uint64) bool {
 	return n <= s.Distinct && s.Distinct <= n*uint64(max(1, len(s.Lanes)))
 }
 
+// LiveBytes returns the sum of Bytes without retired memory, which is freed without dropping blocks.
+func (s *Stats) LiveBytes() uint64 {
+	live := uint64(0)
+	for _, n := range s.Bytes {
+		live += n
+	}
+	return live - min(live, s.Limbo)
+}
+
+// UsedBytes returns the memory that counts against the index's limit. It counts fragmentation only up to an eighth
+// of the live bytes. Dropping scattered blocks frees few whole pages, so dropping until the reserved size fits would
+// empty the index.
+func (s *Stats) UsedBytes() uint64 {
+	return min(s.Reserved-min(s.Reserved, s.Limbo), s.LiveBytes()*9/8)
+}
+
 // ShedShare returns WantShed as a fraction of the held blocks, from 0 to 1.
 func (s *Stats) ShedShare() float64 {
 	held := uint64(0)

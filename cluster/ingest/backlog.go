@@ -18,14 +18,14 @@ const batchOverhead = 64 // estimated bytes per batch besides its payload
 
 func (r bufferedBatch) size() int64 { return int64(len(r.Payload)) + batchOverhead }
 
-// budget is the memory limit, in bytes, that all backlogs of a loop share.
-type budget struct{ used, max int64 }
+// bufferLimit is the memory limit, in bytes, that all backlogs of a loop share.
+type bufferLimit struct{ used, max int64 }
 
 // backlog is a bounded FIFO queue of batches. If a new batch does not fit, the backlog drops all queued
 // batches and restarts with the new one. It therefore always holds the most recent batches, and every dropped
 // batch is older than those.
 type backlog struct {
-	shared   *budget         // the loop's limit, which applies in addition to the two below
+	shared   *bufferLimit    // the loop's limit, which applies in addition to the two below
 	maxItems int             // Config.BufferBatches
 	maxBytes int64           // Config.BufferBytes
 	items    []bufferedBatch // oldest first

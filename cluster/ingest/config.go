@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dynamokind"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -88,8 +89,13 @@ type Config struct {
 
 	// OrphanBytes limits the memory of one source's orphans, which are blocks with an unknown parent.
 	// AllOrphanBytes limits the sum over all sources. At a limit, the translator that adds orphans drops
-	// its own oldest ones. Defaults 64 MiB and 512 MiB.
+	// its own oldest ones. Defaults 64 MiB and 512 MiB, or less within a memory budget.
 	OrphanBytes, AllOrphanBytes int64
+
+	// Process measures the memory budget that Manager.KeepBudget enforces; nil = none. IndexLimit is the index's
+	// own limit in bytes, if it has one.
+	Process    budget.Process
+	IndexLimit uint64
 
 	// DynamoCaller recovers events from Dynamo's workers. It is normally a *dynamo.Caller; nil = none.
 	DynamoCaller dynamokind.Caller

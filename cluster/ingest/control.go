@@ -11,7 +11,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
-	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -168,35 +167,6 @@ func (m *Manager) Explain(ctx context.Context, instance string, rank uint32, has
 		return nil, fmt.Errorf("explain instance %s dp_rank %d: %w", instance, rank, err)
 	}
 	return out, nil
-}
-
-// Shed makes every translator drop a fraction (share, at most 1) of its blocks in the partitions for which
-// in returns true (rule N8). A nil in selects all partitions. Shed is asynchronous: the loops may call in
-// after Shed has returned.
-func (m *Manager) Shed(share float64, in func(indexer.PartitionID) bool) {
-	if !(share > 0) {
-		return
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, e := range m.mu.entries {
-		if st := e.status.Load(); st != nil {
-			for _, r := range st.Ranks {
-				if r.Translator.Mapped > 0 {
-					e.loop.tl.Post(func() { e.source.shed(r.Rank, min(1, share), in) })
-				}
-			}
-		}
-	}
-}
-
-func (s *source) shed(rank uint32, share float64, in func(indexer.PartitionID) bool) {
-	if sl := s.slot(rank); sl != nil && sl.Tr != nil && !sl.Inheriting() && !s.hand.phase.Buffers() {
-		sl.BeginSynthetic()
-		sl.N.Shed += uint64(sl.Tr.Shed(share, in).Shed)
-		sl.Flush()
-		s.markDirty()
-	}
 }
 
 // Flush waits until the index has applied all frames that the loops wrote before the call.

@@ -320,7 +320,7 @@ func TestConfig(t *testing.T) {
 }
 
 func TestBacklog(t *testing.T) {
-	shared := &budget{max: 10 * (100 + batchOverhead)}
+	shared := &bufferLimit{max: 10 * (100 + batchOverhead)}
 	b := backlog{shared: shared, maxItems: 6, maxBytes: 1 << 20}
 	other := backlog{shared: shared, maxItems: 100, maxBytes: 1 << 20}
 	push := func(b *backlog, seq uint64, n int) int {

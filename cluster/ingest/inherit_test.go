@@ -182,10 +182,9 @@ func TestInherit(t *testing.T) {
 	})
 }
 
-// Shedding writes frames between two engine batches, and each such frame needs its own applied position. After
-// more than indexer.MaxSince of them the positions run out, and no successor can continue the incarnation.
+// However often an idle worker must drop blocks, a successor continues it, and can drop further ones.
 func TestInheritShed(t *testing.T) {
-	for _, times := range []int{indexer.MaxSince, indexer.MaxSince + 1} {
+	for _, times := range []int{1, indexer.MaxSince, 2 * indexer.MaxSince} {
 		runWithOwners(t, nil, func(w *world, x *fakeOwners) {
 			e := w.engine("e1", true)
 			w.register("w1", e)
@@ -193,22 +192,21 @@ func TestInheritShed(t *testing.T) {
 				e.publish(batch(store("", string(rune('a'+c))+"ABCDEFGHIJKLMNOP"[:14])))
 			}
 			w.settle()
-			shed := uint64(0)
-			for range times {
+			drop := func(round int) {
+				before := w.source("w1").Ranks[0].Translator.Mapped
 				w.m.Shed(0.1, nil)
 				w.settle()
-				now := w.source("w1").Ranks[0].Counters.Shed
-				if now == shed {
-					t.Fatal("nothing is dropped")
-				}
-				shed = now
+				equal(t, "blocks were dropped", w.source("w1").Ranks[0].Translator.Mapped < before, round < indexer.MaxSince)
+			}
+			for round := range times {
+				drop(round)
 			}
 			w.wait(2 * time.Second)
 			x.move(func() {})
-			goesOn := strings.Contains(w.failoverNote(0), "blocks kept")
-			if want := times <= indexer.MaxSince; goesOn != want {
+			if !strings.Contains(w.failoverNote(0), "blocks kept") {
 				t.Errorf("after %d times: %q", times, w.failoverNote(0))
 			}
+			drop(times)
 		})
 	}
 }

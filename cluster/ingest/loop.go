@@ -45,7 +45,7 @@ type loop struct {
 	attempts uint64             // ID of the latest proposal attempt
 	bound    map[string]*bound  // listening sockets, by endpoint
 	purges   []*purge           // retired slots whose Purged command has not succeeded yet
-	buffers  budget             // memory limit of all backlogs
+	buffers  bufferLimit        // memory limit of all backlogs
 	replays  replayQueue        // admission of replays
 	intake   *intake.Loop       // admission of late streams
 	lag      diagnose.LagMeter  // lag histogram

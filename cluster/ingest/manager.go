@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -38,8 +39,9 @@ type Manager struct {
 	losses  losses.Table      // has its own lock
 	healer  *heal.Healer      // has its own lock
 
-	unconnected   atomic.Uint64 // see UnconnectedVersion
-	behindChanged chan struct{} // see BehindChanged
+	usage         atomic.Pointer[budget.Usage] // see Usage
+	unconnected   atomic.Uint64                // see UnconnectedVersion
+	behindChanged chan struct{}                // see BehindChanged
 
 	// mu guards the fields inside it.
 	mu struct {
@@ -93,6 +95,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	}
 	deps.applyDefaults()
 	m := &Manager{cfg: cfg, deps: deps, healer: heal.NewHealer(), memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
+	m.usage.Store(&budget.Usage{})
 	m.behindChanged = make(chan struct{}, 1)
 	m.mu.entries, m.mu.standby = map[uint64]*entry{}, map[uint64]*entry{}
 	m.mu.byInstance = map[string][]*entry{}
@@ -108,7 +111,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 			m: m, cfg: &m.cfg, index: i, tl: tl, dec: deps.NewDecoder(),
 			log: deps.Logger.With("loop", i), rnd: rand.New(rand.NewPCG(uint64(i), rand.Uint64())),
 			sources: map[uint64]*source{}, watched: map[*source]bool{}, bound: map[string]*bound{},
-			buffers: budget{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), replays: replayQueue{size: initialResponseSize},
+			buffers: bufferLimit{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), replays: replayQueue{size: initialResponseSize},
 		}
 		l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
 		if deps.Cursor != nil {

@@ -53,7 +53,7 @@ type Config struct {
 	// SnapshotEvery is the interval between index snapshots in Deps.Snapshots. If it is 0, snapshots are
 	// written only at shutdown and on request.
 	SnapshotEvery time.Duration
-	// Bounded is set if the index has a memory limit. The node then asks ingest nodes to drop blocks (rule N8).
+	// Bounded is set if the index has a memory limit, or Ingest has a budget. The node then asks ingest nodes to drop blocks (rule N8).
 	Bounded bool
 	Logger  *slog.Logger // nil = discard
 

@@ -179,6 +179,9 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 		return err
 	}
 	m.ingest.Store(m.node.Ingest())
+	m.hub.Handle(methodShed, m.serveShed)
+	m.hub.Handle(methodCacheSizes, m.serveCacheSizes)
+	m.hub.Handle(methodLimitCaches, m.serveLimitCaches)
 	g.run("search", m.search.Run)
 	g.onStop("searchers", func() error { m.search.Close(); return nil })
 	g.run("node", m.node.Run)
@@ -277,7 +280,6 @@ func (m *Member) makeNode() (err error) {
 		return err
 	}
 	m.control.Subscribe(m.search.NoteView)
-	m.hub.Handle(methodShed, m.serveShed)
 	m.hub.Handle(methodConnectivity, m.serveConnectivity)
 	m.hub.Handle(methodBehind, m.serveBehind)
 	m.hub.Handle(methodSizes, m.serveSizes)

@@ -54,11 +54,13 @@ type serveCmd struct {
 	HashSeed      string        `help:"PYTHONHASHSEED of the vLLM engines, for recomputing missed blocks. vLLM's default seed is always tried too." name:"engine-hash-seed" default:"0" group:"ingest"`
 	SilentAfter   time.Duration `help:"Warn about a worker that sends no events for this long." default:"60s" group:"ingest"`
 
-	Index       string `help:"Index implementation: tree, or reference (the slow test oracle)." enum:"tree,reference" default:"tree" group:"index"`
-	Lanes       int    `help:"Index writer threads (lanes); 0 = automatic." default:"0" group:"index"`
-	CPUs        string `help:"Pin the lanes to these cores, as in taskset: 2-5,8. auto chooses among the cores that the process may use." name:"cpus" default:"" group:"index"`
-	NUMANode    int    `help:"Pin the lanes to this NUMA node; -1 = do not pin. Use only with dedicated cores." name:"numa-node" default:"-1" group:"index"`
-	MemoryLimit string `help:"Index memory limit (512M, 1.5G). Above it the oldest blocks are dropped, which lowers scores. Default: unlimited." default:"" group:"index"`
+	Index    string `help:"Index implementation: tree, or reference (the slow test oracle)." enum:"tree,reference" default:"tree" group:"index"`
+	Lanes    int    `help:"Index writer threads (lanes); 0 = automatic." default:"0" group:"index"`
+	CPUs     string `help:"Pin the lanes to these cores, as in taskset: 2-5,8. auto chooses among the cores that the process may use." name:"cpus" default:"" group:"index"`
+	NUMANode int    `help:"Pin the lanes to this NUMA node; -1 = do not pin. Use only with dedicated cores." name:"numa-node" default:"-1" group:"index"`
+
+	MemoryBudget string `help:"Memory for the whole process (2G). Near it the least recently used blocks are dropped, which lowers scores. Default: the container's or the machine's memory." default:"" group:"index"`
+	MemoryLimit  string `help:"A further limit for the index alone (512M, 1.5G). Default: none." default:"" group:"index"`
 
 	clusterFlags
 	accessFlags
@@ -78,7 +80,7 @@ Every flag except --port is also an environment variable (KVCLUSTER_LISTEN) and 
 
 Examples:
   kvcluster serve
-  kvcluster serve --listen 0.0.0.0:8090 --data /var/lib/kvcluster --memory-limit 24G
+  kvcluster serve --listen 0.0.0.0:8090 --data /var/lib/kvcluster --memory-budget 24G
   kvcluster serve --listen 0.0.0.0:8090 --data /var/lib/kvcluster --host 10.0.0.1 --seeds 10.0.0.1,10.0.0.2,10.0.0.3
   kvcluster serve --workers 1=tcp://10.0.0.1:5557,2=tcp://10.0.0.2:5557 --model-name llama-3 --block-size 16`
 }
@@ -161,6 +163,11 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 		cfg.Ingest.OnLoss = ingest.KeepOnLoss
 	}
 	cfg.ZMQ.IOThreads = c.IOThreads
+	budget, err := parseSize(c.MemoryBudget)
+	if err != nil {
+		return cfg, fmt.Errorf("--memory-budget: %w", err)
+	}
+	cfg.MemoryBudget = budget
 	limit, err := parseSize(c.MemoryLimit)
 	if err != nil {
 		return cfg, fmt.Errorf("--memory-limit: %w", err)

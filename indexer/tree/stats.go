@@ -35,20 +35,13 @@ func (x *Index) Stats() indexer.Stats {
 	return total
 }
 
-// wantShed converts the bytes above the limit to a number of blocks, at the current average size of a block. It
-// excludes retired memory, which is freed without shedding.
+// wantShed converts the bytes above the limit to a number of blocks, at the current average size of a block.
 func wantShed(limit uint64, s *indexer.Stats) uint64 {
 	held := uint64(0)
 	for _, n := range s.Held {
 		held += n
 	}
-	live := uint64(0)
-	for _, n := range s.Bytes {
-		live += n
-	}
-	// Count fragmentation only up to an eighth of the live bytes. Dropping scattered blocks frees few whole
-	// pages, so shedding until the reserved size fits would empty the index.
-	used := min(s.Reserved-min(s.Reserved, s.Limbo), (live-min(live, s.Limbo))*9/8)
+	used := s.UsedBytes()
 	if limit > 0 && used > limit && held > 0 {
 		return max(1, uint64(float64(held)*float64(used-limit)/float64(used)))
 	}

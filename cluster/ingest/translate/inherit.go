@@ -61,6 +61,9 @@ func (h *heir) cursor(p indexer.PartitionID) uint64 {
 // Inheriting implements Heir.
 func (t *Translator) Inheriting() bool { return t.heir != nil }
 
+// InheritedPosition returns the highest applied position of the inherited replicas. It requires Inheriting.
+func (t *Translator) InheritedPosition() uint64 { return t.heir.last }
+
 // Sound implements Heir.
 func (t *Translator) Sound() bool { return len(t.taint) == 0 && !t.refused }
 
@@ -159,6 +162,7 @@ func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 		tag: mark.Tag, known: mark.Set,
 	}
 	b.rec = t.runs.at(b.run)
+	b.rec.hasParent, b.rec.parent = !of[0].Parent.Root, of[0].Parent.Engine
 	t.parts.list[part].runs++
 	t.runs.live++
 	end := 0 // end of the previous stretch

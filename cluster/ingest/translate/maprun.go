@@ -16,12 +16,14 @@ func (t *Translator) openRun(at place, c blockhash.Content, first int, seed uint
 	word := t.blocks.unit(at.id >> 2)[0]
 	prev, pos := uint32(word&runMask), unitPos(word)+int(at.id&3)
 	rec := t.runs.at(prev)
-	rec.touch()
 	if n := rec.length(); pos == n-1 && n+need <= indexer.MaxRunLength {
 		return prev, n, parent
 	}
 	parent = indexer.Parent{Kind: indexer.ParentName, Run: rec.name(), Pos: uint32(pos)}
-	return t.runs.open(&t.parts, uint32(rec.part), t.namespaces.hold(at.ns)), 0, parent
+	run = t.runs.open(&t.parts, uint32(rec.part), t.namespaces.hold(at.ns))
+	child := t.runs.at(run)
+	child.hasParent, child.parent = true, t.blocks.key(at.id)
+	return run, 0, parent
 }
 
 // mapRun maps hashes to the positions of a run from start on, and returns the last block. The caller must have
@@ -73,6 +75,7 @@ func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tie
 		}
 	}
 	rec.extent += uint32(len(engines)) + uint32(start) - rec.extent&lengthMask
+	t.runs.touch(rec)
 	t.stats.Held[tier] += uint64(len(engines))
 	return blocks[len(blocks)-1].id, true
 }

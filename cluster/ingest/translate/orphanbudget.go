@@ -7,13 +7,20 @@ import "sync/atomic"
 // one is exceeded, the translator that adds orphans evicts its own oldest ones. The limit can therefore be
 // exceeded while one event is being added. A Room is safe for concurrent use.
 type Room struct {
-	max   int64        // limit in bytes; immutable
+	max   atomic.Int64 // limit in bytes
 	outer *Room        // enclosing budget, or nil; immutable
 	used  atomic.Int64 // bytes charged, including those of nested budgets
 }
 
 // NewRoom returns a budget of max bytes. If outer is not nil, usage also counts against outer.
-func NewRoom(max int64, outer *Room) *Room { return &Room{max: max, outer: outer} }
+func NewRoom(max int64, outer *Room) *Room {
+	r := &Room{outer: outer}
+	r.SetMax(max)
+	return r
+}
+
+// SetMax changes the limit. Translator.Economize evicts the orphans above it.
+func (r *Room) SetMax(max int64) { r.max.Store(max) }
 
 // Used returns the bytes in use.
 func (r *Room) Used() int64 { return r.used.Load() }
@@ -26,7 +33,7 @@ func (r *Room) add(n int64) {
 
 func (r *Room) full() bool {
 	for ; r != nil; r = r.outer {
-		if r.used.Load() > r.max {
+		if r.used.Load() > r.max.Load() {
 			return true
 		}
 	}

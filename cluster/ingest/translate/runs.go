@@ -2,28 +2,28 @@ package translate
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// runRecord describes one run of the slot in 16 bytes, without pointers. A free record keeps its run number
+// runRecord describes one run of the slot in 32 bytes, without pointers. A free record keeps its run number
 // and is reused only within its partition. That keeps the numbers of each partition dense without a second
 // free list.
 type runRecord struct {
-	wire   uint32 // the run's number in frames (indexer.Run)
-	part   uint16 // index in partTable
-	mark   uint16 // last shed pass that spared the run (15) | touched since (1)
-	ns     uint32 // index in namespaceTable; in a free record, the next free record
-	extent uint32 // length (17) | units in use (15); 0 = not live
+	wire      uint32 // the run's number in frames (indexer.Run)
+	part      uint16 // index in partTable
+	hasParent bool   // the run does not begin at the root
+	ns        uint32 // index in namespaceTable; in a free record, the next free record
+	extent    uint32 // length (17) | units in use (15); 0 = not live
+	parent    uint64 // engine hash of the block before the run
+	used      uint64 // runTable.uses when the run was last stored, extended or announced again; 0 = inherited
 }
 
 const (
-	runChunk    = 64
-	touchedMark = 1 << 15
-	lengthBits  = 17
-	lengthMask  = 1<<lengthBits - 1
-	oneUnit     = 1 << lengthBits
+	runChunk   = 32
+	lengthBits = 17
+	lengthMask = 1<<lengthBits - 1
+	oneUnit    = 1 << lengthBits
 )
 
 func (r *runRecord) length() int { return int(r.extent & lengthMask) }
 func (r *runRecord) units() int  { return int(r.extent >> lengthBits) }
-func (r *runRecord) touch()      { r.mark |= touchedMark }
 
 func (r *runRecord) name() indexer.Run { return indexer.Run(r.wire) }
 
@@ -34,6 +34,7 @@ type runTable struct {
 	live    int                    // number of live runs
 	retired []retiredRun           // emptied runs that are not yet reusable, oldest first
 	batch   int                    // retired[batch:] were emptied in the open batch
+	uses    uint64                 // number of calls of touch
 	mem     *Memory                // allocates the chunks
 }
 
@@ -47,11 +48,17 @@ func (r *runTable) init(mem *Memory) { *r = runTable{made: 1, mem: mem} }
 
 func (r *runTable) at(run uint32) *runRecord { return &r.chunks[run/runChunk][run%runChunk] }
 
+// touch makes a run the most recently used one.
+func (r *runTable) touch(rec *runRecord) {
+	r.uses++
+	rec.used = r.uses
+}
+
 // runOf returns the run of a block.
 func (t *Translator) runOf(id uint32) *runRecord { return t.runs.at(t.blocks.run(id)) }
 
 func (r *runTable) bytes() uint64 {
-	return uint64(len(r.chunks))*(runChunk*16+8) + uint64(cap(r.retired))*16
+	return uint64(len(r.chunks))*(runChunk*32+8) + uint64(cap(r.retired))*16
 }
 
 // open returns the index of a new, empty run in a partition. It reuses a free record if there is one.
@@ -62,10 +69,10 @@ func (r *runTable) open(parts *partTable, part, ns uint32) uint32 {
 	if run := p.free; run != 0 {
 		rec := r.at(run)
 		p.free = rec.ns
-		*rec = runRecord{wire: rec.wire, part: uint16(part), ns: ns, mark: touchedMark}
+		*rec = runRecord{wire: rec.wire, part: uint16(part), ns: ns}
 		return run
 	}
-	run := r.make(runRecord{wire: p.wires, part: uint16(part), ns: ns, mark: touchedMark})
+	run := r.make(runRecord{wire: p.wires, part: uint16(part), ns: ns})
 	p.wires++
 	return run
 }

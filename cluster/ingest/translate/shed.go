@@ -1,8 +1,10 @@
 package translate
 
 import (
+	"cmp"
 	"math"
 	"math/bits"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -11,12 +13,8 @@ import (
 func (t *Translator) Shed(share float64, in func(indexer.PartitionID) bool) Outcome {
 	t.mustBeOpen()
 	var out Outcome
-	have := t.blocks.len()
-	var wanted []bool // by index in partTable
-	if in != nil {
-		for i := range t.parts.list {
-			wanted = append(wanted, in(t.parts.list[i].id))
-		}
+	have, wanted := t.blocks.len(), t.selectParts(in)
+	if wanted != nil {
 		t.blocks.eachUnit(func(u uint32) {
 			if !wanted[t.runOf(u<<2).part] {
 				have -= bits.OnesCount32(t.blocks.liveBits(u))
@@ -24,62 +22,161 @@ func (t *Translator) Shed(share float64, in func(indexer.PartitionID) bool) Outc
 		})
 	}
 	if n := int(math.Ceil(share * float64(have))); n > 0 {
-		t.shed(min(n, have), wanted, &out)
+		t.shed(n, wanted, &out)
 	}
-	t.sweepLoose()
 	t.count(&out)
 	return out
 }
 
-// shedWindows is the number of windows into which a pass of shed divides the units.
-const shedWindows = 16
+// enforceMaxBlocks sheds the blocks above Config.MaxBlocks, and a few more, so that not every store scans the map.
+func (t *Translator) enforceMaxBlocks(out *Outcome) {
+	if over := t.blocks.len() - t.cfg.MaxBlocks; over > 0 {
+		t.shed(over+t.cfg.MaxBlocks>>10, nil, out)
+	}
+}
 
-// shed drops at least n blocks from all their tiers. It drops only from the wanted partitions (nil = all),
-// which must hold at least n blocks.
-//
-// It uses the clock algorithm on the units. The hand visits the windows in ascending order, and the units of
-// each window in descending order. New units usually follow old ones, so the oldest prompts are dropped first.
-// A run's units are usually in ascending order, so a run loses blocks from its end and a prefix remains. A run
-// is spared for one pass if it was created, extended, announced again or used as a parent since the hand last
-// visited it.
+// Size estimates the mapped blocks in the partitions for which in returns true (nil = all).
+func (t *Translator) Size(in func(indexer.PartitionID) bool) uint64 {
+	wanted := t.selectParts(in)
+	if wanted == nil {
+		return uint64(t.blocks.len())
+	}
+	var units, all uint64
+	t.runs.each(func(_ uint32, rec *runRecord) {
+		all += uint64(rec.units())
+		if wanted[rec.part] {
+			units += uint64(rec.units())
+		}
+	})
+	return uint64(t.blocks.len()) * units / max(all, 1)
+}
+
+// Economize frees memory without dropping a mapped block: the table's space for growth, and the orphans above their
+// budget. Call it between batches.
+func (t *Translator) Economize() Outcome {
+	out := Outcome{OrphansLost: t.pool.shrink(&t.copies)}
+	t.blocks.shrink()
+	t.count(&out)
+	return out
+}
+
+// selectParts returns in for each index of partTable, or nil if it selects all.
+func (t *Translator) selectParts(in func(indexer.PartitionID) bool) (wanted []bool) {
+	for i := 0; in != nil && i < len(t.parts.list); i++ {
+		wanted = append(wanted, in(t.parts.list[i].id))
+	}
+	if !slices.Contains(wanted, false) {
+		return nil
+	}
+	return wanted
+}
+
+// segment is a range of a run's positions that were last used at the same time.
+type segment struct{ run, from, to uint32 }
+
+// byRecency divides the runs of the wanted partitions into segments, most recently used first. Using a block
+// uses all its ancestors, so every segment follows theirs, and the end of the last segment is a leaf.
+func (t *Translator) byRecency(wanted []bool) []segment {
+	runs := make([]uint32, 0, t.runs.live)
+	t.runs.each(func(run uint32, rec *runRecord) {
+		if rec.units() > 0 && (wanted == nil || wanted[rec.part]) {
+			runs = append(runs, run)
+		}
+	})
+	slices.SortFunc(runs, func(a, b uint32) int { return cmp.Compare(t.runs.at(b).used, t.runs.at(a).used) })
+	order := make([]segment, 0, len(runs))
+	listed := make([]uint32, t.runs.made) // by run: the leading positions that order has
+	for _, run := range runs {
+		first := len(order)
+		for to := uint32(indexer.MaxRunLength); listed[run] < to; run, to = t.fork(run) {
+			order = append(order, segment{run, listed[run], to})
+			listed[run] = to
+		}
+		slices.Reverse(order[first:])
+	}
+	return order
+}
+
+// fork returns the run of a run's parent and the position after the parent, or zeros if no parent is mapped.
+func (t *Translator) fork(run uint32) (above, to uint32) {
+	rec := t.runs.at(run)
+	if !rec.hasParent {
+		return 0, 0
+	}
+	id := t.blocks.find(rec.parent)
+	if id == 0 || t.runOf(id).part != rec.part {
+		return 0, 0
+	}
+	return t.blocks.run(id), uint32(t.blocks.pos(id)) + 1
+}
+
+// shed drops n blocks of the wanted partitions (nil = all) from all their tiers, as an engine evicts: leaves, least
+// recently used first.
 func (t *Translator) shed(n int, wanted []bool, out *Outcome) {
-	m, hand := &t.blocks, &t.hand
-	for n > 0 && m.len() > 0 {
-		size := uint32(len(m.free) * 64)
-		if hand.at <= hand.low {
-			hand.low = hand.top
-			if hand.low == 0 || hand.low >= size {
-				hand.low = 0
-				hand.pass = (hand.pass + 1) &^ touchedMark
+	for order := t.byRecency(wanted); n > 0 && len(order) > 0; {
+		// Only a scan finds a run's units. One scan suffices unless they have fewer than three blocks each.
+		first := len(order)
+		for expected := 0; expected < n && first > 0; {
+			first--
+			if s := order[first]; s.from == 0 {
+				expected += 3 * t.runs.at(s.run).units()
 			}
-			hand.top = min(size, hand.low+max(chunkUnits, size/shedWindows))
-			hand.at = hand.top
 		}
-		hand.at--
-		u := hand.at
-		if u >= size || m.usedUnits(int(u/chunkUnits))>>(u%chunkUnits)&1 == 0 {
-			continue
+		units := t.unitsOf(order[first:])
+		for _, s := range slices.Backward(order[first:]) {
+			dropped := t.shedTail(units[s.run], int(s.from), n)
+			n -= dropped
+			out.Shed += dropped
 		}
-		rec := t.runOf(u << 2)
-		if wanted != nil && !wanted[rec.part] {
-			continue
-		}
-		if rec.mark&touchedMark != 0 {
-			rec.mark = hand.pass
-			continue
-		}
-		if rec.mark == hand.pass {
-			continue
-		}
-		for live := m.liveBits(u); live != 0; live &= live - 1 {
-			h := m.unit(u)[1+bits.TrailingZeros32(live)]
-			t.copies.forget(h)
-			t.hybrid.forget(h, indexer.AllTiers.Mask())
-			out.Shed++
-			n--
-		}
-		t.dropTiers(u, wholeUnit, indexer.AllTiers.Mask(), true)
+		order = order[:first]
 	}
 	t.flushRanges()
-	m.fit()
+	t.blocks.fit()
+	t.sweepLoose()
+}
+
+// unitsOf returns the units of each segment's whole run, ordered by position.
+func (t *Translator) unitsOf(segments []segment) map[uint32]*[]uint32 {
+	m, units := &t.blocks, map[uint32]*[]uint32{}
+	for _, s := range segments {
+		units[s.run] = new([]uint32)
+	}
+	var run uint32
+	var list *[]uint32
+	m.eachUnit(func(u uint32) {
+		if r := m.run(u << 2); r != run {
+			run, list = r, units[r]
+		}
+		if list != nil {
+			*list = append(*list, u)
+		}
+	})
+	for _, list := range units {
+		slices.SortFunc(*list, func(a, b uint32) int { return m.pos(a<<2) - m.pos(b<<2) })
+	}
+	return units
+}
+
+// shedTail drops up to n blocks from the end of a run, but none before position from. It removes the emptied units
+// from the run's list.
+func (t *Translator) shedTail(units *[]uint32, from, n int) (dropped int) {
+	m := &t.blocks
+	for i, u := range slices.Backward(*units) {
+		live, dead := m.liveBits(u), uint32(0)
+		for off := 3; off >= max(0, from-m.pos(u<<2)) && dropped < n; off-- {
+			if live>>off&1 != 0 {
+				h := m.unit(u)[1+off]
+				t.copies.forget(h)
+				t.hybrid.forget(h, indexer.AllTiers.Mask())
+				dead |= 1 << off
+				dropped++
+			}
+		}
+		t.dropTiers(u, dead, indexer.AllTiers.Mask(), true)
+		if dead != live {
+			break
+		}
+		*units = (*units)[:i]
+	}
+	return dropped
 }

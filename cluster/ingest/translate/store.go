@@ -131,14 +131,6 @@ func (t *Translator) fastPathAllowed() bool {
 	return t.heir == nil && len(t.loose) == 0 && len(t.taint) == 0 && t.pool.len() == 0
 }
 
-// enforceMaxBlocks sheds the blocks above Config.MaxBlocks.
-func (t *Translator) enforceMaxBlocks(out *Outcome) {
-	if over := t.blocks.len() - t.cfg.MaxBlocks; over > 0 {
-		t.shed(over, nil, out)
-		t.sweepLoose()
-	}
-}
-
 // lookupAll returns the block of each hash, or 0 if it is not mapped. The result is valid until the next call.
 func (t *Translator) lookupAll(engines []uint64) (ids []uint32) {
 	ids = sized(&t.scratch.ids, len(engines))
@@ -227,7 +219,7 @@ func (t *Translator) apply(s *Store, at place, ids []uint32, dropped []looseBloc
 
 // claim adds a tier to a mapped block. If the tier already holds the block, it counts a duplicate.
 func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome) {
-	t.runOf(id).touch()
+	t.runs.touch(t.runOf(id))
 	t.hybrid.touch(h)
 	if t.blocks.tiers(id).Has(tier) {
 		t.copies.add(h, tier)

@@ -56,7 +56,7 @@ type blockMap struct {
 
 	removed int      // entries removed since the last size check in fit
 	burst   int      // largest single store or removal since then
-	churned bool     // fit has checked the size, so the initial growth is over
+	churned bool     // shrink has checked the size, so the initial growth is over
 	mem     *Memory  // allocates table and chunks
 	scratch *Scratch // shared buffers and the kernel selection
 }
@@ -274,19 +274,25 @@ func (m *blockMap) splitGo(old []uint32, oldMask uint32) {
 	}
 }
 
-// fit shrinks the table and the units if they are much too large. It checks only once the removals since its
-// last check exceed half of the remaining entries. It may change block IDs.
+// fit calls shrink once the removals since its last call exceed half of the remaining entries.
 func (m *blockMap) fit() {
-	if m.removed <= m.count/2 || m.buckets <= minTable {
-		return
+	if m.removed > m.count/2 && m.buckets > minTable {
+		m.shrink()
+		m.removed, m.burst = 0, 0
 	}
+}
+
+// shrink shrinks the table and the units if they are much too large. It may change block IDs.
+func (m *blockMap) shrink() {
 	if m.count == 0 {
 		m.reset()
+	}
+	if m.buckets <= minTable {
 		return
 	}
 	// Keep space for the largest recent store. Otherwise each long prompt would rebuild the table twice.
 	load := min(fitLoad, peakLoad*float64(m.count)/float64(m.count+min(m.burst, m.count)))
-	m.removed, m.burst, m.churned = 0, 0, true
+	m.churned = true
 	m.trimUnits()
 	if float64(m.count) < load*(shrinkLoad/fitLoad)*float64(m.buckets*bucketSlots) {
 		m.rebuild(m.count, load)

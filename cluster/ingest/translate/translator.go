@@ -35,10 +35,7 @@ type Translator struct {
 	parts      partTable      // partitions and their open frames
 	namespaces namespaceTable // interned namespaces
 	pool       orphanPool     // blocks whose parent is not mapped
-	hand       struct {       // the clock hand of shed
-		at, low, top uint32 // last unit visited, moving down through the window [low, top)
-		pass         uint16 // number of the current pass, in 15 bits
-	}
+
 	cfg   Config              // immutable, with defaults applied
 	heir  *heir               // set from Inherit until the replay ends
 	loose map[uint64]struct{} // inherited hashes with an unknown path tag
@@ -155,8 +152,8 @@ func (t *Translator) Stats() Stats {
 	if t.hybrid != nil {
 		s.Held[indexer.DeviceCheckpoint], s.Held[indexer.HostCheckpoint] = 0, 0
 	}
-	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)) +
-		t.ledger.bytes() + t.hybrid.bytes()
+	s.HeapBytes = 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)) + t.ledger.bytes() + t.hybrid.bytes()
+	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + s.HeapBytes
 	return s
 }
 

@@ -123,6 +123,7 @@ type Stats struct {
 	Loose                                                            uint64                   // gauge: loose blocks; see Heir
 	Refused                                                          bool
 	Bytes                                                            uint64 // gauge: memory without Scratch, partly estimated
+	HeapBytes                                                        uint64 // gauge: the part of Bytes that mapped blocks take outside Config.Memory
 }
 
 // Interface is the part of Translator that ingest needs for every stream. All methods must be called from one
@@ -138,8 +139,7 @@ type Interface interface {
 	// until the next Begin of any translator with the same Scratch.
 	End(emit func(indexer.Frame) error) error
 	// Shed drops a share, in (0, 1], of the blocks in the partitions for which in returns true (nil = all). It
-	// must be called within a batch. The number is rounded up, and may be exceeded by up to three. Recently
-	// used runs are spared, and the others usually lose blocks from their end; see Translator.shed.
+	// must be called within a batch. The number is rounded up. Leaves go first, least recently used first.
 	Shed(share float64, in func(indexer.PartitionID) bool) Outcome
 	// Ahead is a prefetch hint for an upcoming event; see Translator.Ahead.
 	Ahead(hasParent bool, parent uint64, engines []uint64)

@@ -36,6 +36,9 @@ import (
 
 // Config configures a node.
 type Config struct {
+	// MemoryBudget is for the whole process, in bytes; 0 = the container's or the machine's memory.
+	MemoryBudget uint64
+
 	Name       string
 	Version    string
 	Partitions uint32
@@ -188,8 +191,8 @@ func Defaults() Config {
 	return Config{Name: "node", Partitions: shard.DefaultPartitions, Index: IndexConfig{Kind: "tree", NUMANode: -1}}
 }
 
-// minMemoryLimit is the smallest accepted memory limit, in bytes.
-const minMemoryLimit = 1 << 20
+// The smallest accepted memory limit and budget, in bytes. An empty node needs about half of that budget.
+const minMemoryLimit, minMemoryBudget = 1 << 20, 128 << 20
 
 // Validate returns all configuration errors, joined.
 func (c Config) Validate() error {
@@ -205,6 +208,9 @@ func (c Config) Validate() error {
 	}
 	if m := c.Index.MemoryLimit; m > 0 && m < minMemoryLimit {
 		errs = append(errs, fmt.Errorf("a memory limit of %d bytes is too small: add a unit, as in 24G", m))
+	}
+	if m := c.MemoryBudget; m > 0 && m < minMemoryBudget {
+		errs = append(errs, fmt.Errorf("a memory budget of %d bytes is too small: give at least 128M, with a unit", m))
 	}
 	if c.MinWorkers < 0 {
 		errs = append(errs, fmt.Errorf("minimum of workers is %d", c.MinWorkers))
@@ -233,6 +239,3 @@ func (c Config) Validate() error {
 	in.Layout = shard.Layout{Partitions: max(1, c.Partitions)}
 	return errors.Join(append(errs, in.Validate(), c.Router.Validate(), c.ZMQ.Validate())...)
 }
-
-// shedPeriod is how often a standalone node checks the memory limit.
-const shedPeriod = member.ShedPeriod

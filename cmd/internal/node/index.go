@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/tree"
@@ -15,10 +14,6 @@ import (
 // openIndex opens the configured kind of index. onRejected, if not nil, is called for every frame that the
 // index rejects.
 func openIndex(c Config, logger *slog.Logger, onRejected indexer.FaultHandler) (indexer.Index, error) {
-	if limit := resources.MemoryLimit(); limit > 0 && c.Index.MemoryLimit >= limit {
-		logger.Warn("--memory-limit is not below the container's memory limit, so the node can be killed before it drops blocks; set it to about half",
-			"memory_limit", c.Index.MemoryLimit, "container_limit", limit)
-	}
 	idx, err := newIndex(c.Index, func(h indexer.Header, err error) {
 		logger.Error("frame rejected; the replica is out of sync until it is resynced", "group", h.Group, "partition", h.Partition, "slot", h.Slot, "batch", indexer.LastBatch(h.Sequence), "error", err)
 		if onRejected != nil {

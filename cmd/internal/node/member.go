@@ -152,7 +152,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		Self: self, ClusterID: id, Found: bootstrap, Partitions: cfg.Partitions, Replicas: c.Replicas, MaxProtocol: c.MaxProtocol,
 		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logger,
 		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay, RemoveAfter: c.RemoveAfter,
-		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: cfg.Index.MemoryLimit > 0,
+		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: true,
 	}, member.Deps{
 		Links: translatedNetwork{zmtp.Network{Security: c.security()}, "tcp://" + bound.Link}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: dataDir.LowSpace,
 		Snapshots: snapshotDir{snapshot.Dir(dataDir.Dir()), dataDir},

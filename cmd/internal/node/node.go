@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
@@ -34,6 +33,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 			err = errors.Join(err, fmt.Errorf("close %s: %w", what, cerr))
 		}
 	}
+	applyBudget(&cfg, logger)
 	cfg.ZMQ.Logger = logger
 	sockets, err := zmq.New(cfg.ZMQ)
 	if err != nil {
@@ -81,9 +81,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	defer stopNode()
 	ended := make(chan error, 1)
 	go func() { ended <- n.Run(nodeCtx) }()
-	if cfg.Index.MemoryLimit > 0 {
-		go shedLoop(nodeCtx, n)
-	}
+	defer background(nodeCtx, func(ctx context.Context) { n.Ingest().KeepBudget(ctx, idx, nil) })()
 
 	routerCtx, stopRouter := context.WithCancel(ctx)
 	defer stopRouter()
@@ -97,20 +95,5 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	case err = <-ended:
 		stopRouter()
 		return errors.Join(err, <-served)
-	}
-}
-
-// shedLoop periodically passes the translators the share of blocks that the index needs dropped (N8).
-func shedLoop(ctx context.Context, n *cluster.Node) {
-	t := time.NewTicker(shedPeriod)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-			st := n.Index().Stats()
-			n.Ingest().Shed(st.ShedShare(), nil)
-		}
 	}
 }

@@ -182,8 +182,10 @@ func (sl *Slot) scope(lora uint64) ancestry.Scope {
 
 func (sl *Slot) mayRestore(now time.Time) bool {
 	_, ok := sl.Tr.(restorer)
-	return ok && !sl.Inheriting() && sl.Phase == transfer.Active && !sl.noPrefix && now.Sub(sl.ShedAt) > healAfterShed
+	return ok && !sl.Inheriting() && sl.Phase == transfer.Active && !sl.noPrefix && !sl.suspended(now)
 }
+
+func (sl *Slot) suspended(now time.Time) bool { return now.Sub(sl.ShedAt) <= healAfterShed }
 
 // restore claims the blocks of a proof's chain that have not been removed since. It returns false if the chain
 // is unknown or the slot may not heal now. The caller must have begun a translator batch.
@@ -260,7 +262,7 @@ func (sl *Slot) hashProfile() ancestry.Profile {
 
 // requestChains requests the chains that the slot lacks from the healer. A request expires unless repeated.
 func (sl *Slot) requestChains(now time.Time) {
-	if sl.noPrefix {
+	if sl.noPrefix || sl.suspended(now) {
 		return
 	}
 	r := chainRequest{
@@ -291,8 +293,8 @@ func (sl *Slot) Unhealed(now time.Time) string {
 		return "no batch is known to be missing, so nothing is healed; " + resend
 	case sl.noPrefix:
 		return "the engine's hashes do not cover the prefix; upgrade the engine or clear its prefix cache"
-	case now.Sub(sl.ShedAt) <= healAfterShed:
-		return "healing is suspended while blocks are dropped for --memory-limit; raise the limit"
+	case sl.suspended(now):
+		return "healing is suspended while blocks are dropped; raise the memory budget or --memory-limit, or add nodes"
 	case sl.lora:
 		return "the hashes of LoRA blocks cannot be recomputed and no other worker holds them; " + resend
 	case sl.scheme != 0:

@@ -102,6 +102,15 @@ func (h *Healer) request(sl *write.Slot, r chainRequest) {
 	}
 }
 
+// Economize frees the directory unless a slot is using it.
+func (h *Healer) Economize() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.mu.requests) == 0 {
+		h.chains.Reset()
+	}
+}
+
 func (h *Healer) promptsOf(g indexer.GroupID) uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()

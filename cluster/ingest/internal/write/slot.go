@@ -62,6 +62,9 @@ type Incarnation struct {
 type FullTranslator interface {
 	StoreMayBeReport(root translate.Store, missed bool) bool
 	Lacks(id uint16, engines []uint64) bool
+	Size(in func(indexer.PartitionID) bool) uint64
+	Economize() translate.Outcome
+	InheritedPosition() uint64
 	Complete() bool
 	Inheritable() bool
 	Untracked(id uint16) bool
@@ -125,14 +128,13 @@ func (s *Slot) Flush() {
 func (s *Slot) BeginSynthetic() {
 	if s.Exhausted() {
 		s.void(s.position()) // replicas with different content may now have the same applied position
-	} else {
-		s.since++
 	}
+	s.since = min(s.since+1, indexer.MaxSince)
 	s.Tr.Begin(s.position())
 }
 
 // Exhausted reports whether no applied position is left before the engine's next batch.
-func (s *Slot) Exhausted() bool { return s.since == indexer.MaxSince }
+func (s *Slot) Exhausted() bool { return s.since == indexer.MaxSince && s.Out.Cursor != nil }
 
 // Inheriting reports whether the slot replays batches that owners already have. A synthetic batch has no valid
 // applied position then.

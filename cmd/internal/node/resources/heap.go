@@ -6,6 +6,7 @@ import (
 	"os"
 	"runtime/debug"
 	"runtime/metrics"
+	"sync/atomic"
 	"time"
 )
 
@@ -19,17 +20,21 @@ type usage struct {
 	needed   uint64 // the part of runtime that a collection cannot free
 }
 
+// outside returns the resident memory that the Go runtime does not manage.
+func (u usage) outside() uint64 { return u.resident - min(u.resident, u.runtime) }
+
+// heap returns the least memory for the runtime. It includes room for some garbage: without that, the garbage
+// collector would run continuously and free nothing.
+func (u usage) heap() uint64 { return u.needed + max(u.needed/2, minHeadroom) }
+
 // LimitHeap updates the Go runtime's soft memory limit every second until ctx ends, so that
-// garbage does not take the process past its cgroup's limit. A fixed limit would not do, because
+// garbage does not take the process past its budget. A fixed limit would not do, because
 // the index grows outside the heap and a pod can be resized. GOMEMLIMIT takes precedence.
 func LimitHeap(ctx context.Context) {
-	if os.Getenv("GOMEMLIMIT") != "" {
-		return
-	}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
-		debug.SetMemoryLimit(softLimit(MemoryLimit(), readUsage()))
+		limitHeap(Budget(), readUsage())
 		select {
 		case <-ctx.Done():
 			return
@@ -38,14 +43,24 @@ func LimitHeap(ctx context.Context) {
 	}
 }
 
-// softLimit gives the runtime what other memory leaves of 90 % of limit. It always leaves room
-// for some garbage: below that, the collector would run continuously and free nothing.
+// limitHeap skips small changes, because each one stops the world.
+func limitHeap(budget uint64, u usage) {
+	limit, old := softLimit(budget, u), heapLimit.Load()
+	if os.Getenv("GOMEMLIMIT") == "" && max(limit-old, old-limit) > limit/32 {
+		heapLimit.Store(limit)
+		debug.SetMemoryLimit(limit)
+	}
+}
+
+var heapLimit atomic.Int64
+
+// softLimit gives the runtime what other memory leaves of 90 % of limit.
 func softLimit(limit uint64, u usage) int64 {
 	if limit == 0 {
 		return math.MaxInt64
 	}
-	budget, outside := limit-limit/10, u.resident-min(u.resident, u.runtime)
-	return int64(max(budget-min(budget, outside), u.needed+max(u.needed/2, minHeadroom)))
+	budget := limit - limit/10
+	return int64(max(budget-min(budget, u.outside()), u.heap()))
 }
 
 func readUsage() usage {

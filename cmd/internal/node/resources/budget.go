@@ -1,0 +1,85 @@
+package resources
+
+import (
+	"cmp"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+var processBudget struct {
+	sync.Mutex
+	set, available uint64
+	read           time.Time // of available
+}
+
+// SetBudget limits Budget; 0 removes that limit.
+func SetBudget(bytes uint64) {
+	processBudget.Lock()
+	defer processBudget.Unlock()
+	processBudget.set = bytes
+}
+
+// Budget returns the bytes that this process may use: the least of the machine's memory, the cgroup's limit and
+// SetBudget's. It follows a resized container within a second.
+func Budget() uint64 {
+	b := &processBudget
+	b.Lock()
+	defer b.Unlock()
+	if time.Since(b.read) >= time.Second {
+		b.available, b.read = min(machineMemory(), cmp.Or(MemoryLimit(), unlimited)), time.Now()
+	}
+	return min(b.available, cmp.Or(b.set, unlimited))
+}
+
+func machineMemory() uint64 {
+	var info unix.Sysinfo_t
+	if unix.Sysinfo(&info) != nil {
+		return unlimited
+	}
+	return uint64(info.Totalram) * uint64(info.Unit)
+}
+
+// Process measures this process for a node's memory budget. It is safe for concurrent use.
+type Process struct {
+	mu          sync.Mutex
+	peak        uint64 // the most memory outside the Go runtime so far
+	noHugePages bool   // this Process has disabled them
+}
+
+// Memory returns the budget, and the memory that the process needs. It also fits the garbage collector and the use
+// of huge pages to the rest.
+func (p *Process) Memory() (budget, needed uint64) {
+	budget, u := Budget(), readUsage()
+	limitHeap(budget, u)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.peak = max(p.peak, u.outside())
+	p.allowHugePages(affordsHugePages(budget, u.outside(), p.peak))
+	return budget, u.outside() + u.heap()
+}
+
+// affordsHugePages reports whether the kernel may merge pages into huge ones. That makes the free pages between them
+// resident again, so it must stop near the budget, and after much memory was returned.
+func affordsHugePages(budget, used, peak uint64) bool {
+	return used < budget/3*2 && peak-used < budget/16
+}
+
+func (p *Process) allowHugePages(allow bool) {
+	switch {
+	case allow && p.noHugePages:
+		p.noHugePages = unix.Prctl(unix.PR_SET_THP_DISABLE, 0, 0, 0, 0) != nil
+	case !allow && !p.noHugePages:
+		inherited, _ := unix.PrctlRetInt(unix.PR_GET_THP_DISABLE, 0, 0, 0, 0)
+		p.noHugePages = inherited == 0 && unix.Prctl(unix.PR_SET_THP_DISABLE, 1, 0, 0, 0) == nil
+	}
+}
+
+// Reclaim collects the garbage and returns it to the operating system, unless the heap is too small to matter.
+func (*Process) Reclaim() {
+	if readUsage().runtime > Budget()/16 {
+		debug.FreeOSMemory()
+	}
+}
