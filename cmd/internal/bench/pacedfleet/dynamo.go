@@ -6,11 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/vmihailenco/msgpack/v5"
-
 	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
-	"github.com/kvcluster/kvcluster/transport/dynamo"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
@@ -24,15 +22,18 @@ var wideTokens = sync.OnceValue(func() []uint32 {
 	return tokens
 })
 
-// dynamoRank is a worker's state in Dynamo's format. It keeps only its latest event, so an indexer must fetch its
-// dump before the first one, and a lost message shows in the scores.
+// dynamoBuffer is the number of events that Dynamo's workers keep.
+const dynamoBuffer = 1024
+
+// dynamoRank is a worker's state in Dynamo's format.
 type dynamoRank struct {
 	mockdynamo.Identity
 
-	mu        sync.Mutex // guards the fields below
-	last      uint64     // the latest event ID
-	lastEvent []byte
-	dumped    bool
+	mu     sync.Mutex               // guards the fields below
+	last   uint64                   // the latest event ID
+	recent []update                 // the events up to last, each a removal or a store; elements never change
+	held   [indexer.Host + 1][]span // by tier, as of last, the system prompt first; only with Config.Dumps
+	dumps  int
 }
 
 // Hashes returns the local hashes of a prompt.
@@ -51,48 +52,64 @@ func (f *Fleet) List(root string) error {
 	return nil
 }
 
-func (f *Fleet) recover(dst []byte, r dynamo.Request) []byte {
-	var q struct {
-		Worker uint64 `msgpack:"worker_id"`
-		Start  uint64 `msgpack:"start_event_id"`
-	}
-	if msgpack.Unmarshal(r.Body, &q) == nil && q.Worker-1 < uint64(len(f.workers)) {
-		d := f.workers[q.Worker-1].dynamo
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		switch d.last {
-		case 0:
-			d.dumped = true
-			return mockdynamo.AppendRecovered(dst, true, 0, nil, 0)
-		case q.Start:
-			return mockdynamo.AppendRecovered(dst, false, 1, d.lastEvent, d.last)
-		}
-	}
-	return append(dst, "\x81\xa5Error\xa4gone"...)
-}
-
-func (d *dynamoRank) wasDumped() bool {
+func (d *dynamoRank) dumpCount() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.dumped
+	return d.dumps
 }
 
-// publishDynamo sends the encoder's batch, and returns its size.
-func (f *Fleet) publishDynamo(w *worker) int {
-	e, d, n := &f.encoder, w.dynamo, 1
+// record numbers the events of a batch and keeps what recovery needs. It returns the events and the first ID.
+func (f *Fleet) record(w *worker, u update) (events []update, first uint64) {
+	d, keep := w.dynamo, 1
 	d.mu.Lock()
-	e.payload = e.payload[:0]
-	if len(e.removed) > 0 {
-		n, d.last = 2, d.last+1
-		e.payload = d.AppendEvent(e.payload, d.last, mockdynamo.Event{Kind: engine.Removed, Hashes: e.removed})
+	defer d.mu.Unlock()
+	if f.Dumps {
+		held := append(d.held[u.tier][:0], f.system())
+		if u.tier == indexer.Device && w.marker.len() > 0 {
+			held = append(held, w.marker)
+		}
+		d.held[u.tier], keep = w.tier(u.tier).appendSpans(held), dynamoBuffer
 	}
-	removal, locals := len(e.payload), f.Hashes(f.tokens[e.firstToken:][:len(e.stored)*e.pageSize])
-	d.last++
-	e.payload = d.AppendEvent(e.payload, d.last, mockdynamo.Event{Kind: engine.Stored, HasParent: e.parent != 0, Parent: e.parent, Hashes: e.stored, Locals: locals})
-	d.lastEvent, e.removed = append(d.lastEvent[:0], e.payload[removal:]...), e.removed[:0]
-	d.mu.Unlock()
+	before := len(d.recent)
+	if len(u.removed) > 0 {
+		d.recent = append(d.recent, update{tier: u.tier, removed: u.removed})
+	}
+	d.recent = append(d.recent, update{tier: u.tier, stored: u.stored})
+	events, first = d.recent[before:], d.last+1
+	d.last += uint64(len(events))
+	d.recent = d.recent[max(0, len(d.recent)-keep):]
+	return events, first
+}
 
-	frames := d.Message(w.sequence, time.Now(), n, e.payload)
+// appendEvent appends a removal or a store to the payload.
+func (e *encoder) appendEvent(who mockdynamo.Identity, id uint64, u update) {
+	e.expand(u)
+	ev := mockdynamo.Event{Kind: engine.Removed, Tier: u.tier, Hashes: e.removed}
+	if len(e.stored) > 0 {
+		parent := u.stored.parent(e.pageSize)
+		ev = mockdynamo.Event{Kind: engine.Stored, Tier: u.tier, HasParent: parent != 0, Parent: parent, Hashes: e.stored, Locals: e.localsOf(u.stored)}
+	}
+	e.payload = who.AppendEvent(e.payload, id, ev)
+}
+
+// localsOf returns local hashes, which are valid until the next call.
+func (e *encoder) localsOf(s span) []uint64 {
+	e.locals = blockhash.AppendTokens(e.locals[:0], wideTokens()[s.firstToken(e.pageSize):][:s.len()*e.pageSize], e.pageSize, blockhash.Seed)
+	return e.locals
+}
+
+// publishDynamo sends a batch, and returns its size.
+func (f *Fleet) publishDynamo(w *worker, u update) int {
+	e, d := &f.encoder, w.dynamo
+	events, first := f.record(w, u)
+	if f.warming {
+		return 0
+	}
+	e.payload = e.payload[:0]
+	for i, event := range events {
+		e.appendEvent(d.Identity, first+uint64(i), event)
+	}
+	frames := d.Message(w.sequence, time.Now(), len(events), e.payload)
 	f.frames = f.frames[:0]
 	for _, frame := range frames[:3] {
 		f.frames = append(append(f.frames, flagMore, byte(len(frame))), frame...)

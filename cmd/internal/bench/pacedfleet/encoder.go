@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/engine"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
@@ -14,9 +15,9 @@ import (
 const (
 	// poolStarts is the number of different requests before the first repeats.
 	poolStarts = 1 << 22
-	maxBlocks  = 4096 // of a request
+	maxTokens  = 1 << 18 // of a request or conversation
 	vocabulary = 128_000
-	poolSize   = SystemTokens + poolStarts + maxBlocks*BlockSize
+	poolSize   = SystemTokens + poolStarts + maxTokens
 )
 
 // tokenPool holds the tokens of all prompts, of which the system prompt comes first.
@@ -49,59 +50,46 @@ var pool = sync.OnceValue(func() *tokenPool {
 // startOf returns the pool position of the nth request. An odd stride visits every start once.
 func startOf(n int) int { return SystemTokens + n*1_000_003%poolStarts }
 
-// hash returns the engine hash of a block.
-func (r request) hash(block int) uint64 {
-	x := (uint64(r.start)<<32 + uint64(block) + 1) * 0x9e3779b97f4a7c15
-	x = (x ^ x>>29) * 0xbf58476d1ce4e5b9
-	return x ^ x>>32
-}
-
-// encoder collects one batch: any removals, then one store.
+// encoder has the buffers for encoding one batch at a time.
 type encoder struct {
-	pageSize        int
-	removed, stored []uint64
-	parent          uint64 // 0 = the root
-	firstToken      int    // in the pool
-	payload         []byte
+	pageSize                int
+	removed, stored, locals []uint64
+	payload                 []byte
 }
 
-func (e *encoder) remove(hash uint64) { e.removed = append(e.removed, hash) }
-
-// store adds the held blocks of a request, beginning with block from.
-func (e *encoder) store(r request, from int) {
-	e.stored, e.parent, e.firstToken = e.stored[:0], 0, r.start+from*e.pageSize
-	switch {
-	case from > 0:
-		e.parent = r.hash(from - 1)
-	case r.start != 0:
-		e.parent = request{}.hash(SystemTokens/e.pageSize - 1)
+// expand sets the engine hashes of an update. Blocks are removed last to first.
+func (e *encoder) expand(u update) {
+	e.removed, e.stored = e.removed[:0], e.stored[:0]
+	for _, s := range u.removed {
+		for block := s.to - 1; block >= s.from; block-- {
+			e.removed = append(e.removed, s.hash(block))
+		}
 	}
-	for block := from; block < r.held; block++ {
-		e.stored = append(e.stored, r.hash(block))
+	for block := u.stored.from; block < u.stored.to; block++ {
+		e.stored = append(e.stored, u.stored.hash(block))
 	}
 }
 
-func (e *encoder) storeRoot(hash uint64, firstToken int) {
-	e.stored, e.parent, e.firstToken = append(e.stored[:0], hash), 0, firstToken
-}
+var media = [...]string{indexer.Device: "GPU", indexer.Host: "CPU"}
 
 // noTokens is the place in an encoded store at which the pool's bytes are inserted.
 var noTokens = []byte("\xa9token_ids\x90")
 
-// finish ends the batch. Its events are valid until the next call.
-func (e *encoder) finish(now time.Time) batch {
+// batch encodes an update in vLLM's format. Its events are valid until the next call.
+func (e *encoder) batch(u update, now time.Time) batch {
+	e.expand(u)
+	parent, first := u.stored.parent(e.pageSize), u.stored.firstToken(e.pageSize)
 	events := []encode.Event{
-		{Kind: engine.Removed, Hashes: e.removed, Medium: "GPU", Group: -1},
-		{Kind: engine.Stored, Hashes: e.stored, Medium: "GPU", Group: -1, HasParent: e.parent != 0, Parent: e.parent, BlockSize: uint32(e.pageSize)},
+		{Kind: engine.Removed, Hashes: e.removed, Medium: media[u.tier], Group: -1},
+		{Kind: engine.Stored, Hashes: e.stored, Medium: media[u.tier], Group: -1, HasParent: parent != 0, Parent: parent, BlockSize: uint32(e.pageSize)},
 	}
 	if len(e.removed) == 0 {
 		events = events[1:]
 	}
 	e.payload = encode.Append(e.payload[:0], encode.VLLMMap, &encode.Batch{Time: float64(now.UnixMicro()) / 1e6, Events: events})
-	e.removed = e.removed[:0]
 
 	p, n := pool(), len(e.stored)*e.pageSize
-	tokens := p.encoded[p.offsets[e.firstToken]:p.offsets[e.firstToken+n]]
+	tokens := p.encoded[p.offsets[first]:p.offsets[first+n]]
 	return batch{e.payload, tokens, n}
 }
 

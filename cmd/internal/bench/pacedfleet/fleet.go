@@ -3,6 +3,8 @@
 // Every worker holds one system prompt. A request stores its prompt below that in one batch, and
 // then one block per decode batch. Each batch first evicts what no longer fits, oldest request
 // first. No two requests share a block, so the right scores follow without a model of the index.
+// With Config.Turns, several requests in a row form a conversation, which is cached as one long request.
+// Blocks follow from their position in a pool of tokens, so a cache takes memory only for each request.
 //
 // The fleet shares its cores with what it measures. It therefore writes to its sockets directly,
 // unless Config.Libzmq is set, and encodes tokens only once.
@@ -19,6 +21,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
@@ -39,6 +42,10 @@ type Config struct {
 	PromptBlocks int
 	// Capacity is the blocks of one worker beside the system prompt, at least 2 * PromptBlocks + RequestBatches.
 	Capacity int
+	// HostCapacity is the blocks of a worker's host tier, which gets a copy of every store. It is 0, or at least Capacity.
+	HostCapacity int
+	// Turns is the requests of one conversation, which ends early if it would outgrow the cache. It excludes probes.
+	Turns int
 	// Serve gives every worker an HTTP API that responds at once.
 	Serve bool
 	// PageSize is the tokens of a block. It divides SystemTokens; 0 = BlockSize.
@@ -51,6 +58,9 @@ type Config struct {
 	Libzmq *Libzmq
 	// Dynamo publishes in the format of Dynamo's event plane. It excludes Libzmq.
 	Dynamo bool
+	// Dumps has Dynamo's ranks serve their latest 1,024 events and their caches. Without it, an indexer must fetch
+	// a rank's dump before the first event, and a lost message shows in the scores.
+	Dumps bool
 }
 
 // Fleet is a set of workers. Only Close is safe for concurrent use.
@@ -66,6 +76,7 @@ type Fleet struct {
 	recovery  string   // the address of all ranks' recovery server, with Config.Dynamo
 	frames    []byte
 	published Totals
+	warming   bool // batches are neither encoded nor sent
 
 	steps, requests, marks int
 }
@@ -85,15 +96,12 @@ type worker struct {
 	sequence   uint64
 	clock      func() time.Time // nil = the system's
 
-	cached  []request // oldest first
-	evicted request   // the last one that left completely
-	held    int       // blocks of cached
-	phase   int       // batches since the last prompt
-	marker  uint64    // engine hash; 0 = none
+	cache  // of the device
+	host   cache
+	phase  int  // batches since the last prompt
+	turns  int  // left in the newest conversation
+	marker span // empty if there is none
 }
-
-// request is a slice of the token pool, of which the first held blocks are cached.
-type request struct{ start, stored, held int }
 
 // Open opens the sockets. They close with Close, and all but libzmq's also when ctx ends.
 func Open(ctx context.Context, c Config) (*Fleet, error) {
@@ -130,13 +138,11 @@ func Open(ctx context.Context, c Config) (*Fleet, error) {
 		f.tokens = pool().tokens
 		return f, nil
 	}
-	var stop func()
-	if f.recovery, stop, err = mockdynamo.Serve("127.0.0.1", f.recover); err != nil {
+	f.tokens = wideTokens()
+	if err := f.serveRecovery(); err != nil {
 		f.Close()
 		return nil, err
 	}
-	f.tokens = wideTokens()
-	f.sockets.running.Go(func() { <-f.sockets.ctx.Done(); stop() })
 	return f, nil
 }
 
@@ -160,6 +166,10 @@ func (f *Fleet) Registration(i int) client.Registration {
 	} else {
 		r.Endpoint = w.publisher.endpoint
 	}
+	if w.dynamo != nil {
+		r = w.dynamo.Registration(r.Endpoint, f.recovery)
+		r.ServingURL = w.servingURL
+	}
 	return client.Registration{Instance: ID(i), Model: Model, BlockSize: uint32(f.PageSize), Registration: r}
 }
 
@@ -169,19 +179,21 @@ func (f *Fleet) Subscribed(i int) bool {
 		return e.hasSubscriber()
 	}
 	w := f.workers[i]
-	return len(w.publisher.subscribers()) > 0 && (w.dynamo == nil || w.dynamo.wasDumped())
+	return len(w.publisher.subscribers()) > 0 && (w.dynamo == nil || w.dynamo.dumpCount() > 0)
 }
 
 // Full reports whether worker i has reached its capacity.
-func (f *Fleet) Full(i int) bool { return f.workers[i].held == f.Capacity }
+func (f *Fleet) Full(i int) bool {
+	return f.workers[i].held == f.Capacity && f.workers[i].host.held == f.HostCapacity
+}
 
-// Held returns the blocks of all workers.
+// Held returns the blocks of all workers. A block in two tiers counts once.
 func (f *Fleet) Held() (blocks int) {
 	for _, w := range f.workers {
-		if blocks += w.held; w.sequence > 0 {
+		if blocks += max(w.held, w.host.held); w.sequence > 0 {
 			blocks += SystemTokens / f.PageSize
 		}
-		if w.marker != 0 {
+		if w.marker.len() > 0 {
 			blocks++
 		}
 	}
@@ -190,9 +202,13 @@ func (f *Fleet) Held() (blocks int) {
 
 // Announce has worker i store the system prompt.
 func (f *Fleet) Announce(i int) {
-	f.encoder.store(request{held: SystemTokens / f.PageSize}, 0)
-	f.publish(f.workers[i])
+	f.publish(f.workers[i], update{stored: f.system()})
+	if f.HostCapacity > 0 {
+		f.publish(f.workers[i], update{tier: indexer.Host, stored: f.system()})
+	}
 }
+
+func (f *Fleet) system() span { return span{to: SystemTokens / f.PageSize} }
 
 // Prefill has worker i start a request, and returns the block operations. It announces the system
 // prompt if that is due, and must precede Mark.
@@ -201,15 +217,37 @@ func (f *Fleet) Prefill(i int) int {
 	if w.sequence == 0 {
 		f.Announce(i)
 	}
+	blocks := f.PromptBlocks/4 + 1 + f.random.IntN(f.PromptBlocks*3/2)
+	if w.turns <= 0 || w.newest().stored+blocks+f.Batches > min(f.Capacity, maxTokens/f.PageSize) {
+		f.begin(w)
+	}
+	w.turns--
+	return f.grow(w, blocks)
+}
+
+// begin adds an empty request to the worker's caches.
+func (f *Fleet) begin(w *worker) {
 	f.requests++
-	if w.engine != nil {
+	switch {
+	case f.Turns > 0:
+		for w.hasFirstToken(f.tokens, startOf(f.requests)) || w.host.hasFirstToken(f.tokens, startOf(f.requests)) {
+			f.requests++
+		}
+		w.turns = f.Turns
+		if len(w.cached) == 0 { // so that the workers' conversations end at different times
+			w.turns -= f.random.IntN(f.Turns)
+		}
+	case w.engine != nil:
 		for w.sharesFirstToken(startOf(f.requests)) {
 			f.requests++
 		}
 		w.beginTrail(startOf(f.requests))
 	}
-	w.cached = append(w.cached, request{start: startOf(f.requests)})
-	return f.grow(w, f.PromptBlocks/4+1+f.random.IntN(f.PromptBlocks*3/2))
+	r := request{start: startOf(f.requests), begun: time.Now()}
+	w.cached = append(w.cached, r)
+	if f.HostCapacity > 0 {
+		w.host.cached = append(w.host.cached, r)
+	}
 }
 
 // Step publishes the next batch of the next worker, and returns its block operations.
@@ -234,46 +272,39 @@ func (f *Fleet) SetWeights(weights []int) {
 
 // grow adds blocks to the newest request.
 func (f *Fleet) grow(w *worker, blocks int) (operations int) {
-	excess := max(w.held+blocks-f.Capacity, 0)
-	w.held += blocks - excess
-	for range excess {
-		oldest := &w.cached[0]
-		oldest.held--
-		f.encoder.remove(oldest.hash(oldest.held))
-		if oldest.held == 0 {
-			w.evicted, w.cached = *oldest, w.cached[1:]
-		}
+	apply := func(u update) {
+		operations += u.operations()
+		f.publish(w, u)
 	}
-	newest := &w.cached[len(w.cached)-1]
-	newest.held += blocks
-	newest.stored = newest.held
-	f.encoder.store(*newest, newest.held-blocks)
-	f.publish(w)
+	apply(w.grow(indexer.Device, blocks, f.Capacity))
+	if f.HostCapacity > 0 {
+		apply(w.host.grow(indexer.Host, blocks, f.HostCapacity))
+	}
 	w.extendTrails()
-	f.published.Operations += blocks + excess
-	return blocks + excess
+	f.published.Operations += operations
+	return operations
 }
 
 // SetClock replaces the clock of worker i's timestamps.
 func (f *Fleet) SetClock(i int, now func() time.Time) { f.workers[i].clock = now }
 
-func (f *Fleet) publish(w *worker) {
+func (f *Fleet) publish(w *worker, u update) {
 	if w.dynamo != nil {
-		f.published.Bytes += f.publishDynamo(w)
+		f.published.Bytes += f.publishDynamo(w, u)
 	} else {
-		f.published.Bytes += f.publishBatch(w)
+		f.published.Bytes += f.publishBatch(w, u)
 	}
 	f.published.Batches++
 	w.sequence++
 }
 
-// publishBatch sends the encoder's batch in vLLM's format, and returns its size.
-func (f *Fleet) publishBatch(w *worker) int {
+// publishBatch sends a batch in vLLM's format, and returns its size.
+func (f *Fleet) publishBatch(w *worker, u update) int {
 	now := time.Now
 	if w.clock != nil {
 		now = w.clock
 	}
-	b := f.encoder.finish(now())
+	b := f.encoder.batch(u, now())
 	if w.engine != nil {
 		f.frames = b.appendPayload(f.frames[:0])
 		w.engine.publish(w.sequence, b, f.frames)
@@ -288,14 +319,14 @@ func (f *Fleet) publishBatch(w *worker) int {
 // A marker is a prompt of one block, which is cheap to poll for.
 func (f *Fleet) Mark(from, to int) []uint32 {
 	f.marks++
-	start, hash := startOf(f.marks), uint64(f.marks)
+	start := startOf(f.marks)
 	for _, w := range f.workers[from:to] {
-		if w.marker != 0 {
-			f.encoder.remove(w.marker)
+		u := update{stored: span{start: start, to: 1, marker: uint64(f.marks)}}
+		if w.marker.len() > 0 {
+			u.removed = []span{w.marker}
 		}
-		w.marker = hash
-		f.encoder.storeRoot(hash, start)
-		f.publish(w)
+		w.marker = u.stored
+		f.publish(w, u)
 	}
 	return f.tokens[start : start+f.PageSize]
 }
@@ -314,8 +345,7 @@ func (f *Fleet) prompt(worker int, r request) Prompt {
 
 // Newest returns the request that worker i is serving.
 func (f *Fleet) Newest(i int) Prompt {
-	cached := f.workers[i].cached
-	return f.prompt(i, cached[len(cached)-1])
+	return f.prompt(i, *f.workers[i].newest())
 }
 
 // Samples returns n prompts from all over the fleet: in turn a worker's newest, its oldest, which

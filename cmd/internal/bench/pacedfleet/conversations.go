@@ -1,0 +1,74 @@
+package pacedfleet
+
+import (
+	"slices"
+	"time"
+)
+
+// Conversation is what a worker holds of one conversation, in blocks after the system prompt.
+type Conversation struct {
+	Worker int
+	// Of its Stored blocks, the first Held are in some tier, and the first Device on the device.
+	Stored, Held, Device int
+	Begun, Grown         time.Time // its first and its latest store
+
+	start int
+}
+
+// Conversations returns those of worker i, oldest first. It includes the last one that was evicted completely.
+func (f *Fleet) Conversations(i int) (out []Conversation) {
+	w := f.workers[i]
+	widest := &w.cache
+	if f.HostCapacity > 0 {
+		widest = &w.host
+	}
+	for _, r := range append([]request{widest.evicted}, widest.cached...) {
+		if r.stored > 0 {
+			out = append(out, Conversation{Worker: i, Stored: r.stored, Held: r.held, Begun: r.begun, Grown: r.grown, start: r.start})
+		}
+	}
+	for k, r := range w.cached {
+		out[len(out)-len(w.cached)+k].Device = r.held
+	}
+	return out
+}
+
+// AppendTokens appends the system prompt and the stored blocks of a conversation.
+func (f *Fleet) AppendTokens(to []uint32, c Conversation) []uint32 {
+	return append(append(to, f.tokens[:SystemTokens]...), f.tokens[c.start:][:c.Stored*f.PageSize]...)
+}
+
+// Warm fills the caches of worker i without publishing, so that only a dump has its blocks. It needs Config.Dumps.
+func (f *Fleet) Warm(i int) {
+	f.warming = true
+	for !f.Full(i) {
+		f.Prefill(i)
+	}
+	f.warming = false
+	f.TrimReplay(i)
+}
+
+// TrimReplay leaves only the latest batch in the replay buffer of worker i. A cache that was filled
+// with few, large batches would otherwise fit in that buffer, as no real one does.
+func (f *Fleet) TrimReplay(i int) {
+	if d := f.workers[i].dynamo; d != nil {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.recent = slices.Clone(d.recent[max(0, len(d.recent)-1):])
+	}
+	if e := f.workers[i].engine; e != nil {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		e.kept = slices.Clone(e.kept[max(0, len(e.kept)-1):])
+	}
+}
+
+// Sequence returns the sequence number that a node reports for worker i once it has read everything.
+// ok is false before the first batch.
+func (f *Fleet) Sequence(i int) (sequence uint64, ok bool) {
+	w := f.workers[i]
+	if w.dynamo != nil {
+		return w.dynamo.last, w.sequence > 0
+	}
+	return w.sequence - 1, w.sequence > 0
+}
