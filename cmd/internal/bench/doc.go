@@ -3,7 +3,7 @@
 //
 // Each package whose name ends in "bench" implements the `kvcluster bench` command of that name;
 // indexbench also implements `bench oplist`, and routebench `bench routing`, `bench routers` and `bench streams`.
-// Command overload is `make overload` and `make bench-scale-out`.
+// Command overload is `make overload` and `make bench-scale-out`, and package overflow is `make overflow`.
 // The other packages support them, and import only those listed below them:
 //
 //	limited     nodes with limited network cards or CPU under a paced fleet

@@ -1,0 +1,113 @@
+// Package overflow checks nodes under a paced fleet whose caches are full and of real size. It uses only
+// the nodes' flags and HTTP API, so it can run any release since 0.6.
+//
+// A node reads its budget from a memory.max file in a mount namespace of its own. Nothing enforces that limit, and
+// the checks compare it with the node's peak RSS. What fits is measured first, by filling a node until it drops blocks.
+//
+// All workers share a system prompt and hold conversations of seven turns. The rows are:
+//
+//	over           the fleet is 1.3 times what fits: 65 % of its blocks score, and 95 % of new conversations are exact
+//	over4          the fleet is 4 times what fits
+//	host           eight ranks dump three million host blocks each: all are exact, and another stream waits at most 0.25 s
+//	raise          as over, and then the budget grows by half: all is exact within two minutes
+//	density        130 M blocks from events take at most 42 B of RSS each
+//	density-dumps  the same from dumps
+//	restart        three nodes with 65 M blocks restart one by one: no old prompt scores low, marked or not
+//
+// In every row, no score is too high, no worker is cleared, no node is quarantined, and peak RSS stays within any budget.
+// The rows host, raise and density-dumps exist only in Dynamo's format. The rows host and restart measure delays, so they
+// need an idle core. The others wait for a slow node.
+package overflow
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+)
+
+// Config selects and sizes the runs. Sizes of 0 select the row's default.
+type Config struct {
+	Binary, Dir   string
+	NodeFlags     []string
+	Rows, Formats []string // no rows = all
+	PageSize      int
+	Tokens        int // of a conversation, on average
+	Budget        int // bytes
+	IndexLimit    int // bytes of --memory-limit, which replaces the default budget
+	Fits          int // blocks; 0 = measure it
+	Blocks        int // of the whole fleet, in the rows with a fixed size
+	Duration      time.Duration
+	Turnover      float64       // the blocks stored in Duration, as a share of what fits
+	FromEvents    bool          // fills Dynamo's caches with events instead of dumps, where the row has a choice
+	Timeout       time.Duration // of each wait for the nodes
+	Seed          uint64
+}
+
+// Defaults is the full size.
+var Defaults = Config{Formats: []string{"vllm", "dynamo"}, PageSize: 16, Tokens: 100_000, Duration: 5 * time.Minute, Turnover: 0.5, Timeout: 10 * time.Minute, Seed: 1}
+
+func (c Config) validate() error {
+	errs := bench.CheckRowNames(c.Rows, rows, func(r row) string { return r.name })
+	require := func(ok bool, name string, value any, want string) {
+		if !ok {
+			errs = errors.Join(errs, fmt.Errorf("invalid %s %v: expected %s", name, value, want))
+		}
+	}
+	for _, format := range c.Formats {
+		require(slices.Contains(Defaults.Formats, format), "format", format, "vllm or dynamo")
+	}
+	require(c.PageSize > 0 && 64%c.PageSize == 0, "page size", c.PageSize, "a power of two up to 64")
+	require(c.Tokens >= 2000 && c.Tokens <= 140_000, "conversation length", c.Tokens, "2000 to 140000 tokens")
+	require(c.Duration > 2*staleBound, "duration", c.Duration, fmt.Sprint("more than ", 2*staleBound))
+	require(c.Turnover > 0 && c.Turnover <= 100, "turnover", c.Turnover, "more than 0, and at most 100")
+	require(c.Timeout > 0, "timeout", c.Timeout, "more than 0")
+	return errs
+}
+
+// Check runs the rows one after another, and prints their progress and findings. It fails if a finding does.
+func Check(ctx context.Context, c Config, out io.Writer) error {
+	if err := c.validate(); err != nil {
+		return err
+	}
+	var summary, failed []string
+	for _, format := range c.Formats {
+		fit := &capacity{blocks: c.Fits}
+		for _, row := range rows {
+			selected := len(c.Rows) == 0 || slices.Contains(c.Rows, row.name)
+			if !selected || row.dynamoOnly && format != "dynamo" {
+				continue
+			}
+			t := &trial{Config: c, out: out, name: fmt.Sprintf("%s-%s-%d", row.name, format, c.PageSize), dynamo: format == "dynamo", fit: fit}
+			t.Dir, t.Blocks = filepath.Join(c.Dir, t.name), cmp.Or(c.Blocks, row.blocks)
+			if c.IndexLimit == 0 {
+				t.Budget = cmp.Or(c.Budget, row.budget)
+			}
+			if err := t.run(ctx, row.run); err != nil {
+				t.find("run", false, "%v", err)
+			}
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			summary = append(append(summary, t.name), t.findings...)
+			if len(t.failed) > 0 {
+				failed = append(failed, fmt.Sprintf("%s (%s)", t.name, strings.Join(t.failed, ", ")))
+			}
+		}
+	}
+	if len(summary) == 0 {
+		return fmt.Errorf("the rows %q need the format dynamo", c.Rows)
+	}
+	fmt.Fprintf(out, "\n%s\n", strings.Join(summary, "\n"))
+	if len(failed) > 0 {
+		return fmt.Errorf("failed: %s; the logs are in %s", strings.Join(failed, ", "), c.Dir)
+	}
+	return nil
+}

@@ -1,0 +1,7 @@
+.PHONY: overflow overflow-short
+overflow: setup $(if $(filter $(BIN),$(BINARY)),build) ## caches of real size: full nodes, large dumps, bytes per block and restarts; OVERFLOW_ARGS selects rows and sizes
+	@$(GO) build -o bin/overflow ./cmd/internal/bench/overflow/run
+	@bin/overflow -binary '$(BINARY)' $(OVERFLOW_ARGS)
+
+overflow-short: OVERFLOW_ARGS = -rows over -formats dynamo -budget 384 -duration 30s -timeout 2m
+overflow-short: overflow ## the row of CI: a fleet of 1.3 times what fits in a small budget
