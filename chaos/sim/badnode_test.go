@@ -63,9 +63,9 @@ func (w *world) workOf(victim *node) string {
 }
 
 // requireUnmarkedBeside fails unless the other nodes respond without marks.
-func (w *world) requireUnmarkedBeside(victim *node) {
+func (w *world) requireUnmarkedBeside(victims ...*node) {
 	w.within(5*time.Second, func() string {
-		for _, n := range w.which(func(n *node) bool { return n != victim && n.up() }) {
+		for _, n := range w.which(func(n *node) bool { return !slices.Contains(victims, n) && n.up() }) {
 			if backlogs := n.member.AppendBacklogs(nil); len(backlogs) > 0 {
 				return fmt.Sprintf("%s reports backlogs: %+v", n.name, backlogs)
 			}

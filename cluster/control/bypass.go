@@ -7,12 +7,9 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
-	"github.com/kvcluster/kvcluster/cluster/plan"
 )
 
 const (
-	// leaderlessRounds is the number of health checks that distinguishes a network partition from an election.
-	leaderlessRounds = 2
 	// bypassEvery limits the rate of elections if every voter is partitioned from some member. Those
 	// members then count as stuck.
 	bypassEvery = 5 * time.Minute
@@ -20,20 +17,20 @@ const (
 
 // bypassPartition transfers leadership if a member that this leader reaches only through a relay gets
 // no Raft messages. Raft cannot use relays, so the preferred successor is the relay node, which reaches both.
-func (c *Control) bypassPartition(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+func (c *Control) bypassPartition(ctx context.Context, peers map[string]gossip.Peer) error {
 	if c.deps.Relay == nil || time.Since(c.lastBypass) < bypassEvery || time.Since(c.lastTransfer) < minTransferInterval {
 		return nil
 	}
 	var member, relay string
-	for name, p := range c.leader.healthCheck.members {
-		if p.leaderless >= leaderlessRounds && relay == "" {
+	for _, name := range c.roster.Leaderless() {
+		if relay == "" {
 			member, relay = name, c.deps.Relay(name)
 		}
 	}
 	if relay == "" {
 		return nil
 	}
-	seats, servers, _, err := c.seats(peers, health)
+	seats, servers, _, err := c.seats(peers)
 	if err != nil {
 		return err
 	}

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
-	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
@@ -30,24 +30,23 @@ type Control struct {
 	removal sync.Once                  // closes removed
 	leaving atomic.Bool                // this node's phase was Leaving in the last view that listed it
 	ending  atomic.Bool                // the process is shutting down; set by Drain and HandOver
-	// The fields from tracker to lastAdmissionCheck belong to the goroutine of Run.
-	tracker    *tracker    // member health, derived from gossip
-	leader     leaderState // reset whenever this node is not the leader
-	quarantine quarantine
-	vacancy    vacancy // reset whenever this node is the leader
+	// The fields from roster to lastAdmissionCheck belong to the goroutine of Run.
+	roster  *roster.Roster
+	leader  leaderState // reset whenever this node is not the leader
+	vacancy vacancy     // reset whenever this node is the leader
 	// lastTransfer is when this node last tried to transfer leadership. It outlasts a term as leader.
 	lastTransfer       time.Time
-	keptUp             time.Time      // see staysBehind
 	ledLast            bool           // see deposed
 	lastBypass         time.Time      // last leadership transfer by bypassPartition
 	lastAdmissionCheck time.Time      // when this node was last a member with a leader, or last sent methodWhy
 	statusRPCs         sync.WaitGroup // background status RPCs; Run waits for them before returning
 	mu                 struct {
 		sync.Mutex
-		health        map[string]plan.Health // by member name; each step replaces the map, and none modifies it
-		refused       map[identity]string    // on the leader: why each refused process is not admitted
-		refusalReason string                 // why the leader refuses this node; empty if it does not
-		admissionErr  error                  // why the last admission check got no response; nil if it got one
+		rights        map[string]roster.Rights // by member name; each step replaces the map, and none modifies it
+		refused       map[identity]string      // on the leader: why each refused process is not admitted
+		laterVoters   []state.Member           // see learnVoters
+		refusalReason string                   // why the leader refuses this node; empty if it does not
+		admissionErr  error                    // why the last admission check got no response; nil if it got one
 	}
 }
 
@@ -84,7 +83,8 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	c := &Control{
 		cfg: cfg, deps: deps, log: cfg.Logger.With("component", "control"),
 		wake: make(chan struct{}, 1), removed: make(chan struct{}),
-		tracker: newTracker(cfg, time.Now()), lastAdmissionCheck: time.Now(), quarantine: quarantine{period: cfg.StuckAfter},
+		roster:             roster.New(roster.Config{Self: cfg.Self.Name, Period: cfg.StuckAfter, Grace: cfg.Grace, StartGrace: cfg.StartGrace}, time.Now()),
+		lastAdmissionCheck: time.Now(),
 	}
 	c.mu.admissionErr = errNoPeers
 	deps.Log.Subscribe(c.onView)
@@ -92,6 +92,7 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	deps.Calls.Handle(methodStatus, c.serveStatus)
 	deps.Calls.Handle(methodWhy, c.serveWhy)
 	deps.Calls.Handle(methodVotes, c.serveVotes)
+	deps.Calls.Handle(methodVoters, c.serveVoters)
 	deps.Calls.Handle(methodWithdraw, c.serveWithdraw)
 	return c, nil
 }
@@ -202,15 +203,6 @@ func (c *Control) peers() map[string]gossip.Peer {
 	return out
 }
 
-// staysBehind reports whether this node has been behind for two rounds of health checks. As the leader it would
-// delay every repair, and could not check the other members.
-func (c *Control) staysBehind(now time.Time) bool {
-	if c.keptUp.IsZero() || c.deps.Behind() == "" {
-		c.keptUp = now
-	}
-	return now.Sub(c.keptUp) >= 2*c.cfg.StuckAfter/stuckRounds
-}
-
 // deposed reports whether this node has lost its leadership, and knows no successor.
 func (c *Control) deposed() bool {
 	id, led := c.deps.Log.Leader()
@@ -221,35 +213,29 @@ func (c *Control) deposed() bool {
 }
 
 // reluctant reports whether this node should leave the leadership to others.
-func (c *Control) reluctant(view *state.View, health map[string]plan.Health) bool {
-	self, _ := view.Member(c.cfg.Self.Name)
-	// A node with a last replica cannot be quarantined. It is usually being rescued, and then the quorum needs it: a
-	// leader elsewhere would have to push every command through its full card.
-	slow := c.staysBehind(time.Now()) && !holdsLastReplica(view, health, self.Name)
+func (c *Control) reluctant() bool {
+	slow := c.roster.Reluctant(roster.Report{Cause: c.deps.Behind()})
 	// A deposed leader often has the longest log. Under pressure it would win each election, and lose its quorum again.
 	if c.deposed() && c.deps.Congested() {
 		q := c.Quorum()
 		slow = slow || q.Alive > q.Needed
 	}
-	return slow || !self.Quarantine.IsZero()
+	return slow
 }
 
-// step updates member health and runs the leader's or the follower's duties once.
+// step updates the roster and runs the leader's or the follower's duties once.
 func (c *Control) step(ctx context.Context) (leads bool) {
 	peers := c.peers()
-	view := c.View()
-	health := c.tracker.update(time.Now(), view.Members, peers)
-	c.mu.Lock()
-	c.mu.health = health
-	c.mu.Unlock()
-	c.quarantine.follow(time.Now(), view)
-	c.deps.Log.SetReluctant(c.reluctant(view, health))
-	if err := errors.Join(c.deps.Log.PaceElections(), c.resign(ctx, peers, health)); err != nil && !errors.Is(err, raftlog.ErrNoLeader) && ctx.Err() == nil {
+	_, _, health := c.followRoster(peers)
+	c.deps.Log.SetReluctant(c.reluctant())
+	if err := errors.Join(c.deps.Log.PaceElections(), c.resign(ctx, peers)); err != nil && !errors.Is(err, raftlog.ErrNoLeader) && ctx.Err() == nil {
 		c.log.Warn("cannot stay out of leadership", "error", err)
 	}
-	if !c.deps.Log.Leads(ctx) {
+	leads = c.deps.Log.Leads(ctx)
+	c.roster.SetLeading(leads)
+	if !leads {
 		c.leader = leaderState{}
-		c.replaceDeadLeader(ctx, peers, health)
+		c.replaceDeadLeader(ctx, peers)
 		c.follow(ctx, peers)
 		return false
 	}

@@ -1,9 +1,9 @@
 // Package control manages the cluster as a whole: the leader's duties, and joining, leaving, removal
 // and command forwarding on every node.
 //
-//	gossip ---> tracker ---> Health --+
-//	                                  +--> plan.Next --> commands --> log (leader only)
-//	log   ----> View -----------------+
+//	gossip, reports --> roster --> Rights --+
+//	                                        +--> plan.Next --> commands --> log (leader only)
+//	log --> View ---------------------------+
 //
 // The leader admits the nodes that gossip discovers, maintains the set of Raft voters, assigns streams
 // to ingest nodes, begins and aborts replica moves, and removes members. Other nodes forward their
@@ -16,7 +16,7 @@
 // # Concurrency
 //
 // One goroutine, Run, performs all duties. It steps after a view, gossip or leadership change, and on
-// a timer. It owns the health tracker and all leader state. Control.mu guards the few results that RPC
+// a timer. It owns the roster and all leader state. Control.mu guards the few results that RPC
 // handlers and exported methods read, and is not held during RPCs or proposals.
 //
 // # Health
@@ -28,8 +28,8 @@
 //     links. If one does not respond, is stalled or does not apply the log for Config.StuckAfter, the
 //     leader commits that with the reason. It clears the mark after an equally long recovery. If most
 //     members do not respond, the leader itself is isolated: it marks no member and transfers leadership.
-//   - A member that stays behind is quarantined (quarantine), and its streams are moved without waiting for
-//     it (evacuation). A leader that is behind resigns first.
+//   - Package roster has these rules, and those that take work from a member that stays behind. Its streams
+//     then move without waiting for it (evacuation). A leader that is behind resigns first.
 //   - Members also report which others they have no link to. A stream that must move goes to a member
 //     that lacks the fewest links. No stream is rebalanced while a live member lacks any.
 //

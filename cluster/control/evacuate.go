@@ -3,24 +3,25 @@ package control
 import (
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// A receiver replays at most one stream for every replayShare that it ingests, but at least minReplays, so that the
+// A receiver replays at most one stream for every replayShare that it ingests or should ingest, but at least minReplays, so that the
 // backlog of a slow member does not put it behind too.
 const replayShare, minReplays = 8, 2
 
 // evacuation moves the streams of slow members. A handover would wait until the member has read its backlog.
 type evacuation struct {
-	view  *state.View
-	from  map[string]bool // see quarantine.evacuated
-	rates *streamRates
+	view   *state.View
+	rights map[string]roster.Rights
+	rates  *streamRates
 }
 
 // failsOver reports whether a source is on a slow member, and its engine can replay what that member has not read.
 func (e evacuation) failsOver(source uint64) bool {
-	if !e.from[e.view.Assignments[source].Node] {
+	if !e.rights[e.view.Assignments[source].Node].Evacuated() {
 		return false
 	}
 	s, _ := e.view.Catalog.Source(source)
@@ -40,7 +41,7 @@ func (e evacuation) withdrawOffers() (out []state.Command) {
 // split takes from a plan the failovers that fit into the receivers' budgets, and drops the others. Streams without replay
 // stay in the plan. Those that are behind wait for the member's other streams, which frees the capacity to read them.
 func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command) {
-	if len(e.from) == 0 {
+	if !slices.ContainsFunc(e.view.Members, func(m state.Member) bool { return e.rights[m.Name].Evacuated() }) {
 		return nil, cmds
 	}
 	budget, hasOthers := e.budgets(), map[string]bool{}
@@ -60,7 +61,7 @@ func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command
 			if budget[a.Node]--; budget[a.Node] >= 0 {
 				failovers = append(failovers, cmd)
 			}
-		case !e.from[from] || e.rates.movable[a.Source] || !hasOthers[from]:
+		case !e.rights[from].Evacuated() || e.rates.movable[a.Source] || !hasOthers[from]:
 			rest = append(rest, cmd)
 		}
 	}
@@ -77,7 +78,8 @@ func (e evacuation) budgets() map[string]int {
 		}
 	}
 	for _, m := range e.view.Members {
-		out[m.Name] = max(minReplays, streams[m.Name]/replayShare) - replaying[m.Name]
+		share := int(e.rights[m.Name].Share * float64(len(e.view.Assignments)/len(e.view.Members)))
+		out[m.Name] = max(minReplays, max(streams[m.Name], share)/replayShare) - replaying[m.Name]
 	}
 	return out
 }

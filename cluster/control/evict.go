@@ -32,14 +32,14 @@ func (c *Control) awaitsReplacement(p gossip.Peer, peers map[string]gossip.Peer)
 // staysAway reports whether a member has been dead for Config.RemoveAfter. Time in which it was only stuck does
 // not count.
 func (c *Control) staysAway(m state.Member, p gossip.Peer) bool {
-	return c.cfg.RemoveAfter > 0 && !p.Alive && min(time.Since(c.tracker.dead[m.Name]), time.Since(p.Since)) >= c.cfg.RemoveAfter
+	return c.cfg.RemoveAfter > 0 && !p.Alive && min(time.Since(c.roster.AbsentSince(m.Name)), time.Since(p.Since)) >= c.cfg.RemoveAfter
 }
 
-// isIrreplaceable reports whether a member has the last replica of a partition, or a stream that its engine pushes
-// to that member.
+// isIrreplaceable reports whether a member has the last replica of a partition, a stream that its engine pushes to
+// that member, or a vote. A member that is gone keeps its vote only if the cluster would otherwise fall to one voter.
 func (c *Control) isIrreplaceable(v *state.View, name string) bool {
 	_, alone := c.soleOwnedPartition(name)
-	return alone || slices.ContainsFunc(v.Catalog.Sources(), func(s catalog.Source) bool {
+	return alone || c.votes(name) || slices.ContainsFunc(v.Catalog.Sources(), func(s catalog.Source) bool {
 		return v.Assignments[s.ID].Node == name && catalog.Binds(s.Endpoint)
 	})
 }
@@ -56,7 +56,7 @@ func (c *Control) evict(ctx context.Context, peers map[string]gossip.Peer, healt
 		switch h := health[m.Name]; {
 		case h == plan.Alive || m.Name == c.cfg.Self.Name:
 			continue
-		case replaced[m.Name] && time.Since(c.tracker.dead[m.Name]) >= c.cfg.StuckAfter:
+		case replaced[m.Name] && time.Since(c.roster.AbsentSince(m.Name)) >= c.cfg.StuckAfter:
 			why = "a node with its name and an empty data directory replaces it"
 		case h == plan.Gone && len(v.ToPurge[m.Name]) >= maxPurgeBacklog && c.mayRemove(m) == nil:
 			why = "it keeps too many slot IDs from being reused"

@@ -49,7 +49,7 @@ func TestDeadMemberDoesNotExhaustSlots(t *testing.T) {
 			v := *c.View()
 			v.ToPurge = map[string][]catalog.Retired{"n2": make([]catalog.Retired, backlog)}
 			c.view.Store(&v)
-			if err := c.evict(w.ctx, c.peers(), c.mu.health); err != nil {
+			if err := c.evict(w.ctx, c.peers(), healthOf(c.mu.rights)); err != nil {
 				t.Fatal(err)
 			}
 			if _, member := c.View().Member("n2"); member != (backlog < maxPurgeBacklog) {

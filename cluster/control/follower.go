@@ -31,6 +31,9 @@ func (c *Control) follow(ctx context.Context, peers map[string]gossip.Peer) {
 	if c.isMember() {
 		c.setRefusal("")
 	}
+	if led {
+		c.setLaterVoters(nil)
+	}
 	if c.isMember() && led {
 		c.lastAdmissionCheck = time.Now()
 		return
@@ -39,6 +42,9 @@ func (c *Control) follow(ctx context.Context, peers map[string]gossip.Peer) {
 		return
 	}
 	c.lastAdmissionCheck = time.Now()
+	if !led {
+		c.statusRPCs.Go(func() { c.learnVoters(ctx, peers) })
+	}
 	admissionErr := errNoPeers
 	for _, id := range slices.Sorted(maps.Keys(peers)) {
 		if !peers[id].Alive {

@@ -35,16 +35,10 @@ func handoverLimit(v *state.View, loads *plan.Loads) int {
 // reliefLimit replaces handoverLimit while a member is behind. Its streams should all leave while they are still
 // current, but the successors must buffer them for seconds, and an overflow loses batches. rate is
 // streamRates.mean.
-func reliefLimit(limit int, s plan.Streams, rate float64) int {
+func reliefLimit(limit, successors int, rate float64) int {
 	const factor, bytesPerSecond = 16, 12 << 20 // the latter for each successor
 	if rate == 0 {
 		return limit
-	}
-	successors := 0
-	for _, unsuitable := range s.Unsuitable {
-		if !unsuitable {
-			successors++
-		}
 	}
 	return max(limit, int(min(factor*float64(limit), float64(successors)*bytesPerSecond/rate)))
 }

@@ -87,8 +87,7 @@ func TestLargeStreamsAreHandedOverFewAtATime(t *testing.T) {
 
 func TestReliefIsBoundedByTheSuccessorsBuffers(t *testing.T) {
 	for rate, want := range map[float64]int{0: maxHandovers, 30e3: 512, 250e3: 100, 50e6: maxHandovers} {
-		s := plan.Streams{Unsuitable: map[string]bool{"a": true, "b": false, "c": false}}
-		if got := reliefLimit(maxHandovers, s, rate); got != want {
+		if got := reliefLimit(maxHandovers, 2, rate); got != want {
 			t.Errorf("%d streams of %v bytes per second at once, want %d", got, rate, want)
 		}
 	}

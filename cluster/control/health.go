@@ -1,60 +1,54 @@
 package control
 
 import (
-	"maps"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// tracker derives member health from gossip over time. Every node runs one, so that a new leader knows
-// how long each member has been dead. It belongs to the goroutine of Run.
-type tracker struct {
-	self              string               // this node's name
-	grace, startGrace time.Duration        // Config.Grace and Config.StartGrace
-	start             time.Time            // when the tracker was created
-	dead              map[string]time.Time // when each member was first seen dead or stuck, by name
-	seenAlive         map[string]bool      // members that this process has seen alive, by name
+// followRoster brings the roster up to date. It returns the view that it used, and the rights and health of its members.
+func (c *Control) followRoster(peers map[string]gossip.Peer) (*state.View, map[string]roster.Rights, map[string]plan.Health) {
+	v := c.View()
+	c.roster.Follow(time.Now(), v, sightings(c.cfg.Self, peers))
+	rights := c.roster.Rights()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.rights = rights
+	return v, rights, healthOf(rights)
 }
 
-func newTracker(cfg Config, now time.Time) *tracker {
-	return &tracker{
-		self: cfg.Self.Name, grace: cfg.Grace, startGrace: cfg.StartGrace,
-		start: now, dead: map[string]time.Time{}, seenAlive: map[string]bool{},
+// sightings looks members up among the peers. A peer with a member's name but another server ID is a different node.
+func sightings(self state.Member, peers map[string]gossip.Peer) func(state.Member) roster.Sighting {
+	return func(m state.Member) roster.Sighting {
+		if m.Name == self.Name {
+			return roster.Sighting{Alive: true, Boot: m.Boot}
+		}
+		p := peers[m.ServerID]
+		return roster.Sighting{Alive: p.Alive && p.Name == m.Name, Boot: p.Boot}
 	}
 }
 
-// update returns the health of every member, given the peers by server ID. A peer with a member's name
-// but another server ID is a different node. A stuck member counts as dead.
-func (t *tracker) update(now time.Time, members []state.Member, peers map[string]gossip.Peer) map[string]plan.Health {
-	out := make(map[string]plan.Health, len(members))
-	for _, m := range members {
-		if p := peers[m.ServerID]; m.Name == t.self || p.Alive && p.Name == m.Name {
-			t.seenAlive[m.Name] = true
-			if m.Stuck == "" {
-				delete(t.dead, m.Name)
-				out[m.Name] = plan.Alive
-				continue
-			}
-		}
-		since, known := t.dead[m.Name]
-		if !known {
-			since = now
-			t.dead[m.Name] = now
-		}
+// rightsOf returns a member's rights. The member may be from a later view than the roster has seen.
+func (c *Control) rightsOf(m state.Member) roster.Rights {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return roster.RightsOf(m, c.mu.rights[m.Name].States)
+}
+
+func healthOf(rights map[string]roster.Rights) map[string]plan.Health {
+	out := make(map[string]plan.Health, len(rights))
+	for name, r := range rights {
 		switch {
-		case !t.seenAlive[m.Name] && now.Before(t.start.Add(t.startGrace)):
-			out[m.Name] = plan.Alive // gossip may not have discovered it yet
-		case now.Sub(since) >= t.grace:
-			out[m.Name] = plan.Gone
+		case r.Alive():
+			out[name] = plan.Alive
+		case r.States.Any(roster.Gone):
+			out[name] = plan.Gone
 		default:
-			out[m.Name] = plan.Dead
+			out[name] = plan.Dead
 		}
 	}
-	// Forget former members.
-	maps.DeleteFunc(t.dead, func(name string, _ time.Time) bool { _, member := out[name]; return !member })
-	maps.DeleteFunc(t.seenAlive, func(name string, _ bool) bool { _, member := out[name]; return !member })
 	return out
 }

@@ -5,21 +5,22 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 func TestTracker(t *testing.T) {
 	start := time.Unix(1000, 0)
-	cfg := Config{Self: state.Member{Name: "me"}, Grace: time.Minute, StartGrace: 10 * time.Second}
-	tr := newTracker(cfg, start)
-	members := []state.Member{{Name: "me", ServerID: "0"}, {Name: "a", ServerID: "1"}, {Name: "b", ServerID: "2"}}
+	r := roster.New(roster.Config{Grace: time.Minute, StartGrace: 10 * time.Second}, start)
+	members := []state.Member{{Name: "a", ServerID: "1"}, {Name: "b", ServerID: "2"}, {Name: "me", ServerID: "0"}}
 	peer := func(name, id string, alive bool) map[string]gossip.Peer {
 		return map[string]gossip.Peer{id: {Meta: gossip.Meta{Name: name, ServerID: id}, Alive: alive}}
 	}
 	at := func(after time.Duration, peers map[string]gossip.Peer, a, b plan.Health) {
 		t.Helper()
-		got := tr.update(start.Add(after), members, peers)
+		r.Follow(start.Add(after), &state.View{Members: members}, sightings(members[2], peers))
+		got := healthOf(r.Rights())
 		if got["me"] != plan.Alive || got["a"] != a || got["b"] != b {
 			t.Errorf("after %v: %v, want a %v, b %v", after, got, a, b)
 		}
@@ -35,14 +36,13 @@ func TestTracker(t *testing.T) {
 	at(121*time.Second, peer("a", "1", false), plan.Dead, plan.Dead)
 	at(122*time.Second, nil, plan.Dead, plan.Gone)
 	// A stuck member counts as dead although it is alive in gossip.
-	members[1].Stuck = "its disk is full"
+	members[0].Stuck = "its disk is full"
 	at(123*time.Second, peer("a", "1", true), plan.Dead, plan.Gone)
 	at(183*time.Second, peer("a", "1", true), plan.Gone, plan.Gone)
-	members[1].Stuck = ""
+	members[0].Stuck = ""
 	at(184*time.Second, peer("a", "1", true), plan.Alive, plan.Gone)
-	members = members[:1]
-	tr.update(start.Add(185*time.Second), members, nil)
-	if len(tr.dead)+len(tr.seenAlive) != 1 { // only itself
-		t.Errorf("still knows %v, %v", tr.dead, tr.seenAlive)
+	r.Follow(start.Add(185*time.Second), &state.View{Members: members[2:]}, sightings(members[2], nil))
+	if !r.AbsentSince("b").IsZero() {
+		t.Error("a former member is not forgotten")
 	}
 }

@@ -8,9 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
-	"github.com/kvcluster/kvcluster/cluster/plan"
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -19,13 +18,16 @@ import (
 type rounds struct {
 	t         *testing.T
 	s         *state.State
-	r         healthCheck
-	slow      bool // see Deps.Slow
-	congested bool // see Deps.Congested
+	roster    *roster.Roster
+	now       time.Time
+	gossip    map[string]roster.Sighting // a missing member is alive
+	slow      bool                       // see Deps.Slow
+	congested bool                       // see Deps.Congested
 }
 
 func newRounds(t *testing.T, members ...string) *rounds {
-	r := &rounds{t: t, s: state.New(), r: healthCheck{period: time.Second, clock: time.Now()}}
+	r := &rounds{t: t, s: state.New(), now: time.Unix(1e9, 0), gossip: map[string]roster.Sighting{}}
+	r.roster = roster.New(roster.Config{Period: 5 * time.Second, Grace: time.Hour}, r.now)
 	r.do(state.Command{Found: &state.Founding{ClusterID: "c", Partitions: 1, Replicas: 1}})
 	for _, m := range members {
 		r.do(state.Command{Introduce: &state.Member{Name: m, ServerID: "id-" + m, Boot: 1, Link: m + ":7948"}})
@@ -40,6 +42,38 @@ func (r *rounds) do(c state.Command) {
 	}
 }
 
+func (r *rounds) rights() map[string]roster.Rights {
+	r.roster.Follow(r.now, r.s.View(), func(m state.Member) roster.Sighting {
+		if seen, scripted := r.gossip[m.Name]; scripted {
+			return seen
+		}
+		return roster.Sighting{Alive: true, Boot: m.Boot}
+	})
+	return r.roster.Rights()
+}
+
+// round lets a second pass, and returns the commands that the replies cause.
+func (r *rounds) round(replies []reply) (cmds []state.Command) {
+	r.now = r.now.Add(time.Second)
+	r.rights()
+	r.roster.Observe(roster.Round{Began: r.now, Commit: r.s.Index(), Pressed: r.congested, Reports: reportsOf(replies)})
+	for range replies {
+		for _, c := range r.roster.Decide(func(string) bool { return true }) {
+			r.do(c.Command)
+			cmds = append(cmds, c.Command)
+		}
+		r.rights()
+	}
+	return cmds
+}
+
+// responding returns the reply of a member that passes the health check.
+func (r *rounds) responding(m state.Member, in Intake) reply {
+	return reply{member: m, status: status{ServerID: m.ServerID, Member: true, Applied: r.s.Index(), Intake: in}}
+}
+
+const stuckRounds, joiningStuckRounds = 5, 20
+
 var errSilent = errors.New("silent")
 
 // stuckAfter runs rounds until the set of stuck members changes. It returns the number of rounds and the
@@ -47,18 +81,13 @@ var errSilent = errors.New("silent")
 func (r *rounds) stuckAfter(respond func(m state.Member) (status, error)) (n int, requester string) {
 	r.t.Helper()
 	for n = 1; n <= 20*stuckRounds; n++ {
-		r.r.commitIndex = r.s.Index()
 		var replies []reply
 		for _, m := range r.s.View().Members {
 			st, err := respond(m)
 			st.ServerID = m.ServerID
 			replies = append(replies, reply{m, st, err, r.slow})
 		}
-		cmds := r.r.evaluate(replies, r.s.View(), r.congested)
-		for _, c := range cmds {
-			r.do(c)
-		}
-		if len(cmds) > 0 {
+		if len(r.round(replies)) > 0 {
 			break
 		}
 	}
@@ -123,7 +152,7 @@ func TestHealthCheck(t *testing.T) {
 	want("its return", stuckRounds, "")(r.stuckAfter(well))
 	r.congested = false
 	want("a leader that nobody answers judges nobody", never, "")(r.stuckAfter(silent("b", "c")))
-	if r.r.isolatedRounds < stuckRounds {
+	if !r.roster.Isolated() {
 		t.Error("it does not know that it is cut off itself")
 	}
 	at := r.s.Index()
@@ -139,18 +168,22 @@ func TestHealthCheck(t *testing.T) {
 
 func TestUnready(t *testing.T) {
 	r := newRounds(t, "a", "b", "c")
-	health := map[string]plan.Health{"a": plan.Alive, "b": plan.Alive, "c": plan.Alive}
-	peers := map[string]gossip.Peer{}
 	round := func(unreached map[string][]string) {
 		var replies []reply
 		for _, m := range r.s.View().Members {
 			replies = append(replies, reply{member: m, status: status{ServerID: m.ServerID, Member: true, Unreached: unreached[m.Name]}})
 		}
-		r.r.evaluate(replies, r.s.View(), false)
+		r.round(replies)
 	}
 	expect := func(when string, want map[string]int) {
 		t.Helper()
-		if got := r.r.unready(r.s.View(), peers, health); !maps.Equal(got, want) {
+		got := map[string]int{}
+		for name, has := range r.rights() {
+			if has.Unready > 0 {
+				got[name] = has.Unready
+			}
+		}
+		if !maps.Equal(got, want) {
 			t.Errorf("%s: %v, want %v", when, got, want)
 		}
 	}
@@ -158,13 +191,11 @@ func TestUnready(t *testing.T) {
 	round(nil)
 	expect("all links open, or release 0.2", nil)
 
-	health["c"] = plan.Dead
+	r.gossip["c"] = roster.Sighting{}
 	round(map[string][]string{"a": {"c"}})
 	expect("a link to a dead member", nil)
 
-	var restarted gossip.Peer
-	restarted.Alive, restarted.Boot = true, 2
-	health["c"], peers["id-c"] = plan.Alive, restarted
+	r.gossip["c"] = roster.Sighting{Alive: true, Boot: 2}
 	expect("c loads its snapshot", map[string]int{"a": 1, "c": 4})
 	r.do(state.Command{Introduce: &state.Member{Name: "c", ServerID: "id-c", Boot: 2}})
 	expect("c is introduced", map[string]int{"a": 1, "c": 3})

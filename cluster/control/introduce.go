@@ -109,8 +109,11 @@ func (r *refusal) Error() string { return r.text }
 func (c *Control) admit(ctx context.Context, m state.Member, highestProtocol int) error {
 	v := c.View()
 	old, known := v.Member(m.Name)
-	m.Phase, m.Stuck, m.Draining, m.Quarantine = old.Phase, old.Stuck, old.Draining, old.Quarantine
-	if known && old == m {
+	m = m.Announced()
+	if !v.Supports(state.Protocol11) {
+		m.Machine = ""
+	}
+	if known && old.Announced() == m {
 		return nil
 	}
 	if last, tried := c.leader.introducing[m.ServerID]; tried && last.member == m && last.index == v.Index && time.Since(last.when) < refusalBackoff {
@@ -125,8 +128,6 @@ func (c *Control) admit(ctx context.Context, m state.Member, highestProtocol int
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	// The log keeps these for a known member. If a removal commits first, they must not carry over.
-	m.Stuck, m.Draining, m.Quarantine = "", false, state.Quarantine{}
 	cmd := state.Command{Introduce: &m, Protocol: highestProtocol}
 	if err := setPlannedID(v.Index, &cmd); err != nil {
 		return err

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -36,7 +37,7 @@ type leaderState struct {
 	arrival     time.Time                   // when the latest new member was admitted
 	orphans     map[raft.ServerID]time.Time // when each Raft server was first seen without a member
 	planned     *planInput                  // the last input for which the planner had no commands
-	relief      relief
+	pacing      pacing
 	reroutes    reroutes
 	weights     weighing
 	planAgain   time.Time               // earliest time for the next plan
@@ -62,12 +63,12 @@ func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health
 		func() error { return c.introduce(ctx, peers) },
 		func() error { return c.raiseProtocol(ctx, peers) },
 		func() error { return c.evict(ctx, peers, health) },
-		func() error { return c.checkMembers(ctx, peers, health) },
-		func() error { return c.transferLeadership(ctx, peers, health) },
-		func() error { return c.bypassPartition(ctx, peers, health) },
+		func() error { return c.checkMembers(ctx, peers) },
+		func() error { return c.transferLeadership(ctx, peers) },
+		func() error { return c.bypassPartition(ctx, peers) },
 		func() error { return c.resignUnheard(ctx, peers, health) },
-		func() error { return c.plan(ctx, peers, health) },
-		func() error { return c.reconcileServers(ctx, peers, health) },
+		func() error { return c.plan(ctx, peers) },
+		func() error { return c.reconcileServers(ctx, peers) },
 	} {
 		err := duty()
 		if errors.Is(err, raftlog.ErrNoLeader) || errors.Is(err, raftlog.ErrUnknownOutcome) || ctx.Err() != nil {
@@ -80,7 +81,7 @@ func (c *Control) lead(ctx context.Context, peers map[string]gossip.Peer, health
 
 // seats returns the Raft servers as seats and by ID, and the number of members that are not leaving.
 // It assumes that live, fit servers are caught up; checkCaughtUp verifies that.
-func (c *Control) seats(peers map[string]gossip.Peer, health map[string]plan.Health) (seats []seat, servers map[string]raftlog.Server, staying int, err error) {
+func (c *Control) seats(peers map[string]gossip.Peer) (seats []seat, servers map[string]raftlog.Server, staying int, err error) {
 	list, err := c.deps.Log.Servers()
 	if err != nil {
 		return nil, nil, 0, err
@@ -100,7 +101,8 @@ func (c *Control) seats(peers map[string]gossip.Peer, health map[string]plan.Hea
 		one.alive = one.self || peers[id].Alive
 		one.removed = !member
 		one.stays = member && m.Phase == state.Active
-		one.fit = one.stays && !m.Draining && health[m.Name] != plan.Gone
+		rights := c.rightsOf(m)
+		one.fit, one.abstains = rights.Vote, !rights.Lead
 		one.ready = one.alive && one.fit
 		seats = append(seats, one)
 	}
@@ -108,9 +110,9 @@ func (c *Control) seats(peers map[string]gossip.Peer, health map[string]plan.Hea
 }
 
 // reconcileServers removes orphaned Raft servers, and promotes or demotes at most one server.
-func (c *Control) reconcileServers(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+func (c *Control) reconcileServers(ctx context.Context, peers map[string]gossip.Peer) error {
 	members := c.View().Members
-	seats, _, staying, err := c.seats(peers, health)
+	seats, _, staying, err := c.seats(peers)
 	if err != nil {
 		return err
 	}
@@ -141,25 +143,25 @@ func (c *Control) reconcileServers(ctx context.Context, peers map[string]gossip.
 
 // resign transfers the leadership of a node that is stalled, slow or cannot append. It precedes the
 // other duties, because they wait for commands that such a node may be unable to apply.
-func (c *Control) resign(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+func (c *Control) resign(ctx context.Context, peers map[string]gossip.Peer) error {
 	if id, _ := c.deps.Log.Leader(); string(id) != c.cfg.Self.ServerID || !c.deps.Log.Abstains() {
 		return nil
 	}
-	return c.transferLeadership(ctx, peers, health)
+	return c.transferLeadership(ctx, peers)
 }
 
 // transferLeadership transfers leadership if this node is leaving, removed, shutting down, abstaining,
 // low on disk space, or isolated from everything but Raft. The successor must have the whole log, or it
 // could not win the election.
-func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossip.Peer) error {
 	m, member := c.View().Member(c.cfg.Self.Name)
 	leaving, low := !member || m.Phase == state.Leaving, c.deps.LowSpace()
-	isolated, ending := c.leader.healthCheck.isolatedRounds >= stuckRounds, c.ending.Load()
+	isolated, ending := c.roster.Isolated(), c.ending.Load()
 	unfit := c.deps.Log.Abstains()
 	if !leaving && !low && !isolated && !ending && !unfit || time.Since(c.lastTransfer) < minTransferInterval {
 		return nil
 	}
-	seats, servers, _, err := c.seats(peers, health)
+	seats, servers, _, err := c.seats(peers)
 	if err != nil {
 		return err
 	}
@@ -172,7 +174,7 @@ func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossi
 	}
 	to, deaf := successor(seats, orFull), unfit && c.deps.Congested() // a full card loses the responses
 	if to == nil && deaf {
-		to = pick(seats, func(s seat) bool { return s.voter && s.fit && s.silent && c.quarantine.keptUp(s.name) }, byName)
+		to = pick(seats, func(s seat) bool { return s.voter && !s.abstains && s.silent && c.roster.KeptUp(s.name) }, byName)
 	}
 	if to == nil {
 		if low {
@@ -224,7 +226,7 @@ func (c *Control) checkCaughtUp(ctx context.Context, seats []seat) {
 		}
 		wg.Go(func() {
 			st, follows := c.awaitStatus(ctx, s, func(st *status) bool { return st.Committed >= all })
-			s.full, s.abstains, s.silent = st.LowSpace, st.Abstains, st.ServerID == ""
+			s.full, s.abstains, s.silent = st.LowSpace, s.abstains || st.Abstains, st.ServerID == ""
 			s.ready = s.ready && follows
 			s.alive = s.alive && (follows || !s.voter)
 		})
@@ -298,40 +300,44 @@ func (c *Control) knowsOfRemoval(ctx context.Context, name, serverID string) boo
 // planInput holds everything that a plan depends on, so that an unchanged input can be skipped.
 type planInput struct {
 	index     uint64
-	health    map[string]plan.Health
+	rights    map[string]roster.Rights
 	hold      [3]bool // for members that join, streams that move, and members that are behind
-	evacuated int
 	rebalance bool
 	weights   []float64
 	loads     *plan.Loads
 }
 
 func (p *planInput) equal(o *planInput) bool {
-	return p != nil && p.index == o.index && p.hold == o.hold && p.rebalance == o.rebalance && p.evacuated == o.evacuated && p.loads == o.loads &&
-		maps.Equal(p.health, o.health) && slices.Equal(p.weights, o.weights)
+	return p != nil && p.index == o.index && p.hold == o.hold && p.rebalance == o.rebalance && p.loads == o.loads &&
+		maps.Equal(p.rights, o.rights) && slices.Equal(p.weights, o.weights)
 }
 
 // plan runs the planner and proposes its commands. After an empty plan, the planner does not run again
 // until its input changes.
-func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error {
 	now := time.Now()
-	input := plan.Input{View: c.View(), Health: health, MaxMoves: c.cfg.MaxMoves}
+	view, rights, health := c.followRoster(peers)
+	input := plan.Input{View: view, Rights: rights, MaxMoves: c.cfg.MaxMoves}
 	c.leader.noteLeaving(input.View, now)
-	relief := &c.leader.relief
-	relief.follow(now, input.View, health)
-	evacuation := evacuation{input.View, c.quarantine.evacuated(input.View, health), &relief.rates}
+	pacing := &c.leader.pacing
+	pacing.follow(now, view, rights)
+	c.roster.Stir(pacing.stirred())
+	evacuation := evacuation{input.View, rights, &pacing.rates}
 	if cmds := evacuation.withdrawOffers(); len(cmds) > 0 {
 		return c.proposePlan(ctx, input.View.Index, cmds)
 	}
 	if cmds := c.leader.handovers.overdue(now, input.View, health, c.deps.Slow); len(cmds) > 0 {
 		for _, cmd := range cmds {
 			if h := cmd.Handover; h.Step == state.HandoverCancel {
-				relief.cancelled(now, h.Source, input.View.Assignments[h.Source].Handover)
+				was := view.Assignments[h.Source].Handover
+				until := pacing.cancelled(now, h.Source, rights[was.From])
+				if was.Step == state.HandoverOffer && rights[was.To].Alive() { // it may reach no engine
+					c.roster.Hold(was.To, until)
+				}
 			}
 		}
 		return c.proposePlan(ctx, input.View.Index, cmds)
 	}
-	input.Unready = c.leader.healthCheck.unready(input.View, peers, health)
 	input.Hold = now.Sub(c.leader.arrival) < c.cfg.Settle
 	if c.deps.Weights != nil {
 		c.leader.weights.update(now, c.cfg.WeighEvery, &c.deps, input)
@@ -340,20 +346,17 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 		// Wait for weights, so as not to undo a weighted placement by the previous leader.
 		input.Hold = input.Hold || input.Weights == nil
 	}
-	input.Streams = relief.streams(now)
-	for name := range input.Streams.Unsuitable {
-		input.Streams.Unsuitable[name] = input.Streams.Unsuitable[name] || c.quarantine.holds(now, c.quarantine.members[name])
-	}
+	input.Streams = pacing.streams(now)
 	limit, running := handoverLimit(input.View, input.Loads), len(input.View.Handovers())
 	batch := min(limit, balanceHandovers) - running
 	if input.Streams.Behind {
-		limit = reliefLimit(limit, input.Streams, relief.rates.mean())
+		limit = reliefLimit(limit, pacing.receivers, pacing.rates.mean())
 		batch = limit - running
 	}
 	in := &planInput{
-		index: input.View.Index, health: health, hold: [3]bool{input.Hold, input.Streams.Balancing, input.Streams.Relieving},
-		rebalance: batch > 0 && relief.due(now, input.Streams) && !c.leader.reroutes.recent(input.View, now) && len(input.Unready) == 0,
-		weights:   input.Weights, loads: input.Loads, evacuated: len(evacuation.from),
+		index: input.View.Index, rights: rights, hold: [3]bool{input.Hold, input.Streams.Balancing, input.Streams.Relieving},
+		rebalance: batch > 0 && pacing.due(now, input.Streams) && !c.leader.reroutes.recent(input.View, now) && allReady(rights),
+		weights:   input.Weights, loads: input.Loads,
 	}
 	if now.Before(c.leader.planAgain) || c.leader.planned.equal(in) {
 		return nil
@@ -363,9 +366,9 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 	}
 	cmds := plan.Next(input)
 	if in.rebalance {
-		relief.planned(now, slices.ContainsFunc(cmds, func(cmd state.Command) bool { return movesForBalance(input.View, health, cmd) }), running > 0)
+		pacing.planned(now, slices.ContainsFunc(cmds, func(cmd state.Command) bool { return movesForBalance(input.View, health, cmd) }), running > 0)
 		in.rebalance = false
-		relief.joining = relief.joining && (input.Hold || relief.balancing)
+		pacing.joining = pacing.joining && (input.Hold || pacing.balancing)
 	}
 	failovers, cmds := evacuation.split(cmds)
 	cmds, later := append(failovers, offerInstead(input.View, health, limit, cmds)...), false
@@ -387,6 +390,15 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer, health
 	c.noteFailovers(input.View, health, cmds)
 	c.poke()
 	return nil
+}
+
+func allReady(rights map[string]roster.Rights) bool {
+	for _, r := range rights {
+		if r.Unready > 0 {
+			return false
+		}
+	}
+	return true
 }
 
 // votes reports whether a member is still a voter, and returns true on an error. A removed member's

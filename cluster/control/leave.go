@@ -74,7 +74,7 @@ func (c *Control) Leave(ctx context.Context, name string, progress func(Progress
 }
 
 // LeaveAtShutdown makes this node leave, and waits until it is removed. It fails with ErrNoSuccessor as soon as
-// the other members cannot take over, as when all of them shut down.
+// the other members cannot take over, as when all of them shut down. The node's next process then stays a member.
 func (c *Control) LeaveAtShutdown(ctx context.Context) error {
 	for !c.isRemoved() {
 		v := c.View()
@@ -84,7 +84,7 @@ func (c *Control) LeaveAtShutdown(ctx context.Context) error {
 			return ErrNoSuccessor
 		case self.Phase != state.Leaving:
 			actx, cancel := context.WithTimeout(ctx, drainAttempt)
-			_ = c.BeginLeave(actx, self.Name) // the view shows the outcome
+			_ = c.propose(actx, state.Command{Leave: &self.Name, Boots: []uint64{self.Boot}, AtShutdown: true}) // the view shows the outcome
 			cancel()
 		}
 		select {
@@ -152,10 +152,7 @@ func (c *Control) knownBootIDs(m state.Member) []uint64 {
 
 // mayRemove fails with ErrMajority if m is a live voter that the quorum depends on.
 func (c *Control) mayRemove(m state.Member) error {
-	c.mu.Lock()
-	health := c.mu.health
-	c.mu.Unlock()
-	seats, _, _, err := c.seats(c.peers(), health)
+	seats, _, _, err := c.seats(c.peers())
 	if err != nil {
 		return err
 	}

@@ -57,9 +57,10 @@ func (c *Control) Members() []MemberInfo {
 	roles := c.roles()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	health := healthOf(c.mu.rights)
 	var out []MemberInfo
 	for _, m := range v.Members {
-		i := MemberInfo{Member: m, Standing: standing(m, c.mu.health[m.Name]), Role: cmp.Or(roles[m.ServerID], RoleNone), Self: m.Name == c.cfg.Self.Name}
+		i := MemberInfo{Member: m, Standing: standing(m, health[m.Name]), Role: cmp.Or(roles[m.ServerID], RoleNone), Self: m.Name == c.cfg.Self.Name}
 		p, ok := peers[m.ServerID]
 		if ok {
 			i.Address, i.Since = p.Address, p.Since

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/plan"
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -27,17 +27,11 @@ var (
 // quarantineRounds runs one health check per second. The only partition is on the first two members.
 type quarantineRounds struct {
 	*rounds
-	q      quarantine
-	now    time.Time
-	health map[string]plan.Health
 	totals map[string]uint64
 }
 
 func newQuarantineRounds(t *testing.T, members ...string) *quarantineRounds {
-	r := &quarantineRounds{newRounds(t, members...), quarantine{period: 5 * time.Second}, time.Unix(1e9, 0), map[string]plan.Health{}, map[string]uint64{}}
-	for _, m := range members {
-		r.health[m] = plan.Alive
-	}
+	r := &quarantineRounds{newRounds(t, members...), map[string]uint64{}}
 	r.do(state.Command{RaiseProtocol: new(state.Protocol10), Boots: slices.Repeat([]uint64{1}, len(members))})
 	for _, m := range members[:2] {
 		r.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{To: m}}}})
@@ -49,7 +43,6 @@ func newQuarantineRounds(t *testing.T, members ...string) *quarantineRounds {
 // run returns the changes as "second:member:step", where the step of the full share is "-".
 func (r *quarantineRounds) run(d time.Duration, paces map[string]pace) (changes []string) {
 	for second := 1; second <= int(d.Seconds()); second++ {
-		r.now = r.now.Add(time.Second)
 		v := r.s.View()
 		var replies []reply
 		for _, m := range v.Members {
@@ -58,17 +51,17 @@ func (r *quarantineRounds) run(d time.Duration, paces map[string]pace) (changes 
 				p = keepsUp
 			}
 			r.totals[m.Name] += p.input
-			a := reply{member: m, status: status{Intake: Intake{Cause: p.cause, Utilization: p.utilization, Queued: p.queued, Sources: []SourceIntake{{Bytes: r.totals[m.Name]}}}}}
+			a := r.responding(m, Intake{Cause: p.cause, Utilization: p.utilization, Queued: p.queued, Sources: []SourceIntake{{Bytes: r.totals[m.Name]}}})
 			if p.silent {
 				a = reply{member: m, err: errSilent, slow: true}
 			}
 			replies = append(replies, a)
 		}
-		r.q.follow(r.now, v)
-		r.q.observe(r.now, v, replies, false)
-		if c := r.q.decide(r.now, v, r.health); c != nil {
-			r.do(state.Command{Quarantine: c})
-			r.q.follow(r.now, r.s.View())
+		for _, cmd := range r.round(replies) {
+			c := cmd.Quarantine
+			if c == nil {
+				continue
+			}
 			changes = append(changes, fmt.Sprintf("%d:%s:%s", second, c.Member, map[bool]string{true: "-", false: fmt.Sprint(c.To.Step)}[c.To.IsZero()]))
 		}
 	}
@@ -98,8 +91,8 @@ func TestWhoIsQuarantined(t *testing.T) {
 		"half are slow":                             {"abcd", map[string]pace{"c": slowCard, "d": slowCard}, nil},
 		"the others are nearly full":                {"abcd", map[string]pace{"a": busy, "b": busy, "c": slowCard, "d": busy}, nil},
 		"one of two":                                {"ab", map[string]pace{"b": slowCard}, nil},
-		"two of five":                               {"abcde", map[string]pace{"d": slowCard, "e": slowCard}, []string{"5:d:0", "6:e:0"}},
-		"both replicas' nodes are slow":             {"abcde", map[string]pace{"a": slowCard, "b": slowCard}, []string{"5:a:0"}},
+		"two of five":                               {"abcde", map[string]pace{"d": slowCard, "e": slowCard}, []string{"5:d:0", "5:e:0"}},
+		"both replicas' nodes are slow":             {"abcde", map[string]pace{"a": slowCard, "b": slowCard}, []string{"5:a:0", "5:b:1"}},
 	} {
 		var members []string
 		for _, m := range c.members {
@@ -128,7 +121,7 @@ func TestReturnHasStepsAndABackoff(t *testing.T) {
 func TestQuarantineEndsWhenTheClusterNeedsTheMember(t *testing.T) {
 	r := newQuarantineRounds(t, "a", "b", "c", "d")
 	r.run(10*time.Second, map[string]pace{"a": slowCard})
-	r.health["b"] = plan.Dead
+	r.gossip["b"] = roster.Sighting{}
 	r.want("the other replica's node dies", r.run(time.Second, nil), "1:a:-")
 
 	r = newQuarantineRounds(t, "a", "b", "c", "d")
@@ -153,7 +146,8 @@ func TestEvacuation(t *testing.T) {
 	first, second, third := add("1", "tcp://w:2", false), add("2", "tcp://w:2", true), add("3", "tcp://w:2", false)
 	current, late, silent := add("current", "", true), add("late", "", false), add("silent", "tcp://w:2", true)
 	rates.noReplay[silent] = true
-	e := func() evacuation { return evacuation{r.s.View(), map[string]bool{"c": true}, &rates} }
+	r.do(state.Command{Quarantine: &state.SetQuarantine{Member: "c", Boot: 1, To: state.Quarantine{Cause: "cpu"}}})
+	e := func() evacuation { return evacuation{r.s.View(), r.rights(), &rates} }
 	want := func(when string, plan []state.Command, failovers, handovers []uint64) {
 		t.Helper()
 		sources := func(cmds []state.Command) (out []uint64) {
@@ -182,10 +176,10 @@ func TestEvacuation(t *testing.T) {
 func TestSlowMemberThatLeavesIsEvacuated(t *testing.T) {
 	r := newQuarantineRounds(t, "a", "b")
 	r.do(state.Command{Leave: new("b")})
-	if r.run(10*time.Second, nil); len(r.q.evacuated(r.s.View(), r.health)) > 0 {
+	if r.run(10*time.Second, nil); r.rights()["b"].Evacuated() {
 		t.Error("a member that keeps up must hand over")
 	}
-	if r.run(5*time.Second, map[string]pace{"b": slowCard}); !r.q.evacuated(r.s.View(), r.health)["b"] {
+	if r.run(5*time.Second, map[string]pace{"b": slowCard}); !r.rights()["b"].Evacuated() {
 		t.Error("its streams wait for it")
 	}
 }
@@ -210,4 +204,20 @@ func TestReturnWaitsWhileWorkIsQueued(t *testing.T) {
 			t.Errorf("want the remaining steps within %v: %v", later.within, changes)
 		}
 	}
+}
+
+func TestRecoveredMemberYieldsItsPlace(t *testing.T) {
+	for _, slowFor := range []time.Duration{10 * time.Second, 40 * time.Second, 100 * time.Second} {
+		r := newQuarantineRounds(t, "a", "b", "c", "d")
+		r.run(slowFor, map[string]pace{"c": slowCard})
+		r.run(10*time.Second, nil)
+		r.want("another member turns slow", r.run(30*time.Second, map[string]pace{"d": slowCard}), "5:c:-", "5:d:0")
+	}
+}
+
+func TestAbandonedQuarantineBlocksNoOtherMember(t *testing.T) {
+	r, full := newQuarantineRounds(t, "a", "b", "c", "d"), pace{cause: "cpu", input: 120}
+	r.run(10*time.Second, map[string]pace{"c": slowCard})
+	r.run(21*time.Second, map[string]pace{"a": full, "b": full})
+	r.want("another member turns slow", r.run(30*time.Second, map[string]pace{"d": slowCard}), "5:d:0")
 }

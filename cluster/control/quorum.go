@@ -2,11 +2,14 @@ package control
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
+	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
@@ -23,39 +26,94 @@ type Quorum struct {
 // Quorum returns the state of the voters. It also works during startup, before this process is a member
 // or knows any entry to be committed.
 func (c *Control) Quorum() Quorum {
-	var q Quorum
-	servers, err := c.deps.Log.Servers()
-	if err != nil {
-		return q // Raft has shut down
+	voters := c.voters()
+	_, led := c.deps.Log.Leader()
+	c.mu.Lock()
+	if !led && len(voters) > 0 && c.mu.laterVoters != nil {
+		voters = c.mu.laterVoters
 	}
-	_, q.Led = c.deps.Log.Leader()
-	peers := c.peers()
-	var members []state.Member
-	for _, s := range servers {
-		id := string(s.ID)
-		switch {
-		case !s.Voter:
-			continue
-		case id == c.cfg.Self.ServerID || peers[id].Alive:
+	c.mu.Unlock()
+	if voters == nil {
+		return Quorum{}
+	}
+	q, peers := Quorum{Voters: len(voters), Needed: len(voters)/2 + 1, Led: led}, c.peers()
+	for _, m := range voters {
+		if m.ServerID == c.cfg.Self.ServerID || peers[m.ServerID].Alive {
 			q.Alive++
-		default:
-			if members == nil {
-				members = slices.Concat(c.deps.Log.Introduced(), c.View().Members)
-			}
-			missing := state.Member{Name: id, ServerID: id}
-			if i := slices.IndexFunc(members, func(m state.Member) bool { return m.ServerID == id }); i >= 0 {
-				missing = members[i]
-			}
-			if !s.Nowhere() {
-				missing.Raft = string(s.Address)
-			}
-			q.Missing = append(q.Missing, missing)
+		} else {
+			q.Missing = append(q.Missing, m)
 		}
-		q.Voters++
 	}
-	q.Needed = q.Voters/2 + 1
+	c.identify(q.Missing)
 	slices.SortFunc(q.Missing, func(a, b state.Member) int { return cmp.Compare(a.Name, b.Name) })
 	return q
+}
+
+// voters returns the server IDs and addresses of the voters in this node's Raft configuration, or nil if Raft has shut down.
+func (c *Control) voters() []state.Member {
+	servers, err := c.deps.Log.Servers()
+	if err != nil {
+		return nil
+	}
+	out := []state.Member{}
+	for _, s := range servers {
+		m := state.Member{Name: string(s.ID), ServerID: string(s.ID)}
+		if !s.Nowhere() {
+			m.Raft = string(s.Address)
+		}
+		if s.Voter {
+			out = append(out, m)
+		}
+	}
+	return out
+}
+
+// identify completes the voters that the log knows as members, whether or not that is committed.
+func (c *Control) identify(voters []state.Member) {
+	if len(voters) == 0 {
+		return
+	}
+	members := slices.Concat(c.deps.Log.Introduced(), c.View().Members)
+	for i, voter := range voters {
+		if at := slices.IndexFunc(members, func(m state.Member) bool { return m.ServerID == voter.ServerID }); at >= 0 {
+			voters[i] = members[at]
+			voters[i].Raft = cmp.Or(voter.Raft, members[at].Raft)
+		}
+	}
+}
+
+// learnVoters records the voters of the peer with the longest log, if that is longer than this node's. The votes may
+// have moved while this node was down, and without a leader Raft does not tell it.
+func (c *Control) learnVoters(ctx context.Context, peers map[string]gossip.Peer) {
+	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
+	defer cancel()
+	responses := make(chan voterList, len(peers))
+	var all sync.WaitGroup
+	for _, p := range peers {
+		if p.Alive {
+			all.Go(func() {
+				var list voterList
+				if body, err := c.deps.Calls.Call(ctx, p.Name, methodVoters, nil); err == nil && state.Unmarshal(body, &list) == nil {
+					responses <- list
+				}
+			})
+		}
+	}
+	all.Wait()
+	close(responses)
+	longest := voterList{Last: c.deps.Log.LastIndex()}
+	for list := range responses {
+		if list.Last > longest.Last {
+			longest = list
+		}
+	}
+	c.setLaterVoters(longest.Voters)
+}
+
+func (c *Control) setLaterVoters(voters []state.Member) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.laterVoters = voters
 }
 
 // Lack explains why Raft cannot commit, or returns "" if no cause is known.

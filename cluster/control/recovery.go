@@ -31,8 +31,8 @@ func (c *Control) noteFailovers(v *state.View, health map[string]plan.Health, cm
 			continue
 		}
 		from := v.Assignments[cmd.Assign.Source].Node
-		since, dead := c.tracker.dead[from]
-		if !dead || health[from] == plan.Alive {
+		since := c.roster.AbsentSince(from)
+		if since.IsZero() || health[from] == plan.Alive {
 			continue
 		}
 		all := &c.leader.recoveries

@@ -22,6 +22,7 @@ import (
 //	log.status        empty               -> status (msgpack)
 //	control.why       identity (msgpack)  -> why the process is not admitted, as text, or ErrRemoved
 //	control.votes     identity (msgpack)  -> one byte: 1 if that server is a Raft voter, otherwise 0
+//	control.voters    empty               -> voterList (msgpack); release 0.6 lacks it
 //	control.withdraw  identity (msgpack)  -> one byte if that process was a member and has been
 //	                                         removed; empty if it was not a member
 const (
@@ -30,6 +31,7 @@ const (
 	methodStatus    = "log.status"
 	methodWhy       = "control.why"
 	methodVotes     = "control.votes"
+	methodVoters    = "control.voters"
 	methodWithdraw  = "control.withdraw"
 )
 
@@ -259,4 +261,16 @@ func (c *Control) serveVotes(ctx context.Context, _ string, req []byte) ([]byte,
 		return []byte{1}, nil
 	}
 	return []byte{0}, nil
+}
+
+// voterList has the voters in a node's Raft configuration, and the last index of its log.
+type voterList struct {
+	Last   uint64
+	Voters []state.Member
+}
+
+func (c *Control) serveVoters(context.Context, string, []byte) ([]byte, error) {
+	list := voterList{c.deps.Log.LastIndex(), c.voters()}
+	c.identify(list.Voters)
+	return msgpack.Marshal(&list)
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
-	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
@@ -56,7 +55,7 @@ func (c *Control) HandOver(ctx context.Context) {
 //
 // The live voters therefore take turns, in name order, to do what a leadership transfer would: ask the
 // voter with the longest log to start an election. Gossip alone deposes no leader (see raftlog.Elect).
-func (c *Control) replaceDeadLeader(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) {
+func (c *Control) replaceDeadLeader(ctx context.Context, peers map[string]gossip.Peer) {
 	v, now := &c.vacancy, time.Now()
 	if id, led := c.deps.Log.Leader(); led && peers[string(id)].Alive {
 		*v = vacancy{leader: id}
@@ -73,7 +72,7 @@ func (c *Control) replaceDeadLeader(ctx context.Context, peers map[string]gossip
 		return
 	}
 	v.tries++
-	seats, servers, _, err := c.seats(peers, health)
+	seats, servers, _, err := c.seats(peers)
 	if err != nil {
 		return
 	}

@@ -138,16 +138,19 @@ func TestMemberThatStaysAwayIsRemoved(t *testing.T) {
 func TestLastReplicaIsNotRemoved(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.cluster(3)
+		w.join("n3")
+		w.settle()
 		c := w.ctl("n0")
 		v := *c.View()
-		if c.isIrreplaceable(&v, "n2") {
-			t.Error("n2 is irreplaceable with two replicas of everything")
+		if c.isIrreplaceable(&v, "n3") {
+			t.Error("n3 is irreplaceable with two replicas of everything")
 		}
 		w.kill("n1")
 		w.kill("n2")
+		w.kill("n3")
 		time.Sleep(2 * detect)
-		if !c.isIrreplaceable(&v, "n2") {
-			t.Error("n2 is replaceable, though it shares partitions only with the dead n1")
+		if !c.isIrreplaceable(&v, "n3") {
+			t.Error("n3 is replaceable, though it shares partitions only with dead members")
 		}
 	})
 }

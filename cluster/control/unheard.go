@@ -36,7 +36,7 @@ func (c *Control) resignUnheard(ctx context.Context, peers map[string]gossip.Pee
 	if dead < 2 {
 		return nil
 	}
-	seats, servers, _, err := c.seats(peers, health)
+	seats, servers, _, err := c.seats(peers)
 	if err != nil {
 		return err
 	}

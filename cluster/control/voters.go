@@ -15,11 +15,11 @@ type seat struct {
 	alive          bool // alive in gossip; checkCaughtUp clears it for a lagging voter
 	removed        bool // not a member; its process is exiting or has exited
 	stays          bool // a member that is not leaving
-	fit            bool // stays, is not shutting down and is not plan.Gone, so it may remain a voter
+	fit            bool // see roster.Rights.Vote
 	ready          bool // alive, fit and caught up, so it may be promoted
 	full           bool // its disk is nearly full; set by checkCaughtUp
 	silent         bool // it did not respond; set by checkCaughtUp
-	abstains       bool // it does not stand for election; set by checkCaughtUp
+	abstains       bool // it lacks roster.Rights.Lead, or checkCaughtUp found that it does not stand for election
 }
 
 // wantedVoters returns the largest odd number that exceeds neither members nor raftlog.MaxVoters, at least 1.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -21,7 +22,9 @@ func OutlastsDrain(v *state.View, running int) bool {
 }
 
 // drains reports whether a member is shutting down and still runs.
-func (p *planner) drains(m state.Member) bool { return m.Draining && p.health(m.Name) == Alive }
+func (p *planner) drains(m state.Member) bool {
+	return p.is(m.Name, roster.Draining) && p.alive(m.Name)
+}
 
 // copyFromDraining adds a replica to each unit that only draining members serve. They may return, so they keep
 // theirs.

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -21,7 +22,7 @@ func (p *planner) aborts() (out []state.Command) {
 	return out
 }
 
-// shouldAbort reports whether a job has a target that is dead, draining, leaving or removed, or would drop a replica
+// shouldAbort reports whether a job has a target that may get no replicas, or would drop a replica
 // while it waits for a node for which mayReturnWithBoundSources is true.
 func (p *planner) shouldAbort(j state.Job) bool {
 	if drops(j) {
@@ -32,8 +33,7 @@ func (p *planner) shouldAbort(j state.Job) bool {
 		}
 	}
 	return slices.ContainsFunc(j.Moves, func(m state.Move) bool {
-		to, ok := p.View.Member(m.To)
-		return m.To != "" && (!ok || to.Phase != state.Active || to.Draining || p.health(m.To) != Alive)
+		return m.To != "" && !p.getsReplicas(m.To)
 	})
 }
 
@@ -45,7 +45,7 @@ func drops(j state.Job) bool {
 // node can ingest (catalog.Binds). No replica is dropped during that time, because it may be the only one from
 // which that node could continue them.
 func (p *planner) mayReturnWithBoundSources(node string) bool {
-	if p.health(node) != Dead {
+	if p.alive(node) || p.is(node, roster.Gone) {
 		return false
 	}
 	for id, a := range p.View.Assignments {
@@ -63,7 +63,7 @@ func (p *planner) mayReturnWithBoundSources(node string) bool {
 func (p *planner) excuses() (out []state.Command) {
 	for _, j := range p.View.Jobs {
 		for _, node := range slices.Sorted(maps.Keys(j.Waiting)) {
-			if p.health(node) != Alive && !p.ingestsMovableSource(node) && !p.shouldAbort(j) {
+			if !p.alive(node) && !p.ingestsMovableSource(node) && !p.shouldAbort(j) {
 				out = append(out, state.Command{Excuse: &state.Excuse{Job: j.ID, Node: node}})
 			}
 		}
@@ -154,8 +154,7 @@ func joinMove(moves []state.Move, m state.Move) bool {
 func (p *planner) resyncRestarted(l *moveList) {
 	for part, owners := range p.View.Owners {
 		for _, o := range owners {
-			m, ok := p.View.Member(o.Name)
-			if ok && o.Boot != m.Boot && m.Phase == state.Active && !m.Draining && p.health(o.Name) == Alive {
+			if m, _ := p.View.Member(o.Name); o.Boot != m.Boot && p.getsReplicas(o.Name) {
 				l.add(state.Move{Partition: uint32(part), To: o.Name, Except: o.Except})
 			}
 		}
@@ -170,7 +169,7 @@ func (p *planner) approachAll(l *moveList, wanted shard.Placement) {
 	for part := range order {
 		order[part] = uint32(part)
 		for _, name := range p.units[part].owners {
-			if p.serves(p.units[part].partition, name) {
+			if p.serves(p.units[part].partition, name) && p.Rights[name].Replicas != roster.LosesLast {
 				ready[part]++
 			}
 		}
@@ -193,7 +192,7 @@ func (p *planner) someUnserved() bool {
 
 // serves reports whether a member is alive and its replica of a partition is ready.
 func (p *planner) serves(part uint32, name string) bool {
-	return p.health(name) == Alive && p.View.Ready(part, name)
+	return p.alive(name) && p.View.Ready(part, name)
 }
 
 // placement returns the wanted owners of the units among the active members that are not Gone. It assumes that
@@ -237,7 +236,7 @@ func (p *planner) approach(u unit, wanted []string, l *moveList) {
 		}
 		complete = false
 		restarted := p.View.Owned(part, w) != 0 && !p.View.Ready(part, w) // its own stripes must be resynced first
-		if to, _ := p.View.Member(w); p.health(w) != Alive || to.Draining || restarted {
+		if !p.getsReplicas(w) || restarted {
 			continue
 		}
 		m := state.Move{Partition: part, To: w, Except: ^u.stripes}
@@ -255,9 +254,9 @@ func (p *planner) approach(u unit, wanted []string, l *moveList) {
 // keepPriority ranks surplus owners, and the lowest is dropped first: Gone owners, then other unreadable ones.
 func (p *planner) keepPriority(part uint32, name string) int {
 	switch {
-	case p.health(name) == Gone:
+	case p.is(name, roster.Gone):
 		return 0
-	case !p.serves(part, name):
+	case !p.serves(part, name) || p.is(name, roster.Quarantined):
 		return 1
 	}
 	return 2

@@ -1,7 +1,7 @@
 // Package plan decides what the leader proposes next: which node ingests each source, which replicas move, and
 // which members are removed. ARCHITECTURE.md defines the terms.
 //
-// The leader calls Next with the current view and the members' health, and proposes the commands that it
+// The leader calls Next with the current view and the members' rights, and proposes the commands that it
 // returns. Next aborts jobs that cannot finish, excuses dead nodes from jobs, assigns sources, begins jobs that
 // move replicas, and removes members that have finished leaving. The state machine validates every command again.
 //
@@ -11,8 +11,10 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -29,7 +31,10 @@ const (
 
 // Input is everything that a plan depends on.
 type Input struct {
-	View   *state.View
+	View *state.View
+	// Rights says what work each member may have. If it is nil, it is derived from View, Health, Unready,
+	// Streams.Capacity and Streams.Unsuitable, which are otherwise ignored.
+	Rights map[string]roster.Rights
 	Health map[string]Health // members that are missing count as Dead
 	// Unready ranks how far each member is from being able to continue a stream; 0 or missing = ready.
 	// A source that already has an assignment moves to a member with the lowest value.
@@ -88,22 +93,42 @@ type planner struct {
 }
 
 func newPlanner(in Input) *planner {
+	if in.Rights == nil {
+		in.Rights = in.deriveRights()
+	}
 	return &planner{Input: in, units: unitsOf(in.View)}
 }
 
-func (p *planner) health(name string) Health {
-	h, known := p.Health[name]
-	if !known {
-		return Dead
+func (in *Input) deriveRights() map[string]roster.Rights {
+	out := make(map[string]roster.Rights, len(in.View.Members))
+	for _, m := range in.View.Members {
+		var states roster.States
+		switch h, known := in.Health[m.Name]; {
+		case h == Gone:
+			states = roster.Gone
+		case h == Dead || !known:
+			states = roster.Dead
+		case in.Streams.Unsuitable[m.Name]:
+			states = roster.Held
+		}
+		r := roster.RightsOf(m, states)
+		r.Share, r.Unready = r.Share*cmp.Or(in.Streams.Capacity[m.Name], 1), in.Unready[m.Name]
+		out[m.Name] = r
 	}
-	return h
+	return out
 }
+
+func (p *planner) alive(name string) bool { return p.Rights[name].Alive() }
+
+func (p *planner) is(name string, s roster.States) bool { return p.Rights[name].States.Any(s) }
+
+func (p *planner) getsReplicas(name string) bool { return p.Rights[name].Replicas == roster.Gets }
 
 // removals removes leaving members that own no partition and ingest no movable source. Sources whose engines
 // connect to such a member are reassigned after its removal.
 func (p *planner) removals() (out []state.Command) {
 	for _, m := range p.View.Members {
-		if m.Phase != state.Leaving || p.owns(m.Name) || p.ingestsMovableSource(m.Name) {
+		if !p.is(m.Name, roster.Leaving) || p.owns(m.Name) || p.ingestsMovableSource(m.Name) {
 			continue
 		}
 		out = append(out, state.Command{Remove: &m.Name, Boots: []uint64{m.Boot}})

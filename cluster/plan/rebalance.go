@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -74,6 +75,10 @@ func (p *planner) rebalances() bool {
 	return p.MaxRebalanced > 0 && (p.Streams.Behind || len(p.View.Jobs) == 0 && !p.Hold)
 }
 
+func (p *planner) getsStreams(name string) bool {
+	return p.Rights[name].Streams == roster.Gets && p.Rights[name].Unready == 0
+}
+
 // rebalance moves sources from the fullest members to the emptiest. movable lists them by ingest node.
 func (p *planner) rebalance(b *balance, movable map[string][]stream) (out []state.Command) {
 	for len(out) < p.MaxRebalanced {
@@ -96,7 +101,7 @@ func (p *planner) nextMove(b *balance, movable map[string][]stream) (from, to st
 	members := slices.SortedStableFunc(slices.Values(b.candidates), func(x, y shard.Member) int {
 		return cmp.Compare(b.fullness(x.Name), b.fullness(y.Name))
 	})
-	emptiest := slices.IndexFunc(members, func(m shard.Member) bool { return p.Unready[m.Name] == 0 && !p.Streams.Unsuitable[m.Name] })
+	emptiest := slices.IndexFunc(members, func(m shard.Member) bool { return p.getsStreams(m.Name) })
 	if emptiest < 0 || b.fullness(members[emptiest].Name) >= 1 {
 		return "", "", -1
 	}

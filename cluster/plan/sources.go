@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -16,11 +17,11 @@ import (
 // together. A failover gets no such slack, because the remaining members may be nearly full.
 const newSourceLoad = 1.25
 
-// candidates returns the members that may ingest sources: alive, active, and neither draining nor quarantined.
+// candidates returns the members that may ingest sources.
 func (p *planner) candidates() (out []shard.Member) {
 	for _, m := range p.View.Members {
-		if m.TakesStreams() && p.health(m.Name) == Alive {
-			out = append(out, shard.Member{Name: m.Name, Zone: m.Zone, Weight: weightOf(shard.Member{Weight: m.Weight}) * m.Quarantine.Share()})
+		if r := p.Rights[m.Name]; r.Streams > roster.Loses {
+			out = append(out, shard.Member{Name: m.Name, Weight: weightOf(shard.Member{Weight: m.Weight}) * r.Share})
 		}
 	}
 	return out
@@ -42,13 +43,13 @@ func (p *planner) assignments() (out []state.Command) {
 	for _, src := range p.View.Catalog.Sources() {
 		s := stream{src.ID, p.View.SourceStripe(src.ID), b.weigh(src.ID)}
 		a, assigned := p.View.Assignments[s.id]
-		m, member := p.View.Member(a.Node)
+		_, member := p.View.Member(a.Node)
 		switch {
 		case assigned && member && catalog.Binds(src.Endpoint):
 			b.add(s, a.Node, 1)
-		case a.Handover.ID != 0 && p.health(a.Node) == Alive:
+		case a.Handover.ID != 0 && p.alive(a.Node):
 			b.add(s, a.Handover.To, 1)
-		case assigned && member && m.TakesStreams() && p.health(a.Node) == Alive:
+		case p.Rights[a.Node].Streams > roster.Loses:
 			b.add(s, a.Node, 1)
 			if p.rebalances() && p.Streams.movable(src) && !a.Rerouted {
 				movable[a.Node] = append(movable[a.Node], s)
@@ -63,11 +64,11 @@ func (p *planner) assignments() (out []state.Command) {
 	// The largest go first, so that small ones even out the result.
 	slices.SortStableFunc(unplaced, func(x, y stream) int { return cmp.Compare(y.load, x.load) })
 	for _, s := range unplaced {
-		unready, slack := p.Unready, 1.0
+		rights, slack := p.Rights, 1.0
 		if _, moves := p.View.Assignments[s.id]; !moves {
-			unready, slack = nil, newSourceLoad // a new source has nothing to continue
+			rights, slack = nil, newSourceLoad // a new source has nothing to continue
 		}
-		to := b.place(s, unready, slack)
+		to := b.place(s, rights, slack)
 		b.add(s, to, 1)
 		out = append(out, state.Command{Assign: &state.Assign{Source: s.id, Node: to}})
 	}
@@ -131,7 +132,7 @@ func (p *planner) newBalance(candidates []shard.Member) balance {
 	b.weigh = p.Streams.weigher(b.sources, len(candidates))
 	total := 0.0
 	for _, r := range candidates {
-		b.share[r.Name] = weightOf(r) * cmp.Or(p.Streams.Capacity[r.Name], 1)
+		b.share[r.Name] = weightOf(r)
 		total += b.share[r.Name]
 	}
 	for _, r := range candidates {
@@ -156,14 +157,14 @@ func (b *balance) owns(name string, s shard.Stripe) float64 {
 	return float64((b.owned[name] & s.Set()).Len())
 }
 
-// place chooses the ingest node for a source. It prefers, in order: the lowest unready value, the least excess
+// place chooses the ingest node for a source. It prefers, in order: the lowest Rights.Unready, the least excess
 // over slack times the share, the most sources of the same stripe, an owner of that stripe, the lowest load, and
 // the highest rendezvous score. An ingest node that also owns the stripe saves a network hop.
-func (b *balance) place(s stream, unready map[string]int, slack float64) string {
+func (b *balance) place(s stream, rights map[string]roster.Rights, slack float64) string {
 	rank := func(r shard.Member) []float64 { // the lowest wins
 		load, share := b.load[r.Name], b.share[r.Name]
 		over := max(0, load+s.load-math.Ceil(slack*share))
-		return []float64{float64(unready[r.Name]), over, -b.byStripe[s.stripe][r.Name], -b.owns(r.Name, s.stripe), (load + 0.5) / share, -score(r, s.id)}
+		return []float64{float64(rights[r.Name].Unready), over, -b.byStripe[s.stripe][r.Name], -b.owns(r.Name, s.stripe), (load + 0.5) / share, -score(r, s.id)}
 	}
 	return slices.MinFunc(b.candidates, func(x, y shard.Member) int { return slices.Compare(rank(x), rank(y)) }).Name
 }

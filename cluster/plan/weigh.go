@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -62,13 +63,11 @@ func allMembers(v *state.View) (out []shard.Member) {
 	return out
 }
 
-// members returns the members that may own partitions: those that are active and not Gone. An isolated member keeps
-// its replicas until its streams have left, because every move waits for each ingest node.
+// members returns the members that may own partitions.
 func (p *planner) members() (out []shard.Member) {
 	for _, m := range p.View.Members {
-		isolated := m.Quarantine.Isolated()
-		if m.Phase == state.Active && p.health(m.Name) != Gone && (!isolated || p.ingestsMovableSource(m.Name)) {
-			out = append(out, shard.Member{Name: m.Name, Zone: m.Zone, Weight: m.Weight, Away: isolated || p.health(m.Name) != Alive})
+		if claim := p.Rights[m.Name].Replicas; claim >= roster.Keeps || claim == roster.LosesLast && p.ingestsMovableSource(m.Name) {
+			out = append(out, shard.Member{Name: m.Name, Zone: m.Zone, Weight: m.Weight, Away: claim != roster.Gets})
 		}
 	}
 	return out

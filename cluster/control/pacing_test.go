@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -13,25 +14,49 @@ import (
 
 // reliefRounds reports once per second for members a and b. Source 1 is on a.
 type reliefRounds struct {
-	relief
-	now  time.Time
-	view *state.View
+	pacing
+	roster *roster.Roster
+	now    time.Time
+	view   *state.View
 }
 
 func newReliefRounds() *reliefRounds {
-	return &reliefRounds{now: time.Unix(1e9, 0), view: &state.View{
-		Protocol: state.Protocol8, Members: []state.Member{{Name: "a", Phase: state.Active}, {Name: "b", Phase: state.Active}},
+	r := &reliefRounds{now: time.Unix(1e9, 0), view: &state.View{
+		Protocol: state.Protocol8, Members: []state.Member{{Name: "a", ServerID: "a", Phase: state.Active}, {Name: "b", ServerID: "b", Phase: state.Active}},
 		Assignments: map[uint64]state.Assignment{1: {Node: "a", Tenure: 1}},
 	}}
+	r.roster = roster.New(roster.Config{Period: 5 * time.Second}, r.now)
+	r.after(0)
+	r.roster.SetLeading(true)
+	return r
+}
+
+// after lets time pass without reports.
+func (r *reliefRounds) after(d time.Duration) plan.Streams {
+	r.now = r.now.Add(d)
+	r.roster.Follow(r.now, r.view, func(m state.Member) roster.Sighting { return roster.Sighting{Alive: true, Boot: m.Boot} })
+	r.follow(r.now, r.view, r.roster.Rights())
+	r.roster.Stir(r.stirred())
+	return r.streams(r.now)
+}
+
+func (r *reliefRounds) report(intakes ...Intake) {
+	var replies []reply
+	for i, in := range intakes {
+		m := r.view.Members[i]
+		replies = append(replies, reply{member: m, status: status{ServerID: m.ServerID, Intake: in}})
+	}
+	r.roster.Observe(roster.Round{Began: r.now, Reports: reportsOf(replies)})
+	r.observe(r.now, r.view, replies)
+	r.roster.Decide(nil) // this protocol has no quarantine, and no command for a share
 }
 
 func (r *reliefRounds) run(d time.Duration, a, b Intake) plan.Streams {
 	for range d / time.Second {
-		r.now = r.now.Add(time.Second)
-		r.follow(r.now, r.view, map[string]plan.Health{"a": plan.Alive, "b": plan.Alive})
-		r.observe(r.now, r.view, []reply{{member: r.view.Members[0], status: status{Intake: a}}, {member: r.view.Members[1], status: status{Intake: b}}})
+		r.after(time.Second)
+		r.report(a, b)
 	}
-	return r.streams(r.now)
+	return r.after(0)
 }
 
 func TestRatesSurvivePausesAndMoves(t *testing.T) {
@@ -72,28 +97,27 @@ func TestSlowMemberGetsASmallerShare(t *testing.T) {
 	if s := r.run(2*time.Second, behind, behind); !s.Behind || !s.Relieving {
 		t.Errorf("at first: %+v", s)
 	}
-	if s := r.run(time.Minute, behind, behind); s.Relieving || s.Capacity["a"] != 1 {
+	if s := r.run(time.Minute, behind, behind); s.Relieving || r.roster.Rights()["a"].Share != 1 {
 		t.Errorf("while all stay behind: %+v", s)
 	}
-	if s := r.run(slowAfter, behind, Intake{}); s.Capacity["a"] != slowFactor || s.Capacity["b"] != 1 || !s.Unsuitable["a"] {
+	if s := r.run(10*time.Second, behind, Intake{}); r.roster.Rights()["a"].Share != 0.75 || r.roster.Rights()["b"].Share != 1 || r.roster.Rights()["a"].Streams != roster.Keeps {
 		t.Errorf("while one stays behind: %+v", s)
 	}
-	if s := r.run(slowFor, Intake{}, Intake{}); s.Capacity["a"] != 1 || s.Behind {
+	if s := r.run(time.Minute, Intake{}, Intake{}); r.roster.Rights()["a"].Share != 1 || s.Behind {
 		t.Errorf("long afterwards: %+v", s)
 	}
 }
 
 func TestNewLeaderAddsNoReplicasBeforeMembersReport(t *testing.T) {
 	r := newReliefRounds()
-	r.follow(r.now, r.view, map[string]plan.Health{"a": plan.Alive, "b": plan.Alive})
-	r.observe(r.now, r.view, []reply{{member: r.view.Members[1]}})
-	if !r.streams(r.now).Relieving {
-		t.Error("replicas do not wait for the report of a")
+	r.report(Intake{})
+	if !r.after(0).Relieving {
+		t.Error("replicas do not wait for the report of b")
 	}
-	if r.streams(r.now.Add(recoveringFor)).Relieving {
+	if r.after(20 * time.Second).Relieving {
 		t.Error("a silent member delays replicas for ever")
 	}
-	if r.run(time.Second, Intake{}, Intake{}).Relieving {
+	if newReliefRounds().run(time.Second, Intake{}, Intake{}).Relieving {
 		t.Error("replicas wait although no member is behind")
 	}
 }
@@ -103,8 +127,7 @@ func TestStreamsPrecedeTheReplicasOfANewMember(t *testing.T) {
 	r := newReliefRounds()
 	r.run(time.Minute, Intake{}, Intake{})
 	r.view.Members = append(r.view.Members, state.Member{Name: "c", Phase: state.Active})
-	r.follow(r.now, r.view, map[string]plan.Health{"a": plan.Alive, "b": plan.Alive, "c": plan.Alive})
-	if !r.streams(r.now).Relieving {
+	if !r.after(0).Relieving {
 		t.Error("replicas do not wait for the streams")
 	}
 	if r.streams(r.now.Add(changingFor)).Relieving {
