@@ -21,9 +21,10 @@ type Memory struct {
 	kernel ospage.Kernel // immutable
 	mu     struct {
 		sync.Mutex
-		slabs    []*slab // mu also guards their fields; larger allocations are mapped separately
-		reserved uint64  // bytes mapped
-		used     uint64  // bytes allocated, rounded up to granules
+		slabs    map[uintptr]*slab // by address; mu also guards their fields. Larger allocations are mapped separately.
+		open     []*slab           // those that may have space for a chunk, so that alloc does not search the full ones
+		reserved uint64            // bytes mapped
+		used     uint64            // bytes allocated, rounded up to granules
 	}
 }
 
@@ -44,6 +45,11 @@ type slab struct {
 	needsTrim bool
 }
 
+func (s *slab) address() uintptr         { return uintptr(unsafe.Pointer(&s.data[0])) }
+func (s *slab) empty() bool              { return s.left == slabBytes/granule }
+func (s *slab) mayFit(granules int) bool { return s.left >= granules && granules < s.failedSize }
+func (s *slab) isOpen() bool             { return s.mayFit(chunkBytes / granule) }
+
 // NewMemory returns an empty Memory.
 func NewMemory() *Memory { return &Memory{kernel: ospage.System()} }
 
@@ -61,22 +67,45 @@ func (m *Memory) alloc(n int) unsafe.Pointer {
 	g := (n + granule - 1) / granule
 	m.mu.used += uint64(g * granule)
 	if g > slabBytes/granule {
-		return unsafe.Pointer(&m.mapped(roundUp(n))[0])
+		return unsafe.Pointer(&m.mapped(n)[0])
 	}
-	for _, s := range m.mu.slabs {
-		if s.left >= g && g < s.failedSize {
-			if at := s.take(g); at >= 0 {
-				return unsafe.Pointer(&s.data[at*granule])
-			}
+	for i := 0; ; i++ {
+		if i == len(m.mu.open) {
+			m.addSlab()
+		}
+		s := m.mu.open[i]
+		if !s.mayFit(g) {
+			continue
+		}
+		at := s.take(g)
+		if at < 0 {
 			s.failedSize = g
 		}
+		if !s.isOpen() {
+			m.mu.open = slices.Delete(m.mu.open, i, i+1)
+			i--
+		}
+		if at >= 0 {
+			return unsafe.Pointer(&s.data[at*granule])
+		}
 	}
+}
+
+func (m *Memory) addSlab() {
 	s := &slab{data: m.mapped(slabBytes), left: slabBytes / granule, failedSize: slabBytes/granule + 1}
 	for i := range s.free {
 		s.free[i] = ^uint64(0)
 	}
-	m.mu.slabs = append(m.mu.slabs, s)
-	return unsafe.Pointer(&s.data[s.take(g)*granule])
+	if m.mu.slabs == nil {
+		m.mu.slabs = map[uintptr]*slab{}
+	}
+	m.mu.slabs[s.address()], m.mu.open = s, append(m.mu.open, s)
+}
+
+func (m *Memory) removeSlab(s *slab) {
+	delete(m.mu.slabs, s.address())
+	m.mu.open = slices.DeleteFunc(m.mu.open, func(o *slab) bool { return o == s })
+	m.unmap(s.data)
 }
 
 func (m *Memory) release(p unsafe.Pointer, n int) {
@@ -88,19 +117,18 @@ func (m *Memory) release(p unsafe.Pointer, n int) {
 		m.unmap(unsafe.Slice((*byte)(p), roundUp(n)))
 		return
 	}
-	for i, s := range m.mu.slabs {
-		off := uintptr(p) - uintptr(unsafe.Pointer(&s.data[0]))
-		if off >= slabBytes {
-			continue
-		}
-		s.put(int(off/granule), g)
-		if s.left == slabBytes/granule && len(m.mu.slabs) > 1 {
-			m.unmap(s.data)
-			m.mu.slabs = slices.Delete(m.mu.slabs, i, i+1)
-		}
-		return
+	s := m.mu.slabs[uintptr(p)&^(slabBytes-1)]
+	if s == nil {
+		panic("translate: release of memory that is not from here")
 	}
-	panic("translate: release of memory that is not from here")
+	wasOpen := s.isOpen()
+	s.put(int(uintptr(p)%slabBytes/granule), g)
+	switch {
+	case s.empty() && len(m.mu.slabs) > 1:
+		m.removeSlab(s)
+	case !wasOpen && s.isOpen():
+		m.mu.open = slices.Insert(m.mu.open, 0, s) // its pages are still resident
+	}
 }
 
 // Close unmaps the empty slab that is kept for reuse. Call it after closing all translators. It returns the
@@ -108,13 +136,11 @@ func (m *Memory) release(p unsafe.Pointer, n int) {
 func (m *Memory) Close() (used uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.mu.slabs = slices.DeleteFunc(m.mu.slabs, func(s *slab) bool {
-		empty := s.left == slabBytes/granule
-		if empty {
-			m.unmap(s.data)
+	for _, s := range m.mu.slabs {
+		if s.empty() {
+			m.removeSlab(s)
 		}
-		return empty
-	})
+	}
 	return m.mu.used
 }
 
@@ -150,17 +176,18 @@ func (s *slab) trimPages(k ospage.Kernel) (bytes uint64) {
 
 func roundUp(n int) int { return (n + slabBytes - 1) &^ (slabBytes - 1) }
 
-// mapped maps n zeroed bytes, aligned to the slab size. The caller must hold mu.
-func (m *Memory) mapped(n int) []byte {
-	b, err := unix.Mmap(-1, 0, n+slabBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_NORESERVE)
+// mapped maps size zeroed bytes, aligned and rounded up to the slab size. The caller must hold mu.
+func (m *Memory) mapped(size int) []byte {
+	n := roundUp(size)
+	start, err := unix.MmapPtr(-1, 0, nil, uintptr(n+slabBytes), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_NORESERVE)
 	if err != nil {
 		panic(fmt.Sprintf("translate: map %d bytes: %v", n+slabBytes, err)) // as the runtime does when the heap cannot grow
 	}
-	skip := int(-uintptr(unsafe.Pointer(&b[0])) & (slabBytes - 1))
+	b, skip := unsafe.Slice((*byte)(start), n+slabBytes), int(-uintptr(start)&(slabBytes-1))
 	trim(b[:skip])
 	trim(b[skip+n:])
 	b = b[skip : skip+n : skip+n]
-	_ = unix.Madvise(b, unix.MADV_HUGEPAGE) // a hint; small pages work as well
+	_ = unix.Madvise(b[:size&^(slabBytes-1)], unix.MADV_HUGEPAGE) // a hint; the last huge page would be partly unused
 	m.mu.reserved += uint64(n)
 	return b
 }
