@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // If two owners of a partition reach their limits at the same time, blocks are dropped only once.
@@ -31,4 +33,14 @@ func TestConcurrentShedRequestsDropOnce(t *testing.T) {
 			t.Errorf("%s: %v, want %v", c.what, got, c.want)
 		}
 	}
+}
+
+func FuzzParseShed(f *testing.F) {
+	f.Add([]byte("argument\x03\x01"), uint16(9), uint32(8))
+	f.Fuzz(func(t *testing.T, req []byte, partitions uint16, p uint32) {
+		_, set, err := parseShed(req, int(partitions))
+		if set.has(indexer.PartitionID(p)) && (err != nil || req[8+p/8]&(1<<(p%8)) == 0) {
+			t.Errorf("partition %d is selected; error %v", p, err)
+		}
+	})
 }

@@ -64,7 +64,7 @@ func TestMaxBlocks(t *testing.T) {
 			t.Fatalf("the shared prompt lost block %d", h)
 		}
 	}
-	// The remainder of a run is a prefix, except for the few runs whose units are not in ascending order.
+	// The remainder of a run is a prefix.
 	gaps := 0
 	for i := range uint64(60) {
 		ended := false
@@ -77,7 +77,7 @@ func TestMaxBlocks(t *testing.T) {
 			ended = ended || !held
 		}
 	}
-	if gaps > 3 {
+	if gaps > 0 {
 		t.Errorf("%d runs with a gap", gaps)
 	}
 	tr.Begin(100)

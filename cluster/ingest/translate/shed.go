@@ -124,6 +124,13 @@ func (t *Translator) shed(n int, wanted []bool, out *Outcome) {
 		}
 		units := t.unitsOf(order[first:])
 		for _, s := range slices.Backward(order[first:]) {
+			if n == 0 {
+				break
+			}
+			if above, _ := t.fork(s.run); above != 0 { // the parent must not seem older once this run is gone
+				parent := t.runs.at(above)
+				parent.used = max(parent.used, t.runs.at(s.run).used)
+			}
 			dropped := t.shedTail(units[s.run], int(s.from), n)
 			n -= dropped
 			out.Shed += dropped

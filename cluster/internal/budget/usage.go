@@ -43,6 +43,9 @@ func (u Usage) Usable() uint64 { return u.Budget - u.Budget/8 }
 // Fill returns the share that the node uses of its nearer limit. Blocks are dropped above 1.
 func (u Usage) Fill() float64 { return max(ratio(u.Needed, u.Usable()), ratio(u.Index, u.IndexLimit)) }
 
+// IndexLimitIsNearer reports whether Fill refers to IndexLimit.
+func (u Usage) IndexLimitIsNearer() bool { return u.Fill() > ratio(u.Needed, u.Usable()) }
+
 // Level returns the level of Fill.
 func (u Usage) Level() Level {
 	switch fill := u.Fill(); {

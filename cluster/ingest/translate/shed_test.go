@@ -1,0 +1,109 @@
+package translate
+
+import (
+	"math"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/reference"
+)
+
+// Shed drops exactly its share, only leaves, and none that was used after a block that stays. An heir does the same,
+// except that all inherited blocks are equally old.
+func TestShedDropsLeastRecentlyUsedLeaves(t *testing.T) {
+	type block struct {
+		hash, used uint64
+		parent     *block
+		partition  indexer.PartitionID
+	}
+	for seed := range uint64(40) {
+		rnd := rand.New(rand.NewPCG(seed, 0))
+		cfg := Config{Partition: func(first uint64) indexer.PartitionID { return indexer.PartitionID(first % 2) }}
+		index, tr := reference.New(reference.Config{}), New(cfg)
+		w := index.NewWriter()
+		var held []*block
+		store := func(now uint64) {
+			s, at := Store{Tier: indexer.Tier(rnd.IntN(2))}, (*block)(nil)
+			partition := indexer.PartitionID(now % 2)
+			if len(held) > 0 && rnd.IntN(10) > 0 {
+				at = held[len(held)-1-rnd.IntN(2)*rnd.IntN(len(held))]
+				s.HasParent, s.Parent, partition = true, at.hash, at.partition
+			}
+			for i := range 1 + rnd.Uint64N(1+seed) {
+				at = &block{hash: i<<32 | now, parent: at, partition: partition}
+				held, s.Engines = append(held, at), append(s.Engines, at.hash)
+			}
+			for ; at != nil; at = at.parent {
+				at.used = now
+			}
+			s.Content.Locals = s.Engines
+			if out := tr.Store(s); out.Stored != len(s.Engines) {
+				t.Fatalf("seed %d: %+v", seed, out)
+			}
+		}
+		shed := func() {
+			share, spared := rnd.Float64()*rnd.Float64(), indexer.PartitionID(rnd.IntN(4))
+			out := tr.Shed(share, func(p indexer.PartitionID) bool { return p != spared })
+			gone := func(b *block) bool { return b != nil && tr.Lookup(b.hash) != HashHeld }
+			kept, dropped, oldestKept, newestDropped := 0, 0, uint64(math.MaxUint64), uint64(0)
+			for _, b := range held {
+				switch {
+				case gone(b.parent) && !gone(b), gone(b) && b.partition == spared:
+					t.Fatalf("seed %d: block %x lost its parent, or was dropped from a spared partition", seed, b.hash)
+				case gone(b):
+					dropped, newestDropped = dropped+1, max(newestDropped, b.used)
+				case b.partition != spared:
+					kept, oldestKept = kept+1, min(oldestKept, b.used)
+				}
+			}
+			if want := int(math.Ceil(share * float64(kept+dropped))); dropped != want || out.Shed != want || newestDropped > oldestKept {
+				t.Fatalf("seed %d: dropped %d, counted %d, want %d; dropped up to time %d, kept from %d", seed, dropped, out.Shed, want, newestDropped, oldestKept)
+			}
+			held = slices.DeleteFunc(held, gone)
+		}
+		failOver := func(now uint64) {
+			parts := []Inherited{{Partition: 0, Cursor: now}, {Partition: 1, Cursor: now}}
+			if err := w.Flush(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			for i := range parts {
+				if err := index.Dump(t.Context(), 0, parts[i].Partition, 0, func(st indexer.Stretch) error {
+					st.Locals, st.Engines = slices.Clone(st.Locals), slices.Clone(st.Engines)
+					parts[i].Stretches = append(parts[i].Stretches, st)
+					return nil
+				}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			tr = New(cfg)
+			if n, loose, err := tr.Inherit(parts); n != len(held) || loose != 0 || err != nil {
+				t.Fatalf("seed %d: inherited %d of %d blocks, %d loose: %v", seed, n, len(held), loose, err)
+			}
+			for _, b := range held {
+				b.used = 0
+			}
+		}
+		for now := uint64(1); now <= 300; now++ {
+			tr.Begin(now)
+			store(now)
+			if rnd.IntN(10) == 0 {
+				shed()
+			}
+			if err := tr.End(w.Write); err != nil {
+				t.Fatal(err)
+			}
+			if now%20 == 0 {
+				tr.Economize()
+				if err := tr.audit(); err != nil {
+					t.Fatalf("seed %d: %v", seed, err)
+				}
+			}
+			if now%150 == 0 {
+				failOver(now)
+			}
+		}
+		index.Close()
+	}
+}
