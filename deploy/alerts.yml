@@ -194,12 +194,19 @@ groups:
         annotations:
           summary: "the index of {{ $labels.instance }} rejected {{ $value | humanize }} frames"
           description: "The affected replicas are resynced. This is a bug or memory exhaustion: report the log line with the slot, partition and sequence."
+      - alert: KVClusterMemoryLow
+        expr: kvcluster_memory_fill_ratio > 0.85
+        for: 1m
+        labels: {severity: warn}
+        annotations:
+          summary: "the memory of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
+          description: "A full node drops blocks, which lowers scores. Follow the remedy in kvcluster status."
       - alert: KVClusterMemoryLimit
         expr: increase(kvcluster_ingest_shed_blocks_total[10m]) > 0
         labels: {severity: page}
         annotations:
           summary: "workers ingested by {{ $labels.instance }} lost blocks to a memory limit"
-          description: "Scores are too low. Raise --memory-limit or add nodes."
+          description: "Scores are too low. kvcluster status names the full node: give it more memory, or add nodes."
       - alert: KVClusterReaderStalls
         expr: kvcluster_index_oldest_pin_seconds > 5
         for: 1m

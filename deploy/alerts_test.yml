@@ -276,6 +276,16 @@ tests:
         eval_time: 7m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterIndexFaults", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+  - name: KVClusterMemoryLow
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_memory_fill_ratio{instance="n1", job="kvcluster"}', values: 0.8x10 0.9x80}
+    promql_expr_test:
+      - {expr: &KVClusterMemoryLow 'ALERTS{alertname="KVClusterMemoryLow", alertstate="firing"}', eval_time: 5m}
+      - expr: *KVClusterMemoryLow
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterMemoryLow", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterMemoryLimit
     interval: 30s
     input_series:

@@ -19,14 +19,13 @@ x-node: &node
     KVCLUSTER_CLUSTER: compose
     KVCLUSTER_SEEDS: 10.77.0.11,10.77.0.12,10.77.0.13
     KVCLUSTER_KEY_FILE: /run/secrets/kvcluster_key
-    KVCLUSTER_MEMORY_LIMIT: 1G
     KVCLUSTER_LOG_JSON: "true"
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits:
     nofile: 65536
-  # Above --memory-limit: translators, buffers and the Go heap need memory too.
+  # This is the node's memory budget.
   mem_limit: 3g
 
 services:

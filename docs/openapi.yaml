@@ -741,6 +741,10 @@ components:
         cpu: {type: number, description: Utilization of the process's cores or CPU quota}
         card: {type: number, description: Utilization of the host's busiest network card; absent if 0 or unknown}
         card_bits_per_second: {type: integer, description: That card's speed; absent if the system reports none}
+        memory_fill: {type: number, description: "Current use of the memory budget or of --memory-limit, whichever is higher. Blocks are dropped above 1."}
+        memory_needed_bytes: {type: integer, description: "Of the process, including the garbage collector's headroom"}
+        memory_budget_bytes: {type: integer, description: Absent before release 0.7}
+        index_limit_bytes: {type: integer, description: "--memory-limit, if memory_fill refers to it"}
     Move:
       type: object
       required: [partition]

@@ -185,7 +185,7 @@ func (r *Router) causes(s *searcher, e *explanation, w catalog.Worker, rank cata
 	}
 	if e.states[block].Evicted {
 		if n := st.RejectedBlocks[RejectedShed]; n > 0 {
-			add("evicted", "the engine evicted the block, or it is one of %d blocks of this rank that were dropped to stay within --memory-limit", n)
+			add("evicted", "the engine evicted the block, or it is one of %d blocks of this rank that were dropped to stay within the memory budget or --memory-limit", n)
 			return out
 		}
 		add("evicted", "the engine stored the block and later evicted it")
@@ -215,7 +215,7 @@ func (r *Router) causes(s *searcher, e *explanation, w catalog.Worker, rank cata
 		add("degraded", "events may be missing, the block's among them: %s", st.Degraded)
 	}
 	if n := st.RejectedBlocks[RejectedShed]; n > 0 {
-		add("memory_limit", "%d blocks of this rank were dropped to stay within --memory-limit; the block may be among them", n)
+		add("memory_limit", "%d blocks of this rank were dropped to stay within the memory budget or --memory-limit; the block may be among them", n)
 	}
 	if st.Orphans > 0 || st.OrphansLost > 0 {
 		add("orphaned", "%d blocks wait for a parent that was never announced (%d gave up waiting); the block may be among them", st.Orphans, st.OrphansLost)

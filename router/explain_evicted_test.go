@@ -87,7 +87,7 @@ func explainEvicted(t *testing.T, x indexer.Index) {
 		}
 	}
 	f.fake.stream("1", 0).RejectedBlocks = map[string]uint64{RejectedShed: 9}
-	if a := f.get("/explain?format=text&model_name=m&instance_id=1&token_ids=" + list); !strings.Contains(a.body, "one of 9 blocks of this rank that were dropped to stay within --memory-limit") {
+	if a := f.get("/explain?format=text&model_name=m&instance_id=1&token_ids=" + list); !strings.Contains(a.body, "one of 9 blocks of this rank that were dropped to stay within the memory budget or --memory-limit") {
 		t.Errorf("the engine alone is blamed:\n%s", a.body)
 	}
 	c.store(t, "2", 0, p[:4], indexer.Device)

@@ -88,7 +88,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		}
 	}
 	if n := s.RejectedBlocks[RejectedShed]; n > 0 && recent(s.SinceShed) {
-		add("memory_limit", "%d blocks were dropped to stay within --memory-limit: the engine holds more than is credited", n)
+		add("memory_limit", "%d blocks were dropped to stay within the memory budget or --memory-limit: the engine holds more than is credited", n)
 	}
 	if s.shares != "" {
 		add("shared_endpoint", "%s", s.shares)

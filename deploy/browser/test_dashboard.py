@@ -54,6 +54,7 @@ class DashboardTest(BrowserTest):
         problems = page.locator("#problems")
         expect(page.locator("#nodes tbody tr")).to_have_count(3)
         expect(page.locator("#nodes .usage")).to_contain_text(["loop"] * 3)
+        expect(page.locator("#nodes .memory")).to_contain_text(["% of"] * 3)
         expect(problems).to_have_text("Healthyno problems")
         expect(page.locator("#moves")).to_contain_text("No partitions")
         self.cluster.run("mock", "mock", "--register", url, "--model", "demo", "--repeat", "-1", "--speedup", "3", "--quiet")

@@ -14,8 +14,9 @@ nodes: 3
 leaveOnScaleDown: true
 # Replicas of each partition at bootstrap.
 replicas: 2
-# Index memory limit. Keep the container's limit at about twice this.
-memoryLimit: 1G
+# An optional limit for the index alone, such as 1G.
+memoryLimit: ""
+# A node keeps its whole process within the memory limit, and drops blocks if it must.
 # Without a CPU limit, a node uses up to twice its CPU request, and at least four cores.
 resources:
   requests: {cpu: "1", memory: 2Gi}

@@ -3,6 +3,9 @@ package api
 // NearlyFull is the utilization from which a node has the problem nearly_full.
 const NearlyFull = 0.8
 
+// MemoryLow is the NodeLoad.MemoryFill from which a node has the problem memory_low.
+const MemoryLow = 0.85
+
 // NodeLoad is the mean load of one node over the last 10 s. Utilizations range from 0 to 1.
 type NodeLoad struct {
 	EventBytes uint64  `json:"event_bytes_per_second"` // read from engines, including replays
@@ -13,6 +16,13 @@ type NodeLoad struct {
 	// Both are 0 if the system reports no speed.
 	Card      float64 `json:"card,omitempty"`
 	CardSpeed uint64  `json:"card_bits_per_second,omitempty"`
+	// The memory figures are current, and 0 before release 0.7. MemoryFill is 1 where the node drops blocks: at seven
+	// eighths of the budget, or at the index's own limit.
+	MemoryFill   float64 `json:"memory_fill,omitempty"`
+	MemoryNeeded uint64  `json:"memory_needed_bytes,omitempty"`
+	MemoryBudget uint64  `json:"memory_budget_bytes,omitempty"`
+	// IndexLimit is --memory-limit if that is nearer than the budget, and otherwise 0.
+	IndexLimit uint64 `json:"index_limit_bytes,omitempty"`
 }
 
 func (l *NodeLoad) nearlyFull() bool {
@@ -65,5 +75,18 @@ func (d *diagnosis) loads(members []Member) {
 		case l.Loop >= NearlyFull:
 			warn("busiest event loop", l.Loop, "give it more CPU and --loops")
 		}
+	}
+}
+
+func (d *diagnosis) memory(members []Member) {
+	for _, m := range members {
+		if m.Load == nil || m.Load.MemoryFill < MemoryLow {
+			continue
+		}
+		remedy := "give it more memory"
+		if m.Load.IndexLimit > 0 {
+			remedy = "raise or remove --memory-limit"
+		}
+		d.add("memory_low", Warning, "%s's memory is %.0f %% full, and blocks are dropped at 100 %%: %s, or add nodes", m.Name, 100*m.Load.MemoryFill, remedy)
 	}
 }

@@ -34,3 +34,14 @@ func TestNearlyFullNamesTheRemedy(t *testing.T) {
 		}
 	}
 }
+
+func TestMemoryLowNamesTheNearerLimit(t *testing.T) {
+	for remedy, load := range map[string]NodeLoad{
+		"": {MemoryFill: 0.84}, "more memory": {MemoryFill: 0.85}, "--memory-limit": {MemoryFill: 0.9, IndexLimit: 1 << 30},
+	} {
+		got := Diagnose(&Status{Readiness: Readiness{Ready: true}}, []Member{{Name: "n1", Alive: true, Load: &load}}, nil)
+		if (len(got) == 0) != (remedy == "") || len(got) > 0 && (got[0].Kind != "memory_low" || !strings.Contains(got[0].Text, remedy)) {
+			t.Errorf("%+v: %v", load, got)
+		}
+	}
+}

@@ -39,6 +39,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	}
 	d.backlogs(s.Backlogs, members)
 	d.loads(members)
+	d.memory(members)
 	d.routing(s.Routing)
 	d.workers(workers, s.Routing)
 	d.fleets(workers, s.Routing)

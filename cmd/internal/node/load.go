@@ -53,8 +53,18 @@ func (b *clusterBackend) NodeLoads() map[string]api.NodeLoad {
 	return b.withOwnLoad(b.peerLoads.Loads(somePeers(b.m, b.cfg.Name, math.MaxInt)))
 }
 
+func (b *backend) ownLoad() (load api.NodeLoad, ok bool) {
+	load, ok = b.meter.Load()
+	u := b.node.Ingest().Usage()
+	load.MemoryFill, load.MemoryNeeded, load.MemoryBudget = math.Round(u.Fill()*1000)/1000, u.Needed, u.Budget
+	if u.IndexLimitIsNearer() {
+		load.IndexLimit = u.IndexLimit
+	}
+	return load, ok
+}
+
 func (b *backend) withOwnLoad(loads map[string]api.NodeLoad) map[string]api.NodeLoad {
-	if own, ok := b.meter.Load(); ok {
+	if own, ok := b.ownLoad(); ok {
 		loads[b.cfg.Name] = own
 	}
 	return loads
@@ -67,7 +77,7 @@ func (b *clusterBackend) exchangeLoads() {
 		return max(own.Card, own.CPU)
 	})
 	b.m.Handle(methodLoad, func(context.Context, string, []byte) ([]byte, error) {
-		own, ok := b.meter.Load()
+		own, ok := b.ownLoad()
 		if !ok {
 			return nil, errors.New("the load is unknown while a lane is stalled")
 		}

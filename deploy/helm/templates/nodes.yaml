@@ -55,7 +55,9 @@ spec:
             - --seeds={{ include "kvcluster.firstNodes" . }}
             {{- end }}
             - --replicas={{ .Values.replicas }}
-            - --memory-limit={{ .Values.memoryLimit }}
+            {{- with .Values.memoryLimit }}
+            - --memory-limit={{ . }}
+            {{- end }}
             {{- if .Values.dedicatedCores }}
             - --cpus=auto
             {{- end }}

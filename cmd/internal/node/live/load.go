@@ -1,6 +1,7 @@
 package live
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -9,6 +10,9 @@ import (
 // loadText describes a node's event bytes and how busy its parts are.
 func loadText(l *api.NodeLoad) string {
 	text := fmt.Sprintf("events %sB/s   loop %.0f %%   lane %.0f %%   CPU %.0f %%", Count(float64(l.EventBytes)), 100*l.Loop, 100*l.Lane, 100*l.CPU)
+	if l.MemoryBudget > 0 {
+		text += fmt.Sprintf("   memory %.0f %% of %s", 100*l.MemoryFill, Size(cmp.Or(l.IndexLimit, l.MemoryBudget)))
+	}
 	if l.CardSpeed > 0 {
 		text += fmt.Sprintf("   card %.0f %% of %sbit/s", 100*l.Card, Count(float64(l.CardSpeed)))
 	}

@@ -60,11 +60,17 @@ function showNodes(status, members, shards) {
       cell("number wide", whole(m.sources)),
       cell("number wide", m.load ? `${bytes(m.load.event_bytes_per_second)}/s` : "–"),
       cell("usage wide", ...(m.load ? usage(m.load) : ["–"])),
+      cell("number memory", ...(m.load?.memory_budget_bytes ? memory(m.load) : ["–"])),
       cell("", bar(held ?? 0, fullest, held === undefined ? "–" : compact(held))));
   }));
 }
 
 const nearlyFull = 0.8; // api.NearlyFull
+const memoryLow = 0.85; // api.MemoryLow
+
+function memory({ memory_fill: fill = 0, memory_budget_bytes: budget, index_limit_bytes: limit }) {
+  return [el("span", { className: fill >= memoryLow ? "warning" : "" }, percent(fill)), el("span", { className: "muted wide" }, ` of ${bytes(limit ?? budget)}`)];
+}
 
 function usage({ loop, lane, cpu, card = 0, card_bits_per_second: speed }) {
   return Object.entries({ loop, lane, CPU: cpu, ...(speed && { card }) }).map(([name, used]) =>
