@@ -23,6 +23,8 @@ PROMISE_MUTANTS := ^TestPromise/^mutant
 # End-to-end tests whose nodes run inside the test process.
 BAD_INPUT := BadRequests|UnknownFields|AbsurdSizes|UnreachableEndpoint|BoundPortInUse|BlockSizeMismatch|PublisherOf|NoiseOn
 QUICK_E2E := ^Test(Promise[1-8]|Contract|ParityMixedFormats|EveryAlert|Metrics|$(BAD_INPUT))
+SHORT_E2E := ^Test(Promise9Maintenance|Cluster(Survives|JointBootstrap|WithoutQuorum|QuarantinesASlowNode)|Snapshot(RestartOfAllNodes|PowerCut)|LossMarksResponses)$$
+UPGRADES  := ^Test(ClusterRollingUpgrade|RoutersOfTwoReleases)$$
 # The directories of this module with a test file that matches a pattern.
 tests_with = grep -rlE --include='*_test.go' --exclude-dir=bin --exclude-dir=kvcluster-llmd '$(1)' . | xargs dirname | sort -u
 E2E       := ./cmd/internal/suite/e2e -timeout 30m -skip '$(PROMISE_MUTANTS)'
@@ -49,7 +51,7 @@ ENGINE_TARGETS := engines.*|conformance.*|demo-model|dynamo.*|test-(dynamo|envoy
 FAULT_TARGETS  := chaos.*|overload.*|sim|soak|survive|protocol|parity|oplist|fuzz.*
 
 help: ## list the main targets
-	@$(call describe,help-all|build|install|run|test|test-long|verify|fix|sim|chaos|overload|bench|dist|clean)
+	@$(call describe,help-all|build|install|run|test|test-system|test-long|verify|fix|sim|chaos|overload|bench|dist|clean)
 
 .PHONY: help-all
 help-all: ## list all targets, in groups
@@ -95,19 +97,17 @@ test: setup ## lint, unit, quick end-to-end and smoke tests, with stage times
 
 # The stages in real time wait much, so those that only compute fill the idle CPU time.
 # overload-short runs alone, because it measures how soon responses are unmarked.
-test-long: setup ## the rest of CI: whole clusters, searches, models, benchmarks, chaos, browser, race detector, mutants, fuzzing
-	@deploy/stages.sh overload-short --background 'test-searches test-invariants test-sim test-models test-llmd test-race-simulated' chaos-short \
-		--beside 'test-benchmarks test-envoy test-readme test-ui' test-e2e test-cluster \
+.PHONY: test-system
+test-system: setup ## the rest of CI: short simulation, end-to-end, upgrade and fault runs
+	@deploy/stages.sh overload-short --background test-sim-short chaos-short --beside test-upgrade test-e2e-short
+
+test-long: setup ## what CI omits: whole clusters, older releases, searches, models, benchmarks, browser, race detector, mutants, fuzzing
+	@deploy/stages.sh build --background 'test-searches test-invariants test-sim-long test-models test-llmd test-race-simulated' \
+		--beside 'test-benchmarks test-envoy test-readme test-ui' test-e2e-long test-cluster \
 		--wait test-race-cmd test-race-realtime test-mutants fuzz-short
 
 # These stages allocate much and measure no memory, so they collect garbage less often.
-verify test-searches test-invariants test-models test-sim: export GOGC ?= 400
-
-# The cluster tests mostly wait, and the models only compute.
-.PHONY: test-overlapped
-test-overlapped: setup
-	@nice $(MAKE) --no-print-directory test-models & models=$$!; \
-		$(MAKE) --no-print-directory test-cluster; cluster=$$?; wait $$models && exit $$cluster
+verify test-searches test-invariants test-models test-sim-short: export GOGC ?= 400
 
 .PHONY: test-e2e-quick test-e2e test-searches test-benchmarks test-explore test-traces test-captures fuzz-short
 # One more package than cores, because several mostly wait for sockets.
@@ -117,8 +117,17 @@ test-unit: setup ## unit, property and compatibility tests
 test-e2e-quick: setup ## whole nodes: the promises, the HTTP contract and bad input
 	$(GO) test $(E2E) -run '$(QUICK_E2E)'
 
-test-e2e: setup ## the other end-to-end tests: failures, upgrades, alerts and parity in every format
-	$(GO) test ./cmd/internal/suite/e2e -timeout 30m -skip '$(QUICK_E2E)|$(MUTANTS)|$(PROMISE_MUTANTS)'
+.PHONY: test-e2e-short test-upgrade test-e2e-long
+test-e2e: test-e2e-short test-upgrade test-e2e-long ## the other end-to-end tests
+
+test-e2e-short: setup ## clusters of processes through kills, restarts, maintenance and a quarantine
+	$(GO) test $(E2E) -run '$(SHORT_E2E)'
+
+test-upgrade: setup ## upgrade and roll back the nodes and routers of the previous release
+	$(GO) test $(E2E) -run '$(UPGRADES)'
+
+test-e2e-long: setup ## further failures, older releases, alerts and parity in every format
+	$(GO) test ./cmd/internal/suite/e2e -timeout 30m -skip '$(QUICK_E2E)|$(SHORT_E2E)|$(UPGRADES)|$(MUTANTS)|$(PROMISE_MUTANTS)'
 
 test-searches: setup ## the packages' random and exhaustive searches for faults
 	$(GO) test -timeout 30m -run '^$(SEARCHES)' -skip $(MUTANTS) $$($(call tests_with,^func $(SEARCHES)) | grep -vE '$(OTHER_STAGES)')
@@ -151,8 +160,13 @@ test-mutants: setup ## check that the tests detect deliberately broken code
 test-cluster: setup ## the promise, parity and bad-input tests on three nodes
 	KVCLUSTER_TEST_NODES=3 $(GO) test $(E2E) -run '^Test(Promise|Parity|$(BAD_INPUT))'
 
-test-sim: setup ## clusters in virtual time: the scripted scenarios, and 560 under random faults
+.PHONY: test-sim-short test-sim-long
+test-sim: test-sim-short test-sim-long ## clusters in virtual time
+
+test-sim-short: setup ## the scripted scenarios, and a few schedules of each kind of random faults
 	$(GO) test -timeout 30m -skip $(MUTANTS) ./chaos/sim
+
+test-sim-long: setup ## 560 schedules of random faults
 	@deploy/sim.sh 560
 
 .PHONY: test-race-simulated test-race-realtime
@@ -182,7 +196,7 @@ screenshot: test-ui ## test-ui with screenshots in bin/screenshots; updates docs
 fuzz: setup ## every fuzz target for FUZZTIME each
 	@deploy/fuzz.sh $(FUZZTIME)
 
-fuzz-short: setup ## the fuzzing of CI, guided by the coverage of this module only
+fuzz-short: setup ## the fuzzing of test-long, guided by the coverage of this module only
 	@deploy/fuzz.sh $(FUZZTIME) --own-coverage
 
 smoke: build ## the built binary as a user starts it: demo, queries, clean end
@@ -335,8 +349,8 @@ bench-cluster: build ## capacity, balance and fan-out of 1 to 8 nodes on the pub
 	$(CLUSTER) --nodes 1 --repeat 1 --blocks 3000000 --capacity 4096 --lanes 4
 
 .PHONY: bench-peer bench-dynamo dynamo bench-chain chain-index bench-churn bench-size bench-fleet
-bench-fleet: build ## registration, idle CPU, scrapes and failover with 200 and 2,000 workers, beside the binary BASELINE if set
-	$(BIN) bench fleet $(addprefix --baseline ,$(BASELINE))
+bench-fleet: build ## registration, idle CPU, scrapes and failover with 200 and 2,000 workers, beside the binary BASELINE if set; FLEET_ARGS adds flags
+	$(BIN) bench fleet $(addprefix --baseline ,$(BASELINE)) $(FLEET_ARGS)
 
 CHAIN := bin/.chain/release/chain-oplist
 PEER   = $(BIN) bench peer --chain $(CHAIN) --out bench-out $(addprefix --trace ,$(wildcard $(TRACES)/conversation_trace.jsonl))
@@ -383,7 +397,7 @@ vulncheck: setup ## known vulnerabilities that the shipped code can reach; VULND
 
 FIXTURE_BIN ?= $(BIN)
 .PHONY: fixture
-fixture: build ## record data directories and golden responses as compatibility fixture NAME (five minutes)
+fixture: setup $(if $(filter $(BIN),$(FIXTURE_BIN)),build) ## record data directories and golden responses as compatibility fixture NAME (five minutes)
 	$(GO) test -tags ondemand ./cmd/internal/suite/compat -count=1 -v -timeout 20m -run '^TestWriteFixture$$' \
 		-fixture.name=$(or $(NAME),$(error usage: make fixture NAME=format-3)) -fixture.bin=$(abspath $(FIXTURE_BIN)) $(FIXTURE_ARGS)
 

@@ -25,8 +25,27 @@ func TestAnyFailedStageFailsTheRun(t *testing.T) {
 		cmd := exec.Command(script, strings.Split(args, ",")...)
 		cmd.Dir = dir
 		out, err := cmd.CombinedOutput()
-		if (err != nil) != strings.Contains(args, "bad") || !regexp.MustCompile(`(?s)in total.*last +\d+ s  ok`).Match(out) {
+		if (err != nil) != strings.Contains(args, "bad") || !regexp.MustCompile(`(?s)in total.*last +\d+ s +\d+ CPU s  ok`).Match(out) {
 			t.Errorf("%s: error %v, output:\n%s", args, err, out)
+		}
+	}
+}
+
+func TestStagesReportTheirOwnCPUTime(t *testing.T) {
+	script, err := filepath.Abs("deploy/stages.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.Command(script, "--beside", "busy", "idle")
+	cmd.Dir = t.TempDir()
+	const makefile = "busy:\n\tsh -c 'ulimit -t 2; while :; do :; done'; touch ended\nidle:\n\ttimeout 300 sh -c 'until [ -e ended ]; do sleep 1; done; sleep 0.2'\n"
+	if err := os.WriteFile(filepath.Join(cmd.Dir, "Makefile"), []byte(makefile), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	out, err := cmd.CombinedOutput()
+	for _, want := range []string{`busy +\d+ s +[12] CPU s`, `idle +\d+ s +0 CPU s`} {
+		if err != nil || !regexp.MustCompile(want).Match(out) {
+			t.Errorf("want %s, got error %v and:\n%s", want, err, out)
 		}
 	}
 }

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs make targets in order, continues after a failure, and prints the time of each.
+# Runs make targets in order, continues after a failure, and prints the wall and CPU time of each.
+# CPU time omits processes that outlive their parent.
 #
 # usage: deploy/stages.sh [TARGET | --beside 'TARGET...' | --background 'TARGET...' | --wait]...
 #
@@ -15,12 +16,14 @@ trap 'exit 130' INT TERM
 
 # stages PRIORITY 'TARGET...'
 stages() {
-	local target began result failed=0
+	local target began result user system failed=0 cpu=$work/cpu.$BASHPID TIMEFORMAT='%0U %0S'
 	for target in $2; do
 		began=$SECONDS result=ok
 		echo "=== $target"
-		nice -n "$1" make --no-print-directory "$target" || result=FAILED failed=1
-		printf '%-16s %5d s  %s\n' "$target" $((SECONDS - began)) $result | tee -a "$work/times"
+		# The subshell keeps out the time of other stages, which this shell may reap meanwhile.
+		(time nice -n "$1" make --no-print-directory "$target" 2>&9 9>&-) 9>&2 2>"$cpu" || result=FAILED failed=1
+		read -r user system < <(tail -n 1 "$cpu")
+		printf '%-20s %5d s %5d CPU s  %s\n' "$target" $((SECONDS - began)) $((user + system)) $result | tee -a "$work/times"
 	done
 	return $failed
 }

@@ -31,9 +31,11 @@ type mixedRouters struct {
 }
 
 // The routers keep running while the node is upgraded and rolled back.
-func TestRoutersOfTwoReleases(t *testing.T) {
+func TestRoutersOfTwoReleases(t *testing.T) { testRoutersOfTwoReleases(t, previousRelease) }
+
+func TestRoutersOfTwoReleasesFarApart(t *testing.T) {
 	t.Parallel()
-	for _, from := range []release{release03, previousRelease} {
+	for _, from := range []release{release03, release05} {
 		t.Run(from.commit, func(t *testing.T) { testRoutersOfTwoReleases(t, from) })
 	}
 }

@@ -21,14 +21,15 @@ var (
 	release02       = release{"fc2920c", state.Protocol8}
 	release03       = release{"d090c42", state.Protocol9}
 	release04       = release{"c7251d6", state.Protocol9}
-	previousRelease = release{"23c59c9", state.Protocol9}
+	release05       = release{"23c59c9", state.Protocol9}
+	previousRelease = release{"6b2f82d", state.Protocol10}
 
 	oldBinary = flag.String("old-binary", "", "binary of the previous release; default: built from the Git history")
 	// building keeps parallel tests from building one release twice.
 	building sync.Mutex
 )
 
-// binary returns the release's binary, or "" in a checkout that lacks its commit. The binary is
+// binary returns the release's binary, or "" in a checkout that lacks its commit, which fails CI. The binary is
 // built once and kept in bin.
 func (r release) binary(t *testing.T) string {
 	if r == previousRelease && *oldBinary != "" {
@@ -45,6 +46,9 @@ func (r release) binary(t *testing.T) string {
 		return bin
 	}
 	if exec.Command("git", "-C", root, "cat-file", "-e", r.commit+"^{commit}").Run() != nil {
+		if os.Getenv("KVCLUSTER_CI") != "" {
+			t.Fatalf("this checkout lacks release %s, so no upgrade can be tested; run git fetch --unshallow", r.commit)
+		}
 		return ""
 	}
 	source, partial := t.TempDir(), bin+"."+filepath.Base(filepath.Dir(t.TempDir()))

@@ -14,9 +14,11 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-func TestClusterRollingUpgrade(t *testing.T) {
+func TestClusterRollingUpgrade(t *testing.T) { testRollingUpgrade(t, previousRelease) }
+
+func TestClusterRollingUpgradeFromOlderReleases(t *testing.T) {
 	t.Parallel()
-	for _, from := range []release{release02, release03, release04, previousRelease} {
+	for _, from := range []release{release02, release03, release04, release05} {
 		t.Run(from.commit, func(t *testing.T) { testRollingUpgrade(t, from) })
 	}
 }
