@@ -40,14 +40,18 @@ func TestCompatibility(t *testing.T) {
 
 func checkUpgrade(t *testing.T, c *cluster, fixture string) {
 	engines := c.restore(fixture)
-	c.checkGolden(readJSON[golden](t, filepath.Join(fixture, c.name+".json")))
+	recorded := readJSON[golden](t, filepath.Join(fixture, c.name+".json"))
+	c.checkGolden(recorded)
+	if strings.Contains(jsonText(recorded), `"instance_id":"`+hybridWorker+`"`) {
+		c.checkLedger(engines[len(workers)])
+	}
 
 	// An eviction takes effect only if the engine hashes were restored too.
 	eviction := encode.Event{Kind: engine.Removed, Medium: "GPU", Group: -1}
 	for p := range prompts {
 		eviction.Hashes = append(eviction.Hashes, engineHash(p, 1))
 	}
-	for _, e := range engines {
+	for _, e := range engines[:len(workers)] {
 		must(t, e.Publish("", lastSequence+1, c.payload(eviction)))
 	}
 	evicted := func(int) [3]int { return [3]int{1, 1, 1} }

@@ -30,6 +30,9 @@ func (c *cluster) recordGolden() (g golden) {
 		for _, line := range requests {
 			r, err := c.request(0, line)
 			must(c.t, err)
+			if line == "kvcluster version --json" {
+				delete(r.Body.(map[string]any), "commit") // only a build in a Git clone has one
+			}
 			g.Exchanges = append(g.Exchanges, exchange{line, exact, r})
 		}
 	}
@@ -103,7 +106,7 @@ func checkWarningFields(t *testing.T, c *cluster) {
 
 var stableFields = []string{
 	"instance_id", "model_name", "routing_group", "block_size", "endpoint", "replay_endpoint", "block_hash", "tokens_hash",
-	"drained_by", "no_full_reports",
+	"drained_by", "no_full_reports", "dynamo_publisher_id", "dynamo_recovery_path",
 }
 
 func (e exchange) compare(got response) error {

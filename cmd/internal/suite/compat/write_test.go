@@ -3,6 +3,8 @@
 package compat
 
 import (
+	"bytes"
+	"encoding/binary"
 	"flag"
 	"fmt"
 	"os"
@@ -11,7 +13,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vmihailenco/msgpack/v5"
+
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
@@ -59,6 +64,7 @@ func (c *cluster) writeExport(path string) {
 		c.ok(0, "POST /register "+body)
 	}
 	c.addDrained("in-export")
+	c.addDynamo(70)
 	c.ok(0, "kvcluster export "+path)
 	must(c.t, os.Chmod(path, 0o644))
 }
@@ -71,13 +77,55 @@ func (c *cluster) addDrained(id string) {
 	c.ok(0, "kvcluster drain --by discovery "+id)
 }
 
+// addDynamo registers a worker that needs Raft state image 4.
+func (c *cluster) addDynamo(id int) {
+	c.ok(0, fmt.Sprintf(`POST /register {"instance_id":%d,"model_name":"dynamo","block_size":2,"endpoint":"ipc:///nonexistent/%[1]d",
+		"replay_endpoint":"tcp://%s","dynamo_publisher_id":%d,"dynamo_recovery_path":"recovery/%[1]d"}`, id, c.address(id), 1<<63+uint64(id)))
+}
+
+func (c *cluster) addHybrid(e transport.Publisher, last []byte) {
+	full := stored(0, 0, hybridBlocks+1, "GPU")
+	window := full
+	full.Group, full.SpecKind = 0, "full_attention"
+	window.Group, window.SpecKind, window.SlidingWindow = 1, "sliding_window", 2*blockSize
+	for seq, payload := range [][]byte{c.payload(full, window), c.fullAttentionEviction(hybridBlocks), last} {
+		must(c.t, e.Record("", uint64(seq), payload))
+	}
+	c.ok(0, fmt.Sprintf("kvcluster register %s %s --replay %s -m %[1]s -b %[4]d", hybridWorker, e.Endpoint(), e.ReplayEndpoint(), blockSize))
+	c.awaitHybridScore(hybridBlocks)
+}
+
+// requireFormats checks that the workload has produced the formats that it is meant to cover.
+func (c *cluster) requireFormats() {
+	read := func(pattern string) (all []byte) {
+		files, _ := filepath.Glob(filepath.Join(c.dir, pattern))
+		for _, file := range files {
+			raw, err := os.ReadFile(file)
+			must(c.t, err)
+			all = append(all, raw...)
+		}
+		return all
+	}
+	doubt := engineHash(0, hybridBlocks)*0x9e3779b97f4a7c15 ^ 0x2001 // see translate's ledger
+	if !bytes.Contains(read("*/copies.snap"), binary.LittleEndian.AppendUint64(nil, doubt)) {
+		c.t.Fatal("no index snapshot has a ledger record of format 2")
+	}
+	if c.nodes > 1 {
+		var image struct{ Format int }
+		if err := msgpack.Unmarshal(read("n1/snapshots/*/state.bin"), &image); err != nil || image.Format < 4 {
+			c.t.Fatalf("Raft state image of format %d: %v", image.Format, err)
+		}
+	}
+}
+
 func (c *cluster) writeArchive(path string) {
 	engines := c.openEngines()
 	c.start(strings.Fields(*fixtureFlags)...)
 	last := c.payload()
-	for i, e := range engines {
-		if i == len(engines)-1 && c.nodes > 1 {
+	for i, e := range engines[:len(workers)] {
+		if i == len(workers)-1 && c.nodes > 1 {
 			c.addDrained("in-image")
+			c.addDynamo(71)
 			c.forceRaftSnapshot() // the last worker is then only in the log
 		}
 		var device, lower []encode.Event
@@ -97,10 +145,13 @@ func (c *cluster) writeArchive(path string) {
 		c.ok(0, fmt.Sprintf("kvcluster register %s %s --replay %s -m m -b %d", workers[i], e.Endpoint(), e.ReplayEndpoint(), blockSize))
 	}
 	c.addDrained("in-log")
+	c.addDynamo(72)
+	c.addHybrid(engines[len(workers)], last)
 	c.awaitScores(storedDepths)
 	time.Sleep(2 * time.Second) // no score shows that the empty batch has arrived
 	c.t.Log(c.ok(0, "kvcluster shards"))
 	rig.StopAll(c.processes)
+	c.requireFormats()
 	writeJSON(c.t, filepath.Join(c.dir, "last-batch.json"), last)
 	// The ballast is 16 MiB of padding that a node recreates.
 	command(c.t, "tar", "-czf", path, "--exclude=ballast", "--owner=0", "--group=0", "--numeric-owner", "-C", c.dir, ".")
