@@ -96,10 +96,10 @@ test: setup ## lint, unit, quick end-to-end and smoke tests, with stage times
 	@deploy/stages.sh build --background verify --beside 'test-e2e-quick smoke' test-unit
 
 # The stages in real time wait much, so those that only compute fill the idle CPU time.
-# overload-short runs alone, because it measures how soon responses are unmarked.
+# overload-short and overflow-short run alone, because their fleets and checks keep to real time.
 .PHONY: test-system
 test-system: setup ## the rest of CI: short simulation, end-to-end, upgrade and fault runs
-	@deploy/stages.sh overload-short --background test-sim-short chaos-short --beside test-upgrade test-e2e-short
+	@deploy/stages.sh overload-short overflow-short --background test-sim-short chaos-short --beside test-upgrade test-e2e-short
 
 test-long: setup ## what CI omits: whole clusters, older releases, searches, models, benchmarks, browser, race detector, mutants, fuzzing
 	@deploy/stages.sh build --background 'test-searches test-invariants test-sim-long test-models test-llmd test-race-simulated' \
