@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -46,6 +47,8 @@ type Spread struct {
 	Takeover ingest.Takeover     // adopts slots from other ingest nodes; if nil, they start over
 	Cursor   func(ingest.Cursor) // sends a slot's cursor to its owners
 	Ready    func() bool         // see ingest.Deps.Ready
+	// OwnersUsage is ingest.Deps.OwnersUsage.
+	OwnersUsage func() ([]budget.Usage, bool)
 	// Quiet, if set, is called at shutdown, after ingest has written its last frame and while Fanout and
 	// Owner still run.
 	Quiet func()
@@ -141,6 +144,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	in.Supports = func(protocol int) bool { return n.View().Supports(protocol) }
 	if deps.Spread != nil {
 		in.Takeover, in.Cursor, in.Ready = deps.Spread.Takeover, deps.Spread.Cursor, deps.Spread.Ready
+		in.OwnersUsage = deps.Spread.OwnersUsage
 	}
 	m, err := ingest.New(n.cfg.Ingest, in)
 	if err != nil {

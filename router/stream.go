@@ -104,6 +104,8 @@ type StreamStatus struct {
 	// ReplaySilent and Oversized repeat the entries of Warnings, if any, that report a silent replay endpoint
 	// and a batch above the message limit.
 	ReplaySilent, Oversized string
+	// UnknownEvents and Gapped do the same for skipped events, and for missing ones that only a dump can replace.
+	UnknownEvents, Gapped string
 	// Notes are recent events that need no action, such as a completed failover.
 	Notes []string
 

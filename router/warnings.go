@@ -20,7 +20,7 @@ func rankKey(rank uint32) string { return strconv.FormatUint(uint64(rank), 10) }
 type warning struct{ kind, text string }
 
 // warningKinds lists the values of the "kind" label of kvcluster_stream_warnings.
-var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "memory_limit", "slow_replay", "replay_silent", "oversized_batch", "stream"}
+var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "memory_limit", "slow_replay", "replay_silent", "oversized_batch", "unknown_events", "awaits_dump", "stream"}
 
 // orphansAfter is how long a stream is ingested before orphan blocks cause a warning. Healing needs a few
 // queries or another worker's dump.
@@ -97,6 +97,10 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		switch text {
 		case s.ReplaySilent:
 			add("replay_silent", "%s", text)
+		case s.UnknownEvents:
+			add("unknown_events", "%s", text)
+		case s.Gapped:
+			add("awaits_dump", "%s", text)
 		case s.Oversized:
 			add("oversized_batch", "%s", text)
 		default:

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -123,6 +124,9 @@ type Deps struct {
 	// Ready, if set, reports whether this node can reach the owners. Until it can, it accepts no
 	// handover. It is called on a loop and must not block.
 	Ready func() bool
+	// OwnersUsage, if set, returns the recent memory of the other owners, and whether each has reported it. It
+	// must not block.
+	OwnersUsage func() (_ []budget.Usage, known bool)
 	// Supports is state.View.Supports of the current view; nil = every version. It must not block.
 	Supports func(protocol int) bool
 	// Bigram, if set, is called on a loop, once per group, when an engine of the group announces EAGLE pages.

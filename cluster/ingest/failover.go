@@ -141,6 +141,11 @@ func (sl *slot) rebuild(in Inheritance) error {
 	sl.report.Failover.Kept = &kept
 	sl.events.Restart(write.Cursor(low).CacheGroup())
 	sl.Exact = sl.Reg.Standing != catalog.Untracked && !slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Missed() })
+	for _, c := range in.Cursors {
+		if c := write.Cursor(c); sl.Dumps && sl.stream != nil {
+			sl.Lacks, sl.stream.Gapped = sl.Lacks || c.Missed(), sl.stream.Gapped || c.Gapped()
+		}
+	}
 	sl.N.Inherited += uint64(kept)
 	sl.N.InheritedLoose += uint64(loose)
 	sl.Missed = true // older releases do not record whether batches were missed
@@ -252,10 +257,14 @@ func (sl *slot) historyReplayed(overdue bool) bool {
 	switch st := sl.stream; {
 	case !sl.hasReplayEndpoint():
 		return true
+	case st != nil && st.Phase.Replays() && st.rep.load != nil:
+		return false
 	case overdue:
 		return st == nil || !st.Phase.Replays() || st.Answer.Stage != sequence.Progressed && st.rep.turn != waitsForTurn
 	case st == nil:
 		return len(sl.src.streams) > 0
+	case st.Gapped && sl.Reg.Standing.Follows(): // one mark must begin before the other ends
+		return false
 	default:
 		return st.Phase.Current() && (st.Endpoint == sequence.Silent || !st.Provisional() && st.Endpoint != sequence.Spared)
 	}

@@ -47,6 +47,7 @@ type loop struct {
 	purges   []*purge           // retired slots whose Purged command has not succeeded yet
 	buffers  bufferLimit        // memory limit of all backlogs
 	replays  replayQueue        // admission of replays
+	loader   loader             // of dumps
 	intake   *intake.Loop       // admission of late streams
 	lag      diagnose.LagMeter  // lag histogram
 	lagTick  bool               // settleLag is scheduled
@@ -126,11 +127,12 @@ func (l *loop) tick() {
 	l.probes, l.stalled = 0, !l.tickDue.IsZero() && now.Sub(l.tickDue) >= l.cfg.Tick
 	l.intake.Tick(now)
 	l.replays.next()
+	l.scheduleLoad(0)
 	l.visitDue(now)
 	l.lag.Settle(l.w.Applied(), now)
 	clear(l.batches[:cap(l.batches)]) // they would keep a large message in memory
 	l.dynamo.Rest()
-	if l.dec.Rest() >= largeGarbage {
+	if l.dec.Rest() >= largeGarbage || l.m.dumps.TakeGarbage(largeGarbage/4) {
 		go debug.FreeOSMemory()
 	}
 	if l.index == 0 && now.Sub(l.trimmed) >= trimEvery {

@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -35,6 +35,7 @@ type Manager struct {
 	bigrams sync.Map          // set of the indexer.GroupID values for which Bigram is true
 	memory  *translate.Memory // allocator of all translators
 	orphans *translate.Room   // enforces Config.AllOrphanBytes
+	dumps   dump.Pool         // has its own lock
 	totals  diagnose.Totals   // has its own lock
 	losses  losses.Table      // has its own lock
 	healer  *heal.Healer      // has its own lock
@@ -96,6 +97,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	deps.applyDefaults()
 	m := &Manager{cfg: cfg, deps: deps, healer: heal.NewHealer(), memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
 	m.usage.Store(&budget.Usage{})
+	m.dumps.Usage = m.Usage
 	m.behindChanged = make(chan struct{}, 1)
 	m.mu.entries, m.mu.standby = map[uint64]*entry{}, map[uint64]*entry{}
 	m.mu.byInstance = map[string][]*entry{}
@@ -114,6 +116,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 			buffers: bufferLimit{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), replays: replayQueue{size: initialResponseSize},
 		}
 		l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
+		l.out.NotesGaps = func() bool { return deps.Supports == nil || deps.Supports(state.Protocol11) }
 		if deps.Cursor != nil {
 			l.out.Cursor = func(c write.Cursor) { deps.Cursor(Cursor(c)) }
 		}
@@ -121,9 +124,9 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		l.schedule.sources, l.cleared.ranks = map[int64][]*source{}, map[*source]int{}
 		l.backlogs, _ = tl.(transport.BacklogLoop)
 		l.intake = l.newIntake()
-		l.replays.admitted = func() int { return l.intake.Limit(admission.Replay) }
+		l.replays.admitted = l.admittedReplays
 		l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
-		l.dynamo.Loop, l.dynamo.Caller = tl, cfg.DynamoCaller
+		l.dynamo.Loop, l.dynamo.Caller, l.dynamo.Pool = tl, cfg.DynamoCaller, &m.dumps
 		l.dec.Announce(l.prefetchEvent)
 		m.loops = append(m.loops, l)
 	}
@@ -162,6 +165,11 @@ func (m *Manager) Run(ctx context.Context) error {
 		for _, s := range l.sources {
 			for _, sl := range s.slots {
 				sl.SetTranslator(nil)
+			}
+			for _, st := range s.streams {
+				if st.rep != nil && st.rep.sock != nil && s.kind.Dumps() { // its request has a goroutine of its own
+					st.rep.sock.Close()
+				}
 			}
 		}
 	}

@@ -64,7 +64,8 @@ func (sl *slot) status(now time.Time) RankStatus {
 		Rank: sl.rank, Slot: indexer.Slot(sl.Reg.Slot), Life: sl.Reg.Life, Discovered: sl.Reg.Discovered || sl.Reg.Life == 0,
 		State: state, LastError: d.LastError, Degraded: sl.Degraded, Warnings: d.Warnings, Notes: d.Notes, Short: sl.Short(),
 		ReplaySilent: d.ReplaySilent, Oversized: d.Oversized, Unresolved: sl.heal.Unresolved(), Unhealed: d.Unhealed,
-		HasSequence: sl.HasSeq, Sequence: sl.Seq, HasAcknowledged: sl.Acked.Has, Acknowledged: sl.Acked.Seq,
+		UnknownEvents: d.UnknownEvents, Gapped: d.Gapped,
+		HasSequence: sl.HasSeq && !sl.Loading(), Sequence: sl.Seq, HasAcknowledged: sl.Acked.Has, Acknowledged: sl.Acked.Seq,
 		LastBatch: r.LastBatch, LastEvent: r.LastEvent, Lag: r.Lag, Waiting: sl.queue.len(),
 		CanReplay: f.ReplayEndpoint != "", ReplayDepth: depth, WrongBlockSize: sl.events.WrongSize,
 		LastCleared: r.LastCleared(f.ReplayEndpoint != ""), LastShed: sl.ShedAt, Counters: RankCounters(sl.N), Translator: d.Translator,
@@ -114,7 +115,7 @@ func (s *source) state(sl *slot) State {
 		case sl != nil && x != sl.stream:
 		case x.Phase == sequence.Conflicted:
 			return Failed
-		case x.Phase.Replays() || x.Phase == sequence.Waiting:
+		case x.Phase.Replays() || x.Phase == sequence.Waiting || x.awaitsDump():
 			st = CatchingUp
 		case x.Phase.Current() && st == Pending:
 			st = Active

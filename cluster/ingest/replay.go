@@ -23,16 +23,20 @@ type replay struct {
 	bytes       int64                  // payload bytes received so far
 	ended       bool                   // the end marker has arrived
 	stuck       bool                   // the latest reply made no progress
+	busy        bool                   // the engine has refused the request because of its load
+	applied     backlog                // Fetching: the live batches since the request
+	load        *load                  // the dump that has arrived; nil = none
 }
 
 // begin opens the replay request for the stream's phase. A full replay waits for its turn, unless its endpoint
 // did not respond last time. On a node that is behind, every replay does.
 func (st *stream) begin() {
 	s, l := st.src, st.src.loop
-	r := &replay{st: st, start: st.RequestFrom(), connCounts: s.connCounts(), requestedAt: l.tl.Now(), deadline: admission.NewDeadline(l.tl.Now(), l.cfg.ReplayTimeout)}
+	r := &replay{st: st, start: st.RequestFrom(), connCounts: s.connCounts(), requestedAt: l.tl.Now(), applied: l.newBacklog()}
+	r.extend(r.requestedAt)
 	st.rep = r
 	s.n.Replays++
-	if !st.Phase.Replays() {
+	if !st.Phase.Replays() && st.Phase != sequence.Fetching {
 		s.n.Probes++
 	}
 	sock, err := s.kind.OpenReplay(s.replayEndpoint(st.rank), l.cfg.MaxMessage, r)
@@ -40,7 +44,7 @@ func (st *stream) begin() {
 	case err != nil:
 		r.failed(err)
 	case !st.Endpoint.Mute() && (st.Phase == sequence.Joining || !st.Cursor.Set || r.start != st.Cursor.Seq),
-		st.Phase.Replays() && (l.cfg.Admission.Pressure().Level != admission.Clear || s.spec.IsDynamo() && !st.Endpoint.Mute()): // Dynamo may send a dump
+		st.Phase.Replays() && (l.cfg.Admission.Pressure().Level != admission.Clear || s.kind.Dumps() && !st.Endpoint.Mute()): // the response may be a dump
 		r.sock, r.turn = sock, needsTurn
 	default:
 		r.sock = sock
@@ -52,10 +56,19 @@ func (st *stream) begin() {
 func (r *replay) sendRequest() {
 	l := r.st.src.loop
 	r.requestedAt = l.tl.Now()
-	r.deadline = admission.NewDeadline(r.requestedAt, l.cfg.ReplayTimeout)
+	r.extend(r.requestedAt)
 	if err := r.sock.Request(r.start); err != nil {
 		r.failed(err)
 	}
+}
+
+// extend restarts the timeout. An engine sends nothing while it builds a dump.
+func (r *replay) extend(now time.Time) {
+	timeout := r.st.src.loop.cfg.ReplayTimeout
+	if r.st.src.kind.Dumps() {
+		timeout = max(timeout, dumpTimeout)
+	}
+	r.deadline = admission.NewDeadline(now, timeout)
 }
 
 // failed records an error and leaves its handling to a later tick, because the caller may be inside a step.
@@ -69,31 +82,57 @@ func (r *replay) failed(err error) {
 	r.err, r.deadline = err, admission.NewDeadline(s.loop.tl.Now(), wait)
 }
 
-// tick handles the replay's timeouts. They do not run while the replay waits for its turn.
+// tick handles the replay's timeouts. They do not run while the replay waits for its turn, or while a dump arrives
+// or is loaded.
 func (r *replay) tick(now time.Time) {
 	st, l := r.st, r.st.src.loop
 	if r.turn == waitsForTurn {
 		return
 	}
+	if r.loadable() || st.src.kind.Dumps() && r.err == nil && !r.sock.Idle() {
+		r.extend(now)
+		if r.load != nil {
+			return
+		}
+	}
 	switch timeout, expired := l.cfg.ReplayTimeout, r.deadline.Expired(now, r.excused(now)); {
 	case expired && isShortage(r.err):
 		st.do(sequence.Step{Ask: true})
 	case expired:
-		if !st.Phase.Replays() && st.Answer.Stage < sequence.Begun {
-			st.src.n.ProbesSilent++
-		}
-		st.do(st.OnTimeout(st.facts(), r.err != nil))
-		st.settle()
+		r.expire()
 	case r.turn == hasTurn && (now.Sub(r.requestedAt) > maxTurn || r.deadline.Waited(now) > timeout/4 && r.sock.Idle()):
 		l.replays.release(r) // the replay continues, but a slow or silent engine must not block other replays
 	}
+}
+
+// expire ends an attempt that has failed or stalled.
+func (r *replay) expire() {
+	st, f, fetching := r.st, r.st.facts(), r.st.Phase == sequence.Fetching
+	if !st.Phase.Replays() && !fetching && st.Answer.Stage < sequence.Begun {
+		st.src.n.ProbesSilent++
+	}
+	if f.Dumps && !r.stuck { // live batches have waited for dumpTimeout
+		f.Attempts = 1
+	}
+	st.do(st.OnTimeout(f, r.err != nil))
+	if fetching && !r.busy {
+		st.fetchFailed()
+	}
+	st.settle()
 }
 
 // dropReplay abandons the open replay, if any.
 func (st *stream) dropReplay() {
 	r := st.rep
 	st.rep = nil
-	if r != nil && r.sock != nil {
+	if r == nil {
+		return
+	}
+	r.applied.clear()
+	if r.load != nil {
+		r.endLoad()
+	}
+	if r.sock != nil {
 		r.sock.Close()
 		st.src.loop.replays.release(r)
 	}
@@ -125,6 +164,12 @@ func (r *replay) OnReply(reply wire.Reply) {
 		r.stuck = true
 		s.n.Malformed++
 		s.fail("%v", reply.Err)
+	case reply.Type == wire.Busy:
+		r.stuck, r.busy = true, true
+		st.OnBusy()
+		s.lastNote = s.message("%v", reply.Err)
+	case reply.Cache != nil:
+		r.onCache(reply)
 	case reply.Type == wire.TooLarge:
 		st.noteOversize(reply.Limit)
 		st.do(st.OnOversize(st.facts(), reply.Seq))
@@ -155,7 +200,8 @@ func (r *replay) receive(reply wire.Reply) {
 	}
 	// Only progress extends the deadline: a response that repeats itself must not block the live batches.
 	if st.rep == r && st.Answer != before && st.Answer.Stage >= sequence.Begun {
-		r.stuck, r.deadline = false, admission.NewDeadline(s.loop.tl.Now(), s.loop.cfg.ReplayTimeout)
+		r.stuck = false
+		r.extend(s.loop.tl.Now())
 	}
 	st.settle()
 }

@@ -4,7 +4,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 )
 
 // replayQueue is a loop's admission queue for full replays, which request an engine's whole buffer. A node that starts
@@ -14,7 +16,7 @@ import (
 //
 // Replays from the cursor wait only while the node is behind.
 type replayQueue struct {
-	admitted func() int // the limit that the node's load allows
+	admitted func() int // the limit that the node's load and memory allow
 	running  int        // replays that have a turn
 	size     int64      // estimated bytes per response: a decaying maximum
 	waiting  []*replay  // next one first; may contain abandoned replays
@@ -46,6 +48,15 @@ const (
 // limit returns how many full replays may run concurrently.
 func (t *replayQueue) limit() int {
 	return int(min(max(turnBytes/max(t.size, 1), minTurns), maxTurns))
+}
+
+// admittedReplays returns this loop's part of the full replays that the node has the capacity and the memory for.
+func (l *loop) admittedReplays() int {
+	n := l.intake.Limit(admission.Replay)
+	if u := l.m.Usage(); u.Budget > 0 {
+		n = min(n, max(1, int(int64(dump.Allowance(u))/max(l.replays.size, 1))/l.cfg.Loops))
+	}
+	return n
 }
 
 // wait queues a replay. Its request is sent when it gets a turn, which may be immediately.

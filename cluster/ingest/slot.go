@@ -52,7 +52,7 @@ type incarnation struct {
 
 func newSlot(s *source, rank uint32) *slot {
 	sl := &slot{src: s, rank: rank, queue: s.loop.newBacklog()}
-	sl.Slot = write.Slot{Out: &s.loop.out, Source: &s.spec, Epoch: s.epoch}
+	sl.Slot = write.Slot{Out: &s.loop.out, Source: &s.spec, Epoch: s.epoch, Dumps: s.kind.Dumps()}
 	sl.events = interpret.Slot{Slot: &sl.Slot, Heal: &sl.heal, Scratch: &s.loop.scratch}
 	sl.report = diagnose.Rank{Slot: &sl.Slot, Events: &sl.events}
 	sl.setIncarnation(catalog.Rank{}, false)
@@ -139,11 +139,7 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 	l := sl.src.loop
 	now := l.tl.Now()
 	sl.Advance(seq)
-	sl.report.LastBatch = now
-	sl.N.Batches++
-	for i, n := range b.Skipped {
-		sl.N.Skipped[i] += uint64(n)
-	}
+	sl.countBatch(b.Skipped, now)
 	if len(b.Events) > 0 {
 		sl.report.LastEvent = now
 		before := l.w.Written()
@@ -161,6 +157,17 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 		sl.N.LostRemoval += uint64(b.LostRemovals)
 		sl.Missed = true
 		sl.clear(sequence.Unreadable, fmt.Sprintf("batch %d has %d unreadable events that may be removals", seq, b.LostRemovals))
+	}
+}
+
+func (sl *slot) countBatch(skipped engine.SkipCounts, now time.Time) {
+	sl.report.LastBatch = now
+	sl.N.Batches++
+	for i, n := range skipped {
+		sl.N.Skipped[i] += uint64(n)
+	}
+	if sl.Dumps && skipped[engine.SkipUnknownTag]+skipped[engine.SkipMedium] > 0 {
+		sl.report.UnknownAt = now
 	}
 }
 

@@ -89,6 +89,8 @@ type RankStatus struct {
 	// ReplaySilent and Oversized repeat the entries of Warnings about a silent replay endpoint and about a batch
 	// above Config.MaxMessage. They are empty if there is no such warning.
 	ReplaySilent, Oversized string
+	// UnknownEvents and Gapped do the same for skipped events, and for missing ones that only a dump can replace.
+	UnknownEvents, Gapped string
 	// Unresolved counts the Mooncake pool hashes whose tokens are unknown. Unhealed explains why they, or the
 	// translator's orphans, are unresolved, and suggests a remedy.
 	Unresolved uint64

@@ -42,6 +42,7 @@ type stream struct {
 	probeWait, probeDelay time.Duration // probe backoff without and with jitter; probeWait 0 = not scheduled
 	checkWait             time.Duration // backoff of the checks of a failed replay endpoint
 	checkAt               time.Time     // time of the next check; zero = not scheduled
+	fetch                 fetchState
 }
 
 func (s *source) addStream(rank int64) *stream {
@@ -58,7 +59,7 @@ func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return s
 func (st *stream) facts() sequence.Facts {
 	s, cfg := st.src, st.src.loop.cfg
 	f := sequence.Facts{
-		Endpoint: s.replayEndpoint(st.rank) != "", Attempts: cfg.ReplayAttempts, Keep: cfg.OnLoss == KeepOnLoss,
+		Endpoint: s.replayEndpoint(st.rank) != "", Attempts: cfg.ReplayAttempts, Keep: cfg.OnLoss == KeepOnLoss, Dumps: s.dumps(),
 		Hurried: s.loop.tl.Now().Sub(st.rebased) < cfg.RestartBackoff,
 		Pushed:  s.bound != nil, Opened: s.connCounts().connects > st.cursorConns.connects, Replaced: s.replaced(st.cursorConns),
 	}
@@ -75,7 +76,13 @@ func (st *stream) do(step sequence.Step) {
 		return
 	}
 	s.markDirty()
-	st.dropReplay()
+	if !step.Bypassed || step.Event != 0 { // a gap does not outdate the dump that is on its way
+		st.dropReplay()
+	}
+	if step.Bypassed {
+		st.acceptRun()
+		s.sole.Announce()
+	}
 	if step.Failure == sequence.TooLarge {
 		s.n.ReplayOversized++
 	} else if step.Failed {
@@ -179,6 +186,12 @@ func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
 		// and would be mistaken for the history of those batches.
 		st.held.clear()
 	}
+	if st.Phase.Replays() && s.dumps() {
+		st.acceptRun()
+		if st.rep.turn == waitsForTurn { // the response will cover them
+			st.held.clear()
+		}
+	}
 	s.n.Overflow += uint64(st.held.push(bufferedBatch{Batch: in, back: back}))
 	st.do(st.Merge(st.facts()))
 	st.settle()
@@ -223,10 +236,10 @@ func (st *stream) handle(in wire.Batch, back bool, b *engine.Batch) bool {
 		st.process(in, b, false)
 		return true
 	}
-	known, ok := st.seen.Get(seq) // a Dynamo source is one run, so it needs no digest to show a repeat
+	known, ok := st.seen.Get(seq) // a source that is one run needs no digest to show a repeat
 	before := st.Cursor.Seq
-	step := st.OnBatch(st.facts(), sequence.Batch{Seq: seq, Back: back, Repeated: ok && known == in.Digest || s.spec.IsDynamo(), Overtaken: !ok && s.loop.tl.Now().Before(st.overlap)})
-	if step.Event == sequence.Skipped || step.Cause == sequence.Gap {
+	step := st.OnBatch(st.facts(), sequence.Batch{Seq: seq, Back: back, Repeated: ok && known == in.Digest || s.kind.Dumps(), Overtaken: !ok && s.loop.tl.Now().Before(st.overlap)})
+	if step.Event == sequence.Skipped || step.Bypassed || step.Cause == sequence.Gap {
 		s.n.Gaps++
 		s.fail("gap: batch %d came after %d", seq, before)
 	}
@@ -282,6 +295,9 @@ func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
 		}
 	}
 	st.advance(seq, in.Digest)
+	if st.Phase == sequence.Fetching && st.rep.turn != waitsForTurn {
+		st.rep.applied.push(bufferedBatch{Batch: in})
+	}
 	if sl != nil {
 		sl.deliver(in, b)
 	}

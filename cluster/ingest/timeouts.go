@@ -50,10 +50,19 @@ func (r *replay) responded(since time.Time) {
 
 // due returns when the stream next needs a tick. The zero time means that it has no timer.
 func (st *stream) due(now time.Time) time.Time {
+	due := st.requestDue(now)
+	if at := cmp.Or(st.fetch.at, now); st.Phase == sequence.Live && st.wantsDump() && (due.IsZero() || at.Before(due)) {
+		return at
+	}
+	return due
+}
+
+// requestDue is due for the open request, probes and checks.
+func (st *stream) requestDue(now time.Time) time.Time {
 	switch s := st.src; {
 	case st.rep != nil:
 		return now
-	case st.Phase != sequence.Live || !s.engineMayBeUp() || s.replayEndpoint(st.rank) == "":
+	case st.Phase != sequence.Live || !s.engineMayBeUp() || s.replayEndpoint(st.rank) == "", s.dumps() && st.NeedsDump():
 		return time.Time{}
 	case st.NeedsCheck():
 		return cmp.Or(st.checkAt, now)
@@ -72,7 +81,10 @@ func (st *stream) tick(now time.Time) {
 	if st.Phase == sequence.Live && !st.NeedsCheck() {
 		st.checkWait, st.checkAt = 0, time.Time{}
 	}
-	switch due := st.due(now); {
+	if st.Phase == sequence.Live && st.wantsDump() {
+		st.tickFetch(now)
+	}
+	switch due := st.requestDue(now); {
 	case due.IsZero() || now.Before(due):
 	case st.rep != nil:
 		st.rep.tick(now)

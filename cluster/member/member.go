@@ -60,6 +60,7 @@ type Member struct {
 	ingest      atomic.Pointer[ingest.Manager] // for components that start before it
 	snapshots   snapshotState
 	shed        shedding
+	usage       ownersUsage
 	sizes       sizing
 	fenced      atomic.Uint64 // index of the latest view whose fences the owner has
 	warmUp      warmUp
@@ -188,6 +189,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	g.run("watchdog", m.watchProgress)
 	g.run("backlogs", m.announceBacklogs)
 	g.run("losses", m.shareLosses)
+	g.run("owners' memory", m.pollOwnersUsage)
 	g.run("warm-up", m.watchWarmUp)
 	g.run("leftovers", m.sweepLeftovers)
 	g.run("snapshots", m.saveEvery)
@@ -283,11 +285,13 @@ func (m *Member) makeNode() (err error) {
 	m.hub.Handle(methodConnectivity, m.serveConnectivity)
 	m.hub.Handle(methodBehind, m.serveBehind)
 	m.hub.Handle(methodSizes, m.serveSizes)
+	m.hub.Handle(methodUsage, m.serveUsage)
+	m.usage.wanted = make(chan struct{}, 1)
 	m.node, err = cluster.New(cluster.Config{Name: name, Boot: m.cfg.Self.Boot, Ingest: m.cfg.Ingest}, cluster.Deps{
 		Log: m.control, Index: m.index, Network: m.deps.Network, Logger: m.cfg.Logger,
 		Spread: &cluster.Spread{
 			Fanout: m.fanout, Owner: m.owner, Takeover: &adopter{m: m}, Quiet: m.depart,
-			Sync: m.syncLog, Ready: func() bool { return len(m.unreached()) == 0 },
+			Sync: m.syncLog, Ready: func() bool { return len(m.unreached()) == 0 }, OwnersUsage: m.usage.get,
 			Cursor: func(c ingest.Cursor) {
 				m.fanout.AppendCursor(copywire.Cursor{
 					SlotLife: copywire.SlotLife{Group: c.Group, Slot: c.Slot, Life: c.Life}, Tenure: c.Tenure, Sequence: c.Sequence, Digest: c.Digest,

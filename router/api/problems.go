@@ -154,6 +154,8 @@ var workerChecks = []struct {
 	{"slow_replay", Critical, "not credited until a slow replay ends", warns("slow_replay")},
 	{"oversized_batch", Critical, "with a batch above --max-message: its events are lost", warns("oversized_batch")},
 	{"replay_silent", Warning, "with a silent replay endpoint: lost events cannot be recovered", warns("replay_silent")},
+	{"awaits_dump", Warning, "missing events until a dump arrives: scores may be too high or too low", warns("awaits_dump")},
+	{"unknown_events", Warning, "with events of an unknown kind: scores may be too high or too low", warns("unknown_events")},
 	{"orphans", Critical, "missing the start of cached prompts: scores are too low", warns("orphans")},
 	{"refused", Critical, "not indexed: the engine's hashes do not identify prefixes", warns("refused")},
 	{"block_size", Critical, "not indexed: the registered block size is wrong", func(l Listener) bool { return l.Stats().Mismatches > 0 && l.Held.Total() == 0 }},

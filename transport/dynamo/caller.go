@@ -4,18 +4,26 @@ import (
 	"bufio"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/tidwall/gjson"
 )
 
-// MaxResponse limits a response, in bytes. A dump of that size has nine million blocks.
+// MaxResponse limits a response that is returned whole, in bytes. Call.Read has no limit.
 const MaxResponse = 512 << 20
+
+// ErrBusy means that a server has refused a call because of its load.
+var ErrBusy = errors.New("the worker is busy")
+
+// overloaded begins the text of such a refusal.
+const overloaded = "Server overloaded:"
 
 // Call is a request to one endpoint.
 type Call struct {
@@ -23,6 +31,8 @@ type Call struct {
 	Body          []byte // msgpack
 	// OnProgress, if set, is called whenever bytes of the response have arrived.
 	OnProgress func()
+	// Read, if set, consumes the response while it arrives. The call then returns no bytes.
+	Read func(*Response) error
 }
 
 // Caller makes calls on the request plane. A server responds on a connection of its own, so the Caller listens
@@ -79,6 +89,8 @@ func (c *Caller) CallOn(ctx context.Context, conn net.Conn, call Call) (_ []byte
 	switch refusal, err := readSized(nil, conn, 4, maxHeader); {
 	case err != nil:
 		return nil, fmt.Errorf("no acknowledgement (TLS on the request plane is not supported): %w", err)
+	case strings.HasPrefix(string(refusal), overloaded):
+		return nil, fmt.Errorf("%w, and refused: %.200q", ErrBusy, refusal)
 	case len(refusal) > 0:
 		return nil, fmt.Errorf("refused: %.200q", refusal)
 	}
@@ -86,6 +98,9 @@ func (c *Caller) CallOn(ctx context.Context, conn net.Conn, call Call) (_ []byte
 	case in := <-arrived:
 		defer in.Close()
 		defer context.AfterFunc(ctx, func() { in.Close() })()
+		if call.Read != nil {
+			return nil, streamResponse(progressReader{in.r, call.OnProgress}, call.Read)
+		}
 		return readResponse(progressReader{in.r, call.OnProgress})
 	case <-ctx.Done():
 		return nil, fmt.Errorf("no response at %s: %w", request.replyTo, context.Cause(ctx))
@@ -142,14 +157,32 @@ func (c *Caller) deliver(conn net.Conn) {
 	}
 }
 
+// readPrologue reads the message between the subject and the first item.
+func readPrologue(r io.Reader) error {
+	header, _, err := readMessage(r, 0)
+	switch failure := gjson.GetBytes(header, "error"); {
+	case err != nil || failure.Type == gjson.Null:
+		return err
+	case strings.Contains(failure.String(), overloaded):
+		return fmt.Errorf("%w: %.200q", ErrBusy, failure.String())
+	default:
+		return fmt.Errorf("the server failed: %.200q", failure.String())
+	}
+}
+
+// readEpilogue reads the end marker and the sentinel. A worker logs an error if the connection closes before them.
+func readEpilogue(r io.Reader) {
+	for range 2 {
+		_, _, _ = readMessage(r, maxHeader)
+	}
+}
+
+var errNoData = malformed("a response has no msgpack data")
+
 // readResponse reads what follows the subject, and returns the data of the first item.
 func readResponse(r io.Reader) (data []byte, err error) {
-	header, _, err := readMessage(r, 0)
-	if err != nil {
+	if err := readPrologue(r); err != nil {
 		return nil, err
-	}
-	if failure := gjson.GetBytes(header, "error"); failure.Type != gjson.Null {
-		return nil, fmt.Errorf("the server failed: %.200q", failure.String())
 	}
 	_, body, err := readMessage(r, MaxResponse)
 	if err != nil {
@@ -162,12 +195,9 @@ func readResponse(r io.Reader) (data []byte, err error) {
 		}
 	}
 	if item.err != nil || data == nil {
-		return nil, malformed("a response has no msgpack data")
+		return nil, errNoData
 	}
-	// A worker logs an error if the connection closes before it has sent the end marker and the sentinel.
-	for range 2 {
-		_, _, _ = readMessage(r, maxHeader)
-	}
+	readEpilogue(r)
 	return data, nil
 }
 

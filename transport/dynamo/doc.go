@@ -14,5 +14,7 @@
 //	frontend -> index    ParseQuery, Scores               which ranks hold a prompt
 //	index    -> worker   RecoveryRequest, ParseRecovery   missed events, or a dump of the whole cache
 //
+// A dump can have gigabytes, so Response reads it while it arrives.
+//
 // A Decoder belongs to one goroutine. Server and Caller are safe for concurrent use.
 package dynamo

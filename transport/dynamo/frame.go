@@ -68,15 +68,22 @@ func readSized(b []byte, r io.Reader, width, limit int) ([]byte, error) {
 	return readN(b, r, binary.BigEndian.Uint64(size[:]), limit)
 }
 
-func readMessage(r io.Reader, maxBody int) (header, body []byte, err error) {
+// readHeader reads a message up to its body, and returns the length of that.
+func readHeader(r io.Reader) (header []byte, body uint64, err error) {
 	var head [messageHead]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
+		return nil, 0, err
+	}
+	header, err = readN(nil, r, binary.BigEndian.Uint64(head[:]), maxHeader)
+	return header, binary.BigEndian.Uint64(head[8:]), err
+}
+
+func readMessage(r io.Reader, maxBody int) (header, body []byte, err error) {
+	header, size, err := readHeader(r)
+	if err != nil {
 		return nil, nil, err
 	}
-	if header, err = readN(nil, r, binary.BigEndian.Uint64(head[:]), maxHeader); err != nil {
-		return nil, nil, err
-	}
-	body, err = readN(nil, r, binary.BigEndian.Uint64(head[8:]), maxBody)
+	body, err = readN(nil, r, size, maxBody)
 	return header, body, err
 }
 

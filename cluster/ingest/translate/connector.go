@@ -86,6 +86,13 @@ func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 	}
 }
 
+// hasUncheckedKeys reports whether a lower tier may have other local hashes for a store's blocks without
+// contradicting it. Local hashes that the engine has computed include a salt that no event names. Such an engine
+// reports no copies, whose counts a move would lose.
+func hasUncheckedKeys(s *Store) bool {
+	return s.Content.Multimodal != nil || s.Content.Locals != nil && s.Count == CountNever
+}
+
 // yieldToDevice forgets those hashes of a device store that only lower tiers hold, whether mapped or orphans,
 // so that the store determines their position. It returns them with their tiers, for restoreTiers.
 func (t *Translator) yieldToDevice(s *Store, ids []uint32) (dropped []looseBlock) {

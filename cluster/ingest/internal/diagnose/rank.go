@@ -45,9 +45,10 @@ type Rank struct {
 	Lag                  time.Duration
 	// An in-order batch uses none of the fields from here on.
 	*write.Slot
-	Events   *interpret.Slot
-	Error    Message // of the incarnation
-	Failover Failover
+	Events    *interpret.Slot
+	Error     Message // of the incarnation
+	Failover  Failover
+	UnknownAt time.Time // when a Dynamo event of an unknown kind or tier was last skipped
 	History
 	staleness
 }
@@ -66,6 +67,7 @@ type Facts struct {
 // Diagnosis has the derived fields of ingest.RankStatus.
 type Diagnosis struct {
 	LastError, ReplaySilent, Oversized, Unhealed string
+	UnknownEvents, Gapped                        string
 	Warnings, Notes                              []string
 	Translator                                   translate.Stats
 }

@@ -36,6 +36,8 @@ func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok boo
 	switch st := r.Stream; {
 	case r.Phase == transfer.Salvaging && !r.Reg.Filling:
 		return catalog.Gap, true
+	case r.Phase.Writes() && st != nil && st.Gapped && st.Phase.Current():
+		return catalog.Gap, true
 	case !r.Phase.Writes() || r.Reg.Filling: // nothing is credited
 		return 0, false
 	case !r.Used && (r.Reg.Standing != catalog.Current || !c.CanReplay) && (!c.Connected || st == nil):

@@ -55,6 +55,14 @@ func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 	if text := f.Note.Shown(now, false); text != "" {
 		d.Notes = append(d.Notes, text)
 	}
+	if st := r.Stream; st != nil && st.Gapped && st.Phase.Current() {
+		d.Gapped = "events may be missing, so scores may be too high or too low; the blocks are kept until the worker sends a dump; check its load and " + f.ReplayEndpoint
+		warn(d.Gapped)
+	}
+	if now.Sub(r.UnknownAt) < ReportedFor {
+		d.UnknownEvents = "events of an unknown kind or tier were skipped, so scores may be too high or too low; upgrade kvcluster"
+		warn(d.UnknownEvents)
+	}
 	if r.Short() {
 		warn(fmt.Sprintf("began at batch %d: the replay failed, older blocks are unknown; it is asked again", r.Stream.Base))
 	}

@@ -11,9 +11,11 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"sync"
 
 	"github.com/zeebo/xxh3"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -30,6 +32,10 @@ type Caller interface {
 type Shared struct {
 	Loop   transport.Loop
 	Caller Caller // nil = lost events cannot be recovered
+	Pool   *dump.Pool
+
+	// parsing lets one response at a time use a CPU. Many would delay the loop in the scheduler.
+	parsing sync.Mutex
 
 	// Finding the end of an event takes as long as decoding it, so Split keeps the decoded events for Decode.
 	live    dynamo.Decoder
@@ -70,6 +76,9 @@ func (k *kind) batchOf(id uint64, payload []byte) wire.Batch {
 }
 
 var topic = []byte(dynamo.Topic)
+
+// Dumps implements wire.Kind.
+func (*kind) Dumps() bool { return true }
 
 // Split implements wire.Kind. It rejects a message whole, so that the next one shows a gap.
 func (k *kind) Split(dst []wire.Batch, frames [][]byte) ([]byte, []wire.Batch, error) {

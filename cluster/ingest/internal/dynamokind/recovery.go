@@ -1,16 +1,25 @@
 package dynamokind
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"strings"
 	"sync/atomic"
+	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/dynamo"
+)
+
+const (
+	// maxRecovery ends a request that keeps making progress, or waits for memory.
+	maxRecovery = 15 * time.Minute
+	// deliverBytes is how much of a response with events the loop gets at a time.
+	deliverBytes = 1 << 20
 )
 
 // recovery is one request to a rank's recovery endpoint.
@@ -21,9 +30,10 @@ type recovery struct {
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 	progress atomic.Bool // bytes have arrived since the last call of Idle
+	delayed  atomic.Bool // the response waits for this node
 }
 
-// OpenReplay implements wire.Kind. dynamo.MaxResponse replaces the message limit, because a dump is one message.
+// OpenReplay implements wire.Kind. The message limit does not apply, because a response is read while it arrives.
 func (k *kind) OpenReplay(endpoint string, _ int64, receiver wire.Receiver) (transport.ReplaySocket, error) {
 	if k.Caller == nil {
 		return nil, errors.New("this node has no caller for Dynamo's request plane")
@@ -37,34 +47,48 @@ func (k *kind) OpenReplay(endpoint string, _ int64, receiver wire.Receiver) (tra
 func (r *recovery) Close() { r.cancel() }
 
 // Idle reports a response that is still arriving as pending, so that a large dump does not time out.
-func (r *recovery) Idle() bool { return !r.progress.Swap(false) }
+func (r *recovery) Idle() bool { return !r.progress.Swap(false) && !r.delayed.Load() }
 
 func (r *recovery) post(fn func()) {
-	r.kind.Loop.Post(func() {
+	posted := r.kind.Loop.Post(func() {
 		if r.ctx.Err() == nil {
 			fn()
 		}
 	})
+	if !posted {
+		r.cancel()
+	}
 }
 
 func (r *recovery) Request(start uint64) error {
 	go func() {
+		defer time.AfterFunc(maxRecovery, r.cancel).Stop()
 		replies, err := r.fetch(start)
-		if errors.Is(err, errIncomplete) {
+		if errors.Is(err, errIncomplete) && start > 0 {
 			replies, err = r.fetch(0)
 		}
-		r.post(func() { r.deliver(replies, err) })
+		r.post(func() {
+			if err != nil {
+				r.fail(err)
+			}
+			r.deliver(replies)
+		})
 	}()
 	return nil
 }
 
-func (r *recovery) deliver(replies []wire.Reply, err error) {
-	if err != nil {
-		r.receiver.OnReply(wire.Reply{Type: wire.Malformed, Err: fmt.Errorf("recovery from %s: %w", r.address, err)})
-		r.receiver.OnDisconnect()
-		return
+func (r *recovery) fail(err error) {
+	reply := wire.Reply{Type: wire.Malformed, Err: fmt.Errorf("recovery from %s: %w", r.address, err)}
+	if errors.Is(err, dynamo.ErrBusy) {
+		reply.Type = wire.Busy
 	}
-	for _, reply := range append(replies, wire.Reply{Type: wire.End}) {
+	r.progress.Store(false)
+	r.receiver.OnReply(reply)
+	r.receiver.OnDisconnect()
+}
+
+func (r *recovery) deliver(replies []wire.Reply) {
+	for _, reply := range replies {
 		if r.ctx.Err() == nil {
 			r.receiver.OnReply(reply)
 		}
@@ -74,34 +98,90 @@ func (r *recovery) deliver(replies []wire.Reply, err error) {
 // errIncomplete means that the worker's events do not continue the stream, so that only a dump can.
 var errIncomplete = errors.New("the events are not consecutive")
 
-// fetch returns the replies to a request, without the end marker.
-func (r *recovery) fetch(start uint64) (replies []wire.Reply, err error) {
-	k := r.kind
-	response, err := k.Caller.Call(r.ctx, dynamo.Call{
-		Address: r.address, Path: k.path, Body: dynamo.RecoveryRequest(k.worker, k.rank, start), OnProgress: func() { r.progress.Store(true) },
+// fetch makes a request, and returns the replies that it has not delivered yet.
+func (r *recovery) fetch(start uint64) ([]wire.Reply, error) {
+	k, x := r.kind, response{recovery: r, next: start}
+	whole, err := k.Caller.Call(r.ctx, dynamo.Call{
+		Address: r.address, Path: k.path, Body: dynamo.RecoveryRequest(k.worker, k.rank, start),
+		OnProgress: func() { r.progress.Store(true) }, Read: x.read,
 	})
-	if err != nil {
-		return nil, err
+	if whole != nil && err == nil { // a Caller need not stream
+		err = x.read(dynamo.NewResponse(whole))
 	}
-	found, err := dynamo.ParseRecovery(response)
 	switch {
-	case err != nil || start == math.MaxInt64: // a ping
+	case x.cache == nil && errors.Is(err, dynamo.ErrFormat):
+		return nil, fmt.Errorf("%w: %w", errIncomplete, err)
+	case err != nil:
 		return nil, err
-	case found.Dump != nil:
-		return []wire.Reply{{Type: wire.Dump, Batch: k.batchOf(found.Last, found.Dump)}}, nil
+	case x.cache != nil:
+		return []wire.Reply{{Type: wire.Dump, Batch: k.batchOf(x.last, nil), Cache: x.cache}}, nil
+	case start == 0:
+		return nil, errors.New("the worker sent no dump")
 	}
-	var decoder dynamo.Decoder
-	for next := start; found.Events.Len() > 0; next++ {
-		decoder.Reset()
-		ev, err := decoder.Next(&found.Events)
-		reply := wire.Reply{Batch: k.batchOf(ev.ID, ev.Payload)}
-		switch {
-		case err == nil && ev.ID > next && ev.Resets(): // a worker omits the events before a clear
-			reply.Type, next = wire.Dump, ev.ID
-		case err != nil || ev.ID != next:
-			return nil, errors.Join(errIncomplete, err)
-		}
-		replies = append(replies, reply)
+	return append(x.replies, wire.Reply{Type: wire.End}), nil
+}
+
+// response collects the response to one call, on the request's goroutine.
+type response struct {
+	*recovery
+	cache      *dump.Cache // nil unless it is a dump
+	replies    []wire.Reply
+	bytes      int    // of those replies
+	next, last uint64 // the expected event ID, and the worker's latest
+	parsing    bool   // it holds Shared.parsing
+}
+
+func (x *response) read(from *dynamo.Response) (err error) {
+	defer x.yield()
+	from.BeforeRead = x.yield
+	x.last, err = from.ReadRecovery(dynamo.RecoveryHandler{OnDump: x.onDump, OnEvent: x.onEvent})
+	return err
+}
+
+func (x *response) yield() {
+	if x.parsing {
+		x.parsing = false
+		x.kind.parsing.Unlock()
 	}
-	return replies, nil
+}
+
+func (x *response) onDump(blocks uint64) (err error) {
+	x.delayed.Store(true)
+	defer x.delayed.Store(false)
+	x.cache, err = x.kind.Pool.Open(x.ctx, blocks)
+	return err
+}
+
+func (x *response) onEvent(ev *dynamo.Event) error {
+	if !x.parsing {
+		x.kind.parsing.Lock()
+		x.parsing = true
+	}
+	if x.cache != nil {
+		x.cache.Add(&ev.Batch)
+		return nil
+	}
+	reply := wire.Reply{Batch: x.kind.batchOf(ev.ID, bytes.Clone(ev.Payload))}
+	switch {
+	case x.next > 0 && ev.ID > x.next && ev.Resets(): // a worker omits the events before a clear
+		reply.Type = wire.Dump
+	case ev.ID != x.next:
+		return errIncomplete
+	}
+	x.replies, x.bytes, x.next = append(x.replies, reply), x.bytes+len(ev.Payload), ev.ID+1
+	if x.bytes < deliverBytes {
+		return nil
+	}
+	x.yield()
+	replies, delivered := x.replies, make(chan struct{})
+	x.replies, x.bytes = nil, 0
+	x.post(func() {
+		x.deliver(replies)
+		close(delivered)
+	})
+	select {
+	case <-delivered:
+	case <-x.ctx.Done():
+	}
+	return x.ctx.Err()
 }

@@ -27,6 +27,7 @@ type scenario struct {
 	noEndpoint bool
 	forgets    bool // the caller remembers no digests
 	freezes    bool // a handover pauses the stream
+	dumps      bool // see Facts.Dumps
 }
 
 var scenarios = []scenario{
@@ -37,6 +38,7 @@ var scenarios = []scenario{
 	{name: "restarted", batches: 2, faults: 2, loses: true, restarts: true, silence: true, garbles: true, oversize: true},
 	{name: "digests forgotten", batches: 3, faults: 1, loses: true, restarts: true, forgets: true},
 	{name: "paused", batches: 2, faults: 2, loses: true, silence: true, freezes: true},
+	{name: "dumps", batches: 3, faults: 2, loses: true, silence: true, rolls: true, dumps: true},
 	{name: "no endpoint", batches: 3, faults: 3, loses: true, repeats: true, oversize: true, garbles: true, restarts: true, noEndpoint: true},
 }
 
@@ -49,6 +51,7 @@ type move struct {
 
 func canPublish(m *model) bool { return m.next < m.batches }
 func canRequest(m *model) bool { return m.Phase == Live && !m.noEndpoint }
+func canFetch(m *model) bool   { return m.dumps && canRequest(m) && m.NeedsDump() && m.next > 0 }
 
 // work lists the moves that happen without faults or new input, in the order in which quiesce tries them.
 var work = []move{
@@ -58,7 +61,8 @@ var work = []move{
 	{"respond", false, func(m *model) bool { return m.request.Set && !m.silent }, (*model).respond},
 	{"deliver reply", false, func(m *model) bool { return m.replies.n > 0 }, (*model).deliverReply},
 	{"time out", false, func(m *model) bool { return m.Phase >= Probing && m.replies.n == 0 && (m.silent || !m.request.Set) }, (*model).timeout},
-	{"check", false, func(m *model) bool { return canRequest(m) && m.NeedsCheck() }, func(m *model) { m.hurried = false; m.become(Checked) }},
+	{"fetch", false, canFetch, func(m *model) { m.become(Fetched) }},
+	{"check", false, func(m *model) bool { return canRequest(m) && !canFetch(m) && m.NeedsCheck() }, func(m *model) { m.hurried = false; m.become(Checked) }},
 }
 
 var moves = append(slices.Clip(work), []move{
@@ -87,6 +91,9 @@ func (m *model) take(x *move) {
 	}
 	x.do(m)
 	m.settle()
+	if m.inexact && !m.Gapped {
+		m.fail("the slot lacks a batch, unmarked")
+	}
 	if m.Endpoint == Silent && m.Phase.Replays() {
 		m.fail("the stream waits for an endpoint that is known to be silent")
 	}
@@ -122,6 +129,8 @@ func (m *model) quiesce() {
 		m.fail("at rest the stream is %v at %+v, and the engine at %d", m.Phase, m.Cursor, m.next-1)
 	case slices.ContainsFunc(m.runs[m.lowest:m.next], func(run uint8) bool { return run != m.run }):
 		m.fail("at rest the slot has batches of the runs %v", m.runs)
+	case m.dumps && (m.inexact || m.lowest > 0 || m.reported):
+		m.fail("the slot was cleared, or at rest differs from the engine's cache")
 	case m.Missed() != (m.lowest > 0):
 		m.fail("at rest the slot begins at batch %d, but its history is %d", m.lowest, m.History)
 	case slices.Contains(m.dropped[:m.lowest], true) && !m.reported:

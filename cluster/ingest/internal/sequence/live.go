@@ -36,6 +36,9 @@ func (s *Stream) OnReconnect(f Facts) Step {
 	if s.Cursor.Set && s.CanReplay(f) {
 		return s.Become(Doubted)
 	}
+	if s.Cursor.Set && f.Dumps {
+		return s.bypass(s.Become(Started))
+	}
 	return s.Clear(f, Unproved, 0, "reconnected, and nothing proves that the engine is the same")
 }
 
@@ -77,6 +80,8 @@ func (s *Stream) OnBatch(f Facts, b Batch) Step {
 	case b.Back && b.Seq > c.Seq: // it went back from a batch that was buffered or dropped
 	case s.Continues(b.Seq):
 		return Step{Fate: Apply}
+	case b.Seq > c.Seq && f.Dumps && (s.NeedsDump() || !s.CanReplay(f)):
+		return s.bypass(Step{Fate: Apply})
 	case b.Seq > c.Seq && s.CanReplay(f):
 		return s.Become(Skipped)
 	case b.Seq > c.Seq:
@@ -103,6 +108,8 @@ func (s *Stream) OnBatch(f Facts, b Batch) Step {
 func (s *Stream) firstBatch(f Facts, seq uint64) Step {
 	switch {
 	case seq <= s.from || !f.Endpoint:
+	case s.Phase == Fetching:
+		s.History, s.Base = Short, seq
 	case s.CanReplay(f) && !s.requestedAgain: // the earlier batches may have been lost since the last replay
 		s.requestedAgain = true
 		return s.Become(Joined)

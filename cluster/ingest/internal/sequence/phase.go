@@ -18,6 +18,7 @@ const (
 	Conflicted              // two publishers share its topic and rank; drops their batches
 	Live                    // applies batches as they arrive
 	Probing                 // live, and requests the batches after the cursor from an idle engine (rule T5)
+	Fetching                // live, and requests a dump
 	Checking                // live, and tests the replay endpoint without applying its replies
 	Joining                 // buffers, and replays the engine's history
 	Recovering              // buffers, and replays a gap
@@ -25,7 +26,7 @@ const (
 )
 
 func (p Phase) String() string {
-	return [...]string{"idle", "waiting", "conflicted", "live", "probing", "checking", "joining", "recovering", "proving"}[p]
+	return [...]string{"idle", "waiting", "conflicted", "live", "probing", "fetching", "checking", "joining", "recovering", "proving"}[p]
 }
 
 // Current reports whether the stream is connected and handles live batches without buffering them.
@@ -47,6 +48,7 @@ const (
 	Skipped
 	Doubted
 	Probed
+	Fetched
 	Checked
 	Dismissed
 	Finished
@@ -61,18 +63,19 @@ var transitions = [...]struct {
 	to   Phase
 }{
 	Stopped:   {nil, Idle},
-	Cleared:   {[]Phase{Idle, Waiting, Live, Probing, Checking, Joining, Recovering, Proving}, Idle},
-	Held:      {[]Phase{Idle, Waiting, Live, Probing, Checking}, Waiting},
+	Cleared:   {[]Phase{Idle, Waiting, Live, Probing, Fetching, Checking, Joining, Recovering, Proving}, Idle},
+	Held:      {[]Phase{Idle, Waiting, Live, Probing, Fetching, Checking}, Waiting},
 	Started:   {[]Phase{Idle, Waiting}, Live},
-	Joined:    {[]Phase{Idle, Waiting, Live, Checking}, Joining},
-	Skipped:   {[]Phase{Live, Probing, Checking}, Recovering},
-	Doubted:   {[]Phase{Idle, Waiting, Live, Checking}, Proving},
+	Joined:    {[]Phase{Idle, Waiting, Live, Fetching, Checking}, Joining},
+	Skipped:   {[]Phase{Live, Probing, Fetching, Checking}, Recovering},
+	Doubted:   {[]Phase{Idle, Waiting, Live, Fetching, Checking}, Proving},
 	Probed:    {[]Phase{Live}, Probing},
+	Fetched:   {[]Phase{Live}, Fetching},
 	Checked:   {[]Phase{Live}, Checking},
-	Dismissed: {[]Phase{Probing, Checking}, Live},
+	Dismissed: {[]Phase{Probing, Fetching, Checking}, Live},
 	Finished:  {[]Phase{Probing, Joining, Recovering, Proving}, Live},
 	Abandoned: {[]Phase{Joining, Recovering, Proving}, Live},
-	Collided:  {[]Phase{Live, Checking}, Conflicted},
+	Collided:  {[]Phase{Live, Fetching, Checking}, Conflicted},
 	Parted:    {[]Phase{Conflicted}, Idle},
 }
 

@@ -5,6 +5,8 @@ import "math"
 // RequestFrom returns the first batch to request.
 func (s *Stream) RequestFrom() uint64 {
 	switch {
+	case s.Phase == Fetching:
+		return 0
 	case s.pings() && !s.Cursor.Set:
 		return math.MaxInt64 // only the end marker
 	case !s.Cursor.Set:
@@ -76,7 +78,7 @@ func (s *Stream) OnDump(f Facts, seq, digest uint64) Step {
 		return s.OnReply(f, seq, digest)
 	}
 	s.heard()
-	s.Cursor, s.History = Cursor{Set: true, Seq: seq, Digest: digest}, Complete
+	s.Cursor, s.History, s.Gapped = Cursor{Set: true, Seq: seq, Digest: digest}, Complete, false
 	s.Answer, s.attempts, s.requestedAgain = Answer{Stage: Progressed, last: seq}, 0, false
 	return Step{Fate: Apply}
 }
@@ -124,6 +126,8 @@ func (s *Stream) OnEnd(f Facts) Step {
 	case s.Phase == Checking:
 		s.Endpoint = Usable
 		return s.Become(Joined)
+	case s.Cursor.Set && stage < Begun && f.Dumps: // its recovery lags behind its events
+		return s.retry(f, Empty)
 	case s.Cursor.Set && stage < Begun:
 		step := s.unverified(f, Restart, "replay has nothing from batch %d on", s.Cursor.Seq)
 		if step.Cause.Loss() {
@@ -242,6 +246,10 @@ func (s *Stream) giveUp(f Facts, failure Failure) (step Step) {
 	}
 	const why = "replay failed (%v)"
 	switch {
+	case f.Dumps && s.Cursor.Set:
+		step = s.bypass(s.Become(Abandoned))
+	case f.Dumps:
+		step = s.Become(Abandoned)
 	case s.History == Refilling:
 		step = s.refillFailed(f)
 	case !s.Cursor.Set && !f.Overflowed, s.Cursor.Set && s.Phase != Proving && f.Held.Set && s.caughtUp(f):

@@ -9,6 +9,8 @@ type Stream struct {
 	Answer   Answer   // progress of the open replay request; reset by Become
 	// Broken is true if the cursor's connection has closed and the engine run has not been proved since.
 	Broken bool
+	// Gapped is true if the slots have kept their blocks across missing batches, until a dump is loaded.
+	Gapped bool
 	Base   uint64 // the batch at which the stream began; valid if History is Short, Deferred or Refilling
 	// Arrived is the latest live batch of this connection. first is the connection's lowest in this engine run.
 	Arrived Mark
@@ -132,6 +134,7 @@ func (c Cause) Loss() bool { return c >= Gap && c <= Oversized }
 // Facts holds the inputs to a decision that only the caller knows.
 type Facts struct {
 	Endpoint bool // a replay endpoint is registered
+	Dumps    bool // it can dump the cache, and the stream is one engine run
 	Attempts int  // limit of consecutive requests without progress
 	Keep     bool // the loss policy keeps the blocks
 	Hurried  bool // the stream was cleared within the restart backoff
@@ -156,11 +159,12 @@ const (
 
 // Step lists the actions that the caller must carry out. If Event or Ask is set, the open request ends.
 type Step struct {
-	Event   Event // the transition that was taken; 0 = none
-	Ask     bool  // request a replay from RequestFrom
-	Fate    Fate  // of the batch that was passed in
-	Failed  bool  // the replay has failed, and Failure has the reason
-	Failure Failure
+	Event    Event // the transition that was taken; 0 = none
+	Ask      bool  // request a replay from RequestFrom
+	Fate     Fate  // of the batch that was passed in
+	Failed   bool  // the replay has failed, and Failure has the reason
+	Failure  Failure
+	Bypassed bool // the stream continues Gapped, which the owners must learn before the next batch
 	// If Why is set, the caller clears the slots for Cause and drops the buffered batches before Next. It
 	// then reopens the subscription if Resubscribe is set, and calls Stream.Start.
 	Why         string

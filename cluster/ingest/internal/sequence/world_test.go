@@ -13,6 +13,9 @@ const (
 	garbage // it cannot be decoded
 	marker  // the end of a response
 	closed  // the end of the subscription's connection
+	cache   // a dump has arrived
+	firstPiece
+	lastPiece
 )
 
 type message struct {
@@ -65,6 +68,7 @@ type world struct {
 	// For the checks: which batches of the current run the slot has lost, and whether a loss was reported.
 	dropped  [maxBatches]bool
 	reported bool
+	inexact  bool // it has skipped a batch, or has only a part of a dump
 	// A known limitation: before the disconnection is noticed, a new run may respond to a request that skips
 	// a loss of the old run. The stream then begins late, at batch hidden.
 	connectedRun, hidden uint8
@@ -86,7 +90,7 @@ func (m *model) fail(format string, args ...any) { m.err = fmt.Errorf(format, ar
 
 func (m *model) facts() Facts {
 	front := m.held.items[0]
-	return Facts{Endpoint: !m.noEndpoint, Attempts: 2, Hurried: m.hurried, Held: Mark{m.held.n > 0, uint64(front.seq)}, Overflowed: front.overflow}
+	return Facts{Endpoint: !m.noEndpoint, Dumps: m.dumps, Attempts: 2, Hurried: m.hurried, Held: Mark{m.held.n > 0, uint64(front.seq)}, Overflowed: front.overflow}
 }
 
 // do decides and carries out one step.
@@ -147,6 +151,8 @@ func (m *model) apply(b message, live bool) {
 		return
 	case !m.Cursor.Set:
 		m.lowest = b.seq
+	case m.dumps && seq > m.Cursor.Seq+1:
+		m.inexact = true
 	case seq != m.Cursor.Seq+1:
 		m.fail("batch %d was applied after %d", seq, m.Cursor.Seq)
 	}
@@ -177,6 +183,23 @@ func (m *model) deliverLive() {
 
 func (m *model) deliverReply() {
 	switch b := m.replies.remove(0); b.kind {
+	case cache:
+		if m.OnCache(uint64(b.seq)) {
+			m.replies.push(message{kind: firstPiece, seq: b.seq})
+		} else if step := m.do(func(f Facts) Step { return m.OnDump(f, uint64(b.seq), 0) }); step.Event == 0 && !step.Ask {
+			m.do(m.OnEnd)
+		}
+	case firstPiece:
+		if m.Cursor.Seq > uint64(b.seq) && (m.inexact || m.lowest > b.seq+1) { // the applied batches may not continue it
+			m.become(Dismissed)
+			return
+		}
+		m.OnLoad(max(m.Cursor.Seq, uint64(b.seq)), 0)
+		m.inexact, m.lowest = true, 0
+		m.replies.push(message{kind: lastPiece})
+	case lastPiece:
+		m.inexact = false
+		m.do(m.OnLoaded)
 	case marker:
 		m.do(m.OnEnd)
 	case oversized:
@@ -199,7 +222,7 @@ func (m *model) settle() {
 		b := m.held.remove(0)
 		known := b.seq >= m.lowest && !m.forgets
 		step := m.do(func(f Facts) Step {
-			return m.OnBatch(f, Batch{Seq: uint64(b.seq), Back: b.back, Repeated: known && m.runs[b.seq] == b.run, Overtaken: !known})
+			return m.OnBatch(f, Batch{Seq: uint64(b.seq), Back: b.back, Repeated: m.dumps || known && m.runs[b.seq] == b.run, Overtaken: !known})
 		})
 		switch b.back = false; step.Fate {
 		case Apply:
@@ -237,6 +260,11 @@ func (m *model) restart() {
 }
 
 func (m *model) respond() {
+	if m.dumps && m.next > 0 && uint8(m.request.Seq) < max(m.oldest, 1) {
+		m.replies.push(message{kind: cache, seq: m.next - 1})
+		m.request = Mark{}
+		return
+	}
 	if m.run != m.connectedRun && !m.Cursor.Set && !m.pings() {
 		m.hidden = uint8(m.request.Seq)
 	}

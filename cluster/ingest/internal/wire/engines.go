@@ -31,6 +31,9 @@ func (*Engines) Split(dst []Batch, frames [][]byte) ([]byte, []Batch, error) {
 	return topic, append(dst, engineBatch(seq, payload)), nil
 }
 
+// Dumps implements Kind.
+func (*Engines) Dumps() bool { return false }
+
 // Decode implements Kind.
 func (k *Engines) Decode(b Batch) (*engine.Batch, error) { return k.Decoder.Decode(b.Payload) }
 

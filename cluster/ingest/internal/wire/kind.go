@@ -3,6 +3,7 @@
 package wire
 
 import (
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
@@ -16,6 +17,9 @@ type Kind interface {
 	// OpenReplay prepares one request for missed batches, and limits each reply to maxMessage bytes. It calls r
 	// on the loop, but neither from within a method of the kind or the socket, nor after Close.
 	OpenReplay(endpoint string, maxMessage int64, r Receiver) (transport.ReplaySocket, error)
+	// Dumps reports whether a source is one run of one rank, which responds with a Dump to a request from
+	// batch 0, or from a batch that it no longer has.
+	Dumps() bool
 }
 
 // Batch is the undecoded unit of a stream. It is applied atomically.
@@ -43,7 +47,9 @@ type Reply struct {
 	HasTopic bool // older engines send none
 	Topic    []byte
 	Limit    int64 // that a TooLarge reply has exceeded, in bytes
-	Err      error // of a Malformed reply
+	Err      error // of a Malformed or Busy reply
+	// Cache, if set, replaces the payload of a Dump and the End. It is valid until the socket is closed.
+	Cache *dump.Cache
 }
 
 // ReplyType says what a Reply holds.
@@ -58,4 +64,5 @@ const (
 	End
 	TooLarge // batch Seq exceeds the limit, which ends the response
 	Malformed
+	Busy // the engine has refused the request because of its load
 )

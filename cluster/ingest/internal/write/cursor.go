@@ -9,7 +9,7 @@ import (
 )
 
 // Cursor is ingest.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
-// note: slot state as of that batch that a dump does not contain. The note is either unsound, or the indexed
+// note: slot state as of that batch that a dump does not contain. The note is unsound, gapped, or the indexed
 // cache group's number plus 1, with the flag missed.
 type Cursor struct {
 	Group                          indexer.GroupID
@@ -19,28 +19,46 @@ type Cursor struct {
 
 const (
 	unsound = 0xffff // no other ingest node may continue the incarnation
+	gapped  = 0xfffe // see sequence.Stream.Gapped
 	missed  = 0x8000 // the slot is not complete; a successor that runs protocol 7 heals only then
 )
 
 // Unsound reports whether no other ingest node may continue the incarnation.
 func (c Cursor) Unsound() bool { return uint16(c.Digest) == unsound }
 
-// Missed reports whether the slot was not Complete.
+// Gapped reports whether the slot has kept its blocks across missing batches.
+func (c Cursor) Gapped() bool { return uint16(c.Digest) == gapped }
+
+// Missed reports whether the slot was not Complete. If its engine can dump, it reports Incarnation.Lacks.
 func (c Cursor) Missed() bool { return c.Digest&missed != 0 }
 
 // CacheGroup returns the indexed cache group, or -1 if none was chosen.
-func (c Cursor) CacheGroup() int64 { return int64(uint16(c.Digest)&^missed) - 1 }
+func (c Cursor) CacheGroup() int64 {
+	if c.Gapped() {
+		return -1
+	}
+	return int64(uint16(c.Digest)&^missed) - 1
+}
 
 // note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
 func (s *Slot) note(group int64, sound bool) uint16 {
 	switch {
 	case !sound || s.sent.voided || s.Degraded != "" || group >= missed-2:
 		return unsound
+	case s.loaded != nil, s.gapped() && !s.Out.NotesGaps():
+		return unsound
+	case s.gapped():
+		return gapped
+	case s.Dumps && s.Lacks:
+		return missed | uint16(group+1)
+	case s.Dumps:
 	case s.MissedStores() || s.Full != nil && !s.Full.Inheritable():
 		return missed | uint16(group+1)
 	}
 	return uint16(group + 1)
 }
+
+func (s *Slot) gapped() bool { return s.Stream != nil && s.Stream.Gapped }
 
 // Continuable reports whether a successor can rebuild the slot's state from its replicas.
 func (s *Slot) Continuable(group int64) bool {
@@ -133,7 +151,7 @@ func (s *Slot) TickAcknowledged(w indexer.Writer) (advanced bool) {
 	if advanced {
 		a.Has, a.Seq, a.Waits = true, a.next, false
 	}
-	if !a.Waits && a.behind && s.Phase.Writes() {
+	if !a.Waits && a.behind && s.Phase.Writes() && !s.gapped() {
 		a.Waits, a.behind, a.next, a.mark = true, false, s.Seq, w.Written()
 	}
 	return advanced

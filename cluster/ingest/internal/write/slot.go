@@ -21,6 +21,7 @@ type Output struct {
 	Emit        func(indexer.Frame) error
 	Cursor      func(Cursor) // nil = no other node continues a slot
 	CursorEvery time.Duration
+	NotesGaps   func() bool // every possible successor knows the note gapped
 	Log         *slog.Logger
 	Err         error // the first one of Emit: the index is closed or broken
 }
@@ -36,12 +37,14 @@ type Slot struct {
 	Phase  transfer.SlotPhase // changed only by ingest's slot.become
 	Incarnation
 
-	N      Counters
-	HasSeq bool      // Seq is set
-	Missed bool      // batches were lost to this slot alone, or possibly before its failover
-	Seq    uint64    // the latest batch
-	since  uint64    // synthetic batches since that batch
-	ShedAt time.Time // when a memory limit last dropped blocks
+	N        Counters
+	Dumps    bool      // see wire.Kind
+	HasSeq   bool      // Seq is set
+	Missed   bool      // batches were lost to this slot alone, or possibly before its failover
+	Seq      uint64    // the latest batch
+	since    uint64    // synthetic batches since that batch
+	shedSeen uint64    // N.Shed at the latest Flush
+	ShedAt   time.Time // when a memory limit last dropped blocks
 }
 
 // Incarnation is the part of a Slot that is replaced when it begins or inherits an incarnation.
@@ -52,9 +55,11 @@ type Incarnation struct {
 	Used     bool                // the incarnation has seen events, so it may hold blocks
 	Exact    bool                // it was inherited from a complete slot
 	Emptied  bool                // the engine cleared its device after the missed batches
+	Lacks    bool                // a memory limit has dropped blocks that a dump would restore
 	Degraded string              // why the blocks may differ from the engine's; "" = not degraded
 	Acked    Acknowledged
 	sent     sentCursor
+	loaded   map[indexer.PartitionID]indexer.Header // the replicas that a dump in several pieces has written; nil = none is open
 }
 
 // FullTranslator has the methods of *translate.Translator that translate.Interface lacks. With a translator
@@ -117,7 +122,18 @@ func (s *Slot) End() {
 
 // Flush ends the translator's batch and writes its frames.
 func (s *Slot) Flush() {
-	if err := s.Tr.End(s.Out.Emit); err != nil && s.Out.Err == nil {
+	if s.loaded == nil {
+		s.noteError(s.Tr.End(s.Out.Emit))
+	} else {
+		s.noteError(s.Tr.End(s.emitPiece))
+	}
+	if s.N.Shed != s.shedSeen {
+		s.noteShed()
+	}
+}
+
+func (s *Slot) noteError(err error) {
+	if err != nil && s.Out.Err == nil {
 		s.Out.Err = err
 		s.Out.Log.Error("writing frames failed", "error", err)
 	}
@@ -129,12 +145,16 @@ func (s *Slot) BeginSynthetic() {
 	if s.Exhausted() {
 		s.void(s.position()) // replicas with different content may now have the same applied position
 	}
-	s.since = min(s.since+1, indexer.MaxSince)
+	if s.loaded == nil { // otherwise it shares the position of a dump's pieces
+		s.since = min(s.since+1, indexer.MaxSince)
+	}
 	s.Tr.Begin(s.position())
 }
 
 // Exhausted reports whether no applied position is left before the engine's next batch.
-func (s *Slot) Exhausted() bool { return s.since == indexer.MaxSince && s.Out.Cursor != nil }
+func (s *Slot) Exhausted() bool {
+	return s.since == indexer.MaxSince && s.Out.Cursor != nil && s.loaded == nil
+}
 
 // Inheriting reports whether the slot replays batches that owners already have. A synthetic batch has no valid
 // applied position then.

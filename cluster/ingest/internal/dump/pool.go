@@ -1,0 +1,82 @@
+package dump
+
+import (
+	"context"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+)
+
+const (
+	// maxShared limits Allowance. More would not load a node any faster.
+	maxShared = 256 << 20
+	pollEvery = 10 * time.Millisecond
+)
+
+func free(u budget.Usage) uint64 {
+	if u.Budget == 0 {
+		return math.MaxInt64
+	}
+	return u.Usable() - min(u.Usable(), u.Needed)
+}
+
+// Allowance returns the bytes that concurrent dumps, or concurrent full replays, may take. One may always run.
+func Allowance(u budget.Usage) uint64 { return min(max(free(u)/8, u.Budget/64), maxShared) }
+
+// largest returns the bytes that a single cache may take. Its blocks need as much again in the index. A full node
+// has only the margin of its budget.
+func largest(u budget.Usage) uint64 { return max(free(u)/2, u.Budget-u.Usable()) }
+
+// Pool admits the caches of a node. It is safe for concurrent use.
+type Pool struct {
+	Usage func() budget.Usage
+
+	mu                sync.Mutex // guards the fields below
+	reserved, garbage uint64     // bytes of the open caches, and of those that have ended since TakeGarbage
+}
+
+// Open waits until a cache for the expected blocks fits beside the others. The cache counts until ctx ends.
+func (p *Pool) Open(ctx context.Context, expected uint64) (*Cache, error) {
+	for {
+		u := p.Usage()
+		limit := largest(u) / BlockBytes
+		if bytes := min(expected, limit) * BlockBytes; p.reserve(bytes, Allowance(u)) {
+			context.AfterFunc(ctx, func() { p.release(bytes) })
+			return NewCache(expected, limit), nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-time.After(pollEvery):
+		}
+	}
+}
+
+func (p *Pool) reserve(bytes, allowance uint64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	fits := bytes == 0 || p.reserved == 0 || p.reserved+bytes <= allowance
+	if fits {
+		p.reserved += bytes
+	}
+	return fits
+}
+
+func (p *Pool) release(bytes uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.reserved, p.garbage = p.reserved-bytes, p.garbage+bytes
+}
+
+// TakeGarbage reports, once, that no cache is open and that the ended ones had at least these bytes.
+func (p *Pool) TakeGarbage(bytes uint64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	due := p.reserved == 0 && p.garbage >= bytes
+	if due {
+		p.garbage = 0
+	}
+	return due
+}

@@ -1,0 +1,55 @@
+package dump
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+)
+
+const (
+	// The estimated memory of a block in a replica and in a translator.
+	indexBytes, ingestBytes = 19, 17
+	// calmFor is how long no node may have been full before dropped blocks are requested. A node that keeps dropping
+	// has room for a moment after each round.
+	calmFor = 10 * time.Second
+)
+
+// Room decides whether dropped blocks can return without displacing others. It has no I/O or clock.
+type Room struct {
+	self           budget.Usage
+	owners         []budget.Usage
+	observed, calm time.Time // the latest observation, and since when each has shown room
+}
+
+// Observe records the usage of this node and of the other owners. known is false if some owner's is missing.
+func (r *Room) Observe(now time.Time, self budget.Usage, owners []budget.Usage, known bool) {
+	r.self, r.owners = self, owners
+	if !known || r.Fill() >= budget.FullFill || now.Sub(r.observed) > calmFor {
+		r.calm = now
+	}
+	r.observed = now
+}
+
+// Fill returns the highest of any node.
+func (r *Room) Fill() float64 {
+	fill := r.self.Fill()
+	for _, u := range r.owners {
+		fill = max(fill, u.Fill())
+	}
+	return fill
+}
+
+// Fits reports whether no node is full after it has gained these blocks. Any owner may get all of them.
+func (r *Room) Fits(blocks uint64) bool {
+	n := int64(blocks)
+	return r.self.With(n*indexBytes, n*ingestBytes).Level() != budget.Full &&
+		!slices.ContainsFunc(r.owners, func(u budget.Usage) bool { return u.With(n*indexBytes, 0).Level() == budget.Full })
+}
+
+// Invites reports whether to request a dump of size blocks, of which the index lacks some.
+func (r *Room) Invites(size, lacking uint64) bool {
+	during := *r
+	during.self = r.self.With(0, int64(size*BlockBytes))
+	return r.observed.Sub(r.calm) >= calmFor && size*BlockBytes <= largest(r.self) && during.Fits(lacking)
+}

@@ -1,0 +1,72 @@
+package write
+
+import (
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// The pieces of a dump share one applied position, so replicas at that position may differ (rule I2). The owners
+// therefore have an unsound cursor from before the first piece. After the last, an empty frame moves each replica
+// to a position of its own, and the slot can be continued again.
+
+// BeginLoad begins the batch for the first piece of a dump as of batch seq.
+func (s *Slot) BeginLoad(seq uint64) {
+	switch {
+	case !s.HasSeq || seq != s.Seq:
+		s.Advance(seq)
+	case s.Exhausted():
+		s.ContinueLoad()
+	default:
+		s.since = min(s.since+1, indexer.MaxSince)
+	}
+	s.Lacks, s.shedSeen, s.Emptied, s.Degraded = false, s.N.Shed, true, ""
+	s.Begin()
+}
+
+// ContinueLoad must precede the End of every piece but the last.
+func (s *Slot) ContinueLoad() {
+	if s.loaded == nil {
+		s.loaded = map[indexer.PartitionID]indexer.Header{}
+		s.send(s.position(), 0, unsound)
+	}
+}
+
+// Loading reports whether the slot has only some pieces of its latest batch.
+func (s *Slot) Loading() bool { return s.loaded != nil }
+
+func (s *Slot) emitPiece(f indexer.Frame) error {
+	h := f.Header()
+	s.loaded[h.Partition] = h
+	return s.Out.Emit(f)
+}
+
+// EndLoad follows the last piece, even if the dump is incomplete.
+func (s *Slot) EndLoad() {
+	if s.loaded != nil && s.Tr != nil {
+		s.since = min(s.since+1, indexer.MaxSince)
+		var b indexer.FrameBuilder
+		for _, h := range s.loaded {
+			h.Sequence = s.position()
+			b.Reset(h)
+			s.noteError(s.Out.Emit(b.Frame()))
+		}
+	}
+	s.loaded = nil
+	s.Announce()
+}
+
+// noteShed records that blocks were dropped. The counter also grows when it is carried over from another epoch.
+func (s *Slot) noteShed() {
+	s.shedSeen = s.N.Shed
+	if s.Dumps && !s.Lacks && s.Tr.Stats().Shed > 0 {
+		s.Lacks = true
+		s.Announce()
+	}
+}
+
+// Announce sends the cursor at once, because a successor must know whether the slot needs a dump.
+func (s *Slot) Announce() {
+	if st := s.Stream; st != nil && st.Cursor.Set && st.Cursor.Seq == s.Seq && s.Heir != nil && s.Phase == transfer.Active {
+		s.send(indexer.Sequence(s.Seq, 0), st.Cursor.Digest, s.note(-1, s.Heir.Sound() && !s.Short()))
+	}
+}

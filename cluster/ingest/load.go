@@ -1,0 +1,184 @@
+package ingest
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport/engine"
+)
+
+// A loop loads one dump at a time, in pieces between the events of its other streams. It first drops the slot's
+// blocks that the dump lacks, and then stores those that the slot lacks, so a block that stays always scores.
+
+const (
+	// pieceSteps bounds a piece. Comparing a block is one step, and storing it two.
+	pieceSteps = 32 << 10
+	// pieceEvery bounds the growth of the index between two samples of the memory budget. It is multiplied by
+	// pressedFactor while a node is full, or this one has unread events.
+	pieceEvery, pressedFactor = 4 * time.Millisecond, 4
+	// piecesAhead is how many pieces the replicas may have yet to apply.
+	piecesAhead = 16
+	// maxPieceDelay bounds a piece's wait for replicas, or for a node to drop blocks.
+	maxPieceDelay = 250 * time.Millisecond
+)
+
+// loader is a loop's queue of dumps.
+type loader struct {
+	queue     []*replay // each has a load
+	scheduled bool      // loadNext will run
+	spent     int       // steps since the latest delay
+	began     time.Time // of the latest piece
+	marks     []uint64  // the writer's Written count after each recent piece
+	piece     dump.Piece
+	room      dump.Room
+}
+
+// load is a dump that has arrived.
+type load struct {
+	wire.Batch // without a payload
+	cache      *dump.Cache
+	tr         translate.Interface // that it is being loaded into; nil = not begun
+	uncompared int                 // see retainer
+}
+
+// retainer is a translator that can be compared with a dump. Any other is cleared.
+type retainer interface {
+	BeginRetain() int
+	Retain(left, limit int, keep func(uint64, indexer.TierMask) indexer.TierMask) (int, int, translate.Outcome)
+}
+
+var _ retainer = (*translate.Translator)(nil)
+
+// onCache queues a dump, unless the stream has all of it.
+func (r *replay) onCache(reply wire.Reply) {
+	st, l := r.st, r.st.src.loop
+	r.bytes += int64(reply.Cache.Blocks() * dump.BlockBytes)
+	if !st.OnCache(reply.Seq) {
+		r.dump(reply.Batch)
+		r.OnReply(wire.Reply{Type: wire.End})
+		return
+	}
+	st.acceptRun()
+	r.ended, r.load = true, &load{Batch: reply.Batch, cache: reply.Cache}
+	l.loader.queue = append(l.loader.queue, r)
+	l.scheduleLoad(0)
+}
+
+// loadable reports whether the replay has a dump, and a slot that can take it.
+func (r *replay) loadable() bool {
+	sl := r.st.src.sole
+	return r.load != nil && sl != nil && sl.Phase.Writes()
+}
+
+func (l *loop) scheduleLoad(after time.Duration) {
+	if q := &l.loader; !q.scheduled && len(q.queue) > 0 {
+		q.scheduled = true
+		l.tl.AfterFunc(after, l.loadNext)
+	}
+}
+
+func (l *loop) loadNext() {
+	q, now := &l.loader, l.tl.Now()
+	q.scheduled = false
+	i := slices.IndexFunc(q.queue, (*replay).loadable)
+	if i < 0 { // the tick tries again
+		return
+	}
+	if q.spent >= pieceSteps {
+		if l.delaysPiece(now) {
+			l.scheduleLoad(pieceEvery / 2)
+			return
+		}
+		q.spent, q.marks = 0, append(q.marks[max(0, len(q.marks)+1-piecesAhead):], l.w.Written())
+	}
+	r := q.queue[i]
+	q.began = now
+	q.spent += r.loadPiece(now)
+	r.st.settle()
+	l.scheduleLoad(time.Microsecond) // not within this round of timers
+}
+
+// delaysPiece reports whether the next piece must wait.
+func (l *loop) delaysPiece(now time.Time) bool {
+	q, delay := &l.loader, pieceEvery
+	switch fill := l.room(now).Fill(); {
+	case fill > 1, len(q.marks) == piecesAhead && l.w.Applied() < q.marks[0]:
+		delay = maxPieceDelay
+	case fill >= budget.FullFill, l.cfg.Admission.Pressure().Unread:
+		delay *= pressedFactor
+	}
+	return now.Sub(q.began) < delay*time.Duration(l.cfg.Loops)
+}
+
+// loadPiece applies the next piece of the dump, and returns its steps.
+func (r *replay) loadPiece(now time.Time) (steps int) {
+	st, sl, d, piece := r.st, r.st.src.sole, r.load, &r.st.src.loop.loader.piece
+	switch {
+	case d.tr == sl.Tr:
+		sl.Begin()
+	case d.tr != nil: // the incarnation has been replaced
+		st.do(st.Become(sequence.Abandoned))
+		return 0
+	case st.Phase == sequence.Fetching && !r.admitFetched(now):
+		st.do(st.Become(sequence.Dismissed))
+		return 0
+	default:
+		r.beginLoad(now)
+	}
+	if d.uncompared > 0 {
+		var out translate.Outcome
+		d.uncompared, steps, out = sl.Tr.(retainer).Retain(d.uncompared, pieceSteps, d.cache.Keep)
+		sl.N.Dropped += uint64(out.Dropped)
+	}
+	unused := d.cache.Next(piece, pieceSteps-steps, st.src.spec.Group.BlockSize)
+	sl.announce(sl.events.Apply(piece.Events, false, now), now)
+	if unused == 0 {
+		sl.ContinueLoad()
+	}
+	sl.End()
+	st.src.markDirty()
+	if unused > 0 {
+		st.do(st.OnLoaded(st.facts()))
+	}
+	return pieceSteps - unused
+}
+
+// beginLoad moves the stream to the dump's batch, and begins the first piece.
+func (r *replay) beginLoad(now time.Time) {
+	st, sl, d := r.st, r.st.src.sole, r.load
+	st.OnLoad(d.Seq, d.Digest)
+	st.seen.Add(d.Seq, d.Digest)
+	st.dropHeldBefore(d.Seq + 1)
+	st.fetch.size, st.fetch.failures, d.tr = d.cache.Blocks(), 0, sl.Tr
+	st.src.n.ReplayedBatches++
+	sl.countBatch(d.cache.Skipped, now)
+	sl.report.LastEvent = now
+	sl.N.Events[engine.Cleared][Applied]++
+	sl.N.Shed += d.cache.Omitted
+	sl.BeginLoad(d.Seq)
+	sl.Lacks = d.cache.Omitted > 0
+	if tr, ok := sl.Tr.(retainer); ok {
+		d.uncompared = tr.BeginRetain()
+	} else {
+		sl.Tr.Clear(indexer.AllTiers)
+	}
+}
+
+// endLoad releases the dump of a replay that has ended, complete or not.
+func (r *replay) endLoad() {
+	q := &r.st.src.loop.loader
+	q.queue = slices.DeleteFunc(q.queue, func(o *replay) bool { return o == r })
+	if len(q.queue) == 0 {
+		q.piece = dump.Piece{}
+	}
+	if sl := r.st.src.sole; sl != nil && r.load.tr != nil && r.load.tr == sl.Tr {
+		sl.EndLoad()
+	}
+	r.load = nil
+}

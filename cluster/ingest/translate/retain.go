@@ -1,0 +1,50 @@
+package translate
+
+import (
+	"math/bits"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// BeginRetain begins to compare the slot with its engine's whole cache, whose remaining blocks the caller stores
+// afterwards. Like a clear, it forgets the orphans and all earlier losses. It returns the argument for Retain.
+func (t *Translator) BeginRetain() (left int) {
+	t.mustBeOpen()
+	t.heir = nil
+	t.pool.clear(indexer.AllTiers)
+	t.copies.uncounted, t.lossesAtClear = nil, t.losses()
+	t.dropDoubts()
+	return len(t.blocks.free)
+}
+
+// Retain visits about limit blocks, and drops each from the tiers that keep does not return. It drops loose blocks
+// without asking. It returns the argument for the next call, which is 0 at the end, and the number of blocks visited.
+//
+// Blocks may be dropped between two calls, but not stored. The scan runs downward, as compact moves units, so
+// it misses none.
+func (t *Translator) Retain(left, limit int, keep func(engine uint64, held indexer.TierMask) indexer.TierMask) (_, visited int, out Outcome) {
+	t.mustBeOpen()
+	m := &t.blocks
+	for left = min(left, len(m.free)); left > 0 && visited < limit; {
+		left--
+		for used := m.usedUnits(left); used != 0; used &= used - 1 {
+			u := uint32(left*chunkUnits + bits.TrailingZeros64(used))
+			for live := m.liveBits(u); live != 0; live &= live - 1 {
+				id := u<<2 | uint32(bits.TrailingZeros32(live))
+				h, gone := m.key(id), m.tiers(id)
+				if t.isLoose(h) {
+					delete(t.loose, h)
+				} else {
+					gone &^= keep(h, gone)
+				}
+				if gone != 0 {
+					out.Dropped += t.dropTiers(u, 1<<(id&3), gone, true)
+				}
+				visited++
+			}
+		}
+	}
+	t.flushRanges()
+	t.count(&out)
+	return left, visited, out
+}
