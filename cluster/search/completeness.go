@@ -124,7 +124,7 @@ func (l *shortfall) addCatchingUp(x *Searcher, v *state.View, out *slotSet) {
 		return
 	}
 	for slot, h := range g.Unwhole(x.pin) {
-		if !x.concerns(indexer.Slot(slot)) {
+		if !x.req.concerns(indexer.Slot(slot)) {
 			continue
 		}
 		out.add(indexer.Slot(slot))

@@ -36,6 +36,9 @@
 // that began later is not credited. A node that is behind or ahead therefore never credits one
 // worker with another's blocks.
 //
+// The two ends of a remote read wait only for the log entries that can change its result (horizon).
+// The steps of a handover are not among them, so either end may be alone in marking a slow one.
+//
 // Owners do not filter rows by their live slots. Slots that are not live in the later view are not
 // credited anyway, and a filter would have to visit every row.
 //
@@ -71,14 +74,14 @@
 //
 //	request    | version 8 | kind 8 | 0 16 | group 32 |
 //	           | partition 32 | hashes 32 |
-//	           | map index of the requester |
+//	           | map index that the owner must reach |
 //	           | anchor |
 //	           | sequence hash before the first, or slot, or (match) top k 32, seed 16, 0 16 |
 //	           | rows 32 | 0 32 |
 //	           | stripes not requested |
 //	           hashes ... | slot 32, depth 32 ...; for a match, 0 = candidate or 1 = excepted as depth
 //
-//	response   | version 8 | kind 8 | status 8 | current 8 | age of the map in ms 32 |
+//	response   | version 8 | kind 8 | status 8 | current 1, paused 1, 0 6 | age of the map in ms 32 |
 //	           | map index |
 //	           | stripes not covered |
 //	           set of unreadable slots

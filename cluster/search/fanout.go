@@ -24,7 +24,7 @@ const (
 type call struct {
 	peer     *peer
 	stripes  shard.StripeSet
-	index    uint64 // map index in the request
+	index    uint64 // this node's map index at the request
 	head     uint32 // number of hashes sent; 0 means the whole prompt
 	hedge    bool   // started by the hedge timer
 	inFlight bool   // sent, and its reply has not been processed
@@ -241,7 +241,7 @@ func (f *remoteRead) choose(owners []remoteOwner, stripes shard.StripeSet) (best
 // launch sends c. The caller must append c to f.calls next, because the reply refers to that index.
 func (f *remoteRead) launch(c *call) {
 	s, p, q := f.x.s, c.peer, f.x.req
-	q.index, q.except = c.index, ^c.stripes
+	q.index, q.except = s.horizonAt(c.index).owners, ^c.stripes
 	if c.head > 0 {
 		q.query.Locals = q.query.Locals[:c.head]
 	}
@@ -307,6 +307,7 @@ func (f *remoteRead) take(r reply) {
 		f.replan(c, c.stripes, a)
 		return
 	}
+	a.index = max(a.index, c.index) // the owner has waited for an equivalent view
 	if !s.cfg.broken.oldView {
 		if err := s.catchUp(f.ctx, a.index); err != nil {
 			s.count.behind.Add(1)
@@ -328,7 +329,7 @@ func (f *remoteRead) take(r reply) {
 	case deep:
 		f.deep, c.spent = f.deep|c.stripes, 0
 		return
-	case a.index < x.pin && x.pending&^a.except == 0: // the RPC was sent before the first response set the pin
+	case a.index < s.horizonAt(x.pin).slots && x.pending&^a.except == 0: // the RPC was sent before the first response set the pin
 		f.fail(c, fmt.Errorf("answered at map index %d, below %d", a.index, x.pin))
 		c.spent = 0
 		return
@@ -338,6 +339,10 @@ func (f *remoteRead) take(r reply) {
 	}
 	if c.hedge && c.stripes&f.inFlight() != 0 {
 		s.count.hedgesWon.Add(1)
+	}
+	if a.paused && !x.paused {
+		x.shortfall.missingSlots = true
+		x.shortfall.add("any instance: " + SlowHandover)
 	}
 	x.merge(c.peer.name, a)
 	x.checkLease(x.pin)

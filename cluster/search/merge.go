@@ -42,7 +42,7 @@ func (x *Searcher) merge(owner string, a *readResponse) {
 	}
 	x.next.reset()
 	for _, slot := range a.unreadable {
-		if x.concerns(slot) && (x.unread.has(slot) || fresh == served || in(fresh, slot)) {
+		if x.req.concerns(slot) && (x.unread.has(slot) || fresh == served || in(fresh, slot)) {
 			x.next.add(slot)
 		}
 	}
@@ -135,13 +135,13 @@ func (a *readResponse) restrict(q *readRequest, keep func(indexer.Slot) bool) {
 	}
 }
 
-// concerns reports whether the current read involves a slot.
-func (x *Searcher) concerns(slot indexer.Slot) bool {
-	switch x.req.kind {
+// concerns reports whether a read involves a slot.
+func (q *readRequest) concerns(slot indexer.Slot) bool {
+	switch q.kind {
 	case kindExplain:
-		return slot == x.req.slot
+		return slot == q.slot
 	case kindPrefix:
-		return slices.ContainsFunc(x.req.rows, func(r indexer.Row) bool { return r.Slot == slot })
+		return slices.ContainsFunc(q.rows, func(r indexer.Row) bool { return r.Slot == slot })
 	}
 	return true
 }

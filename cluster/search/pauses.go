@@ -2,6 +2,7 @@ package search
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -29,8 +30,17 @@ type pauseKey struct{ source, handover uint64 }
 
 func (p pause) over(now time.Time) bool { return !p.until.IsZero() && now.After(p.until) }
 
-// NoteView times the handovers. It must be given every view, from one goroutine at a time.
+func (p pause) slow(now time.Time, g indexer.GroupID) bool {
+	return now.Sub(p.since) > maxPause && !p.over(now) && p.source.Group.ID == uint32(g)
+}
+
+// NoteView follows the log. It must be given every view, from one goroutine at a time.
 func (s *Search) NoteView(v *state.View) {
+	s.timePauses(v)
+	s.horizon.Store(new(s.horizon.Load().next(v)))
+}
+
+func (s *Search) timePauses(v *state.View) {
 	var before map[pauseKey]pause
 	if p := s.pauses.Load(); p != nil {
 		before = *p
@@ -68,6 +78,7 @@ func (s *Search) NoteView(v *state.View) {
 // addPaused records the ranks of slow handovers, whether or not they are credited: a paused stream also
 // withholds stores. It must precede the read, because the handover may end before the response.
 func (l *shortfall) addPaused(x *Searcher) {
+	x.paused = false
 	all := x.s.pauses.Load()
 	if all == nil {
 		return
@@ -77,7 +88,8 @@ func (l *shortfall) addPaused(x *Searcher) {
 		if p.over(now) {
 			continue
 		}
-		if left = true; now.Sub(p.since) <= maxPause || p.source.Group.ID != uint32(x.req.query.Group) {
+		left = true
+		if !p.slow(now, x.req.query.Group) {
 			continue
 		}
 		// Hundreds of streams leave a full node at once, and it has no CPU to look up those that are only counted.
@@ -86,8 +98,8 @@ func (l *shortfall) addPaused(x *Searcher) {
 			continue
 		}
 		for _, r := range p.source.Ranks {
-			if r.Standing != catalog.Dead && x.concerns(indexer.Slot(r.Slot)) && !x.s.deps.View().Catalog.Joining(p.source.Group.ID, r.Slot) {
-				l.missingSlots = true
+			if x.s.credits(&x.req, r) {
+				l.missingSlots, x.paused = true, true
 				l.add(fmt.Sprintf("instance %s rank %d: %s", r.Instance, r.Rank, SlowHandover))
 			}
 		}
@@ -95,4 +107,24 @@ func (l *shortfall) addPaused(x *Searcher) {
 	if !left {
 		x.s.pauses.CompareAndSwap(all, nil)
 	}
+}
+
+// credits reports whether a read can credit a rank of its group.
+func (s *Search) credits(q *readRequest, r catalog.Rank) bool {
+	return r.Standing != catalog.Dead && q.concerns(indexer.Slot(r.Slot)) && !s.deps.View().Catalog.Joining(uint32(q.query.Group), r.Slot)
+}
+
+// anyPaused is addPaused at an owner, whose requester may not have seen the handover.
+func (s *Search) anyPaused(q *readRequest) bool {
+	all := s.pauses.Load()
+	if all == nil {
+		return false
+	}
+	now := time.Now()
+	for _, p := range *all {
+		if p.slow(now, q.query.Group) && slices.ContainsFunc(p.source.Ranks, func(r catalog.Rank) bool { return s.credits(q, r) }) {
+			return true
+		}
+	}
+	return false
 }

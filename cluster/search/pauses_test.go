@@ -1,7 +1,9 @@
 package search
 
 import (
+	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -127,4 +129,35 @@ func TestHandoversOfOneRaftEntryAreTimedSeparately(t *testing.T) {
 		}
 		return r
 	})
+}
+
+// Handovers commit many entries, so one end of a remote read has often not applied the latest.
+func TestHandoverStepsDelayNoRead(t *testing.T) {
+	for _, lagging := range [][]string{{"c"}, {"a", "b"}} {
+		inBubble(t, func(t *testing.T) *rig {
+			r := newThreeNodeRig(t, nil, mutant{})
+			r.lag(true, lagging...)
+			r.handOver("0", state.HandoverOffer, state.HandoverSubscribed, state.HandoverRelease)
+			r.check("a quick handover", 1, r.query("c", 1))
+
+			time.Sleep(2 * maxPause)
+			got := r.query("c", 1)
+			if len(got.Missing) != 1 || !strings.HasSuffix(got.Missing[0], SlowHandover) || !maps.Equal(got.depth, r.want(1)) {
+				r.fail("a slow handover that %v have not seen: %+v", lagging, got)
+			}
+			r.handOver("0", state.HandoverFinish)
+			if got := r.query("c", 1); !got.Partial {
+				r.fail("%v have missed the release of a finished handover: %+v", lagging, got)
+			}
+			r.lag(false, lagging...)
+			r.check("afterwards", 1, r.query("c", 1))
+
+			r.lag(true, lagging...)
+			r.register("new")
+			if got := r.query("c", 1); len(got.depth) > 0 {
+				r.fail("%v have another catalog: %+v", lagging, got)
+			}
+			return r
+		})
+	}
 }

@@ -24,8 +24,9 @@ const (
 type readResponse struct {
 	status  status
 	current bool            // the owner's lease confirmed its shard map after the read
+	paused  bool            // the owner knew of a slow handover before the read; remote responses only
 	age     time.Duration   // upper bound on the age of the owner's shard map; milliseconds on the wire
-	index   uint64          // map index of the view that the owner read under
+	index   uint64          // map index of the view that the owner read under, or of an equivalent one; see horizon
 	except  shard.StripeSet // stripes that the response does not cover
 	// unreadable lists the live slots for which the owner has no readable replica. The requester must
 	// discard the results for them.
@@ -43,6 +44,9 @@ func appendResponse(b []byte, k kind, a *readResponse) []byte {
 	head := wireVersion | uint64(k)<<8 | uint64(a.status)<<16
 	if a.current {
 		head |= 1 << 24
+	}
+	if a.paused {
+		head |= 1 << 25
 	}
 	head |= uint64(min(a.age.Milliseconds(), math.MaxUint32)) << 32
 	b = appendWords(b, head, a.index)
@@ -133,10 +137,10 @@ func decodeResponse(b []byte, q *readRequest, a *readResponse, seen *bitSet) err
 	r := decoder{b: b}
 	head := r.word()
 	a.status, a.current, a.age = status(head>>16), head>>24&1 != 0, time.Duration(head>>32)*time.Millisecond
-	a.index = r.word()
+	a.index, a.paused = r.word(), head>>25&1 != 0
 	a.unreadable, a.scores.Rows, a.scores.Tiers = a.unreadable[:0], a.scores.Rows[:0], a.scores.Tiers[:0]
 	a.states, a.path, a.prefixes = a.states[:0], a.path[:0], a.prefixes[:0]
-	if uint8(head) != wireVersion || kind(head>>8) != q.kind || a.status == 0 || a.status >= numStatus || uint8(head>>24) > 1 {
+	if uint8(head) != wireVersion || kind(head>>8) != q.kind || a.status == 0 || a.status >= numStatus || uint8(head>>24) > 3 {
 		return fmt.Errorf("%w: response header %#x for a request of kind %d", errWire, head, q.kind)
 	}
 	if a.status == statusOK {

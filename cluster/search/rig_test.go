@@ -58,7 +58,7 @@ func newRig(t testing.TB, tune func(*Config), names []string, owners ...[]string
 		t: t, net: memory.New(memory.Config{}), layout: shard.Layout{Partitions: testParts}, tune: tune,
 		state: state.New(), nodes: map[string]*rigNode{}, held: map[heldKey]uint32{},
 	}
-	r.apply(state.Command{Found: &state.Founding{ClusterID: "test", Partitions: testParts, Replicas: 2}})
+	r.apply(state.Command{Found: &state.Founding{ClusterID: "test", Partitions: testParts, Replicas: 2}, Protocol: state.LatestProtocol})
 	for i, name := range names {
 		r.introduce(name, uint64(i+1))
 	}

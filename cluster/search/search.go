@@ -25,6 +25,7 @@ type Search struct {
 	pacer       *pacer
 	current     atomic.Pointer[plan]               // cached plan of the latest view
 	pauses      atomic.Pointer[map[pauseKey]pause] // handovers being timed; nil if there are none
+	horizon     atomic.Pointer[horizon]            // of the latest view that NoteView was given
 	peers       sync.Map                           // node name to *peer
 	servers     chan *server                       // pool of idle servers
 	rotation    atomic.Uint32                      // rotates the choice among equally ranked owners
@@ -55,6 +56,7 @@ func New(cfg Config, deps Deps) (*Search, error) {
 		lease: newLease(cfg.TServe, cfg.broken.noLease), pacer: newPacer(cfg.Hedge, cfg.Deadline),
 		servers: make(chan *server, maxIdleServers),
 	}
+	s.horizon.Store(new(horizon))
 	s.calls.idle = make(chan struct{})
 	deps.Handle(Method, s.serve)
 	if deps.HandleQuickly != nil {

@@ -37,6 +37,7 @@ type Searcher struct {
 	pin           uint64          // lowest map index among the first responses for each stripe
 	unread        slotSet         // slots in served stripes that no owner has been able to read
 	unreadStripes shard.StripeSet // stripes to request again for those slots
+	paused        bool            // a slow handover has marked it
 	owners        int             // local reads and RPCs so far
 	next          slotSet         // scratch space
 	seen          bitSet          // scratch space for decoding

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -19,7 +20,7 @@ type server struct {
 }
 
 // serve handles a read RPC (rule Q2). If this node is behind the requester's map index, it waits until
-// the RPC's deadline. If it is ahead, it uses its own shard map and returns that index.
+// the RPC's deadline. If it is ahead, it uses its own shard map and returns the index that the requester needs.
 func (s *Search) serve(ctx context.Context, peer string, request []byte) ([]byte, error) {
 	x := s.server()
 	defer s.release(x)
@@ -52,9 +53,12 @@ func (s *Search) serveMatch(_ string, request []byte) (response []byte, ok bool)
 // respond executes x.req and returns the encoded response.
 func (s *Search) respond(x *server) []byte {
 	s.count.served.Add(1)
+	x.resp.paused = s.anyPaused(&x.req) && s.deps.View().Supports(state.Protocol11)
 	s.read(x.reader, x.scratch, &x.req, &x.resp)
 	if x.resp.status != statusOK {
 		s.count.servedNotOwner.Add(1)
+	} else if x.resp.except == x.req.except { // otherwise the requester needs the shard map too
+		x.resp.index = s.horizonAt(x.resp.index).slots
 	}
 	return appendResponse(make([]byte, 0, 64+16*len(x.resp.prefixes)+8*len(x.resp.path)+len(x.resp.states)+2*len(x.resp.scores.Rows)), x.req.kind, &x.resp)
 }
