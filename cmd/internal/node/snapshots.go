@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 const (
@@ -40,8 +42,9 @@ type streamIncarnation struct {
 type streamProgress struct{ saved, seen int64 }
 
 // due reports whether, at its present rate, a stream will have used half of its engine's
-// replay buffer by the next poll. The other half is for the time that a node is down.
-func (p *snapshotPacer) due(streams []router.StreamStatus) (due bool) {
+// replay buffer by the next poll. The other half is for the time that a node is down. elapsed is the time since
+// the previous poll.
+func (p *snapshotPacer) due(streams []router.StreamStatus, elapsed time.Duration) (due bool) {
 	next := make(map[streamIncarnation]streamProgress, len(streams))
 	for _, s := range streams {
 		if !s.CanReplay || s.Sequence < 0 {
@@ -52,11 +55,23 @@ func (p *snapshotPacer) due(streams []router.StreamStatus) (due bool) {
 		if !known { // no snapshot has this incarnation, so it needs the engine's whole history
 			was.seen = s.Sequence
 		}
-		due = due || s.Sequence-was.saved+(s.Sequence-was.seen) >= depth/2 && s.Sequence > was.saved
+		// A stream that passes its whole buffer within snapshotPoll does so before any restart is complete.
+		step := s.Sequence - was.seen
+		usable := step < depth*int64(max(1, elapsed/snapshotPoll)) && s.Sequence > was.saved
+		due = due || usable && s.Sequence-was.saved+step >= depth/2
 		next[key] = streamProgress{was.saved, s.Sequence}
 	}
 	p.streams = next
 	return due
+}
+
+// withoutDynamo removes the streams of Dynamo's workers. Their buffers hold only 1,024 events, and they supply
+// their whole cache to a node whose snapshot is older.
+func withoutDynamo(v *catalog.View, streams []router.StreamStatus) []router.StreamStatus {
+	return slices.DeleteFunc(streams, func(s router.StreamStatus) bool {
+		w, _ := v.Worker(s.Instance)
+		return len(w.Ranks) > 0 && w.Ranks[0].DynamoPublisher != 0
+	})
 }
 
 // saved records a snapshot taken after the latest call of due.
@@ -69,7 +84,7 @@ func (p *snapshotPacer) saved() {
 // paceSnapshots writes snapshots between the periodic ones when streams are too fast for those.
 func (b *clusterBackend) paceSnapshots(ctx context.Context, logger *slog.Logger) {
 	var pacer snapshotPacer
-	frames, skipped := uint64(0), maxIdlePolls
+	frames, skipped, polled := uint64(0), maxIdlePolls, time.Now()
 	for delay := snapshotPoll; b.cfg.Cluster.SnapshotEvery > 0; {
 		select {
 		case <-ctx.Done():
@@ -82,7 +97,9 @@ func (b *clusterBackend) paceSnapshots(ctx context.Context, logger *slog.Logger)
 			skipped++
 			continue
 		}
-		if frames, skipped = applied, 0; !pacer.due(b.streams.positions(ctx)) {
+		elapsed := time.Since(polled)
+		frames, skipped, polled = applied, 0, time.Now()
+		if !pacer.due(withoutDynamo(b.node.View().Catalog, b.streams.positions(ctx)), elapsed) {
 			continue
 		}
 		began := time.Now()
