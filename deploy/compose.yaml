@@ -11,7 +11,7 @@ name: kvcluster
 x-node: &node
   image: kvcluster
   restart: unless-stopped
-  stop_grace_period: 45s
+  stop_grace_period: 645s
   secrets: [kvcluster_key]
   environment: &node-environment
     KVCLUSTER_LISTEN: 0.0.0.0:8090

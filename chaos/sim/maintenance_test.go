@@ -2,11 +2,13 @@ package sim
 
 import (
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/search"
+	"github.com/kvcluster/kvcluster/cluster/snapshot"
 )
 
 // rollingRestart stops each node, restarts it after 1 to 3 s, and waits for it as an operator does. The
@@ -78,6 +80,30 @@ func TestRollingRestartWithLateLinks(t *testing.T) {
 	if late == 0 {
 		t.Error("no link opened late")
 	}
+}
+
+// The drain and the snapshot each take longer than their timeout, but advance.
+func TestShutdownOfALargeNode(t *testing.T) {
+	t.Parallel()
+	inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 21, Partitions: 4, Replicas: 2}, true, func(w *world) {
+		n, turn := w.nodes[0], make(chan struct{}, 1)
+		n.index.Load().beforeCapture.Store(new(func() {
+			turn <- struct{}{}
+			time.Sleep(drainTimeout * 6 / 10)
+			<-turn
+		}))
+		w.maintenance.Store(true) // rejects the mark of a failover
+		n.shutDown()
+		w.traffic(3 * drainTimeout)
+		w.maintenance.Store(false)
+		select {
+		case <-n.ended:
+		case <-time.After(endsWithin):
+		}
+		if !slices.Contains(n.disk.Names(), snapshot.FileName) {
+			w.fail("%s has written no snapshot", n.name)
+		}
+	})
 }
 
 // A stalled stream acknowledges nothing, so only the age of the responses reveals it.

@@ -1,8 +1,10 @@
 package sim
 
 import (
+	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -10,8 +12,9 @@ import (
 // watched wraps an index. It checks the order of written frames and lets the driver query the index.
 type watched struct {
 	indexer.Index
-	wrong func(problem string) // reports a failed check
-	mu    struct {
+	wrong         func(problem string)   // reports a failed check
+	beforeCapture atomic.Pointer[func()] // if set, it stands for the time that a large replica takes
+	mu            struct {
 		sync.Mutex
 		reader    indexer.Reader // nil once the index is closed
 		positions positions
@@ -40,6 +43,14 @@ func (x *watched) Close() error {
 	x.mu.reader = nil
 	x.mu.Unlock()
 	return x.Index.Close()
+}
+
+// Capture implements indexer.Capturer.
+func (x *watched) Capture(ctx context.Context, g indexer.GroupID, s indexer.Slot, partitions []indexer.PartitionID) (indexer.Captured, error) {
+	if wait := x.beforeCapture.Load(); wait != nil {
+		(*wait)()
+	}
+	return indexer.Capture(ctx, x.Index, g, s, partitions)
 }
 
 // NewWriter implements indexer.Index.

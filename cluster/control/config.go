@@ -150,6 +150,8 @@ type Deps struct {
 	Behind func() (cause string)
 	// Slow reports whether a member still sends, and its or this node's pressure explains late responses. It may be nil.
 	Slow func(member string) bool
+	// Adopting reports whether a member is receiving the blocks of streams that move to it. It may be nil.
+	Adopting func(member string) bool
 	// Cause returns why a member has said that it is behind, or "". That arrives even if the member misses RPCs. It may be nil.
 	Cause func(member string) string
 	// Congested reports whether this node is under pressure, so that it accuses no member. It may be nil.

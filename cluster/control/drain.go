@@ -47,7 +47,7 @@ func (c *Control) Drain(ctx context.Context, notBefore time.Time) error {
 			if needed == "" {
 				return nil
 			}
-			return fmt.Errorf("%s: %w", needed, ctx.Err())
+			return fmt.Errorf("%s: %w", needed, context.Cause(ctx))
 		case <-time.After(drainPoll):
 		}
 	}

@@ -117,6 +117,16 @@ func (clock handoverClock) served(v *state.View) map[handoverQueue]uint64 {
 	return out
 }
 
+// renew gives more time to the released handovers whose successor is receiving blocks. adopting is Deps.Adopting.
+func (clock handoverClock) renew(now time.Time, adopting func(member string) bool) {
+	for source, p := range clock {
+		if p.Released() && adopting != nil && adopting(p.To) {
+			p.due.Renew(now, handoverTimeout)
+			clock[source] = p
+		}
+	}
+}
+
 // overdue returns the commands that end handovers which cannot complete. The planner fails
 // over those whose ingest node is dead. slow is Deps.Slow.
 func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[string]plan.Health, slow func(member string) bool) (out []state.Command) {

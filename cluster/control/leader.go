@@ -326,6 +326,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 	if cmds := evacuation.withdrawOffers(); len(cmds) > 0 {
 		return c.proposePlan(ctx, input.View.Index, cmds)
 	}
+	c.leader.handovers.renew(now, c.deps.Adopting)
 	if cmds := c.leader.handovers.overdue(now, input.View, health, c.deps.Slow); len(cmds) > 0 {
 		for _, cmd := range cmds {
 			if h := cmd.Handover; h.Step == state.HandoverCancel {

@@ -228,7 +228,7 @@ func fetch(ctx context.Context, call Caller, c Chunk, limit int) ([]Copy, error)
 			return nil, fmt.Errorf("fetch dump %#x: %w: %d bytes, at most %d", c.Token, ErrTooLarge, next.Total, limit)
 		}
 		c.Total = next.Total
-		dump = append(dump, next.Bytes...)
+		dump = append(slices.Grow(dump, int(c.Total)-len(dump)), next.Bytes...)
 	}
 	return DecodeCopies(dump)
 }

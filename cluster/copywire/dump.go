@@ -30,9 +30,7 @@ func AppendCopy(dst []byte, c Copy) []byte {
 	if !c.Open {
 		return e.Closed()
 	}
-	for i := range c.Stretches {
-		e.Add(&c.Stretches[i])
-	}
+	e.addAll(c.Stretches)
 	return e.Open(c.Tenure, c.Sequence)
 }
 

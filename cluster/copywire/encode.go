@@ -67,8 +67,31 @@ func (e *Encoder) Add(s *indexer.Stretch) {
 	if e.stretches == 0 {
 		e.run, e.mark, e.path = s.Run, s.Mark, runPath{anchor: s.Anchor, above: s.Path.Cut(s.Path.Len() - int(s.Start))}
 	}
-	e.stretches++
 	e.path.own = append(append(e.path.own, s.Path.Last(int(s.Start)-len(e.path.own))...), s.Locals...)
+	e.addNames(s)
+}
+
+// addAll is Add for all stretches of a replica. It refers to their hashes, and normally grows the dump only once.
+func (e *Encoder) addAll(stretches []indexer.Stretch) {
+	const heads = 9 // of a run and a stretch, in words
+	size := 0
+	for i := range stretches {
+		size += word * (heads + 2*len(stretches[i].Engines))
+	}
+	e.dst = slices.Grow(e.dst, size+size/16) // dead names have local hashes too
+	for len(stretches) > 0 {
+		of := stretches[:nextRun(stretches)]
+		e.run, e.mark, e.path = of[0].Run, of[0].Mark, pathOf(of)
+		for i := range of {
+			e.addNames(&of[i])
+		}
+		e.endRun()
+		stretches = stretches[len(of):]
+	}
+}
+
+func (e *Encoder) addNames(s *indexer.Stretch) {
+	e.stretches++
 	e.body = le.AppendUint64(e.body, uint64(s.Start)|uint64(len(s.Locals)-1)<<16|uint64(s.Tiers)<<32)
 	e.body = le.AppendUint64(e.body, s.Parent.Engine)
 	e.body = appendWords(e.body, s.Engines)

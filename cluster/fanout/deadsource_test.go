@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 )
 
 // unresponsiveLinks are Links whose RPCs never get a response.
@@ -40,7 +42,7 @@ func TestSourceDies(t *testing.T) {
 					cfg.Alive = func(string) bool { return alive.Load() }
 				})
 				began := time.Now()
-				rs := &resync{f: p.fan, from: fromPeer, at: p.fan.peers.get("b"), fenced: &session{}}
+				rs := &resync{memory: new(buffers.Pool).Open(buffers.Resync), f: p.fan, from: fromPeer, at: p.fan.peers.get("b"), fenced: &session{}}
 				time.AfterFunc(dies, func() {
 					alive.Store(c.restarts)
 					rs.fenced.broken.Store(c.restarts)

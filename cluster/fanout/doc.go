@@ -53,7 +53,7 @@
 //
 //  1. With the slot locked, send a fence to the source and start buffering the target's frames. The other
 //     receivers keep getting frames.
-//  2. Fetch the dump from the source (copywire.MethodDump).
+//  2. Fetch the dump from the source (copywire.MethodDump), once the node has the memory (buffers.Pool).
 //  3. Convert the dump to frames (copywire.Rebuild) and send them, within the window that all resyncs of
 //     the session share (admission.Window).
 //  4. Send the buffered frames while more arrive.
@@ -62,7 +62,7 @@
 // The target opens a replica on the final message. By then it has every earlier frame, including those that
 // were acknowledged without it. Later frames are acknowledged only with it.
 //
-// If the source is local, the dump is taken and buffering starts with the slot locked, at a moment when the
+// If the source is local, the replica is captured and buffering starts with the slot locked, at a moment when the
 // index has applied all of the slot's frames. If the target is local, a worker's own index writer writes the
 // content. Its writes never overlap those of the ingest loop's writer: each waits until the other's frames
 // are applied. Both cases first wait without the lock. After maxUnlockedAttempts they wait with the lock held,

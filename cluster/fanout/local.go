@@ -6,31 +6,49 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// dumpLocal dumps this node's replicas. Each dump is taken between two frames of the slot, and the
+// capturedReplica is a local replica whose Stretches are still to be taken.
+type capturedReplica struct {
+	copywire.Copy
+	content indexer.Captured // nil unless Open
+}
+
+// dumpLocal dumps this node's replicas. Each is captured between two frames of the slot, and the
 // partition's later frames are buffered for the target.
 func (rs *resync) dumpLocal(ctx context.Context) (out []copywire.Copy, err error) {
 	for _, p := range rs.list {
-		c, err := rs.dumpOne(ctx, p)
+		c, err := rs.captureOne(ctx, p)
+		if err == nil && c.Open {
+			c.Stretches, err = rs.take(ctx, c.content)
+		}
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, c)
+		out = append(out, c.Copy)
 	}
 	return out, nil
 }
 
-// maxUnlockedAttempts is how often dumpOne and finishLocal wait for the index without the slot's lock and
+func (rs *resync) take(ctx context.Context, c indexer.Captured) ([]indexer.Stretch, error) {
+	defer c.Close()
+	if err := rs.memory.Grow(ctx, c.Blocks()*buffers.Rebuilding); err != nil {
+		return nil, err
+	}
+	return c.Take(ctx, 0)
+}
+
+// maxUnlockedAttempts is how often captureOne and finishLocal wait for the index without the slot's lock and
 // retry because new frames arrived. The next attempt keeps the lock, which pauses the stream.
 const maxUnlockedAttempts = 20
 
-func (rs *resync) dumpOne(ctx context.Context, p indexer.PartitionID) (copywire.Copy, error) {
+func (rs *resync) captureOne(ctx context.Context, p indexer.PartitionID) (capturedReplica, error) {
 	s := rs.s
 	for try := 0; ; try++ {
-		// The index must have applied all frames so far, and no frame may be written until the dump is
-		// taken. Only the last attempt blocks the stream while it waits for the index.
+		// The index must have applied all frames so far, and no frame may be written until the replica is
+		// captured. Only the last attempt blocks the stream while it waits for the index.
 		s.mu.Lock()
 		w, count := s.local, s.localCount
 		var m []uint64
@@ -45,7 +63,7 @@ func (rs *resync) dumpOne(ctx context.Context, p indexer.PartitionID) (copywire.
 				if try >= maxUnlockedAttempts {
 					s.mu.Unlock()
 				}
-				return copywire.Copy{}, err
+				return capturedReplica{}, err
 			}
 		}
 		if try < maxUnlockedAttempts {
@@ -55,27 +73,24 @@ func (rs *resync) dumpOne(ctx context.Context, p indexer.PartitionID) (copywire.
 				continue
 			}
 		}
-		c, err := rs.dumpNow(ctx, p)
+		c, err := rs.captureNow(ctx, p)
 		s.mu.Unlock()
 		return c, err
 	}
 }
 
-// dumpNow dumps one local replica and starts buffering the target's frames. The result is not Open if the
+// captureNow captures one local replica and starts buffering the target's frames. The result is not Open if the
 // replica is out of sync. The caller holds the slot's lock.
-func (rs *resync) dumpNow(ctx context.Context, p indexer.PartitionID) (copywire.Copy, error) {
+func (rs *resync) captureNow(ctx context.Context, p indexer.PartitionID) (capturedReplica, error) {
 	s := rs.s
 	if err := rs.abortErr(); err != nil {
-		return copywire.Copy{}, err
+		return capturedReplica{}, err
 	}
-	c := copywire.Copy{Partition: p, Tenure: s.epoch, Sequence: s.position[p]}
+	c := capturedReplica{Copy: copywire.Copy{Partition: p, Tenure: s.epoch, Sequence: s.position[p]}}
 	if self := s.live(rs.at); self == nil || !self.open.has(int(p)) {
 		return c, nil
 	}
-	err := s.f.cfg.Index.Dump(ctx, s.name.Group, p, s.name.Slot, func(st indexer.Stretch) error {
-		c.Stretches = append(c.Stretches, st)
-		return nil
-	})
+	content, err := indexer.Capture(ctx, s.f.cfg.Index, s.name.Group, s.name.Slot, []indexer.PartitionID{p})
 	if err != nil {
 		return c, err
 	}
@@ -83,9 +98,10 @@ func (rs *resync) dumpNow(ctx context.Context, p indexer.PartitionID) (copywire.
 	// are applied, so the Owner knows of any fault. The header repeats the last frame's position, so NoteLocal
 	// records nothing new.
 	if !s.f.cfg.Owner.NoteLocal(s.header(p, s.position[p])) {
+		content.Close()
 		return c, nil
 	}
-	c.Open = true
+	c.Open, c.content = true, content
 	s.replicas[rs.target.index].buffering.add(int(p))
 	return c, nil
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -53,6 +54,8 @@ type resync struct {
 	list   []indexer.PartitionID // parts as a sorted list
 	// positions holds, for fromPeer, the sequence that each partition's replica must have had at the fence.
 	positions map[indexer.PartitionID]uint64
+
+	memory *buffers.Buffer // of the dump; belongs to run
 
 	// Guarded by s.mu.
 	queue      queue // frames written since the fence or dump
@@ -185,7 +188,7 @@ func (rs *resync) fetch(ctx context.Context) (dump map[indexer.PartitionID]copyw
 	case fromPeer:
 		ctx, stop := rs.whileAlive(ctx)
 		defer stop()
-		list, err = copywire.Fetch(ctx, rs.call(rs.at.name), rs.token, rs.f.cfg.DumpBytes)
+		list, err = copywire.Fetch(ctx, rs.memory.Fetching(rs.call(rs.at.name), buffers.Rebuilding), rs.token, rs.f.cfg.DumpBytes)
 		if err != nil {
 			rs.at.avoidUntil.Store(rs.f.clock() + int64(rs.f.cfg.RetryMax))
 		}

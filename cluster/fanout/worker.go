@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -55,6 +56,8 @@ func (w *workerState) writer() indexer.Writer {
 
 // run performs the resync, or frees the local replicas if the source is freeOnly.
 func (rs *resync) run(ctx context.Context, w *workerState) error {
+	rs.memory = rs.f.cfg.Admission.Buffers.Open(buffers.Resync)
+	defer rs.memory.Release()
 	var dump map[indexer.PartitionID]copywire.Copy
 	if rs.from != freeOnly {
 		var err error
@@ -101,6 +104,7 @@ func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.Par
 		if err := errors.Join(rs.f.pacer.wait(ctx, 8*len(fr)), rs.check()); err != nil {
 			return err
 		}
+		rs.memory.Advance(8 * len(fr))
 		if rs.target.self() {
 			return rs.writeLocal(w, fr)
 		}

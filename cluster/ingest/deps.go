@@ -50,7 +50,8 @@ func (c Cursor) Unsound() bool { return write.Cursor(c).Unsound() }
 // ingest node, or by an earlier process of this one (rules T1, T2).
 type Takeover interface {
 	// Adopt fences all earlier assignment epochs of the slot at every node that holds a replica. It must not
-	// block. It calls done exactly once, from any goroutine, possibly before it returns.
+	// block. It calls done exactly once, from any goroutine, possibly before it returns. done builds the slot's
+	// translator, so it takes time in proportion to the blocks.
 	//
 	// done receives the adopted replicas, or an error if some partition has no complete, reachable replica.
 	// After an error the slot starts over. After a success, every replica either equals the Inheritance or

@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -25,6 +26,7 @@ type adoption struct {
 	deadline admission.Deadline    // Adopting: for the owners' response
 	proof    sequence.Cursor       // Unproved: the batch that the engine must send again to prove the same run
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
+	memory   *buffers.Buffer       // Unproved: of dump
 }
 
 // noteResumed marks the source's slots as resumed when a stream goes live. Each newly resumed slot saves the
@@ -51,11 +53,14 @@ func (sl *slot) inherit(r catalog.Rank) {
 		sl.startOver("no replay endpoint")
 	default:
 		sl.adoption.deadline = admission.NewDeadline(now, l.cfg.AdoptTimeout)
+		cfg := sl.translatorConfig()
 		l.m.deps.Takeover.Adopt(s.group(), indexer.Slot(r.Slot), r.Life, s.epoch, func(in Inheritance, err error) {
+			h := l.m.newHeir(cfg, in, err)
 			l.tl.Post(func() {
+				defer l.m.heirs.discard(h)
 				l.adopted = l.tl.Now()
 				if sl.Phase == transfer.Adopting && sl.Reg.Life == r.Life {
-					sl.adopt(in, err)
+					sl.adopt(h)
 				}
 			})
 		})
@@ -63,22 +68,27 @@ func (sl *slot) inherit(r catalog.Rank) {
 }
 
 // tickAdoption fails the adoption if the owners do not respond. Adoptions are queued, so it also requires
-// that no other adoption of this loop has completed within the timeout.
+// that no other adoption has completed or advanced within the timeout.
 func (sl *slot) tickAdoption(now time.Time) {
-	if l := sl.src.loop; sl.Phase == transfer.Adopting && sl.adoption.deadline.Expired(now, l.stalled) && now.Sub(l.adopted) >= l.cfg.AdoptTimeout {
-		sl.adopt(Inheritance{}, errors.New("the owners did not answer"))
+	l := sl.src.loop
+	if sl.Phase != transfer.Adopting || !sl.adoption.deadline.Expired(now, l.stalled) {
+		return
+	}
+	if since := now.Add(-l.cfg.AdoptTimeout); !l.adopted.After(since) && !l.cfg.Admission.Buffers.AdvancedSince(buffers.Adoption, since) {
+		sl.adopt(&heir{err: errors.New("the owners did not answer")})
 	}
 }
 
 // adopt ends the phase Adopting with the owners' response.
-func (sl *slot) adopt(in Inheritance, err error) {
+func (sl *slot) adopt(h *heir) {
+	in, err := h.Inheritance, h.err
 	s, handover := sl.src, sl.src.hand.phase.Successor()
 	empty := len(in.Cursors) == 0 && !slices.ContainsFunc(in.Parts, func(p translate.Inherited) bool { return len(p.Stretches) > 0 })
 	if err == nil && handover && empty { // the engine has not published yet
 		sl.openTranslator()
 		sl.become(transfer.AdoptedEmpty)
 	} else if err == nil {
-		err = sl.rebuild(in)
+		err = sl.rebuild(h)
 	}
 	switch {
 	case err != nil && handover:
@@ -108,10 +118,10 @@ func (sl *slot) startOver(why string) {
 // errUnsound means that an owner has an unsound cursor: the slot had state that its dumps cannot restore.
 var errUnsound = errors.New("its hashes contradict each other or its content is doubtful")
 
-// rebuild creates the translator from the adopted replicas. The stream will resume at the lowest cursor,
+// rebuild installs the translator of the adopted replicas. The stream will resume at the lowest cursor,
 // because every replica is complete up to it. The engine must send that batch again as proof (rule T3).
-func (sl *slot) rebuild(in Inheritance) error {
-	l := sl.src.loop
+func (sl *slot) rebuild(h *heir) error {
+	l, in := sl.src.loop, h.Inheritance
 	if len(in.Cursors) == 0 {
 		return errors.New("no owner knows how far it had come")
 	}
@@ -127,17 +137,17 @@ func (sl *slot) rebuild(in Inheritance) error {
 			return fmt.Errorf("partition %d at batch %d", p.Partition, indexer.LastBatch(p.Cursor))
 		}
 	}
-	sl.openTranslator()
-	kept, loose, err := 0, 0, translate.ErrInherit
-	if sl.Heir != nil {
-		kept, loose, err = sl.Heir.Inherit(in.Parts)
+	if h.invalid != nil {
+		return h.invalid
 	}
-	if err != nil {
-		sl.SetTranslator(nil)
-		return err
-	}
+	kept, loose := h.kept, h.loose
+	sl.SetTranslator(l.m.heirs.take(h))
 	sl.become(transfer.Adopted)
 	sl.adoption = adoption{dump: in.Parts, proof: sequence.Cursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}}
+	sl.adoption.memory = l.cfg.Admission.Buffers.Open(buffers.Optional)
+	if !sl.adoption.memory.TryGrow(kept * buffers.Dumped) { // hundreds of slots may be waiting for their proofs
+		sl.adoption.dump = []translate.Inherited{}
+	}
 	sl.report.Failover.Kept = &kept
 	sl.events.Restart(write.Cursor(low).CacheGroup())
 	sl.Exact = sl.Reg.Standing != catalog.Untracked && !slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Missed() })

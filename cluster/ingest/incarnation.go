@@ -14,6 +14,7 @@ import (
 // become is the only function that changes a slot's phase.
 func (sl *slot) become(e transfer.SlotEvent) {
 	if next, ok := sl.Phase.Next(e); ok {
+		sl.adoption.memory.Release()
 		sl.Phase, sl.adoption = next, adoption{}
 		sl.src.markDirty()
 		sl.src.loop.log.Debug("slot phase changed", "instance", sl.src.spec.Instance, "rank", sl.rank, "phase", next)

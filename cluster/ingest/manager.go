@@ -60,6 +60,8 @@ type Manager struct {
 		// left marks the owned incarnations whose source was closed here, or reopened under another epoch.
 		left map[catalog.Retired]bool
 	}
+
+	heirs heirs // synchronizes itself
 }
 
 // ownedIncarnation is an incarnation that this manager may have written, and whose end it must therefore
@@ -173,6 +175,7 @@ func (m *Manager) Run(ctx context.Context) error {
 			}
 		}
 	}
+	m.heirs.close()
 	if left := m.memory.Close(); left > 0 {
 		m.deps.Logger.Error("translators have been left open", "bytes", left)
 	}

@@ -72,18 +72,24 @@ func (sl *slot) setIncarnation(r catalog.Rank, own bool) {
 }
 
 func (sl *slot) openTranslator() {
+	sl.SetTranslator(sl.src.loop.m.deps.NewTranslator(sl.translatorConfig()))
+}
+
+// translatorConfig returns a configuration whose functions any goroutine may call.
+func (sl *slot) translatorConfig() translate.Config {
 	s, l, r := sl.src, sl.src.loop, &sl.Reg
-	sl.SetTranslator(l.m.deps.NewTranslator(translate.Config{
+	group, number := s.spec.Group.ID, r.Slot
+	return translate.Config{
 		Group: s.group(), Slot: indexer.Slot(r.Slot), Life: r.Life, Tenure: s.epoch,
 		BlockSize: int(s.spec.Group.BlockSize),
 		Partition: func(first uint64) indexer.PartitionID {
-			return indexer.PartitionID(l.cfg.Layout.Partition(s.spec.Group.ID, first, r.Slot))
+			return indexer.PartitionID(l.cfg.Layout.Partition(group, first, number))
 		},
 		Lora: r.Lora, Salt: r.Salt, CountCopies: r.CountCopies, PersistCounts: true, TrustDevice: true,
 		PersistDoubts:   func() bool { return l.m.deps.Supports == nil || l.m.deps.Supports(state.Protocol10) },
 		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks, OrphanRoom: s.orphans, MaxTainted: l.cfg.MaxTainted, MaxBlocks: l.cfg.MaxBlocks,
 		Memory: l.m.memory, Scratch: l.shared,
-	}))
+	}
 }
 
 // drain applies the batches that were queued while the slot waited for an incarnation.

@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -21,7 +22,7 @@ import (
 )
 
 const (
-	// adoptTimeout limits one adoption. Ingest's own AdoptTimeout is longer.
+	// adoptTimeout limits an adoption that does not advance. Ingest's own AdoptTimeout is longer.
 	adoptTimeout = 20 * time.Second
 	// fenceTimeout limits the fence RPC to one node. The node responds once it has applied the frames
 	// that it has received. A node that takes longer is skipped in this attempt, unless it is only slow.
@@ -40,12 +41,20 @@ func (t *adopter) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, e
 	t.m.pending.Go(func() {
 		l := copywire.SlotLife{Group: group, Slot: slot, Life: incarnation}
 		var deadline time.Time
+		began := time.Now()
 		// The first attempt trusts gossip, so that a failover does not wait for the dead node.
 		for live := t.m.seemsAlive; ; live = t.m.reachable {
-			in, err := t.attempt(l, epoch, live, &deadline)
-			retry := errors.Is(err, errAbsent) || errors.Is(err, link.ErrLost)
+			err := t.attempt(l, epoch, live, &deadline, func(in ingest.Inheritance) { done(in, nil) })
+			if err == nil {
+				return
+			}
+			busy := errors.Is(err, owner.ErrBusy) // with the dumps of other slots
+			if busy && time.Since(began) < admission.MaxRenewal {
+				deadline = time.Now().Add(adoptTimeout)
+			}
+			retry := busy || errors.Is(err, errAbsent) || errors.Is(err, link.ErrLost)
 			if !retry || time.Until(deadline) < adoptRetryDelay || !t.m.wait(t.m.runCtx, adoptRetryDelay) {
-				done(in, err)
+				done(ingest.Inheritance{}, err)
 				return
 			}
 		}
@@ -86,23 +95,43 @@ func (m *Member) wait(ctx context.Context, d time.Duration) bool {
 }
 
 // attempt makes one attempt at an adoption. The first attempt sets the deadline. Time spent waiting for
-// admission extends it, because an adoption that times out loses the slot's blocks.
-func (t *adopter) attempt(l copywire.SlotLife, epoch uint64, live func(name string) bool, deadline *time.Time) (ingest.Inheritance, error) {
+// admission extends it, because an adoption that times out loses the slot's blocks. use builds the translator, so it
+// runs within the admission.
+func (t *adopter) attempt(l copywire.SlotLife, epoch uint64, live func(name string) bool, deadline *time.Time, use func(ingest.Inheritance)) error {
 	queued := time.Now()
 	if deadline.IsZero() {
 		*deadline = queued.Add(adoptTimeout)
 	}
 	if err := t.m.admission.Acquire(t.m.runCtx, admission.Adoption); err != nil {
-		return ingest.Inheritance{}, err
+		return err
 	}
 	defer t.m.admission.Release(admission.Adoption)
 	*deadline = deadline.Add(time.Since(queued))
-	ctx, cancel := context.WithDeadline(t.m.runCtx, *deadline)
-	defer cancel()
-	return t.adopt(ctx, l, epoch, live)
+	memory := t.m.admission.Buffers.Open(buffers.Adoption)
+	defer memory.Release()
+	in, err := t.adopt(*deadline, l, epoch, live, memory)
+	if err == nil {
+		use(in)
+	}
+	return err
 }
 
-func (t *adopter) adopt(ctx context.Context, l copywire.SlotLife, epoch uint64, live func(name string) bool) (in ingest.Inheritance, err error) {
+// adoptedSince reports whether this node's adoptions have advanced.
+func (m *Member) adoptedSince(t time.Time) bool {
+	return m.admission.Buffers.AdvancedSince(buffers.Adoption, t)
+}
+
+// adopting reports whether a member's adoptions are advancing.
+func (m *Member) adopting(name string) bool {
+	if name == m.cfg.Self.Name {
+		return m.adoptedSince(time.Now().Add(-noticeTTL))
+	}
+	return m.notices.of(name).Adopting
+}
+
+func (t *adopter) adopt(fenceBy time.Time, l copywire.SlotLife, epoch uint64, live func(name string) bool, memory *buffers.Buffer) (in ingest.Inheritance, err error) {
+	ctx, cancel := context.WithDeadline(t.m.runCtx, fenceBy)
+	defer cancel()
 	stripe := t.m.control.View().SlotStripe(uint32(l.Group), uint32(l.Slot))
 	reports, err := t.fence(ctx, l, epoch, stripe, live)
 	if err != nil {
@@ -118,7 +147,9 @@ func (t *adopter) adopt(ctx context.Context, l copywire.SlotLife, epoch uint64, 
 	if err := covered.awaitsOwner(v, reports, stripe, t.m.reachable); err != nil {
 		return in, err
 	}
-	if in.Parts, err = t.dump(ctx, l, reports, best); err != nil {
+	ctx, cancel = admission.WhileAdvancing(t.m.runCtx, adoptTimeout, t.m.adoptedSince)
+	defer cancel()
+	if in.Parts, err = t.dump(ctx, l, best, memory); err != nil {
 		return in, err
 	}
 	at := make([]uint64, len(best))
@@ -221,7 +252,7 @@ func ownerIn(v *state.View, p indexer.PartitionID, stripe shard.StripeSet, name 
 }
 
 // dump fetches the blocks of the chosen replicas. It fails if one has changed since the fence.
-func (t *adopter) dump(ctx context.Context, l copywire.SlotLife, reports map[string]ownerReport, chosen []chosenReplica) ([]translate.Inherited, error) {
+func (t *adopter) dump(ctx context.Context, l copywire.SlotLife, chosen []chosenReplica, memory *buffers.Buffer) ([]translate.Inherited, error) {
 	m := t.m
 	byNode := map[string][]indexer.PartitionID{}
 	for p, b := range chosen {
@@ -229,16 +260,10 @@ func (t *adopter) dump(ctx context.Context, l copywire.SlotLife, reports map[str
 	}
 	out := make([]translate.Inherited, len(chosen))
 	for name, parts := range byNode {
-		var replicas []copywire.Copy
-		var err error
-		if name == m.cfg.Self.Name {
-			var raw []byte
-			if raw, err = m.owner.Peek(ctx, l, parts); err == nil {
-				replicas, err = copywire.DecodeCopies(raw)
-			}
-		} else {
-			replicas, err = copywire.Peek(ctx, m.caller(name), copywire.PeekRequest{SlotLife: l, Partitions: parts}, maxDump)
-		}
+		call := memory.Fetching(func(ctx context.Context, method string, req []byte) ([]byte, error) {
+			return m.callMember(ctx, name, method, m.owner.Methods()[method], req)
+		}, buffers.Dumped+buffers.Translated)
+		replicas, err := copywire.Peek(ctx, call, copywire.PeekRequest{SlotLife: l, Partitions: parts}, maxDump)
 		if err != nil {
 			return nil, fmt.Errorf("dump at %s: %w", name, err)
 		}

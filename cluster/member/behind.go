@@ -38,6 +38,7 @@ type notice struct {
 	Backlogs     []cluster.Backlog
 	Cleared      []ingest.Cleared
 	Overloaded   bool // see Member.underPressure
+	Adopting     bool // see Member.adopting
 
 	// The receiver sets these. They are not encoded.
 	peer     string
@@ -75,12 +76,18 @@ func (n *notices) add(peer string, x notice) {
 	n.active.Store(&active)
 }
 
-// pressed reports whether a peer's latest notice says that it is under pressure.
-func (n *notices) pressed(peer string) bool {
+// of returns a peer's latest notice, or an empty one if that has expired.
+func (n *notices) of(peer string) notice {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.latest[peer].Overloaded && time.Since(n.latest[peer].received) <= noticeTTL
+	if x := n.latest[peer]; time.Since(x.received) <= noticeTTL {
+		return x
+	}
+	return notice{}
 }
+
+// pressed reports whether a peer's latest notice says that it is under pressure.
+func (n *notices) pressed(peer string) bool { return n.of(peer).Overloaded }
 
 // cause returns the cause of a peer's backlog, or "".
 func (n *notices) cause(peer string) (cause string) {
@@ -192,12 +199,13 @@ func (m *Member) announceBacklogs(ctx context.Context) error {
 		}
 		m.samplePressure(time.Since(due))
 		now, before, marked := time.Now(), x.Cleared, x.Backlogs
-		x.Overloaded = m.underPressure()
+		x.Overloaded, x.Adopting = m.underPressure(), m.adoptedSince(now.Add(-2*renewEvery))
 		x.Backlogs, x.Cleared = m.appendOwnBacklogs(nil, now), m.node.Ingest().AppendCleared(nil)
 		if !sameMarks(x.Backlogs, marked) || !reflect.DeepEqual(x.Cleared, before) {
 			left = allClears + 1
 		}
-		if left == 0 && (len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded || now.Sub(sent) < renewEvery) {
+		empty := len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded && !x.Adopting
+		if left == 0 && (empty || now.Sub(sent) < renewEvery) {
 			continue
 		}
 		left, sent = max(left-1, 0), now

@@ -43,7 +43,7 @@ type Config struct {
 	Settle      time.Duration // delay of rebalancing after a member joins
 	StuckAfter  time.Duration // how long a member must fail health checks to count as dead
 	WeighEvery  time.Duration // interval between the leader's comparisons of load and placement
-	// DrainTimeout limits the handover of streams at shutdown. If it is 0, they fail over instead.
+	// DrainTimeout ends a handover of streams at shutdown that does not advance. If it is 0, they fail over instead.
 	// DrainDelay is the minimum time that a node keeps serving after it has stopped being ready.
 	DrainTimeout, DrainDelay time.Duration
 	// StripeFrom is the load, in blocks, below which a partition is never striped; 0 = plan.DefaultStripeFrom.

@@ -84,7 +84,7 @@ func New(cfg Config, deps Deps) (*Member, error) {
 		return nil, fmt.Errorf("member: invalid MaxProtocol %d: expected %d to %d", cfg.MaxProtocol, Protocol, MaxProtocol)
 	}
 	m := &Member{cfg: cfg, deps: deps, log: cfg.Logger.With("component", "member", "node", cfg.Self.Name)}
-	m.cfg.Ingest.Admission = &m.admission
+	m.cfg.Ingest.Admission, m.admission.Buffers.Free = &m.admission, m.freeForBuffers
 	m.snapshots.restored = make(chan struct{})
 	m.sizes.writes.at, m.sizes.writes.rates = time.Now(), map[stripeKey]float64{}
 	m.liveNodes.Store(&map[string]bool{})
@@ -147,7 +147,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	m.control, err = control.New(control.Config{
 		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, MaxProtocol: m.cfg.MaxProtocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
 		RemoveAfter: m.cfg.RemoveAfter, StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, DrainDelay: m.cfg.DrainDelay, Logger: m.cfg.Logger,
-	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Behind: m.behind, Slow: m.slow, Cause: m.notices.cause, Congested: m.underPressure, Weights: m.weights, Loads: m.loads})
+	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Behind: m.behind, Slow: m.slow, Adopting: m.adopting, Cause: m.notices.cause, Congested: m.underPressure, Weights: m.weights, Loads: m.loads})
 	if err != nil {
 		return err
 	}
@@ -216,7 +216,7 @@ func (m *Member) makeParts() error {
 		Timeout: m.cfg.LinkTimeout, Errors: calls, Congested: m.pressed, Logger: m.cfg.Logger,
 	}
 	ownerConfig := owner.Config{
-		Name: m.cfg.Self.Name, Index: m.index, Broken: m.requestResync, Logger: m.cfg.Logger,
+		Name: m.cfg.Self.Name, Index: m.index, Broken: m.requestResync, Buffers: &m.admission.Buffers, DumpBytes: maxDump, Logger: m.cfg.Logger,
 		FlushLocal: func(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {
 			return m.fanout.FlushLocal(ctx, g, s)
 		},

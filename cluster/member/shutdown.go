@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 )
 
 const (
@@ -36,7 +38,7 @@ func (m *Member) drain() {
 	if m.cfg.DrainTimeout <= 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), m.cfg.DrainTimeout)
+	ctx, cancel := admission.WhileAdvancing(context.Background(), m.cfg.DrainTimeout, m.drainProgress())
 	defer cancel()
 	start := time.Now()
 	switch err := m.control.Drain(ctx, start.Add(m.cfg.DrainDelay)); {
@@ -45,7 +47,27 @@ func (m *Member) drain() {
 	case errors.Is(err, control.ErrNoSuccessor):
 		m.log.Info("shutting down without a drain", "reason", err)
 	default:
-		m.log.Warn("shutting down before the drain is complete; consider a longer --drain-timeout", "error", err)
+		m.log.Warn("shutting down before the drain is complete; check the other nodes, or raise --drain-timeout", "error", err)
+	}
+}
+
+// drainProgress returns a function that reports whether a stream has left this node, or blocks are leaving it.
+func (m *Member) drainProgress() func(since time.Time) bool {
+	remaining := func() (streams int, moving bool) {
+		for _, a := range m.control.View().Assignments {
+			if a.Node == m.cfg.Self.Name || a.Handover.From == m.cfg.Self.Name {
+				streams++
+				moving = moving || a.Handover.Released() && m.adopting(a.Node)
+			}
+		}
+		return streams, moving
+	}
+	fewest, _ := remaining()
+	return func(since time.Time) bool {
+		streams, moving := remaining()
+		moving = moving || streams < fewest
+		fewest = min(fewest, streams)
+		return moving || m.admission.Buffers.AdvancedSince(buffers.Dump, since) || m.admission.Buffers.AdvancedSince(buffers.Resync, since)
 	}
 }
 

@@ -1,14 +1,18 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -16,7 +20,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// finalSnapshotTimeout limits the snapshot at shutdown, because it delays the exit.
+// finalSnapshotTimeout ends a snapshot at shutdown that does not advance, because it delays the exit.
 const finalSnapshotTimeout = 10 * time.Second
 
 // Errors of Snapshot.
@@ -32,6 +36,7 @@ var (
 // snapshotState is the state for loading and saving this node's index snapshot (rule T7).
 type snapshotState struct {
 	writing  sync.Mutex       // held while a snapshot is being written
+	advanced atomic.Bool      // set after each slot of a snapshot
 	loaded   *snapshot.Loaded // the snapshot read at startup; set by load
 	restored chan struct{}    // closed when the loaded replicas are in the owner's table
 
@@ -74,7 +79,7 @@ func (m *Member) load(ctx context.Context) (err error) {
 		return nil
 	}
 	s.mu.loading, s.mu.refused = true, map[indexer.Header]bool{}
-	s.loaded, err = snapshot.Load(ctx, m.deps.Snapshots, m.header(), m.index, m.log)
+	s.loaded, err = snapshot.LoadWithin(ctx, m.deps.Snapshots, m.header(), m.index, m.log, m.freeForSnapshot)
 	if err != nil {
 		s.loaded = &snapshot.Loaded{}
 	}
@@ -93,6 +98,17 @@ func (m *Member) restoreReplicas(ctx context.Context) error {
 	if at := s.loaded.Header; at.Partitions != v.Cluster.Partitions && len(s.loaded.Slots) > 0 {
 		m.log.Error("ignoring the index snapshot", "partitions", at.Partitions, "of_cluster", v.Cluster.Partitions)
 		incarnations = nil
+	}
+	live := slices.DeleteFunc(slices.Clone(s.loaded.Slots), func(k snapshot.Kept) bool { return !incarnations[k.SlotLife] })
+	var excess []copywire.SlotLife
+	if len(live) > 0 {
+		excess = withoutTranslators(live, max(1, min(int(v.Cluster.Replicas), len(v.Members))), m.index.Stats().Reserved, m.freeForSnapshot())
+	}
+	for _, l := range excess {
+		delete(incarnations, l)
+	}
+	if n := len(excess) + s.loaded.Result.Skipped; n > 0 {
+		m.log.Warn("the index snapshot exceeds the memory budget; the omitted slots are resynced or start over", "omitted", n)
 	}
 	slots, blocks, bytes, took := s.loaded.Result.Slots, s.loaded.Result.Blocks, s.loaded.Result.Bytes, s.loaded.Result.Took
 	n, err := s.loaded.Keep(ctx, func(l copywire.SlotLife) (bool, func(indexer.PartitionID) bool) {
@@ -172,10 +188,10 @@ func (m *Member) saveFinalSnapshot() {
 	if m.deps.Snapshots == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), finalSnapshotTimeout)
+	ctx, cancel := admission.WhileAdvancing(context.Background(), finalSnapshotTimeout, func(time.Time) bool { return m.snapshots.advanced.Swap(false) })
 	defer cancel()
 	if _, err := m.Snapshot(ctx); err != nil {
-		m.log.Warn("index snapshot at shutdown failed; keeping the previous one", "error", err)
+		m.log.Warn("index snapshot at shutdown failed; keeping the previous one", "error", cmp.Or(context.Cause(ctx), err))
 	}
 }
 
@@ -203,14 +219,15 @@ func (m *Member) Snapshot(ctx context.Context) (snapshot.Result, error) {
 			if !incarnations[l] {
 				continue
 			}
+			m.snapshots.advanced.Store(true)
 			stripe := stripes.Of(uint32(l.Group), uint32(l.Slot))
 			held := func(p indexer.PartitionID) bool { return ownerIn(m.control.View(), p, stripe, m.cfg.Self.Name) }
-			out, err := m.owner.Save(ctx, dump[:0], l, snapshot.MaxSlotBytes, held)
+			out, err := m.owner.Save(ctx, dump[:0], l, m.largestSavedSlot(), held)
 			switch {
 			case errors.Is(err, owner.ErrLife):
 				continue
 			case errors.Is(err, owner.ErrLarge):
-				m.log.Warn("a slot is too large for a snapshot", "slot", l, "error", err)
+				m.log.Warn("a slot is too large for a snapshot, or for the free memory", "slot", l, "error", err)
 				skipped++
 				continue
 			case err != nil:

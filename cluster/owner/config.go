@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -16,7 +17,7 @@ import (
 var (
 	// ErrConfig means that the Config is invalid.
 	ErrConfig = errors.New("invalid owner configuration")
-	// ErrBusy means that a dump would exceed MaxDumps or DumpBytes. Retry later.
+	// ErrBusy means that a dump would exceed MaxDumps, DumpBytes or the free memory. Retry later.
 	ErrBusy = errors.New("too many dumps")
 	// ErrNoDump means that the requested part of a dump does not exist.
 	ErrNoDump = errors.New("no such dump")
@@ -56,9 +57,12 @@ type Config struct {
 	// It may be nil if this node writes no replicas itself.
 	FlushLocal func(ctx context.Context, g indexer.GroupID, s indexer.Slot) error
 	// MaxDumps limits the number of dumps retained for fetching (default 64), and DumpBytes their total
-	// size (default 256 MiB). A dump that would exceed either limit fails with ErrBusy.
+	// size (default 256 MiB). A dump that would exceed either limit fails with ErrBusy, or with ErrLarge
+	// if it does so alone.
 	MaxDumps  int
 	DumpBytes int64
+	// Buffers admits the memory of dumps; nil = unlimited.
+	Buffers *buffers.Pool
 	// DumpTTL is how long a dump is retained after it was created or last requested (default 30 s).
 	DumpTTL time.Duration
 	// Checkpoint is the number of payload bytes after which a session flushes and acknowledges. The default
@@ -92,6 +96,7 @@ type mutant struct {
 func (c Config) withDefaults() Config {
 	c.MaxDumps = cmp.Or(c.MaxDumps, 64)
 	c.DumpBytes = cmp.Or(c.DumpBytes, 256<<20)
+	c.Buffers = cmp.Or(c.Buffers, new(buffers.Pool))
 	c.DumpTTL = cmp.Or(c.DumpTTL, 30*time.Second)
 	c.Checkpoint = cmp.Or(c.Checkpoint, 1<<20)
 	if c.Logger == nil {

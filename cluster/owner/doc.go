@@ -97,14 +97,15 @@
 //
 // # Dumps
 //
-// The session's goroutine handles a Fence message. It flushes, dumps the replicas into memory, and only then
-// continues, so the dump contains exactly the frames before the fence. The dump is retained for
+// The session's goroutine handles a Fence message. It flushes, captures the replicas (indexer.Capture), and
+// only then continues, so the dump contains exactly the frames before the fence. A large capture is encoded by
+// another goroutine, once Config.Buffers admits it. The dump is retained for
 // copywire.MethodDump, within the limits MaxDumps, DumpBytes and DumpTTL. It is dropped when its last chunk is
 // fetched or when the requesting session ends.
 //
 // Save dumps a slot without a fence, while writes continue. It loads the applied positions, waits until all
-// earlier writes are applied (applyBarrier), dumps, and loads the positions again. A replica whose position is
-// unchanged was not written in between, so its dump is exact. The others are dumped again. Save reads the
+// earlier writes are applied (applyBarrier), captures, and loads the positions again. A replica whose position is
+// unchanged was not written in between, so its dump is exact. The others are captured again. Save reads the
 // cursor before all this, and checks afterwards that the state bits of its digest are unchanged.
 //
 // # Invariants

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -106,6 +106,18 @@ func (d *dumps) budget(limit int, bytes int64) int64 {
 	return bytes - d.mu.bytes
 }
 
+// retainsLarge reports whether a dump of several pieces is retained, for a peek or else for a fence.
+func (d *dumps) retainsLarge(peek bool) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, e := range d.mu.kept {
+		if len(e.bytes) > buffers.Piece && (e.session == link.Session{}) == peek {
+			return true
+		}
+	}
+	return false
+}
+
 func (d *dumps) len() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -170,7 +182,7 @@ func (d *dumps) end() {
 	}
 }
 
-// fence handles a Fence message: it applies all earlier messages and then dumps the replicas. If the dump
+// fence handles a Fence message: it applies all earlier messages and then captures the replicas. If the dump
 // fails, the error goes to the RPC that fetches it, and the session continues.
 func (w *sessionWorker) fence(ctx context.Context, m *copywire.Message) error {
 	if !w.o.cfg.broken.lateDump {
@@ -184,13 +196,21 @@ func (w *sessionWorker) fence(ctx context.Context, m *copywire.Message) error {
 			}
 		}
 	}
-	bytes, err := w.o.dump(ctx, m.SlotLife, m.Partitions)
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
 	k := dumpKey{w.carrier.session.Peer, m.Token}
-	w.o.dumps.finish(k, w.carrier.session, bytes, err, time.Now().Add(w.o.cfg.DumpTTL))
-	return nil
+	finish := func(bytes []byte, err error) {
+		if ctx.Err() == nil {
+			w.o.dumps.finish(k, w.carrier.session, bytes, err, time.Now().Add(w.o.cfg.DumpTTL))
+		}
+	}
+	switch c, err := w.o.capture(ctx, m.SlotLife, w.o.observe(m.SlotLife, m.Partitions)); {
+	case err != nil:
+		finish(nil, err)
+	case c.Blocks()*buffers.Encoding <= buffers.Piece:
+		finish(w.o.dump(ctx, c, false))
+	default: // the session carries other streams too
+		w.dumping.Go(func() { finish(w.o.dump(ctx, c, false)) })
+	}
+	return ctx.Err()
 }
 
 // hasOtherCarrier reports whether any existing replica that the fence names is not carried by w.
@@ -201,70 +221,6 @@ func (w *sessionWorker) hasOtherCarrier(m *copywire.Message) bool {
 		}
 	}
 	return false
-}
-
-// dumpBytesPerReplica sizes a dump's initial capacity. It is twice the size of an empty replica.
-const dumpBytesPerReplica = 64
-
-// dumpBuffers spares a full node, which dumps hundreds of slots in a row, the page faults of growing each dump.
-var dumpBuffers = sync.Pool{New: func() any { return new([]byte) }}
-
-const maxPooledDump = 4 << 20
-
-// dump encodes the given replicas. Those that are not intact are encoded as closed, without content.
-func (o *Owner) dump(ctx context.Context, l copywire.SlotLife, partitions []indexer.PartitionID) ([]byte, error) {
-	budget := o.dumps.budget(o.cfg.MaxDumps, o.cfg.DumpBytes)
-	if budget <= 0 {
-		return nil, fmt.Errorf("dump %v: %w", l, ErrBusy)
-	}
-	// Positions are read before content, so that a dump contains at least the frames up to its position.
-	sl, positions := o.table.lookup(l.Group, l.Slot), make([]observedReplica, len(partitions))
-	for i, p := range partitions {
-		if sl != nil && sl.incarnation.Load() == l.Life {
-			if positions[i].record = sl.group.record(p, l.Slot); positions[i].record != nil {
-				positions[i].loadPosition()
-			}
-		}
-	}
-	occupied, err := indexer.Occupied(ctx, o.cfg.Index, l.Group, l.Slot, partitions)
-	if err != nil {
-		return nil, fmt.Errorf("dump %v: %w", l, err)
-	}
-	scratch := dumpBuffers.Get().(*[]byte)
-	defer dumpBuffers.Put(scratch)
-	out := slices.Grow((*scratch)[:0], dumpBytesPerReplica*len(partitions))
-	var c copywire.Encoder // shared, so that an empty replica costs no allocation
-	add := func(s indexer.Stretch) error {
-		if c.Add(&s); int64(c.Len()) > budget {
-			return ErrBusy
-		}
-		return nil
-	}
-	for i, p := range partitions {
-		before := &positions[i]
-		if c = *copywire.NewEncoder(out, p); !intact(before.state) {
-			out = c.Closed()
-			continue
-		}
-		if occupied[i] {
-			if err := o.cfg.Index.Dump(ctx, l.Group, p, l.Slot, add); err != nil {
-				return nil, fmt.Errorf("dump %v: %w", l, err)
-			}
-		}
-		// The carrier or a fault may have closed the replica during the dump.
-		if sl.incarnation.Load() != l.Life || before.record.state.Load()&^written != before.state&^written {
-			out = c.Closed()
-			continue
-		}
-		out = c.Open(before.epoch, before.sequence)
-	}
-	o.count.dumps.Add(1)
-	o.count.dumpBytes.Add(uint64(len(out)))
-	if cap(out) > maxPooledDump {
-		return out, nil
-	}
-	*scratch = out
-	return slices.Clone(out), nil
 }
 
 // serveDump handles copywire.MethodDump.
@@ -289,8 +245,8 @@ func (o *Owner) chunk(k dumpKey, bytes []byte, offset uint64) ([]byte, error) {
 		return nil, fmt.Errorf("dump %#x at %d of %d bytes: %w", k.token, offset, len(bytes), ErrNoDump)
 	}
 	c := copywire.Chunk{Token: k.token, Total: uint64(len(bytes)), Bytes: bytes[offset:]}
-	if len(c.Bytes) > copywire.ChunkBytes {
-		c.Bytes = c.Bytes[:copywire.ChunkBytes]
+	if len(c.Bytes) > buffers.Piece {
+		c.Bytes = c.Bytes[:buffers.Piece]
 		o.dumps.renew(k, time.Now().Add(o.cfg.DumpTTL))
 	} else {
 		defer o.dumps.drop(k)
@@ -309,7 +265,7 @@ func (o *Owner) servePeek(ctx context.Context, peer string, req []byte) ([]byte,
 		return nil, err
 	}
 	k := dumpKey{peer, rand.Uint64()}
-	if len(bytes) > copywire.ChunkBytes {
+	if len(bytes) > buffers.Piece {
 		o.dumps.finish(k, link.Session{}, bytes, nil, time.Now().Add(o.cfg.DumpTTL))
 	}
 	if len(bytes) == 0 {
@@ -332,5 +288,9 @@ func (o *Owner) Peek(ctx context.Context, l copywire.SlotLife, partitions []inde
 			}
 		}
 	}
-	return o.dump(ctx, l, partitions)
+	c, err := o.capture(ctx, l, o.observe(l, partitions))
+	if err != nil {
+		return nil, err
+	}
+	return o.dump(ctx, c, true)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 )
 
 func fetch(s *sender, token uint64) ([]copywire.Copy, error) {
@@ -154,6 +155,35 @@ func dumpLimitReached(w *world) error {
 	w.start("a")
 	if !w.await(w.owner.dumpsForgotten) {
 		return fmt.Errorf("%d dumps kept", w.owner.Stats().DumpsKept)
+	}
+	return nil
+}
+
+// largeDumpsOnAFullNode: a dump that waits for memory delays no frame and contains no later one, and only one is retained.
+func largeDumpsOnAFullNode(w *world) error {
+	w.owner.cfg.Buffers.Free = func() int64 { return 0 }
+	older := w.owner.cfg.Buffers.Open(buffers.Dump)
+	a, s, err := opened(w)
+	if err := errors.Join(err, older.Grow(context.Background(), 2*buffers.Piece)); err != nil {
+		return err
+	}
+	for range 2 {
+		a.send(copywire.AppendFrame(nil, s.frame(0, 17_000)))
+	}
+	want := s.want(0)
+	a.send(copywire.AppendFence(nil, 1, s.SlotLife, list(0)))
+	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	if err := a.awaitAcks(); err != nil || !w.owner.dumpsForgotten() {
+		return fmt.Errorf("without memory: %d dumps, %v", w.owner.dumps.len(), err)
+	}
+	older.Release()
+	time.Sleep(time.Second)
+	a.send(copywire.AppendFence(nil, 2, s.SlotLife, list(0)))
+	if _, err := fetch(a, 2); !errors.Is(err, ErrBusy) {
+		return fmt.Errorf("a second dump: %v", err)
+	}
+	if d, err := fetch(a, 1); err != nil || text(d[0].Stretches) != want {
+		return fmt.Errorf("the dump differs from the replica at its fence: %v", err)
 	}
 	return nil
 }

@@ -37,6 +37,7 @@ var scenarios = map[string]func(w *world) error{
 	"life after life":              successiveIncarnations,
 	"dump in chunks":               dumpInChunks,
 	"no room for dumps":            dumpLimitReached,
+	"large dumps on a full node":   largeDumpsOnAFullNode,
 	"carried on":                   carriedOn,
 	"carried on by another":        carryToRestartedOwner,
 	"cursor behind a lapse":        cursorAfterLapse,

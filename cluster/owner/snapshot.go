@@ -7,15 +7,16 @@ import (
 	"iter"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// ErrLarge means that a slot's dump exceeds the limit passed to Save.
+// ErrLarge means that a slot's dump exceeds the limit passed to Save, or Config.DumpBytes.
 var ErrLarge = errors.New("slot too large")
 
-// maxSaveAttempts is how often Save tries to dump a replica that keeps changing. An attempt takes a few
-// milliseconds, and a replica receives only a few frames per second.
+// maxSaveAttempts is how often Save tries to capture a replica that keeps changing. An attempt takes about a
+// millisecond at any size, and a replica receives only a few frames per second.
 const maxSaveAttempts = 12
 
 // noteMask selects the bits of a cursor's digest that hold slot state other than blocks. The remaining bits
@@ -51,7 +52,7 @@ type Saved struct {
 // Save appends a dump of the slot's intact replicas to dst. Each replica is dumped at a frame boundary, with
 // the applied position of that frame.
 //
-// Sessions and lanes keep running. A replica that is written during its dump is dumped again, and is omitted
+// Sessions and lanes keep running. A replica that is written during its capture is captured again, and is omitted
 // after maxSaveAttempts. A replica that stops being intact is omitted. So are partitions for which held
 // returns false: a former owner's leftover lacks later batches, which the cursor includes.
 //
@@ -66,58 +67,19 @@ func (o *Owner) Save(ctx context.Context, dst []byte, l copywire.SlotLife, limit
 	sl.mu.Lock()
 	c := sl.mu.cursor
 	sl.mu.Unlock()
-	var rest []observedReplica
-	for p, r := range sl.group.ofSlot(l.Slot) {
-		rest = append(rest, observedReplica{partition: p, record: r})
+	var rest []indexer.PartitionID
+	for p := range sl.group.ofSlot(l.Slot) {
+		rest = append(rest, p)
 	}
 	out := Saved{Dump: dst}
 	for try := 0; try < maxSaveAttempts && len(rest) > 0; try++ {
-		for i := range rest {
-			rest[i].loadPosition()
-		}
-		// Wait until the index has applied the frames up to the loaded positions.
-		if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
+		var err error
+		if rest, err = o.saveUnchanged(ctx, &out, l, rest, limit, held); err != nil {
 			return fail(err)
 		}
-		partitions := make([]indexer.PartitionID, len(rest))
-		for i, x := range rest {
-			partitions[i] = x.partition
+		if len(out.Dump)-len(dst) > limit {
+			return fail(ErrLarge)
 		}
-		occupied, err := indexer.Occupied(ctx, o.cfg.Index, l.Group, l.Slot, partitions)
-		if err != nil {
-			return fail(err)
-		}
-		again := rest[:0]
-		for i, x := range rest {
-			if !intact(x.state) {
-				continue // closed or in a resync; a later Save includes it once it is in sync
-			}
-			e, begin, blocks := copywire.NewEncoder(out.Dump, x.partition), len(out.Dump), uint64(0)
-			if occupied[i] {
-				if err := o.cfg.Index.Dump(ctx, l.Group, x.partition, l.Slot, func(s indexer.Stretch) error {
-					blocks += uint64(len(s.Locals))
-					if e.Add(&s); e.Len()-len(dst) > limit {
-						return ErrLarge
-					}
-					return nil
-				}); err != nil {
-					return fail(err)
-				}
-			}
-			if x.changed() {
-				again = append(again, x)
-				out.Dump = out.Dump[:begin]
-				continue
-			}
-			if !held(x.partition) {
-				out.Dump = out.Dump[:begin]
-				continue // the replica may be behind the cursor that was read above
-			}
-			out.Dump = e.Open(x.epoch, x.sequence)
-			out.Copies++
-			out.Blocks += blocks
-		}
-		rest = again
 	}
 	if sl.incarnation.Load() != l.Life {
 		return fail(ErrLife)
@@ -133,20 +95,41 @@ func (o *Owner) Save(ctx context.Context, dst []byte, l copywire.SlotLife, limit
 	return out, nil
 }
 
-// observedReplica is a replica's state and position, loaded before a dump that does not stop its writer.
-type observedReplica struct {
-	partition              indexer.PartitionID
-	record                 *record
-	state, epoch, sequence uint64
-}
-
-func (x *observedReplica) loadPosition() {
-	x.state, x.epoch, x.sequence = x.record.state.Load(), x.record.epoch.Load(), x.record.sequence.Load()
-}
-
-// changed reports whether the replica may have been written since loadPosition.
-func (x *observedReplica) changed() bool {
-	return x.record.state.Load()&^written != x.state&^written || x.record.epoch.Load() != x.epoch || x.record.sequence.Load() != x.sequence
+// saveUnchanged makes one attempt of Save, and returns the partitions that need another.
+func (o *Owner) saveUnchanged(ctx context.Context, out *Saved, l copywire.SlotLife, partitions []indexer.PartitionID, limit int, held func(indexer.PartitionID) bool) (again []indexer.PartitionID, err error) {
+	replicas := o.observe(l, partitions)
+	// Wait until the index has applied the frames up to the loaded positions.
+	if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
+		return nil, err
+	}
+	c, err := o.capture(ctx, l, replicas)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	if c.Blocks()*buffers.Dumped > limit {
+		return nil, ErrLarge
+	}
+	buffer := o.cfg.Buffers.Open(buffers.Dump)
+	defer buffer.Release()
+	if err := buffer.Grow(ctx, c.Blocks()*buffers.Encoding); err != nil {
+		return nil, err
+	}
+	out.Dump = c.reserve(out.Dump)
+	for i, x := range c.replicas {
+		switch {
+		case !intact(x.state): // closed or in a resync; a later Save includes it once it is in sync
+		case !x.exact:
+			again = append(again, x.partition)
+		case held(x.partition): // any other may be behind the cursor that Save has read
+			dump, blocks, err := c.appendReplica(ctx, out.Dump, i)
+			if err != nil {
+				return nil, err
+			}
+			out.Dump, out.Copies, out.Blocks = dump, out.Copies+1, out.Blocks+blocks
+		}
+	}
+	return again, nil
 }
 
 // Enter gives a starting owner the incarnations that are live at a Raft index at which the log already lists

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
@@ -33,6 +34,7 @@ type sessionWorker struct {
 	bytes    int              // payload bytes since the last checkpoint
 	resynced []*record        // replicas whose resync is written but not yet applied
 	silence  uint64           // the silence to end at the next checkpoint; 0 = none
+	dumping  sync.WaitGroup   // the goroutines that encode large dumps
 	stopped  bool             // the session failed, so a handled message may not have been applied
 }
 
@@ -59,6 +61,9 @@ func (w *sessionWorker) run(ctx context.Context) {
 		w.previous = nil
 	}
 	w.writer = w.o.cfg.Index.NewWriter()
+	ctx, cancel := context.WithCancel(ctx)
+	defer w.dumping.Wait()
+	defer cancel()
 	defer w.end()
 	var items []uint64
 	for {

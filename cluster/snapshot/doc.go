@@ -54,7 +54,7 @@
 // # Writing
 //
 // One slot at a time is dumped into memory, up to MaxSlotBytes, and then written. Only the snapshot itself
-// waits for the disk. The file is written as `copies.tmp`, synced, and then renamed. The previous snapshot
+// waits for the disk. The file is written as `copies.tmp`, synced in steps, and then renamed. The previous snapshot
 // therefore stays complete until the new one is, and two exist only during a write.
 //
 // # Size

@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"math"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
@@ -18,6 +19,9 @@ func slotOf(w uint64) indexer.Slot     { return indexer.Slot(w >> 32) }
 
 // rebuildFrameWords limits the frames that rebuild a replica to 512 KiB.
 const rebuildFrameWords = 1 << 16
+
+// loadFactor is the memory that loading a dump takes, over its size: itself, its paths and its blocks in the index.
+const loadFactor = 3
 
 // Loaded describes a snapshot whose content is in the index but not yet registered with the owner. The zero
 // value stands for a node without a snapshot. A Loaded is not safe for concurrent use.
@@ -39,6 +43,7 @@ type Kept struct {
 	Cursor copywire.Cursor
 	Labels []copywire.Label             // their applied positions
 	Empty  map[indexer.PartitionID]bool // partitions whose replica has no content
+	Blocks uint64                       // in all of them
 }
 
 // Load reads the snapshot in dir, if there is one, into the index. The file must match the cluster ID, server
@@ -48,6 +53,12 @@ type Kept struct {
 // only if ctx ends or the index fails. The caller must not serve queries from the loaded replicas until a
 // failover has put them in sync.
 func Load(ctx context.Context, dir Folder, h Header, index indexer.Index, log *slog.Logger) (*Loaded, error) {
+	return LoadWithin(ctx, dir, h, index, log, func() int64 { return math.MaxInt64 })
+}
+
+// LoadWithin is Load within a memory budget, of which free returns the remaining bytes. It omits the slots that do
+// not fit, without holding them in memory, and counts them in Result.Skipped.
+func LoadWithin(ctx context.Context, dir Folder, h Header, index indexer.Index, log *slog.Logger, free func() int64) (*Loaded, error) {
 	path := dir.Path(FileName)
 	_ = dir.Remove(tmpName) // left by a process that was killed during Save
 	l := &Loaded{index: index}
@@ -58,7 +69,7 @@ func Load(ctx context.Context, dir Folder, h Header, index indexer.Index, log *s
 	}
 	if err == nil {
 		defer file.Close()
-		err = l.read(ctx, file, h)
+		err = l.read(ctx, file, h, free)
 	}
 	if err == nil {
 		l.Result.Path, l.Result.Took = path, time.Since(start)
@@ -80,7 +91,7 @@ func Load(ctx context.Context, dir Folder, h Header, index indexer.Index, log *s
 }
 
 // read reads the file twice. The first pass only verifies it, so that a damaged file does not reach the index.
-func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header) error {
+func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header, free func() int64) error {
 	head := func(h Header) error {
 		if h.ClusterID != want.ClusterID || h.ServerID != want.ServerID || want.Partitions != 0 && h.Partitions != want.Partitions {
 			return fmt.Errorf("%w: it is of server %q in cluster %q with %d partitions, this is server %q in cluster %q",
@@ -89,7 +100,7 @@ func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header) erro
 		l.Header = h
 		return nil
 	}
-	if err := Read(file, head, func(Slot) error { return ctx.Err() }); err != nil {
+	if err := scan(file, head, func(int) bool { return false }, func(Slot) error { return ctx.Err() }); err != nil {
 		return err
 	}
 	if _, err := file.Seek(0, 0); err != nil {
@@ -97,7 +108,12 @@ func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header) erro
 	}
 	l.writer = l.index.NewWriter()
 	seen := map[copywire.SlotLife]bool{}
-	if err := Read(file, head, func(s Slot) error {
+	fits := true
+	admit := func(bytes int) bool {
+		fits = loadFactor*int64(bytes) <= free()
+		return fits
+	}
+	if err := scan(file, head, admit, func(s Slot) error {
 		at := copywire.SlotLife{Group: s.Group, Slot: s.Slot}
 		if seen[at] || s.Life == 0 {
 			return fmt.Errorf("%w: slot %d of group %d comes twice, or has no incarnation", ErrDamaged, s.Slot, s.Group)
@@ -105,6 +121,10 @@ func (l *Loaded) read(ctx context.Context, file io.ReadSeeker, want Header) erro
 		seen[at] = true
 		if err := ctx.Err(); err != nil {
 			return err
+		}
+		if !fits {
+			l.Result.Skipped++
+			return nil
 		}
 		return l.slot(s)
 	}); err != nil {
@@ -140,12 +160,13 @@ func (l *Loaded) slot(s Slot) error {
 		}); err != nil {
 			return fmt.Errorf("%w: partition %d of %v: %w", ErrDamaged, c.Partition, s.SlotLife, err)
 		}
-		l.Result.Blocks += blocks(c.Stretches)
+		k.Blocks += blocks(c.Stretches)
 	}
 	if len(replicas) != s.Copies {
 		return fmt.Errorf("%w: %d of %d copies of %v", ErrDamaged, len(replicas), s.Copies, s.SlotLife)
 	}
 	l.Slots[len(l.Slots)-1] = k
+	l.Result.Blocks += k.Blocks
 	l.Result.Slots++
 	l.Result.Copies += len(replicas)
 	return nil

@@ -6,6 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+
+	"github.com/zeebo/xxh3"
 )
 
 // Read reads and verifies a whole snapshot. It calls head first, and then visit for each slot. visit must not
@@ -13,6 +16,11 @@ import (
 //
 // Errors wrap ErrDamaged or ErrVersion, or come from in, head or visit. Memory use is that of the largest record.
 func Read(in io.Reader, head func(Header) error, visit func(Slot) error) error {
+	return scan(in, head, func(int) bool { return true }, visit)
+}
+
+// scan is Read, but only verifies the dumps whose size admit rejects. It visits their slots without a Dump.
+func scan(in io.Reader, head func(Header) error, admit func(bytes int) bool, visit func(Slot) error) error {
 	r := reader{in: bufio.NewReaderSize(in, 64<<10)}
 	h, err := r.head()
 	if err != nil {
@@ -46,7 +54,7 @@ func Read(in io.Reader, head func(Header) error, visit func(Slot) error) error {
 		default:
 			return fmt.Errorf("%w: no record at byte %d", ErrDamaged, end)
 		}
-		s, err := r.record()
+		s, err := r.record(admit)
 		if err != nil {
 			return err
 		}
@@ -65,7 +73,8 @@ type reader struct {
 	offset int64  // file offset of the current part
 }
 
-// maxReadStep limits each growth of the buffer, so that a corrupt length cannot cause a large allocation.
+// maxReadStep and the bytes read so far limit each growth of the buffer, so that a corrupt length cannot cause a
+// large allocation.
 const maxReadStep = 4 << 20
 
 // readMore appends the next n bytes of the file to the current part.
@@ -73,7 +82,7 @@ func (r *reader) readMore(n int) error {
 	for n > 0 {
 		k, at := min(n, maxReadStep), len(r.part)
 		if cap(r.part)-at < k {
-			r.part = append(r.part, make([]byte, k)...)
+			r.part = slices.Grow(r.part, max(k, min(n, at))+word)
 		}
 		r.part = r.part[:at+k]
 		if _, err := io.ReadFull(r.in, r.part[at:]); err != nil {
@@ -89,14 +98,19 @@ func (r *reader) readMore(n int) error {
 
 // verifyChecksum reads and verifies the current part's checksum, and advances offset to the next part.
 func (r *reader) verifyChecksum(what string) error {
+	return r.endPart(what, checksum(r.part, r.offset), 0)
+}
+
+// endPart is verifyChecksum for a part with the given sum, of which skipped bytes are not in r.part.
+func (r *reader) endPart(what string, sum uint64, skipped int) error {
 	n := len(r.part)
 	if err := r.readMore(word); err != nil {
 		return err
 	}
-	if checksum(r.part[:n], r.offset) != le.Uint64(r.part[n:]) {
+	if sum != le.Uint64(r.part[n:]) {
 		return fmt.Errorf("%w: the checksum of the %s at byte %d is wrong", ErrDamaged, what, r.offset)
 	}
-	r.offset += int64(len(r.part))
+	r.offset += int64(len(r.part) + skipped)
 	return nil
 }
 
@@ -127,7 +141,7 @@ func (r *reader) head() (h Header, err error) {
 }
 
 // record reads a record whose first word is already in r.part.
-func (r *reader) record() (s Slot, err error) {
+func (r *reader) record(admit func(bytes int) bool) (s Slot, err error) {
 	if err := r.readMore(recordHead - word); err != nil {
 		return s, err
 	}
@@ -136,10 +150,12 @@ func (r *reader) record() (s Slot, err error) {
 	if n > MaxSlotBytes || n%word != 0 {
 		return s, fmt.Errorf("%w: a dump of %d bytes at byte %d", ErrDamaged, n, r.offset)
 	}
-	if err := r.readMore(int(n)); err != nil {
-		return s, err
+	if admit(int(n)) {
+		s.Dump, err = r.readDump(int(n))
+	} else {
+		err = r.skipDump(int(n))
 	}
-	if err := r.verifyChecksum("record"); err != nil {
+	if err != nil {
 		return s, err
 	}
 	s.Copies = int(w(0) >> 32)
@@ -148,7 +164,29 @@ func (r *reader) record() (s Slot, err error) {
 		s.Cursor.Group, s.Cursor.Slot = s.Group, s.Slot
 		s.Cursor.Tenure, s.Cursor.Sequence, s.Cursor.Digest = w(5), w(6), w(7)
 	}
-	s.Dump = r.part[recordHead : recordHead+int(n)]
 	r.part = r.part[:0]
 	return s, nil
+}
+
+// readDump reads and verifies the remainder of a record.
+func (r *reader) readDump(n int) ([]byte, error) {
+	if err := r.readMore(n); err != nil {
+		return nil, err
+	}
+	err := r.verifyChecksum("record")
+	return r.part[recordHead:][:n], err
+}
+
+// skipDump is readDump in constant memory.
+func (r *reader) skipDump(n int) error {
+	sum := xxh3.NewSeed(uint64(r.offset))
+	_, _ = sum.Write(r.part)
+	for left := n; left > 0; left -= r.in.Size() {
+		if err := r.readMore(min(left, r.in.Size())); err != nil {
+			return err
+		}
+		_, _ = sum.Write(r.part[recordHead:])
+		r.part = r.part[:recordHead]
+	}
+	return r.endPart("record", sum.Sum64(), n)
 }

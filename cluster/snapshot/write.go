@@ -8,6 +8,8 @@ import (
 	"io"
 	"time"
 
+	"github.com/zeebo/xxh3"
+
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -50,11 +52,32 @@ func save(ctx context.Context, dir Folder, h Header, res *Result, each func(emit
 		return err
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	w := bufio.NewWriterSize(file, 64<<10)
+	w := bufio.NewWriterSize(&syncingWriter{file: file}, 64<<10)
 	if err := write(ctx, w, h, res, each); err != nil {
 		return err
 	}
 	return errors.Join(w.Flush(), file.Sync())
+}
+
+// syncEvery bounds a snapshot's dirty pages, in bytes. They count toward a container's memory, and one large sync
+// would stall the Raft log on the same disk.
+const syncEvery = 16 << 20
+
+type syncingWriter struct {
+	file  File
+	dirty int
+}
+
+func (w *syncingWriter) Write(b []byte) (written int, err error) {
+	for written < len(b) && err == nil {
+		var n int
+		n, err = w.file.Write(b[written:min(len(b), written+syncEvery-w.dirty)])
+		written, w.dirty = written+n, w.dirty+n
+		if err == nil && w.dirty == syncEvery {
+			w.dirty, err = 0, w.file.Sync()
+		}
+	}
+	return written, err
 }
 
 // write writes a whole file to w.
@@ -72,7 +95,6 @@ func write(ctx context.Context, w io.Writer, h Header, res *Result, each func(em
 		return err
 	}
 	first := res.Bytes
-	var buf []byte
 	if err := each(func(s Slot) error {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -80,12 +102,16 @@ func write(ctx context.Context, w io.Writer, h Header, res *Result, each func(em
 		if len(s.Dump)%word != 0 || len(s.Dump) > MaxSlotBytes {
 			return fmt.Errorf("dump of %v has %d bytes", s.SlotLife, len(s.Dump))
 		}
-		// The checksum needs the record in one buffer. A slot has to fit into memory anyway.
-		buf = append(appendRecordHead(buf[:0], s), s.Dump...)
-		buf = le.AppendUint64(buf, checksum(buf, res.Bytes))
+		sum := xxh3.NewSeed(uint64(res.Bytes)) // as checksum, without joining the parts
+		for _, part := range [][]byte{appendRecordHead(nil, s), s.Dump} {
+			_, _ = sum.Write(part)
+			if err := put(part); err != nil {
+				return err
+			}
+		}
 		res.Slots++
 		res.Copies += s.Copies
-		return put(buf)
+		return put(le.AppendUint64(nil, sum.Sum64()))
 	}); err != nil {
 		return err
 	}

@@ -32,7 +32,7 @@ type clusterFlags struct {
 	Detection     time.Duration `help:"Typical time to detect an unresponsive node and start failover. A process exit is detected immediately. Keep it above the longest expected pause, and equal on all nodes." default:"1.7s" group:"cluster"`
 	Grace         time.Duration `help:"Delay before a dead node's replicas are rebuilt on other nodes." default:"60s" group:"cluster"`
 	RemoveAfter   time.Duration `help:"Delay before a dead node is removed from the cluster, and no less than --grace; 0 = never. Keep it equal on all nodes." default:"1h" group:"cluster"`
-	DrainTimeout  time.Duration `help:"Longest wait at shutdown for other nodes to take over this node's streams, and its vote and last replicas; 0 = exit without a handover." default:"15s" group:"cluster"`
+	DrainTimeout  time.Duration `help:"Longest wait without progress at shutdown, while other nodes take over this node's streams, and its vote and last replicas; 0 = exit without a handover." default:"15s" group:"cluster"`
 	DrainDelay    time.Duration `help:"Shortest time that this node keeps serving after /ready fails at shutdown or leave. Set it above the clients' readiness polling interval, and equal on all nodes." default:"2s" group:"cluster"`
 
 	LeaveOnShutdown bool          `help:"Leave the cluster at shutdown, as kvcluster leave does. For nodes that do not return." group:"cluster"`

@@ -10,6 +10,7 @@ import (
 // the replica. The first piece found in a chain removes the slot from that whole chain, so many small runs in
 // one chain change its coverage only once.
 func (l *Lane) clearReplica(t *tree, c *replicaRecord, m indexer.TierMask) {
+	l.finishDumps(t, c.slot())
 	if c.liveRuns() == 0 {
 		return
 	}

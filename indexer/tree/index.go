@@ -180,15 +180,17 @@ func (x *Index) Purge(ctx context.Context, g indexer.GroupID, s indexer.Slot) er
 	return nil
 }
 
-// Dump implements indexer.Index. The lane copies the replica first, and visit then runs on the caller's
+// Dump implements indexer.Index. The lane copies the replica in steps, and visit then runs on the caller's
 // goroutine.
 func (x *Index) Dump(ctx context.Context, g indexer.GroupID, p indexer.PartitionID, s indexer.Slot, visit func(indexer.Stretch) error) error {
 	wrap := func(err error) error { return fmt.Errorf("dump slot %d of group %d, partition %d: %w", s, g, p, err) }
-	if err := x.running(); err != nil {
-		return wrap(err)
+	c, err := x.Capture(ctx, g, s, []indexer.PartitionID{p})
+	if err != nil {
+		return err
 	}
-	var stretches []indexer.Stretch
-	if err := x.do(ctx, laneOf(g, p, s, len(x.lanes)), func(l *Lane) { stretches = l.Dump(g, p, s) }); err != nil {
+	defer c.Close()
+	stretches, err := c.Take(ctx, 0)
+	if err != nil {
 		return wrap(err)
 	}
 	for _, st := range stretches {

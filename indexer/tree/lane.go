@@ -88,6 +88,7 @@ type tree struct {
 	heldBy   []uint32 // blocks by slot, summed over tiers
 	live     int      // non-zero entries in replicas
 	held     uint64   // sum of heldBy
+	dumps    []*dump  // in progress
 }
 
 // count adds change to a slot's block count. A decrease is passed in two's complement.
@@ -228,6 +229,9 @@ func (l *Lane) applyOp(t *tree, c *replicaRecord, op *indexer.Op) error {
 	}
 	if !l.arena.hasSpace(need, max(l.tableBytes(), maxClass*unitBytes)) && !l.makeSpace(need) {
 		return ErrMemory
+	}
+	if len(t.dumps) > 0 {
+		l.preserve(t, c.slot(), op)
 	}
 	switch op.Kind {
 	case indexer.OpStore:

@@ -23,7 +23,8 @@ type Heir interface {
 	// partition that has a replica. A missing partition is treated as having the highest cursor. The caller
 	// then replays the batches from the lowest cursor on, and each batch is skipped for the partitions that
 	// have already applied it (rule T4). Inherit returns the number of blocks, and how many of them are loose,
-	// that is, have an unknown path tag. After an error, the translator can only be closed.
+	// that is, have an unknown path tag. After an error, the translator can only be closed. Inherit does not use
+	// Config.Scratch, so it may run on another goroutine than the later calls.
 	Inherit(parts []Inherited) (blocks, loose int, err error)
 	// Inheriting reports whether the replay is still in progress: no batch beyond the highest cursor has begun.
 	Inheriting() bool
@@ -81,6 +82,9 @@ func (t *Translator) Inherit(parts []Inherited) (blocks, loose int, err error) {
 	if len(parts) > maxParts {
 		return 0, 0, fmt.Errorf("%w: %d partitions", ErrInherit, len(parts))
 	}
+	defer t.useScratch(t.scratch)
+	t.useScratch(&Scratch{kernel: t.scratch.kernel, minIDBits: t.scratch.minIDBits})
+	t.sizeFor(parts)
 	h := &heir{cursors: make(map[indexer.PartitionID]uint64, len(parts))}
 	for i := range parts {
 		p := &parts[i]
@@ -100,6 +104,21 @@ func (t *Translator) Inherit(parts []Inherited) (blocks, loose int, err error) {
 	t.heir = h
 	t.stats.Inherited = uint64(t.blocks.len())
 	return t.blocks.len(), len(t.loose), nil
+}
+
+func (t *Translator) useScratch(s *Scratch) { t.scratch, t.blocks.scratch = s, s }
+
+// sizeFor allocates the table once. Doubling would take longer, and leave it up to twice as large.
+func (t *Translator) sizeFor(parts []Inherited) {
+	n := 0
+	for _, p := range parts {
+		for i := range p.Stretches {
+			n += len(p.Stretches[i].Engines)
+		}
+	}
+	if n > 0 {
+		t.blocks.rebuild(min(n, maxHeld), shrinkLoad)
+	}
 }
 
 // maxRunGap limits the work of recycling the unused run numbers below the highest inherited one. They are

@@ -1,9 +1,15 @@
 package admission
 
-import "time"
+import (
+	"context"
+	"time"
+)
 
 // MaxExtension bounds the time by which pressure postpones a Deadline.
 const MaxExtension = time.Minute
+
+// MaxRenewal bounds the time during which progress renews a Deadline.
+const MaxRenewal = 5 * time.Minute
 
 // Deadline is a timeout that counts only time without pressure, so that overload is not taken for a failure.
 // It always ends. The zero value is not set, and never expires.
@@ -39,4 +45,36 @@ func (d *Deadline) Expired(now time.Time, pressure bool) bool {
 	}
 	d.checked = now
 	return !now.Before(d.due) || !now.Before(d.last)
+}
+
+// Renew begins the timeout again, because the work has advanced.
+func (d *Deadline) Renew(now time.Time, timeout time.Duration) {
+	if began := d.began; d.Set() && d.Waited(now) <= MaxRenewal {
+		*d = NewDeadline(now, timeout)
+		d.began = began
+	}
+}
+
+// WhileAdvancing returns a context for work of any size. It ends with the cause context.DeadlineExceeded after a timeout
+// without progress. advanced is polled from one goroutine, with the time of the previous poll.
+func WhileAdvancing(parent context.Context, timeout time.Duration, advanced func(since time.Time) bool) (context.Context, context.CancelFunc) {
+	const polls = 20 // per timeout
+	ctx, cancel := context.WithCancelCause(parent)
+	since := time.Now()
+	go func() {
+		defer cancel(context.DeadlineExceeded)
+		for d := NewDeadline(since, timeout); !d.Expired(since, false); {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(timeout / polls):
+			}
+			now := time.Now()
+			if advanced(since) {
+				d.Renew(now, timeout)
+			}
+			since = now
+		}
+	}()
+	return ctx, func() { cancel(nil) }
 }

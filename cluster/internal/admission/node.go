@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 )
 
 // resyncRest is the pause after a resync in a strained cluster, over its duration. Every node may be resyncing
@@ -15,6 +17,8 @@ const resyncRest = 3
 // Node is the admission state that the components of one node share. The zero value is clear. It is safe for
 // concurrent use.
 type Node struct {
+	Buffers buffers.Pool // the memory of transfers
+
 	history atomic.Pointer[History] // nil until the first evidence; replaced under mu
 
 	mu      sync.Mutex

@@ -36,8 +36,9 @@ spec:
       {{- if $leaves }}
       serviceAccountName: {{ $name }}-node
       {{- end }}
-      # Covers a leave, the drain, the HTTP shutdown and the final snapshot (10 s).
-      terminationGracePeriodSeconds: {{ add 25 $leave (include "kvcluster.seconds" (list .Values.extraArgs "drain-delay" "5s")) (include "kvcluster.seconds" (list .Values.extraArgs "drain-timeout" "15s")) }}
+      # Covers a leave, the drain, the HTTP shutdown and the final snapshot (10 s). The drain and the snapshot
+      # may each take 300 s longer while they advance.
+      terminationGracePeriodSeconds: {{ add 625 $leave (include "kvcluster.seconds" (list .Values.extraArgs "drain-delay" "5s")) (include "kvcluster.seconds" (list .Values.extraArgs "drain-timeout" "15s")) }}
       containers:
         - name: node
           {{- include "kvcluster.container" . | nindent 10 }}

@@ -1,0 +1,59 @@
+package member
+
+import (
+	"math"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
+	"github.com/kvcluster/kvcluster/cluster/snapshot"
+)
+
+// This file fits transfers and snapshots into the memory budget.
+
+// freeForBuffers implements buffers.Pool.Free. The garbage collector needs half as much again as a buffer.
+func (m *Member) freeForBuffers() int64 {
+	if manager := m.ingest.Load(); manager != nil {
+		if u := manager.Usage(); u.Budget > 0 {
+			return (int64(u.Usable()) - int64(u.Needed)) / 3 * 2
+		}
+	}
+	return math.MaxInt64
+}
+
+// freeForSnapshot measures the bytes that a snapshot may take; ingest need not run. They include half of the reserve
+// above Usage.Usable, so that a full node can write a snapshot, and load all of it again.
+func (m *Member) freeForSnapshot() int64 {
+	var u budget.Usage
+	if p := m.cfg.Ingest.Process; p != nil {
+		u.Budget, u.Needed = p.Memory()
+	}
+	if u.Budget == 0 {
+		return math.MaxInt64
+	}
+	return int64(u.Usable()/2+u.Budget/2) - int64(u.Needed)
+}
+
+// largestSavedSlot returns the size limit for the next slot of a snapshot.
+func (m *Member) largestSavedSlot() int {
+	return int(min(max(m.freeForSnapshot()/buffers.Encoding*buffers.Dumped, buffers.Piece), snapshot.MaxSlotBytes))
+}
+
+// withoutTranslators returns the loaded slots to give up, so that the translators of the others fit into free bytes.
+// No block can be dropped until its translator is built. The slots take indexBytes, and each has the given number of owners, of
+// which about one ingests it. The last slots go first, so that all nodes tend to give up the same.
+func withoutTranslators(slots []snapshot.Kept, owners int, indexBytes uint64, free int64) (out []copywire.SlotLife) {
+	blocks, translated := 0.0, buffers.Translated/float64(owners)
+	for _, k := range slots {
+		blocks += float64(k.Blocks)
+	}
+	excess := blocks*translated - float64(free)
+	for _, k := range slices.Backward(slots) {
+		if excess > 0 && k.Blocks > 0 {
+			out = append(out, k.SlotLife)
+			excess -= float64(k.Blocks) * (translated + float64(indexBytes)/blocks)
+		}
+	}
+	return out
+}
