@@ -117,7 +117,7 @@ const (
 
 // Sequence returns a frame's position in the stream of its slot. It combines the number of the latest batch
 // with the number of later frames that no batch caused. Both parts are needed, because two replicas are
-// considered equal when their last frames have the same position:
+// considered equal when their last frames have the same position, unless its count has reached MaxSince:
 //
 //	number of the latest batch, plus 1: 61 bits | frames since then, at most MaxSince: 3 bits
 //

@@ -11,6 +11,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
@@ -52,7 +54,7 @@ func runWithOwners(t *testing.T, opts []option, test func(w *world, x *fakeOwner
 
 // positionChecker is a writer that records each replica's applied position. It checks that positions strictly
 // increase within an incarnation, because replicas with equal positions are assumed to be equal (rule T2).
-// An incarnation with an unsound cursor is exempt.
+// An incarnation with an unsound cursor is exempt, and so is a position that may repeat.
 type positionChecker struct {
 	indexer.Writer
 	x *fakeOwners
@@ -65,6 +67,7 @@ func (l positionChecker) Write(f indexer.Frame) error {
 	old := l.x.positions[k]
 	c := l.x.cursors[h.Slot]
 	over := c.Life == h.Life && c.Unsound() // no successor will continue it
+	over = over || old == h && transfer.Repeats(h.Sequence) && l.x.w.m.loops[0].out.Repeats()
 	if old.Life == h.Life && !over && (old.Tenure > h.Tenure || old.Tenure == h.Tenure && old.Sequence >= h.Sequence || h.Sequence == 0) && f.NumOps() > 0 && !clears(f) {
 		l.x.w.faults = append(l.x.w.faults, fmt.Sprintf("label %+v after %+v", h, old))
 	}
@@ -184,8 +187,14 @@ func TestInherit(t *testing.T) {
 
 // However often an idle worker must drop blocks, a successor continues it, and can drop further ones.
 func TestInheritShed(t *testing.T) {
+	inheritShed(t, state.Protocol10)
+	inheritShed(t, state.Protocol11)
+}
+
+func inheritShed(t *testing.T, protocol int) {
+	supports := func(_ *Config, d *Deps) { d.Supports = func(v int) bool { return v <= protocol } }
 	for _, times := range []int{1, indexer.MaxSince, 2 * indexer.MaxSince} {
-		runWithOwners(t, nil, func(w *world, x *fakeOwners) {
+		runWithOwners(t, []option{supports}, func(w *world, x *fakeOwners) {
 			e := w.engine("e1", true)
 			w.register("w1", e)
 			for c := range 26 { // spread the blocks over the partitions
@@ -196,7 +205,7 @@ func TestInheritShed(t *testing.T) {
 				before := w.source("w1").Ranks[0].Translator.Mapped
 				w.m.Shed(0.1, nil)
 				w.settle()
-				equal(t, "blocks were dropped", w.source("w1").Ranks[0].Translator.Mapped < before, round < indexer.MaxSince)
+				equal(t, "blocks were dropped", w.source("w1").Ranks[0].Translator.Mapped < before, round < indexer.MaxSince || protocol >= state.Protocol11)
 			}
 			for round := range times {
 				drop(round)

@@ -120,6 +120,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
 		l.out.NotesGaps = func() bool { return deps.Supports == nil || deps.Supports(state.Protocol11) }
 		if deps.Cursor != nil {
+			l.out.Repeats = func() bool { return deps.Supports == nil || deps.Supports(state.Protocol11) }
 			l.out.Cursor = func(c write.Cursor) { deps.Cursor(Cursor(c)) }
 		}
 		l.healing = heal.Loop{Healer: m.healer, Seed: cfg.HashSeed}

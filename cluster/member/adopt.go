@@ -171,6 +171,7 @@ func (t *adopter) adopt(fenceBy time.Time, l copywire.SlotLife, epoch uint64, li
 
 // ownerReport is one node's response to the fence: its cursor and replicas for a slot.
 type ownerReport struct {
+	final    bool // the replicas have all frames of the previous ingest node, as in a handover
 	cursor   copywire.Cursor
 	replicas []copywire.Label // applied positions, only for partitions that the node owns
 }
@@ -219,7 +220,7 @@ func (t *adopter) fence(ctx context.Context, l copywire.SlotLife, epoch uint64, 
 				}
 				// Ignore leftover replicas at former owners. They lack the later batches that the node's
 				// cursor covers.
-				reports[x.Name] = ownerReport{got.Cursor, slices.DeleteFunc(got.Copies, func(c copywire.Label) bool {
+				reports[x.Name] = ownerReport{handover, got.Cursor, slices.DeleteFunc(got.Copies, func(c copywire.Label) bool {
 					return int(c.Partition) >= len(v.Owners) || !ownerIn(v, c.Partition, stripe, x.Name)
 				})}
 			}

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -37,7 +39,12 @@ func (t *adopter) choose(v *state.View, reports map[string]ownerReport, stripe s
 	expected := func(name string) bool { return uptime < lostWait || reachable(name) }
 	for _, name := range names {
 		for _, x := range reports[name].replicas {
-			if b := &out[x.Partition]; b.node == "" || x.Tenure > b.position.Tenure || x.Tenure == b.position.Tenure && x.Sequence > b.position.Sequence {
+			b := &out[x.Partition]
+			order := cmp.Or(cmp.Compare(x.Tenure, b.position.Tenure), cmp.Compare(x.Sequence, b.position.Sequence))
+			if order == 0 && transfer.Repeats(x.Sequence) { // only its own node's cursor will cover it
+				order = cmp.Compare(reports[name].cursor.Sequence, reports[b.node].cursor.Sequence)
+			}
+			if b.node == "" || order > 0 {
 				*b = chosenReplica{name, x}
 			}
 		}
@@ -61,14 +68,15 @@ func missing(owners []state.Owner, stripe shard.StripeSet, reports map[string]ow
 	})
 }
 
-// matching returns each node's replicas that are at the chosen positions. It lists every fenced node, even one
+// matching returns each node's replicas that equal the chosen ones. It lists every fenced node, even one
 // without such a replica.
 func matching(reports map[string]ownerReport, chosen []chosenReplica) map[string][]copywire.Label {
 	have := map[string][]copywire.Label{}
 	for name, r := range reports {
 		have[name] = slices.DeleteFunc(slices.Clone(r.replicas), func(x copywire.Label) bool {
 			b := chosen[x.Partition].position
-			return x.Tenure != b.Tenure || x.Sequence != b.Sequence
+			mayDiffer := transfer.Repeats(x.Sequence) && !r.final && name != chosen[x.Partition].node
+			return x.Tenure != b.Tenure || x.Sequence != b.Sequence || mayDiffer
 		})
 	}
 	return have
@@ -81,8 +89,8 @@ type coverage struct {
 	lowest  ingest.Cursor   // zero if there are none
 }
 
-// coverageOf applies each node's cursor to its matching replicas. Replicas at the same applied position are equal
-// (rule I2), so the cursor also holds for the chosen ones.
+// coverageOf applies each node's cursor to its matching replicas. They equal the chosen ones (rule I2), so the
+// cursor also holds for those.
 //
 // A cursor is outdated if later ones cover every partition. A former owner or a node that has loaded a snapshot
 // may have one that is older than the engine's replay buffer.

@@ -71,3 +71,15 @@ func TestCursorOfAnAdoption(t *testing.T) {
 		}
 	}
 }
+
+func TestReplicasAtARepeatedPosition(t *testing.T) {
+	v := &state.View{Owners: [][]state.Owner{{{Name: "a"}, {Name: "b"}}}}
+	at := []copywire.Label{{Sequence: indexer.Sequence(1, indexer.MaxSince)}}
+	for _, handover := range []bool{false, true} {
+		reports := map[string]ownerReport{"a": {handover, copywire.Cursor{Sequence: 16}, at}, "b": {handover, copywire.Cursor{Sequence: 80}, at}}
+		chosen, err := (&adopter{m: &Member{}}).choose(v, reports, shard.AllStripes, func(string) bool { return true })
+		if have := matching(reports, chosen); err != nil || len(have["b"]) != 1 || (len(have["a"]) == 1) != handover {
+			t.Errorf("handover %t: %+v, %v", handover, have, err)
+		}
+	}
+}

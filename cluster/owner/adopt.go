@@ -33,11 +33,19 @@ func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, epoch uint64) (c
 		}
 	}
 	sl.quiescedEpoch.Store(epoch)
+	sl.reportedEpoch.Store(epoch)
 	positions := o.Labels(l)
 	if sl.epoch.Load() != epoch {
 		return fail(ErrTenure)
 	}
 	return positions, nil
+}
+
+// reported reports whether the slot's ingest node got the positions from this process. Those of an earlier process
+// may have described other content at a position that repeats.
+func (o *Owner) reported(l copywire.SlotLife) bool {
+	sl := o.table.lookup(l.Group, l.Slot)
+	return sl != nil && sl.reportedEpoch.Load() == sl.epoch.Load()
 }
 
 // Labels returns the applied positions (Label) of the slot's intact replicas, and its last cursor. The

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -98,8 +99,11 @@ func (o *Owner) dump(ctx context.Context, c captured, peek bool) (out []byte, er
 		return fail(ErrBusy)
 	}
 	out = c.reserve(nil)
+	adopting := peek && o.reported(c.slot)
 	for i, x := range c.replicas {
-		if !intact(x.state) || !x.stable {
+		// A closed replica may have missed a frame, which a position that repeats does not show.
+		doubtful := phase(x.state) == closed && transfer.Repeats(x.sequence) && !adopting
+		if !intact(x.state) || !x.stable || doubtful {
 			out = copywire.AppendCopy(out, copywire.Copy{Partition: x.partition})
 			continue
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -22,7 +23,7 @@ func (w *sessionWorker) carry(ctx context.Context, m *copywire.Message) error {
 		}
 		// The record may not exist: the sender may have got the position from this node's previous process.
 		r := w.o.table.ensureRecord(g, l.Partition, m.Slot)
-		if !w.o.carryRecord(r, l, w.id, m.Tenure) {
+		if transfer.Repeats(l.Sequence) && !w.o.reported(m.SlotLife) || !w.o.carryRecord(r, l, w.id, m.Tenure) {
 			h.Partition = l.Partition
 			// This is no fault: the process that reported the position may have restarted since.
 			w.o.log.Info("a copy is not as its new reader has seen it, and is filled again", "slot", m.SlotLife.String(), "partition", l.Partition, "reader", w.carrier.session.Peer)

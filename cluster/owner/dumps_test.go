@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
+	"github.com/kvcluster/kvcluster/indexer"
 )
 
 func fetch(s *sender, token uint64) ([]copywire.Copy, error) {
@@ -184,6 +185,41 @@ func largeDumpsOnAFullNode(w *world) error {
 	}
 	if d, err := fetch(a, 1); err != nil || text(d[0].Stretches) != want {
 		return fmt.Errorf("the dump differs from the replica at its fence: %v", err)
+	}
+	return nil
+}
+
+// refusedAtARepeatedPosition: the replica is no source for a resync, and only a node that has fenced this process adopts it.
+func refusedAtARepeatedPosition(w *world) error {
+	a, s, err := opened(w)
+	if err != nil {
+		return err
+	}
+	for range 2 { // the second frame is refused
+		s.seq = indexer.MaxSince - 1
+		a.send(copywire.AppendFrame(nil, s.drop(0, 1)))
+		if err := a.awaitAcks(); err != nil {
+			return err
+		}
+		w.owner.Fence(s.SlotLife, 9)
+	}
+	b := w.start("b")
+	for token, adopted := range []bool{false, true} {
+		a.send(copywire.AppendFence(nil, uint64(token), s.SlotLife, list(0)))
+		if d, err := fetch(a, uint64(token)); err != nil || d[0].Open {
+			return fmt.Errorf("dump for a resync: %+v, %v", d, err)
+		}
+		d, err := copywire.Peek(context.Background(), b.call, copywire.PeekRequest{SlotLife: s.SlotLife, Partitions: list(0)}, 1<<20)
+		if err != nil || d[0].Open != adopted {
+			return fmt.Errorf("adopted %t: %+v, %v", adopted, d, err)
+		}
+		b.send(copywire.AppendCarry(nil, s.SlotLife, 9, []copywire.Label{{Tenure: s.epoch, Sequence: indexer.MaxSince}}))
+		if err := b.awaitAcks(); err != nil {
+			return err
+		}
+		if l, err := w.owner.Adopt(context.Background(), s.SlotLife, 9); err != nil || l.Copies[0].Current != adopted {
+			return fmt.Errorf("adopted %t, and carried: %+v, %v", adopted, l, err)
+		}
 	}
 	return nil
 }

@@ -38,6 +38,7 @@ var scenarios = map[string]func(w *world) error{
 	"dump in chunks":               dumpInChunks,
 	"no room for dumps":            dumpLimitReached,
 	"large dumps on a full node":   largeDumpsOnAFullNode,
+	"repeated position":            refusedAtARepeatedPosition,
 	"carried on":                   carriedOn,
 	"carried on by another":        carryToRestartedOwner,
 	"cursor behind a lapse":        cursorAfterLapse,

@@ -52,6 +52,7 @@ type slot struct {
 	fence                       atomic.Pointer[transfer.Fence]
 
 	quiescedEpoch atomic.Uint64 // an epoch whose predecessors have no frame in flight to the index
+	reportedEpoch atomic.Uint64 // the latest epoch to which this process has reported its positions (Adopt)
 	mayHaveKept   atomic.Bool   // some intact replica may not be the current ingest node's; see abandon
 	number        indexer.Slot  // immutable
 	group         *group        // immutable

@@ -21,7 +21,7 @@ const (
 	// Protocol10 adds the quarantine of slow members.
 	Protocol10 = 10
 	// Protocol11 adds Member.Machine, Member.Reduced and Member.LeavesAtShutdown.
-	// The response to a read may carry the mark of a slow handover.
+	// The response to a read may carry the mark of a slow handover, and an applied position may repeat.
 	Protocol11 = 11
 	// LatestProtocol is the highest version that this build can apply.
 	LatestProtocol = Protocol11

@@ -19,6 +19,7 @@ import (
 // Output is the destination of a loop's frames and cursors.
 type Output struct {
 	Emit        func(indexer.Frame) error
+	Repeats     func() bool  // every member knows that a position may repeat; see transfer.Repeats
 	Cursor      func(Cursor) // nil = no other node continues a slot
 	CursorEvery time.Duration
 	NotesGaps   func() bool // every possible successor knows the note gapped
@@ -140,7 +141,7 @@ func (s *Slot) noteError(err error) {
 }
 
 // BeginSynthetic begins a batch of changes that no engine batch caused, such as shedding and healing. Flush ends
-// it. Each such batch gets its own applied position, until the slot is Exhausted.
+// it. Each such batch gets its own applied position, until the last one repeats.
 func (s *Slot) BeginSynthetic() {
 	if s.Exhausted() {
 		s.void(s.position()) // replicas with different content may now have the same applied position
@@ -153,7 +154,7 @@ func (s *Slot) BeginSynthetic() {
 
 // Exhausted reports whether no applied position is left before the engine's next batch.
 func (s *Slot) Exhausted() bool {
-	return s.since == indexer.MaxSince && s.Out.Cursor != nil && s.loaded == nil
+	return s.since == indexer.MaxSince && s.Out.Cursor != nil && s.loaded == nil && !s.Out.Repeats()
 }
 
 // Inheriting reports whether the slot replays batches that owners already have. A synthetic batch has no valid
