@@ -88,9 +88,8 @@ func (t *trial) startNodes(n int) error {
 	if t.IndexLimit > 0 {
 		t.NodeFlags = append([]string{fmt.Sprint("--memory-limit=", t.IndexLimit)}, t.NodeFlags...)
 	}
-	if n == 1 { // a busy machine must not look like a loss of blocks
-		t.NodeFlags = append([]string{"--query-deadline=5s"}, t.NodeFlags...)
-	}
+	// A query that waits for a core must not look like a loss of blocks.
+	t.NodeFlags = append([]string{"--query-deadline=2s"}, t.NodeFlags...)
 	for i := range n {
 		if err := t.startNode(i); err != nil {
 			return err

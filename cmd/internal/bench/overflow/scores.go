@@ -15,7 +15,7 @@ const (
 	// staleBound is the age after which an event must show in unmarked scores (docs/guarantees.md).
 	staleBound = 3250 * time.Millisecond
 	// maxExamples limits the wrong scores that a trial prints.
-	maxExamples = 20
+	maxExamples = 12
 )
 
 // verdict is the result for one score.
@@ -119,11 +119,19 @@ func (t *trial) audit(newSince time.Time) (s scores, err error) {
 	return s, nil
 }
 
+// example prints an unexpected low score.
+func (t *trial) example(c pacedfleet.Conversation, v verdict) {
+	t.examples++
+	if t.examples <= maxExamples {
+		t.logf("low, %.0f s after its last turn: %.400s", time.Since(c.Grown).Seconds(), v.text)
+	}
+}
+
 // traffic is the load of play.
 type traffic struct {
 	blocks, queries float64       // per second; a slow node gets fewer queries
 	newFor          time.Duration // the age up to which a conversation that began during play is new
-	// oldPrompts asks only for the first oldPromptBlocks of what was stored before play, and prints low scores.
+	// oldPrompts asks only for the first oldPromptBlocks of what was stored before play.
 	oldPrompts bool
 }
 
@@ -152,8 +160,8 @@ func (t *trial) play(l traffic, done func() bool) (s scores, err error) {
 			if err != nil {
 				return s, err
 			}
-			if l.oldPrompts && v.low && s.all.low < maxExamples {
-				t.logf("low: %s", v.text)
+			if mustBeExact := l.oldPrompts || c.Begun.After(l.newSince(began)); mustBeExact && v.low {
+				t.example(c, v)
 			}
 			s.add(c, v, l.newSince(began))
 		}

@@ -44,9 +44,9 @@ type trial struct {
 	tokens   []uint32 // of the latest query
 	prompts  int      // published by fillSome
 
-	findings, failed []string
-	queries, checked int
-	quarantined      atomic.Bool
+	findings, failed           []string
+	queries, checked, examples int
+	quarantined                atomic.Bool
 
 	mu    sync.Mutex // guards out, changes of Budget, and the fields below
 	nodes []*node    // in service
