@@ -14,6 +14,7 @@
 //	density-dumps  the same from dumps
 //	restart        three nodes with 65 M blocks restart one by one: no old prompt scores low, marked or not
 //
+// Nodes have default settings, except --query-deadline=2s.
 // In every row, no score is too high, no worker is cleared, no node is quarantined, and peak RSS stays within any budget.
 // The rows host, raise and density-dumps exist only in Dynamo's format. The rows host and restart measure delays, so they
 // need an idle core. The others wait for a slow node.

@@ -126,18 +126,13 @@ func (t *trial) raise() error {
 	return nil
 }
 
-// findExact checks every conversation. It repeats the audit while all low scores are marked.
+// findExact checks every conversation.
 func (t *trial) findExact() error {
-	for expired := after(t.Timeout); ; {
-		s, err := t.audit(time.Now())
-		if err != nil {
-			return err
-		}
-		if s.all.low == 0 || s.all.low > s.all.lowMarked || expired() {
-			t.find("exact", s.all.exactPercent() == 100, "%d of %d conversations", s.all.asked-s.all.low, s.all.asked)
-			return nil
-		}
+	s, err := t.audit(time.Time{})
+	if err == nil {
+		t.find("exact", s.all.exactPercent() == 100, "%d of %d conversations", s.all.asked-s.all.low, s.all.asked)
 	}
+	return err
 }
 
 // host loads the large ranks while worker 0 publishes markers.

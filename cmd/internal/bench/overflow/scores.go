@@ -78,22 +78,29 @@ func (t *trial) query(worker int, tokens []uint32) (*api.Scores, error) {
 }
 
 // ask checks the score of a conversation. The fleet pauses meanwhile. A high score may be due to an eviction
-// in transit, so it counts once it is unmarked after staleBound, or lasts for the whole timeout.
-func (t *trial) ask(c pacedfleet.Conversation) (verdict, error) {
+// in transit, so it ends the run once it is unmarked after staleBound. With awaitMark, ask also waits while a low
+// score is marked, which tells lag from loss.
+func (t *trial) ask(c pacedfleet.Conversation, awaitMark bool) (verdict, error) {
 	t.checked++
 	t.tokens = t.fleet.AppendTokens(t.tokens[:0], c)
-	for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
+	for began := time.Now(); ; time.Sleep(50 * time.Millisecond) {
 		waited := time.Since(began)
 		r, err := t.query(c.Worker, t.tokens)
 		if err != nil {
 			return verdict{}, err
 		}
 		v := compare(c, r, t.PageSize)
-		if !v.high {
+		switch lagging := awaitMark && v.low && v.marked; {
+		case !v.high && !lagging:
+			t.longestLag = max(t.longestLag, waited)
+			if v.marked {
+				t.marked++
+			}
 			return v, nil
-		}
-		if !v.marked && waited > staleBound || waited > t.Timeout {
+		case !v.marked && waited > staleBound:
 			return v, fmt.Errorf("a score is too high: %s", v.text)
+		case waited > t.Timeout:
+			return v, fmt.Errorf("a score is still wrong and marked after %v: %s", t.Timeout, v.text)
 		}
 	}
 }
@@ -108,9 +115,12 @@ func (t *trial) audit(newSince time.Time) (s scores, err error) {
 	}
 	for i := range t.fleet.Workers {
 		for _, c := range t.fleet.Conversations(i) {
-			v, err := t.ask(c)
+			v, err := t.ask(c, c.Begun.After(newSince))
 			if err != nil {
 				return s, err
+			}
+			if v.low && c.Begun.After(newSince) {
+				t.example(c, v)
 			}
 			s.add(c, v, newSince)
 		}
@@ -156,11 +166,12 @@ func (t *trial) play(l traffic, done func() bool) (s scores, err error) {
 		}
 		// ask would pause the queries for an eviction in transit, and miss the low scores of a handover.
 		if evicting := l.oldPrompts && c.Held < c.Stored; c.Grown.Before(storedBefore) && !evicting {
-			v, err := t.ask(c)
+			isNew := c.Begun.After(l.newSince(began))
+			v, err := t.ask(c, isNew)
 			if err != nil {
 				return s, err
 			}
-			if mustBeExact := l.oldPrompts || c.Begun.After(l.newSince(began)); mustBeExact && v.low {
+			if v.low && (isNew || l.oldPrompts) {
 				t.example(c, v)
 			}
 			s.add(c, v, l.newSince(began))

@@ -46,6 +46,8 @@ type trial struct {
 
 	findings, failed           []string
 	queries, checked, examples int
+	marked                     int           // of checked
+	longestLag                 time.Duration // that ask waited for
 	quarantined                atomic.Bool
 
 	mu    sync.Mutex // guards out, changes of Budget, and the fields below
@@ -92,6 +94,7 @@ func (t *trial) findCommon() {
 		peak, cleared, cpu = max(peak, n.peak), cleared+n.cleared, cpu+n.cpu
 	}
 	t.find("high", t.checked > 0, "none of %d scores was too high", t.checked) // ask ends the run at the first
+	t.note("marks", "%d of them were marked; the longest wait for a late event took %.1f s", t.marked, t.longestLag.Seconds())
 	t.find("cleared", cleared == 0, "%.0f of %d workers; %d dumps were served", cleared, t.fleet.Workers, t.fleet.DumpsServed())
 	t.find("quarantine", !t.quarantined.Load(), "a node was quarantined: %v", t.quarantined.Load())
 	t.findPeak(peak)

@@ -1,0 +1,24 @@
+package bench_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/overflow"
+)
+
+// A fleet of 1.3 times what --memory-limit holds keeps most of its scores, and takes no more memory than it would without
+// the limit. Dynamo's caches arrive as dumps, and vLLM's as events.
+func TestFullIndexStaysUseful(t *testing.T) {
+	for _, format := range overflow.Defaults.Formats {
+		t.Run(format, func(t *testing.T) {
+			t.Parallel()
+			c := overflow.Defaults
+			c.Binary, c.Dir, c.Rows, c.Formats = buildCommand(t), t.TempDir(), []string{"over"}, []string{format}
+			c.IndexLimit, c.Duration, c.Timeout = 16<<20, 12*time.Second, 2*time.Minute
+			if err := overflow.Check(t.Context(), c, t.Output()); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
