@@ -249,18 +249,19 @@ func (t *trial) fillToLimit() error {
 // undershoots it, so this adds a hundredth at a time and gives the node time to drop.
 func (t *trial) approachLimit(n *node) error {
 	const steps, pause = 12, 500 * time.Millisecond
-	fit := capacity{peak: n.Memory("VmHWM"), method: "the most that a full node kept"}
+	peak, held := n.Memory("VmHWM"), make([]int, steps)
 	step := t.fleet.Published().Bytes / 100
 	if err := bench.Sleep(t.ctx, staleBound); err != nil {
 		return err
 	}
-	for range steps {
+	for i := range held {
 		s, err := n.status(t.ctx)
 		if err := errors.Join(err, t.fillSome(step), bench.Sleep(t.ctx, pause)); err != nil {
 			return err
 		}
-		fit.blocks = max(fit.blocks, int(s.Index.Held.Total()))
+		held[i] = int(s.Index.Held.Total())
 	}
-	*t.fit = fit
+	slices.Sort(held) // the highest samples may precede a late drop
+	*t.fit = capacity{held[steps*3/4], peak, "kept by a full node"}
 	return nil
 }
