@@ -17,6 +17,8 @@ const (
 	RecoveryLimit = 60 * time.Second
 	// ReturnLimit replaces it after a quarantine.
 	ReturnLimit = 10 * time.Minute
+	// RefillLimit replaces it after blocks were dropped, because healing then pauses for a minute.
+	RefillLimit = 2 * time.Minute
 	// SlowLimit bounds the time for which a slow node affects the others. HandoverLimit is added if it ingests a stream
 	// without replay.
 	SlowLimit, HandoverLimit = 30 * time.Second, 70 * time.Second
@@ -27,6 +29,7 @@ const (
 // staleness is added to transit during a fault.
 var staleness = map[history.Effect]time.Duration{
 	history.Planned:       0,
+	history.MemoryFull:    0,
 	history.EngineRestart: time.Second,
 	history.ReplaySilent:  time.Second,
 	history.Overload:      300 * time.Millisecond,

@@ -113,7 +113,7 @@ func (j *checker) stats(f *history.Fault) *FaultStats {
 // noteAge records the age of a valid score, unless it may be low for a reason other than delay.
 func (j *checker) noteAge(r *history.Response, worker int, f *history.Fault, limit time.Duration) {
 	least, _ := j.truth.bounds(worker, r.Prompt, r.Sent, r.Done)
-	if score := r.Scores[worker]; score < least && (score == 0 && j.behind(r, worker, f) || f != nil && j.mayClear(f, worker)) {
+	if score := r.Scores[worker]; score < least && (score == 0 && j.behind(r, worker, f) || f != nil && j.mayLose(f, worker)) {
 		return
 	}
 	highest := &j.Oldest

@@ -98,6 +98,12 @@ func lossless(h *history.History, effect history.Effect) {
 	}
 }
 
+// fullMemory turns the fault into one that drops blocks of withReplay.
+func fullMemory(h *history.History) {
+	h.Faults[0].Effect, h.Faults[0].Loss = history.MemoryFull, history.LossNone
+	h.Listings[1].Cleared, h.Listings[1].Dropped = nil, []string{"1"}
+}
+
 func TestChecks(t *testing.T) {
 	type H = *history.History
 	call := func(h H, at time.Duration, worker string, remove bool, outcome history.Outcome) {
@@ -155,6 +161,12 @@ func TestChecks(t *testing.T) {
 		{"loss missing from responses", SilentLoss, func(h H) { h.Responses[18].Cleared = nil; respond(h, 16*sec, steady, 3, 0) }},
 		{"loss missing from /workers", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Listings[1].Cleared = nil }},
 		{"loss missing from /status", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Statuses[1].Problems = nil }},
+
+		{"dropped blocks", passes, func(h H) { fullMemory(h); respond(h, 22*sec, steady, 0, 3) }},
+		{"unreported drop", SilentLoss, func(h H) { fullMemory(h); respond(h, 16*sec, steady, 3, 0) }},
+		{"drop after recovery", TooLow, func(h H) { fullMemory(h); respond(h, 26*sec, steady, 0, 3) }},
+		{"clear for memory", NeedlessLoss, func(h H) { fullMemory(h); h.Listings[1].Cleared = []string{"2"} }},
+		{"eviction overdue in full memory", TooHigh, func(h H) { fullMemory(h); evict(h, 11); respond(h, 11300*ms, steady, 3, 3) }},
 
 		{"reported loss without replay", passes, func(h H) { h.Listings[0].Cleared = []string{"2"} }},
 		{"reported loss despite replay", NeedlessLoss, func(h H) { h.Listings[1].Cleared = []string{"1"} }},

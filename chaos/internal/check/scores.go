@@ -21,7 +21,7 @@ const (
 	suspicion, failover = time.Second, 5 * time.Second
 )
 
-// loss is a worker that scored too low after a fault that may clear it.
+// loss is a worker that scored too low after a fault that may cost it blocks.
 type loss struct {
 	fault  *history.Fault
 	worker int
@@ -76,14 +76,18 @@ func (j *checker) behind(r *history.Response, worker int, f *history.Fault) bool
 	return least == 0
 }
 
-// lastLoss returns the latest fault before a response that may have cleared the worker.
+// lastLoss returns the latest fault before a response that may have cost the worker blocks.
 func (j *checker) lastLoss(r *history.Response, worker int) *history.Fault {
 	for i := range slices.Backward(j.h.Faults) {
-		if f := &j.h.Faults[i]; f.Start <= r.Done && j.mayClear(f, worker) {
+		if f := &j.h.Faults[i]; f.Start <= r.Done && j.mayLose(f, worker) {
 			return f
 		}
 	}
 	return nil
+}
+
+func (j *checker) mayLose(f *history.Fault, worker int) bool {
+	return f.Effect == history.MemoryFull || j.mayClear(f, worker)
 }
 
 func (j *checker) mayClear(f *history.Fault, worker int) bool {
@@ -134,14 +138,26 @@ func (j *checker) copied(worker int, r *history.Response) bool {
 // mustHaveHealed reports whether a request after the fault proved the missing block long enough ago.
 func (j *checker) mustHaveHealed(l loss, r *history.Response) bool {
 	from := min(l.fault.End+staleness[l.fault.Effect], l.fault.Settled)
+	if l.fault.Effect == history.MemoryFull { // RefillLimit applies until then
+		from = l.fault.Settled
+	}
 	return !j.copied(l.worker, r) && slices.ContainsFunc(j.truth.between(l.worker, from, before(j.h, r.Sent, healing)), func(b history.Batch) bool {
 		return b.Served != history.NoPrompt && j.truth.shares(b.Served, r.Prompt, r.Scores[l.worker])
 	})
 }
 
-// lossReported requires /status, /workers and query responses to report a cleared worker.
+// lossReported requires /status, /workers and query responses to report a cleared worker, and /workers to report
+// dropped blocks.
 func (j *checker) lossReported(l loss, r *history.Response) {
 	name, from, to := j.h.Workers[l.worker].Name, l.fault.Start, max(l.fault.Settled, r.Done)
+	if l.fault.Effect == history.MemoryFull {
+		if !slices.ContainsFunc(j.h.Listings, func(s history.Listing) bool {
+			return s.Done >= from && s.Sent <= to && slices.Contains(s.Dropped, name)
+		}) {
+			j.fail(SilentLoss, r.Sent, "worker %s lost blocks, but /workers did not report memory_limit for it", name)
+		}
+		return
+	}
 	j.stats(l.fault).Cleared++
 	listed := slices.ContainsFunc(j.h.Listings, func(s history.Listing) bool {
 		return s.Done >= from && s.Sent <= to && slices.Contains(s.Cleared, name)

@@ -17,6 +17,7 @@ const (
 	EngineRestart Effect = "engine-restart" // an engine loses its cache and its replay buffer
 	ReplaySilent  Effect = "replay-silent"  // a subscription breaks while the replay endpoint does not respond
 	Overload      Effect = "overload"       // a node gets more events than it can read
+	MemoryFull    Effect = "memory-full"    // any worker may lose blocks, without being cleared
 )
 
 // Loss says which workers may lose indexed blocks in a fault. Besides these, a worker may

@@ -106,6 +106,7 @@ type Listing struct {
 	Audit   bool
 	Workers []string
 	Cleared []string `json:",omitempty"` // workers with the warning events_lost
+	Dropped []string `json:",omitempty"` // workers with the warning memory_limit
 }
 
 // Registration is one call of /register or /unregister for a spare worker.

@@ -42,6 +42,7 @@ type node struct {
 	host         netlab.Host
 	name, log    string
 	disk         netlab.Disk
+	cgroup       rig.MockCgroup
 	api          *client.Client
 	joins        bool // started with join instead of serve
 }
@@ -96,6 +97,10 @@ func (c *cluster) add() (n *node, err error) {
 	if n.disk, err = c.net.NewDisk(n.name); err != nil {
 		return nil, err
 	}
+	n.cgroup = rig.MockCgroup("/run/cgroup-" + n.name)
+	if err := n.cgroup.SetMemory(0); err != nil {
+		return nil, err
+	}
 	n.api, err = client.NewWithOptions(n.host.IP(), client.Options{
 		Timeout: requestTimeout, TLS: c.secrets.tls, Token: func() string { return c.secrets.admin },
 	})
@@ -117,7 +122,7 @@ func (c *cluster) forget(n *node) {
 func (c *cluster) start(nodes ...*node) (err error) {
 	defer c.announce()
 	for _, n := range nodes {
-		l := rig.Launcher{Command: n.host.Command(c.binary).Args, Dir: c.dir, Env: []string{"GOMAXPROCS=1"}}
+		l := rig.Launcher{Command: n.cgroup.Command(n.host.Command(c.binary).Args...), Dir: c.dir, Env: []string{"GOMAXPROCS=1"}}
 		seeds := c.nodes
 		if n.joins {
 			seeds = c.except(n) // join leaves the default ports to a seed on its own host

@@ -50,6 +50,7 @@ var kinds = []kind{
 	{"cpu-starvation", starve, history.NodeImpaired, history.LossNoReplay, nil},
 	{"cpu-share", shareCPU, history.NodeImpaired, history.LossNoReplay, nil},
 	{"slow-card", slowCard, history.CardFull, history.LossNoReplay, nil},
+	{"memory-full", lowerBudget, history.MemoryFull, history.LossNone, []string{"memory_low"}},
 	{"overload", overload, history.Overload, history.LossNoReplay, []string{"behind"}},
 	{"silent-replay", silenceReplay, history.ReplaySilent, history.LossNoReplay, silent},
 	{"engine-restart", restartEngine, history.EngineRestart, history.LossNoReplay, nil},

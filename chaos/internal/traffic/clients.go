@@ -107,6 +107,9 @@ func (t *Traffic) list(ctx context.Context, n *target, audit bool) error {
 	l.Done = t.Now()
 	for _, w := range workers {
 		l.Workers = append(l.Workers, string(w.Instance))
+		if slices.Contains(w.Listeners["0"].WarningKinds, "memory_limit") {
+			l.Dropped = append(l.Dropped, string(w.Instance))
+		}
 		if slices.Contains(w.Listeners["0"].WarningKinds, "events_lost") {
 			l.Cleared = append(l.Cleared, string(w.Instance))
 		}

@@ -28,12 +28,16 @@ func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
 	defer t.settling.Store(false)
 	recovering, cancel := context.WithTimeout(ctx, check.ReturnLimit)
 	defer cancel()
-	limit := time.AfterFunc(check.RecoveryLimit, cancel)
+	within := check.RecoveryLimit
+	if f.Effect == history.MemoryFull {
+		within = check.RefillLimit
+	}
+	limit := time.AfterFunc(within, cancel)
 	defer limit.Stop()
 	var usage history.Usage
 	err := poll(recovering, func() (err error) {
 		if err = t.noQuarantine(); err != nil { // the status shows none while that member is also stuck
-			limit.Reset(check.RecoveryLimit)
+			limit.Reset(within)
 			return err
 		}
 		if err = t.calm(f.End); err == nil {
@@ -42,7 +46,7 @@ func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
 		return err
 	})
 	if err != nil {
-		err = fmt.Errorf("no recovery within %v: %w", check.RecoveryLimit, err)
+		err = fmt.Errorf("no recovery within %v: %w", within, err)
 		f.Error = cmp.Or(f.Error, err.Error())
 	}
 	f.Settled = t.Now()

@@ -1,0 +1,54 @@
+package runner
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+const (
+	// budgetDelay is the time in which a node reads a new limit, drops blocks and reports that.
+	budgetDelay = 2500 * time.Millisecond
+	// lowestBudget is less than the blocks of any node take.
+	lowestBudget = 1 << 10
+)
+
+// lowerBudget lowers a node's memory limit in steps until blocks are dropped, and then lifts it. The caches are small,
+// so that takes a limit far below the process's size.
+func lowerBudget(t *trial) error {
+	n := t.target(t.pick(1, t.where(func(m api.Member) bool { return m.Sources > 0 }))...)[0]
+	before, err := t.droppedBlocks()
+	dropped, budget := before, int(n.resident())
+	for err == nil && dropped == before && budget > lowestBudget {
+		budget /= 4 + t.rng.IntN(12)
+		if err = errors.Join(n.cgroup.SetMemory(budget), sleep(t.ctx, budgetDelay)); err == nil {
+			dropped, err = t.droppedBlocks()
+		}
+	}
+	if err == nil && dropped > before {
+		t.observed("a budget of %d KiB dropped %.0f blocks", budget>>10, dropped-before)
+		err = t.hold(t.between(0, 8*time.Second), t.nodes)
+	}
+	return errors.Join(err, n.cgroup.SetMemory(0), sleep(t.ctx, budgetDelay), n.Failure())
+}
+
+// droppedBlocks returns the sum over all nodes, because ingest nodes drop blocks for a full owner.
+func (t *trial) droppedBlocks() (sum float64, err error) {
+	const metric = "kvcluster_ingest_shed_blocks_total"
+	for _, n := range t.nodes {
+		text, err := get[[]byte](t.ctx, n, "/metrics")
+		if err != nil {
+			return 0, err
+		}
+		var blocks float64
+		_, value, _ := strings.Cut(string(text), "\n"+metric+" ")
+		if _, err := fmt.Sscan(value, &blocks); err != nil {
+			return 0, fmt.Errorf("read %s of %s: %w", metric, n.name, err)
+		}
+		sum += blocks
+	}
+	return sum, nil
+}
