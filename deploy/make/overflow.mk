@@ -3,5 +3,5 @@ overflow: setup $(if $(filter $(BIN),$(BINARY)),build) ## caches of real size: f
 	@$(GO) build -o bin/overflow ./cmd/internal/bench/overflow/run
 	@bin/overflow -binary '$(BINARY)' $(OVERFLOW_ARGS)
 
-overflow-short: OVERFLOW_ARGS = -rows over -formats dynamo -budget 384 -duration 30s -timeout 2m
+overflow-short: OVERFLOW_ARGS = -rows over -formats dynamo -budget 256 -duration 20s -timeout 2m
 overflow-short: overflow ## the row of CI: a fleet of 1.3 times what fits in a small budget

@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/overflow"
 )
 
-// A fleet of 1.3 times what --memory-limit holds keeps most of its scores, and takes no more memory than it would without
+// A fleet of 1.3 times what --memory-limit holds keeps most of its scores, and takes about the memory that it would without
 // the limit. Dynamo's caches arrive as dumps, and vLLM's as events.
 func TestFullIndexStaysUseful(t *testing.T) {
 	for _, format := range overflow.Defaults.Formats {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"time"
@@ -194,16 +193,13 @@ func (t *trial) drainAndTrim() error {
 // capacity is what fits in one node.
 type capacity struct {
 	blocks int
-	peak   float64 // RSS with those blocks; 0 = unknown
 	method string
 }
 
 // measureFit sets t.fit, unless that is known, with a node and a fleet of its own.
 func (t *trial) measureFit() error {
 	if t.fit.blocks == 0 {
-		probe := &trial{Config: t.Config, name: t.name + "-fit", dynamo: t.dynamo, fit: t.fit, out: t.out}
-		probe.Dir = filepath.Join(t.Dir, "fit")
-		if err := probe.run(t.ctx, (*trial).fillToLimit); err != nil {
+		if err := t.beside("fit").run(t.ctx, (*trial).fillToLimit); err != nil {
 			return fmt.Errorf("measure what fits: %w", err)
 		}
 	}
@@ -239,7 +235,7 @@ func (t *trial) fillToLimit() error {
 		case dropped > 0:
 			return t.approachLimit(n)
 		case t.Budget > 0 && n.Memory("VmRSS") > float64(t.Budget):
-			*t.fit = capacity{t.fleet.Held(), n.Memory("VmHWM"), "RSS passed the budget before any drop"}
+			*t.fit = capacity{t.fleet.Held(), "RSS passed the budget before any drop"}
 			return nil
 		}
 	}
@@ -249,7 +245,7 @@ func (t *trial) fillToLimit() error {
 // undershoots it, so this adds a hundredth at a time and gives the node time to drop.
 func (t *trial) approachLimit(n *node) error {
 	const steps, pause = 12, 500 * time.Millisecond
-	peak, held := n.Memory("VmHWM"), make([]int, steps)
+	held := make([]int, steps)
 	step := t.fleet.Published().Bytes / 100
 	if err := bench.Sleep(t.ctx, staleBound); err != nil {
 		return err
@@ -262,6 +258,6 @@ func (t *trial) approachLimit(n *node) error {
 		held[i] = int(s.Index.Held.Total())
 	}
 	slices.Sort(held) // the highest samples may precede a late drop
-	*t.fit = capacity{held[steps*3/4], peak, "kept by a full node"}
+	*t.fit = capacity{held[steps*3/4], "kept by a full node"}
 	return nil
 }

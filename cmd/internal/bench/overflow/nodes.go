@@ -85,11 +85,6 @@ func (t *trial) startNodes(n int) error {
 			return err
 		}
 	}
-	if t.IndexLimit > 0 {
-		t.NodeFlags = append([]string{fmt.Sprint("--memory-limit=", t.IndexLimit)}, t.NodeFlags...)
-	}
-	// A query that waits for a core must not look like a loss of blocks.
-	t.NodeFlags = append([]string{"--query-deadline=2s"}, t.NodeFlags...)
 	for i := range n {
 		if err := t.startNode(i); err != nil {
 			return err
@@ -104,7 +99,12 @@ func (t *trial) startNode(i int) error {
 	if err != nil {
 		return err
 	}
-	process, err := harness.StartNode(t.ctx, &t.launcher, i, time.Minute, append([]string{"--pprof", pprof[0]}, t.NodeFlags...)...)
+	// A query that waits for a core must not look like a loss of blocks.
+	flags := []string{"--pprof", pprof[0], "--query-deadline=2s"}
+	if t.IndexLimit > 0 {
+		flags = append(flags, fmt.Sprint("--memory-limit=", t.IndexLimit))
+	}
+	process, err := harness.StartNode(t.ctx, &t.launcher, i, time.Minute, append(flags, t.NodeFlags...)...)
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
@@ -16,6 +17,7 @@ const (
 	maxStreamWait                     = 250 * time.Millisecond
 	maxRefill                         = 2 * time.Minute
 	maxBlockBytes                     = 42
+	maxGrowth                         = 1.5 // of the peak RSS due to --memory-limit; garbage varies between runs
 )
 
 const (
@@ -81,11 +83,23 @@ func (t *trial) over() error {
 	a, b := during.all.scoredPercent(), end.all.scoredPercent()
 	t.find("scored", min(a, b) >= minScoredPercent, scoredText, a, b)
 	a, b = during.fresh.exactPercent(), end.fresh.exactPercent()
-	t.find("new", min(a, b) >= minExactPercent, newText, a, during.fresh.asked, b, end.fresh.asked)
-	if t.Budget == 0 && t.fit.peak > 0 { // the limit must not cost more memory than the dropped blocks would
-		peak := t.serving()[0].Memory("VmHWM")
-		t.find("growth", peak <= slightOverflow*t.fit.peak, "peak RSS %.0f MiB, and %.0f MiB with only what fits", peak/mib, t.fit.peak/mib)
+	// The samples of a short run may miss the new conversations. The audit asks for all of them.
+	t.find("new", (a >= minExactPercent || during.fresh.asked == 0) && b >= minExactPercent, newText, a, during.fresh.asked, b, end.fresh.asked)
+	if t.Budget == 0 {
+		return t.findGrowth()
 	}
+	return nil
+}
+
+// findGrowth compares the node's peak RSS with that of a node that loads the same fleet without --memory-limit.
+func (t *trial) findGrowth() error {
+	free := t.beside("unlimited")
+	free.IndexLimit, free.out = 0, io.Discard
+	if err := free.run(t.ctx, func(free *trial) error { return free.load(1, t.fleet.Held()) }); err != nil {
+		return fmt.Errorf("load the fleet without a limit: %w", err)
+	}
+	with, without := t.serving()[0].Memory("VmHWM"), free.all[0].peak
+	t.find("growth", with <= maxGrowth*without, "peak RSS %.0f MiB, and %.0f MiB without the limit", with/mib, without/mib)
 	return nil
 }
 

@@ -87,6 +87,13 @@ func (t *trial) run(ctx context.Context, row func(*trial) error) error {
 	return err
 }
 
+// beside returns a trial with the same settings, for a measurement whose findings are discarded.
+func (t *trial) beside(name string) *trial {
+	other := &trial{Config: t.Config, name: t.name + "-" + name, dynamo: t.dynamo, fit: t.fit, out: t.out}
+	other.Dir = filepath.Join(t.Dir, name)
+	return other
+}
+
 func (t *trial) findCommon() {
 	var peak, cleared float64
 	var cpu time.Duration
