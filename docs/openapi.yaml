@@ -865,6 +865,7 @@ components:
         problems: {type: array, items: {$ref: "#/components/schemas/Problem"}, description: Most severe first}
         query_latency: {$ref: "#/components/schemas/Latency"}
         routing: {$ref: "#/components/schemas/RoutingSummary"}
+        matches: {$ref: "#/components/schemas/Matches"}
         activity: {type: array, items: {$ref: "#/components/schemas/ActivitySample"}, description: Oldest first}
     ActivitySample:
       type: object
@@ -877,6 +878,17 @@ components:
         lag_p99_seconds: {type: number}
         query_p50_seconds: {type: number}
         query_p99_seconds: {type: number}
+        match_share: {type: number, description: "Of the status's matches at that time, from 0 to 1"}
+    Matches:
+      type: object
+      description: The recent queries at all nodes; absent without any
+      required: [window_seconds, queries, queried_blocks, matched_blocks, queries_since_match]
+      properties:
+        window_seconds: {type: integer}
+        queries: {type: integer, description: "With at least one block"}
+        queried_blocks: {type: integer}
+        matched_blocks: {type: integer, description: "Those that each query's best rank held, in any tier"}
+        queries_since_match: {type: integer, description: "Also from before the window"}
     Traffic:
       type: object
       description: The requests that ended in a period, and the load at its end
@@ -953,7 +965,7 @@ components:
         last_rejection: {type: string, maxLength: 256}
         models_without_workers: {type: string, maxLength: 256}
         route_without_scores: {type: string, maxLength: 256, description: "A route that an engine has recently refused to tokenize"}
-        dynamo_fault: {type: string, maxLength: 4096, description: "What keeps a Dynamo front end from giving scores"}
+        dynamo_fault: {type: string, maxLength: 4096, description: "What keeps a Dynamo query server from giving scores"}
         history_rewritten: {type: string, maxLength: 256, description: "A model whose chat template has recently changed cached tokens, and at what message"}
     RoutedEngine:
       type: object

@@ -14,6 +14,7 @@ type depths [indexer.NumTiers]uint32
 type board struct {
 	marks []uint64 // bit p is set if place p has a score
 	depth []depths // by place; valid only where the mark is set
+	best  uint32   // the greatest depth that any place has had
 }
 
 // reset empties the board and sizes it for n places.
@@ -25,11 +26,13 @@ func (b *board) reset(n int) {
 	}
 	b.marks = b.marks[:words]
 	clear(b.marks)
+	b.best = 0
 	b.depth = b.depth[:cap(b.depth)]
 }
 
 // raise sets the depths of a place. If the place already has a score, it keeps the maximum of each tier.
 func (b *board) raise(p place, d depths) {
+	b.best = max(b.best, d[len(d)-1])
 	bit := uint64(1) << (p & 63)
 	if b.marks[p>>6]&bit == 0 {
 		b.marks[p>>6] |= bit

@@ -78,6 +78,7 @@ func (c *collector) collect(e emitter) {
 	r.collectBacklogs(e, node.Node)
 	r.collectLoads(e, node.Node)
 	r.collectRouting(e)
+	r.collectMatches(e)
 	e.histogram(descLag, node.Lag)
 }
 

@@ -17,10 +17,13 @@ type ingestTotals interface {
 	IngestTotals() (events uint64, lag indexer.Histogram)
 }
 
+// activityTotals is called once per step.
 func (r *Router) activityTotals() (t activity.Totals) {
 	if c, ok := r.cluster.(ingestTotals); ok {
 		t.Events, t.Lag = c.IngestTotals()
 	}
 	t.Queries = r.metrics.latency("/query", "/query_by_hash")
+	r.stepMatches()
+	t.Matches = r.matches.Sum()
 	return t
 }

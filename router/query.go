@@ -117,6 +117,7 @@ func (c *call) respondScores(p prompt) error {
 	c.search, s.scoring = s, c
 	c.begin(s, g.ID, &p.limits)
 	found := r.search(s, g, p)
+	r.matches.Count(uint64(found.blocks), uint64(found.board.best))
 	if q.dialect != dynamo {
 		return c.respondMooncake(s, &found, &p.limits)
 	}

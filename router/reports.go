@@ -22,8 +22,11 @@ func newReportTable(cluster Cluster) *reports.Table {
 	return reports.New(func() bool { return ok && relay.CutOff() })
 }
 
-// AcceptReport applies a body of POST /routing/report that another node has relayed.
+// AcceptReport applies a body of POST /routing/report that another node has relayed, or that node's own figures.
 func (r *Router) AcceptReport(body []byte) error {
+	if r.hearMatches(body) {
+		return nil
+	}
 	_, err := r.acceptReport(body)
 	return err
 }

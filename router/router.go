@@ -2,6 +2,7 @@ package router
 
 import (
 	"log/slog"
+	"math/rand/v2"
 	"net/http"
 	"sync"
 	"sync/atomic"
@@ -39,6 +40,8 @@ type Router struct {
 
 	streamHealth streamHealthCache
 	activity     activity.History
+	matches      activity.Matches
+	process      uint64 // random; tells this node's matches from those of the others
 }
 
 // route holds the handlers of one path; a nil handler means that the method is not allowed. It is immutable.
@@ -56,7 +59,7 @@ type route struct {
 // last request; Run and Serve do so themselves.
 func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	cfg.applyDefaults()
-	r := &Router{cfg: cfg, cluster: cluster, log: logger, routes: map[string]*route{}, started: time.Now()}
+	r := &Router{cfg: cfg, cluster: cluster, log: logger, routes: map[string]*route{}, started: time.Now(), process: rand.Uint64()}
 	r.pool.init(cluster, cfg.MaxConcurrentQueries, cfg.QueueTimeout)
 	r.large = make(chan struct{}, cfg.MaxLargeBodies)
 	r.reports = newReportTable(cluster)

@@ -53,6 +53,7 @@ func (c *call) status() error {
 		Process:       describeProcess(&node),
 		Cluster:       describeCluster(&node.Cluster),
 		Backlogs:      r.describeBacklogs(),
+		Matches:       r.matches.Sum(),
 		Routing:       r.describeRouting(),
 		Queries:       r.metrics.latency("/query", "/query_by_hash"),
 	}

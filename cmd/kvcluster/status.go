@@ -21,6 +21,7 @@ func (statusCmd) Help() string {
 A starting node reports what it is waiting for.
 
 Terms:
+  matched    share of queried blocks that the best worker held, over all nodes
   stream     the events of one worker rank; unknown if no ingest node reports it
   degraded   streams that lost events and kept their blocks (--on-loss=keep)
   gaps       skipped batch numbers; replay usually recovers them

@@ -14,6 +14,7 @@ const minErrors, failedShare, rejectedShare, unscoredShare = 3, 0.05, 0.9, 0.1
 func (d *diagnosis) clients(s *RoutingSummary) {
 	var failing, rejecting, unscored, models []string
 	var first Clients
+	remedy := "the query server's log has the cause"
 	for _, r := range s.Routers {
 		c := r.Clients
 		describe := func(n uint64) string { return fmt.Sprintf("%d of %d at %s", n, c.Requests, r.Name) }
@@ -25,6 +26,9 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 		}
 		if c.Unscored >= minErrors && float64(c.Unscored) >= unscoredShare*float64(c.Routed) {
 			unscored = append(unscored, fmt.Sprintf("%d of %d at %s", c.Unscored, c.Routed, r.Name))
+			if r.Kind != KindDynamo {
+				remedy = "the router's log says whether to raise --index-timeout or --tokenize-timeout, or to set --tokenizer-url"
+			}
 		}
 		first.RouteWithoutScores = cmp.Or(first.RouteWithoutScores, c.RouteWithoutScores)
 		if !r.Vanished {
@@ -42,7 +46,7 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 		d.add("requests_rejected", Warning, "requests were rejected in the last %d s: %s, last with %s; check the clients' model names and keys, and the engines' logs", s.WindowSeconds, firstOf(rejecting, n), first.LastRejection)
 	}
 	if n := len(unscored); n > 0 {
-		d.add("requests_unscored", Warning, "requests had no cache scores in the last %d s: %s; the router's log says whether to raise --index-timeout or --tokenize-timeout, or to set --tokenizer-url", s.WindowSeconds, firstOf(unscored, n))
+		d.add("requests_unscored", Warning, "requests had no cache scores in the last %d s: %s; %s", s.WindowSeconds, firstOf(unscored, n), remedy)
 	}
 	if route := first.RouteWithoutScores; route != "" {
 		d.add("route_without_scores", Warning, "requests to %s have no cache scores, because an engine refuses to tokenize them; start vLLM with --enable-scale-out", route)

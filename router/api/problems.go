@@ -43,6 +43,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	d.routing(s.Routing)
 	d.workers(workers, s.Routing)
 	d.fleets(workers, s.Routing)
+	d.matches(s.Matches)
 	slices.SortStableFunc(d, func(a, b Problem) int { return cmp.Compare(a.Severity, b.Severity) })
 	return d
 }

@@ -36,6 +36,9 @@ type Outage struct {
 	Engines []RoutedEngine `json:"engines"`
 }
 
+// KindDynamo is the Router.Kind of a query server. It sees only queries, and no engine's requests, load or health.
+const KindDynamo = "dynamo"
+
 // Router is one proxy or endpoint picker.
 type Router struct {
 	Name    string `json:"name"`
@@ -69,7 +72,7 @@ type Clients struct {
 	ModelsWithoutWorkers string `json:"models_without_workers,omitempty"`
 	// RouteWithoutScores is a route that an engine has recently refused to tokenize.
 	RouteWithoutScores string `json:"route_without_scores,omitempty"`
-	// DynamoFault is what keeps a Dynamo front end from giving scores, with the remedy.
+	// DynamoFault is what keeps a Dynamo query server from giving scores, with the remedy.
 	DynamoFault string `json:"dynamo_fault,omitempty"`
 	// HistoryRewritten names a model whose chat template has recently changed cached tokens, and at what message.
 	HistoryRewritten string `json:"history_rewritten,omitempty"`

@@ -46,6 +46,7 @@ type Status struct {
 	Problems      []Problem      `json:"problems"`           // most severe first
 	Queries       Latency        `json:"query_latency"`      // of /query and /query_by_hash
 
+	Matches *Matches        `json:"matches,omitempty"` // nil without recent queries
 	Routing *RoutingSummary `json:"routing,omitempty"` // nil without routers
 	// Activity covers the last five minutes, oldest first. It is present only if the request has activity=true.
 	Activity []ActivitySample `json:"activity,omitempty"`
@@ -59,6 +60,8 @@ type ActivitySample struct {
 	LagP99          float64 `json:"lag_p99_seconds,omitempty"`
 	QueryP50        float64 `json:"query_p50_seconds,omitempty"`
 	QueryP99        float64 `json:"query_p99_seconds,omitempty"`
+	// MatchShare is that of Status.Matches at the time, from 0 to 1.
+	MatchShare *float64 `json:"match_share,omitempty"`
 }
 
 // WorkerGate compares the registered workers with the number required for readiness.

@@ -1,5 +1,5 @@
-// Package activity keeps a node's event rate, ingest lag and query latency of the last minutes, so that the
-// dashboard's plots are filled when it opens.
+// Package activity keeps a node's event rate, ingest lag, query latency and match share of the last minutes,
+// so that the dashboard's plots are filled when it opens.
 package activity
 
 import (
@@ -21,6 +21,7 @@ type Totals struct {
 	Events  uint64
 	Lag     indexer.Histogram
 	Queries api.Latency
+	Matches *api.Matches // the exception: a window, of all nodes
 }
 
 type sample struct {
@@ -47,6 +48,9 @@ func (h *History) Run(ctx context.Context, read func() Totals) {
 		s.EventsPerSecond = float64(now.Events-before.Events) / max(s.end.Sub(began), step).Seconds()
 		s.LagP50, s.LagP99 = quantiles(cumulative(now.Lag), cumulative(before.Lag))
 		s.QueryP50, s.QueryP99 = quantiles(now.Queries, before.Queries)
+		if m := now.Matches; m != nil {
+			s.MatchShare = new(float64(m.MatchedBlocks) / float64(m.QueriedBlocks))
+		}
 		before, began = now, s.end
 		h.mu.Lock()
 		h.samples = append(h.samples[max(0, len(h.samples)-kept+1):], s)

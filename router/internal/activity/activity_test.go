@@ -36,3 +36,31 @@ func TestHistoryHasTheLatestSteps(t *testing.T) {
 		}
 	})
 }
+
+func TestMatchesCoverTheLastMinuteOfAllNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var m, other Matches
+		after := func(steps int, want api.Matches) {
+			t.Helper()
+			for range steps {
+				time.Sleep(step)
+				m.Step()
+			}
+			want.WindowSeconds = 60
+			if got := m.Sum(); (got == nil) != (want.Queries == 0) || got != nil && *got != want {
+				t.Fatalf("got %+v, want %+v", got, want)
+			}
+		}
+		m.Count(10, 4)
+		m.Count(5, 0)
+		m.Count(0, 0)
+		other.Count(20, 20)
+		m.Hear(1, other.Step())
+		m.Hear(1, other.Step())
+		after(2, api.Matches{Queries: 3, QueriedBlocks: 35, MatchedBlocks: 24, Unmatched: 1})
+		after(9, api.Matches{Queries: 2, QueriedBlocks: 15, MatchedBlocks: 4, Unmatched: 1})
+		after(1, api.Matches{})
+		m.Count(3, 0)
+		after(0, api.Matches{Queries: 1, QueriedBlocks: 3, Unmatched: 2})
+	})
+}

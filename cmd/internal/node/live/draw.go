@@ -54,7 +54,7 @@ func rate(prev, now *Snapshot, get func(*Snapshot) uint64) float64 {
 func Line(w io.Writer, prev, now *Snapshot) error {
 	_, err := fmt.Fprintf(w, "%s nodes=%d/%d streams=%d/%d events/s=%s held=%s lag=%s gaps=%d orphans=%d degraded=%d memory=%s%s\n",
 		now.At.Format(time.TimeOnly), now.alive(), len(now.Nodes), now.Streams["active"], len(now.Workers), Count(rate(prev, now, (*Snapshot).events)),
-		Count(float64(now.held())), lag(now.Lag), now.Gaps, now.Orphans, now.Degraded, Size(now.Reserved), now.sharding()+now.routingFields())
+		Count(float64(now.held())), lag(now.Lag), now.Gaps, now.Orphans, now.Degraded, Size(now.Reserved), now.sharding()+now.matchField()+now.routingFields())
 	return err
 }
 
@@ -143,7 +143,10 @@ func table(w io.Writer, title string, prev, now *Snapshot, top, columns int) err
 		fmt.Fprintf(w, "  cluster   leader %s   map index %d   log lag %d   changes %d   protocol %d\n", leader, c.MapIndex, c.LogLag, c.Changes, cmp.Or(c.Protocol, 7)) // protocol 7 does not report it
 		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f   %s\n", c.Striped, c.OwnersPerQuery, balanceText(c))
 	}
-	if now.Routing != nil {
+	if m := now.Matches; m != nil {
+		fmt.Fprintf(w, "  matched   %s of queried blocks   last %d s: queries %s\n", percent(m.MatchedBlocks, m.QueriedBlocks), m.WindowSeconds, Count(float64(m.Queries)))
+	}
+	if now.Routing != nil && seesEngines(now.Routing.Routers) {
 		routingLines(w, now.Routing)
 	}
 	fmt.Fprintf(w, "  streams   %s   degraded %d   gaps %d   orphans %d\n", states(now.Workers), now.Degraded, now.Gaps, now.Orphans)

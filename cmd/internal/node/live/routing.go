@@ -79,6 +79,18 @@ func routingLines(w io.Writer, r *api.Routing) {
 	}
 }
 
+// seesEngines reports whether any router is a proxy or a picker.
+func seesEngines(routers []api.Router) bool {
+	return slices.ContainsFunc(routers, func(r api.Router) bool { return r.Kind != api.KindDynamo })
+}
+
+func (s *Snapshot) matchField() string {
+	if s.Matches == nil {
+		return ""
+	}
+	return " matched=" + percent(s.Matches.MatchedBlocks, s.Matches.QueriedBlocks)
+}
+
 // routingFields returns the end of Line.
 func (s *Snapshot) routingFields() string {
 	r := s.Routing
@@ -97,7 +109,11 @@ func (s *Snapshot) routingFields() string {
 
 func routerTable(w io.Writer, indent string, routers []api.Router, limit int) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintf(t, "\n%sROUTER\tKIND\t%s\tSTATE\n", indent, trafficColumns)
+	columns, cells := "QUERY SERVER\tQUERIES\tERRS\tUNSCORED\tDELAY", queryCells
+	if seesEngines(routers) {
+		columns, cells = "ROUTER\tKIND\t"+trafficColumns, func(r api.Router) string { return shortName(r.Kind) + "\t" + trafficCells(r.Traffic) }
+	}
+	fmt.Fprintf(t, "\n%s%s\tSTATE\n", indent, columns)
 	for _, r := range routers[:min(len(routers), limit)] {
 		state := "ok"
 		if r.Vanished {
@@ -105,7 +121,7 @@ func routerTable(w io.Writer, indent string, routers []api.Router, limit int) er
 		} else if r.RanksOut > 0 {
 			state = fmt.Sprintf("%d out", r.RanksOut)
 		}
-		fmt.Fprintf(t, "%s%s\t%s\t%s\t%s\n", indent, shortName(r.Name), shortName(r.Kind), trafficCells(r.Traffic), state)
+		fmt.Fprintf(t, "%s%s\t%s\t%s\n", indent, shortName(r.Name), cells(r), state)
 	}
 	return finish(t, indent, len(routers)-limit)
 }
@@ -136,6 +152,11 @@ func finish(t *tabwriter.Writer, indent string, omitted int) error {
 		fmt.Fprintf(t, "%sand %d more: kvcluster workers\n", indent, omitted)
 	}
 	return t.Flush()
+}
+
+func queryCells(r api.Router) string {
+	c := r.Clients
+	return fmt.Sprintf("%s\t%s\t%s\t%s", Count(float64(r.Requests)), Count(float64(r.Errors)), percent(c.Unscored, c.Routed), lag(time.Duration(c.RoutingMicros/max(c.Routed, 1))*time.Microsecond))
 }
 
 func trafficCells(t api.Traffic) string {

@@ -39,6 +39,7 @@ type Snapshot struct {
 	Nodes    []api.Member  // of the cluster, by name
 	Cluster  *api.Cluster  // nil for a standalone node
 	Routing  *api.Routing  // nil without routers
+	Matches  *api.Matches  // nil without recent queries
 }
 
 // Tiers are the names of the tiers in the order of Held.
@@ -71,7 +72,7 @@ func Take(ctx context.Context, c *client.Client) (*Snapshot, error) {
 		st.Problems = api.Diagnose(&st, nodes, ws)
 	}
 	s := &Snapshot{
-		Nodes: nodes, Cluster: st.Cluster,
+		Nodes: nodes, Cluster: st.Cluster, Matches: st.Matches,
 		At: time.Now(), Node: st.Node, Ready: st.Ready, Problems: st.Problems, Frail: st.CannotLose, Models: st.Models, Streams: st.Listeners, Degraded: st.Degraded,
 		Distinct: st.Index.Distinct, Reserved: st.Index.Reserved + st.Index.Translators, Lanes: st.Index.Lanes, Process: st.Process,
 	}

@@ -107,9 +107,9 @@ func page(title string, prev, now *Snapshot, lines, columns int, footer Footer) 
 		return "", err
 	}
 	left, foot := lines-strings.Count(b.String(), "\n"), ""
-	if footer != nil && left < smallScreenFooterLines && now.Routing != nil { // the footer has priority over routing
+	if footer != nil && left < smallScreenFooterLines && (now.Routing != nil || now.Matches != nil) { // the footer has priority over routing
 		short := *now
-		short.Routing = nil
+		short.Routing, short.Matches = nil, nil
 		return page(title, prev, &short, lines, columns, footer)
 	}
 	if left < tableFrame+fewestWorkers || footer != nil && left < smallScreenFooterLines {

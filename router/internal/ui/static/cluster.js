@@ -30,6 +30,7 @@ function showTotals(status, members, ranks) {
     "Workers": whole(status.worker_gate.workers),
     "Streams active": `${whole(status.listeners.active)} of ${whole(ranks.length)}${unknown ? `, ${whole(unknown)} unknown` : ""}`,
     "Events per second": compact(sum(ranks.map((r) => r.rate))),
+    ...(status.matches && { "Blocks matched": percent(status.matches.matched_blocks / status.matches.queried_blocks) }),
     "Blocks held": (unknown ? "≥ " : "") + compact(sum(ranks.map((r) => r.blocks))),
     "Index memory, this node": bytes(status.index.reserved_bytes + status.index.translators_bytes),
   };

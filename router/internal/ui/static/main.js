@@ -28,17 +28,17 @@ async function refresh() {
   // A standalone node with routers is usually the one inside a proxy, whose user came for the routing.
   if (!pageChosen && !status.cluster && status.routing?.routers?.length) location.replace("#routing");
   pageChosen = true;
-  await (onRoutingPage() ? refreshRouting() : refreshOverview(status));
+  await (onRoutingPage() ? refreshRouting(status) : refreshOverview(status));
   showStatus(status);
   $("main").classList.remove("outdated");
 }
 
-async function refreshRouting() {
+async function refreshRouting(status) {
   previous = undefined;
   if (performance.now() - registered.time > registeredMs) {
     registered = { ranks: flatten(await request("workers"), [], 0), time: performance.now() };
   }
-  await request("routing").then((routing) => showRouting(routing, registered.ranks), showRoutingError);
+  await request("routing").then((routing) => showRouting(routing, registered.ranks, status), showRoutingError);
 }
 
 // ejectedEngines never fails, because the problems already name the ejections.

@@ -2,7 +2,7 @@
 import { $, bar, cell, compact, duration, el, milliseconds, percent, plural, update, whole } from "./dom.js";
 import { Plot, Profile } from "./plot.js";
 import { Table } from "./table.js";
-import { cacheAnswer, engineRows, healthAnswer, hitRate, loadAnswer, pools, predictedRate, reportedRate } from "./verdicts.js";
+import { cacheAnswer, engineRows, healthAnswer, hitRate, loadAnswer, matchAnswer, pools, predictedRate, reportedRate } from "./verdicts.js";
 import { groupLabel, modelCell, rankLabel } from "./workers.js";
 
 const toneMarks = { good: "✓", warning: "!", critical: "✕", muted: "–" };
@@ -18,6 +18,8 @@ const plots = {
   inFlight: [new Plot($("#plot-in-flight"), ["mean", "busiest"], compact, "No reports", 2),
     (s) => [s.in_flight / Math.max(1, s.ranks - s.ranks_out), s.busiest_in_flight]],
 };
+const matchPlot = new Plot($("#answer-matches"), ["matched"], percent, "No queries", 1);
+const isQueryServer = (router) => router.kind === "dynamo";
 const profile = new Profile($("#answer-load"));
 
 let mostRequests = 0;
@@ -55,7 +57,7 @@ function trafficCells(t) {
 // showNotice replaces the page with one of its notices, or restores it.
 function showNotice(id) {
   for (const notice of document.querySelectorAll("#routing > .notice")) notice.hidden = notice.id !== id;
-  $("#routing-data").hidden = id !== undefined;
+  if (id) for (const part of document.querySelectorAll("#routing > :not(.notice)")) part.hidden = true;
 }
 
 export function showRoutingError(error) {
@@ -64,11 +66,17 @@ export function showRoutingError(error) {
 }
 
 // showRouting draws a response of GET /routing. The registered ranks are rows of the worker table.
-export function showRouting(response, registered) {
-  const routing = { ...response, engines: response.engines ?? [], history: response.history ?? [] };
-  if (!routing.routers?.length) return showNotice("routing-empty");
+export function showRouting(response, registered, status) {
+  const { servers = [], routers = [] } = Object.groupBy(response.routers ?? [], (r) => (isQueryServer(r) ? "servers" : "routers"));
+  const routing = { ...response, routers, engines: response.engines ?? [], history: response.history ?? [] };
+  if (!response.routers?.length && !status.matches) return showNotice("routing-empty");
   showNotice(undefined);
   for (const label of document.querySelectorAll(".window")) label.textContent = `last ${duration(routing.window_seconds)}`;
+  $("#matches").hidden = routers.length > 0 && servers.length === 0; // their hit rate says more
+  showMatches(status);
+  showQueryServers(servers);
+  $("#routing-data").hidden = routers.length === 0;
+  if (routers.length === 0) return;
 
   const rows = engineRows(routing, registered);
   const load = loadAnswer(rows);
@@ -105,12 +113,35 @@ function showHistory({ history, step_seconds: step, total }) {
   }
 }
 
+function showMatches(status) {
+  showAnswer($("#answer-matches .answer"), matchAnswer(status));
+  const samples = (status.activity ?? []).map((s) => ({ time: -1000 * s.age_seconds, values: [s.match_share] }));
+  matchPlot.show(samples, 0, status.matches && [status.matches.matched_blocks / status.matches.queried_blocks]);
+}
+
+const stateCell = (r) => (r.vanished ? cell("critical", `vanished ${duration(Math.round(r.age_ms / 1000))} ago`) : cell("state good", "reporting"));
+
+function showQueryServers(servers) {
+  $("#query-servers").hidden = servers.length === 0;
+  update($("#query-servers tbody"), servers.map((r) => {
+    const { routed, unscored = 0, routing_micros: micros = 0 } = r.clients ?? {};
+    return el("tr", {},
+      cell("", r.name, el("span", { className: "muted" }, ` ${r.version}`)),
+      stateCell(r),
+      cell("number wide", whole(r.ranks)),
+      cell("number", whole(r.requests)),
+      cell("number wide", whole(r.errors)),
+      cell("number wide", routed ? percent(unscored / routed) : "–"),
+      cell("number wide", routed ? milliseconds(micros / routed / 1000) : "–"));
+  }));
+}
+
 function showRouters(routers) {
   $("#router-count").textContent = [routerCount(routers), ...clientFigures(routers)].join(" · ");
   update($("#routers tbody"), routers.toSorted((a, b) => Boolean(b.vanished) - Boolean(a.vanished)).map((r) => el("tr", {},
     cell("", r.name, el("span", { className: "muted" }, ` ${r.kind} ${r.version}`)),
     cell("wide", r.routing_group),
-    r.vanished ? cell("critical", `vanished ${duration(Math.round(r.age_ms / 1000))} ago`) : cell("state good", "reporting"),
+    stateCell(r),
     cell("number wide", r.vanished ? "–" : `${whole(r.ranks_out)} of ${whole(r.ranks)}`),
     cell("number", whole(r.requests)),
     ...trafficCells(r))));
@@ -132,9 +163,10 @@ export function showRoutingLine(summary) {
   $("#routing-line").hidden = !summary?.routers?.length;
   if ($("#routing-line").hidden) return;
   const { rate, reported } = hitRate(summary.total);
+  const seesEngines = !summary.routers.every(isQueryServer);
   $("#routing-line span").textContent = [
-    `Routers: ${routerCount(summary.routers)}`,
-    `${whole(summary.ranks_out)} of ${plural(summary.ranks, "rank")} out`,
+    `${seesEngines ? "Routers" : "Query servers"}: ${routerCount(summary.routers)}`,
+    seesEngines && `${whole(summary.ranks_out)} of ${plural(summary.ranks, "rank")} out`,
     `${plural(summary.total.requests, "request")} in the last ${duration(summary.window_seconds)}`,
     rate !== undefined && `${percent(rate)} ${reported ? "" : "predicted "}hit rate`,
     ...clientFigures(summary.routers),

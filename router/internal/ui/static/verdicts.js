@@ -1,4 +1,4 @@
-// Turns GET /routing into the routing page's three answers. It does not touch the DOM.
+// Turns GET /routing into the routing page's answers. It does not touch the DOM.
 // An answer has a tone (good, warning, critical or muted), a headline and explaining sentences.
 import { milliseconds, percent, plural, sum, whole } from "./dom.js";
 
@@ -104,6 +104,18 @@ export function cacheAnswer(total) {
   if (rate >= 0.2) return answer("good", `Yes: ${figure}`, source);
   if (rate >= 0.05) return answer("muted", `A little: ${figure}`, source);
   return answer("warning", `Hardly: ${figure}`, source, "Prompts share few prefixes, or the caches evict them before their reuse.");
+}
+
+// matchAnswer judges GET /status, for clients that report nothing about their engines.
+export function matchAnswer({ matches, problems }) {
+  if (!matches) return answer("muted", "No queries", "No client has asked for the scores of a whole block recently.");
+  const share = matches.matched_blocks / matches.queried_blocks;
+  const figure = `${percent(share)} matched`;
+  const source = `The best worker held ${whole(matches.matched_blocks)} of ${plural(matches.queried_blocks, "queried block")}.`;
+  if (problems.some((p) => p.kind === "no_matches")) return answer("warning", "No: nothing matches", source, "The prompt explorer shows why a prompt has no score.");
+  if (matches.queries < minRequests) return answer("muted", `${figure} so far`, source);
+  if (share >= 0.2) return answer("good", `Yes: ${figure}`, source, "The router may still choose a less busy worker.");
+  return answer("muted", `${share >= 0.05 ? "A little" : "Hardly"}: ${figure}`, source, "Prompts share few prefixes, or the caches evict them before their reuse.");
 }
 
 // loadAnswer judges each pool, and returns the most notable answer with its pool and mean.

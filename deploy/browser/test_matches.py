@@ -1,0 +1,35 @@
+"""Tests what the dashboard shows to clients other than the proxy, such as llm-d and Dynamo."""
+
+from harness import HTML, BrowserTest
+from local_cluster import call, wait_for
+from playwright.sync_api import expect
+
+
+class MatchesTest(BrowserTest):
+    def test_queries_at_another_node(self) -> None:
+        url, other = self.cluster.start("n1"), self.cluster.start("n2")
+        self.cluster.run("mock", "mock", "--register", url, "--model", "demo", "--repeat", "-1", "--quiet")
+        wait_for("workers", lambda: call(other + "/workers"))
+        page = self.open(url, "#routing")
+        answer = page.locator("#answer-matches")
+
+        def query(token: int) -> None:
+            for _ in range(100):
+                call(other + "/query", {"model_name": "demo", "token_ids": [token] * 16})
+
+        query(7)
+        expect(answer).to_contain_text("No: nothing matches")
+        expect(page.locator("#problems")).to_contain_text("none of the last 100 queries")
+        self.check_layout(page, "matches-none")
+
+        query(0)  # all prompts of the mock begin so
+        clients = {"requests": 200, "routed": 200, "unscored": 2, "routing_micros": 80_000}
+        call(url + "/routing/report", {"name": HTML, "kind": "dynamo", "number": 1, "ranks": 8, "requests": 200, "clients": clients})
+        expect(answer).to_contain_text("Yes: 50% matched")
+        expect(page.locator("#query-servers tbody tr")).to_contain_text(HTML)
+        expect(page.locator("#routing-data")).to_be_hidden()
+        self.assertNotRegex(page.locator("main").inner_text(), "proxy|No engines|No traffic|none of the last")
+        self.check_layout(page, "matches-dynamo")
+        page.get_by_role("link", name="Overview").click()
+        expect(page.locator("#totals")).to_contain_text("Blocks matched")
+        self.check_layout(page, "matches-overview")

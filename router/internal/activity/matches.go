@@ -1,0 +1,100 @@
+package activity
+
+import (
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+const (
+	windowSteps = 12
+	// heardFor is how long another node's window counts. It allows for one lost message.
+	heardFor = 5 * step / 2
+)
+
+// Matches counts how much of this node's queries the best rank held, and has the same figures of the other nodes.
+// A client usually stays with one node. The zero value is empty, and safe for concurrent use.
+type Matches struct {
+	queries, queried, matched atomic.Uint64
+	lastMatch                 atomic.Uint64 // queries, as of the latest one that matched
+
+	mu      sync.Mutex               // guards the fields below
+	earlier [windowSteps]api.Matches // the totals at the last steps, oldest first
+	others  map[uint64]heard         // by process
+}
+
+type heard struct {
+	api.Matches
+	at time.Time
+}
+
+// Count adds a query.
+func (m *Matches) Count(blocks, matched uint64) {
+	if blocks == 0 {
+		return
+	}
+	n := m.queries.Add(1)
+	m.queried.Add(blocks)
+	if matched > 0 {
+		m.matched.Add(matched)
+		m.lastMatch.Store(n)
+	}
+}
+
+// Totals returns this node's figures since its start.
+func (m *Matches) Totals() api.Matches {
+	last := m.lastMatch.Load() // in the reverse order of Count, so that no part exceeds its whole
+	t := api.Matches{MatchedBlocks: m.matched.Load(), QueriedBlocks: m.queried.Load(), Queries: m.queries.Load()}
+	t.Unmatched = t.Queries - last
+	return t
+}
+
+func (m *Matches) windowLocked() api.Matches {
+	now, before := m.Totals(), m.earlier[0]
+	w := api.Matches{WindowSeconds: uint64(windowSteps * step / time.Second), Queries: now.Queries - before.Queries}
+	if w.Queries > 0 {
+		w.QueriedBlocks, w.MatchedBlocks, w.Unmatched = now.QueriedBlocks-before.QueriedBlocks, now.MatchedBlocks-before.MatchedBlocks, now.Unmatched
+	}
+	return w
+}
+
+// Step moves this node's window on, and returns it for the other nodes.
+func (m *Matches) Step() api.Matches {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	w := m.windowLocked()
+	copy(m.earlier[:], m.earlier[1:])
+	m.earlier[windowSteps-1] = m.Totals()
+	maps.DeleteFunc(m.others, func(_ uint64, h heard) bool { return time.Since(h.at) > heardFor })
+	return w
+}
+
+// Hear stores the window of another node's process.
+func (m *Matches) Hear(process uint64, w api.Matches) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.others == nil {
+		m.others = map[uint64]heard{}
+	}
+	m.others[process] = heard{w, time.Now()}
+}
+
+// Sum returns the windows of all nodes, or nil without queries.
+func (m *Matches) Sum() *api.Matches {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	sum := m.windowLocked()
+	for _, w := range m.others {
+		sum.Queries += w.Queries
+		sum.QueriedBlocks += w.QueriedBlocks
+		sum.MatchedBlocks += w.MatchedBlocks
+		sum.Unmatched += w.Unmatched
+	}
+	if sum.QueriedBlocks == 0 {
+		return nil
+	}
+	return &sum
+}
