@@ -29,6 +29,10 @@ func TestChartValues(t *testing.T) {
 		{image + proxy + "auth: {existingSecret: s, routerRole: report}", "--report-token-file", "key: register-token"},
 		{image + proxy + "auth: {from: admin}", "--admin-token-file", "--token-file"},
 		{image + "engineKeySecret: s\ndynamo: {enabled: true, env: {DYN_TCP_RPC_PORT: 20261}}", `value: "20261"`, "--engine-key-file"},
+		{image + "dynamo: {enabled: true, env: {ETCD_ENDPOINTS: [a, b], UNSET: null}}", `value: "a,b"`, "UNSET"},
+		{image + "dynamo: {enabled: true, env: {A: {valueFrom: {secretKeyRef: {name: s, key: k}}}}}", `"A", valueFrom: {"secretKeyRef"`, "map["},
+		{image + "dynamo: {enabled: true, env: {A: {secretKeyRef: {name: s}}}}", "expected one text", "map["},
+		{image + "proxy: {enabled: true, extraArgs: [[a, b]]}", "expected one text", "[a b]"},
 	} {
 		helm := exec.Command("helm", "template", "kvcluster", "helm", "--values", "-")
 		helm.Stdin = strings.NewReader(c.values)

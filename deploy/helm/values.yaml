@@ -109,6 +109,7 @@ dynamo:
   # All requests fail while none runs.
   replicas: 2
   # Dynamo's variables, such as {DYN_NAMESPACE: prod}. Discovery defaults to kubernetes, and the port to 9005.
+  # A list is joined with commas, and {valueFrom: ...} is passed on.
   env: {}
   # A Secret with further variables, such as ETCD_AUTH_PASSWORD.
   envSecret: ""

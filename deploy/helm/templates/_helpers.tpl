@@ -27,7 +27,8 @@
 
 {{/* A value as it was typed. Helm reads numbers as floats, which print with an exponent and lose zeros. */}}
 {{- define "kvcluster.text" -}}
-{{- if not (kindIs "float64" .) }}{{ . }}
+{{- if or (kindIs "map" .) (kindIs "slice" .) }}{{ fail (printf "the value %s is a list or a map; expected one text or number" (toJson .)) }}
+{{- else if not (kindIs "float64" .) }}{{ . }}
 {{- else if regexMatch "^-?[0-9]{1,15}$" (toJson .) }}{{ toJson . }}
 {{- else }}{{ fail (printf "the value %s was read as a number and may have lost digits; put it in quotes" (toJson .)) }}
 {{- end }}

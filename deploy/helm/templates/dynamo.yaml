@@ -4,8 +4,8 @@
 {{- $labels := include "kvcluster.labels" (list . "dynamo") }}
 {{- $found := merge (dict "nvidia.com/dynamo-discovery-backend" "kubernetes" "nvidia.com/dynamo-discovery-enabled" "true") (fromJson $labels) | toJson }}
 {{- $env := merge (deepCopy ($d.env | default dict)) (dict "DYN_DISCOVERY_BACKEND" "kubernetes" "DYN_TCP_RPC_PORT" 9005 "CONTAINER_NAME" "main") }}
-{{- $kubernetes := eq $env.DYN_DISCOVERY_BACKEND "kubernetes" }}
-{{- $containers := eq ($env.DYN_KUBE_DISCOVERY_MODE | default "") "container" }}
+{{- $kubernetes := eq (include "kvcluster.text" $env.DYN_DISCOVERY_BACKEND) "kubernetes" }}
+{{- $containers := eq ($env.DYN_KUBE_DISCOVERY_MODE | default "" | include "kvcluster.text") "container" }}
 {{- if $kubernetes }}
 apiVersion: v1
 kind: ServiceAccount
@@ -93,7 +93,15 @@ spec:
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             - {name: DYN_TCP_RPC_HOST, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             {{- range $variable, $value := $env }}
+            {{- if and (kindIs "map" $value) (eq (keys $value | join ",") "valueFrom") }}
+            - {name: {{ quote $variable }}, valueFrom: {{ toJson $value.valueFrom }}}
+            {{- else if kindIs "slice" $value }}
+            {{- $items := list }}
+            {{- range $value }}{{ $items = append $items (include "kvcluster.text" .) }}{{ end }}
+            - {name: {{ quote $variable }}, value: {{ join "," $items | quote }}}
+            {{- else if not (kindIs "invalid" $value) }}
             - {name: {{ quote $variable }}, value: {{ include "kvcluster.text" $value | quote }}}
+            {{- end }}
             {{- end }}
           {{- with $d.envSecret }}
           envFrom:
