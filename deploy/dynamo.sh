@@ -19,4 +19,4 @@ if ! command -v etcd >/dev/null || ! command -v kube-apiserver >/dev/null; then
 fi
 go test -tags ondemand -c -o bin/dynamo.test ./cmd/internal/suite/dynamo
 exec unshare --map-root-user --net sh -c 'ip link set lo up && exec "$@"' - \
-	bin/dynamo.test -test.v -test.timeout 30m -test.run '^TestReal' -python "$PWD/bin/.dynamo/bin/python" -kvcluster "$bin" "$@"
+	bin/dynamo.test -test.v -test.timeout 90m -test.run '^TestReal' -python "$PWD/bin/.dynamo/bin/python" -vllm "$PWD/bin/.dynamo-vllm" -kvcluster "$bin" "$@"

@@ -24,9 +24,9 @@ import (
 type dynamoCmd struct {
 	Server           string        `help:"Comma-separated addresses of index nodes. Default: run a node in this process." short:"s" placeholder:"ADDRESS"`
 	IndexTimeout     time.Duration `help:"Query the next node after this time. After twice this time, respond without scores." default:"250ms"`
-	Drain            time.Duration `help:"Time to keep serving at shutdown, once the records are withdrawn." default:"3s"`
+	Drain            time.Duration `help:"Time to keep serving at shutdown, once frontends are directed elsewhere." default:"3s"`
 	MetricsListen    string        `help:"Serve /metrics, /health and /ready at this HTTP address. Default: DYN_SYSTEM_PORT, if set." placeholder:"ADDRESS"`
-	AllowFrontends   []string      `help:"Networks and IP addresses that this process may connect to: Dynamo's frontends and the other front ends. Default: all." placeholder:"CIDR"`
+	AllowFrontends   []string      `help:"Networks and IP addresses that this process may connect to: Dynamo's frontends and the other indexers. Default: all." placeholder:"CIDR"`
 	NoRouterKVEvents bool          `name:"no-router-kv-events" hidden:""`
 	credentialFlags
 	ownNodeFlags
@@ -36,7 +36,8 @@ type dynamoCmd struct {
 func (dynamoCmd) Help() string {
 	return `Replaces python -m dynamo.router --serve-indexer for frontends with --use-remote-indexer. It finds
 the workers in Dynamo's discovery and registers them with the nodes, which read their events. Run
-two or more with --server, so that requests do not depend on one process.
+two or more with --server, so that requests do not depend on one process. Beside another indexer, it
+takes queries only once the caches are loaded; kvcluster switch then moves the rest.
 
 It reads Dynamo's variables: DYN_DISCOVERY_BACKEND (etcd, kubernetes or file), ETCD_ENDPOINTS,
 ETCD_AUTH_*, DYN_FILE_KV, POD_NAME, POD_NAMESPACE, POD_UID, DYN_NAMESPACE, DYN_NAMESPACE_PREFIX,
@@ -68,7 +69,7 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 		return err
 	}
 	defer l.Close()
-	host, _ := os.Hostname() // without one, the port still tells front ends apart
+	host, _ := os.Hostname() // without one, the port still tells query servers apart
 	cfg.Address, cfg.Name = address, net.JoinHostPort(host, strconv.Itoa(int(address.Port())))
 
 	ctx, index := a.ctx, routing.Config{Index: c.Server}
@@ -93,6 +94,9 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 	defer cfg.Queries.Close()
 	defer cfg.Control.Close()
 
+	if _, err := env.LeaseTTL(); err != nil {
+		a.log.Warn(err.Error())
+	}
 	f := dynamo.New(cfg, backend, a.log)
 	if at := c.metricsAddress(env); at != "" {
 		metrics, err := listenTCP("--metrics-listen", at)
@@ -141,9 +145,9 @@ func (c *dynamoCmd) config(env dynamo.Environment, line *kong.Context) (dynamo.C
 
 // metricsAddress returns "" for none. Dynamo turns its system port off with a negative number.
 func (c *dynamoCmd) metricsAddress(env dynamo.Environment) string {
-	port := env("DYN_SYSTEM_PORT")
+	port := env.Value("DYN_SYSTEM_PORT")
 	if _, err := strconv.ParseUint(port, 10, 16); c.MetricsListen != "" || err != nil {
 		return c.MetricsListen
 	}
-	return net.JoinHostPort(env("DYN_SYSTEM_HOST"), port)
+	return net.JoinHostPort(env.Value("DYN_SYSTEM_HOST"), port)
 }

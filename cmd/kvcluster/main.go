@@ -65,6 +65,7 @@ type commands struct {
 	Proxy      proxyCmd      `cmd:"" help:"Route OpenAI and Anthropic API requests to the workers that cache their prompts."`
 	Picker     pickerCmd     `cmd:"" help:"Serve the same routing to a gateway, as an Envoy endpoint picker."`
 	Dynamo     dynamoCmd     `cmd:"" help:"Take the place of NVIDIA Dynamo's served indexer."`
+	Switch     switchCmd     `cmd:"" help:"Move the queries of a live Dynamo deployment to kvcluster, or back."`
 	Mock       mockCmd       `cmd:"" help:"Run mock inference workers that publish real event streams."`
 	Replay     replayCmd     `cmd:"" help:"Publish a recorded stream of event batches, or record one."`
 	Demo       demoCmd       `cmd:"" help:"Run a cluster and mock workers feeding it, and watch them."`

@@ -13,6 +13,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
 func environment(settings ...string) Environment {
@@ -41,7 +42,7 @@ func TestUnsupportedSettingsNameTheirRemedy(t *testing.T) {
 	}
 	for settings, want := range map[string]string{
 		"DYN_DISCOVERY_BACKEND=mem": "expected etcd, kubernetes or file", "DYN_DISCOVERY_BACKEND=kubernetes": "POD_NAME and POD_UID",
-		"ETCD_LEASE_TTL=0": "above 0", "ETCD_AUTH_CA=/ca.pem": "PEM text",
+		"ETCD_AUTH_CA=/ca.pem": "PEM text",
 	} {
 		if _, _, err := environment(settings).Backend(nil); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", settings, err)
@@ -80,6 +81,8 @@ func TestSurvey(t *testing.T) {
 	type records = []*registry.Record
 	moved, decode, nats := card("a", 1), card("decode", 2), rank("a", 1, 2, 10)
 	moved.Card.Runtime.EventScope = &registry.EndpointID{Namespace: "ns", Component: "state", Name: "generate"}
+	eagle := card("a", 1)
+	eagle.Card.Runtime.Data.Speculation = "eagle3"
 	decode.Card.WorkerType, nats[1].Transport.Kind = "decode", "Nats"
 	for name, c := range map[string]struct {
 		records      records
@@ -91,6 +94,7 @@ func TestSurvey(t *testing.T) {
 		"two components in one process": {slices.Concat(records{card("a", 1), card("b", 1)}, rank("a", 1, 2, 10), rank("b", 1, 2, 11)), "[1/ns/b/m:2:11 1:2:10]", ""},
 		"two runs of a rank":            {slices.Concat(records{card("a", 1)}, rank("a", 1, 2, 10), rank("a", 1, 2, 11)), "[]", "two event sources"},
 		"a release before 1.4":          {records{card("a", 1), rank("a", 1, 2, 10)[1]}, "[]", "1.4 or later"},
+		"EAGLE":                         {append(rank("a", 1, 2, 10), eagle), "[1:2:10]", "one block too high"},
 		"NATS":                          {append(nats, card("a", 1)), "[]", "DYN_EVENT_PLANE=zmq"},
 		"an indexer without events":     {records{decode, {Type: registry.Endpoint, Endpoint: recordEndpoint}}, "[]", "--no-router-kv-events"},
 	} {
@@ -99,30 +103,33 @@ func TestSurvey(t *testing.T) {
 			s.Records[registry.Key{Name: fmt.Sprint(i)}] = r
 		}
 		f := survey(s, environment().Serves)
+		fault := f.unsupported + f.inexact + f.indexers["/"].conflict
 		var ranks []string
 		for r := range maps.Values(f.ranks) {
 			ranks = append(ranks, fmt.Sprintf("%s:%d:%d", r.Instance, r.Rank, r.DynamoPublisher))
 		}
-		if slices.Sort(ranks); fmt.Sprint(ranks) != c.ranks || !strings.Contains(f.unsupported, c.fault) || (c.fault == "") != (f.unsupported == "") {
-			t.Errorf("%s: ranks %v, fault %q", name, ranks, f.unsupported)
+		if slices.Sort(ranks); fmt.Sprint(ranks) != c.ranks || !strings.Contains(fault, c.fault) || (c.fault == "") != (fault == "") {
+			t.Errorf("%s: ranks %v, fault %q", name, ranks, fault)
 		}
 	}
 }
 
-// A front end whose watch lags must not remove what another has just registered.
+// A query server whose watch lags must not remove what another has just registered.
 func TestUnknownRankIsRemovedOnlyAfterANewerList(t *testing.T) {
-	key, registration := rankKey{instance: "1"}, client.Registration{Instance: "1"}
+	key, registration := rankKey{instance: "1"}, client.Registration{Instance: "1", Group: "a/b"}
 	registration.DynamoPublisher = 10
-	with, without, before := &fleet{ranks: map[rankKey]client.Registration{key: registration}}, &fleet{groups: map[string]bool{"a/b": true}}, time.Now().Add(-time.Second)
+	with, without, before := &fleet{ranks: map[rankKey]client.Registration{key: registration}}, &fleet{groups: map[string]component{"a-0123abcd/b": {}}}, time.Now().Add(-time.Second)
+	other := &fleet{groups: map[string]component{"a-eu/b": {}}}
 	for name, rounds := range map[string][]struct {
 		fleet  *fleet
 		listed time.Time
 	}{
-		"never seen":    {{without, before}, {without, before}, {without, time.Now().Add(time.Hour)}},
-		"no workers":    {{&fleet{}, before}, {&fleet{}, time.Now().Add(time.Hour)}, {without, before}, {without, time.Now().Add(time.Hour)}},
-		"seen and gone": {{without, before}, {with, before}, {without, before}},
+		"never seen":         {{without, before}, {without, before}, {without, time.Now().Add(time.Hour)}},
+		"no workers":         {{&fleet{}, before}, {&fleet{}, time.Now().Add(time.Hour)}, {without, before}, {without, time.Now().Add(time.Hour)}},
+		"another deployment": {{other, before}, {other, time.Now().Add(time.Hour)}, {without, before}, {without, time.Now().Add(time.Hour)}},
+		"seen and gone":      {{without, before}, {with, before}, {without, before}},
 	} {
-		r := registrar{FrontEnd: &FrontEnd{table: registry.NewTable()}, have: with.ranks}
+		r := registrar{QueryServer: &QueryServer{table: registry.NewTable()}, have: map[rankKey]registered{key: {Registration: registration, broken: true}}}
 		for i, round := range rounds {
 			if removed, last := len(r.outdated(round.fleet, round.listed)) > 0, i == len(rounds)-1; removed != last {
 				t.Errorf("%s, round %d: removed is %v", name, i, removed)
@@ -133,15 +140,54 @@ func TestUnknownRankIsRemovedOnlyAfterANewerList(t *testing.T) {
 
 func TestOnlyADeadPeerLosesItsRecords(t *testing.T) {
 	ping := map[rune]error{'+': nil, 'r': syscall.ECONNREFUSED, 't': os.ErrDeadlineExceeded, 'e': errors.New("reset")}
-	for pings, want := range map[string]int{"+t+t+": 0, "+tt": 1, "+ee": 1, "rr": 1, "tttt": 0, "+tttttt": 1, "rrrrrr": 1, "+tt+tt": 2} {
+	for pings, want := range map[string]int{"+t+t+": 0, "+tt": 1, "+ee": 1, "rr": 1, "tttt": 0, "+tttttt": 1, "rrrrrr": 1, "+tt+tt": 2, "D+rr": 1, "Drrrr": 0, "D+tttt": 0} {
 		p, removals := peer{}, 0
-		for _, result := range pings {
-			if p.observe(ping[result]) {
+		results, theirs := strings.CutPrefix(pings, "D") // Dynamo's indexer
+		for _, result := range results {
+			if p.observe(ping[result], !theirs) {
 				p, removals = peer{removed: time.Now()}, removals+1
 			}
 		}
 		if removals != want {
 			t.Errorf("%s: %d removals, want %d", pings, removals, want)
 		}
+	}
+}
+
+func TestSettingsThatDynamoAccepts(t *testing.T) {
+	for value, want := range map[string]int64{"60s": 30, "0": 30, "": 30, "60": 60} {
+		if cfg, err := environment("ETCD_LEASE_TTL=" + value).etcd(); err != nil || cfg.LeaseTTL != want {
+			t.Errorf("ETCD_LEASE_TTL=%s: %d, %v", value, cfg.LeaseTTL, err)
+		}
+	}
+	l, at, err := environment("DYN_TCP_RPC_HOST=127.0.0.1 ", "DYN_TCP_RPC_PORT=0\r").Listen()
+	if err != nil || !at.Addr().IsLoopback() {
+		t.Fatal(at, err)
+	}
+	l.Close()
+}
+
+func TestOnlyAFewStragglersAreLeftBehind(t *testing.T) {
+	for _, c := range []struct {
+		active   []int // of 100 ranks, every 20 s
+		complete bool
+	}{{[]int{100}, true}, {[]int{100, 0}, true}, {[]int{95, 95, 95}, true}, {[]int{95, 96, 97, 97}, false}, {[]int{80, 80, 80, 80}, false}} {
+		var l load
+		for i, active := range c.active {
+			l = l.next(active, 100, time.Unix(20*int64(i), 0))
+		}
+		if l.complete != c.complete {
+			t.Errorf("%v: complete is %v", c.active, l.complete)
+		}
+	}
+}
+
+func TestSampleHasOnlyCachedPrompts(t *testing.T) {
+	store := func(parent uint64, hashes ...uint64) engine.Event {
+		return engine.Event{Kind: engine.Stored, HasParent: parent != 0, Parent: parent, Hashes: hashes, Locals: &hashes}
+	}
+	got := promptsOf(blocksOf([]engine.Event{store(0, 1, 2, 3), store(1, 4), store(9, 5), store(0, 6), store(0, 1), {Kind: engine.Removed, Hashes: []uint64{3, 6}}}))
+	if slices.SortFunc(got, slices.Compare); fmt.Sprint(got) != "[[1 2] [1 4]]" {
+		t.Error(got)
 	}
 }

@@ -26,8 +26,11 @@ type Environment func(name string) string
 // NoEventsRemedy explains why frontends with --no-router-kv-events cannot be served.
 const NoEventsRemedy = "kvcluster indexes KV events, and cannot predict caches from routing decisions; turn the workers' events on and remove --no-router-kv-events, or keep Dynamo's indexer"
 
+// Value returns a variable without surrounding white space. It is not for names, paths or secrets.
+func (e Environment) Value(name string) string { return strings.TrimSpace(e(name)) }
+
 func (e Environment) is(name string, values ...string) bool {
-	return slices.Contains(values, strings.ToLower(strings.TrimSpace(e(name))))
+	return slices.Contains(values, strings.ToLower(e.Value(name)))
 }
 
 func (e Environment) on(name string) bool { return e.is(name, "1", "true", "on", "yes") }
@@ -56,7 +59,13 @@ func (e Environment) Check() (err error) {
 }
 
 // generation matches what Dynamo's operator appends to the namespace of workers in a rollout.
-var generation = regexp.MustCompile(`^(-[0-9a-f]{8}|-legacy)?$`)
+var generation = regexp.MustCompile(`-([0-9a-f]{8}|legacy)$`)
+
+// deploymentOf returns the namespace of a routing group without its generation.
+func deploymentOf(group string) string {
+	namespace, _, _ := strings.Cut(group, "/")
+	return generation.ReplaceAllString(namespace, "")
+}
 
 // Serves selects namespaces as Dynamo's frontend does, and adds the generations of DYN_NAMESPACE.
 func (e Environment) Serves(namespace string) bool {
@@ -69,16 +78,16 @@ func (e Environment) Serves(namespace string) bool {
 	case prefix != "" && !e.on("DYN_NAMESPACE_PREFIX_STRICT"):
 		return ok
 	}
-	return ok && generation.MatchString(rest)
+	return ok && generation.FindString(rest) == rest
 }
 
 // Listen opens the port for queries, and returns the address to announce.
 func (e Environment) Listen() (net.Listener, netip.AddrPort, error) {
-	port, err := strconv.ParseUint(cmp.Or(e("DYN_TCP_RPC_PORT"), "0"), 10, 16)
+	port, err := strconv.ParseUint(cmp.Or(e.Value("DYN_TCP_RPC_PORT"), "0"), 10, 16)
 	if err != nil {
 		return nil, netip.AddrPort{}, fmt.Errorf("invalid DYN_TCP_RPC_PORT %q: expected a port number", e("DYN_TCP_RPC_PORT"))
 	}
-	host := e("DYN_TCP_RPC_HOST")
+	host := e.Value("DYN_TCP_RPC_HOST")
 	bind, err := netip.ParseAddr(strings.Trim(host, "[]"))
 	announced := bind
 	if err != nil || bind.IsUnspecified() {
@@ -129,7 +138,7 @@ func addressOf(name string) (netip.Addr, error) {
 
 // Backend opens the discovery that DYN_DISCOVERY_BACKEND names, and describes it.
 func (e Environment) Backend(kubeconfig func() (*rest.Config, string, error)) (b registry.Backend, where string, err error) {
-	switch kind := cmp.Or(e("DYN_DISCOVERY_BACKEND"), "etcd"); kind {
+	switch kind := cmp.Or(e.Value("DYN_DISCOVERY_BACKEND"), "etcd"); kind {
 	case "file":
 		root := cmp.Or(e("DYN_FILE_KV"), filepath.Join(os.TempDir(), "dynamo_store_kv"))
 		return registry.NewFiles(root), "files in " + root, nil
@@ -156,14 +165,22 @@ func (e Environment) Backend(kubeconfig func() (*rest.Config, string, error)) (b
 	}
 }
 
+// LeaseTTL returns the seconds of an etcd lease. Like Dynamo, it returns the default with the error for a bad value.
+func (e Environment) LeaseTTL() (int64, error) {
+	const usual = 30
+	ttl, err := strconv.ParseInt(cmp.Or(e.Value("ETCD_LEASE_TTL"), strconv.Itoa(usual)), 10, 32)
+	if err != nil || ttl < 1 {
+		return usual, fmt.Errorf("ETCD_LEASE_TTL=%q is not a number of seconds above 0, so %d applies, as in Dynamo", e("ETCD_LEASE_TTL"), usual)
+	}
+	return ttl, nil
+}
+
 func (e Environment) etcd() (cfg registry.EtcdConfig, err error) {
-	for endpoint := range strings.SplitSeq(cmp.Or(e("ETCD_ENDPOINTS"), "http://localhost:2379"), ",") {
+	for endpoint := range strings.SplitSeq(cmp.Or(e.Value("ETCD_ENDPOINTS"), "http://localhost:2379"), ",") {
 		cfg.Endpoints = append(cfg.Endpoints, strings.TrimSpace(endpoint))
 	}
 	cfg.Username, cfg.Password = e("ETCD_AUTH_USERNAME"), e("ETCD_AUTH_PASSWORD")
-	if cfg.LeaseTTL, err = strconv.ParseInt(cmp.Or(e("ETCD_LEASE_TTL"), "30"), 10, 32); err != nil || cfg.LeaseTTL < 1 {
-		return cfg, fmt.Errorf("invalid ETCD_LEASE_TTL %q: expected a number of seconds above 0", e("ETCD_LEASE_TTL"))
-	}
+	cfg.LeaseTTL, _ = e.LeaseTTL()
 	if e("ETCD_AUTH_CA") == "" {
 		return cfg, nil
 	}
@@ -186,7 +203,7 @@ func (e Environment) pod() (registry.Pod, error) {
 	if pod.Name == "" || pod.UID == "" {
 		return pod, errors.New("DYN_DISCOVERY_BACKEND=kubernetes needs POD_NAME and POD_UID; set them from metadata.name and metadata.uid")
 	}
-	switch mode := cmp.Or(e("DYN_KUBE_DISCOVERY_MODE"), "pod"); mode {
+	switch mode := cmp.Or(e.Value("DYN_KUBE_DISCOVERY_MODE"), "pod"); mode {
 	case "pod":
 	case "container":
 		pod.Container = cmp.Or(e("CONTAINER_NAME"), "main")

@@ -13,11 +13,14 @@ type faultKind int
 const (
 	faultDiscovery faultKind = iota
 	faultAnnounce
+	faultLease
 	faultRequest
 	faultPeer
 	faultRecords
 	faultRegister
+	faultAbsent
 	faultQuery
+	faultInexact
 	faultKinds
 )
 

@@ -23,15 +23,27 @@ type rankKey struct {
 
 // fleet is what one version of the records says about the served namespaces. It is immutable.
 type fleet struct {
-	version uint64
-	groups  map[string]bool                 // routing groups with a model card
-	models  map[indexGroup]string           // the base model of each model and adapter
-	ranks   map[rankKey]client.Registration // that can be indexed
-	indexed map[indexGroup]uint32           // the block sizes of the groups with such ranks
-	peers   map[string][]registry.Key       // the records of kvcluster's front ends, by address
+	version   uint64
+	groups    map[string]component            // routing groups with a model card
+	models    map[indexGroup]string           // the base model of each model and adapter
+	ranks     map[rankKey]client.Registration // that can be indexed
+	indexed   map[indexGroup]uint32           // the block sizes of the groups with such ranks
+	indexers  map[string]indexers             // by routing group
+	processes map[process][]entry             // the records of all indexers
 	// unsupported describes the first record that keeps a worker from being indexed; "" = none.
 	unsupported string
+	inexact     string // describes the first worker whose events promise too much; "" = none
 }
+
+// component counts the workers of a routing group.
+type component struct {
+	ranks      int // that should publish events, even if they cannot be indexed
+	prefilling int // workers that frontends choose by their caches
+}
+
+func (c component) queried() bool { return c.prefilling > 0 }
+
+const noWorkers = "Dynamo's discovery has no workers; if some are running, give kvcluster their DYN_DISCOVERY_BACKEND, its settings and DYN_NAMESPACE"
 
 const eventsRemedy = "kvcluster needs Dynamo 1.4 or later, with KV events on, DYN_EVENT_PLANE=zmq and no DYN_ZMQ_BROKER_* variable"
 
@@ -47,9 +59,10 @@ type publisher struct {
 // survey joins cards, sources and channels into ranks. It is pure.
 func survey(s registry.Snapshot, serves func(namespace string) bool) *fleet {
 	f := &fleet{
-		version: s.Version, groups: map[string]bool{}, models: map[indexGroup]string{},
-		ranks: map[rankKey]client.Registration{}, indexed: map[indexGroup]uint32{}, peers: map[string][]registry.Key{},
+		version: s.Version, groups: map[string]component{}, indexers: map[string]indexers{}, models: map[indexGroup]string{},
+		ranks: map[rankKey]client.Registration{}, indexed: map[indexGroup]uint32{}, processes: map[process][]entry{},
 	}
+	var endpoints []entry
 	var cards, adapters []*registry.Record
 	sources, channels := map[publisher][]*registry.Record{}, map[uint64]*registry.Record{}
 	for key, r := range s.Records {
@@ -63,24 +76,28 @@ func survey(s registry.Snapshot, serves func(namespace string) bool) *fleet {
 			channels[r.InstanceID] = r
 		case !serves(r.Namespace):
 		case r.Type == registry.Endpoint:
-			f.addEndpoint(key, r)
+			endpoints = append(endpoints, entry{key, r})
 		case r.Type == registry.Model && r.Adapter != "":
 			adapters = append(adapters, r)
 		case r.Type == registry.Model:
 			cards = append(cards, r)
 		}
 	}
-	slices.SortFunc(cards, func(a, b *registry.Record) int { // so that all front ends choose the same instance names
+	slices.SortFunc(endpoints, func(a, b entry) int { return cmp.Compare(a.key.Name, b.key.Name) })
+	for _, e := range endpoints {
+		f.addEndpoint(e)
+	}
+	slices.SortFunc(cards, func(a, b *registry.Record) int { // so that all query servers choose the same instance names
 		return cmp.Or(cmp.Compare(a.InstanceID, b.InstanceID), cmp.Compare(a.Key(), b.Key()))
 	})
 	baseOf, taken := map[string]string{}, map[uint64]indexGroup{}
 	for _, card := range cards {
 		g := groupOf(card)
-		f.groups[g.group], f.models[g], baseOf[card.Key()] = true, g.model, g.model
+		f.models[g], baseOf[card.Key()] = g.model, g.model
 		scope := cmp.Or(card.Card.Runtime.EventScope, &registry.EndpointID{Namespace: card.Namespace, Component: card.Component, Name: card.Endpoint})
 		own := sources[publisher{*scope, card.InstanceID}]
+		f.addWorker(card, len(own))
 		if len(own) == 0 {
-			f.noteSilent(card)
 			continue
 		}
 		instance := strconv.FormatUint(card.InstanceID, 10)
@@ -97,7 +114,7 @@ func survey(s registry.Snapshot, serves func(namespace string) bool) *fleet {
 		}
 	}
 	if len(cards) == 0 {
-		f.fault("Dynamo's discovery has no workers; if some are running, give kvcluster their DYN_DISCOVERY_BACKEND, its settings and DYN_NAMESPACE")
+		f.fault(noWorkers)
 	}
 	return f
 }
@@ -113,21 +130,49 @@ func (f *fleet) fault(format string, args ...any) {
 	}
 }
 
-func (f *fleet) addEndpoint(key registry.Key, r *registry.Record) {
-	switch address, path, _ := strings.Cut(r.Transport.TCP, "/"); {
-	case r.Endpoint == recordEndpoint:
-		f.fault("an indexer with --no-router-kv-events serves %.80q, which fails all queries; stop it, and remove that flag from the frontends", r.Namespace+"/"+r.Component)
-	case r.Endpoint == plane.QueryEndpoint && strings.HasPrefix(path, pathPrefix):
-		f.peers[address] = append(f.peers[address], key)
+func (f *fleet) baseModels(group string) (models []string) {
+	for g, base := range f.models {
+		if g == (indexGroup{group, base}) {
+			models = append(models, base)
+		}
 	}
+	slices.Sort(models)
+	return models
 }
 
-// noteSilent reports a worker without sources, unless its role needs none.
-func (f *fleet) noteSilent(card *registry.Record) {
-	c := &card.Card
-	if c.WorkerType != "decode" && c.WorkerType != "encode" && (c.Runtime.Publishes == nil || *c.Runtime.Publishes) {
-		f.fault("worker %d of %.80q announces no KV events; %s", card.InstanceID, groupOf(card).group, eventsRemedy)
+func (f *fleet) addEndpoint(e entry) {
+	group := e.Namespace + "/" + e.Component
+	x := f.indexers[group]
+	switch {
+	case e.Endpoint == recordEndpoint:
+		x.conflict = "its indexer runs with --no-router-kv-events, and tolerates no other; stop it, remove that flag from the frontends"
+	case e.Endpoint == plane.QueryEndpoint && e.Transport.TCP == "":
+		x.conflict = "its indexer is on the NATS request plane; set DYN_REQUEST_PLANE=tcp everywhere"
+	case e.Endpoint == plane.QueryEndpoint:
+		x.records, f.processes[e.process()] = append(x.records, e), append(f.processes[e.process()], e)
+	case e.Endpoint == registry.PresenceEndpoint:
+		x.servers, f.processes[e.process()] = append(x.servers, e), append(f.processes[e.process()], e)
 	}
+	f.indexers[group] = x
+}
+
+// addWorker counts a worker, and reports one that lacks sources although its role needs them.
+func (f *fleet) addWorker(card *registry.Record, sources int) {
+	group, runtime := groupOf(card).group, card.Card.Runtime
+	c, ranks := f.groups[group], int(runtime.Ranks)
+	c.ranks += min(sources, cmp.Or(ranks, sources))
+	if role := card.Card.WorkerType; role != "decode" && role != "encode" {
+		c.prefilling++
+		if sources == 0 && (runtime.Publishes == nil || *runtime.Publishes) {
+			c.ranks += max(ranks, 1)
+			f.fault("worker %d of %.80q announces no KV events; %s", card.InstanceID, group, eventsRemedy)
+		}
+		// SGLang declares EAGLE, and frontends then hash for it. vLLM instead computes the last matched block again.
+		if f.inexact == "" && !runtime.Eagle && strings.HasPrefix(string(runtime.Data.Speculation), "eagle") {
+			f.inexact = fmt.Sprintf("worker %d of %.80q uses EAGLE, so its scores can be one block too high, as with Dynamo's indexer; no action is needed", card.InstanceID, group)
+		}
+	}
+	f.groups[group] = c
 }
 
 func (f *fleet) addRanks(instance api.ID, card *registry.Record, sources []*registry.Record, channels map[uint64]*registry.Record) {

@@ -3,65 +3,72 @@ package dynamo
 import (
 	"context"
 	"errors"
+	"net"
 	"net/netip"
 	"os"
 	"sync"
 	"syscall"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
 	plane "github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
-// A front end that misses deadPings pings in a row loses its records, at most 2.5 s after it failed.
+// An indexer that misses deadPings pings in a row loses its records, at most 2.5 s after it failed.
 const (
 	pingEvery   = 250 * time.Millisecond
 	pingTimeout = time.Second
 	deadPings   = 2
 )
 
-// peer is what pings have shown about the front end at one address.
+// peer is what pings have shown about the indexer at one address.
 type peer struct {
 	missed  int       // pings in a row
 	reached bool      // it has responded since its records were last removed
 	removed time.Time // when they were, unless it has responded since
 }
 
-// observe records a ping, and reports whether to remove the peer's records. A live front end restores them. If it
+// observe records a ping, and reports whether to remove the peer's records. A live query server restores them. If it
 // is merely unreachable from here, they are therefore removed at most once, and only if it was reachable before or
-// its host refuses the connection.
-func (p *peer) observe(err error) (dead bool) {
+// its host refuses the connection. Dynamo's indexer never restores its record, so for it both must hold.
+func (p *peer) observe(err error, ours bool) (dead bool) {
 	if err == nil {
 		*p = peer{reached: true}
 		return false
 	}
 	p.missed++
-	return p.missed >= deadPings && (p.reached || p.removed.IsZero() && errors.Is(err, syscall.ECONNREFUSED))
+	refused := errors.Is(err, syscall.ECONNREFUSED)
+	switch {
+	case p.missed < deadPings:
+		return false
+	case ours:
+		return p.reached || p.removed.IsZero() && refused
+	}
+	return p.reached && refused
 }
 
-// watchPeers removes the records of dead front ends, which would fail their share of all requests until they expire.
-func (f *FrontEnd) watchPeers(ctx context.Context) {
-	peers := map[string]*peer{}
+// watchPeers removes the records of dead indexers, which would fail their share of all requests until they expire.
+func (q *QueryServer) watchPeers(ctx context.Context) {
+	peers := map[process]*peer{}
 	every(ctx, pingEvery, func() {
-		records, own := f.fleet.Load().peers, f.cfg.Address.String()
-		for address := range peers {
-			if records[address] == nil && time.Since(peers[address].removed) > keepGroups {
-				delete(peers, address)
+		records, own := q.fleet.Load().processes, process{q.cfg.Address.String(), true}
+		for who := range peers {
+			if records[who] == nil && time.Since(peers[who].removed) > keepGroups {
+				delete(peers, who)
 			}
 		}
 		// Without a record of its own, this process may be the one that is cut off, and could remove the last record.
 		if records[own] == nil || len(records) == 1 {
 			return
 		}
-		results := f.ping(ctx, records)
+		results := q.ping(ctx, records)
 		if results[own] != nil || ctx.Err() != nil {
 			return
 		}
-		for address, err := range results {
-			if peers[address] == nil {
-				peers[address] = &peer{}
+		for who, err := range results {
+			if peers[who] == nil {
+				peers[who] = &peer{}
 			}
-			if p := peers[address]; p.observe(err) && f.remove(ctx, address, records[address], err) {
+			if p := peers[who]; p.observe(err, who.ours) && q.remove(ctx, who.address, records[who], err) {
 				*p = peer{removed: time.Now()}
 			}
 		}
@@ -69,40 +76,52 @@ func (f *FrontEnd) watchPeers(ctx context.Context) {
 }
 
 // ping pings all addresses at once, except those that this process must not connect to.
-func (f *FrontEnd) ping(ctx context.Context, records map[string][]registry.Key) map[string]error {
+func (q *QueryServer) ping(ctx context.Context, records map[process][]entry) map[process]error {
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
-	results := map[string]error{}
+	results := map[process]error{}
 	var mu sync.Mutex
 	var pings sync.WaitGroup
-	for address := range records {
-		at, err := netip.ParseAddrPort(address)
-		if err != nil || at != f.cfg.Address && f.cfg.MayRespond != nil && f.cfg.MayRespond(at.Addr()) != nil {
+	for who := range records {
+		at, err := netip.ParseAddrPort(who.address)
+		if err != nil || at != q.cfg.Address && q.cfg.MayRespond != nil && q.cfg.MayRespond(at.Addr()) != nil {
 			continue
 		}
 		pings.Go(func() {
-			err := plane.Ping(ctx, address)
+			err := who.ping(ctx)
 			if err != nil && ctx.Err() != nil {
 				err = os.ErrDeadlineExceeded
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			results[address] = err
+			results[who] = err
 		})
 	}
 	pings.Wait()
 	return results
 }
 
-func (f *FrontEnd) remove(ctx context.Context, address string, keys []registry.Key, cause error) bool {
+// ping only connects to Dynamo's indexer, which has no request for the purpose.
+func (p process) ping(ctx context.Context) error {
+	if p.ours {
+		return plane.Ping(ctx, p.address)
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", p.address)
+	if err == nil {
+		conn.Close()
+	}
+	return err
+}
+
+func (q *QueryServer) remove(ctx context.Context, address string, records []entry, cause error) bool {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	for _, key := range keys {
-		if err := f.backend.Remove(ctx, key); err != nil {
-			f.faults.note(faultPeer, "cannot remove the record of the dead front end at %s, so requests fail until it expires: %v", address, err)
+	for _, e := range records {
+		if err := q.backend.Replace(ctx, e.key, e.Record, nil); err != nil {
+			q.faults.note(faultPeer, "cannot remove the record of the dead indexer at %s, so requests fail until it expires: %v", address, err)
 			return false
 		}
 	}
-	f.log.Warn("removed the records of a front end that does not respond", "address", address, "error", cause)
+	q.log.Warn("removed the records of an indexer that does not respond", "address", address, "error", cause)
 	return true
 }

@@ -24,56 +24,56 @@ type queryMemory struct {
 
 // query appends the response to a request. After any failure that response has no scores, because an error would
 // fail the user's request.
-func (f *FrontEnd) query(dst []byte, r plane.Request) []byte {
-	began, scores := time.Now(), f.scores.Get().(*queryMemory)
-	defer f.scores.Put(scores)
+func (q *QueryServer) query(dst []byte, r plane.Request) []byte {
+	began, scores := time.Now(), q.scores.Get().(*queryMemory)
+	defer q.scores.Put(scores)
 	scores.Reset()
-	if !f.score(scores, r) {
-		f.counts.unscored.Add(1)
+	if !q.score(scores, r) {
+		q.counts.unscored.Add(1)
 	}
-	f.counts.queries.Add(1)
-	f.counts.micros.Add(uint64(time.Since(began).Microseconds()))
+	q.counts.queries.Add(1)
+	q.counts.micros.Add(uint64(time.Since(began).Microseconds()))
 	return scores.Append(dst)
 }
 
 // score reports whether the index has responded.
-func (f *FrontEnd) score(scores *queryMemory, r plane.Request) bool {
-	q, err := plane.ParseQuery(r, scores.hashes)
-	scores.hashes = q.Hashes
+func (q *QueryServer) score(scores *queryMemory, r plane.Request) bool {
+	asked, err := plane.ParseQuery(r, scores.hashes)
+	scores.hashes = asked.Hashes
 	if err != nil {
-		f.faults.note(faultRequest, "a query is unreadable: %v; kvcluster needs Dynamo 1.4 or later", err)
+		q.faults.note(faultRequest, "a query is unreadable: %v; kvcluster needs Dynamo 1.4 or later", err)
 		return false
 	}
-	if len(q.Hashes) == 0 {
+	if len(asked.Hashes) == 0 {
 		return true
 	}
-	fleet, g := f.fleet.Load(), indexGroup{strings.TrimPrefix(r.Path, pathPrefix), q.Model}
+	fleet, g := q.fleet.Load(), indexGroup{strings.TrimPrefix(r.Path, pathPrefix), asked.Model}
 	g.model = cmp.Or(fleet.models[g], g.model)
-	blockSize := uint64(cmp.Or((*f.blockSizes.Load())[g], fleet.indexed[g]))
+	blockSize := uint64(cmp.Or((*q.blockSizes.Load())[g], fleet.indexed[g]))
 	if blockSize == 0 {
-		f.faults.note(faultQuery, "model %.80q of %.80q is queried, but none of its workers publishes KV events; %s", g.model, g.group, eventsRemedy)
+		q.faults.note(faultQuery, "model %.80q of %.80q is queried, but none of its workers publishes KV events; %s", g.model, g.group, eventsRemedy)
 		return false
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*f.cfg.QueryTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*q.cfg.QueryTimeout)
 	defer cancel()
-	found, err := f.cfg.Queries.QueryRanks(ctx, client.Query{Model: g.model, Group: g.group, Hashes: q.Hashes[:min(len(q.Hashes), maxQueryBlocks)], ExternalApart: true})
+	found, err := q.cfg.Queries.QueryRanks(ctx, client.Query{Model: g.model, Group: g.group, Hashes: asked.Hashes[:min(len(asked.Hashes), maxQueryBlocks)], ExternalApart: true})
 	if err != nil {
 		if !errors.Is(err, client.ErrNotFound) { // the registration is under way, or is a fault of its own
-			f.faults.note(faultQuery, "a query got no scores: %v; check the nodes, or raise --index-timeout", err)
+			q.faults.note(faultQuery, "a query got no scores: %v; check the nodes, or raise --index-timeout", err)
 		}
 		return false
 	}
 	if found.Partial || found.Stale {
-		f.counts.partial.Add(1)
+		q.counts.partial.Add(1)
 	}
-	names := f.namesOf(g, found.Table)
+	names := q.namesOf(g, found.Table)
 	for i, run := range found.Runs {
 		var external uint64
 		if found.External != nil {
 			external = found.External[i]
 		}
 		blocks := [...]uint32{uint32(run.GPU / blockSize), uint32((run.CPU - run.GPU) / blockSize), uint32((run.Disk - run.CPU - external) / blockSize), uint32(external / blockSize)}
-		if q.DeviceOnly {
+		if asked.DeviceOnly {
 			clear(blocks[1:])
 		}
 		scores.Add(names[run.First:run.End], blocks)
@@ -87,8 +87,8 @@ type rankNames struct {
 	names []plane.Rank
 }
 
-func (f *FrontEnd) namesOf(g indexGroup, table *api.RankTable) []plane.Rank {
-	if cached, ok := f.names.Load(g); ok && cached.(*rankNames).table == table {
+func (q *QueryServer) namesOf(g indexGroup, table *api.RankTable) []plane.Rank {
+	if cached, ok := q.names.Load(g); ok && cached.(*rankNames).table == table {
 		return cached.(*rankNames).names
 	}
 	names := make([]plane.Rank, len(table.Ranks))
@@ -97,12 +97,12 @@ func (f *FrontEnd) namesOf(g indexGroup, table *api.RankTable) []plane.Rank {
 			names[i] = plane.NewRank(id, r.Rank)
 		}
 	}
-	indexed := f.fleet.Load().indexed
-	for other := range f.names.Range { // each rollout brings a new routing group
+	indexed := q.fleet.Load().indexed
+	for other := range q.names.Range { // each rollout brings a new routing group
 		if indexed[other.(indexGroup)] == 0 {
-			f.names.Delete(other)
+			q.names.Delete(other)
 		}
 	}
-	f.names.Store(g, &rankNames{table, names})
+	q.names.Store(g, &rankNames{table, names})
 	return names
 }

@@ -23,24 +23,31 @@ const (
 	concurrentChanges = 8
 )
 
-// registrar makes the cluster's registrations equal the fleet. Several front ends do so at once, and each may lag
+// registrar makes the cluster's registrations equal the fleet. Several query servers do so at once, and each may lag
 // behind the others. It therefore removes a rank only if it has seen the rank's publisher come and go, or if a
-// list of the records that began after it noticed the rank lacks it.
+// list of the records that began after it noticed the rank lacks it. In the second case the rank may belong to another
+// discovery that shares the cluster, so it must also be dead and in a deployment of this one, or have been restarted.
 type registrar struct {
-	*FrontEnd
+	*QueryServer
 	list      *client.WorkerList
-	have      map[rankKey]client.Registration // the Dynamo ranks of the served namespaces in list
-	announced map[uint64]bool                 // publishers that were in a fleet, and are still wanted or registered
-	noticed   map[uint64]time.Time            // when each other registered publisher was first found
-	relisted  time.Time                       // when a list was last requested
+	have      map[rankKey]registered // the Dynamo ranks of the served namespaces in list
+	announced map[uint64]bool        // publishers that were in a fleet, and are still wanted or registered
+	noticed   map[uint64]time.Time   // when each other registered publisher was first found
+	relisted  time.Time              // when a list was last requested
 }
 
-func (f *FrontEnd) register(ctx context.Context) {
-	r := &registrar{FrontEnd: f}
+// registered is a rank as the nodes list it.
+type registered struct {
+	client.Registration
+	active, broken bool // of its stream
+}
+
+func (q *QueryServer) register(ctx context.Context) {
+	r := &registrar{QueryServer: q}
 	var done *fleet
 	var next time.Time
 	every(ctx, 2*surveyEvery, func() {
-		s, fleet := f.table.Snapshot(), f.fleet.Load()
+		s, fleet := q.table.Snapshot(), q.fleet.Load()
 		if s.Err != nil || fleet == done && time.Now().Before(next) {
 			return
 		}
@@ -50,11 +57,13 @@ func (f *FrontEnd) register(ctx context.Context) {
 		}
 		pending, err := r.reconcile(ctx, fleet, listed)
 		if ctx.Err() == nil {
-			f.faults.set(faultRegister, err, "cannot register Dynamo's workers")
+			q.faults.set(faultRegister, err, "cannot register Dynamo's workers")
 		}
 		done, next = fleet, time.Now().Add(listEvery)
 		if pending && err == nil {
 			next = time.Now().Add(listEvery / 8)
+		} else if err == nil && q.loading(fleet) {
+			next = time.Now().Add(listEvery / 2)
 		}
 	})
 }
@@ -64,9 +73,13 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 	if err := r.cfg.Control.RequireFeature(ctx, api.FeatureDynamo); err != nil {
 		return true, err
 	}
+	if r.loading(fleet) {
+		r.list = nil // its tag does not change when a stream has caught up
+	}
 	if err := r.refresh(ctx); err != nil {
 		return true, err
 	}
+	r.measureLoads(fleet)
 	outdated := r.outdated(fleet, listed)
 	var changes errgroup.Group
 	changes.SetLimit(concurrentChanges)
@@ -81,7 +94,7 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 		}
 		pending = true
 		changes.Go(func() error {
-			// A conflict with another front end is gone by the next round, before it counts as a fault.
+			// A conflict with another query server is gone by the next round, before it counts as a fault.
 			if err := r.cfg.Control.Post(ctx, "/register", rank, nil); err != nil {
 				return fmt.Errorf("worker %s rank %d: %w", rank.Instance, rank.Rank, err)
 			}
@@ -96,7 +109,7 @@ func (r *registrar) refresh(ctx context.Context) error {
 	if err != nil || list == r.list {
 		return err
 	}
-	r.have = map[rankKey]client.Registration{}
+	r.have = map[rankKey]registered{}
 	sizes := map[indexGroup]uint32{}
 	for _, w := range list.Workers {
 		if namespace, _, _ := strings.Cut(w.Group, "/"); !r.cfg.Serves(namespace) {
@@ -105,9 +118,9 @@ func (r *registrar) refresh(ctx context.Context) error {
 		sizes[indexGroup{w.Group, w.Model}] = w.BlockSize
 		for key, l := range w.Listeners {
 			if rank, err := strconv.ParseUint(key, 10, 32); err == nil && l.DynamoPublisher != 0 {
-				r.have[rankKey{w.Instance, uint32(rank)}] = client.Registration{
+				r.have[rankKey{w.Instance, uint32(rank)}] = registered{client.Registration{
 					Instance: w.Instance, Model: w.Model, Group: w.Group, BlockSize: w.BlockSize, Rank: uint32(rank), Registration: l.Registration,
-				}
+				}, l.Status == "active", l.LastError != ""}
 			}
 		}
 	}
@@ -122,14 +135,20 @@ func (r *registrar) outdated(fleet *fleet, listed time.Time) map[rankKey]client.
 	for _, rank := range fleet.ranks {
 		announced[rank.DynamoPublisher] = true
 	}
-	relist := false
-	for key, rank := range r.have {
-		id := rank.DynamoPublisher
+	relist, deployments := false, map[string]bool{}
+	for group := range fleet.groups {
+		deployments[deploymentOf(group)] = true
+	}
+	for key, have := range r.have {
+		rank, id := have.Registration, have.DynamoPublisher
+		restarted := fleet.ranks[key].Group == rank.Group
 		switch since, ok := r.noticed[id]; {
 		case fleet.ranks[key] == rank:
-		case announced[id] || r.announced[id] || ok && listed.After(since) && len(fleet.groups) > 0:
+		case announced[id] || r.announced[id]:
 			announced[id], outdated[key] = true, rank
-		case len(fleet.groups) == 0: // more likely, this front end reads the wrong discovery
+		case !restarted && !(have.broken && deployments[deploymentOf(rank.Group)]):
+		case ok && listed.After(since):
+			announced[id], outdated[key] = true, rank
 		case ok:
 			noticed[id] = since
 			relist = relist || r.relisted.Before(since) && time.Since(since) > listEvery/2 // usually the watch brings it first

@@ -23,8 +23,8 @@ type counts struct {
 	failed                     atomic.Uint64 // requests without a response
 }
 
-// report shows the front end among the routers of status and the dashboard.
-func (f *FrontEnd) report(ctx context.Context) {
+// report shows the query server among the routers of status and the dashboard.
+func (q *QueryServer) report(ctx context.Context) {
 	var number, queries, unscored, failed, micros uint64
 	since := func(last *uint64, total *atomic.Uint64) uint64 {
 		n := total.Load() - *last
@@ -32,16 +32,16 @@ func (f *FrontEnd) report(ctx context.Context) {
 		return n
 	}
 	send := func(final bool) {
-		fleet, fault := f.fleet.Load(), f.faults.first()
-		c := api.Clients{Routed: since(&queries, &f.counts.queries), Failed: since(&failed, &f.counts.failed), RoutingMicros: since(&micros, &f.counts.micros)}
-		c.Requests, c.Unscored = c.Routed+c.Failed, min(since(&unscored, &f.counts.unscored), c.Routed)
+		fleet, fault := q.fleet.Load(), q.faults.first()
+		c := api.Clients{Routed: since(&queries, &q.counts.queries), Failed: since(&failed, &q.counts.failed), RoutingMicros: since(&micros, &q.counts.micros)}
+		c.Requests, c.Unscored = c.Routed+c.Failed, min(since(&unscored, &q.counts.unscored), c.Routed)
 		c.DynamoFault = strings.ToValidUTF8(fault[:min(len(fault), api.MaxReportID)], "")
 		if c.Failed > 0 {
 			c.LastFailure = "no response to Dynamo's frontend"
 		}
 		number++
 		r := &api.RouterReport{
-			Name: f.cfg.Name, Kind: "dynamo", Group: "default", Version: f.cfg.Version, Boot: f.id, Number: number, Final: final,
+			Name: q.cfg.Name, Kind: api.KindDynamo, Group: "default", Version: q.cfg.Version, Boot: q.id, Number: number, Final: final,
 			Ranks: uint32(len(fleet.ranks)), Counts: api.Counts{Requests: c.Requests, Errors: c.Failed}, Clients: c,
 		}
 		if groups := slices.Sorted(maps.Keys(fleet.groups)); len(groups) > 0 {
@@ -49,32 +49,33 @@ func (f *FrontEnd) report(ctx context.Context) {
 		}
 		sending, cancel := context.WithTimeout(context.WithoutCancel(ctx), api.ReportInterval)
 		defer cancel()
-		_ = f.cfg.Control.Report(sending, r) // unreachable nodes are a fault of the registrations
+		_ = q.cfg.Control.Report(sending, r) // unreachable nodes are a fault of the registrations
 	}
 	every(ctx, api.ReportInterval, func() { send(false) })
 	send(true)
 }
 
 // CollectMetrics implements metric.Source.
-func (f *FrontEnd) CollectMetrics(s metric.Sink) {
-	s.Counter("kvcluster_dynamo_queries_total", "Queries from Dynamo's frontends.", f.counts.queries.Load())
-	s.Counter("kvcluster_dynamo_queries_unscored_total", "Queries that got an empty response in place of an error.", f.counts.unscored.Load())
-	s.Counter("kvcluster_dynamo_queries_partial_total", "Queries whose scores were partial or stale.", f.counts.partial.Load())
-	s.Counter("kvcluster_dynamo_requests_failed_total", "Requests that were refused, or whose response was not delivered.", f.counts.failed.Load())
-	s.Gauge("kvcluster_dynamo_ranks", "Ranks in Dynamo's discovery that can be indexed.", float64(len(f.fleet.Load().ranks)))
+func (q *QueryServer) CollectMetrics(s metric.Sink) {
+	s.Counter("kvcluster_dynamo_queries_total", "Queries from Dynamo's frontends.", q.counts.queries.Load())
+	s.Counter("kvcluster_dynamo_queries_unscored_total", "Queries that got an empty response in place of an error.", q.counts.unscored.Load())
+	s.Counter("kvcluster_dynamo_queries_partial_total", "Queries whose scores were partial or stale.", q.counts.partial.Load())
+	s.Counter("kvcluster_dynamo_requests_failed_total", "Requests that were refused, or whose response was not delivered.", q.counts.failed.Load())
+	s.Gauge("kvcluster_dynamo_ranks", "Ranks in Dynamo's discovery that can be indexed.", float64(len(q.fleet.Load().ranks)))
 }
 
-// Monitoring serves /metrics, /health, Dynamo's /live, and /ready, which succeeds while the front end is announced.
-func (f *FrontEnd) Monitoring() http.Handler {
+// Monitoring serves /metrics, /health, Dynamo's /live, and /ready, which succeeds while the query server is announced,
+// or has no component to announce itself for.
+func (q *QueryServer) Monitoring() http.Handler {
 	metrics := prometheus.NewRegistry()
-	metrics.MustRegister(metric.Collector(f), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	metrics.MustRegister(metric.Collector(q), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})
 	mux.HandleFunc("GET /live", func(http.ResponseWriter, *http.Request) {})
 	mux.HandleFunc("GET /ready", func(w http.ResponseWriter, _ *http.Request) {
-		if !f.ready.Load() {
-			http.Error(w, "not announced", http.StatusServiceUnavailable)
+		if why := *q.unready.Load(); why != "" {
+			http.Error(w, why, http.StatusServiceUnavailable)
 		}
 	})
 	return mux

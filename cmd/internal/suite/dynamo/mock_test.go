@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -36,6 +37,7 @@ type mockWorker struct {
 	root    string
 	listing mockdynamo.Listing
 	socket  transport.Publisher
+	exit    func()
 }
 
 func newWorker(t *testing.T, root, namespace string, who mockdynamo.Identity) *mockWorker {
@@ -46,7 +48,8 @@ func newWorker(t *testing.T, root, namespace string, who mockdynamo.Identity) *m
 	must(t, err)
 	recovery, stop, err := mockdynamo.Serve("127.0.0.1", func(dst []byte, r plane.Request) []byte { return w.Recover(dst, r.Body) })
 	must(t, err)
-	t.Cleanup(func() { stop(); must(t, errors.Join(w.socket.Close(), network.Close())) })
+	w.exit = sync.OnceFunc(func() { stop(); must(t, errors.Join(w.socket.Close(), network.Close())) })
+	t.Cleanup(w.exit)
 	w.listing = mockdynamo.Listing{Identity: who, Namespace: namespace, Model: model, BlockSize: 16, Endpoint: w.socket.Endpoint(), Recovery: recovery}
 	must(t, mockdynamo.Write(root, w.listing.Records()))
 	return w
@@ -91,11 +94,12 @@ func device(worker uint64, blocks int) mockdynamo.Scores {
 	return mockdynamo.Scores{{Worker: worker, Tier: "device"}: blocks}
 }
 
-// mockFrontEnd is a front end in this process.
+// mockFrontEnd is a query server in this process.
 type mockFrontEnd struct {
-	t        *testing.T
-	listener net.Listener
-	stop     func()
+	t          *testing.T
+	listener   net.Listener
+	stop       func()
+	monitoring http.Handler
 }
 
 func runFrontEnd(t *testing.T, root, servers string, drain time.Duration) mockFrontEnd {
@@ -110,7 +114,7 @@ func runFrontEnd(t *testing.T, root, servers string, drain time.Duration) mockFr
 	running.Go(func() { f.Run(ctx, l) })
 	stop := func() { cancel(); running.Wait() }
 	t.Cleanup(stop)
-	return mockFrontEnd{t, l, stop}
+	return mockFrontEnd{t, l, stop, f.Monitoring()}
 }
 
 func (f mockFrontEnd) target(namespace string) string {
@@ -173,7 +177,7 @@ func TestWorkersComeAndGo(t *testing.T) {
 	t.Parallel()
 	root, server := t.TempDir(), startNode(t, 0)
 	index := connect(t, server)
-	left := newWorker(t, t.TempDir(), "dynamo", mockdynamo.Identity{Worker: 9, Publisher: 9}) // it left while no front end ran
+	left := newWorker(t, t.TempDir(), "dynamo", mockdynamo.Identity{Worker: 9, Publisher: 9}) // it left while no query server ran
 	must(t, index.Post(t.Context(), "/register", struct {
 		api.Registration
 		ID    int    `json:"instance_id"`
@@ -181,6 +185,8 @@ func TestWorkersComeAndGo(t *testing.T) {
 		Group string `json:"routing_group"`
 		Size  int    `json:"block_size"`
 	}{left.Registration(left.listing.Endpoint, left.listing.Recovery), 9, model, "dynamo/backend", 16}, nil))
+	awaitActive(t, index, 1)
+	left.exit()
 	a, b := runFrontEnd(t, root, server, 0), runFrontEnd(t, root, server, 0)
 	newWorker(t, root, "foreign", mockdynamo.Identity{Worker: 8, Publisher: 8})
 	w := newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11})
@@ -220,7 +226,7 @@ func TestNoQueryFails(t *testing.T) {
 	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"))
 	a.await("dynamo", model, 1, nil)
 
-	// The record of a dead front end is removed. Those of Dynamo's own indexers are not ours to remove.
+	// The record of a dead query server is removed. An indexer of Dynamo that was never reached may be behind a firewall.
 	gone, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	gone.Close()
@@ -236,7 +242,7 @@ func TestNoQueryFails(t *testing.T) {
 	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"))
 	mute.Close()
 	a.stop()
-	awaitAnnounced(t, root, b.target("dynamo"))
+	awaitAnnounced(t, root, b.target("dynamo"), b.target("dynamo"))
 }
 
 func TestStatusExplainsMissingScores(t *testing.T) {
@@ -250,12 +256,5 @@ func TestStatusExplainsMissingScores(t *testing.T) {
 	}
 	runFrontEnd(t, root, server, 0)
 	index := connect(t, server)
-	await(t, "status names the remedy", func() error {
-		var status api.Status
-		must(t, index.Get(t.Context(), "/status", nil, &status))
-		if !slices.ContainsFunc(status.Problems, func(p api.Problem) bool { return p.Kind == "dynamo" && strings.Contains(p.Text, "DYN_ZMQ_BROKER") }) {
-			return fmt.Errorf("%+v", status.Problems)
-		}
-		return expect("kind of router", status.Routing.Routers[0].Kind, "dynamo")
-	})
+	must(t, expect("kind of router", awaitProblem(t, index, "DYN_ZMQ_BROKER").Routing.Routers[0].Kind, "dynamo"))
 }

@@ -88,13 +88,13 @@ func TestRealDiscovery(t *testing.T) {
 			awaitActive(t, s.index, 4)
 			s.checkRepeats()
 
-			// Dynamo cancels the queries that await a response from an instance whose record goes. This client has one at most.
+			// Dynamo cancels the queries that await a response from an instance whose record goes, as it must in Kubernetes. This client has one at most.
 			failed, _ := s.during(func() { a.Stop(); s.startFrontEnd("a2", s.servers) })
-			if t.Logf("a restarted front end failed %d requests", failed); failed > 1 {
+			if t.Logf("a restarted query server failed %d requests", failed); failed > 1 || failed > 0 && backend != "kubernetes" {
 				t.Error("only one can have been in flight")
 			}
 			failed, last := s.during(func() { b.Kill() })
-			t.Logf("a killed front end failed %d requests, the last after %v", failed, last)
+			t.Logf("a killed query server failed %d requests, the last after %v", failed, last)
 			if last > 3*time.Second {
 				t.Error("that is more than 3 s")
 			}
@@ -124,8 +124,8 @@ func TestRealFailures(t *testing.T) {
 	})
 	s.failsNothing("kill of a node", func() { s.nodes[0].Kill() })
 	failed, last := s.during(func() { must(t, a.Signal(syscall.SIGSTOP)) })
-	t.Logf("a paused front end failed %d requests, the last after %v", failed, last)
-	s.failsNothing("return of a paused front end", func() { must(t, a.Signal(syscall.SIGCONT)) })
+	t.Logf("a paused query server failed %d requests, the last after %v", failed, last)
+	s.failsNothing("return of a paused query server", func() { must(t, a.Signal(syscall.SIGCONT)) })
 
 	worker.Kill()
 	awaitActive(t, s.index, 2)
@@ -135,7 +135,7 @@ func TestRealFailures(t *testing.T) {
 	s.failsNothing("kill of all nodes", func() { s.nodes[1].Kill(); s.nodes[2].Kill() })
 }
 
-// Each of Dynamo's frontends has a front end at the same loopback address. The death of another one fails nothing.
+// Each of Dynamo's frontends has a query server at the same loopback address. The death of another one fails nothing.
 func TestRealSidecars(t *testing.T) {
 	s := newSite(t, "file", 16)
 	s.mocker("workers", 2, "")
@@ -146,7 +146,7 @@ func TestRealSidecars(t *testing.T) {
 	s.startFrontend()
 	awaitAnnounced(t, s.dir+"/store", own.target, own.target)
 	s.checkRepeats()
-	s.failsNothing("kill of the other front end", func() { other.Kill() })
+	s.failsNothing("kill of the other query server", func() { other.Kill() })
 }
 
 func TestRealPrefillAndDecode(t *testing.T) {
@@ -203,7 +203,7 @@ func TestRealClusterDividesTheEvents(t *testing.T) {
 
 // servedIndexer starts Dynamo's own, and returns its target.
 func (s *site) servedIndexer() (target string) {
-	s.dynamo("router", "router", fmt.Sprintf("--endpoint dynamo.backend.generate --router-block-size %d --serve-indexer", s.blockSize))
+	s.startTheirs("router")
 	await(s.T, "Dynamo's indexer is announced", func() error {
 		paths, _ := filepath.Glob(s.dir + "/store/v1/instances/*kv%5Findexer%5Fquery*")
 		for _, path := range paths {

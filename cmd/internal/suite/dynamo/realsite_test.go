@@ -4,6 +4,7 @@ package dynamo
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -40,7 +41,11 @@ type site struct {
 	env       []string
 	blockSize int
 	rnd       *rand.Rand
-	addPod    func(name string) (env []string) // makes a process known to Kubernetes
+	addPod    func(name string) (env []string)            // makes a process known to Kubernetes
+	create    func(path string, body object) gjson.Result // an object in Kubernetes
+
+	etcd                  *rig.Process
+	etcdURL, etcdPassword string
 
 	launcher *rig.Launcher
 	nodes    []*rig.Node
@@ -52,11 +57,11 @@ type site struct {
 func newSite(t *testing.T, backend string, blockSize int) *site {
 	s := &site{T: t, dir: t.TempDir(), blockSize: blockSize, rnd: rand.New(rand.NewPCG(1, 2)), addPod: func(string) []string { return nil }}
 	s.env = []string{
-		"DYN_DISCOVERY_BACKEND=" + backend, "DYN_FILE_KV=" + s.dir + "/store", "HOME=" + s.dir, "HF_HUB_OFFLINE=1", "OTEL_SDK_DISABLED=true",
+		"DYN_DISCOVERY_BACKEND=" + backend, "DYN_FILE_KV=" + s.dir + "/store", "HOME=" + s.dir, "HF_HUB_OFFLINE=1", "OTEL_SDK_DISABLED=true", "DYN_LOG=warn", "NO_COLOR=1",
 		"DYN_TCP_RPC_HOST=127.0.0.1", "DYN_TCP_RESPONSE_STREAM_HOST=lo", "DYN_EVENT_PLANE_HOST=127.0.0.1", "DYN_SYSTEM_HOST=127.0.0.1",
 	}
 	s.launcher = &rig.Launcher{Command: []string{*ourBinary}, Dir: s.dir}
-	s.writeModel()
+	s.writeModel("model")
 	switch backend {
 	case "etcd":
 		s.env = append(s.env, "ETCD_ENDPOINTS="+s.startEtcd())
@@ -86,15 +91,16 @@ func (s *site) write(name string, content any) string {
 
 type object = map[string]any
 
-// writeModel writes all that a mocker reads of a model.
-func (s *site) writeModel() {
+// writeModel writes all that a worker without weights reads of a model.
+func (s *site) writeModel(dir string) {
 	words := map[string]int{}
 	for i := range vocabulary {
 		words[fmt.Sprint("w", i)] = i
 	}
-	s.write("model/config.json", object{"architectures": []string{"LlamaForCausalLM"}, "model_type": "llama", "vocab_size": vocabulary, "max_position_embeddings": 32768, "bos_token_id": 1, "eos_token_id": 2})
-	s.write("model/tokenizer.json", object{"version": "1.0", "added_tokens": []int{}, "pre_tokenizer": object{"type": "Whitespace"}, "model": object{"type": "WordLevel", "vocab": words, "unk_token": "w0"}})
-	s.write("model/tokenizer_config.json", object{"chat_template": "{{ messages[-1].content }}"})
+	s.write(dir+"/config.json", object{"architectures": []string{"LlamaForCausalLM"}, "model_type": "llama", "vocab_size": vocabulary, "max_position_embeddings": 32768, "bos_token_id": 1, "eos_token_id": 2,
+		"hidden_size": 64, "intermediate_size": 64, "num_attention_heads": 1, "num_hidden_layers": 1, "torch_dtype": "float16"})
+	s.write(dir+"/tokenizer.json", object{"version": "1.0", "added_tokens": []int{}, "pre_tokenizer": object{"type": "Whitespace"}, "model": object{"type": "WordLevel", "vocab": words, "unk_token": "w0"}})
+	s.write(dir+"/tokenizer_config.json", object{"tokenizer_class": "PreTrainedTokenizerFast", "chat_template": "{{ messages[-1].content }}"})
 }
 
 func (s *site) track(p *rig.Process, err error) *rig.Process {
@@ -122,10 +128,10 @@ func (s *site) mocker(name string, workers int, flags string, env ...string) *ri
 }
 
 // startFrontend starts Dynamo's frontend, and waits until it serves a request.
-func (s *site) startFrontend() {
+func (s *site) startFrontend(flags ...string) {
 	at := s.address()
 	s.frontend = "http://" + at
-	s.dynamo("frontend", "frontend", "--router-mode kv --use-remote-indexer --http-host "+strings.Replace(at, ":", " --http-port ", 1))
+	s.dynamo("frontend", "frontend", strings.Join(flags, " ")+" --router-mode kv --use-remote-indexer --http-host "+strings.Replace(at, ":", " --http-port ", 1))
 	await(s.T, "the frontend serves", func() error { _, err := s.complete(s.prompt(1)); return err })
 }
 
@@ -149,7 +155,8 @@ func (s *site) startMember(name string, flags ...string) *rig.Node {
 // frontEnd is a process of kvcluster dynamo.
 type frontEnd struct {
 	*rig.Process
-	target string // for ask
+	target     string // for ask
+	monitoring string // a URL
 }
 
 // startFrontEnd starts kvcluster dynamo for the given nodes. Without any, it runs its own.
@@ -162,7 +169,7 @@ func (s *site) startFrontEnd(name, servers string) frontEnd {
 	}
 	p := s.run(name, append(s.addPod(name), "DYN_TCP_RPC_PORT="+port), command...)
 	must(s.T, p.AwaitHTTP(s.Context(), "http://"+monitoring+"/ready"))
-	return frontEnd{p, at + "/kvcluster/dynamo/backend"}
+	return frontEnd{p, at + "/kvcluster/dynamo/backend", "http://" + monitoring}
 }
 
 // prompt returns whole blocks of tokens and one more, because an engine always computes the last token.
@@ -176,16 +183,21 @@ func (s *site) prompt(blocks int) []uint32 {
 
 var web = &http.Client{Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 
-// adminToken is for the test's own API server.
-const adminToken = "test"
+// The users of the test's own API server. Each name is also the token.
+const adminUser, limitedUser = "admin", "limited"
 
-func post(url string, body any) (gjson.Result, error) {
+func post(url string, body any) (gjson.Result, error) { return postAs("Bearer "+adminUser, url, body) }
+
+func postAs(authorization, url string, body any) (gjson.Result, error) {
 	raw, _ := json.Marshal(body)
 	req, err := http.NewRequest(http.MethodPost, url, bytes.NewReader(raw))
 	if err != nil {
 		return gjson.Result{}, err
 	}
-	req.Header = http.Header{"Content-Type": {"application/json"}, "Authorization": {"Bearer " + adminToken}}
+	req.Header.Set("Content-Type", "application/json")
+	if authorization != "" {
+		req.Header.Set("Authorization", authorization)
+	}
 	res, err := web.Do(req)
 	if err != nil {
 		return gjson.Result{}, err
@@ -209,9 +221,9 @@ func (s *site) complete(tokens []uint32) (rank string, err error) {
 }
 
 func (s *site) startEtcd() string {
-	url := "http://" + s.address()
-	p := s.run("etcd", nil, "etcd", "--data-dir", s.dir+"/etcd", "--listen-client-urls", url, "--advertise-client-urls", url, "--listen-peer-urls", "http://"+s.address())
-	must(s.T, p.AwaitHTTP(s.Context(), url+"/health"))
+	url := cmp.Or(s.etcdURL, "http://"+s.address())
+	s.etcdURL, s.etcd = url, s.run("etcd", nil, "etcd", "--data-dir", s.dir+"/etcd", "--listen-client-urls", url, "--advertise-client-urls", url, "--listen-peer-urls", "http://"+s.address())
+	must(s.T, s.etcd.AwaitHTTP(s.Context(), url+"/health"))
 	return url
 }
 
@@ -223,25 +235,29 @@ func (s *site) startKubernetes() {
 	s.run("apiserver", nil, "kube-apiserver", "--etcd-servers="+s.startEtcd(), "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--secure-port="+port,
 		"--endpoint-reconciler-type=none", "--disable-admission-plugins=ServiceAccount", "--service-cluster-ip-range=10.0.0.0/24", "--cert-dir="+s.dir,
 		"--service-account-issuer=test", "--service-account-key-file="+key, "--service-account-signing-key-file="+key,
-		"--token-auth-file="+s.write("tokens", adminToken+",admin,1,system:masters\n"))
-	s.env = append(s.env, "POD_NAMESPACE=default", "KUBECONFIG="+s.write("kubeconfig", object{
-		"current-context": "c", "contexts": []object{{"name": "c", "context": object{"cluster": "c", "user": "u"}}},
-		"clusters": []object{{"name": "c", "cluster": object{"server": "https://" + at, "insecure-skip-tls-verify": true}}},
-		"users":    []object{{"name": "u", "user": object{"token": adminToken}}},
-	}))
-	create := func(path string, body object) (created gjson.Result) {
+		"--authorization-mode=RBAC", "--enable-admission-plugins=OwnerReferencesPermissionEnforcement",
+		"--token-auth-file="+s.write("tokens", adminUser+",admin,1,system:masters\n"+limitedUser+",limited,2\n"))
+	s.env = append(s.env, "POD_NAMESPACE=default", "KUBECONFIG="+s.dir+"/kubeconfig-"+adminUser)
+	for _, user := range []string{adminUser, limitedUser} {
+		s.write("kubeconfig-"+user, object{
+			"current-context": "c", "contexts": []object{{"name": "c", "context": object{"cluster": "c", "user": "u"}}},
+			"clusters": []object{{"name": "c", "cluster": object{"server": "https://" + at, "insecure-skip-tls-verify": true}}},
+			"users":    []object{{"name": "u", "user": object{"token": user}}},
+		})
+	}
+	s.create = func(path string, body object) (created gjson.Result) {
 		await(s.T, "create "+path, func() (err error) { created, err = post("https://"+at+path, body); return err })
 		return created
 	}
-	create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", object{
+	s.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", object{
 		"metadata": object{"name": "dynamoworkermetadatas.nvidia.com"},
 		"spec": object{"group": "nvidia.com", "scope": "Namespaced", "names": object{"kind": "DynamoWorkerMetadata", "plural": "dynamoworkermetadatas"},
 			"versions": []object{{"name": "v1alpha1", "served": true, "storage": true,
 				"schema": object{"openAPIV3Schema": object{"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}}},
 	})
 	s.addPod = func(name string) []string {
-		uid := create("/api/v1/namespaces/default/pods", object{"metadata": object{"name": name}, "spec": object{"containers": []object{{"name": "main", "image": "none"}}}}).Get("metadata.uid").Str
-		create("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", object{
+		uid := s.create("/api/v1/namespaces/default/pods", object{"metadata": object{"name": name}, "spec": object{"containers": []object{{"name": "main", "image": "none"}}}}).Get("metadata.uid").Str
+		s.create("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", object{
 			"metadata":    object{"name": name, "labels": object{"nvidia.com/dynamo-discovery-backend": "kubernetes", "nvidia.com/dynamo-discovery-enabled": "true"}},
 			"addressType": "IPv4",
 			"endpoints":   []object{{"addresses": []string{"10.0.0.1"}, "conditions": object{"ready": true}, "targetRef": object{"kind": "Pod", "name": name, "uid": uid}}},

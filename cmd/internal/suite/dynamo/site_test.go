@@ -7,6 +7,8 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -75,6 +77,19 @@ func awaitActive(t *testing.T, index *client.Client, n int) {
 		}
 		return expect("ranks", len(all), n)
 	})
+}
+
+// awaitProblem returns the first status in which a query server reports a text.
+func awaitProblem(t *testing.T, index *client.Client, text string) (status api.Status) {
+	t.Helper()
+	await(t, "status reports "+text, func() error {
+		err := index.Get(t.Context(), "/status", nil, &status)
+		if !slices.ContainsFunc(status.Problems, func(p api.Problem) bool { return p.Kind == "dynamo" && strings.Contains(p.Text, text) }) {
+			return fmt.Errorf("%+v, %v", status.Problems, err)
+		}
+		return nil
+	})
+	return status
 }
 
 // startNode runs a standalone node in this process, and returns its URL. It drops the share loss of all event messages.

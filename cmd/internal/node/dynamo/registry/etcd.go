@@ -2,15 +2,16 @@ package registry
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
+	"google.golang.org/grpc/connectivity"
 )
 
 const (
@@ -18,40 +19,27 @@ const (
 	etcdPage   = 500
 )
 
-// EtcdConfig says how to reach etcd.
-type EtcdConfig struct {
-	Endpoints          []string
-	Username, Password string
-	TLS                *tls.Config
-	LeaseTTL           int64 // in seconds
-}
+// ErrLeaseLost means that etcd has dropped this process's records. The next Announce gets a new lease.
+var ErrLeaseLost = errors.New("the etcd lease was revoked or has expired, or etcd has lost its data")
 
-// etcd keeps each record under v1/BUCKET/NAME. This process's records have one lease.
+// etcd keeps each record under v1/BUCKET/NAME. The records that lead to this process have one lease.
 type etcd struct {
-	client    *clientv3.Client
-	ttl       int64
+	etcdClient
 	lease     clientv3.LeaseID // 0 = none
 	renewed   time.Time
-	announced map[string]clientv3.LeaseID // by key in etcd
+	announced map[Key]Record // as written, with the lease
 }
 
 // NewEtcd returns the back end for an etcd cluster. It waits for the cluster only to check a password.
 func NewEtcd(cfg EtcdConfig) (Backend, error) {
-	options := clientv3.Config{
-		Endpoints: cfg.Endpoints, Username: cfg.Username, Password: cfg.Password, TLS: cfg.TLS, Logger: zap.NewNop(),
-		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
+	e := &etcd{etcdClient: etcdClient{cfg: cfg}, announced: map[Key]Record{}}
+	if err := e.connect(nil, listTimeout); err != nil {
+		return nil, err
 	}
-	if cfg.Username != "" {
-		options.DialTimeout = listTimeout
-	}
-	client, err := clientv3.New(options)
-	if err != nil {
-		return nil, fmt.Errorf("connect to etcd at %s: %w", strings.Join(cfg.Endpoints, ","), err)
-	}
-	return &etcd{client: client, ttl: cfg.LeaseTTL, announced: map[string]clientv3.LeaseID{}}, nil
+	return e, nil
 }
 
-func (e *etcd) Close() { e.client.Close() }
+func (*etcd) Moves() bool { return true }
 
 func etcdKey(key Key) string { return etcdPrefix + key.Bucket + "/" + key.Name }
 
@@ -60,12 +48,30 @@ func keyFromEtcd(raw []byte) (key Key, ok bool) {
 	return key, matters(key.Bucket, key.Name)
 }
 
+func parseEtcd(kv *mvccpb.KeyValue) *Record {
+	r := parse(kv.Value)
+	r.lease, r.revision = kv.Lease, kv.ModRevision
+	return r
+}
+
 func (e *etcd) Follow(ctx context.Context, t *Table) error {
-	revision, err := e.list(ctx, t)
+	return e.use(func(client *clientv3.Client) error { return followEtcd(ctx, client, t) })
+}
+
+// followEtcd ends with the connection. The library would resume the watch at its revision, which means nothing to an
+// etcd that was recreated or restored.
+func followEtcd(ctx context.Context, client *clientv3.Client, t *Table) error {
+	revision, err := listEtcd(ctx, client, t)
 	if err != nil {
-		return fmt.Errorf("list etcd at %s: %w", strings.Join(e.client.Endpoints(), ","), err)
+		return fmt.Errorf("list etcd at %s: %w", strings.Join(client.Endpoints(), ","), err)
 	}
-	for changes := range e.client.Watch(clientv3.WithRequireLeader(ctx), etcdPrefix, clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		client.ActiveConnection().WaitForStateChange(ctx, connectivity.Ready)
+		cancel()
+	}()
+	for changes := range client.Watch(clientv3.WithRequireLeader(ctx), etcdPrefix, clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
 		if err := changes.Err(); err != nil {
 			return fmt.Errorf("watch etcd: %w", err)
 		}
@@ -75,19 +81,19 @@ func (e *etcd) Follow(ctx context.Context, t *Table) error {
 			case change.Type == clientv3.EventTypeDelete:
 				t.set(key, nil)
 			default:
-				t.set(key, parse(change.Kv.Value))
+				t.set(key, parseEtcd(change.Kv))
 			}
 		}
 	}
-	return nil
+	return errors.New("the connection to etcd was lost")
 }
 
-func (e *etcd) list(ctx context.Context, t *Table) (revision int64, err error) {
+func listEtcd(ctx context.Context, client *clientv3.Client, t *Table) (revision int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	began, records := time.Now(), map[Key]*Record{}
 	for from := etcdPrefix; ; {
-		page, err := e.client.Get(ctx, from, clientv3.WithRange(clientv3.GetPrefixRangeEnd(etcdPrefix)), clientv3.WithLimit(etcdPage), clientv3.WithRev(revision))
+		page, err := client.Get(ctx, from, clientv3.WithRange(clientv3.GetPrefixRangeEnd(etcdPrefix)), clientv3.WithLimit(etcdPage), clientv3.WithRev(revision))
 		if err != nil {
 			return 0, err
 		}
@@ -96,7 +102,7 @@ func (e *etcd) list(ctx context.Context, t *Table) (revision int64, err error) {
 		}
 		for _, kv := range page.Kvs {
 			if key, ok := keyFromEtcd(kv.Key); ok {
-				records[key] = parse(kv.Value)
+				records[key] = parseEtcd(kv)
 			}
 			from = string(kv.Key) + "\x00"
 		}
@@ -107,28 +113,40 @@ func (e *etcd) list(ctx context.Context, t *Table) (revision int64, err error) {
 	}
 }
 
-func (e *etcd) Announce(ctx context.Context, t *Table, endpoints []*Record) error {
-	if err := e.renew(ctx); err != nil {
+func (e *etcd) Announce(ctx context.Context, t *Table, endpoints []*Record, _ []Key) error {
+	err := e.use(func(client *clientv3.Client) error { return e.announce(ctx, client, t, endpoints) })
+	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
+		e.lease = clientv3.NoLease
+		if len(endpoints) > 0 && !slices.ContainsFunc(endpoints, func(r *Record) bool { return !t.has(KeyOf(r)) }) {
+			t.Relist() // the watch has missed their end; behind a proxy, that is the only sign of lost data
+		}
+		return ErrLeaseLost
+	}
+	return err
+}
+
+func (e *etcd) announce(ctx context.Context, client *clientv3.Client, t *Table, endpoints []*Record) error {
+	if err := e.renew(ctx, client); err != nil {
 		return fmt.Errorf("renew the etcd lease: %w", err)
 	}
-	wanted := map[string]bool{}
-	for _, r := range endpoints {
-		key := Key{Bucket: endpointBucket, Name: r.Key()}
-		wanted[etcdKey(key)] = true
-		if e.announced[etcdKey(key)] == e.lease && t.has(key) {
+	wanted := map[Key]bool{}
+	for _, endpoint := range endpoints {
+		key, r := KeyOf(endpoint), *endpoint
+		wanted[key], r.lease = true, int64(e.lease)
+		if e.announced[key] == r && t.has(key) {
 			continue
 		}
-		e.announced[etcdKey(key)] = clientv3.NoLease // a write that fails may still take effect
-		if _, err := e.client.Put(ctx, etcdKey(key), string(r.encode()), clientv3.WithLease(e.lease)); err != nil {
+		e.announced[key] = Record{} // a write that fails may still take effect
+		if _, err := client.Do(ctx, put(key, &r)); err != nil {
 			return err
 		}
-		e.announced[etcdKey(key)] = e.lease
+		e.announced[key] = r
 	}
 	for key := range e.announced {
 		if wanted[key] {
 			continue
 		}
-		if _, err := e.client.Delete(ctx, key); err != nil {
+		if _, err := client.Delete(ctx, etcdKey(key)); err != nil {
 			return err
 		}
 		delete(e.announced, key)
@@ -136,29 +154,39 @@ func (e *etcd) Announce(ctx context.Context, t *Table, endpoints []*Record) erro
 	return nil
 }
 
-// renew extends the lease, or gets a new one if it has expired.
-func (e *etcd) renew(ctx context.Context) error {
-	now := time.Now()
-	if e.lease != clientv3.NoLease {
-		if now.Sub(e.renewed) < time.Duration(e.ttl)*time.Second/4 {
-			return nil
-		}
-		switch _, err := e.client.KeepAliveOnce(ctx, e.lease); {
-		case err == nil:
-			e.renewed = now
-			return nil
-		case !errors.Is(err, rpctypes.ErrLeaseNotFound):
-			return err
-		}
-	}
-	granted, err := e.client.Grant(ctx, e.ttl)
-	if err == nil {
-		e.lease, e.renewed = granted.ID, now
-	}
-	return err
+func put(key Key, r *Record) clientv3.Op {
+	return clientv3.OpPut(etcdKey(key), string(r.encode()), clientv3.WithLease(clientv3.LeaseID(r.lease)))
 }
 
-func (e *etcd) Remove(ctx context.Context, key Key) error {
-	_, err := e.client.Delete(ctx, etcdKey(key))
-	return err
+// renew extends the lease, or gets one.
+func (e *etcd) renew(ctx context.Context, client *clientv3.Client) error {
+	now := time.Now()
+	switch {
+	case e.lease == clientv3.NoLease:
+		granted, err := client.Grant(ctx, e.cfg.LeaseTTL)
+		if err != nil {
+			return err
+		}
+		e.lease, e.renewed = granted.ID, now
+	case now.Sub(e.renewed) >= time.Duration(e.cfg.LeaseTTL)*time.Second/4:
+		if _, err := client.KeepAliveOnce(ctx, e.lease); err != nil {
+			return err
+		}
+		e.renewed = now
+	}
+	return nil
+}
+
+func (e *etcd) Replace(ctx context.Context, key Key, old, next *Record) error {
+	revision, change := int64(0), clientv3.OpDelete(etcdKey(key))
+	if old != nil {
+		revision = old.revision
+	}
+	if next != nil {
+		change = put(key, next)
+	}
+	return e.use(func(client *clientv3.Client) error {
+		_, err := client.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(etcdKey(key)), "=", revision)).Then(change).Commit()
+		return err
+	})
 }

@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"time"
 )
@@ -23,13 +24,15 @@ const (
 // files keeps each record in ROOT/v1/BUCKET/NAME. Dynamo's processes delete a file that is untouched for 10 s.
 type files struct {
 	root      string
-	announced map[string]bool // paths
+	announced map[string]Record // by path
 }
 
 // NewFiles returns the back end for a directory, which need not exist yet.
 func NewFiles(root string) Backend { return &files{root: root} }
 
 func (*files) Close() {}
+
+func (*files) Moves() bool { return true }
 
 func (f *files) path(key Key) string {
 	var name strings.Builder
@@ -123,10 +126,14 @@ func (f *files) scan(bucket string, last *directory) (*directory, error) {
 }
 
 // readRecord returns last if the path still names that file. Dynamo replaces files and never rewrites them.
+// An endpoint is always read, because after two quick moves its file may have the same inode and size again.
 func readRecord(path string, last file) (file, error) {
 	info, err := os.Lstat(path)
-	if err != nil || last.info != nil && os.SameFile(info, last.info) && info.Size() == last.info.Size() {
-		return last, err
+	if err != nil {
+		return file{}, err
+	}
+	if os.SameFile(info, last.info) && info.Size() == last.info.Size() && last.record.Type != Endpoint {
+		return last, nil
 	}
 	r, err := os.Open(path)
 	if err != nil {
@@ -137,17 +144,23 @@ func readRecord(path string, last file) (file, error) {
 	return file{info, parse(data)}, err
 }
 
-func (f *files) Announce(_ context.Context, _ *Table, endpoints []*Record) (err error) {
-	wanted, now := map[string]bool{}, time.Now()
+func (f *files) Announce(_ context.Context, _ *Table, endpoints []*Record, held []Key) (err error) {
+	wanted, now := map[string]Record{}, time.Now()
 	for _, r := range endpoints {
-		path := f.path(Key{Bucket: endpointBucket, Name: r.Key()})
-		wanted[path] = true
-		if os.Chtimes(path, now, now) != nil {
-			err = errors.Join(err, create(path, r.encode()))
+		path := f.path(KeyOf(r))
+		wanted[path] = *r
+		if f.announced[path] == *r && os.Chtimes(path, now, now) == nil {
+			continue
+		}
+		if failure := write(path, r.encode()); failure != nil {
+			err, wanted[path] = errors.Join(err, failure), Record{}
 		}
 	}
+	for _, key := range held {
+		_ = os.Chtimes(f.path(key), now, now) // the table will show if it is gone
+	}
 	for path := range f.announced {
-		if !wanted[path] {
+		if _, ok := wanted[path]; !ok {
 			err = errors.Join(err, remove(path))
 		}
 	}
@@ -155,8 +168,8 @@ func (f *files) Announce(_ context.Context, _ *Table, endpoints []*Record) (err 
 	return err
 }
 
-// create makes a file appear whole. Dynamo ignores names that begin with .tmp_.
-func create(path string, data []byte) error {
+// write makes a file appear whole. Dynamo ignores names that begin with .tmp_.
+func write(path string, data []byte) error {
 	temporary := filepath.Join(filepath.Dir(path), ".tmp_"+rand.Text())
 	if err := os.MkdirAll(filepath.Dir(path), 0o777); err != nil {
 		return err
@@ -165,7 +178,10 @@ func create(path string, data []byte) error {
 	if err := os.WriteFile(temporary, data, 0o666); err != nil {
 		return err
 	}
-	return os.Link(temporary, path)
+	if err := os.Link(temporary, path); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return os.Rename(temporary, path)
 }
 
 func remove(path string) error {
@@ -175,4 +191,15 @@ func remove(path string) error {
 	return nil
 }
 
-func (f *files) Remove(_ context.Context, key Key) error { return remove(f.path(key)) }
+// Replace is not atomic. Of two simultaneous changes the later one stays, and both processes see that.
+func (f *files) Replace(_ context.Context, key Key, old, next *Record) error {
+	switch now, err := readRecord(f.path(key), file{}); {
+	case err != nil && !errors.Is(err, fs.ErrNotExist):
+		return err
+	case !reflect.DeepEqual(now.record, old):
+		return nil
+	case next == nil:
+		return remove(f.path(key))
+	}
+	return write(f.path(key), next.encode())
+}

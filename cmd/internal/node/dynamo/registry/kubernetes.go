@@ -22,6 +22,9 @@ import (
 // Dynamo's watchers select by this label alone.
 const discoveryLabel = "nvidia.com/dynamo-discovery-enabled=true"
 
+// chosenAnnotation holds Note.Chosen. A field inside the record would outlast it, and make the resource invalid.
+const chosenAnnotation = "kvcluster-chosen"
+
 var (
 	metadataResource = schema.GroupVersionResource{Group: "nvidia.com", Version: "v1alpha1", Resource: "dynamoworkermetadatas"}
 	sliceResource    = schema.GroupVersionResource{Group: "discovery.k8s.io", Version: "v1", Resource: "endpointslices"}
@@ -77,6 +80,9 @@ func NewKubernetes(cfg *rest.Config, pod Pod) (Backend, error) {
 
 func (*kubernetes) Close() {}
 
+// Moves is false, because a record counts only as long as the pod that announced it.
+func (*kubernetes) Moves() bool { return false }
+
 func (k *kubernetes) Follow(ctx context.Context, t *Table) error {
 	began := time.Now()
 	resources, metadataVersion, err := list(ctx, k.metadata, "", readResource)
@@ -115,11 +121,18 @@ func (k *kubernetes) Follow(ctx context.Context, t *Table) error {
 	}
 }
 
-// join returns the records of the ready pods.
+// join returns the records of the ready pods, and all presence records: a query server is unready until it is announced.
 func (k *kubernetes) join() map[Key]*Record {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	records := map[Key]*Record{}
+	for _, r := range k.resources {
+		for key, record := range r.records {
+			if record.Endpoint == PresenceEndpoint {
+				records[key] = record
+			}
+		}
+	}
 	for _, owners := range k.readyIn {
 		for _, o := range owners {
 			if r := k.resources[o.resource]; r.podUID == o.podUID {
@@ -206,7 +219,9 @@ func readResource(u *unstructured.Unstructured) resource {
 		for key, value := range field[map[string]any](u.Object, "spec", "data", name) {
 			if matters(bucket, key) {
 				data, _ := json.Marshal(value) // it was decoded from JSON
-				r.records[Key{u.GetName(), bucket, key}] = parse(data)
+				record := parse(data)
+				record.Note.Chosen = record.Note == Note{} && field[string](u.Object, "metadata", "annotations", chosenAnnotation) != ""
+				r.records[Key{u.GetName(), bucket, key}] = record
 			}
 		}
 	}
@@ -231,7 +246,7 @@ func readReady(u *unstructured.Unstructured) (ready []owner) {
 type object = map[string]any
 
 // Announce uses server-side apply, which leaves alone the records of a Dynamo process in the same pod.
-func (k *kubernetes) Announce(ctx context.Context, _ *Table, endpoints []*Record) error {
+func (k *kubernetes) Announce(ctx context.Context, _ *Table, endpoints []*Record, _ []Key) error {
 	name, records, present := resourceName(k.pod.Name, k.pod.Container), object{}, true
 	k.mu.Lock()
 	for _, r := range endpoints {
@@ -239,9 +254,11 @@ func (k *kubernetes) Announce(ctx context.Context, _ *Table, endpoints []*Record
 		present = present && k.resources[name].records[Key{name, endpointBucket, r.Key()}] != nil
 	}
 	k.mu.Unlock()
+	// The reference equals Dynamo's. Changing one may need the permission to delete the resource.
+	pod := object{"apiVersion": "v1", "kind": "Pod", "name": k.pod.Name, "uid": k.pod.UID, "controller": name == k.pod.Name, "blockOwnerDeletion": false}
 	body, err := json.Marshal(object{
 		"apiVersion": metadataResource.GroupVersion().String(), "kind": "DynamoWorkerMetadata",
-		"metadata": object{"name": name, "ownerReferences": []object{{"apiVersion": "v1", "kind": "Pod", "name": k.pod.Name, "uid": k.pod.UID}}},
+		"metadata": object{"name": name, "ownerReferences": []object{pod}},
 		"spec":     object{"data": object{buckets[endpointBucket]: records}},
 	})
 	if err != nil || present && bytes.Equal(body, k.applied) {
@@ -254,8 +271,15 @@ func (k *kubernetes) Announce(ctx context.Context, _ *Table, endpoints []*Record
 	return err
 }
 
-func (k *kubernetes) Remove(ctx context.Context, key Key) error {
-	body, err := json.Marshal(object{"spec": object{"data": object{buckets[key.Bucket]: object{key.Name: nil}}}})
+func (k *kubernetes) Replace(ctx context.Context, key Key, _, next *Record) error {
+	annotations := object{chosenAnnotation: nil}
+	patch := object{"metadata": object{"annotations": annotations}}
+	if next == nil {
+		patch = object{"spec": object{"data": object{buckets[key.Bucket]: object{key.Name: nil}}}}
+	} else if next.Note.Chosen {
+		annotations[chosenAnnotation] = "true"
+	}
+	body, err := json.Marshal(patch)
 	if err == nil {
 		_, err = k.metadata.Patch(ctx, key.Resource, types.MergePatchType, body, metav1.PatchOptions{})
 	}

@@ -1,13 +1,15 @@
 // Package registry reads and writes the records of Dynamo's discovery, in files, etcd or Kubernetes.
 //
 // A Backend copies the records into a Table, and announces this process's endpoints. Follow runs on one
-// goroutine, and the other methods on a second one. A Table is safe for concurrent use.
+// goroutine, and Announce on a second one. Replace and a Table are safe for concurrent use.
 package registry
 
 import (
 	"encoding/json"
 	"fmt"
 	"strings"
+
+	"github.com/tidwall/gjson"
 )
 
 // The values of Record.Type.
@@ -27,7 +29,8 @@ type Record struct {
 	// InstanceID is a worker or an indexer, and in a Channel the publisher.
 	InstanceID uint64    `json:"instance_id"`
 	Transport  Transport `json:"transport"`
-	Codec      string    `json:"request_plane_codec"`
+	Codec      string    `json:"request_plane_codec,omitempty"`
+	Note       Note      `json:"kvcluster,omitzero"`
 
 	Card    Card   `json:"card_json,omitzero"`
 	Adapter string `json:"model_suffix,omitempty"` // set if the card is an adapter's
@@ -36,6 +39,8 @@ type Record struct {
 	Scope     Scope          `json:"scope,omitzero"`
 	Publisher uint64         `json:"publisher_id,omitempty"`
 	Metadata  SourceMetadata `json:"metadata,omitzero"`
+
+	lease, revision int64 // in etcd
 }
 
 // Transport is the address of an Endpoint (TCP) or a Channel (Kind and Config).
@@ -57,7 +62,20 @@ type Card struct {
 		Ranks      uint32      `json:"data_parallel_size"`
 		Publishes  *bool       `json:"kv_event_publishing_enabled"`
 		EventScope *EndpointID `json:"kv_state_endpoint"` // nil = the card's own endpoint
+		Eagle      bool        `json:"enable_eagle"`
+		Data       struct {
+			Speculation Speculation `json:"spec_decode"`
+		} `json:"runtime_data"`
 	} `json:"runtime_config"`
+}
+
+// Speculation is a worker's method of speculative decoding, or "".
+type Speculation string
+
+// UnmarshalJSON accepts any value, because each engine defines its own runtime data.
+func (s *Speculation) UnmarshalJSON(data []byte) error {
+	*s = Speculation(gjson.GetBytes(data, "method").Str)
+	return nil
 }
 
 // EndpointID names an endpoint of all instances of a component.
@@ -85,6 +103,9 @@ type SourceMetadata struct {
 func (r *Record) Key() string {
 	return fmt.Sprintf("%s/%s/%s/%x", r.Namespace, r.Component, r.Endpoint, r.InstanceID)
 }
+
+// KeyOf returns the place of an Endpoint in a back end whose records move.
+func KeyOf(r *Record) Key { return Key{Bucket: endpointBucket, Name: r.Key()} }
 
 func (r *Record) encode() []byte {
 	b, _ := json.Marshal(r) // has only strings and integers

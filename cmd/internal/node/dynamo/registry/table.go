@@ -18,11 +18,14 @@ type Key struct {
 type Backend interface {
 	// Follow lists all records into t, and then applies changes until ctx ends or it fails.
 	Follow(ctx context.Context, t *Table) error
-	// Announce makes endpoints this process's only records. It restores those that were removed, and keeps them
-	// from expiring if it is called at least every second.
-	Announce(ctx context.Context, t *Table, endpoints []*Record) error
-	// Remove deletes another process's record.
-	Remove(ctx context.Context, key Key) error
+	// Announce makes endpoints the only records that this process has announced. It restores those that were removed.
+	// If it is called at least every second, it keeps them from expiring, and also the held ones, which have moved here.
+	Announce(ctx context.Context, t *Table, endpoints []*Record, held []Key) error
+	// Replace changes any process's record from old to next, where nil means none. It does nothing if the record has
+	// changed meanwhile. Unless records move, it can only remove one, or change its Note.Chosen.
+	Replace(ctx context.Context, key Key, old, next *Record) error
+	// Moves reports whether a record can pass from one process to another.
+	Moves() bool
 	Close()
 }
 

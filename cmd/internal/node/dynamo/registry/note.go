@@ -1,0 +1,44 @@
+package registry
+
+// PresenceEndpoint names the record by which a query server is known even while it gets no queries. Dynamo ignores it.
+const PresenceEndpoint = "kv_indexer_kvcluster"
+
+// State is that of a query server in one component.
+type State string
+
+// The states.
+const (
+	Loading  State = "loading"  // its nodes lack some of the workers' caches
+	Loaded   State = "loaded"   // it can take records
+	Stopping State = "stopping" // it gives up its records
+)
+
+// Note is what kvcluster adds to an Endpoint record. Dynamo and release 0.6 ignore it, and write none.
+type Note struct {
+	State State `json:"state,omitempty"` // of a presence record
+
+	// In a record that leads to a query server:
+	Holder uint64 `json:"holder,omitempty"` // the instance ID of its presence record
+	Origin Target `json:"origin,omitzero"`  // the indexer of Dynamo that the record last led to
+
+	// In a record that leads to Dynamo's indexer:
+	Spare  bool `json:"spare,omitempty"`  // a query server left it there, and any may take it back
+	Chosen bool `json:"chosen,omitempty"` // the switch command chose this indexer, so query servers stay away
+}
+
+// Target is the process that an Endpoint record leads to.
+type Target struct {
+	TCP   string `json:"tcp"`
+	Codec string `json:"codec"`
+	Lease int64  `json:"lease"` // in etcd, where the record expires with that process
+}
+
+// Target returns where an Endpoint leads.
+func (r *Record) Target() Target { return Target{r.Transport.TCP, r.Codec, r.lease} }
+
+// LeadingTo returns the same instance of an Endpoint with another target and note.
+func (r *Record) LeadingTo(t Target, note Note) *Record {
+	next := *r
+	next.Transport, next.Codec, next.lease, next.Note = Transport{TCP: t.TCP}, t.Codec, t.Lease, note
+	return &next
+}

@@ -1,0 +1,106 @@
+// Package dynamo is the query server that takes the place of Dynamo's served indexer. It holds no state of its own,
+// and events never pass through it.
+//
+//	registry.Table --survey--> fleet --register.go--> the nodes, which then read the workers
+//	                             |----announce.go---> the endpoint records of each component <--switch.go
+//	Dynamo's frontends --query.go--> the nodes
+//
+// Dynamo's frontends fail a user's request if a query fails, and never skip a broken instance. A query therefore
+// always gets a response, and the records of a dead indexer are removed (peers.go). They also cancel the open queries
+// of a record that is removed, but not of one that is rewritten. A record therefore outlives its process: a stop or a
+// switch points it at another indexer, and a start takes a surplus one (indexers.go).
+// Whatever lowers scores is a fault, which is logged and shown by status (report.go).
+//
+// Registering, announcing, pinging and reporting each have one goroutine. They share the immutable fleet and atomic counters.
+package dynamo
+
+import (
+	"context"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
+	"github.com/kvcluster/kvcluster/router/client"
+	plane "github.com/kvcluster/kvcluster/transport/dynamo"
+)
+
+// Config configures a QueryServer.
+type Config struct {
+	Name, Version string         // for status
+	Address       netip.AddrPort // at which Dynamo's frontends reach the listener
+	// Serves selects the Dynamo namespaces whose workers belong to this query server.
+	Serves func(namespace string) bool
+	// MayRespond, if set, restricts the addresses that responses go to.
+	MayRespond func(netip.Addr) error
+	// Queries and Control are clients of the same nodes. Queries tries the next node after QueryTimeout.
+	Queries, Control *client.Client
+	// QueryTimeout is the time for one node. After twice this time, a query gets no scores.
+	QueryTimeout time.Duration
+	// Drain is how long queries are still served once no record leads here.
+	Drain time.Duration
+}
+
+// QueryServer is one instance of the indexer.
+type QueryServer struct {
+	cfg     Config
+	log     *slog.Logger
+	id      uint64 // below 2^53, for Kubernetes
+	backend registry.Backend
+	table   *registry.Table
+
+	fleet      atomic.Pointer[fleet]
+	blockSizes atomic.Pointer[map[indexGroup]uint32] // as registered
+	loads      atomic.Pointer[map[string]load]       // by routing group
+	unready    atomic.Pointer[string]                // why it is not announced; "" = it is
+	faults     faults
+	names      sync.Map // indexGroup to *rankNames
+	scores     sync.Pool
+	counts     counts
+}
+
+// New returns a query server that has not started.
+func New(cfg Config, backend registry.Backend, log *slog.Logger) *QueryServer {
+	q := &QueryServer{cfg: cfg, log: log, id: 1 + rand.Uint64N(1<<52), backend: backend, table: registry.NewTable()}
+	q.faults.log = log
+	q.scores.New = func() any { return new(queryMemory) }
+	q.fleet.Store(survey(registry.Snapshot{}, cfg.Serves))
+	q.loads.Store(new(map[string]load))
+	q.unready.Store(new("not announced: waiting for Dynamo's discovery"))
+	q.blockSizes.Store(new(map[indexGroup]uint32))
+	return q
+}
+
+// Run serves queries on l until ctx ends and the query server has drained.
+func (q *QueryServer) Run(ctx context.Context, l net.Listener) {
+	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
+	server := &plane.Server{Handle: q.query, MayRespond: q.cfg.MayRespond, OnError: func(err error) {
+		q.counts.failed.Add(1)
+		q.faults.note(faultRequest, "%v", err)
+	}}
+	server.Timeout, server.Late = 2*q.cfg.QueryTimeout, new(plane.Scores).Append(nil) // a node in this process may hang
+	var running sync.WaitGroup
+	running.Go(func() { server.Serve(serving, l) })
+	running.Go(func() { q.table.Follow(serving, q.backend) })
+	running.Go(func() { q.report(serving) })
+	running.Go(func() { q.register(ctx) })
+	running.Go(func() { q.watchPeers(ctx) })
+	q.announce(ctx)
+	stopServing()
+	running.Wait()
+}
+
+// every calls fn at once and then after each pause, until ctx ends.
+func every(ctx context.Context, pause time.Duration, fn func()) {
+	for ctx.Err() == nil {
+		fn()
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+		}
+	}
+}

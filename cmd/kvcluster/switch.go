@@ -1,0 +1,50 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"time"
+
+	"k8s.io/client-go/rest"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo"
+)
+
+type switchCmd struct {
+	To     string        `help:"The indexer that should receive all queries: kvcluster or dynamo." enum:"kvcluster,dynamo" required:"" placeholder:"INDEXER"`
+	DryRun bool          `help:"Check and compare, but switch nothing."`
+	Force  bool          `help:"Switch even if that indexer is still loading or has lower scores."`
+	Wait   time.Duration `help:"Time for that indexer to start and load the workers' caches." default:"2m"`
+	Drain  time.Duration `help:"Time for Dynamo's frontends to see the change, before this command returns." default:"3s"`
+}
+
+// Help shows both directions.
+func (switchCmd) Help() string {
+	return `Checks that the chosen indexer serves every model, compares both indexers' scores on prompts from the
+workers' caches, and then changes Dynamo's discovery. Afterwards the other indexer can be stopped.
+
+Run it with the environment of kvcluster dynamo, on a host that workers and indexers can connect to.
+DYN_NAMESPACE limits it to one deployment.
+
+Examples:
+  kvcluster switch --to kvcluster
+  kvcluster switch --to dynamo --dry-run`
+}
+
+// Run returns once the traffic has moved.
+func (c *switchCmd) Run(a *app) error {
+	if c.Wait < 0 || c.Drain < 0 {
+		return fmt.Errorf("%w: --wait and --drain must not be negative", errUsage)
+	}
+	env := dynamo.Environment(os.Getenv)
+	if err := env.Check(); err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
+	}
+	backend, where, err := env.Backend(func() (*rest.Config, string, error) { return loadKubeconfig("") })
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUsage, err)
+	}
+	defer backend.Close()
+	fmt.Fprintln(a.stdout, "Discovery:", where)
+	return dynamo.Switch{Back: c.To == "dynamo", DryRun: c.DryRun, Force: c.Force, Wait: c.Wait, Drain: c.Drain, Serves: env.Serves, Out: a.stdout}.Run(a.ctx, backend)
+}
