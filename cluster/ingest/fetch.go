@@ -26,7 +26,7 @@ type fetchState struct {
 	last     time.Time     // of the latest one
 	wait     time.Duration // backoff
 	failures int           // in a row, without refusals by a busy engine
-	size     uint64        // blocks in the latest dump; 0 = unknown
+	size     uint64        // expected blocks in the next dump; 0 = unknown
 }
 
 // wantsDump reports whether the index differs from a cache that the engine can dump.
@@ -90,7 +90,7 @@ func (l *loop) room(now time.Time) *dump.Room {
 // admitFetched adds the batches to a dump that the stream has applied since. It returns false if some are missing,
 // or if the dump is only for dropped blocks that do not fit.
 func (r *replay) admitFetched(now time.Time) bool {
-	st, d := r.st, r.load
+	st, d, expected := r.st, r.load, r.st.fetch.size
 	for r.applied.len() > 0 {
 		if in := r.applied.pop(); in.Seq == d.Seq+1 {
 			b, err := st.src.decode(in.Batch, nil)
@@ -108,7 +108,11 @@ func (r *replay) admitFetched(now time.Time) bool {
 		return false
 	}
 	_, lacking := st.lacking()
-	return st.NeedsDump() || d.cache.Omitted == 0 && st.src.loop.room(now).Fits(lacking)
+	if st.NeedsDump() || d.cache.Omitted == 0 && st.src.loop.room(now).Fits(lacking) {
+		return true
+	}
+	st.fetch.size = max(st.fetch.size, expected+expected/16) // the next request needs more room than this one had
+	return false
 }
 
 // fetchFailed counts a failed request. In the end, a gap that no dump has closed is a loss.

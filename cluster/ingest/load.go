@@ -66,6 +66,9 @@ func (r *replay) onCache(reply wire.Reply) {
 	}
 	st.acceptRun()
 	r.ended, r.load = true, &load{Batch: reply.Batch, cache: reply.Cache}
+	if len(l.loader.queue) == 0 {
+		l.m.loadingLoops.Add(1)
+	}
 	l.loader.queue = append(l.loader.queue, r)
 	l.scheduleLoad(0)
 }
@@ -104,16 +107,18 @@ func (l *loop) loadNext() {
 	l.scheduleLoad(time.Microsecond) // not within this round of timers
 }
 
-// delaysPiece reports whether the next piece must wait.
+// delaysPiece reports whether the next piece must wait. The loops share one rate unless memory is plentiful.
 func (l *loop) delaysPiece(now time.Time) bool {
-	q, delay := &l.loader, pieceEvery
+	q, delay, loops := &l.loader, pieceEvery, time.Duration(l.m.loadingLoops.Load())
 	switch fill := l.room(now).Fill(); {
 	case fill > 1, len(q.marks) == piecesAhead && l.w.Applied() < q.marks[0]:
 		delay = maxPieceDelay
 	case fill >= budget.FullFill, l.cfg.Admission.Pressure().Unread:
-		delay *= pressedFactor
+		delay *= pressedFactor * loops
+	case fill >= budget.TightFill/2:
+		delay *= loops
 	}
-	return now.Sub(q.began) < delay*time.Duration(l.cfg.Loops)
+	return now.Sub(q.began) < delay
 }
 
 // loadPiece applies the next piece of the dump, and returns its steps.
@@ -144,6 +149,10 @@ func (r *replay) loadPiece(now time.Time) (steps int) {
 	sl.End()
 	st.src.markDirty()
 	if unused > 0 {
+		if !sl.Lacks { // the status stops reporting dropped blocks
+			st.src.account()
+			sl.ShedAt = time.Time{}
+		}
 		st.do(st.OnLoaded(st.facts()))
 	}
 	return pieceSteps - unused
@@ -176,6 +185,7 @@ func (r *replay) endLoad() {
 	q.queue = slices.DeleteFunc(q.queue, func(o *replay) bool { return o == r })
 	if len(q.queue) == 0 {
 		q.piece = dump.Piece{}
+		r.st.src.loop.m.loadingLoops.Add(-1)
 	}
 	if sl := r.st.src.sole; sl != nil && r.load.tr != nil && r.load.tr == sl.Tr {
 		sl.EndLoad()

@@ -139,6 +139,7 @@ func TestDumpsDrawOnTheBudget(t *testing.T) {
 		f.m.setUsage(budget.Usage{Budget: 1 << 30})
 		f.wait(15 * time.Second)
 		equal(t, "blocks", f.rank("1", 0).Translator.Mapped, 2100)
+		equal(t, "last drop", f.rank("1", 0).LastShed, time.Time{})
 	})
 }
 

@@ -83,6 +83,9 @@ func TestPoolAdmitsFewerCachesOnAFullNode(t *testing.T) {
 			p := Pool{Usage: func() budget.Usage { return budget.Usage{Budget: 64 << 20, Needed: needed} }}
 			ctx, cancel := context.WithTimeout(t.Context(), pollEvery+time.Millisecond)
 			defer cancel()
+			if _, err := p.Open(ctx, 1<<30); err != nil { // a large one blocks no other
+				t.Fatal(err)
+			}
 			open := 0
 			for ; open < 20; open++ {
 				if _, err := p.Open(ctx, 1<<20/BlockBytes); err != nil {
@@ -91,7 +94,7 @@ func TestPoolAdmitsFewerCachesOnAFullNode(t *testing.T) {
 			}
 			synctest.Wait()
 			if open != want || !p.TakeGarbage(1<<20) || p.TakeGarbage(1) {
-				t.Errorf("%d bytes needed: %d caches, want %d; %d bytes stay reserved", needed, open, want, p.reserved)
+				t.Errorf("%d bytes needed: %d caches, want %d; %d bytes stay reserved", needed, open, want, p.shared)
 			}
 		})
 	}

@@ -33,8 +33,9 @@ func largest(u budget.Usage) uint64 { return max(free(u)/2, u.Budget-u.Usable())
 type Pool struct {
 	Usage func() budget.Usage
 
-	mu                sync.Mutex // guards the fields below
-	reserved, garbage uint64     // bytes of the open caches, and of those that have ended since TakeGarbage
+	mu            sync.Mutex // guards the fields below
+	shared, large uint64     // bytes of the open caches; see reserve
+	garbage       uint64     // bytes of those that have ended since TakeGarbage
 }
 
 // Open waits until a cache for the expected blocks fits beside the others. The cache counts until ctx ends.
@@ -42,8 +43,8 @@ func (p *Pool) Open(ctx context.Context, expected uint64) (*Cache, error) {
 	for {
 		u := p.Usage()
 		limit := largest(u) / BlockBytes
-		if bytes := min(expected, limit) * BlockBytes; p.reserve(bytes, Allowance(u)) {
-			context.AfterFunc(ctx, func() { p.release(bytes) })
+		if release := p.reserve(min(expected, limit)*BlockBytes, Allowance(u)); release != nil {
+			context.AfterFunc(ctx, release)
 			return NewCache(expected, limit), nil
 		}
 		select {
@@ -54,27 +55,31 @@ func (p *Pool) Open(ctx context.Context, expected uint64) (*Cache, error) {
 	}
 }
 
-func (p *Pool) reserve(bytes, allowance uint64) bool {
+// reserve returns nil if the bytes do not fit. One cache may exceed the allowance. It does not count against the
+// others, so a large, slow worker delays no small one.
+func (p *Pool) reserve(bytes, allowance uint64) (release func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	fits := bytes == 0 || p.reserved == 0 || p.reserved+bytes <= allowance
-	if fits {
-		p.reserved += bytes
+	account := &p.shared
+	switch {
+	case bytes > allowance && p.large == 0:
+		account = &p.large
+	case p.shared+bytes > allowance:
+		return nil
 	}
-	return fits
-}
-
-func (p *Pool) release(bytes uint64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.reserved, p.garbage = p.reserved-bytes, p.garbage+bytes
+	*account += bytes
+	return func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		*account, p.garbage = *account-bytes, p.garbage+bytes
+	}
 }
 
 // TakeGarbage reports, once, that no cache is open and that the ended ones had at least these bytes.
 func (p *Pool) TakeGarbage(bytes uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	due := p.reserved == 0 && p.garbage >= bytes
+	due := p.shared+p.large == 0 && p.garbage >= bytes
 	if due {
 		p.garbage = 0
 	}

@@ -10,6 +10,8 @@ import (
 const (
 	// The estimated memory of a block in a replica and in a translator.
 	indexBytes, ingestBytes = 19, 17
+	// heapBytes is what a block of a Cache counts in the budget, which includes space for garbage.
+	heapBytes = BlockBytes * 3 / 2
 	// calmFor is how long no node may have been full before dropped blocks are requested. A node that keeps dropping
 	// has room for a moment after each round.
 	calmFor = 10 * time.Second
@@ -50,6 +52,6 @@ func (r *Room) Fits(blocks uint64) bool {
 // Invites reports whether to request a dump of size blocks, of which the index lacks some.
 func (r *Room) Invites(size, lacking uint64) bool {
 	during := *r
-	during.self = r.self.With(0, int64(size*BlockBytes))
+	during.self = r.self.With(0, int64(size*heapBytes))
 	return r.observed.Sub(r.calm) >= calmFor && size*BlockBytes <= largest(r.self) && during.Fits(lacking)
 }
