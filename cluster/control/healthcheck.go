@@ -115,7 +115,7 @@ func (a *reply) report() roster.Report {
 	out := roster.Report{
 		Name: a.member.Name, Boot: a.member.Boot, Pressed: a.slow, Fault: a.fault(), OwnFault: a.blamesItself(),
 		Applied: st.Applied, LowSpace: st.LowSpace, Joining: a.err == nil && !st.Member, Leaderless: st.Leaderless, Unreached: st.Unreached,
-		Cause: in.Cause, Paused: in.Behind, Queued: in.Queued, Utilization: in.Utilization, Bytes: make(map[uint64]uint64, len(in.Sources)),
+		Cause: in.Cause, Paused: in.Behind, Queued: in.Queued, Loading: in.Loading, Utilization: in.Utilization, Bytes: make(map[uint64]uint64, len(in.Sources)),
 	}
 	switch {
 	case a.busy():

@@ -17,6 +17,7 @@ type pace struct {
 	input          uint64 // bytes per round
 	utilization    float64
 	silent, queued bool
+	loading        bool
 }
 
 var (
@@ -51,7 +52,7 @@ func (r *quarantineRounds) run(d time.Duration, paces map[string]pace) (changes 
 				p = keepsUp
 			}
 			r.totals[m.Name] += p.input
-			a := r.responding(m, Intake{Cause: p.cause, Utilization: p.utilization, Queued: p.queued, Sources: []SourceIntake{{Bytes: r.totals[m.Name]}}})
+			a := r.responding(m, Intake{Cause: p.cause, Utilization: p.utilization, Queued: p.queued, Loading: p.loading, Sources: []SourceIntake{{Bytes: r.totals[m.Name]}}})
 			if p.silent {
 				a = reply{member: m, err: errSilent, slow: true}
 			}
@@ -108,6 +109,14 @@ func TestShortBacklogsQuarantineNoNode(t *testing.T) {
 	for range 20 {
 		r.want("behind for 4 s", append(r.run(4*time.Second, map[string]pace{"c": slowCard}), r.run(2*time.Second, nil)...))
 	}
+}
+
+func TestLoadingAWarmFleetQuarantinesNoNode(t *testing.T) {
+	r, loads := newQuarantineRounds(t, "a", "b", "c"), map[string]pace{"c": {cause: "cpu", input: 10, loading: true}}
+	r.want("while it loads", r.run(5*time.Minute, loads))
+	r.want("a load that never ends", r.run(10*time.Second, loads), "6:c:0")
+	r = newQuarantineRounds(t, "a", "b", "c")
+	r.want("a hung disk", r.run(10*time.Second, map[string]pace{"c": {cause: "disk", loading: true}}), "5:c:0")
 }
 
 func TestReturnHasStepsAndABackoff(t *testing.T) {

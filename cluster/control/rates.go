@@ -21,6 +21,7 @@ type Intake struct {
 	Cause       string  `msgpack:",omitempty"`
 	Utilization float64 `msgpack:",omitempty"`
 	Queued      bool    `msgpack:",omitempty"` // see admission.Pressure
+	Loading     bool    `msgpack:",omitempty"` // see ingest.Manager.Loading
 }
 
 // SourceIntake describes one source in an Intake.

@@ -73,6 +73,26 @@ func (r *replay) onCache(reply wire.Reply) {
 	l.scheduleLoad(0)
 }
 
+// loadingFor is how long after its latest progress a node counts as Loading.
+const loadingFor = 5 * time.Second
+
+// Loading reports whether the node is reading or applying the first dumps of warm workers. That load passes.
+func (m *Manager) Loading() bool { return time.Since(time.Unix(0, m.loadedAt.Load())) < loadingFor }
+
+func (r *replay) noteLoading(now time.Time) {
+	if r.st.Phase == sequence.Joining {
+		r.st.src.loop.m.loadedAt.Store(now.UnixNano())
+	}
+}
+
+// tickLoader resumes dumps that have waited for their slots, and frees the buffer of an idle loader.
+func (l *loop) tickLoader(now time.Time) {
+	if now.Sub(l.loader.began) > loadingFor {
+		l.loader.piece = dump.Piece{}
+	}
+	l.scheduleLoad(0)
+}
+
 // loadable reports whether the replay has a dump, and a slot that can take it.
 func (r *replay) loadable() bool {
 	sl := r.st.src.sole
@@ -145,6 +165,7 @@ func (r *replay) loadPiece(now time.Time) (steps int) {
 	sl.announce(sl.events.Apply(piece.Events, false, now), now)
 	if unused == 0 {
 		sl.ContinueLoad()
+		r.noteLoading(now)
 	}
 	sl.End()
 	st.src.markDirty()
@@ -184,7 +205,6 @@ func (r *replay) endLoad() {
 	q := &r.st.src.loop.loader
 	q.queue = slices.DeleteFunc(q.queue, func(o *replay) bool { return o == r })
 	if len(q.queue) == 0 {
-		q.piece = dump.Piece{}
 		r.st.src.loop.m.loadingLoops.Add(-1)
 	}
 	if sl := r.st.src.sole; sl != nil && r.load.tr != nil && r.load.tr == sl.Tr {

@@ -33,7 +33,7 @@ func TestDumpIsLoadedInPieces(t *testing.T) {
 		f.wait(pieceEvery / 2)
 		other.publish(cached(indexer.Device, 1, 0, 3))
 		other.want(1, 3)
-		equal(t, "loading", f.midLoad(d), true)
+		equal(t, "loading", f.midLoad(d) && f.m.Loading(), true)
 		d.publish(evicted(indexer.Host, 0, 60, 100))
 		st := f.source("2").Ranks[0]
 		equal(t, "blocks", st.Translator.Mapped, 100*largePrompts-40)
@@ -59,6 +59,7 @@ func TestDumpIsLoadedInPieces(t *testing.T) {
 		d.want(largePrompts+8, 100)
 		equal(t, "incarnation", d.registered().Life, st.Life)
 		equal(t, "dumps", d.Dumps(), 3)
+		equal(t, "loading at the end", f.m.Loading(), false)
 	})
 }
 

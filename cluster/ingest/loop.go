@@ -127,7 +127,7 @@ func (l *loop) tick() {
 	l.probes, l.stalled = 0, !l.tickDue.IsZero() && now.Sub(l.tickDue) >= l.cfg.Tick
 	l.intake.Tick(now)
 	l.replays.next()
-	l.scheduleLoad(0)
+	l.tickLoader(now)
 	l.visitDue(now)
 	l.lag.Settle(l.w.Applied(), now)
 	clear(l.batches[:cap(l.batches)]) // they would keep a large message in memory

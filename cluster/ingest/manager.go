@@ -41,6 +41,7 @@ type Manager struct {
 	healer  *heal.Healer      // has its own lock
 
 	usage         atomic.Pointer[budget.Usage] // see Usage
+	loadedAt      atomic.Int64                 // in Unix nanoseconds; see Loading
 	loadingLoops  atomic.Int32                 // those with a dump in their queue
 	unconnected   atomic.Uint64                // see UnconnectedVersion
 	behindChanged chan struct{}                // see BehindChanged

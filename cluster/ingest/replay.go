@@ -91,6 +91,7 @@ func (r *replay) tick(now time.Time) {
 	}
 	if r.loadable() || st.src.kind.Dumps() && r.err == nil && !r.sock.Idle() {
 		r.extend(now)
+		r.noteLoading(now)
 		if r.load != nil {
 			return
 		}

@@ -96,6 +96,7 @@ func (m *Member) intake() (in control.Intake) {
 	if manager == nil {
 		return in
 	}
+	in.Loading = manager.Loading()
 	for _, s := range manager.Status() {
 		in.Sources = append(in.Sources, control.SourceIntake{ID: s.ID, Bytes: s.Counters.Bytes, Waiting: s.Waiting, Fixed: !s.Movable, NoReplay: slices.ContainsFunc(s.Ranks, replaySilent)})
 		in.Behind = in.Behind || s.Waiting

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 
 	"github.com/tinylib/msgp/msgp"
 )
@@ -27,10 +28,15 @@ type Response struct {
 
 	source io.Reader
 	unread uint64 // bytes that source has yet to supply
-	step   int    // the least that one read adds to the window
+	step   int    // the least size of the window
 	window []byte
 	r      reader // the unparsed end of the window
 }
+
+// windows has those of earlier responses, of up to keptWindow bytes.
+var windows = sync.Pool{New: func() any { return new([]byte) }}
+
+const keptWindow = 1 << 20
 
 // NewResponse returns a Response of data that has arrived already.
 func NewResponse(data []byte) *Response { return &Response{r: reader{rest: data}} }
@@ -44,7 +50,14 @@ func streamResponse(source io.Reader, read func(*Response) error) error {
 	if err != nil {
 		return err
 	}
-	s := &Response{source: source, unread: size, step: windowBytes}
+	window := windows.Get().(*[]byte)
+	s := &Response{source: source, unread: size, step: windowBytes, window: *window}
+	defer func() {
+		if cap(s.window) <= keptWindow {
+			*window = s.window
+			windows.Put(window)
+		}
+	}()
 	for key := range s.fields {
 		if key != "data" {
 			s.skip()
@@ -67,7 +80,7 @@ func (s *Response) parse(read func()) {
 	for s.r.err == nil {
 		rest := s.r.rest
 		read()
-		if s.r.err == nil || s.unread == 0 || !truncated(rest) {
+		if s.r.err == nil || s.unread == 0 || !errors.Is(s.r.err, msgp.ErrShortBytes) && !truncated(rest) {
 			return
 		}
 		s.extend(rest)
@@ -90,7 +103,7 @@ func (s *Response) extend(rest []byte) {
 	if s.BeforeRead != nil {
 		s.BeforeRead()
 	}
-	more := int(min(s.unread, uint64(max(s.step, len(rest), cap(s.window)-len(rest)))))
+	more := int(min(s.unread, uint64(max(s.step-len(rest), len(rest), min(cap(s.window), keptWindow)-len(rest)))))
 	s.window = slices.Grow(append(s.window[:0], rest...), more)[:len(rest)+more]
 	_, err := io.ReadFull(s.source, s.window[len(rest):])
 	s.unread, s.r = s.unread-uint64(more), reader{rest: s.window, err: err}

@@ -39,6 +39,7 @@ type Report struct {
 	Waiting     int    // streams with a backlog
 	Utilization float64
 	Bytes       map[uint64]uint64 // the event bytes that it has read, by source
+	Loading     bool              // it loads the dumps of warm workers, which Bytes omits
 }
 
 // behind is the only definition of that word: the member says so, or its own pressure keeps it from responding.
@@ -102,6 +103,7 @@ type pace struct {
 	measured  bool      // this node began that quarantine, so it knows proven
 	refused   time.Time // when its quarantine ended because the others had no room
 	heldUntil time.Time
+	loading   bool // Report.Loading of its latest response
 }
 
 // Observe records a round.
@@ -190,6 +192,9 @@ func (r *Roster) measure(p *record, a *Report, round *Round, target bool) {
 		}
 		pace.tolerated, pace.behindSince = admission.NewDeadline(now, wait), now
 	}
+	if pace.loading && cmp.Or(a.Cause, pace.cause) != string(admission.Disk) { // its streams would begin their dumps again elsewhere
+		pace.tolerated.Renew(now, r.cfg.Period)
+	}
 	pace.noteBacklog(now, sinceBehind >= stepPeriods*r.cfg.Period)
 	pace.behindAt, pace.cause = now, cmp.Or(a.Cause, pace.cause)
 	pace.stays = pace.tolerated.Expired(now, target && len(pace.bytes) == 0) // a resync is a passing load
@@ -204,6 +209,7 @@ func (p *pace) noteResponse(now time.Time, a *Report, weight float64) {
 	}
 	p.read += float64(read) / weight
 	p.reported, p.bytes, p.utilization, p.waiting = now, a.Bytes, a.Utilization, a.Waiting
+	p.loading = a.Loading
 	if a.Queued {
 		p.queuedAt = now
 	}
