@@ -1,6 +1,12 @@
 package dynamo
 
-import "time"
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
 
 // A large fleet always has a broken worker. A group therefore also counts as loaded if mostRanks of it are, and no
 // further rank has been for stragglerWait.
@@ -36,11 +42,29 @@ func (q *QueryServer) loading(fleet *fleet) bool {
 	return false
 }
 
-// measureLoads compares the fleet with the latest list of workers.
-func (r *registrar) measureLoads(fleet *fleet) {
-	active, loads := map[string]int{}, map[string]load{}
-	for key, rank := range fleet.ranks {
-		if have := r.have[key]; have.active && have.Registration == rank {
+// hasCache reports whether the nodes hold a rank's cache. A rank is also active once they have given up waiting for its dump.
+func hasCache(l api.Listener) bool {
+	return l.Status == "active" && !slices.Contains(l.WarningKinds, "awaits_dump") && !slices.Contains(l.WarningKinds, "replay_silent")
+}
+
+// measureLoads reads the state of all streams while a group is loading. That costs time per rank, on every node.
+func (r *registrar) measureLoads(ctx context.Context, fleet *fleet) error {
+	if !r.loading(fleet) || time.Since(r.measured) < time.Duration(len(r.have))*time.Millisecond {
+		return nil
+	}
+	workers, err := r.cfg.Control.Workers(ctx)
+	if err != nil {
+		return err
+	}
+	r.measured = time.Now()
+	cached, active, loads := map[uint64]bool{}, map[string]int{}, map[string]load{}
+	for _, w := range workers {
+		for _, l := range w.Listeners {
+			cached[l.DynamoPublisher] = hasCache(l)
+		}
+	}
+	for _, rank := range fleet.ranks {
+		if cached[rank.DynamoPublisher] {
 			active[rank.Group]++
 		}
 	}
@@ -48,4 +72,5 @@ func (r *registrar) measureLoads(fleet *fleet) {
 		loads[name] = (*r.loads.Load())[name].next(active[name], group.ranks, time.Now())
 	}
 	r.loads.Store(&loads)
+	return nil
 }

@@ -34,12 +34,13 @@ type registrar struct {
 	announced map[uint64]bool        // publishers that were in a fleet, and are still wanted or registered
 	noticed   map[uint64]time.Time   // when each other registered publisher was first found
 	relisted  time.Time              // when a list was last requested
+	measured  time.Time              // when the loads were last measured
 }
 
 // registered is a rank as the nodes list it.
 type registered struct {
 	client.Registration
-	active, broken bool // of its stream
+	broken bool // its stream has an error
 }
 
 func (q *QueryServer) register(ctx context.Context) {
@@ -73,13 +74,9 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 	if err := r.cfg.Control.RequireFeature(ctx, api.FeatureDynamo); err != nil {
 		return true, err
 	}
-	if r.loading(fleet) {
-		r.list = nil // its tag does not change when a stream has caught up
-	}
 	if err := r.refresh(ctx); err != nil {
 		return true, err
 	}
-	r.measureLoads(fleet)
 	outdated := r.outdated(fleet, listed)
 	var changes errgroup.Group
 	changes.SetLimit(concurrentChanges)
@@ -101,7 +98,7 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 			return nil
 		})
 	}
-	return pending || len(outdated)+len(r.noticed) > 0, changes.Wait()
+	return pending || len(outdated)+len(r.noticed) > 0, errors.Join(changes.Wait(), r.measureLoads(ctx, fleet))
 }
 
 func (r *registrar) refresh(ctx context.Context) error {
@@ -120,7 +117,7 @@ func (r *registrar) refresh(ctx context.Context) error {
 			if rank, err := strconv.ParseUint(key, 10, 32); err == nil && l.DynamoPublisher != 0 {
 				r.have[rankKey{w.Instance, uint32(rank)}] = registered{client.Registration{
 					Instance: w.Instance, Model: w.Model, Group: w.Group, BlockSize: w.BlockSize, Rank: uint32(rank), Registration: l.Registration,
-				}, l.Status == "active", l.LastError != ""}
+				}, l.LastError != ""}
 			}
 		}
 	}

@@ -87,69 +87,65 @@ func (w *switcher) sample(ctx context.Context, fleet *fleet, g indexGroup) (prom
 	for _, rank := range fleet.ranks {
 		if asked < sampleRanks && rank.Replay != "" && g == (indexGroup{rank.Group, rank.Model}) {
 			asked++
-			events, _ := w.dump(ctx, rank) // a busy worker may refuse, which makes the sample smaller
-			prompts = append(prompts, promptsOf(blocksOf(events))...)
+			prompts = append(prompts, w.dump(ctx, rank).prompts()...)
 		}
 	}
 	return prompts
 }
 
-func (w *switcher) dump(ctx context.Context, rank client.Registration) ([]engine.Event, error) {
+// dump returns as much as arrives. A busy worker may refuse, which only makes the sample smaller.
+func (w *switcher) dump(ctx context.Context, rank client.Registration) cache {
 	worker, _ := catalog.DynamoWorkerID(string(rank.Instance))
-	response, err := w.caller.Call(ctx, plane.Call{Address: strings.TrimPrefix(rank.Replay, "tcp://"), Path: rank.DynamoRecoveryPath, Body: plane.RecoveryRequest(worker, rank.Rank, 0)})
-	if err != nil {
-		return nil, err
-	}
-	recovery, err := plane.ParseRecovery(response)
-	if err != nil || recovery.Dump == nil {
-		return nil, err
-	}
-	batch, err := new(plane.Decoder).Decode(recovery.Dump)
-	return batch.Events, err
+	c := cache{}
+	handler := plane.RecoveryHandler{OnDump: func(uint64) error { return nil }, OnEvent: func(ev *plane.Event) error { c.apply(ev.Batch.Events); return nil }}
+	_, _ = w.caller.Call(ctx, plane.Call{
+		Address: strings.TrimPrefix(rank.Replay, "tcp://"), Path: rank.DynamoRecoveryPath, Body: plane.RecoveryRequest(worker, rank.Rank, 0),
+		Read: func(r *plane.Response) error { _, err := r.ReadRecovery(handler); return err },
+	})
+	return c
 }
 
-// cachedBlock is a node of a worker's tree.
+// cache has up to maxQueryBlocks of a worker's blocks, by engine hash.
+type cache map[uint64]cachedBlock
+
 type cachedBlock struct {
-	parent *cachedBlock // nil for the first block of a prompt
-	local  uint64
+	local, parent uint64
+	first         bool // of a prompt, so it has no parent
 }
 
-// blocksOf returns some blocks of a dump, by engine hash. The dump has parents first, and may end with later removals.
-func blocksOf(events []engine.Event) map[uint64]*cachedBlock {
-	blocks := map[uint64]*cachedBlock{}
+func (c cache) apply(events []engine.Event) {
 	for _, ev := range events {
-		var parent *cachedBlock
-		if ev.HasParent {
-			parent = blocks[ev.Parent]
-		}
-		switch {
-		case ev.Kind == engine.Removed:
-			for _, hash := range ev.Hashes {
-				delete(blocks, hash)
+		for i, hash := range ev.Hashes {
+			switch {
+			case ev.Kind == engine.Removed:
+				delete(c, hash)
+			case len(c) < maxQueryBlocks:
+				c[hash] = cachedBlock{(*ev.Locals)[i], ev.Parent, !ev.HasParent}
 			}
-		case ev.Kind == engine.Stored && ev.HasParent == (parent != nil):
-			for i, hash := range ev.Hashes[:min(len(ev.Hashes), maxQueryBlocks-len(blocks))] {
-				parent = cmp.Or(blocks[hash], &cachedBlock{parent, (*ev.Locals)[i]})
-				blocks[hash] = parent
-			}
+			ev.Parent, ev.HasParent = hash, true
 		}
 	}
-	return blocks
 }
 
-// promptsOf returns the paths to some leaves.
-func promptsOf(blocks map[uint64]*cachedBlock) (prompts [][]uint64) {
-	inner := map[*cachedBlock]bool{}
-	for _, b := range blocks {
-		inner[b.parent] = true
-	}
-	for _, b := range blocks {
-		if inner[b] || len(prompts) == promptsPerRank {
-			continue
+// prompts returns the paths to some leaves. It walks down from the first blocks, and so meets no orphan or cycle.
+func (c cache) prompts() (prompts [][]uint64) {
+	var open []uint64
+	children := map[uint64][]uint64{}
+	for hash, b := range c {
+		if b.first {
+			open = append(open, hash)
+		} else {
+			children[b.parent] = append(children[b.parent], hash)
 		}
-		var prompt []uint64
-		for ; b != nil; b = b.parent {
-			prompt = append(prompt, b.local)
+	}
+	for len(open) > 0 && len(prompts) < promptsPerRank {
+		leaf := open[0]
+		for open = open[1:]; len(children[leaf]) > 0; leaf = children[leaf][0] {
+			open = append(open, children[leaf][1:]...)
+		}
+		prompt := []uint64{c[leaf].local}
+		for b := c[leaf]; !b.first; b = c[b.parent] {
+			prompt = append(prompt, c[b.parent].local)
 		}
 		slices.Reverse(prompt)
 		prompts = append(prompts, prompt)

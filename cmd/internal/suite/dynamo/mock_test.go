@@ -94,15 +94,15 @@ func device(worker uint64, blocks int) mockdynamo.Scores {
 	return mockdynamo.Scores{{Worker: worker, Tier: "device"}: blocks}
 }
 
-// mockFrontEnd is a query server in this process.
-type mockFrontEnd struct {
+// mockQueryServer is a query server in this process.
+type mockQueryServer struct {
 	t          *testing.T
 	listener   net.Listener
 	stop       func()
 	monitoring http.Handler
 }
 
-func runFrontEnd(t *testing.T, root, servers string, drain time.Duration) mockFrontEnd {
+func runQueryServer(t *testing.T, root, servers string, drain time.Duration) mockQueryServer {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	f := dynamo.New(dynamo.Config{
@@ -114,14 +114,14 @@ func runFrontEnd(t *testing.T, root, servers string, drain time.Duration) mockFr
 	running.Go(func() { f.Run(ctx, l) })
 	stop := func() { cancel(); running.Wait() }
 	t.Cleanup(stop)
-	return mockFrontEnd{t, l, stop, f.Monitoring()}
+	return mockQueryServer{t, l, stop, f.Monitoring()}
 }
 
-func (f mockFrontEnd) target(namespace string) string {
+func (f mockQueryServer) target(namespace string) string {
 	return f.listener.Addr().String() + "/kvcluster/" + namespace + "/backend"
 }
 
-func (f mockFrontEnd) await(namespace, model string, prompt uint64, want mockdynamo.Scores) {
+func (f mockQueryServer) await(namespace, model string, prompt uint64, want mockdynamo.Scores) {
 	f.t.Helper()
 	await(f.t, fmt.Sprint("the scores of prompt ", prompt), func() error {
 		if got := ask(f.t, f.target(namespace), model, chain(prompt, 100)); !maps.Equal(got, want) {
@@ -150,7 +150,7 @@ func TestNoLossIsPermanent(t *testing.T) {
 	const id = 1<<63 + 5
 	w := newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: id, Rank: 3, Publisher: 11})
 	w.Record(store(1, 0, 20), blocks(engine.Stored, indexer.Host, 1, 0, 50), blocks(engine.Stored, indexer.Disk, 1, 50, 57), blocks(engine.Stored, indexer.External, 1, 57, 60))
-	f := runFrontEnd(t, root, server, 0)
+	f := runQueryServer(t, root, server, 0)
 	held := func(tier string) mockdynamo.Holder { return mockdynamo.Holder{Worker: id, Rank: 3, Tier: tier} }
 	f.await("dynamo", model, 1, mockdynamo.Scores{held("device"): 20, held("host_pinned"): 30, held("disk"): 7, held("external"): 3})
 
@@ -187,7 +187,7 @@ func TestWorkersComeAndGo(t *testing.T) {
 	}{left.Registration(left.listing.Endpoint, left.listing.Recovery), 9, model, "dynamo/backend", 16}, nil))
 	awaitActive(t, index, 1)
 	left.exit()
-	a, b := runFrontEnd(t, root, server, 0), runFrontEnd(t, root, server, 0)
+	a, b := runQueryServer(t, root, server, 0), runQueryServer(t, root, server, 0)
 	newWorker(t, root, "foreign", mockdynamo.Identity{Worker: 8, Publisher: 8})
 	w := newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11})
 	w.publish(store(1, 0, 5))
@@ -222,7 +222,7 @@ func TestNoQueryFails(t *testing.T) {
 	must(t, err)
 	defer mute.Close()
 	newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11})
-	a, b := runFrontEnd(t, root, mute.Addr().String(), 0), runFrontEnd(t, root, mute.Addr().String(), 0)
+	a, b := runQueryServer(t, root, mute.Addr().String(), 0), runQueryServer(t, root, mute.Addr().String(), 0)
 	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"))
 	a.await("dynamo", model, 1, nil)
 
@@ -254,7 +254,7 @@ func TestStatusExplainsMissingScores(t *testing.T) {
 			must(t, os.Remove(mockdynamo.File(root, key)))
 		}
 	}
-	runFrontEnd(t, root, server, 0)
+	runQueryServer(t, root, server, 0)
 	index := connect(t, server)
 	must(t, expect("kind of router", awaitProblem(t, index, "DYN_ZMQ_BROKER").Routing.Routers[0].Kind, "dynamo"))
 }

@@ -83,13 +83,13 @@ func TestRealDiscovery(t *testing.T) {
 			s.startCluster()
 			s.mocker("worker0", 1, "")
 			s.mocker("worker1", 1, "")
-			a, b := s.startFrontEnd("a", s.servers), s.startFrontEnd("b", s.servers)
+			a, b := s.startQueryServer("a", s.servers), s.startQueryServer("b", s.servers)
 			s.startFrontend()
 			awaitActive(t, s.index, 4)
 			s.checkRepeats()
 
 			// Dynamo cancels the queries that await a response from an instance whose record goes, as it must in Kubernetes. This client has one at most.
-			failed, _ := s.during(func() { a.Stop(); s.startFrontEnd("a2", s.servers) })
+			failed, _ := s.during(func() { a.Stop(); s.startQueryServer("a2", s.servers) })
 			if t.Logf("a restarted query server failed %d requests", failed); failed > 1 || failed > 0 && backend != "kubernetes" {
 				t.Error("only one can have been in flight")
 			}
@@ -108,8 +108,8 @@ func TestRealFailures(t *testing.T) {
 	s.startCluster()
 	s.mocker("worker0", 1, "")
 	worker := s.mocker("worker1", 1, "")
-	a := s.startFrontEnd("a", s.servers)
-	s.startFrontEnd("b", s.servers)
+	a := s.startQueryServer("a", s.servers)
+	s.startQueryServer("b", s.servers)
 	s.startFrontend()
 	awaitActive(t, s.index, 4)
 
@@ -139,7 +139,7 @@ func TestRealFailures(t *testing.T) {
 func TestRealSidecars(t *testing.T) {
 	s := newSite(t, "file", 16)
 	s.mocker("workers", 2, "")
-	own := s.startFrontEnd("own", "")
+	own := s.startQueryServer("own", "")
 	address, _, _ := strings.Cut(own.target, "/")
 	other := s.run("other", []string{"DYN_TCP_RPC_PORT=" + strings.TrimPrefix(address, "127.0.0.1:")},
 		"unshare", "--net", "sh", "-c", `ip link set lo up && exec "$0" dynamo`, *ourBinary)
@@ -153,7 +153,7 @@ func TestRealPrefillAndDecode(t *testing.T) {
 	s := newSite(t, "file", 16)
 	s.mocker("prefill", 2, "--disaggregation-mode prefill")
 	s.mocker("decode", 1, "--disaggregation-mode decode")
-	s.startFrontEnd("a", "")
+	s.startQueryServer("a", "")
 	s.startFrontend()
 	time.Sleep(3 * time.Second)
 	s.checkRepeats()
@@ -165,7 +165,7 @@ func TestRealClusterDividesTheEvents(t *testing.T) {
 	s := newSite(t, "file", 16)
 	s.startCluster()
 	nodes := append(slices.Clone(s.nodes), s.startMember("n3"))
-	s.startFrontEnd("a", s.servers)
+	s.startQueryServer("a", s.servers)
 	var fleet []*mockWorker
 	for id := range uint64(workers) {
 		fleet = append(fleet, newWorker(t, s.dir+"/store", "dynamo", mockdynamo.Identity{Worker: 1 + id, Publisher: 1000 + id}))
@@ -228,7 +228,7 @@ func TestRealScores(t *testing.T) {
 			s.startCluster()
 			s.mocker("workers", 3, c.flags)
 			lossyNode := startNode(t, 0.2)
-			cluster, lossy, theirs := s.startFrontEnd("a", s.servers), s.startFrontEnd("lossy", lossyNode), s.servedIndexer()
+			cluster, lossy, theirs := s.startQueryServer("a", s.servers), s.startQueryServer("lossy", lossyNode), s.servedIndexer()
 			s.startFrontend()
 			awaitActive(t, s.index, 6)
 
@@ -241,7 +241,7 @@ func TestRealScores(t *testing.T) {
 					must(t, err)
 				}
 			}
-			compare := func(when string, ours frontEnd) {
+			compare := func(when string, ours queryServer) {
 				var tiers map[string]int
 				var evicted int
 				await(t, when, func() error {
@@ -273,7 +273,7 @@ func TestRealScores(t *testing.T) {
 			traffic(250)
 			compare("live", cluster)
 			compare("with a fifth of the messages lost", lossy)
-			compare("after a late start", s.startFrontEnd("late", ""))
+			compare("after a late start", s.startQueryServer("late", ""))
 			s.nodes[1].Kill()
 			traffic(100)
 			compare("after a kill", cluster)

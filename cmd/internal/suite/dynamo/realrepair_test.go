@@ -44,7 +44,7 @@ func (s *site) listInEtcd(id uint64) {
 }
 
 // awaitServed requires that a worker of listInEtcd is scored, and the query server announced, within a limit.
-func (s *site) awaitServed(ours frontEnd, id uint64, limit time.Duration) {
+func (s *site) awaitServed(ours queryServer, id uint64, limit time.Duration) {
 	s.Helper()
 	began := time.Now()
 	await(s.T, "the worker is served", func() error {
@@ -58,7 +58,7 @@ func (s *site) awaitServed(ours frontEnd, id uint64, limit time.Duration) {
 func TestRealEtcdLosesItsData(t *testing.T) {
 	s := newSite(t, "etcd", 16)
 	s.listInEtcd(1)
-	ours := s.startFrontEnd("ours", "")
+	ours := s.startQueryServer("ours", "")
 	s.awaitServed(ours, 1, time.Minute)
 	for id := range uint64(2) {
 		s.etcd.Kill()
@@ -72,7 +72,7 @@ func TestRealEtcdLosesItsData(t *testing.T) {
 func TestRealEtcdRevokesTheLease(t *testing.T) {
 	s, node := newSite(t, "etcd", 16), startNode(t, 0)
 	s.listInEtcd(1)
-	ours := s.startFrontEnd("ours", node)
+	ours := s.startQueryServer("ours", node)
 	s.awaitServed(ours, 1, time.Minute)
 	for range 3 {
 		s.callEtcd("lease/revoke", object{"ID": s.queryRecords()[0].Get("lease").Str})
@@ -89,7 +89,7 @@ func TestRealEtcdForgetsTheLogin(t *testing.T) {
 	s.callEtcd("auth/enable", object{})
 	s.etcdPassword, s.env = "test", append(s.env, "ETCD_AUTH_USERNAME=root", "ETCD_AUTH_PASSWORD=test", "ETCD_LEASE_TTL=10")
 	s.listInEtcd(1)
-	ours := s.startFrontEnd("ours", "")
+	ours := s.startQueryServer("ours", "")
 	for id := range uint64(2) {
 		s.listInEtcd(10 + id) // a restart repeats the logins that follow the last write
 		s.etcd.Stop()
@@ -118,10 +118,27 @@ func TestRealSidecarWithTheChartsRole(t *testing.T) {
 	s.addPod = func(string) []string { return pod }
 	s.mocker("worker", 1, "")
 	s.addPod = addPod
-	first := s.startFrontEnd("first", node)
+	first := s.startQueryServer("first", node)
 	awaitActive(t, connect(t, node), 2) // so the resource exists
 	first.Stop()
 	s.run("sidecar", append(pod, "KUBECONFIG="+s.dir+"/kubeconfig-"+limitedUser), *ourBinary, "dynamo", "--server", node)
 	s.startFrontend()
 	s.checkRepeats()
+}
+
+// The nodes give up waiting for a dump after some minutes. The rank is then active, but its cache is unknown.
+func TestRealWorkerWithoutDumpsIsNotLoaded(t *testing.T) {
+	root, server := t.TempDir(), startNode(t, 0)
+	w, theirs := newWorker(t, t.TempDir(), "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11}), newIndexer(t, root)
+	w.Record(store(1, 0, 5))
+	w.listing.Recovery = theirs.Addr().String() // whose response is no dump
+	must(t, mockdynamo.Write(root, w.listing.Records()))
+	runQueryServer(t, root, server, 0)
+	for i := range uint64(100) {
+		w.publish(store(2+i, 0, 1))
+		time.Sleep(time.Second)
+	}
+	awaitActive(t, connect(t, server), 1)
+	time.Sleep(5 * time.Second)
+	awaitAnnounced(t, root, theirs.target)
 }

@@ -152,15 +152,15 @@ func (s *site) startMember(name string, flags ...string) *rig.Node {
 	return n
 }
 
-// frontEnd is a process of kvcluster dynamo.
-type frontEnd struct {
+// queryServer is a process of kvcluster dynamo.
+type queryServer struct {
 	*rig.Process
 	target     string // for ask
 	monitoring string // a URL
 }
 
-// startFrontEnd starts kvcluster dynamo for the given nodes. Without any, it runs its own.
-func (s *site) startFrontEnd(name, servers string) frontEnd {
+// startQueryServer starts kvcluster dynamo for the given nodes. Without any, it runs its own.
+func (s *site) startQueryServer(name, servers string) queryServer {
 	at, monitoring := s.address(), s.address()
 	_, port, _ := strings.Cut(at, ":")
 	command := []string{*ourBinary, "dynamo", "--metrics-listen", monitoring, "--server", servers}
@@ -169,7 +169,7 @@ func (s *site) startFrontEnd(name, servers string) frontEnd {
 	}
 	p := s.run(name, append(s.addPod(name), "DYN_TCP_RPC_PORT="+port), command...)
 	must(s.T, p.AwaitHTTP(s.Context(), "http://"+monitoring+"/ready"))
-	return frontEnd{p, at + "/kvcluster/dynamo/backend", "http://" + monitoring}
+	return queryServer{p, at + "/kvcluster/dynamo/backend", "http://" + monitoring}
 }
 
 // prompt returns whole blocks of tokens and one more, because an engine always computes the last token.

@@ -108,11 +108,11 @@ func (s *site) checkSwitching() {
 		for round := range 5 {
 			theirs = s.roundTrip(round, theirs)
 		}
-		servers := []*rig.Process{s.switchOver("a", theirs), s.startFrontEnd("b", "").Process}
+		servers := []*rig.Process{s.switchOver("a", theirs), s.startQueryServer("b", "").Process}
 		records := len(s.queryRecords())
 		for i := range 20 {
 			servers[i%2].Stop()
-			servers[i%2] = s.startFrontEnd(fmt.Sprint("restart", i), "").Process
+			servers[i%2] = s.startQueryServer(fmt.Sprint("restart", i), "").Process
 		}
 		time.Sleep(35 * time.Second) // until the leases of all stopped processes have expired
 		must(s.T, expect("records after the restarts", len(s.queryRecords()), records))
@@ -153,7 +153,7 @@ func TestRealStandby(t *testing.T) {
 			s.mocker("worker0", 1, "")
 			theirs := s.startTheirs("theirs")
 			s.startFrontend()
-			s.startFrontEnd("ours", "")
+			s.startQueryServer("ours", "")
 			s.checkRepeats()
 			s.switchTo("dynamo")
 			s.switchTo("kvcluster")

@@ -50,7 +50,7 @@ func TestRealVLLMSwitching(t *testing.T) {
 }
 
 // excess sends a prompt, and returns its cached blocks and by how many its score was too high.
-func (s *site) excess(ours frontEnd, tokens []uint32, adapter, salt string) (cached, excess int) {
+func (s *site) excess(ours queryServer, tokens []uint32, adapter, salt string) (cached, excess int) {
 	time.Sleep(500 * time.Millisecond) // for the events of the previous prompt
 	hashes := blockhash.Content{Tokens: tokens, BlockSize: 16, Window: 16}.AppendLocals(nil, blockhash.NamespaceSeed(adapter, salt))
 	scores, extra := ask(s.T, ours.target, model, hashes), object{"extra_fields": []string{"worker_id"}}
@@ -73,7 +73,7 @@ func TestRealVLLMScores(t *testing.T) {
 	worker := s.vllm("worker", "--enable-lora")
 	s.startTheirs("theirs")
 	s.startFrontend()
-	ours := s.startFrontEnd("ours", "")
+	ours := s.startQueryServer("ours", "")
 	s.write("adapter/adapter_config.json", object{"peft_type": "LORA", "r": 8, "lora_alpha": 8, "target_modules": []string{"q_proj"}})
 	s.write("adapter/adapter_model.safetensors", "")
 	_, err := post(worker+"/v1/loras", object{"lora_name": "adapter", "source": object{"uri": "file://" + s.dir + "/adapter"}})
@@ -100,7 +100,7 @@ func TestRealVLLMEagle(t *testing.T) {
 	s.writeModel("draft")
 	s.vllm("worker", "--no-async-scheduling", "--speculative-config", `{"method":"eagle","num_speculative_tokens":1,"model":"`+s.dir+`/draft"}`)
 	node := startNode(t, 0)
-	ours, prompt := s.startFrontEnd("ours", node), s.prompt(10)
+	ours, prompt := s.startQueryServer("ours", node), s.prompt(10)
 	s.startFrontend()
 	awaitProblem(t, connect(t, node), "one block too high")
 	s.excess(ours, prompt, "", "")

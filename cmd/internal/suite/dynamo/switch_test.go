@@ -56,7 +56,7 @@ func newIndexer(t *testing.T, root string, endpoints ...string) *mockIndexer {
 	return x
 }
 
-func (f mockFrontEnd) awaitReadiness(status int, text string) {
+func (f mockQueryServer) awaitReadiness(status int, text string) {
 	f.t.Helper()
 	await(f.t, "readiness", func() error {
 		w := httptest.NewRecorder()
@@ -94,7 +94,7 @@ func TestArrivalWaitsForTheCaches(t *testing.T) {
 	w.listing.Recovery = slow
 	must(t, mockdynamo.Write(root, w.listing.Records()))
 
-	f := runFrontEnd(t, root, server, 0)
+	f := runQueryServer(t, root, server, 0)
 	<-asked
 	time.Sleep(1500 * time.Millisecond) // the nodes are polled every second
 	f.awaitReadiness(http.StatusServiceUnavailable, "0 of 1 ranks are loaded")
@@ -111,7 +111,7 @@ func TestIndexerWithoutEventsIsLeftAlone(t *testing.T) {
 	root, server := t.TempDir(), startNode(t, 0)
 	newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11})
 	theirs := newIndexer(t, root, "kv_indexer_record_routing_decision")
-	f := runFrontEnd(t, root, server, 0)
+	f := runQueryServer(t, root, server, 0)
 	f.awaitReadiness(http.StatusServiceUnavailable, "--no-router-kv-events")
 	checkSwitch(t, root, dynamo.Switch{Force: true}, "--no-router-kv-events")
 	newWorker(t, root, "other", mockdynamo.Identity{Worker: 2, Publisher: 12})
@@ -127,7 +127,7 @@ func TestStopsAndSwitchesRemoveNoRecord(t *testing.T) {
 	checkSwitch(t, root, dynamo.Switch{Back: true}, "no indexer of Dynamo runs")
 	theirs := newIndexer(t, root)
 	checkSwitch(t, root, dynamo.Switch{}, "start kvcluster dynamo")
-	a := runFrontEnd(t, root, server, 0)
+	a := runQueryServer(t, root, server, 0)
 	awaitAnnounced(t, root, theirs.target, a.target("dynamo"))
 	a.awaitReadiness(http.StatusOK, "")
 	names := recordNames(root)
@@ -138,7 +138,7 @@ func TestStopsAndSwitchesRemoveNoRecord(t *testing.T) {
 	}
 	a.stop()
 	leadTo(theirs.target, theirs.target)
-	a = runFrontEnd(t, root, server, 0)
+	a = runQueryServer(t, root, server, 0)
 	leadTo(theirs.target, a.target("dynamo"))
 
 	theirs.blocks.Store(5)
@@ -146,7 +146,7 @@ func TestStopsAndSwitchesRemoveNoRecord(t *testing.T) {
 	leadTo(theirs.target, a.target("dynamo"))
 	checkSwitch(t, root, dynamo.Switch{}, "You can stop Dynamo's indexer")
 	leadTo(a.target("dynamo"), a.target("dynamo"))
-	b := runFrontEnd(t, root, server, 0)
+	b := runQueryServer(t, root, server, 0)
 	leadTo(a.target("dynamo"), b.target("dynamo"))
 	a.stop()
 	leadTo(b.target("dynamo"), b.target("dynamo"))
@@ -171,7 +171,7 @@ func TestNoSwitchToAnIndexerThatLacksAModel(t *testing.T) {
 	newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11})
 	theirs := newIndexer(t, root)
 	theirs.blocks.Store(-1)
-	f := runFrontEnd(t, root, server, 0)
+	f := runQueryServer(t, root, server, 0)
 	f.awaitReadiness(http.StatusOK, "")
 	checkSwitch(t, root, dynamo.Switch{Back: true, Force: true, Wait: time.Hour}, `does not serve the model "tiny"`)
 	awaitAnnounced(t, root, theirs.target, f.target("dynamo"))
@@ -186,7 +186,7 @@ func TestDiscoveriesShareACluster(t *testing.T) {
 		root, id := t.TempDir(), uint64(1+i)
 		workers = append(workers, newWorker(t, root, namespace, mockdynamo.Identity{Worker: id, Publisher: id}))
 		workers[i].Record(store(id, 0, 5))
-		runFrontEnd(t, root, server, 0).await(namespace, model, id, device(id, 5))
+		runQueryServer(t, root, server, 0).await(namespace, model, id, device(id, 5))
 	}
 	time.Sleep(5 * time.Second) // an unknown rank is noticed within 2 s, and confirmed by a list 1 s later
 	for _, w := range workers {
