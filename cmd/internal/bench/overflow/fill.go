@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"time"
@@ -13,22 +14,25 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 const (
 	turns, batchesPerTurn = 7, 4
-	// deviceConversations fit on a worker's device, unless the fleet would have fewer than minWorkers.
+	// deviceConversations fit on a worker's device, unless the fleet would have fewer than minWorkers or more
+	// than Config.MaxWorkers.
 	deviceConversations, minWorkers = 10, 8
 	// Caches fill in steps of at most maxStep bytes of events, and one byte per block of the fleet.
-	// After every drainBytes, the fleet waits for all streams.
-	maxStep, drainBytes = 16 * mib, 512 * mib
+	maxStep = 16 * mib
+	// fillReplay is the batches that a replay buffer keeps meanwhile.
+	fillReplay = 200
 )
 
 // shape returns a fleet that holds the given blocks on its devices.
 func (t *trial) shape(blocks int) pacedfleet.Config {
 	conversation := t.Tokens / t.PageSize
 	c := pacedfleet.Config{
-		Workers: max(minWorkers, blocks/(deviceConversations*conversation)), PageSize: t.PageSize, PromptBlocks: conversation / turns,
+		Workers: max(minWorkers, min(t.MaxWorkers, blocks/(deviceConversations*conversation))), PageSize: t.PageSize, PromptBlocks: conversation / turns,
 		Turns: turns, Batches: batchesPerTurn, Seed: t.Seed, Dynamo: t.dynamo, Dumps: t.dynamo,
 	}
 	c.Capacity = blocks / c.Workers
@@ -65,7 +69,7 @@ func (t *trial) register(from, to int) error {
 	return group.Wait()
 }
 
-// subscribe registers the first n workers, and waits until they can publish without a loss.
+// subscribe registers the first n workers, which announce the system prompt once they have subscribers.
 func (t *trial) subscribe(n int) error {
 	if err := t.register(0, n); err != nil {
 		return err
@@ -75,6 +79,9 @@ func (t *trial) subscribe(n int) error {
 			if !t.fleet.Subscribed(i) {
 				return fmt.Errorf("worker %s has no subscriber", pacedfleet.ID(i))
 			}
+		}
+		for i := range n {
+			t.fleet.Announce(i)
 		}
 		return nil
 	})
@@ -108,7 +115,32 @@ func (t *trial) allRead() error {
 	return fmt.Errorf("the latest batch of worker %s is unread", pacedfleet.ID(slices.Index(read, false)))
 }
 
-func (t *trial) drain() error { return t.await("the nodes to read all events", t.allRead) }
+// drain has all workers store a marker, and waits until each has scored for it.
+func (t *trial) drain() error {
+	q, seen := client.Query{Model: pacedfleet.Model, Tokens: t.fleet.Mark(0, t.fleet.Workers)}, map[string]api.Score{}
+	t.lastBeat = time.Now()
+	return t.await("the nodes to read all events", func() error {
+		r, err := t.serving()[0].HTTP.Query(t.ctx, q)
+		if err != nil {
+			return err
+		}
+		maps.Copy(seen, r.Instances)
+		if len(seen) == t.fleet.Workers {
+			return nil
+		}
+		t.beat()
+		return fmt.Errorf("%d of %d workers score for their marker", len(seen), t.fleet.Workers)
+	})
+}
+
+// beat keeps a waiting fleet from falling silent, which a real one does not do for a slow node.
+func (t *trial) beat() {
+	const perSecond, shortest = 1500, 200 * time.Millisecond
+	if time.Since(t.lastBeat) >= max(shortest, time.Duration(t.fleet.Workers)*time.Second/perSecond) {
+		t.lastBeat = time.Now()
+		t.fleet.Heartbeat()
+	}
+}
 
 // load starts the nodes and a fleet of the given blocks, and returns when the nodes have read its full caches.
 func (t *trial) load(nodes, blocks int) error {
@@ -135,7 +167,7 @@ func (t *trial) fillFromDumps() error {
 	if err := t.register(0, t.fleet.Workers); err != nil {
 		return err
 	}
-	return t.drain()
+	return t.await("the nodes to read all dumps", t.allRead)
 }
 
 func (t *trial) fillFromEvents() error {
@@ -144,7 +176,7 @@ func (t *trial) fillFromEvents() error {
 		err = t.fillSome(min(maxStep, t.fleet.Workers*t.fleet.Capacity))
 	}
 	if errors.Is(err, errFull) {
-		return t.drainAndTrim()
+		return nil
 	}
 	return err
 }
@@ -157,6 +189,7 @@ func (t *trial) fillSome(bytes int) error {
 	f, full := t.fleet, true
 	for i := range f.Workers {
 		full = full && f.Full(i)
+		f.TrimReplay(i, fillReplay)
 	}
 	if full {
 		return errFull
@@ -165,29 +198,7 @@ func (t *trial) fillSome(bytes int) error {
 	for ; f.Published().Bytes < before+bytes; t.prompts++ {
 		f.Prefill(t.prompts % f.Workers)
 	}
-	if f.Published().Bytes/drainBytes > before/drainBytes {
-		return t.drainAndTrim()
-	}
-	// A score shows progress at once, unless blocks were dropped. /workers always does, but half a second late.
-	last, overdue := (t.prompts-1)%f.Workers, after(500*time.Millisecond)
-	p := f.Newest(last)
-	return t.await("the nodes to read a prompt", func() error {
-		switch r, err := t.query(last, p.Tokens); {
-		case err != nil || int(r.Instances[string(p.Worker)].GPU) == p.Cached:
-			return err
-		case overdue():
-			return t.allRead()
-		}
-		return errors.New("it has no full score")
-	})
-}
-
-func (t *trial) drainAndTrim() error {
-	err := t.drain()
-	for i := range t.fleet.Workers {
-		t.fleet.TrimReplay(i)
-	}
-	return err
+	return t.drain()
 }
 
 // capacity is what fits in one node.

@@ -39,6 +39,7 @@ type Config struct {
 	Binary, Dir   string
 	NodeFlags     []string
 	Rows, Formats []string // no rows = all
+	MaxWorkers    int      // a larger fleet has larger caches
 	PageSize      int
 	Tokens        int // of a conversation, on average
 	Budget        int // bytes
@@ -53,7 +54,7 @@ type Config struct {
 }
 
 // Defaults is the full size.
-var Defaults = Config{Formats: []string{"vllm", "dynamo"}, PageSize: 16, Tokens: 100_000, Duration: 5 * time.Minute, Turnover: 0.5, Timeout: 10 * time.Minute, Seed: 1}
+var Defaults = Config{Formats: []string{"vllm", "dynamo"}, MaxWorkers: 300, PageSize: 16, Tokens: 100_000, Duration: 5 * time.Minute, Turnover: 0.5, Timeout: 10 * time.Minute, Seed: 1}
 
 func (c Config) validate() error {
 	errs := bench.CheckRowNames(c.Rows, rows, func(r row) string { return r.name })
@@ -69,6 +70,7 @@ func (c Config) validate() error {
 	require(c.Tokens >= 2000 && c.Tokens <= 140_000, "conversation length", c.Tokens, "2000 to 140000 tokens")
 	require(c.Duration > 2*staleBound, "duration", c.Duration, fmt.Sprint("more than ", 2*staleBound))
 	require(c.Turnover > 0 && c.Turnover <= 100, "turnover", c.Turnover, "more than 0, and at most 100")
+	require(c.MaxWorkers >= minWorkers, "number of workers", c.MaxWorkers, fmt.Sprint("at least ", minWorkers))
 	require(c.Timeout > 0, "timeout", c.Timeout, "more than 0")
 	return errs
 }

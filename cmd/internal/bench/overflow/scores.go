@@ -102,6 +102,7 @@ func (t *trial) ask(c pacedfleet.Conversation, awaitMark bool) (verdict, error) 
 		case waited > t.Timeout:
 			return v, fmt.Errorf("a score is still wrong and marked after %v: %s", t.Timeout, v.text)
 		}
+		t.beat()
 	}
 }
 
@@ -110,7 +111,7 @@ func (t *trial) audit(newSince time.Time) (s scores, err error) {
 	if err := t.drain(); err != nil {
 		return s, err
 	}
-	if err := bench.Sleep(t.ctx, time.Second); err != nil { // the index applies events after they are read
+	if err := bench.Sleep(t.ctx, time.Second); err != nil { // other lanes may trail the marker's
 		return s, err
 	}
 	for i := range t.fleet.Workers {

@@ -42,7 +42,8 @@ type trial struct {
 	launcher rig.Launcher
 	fleet    *pacedfleet.Fleet
 	tokens   []uint32 // of the latest query
-	prompts  int      // published by fillSome
+	lastBeat time.Time
+	prompts  int // published by fillSome
 
 	findings, failed           []string
 	queries, checked, examples int

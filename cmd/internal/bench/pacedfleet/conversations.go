@@ -45,21 +45,21 @@ func (f *Fleet) Warm(i int) {
 		f.Prefill(i)
 	}
 	f.warming = false
-	f.TrimReplay(i)
+	f.TrimReplay(i, 1)
 }
 
-// TrimReplay leaves only the latest batch in the replay buffer of worker i. A cache that was filled
+// TrimReplay leaves only the latest n batches in the replay buffer of worker i. A cache that was filled
 // with few, large batches would otherwise fit in that buffer, as no real one does.
-func (f *Fleet) TrimReplay(i int) {
+func (f *Fleet) TrimReplay(i, n int) {
 	if d := f.workers[i].dynamo; d != nil {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.recent = slices.Clone(d.recent[max(0, len(d.recent)-1):])
+		d.recent = slices.Clone(d.recent[max(0, len(d.recent)-n):])
 	}
 	if e := f.workers[i].engine; e != nil {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.kept = slices.Clone(e.kept[max(0, len(e.kept)-1):])
+		e.kept = slices.Clone(e.kept[max(0, len(e.kept)-n):])
 	}
 }
 

@@ -331,6 +331,15 @@ func (f *Fleet) Mark(from, to int) []uint32 {
 	return f.tokens[start : start+f.PageSize]
 }
 
+// Heartbeat has every worker that has a marker remove it and store it again.
+func (f *Fleet) Heartbeat() {
+	for _, w := range f.workers {
+		if w.marker.len() > 0 {
+			f.publish(w, update{removed: []span{w.marker}, stored: w.marker})
+		}
+	}
+}
+
 // Prompt is a request with its right scores: Cached at Worker, and SystemTokens at all others.
 type Prompt struct {
 	Worker api.ID

@@ -33,6 +33,7 @@ func parseFlags() overflow.Config {
 	flag.Func("formats", "event formats (default vllm,dynamo)", list(&c.Formats, ','))
 	flag.Func("node-flags", "further flags for every node, separated by spaces", list(&c.NodeFlags, ' '))
 	flag.IntVar(&c.PageSize, "page-size", c.PageSize, "tokens per block")
+	flag.IntVar(&c.MaxWorkers, "max-workers", c.MaxWorkers, "workers beyond which their caches grow instead")
 	flag.IntVar(&c.Tokens, "tokens", c.Tokens, "mean tokens of a conversation; a worker's device holds ten")
 	flag.Func("budget", "MiB of memory that each node is shown (default 1024; 2048 in host; none in density and restart)", size(&c.Budget, 1<<20))
 	flag.Func("memory-limit", "MiB of the nodes' --memory-limit, in place of the default budget", size(&c.IndexLimit, 1<<20))
