@@ -11,7 +11,7 @@ groups:
           summary: "{{ $labels.instance }} is unreachable"
           description: "Other replicas serve its partitions, and its replicas are rebuilt after --grace. If the node will not return, run kvcluster remove NAME."
       - alert: KVClusterNotReady
-        expr: kvcluster_ready == 0
+        expr: (kvcluster_ready unless kvcluster_quarantined > 0) == 0
         for: 2m
         labels: {severity: page}
         annotations:
@@ -38,6 +38,20 @@ groups:
         annotations:
           summary: "losing zone {{ $labels.failure_zone }} would cost the quorum or a partition"
           description: "kvcluster status says which. Keep live nodes in three zones, and at least two replicas."
+      - alert: KVClusterMachineCritical
+        expr: max by (job) (kvcluster_critical_machines) > 0
+        for: 10m
+        labels: {severity: warn}
+        annotations:
+          summary: "losing one machine would cost the quorum or a partition"
+          description: "kvcluster status says which. Keep live nodes on three machines, and at least two replicas."
+      - alert: KVClusterNoSpareRoom
+        expr: max by (job) (kvcluster_memory_shortfall_bytes) > 0
+        for: 10m
+        labels: {severity: warn}
+        annotations:
+          summary: "the other nodes could not hold the share of one node"
+          description: "Without that node, partitions stay under-replicated. kvcluster status says how much is missing. Add a node, or raise the nodes' memory."
       - alert: KVClusterLinkCut
         expr: kvcluster_link_relayed_peers > 0
         for: 1m

@@ -18,6 +18,8 @@ tests:
     interval: 30s
     input_series:
       - {series: 'kvcluster_ready{instance="n1", job="kvcluster"}', values: 1x10 0x80}
+      - {series: 'kvcluster_ready{instance="n2", job="kvcluster"}', values: 1x10 0x80}
+      - {series: 'kvcluster_quarantined{instance="n2", job="kvcluster"}', values: 0x10 1x80}
     promql_expr_test:
       - {expr: &KVClusterNotReady 'ALERTS{alertname="KVClusterNotReady", alertstate="firing"}', eval_time: 7m}
       - expr: *KVClusterNotReady
@@ -35,6 +37,26 @@ tests:
         eval_time: 17m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterZoneCritical", alertstate="firing", severity="warn", failure_zone="a", job="kvcluster"}', value: 1}
+  - name: KVClusterMachineCritical
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_critical_machines{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterMachineCritical 'ALERTS{alertname="KVClusterMachineCritical", alertstate="firing"}', eval_time: 15m}
+      - expr: *KVClusterMachineCritical
+        eval_time: 17m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterMachineCritical", alertstate="firing", severity="warn", job="kvcluster"}', value: 1}
+  - name: KVClusterNoSpareRoom
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_memory_shortfall_bytes{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterNoSpareRoom 'ALERTS{alertname="KVClusterNoSpareRoom", alertstate="firing"}', eval_time: 15m}
+      - expr: *KVClusterNoSpareRoom
+        eval_time: 17m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterNoSpareRoom", alertstate="firing", severity="warn", job="kvcluster"}', value: 1}
   - name: KVClusterLinkCut
     interval: 30s
     input_series:

@@ -574,6 +574,27 @@ components:
               name: {type: string}
               holds_quorum: {type: boolean, description: The live voters elsewhere are no quorum}
               sole_partitions: {type: integer, description: Partitions without an in-sync replica elsewhere}
+        machines:
+          type: array
+          description: What the loss of each machine with several members would cost now
+          items:
+            type: object
+            required: [name, nodes, only, holds_quorum, sole_partitions]
+            properties:
+              name: {type: string}
+              nodes: {type: array, items: {type: string}}
+              only: {type: boolean, description: All members run on it}
+              holds_quorum: {type: boolean}
+              sole_partitions: {type: integer}
+        shortfalls:
+          type: array
+          description: Replicas and streams for which no member has room
+          items:
+            type: object
+            required: [bytes]
+            properties:
+              without: {type: string, description: The member whose loss would cause it; absent if it exists now}
+              bytes: {type: integer}
         cut_links:
           type: array
           description: Live members without a direct link, as reported by this node and those that it reaches

@@ -13,6 +13,8 @@ var (
 	descSlots        = desc("kvcluster_slots", "Slots that lost events (degraded) or are out of sync on this node (unreadable).", "state")
 	descChanges      = desc("kvcluster_layout_changes", "Shard map changes in progress.")
 	descForeignNodes = desc("kvcluster_strangers", "Foreign nodes that use this cluster's name.")
+	descMachines     = desc("kvcluster_critical_machines", "Machines with several members whose loss would cost the quorum or a partition. 0 if there is only one machine.")
+	descShortfall    = desc("kvcluster_memory_shortfall_bytes", "Replicas and streams for which no member has room, now or after the loss of one member.")
 	descZoneCritical = desc("kvcluster_zone_critical", "1 when the loss of the zone would cost the quorum or a partition.", "failure_zone")
 	descDiskFree     = desc("kvcluster_disk_free_bytes", "Free bytes on the file system of the data directory.")
 	descDiskLow      = desc("kvcluster_disk_low", "1 when disk space is so low that this node avoids leadership.")
@@ -60,6 +62,15 @@ func (c *collector) cluster(e emitter, node NodeStatus) {
 	for _, z := range s.Zones {
 		e.gauge(descZoneCritical, boolValue(z.Critical()), z.Name)
 	}
+	var machines, shortfall float64
+	for _, m := range s.Machines {
+		machines += boolValue(m.Critical())
+	}
+	for _, x := range s.Shortfalls {
+		shortfall = max(shortfall, float64(x.Bytes))
+	}
+	e.gauge(descMachines, machines)
+	e.gauge(descShortfall, shortfall)
 	if s.Disk.Known {
 		e.gauge(descDiskFree, float64(s.Disk.Free))
 		e.gauge(descDiskLow, boolValue(s.Disk.Low))

@@ -147,8 +147,10 @@ type ClusterStatus struct {
 	Stalled string
 	// Strangers lists the foreign nodes, which belong to another cluster with this cluster's name. Each entry
 	// includes the node's address and cluster.
-	Strangers []string
-	Zones     []api.Zone
+	Strangers  []string
+	Zones      []api.Zone
+	Machines   []api.Machine
+	Shortfalls []api.Shortfall
 }
 
 // SearchStatus counts a node's index reads and their outcomes.

@@ -109,6 +109,7 @@ func describeCluster(s *ClusterStatus) *api.Cluster {
 		Unready: s.Unready, Unowned: s.Unowned, Degraded: s.DegradedSlots, Unreadable: s.UnreadableSlots,
 		Striped: s.Striped, OwnersPerQuery: fourDigits(s.OwnersPerQuery),
 		Changes: s.Changes, Grace: uint64(s.Grace.Seconds()), Strangers: s.Strangers, Stalled: s.Stalled, Zones: s.Zones,
+		Machines: s.Machines, Shortfalls: s.Shortfalls,
 	}
 	if s.Disk.Known {
 		out.Disk = &api.Disk{Free: uint64(max(0, s.Disk.Free)), Low: s.Disk.Low, Full: s.Disk.Full, Stalled: s.Disk.Stalled, DamagedSnapshot: s.Disk.DamagedSnapshot}

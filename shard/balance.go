@@ -9,13 +9,13 @@ import (
 // step moves replicas for zones and balance, and returns how many it moved: at most budget, and at most one per
 // partition.
 //
-// Repeated steps always converge. A move for zones reduces the number of owners that share a zone, and no other
+// Repeated steps always converge. A move for zones reduces the number of owners that share a zone or machine, and no other
 // move increases it. A move for balance lowers the sum of load^2/weight over all members by more than the
 // rounding error.
 func (p *placer) step(budget int) int {
 	b := balancer{placer: p, budget: budget, moved: make([]bool, len(p.owners))}
 	copy(b.moved, p.cfg.Pinned)
-	b.separateZones()
+	b.separate()
 	b.level()
 	return budget - b.budget
 }
@@ -34,31 +34,31 @@ type balancer struct {
 
 func (b *balancer) move(part, from, to int) {
 	b.drop(part, from)
-	b.add(part, to)
+	b.receive(part, to)
 	b.moved[part] = true
 	b.budget--
 }
 
-// separateZones moves replicas out of zones that have another replica of the same partition.
-func (b *balancer) separateZones() {
-	zones := len(slices.Compact(slices.Sorted(slices.Values(b.zones))))
-	if zones == 1 || zones == len(b.members) {
-		return // owners either must share a zone, or cannot
-	}
+// separate moves replicas out of zones and machines that have another replica of the same partition.
+func (b *balancer) separate() {
 	for part, owners := range b.owners {
-		from, distinct := -1, 0
-		for i, o := range owners {
-			if !slices.ContainsFunc(owners[:i], func(other int) bool { return b.zones[other] == b.zones[o] }) {
-				distinct++
-			}
-			if !b.members[o].Away && b.sharesZone(part, o, o) && (from < 0 || b.yields(part, o, from)) {
-				from = o
-			}
-		}
-		if from < 0 || distinct == zones || b.budget == 0 || b.moved[part] {
+		if b.budget == 0 || b.moved[part] || !b.domains.crowded(owners) {
 			continue
 		}
-		if to := b.nextOwner(part); to >= 0 && !b.sharesZone(part, to, to) {
+		from, worst := -1, 0
+		for _, o := range owners {
+			overlap := b.overlap(part, o, o)
+			if b.members[o].Away || overlap < max(1, worst) {
+				continue
+			}
+			if overlap > worst || b.yields(part, o, from) {
+				from, worst = o, overlap
+			}
+		}
+		if from < 0 {
+			continue
+		}
+		if to := b.nextOwner(part, from); to >= 0 && b.overlap(part, to, from) < worst {
 			b.move(part, from, to)
 		}
 	}
@@ -153,5 +153,5 @@ func (b *balancer) relieve(order []int, pass levelPass) bool {
 }
 
 func (b *balancer) movable(part, from, to int) bool {
-	return !b.moved[part] && !slices.Contains(b.owners[part], to) && (!b.sharesZone(part, to, from) || b.sharesZone(part, from, from))
+	return !b.moved[part] && !slices.Contains(b.owners[part], to) && b.overlap(part, to, from) <= b.overlap(part, from, from) && b.fits(part, to, false)
 }

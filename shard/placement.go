@@ -13,9 +13,10 @@ var ErrPlacement = errors.New("cannot place partitions")
 
 // Member is a node that may own partitions.
 type Member struct {
-	Name   string
-	Zone   string  // "" = no zone known
-	Weight float64 // share relative to others; 0 = 1
+	Name    string
+	Zone    string  // "" = no zone known
+	Machine string  // within its zone; "" = one of its own
+	Weight  float64 // share relative to others; 0 = 1
 	// Away marks a member that is temporarily unavailable. It receives no replicas, and none moves off it for
 	// zones or balance.
 	Away bool
@@ -55,16 +56,23 @@ type PlaceConfig struct {
 	// surplus replicas, or makes at most MaxMoves moves for zones and balance, at most one per partition.
 	// Steps converge if each is carried out completely.
 	MaxMoves int
+	// Sizes has the memory of one replica of each partition, and Room what each member may still receive, by name.
+	// A replica that fits nowhere stays missing. Without Sizes there is no limit.
+	Sizes []float64
+	Room  map[string]Room
 }
+
+// Room is the memory that a member has left for missing replicas, and for replicas that only move.
+type Room struct{ Repair, Balance float64 }
 
 // Place computes the owners of all partitions. It is pure: equal arguments give an equal result on every node.
 //
 // It changes the previous placement, if any, as little as possible. It first replaces the replicas of departed
-// members, then separates replicas that share a zone, and then moves replicas from members above their share to
+// members, then separates replicas that share a zone or machine, and then moves replicas from members above their share to
 // members below it, until all are within the tolerance or no move helps. Placing a final placement again does
 // not change it.
 //
-// The owners of a partition are in different zones if there are enough zones. Every choice prefers the
+// The owners of a partition are in different zones and on different machines if there are enough. Every choice prefers the
 // partition's owner on the consistent hash ring, but that preference alone moves nothing.
 func Place(cfg PlaceConfig, members []Member, previous *Placement) (Placement, error) {
 	if cfg.Partitions == 0 || cfg.Replicas < 1 || len(members) == 0 {
@@ -72,6 +80,9 @@ func Place(cfg PlaceConfig, members []Member, previous *Placement) (Placement, e
 	}
 	if cfg.Weights != nil && len(cfg.Weights) != int(cfg.Partitions) {
 		return Placement{}, fmt.Errorf("%w: %d weights for %d partitions", ErrPlacement, len(cfg.Weights), cfg.Partitions)
+	}
+	if cfg.Sizes != nil && len(cfg.Sizes) != int(cfg.Partitions) {
+		return Placement{}, fmt.Errorf("%w: %d sizes for %d partitions", ErrPlacement, len(cfg.Sizes), cfg.Partitions)
 	}
 	members = slices.Clone(members)
 	slices.SortFunc(members, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
@@ -85,8 +96,9 @@ func Place(cfg PlaceConfig, members []Member, previous *Placement) (Placement, e
 	if slices.Contains(cfg.Light, true) {
 		classes = append(classes, newPlacer(cfg, members, ring, true))
 	}
-	repaired := false
+	repaired, received := false, make([]float64, len(members))
 	for _, p := range classes {
+		p.received = received
 		p.keepPrevious(previous)
 		p.repair()
 		repaired = repaired || p.repaired
@@ -112,8 +124,9 @@ func Place(cfg PlaceConfig, members []Member, previous *Placement) (Placement, e
 // placer places either the light partitions or the others. It belongs to one call of Place.
 type placer struct {
 	cfg      PlaceConfig
-	members  []Member  // sorted by name; other fields refer to members by index
-	zones    []int     // zone number by member; a member without a zone gets a unique one
+	members  []Member // sorted by name; other fields refer to members by index
+	domains  domains
+	received []float64 // by member: the sizes of its new replicas; shared by both placers
 	ring     *ring     // shared by both placers
 	parts    []int     // the partitions to place; the others have no weight and no owners here
 	replicas int       // owners per partition, at most the number of members
@@ -126,7 +139,7 @@ type placer struct {
 
 func newPlacer(cfg PlaceConfig, members []Member, ring *ring, light bool) *placer {
 	p := &placer{
-		cfg: cfg, members: members, ring: ring, replicas: min(cfg.Replicas, len(members)), weights: make([]float64, cfg.Partitions),
+		cfg: cfg, members: members, domains: domainsOf(members), ring: ring, replicas: min(cfg.Replicas, len(members)), weights: make([]float64, cfg.Partitions),
 		owners: make([][]int, cfg.Partitions), load: make([]float64, len(members)),
 	}
 	if p.cfg.Tolerance == 0 {
@@ -136,14 +149,7 @@ func newPlacer(cfg PlaceConfig, members []Member, ring *ring, light bool) *place
 		p.cfg.Tolerance *= 1.5
 	}
 	var shares, total float64
-	zones := map[string]int{}
-	for i, m := range members {
-		zone, known := zones[m.Zone]
-		if !known || m.Zone == "" {
-			zone = i
-			zones[m.Zone] = i
-		}
-		p.zones = append(p.zones, zone)
+	for _, m := range members {
 		shares += m.weight()
 	}
 	for _, w := range cfg.Weights {
@@ -195,20 +201,36 @@ func (p *placer) add(part, member int) {
 	p.load[member] += p.weights[part]
 }
 
+// receive adds a new replica. A dropped one frees no room, because it stays until its move is complete.
+func (p *placer) receive(part, member int) {
+	p.add(part, member)
+	if p.cfg.Sizes != nil {
+		p.received[member] += p.cfg.Sizes[part]
+	}
+}
+
+func (p *placer) fits(part, member int, missing bool) bool {
+	if p.cfg.Sizes == nil || p.cfg.Sizes[part] == 0 {
+		return true
+	}
+	room, needed := p.cfg.Room[p.members[member].Name], p.received[member]+p.cfg.Sizes[part]
+	return needed <= room.Balance || missing && needed <= room.Repair
+}
+
 func (p *placer) drop(part, member int) {
 	at := slices.Index(p.owners[part], member)
 	p.owners[part] = slices.Delete(p.owners[part], at, at+1)
 	p.load[member] -= p.weights[part]
 }
 
-// sharesZone reports whether an owner of part, other than except, is in member's zone.
-func (p *placer) sharesZone(part, member, except int) bool {
+// overlap returns the highest Member.Overlap of a member with the owners of part other than except.
+func (p *placer) overlap(part, member, except int) (most int) {
 	for _, o := range p.owners[part] {
-		if o != except && p.zones[o] == p.zones[member] {
-			return true
+		if o != except {
+			most = max(most, p.members[o].Overlap(p.members[member]))
 		}
 	}
-	return false
+	return most
 }
 
 // ratio returns a member's load per unit of its weight.

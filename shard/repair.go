@@ -16,34 +16,34 @@ func (p *placer) repair() {
 			p.repaired = true
 		}
 		if len(p.owners[part]) < p.replicas {
-			if next := p.nextOwner(part); next >= 0 && next == p.ring.owner(part) {
-				p.add(part, next)
+			if next := p.nextOwner(part, -1); next >= 0 && next == p.ring.owner(part) {
+				p.receive(part, next)
 				p.repaired = true
 			}
 		}
 	}
 	for _, part := range p.parts {
 		for len(p.owners[part]) < p.replicas {
-			next := p.nextOwner(part)
+			next := p.nextOwner(part, -1)
 			if next < 0 {
-				break // all others are away
+				break // all others are away or full
 			}
-			p.add(part, next)
+			p.receive(part, next)
 			p.repaired = true
 		}
 	}
 }
 
-// nextOwner chooses an additional owner for a partition, or returns -1. It prefers members in an unused zone,
-// then members that would stay within their share. Among those, the ring's owner wins, or else the highest
+// nextOwner chooses an owner for a partition in place of another (-1 = none), or returns -1. It prefers an unused zone,
+// an unused machine, and then members that would stay within their share. Among those, the ring's owner wins, or else the highest
 // rendezvous score. If every member would exceed its share, it chooses the least loaded.
-func (p *placer) nextOwner(part int) int {
+func (p *placer) nextOwner(part, replaced int) int {
 	best, bestRank := -1, [3]float64{}
 	for i, m := range p.members {
-		if m.Away || slices.Contains(p.owners[part], i) {
+		if m.Away || slices.Contains(p.owners[part], i) || !p.fits(part, i, replaced < 0) {
 			continue
 		}
-		rank := [3]float64{indicator(p.sharesZone(part, i, i)), 1, p.ratioWith(part, i)} // the lowest wins
+		rank := [3]float64{float64(p.overlap(part, i, replaced)), 1, p.ratioWith(part, i)} // the lowest wins
 		if rank[2] <= p.mean {
 			h := xxh3.HashStringSeed(m.Name, uint64(part)+1)
 			u := (float64(h>>11) + 0.5) / (1 << 53)
@@ -60,10 +60,10 @@ func (p *placer) nextOwner(part int) int {
 }
 
 // surplusOwner chooses the owner to drop from a partition. It prefers, in order: one that is Away, one that
-// shares its zone with another, one that is not the ring's owner, and the most loaded.
+// shares its machine or zone with another, one that is not the ring's owner, and the most loaded.
 func (p *placer) surplusOwner(part int) int {
 	rank := func(o int) []float64 {
-		return []float64{indicator(p.members[o].Away), indicator(p.sharesZone(part, o, o)), indicator(o != p.ring.owner(part)), p.ratio(o)}
+		return []float64{indicator(p.members[o].Away), float64(p.overlap(part, o, o)), indicator(o != p.ring.owner(part)), p.ratio(o)}
 	}
 	return slices.MaxFunc(p.owners[part], func(a, b int) int { return slices.Compare(rank(a), rank(b)) })
 }

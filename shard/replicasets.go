@@ -39,30 +39,44 @@ func replicaSets(shares []float64, replicas int) (sets []*replicaSet) {
 }
 
 // feasibleShares divides the replicas among members by weight, within the limits of placement:
-// a member holds at most one replica, and replicas use as many zones as they can. zone numbers
-// the members' zones from 0.
-func feasibleShares(members []Member, zone []int, replicas int) []float64 {
-	weights := make([][]float64, slices.Max(zone)+1)
-	for i, m := range members {
-		weights[zone[i]] = append(weights[zone[i]], m.weight())
+// a member holds at most one replica, and replicas use as many zones and machines as they can.
+// The members of each zone and machine must be adjacent.
+func feasibleShares(members []Member, d domains, replicas int) []float64 {
+	all := make([]int, len(members))
+	for i := range all {
+		all[i] = i
 	}
-	zoneWeights := make([]float64, len(weights))
-	for z, list := range weights {
-		for _, w := range list {
-			zoneWeights[z] += w
+	// split divides a total among the domains of some members at one level, and then within each of them.
+	var split func(total float64, among []int, levels [][]int) []float64
+	split = func(total float64, among []int, levels [][]int) (shares []float64) {
+		if len(levels) == 0 {
+			return []float64{total}
 		}
-	}
-	zoneShares := divide(float64(replicas), zoneWeights, func(z int) (least, most float64) {
-		if len(weights) >= replicas {
-			return 0, 1
+		groups, weights := make([][]int, spanned(levels[0], among)), make([]float64, spanned(levels[0], among))
+		for _, m := range among {
+			g := levels[0][m] - levels[0][among[0]]
+			groups[g], weights[g] = append(groups[g], m), weights[g]+members[m].weight()
 		}
-		return 1, float64(len(weights[z]))
-	})
-	var shares []float64
-	for z, list := range weights {
-		shares = append(shares, divide(zoneShares[z], list, func(int) (least, most float64) { return 0, 1 })...)
+		bounds := func(g int) (least, most float64) {
+			for _, level := range levels {
+				least, most = most, float64(spanned(level, groups[g]))
+				if spanned(level, all) >= replicas {
+					break
+				}
+			}
+			return least, most
+		}
+		for g, share := range divide(total, weights, bounds) {
+			shares = append(shares, split(share, groups[g], levels[1:])...)
+		}
+		return shares
 	}
-	return shares
+	return split(float64(replicas), all, [][]int{d.zone, d.machine, all})
+}
+
+// spanned counts the domains of adjacent members.
+func spanned(domain, members []int) int {
+	return domain[members[len(members)-1]] - domain[members[0]] + 1
 }
 
 // divide splits total in proportion to weights, keeping each part within its bounds.

@@ -27,7 +27,7 @@ type SpreadConfig struct {
 const (
 	fanOutCost = 0.07 // per doubling of the owners that a query needs
 	remoteCost = 0.10 // if no stripe is owned by its ingest node
-	zoneCost   = 1000 // if a stripe could use more zones: zones outrank balance
+	zoneCost   = 1000 // if a stripe could use more zones or machines, which outranks balance
 	// minGain is how much cheaper a layout must be to replace the present one. Every change
 	// lowers the cost, so planning converges.
 	minGain = 0.04
@@ -71,12 +71,12 @@ func Spread(cfg SpreadConfig, members []Member) []StripeOwners {
 // spreader holds the working state of one call of Spread. Its loads are fractions of SpreadConfig.Total.
 type spreader struct {
 	SpreadConfig
-	members     []Member       // ordered by zone and name
+	members     []Member       // ordered by zone, machine and name
 	memberIndex map[string]int // index into members, by name
-	zone        []int          // zone number by member
-	shares      []float64      // by member; see feasibleShares
-	sets        []*replicaSet  // in order along the unit line
-	cold        float64        // load of the partitions that are not hot
+	domains     domains
+	shares      []float64     // by member; see feasibleShares
+	sets        []*replicaSet // in order along the unit line
+	cold        float64       // load of the partitions that are not hot
 
 	load    []float64              // by member: load of the stripes placed so far
 	allowed [][]*replicaSet        // by hot partition: the sets that it may use
@@ -86,15 +86,14 @@ type spreader struct {
 func newSpreader(cfg SpreadConfig, members []Member) *spreader {
 	s := &spreader{SpreadConfig: cfg, members: slices.Clone(members), memberIndex: map[string]int{}, cold: 1, load: make([]float64, len(members))}
 	s.Replicas = min(s.Replicas, len(members))
-	slices.SortFunc(s.members, func(a, b Member) int { return cmp.Or(cmp.Compare(a.Zone, b.Zone), cmp.Compare(a.Name, b.Name)) })
-	zone := -1
+	slices.SortFunc(s.members, func(a, b Member) int {
+		return cmp.Or(cmp.Compare(a.Zone, b.Zone), cmp.Compare(a.Machine, b.Machine), cmp.Compare(a.Name, b.Name))
+	})
 	for i, m := range s.members {
-		if i == 0 || m.Zone == "" || m.Zone != s.members[i-1].Zone {
-			zone++
-		}
-		s.memberIndex[m.Name], s.zone = i, append(s.zone, zone)
+		s.memberIndex[m.Name] = i
 	}
-	s.shares = feasibleShares(s.members, s.zone, s.Replicas)
+	s.domains = domainsOf(s.members)
+	s.shares = feasibleShares(s.members, s.domains, s.Replicas)
 	s.sets = replicaSets(s.shares, s.Replicas)
 	for p := range s.Hot {
 		s.cold = max(0, s.cold-s.partitionLoad(p))
@@ -232,14 +231,14 @@ func (s *spreader) cost(layout []StripeOwners) float64 {
 	for p, owners := range layout {
 		held := make([]StripeSet, len(s.members))
 		for stripe := range AllStripes.All() {
-			zones := map[int]bool{}
+			var set []int
 			for _, name := range owners[stripe] {
 				m := s.memberIndex[name]
 				load[m] += s.stripeLoad(p, stripe)
 				held[m] |= stripe.Set()
-				zones[s.zone[m]] = true
+				set = append(set, m)
 			}
-			if len(zones) < min(s.Replicas, slices.Max(s.zone)+1) {
+			if s.domains.crowded(set) {
 				clash = zoneCost
 			}
 			if !slices.Contains(owners[stripe], s.Ingest[stripe]) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/memory"
 )
@@ -209,4 +210,22 @@ func minority(quarantined, members int) string {
 		return fmt.Sprintf("%d of %d members are quarantined", quarantined, members)
 	}
 	return ""
+}
+
+// noteStall records a stall that begins now. Stalls of one index add up to a fault if four rounds of health checks
+// can see them without two good rounds in between. Pressure outlasts a stall by pressureLasts.
+func (w *world) noteStall(p *process, d time.Duration) {
+	const pressureLasts = 500 * time.Millisecond
+	round := w.stuckAfter() / 5
+	if p.stall() < -(pressureLasts + 2*round) {
+		p.stallsBegan = time.Now()
+	}
+	if time.Since(p.stallsBegan)+d+pressureLasts >= transport.LateAfter+4*round {
+		w.stalledLong.Store(p.boot, true)
+	}
+}
+
+func (w *world) quarantinedForStalls(m state.Member) bool {
+	_, justified := w.stalledLong.Load(m.Boot)
+	return justified && !m.Quarantine.IsZero()
 }

@@ -230,9 +230,7 @@ func (w *world) checkResponse(a response, latest *state.View, i int, from []sinc
 		t.partial.Add(1)
 		if !slices.ContainsFunc(from, func(s since) bool { return s.incarnation == 0 }) {
 			t.late.Add(1)
-			// Stalls of one index can add up to more than StuckAfter, which is a fault.
-			stalled := w.cfg.Slow && slices.ContainsFunc(latest.Members, func(m state.Member) bool { return !m.Quarantine.IsZero() })
-			if w.cfg.Whole && !stalled && began.Sub(w.began) > recovers {
+			if w.cfg.Whole && !slices.ContainsFunc(latest.Members, w.quarantinedForStalls) && began.Sub(w.began) > recovers {
 				w.fail("%s answered after %v: partial without a fault: %v", a.at, time.Since(began), a.Missing)
 			}
 		}

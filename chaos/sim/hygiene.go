@@ -21,7 +21,8 @@ const firstTerms = 3
 func (r *raftNet) tooManyTerms(steps int) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.term-r.mu.excused > uint64(firstTerms+steps) {
+	// A follower waits two heartbeats on average before it stands for election.
+	if r.mu.term-min(r.mu.excused, uint64(r.mu.slowFor/(2*heartbeat))) > uint64(firstTerms+steps) {
 		return fmt.Sprintf("hygiene: %d steps have brought the log to term %d", steps, r.mu.term)
 	}
 	return ""

@@ -70,6 +70,10 @@ func TestTerms(t *testing.T) {
 	}
 	r.setSlowQuorum(true)
 	r.noteCandidacy(firstTerms + 9)
+	if r.tooManyTerms(2) == "" {
+		t.Error("a slow quorum excuses any rate of elections")
+	}
+	r.mu.slowFor = 20 * heartbeat
 	if r.tooManyTerms(2) != "" || r.tooManyTerms(1) == "" {
 		t.Error("exactly the elections of a slow quorum must be excused")
 	}

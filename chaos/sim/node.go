@@ -40,6 +40,7 @@ type node struct {
 	w         *world
 	name      string
 	zone      string
+	machine   string
 	serverID  string
 	disk      *memory.Disk
 	leaving   bool // a leave has been requested
@@ -55,25 +56,26 @@ type node struct {
 
 // process is one run of a node. The driver owns the fields that change and are not atomic, unless noted.
 type process struct {
-	node     *node
-	boot     uint64
-	member   *member.Member
-	index    atomic.Pointer[watched] // nil until it is open
-	stop     context.CancelFunc
-	serving  atomic.Bool   // it accepts client queries
-	serves   atomic.Bool   // it has become a member; never reset
-	queries  clients       // requests that its shutdown waits for; has its own lock
-	ended    chan struct{} // closed when Member.Run has returned and the process has released its resources
-	err      error         // the result of the run; valid once ended is closed
-	killed   atomic.Bool   // set by the driver
-	leads    atomic.Bool   // Raft last logged that it is the leader
-	stalled  atomic.Int64  // until when its index applies nothing, in Unix nanoseconds
-	stopping bool          // a graceful shutdown has been requested
-	gone     bool          // it has ended and the driver has reaped it
-	log      raft.LogStore // its Raft log
-	stable   raft.StableStore
-	network  loopRecorder
-	pauses   pauses // has its own lock
+	node        *node
+	boot        uint64
+	member      *member.Member
+	index       atomic.Pointer[watched] // nil until it is open
+	stop        context.CancelFunc
+	serving     atomic.Bool   // it accepts client queries
+	serves      atomic.Bool   // it has become a member; never reset
+	queries     clients       // requests that its shutdown waits for; has its own lock
+	ended       chan struct{} // closed when Member.Run has returned and the process has released its resources
+	err         error         // the result of the run; valid once ended is closed
+	killed      atomic.Bool   // set by the driver
+	leads       atomic.Bool   // Raft last logged that it is the leader
+	stallsBegan time.Time     // see noteStall
+	stalled     atomic.Int64  // until when its index applies nothing, in Unix nanoseconds
+	stopping    bool          // a graceful shutdown has been requested
+	gone        bool          // it has ended and the driver has reaped it
+	log         raft.LogStore // its Raft log
+	stable      raft.StableStore
+	network     loopRecorder
+	pauses      pauses // has its own lock
 }
 
 // loopRecorder lets the driver reach the event loops of a process.
@@ -148,10 +150,10 @@ func (n *node) start(bootstrap bool) error {
 	logger, loadTime := w.logger(p), n.loadTime
 	trans := w.raft.listen(n.name, n.serverID)
 	talk := w.gossip.begin(gossip.Meta{
-		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Zone: n.zone, Protocol: member.Protocol, HasData: dir.HasData(),
+		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Zone: n.zone, Machine: n.machine, Protocol: member.Protocol, HasData: dir.HasData(),
 	})
 	m, err := member.New(member.Config{
-		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone},
+		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone, Machine: n.machine},
 		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas,
 		Ingest: ingest.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,

@@ -26,6 +26,8 @@ type raftNet struct {
 
 		slowQuorum bool
 		excused    uint64 // terms that began while slowQuorum was set
+		slowSince  time.Time
+		slowFor    time.Duration // for how long it was set, up to slowSince
 	}
 }
 
@@ -71,11 +73,15 @@ func (r *raftNet) noteCandidacy(term uint64) {
 	r.mu.term = max(r.mu.term, term)
 }
 
-// setSlowQuorum says whether every quorum includes a slow node. Raft's timeouts then cause elections, which tooManyTerms excuses.
+// setSlowQuorum says whether every quorum includes a slow node. Raft's timeouts then cause elections, which tooManyTerms
+// excuses up to a rate.
 func (r *raftNet) setSlowQuorum(slow bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.slowQuorum = slow
+	if r.mu.slowQuorum {
+		r.mu.slowFor += time.Since(r.mu.slowSince)
+	}
+	r.mu.slowQuorum, r.mu.slowSince = slow, time.Now()
 }
 
 // Close implements raft.WithClose.

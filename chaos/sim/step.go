@@ -202,6 +202,7 @@ func (w *world) stallIndex(s *Step) {
 	if n := pick(w.up(), s.A); n != nil && w.cfg.Slow {
 		d := time.Duration(200+s.B) * time.Millisecond
 		w.logf("the index of %s applies nothing for %v", n.name, d)
+		w.noteStall(n.process, d)
 		n.stalled.Store(max(n.stalled.Load(), time.Now().Add(d).UnixNano()))
 	}
 }

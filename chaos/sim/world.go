@@ -33,6 +33,8 @@ type Config struct {
 	Slow       bool // the index has latency (slow.go); not with Tree
 	// Zones has one letter for each of the first nodes, which is its zone.
 	Zones string
+	// Machines does the same for their machines.
+	Machines string
 	// SnapshotEvery is the interval between index snapshots. With 0, nodes write one only at a graceful
 	// shutdown and in a "snapshot" step.
 	SnapshotEvery time.Duration
@@ -97,6 +99,7 @@ type world struct {
 	commandsInFlight atomic.Int64         // number of commands in flight
 	given            atomic.Int64         // number of commands in the ledger; the latest command ID
 	memoryLimit      memoryLimit
+	stalledLong      sync.Map        // the boot IDs of processes whose stalls justify a quarantine
 	pressureChecked  uint64          // the latest view whose quarantines were checked
 	quarantined      map[string]bool // in that view
 	neverStuck       bool            // the leader takes no streams from members that are alive in gossip
@@ -367,6 +370,9 @@ func (w *world) begin() {
 
 func (w *world) addNode(bootstrap bool) *node {
 	n := w.newNode(fmt.Sprint("n", w.names))
+	if w.names < len(w.cfg.Machines) {
+		n.machine = w.cfg.Machines[w.names : w.names+1]
+	}
 	if w.names < len(w.cfg.Zones) {
 		n.zone = w.cfg.Zones[w.names : w.names+1]
 	}

@@ -64,3 +64,31 @@ func (w *world) incompleteOutside(zone string) string {
 	}
 	return ""
 }
+
+func TestAnyMachineMayDie(t *testing.T) {
+	t.Parallel()
+	inWorld(t, Config{Seed: 1, Nodes: 6, Machines: "aabbcc", Engines: 2, Partitions: 12, Replicas: 2}, false, func(w *world) {
+		for _, machine := range []string{"a", "b", "c"} {
+			w.traffic(grace)
+			victims, incarnations := w.which(func(n *node) bool { return n.machine == machine }), w.counts.Lives
+			v := w.view()
+			for p := range uint32(len(v.Owners)) {
+				if v.ReadyReplicas(p, func(name string) bool { return w.named(name).machine != machine }) == 0 {
+					w.fail("partition %d is only on machine %s", p, machine)
+					return
+				}
+			}
+			for _, n := range victims {
+				n.kill()
+			}
+			w.traffic(detect + tServe)
+			w.requireUnmarkedBeside(victims...)
+			if w.counts.Lives != incarnations {
+				w.fail("machine %s took %d workers' blocks with it", machine, w.counts.Lives-incarnations)
+			}
+			for _, n := range victims {
+				w.restart(n)
+			}
+		}
+	})
+}

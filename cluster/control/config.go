@@ -161,4 +161,6 @@ type Deps struct {
 	Weights func() []float64
 	// Loads returns the load of every stripe, measured with Weights. If it is nil, nothing is striped.
 	Loads func() *plan.Loads
+	// Room returns the members' measured memory, without blocking. If it is nil, memory limits no move.
+	Room func() *plan.Room
 }

@@ -49,9 +49,9 @@
 //
 // # Voters
 //
-//   - The number of voters is odd and at most raftlog.MaxVoters, and they are spread over zones. Of two
+//   - The number of voters is odd and at most raftlog.MaxVoters, and they are spread over zones and machines. Of two
 //     members only one votes, because with two voters the failure of either would lose the quorum.
-//   - While all voters are healthy, one vote at a time moves to a zone that has at least two fewer.
+//   - While all voters are healthy, one vote at a time moves to a zone or machine that has at least two fewer.
 //   - A server is added as a non-voter. It is promoted once its commit index has reached the last index
 //     that the leader had when the check began. A lagging server may know an older configuration and
 //     would not vote for newer voters. For the same reason, a lagging voter does not count as alive

@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
+	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
@@ -33,7 +34,7 @@ type reply struct {
 // checkMembers gives a finished round to the roster, starts the next when it is due, and commits the roster's decisions.
 func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer) error {
 	r := &c.leader.healthCheck
-	v, _, _ := c.followRoster(peers)
+	v, rights, _ := c.followRoster(peers)
 	select {
 	case replies := <-r.replies:
 		r.replies = nil
@@ -46,7 +47,9 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 		c.pollMembers(ctx, peers, r.replies)
 	}
 	for range v.Members { // the next plan should know of all members that failed together
-		changes := c.roster.Decide(func(string) bool { return true })
+		changes := c.roster.Decide(func(member string) bool {
+			return plan.StreamsFit(plan.Input{View: v, Rights: rights, Room: c.room(v)}, member)
+		})
 		if len(changes) == 0 {
 			break
 		}
@@ -56,7 +59,7 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 				return err
 			}
 		}
-		v, _, _ = c.followRoster(peers)
+		v, rights, _ = c.followRoster(peers)
 	}
 	return nil
 }

@@ -95,7 +95,7 @@ func (c *Control) refusalFor(p gossip.Peer) string {
 func memberOf(p gossip.Peer) state.Member {
 	return state.Member{
 		Name: p.Name, ServerID: p.ServerID, Raft: p.Raft, Link: p.Link, HTTP: p.HTTP,
-		Zone: p.Zone, Weight: p.Weight, Version: p.Version, Boot: p.Boot,
+		Zone: p.Zone, Machine: p.Machine, Weight: p.Weight, Version: p.Version, Boot: p.Boot,
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
@@ -93,11 +94,12 @@ func (c *Control) seats(peers map[string]gossip.Peer) (seats []seat, servers map
 			staying++
 		}
 	}
+	machines := c.View().Machines()
 	for _, s := range list {
 		id := string(s.ID)
 		servers[id] = s
 		m, member := byID[id]
-		one := seat{id: id, name: cmp.Or(m.Name, peers[id].Name, id), zone: m.Zone, voter: s.Voter, self: id == c.cfg.Self.ServerID}
+		one := seat{id: id, name: cmp.Or(m.Name, peers[id].Name, id), zone: m.Zone, machine: machines[m.Name], voter: s.Voter, self: id == c.cfg.Self.ServerID}
 		one.alive = one.self || peers[id].Alive
 		one.removed = !member
 		one.stays = member && m.Phase == state.Active
@@ -305,10 +307,11 @@ type planInput struct {
 	rebalance bool
 	weights   []float64
 	loads     *plan.Loads
+	room      *plan.Room
 }
 
 func (p *planInput) equal(o *planInput) bool {
-	return p != nil && p.index == o.index && p.hold == o.hold && p.rebalance == o.rebalance && p.loads == o.loads &&
+	return p != nil && p.index == o.index && p.hold == o.hold && p.rebalance == o.rebalance && p.loads == o.loads && p.room == o.room &&
 		maps.Equal(p.rights, o.rights) && slices.Equal(p.weights, o.weights)
 }
 
@@ -339,6 +342,10 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 		}
 		return c.proposePlan(ctx, input.View.Index, cmds)
 	}
+	input.Room = c.room(view)
+	if input.Room != nil && input.Room.Fill() > budget.TightFill {
+		pacing.delay = 0
+	}
 	input.Hold = now.Sub(c.leader.arrival) < c.cfg.Settle
 	if c.deps.Weights != nil {
 		c.leader.weights.update(now, c.cfg.WeighEvery, &c.deps, input)
@@ -357,7 +364,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 	in := &planInput{
 		index: input.View.Index, rights: rights, hold: [3]bool{input.Hold, input.Streams.Balancing, input.Streams.Relieving},
 		rebalance: batch > 0 && pacing.due(now, input.Streams) && !c.leader.reroutes.recent(input.View, now) && allReady(rights),
-		weights:   input.Weights, loads: input.Loads,
+		weights:   input.Weights, loads: input.Loads, room: input.Room,
 	}
 	if now.Before(c.leader.planAgain) || c.leader.planned.equal(in) {
 		return nil

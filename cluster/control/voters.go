@@ -5,11 +5,13 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // seat is a Raft server with the facts that voter selection needs.
 type seat struct {
 	id, name, zone string
+	machine        string // see state.View.Machines
 	voter          bool
 	self           bool // this node
 	alive          bool // alive in gossip; checkCaughtUp clears it for a lagging voter
@@ -32,35 +34,39 @@ const minVoters = 3
 // targetVoters returns the number of voters that the seats should have. staying counts the members that are not
 // leaving, present or absent.
 func targetVoters(seats []seat, staying int) int {
-	fit := 0
-	for _, s := range seats {
-		if s.fit {
-			fit++
-		}
-	}
-	return min(wantedVoters(max(fit, min(staying, minVoters))), zoneLimit(seats))
+	fit := count(seats, func(s seat) bool { return s.fit })
+	return min(wantedVoters(max(fit, min(staying, minVoters))), domainLimit(seats, sameZone), domainLimit(seats, sameMachine))
 }
 
-// zoneLimit returns 3 if the cluster could lose any zone with three voters but not with five, which need a
-// second member in two zones. Otherwise it returns raftlog.MaxVoters. A member without a zone is its own zone.
-func zoneLimit(seats []seat) int {
-	members, zones, seconds := map[string]int{}, 0, 0
-	for _, s := range seats {
-		if !s.fit {
-			continue
-		}
-		members[s.zone]++
-		switch {
-		case s.zone == "" || members[s.zone] == 1:
-			zones++
-		case members[s.zone] == 2:
-			seconds++
+// The values of shard.Member.Overlap.
+const sameZone, sameMachine = 1, 2
+
+func (s seat) shares(domain int, other seat) bool {
+	return shard.Member{Zone: s.zone, Machine: s.machine}.Overlap(shard.Member{Zone: other.zone, Machine: other.machine}) >= domain
+}
+
+// domainLimit returns 3 if the cluster could lose any zone, or any machine, with three voters but not with five, which
+// need a second member in two of them. Otherwise it returns raftlog.MaxVoters.
+func domainLimit(seats []seat, domain int) int {
+	ranks := map[int]int{} // how many members are the first in their domain, the second, and so on
+	for i, s := range seats {
+		if s.fit {
+			ranks[count(seats[:i], func(o seat) bool { return o.fit && s.shares(domain, o) })]++
 		}
 	}
-	if zones == 3 && seconds == 1 {
+	if ranks[0] == 3 && ranks[1] == 1 {
 		return 3
 	}
 	return raftlog.MaxVoters
+}
+
+func count(seats []seat, is func(seat) bool) (n int) {
+	for _, s := range seats {
+		if is(s) {
+			n++
+		}
+	}
+	return n
 }
 
 // nextVoter returns the next server to promote or demote. It returns neither if the configuration is
@@ -107,30 +113,46 @@ func nextVoter(seats []seat, staying int) (promote, demote *seat) {
 	return nil, worstVoter(seats) // the next step promotes the candidate
 }
 
-// canSpread reports whether moving a vote to another zone would even out the zones. A move passes through an even
+// canSpread reports whether moving a vote would even out the zones or machines. A move passes through an even
 // number of voters, so it begins only while all of them are healthy.
 func canSpread(seats []seat) bool {
 	if slices.ContainsFunc(seats, func(s seat) bool { return s.voter && !(s.alive && s.fit) }) {
 		return false
 	}
-	from, to := worstVoter(seats), bestCandidate(seats)
-	return from != nil && to != nil && !to.abstains && zoneVoters(seats, from.zone) > zoneVoters(seats, to.zone)+1
-}
-
-// zoneVoters counts the fit voters in a zone. It returns 0 for the empty zone name.
-func zoneVoters(seats []seat, zone string) (n int) {
-	for _, s := range seats {
-		if zone != "" && s.voter && s.fit && s.zone == zone {
-			n++
-		}
+	// The choice of the second step depends on the first.
+	seats = slices.Clone(seats)
+	steps := []func([]seat) *seat{bestCandidate, worstVoter}
+	if count(seats, func(s seat) bool { return s.voter }) >= raftlog.MaxVoters {
+		slices.Reverse(steps)
 	}
-	return n
+	var joined, left []int
+	for _, step := range steps {
+		s := step(seats)
+		switch {
+		case s == nil || !s.voter && s.abstains:
+			return false
+		case s.voter:
+			left = crowd(seats, *s)
+		default:
+			joined = crowd(seats, *s)
+		}
+		s.voter = !s.voter
+	}
+	return slices.Compare(joined, left) < 0
 }
 
-// bestCandidate returns a ready non-voter from the zone with the fewest voters.
+// crowd counts the other fit voters in a seat's zone, and on its machine.
+func crowd(seats []seat, of seat) []int {
+	in := func(domain int) int {
+		return count(seats, func(s seat) bool { return s.voter && s.fit && s.id != of.id && s.shares(domain, of) })
+	}
+	return []int{in(sameZone), in(sameMachine)}
+}
+
+// bestCandidate returns a ready non-voter from the zone and machine with the fewest voters.
 func bestCandidate(seats []seat) *seat {
 	return pick(seats, func(s seat) bool { return !s.voter && s.ready }, func(a, b seat) int {
-		return cmp.Or(cmp.Compare(zoneVoters(seats, a.zone), zoneVoters(seats, b.zone)), cmp.Compare(a.name, b.name))
+		return cmp.Or(slices.Compare(crowd(seats, a), crowd(seats, b)), cmp.Compare(a.name, b.name))
 	})
 }
 
@@ -166,7 +188,7 @@ func worstVoter(seats []seat) *seat {
 		return 4
 	}
 	return pick(seats, func(s seat) bool { return s.voter && !s.self && hasQuorumWithout(seats, s.id) }, func(a, b seat) int {
-		return cmp.Or(cmp.Compare(rank(a), rank(b)), -cmp.Compare(zoneVoters(seats, a.zone), zoneVoters(seats, b.zone)), -cmp.Compare(a.name, b.name))
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), -slices.Compare(crowd(seats, a), crowd(seats, b)), -cmp.Compare(a.name, b.name))
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/plan"
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 const (
@@ -42,4 +43,22 @@ func (w *weighing) update(now time.Time, every time.Duration, deps *Deps, in pla
 	if w.uneven++; w.uneven >= unevenChecks || w.used == nil {
 		w.used, w.loads, w.uneven = weights, in.Loads, 0
 	}
+}
+
+// room returns plan.Input.Room. It is nil while memory is ample, so that a new measurement causes no new plan.
+func (c *Control) room(v *state.View) *plan.Room {
+	if c.deps.Room != nil {
+		if room := c.deps.Room(); room.Binds(v) {
+			return room
+		}
+	}
+	return nil
+}
+
+// Shortfalls returns plan.Shortfalls as this node sees the members.
+func (c *Control) Shortfalls(room *plan.Room) (now uint64, without map[string]uint64) {
+	c.mu.Lock()
+	rights := c.mu.rights
+	c.mu.Unlock()
+	return plan.Shortfalls(plan.Input{View: c.View(), Rights: rights, Room: room})
 }

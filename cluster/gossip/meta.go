@@ -20,6 +20,7 @@ type Meta struct {
 	Raft, Link, HTTP string // addresses, host:port
 
 	Zone    string
+	Machine string // see state.Member
 	Weight  float64
 	Version string // software version, for display only
 	// Protocol and MaxProtocol are the range of protocol versions that the node accepts. Nodes
@@ -47,6 +48,7 @@ var ErrMeta = errors.New("gossip meta damaged")
 //	| version u8 | flags u8 (bit 0: HasData) | Protocol uvarint | Boot u64 | Started u64 | Weight f64 |
 //	| Name | ServerID | ClusterID | Raft | Link | HTTP | Zone | Version |     each: length u8, bytes
 //	| MaxProtocol uvarint |                                                  absent in protocol 7
+//	| Machine |                                                              length u8, bytes; absent before protocol 11
 //
 // all little-endian.
 func (m Meta) Pack() ([]byte, error) {
@@ -67,7 +69,8 @@ func (m Meta) Pack() ([]byte, error) {
 		b = append(b, *s...)
 	}
 	b = binary.AppendUvarint(b, uint64(max(m.MaxProtocol, 0)))
-	if len(b) > MetaMaxSize {
+	b = append(append(b, byte(len(m.Machine))), m.Machine...)
+	if len(b) > MetaMaxSize || len(m.Machine) > math.MaxUint8 {
 		return nil, m.tooLong(len(b))
 	}
 	return b, nil
@@ -83,7 +86,7 @@ func (m Meta) tooLong(size int) error {
 	for _, c := range []struct {
 		what string
 		s    string
-	}{{"name", m.Name}, {"zone", m.Zone}, {"raft address", m.Raft}, {"link address", m.Link}, {"HTTP address", m.HTTP}, {"version", m.Version}} {
+	}{{"name", m.Name}, {"zone", m.Zone}, {"machine", m.Machine}, {"raft address", m.Raft}, {"link address", m.Link}, {"HTTP address", m.HTTP}, {"version", m.Version}} {
 		if len(c.s) > longest {
 			longest, what = len(c.s), c.what
 		}
@@ -137,7 +140,13 @@ func UnpackMeta(b []byte) (Meta, error) {
 		if n <= 0 || highest > math.MaxInt32 {
 			return bad("highest protocol")
 		}
-		m.MaxProtocol = int(highest)
+		m.MaxProtocol, b = int(highest), b[n:]
+	}
+	if len(b) > 0 {
+		if len(b) <= int(b[0]) {
+			return bad("the machine is cut off")
+		}
+		m.Machine = string(b[1 : 1+int(b[0])])
 	}
 	if m.ServerID == "" || m.Name == "" {
 		return bad("no name or no server id")

@@ -22,7 +22,7 @@ func TestMetaPack(t *testing.T) {
 		m := Meta{Name: text.Draw(t, "name"), ServerID: text.Draw(t, "id"), ClusterID: rapid.StringN(0, 20, 60).Draw(t, "cluster"),
 			Boot: rapid.Uint64().Draw(t, "boot"), Raft: text.Draw(t, "raft"), Zone: rapid.StringN(0, 20, 60).Draw(t, "zone"),
 			Weight: rapid.Float64Range(0, 1e9).Draw(t, "weight"), Protocol: rapid.IntRange(0, 1<<30).Draw(t, "protocol"), MaxProtocol: rapid.IntRange(0, 1<<30).Draw(t, "highest"),
-			Started: rapid.Int64().Draw(t, "started"), HasData: rapid.Bool().Draw(t, "data")}
+			Machine: rapid.StringN(0, 20, 60).Draw(t, "machine"), Started: rapid.Int64().Draw(t, "started"), HasData: rapid.Bool().Draw(t, "data")}
 		raw, err := m.Pack()
 		if err != nil {
 			t.Fatal(err)
@@ -32,12 +32,16 @@ func TestMetaPack(t *testing.T) {
 				t.Fatalf("%+v became %+v (%v)", m, got, err)
 			}
 		}
-		protocol7 := len(raw) - len(binary.AppendUvarint(nil, uint64(m.MaxProtocol)))
+		protocol10 := len(raw) - 1 - len(m.Machine)
+		if got, err := UnpackMeta(raw[:protocol10]); err != nil || got.MaxProtocol != m.MaxProtocol {
+			t.Fatalf("without Machine, %+v became %+v (%v)", m, got, err)
+		}
+		protocol7 := protocol10 - len(binary.AppendUvarint(nil, uint64(m.MaxProtocol)))
 		if got, err := UnpackMeta(raw[:protocol7]); err != nil || got.HighestProtocol() != m.Protocol {
 			t.Fatalf("without MaxProtocol, %+v became %+v (%v)", m, got, err)
 		}
 		for n := range raw {
-			if _, err := UnpackMeta(raw[:n]); n != protocol7 && !errors.Is(err, ErrMeta) {
+			if _, err := UnpackMeta(raw[:n]); n != protocol7 && n != protocol10 && !errors.Is(err, ErrMeta) {
 				t.Fatalf("%d of %d bytes: %v", n, len(raw), err)
 			}
 		}

@@ -147,7 +147,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	m.control, err = control.New(control.Config{
 		Self: m.cfg.Self, ClusterID: m.cfg.ClusterID, Protocol: Protocol, MaxProtocol: m.cfg.MaxProtocol, Grace: m.cfg.Grace, Settle: m.cfg.Settle,
 		RemoveAfter: m.cfg.RemoveAfter, StuckAfter: m.cfg.StuckAfter, WeighEvery: m.cfg.WeighEvery, DrainDelay: m.cfg.DrainDelay, Logger: m.cfg.Logger,
-	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Behind: m.behind, Slow: m.slow, Adopting: m.adopting, Cause: m.notices.cause, Congested: m.underPressure, Weights: m.weights, Loads: m.loads})
+	}, control.Deps{Log: m.raft, Gossip: peers{m.deps.Gossip, m.deps.Gossip.Watch()}, Calls: m.hub, Relay: m.hub.Relay, LowSpace: m.deps.LowSpace, Stalled: m.Stalled, Unreached: m.unreached, Intake: m.intake, Behind: m.behind, Slow: m.slow, Adopting: m.adopting, Cause: m.notices.cause, Congested: m.underPressure, Weights: m.weights, Loads: m.loads, Room: m.room})
 	if err != nil {
 		return err
 	}
@@ -284,6 +284,7 @@ func (m *Member) makeNode() (err error) {
 	m.control.Subscribe(m.search.NoteView)
 	m.hub.Handle(methodConnectivity, m.serveConnectivity)
 	m.hub.Handle(methodBehind, m.serveBehind)
+	m.hub.Handle(methodMemory, m.serveMemory)
 	m.hub.Handle(methodSizes, m.serveSizes)
 	m.hub.Handle(methodUsage, m.serveUsage)
 	m.usage.wanted = make(chan struct{}, 1)

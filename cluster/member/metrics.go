@@ -22,6 +22,9 @@ func (m *Member) CollectMetrics(out metric.Sink) {
 			quarantined = 1
 		}
 		out.Gauge("kvcluster_member_quarantined", "1 while a member is quarantined or returning.", quarantined, "member", x.Name, "cause", x.Quarantine.Cause)
+		if x.Name == m.cfg.Self.Name {
+			out.Gauge("kvcluster_quarantined", "1 while this node is quarantined or returning.", quarantined)
+		}
 	}
 	out.Gauge("kvcluster_protocol_version", "Node protocol version of the cluster.", float64(m.control.Protocol()))
 	out.Gauge("kvcluster_striped_partitions", "Partitions whose stripes have different owners.", float64(m.control.View().StripedPartitions()))

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -30,6 +31,7 @@ type Sizes struct {
 
 	held  plan.ByStripe // the per-stripe sizes behind Partitions
 	loads *plan.Loads   // held and the write rates, for the planner
+	room  *plan.Room
 }
 
 // Of returns the blocks of a partition on one owner, or -1 if the owner did not respond. s may be nil.
@@ -144,7 +146,7 @@ func (m *Member) collectSizes(before *Sizes) *Sizes {
 	ctx, cancel := context.WithTimeout(m.runCtx, sizesTimeout)
 	defer cancel()
 	v := m.control.View()
-	reports := map[string][]stripeUsage{}
+	reports, memory := map[string][]stripeUsage{}, map[string]plan.Memory{}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for _, x := range v.Members {
@@ -158,11 +160,20 @@ func (m *Member) collectSizes(before *Sizes) *Sizes {
 				m.log.Debug("a member does not say what its partitions hold", "member", x.Name, "error", err)
 				return
 			}
+			used, err := m.fetchMemory(ctx, v, x.Name)
 			mu.Lock()
 			defer mu.Unlock()
 			reports[x.Name] = usage
+			if err == nil {
+				memory[x.Name] = plan.Memory{Usage: used}
+			}
 		})
 	}
 	wg.Wait()
-	return sumUsage(v, reports, before, m.cfg.StripeFrom)
+	s := sumUsage(v, reports, before, m.cfg.StripeFrom)
+	for name, report := range memory {
+		memory[name] = plan.Memory{Usage: report.Usage, Blocks: s.Held(name)}
+	}
+	s.room = plan.NewRoom(v, s.held, m.cfg.StripeFrom, memory, cmp.Or(before, s).room)
+	return s
 }

@@ -34,16 +34,18 @@ func (p *planner) copyFromDraining(l *moveList) {
 		return
 	}
 	for _, u := range p.units {
-		served := slices.ContainsFunc(u.owners, func(name string) bool { return p.serves(u.partition, name) })
 		stays := slices.ContainsFunc(running, func(m shard.Member) bool { return slices.Contains(u.owners, m.Name) })
-		if !served || stays { // an owner that keeps running is in sync, or is being resynced
+		if !p.served(u) || stays { // an owner that keeps running is in sync, or is being resynced
 			continue
 		}
 		to := slices.MaxFunc(running, func(a, b shard.Member) int {
 			return cmp.Compare(score(a, uint64(u.partition)), score(b, uint64(u.partition)))
 		})
-		if p.View.Owned(u.partition, to.Name) == 0 || p.View.Ready(u.partition, to.Name) { // its own stripes come first
-			l.add(state.Move{Partition: u.partition, To: to.Name, Except: ^u.stripes})
+		if !p.memory.fits(to.Name, p.size(u), repairFill) {
+			to.Name = p.memory.emptiest(running, p.size(u), repairFill, nil)
+		}
+		if p.mayReceive(u, to.Name) {
+			p.addMove(l, u, "", to.Name)
 		}
 	}
 }

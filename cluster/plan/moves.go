@@ -71,7 +71,7 @@ func (p *planner) excuses() (out []state.Command) {
 	return out
 }
 
-// moves plans jobs in order of urgency: resync restarted owners in place, add replicas to partitions with too
+// moves plans jobs in order of urgency: resync restarted owners in place, relieve members that lack memory, add replicas to partitions with too
 // few ready live owners, stripe hot partitions, and finally move replicas for zones and balance.
 //
 // Except for striping, each target has its own jobs, so its death does not abort the work for other targets.
@@ -89,6 +89,9 @@ func (p *planner) moves() (out []state.Command) {
 	}
 	p.resyncRestarted(&m)
 	p.copyFromDraining(&m)
+	if p.memory.room != nil && !p.noDrops {
+		p.vacateReplicas(&m)
+	}
 	// Moves that only improve the balance wait until nothing else is in progress, and all moves of a step begin
 	// together. Each step therefore starts from the result of the previous one, which makes planning converge.
 	fixed := p.Hold || p.noDrops || len(p.View.Jobs) > 0 || len(m.jobs) > 0
@@ -123,9 +126,9 @@ type jobKey struct {
 	drops int // 1 = the moves drop a replica
 }
 
-func (l *moveList) add(m state.Move) {
+func (l *moveList) add(m state.Move) (added bool) {
 	if l.busy[m.Partition]&m.Stripes() != 0 {
-		return
+		return false
 	}
 	k := jobKey{to: m.To}
 	if m.Drop != "" {
@@ -133,12 +136,27 @@ func (l *moveList) add(m state.Move) {
 	}
 	if !joinMove(l.jobs[k], m) {
 		if l.budget <= 0 {
-			return
+			return false
 		}
 		l.jobs[k] = append(l.jobs[k], m)
 		l.budget--
 	}
 	l.busy[m.Partition] |= m.Stripes()
+	return true
+}
+
+// addMove plans a new replica of a unit, which replaces that of drop unless drop is "".
+func (p *planner) addMove(l *moveList, u unit, drop, to string) {
+	if l.add(state.Move{Partition: u.partition, To: to, Drop: drop, Except: ^u.stripes}) {
+		p.memory.move(p.size(u), drop, to)
+	}
+}
+
+// mayReceive reports whether a member can become an owner of a unit now. After a restart, its own stripes of the
+// partition must be resynced first.
+func (p *planner) mayReceive(u unit, name string) bool {
+	restarted := p.View.Owned(u.partition, name) != 0 && !p.View.Ready(u.partition, name)
+	return p.getsReplicas(name) && !restarted && !slices.Contains(u.owners, name)
 }
 
 // joinMove adds m's stripes to a move that is otherwise equal, and reports whether there is one.
@@ -175,19 +193,18 @@ func (p *planner) approachAll(l *moveList, wanted shard.Placement) {
 		}
 	}
 	slices.SortStableFunc(order, func(a, b uint32) int { return cmp.Compare(ready[a], ready[b]) })
+	replicas := min(p.View.Cluster.Replicas, len(p.members()))
 	for _, part := range order {
 		if (p.Hold || p.noDrops) && ready[part] > 0 && (p.Streams.Relieving || ready[part] >= len(wanted.Owners[part])) {
 			continue
 		}
-		p.approach(p.units[part], wanted.Owners[part], l)
+		p.approach(p.units[part], wanted.Owners[part], replicas, l)
 	}
 }
 
 // someUnserved reports whether some unit has no owner that serves it.
 func (p *planner) someUnserved() bool {
-	return slices.ContainsFunc(p.units, func(u unit) bool {
-		return !slices.ContainsFunc(u.owners, func(name string) bool { return p.serves(u.partition, name) })
-	})
+	return slices.ContainsFunc(p.units, func(u unit) bool { return !p.served(u) })
 }
 
 // serves reports whether a member is alive and its replica of a partition is ready.
@@ -199,6 +216,24 @@ func (p *planner) serves(part uint32, name string) bool {
 // the running jobs commit. The result is the next step of at most maxMoves, or the final placement for 0.
 // If fixed is set, no replica moves only for zones or balance.
 func (p *planner) placement(fixed bool, maxMoves int) (shard.Placement, error) {
+	now, members := p.ownersAfterJobs(), p.members()
+	cfg := shard.PlaceConfig{
+		Partitions: uint32(len(p.units)), Replicas: p.View.Cluster.Replicas, Weights: p.unitWeights(), Pinned: p.pinned(),
+		Light: p.light(), Fixed: fixed, MaxMoves: maxMoves,
+	}
+	if p.memory.room != nil {
+		cfg.Room = map[string]shard.Room{}
+		for _, m := range members {
+			cfg.Room[m.Name] = shard.Room{Repair: p.memory.free(m.Name, repairFill), Balance: p.memory.free(m.Name, balanceFill)}
+		}
+		for _, u := range p.units {
+			cfg.Sizes = append(cfg.Sizes, p.size(u).replicas)
+		}
+	}
+	return shard.Place(cfg, members, &now)
+}
+
+func (p *planner) ownersAfterJobs() shard.Placement {
 	now := p.owners()
 	for _, j := range p.View.Jobs {
 		if p.shouldAbort(j) {
@@ -216,39 +251,43 @@ func (p *planner) placement(fixed bool, maxMoves int) (shard.Placement, error) {
 			}
 		}
 	}
-	return shard.Place(shard.PlaceConfig{
-		Partitions: uint32(len(p.units)), Replicas: p.View.Cluster.Replicas, Weights: p.unitWeights(), Pinned: p.pinned(),
-		Light: p.light(), Fixed: fixed, MaxMoves: maxMoves,
-	}, p.members(), &now)
+	return now
 }
 
 // approach plans a unit's next move toward the wanted owners. A missing wanted owner replaces a surplus one,
 // preferably one that is unreadable. Once all wanted owners are alive and ready, a surplus owner is dropped.
-func (p *planner) approach(u unit, wanted []string, l *moveList) {
+func (p *planner) approach(u unit, wanted []string, replicas int, l *moveList) {
 	part := u.partition
 	surplus := slices.DeleteFunc(slices.Clone(u.owners), func(name string) bool { return slices.Contains(wanted, name) })
 	slices.SortStableFunc(surplus, func(a, b string) int { return cmp.Compare(p.keepPriority(part, a), p.keepPriority(part, b)) })
-	complete := true
+	complete := len(wanted) > 0
 	for _, w := range wanted {
 		if slices.Contains(u.owners, w) {
 			complete = complete && p.serves(part, w)
 			continue
 		}
 		complete = false
-		restarted := p.View.Owned(part, w) != 0 && !p.View.Ready(part, w) // its own stripes must be resynced first
-		if !p.getsReplicas(w) || restarted {
+		if !p.mayReceive(u, w) {
 			continue
 		}
-		m := state.Move{Partition: part, To: w, Except: ^u.stripes}
+		drop := ""
 		if len(surplus) > 0 && !p.noDrops {
-			m.Drop = surplus[0]
+			drop = surplus[0]
 		}
-		l.add(m)
+		p.addMove(l, u, drop, w)
 		return
+	}
+	if len(wanted) < replicas && p.memory.room != nil {
+		// An owner that returns may be the only one with room. One that leaves waits only for a measurement.
+		surplus = slices.DeleteFunc(surplus, func(name string) bool { return !p.is(name, roster.Leaving) || !p.allMeasured() })
 	}
 	if complete && len(surplus) > 0 && !p.noDrops {
 		l.add(state.Move{Partition: part, Drop: surplus[0], Except: ^u.stripes})
 	}
+}
+
+func (p *planner) allMeasured() bool {
+	return !slices.ContainsFunc(p.View.Members, func(m state.Member) bool { return p.getsReplicas(m.Name) && !p.Room.Knows(m.Name) })
 }
 
 // keepPriority ranks surplus owners, and the lowest is dropped first: Gone owners, then other unreadable ones.

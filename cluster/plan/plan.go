@@ -55,6 +55,8 @@ type Input struct {
 	MaxRebalanced int
 	// Streams is the measured event load.
 	Streams Streams
+	// Room is the members' measured memory; nil = no limits.
+	Room *Room
 }
 
 // DefaultMaxMoves is the default number of concurrent replica moves. It is enough to keep all ingest nodes busy,
@@ -90,13 +92,26 @@ type planner struct {
 	Input
 	noDrops bool   // no replica may be dropped; set by moves, see mayReturnWithBoundSources
 	units   []unit // the placement units of Input.View
+	memory  tally
 }
 
 func newPlanner(in Input) *planner {
 	if in.Rights == nil {
 		in.Rights = in.deriveRights()
 	}
-	return &planner{Input: in, units: unitsOf(in.View)}
+	p := &planner{Input: in}
+	if in.Room.Binds(in.View) {
+		p.memory = newTally(in.View, in.Room)
+	}
+	// A hot partition may fit on no member as a whole. Input.Loads may be too old to show that.
+	scarce := p.memory.room != nil && in.Room.scarce()
+	for part := range uint32(len(in.View.Owners)) {
+		if scarce && in.Room.held.hot(in.View, part) && !p.hot(part) {
+			p.Loads = in.Room.held
+		}
+	}
+	p.units = unitsOf(in.View, func(part uint32) bool { return in.View.Striped(part) || scarce && p.hot(part) })
+	return p
 }
 
 func (in *Input) deriveRights() map[string]roster.Rights {

@@ -81,6 +81,9 @@ func (p *planner) getsStreams(name string) bool {
 
 // rebalance moves sources from the fullest members to the emptiest. movable lists them by ingest node.
 func (p *planner) rebalance(b *balance, movable map[string][]stream) (out []state.Command) {
+	if out = p.vacateStreams(b.candidates, movable); len(out) > 0 {
+		return out
+	}
 	for len(out) < p.MaxRebalanced {
 		from, to, i := p.nextMove(b, movable)
 		if i < 0 {
@@ -90,6 +93,7 @@ func (p *planner) rebalance(b *balance, movable map[string][]stream) (out []stat
 		movable[from] = slices.Delete(movable[from], i, i+1)
 		b.add(s, from, -1)
 		b.add(s, to, 1)
+		p.memory.move(p.memory.stream(s.stripe), from, to)
 		out = append(out, state.Command{Assign: &state.Assign{Source: s.id, Node: to}})
 		p.Streams.Balancing = true
 	}
@@ -101,7 +105,9 @@ func (p *planner) nextMove(b *balance, movable map[string][]stream) (from, to st
 	members := slices.SortedStableFunc(slices.Values(b.candidates), func(x, y shard.Member) int {
 		return cmp.Compare(b.fullness(x.Name), b.fullness(y.Name))
 	})
-	emptiest := slices.IndexFunc(members, func(m shard.Member) bool { return p.getsStreams(m.Name) })
+	emptiest := slices.IndexFunc(members, func(m shard.Member) bool {
+		return p.getsStreams(m.Name) && p.memory.fits(m.Name, p.memory.meanStream(b.sources), balanceFill)
+	})
 	if emptiest < 0 || b.fullness(members[emptiest].Name) >= 1 {
 		return "", "", -1
 	}
@@ -129,7 +135,7 @@ func (b *balance) choose(sources []stream, from, to string) int {
 	best, bestRank := -1, [5]float64{}
 	for i, s := range sources {
 		after := (toLoad + s.load) / toShare
-		if after > (fromLoad-minGain*s.load)/fromShare {
+		if after > (fromLoad-minGain*s.load)/fromShare || !b.memory.fits(to, b.memory.stream(s.stripe), balanceFill) {
 			continue
 		}
 		a := affinity[s.stripe]

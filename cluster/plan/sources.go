@@ -69,6 +69,11 @@ func (p *planner) assignments() (out []state.Command) {
 			rights, slack = nil, newSourceLoad // a new source has nothing to continue
 		}
 		to := b.place(s, rights, slack)
+		from, size := p.View.Assignments[s.id].Node, p.memory.stream(s.stripe)
+		if p.alive(from) && !p.is(from, roster.Draining) && !p.memory.fits(to, size, streamFill) {
+			continue // its node keeps running, so it can wait for room
+		}
+		p.memory.move(size, from, to)
 		b.add(s, to, 1)
 		out = append(out, state.Command{Assign: &state.Assign{Source: s.id, Node: to}})
 	}
@@ -90,7 +95,7 @@ func (p *planner) allPlaced(b *balance) bool {
 		loads[i] += b.weigh(id)
 	}
 	for i, r := range b.candidates {
-		if p.rebalances() && math.Abs(loads[i]-b.share[r.Name]) > p.Streams.tolerance()*b.share[r.Name] {
+		if p.rebalances() && (p.tight(r) || math.Abs(loads[i]-b.share[r.Name]) > p.Streams.tolerance()*b.share[r.Name]) {
 			return false
 		}
 	}
@@ -108,6 +113,7 @@ type stream struct {
 type balance struct {
 	candidates    []shard.Member // members that may receive sources
 	sources       int            // number of sources in the cluster
+	memory        tally
 	weigh         func(source uint64) float64
 	load, share   map[string]float64                // by node
 	owned         map[string]shard.StripeSet        // by node: its stripes of the heaviest partition, if that is striped
@@ -126,7 +132,7 @@ func (b *balance) add(s stream, node string, n float64) {
 
 func (p *planner) newBalance(candidates []shard.Member) balance {
 	b := balance{
-		candidates: candidates, sources: p.View.Catalog.NumSources(),
+		candidates: candidates, memory: p.memory, sources: p.View.Catalog.NumSources(),
 		load: map[string]float64{}, share: map[string]float64{}, owned: map[string]shard.StripeSet{},
 	}
 	b.weigh = p.Streams.weigher(b.sources, len(candidates))
@@ -157,14 +163,15 @@ func (b *balance) owns(name string, s shard.Stripe) float64 {
 	return float64((b.owned[name] & s.Set()).Len())
 }
 
-// place chooses the ingest node for a source. It prefers, in order: the lowest Rights.Unready, the least excess
+// place chooses the ingest node for a source. It prefers, in order: the lowest Rights.Unready, room in memory, the least excess
 // over slack times the share, the most sources of the same stripe, an owner of that stripe, the lowest load, and
 // the highest rendezvous score. An ingest node that also owns the stripe saves a network hop.
 func (b *balance) place(s stream, rights map[string]roster.Rights, slack float64) string {
 	rank := func(r shard.Member) []float64 { // the lowest wins
 		load, share := b.load[r.Name], b.share[r.Name]
 		over := max(0, load+s.load-math.Ceil(slack*share))
-		return []float64{float64(rights[r.Name].Unready), over, -b.byStripe[s.stripe][r.Name], -b.owns(r.Name, s.stripe), (load + 0.5) / share, -score(r, s.id)}
+		overfull := b.memory.excess(r.Name, b.memory.stream(s.stripe), balanceFill)
+		return []float64{float64(rights[r.Name].Unready), overfull, over, -b.byStripe[s.stripe][r.Name], -b.owns(r.Name, s.stripe), (load + 0.5) / share, -score(r, s.id)}
 	}
 	return slices.MinFunc(b.candidates, func(x, y shard.Member) int { return slices.Compare(rank(x), rank(y)) }).Name
 }

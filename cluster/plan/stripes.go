@@ -13,17 +13,19 @@ import (
 const hotShare = 0.25
 
 // hot reports whether shard.Spread places a partition instead of shard.Place.
-func (p *planner) hot(partition uint32) bool {
-	if p.Loads == nil {
+func (p *planner) hot(partition uint32) bool { return p.Loads.hot(p.View, partition) }
+
+func (l *Loads) hot(v *state.View, partition uint32) bool {
+	if l == nil {
 		return false
 	}
-	nodes := max(1, len(p.View.Members))
-	share := p.Loads.total * float64(min(p.View.Cluster.Replicas, nodes)) / float64(nodes)
-	threshold := max(hotShare*share, p.Loads.stripeFrom)
-	if p.View.Striped(partition) {
+	nodes := max(1, len(v.Members))
+	share := l.total * float64(min(v.Cluster.Replicas, nodes)) / float64(nodes)
+	threshold := max(hotShare*share, l.stripeFrom)
+	if v.Striped(partition) {
 		threshold /= 2
 	}
-	return p.Loads.partitions[partition] >= threshold
+	return l.partitions[partition] >= threshold
 }
 
 // restripe widens, narrows or rearranges striped partitions. Each partition changes in one job,
@@ -105,7 +107,8 @@ func (p *planner) narrowed(partition uint32) shard.StripeOwners {
 	return owners
 }
 
-// appendJob appends the job that gives a partition the wanted owners, unless it has them.
+// appendJob appends the job that gives a partition the wanted owners, unless it has them. A stripe stays where it is
+// unless it fits on all its new owners.
 func (p *planner) appendJob(out []state.Command, partition uint32, wanted shard.StripeOwners) []state.Command {
 	without := func(a, b []string) []string {
 		return slices.DeleteFunc(slices.Clone(a), func(name string) bool { return slices.Contains(b, name) })
@@ -113,7 +116,12 @@ func (p *planner) appendJob(out []state.Command, partition uint32, wanted shard.
 	var moves []state.Move
 	for s, now := range p.stripeOwners(partition) {
 		drops := without(now, wanted[s]) // as many as there are new owners: the unit is complete
-		for i, to := range without(wanted[s], now) {
+		adds, size := without(wanted[s], now), p.memory.replica(partition, shard.Stripe(s).Set())
+		if slices.ContainsFunc(adds, func(to string) bool { return !p.memory.fits(to, size, balanceFill) }) {
+			continue
+		}
+		for i, to := range adds {
+			p.memory.move(size, drops[i], to)
 			m := state.Move{Partition: partition, To: to, Drop: drops[i], Except: ^shard.Stripe(s).Set()}
 			if !joinMove(moves, m) {
 				moves = append(moves, m)

@@ -16,10 +16,10 @@ type unit struct {
 
 // unitsOf lists the units. Unit p belongs to partition p, so that placement by number does not
 // depend on which partitions are striped; further stripes follow at the end.
-func unitsOf(v *state.View) []unit {
+func unitsOf(v *state.View, striped func(partition uint32) bool) []unit {
 	units := make([]unit, len(v.Owners))
 	for p := range uint32(len(v.Owners)) {
-		if !v.Striped(p) {
+		if !striped(p) {
 			units[p] = newUnit(v, p, shard.AllStripes)
 			continue
 		}
@@ -48,6 +48,18 @@ func (p *planner) owners() shard.Placement {
 		now.Owners[i] = slices.Clone(u.owners)
 	}
 	return now
+}
+
+// size returns what a new replica of a unit would hold. That is nothing if no owner serves it.
+func (p *planner) size(u unit) work {
+	if p.memory.room == nil || !p.served(u) {
+		return work{}
+	}
+	return p.memory.replica(u.partition, u.stripes)
+}
+
+func (p *planner) served(u unit) bool {
+	return slices.ContainsFunc(u.owners, func(name string) bool { return p.serves(u.partition, name) })
 }
 
 // pinned marks the units that only restripe may move for balance.

@@ -77,6 +77,8 @@ func (d *diagnosis) cluster(c *Cluster, members []Member) {
 		d.add("under_replicated", Warning, "%s under-replicated%s", count(c.Unready, "partition"), repairOutlook(c, members))
 	}
 	d.zones(c.Zones)
+	d.machines(c.Machines)
+	d.shortfalls(c.Shortfalls)
 	if c.Unreadable > 0 {
 		d.add("out_of_sync", Warning, "%s out of sync on this node", count(c.Unreadable, "rank"))
 	}

@@ -145,6 +145,9 @@ type Cluster struct {
 
 	EventBalance float64 `json:"event_balance,omitempty"` // see the function EventBalance
 
+	Machines   []Machine   `json:"machines,omitempty"`
+	Shortfalls []Shortfall `json:"shortfalls,omitempty"`
+
 	Zones    []Zone    `json:"zones,omitempty"`
 	CutLinks []CutLink `json:"cut_links,omitempty"` // reported by this node and those that it reaches
 	Isolated string    `json:"isolated,omitempty"`  // the cause, if this node is impaired while others are healthy

@@ -46,7 +46,7 @@ func (p place) command(m state.Member) state.Command {
 func (p place) state() States {
 	switch {
 	case p.rung == top:
-		return Full
+		return Normal
 	case p.cause == "":
 		return Reduced
 	case p.rung == bottom:

@@ -26,7 +26,7 @@ func (d *decision) deservesQuarantine(p *record) bool {
 		return false
 	}
 	peers := d.peersOf(p)
-	slower := p.cause != "" || departure(p.Member) != 0 || p.speed()*float64(peers.calm) <= slowerThan*peers.read
+	slower := p.cause != "" || departure(p.Member) != 0 || p.speed()*peers.calm <= slowerThan*peers.read
 	if yielder == nil {
 		// A member that reads about as much as its peers may only be full, so a smaller share is tried first. One that
 		// reads far more than each has a load that would overwhelm the next member too.
@@ -84,10 +84,11 @@ func (r *Roster) isOverloaded(p *record) bool {
 
 // peers describes the members, other than one, that take streams and are not confined.
 type peers struct {
-	all, calm, overloaded int
-	live                  int     // all live members, and that one
-	read, utilization     float64 // sums over the calm ones
-	mostRead              float64 // of any calm one
+	all, overloaded   int
+	calm              float64 // the shares of the calm ones
+	live              int     // all live members, and that one
+	read, utilization float64 // sums over the calm ones
+	mostRead          float64 // of any calm one
 }
 
 func (r *Roster) peersOf(of *record) (s peers) {
@@ -100,8 +101,8 @@ func (r *Roster) peersOf(of *record) (s peers) {
 		}
 		s.all++
 		switch {
-		case r.calm(p):
-			s.calm, s.utilization = s.calm+1, s.utilization+p.pace.utilization
+		case r.calm(p) && !r.within(1, p.pace.refused): // without work, any member is calm
+			s.calm, s.utilization = s.calm+p.rung.share(), s.utilization+p.pace.utilization*p.rung.share()
 			s.read, s.mostRead = s.read+p.pace.read, max(s.mostRead, p.pace.read)
 		case r.isOverloaded(p):
 			s.overloaded++
@@ -112,8 +113,7 @@ func (r *Roster) peersOf(of *record) (s peers) {
 
 // haveRoom reports whether the calm peers are a majority, and can take one more share as far as their utilization shows.
 func (s peers) haveRoom() bool {
-	calm := float64(s.calm)
-	return 2*s.calm > s.live && s.utilization*(calm+1)/calm < calm
+	return 2*s.calm > float64(s.live) && s.utilization*(s.calm+1)/s.calm < s.calm
 }
 
 // hasLastReplica reports whether a live member serves a stripe whose other owners are all in one of the given states.

@@ -197,7 +197,9 @@ func (r *Roster) measure(p *record, a *Report, round *Round, target bool) {
 	}
 	pace.noteBacklog(now, sinceBehind >= stepPeriods*r.cfg.Period)
 	pace.behindAt, pace.cause = now, cmp.Or(a.Cause, pace.cause)
-	pace.stays = pace.tolerated.Expired(now, target && len(pace.bytes) == 0) // a resync is a passing load
+	// A resync is a passing load, and so are the handovers of a member that departs with current streams.
+	handsOver := departure(p.Member) != 0 && a.Outcome == Responded && a.Waiting == 0 && a.Cause == string(admission.CPU)
+	pace.stays = pace.tolerated.Expired(now, handsOver || target && len(pace.bytes) == 0)
 }
 
 func (p *pace) noteResponse(now time.Time, a *Report, weight float64) {

@@ -2,12 +2,12 @@ package roster
 
 import "github.com/kvcluster/kvcluster/cluster/state"
 
-// States is a set of states. A member is in exactly one of those from Full to Quarantined, and in any of the others.
+// States is a set of states. A member is in exactly one of those from Normal to Quarantined, and in any of the others.
 type States uint16
 
 // The states.
 const (
-	Full        States = 1 << iota // it has its whole share
+	Normal      States = 1 << iota // it has its whole share
 	Reduced                        // it has a smaller share, but no quarantine
 	Returning                      // it climbs the ladder after a quarantine
 	Sidelined                      // it would be Quarantined, but has a last replica
@@ -69,7 +69,7 @@ var rightsTable = [...]struct {
 	streams, replicas           Claim
 	vote, lead, awaited, delays bool
 }{
-	{Full, Gets, Gets, yes, yes, yes, no},
+	{Normal, Gets, Gets, yes, yes, yes, no},
 	{Reduced, Gets, Gets, yes, yes, yes, no},
 	{Returning, Gets, Gets, yes, no, yes, no},
 	{Sidelined, Loses, LosesLast, yes, no, no, no},

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -105,7 +106,7 @@ func (r *Roster) SetLeading(leads bool) {
 	}
 	r.leads, r.isolated, r.stirred = leads, 0, r.now
 	for _, p := range r.records {
-		p.checks = checks{unheard: leads}
+		p.checks, p.pace.tolerated, p.pace.stays = checks{unheard: leads}, admission.Deadline{}, false
 	}
 }
 

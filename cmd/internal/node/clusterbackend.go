@@ -300,7 +300,7 @@ func (b *clusterBackend) Status() router.NodeStatus {
 	}
 	b.recentSizes() // otherwise the balance would be as old as the previous request
 	c.Balance, c.Striped, c.OwnersPerQuery = b.m.Balance(balanceAge), v.StripedPartitions(), s.OwnersPerQuery
-	c.Zones = describeZones(v, members)
+	c.Zones, c.Machines, c.Shortfalls = describeZones(v, members), describeMachines(v, members), describeShortfalls(b.m.Shortfalls(balanceAge))
 	c.DegradedSlots = b.streams.degraded()
 	c.UnreadableSlots = b.m.Search().UnreadableSlots()
 	c.ID = cmp.Or(c.ID, "-")

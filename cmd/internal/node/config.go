@@ -83,6 +83,7 @@ type ClusterConfig struct {
 	Gossip, Raft, Link       string
 	Seeds                    []string // gossip addresses of members; empty = bootstrap, or resume from Data
 	Founders                 bool     // Seeds are the cluster's initial members: see joinOrBootstrap
+	Machine                  string   // "" = detect it
 	Zone                     string
 	Weight                   float64
 	Replicas                 int

@@ -96,7 +96,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	at := bound.advertised(advertise)
 	self := state.Member{
 		Name: cfg.Name, ServerID: dataDir.Identity().ServerID, Raft: at.Raft, Link: "tcp://" + at.Link, HTTP: advertisedHTTP(server.Address(), at.Gossip),
-		Zone: c.Zone, Weight: c.Weight, Version: cfg.Version, Boot: newBoot(),
+		Zone: c.Zone, Machine: machineName(c.Machine), Weight: c.Weight, Version: cfg.Version, Boot: newBoot(),
 	}
 	raftNet, err := raftlog.NewWire(raftlog.WireConfig{ServerID: self.ServerID, Bind: bound.Raft, Advertise: at.Raft, Pool: raftConnections, Timeout: raftTimeout, Logger: logger, Security: c.security()})
 	if err != nil {
@@ -111,7 +111,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	g, err := c.newGossip(gossip.Config{
 		Meta: gossip.Meta{
 			Name: self.Name, ServerID: self.ServerID, ClusterID: identity.ClusterID, Boot: self.Boot, Raft: self.Raft, HTTP: self.HTTP,
-			Zone: self.Zone, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: dataDir.HasData(),
+			Zone: self.Zone, Machine: self.Machine, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: dataDir.HasData(),
 		},
 		Bind: bound.Gossip, Advertise: at.Gossip, Label: c.Label, Seeds: seeds,
 		Probe: gossip.BeatFor(c.Detection), Logger: logger,

@@ -80,6 +80,7 @@ spec:
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: KVCLUSTER_MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: POD_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             {{- if not ($resources.limits).cpu }}
             {{- $request := ($resources.requests).cpu | default 0 | toString }}

@@ -128,11 +128,15 @@ func table(w io.Writer, title string, prev, now *Snapshot, top, columns int) err
 	if p := now.problems(); len(p) > 0 {
 		health = strings.Join(p, indent)
 	}
+	frail := now.Frail
+	if c := now.Cluster; c != nil && len(c.Machines) > 0 && c.Machines[0].Only {
+		frail = cmp.Or(frail, "this machine: all nodes run on it")
+	}
 	switch {
-	case now.Frail != "" && health == "good":
-		health += "; cannot lose " + now.Frail
-	case now.Frail != "":
-		health += indent + "cannot lose " + now.Frail
+	case frail != "" && health == "good":
+		health += "; cannot lose " + frail
+	case frail != "":
+		health += indent + "cannot lose " + frail
 	}
 	fmt.Fprintf(w, "  health    %s\n", wrap(health, columns))
 	if c := now.Cluster; c != nil {

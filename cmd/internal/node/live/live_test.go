@@ -154,7 +154,8 @@ func TestSmallScreenShowsWholeProblemsAndAWorker(t *testing.T) {
 // The health line names a node that the cluster cannot lose.
 func TestHealthShowsCannotLose(t *testing.T) {
 	for want, s := range map[string]*Snapshot{
-		"  health    good\n": {Ready: true},
+		"  health    good\n":                                              {Ready: true},
+		"good; cannot lose this machine":                                  {Ready: true, Cluster: &api.Cluster{Machines: []api.Machine{{Only: true}}}},
 		"  health    good; cannot lose n1: it alone votes\n":              {Ready: true, Frail: "n1: it alone votes"},
 		"  health    n3 is dead\n            cannot lose another voter\n": {Ready: true, Frail: "another voter", Problems: []api.Problem{{Text: "n3 is dead"}}},
 	} {

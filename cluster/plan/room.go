@@ -1,0 +1,244 @@
+package plan
+
+import (
+	"math"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard"
+)
+
+// How far each kind of move may fill its target. Work leaves a member above budget.TightFill, down to balanceFill.
+// The gap between the two keeps that work from returning.
+const (
+	balanceFill = 0.80
+	repairFill  = budget.TightFill
+	streamFill  = budget.FullFill // for a stream that must move
+)
+
+// Memory is a member's report. The zero Usage of a release that reports none has no limit.
+type Memory struct {
+	Usage  budget.Usage
+	Blocks uint64 // in its replicas at that time
+}
+
+// Room is one measurement of the members' memory. It is immutable. A member that it lacks gets no blocks, and the
+// zero value lacks all.
+//
+// It predicts a member's usage from the difference between its work then and in a later view. A plan is therefore
+// right even if the moves of earlier plans are not measured yet, or only in part.
+type Room struct {
+	held    *Loads                 // blocks, without write rates
+	stream  [shard.Stripes]float64 // blocks of an average source of each stripe
+	cost    work                   // bytes per block
+	members map[string]measured
+}
+
+// work is an amount of replicas and of streams, in blocks.
+type work struct{ replicas, streams float64 }
+
+func (w work) plus(o work) work  { return work{w.replicas + o.replicas, w.streams + o.streams} }
+func (w work) minus(o work) work { return work{w.replicas - o.replicas, w.streams - o.streams} }
+
+type measured struct {
+	usage budget.Usage
+	work  work
+}
+
+// NewRoom combines the reports with the held blocks of the same time. A member without a report keeps its entry in
+// before, which may be nil. stripeFrom is as for NewLoads.
+func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string]Memory, before *Room) *Room {
+	r := &Room{held: NewLoads(len(v.Owners), held, nil, stripeFrom), members: map[string]measured{}}
+	var sources [shard.Stripes]float64
+	for id := range v.Assignments {
+		sources[v.SourceStripe(id)]++
+	}
+	for _, stripes := range held {
+		for s, blocks := range stripes {
+			r.stream[s] += float64(blocks)
+		}
+	}
+	for s := range r.stream {
+		r.stream[s] = math.Ceil(r.stream[s] / max(1, sources[s])) // whole numbers add up alike in any order
+	}
+	streams := map[string]float64{}
+	for id, a := range v.Assignments {
+		streams[a.Node] += r.stream[v.SourceStripe(id)]
+	}
+	var bytes, blocks work
+	for _, m := range v.Members {
+		if report, ok := reports[m.Name]; ok {
+			r.members[m.Name] = measured{report.Usage, work{float64(report.Blocks), streams[m.Name]}}
+		} else if before != nil && before.Knows(m.Name) {
+			r.members[m.Name] = before.members[m.Name]
+		}
+		// The memory of a member without blocks is a fixed cost.
+		x := r.members[m.Name]
+		if x.usage.Index > 0 && x.work.replicas > 0 {
+			bytes.replicas, blocks.replicas = bytes.replicas+float64(x.usage.Index), blocks.replicas+x.work.replicas
+		}
+		if x.usage.Ingest > 0 && x.work.streams > 0 {
+			bytes.streams, blocks.streams = bytes.streams+float64(x.usage.Ingest), blocks.streams+x.work.streams
+		}
+	}
+	r.cost = work{bytes.replicas / max(1, blocks.replicas), bytes.streams / max(1, blocks.streams)}
+	return r
+}
+
+// Knows reports whether a member has been measured.
+func (r *Room) Knows(member string) bool {
+	_, known := r.members[member]
+	return known
+}
+
+// Fill returns the highest measured budget.Usage.Fill.
+func (r *Room) Fill() (most float64) {
+	for _, m := range r.members {
+		most = max(most, m.usage.Fill())
+	}
+	return most
+}
+
+// Binds reports whether the measurement can affect a plan. r may be nil.
+func (r *Room) Binds(v *state.View) bool {
+	return r != nil && len(v.Assignments) > 0 && (r.scarce() || slices.ContainsFunc(v.Members, func(m state.Member) bool { return !r.Knows(m.Name) }))
+}
+
+// scarce reports whether some member could not do all the work.
+func (r *Room) scarce() bool {
+	for name := range r.members {
+		if r.predict(name, work{r.held.total, r.held.total}).Fill() > balanceFill {
+			return true
+		}
+	}
+	return false
+}
+
+func (r *Room) predict(member string, w work) budget.Usage {
+	m := r.members[member]
+	more := w.minus(m.work)
+	return m.usage.With(int64(more.replicas*r.cost.replicas), int64(more.streams*r.cost.streams))
+}
+
+func (r *Room) bytes(w work) uint64 {
+	return uint64(w.replicas*r.cost.replicas + w.streams*r.cost.streams)
+}
+
+// tally sums each member's work during one plan. Work counts at both ends until its move is complete.
+// The zero value has no limits.
+type tally struct {
+	room         *Room
+	has, leaving map[string]work
+}
+
+func newTally(v *state.View, room *Room) tally {
+	t := tally{room, map[string]work{}, map[string]work{}}
+	for part, owners := range v.Owners {
+		for _, o := range owners {
+			t.move(t.replica(uint32(part), o.Stripes()), "", o.Name)
+		}
+	}
+	for _, j := range v.Jobs {
+		for _, m := range j.Moves {
+			t.move(t.replica(m.Partition, m.Stripes()&^v.Owned(m.Partition, m.To)), m.Drop, m.To)
+		}
+	}
+	for id, a := range v.Assignments {
+		w := t.stream(v.SourceStripe(id))
+		t.move(w, "", a.Node)
+		if a.Handover.Offered() {
+			t.move(w, a.Node, a.Handover.To)
+		}
+	}
+	return t
+}
+
+func (t tally) replica(partition uint32, stripes shard.StripeSet) work {
+	switch {
+	case t.room == nil:
+		return work{}
+	case t.room.held == nil:
+		return work{replicas: 1} // it may have blocks
+	}
+	return work{replicas: t.room.held.of(partition, stripes)}
+}
+
+func (t tally) stream(s shard.Stripe) work {
+	if t.room == nil {
+		return work{}
+	}
+	return work{streams: t.room.stream[s]}
+}
+
+func (t tally) meanStream(sources int) work {
+	if t.room == nil || t.room.held == nil {
+		return work{}
+	}
+	return work{streams: t.room.held.total / float64(sources)}
+}
+
+// move records that work goes to a member. from is "" for a copy.
+func (t tally) move(w work, from, to string) {
+	if t.room != nil {
+		t.has[to], t.leaving[from] = t.has[to].plus(w), t.leaving[from].plus(w)
+	}
+}
+
+// fill returns a member's highest fill during the moves, given further work.
+func (t tally) fill(member string, w work) float64 {
+	if t.room == nil {
+		return 0
+	}
+	return t.room.predict(member, t.has[member].plus(w)).Fill()
+}
+
+// fillWithout returns a member's fill after the moves, if further work leaves.
+func (t tally) fillWithout(member string, w work) float64 {
+	return t.fill(member, work{}.minus(w).minus(t.leaving[member]))
+}
+
+// excess returns how far work would take a member above a fill. A stream adds nothing to a full index.
+func (t tally) excess(member string, w work, limit float64) float64 {
+	switch {
+	case w == work{}:
+		return 0
+	case w.replicas > 0 && !t.room.Knows(member):
+		return math.Inf(1)
+	}
+	u := t.room.predict(member, t.has[member].plus(w))
+	if w.replicas == 0 {
+		u.IndexLimit = 0
+	}
+	return max(0, u.Fill()-limit)
+}
+
+func (t tally) fits(member string, w work, limit float64) bool {
+	return t.excess(member, w, limit) == 0
+}
+
+// free returns the blocks of further replicas that fit.
+func (t tally) free(member string, limit float64) float64 {
+	if !t.room.Knows(member) {
+		return 0
+	}
+	u, bytes := t.room.predict(member, t.has[member]), math.Inf(1)
+	if u.Budget > 0 {
+		bytes = limit*float64(u.Usable()) - float64(u.Needed)
+	}
+	if u.IndexLimit > 0 {
+		bytes = min(bytes, limit*float64(u.IndexLimit)-float64(u.Index))
+	}
+	return max(0, bytes) / max(1, t.room.cost.replicas)
+}
+
+// emptiest returns the member in which work fits best, or "". eligible may be nil.
+func (t tally) emptiest(members []shard.Member, w work, limit float64, eligible func(shard.Member) bool) (name string) {
+	least := math.Inf(1)
+	for _, m := range members {
+		if fill := t.fill(m.Name, w); fill < least && t.fits(m.Name, w, limit) && (eligible == nil || eligible(m)) {
+			name, least = m.Name, fill
+		}
+	}
+	return name
+}

@@ -1,0 +1,217 @@
+package plan
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/state"
+)
+
+const indexBytes, ingestBytes = 20, 15 // per block
+
+// fleets have the same number of blocks.
+var fleets = map[string]ByStripe{"one system prompt": perStripe(0, 32_000), "no hot prompt": perStripe(1000)}
+
+// memoryWorld gives each member a budget, and fails if a planned move overfills its target.
+type memoryWorld struct {
+	*world
+	held    ByStripe
+	budgets map[string]uint64
+}
+
+// newMemoryWorld returns a balanced cluster whose members have the given fill.
+func newMemoryWorld(t *testing.T, nodes int, held ByStripe, fill float64) *memoryWorld {
+	w := &memoryWorld{stripedWorld(t, nodes), held, map[string]uint64{}}
+	w.loads = NewLoads(stripedPartitions, held, nil, 0)
+	w.weights = w.loads.Weights()
+	w.settle()
+	for i := range 8 {
+		w.budgets[fmt.Sprint("n", i)] = uint64(held.total() * float64(min(2, nodes)*indexBytes+ingestBytes) / float64(nodes) / fill * 8 / 7)
+	}
+	return w
+}
+
+// memory counts the replicas that a member is receiving, too.
+func (w *memoryWorld) memory(name string) (m Memory) {
+	v := w.s.View()
+	for p, stripes := range w.held {
+		for s := range v.Received(p, name).All() {
+			m.Blocks += stripes[s]
+		}
+	}
+	streams := 0
+	for _, a := range v.Assignments {
+		if a.Node == name {
+			streams++
+		}
+	}
+	m.Usage = budget.Usage{Budget: w.budgets[name]}.With(int64(m.Blocks*indexBytes), int64(ingestBytes*int(w.loads.total)*streams/len(v.Assignments)))
+	return m
+}
+
+func (w *memoryWorld) input() Input {
+	reports := map[string]Memory{}
+	for _, m := range w.s.View().Members {
+		if w.health[m.Name] == Alive {
+			reports[m.Name] = w.memory(m.Name)
+		}
+	}
+	return Input{View: w.s.View(), Health: w.health, Weights: w.weights, Loads: w.loads, MaxRebalanced: 12, Room: NewRoom(w.s.View(), w.held, 0, reports, nil)}
+}
+
+// rest plans until nothing moves. All plans use the first measurement, as if the moves were very fast.
+func (w *memoryWorld) rest() {
+	in := w.input()
+	for range 200 {
+		in.View = w.s.View()
+		cmds := Next(in)
+		if len(cmds) == 0 {
+			return
+		}
+		served := w.served()
+		for _, c := range cmds {
+			w.apply(c)
+		}
+		for _, j := range w.s.View().Jobs {
+			for node := range j.Waiting {
+				w.do(state.Command{Report: &state.Report{Job: j.ID, Node: node, Version: w.s.View().Versions[node], Boots: j.Boots}})
+			}
+		}
+		if len(w.served()) < len(served) {
+			w.t.Fatalf("a partition is no longer served: %v", w.s.View().Owners)
+		}
+	}
+	w.t.Fatal("planning does not come to an end")
+}
+
+func (w *memoryWorld) apply(c state.Command) {
+	before, limits := w.s.View(), map[string]float64{}
+	w.must(c)
+	if c.Assign != nil {
+		if from, _ := before.Member(before.Assignments[c.Assign.Source].Node); w.health[from.Name] == Alive && !from.Draining {
+			limits[c.Assign.Node] = budget.FullFill
+		}
+	}
+	for i := 0; c.Begin != nil && i < len(c.Begin.Moves); i++ {
+		if m := c.Begin.Moves[i]; w.loads.of(m.Partition, m.Stripes()&^before.Owned(m.Partition, m.To)) > 0 {
+			limits[m.To] = budget.TightFill
+		}
+	}
+	for name, limit := range limits {
+		if fill := w.memory(name).Usage.Fill(); fill > limit+1e-3 {
+			w.t.Fatalf("%s is filled to %.3f by %+v%+v", name, fill, c.Assign, c.Begin)
+		}
+	}
+}
+
+func (w *memoryWorld) expect(when string, replicas int, fill float64) {
+	w.rest()
+	v, fewest := w.s.View(), 2
+	for p := range uint32(stripedPartitions) {
+		fewest = min(fewest, v.ReadyReplicas(p, func(name string) bool { return w.health[name] == Alive }))
+	}
+	in := w.input()
+	if missing, _ := Shortfalls(in); fewest != replicas || in.Room.Fill() > fill || (missing > 0) != (replicas < 2) {
+		w.t.Fatalf("%s: %d replicas, a fill of %.2f, and %d bytes missing", when, fewest, in.Room.Fill(), missing)
+	}
+}
+
+func eachFleet(t *testing.T, nodes int, fill float64, fn func(*memoryWorld)) {
+	for name, held := range fleets {
+		t.Run(name, func(t *testing.T) { fn(newMemoryWorld(t, nodes, held, fill)) })
+	}
+}
+
+func TestRepairWaitsForRoom(t *testing.T) {
+	eachFleet(t, 3, 0.7, func(w *memoryWorld) {
+		if now, without := Shortfalls(w.input()); now > 0 || len(without) != 3 {
+			w.t.Fatalf("before the death, %d bytes are missing, and without a member %v", now, without)
+		}
+		w.health["n1"] = Gone
+		w.expect("after the death", 1, 0.9)
+		w.join("n1")
+		w.join("n3")
+		w.expect("after the joins", 2, 0.65)
+		if _, without := Shortfalls(w.input()); len(without) > 0 {
+			w.t.Fatalf("four members have no spare room: %v", without)
+		}
+	})
+}
+
+func TestJoinsRelieveAFullMember(t *testing.T) {
+	eachFleet(t, 1, 1.3, func(w *memoryWorld) {
+		for _, name := range []string{"n1", "n2", "n3"} {
+			w.join(name)
+		}
+		w.expect("after the joins", 2, 0.6)
+	})
+}
+
+func TestWorkLeavesASmallBudget(t *testing.T) {
+	eachFleet(t, 4, 0.4, func(w *memoryWorld) {
+		w.budgets["n2"] /= 5
+		w.expect("with a fifth of the budget", 2, budget.TightFill)
+	})
+}
+
+func TestLeaveKeepsWhatFitsNowhere(t *testing.T) {
+	eachFleet(t, 1, 0.7, func(w *memoryWorld) {
+		w.budgets["n1"] /= 4
+		w.join("n1")
+		w.must(state.Command{Leave: new("n0")})
+		w.expect("beside a small member", 1, budget.FullFill)
+		if StreamsFit(w.input(), "n0") {
+			w.t.Fatal("the remaining streams are said to fit")
+		}
+		w.join("n2")
+		w.rest()
+		if _, stays := w.s.View().Member("n0"); stays {
+			w.t.Fatal("n0 does not leave although there is room")
+		}
+	})
+}
+
+func TestRepairWaitsForAMeasurementButNotForAnOlderRelease(t *testing.T) {
+	eachFleet(t, 3, 0.7, func(w *memoryWorld) {
+		w.health["n1"] = Gone
+		in := w.input()
+		in.Room = &Room{}
+		for _, c := range Next(in) {
+			if c.Begin != nil {
+				w.t.Fatalf("without a measurement: %+v", c.Begin)
+			}
+		}
+		clear(w.budgets)
+		w.expect("without budgets", 2, 0)
+	})
+}
+
+func TestNoMoveOverfillsItsTarget(t *testing.T) {
+	for seed := range 24 {
+		r := rand.New(rand.NewPCG(uint64(seed), 1))
+		t.Log("seed", seed)
+		held := []ByStripe{perStripe(0, 32_000), perStripe(1000), perStripe(300, 9000, 14_000)}[seed%3]
+		nodes := 3 + r.IntN(3)
+		w := newMemoryWorld(t, nodes, held, 0.4+r.Float64()/2)
+		w.budgets["n0"] = w.budgets["n0"] * (1 + r.Uint64N(8)) / 4
+		w.rest()
+		switch seed % 4 {
+		case 0:
+			w.health["n1"] = Gone
+		case 1:
+			w.must(state.Command{Leave: new("n1")})
+		case 2:
+			w.must(state.Command{Drain: &state.Drain{Member: "n1", Boot: 1}})
+			w.must(state.Command{Drain: &state.Drain{Member: "n2", Boot: 1}})
+		case 3:
+			w.must(state.Command{RaiseProtocol: new(state.Protocol10), Boots: []uint64{1, 1, 1, 1, 1}[:nodes]})
+			w.must(state.Command{Quarantine: &state.SetQuarantine{Member: "n1", Boot: 1, To: state.Quarantine{Cause: "cpu"}}})
+		}
+		w.rest()
+		w.budgets["n7"] /= 1 + r.Uint64N(4)
+		w.join("n7")
+		w.rest()
+	}
+}

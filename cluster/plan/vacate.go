@@ -1,0 +1,73 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard"
+)
+
+// tight reports whether work should leave a member before it has to drop blocks.
+func (p *planner) tight(m shard.Member) bool {
+	return !m.Away && p.memory.fillWithout(m.Name, work{}) > budget.TightFill
+}
+
+// relieves reports whether a tight member should still lose some work.
+func (p *planner) relieves(name string, w work) bool {
+	fill := p.memory.fillWithout(name, work{})
+	return fill > balanceFill && p.memory.fillWithout(name, w) < fill
+}
+
+// vacateStreams moves streams from tight members to those with room. movable lists them by ingest node.
+func (p *planner) vacateStreams(candidates []shard.Member, movable map[string][]stream) (out []state.Command) {
+	for _, from := range candidates {
+		if !p.tight(from) {
+			continue
+		}
+		for _, s := range movable[from.Name] {
+			w := p.memory.stream(s.stripe)
+			if len(out) == p.MaxRebalanced || !p.relieves(from.Name, w) {
+				continue
+			}
+			if to := p.memory.emptiest(candidates, w, balanceFill, func(m shard.Member) bool { return p.getsStreams(m.Name) }); to != "" {
+				p.memory.move(w, from.Name, to)
+				out = append(out, state.Command{Assign: &state.Assign{Source: s.id, Node: to}})
+			}
+		}
+	}
+	return out
+}
+
+// vacateReplicas moves replicas from tight members to those with room, the largest first. None gets closer to another
+// replica of its unit.
+func (p *planner) vacateReplicas(l *moveList) {
+	members := p.members()
+	for _, from := range members {
+		if !p.tight(from) {
+			continue
+		}
+		units := slices.DeleteFunc(slices.Clone(p.units), func(u unit) bool { return !slices.Contains(u.owners, from.Name) })
+		slices.SortStableFunc(units, func(a, b unit) int { return cmp.Compare(p.size(b).replicas, p.size(a).replicas) })
+		for _, u := range units {
+			if !p.relieves(from.Name, p.size(u)) {
+				continue
+			}
+			others := slices.DeleteFunc(slices.Clone(members), func(m shard.Member) bool { return m == from || !slices.Contains(u.owners, m.Name) })
+			eligible := func(m shard.Member) bool {
+				return p.mayReceive(u, m.Name) && overlap(m, others) <= overlap(from, others)
+			}
+			if to := p.memory.emptiest(members, p.size(u), balanceFill, eligible); to != "" {
+				p.addMove(l, u, from.Name, to)
+			}
+		}
+	}
+}
+
+func overlap(m shard.Member, others []shard.Member) (most int) {
+	for _, o := range others {
+		most = max(most, m.Overlap(o))
+	}
+	return most
+}
