@@ -1,0 +1,18 @@
+package protocol
+
+import "testing"
+
+// The explorer in package roster detects the removal of each of these conditions (rules R1 to R3).
+func TestRosterMutants(t *testing.T) {
+	const keepsWork = "a slow member keeps its work"
+	checkExplorer(t, "cluster/internal/roster/", []explorerMutant{
+		{"no member yields its place", "quarantine.go", "case !d.calm(holder):", "case MUTANT || !d.calm(holder):", "4", "keeps its work|in place of the worst"},
+		{"a dead member keeps its place", "quarantine.go", "case d.absence(holder) != 0:", "case !MUTANT && d.absence(holder) != 0:", "4", keepsWork},
+		{"a failed trial is repeated", "quarantine.go", "return !to.unproven", "OLD || MUTANT", "4", "swap places without end"},
+		{"speeds are not compared", "quarantine.go", "to.speed() < slowerThan", "!MUTANT && OLD", "4", "in place of the worst"},
+		{"half may be quarantined", "quarantine.go", "2*n < len(r.records)", "OLD || MUTANT", "4", "no minority|in place of the worst"},
+		{"the others need no room", "quarantine.go", "peers.haveRoom()", "(OLD || MUTANT)", "3", "too few members|in place of the worst"},
+		{"a last replica is not recalled", "rules.go", "return p.rung == bottom", "OLD && !MUTANT", "5", "a last replica is quarantined"},
+		{"a reduced share never grows", "rules.go", "case !d.calm(p)", `OLD || MUTANT && p.cause == ""`, "4", "a remedy does not end"},
+	})
+}
