@@ -12,11 +12,13 @@
 //	raise          as over, and then the budget grows by half: all is exact within two minutes
 //	density        130 M blocks from events take at most 42 B of RSS each
 //	density-dumps  the same from dumps
+//	repair         one of three nodes dies, and the others cannot hold its share: status warns, and no block is dropped
+//	join           as over, and then three nodes join: dropping ends within 30 s, and all is exact within two minutes
 //	restart        three nodes with 65 M blocks restart one by one: no old prompt scores low, marked or not
 //
 // Nodes have default settings, except --query-deadline=2s.
 // In every row, no score is too high, no worker is cleared, no node is quarantined, and peak RSS stays within any budget.
-// The rows host, raise and density-dumps exist only in Dynamo's format. The rows host and restart measure delays, so they
+// The rows host, raise, join and density-dumps exist only in Dynamo's format. The rows host and restart measure delays, so they
 // need an idle core. The others wait for a slow node.
 package overflow
 

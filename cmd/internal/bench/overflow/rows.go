@@ -39,6 +39,8 @@ var rows = []row{
 	{name: "raise", run: (*trial).raise, budget: 1024 * mib, dynamoOnly: true},
 	{name: "density", run: func(t *trial) error { return t.density(true) }, blocks: 130e6},
 	{name: "density-dumps", run: func(t *trial) error { return t.density(false) }, blocks: 130e6, dynamoOnly: true},
+	{name: "repair", run: (*trial).repair, budget: 1024 * mib},
+	{name: "join", run: (*trial).join, budget: 1024 * mib, dynamoOnly: true},
 	{name: "restart", run: (*trial).restart, blocks: 65e6},
 }
 

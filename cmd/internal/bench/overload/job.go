@@ -32,7 +32,9 @@ type result struct {
 	Capacity *capacity `json:",omitempty"`
 	Timeline limited.Timeline
 
-	halted map[int]bool // nodes whose process or disk the row holds up, and that may therefore count as dead
+	impaired []int
+	leaves   bool         // the impaired node
+	halted   map[int]bool // nodes whose process or disk the row holds up, and that may therefore count as dead
 }
 
 // finding is a figure, and whether it fails its check.

@@ -83,3 +83,13 @@ func TestInvalidFlagsAreNamed(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheImpairedNodeMustBeQuarantined(t *testing.T) {
+	for i, quarantined := range []map[int]bool{{1: true}, {}, {0: true}, {0: true, 1: true}} {
+		r := result{Timeline: cleanTimeline(), impaired: []int{1}}
+		r.checkQuarantines(quarantined)
+		if passed := len(r.failures()) == 0; passed != (i == 0) {
+			t.Errorf("with %v:%v", quarantined, &r)
+		}
+	}
+}

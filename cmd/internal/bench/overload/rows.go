@@ -43,6 +43,9 @@ var rows = map[string]row{
 	"slow-nic-noreplay": {play: slowNode(slowCard, false), first: 4, hosts: 4, card: roomyCard, slow: true},
 	"slow-cpu":          slowRow(slowNode(slowCPU, false)),
 	"slow-cpu-leader":   slowRow(slowNode(slowCPU, true)),
+	"slow-next":         slowRow(slowInTurn(10, []int{1}, []int{2})),
+	"slow-flap":         slowRow(slowInTurn(75, []int{1}, []int{1})), // the second fault meets its return
+	"slow-two":          {play: slowInTurn(0, []int{1, 2}), first: 5, hosts: 5, card: roomyCard, replay: true, slow: true},
 	"slow-leave":        slowRow(slowLeave),
 	"disk-leader":       {play: slowNode(hungDisk, true), first: 4, hosts: 4, card: roomyCard, replay: true, slow: true, hangsDisk: true},
 	"clocks":            {play: faultyClocks, first: 4, hosts: 4},

@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
@@ -65,6 +66,7 @@ func slowNode(impair impairment, leader bool) func(*trial) error {
 		if !leader {
 			victim = (victim + 1 + int(t.Seed)%(t.Hosts-1)) % t.Hosts
 		}
+		t.result.impaired = []int{victim}
 		end, err := impair(t, victim)
 		if err != nil {
 			return err
@@ -85,12 +87,43 @@ func slowNode(impair impairment, leader bool) func(*trial) error {
 	}
 }
 
+// slowInTurn limits the cards of one group of nodes after another, with a pause in which none is slow. It numbers the
+// nodes from the first leader.
+func slowInTurn(pauseSeconds int, groups ...[]int) func(*trial) error {
+	return func(t *trial) error {
+		err := t.comeToRest(1)
+		leader := t.Leader()
+		t.FollowReadiness()
+		for i := 0; err == nil && i < len(groups); i++ {
+			var names []string
+			var ends []func() error
+			for _, offset := range groups[i] {
+				node := (leader + offset) % t.Hosts
+				end, err := slowCard(t, node)
+				if err != nil {
+					return err
+				}
+				t.result.impaired, names, ends = append(t.result.impaired, node), append(names, nodeName(node)), append(ends, end)
+			}
+			err = t.recover("a slow card at "+strings.Join(names, " and "), false)
+			for _, end := range ends {
+				err = errors.Join(err, end())
+			}
+			if err == nil && i < len(groups)-1 {
+				err = t.Run(pauseSeconds)
+			}
+		}
+		return err
+	}
+}
+
 // slowLeave lets a node leave while its card is slow.
 func slowLeave(t *trial) error {
 	if err := t.comeToRest(1); err != nil {
 		return err
 	}
 	victim := (t.Leader() + 1) % t.Hosts
+	t.result.impaired, t.result.leaves = []int{victim}, true
 	if _, err := slowCard(t, victim); err != nil {
 		return err
 	}

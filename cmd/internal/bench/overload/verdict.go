@@ -1,6 +1,7 @@
 package main
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -75,7 +76,7 @@ func (r *result) checkTimeline(row row, losses, blocks int) {
 	}
 	r.add("marks", wrong == 0 && probes > failed, "%d of %d scores were wrong and unmarked; %d queries failed", wrong, probes-failed, failed)
 	r.add("cleared", losses == 0 || row.mayClear, "%d workers", losses)
-	r.add("quarantine", len(quarantined) == 0 || row.slow && len(quarantined) == 1, "%d nodes", len(quarantined))
+	r.checkQuarantines(quarantined)
 	r.add("deaths", deaths == 0, "a live node was declared dead %d times", deaths)
 	if x := r.Timeline.Last().Replays; row.replay {
 		needed := x.MissedBytes
@@ -88,6 +89,20 @@ func (r *result) checkTimeline(row row, losses, blocks int) {
 	r.add("memory", peak <= float64(baseMiB+blocks*blockBytes>>20), "at most %.0f MiB per node, for %.1f million blocks", peak, float64(blocks)/1e6)
 	r.add("machine", r.Timeline.Pace() >= minPace, "%.0f %% of the load was published, with %.2f cores for %.0f s; the longest stall took %d ms, and stalls excuse marks in %d s",
 		100*r.Timeline.Pace(), r.Timeline.Mean(allCores), r.Timeline.Seconds(), r.Timeline.LongestStall().Milliseconds(), excused)
+}
+
+// checkQuarantines requires a quarantine of the impaired nodes, and of no other. A node that leaves, or that counts
+// as dead, may lose its work without one.
+func (r *result) checkQuarantines(quarantined map[int]bool) {
+	ok := true
+	for node := range quarantined {
+		ok = ok && slices.Contains(r.impaired, node)
+	}
+	for _, node := range r.impaired {
+		accused := slices.ContainsFunc(r.Timeline, func(s limited.Sample) bool { return s.Nodes[node].Accused })
+		ok = ok && (quarantined[node] || accused || r.leaves)
+	}
+	r.add("quarantine", ok, "of the nodes %v, with %v impaired (counted from 0)", slices.Sorted(maps.Keys(quarantined)), r.impaired)
 }
 
 func allCores(s limited.Sample) float64 {
