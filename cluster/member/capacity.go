@@ -45,6 +45,17 @@ func (m *Member) fetchMemory(ctx context.Context, v *state.View, name string) (u
 	return u, err
 }
 
+func memoryOf(v *state.View, name string, u budget.Usage, stripes []stripeUsage) plan.Memory {
+	out := plan.Memory{Usage: u}
+	for _, x := range stripes {
+		out.Blocks += x.held
+		if p, s := x.key.split(); !v.Received(p, name).Has(s) {
+			out.Former += x.held
+		}
+	}
+	return out
+}
+
 // room implements control.Deps.Room.
 func (m *Member) room() *plan.Room {
 	s := m.Sizes(roomEvery)

@@ -165,15 +165,12 @@ func (m *Member) collectSizes(before *Sizes) *Sizes {
 			defer mu.Unlock()
 			reports[x.Name] = usage
 			if err == nil {
-				memory[x.Name] = plan.Memory{Usage: used}
+				memory[x.Name] = memoryOf(v, x.Name, used, usage)
 			}
 		})
 	}
 	wg.Wait()
 	s := sumUsage(v, reports, before, m.cfg.StripeFrom)
-	for name, report := range memory {
-		memory[name] = plan.Memory{Usage: report.Usage, Blocks: s.Held(name)}
-	}
 	s.room = plan.NewRoom(v, s.held, m.cfg.StripeFrom, memory, cmp.Or(before, s).room)
 	return s
 }

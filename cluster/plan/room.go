@@ -21,6 +21,7 @@ const (
 type Memory struct {
 	Usage  budget.Usage
 	Blocks uint64 // in its replicas at that time
+	Former uint64 // those of them that it no longer owns, and has yet to free
 }
 
 // Room is one measurement of the members' memory. It is immutable. A member that it lacks gets no blocks, and the
@@ -29,6 +30,7 @@ type Memory struct {
 // It predicts a member's usage from the difference between its work then and in a later view. A plan is therefore
 // right even if the moves of earlier plans are not measured yet, or only in part.
 type Room struct {
+	view    *state.View            // at the measurement
 	held    *Loads                 // blocks, without write rates
 	stream  [shard.Stripes]float64 // blocks of an average source of each stripe
 	cost    work                   // bytes per block
@@ -42,14 +44,15 @@ func (w work) plus(o work) work  { return work{w.replicas + o.replicas, w.stream
 func (w work) minus(o work) work { return work{w.replicas - o.replicas, w.streams - o.streams} }
 
 type measured struct {
-	usage budget.Usage
-	work  work
+	usage  budget.Usage
+	work   work
+	former work
 }
 
 // NewRoom combines the reports with the held blocks of the same time. A member without a report keeps its entry in
 // before, which may be nil. stripeFrom is as for NewLoads.
 func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string]Memory, before *Room) *Room {
-	r := &Room{held: NewLoads(len(v.Owners), held, nil, stripeFrom), members: map[string]measured{}}
+	r := &Room{view: v, held: NewLoads(len(v.Owners), held, nil, stripeFrom), members: map[string]measured{}}
 	var sources [shard.Stripes]float64
 	for id := range v.Assignments {
 		sources[v.SourceStripe(id)]++
@@ -69,7 +72,7 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 	var bytes, blocks work
 	for _, m := range v.Members {
 		if report, ok := reports[m.Name]; ok {
-			r.members[m.Name] = measured{report.Usage, work{float64(report.Blocks), streams[m.Name]}}
+			r.members[m.Name] = measured{report.Usage, work{float64(report.Blocks), streams[m.Name]}, work{replicas: float64(report.Former)}}
 		} else if before != nil && before.Knows(m.Name) {
 			r.members[m.Name] = before.members[m.Name]
 		}
@@ -125,8 +128,8 @@ func (r *Room) bytes(w work) uint64 {
 	return uint64(w.replicas*r.cost.replicas + w.streams*r.cost.streams)
 }
 
-// tally sums each member's work during one plan. Work counts at both ends until its move is complete.
-// The zero value has no limits.
+// tally sums each member's work during one plan. Work counts at both ends until its move is complete, and a replica
+// until a measurement shows that it was freed. The zero value has no limits.
 type tally struct {
 	room         *Room
 	has, leaving map[string]work
@@ -137,6 +140,14 @@ func newTally(v *state.View, room *Room) tally {
 	for part, owners := range v.Owners {
 		for _, o := range owners {
 			t.move(t.replica(uint32(part), o.Stripes()), "", o.Name)
+		}
+	}
+	for name, m := range room.members {
+		t.move(m.former, name, name)
+	}
+	for part := uint32(0); room.view != nil && int(part) < len(v.Owners); part++ {
+		for _, name := range room.view.Receivers(part) {
+			t.move(t.replica(part, room.view.Received(part, name)&^v.Received(part, name)), name, name)
 		}
 	}
 	for _, j := range v.Jobs {

@@ -61,14 +61,17 @@ func (w *memoryWorld) input() Input {
 	return Input{View: w.s.View(), Health: w.health, Weights: w.weights, Loads: w.loads, MaxRebalanced: 12, Room: NewRoom(w.s.View(), w.held, 0, reports, nil)}
 }
 
-// rest plans until nothing moves. All plans use the first measurement, as if the moves were very fast.
+// rest plans until nothing moves. It measures again only when a plan is empty, as if the moves were very fast.
 func (w *memoryWorld) rest() {
 	in := w.input()
 	for range 200 {
 		in.View = w.s.View()
 		cmds := Next(in)
 		if len(cmds) == 0 {
-			return
+			if in.Room.view == in.View {
+				return
+			}
+			in = w.input()
 		}
 		served := w.served()
 		for _, c := range cmds {
@@ -213,5 +216,20 @@ func TestNoMoveOverfillsItsTarget(t *testing.T) {
 		w.budgets["n7"] /= 1 + r.Uint64N(4)
 		w.join("n7")
 		w.rest()
+	}
+}
+
+func TestDroppedReplicaTakesRoomUntilItIsFreed(t *testing.T) {
+	w := newMemoryWorld(t, 3, perStripe(1000), 0.7)
+	in := w.input()
+	name := in.View.Owners[0][0].Name
+	before, free := w.memory(name), newPlanner(in).memory.free(name, repairFill)
+	in.View = new(*in.View)
+	in.View.Owners = append([][]state.Owner{in.View.Owners[0][1:]}, in.View.Owners[1:]...)
+	before.Former = uint64(w.loads.partitions[0])
+	for _, in.Room = range []*Room{in.Room, NewRoom(in.View, w.held, 0, map[string]Memory{name: before}, in.Room)} {
+		if got := newPlanner(in).memory.free(name, repairFill); got != free {
+			t.Errorf("room for %.0f blocks, and %.0f before the drop", got, free)
+		}
 	}
 }

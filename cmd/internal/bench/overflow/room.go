@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -44,7 +46,7 @@ func (t *trial) repair() error {
 		return err
 	}
 	_, err = t.play(l, after(2*grace))
-	if err := errors.Join(err, t.findProblem("no_room"), t.startNode(1), t.startNode(3)); err != nil {
+	if err := errors.Join(err, t.findProblem("no_room"), t.startTogether(1, 3)); err != nil {
 		return err
 	}
 	if err := errors.Join(t.awaitBalance(), t.findExact()); err != nil {
@@ -61,7 +63,7 @@ func (t *trial) join() error {
 		return err
 	}
 	began, lastDrop, dropped := time.Now(), time.Duration(0), 0.0
-	if err := errors.Join(t.startNode(1), t.startNode(2), t.startNode(3)); err != nil {
+	if err := t.startTogether(1, 2, 3); err != nil {
 		return err
 	}
 	for time.Since(began) < maxDropping+grace {
@@ -80,6 +82,14 @@ func (t *trial) join() error {
 	now, err := t.dropped()
 	t.find("dropping", lastDrop <= maxDropping && now == dropped, "it ended within %.0f s of the joins; %.0f blocks were dropped later", lastDrop.Seconds(), now-dropped)
 	return err
+}
+
+func (t *trial) startTogether(nodes ...int) error {
+	var group errgroup.Group
+	for _, i := range nodes {
+		group.Go(func() error { return t.startNode(i) })
+	}
+	return group.Wait()
 }
 
 // findExactWithin checks that an audit which begins within a limit finds every conversation exact.
