@@ -1,0 +1,57 @@
+package e2e
+
+import (
+	"fmt"
+	"maps"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// A worker is idle during many rounds of dropping and then stores again. It must survive a rolling restart.
+func TestClusterAtItsLimitKeepsAnIdleWorker(t *testing.T) {
+	overlap(t, mostlyIdle)
+	const blocks, shared, prompts = 128, 16, 1200
+	flags := []string{"--memory-limit", "2M"}
+	c := startCluster(t, 3, flags...)
+	c.awaitBalanced(3)
+	sockets := newSockets(t)
+	withoutReplay := func(e *manualEngine) { e.noReplay = true }
+	idle, busy := newManualEngine(t, sockets, c.anyURL(), "m", 1, withoutReplay), newManualEngine(t, sockets, c.anyURL(), "m", 2, withoutReplay)
+	stored := 0
+	store := func(e *manualEngine, n int) (last []uint32) {
+		for range n {
+			stored++
+			last = makePrompt(100+stored%50, stored/50, blocks, shared)
+			e.store(last, 0, blocks, indexer.Device)
+		}
+		e.send()
+		e.awaitBatches()
+		return last
+	}
+	store(idle, prompts)
+	for rounds, held := 0, uint64(0); rounds <= indexer.MaxSince+1; {
+		if stored > 3*prompts {
+			t.Fatalf("the idle worker lost blocks in only %d rounds", rounds)
+		}
+		store(busy, 15)
+		if now := listenerOf(t, c.anyURL(), idle.id).Held["device"]; now != held {
+			rounds, held = rounds+1, now
+		}
+	}
+	awaitProblem(t, c.anyURL(), "memory_low")
+	latest := store(idle, 1)
+	before, _ := c.workerIncarnations(2)
+	for _, name := range sortedNames(c.nodes) {
+		c.terminate(name)
+		idle.url = c.start(name, flags...).url
+		c.awaitReady(name)
+	}
+	await(t, 10*time.Second, func() string {
+		if after, _ := c.workerIncarnations(2); !maps.Equal(before, after) || idle.score(latest) < shared {
+			return fmt.Sprintf("incarnations %v became %v, and the latest prompt scores %d", before, after, idle.score(latest))
+		}
+		return ""
+	})
+}
