@@ -82,24 +82,39 @@ func TestRollingRestartWithLateLinks(t *testing.T) {
 	}
 }
 
-// The drain and the snapshot each take longer than their timeout, but advance.
-func TestShutdownOfALargeNode(t *testing.T) {
+func TestDrainOutlastsItsTimeout(t *testing.T) {
 	t.Parallel()
-	inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 21, Partitions: 4, Replicas: 2}, true, func(w *world) {
-		n, turn := w.nodes[0], make(chan struct{}, 1)
+	inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 21, Partitions: 4, Replicas: 2, Log: testLog()}, true, func(w *world) {
+		n, before, turn := w.nodes[0], w.view().Index, make(chan struct{}, 1)
 		n.index.Load().beforeCapture.Store(new(func() {
 			turn <- struct{}{}
 			time.Sleep(drainTimeout * 6 / 10)
 			<-turn
 		}))
-		w.maintenance.Store(true) // rejects the mark of a failover
+		w.maintenance.Store(true)
 		n.shutDown()
-		w.traffic(3 * drainTimeout)
+		w.within(endsWithin, func() string { return unless(!n.serving.Load(), n.name+" still serves") })
 		w.maintenance.Store(false)
-		select {
-		case <-n.ended:
-		case <-time.After(endsWithin):
+		v := w.view()
+		for _, g := range v.Catalog.Groups() {
+			for _, h := range g.Unwhole(before) {
+				w.fail("engine %s has failed over", h.Instance)
+			}
 		}
+		if left := len(v.Handovers()); left > 0 {
+			w.fail("the drain has not waited for %d handovers", left)
+		}
+		n.index.Load().beforeCapture.Store(nil)
+	})
+}
+
+func TestFinalSnapshotOutlastsItsTimeout(t *testing.T) {
+	t.Parallel()
+	inWorld(t, Config{Seed: 1, Nodes: 1, Engines: 3, Partitions: 4, Replicas: 2}, true, func(w *world) {
+		n := w.nodes[0]
+		n.index.Load().beforeCapture.Store(new(func() { time.Sleep(5 * time.Second) }))
+		n.shutDown()
+		w.within(endsWithin, func() string { return unless(n.gone, n.name+" does not end") })
 		if !slices.Contains(n.disk.Names(), snapshot.FileName) {
 			w.fail("%s has written no snapshot", n.name)
 		}
