@@ -12,27 +12,39 @@ import (
 
 // This file fits transfers and snapshots into the memory budget.
 
-// freeForBuffers implements buffers.Pool.Free. The garbage collector needs half as much again as a buffer.
-func (m *Member) freeForBuffers() int64 {
-	if manager := m.ingest.Load(); manager != nil {
-		if u := manager.Usage(); u.Budget > 0 {
-			return (int64(u.Usable()) - int64(u.Needed)) / 3 * 2
-		}
-	}
-	return math.MaxInt64
-}
-
-// freeForSnapshot measures the bytes that a snapshot may take; ingest need not run. They include half of the reserve
-// above Usage.Usable, so that a full node can write a snapshot, and load all of it again.
-func (m *Member) freeForSnapshot() int64 {
-	var u budget.Usage
+// measure returns the process's memory now. Unlike ingest's Usage, it is valid during startup and shutdown.
+func (m *Member) measure() (u budget.Usage) {
 	if p := m.cfg.Ingest.Process; p != nil {
 		u.Budget, u.Needed = p.Memory()
 	}
+	return u
+}
+
+// freeIn returns the bytes that a node can allocate before it drops blocks.
+func freeIn(u budget.Usage) int64 {
 	if u.Budget == 0 {
 		return math.MaxInt64
 	}
-	return int64(u.Usable()/2+u.Budget/2) - int64(u.Needed)
+	return int64(u.Usable()) - int64(u.Needed)
+}
+
+// freeForBuffers implements buffers.Pool.Free. The garbage collector needs half as much again as a buffer.
+func (m *Member) freeForBuffers() int64 {
+	var u budget.Usage
+	if manager := m.ingest.Load(); manager != nil {
+		u = manager.Usage()
+	}
+	if u.Budget == 0 { // adoptions may begin before the first sample
+		u = m.measure()
+	}
+	return freeIn(u) / 3 * 2
+}
+
+// freeForSnapshot adds half of the reserve above Usage.Usable, so that a full node can write a snapshot, and keep
+// all of it after a restart.
+func (m *Member) freeForSnapshot() int64 {
+	u := m.measure()
+	return freeIn(u) + int64(u.Budget-u.Usable())/2
 }
 
 // largestSavedSlot returns the size limit for the next slot of a snapshot.

@@ -79,7 +79,7 @@ func (m *Member) load(ctx context.Context) (err error) {
 		return nil
 	}
 	s.mu.loading, s.mu.refused = true, map[indexer.Header]bool{}
-	s.loaded, err = snapshot.LoadWithin(ctx, m.deps.Snapshots, m.header(), m.index, m.log, m.freeForSnapshot)
+	s.loaded, err = snapshot.LoadWithin(ctx, m.deps.Snapshots, m.header(), m.index, m.log, func() int64 { return freeIn(m.measure()) })
 	if err != nil {
 		s.loaded = &snapshot.Loaded{}
 	}

@@ -26,7 +26,8 @@ const (
 const (
 	// Piece is the unit of a transfer, in bytes. A piece needs no admission, and delays the other messages of a
 	// link of 1 Gbit/s by 8 ms.
-	Piece = 1 << 20
+	Piece       = 1 << 20
+	maxOptional = 64 << 20 // see TryGrow
 	// Released buffers are returned to the kernel once they add up to collectFrom bytes and no more have followed
 	// for collectAfter. An idle runtime would keep them for minutes.
 	collectFrom  = 64 << 20
@@ -93,7 +94,7 @@ func (p *Pool) free() int64 {
 	return p.Free()
 }
 
-// TryGrow adds n bytes if they are available.
+// TryGrow adds n bytes if all buffers then take a small part of the free memory. Translators may soon need the rest.
 func (b *Buffer) TryGrow(n int) bool { return b.grow(int64(n), false) }
 
 // Grow adds n bytes. It waits until they are available, or the older buffers of its kind are released.
@@ -113,6 +114,9 @@ func (b *Buffer) Grow(ctx context.Context, n int) error {
 
 func (b *Buffer) grow(n int64, queue bool) bool {
 	p, free := b.pool, b.pool.free()
+	if !queue {
+		free = min(free/4, maxOptional)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	exempt := queue && b.size+n <= Piece

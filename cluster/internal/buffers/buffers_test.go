@@ -40,5 +40,8 @@ func TestTransfersShareTheFreeMemory(t *testing.T) {
 		if n := p.Available(); n != 10*Piece {
 			t.Errorf("%d bytes are available at the end", n)
 		}
+		if b := p.Open(Optional); !b.TryGrow(2*Piece) || b.TryGrow(Piece) {
+			t.Error("optional buffers do not get a quarter of the free memory")
+		}
 	})
 }
