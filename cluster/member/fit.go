@@ -52,6 +52,16 @@ func (m *Member) largestSavedSlot() int {
 	return int(min(max(m.freeForSnapshot()/buffers.Encoding*buffers.Dumped, buffers.Piece), snapshot.MaxSlotBytes))
 }
 
+// excessSlots returns the loaded slots that the budget cannot hold. Those start over, all at once, so if there are
+// any, more are given up to leave memory for their replays.
+func (m *Member) excessSlots(slots []snapshot.Kept, owners int) []copywire.SlotLife {
+	if len(withoutTranslators(slots, owners, 0, m.freeForSnapshot())) == 0 {
+		return nil
+	}
+	u := m.measure()
+	return withoutTranslators(slots, owners, m.index.Stats().Reserved, int64(budget.TightFill*float64(u.Usable()))-int64(u.Needed))
+}
+
 // withoutTranslators returns the loaded slots to give up, so that the translators of the others fit into free bytes.
 // No block can be dropped until its translator is built. The slots take indexBytes, and each has the given number of owners, of
 // which about one ingests it. The last slots go first, so that all nodes tend to give up the same.

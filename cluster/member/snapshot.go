@@ -100,10 +100,7 @@ func (m *Member) restoreReplicas(ctx context.Context) error {
 		incarnations = nil
 	}
 	live := slices.DeleteFunc(slices.Clone(s.loaded.Slots), func(k snapshot.Kept) bool { return !incarnations[k.SlotLife] })
-	var excess []copywire.SlotLife
-	if len(live) > 0 {
-		excess = withoutTranslators(live, max(1, min(int(v.Cluster.Replicas), len(v.Members))), m.index.Stats().Reserved, m.freeForSnapshot())
-	}
+	excess := m.excessSlots(live, max(1, min(v.Cluster.Replicas, len(v.Members))))
 	for _, l := range excess {
 		delete(incarnations, l)
 	}
