@@ -188,7 +188,7 @@ func TestAlertsAndCountersUnderFaults(t *testing.T) {
 			t.Fatalf("unregister: HTTP %d %s", status, body)
 		}
 	}
-	fired = expectAlerts(t, urls, "KVClusterStreamWarning", "KVClusterStreamFailed", "KVClusterMemoryLow", "KVClusterMemoryLimit")
+	fired = expectAlerts(t, urls, "KVClusterStreamWarning", "KVClusterStreamFailed", "KVClusterMemoryLow", "KVClusterMemoryLimit", "KVClusterNoSpareRoom")
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
