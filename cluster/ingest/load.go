@@ -77,11 +77,14 @@ func (r *replay) onCache(reply wire.Reply) {
 const loadingFor = 5 * time.Second
 
 // Loading reports whether the node is reading or applying the first dumps of warm workers. That load passes.
-func (m *Manager) Loading() bool { return time.Since(time.Unix(0, m.loadedAt.Load())) < loadingFor }
+func (m *Manager) Loading() bool {
+	at := m.loadedAt.Load()
+	return at != nil && time.Since(*at) < loadingFor
+}
 
 func (r *replay) noteLoading(now time.Time) {
 	if r.st.Phase == sequence.Joining {
-		r.st.src.loop.m.loadedAt.Store(now.UnixNano())
+		r.st.src.loop.m.loadedAt.Store(new(now))
 	}
 }
 

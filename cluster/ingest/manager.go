@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
@@ -41,7 +42,7 @@ type Manager struct {
 	healer  *heal.Healer      // has its own lock
 
 	usage         atomic.Pointer[budget.Usage] // see Usage
-	loadedAt      atomic.Int64                 // in Unix nanoseconds; see Loading
+	loadedAt      atomic.Pointer[time.Time]    // see Loading
 	loadingLoops  atomic.Int32                 // those with a dump in their queue
 	unconnected   atomic.Uint64                // see UnconnectedVersion
 	behindChanged chan struct{}                // see BehindChanged

@@ -75,11 +75,12 @@ func (p *Pool) reserve(bytes, allowance uint64) (release func()) {
 	}
 }
 
-// TakeGarbage reports, once, that no cache is open and that the ended ones had at least these bytes.
+// TakeGarbage reports, once, that no cache is open and that the ended ones had at least these bytes. During a long
+// load it also reports each maxShared bytes.
 func (p *Pool) TakeGarbage(bytes uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	due := p.shared+p.large == 0 && p.garbage >= bytes
+	due := p.shared+p.large == 0 && p.garbage >= bytes || p.garbage >= maxShared
 	if due {
 		p.garbage = 0
 	}

@@ -154,7 +154,9 @@ func (x *response) onDump(blocks uint64) (err error) {
 
 func (x *response) onEvent(ev *dynamo.Event) error {
 	if !x.parsing {
+		x.delayed.Store(true)
 		x.kind.parsing.Lock()
+		x.delayed.Store(false)
 		x.parsing = true
 	}
 	if x.cache != nil {
