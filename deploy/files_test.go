@@ -19,7 +19,7 @@ type files map[string]string
 func load() (files, error) {
 	f := files{}
 	for _, name := range []string{"Dockerfile", "Dockerfile.dockerignore", "compose.yaml", "prometheus.yml", "alerts.yml", "alerts_test.yml", "grafana.json",
-		"kvcluster.service", "node.env", "engines/vllm.json", "engines/sglang.json", "README.md", "../go.mod", "../README.md", "../docs/operating.md",
+		"kvcluster.service", "kvcluster@.service", "node.env", "engines/vllm.json", "engines/sglang.json", "README.md", "../go.mod", "../README.md", "../docs/operating.md",
 		"../docs/getting-started.md", "../docs/troubleshooting.md", "../docs/engines.md"} {
 		b, err := os.ReadFile(name)
 		if err != nil {
@@ -34,7 +34,7 @@ func load() (files, error) {
 func problems(f files, b *binary) (all []error) {
 	for name, check := range map[string]func(files, *binary) []error{
 		"Dockerfile": checkImage, "compose.yaml": checkCompose, "alerts.yml": checkAlerts, "grafana.json": checkGrafana,
-		"kvcluster.service": checkUnit, "node.env": checkEnv, "engines": checkEngines, "README.md": checkReadme,
+		"kvcluster.service": checkUnit, "kvcluster@.service": checkTemplate, "node.env": checkEnv, "engines": checkEngines, "README.md": checkReadme,
 	} {
 		for _, err := range check(f, b) {
 			all = append(all, fmt.Errorf("%s: %w", name, err))
@@ -163,6 +163,21 @@ func checkUnit(f files, b *binary) (errs []error) {
 		if !b.commands["serve"].variables[m] {
 			errs = append(errs, fmt.Errorf("kvcluster serve reads no variable %s", m))
 		}
+	}
+	return errs
+}
+
+// checkTemplate keeps the template equal to the plain unit, apart from the flags for its socket.
+func checkTemplate(f files, b *binary) (errs []error) {
+	const flags = " --numa-node %i --per-socket"
+	settings := func(name string) string {
+		return regexp.MustCompile(`(?m)^(#.*|Description=.*|)\n`).ReplaceAllString(f[name], "")
+	}
+	if settings("kvcluster@.service") != strings.Replace(settings("kvcluster.service"), "$COMMAND", "$COMMAND"+flags, 1) {
+		errs = append(errs, errors.New("its settings differ from those of kvcluster.service"))
+	}
+	if err := b.check(strings.Fields("serve" + flags)); err != nil {
+		errs = append(errs, err)
 	}
 	return errs
 }

@@ -39,6 +39,11 @@ if [ "${1:-}" = machine ]; then
 	command -v python3 >/dev/null || missing+=(python3)
 	command -v ps >/dev/null || missing+=(procps)
 fi
+if [ "${1:-}" = sockets ]; then
+	command -v qemu-system-x86_64 >/dev/null || missing+=(qemu-system-x86)
+	command -v busybox >/dev/null || missing+=(busybox-static)
+	command -v faketime >/dev/null || missing+=(faketime)
+fi
 if [ "${1:-}" = readme ]; then
 	command -v curl >/dev/null || missing+=(curl)
 fi

@@ -657,6 +657,10 @@ components:
         memory_limit_bytes: {type: integer, description: "Of the container or service; absent if there is none"}
         cpus: {type: integer, description: GOMAXPROCS}
         pinned_cpus: {type: array, items: {type: integer}, description: "The core of each lane; absent if lanes are not pinned"}
+        loops: {type: integer, description: The number of ingest loops}
+        numa_node: {type: integer, description: "The NUMA node to which --numa-node binds the process; absent if it is not bound"}
+        usable_numa_nodes: {type: array, items: {type: integer}, description: The NUMA nodes on which its threads may run}
+        placement_fault: {type: string, description: "Why --numa-node does not hold, with the remedy"}
     Lane:
       type: object
       required: [queued, busy_ms, frames]

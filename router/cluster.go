@@ -134,6 +134,8 @@ type NodeStatus struct {
 	Search     SearchStatus
 	// Peers is the traffic on the link to each other node, sorted by name. It is empty on a standalone node.
 	Peers []PeerTraffic
+	// Placement is where the threads run.
+	Placement api.Placement
 }
 
 // EventCounts counts engine events since the node started.

@@ -89,7 +89,7 @@ func describeIndex(node *NodeStatus) api.Index {
 }
 
 func describeProcess(node *NodeStatus) *api.Process {
-	out := &api.Process{Resident: node.Resident, MemoryLimit: node.MemoryLimit, CPUs: runtime.GOMAXPROCS(0)}
+	out := &api.Process{Resident: node.Resident, MemoryLimit: node.MemoryLimit, CPUs: runtime.GOMAXPROCS(0), Placement: node.Placement}
 	for _, l := range node.Index.Lanes {
 		if l.CPU >= 0 {
 			out.PinnedCPUs = append(out.PinnedCPUs, l.CPU)

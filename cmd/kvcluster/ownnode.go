@@ -122,6 +122,9 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	var files secrets
 	token := rand.Text()
 	cfg, err := s.securedConfig("", &files, a.log, token)
+	if err == nil {
+		err = cfg.Place(a.ctx, a.log)
+	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", errUsage, err)
 	}

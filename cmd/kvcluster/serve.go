@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -31,6 +30,7 @@ type serveCmd struct {
 	StreamStats bool   `help:"Export per-stream metrics. Disable this with many thousands of streams." negatable:"" default:"true" name:"stream-metrics" group:"http"`
 
 	Name         string        `help:"Name of this node, unique in the cluster; empty = the host name." default:"" group:"node"`
+	PerSocket    bool          `help:"Let the nodes of one host share their settings. With --numa-node N, the name ends in -N, the data is in DATA/socket-N, and every port is 10 x N higher." group:"node"`
 	Workers      []string      `help:"Workers to register at the start: id[:rank]=address, comma separated." placeholder:"ID=ADDRESS" group:"node"`
 	Replays      []string      `help:"Replay endpoints of --workers: id[:rank]=address, comma separated." name:"replay-endpoints" placeholder:"ID=ADDRESS" group:"node"`
 	ModelName    string        `help:"Model of --workers." default:"default" group:"node"`
@@ -41,7 +41,7 @@ type serveCmd struct {
 	Peers        []string      `help:"Base URLs of running indexers. The first readable /dump is credited, in responses marked stale, until the streams confirm it or --peer-ttl passes." group:"node"`
 	PeerTTL      time.Duration `help:"How long to credit a dump loaded from --peers." name:"peer-ttl" default:"10m" group:"node"`
 
-	Loops         int           `help:"Threads that read engine sockets; 0 = a quarter of the cores." default:"0" group:"ingest"`
+	Loops         int           `help:"Threads that read engine sockets; 0 = five for every eight CPUs." default:"0" group:"ingest"`
 	IOThreads     int           `help:"Ignored: nodes read engine streams without libzmq." name:"io-threads" default:"0" group:"ingest"`
 	HighWater     int           `help:"Read-ahead limit of one stream, in batches of 1 KiB. All streams share 256 MiB." name:"rcvhwm" default:"200000" group:"ingest"`
 	MaxMessage    int64         `help:"Largest message part, in bytes." default:"67108864" group:"ingest"`
@@ -57,7 +57,7 @@ type serveCmd struct {
 	Index    string `help:"Index implementation: tree, or reference (the slow test oracle)." enum:"tree,reference" default:"tree" group:"index"`
 	Lanes    int    `help:"Index writer threads (lanes); 0 = automatic." default:"0" group:"index"`
 	CPUs     string `help:"Pin the lanes to these cores, as in taskset: 2-5,8. auto chooses among the cores that the process may use." name:"cpus" default:"" group:"index"`
-	NUMANode int    `help:"Pin the lanes to this NUMA node; -1 = do not pin. Use only with dedicated cores." name:"numa-node" default:"-1" group:"index"`
+	NUMANode int    `help:"Bind the threads, memory and memory budget of the process to this NUMA node (socket), and pin the lanes there; -1 = none. Use only with dedicated cores." name:"numa-node" default:"-1" group:"index"`
 
 	MemoryBudget string `help:"Memory for the whole process (2G). Near it the least recently used blocks are dropped, which lowers scores. Default: the container's or the machine's memory." default:"" group:"index"`
 	MemoryLimit  string `help:"A further limit for the index alone (512M, 1.5G). Default: none." default:"" group:"index"`
@@ -92,6 +92,9 @@ func (c *serveCmd) Run(a *app) error { return c.serve(a, "") }
 func (c *serveCmd) serve(a *app, join string) error {
 	var files secrets
 	cfg, err := c.securedConfig(join, &files, a.log)
+	if err == nil {
+		err = cfg.Place(a.ctx, a.log)
+	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
@@ -156,9 +159,6 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 		return cfg, fmt.Errorf("invalid --dead-worker-after %v: expected a positive duration, or 0 for never", c.DeadAfter)
 	}
 	cfg.Ingest.DeadAfter = cmp.Or(c.DeadAfter, -1)
-	if cfg.Ingest.Loops == 0 {
-		cfg.Ingest.Loops = max(1, runtime.GOMAXPROCS(0)/4)
-	}
 	if c.OnLoss == "keep" {
 		cfg.Ingest.OnLoss = ingest.KeepOnLoss
 	}
@@ -193,6 +193,12 @@ func (c *serveCmd) config(join string) (node.Config, error) {
 	}
 	if err := c.clusterFlags.apply(&cfg, join); err != nil {
 		return cfg, err
+	}
+	if c.PerSocket {
+		if err := cfg.PerSocket(); err != nil {
+			return cfg, fmt.Errorf("--per-socket: %w", err)
+		}
+		c.AddressFile = cfg.SocketName(c.AddressFile)
 	}
 	return cfg, cfg.Validate()
 }

@@ -38,7 +38,9 @@ package() {
 	cp -r "$from/licenses" "$root/usr/share/doc/kvcluster/"
 	install -D -m 0644 deploy/node.env "$root/etc/kvcluster/node.env"
 	install -d "$root/lib/systemd/system" "$root/DEBIAN"
-	sed 's|/usr/local/bin/|/usr/bin/|' deploy/kvcluster.service >"$root/lib/systemd/system/kvcluster.service"
+	for unit in kvcluster{,@}.service; do
+		sed 's|/usr/local/bin/|/usr/bin/|' "deploy/$unit" >"$root/lib/systemd/system/$unit"
+	done
 	install deploy/dist/debian/{postinst,prerm,postrm} "$root/DEBIAN/"
 	echo /etc/kvcluster/node.env >"$root/DEBIAN/conffiles"
 	sed "s/@VERSION@/$deb_version/; s/@ARCH@/$GOARCH/; s/@GLIBC@/$glibc/; s/@SIZE@/$(du -sk "$root" | cut -f1)/" deploy/dist/debian/control >"$root/DEBIAN/control"
@@ -57,7 +59,7 @@ for GOARCH in "$@"; do
 	deploy/setup.sh dist "$triplet"
 	name=kvcluster-$version-linux-$GOARCH
 	binary "$work/$name/kvcluster"
-	cp LICENSE deploy/{kvcluster.service,node.env} "$work/$name/"
+	cp LICENSE deploy/{kvcluster.service,kvcluster@.service,node.env} "$work/$name/"
 	deploy/dist/licenses.sh "$zmq/source" "$work/$name/licenses"
 	tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
 	package "$work/$name"

@@ -15,13 +15,15 @@ var ErrConfig = errors.New("invalid index configuration")
 // Config configures an Index. The zero value is valid.
 type Config struct {
 	// Lanes is the number of lanes. The default (0) is one per entry of CPUs if that is set. Otherwise it is
-	// three quarters of the usable CPUs, rounded down, at least 1 and at most 16.
+	// an eighth of the usable CPUs, rounded up and at most 8, or up to 16 if ExpectedBytes needs them.
 	Lanes int
+	// ExpectedBytes is the size that the index may reach. Each lane holds at most Reserve.
+	ExpectedBytes uint64
 	// CPUs lists the CPU to which each lane is pinned, in lane order. If it is empty, lanes are pinned only
 	// with Pin.
 	CPUs []int
 	// Pin chooses CPUs automatically if CPUs is empty. It stays within one NUMA node, and uses one hardware
-	// thread of every core before it uses a second.
+	// thread of every core before it uses a second. It chooses again when the cpuset changes.
 	Pin bool
 	// NUMANode is the NUMA node from which Pin chooses. With -1, it is the node with the most CPUs that the
 	// process may use.
@@ -46,8 +48,7 @@ type Config struct {
 const (
 	defaultRingWords = 1 << 16
 	maxLanes         = 1 << 12
-	// maxAutoLanes bounds the default: every query walks every lane, and a lane applies frames
-	// about ten times as fast as an ingest loop produces them.
+	// maxAutoLanes bounds the default: every query walks every lane.
 	maxAutoLanes = 16
 )
 

@@ -23,6 +23,7 @@ type Index struct {
 	mu struct {
 		sync.Mutex
 		started, closed bool
+		stopPinning     func() // nil without pinned lanes
 	}
 }
 
@@ -86,6 +87,9 @@ func (x *Index) Start() error {
 			return fmt.Errorf("start lane %d on CPU %d: %w", i, cpu, err)
 		}
 	}
+	if len(cpus) > 0 {
+		x.mu.stopPinning = x.keepPinned(cpus)
+	}
 	x.mu.started = true
 	return nil
 }
@@ -112,6 +116,9 @@ func (x *Index) Close() error {
 		return fmt.Errorf("close index: %w", indexer.ErrClosed)
 	}
 	x.mu.closed = true
+	if x.mu.stopPinning != nil {
+		x.mu.stopPinning()
+	}
 	if err := x.stop(); err != nil {
 		return fmt.Errorf("close index: %w", err)
 	}

@@ -19,7 +19,7 @@ func (x *Index) Stats() indexer.Stats {
 		var ls indexer.LaneStats
 		if x.do(context.Background(), i, func(l *Lane) {
 			s = l.Stats()
-			ls = indexer.LaneStats{CPU: t.cpu, Busy: t.busy(), Frames: s.Frames + s.Faults, Stalled: t.stalled.Load(), Apply: t.took.histogram()}
+			ls = indexer.LaneStats{CPU: int(t.cpu.Load()), Busy: t.busy(), Frames: s.Frames + s.Faults, Stalled: t.stalled.Load(), Apply: t.took.histogram()}
 		}) != nil {
 			continue
 		}

@@ -12,9 +12,10 @@ import (
 type thread struct {
 	// Immutable.
 	lane          *Lane
-	cpu           int  // CPU to pin to; -1 = not pinned
+	tid           int  // the OS thread of a pinned lane; set before it is ready
 	memoryLimited bool // the index has a memory limit, so spare pages are not kept while busy
 
+	cpu   atomic.Int32            // the CPU to which the lane is pinned; -1 = none
 	rings atomic.Pointer[[]*ring] // copy-on-write; only the lane's goroutine replaces it
 	mu    struct {
 		sync.Mutex
@@ -54,7 +55,8 @@ const (
 )
 
 func newThread(l *Lane, cpu int, memoryLimited bool) *thread {
-	t := &thread{lane: l, cpu: cpu, memoryLimited: memoryLimited, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	t := &thread{lane: l, memoryLimited: memoryLimited, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	t.cpu.Store(int32(cpu))
 	t.rings.Store(new([]*ring))
 	return t
 }
@@ -64,9 +66,9 @@ func newThread(l *Lane, cpu int, memoryLimited bool) *thread {
 // reused.
 func (t *thread) run(ready chan<- error) {
 	defer close(t.done)
-	if t.cpu >= 0 {
+	if cpu := int(t.cpu.Load()); cpu >= 0 {
 		runtime.LockOSThread()
-		if err := pinThread(t.cpu); err != nil {
+		if err := t.pin(cpu); err != nil {
 			ready <- err
 			return
 		}

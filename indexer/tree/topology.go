@@ -8,15 +8,14 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"golang.org/x/sys/unix"
 )
 
 // machine describes the hardware for lane placement: the CPUs that the process may use, with their cores and
 // NUMA nodes, and its CPU quota.
 type machine struct {
 	cpus  []cpuInfo
-	quota int // cgroup CPU limit, rounded up to whole CPUs; 0 = no limit
+	nodes map[int]int // the NUMA node of every CPU, usable or not
+	quota int         // cgroup CPU limit, rounded up to whole CPUs; 0 = no limit
 }
 
 type cpuInfo struct{ id, core, socket, node int }
@@ -40,7 +39,7 @@ func readMachine(sys fs.FS, allowed []int) (machine, error) {
 			}
 		}
 	}
-	var m machine
+	m := machine{nodes: nodes}
 	for _, c := range online {
 		if allowed != nil && !slices.Contains(allowed, c) {
 			continue
@@ -164,8 +163,7 @@ func (m *machine) order(node int) []int {
 	return out
 }
 
-// place chooses the number of lanes and their CPUs. A lane can keep a CPU busy, so by default a quarter of the
-// CPUs is left for networking and the garbage collector.
+// place chooses the number of lanes and their CPUs.
 func (c *Config) place() (lanes int, cpus []int, err error) {
 	usable := runtime.GOMAXPROCS(0)
 	cpus = c.CPUs
@@ -188,7 +186,7 @@ func (c *Config) place() (lanes int, cpus []int, err error) {
 	case len(c.CPUs) > 0:
 		lanes = len(c.CPUs)
 	default:
-		lanes = min(max(1, usable-(usable+3)/4), maxAutoLanes)
+		lanes = c.defaultLanes(usable)
 	}
 	if len(cpus) > 0 && lanes > len(cpus) {
 		return 0, nil, fmt.Errorf("%w: %d lanes on %d CPUs", ErrConfig, lanes, len(cpus))
@@ -196,26 +194,10 @@ func (c *Config) place() (lanes int, cpus []int, err error) {
 	return lanes, cpus, nil
 }
 
-// affinity returns the CPUs that the process may use, nil if that is not known.
-func affinity() (cpus []int) {
-	var set unix.CPUSet
-	if unix.SchedGetaffinity(0, &set) != nil {
-		return nil
-	}
-	for i := range len(set) * 64 {
-		if set.IsSet(i) {
-			cpus = append(cpus, i)
-		}
-	}
-	return cpus
-}
-
-// pinThread restricts the calling OS thread to one CPU.
-func pinThread(cpu int) error {
-	var set unix.CPUSet
-	set.Set(cpu)
-	if err := unix.SchedSetaffinity(0, &set); err != nil {
-		return fmt.Errorf("pin to CPU %d: %w", cpu, err)
-	}
-	return nil
+// defaultLanes gives the lanes one of every eight CPUs, because ingest needs five to keep one busy. It adds
+// lanes if their address space could not hold ExpectedBytes, on up to half of the CPUs.
+func (c *Config) defaultLanes(cpus int) int {
+	reserve := cmp.Or(c.Reserve, maxUnits*unitBytes)
+	forWork, forSize := (min(cpus, 64)+7)/8, int((c.ExpectedBytes+reserve-1)/reserve)
+	return min(max(forWork, forSize), max(1, cpus/2), maxAutoLanes)
 }

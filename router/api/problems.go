@@ -34,6 +34,9 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 			d.add("node_"+m.Phase, Warning, "%s is %s: %s", m.Name, m.Phase, m.Reason)
 		}
 	}
+	if p := s.Process; p != nil && p.PlacementFault != "" {
+		d.add("numa_unbound", Warning, "%s", p.PlacementFault)
+	}
 	if s.Cluster != nil {
 		d.cluster(s.Cluster, members)
 	}

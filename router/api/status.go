@@ -76,6 +76,7 @@ type Process struct {
 	MemoryLimit uint64 `json:"memory_limit_bytes,omitempty"` // of the container or service; 0 if none
 	CPUs        int    `json:"cpus"`                         // GOMAXPROCS
 	PinnedCPUs  []int  `json:"pinned_cpus,omitempty"`        // the core of each lane, if lanes are pinned
+	Placement
 }
 
 // Index describes the part of the index that one node holds.

@@ -82,8 +82,8 @@ func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, repor
 					return addresses{}, err
 				}
 			}
-			joining, port := len(cfg.Seeds) > 0 && !cfg.Founders, a.port
-			if joining && seedOwnsDefaults(cfg.Seeds, host) {
+			joining, port := len(cfg.Seeds) > 0 && !cfg.Founders, raisePort(a.port, cfg.portOffset)
+			if joining && cfg.portOffset == 0 && seedOwnsDefaults(cfg.Seeds, host) {
 				port = "0"
 			}
 			if *a.to, err = probes.listen(net.JoinHostPort(host, port), a.alsoDatagram); err != nil && joining {

@@ -220,7 +220,7 @@ func (b *backend) Status() router.NodeStatus { return b.status(b.node.Index().St
 
 func (b *backend) status(index indexer.Stats) router.NodeStatus {
 	out := router.NodeStatus{
-		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: index,
+		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: index, Placement: b.cfg.placement(),
 		Events: router.EventCounts{Applied: map[router.EventResult]uint64{}}, Lag: b.node.Ingest().Lag().Histogram,
 		CannotLose: cannotLoseOnlyNode, Resident: resources.Resident(), MemoryLimit: resources.MemoryLimit(),
 	}

@@ -107,6 +107,8 @@ type ClusterConfig struct {
 	MaxProtocol int
 	// The lease duration and timeouts, for tests; 0 = the defaults of the packages that use them.
 	TServe, LinkTimeout, Heartbeat time.Duration
+
+	portOffset int // added to the default ports; see Config.PerSocket
 }
 
 // minDetection corresponds to a gossip probe interval of 120 ms. With a shorter one, a process pause or a
@@ -183,7 +185,7 @@ type IndexConfig struct {
 	Kind        string // "tree", or "reference": the simple model that tests use as an oracle
 	Lanes       int    // 0 = chosen automatically
 	CPUs        string // cores for lanes as in taskset ("2-5,8"); "" = not pinned
-	NUMANode    int    // lanes are pinned to cores of this NUMA node; -1 = not pinned
+	NUMANode    int    // lanes are pinned to its cores, and Config.Place binds the process to it; -1 = none
 	MemoryLimit uint64 // bytes for blocks; 0 = unlimited
 }
 

@@ -1,11 +1,13 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"strconv"
 	"strings"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/tree"
@@ -37,7 +39,7 @@ func newIndex(cfg IndexConfig, onFault indexer.FaultHandler) (indexer.Index, err
 		}
 		return tree.Open(tree.Config{
 			Lanes: cfg.Lanes, CPUs: cpus, Pin: cfg.NUMANode >= 0 || cfg.CPUs == autoCPUs, NUMANode: cfg.NUMANode,
-			MemoryLimit: cfg.MemoryLimit, OnFault: onFault,
+			MemoryLimit: cfg.MemoryLimit, ExpectedBytes: cmp.Or(cfg.MemoryLimit, resources.Budget()), OnFault: onFault,
 		})
 	}
 	return nil, fmt.Errorf("unknown kind of index %q: tree or reference", cfg.Kind)

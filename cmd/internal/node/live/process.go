@@ -7,7 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// processText describes a node's memory, CPUs and lane pinning.
+// processText describes a node's memory, CPUs and placement.
 func processText(p *api.Process) string {
 	if p == nil {
 		return "unknown: this node's release does not report it"
@@ -22,7 +22,17 @@ func processText(p *api.Process) string {
 	if len(p.PinnedCPUs) > 0 {
 		lanes = "pinned to CPUs " + cpuList(p.PinnedCPUs)
 	}
-	return fmt.Sprintf("memory %s   CPUs %d   lanes %s", memory, p.CPUs, lanes)
+	cpus := fmt.Sprint(p.CPUs)
+	if p.NUMANode != nil {
+		cpus += fmt.Sprint(" on NUMA node ", *p.NUMANode)
+	}
+	if p.Loops > 0 {
+		cpus += fmt.Sprint("   loops ", p.Loops)
+	}
+	if advice := p.Advice(); advice != "" {
+		lanes += "\n            " + advice
+	}
+	return fmt.Sprintf("memory %s   CPUs %s   lanes %s", memory, cpus, lanes)
 }
 
 // cpuList formats CPUs as --cpus takes them: 2-5,8.

@@ -13,6 +13,12 @@ func TestProcessText(t *testing.T) {
 		"memory 70.0 MiB of 512.0 MiB   CPUs 8   lanes pinned to CPUs 2-5,8": {
 			Resident: 70 << 20, MemoryLimit: 512 << 20, CPUs: 8, PinnedCPUs: []int{2, 3, 4, 5, 8},
 		},
+		"memory unknown   CPUs 8 on NUMA node 0   loops 5   lanes not pinned": {
+			CPUs: 8, Placement: api.Placement{Loops: 5, NUMANode: new(0), UsableNUMANodes: []int{0}},
+		},
+		"memory unknown   CPUs 8   lanes not pinned\n            this node spans 2 NUMA nodes; to keep memory local, run one on each with --numa-node N --per-socket": {
+			CPUs: 8, Placement: api.Placement{UsableNUMANodes: []int{0, 1}},
+		},
 	} {
 		if got := processText(p); got != want {
 			t.Errorf("got %q, want %q", got, want)

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node/numa"
 )
 
 var processBudget struct {
@@ -19,7 +21,7 @@ var processBudget struct {
 func SetBudget(bytes uint64) {
 	processBudget.Lock()
 	defer processBudget.Unlock()
-	processBudget.set = bytes
+	processBudget.set, processBudget.read = bytes, time.Time{} // the process may just have been bound to a socket
 }
 
 // Budget returns the bytes that this process may use: the least of the machine's memory, the cgroup's limit and
@@ -34,7 +36,11 @@ func Budget() uint64 {
 	return min(b.available, cmp.Or(b.set, unlimited))
 }
 
+// machineMemory counts only the socket of a process that is bound to one.
 func machineMemory() uint64 {
+	if socket := numa.Current().Memory; socket > 0 {
+		return socket
+	}
 	var info unix.Sysinfo_t
 	if unix.Sysinfo(&info) != nil {
 		return unlimited
