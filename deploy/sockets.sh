@@ -43,7 +43,7 @@ END
 
 # Without NUMA balancing, the kernel does not move pages that a node has misplaced.
 # The guest's clock runs at an eighth of real time: on a busy machine, its timer interrupts would leave no time for work.
-timeout 30m faketime -m -f '+0 x0.125' \
+timeout --foreground 30m env LD_PRELOAD="$(faketime -m -f +0 printenv LD_PRELOAD)" FAKETIME='+0 x0.125' \
 	qemu-system-x86_64 -accel tcg,thread=single -cpu Nehalem -nodefaults -nic none -display none -serial stdio -no-reboot \
 	-m 2G -smp 4,sockets=2,cores=2 -kernel $kernel -initrd "$work/initrd" \
 	-append 'console=ttyS0 quiet panic=-1 numa_balancing=disable mitigations=off tsc=reliable no_timer_check cryptomgr.notests' \

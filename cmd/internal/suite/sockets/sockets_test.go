@@ -26,15 +26,23 @@ func warns(s api.Status) bool {
 	return slices.ContainsFunc(s.Problems, func(p api.Problem) bool { return p.Kind == "numa_unbound" })
 }
 
-// startPair starts a node on each socket. They are standalone, because emulation on a busy machine is too slow for
-// a cluster's timeouts.
+// startPair starts two nodes as kvcluster@.service does. A release without --per-socket gets the same settings
+// one by one, so that its placement is checked too.
 func startPair(t *testing.T) (nodes [2]node) {
+	help, err := exec.Command("kvcluster", "serve", "--help").Output()
+	must(t, err)
+	data := t.TempDir()
 	for i := range nodes {
-		address := fmt.Sprint("127.0.0.1:", 8090+i)
-		nodes[i] = node{start(t, fmt.Sprint("serve --replay-timeout 1m --numa-node ", i, " --listen ", address)), "http://" + address}
+		own := "--per-socket --name host --data " + data
+		if !strings.Contains(string(help), "--per-socket") {
+			own = fmt.Sprintf("--name host-%d --data %s --listen 127.0.0.1:%d --gossip 127.0.0.1:%d --raft 127.0.0.1:%d --link 127.0.0.1:%d",
+				i, t.TempDir(), 8090+10*i, 7946+10*i, 7947+10*i, 7948+10*i)
+		}
+		p := start(t, fmt.Sprintf("serve --seeds 127.0.0.1,127.0.0.1:7956 --partitions 8 --detection 20s --numa-node %d %s", i, own))
+		nodes[i] = node{p, fmt.Sprint("http://127.0.0.1:", 8090+10*i)}
 	}
 	for _, n := range nodes {
-		n.await(t, startLimit, anyStatus)
+		n.await(t, startLimit, func(s api.Status) bool { return s.Cluster.Alive == 2 })
 	}
 	return nodes
 }
@@ -57,10 +65,10 @@ func (n node) expectLocalPages(t *testing.T, socket int) {
 
 func TestOneNodePerSocket(t *testing.T) {
 	nodes := startPair(t)
+	load := start(t, "mock -n 4 --requests 50 --repeat -1 --buffer 200 --max-block-rate 3000 --quiet --register "+nodes[0].url)
 	query := `{"model_name":"mock","token_ids":[` + strings.Repeat("1,", 4095) + `1]}`
 	for socket, n := range nodes {
 		t.Run(fmt.Sprint("socket ", socket), func(t *testing.T) {
-			start(t, "mock -n 2 --requests 30 --speedup 0 --stay --quiet --register "+n.url)
 			s := n.await(t, startLimit, func(s api.Status) bool { return s.Index.Held.Total() >= 5000 })
 			for range 5 {
 				r, err := web.Post(n.url+"/query", "application/json", strings.NewReader(query))
@@ -84,6 +92,7 @@ func TestOneNodePerSocket(t *testing.T) {
 			}
 		})
 	}
+	load.Kill()
 
 	t.Run("changed cpuset", func(t *testing.T) {
 		n := nodes[1]
