@@ -41,6 +41,7 @@ func (m *Manager) KeepBudget(ctx context.Context, index indexer.Index, drop func
 
 func (m *Manager) setUsage(u budget.Usage) {
 	m.usage.Store(&u)
+	m.healer.Follow(u)
 	m.orphans.SetMax(u.ForCache(m.cfg.AllOrphanBytes))
 }
 

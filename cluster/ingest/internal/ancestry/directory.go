@@ -12,6 +12,7 @@ package ancestry
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -19,8 +20,10 @@ import (
 )
 
 const (
-	// generation is the capacity of table.young, in blocks. When it is full, the older generation is dropped.
-	generation = 1 << 18
+	// MaxBytes is the most memory that a Directory and one Dump take. They take about generationBytes for each block
+	// of a generation, which holds at least minGeneration.
+	MaxBytes                       = 128 << 20
+	generationBytes, minGeneration = 512, 1 << 12
 	// maxDepth limits the length of a resolved chain. It also ends a walk over hashes that form a cycle.
 	maxDepth = 1 << 16
 	// keptTips is the number of prompts that Tips remembers.
@@ -69,7 +72,7 @@ func (t *table[V]) get(k Key) (V, bool) {
 	return b, ok
 }
 
-func (t *table[V]) put(k Key, b V) {
+func (t *table[V]) put(k Key, b V, generation int) {
 	if t.young == nil || len(t.young) >= generation {
 		t.young, t.old = map[uint64]V{}, t.young
 	}
@@ -78,7 +81,8 @@ func (t *table[V]) put(k Key, b V) {
 
 // Directory maps engine hashes to chains. It is bounded and safe for concurrent use. The zero value is empty.
 type Directory struct {
-	mu sync.RWMutex // guards all other fields
+	withheld atomic.Int64 // bytes of MaxBytes; see Limit
+	mu       sync.RWMutex // guards the fields below
 	// computed has the blocks from prompts, and announced those from dumps. They are separate so that
 	// hashes computed with the wrong scheme cannot evict blocks that an engine announced.
 	computed, announced table[block]
@@ -86,6 +90,14 @@ type Directory struct {
 	version             uint64                   // incremented for each added chain
 	tips                [keptTips]Key            // ring buffer with the last block of each recently hashed prompt
 	tipCount            uint64                   // number of tips ever added
+}
+
+// Limit lowers the memory from MaxBytes. Later blocks displace the excess.
+func (d *Directory) Limit(bytes int64) { d.withheld.Store(max(0, MaxBytes-bytes)) }
+
+// generation returns the capacity of table.young, in blocks. When it is full, the older generation is dropped.
+func (d *Directory) generation() int {
+	return max(minGeneration, int(MaxBytes-d.withheld.Load())/generationBytes)
 }
 
 // Version returns a number that changes whenever a chain is added. It is 0 before the first one.
@@ -168,11 +180,11 @@ func (d *Directory) addComputed(scope Scope, parent *uint64, c *Chain, digests [
 	}
 	for i, h := range c.Engines {
 		b.local = c.Locals[i]
-		d.computed.put(Key{scope, h}, b)
+		d.computed.put(Key{scope, h}, b, d.generation())
 		b.parent, b.root = h, false
 	}
 	for i, digest := range digests {
-		d.digests.put(Key{scope, c.Engines[i]}, digest)
+		d.digests.put(Key{scope, c.Engines[i]}, digest, d.generation())
 	}
 	d.tips[d.tipCount%keptTips] = Key{scope, b.parent}
 	d.tipCount++

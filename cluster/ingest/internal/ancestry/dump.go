@@ -6,14 +6,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-const (
-	// maxDumpBlocks limits the blocks that are read from one dump.
-	maxDumpBlocks = 1 << 19
-	// maxOtherBlocks limits the blocks that are learned from one dump besides the wanted chains.
-	maxOtherBlocks = generation / 4
-	// minDigest separates real hashes from small counters, which mean nothing to another engine run.
-	minDigest = 1 << 32
-)
+// minDigest separates real hashes from small counters, which mean nothing to another engine run.
+const minDigest = 1 << 32
 
 var errDumpFull = errors.New("enough blocks read")
 
@@ -23,6 +17,12 @@ type Dump struct {
 	RegisteredSalt uint64 // of the slot's worker, as blockhash.Namespace returns it
 
 	blocks map[Key]dumped
+	limit  int // of blocks
+}
+
+// NewDump returns an empty dump that stays within the directory's limit.
+func (d *Directory) NewDump(group indexer.GroupID) *Dump {
+	return &Dump{Group: group, limit: 2 * d.generation()}
 }
 
 type dumped struct {
@@ -32,10 +32,10 @@ type dumped struct {
 	rooted   bool  // visited, and the dump has all its ancestors
 }
 
-// Visit is the callback for indexer.Index.Dump. It returns an error once it has maxDumpBlocks blocks. The
+// Visit is the callback for indexer.Index.Dump. It returns an error once the dump is full. The
 // blocks read so far remain usable after any error.
 func (u *Dump) Visit(s indexer.Stretch) error {
-	if len(u.blocks) >= maxDumpBlocks {
+	if len(u.blocks) >= u.limit {
 		return errDumpFull
 	}
 	if s.Anchor == indexer.LedgerAnchor {
@@ -57,7 +57,7 @@ func (u *Dump) Visit(s indexer.Stretch) error {
 }
 
 // LearnDump adds the chains that end in a wanted hash. It then adds the prefixes that several prompts share,
-// followed by the other chains, until those reach maxOtherBlocks. It consumes the dump.
+// followed by the other chains, until those fill a quarter of a generation. It consumes the dump.
 func (d *Directory) LearnDump(u *Dump, wanted []Key) {
 	for k, b := range u.blocks {
 		k.Hash = b.parent
@@ -72,7 +72,7 @@ func (d *Directory) LearnDump(u *Dump, wanted []Key) {
 	learned := 0
 	for _, children := range []uint8{2, 0} {
 		for k, b := range u.blocks {
-			if b.children == children && learned < maxOtherBlocks {
+			if b.children == children && learned < d.generation()/4 {
 				learned += d.learnChain(u, k)
 			}
 		}
@@ -107,7 +107,7 @@ func (d *Directory) learnChain(u *Dump, k Key) (learned int) {
 		b := u.blocks[k]
 		b.rooted = true
 		u.blocks[k] = b
-		d.announced.put(k, b.block)
+		d.announced.put(k, b.block, d.generation())
 	}
 	d.version++
 	return len(chain)

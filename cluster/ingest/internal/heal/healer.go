@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -102,6 +103,9 @@ func (h *Healer) request(sl *write.Slot, r chainRequest) {
 	}
 }
 
+// Follow fits the directory to the node's memory.
+func (h *Healer) Follow(u budget.Usage) { h.chains.Limit(u.ForCache(ancestry.MaxBytes)) }
+
 // Economize frees the directory unless a slot is using it.
 func (h *Healer) Economize() {
 	h.mu.Lock()
@@ -159,17 +163,17 @@ func (h *Healer) Run(ctx context.Context, deps Deps) {
 		case <-ctx.Done():
 			return
 		case s := <-h.salvage:
-			dump := readDump(ctx, deps, s)
+			dump := h.readDump(ctx, deps, s)
 			s.done()
 			h.chains.LearnDump(dump, nil)
 		}
 	}
 }
 
-func readDump(ctx context.Context, deps Deps, r dumpRequest) *ancestry.Dump {
+func (h *Healer) readDump(ctx context.Context, deps Deps, r dumpRequest) *ancestry.Dump {
 	ctx, cancel := context.WithDeadline(ctx, r.deadline)
 	defer cancel()
-	dump := &ancestry.Dump{Group: r.group}
+	dump := h.chains.NewDump(r.group)
 	_, dump.RegisteredSalt = blockhash.Namespace("", r.rank.Salt)
 	if r.inherited == nil {
 		_ = deps.DumpSlot(ctx, r.group, indexer.Slot(r.rank.Slot), r.rank.Life, dump.Visit) // a partial dump is useful too
@@ -245,7 +249,7 @@ func (h *Healer) dumpPeers(ctx context.Context, deps Deps) {
 		if len(peers) > 0 {
 			turns[group]++
 			peer := dumpRequest{group: group, rank: peers[turns[group]%len(peers)], deadline: time.Now().Add(dumpTimeout)}
-			h.chains.LearnDump(readDump(ctx, deps, peer), wanted)
+			h.chains.LearnDump(h.readDump(ctx, deps, peer), wanted)
 		}
 		resolved := h.unknown(wanted) < unknown
 		for _, r := range requests {
