@@ -29,8 +29,8 @@ func TestRestartedNodesNameTheLatestVoters(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.currentCluster(5)
 		for i := range 5 {
-			w.shutDown(drain, fmt.Sprint("n", i))
-			time.Sleep(2 * detect)
+			w.kill(fmt.Sprint("n", i))
+			time.Sleep(afterGrace)
 		}
 		first := []string{"n0", "n1", "n2"}
 		for _, name := range first {

@@ -89,6 +89,7 @@ func (p *planner) moves() (out []state.Command) {
 	}
 	p.resyncRestarted(&m)
 	p.copyFromDraining(&m)
+	evacuating := p.lightenSidelined(&m)
 	if p.memory.room != nil && !p.noDrops {
 		p.vacateReplicas(&m)
 	}
@@ -100,7 +101,7 @@ func (p *planner) moves() (out []state.Command) {
 			return out
 		}
 	}
-	if !p.Streams.Relieving || p.someUnserved() { // a placement takes CPU, and the leader may be the full node
+	if !p.Streams.Relieving && !evacuating || p.someUnserved() { // a placement takes CPU, and the leader may be the full node
 		if wanted, err := p.placement(fixed, p.MaxMoves); err == nil {
 			p.approachAll(&m, wanted)
 		}

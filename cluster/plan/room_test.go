@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -230,6 +231,26 @@ func TestDroppedReplicaTakesRoomUntilItIsFreed(t *testing.T) {
 	for _, in.Room = range []*Room{in.Room, NewRoom(in.View, w.held, 0, map[string]Memory{name: before}, in.Room)} {
 		if got := newPlanner(in).memory.free(name, repairFill); got != free {
 			t.Errorf("room for %.0f blocks, and %.0f before the drop", got, free)
+		}
+	}
+}
+
+func TestSidelinedMemberKeepsOnlyLastReplicas(t *testing.T) {
+	v := stripedWorld(t, 5).s.View()
+	sidelined, quarantined := v.Owners[0][0].Name, v.Owners[0][1].Name
+	in := Input{View: v, Rights: map[string]roster.Rights{}}
+	for _, m := range v.Members {
+		in.Rights[m.Name] = roster.RightsOf(m, map[string]roster.States{sidelined: roster.Sidelined, quarantined: roster.Quarantined}[m.Name])
+	}
+	dropped := map[uint32]bool{}
+	for _, c := range Next(in) {
+		for i := 0; c.Begin != nil && i < len(c.Begin.Moves); i++ {
+			dropped[c.Begin.Moves[i].Partition] = c.Begin.Moves[i].Drop == sidelined
+		}
+	}
+	for p := range uint32(stripedPartitions) {
+		if dropped[p] != (v.Ready(p, sidelined) && !v.Ready(p, quarantined)) {
+			t.Errorf("partition %d of %v: dropped from %s: %t", p, v.Owners[p], sidelined, dropped[p])
 		}
 	}
 }

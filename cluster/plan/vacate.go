@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -70,4 +71,23 @@ func overlap(m shard.Member, others []shard.Member) (most int) {
 		most = max(most, m.Overlap(o))
 	}
 	return most
+}
+
+// lightenSidelined drops the replicas of sidelined members that a healthy member has too. Their frames would fill the
+// card through which the last replicas must leave. It reports whether such a member is still losing streams, for
+// which a resync would wait.
+func (p *planner) lightenSidelined(l *moveList) (evacuating bool) {
+	for _, m := range p.View.Members {
+		if !p.is(m.Name, roster.Sidelined) || !p.alive(m.Name) || p.noDrops {
+			continue
+		}
+		evacuating = evacuating || p.ingestsMovableSource(m.Name) && p.homeless(m.Name).streams == 0
+		for _, u := range p.units {
+			healthy := func(name string) bool { return p.getsReplicas(name) && p.serves(u.partition, name) }
+			if slices.Contains(u.owners, m.Name) && slices.ContainsFunc(u.owners, healthy) {
+				l.add(state.Move{Partition: u.partition, Drop: m.Name, Except: ^u.stripes})
+			}
+		}
+	}
+	return evacuating
 }
