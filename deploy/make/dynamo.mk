@@ -1,7 +1,7 @@
 DYNAMO_TEST = deploy/dynamo.sh $(BIN)
 
 .PHONY: test-dynamo dynamo-record dynamo-stack
-test-dynamo: build dynamo-stack ## kvcluster dynamo with Dynamo's own frontend, indexer, mockers and vLLM workers; installs them, etcd and a Kubernetes API server (8 GB, 25 minutes)
+test-dynamo: build dynamo-stack ## kvcluster dynamo with Dynamo's own frontend, indexer, mockers and vLLM workers; installs them, etcd and a Kubernetes API server (8 GB)
 	@chaos/engines/install-dynamo.sh bin/.dynamo-vllm
 	@$(DYNAMO_TEST) $(DYNAMO_ARGS)
 

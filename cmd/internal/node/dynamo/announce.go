@@ -228,7 +228,7 @@ func (a *announcer) publish(failure error) {
 		a.unready.Store(new("cannot write to Dynamo's discovery"))
 	case serving:
 		a.unready.Store(new(""))
-	default:
+	case absence != "" || s.Version == fleet.version: // an older fleet may lack workers only because it precedes the list
 		a.unready.Store(&absence)
 	}
 }

@@ -3,6 +3,7 @@ package dynamo
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"os"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -191,5 +193,23 @@ func TestSampleHasOnlyCachedPrompts(t *testing.T) {
 	got := c.prompts()
 	if slices.SortFunc(got, slices.Compare); fmt.Sprint(got) != "[[1 2] [1 4]]" {
 		t.Error(got)
+	}
+}
+
+// The first list can arrive between a survey and the end of its step.
+func TestUnreadyUntilTheListIsSurveyed(t *testing.T) {
+	root := t.TempDir()
+	if err := mockdynamo.Write(root, mockdynamo.Listing{Namespace: "ns"}.Records()); err != nil {
+		t.Fatal(err)
+	}
+	a := announcer{QueryServer: New(Config{Serves: environment().Serves}, registry.NewFiles(root), slog.New(slog.DiscardHandler))}
+	go a.table.Follow(t.Context(), a.backend)
+	for began := time.Now(); a.table.Snapshot().Listed.IsZero(); time.Sleep(time.Millisecond) {
+		if time.Since(began) > time.Minute {
+			t.Fatal(a.table.Snapshot().Err)
+		}
+	}
+	if a.publish(nil); *a.unready.Load() == "" {
+		t.Error("it is ready, but not announced")
 	}
 }

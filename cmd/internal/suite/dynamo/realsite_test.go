@@ -18,6 +18,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -52,6 +53,8 @@ type site struct {
 	servers  string
 	index    *client.Client
 	frontend string
+	// theirsCold is set while Dynamo's indexer starts. It announces itself before it has loaded the caches.
+	theirsCold atomic.Bool
 }
 
 func newSite(t *testing.T, backend string, blockSize int) *site {

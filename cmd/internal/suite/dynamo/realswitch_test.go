@@ -20,10 +20,11 @@ import (
 const clients = 4
 
 // tally counts the requests of busy clients.
-type tally struct{ requests, failed, moved atomic.Int64 }
+type tally struct{ requests, failed, moved, movedByTheirs atomic.Int64 }
 
 func (t *tally) String() string {
-	return fmt.Sprintf("%d requests, %d failed, %d changed their rank", t.requests.Load(), t.failed.Load(), t.moved.Load())
+	return fmt.Sprintf("%d requests, %d failed, %d changed their rank, and %d more while Dynamo's indexer started",
+		t.requests.Load(), t.failed.Load(), t.moved.Load(), t.movedByTheirs.Load())
 }
 
 // cacheFirst makes a frontend weigh a cached block above any load of the clients, so that only a wrong score moves a prompt.
@@ -48,12 +49,19 @@ func (s *site) busy(action func()) *tally {
 	defer stop()
 	for first := range clients {
 		running.Go(func() {
+			copies := map[int][]string{} // the further ranks that have computed each prompt
 			for i := first; ctx.Err() == nil; i = (i + clients) % len(prompts) {
 				count.requests.Add(1)
 				switch rank, err := s.complete(prompts[i]); {
 				case err != nil && count.failed.Add(1) <= 10:
 					s.Logf("%s: %v", time.Now().Format(time.StampMilli), err)
-				case err == nil && rank != homes[i] && count.moved.Add(1) <= 10:
+				case err == nil && rank != homes[i] && !slices.Contains(copies[i], rank):
+					copies[i] = append(copies[i], rank)
+					if s.theirsCold.Load() {
+						count.movedByTheirs.Add(1)
+					} else {
+						count.moved.Add(1)
+					}
 					s.Logf("%s: prompt %d went to %s", time.Now().Format(time.StampMilli), i, rank)
 				}
 			}
@@ -94,7 +102,11 @@ func (s *site) switchOver(name string, theirs *rig.Process) *rig.Process {
 // roundTrip also goes back, and returns Dynamo's new indexer.
 func (s *site) roundTrip(round int, theirs *rig.Process) *rig.Process {
 	ours := s.switchOver(fmt.Sprint("ours", round), theirs)
+	s.theirsCold.Store(true)
 	theirs = s.startTheirs(fmt.Sprint("theirs", round))
+	_, err := s.trySwitch("dynamo", "--dry-run")
+	must(s.T, err)
+	s.theirsCold.Store(false)
 	s.switchTo("dynamo")
 	ours.Stop()
 	return theirs
