@@ -72,6 +72,10 @@ func (l *ladder) moveTo(now time.Time, to place, period time.Duration) {
 	if to == l.place {
 		return
 	}
+	if l.fell && l.rung == replicasOnly && to.rung == bottom { // the backoff runs since it was sidelined
+		l.place = to
+		return
+	}
 	down := to.rung < l.rung
 	if down {
 		l.fellAt = now

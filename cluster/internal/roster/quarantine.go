@@ -37,9 +37,11 @@ func (d *decision) deservesQuarantine(p *record) bool {
 	return slower && peers.haveRoom() && d.fits(p.Name)
 }
 
-// placeFor finds a place in quarantine for a member. If all are taken, it returns the best member that yields its own.
+// placeFor finds a place in quarantine for a member. If all are taken, or the others have long had no room for one
+// more, it returns the best member that yields its own.
 func (d *decision) placeFor(p *record) (yielder *record, found bool) {
-	if p.cause != "" || d.isMinority(d.confined()+1) {
+	waitsForRoom := d.isOverloaded(p) && !d.peersOf(p).haveRoom()
+	if p.cause != "" || d.isMinority(d.confined()+1) && !waitsForRoom {
 		return nil, true
 	}
 	holders := slices.DeleteFunc(slices.Clone(d.records), func(h *record) bool { return h.cause == "" || !d.yields(h, p) })
