@@ -37,8 +37,8 @@ type purgeImage struct {
 
 // imageFormat changes when an older version could misread an image. Format 2 adds stripes;
 // an image of format 1 reads as one without any. Format 3 adds drained workers and NoFullReports.
-// Format 4 adds quarantined members and Dynamo's workers.
-const imageFormat = 4
+// Format 4 adds quarantined members and Dynamo's workers, and format 5 the members' fields of Protocol11.
+const imageFormat = 5
 
 // formatOf returns the oldest format that can hold a catalog, because a leader sends its image to
 // older members during an upgrade.
@@ -64,8 +64,11 @@ func (s *State) Snapshot() ([]byte, error) {
 	im.Format = formatOf(im.Catalog)
 	for n, m := range s.members {
 		im.Members[n] = *m
-		if !m.Quarantine.IsZero() {
-			im.Format = 4
+		switch {
+		case m.Machine != "" || m.Reduced > 0 || m.LeavesAtShutdown:
+			im.Format = 5
+		case !m.Quarantine.IsZero():
+			im.Format = max(im.Format, 4)
 		}
 	}
 	waiting := map[catalog.Retired][]string{}
