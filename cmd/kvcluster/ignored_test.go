@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -83,7 +84,7 @@ func shortestLine(command *kong.Node, value string) []string {
 	}
 	for _, f := range command.Flags {
 		if f.Required {
-			args = append(args, "--"+f.Name, value)
+			args = append(args, "--"+f.Name, cmp.Or(f.EnumSlice()[0], value))
 		}
 	}
 	return args

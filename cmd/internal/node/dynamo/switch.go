@@ -116,7 +116,7 @@ func (w *switcher) check(ctx context.Context) (p plan, err error) {
 		}
 	}
 	if len(p.heirs) == 0 {
-		return p, errors.New(noWorkers)
+		return p, errors.New("cannot switch: " + noWorkers)
 	}
 	return p, nil
 }
