@@ -16,7 +16,7 @@
 //	join           as over, and then three nodes join: dropping ends within 30 s, and all is exact within two minutes
 //	restart        three nodes with 65 M blocks restart one by one: no old prompt scores low, marked or not
 //
-// Nodes have default settings, except --query-deadline=2s.
+// Nodes have default settings, except --query-deadline=2s outside the row restart.
 // In every row, no score is too high, no worker is cleared, no node is quarantined, and peak RSS stays within any budget.
 // The rows host, raise, join and density-dumps exist only in Dynamo's format. The rows host and restart measure delays, so they
 // need an idle core. The others wait for a slow node.

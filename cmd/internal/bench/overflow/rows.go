@@ -234,6 +234,7 @@ func (t *trial) restart() error {
 		rest          = 15 * time.Second // in which streams return to the last node
 		cacheLifetime = 30 * time.Minute // so that most prompts stay old
 	)
+	t.NodeFlags = append([]string{"--query-deadline=100ms"}, t.NodeFlags...) // the default, so that a waiting read scores low
 	if err := t.load(3, t.Blocks); err != nil {
 		return err
 	}
