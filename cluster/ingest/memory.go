@@ -41,6 +41,9 @@ func (m *Manager) KeepBudget(ctx context.Context, index indexer.Index, drop func
 
 func (m *Manager) setUsage(u budget.Usage) {
 	m.usage.Store(&u)
+	if n, ok := m.deps.Network.(interface{ LimitReadAhead(bytes int64) }); ok {
+		n.LimitReadAhead(u.ForBacklog())
+	}
 	m.healer.Follow(u)
 	m.orphans.SetMax(u.ForCache(m.cfg.AllOrphanBytes))
 }
@@ -130,7 +133,7 @@ func (m *Manager) postVisits(visit func(*slot) (changed bool)) <-chan struct{} {
 }
 
 func (l *loop) visitSources(ids []uint64, visit func(*slot) (changed bool), done chan<- struct{}) {
-	for work := uint64(0); len(ids) > 0 && work < visitBlocks; ids = ids[1:] {
+	for work := uint64(0); len(ids) > 0 && (work < visitBlocks || budget.Outrun(l.cfg.Process)); ids = ids[1:] {
 		s := l.sources[ids[0]]
 		for i := 0; s != nil && i < len(s.slots); i++ {
 			if sl := s.slots[i]; sl.Tr != nil && visit(sl) {

@@ -27,13 +27,16 @@ const (
 // the goroutine of one loop.
 type segmentPool struct {
 	used  *atomic.Int64 // bytes in use; atomic, shared by all loops of a network
-	limit int64         // budget for used, in bytes; immutable
+	limit *atomic.Int64 // budget for used, in bytes; see Network.LimitReadAhead
 	spare [][]byte      // mapped but unused segments; the next sweep unmaps them
 }
 
+// LimitReadAhead lowers Config.ReceiveBytes for further input, until the next call.
+func (n *Network) LimitReadAhead(bytes int64) { n.readAheadLimit.Store(min(bytes, n.cfg.ReceiveBytes)) }
+
 // get returns an empty segment, or nil if the budget is used up.
 func (p *segmentPool) get() []byte {
-	if p.used.Add(segmentSize) > p.limit || len(p.spare) == 0 && !p.grow() {
+	if p.used.Add(segmentSize) > p.limit.Load() || len(p.spare) == 0 && !p.grow() {
 		p.used.Add(-segmentSize)
 		return nil
 	}

@@ -102,8 +102,8 @@ func newLoop(n *Network, ctx *zmq4.Context, name string, ended func()) *loop {
 		log:            n.cfg.Logger.With("loop", name),
 		sockets:        map[transport.Socket]struct{}{},
 		conns:          map[*conn]struct{}{},
-		streamSegments: segmentPool{used: &n.streamBytes, limit: n.cfg.ReceiveBytes},
-		replaySegments: segmentPool{used: &n.replayBytes, limit: n.cfg.ReceiveBytes},
+		streamSegments: segmentPool{used: &n.streamBytes, limit: &n.readAheadLimit},
+		replaySegments: segmentPool{used: &n.replayBytes, limit: &n.readAheadLimit},
 		epoll:          -1, wakeFD: -1,
 		delayTimer: time.NewTimer(0), posted: make(chan struct{}, 1),
 	}

@@ -24,6 +24,7 @@ type Network struct {
 	sockets  atomic.Int64  // open sockets of all loops; limited by Config.MaxSockets
 	// streamBytes and replayBytes are the read-ahead memory in use.
 	streamBytes, replayBytes atomic.Int64
+	readAheadLimit           atomic.Int64 // of each
 
 	// mu guards the fields that it contains.
 	mu struct {
@@ -45,7 +46,9 @@ func New(cfg Config) (*Network, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	return &Network{cfg: cfg.withDefaults()}, nil
+	n := &Network{cfg: cfg.withDefaults()}
+	n.LimitReadAhead(n.cfg.ReceiveBytes)
+	return n, nil
 }
 
 // engineLoop is a loop that serves publishers. The network runs it until Close.

@@ -97,3 +97,13 @@ func TestCacheLimitFreesTheExcessAndNoMore(t *testing.T) {
 		t.Error("one rank pays for the ranks that are failing over")
 	}
 }
+
+// Streams and replays each get ForBacklog, and both together must leave a full node within its budget.
+func TestInputYieldsToDropping(t *testing.T) {
+	for needed := uint64(100); needed < 950; needed += 10 {
+		backlog := uint64(Usage{Budget: 1000 * mib, Needed: needed * mib}.ForBacklog())
+		if backlog == 0 || needed*mib+2*backlog > 1000*mib || Outrun(&node{blocks: float64(needed)}) != (needed > 900) {
+			t.Errorf("with %d MiB needed: a backlog of %d bytes, or the wrong urgency", needed, backlog)
+		}
+	}
+}

@@ -3,6 +3,8 @@
 // to begin optional work, and the Keeper has blocks dropped as the last resort.
 package budget
 
+import "math"
+
 // Process is the memory of the process that runs a node.
 type Process interface {
 	// Memory returns the budget, and the resident bytes that a garbage collection would not free.
@@ -73,6 +75,23 @@ func (u Usage) ForCache(wanted int64) int64 {
 		wanted = min(wanted, int64(u.Needed/64))
 	}
 	return wanted
+}
+
+// ForBacklog returns the bytes that unread input may take. The rest waits at the engines, which displaces no blocks.
+func (u Usage) ForBacklog() int64 {
+	if u.Budget == 0 {
+		return math.MaxInt64
+	}
+	return int64(max(u.Budget/64, (u.Usable()-min(u.Usable(), u.Needed))/2))
+}
+
+// Outrun reports whether a process grows faster than it drops blocks. It must then drop before it reads on.
+func Outrun(p Process) bool {
+	var u Usage
+	if p != nil {
+		u.Budget, u.Needed = p.Memory()
+	}
+	return u.Needed > u.Usable()+(u.Budget-u.Usable())/4
 }
 
 func ratio(n, of uint64) float64 {
