@@ -1,6 +1,8 @@
 package translate
 
 import (
+	"slices"
+
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
@@ -86,11 +88,18 @@ func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 	}
 }
 
-// hasUncheckedKeys reports whether a lower tier may have other local hashes for a store's blocks without
-// contradicting it. Local hashes that the engine has computed include a salt that no event names. Such an engine
-// reports no copies, whose counts a move would lose.
-func hasUncheckedKeys(s *Store) bool {
-	return s.Content.Multimodal != nil || s.Content.Locals != nil && s.Count == CountNever
+// inOtherPartition reports whether some of a store's blocks are mapped outside its partition. That is the only sign
+// that a lower tier's ready-made local hashes lacked a salt. Moving blocks without it would interrupt their claims.
+func (t *Translator) inOtherPartition(s *Store, at place, ids []uint32) bool {
+	if s.Content.Locals == nil || s.Count != CountNever || at.kind > atBlock { // a move loses the counts of copies
+		return false
+	}
+	partitionOf := func(id uint32) indexer.PartitionID { return t.parts.list[t.runOf(id).part].id }
+	own := t.cfg.Partition(s.Content.Locals[0])
+	if at.kind == atBlock {
+		own = partitionOf(at.id)
+	}
+	return slices.ContainsFunc(ids, func(id uint32) bool { return id != 0 && partitionOf(id) != own })
 }
 
 // yieldToDevice forgets those hashes of a device store that only lower tiers hold, whether mapped or orphans,

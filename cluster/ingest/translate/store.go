@@ -104,7 +104,7 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	if why == "" {
 		why = t.contradiction(s, at, ids)
 	}
-	if t.cfg.TrustDevice && (why != "" || hasUncheckedKeys(s)) {
+	if t.cfg.TrustDevice && (why != "" || s.Content.Multimodal != nil || t.inOtherPartition(s, at, ids)) {
 		dropped = append(dropped, t.yieldToDevice(s, ids)...)
 		if why != "" && t.yieldParent(s) {
 			at, _ = t.startPlace(s, 0)
