@@ -14,6 +14,7 @@ type benchFleetCmd struct {
 	Repeat   int           `help:"Repetitions of each size, with fresh processes." default:"3" short:"n"`
 	Quiet    time.Duration `help:"Pause between the last event and the idle measurement." default:"5s" name:"idle-after"`
 	Idle     time.Duration `help:"Length of the idle measurement." default:"10s"`
+	Arrivals int           `help:"Measure only the CPU per arrival, with this many workers that join Dynamo's file discovery one at a time." placeholder:"N"`
 	JSON     bool          `help:"Print all runs as JSON." name:"json"`
 }
 
@@ -26,7 +27,8 @@ the nodes. A wrong response is exit code 1. Each engine needs about 7 file descr
 
 Examples:
   kvcluster bench fleet --baseline ./kvcluster-old
-  kvcluster bench fleet --workers 50,500 --repeat 1`
+  kvcluster bench fleet --workers 50,500 --repeat 1
+  kvcluster bench fleet --workers 100,2000 --arrivals 60`
 }
 
 // Run measures and prints.
@@ -35,7 +37,7 @@ func (c *benchFleetCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("find my own program: %w", err)
 	}
-	cfg := fleetbench.Config{Program: self, Baseline: c.Baseline, Workers: c.Workers, Repeat: c.Repeat, Quiet: c.Quiet, Idle: c.Idle}
+	cfg := fleetbench.Config{Program: self, Baseline: c.Baseline, Workers: c.Workers, Repeat: c.Repeat, Quiet: c.Quiet, Idle: c.Idle, Arrivals: c.Arrivals}
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}

@@ -29,3 +29,11 @@ func TestFleetInItsShortForm(t *testing.T) {
 		t.Errorf("error %v, report:\n%s", err, out.String())
 	}
 }
+
+func TestArrivalsInTheirShortForm(t *testing.T) {
+	t.Parallel()
+	r, err := fleetbench.Measure(t.Context(), fleetbench.Config{Program: buildCommand(t), Workers: []int{4}, Arrivals: 2, Repeat: 1, Idle: 500 * time.Millisecond})
+	if err != nil || r.Rows[0].Figures["arrival_cpu_ms"].Median == 0 {
+		t.Errorf("error %v, report %+v", err, r)
+	}
+}

@@ -19,6 +19,8 @@ type Config struct {
 	Baseline string // another one to interleave with; "" = none
 	Workers  []int  // fleet sizes, ascending
 	Repeat   int
+	// Arrivals, if not 0, replaces the usual phases: that many workers arrive through kvcluster dynamo.
+	Arrivals int
 	// Quiet is the pause between the last event and the idle measurement, which lasts Idle.
 	Quiet, Idle time.Duration
 	Progress    func(string) // nil = none
@@ -31,6 +33,8 @@ func (c *Config) Validate() error {
 		return fmt.Errorf("workers %v: expected positive fleet sizes in ascending order", c.Workers)
 	case c.Repeat < 1:
 		return fmt.Errorf("%d repetitions: expected at least 1", c.Repeat)
+	case c.Arrivals < 0:
+		return fmt.Errorf("%d arrivals: expected 0 or more", c.Arrivals)
 	case c.Quiet < 0 || c.Idle <= 0:
 		return fmt.Errorf("quiet time %v and idle time %v: expected positive durations", c.Quiet, c.Idle)
 	}
@@ -62,6 +66,8 @@ type Report struct {
 	Rows []Row `json:"rows"`
 	// Ratios compare medians.
 	Ratios []Ratio `json:"ratios"`
+
+	figures []string // in the order of printing
 }
 
 // Row summarizes the runs of one program at one fleet size.
@@ -82,7 +88,11 @@ func Measure(ctx context.Context, c Config) (_ *Report, err error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
 	}
-	engines, err := openFleetEngines(slices.Max(c.Workers))
+	r, publishers := &Report{figures: fleetFigures}, slices.Max(c.Workers)
+	if c.Arrivals > 0 {
+		r.figures, publishers = arrivalFigures, 0
+	}
+	engines, err := openFleetEngines(publishers)
 	if err != nil {
 		return nil, err
 	}
@@ -101,10 +111,9 @@ func Measure(ctx context.Context, c Config) (_ *Report, err error) {
 		}
 		runs[p*len(c.Workers)+size] = append(runs[p*len(c.Workers)+size], run.figures)
 	}
-	r := &Report{}
 	for i, repetitions := range runs {
 		row := Row{Baseline: i >= len(c.Workers), Workers: c.Workers[i%len(c.Workers)], Figures: map[string]report.Spread{}}
-		for _, name := range fleetFigures {
+		for _, name := range r.figures {
 			row.Figures[name] = report.SpreadOf(repetitions, func(f *map[string]float64) float64 { return (*f)[name] })
 		}
 		r.Rows = append(r.Rows, row)
@@ -115,14 +124,18 @@ func Measure(ctx context.Context, c Config) (_ *Report, err error) {
 
 func (r *Report) compare(sizes int) {
 	small, large := r.Rows[0], r.Rows[sizes-1]
-	add := func(name string, a, b report.Spread) { r.Ratios = append(r.Ratios, Ratio{name, a.Median / b.Median}) }
+	add := func(name string, a, b report.Spread) {
+		if b.Median != 0 { // it was measured
+			r.Ratios = append(r.Ratios, Ratio{name, a.Median / b.Median})
+		}
+	}
 	add(fmt.Sprintf("time to unregister %d workers, over time to register them", small.Workers), small.Figures[fleetUnregister], small.Figures[fleetRegister])
-	for _, name := range []string{fleetRegisterCPU, fleetFailover} {
+	for _, name := range []string{fleetRegisterCPU, fleetFailover, arrivalCPU} {
 		if sizes > 1 {
 			add(fmt.Sprintf("%s with %d workers, over %d", name, large.Workers, small.Workers), large.Figures[name], small.Figures[name])
 		}
 	}
-	for _, name := range []string{fleetIdleCPU, fleetMetricsCPU, fleetDumpCPU} {
+	for _, name := range []string{fleetIdleCPU, fleetMetricsCPU, fleetDumpCPU, arrivalCPU} {
 		if base := r.Rows[len(r.Rows)-1]; base.Baseline {
 			add(fmt.Sprintf("%s with %d workers, over the baseline", name, large.Workers), large.Figures[name], base.Figures[name])
 		}
@@ -138,7 +151,7 @@ func (r *Report) Print(w io.Writer) error {
 			fmt.Fprint(t, ", baseline")
 		}
 	}
-	for _, name := range fleetFigures {
+	for _, name := range r.figures {
 		fmt.Fprint(t, "\n", name)
 		for _, row := range r.Rows {
 			fmt.Fprint(t, "\t", row.Figures[name].Text("%.4g"))

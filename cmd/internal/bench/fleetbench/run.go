@@ -50,6 +50,9 @@ func (r *fleetRun) measure(ctx context.Context) error {
 		return err
 	}
 	r.figures = map[string]float64{}
+	if r.cfg.Arrivals > 0 {
+		return r.arrivals(ctx, dir)
+	}
 	for _, phase := range []struct {
 		name string
 		run  func(context.Context) error

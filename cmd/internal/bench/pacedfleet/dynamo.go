@@ -42,8 +42,11 @@ func (f *Fleet) Hashes(tokens []uint32) []uint64 {
 }
 
 // List announces the workers in Dynamo's file discovery.
-func (f *Fleet) List(root string) error {
-	for _, w := range f.workers {
+func (f *Fleet) List(root string) error { return f.ListSome(root, 0, f.Workers) }
+
+// ListSome is List for workers from to to-1.
+func (f *Fleet) ListSome(root string, from, to int) error {
+	for _, w := range f.workers[from:to] {
 		l := mockdynamo.Listing{Identity: w.dynamo.Identity, Namespace: "dynamo", Model: Model, BlockSize: f.PageSize, Endpoint: w.publisher.endpoint, Recovery: f.recovery}
 		if err := mockdynamo.Write(root, l.Records()); err != nil {
 			return err
