@@ -157,6 +157,7 @@ paths:
         - {name: model_name, in: query, schema: {type: string}}
         - {name: routing_group, in: query, schema: {type: string}}
         - {name: view, in: query, description: "routing leaves out counters and warnings, and adds an ETag", schema: {type: string, enum: [routing]}}
+        - {name: unless_digest, in: query, description: "With view=routing, the status is 304 if all registrations have this digest (Go: catalog.View.Digest), in lower-case hexadecimal", schema: {type: string}}
         - {name: If-None-Match, in: header, schema: {type: string}}
       responses:
         "304":

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strconv"
 	"sync"
 	"time"
 
@@ -58,6 +59,10 @@ func (h *streamHealthCache) get(cluster Cluster, view *catalog.View) map[streamK
 // it rarely changes and a poll usually gets status 304.
 func (c *call) routingView(params url.Values) error {
 	view := c.router.cluster.View()
+	if params.Get("unless_digest") == strconv.FormatUint(view.Digest(), 16) {
+		c.empty(http.StatusNotModified)
+		return nil
+	}
 	streams := c.router.streamHealth.get(c.router.cluster, view)
 	tag := c.routingTag(view, streams, params)
 	c.w.Header().Set("ETag", tag)

@@ -35,6 +35,12 @@ func (c *Client) AllRoutingWorkers(ctx context.Context, last *WorkerList) (*Work
 	return c.pollWorkers(ctx, url.Values{"view": {api.RoutingView}}, last)
 }
 
+// AllRoutingWorkersUnless is AllRoutingWorkers for a caller that needs only the registrations. It also returns last if
+// they have the given catalog.View.Digest, which a node checks in constant time. Nodes before version 0.7 ignore it.
+func (c *Client) AllRoutingWorkersUnless(ctx context.Context, last *WorkerList, digest uint64) (*WorkerList, error) {
+	return c.pollWorkers(ctx, url.Values{"view": {api.RoutingView}, "unless_digest": {strconv.FormatUint(digest, 16)}}, last)
+}
+
 func (c *Client) pollWorkers(ctx context.Context, params url.Values, last *WorkerList) (*WorkerList, error) {
 	r := call{method: http.MethodGet, path: "/workers?" + params.Encode(), readOnly: true}
 	if last != nil && last.tag != "" {
@@ -44,7 +50,7 @@ func (c *Client) pollWorkers(ctx context.Context, params url.Values, last *Worke
 	if err := c.do(ctx, r, &res); err != nil {
 		return nil, err
 	}
-	if res.status == http.StatusNotModified && r.header != nil {
+	if res.status == http.StatusNotModified && (r.header != nil || params.Has("unless_digest")) {
 		return last, nil
 	}
 	list := &WorkerList{tag: res.header.Get("ETag")}

@@ -68,7 +68,7 @@ func (c *Catalog) View() *View {
 	v := &View{Index: c.index, groups: map[GroupKey]*Group{}, byID: map[uint32]*Group{}, lists: new(lists), id: new(viewID)}
 	previous := p.view
 	if previous != nil {
-		v.follows = previous.id
+		v.follows, v.digest = previous.id, previous.digest
 	} else {
 		previous = &View{}
 		p.workers = btree.NewG(treeDegree, func(a, b *workerEntry) bool { return a.instance < b.instance })
@@ -82,6 +82,7 @@ func (c *Catalog) View() *View {
 	note := func(e *workerEntry) {
 		for _, r := range e.ranks {
 			stale[e.group] = append(stale[e.group], r.Slot/holderChunk)
+			v.digest ^= r.Digest()
 		}
 		for _, s := range e.sources {
 			v.changed = append(v.changed, s.ID)

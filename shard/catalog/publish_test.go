@@ -9,7 +9,7 @@ import (
 )
 
 // contents returns the visible state of a view, for comparison.
-func contents(v *View) []any { return []any{v.Index, v.Groups(), v.Workers(), v.Sources()} }
+func contents(v *View) []any { return []any{v.Index, v.Digest(), v.Groups(), v.Workers(), v.Sources()} }
 
 // TestIncrementalViews compares views that build on each other with views built from scratch.
 func TestIncrementalViews(t *testing.T) {

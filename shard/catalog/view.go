@@ -139,6 +139,7 @@ type View struct {
 	workers *btree.BTreeG[*workerEntry] // nil in the zero View, as are sources and lists
 	sources *btree.BTreeG[sourceEntry]
 	lists   *lists // cache for Workers and Sources
+	digest  uint64
 	// only replaces sources in a result of WithSources.
 	only *[]Source
 

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// surveyEvery is short, because the requests for a new component fail until it is announced.
+	// surveyEvery is the least time between two surveys. It is short, because the requests for a new component fail until it is announced.
 	surveyEvery  = 50 * time.Millisecond
 	refreshEvery = time.Second
 	writeTimeout = 3 * time.Second
@@ -45,25 +45,27 @@ type announcer struct {
 func (q *QueryServer) announce(ctx context.Context) {
 	a := &announcer{QueryServer: q, groups: map[string]*standing{}}
 	writing := context.WithoutCancel(ctx) // so that no announcement takes effect after the withdrawal
-	var refreshed time.Time
-	var loads *map[string]load
-	every(ctx, surveyEvery, func() {
-		if a.resurvey() || loads != q.loads.Load() || time.Since(refreshed) >= refreshEvery {
-			refreshed, loads = time.Now(), q.loads.Load()
-			a.publish(a.step(writing))
+	for ctx.Err() == nil {
+		began := time.Now()
+		a.resurvey()
+		a.publish(a.step(writing))
+		earliest := time.Now().Add(surveyEvery)
+		select {
+		case <-q.table.Changed():
+		case <-q.loaded:
+		case <-time.After(refreshEvery - time.Since(began)):
+		case <-ctx.Done():
 		}
-	})
+		time.Sleep(time.Until(earliest))
+	}
 	a.leave(writing)
 }
 
-// resurvey reports whether the records have changed.
-func (a *announcer) resurvey() bool {
-	s := a.table.Snapshot()
-	changed := s.Version != a.fleet.Load().version
-	if changed {
-		a.fleet.Store(survey(s, a.cfg.Serves))
+func (a *announcer) resurvey() {
+	if s, changes := a.table.Take(); s.Version != a.fleet.Load().version {
+		a.fleet.Store(a.surveyor.next(s, changes))
+		a.surveyed.raise()
 	}
-	return changed
 }
 
 // leave goes on stepping during the drain, because a query server that stops at the same time may hand its records here.

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -100,14 +99,14 @@ func TestSurvey(t *testing.T) {
 		"NATS":                          {append(nats, card("a", 1)), "[]", "DYN_EVENT_PLANE=zmq"},
 		"an indexer without events":     {records{decode, {Type: registry.Endpoint, Endpoint: recordEndpoint}}, "[]", "--no-router-kv-events"},
 	} {
-		s := registry.Snapshot{Records: map[registry.Key]*registry.Record{}}
+		changes := map[registry.Key]registry.Change{}
 		for i, r := range c.records {
-			s.Records[registry.Key{Name: fmt.Sprint(i)}] = r
+			changes[registry.Key{Name: fmt.Sprint(i)}] = registry.Change{New: r}
 		}
-		f := survey(s, environment().Serves)
+		f := newSurveyor(surveyParts, environment().Serves).next(registry.Snapshot{}, changes)
 		fault := f.unsupported + f.inexact + f.indexers["/"].conflict
 		var ranks []string
-		for r := range maps.Values(f.ranks) {
+		for _, r := range f.allRanks {
 			ranks = append(ranks, fmt.Sprintf("%s:%d:%d", r.Instance, r.Rank, r.DynamoPublisher))
 		}
 		if slices.Sort(ranks); fmt.Sprint(ranks) != c.ranks || !strings.Contains(fault, c.fault) || (c.fault == "") != (fault == "") {
@@ -120,7 +119,7 @@ func TestSurvey(t *testing.T) {
 func TestUnknownRankIsRemovedOnlyAfterANewerList(t *testing.T) {
 	key, registration := rankKey{instance: "1"}, client.Registration{Instance: "1", Group: "a/b"}
 	registration.DynamoPublisher = 10
-	with, without, before := &fleet{ranks: map[rankKey]client.Registration{key: registration}}, &fleet{groups: map[string]component{"a-0123abcd/b": {}}}, time.Now().Add(-time.Second)
+	with, without, before := &fleet{ranks: []*rankSet{{key: registration}}}, &fleet{groups: map[string]component{"a-0123abcd/b": {}}}, time.Now().Add(-time.Second)
 	other := &fleet{groups: map[string]component{"a-eu/b": {}}}
 	for name, rounds := range map[string][]struct {
 		fleet  *fleet

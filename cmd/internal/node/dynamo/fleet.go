@@ -10,6 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	plane "github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
@@ -24,15 +25,50 @@ type rankKey struct {
 // fleet is what one version of the records says about the served namespaces. It is immutable.
 type fleet struct {
 	version   uint64
-	groups    map[string]component            // routing groups with a model card
-	models    map[indexGroup]string           // the base model of each model and adapter
-	ranks     map[rankKey]client.Registration // that can be indexed
-	indexed   map[indexGroup]uint32           // the block sizes of the groups with such ranks
-	indexers  map[string]indexers             // by routing group
-	processes map[process][]entry             // the records of all indexers
+	groups    map[string]component  // routing groups with a model card
+	models    map[indexGroup]string // the base model of each model and adapter
+	ranks     []*rankSet            // that can be indexed. Successive fleets share the sets that are unchanged.
+	indexed   map[indexGroup]uint32 // the block sizes of the groups with such ranks
+	indexers  map[string]indexers   // by routing group
+	processes map[process][]entry   // the records of all indexers
 	// unsupported describes the first record that keeps a worker from being indexed; "" = none.
 	unsupported string
 	inexact     string // describes the first worker whose events promise too much; "" = none
+}
+
+type rankSet map[rankKey]client.Registration
+
+func newFleet() *fleet {
+	return &fleet{
+		groups: map[string]component{}, indexers: map[string]indexers{}, models: map[indexGroup]string{},
+		indexed: map[indexGroup]uint32{}, processes: map[process][]entry{},
+	}
+}
+
+func (f *fleet) allRanks(yield func(rankKey, client.Registration) bool) {
+	for _, set := range f.ranks {
+		for key, rank := range *set {
+			if !yield(key, rank) {
+				return
+			}
+		}
+	}
+}
+
+// rank returns the zero value for an unknown rank.
+func (f *fleet) rank(key rankKey) client.Registration {
+	if len(f.ranks) == 0 {
+		return client.Registration{}
+	}
+	worker, _ := catalog.DynamoWorkerID(string(key.instance))
+	return (*f.ranks[partOf(worker, len(f.ranks))])[key]
+}
+
+func (f *fleet) numRanks() (n int) {
+	for _, set := range f.ranks {
+		n += len(*set)
+	}
+	return n
 }
 
 // component counts the workers of a routing group.
@@ -56,24 +92,20 @@ type publisher struct {
 	worker uint64
 }
 
-// survey joins cards, sources and channels into ranks. It is pure.
-func survey(s registry.Snapshot, serves func(namespace string) bool) *fleet {
-	f := &fleet{
-		version: s.Version, groups: map[string]component{}, indexers: map[string]indexers{}, models: map[indexGroup]string{},
-		ranks: map[rankKey]client.Registration{}, indexed: map[indexGroup]uint32{}, processes: map[process][]entry{},
-	}
+// survey joins the cards and sources of some workers with their channels. The result has one set of ranks.
+func survey(records map[registry.Key]*registry.Record, channelOf func(publisher uint64) *registry.Record, serves func(namespace string) bool) *fleet {
+	f := newFleet()
+	f.ranks = []*rankSet{{}}
 	var endpoints []entry
 	var cards, adapters []*registry.Record
-	sources, channels := map[publisher][]*registry.Record{}, map[uint64]*registry.Record{}
-	for key, r := range s.Records {
+	sources := map[publisher][]*registry.Record{}
+	for key, r := range records {
 		switch {
 		case r.Type == registry.Unreadable:
 			f.fault("the discovery record %.200q is unreadable (%.200s); %s", key.Name, r.Endpoint, eventsRemedy)
 		case r.Type == registry.Source && r.Topic == plane.Topic:
 			p := publisher{r.Scope.Endpoint, r.Metadata.Worker.ID}
 			sources[p] = append(sources[p], r)
-		case r.Type == registry.Channel && r.Topic == plane.Topic:
-			channels[r.InstanceID] = r
 		case !serves(r.Namespace):
 		case r.Type == registry.Endpoint:
 			endpoints = append(endpoints, entry{key, r})
@@ -106,28 +138,50 @@ func survey(s registry.Snapshot, serves func(namespace string) bool) *fleet {
 		} else if first != g {
 			instance += "/" + g.group + "/" + g.model
 		}
-		f.addRanks(api.ID(instance), card, own, channels)
+		f.addRanks(api.ID(instance), card, own, channelOf)
 	}
 	for _, card := range adapters {
-		if g, base := groupOf(card), baseOf[card.Key()]; base != "" && f.models[g] == "" {
-			f.models[g] = base
+		if base := baseOf[card.Key()]; base != "" {
+			f.addModel(groupOf(card), base)
 		}
 	}
-	if len(cards) == 0 {
-		f.fault(noWorkers)
-	}
 	return f
+}
+
+// add adds the survey of other workers. Conflicts are settled regardless of order.
+func (f *fleet) add(part *fleet) {
+	for group, c := range part.groups {
+		sum := f.groups[group]
+		f.groups[group] = component{sum.ranks + c.ranks, sum.prefilling + c.prefilling}
+	}
+	for g, base := range part.models {
+		f.addModel(g, base)
+	}
+	for g, size := range part.indexed {
+		f.indexed[g] = max(f.indexed[g], size)
+	}
+	f.ranks = append(f.ranks, part.ranks...)
+	f.unsupported, f.inexact = firstText(f.unsupported, part.unsupported), firstText(f.inexact, part.inexact)
+}
+
+// addModel prefers a base model to an adapter of the same name.
+func (f *fleet) addModel(g indexGroup, base string) {
+	if base == g.model {
+		f.models[g] = base
+	} else if f.models[g] != g.model {
+		f.models[g] = firstText(f.models[g], base)
+	}
 }
 
 func groupOf(card *registry.Record) indexGroup {
 	return indexGroup{card.Namespace + "/" + card.Component, card.Card.Name}
 }
 
-// fault keeps the first text in sort order, so that it does not depend on the order of a map.
+// firstText returns the first in sort order that is not empty, so that no result depends on the order of a map.
+func firstText(a, b string) string { return cmp.Or(min(a, b), max(a, b)) }
+
 func (f *fleet) fault(format string, args ...any) {
-	if text := fmt.Sprintf(format, args...); f.unsupported == "" || text < f.unsupported {
-		f.unsupported = text
-	}
+	f.unsupported = firstText(f.unsupported, fmt.Sprintf(format, args...))
 }
 
 func (f *fleet) baseModels(group string) (models []string) {
@@ -168,20 +222,20 @@ func (f *fleet) addWorker(card *registry.Record, sources int) {
 			f.fault("worker %d of %.80q announces no KV events; %s", card.InstanceID, group, eventsRemedy)
 		}
 		// SGLang declares EAGLE, and frontends then hash for it. vLLM instead computes the last matched block again.
-		if f.inexact == "" && !runtime.Eagle && strings.HasPrefix(string(runtime.Data.Speculation), "eagle") {
-			f.inexact = fmt.Sprintf("worker %d of %.80q uses EAGLE, so its scores can be one block too high, as with Dynamo's indexer; no action is needed", card.InstanceID, group)
+		if !runtime.Eagle && strings.HasPrefix(string(runtime.Data.Speculation), "eagle") {
+			f.inexact = firstText(f.inexact, fmt.Sprintf("worker %d of %.80q uses EAGLE, so its scores can be one block too high, as with Dynamo's indexer; no action is needed", card.InstanceID, group))
 		}
 	}
 	f.groups[group] = c
 }
 
-func (f *fleet) addRanks(instance api.ID, card *registry.Record, sources []*registry.Record, channels map[uint64]*registry.Record) {
+func (f *fleet) addRanks(instance api.ID, card *registry.Record, sources []*registry.Record, channelOf func(uint64) *registry.Record) {
 	g, runtime, perRank := groupOf(card), card.Card.Runtime, map[uint32]int{}
 	for _, s := range sources {
 		perRank[s.Metadata.Worker.Rank]++
 	}
 	for _, s := range sources {
-		rank, channel := s.Metadata.Worker.Rank, channels[s.Publisher]
+		rank, channel := s.Metadata.Worker.Rank, channelOf(s.Publisher)
 		fault := func(text string) { f.fault("worker %s rank %d of %.80q %s", instance, rank, g.group, text) }
 		switch {
 		case runtime.Ranks > 0 && rank-runtime.FirstRank >= runtime.Ranks: // Dynamo does not route to it
@@ -201,6 +255,6 @@ func (f *fleet) addRanks(instance api.ID, card *registry.Record, sources []*regi
 			address, path, _ := strings.Cut(target.Transport.TCP, "/")
 			r.Replay, r.DynamoRecoveryPath = "tcp://"+address, path
 		}
-		f.ranks[rankKey{instance, rank}], f.indexed[g] = r, r.BlockSize
+		(*f.ranks[0])[rankKey{instance, rank}], f.indexed[g] = r, max(f.indexed[g], r.BlockSize)
 	}
 }

@@ -63,7 +63,7 @@ func (r *registrar) measureLoads(ctx context.Context, fleet *fleet) error {
 			cached[l.DynamoPublisher] = hasCache(l)
 		}
 	}
-	for _, rank := range fleet.ranks {
+	for _, rank := range fleet.allRanks {
 		if cached[rank.DynamoPublisher] {
 			active[rank.Group]++
 		}
@@ -72,5 +72,6 @@ func (r *registrar) measureLoads(ctx context.Context, fleet *fleet) error {
 		loads[name] = (*r.loads.Load())[name].next(active[name], group.ranks, time.Now())
 	}
 	r.loads.Store(&loads)
+	r.loaded.raise()
 	return nil
 }

@@ -1,17 +1,21 @@
 package dynamo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 const (
@@ -27,10 +31,16 @@ const (
 // behind the others. It therefore removes a rank only if it has seen the rank's publisher come and go, or if a
 // list of the records that began after it noticed the rank lacks it. In the second case the rank may belong to another
 // discovery that shares the cluster, so it must also be dead and in a deployment of this one, or have been restarted.
+//
+// It assumes that its own changes take effect, and each poll verifies that by a digest. The nodes therefore send their
+// list only after a change that it has not foreseen.
 type registrar struct {
 	*QueryServer
 	list      *client.WorkerList
-	have      map[rankKey]registered // the Dynamo ranks of the served namespaces in list
+	have      map[rankKey]registered // the Dynamo ranks of the served namespaces in list, with the changes since
+	digest    uint64                 // of have and the other ranks in list
+	settled   *fleet                 // for which have needs no change; nil = unknown
+	strays    bool                   // have has ranks that are removed if their streams break, which only a list shows
 	announced map[uint64]bool        // publishers that were in a fleet, and are still wanted or registered
 	noticed   map[uint64]time.Time   // when each other registered publisher was first found
 	relisted  time.Time              // when a list was last requested
@@ -45,28 +55,90 @@ type registered struct {
 
 func (q *QueryServer) register(ctx context.Context) {
 	r := &registrar{QueryServer: q}
-	var done *fleet
-	var next time.Time
-	every(ctx, 2*surveyEvery, func() {
-		s, fleet := q.table.Snapshot(), q.fleet.Load()
-		if s.Err != nil || fleet == done && time.Now().Before(next) {
+	round := time.NewTimer(0)
+	defer round.Stop()
+	for {
+		select {
+		case <-ctx.Done():
 			return
+		case <-round.C:
+		case <-q.surveyed:
+			if r.admit(ctx, q.fleet.Load()) {
+				continue
+			}
 		}
-		listed := s.Listed
-		if s.Version != fleet.version { // the fleet is not from that list
-			listed = time.Time{}
+		round.Reset(r.round(ctx))
+		time.Sleep(2 * surveyEvery) // so that one round handles many changes
+	}
+}
+
+// round returns the time until the next.
+func (r *registrar) round(ctx context.Context) time.Duration {
+	s, fleet := r.table.Snapshot(), r.fleet.Load()
+	if s.Err != nil {
+		return listEvery / 8
+	}
+	listed := s.Listed
+	if s.Version != fleet.version { // the fleet is not from that list
+		listed = time.Time{}
+	}
+	pending, err := r.reconcile(ctx, fleet, listed)
+	if ctx.Err() == nil {
+		r.faults.set(faultRegister, err, "cannot register Dynamo's workers")
+	}
+	switch {
+	case err == nil && pending:
+		return listEvery / 8
+	case err == nil && r.loading(fleet):
+		return listEvery / 2
+	}
+	return listEvery
+}
+
+// admit registers the new ranks of a fleet without visiting the others. It reports false if the fleet needs a round.
+// A removal always does, because another query server may have replaced the rank since the last poll.
+func (r *registrar) admit(ctx context.Context, fleet *fleet) bool {
+	arrivals, only := fleet.arrivalsSince(r.settled)
+	for key := range arrivals {
+		_, taken := r.have[key]
+		only = only && !taken
+	}
+	if !only {
+		return false
+	}
+	for _, rank := range arrivals {
+		r.announced[rank.DynamoPublisher] = true
+	}
+	r.settled = fleet
+	// A conflict usually means that another query server was faster. The next round finds what is missing.
+	_, _ = each(ctx, arrivals, r.registerRank)
+	r.added(arrivals)
+	return true
+}
+
+// arrivalsSince returns the ranks that an earlier fleet lacks, if the groups and the other ranks are the same.
+func (f *fleet) arrivalsSince(old *fleet) (arrivals rankSet, only bool) {
+	if old == nil || !maps.Equal(old.indexed, f.indexed) || !maps.EqualFunc(old.groups, f.groups, func(_, _ component) bool { return true }) {
+		return nil, false
+	}
+	arrivals = rankSet{}
+	for i, set := range f.ranks {
+		if set == old.ranks[i] {
+			continue
 		}
-		pending, err := r.reconcile(ctx, fleet, listed)
-		if ctx.Err() == nil {
-			q.faults.set(faultRegister, err, "cannot register Dynamo's workers")
+		kept := 0
+		for key, rank := range *set {
+			if (*old.ranks[i])[key] == rank {
+				kept++
+			} else {
+				arrivals[key] = rank
+			}
 		}
-		done, next = fleet, time.Now().Add(listEvery)
-		if pending && err == nil {
-			next = time.Now().Add(listEvery / 8)
-		} else if err == nil && q.loading(fleet) {
-			next = time.Now().Add(listEvery / 2)
+		if kept < len(*old.ranks[i]) {
+			return nil, false
 		}
-	})
+	}
+	return arrivals, true
 }
 
 // reconcile reports whether a difference was found, which the next round must confirm as gone.
@@ -77,47 +149,101 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 	if err := r.refresh(ctx); err != nil {
 		return true, err
 	}
-	outdated := r.outdated(fleet, listed)
+	if r.settled == fleet {
+		return false, r.measureLoads(ctx, fleet)
+	}
+	outdated, missing := r.outdated(fleet, listed), rankSet{}
+	for key, rank := range fleet.allRanks {
+		_, taken := r.have[key]
+		if _, freed := outdated[key]; !taken || freed {
+			missing[key] = rank
+		}
+	}
+	dropped, dropErr := each(ctx, outdated, r.unregister)
+	for key, rank := range dropped {
+		delete(r.have, key)
+		r.expect(rank, fleet.indexed)
+	}
+	// A conflict with another query server is gone by the next round, before it counts as a fault.
+	added, addErr := each(ctx, missing, r.registerRank)
+	r.added(added)
+	r.settled, pending = fleet, len(missing)+len(outdated)+len(r.noticed) > 0
+	if pending {
+		r.settled = nil
+	}
+	return pending, errors.Join(cmp.Or(dropErr, addErr), r.measureLoads(ctx, fleet))
+}
+
+func (r *registrar) added(ranks rankSet) {
+	for key, rank := range ranks {
+		r.have[key] = registered{Registration: rank}
+		r.expect(rank, *r.blockSizes.Load())
+	}
+}
+
+// expect notes that a rank comes or goes. Unless its group is among the lasting ones, the block sizes need a new list.
+func (r *registrar) expect(rank client.Registration, lasting map[indexGroup]uint32) {
+	r.digest ^= digestOf(rank)
+	if r.list != nil && lasting[indexGroup{rank.Group, rank.Model}] == rank.BlockSize {
+		r.list = new(client.WorkerList) // without the tag, which would hide a failed change
+	} else {
+		r.list = nil
+	}
+}
+
+func digestOf(r client.Registration) uint64 {
+	return catalog.Registration{
+		Instance: string(r.Instance), Rank: r.Rank, Group: catalog.GroupKey{Model: r.Model, RoutingGroup: r.Group}, BlockSize: r.BlockSize,
+		Endpoint: r.Endpoint, ReplayEndpoint: r.Replay, DynamoPublisher: r.DynamoPublisher, DynamoRecoveryPath: r.DynamoRecoveryPath,
+	}.Digest()
+}
+
+// each returns the ranks whose change has succeeded, and the first error.
+func each(ctx context.Context, ranks rankSet, change func(context.Context, client.Registration) error) (rankSet, error) {
 	var changes errgroup.Group
 	changes.SetLimit(concurrentChanges)
-	for _, rank := range outdated {
-		changes.Go(func() error { return r.unregister(ctx, rank) })
-	}
-	_ = changes.Wait() // the next Wait returns the error too
-	for key, rank := range fleet.ranks {
-		_, taken := r.have[key]
-		if _, freed := outdated[key]; taken && !freed {
-			continue
-		}
-		pending = true
+	var mu sync.Mutex
+	done := rankSet{}
+	for key, rank := range ranks {
 		changes.Go(func() error {
-			// A conflict with another query server is gone by the next round, before it counts as a fault.
-			if err := r.cfg.Control.Post(ctx, "/register", rank, nil); err != nil {
-				return fmt.Errorf("worker %s rank %d: %w", rank.Instance, rank.Rank, err)
+			if err := change(ctx, rank); err != nil {
+				return err
 			}
+			mu.Lock()
+			defer mu.Unlock()
+			done[key] = rank
 			return nil
 		})
 	}
-	return pending || len(outdated)+len(r.noticed) > 0, errors.Join(changes.Wait(), r.measureLoads(ctx, fleet))
+	return done, changes.Wait()
+}
+
+func (r *registrar) poll(ctx context.Context) (*client.WorkerList, error) {
+	if r.list == nil || r.strays || len(r.noticed) > 0 {
+		return r.cfg.Control.AllRoutingWorkers(ctx, r.list)
+	}
+	return r.cfg.Control.AllRoutingWorkersUnless(ctx, r.list, r.digest)
 }
 
 func (r *registrar) refresh(ctx context.Context) error {
-	list, err := r.cfg.Control.AllRoutingWorkers(ctx, r.list)
+	list, err := r.poll(ctx)
 	if err != nil || list == r.list {
 		return err
 	}
-	r.have = map[rankKey]registered{}
+	r.have, r.digest, r.settled = map[rankKey]registered{}, 0, nil
 	sizes := map[indexGroup]uint32{}
 	for _, w := range list.Workers {
-		if namespace, _, _ := strings.Cut(w.Group, "/"); !r.cfg.Serves(namespace) {
-			continue
+		namespace, _, _ := strings.Cut(w.Group, "/")
+		served := r.cfg.Serves(namespace)
+		if served {
+			sizes[indexGroup{w.Group, w.Model}] = w.BlockSize
 		}
-		sizes[indexGroup{w.Group, w.Model}] = w.BlockSize
 		for key, l := range w.Listeners {
-			if rank, err := strconv.ParseUint(key, 10, 32); err == nil && l.DynamoPublisher != 0 {
-				r.have[rankKey{w.Instance, uint32(rank)}] = registered{client.Registration{
-					Instance: w.Instance, Model: w.Model, Group: w.Group, BlockSize: w.BlockSize, Rank: uint32(rank), Registration: l.Registration,
-				}, l.LastError != ""}
+			number, err := strconv.ParseUint(key, 10, 32)
+			rank := client.Registration{Instance: w.Instance, Model: w.Model, Group: w.Group, BlockSize: w.BlockSize, Rank: uint32(number), Registration: l.Registration}
+			r.digest ^= digestOf(rank)
+			if err == nil && served && l.DynamoPublisher != 0 {
+				r.have[rankKey{w.Instance, rank.Rank}] = registered{rank, l.LastError != ""}
 			}
 		}
 	}
@@ -127,23 +253,25 @@ func (r *registrar) refresh(ctx context.Context) error {
 }
 
 // outdated returns the registrations that are known to be wrong. listed is when the fleet's list of records began.
-func (r *registrar) outdated(fleet *fleet, listed time.Time) map[rankKey]client.Registration {
-	announced, noticed, outdated := map[uint64]bool{}, map[uint64]time.Time{}, map[rankKey]client.Registration{}
-	for _, rank := range fleet.ranks {
+func (r *registrar) outdated(fleet *fleet, listed time.Time) rankSet {
+	announced, noticed, outdated := map[uint64]bool{}, map[uint64]time.Time{}, rankSet{}
+	for _, rank := range fleet.allRanks {
 		announced[rank.DynamoPublisher] = true
 	}
 	relist, deployments := false, map[string]bool{}
 	for group := range fleet.groups {
 		deployments[deploymentOf(group)] = true
 	}
+	r.strays = false
 	for key, have := range r.have {
-		rank, id := have.Registration, have.DynamoPublisher
-		restarted := fleet.ranks[key].Group == rank.Group
+		rank, id, wanted := have.Registration, have.DynamoPublisher, fleet.rank(key)
+		restarted := wanted.Group == rank.Group
 		switch since, ok := r.noticed[id]; {
-		case fleet.ranks[key] == rank:
+		case wanted == rank:
 		case announced[id] || r.announced[id]:
 			announced[id], outdated[key] = true, rank
 		case !restarted && !(have.broken && deployments[deploymentOf(rank.Group)]):
+			r.strays = r.strays || deployments[deploymentOf(rank.Group)]
 		case ok && listed.After(since):
 			announced[id], outdated[key] = true, rank
 		case ok:
@@ -159,6 +287,13 @@ func (r *registrar) outdated(fleet *fleet, listed time.Time) map[rankKey]client.
 	}
 	r.announced, r.noticed = announced, noticed
 	return outdated
+}
+
+func (r *registrar) registerRank(ctx context.Context, rank client.Registration) error {
+	if err := r.cfg.Control.Post(ctx, "/register", rank, nil); err != nil {
+		return fmt.Errorf("worker %s rank %d: %w", rank.Instance, rank.Rank, err)
+	}
+	return nil
 }
 
 func (r *registrar) unregister(ctx context.Context, rank client.Registration) error {

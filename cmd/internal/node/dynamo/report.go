@@ -42,7 +42,7 @@ func (q *QueryServer) report(ctx context.Context) {
 		number++
 		r := &api.RouterReport{
 			Name: q.cfg.Name, Kind: api.KindDynamo, Group: "default", Version: q.cfg.Version, Boot: q.id, Number: number, Final: final,
-			Ranks: uint32(len(fleet.ranks)), Counts: api.Counts{Requests: c.Requests, Errors: c.Failed}, Clients: c,
+			Ranks: uint32(fleet.numRanks()), Counts: api.Counts{Requests: c.Requests, Errors: c.Failed}, Clients: c,
 		}
 		if groups := slices.Sorted(maps.Keys(fleet.groups)); len(groups) > 0 {
 			r.Group = groups[0]
@@ -61,7 +61,7 @@ func (q *QueryServer) CollectMetrics(s metric.Sink) {
 	s.Counter("kvcluster_dynamo_queries_unscored_total", "Queries that got an empty response in place of an error.", q.counts.unscored.Load())
 	s.Counter("kvcluster_dynamo_queries_partial_total", "Queries whose scores were partial or stale.", q.counts.partial.Load())
 	s.Counter("kvcluster_dynamo_requests_failed_total", "Requests that were refused, or whose response was not delivered.", q.counts.failed.Load())
-	s.Gauge("kvcluster_dynamo_ranks", "Ranks in Dynamo's discovery that can be indexed.", float64(len(q.fleet.Load().ranks)))
+	s.Gauge("kvcluster_dynamo_ranks", "Ranks in Dynamo's discovery that can be indexed.", float64(q.fleet.Load().numRanks()))
 }
 
 // Monitoring serves /metrics, /health, Dynamo's /live, and /ready, which succeeds while the query server is announced,

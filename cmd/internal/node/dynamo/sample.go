@@ -84,7 +84,7 @@ func (w *switcher) sample(ctx context.Context, fleet *fleet, g indexGroup) (prom
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	asked := 0
-	for _, rank := range fleet.ranks {
+	for _, rank := range fleet.allRanks {
 		if asked < sampleRanks && rank.Replay != "" && g == (indexGroup{rank.Group, rank.Model}) {
 			asked++
 			prompts = append(prompts, w.dump(ctx, rank).prompts()...)

@@ -53,6 +53,9 @@ type QueryServer struct {
 	backend registry.Backend
 	table   *registry.Table
 
+	surveyor         *surveyor // belongs to the announcer
+	surveyed, loaded signal    // fleet has changed; loads has changed
+
 	fleet      atomic.Pointer[fleet]
 	blockSizes atomic.Pointer[map[indexGroup]uint32] // as registered
 	loads      atomic.Pointer[map[string]load]       // by routing group
@@ -68,7 +71,8 @@ func New(cfg Config, backend registry.Backend, log *slog.Logger) *QueryServer {
 	q := &QueryServer{cfg: cfg, log: log, id: 1 + rand.Uint64N(1<<52), backend: backend, table: registry.NewTable()}
 	q.faults.log = log
 	q.scores.New = func() any { return new(queryMemory) }
-	q.fleet.Store(survey(registry.Snapshot{}, cfg.Serves))
+	q.surveyor, q.surveyed, q.loaded = newSurveyor(surveyParts, cfg.Serves), make(signal, 1), make(signal, 1)
+	q.fleet.Store(q.surveyor.next(q.table.Take()))
 	q.loads.Store(new(map[string]load))
 	q.unready.Store(new("not announced: waiting for Dynamo's discovery"))
 	q.blockSizes.Store(new(map[indexGroup]uint32))
@@ -92,6 +96,16 @@ func (q *QueryServer) Run(ctx context.Context, l net.Listener) {
 	q.announce(ctx)
 	stopServing()
 	running.Wait()
+}
+
+// signal wakes one goroutine. Its capacity is 1.
+type signal chan struct{}
+
+func (s signal) raise() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
 }
 
 // every calls fn at once and then after each pause, until ctx ends.

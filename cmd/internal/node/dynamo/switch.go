@@ -32,15 +32,16 @@ const moveTimeout = time.Minute
 
 type switcher struct {
 	Switch
-	backend registry.Backend
-	table   *registry.Table
-	caller  plane.Caller
-	samples map[indexGroup][][]uint64
+	backend  registry.Backend
+	table    *registry.Table
+	surveyor *surveyor
+	caller   plane.Caller
+	samples  map[indexGroup][][]uint64
 }
 
 // Run returns once the indexers of the other side can be stopped.
 func (s Switch) Run(ctx context.Context, backend registry.Backend) error {
-	w := &switcher{Switch: s, backend: backend, table: registry.NewTable(), samples: map[indexGroup][][]uint64{}}
+	w := &switcher{Switch: s, backend: backend, table: registry.NewTable(), surveyor: newSurveyor(surveyParts, s.Serves), samples: map[indexGroup][][]uint64{}}
 	defer w.caller.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	var following sync.WaitGroup
@@ -105,7 +106,7 @@ func (w *switcher) check(ctx context.Context) (p plan, err error) {
 	if s.Err != nil {
 		return p, fmt.Errorf("cannot read Dynamo's discovery; check DYN_DISCOVERY_BACKEND and its settings: %w", s.Err)
 	}
-	fleet := survey(s, w.Serves)
+	fleet := w.surveyor.next(w.table.Take())
 	p.heirs = map[string][]entry{}
 	for _, group := range slices.Sorted(maps.Keys(fleet.groups)) {
 		if !fleet.groups[group].queried() && !slices.ContainsFunc(fleet.indexers[group].records, entry.theirs) {
@@ -200,7 +201,7 @@ func (w *switcher) move(ctx context.Context, p plan) error {
 	defer cancel()
 	for changed := time.Now(); ctx.Err() == nil; time.Sleep(2 * surveyEvery) {
 		s := w.table.Snapshot()
-		fleet, settled := survey(s, w.Serves), s.Err == nil
+		fleet, settled := w.surveyor.next(w.table.Take()), s.Err == nil
 		for group, heirs := range p.heirs {
 			x := fleet.indexers[group]
 			settled = settled && len(x.records) > 0

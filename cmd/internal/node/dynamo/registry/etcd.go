@@ -75,15 +75,17 @@ func followEtcd(ctx context.Context, client *clientv3.Client, t *Table) error {
 		if err := changes.Err(); err != nil {
 			return fmt.Errorf("watch etcd: %w", err)
 		}
+		records := map[Key]*Record{}
 		for _, change := range changes.Events {
 			switch key, ok := keyFromEtcd(change.Kv.Key); {
 			case !ok:
 			case change.Type == clientv3.EventTypeDelete:
-				t.set(key, nil)
+				records[key] = nil
 			default:
-				t.set(key, parseEtcd(change.Kv))
+				records[key] = parseEtcd(change.Kv)
 			}
 		}
+		t.update(records)
 	}
 	return errors.New("the connection to etcd was lost")
 }

@@ -46,11 +46,13 @@ func (f *files) path(key Key) string {
 	return filepath.Join(f.root, "v1", key.Bucket, name.String())
 }
 
-// directory is the latest scan of a bucket.
+// directory is what is known of a bucket.
 type directory struct {
-	modified time.Time // of the directory
-	recheck  time.Time // when to scan once more although it is unchanged; zero = never
-	files    map[Key]file
+	bucket, path string
+	info         fs.FileInfo // at the latest scan; nil = it was missing
+	watch        int32       // of the notifier; 0 = changes show only in the modification time
+	recheck      time.Time   // when to scan although it seems unchanged; zero = never
+	files        map[Key]file
 }
 
 type file struct {
@@ -58,71 +60,107 @@ type file struct {
 	record *Record
 }
 
-func (f *files) Follow(ctx context.Context, t *Table) error {
-	poll := time.NewTicker(pollEvery)
-	defer poll.Stop()
-	scans := map[string]*directory{}
-	for {
-		began, changed := time.Now(), false
-		for bucket := range buckets {
-			scan, err := f.scan(bucket, scans[bucket])
-			if err != nil {
+// Follow reads only the files that the kernel names. It polls a directory that is missing or cannot be watched.
+func (f *files) Follow(ctx context.Context, t *Table) error { return f.follow(ctx, t, newNotifier()) }
+
+func (f *files) follow(ctx context.Context, t *Table, n notifier) error {
+	began := time.Now()
+	defer n.close()
+	defer context.AfterFunc(ctx, n.close)()
+	var dirs []*directory
+	for bucket := range buckets {
+		dirs = append(dirs, &directory{bucket: bucket, path: filepath.Join(f.root, "v1", bucket), recheck: began})
+	}
+	var events notifications
+	for first := true; ctx.Err() == nil; first = false {
+		records, limit := map[Key]*Record{}, settleTime
+		for _, d := range dirs {
+			if err := d.refresh(n, events, records); err != nil {
 				return err
 			}
-			scans[bucket], changed = scan, changed || scan != scans[bucket]
-		}
-		if changed {
-			records := map[Key]*Record{}
-			for _, scan := range scans {
-				for key, file := range scan.files {
-					records[key] = file.record
-				}
+			if d.watch == 0 {
+				limit = pollEvery
 			}
+		}
+		if first {
 			t.replace(records, began)
+		} else {
+			t.update(records)
 		}
-		select {
-		case <-poll.C:
-		case <-ctx.Done():
-			return nil
-		}
+		events = n.wait(limit)
 	}
+	return nil
 }
 
-// scan returns last, which is nil at first, if the bucket is unchanged.
-func (f *files) scan(bucket string, last *directory) (*directory, error) {
-	dir, scan := filepath.Join(f.root, "v1", bucket), &directory{files: map[Key]file{}}
-	switch info, err := os.Stat(dir); {
-	case err == nil:
-		scan.modified = info.ModTime()
-	case !errors.Is(err, fs.ErrNotExist):
-		return nil, err
-	}
-	switch {
-	case last == nil:
-		last, scan.recheck = &directory{}, time.Now().Add(settleTime)
-	case !scan.modified.Equal(last.modified):
-		scan.recheck = time.Now().Add(settleTime)
-	case last.recheck.IsZero() || time.Now().Before(last.recheck):
-		return last, nil
-	}
-	entries, err := os.ReadDir(dir)
+// refresh adds the records that may have changed.
+func (d *directory) refresh(n notifier, events notifications, records map[Key]*Record) error {
+	info, err := os.Stat(d.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
+		return err
+	}
+	replaced := (info != nil || d.info != nil) && !os.SameFile(info, d.info)
+	switch {
+	case replaced, events.lost:
+		d.watch, d.recheck = n.watch(d.path), time.Now().Add(settleTime)
+	case d.watch == 0 && info != nil && !info.ModTime().Equal(d.info.ModTime()):
+		d.recheck = time.Now().Add(settleTime)
+	case !d.recheck.IsZero() && !time.Now().Before(d.recheck):
+		d.recheck = time.Time{}
+	default:
+		return d.readNamed(events.names[d.watch], records)
+	}
+	d.info = info
+	return d.scan(records)
+}
+
+func (d *directory) readNamed(names []string, records map[Key]*Record) error {
+	for _, name := range names {
+		r, err := d.read(name, nil, records)
+		if err != nil {
+			return err
+		}
+		if r != nil && r.Type == Unreadable && d.recheck.IsZero() { // it may be half written
+			d.recheck = time.Now().Add(settleTime)
+		}
+	}
+	return nil
+}
+
+func (d *directory) scan(records map[Key]*Record) error {
+	entries, err := os.ReadDir(d.path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	last := d.files
+	d.files = make(map[Key]file, len(last))
+	for key := range last {
+		records[key] = nil
 	}
 	for _, entry := range entries {
-		name, err := url.PathUnescape(entry.Name())
-		if err != nil || strings.HasPrefix(name, ".") || !entry.Type().IsRegular() || !matters(bucket, name) {
-			continue
-		}
-		key := Key{Bucket: bucket, Name: name}
-		switch file, err := readRecord(filepath.Join(dir, entry.Name()), last.files[key]); {
-		case err == nil:
-			scan.files[key] = file
-		case !errors.Is(err, fs.ErrNotExist):
-			return nil, err
+		if _, err := d.read(entry.Name(), last, records); err != nil {
+			return err
 		}
 	}
-	return scan, nil
+	return nil
+}
+
+// read updates d.files and records for one file name. It takes an unchanged file from last.
+func (d *directory) read(escaped string, last map[Key]file, records map[Key]*Record) (*Record, error) {
+	name, err := url.PathUnescape(escaped)
+	if err != nil || strings.HasPrefix(name, ".") || !matters(d.bucket, name) {
+		return nil, nil
+	}
+	key := Key{Bucket: d.bucket, Name: name}
+	switch file, err := readRecord(filepath.Join(d.path, escaped), last[key]); {
+	case err == nil:
+		d.files[key] = file
+	case errors.Is(err, fs.ErrNotExist):
+		delete(d.files, key)
+	default:
+		return nil, err
+	}
+	records[key] = d.files[key].record
+	return records[key], nil
 }
 
 // readRecord returns last if the path still names that file. Dynamo replaces files and never rewrites them.
@@ -131,6 +169,9 @@ func readRecord(path string, last file) (file, error) {
 	info, err := os.Lstat(path)
 	if err != nil {
 		return file{}, err
+	}
+	if !info.Mode().IsRegular() {
+		return file{}, fs.ErrNotExist
 	}
 	if os.SameFile(info, last.info) && info.Size() == last.info.Size() && last.record.Type != Endpoint {
 		return last, nil

@@ -58,6 +58,7 @@ type kubernetes struct {
 	mu        sync.Mutex          // guards the fields below
 	resources map[string]resource // by name
 	readyIn   map[string][]owner  // by EndpointSlice or pod
+	ready     map[owner]int       // how often each is in readyIn
 }
 
 type resource struct {
@@ -93,56 +94,88 @@ func (k *kubernetes) Follow(ctx context.Context, t *Table) error {
 	if err != nil {
 		return fmt.Errorf("list the ready pods: %w", err)
 	}
-	k.mu.Lock()
-	k.resources, k.readyIn = resources, readyIn
-	k.mu.Unlock()
-	t.replace(k.join(), began)
+	t.replace(k.reset(resources, readyIn), began)
 
-	// The end of either watch ends both. Changes are joined in batches, because each join visits all records.
+	// The end of either watch ends both.
 	ctx, cancel := context.WithCancel(ctx)
-	changed := make(chan struct{}, 1)
 	var watches errgroup.Group
 	watches.Go(func() error {
 		defer cancel()
-		return follow(ctx, k.metadata, "", metadataVersion, readResource, resources, &k.mu, changed)
+		return follow(ctx, k.metadata, "", metadataVersion, readResource, func(name string, r resource) { k.setResource(t, name, r) })
 	})
 	watches.Go(func() error {
 		defer cancel()
-		return follow(ctx, k.readiness, discoveryLabel, readinessVersion, readReady, readyIn, &k.mu, changed)
+		return follow(ctx, k.readiness, discoveryLabel, readinessVersion, readReady, func(name string, ready []owner) { k.setReady(t, name, ready) })
 	})
-	for {
-		select {
-		case <-changed:
-			t.replace(k.join(), began)
-			time.Sleep(pollEvery)
-		case <-ctx.Done():
-			return watches.Wait()
+	return watches.Wait()
+}
+
+// reset installs complete lists, and returns their records.
+func (k *kubernetes) reset(resources map[string]resource, readyIn map[string][]owner) map[Key]*Record {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.resources, k.readyIn, k.ready = resources, readyIn, map[owner]int{}
+	for _, owners := range readyIn {
+		for _, o := range owners {
+			k.ready[o]++
 		}
+	}
+	records := map[Key]*Record{}
+	for name := range resources {
+		k.join(records, name)
+	}
+	return records
+}
+
+// join adds a resource's records, which are nil unless its pod is ready. A presence record always counts, because a
+// query server is unready until it is announced. The caller holds k.mu.
+func (k *kubernetes) join(records map[Key]*Record, name string) {
+	r := k.resources[name]
+	for key, record := range r.records {
+		if k.ready[owner{name, r.podUID}] == 0 && record.Endpoint != PresenceEndpoint {
+			record = nil
+		}
+		records[key] = record
 	}
 }
 
-// join returns the records of the ready pods, and all presence records: a query server is unready until it is announced.
-func (k *kubernetes) join() map[Key]*Record {
+func (k *kubernetes) setResource(t *Table, name string, r resource) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	records := map[Key]*Record{}
-	for _, r := range k.resources {
-		for key, record := range r.records {
-			if record.Endpoint == PresenceEndpoint {
-				records[key] = record
-			}
+	for key := range k.resources[name].records {
+		records[key] = nil
+	}
+	k.resources[name] = r
+	if len(r.records) == 0 {
+		delete(k.resources, name)
+	}
+	k.join(records, name)
+	t.update(records)
+}
+
+func (k *kubernetes) setReady(t *Table, name string, ready []owner) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	records := map[Key]*Record{}
+	for _, o := range ready {
+		k.ready[o]++
+		if k.ready[o] == 1 {
+			k.join(records, o.resource)
 		}
 	}
-	for _, owners := range k.readyIn {
-		for _, o := range owners {
-			if r := k.resources[o.resource]; r.podUID == o.podUID {
-				for key, record := range r.records {
-					records[key] = record
-				}
-			}
+	for _, o := range k.readyIn[name] {
+		k.ready[o]--
+		if k.ready[o] == 0 {
+			delete(k.ready, o)
+			k.join(records, o.resource)
 		}
 	}
-	return records
+	k.readyIn[name] = ready
+	if len(ready) == 0 {
+		delete(k.readyIn, name)
+	}
+	t.update(records)
 }
 
 func list[T any](ctx context.Context, api dynamic.ResourceInterface, selector string, read func(*unstructured.Unstructured) T) (objects map[string]T, version string, err error) {
@@ -164,9 +197,9 @@ func list[T any](ctx context.Context, api dynamic.ResourceInterface, selector st
 	}
 }
 
-// follow applies a watch to objects, which mu guards.
+// follow passes each change of a watch to set. A deleted object has the zero value.
 func follow[T any](ctx context.Context, api dynamic.ResourceInterface, selector, version string, read func(*unstructured.Unstructured) T,
-	objects map[string]T, mu *sync.Mutex, changed chan<- struct{}) error {
+	set func(name string, object T)) error {
 	w, err := api.Watch(ctx, metav1.ListOptions{LabelSelector: selector, ResourceVersion: version})
 	if err != nil {
 		return fmt.Errorf("watch: %w", err)
@@ -182,18 +215,11 @@ func follow[T any](ctx context.Context, api dynamic.ResourceInterface, selector,
 		case !ok || event.Type == watch.Bookmark:
 			continue
 		}
-		object := read(u)
-		mu.Lock()
-		if event.Type == watch.Deleted {
-			delete(objects, u.GetName())
-		} else {
-			objects[u.GetName()] = object
+		var object T
+		if event.Type != watch.Deleted {
+			object = read(u)
 		}
-		mu.Unlock()
-		select {
-		case changed <- struct{}{}:
-		default:
-		}
+		set(u.GetName(), object)
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package registry
 import (
 	"context"
 	"errors"
-	"maps"
 	"sync"
 	"time"
 )
@@ -29,26 +28,34 @@ type Backend interface {
 	Close()
 }
 
-// Snapshot is the content of a Table. It is immutable.
+// Snapshot is the state of a Table.
 type Snapshot struct {
-	Records map[Key]*Record
-	Version uint64 // changes with Records
+	Version uint64 // changes with the records
 	// Listed is when the latest complete list began. A watch may lag unnoticed, but every earlier change is included.
 	Listed time.Time
-	Err    error // why Records may be outdated; nil = it is being followed
+	Err    error // why the records may be outdated; nil = they are being followed
 }
 
-// Table holds the records that matter to an indexer.
+// Change is the difference in one record; nil = none.
+type Change struct{ Old, New *Record }
+
+// Table holds the records that matter to an indexer. One consumer takes their changes.
 type Table struct {
-	mu     sync.Mutex // guards the fields below
-	now    Snapshot
-	shared bool               // now.Records belongs to a Snapshot, and must be cloned before a change
-	relist context.CancelFunc // ends the running Follow
+	changed chan struct{}
+
+	mu      sync.Mutex // guards the fields below
+	now     Snapshot
+	records map[Key]*Record
+	changes map[Key]Change     // since the last Take
+	relist  context.CancelFunc // ends the running Follow
 }
 
 // NewTable returns a table that has not been listed yet.
 func NewTable() *Table {
-	return &Table{now: Snapshot{Err: errors.New("no response yet")}, relist: func() {}}
+	return &Table{
+		changed: make(chan struct{}, 1), now: Snapshot{Err: errors.New("no response yet")},
+		records: map[Key]*Record{}, changes: map[Key]Change{}, relist: func() {},
+	}
 }
 
 const (
@@ -85,44 +92,70 @@ func (t *Table) Relist() {
 	t.relist()
 }
 
-// Snapshot returns the current content.
+// Snapshot returns the current state.
 func (t *Table) Snapshot() Snapshot {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.shared = true
 	return t.now
+}
+
+// Changed receives a value once there is something to take.
+func (t *Table) Changed() <-chan struct{} { return t.changed }
+
+// Take returns the current state, and the changes that have led to it since the last call.
+func (t *Table) Take() (Snapshot, map[Key]Change) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	changes := t.changes
+	t.changes = map[Key]Change{}
+	return t.now, changes
 }
 
 func (t *Table) has(key Key) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.now.Records[key] != nil
+	return t.records[key] != nil
 }
 
-// replace installs a complete list that began at the given time. The caller must not change it afterwards.
+// replace installs a complete list that began at the given time.
 func (t *Table) replace(records map[Key]*Record, began time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !maps.Equal(records, t.now.Records) {
-		t.now.Records, t.shared = records, true
-		t.now.Version++
+	for key := range t.records {
+		if records[key] == nil {
+			t.setLocked(key, nil)
+		}
+	}
+	for key, r := range records {
+		t.setLocked(key, r)
 	}
 	t.now.Listed, t.now.Err = began, nil
 }
 
-// set changes one record; nil deletes it.
-func (t *Table) set(key Key, r *Record) {
+// update changes some records at once; nil deletes one.
+func (t *Table) update(records map[Key]*Record) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.shared {
-		records := make(map[Key]*Record, len(t.now.Records)+1)
-		maps.Copy(records, t.now.Records)
-		t.now.Records, t.shared = records, false
+	for key, r := range records {
+		t.setLocked(key, r)
 	}
+}
+
+func (t *Table) setLocked(key Key, r *Record) {
+	old := t.records[key]
+	if old == r {
+		return
+	}
+	if earlier, ok := t.changes[key]; ok {
+		old = earlier.Old
+	}
+	t.changes[key], t.records[key] = Change{old, r}, r
 	if r == nil {
-		delete(t.now.Records, key)
-	} else {
-		t.now.Records[key] = r
+		delete(t.records, key)
 	}
 	t.now.Version++
+	select {
+	case t.changed <- struct{}{}:
+	default:
+	}
 }
