@@ -14,20 +14,36 @@ import (
 // Check names a requirement; docs/chaos.md describes each.
 type Check string
 
-// The checks.
+// The checks, and what fails them.
 const (
-	TooHigh          Check = "too-high"
-	TooLow           Check = "too-low"
-	NotHealed        Check = "not-healed"
-	SilentLoss       Check = "silent-loss"
-	NeedlessLoss     Check = "needless-loss"
-	NeedlessMark     Check = "needless-mark"
+	// TooHigh: an unmarked score counts a block that the engine did not hold within the staleness bound.
+	TooHigh Check = "too-high"
+	// TooLow: an unmarked score lacks a block held throughout that period. Exempt are cleared workers and
+	// dropped blocks until they heal, and zero scores of prompts first stored during the fault.
+	TooLow Check = "too-low"
+	// NotHealed: a cleared worker lacks a block 5 s after a request proved it.
+	NotHealed Check = "not-healed"
+	// SilentLoss: a clear is not reported as events_lost, or dropped blocks as memory_limit.
+	SilentLoss Check = "silent-loss"
+	// NeedlessLoss: a worker is cleared although the fault does not allow it.
+	NeedlessLoss Check = "needless-loss"
+	// NeedlessMark: a ready node marks or fails a query without a fault or during planned maintenance, except
+	// in a slow handover. A quarantine without a slow node also counts.
+	NeedlessMark Check = "needless-mark"
+	// LostRegistration: after recovery, /workers contradicts an acknowledged change.
 	LostRegistration Check = "lost-registration"
-	NoRecovery       Check = "no-recovery"
-	Leak             Check = "leak"
-	Crash            Check = "crash"
-	SilentStatus     Check = "silent-status"
-	Vacuous          Check = "vacuous"
+	// NoRecovery: within 60 s of a fault's end, the cluster is not ready, replicated, unmarked and exact for 2 s.
+	// Dropped blocks have 2 minutes, and a quarantined node 10. A slow node may affect the others for 30 s,
+	// or for 100 s if it has to hand over.
+	NoRecovery Check = "no-recovery"
+	// Leak: memory, descriptors, goroutines or blocks stay well above their values before the first fault.
+	Leak Check = "leak"
+	// Crash: a log has a panic, fatal error or data race.
+	Crash Check = "crash"
+	// SilentStatus: no node's /status named the fault.
+	SilentStatus Check = "silent-status"
+	// Vacuous: a fault has no evidence, nothing was striped, or too few responses could be checked.
+	Vacuous Check = "vacuous"
 )
 
 // Violation is the first failure of a check since a fault began.

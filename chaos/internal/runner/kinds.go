@@ -24,6 +24,12 @@ var (
 // hungDisk is the kind that needs rig.InterceptSyncs.
 const hungDisk = "disk-hung"
 
+// kinds run on nodes with 64 partitions, a key, HTTPS, tokens and --query-deadline=500ms. Eight engines publish in
+// vLLM's and SGLang's formats, with a long, a short or no replay buffer, and a ninth in Dynamo's. Most prompts share a
+// striped system prompt that is older than every buffer. Clients query every node, and keep registering a spare worker.
+//
+// Half of the random targets are the leader. cpu-share, slow-card and disk-hung stay until the other nodes are exact.
+// LossNoReplay may clear affected workers whose replay is missing, silent, or shorter than the fault and its recovery.
 var kinds = []kind{
 	{"kill-one", killSome(1), history.NodeExit, history.LossNoReplay, dead},
 	{"kill-two", killSome(2), history.NodeExit, history.LossAll, dead},

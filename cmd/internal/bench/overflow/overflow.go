@@ -12,7 +12,7 @@
 //	raise          as over, and then the budget grows by half: all is exact within two minutes
 //	density        130 M blocks from events take at most 42 B of RSS each
 //	density-dumps  the same from dumps
-//	repair         one of three nodes dies, and the others cannot hold its share: status warns, and no block is dropped
+//	repair         one of three nodes dies, and the others cannot hold its share: status warns, all is exact within 10 s, and no block is dropped
 //	join           as over, and then three nodes join: dropping ends within 30 s, and all is exact within two minutes
 //	restart        three nodes with 65 M blocks restart one by one: no old prompt scores low, marked or not
 //

@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 )
 
-// The limits of the checks (docs/chaos.md).
+// The limits of the checks that the package comment lists.
 const (
 	minScoredPercent, minExactPercent = 65, 95
 	maxStreamWait                     = 250 * time.Millisecond
