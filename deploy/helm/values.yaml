@@ -103,7 +103,7 @@ picker:
     requests: {cpu: 500m, memory: 256Mi}
     limits: {memory: 1Gi}
 
-# Front ends that replace Dynamo's served indexer. Install the chart in the namespace of Dynamo's frontends.
+# Query servers that replace Dynamo's served indexer. Install the chart in the namespace of Dynamo's frontends.
 dynamo:
   enabled: false
   # All requests fail while none runs.
