@@ -9,15 +9,21 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
-// arrivalPause is so long that no two arrivals share a survey or a Raft entry.
-const arrivalPause = 250 * time.Millisecond
+const (
+	// arrivalPause is so long that no two arrivals share a survey or a Raft entry.
+	arrivalPause = 250 * time.Millisecond
+	// queryPause paces the queries of all windows, because the first query after a change rebuilds the rank tables.
+	queryPause = 50 * time.Millisecond
+)
 
 // The figures of a run with Config.Arrivals. CPU is the sum over the nodes and the query server.
 const (
@@ -29,7 +35,7 @@ const (
 var arrivalFigures = []string{arrivalCPU, serverArrivalCPU, fleetIdleCPU, serverIdleCPU}
 
 // arrivals adds workers to Dynamo's file discovery one at a time. The fleet has its nominal size halfway through.
-// Windows with arrivals alternate with idle ones of the same length, so that both have the same periodic work.
+// Each window with arrivals lies between two without, whose CPU is subtracted.
 func (r *fleetRun) arrivals(ctx context.Context, dir string) error {
 	first, root := max(1, r.workers-r.cfg.Arrivals/2), filepath.Join(dir, "discovery")
 	fleet, err := pacedfleet.Open(ctx, pacedfleet.Config{Workers: first + r.cfg.Arrivals, Dynamo: true, Dumps: true})
@@ -40,10 +46,12 @@ func (r *fleetRun) arrivals(ctx context.Context, dir string) error {
 	for i := range fleet.Workers {
 		fleet.Announce(i)
 	}
+	prompt := fleet.Hashes(fleet.Mark(0, 1))
 	if err := fleet.ListSome(root, 0, first); err != nil {
 		return err
 	}
-	if err := r.startQueryServer(dir, root); err != nil {
+	target, err := r.startQueryServer(dir, root)
+	if err != nil {
 		return err
 	}
 	if err := r.awaitActive(ctx, first); err != nil {
@@ -52,27 +60,40 @@ func (r *fleetRun) arrivals(ctx context.Context, dir string) error {
 	if err := bench.Sleep(ctx, r.cfg.Quiet); err != nil {
 		return err
 	}
-	var idle, busy usage
-	for next := first; next < fleet.Workers; {
-		if err := idle.add(r.nodes, func() error { return bench.Sleep(ctx, r.cfg.Idle) }); err != nil {
-			return err
-		}
-		err := busy.add(r.nodes, func() error {
-			began := time.Now()
-			for ; next < fleet.Workers && time.Since(began) < r.cfg.Idle*3/4; next++ {
-				if err := errors.Join(fleet.ListSome(root, next, next+1), bench.Sleep(ctx, arrivalPause)); err != nil {
+	var caller dynamo.Caller
+	defer caller.Close()
+	next := first
+	window := func(arrivals int) error {
+		began, end := time.Now(), min(next+arrivals, fleet.Workers)
+		for at := time.Duration(0); at < r.cfg.Idle; at += queryPause {
+			if at%arrivalPause == 0 && next < end {
+				if err := fleet.ListSome(root, next, next+1); err != nil {
 					return err
 				}
+				next++
 			}
-			return bench.Sleep(ctx, r.cfg.Idle-time.Since(began)) // for the work that follows later
-		})
-		if err != nil {
-			return err
+			asking, cancel := context.WithTimeout(ctx, fleetTimeout)
+			_, err := mockdynamo.Ask(asking, &caller, target, pacedfleet.Model, prompt)
+			cancel()
+			if err := errors.Join(err, bench.Sleep(ctx, at+queryPause-time.Since(began))); err != nil {
+				return err
+			}
 		}
+		return nil
+	}
+	perWindow := max(1, int(r.cfg.Idle*3/4/arrivalPause)) // the rest is for the work that follows later
+	without, with := func() error { return window(0) }, func() error { return window(perWindow) }
+	var idle, steady, busy usage
+	err = errors.Join(idle.add(r.nodes, func() error { return bench.Sleep(ctx, r.cfg.Idle) }), steady.add(r.nodes, without))
+	for err == nil && next < fleet.Workers {
+		err = errors.Join(busy.add(r.nodes, with), steady.add(r.nodes, without))
+	}
+	if err != nil {
+		return err
 	}
 	r.figures[fleetIdleCPU], r.figures[serverIdleCPU] = idle.all/idle.seconds, idle.server/idle.seconds
-	r.figures[arrivalCPU] = (busy.all - busy.seconds*r.figures[fleetIdleCPU]) / float64(r.cfg.Arrivals)
-	r.figures[serverArrivalCPU] = (busy.server - busy.seconds*r.figures[serverIdleCPU]) / float64(r.cfg.Arrivals)
+	r.figures[arrivalCPU] = (busy.all - steady.all*busy.seconds/steady.seconds) / float64(r.cfg.Arrivals)
+	r.figures[serverArrivalCPU] = (busy.server - steady.server*busy.seconds/steady.seconds) / float64(r.cfg.Arrivals)
 	return r.awaitActive(ctx, fleet.Workers)
 }
 
@@ -94,18 +115,23 @@ func (u *usage) add(processes []*harness.Node, fn func() error) error {
 	return nil
 }
 
-// startQueryServer appends kvcluster dynamo to r.nodes.
-func (r *fleetRun) startQueryServer(dir, root string) error {
+// startQueryServer appends kvcluster dynamo to r.nodes, and returns the target for queries.
+func (r *fleetRun) startQueryServer(dir, root string) (string, error) {
+	at, err := rig.FreeAddresses(1)
+	if err != nil {
+		return "", err
+	}
+	host, port, _ := strings.Cut(at[0], ":")
 	var urls []string
 	for _, n := range r.nodes {
 		urls = append(urls, n.URL)
 	}
-	l := rig.Launcher{Command: []string{r.program}, Dir: dir, Env: []string{"DYN_DISCOVERY_BACKEND=file", "DYN_FILE_KV=" + root, "DYN_TCP_RPC_HOST=127.0.0.1"}}
+	l := rig.Launcher{Command: []string{r.program}, Dir: dir, Env: []string{"DYN_DISCOVERY_BACKEND=file", "DYN_FILE_KV=" + root, "DYN_TCP_RPC_HOST=" + host, "DYN_TCP_RPC_PORT=" + port}}
 	p, err := l.Run("query-server", "dynamo", "--server", strings.Join(urls, ","), "--drain", "0s")
 	if err == nil {
 		r.nodes = append(r.nodes, &harness.Node{Process: p})
 	}
-	return err
+	return at[0] + "/kvcluster/dynamo/backend", err
 }
 
 func (r *fleetRun) awaitActive(ctx context.Context, want int) error {
