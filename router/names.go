@@ -101,6 +101,7 @@ func (n *nameCache) build(v *catalog.View, g *catalog.Group) *groupNames {
 	for i := range out.places {
 		out.places[i] = -1
 	}
+	out.ranks, out.settled = make([]rankName, 0, g.NumSlots()), make([]uint64, 0, g.NumSlots())
 	var keys []byte // adjacent, because responses copy them in order
 	for worker, w := range v.Workers() {
 		if w.Group.ID != g.ID {

@@ -274,6 +274,10 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 	idle = true
 	missing, covered := newSet(t.partitions), newSet(t.partitions)
 	all := f.peers.all()
+	isolated := make([]bool, len(all))
+	for i, pe := range all {
+		isolated[i] = t.isolates(pe)
+	}
 	for _, s := range t.own {
 		s.mu.Lock()
 		if s.gone || s.retired {
@@ -285,7 +289,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 			covered.or(s.pend.parts)
 		}
 		reachable := false
-		for _, pe := range all {
+		for i, pe := range all {
 			want := t.want(s, pe)
 			if !want.empty() && s.openEmpty(t, pe, now) {
 				idle = false
@@ -300,7 +304,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 			if c == nil {
 				continue
 			}
-			if t.isolates(pe) {
+			if isolated[i] {
 				s.closeRedundant(t, pe)
 			}
 			covered.or(c.open)
@@ -315,7 +319,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 			if !missing.empty() {
 				idle = false
 				reachable = true
-				deferred := s.isNew(now) && (t.catchingUp[s] || f.appearsDead(pe)) || t.isolates(pe)
+				deferred := s.isNew(now) && (t.catchingUp[s] || f.appearsDead(pe)) || isolated[i]
 				if c.resync == nil && !deferred && !now.Before(c.retryAt) && !c.sess.lapsed.Load() {
 					needs = append(needs, resyncNeed{s, pe})
 				}

@@ -32,6 +32,9 @@ func rolesIn(v *state.View) *roles {
 		if a.Handover.ID != 0 {
 			r.ingests[a.Handover.To] = true
 		}
+		if len(r.ingests) == len(v.Members) { // only members have assignments
+			break
+		}
 	}
 	for _, owners := range v.Owners {
 		for _, o := range owners {

@@ -43,9 +43,8 @@ func (p *planner) assignments() (out []state.Command) {
 	for _, src := range p.View.Catalog.Sources() {
 		s := stream{src.ID, p.View.SourceStripe(src.ID), b.weigh(src.ID)}
 		a, assigned := p.View.Assignments[s.id]
-		_, member := p.View.Member(a.Node)
 		switch {
-		case assigned && member && catalog.Binds(src.Endpoint):
+		case assigned && catalog.Binds(src.Endpoint) && p.isMember(a.Node):
 			b.add(s, a.Node, 1)
 		case a.Handover.ID != 0 && p.alive(a.Node):
 			b.add(s, a.Handover.To, 1)
@@ -78,6 +77,11 @@ func (p *planner) assignments() (out []state.Command) {
 		out = append(out, state.Command{Assign: &state.Assign{Source: s.id, Node: to}})
 	}
 	return out
+}
+
+func (p *planner) isMember(name string) bool {
+	_, ok := p.View.Member(name)
+	return ok
 }
 
 // allPlaced reports that assignments has nothing to do, as in most plans. It reads only the

@@ -35,7 +35,7 @@ func (p *planner) restripe() (out []state.Command) {
 	if p.Loads == nil || !p.complete(members) {
 		return nil
 	}
-	cfg := shard.SpreadConfig{Replicas: p.View.Cluster.Replicas, Total: p.Loads.total, Ingest: p.ingestNodes()}
+	cfg := shard.SpreadConfig{Replicas: p.View.Cluster.Replicas, Total: p.Loads.total}
 	var hot []uint32
 	for part := range uint32(len(p.View.Owners)) {
 		if p.hot(part) {
@@ -45,6 +45,10 @@ func (p *planner) restripe() (out []state.Command) {
 			out = p.appendJob(out, part, p.narrowed(part))
 		}
 	}
+	if len(hot) == 0 {
+		return out
+	}
+	cfg.Ingest = p.ingestNodes()
 	for i, wanted := range shard.Spread(cfg, members) {
 		out = p.appendJob(out, hot[i], wanted)
 	}
@@ -69,15 +73,18 @@ func (p *planner) complete(members []shard.Member) bool {
 
 // ingestNodes returns, for each stripe, the node that ingests the most of its sources.
 func (p *planner) ingestNodes() (nodes [shard.Stripes]string) {
-	type stripeNode struct {
-		stripe shard.Stripe
-		node   string
-	}
-	sources := map[stripeNode]int{}
+	var most [shard.Stripes]int
+	sources := map[string]*[shard.Stripes]int{} // by node
 	for _, src := range p.View.Catalog.Sources() {
-		r := stripeNode{p.View.SourceStripe(src.ID), p.View.Assignments[src.ID].Node}
-		if sources[r]++; sources[r] > sources[stripeNode{r.stripe, nodes[r.stripe]}] {
-			nodes[r.stripe] = r.node
+		s, node := p.View.SourceStripe(src.ID), p.View.Assignments[src.ID].Node
+		counts := sources[node]
+		if counts == nil {
+			counts = new([shard.Stripes]int)
+			sources[node] = counts
+		}
+		counts[s]++
+		if counts[s] > most[s] {
+			nodes[s], most[s] = node, counts[s]
 		}
 	}
 	return nodes
