@@ -1,12 +1,12 @@
 package goodput
 
 import (
-	"bytes"
 	"fmt"
-	"html"
 	"io"
 	"math"
 	"slices"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 // Geometry of the chart, in pixels.
@@ -27,12 +27,9 @@ var colors = map[Policy]string{
 
 // WriteSVG draws the p90 time to first token against load, with one panel for each workload.
 func (r Report) WriteSVG(w io.Writer) error {
-	var body bytes.Buffer
-	text := func(x, y int, class, s string) {
-		fmt.Fprintf(&body, "<text x=\"%d\" y=\"%d\" class=%q>%s</text>\n", x, y, class, html.EscapeString(s))
-	}
-	text(16, 26, "title", "Modelled p90 time to first token against load")
-	text(16, 44, "small", "Requests a second (coding: sessions). A dot marks the goodput, which also needs timely later tokens. All policies but kvcluster are formulas, not programs.")
+	var body report.Canvas
+	body.Text(16, 26, "title", "Modelled p90 time to first token against load")
+	body.Text(16, 44, "small", "Requests a second (coding: sessions). A dot marks the goodput, which also needs timely later tokens. All policies but kvcluster are formulas, not programs.")
 	panels := 0
 	for _, c := range r {
 		results := slices.DeleteFunc(slices.Clone(c.Results), func(x Result) bool { return x.Curve == nil })
@@ -45,14 +42,14 @@ func (r Report) WriteSVG(w io.Writer) error {
 		y := func(seconds float64) int {
 			return top + int(plotHeight*min(max((highestDecade-math.Log10(seconds))/(highestDecade-lowestDecade), 0), 1))
 		}
-		text(left, top-8, "head", c.name())
+		body.Text(left, top-8, "head", c.name())
 		for decade := lowestDecade; decade <= highestDecade; decade++ {
 			at := math.Pow10(decade)
 			fmt.Fprintf(&body, "<path d=\"M%d %dh%d\" stroke=\"#d8dee4\"/>\n", left, y(at), plotWidth)
-			text(left-36, y(at)+4, "small", fmt.Sprint(at, " s"))
+			body.Text(left-36, y(at)+4, "small", fmt.Sprint(at, " s"))
 		}
 		for _, load := range []float64{highest / 4, highest / 2, highest * 3 / 4, highest} {
-			text(x(load)-12, top+plotHeight+20, "small", formatLoad(load))
+			body.Text(x(load)-12, top+plotHeight+20, "small", formatLoad(load))
 		}
 		for i, result := range slices.Backward(results) {
 			color, width := colors[result.Policy], 1.2
@@ -66,15 +63,11 @@ func (r Report) WriteSVG(w io.Writer) error {
 			fmt.Fprintf(&body, "\"/>\n<circle cx=\"%d\" cy=\"%d\" r=\"4\" fill=%q/>\n", x(result.goodput()), top+plotHeight+4, color)
 			if panels == 0 {
 				fmt.Fprintf(&body, "<circle cx=\"%d\" cy=\"64\" r=\"4\" fill=%q/>\n", 20+i*legendWidth, color)
-				text(30+i*legendWidth, 68, "label", string(result.Policy))
+				body.Text(30+i*legendWidth, 68, "label", string(result.Policy))
 			}
 		}
 		panels++
 	}
-	_, err := fmt.Fprintf(w, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" role="img" aria-label="Latency against load by policy">
-<style>text{font:13px sans-serif;fill:#1b1f24} .title{font-size:16px} .title,.head{font-weight:600} .small{font-size:11px;fill:#57606a}</style>
-<rect width="100%%" height="100%%" fill="#fff"/>
-%s</svg>
-`, chartColumns*panelWidth+chartLeft/2, chartTop+(panels+chartColumns-1)/chartColumns*panelHeight-24, &body)
+	_, err := w.Write(body.SVG("Latency against load by policy", chartColumns*panelWidth+chartLeft/2, chartTop+(panels+chartColumns-1)/chartColumns*panelHeight-24, ""))
 	return err
 }

@@ -1,12 +1,11 @@
 package main
 
 import (
-	"bytes"
 	"fmt"
-	"html"
 	"math"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 // Geometry of the charts, in pixels.
@@ -16,11 +15,11 @@ const blue, grey = "#0969da", "#d8dee4"
 
 var nodeColors = []string{blue, "#bc7a2b", "#8250df", "#1b7c83", "#bf3989", "#57606a", "#54aeff", "#4d2d00"}
 
-// canvas collects the elements of an SVG image.
-type canvas struct{ bytes.Buffer }
+// canvas adds axes, legends and fractional coordinates.
+type canvas struct{ report.Canvas }
 
 func (c *canvas) text(x, y float64, class, s string) {
-	fmt.Fprintf(c, "<text x=\"%.0f\" y=\"%.0f\" class=%q>%s</text>\n", x, y, class, html.EscapeString(s))
+	c.Text(int(math.RoundToEven(x)), int(math.RoundToEven(y)), class, s)
 }
 
 func (c *canvas) box(x, y, width, height float64, color string) {
@@ -62,11 +61,7 @@ func tickStep(span, n float64) float64 {
 
 func (c *canvas) finish(title string, height int) []byte {
 	c.text(16, 26, "title", title)
-	return fmt.Appendf(nil, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" role="img" aria-label="%s">
-<style>text{font:13px sans-serif;fill:#1b1f24} .title{font-size:16px} .title,.head{font-weight:600} .small{font-size:11px;fill:#57606a} .end{text-anchor:end} .mid{text-anchor:middle} rect{shape-rendering:crispEdges}</style>
-<rect width="100%%" height="100%%" fill="#fff"/>
-%s</svg>
-`, chartWidth, height, html.EscapeString(title), c)
+	return c.SVG(title, chartWidth, height, " .end{text-anchor:end} .mid{text-anchor:middle} rect{shape-rendering:crispEdges}")
 }
 
 // scaleChart draws one panel of capacities for each limit.

@@ -3,10 +3,8 @@ package report
 import (
 	"cmp"
 	"fmt"
-	"html"
 	"io"
 	"math"
-	"strings"
 )
 
 // Geometry of the chart, in pixels.
@@ -22,20 +20,17 @@ const (
 // dot, and the median is a bar. The center line is 1 for a ratio, and otherwise the median. The scale is
 // logarithmic and spans a factor of eight to each side; better values are on the right.
 func (r *Report) WriteSVG(w io.Writer) error {
-	var body strings.Builder
+	var body Canvas
 	y := chartMargin + 52
-	text := func(x, y int, class, s string) {
-		fmt.Fprintf(&body, `<text x="%d" y="%d" class="%s">%s</text>`+"\n", x, y, class, html.EscapeString(s))
-	}
-	text(chartMargin, chartMargin+8, "head", "kvcluster bench "+cmp.Or(r.Name, "index"))
+	body.Text(chartMargin, chartMargin+8, "title", "kvcluster bench "+cmp.Or(r.Name, "index"))
 	note := fmt.Sprintf("%s, %d cores, load %.1f, %s; %s", r.Host.CPU, r.Host.Cores, r.Host.Load, r.Host.Go, r.Time.Format("2006-01-02 15:04 MST"))
 	if r.Quick {
 		note += "; short form, no figures to quote"
 	}
-	text(chartMargin, chartMargin+26, "small", note)
-	text(chartLabel+chartPlot/2-60, chartMargin+44, "small", "ratio 1, or the median")
-	text(chartLabel, chartMargin+44, "small", "worse")
-	text(chartLabel+chartPlot-32, chartMargin+44, "small", "better")
+	body.Text(chartMargin, chartMargin+26, "small", note)
+	body.Text(chartLabel+chartPlot/2-60, chartMargin+44, "small", "ratio 1, or the median")
+	body.Text(chartLabel, chartMargin+44, "small", "worse")
+	body.Text(chartLabel+chartPlot-32, chartMargin+44, "small", "better")
 	top := y - 4
 	for i := range r.Rows {
 		for j := range r.Rows[i].Measures {
@@ -49,27 +44,21 @@ func (r *Report) WriteSVG(w io.Writer) error {
 	}
 	middle := chartLabel + chartPlot/2
 	fmt.Fprintf(&body, `<line x1="%d" y1="%d" x2="%d" y2="%d" class="center"/>`+"\n", middle, top, middle, y)
-	_, err := fmt.Fprintf(w, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %d %d" role="img" aria-label="kvcluster benchmark">
-<style>
-svg{background:#fff} text{font:13px sans-serif;fill:#1b1f24} .head{font-size:16px;font-weight:600} .small{font-size:11px;fill:#57606a}
-.band{fill:#f3f5f7} .dot,.median{fill:#0969da} .dot{fill-opacity:.45}
-.center{stroke:#57606a;stroke-width:1}
-</style>
-%s</svg>
-`, chartWidth, y+chartMargin, chartWidth, y+chartMargin, body.String())
+	const style = " .band{fill:#f3f5f7} .dot,.median{fill:#0969da} .dot{fill-opacity:.45} .center{stroke:#57606a;stroke-width:1}"
+	_, err := w.Write(body.SVG("kvcluster benchmark", chartWidth, y+chartMargin, style))
 	return err
 }
 
 // draw puts one measure on the line at y.
-func (m *MeasureReport) draw(w *strings.Builder, row string, y int) {
+func (m *MeasureReport) draw(w *Canvas, row string, y int) {
 	fmt.Fprintf(w, `<rect x="%d" y="%d" width="%d" height="%d" class="band"/>`+"\n", chartLabel, y, chartPlot, chartLine-4)
-	fmt.Fprintf(w, `<text x="%d" y="%d">%s</text>`+"\n", chartMargin, y+13, html.EscapeString(row+": "+m.Title))
+	w.Text(chartMargin, y+13, "label", row+": "+m.Title)
 	for _, v := range m.Runs {
 		fmt.Fprintf(w, `<circle cx="%.1f" cy="%d" r="3.5" class="dot"/>`+"\n", m.place(v), y+9)
 	}
 	fmt.Fprintf(w, `<rect x="%.1f" y="%d" width="3" height="%d" class="median"/>`+"\n", m.place(m.Median)-1.5, y+1, chartLine-6)
 	label := fmt.Sprintf("%s %s (%s to %s)", m.show(m.Median), m.Unit, m.show(m.Min), m.show(m.Max))
-	fmt.Fprintf(w, `<text x="%d" y="%d" class="small">%s</text>`+"\n", chartLabel+chartPlot+8, y+13, html.EscapeString(label))
+	w.Text(chartLabel+chartPlot+8, y+13, "small", label)
 }
 
 // place returns the x coordinate of a value, clamped to the plot.

@@ -1,12 +1,12 @@
 package routebench
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
-	"html"
 	"io"
 	"slices"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 // Geometry of the chart, in pixels.
@@ -45,10 +45,8 @@ func (c Comparison) WriteSVG(w io.Writer) error {
 			place(&policies, string(r.Policy))
 		}
 	}
-	var body bytes.Buffer
-	write := func(x, y int, class, s string) {
-		fmt.Fprintf(&body, "<text x=\"%d\" y=\"%d\" class=%q>%s</text>\n", x, y, class, html.EscapeString(cmp.Or(labels[s], s)))
-	}
+	var body report.Canvas
+	write := func(x, y int, class, s string) { body.Text(x, y, class, cmp.Or(labels[s], s)) }
 	left := func(setup int) int { return chartMargin + labelWidth + setup*panelWidth }
 	top := func(workload int) int { return chartHeader + workload*(len(policies)+2)*rowHeight }
 	for _, r := range rows {
@@ -73,10 +71,6 @@ func (c Comparison) WriteSVG(w io.Writer) error {
 			write(chartMargin, top(i)+(1+j)*rowHeight, "label", policy)
 		}
 	}
-	_, err := fmt.Fprintf(w, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" role="img" aria-label="Time to first token by router">
-<style>text{font:13px sans-serif;fill:#1b1f24} .title{font-size:16px} .title,.head{font-weight:600} .small{font-size:11px;fill:#57606a}</style>
-<rect width="100%%" height="100%%" fill="#fff"/>
-%s</svg>
-`, left(max(len(setups), 2)), top(len(workloads))-rowHeight, &body)
+	_, err := w.Write(body.SVG("Time to first token by router", left(max(len(setups), 2)), top(len(workloads))-rowHeight, ""))
 	return err
 }
