@@ -4,13 +4,14 @@ import "time"
 
 // Booking is a request in flight. End it with exactly one call of Complete, Finish or Refund.
 type Booking struct {
-	Index    int  // of the chosen candidate
-	Unscored bool // as in Prompt; the caller may set it for the chosen rank
-	Buffered bool // set before FirstToken if that came late, so that only the whole duration is measured
-	load     *Load
-	share    Work     // its part of the load
-	recent   float32  // its part of Load.recent
-	credited []uint64 // checkpoints
+	Index      int  // of the chosen candidate
+	Unscored   bool // as in Prompt; the caller may set it for the chosen rank
+	Buffered   bool // set before FirstToken if that came late, so that only the whole duration is measured
+	load       *Load
+	share      Work     // its part of the load
+	recent     float32  // its part of Load.recent
+	unstreamed int32    // its part of Load.unstreamed
+	credited   []uint64 // checkpoints
 
 	waiting, decoding bool    // a stream before and after its first token
 	work, ahead       float64 // its prefill, and the backlog that it found; see prefillWork
@@ -33,7 +34,10 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	}
 	if p.Streamed {
 		b.share.Queued = b.share.Tokens
+	} else {
+		b.unstreamed = int32(b.share.Tokens)
 	}
+	k.unstreamed += b.unstreamed
 	l.batch += (float64(k.requests) - l.batch) / fleetMemory
 	k.add(b.share)
 	l.enqueue(now, k, b.work)
@@ -60,6 +64,7 @@ func (b *Booking) release() {
 	if b.waiting {
 		b.load.waiting--
 	}
+	b.load.unstreamed -= b.unstreamed
 	b.load.add(Work{}.Minus(b.share))
 }
 

@@ -150,6 +150,7 @@ func TestSlotsAreLearnedWithoutFirstTokens(t *testing.T) {
 
 func TestPrefillThatIsNotStreamedCountsUntilItIsDue(t *testing.T) {
 	f := newFleet(2)
+	f.fleet.prefill.evidence = fleetMemory // only a learned speed tells when it is due
 	history := f.extend(nil, 2000)
 	home := f.serve(history)
 	f.Book(f.now, &Prompt{Tokens: 30_000}, []Candidate{{Load: &f.loads[home]}})

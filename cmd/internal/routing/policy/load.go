@@ -35,6 +35,7 @@ type Load struct {
 	// Every decision reads the fields up to slots, so they are small and adjacent.
 	prefillEnd                  float64 // when its prefills are expected to be over, in seconds
 	requests, context, queued   float32 // of own and peers
+	unstreamed                  int32   // charged tokens of own requests that show no first token
 	recent                      float32 // work of this router in tokens, decaying
 	slowerPrefill, slowerDecode float32 // than the fleet; 1 = it takes twice as long
 	credited                    int32   // scratch of credits.apply; 0 outside it

@@ -83,7 +83,9 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 	}
 	recentWeight, usual := l.recentWeight(), max(l.batch, assumedSlots)
 	// An idle fleet has capacity to spare, so a prefill ahead of the request then weighs as much as its own.
-	idleWeight := (prefillWeight - waitWeight) * max(1-l.batch, 0)
+	idle := max(1-l.batch, 0)
+	idleWeight := (prefillWeight - waitWeight) * idle
+	queuedLeft, unstreamedLeft := l.unfinishedShares()
 	cached, work := -1, 0.0 // most candidates have the same score
 	for i := range candidates {
 		c := &candidates[i]
@@ -97,11 +99,12 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 			continue
 		}
 		pass := emptyPass*(1+float64(k.context)*(1.0/contextPerPass)) + token*n
-		wait := k.backlog(seconds, token)
+		unfinished := token * (queuedLeft*float64(k.queued) + unstreamedLeft*float64(k.unstreamed))
+		wait := max(k.backlog(seconds, token), idle*unfinished)
 		if c.Awaited > 0 { // waiting for a prefix that the request needs anyway costs nothing
 			wait = max(wait-token*prefillWork(cached-int(c.Awaited), cached), 0)
 		}
-		cost += idleWeight * min(wait, max(k.prefillEnd-seconds, 0)) // an overdue token may be noise
+		cost += idleWeight * min(wait, max(k.prefillEnd-seconds, unfinished)) // an overdue token may be noise
 		if k.slots.confidence > 0 {
 			wait += k.slots.wait(n, l.meanOutput()*pass)
 		}

@@ -95,6 +95,15 @@ func (s *speed) seconds() (token, pass float64) {
 	return initialToken * math.Exp(s.prefill.log), initialPass * math.Exp(s.decode.log)
 }
 
+// unfinishedShares returns the least share of a prefill that counts until its end is seen. At an
+// unknown speed the clock says nothing about its progress, so half is expected to remain. A response that
+// is not streamed may be decoding already, so evidence of either speed lowers its share. That share
+// ends after outputMemory requests, because responses without usage never give evidence.
+func (l *Ledger) unfinishedShares() (streamed, unstreamed float64) {
+	s, fresh := &l.fleet, 1-l.charged.samples/outputMemory
+	return 1 / (2 + s.prefill.evidence), fresh / (2 + s.prefill.evidence + s.decode.evidence)
+}
+
 // seconds returns the best estimate of a rank's token and pass.
 func (l *Ledger) seconds(k *Load) (token, pass float64) {
 	token, pass = l.fleet.seconds()
