@@ -95,6 +95,10 @@ func (a *agent) tool(more ...string) string {
 	return a.ask(append([]string{`{"role":"assistant","reasoning":"` + words(20) + `","tool_calls":[{"id":"1"}]}`, `{"role":"tool","content":"` + words(60) + `"}`}, more...)...)
 }
 
+func (a *agent) plainTool() string {
+	return a.ask(`{"role":"assistant","tool_calls":[{"id":"1"}]}`, `{"role":"tool","content":"`+words(25)+`"}`)
+}
+
 func (a *agent) user(text string) string {
 	return a.ask(`{"role":"assistant","content":"w0"}`, `{"role":"user","content":"`+text+` `+words(20)+`"}`)
 }
@@ -173,6 +177,20 @@ func TestSampleFindsATemplateThatBeganToRewrite(t *testing.T) {
 		}
 		if turns < 32 || turns == 200 {
 			s.Errorf("turn %d was the first to be tokenized", turns)
+		}
+	})
+}
+
+// Four keys have separate memories and lessons, as four replicas do.
+func TestPlainToolTurnsWaitOnlyAtAReplicaThatIsNewToThem(t *testing.T) {
+	runAgents(t, func(s *chatSite) {
+		a, waited := s.newAgent("0", ""), 0
+		for turn := 1; turn < 12; turn++ {
+			a.key = fmt.Sprint(turn % 4)
+			waited += strings.Count(a.plainTool(), "cache")
+		}
+		if waited != 3 || a.high > 0 {
+			s.Errorf("%d turns were tokenized first, want 3; %d predictions were too high", waited, a.high)
 		}
 	})
 }

@@ -1,7 +1,7 @@
 // Package scoring finds out what each rank caches of a request. It takes the first way that works:
 //
 //  1. A later turn is scored by the remembered block hashes of an earlier one, if turns of its kind
-//     are known to keep them (turns.go) and the index confirms that the conversation's rank still
+//     are trusted to keep them (turns.go) and the index confirms that the conversation's rank still
 //     holds them. It waits for no tokenizer (prefix.go).
 //  2. The whole prompt is tokenized and scored.
 //  3. If that fails or cannot see the whole prompt, the request stays with its conversation: on the

@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// maxKinds bounds the lessons, which take up to 1 MiB. A forgotten kind is tokenized first again.
+	// maxKinds bounds the lessons, which take up to 1 MiB. A forgotten kind is learned again.
 	maxKinds = 1 << 14
 	// sampleEvery is the turns of a trusted kind after which one is checked, unless a refresh has done
 	// so. A kind that rewrote its prefix must keep it as many times in a row to be trusted again.
@@ -23,6 +23,10 @@ type turnKind struct {
 	added request.Traits // of the messages after it
 }
 
+// presumed reports whether the kind is trusted before its first check. Templates rewrite reasoning,
+// or at a user or system message. A tool turn without either need not wait once at every replica.
+func (k turnKind) presumed() bool { return k.added == request.Tool && k.open&^request.Tool == 0 }
+
 // lesson is what the tokenized turns of one kind have shown.
 type lesson struct {
 	doubt     uint8 // checks that must still pass; 0 = it keeps the earlier tokens
@@ -36,12 +40,12 @@ type lessons struct {
 	kinds *recent.Map[turnKind, lesson]
 }
 
-// keeps reports whether the kind is known to keep the earlier tokens, and whether it was seen at all.
+// keeps reports whether the kind is trusted to keep the earlier tokens, and whether it was seen at all.
 func (l *lessons) keeps(k turnKind) (keeps, seen bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	x, seen := l.kinds.Get(k)
-	return seen && x.doubt == 0, seen
+	return (seen || k.presumed()) && x.doubt == 0, seen
 }
 
 // trusted counts a turn that was not tokenized, and reports whether a check is due.
@@ -53,7 +57,7 @@ func (l *lessons) trusted(k turnKind) (due bool) {
 	if seen {
 		l.kinds.Put(k, x)
 	}
-	return x.unchecked == 0
+	return !seen || x.unchecked == 0
 }
 
 // checked records whether a turn kept the earlier tokens, and reports whether the kind was in doubt before.
@@ -74,7 +78,7 @@ func (p *pass) kind() turnKind {
 	return turnKind{p.history.Template, p.known.prefix.Open, p.known.added}
 }
 
-// appends reports whether the request is known to begin with the remembered prefix. The turns since
+// appends reports whether the request is expected to begin with the remembered prefix. The turns since
 // are credited to their rank too, so it must not be known to rewrite those either.
 func (p *pass) appends() bool {
 	k := p.kind()
