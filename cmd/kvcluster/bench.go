@@ -27,6 +27,7 @@ type benchCmd struct {
 	Peer     benchPeerCmd     `cmd:"" help:"Ingest rate, memory, query CPU and lag beside Dynamo's standalone indexer and smg's chain index."`
 	Size     benchSizeCmd     `cmd:"" help:"Failover time, restart time and peak memory with 10 and 100 million held blocks."`
 	Churn    benchChurnCmd    `cmd:"" help:"Peak memory of a node on a large host whose index stays empty."`
+	Floor    benchFloorCmd    `cmd:"" hidden:"" help:"The trivial server of the served rows."`
 	Child    benchChildCmd    `cmd:"" hidden:"" help:"One repetition, described on standard input."`
 }
 

@@ -6,8 +6,8 @@ test-dynamo: build dynamo-stack ## kvcluster dynamo with Dynamo's own frontend, 
 	@$(DYNAMO_TEST) $(DYNAMO_ARGS)
 
 .PHONY: bench-served
-bench-served: build dynamo-stack ## only the rows of bench-peer in which kvcluster dynamo runs beside Dynamo's served indexer
-	$(IN_NAMESPACE) $(BIN) bench peer --only served16,served1 --out bench-out $(DYNAMO) $(PEER_ARGS)
+bench-served: build dynamo-stack ## one process and three nodes beside Dynamo's served indexer, a trivial server, and the binary BASELINE if set
+	$(IN_NAMESPACE) $(BIN) bench peer --only served16,served1 --repeat 3 --out bench-out $(addprefix --baseline ,$(BASELINE)) $(DYNAMO) $(PEER_ARGS)
 
 dynamo-record: build dynamo-stack ## record the bytes of Dynamo that make test checks again
 	@$(DYNAMO_TEST) -test.run Recording -record $(abspath transport/dynamo/testdata/recording.json)

@@ -19,6 +19,7 @@ type Config struct {
 	Chain    string   // the program built from chaos/oplist/chain
 	Trace    string   // empty = generated
 	Only     []string // names of rows; empty = all that can run
+	Arms     []string // names of arms in the served rows; empty = all that can run
 	Repeat   int
 	Quick    bool // small inputs and short waits
 	Progress func(string)
@@ -37,11 +38,13 @@ type Repetition func(ctx context.Context, arms []string) (map[string]float64, er
 
 // Names of the arms. ArmOne and ArmThree are this program on one and on three nodes.
 const (
-	ArmOne     = "kvcluster"
-	ArmThree   = "kvcluster3"
-	ArmRelease = "baseline"
-	ArmDynamo  = "dynamo"
-	ArmChain   = "chain"
+	ArmOne          = "kvcluster"
+	ArmThree        = "kvcluster3"
+	ArmRelease      = "baseline"
+	ArmReleaseThree = "baseline3"
+	ArmFloor        = "floor"
+	ArmDynamo       = "dynamo"
+	ArmChain        = "chain"
 )
 
 // Measures returns three measures: a figure of an arm, that of the peer, and their ratio, which has
@@ -138,7 +141,7 @@ func (b *Bench) endRow() {
 
 // Command returns the words that start an arm's kvcluster.
 func (b *Bench) Command(arm string) []string {
-	if arm == ArmRelease {
+	if arm == ArmRelease || arm == ArmReleaseThree {
 		return b.Baseline
 	}
 	return b.Ours

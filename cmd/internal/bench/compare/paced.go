@@ -33,7 +33,8 @@ type PacedArm struct {
 	name, Dir string
 	Fleet     *pacedfleet.Fleet
 	EmptyRSS  float64
-	served    *servedIndexer // nil unless the fleet is in Dynamo's format
+	beside    []*harness.Node // processes that are no nodes, such as the query server of a cluster
+	served    *servedIndexer  // nil unless the fleet is in Dynamo's format
 }
 
 // StartPaced starts Dynamo or n nodes with harness.StartCluster, and publishes prompts until the
@@ -53,6 +54,8 @@ func (b *Bench) StartPaced(ctx context.Context, arm string, n int, fleet pacedfl
 		return nil, err
 	}
 	switch {
+	case arm == ArmFloor:
+		err = a.launchFloor(ctx, b)
 	case fleet.Dynamo:
 		err = a.launchServed(ctx, b)
 	case arm == ArmDynamo:
@@ -84,9 +87,14 @@ func (b *Bench) StartPaced(ctx context.Context, arm string, n int, fleet pacedfl
 	return a, err
 }
 
+func (a *PacedArm) processes() []*harness.Node { return slices.Concat(a.Nodes, a.beside) }
+
+// Indexes reports whether the arm's scores follow the events.
+func (a *PacedArm) Indexes() bool { return a.name != ArmFloor }
+
 // Close kills the processes, because a clean stop writes snapshots and hands streams over.
 func (a *PacedArm) Close() {
-	for _, n := range a.Nodes {
+	for _, n := range a.processes() {
 		n.Kill()
 		n.HTTP.Close()
 	}
@@ -128,7 +136,7 @@ func (a *PacedArm) register(ctx context.Context, from, to int) error {
 	}
 	for i := from; i < to; i++ {
 		err := a.await(ctx, func() error {
-			if !a.Fleet.Subscribed(i) {
+			if a.Indexes() && !a.Fleet.Subscribed(i) {
 				return fmt.Errorf("%w: worker %s has no subscriber", bench.ErrCluster, pacedfleet.ID(i))
 			}
 			return nil
@@ -143,7 +151,7 @@ func (a *PacedArm) register(ctx context.Context, from, to int) error {
 
 // Alive returns an error if any process has ended.
 func (a *PacedArm) Alive() (err error) {
-	for _, n := range a.Nodes {
+	for _, n := range a.processes() {
 		err = errors.Join(err, n.Alive())
 	}
 	return err
@@ -178,21 +186,26 @@ func (a *PacedArm) Holders(ctx context.Context, node int, tokens []uint32) (n in
 	return n, err
 }
 
-// Query asks as a router does, and reports whether it got complete scores.
-func (a *PacedArm) Query(ctx context.Context, node int, tokens []uint32) bool {
+// PrepareQuery returns a function that asks as a router does, and reports whether it got complete scores.
+func (a *PacedArm) PrepareQuery(node int, tokens []uint32) func(context.Context) bool {
 	if a.served != nil {
-		response, err := a.served.query(ctx, tokens)
-		return err == nil && len(response) > 4*a.Fleet.Workers // every worker has a score; decoding them would slow the fleet
+		body := a.served.encode(tokens)
+		return func(ctx context.Context) bool {
+			response, err := a.served.query(ctx, body)
+			return err == nil && len(response) > 4*a.Fleet.Workers // every worker has a score; decoding them would slow the fleet
+		}
 	}
-	scores, err := a.Nodes[node%len(a.Nodes)].HTTP.Query(ctx, client.Query{Model: workload.Model, Tokens: tokens, TopK: workload.TopK})
-	return err == nil && scores.Complete()
+	return func(ctx context.Context) bool {
+		scores, err := a.Nodes[node%len(a.Nodes)].HTTP.Query(ctx, client.Query{Model: workload.Model, Tokens: tokens, TopK: workload.TopK})
+		return err == nil && scores.Complete()
+	}
 }
 
 // AwaitMarker waits until the index credits the given number of workers with a marker.
 func (a *PacedArm) AwaitMarker(ctx context.Context, marker []uint32, workers int) error {
 	return a.await(ctx, func() error {
 		n, err := a.Holders(ctx, 0, marker)
-		if err == nil && n != workers {
+		if err == nil && a.Indexes() && n != workers {
 			err = fmt.Errorf("%w: %d of %d workers have their last block", bench.ErrCluster, n, workers)
 		}
 		return err
@@ -206,7 +219,7 @@ func (a *PacedArm) CatchUp(ctx context.Context) error {
 
 // RSS sums a field of the processes' status, in bytes.
 func (a *PacedArm) RSS(field string) (sum float64) {
-	for _, n := range a.Nodes {
+	for _, n := range a.processes() {
 		sum += n.Memory(field)
 	}
 	return sum
@@ -226,7 +239,7 @@ func (a *PacedArm) HeldBlocks(ctx context.Context) (each []uint64, sum uint64, e
 
 // Verify checks the number of held blocks, and every worker's score for sampled prompts.
 func (a *PacedArm) Verify(ctx context.Context) error {
-	if err := a.CatchUp(ctx); err != nil {
+	if err := a.CatchUp(ctx); err != nil || !a.Indexes() {
 		return err
 	}
 	if a.name != ArmDynamo { // which does not report its blocks
@@ -270,7 +283,7 @@ func (a *PacedArm) Check(ctx context.Context, node int, p pacedfleet.Prompt) err
 
 // CoresOf returns the cores that each process uses during fn.
 func (a *PacedArm) CoresOf(fn func() error) (each []float64, sum float64, err error) {
-	before, err := harness.CPUOf(a.Nodes)
+	before, err := harness.CPUOf(a.processes())
 	if err != nil {
 		return nil, 0, err
 	}
@@ -278,7 +291,7 @@ func (a *PacedArm) CoresOf(fn func() error) (each []float64, sum float64, err er
 	if err := fn(); err != nil {
 		return nil, 0, err
 	}
-	after, err := harness.CPUOf(a.Nodes)
+	after, err := harness.CPUOf(a.processes())
 	wall := time.Since(began).Seconds()
 	used, total := harness.CPUSince(after, before)
 	for _, u := range used {

@@ -6,9 +6,12 @@
 //
 //  1. The first window has only events. It gives the memory, and the ingest CPU until the nodes have caught up.
 //     RSS per held block is the growth of anonymous resident memory, so it includes both replicas.
-//  2. The second window adds whole-prompt queries with top_k 8, and 25 one-block markers per second. A marker's
-//     lag ends with the first response that shows it.
-//  3. The number of held blocks, and all scores of 60 cached, partly evicted and evicted prompts, must be exact.
+//  2. The second window adds whole-prompt queries with top_k 8. The CPU that they add is the CPU per query.
+//  3. The third adds 23 one-block markers per second. A marker's lag ends with the first response that shows it.
+//  4. The number of held blocks, and all scores of 60 cached, partly evicted and evicted prompts, must be exact.
+//
+// In the served rows, all processes have default settings, and queries go through Dynamo's request plane and list every
+// worker. A cluster's CPU and memory include its query server.
 //
 // In the routing rows, every worker has its own HTTP address, responds at once and publishes nothing. A fresh
 // router with one core gets completions of 2,048 tokens, one at a time, and its idle CPU is subtracted.

@@ -21,7 +21,8 @@ import (
 
 const (
 	// probeRate is in markers per second. Each takes about ten polls, which must stay below the queries' cost.
-	probeRate = 25
+	// It is prime, so that markers meet all phases of the links' delays.
+	probeRate = 23
 	// probePause separates the polls for one marker. It grows with the lag, so that polls cannot overload an index that is behind.
 	probePause = time.Millisecond
 	// maxInFlight bounds the connections to an index that is behind. Further queries count as failed.
@@ -35,8 +36,8 @@ const (
 	dynamoQueryRate = 20
 	// dynamoFiles is the descriptors that Dynamo needs for a worker without a replay endpoint.
 	dynamoFiles, spareFiles = 11, 1000
-	// servedWorkers limits the fleet, because Dynamo's served indexer subscribed to none of 1,200.
-	servedWorkers = 1000
+	// lagWindow limits the window with markers, whose polls would count as CPU in the others.
+	lagWindow = 8 * time.Second
 )
 
 func ingestFigures(must, aim, noise float64) []figure {
@@ -61,7 +62,7 @@ func ingestFigures(must, aim, noise float64) []figure {
 func pacedIngest(nodes, pageSize int) func(context.Context, *compare.Bench) (compare.Repetition, error) {
 	return func(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
 		fleet := withPageSize(b.Fleet(), pageSize)
-		return pacedRepetition(b, nodes, fleet, cmp.Or(b.Queries, b.RequestRate(fleet))), nil
+		return pacedRepetition(b, nodes, fleet, cmp.Or(b.Queries, b.RequestRate(fleet)), b.WindowLength()), nil
 	}
 }
 
@@ -84,29 +85,18 @@ func prepareBesideDynamo(_ context.Context, b *compare.Bench) (compare.Repetitio
 	if b.Workers == 0 {
 		fleet.Workers = min(fleet.Workers, max(1, (int(min(files.Max, 1<<20))-spareFiles)/dynamoFiles))
 	}
-	return pacedRepetition(b, 1, fleet, cmp.Or(b.Queries, dynamoQueryRate)), nil
-}
-
-// prepareServed plays the fleet in Dynamo's format, with one query per 1,800 block operations.
-func prepareServed(pageSize int) func(context.Context, *compare.Bench) (compare.Repetition, error) {
-	return func(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
-		fleet := b.Fleet()
-		fleet.Dynamo, fleet.Workers = true, max(2, min(fleet.Workers, servedWorkers))
-		fleet = withPageSize(fleet, pageSize)
-		operations := b.RequestRate(fleet) * 2 * float64(fleet.PromptBlocks+pacedfleet.RequestBatches-1)
-		return pacedRepetition(b, 1, fleet, cmp.Or(b.Queries, operations/1800)), nil
-	}
+	return pacedRepetition(b, 1, fleet, cmp.Or(b.Queries, dynamoQueryRate), b.WindowLength()), nil
 }
 
 // pacedRepetition measures each arm with fresh processes and a fresh fleet.
-func pacedRepetition(b *compare.Bench, nodes int, fleet pacedfleet.Config, queryRate float64) compare.Repetition {
+func pacedRepetition(b *compare.Bench, nodes int, fleet pacedfleet.Config, queryRate float64, window time.Duration) compare.Repetition {
 	return eachArm(func(ctx context.Context, arm string) (map[string]float64, error) {
 		a, err := b.StartPaced(ctx, arm, nodes, fleet)
 		if err != nil {
 			return nil, err
 		}
 		defer a.Close()
-		r := IngestRun{PacedArm: a, BatchRate: b.RequestRate(fleet) * pacedfleet.RequestBatches, QueryRate: queryRate, Window: b.WindowLength(), Figures: map[string]float64{}}
+		r := IngestRun{PacedArm: a, BatchRate: b.RequestRate(fleet) * pacedfleet.RequestBatches, QueryRate: queryRate, Window: window, Figures: map[string]float64{}}
 		b.Stage(arm + ": measure")
 		if err := r.Measure(ctx, !b.Quick); err != nil {
 			return nil, err
@@ -128,7 +118,7 @@ type IngestRun struct {
 	Figures       map[string]float64
 }
 
-// Measure plays a window of events alone, and then one with queries. It repeats both if the shard map changes meanwhile.
+// Measure plays a window of events alone, one with queries, and one with markers too. It repeats them if the shard map changes meanwhile.
 func (r *IngestRun) Measure(ctx context.Context, balance bool) error {
 	for range maxWindowTries {
 		before, err := r.warmUp(ctx, balance)
@@ -136,7 +126,10 @@ func (r *IngestRun) Measure(ctx context.Context, balance bool) error {
 			err = r.ingest(ctx)
 		}
 		if err == nil {
-			err = r.mixed(ctx)
+			err = r.queries(ctx)
+		}
+		if err == nil && r.Indexes() {
+			err = r.lag(ctx)
 		}
 		if err != nil || len(r.Nodes) == 1 {
 			return err
@@ -155,7 +148,7 @@ func (r *IngestRun) batches() pacedfleet.Task {
 // warmUp plays until no partition moves and, with balance, all nodes hold about as much. It returns the map index.
 func (r *IngestRun) warmUp(ctx context.Context, balance bool) (index uint64, err error) {
 	err = bench.Await(ctx, harness.DrainTimeout, func() error {
-		if err := pacedfleet.Play(ctx, r.Window/5, r.batches()); err != nil || len(r.Nodes) == 1 {
+		if err := pacedfleet.Play(ctx, min(r.Window/5, time.Second), r.batches()); err != nil || len(r.Nodes) == 1 {
 			return err
 		}
 		if err := harness.Balanced(ctx, r.Nodes, compare.PacedReplicas); err != nil {
@@ -171,7 +164,7 @@ func (r *IngestRun) warmUp(ctx context.Context, balance bool) (index uint64, err
 		if index, err = harness.MapIndex(ctx, r.Nodes); err != nil {
 			return err
 		}
-		return pacedfleet.Play(ctx, r.Window/5, r.batches()) // the requests above have paused the fleet
+		return pacedfleet.Play(ctx, min(r.Window/5, time.Second), r.batches()) // the requests above have paused the fleet
 	})
 	return index, err
 }
@@ -206,32 +199,59 @@ func (r *IngestRun) ingest(ctx context.Context) error {
 	return nil
 }
 
-// mixed adds queries for the prompts being served, and markers whose lag is polled for.
-func (r *IngestRun) mixed(ctx context.Context) error {
-	var (
-		mu              sync.Mutex
-		latencies, lags []time.Duration
-		sent, complete  int
-		queries         errgroup.Group
-	)
-	queries.SetLimit(maxInFlight)
-	probes, probing := errgroup.WithContext(ctx)
-	probed := make([]bool, r.Fleet.Workers) // a worker's next marker would evict the one being polled for
+// asker queries the prompts being served.
+type asker struct {
+	errgroup.Group
+	sent int
+
+	mu        sync.Mutex // guards the fields below
+	latencies []time.Duration
+	complete  int
+}
+
+func (a *asker) task(ctx context.Context, r *IngestRun) pacedfleet.Task {
+	a.SetLimit(maxInFlight)
 	random := rand.New(rand.NewPCG(5, 6))
-	query := func(n int, _ time.Duration) {
-		sent++
-		tokens, began := r.Fleet.Newest(random.IntN(r.Fleet.Workers)).Tokens, time.Now()
-		queries.TryGo(func() error {
-			ok := r.Query(ctx, n, tokens)
+	return pacedfleet.Task{PerSecond: r.QueryRate, Do: func(n int, _ time.Duration) {
+		a.sent++
+		query := r.PrepareQuery(n, r.Fleet.Newest(random.IntN(r.Fleet.Workers)).Tokens)
+		began := time.Now()
+		a.TryGo(func() error {
+			ok := query(ctx)
 			took := time.Since(began)
-			mu.Lock()
-			defer mu.Unlock()
-			if latencies = append(latencies, took); ok {
-				complete++
+			a.mu.Lock()
+			defer a.mu.Unlock()
+			if a.latencies = append(a.latencies, took); ok {
+				a.complete++
 			}
 			return nil
 		})
+	}}
+}
+
+// queries takes the CPU that the queries add to the ingest window as theirs.
+func (r *IngestRun) queries(ctx context.Context) error {
+	var a asker
+	_, cores, err := r.CoresOf(func() error { return pacedfleet.Play(ctx, r.Window, r.batches(), a.task(ctx, r)) })
+	if err = cmp.Or(a.Wait(), err); err != nil {
+		return err
 	}
+	r.Figures["mixed"], r.Figures["query"] = cores, 1e3*(cores-r.Figures["cores"])/r.QueryRate
+	r.Figures["failed"] = 100 * float64(a.sent-a.complete) / float64(a.sent)
+	r.Figures["query50"], r.Figures["query99"] = percentileMs(a.latencies, 50), percentileMs(a.latencies, 99)
+	return nil
+}
+
+// lag adds markers to the events and queries, and polls for them.
+func (r *IngestRun) lag(ctx context.Context) error {
+	var (
+		mu   sync.Mutex
+		lags []time.Duration
+		a    asker
+	)
+	probes, probing := errgroup.WithContext(ctx)
+	probed := make([]bool, r.Fleet.Workers) // a worker's next marker would evict the one being polled for
+	random := rand.New(rand.NewPCG(7, 8))
 	probe := func(n int, _ time.Duration) {
 		worker := random.IntN(r.Fleet.Workers)
 		mu.Lock()
@@ -251,15 +271,11 @@ func (r *IngestRun) mixed(ctx context.Context) error {
 			return err
 		})
 	}
-	_, cores, err := r.CoresOf(func() error {
-		return pacedfleet.Play(probing, r.Window, r.batches(), pacedfleet.Task{PerSecond: r.QueryRate, Do: query}, pacedfleet.Task{PerSecond: probeRate, Do: probe})
-	})
-	if err = cmp.Or(probes.Wait(), queries.Wait(), err); err != nil {
+	err := pacedfleet.Play(probing, min(r.Window, lagWindow), r.batches(), a.task(ctx, r), pacedfleet.Task{PerSecond: probeRate, Do: probe})
+	if err = cmp.Or(probes.Wait(), a.Wait(), err); err != nil {
 		return err
 	}
-	r.Figures["mixed"], r.Figures["failed"] = cores, 100*float64(sent-complete)/float64(sent)
 	r.Figures["lag50"], r.Figures["lag99"] = percentileMs(lags, 50), percentileMs(lags, 99)
-	r.Figures["query50"], r.Figures["query99"] = percentileMs(latencies, 50), percentileMs(latencies, 99)
 	return nil
 }
 

@@ -56,21 +56,13 @@ func Rows(other string) []compare.Row {
 
 // BesideDynamo returns the rows that `bench peer` runs beside Dynamo's standalone and served indexers.
 func BesideDynamo() []compare.Row {
-	figures := func(targets map[string][2]float64) []figure {
-		all := ingestFigures(0, 0, 0)
-		for i := range all {
-			if t, ok := targets[all[i].key]; ok {
-				all[i].must, all[i].aim = t[0], t[1]
-			}
-		}
-		return all
-	}
-	lag := [2]float64{1.1, 0.8}
-	served := figures(map[string][2]float64{"mixed": {0.33, 0.1}, "rss": {0.6, 0.4}, "query50": {1.1, 0.5}, "lag50": lag})
+	figures := ingestFigures(0.3, 0, 0)
+	lag := &figures[slices.IndexFunc(figures, func(f figure) bool { return f.key == "lag50" })]
+	lag.must, lag.aim = 1.1, 0.8
 	return []compare.Row{
-		fleetRow("realtime", "real-time ingest and queries", compare.ArmDynamo, prepareBesideDynamo, figures(map[string][2]float64{"cores": {0.3, 0}, "lag50": lag})...),
-		fleetRow("served16", "in place of the served indexer, block size 16", compare.ArmDynamo, prepareServed(16), served...),
-		fleetRow("served1", "in place of the served indexer, page size 1", compare.ArmDynamo, prepareServed(1), served...),
+		fleetRow("realtime", "real-time ingest and queries", compare.ArmDynamo, prepareBesideDynamo, figures...),
+		servedRow("served16", "in place of the served indexer, block size 16", 16),
+		servedRow("served1", "in place of the served indexer, page size 1", 1),
 	}
 }
 

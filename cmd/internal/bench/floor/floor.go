@@ -1,0 +1,79 @@
+// Package floor is the least that can stand in for Dynamo's served indexer. It reads the workers' sockets and discards
+// the events, and it gives every query the same response. Its CPU is that of the kernel and the two transports.
+package floor
+
+import (
+	"context"
+	"log/slog"
+	"net"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/dynamo"
+	"github.com/kvcluster/kvcluster/transport/zmq"
+)
+
+// Serve runs until ctx ends. It listens on address once it is connected to all endpoints.
+func Serve(ctx context.Context, address string, endpoints []string) error {
+	network, err := zmq.New(zmq.Config{})
+	if err != nil {
+		return err
+	}
+	defer network.Close()
+	loop, err := network.NewLoop("floor")
+	if err != nil {
+		return err
+	}
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return loop.Run(ctx) })
+	g.Go(func() error {
+		var scores dynamo.Scores
+		for i, endpoint := range endpoints {
+			if err := subscribe(ctx, loop, endpoint); err != nil {
+				return err
+			}
+			scores.Add([]dynamo.Rank{dynamo.NewRank(uint64(i+1), 0)}, [4]uint32{1})
+		}
+		l, err := net.Listen("tcp", address)
+		if err != nil {
+			return err
+		}
+		response := scores.Append(nil)
+		server := dynamo.Server{
+			Handle:  func(dst []byte, _ dynamo.Request) []byte { return append(dst, response...) },
+			OnError: func(err error) { slog.Warn("query failed", "error", err) },
+		}
+		server.Serve(ctx, l)
+		return nil
+	})
+	return g.Wait()
+}
+
+func subscribe(ctx context.Context, loop transport.Loop, endpoint string) error {
+	connected := make(discard, 1)
+	loop.Post(func() {
+		if _, err := loop.Subscribe(transport.SubscribeConfig{Endpoint: endpoint}, connected); err != nil {
+			connected <- err
+		}
+	})
+	select {
+	case err := <-connected:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// discard is a subscription that reports only its first connection.
+type discard chan error
+
+func (discard) OnMessage([][]byte) {}
+func (discard) OnDisconnect()      {}
+
+func (d discard) OnConnect() {
+	select {
+	case d <- nil:
+	default:
+	}
+}

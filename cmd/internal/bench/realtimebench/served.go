@@ -1,0 +1,93 @@
+package realtimebench
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+)
+
+const (
+	// servedWorkers is near the most that Dynamo's served indexer subscribes to.
+	servedWorkers = 1000
+	// A conversation of servedTurns has about 100,000 tokens, and a worker caches five of them.
+	servedTurns, servedCapacity = 7, 32768
+	// servedWindow is the default interval of snapshots, which are the rarest periodic work.
+	servedWindow = time.Minute
+	// operationsPerQuery is that of NVIDIA's reference fleet.
+	operationsPerQuery = 1800
+)
+
+// servedFigures are measured for each arm.
+var servedFigures = append(ingestFigures(0, 0, 0), figure{key: "query", title: "CPU per query", unit: "ms"})
+
+// pairing names a ratio of two arms.
+type pairing struct{ arm, over string }
+
+func (p pairing) key(figure string) string {
+	if p.over == compare.ArmDynamo { // the peer, whose ratios the report adds
+		return p.arm + "." + figure + ".ratio"
+	}
+	return p.arm + "." + figure + "." + p.over
+}
+
+var servedPairings = []pairing{
+	{compare.ArmOne, compare.ArmDynamo}, {compare.ArmThree, compare.ArmDynamo},
+	{compare.ArmOne, compare.ArmFloor}, {compare.ArmOne, compare.ArmRelease}, {compare.ArmThree, compare.ArmReleaseThree},
+}
+
+// servedTargets has the limit and the aim of some ratios.
+var servedTargets = map[string][2]float64{
+	"kvcluster.mixed.ratio": {0.33, 0.1}, "kvcluster.rss.ratio": {0.6, 0.4}, "kvcluster.query50.ratio": {1.1, 0.5}, "kvcluster.lag50.ratio": {1.1, 0.8},
+	"kvcluster3.query50.ratio": {1.2, 0.8},
+}
+
+// servedRow compares one process and a cluster with Dynamo's served indexer and the floor.
+func servedRow(name, title string, pageSize int) compare.Row {
+	row := report.Row{Name: name, Title: title, Arms: []string{compare.ArmOne, compare.ArmRelease, compare.ArmThree, compare.ArmReleaseThree, compare.ArmFloor, compare.ArmDynamo}}
+	for _, f := range servedFigures {
+		for _, arm := range row.Arms {
+			m := report.Measure{Key: arm + "." + f.key, Title: f.title + ", " + arm, Unit: f.unit}
+			if arm == compare.ArmOne {
+				m.AtLeast = f.must
+			}
+			row.Measures = append(row.Measures, m)
+		}
+		for _, p := range servedPairings {
+			if target := servedTargets[p.key(f.key)]; !f.noRatio {
+				row.Measures = append(row.Measures, report.Measure{Key: p.key(f.key), Title: f.title + ", " + p.arm + " over " + p.over, Unit: "x", AtLeast: target[0], Aim: target[1]})
+			}
+		}
+	}
+	return compare.Row{Row: row, Prepare: func(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
+		return servedRepetition(b, pageSize), nil
+	}}
+}
+
+func servedRepetition(b *compare.Bench, pageSize int) compare.Repetition {
+	fleet, window := b.Fleet(), b.WindowLength()
+	fleet.Dynamo, fleet.Dumps, fleet.Turns, fleet.Workers = true, true, servedTurns, max(2, min(fleet.Workers, servedWorkers))
+	if !b.Quick {
+		fleet.Capacity, window = servedCapacity, cmp.Or(b.Window, servedWindow)
+	}
+	fleet = withPageSize(fleet, pageSize)
+	operations := b.RequestRate(fleet) * 2 * float64(fleet.PromptBlocks+pacedfleet.RequestBatches-1)
+	measure := pacedRepetition(b, 1, fleet, cmp.Or(b.Queries, operations/operationsPerQuery), window)
+	return func(ctx context.Context, arms []string) (map[string]float64, error) {
+		figures, err := measure(ctx, slices.DeleteFunc(arms, func(arm string) bool {
+			return b.Command(arm) == nil || len(b.Arms) > 0 && !slices.Contains(b.Arms, arm)
+		}))
+		for _, p := range servedPairings {
+			for _, f := range servedFigures {
+				if v, ok := figures[p.arm+"."+f.key]; ok && p.over != compare.ArmDynamo && figures[p.over+"."+f.key] > 0 {
+					figures[p.key(f.key)] = v / figures[p.over+"."+f.key]
+				}
+			}
+		}
+		return figures, err
+	}
+}
