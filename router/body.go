@@ -178,13 +178,16 @@ type bodyMemory struct {
 	tokens []uint32 // backs request.tokens
 }
 
-// releaseBody invalidates the body's bytes and tokens. It may be called again.
+// releaseBody invalidates the body's bytes, the tokens, and hashes that are in the body. It may be called again.
 func (c *call) releaseBody() {
 	if c.body == nil {
 		return
 	}
 	if c.req != nil {
 		c.body.tokens, c.req.tokens = c.req.tokens, nil
+		if c.req.inBody {
+			c.req.hashes[0] = nil
+		}
 	}
 	c.router.memory.Put(c.body)
 	c.body = nil

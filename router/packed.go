@@ -25,10 +25,14 @@ func (b body) parsePacked(raw []byte, q *request) (err error) {
 		return err
 	}
 	q.present |= b.packed
-	if b.packed.has(fTokens) {
-		q.tokens, err = unpack(q.tokens, raw[end:])
-	} else {
-		q.hashes[0], err = unpack(q.hashes[0], raw[end:])
+	raw = raw[end:]
+	switch first := unsafe.Pointer(unsafe.SliceData(raw)); {
+	case b.packed.has(fTokens):
+		q.tokens, err = unpack(q.tokens, raw)
+	case len(raw) > 0 && len(raw)%8 == 0 && uintptr(first)%8 == 0:
+		q.hashes[0], q.inBody = unsafe.Slice((*uint64)(first), len(raw)/8), true
+	default:
+		q.hashes[0], err = unpack(q.hashes[0], raw)
 	}
 	return err
 }

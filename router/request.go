@@ -24,6 +24,7 @@ func (d dialect) mooncake() bool { return d != dynamo }
 
 // request is the union of all request bodies. It belongs to one call, and is pooled with its slices.
 type request struct {
+	inBody  bool     // the local hashes are part of the body's memory
 	present fieldSet // the fields that the body has
 	msgpack bool     // the body is msgpack
 	dialect dialect  // set by resolve

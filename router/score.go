@@ -144,7 +144,7 @@ func (r *Router) localsFromSequence(s *searcher, g *catalog.Group, sequence []ui
 // collect puts the rows of one path's match on the board. before is a view from before the match.
 func (s *searcher) collect(names *groupNames, path int, before *catalog.View) {
 	pin := s.pins[path]
-	put := func(slot indexer.Slot, d depths) {
+	put := func(slot indexer.Slot, d *depths) {
 		if int(slot) >= len(names.places) {
 			return
 		}
@@ -153,13 +153,17 @@ func (s *searcher) collect(names *groupNames, path int, before *catalog.View) {
 			return
 		}
 		names.noteMatch(p)
-		s.board.raise(p, d)
+		s.board.raise(p, *d)
 	}
+	var d depths // written only when it changes, because a load right after four stores stalls
 	for _, row := range s.scores[path].Rows {
-		put(row.Slot, depths{row.Depth, row.Depth, row.Depth, row.Depth})
+		if row.Depth != d[0] {
+			d = depths{row.Depth, row.Depth, row.Depth, row.Depth}
+		}
+		put(row.Slot, &d)
 	}
-	for _, row := range s.scores[path].Tiers {
-		put(row.Slot, row.Depth)
+	for i, row := range s.scores[path].Tiers {
+		put(row.Slot, (*depths)(&s.scores[path].Tiers[i].Depth))
 	}
 }
 

@@ -113,7 +113,7 @@ func (p *searcherPool) newSearcher() *searcher {
 // yieldSlot frees the slot of a query that is about to wait for other nodes. The query does not take a slot
 // again: merging the responses is short, and must not fail for lack of one.
 func (p *searcherPool) yieldSlot(s *searcher) {
-	if s.scoring != nil {
+	if s.scoring != nil && !s.scoring.req.inBody {
 		s.scoring.releaseBody()
 	}
 	if s.holds == p.slots {

@@ -30,6 +30,7 @@ func (o *Owner) Unreadable(dst []indexer.Slot, since, index uint64, g indexer.Gr
 	// Load the carriers before the records. If an ID is reused meanwhile, this list still has the superseded
 	// carrier under it.
 	check := readCheck{o: o, carriers: *o.carriers.Load(), since: since, index: index}
+	check.known[localCarrier] = 2
 	var slots []*slot
 	var chunks []*[chunkSlots]record
 	if gr := at(&o.table.groups, int(g)); gr != nil && !o.suspended.Load() && o.resumedAt.Load() <= since {
@@ -38,8 +39,13 @@ func (o *Owner) Unreadable(dst []indexer.Slot, since, index uint64, g indexer.Gr
 		}
 	}
 	for s, incarnation := range incarnations {
-		if int(s) >= len(slots) || int(s/chunkSlots) >= len(chunks) || slots[s] == nil || chunks[s/chunkSlots] == nil ||
-			slots[s].incarnation.Load() != incarnation || !check.readable(slots[s], &chunks[s/chunkSlots][s%chunkSlots]) {
+		if int(s) >= len(slots) || int(s/chunkSlots) >= len(chunks) || slots[s] == nil || chunks[s/chunkSlots] == nil || slots[s].incarnation.Load() != incarnation {
+			dst = append(dst, s)
+			continue
+		}
+		sl, r := slots[s], &chunks[s/chunkSlots][s%chunkSlots]
+		st, epoch := r.state.Load(), r.epoch.Load()
+		if usual := epoch == sl.epoch.Load() && epoch <= index && versionOf(st) <= since && check.knownCurrent(st); !usual && !check.readable(sl, r) {
 			dst = append(dst, s)
 		}
 	}

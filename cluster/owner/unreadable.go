@@ -34,6 +34,7 @@ func (o *Owner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID
 		return dst
 	}
 	check := readCheck{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: index}
+	check.known[localCarrier] = 2
 	for _, p := range partitions {
 		c, left := at(&gr.columns, int(p)), candidates[:0]
 		for _, x := range candidates {
@@ -52,9 +53,9 @@ func (o *Owner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID
 	return dst
 }
 
-// knownCurrent reports whether a replica is open and its carrier is local or cached as current. Unlike
+// knownCurrent reports whether a replica is open and its carrier is cached as current. Unlike
 // current, it is inlined.
 func (n *readCheck) knownCurrent(s state) bool {
 	id := carrierOf(s)
-	return phase(s) == open && (id == localCarrier || int(id) < len(n.known) && n.known[id] == 2)
+	return phase(s) == open && int(id) < len(n.known) && n.known[id] == 2
 }

@@ -194,7 +194,7 @@ func (f *remoteRead) scatter(stripes shard.StripeSet, hedge bool) (launched bool
 		case !s.begin():
 			f.fail(&c, errEnded)
 		default:
-			if q := &f.x.req; segment.striped && q.kind == kindMatch && c.stripes&f.deep == 0 {
+			if q := &f.x.req; segment.striped && q.kind == kindMatch && c.stripes&f.deep == 0 && !f.likelyDeep(c.stripes) {
 				c.head = s.heads.choose(&q.query, f.busy)
 			}
 			f.launch(&c)

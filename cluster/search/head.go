@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
 )
 
 // Most owners of a striped partition hold only the start of a prompt. The first request to each owner
@@ -43,4 +44,11 @@ func (h *headSizes) note(p indexer.PartitionID, matched bool) {
 		head -= head / 128
 	}
 	h.of(p).Store(min(max(head, minHeadHashes), headHashes) - minHeadHashes)
+}
+
+// likelyDeep reports whether the owner of some stripes should get the whole prompt at once. A long prompt usually
+// continues a conversation, which this last owner has if no other does. A wrong guess costs less than an RPC.
+func (f *remoteRead) likelyDeep(stripes shard.StripeSet) bool {
+	n := len(f.x.req.query.Locals)
+	return stripes == f.x.pending && n > headHashes && n <= 4*headHashes && !reaches(&f.x.local.scores, headHashes)
 }

@@ -37,8 +37,12 @@ func (x *Searcher) merge(owner string, a *readResponse) {
 	}
 
 	plan, group := x.s.plan(), x.req.query.Group
+	var bySlot []shard.StripeSet
+	if served != shard.AllStripes || fresh != 0 && fresh != served {
+		bySlot = plan.stripes()[uint32(group)]
+	}
 	in := func(stripes shard.StripeSet, slot indexer.Slot) bool {
-		return stripes == shard.AllStripes || stripes != 0 && plan.stripeOf(group, slot)&stripes != 0
+		return stripes == shard.AllStripes || int(slot) < len(bySlot) && bySlot[slot]&stripes != 0
 	}
 	x.next.reset()
 	for _, slot := range a.unreadable {

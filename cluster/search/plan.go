@@ -9,11 +9,36 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// plan is the routing table for reads, derived from one view. It is immutable.
+// plan is the routing table for reads, derived from one view. It is immutable, apart from its caches.
 type plan struct {
 	view     *state.View
 	segments []segment                // by partition
 	stripes  func() state.SlotStripes // built on first use: only striped partitions need it
+	live     *sync.Map                // see liveSlots
+}
+
+type liveSlot struct {
+	incarnation uint64
+	slot        indexer.Slot
+}
+
+// liveSlots returns those of a group. Every read passes over them, and the catalog would cost a cache miss for each.
+func (p *plan) liveSlots(id indexer.GroupID) []liveSlot {
+	if cached, ok := p.live.Load(id); ok {
+		return cached.([]liveSlot)
+	}
+	g, ok := p.view.Catalog.GroupByID(uint32(id))
+	if !ok {
+		return nil
+	}
+	slots := make([]liveSlot, 0, g.NumSlots())
+	for slot := range uint32(g.NumSlots()) {
+		if h, live := g.Holder(slot); live {
+			slots = append(slots, liveSlot{incarnation: h.Life, slot: indexer.Slot(slot)})
+		}
+	}
+	p.live.Store(id, slots)
+	return slots
 }
 
 // segment lists the ready owners of one partition.
@@ -37,10 +62,14 @@ func (p *plan) stripeOf(g indexer.GroupID, s indexer.Slot) shard.StripeSet {
 // plan returns the plan for the current view. It is cached until the view changes.
 func (s *Search) plan() *plan {
 	v := s.deps.View()
-	if p := s.current.Load(); p != nil && p.view == v {
-		return p
+	last := s.current.Load()
+	if last != nil && last.view == v {
+		return last
 	}
 	p := &plan{view: v, segments: make([]segment, len(v.Owners)), stripes: sync.OnceValue(v.SlotStripes)}
+	if p.live = new(sync.Map); last != nil && last.view.Catalog == v.Catalog {
+		p.live = last.live
+	}
 	self, known := v.Member(s.cfg.Name)
 	present := known && (self.Boot == s.cfg.Boot || s.cfg.broken.otherBoot)
 	boots := make(map[string]uint64, len(v.Members))

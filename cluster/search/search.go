@@ -232,19 +232,15 @@ func newScratch() *scratch {
 }
 
 func (s *scratch) yieldIncarnations(yield func(indexer.Slot, uint64) bool) {
-	g, ok := s.plan.view.Catalog.GroupByID(uint32(s.group))
-	if !ok {
-		return
-	}
 	var stripes []shard.StripeSet
 	if s.except != 0 {
 		stripes = s.plan.stripes()[uint32(s.group)]
 	}
-	for slot := range uint32(g.NumSlots()) {
-		if int(slot) < len(stripes) && stripes[slot]&s.except != 0 {
+	for _, x := range s.plan.liveSlots(s.group) {
+		if int(x.slot) < len(stripes) && stripes[x.slot]&s.except != 0 {
 			continue
 		}
-		if h, live := g.Holder(slot); live && !yield(indexer.Slot(slot), h.Life) {
+		if !yield(x.slot, x.incarnation) {
 			return
 		}
 	}

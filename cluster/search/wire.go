@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/bits"
 	"slices"
+	"unsafe"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
@@ -57,7 +58,7 @@ func appendRequest(b []byte, q *readRequest) []byte {
 		wireVersion|uint64(q.kind)<<8|uint64(q.query.Group)<<32,
 		uint64(q.query.Partition)|uint64(len(q.query.Locals))<<32,
 		q.index, q.query.Anchor, arg, uint64(len(rows)), uint64(q.except))
-	b = appendWords(b, q.query.Locals...)
+	b = append(b, bytesOf(q.query.Locals)...)
 	for _, r := range rows {
 		b = appendWords(b, uint64(r.Slot)|uint64(r.Depth)<<32)
 	}
@@ -98,10 +99,7 @@ func decodeRequest(b []byte, q *readRequest) error {
 	}
 	q.query.Locals, q.rows = slices.Grow(q.query.Locals[:0], hashes)[:hashes], q.rows[:0]
 	b = b[requestHead:]
-	for i := range q.query.Locals {
-		q.query.Locals[i] = word(b, i)
-	}
-	b = b[8*hashes:]
+	b = b[copy(bytesOf(q.query.Locals), b):]
 	for i := range int(rows) {
 		w := word(b, i)
 		if uint32(w) >= catalog.MaxSlots {
@@ -113,6 +111,11 @@ func decodeRequest(b []byte, q *readRequest) error {
 		return fmt.Errorf("%w: unknown role of a selected slot", errWire)
 	}
 	return nil
+}
+
+// bytesOf returns the memory of words. Package blockhash refuses to start on a big-endian machine.
+func bytesOf(words []uint64) []byte {
+	return unsafe.Slice((*byte)(unsafe.Pointer(unsafe.SliceData(words))), 8*len(words))
 }
 
 func word(b []byte, i int) uint64 { return binary.LittleEndian.Uint64(b[8*i:]) }

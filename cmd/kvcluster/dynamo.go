@@ -88,7 +88,7 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 	}
 	options.Timeout = c.IndexTimeout
 	if runsOwnNode(line) { // there is no next node to try
-		options.Timeout, options.Transport = 0, &local
+		options.Handler = &local
 	}
 	cfg.Queries, _ = client.NewWithOptions(index.Index, options) // the same addresses
 	defer cfg.Queries.Close()

@@ -138,28 +138,28 @@ func (a *arena) takePages(n uint32) uint32 {
 // search returns the first extent of n free pages below top.
 func (a *arena) search(n uint32) (at uint32, ok bool) {
 	hint := &a.hints[min(n, spanPages)]
-	for i := *hint; i < a.top; {
-		if a.freeSet[i/64]>>(i%64) == 0 {
-			i = (i/64 + 1) * 64
-			continue
+	at, run := a.top, uint32(0) // run counts the free pages just before word w
+	for w := *hint / 64; w*64 < a.top && at == a.top; w++ {
+		set := a.freeSet[w]
+		starts := set // of the extents within the word
+		for k := uint32(1); k < n && starts != 0; k *= 2 {
+			starts &= starts >> min(k, n-k)
 		}
-		i += uint32(bits.TrailingZeros64(a.freeSet[i/64] >> (i % 64)))
-		run := uint32(1)
-		for run < n && a.isFree(i+run) {
-			run++
+		switch {
+		case run+uint32(bits.TrailingZeros64(^set)) >= n:
+			at = w*64 - run
+		case starts != 0:
+			at = w*64 + uint32(bits.TrailingZeros64(starts))
+		case ^set == 0:
+			run += 64
+		default:
+			run = uint32(bits.LeadingZeros64(^set))
 		}
-		if run == n {
-			if n <= spanPages {
-				*hint = i
-			}
-			return i, true
-		}
-		i += run + 1
 	}
 	if n <= spanPages {
-		*hint = a.top
+		*hint = at
 	}
-	return 0, false
+	return at, at < a.top
 }
 
 func (a *arena) isFree(i uint32) bool {
@@ -185,9 +185,16 @@ func (a *arena) freePages(at, n uint32) {
 			a.stranded -= per
 		}
 	}
-	// The freed pages may complete an extent of k pages that begins up to k-1 pages earlier.
-	for k := range a.hints {
-		a.hints[k] = min(a.hints[k], at-min(at-1, uint32(max(k, 1)-1)))
+	// Only extents up to the length of the merged one are new.
+	from, to := at, at+n
+	for at-from < spanPages && a.isFree(from-1) {
+		from--
+	}
+	for to-from < spanPages && a.isFree(to) {
+		to++
+	}
+	for k := range min(to-from, spanPages) + 1 {
+		a.hints[k] = min(a.hints[k], from)
 	}
 }
 

@@ -12,16 +12,13 @@
 package client
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
 	"net/url"
@@ -56,6 +53,9 @@ type Client struct {
 	http  *http.Client
 	token func() string // nil = none
 
+	direct  []*direct    // parallel to bases; nil = only through http
+	handler http.Handler // see Options.Handler
+
 	checking atomic.Bool // an isolation check is running or has just run; see avoidIsolated
 	packing  []packing   // parallel to bases
 	tables   rankTables  // cache of QueryRanks
@@ -70,14 +70,14 @@ const defaultPort = "8090"
 // opts.TLS is set.
 func NewWithOptions(server string, opts Options) (*Client, error) {
 	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.MaxIdleConnsPerHost = 256 // a gateway queries once per concurrent request
+	t.MaxIdleConnsPerHost = maxIdle
 	t.MaxIdleConns = 0
 	t.WriteBufferSize = 32 << 10 // most queries then take one system call
 	scheme := "http://"
 	if opts.TLS != nil {
 		scheme, t.TLSClientConfig = "https://", opts.TLS.Clone()
 	}
-	c := &Client{http: &http.Client{Timeout: opts.Timeout, Transport: t}, token: opts.Token}
+	c := &Client{http: &http.Client{Timeout: opts.Timeout, Transport: t}, token: opts.Token, handler: opts.Handler}
 	if opts.Transport != nil {
 		c.http.Transport = opts.Transport
 	} else if opts.TLS != nil && opts.RootCAs != nil {
@@ -98,7 +98,10 @@ func NewWithOptions(server string, opts Options) (*Client, error) {
 		}
 		c.bases = append(c.bases, strings.TrimRight(u.String(), "/"))
 	}
-	c.packing = make([]packing, len(c.bases))
+	c.packing, c.direct = make([]packing, len(c.bases)), make([]*direct, len(c.bases))
+	for at := 0; opts.Transport == nil && at < len(c.bases); at++ {
+		c.direct[at] = newDirect(c.bases[at])
+	}
 	c.identity.init(c.bases, cmp.Or(opts.Logger, slog.Default()))
 	return c, nil
 }
@@ -107,7 +110,14 @@ func NewWithOptions(server string, opts Options) (*Client, error) {
 func (c *Client) Base() string { return c.bases[c.at.Load()] }
 
 // Close releases idle connections. The client remains usable.
-func (c *Client) Close() { c.http.CloseIdleConnections() }
+func (c *Client) Close() {
+	c.http.CloseIdleConnections()
+	for _, d := range c.direct {
+		if d != nil {
+			d.closeIdle()
+		}
+	}
+}
 
 // Get fetches path with query parameters; empty values are left out.
 func (c *Client) Get(ctx context.Context, path string, query url.Values, out any) error {
@@ -152,6 +162,7 @@ func (c *Client) Delete(ctx context.Context, path string, out any) error {
 type call struct {
 	method, path, accept string
 	body                 []byte
+	prompt               []byte // follows body; it is the caller's memory
 	contentType          string // "" = JSON
 	query                *Query // replaces body
 	header               http.Header
@@ -202,58 +213,39 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 }
 
 func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
-	base := c.bases[at]
-	req, err := http.NewRequestWithContext(ctx, r.method, base+r.path, bytes.NewReader(r.body))
+	res, err := c.send(ctx, at, &r)
+	if res.header != nil {
+		c.identity.observe(at, res.header.Get(api.ClusterHeader))
+		c.avoidIsolated(at, res.header)
+		if r.query != nil {
+			c.packing[at].observe(res.header)
+		}
+	}
 	if err != nil {
 		return err
 	}
-	maps.Copy(req.Header, r.header)
-	if r.cluster != nil {
-		req.Header[api.ClusterHeader] = r.cluster
-	}
-	if r.body != nil {
-		req.Header.Set("Content-Type", cmp.Or(r.contentType, "application/json"))
-	}
-	if r.accept != "" {
-		req.Header.Set("Accept", r.accept)
-	}
-	if c.token != nil {
-		req.Header.Set("Authorization", "Bearer "+c.token())
-	}
-	resp, err := c.http.Do(req)
-	if err != nil {
-		return noServer(base, errors.Unwrap(err), c.http.Timeout)
-	}
-	defer resp.Body.Close()
-	c.identity.observe(at, resp.Header.Get(api.ClusterHeader))
-	c.avoidIsolated(at, resp.Header)
-	if r.query != nil {
-		c.packing[at].observe(resp.Header)
-	}
-	raw, err := io.ReadAll(resp.Body)
-	if err != nil {
-		return fmt.Errorf("%w: %w from %s: %w", ErrRefused, errTruncated, req.URL, err)
-	}
-	if resp.Header.Get("X-Kvcluster-Starting") != "" {
-		s := &Starting{Base: base, Body: raw}
-		_ = json.Unmarshal(raw, s) // fields that cannot be decoded stay empty
+	if res.header.Get("X-Kvcluster-Starting") != "" {
+		s := &Starting{Base: c.bases[at], Body: res.body}
+		_ = json.Unmarshal(res.body, s) // fields that cannot be decoded stay empty
 		return s
 	}
-	if whole, ok := out.(*response); ok && (resp.StatusCode/100 == 2 || resp.StatusCode == http.StatusNotModified) {
-		*whole = response{resp.StatusCode, resp.Header, raw}
+	if whole, ok := out.(*response); ok && (res.status/100 == 2 || res.status == http.StatusNotModified) {
+		*whole = res
 		return nil
 	}
-	if resp.StatusCode/100 != 2 {
-		return statusError(resp.StatusCode, raw, req.URL)
+	if res.status/100 != 2 {
+		u, _ := url.Parse(c.bases[at] + r.path) // the request was sent there
+		return statusError(res.status, res.body, u)
 	}
 	switch out := out.(type) {
 	case nil:
 		return nil
 	case *[]byte:
-		*out = raw
+		*out = res.body
 		return nil
 	}
-	return decode(req.URL.Path, raw, out)
+	path, _, _ := strings.Cut(r.path, "?")
+	return decode(path, res.body, out)
 }
 
 func decode(path string, body []byte, out any) error {

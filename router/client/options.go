@@ -21,6 +21,9 @@ type Options struct {
 	RootCAs func() *x509.CertPool
 	// Transport, if set, replaces the client's own connections, and with them TLS and RootCAs.
 	Transport http.RoundTripper
+	// Handler, if set, is the API of a node in this process. It is called on the caller's goroutine instead of the
+	// addresses, and only the context limits it.
+	Handler http.Handler
 	// Logger receives warnings of addresses that belong to another cluster; nil = slog.Default().
 	Logger *slog.Logger
 }

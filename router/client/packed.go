@@ -4,11 +4,10 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"net/http"
-	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
+	"unsafe"
 
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -37,24 +36,23 @@ func (p *packing) refuse() {
 	p.accepted.Store(false)
 }
 
-// packedBodies holds buffers for pack, because fresh memory costs a long prompt more than its encoding.
-var packedBodies = sync.Pool{New: func() any { return new([]byte) }}
-
-// pack encodes the query as api.PackedQuery. It reuses the memory of b.
-func (q Query) pack(b []byte) ([]byte, error) {
-	tokens, hashes := q.Tokens, q.Hashes
+// pack encodes the query as api.PackedQuery, in two parts. Spaces align the second, so that a node need not copy it.
+func (q Query) pack() (head, prompt []byte, err error) {
+	if prompt = littleEndian(q.Tokens); q.Hashes != nil {
+		prompt = littleEndian(q.Hashes)
+	}
 	q.Tokens, q.Hashes = nil, nil
 	fields, err := json.Marshal(q)
-	if err != nil {
-		return nil, err
+	padding := "       "[:-(4+len(fields))&7]
+	head = binary.LittleEndian.AppendUint32(make([]byte, 0, len(fields)+12), uint32(len(fields)+len(padding)))
+	return append(append(head, fields...), padding...), prompt, err
+}
+
+// littleEndian returns the memory of values, if that has the right byte order.
+func littleEndian[T uint32 | uint64](values []T) []byte {
+	if binary.NativeEndian.Uint16([]byte{1, 0}) == 1 {
+		return unsafe.Slice((*byte)(unsafe.Pointer(unsafe.SliceData(values))), len(values)*int(unsafe.Sizeof(T(0))))
 	}
-	b = slices.Grow(b[:0], 4+len(fields)+4*len(tokens)+8*len(hashes))
-	b = append(binary.LittleEndian.AppendUint32(b, uint32(len(fields))), fields...)
-	for _, token := range tokens {
-		b = binary.LittleEndian.AppendUint32(b, token)
-	}
-	for _, hash := range hashes {
-		b = binary.LittleEndian.AppendUint64(b, hash)
-	}
-	return b, nil
+	b, _ := binary.Append(nil, binary.LittleEndian, values) // integers always encode
+	return b
 }

@@ -84,16 +84,12 @@ func (c *Client) attempt(ctx context.Context, at uint32, r call, out any) (err e
 		return c.once(ctx, at, r, out)
 	}
 	if p := &c.packing[at]; p.accepted.Load() {
-		packed, buffer := r, packedBodies.Get().(*[]byte)
+		packed := r
 		packed.contentType = api.PackedQuery
-		if packed.body, err = r.query.pack(*buffer); err != nil {
+		if packed.body, packed.prompt, err = r.query.pack(); err != nil {
 			return err
 		}
 		err = c.once(ctx, at, packed, out)
-		if err == nil { // the node has read the whole body; after a failure, net/http may still be sending it
-			*buffer = packed.body
-			packedBodies.Put(buffer)
-		}
 		if errors.Is(err, ErrNoServer) { // an old node may reset the connection instead of reading the body
 			p.accepted.Store(false)
 		}

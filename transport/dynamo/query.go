@@ -75,11 +75,15 @@ func (s *Scores) Add(ranks []Rank, blocks [len(tierNames)]uint32) {
 			continue
 		}
 		t := &s.tiers[i]
+		var score [5]byte
+		width, entries := len(msgp.AppendUint32(score[:0], n)), t.entries
 		for _, rank := range ranks {
 			if rank != nil {
-				t.n, t.entries = t.n+1, msgp.AppendUint32(append(t.entries, rank...), n)
+				end := len(entries) + len(rank) + width
+				t.n, entries = t.n+1, append(append(entries, rank...), score[0], score[1], score[2], score[3], score[4])[:end]
 			}
 		}
+		t.entries = entries
 	}
 }
 

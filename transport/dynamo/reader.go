@@ -95,6 +95,9 @@ func (r *reader) firstUints(dst []uint64, limit int) []uint64 {
 	dst = slices.Grow(dst, min(n, len(r.rest)/9))
 	for i := 0; i < n && r.err == nil; {
 		b := r.rest
+		for ; i+4 <= n && len(b) >= 36 && b[0] == uint64Tag && b[9] == uint64Tag && b[18] == uint64Tag && b[27] == uint64Tag; i, b = i+4, b[36:] {
+			dst = append(dst, binary.BigEndian.Uint64(b[1:9]), binary.BigEndian.Uint64(b[10:18]), binary.BigEndian.Uint64(b[19:27]), binary.BigEndian.Uint64(b[28:36]))
+		}
 		for ; i < n && len(b) >= 9 && b[0] == uint64Tag; i, b = i+1, b[9:] {
 			dst = append(dst, binary.BigEndian.Uint64(b[1:]))
 		}

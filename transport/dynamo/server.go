@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/netip"
 	"sync"
@@ -15,6 +14,9 @@ import (
 
 	"github.com/tinylib/msgp/msgp"
 	"golang.org/x/sync/semaphore"
+	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/indexer/rawconn"
 )
 
 const (
@@ -23,9 +25,6 @@ const (
 	// A request in progress counts against serverMemory with its size plus requestOverhead. At the limit, the
 	// server reads no further frames.
 	serverMemory, requestOverhead = 256 << 20, 64 << 10
-	// dialAttempts is the number of tries to reach a caller, which would wait for ever without a response.
-	dialAttempts = 3
-	retryDelay   = 50 * time.Millisecond
 )
 
 // Server responds to calls on the request plane. Its fields must not change once it serves.
@@ -42,6 +41,7 @@ type Server struct {
 
 	memory  *semaphore.Weighted
 	buffers sync.Pool // *callBuffers
+	sent    *lingering
 }
 
 // callBuffers has the message of a request, the result of Server.Handle, and the framed response.
@@ -52,14 +52,16 @@ type callBuffers struct{ message, data, wire []byte }
 func (s *Server) Serve(ctx context.Context, l net.Listener) {
 	s.memory = semaphore.NewWeighted(serverMemory)
 	s.buffers.New = func() any { return new(callBuffers) }
-	var running sync.WaitGroup
-	defer running.Wait()
+	s.sent = new(lingering)
+	defer s.sent.open.Wait()
+	var running workers
+	defer running.stop()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
 	acceptAll(l, func(conn net.Conn) {
 		running.Go(func() {
 			defer conn.Close()
 			defer context.AfterFunc(ctx, func() { conn.Close() })()
-			if err := s.read(ctx, conn, &running); err != nil && ctx.Err() == nil {
+			if err := s.read(ctx, rawconn.Wrap(conn), &running); err != nil && ctx.Err() == nil {
 				s.OnError(fmt.Errorf("request from %s: %w", conn.RemoteAddr(), err))
 			}
 		})
@@ -87,7 +89,7 @@ func startsTLS(r *bufio.Reader) bool {
 }
 
 // read acknowledges the frames of one connection in order, and responds to them concurrently.
-func (s *Server) read(ctx context.Context, conn net.Conn, running *sync.WaitGroup) error {
+func (s *Server) read(ctx context.Context, conn net.Conn, running *workers) error {
 	r := bufio.NewReaderSize(conn, 16<<10)
 	if startsTLS(r) {
 		return ErrTLS
@@ -125,14 +127,15 @@ func (s *Server) read(ctx context.Context, conn net.Conn, running *sync.WaitGrou
 		if err := s.memory.Acquire(ctx, weight); err != nil {
 			return err
 		}
-		running.Go(func() {
+		if err := acknowledge(conn, ""); err != nil {
+			s.memory.Release(weight)
+			return err
+		}
+		running.run(func() {
 			defer s.memory.Release(weight)
 			s.respond(request, b)
 			s.buffers.Put(b)
 		})
-		if err := acknowledge(conn, ""); err != nil {
-			return err
-		}
 	}
 }
 
@@ -165,42 +168,39 @@ func dial(ctx context.Context, address string) (net.Conn, error) {
 }
 
 func (s *Server) respond(r Request, b *callBuffers) {
+	socket, early := noSocket, s.Timeout > 0 && s.Timeout <= time.Second
+	if early { // a caller does not wait long for the first bytes of a connection
+		socket = beginConnect(r.replyTo)
+	}
 	send := func(b *callBuffers) {
-		if err := r.send(b); err != nil {
+		if !early {
+			socket = beginConnect(r.replyTo)
+		}
+		var err error
+		if b.wire, err = r.appendResponse(b.wire[:0], b.data); err == nil {
+			err = s.deliver(socket, r.replyTo, b.wire)
+		} else if socket != noSocket {
+			unix.Close(socket)
+		}
+		if err != nil {
 			s.OnError(fmt.Errorf("respond to %s: %w", r.replyTo, err))
 		}
 	}
 	var late *time.Timer
+	var sentLate sync.WaitGroup
 	if s.Timeout > 0 {
-		late = time.AfterFunc(s.Timeout, func() { send(&callBuffers{data: s.Late}) })
+		sentLate.Add(1)
+		late = time.AfterFunc(s.Timeout, func() {
+			defer sentLate.Done()
+			send(&callBuffers{data: s.Late})
+		})
 	}
 	b.data = s.Handle(b.data[:0], r)
 	if late == nil || late.Stop() {
 		send(b)
+	} else {
+		sentLate.Wait()
 	}
-}
-
-// send delivers b.data as the response.
-func (r Request) send(b *callBuffers) (err error) {
-	if b.wire, err = r.appendResponse(b.wire[:0], b.data); err != nil {
-		return err
-	}
-	conn, err := dial(context.Background(), r.replyTo.String())
-	for attempt := 1; err != nil && attempt < dialAttempts; attempt++ {
-		time.Sleep(retryDelay)
-		conn, err = dial(context.Background(), r.replyTo.String())
-	}
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(ioTimeout))
-	if _, err := conn.Write(b.wire); err != nil {
-		return err
-	}
-	// The caller closes first. Otherwise TIME_WAIT would use up this host's ports.
-	_, _ = io.CopyN(io.Discard, conn, maxHeader)
-	return nil
 }
 
 // A response is a stream of one item and an end marker.

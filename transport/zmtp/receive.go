@@ -16,8 +16,8 @@ const (
 	// handshakeTimeout bounds the handshake, in which the peer identifies itself.
 	handshakeTimeout = 5 * time.Second
 	// readBuffer is the size of a connection's read buffer. It holds a message as transport/link packs
-	// them, or the frame for a prompt of 16,000 new blocks. Longer messages are allocated separately.
-	readBuffer = 256 << 10
+	// them, or a query of 130,000 hashes. Longer messages are allocated separately.
+	readBuffer = 1 << 20
 )
 
 // receive serves one accepted connection until it ends, and logs protocol violations.

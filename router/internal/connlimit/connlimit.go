@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/rawconn"
 )
 
 const (
@@ -39,7 +41,7 @@ func New(l net.Listener, limit int, log *slog.Logger) net.Listener {
 }
 
 type conn struct {
-	*net.TCPConn
+	*rawconn.Conn
 	from      *listener
 	idleSince atomic.Int64 // time since from.began; 0 during a request
 }
@@ -74,7 +76,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{TCPConn: accepted.(*net.TCPConn), from: l}
+	c := &conn{Conn: rawconn.New(accepted.(*net.TCPConn)), from: l}
 	for !l.closed.Load() {
 		added, idlest := l.add(c)
 		if added {

@@ -1,0 +1,145 @@
+package client
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/rawconn"
+)
+
+// Limits of the idle connections to one node. A gateway queries once per concurrent request.
+const maxIdle, idleTimeout = 256, 90 * time.Second
+
+// maxDirectResponse bounds the bytes of a response that direct reads.
+const maxDirectResponse = 16 << 20
+
+// direct sends packed queries to one node over plain HTTP/1.1, on the caller's goroutine. net/http passes each
+// request through two further goroutines and copies its body twice, which costs more than the node's search.
+// Whatever is unusual is left to net/http, because a query may be repeated.
+type direct struct {
+	host, prefix string
+
+	mu   sync.Mutex
+	idle []*directConn // the most recently used last
+}
+
+type directConn struct {
+	*rawconn.Conn
+	limited io.LimitedReader
+	in      *bufio.Reader
+	out     bytes.Buffer
+	used    time.Time
+}
+
+// errIndirect means that a call must go through net/http.
+var errIndirect = errors.New("not sent directly")
+
+// newDirect returns nil for an address that needs TLS, a password or a proxy.
+func newDirect(base string) *direct {
+	u, err := url.Parse(base)
+	if err != nil || u.Scheme != "http" || u.User != nil || u.Port() == "" {
+		return nil
+	}
+	if proxy, err := http.ProxyFromEnvironment(&http.Request{URL: u}); proxy != nil || err != nil {
+		return nil
+	}
+	return &direct{host: u.Host, prefix: u.EscapedPath()}
+}
+
+func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, header http.Header) (response, error) {
+	now, deadline := time.Now(), time.Time{}
+	if timeout > 0 {
+		deadline = now.Add(timeout)
+	}
+	c := d.take(now)
+	if c == nil {
+		conn, err := (&net.Dialer{Deadline: deadline, Timeout: 30 * time.Second}).DialContext(ctx, "tcp", d.host)
+		if err != nil {
+			return response{}, err
+		}
+		c = &directConn{Conn: rawconn.New(conn.(*net.TCPConn))}
+		c.in = bufio.NewReader(&c.limited)
+	}
+	_ = c.SetDeadline(deadline) // a closed connection fails below
+	keep := context.AfterFunc(ctx, func() { c.Close() })
+	res, reusable, err := d.exchange(c, r, header)
+	if c.used = now; keep() && reusable {
+		d.put(c)
+	} else {
+		c.Close()
+	}
+	if err != nil && ctx.Err() == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+		d.closeIdle() // the node may have closed them all
+		err = errIndirect
+	}
+	return res, err
+}
+
+func (d *direct) exchange(c *directConn, r *call, header http.Header) (_ response, reusable bool, _ error) {
+	c.out.Reset()
+	for _, s := range [...]string{"POST ", d.prefix, r.path, " HTTP/1.1\r\nHost: ", d.host, "\r\nContent-Length: ", strconv.Itoa(len(r.body) + len(r.prompt)), "\r\n"} {
+		c.out.WriteString(s)
+	}
+	_ = header.Write(&c.out) // a Buffer does not fail; line breaks in values become spaces
+	c.out.WriteString("\r\n")
+	c.out.Write(r.body)
+	if _, err := c.WritePair(c.out.Bytes(), r.prompt); err != nil {
+		return response{}, false, err
+	}
+	c.limited = io.LimitedReader{R: c.Conn, N: maxDirectResponse}
+	resp, err := http.ReadResponse(c.in, nil)
+	if err != nil {
+		return response{}, false, err
+	}
+	body, err := io.ReadAll(resp.Body)
+	if err == nil && (resp.StatusCode < 200 || resp.StatusCode/100 == 3 || c.limited.N == 0) {
+		err = errIndirect
+	}
+	return response{resp.StatusCode, resp.Header, body}, err == nil && !resp.Close && c.in.Buffered() == 0, err
+}
+
+// take returns an idle connection, or nil.
+func (d *direct) take(now time.Time) (c *directConn) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for len(d.idle) > 0 && now.Sub(d.idle[0].used) > idleTimeout {
+		d.closeOldest()
+	}
+	if last := len(d.idle) - 1; last >= 0 {
+		c, d.idle = d.idle[last], d.idle[:last]
+	}
+	return c
+}
+
+func (d *direct) put(c *directConn) {
+	_ = c.SetDeadline(time.Time{})
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.idle = append(d.idle, c); len(d.idle) > maxIdle {
+		d.closeOldest()
+	}
+}
+
+func (d *direct) closeIdle() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for len(d.idle) > 0 {
+		d.closeOldest()
+	}
+}
+
+// closeOldest needs mu.
+func (d *direct) closeOldest() {
+	d.idle[0].Close()
+	d.idle[0], d.idle = nil, d.idle[1:]
+}

@@ -1,0 +1,111 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// send delivers a call to one node by the cheapest way. With errTruncated, the response has its status and header.
+func (c *Client) send(ctx context.Context, at uint32, r *call) (response, error) {
+	header := c.headerOf(r)
+	if c.handler != nil {
+		return c.serve(ctx, r, header)
+	}
+	if d := c.direct[at]; d != nil && r.contentType == api.PackedQuery {
+		began := time.Now()
+		switch res, err := d.send(ctx, c.http.Timeout, r, header); {
+		case err == nil:
+			return res, nil
+		case err != errIndirect:
+			return response{}, noServer(c.bases[at], err, c.http.Timeout)
+		case c.http.Timeout > 0: // both ways share it
+			var cancel func()
+			ctx, cancel = context.WithDeadline(ctx, began.Add(c.http.Timeout))
+			defer cancel()
+		}
+	}
+	return c.roundTrip(ctx, c.bases[at], r, header)
+}
+
+func (c *Client) headerOf(r *call) http.Header {
+	h := http.Header{}
+	maps.Copy(h, r.header)
+	if r.cluster != nil {
+		h[api.ClusterHeader] = r.cluster
+	}
+	if r.body != nil {
+		h["Content-Type"] = []string{cmp.Or(r.contentType, "application/json")}
+	}
+	if r.accept != "" {
+		h["Accept"] = []string{r.accept}
+	}
+	if c.token != nil {
+		h["Authorization"] = []string{"Bearer " + c.token()}
+	}
+	return h
+}
+
+// packedBodies holds buffers for roundTrip, because fresh memory costs a long prompt more than its copy.
+var packedBodies = sync.Pool{New: func() any { return new([]byte) }}
+
+func (c *Client) roundTrip(ctx context.Context, base string, r *call, header http.Header) (res response, err error) {
+	body := r.body
+	if len(r.prompt) > 0 {
+		buffer := packedBodies.Get().(*[]byte)
+		body = append(append((*buffer)[:0], r.body...), r.prompt...)
+		defer func() {
+			if res.status == http.StatusOK { // the node has read the whole body; otherwise net/http may still be sending it
+				*buffer = body
+				packedBodies.Put(buffer)
+			}
+		}()
+	}
+	req, err := http.NewRequestWithContext(ctx, r.method, base+r.path, bytes.NewReader(body))
+	if err != nil {
+		return res, err
+	}
+	req.Header = header
+	resp, err := c.http.Do(req)
+	if err != nil {
+		return res, noServer(base, errors.Unwrap(err), c.http.Timeout)
+	}
+	defer resp.Body.Close()
+	res.status, res.header = resp.StatusCode, resp.Header
+	if res.body, err = io.ReadAll(resp.Body); err != nil {
+		err = fmt.Errorf("%w: %w from %s: %w", ErrRefused, errTruncated, req.URL, err)
+	}
+	return res, err
+}
+
+// serve calls Options.Handler.
+func (c *Client) serve(ctx context.Context, r *call, header http.Header) (response, error) {
+	req, err := http.NewRequestWithContext(ctx, r.method, r.path, io.MultiReader(bytes.NewReader(r.body), bytes.NewReader(r.prompt)))
+	if err != nil {
+		return response{}, err
+	}
+	req.Header, req.ContentLength, req.Host, req.RemoteAddr = header, int64(len(r.body)+len(r.prompt)), "localhost", "local"
+	w := recorder{status: http.StatusOK, header: http.Header{}}
+	c.handler.ServeHTTP(&w, req)
+	return response(w), nil
+}
+
+// recorder is a response that a handler writes.
+type recorder response
+
+func (w *recorder) Header() http.Header    { return w.header }
+func (w *recorder) WriteHeader(status int) { w.status = status }
+
+func (w *recorder) Write(b []byte) (int, error) {
+	w.body = append(w.body, b...)
+	return len(b), nil
+}
