@@ -85,14 +85,21 @@ func (w *writer) Write(fr indexer.Frame) error {
 	return nil
 }
 
-// Gather implements ingest.Gatherer. After the call, frames for other nodes are queued in the link until the
+// Gather implements ingest.Gatherer. After the call, frames may wait in the link and the local index until the
 // caller invokes send.
 func (w *writer) Gather() (send func()) {
 	w.batching = true
+	remote, local := w.f.cfg.Links.Flush, func() {}
 	if l, ok := w.f.cfg.Links.(pacedLinks); ok {
-		return l.FlushGathered
+		remote = l.FlushGathered
 	}
-	return w.f.cfg.Links.Flush
+	if g, ok := w.local.(interface{ Gather() func() }); ok {
+		local = g.Gather()
+	}
+	return func() {
+		remote()
+		local()
+	}
 }
 
 // pacedLinks are Links that transmit queued frames periodically, as link.Hub does.

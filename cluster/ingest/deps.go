@@ -94,7 +94,7 @@ type Decoder interface {
 	Rest() int
 }
 
-// Gatherer is an optional interface of a writer that batches its messages to other nodes until it is flushed.
+// Gatherer is an optional interface of a writer that batches its frames until it is flushed.
 type Gatherer interface {
 	// Gather enables batching and returns the flush function. The loop calls flush soon after every Write.
 	Gather() (flush func())

@@ -61,6 +61,9 @@ func (w *sessionWorker) run(ctx context.Context) {
 		w.previous = nil
 	}
 	w.writer = w.o.cfg.Index.NewWriter()
+	if g, ok := w.writer.(interface{ Gather() func() }); ok {
+		g.Gather() // every batch ends with Flush
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer w.dumping.Wait()
 	defer cancel()

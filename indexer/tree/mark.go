@@ -13,6 +13,7 @@ func (w *writer) AppendMark(dst []uint64) []uint64 {
 func (w *writer) Passed(mark []uint64) bool {
 	for i, r := range w.rings {
 		if r.applied.Load() < mark[i] {
+			w.index.threads[i].wakeIfParked() // the caller may hold a lock that keeps the writer from its flush
 			return false
 		}
 	}

@@ -16,6 +16,28 @@ type writer struct {
 	index   *Index        // immutable
 	rings   []*ring       // by lane; the slice is immutable
 	written atomic.Uint64 // frames written to all rings; any goroutine may load it
+
+	gathers  bool // see Gather
+	gathered int  // words since the lanes were last woken
+}
+
+// gatherWords is about 60 frames of one block, or one prompt. Applying them takes longer than a wake-up.
+const gatherWords = 1024
+
+// Gather lets small frames wait for flush, which the caller must call soon after every Write. A lane applies a
+// frame faster than its writer makes the next, and would otherwise park and wake for each.
+func (w *writer) Gather() (flush func()) {
+	w.gathers = true
+	return w.wakeLanes
+}
+
+func (w *writer) wakeLanes() {
+	w.gathered = 0
+	for i, r := range w.rings {
+		if !r.empty() {
+			w.index.threads[i].wakeIfParked()
+		}
+	}
 }
 
 // NewWriter implements indexer.Index.
@@ -57,7 +79,11 @@ func (w *writer) Write(f indexer.Frame) error {
 			}
 		}
 	}
-	t.wakeIfParked()
+	if !w.gathers {
+		t.wakeIfParked()
+	} else if w.gathered += len(f); w.gathered >= gatherWords {
+		w.wakeLanes()
+	}
 	return nil
 }
 
@@ -80,6 +106,7 @@ func (w *writer) Applied() uint64 {
 
 // Flush implements indexer.Writer.
 func (w *writer) Flush(ctx context.Context) error {
+	w.wakeLanes()
 	for i, r := range w.rings {
 		if err := r.await(ctx, w.index.threads[i].done); err != nil {
 			return fmt.Errorf("flush: %w", err)
