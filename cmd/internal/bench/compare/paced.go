@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
@@ -186,15 +187,18 @@ func (a *PacedArm) Holders(ctx context.Context, node int, tokens []uint32) (n in
 	return n, err
 }
 
-// PrepareQuery returns a function that asks as a router does, and reports whether it got complete scores.
-func (a *PacedArm) PrepareQuery(node int, tokens []uint32) func(context.Context) bool {
+// PrepareQuery returns a function that asks for a worker's newest prompt as a router does. That reports whether it got
+// complete scores.
+func (a *PacedArm) PrepareQuery(node, worker int) func(context.Context) bool {
 	if a.served != nil {
-		body := a.served.encode(tokens)
+		a.served.hashes = a.Fleet.AppendNewestHashes(a.served.hashes[:0], worker)
+		body := mockdynamo.Query(pacedfleet.Model, a.served.hashes)
 		return func(ctx context.Context) bool {
 			response, err := a.served.query(ctx, body)
 			return err == nil && len(response) > 4*a.Fleet.Workers // every worker has a score; decoding them would slow the fleet
 		}
 	}
+	tokens := a.Fleet.Newest(worker).Tokens
 	return func(ctx context.Context) bool {
 		scores, err := a.Nodes[node%len(a.Nodes)].HTTP.Query(ctx, client.Query{Model: workload.Model, Tokens: tokens, TopK: workload.TopK})
 		return err == nil && scores.Complete()

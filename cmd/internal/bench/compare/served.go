@@ -25,6 +25,7 @@ type servedIndexer struct {
 	caller dynamo.Caller
 	target string // host:port/path
 	log    string
+	hashes []uint64 // of PrepareQuery
 	fleet  *pacedfleet.Fleet
 	idle   chan net.Conn // Dynamo's frontends pool the connections for their requests
 }
@@ -101,10 +102,6 @@ func (a *PacedArm) runServer(command []string, address string, env ...string) er
 	return nil
 }
 
-func (s *servedIndexer) encode(tokens []uint32) []byte {
-	return mockdynamo.Query(pacedfleet.Model, s.fleet.Hashes(tokens))
-}
-
 func (s *servedIndexer) query(ctx context.Context, body []byte) (response []byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, harness.ReadyTimeout)
 	defer cancel()
@@ -138,7 +135,7 @@ func (s *servedIndexer) close() {
 
 // scores returns the matched tokens by worker.
 func (s *servedIndexer) scores(ctx context.Context, tokens []uint32) (map[string]int, error) {
-	response, err := s.query(ctx, s.encode(tokens))
+	response, err := s.query(ctx, mockdynamo.Query(pacedfleet.Model, s.fleet.Hashes(tokens)))
 	if err != nil {
 		return nil, err
 	}

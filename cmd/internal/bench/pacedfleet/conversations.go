@@ -3,6 +3,8 @@ package pacedfleet
 import (
 	"slices"
 	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
 // Conversation is what a worker holds of one conversation, in blocks after the system prompt.
@@ -36,6 +38,13 @@ func (f *Fleet) Conversations(i int) (out []Conversation) {
 // AppendTokens appends the system prompt and the stored blocks of a conversation.
 func (f *Fleet) AppendTokens(to []uint32, c Conversation) []uint32 {
 	return append(append(to, f.tokens[:SystemTokens]...), f.tokens[c.start:][:c.Stored*f.PageSize]...)
+}
+
+// AppendNewestHashes appends the local hashes of the request that worker i is serving.
+func (f *Fleet) AppendNewestHashes(to []uint64, i int) []uint64 {
+	r := f.workers[i].newest()
+	to = blockhash.AppendTokens(to, f.tokens[:SystemTokens], f.PageSize, blockhash.Seed)
+	return blockhash.AppendTokens(to, f.tokens[r.start:][:r.stored*f.PageSize], f.PageSize, blockhash.Seed)
 }
 
 // Warm fills the caches of worker i without publishing, so that only a dump has its blocks. It needs Config.Dumps.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
@@ -16,10 +15,10 @@ const (
 	servedWorkers = 1000
 	// A conversation of servedTurns has about 100,000 tokens, and a worker caches five of them.
 	servedTurns, servedCapacity = 7, 32768
-	// servedWindow is the default interval of snapshots, which are the rarest periodic work.
+	// servedWindow includes all periodic work, except the snapshot that comes every five minutes.
 	servedWindow = time.Minute
-	// operationsPerQuery is that of NVIDIA's reference fleet.
-	operationsPerQuery = 1800
+	// pageOneRate is a worker's requests per second at page size 1, which gives the fleet a million block operations.
+	pageOneRate = 0.6
 )
 
 // servedFigures are measured for each arm.
@@ -75,8 +74,11 @@ func servedRepetition(b *compare.Bench, pageSize int) compare.Repetition {
 		fleet.Capacity, window = servedCapacity, cmp.Or(b.Window, servedWindow)
 	}
 	fleet = withPageSize(fleet, pageSize)
-	operations := b.RequestRate(fleet) * 2 * float64(fleet.PromptBlocks+pacedfleet.RequestBatches-1)
-	measure := pacedRepetition(b, 1, fleet, cmp.Or(b.Queries, operations/operationsPerQuery), window)
+	requests := b.RequestRate(fleet)
+	if pageSize == 1 {
+		requests = cmp.Or(b.Rate, pageOneRate) * float64(fleet.Workers)
+	}
+	measure := pacedRepetition(b, 1, fleet, requests, cmp.Or(b.Queries, requests), window)
 	return func(ctx context.Context, arms []string) (map[string]float64, error) {
 		figures, err := measure(ctx, slices.DeleteFunc(arms, func(arm string) bool {
 			return b.Command(arm) == nil || len(b.Arms) > 0 && !slices.Contains(b.Arms, arm)
