@@ -8,3 +8,9 @@ import "time"
 func UntilTogether(now time.Time, every time.Duration) time.Duration {
 	return every - time.Duration(now.UnixNano())%every
 }
+
+// UntilNextRound is UntilTogether for work that has just run, and so waits for at least half of every. An idle
+// process whose periodic work uses it wakes once for all of that.
+func UntilNextRound(now time.Time, every time.Duration) time.Duration {
+	return every/2 + UntilTogether(now.Add(every/2), every)
+}

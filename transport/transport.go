@@ -147,6 +147,8 @@ type PublisherConfig struct {
 	// FourFrames makes replay replies include the topic, as in vLLM 0.26 and later and in TensorRT-LLM. Otherwise
 	// they have three frames, as in older vLLM and in SGLang.
 	FourFrames bool
+	// NoPings makes the sockets only respond to heartbeats, as those of vLLM, SGLang and Dynamo do.
+	NoPings bool
 }
 
 // Publisher is a mock engine's pair of sockets.

@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // Control runs one node's share of cluster management. Its exported methods are safe for concurrent
@@ -162,7 +163,7 @@ func (c *Control) Run(ctx context.Context) error {
 		if leads || c.deposed() || removed == nil || !c.vacancy.since.IsZero() {
 			timer.Reset(c.cfg.Tick)
 		} else {
-			timer.Reset(followerTicks * c.cfg.Tick)
+			timer.Reset(transport.UntilNextRound(time.Now(), followerTicks*c.cfg.Tick))
 		}
 		gossip := c.deps.Gossip.Changed()
 		select {

@@ -53,8 +53,8 @@ type Config struct {
 	ReplayAttempts int           // attempts without progress before giving up; default 3
 
 	// ProbeAfter is how long a stream with a replay endpoint may be idle before it is probed for lost
-	// batches (rule T5). The delay doubles up to ProbeMax while the stream stays idle. A negative value
-	// disables probes. Defaults 5 s and 60 s.
+	// batches (rule T5). The delay quadruples up to ProbeMax while the stream stays idle. A negative value
+	// disables probes. Defaults 5 s and 5 min.
 	ProbeAfter, ProbeMax time.Duration
 
 	MaxRanks int // limit of ranks per source, including discovered ones; default 1,024
@@ -128,7 +128,7 @@ func atLeast(name string, v time.Duration, of string, min time.Duration) error {
 // complete applies the defaults and reports all invalid values.
 func (c *Config) complete() error {
 	c.ProbeAfter = cmp.Or(c.ProbeAfter, 5*time.Second)
-	c.ProbeMax = cmp.Or(c.ProbeMax, 60*time.Second)
+	c.ProbeMax = cmp.Or(c.ProbeMax, 5*time.Minute)
 	c.RestartBackoffMax = cmp.Or(c.RestartBackoffMax, 60*time.Second)
 	c.RetryMax = cmp.Or(c.RetryMax, 30*time.Second)
 	c.DeadAfter = cmp.Or(c.DeadAfter, 30*time.Second)

@@ -139,8 +139,10 @@ func (l *loop) tick() {
 		l.trimmed = now
 		l.m.memory.Trim(trimSlabs)
 	}
-	l.tickDue = l.tl.Now().Add(l.cfg.Tick)
-	l.tl.AfterFunc(l.cfg.Tick, l.tick)
+	now = l.tl.Now()
+	wait := transport.UntilNextRound(now, l.cfg.Tick)
+	l.tickDue = now.Add(wait)
+	l.tl.AfterFunc(wait, l.tick)
 }
 
 // maxPrefetched limits the blocks per payload that a translator prefetches. More would evict each other from

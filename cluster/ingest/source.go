@@ -311,6 +311,9 @@ func (c subscriber) OnDisconnect() {
 func (s *source) noteConnect(connected bool) {
 	s.markDirty()
 	s.n.Connects++
+	for _, st := range s.streams {
+		st.probeWait = 0 // a batch may precede the new subscription
+	}
 	s.connected, s.lastConn = connected, s.loop.tl.Now()
 }
 

@@ -17,6 +17,10 @@ import (
 // probesPerTick limits a loop's probes per tick. A busy loop ticks less often, and so probes less.
 const probesPerTick = 128
 
+// A publisher drops batches only during a burst or a reconnection, so the first probe after either finds them. Later
+// probes cost a connection each and are only a safeguard. A failed endpoint is still checked once per maxCheckWait.
+const probeBackoff, maxCheckWait = 4, time.Minute
+
 // isShortage reports whether err is a local resource shortage, and thus no fault of the endpoint.
 func isShortage(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.ENOMEM)
@@ -75,7 +79,7 @@ func (st *stream) requestDue(now time.Time) time.Time {
 }
 
 // tick runs the timeouts of the open replay request. Without one, it checks a replay endpoint that has failed,
-// or probes an idle engine for lost batches (rule T5). Both delays double up to ProbeMax.
+// or probes an idle engine for lost batches (rule T5). Both delays grow up to ProbeMax.
 func (st *stream) tick(now time.Time) {
 	l, cfg := st.src.loop, st.src.loop.cfg
 	if st.Phase == sequence.Live && !st.NeedsCheck() {
@@ -89,7 +93,7 @@ func (st *stream) tick(now time.Time) {
 	case st.rep != nil:
 		st.rep.tick(now)
 	case st.NeedsCheck() && st.checkAt.IsZero():
-		st.checkWait = min(max(2*st.checkWait, cfg.RestartBackoff), cfg.ProbeMax)
+		st.checkWait = min(max(2*st.checkWait, cfg.RestartBackoff), cfg.ProbeMax, maxCheckWait)
 		st.checkAt = now.Add(l.jitter(st.checkWait))
 	case !st.NeedsCheck() && st.probeWait == 0:
 		st.probeWait, st.probeDelay = cfg.ProbeAfter, l.jitter(cfg.ProbeAfter)
@@ -101,7 +105,7 @@ func (st *stream) tick(now time.Time) {
 		st.do(st.Become(sequence.Checked))
 	default:
 		l.probes++
-		st.probeWait = min(2*st.probeWait, cfg.ProbeMax)
+		st.probeWait = min(probeBackoff*st.probeWait, cfg.ProbeMax)
 		st.lastActivity, st.probeDelay = now, l.jitter(st.probeWait)
 		st.do(st.Become(sequence.Probed))
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // peersEvery is the interval at which the peers are refreshed in the absence of change signals.
@@ -16,8 +17,6 @@ const peersEvery = time.Second
 func (m *Member) followPeers(ctx context.Context) error {
 	changed := m.deps.Gossip.Watch()
 	views := m.views()
-	t := time.NewTicker(peersEvery)
-	defer t.Stop()
 	var last map[string]string
 	for {
 		m.updateLiveNodes()
@@ -39,7 +38,7 @@ func (m *Member) followPeers(ctx context.Context) error {
 			return nil
 		case <-changed:
 		case <-views:
-		case <-t.C:
+		case <-time.After(transport.UntilTogether(time.Now(), peersEvery)):
 		}
 	}
 }

@@ -48,11 +48,7 @@ func (m *Member) watchProgress(ctx context.Context) error {
 	return nil
 }
 
-// untilNextPoll aligns polls with the node's other periodic work, so that they add no wake-up.
-func untilNextPoll() time.Duration {
-	const least = watchEvery / 2
-	return least + transport.UntilTogether(time.Now().Add(least), watchEvery)
-}
+func untilNextPoll() time.Duration { return transport.UntilNextRound(time.Now(), watchEvery) }
 
 func (m *Member) setStalled(part string) {
 	stalled := part != ""

@@ -120,8 +120,10 @@ func (c *conn) setKeepAlive() {
 // peerUnreachable reports whether a keepalive probe has been unanswered for a whole interval.
 // Sending data then would restart the kernel's timeout and almost double the detection time.
 func peerUnreachable(fd int) bool {
-	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-	return err == nil && info.Probes >= 2
+	var info unix.TCPInfo
+	size := uint32(unsafe.Sizeof(info))
+	_, _, errno := unix.RawSyscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.IPPROTO_TCP, unix.TCP_INFO, uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
+	return errno == 0 && info.Probes >= 2
 }
 
 // close ends the connection without notifying its handler.

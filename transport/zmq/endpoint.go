@@ -221,14 +221,18 @@ func (e endpoint) failed(op string, err error) error {
 }
 
 // tune sets the options of a publisher's socket.
-func (e endpoint) tune(s *zmq4.Socket, linger time.Duration, maxMessage int64) error {
+func (e endpoint) tune(s *zmq4.Socket, pings bool, maxMessage int64) error {
+	var interval time.Duration
+	if pings {
+		interval = heartbeatInterval
+	}
 	return errors.Join(
-		s.SetLinger(linger),
+		s.SetLinger(0),
 		s.SetIpv6(e.ipv6),
 		s.SetReconnectIvl(reconnectMin),
 		s.SetReconnectIvlMax(reconnectMax),
 		s.SetTcpKeepalive(1),
-		s.SetHeartbeatIvl(heartbeatInterval),
+		s.SetHeartbeatIvl(interval),
 		s.SetHeartbeatTimeout(heartbeatTimeout),
 		s.SetHeartbeatTtl(heartbeatTTL),
 		s.SetMaxmsgsize(maxMessage),

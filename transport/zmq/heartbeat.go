@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
@@ -86,7 +87,7 @@ func (l *loop) scheduleSweep() {
 		return
 	}
 	l.sweeping = true
-	l.AfterFunc(sweepEvery, func() {
+	l.AfterFunc(transport.UntilNextRound(time.Now(), sweepEvery), func() {
 		for c := range l.conns {
 			c.sweep()
 		}

@@ -113,7 +113,7 @@ func (p *publisher) open(pe, re endpoint) (err error) {
 		}
 	}()
 	p.pub, err = p.loop.newSocket(zmq4.PUB, "publish "+pe.text, nil, func(zs *zmq4.Socket) error {
-		if err := errors.Join(pe.tune(zs, 0, -1), zs.SetSndhwm(p.cfg.HighWater)); err != nil {
+		if err := errors.Join(pe.tune(zs, !p.cfg.NoPings, -1), zs.SetSndhwm(p.cfg.HighWater)); err != nil {
 			return fmt.Errorf("publisher %s: %w", pe.text, err)
 		}
 		if p.cfg.Connect {
@@ -132,7 +132,7 @@ func (p *publisher) open(pe, re endpoint) (err error) {
 	}
 	// The ROUTER keeps libzmq's default high-water marks of 1,000, as it does in engines.
 	p.router, err = p.loop.newSocket(zmq4.ROUTER, "replay "+re.text, (*replayServer)(p).deliver, func(zs *zmq4.Socket) error {
-		if err := re.tune(zs, 0, 1<<20); err != nil {
+		if err := re.tune(zs, !p.cfg.NoPings, 1<<20); err != nil {
 			return fmt.Errorf("publisher replay %s: %w", re.text, err)
 		}
 		return re.bind(zs)

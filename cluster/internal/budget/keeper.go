@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -39,10 +40,14 @@ type Keeper struct {
 // Run keeps the node within its limits until ctx is done.
 func (k *Keeper) Run(ctx context.Context) {
 	for {
+		longest := period(k.step(ctx))
+		if longest == maxPeriod {
+			longest = transport.UntilTogether(time.Now(), longest)
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(period(k.step(ctx))):
+		case <-time.After(longest):
 		}
 	}
 }

@@ -92,6 +92,9 @@ func (b *clusterBackend) paceSnapshots(ctx context.Context, logger *slog.Logger)
 		case <-time.After(delay):
 		}
 		delay = snapshotPoll
+		if !slices.ContainsFunc(b.node.View().Catalog.Sources(), func(s catalog.Source) bool { return !s.IsDynamo() }) {
+			continue
+		}
 		applied := b.node.Index().Stats().Frames
 		if applied == frames && skipped < maxIdlePolls {
 			skipped++

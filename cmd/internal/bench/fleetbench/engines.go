@@ -42,7 +42,7 @@ func openFleetEngines(n int) (*fleetEngines, error) {
 	}
 	e := &fleetEngines{Sockets: workload.Sockets{Network: network}, next: make([]uint64, n), prompt: fleetTokens(1, fleetBlocks)}
 	for i := range n {
-		p, err := network.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", ReplayEndpoint: "tcp://127.0.0.1:*"})
+		p, err := network.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", ReplayEndpoint: "tcp://127.0.0.1:*", NoPings: true})
 		if err == nil {
 			e.Publishers = append(e.Publishers, p)
 			err = errors.Join(e.store(i, 0, 1, e.prompt), e.store(i, fleetBlocks, fleetBlocks+1, fleetTokens(uint32(10_000+i), fleetBlocks)))

@@ -25,12 +25,12 @@ func SetBudget(bytes uint64) {
 }
 
 // Budget returns the bytes that this process may use: the least of the machine's memory, the cgroup's limit and
-// SetBudget's. It follows a resized container within a second.
+// SetBudget's. It follows a resized container within two seconds.
 func Budget() uint64 {
 	b := &processBudget
 	b.Lock()
 	defer b.Unlock()
-	if time.Since(b.read) >= time.Second {
+	if time.Since(b.read) >= 1500*time.Millisecond {
 		b.available, b.read = min(machineMemory(), cmp.Or(MemoryLimit(), unlimited)), time.Now()
 	}
 	return min(b.available, cmp.Or(b.set, unlimited))

@@ -8,6 +8,8 @@ import (
 	"runtime/metrics"
 	"sync/atomic"
 	"time"
+
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // minHeadroom is the least garbage that the heap may collect between two cycles.
@@ -31,14 +33,12 @@ func (u usage) heap() uint64 { return u.needed + max(u.needed/2, minHeadroom) }
 // garbage does not take the process past its budget. A fixed limit would not do, because
 // the index grows outside the heap and a pod can be resized. GOMEMLIMIT takes precedence.
 func LimitHeap(ctx context.Context) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
 	for {
 		limitHeap(Budget(), readUsage())
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-time.After(transport.UntilNextRound(time.Now(), time.Second)):
 		}
 	}
 }
