@@ -23,7 +23,7 @@ type Scores map[Holder]int
 
 // Query encodes a request for scores.
 func Query(model string, hashes []uint64) []byte {
-	b := msgp.AppendString(begin(nil, 3, "model_name"), model)
+	b := msgp.AppendString(begin(make([]byte, 0, 64+len(model)+9*len(hashes)), 3, "model_name"), model)
 	b = msgp.AppendArrayHeader(msgp.AppendString(b, "block_hashes"), uint32(len(hashes)))
 	for _, h := range hashes {
 		b = msgp.AppendUint64(b, h)
