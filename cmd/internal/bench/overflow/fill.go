@@ -143,8 +143,10 @@ func (t *trial) beat() {
 }
 
 // load starts the nodes and a fleet of the given blocks, and returns when the nodes have read its full caches.
-func (t *trial) load(nodes, blocks int) error {
-	if err := t.open(nodes, t.shape(blocks)); err != nil {
+func (t *trial) load(nodes, blocks int) error { return t.loadFleet(nodes, t.shape(blocks)) }
+
+func (t *trial) loadFleet(nodes int, c pacedfleet.Config) error {
+	if err := t.open(nodes, c); err != nil {
 		return err
 	}
 	f, began, source, fill := t.fleet, time.Now(), "events", t.fillFromEvents

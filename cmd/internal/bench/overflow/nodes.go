@@ -129,6 +129,18 @@ func (t *trial) awaitBalance() error {
 	return t.await("all replicas to be in sync", func() error { return harness.Balanced(t.ctx, nodes, replicas) })
 }
 
+// kill takes the i-th node in service out of it.
+func (t *trial) kill(i int) error {
+	t.mu.Lock()
+	victim := t.nodes[i]
+	t.nodes = slices.Delete(t.nodes, i, i+1)
+	t.mu.Unlock()
+	err := victim.save(t.ctx, t.Dir)
+	t.logf("killing %s", victim.Name)
+	victim.Kill()
+	return err
+}
+
 // restartAll restarts one node after another, each once all replicas are in sync.
 func (t *trial) restartAll() error {
 	for i, n := range t.serving() {

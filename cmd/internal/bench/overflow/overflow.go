@@ -15,6 +15,8 @@
 //	repair         one of three nodes dies, and the others cannot hold its share: status warns, all is exact within 10 s, and no block is dropped
 //	join           as over, and then three nodes join: dropping ends within 30 s, and all is exact within two minutes
 //	restart        three nodes with 65 M blocks restart one by one: no old prompt scores low, marked or not
+//	sized          four nodes have the budget of the sizing formula: it predicts their RSS within 20 %, and a kill drops no block
+//	sized-host     the same with three nodes, and host tiers of four times the device's size
 //
 // Nodes have default settings, except --query-deadline=2s outside the row restart.
 // In every row, no score is too high, no worker is cleared, no node is quarantined, and peak RSS stays within any budget.

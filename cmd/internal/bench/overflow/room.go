@@ -32,16 +32,12 @@ func (t *trial) repair() error {
 	if err := errors.Join(err, t.awaitBalance(), t.findExactWithin("load", time.Now(), maxRefill), t.findProblem("no_spare_room")); err != nil {
 		return err
 	}
-	t.mu.Lock()
-	victim := t.nodes[1]
-	t.nodes = slices.Delete(t.nodes, 1, 2)
-	t.mu.Unlock()
 	before, err := t.dropped()
-	if err := errors.Join(err, victim.save(t.ctx, t.Dir)); err != nil {
+	ofVictim, unread := t.serving()[1].dropped(t.ctx)
+	if err := errors.Join(err, unread, t.kill(1)); err != nil {
 		return err
 	}
-	t.logf("killing %s", victim.Name)
-	victim.Kill()
+	before -= ofVictim
 	if err := t.findExactWithin("kill", time.Now(), maxFailover); err != nil {
 		return err
 	}

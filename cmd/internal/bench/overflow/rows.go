@@ -42,6 +42,8 @@ var rows = []row{
 	{name: "repair", run: (*trial).repair, budget: 1024 * mib},
 	{name: "join", run: (*trial).join, budget: 1024 * mib, dynamoOnly: true},
 	{name: "restart", run: (*trial).restart, blocks: 65e6},
+	{name: "sized", run: func(t *trial) error { return t.sized(4, 0) }, blocks: 45e6},
+	{name: "sized-host", run: func(t *trial) error { return t.sized(3, 4) }, blocks: 20e6},
 }
 
 // overflowTraffic counts a conversation as new until half of what fits was stored after it, because a full node
