@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
@@ -34,7 +35,10 @@ func (m *Member) samplePressure(overdue time.Duration) {
 	}
 	s.Late = fresh && 2*late > len(transits)
 	for x := range m.notices.valid {
-		s.PeerBehind = s.PeerBehind || x.paused() && !r.quarantined[x.peer]
+		if x.paused() && !r.quarantined[x.peer] {
+			s.PeerBehind = true
+			s.PeerLacksCPU = s.PeerLacksCPU || slices.ContainsFunc(x.Backlogs, func(b cluster.Backlog) bool { return b.Cause == ingest.CPU })
+		}
 	}
 	m.admission.Observe(s)
 

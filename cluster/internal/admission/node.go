@@ -11,8 +11,9 @@ import (
 )
 
 // resyncRest is the pause after a resync in a strained cluster, over its duration. Every node may be resyncing
-// to the same target, or from the same source.
-const resyncRest = 3
+// to the same target, or from the same source. Under a CPU quota a resync runs at full speed, and the process
+// stops afterwards, so the pause is cpuRest times as long.
+const resyncRest, cpuRest = 3, 2
 
 // Node is the admission state that the components of one node share. The zero value is clear. It is safe for
 // concurrent use.
@@ -52,10 +53,14 @@ func (n *Node) Pressure() Pressure {
 // resyncs run one at a time and pause in between, so that they do not put a node behind again. A stalled resync
 // does not delay the next for long.
 func (n *Node) ResyncDelay(took time.Duration) time.Duration {
-	if !n.Pressure().Strained {
+	p, rest := n.Pressure(), min(resyncRest*took, levelFor)
+	switch {
+	case !p.Strained:
 		return 0
+	case p.ScarceCPU:
+		return cpuRest * rest
 	}
-	return min(resyncRest*took, levelFor)
+	return rest
 }
 
 // Acquire waits for a permit, in order of arrival. Unless it fails, the caller must call Release. A permit is

@@ -21,14 +21,15 @@ const (
 
 // Sample is what a loop or the member observes at one moment. Only Queued may rest on the difference of two clocks alone.
 type Sample struct {
-	Streams     Level         // the result of Queue.Step
-	Late        bool          // admitted streams, or half of the links, deliver late
-	Repaying    bool          // a notable share of the streams is catching up
-	Unread      bool          // input waits inside this process
-	Queued      bool          // a message or timer seemed to wait, if only briefly. It never raises the level.
-	LinkDelay   time.Duration // that most links have
-	DiskStalled bool
-	PeerBehind  bool // a member that is not quarantined has paused streams
+	Streams      Level         // the result of Queue.Step
+	Late         bool          // admitted streams, or half of the links, deliver late
+	Repaying     bool          // a notable share of the streams is catching up
+	Unread       bool          // input waits inside this process
+	Queued       bool          // a message or timer seemed to wait, if only briefly. It never raises the level.
+	LinkDelay    time.Duration // that most links have
+	DiskStalled  bool
+	PeerBehind   bool // a member that is not quarantined has paused streams
+	PeerLacksCPU bool // that is their cause
 }
 
 // Pressure is the one state that admission, marks, failure detection and the status read.
@@ -39,15 +40,16 @@ type Pressure struct {
 	Unread, DiskStalled bool // see Sample
 	// Shared is set while this node or a peer is behind, and Strained for MaxExtension afterwards.
 	Shared, Strained bool
+	ScarceCPU        bool // a lack of CPU has caused the strain
 	Queued           bool // within causeFor; see Sample
 }
 
 // History is when each kind of evidence was last observed. The zero value has observed none.
 type History struct {
-	levels                   [Starved + 1]time.Time
-	late, disk, peer, queued time.Time
-	unreadSince, unreadAt    time.Time // the latest period of unread input
-	cause                    Cause
+	levels                        [Starved + 1]time.Time
+	late, disk, peer, queued, cpu time.Time
+	unreadSince, unreadAt         time.Time // the latest period of unread input
+	cause                         Cause
 }
 
 // Step returns the history after a sample.
@@ -74,6 +76,9 @@ func (h History) Step(now time.Time, s Sample) History {
 	}
 	if s.PeerBehind {
 		h.peer = now
+	}
+	if s.PeerLacksCPU || level > Clear && h.cause == CPU {
+		h.cpu = now
 	}
 	for l := Behind; l <= level; l++ {
 		h.levels[l] = now
@@ -102,5 +107,6 @@ func (h *History) At(now time.Time) (p Pressure) {
 	p.Queued = within(h.queued, causeFor)
 	p.Shared = p.Level > Clear || within(h.peer, levelFor)
 	p.Strained = within(h.levels[Behind], MaxExtension) || within(h.peer, MaxExtension)
+	p.ScarceCPU = within(h.cpu, MaxExtension)
 	return p
 }
