@@ -103,3 +103,22 @@ func FuzzPackedBody(f *testing.F) {
 		}
 	})
 }
+
+func TestPackedHashesAtAnyAlignment(t *testing.T) {
+	f := setup(t, Config{})
+	f.register("1", 0)
+	f.fake.hold("1", 0, indexer.Device, 0, 7, 8)
+	hashes, _ := binary.Append(nil, binary.LittleEndian, []uint64{7, 8, 9})
+	for spaces := range 8 {
+		for kind, body := range map[string]string{
+			api.PackedQuery:    packed(`{"model_name":"m"}`+strings.Repeat(" ", spaces), string(hashes)),
+			"application/json": `{"block_hashes":[7,8,9,10,11,12],"model_name":"m"}`, // reuses the memory
+		} {
+			r, w := httptest.NewRequest(http.MethodPost, "/query_by_hash", strings.NewReader(body)), httptest.NewRecorder()
+			r.Header.Set("Content-Type", kind)
+			if f.router.Handler().ServeHTTP(w, r); !strings.Contains(w.Body.String(), `"longest_matched":8`) {
+				t.Errorf("%s after %d spaces: %s", kind, spaces, w.Body)
+			}
+		}
+	}
+}

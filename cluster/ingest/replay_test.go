@@ -322,11 +322,11 @@ func TestProbesBackOff(t *testing.T) {
 		w.register("w1", e)
 		grow(e, 0, 3)
 		w.wait(10 * time.Minute)
-		if n := w.source("w1").Counters.Probes; n < 10 || n > 20 {
+		if n := w.source("w1").Counters.Probes; n < 4 || n > 5 { // after about 5, 25, 105 and 405 s
 			t.Errorf("%d probes in ten minutes", n)
 		}
 		e.hang = true
-		w.wait(5 * time.Minute)
+		w.wait(7 * time.Minute)
 		w.want("abc", 3)
 		s := w.source("w1")
 		equal(t, "lives", w.renewalRequests, 0)

@@ -308,3 +308,19 @@ func TestRestartIsRememberedWhenItsBatchDoesNotFit(t *testing.T) {
 		equal(t, "restarts", w.source("w1").Counters.Restarts, 1)
 	})
 }
+
+// A publisher drops what it sends before a new subscription has reached it.
+func TestReconnectionRestartsTheProbes(t *testing.T) {
+	run(t, nil, func(w *world) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		grow(e, 0, 5)
+		w.wait(3 * time.Minute)
+		e.disconnect()
+		e.connect()
+		w.wait(time.Second)
+		e.record(batch(store("", "x")))
+		w.wait(7 * time.Second)
+		w.want("abcde", 5, "x", 1)
+	})
+}

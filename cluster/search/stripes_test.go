@@ -157,9 +157,18 @@ func TestHeadFollowsTheDepthOfMatches(t *testing.T) {
 
 // testHeads checks the head length while the given number of other remote reads are in progress.
 func testHeads(t *testing.T, others int32, head int) {
+	testCalls(t, others, head, 5*headHashes, [2]uint64{1, 2})
+}
+
+func TestLastOwnerGetsAPromptOfModerateLengthAtOnce(t *testing.T) {
+	testCalls(t, 0, headHashes, 2*headHashes, [2]uint64{1, 1})
+}
+
+// testCalls counts the RPCs for a match that ends before the head does, and for one that ends after it.
+func testCalls(t *testing.T, others int32, head, hashes int, want [2]uint64) {
 	inBubble(t, func(t *testing.T) *rig {
 		r, _ := striped(t)
-		long := make([]uint64, 2*headHashes)
+		long := make([]uint64, hashes)
 		for i := range long {
 			long[i] = uint64(i + 1)
 		}
@@ -189,7 +198,7 @@ func testHeads(t *testing.T, others int32, head int) {
 			if waits != 1 {
 				t.Errorf("depth %d: %d waits announced, want 1", depth, waits)
 			}
-			if calls := s.Stats().Calls - before; !slices.Equal(got.Rows, []indexer.Row{{Slot: 1, Depth: uint32(depth)}}) || calls != uint64(run+1) {
+			if calls := s.Stats().Calls - before; !slices.Equal(got.Rows, []indexer.Row{{Slot: 1, Depth: uint32(depth)}}) || calls != want[run] {
 				t.Errorf("depth %d: %v in %d calls", depth, got.Rows, calls)
 			}
 		}

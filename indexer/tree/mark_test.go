@@ -4,6 +4,8 @@ import (
 	"context"
 	"runtime"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -74,4 +76,31 @@ func TestMark(t *testing.T) {
 	if !w.Passed(mark) || !w.Passed(w.AppendMark(nil)) {
 		t.Error("not passed although everything is applied")
 	}
+}
+
+func TestGatheredFramesAreAppliedWhenAnyoneWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x, err := Open(Config{Lanes: 1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer x.Close()
+		w, began := x.NewWriter().(*writer), time.Now()
+		defer w.Close()
+		var b indexer.FrameBuilder
+		b.Reset(indexer.Header{Life: 1, Tenure: 1})
+		b.Clear(indexer.AllTiers)
+		for i, wait := range []func(){w.Gather(), func() { _ = w.Flush(t.Context()) }, func() { w.Passed(w.AppendMark(nil)) }} {
+			synctest.Wait()
+			if err := w.Write(b.Frame()); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+			before := w.Applied()
+			wait()
+			if synctest.Wait(); before != uint64(i) || w.Applied() != before+1 || time.Since(began) > 0 {
+				t.Errorf("way %d: %d frames were applied before, and %d after %v", i, before, w.Applied(), time.Since(began))
+			}
+		}
+	})
 }

@@ -72,3 +72,27 @@ func TestShrinkWithAnyPageSize(t *testing.T) {
 		}
 	})
 }
+
+func TestPagesComeFromTheLowestExtentThatFits(t *testing.T) {
+	a, rng := openArenaOn(t, ospage.System()), rand.New(rand.NewPCG(5, 5))
+	var live [][2]uint32
+	for range 20_000 {
+		if i := rng.IntN(200); i < len(live) {
+			a.freePages(live[i][0], live[i][1])
+			live = append(live[:i], live[i+1:]...)
+			continue
+		}
+		n, want := 1+rng.Uint32N(1<<rng.IntN(8)), a.top
+		for i, run := uint32(0), uint32(0); i < want; i++ {
+			if run++; !a.isFree(i) {
+				run = 0
+			} else if run == n {
+				want = i + 1 - n
+			}
+		}
+		if got := a.takePages(n); got != want {
+			t.Fatalf("%d pages at %d, want %d", n, got, want)
+		}
+		live = append(live, [2]uint32{want, n})
+	}
+}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -42,7 +41,7 @@ func (k *Keeper) Run(ctx context.Context) {
 	for {
 		longest := period(k.step(ctx))
 		if longest == maxPeriod {
-			longest = transport.UntilTogether(time.Now(), longest)
+			longest = time.Until(time.Now().Truncate(longest).Add(longest)) // with the node's other periodic work
 		}
 		select {
 		case <-ctx.Done():

@@ -55,3 +55,17 @@ func TestPacedClusterInItsShortForm(t *testing.T) {
 		t.Errorf("a score that is one block off: %v", err)
 	}
 }
+
+func TestServedArmsInItsShortForm(t *testing.T) {
+	t.Parallel()
+	c := compare.Config{Ours: []string{buildCommand(t)}, Arms: []string{compare.ArmOne, compare.ArmThree, compare.ArmFloor}, Repeat: 1, Quick: true}
+	r, err := c.Measure(t.Context(), "peer", realtimebench.BesideDynamo()[1:2])
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, key := range []string{"kvcluster3.lag50", "floor.query50", "kvcluster.mixed.floor"} {
+		if got := r.Rows[0].Figures[key].Median; got <= 0 {
+			t.Errorf("%s is %v", key, got)
+		}
+	}
+}
