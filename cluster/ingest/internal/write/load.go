@@ -11,9 +11,17 @@ import (
 
 // BeginLoad begins the batch for the first piece of a dump as of batch seq.
 func (s *Slot) BeginLoad(seq uint64) {
-	switch {
-	case !s.HasSeq || seq != s.Seq:
+	written := s.HasSeq && seq == s.Seq
+	if !written {
 		s.Advance(seq)
+	}
+	if s.Full != nil && s.Inheriting() { // some replicas may be ahead of the inherited cursor
+		if last := s.Full.InheritedPosition(); uint64(indexer.LastBatch(last)) == seq {
+			s.since, written = max(s.since, last&indexer.MaxSince), true
+		}
+	}
+	switch {
+	case !written:
 	case s.Exhausted():
 		s.ContinueLoad()
 	default:
