@@ -55,7 +55,10 @@ func (st *stream) tickFetch(now time.Time) {
 	case st.NeedsDump() || st.mayRefill(now):
 		l.probes++
 		f.at, f.last = time.Time{}, now
-		st.do(st.Become(sequence.Fetched))
+		refills := !st.NeedsDump()
+		if st.do(st.Become(sequence.Fetched)); st.rep != nil {
+			st.rep.refills = refills
+		}
 	default:
 		f.at = now.Add(l.jitter(l.cfg.RestartBackoff))
 	}

@@ -76,14 +76,15 @@ func (r *replay) onCache(reply wire.Reply) {
 // loadingFor is how long after its latest progress a node counts as Loading.
 const loadingFor = 5 * time.Second
 
-// Loading reports whether the node is reading or applying the first dumps of warm workers. That load passes.
+// Loading reports whether the node is reading or applying the first dumps of warm workers, or those that return dropped
+// blocks. That load passes, unlike the dumps for gaps, which a slow node causes itself.
 func (m *Manager) Loading() bool {
 	at := m.loadedAt.Load()
 	return at != nil && time.Since(*at) < loadingFor
 }
 
 func (r *replay) noteLoading(now time.Time) {
-	if r.st.Phase == sequence.Joining {
+	if r.st.Phase == sequence.Joining || r.refills {
 		r.st.src.loop.m.loadedAt.Store(new(now))
 	}
 }
@@ -168,6 +169,8 @@ func (r *replay) loadPiece(now time.Time) (steps int) {
 	sl.announce(sl.events.Apply(piece.Events, false, now), now)
 	if unused == 0 {
 		sl.ContinueLoad()
+	}
+	if unused == 0 || r.refills {
 		r.noteLoading(now)
 	}
 	sl.End()

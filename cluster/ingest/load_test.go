@@ -109,11 +109,14 @@ func TestDroppedBlocksReturnWhenEveryOwnerHasRoom(t *testing.T) {
 		equal(t, "blocks", f.rank("1", 0).Translator.Mapped, 1000)
 
 		owner.Store(limit / 2)
+		loading := false
 		for i := range 20 {
 			d.publish(cached(indexer.Host, i, 100, 110), evicted(indexer.Host, i, 105, 110), cached(indexer.Device, 100, i, i+1))
 			d.want(100, i+1)
 			f.wait(777 * time.Millisecond)
+			loading = loading || f.m.Loading()
 		}
+		equal(t, "loading, which delays a quarantine", loading, true)
 		for p := range 20 {
 			d.want(p, 105)
 		}

@@ -12,6 +12,8 @@ import (
 // replay is one replay request and its response. Each request has its own socket, because replies do not
 // identify their request. The loop's tick drives its timeouts.
 type replay struct {
+	refills bool // it asks only for blocks that a memory limit has dropped
+
 	st          *stream                // the replay is abandoned once st.rep differs from it
 	sock        transport.ReplaySocket // nil if opening it failed
 	err         error                  // from opening the socket or sending the request
