@@ -375,7 +375,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 	cmds := plan.Next(input)
 	if in.rebalance {
 		pacing.planned(now, slices.ContainsFunc(cmds, func(cmd state.Command) bool { return movesForBalance(input.View, health, cmd) }), running > 0)
-		in.rebalance, pacing.limited = false, len(cmds) >= batch
+		in.rebalance = false
 		pacing.joining = pacing.joining && (input.Hold || pacing.balancing)
 	}
 	failovers, cmds := evacuation.split(cmds)

@@ -2,10 +2,8 @@ package control
 
 import (
 	"maps"
-	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -21,9 +19,6 @@ const (
 	cancelledHold = time.Minute
 	// changingFor is how long the balance is checked often after a change of members, or after a move.
 	changingFor = 5 * time.Second
-	// waveEvery separates the handovers from a member that lacks CPU, once its current streams have left. Each wave
-	// takes several Raft commits, which cost it more than reading a few streams for this long.
-	waveEvery = 4 * time.Second
 )
 
 // pacing decides when streams move for balance. It has no I/O or clock, and belongs to the goroutine of Run.
@@ -35,8 +30,6 @@ type pacing struct {
 	backlogged, delayed bool // one of those processes is roster.Backlogged, or has roster.Rights.Delays
 	receivers           int  // those that get streams for balance
 
-	lacksCPU  bool          // a member has paused streams for that reason
-	limited   bool          // the latest plan moved as many streams as it might
 	balancing bool          // see plan.Streams.Balancing
 	joining   bool          // a new member has yet to get its streams
 	fresh     bool          // members have reported since the latest plan that could move streams
@@ -77,7 +70,6 @@ func (r *pacing) follow(now time.Time, v *state.View, rights map[string]roster.R
 func (r *pacing) observe(now time.Time, v *state.View, replies []reply) {
 	r.rates.observe(now, v, replies)
 	r.fresh = true
-	r.lacksCPU = slices.ContainsFunc(replies, func(a reply) bool { return a.status.Intake.Behind && a.status.Intake.Cause == string(admission.CPU) })
 }
 
 // cancelled keeps the planner from repeating a handover that was cancelled, and returns until when.
@@ -120,7 +112,7 @@ func (r *pacing) streams(now time.Time) plan.Streams {
 // due reports whether the next plan may move streams for balance.
 func (r *pacing) due(now time.Time, s plan.Streams) bool {
 	if s.Behind { // only a report says which streams are current
-		return r.fresh && (!r.lacksCPU || r.limited || now.Sub(r.moved) >= waveEvery)
+		return r.fresh
 	}
 	if s.Balancing || now.Sub(r.changed) < changingFor {
 		return now.Sub(r.checked) >= rebalanceEvery

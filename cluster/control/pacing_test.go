@@ -186,21 +186,3 @@ func TestAdvancingHandoversAreNotForced(t *testing.T) {
 	}
 	want("at the bound", true, 1)
 }
-
-func TestMemberThatLacksCPUHandsOverInWaves(t *testing.T) {
-	for _, c := range []struct {
-		cause   admission.Cause
-		limited bool
-		want    time.Duration
-	}{{admission.Network, false, time.Second}, {admission.CPU, true, time.Second}, {admission.CPU, false, waveEvery}} {
-		r, full := newReliefRounds(), Intake{Behind: true, Cause: string(c.cause), Sources: []SourceIntake{{ID: 1, Waiting: true}}}
-		r.run(2*time.Second, full, Intake{})
-		r.planned(r.now, true, false)
-		r.limited = c.limited
-		for since := time.Second; since <= c.want; since += time.Second {
-			if s := r.run(time.Second, full, Intake{}); r.due(r.now, s) != (since == c.want) {
-				t.Errorf("%+v: wrong after %v", c, since)
-			}
-		}
-	}
-}
