@@ -366,7 +366,7 @@ dynamo:
 	@deploy/setup.sh namespaces
 	@deploy/venv.sh bin/.dynamo --no-warn-conflicts ai-dynamo-runtime==1.6.1 && deploy/venv.sh bin/.dynamo --no-deps ai-dynamo==1.6.1
 
-bench-peer: build chain-index dynamo-stack ## kvcluster beside Dynamo's indexer and smg's chain index; table, and chart in bench-out/ (installs both; 16 minutes)
+bench-peer: build chain-index dynamo-stack ## kvcluster beside Dynamo's indexer and smg's chain index; table, and chart in bench-out/ (installs both)
 	$(IN_NAMESPACE) $(PEER) $(DYNAMO) $(PEER_ARGS)
 
 bench-dynamo: build dynamo ## only the real-time row of bench-peer, which needs no Rust

@@ -62,7 +62,7 @@ func ingestFigures(must, aim, noise float64) []figure {
 func pacedIngest(nodes, pageSize int) func(context.Context, *compare.Bench) (compare.Repetition, error) {
 	return func(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
 		fleet := withPageSize(b.Fleet(), pageSize)
-		return pacedRepetition(b, nodes, fleet, b.RequestRate(fleet), cmp.Or(b.Queries, b.RequestRate(fleet)), b.WindowLength()), nil
+		return pacedRepetition(b, nodes, fleet, b.RequestRate(fleet), cmp.Or(b.Queries, b.RequestRate(fleet))), nil
 	}
 }
 
@@ -85,18 +85,18 @@ func prepareBesideDynamo(_ context.Context, b *compare.Bench) (compare.Repetitio
 	if b.Workers == 0 {
 		fleet.Workers = min(fleet.Workers, max(1, (int(min(files.Max, 1<<20))-spareFiles)/dynamoFiles))
 	}
-	return pacedRepetition(b, 1, fleet, b.RequestRate(fleet), cmp.Or(b.Queries, dynamoQueryRate), b.WindowLength()), nil
+	return pacedRepetition(b, 1, fleet, b.RequestRate(fleet), cmp.Or(b.Queries, dynamoQueryRate)), nil
 }
 
 // pacedRepetition measures each arm with fresh processes and a fresh fleet.
-func pacedRepetition(b *compare.Bench, nodes int, fleet pacedfleet.Config, requestRate, queryRate float64, window time.Duration) compare.Repetition {
+func pacedRepetition(b *compare.Bench, nodes int, fleet pacedfleet.Config, requestRate, queryRate float64) compare.Repetition {
 	return eachArm(func(ctx context.Context, arm string) (map[string]float64, error) {
 		a, err := b.StartPaced(ctx, arm, nodes, fleet)
 		if err != nil {
 			return nil, err
 		}
 		defer a.Close()
-		r := IngestRun{PacedArm: a, BatchRate: requestRate * pacedfleet.RequestBatches, QueryRate: queryRate, Window: window, Figures: map[string]float64{}}
+		r := IngestRun{PacedArm: a, BatchRate: requestRate * pacedfleet.RequestBatches, QueryRate: queryRate, Window: b.WindowLength(), Figures: map[string]float64{}}
 		b.Stage(arm + ": measure")
 		if err := r.Measure(ctx, !b.Quick); err != nil {
 			return nil, err

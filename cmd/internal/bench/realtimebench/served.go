@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
@@ -15,8 +14,6 @@ const (
 	servedWorkers = 1000
 	// A conversation of servedTurns has about 100,000 tokens, and a worker caches five of them.
 	servedTurns, servedCapacity = 7, 32768
-	// servedWindow includes all periodic work, except the snapshot that comes every five minutes.
-	servedWindow = time.Minute
 	// pageOneRate is a worker's requests per second at page size 1, which gives the fleet a million block operations.
 	pageOneRate = 0.6
 )
@@ -68,17 +65,15 @@ func servedRow(name, title string, pageSize int) compare.Row {
 }
 
 func servedRepetition(b *compare.Bench, pageSize int) compare.Repetition {
-	fleet, window := b.Fleet(), b.WindowLength()
+	fleet := b.Fleet()
 	fleet.Dynamo, fleet.Dumps, fleet.Turns, fleet.Workers = true, true, servedTurns, max(2, min(fleet.Workers, servedWorkers))
-	if !b.Quick {
-		fleet.Capacity, window = servedCapacity, cmp.Or(b.Window, servedWindow)
-	}
+	fleet.Capacity = b.Size(servedCapacity, fleet.Capacity)
 	fleet = withPageSize(fleet, pageSize)
 	requests := b.RequestRate(fleet)
 	if pageSize == 1 {
 		requests = cmp.Or(b.Rate, pageOneRate) * float64(fleet.Workers)
 	}
-	measure := pacedRepetition(b, 1, fleet, requests, cmp.Or(b.Queries, requests), window)
+	measure := pacedRepetition(b, 1, fleet, requests, cmp.Or(b.Queries, requests))
 	return func(ctx context.Context, arms []string) (map[string]float64, error) {
 		figures, err := measure(ctx, slices.DeleteFunc(arms, func(arm string) bool {
 			return b.Command(arm) == nil || len(b.Arms) > 0 && !slices.Contains(b.Arms, arm)
