@@ -26,13 +26,16 @@ func (d *decision) deservesQuarantine(p *record) bool {
 		return false
 	}
 	peers := d.peersOf(p)
+	// The yielder counts as a peer. Without it, a member that is only full of the yielder's streams would seem slower.
+	if yielder != nil && d.calm(yielder) && departure(yielder.Member) == 0 {
+		peers.calm, peers.read = peers.calm+1, peers.read+yielder.pace.read
+		peers.utilization += yielder.pace.utilization
+	}
 	slower := p.cause != "" || departure(p.Member) != 0 || p.speed()*peers.calm <= slowerThan*peers.read
 	if yielder == nil {
 		// A member that reads about as much as its peers may only be full, so a smaller share is tried first. One that
 		// reads far more than each has a load that would overwhelm the next member too.
 		slower = slower || d.isOverloaded(p) && slowerThan*p.speed() <= peers.mostRead
-	} else if d.calm(yielder) && departure(yielder.Member) == 0 {
-		peers.calm, peers.utilization = peers.calm+1, peers.utilization+yielder.pace.utilization
 	}
 	return slower && peers.haveRoom() && d.fits(p.Name)
 }

@@ -22,6 +22,9 @@ const (
 	minBackoffPeriods, maxBackoffPeriods = 12, 72
 )
 
+// maxDelay bounds Rights.Delays under a long Period, in which a member may get no second chance to report.
+const maxDelay = 20 * time.Second
+
 // Config has this node's name, and the times of control.Config. Period is its StuckAfter.
 type Config struct {
 	Self                      string
@@ -39,7 +42,10 @@ type Roster struct {
 	clock    time.Time // advances by one round in each Observe, however late that is called
 	isolated int       // consecutive rounds in which most members did not respond
 	stirred  time.Time // see Stir
-	keptUp   time.Time // see Reluctant
+
+	// See Reluctant.
+	keptUp, behindAt time.Time
+	resigned         bool
 }
 
 // record is all that a node knows about a member.
@@ -162,7 +168,7 @@ func (r *Roster) Rights() map[string]Rights {
 	out := make(map[string]Rights, len(r.records))
 	for _, p := range r.records {
 		rights := rightsOf(r.states(p), p.rung)
-		rights.Delays = rights.Delays && r.advances(p, catchUpPeriods)
+		rights.Delays = rights.Delays && r.sinceProgress(p) < min(catchUpPeriods*r.cfg.Period, maxDelay)
 		if rights.Alive() && !rights.States.Any(Quarantined|Sidelined) {
 			rights.Unready = r.unready(p)
 		}
@@ -171,9 +177,9 @@ func (r *Roster) Rights() map[string]Rights {
 	return out
 }
 
-// advances reports whether a member's backlog has shrunk lately, or may be about to.
-func (r *Roster) advances(p *record, periods int) bool {
-	return r.within(periods, p.pace.progressed) || r.within(periods, r.stirred)
+// sinceProgress returns the time since a member's backlog shrank, or since a change that may shrink it.
+func (r *Roster) sinceProgress(p *record) time.Duration {
+	return min(r.now.Sub(p.pace.progressed), r.now.Sub(r.stirred))
 }
 
 // AbsentSince returns when a member was first seen dead or stuck, or the zero time if it is neither.
@@ -187,7 +193,9 @@ func (r *Roster) AbsentSince(name string) time.Time {
 // Reluctant reports whether this node should leave the leadership to others, given its own report. A leader that is
 // behind for two rounds delays every repair, and cannot check the other members.
 func (r *Roster) Reluctant(own Report) bool {
-	if !own.behind(false) {
+	if own.behind(false) {
+		r.behindAt = r.now
+	} else {
 		r.keptUp = r.now
 	}
 	self := r.find(r.cfg.Self)
@@ -196,7 +204,12 @@ func (r *Roster) Reluctant(own Report) bool {
 	}
 	// A node with a last replica cannot be quarantined. It is usually being rescued, and then the quorum needs it: a
 	// leader elsewhere would have to push every command through its full card.
-	return self.cause != "" || r.now.Sub(r.keptUp) >= 2*r.round() && !r.hasLastReplica(self, absent)
+	unfit := self.cause != "" || r.now.Sub(r.keptUp) >= 2*r.round() && !r.hasLastReplica(self, absent)
+	// Full members fall behind in turns, and would pass the leadership back and forth.
+	if recovered := self.rung == top && !r.within(catchUpPeriods, r.behindAt); r.leads || recovered {
+		r.resigned = unfit
+	}
+	return unfit || r.resigned
 }
 
 func (r *Roster) round() time.Duration { return r.cfg.Period / Rounds }

@@ -144,7 +144,7 @@ func (d *decision) stagnates(p *record) bool {
 	if p.rung <= quarter || !d.takesStreams(p) {
 		return false
 	}
-	if d.advances(p, stepPeriods) || d.within(stepPeriods, p.since) || d.within(stepPeriods, p.pace.resyncedAt) {
+	if d.sinceProgress(p) < stepPeriods*d.cfg.Period || d.within(stepPeriods, p.since) || d.within(stepPeriods, p.pace.resyncedAt) {
 		return false
 	}
 	return slices.ContainsFunc(d.records, func(other *record) bool {

@@ -1,0 +1,52 @@
+package roster
+
+import (
+	"testing"
+	"time"
+)
+
+// The three members carry the load together, but no two of them do.
+func TestFullMemberTakesNoPlaceInQuarantine(t *testing.T) {
+	c := newCluster(t, 3)
+	c.nodes[0].speed = crawling
+	c.run(15, 1)
+	c.require(c.view.Members[0].Quarantine.Isolated(), "the slow member is not quarantined")
+	c.nodes[0].speed, c.nodes[1].speed, c.nodes[2].speed, c.lastEvent = 110, 110, 160, c.second
+	for range 120 {
+		c.run(1, 1)
+		c.require(c.view.Members[1].Quarantine.IsZero() && c.view.Members[2].Quarantine.IsZero(), "a full member is quarantined")
+	}
+	for _, x := range c.nodes {
+		c.require(x.keptUp == c.second, "a member is still behind")
+	}
+}
+
+func TestResignedLeaderWaitsUntilItHasRecovered(t *testing.T) {
+	c := newCluster(t, 3)
+	c.leader.cfg.Self = "a"
+	reluctantAfter := func(seconds int, own Report) bool {
+		c.second += seconds
+		c.follow(c.leader)
+		return c.leader.Reluctant(own)
+	}
+	behind := Report{Cause: "network"}
+	c.require(!reluctantAfter(1, Report{}) && !reluctantAfter(1, behind), "it resigns early")
+	c.require(reluctantAfter(1, behind), "it does not resign")
+	c.require(!reluctantAfter(1, Report{}), "it resigns after it has caught up")
+	c.require(reluctantAfter(2, behind), "it does not resign again")
+	c.leader.SetLeading(false)
+	c.require(reluctantAfter(19, Report{}), "it takes the leadership back at once")
+	c.require(!reluctantAfter(1, Report{}), "it stays reluctant")
+}
+
+func TestUnheardMemberDelaysResyncsBriefly(t *testing.T) {
+	for _, period := range []time.Duration{5 * time.Second, time.Hour} {
+		c := newCluster(t, 3)
+		c.follower.cfg.Period = period
+		c.elect()
+		c.require(c.leader.Rights()["b"].Delays, "resyncs do not wait for a report")
+		c.second += 20
+		c.follow(c.leader)
+		c.require(!c.leader.Rights()["b"].Delays, "resyncs still wait")
+	}
+}
