@@ -37,6 +37,7 @@ type modelNode struct {
 	speed, confinedAt int // confinedAt is its speed when it was last behind
 	bytes             uint64
 	behindAt, keptUp  int
+	debt              int // a backlog that it reads with its spare speed
 }
 
 func newCluster(t *testing.T, members int) *cluster {
@@ -109,6 +110,7 @@ func (c *cluster) run(seconds, step int) {
 		round := Round{Began: c.now(), Reports: make([]Report, 0, len(c.nodes))}
 		for i, m := range c.view.Members {
 			x, load := &c.nodes[i], int(100*float64(len(c.nodes))*rights[i].Share/max(shares, 0.25))
+			load, x.debt = load+x.debt, max(0, x.debt-max(0, x.speed-load))
 			x.bytes += uint64(min(load, x.speed))
 			a := Report{Name: m.Name, Boot: m.Boot, Bytes: map[uint64]uint64{1: x.bytes}}
 			if load > x.speed {

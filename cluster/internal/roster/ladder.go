@@ -62,7 +62,9 @@ type ladder struct {
 	fell     bool      // it came from above, so it waits for its backoff
 	fellAt   time.Time // when it last moved down
 	relapses int       // descents that began during or soon after a climb
-	unproven bool      // its quarantine ended early, and it has not kept up for a step since
+
+	recalledAt time.Time // when its quarantine last ended early
+	unproven   bool      // it has not kept up for a step since then
 
 	step    admission.Deadline // runs while it keeps up at this place
 	stepped bool               // that deadline has expired
@@ -87,7 +89,10 @@ func (l *ladder) moveTo(now time.Time, to place, period time.Duration) {
 	default:
 		l.relapses++
 	}
-	l.unproven = to.rung > l.rung+1 || l.unproven && to.cause == ""
+	l.unproven = l.unproven && to.cause == ""
+	if to.rung > l.rung+1 {
+		l.recalledAt, l.unproven = now, true
+	}
 	l.place, l.since, l.fell, l.step, l.stepped = to, now, down, admission.Deadline{}, false
 }
 

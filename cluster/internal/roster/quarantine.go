@@ -32,12 +32,18 @@ func (d *decision) deservesQuarantine(p *record) bool {
 		peers.utilization += yielder.pace.utilization
 	}
 	slower := p.cause != "" || departure(p.Member) != 0 || p.speed()*peers.calm <= slowerThan*peers.read
-	if yielder == nil {
+	if yielder == nil && !d.neededAll() {
 		// A member that reads about as much as its peers may only be full, so a smaller share is tried first. One that
 		// reads far more than each has a load that would overwhelm the next member too.
 		slower = slower || d.isOverloaded(p) && slowerThan*p.speed() <= peers.mostRead
 	}
 	return slower && peers.haveRoom() && d.fits(p.Name)
+}
+
+// neededAll reports whether a quarantine has lately ended early. The backlog that it left on the others says nothing
+// about their speed.
+func (r *Roster) neededAll() bool {
+	return slices.ContainsFunc(r.records, func(p *record) bool { return r.within(maxBackoffPeriods, p.recalledAt) })
 }
 
 // placeFor finds a place in quarantine for a member. If all are taken, or the others have long had no room for one

@@ -21,6 +21,28 @@ func TestFullMemberTakesNoPlaceInQuarantine(t *testing.T) {
 	}
 }
 
+// A member repays its backlog at full speed, so it reads about as much as its peers.
+func TestAbandonedQuarantineIsNotPassedOn(t *testing.T) {
+	for _, newLeader := range []bool{false, true} {
+		c := newCluster(t, 3)
+		c.nodes[0].speed = crawling
+		c.run(15, 1)
+		c.nodes[0].speed, c.nodes[1].speed, c.nodes[1].debt, c.excess = healthy, 130, 6000, true
+		for !c.view.Members[0].Quarantine.IsZero() {
+			c.require(c.second < 60, "the quarantine is not abandoned")
+			c.lastEvent = c.second
+			c.run(1, 1)
+		}
+		if newLeader {
+			c.elect()
+		}
+		for c.nodes[1].debt > 0 {
+			c.run(1, 1)
+			c.require(c.second < 300 && c.view.Members[1].Quarantine.IsZero(), "the member may not repay its backlog")
+		}
+	}
+}
+
 func TestResignedLeaderWaitsUntilItHasRecovered(t *testing.T) {
 	c := newCluster(t, 3)
 	c.leader.cfg.Self = "a"
