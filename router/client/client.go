@@ -217,7 +217,7 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 	if res.header != nil {
 		c.identity.observe(at, res.header.Get(api.ClusterHeader))
 		c.avoidIsolated(at, res.header)
-		if r.query != nil {
+		if r.query != nil && res.status < http.StatusInternalServerError { // a busy node refuses before it makes its offer
 			c.packing[at].observe(res.header)
 		}
 	}
@@ -255,6 +255,8 @@ func decode(path string, body []byte, out any) error {
 	return nil
 }
 
+var errSilent = errors.New("what listens there is stuck or is no node, or nothing gets through")
+
 // noServer wraps a transport error in ErrNoServer, and adds its likely cause or remedy.
 func noServer(base string, err error, timeout time.Duration) error {
 	var late net.Error
@@ -263,7 +265,7 @@ func noServer(base string, err error, timeout time.Duration) error {
 	case errors.As(err, &untrusted):
 		return fmt.Errorf("%w at %s: %w (trust its issuer with --ca-file, and use a name that the certificate lists)", ErrNoServer, base, err)
 	case errors.As(err, &late) && late.Timeout():
-		return fmt.Errorf("%w at %s within %v: what listens there is stuck or is no node, or nothing gets through", ErrNoServer, base, timeout)
+		return fmt.Errorf("%w at %s within %v: %w", ErrNoServer, base, timeout, errSilent)
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return fmt.Errorf("%w at %s: %w (use another member, or start one with: kvcluster serve)", ErrNoServer, base, err)
 	}

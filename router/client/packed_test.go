@@ -1,7 +1,9 @@
 package client
 
 import (
+	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"sync/atomic"
@@ -47,4 +49,22 @@ func TestQueryFallsBackToJSON(t *testing.T) {
 	c.packing[0].refused.Store(new(time.Now().Add(-packedPause)))
 	query("end of the pause", false, asJSON)
 	query("after the pause", false, api.PackedQuery)
+}
+
+func TestBusyNodeKeepsGettingPackedQueries(t *testing.T) {
+	silent := func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		<-r.Context().Done()
+	}
+	refuses := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }
+	for name, busy := range map[string]http.HandlerFunc{"silent": silent, "refuses": refuses} {
+		c := dial(t, node(t, busy))
+		c.packing[0].accepted.Store(true)
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		_, err := c.Query(ctx, Query{Model: "m", Tokens: []uint32{1}})
+		cancel()
+		if packed := c.packing[0].accepted.Load(); err == nil || !packed {
+			t.Errorf("%s: packed %t after %v", name, packed, err)
+		}
+	}
 }

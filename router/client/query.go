@@ -90,7 +90,8 @@ func (c *Client) attempt(ctx context.Context, at uint32, r call, out any) (err e
 			return err
 		}
 		err = c.once(ctx, at, packed, out)
-		if errors.Is(err, ErrNoServer) { // an old node may reset the connection instead of reading the body
+		// An old node may reset the connection instead of reading the body. A slow one must not get the costlier JSON.
+		if errors.Is(err, ErrNoServer) && ctx.Err() == nil && !errors.Is(err, errSilent) {
 			p.accepted.Store(false)
 		}
 		if status, ok := errors.AsType[*Error](err); !ok || status.Status != http.StatusUnsupportedMediaType {
