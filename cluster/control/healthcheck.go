@@ -21,6 +21,22 @@ type healthCheck struct {
 	started     time.Time    // when the latest round began
 	commitIndex uint64       // the leader's commit index at that time
 	replies     chan []reply // delivers the result of the running round; nil if none is running
+	quiet       int          // consecutive rounds that began at commitIndex
+}
+
+// fullEvery is the interval, in rounds, at which the members of a quiet cluster report their idle sources.
+const fullEvery = 2 * roster.Rounds
+
+// begin starts a round, and returns what it asks for.
+func (h *healthCheck) begin(now time.Time, commitIndex uint64) statusDetail {
+	if h.quiet++; commitIndex != h.commitIndex {
+		h.quiet = 0
+	}
+	h.started, h.commitIndex, h.replies = now, commitIndex, make(chan []reply, 1)
+	if h.quiet%fullEvery == 0 {
+		return fullStatus
+	}
+	return briefStatus
 }
 
 // reply is one member's result in a round.
@@ -43,8 +59,8 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 	default:
 	}
 	if r.replies == nil && time.Since(r.started) >= c.cfg.StuckAfter/roster.Rounds {
-		r.started, r.commitIndex, r.replies = time.Now(), c.deps.Log.CommitIndex(), make(chan []reply, 1)
-		c.pollMembers(ctx, peers, r.replies)
+		detail := r.begin(time.Now(), c.deps.Log.CommitIndex())
+		c.pollMembers(ctx, peers, detail, r.replies)
 	}
 	for range v.Members { // the next plan should know of all members that failed together
 		changes := c.roster.Decide(func(member string) bool {
@@ -77,7 +93,7 @@ func (c *Control) logChange(change roster.Change) {
 
 // pollMembers requests the status of all live members, including this one, in the background. It sends
 // the replies to out.
-func (c *Control) pollMembers(ctx context.Context, peers map[string]gossip.Peer, out chan<- []reply) {
+func (c *Control) pollMembers(ctx context.Context, peers map[string]gossip.Peer, detail statusDetail, out chan<- []reply) {
 	self := c.cfg.Self.ServerID
 	members := slices.DeleteFunc(slices.Clone(c.View().Members), func(m state.Member) bool {
 		return m.ServerID != self && (!peers[m.ServerID].Alive || peers[m.ServerID].Boot != m.Boot)
@@ -89,11 +105,11 @@ func (c *Control) pollMembers(ctx context.Context, peers map[string]gossip.Peer,
 		var all sync.WaitGroup
 		for i, m := range members {
 			if m.ServerID == self {
-				replies[i] = reply{member: m, status: c.status()}
+				replies[i] = reply{member: m, status: c.status(detail)}
 				continue
 			}
 			all.Go(func() {
-				st, err := c.fetchStatus(ctx, m.Name)
+				st, err := c.fetchStatus(ctx, m.Name, detail)
 				if replies[i] = (reply{m, st, err, c.deps.Slow(m.Name)}); err != nil && replies[i].slow && c.deps.Cause != nil {
 					replies[i].status.Intake.Cause = c.deps.Cause(m.Name)
 				}

@@ -204,3 +204,13 @@ func TestUnready(t *testing.T) {
 	round(nil)
 	expect("c is back", nil)
 }
+
+func TestIdleSourcesAreReportedAfterEachCommitAndEveryTenthRound(t *testing.T) {
+	var h healthCheck
+	for round := range 30 {
+		commit := uint64(1 + min(round/13, 1))
+		if full, want := h.begin(time.Now(), commit) == fullStatus, round == 0 || round == 10 || round == 13 || round == 23; full != want {
+			t.Errorf("round %d: full status %t", round, full)
+		}
+	}
+}

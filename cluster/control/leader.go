@@ -241,7 +241,7 @@ func (c *Control) awaitStatus(ctx context.Context, s *seat, good func(*status) b
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	for {
-		if got, err := c.fetchStatus(ctx, s.name); err == nil && got.ServerID == s.id {
+		if got, err := c.fetchStatus(ctx, s.name, briefStatus); err == nil && got.ServerID == s.id {
 			if st = got; good(&st) {
 				return st, true
 			}
@@ -295,7 +295,7 @@ func (c *Control) removeOrphans(ctx context.Context, seats []seat, peers map[str
 func (c *Control) knowsOfRemoval(ctx context.Context, name, serverID string) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	st, err := c.fetchStatus(ctx, name)
+	st, err := c.fetchStatus(ctx, name, briefStatus)
 	return err == nil && st.ServerID == serverID && st.Removed
 }
 

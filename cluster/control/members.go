@@ -123,8 +123,8 @@ func (c *Control) roles() map[string]Role {
 func (i *MemberInfo) count(v *state.View) {
 	p := progressOf(v, i.Name)
 	i.Owned, i.Sources = p.Partitions, p.Sources
-	for part := range v.Owners {
-		if v.Ready(uint32(part), i.Name) {
+	for _, owners := range v.Owners {
+		if slices.ContainsFunc(owners, func(o state.Owner) bool { return o.Boot == i.Boot && o.Name == i.Name }) {
 			i.Ready++
 		}
 	}

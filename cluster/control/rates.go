@@ -31,13 +31,18 @@ type SourceIntake struct {
 	Waiting  bool   `msgpack:"w,omitempty"` // it has a backlog, so Bytes understates its load
 	Fixed    bool   `msgpack:"f,omitempty"` // a handover could lose its blocks
 	NoReplay bool   `msgpack:"n,omitempty"` // its replay endpoint does not respond
+	Idle     bool   `msgpack:"-"`           // it has had no events for a while
 }
+
+// unremarkable reports whether a brief status omits the source.
+func (s SourceIntake) unremarkable() bool { return s.Idle && !s.Waiting && !s.Fixed && !s.NoReplay }
 
 // streamRates measures the event rate of each source, across its ingest nodes.
 type streamRates struct {
 	meters            map[uint64]*rateMeter
 	rates             map[uint64]float64 // see plan.Streams
 	movable, noReplay map[uint64]bool
+	pruned            uint64 // index of the view whose removed sources were deleted
 }
 
 // rateMeter has decaying sums of the intervals between two reports in which a source was current.
@@ -49,7 +54,7 @@ type rateMeter struct {
 
 func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 	if r.meters == nil {
-		*r = streamRates{map[uint64]*rateMeter{}, map[uint64]float64{}, map[uint64]bool{}, map[uint64]bool{}}
+		*r = streamRates{map[uint64]*rateMeter{}, map[uint64]float64{}, map[uint64]bool{}, map[uint64]bool{}, 0}
 	}
 	for _, a := range replies {
 		for _, s := range a.status.Intake.Sources {
@@ -74,6 +79,10 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 			}
 		}
 	}
+	if v.Index == r.pruned {
+		return
+	}
+	r.pruned = v.Index
 	for id := range r.meters {
 		if _, ok := v.Assignments[id]; !ok {
 			delete(r.meters, id)

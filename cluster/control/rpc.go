@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
@@ -59,6 +60,14 @@ type status struct {
 	Unreached     []string `msgpack:",omitempty"` // see Deps.Unreached; release 0.2 reports none
 	Intake        Intake
 }
+
+// statusDetail is the request for a status. Release 0.6 ignores it.
+type statusDetail string
+
+const (
+	fullStatus  statusDetail = ""
+	briefStatus statusDetail = "b" // without the idle sources of a member that keeps up
+)
 
 // Forwarder implements raftlog.Forwarder with RPCs. It is created before the log, because opening the
 // log requires it; Serve then attaches the log. It is safe for concurrent use.
@@ -196,8 +205,8 @@ func (c *Control) serveReadIndex(ctx context.Context, _ string, req []byte) ([]b
 	return binary.LittleEndian.AppendUint64(nil, index), nil
 }
 
-func (c *Control) fetchStatus(ctx context.Context, name string) (status, error) {
-	body, err := c.deps.Calls.Call(ctx, name, methodStatus, nil)
+func (c *Control) fetchStatus(ctx context.Context, name string, detail statusDetail) (status, error) {
+	body, err := c.deps.Calls.Call(ctx, name, methodStatus, []byte(detail))
 	if err != nil {
 		return status{}, err
 	}
@@ -208,16 +217,19 @@ func (c *Control) fetchStatus(ctx context.Context, name string) (status, error) 
 	return s, nil
 }
 
-func (c *Control) serveStatus(context.Context, string, []byte) ([]byte, error) {
-	s := c.status()
+func (c *Control) serveStatus(_ context.Context, _ string, req []byte) ([]byte, error) {
+	s := c.status(statusDetail(req))
 	return msgpack.Marshal(&s)
 }
 
-func (c *Control) status() status {
+func (c *Control) status(detail statusDetail) status {
 	l := c.deps.Log
 	_, led := l.Leader()
 	intake := c.deps.Intake()
 	intake.Cause = c.deps.Behind()
+	if detail == briefStatus && intake.Cause == "" {
+		intake.Sources = slices.DeleteFunc(slices.Clone(intake.Sources), SourceIntake.unremarkable)
+	}
 	return status{
 		ServerID: c.cfg.Self.ServerID, Applied: l.AppliedIndex(), Committed: l.CommitIndex(), Last: l.LastIndex(), Follows: l.Follows(),
 		Removed: c.isRemoved(), LowSpace: c.deps.LowSpace(), Member: c.isMember(), Leaderless: !led,

@@ -113,7 +113,7 @@ func (c *Control) electionCandidate(ctx context.Context, living []seat) (best se
 	for i, s := range living {
 		if !s.self {
 			wg.Go(func() {
-				if st, err := c.fetchStatus(ctx, s.name); err == nil && st.ServerID == s.id {
+				if st, err := c.fetchStatus(ctx, s.name, briefStatus); err == nil && st.ServerID == s.id {
 					states[i] = st
 				}
 			})

@@ -66,7 +66,7 @@ func (c *Control) firstStatus(ctx context.Context, seats []seat) (seat, status) 
 	responses := make(chan response, len(seats))
 	for _, s := range seats {
 		c.statusRPCs.Go(func() {
-			st, _ := c.fetchStatus(ctx, s.name) // a failure has no ServerID
+			st, _ := c.fetchStatus(ctx, s.name, briefStatus) // a failure has no ServerID
 			responses <- response{s, st}
 		})
 	}

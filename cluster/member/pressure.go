@@ -101,8 +101,14 @@ func (m *Member) intake() (in control.Intake) {
 		return in
 	}
 	in.Loading = manager.Loading()
-	for _, s := range manager.Status() {
-		in.Sources = append(in.Sources, control.SourceIntake{ID: s.ID, Bytes: s.Counters.Bytes, Waiting: s.Waiting, Fixed: !s.Movable, NoReplay: slices.ContainsFunc(s.Ranks, replaySilent)})
+	const idleAfter = 10 * time.Second
+	sources, lately := manager.Status(), time.Now().Add(-idleAfter)
+	in.Sources = make([]control.SourceIntake, len(sources))
+	for i, s := range sources {
+		in.Sources[i] = control.SourceIntake{
+			ID: s.ID, Bytes: s.Counters.Bytes, Waiting: s.Waiting, Fixed: !s.Movable, NoReplay: slices.ContainsFunc(s.Ranks, replaySilent),
+			Idle: s.Opened.Before(lately) && s.LastMessage.Before(lately),
+		}
 		in.Behind = in.Behind || s.Waiting
 	}
 	in.Behind = in.Behind && m.admission.Pressure().Level > admission.Clear

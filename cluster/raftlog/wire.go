@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/kvcluster/kvcluster/indexer/rawconn"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -197,6 +198,7 @@ func (s *streams) connect(at string, hello []byte, timeout time.Duration) (net.C
 	if err != nil {
 		return nil, 0, err
 	}
+	conn = rawconn.Wrap(conn)
 	_ = conn.SetDeadline(time.Now().Add(min(timeout, greetTimeout)))
 	if s.security != nil {
 		if conn, err = s.security.Client(conn); err != nil {
@@ -234,7 +236,7 @@ func (s *streams) run() {
 			return
 		}
 		go func() {
-			conn := s.admit(conn)
+			conn := s.admit(rawconn.Wrap(conn))
 			<-s.greetSlots
 			if conn == nil {
 				return

@@ -75,6 +75,8 @@ func (t *thread) run(ready chan<- error) {
 	}
 	t.started = time.Now()
 	ready <- nil
+	timer := time.NewTimer(idleReleaseDelay)
+	defer timer.Stop()
 	maxSpins := spinRounds
 	if runtime.GOMAXPROCS(0) == 1 {
 		maxSpins = 1
@@ -116,7 +118,7 @@ func (t *thread) run(ready chan<- error) {
 			}
 			t.lane.arena.busy = !t.memoryLimited && time.Since(lastFrameAt) < idleReleaseDelay
 			t.lane.arena.shrink(1 << 10)
-			t.park()
+			t.park(timer)
 		}
 	}
 }
@@ -161,18 +163,17 @@ func (t *thread) batch() (worked bool) {
 
 // park blocks until a wake-up or a timeout. It sets parked before it checks for work, and producers add work
 // before they check parked, so no wake-up is lost.
-func (t *thread) park() {
+func (t *thread) park(timer *time.Timer) {
 	t.parked.Store(true)
 	if t.pending() {
 		t.parked.Store(false)
 		return
 	}
-	timer := time.NewTimer(parkTime(t.lane))
+	timer.Reset(parkTime(t.lane))
 	select {
 	case <-t.wake:
 	case <-timer.C:
 	}
-	timer.Stop()
 	t.steps.Add(1)
 	t.parked.Store(false)
 }

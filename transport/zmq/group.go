@@ -59,11 +59,15 @@ func (l *loop) fetch(sockets []*watched) (n int) {
 			break
 		}
 		space := l.group[used : used+readSize]
-		c.fetched, subscriptions[n] = space[:c.read(space)], c.subscription
+		if c.fetched = space[:c.read(space)]; len(c.fetched) > maxHeartbeatBytes {
+			subscriptions[n] = c.subscription
+		}
 		used += len(c.fetched)
 	}
 	for i, s := range subscriptions[:n] { // a separate loop, so that these cache misses overlap too
-		handlers[i] = s.prefetcher
+		if s != nil {
+			handlers[i] = s.prefetcher
+		}
 	}
 	for stage := range transport.PrefetchStages {
 		for _, h := range handlers[:n] {

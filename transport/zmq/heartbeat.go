@@ -28,6 +28,8 @@ const (
 	pingName, pongName = "\x04PING", "\x04PONG"
 	// maxPingContext is the maximum number of context bytes that a PONG echoes from its PING.
 	maxPingContext = 16
+	// maxHeartbeatBytes is the size of the longest PING, with its frame header and TTL.
+	maxHeartbeatBytes = 2 + len(pingName) + 2 + maxPingContext
 )
 
 // ping is the encoded PING command without a context.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -38,14 +39,14 @@ type Meter struct {
 
 // Run reads the counters until ctx ends. read may block.
 func (m *Meter) Run(ctx context.Context, read func() Counters) {
-	for tick := time.Tick(interval); ctx.Err() == nil; {
+	for ctx.Err() == nil {
 		r := reading{read(), time.Now()}
 		m.mu.Lock()
 		m.readings = append(m.readings[max(0, len(m.readings)-int(Window/interval)):], r)
 		m.mu.Unlock()
 		select {
 		case <-ctx.Done():
-		case <-tick:
+		case <-time.After(transport.UntilNextRound(time.Now(), interval)):
 		}
 	}
 }
