@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // batcher combines concurrent commands into log entries. Commands that are submitted while an entry is
@@ -47,6 +48,7 @@ const (
 )
 
 // overloadDelay follows every entry while a node is behind, because that node must store and apply each one.
+// All nodes end it together, so that their entries share a write, a view and a plan.
 const overloadDelay = 300 * time.Millisecond
 
 // submit proposes a command, possibly in a batch, and waits for the outcome. If ctx ends first, the command
@@ -84,7 +86,7 @@ func (b *batcher) flush(ctx context.Context) {
 		b.proposeBatch(ctx, all)
 		switch {
 		case b.load != nil && b.load.Pressure().Shared:
-			time.Sleep(overloadDelay)
+			time.Sleep(transport.UntilNextRound(time.Now(), overloadDelay))
 		case n >= burstSize:
 			time.Sleep(burstDelay)
 		}

@@ -177,9 +177,13 @@ func (c *Control) Run(ctx context.Context) error {
 		case <-timer.C:
 			continue
 		}
+		delay := debounceDelay
+		if c.roster.StaysBehind() && !c.deps.Log.Abstains() { // a leader that is being rescued needs its CPU for the streams
+			delay = c.cfg.Tick
+		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(debounceDelay):
+		case <-time.After(delay):
 		}
 	}
 }
