@@ -161,7 +161,7 @@ func (c *Control) Run(ctx context.Context) error {
 		default:
 		}
 		if leads || c.deposed() || removed == nil || !c.vacancy.since.IsZero() {
-			timer.Reset(c.cfg.Tick)
+			timer.Reset(transport.UntilTogether(time.Now(), c.cfg.Tick))
 		} else {
 			timer.Reset(transport.UntilNextRound(time.Now(), followerTicks*c.cfg.Tick))
 		}

@@ -42,7 +42,6 @@ type streamRates struct {
 	meters            map[uint64]*rateMeter
 	rates             map[uint64]float64 // see plan.Streams
 	movable, noReplay map[uint64]bool
-	pruned            uint64 // index of the view whose removed sources were deleted
 }
 
 // rateMeter has decaying sums of the intervals between two reports in which a source was current.
@@ -54,7 +53,7 @@ type rateMeter struct {
 
 func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 	if r.meters == nil {
-		*r = streamRates{map[uint64]*rateMeter{}, map[uint64]float64{}, map[uint64]bool{}, map[uint64]bool{}, 0}
+		*r = streamRates{map[uint64]*rateMeter{}, map[uint64]float64{}, map[uint64]bool{}, map[uint64]bool{}}
 	}
 	for _, a := range replies {
 		for _, s := range a.status.Intake.Sources {
@@ -79,10 +78,6 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 			}
 		}
 	}
-	if v.Index == r.pruned {
-		return
-	}
-	r.pruned = v.Index
 	for id := range r.meters {
 		if _, ok := v.Assignments[id]; !ok {
 			delete(r.meters, id)

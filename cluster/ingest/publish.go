@@ -15,9 +15,6 @@ import (
 // publishEvery is the minimum interval between the status snapshots that a source publishes on ticks.
 const publishEvery = 250 * time.Millisecond
 
-// An unchanged source publishes too, because its warnings expire. The interval grows with its idle time.
-const minRefresh, maxRefresh = 4 * time.Second, 29 * time.Second
-
 // publish stores a new immutable snapshot of the source for Manager.Status.
 func (s *source) publish(now time.Time) {
 	s.account()

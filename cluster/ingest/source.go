@@ -421,7 +421,7 @@ func (s *source) tick(now time.Time) {
 	for _, sl := range s.slots {
 		sl.tick(now)
 	}
-	if (s.dirty || s.flowed) && !now.Before(s.publishAt) || now.Sub(s.publishAt) > min(max(minRefresh, now.Sub(s.changed)/2), maxRefresh) {
+	if (s.dirty || s.flowed) && !now.Before(s.publishAt) || now.Sub(s.publishAt) > 4*time.Second {
 		s.publish(now)
 	}
 }

@@ -28,6 +28,7 @@
 //     appends a barrier after commands (announceCommit).
 //   - Entries for an unreachable server wait until a heartbeat succeeds (replicationGate). Otherwise Raft's
 //     backoff would delay them by up to ten seconds after the server returns.
+//   - Heartbeats wait briefly for the wall-clock times at which the nodes wake anyway (beats).
 //   - A server that cannot append, or is unfit to lead, votes but does not stand for election (candidacy).
 //   - A leader whose write does not return stops its heartbeats, so that another is elected (diskWatch).
 //   - Raft futures are awaited through await, so that Close can let them resolve before it shuts Raft down.

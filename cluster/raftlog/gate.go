@@ -17,6 +17,7 @@ import (
 type replicationGate struct {
 	raft    atomic.Pointer[raft.Raft] // nil until Open has created it
 	stalled func() bool               // see Log.DiskStalled; immutable
+	beats   beats
 	mu      struct {
 		sync.Mutex
 		unreachable map[raft.ServerID]bool // set when a request other than a heartbeat fails; cleared by any success
@@ -59,7 +60,9 @@ func (t gatedTransport) AppendEntries(id raft.ServerID, target raft.ServerAddres
 		return errDiskStalled
 	}
 	beat := isHeartbeat(args)
-	if !beat {
+	if beat {
+		t.beats.await(id)
+	} else {
 		t.waitReachable(id, args.Term)
 	}
 	request := t.acks.sent.Add(1)

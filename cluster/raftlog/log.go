@@ -29,6 +29,7 @@ type Log struct {
 	fwd       Forwarder      // nil = commands are not forwarded
 	proofs    proofs         // batches ReadIndex calls; has its own mutex
 	acks      *acks          // the evidence for proofs; has its own mutex
+	beats     *beats
 	futures   pendingFutures // unresolved Raft futures; has its own mutex
 
 	// These fields synchronize themselves.
@@ -67,7 +68,7 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	rc.ShutdownOnRemove = false // the whole process exits when it learns of its removal
 	rc.Logger = HCLog(l.log)
 	gate := newReplicationGate()
-	gate.stalled = disk.stalled
+	gate.stalled, gate.beats.every, l.beats = disk.stalled, cfg.Heartbeat/5, &gate.beats
 	r, err := raft.NewRaft(rc, l.fsm, entries, disk, stores.Snapshots, newGatedTransport(transport, gate, candidacy.abstains, l.acks))
 	if err != nil {
 		return nil, fmt.Errorf("open raft log: %w", err)

@@ -84,6 +84,7 @@ func (l *Log) prove(p *proof) {
 
 // confirmTerm waits until a quorum has accepted this server's term in response to a later request than sent.
 func (l *Log) confirmTerm(ctx context.Context, term, sent uint64) error {
+	defer l.beats.hurry()()
 	if _, err := await(ctx, &l.futures, l.raft.VerifyLeader); err != nil { // also makes Raft send heartbeats now
 		return err
 	}

@@ -205,7 +205,7 @@ func (r *Roster) Reluctant(own Report) bool {
 	// A node with a last replica cannot be quarantined. It is usually being rescued, and then the quorum needs it: a
 	// leader elsewhere would have to push every command through its full card.
 	unfit := self.cause != "" || r.StaysBehind() && !r.hasLastReplica(self, absent)
-	// Full members fall behind in turns, and would pass the leadership back and forth.
+	// Full members fall behind alternately, and would pass the leadership back and forth.
 	if recovered := self.rung == top && !r.within(catchUpPeriods, r.behindAt); r.leads || recovered {
 		r.resigned = unfit
 	}
