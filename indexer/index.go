@@ -39,7 +39,8 @@ type Index interface {
 }
 
 // ReplicaCounter is implemented by indexes that count blocks per slot and partition. Without
-// it, placement assumes that the slots in a partition are equally large.
+// it, placement assumes that the slots in a partition are equally large. That estimate changes with
+// the placement, so the stripes of a few unequal slots may move repeatedly.
 type ReplicaCounter interface {
 	// ReplicaBlocks returns the sizes of all replicas that hold blocks, in no order.
 	ReplicaBlocks(ctx context.Context) ([]ReplicaSize, error)

@@ -179,10 +179,11 @@ func (n *node) start(bootstrap bool) error {
 			if err != nil {
 				return nil, err
 			}
+			counter := x.(indexer.ReplicaCounter)
 			if w.bounded(p) {
 				x = limited{x, &w.memoryLimit}
 			}
-			watched := newWatched(x, wrong)
+			watched := newWatched(x, counter, wrong)
 			p.index.Store(watched)
 			if !w.cfg.Slow {
 				return watched, nil

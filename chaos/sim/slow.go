@@ -15,6 +15,7 @@ import (
 // While its node is paused, the index applies nothing and queries block.
 type slow struct {
 	indexer.Index
+	indexer.ReplicaCounter
 	pauseLeft func() time.Duration // the rest of the node's pause
 	stall     func() time.Duration // the rest of a stall, which delays only writes
 	mu        struct {
@@ -26,7 +27,7 @@ type slow struct {
 }
 
 func newSlow(x indexer.Index, seed uint64, pauseLeft, stall func() time.Duration) *slow {
-	s := &slow{Index: x, pauseLeft: pauseLeft, stall: stall}
+	s := &slow{Index: x, ReplicaCounter: x.(indexer.ReplicaCounter), pauseLeft: pauseLeft, stall: stall}
 	s.mu.rng = rand.New(rand.NewPCG(seed, 6))
 	return s
 }

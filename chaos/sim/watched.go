@@ -12,6 +12,8 @@ import (
 // watched wraps an index. It checks the order of written frames and lets the driver query the index.
 type watched struct {
 	indexer.Index
+	// Without exact sizes, placement would estimate them from the layout, and could move a stripe back and forth.
+	indexer.ReplicaCounter
 	wrong         func(problem string)   // reports a failed check
 	beforeCapture atomic.Pointer[func()] // if set, it stands for the time that a large replica takes
 	mu            struct {
@@ -21,8 +23,8 @@ type watched struct {
 	}
 }
 
-func newWatched(x indexer.Index, wrong func(problem string)) *watched {
-	w := &watched{Index: x, wrong: wrong}
+func newWatched(x indexer.Index, counter indexer.ReplicaCounter, wrong func(problem string)) *watched {
+	w := &watched{Index: x, ReplicaCounter: counter, wrong: wrong}
 	w.mu.reader, w.mu.positions = x.NewReader(), positions{}
 	return w
 }

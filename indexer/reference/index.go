@@ -134,10 +134,29 @@ func (x *Index) PartitionBlocks(_ context.Context, blocks []uint64) error {
 	}
 	for k, t := range x.mu.trees {
 		if int(k.partition) < len(blocks) {
-			blocks[k.partition] += t.held
+			for _, held := range t.held {
+				blocks[k.partition] += uint64(held)
+			}
 		}
 	}
 	return nil
+}
+
+// ReplicaBlocks implements indexer.ReplicaCounter.
+func (x *Index) ReplicaBlocks(context.Context) (sizes []indexer.ReplicaSize, _ error) {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	if x.mu.closed {
+		return nil, fmt.Errorf("blocks of replicas: %w", indexer.ErrClosed)
+	}
+	for k, t := range x.mu.trees {
+		for slot, held := range t.held {
+			if held > 0 {
+				sizes = append(sizes, indexer.ReplicaSize{Group: k.group, Partition: k.partition, Slot: slot, Blocks: held})
+			}
+		}
+	}
+	return sizes, nil
 }
 
 // Close implements indexer.Index.

@@ -4,9 +4,9 @@ import "github.com/kvcluster/kvcluster/indexer"
 
 // tree holds the positions of one group and partition. Index.mu guards it.
 type tree struct {
-	key   treeKey          // its key in Index.mu.trees
-	roots map[uint64]*node // by anchor
-	held  uint64           // held blocks, summed over all slots and tiers
+	key   treeKey                 // its key in Index.mu.trees
+	roots map[uint64]*node        // by anchor
+	held  map[indexer.Slot]uint32 // held blocks, summed over all tiers
 }
 
 // node is one position of a tree: the block at the end of a path of local hashes. A root is a node without a
@@ -25,7 +25,7 @@ type node struct {
 func (x *Index) tree(k treeKey) *tree {
 	t := x.mu.trees[k]
 	if t == nil {
-		t = &tree{key: k, roots: map[uint64]*node{}}
+		t = &tree{key: k, roots: map[uint64]*node{}, held: map[indexer.Slot]uint32{}}
 		x.mu.trees[k] = t
 	}
 	return t
@@ -93,7 +93,7 @@ func (x *Index) add(n *node, s indexer.Slot, t indexer.Tier) {
 	}
 	if n.cover[t][s] == 0 {
 		x.mu.held[t]++
-		n.tree.held++
+		n.tree.held[s]++
 	}
 	n.cover[t][s]++
 }
@@ -106,7 +106,7 @@ func (x *Index) remove(n *node, s indexer.Slot, t indexer.Tier) (last bool) {
 	}
 	delete(n.cover[t], s)
 	x.mu.held[t]--
-	n.tree.held--
+	n.tree.held[s]--
 	if !n.covered() {
 		x.mu.distinct--
 	}
