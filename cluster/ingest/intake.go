@@ -44,6 +44,9 @@ func (st *stream) Move() intake.Move {
 	return intake.Moving
 }
 
+// CanFailOver implements intake.Owner.
+func (st *stream) CanFailOver() bool { return st.src.spec.ReplayEndpoint != "" && !st.Endpoint.Mute() }
+
 // OnLag implements intake.Owner.
 func (st *stream) OnLag(changed bool) {
 	l := st.src.loop

@@ -25,6 +25,8 @@ func (m *Member) samplePressure(overdue time.Duration) {
 	waited := max(overdue, m.hub.Lag())
 	s := admission.Sample{Unread: waited >= transport.LateAfter, DiskStalled: m.raft.DiskStalled()}
 	s.Queued = waited >= transport.LateAfter/2 || m.hub.SinceSuspect() < renewEvery
+	self, _ := r.view.Member(m.cfg.Self.Name)
+	s.Sidelined = self.Quarantine.Share() == 0 && !self.Quarantine.Isolated()
 	_, s.LinkDelay = link.Delays(transits)
 	// Retransmission timeouts delay one link after another.
 	late, fresh := 0, false

@@ -28,6 +28,7 @@ type Sample struct {
 	Queued       bool          // a message or timer seemed to wait, if only briefly. It never raises the level.
 	LinkDelay    time.Duration // that most links have
 	DiskStalled  bool
+	Sidelined    bool // the node must lose its streams, but serves replicas, whose frames need its card
 	PeerBehind   bool // a member that is not quarantined has paused streams
 	PeerLacksCPU bool // that is their cause
 }
@@ -36,8 +37,8 @@ type Sample struct {
 type Pressure struct {
 	Level Level
 	// Cause is why the node was late within causeFor, or "". While it is set, a missed response proves no failure.
-	Cause               Cause
-	Unread, DiskStalled bool // see Sample
+	Cause                          Cause
+	Unread, DiskStalled, Sidelined bool // see Sample
 	// Shared is set while this node or a peer is behind, and Strained for MaxExtension afterwards.
 	Shared, Strained bool
 	ScarceCPU        bool // a lack of CPU has caused the strain
@@ -46,10 +47,10 @@ type Pressure struct {
 
 // History is when each kind of evidence was last observed. The zero value has observed none.
 type History struct {
-	levels                        [Starved + 1]time.Time
-	late, disk, peer, queued, cpu time.Time
-	unreadSince, unreadAt         time.Time // the latest period of unread input
-	cause                         Cause
+	levels                                   [Starved + 1]time.Time
+	late, disk, peer, queued, cpu, sidelined time.Time
+	unreadSince, unreadAt                    time.Time // the latest period of unread input
+	cause                                    Cause
 }
 
 // Step returns the history after a sample.
@@ -73,6 +74,9 @@ func (h History) Step(now time.Time, s Sample) History {
 	}
 	if s.DiskStalled {
 		h.disk = now
+	}
+	if s.Sidelined {
+		h.sidelined = now
 	}
 	if s.PeerBehind {
 		h.peer = now
@@ -104,7 +108,7 @@ func (h *History) At(now time.Time) (p Pressure) {
 		p.Cause = h.cause
 	}
 	p.Unread, p.DiskStalled = within(h.unreadAt, levelFor), within(h.disk, levelFor)
-	p.Queued = within(h.queued, causeFor)
+	p.Queued, p.Sidelined = within(h.queued, causeFor), within(h.sidelined, levelFor)
 	p.Shared = p.Level > Clear || within(h.peer, levelFor)
 	p.Strained = within(h.levels[Behind], MaxExtension) || within(h.peer, MaxExtension)
 	p.ScarceCPU = within(h.cpu, MaxExtension)

@@ -21,6 +21,8 @@ const (
 	fullShare = 0.05
 	// A stream that has not reduced its lag in turnFor yields to the others, because its own path may be slow.
 	turnFor = 3 * time.Second
+	// awaitFailover is the lag from which a stream is read although it should fail over.
+	awaitFailover = 30 * time.Second
 )
 
 // State is a stream's place in the queue.
@@ -35,10 +37,11 @@ const (
 
 // Stream is a stream that is not known to be current. The caller sets the first group of fields before each step.
 type Stream struct {
-	Lag      time.Duration
-	Watched  time.Duration // since when it has not been current
-	Arriving bool          // its batches arrive, or the node's load explains why they do not
-	Urgent   bool          // a handover waits for it, so it is always read
+	Lag       time.Duration
+	Watched   time.Duration // since when it has not been current
+	Arriving  bool          // its batches arrive, or the node's load explains why they do not
+	Urgent    bool          // a handover waits for it, so it is always read
+	FailsOver bool          // another node is about to replay its backlog, so it gets no turn
 
 	State           State
 	turnAt, turnLag time.Duration // when it was last seen to gain while CatchingUp, and its lag then
@@ -101,8 +104,9 @@ func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Sample {
 		switch {
 		case s.State == Admitted:
 			continue
-		case turns <= 0 && !s.Urgent:
+		case !s.Urgent && (turns <= 0 || s.FailsOver && s.Lag < awaitFailover):
 			s.State, level = Paused, max(level, Behind)
+			continue
 		case s.State == Paused:
 			s.State, s.turnAt, s.turnLag = CatchingUp, now, s.Lag
 		}

@@ -104,3 +104,21 @@ func TestStarvedNodeReadsOnlyForAHandover(t *testing.T) {
 		t.Errorf("%d of 30 current streams are paused, want 5", got)
 	}
 }
+
+func TestBacklogThatFailsOverLeavesItsTurn(t *testing.T) {
+	for name, c := range map[string]struct {
+		first Stream
+		read  bool
+	}{
+		"fails over":      {Stream{Lag: time.Second}, false},
+		"is handed over":  {Stream{Lag: time.Second, Urgent: true}, true},
+		"has waited long": {Stream{Lag: awaitFailover}, true},
+	} {
+		first, second := c.first, Stream{Lag: time.Minute, State: Paused}
+		first.State, first.FailsOver = Paused, true
+		new(Queue).Step(origin, []*Stream{&first, &second}, Load{Streams: 2, Turns: 1})
+		if (first.State == CatchingUp) != c.read || second.State == first.State {
+			t.Errorf("%s: states %v and %v", name, first.State, second.State)
+		}
+	}
+}

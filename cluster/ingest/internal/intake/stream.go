@@ -22,6 +22,8 @@ type Owner interface {
 	// FlowSocket returns the connected subscription, or nil if the stream cannot be pinged and paused.
 	FlowSocket() transport.FlowSocket
 	Move() Move
+	// CanFailOver reports whether another node could replay the backlog.
+	CanFailOver() bool
 	// OnLag is called at each step while the stream is not known to be current. changed is set if it has been paused,
 	// resumed or admitted.
 	OnLag(changed bool)

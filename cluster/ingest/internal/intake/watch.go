@@ -62,6 +62,7 @@ func (w *watch) observe(now time.Duration, p admission.Pressure) {
 	w.endIfCurrent(now)
 	s.owner.OnLag(false)
 	w.Lag, w.Urgent = w.lag(now), s.owner.Move() != Staying
+	w.FailsOver = p.Sidelined && s.owner.CanFailOver()
 	w.Arriving = now-s.arrived < admission.MarkFrom && s.arrived >= w.Watched || p.Cause == admission.Network || p.Unread
 	if w.sock == nil && !w.trend.Backlog() {
 		w.Lag = 0
