@@ -21,16 +21,17 @@ import (
 // use, and may be called before Run.
 type Control struct {
 	// cfg, deps and log are immutable after New. The fields from view to ending synchronize themselves.
-	cfg     Config
-	deps    Deps
-	log     *slog.Logger
-	view    atomic.Pointer[state.View] // latest applied view
-	wake    chan struct{}              // wakes Run; capacity 1
-	changed watch.Watch                // notified when the view or mu.refusalReason changes
-	removed chan struct{}              // closed when this process has been removed
-	removal sync.Once                  // closes removed
-	leaving atomic.Bool                // this node's phase was Leaving in the last view that listed it
-	ending  atomic.Bool                // the process is shutting down; set by Drain and HandOver
+	cfg      Config
+	deps     Deps
+	log      *slog.Logger
+	view     atomic.Pointer[state.View] // latest applied view
+	wake     chan struct{}              // wakes Run; capacity 1
+	changed  watch.Watch                // notified when the view or mu.refusalReason changes
+	removed  chan struct{}              // closed when this process has been removed
+	removal  sync.Once                  // closes removed
+	leaving  atomic.Bool                // this node's phase was Leaving in the last view that listed it
+	ending   atomic.Bool                // the process is shutting down; set by Drain and HandOver
+	resigned atomic.Bool                // see roster.Roster.Resigned
 	// The fields from roster to lastAdmissionCheck belong to the goroutine of Run.
 	roster  *roster.Roster
 	leader  leaderState // reset whenever this node is not the leader
@@ -220,6 +221,7 @@ func (c *Control) deposed() bool {
 // reluctant reports whether this node should leave the leadership to others.
 func (c *Control) reluctant() bool {
 	slow := c.roster.Reluctant(roster.Report{Cause: c.deps.Behind()})
+	c.resigned.Store(c.roster.Resigned())
 	// A deposed leader often has the longest log. Under pressure it would win each election, and lose its quorum again.
 	if c.deposed() && c.deps.Congested() {
 		q := c.Quorum()

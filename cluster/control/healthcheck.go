@@ -33,6 +33,10 @@ func (h *healthCheck) begin(now time.Time, commitIndex uint64) statusDetail {
 		h.quiet = 0
 	}
 	h.started, h.commitIndex, h.replies = now, commitIndex, make(chan []reply, 1)
+	return h.detail()
+}
+
+func (h *healthCheck) detail() statusDetail {
 	if h.quiet%fullEvery == 0 {
 		return fullStatus
 	}
@@ -54,7 +58,7 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 	select {
 	case replies := <-r.replies:
 		r.replies = nil
-		c.roster.Observe(roster.Round{Began: r.started, Commit: r.commitIndex, Pressed: c.deps.Congested(), Reports: reportsOf(replies)})
+		c.roster.Observe(roster.Round{Began: r.started, Commit: r.commitIndex, Brief: r.detail() == briefStatus, Pressed: c.deps.Congested(), Reports: reportsOf(replies)})
 		c.leader.pacing.observe(r.started, v, replies)
 	default:
 	}

@@ -174,6 +174,10 @@ func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossi
 			c.checkCaughtUp(ctx, seats)
 		}
 	}
+	broken := low || isolated || c.deps.Log.Full() || c.deps.Log.DiskStalled() || c.deps.Stalled() != ""
+	if onlyBehind := !leaving && !ending && !broken && m.Quarantine.IsZero(); onlyBehind {
+		seats = slices.DeleteFunc(seats, func(s seat) bool { return s.resigned })
+	}
 	to, deaf := successor(seats, orFull), unfit && c.deps.Congested() // a full card loses the responses
 	if to == nil && deaf {
 		to = pick(seats, func(s seat) bool { return s.voter && !s.abstains && s.silent && c.roster.KeptUp(s.name) }, byName)
@@ -229,7 +233,7 @@ func (c *Control) checkCaughtUp(ctx context.Context, seats []seat) {
 		wg.Go(func() {
 			st, follows := c.awaitStatus(ctx, s, func(st *status) bool { return st.Committed >= all })
 			s.full, s.abstains, s.silent = st.LowSpace, s.abstains || st.Abstains, st.ServerID == ""
-			s.ready = s.ready && follows
+			s.ready, s.resigned = s.ready && follows, st.Resigned
 			s.alive = s.alive && (follows || !s.voter)
 		})
 	}

@@ -58,6 +58,7 @@ type status struct {
 
 	LeaderUnheard bool     // see leaderUnheard
 	Unreached     []string `msgpack:",omitempty"` // see Deps.Unreached; release 0.2 reports none
+	Resigned      bool     `msgpack:",omitempty"` // see roster.Roster.Resigned
 	Intake        Intake
 }
 
@@ -234,7 +235,7 @@ func (c *Control) status(detail statusDetail) status {
 		ServerID: c.cfg.Self.ServerID, Applied: l.AppliedIndex(), Committed: l.CommitIndex(), Last: l.LastIndex(), Follows: l.Follows(),
 		Removed: c.isRemoved(), LowSpace: c.deps.LowSpace(), Member: c.isMember(), Leaderless: !led,
 		Abstains: l.Abstains(), Stalled: c.deps.Stalled(), LeaderUnheard: c.leaderUnheard(), Unreached: c.deps.Unreached(),
-		Intake: intake,
+		Resigned: c.resigned.Load(), Intake: intake,
 	}
 }
 

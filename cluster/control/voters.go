@@ -22,6 +22,7 @@ type seat struct {
 	full           bool // its disk is nearly full; set by checkCaughtUp
 	silent         bool // it did not respond; set by checkCaughtUp
 	abstains       bool // it lacks roster.Rights.Lead, or checkCaughtUp found that it does not stand for election
+	resigned       bool // see status.Resigned
 }
 
 // wantedVoters returns the largest odd number that exceeds neither members nor raftlog.MaxVoters, at least 1.

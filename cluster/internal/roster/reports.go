@@ -66,6 +66,7 @@ type Round struct {
 	Began   time.Time
 	Commit  uint64 // the leader's commit index at that time
 	Pressed bool   // the leader is under pressure
+	Brief   bool   // the reports may omit idle sources
 	Reports []Report
 }
 
@@ -176,7 +177,7 @@ func (r *Roster) measure(p *record, a *Report, round *Round, target bool) {
 	}
 	if a.Outcome == Responded {
 		p.checks.unheard = false
-		pace.noteResponse(now, a, cmp.Or(p.Weight, 1))
+		pace.noteResponse(now, a, cmp.Or(p.Weight, 1), round.Brief)
 	}
 	sinceBehind := now.Sub(pace.behindAt)
 	if !a.behind(round.Pressed) {
@@ -202,7 +203,7 @@ func (r *Roster) measure(p *record, a *Report, round *Round, target bool) {
 	pace.stays = pace.tolerated.Expired(now, handsOver || target && len(pace.bytes) == 0)
 }
 
-func (p *pace) noteResponse(now time.Time, a *Report, weight float64) {
+func (p *pace) noteResponse(now time.Time, a *Report, weight float64, brief bool) {
 	var read uint64
 	for source, total := range a.Bytes {
 		if before, known := p.bytes[source]; known && total >= before {
@@ -210,7 +211,12 @@ func (p *pace) noteResponse(now time.Time, a *Report, weight float64) {
 		}
 	}
 	p.read += float64(read) / weight
-	p.reported, p.bytes, p.utilization, p.waiting = now, a.Bytes, a.Utilization, a.Waiting
+	if brief && p.bytes != nil {
+		maps.Copy(p.bytes, a.Bytes)
+	} else {
+		p.bytes = a.Bytes
+	}
+	p.reported, p.utilization, p.waiting = now, a.Utilization, a.Waiting
 	p.loading = a.Loading
 	if a.Queued {
 		p.queuedAt = now

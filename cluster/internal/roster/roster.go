@@ -205,12 +205,15 @@ func (r *Roster) Reluctant(own Report) bool {
 	// A node with a last replica cannot be quarantined. It is usually being rescued, and then the quorum needs it: a
 	// leader elsewhere would have to push every command through its full card.
 	unfit := self.cause != "" || r.StaysBehind() && !r.hasLastReplica(self, absent)
-	// Full members fall behind alternately, and would pass the leadership back and forth.
 	if recovered := self.rung == top && !r.within(catchUpPeriods, r.behindAt); r.leads || recovered {
 		r.resigned = unfit
 	}
-	return unfit || r.resigned
+	return unfit
 }
+
+// Resigned reports whether this node gave up the leadership, and has yet to recover. A leader that is only behind does
+// not choose it, because full members would pass the leadership back and forth.
+func (r *Roster) Resigned() bool { return r.resigned }
 
 // StaysBehind reports whether this node's own reports to Reluctant have been behind for two rounds.
 func (r *Roster) StaysBehind() bool { return r.now.Sub(r.keptUp) >= 2*r.round() }

@@ -57,8 +57,9 @@ func TestResignedLeaderWaitsUntilItHasRecovered(t *testing.T) {
 	c.require(!reluctantAfter(1, Report{}), "it resigns after it has caught up")
 	c.require(reluctantAfter(2, behind), "it does not resign again")
 	c.leader.SetLeading(false)
-	c.require(reluctantAfter(19, Report{}), "it takes the leadership back at once")
-	c.require(!reluctantAfter(1, Report{}), "it stays reluctant")
+	c.require(!reluctantAfter(19, Report{}), "it would not replace a dead leader")
+	c.require(c.leader.Resigned(), "it takes the leadership back at once")
+	c.require(!reluctantAfter(1, Report{}) && !c.leader.Resigned(), "it never takes the leadership back")
 }
 
 func TestUnheardMemberDelaysResyncsBriefly(t *testing.T) {
@@ -71,4 +72,14 @@ func TestUnheardMemberDelaysResyncsBriefly(t *testing.T) {
 		c.follow(c.leader)
 		c.require(!c.leader.Rights()["b"].Delays, "resyncs still wait")
 	}
+}
+
+func TestBurstOfAnOmittedSourceCounts(t *testing.T) {
+	c := newCluster(t, 3)
+	a := c.leader.find("a")
+	a.pace.read = 0
+	for _, bytes := range []map[uint64]uint64{{}, {1: c.nodes[0].bytes + 70}} {
+		c.leader.Observe(Round{Began: c.now(), Brief: true, Reports: []Report{{Name: "a", Boot: 1, Bytes: bytes}}})
+	}
+	c.require(a.speed() == 70, "the burst is not counted")
 }
