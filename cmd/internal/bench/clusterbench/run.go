@@ -101,29 +101,13 @@ func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node,
 	if r.began, err = harness.CountersOf(ctx, nodes); err != nil {
 		return err
 	}
-	idle, err := harness.CPUOf(nodes)
+	idle, err := harness.UsageOf(nodes, func() error { return bench.Sleep(ctx, idleWindow) })
 	if err != nil {
 		return err
 	}
-	if err := bench.Sleep(ctx, idleWindow); err != nil {
-		return err
-	}
-	before, err := harness.CPUOf(nodes)
-	if err != nil {
-		return err
-	}
-	_, idleSum := harness.CPUSince(before, idle)
-	r.idle = idleSum
+	r.idle = idle.CPU
 	wireBefore, err := trafficOf(ctx, nodes)
 	if err != nil {
-		return err
-	}
-	if before, err = harness.CPUOf(nodes); err != nil { // excludes the cost of the scrape
-		return err
-	}
-	profiled := r.profile(ctx, nodes, profile, c.ProfileDir)
-	start := time.Now()
-	if err := engines.Play(ctx, c.Rate, measured); err != nil {
 		return err
 	}
 	for i := range measured {
@@ -136,19 +120,22 @@ func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node,
 	if !r.apart {
 		want *= float64(min(c.Replicas, len(nodes)))
 	}
-	// Full caches hold the same number of blocks throughout, so the count alone does not show the end.
-	if err := awaitQuiet(ctx, nodes); err != nil {
-		return err
-	}
-	if err := bench.Await(ctx, harness.DrainTimeout, func() error { return r.applied(ctx, nodes, want) }); err != nil {
-		return err
-	}
-	r.wall = time.Since(start)
-	after, err := harness.CPUOf(nodes)
+	var profiled func() error
+	write, err := harness.UsageOf(nodes, func() error { // excludes the cost of the scrapes
+		profiled = r.profile(ctx, nodes, profile, c.ProfileDir)
+		if err := engines.Play(ctx, c.Rate, measured); err != nil {
+			return err
+		}
+		// Full caches hold the same number of blocks throughout, so the count alone does not show the end.
+		if err := awaitQuiet(ctx, nodes); err != nil {
+			return err
+		}
+		return bench.Await(ctx, harness.DrainTimeout, func() error { return r.applied(ctx, nodes, want) })
+	})
 	if err != nil {
 		return err
 	}
-	r.each, r.write = harness.CPUSince(after, before)
+	r.wall, r.each, r.write = write.Wall, write.Each, write.CPU
 	wireAfter, err := trafficOf(ctx, nodes)
 	if err != nil {
 		return err
@@ -176,19 +163,9 @@ func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node,
 func awaitQuiet(ctx context.Context, nodes []*harness.Node) error {
 	const interval = 100 * time.Millisecond
 	for range harness.DrainTimeout / 4 / interval {
-		before, err := harness.CPUOf(nodes)
-		if err != nil {
+		used, err := harness.UsageOf(nodes, func() error { return bench.Sleep(ctx, interval) })
+		if err != nil || used.CPU < interval/4 {
 			return err
-		}
-		if err := bench.Sleep(ctx, interval); err != nil {
-			return err
-		}
-		after, err := harness.CPUOf(nodes)
-		if err != nil {
-			return err
-		}
-		if _, used := harness.CPUSince(after, before); used < interval/4 {
-			break
 		}
 	}
 	return nil
@@ -264,24 +241,21 @@ func (r *clusterRun) measureQueries(ctx context.Context, w *workload.Work, nodes
 	if err != nil {
 		return err
 	}
-	before, err := harness.CPUOf(nodes)
+	used, err := harness.UsageOf(nodes, func() (err error) {
+		for round := range queryRounds {
+			if r.digest, err = r.queryRound(ctx, w, nodes, round); err != nil {
+				return err
+			}
+			if r.digest != warm {
+				return fmt.Errorf("%w: the same queries had other answers", bench.ErrCluster)
+			}
+		}
+		return nil
+	})
 	if err != nil {
 		return err
 	}
-	for round := range queryRounds {
-		if r.digest, err = r.queryRound(ctx, w, nodes, round); err != nil {
-			return err
-		}
-		if r.digest != warm {
-			return fmt.Errorf("%w: the same queries had other answers", bench.ErrCluster)
-		}
-	}
-	after, err := harness.CPUOf(nodes)
-	if err != nil {
-		return err
-	}
-	each, used := harness.CPUSince(after, before)
-	r.queryEach, r.query, r.queries = each, used/queryRounds, len(w.Queries)
+	r.queryEach, r.query, r.queries = used.Each, used.CPU/queryRounds, len(w.Queries)
 	r.ended, err = harness.CountersOf(ctx, nodes)
 	return err
 }

@@ -183,24 +183,10 @@ func (a *Arm) Holders(ctx context.Context, node int, tokens []uint32) (n int, er
 	return n, err
 }
 
-// cpu returns the CPU time of all processes so far.
-func (a *Arm) cpu() (time.Duration, error) {
-	each, err := harness.CPUOf(a.Nodes)
-	_, sum := harness.CPUSince(each, make([]time.Duration, len(each)))
-	return sum, err
-}
-
 // CPUOf returns the CPU time that the arm uses during fn.
 func (a *Arm) CPUOf(fn func() error) (time.Duration, error) {
-	before, err := a.cpu()
-	if err != nil {
-		return 0, err
-	}
-	if err := fn(); err != nil {
-		return 0, err
-	}
-	after, err := a.cpu()
-	return after - before, err
+	used, err := harness.UsageOf(a.Nodes, fn)
+	return used.CPU, err
 }
 
 // AnonymousRSS returns the anonymous resident bytes of the first process.

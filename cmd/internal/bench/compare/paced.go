@@ -7,7 +7,6 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -287,19 +286,12 @@ func (a *PacedArm) Check(ctx context.Context, node int, p pacedfleet.Prompt) err
 
 // CoresOf returns the cores that each process uses during fn.
 func (a *PacedArm) CoresOf(fn func() error) (each []float64, sum float64, err error) {
-	before, err := harness.CPUOf(a.processes())
+	used, err := harness.UsageOf(a.processes(), fn)
 	if err != nil {
 		return nil, 0, err
 	}
-	began := time.Now()
-	if err := fn(); err != nil {
-		return nil, 0, err
+	for _, cpu := range used.Each {
+		each = append(each, cpu.Seconds()/used.Wall.Seconds())
 	}
-	after, err := harness.CPUOf(a.processes())
-	wall := time.Since(began).Seconds()
-	used, total := harness.CPUSince(after, before)
-	for _, u := range used {
-		each = append(each, u.Seconds()/wall)
-	}
-	return each, total.Seconds() / wall, err
+	return each, used.CPU.Seconds() / used.Wall.Seconds(), nil
 }

@@ -101,17 +101,11 @@ func (r *fleetRun) arrivals(ctx context.Context, dir string) error {
 type usage struct{ seconds, all, server float64 }
 
 func (u *usage) add(processes []*harness.Node, fn func() error) error {
-	began := time.Now()
-	before, err := harness.CPUOf(processes)
-	if err := errors.Join(err, fn()); err != nil {
-		return err
-	}
-	after, err := harness.CPUOf(processes)
+	used, err := harness.UsageOf(processes, fn)
 	if err != nil {
 		return err
 	}
-	each, sum := harness.CPUSince(after, before)
-	*u = usage{u.seconds + time.Since(began).Seconds(), u.all + 1000*sum.Seconds(), u.server + 1000*each[fleetNodes].Seconds()}
+	*u = usage{u.seconds + used.Wall.Seconds(), u.all + 1000*used.CPU.Seconds(), u.server + 1000*used.Each[fleetNodes].Seconds()}
 	return nil
 }
 

@@ -84,21 +84,8 @@ func (r *fleetRun) start(ctx context.Context, dir string) error {
 
 // timed returns the wall and CPU seconds of fn.
 func (r *fleetRun) timed(fn func() error) (wall, cpu float64, err error) {
-	before, err := harness.CPUOf(r.nodes)
-	if err != nil {
-		return 0, 0, err
-	}
-	start := time.Now()
-	if err := fn(); err != nil {
-		return 0, 0, err
-	}
-	wall = time.Since(start).Seconds()
-	after, err := harness.CPUOf(r.nodes)
-	if err != nil {
-		return 0, 0, err
-	}
-	_, sum := harness.CPUSince(after, before)
-	return wall, sum.Seconds(), nil
+	used, err := harness.UsageOf(r.nodes, fn)
+	return used.Wall.Seconds(), used.CPU.Seconds(), err
 }
 
 // each calls fn for n workers, spread over clients and nodes.

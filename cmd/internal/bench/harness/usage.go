@@ -3,14 +3,12 @@ package harness
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/meter"
@@ -79,37 +77,39 @@ func (b *Node) Metrics(ctx context.Context, fn func(name, labels string, v float
 	return sc.Err()
 }
 
-// cpu reads the clock of the node's process, exact to the nanosecond.
-func (b *Node) cpu() (time.Duration, error) {
-	pid := b.PID()
-	var ts unix.Timespec
-	// The clock of another process: CPUCLOCK_SCHED of its id (see clock_getcpuclockid).
-	if err := unix.ClockGettime(int32(^pid<<3|2), &ts); err != nil {
-		return 0, fmt.Errorf("CPU clock of node %s: %w", b.Name, errors.Join(err, b.Alive()))
-	}
-	return time.Duration(ts.Nano()), nil
+// Usage is the time that a function took, and the nodes' CPU time meanwhile.
+type Usage struct {
+	Wall, CPU time.Duration
+	Each      []time.Duration // CPU by node
 }
 
-// CPUOf returns each node's CPU time so far.
-func CPUOf(nodes []*Node) ([]time.Duration, error) {
-	out := make([]time.Duration, len(nodes))
+// UsageOf measures the nodes during fn. It sends them no request.
+func UsageOf(nodes []*Node, fn func() error) (Usage, error) {
+	before, err := cpuOf(nodes)
+	if err != nil {
+		return Usage{}, err
+	}
+	began := time.Now()
+	if err := fn(); err != nil {
+		return Usage{}, err
+	}
+	u := Usage{Wall: time.Since(began)}
+	u.Each, err = cpuOf(nodes)
+	for i := range u.Each {
+		u.Each[i] -= before[i]
+		u.CPU += u.Each[i]
+	}
+	return u, err
+}
+
+func cpuOf(nodes []*Node) (each []time.Duration, err error) {
+	each = make([]time.Duration, len(nodes))
 	for i, b := range nodes {
-		var err error
-		if out[i], err = b.cpu(); err != nil {
-			return nil, err
+		if each[i], err = b.CPU(); err != nil {
+			return nil, cmp.Or(b.Alive(), err)
 		}
 	}
-	return out, nil
-}
-
-// CPUSince returns each node's CPU time between two readings, and the sum.
-func CPUSince(now, before []time.Duration) (each []time.Duration, sum time.Duration) {
-	for i := range now {
-		d := now[i] - before[i]
-		each = append(each, d)
-		sum += d
-	}
-	return each, sum
+	return each, nil
 }
 
 // Memory returns a field of the process's status in bytes, or 0 if it has ended.

@@ -134,27 +134,21 @@ func (t *queryTarget) warmUp(ctx context.Context, measure func(context.Context, 
 
 // queryCPU returns the nodes' CPU microseconds per query under load.
 func queryCPU(ctx context.Context, t *queryTarget) (float64, error) {
-	before, err := harness.CPUOf(t.nodes)
-	if err != nil {
-		return 0, err
-	}
 	total := releaseRounds * len(t.queries)
-	var next atomic.Int64
-	g, ctx := errgroup.WithContext(ctx)
-	for connection := range releaseConnections {
-		g.Go(func() (err error) {
-			for i := int(next.Add(1)) - 1; i < total && err == nil; i = int(next.Add(1)) - 1 {
-				_, err = t.query(ctx, connection, i%len(t.queries))
-			}
-			return err
-		})
-	}
-	if err := g.Wait(); err != nil {
-		return 0, err
-	}
-	after, err := harness.CPUOf(t.nodes)
-	_, used := harness.CPUSince(after, before)
-	return used.Seconds() * 1e6 / float64(total), err
+	used, err := harness.UsageOf(t.nodes, func() error {
+		var next atomic.Int64
+		g, ctx := errgroup.WithContext(ctx)
+		for connection := range releaseConnections {
+			g.Go(func() (err error) {
+				for i := int(next.Add(1)) - 1; i < total && err == nil; i = int(next.Add(1)) - 1 {
+					_, err = t.query(ctx, connection, i%len(t.queries))
+				}
+				return err
+			})
+		}
+		return g.Wait()
+	})
+	return used.CPU.Seconds() * 1e6 / float64(total), err
 }
 
 // loneLatency returns the median microseconds of a query, with one under way at a time.
