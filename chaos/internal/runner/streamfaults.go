@@ -8,8 +8,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -61,16 +59,15 @@ func overload(t *trial) error {
 // throttle holds the node to a share of a core until ctx ends. The stops are too short for its peers
 // to suspect it. They follow the CPU time that it got, so a busy machine does not throttle it twice.
 // Unlike rig.Process.Throttle it saves up no time, so the rate at which the node reads stays steady.
-func (n *node) throttle(ctx context.Context, share float64) error {
+func (n *node) throttle(ctx context.Context, share float64) (err error) {
 	const slice, longestStop = 3 * time.Millisecond, 50 * time.Millisecond
-	clock := int32(^n.PID()<<3 | 2) // as clock_getcpuclockid(3) returns it
-	var used, before unix.Timespec
+	var used, before time.Duration
 	for last := time.Now(); sleep(ctx, slice) == nil; last = time.Now() {
 		before = used
-		if err := unix.ClockGettime(clock, &used); err != nil {
-			return fmt.Errorf("read the CPU time of %s: %w", n.name, err)
+		if used, err = n.CPU(); err != nil {
+			return err
 		}
-		if owed := time.Duration(float64(used.Nano()-before.Nano())/share) - time.Since(last); owed > 0 {
+		if owed := time.Duration(float64(used-before)/share) - time.Since(last); owed > 0 {
 			if _, err := n.stopped(func() error { time.Sleep(min(owed, longestStop)); return nil }); err != nil {
 				return err
 			}
