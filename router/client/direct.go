@@ -29,8 +29,9 @@ const maxDirectResponse = 16 << 20
 type direct struct {
 	host, prefix string
 
-	mu   sync.Mutex
-	idle []*directConn // the most recently used last
+	mu       sync.Mutex
+	idle     []*directConn // the most recently used last
+	expiring bool          // a timer will call expire
 }
 
 type directConn struct {
@@ -61,7 +62,7 @@ func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, heade
 	if timeout > 0 {
 		deadline = now.Add(timeout)
 	}
-	c := d.take(now)
+	c := d.take()
 	if c == nil {
 		conn, err := (&net.Dialer{Deadline: deadline, Timeout: 30 * time.Second}).DialContext(ctx, "tcp", d.host)
 		if err != nil {
@@ -109,12 +110,9 @@ func (d *direct) exchange(c *directConn, r *call, header http.Header) (_ respons
 }
 
 // take returns an idle connection, or nil.
-func (d *direct) take(now time.Time) (c *directConn) {
+func (d *direct) take() (c *directConn) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for len(d.idle) > 0 && now.Sub(d.idle[0].used) > idleTimeout {
-		d.closeOldest()
-	}
 	if last := len(d.idle) - 1; last >= 0 {
 		c, d.idle = d.idle[last], d.idle[:last]
 	}
@@ -127,6 +125,22 @@ func (d *direct) put(c *directConn) {
 	defer d.mu.Unlock()
 	if d.idle = append(d.idle, c); len(d.idle) > maxIdle {
 		d.closeOldest()
+	}
+	if !d.expiring {
+		d.expiring = true
+		time.AfterFunc(idleTimeout, d.expire)
+	}
+}
+
+// expire closes old connections, even if the client never returns to this node.
+func (d *direct) expire() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for len(d.idle) > 0 && time.Since(d.idle[0].used) >= idleTimeout {
+		d.closeOldest()
+	}
+	if d.expiring = len(d.idle) > 0; d.expiring {
+		time.AfterFunc(idleTimeout-time.Since(d.idle[0].used), d.expire)
 	}
 }
 
