@@ -181,8 +181,11 @@ func (r *Roster) measure(p *record, a *Report, round *Round, target bool) {
 	}
 	sinceBehind := now.Sub(pace.behindAt)
 	if !a.behind(round.Pressed) {
-		if a.Outcome == Responded && sinceBehind > r.round()*3/2 { // one good round is no recovery
+		switch {
+		case a.Outcome == Responded && sinceBehind > r.round()*3/2: // one good round is no recovery
 			pace.tolerated, pace.stays = admission.Deadline{}, false
+		case a.Outcome != Responded && !round.Pressed && !pace.loading && len(pace.bytes) > 0: // nor is silence
+			pace.stays = pace.tolerated.Expired(now, false)
 		}
 		return
 	}

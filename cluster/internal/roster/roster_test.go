@@ -83,3 +83,22 @@ func TestBurstOfAnOmittedSourceCounts(t *testing.T) {
 	}
 	c.require(a.speed() == 70, "the burst is not counted")
 }
+
+// A member with very little CPU stops for so long that its links fall silent.
+func TestSilenceDoesNotPostponeAQuarantine(t *testing.T) {
+	for cause, want := range map[string]bool{"cpu": true, "": false} {
+		c := newCluster(t, 3)
+		for round := range Rounds {
+			a := Report{Name: "a", Boot: 1, Outcome: Silent}
+			if round < 2 {
+				a = Report{Name: "a", Boot: 1, Cause: cause, Bytes: map[uint64]uint64{1: 0}}
+			}
+			c.second++
+			c.follow(c.leader)
+			c.leader.Observe(Round{Began: c.now(), Reports: []Report{a, {Name: "b", Boot: 1}, {Name: "c", Boot: 1}}})
+		}
+		if slow := c.leader.Rights()["a"].States.Any(Slow); slow != want {
+			t.Errorf("silent after the cause %q: slow is %t", cause, slow)
+		}
+	}
+}
