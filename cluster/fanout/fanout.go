@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -274,9 +275,9 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 	idle = true
 	missing, covered := newSet(t.partitions), newSet(t.partitions)
 	all := f.peers.all()
-	isolated := make([]bool, len(all))
+	quarantines := make([]state.Quarantine, len(all))
 	for i, pe := range all {
-		isolated[i] = t.isolates(pe)
+		quarantines[i] = t.quarantine(pe)
 	}
 	for _, s := range t.own {
 		s.mu.Lock()
@@ -304,8 +305,10 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 			if c == nil {
 				continue
 			}
-			if isolated[i] {
-				s.closeRedundant(t, pe)
+			redundant := t.none
+			if !quarantines[i].IsZero() {
+				redundant = s.redundant(t, pe)
+				s.close(pe, redundant)
 			}
 			covered.or(c.open)
 			idle = idle && !stale
@@ -319,7 +322,8 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 			if !missing.empty() {
 				idle = false
 				reachable = true
-				deferred := s.isNew(now) && (t.catchingUp[s] || f.appearsDead(pe)) || isolated[i]
+				missing.andNot(redundant)
+				deferred := s.isNew(now) && (t.catchingUp[s] || f.appearsDead(pe)) || quarantines[i].Isolated() || missing.empty()
 				if c.resync == nil && !deferred && !now.Before(c.retryAt) && !c.sess.lapsed.Load() {
 					needs = append(needs, resyncNeed{s, pe})
 				}

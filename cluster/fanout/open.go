@@ -133,19 +133,24 @@ func (s *slot) close(pe *peer, parts set) {
 	s.f.sendControl(c.sess, copywire.AppendClose(nil, s.name, s.epoch, parts.list()))
 }
 
-// closeRedundant closes those of pe's replicas with content that are also open on a healthy node. Their frames could
-// fill the card that pe needs to hand over its streams. The caller holds s.mu.
-func (s *slot) closeRedundant(t *table, pe *peer) {
+// redundant returns the replicas with content that pe sheds and that are open on a healthy node. Their frames could
+// fill the card through which its streams and last replicas must leave. The caller holds s.mu, and must not change the result.
+func (s *slot) redundant(t *table, pe *peer) set {
+	shed := t.sheds(s, pe)
+	if shed == nil {
+		return t.none
+	}
 	redundant := newSet(t.partitions)
 	for _, other := range s.f.peers.all() {
-		if c := s.live(other); c != nil && !t.isolates(other) && !s.f.appearsDead(other) {
+		if c := s.live(other); c != nil && other != pe && !t.quarantine(other).Isolated() && !s.f.appearsDead(other) {
 			open := c.open.clone()
 			open.and(t.want(s, other))
 			redundant.or(open)
 		}
 	}
 	redundant.and(s.touched)
-	s.close(pe, redundant)
+	redundant.and(shed)
+	return redundant
 }
 
 // cancel cancels the running resync to pe if it includes any of parts. The caller holds s.mu.

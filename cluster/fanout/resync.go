@@ -107,6 +107,7 @@ func (s *slot) beginResync(t *table, pe *peer, now time.Time) *resync {
 	missing := t.want(s, pe).clone()
 	missing.and(s.touched)
 	missing.andNot(c.open)
+	missing.andNot(s.redundant(t, pe))
 	for _, p := range missing.list() {
 		from, at, ok := s.sourceOf(p, pe)
 		switch {

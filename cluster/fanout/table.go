@@ -28,10 +28,33 @@ type table struct {
 // mayHave returns the partitions that p may have on disk. A restarted owner still has those it held before.
 func (t *table) mayHave(p *peer) set { return t.setOf(t.everReceived, p) }
 
-// isolates reports whether a peer is about to lose its replicas to a quarantine. A resync would only add to its load.
-func (t *table) isolates(p *peer) bool {
+// quarantine returns that of a remote peer. Local replicas need no card, so this node has none.
+func (t *table) quarantine(p *peer) state.Quarantine {
+	if p.self() {
+		return state.Quarantine{}
+	}
 	m, _ := t.view.Member(p.name)
-	return m.Quarantine.Isolated() && !p.self()
+	return m.Quarantine
+}
+
+// sheds returns the partitions of a slot that a slow peer is about to lose, or nil. An isolated peer loses all, and a
+// sidelined one those that a job drops without a replacement. The caller holds s.mu.
+func (t *table) sheds(s *slot, p *peer) (parts set) {
+	switch q := t.quarantine(p); {
+	case q.Share() > 0:
+		return nil
+	case q.Isolated():
+		return s.touched
+	}
+	parts = newSet(t.partitions)
+	for _, j := range t.view.Jobs {
+		for _, move := range j.Moves {
+			if move.Drop == p.name && move.To == "" && move.Stripes().Has(s.stripe) {
+				parts.add(int(move.Partition))
+			}
+		}
+	}
+	return parts
 }
 
 // recordReceivers sets t.everReceived to that of old plus t's receivers.

@@ -32,9 +32,7 @@ func (t *adopter) choose(v *state.View, reports map[string]ownerReport, stripe s
 		}
 	}
 	names := slices.Sorted(maps.Keys(reports))
-	if i := slices.Index(names, t.m.cfg.Self.Name); i > 0 { // prefer this node on ties, because its dump needs no RPC
-		names = slices.Concat(names[i:i+1], names[:i], names[i+1:])
-	}
+	slices.SortStableFunc(names, func(a, b string) int { return cmp.Compare(t.dumpCost(v, a), t.dumpCost(v, b)) }) // the first wins a tie
 	// A live owner that has not responded may only be slow.
 	expected := func(name string) bool { return uptime < lostWait || reachable(name) }
 	for _, name := range names {
@@ -58,6 +56,17 @@ func (t *adopter) choose(v *state.View, reports map[string]ownerReport, stripe s
 		}
 	}
 	return out, nil
+}
+
+// dumpCost ranks the sources of a dump. This node needs no RPC, and a quarantined one is slow.
+func (t *adopter) dumpCost(v *state.View, name string) int {
+	switch x, _ := v.Member(name); {
+	case name == t.m.cfg.Self.Name:
+		return 0
+	case x.Quarantine.IsZero():
+		return 1
+	}
+	return 2
 }
 
 // missing reports whether an owner of the stripe is expected to report and has not.

@@ -83,3 +83,17 @@ func TestReplicasAtARepeatedPosition(t *testing.T) {
 		}
 	}
 }
+
+func TestSidelinedOwnerIsDumpedOnlyIfItIsAhead(t *testing.T) {
+	v := &state.View{
+		Members: []state.Member{{Name: "a", Quarantine: state.Quarantine{Cause: "network", Step: 1}}, {Name: "b"}},
+		Owners:  [][]state.Owner{{{Name: "a"}, {Name: "b"}}},
+	}
+	for sequence, want := range map[uint64]string{7: "b", 8: "a"} {
+		reports := map[string]ownerReport{"a": {replicas: []copywire.Label{{Sequence: sequence}}}, "b": {replicas: []copywire.Label{{Sequence: 7}}}}
+		chosen, err := (&adopter{m: &Member{}}).choose(v, reports, shard.AllStripes, func(string) bool { return true })
+		if err != nil || chosen[0].node != want {
+			t.Errorf("a is at %d: %+v, %v; want %s", sequence, chosen, err, want)
+		}
+	}
+}
