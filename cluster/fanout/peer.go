@@ -165,7 +165,7 @@ func (f *Fanout) OnAck(id link.Session, n uint64) {
 	if p := ps.mu.byName[id.Peer]; p != nil {
 		if s := p.cur.Load(); s != nil && s.id == id {
 			s.acked.Store(n)
-			f.windowOpen(s)
+			f.windowOpen(s, 0)
 			s.changed.Notify()
 			if f.reporting.Load() {
 				f.wakeUp()

@@ -27,7 +27,7 @@ func (f *Fanout) worker(ctx context.Context, work <-chan resyncNeed) {
 				began := time.Now()
 				rs.done(rs.run(ctx, w))
 				if delay := f.cfg.Admission.ResyncDelay(time.Since(began)); delay > 0 {
-					_ = sleep(ctx, delay) // the next select sees a cancellation
+					rs.rest(ctx, delay)
 				}
 			}
 			f.cfg.Admission.Release(admission.Resync)

@@ -10,15 +10,17 @@ const (
 	// Queries queue behind it, and their default deadline is 100 ms.
 	promptAck, lateAck = 36 * time.Millisecond, 48 * time.Millisecond
 	ackDelay           = 25 * time.Millisecond
-	minWindow          = 24 << 10
 )
+
+// MinWindow is the bytes that may always be in flight.
+const MinWindow = 24 << 10
 
 // Window limits the unacknowledged bulk data of one link session, so that it adds little delay on a path of any
 // speed. The limit grows with each prompt acknowledgement and shrinks with each late one.
 type Window struct {
 	flight  []message     // oldest first
 	bytes   int64         // their total size
-	extra   int64         // the limit, less minWindow
+	extra   int64         // the limit, less MinWindow
 	fastest time.Duration // of all acknowledgements; what exceeds ackDelay is distance, and no queue
 }
 
@@ -51,4 +53,4 @@ func (w *Window) OnAck(now time.Duration, number uint64) {
 }
 
 // Open reports whether more may be sent. most bounds the limit.
-func (w *Window) Open(most int64) bool { return w.bytes <= min(minWindow+w.extra, most) }
+func (w *Window) Open(most int64) bool { return w.bytes <= min(MinWindow+w.extra, most) }
