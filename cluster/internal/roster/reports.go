@@ -43,11 +43,12 @@ type Report struct {
 }
 
 // behind is the only definition of that word: the member says so, or its own pressure keeps it from responding.
-func (a *Report) behind(leaderPressed bool) bool {
+// It then stays behind until it responds, because a member with very little CPU cannot even announce its pressure.
+func (a *Report) behind(leaderPressed, wasBehind bool) bool {
 	if a.Outcome == Responded {
 		return a.Cause != "" || a.Paused
 	}
-	return a.Pressed && !leaderPressed
+	return wasBehind || a.Pressed && !leaderPressed
 }
 
 // problem returns why the member fails the health check, or "".
@@ -180,12 +181,9 @@ func (r *Roster) measure(p *record, a *Report, round *Round, target bool) {
 		pace.noteResponse(now, a, cmp.Or(p.Weight, 1), round.Brief)
 	}
 	sinceBehind := now.Sub(pace.behindAt)
-	if !a.behind(round.Pressed) {
-		switch {
-		case a.Outcome == Responded && sinceBehind > r.round()*3/2: // one good round is no recovery
+	if !a.behind(round.Pressed, pace.lastSeenBehind() && sinceBehind <= catchUpPeriods*r.cfg.Period) {
+		if a.Outcome == Responded && sinceBehind > r.round()*3/2 { // one good round is no recovery
 			pace.tolerated, pace.stays = admission.Deadline{}, false
-		case a.Outcome != Responded && !round.Pressed && !pace.loading && len(pace.bytes) > 0: // nor is silence
-			pace.stays = pace.tolerated.Expired(now, false)
 		}
 		return
 	}
@@ -205,6 +203,8 @@ func (r *Roster) measure(p *record, a *Report, round *Round, target bool) {
 	handsOver := departure(p.Member) != 0 && a.Outcome == Responded && a.Waiting == 0 && a.Cause == string(admission.CPU)
 	pace.stays = pace.tolerated.Expired(now, handsOver || target && len(pace.bytes) == 0)
 }
+
+func (p *pace) lastSeenBehind() bool { return p.tolerated.Set() && !p.reported.After(p.behindAt) }
 
 func (p *pace) noteResponse(now time.Time, a *Report, weight float64, brief bool) {
 	var read uint64

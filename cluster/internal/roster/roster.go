@@ -193,7 +193,7 @@ func (r *Roster) AbsentSince(name string) time.Time {
 // Reluctant reports whether this node should leave the leadership to others, given its own report. A leader that is
 // behind for two rounds delays every repair, and cannot check the other members.
 func (r *Roster) Reluctant(own Report) bool {
-	if own.behind(false) {
+	if own.behind(false, false) {
 		r.behindAt = r.now
 	} else {
 		r.keptUp = r.now

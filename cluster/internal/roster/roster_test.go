@@ -88,14 +88,18 @@ func TestBurstOfAnOmittedSourceCounts(t *testing.T) {
 func TestSilenceDoesNotPostponeAQuarantine(t *testing.T) {
 	for cause, want := range map[string]bool{"cpu": true, "": false} {
 		c := newCluster(t, 3)
-		for round := range Rounds {
+		for round := range 2 * Rounds {
 			a := Report{Name: "a", Boot: 1, Outcome: Silent}
 			if round < 2 {
 				a = Report{Name: "a", Boot: 1, Cause: cause, Bytes: map[uint64]uint64{1: 0}}
 			}
 			c.second++
 			c.follow(c.leader)
-			c.leader.Observe(Round{Began: c.now(), Reports: []Report{a, {Name: "b", Boot: 1}, {Name: "c", Boot: 1}}})
+			reports := []Report{{Name: "b", Boot: 1}, {Name: "c", Boot: 1}, a}
+			if round%4 == 3 { // gossip takes it for dead, so it is not polled
+				reports = reports[:2]
+			}
+			c.leader.Observe(Round{Began: c.now(), Reports: reports})
 		}
 		if slow := c.leader.Rights()["a"].States.Any(Slow); slow != want {
 			t.Errorf("silent after the cause %q: slow is %t", cause, slow)
