@@ -113,6 +113,9 @@ func (e *engine) registration() catalog.Registration {
 		Instance: e.id, Group: groupKey, BlockSize: blockTokens, Endpoint: e.endpoint, ReplayEndpoint: e.replay,
 		CountCopies: e.countsCopies(),
 	}
+	if e.w.cfg.NoReplay {
+		r.ReplayEndpoint = ""
+	}
 	if e.dynamo != nil {
 		r.DynamoPublisher, r.DynamoRecoveryPath = e.dynamo.Publisher, e.dynamo.Path()
 	}

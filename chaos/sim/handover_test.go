@@ -1,8 +1,11 @@
 package sim
 
 import (
+	"context"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // The successor of a stream cannot reach the outgoing node, which then loses Raft at some point of
@@ -22,4 +25,27 @@ func TestHandoverPastAnOwnerThatIsCutOff(t *testing.T) {
 			t.Errorf("links cut for %d ms: %s", cut, f)
 		}
 	}
+}
+
+// A full card stalls the acknowledgements to a node. Its frames still arrive, but their replicas are not current.
+func TestHandoverOutlastsTheSilentLinksOfASlowNode(t *testing.T) {
+	t.Parallel()
+	inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 12, Partitions: 12, Replicas: 2, NoReplay: true, Log: testLog()}, false, func(w *world) {
+		w.traffic(grace)
+		at, victim, incarnations := w.named(leader(w)), w.named(follower(w)), w.counts.Lives
+		for _, n := range w.which(func(n *node) bool { return n != at && n != victim }) {
+			w.net.setCut(n.name, victim.name, planeLinks)
+		}
+		w.changed()
+		m, _ := w.view().Member(victim.name)
+		w.background(time.Second, at, func(ctx context.Context, p *process) error {
+			return w.propose(ctx, p, state.Command{Quarantine: &state.SetQuarantine{Member: m.Name, Boot: m.Boot, To: state.Quarantine{Cause: "network"}}})
+		}, func(err error) { w.logf("quarantine: %v", err) })
+		w.traffic(5 * linkTimeout / 2)
+		w.healAll()
+		w.within(15*time.Second, func() string { return w.workOf(victim) })
+		if w.counts.Lives != incarnations {
+			w.fail("%d workers were cleared", w.counts.Lives-incarnations)
+		}
+	})
 }

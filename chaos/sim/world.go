@@ -53,6 +53,8 @@ type Config struct {
 	Hybrid bool
 	// Dynamo makes the last engine a Dynamo worker (dynamo.go).
 	Dynamo bool
+	// NoReplay registers the engines without their replay endpoints.
+	NoReplay bool
 	// Relays lets nodes forward link messages. Without them a cut pair stays cut, which reaches more of the repair code.
 	Relays bool
 	// LateLinks opens links to a restarted or joining node seconds after gossip and Raft reach it.

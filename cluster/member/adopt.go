@@ -140,6 +140,9 @@ func (t *adopter) adopt(fenceBy time.Time, l copywire.SlotLife, epoch uint64, li
 	v := t.m.control.View()
 	best, err := t.choose(v, reports, stripe, t.m.reachable)
 	if err != nil {
+		if t.m.releasedBySlowNode(v, l, epoch) {
+			err = fmt.Errorf("%w: %w", errAbsent, err)
+		}
 		return in, err
 	}
 	have := matching(reports, best)
@@ -167,6 +170,13 @@ func (t *adopter) adopt(fenceBy time.Time, l copywire.SlotLife, epoch uint64, li
 		t.m.fanout.AppendCursor(copywire.Cursor{SlotLife: l, Tenure: epoch, Sequence: c.Sequence, Digest: c.Digest})
 	}
 	return in, nil
+}
+
+// releasedBySlowNode reports whether a slot comes from a live node whose load may silence its links. The replicas are
+// not current meanwhile, but they are again once the links resume.
+func (m *Member) releasedBySlowNode(v *state.View, l copywire.SlotLife, epoch uint64) bool {
+	from, ok := v.Member(transfer.ReleasedBy(v, uint32(l.Group), uint32(l.Slot), epoch))
+	return ok && m.alive(from.Name) && (!from.Quarantine.IsZero() || m.pressed(from.Name))
 }
 
 // ownerReport is one node's response to the fence: its cursor and replicas for a slot.

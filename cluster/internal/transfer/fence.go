@@ -29,13 +29,21 @@ func FenceOf(a state.Assignment, incarnation uint64) Fence {
 
 // Released reports whether a view keeps older replicas of a slot readable under an epoch.
 func Released(v *state.View, group, slot uint32, epoch uint64) bool {
-	return slices.ContainsFunc(v.Handovers(), func(id uint64) bool {
+	return ReleasedBy(v, group, slot, epoch) != ""
+}
+
+// ReleasedBy returns the outgoing node if Released is true, and otherwise "".
+func ReleasedBy(v *state.View, group, slot uint32, epoch uint64) string {
+	for _, id := range v.Handovers() {
 		s, _ := v.Catalog.Source(id)
-		return s.Group.ID == group && slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool {
+		if s.Group.ID == group && slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool {
 			f := FenceOf(v.Assignments[id], r.Life)
 			return r.Slot == slot && f.Epoch == epoch && f.Readable != 0
-		})
-	})
+		}) {
+			return v.Assignments[id].Handover.From
+		}
+	}
+	return ""
 }
 
 // Gate is an owner's record of which ingest node may write one slot. The owner drops the slot's replicas whenever
