@@ -88,8 +88,13 @@ func queryUntilComplete(ctx context.Context, nodes []*Node, i int, body json.Raw
 			return a, fmt.Errorf("%w: the response is still partial after %d attempts: it lacks %q", bench.ErrCluster, try, a.Missing)
 		}
 		retried(a)
-		if err := bench.Sleep(ctx, retryDelay<<(try-1)); err != nil {
+		if err := Backoff(ctx, try); err != nil {
 			return a, err
 		}
 	}
+}
+
+// Backoff waits after a partial response. Attempts count from 1.
+func Backoff(ctx context.Context, attempt int) error {
+	return bench.Sleep(ctx, retryDelay<<(attempt-1))
 }

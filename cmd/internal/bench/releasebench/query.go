@@ -168,7 +168,7 @@ func loneLatency(ctx context.Context, t *queryTarget) (float64, error) {
 // which a busy machine may cause. A 503 to a large body may arrive as a broken connection.
 func (t *queryTarget) query(ctx context.Context, node, i int) (took time.Duration, err error) {
 	c, q, start := t.nodes[node%len(t.nodes)].HTTP, &t.queries[i], time.Now()
-	for range harness.MaxTries {
+	for try := 1; try <= harness.MaxTries; try++ {
 		scores := &api.Scores{}
 		if t.bodies != nil {
 			err = c.Post(ctx, "/query", t.bodies[i], scores)
@@ -179,7 +179,7 @@ func (t *queryTarget) query(ctx context.Context, node, i int) (took time.Duratio
 		case err == nil && !scores.Partial:
 			return took, q.CheckBest(scores.Instances, workload.TopK)
 		case err == nil:
-			err = fmt.Errorf("%w: a partial response: %v", bench.ErrCluster, scores.Missing)
+			err = errors.Join(fmt.Errorf("%w: a partial response: %v", bench.ErrCluster, scores.Missing), harness.Backoff(ctx, try))
 		case !errors.Is(err, client.ErrRefused) && !errors.Is(err, client.ErrNoServer):
 			return 0, err
 		}
