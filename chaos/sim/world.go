@@ -368,6 +368,9 @@ func (w *world) begin() {
 	if problem := w.awaitAll(10*time.Second, registered); problem != "" {
 		w.fail("the cluster does not begin: %s", problem)
 	}
+	if w.cfg.NoReplay { // a batch that precedes the subscription would be lost
+		w.tick(time.Second)
+	}
 }
 
 func (w *world) addNode(bootstrap bool) *node {
