@@ -56,9 +56,12 @@ func TestIgnoredTypeErrorsTakeLinearTime(t *testing.T) {
 		s.mustPost("/query", body, http.StatusOK)
 		return processCPU(t) - start
 	}
-	took(1000)
-	if d := took(80_000); d > 2*time.Second { // 1 MiB; rescanning the body for each error would take a minute
-		t.Errorf("%v for 80,000 faults", d)
+	var apart time.Duration
+	for range 80 {
+		apart += took(1000)
+	}
+	if d := took(80_000); d > 8*apart { // 1 MiB; rescanning the body for each error would take 80 times as long
+		t.Errorf("%v for 80,000 faults in one body, and %v in 80 bodies", d, apart)
 	}
 }
 
