@@ -23,8 +23,10 @@ const (
 	// Protocol11 adds Member.Machine, Member.Reduced and Member.LeavesAtShutdown.
 	// The response to a read may carry the mark of a slow handover, and an applied position may repeat.
 	Protocol11 = 11
+	// Protocol12 adds the node report, which replaces the separate RPCs for memory, load and sizes.
+	Protocol12 = 12
 	// LatestProtocol is the highest version that this build can apply.
-	LatestProtocol = Protocol11
+	LatestProtocol = Protocol12
 )
 
 // Supports reports whether every member, present or future, supports a protocol version.

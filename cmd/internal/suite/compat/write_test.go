@@ -112,7 +112,7 @@ func (c *cluster) requireFormats() {
 	}
 	if c.nodes > 1 {
 		var image struct{ Format int }
-		if err := msgpack.Unmarshal(read("n1/snapshots/*/state.bin"), &image); err != nil || image.Format < 4 {
+		if err := msgpack.Unmarshal(read("n1/snapshots/*/state.bin"), &image); err != nil || image.Format < 5 {
 			c.t.Fatalf("Raft state image of format %d: %v", image.Format, err)
 		}
 	}
