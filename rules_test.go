@@ -9,13 +9,13 @@ import (
 	"testing"
 )
 
-// Every rule that a comment or page cites, such as (T4), is defined in docs/rules.md or docs/ownership.md.
+// Every rule that a comment or page cites, such as (T4), is defined in docs/design/rules.md or docs/design/ownership.md.
 func TestCitedRulesExist(t *testing.T) {
-	raw, err := os.ReadFile("docs/rules.md")
+	raw, err := os.ReadFile("docs/design/rules.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	more, err := os.ReadFile("docs/ownership.md")
+	more, err := os.ReadFile("docs/design/ownership.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,7 +24,7 @@ func TestCitedRulesExist(t *testing.T) {
 		known[string(m[1])] = true
 	}
 	if len(known) < 30 {
-		t.Fatalf("docs/rules.md has %d rules", len(known))
+		t.Fatalf("docs/design/rules.md has %d rules", len(known))
 	}
 	cited := regexp.MustCompile(`[Rr]ules? ([A-Z][1-9])\b|\(([ILMNQGT][1-9])\)`)
 	found := 0
@@ -38,7 +38,7 @@ func TestCitedRulesExist(t *testing.T) {
 		raw, err := os.ReadFile(path)
 		for _, m := range cited.FindAllStringSubmatch(string(raw), -1) {
 			if rule := strings.TrimSpace(m[1] + m[2]); !known[rule] {
-				t.Errorf("%s cites rule %s, which neither docs/rules.md nor docs/ownership.md has", path, rule)
+				t.Errorf("%s cites rule %s, which neither docs/design/rules.md nor docs/design/ownership.md has", path, rule)
 			}
 			found++
 		}

@@ -22,5 +22,5 @@
 //
 // A position in the tree is identified by the path of local hashes that leads to it from the root of its
 // group. It is covered for a slot and tier if and only if at least one live name of that slot maps to it in
-// that tier. Several names on one position are reference-counted (rules N1, N3 and N6 in docs/rules.md).
+// that tier. Several names on one position are reference-counted (rules N1, N3 and N6 in docs/design/rules.md).
 package indexer

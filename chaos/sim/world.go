@@ -41,7 +41,7 @@ type Config struct {
 	// Room is the memory limit, in blocks, of the index of every second process. 0 means no limit.
 	Room uint64
 	// Holes lets engines evict blocks that have descendants. A failover loses some of those descendants
-	// (docs/decisions/0007), so such a schedule must not reassign streams.
+	// (docs/design/decisions/0007), so such a schedule must not reassign streams.
 	Holes bool
 	// Pinned keeps the leader from moving replicas for balance or away from dead members.
 	Pinned bool

@@ -1,5 +1,5 @@
 // Package fanout is the sending side of replication: it sends an ingest node's frames to the owners and
-// resyncs replicas that are out of sync. ARCHITECTURE.md defines the terms, and docs/rules.md the rules.
+// resyncs replicas that are out of sync. ARCHITECTURE.md defines the terms, and docs/design/rules.md the rules.
 //
 // The package treats the operations in a frame as opaque and keeps nothing on disk. It follows the shard
 // map but does not change it. Package cluster/owner is the receiving side and decides whether a replica

@@ -4,7 +4,7 @@
 // HTTP and prompt hashing belong to package router, the blocks to package indexer, and ownership
 // decisions to the Raft log. This package imports neither the router nor the replication packages;
 // it reaches them through Deps. ARCHITECTURE.md defines slot, stripe and the other terms, and
-// docs/rules.md the cited rules.
+// docs/design/rules.md the cited rules.
 //
 // # Path of a read
 //

@@ -10,7 +10,7 @@
 //	Node       the history that all components of a node share, and the permits for transfers
 //
 // Only Node has a lock or a clock. In Meter and Queue, a time is the duration since an origin that the caller chooses.
-// docs/overload.md describes the behavior, and tests keep its tables equal to History.Step and Level.Limits.
+// docs/design/pressure.md describes the behavior, and tests keep its tables equal to History.Step and Level.Limits.
 package admission
 
 import (

@@ -12,7 +12,7 @@ import (
 )
 
 func TestManualHasTheLimits(t *testing.T) {
-	manual, err := os.ReadFile("../../../docs/overload.md")
+	manual, err := os.ReadFile("../../../docs/design/pressure.md")
 	if err != nil {
 		t.Fatal(err)
 	}

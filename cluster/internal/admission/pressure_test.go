@@ -21,7 +21,7 @@ func sustain(h *History, from time.Time, d time.Duration, s Sample) (now time.Ti
 }
 
 func TestManualHasThePressureTable(t *testing.T) {
-	manual, err := os.ReadFile("../../../docs/overload.md")
+	manual, err := os.ReadFile("../../../docs/design/pressure.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,5 +5,5 @@
 // a Hold to delay acknowledgements while an owner may still serve replicas of the previous epoch.
 //
 // The package is pure and has no locks: callers pass in what they observe and carry out the result.
-// docs/ownership.md describes the protocol, and DESIGN.md its phases.
+// docs/design/ownership.md describes the protocol, and DESIGN.md its phases.
 package transfer
