@@ -892,6 +892,7 @@ components:
         query_latency: {$ref: "#/components/schemas/Latency"}
         routing: {$ref: "#/components/schemas/RoutingSummary"}
         matches: {$ref: "#/components/schemas/Matches"}
+        query_servers_missing: {type: boolean, description: "Dynamo's workers are alive, and all query servers that served its frontends have stopped"}
         activity: {type: array, items: {$ref: "#/components/schemas/ActivitySample"}, description: Oldest first}
     ActivitySample:
       type: object
@@ -1056,6 +1057,7 @@ components:
         boot: {type: integer, description: "Identifies one run of the router"}
         number: {type: integer, description: "Starts at 1; a report is ignored unless its number is the highest so far"}
         final: {type: boolean, description: "The router is shutting down"}
+        standby: {type: boolean, description: "Dynamo's own indexer serves its requests, so they do not depend on query servers"}
         ranks: {type: integer}
         ranks_out: {type: integer}
         ranks_drained: {type: integer}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/reports"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // ReportRelay is implemented by a Cluster that passes the reports of proxies and pickers to its other nodes.
@@ -77,8 +78,25 @@ func (r *Router) describeRouting() *api.RoutingSummary {
 	return nil
 }
 
+// queryServersMissing reports whether a live Dynamo deployment has lost all its query servers.
+func (r *Router) queryServersMissing() bool {
+	if !r.reports.QueryServersMissing() {
+		return false
+	}
+	for _, w := range r.cluster.View().Workers() {
+		for _, rank := range w.Ranks {
+			if rank.DynamoPublisher != 0 && rank.Standing != catalog.Dead {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 var (
-	descRouters  = desc("kvcluster_routers", "Proxies and endpoint pickers that report to the cluster, or have stopped without a shutdown.", "state")
+	descNoQueryServer = desc("kvcluster_query_servers_missing", "1 when Dynamo's workers are alive, and all query servers that served its frontends have stopped.")
+
+	descRouters  = desc("kvcluster_routers", "Proxies, endpoint pickers and query servers that report to the cluster, or have stopped without a shutdown.", "state")
 	descRanksOut = desc("kvcluster_routed_ranks_out", "Ranks that are out of service at one router or more, not counting drained ranks.")
 )
 
@@ -91,5 +109,6 @@ func (r *Router) collectRouting(e emitter) {
 	}
 	e.gauge(descRouters, float64(len(s.Routers)-vanished), "reporting")
 	e.gauge(descRouters, float64(vanished), "vanished")
+	e.gauge(descNoQueryServer, boolValue(r.queryServersMissing()))
 	e.gauge(descRanksOut, float64(s.RanksOut))
 }

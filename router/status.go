@@ -63,6 +63,7 @@ func (c *call) status() error {
 	if out.Cluster == nil || out.Cluster.Protocol >= 10 {
 		out.Features = append(out.Features, api.FeatureDynamo)
 	}
+	out.QueryServersMissing = r.queryServersMissing()
 	if withActivity {
 		out.Activity = r.activity.Samples()
 	}

@@ -42,6 +42,8 @@ type RouterReport struct {
 	Number uint64 `json:"number"`
 	// Final means that the router is shutting down.
 	Final bool `json:"final,omitempty"`
+	// Standby means that Dynamo's requests do not depend on query servers, because its own indexer serves them.
+	Standby bool `json:"standby,omitempty"`
 
 	Ranks        uint32  `json:"ranks"`
 	RanksOut     uint32  `json:"ranks_out,omitempty"` // not counting drained ranks

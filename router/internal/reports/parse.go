@@ -68,6 +68,8 @@ func (p parser) reportField(r *api.RouterReport, key []byte) (err error) {
 		r.Number, err = p.Uint(math.MaxUint64)
 	case "final":
 		r.Final, err = p.Bool()
+	case "standby":
+		r.Standby, err = p.Bool()
 	case "ranks":
 		r.Ranks, err = p.uint32()
 	case "ranks_out":

@@ -114,6 +114,8 @@ type Table struct {
 	bytes   int
 	total   window
 	history []sample
+	// dynamoDepends is set unless the latest report of a query server said Standby. It outlives the routers, because an outage does.
+	dynamoDepends bool
 
 	now       time.Time // of the last advance
 	step      int64     // of now
@@ -174,10 +176,30 @@ func (t *Table) Accept(report *api.RouterReport) error {
 	t.total.add(t.step, &counts)
 	t.stepHeard = true
 	t.addRows(r, rows)
+	if report.Kind == api.KindDynamo {
+		t.dynamoDepends = !report.Standby
+	}
 	if report.Final {
 		t.become(r, ended)
 	}
 	return nil
+}
+
+// QueryServersMissing reports whether Dynamo's requests depend on query servers, and none is reporting.
+// A node that is cut off cannot tell.
+func (t *Table) QueryServersMissing() bool {
+	if t.cutOff() {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.advance()
+	for _, r := range t.routers {
+		if r.kind == api.KindDynamo && r.state == reporting {
+			return false
+		}
+	}
+	return t.dynamoDepends
 }
 
 func hasRow(e *api.EngineReport) bool { return e.InFlight > 0 || e.Out != "" || e.Unindexed }
