@@ -31,7 +31,8 @@
 //   - Package roster has these rules, and those that take work from a member that stays behind. Its streams
 //     then move without waiting for it (evacuation). A leader that is behind resigns first.
 //   - Members also report which others they have no link to. A stream that must move goes to a member
-//     that lacks the fewest links. No stream is rebalanced while a live member lacks any.
+//     that lacks the fewest links. No stream is rebalanced to or from a member that lacks any.
+//   - docs/design/holds.md lists everything that can delay a move.
 //
 // # Membership
 //

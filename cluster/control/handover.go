@@ -173,3 +173,9 @@ func streamsToHandOver(v *state.View, name string) (n int) {
 	}
 	return n
 }
+
+// advanceHandover returns the command that applies a step to a source's current handover.
+func advanceHandover(v *state.View, source uint64, step state.HandoverStep) state.Command {
+	a := v.Assignments[source]
+	return state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: a.Tenure, ID: a.Handover.ID, Step: step}}
+}

@@ -39,7 +39,6 @@ type leaderState struct {
 	orphans     map[raft.ServerID]time.Time // when each Raft server was first seen without a member
 	planned     *planInput                  // the last input for which the planner had no commands
 	pacing      pacing
-	reroutes    reroutes
 	weights     weighing
 	planAgain   time.Time               // earliest time for the next plan
 	introducing map[string]introduction // failed admissions, by server ID
@@ -333,15 +332,14 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 	if cmds := evacuation.withdrawOffers(); len(cmds) > 0 {
 		return c.proposePlan(ctx, input.View.Index, cmds)
 	}
+	if cmds := withdrawUnreachable(view, pacing.unreachable); len(cmds) > 0 {
+		return c.proposePlan(ctx, view.Index, cmds)
+	}
 	c.leader.handovers.renew(now, c.deps.Adopting)
 	if cmds := c.leader.handovers.overdue(now, input.View, health, c.deps.Slow); len(cmds) > 0 {
 		for _, cmd := range cmds {
 			if h := cmd.Handover; h.Step == state.HandoverCancel {
-				was := view.Assignments[h.Source].Handover
-				until := pacing.cancelled(now, h.Source, rights[was.From])
-				if was.Step == state.HandoverOffer && rights[was.To].Alive() { // it may reach no engine
-					c.roster.Hold(was.To, until)
-				}
+				c.holdAfterCancel(now, h.Source, view.Assignments[h.Source].Handover, rights)
 			}
 		}
 		return c.proposePlan(ctx, input.View.Index, cmds)
@@ -367,7 +365,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 	}
 	in := &planInput{
 		index: input.View.Index, rights: rights, hold: [3]bool{input.Hold, input.Streams.Balancing, input.Streams.Relieving},
-		rebalance: batch > 0 && pacing.due(now, input.Streams) && !c.leader.reroutes.recent(input.View, now) && allReady(rights),
+		rebalance: batch > 0 && pacing.due(now, input.Streams) && unresponsiveOwner(view, rights) == "",
 		weights:   input.Weights, loads: input.Loads, room: input.Room,
 	}
 	if now.Before(c.leader.planAgain) || c.leader.planned.equal(in) {
@@ -380,7 +378,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 	if in.rebalance {
 		pacing.planned(now, slices.ContainsFunc(cmds, func(cmd state.Command) bool { return movesForBalance(input.View, health, cmd) }), running > 0)
 		in.rebalance = false
-		pacing.joining = pacing.joining && (input.Hold || pacing.balancing)
+		pacing.joining = pacing.joining && (input.Hold || pacing.balancing || pacing.unready)
 	}
 	failovers, cmds := evacuation.split(cmds)
 	cmds, later := append(failovers, offerInstead(input.View, health, limit, cmds)...), false
@@ -402,15 +400,6 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 	c.noteFailovers(input.View, health, cmds)
 	c.poke()
 	return nil
-}
-
-func allReady(rights map[string]roster.Rights) bool {
-	for _, r := range rights {
-		if r.Unready > 0 {
-			return false
-		}
-	}
-	return true
 }
 
 // votes reports whether a member is still a voter, and returns true on an error. A removed member's

@@ -13,10 +13,11 @@ const (
 	// rebalanceEvery is the minimum interval between two plans that move streams for balance.
 	rebalanceEvery = 250 * time.Millisecond
 	// After a rebalancing, the next waits for a delay that doubles from minBalanceDelay to maxBalanceDelay, so
-	// that a fluctuating load is not chased. A change of members, or a member that is behind, ends the delay.
+	// that a fluctuating load is not chased. A change of members, the end of a hold, or a member that is behind ends the delay.
 	minBalanceDelay, maxBalanceDelay = 2 * time.Second, 10 * time.Minute
-	// cancelledHold is how long the source or successor of a cancelled handover is left alone.
-	cancelledHold = time.Minute
+	// cancelledHold is how long the source or successor of a cancelled handover is left alone. The cause is
+	// unknown, so only another offer can show that it has ended. A failed offer does not disturb the stream.
+	cancelledHold = handoverTimeout
 	// changingFor is how long the balance is checked often after a change of members, or after a move.
 	changingFor = 5 * time.Second
 )
@@ -26,9 +27,13 @@ type pacing struct {
 	rates  streamRates
 	shares map[identity]float64 // of the processes that take streams
 	held   map[uint64]time.Time // until when a source stays where it is
+	// unreachable has the latest Intake.Unreachable of each live member.
+	unreachable map[string]map[uint64]bool
 
 	backlogged, delayed bool // one of those processes is roster.Backlogged, or has roster.Rights.Delays
 	receivers           int  // those that get streams for balance
+	unready             bool // one of them cannot continue a stream yet
+	resyncing           bool // replicas are moving
 
 	balancing bool          // see plan.Streams.Balancing
 	joining   bool          // a new member has yet to get its streams
@@ -42,15 +47,18 @@ type pacing struct {
 // follow updates the members.
 func (r *pacing) follow(now time.Time, v *state.View, rights map[string]roster.Rights) {
 	shares := map[identity]float64{}
+	receiversBefore := r.receivers
+	r.unready = false
 	r.backlogged, r.delayed, r.receivers = false, false, 0
 	for _, m := range v.Members {
 		has, process := rights[m.Name], identity{m.ServerID, m.Boot}
 		if has.Streams == roster.Loses {
 			continue
 		}
-		if has.Streams == roster.Gets {
+		if has.Streams == roster.Gets && has.Unready == 0 {
 			r.receivers++
 		}
+		r.unready = r.unready || has.Unready > 0
 		shares[process] = has.Share
 		r.backlogged, r.delayed = r.backlogged || has.States.Any(roster.Backlogged), r.delayed || has.Delays
 		if r.shares != nil && r.shares[process] == 0 && len(v.Assignments) > 0 {
@@ -60,6 +68,14 @@ func (r *pacing) follow(now time.Time, v *state.View, rights map[string]roster.R
 	if !maps.Equal(shares, r.shares) {
 		r.shares, r.changed, r.delay = shares, now, 0
 	}
+	if r.receivers > receiversBefore {
+		r.checked = time.Time{}
+		r.delay = 0
+	}
+	if r.resyncing && len(v.Jobs) == 0 {
+		r.checked = time.Time{} // streams get their turn before the next step of replica moves
+	}
+	r.resyncing = len(v.Jobs) > 0
 	if r.balancing && len(v.Handovers()) == 0 && now.Sub(r.moved) >= changingFor {
 		r.balancing = false // no plan could confirm the end, and replicas must not wait for ever
 	}
@@ -69,19 +85,37 @@ func (r *pacing) follow(now time.Time, v *state.View, rights map[string]roster.R
 // observe records a round of health checks.
 func (r *pacing) observe(now time.Time, v *state.View, replies []reply) {
 	r.rates.observe(now, v, replies)
+	r.observeReach(replies)
 	r.fresh = true
 }
 
-// cancelled keeps the planner from repeating a handover that was cancelled, and returns until when.
-func (r *pacing) cancelled(now time.Time, source uint64, from roster.Rights) time.Time {
+// observeReach records which engines the members cannot reach. A member that missed the round keeps its entry.
+func (r *pacing) observeReach(replies []reply) {
+	before := r.unreachable
+	r.unreachable = map[string]map[uint64]bool{}
+	for _, a := range replies {
+		name := a.member.Name
+		if a.err != nil {
+			r.unreachable[name] = before[name]
+			continue
+		}
+		sources := map[uint64]bool{}
+		for _, id := range a.status.Intake.Unreachable {
+			sources[id] = true
+		}
+		if len(sources) != len(before[name]) {
+			r.delay = 0
+		}
+		r.unreachable[name] = sources
+	}
+}
+
+// holdSource keeps the planner from repeating a source's handover at once.
+func (r *pacing) holdSource(source uint64, until time.Time) {
 	if r.held == nil {
 		r.held = map[uint64]time.Time{}
 	}
-	r.held[source] = now.Add(cancelledHold)
-	if from.States.Any(roster.Backlogged) { // its load explains the failure, and relief cannot wait
-		r.held[source] = now.Add(changingFor)
-	}
-	return r.held[source]
+	r.held[source] = until
 }
 
 // stirred returns when a stream last moved or the members last changed.
@@ -95,7 +129,7 @@ func (r *pacing) stirred() time.Time {
 // streams returns the planner's input.
 func (r *pacing) streams(now time.Time) plan.Streams {
 	s := plan.Streams{
-		Rates: r.rates.rates, Movable: r.rates.movable, Balancing: r.balancing, Behind: r.backlogged,
+		Rates: r.rates.rates, Movable: r.rates.movable, Unreachable: r.unreachable, Balancing: r.balancing, Behind: r.backlogged,
 		// A member that is only just full shows no backlog until a resync adds to its load.
 		Relieving: r.delayed || r.joining && now.Sub(r.stirred()) < changingFor,
 	}

@@ -22,6 +22,8 @@ type Intake struct {
 	Utilization float64 `msgpack:",omitempty"`
 	Queued      bool    `msgpack:",omitempty"` // see admission.Pressure
 	Loading     bool    `msgpack:",omitempty"` // see ingest.Manager.Loading
+	// Unreachable has the sources whose engines it cannot connect to. Release 0.7 reports none.
+	Unreachable []uint64 `msgpack:",omitempty"`
 }
 
 // SourceIntake describes one source in an Intake.

@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/fanout"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/reach"
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/search"
@@ -58,6 +59,7 @@ type Member struct {
 	latestRoles atomic.Pointer[roles]
 	utilization atomic.Pointer[func() float64] // see SetUtilization
 	ingest      atomic.Pointer[ingest.Manager] // for components that start before it
+	reach       atomic.Pointer[reach.Monitor]
 	snapshots   snapshotState
 	shed        shedding
 	usage       ownersUsage
@@ -186,6 +188,8 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 	g.run("search", m.search.Run)
 	g.onStop("searchers", func() error { m.search.Close(); return nil })
 	g.run("node", m.node.Run)
+	m.reach.Store(m.newReachMonitor())
+	g.run("reach", m.reach.Load().Run)
 	g.run("watchdog", m.watchProgress)
 	g.run("backlogs", m.announceBacklogs)
 	g.run("losses", m.shareLosses)

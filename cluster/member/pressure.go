@@ -102,6 +102,7 @@ func (m *Member) intake() (in control.Intake) {
 	if manager == nil {
 		return in
 	}
+	in.Unreachable = m.reach.Load().Unreachable()
 	in.Loading = manager.Loading()
 	const idleAfter = 10 * time.Second
 	sources, lately := manager.Status(), time.Now().Add(-idleAfter)

@@ -28,6 +28,8 @@ type Streams struct {
 	Rates map[uint64]float64
 	// Movable says whether a source can be handed over now. A missing source moves only if it has a replay endpoint.
 	Movable map[uint64]bool
+	// Unreachable has, by member, the sources whose engines it cannot connect to.
+	Unreachable map[string]map[uint64]bool
 	// Capacity lowers the share of the members that could not carry it; missing = 1.
 	Capacity map[string]float64
 	// Unsuitable has the members that get no source for the sake of balance.
@@ -105,22 +107,31 @@ func (p *planner) nextMove(b *balance, movable map[string][]stream) (from, to st
 	members := slices.SortedStableFunc(slices.Values(b.candidates), func(x, y shard.Member) int {
 		return cmp.Compare(b.fullness(x.Name), b.fullness(y.Name))
 	})
-	emptiest := slices.IndexFunc(members, func(m shard.Member) bool {
-		return p.getsStreams(m.Name) && p.memory.fits(m.Name, p.memory.meanStream(b.sources), balanceFill)
-	})
-	if emptiest < 0 || b.fullness(members[emptiest].Name) >= 1 {
-		return "", "", -1
-	}
-	to, tolerance := members[emptiest].Name, p.Streams.tolerance()
-	for _, m := range slices.Backward(members[emptiest+1:]) {
-		if b.fullness(m.Name) <= 1+tolerance && b.fullness(to) >= 1-tolerance {
+	tolerance := p.Streams.tolerance()
+	// The emptiest member may be unable to take any source. That must not keep them from the next one.
+	for i, target := range members {
+		to = target.Name
+		if b.fullness(to) >= 1 {
 			break
 		}
-		if i := b.choose(movable[m.Name], m.Name, to); i >= 0 {
-			return m.Name, to, i
+		if !p.getsStreams(to) || !p.hasRoomForStream(to) {
+			continue
+		}
+		for _, m := range slices.Backward(members[i+1:]) {
+			if b.fullness(m.Name) <= 1+tolerance && b.fullness(to) >= 1-tolerance {
+				break
+			}
+			if index := b.choose(movable[m.Name], m.Name, to); index >= 0 {
+				return m.Name, to, index
+			}
 		}
 	}
 	return "", "", -1
+}
+
+// hasRoomForStream reports whether a member has the memory to take an average source for balance.
+func (p *planner) hasRoomForStream(name string) bool {
+	return p.memory.fits(name, p.memory.meanStream(p.View.Catalog.NumSources()), balanceFill)
 }
 
 // choose returns the index of the best source to move, or -1 if no move would help. It prefers one that fits
@@ -134,6 +145,9 @@ func (b *balance) choose(sources []stream, from, to string) int {
 	fromLoad, fromShare, toLoad, toShare := b.load[from], b.share[from], b.load[to], b.share[to]
 	best, bestRank := -1, [5]float64{}
 	for i, s := range sources {
+		if b.unreachable[to][s.id] {
+			continue
+		}
 		after := (toLoad + s.load) / toShare
 		if after > (fromLoad-minGain*s.load)/fromShare || !b.memory.fits(to, b.memory.stream(s.stripe), balanceFill) {
 			continue

@@ -109,3 +109,41 @@ func TestEmptyPartitionsMoveInOneStep(t *testing.T) {
 		}
 	}
 }
+
+func (w *world) streamsAt(name string) (n int) {
+	for _, a := range w.s.View().Assignments {
+		if a.Node == name {
+			n++
+		}
+	}
+	return n
+}
+
+func TestUnreachableEnginesConcernOnlyTheirMember(t *testing.T) {
+	w, s := measuredFleet(t, 64)
+	s.Rates = nil
+	s.Unreachable = map[string]map[uint64]bool{"b": s.Movable}
+	w.balanceStreams(s)
+	if b, c := w.streamsAt("b"), w.streamsAt("c"); b != 0 || c != 16 {
+		t.Errorf("b reaches no engine and has %d streams; c has %d", b, c)
+	}
+	w.health["c"] = Dead
+	w.register(1000)
+	s.Movable = map[uint64]bool{w.index: false} // for balance, b would be offered the engine that it has not tried
+	w.balanceStreams(s)
+	if n := w.streamsAt("b"); n != 0 {
+		t.Errorf("a failover and a registration give b %d streams", n)
+	}
+}
+
+func TestReroutedStreamsAreRebalanced(t *testing.T) {
+	w, s := measuredFleet(t, 64)
+	s.Rates = nil
+	for id, a := range w.s.View().Assignments {
+		w.must(state.Command{Reroute: &state.Reroute{Source: id, Tenure: a.Tenure, Node: "b"}})
+	}
+	w.balanceStreams(s)
+	if n := w.streamsAt("a"); n != 16 {
+		t.Errorf("a has %d of 64 streams after its fault has ended", n)
+	}
+}

@@ -50,7 +50,7 @@ func (p *planner) assignments() (out []state.Command) {
 			b.add(s, a.Handover.To, 1)
 		case p.Rights[a.Node].Streams > roster.Loses:
 			b.add(s, a.Node, 1)
-			if p.rebalances() && p.Streams.movable(src) && !a.Rerouted {
+			if p.rebalances() && p.Streams.movable(src) && p.Rights[a.Node].Unready == 0 {
 				movable[a.Node] = append(movable[a.Node], s)
 			}
 		default:
@@ -118,6 +118,7 @@ type balance struct {
 	candidates    []shard.Member // members that may receive sources
 	sources       int            // number of sources in the cluster
 	memory        tally
+	unreachable   map[string]map[uint64]bool // see Streams
 	weigh         func(source uint64) float64
 	load, share   map[string]float64                // by node
 	owned         map[string]shard.StripeSet        // by node: its stripes of the heaviest partition, if that is striped
@@ -136,7 +137,7 @@ func (b *balance) add(s stream, node string, n float64) {
 
 func (p *planner) newBalance(candidates []shard.Member) balance {
 	b := balance{
-		candidates: candidates, memory: p.memory, sources: p.View.Catalog.NumSources(),
+		candidates: candidates, memory: p.memory, sources: p.View.Catalog.NumSources(), unreachable: p.Streams.Unreachable,
 		load: map[string]float64{}, share: map[string]float64{}, owned: map[string]shard.StripeSet{},
 	}
 	b.weigh = p.Streams.weigher(b.sources, len(candidates))
@@ -167,7 +168,19 @@ func (b *balance) owns(name string, s shard.Stripe) float64 {
 	return float64((b.owned[name] & s.Set()).Len())
 }
 
-// place chooses the ingest node for a source. It prefers, in order: the lowest Rights.Unready, room in memory, the least excess
+// reachRisk ranks how likely a candidate is to fail to connect to a source's engine; 0 = no failure is known.
+func (b *balance) reachRisk(name string, source uint64) float64 {
+	switch unreachable := b.unreachable[name]; {
+	case unreachable[source]:
+		return 2
+	case 2*len(unreachable) > b.sources: // it may not have tried this engine yet
+		return 1
+	}
+	return 0
+}
+
+// place chooses the ingest node for a source. It prefers, in order: a node that reaches the engine,
+// the lowest Rights.Unready, room in memory, the least excess
 // over slack times the share, the most sources of the same stripe, an owner of that stripe, the lowest load, and
 // the highest rendezvous score. An ingest node that also owns the stripe saves a network hop.
 func (b *balance) place(s stream, rights map[string]roster.Rights, slack float64) string {
@@ -175,7 +188,16 @@ func (b *balance) place(s stream, rights map[string]roster.Rights, slack float64
 		load, share := b.load[r.Name], b.share[r.Name]
 		over := max(0, load+s.load-math.Ceil(slack*share))
 		overfull := b.memory.excess(r.Name, b.memory.stream(s.stripe), balanceFill)
-		return []float64{float64(rights[r.Name].Unready), overfull, over, -b.byStripe[s.stripe][r.Name], -b.owns(r.Name, s.stripe), (load + 0.5) / share, -score(r, s.id)}
+		return []float64{
+			b.reachRisk(r.Name, s.id),
+			float64(rights[r.Name].Unready),
+			overfull,
+			over,
+			-b.byStripe[s.stripe][r.Name],
+			-b.owns(r.Name, s.stripe),
+			(load + 0.5) / share,
+			-score(r, s.id),
+		}
 	}
 	return slices.MinFunc(b.candidates, func(x, y shard.Member) int { return slices.Compare(rank(x), rank(y)) }).Name
 }

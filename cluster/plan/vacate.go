@@ -32,7 +32,8 @@ func (p *planner) vacateStreams(candidates []shard.Member, movable map[string][]
 			if len(out) == p.MaxRebalanced || !p.relieves(from.Name, w) {
 				continue
 			}
-			if to := p.memory.emptiest(candidates, w, balanceFill, func(m shard.Member) bool { return p.getsStreams(m.Name) }); to != "" {
+			eligible := func(m shard.Member) bool { return p.getsStreams(m.Name) && !p.Streams.Unreachable[m.Name][s.id] }
+			if to := p.memory.emptiest(candidates, w, balanceFill, eligible); to != "" {
 				p.memory.move(w, from.Name, to)
 				out = append(out, state.Command{Assign: &state.Assign{Source: s.id, Node: to}})
 			}

@@ -127,7 +127,7 @@ type Assignment struct {
 	// Tenure is the assignment epoch, a fencing token: the Raft index of the entry that made the assignment.
 	// A source's first assignment uses the source ID, which is the index of its registration.
 	Tenure uint64
-	// Rerouted is set if another node could not reach the engine. Rebalancing then leaves the source here.
+	// Rerouted is set if another node could not reach the engine. Only leaders up to release 0.7 read it.
 	Rerouted bool     `msgpack:",omitempty"`
 	Handover Handover `msgpack:",omitempty"`
 }

@@ -3,6 +3,7 @@ package roster
 import (
 	"cmp"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
@@ -261,7 +262,7 @@ func (r *Roster) calm(p *record) bool {
 // one that still loads its snapshot most: gossip shows it alive before the log knows it.
 func (r *Roster) unready(p *record) (n int) {
 	switch {
-	case p.gossip.Alive && p.gossip.Boot != p.Boot:
+	case p.restarted():
 		return len(r.records) + 1
 	case !p.checks.responds:
 		return len(r.records)
@@ -272,6 +273,14 @@ func (r *Roster) unready(p *record) (n int) {
 		}
 	}
 	return n
+}
+
+// restarted reports whether gossip shows a newer process than the log.
+func (p *record) restarted() bool { return p.gossip.Alive && p.gossip.Boot != p.Boot }
+
+// unresponsive implements Rights.Unresponsive. A process that is starting lists itself as unreached.
+func (p *record) unresponsive() bool {
+	return p.restarted() || !p.checks.responds || slices.Contains(p.checks.unreached, p.Name)
 }
 
 // Isolated reports whether most members have not responded for a period.

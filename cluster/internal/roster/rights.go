@@ -53,6 +53,8 @@ type Rights struct {
 
 	Share   float64 // the part of its share of the streams that it may have
 	Unready int     // how far it is from being able to continue a stream; 0 = ready
+	// Unresponsive is set if it is alive, but its current process is starting or did not respond to the latest health check.
+	Unresponsive bool
 }
 
 // Alive reports whether the member takes part in the cluster.

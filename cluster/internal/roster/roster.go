@@ -171,6 +171,7 @@ func (r *Roster) Rights() map[string]Rights {
 		rights.Delays = rights.Delays && r.sinceProgress(p) < min(catchUpPeriods*r.cfg.Period, maxDelay)
 		if rights.Alive() && !rights.States.Any(Quarantined|Sidelined) {
 			rights.Unready = r.unready(p)
+			rights.Unresponsive = p.unresponsive()
 		}
 		out[p.Name] = rights
 	}

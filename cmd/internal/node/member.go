@@ -176,7 +176,6 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		heal := ingest.HealDeps{Prompts: prompts.shared(m, cfg.Name), DumpSlot: b.DumpSlot}
 		defer background(ctx,
 			func(ctx context.Context) { m.Node().Ingest().Heal(ctx, heal) },
-			func(ctx context.Context) { b.rerouteStreams(ctx, logger) },
 			func(ctx context.Context) { b.paceSnapshots(ctx, logger) },
 			b.measureLoad,
 		)()
