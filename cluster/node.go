@@ -11,7 +11,9 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/internal/sink"
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -135,7 +137,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	n.batcher.load = cfg.Ingest.Admission
 	deps.Log.Subscribe(n.onView)
 	n.cfg.Ingest.Layout = shard.Layout{Partitions: n.View().Cluster.Partitions}
-	newWriter := deps.Index.NewWriter
+	newWriter := func() indexer.Writer { return sink.Local{CompleteWriter: adapt.Writer(deps.Index.NewWriter())} }
 	if deps.Spread != nil {
 		newWriter = deps.Spread.Fanout.NewWriter
 	}

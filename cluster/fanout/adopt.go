@@ -58,7 +58,7 @@ func (f *Fanout) Adopt(l copywire.SlotLife, epoch uint64, have map[string][]copy
 		c := s.replicasAt(pe)
 		carried := newSet(t.partitions)
 		if pe.self() {
-			for _, p := range f.cfg.Owner.CarryLocal(l, epoch, positions) {
+			for _, p := range f.owner.CarryLocal(l, epoch, positions) {
 				carried.add(int(p))
 			}
 		} else {
@@ -104,7 +104,7 @@ func (f *Fanout) closeUnadopted(t *table, s *slot, fenced map[string][]copywire.
 			c.had.or(unadopted)
 			if pe.self() {
 				for _, p := range unadopted.list() {
-					f.cfg.Owner.BeginLocal(s.name, s.epoch, p)
+					f.owner.BeginLocal(s.name, s.epoch, p)
 				}
 			} else if sess := c.sess; sess != nil {
 				if contact.Alive, contact.Connected = f.cfg.Alive(pe.name), true; contact.Told() {

@@ -71,7 +71,7 @@ func (c *checkpoints) addLocked(w *writer) {
 	// Load the count before the sessions. Every counted frame has then been sent, and each session that it
 	// was sent to is either in the list below or has lapsed.
 	cp.count = w.written.Load()
-	cp.local = w.mark(cp.local[:0])
+	cp.local = w.local.AppendMark(cp.local[:0])
 	cp.waits = cp.waits[:0]
 	for _, s := range *w.f.peers.counted.Load() {
 		if w.f.cfg.broken.uncounted && !w.f.ownsAnything(s.peer.name) {
@@ -103,7 +103,7 @@ func (cp *checkpoint) passed(w *writer) bool {
 			return false
 		}
 	}
-	return w.passed(cp.local) || w.f.cfg.broken.localLate
+	return w.local.Passed(cp.local) || w.f.cfg.broken.localLate
 }
 
 // applied returns the number of acknowledged frames. If frames are written that no checkpoint covers and
@@ -147,13 +147,13 @@ func (w *writer) Reach(g indexer.GroupID, number indexer.Slot) func() bool {
 		}
 		s.mu.Unlock()
 	}
-	local := w.mark(nil)
+	local := w.local.AppendMark(nil)
 	return func() bool {
 		for _, x := range waits {
 			if x.s.acked.Load() < x.n && !x.s.lapsed.Load() {
 				return false
 			}
 		}
-		return w.passed(local)
+		return w.local.Passed(local)
 	}
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/cpucache"
+	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -38,6 +40,13 @@ type Owner interface {
 	CursorLocal(c copywire.Cursor)
 }
 
+// completeOwner has every method that the fan-out calls on its Owner.
+type completeOwner interface {
+	Owner
+	// AddFootprint adds the memory that NoteLocal accesses.
+	AddFootprint(f *cpucache.Footprint, h indexer.Header)
+}
+
 // Links is the part of link.Hub that the fan-out uses. It must copy payloads, because the caller reuses them.
 type Links interface {
 	Send(s link.Session, payload []byte) (uint64, error)
@@ -45,6 +54,18 @@ type Links interface {
 	Flush()
 	Call(ctx context.Context, peer, method string, req []byte) ([]byte, error)
 }
+
+// completeLinks has every method that the fan-out calls on its Links.
+type completeLinks interface {
+	Links
+	GatherPeriod() time.Duration
+	FlushGathered()
+}
+
+var (
+	_ completeOwner = (*owner.Owner)(nil)
+	_ completeLinks = (*link.Hub)(nil)
+)
 
 // ErrConfig is wrapped by the errors that New and Validate return for an invalid Config.
 var ErrConfig = errors.New("invalid fan-out configuration")

@@ -10,7 +10,7 @@ func (f *Fanout) AppendCursor(c copywire.Cursor) {
 	if s == nil || s.name != c.SlotLife || s.epoch != c.Tenure {
 		return
 	}
-	defer f.cfg.Links.Flush()
+	defer f.links.Flush()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.gone {
@@ -24,13 +24,13 @@ func (f *Fanout) AppendCursor(c copywire.Cursor) {
 			continue
 		}
 		if pe.self() {
-			f.cfg.Owner.CursorLocal(c)
+			f.owner.CursorLocal(c)
 			continue
 		}
 		if payload == nil {
 			payload = copywire.AppendCursor(nil, c)
 		}
-		f.control(cp.sess, payload, f.cfg.Links.Queue)
+		f.control(cp.sess, payload, f.links.Queue)
 	}
 }
 
@@ -40,7 +40,7 @@ func (s *slot) sendCursor(pe *peer, sess *session) {
 	switch {
 	case s.cursor.Life == 0:
 	case pe.self():
-		s.f.cfg.Owner.CursorLocal(s.cursor)
+		s.f.owner.CursorLocal(s.cursor)
 	default:
 		s.f.sendControl(sess, copywire.AppendCursor(nil, s.cursor))
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -27,6 +28,9 @@ import (
 // writers.mu, localResyncs.mu and pacer.mu.
 type Fanout struct {
 	cfg        Config                // immutable
+	index      indexer.CompleteIndex // immutable
+	owner      completeOwner         // immutable
+	links      completeLinks         // immutable
 	log        *slog.Logger          // immutable
 	peers      peers                 // has its own lock
 	table      atomic.Pointer[table] // current routing table; stored under build
@@ -89,6 +93,9 @@ func New(cfg Config) (*Fanout, error) {
 	f := &Fanout{
 		cfg: cfg, log: cfg.Logger.With("component", "fanout"), wake: make(chan struct{}, 1), workerIdle: make(chan struct{}, 1),
 		began: time.Now(),
+		index: adapt.Index(cfg.Index),
+		owner: adaptOwner(cfg.Owner),
+		links: adaptLinks(cfg.Links),
 	}
 	f.peers.init(cfg.Name)
 	f.table.Store(&table{})

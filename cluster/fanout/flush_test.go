@@ -21,12 +21,12 @@ func TestFlushLocal(t *testing.T) {
 		for seq := range uint64(40) {
 			must(t, w.Write(frame(l, indexer.PartitionID(seq%2), seq)))
 		}
-		mark := w.mark(nil)
-		if w.passed(mark) {
+		mark := w.local.AppendMark(nil)
+		if w.local.Passed(mark) {
 			t.Fatal("the index is not late")
 		}
 		must(t, p.fan.FlushLocal(t.Context(), l.Group, l.Slot))
-		if !w.passed(mark) {
+		if !w.local.Passed(mark) {
 			t.Error("not flushed")
 		}
 		w.Close()
@@ -46,7 +46,7 @@ func TestFlushLocalWhileAWriterCloses(t *testing.T) {
 		for seq := range uint64(40) {
 			must(t, w.Write(frame(l, indexer.PartitionID(seq%2), seq)))
 		}
-		mark := w.mark(nil)
+		mark := w.local.AppendMark(nil)
 		done := make(chan struct{})
 		go func() {
 			w.Close()
@@ -54,11 +54,11 @@ func TestFlushLocalWhileAWriterCloses(t *testing.T) {
 		}()
 		synctest.Wait()
 		time.Sleep(time.Microsecond)
-		if w.passed(mark) {
+		if w.local.Passed(mark) {
 			t.Fatal("the index is not late")
 		}
 		must(t, p.fan.FlushLocal(t.Context(), l.Group, l.Slot))
-		if !w.passed(mark) {
+		if !w.local.Passed(mark) {
 			t.Error("not flushed")
 		}
 		<-done

@@ -28,14 +28,9 @@ func (w *writer) Footprint(g indexer.GroupID, number indexer.Slot) (f cpucache.F
 			cpucache.Add(&f, &c.sess)
 			cpucache.Add(&f, &c.open[p/64])
 		}
-		if o, ok := w.f.cfg.Owner.(footprinter); ok && pe.self() {
-			o.AddFootprint(&f, s.header(indexer.PartitionID(p), 0))
+		if pe.self() {
+			w.f.owner.AddFootprint(&f, s.header(indexer.PartitionID(p), 0))
 		}
 	}
 	return f
-}
-
-// footprinter is an Owner that can report the memory that NoteLocal accesses.
-type footprinter interface {
-	AddFootprint(f *cpucache.Footprint, h indexer.Header)
 }

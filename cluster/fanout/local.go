@@ -53,12 +53,12 @@ func (rs *resync) captureOne(ctx context.Context, p indexer.PartitionID) (captur
 		w, count := s.local, s.localCount
 		var m []uint64
 		if w != nil {
-			m = w.mark(nil)
+			m = w.local.AppendMark(nil)
 		}
 		if try < maxUnlockedAttempts {
 			s.mu.Unlock()
 		}
-		for w != nil && !w.closed.Load() && !w.passed(m) && !s.f.cfg.broken.earlyDump {
+		for w != nil && !w.closed.Load() && !w.local.Passed(m) && !s.f.cfg.broken.earlyDump {
 			if err := sleep(ctx, 100*time.Microsecond); err != nil {
 				if try >= maxUnlockedAttempts {
 					s.mu.Unlock()
@@ -90,14 +90,14 @@ func (rs *resync) captureNow(ctx context.Context, p indexer.PartitionID) (captur
 	if self := s.live(rs.at); self == nil || !self.open.has(int(p)) {
 		return c, nil
 	}
-	content, err := indexer.Capture(ctx, s.f.cfg.Index, s.name.Group, s.name.Slot, []indexer.PartitionID{p})
+	content, err := s.f.index.Capture(ctx, s.name.Group, s.name.Slot, []indexer.PartitionID{p})
 	if err != nil {
 		return c, err
 	}
 	// A replica that a fault took out of sync is empty, and its dump must not pass for its content. All frames
 	// are applied, so the Owner knows of any fault. The header repeats the last frame's position, so NoteLocal
 	// records nothing new.
-	if !s.f.cfg.Owner.NoteLocal(s.header(p, s.position[p])) {
+	if !s.f.owner.NoteLocal(s.header(p, s.position[p])) {
 		content.Close()
 		return c, nil
 	}
@@ -111,7 +111,7 @@ func (rs *resync) captureNow(ctx context.Context, p indexer.PartitionID) (captur
 func (rs *resync) beginLocal(ctx context.Context) error {
 	rs.s.mu.Lock()
 	for _, p := range rs.list {
-		if !rs.f.cfg.Owner.BeginLocal(rs.s.name, rs.s.epoch, p) {
+		if !rs.f.owner.BeginLocal(rs.s.name, rs.s.epoch, p) {
 			rs.s.mu.Unlock()
 			return errForeign
 		}
@@ -119,10 +119,10 @@ func (rs *resync) beginLocal(ctx context.Context) error {
 	w := rs.s.local
 	var m []uint64
 	if w != nil {
-		m = w.mark(nil)
+		m = w.local.AppendMark(nil)
 	}
 	rs.s.mu.Unlock()
-	for w != nil && !w.closed.Load() && !w.passed(m) && !rs.f.cfg.broken.beside {
+	for w != nil && !w.closed.Load() && !w.local.Passed(m) && !rs.f.cfg.broken.beside {
 		if err := sleep(ctx, 100*time.Microsecond); err != nil {
 			return err
 		}
@@ -171,7 +171,7 @@ func (rs *resync) finishLocal(ctx context.Context, w *workerState) error {
 			}
 		}
 		for _, p := range rs.list {
-			if !s.f.cfg.Owner.EndLocal(s.name, s.epoch, p, s.position[p]) {
+			if !s.f.owner.EndLocal(s.name, s.epoch, p, s.position[p]) {
 				rs.parts.del(int(p))
 				err = errForeign
 			}
@@ -239,9 +239,9 @@ func (f *Fanout) FlushLocal(ctx context.Context, g indexer.GroupID, s indexer.Sl
 		var m []uint64
 		for !w.closed.Load() {
 			if m == nil && w.written.Load() >= begun {
-				m = w.mark(nil)
+				m = w.local.AppendMark(nil)
 			}
-			if m != nil && w.passed(m) {
+			if m != nil && w.local.Passed(m) {
 				break
 			}
 			if err := sleep(ctx, 100*time.Microsecond); err != nil {
@@ -266,7 +266,7 @@ func (rs *resync) freeLocal(ctx context.Context, w *workerState) error {
 	}
 	rs.s.mu.Lock()
 	defer rs.s.mu.Unlock()
-	rs.f.cfg.Owner.CloseLocal(rs.s.name, rs.s.epoch, rs.list)
+	rs.f.owner.CloseLocal(rs.s.name, rs.s.epoch, rs.list)
 	rs.s.replicas[rs.target.index].had.andNot(rs.parts)
 	return nil
 }

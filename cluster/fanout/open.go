@@ -58,7 +58,7 @@ func (s *slot) openEmpty(t *table, pe *peer, now time.Time) (deferred bool) {
 	parts.andNot(c.open)
 	list := parts.list()
 	if pe.self() {
-		s.f.cfg.Owner.OpenLocal(s.name, s.epoch, list)
+		s.f.owner.OpenLocal(s.name, s.epoch, list)
 	} else if !s.f.sendControl(c.sess, copywire.AppendOpen(nil, s.name, s.epoch, list)) {
 		return false
 	}
@@ -127,7 +127,7 @@ func (s *slot) close(pe *peer, parts set) {
 	}
 	c.open.andNot(parts)
 	if pe.self() {
-		s.f.cfg.Owner.CloseLocal(s.name, s.epoch, parts.list())
+		s.f.owner.CloseLocal(s.name, s.epoch, parts.list())
 		return
 	}
 	s.f.sendControl(c.sess, copywire.AppendClose(nil, s.name, s.epoch, parts.list()))

@@ -32,9 +32,9 @@ func (s *session) sendFrame(w *writer, f indexer.Frame) (n uint64, size, known i
 	if cap(payload) <= keepBytes {
 		w.packed = payload
 	}
-	send := w.f.cfg.Links.Send
+	send := w.f.links.Send
 	if w.batching {
-		send = w.f.cfg.Links.Queue
+		send = w.f.links.Queue
 	}
 	if n, err = send(s.id, payload); err != nil {
 		return 0, 0, 0, err

@@ -257,7 +257,7 @@ func (rs *resync) call(peer string) copywire.Caller {
 	return func(ctx context.Context, method string, req []byte) ([]byte, error) {
 		ctx, cancel := context.WithTimeout(ctx, rs.f.cfg.CallTimeout)
 		defer cancel()
-		return rs.f.cfg.Links.Call(ctx, peer, method, req)
+		return rs.f.links.Call(ctx, peer, method, req)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 
 // send sends one resync message, and then blocks while the session's resync window is full.
 func (rs *resync) send(ctx context.Context, payload []byte) error {
-	n, err := rs.f.cfg.Links.Send(rs.sess.id, payload)
+	n, err := rs.f.links.Send(rs.sess.id, payload)
 	if errors.Is(err, link.ErrTooLarge) {
 		// The session is still usable. The retry starts from a dump, which is split into smaller frames.
 		return fmt.Errorf("frame of a fill: %w", err)

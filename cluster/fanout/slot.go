@@ -173,7 +173,7 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 
 // writeLocal writes a frame to the local replica. The caller holds s.mu.
 func (s *slot) writeLocal(w *writer, c *replicas, h indexer.Header, fr indexer.Frame) error {
-	if !s.f.cfg.Owner.NoteLocal(h) && !s.f.cfg.broken.sendClosed {
+	if !s.f.owner.NoteLocal(h) && !s.f.cfg.broken.sendClosed {
 		c.open.del(int(h.Partition)) // the Owner has taken the replica out of sync
 		s.f.wakeUp()
 		return nil
@@ -233,7 +233,7 @@ func (s *slot) header(p indexer.PartitionID, sequence uint64) indexer.Header {
 
 // sendControl sends a message other than a live frame, and reports whether the link accepted it.
 func (f *Fanout) sendControl(s *session, payload []byte) bool {
-	return f.control(s, payload, f.cfg.Links.Send)
+	return f.control(s, payload, f.links.Send)
 }
 
 func (f *Fanout) control(s *session, payload []byte, send func(link.Session, []byte) (uint64, error)) bool {

@@ -49,7 +49,7 @@ type workerState struct {
 
 func (w *workerState) writer() indexer.Writer {
 	if w.local == nil {
-		w.local = w.f.cfg.Index.NewWriter()
+		w.local = w.f.index.NewWriter()
 	}
 	return w.local
 }

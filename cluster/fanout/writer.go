@@ -6,18 +6,19 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
+	"github.com/kvcluster/kvcluster/cluster/internal/sink"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // writer is the indexer.Writer of one ingest loop. Written counts the frames passed to Write. Applied counts
 // those that every readable replica has applied.
 type writer struct {
-	f        *Fanout        // immutable
-	local    indexer.Writer // writes to the local index; immutable
-	marker   marker         // local as a marker, or nil; immutable
-	counts   []sendCount    // by peer index; incremented by the loop, read by Stats
-	batching bool           // Gather was called, so frames are queued instead of sent; loop only
-	packed   []byte         // reusable buffer for packed frames; loop only
+	f        *Fanout                // immutable
+	local    indexer.CompleteWriter // writes to the local index; immutable
+	counts   []sendCount            // by peer index; incremented by the loop, read by Stats
+	batching bool                   // Gather was called, so frames are queued instead of sent; loop only
+	packed   []byte                 // reusable buffer for packed frames; loop only
 
 	begun   atomic.Uint64 // valid Write calls that have started
 	written atomic.Uint64 // valid Write calls that have finished
@@ -26,20 +27,12 @@ type writer struct {
 	closing atomic.Bool   // ensures that only one call of Close closes local
 }
 
-// marker is implemented by index writers with several lanes. Lanes progress independently, so a count of
-// applied frames does not show which frames they are.
-type marker interface {
-	// AppendMark appends a mark that represents all frames written so far.
-	AppendMark(dst []uint64) []uint64
-	// Passed reports whether all frames of a mark are applied. It is safe for concurrent use.
-	Passed(mark []uint64) bool
-}
+var _ sink.Writer = (*writer)(nil)
 
 // NewWriter returns a writer for one ingest loop. Only one goroutine may use it, except that Applied is safe
 // for concurrent use.
 func (f *Fanout) NewWriter() indexer.Writer {
-	w := &writer{f: f, local: f.cfg.Index.NewWriter(), counts: make([]sendCount, maxPeers)}
-	w.marker, _ = w.local.(marker)
+	w := &writer{f: f, local: adapt.Writer(f.index.NewWriter()), counts: make([]sendCount, maxPeers)}
 	f.writers.mu.Lock()
 	f.writers.all = append(f.writers.all, w)
 	f.writers.mu.Unlock()
@@ -85,36 +78,19 @@ func (w *writer) Write(fr indexer.Frame) error {
 	return nil
 }
 
-// Gather implements ingest.Gatherer. After the call, frames may wait in the link and the local index until the
+// Gather implements sink.Writer. After the call, frames may wait in the link and the local index until the
 // caller invokes send.
 func (w *writer) Gather() (send func()) {
 	w.batching = true
-	remote, local := w.f.cfg.Links.Flush, func() {}
-	if l, ok := w.f.cfg.Links.(pacedLinks); ok {
-		remote = l.FlushGathered
-	}
-	if g, ok := w.local.(interface{ Gather() func() }); ok {
-		local = g.Gather()
-	}
+	flushLocal := w.local.Gather()
 	return func() {
-		remote()
-		local()
+		w.f.links.FlushGathered()
+		flushLocal()
 	}
 }
 
-// pacedLinks are Links that transmit queued frames periodically, as link.Hub does.
-type pacedLinks interface {
-	GatherPeriod() time.Duration
-	FlushGathered()
-}
-
-// GatherPeriod returns the interval at which queued frames are transmitted; 0 = immediately.
-func (w *writer) GatherPeriod() time.Duration {
-	if l, ok := w.f.cfg.Links.(pacedLinks); ok {
-		return l.GatherPeriod()
-	}
-	return 0
-}
+// GatherPeriod implements sink.Writer.
+func (w *writer) GatherPeriod() time.Duration { return w.f.links.GatherPeriod() }
 
 // sent counts a frame sent to p. known is the number of its blocks that were sent as references.
 func (w *writer) sent(p *peer, bytes int, blocks uint64, known int) {
@@ -158,28 +134,13 @@ func (w *writer) Close() {
 	w.closed.Store(true)
 }
 
-// mark appends a mark that represents all frames written to the local index so far.
-func (w *writer) mark(dst []uint64) []uint64 {
-	if w.marker != nil {
-		return w.marker.AppendMark(dst)
-	}
-	return append(dst, w.local.Written())
-}
-
-func (w *writer) passed(mark []uint64) bool {
-	if w.marker != nil {
-		return w.marker.Passed(mark)
-	}
-	return w.local.Applied() >= mark[0]
-}
-
 // awaitLocal polls until the local index has applied all of w's frames. Polling is acceptable because it is
 // needed only when a slot moves to another loop, and lanes are fast.
 func (w *writer) awaitLocal() {
 	if w.closed.Load() {
 		return // Close has waited
 	}
-	for m := w.mark(nil); !w.passed(m) && !w.closed.Load(); {
+	for m := w.local.AppendMark(nil); !w.local.Passed(m) && !w.closed.Load(); {
 		time.Sleep(50 * time.Microsecond)
 	}
 }

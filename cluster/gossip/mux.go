@@ -148,14 +148,3 @@ func (p *peeked) Read(b []byte) (int, error) {
 	}
 	return p.Conn.Read(b)
 }
-
-// nodeAwareAdapter adapts a Transport to NodeAwareTransport by ignoring node names.
-type nodeAwareAdapter struct{ memberlist.Transport }
-
-func (t nodeAwareAdapter) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
-	return t.WriteTo(b, a.Addr)
-}
-
-func (t nodeAwareAdapter) DialAddressTimeout(a memberlist.Address, d time.Duration) (net.Conn, error) {
-	return t.DialTimeout(a.Addr, d)
-}

@@ -78,10 +78,7 @@ func (c Config) listen(logger *log.Logger) (t memberlist.NodeAwareTransport, ip 
 		return nil, "", 0, err
 	}
 	if c.Transport != nil {
-		if t, ok := c.Transport.(memberlist.NodeAwareTransport); ok {
-			return t, ip, port, nil
-		}
-		return nodeAwareAdapter{c.Transport}, ip, port, nil
+		return adaptTransport(c.Transport), ip, port, nil
 	}
 	bind, err := c.resolveOne(c.Bind)
 	if err != nil {

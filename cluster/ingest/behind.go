@@ -43,11 +43,8 @@ func (m *Manager) AppendBehind(dst []Behind, now time.Time) []Behind {
 		if list := l.lagging.Load(); list != nil {
 			dst = append(dst, *list...)
 		}
-		if l.backlogs == nil {
-			continue
-		}
 		// A loop publishes its late streams before Unreported returns to 0, so reading in this order misses none.
-		if age := l.backlogs.Unreported(now); age > 0 {
+		if age := l.tl.Unreported(now); age > 0 {
 			dst = append(dst, Behind{Since: now.Add(-age), Cause: CPU})
 		}
 		if list := l.behind.Load(); list != nil {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -71,8 +72,10 @@ func benchStreams(tb testing.TB, w indexer.Writer, blockSize uint32, n int) (out
 		tb.Fatal(err)
 	}
 	l := m.loops[0]
-	l.tl = &benchLoop{scriptLoop: scriptLoop{net: newScriptNet()}, now: time.Unix(1757500000, 0)}
-	l.w = w
+	l.tl = adapt.Loop(&benchLoop{scriptLoop: scriptLoop{net: newScriptNet()}, now: time.Unix(1757500000, 0)})
+	l.w = adapt.Sink(w)
+	l.flush = func() {}
+	l.flushPosted = true // nothing runs the posts
 	c := catalog.New()
 	for i := range n {
 		if err := c.Register(uint64(i+1), catalog.Registration{
@@ -85,7 +88,7 @@ func benchStreams(tb testing.TB, w indexer.Writer, blockSize uint32, n int) (out
 		s := newSource(l, &entry{}, spec)
 		s.update(spec, nil)
 		s.addStream(-1)
-		s.connected, s.sock = true, noSocket{}
+		s.connected, s.sock = true, adapt.Socket(noSocket{})
 		s.streams[0].onConnect()
 		out = append(out, s.streams[0])
 	}

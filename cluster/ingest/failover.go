@@ -245,20 +245,13 @@ func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
 }
 
 // appliedBarrier returns a predicate that becomes true once every in-sync replica of the slot has applied all
-// frames written so far. If the writer has no Reach method, it waits for acknowledgements instead.
+// frames written so far.
 //
-// Acknowledgements take longer. They also wait for dead nodes, and for nodes that have not seen the failover
+// Acknowledgements would take longer. They also wait for dead nodes, and for nodes that have not seen the failover
 // and may still serve the previous ingest node's replicas. Neither matters here, because a node whose view
 // contains Filled has also seen the failover.
 func (sl *slot) appliedBarrier() func() bool {
-	w := sl.src.loop.w
-	if r, ok := w.(interface {
-		Reach(indexer.GroupID, indexer.Slot) func() bool
-	}); ok {
-		return r.Reach(sl.src.group(), indexer.Slot(sl.Reg.Slot))
-	}
-	mark := w.Written()
-	return func() bool { return w.Applied() >= mark }
+	return sl.src.loop.w.Reach(sl.src.group(), indexer.Slot(sl.Reg.Slot))
 }
 
 // historyReplayed reports whether no more old batches are expected: the replay is done, is impossible, or is

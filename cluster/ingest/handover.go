@@ -177,10 +177,10 @@ func (s *source) freeze() {
 
 // replaysOrphans reports whether the successor should replay from before the slot's orphans (rule N9).
 func (sl *slot) replaysOrphans() bool {
-	if sl.Heir == nil {
+	if sl.Tr == nil {
 		return false
 	}
-	_, ok := sl.Heir.Orphaned()
+	_, ok := sl.Tr.Orphaned()
 	return ok && sl.hasReplayEndpoint() && !sl.stream.NeedsCheck()
 }
 

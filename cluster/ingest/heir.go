@@ -3,6 +3,7 @@ package ingest
 import (
 	"sync"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 )
 
@@ -10,16 +11,17 @@ import (
 // otherwise wait for millions of blocks.
 type heir struct {
 	Inheritance
-	err         error // of the adoption
-	invalid     error // why no translator could be built
-	kept, loose int   // see translate.Heir.Inherit
+	translator  write.Translator // use heirs.take
+	err         error            // of the adoption
+	invalid     error            // why no translator could be built
+	kept, loose int              // see translate.Heir.Inherit
 }
 
 // heirs holds the translators that are on their way to a loop, which may stop first. It is safe for concurrent use.
 type heirs struct {
-	building    sync.RWMutex // read-locked by newHeir; guards closed
-	closed      bool
-	translators sync.Map // *heir to translate.Interface
+	building sync.RWMutex // read-locked by newHeir; guards closed
+	closed   bool
+	untaken  sync.Map // set of *heir
 }
 
 func (m *Manager) newHeir(cfg translate.Config, in Inheritance, err error) *heir {
@@ -29,24 +31,23 @@ func (m *Manager) newHeir(cfg translate.Config, in Inheritance, err error) *heir
 	if err != nil || m.heirs.closed {
 		return h
 	}
-	tr := m.deps.NewTranslator(cfg)
-	if tr, ok := tr.(translate.Heir); ok {
-		h.kept, h.loose, h.invalid = tr.Inherit(in.Parts)
-	}
-	m.heirs.translators.Store(h, tr)
+	h.translator = write.Adapt(m.deps.NewTranslator(cfg))
+	h.kept, h.loose, h.invalid = h.translator.Inherit(in.Parts)
+	m.heirs.untaken.Store(h, struct{}{})
 	return h
 }
 
 // take returns the translator of h at the first call, and nil afterwards.
-func (all *heirs) take(h *heir) translate.Interface {
-	stored, _ := all.translators.LoadAndDelete(h)
-	tr, _ := stored.(translate.Interface)
-	return tr
+func (all *heirs) take(h *heir) write.Translator {
+	if _, first := all.untaken.LoadAndDelete(h); first {
+		return h.translator
+	}
+	return nil
 }
 
 // discard closes the translator of h, unless it was taken.
 func (all *heirs) discard(h *heir) {
-	if tr, ok := all.take(h).(interface{ Close() }); ok {
+	if tr := all.take(h); tr != nil {
 		tr.Close()
 	}
 }
@@ -55,7 +56,7 @@ func (all *heirs) close() {
 	all.building.Lock()
 	defer all.building.Unlock()
 	all.closed = true
-	for h := range all.translators.Range {
+	for h := range all.untaken.Range {
 		all.discard(h.(*heir))
 	}
 }

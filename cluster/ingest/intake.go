@@ -27,7 +27,7 @@ func (l *loop) newIntake() *intake.Loop {
 
 // FlowSocket implements intake.Owner.
 func (st *stream) FlowSocket() transport.FlowSocket {
-	if sock, ok := st.src.sock.(transport.FlowSocket); ok && sock.CanPing() {
+	if sock := st.src.sock; sock != nil && sock.CanPing() {
 		return sock
 	}
 	return nil

@@ -7,9 +7,9 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
-	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
@@ -43,17 +43,9 @@ type loader struct {
 type load struct {
 	wire.Batch // without a payload
 	cache      *dump.Cache
-	tr         translate.Interface // that it is being loaded into; nil = not begun
-	uncompared int                 // see retainer
+	tr         write.Translator // that it is being loaded into; nil = not begun
+	uncompared int              // see translate.Translator.Retain
 }
-
-// retainer is a translator that can be compared with a dump. Any other is cleared.
-type retainer interface {
-	BeginRetain() int
-	Retain(left, limit int, keep func(uint64, indexer.TierMask) indexer.TierMask) (int, int, translate.Outcome)
-}
-
-var _ retainer = (*translate.Translator)(nil)
 
 // onCache queues a dump, unless the stream has all of it.
 func (r *replay) onCache(reply wire.Reply) {
@@ -162,7 +154,7 @@ func (r *replay) loadPiece(now time.Time) (steps int) {
 	}
 	if d.uncompared > 0 {
 		var out translate.Outcome
-		d.uncompared, steps, out = sl.Tr.(retainer).Retain(d.uncompared, pieceSteps, d.cache.Keep)
+		d.uncompared, steps, out = sl.Tr.Retain(d.uncompared, pieceSteps, d.cache.Keep)
 		sl.N.Dropped += uint64(out.Dropped)
 	}
 	unused := d.cache.Next(piece, pieceSteps-steps, st.src.spec.Group.BlockSize)
@@ -199,11 +191,7 @@ func (r *replay) beginLoad(now time.Time) {
 	sl.N.Shed += d.cache.Omitted
 	sl.BeginLoad(d.Seq)
 	sl.Lacks = d.cache.Omitted > 0
-	if tr, ok := sl.Tr.(retainer); ok {
-		d.uncompared = tr.BeginRetain()
-	} else {
-		sl.Tr.Clear(indexer.AllTiers)
-	}
+	d.uncompared = sl.Tr.BeginRetain()
 }
 
 // endLoad releases the dump of a replay that has ended, complete or not.

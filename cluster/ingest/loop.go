@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/sink"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
@@ -24,41 +25,41 @@ import (
 )
 
 // loop is one goroutine with its sockets, writer and sources. Other goroutines may read the fields m to log,
-// which are constant once Manager.Run has set w, and may use backlogs, behind, lagging and the atomic fields of lag
+// which are constant once Manager.Run has set w, and may use behind, lagging and the atomic fields of lag
 // and cleared. All other fields, and the sources that they refer to, belong to the loop goroutine.
 type loop struct {
-	m        *Manager           // the owner of this loop
-	cfg      *Config            // points to Manager.cfg
-	index    int                // in Manager.loops
-	tl       transport.Loop     // runs the goroutine, its sockets and its timers
-	w        indexer.Writer     // receives the frames of all slots of this loop
-	dec      Decoder            // of engines
-	engines  wire.Kind          // see kindOf
-	dynamo   dynamokind.Shared  // see kindOf
-	batches  []wire.Batch       // buffer for those of one message
-	log      *slog.Logger       // has the loop index as an attribute
-	rnd      *rand.Rand         // for jitter
-	sources  map[uint64]*source // by ID; excludes sources on standby for a handover
-	schedule schedule           // schedules the sources' ticks
-	watched  map[*source]bool   // sources that poll visits; see watch
-	pollDue  time.Time          // time of the next poll; zero = none is scheduled
-	attempts uint64             // ID of the latest proposal attempt
-	bound    map[string]*bound  // listening sockets, by endpoint
-	purges   []*purge           // retired slots whose Purged command has not succeeded yet
-	buffers  bufferLimit        // memory limit of all backlogs
-	replays  replayQueue        // admission of replays
-	loader   loader             // of dumps
-	intake   *intake.Loop       // admission of late streams
-	lag      diagnose.LagMeter  // lag histogram
-	lagTick  bool               // settleLag is scheduled
-	tickDue  time.Time          // time of the next tick
-	probes   int                // probes and checks begun in this tick
-	adopted  time.Time          // when the latest adoption got its response
-	stalled  bool               // the latest tick was late, so the time before it counts towards no deadline
-	slow     slowResponse       // see replay.excused
-	cleared  clearedRanks       // see Manager.AppendCleared
-	out      write.Output       // after its first error the sources have the state Failed, so no frame is dropped silently
-	// flush sends the messages that the writer has batched. It is nil unless the writer is a Gatherer.
+	m        *Manager               // the owner of this loop
+	cfg      *Config                // points to Manager.cfg
+	index    int                    // in Manager.loops
+	tl       transport.CompleteLoop // runs the goroutine, its sockets and its timers
+	w        sink.Writer            // receives the frames of all slots of this loop
+	dec      Decoder                // of engines
+	engines  wire.Kind              // see kindOf
+	dynamo   dynamokind.Shared      // see kindOf
+	batches  []wire.Batch           // buffer for those of one message
+	log      *slog.Logger           // has the loop index as an attribute
+	rnd      *rand.Rand             // for jitter
+	sources  map[uint64]*source     // by ID; excludes sources on standby for a handover
+	schedule schedule               // schedules the sources' ticks
+	watched  map[*source]bool       // sources that poll visits; see watch
+	pollDue  time.Time              // time of the next poll; zero = none is scheduled
+	attempts uint64                 // ID of the latest proposal attempt
+	bound    map[string]*bound      // listening sockets, by endpoint
+	purges   []*purge               // retired slots whose Purged command has not succeeded yet
+	buffers  bufferLimit            // memory limit of all backlogs
+	replays  replayQueue            // admission of replays
+	loader   loader                 // of dumps
+	intake   *intake.Loop           // admission of late streams
+	lag      diagnose.LagMeter      // lag histogram
+	lagTick  bool                   // settleLag is scheduled
+	tickDue  time.Time              // time of the next tick
+	probes   int                    // probes and checks begun in this tick
+	adopted  time.Time              // when the latest adoption got its response
+	stalled  bool                   // the latest tick was late, so the time before it counts towards no deadline
+	slow     slowResponse           // see replay.excused
+	cleared  clearedRanks           // see Manager.AppendCleared
+	out      write.Output           // after its first error the sources have the state Failed, so no frame is dropped silently
+	// flush sends the messages that the writer has batched.
 	flush       func()
 	flushPosted bool               // flushBatch has been posted and has not run yet
 	trimmed     time.Time          // when loop 0 last trimmed the translators' memory
@@ -69,9 +70,8 @@ type loop struct {
 	shared      *translate.Scratch // shared by the loop's translators, whose batches never overlap
 
 	// Safe for use by any goroutine.
-	backlogs transport.BacklogLoop    // tl, if it implements the interface; constant
-	behind   atomic.Pointer[[]Behind] // the streams whose sockets are read late, by group
-	lagging  atomic.Pointer[[]Behind] // the streams that are behind their engines, by group and cause
+	behind  atomic.Pointer[[]Behind] // the streams whose sockets are read late, by group
+	lagging atomic.Pointer[[]Behind] // the streams that are behind their engines, by group and cause
 }
 
 // purge is a retired slot whose last frames have been written, and which must be reported through Log.Purged.
@@ -95,9 +95,7 @@ const largeGarbage = 64 << 20
 
 func (l *loop) start() {
 	l.schedule.start = l.tl.Now().Add(-l.cfg.Tick) // the first tick has number 1
-	if l.backlogs != nil {
-		l.backlogs.OnBacklog(l.noteBacklog)
-	}
+	l.tl.OnBacklog(l.noteBacklog)
 	l.followLinks()
 	l.tick()
 }
@@ -105,19 +103,14 @@ func (l *loop) start() {
 // followLinks paces a busy loop to the period at which the writer sends batched frames to other nodes. Reading
 // more often would wake the node without making the other replicas more current.
 func (l *loop) followLinks() {
-	paced, canPace := l.tl.(transport.PacedLoop)
-	writer, batches := l.w.(interface{ GatherPeriod() time.Duration })
-	if !canPace || !batches {
-		return
-	}
-	paced.SetPace(func() time.Duration {
+	l.tl.SetPace(func() time.Duration {
 		if p := l.cfg.Admission.Pressure(); p.Shared && p.Level == admission.Clear {
-			return 2 * writer.GatherPeriod() // each message wakes the node that is behind
+			return 2 * l.w.GatherPeriod() // each message wakes the node that is behind
 		}
 		if !l.pollDue.IsZero() { // a failover or handover is in progress
 			return 0
 		}
-		return writer.GatherPeriod()
+		return l.w.GatherPeriod()
 	})
 }
 
@@ -180,7 +173,7 @@ func (l *loop) prefetchEvent(hasParent bool, parent uint64, hashes []uint64) {
 }
 
 func (l *loop) emit(f indexer.Frame) error {
-	if l.flush != nil && !l.flushPosted {
+	if !l.flushPosted {
 		// The posted flush runs after the loop has read the input that is already waiting.
 		l.flushPosted = l.tl.Post(l.flushBatch)
 	}

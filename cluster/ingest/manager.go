@@ -16,6 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -27,9 +28,10 @@ import (
 // Manager runs the sources of one node. Its methods may be called from any goroutine. Fields outside mu are
 // constant after New, or synchronize themselves.
 type Manager struct {
-	cfg   Config // with defaults applied
-	deps  Deps   // with defaults applied
-	loops []*loop
+	cfg     Config // with defaults applied
+	deps    Deps   // with defaults applied
+	network transport.CompleteNetwork
+	loops   []*loop
 	// hasWriters is set once Run has given each loop its writer.
 	hasWriters atomic.Bool
 
@@ -101,6 +103,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	}
 	deps.applyDefaults()
 	m := &Manager{cfg: cfg, deps: deps, healer: heal.NewHealer(), memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
+	m.network = adapt.Network(deps.Network)
 	m.usage.Store(&budget.Usage{})
 	m.dumps.Usage = m.Usage
 	m.behindChanged = make(chan struct{}, 1)
@@ -110,12 +113,12 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	m.mu.owned, m.mu.left = map[catalog.Retired]*ownedIncarnation{}, map[catalog.Retired]bool{}
 	m.mu.load = make([]int, cfg.Loops)
 	for i := range cfg.Loops {
-		tl, err := deps.Network.NewLoop(fmt.Sprintf("ingest-%d", i))
+		tl, err := m.network.NewLoop(fmt.Sprintf("ingest-%d", i))
 		if err != nil {
 			return nil, fmt.Errorf("ingest loop %d: %w", i, err)
 		}
 		l := &loop{
-			m: m, cfg: &m.cfg, index: i, tl: tl, dec: deps.NewDecoder(),
+			m: m, cfg: &m.cfg, index: i, tl: adapt.Loop(tl), dec: deps.NewDecoder(),
 			log: deps.Logger.With("loop", i), rnd: rand.New(rand.NewPCG(uint64(i), rand.Uint64())),
 			sources: map[uint64]*source{}, watched: map[*source]bool{}, bound: map[string]*bound{},
 			buffers: bufferLimit{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), replays: replayQueue{size: initialResponseSize},
@@ -128,7 +131,6 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		}
 		l.healing = heal.Loop{Healer: m.healer, Seed: cfg.HashSeed}
 		l.schedule.sources, l.cleared.ranks = map[int64][]*source{}, map[*source]int{}
-		l.backlogs, _ = tl.(transport.BacklogLoop)
 		l.intake = l.newIntake()
 		l.replays.admitted = l.admittedReplays
 		l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
@@ -145,10 +147,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for _, l := range m.loops {
-		l.w = m.deps.NewWriter()
-		if g, ok := l.w.(Gatherer); ok {
-			l.flush = g.Gather()
-		}
+		l.w = adapt.Sink(m.deps.NewWriter())
+		l.flush = l.w.Gather()
 	}
 	m.hasWriters.Store(true)
 	errs := make([]error, len(m.loops))
@@ -164,9 +164,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 	wg.Wait()
 	for _, l := range m.loops {
-		if l.flush != nil {
-			l.flush()
-		}
+		l.flush()
 		l.w.Close()
 		for _, s := range l.sources {
 			for _, sl := range s.slots {

@@ -41,9 +41,7 @@ func (m *Manager) KeepBudget(ctx context.Context, index indexer.Index, drop func
 
 func (m *Manager) setUsage(u budget.Usage) {
 	m.usage.Store(&u)
-	if n, ok := m.deps.Network.(interface{ LimitReadAhead(bytes int64) }); ok {
-		n.LimitReadAhead(u.ForBacklog())
-	}
+	m.network.LimitReadAhead(u.ForBacklog())
 	m.healer.Follow(u)
 	m.orphans.SetMax(u.ForCache(m.cfg.AllOrphanBytes))
 }

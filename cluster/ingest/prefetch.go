@@ -29,18 +29,15 @@ func (c subscriber) Prefetch(stage int) {
 		s.streams[0].seen.Prefetch()
 		fallthrough
 	default:
-		if p, ok := sl.Tr.(interface{ Prefetch(stage int) }); ok {
-			p.Prefetch(stage - 2)
+		if sl.Tr != nil {
+			sl.Tr.Prefetch(stage - 2)
 		}
 	}
 }
 
 // noteFootprint records the cache lines that the writer will use for the next batch of a source with one rank.
 func (s *source) noteFootprint() {
-	w, ok := s.loop.w.(interface {
-		Footprint(indexer.GroupID, indexer.Slot) cpucache.Footprint
-	})
-	if sl := s.sole; ok && sl != nil && sl.Phase.Writes() {
-		sl.footprint = w.Footprint(s.group(), indexer.Slot(sl.Reg.Slot))
+	if sl := s.sole; sl != nil && sl.Phase.Writes() {
+		sl.footprint = s.loop.w.Footprint(s.group(), indexer.Slot(sl.Reg.Slot))
 	}
 }

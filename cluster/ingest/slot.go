@@ -72,7 +72,7 @@ func (sl *slot) setIncarnation(r catalog.Rank, own bool) {
 }
 
 func (sl *slot) openTranslator() {
-	sl.SetTranslator(sl.src.loop.m.deps.NewTranslator(sl.translatorConfig()))
+	sl.SetTranslator(write.Adapt(sl.src.loop.m.deps.NewTranslator(sl.translatorConfig())))
 }
 
 // translatorConfig returns a configuration whose functions any goroutine may call.

@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -30,11 +31,11 @@ type source struct {
 	spec     catalog.Source // from the latest view
 	mooncake bool           // the engine type is a Mooncake master
 
-	sock    transport.Socket // the dialing socket; nil while closed, and if engines push
-	bound   *bound           // the listening socket if engines push; nil while closed
-	streams []*stream        // see stream.rank
-	slots   []*slot          // sorted by rank; replaced on change, never modified
-	sole    *slot            // the only entry of slots, if there is just one
+	sock    transport.CompleteSocket // the dialing socket; nil while closed, and if engines push
+	bound   *bound                   // the listening socket if engines push; nil while closed
+	streams []*stream                // see stream.rank
+	slots   []*slot                  // sorted by rank; replaced on change, never modified
+	sole    *slot                    // the only entry of slots, if there is just one
 
 	connected bool                    // at least one publisher is connected
 	paused    bool                    // by an operator
@@ -86,7 +87,7 @@ func (s *source) open() {
 		if len(s.streams) == 0 {
 			s.addStream(-1)
 		}
-		s.sock, err = s.loop.tl.Subscribe(transport.SubscribeConfig{
+		s.sock, err = s.loop.connect(transport.SubscribeConfig{
 			Endpoint: s.spec.Endpoint, Topic: s.spec.Topic,
 			HighWater: s.loop.cfg.HighWater, MaxMessage: s.loop.cfg.MaxMessage,
 		}, subscriber{s})
@@ -430,3 +431,12 @@ func (s *source) tick(now time.Time) {
 func (s *source) bindsHere() bool { return catalog.Binds(s.spec.Endpoint) }
 
 func (s *source) group() indexer.GroupID { return indexer.GroupID(s.spec.Group.ID) }
+
+// connect opens a connecting subscription.
+func (l *loop) connect(cfg transport.SubscribeConfig, h transport.SubscribeHandler) (transport.CompleteSocket, error) {
+	sock, err := l.tl.Subscribe(cfg, h)
+	if err != nil {
+		return nil, err
+	}
+	return adapt.Socket(sock), nil
+}

@@ -83,6 +83,17 @@ type Gossip interface {
 	Leave(timeout time.Duration) error
 }
 
+// CompleteGossip has every method that a member calls on its Gossip. New supplies those that a Gossip lacks.
+type CompleteGossip interface {
+	Gossip
+	// Vouch sets a function that keeps a node alive although it has missed its probes.
+	Vouch(alive func(name string) bool)
+	// Incompatibility explains why a peer's protocol versions are refused, or returns nil.
+	Incompatibility() error
+}
+
+var _ CompleteGossip = (*gossip.Gossip)(nil)
+
 // Deps holds the dependencies of a Member. All but Snapshots and LowSpace are required.
 type Deps struct {
 	Links   transport.MeshNetwork // between nodes

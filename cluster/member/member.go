@@ -29,9 +29,10 @@ import (
 // Member is one node of a cluster. New creates it and Run runs it. The methods that return or use its
 // components may be called once Run has called serve.
 type Member struct {
-	cfg  Config // immutable once Run has set Self.Link to the listen address
-	deps Deps
-	log  *slog.Logger
+	cfg    Config // immutable once Run has set Self.Link to the listen address
+	deps   Deps
+	gossip CompleteGossip
+	log    *slog.Logger
 
 	// Run sets each component once, during startup.
 	index   indexer.Index
@@ -85,7 +86,7 @@ func New(cfg Config, deps Deps) (*Member, error) {
 	if cfg.MaxProtocol < Protocol || cfg.MaxProtocol > MaxProtocol {
 		return nil, fmt.Errorf("member: invalid MaxProtocol %d: expected %d to %d", cfg.MaxProtocol, Protocol, MaxProtocol)
 	}
-	m := &Member{cfg: cfg, deps: deps, log: cfg.Logger.With("component", "member", "node", cfg.Self.Name)}
+	m := &Member{cfg: cfg, deps: deps, gossip: adaptGossip(deps.Gossip), log: cfg.Logger.With("component", "member", "node", cfg.Self.Name)}
 	m.cfg.Ingest.Admission, m.admission.Buffers.Free = &m.admission, m.freeForBuffers
 	m.snapshots.restored = make(chan struct{})
 	m.sizes.writes.at, m.sizes.writes.rates = time.Now(), map[stripeKey]float64{}
@@ -132,9 +133,7 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 		return fmt.Errorf("listen for other nodes: %w", err)
 	}
 	g.run("links", m.hub.Run)
-	if gossip, ok := m.deps.Gossip.(interface{ Vouch(func(name string) bool) }); ok {
-		gossip.Vouch(m.vouch)
-	}
+	m.gossip.Vouch(m.vouch)
 	forwarder := control.NewForwarder(m.hub, peers{g: m.deps.Gossip})
 	raftConfig := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, Logger: m.cfg.Logger}
 	if err := m.cfg.breakRules("raftlog", raftConfig.Break); err != nil {

@@ -25,10 +25,8 @@ func (m *Member) announceProtocols() {
 
 // withIncompatibility adds to the text of Waiting why gossip refuses a peer, if it does.
 func (m *Member) withIncompatibility(text string) string {
-	if g, ok := m.deps.Gossip.(interface{ Incompatibility() error }); ok {
-		if err := g.Incompatibility(); err != nil {
-			return "compatible peers. " + err.Error() + " Otherwise: " + text
-		}
+	if err := m.gossip.Incompatibility(); err != nil {
+		return "compatible peers. " + err.Error() + " Otherwise: " + text
 	}
 	return text
 }

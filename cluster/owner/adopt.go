@@ -134,7 +134,7 @@ func (o *Owner) retire(ctx context.Context, all []retirement) {
 			failed = o.cfg.FlushLocal(ctx, indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot))
 		}
 		if failed == nil && purge[i] {
-			failed = o.cfg.Index.Purge(ctx, indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot))
+			failed = o.index.Purge(ctx, indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot))
 		}
 		if failed != nil && !errors.Is(failed, context.Canceled) {
 			o.log.Error("slot not purged", "group", r.slot.Group, "slot", r.slot.Slot, "life", r.slot.Life, "error", failed)

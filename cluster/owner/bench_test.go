@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/tree"
 	"github.com/kvcluster/kvcluster/transport/link"
@@ -94,7 +95,7 @@ func benchFrame(b *testing.B, x indexer.Index, blocks int) {
 	s := link.Session{Peer: "a", SenderBoot: 1, ReceiverBoot: 1, Number: 1}
 	o.OnSession(s)
 	w := o.route(s)
-	w.writer = x.NewWriter() // the benchmark does the worker goroutine's job itself, in order to measure it
+	w.writer = adapt.Writer(x.NewWriter()) // the benchmark does the worker goroutine's job itself, in order to measure it
 	defer w.writer.Close()
 	n := uint64(0)
 	push := func(p []byte) { n++; o.OnFrame(s, n, p) }
@@ -138,7 +139,7 @@ func BenchmarkUnreadable(b *testing.B) {
 	s := link.Session{Peer: "a", SenderBoot: 1, ReceiverBoot: 1, Number: 1}
 	o.OnSession(s)
 	w := o.route(s)
-	w.writer = nullWriter{}
+	w.writer = adapt.Writer(nullWriter{})
 	open, _ := benchFrames(2000, 1)
 	for i, p := range open {
 		o.OnFrame(s, uint64(i)+1, p)
@@ -169,7 +170,7 @@ func TestFrameDoesNotAllocate(t *testing.T) {
 	s := link.Session{Peer: "a", SenderBoot: 1, ReceiverBoot: 1, Number: 1}
 	o.OnSession(s)
 	w := o.route(s)
-	w.writer = nullWriter{}
+	w.writer = adapt.Writer(nullWriter{})
 	open, frames := benchFrames(8, 16)
 	var items []uint64
 	n := uint64(0)

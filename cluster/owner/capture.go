@@ -49,7 +49,7 @@ func (o *Owner) capture(ctx context.Context, l copywire.SlotLife, replicas []obs
 	for i, x := range replicas {
 		partitions[i] = x.partition
 	}
-	c, err := indexer.Capture(ctx, o.cfg.Index, l.Group, l.Slot, partitions)
+	c, err := o.index.Capture(ctx, l.Group, l.Slot, partitions)
 	if err != nil {
 		return captured{}, fmt.Errorf("dump %v: %w", l, err)
 	}

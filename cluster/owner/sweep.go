@@ -114,7 +114,7 @@ func (x *leftover) unwanted(p Placement, received shard.StripeSet) bool {
 func (o *Owner) free(batch []leftover, closedState state) error {
 	o.sweeping.markPending()
 	defer o.sweeping.markApplied()
-	w := o.cfg.Index.NewWriter()
+	w := o.index.NewWriter()
 	var b indexer.FrameBuilder
 	var err error
 	for _, x := range batch {

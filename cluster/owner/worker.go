@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -27,15 +28,15 @@ type sessionWorker struct {
 	applyBarrier // pending while this worker may have unapplied writes
 
 	// The remaining fields belong to the worker's goroutine.
-	writer   indexer.Writer   // created by run
-	decoder  copywire.Decoder // holds the session's history for packed frames
-	handled  uint64           // number of the last payload that was handled
-	acked    uint64           // number of the last payload that was acknowledged
-	bytes    int              // payload bytes since the last checkpoint
-	resynced []*record        // replicas whose resync is written but not yet applied
-	silence  uint64           // the silence to end at the next checkpoint; 0 = none
-	dumping  sync.WaitGroup   // the goroutines that encode large dumps
-	stopped  bool             // the session failed, so a handled message may not have been applied
+	writer   indexer.CompleteWriter // created by run
+	decoder  copywire.Decoder       // holds the session's history for packed frames
+	handled  uint64                 // number of the last payload that was handled
+	acked    uint64                 // number of the last payload that was acknowledged
+	bytes    int                    // payload bytes since the last checkpoint
+	resynced []*record              // replicas whose resync is written but not yet applied
+	silence  uint64                 // the silence to end at the next checkpoint; 0 = none
+	dumping  sync.WaitGroup         // the goroutines that encode large dumps
+	stopped  bool                   // the session failed, so a handled message may not have been applied
 }
 
 func newWorker(o *Owner, id uint32, previous *sessionWorker) *sessionWorker {
@@ -60,10 +61,8 @@ func (w *sessionWorker) run(ctx context.Context) {
 		<-w.previous.done
 		w.previous = nil
 	}
-	w.writer = w.o.cfg.Index.NewWriter()
-	if g, ok := w.writer.(interface{ Gather() func() }); ok {
-		g.Gather() // every batch ends with Flush
-	}
+	w.writer = adapt.Writer(w.o.index.NewWriter())
+	w.writer.Gather() // every batch ends with Flush
 	ctx, cancel := context.WithCancel(ctx)
 	defer w.dumping.Wait()
 	defer cancel()

@@ -21,10 +21,16 @@ type SpaceReporter interface {
 	Full() bool
 }
 
+// completeStore has every method that a Log calls on Stores.Log.
+type completeStore interface {
+	raft.LogStore
+	SpaceReporter
+}
+
 // candidacy decides whether this server stands for election. A server that cannot append would
 // win, fail to store the first entry of its term and step down, again and again. It still votes.
 type candidacy struct {
-	raft.LogStore
+	completeStore
 	hold     time.Duration             // how long to abstain after failedAt; immutable
 	failedAt atomic.Pointer[time.Time] // time of the latest failed append to a store that was not full; nil after a success
 	unfit    atomic.Bool               // see Log.SetUnfit
@@ -36,23 +42,18 @@ func (c *candidacy) StoreLog(log *raft.Log) error { return c.StoreLogs([]*raft.L
 
 // StoreLogs implements raft.LogStore.
 func (c *candidacy) StoreLogs(logs []*raft.Log) error {
-	err := c.LogStore.StoreLogs(logs)
+	err := c.completeStore.StoreLogs(logs)
 	if err == nil {
 		c.failedAt.Store(nil)
-	} else if !c.full() {
+	} else if !c.Full() {
 		c.failedAt.Store(new(time.Now()))
 	}
 	return err
 }
 
-func (c *candidacy) full() bool {
-	s, ok := c.LogStore.(SpaceReporter)
-	return ok && s.Full()
-}
-
 func (c *candidacy) unwritable() bool {
 	at := c.failedAt.Load()
-	return at != nil && time.Since(*at) < c.hold || c.full()
+	return at != nil && time.Since(*at) < c.hold || c.Full()
 }
 
 func (c *candidacy) abstains() bool { return c.unfit.Load() || c.yields.Load() || c.unwritable() }
@@ -90,7 +91,7 @@ func (l *Log) SetReluctant(reluctant bool) {
 func (l *Log) Abstains() bool { return l.candidacy.abstains() || l.DiskStalled() }
 
 // Full reports whether the log's disk is too full for appends.
-func (l *Log) Full() bool { return l.candidacy.full() }
+func (l *Log) Full() bool { return l.candidacy.Full() }
 
 // PaceElections stops the elections of a sole voter that cannot append, and resumes them when it
 // can. A sole voter requests no votes, so only a long timeout can stop its elections. One goroutine must

@@ -28,6 +28,7 @@ type replicationGate struct {
 // requests of an abstaining server, records acks, and disables pipelining. Its fields are immutable.
 type gatedTransport struct {
 	raft.Transport
+	raft.WithClose
 	*replicationGate
 	abstains func() bool // see candidacy
 	acks     *acks
@@ -37,21 +38,6 @@ type gatedTransport struct {
 type gatedPreVoteTransport struct {
 	gatedTransport
 	raft.WithPreVote
-}
-
-func newGatedTransport(t raft.Transport, p *replicationGate, abstains func() bool, a *acks) raft.Transport {
-	if v, ok := t.(raft.WithPreVote); ok {
-		return gatedPreVoteTransport{gatedTransport{t, p, abstains, a}, v}
-	}
-	return gatedTransport{t, p, abstains, a}
-}
-
-// Close implements raft.WithClose. It closes the underlying transport if that supports it.
-func (t gatedTransport) Close() error {
-	if c, ok := t.Transport.(raft.WithClose); ok {
-		return c.Close()
-	}
-	return nil
 }
 
 // AppendEntries implements raft.Transport.

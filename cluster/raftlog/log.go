@@ -51,8 +51,8 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	disk := &diskWatch{LogStore: stores.Log, stable: stores.Stable, after: stalledHeartbeats * cfg.Heartbeat}
-	candidacy := &candidacy{LogStore: disk, hold: failureHold * cfg.Heartbeat}
+	disk := &diskWatch{completeStore: adaptStore(stores.Log), stable: stores.Stable, after: stalledHeartbeats * cfg.Heartbeat}
+	candidacy := &candidacy{completeStore: disk, hold: failureHold * cfg.Heartbeat}
 	entries := &tail{LogStore: candidacy}
 	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, barrierTerm: make(chan uint64, 1), entries: entries, stable: disk, disk: disk, candidacy: candidacy, acks: new(acks)}
 	l.barrierTerm <- 0

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -17,9 +18,11 @@ const viewPollInterval = time.Millisecond
 
 // Search serves reads of the whole cluster's index. It is safe for concurrent use.
 type Search struct {
-	// The first five fields are immutable after New. The others synchronize themselves.
+	// The fields up to pacer are immutable after New. The others synchronize themselves.
 	cfg         Config
 	deps        Deps
+	index       indexer.CompleteIndex
+	owner       completeOwner
 	log         *slog.Logger
 	lease       *lease
 	pacer       *pacer
@@ -54,6 +57,8 @@ func New(cfg Config, deps Deps) (*Search, error) {
 	s := &Search{
 		cfg: cfg, deps: deps, log: cfg.Logger.With("component", "search"),
 		lease: newLease(cfg.TServe, cfg.broken.noLease), pacer: newPacer(cfg.Hedge, cfg.Deadline),
+		index:   adapt.Index(deps.Index),
+		owner:   adaptOwner(deps.Owner),
 		servers: make(chan *server, maxIdleServers),
 	}
 	s.horizon.Store(new(horizon))
@@ -151,7 +156,7 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a 
 		return false
 	}
 	early := s.cfg.broken.leaseFirst && s.lease.held(a.index)
-	mark := s.deps.Owner.Mark()
+	mark := s.owner.Mark()
 	switch q.kind {
 	case kindMatch:
 		r.Match(q.query, &a.scores)
@@ -165,11 +170,11 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a 
 		a.prefixes = scratch.prefixes.Append(a.prefixes[:0], r, q.query, q.rows)
 	}
 	if s.cfg.broken.lateMark {
-		mark = s.deps.Owner.Mark()
+		mark = s.owner.Mark()
 	}
 	if !s.cfg.broken.unreadable {
 		scratch.plan, scratch.group, scratch.except = before, q.query.Group, a.except
-		a.unreadable = s.deps.Owner.Unreadable(a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.incarnations)
+		a.unreadable = s.owner.Unreadable(a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.incarnations)
 	}
 	if after, except := s.plan(), a.except; after != before {
 		if !s.owns(after, q.query.Partition, a) {
@@ -194,7 +199,7 @@ func (s *Search) readOnce(r indexer.Reader, scratch *scratch, q *readRequest, a 
 	if a.current = s.lease.held(proved) || early; !a.current {
 		a.age = s.lease.age(a.index)
 	}
-	return len(a.unreadable) > 0 && (s.deps.Owner.Mark() != mark || s.plan() != before)
+	return len(a.unreadable) > 0 && (s.owner.Mark() != mark || s.plan() != before)
 }
 
 // owns narrows a response to the stripes that this process may serve (rule Q4), sets its status, and

@@ -49,7 +49,7 @@ type Searcher struct {
 
 // NewSearcher returns a Searcher, which the caller must close.
 func (s *Search) NewSearcher() *Searcher {
-	return &Searcher{s: s, reader: s.deps.Index.NewReader(), scratch: newScratch()}
+	return &Searcher{s: s, reader: s.index.NewReader(), scratch: newScratch()}
 }
 
 // Close releases the Searcher's index reader.

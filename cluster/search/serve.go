@@ -68,7 +68,7 @@ func (s *Search) server() *server {
 	case x := <-s.servers:
 		return x
 	default:
-		return &server{reader: s.deps.Index.NewReader(), scratch: newScratch()}
+		return &server{reader: s.index.NewReader(), scratch: newScratch()}
 	}
 }
 

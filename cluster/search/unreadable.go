@@ -3,6 +3,7 @@ package search
 import (
 	"iter"
 
+	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -24,7 +25,7 @@ func (s *Search) UnreadableSlots() (n int) {
 		unreadable := make([]bool, g.NumSlots())
 		for stripes, partitions := range byStripes {
 			scan.except = ^stripes
-			for _, slot := range s.unreadableIn(view.Index, scan.group, partitions, scan.incarnations) {
+			for _, slot := range s.owner.UnreadableIn(nil, view.Index, scan.group, partitions, scan.incarnations) {
 				if !unreadable[slot] {
 					unreadable[slot] = true
 					n++
@@ -35,19 +36,11 @@ func (s *Search) UnreadableSlots() (n int) {
 	return n
 }
 
-// bulkOwner is an Owner that can check many partitions at once.
-type bulkOwner interface {
+// completeOwner has every method that a Search calls on its Owner.
+type completeOwner interface {
+	Owner
+	// UnreadableIn checks many partitions at once. It may return a slot several times.
 	UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
 }
 
-// unreadableIn may return a slot several times.
-func (s *Search) unreadableIn(index uint64, g indexer.GroupID, partitions []indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) (found []indexer.Slot) {
-	o := s.deps.Owner
-	if bulk, ok := o.(bulkOwner); ok {
-		return bulk.UnreadableIn(nil, index, g, partitions, incarnations)
-	}
-	for _, p := range partitions {
-		found = o.Unreadable(found, o.Mark(), index, g, p, incarnations)
-	}
-	return found
-}
+var _ completeOwner = (*owner.Owner)(nil)

@@ -21,6 +21,11 @@ type writer struct {
 	gathered int  // words since the lanes were last woken
 }
 
+var (
+	_ indexer.CompleteIndex  = (*Index)(nil)
+	_ indexer.CompleteWriter = (*writer)(nil)
+)
+
 // gatherWords is about 60 frames of one block, or one prompt. Applying them takes longer than a wake-up.
 const gatherWords = 1024
 

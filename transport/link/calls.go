@@ -171,23 +171,22 @@ func (h *Hub) AskBatched(peer, method string, left time.Duration, req []byte, do
 
 // FlushCalls sends the requests of AskBatched, with one write per peer.
 func (h *Hub) FlushCalls() {
-	if mesh := h.batchingMesh(); mesh != nil {
+	if mesh := h.currentMesh(); mesh != nil {
 		mesh.Flush()
 	}
 }
 
-// batchingMesh returns nil unless the hub listens on a mesh that batches.
-func (h *Hub) batchingMesh() transport.BatchingMesh {
+// currentMesh returns nil unless the hub listens.
+func (h *Hub) currentMesh() transport.BatchingMesh {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	mesh, _ := h.mu.mesh.(transport.BatchingMesh)
-	return mesh
+	return h.mu.mesh
 }
 
 // send transmits a request or response. Only a direct path batches.
 func (c *calls) send(p *peer, head, body []byte, batched bool) bool {
 	if batched && p.route.via.Load() == nil && !c.h.drops(kind(head[3])) {
-		if mesh := c.h.batchingMesh(); mesh != nil {
+		if mesh := c.h.currentMesh(); mesh != nil {
 			ok := mesh.Queue(p.name, head, body)
 			if ok {
 				p.callBytes.Add(uint64(len(head) + len(body)))

@@ -26,11 +26,10 @@ import (
 type Hub struct {
 	// The fields up to calls are immutable after New, atomic, or have their own lock.
 	cfg        Config
-	net        transport.MeshNetwork
+	net        transport.CompleteMeshNetwork
 	handler    Handler
 	log        *slog.Logger
 	tag        uint32                           // clusterTag of the cluster's name
-	clock      transport.Clock                  // nil = the system's
 	start      time.Time                        // origin of the hub's clock
 	frames     atomic.Uint64                    // frames accepted so far
 	load       batching.Load                    // derives GatherPeriod from the rate of frames
@@ -65,10 +64,10 @@ type Hub struct {
 	// mu guards its fields and serializes changes to peers.
 	mu struct {
 		sync.Mutex
-		mesh    transport.Mesh // nil before Listen and after Run
-		removed []*peer        // removed peers whose state machines the next tick stops
-		started bool           // Run has been called
-		ended   bool           // Run has stopped
+		mesh    transport.BatchingMesh // nil before Listen and after Run
+		removed []*peer                // removed peers whose state machines the next tick stops
+		started bool                   // Run has been called
+		ended   bool                   // Run has stopped
 	}
 
 	// count holds the counters of Stats.
@@ -133,17 +132,14 @@ func New(cfg Config, net transport.MeshNetwork, handler Handler) (*Hub, error) {
 	}
 	cfg = cfg.withDefaults()
 	h := &Hub{
-		cfg: cfg, net: net, handler: handler,
+		cfg: cfg, net: adaptNetwork(net), handler: handler,
 		log:        cfg.Logger.With("link", cfg.Name),
 		tag:        clusterTag(cfg.Cluster),
 		wake:       make(chan struct{}, 1),
 		wakeUrgent: make(chan struct{}, 1),
 		ready:      make(chan struct{}),
-		start:      clockOrigin(time.Now(), cfg.Idle),
 	}
-	if h.clock, _ = net.(transport.Clock); h.clock != nil {
-		h.start = clockOrigin(h.clock.Now(), cfg.Idle)
-	}
+	h.start = clockOrigin(h.net.Now(), cfg.Idle)
 	h.dispatch.logged = map[string]bool{}
 	h.peers.Store(&map[string]*peer{})
 	h.calls = newCalls(h)
@@ -158,12 +154,7 @@ func clockOrigin(now time.Time, idle time.Duration) time.Time {
 	return now.Add(transport.UntilTogether(now, idle) - idle - 1)
 }
 
-func (h *Hub) now() clock {
-	if h.clock != nil {
-		return h.clock.Now().Sub(h.start)
-	}
-	return time.Since(h.start)
-}
+func (h *Hub) now() clock { return h.net.Now().Sub(h.start) }
 
 // Listen binds the hub's socket and returns the endpoint in use. Incoming messages block until Run starts, so a
 // hub that listens must also be run.
@@ -190,7 +181,7 @@ func (h *Hub) Listen() (endpoint string, err error) {
 			return "", fmt.Errorf("link %s: %w", h.cfg.Name, err)
 		}
 	}
-	h.mu.mesh = mesh
+	h.mu.mesh = adaptMesh(mesh)
 	return mesh.Endpoint(), nil
 }
 

@@ -13,10 +13,10 @@ const (
 	drainedBytes = 8 << 10
 )
 
-// flowSocket is a connecting subscription of a Host.
+// flowSocket is a connecting subscription.
 type flowSocket struct{ *socket }
 
-var _ transport.FlowSocket = flowSocket{}
+var _ transport.CompleteSocket = flowSocket{}
 
 // pong is the response to the ping with that number.
 type pong struct {
@@ -37,8 +37,8 @@ func (s flowSocket) withLink(change func(*link)) bool {
 	return true
 }
 
-// CanPing implements transport.FlowSocket.
-func (s flowSocket) CanPing() bool { return s.withLink(func(*link) {}) }
+// CanPing implements transport.FlowSocket. Only the loops of a Host can, because only their messages can be late in transit.
+func (s flowSocket) CanPing() bool { return s.loop.host != nil && s.withLink(func(*link) {}) }
 
 // Ping implements transport.FlowSocket. The pong waits behind the publisher's send buffer.
 func (s flowSocket) Ping() {
@@ -54,3 +54,6 @@ func (s flowSocket) Ping() {
 
 // SetIntake implements transport.FlowSocket. Waiting messages always stay at the publisher.
 func (s flowSocket) SetIntake(paused, _ bool) { s.withLink(func(l *link) { l.paused = paused }) }
+
+// SetCongested implements transport.CongestionLoop. The fake detects unreachable hosts only by heartbeats.
+func (l *loop) SetCongested(bool) {}

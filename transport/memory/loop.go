@@ -23,10 +23,14 @@ type loop struct {
 	wake chan struct{} // holds a token when there may be work
 
 	// These fields belong to the goroutine of Run.
-	timers  timers.Heap          // timers of AfterFunc
-	sockets map[*socket]struct{} // open sockets; end closes them
-	running []func()             // posts that runPosts is executing
-	closing bool                 // end has begun; new sockets and timers are refused
+	timers  timers.Heap               // timers of AfterFunc
+	sockets map[*socket]struct{}      // open sockets; end closes them
+	running []func()                  // posts that runPosts is executing
+	closing bool                      // end has begun; new sockets and timers are refused
+	replays int                       // open replay sockets
+	pace    func() time.Duration      // see SetPace; may be nil
+	report  func([]transport.Backlog) // see OnBacklog; may be nil
+	wasLate bool                      // the latest report was not empty
 
 	// count holds the atomic counters that Stats reads.
 	count struct {
@@ -41,6 +45,8 @@ type loop struct {
 		ready   []*socket // sockets with events in their inbox, each at most once
 		started bool      // Run was called
 		ended   bool      // posts are refused
+		// unreported is the arrival of the oldest input that is neither handled nor reported as late; zero = none.
+		unreported time.Time
 	}
 }
 
@@ -79,12 +85,32 @@ func (l *loop) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		l.runPosts()
 		l.timers.Run(time.Now())
-		if more := l.drain(); !more {
-			l.wait(ctx)
+		l.auditInput()
+		handled := l.count.messages.Load()
+		if l.drain() {
+			continue
 		}
+		l.auditInput()
+		if l.count.messages.Load() > handled {
+			l.pause()
+		}
+		l.wait(ctx)
 	}
 	l.end()
 	return nil
+}
+
+// SetPace implements transport.PacedLoop. A loop counts as busy whenever it has handled a message.
+func (l *loop) SetPace(period func() time.Duration) { l.pace = period }
+
+// pause lets messages accumulate until the next period begins. As in package zmq, a replay is never paced.
+func (l *loop) pause() {
+	if l.pace == nil || l.replays > 0 {
+		return
+	}
+	if period := l.pace(); period > 0 {
+		time.Sleep(transport.UntilTogether(time.Now(), period))
+	}
 }
 
 // wait blocks until there is work.

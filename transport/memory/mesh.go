@@ -14,7 +14,10 @@ import (
 // high-water mark.
 const maxMeshInbox = 65_536
 
-var _ transport.MeshNetwork = (*Network)(nil)
+var (
+	_ transport.CompleteMeshNetwork = (*Network)(nil)
+	_ transport.BatchingMesh        = (*mesh)(nil)
+)
 
 // MeshFault decides the fate of one message. The message arrives once per returned delay, so no delay loses
 // it and two duplicate it. Messages with equal delays keep their order; others may overtake. A MeshFault is
@@ -141,6 +144,7 @@ type mesh struct {
 	box      *meshBox           // messages in flight to endpoint
 	peers    map[string]string  // endpoints by name
 	outboxes map[string]*outbox // by peer, while messages wait for a card
+	queued   []queuedMessage    // see Queue; oldest first
 	paused   bool               // see PauseMesh
 	closed   bool               // Close was called
 }
@@ -179,7 +183,50 @@ func (m *mesh) Send(to string, parts ...[]byte) bool {
 	}
 	m.net.meshes.Lock()
 	defer m.net.meshes.Unlock()
+	m.flushLocked(to)
 	return m.peers[to] != "" && !m.closed && m.transmitLocked(to, message)
+}
+
+type queuedMessage struct {
+	to      string
+	message []byte
+}
+
+// Queue implements transport.BatchingMesh. The message always waits, which exposes a missing Flush.
+func (m *mesh) Queue(to string, parts ...[]byte) bool {
+	message := slices.Concat(parts...)
+	if int64(len(message)) > m.cfg.MaxMessage {
+		return false
+	}
+	m.net.meshes.Lock()
+	defer m.net.meshes.Unlock()
+	if m.peers[to] == "" || m.closed {
+		return false
+	}
+	if m.net.boxLocked(m.peers[to]).bound == nil { // the result must be that of Send
+		return m.transmitLocked(to, message)
+	}
+	m.queued = append(m.queued, queuedMessage{to, message})
+	return true
+}
+
+// Flush implements transport.BatchingMesh.
+func (m *mesh) Flush() {
+	m.net.meshes.Lock()
+	defer m.net.meshes.Unlock()
+	for len(m.queued) > 0 {
+		m.flushLocked(m.queued[0].to)
+	}
+}
+
+// flushLocked transmits the messages that are queued for one peer.
+func (m *mesh) flushLocked(to string) {
+	for _, q := range m.queued {
+		if q.to == to && !m.closed {
+			m.transmitLocked(to, q.message)
+		}
+	}
+	m.queued = slices.DeleteFunc(m.queued, func(q queuedMessage) bool { return q.to == to })
 }
 
 // deliverLocked applies the faults to a message that has passed the cards.
@@ -233,6 +280,9 @@ func (m *mesh) run() {
 		e, wait := m.next()
 		if e.from != "" {
 			m.cfg.Handler(e.from, e.message)
+			m.net.meshes.Lock()
+			m.flushLocked(e.from)
+			m.net.meshes.Unlock()
 			// Overwrite the message to expose a handler that retains it.
 			for i := range e.message {
 				e.message[i] = 0xdb

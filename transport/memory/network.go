@@ -47,7 +47,10 @@ type Network struct {
 	}
 }
 
-var _ transport.Network = (*Network)(nil)
+var (
+	_ transport.CompleteNetwork = (*Network)(nil)
+	_ transport.CompleteLoop    = (*loop)(nil)
+)
 
 // New returns an empty network.
 func New(cfg Config) *Network {
@@ -129,3 +132,9 @@ func (n *Network) connectLocked(name string, e *end) {
 func (n *Network) NewLoop(name string) (transport.Loop, error) {
 	return newLoop(n, name), nil
 }
+
+// LimitReadAhead implements transport.CompleteNetwork. The fake reads nothing ahead; see flowSocket.SetIntake.
+func (n *Network) LimitReadAhead(int64) {}
+
+// Now implements transport.Clock.
+func (n *Network) Now() time.Time { return time.Now() }

@@ -3,6 +3,7 @@ package memory
 import (
 	"encoding/binary"
 	"fmt"
+	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
 )
@@ -29,9 +30,10 @@ const (
 )
 
 type event struct {
-	kind   eventKind
-	frames [][]byte
-	pong   *pong
+	kind    eventKind
+	frames  [][]byte
+	pong    *pong
+	arrived time.Time // set by push
 }
 
 // receiver gets the events of a socket, on its loop.
@@ -72,6 +74,9 @@ func (l *loop) newSocket(what string, r role, maxMessage int64, recv receiver) *
 func (s *socket) opened() {
 	s.loop.sockets[s] = struct{}{}
 	s.loop.count.sockets.Add(1)
+	if s.end.role == roleDealer {
+		s.loop.replays++
+	}
 }
 
 // push adds an event to the inbox. Any goroutine may call it.
@@ -81,6 +86,10 @@ func (s *socket) push(e event) {
 	defer l.mu.Unlock()
 	if s.inbox.closed {
 		return
+	}
+	e.arrived = time.Now()
+	if s.end.role == roleSub && l.mu.unreported.IsZero() {
+		l.mu.unreported = e.arrived
 	}
 	s.inbox.events = append(s.inbox.events, e)
 	if e.kind == eventMessage {
@@ -168,6 +177,9 @@ func (s *socket) Close() {
 	s.closed = true
 	delete(s.loop.sockets, s)
 	s.loop.count.sockets.Add(-1)
+	if s.end.role == roleDealer {
+		s.loop.replays--
+	}
 	s.loop.mu.Lock()
 	s.inbox.closed = true
 	s.inbox.events = nil
@@ -208,7 +220,7 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 	if err := s.attach(cfg.Endpoint, cfg.Bind); err != nil {
 		return nil, err
 	}
-	if l.host != nil && !cfg.Bind {
+	if !cfg.Bind {
 		return flowSocket{s}, nil
 	}
 	return s, nil

@@ -58,6 +58,12 @@ type engineLoop struct {
 	done   chan struct{} // closed when Run has returned
 }
 
+var (
+	_ transport.CompleteNetwork = (*Network)(nil)
+	_ transport.CompleteLoop    = (*loop)(nil)
+	_ transport.CompleteSocket  = (*dialer)(nil)
+)
+
 // NewLoop implements transport.Network. A loop counts as in use until its Run has
 // returned, so one that is never run keeps Close from succeeding.
 func (n *Network) NewLoop(name string) (transport.Loop, error) {

@@ -47,6 +47,14 @@ type mesh struct {
 	}
 }
 
+var (
+	_ transport.CompleteMeshNetwork = Network{}
+	_ transport.BatchingMesh        = (*mesh)(nil)
+)
+
+// Now implements transport.Clock.
+func (Network) Now() time.Time { return time.Now() }
+
 // NewMesh implements transport.MeshNetwork.
 func (n Network) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
 	if err := cfg.Validate(); err != nil {

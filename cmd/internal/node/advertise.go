@@ -50,22 +50,22 @@ func (a addresses) advertised(host string) addresses {
 
 // translatedNetwork creates a mesh that listens at bind but reports the configured endpoint to its peers.
 type translatedNetwork struct {
-	transport.MeshNetwork
+	transport.CompleteMeshNetwork
 	bind string
 }
 
 func (n translatedNetwork) NewMesh(cfg transport.MeshConfig) (transport.Mesh, error) {
 	advertised := cfg.Bind
 	cfg.Bind = n.bind
-	mesh, err := n.MeshNetwork.NewMesh(cfg)
+	mesh, err := n.CompleteMeshNetwork.NewMesh(cfg)
 	if err != nil || advertised == n.bind {
 		return mesh, err
 	}
-	return translatedMesh{mesh, advertised}, nil
+	return translatedMesh{mesh.(transport.BatchingMesh), advertised}, nil
 }
 
 type translatedMesh struct {
-	transport.Mesh
+	transport.BatchingMesh
 	endpoint string
 }
 

@@ -32,11 +32,6 @@ const (
 	healAfterShed = time.Minute
 )
 
-// restorer is implemented by translators that support healing.
-type restorer interface {
-	Restore(translate.Chain, func(uint64) indexer.TierMask) translate.Outcome
-}
-
 // Loop is what the slots of one loop share.
 type Loop struct {
 	Healer *Healer
@@ -181,8 +176,10 @@ func (sl *Slot) scope(lora uint64) ancestry.Scope {
 }
 
 func (sl *Slot) mayRestore(now time.Time) bool {
-	_, ok := sl.Tr.(restorer)
-	return ok && !sl.Inheriting() && sl.Phase == transfer.Active && !sl.noPrefix && !sl.suspended(now)
+	if sl.Tr == nil || sl.Limits.NoHealing {
+		return false
+	}
+	return !sl.Inheriting() && sl.Phase == transfer.Active && !sl.noPrefix && !sl.suspended(now)
 }
 
 func (sl *Slot) suspended(now time.Time) bool { return now.Sub(sl.ShedAt) <= healAfterShed }
@@ -213,7 +210,7 @@ func (sl *Slot) restore(p proof, now time.Time) bool {
 // restoreChain claims each block of Loop.chain in the tiers that proved returns for its hash.
 func (sl *Slot) restoreChain(lora uint64, proved func(uint64) indexer.TierMask) {
 	c := &sl.Loop.chain
-	out := sl.Tr.(restorer).Restore(translate.Chain{Engines: c.Engines, Locals: c.Locals, Lora: lora, Salt: c.Salt}, proved)
+	out := sl.Tr.Restore(translate.Chain{Engines: c.Engines, Locals: c.Locals, Lora: lora, Salt: c.Salt}, proved)
 	sl.scheme |= c.Scheme
 	sl.N.Healed += uint64(out.Stored + out.Claimed)
 	sl.N.Attached += uint64(out.Attached)

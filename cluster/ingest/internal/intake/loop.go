@@ -19,7 +19,7 @@ const silentAfter = 6 * admission.StepEvery
 
 // Config connects a Loop to its event loop.
 type Config struct {
-	Transport transport.Loop
+	Transport transport.CompleteLoop
 	Node      *admission.Node
 	Loops     int               // the node's event loops, which share its limits
 	Streams   iter.Seq[*Stream] // all that the loop ingests
@@ -59,9 +59,7 @@ func (l *Loop) Limit(w admission.Work) int {
 func (l *Loop) Tick(now time.Time) {
 	at, congested := l.clock(now), l.cfg.Node.Pressure().Cause == admission.Network
 	l.sampled = false
-	if c, ok := l.cfg.Transport.(transport.CongestionLoop); ok {
-		c.SetCongested(congested)
-	}
+	l.cfg.Transport.SetCongested(congested)
 	l.scheduleStep()
 	if congested {
 		l.verifySilent(at)

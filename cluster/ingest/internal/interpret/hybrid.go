@@ -55,8 +55,8 @@ func (sl *Slot) untrack(ev *engine.Event, remedy string) {
 // findGroups learns the groups that a batch has besides the indexed one before it is applied,
 // because their stores may precede those of the full-attention group.
 func (sl *Slot) findGroups(events []engine.Event) {
-	t := sl.Full
-	if t == nil {
+	t := sl.Tr
+	if t == nil || sl.Limits.NoGroups {
 		return
 	}
 	further := sl.findSizes(events)
@@ -111,7 +111,7 @@ func (sl *Slot) findGroups(events []engine.Event) {
 // setHybrid changes the translator's mode, which drops the blocks that were indexed in the previous one.
 func (sl *Slot) setHybrid(pathOnly bool) {
 	before := sl.Tr.Stats().Dropped
-	sl.Full.SetHybrid(pathOnly)
+	sl.Tr.SetHybrid(pathOnly)
 	sl.WrongSize, sl.groups.untracked = 0, "" // both were set without knowing the model's groups
 	if dropped := sl.Tr.Stats().Dropped - before; dropped > 0 {
 		sl.N.Dropped += dropped
@@ -129,16 +129,16 @@ func (sl *Slot) noteLoss(why string) {
 
 // stateGroup reports whether an event belongs to a tracked group besides the indexed one.
 func (sl *Slot) stateGroup(ev *engine.Event) bool {
-	if sl.Full == nil || ev.Group < 0 || ev.Group > math.MaxUint16 {
+	if sl.Tr == nil || ev.Group < 0 || ev.Group > math.MaxUint16 {
 		return false
 	}
-	_, ok := sl.Full.Group(uint16(ev.Group))
+	_, ok := sl.Tr.Group(uint16(ev.Group))
 	return ok
 }
 
 // stateEvent translates a store or removal of such a group.
 func (sl *Slot) stateEvent(ev *engine.Event, count translate.Counting, now time.Time) {
-	t, id, hashes := sl.Full, uint16(ev.Group), ev.Hashes
+	t, id, hashes := sl.Tr, uint16(ev.Group), ev.Hashes
 	if ev.Kind == engine.Removed {
 		sl.count(engine.Removed, t.RemoveGroup(id, ev.Tier, hashes))
 		return
@@ -168,7 +168,7 @@ func (sl *Slot) stateEvent(ev *engine.Event, count translate.Counting, now time.
 func (sl *Slot) placePieces(events []engine.Event) {
 	for i := range events {
 		if ev := &events[i]; deviceStore(ev) && ev.BlockSize < sl.Source.Group.BlockSize && sl.stateGroup(ev) {
-			sl.Full.PlacePieces(uint16(ev.Group), ev.Parent, ev.Hashes)
+			sl.Tr.PlacePieces(uint16(ev.Group), ev.Parent, ev.Hashes)
 		}
 	}
 }

@@ -36,7 +36,7 @@ func neededForHit(ev *engine.Event, g translate.Group) []uint64 {
 func (sl *Slot) lacksState(roots []engine.Event, last uint64) bool {
 	for i := range roots {
 		if ev := &roots[i]; sl.stateGroup(ev) && len(ev.Hashes) > 0 && ev.Hashes[len(ev.Hashes)-1] == last {
-			if g, _ := sl.Full.Group(uint16(ev.Group)); sl.Full.Lacks(g.ID, neededForHit(ev, g)) {
+			if g, _ := sl.Tr.Group(uint16(ev.Group)); sl.Tr.Lacks(g.ID, neededForHit(ev, g)) {
 				return true
 			}
 		}
@@ -63,7 +63,7 @@ func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 		}
 		group, dense = ev.Group, dense && hashesEveryBlock(ev)
 	}
-	if sl.Full == nil || !dense || len(hashes) == 0 {
+	if sl.Limits.NoGroups || !dense || len(hashes) == 0 {
 		return n, false
 	}
 	// A load from a lower tier stores the whole prefix again, and for a window or Mamba group at most the
@@ -85,7 +85,7 @@ func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 		return n, false
 	}
 	// A hybrid slot must mark every uncounted store, because it then lacks the blocks before the last window.
-	return n, sl.Full.StoreMayBeReport(sl.describe(root, translate.CountNever), sl.MissedStores() || continued && sl.groups.hybrid) || continued
+	return n, sl.Tr.StoreMayBeReport(sl.describe(root, translate.CountNever), sl.MissedStores() || continued && sl.groups.hybrid) || continued
 }
 
 // partial reports whether a store ends inside a block of a full-attention group.
@@ -93,6 +93,6 @@ func (sl *Slot) partial(ev *engine.Event) bool {
 	if !sl.stateGroup(ev) {
 		return sl.groups.partial(ev, sl.Source.Group.BlockSize)
 	}
-	g, _ := sl.Full.Group(uint16(ev.Group))
+	g, _ := sl.Tr.Group(uint16(ev.Group))
 	return inside(ev, g, sl.Source.Group.BlockSize)
 }

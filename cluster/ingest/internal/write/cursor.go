@@ -52,7 +52,7 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	case s.Dumps && s.Lacks:
 		return missed | uint16(group+1)
 	case s.Dumps:
-	case s.MissedStores() || s.Full != nil && !s.Full.Inheritable():
+	case s.MissedStores() || s.Tr != nil && !s.Tr.Inheritable():
 		return missed | uint16(group+1)
 	}
 	return uint16(group + 1)
@@ -62,7 +62,7 @@ func (s *Slot) gapped() bool { return s.Stream != nil && s.Stream.Gapped }
 
 // Continuable reports whether a successor can rebuild the slot's state from its replicas.
 func (s *Slot) Continuable(group int64) bool {
-	return s.Heir != nil && s.note(group, s.Heir.Sound()) != unsound
+	return s.Tr != nil && s.note(group, s.Tr.Sound()) != unsound
 }
 
 // sentCursor records which Cursor of an incarnation was last sent to the owners.
@@ -103,11 +103,11 @@ func (s *Slot) FinalCursor(now time.Time, group int64, replaysOrphans bool) {
 // Partitions that are further ahead skip those batches (rule T4).
 func (s *Slot) sendCursor(now time.Time, group int64) {
 	st := s.Stream
-	if s.Out.Cursor == nil || s.Heir == nil || s.Phase != transfer.Active || s.Inheriting() || st == nil || !st.Cursor.Set || st.Cursor.Inherited || st.Phase == sequence.Conflicted {
+	if s.Out.Cursor == nil || s.Tr == nil || s.Phase != transfer.Active || s.Inheriting() || st == nil || !st.Cursor.Set || st.Cursor.Inherited || st.Phase == sequence.Conflicted {
 		return
 	}
 	seq, digest := st.Cursor.Seq, st.Cursor.Digest
-	if at, waits := s.Heir.Orphaned(); waits {
+	if at, waits := s.Tr.Orphaned(); waits {
 		first := uint64(indexer.LastBatch(at))
 		if d, ok := s.Seen.Get(first - 1); ok && first > 0 && first <= seq {
 			seq, digest = first-1, d
@@ -115,7 +115,7 @@ func (s *Slot) sendCursor(now time.Time, group int64) {
 	}
 	if seq+1 != s.sent.next || now.Sub(s.sent.at) >= resendIntervals*s.Out.CursorEvery {
 		s.sent.next, s.sent.at = seq+1, now
-		s.send(indexer.Sequence(seq, 0), digest, s.note(group, s.Heir.Sound() && !s.Short()))
+		s.send(indexer.Sequence(seq, 0), digest, s.note(group, s.Tr.Sound() && !s.Short()))
 	}
 }
 

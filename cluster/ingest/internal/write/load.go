@@ -15,8 +15,8 @@ func (s *Slot) BeginLoad(seq uint64) {
 	if !written {
 		s.Advance(seq)
 	}
-	if s.Full != nil && s.Inheriting() { // some replicas may be ahead of the inherited cursor
-		if last := s.Full.InheritedPosition(); uint64(indexer.LastBatch(last)) == seq {
+	if s.Inheriting() { // some replicas may be ahead of the inherited cursor
+		if last := s.Tr.InheritedPosition(); uint64(indexer.LastBatch(last)) == seq {
 			s.since, written = max(s.since, last&indexer.MaxSince), true
 		}
 	}
@@ -74,7 +74,7 @@ func (s *Slot) noteShed() {
 
 // Announce sends the cursor at once, because a successor must know whether the slot needs a dump.
 func (s *Slot) Announce() {
-	if st := s.Stream; st != nil && st.Cursor.Set && st.Cursor.Seq == s.Seq && s.Heir != nil && s.Phase == transfer.Active {
-		s.send(indexer.Sequence(s.Seq, 0), st.Cursor.Digest, s.note(-1, s.Heir.Sound() && !s.Short()))
+	if st := s.Stream; st != nil && st.Cursor.Set && st.Cursor.Seq == s.Seq && s.Tr != nil && s.Phase == transfer.Active {
+		s.send(indexer.Sequence(s.Seq, 0), st.Cursor.Digest, s.note(-1, s.Tr.Sound() && !s.Short()))
 	}
 }

@@ -7,19 +7,16 @@ import (
 
 // Size estimates the slot's blocks in the partitions for which in returns true (nil = all).
 func (s *Slot) Size(in func(indexer.PartitionID) bool) uint64 {
-	if s.Full == nil {
-		return s.Tr.Stats().Mapped
-	}
-	return s.Full.Size(in)
+	return s.Tr.Size(in)
 }
 
 // Economize frees the translator's spare memory, and reports whether there was any.
 func (s *Slot) Economize() bool {
-	if s.Full == nil || !s.Phase.Writes() {
+	if s.Tr == nil || !s.Phase.Writes() {
 		return false
 	}
 	before := s.Tr.Stats().Bytes
-	s.N.OrphansLost += uint64(s.Full.Economize().OrphansLost)
+	s.N.OrphansLost += uint64(s.Tr.Economize().OrphansLost)
 	return s.Tr.Stats().Bytes != before
 }
 
@@ -41,14 +38,14 @@ func (s *Slot) Shed(share float64, in func(indexer.PartitionID) bool) (dropped b
 
 // endReplay ends Inheriting once the slot has reached its owners' position. An idle engine sends no batch that would.
 func (s *Slot) endReplay() {
-	if s.Full == nil || !s.Inheriting() || !s.HasSeq {
+	if !s.Inheriting() || !s.HasSeq {
 		return
 	}
-	last := s.Full.InheritedPosition()
+	last := s.Tr.InheritedPosition()
 	if uint64(indexer.LastBatch(last)) == s.Seq {
 		s.since = last & indexer.MaxSince
 	}
 	if s.position() >= last {
-		s.Heir.Disinherit()
+		s.Tr.Disinherit()
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
-	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -50,49 +49,25 @@ type Slot struct {
 
 // Incarnation is the part of a Slot that is replaced when it begins or inherits an incarnation.
 type Incarnation struct {
-	Tr       translate.Interface // nil before adoption and once cleared
-	Heir     translate.Heir      // Tr, or nil if it cannot be inherited
-	Full     FullTranslator      // Tr, or nil if it lacks these methods
-	Used     bool                // the incarnation has seen events, so it may hold blocks
-	Exact    bool                // it was inherited from a complete slot
-	Emptied  bool                // the engine cleared its device after the missed batches
-	Lacks    bool                // a memory limit has dropped blocks that a dump would restore
-	Degraded string              // why the blocks may differ from the engine's; "" = not degraded
+	Tr       Translator // nil before adoption and once cleared
+	Limits   Limits     // of Tr
+	Used     bool       // the incarnation has seen events, so it may hold blocks
+	Exact    bool       // it was inherited from a complete slot
+	Emptied  bool       // the engine cleared its device after the missed batches
+	Lacks    bool       // a memory limit has dropped blocks that a dump would restore
+	Degraded string     // why the blocks may differ from the engine's; "" = not degraded
 	Acked    Acknowledged
 	sent     sentCursor
 	loaded   map[indexer.PartitionID]indexer.Header // the replicas that a dump in several pieces has written; nil = none is open
 }
 
-// FullTranslator has the methods of *translate.Translator that translate.Interface lacks. With a translator
-// that does not implement it, ingest indexes only the full-attention group and recognizes no full reports.
-type FullTranslator interface {
-	StoreMayBeReport(root translate.Store, missed bool) bool
-	Lacks(id uint16, engines []uint64) bool
-	Size(in func(indexer.PartitionID) bool) uint64
-	Economize() translate.Outcome
-	InheritedPosition() uint64
-	Complete() bool
-	Inheritable() bool
-	Untracked(id uint16) bool
-	Hybrid() (hybrid, pathOnly bool)
-	SetHybrid(pathOnly bool)
-	AddGroup(translate.Group) bool
-	Group(id uint16) (translate.Group, bool)
-	StoreGroup(id uint16, tier indexer.Tier, engines []uint64, count translate.Counting) translate.Outcome
-	PlacePieces(id uint16, parent uint64, engines []uint64)
-	RemoveGroup(id uint16, tier indexer.Tier, engines []uint64) translate.Outcome
-}
-
-var _ FullTranslator = (*translate.Translator)(nil)
-
 // SetTranslator closes the slot's translator, without changing the index, and replaces it. tr may be nil.
-func (s *Slot) SetTranslator(tr translate.Interface) {
-	if c, ok := s.Tr.(interface{ Close() }); ok {
-		c.Close()
+func (s *Slot) SetTranslator(tr Translator) {
+	if s.Tr != nil {
+		s.Tr.Close()
 	}
 	s.Tr = tr
-	s.Heir, _ = tr.(translate.Heir)
-	s.Full, _ = tr.(FullTranslator)
+	s.Limits = limitsOf(tr)
 }
 
 // Advance makes seq the slot's latest batch.
@@ -115,7 +90,7 @@ func (s *Slot) Begin() {
 // End writes the frames of the latest batch. If the batch has made the translator unsound, the incarnation is
 // voided first, so that no owner has those frames without the unsound cursor.
 func (s *Slot) End() {
-	if s.Heir != nil && !s.sent.voided && !s.Heir.Sound() {
+	if !s.sent.voided && !s.Tr.Sound() {
 		s.void(indexer.Sequence(s.Seq-1, 0))
 	}
 	s.Flush()
@@ -159,17 +134,15 @@ func (s *Slot) Exhausted() bool {
 
 // Inheriting reports whether the slot replays batches that owners already have. A synthetic batch has no valid
 // applied position then.
-func (s *Slot) Inheriting() bool { return s.Heir != nil && s.Heir.Inheriting() }
+func (s *Slot) Inheriting() bool { return s.Tr != nil && s.Tr.Inheriting() }
 
 // Wipe clears the slot's blocks in the index and closes its translator.
 func (s *Slot) Wipe() {
 	if s.Tr == nil {
 		return
 	}
-	if s.Heir != nil {
-		s.Heir.Disinherit()
-		s.void(s.position())
-	}
+	s.Tr.Disinherit()
+	s.void(s.position())
 	s.Tr.Begin(s.position())
 	s.Tr.Clear(indexer.AllTiers)
 	s.Flush()
@@ -206,12 +179,12 @@ func (s *Slot) MissedStores() bool {
 }
 
 // Complete reports whether the index has every physical copy of a block that the engine holds.
-func (s *Slot) Complete() bool { return !s.MissedStores() && (s.Full == nil || s.Full.Complete()) }
+func (s *Slot) Complete() bool { return !s.MissedStores() && (s.Tr == nil || s.Tr.Complete()) }
 
 // WindowOnly reports whether the model has no full-attention group.
 func (s *Slot) WindowOnly() (only bool) {
-	if s.Full != nil {
-		_, only = s.Full.Hybrid()
+	if s.Tr != nil {
+		_, only = s.Tr.Hybrid()
 	}
 	return only
 }

@@ -1,0 +1,105 @@
+package write
+
+import (
+	"math"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// Limits names the features that a user's translator lacks, and that no adapter can supply.
+type Limits struct {
+	NoGroups  bool // only the full-attention group is indexed, and no full report is recognized
+	NoHealing bool
+}
+
+// Adapt completes a translator that was written against an earlier release.
+func Adapt(tr translate.Interface) Translator {
+	if complete, ok := tr.(Translator); ok {
+		return complete
+	}
+	_, tracksGroups := tr.(cacheTracker)
+	_, heals := tr.(restorer)
+	missing := substitute{tr}
+	return &olderTranslator{
+		Interface:    tr,
+		inheritor:    adapt.Or[inheritor](tr, missing),
+		cacheTracker: adapt.Or[cacheTracker](tr, missing),
+		restorer:     adapt.Or[restorer](tr, missing),
+		retainer:     adapt.Or[retainer](tr, missing),
+		prefetcher:   adapt.Or[prefetcher](tr, missing),
+		closer:       adapt.Or[closer](tr, missing),
+		limits:       Limits{NoGroups: !tracksGroups, NoHealing: !heals},
+	}
+}
+
+func limitsOf(tr Translator) Limits {
+	if older, ok := tr.(*olderTranslator); ok {
+		return older.limits
+	}
+	return Limits{}
+}
+
+type olderTranslator struct {
+	translate.Interface
+	inheritor
+	cacheTracker
+	restorer
+	retainer
+	prefetcher
+	closer
+	limits Limits
+}
+
+// substitute supplies the methods that a translator lacks.
+type substitute struct{ tr translate.Interface }
+
+// Sound is false, so that no successor continues the slot.
+func (substitute) Sound() bool { return false }
+
+// BeginRetain clears the translator, which leaves nothing to compare.
+func (s substitute) BeginRetain() int {
+	s.tr.Clear(indexer.AllTiers)
+	return 0
+}
+
+func (s substitute) Size(func(indexer.PartitionID) bool) uint64 { return s.tr.Stats().Mapped }
+
+func (substitute) Inherit([]translate.Inherited) (int, int, error) { return 0, 0, translate.ErrInherit }
+
+func (substitute) Inheriting() bool                            { return false }
+func (substitute) Disinherit()                                 {}
+func (substitute) Orphaned() (uint64, bool)                    { return 0, false }
+func (substitute) StoreMayBeReport(translate.Store, bool) bool { return false }
+func (substitute) Lacks(uint16, []uint64) bool                 { return false }
+func (substitute) Economize() translate.Outcome                { return translate.Outcome{} }
+func (substitute) Complete() bool                              { return true }
+func (substitute) Inheritable() bool                           { return true }
+func (substitute) Untracked(uint16) bool                       { return false }
+func (substitute) Hybrid() (bool, bool)                        { return false, false }
+func (substitute) SetHybrid(bool)                              {}
+func (substitute) AddGroup(translate.Group) bool               { return false }
+func (substitute) Group(uint16) (translate.Group, bool)        { return translate.Group{}, false }
+func (substitute) PlacePieces(uint16, uint64, []uint64)        {}
+func (substitute) Prefetch(int)                                {}
+func (substitute) Close()                                      {}
+
+// InheritedPosition is never reached, so that only the translator itself ends its replay.
+func (substitute) InheritedPosition() uint64 { return math.MaxUint64 }
+
+func (substitute) StoreGroup(uint16, indexer.Tier, []uint64, translate.Counting) translate.Outcome {
+	return translate.Outcome{}
+}
+
+func (substitute) RemoveGroup(uint16, indexer.Tier, []uint64) translate.Outcome {
+	return translate.Outcome{}
+}
+
+func (substitute) Restore(translate.Chain, func(uint64) indexer.TierMask) translate.Outcome {
+	return translate.Outcome{}
+}
+
+func (substitute) Retain(int, int, func(uint64, indexer.TierMask) indexer.TierMask) (int, int, translate.Outcome) {
+	return 0, 0, translate.Outcome{}
+}

@@ -1,0 +1,36 @@
+package adapt
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/sink"
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// Sink completes the writer of an event loop.
+func Sink(w indexer.Writer) sink.Writer {
+	local := sink.Local{CompleteWriter: Writer(w)}
+	return Or[sink.Writer](w, &olderSink{
+		Local:   local,
+		pacer:   Or[pacer](w, local),
+		reacher: Or[reacher](w, local),
+	})
+}
+
+type pacer interface{ GatherPeriod() time.Duration }
+
+type reacher interface {
+	Reach(indexer.GroupID, indexer.Slot) func() bool
+}
+
+type olderSink struct {
+	sink.Local
+	pacer   pacer
+	reacher reacher
+}
+
+func (s *olderSink) GatherPeriod() time.Duration { return s.pacer.GatherPeriod() }
+
+func (s *olderSink) Reach(g indexer.GroupID, slot indexer.Slot) func() bool {
+	return s.reacher.Reach(g, slot)
+}
