@@ -744,6 +744,15 @@ components:
           properties:
             cause: {type: string, description: "cpu, network or disk"}
             share: {type: number, description: The part of its share of the streams that it may have}
+        below_share:
+          type: object
+          description: Present while the member has less than its share of the work, if the leader responds
+          required: [cause, reason, streams, passing]
+          properties:
+            cause: {type: string, description: A code from docs/design/holds.md}
+            reason: {type: string}
+            streams: {type: integer, description: "Its full share, in streams of average load"}
+            passing: {type: boolean, description: The cause is a normal step of rebalancing}
         alive: {type: boolean}
         since_seconds: {type: integer, description: Since alive last changed; 0 if unknown}
         boot: {type: string, description: "Hexadecimal, because JSON numbers lose bits"}

@@ -22,6 +22,7 @@ func (r *Router) describeMembers() []api.Member {
 			Alive: m.Alive, Since: uint64(m.Since.Seconds()), Boot: strconv.FormatUint(m.Boot, 16),
 			Zone: m.Zone, Weight: fourDigits(m.Weight), Version: m.Version, MaxProtocol: m.MaxProtocol,
 			Partitions: m.Partitions, Ready: m.Ready, Sources: m.Sources, Blocks: m.Blocks, Quarantine: m.Quarantine,
+			BelowShare: m.BelowShare,
 		})
 	}
 	r.describeLoads(out)

@@ -21,6 +21,8 @@ type MemberStatus struct {
 	Reason string
 	// Quarantine is zero unless the leader limits its work.
 	Quarantine api.Quarantine
+	// BelowShare is zero unless it has less than its share of the work.
+	BelowShare api.BelowShare
 	// Alive is its liveness according to gossip. Since is how long it has been in that state; 0 = unknown.
 	Alive   bool
 	Since   time.Duration

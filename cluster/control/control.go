@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
+	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport"
@@ -20,7 +21,7 @@ import (
 // Control runs one node's share of cluster management. Its exported methods are safe for concurrent
 // use, and may be called before Run.
 type Control struct {
-	// cfg, deps and log are immutable after New. The fields from view to ending synchronize themselves.
+	// cfg, deps and log are immutable after New. The fields from view to deficits synchronize themselves.
 	cfg      Config
 	deps     Deps
 	log      *slog.Logger
@@ -32,6 +33,8 @@ type Control struct {
 	leaving  atomic.Bool                // this node's phase was Leaving in the last view that listed it
 	ending   atomic.Bool                // the process is shutting down; set by Drain and HandOver
 	resigned atomic.Bool                // see roster.Roster.Resigned
+	// deficits is nil unless this node is the leader, and has polled the members.
+	deficits atomic.Pointer[map[string]plan.Deficit]
 	// The fields from roster to lastAdmissionCheck belong to the goroutine of Run.
 	roster  *roster.Roster
 	leader  leaderState // reset whenever this node is not the leader
@@ -95,6 +98,7 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	deps.Calls.Handle(methodWhy, c.serveWhy)
 	deps.Calls.Handle(methodVotes, c.serveVotes)
 	deps.Calls.Handle(methodVoters, c.serveVoters)
+	deps.Calls.Handle(methodDeficits, c.serveDeficits)
 	deps.Calls.Handle(methodWithdraw, c.serveWithdraw)
 	return c, nil
 }
@@ -242,6 +246,7 @@ func (c *Control) step(ctx context.Context) (leads bool) {
 	c.roster.SetLeading(leads)
 	if !leads {
 		c.leader = leaderState{}
+		c.deficits.Store(nil)
 		c.replaceDeadLeader(ctx, peers)
 		c.follow(ctx, peers)
 		return false

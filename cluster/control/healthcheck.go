@@ -60,6 +60,7 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 		r.replies = nil
 		c.roster.Observe(roster.Round{Began: r.started, Commit: r.commitIndex, Brief: r.detail() == briefStatus, Pressed: c.deps.Congested(), Reports: reportsOf(replies)})
 		c.leader.pacing.observe(r.started, v, replies)
+		c.leader.deficitsDue = true
 	default:
 	}
 	if r.replies == nil && time.Since(r.started) >= c.cfg.StuckAfter/roster.Rounds {

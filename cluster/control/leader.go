@@ -44,6 +44,7 @@ type leaderState struct {
 	introducing map[string]introduction // failed admissions, by server ID
 	recoveries  []*recovery             // failovers in progress, for logging
 	healthCheck healthCheck
+	deficitsDue bool // members have reported since publishDeficits
 	handovers   handoverClock
 	leaving     map[string]time.Time // when each member was first seen leaving, by name
 }
@@ -357,6 +358,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 		input.Hold = input.Hold || input.Weights == nil
 	}
 	input.Streams = pacing.streams(now)
+	c.publishDeficits(now, input)
 	limit, running := handoverLimit(input.View, input.Loads), len(input.View.Handovers())
 	batch := min(limit, balanceHandovers) - running
 	if input.Streams.Behind {

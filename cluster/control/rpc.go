@@ -24,6 +24,7 @@ import (
 //	control.why       identity (msgpack)  -> why the process is not admitted, as text, or ErrRemoved
 //	control.votes     identity (msgpack)  -> one byte: 1 if that server is a Raft voter, otherwise 0
 //	control.voters    empty               -> voterList (msgpack); release 0.6 lacks it
+//	control.deficits  empty               -> plan.Deficit by member (msgpack); release 0.7 lacks it
 //	control.withdraw  identity (msgpack)  -> one byte if that process was a member and has been
 //	                                         removed; empty if it was not a member
 const (
@@ -33,6 +34,7 @@ const (
 	methodWhy       = "control.why"
 	methodVotes     = "control.votes"
 	methodVoters    = "control.voters"
+	methodDeficits  = "control.deficits"
 	methodWithdraw  = "control.withdraw"
 )
 

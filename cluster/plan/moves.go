@@ -77,7 +77,7 @@ func (p *planner) excuses() (out []state.Command) {
 // Except for striping, each target has its own jobs, so its death does not abort the work for other targets.
 // Moves that drop a replica are in a separate job from those that only add one, because they may be aborted alone.
 func (p *planner) moves() (out []state.Command) {
-	p.noDrops = slices.ContainsFunc(p.View.Members, func(m state.Member) bool { return p.mayReturnWithBoundSources(m.Name) || p.drains(m) })
+	p.noDrops = slices.ContainsFunc(p.View.Members, p.preventsDrops)
 	m := moveList{budget: p.MaxMoves, busy: map[uint32]shard.StripeSet{}, jobs: map[jobKey][]state.Move{}}
 	for _, j := range p.View.Jobs {
 		if !p.shouldAbort(j) { // aborted jobs do not count: their Abort precedes this plan's moves

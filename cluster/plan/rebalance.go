@@ -142,14 +142,14 @@ func (b *balance) choose(sources []stream, from, to string) int {
 		at := b.byStripe[s]
 		affinity[s] = [3]float64{b.owns(from, s) - b.owns(to, s), -at[to], b.stripeSources[s] - at[from]}
 	}
-	fromLoad, fromShare, toLoad, toShare := b.load[from], b.share[from], b.load[to], b.share[to]
+	toLoad, toShare := b.load[to], b.share[to]
 	best, bestRank := -1, [5]float64{}
 	for i, s := range sources {
 		if b.unreachable[to][s.id] {
 			continue
 		}
 		after := (toLoad + s.load) / toShare
-		if after > (fromLoad-minGain*s.load)/fromShare || !b.memory.fits(to, b.memory.stream(s.stripe), balanceFill) {
+		if !b.evensOut(s, from, to) || !b.memory.fits(to, b.memory.stream(s.stripe), balanceFill) {
 			continue
 		}
 		a := affinity[s.stripe]
@@ -159,4 +159,9 @@ func (b *balance) choose(sources []stream, from, to string) int {
 		}
 	}
 	return best
+}
+
+// evensOut reports whether moving a source would lower the higher of two members' loads by minGain.
+func (b *balance) evensOut(s stream, from, to string) bool {
+	return (b.load[to]+s.load)/b.share[to] <= (b.load[from]-minGain*s.load)/b.share[from]
 }

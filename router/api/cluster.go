@@ -29,6 +29,7 @@ type Member struct {
 	Load *NodeLoad `json:"load,omitempty"` // nil if the node did not report
 
 	Quarantine Quarantine `json:"quarantine,omitzero"`
+	BelowShare BelowShare `json:"below_share,omitzero"`
 }
 
 // Shards is the response of GET /shards.

@@ -34,6 +34,7 @@ type clusterBackend struct {
 	counters atomic.Pointer[blockingCounters] // the latest result of readCounters
 
 	peerLoads nodeload.Peers
+	deficits  deficitCache
 }
 
 func newClusterBackend(cfg Config, m *member.Member, dataDir *disk.Folder, g *gossip.Gossip) *clusterBackend {
@@ -125,6 +126,7 @@ func (b *clusterBackend) Members() []router.MemberStatus {
 	var out []router.MemberStatus
 	members := b.m.Control().Members()
 	alive, sizes := aliveMembers(members), b.recentSizes()
+	deficits := b.deficits.recent(b.m.Control())
 	protocols := map[string]int{}
 	for _, p := range b.gossip.Peers() {
 		protocols[p.ServerID] = p.HighestProtocol()
@@ -137,6 +139,7 @@ func (b *clusterBackend) Members() []router.MemberStatus {
 		}
 		if alive[m.Name] {
 			x.Ready = m.Ready
+			x.BelowShare = api.BelowShare(deficits[m.Name])
 		}
 		if q := m.Quarantine; !q.IsZero() {
 			x.Quarantine = api.Quarantine{Cause: q.Cause, Share: q.Share()}
