@@ -14,5 +14,11 @@ func TestRosterMutants(t *testing.T) {
 		{"the others need no room", "quarantine.go", "peers.haveRoom()", "(OLD || MUTANT)", "3", "too few members|in place of the worst"},
 		{"a last replica is not recalled", "rules.go", "return p.rung == bottom", "OLD && !MUTANT", "5", "a last replica is quarantined"},
 		{"a reduced share never grows", "rules.go", "case !d.calm(p)", `OLD || MUTANT && p.cause == ""`, "4", "a remedy does not end"},
+		{"the others need no memory", "quarantine.go", "d.fits(p.Name)", "(OLD || MUTANT)", "3-all", "fit nowhere"},
+		{"no member becomes stuck", "rules.go", `return p.Stuck == ""`, "OLD && !MUTANT", "3-all", "is not stuck"},
+		{"a stuck member never passes", "rules.go", "p.checks.passed >= Rounds", "OLD && !MUTANT", "3-all", "stays stuck|does not end"},
+		{"an isolated leader accuses the others", "reports.go", "2*silent <= len(round.Reports)", "OLD || MUTANT", "3-all", "wrong outcome"},
+		{"a slow leader stays", "roster.go", "r.StaysBehind() &&", "OLD !MUTANT &&", "3-all", "would lead"},
+		{"a resignation is forgotten", "roster.go", "return r.resigned", "OLD && !MUTANT", "3-all", "back and forth"},
 	})
 }

@@ -11,7 +11,10 @@ func TestFullMemberTakesNoPlaceInQuarantine(t *testing.T) {
 	c.nodes[0].speed = crawling
 	c.run(15, 1)
 	c.require(c.view.Members[0].Quarantine.Isolated(), "the slow member is not quarantined")
-	c.nodes[0].speed, c.nodes[1].speed, c.nodes[2].speed, c.lastEvent = 110, 110, 160, c.second
+	c.nodes[0].speed = 110
+	c.nodes[1].speed = 110
+	c.nodes[2].speed = 160
+	c.lastEvent = c.second
 	for range 120 {
 		c.run(1, 1)
 		c.require(c.view.Members[1].Quarantine.IsZero() && c.view.Members[2].Quarantine.IsZero(), "a full member is quarantined")
@@ -27,7 +30,10 @@ func TestAbandonedQuarantineIsNotPassedOn(t *testing.T) {
 		c := newCluster(t, 3)
 		c.nodes[0].speed = crawling
 		c.run(15, 1)
-		c.nodes[0].speed, c.nodes[1].speed, c.nodes[1].debt, c.excess = healthy, 130, 6000, true
+		c.nodes[0].speed = healthy
+		c.nodes[1].speed = 130
+		c.nodes[1].debt = 6000
+		c.excess = true
 		for !c.view.Members[0].Quarantine.IsZero() {
 			c.require(c.second < 60, "the quarantine is not abandoned")
 			c.lastEvent = c.second
@@ -105,4 +111,16 @@ func TestSilenceDoesNotPostponeAQuarantine(t *testing.T) {
 			t.Errorf("silent after the cause %q: slow is %t", cause, slow)
 		}
 	}
+}
+
+func TestReducedShareOutlastsTheLeader(t *testing.T) {
+	c := newCluster(t, 2)
+	c.nodes[1].speed = 90
+	c.run(30, 1)
+	c.elect()
+	c.run(10, 1)
+	if r := c.leader.Rights()["b"]; r.States != Reduced || r.Share != 0.75 {
+		t.Errorf("%+v after %q", r, c.trace)
+	}
+	c.checkReturn()
 }
