@@ -36,11 +36,11 @@ func badNodes(seed uint64, steps int) (Config, []Step) {
 }
 
 // faultyClocks returns a schedule of distance, slews and steps on a lightly loaded cluster. None of them is pressure.
-// Engines can be pinged only through a limited card.
 func faultyClocks(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 23))
 	cfg := Config{Seed: seed, Nodes: 2 + rng.IntN(3), Engines: 4, Partitions: 4, Replicas: 2, Whole: true, Unpressed: true}
-	if seed%3 != 0 {
+	cfg.NoPings = seed%3 == 0
+	if !cfg.NoPings {
 		cfg.Bandwidth = 100 * engineRate
 	}
 	out := mix{"far": 1, "node clock": 3, "engine clock": 3}.draw(rng, cmp.Or(steps, 5))

@@ -142,7 +142,7 @@ func placementIn(v *state.View, instance string) (p placement, ok bool) {
 func (w *world) noteFaults() {
 	now := time.Now()
 	for _, n := range w.nodes {
-		if !n.up() || n.diskFull || n.bandwidth < w.cfg.Bandwidth || n.stall() > 0 || w.net.impairs(n.name) {
+		if !n.up() || n.diskFull || n.enginesCut || n.bandwidth < w.cfg.Bandwidth || n.stall() > 0 || w.net.impairs(n.name) {
 			w.impaired[n.name] = now
 		}
 	}

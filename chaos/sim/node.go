@@ -37,21 +37,22 @@ const (
 
 // node is a name and a disk, which outlive its processes. The driver owns all fields except removed.
 type node struct {
-	w         *world
-	name      string
-	zone      string
-	machine   string
-	serverID  string
-	disk      *memory.Disk
-	leaving   bool // a leave has been requested
-	left      bool // it has left, and only a "return" step restarts it
-	diskFull  bool // or hung
-	starved   bool
-	clock     clock                   // of its links
-	bandwidth int                     // of its card; below Config.Bandwidth during a fault
-	loadTime  time.Duration           // how long its next process takes to open the index
-	removed   atomic.Pointer[process] // the latest process at the time of a removal; the next one gets an empty disk
-	*process                          // the latest process
+	w          *world
+	name       string
+	zone       string
+	machine    string
+	serverID   string
+	disk       *memory.Disk
+	leaving    bool // a leave has been requested
+	left       bool // it has left, and only a "return" step restarts it
+	diskFull   bool // or hung
+	starved    bool
+	enginesCut bool                    // it reaches no engine
+	clock      clock                   // of its links
+	bandwidth  int                     // of its card; below Config.Bandwidth during a fault
+	loadTime   time.Duration           // how long its next process takes to open the index
+	removed    atomic.Pointer[process] // the latest process at the time of a removal; the next one gets an empty disk
+	*process                           // the latest process
 }
 
 // process is one run of a node. The driver owns the fields that change and are not atomic, unless noted.
@@ -140,11 +141,11 @@ func (n *node) start(bootstrap bool) error {
 	}
 	p := &process{node: n, boot: w.boots, ended: make(chan struct{}), log: stores.Log, stable: stores.Stable}
 	p.network.Network = w.net.mem
-	if w.cfg.Bandwidth > 0 {
+	if !w.cfg.NoPings {
 		p.network.Network = w.net.mem.Host(n.name)
 	}
 	w.net.setDead(n.name, false)
-	if w.cfg.LateLinks && len(w.engines) > 0 {
+	if w.cfg.LateLinks && len(w.engines) > 0 && !w.inAftermath {
 		w.delayLinks(n, rand.New(rand.NewPCG(w.cfg.Seed, 100+p.boot)))
 	}
 	logger, loadTime := w.logger(p), n.loadTime

@@ -40,6 +40,11 @@ func (w *world) finish() {
 		}
 		return ""
 	})
+	w.awaitParity()
+}
+
+// awaitParity publishes one more batch of each engine, and waits until the cluster has converged on it.
+func (w *world) awaitParity() {
 	for _, e := range w.engines {
 		e.random(w.rng)
 		e.addMarkers()

@@ -25,6 +25,7 @@ type Counts struct {
 	Shed                   int           // blocks missing at the end because of the memory limit
 	Decided, Undecided     int           // commands in the ledger with and without a response
 	Reads, Vouched         int           // checked read indexes; checked age claims for outdated shard maps
+	LongestJoin            time.Duration // that a node waited for its share in the aftermath
 	Virtual                time.Duration // elapsed virtual time
 }
 
@@ -66,6 +67,7 @@ func (c *Counts) Add(o Counts) {
 	c.Undecided += o.Undecided
 	c.Reads += o.Reads
 	c.Vouched += o.Vouched
+	c.LongestJoin = max(c.LongestJoin, o.LongestJoin)
 	c.Virtual += o.Virtual
 }
 
@@ -90,6 +92,9 @@ func Run(cfg Config, steps []Step) Report {
 	if !w.failed() {
 		w.finish()
 		w.check(w.raft.tooManyTerms(len(steps)))
+	}
+	if !w.failed() {
+		w.checkAftermath()
 	}
 	w.end()
 	synctest.Wait()

@@ -29,6 +29,17 @@ func run(t *testing.T, cfg Config, steps []Step) (r Report) {
 	return r
 }
 
+// mustPass executes a schedule, reports its failures, and returns its statistics.
+func mustPass(t *testing.T, cfg Config, steps []Step) Counts {
+	t.Helper()
+	cfg.Log = testLog()
+	r := run(t, cfg, steps)
+	if len(r.Failures) > 0 {
+		t.Errorf("seed %d:\n  %s", cfg.Seed, strings.Join(slices.Concat(r.Failures, r.Lines), "\n  "))
+	}
+	return r.Counts
+}
+
 // seeds returns how many of a scenario's n seeds to run. The race detector's stage, which sets -short, takes a fifth.
 func seeds(n uint64) uint64 {
 	if testing.Short() {

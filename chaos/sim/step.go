@@ -72,6 +72,7 @@ var kinds = []struct {
 	{"clear", 2, (*world).engineClears, true},
 	{"register anew", 2, (*world).engineRegistersAnew, false}, // the leader may then move another stream for balance
 	{"hand over", 2, (*world).handOver, false},
+	{"cut engines", 3, (*world).cutEngines, false},
 	{"slow card", 0, (*world).slowCard, false}, // needs Config.Bandwidth
 	{"starve", 0, (*world).starve, false},      // the same
 	{"hang disk", 0, (*world).hangDisk, false},
@@ -287,6 +288,20 @@ func (w *world) blockPort(s *Step) {
 	w.changed()
 }
 
+// cutEngines keeps one node from reaching any engine, as a firewall does.
+func (w *world) cutEngines(s *Step) {
+	if n := pick(w.which((*node).running), s.A); n != nil {
+		w.logf("%s reaches no engine", n.name)
+		n.setEnginesCut(true)
+		w.changed()
+	}
+}
+
+func (n *node) setEnginesCut(cut bool) {
+	n.enginesCut = cut
+	n.w.net.mem.Host(n.name).CutEngines(cut)
+}
+
 // fullDisk makes a node's disk writes fail, so that it cannot follow the Raft log.
 func (w *world) fullDisk(s *Step) {
 	if n := pick(w.which((*node).running), s.A); n != nil {
@@ -315,6 +330,7 @@ func (w *world) healAll() {
 		n.disk.SetHung(false)
 		n.diskFull, n.starved = false, false
 		n.setBandwidth(w.cfg.Bandwidth)
+		n.setEnginesCut(false)
 	}
 	w.changed()
 }

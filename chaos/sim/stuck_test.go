@@ -40,15 +40,6 @@ func firstIngestNode(w *world) string {
 }
 
 // leader returns the name of the Raft leader, or "" if there is none.
-func leader(w *world) string {
-	for _, m := range w.up()[0].member.Control().Members() {
-		if m.Role == control.RoleLeader {
-			return m.Name
-		}
-	}
-	return ""
-}
-
 func stuck(t *testing.T, seed uint64, do func(*world, *Step), from func(*world) string) {
 	w := newWorld(Config{Seed: seed, Nodes: 5, Engines: 4, Partitions: 8, Replicas: 2})
 	w.counts.Steps = map[string]int{}

@@ -61,6 +61,8 @@ type Config struct {
 	LateLinks bool
 	// Bandwidth limits each node's network card, in bytes per second (bandwidth.go). 0 means no limit.
 	Bandwidth int
+	// NoPings makes the engines ignore pings. It excludes Bandwidth and the step "cut engines".
+	NoPings bool
 	// Timely enables the timeliness check. The schedule's only faults must be pauses and stalls.
 	Timely bool
 	// Whole forbids partial responses once the streams have started. The schedule must have no failures.
@@ -105,6 +107,7 @@ type world struct {
 	pressureChecked  uint64          // the latest view whose quarantines were checked
 	quarantined      map[string]bool // in that view
 	neverStuck       bool            // the leader takes no streams from members that are alive in gossip
+	inAftermath      bool            // see checkAftermath
 	// maintenance means that only planned maintenance happens, so staleness bounds every unmarked response.
 	maintenance atomic.Bool
 	counts      Counts
@@ -352,25 +355,31 @@ func (w *world) begin() {
 		w.fail("the cluster does not begin: %s", problem)
 		return
 	}
-	for i := range w.cfg.Engines {
-		e := w.newEngine(i)
-		w.engines = append(w.engines, e)
-		w.register(e)
+	for range w.cfg.Engines {
+		w.addEngine()
 	}
-	registered := func() string {
-		for _, e := range w.engines {
-			if len(e.incarnations) == 0 {
-				return fmt.Sprintf("engine %s is not registered", e.id)
-			}
-		}
-		return ""
-	}
-	if problem := w.awaitAll(10*time.Second, registered); problem != "" {
+	if problem := w.awaitAll(10*time.Second, w.unregisteredEngine); problem != "" {
 		w.fail("the cluster does not begin: %s", problem)
 	}
 	if w.cfg.NoReplay { // a batch that precedes the subscription would be lost
 		w.tick(time.Second)
 	}
+}
+
+// addEngine starts and registers an engine. No query may be in flight.
+func (w *world) addEngine() {
+	e := w.newEngine(len(w.engines))
+	w.engines = append(w.engines, e)
+	w.register(e)
+}
+
+func (w *world) unregisteredEngine() string {
+	for _, e := range w.engines {
+		if len(e.incarnations) == 0 {
+			return fmt.Sprintf("engine %s is not registered", e.id)
+		}
+	}
+	return ""
 }
 
 func (w *world) addNode(bootstrap bool) *node {

@@ -91,6 +91,9 @@ func (n *Network) dialLocked(e *end) {
 	if e.closed || len(e.conns) > 0 || b == nil || a.faults.cut || a.faults.frozen || !e.role.pairsWith(b.role) {
 		return
 	}
+	if h := e.host(); h != nil && h.enginesCut {
+		return
+	}
 	c := &conn{net: n, at: a, dialer: e, binder: b, up: true, activeAt: time.Now().Add(n.cfg.SubscribeDelay)}
 	c.toIndexer = link{c: c, dir: ToIndexer}
 	c.toEngine = link{c: c, dir: ToEngine}

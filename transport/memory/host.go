@@ -15,7 +15,8 @@ const quantum = 4096
 // It is safe for concurrent use.
 type Host struct {
 	*Network
-	in, out wire
+	in, out    wire
+	enginesCut bool // see CutEngines; Network.mu guards it
 }
 
 // Host returns the host of that name. Its card is unlimited until SetBandwidth.
@@ -42,6 +43,36 @@ func (h *Host) SetBandwidth(bytesPerSecond int) {
 		w.rate = bytesPerSecond
 		w.mu.Unlock()
 	}
+}
+
+// CutEngines breaks the connections that the host's loops have made to engines, and prevents new ones while cut is set.
+// It affects neither the mesh nor other hosts.
+func (h *Host) CutEngines(cut bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.enginesCut == cut {
+		return
+	}
+	h.enginesCut = cut
+	for _, a := range h.mu.addresses {
+		for _, d := range a.dialers {
+			if d.host() != h {
+				continue
+			}
+			if len(d.conns) > 0 {
+				d.conns[0].dropLocked()
+			}
+			h.dialLaterLocked(d)
+		}
+	}
+}
+
+// host returns the host of the end's loop, or nil.
+func (e *end) host() *Host {
+	if e.sock == nil {
+		return nil
+	}
+	return e.sock.loop.host
 }
 
 // Transmit queues bytes at the cards of both hosts, and returns the time until they have passed.
