@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Simulated clusters under random faults (chaos/sim), a process for each core, since one
-# schedule keeps one core busy. Two in five draw from all faults, the others from a few.
+# schedule keeps one core busy. A third draw from all faults, the others from a few.
 # A failure is printed at once, and at the end with the command that repeats it. The logs stay
 # in chaos-out unless every schedule passes, so an interrupted run keeps them too.
 #
@@ -13,10 +13,10 @@ mkdir -p chaos-out && work=$(mktemp -d "$PWD/chaos-out/sim-XXXXXX") || exit 1
 trap 'kill $(jobs -p) 2>/dev/null; rm -f "$work/sim.test"; rmdir "$work" 2>/dev/null || echo "simulation: the logs are in $work" >&2' EXIT
 go test -c -o "$work/sim.test" ./chaos/sim || exit 1
 cores=$(nproc)
-each=$(((total + 34 * cores - 1) / (34 * cores) * 12)) # of TestSchedules; the others share 22 twelfths of that
-echo "simulation: $cores times $((each * 34 / 12)) schedules, seeds from $first on"
+each=$(((total + 36 * cores - 1) / (36 * cores) * 12)) # of TestSchedules; the others share twice as many
+echo "simulation: $cores times $((each * 3)) schedules, seeds from $first on"
 for ((i = 0; i < cores; i++)); do
-	(cd chaos/sim && GOMAXPROCS=1 GOGC=400 exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Striping|Failovers|Handovers|DynamoWorkers|Pauses|SlowCards|Outgrow|BadNodes|Clocks)$' \
+	(cd chaos/sim && GOMAXPROCS=1 GOGC=400 exec "$work/sim.test" -test.v -test.timeout 24h -test.run '^Test(Schedules|Churn|Moves|Rebalance|Striping|Failovers|Handovers|DynamoWorkers|Pauses|SlowCards|Outgrow|BadNodes|Clocks|SmallNodes)$' \
 		-sim.schedules="$each" -sim.first=$((first + i * each)) >"$work/$i.log" 2> >(tee -i "$work/$i.err" | sed -u "s/^/process $i: /" >&2)) &
 	pids[i]=$!
 done

@@ -14,7 +14,7 @@ import (
 const (
 	// shareWithin is how long a starting node may wait for its share. TestAftermathWithoutFaults keeps it close to
 	// the time that a cluster without faults needs.
-	shareWithin = 5 * time.Second
+	shareWithin = 3 * time.Second
 	// restFor lets the former owners of the last moves stop serving.
 	restFor = tServe + slack
 )

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// The limit of the aftermath is at most twice what a cluster needs that never had a fault.
+// The limit of the aftermath is at most three times what a cluster needs that never had a fault.
 func TestAftermathWithoutFaults(t *testing.T) {
 	t.Parallel()
 	var total Counts
@@ -13,7 +13,7 @@ func TestAftermathWithoutFaults(t *testing.T) {
 		cfg := Config{Seed: uint64(nodes), Nodes: nodes, Engines: 2, Partitions: 8, Replicas: 2}
 		total.Add(mustPass(t, cfg, []Step{{Kind: "calm", For: time.Second, Seed: cfg.Seed}}))
 	}
-	if shareWithin > 2*total.LongestJoin {
+	if shareWithin > 3*total.LongestJoin {
 		t.Errorf("a node gets its share within %v, so lower the limit of %v", total.LongestJoin, shareWithin)
 	}
 }

@@ -32,7 +32,7 @@ func badNodes(seed uint64, steps int) (Config, []Step) {
 	for i := range out {
 		out[i].For += quarantineAfter
 	}
-	return cfg, out
+	return cfg.withHardware(), out
 }
 
 // faultyClocks returns a schedule of distance, slews and steps on a lightly loaded cluster. None of them is pressure.
@@ -87,6 +87,8 @@ type clockedMesh struct {
 	transport.MeshNetwork
 	*clock
 }
+
+var _ transport.CompleteMeshNetwork = clockedMesh{}
 
 var slews = []float64{-0.1, 0, 0.1}
 

@@ -27,7 +27,7 @@ func slowCards(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 20))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Partitions: 4, Replicas: 2, Slow: seed%2 == 0, Bandwidth: 6 * engineRate, SlowVoters: true}
 	cfg.Engines = 2 * cfg.Nodes
-	return cfg, mix{"slow card": 8, "heal": 2, "kill": 2, "return": 3, "join": 1, "move": 1, "disconnect": 1, "withhold": 1}.draw(rng, cmp.Or(steps, 8))
+	return cfg.withHardware(), mix{"slow card": 8, "heal": 2, "kill": 2, "return": 3, "join": 1, "move": 1, "disconnect": 1, "withhold": 1}.draw(rng, cmp.Or(steps, 8))
 }
 
 // outgrow returns a schedule in which the engines send 1.3 to 1.6 times what one node's card carries, until

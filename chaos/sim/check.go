@@ -248,7 +248,7 @@ func (w *world) checkResponse(a response, latest *state.View, i int, from []sinc
 		always, ever, moving := e.bounds(from[k].state, i)
 		// An incarnation ends when Raft commits its end, even for a node that has not applied that entry.
 		l, ok := incarnationIn(latest, e.id)
-		if !ok || l.id != from[k].incarnation || a.Partial && a.excuses(e.id) || a.joining(l) || w.memoryLimit.asked.Load() > 0 {
+		if !ok || l.id != from[k].incarnation || a.Partial && a.excuses(e.id) || a.joining(l) || w.memoryLimit.exceeded.Load() != nil {
 			always = tierBits{}
 		}
 		if !ok || l.id != from[k].incarnation {

@@ -181,6 +181,10 @@ func (e *engine) clear() {
 
 // random adds a random store, removal or offload to the batch.
 func (e *engine) random(rng *rand.Rand) {
+	if e.w.cfg.Steady {
+		e.steady()
+		return
+	}
 	p := e.w.prompts[rng.IntN(numPrompts)]
 	tier := indexer.Device
 	if rng.IntN(4) == 0 {

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/member"
 )
 
 // detect is how long gossip takes to report an unreachable node dead.
@@ -59,6 +61,12 @@ func (r *fakeGossip) leave(name string) {
 	}
 	r.mu.Unlock()
 	r.update()
+}
+
+func (r *fakeGossip) hasLeft(name string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.mu.left[name]
 }
 
 // end makes a process unreachable. The process itself sees all others as dead immediately.
@@ -125,12 +133,33 @@ func (r *fakeGossip) reachedLocked(from string) map[string]bool {
 
 // gossipEndpoint implements member.Gossip for one process.
 type gossipEndpoint struct {
-	all  *fakeGossip
-	name string
+	all   *fakeGossip
+	name  string
+	vouch atomic.Pointer[func(name string) bool]
 }
+
+var _ member.CompleteGossip = (*gossipEndpoint)(nil)
 
 // Peers implements member.Gossip.
 func (g *gossipEndpoint) Peers() []gossip.Peer {
+	peers := g.probed()
+	vouch := g.vouch.Load()
+	for i, p := range peers {
+		if !p.Alive && vouch != nil && !g.all.hasLeft(p.Name) {
+			peers[i].Alive = (*vouch)(p.Name)
+		}
+	}
+	return peers
+}
+
+// Vouch implements member.CompleteGossip.
+func (g *gossipEndpoint) Vouch(alive func(name string) bool) { g.vouch.Store(&alive) }
+
+// Incompatibility implements member.CompleteGossip. All simulated nodes have the same protocol versions.
+func (g *gossipEndpoint) Incompatibility() error { return nil }
+
+// probed returns the peers as the probes alone show them.
+func (g *gossipEndpoint) probed() []gossip.Peer {
 	r := g.all
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
 	"slices"
 	"strings"
 
@@ -29,7 +28,8 @@ func (r *raftNet) tooManyTerms(steps int) string {
 }
 
 // uneven returns a problem if one member owns at least two partitions more than another. Partitions have
-// similar weights here, so a settled cluster must be balanced by count.
+// similar weights here, so a settled cluster must be balanced by count. Only a machine with fewer nodes may have
+// more on each, because replicas avoid sharing a machine.
 func uneven(v *state.View) string {
 	owned := map[string]int{}
 	for _, owners := range v.Owners {
@@ -37,12 +37,16 @@ func uneven(v *state.View) string {
 			owned[o.Name]++
 		}
 	}
-	least, most := math.MaxInt, 0
+	neighbors := map[string]int{}
 	for _, m := range v.Members {
-		least, most = min(least, owned[m.Name]), max(most, owned[m.Name])
+		neighbors[m.Machine]++
 	}
-	if most > least+1 {
-		return fmt.Sprintf("partitions are uneven: %v", owned)
+	for _, a := range v.Members {
+		for _, b := range v.Members {
+			if owned[a.Name] > owned[b.Name]+1 && neighbors[a.Machine] >= neighbors[b.Machine] {
+				return fmt.Sprintf("partitions are uneven: %v", owned)
+			}
+		}
 	}
 	return ""
 }

@@ -10,41 +10,85 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// memoryLimit limits the size of indexes, in blocks. Ingest nodes drop blocks of their choice on request
-// (rule N8) and do not report which. Scores therefore have no lower bound after the first request. The
+const (
+	// blockBytes is what a block counts in an index. A simulated block stands for a million, so that budgets have
+	// realistic sizes. Translators count their real bytes, which are negligible.
+	blockBytes = 32 << 20
+	// liftedBlockBytes replaces it when the limits end, because a process cannot change the limit of its index.
+	liftedBlockBytes = 1 << 10
+	// idleBytes is the memory of a process without blocks.
+	idleBytes = 32 << 20
+	// ampleBlocks is a budget that no schedule fills.
+	ampleBlocks = 1 << 16
+)
+
+// memoryLimit is the state of all budgets and index limits. Ingest nodes drop blocks of their choice on request
+// (rule N8) and do not report which. Scores therefore have no lower bound once a limit was exceeded. The
 // final checks verify that all owners have dropped the same blocks.
 type memoryLimit struct {
-	limit atomic.Uint64 // 0 means no limit
-	asked atomic.Int64  // how often an index was found above the limit
+	lifted   atomic.Bool
+	exceeded atomic.Pointer[string] // describes the first excess; nil before it
 }
 
-// limited is an index with a memory limit.
-type limited struct {
-	indexer.Index
-	memoryLimit *memoryLimit
+func (m *memoryLimit) noteExcess(p *process, bytes, limit uint64) {
+	if m.exceeded.Load() == nil {
+		m.exceeded.Store(new(fmt.Sprintf("%s holds %d blocks, and has room for %d", p.node.name, bytes/blockBytes, limit/blockBytes)))
+	}
+}
+
+// metered is an index whose memory is proportional to its blocks.
+type metered struct {
+	indexer.CompleteIndex
+	p *process
 }
 
 // Stats implements indexer.Index.
-func (x limited) Stats() indexer.Stats {
-	s := x.Index.Stats()
-	held := uint64(0)
-	for _, n := range s.Held {
-		held += n
+func (x metered) Stats() indexer.Stats {
+	limits := &x.p.node.w.memoryLimit
+	perBlock := uint64(blockBytes)
+	if limits.lifted.Load() {
+		perBlock = liftedBlockBytes
 	}
-	if limit := x.memoryLimit.limit.Load(); limit > 0 && held > limit {
-		x.memoryLimit.asked.Add(1)
-		s.WantShed = held - limit
+	s := x.CompleteIndex.Stats()
+	s.Reserved = 0
+	for _, n := range s.Held {
+		s.Reserved += n * perBlock
+	}
+	s.Limbo = 0
+	s.Bytes = map[string]uint64{"blocks": s.Reserved}
+	if limit := x.p.indexLimit(); limit > 0 && s.Reserved > limit {
+		limits.noteExcess(x.p, s.Reserved, limit)
+		s.WantShed = (s.Reserved - limit) / perBlock
 	}
 	return s
 }
 
-// bounded reports whether a process's index has a memory limit. Every second process has one.
-func (w *world) bounded(p *process) bool { return w.cfg.Room > 0 && p.boot%2 == 1 }
+// indexLimit returns the memory limit of the process's index in bytes, or 0. Every second process has Config.Room.
+func (p *process) indexLimit() uint64 { return p.boot % 2 * p.node.w.cfg.Room * blockBytes }
 
-// liftMemoryLimit removes the limit and checks that all owners hold the same blocks. It then restarts the
-// engines, so that the final checks can compare exactly.
+// Memory implements the Process of ingest.Config. A node drops blocks above seven eighths of its budget.
+func (p *process) Memory() (budget, needed uint64) {
+	room := uint64(p.node.budget) * blockBytes
+	var used uint64
+	if x := p.index.Load(); x != nil {
+		used = x.Stats().Reserved
+	}
+	if used > room {
+		p.node.w.memoryLimit.noteExcess(p, used, room)
+	}
+	return (idleBytes + room + 6) / 7 * 8, idleBytes + used
+}
+
+// Reclaim implements the Process of ingest.Config. A simulated process has no garbage.
+func (p *process) Reclaim() {}
+
+// liftMemoryLimit ends the limits. If one was exceeded, it checks that all owners hold the same blocks, and
+// restarts the engines, so that the final checks can compare exactly.
 func (w *world) liftMemoryLimit() {
-	w.memoryLimit.limit.Store(0)
+	w.memoryLimit.lifted.Store(true)
+	if w.memoryLimit.exceeded.Load() == nil {
+		return
+	}
 	for _, e := range w.engines {
 		e.random(w.rng)
 		e.send()

@@ -41,6 +41,7 @@ type node struct {
 	name       string
 	zone       string
 	machine    string
+	budget     int // the blocks that fit into its memory
 	serverID   string
 	disk       *memory.Disk
 	leaving    bool // a leave has been requested
@@ -81,13 +82,13 @@ type process struct {
 
 // loopRecorder lets the driver reach the event loops of a process.
 type loopRecorder struct {
-	transport.Network
+	transport.CompleteNetwork
 	loops []transport.Loop // complete when the process serves
 }
 
 // NewLoop implements transport.Network.
 func (r *loopRecorder) NewLoop(name string) (transport.Loop, error) {
-	l, err := r.Network.NewLoop(name)
+	l, err := r.CompleteNetwork.NewLoop(name)
 	r.loops = append(r.loops, l)
 	return l, err
 }
@@ -115,7 +116,7 @@ func (p *process) running() bool { return !p.killed.Load() && !p.stopping && !p.
 
 func (w *world) newNode(name string) *node {
 	w.servers++
-	n := &node{w: w, name: name, serverID: fmt.Sprintf("%s-%d", name, w.servers)}
+	n := &node{w: w, name: name, budget: ampleBlocks, serverID: fmt.Sprintf("%s-%d", name, w.servers)}
 	n.disk = memory.New(n.serverID, w.cfg.Seed+uint64(w.servers))
 	n.setBandwidth(w.cfg.Bandwidth)
 	for _, other := range w.nodes {
@@ -140,9 +141,9 @@ func (n *node) start(bootstrap bool) error {
 		return err
 	}
 	p := &process{node: n, boot: w.boots, ended: make(chan struct{}), log: stores.Log, stable: stores.Stable}
-	p.network.Network = w.net.mem
+	p.network.CompleteNetwork = w.net.mem
 	if !w.cfg.NoPings {
-		p.network.Network = w.net.mem.Host(n.name)
+		p.network.CompleteNetwork = w.net.mem.Host(n.name)
 	}
 	w.net.setDead(n.name, false)
 	if w.cfg.LateLinks && len(w.engines) > 0 && !w.inAftermath {
@@ -159,37 +160,16 @@ func (n *node) start(bootstrap bool) error {
 		Ingest: ingest.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,
 			ProbeAfter: 500 * time.Millisecond, ProbeMax: 2 * time.Second, ReplayTimeout: time.Second, CursorEvery: 200 * time.Millisecond,
-			AdoptTimeout: 3 * time.Second, DynamoCaller: w,
+			AdoptTimeout: 3 * time.Second, DynamoCaller: w, Loops: w.cfg.Loops, Process: p, IndexLimit: p.indexLimit(),
 		},
 		Deadline: deadline, TServe: tServe, LinkTimeout: linkTimeout, Heartbeat: heartbeat, Grace: w.unlessPinned(grace), Settle: w.unlessPinned(settle),
 		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
-		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: w.bounded(p), Logger: logger, Broken: w.cfg.Broken,
+		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: true, Logger: logger, Broken: w.cfg.Broken,
 	}, member.Deps{
 		Links: clockedMesh{w.net.mem, &n.clock}, Network: &p.network, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			time.Sleep(loadTime)
-			wrong := func(problem string) {
-				if !p.killed.Load() {
-					w.fail("the index of %s: %s", n.name, problem)
-				}
-			}
-			x, err := w.openIndex(func(h indexer.Header, err error) {
-				wrong(fmt.Sprint("refused (rule N7): ", err))
-				onFault(h, err)
-			})
-			if err != nil {
-				return nil, err
-			}
-			counter := x.(indexer.ReplicaCounter)
-			if w.bounded(p) {
-				x = limited{x, &w.memoryLimit}
-			}
-			watched := newWatched(x, counter, wrong)
-			p.index.Store(watched)
-			if !w.cfg.Slow {
-				return watched, nil
-			}
-			return newSlow(watched, w.cfg.Seed+p.boot, func() time.Duration { return w.net.pauseLeft(n.name) }, p.stall), nil
+			return p.openIndex(onFault)
 		},
 	})
 	if err != nil {
@@ -247,10 +227,32 @@ func (w *world) stuckAfter() time.Duration {
 	return 1500 * time.Millisecond
 }
 
-// openIndex opens the index implementation that the configuration selects.
-func (w *world) openIndex(onFault indexer.FaultHandler) (indexer.Index, error) {
+// openIndex opens the index that the configuration selects, with its wrappers.
+func (p *process) openIndex(onFault indexer.FaultHandler) (indexer.CompleteIndex, error) {
+	w := p.node.w
+	wrong := func(problem string) {
+		if !p.killed.Load() {
+			w.fail("the index of %s: %s", p.node.name, problem)
+		}
+	}
+	x, err := w.newIndex(func(h indexer.Header, err error) {
+		wrong(fmt.Sprint("refused (rule N7): ", err))
+		onFault(h, err)
+	})
+	if err != nil {
+		return nil, err
+	}
+	watched := newWatched(metered{x, p}, wrong)
+	p.index.Store(watched)
+	if w.cfg.Slow {
+		return newSlow(watched, p), nil
+	}
+	return watched, nil
+}
+
+func (w *world) newIndex(onFault indexer.FaultHandler) (indexer.CompleteIndex, error) {
 	if w.cfg.Tree {
-		return tree.Open(tree.Config{Lanes: 1, OnFault: onFault})
+		return tree.Open(tree.Config{Lanes: max(1, w.cfg.Lanes), OnFault: onFault})
 	}
 	return reference.New(reference.Config{OnFault: onFault, EvictionLog: -1}), nil
 }

@@ -30,7 +30,7 @@ func (w *world) finish() {
 	if w.cfg.Bandwidth > 0 {
 		w.awaitCatchUp()
 	}
-	if w.cfg.Room > 0 {
+	if w.cfg.Room > 0 || len(w.cfg.Budgets) > 0 {
 		w.liftMemoryLimit()
 	}
 	w.awaitAll(maxReturn, func() string {
@@ -165,6 +165,9 @@ func (w *world) layoutProblem(v *state.View) string {
 		}
 	}
 	if s := uneven(v); s != "" && !w.cfg.Stripes && !w.cfg.Pinned { // hot partitions are placed by load, not by number
+		return s
+	}
+	if s := sharedMachine(v); s != "" {
 		return s
 	}
 	for name, list := range v.ToPurge {

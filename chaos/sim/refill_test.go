@@ -26,7 +26,7 @@ func TestDroppedBlocksReturn(t *testing.T) {
 				ingest, _ := w.ingestNodeOf(w.view(), e)
 				dumps := e.dynamo.Dumps()
 				before, _ := incarnationIn(w.view(), e.id)
-				w.memoryLimit.asked.Add(1)
+				w.memoryLimit.exceeded.Store(new("the test drops blocks"))
 				w.named(ingest).member.Node().Ingest().Shed(0.5, nil)
 				w.tick(3 * time.Second)
 				if w.shedOf(e) == 0 {

@@ -10,9 +10,9 @@ import (
 func Schedule(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	cfg := Config{
-		Seed: seed, Nodes: 2 + rng.IntN(3), Engines: 2 + rng.IntN(2), Partitions: uint32(4 << rng.IntN(2)), Replicas: 2, Tree: rng.IntN(8) == 0,
+		Seed: seed, Nodes: 2 + rng.IntN(3), Engines: 2 + rng.IntN(2), Partitions: uint32(4 << rng.IntN(2)), Replicas: 2, Tree: rng.IntN(4) == 0,
 	}
-	cfg.Slow = !cfg.Tree && seed%2 == 0
+	cfg.Slow = seed%2 == 0
 	cfg.Stripes = seed%3 == 0
 	cfg.SnapshotEvery = snapshotEvery(rng)
 	cfg.Holes = rng.IntN(6) == 0
@@ -21,6 +21,9 @@ func Schedule(seed uint64, steps int) (Config, []Step) {
 	}
 	if rng.IntN(6) == 0 {
 		cfg.Replicas = 1 + 2*rng.IntN(2)
+	}
+	if !cfg.Holes && rng.IntN(4) == 0 {
+		cfg.Budgets = cfg.unequalBudgets(rng)
 	}
 	weights := make([]int, len(kinds))
 	for i, k := range kinds {
@@ -31,7 +34,7 @@ func Schedule(seed uint64, steps int) (Config, []Step) {
 	if steps == 0 {
 		steps = 10 + rng.IntN(16)
 	}
-	return cfg.withEngineKinds(), draw(rng, weights, steps)
+	return cfg.withEngineKinds().withHardware(), draw(rng, weights, steps)
 }
 
 // withEngineKinds gives two of five seeds offloading engines, and one of those a hybrid engine.
@@ -53,8 +56,8 @@ func DynamoWorkers(seed uint64, steps int) (Config, []Step) {
 func Churn(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 4))
 	cfg := Config{Seed: seed, Nodes: 2 + rng.IntN(4), Engines: 1, Partitions: 4, Replicas: 2, Slow: seed%2 == 0, Relays: seed%7 >= 5, LateLinks: seed%11 >= 6, SnapshotEvery: snapshotEvery(rng)}
-	return cfg, mix{
-		"join": 8, "leave": 8, "kill": 8, "stop": 4, "kill all": 1, "stop all": 1, "return": 12, "replace": 6, "pause": 4, "cut one way": 3, "cut": 3, "cut raft": 4, "split": 3,
+	return cfg.withHardware(), mix{
+		"join": 8, "leave": 8, "kill": 6, "kill machine": 2, "stop": 4, "kill all": 1, "stop all": 1, "return": 12, "replace": 6, "pause": 4, "cut one way": 3, "cut": 3, "cut raft": 4, "split": 3,
 		"block port": 3, "full disk": 2, "heal": 6, "weather": 2, "move": 2, "widen": 2, "slow disk": 2, "calm": 2,
 	}.draw(rng, steps)
 }
@@ -63,14 +66,14 @@ func Churn(seed uint64, steps int) (Config, []Step) {
 func Moves(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 7))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: true}
-	return cfg.withEngineKinds(), mix{"move": 10, "stall index": 5, "cut raft": 4, "heal": 2, "weather": 1}.draw(rng, steps)
+	return cfg.withEngineKinds().withHardware(), mix{"move": 10, "stall index": 5, "cut raft": 4, "heal": 2, "weather": 1}.draw(rng, steps)
 }
 
 // Rebalance returns a schedule in which replicas move and nothing fails, so no response may be partial.
 func Rebalance(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 10))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: true, Whole: true}
-	return cfg, mix{"move": 10, "widen": 4, "narrow": 2, "stall index": 4, "slow disk": 2}.draw(rng, steps)
+	return cfg.withHardware(), mix{"move": 10, "widen": 4, "narrow": 2, "stall index": 4, "slow disk": 2}.draw(rng, steps)
 }
 
 // Striping returns a schedule in which partitions widen and narrow while owners, ingest nodes and
@@ -78,7 +81,7 @@ func Rebalance(seed uint64, steps int) (Config, []Step) {
 func Striping(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 11))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(3), Engines: 4, Partitions: 2, Replicas: 1 + rng.IntN(2), Slow: seed%2 == 0, Stripes: true}
-	return cfg.withEngineKinds(), mix{"widen": 10, "narrow": 3, "kill": 3, "return": 4, "cut raft": 2, "cut links": 2, "stall index": 2, "heal": 3, "leave": 1, "join": 1}.draw(rng, steps)
+	return cfg.withEngineKinds().withHardware(), mix{"widen": 10, "narrow": 3, "kill": 3, "return": 4, "cut raft": 2, "cut links": 2, "stall index": 2, "heal": 3, "leave": 1, "join": 1}.draw(rng, steps)
 }
 
 // Takeovers returns a schedule of failovers, in which the owners' applied positions differ and the
@@ -86,14 +89,14 @@ func Striping(seed uint64, steps int) (Config, []Step) {
 func Takeovers(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 8))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 1 + rng.IntN(2), Slow: seed%2 == 0}
-	return cfg.withEngineKinds(), mix{"depose": 6, "cut links": 3, "weather": 3, "heal": 3, "kill": 1, "return": 2, "stall index": 1, "restart ahead": 1}.draw(rng, steps)
+	return cfg.withEngineKinds().withHardware(), mix{"depose": 6, "cut links": 3, "weather": 3, "heal": 3, "kill": 1, "return": 2, "stall index": 1, "restart ahead": 1}.draw(rng, steps)
 }
 
 // Handovers returns a schedule in which streams move between live nodes while owners fall silent and return.
 func Handovers(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 12))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 2, Partitions: 4, Replicas: 2, Slow: seed%2 == 0}
-	return cfg.withEngineKinds(), mix{
+	return cfg.withEngineKinds().withHardware(), mix{
 		"hand over": 10, "cut links": 6, "heal": 6, "pause": 2, "stall index": 1, "cut raft": 1, "weather": 1, "move": 1, "kill": 1, "return": 1,
 	}.draw(rng, cmp.Or(steps, 12))
 }
@@ -102,7 +105,7 @@ func Handovers(seed uint64, steps int) (Config, []Step) {
 func Pauses(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 9))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 3, Partitions: 4, Replicas: 2, Slow: true, Timely: true}
-	return cfg, mix{"pause": 2, "stall index": 2, "calm": 3}.draw(rng, steps)
+	return cfg.withHardware(), mix{"pause": 2, "stall index": 2, "calm": 3}.draw(rng, steps)
 }
 
 // mix maps step names to their relative frequencies.

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -9,26 +8,33 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// slow adds latency to an index, to imitate one with lanes. Writes are applied after a delay, and a query
+// slow adds latency to an index. Writes are applied after a delay (slowwriter.go), and a query
 // can be in progress when a fault occurs. Dumps are immediate and contain the frames applied so far.
 //
-// While its node is paused, the index applies nothing and queries block.
+// While its node is paused, queries block, and the reference index applies nothing.
 type slow struct {
-	indexer.Index
-	indexer.ReplicaCounter
+	indexer.CompleteIndex
+	lanes     int                  // that slowWriter imitates; 0 for the tree, which has its own
 	pauseLeft func() time.Duration // the rest of the node's pause
 	stall     func() time.Duration // the rest of a stall, which delays only writes
 	mu        struct {
 		sync.Mutex
 		rng     *rand.Rand
-		steps   uint64 // how often a writer has applied its queue
-		waiting int    // writers with frames that are not applied
+		steps   []uint64 // by lane: how often a writer's queue was applied
+		waiting []int    // by lane: the writers that have woken it
 	}
 }
 
-func newSlow(x indexer.Index, seed uint64, pauseLeft, stall func() time.Duration) *slow {
-	s := &slow{Index: x, ReplicaCounter: x.(indexer.ReplicaCounter), pauseLeft: pauseLeft, stall: stall}
-	s.mu.rng = rand.New(rand.NewPCG(seed, 6))
+func newSlow(x indexer.CompleteIndex, p *process) *slow {
+	w := p.node.w
+	s := &slow{CompleteIndex: x, stall: p.stall}
+	s.pauseLeft = func() time.Duration { return w.net.pauseLeft(p.node.name) }
+	if !w.cfg.Tree {
+		s.lanes = max(1, w.cfg.Lanes)
+	}
+	s.mu.rng = rand.New(rand.NewPCG(w.cfg.Seed+p.boot, 6))
+	s.mu.steps = make([]uint64, s.lanes)
+	s.mu.waiting = make([]int, s.lanes)
 	return s
 }
 
@@ -47,106 +53,35 @@ func (x *slow) latency() time.Duration {
 	return max(d, x.pauseLeft())
 }
 
-// AppendProgress implements indexer.ProgressReporter: the index is one lane.
+// AppendProgress implements indexer.ProgressReporter.
 func (x *slow) AppendProgress(dst []indexer.Progress) []indexer.Progress {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return append(dst, indexer.Progress{Steps: x.mu.steps, Idle: x.mu.waiting == 0})
+	for lane, steps := range x.mu.steps {
+		dst = append(dst, indexer.Progress{Steps: steps, Idle: x.mu.waiting[lane] == 0})
+	}
+	return x.CompleteIndex.AppendProgress(dst)
 }
 
-// note adds to the number of waiting writers and to the step count.
-func (x *slow) note(waiting int, steps uint64) {
+// note adds to a lane's number of waiting writers and to its step count.
+func (x *slow) note(lane, waiting int, steps uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.mu.waiting += waiting
-	x.mu.steps += steps
+	x.mu.waiting[lane] += waiting
+	x.mu.steps[lane] += steps
 }
 
 // NewWriter implements indexer.Index.
-func (x *slow) NewWriter() indexer.Writer { return &slowWriter{x: x, inner: x.Index.NewWriter()} }
-
-// slowWriter applies its frames in order.
-type slowWriter struct {
-	x     *slow
-	inner indexer.Writer
-	mu    struct {
-		sync.Mutex
-		queue   []indexer.Frame // frames that are written but not applied
-		written uint64
-		applied uint64
-		empty   chan struct{} // closed when the queue has been applied; nil while the queue is empty
+func (x *slow) NewWriter() indexer.Writer {
+	inner := x.CompleteIndex.NewWriter().(indexer.CompleteWriter)
+	if x.lanes == 0 {
+		return &lateWaker{CompleteWriter: inner, x: x, turn: make(chan struct{}, 1)}
 	}
-}
-
-// Write implements indexer.Writer.
-func (w *slowWriter) Write(f indexer.Frame) error {
-	if err := f.Validate(); err != nil {
-		return err
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.mu.queue = append(w.mu.queue, append(indexer.Frame{}, f...))
-	w.mu.written++
-	if w.mu.empty == nil {
-		w.mu.empty = make(chan struct{})
-		w.x.note(1, 0)
-		time.AfterFunc(max(w.x.latency(), w.x.stall()), w.apply)
-	}
-	return nil
-}
-
-// apply applies what has been written until now.
-func (w *slowWriter) apply() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, f := range w.mu.queue {
-		_ = w.inner.Write(f) // the index reports errors to its fault handler
-	}
-	w.mu.applied += uint64(len(w.mu.queue))
-	w.mu.queue = nil
-	w.x.note(-1, 1)
-	close(w.mu.empty)
-	w.mu.empty = nil
-}
-
-// Written implements indexer.Writer.
-func (w *slowWriter) Written() uint64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.mu.written
-}
-
-// Applied implements indexer.Writer.
-func (w *slowWriter) Applied() uint64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.mu.applied
-}
-
-// Flush implements indexer.Writer.
-func (w *slowWriter) Flush(ctx context.Context) error {
-	w.mu.Lock()
-	empty := w.mu.empty
-	w.mu.Unlock()
-	if empty == nil {
-		return nil
-	}
-	select {
-	case <-empty:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// Close implements indexer.Writer.
-func (w *slowWriter) Close() {
-	_ = w.Flush(context.Background())
-	w.inner.Close()
+	return newSlowWriter(x, inner)
 }
 
 // NewReader implements indexer.Index.
-func (x *slow) NewReader() indexer.Reader { return slowReader{x.Index.NewReader(), x} }
+func (x *slow) NewReader() indexer.Reader { return slowReader{x.CompleteIndex.NewReader(), x} }
 
 type slowReader struct {
 	indexer.Reader

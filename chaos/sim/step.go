@@ -39,6 +39,7 @@ var kinds = []struct {
 	{"join", 4, (*world).join, false},
 	{"leave", 4, (*world).leave, false},
 	{"kill", 6, (*world).kill, false},
+	{"kill machine", 2, (*world).killMachine, false},
 	{"stop", 3, (*world).stopOne, false},
 	{"kill all", 1, (*world).killAll, false},
 	{"stop all", 1, (*world).stopAll, false},

@@ -11,9 +11,7 @@ import (
 
 // watched wraps an index. It checks the order of written frames and lets the driver query the index.
 type watched struct {
-	indexer.Index
-	// Without exact sizes, placement would estimate them from the layout, and could move a stripe back and forth.
-	indexer.ReplicaCounter
+	indexer.CompleteIndex
 	wrong         func(problem string)   // reports a failed check
 	beforeCapture atomic.Pointer[func()] // if set, it stands for the time that a large replica takes
 	mu            struct {
@@ -23,8 +21,8 @@ type watched struct {
 	}
 }
 
-func newWatched(x indexer.Index, counter indexer.ReplicaCounter, wrong func(problem string)) *watched {
-	w := &watched{Index: x, ReplicaCounter: counter, wrong: wrong}
+func newWatched(x indexer.CompleteIndex, wrong func(problem string)) *watched {
+	w := &watched{CompleteIndex: x, wrong: wrong}
 	w.mu.reader, w.mu.positions = x.NewReader(), positions{}
 	return w
 }
@@ -44,7 +42,7 @@ func (x *watched) Close() error {
 	x.mu.reader.Close()
 	x.mu.reader = nil
 	x.mu.Unlock()
-	return x.Index.Close()
+	return x.CompleteIndex.Close()
 }
 
 // Capture implements indexer.Capturer.
@@ -52,14 +50,16 @@ func (x *watched) Capture(ctx context.Context, g indexer.GroupID, s indexer.Slot
 	if wait := x.beforeCapture.Load(); wait != nil {
 		(*wait)()
 	}
-	return indexer.Capture(ctx, x.Index, g, s, partitions)
+	return x.CompleteIndex.Capture(ctx, g, s, partitions)
 }
 
 // NewWriter implements indexer.Index.
-func (x *watched) NewWriter() indexer.Writer { return watchedWriter{x.Index.NewWriter(), x} }
+func (x *watched) NewWriter() indexer.Writer {
+	return watchedWriter{x.CompleteIndex.NewWriter().(indexer.CompleteWriter), x}
+}
 
 type watchedWriter struct {
-	indexer.Writer
+	indexer.CompleteWriter
 	x *watched
 }
 
@@ -71,7 +71,7 @@ func (w watchedWriter) Write(f indexer.Frame) error {
 	if problem != "" {
 		w.x.wrong(problem)
 	}
-	return w.Writer.Write(f)
+	return w.CompleteWriter.Write(f)
 }
 
 // positions has the applied position of each replica. The key is the frame header with zero Tenure and

@@ -30,16 +30,22 @@ type Config struct {
 	Partitions uint32
 	Replicas   int
 	Tree       bool // indexer/tree instead of the reference
-	Slow       bool // the index has latency (slow.go); not with Tree
+	Slow       bool // the index has latency (slow.go)
+	Lanes      int  // of the tree or a slow index; 0 = 1
+	Loops      int  // event loops of each node; 0 = 1
 	// Zones has one letter for each of the first nodes, which is its zone.
 	Zones string
-	// Machines does the same for their machines.
+	// Machines does the same for their machines. If it is set, each further node has a machine of its own.
 	Machines string
 	// SnapshotEvery is the interval between index snapshots. With 0, nodes write one only at a graceful
 	// shutdown and in a "snapshot" step.
 	SnapshotEvery time.Duration
 	// Room is the memory limit, in blocks, of the index of every second process. 0 means no limit.
 	Room uint64
+	// Budgets has the memory budgets of the first nodes, as the blocks that fit. Further nodes have ample memory.
+	Budgets []int
+	// Steady keeps the engines' caches at one size, and forbids any node to exceed its budget (budgets.go).
+	Steady bool
 	// Holes lets engines evict blocks that have descendants. A failover loses some of those descendants
 	// (docs/design/decisions/0007), so such a schedule must not reassign streams.
 	Holes bool
@@ -127,7 +133,6 @@ func newWorld(cfg Config) *world {
 	w.raft, w.gossip = newRaftNet(w.net), newFakeGossip(w.net)
 	w.rng = rand.New(rand.NewPCG(cfg.Seed, 1))
 	w.prompts = prompts()
-	w.memoryLimit.limit.Store(cfg.Room)
 	return w
 }
 
@@ -252,6 +257,7 @@ func (w *world) tick(d time.Duration) {
 	w.net.note(w.nodeNames())
 	w.observe()
 	w.checkPressure()
+	w.checkRoom()
 }
 
 // observe checks the shard maps, records new incarnations, and advances the acknowledged states.
@@ -386,6 +392,11 @@ func (w *world) addNode(bootstrap bool) *node {
 	n := w.newNode(fmt.Sprint("n", w.names))
 	if w.names < len(w.cfg.Machines) {
 		n.machine = w.cfg.Machines[w.names : w.names+1]
+	} else if w.cfg.Machines != "" {
+		n.machine = n.name
+	}
+	if w.names < len(w.cfg.Budgets) {
+		n.budget = w.cfg.Budgets[w.names]
 	}
 	if w.names < len(w.cfg.Zones) {
 		n.zone = w.cfg.Zones[w.names : w.names+1]
