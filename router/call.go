@@ -151,6 +151,9 @@ func (c *call) empty(status int) {
 func (c *call) send(status int, contentType string, body []byte) {
 	c.releaseLimits() // so that a client that reads slowly does not block other requests
 	c.code = status
+	if c.route != nil && c.route.changesWorkers {
+		c.announceCatalog(c.router.cluster.View())
+	}
 	h := c.w.Header()
 	h.Set("Content-Type", contentType)
 	h.Set("Content-Length", strconv.Itoa(len(body)))

@@ -4,8 +4,10 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
+	"strconv"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // maxMisdirectedBody is how much of a refused request is read. An unread body resets the connection, and the
@@ -29,4 +31,9 @@ func asCluster(id string, next http.HandlerFunc) http.HandlerFunc {
 		w.WriteHeader(http.StatusMisdirectedRequest)
 		_ = json.NewEncoder(w).Encode(map[string]string{"error": "this node belongs to cluster " + id + ", and the request is for another"})
 	}
+}
+
+// announceCatalog sets api.CatalogHeader.
+func (c *call) announceCatalog(v *catalog.View) {
+	c.w.Header()[api.CatalogHeader] = []string{strconv.FormatUint(v.Index, 10)}
 }

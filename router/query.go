@@ -98,6 +98,7 @@ func (c *call) respondScores(p prompt) error {
 		p.hints = *hints
 	}
 	view := r.cluster.View()
+	c.announceCatalog(view)
 	g, ok := view.Group(q.group())
 	if q.dialect.mooncake() {
 		done, err := c.outOfScope(g, ok)

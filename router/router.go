@@ -53,6 +53,8 @@ type route struct {
 	maxBody   int64 // in bytes
 	uncounted bool  // not in the metrics
 	stats     routeStats
+
+	changesWorkers bool // its responses have api.CatalogHeader
 }
 
 // New returns a router for a cluster. It opens no files or ports, and cfg must be valid. Call Close after the
@@ -88,8 +90,8 @@ func (r *Router) mount() {
 	add(route{path: "/status", get: (*call).status})
 	add(route{path: "/metrics", get: (*call).serveMetrics, uncounted: true})
 	add(route{path: ui.Path, get: (*call).dashboard})
-	add(route{path: "/register", post: (*call).register})
-	add(route{path: "/unregister", post: (*call).unregister})
+	add(route{path: "/register", post: (*call).register, changesWorkers: true})
+	add(route{path: "/unregister", post: (*call).unregister, changesWorkers: true})
 	add(route{path: "/drain", post: (*call).drain})
 	add(route{path: "/undrain", post: (*call).undrain})
 	add(route{path: "/workers", get: markStale((*call).workers)})

@@ -28,6 +28,7 @@ type dynamoCmd struct {
 	MetricsListen    string        `help:"Serve /metrics, /health and /ready at this HTTP address. Default: DYN_SYSTEM_PORT, if set." placeholder:"ADDRESS"`
 	AllowFrontends   []string      `help:"Networks and IP addresses that this process may connect to: Dynamo's frontends and the other indexers. Default: all." placeholder:"CIDR"`
 	NoRouterKVEvents bool          `name:"no-router-kv-events" hidden:""`
+	spreadFlag
 	credentialFlags
 	ownNodeFlags
 }
@@ -87,7 +88,10 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)
 	}
 	options.Timeout = c.IndexTimeout
-	if runsOwnNode(line) { // there is no next node to try
+	options.Spread = !c.NoSpread
+	options.MemberToken = index.MemberToken
+	options.Logger = a.log
+	if runsOwnNode(line) {
 		options.Handler = &local
 	}
 	cfg.Queries, _ = client.NewWithOptions(index.Index, options) // the same addresses

@@ -123,6 +123,9 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	token := rand.Text()
 	cfg, err := s.securedConfig("", &files, a.log, token)
 	if err == nil {
+		core.MemberToken, err = memberToken(s.QueryTokenFile)
+	}
+	if err == nil {
 		err = cfg.Place(a.ctx, a.log)
 	}
 	if err != nil {
@@ -182,6 +185,15 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	}
 	a.log.Info("index node started", "dashboard", core.Index+"/ui#routing", "joinable", cfg.Cluster != nil)
 	return ctx, stop, nil
+}
+
+// memberToken returns the token with which a router queries the other members of its own node's cluster. All nodes
+// have the same token files.
+func memberToken(queryTokenFile string) (func() string, error) {
+	if queryTokenFile == "" {
+		return func() string { return "" }, nil
+	}
+	return clientToken("--query-token-file", queryTokenFile)
 }
 
 // dialable replaces a listener's wildcard host by loopback.

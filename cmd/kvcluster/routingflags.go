@@ -44,6 +44,11 @@ func (f engineKeyFlag) engineKey() (string, error) {
 	return words[0], nil
 }
 
+// spreadFlag is shared by the commands that query the index for their clients.
+type spreadFlag struct {
+	NoSpread bool `help:"Send queries only to one address of --server, or to the node in this process. Default: spread them over all ready nodes."`
+}
+
 // routingFlags are shared by the proxy and the endpoint picker.
 type routingFlags struct {
 	Server          string        `help:"Comma-separated addresses of index nodes. If it is set, engine URLs are registered there and no node is started." default:"http://127.0.0.1:8090" short:"s"`
@@ -65,6 +70,7 @@ type routingFlags struct {
 	ConversationMemory string `help:"Memory for the block hashes of conversations, whose later turns then wait for no tokenizer. 0 = tokenize every request." default:"32M"`
 
 	AllowSidecarHeaders bool `help:"Forward the headers that name a prefill engine or another address to llm-d's sidecar, and serve SGLang's decode engines. Only for trusted clients."`
+	spreadFlag
 	engineKeyFlag
 	credentialFlags
 	httpsFlags
@@ -84,6 +90,7 @@ func (f *routingFlags) routingConfig() (routing.Config, error) {
 		return cfg, fmt.Errorf("%w: --router-name has %d bytes; the limit is %d", errUsage, len(f.RouterName), api.MaxReportText)
 	}
 	cfg.Name, cfg.Version = f.RouterName, version
+	cfg.NoSpread = f.NoSpread
 	if !headerName.MatchString(f.SessionHeader) {
 		return cfg, fmt.Errorf("%w: invalid --session-header %q: expected a header name such as X-Session-Id, or nothing", errUsage, f.SessionHeader)
 	}

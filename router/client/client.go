@@ -6,6 +6,9 @@
 // a node that is isolated from the cluster if another node is healthy. It leaves a frozen node
 // after three seconds, and skips addresses that belong to another cluster than most.
 //
+// With Options.Spread, Query and QueryRanks use all ready nodes of the cluster instead. A gateway should set it,
+// because the node that receives a query does most of its work.
+//
 // Query, QueryRanks, Workers, RoutingWorkers, Register, Unregister, Drain, Undrain, Routing and Report are typed.
 // Get, Post and Delete reach every other route.
 // NewWithOptions adds a bearer token and TLS settings.
@@ -60,6 +63,7 @@ type Client struct {
 	packing  []packing   // parallel to bases
 	tables   rankTables  // cache of QueryRanks
 	identity identity
+	spreader *spreader // nil without Options.Spread
 }
 
 // defaultPort is a node's default HTTP port.
@@ -69,20 +73,12 @@ const defaultPort = "8090"
 // "n1,n2:8091,https://n3". An address without a scheme defaults to port 8090, and to HTTP unless
 // opts.TLS is set.
 func NewWithOptions(server string, opts Options) (*Client, error) {
-	t := http.DefaultTransport.(*http.Transport).Clone()
-	t.MaxIdleConnsPerHost = maxIdle
-	t.MaxIdleConns = 0
-	t.WriteBufferSize = 32 << 10 // most queries then take one system call
 	scheme := "http://"
 	if opts.TLS != nil {
-		scheme, t.TLSClientConfig = "https://", opts.TLS.Clone()
+		scheme = "https://"
+		opts.TLS = opts.TLS.Clone()
 	}
-	c := &Client{http: &http.Client{Timeout: opts.Timeout, Transport: t}, token: opts.Token, handler: opts.Handler}
-	if opts.Transport != nil {
-		c.http.Transport = opts.Transport
-	} else if opts.TLS != nil && opts.RootCAs != nil {
-		c.http.Transport = newTrusting(t, opts.RootCAs)
-	}
+	var bases []string
 	for _, s := range strings.Split(server, ",") {
 		s = strings.TrimSpace(s)
 		plain := !strings.Contains(s, "://")
@@ -96,14 +92,48 @@ func NewWithOptions(server string, opts Options) (*Client, error) {
 		if plain && u.Port() == "" {
 			u.Host = strings.TrimSuffix(u.Host, ":") + ":" + defaultPort
 		}
-		c.bases = append(c.bases, strings.TrimRight(u.String(), "/"))
+		bases = append(bases, strings.TrimRight(u.String(), "/"))
 	}
-	c.packing, c.direct = make([]packing, len(c.bases)), make([]*direct, len(c.bases))
-	for at := 0; opts.Transport == nil && at < len(c.bases); at++ {
-		c.direct[at] = newDirect(c.bases[at])
+	opts.RootCAs = sharedRoots(opts)
+	proxy := http.DefaultTransport.(*http.Transport).Proxy
+	c := newClient(bases, opts, proxy)
+	if opts.Spread {
+		c.spreader = newSpreader(c, opts, proxy)
 	}
-	c.identity.init(c.bases, cmp.Or(opts.Logger, slog.Default()))
 	return c, nil
+}
+
+// proxyFunc is http.Transport.Proxy; nil = no proxy.
+type proxyFunc func(*http.Request) (*url.URL, error)
+
+// newClient returns a client that uses only the given base URLs.
+func newClient(bases []string, opts Options, proxy proxyFunc) *Client {
+	t := http.DefaultTransport.(*http.Transport).Clone()
+	t.Proxy = proxy
+	t.MaxIdleConnsPerHost = maxIdle
+	t.MaxIdleConns = 0
+	t.WriteBufferSize = 32 << 10 // most queries then take one system call
+	if opts.TLS != nil {
+		t.TLSClientConfig = opts.TLS.Clone()
+	}
+	c := &Client{
+		bases:   bases,
+		http:    &http.Client{Timeout: opts.Timeout, Transport: t},
+		token:   opts.Token,
+		handler: opts.Handler,
+		packing: make([]packing, len(bases)),
+		direct:  make([]*direct, len(bases)),
+	}
+	if opts.Transport != nil {
+		c.http.Transport = opts.Transport
+	} else if opts.RootCAs != nil {
+		c.http.Transport = newTrusting(t, opts.RootCAs)
+	}
+	for at := 0; opts.Transport == nil && at < len(bases); at++ {
+		c.direct[at] = newDirect(bases[at], proxy)
+	}
+	c.identity.init(bases, cmp.Or(opts.Logger, slog.Default()))
+	return c
 }
 
 // Base returns the URL of the node in use.
@@ -111,6 +141,9 @@ func (c *Client) Base() string { return c.bases[c.at.Load()] }
 
 // Close releases idle connections. The client remains usable.
 func (c *Client) Close() {
+	if c.spreader != nil {
+		c.spreader.closeIdle()
+	}
 	c.http.CloseIdleConnections()
 	for _, d := range c.direct {
 		if d != nil {
@@ -169,6 +202,8 @@ type call struct {
 	cluster              []string // api.ClusterHeader; nil = none
 	// readOnly calls are also retried after a 5xx status or a truncated response.
 	readOnly bool
+	// background calls are limited only by their context, because the client's timeout is chosen for queries.
+	background bool
 }
 
 // response is a destination for a call that also needs the status or headers. It accepts status 304.
@@ -217,6 +252,9 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 	if res.header != nil {
 		c.identity.observe(at, res.header.Get(api.ClusterHeader))
 		c.avoidIsolated(at, res.header)
+		if c.spreader != nil {
+			c.spreader.writes.observe(r.path, res)
+		}
 		if r.query != nil && res.status < http.StatusInternalServerError { // a busy node refuses before it makes its offer
 			c.packing[at].observe(res.header)
 		}

@@ -46,13 +46,15 @@ type directConn struct {
 var errIndirect = errors.New("not sent directly")
 
 // newDirect returns nil for an address that needs TLS, a password or a proxy.
-func newDirect(base string) *direct {
+func newDirect(base string, proxy proxyFunc) *direct {
 	u, err := url.Parse(base)
 	if err != nil || u.Scheme != "http" || u.User != nil || u.Port() == "" {
 		return nil
 	}
-	if proxy, err := http.ProxyFromEnvironment(&http.Request{URL: u}); proxy != nil || err != nil {
-		return nil
+	if proxy != nil {
+		if via, err := proxy(&http.Request{URL: u}); via != nil || err != nil {
+			return nil
+		}
 	}
 	return &direct{host: u.Host, prefix: u.EscapedPath()}
 }

@@ -16,6 +16,10 @@ var errFrozen = errors.New("it does not respond to a health check, and another n
 // attemptUnlessFrozen ends an attempt early if its node is frozen. A short timeout would not do, because a healthy
 // node may take long for a dump or a commit.
 func (c *Client) attemptUnlessFrozen(ctx context.Context, at uint32, r call, out any) error {
+	return c.attemptUnless(ctx, at, r, out, c.isFrozen)
+}
+
+func (c *Client) attemptUnless(ctx context.Context, at uint32, r call, out any, isFrozen func(context.Context, uint32) bool) error {
 	deadline, bounded := ctx.Deadline()
 	if bounded && time.Until(deadline) <= frozenAfter || c.http.Timeout > 0 && c.http.Timeout <= frozenAfter {
 		return c.attempt(ctx, at, r, out)
@@ -23,7 +27,7 @@ func (c *Client) attemptUnlessFrozen(ctx context.Context, at uint32, r call, out
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer time.AfterFunc(checkEvery, func() {
-		for !c.isFrozen(ctx, at) {
+		for !isFrozen(ctx, at) {
 			select {
 			case <-ctx.Done():
 				return

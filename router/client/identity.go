@@ -35,6 +35,16 @@ func (d *identity) init(bases []string, log *slog.Logger) {
 	d.bases, d.log, d.named, d.decided = bases, log, make([]string, len(bases)), make(chan struct{})
 }
 
+// isDecided reports whether a cluster has been chosen.
+func (d *identity) isDecided() bool {
+	select {
+	case <-d.decided:
+		return true
+	default:
+		return false
+	}
+}
+
 // observe records the cluster ID in a response.
 func (d *identity) observe(at uint32, id string) {
 	d.mu.Lock()

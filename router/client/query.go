@@ -47,11 +47,11 @@ func (c *Client) Query(ctx context.Context, q Query) (*api.Scores, error) {
 	if err != nil {
 		return nil, err
 	}
-	var body []byte
-	if err := c.do(ctx, r, &body); err != nil {
+	res, err := c.query(ctx, r)
+	if err != nil {
 		return nil, err
 	}
-	return parseScores(body)
+	return parseScores(res.body)
 }
 
 func (q Query) call() (call, error) {

@@ -26,8 +26,8 @@ func (c *Client) QueryRanks(ctx context.Context, q Query) (*api.RankScores, erro
 	if known != nil {
 		r.header = http.Header{api.RankTableHeader: {strconv.FormatUint(known.ID, 10)}}
 	}
-	var res response
-	if err := c.do(ctx, r, &res); err != nil {
+	res, err := c.query(ctx, r)
+	if err != nil {
 		return nil, err
 	}
 	if res.header.Get("Content-Type") != api.CompactScores {

@@ -50,7 +50,9 @@ func (c *Client) headerOf(r *call) http.Header {
 		h["Accept"] = []string{r.accept}
 	}
 	if c.token != nil {
-		h["Authorization"] = []string{"Bearer " + c.token()}
+		if token := c.token(); token != "" {
+			h["Authorization"] = []string{"Bearer " + token}
+		}
 	}
 	return h
 }
@@ -75,8 +77,15 @@ func (c *Client) roundTrip(ctx context.Context, base string, r *call, header htt
 		return res, err
 	}
 	req.Header = header
-	resp, err := c.http.Do(req)
+	sender := c.http
+	if r.background {
+		sender = &http.Client{Transport: c.http.Transport}
+	}
+	resp, err := sender.Do(req)
 	if err != nil {
+		if r.background {
+			return res, fmt.Errorf("%w: %w", ErrNoServer, err)
+		}
 		return res, noServer(base, errors.Unwrap(err), c.http.Timeout)
 	}
 	defer resp.Body.Close()

@@ -36,6 +36,8 @@ type Config struct {
 	IndexToken      func() string         // bearer token for the nodes; nil = none
 	IndexTLS        *tls.Config           // for HTTPS to the nodes; may be nil
 	IndexRoots      func() *x509.CertPool // see client.Options.RootCAs
+	MemberToken     func() string         // see client.Options.MemberToken
+	NoSpread        bool                  // queries go only to Index
 	Group           string                // routing group
 	EngineKey       string                // API key for model lists and probes; "" = none
 	Static          StaticEngines         // engines that are served even without the index; nil = none
@@ -116,7 +118,15 @@ func New(cfg Config, log *slog.Logger) (_ *Core, err error) {
 	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1)}
 	c.watcher.nextSweep.Store(new(make(chan struct{})))
 	for to, timeout := range map[**client.Client]time.Duration{&c.index: cfg.IndexTimeout, &c.watcher.registry: listTimeout, &c.reports: reportTimeout} {
-		*to, err = client.NewWithOptions(cfg.Index, client.Options{Timeout: timeout, Token: cfg.IndexToken, TLS: cfg.IndexTLS, RootCAs: cfg.IndexRoots, Logger: log})
+		*to, err = client.NewWithOptions(cfg.Index, client.Options{
+			Timeout:     timeout,
+			Token:       cfg.IndexToken,
+			TLS:         cfg.IndexTLS,
+			RootCAs:     cfg.IndexRoots,
+			Spread:      !cfg.NoSpread,
+			MemberToken: cfg.MemberToken,
+			Logger:      log,
+		})
 		if err != nil {
 			return nil, err
 		}

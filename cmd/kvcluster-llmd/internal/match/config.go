@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"regexp"
 	"time"
@@ -25,6 +26,7 @@ type Config struct {
 	Credit    Duration `json:"credit"`
 	TokenFile string   `json:"tokenFile"`
 	CAFile    string   `json:"caFile"`
+	NoSpread  bool     `json:"noSpread"`
 }
 
 // Defaults returns the configuration without a server.
@@ -58,8 +60,8 @@ func (c Config) validate() error {
 }
 
 // connect returns the client of the index. It has no timeout, since every call has a deadline.
-func (c Config) connect(token func() string) (*client.Client, error) {
-	options := client.Options{Token: token}
+func (c Config) connect(token func() string, log *slog.Logger) (*client.Client, error) {
+	options := client.Options{Token: token, Spread: !c.NoSpread, Logger: log}
 	if c.CAFile != "" {
 		roots, err := readRoots(c.CAFile)
 		if err != nil {

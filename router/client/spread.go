@@ -1,0 +1,160 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client/internal/balance"
+)
+
+// memberAttempts is the number of members that a query tries before the given addresses.
+const memberAttempts = 2
+
+// spreader implements Options.Spread. Queries start all its background work, so an unused client has none.
+type spreader struct {
+	given  *Client
+	opts   Options
+	proxy  proxyFunc // for the members
+	writes ownWrites
+
+	mu      sync.Mutex // also guards the mutable fields of the members
+	members []*member
+	listing periodic
+}
+
+func newSpreader(given *Client, opts Options, proxy proxyFunc) *spreader {
+	s := &spreader{given: given, opts: opts}
+	if proxy != nil { // members are reached as the given addresses are, because NO_PROXY seldom lists them
+		first, _ := url.Parse(given.bases[0]) // NewWithOptions has parsed it
+		s.proxy = func(*http.Request) (*url.URL, error) { return proxy(&http.Request{URL: first}) }
+	}
+	return s
+}
+
+// query sends a query, to any ready member if the client spreads them.
+func (c *Client) query(ctx context.Context, r call) (res response, err error) {
+	if c.spreader != nil {
+		return c.spreader.query(ctx, r)
+	}
+	err = c.do(ctx, r, &res)
+	return res, err
+}
+
+func (s *spreader) query(ctx context.Context, r call) (response, error) {
+	needed := s.writes.needed()
+	var tried *member
+	var notFound error
+	for range memberAttempts {
+		if ctx.Err() != nil || needed == unknownIndex {
+			break
+		}
+		m, route := s.pick(tried)
+		if m == nil {
+			break
+		}
+		res, err := s.ask(ctx, m, route, r)
+		if err == nil && (needed == 0 || catalogIndex(res.header) >= needed) {
+			return res, nil
+		}
+		if errors.Is(err, ErrNotFound) {
+			notFound = err
+		}
+		// The member may lack a registration that the given node has already shown to the caller.
+		if err == nil || notFound != nil {
+			break
+		}
+		tried = m
+	}
+	var res response
+	err := s.given.do(ctx, r, &res)
+	if notFound != nil && errors.Is(err, ErrNoServer) {
+		err = notFound
+	}
+	return res, err
+}
+
+// pick begins a query at a ready member. It returns nil if there is none.
+func (s *spreader) pick(except *member) (*member, *Client) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := time.Now()
+	s.refresh(now)
+	ready := make([]*member, 0, 32)
+	loads := make([]*balance.Node, 0, 32)
+	for _, m := range s.members {
+		if m != except && m.ready(now) {
+			ready = append(ready, m)
+			loads = append(loads, &m.load)
+		}
+	}
+	i := balance.Pick(loads, now)
+	if i < 0 {
+		return nil, nil
+	}
+	return ready[i], ready[i].route
+}
+
+// ask completes the query that pick began.
+func (s *spreader) ask(ctx context.Context, m *member, route *Client, r call) (res response, err error) {
+	began := time.Now()
+	r.cluster = m.cluster
+	err = route.attemptUnless(ctx, 0, r, &res, func(ctx context.Context, _ uint32) bool { return s.isFrozen(ctx, m, route) })
+	if err == nil && !m.sent(res) {
+		err = errNotMember
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	m.load.Done(outcomeOf(ctx, err), began, time.Now())
+	return res, err
+}
+
+// outcomeOf blames a member only for errors that the query itself cannot have caused. Otherwise one oversized
+// prompt would direct all queries to the given addresses.
+func outcomeOf(ctx context.Context, err error) balance.Outcome {
+	if err == nil {
+		return balance.Responded
+	}
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return balance.Inconclusive
+	}
+	status, responded := errors.AsType[*Error](err)
+	if !responded {
+		return balance.Failed
+	}
+	switch status.Status {
+	case http.StatusUnauthorized, http.StatusForbidden, http.StatusMisdirectedRequest:
+		return balance.Failed
+	}
+	return balance.Inconclusive
+}
+
+// isFrozen is Client.isFrozen for a member.
+func (s *spreader) isFrozen(ctx context.Context, m *member, route *Client) bool {
+	ctx, cancel := context.WithTimeout(ctx, frozenAfter)
+	defer cancel()
+	<-route.probeAll(ctx)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return ctx.Err() != nil && slices.ContainsFunc(s.members, func(other *member) bool { return other != m && other.route != nil })
+}
+
+func (s *spreader) closeIdle() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, m := range s.members {
+		m.closeIdle()
+	}
+}
+
+// catalogIndex returns the api.CatalogHeader of a response, or 0.
+func catalogIndex(h http.Header) uint64 {
+	index, _ := strconv.ParseUint(h.Get(api.CatalogHeader), 10, 64)
+	return index
+}
