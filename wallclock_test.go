@@ -2,21 +2,17 @@ package kvcluster_test
 
 import (
 	"go/ast"
-	"go/parser"
 	"go/token"
-	"io/fs"
-	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 )
 
 // wallClockAllowlist lists the files that may read the wall clock. No protocol decision depends on their use.
 var wallClockAllowlist = []string{
-	"cluster/gossip/config.go",   // the node's start time, announced to peers
-	"cluster/gossip/greeting.go", // the current time, sent to detect clock skew
-	"cluster/ingest/slot.go",     // an engine's publication time, for the reported lag
-	"cluster/member/snapshot.go", // the time of writing, for operators
+	"cluster/gossip/config.go",                  // the node's start time, announced to peers
+	"cluster/gossip/greeting.go",                // the current time, sent to detect clock skew
+	"cluster/ingest/slot.go",                    // an engine's publication time, for the reported lag
+	"cluster/member/internal/snapshots/save.go", // the time of writing, for operators
 }
 
 // Leases, failure detection and timeouts must use elapsed time, not the time of day. A time.Time carries a
@@ -24,26 +20,13 @@ var wallClockAllowlist = []string{
 // neither.
 func TestNothingDependsOnTheWallClock(t *testing.T) {
 	used := map[string]bool{}
-	for _, top := range []string{"cluster", "transport/link", "shard"} {
-		err := filepath.WalkDir(top, func(path string, d fs.DirEntry, err error) error {
-			if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
-				return err
+	set := token.NewFileSet()
+	for path, file := range parseSources(t, set, "cluster", "transport/link", "shard") {
+		for _, at := range wallClockUses(file) {
+			used[path] = true
+			if !slices.Contains(wallClockAllowlist, path) {
+				t.Errorf("%s: the wall clock is read; use time.Since or compare time.Time", set.Position(at))
 			}
-			set := token.NewFileSet()
-			file, err := parser.ParseFile(set, path, nil, parser.SkipObjectResolution)
-			if err != nil {
-				return err
-			}
-			for _, at := range wallClockUses(file) {
-				used[filepath.ToSlash(path)] = true
-				if !slices.Contains(wallClockAllowlist, filepath.ToSlash(path)) {
-					t.Errorf("%s: the wall clock is read; use time.Since or compare time.Time", set.Position(at))
-				}
-			}
-			return nil
-		})
-		if err != nil {
-			t.Fatal(err)
 		}
 	}
 	for _, path := range wallClockAllowlist {

@@ -108,12 +108,3 @@ type Deps struct {
 	// LowSpace reports that the disk of the log is nearly full; nil = never.
 	LowSpace func() bool
 }
-
-// peers implements control.Gossip.
-type peers struct {
-	g       Gossip
-	changed <-chan struct{}
-}
-
-func (p peers) Peers() []gossip.Peer     { return p.g.Peers() }
-func (p peers) Changed() <-chan struct{} { return p.changed }

@@ -7,13 +7,19 @@
 //	         <--- outgoing ---- fanout <--- ingest (cluster.Node)
 //	         ---- RPCs -------> control (log), owner (dumps), fanout (resync), search (reads), node (streams)
 //
-// # Startup
+// Member.Run gives the order of startup, and assemble.go has its steps. The other methods of Member forward to a
+// component. The components in the directory internal own their state, and import only those above them:
 //
-//  1. Load the index snapshot, if there is one.
-//  2. Listen on the link port, open the Raft log and start control.
-//  3. Wait until the leader admits this process. It ingests and serves nothing before then.
-//  4. Restore the loaded replicas that the log still knows. They start out of sync.
-//  5. Start search and ingest, and call the caller's serve function.
+//	tasks       the goroutines, and their order at shutdown
+//	peers       which nodes are alive, and RPCs to them
+//	health      stalls, readiness and broken links
+//	pressure    which nodes are overloaded, and the marks on responses
+//	adoption    continuing a slot that another process wrote
+//	report      the message in which a node describes itself
+//	sizes       the members' reports, summed for the planner
+//	memory      free memory, and dropping blocks
+//	snapshots   loading and writing the index snapshot
+//	upkeep      leftover replicas, and sharing of event losses
 //
 // # Shutdown
 //
@@ -23,32 +29,7 @@
 //
 // # Restarts (rule T7)
 //
-// A restarted process gets a new assignment epoch for each of its streams, so its slots fail over like
-// those of a dead node. All members report their replicas and applied positions, including those from
-// snapshots. The replicas with the highest position are adopted, and the others are resynced from them.
-// Slots that other nodes ingest are resynced by the job that makes this node a ready owner again.
-//
-// When the whole cluster restarts, the first node waits briefly for the others (absentWait, lostWait).
-// One of them may have a higher position or the only replica of a partition.
-//
-// RPCs about replicas block until step 4 is done (afterRestore), so that the node never wrongly reports
-// having none. An adoption immediately sends its cursor to the owners, so that all of
-// them have a cursor if there is another restart.
-//
-// # Sizes
-//
-// Partition sizes are collected from all members on demand and cached (sizes.go). The leader uses them
-// for placement, and status output shows them. An unresponsive member does not block planning. Its
-// partitions get the sizes that other owners report, or their previous sizes.
-//
-// # Stalls
-//
-// A watchdog polls the step counters of the lanes and loops. While one has work and takes no step, the
-// node's replicas are unreadable, its link sessions are suspended and it abstains from elections
-// (stall.go). The leader then treats it like an unresponsive member.
-//
-// # Concurrency
-//
-// Run creates the components, and runs each on its own goroutine (group.go). Member has no global lock.
-// Its shared state is atomic or lives in small structs with their own mutex.
+// Loaded replicas start out of sync. The node's own slots fail over like those of a dead node: the replicas with the
+// highest position are adopted, and the others are resynced from them. Slots that other nodes ingest are resynced
+// by the job that makes this node a ready owner again.
 package member

@@ -4,7 +4,7 @@ import "github.com/kvcluster/kvcluster/indexer/metric"
 
 // CollectMetrics implements metric.Source.
 func (m *Member) CollectMetrics(out metric.Sink) {
-	stalled, full := 0.0, 0.0
+	var stalled, full float64
 	if m.Stalled() != "" {
 		stalled = 1
 	} else {

@@ -2,13 +2,14 @@ package member
 
 import (
 	"context"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/fanout"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/snapshots"
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/search"
+	"github.com/kvcluster/kvcluster/cluster/snapshot"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -31,7 +32,7 @@ func (m *Member) Fanout() *fanout.Fanout { return m.fanout }
 func (m *Member) Links() map[string]link.PeerStats { return m.hub.PeerStats() }
 
 // Alive reports whether a member is alive in gossip, or is under pressure and still sends over the links.
-func (m *Member) Alive(name string) bool { return m.alive(name) }
+func (m *Member) Alive(name string) bool { return m.peers.Alive(name) }
 
 // Handle registers the handler for an RPC method.
 func (m *Member) Handle(method string, fn link.CallHandler) { m.hub.Handle(method, fn) }
@@ -43,17 +44,27 @@ func (m *Member) Call(ctx context.Context, peer, method string, req []byte) ([]b
 
 // Notify sends a request to every other live member. It does not wait, and ignores the responses.
 func (m *Member) Notify(method string, req []byte) {
-	for _, peer := range m.control.View().Members {
-		if peer.Name != m.cfg.Self.Name && m.seemsAlive(peer.Name) {
-			m.notify(peer.Name, method, req)
+	for _, peer := range m.peers.Others() {
+		if m.peers.Available(peer.Name) {
+			m.peers.Notify(peer.Name, method, req)
 		}
 	}
 }
 
-func (m *Member) notify(peer, method string, req []byte) {
-	cancel := m.hub.Ask(peer, method, noticeTTL, req, func([]byte, error) {})
-	time.AfterFunc(noticeTTL, func() { cancel(context.DeadlineExceeded) })
-}
-
 // LogLag returns the number of log entries that this node knows of but has not applied.
 func (m *Member) LogLag() uint64 { return m.raft.Lag() }
+
+// Errors of Snapshot.
+var (
+	// ErrNoFolder means that the node has no data directory.
+	ErrNoFolder = snapshots.ErrNoDirectory
+	// ErrSaving means that another snapshot is being written.
+	ErrSaving = snapshots.ErrSaving
+)
+
+// Snapshot writes this node's replicas to its data directory, while reads and writes continue. It fails
+// with ErrNoFolder, ErrSaving or a disk error.
+func (m *Member) Snapshot(ctx context.Context) (snapshot.Result, error) { return m.snapshots.Save(ctx) }
+
+// DamagedSnapshot returns the path of an index snapshot that this process could not use, or "".
+func (m *Member) DamagedSnapshot() string { return m.snapshots.Damaged() }

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// handOverTimeout limits the leadership transfer at shutdown.
-	handOverTimeout = 2 * time.Second
+	// leadershipTimeout limits the leadership transfer at shutdown.
+	leadershipTimeout = 2 * time.Second
 	// FarewellTimeout limits the gossip announcement that a process is exiting. If the announcement
 	// fails, the other nodes rely on failure detection.
 	FarewellTimeout = time.Second
@@ -21,7 +21,7 @@ const (
 // Leave moves this node's partitions and streams to other nodes, and reports whether the node has been removed
 // before ctx ended. The caller should then allow Run time to return control.ErrLeft.
 func (m *Member) Leave(ctx context.Context) bool {
-	if m.entry.CompareAndSwap(outside, ended) {
+	if m.phase.cancelUnannounced() {
 		return false
 	}
 	m.log.Info("leaving the cluster before shutting down")
@@ -34,14 +34,15 @@ func (m *Member) Leave(ctx context.Context) bool {
 
 // drain fails readiness and hands this node's duties over while all its parts still run.
 func (m *Member) drain() {
-	m.draining.Store(true)
+	m.health.BeginDrain()
 	if m.cfg.DrainTimeout <= 0 {
 		return
 	}
 	ctx, cancel := admission.WhileAdvancing(context.Background(), m.cfg.DrainTimeout, m.drainProgress())
 	defer cancel()
 	start := time.Now()
-	switch err := m.control.Drain(ctx, start.Add(m.cfg.DrainDelay)); {
+	err := m.control.Drain(ctx, start.Add(m.cfg.DrainDelay))
+	switch {
 	case err == nil:
 		m.log.Info("drained", "took", time.Since(start).Round(time.Millisecond))
 	case errors.Is(err, control.ErrNoSuccessor):
@@ -57,7 +58,7 @@ func (m *Member) drainProgress() func(since time.Time) bool {
 		for _, a := range m.control.View().Assignments {
 			if a.Node == m.cfg.Self.Name || a.Handover.From == m.cfg.Self.Name {
 				streams++
-				moving = moving || a.Handover.Released() && m.adopting(a.Node)
+				moving = moving || a.Handover.Released() && m.pressure.Adopting(a.Node)
 			}
 		}
 		return streams, moving
@@ -67,14 +68,15 @@ func (m *Member) drainProgress() func(since time.Time) bool {
 		streams, moving := remaining()
 		moving = moving || streams < fewest
 		fewest = min(fewest, streams)
-		return moving || m.admission.Buffers.AdvancedSince(buffers.Dump, since) || m.admission.Buffers.AdvancedSince(buffers.Resync, since)
+		transfers := &m.admission.Buffers
+		return moving || transfers.AdvancedSince(buffers.Dump, since) || transfers.AdvancedSince(buffers.Resync, since)
 	}
 }
 
-// handOver transfers leadership after the drain, while this process still serves. The other nodes then
+// transferLeadership transfers leadership after the drain, while this process still serves. The other nodes then
 // need no election before they take over its work.
-func (m *Member) handOver() error {
-	ctx, cancel := context.WithTimeout(context.Background(), handOverTimeout)
+func (m *Member) transferLeadership() error {
+	ctx, cancel := context.WithTimeout(context.Background(), leadershipTimeout)
 	defer cancel()
 	m.control.HandOver(ctx)
 	return nil
@@ -84,8 +86,8 @@ func (m *Member) handOver() error {
 // before it writes the final snapshot, which takes seconds. Until this node's remaining streams fail
 // over, their evictions are not applied and responses are partial.
 func (m *Member) depart() {
-	if err := m.deps.Gossip.Leave(FarewellTimeout); err != nil {
+	if err := m.gossip.Leave(FarewellTimeout); err != nil {
 		m.log.Warn("the others may take seconds to notice that this node ends", "error", err)
 	}
-	m.saveFinalSnapshot()
+	m.snapshots.SaveFinal()
 }

@@ -1,0 +1,275 @@
+// Package adoption lets this node continue a slot that another process wrote, after a failover, handover or restart
+// (rules T1, T2). It fences the owners, compares their applied positions, dumps the most advanced replicas, and
+// passes them to ingest and the fanout.
+//
+// A restarted process gets a new assignment epoch for each of its streams, so its slots fail over like those of a
+// dead node (rule T7). The members' replicas then include those from snapshots.
+package adoption
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/fanout"
+	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/pressure"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
+	"github.com/kvcluster/kvcluster/cluster/owner"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport/link"
+)
+
+const (
+	// adoptTimeout limits an adoption that does not advance. Ingest's own AdoptTimeout is longer.
+	adoptTimeout = 20 * time.Second
+	// retryDelay is the delay between two attempts.
+	retryDelay = 200 * time.Millisecond
+	// sessionTimeout limits the wait for links to the owners.
+	sessionTimeout = 3 * time.Second
+	// pollInterval is how often an awaited node is checked.
+	pollInterval = 20 * time.Millisecond
+
+	// When the whole cluster starts, this node may be the first. For absentWait after its start it waits
+	// for all owners, because any of them may have a higher position. Until lostWait it waits for the
+	// owners of partitions that have no other replica.
+	absentWait = 4 * time.Second
+	lostWait   = 15 * time.Second
+)
+
+// errAbsent means that owners which may have newer data for a slot did not respond. They may only be slow
+// or still starting, so the adoption is retried.
+var errAbsent = errors.New("owners cannot be reached")
+
+// Deps holds the dependencies of an Adopter. All are required.
+type Deps struct {
+	Peers      *peers.Directory
+	Fences     *Fences
+	Fanout     *fanout.Fanout
+	Admission  *admission.Node
+	Pressure   *pressure.Monitor
+	Background *tasks.Background
+	Log        *slog.Logger
+}
+
+// Adopter implements ingest.Takeover. It is safe for concurrent use.
+type Adopter struct {
+	deps  Deps
+	self  string
+	began time.Time // written by Start, before the first fences are set
+}
+
+// New returns an Adopter that is not ready until Start.
+func New(deps Deps) *Adopter { return &Adopter{deps: deps, self: deps.Peers.Self()} }
+
+// Start begins to follow the log. The node's snapshot must have been restored.
+func (a *Adopter) Start(log cluster.Log) {
+	a.began = time.Now()
+	log.Subscribe(a.deps.Fences.follow)
+}
+
+// Unreached names the members that an adoption would wait for, because no link to their current process
+// is open. Before Start, it names this node. It does not block.
+func (a *Adopter) Unreached() (names []string) {
+	if a.deps.Fences.index.Load() == 0 {
+		return []string{a.self}
+	}
+	restarted := a.deps.Peers.Restarted()
+	for _, m := range a.deps.Peers.Others() {
+		awaited := a.deps.Peers.Available(m.Name) || time.Since(a.began) < absentWait
+		linked := !slices.Contains(restarted, m.Name) && a.deps.Fanout.RespondingBoot(m.Name) == m.Boot
+		if awaited && !linked {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}
+
+// Ready reports whether an adoption would wait for no member.
+func (a *Adopter) Ready() bool { return len(a.Unreached()) == 0 }
+
+// job is the adoption of one slot, across its attempts.
+type job struct {
+	slot     copywire.SlotLife
+	epoch    uint64
+	deadline time.Time              // for the owners' responses to the fence
+	live     func(name string) bool // the members to wait for
+	done     func(ingest.Inheritance, error)
+}
+
+// Adopt implements ingest.Takeover.
+func (a *Adopter) Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, epoch uint64, done func(ingest.Inheritance, error)) {
+	j := &job{
+		slot:     copywire.SlotLife{Group: group, Slot: slot, Life: incarnation},
+		epoch:    epoch,
+		deadline: time.Now().Add(adoptTimeout),
+		// The first attempt trusts gossip, so that a failover does not wait for the dead node.
+		live: a.deps.Peers.Available,
+		done: done,
+	}
+	a.deps.Background.Go(func(ctx context.Context) {
+		if err := a.retry(ctx, j); err != nil {
+			done(ingest.Inheritance{}, err)
+		}
+	})
+}
+
+// retry makes attempts until one succeeds, the error is permanent, or the deadline has passed.
+func (a *Adopter) retry(ctx context.Context, j *job) error {
+	began := time.Now()
+	for {
+		err := a.attempt(ctx, j)
+		busy := errors.Is(err, owner.ErrBusy) // with the dumps of other slots
+		if busy && time.Since(began) < admission.MaxRenewal {
+			j.deadline = time.Now().Add(adoptTimeout)
+		}
+		temporary := busy || errors.Is(err, errAbsent) || errors.Is(err, link.ErrLost)
+		if !temporary || time.Until(j.deadline) < retryDelay {
+			return err
+		}
+		if !tasks.Sleep(ctx, retryDelay) {
+			return err
+		}
+		j.live = a.reachable
+	}
+}
+
+// attempt calls j.done if it succeeds. That builds the translator, so it runs within the admission. Time spent waiting
+// for admission extends the deadline, because an adoption that times out loses the slot's blocks.
+func (a *Adopter) attempt(ctx context.Context, j *job) error {
+	queued := time.Now()
+	if err := a.deps.Admission.Acquire(ctx, admission.Adoption); err != nil {
+		return err
+	}
+	defer a.deps.Admission.Release(admission.Adoption)
+	j.deadline = j.deadline.Add(time.Since(queued))
+
+	buffer := a.deps.Admission.Buffers.Open(buffers.Adoption)
+	defer buffer.Release()
+	inheritance, err := a.adopt(ctx, j, buffer)
+	if err == nil {
+		j.done(inheritance, nil)
+	}
+	return err
+}
+
+func (a *Adopter) adopt(ctx context.Context, j *job, buffer *buffers.Buffer) (in ingest.Inheritance, err error) {
+	stripe := a.deps.Peers.View().SlotStripe(uint32(j.slot.Group), uint32(j.slot.Slot))
+	reports, err := a.fence(ctx, j, stripe)
+	if err != nil {
+		return in, err
+	}
+
+	v := a.deps.Peers.View()
+	chosen, err := a.choose(v, reports, stripe, a.reachable)
+	if err != nil {
+		if a.releasedBySlowNode(v, j) {
+			err = fmt.Errorf("%w: %w", errAbsent, err)
+		}
+		return in, err
+	}
+	equal := matching(reports, chosen)
+	covered := coverageOf(j.slot.Life, reports, equal, chosen)
+	if err := covered.awaitsOwner(v, reports, stripe, a.reachable); err != nil {
+		return in, err
+	}
+
+	ctx, cancel := admission.WhileAdvancing(ctx, adoptTimeout, a.deps.Pressure.AdoptedSince)
+	defer cancel()
+	in.Parts, err = a.dump(ctx, j.slot, chosen, buffer)
+	if err != nil {
+		return in, err
+	}
+	in.Cursors = covered.cursors
+	positions := make([]uint64, len(chosen))
+	for p, replica := range chosen {
+		positions[p] = replica.position.Sequence
+		in.Parts[p].Cursor = covered.upTo[p]
+	}
+
+	a.awaitSessions(ctx, slices.Collect(maps.Keys(equal)))
+	if err := a.deps.Fanout.Adopt(j.slot, j.epoch, equal, positions); err != nil {
+		return in, err
+	}
+	// An owner that is resynced has no cursor. It would otherwise get one only after the engine's run is proved,
+	// and another failure before then would lose the slot's blocks.
+	if c, ok := covered.common(); ok {
+		a.deps.Fanout.AppendCursor(copywire.Cursor{SlotLife: j.slot, Tenure: j.epoch, Sequence: c.Sequence, Digest: c.Digest})
+	}
+	return in, nil
+}
+
+// reachable reports whether gossip or the link shows a member alive. Gossip alone must not cause the loss
+// of a worker's blocks: this node may be isolated from gossip, and a node that returns from a network
+// partition announces healthy nodes as dead.
+func (a *Adopter) reachable(name string) bool {
+	m, _ := a.deps.Peers.View().Member(name)
+	return a.deps.Peers.Available(name) || m.Stuck == "" && a.deps.Fanout.Responds(name)
+}
+
+// releasedBySlowNode reports whether a slot comes from a live node whose load may silence its links. The replicas are
+// not current meanwhile, but they are again once the links resume.
+func (a *Adopter) releasedBySlowNode(v *state.View, j *job) bool {
+	from, ok := v.Member(transfer.ReleasedBy(v, uint32(j.slot.Group), uint32(j.slot.Slot), j.epoch))
+	if !ok || !a.deps.Peers.Alive(from.Name) {
+		return false
+	}
+	return !from.Quarantine.IsZero() || a.deps.Pressure.ExplainsSilence(from.Name)
+}
+
+// dump fetches the blocks of the chosen replicas. It fails if one has changed since the fence.
+func (a *Adopter) dump(ctx context.Context, slot copywire.SlotLife, chosen []chosenReplica, buffer *buffers.Buffer) ([]translate.Inherited, error) {
+	byNode := map[string][]indexer.PartitionID{}
+	for p, replica := range chosen {
+		byNode[replica.node] = append(byNode[replica.node], indexer.PartitionID(p))
+	}
+	out := make([]translate.Inherited, len(chosen))
+	for name, partitions := range byNode {
+		call := buffer.Fetching(a.deps.Peers.Caller(name), buffers.Dumped+buffers.Translated)
+		dumps, err := copywire.Peek(ctx, call, copywire.PeekRequest{SlotLife: slot, Partitions: partitions}, peers.MaxDump)
+		if err != nil {
+			return nil, fmt.Errorf("dump at %s: %w", name, err)
+		}
+		received := 0
+		for _, d := range dumps {
+			if int(d.Partition) >= len(chosen) || chosen[d.Partition].node != name {
+				continue
+			}
+			want := chosen[d.Partition].position
+			if !d.Open || d.Tenure != want.Tenure || d.Sequence != want.Sequence {
+				return nil, fmt.Errorf("the replica of partition %d at %s has changed", d.Partition, name)
+			}
+			out[d.Partition] = translate.Inherited{Partition: d.Partition, Stretches: d.Stretches}
+			received++
+		}
+		if received != len(partitions) {
+			return nil, fmt.Errorf("%s gave %d of %d partitions", name, received, len(partitions))
+		}
+	}
+	return out, nil
+}
+
+// awaitSessions waits for link sessions to those of the nodes that are available. A process that has just
+// started may not have connected to them yet.
+func (a *Adopter) awaitSessions(ctx context.Context, nodes []string) {
+	ctx, cancel := context.WithTimeout(ctx, sessionTimeout)
+	defer cancel()
+	unconnected := func(name string) bool { return !a.deps.Fanout.Up(name) && a.deps.Peers.Available(name) }
+	for slices.ContainsFunc(nodes, unconnected) {
+		if !tasks.Sleep(ctx, pollInterval) {
+			return
+		}
+	}
+}

@@ -1,0 +1,204 @@
+package memory
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard"
+)
+
+// A full node does not drop blocks itself (rule N8). It asks its feeders, the ingest nodes that write to it, for the
+// sizes of their ranks' caches, and then tells them a limit for each cache. The translators drop the blocks, so that
+// they stay consistent with the owners. The other owners of a partition lose the same blocks.
+//
+// A request is a little-endian argument of 64 bits, followed by a partitionSet.
+
+const (
+	methodCacheSizes  = "ingest.cache_sizes"  // the response has each rank's blocks in 64 bits
+	methodLimitCaches = "ingest.limit_caches" // the argument is in blocks
+	methodShed        = "ingest.shed"         // before protocol 11; the argument is the fraction to drop, as a float64
+	// feederTimeout limits one request. A slower feeder still drops its blocks.
+	feederTimeout = time.Second
+	// shedCooldown is how long further requests of methodShed for a partition are ignored. Its owners reach
+	// their limits at the same time, and each of them sends a request.
+	shedCooldown = budget.LimitPeriod * 4 / 5
+)
+
+var errShed = errors.New("malformed request to drop blocks")
+
+// partitionSet is a bitmap.
+type partitionSet []byte
+
+func (s partitionSet) has(p indexer.PartitionID) bool {
+	return int(p/8) < len(s) && s[p/8]>>(p%8)&1 != 0
+}
+
+func parseShed(req []byte, partitions int) (arg uint64, set partitionSet, err error) {
+	if len(req) != 8+(partitions+7)/8 {
+		return 0, nil, fmt.Errorf("%w: %d bytes", errShed, len(req))
+	}
+	return binary.LittleEndian.Uint64(req), bytes.Clone(req[8:]), nil
+}
+
+// cooldowns enforces shedCooldown on an ingest node.
+type cooldowns struct {
+	mu struct {
+		sync.Mutex
+		last []time.Time // when blocks were last dropped, by partition
+	}
+}
+
+// Limiter is both ends of these RPCs. It is safe for concurrent use.
+type Limiter struct {
+	peers     *peers.Directory
+	ingest    *ingest.Manager
+	index     indexer.Index
+	log       *slog.Logger
+	cooldowns cooldowns
+}
+
+// NewLimiter returns a Limiter that drops blocks when other owners request it.
+func NewLimiter(directory *peers.Directory, manager *ingest.Manager, index indexer.Index, log *slog.Logger) *Limiter {
+	l := &Limiter{peers: directory, ingest: manager, index: index, log: log}
+	directory.Handle(methodShed, l.serveShed)
+	directory.Handle(methodCacheSizes, l.serveCacheSizes)
+	directory.Handle(methodLimitCaches, l.serveLimitCaches)
+	return l
+}
+
+// Run has blocks dropped whenever this node exceeds its budget or its index's limit, until ctx is done.
+func (l *Limiter) Run(ctx context.Context) error {
+	l.ingest.KeepBudget(ctx, l.index, l.dropExcess)
+	return nil
+}
+
+func (l *Limiter) dropExcess(ctx context.Context, e budget.Excess) {
+	v := l.peers.View()
+	feeders := l.feeders(v, e.OfProcess)
+	if !v.Supports(state.Protocol11) {
+		l.askFeeders(ctx, feeders, methodShed, math.Float64bits(e.Share))
+		tasks.Sleep(ctx, budget.LimitPeriod) // the response does not wait for the effect
+		return
+	}
+	cacheSizes := l.askFeeders(ctx, feeders, methodCacheSizes, 0)
+	if limit, ok := e.CacheLimit(cacheSizes); ok {
+		l.askFeeders(ctx, feeders, methodLimitCaches, limit)
+	}
+}
+
+// feeders returns the partitions that each live ingest node writes to this node. With translators, this node's own
+// entry has all partitions.
+func (l *Limiter) feeders(v *state.View, translators bool) map[string]partitionSet {
+	self := l.peers.Self()
+	stripes := map[string]shard.StripeSet{}
+	for source, a := range v.Assignments {
+		stripes[a.Node] |= v.SourceStripe(source).Set()
+	}
+	out := map[string]partitionSet{}
+	for name := range stripes {
+		if name != self && !l.peers.Alive(name) {
+			continue
+		}
+		set := make(partitionSet, (len(v.Owners)+7)/8)
+		for p := range v.Owners {
+			if translators && name == self || v.Received(uint32(p), self)&stripes[name] != 0 {
+				set[p/8] |= 1 << (p % 8)
+			}
+		}
+		out[name] = set
+	}
+	return out
+}
+
+// askFeeders sends one request to each feeder, and returns the numbers in all responses.
+func (l *Limiter) askFeeders(ctx context.Context, feeders map[string]partitionSet, method string, arg uint64) (numbers []uint64) {
+	ctx, cancel := context.WithTimeout(ctx, feederTimeout)
+	defer cancel()
+	responses := peers.AskAll(slices.Collect(maps.Keys(feeders)), func(name string) ([]byte, error) {
+		req := binary.LittleEndian.AppendUint64(nil, arg)
+		req = append(req, feeders[name]...)
+		response, err := l.peers.Call(ctx, name, method, req)
+		if err != nil {
+			l.log.Debug("cannot ask an ingest node to drop blocks; retrying", "reader", name, "error", err)
+		}
+		return response, err
+	})
+	for _, response := range responses {
+		for ; len(response) >= 8; response = response[8:] {
+			numbers = append(numbers, binary.LittleEndian.Uint64(response))
+		}
+	}
+	return numbers
+}
+
+func (l *Limiter) serveCacheSizes(ctx context.Context, _ string, req []byte) ([]byte, error) {
+	_, set, err := parseShed(req, len(l.peers.View().Owners))
+	if err != nil {
+		return nil, err
+	}
+	return binary.Append(nil, binary.LittleEndian, l.ingest.CacheSizes(ctx, set.has))
+}
+
+func (l *Limiter) serveLimitCaches(ctx context.Context, _ string, req []byte) ([]byte, error) {
+	blocks, set, err := parseShed(req, len(l.peers.View().Owners))
+	if err == nil {
+		l.ingest.LimitCaches(ctx, blocks, set.has)
+	}
+	return nil, err
+}
+
+// serveShed makes this node's ingest drop blocks for an owner that exceeds its memory limit.
+func (l *Limiter) serveShed(_ context.Context, peer string, req []byte) ([]byte, error) {
+	n := len(l.peers.View().Owners)
+	arg, set, err := parseShed(req, n)
+	if err != nil {
+		return nil, err
+	}
+	share := math.Float64frombits(arg)
+	if !(share > 0 && share <= 1) {
+		return nil, fmt.Errorf("%w: share %v", errShed, share)
+	}
+	in := l.cooldowns.take(set, n, time.Now())
+	if in == nil {
+		return nil, nil
+	}
+	l.log.Debug("an owner is over its memory limit and requests dropping blocks", "owner", peer, "share", share)
+	l.ingest.Shed(share, func(p indexer.PartitionID) bool { return int(p) < len(in) && in[p] })
+	return nil, nil
+}
+
+// take returns the partitions in the bitmap set that are not in their cooldown, and starts it for them.
+// It returns nil if there are none. n is the number of partitions.
+func (s *cooldowns) take(set partitionSet, n int, now time.Time) (in []bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.last == nil {
+		s.mu.last = make([]time.Time, n)
+	}
+	for p := range n {
+		if !set.has(indexer.PartitionID(p)) || now.Sub(s.mu.last[p]) < shedCooldown {
+			continue
+		}
+		if in == nil {
+			in = make([]bool, n)
+		}
+		in[p] = true
+		s.mu.last[p] = now
+	}
+	return in
+}

@@ -1,0 +1,48 @@
+package peers
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// MaxDump limits the size of one peer's dump of one slot, in bytes.
+const MaxDump = 512 << 20
+
+// RequestResync notifies a slot's ingest node that the replica on this node has gone out of sync.
+func (d *Directory) RequestResync(ctx context.Context, ingestNode string, h indexer.Header) error {
+	_, err := d.Call(ctx, ingestNode, copywire.MethodRefill, copywire.AppendRefill(nil, h))
+	return err
+}
+
+// Peek implements search.Deps.Peek. It fails if the peer omits a requested partition.
+func (d *Directory) Peek(
+	ctx context.Context, peer string, g indexer.GroupID, s indexer.Slot, incarnation uint64,
+	partitions []indexer.PartitionID, visit func(indexer.PartitionID, indexer.Stretch) error,
+) error {
+	req := copywire.PeekRequest{
+		SlotLife:   copywire.SlotLife{Group: g, Slot: s, Life: incarnation},
+		Partitions: partitions,
+	}
+	replicas, err := copywire.Peek(ctx, d.Caller(peer), req, MaxDump)
+	if err != nil {
+		return err
+	}
+	received := map[indexer.PartitionID]bool{}
+	for _, replica := range replicas {
+		received[replica.Partition] = true
+		for _, stretch := range replica.Stretches {
+			if err := visit(replica.Partition, stretch); err != nil {
+				return err
+			}
+		}
+	}
+	for _, p := range partitions {
+		if !received[p] {
+			return fmt.Errorf("%s has no complete replica of slot %d in partition %d", peer, s, p)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,143 @@
+package pressure
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// AppendBacklogs appends the current backlogs of this node and of the other members, as far as they can affect a score.
+func (m *Monitor) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
+	now := time.Now()
+	first := len(dst)
+	dst = m.appendOwnBacklogs(dst, now)
+	for x := range m.notices.valid {
+		for _, b := range x.Backlogs {
+			if now.Sub(x.received) > renewEvery+2*noticeEvery { // further workers may have fallen behind
+				b.Workers = ""
+			}
+			dst = append(dst, b)
+		}
+	}
+	if len(dst) == first {
+		return dst
+	}
+	r := m.roles()
+	kept := slices.DeleteFunc(dst[first:], func(b cluster.Backlog) bool { return !r.affectsScores(b) })
+	return dst[:first+len(kept)]
+}
+
+// AppendCleared appends the recently cleared ranks of this node and of the other members.
+func (m *Monitor) AppendCleared(dst []ingest.Cleared) []ingest.Cleared {
+	dst = m.node().Ingest().AppendCleared(dst)
+	for x := range m.notices.valid {
+		dst = append(dst, x.Cleared...)
+	}
+	return dst
+}
+
+func (m *Monitor) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []cluster.Backlog {
+	// A stalled node's replicas are out of service at once, and its streams when their sessions lapse.
+	switch since := m.deps.Watchdog.StalledSince(); {
+	case since.IsZero():
+		dst = m.appendReplicaBacklogs(dst)
+	case now.Sub(since) > noticeTTL:
+		return dst
+	}
+	return m.node().AppendBacklogs(dst, now)
+}
+
+func (m *Monitor) appendReplicaBacklogs(dst []cluster.Backlog) []cluster.Backlog {
+	self := m.deps.Peers.Self()
+	if lag := m.deps.Hub.Lag(); lag >= transport.LateAfter {
+		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: ingest.CPU})
+	}
+	if lag := time.Duration(m.transitLag.Load()); lag >= admission.MarkFrom {
+		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: ingest.Network})
+	}
+	return dst
+}
+
+// roles is what the members do in one view, by name. It is immutable.
+type roles struct {
+	view     *state.View
+	ingests  map[string]bool // has a stream, or is offered one
+	owns     map[string]bool // has a replica, or is the target of a move
+	isolated map[string]bool // by a quarantine
+}
+
+// roles returns those of the current view.
+func (m *Monitor) roles() *roles {
+	v := m.deps.Peers.View()
+	if r := m.latestRoles.Load(); r != nil && r.view == v {
+		return r
+	}
+	r := rolesIn(v)
+	m.latestRoles.Store(r)
+	return r
+}
+
+func rolesIn(v *state.View) *roles {
+	r := &roles{
+		view:     v,
+		ingests:  map[string]bool{},
+		owns:     map[string]bool{},
+		isolated: map[string]bool{},
+	}
+	for _, a := range v.Assignments {
+		r.ingests[a.Node] = true
+		if a.Handover.ID != 0 {
+			r.ingests[a.Handover.To] = true
+		}
+		if len(r.ingests) == len(v.Members) { // only members have assignments
+			break
+		}
+	}
+	for _, owners := range v.Owners {
+		for _, o := range owners {
+			r.owns[o.Name] = true
+		}
+	}
+	for _, j := range v.Jobs { // this view may be older than a response's
+		for name := range j.Boots {
+			r.owns[name] = true
+		}
+	}
+	for _, x := range v.Members {
+		r.isolated[x.Name] = x.Quarantine.Isolated()
+	}
+	return r
+}
+
+// affectsScores reports whether any response can depend on a backlog. A slow node learns late that its streams and
+// replicas have moved.
+func (r *roles) affectsScores(b cluster.Backlog) bool {
+	if b.Replicas {
+		return r.owns[b.Node]
+	}
+	return r.ingests[b.Node]
+}
+
+// Delays reports whether a backlog of streams can include the events of one of the workers.
+func (m *Monitor) Delays(b cluster.Backlog, instances []string) bool {
+	r := m.roles()
+	return slices.ContainsFunc(instances, func(id string) bool { return r.delays(b, id) })
+}
+
+func (r *roles) delays(b cluster.Backlog, instance string) bool {
+	if !b.Workers.MayHold(instance) {
+		return false
+	}
+	w, _ := r.view.Catalog.Worker(instance)
+	return slices.ContainsFunc(w.Ranks, func(rank catalog.Rank) bool {
+		s, _ := r.view.Catalog.SlotSource(w.Group.ID, rank.Slot)
+		a := r.view.Assignments[s.ID]
+		return a.Node == b.Node || a.Handover.To == b.Node
+	})
+}

@@ -1,0 +1,149 @@
+package pressure
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/internal/reach"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/health"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
+	"github.com/kvcluster/kvcluster/cluster/raftlog"
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/link"
+)
+
+// heardWithin is how recently a link must have carried a message from a member that counts as slow and not as
+// dead. It is below the default detection time, so a host that fails is detected no later.
+const heardWithin = 1200 * time.Millisecond
+
+// noticeRepeats is how often a changed notice is sent again, because one may be lost.
+const noticeRepeats = 3
+
+// Deps holds the dependencies of a Monitor. All are required.
+type Deps struct {
+	Boot     uint64 // this process's boot ID
+	Peers    *peers.Directory
+	Hub      *link.Hub
+	Raft     *raftlog.Log
+	Watchdog *health.Watchdog
+	// Utilization returns how busy this node's NIC or CPU is, from 0 to 1.
+	Utilization func() float64
+}
+
+// Monitor keeps a State current. It is safe for concurrent use.
+type Monitor struct {
+	*State
+	deps Deps
+
+	streams     atomic.Pointer[streams] // nil before Attach
+	transitLag  atomic.Int64            // a time.Duration; see replicaLag
+	latestRoles atomic.Pointer[roles]
+}
+
+// streams holds the components that exist only once this process is a member.
+type streams struct {
+	node  *cluster.Node
+	reach *reach.Monitor
+}
+
+// NewMonitor returns a Monitor of a node that has no streams yet.
+func NewMonitor(s *State, deps Deps) *Monitor {
+	return &Monitor{State: s, deps: deps}
+}
+
+// Attach adds the node's streams, and begins to accept notices. It must precede Run and the Append methods.
+func (m *Monitor) Attach(node *cluster.Node, engines *reach.Monitor) {
+	m.streams.Store(&streams{node: node, reach: engines})
+	m.deps.Peers.Handle(methodBehind, m.serveNotice)
+}
+
+func (m *Monitor) node() *cluster.Node { return m.streams.Load().node }
+
+// Slow reports whether pressure explains why a member misses probes and RPCs, although it still sends.
+func (m *Monitor) Slow(name string) bool { return m.stillSends(name) && m.ExplainsSilence(name) }
+
+// Vouch reports whether a member that is dead in gossip still sends, while some node is under pressure. Such a node
+// misses the responses to its probes, and announces healthy members as dead.
+func (m *Monitor) Vouch(name string) bool {
+	return m.stillSends(name) && (m.UnderPressure() || m.notices.anyOverloaded())
+}
+
+func (m *Monitor) stillSends(name string) bool { return m.deps.Hub.Silence(name) < heardWithin }
+
+// Run samples the pressure until ctx is done. It sends notices while this node is behind or has cleared ranks, and
+// a few more after a change.
+func (m *Monitor) Run(ctx context.Context) error {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	var (
+		previous  notice // of the previous sample
+		sendsLeft int    // because of the latest change
+		sent      uint64
+		sentAt    time.Time
+	)
+	for {
+		wait := transport.UntilTogether(time.Now(), noticeEvery)
+		due := time.Now().Add(wait)
+		timer.Reset(wait)
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-timer.C:
+		case <-m.node().Ingest().BehindChanged():
+		}
+		m.sample(time.Since(due))
+
+		now := time.Now()
+		current := m.ownNotice(now)
+		if !current.sameMarks(&previous) {
+			sendsLeft = 1 + noticeRepeats
+		}
+		previous = current
+		renewalDue := !current.empty() && now.Sub(sentAt) >= renewEvery
+		if sendsLeft == 0 && !renewalDue {
+			continue
+		}
+		sendsLeft = max(sendsLeft-1, 0)
+		sentAt = now
+		sent++
+		current.Number = sent
+		if err := m.broadcast(current); err != nil {
+			return err
+		}
+	}
+}
+
+func (m *Monitor) ownNotice(now time.Time) notice {
+	return notice{
+		Boot:       m.deps.Boot,
+		Overloaded: m.UnderPressure(),
+		Adopting:   m.AdoptedSince(now.Add(-2 * renewEvery)),
+		Backlogs:   m.appendOwnBacklogs(nil, now),
+		Cleared:    m.node().Ingest().AppendCleared(nil),
+	}
+}
+
+func (m *Monitor) broadcast(x notice) error {
+	req, err := msgpack.Marshal(&x)
+	if err != nil {
+		return fmt.Errorf("encode backlog notice: %w", err)
+	}
+	for _, peer := range m.deps.Peers.Others() {
+		m.deps.Peers.Notify(peer.Name, methodBehind, req) // the next notice replaces one that is lost
+	}
+	return nil
+}
+
+func (m *Monitor) serveNotice(_ context.Context, peer string, req []byte) ([]byte, error) {
+	x := notice{peer: peer, received: time.Now()}
+	if err := msgpack.Unmarshal(req, &x); err != nil {
+		return nil, fmt.Errorf("backlog notice from %s: %w", peer, err)
+	}
+	m.notices.add(peer, x)
+	return nil, nil
+}

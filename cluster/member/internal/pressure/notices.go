@@ -1,0 +1,131 @@
+package pressure
+
+import (
+	"cmp"
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
+)
+
+// A node that is behind, or has cleared ranks after a loss, notifies all members, so that each marks its
+// responses. The notices bypass Raft, because an overloaded node cannot afford a commit for each stream.
+// Nodes before release 0.4 reject the method and mark nothing.
+const (
+	methodBehind = "ingest.behind"
+	noticeEvery  = 100 * time.Millisecond
+	// renewEvery is the interval of notices that change no mark.
+	renewEvery = 500 * time.Millisecond
+	// noticeTTL is how long a notice stays valid unless it is replaced. By then, the replicas that an
+	// unresponsive node feeds are no longer read.
+	noticeTTL = peers.NotifyTimeout
+)
+
+// notice is the request of methodBehind. It replaces the sender's previous one.
+type notice struct {
+	Boot       uint64 // the sender's boot ID
+	Number     uint64 // orders the notices of that process
+	Backlogs   []cluster.Backlog
+	Cleared    []ingest.Cleared
+	Overloaded bool // see State.UnderPressure
+	Adopting   bool // see State.Adopting
+
+	// The receiver sets these. They are not encoded.
+	peer     string
+	received time.Time
+}
+
+func (x *notice) paused() bool {
+	return slices.ContainsFunc(x.Backlogs, func(b cluster.Backlog) bool { return b.Paused > 0 })
+}
+
+func (x *notice) lacksCPU() bool {
+	return slices.ContainsFunc(x.Backlogs, func(b cluster.Backlog) bool { return b.Cause == ingest.CPU })
+}
+
+func (x *notice) empty() bool {
+	return len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded && !x.Adopting
+}
+
+// sameMarks reports whether two notices mark the same responses.
+func (x *notice) sameMarks(other *notice) bool {
+	return reflect.DeepEqual(x.Cleared, other.Cleared) && slices.EqualFunc(x.Backlogs, other.Backlogs, func(a, b cluster.Backlog) bool {
+		sameKind := a.Replicas == b.Replicas && (a.Streams == 0) == (b.Streams == 0)
+		return sameKind && a.Group == b.Group && a.Workers == b.Workers
+	})
+}
+
+// notices holds the latest notice of each peer.
+type notices struct {
+	mu     sync.Mutex
+	latest map[string]notice        // by peer name; guarded by mu
+	active atomic.Pointer[[]notice] // the notices that are not empty; replaced under mu, and read without it
+}
+
+func (n *notices) add(peer string, x notice) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if old := n.latest[peer]; old.Boot == x.Boot && old.Number >= x.Number {
+		return // outdated: RPCs are served concurrently and may be reordered
+	}
+	if n.latest == nil {
+		n.latest = map[string]notice{}
+	}
+	n.latest[peer] = x
+	maps.DeleteFunc(n.latest, func(_ string, o notice) bool { return x.received.Sub(o.received) > noticeTTL })
+	var active []notice
+	for _, o := range n.latest {
+		if len(o.Backlogs)+len(o.Cleared) > 0 {
+			active = append(active, o)
+		}
+	}
+	n.active.Store(&active)
+}
+
+// of returns a peer's latest notice, or an empty one if that has expired.
+func (n *notices) of(peer string) notice {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if x := n.latest[peer]; time.Since(x.received) <= noticeTTL {
+		return x
+	}
+	return notice{}
+}
+
+// cause returns the cause of a peer's backlog, or "".
+func (n *notices) cause(peer string) (cause string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, b := range n.latest[peer].Backlogs {
+		cause = cmp.Or(cause, string(b.Cause))
+	}
+	return cause
+}
+
+func (n *notices) anyOverloaded() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, x := range n.latest {
+		if x.Overloaded && time.Since(x.received) <= noticeTTL {
+			return true
+		}
+	}
+	return false
+}
+
+// valid yields the notices that are not empty and have not expired.
+func (n *notices) valid(yield func(*notice) bool) {
+	if active := n.active.Load(); active != nil {
+		for i := range *active {
+			if x := &(*active)[i]; time.Since(x.received) <= noticeTTL && !yield(x) {
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,96 @@
+// Package report lets a member describe itself to the others: its memory, its load, and the sizes of its stripes.
+package report
+
+import (
+	"context"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/fanout"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+type request struct {
+	// Stripes asks for Report.Stripes, which takes a round trip to every lane.
+	Stripes bool `msgpack:",omitempty"`
+}
+
+// Report is what a member says about itself.
+type Report struct {
+	// Memory describes the same blocks as Stripes, if those were requested.
+	Memory budget.Usage
+	// Unmeasured is set until the member has sampled its memory.
+	Unmeasured bool `msgpack:",omitempty"`
+	// Stripes is decoded by DecodeStripes.
+	Stripes []byte `msgpack:",omitempty"`
+	// Load is the result of Deps.Load.
+	Load []byte `msgpack:",omitempty"`
+}
+
+// Deps holds the dependencies of a Reporter. All are required.
+type Deps struct {
+	Peers  *peers.Directory
+	Index  indexer.CompleteIndex
+	Fanout *fanout.Fanout
+	// Memory returns the latest sample of this node's memory, and whether there is one.
+	Memory func() (_ budget.Usage, sampled bool)
+	// Load describes the machine's CPU and network, or returns nil. The program that runs the member encodes it.
+	Load func() []byte
+}
+
+// Reporter makes this node's report, and fetches those of the others. It is safe for concurrent use.
+type Reporter struct {
+	deps   Deps
+	writes writeRates
+}
+
+// New returns a Reporter that responds to other members only after Serve.
+func New(deps Deps) *Reporter {
+	r := &Reporter{deps: deps}
+	r.writes.sampledAt = time.Now()
+	r.writes.rates = map[StripeKey]float64{}
+	return r
+}
+
+// Serve registers the RPC handlers.
+func (r *Reporter) Serve() {
+	r.serveOlderPeers()
+}
+
+// Fetch returns a member's report without its stripes.
+func (r *Reporter) Fetch(ctx context.Context, name string) (Report, error) {
+	return r.fetch(ctx, name, request{})
+}
+
+// FetchWithStripes returns a member's whole report.
+func (r *Reporter) FetchWithStripes(ctx context.Context, name string) (Report, error) {
+	return r.fetch(ctx, name, request{Stripes: true})
+}
+
+func (r *Reporter) fetch(ctx context.Context, name string, req request) (out Report, err error) {
+	if name == r.deps.Peers.Self() {
+		return r.own(ctx, req)
+	}
+	return r.fetchFromOlderPeer(ctx, name, req)
+}
+
+func (r *Reporter) own(ctx context.Context, req request) (out Report, err error) {
+	usage, sampled := r.deps.Memory()
+	out = Report{Memory: usage, Unmeasured: !sampled, Load: r.deps.Load()}
+	if !req.Stripes {
+		return out, nil
+	}
+	out.Stripes, err = r.encodeStripes(ctx)
+	if err != nil {
+		return Report{}, err
+	}
+	out.Memory = r.withCurrentIndex(usage)
+	return out, nil
+}
+
+// withCurrentIndex corrects a sample for resyncs that have arrived since.
+func (r *Reporter) withCurrentIndex(sample budget.Usage) budget.Usage {
+	index := r.deps.Index.Stats()
+	return sample.With(int64(index.UsedBytes())-int64(sample.Index), 0)
+}

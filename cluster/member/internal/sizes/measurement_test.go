@@ -1,0 +1,41 @@
+package sizes
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/cluster/member/internal/report"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard"
+)
+
+func FuzzUsage(f *testing.F) {
+	f.Add([]byte{65, 200, 1, 7})
+	f.Add([]byte{0xff, 0x7f, 1, 1})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		usage, err := report.DecodeStripes(b, 2)
+		if err != nil {
+			return
+		}
+		v := &state.View{Owners: [][]state.Owner{{{Name: "a"}}, {{Name: "a"}}}}
+		if s := combine(v, map[string][]report.Stripe{"a": usage}, nil, 0); len(s.loads.Weights()) != 2 {
+			t.Errorf("weights %v", s.loads.Weights())
+		}
+	})
+}
+
+func TestUsageCountsEachStripeOnce(t *testing.T) {
+	v := &state.View{Owners: [][]state.Owner{{{Name: "a", Except: 2}, {Name: "b", Except: 2}, {Name: "c", Except: shard.AllStripes &^ 2}}}}
+	reports := map[string][]report.Stripe{
+		"a": {{Key: 0, Held: 10}, {Key: 1, Held: 500}}, // stripe 1 is left over from before a move
+		"b": {{Key: 0, Held: 9}},
+		"c": {{Key: 1, Held: 30}},
+	}
+	first := combine(v, reports, nil, 0)
+	delete(reports, "c")
+	for _, s := range []*Measurement{first, combine(v, reports, first, 0)} {
+		if !slices.Equal(s.Partitions, []uint64{40}) || s.Members["a"][0] != 510 {
+			t.Errorf("%+v", s)
+		}
+	}
+}

@@ -1,0 +1,41 @@
+package member
+
+import (
+	"sync/atomic"
+
+	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/ingest"
+)
+
+// Congested reports whether this node's network has recently delivered events or frames late.
+func (m *Member) Congested() bool { return m.pressureState.Congested() }
+
+// AppendBacklogs appends the current backlogs of this node and of the other members, as far as they can affect a score.
+func (m *Member) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
+	return m.pressure.AppendBacklogs(dst)
+}
+
+// AppendCleared appends the recently cleared ranks of this node and of the other members.
+func (m *Member) AppendCleared(dst []ingest.Cleared) []ingest.Cleared {
+	return m.pressure.AppendCleared(dst)
+}
+
+// Delays reports whether a backlog of streams can include the events of one of the workers.
+func (m *Member) Delays(b cluster.Backlog, instances []string) bool {
+	return m.pressure.Delays(b, instances)
+}
+
+// SetUtilization sets the function that returns how busy this node's NIC or CPU is, from 0 to 1. The leader
+// quarantines no member whose load the others could not take. The function must not block.
+func (m *Member) SetUtilization(measure func() float64) { m.utilization.Store(&measure) }
+
+// measurement is a function that the caller may supply at any time.
+type measurement[T any] struct{ atomic.Pointer[func() T] }
+
+// read returns the function's result, or zero if there is no function yet.
+func (m *measurement[T]) read() (result T) {
+	if measure := m.Load(); measure != nil {
+		result = (*measure)()
+	}
+	return result
+}
