@@ -1,10 +1,12 @@
 package member
 
 import (
+	"context"
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 )
 
 // Congested reports whether this node's network has recently delivered events or frames late.
@@ -28,6 +30,18 @@ func (m *Member) Delays(b cluster.Backlog, instances []string) bool {
 // SetUtilization sets the function that returns how busy this node's NIC or CPU is, from 0 to 1. The leader
 // quarantines no member whose load the others could not take. The function must not block.
 func (m *Member) SetUtilization(measure func() float64) { m.utilization.Store(&measure) }
+
+// SetLoad sets the function that describes this node's load in its reports, in any encoding. It must not block.
+func (m *Member) SetLoad(describe func() []byte) { m.load.Store(&describe) }
+
+// Report asks a member for its memory and the result of its SetLoad function. The load is nil before protocol 12.
+func (m *Member) Report(ctx context.Context, name string) (_ Memory, load []byte, _ error) {
+	r, err := m.reporter.Fetch(ctx, name)
+	return r.Memory, r.Load, err
+}
+
+// Memory is a node's use of its memory budget.
+type Memory = budget.Usage
 
 // measurement is a function that the caller may supply at any time.
 type measurement[T any] struct{ atomic.Pointer[func() T] }

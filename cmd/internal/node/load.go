@@ -7,13 +7,16 @@ import (
 	"math"
 	"os"
 
+	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/nodeload"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// methodLoad returns a node's api.NodeLoad as JSON. Nodes before 0.5 refuse it.
+// methodLoad returns a node's api.NodeLoad as JSON. Nodes before 0.5 refuse it, and the member's report replaces
+// it from protocol 12 on.
 const methodLoad = "node.load"
 
 // measureLoad feeds the meter until ctx ends.
@@ -55,12 +58,17 @@ func (b *clusterBackend) NodeLoads() map[string]api.NodeLoad {
 
 func (b *backend) ownLoad() (load api.NodeLoad, ok bool) {
 	load, ok = b.meter.Load()
-	u := b.node.Ingest().Usage()
-	load.MemoryFill, load.MemoryNeeded, load.MemoryBudget = math.Round(u.Fill()*1000)/1000, u.Needed, u.Budget
+	return withMemory(load, b.node.Ingest().Usage()), ok
+}
+
+func withMemory(load api.NodeLoad, u member.Memory) api.NodeLoad {
+	load.MemoryFill = math.Round(u.Fill()*1000) / 1000
+	load.MemoryNeeded = u.Needed
+	load.MemoryBudget = u.Budget
 	if u.IndexLimitIsNearer() {
 		load.IndexLimit = u.IndexLimit
 	}
-	return load, ok
+	return load
 }
 
 func (b *backend) withOwnLoad(loads map[string]api.NodeLoad) map[string]api.NodeLoad {
@@ -70,7 +78,7 @@ func (b *backend) withOwnLoad(loads map[string]api.NodeLoad) map[string]api.Node
 	return loads
 }
 
-// exchangeLoads sets up both ends of methodLoad, and the utilization that the leader sees.
+// exchangeLoads sets up the exchange of loads between members, and the utilization that the leader sees.
 func (b *clusterBackend) exchangeLoads() {
 	b.m.SetUtilization(func() float64 {
 		own, _ := b.meter.Load()
@@ -83,11 +91,28 @@ func (b *clusterBackend) exchangeLoads() {
 		}
 		return json.Marshal(own)
 	})
-	b.peerLoads.Fetch = func(ctx context.Context, name string) (load api.NodeLoad, err error) {
-		raw, err := b.m.Call(ctx, name, methodLoad, nil)
+	b.m.SetLoad(func() []byte {
+		own, ok := b.meter.Load()
+		if !ok {
+			return nil
+		}
+		encoded, _ := json.Marshal(own) // nil, like an unknown load, if a ratio is not finite
+		return encoded
+	})
+	b.peerLoads.Fetch = b.fetchLoad
+}
+
+func (b *clusterBackend) fetchLoad(ctx context.Context, name string) (load api.NodeLoad, err error) {
+	if !b.node.View().Supports(state.Protocol12) {
+		encoded, err := b.m.Call(ctx, name, methodLoad, nil)
 		if err == nil {
-			err = json.Unmarshal(raw, &load)
+			err = json.Unmarshal(encoded, &load)
 		}
 		return load, err
 	}
+	memory, encoded, err := b.m.Report(ctx, name)
+	if err == nil {
+		err = json.Unmarshal(encoded, &load)
+	}
+	return withMemory(load, memory), err
 }

@@ -1,15 +1,23 @@
 // Package report lets a member describe itself to the others: its memory, its load, and the sizes of its stripes.
+// One message carries all of that from protocol 12 on. older.go has the separate RPCs of earlier protocols.
 package report
 
 import (
 	"context"
+	"fmt"
 	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/kvcluster/kvcluster/cluster/fanout"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
+
+// methodReport takes a request and returns a Report, both in msgpack.
+const methodReport = "node.report"
 
 type request struct {
 	// Stripes asks for Report.Stripes, which takes a round trip to every lane.
@@ -55,6 +63,7 @@ func New(deps Deps) *Reporter {
 
 // Serve registers the RPC handlers.
 func (r *Reporter) Serve() {
+	r.deps.Peers.Handle(methodReport, r.serve)
 	r.serveOlderPeers()
 }
 
@@ -72,7 +81,31 @@ func (r *Reporter) fetch(ctx context.Context, name string, req request) (out Rep
 	if name == r.deps.Peers.Self() {
 		return r.own(ctx, req)
 	}
-	return r.fetchFromOlderPeer(ctx, name, req)
+	if !r.deps.Peers.View().Supports(state.Protocol12) {
+		return r.fetchFromOlderPeer(ctx, name, req)
+	}
+	encoded, err := msgpack.Marshal(req)
+	if err != nil {
+		return out, err
+	}
+	response, err := r.deps.Peers.Call(ctx, name, methodReport, encoded)
+	if err != nil {
+		return out, err
+	}
+	err = state.Unmarshal(response, &out)
+	return out, err
+}
+
+func (r *Reporter) serve(ctx context.Context, peer string, encoded []byte) ([]byte, error) {
+	var req request
+	if err := state.Unmarshal(encoded, &req); err != nil {
+		return nil, fmt.Errorf("request for a report from %s: %w", peer, err)
+	}
+	own, err := r.own(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return msgpack.Marshal(own)
 }
 
 func (r *Reporter) own(ctx context.Context, req request) (out Report, err error) {
