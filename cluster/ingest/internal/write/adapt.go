@@ -4,7 +4,6 @@ import (
 	"math"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
-	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -24,12 +23,12 @@ func Adapt(tr translate.Interface) Translator {
 	missing := substitute{tr}
 	return &olderTranslator{
 		Interface:    tr,
-		inheritor:    adapt.Or[inheritor](tr, missing),
-		cacheTracker: adapt.Or[cacheTracker](tr, missing),
-		restorer:     adapt.Or[restorer](tr, missing),
-		retainer:     adapt.Or[retainer](tr, missing),
-		prefetcher:   adapt.Or[prefetcher](tr, missing),
-		closer:       adapt.Or[closer](tr, missing),
+		inheritor:    or[inheritor](tr, missing),
+		cacheTracker: or[cacheTracker](tr, missing),
+		restorer:     or[restorer](tr, missing),
+		retainer:     or[retainer](tr, missing),
+		prefetcher:   or[prefetcher](tr, missing),
+		closer:       or[closer](tr, missing),
 		limits:       Limits{NoGroups: !tracksGroups, NoHealing: !heals},
 	}
 }
@@ -102,4 +101,12 @@ func (substitute) Restore(translate.Chain, func(uint64) indexer.TierMask) transl
 
 func (substitute) Retain(int, int, func(uint64, indexer.TierMask) indexer.TierMask) (int, int, translate.Outcome) {
 	return 0, 0, translate.Outcome{}
+}
+
+// or is adapt.Or. This package cannot import that one, which depends on the transport.
+func or[T any](tr translate.Interface, missing T) T {
+	if own, ok := tr.(T); ok {
+		return own
+	}
+	return missing
 }
