@@ -224,7 +224,7 @@ func (c *Control) deposed() bool {
 
 // reluctant reports whether this node should leave the leadership to others.
 func (c *Control) reluctant() bool {
-	slow := c.roster.Reluctant(roster.Report{Cause: c.deps.Behind()})
+	slow := c.roster.ShouldNotLead(roster.Report{Cause: c.deps.Behind()})
 	c.resigned.Store(c.roster.Resigned())
 	// A deposed leader often has the longest log. Under pressure it would win each election, and lose its quorum again.
 	if c.deposed() && c.deps.Congested() {

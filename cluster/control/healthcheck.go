@@ -58,7 +58,7 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 	select {
 	case replies := <-r.replies:
 		r.replies = nil
-		c.roster.Observe(roster.Round{Began: r.started, Commit: r.commitIndex, Brief: r.detail() == briefStatus, Pressed: c.deps.Congested(), Reports: reportsOf(replies)})
+		c.roster.Observe(roster.Round{Began: r.started, Commit: r.commitIndex, Brief: r.detail() == briefStatus, UnderPressure: c.deps.Congested(), Reports: reportsOf(replies)})
 		c.leader.pacing.observe(r.started, v, replies)
 		c.leader.deficitsDue = true
 	default:
@@ -137,7 +137,7 @@ func reportsOf(replies []reply) []roster.Report {
 func (a *reply) report() roster.Report {
 	st, in := &a.status, &a.status.Intake
 	out := roster.Report{
-		Name: a.member.Name, Boot: a.member.Boot, Pressed: a.slow, Fault: a.fault(), OwnFault: a.blamesItself(),
+		Name: a.member.Name, Boot: a.member.Boot, UnderPressure: a.slow, Fault: a.fault(), OwnFault: a.blamesItself(),
 		Applied: st.Applied, LowSpace: st.LowSpace, Joining: a.err == nil && !st.Member, Leaderless: st.Leaderless, Unreached: st.Unreached,
 		Cause: in.Cause, Paused: in.Behind, Queued: in.Queued, Loading: in.Loading, Utilization: in.Utilization, Bytes: make(map[uint64]uint64, len(in.Sources)),
 	}

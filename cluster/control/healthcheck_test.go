@@ -56,7 +56,7 @@ func (r *rounds) rights() map[string]roster.Rights {
 func (r *rounds) round(replies []reply) (cmds []state.Command) {
 	r.now = r.now.Add(time.Second)
 	r.rights()
-	r.roster.Observe(roster.Round{Began: r.now, Commit: r.s.Index(), Pressed: r.congested, Reports: reportsOf(replies)})
+	r.roster.Observe(roster.Round{Began: r.now, Commit: r.s.Index(), UnderPressure: r.congested, Reports: reportsOf(replies)})
 	for range replies {
 		for _, c := range r.roster.Decide(func(string) bool { return true }) {
 			r.do(c.Command)

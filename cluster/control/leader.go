@@ -328,7 +328,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 	c.leader.noteLeaving(input.View, now)
 	pacing := &c.leader.pacing
 	pacing.follow(now, view, rights)
-	c.roster.Stir(pacing.stirred())
+	c.roster.NoteChange(pacing.lastChange())
 	evacuation := evacuation{input.View, rights, &pacing.rates}
 	if cmds := evacuation.withdrawOffers(); len(cmds) > 0 {
 		return c.proposePlan(ctx, input.View.Index, cmds)

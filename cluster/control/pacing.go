@@ -118,8 +118,8 @@ func (r *pacing) holdSource(source uint64, until time.Time) {
 	r.held[source] = until
 }
 
-// stirred returns when a stream last moved or the members last changed.
-func (r *pacing) stirred() time.Time {
+// lastChange returns when a stream last moved or the members last changed.
+func (r *pacing) lastChange() time.Time {
 	if r.moved.After(r.changed) {
 		return r.moved
 	}
@@ -131,7 +131,7 @@ func (r *pacing) streams(now time.Time) plan.Streams {
 	s := plan.Streams{
 		Rates: r.rates.rates, Movable: r.rates.movable, Unreachable: r.unreachable, Balancing: r.balancing, Behind: r.backlogged,
 		// A member that is only just full shows no backlog until a resync adds to its load.
-		Relieving: r.delayed || r.joining && now.Sub(r.stirred()) < changingFor,
+		Relieving: r.delayed || r.joining && now.Sub(r.lastChange()) < changingFor,
 	}
 	if len(r.held) > 0 {
 		s.Movable = map[uint64]bool{}

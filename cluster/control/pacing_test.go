@@ -36,7 +36,7 @@ func (r *reliefRounds) after(d time.Duration) plan.Streams {
 	r.now = r.now.Add(d)
 	r.roster.Follow(r.now, r.view, func(m state.Member) roster.Sighting { return roster.Sighting{Alive: true, Boot: m.Boot} })
 	r.follow(r.now, r.view, r.roster.Rights())
-	r.roster.Stir(r.stirred())
+	r.roster.NoteChange(r.lastChange())
 	return r.streams(r.now)
 }
 

@@ -15,7 +15,7 @@ func names(s States) string {
 		return "any"
 	}
 	var out []string
-	for i, name := range strings.Fields("normal reduced returning sidelined quarantined unheard backlogged slow held draining leaving stuck dead gone") {
+	for i, name := range strings.Fields("normal reduced returning sidelined quarantined unreported backlogged slow held draining leaving stuck dead gone") {
 		if s.Any(1 << i) {
 			out = append(out, name)
 		}
@@ -31,7 +31,7 @@ func TestDocsHaveBothTables(t *testing.T) {
 	claims := map[Claim]string{Loses: "loses", LosesLast: "loses last", Keeps: "keeps", Gets: "gets"}
 	word := map[bool]string{true: "yes", false: "no"}
 	effects := map[effect]string{
-		markStuck: "stuck", clearStuck: "not stuck", toTop: "normal", toTopForLong: "normal", toBottom: "quarantined",
+		markStuck: "stuck", clearStuck: "not stuck", toTop: "normal", toTopAndExempt: "normal", toBottom: "quarantined",
 		toReplicasOnly: "sidelined", rungDown: "one rung down", rungUp: "one rung up",
 	}
 	var implemented, documented []string

@@ -59,7 +59,7 @@ func (c *cluster) checkBacklogs() {
 		if x.speed == dead || x.speed == full { // a member that is only full gets a smaller share first
 			continue
 		}
-		if c.second-max(x.keptUp, c.lastEvent) <= limit {
+		if c.second-max(x.keptUpAt, c.lastEvent) <= limit {
 			continue
 		}
 		c.require(c.excess || 2*c.count(healthy) <= live, "a slow member keeps its work")
@@ -87,7 +87,7 @@ func (c *cluster) checkStuck() {
 
 // checkReluctance checks a member's decision on whether it should lead.
 func (c *cluster) checkReluctance(i int, reluctant bool) {
-	behindFor := c.second - c.nodes[i].keptUp
+	behindFor := c.second - c.nodes[i].keptUpAt
 	mayHaveLastReplica := slices.ContainsFunc(c.view.Members, func(m state.Member) bool { return !c.present(m.Name) })
 	switch {
 	case !c.view.Members[i].Quarantine.IsZero():
@@ -112,7 +112,7 @@ func (c *cluster) checkReturn() {
 	c.heavyLead = false
 	c.beginEvent("all recover")
 	c.run(2, 1)
-	limited := func(p *record) bool { return c.leader.states(p) != Normal }
+	limited := func(member *record) bool { return c.leader.states(member) != Normal }
 	for slices.ContainsFunc(c.leader.records, limited) || slices.ContainsFunc(c.own, (*Roster).Resigned) {
 		c.require(c.second-c.lastEvent < 8*60, "a remedy does not end")
 		c.run(10, 10)

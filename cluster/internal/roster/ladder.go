@@ -13,29 +13,37 @@ import (
 type rung uint8
 
 const (
-	bottom, replicasOnly, quarter, top rung = 0, 1, 2, 5
+	bottom       rung = 0
+	replicasOnly rung = 1
+	quarter      rung = 2
+	top          rung = 5
 )
 
+// share returns the part of its share of the streams that a member on this rung may have.
 func (r rung) share() float64 {
 	return float64(max(r, replicasOnly)-replicasOnly) / float64(top-replicasOnly)
 }
 
-// place is what Raft stores of a member's position.
-type place struct {
+// position is what Raft stores of a member on the ladder.
+type position struct {
 	rung  rung
 	cause string // of its quarantine; "" = it has none
 }
 
-func placeOf(m state.Member) place {
+func positionOf(m state.Member) position {
 	if q := m.Quarantine; !q.IsZero() {
-		return place{min(rung(q.Step), top-1), q.Cause}
+		return position{rung: min(rung(q.Step), top-1), cause: q.Cause}
 	}
-	return place{rung: top - min(rung(m.Reduced), top-quarter)}
+	return position{rung: top - min(rung(m.Reduced), top-quarter)}
 }
 
-func (p place) command(m state.Member) state.Command {
+// inQuarantine reports whether the member is Quarantined, Sidelined or Returning.
+func (p position) inQuarantine() bool { return p.cause != "" }
+
+// command returns the command that moves a member here.
+func (p position) command(m state.Member) state.Command {
 	set := &state.SetQuarantine{Member: m.Name, Boot: m.Boot}
-	if p.cause == "" || p.rung == top {
+	if !p.inQuarantine() || p.rung == top {
 		set.Reduced = uint8(top - p.rung)
 	} else {
 		set.To = state.Quarantine{Cause: p.cause, Step: uint8(p.rung)}
@@ -43,11 +51,11 @@ func (p place) command(m state.Member) state.Command {
 	return state.Command{Quarantine: set}
 }
 
-func (p place) state() States {
+func (p position) state() States {
 	switch {
 	case p.rung == top:
 		return Normal
-	case p.cause == "":
+	case !p.inQuarantine():
 		return Reduced
 	case p.rung == bottom:
 		return Quarantined
@@ -55,48 +63,76 @@ func (p place) state() States {
 	return Returning
 }
 
-// ladder is a process's place and how it got there. Every node derives it from the views.
+// ladder is a process's position and how it got there. Every node derives it from the views.
 type ladder struct {
-	place
-	since    time.Time // when it reached the place
-	fell     bool      // it came from above, so it waits for its backoff
-	fellAt   time.Time // when it last moved down
-	relapses int       // descents that began during or soon after a climb
+	position
+	since       time.Time // when it reached the position
+	descended   bool      // it came from above, so it waits for its backoff
+	descendedAt time.Time // when it last moved down
+	relapses    int       // descents that began during or soon after a climb
 
-	recalledAt time.Time // when its quarantine last ended early
-	unproven   bool      // it has not kept up for a step since then
+	recalledAt  time.Time // when its quarantine last ended early
+	onProbation bool      // it has not passed a trial at the top since then
 
-	step    admission.Deadline // runs while it keeps up at this place
-	stepped bool               // that deadline has expired
+	trial       admission.Deadline // runs while it keeps up at this position
+	passedTrial bool               // that deadline has expired
 }
 
-func (l *ladder) moveTo(now time.Time, to place, period time.Duration) {
-	if to == l.place {
+// newLadder returns the ladder of a process that has just started.
+func newLadder() ladder { return ladder{position: position{rung: top}} }
+
+// moveTo records a change of position.
+func (l *ladder) moveTo(now time.Time, to position, period time.Duration) {
+	if to == l.position {
 		return
 	}
-	if l.fell && l.rung == replicasOnly && to.rung == bottom { // the backoff runs since it was sidelined
-		l.place = to
+	if l.sidelined() && to.rung == bottom { // the backoff runs since it was sidelined
+		l.position = to
 		return
 	}
-	down := to.rung < l.rung
-	if down {
-		l.fellAt = now
+	descends := to.rung < l.rung
+	if descends {
+		l.noteDescent(now, period)
 	}
-	switch {
-	case !down || l.fell:
-	case l.rung == top && now.Sub(l.since) >= maxBackoffPeriods*period:
+	if to.inQuarantine() {
+		l.onProbation = false
+	}
+	if to.rung > l.rung+1 { // an ordinary return takes one rung at a time
+		l.recalledAt = now
+		l.onProbation = true
+	}
+	l.position = to
+	l.since = now
+	l.descended = descends
+	l.resetTrial()
+}
+
+// noteDescent counts a relapse, unless the member was already descending or had long been at the top.
+func (l *ladder) noteDescent(now time.Time, period time.Duration) {
+	l.descendedAt = now
+	if l.descended {
+		return
+	}
+	if l.rung == top && now.Sub(l.since) >= maxBackoffPeriods*period {
 		l.relapses = 0
-	default:
+	} else {
 		l.relapses++
 	}
-	l.unproven = l.unproven && to.cause == ""
-	if to.rung > l.rung+1 {
-		l.recalledAt, l.unproven = now, true
-	}
-	l.place, l.since, l.fell, l.step, l.stepped = to, now, down, admission.Deadline{}, false
 }
+
+func (l *ladder) resetTrial() {
+	l.trial = admission.Deadline{}
+	l.passedTrial = false
+}
+
+// sidelined tells Sidelined from Returning, which Raft stores alike on this rung.
+func (l *ladder) sidelined() bool { return l.rung == replicasOnly && l.descended }
 
 // backoff returns how many periods a member stays down.
 func (l *ladder) backoff() int {
-	return min(minBackoffPeriods<<min(2*l.relapses, 8), maxBackoffPeriods)
+	periods := minBackoffPeriods
+	for range l.relapses {
+		periods = min(4*periods, maxBackoffPeriods)
+	}
+	return periods
 }

@@ -54,7 +54,7 @@ type modelNode struct {
 	fault           fault
 	bytes           uint64
 	behindAt        int
-	keptUp          int
+	keptUpAt        int
 	resignedAt      int
 	debt            int // a backlog that it reads with its spare speed
 }
@@ -94,8 +94,8 @@ func (c *cluster) now() time.Time { return time.Unix(1e9+int64(c.second), 0) }
 func (r *Roster) clone() *Roster {
 	out := *r
 	out.records = nil
-	for _, p := range r.records {
-		out.records = append(out.records, new(*p))
+	for _, member := range r.records {
+		out.records = append(out.records, new(*member))
 	}
 	return &out
 }
@@ -174,8 +174,8 @@ func (c *cluster) run(seconds, step int) {
 		c.second += step
 		c.follow(c.leader)
 		rights := make([]Rights, len(c.nodes))
-		for i, p := range c.leader.records {
-			rights[i] = rightsOf(c.leader.states(p), p.rung)
+		for i, member := range c.leader.records {
+			rights[i] = rightsOf(c.leader.states(member), member.rung)
 			c.reached.states |= rights[i].States
 		}
 		reports := c.work(rights)
@@ -221,7 +221,7 @@ func (c *cluster) work(rights []Rights) []Report {
 			x.behindAt = c.second
 			x.speedWhenBehind = x.speed
 		default:
-			x.keptUp = c.second
+			x.keptUpAt = c.second
 		}
 		reports[i] = report
 	}
@@ -247,12 +247,12 @@ func (c *cluster) poll(reports []Report) Round {
 	return round
 }
 
-// replaceUnfitLeader does what package control does with Reluctant, Resigned and Isolated.
+// replaceUnfitLeader does what package control does with ShouldNotLead, Resigned and Isolated.
 func (c *cluster) replaceUnfitLeader(rights []Rights, reports []Report) {
 	c.follow(c.own...)
 	reluctant := make([]bool, len(c.own))
 	for i, r := range c.own {
-		reluctant[i] = r.Reluctant(reports[i])
+		reluctant[i] = r.ShouldNotLead(reports[i])
 		c.checkReluctance(i, reluctant[i])
 	}
 

@@ -12,73 +12,97 @@ import (
 const slowerThan = 0.75
 
 // speed ranks members that are behind, which read as much as they can.
-func (p *record) speed() float64 {
-	if p.pace.cause == string(admission.Disk) {
+func (member *record) speed() float64 {
+	if member.workload.cause == string(admission.Disk) {
 		return 0
 	}
-	return p.pace.read
+	return member.workload.read
 }
 
 // deservesQuarantine reports whether the cluster would be better off without a Slow member.
-func (d *decision) deservesQuarantine(p *record) bool {
-	yielder, found := d.placeFor(p)
-	if !found || !d.view.Supports(state.Protocol10) || d.within(maxBackoffPeriods, p.pace.refused) {
+func (d *decision) deservesQuarantine(member *record) bool {
+	displaced, found := d.placeFor(member)
+	exempt := d.within(maxBackoffPeriods, member.workload.abandonedAt)
+	if !found || exempt || !d.view.Supports(state.Protocol10) {
 		return false
 	}
-	peers := d.peersOf(p)
-	// The yielder counts as a peer. Without it, a member that is only full of the yielder's streams would seem slower.
-	if yielder != nil && d.calm(yielder) && departure(yielder.Member) == 0 {
-		peers.calm, peers.read = peers.calm+1, peers.read+yielder.pace.read
-		peers.utilization += yielder.pace.utilization
+	peers := d.peersOf(member)
+	// The displaced member counts as a peer. Otherwise a member that is only full of that one's streams would seem slower.
+	if displaced != nil && d.keepsUp(displaced) && !displaced.departs() {
+		peers.shares++
+		peers.read += displaced.workload.read
+		peers.utilization += displaced.workload.utilization
 	}
-	slower := p.cause != "" || departure(p.Member) != 0 || p.speed()*peers.calm <= slowerThan*peers.read
-	if yielder == nil && !d.neededAll() {
-		// A member that reads about as much as its peers may only be full, so a smaller share is tried first. One that
-		// reads far more than each has a load that would overwhelm the next member too.
-		slower = slower || d.isOverloaded(p) && slowerThan*p.speed() <= peers.mostRead
-	}
-	return slower && peers.haveRoom() && d.fits(p.Name)
+	return d.isSlower(member, peers, displaced != nil) && peers.haveRoom() && d.fits(member.Name)
 }
 
-// neededAll reports whether a quarantine has lately ended early. The backlog that it left on the others says nothing
+// isSlower reports whether a member is behind because of its own speed, and not because of the cluster's load.
+// displaces is set if its quarantine would end another member's.
+func (d *decision) isSlower(member *record, peers peers, displaces bool) bool {
+	switch {
+	case member.inQuarantine() || member.departs():
+		return true
+	case member.speed()*peers.shares <= slowerThan*peers.read:
+		return true
+	case displaces || d.quarantineEndedEarly():
+		return false
+	}
+	// A member that reads about as much as its peers may only be full, so a smaller share is tried first. One that
+	// reads far more than each has a load that would overwhelm the next member too.
+	return d.isOverloaded(member) && slowerThan*member.speed() <= peers.mostRead
+}
+
+// quarantineEndedEarly reports whether a quarantine has lately ended early. The backlog that it left on the others says nothing
 // about their speed.
-func (r *Roster) neededAll() bool {
-	return slices.ContainsFunc(r.records, func(p *record) bool { return r.within(maxBackoffPeriods, p.recalledAt) })
+func (r *Roster) quarantineEndedEarly() bool {
+	return slices.ContainsFunc(r.records, func(member *record) bool { return r.within(maxBackoffPeriods, member.recalledAt) })
 }
 
 // placeFor finds a place in quarantine for a member. If all are taken, or the others have long had no room for one
-// more, it returns the best member that yields its own.
-func (d *decision) placeFor(p *record) (yielder *record, found bool) {
-	waitsForRoom := d.isOverloaded(p) && !d.peersOf(p).haveRoom()
-	if p.cause != "" || d.isMinority(d.confined()+1) && !waitsForRoom {
+// more, it returns the best member that can leave quarantine instead.
+func (d *decision) placeFor(member *record) (displaced *record, found bool) {
+	if member.inQuarantine() {
 		return nil, true
 	}
-	holders := slices.DeleteFunc(slices.Clone(d.records), func(h *record) bool { return h.cause == "" || !d.yields(h, p) })
+	waitsForRoom := d.isOverloaded(member) && !d.peersOf(member).haveRoom()
+	if d.isMinority(d.countInQuarantine()+1) && !waitsForRoom {
+		return nil, true
+	}
+	var holders []*record
+	for _, holder := range d.records {
+		if holder.inQuarantine() && d.yields(holder, member) {
+			holders = append(holders, holder)
+		}
+	}
 	if len(holders) == 0 {
 		return nil, false
 	}
 	return slices.MaxFunc(holders, func(a, b *record) int {
-		return cmp.Or(cmp.Compare(d.absence(a), d.absence(b)), cmp.Compare(a.rung, b.rung), b.fellAt.Compare(a.fellAt))
+		return cmp.Or(
+			cmp.Compare(d.absence(a), d.absence(b)), // an absent member needs no place
+			cmp.Compare(a.rung, b.rung),             // then the one that has returned furthest
+			b.descendedAt.Compare(a.descendedAt),    // then the one that has waited longest
+		)
 	}), true
 }
 
-// yields reports whether a confined member gives its place to a Slow one. Only work shows whether it has recovered, so
+// yields reports whether a member in quarantine gives its place to a Slow one. Only work shows whether it has recovered, so
 // it gets a trial. A member that has just failed such a trial must be clearly slower, or the two would swap for ever.
 func (d *decision) yields(holder, to *record) bool {
 	switch {
-	case d.absence(to) != 0: // it has no work to lose
+	case !d.isPresent(to): // it has no work to lose
 		return false
-	case d.absence(holder) != 0:
+	case !d.isPresent(holder):
 		return true
-	case !d.calm(holder):
+	case !d.keepsUp(holder):
 		return false
 	}
-	return !to.unproven || !holder.pace.measured || to.speed() < slowerThan*holder.pace.proven
+	return !to.onProbation || !holder.workload.knowsBestRead || to.speed() < slowerThan*holder.workload.bestRead
 }
 
-func (r *Roster) confined() (n int) {
-	for _, p := range r.records {
-		if p.cause != "" {
+func (r *Roster) countInQuarantine() (n int) {
+	for _, member := range r.records {
+		if member.inQuarantine() {
 			n++
 		}
 	}
@@ -87,65 +111,78 @@ func (r *Roster) confined() (n int) {
 
 func (r *Roster) isMinority(n int) bool { return 2*n < len(r.records) }
 
-func (r *Roster) takesStreams(p *record) bool { return rightsOf(r.states(p), p.rung).Streams > Loses }
-
-func (r *Roster) isOverloaded(p *record) bool {
-	return p.pace.stays && p.pace.behindAt.Sub(p.pace.behindSince) >= catchUpPeriods*r.cfg.Period
+func (r *Roster) takesStreams(member *record) bool {
+	return rightsOf(r.states(member), member.rung).Streams > Loses
 }
 
-// peers describes the members, other than one, that take streams and are not confined.
+// isOverloaded reports whether a member has been behind for longer than a passing backlog explains.
+func (r *Roster) isOverloaded(member *record) bool {
+	return member.workload.staysBehind && member.workload.behindAt.Sub(member.workload.behindSince) >= catchUpPeriods*r.cfg.Period
+}
+
+// peers describes the members, other than one, that take streams and are not in quarantine.
 type peers struct {
-	all, overloaded   int
-	calm              float64 // the shares of the calm ones
-	live              int     // all live members, and that one
-	read, utilization float64 // sums over the calm ones
-	mostRead          float64 // of any calm one
+	all        int
+	overloaded int // see isOverloaded
+	live       int // all live members, and that one
+
+	// These cover only the peers that keep up.
+	shares      float64 // sum of their rungs' shares
+	read        float64 // sum
+	utilization float64 // sum, weighted by share
+	mostRead    float64 // of any one
 }
 
 func (r *Roster) peersOf(of *record) (s peers) {
-	for _, p := range r.records {
-		if p == of || r.absence(p) == 0 {
+	for _, member := range r.records {
+		if member == of || r.isPresent(member) {
 			s.live++
 		}
-		if p == of || p.cause != "" || !r.takesStreams(p) {
+		if member == of || member.inQuarantine() || !r.takesStreams(member) {
 			continue
 		}
 		s.all++
 		switch {
-		case r.calm(p) && !r.within(1, p.pace.refused): // without work, any member is calm
-			s.calm, s.utilization = s.calm+p.rung.share(), s.utilization+p.pace.utilization*p.rung.share()
-			s.read, s.mostRead = s.read+p.pace.read, max(s.mostRead, p.pace.read)
-		case r.isOverloaded(p):
+		case r.keepsUp(member) && !r.within(1, member.workload.abandonedAt): // without work, any member keeps up
+			s.shares += member.rung.share()
+			s.utilization += member.workload.utilization * member.rung.share()
+			s.read += member.workload.read
+			s.mostRead = max(s.mostRead, member.workload.read)
+		case r.isOverloaded(member):
 			s.overloaded++
 		}
 	}
 	return s
 }
 
-// haveRoom reports whether the calm peers are a majority, and can take one more share as far as their utilization shows.
+// haveRoom reports whether the peers that keep up are a majority, and can take one more share as far as their utilization shows.
 func (s peers) haveRoom() bool {
-	return 2*s.calm > float64(s.live) && s.utilization*(s.calm+1)/s.calm < s.calm
+	if 2*s.shares <= float64(s.live) {
+		return false
+	}
+	withOneMore := s.utilization * (s.shares + 1) / s.shares
+	return withOneMore < s.shares
 }
 
 // hasLastReplica reports whether a live member serves a stripe whose other owners are all in one of the given states.
-func (r *Roster) hasLastReplica(p *record, unusable States) bool {
-	if r.absence(p) != 0 {
+func (r *Roster) hasLastReplica(member *record, unusable States) bool {
+	if !r.isPresent(member) {
 		return false
 	}
 	boots := map[string]uint64{} // of the usable others
 	for _, other := range r.records {
-		if other != p && !r.states(other).Any(unusable) {
+		if other != member && !r.states(other).Any(unusable) {
 			boots[other.Name] = other.Boot
 		}
 	}
 	for part, owners := range r.view.Owners {
-		alone := r.view.Owned(uint32(part), p.Name)
+		soleStripes := r.view.Owned(uint32(part), member.Name)
 		for _, o := range owners {
 			if boots[o.Name] == o.Boot {
-				alone &= o.Except
+				soleStripes &= o.Except
 			}
 		}
-		if alone != 0 && r.view.Ready(uint32(part), p.Name) {
+		if soleStripes != 0 && r.view.Ready(uint32(part), member.Name) {
 			return true
 		}
 	}

@@ -12,7 +12,7 @@ const (
 	Returning                      // it climbs the ladder after a quarantine
 	Sidelined                      // it would be Quarantined, but has a last replica
 	Quarantined                    // it gives up all work
-	Unheard                        // it has yet to report to a new leader
+	Unreported                     // it has yet to report to a new leader
 	Backlogged                     // it was behind within the last period, and streams wait
 	Slow                           // it has stayed behind for a period
 	Held                           // further streams would put it behind, or it failed to accept one
@@ -22,9 +22,9 @@ const (
 	Dead                           // according to gossip
 	Gone                           // Stuck or Dead for the grace period
 
-	// confined members count towards the minority that may be in quarantine.
-	confined = Returning | Sidelined | Quarantined
-	absent   = Stuck | Dead | Gone
+	// Members in anyQuarantine count towards the minority that may be in quarantine.
+	anyQuarantine = Returning | Sidelined | Quarantined
+	absent        = Stuck | Dead | Gone
 )
 
 // Any reports whether the sets have a state in common.
@@ -43,9 +43,11 @@ const (
 
 // Rights is all that the planner and the choice of voters know about a member's condition. The zero value grants nothing.
 type Rights struct {
-	States            States
-	Streams, Replicas Claim
-	Vote, Lead        bool
+	States   States
+	Streams  Claim
+	Replicas Claim
+	Vote     bool // it may be a Raft voter
+	Lead     bool // it may take over the leadership
 	// Awaited is set if a stream that it loses waits for a handover. Otherwise the stream fails over, if it can.
 	Awaited bool
 	// Delays is set if new replicas on any member wait, because resyncs would add to this member's load.
@@ -63,7 +65,10 @@ func (r Rights) Alive() bool { return r.States != 0 && !r.States.Any(absent) }
 // Evacuated reports whether the member is alive, but its streams must leave without waiting for it.
 func (r Rights) Evacuated() bool { return r.Alive() && r.Streams == Loses && !r.Awaited }
 
-const yes, no = true, false
+const (
+	yes = true
+	no  = false
+)
 
 // rightsTable has the rights of each state. A member has the least rights of its states.
 var rightsTable = [...]struct {
@@ -71,12 +76,13 @@ var rightsTable = [...]struct {
 	streams, replicas           Claim
 	vote, lead, awaited, delays bool
 }{
+	// state, streams, replicas, vote, lead, awaited, delays
 	{Normal, Gets, Gets, yes, yes, yes, no},
 	{Reduced, Gets, Gets, yes, yes, yes, no},
 	{Returning, Gets, Gets, yes, no, yes, no},
 	{Sidelined, Loses, LosesLast, yes, no, no, no},
 	{Quarantined, Loses, LosesLast, yes, no, no, no},
-	{Unheard, Gets, Gets, yes, yes, yes, yes},
+	{Unreported, Gets, Gets, yes, yes, yes, yes},
 	{Backlogged, Keeps, Gets, yes, yes, yes, yes},
 	{Slow, Gets, Gets, yes, yes, no, no},
 	{Held, Keeps, Gets, yes, yes, yes, no},
@@ -88,26 +94,40 @@ var rightsTable = [...]struct {
 }
 
 func rightsOf(s States, at rung) Rights {
-	r := Rights{States: s, Streams: Gets, Replicas: Gets, Vote: true, Lead: true, Awaited: true, Share: at.share()}
+	r := Rights{
+		States:   s,
+		Streams:  Gets,
+		Replicas: Gets,
+		Vote:     true,
+		Lead:     true,
+		Awaited:  true,
+		Share:    at.share(),
+	}
 	for _, row := range rightsTable {
 		if s.Any(row.state) {
-			r.Streams, r.Replicas = min(r.Streams, row.streams), min(r.Replicas, row.replicas)
-			r.Vote, r.Lead, r.Awaited = r.Vote && row.vote, r.Lead && row.lead, r.Awaited && row.awaited
+			r.Streams = min(r.Streams, row.streams)
+			r.Replicas = min(r.Replicas, row.replicas)
+			r.Vote = r.Vote && row.vote
+			r.Lead = r.Lead && row.lead
+			r.Awaited = r.Awaited && row.awaited
 			r.Delays = r.Delays || row.delays
 		}
 	}
 	if r.Streams == Loses || r.Share == 0 {
-		r.Streams, r.Share, r.Delays = Loses, 0, false
+		r.Streams = Loses
+		r.Share = 0
+		r.Delays = false
 	}
 	return r
 }
 
 // RightsOf returns the rights of a member without a record: those of its states in the log, and of further ones.
 func RightsOf(m state.Member, further States) Rights {
-	at := placeOf(m)
+	at := positionOf(m)
 	return rightsOf(at.state()|departure(m)|further, at.rung)
 }
 
+// departure returns which of Draining and Leaving apply to a member.
 func departure(m state.Member) States {
 	return when(m.Draining, Draining) | when(m.Phase != state.Active, Leaving)
 }

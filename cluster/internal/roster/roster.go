@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -14,12 +13,13 @@ const Rounds = 5
 
 // The times of all rules, in units of Config.Period.
 const (
-	// stepPeriods is how long a member is tried on a rung, on its way up or down.
-	stepPeriods = 2
+	// trialPeriods is how long a member is tried on a rung, on its way up or down.
+	trialPeriods = 2
 	// catchUpPeriods is how long a member may need for a backlog, as after it has taken over streams.
 	catchUpPeriods = 4
 	// The first backoff is minBackoffPeriods. It grows fourfold with each relapse, up to maxBackoffPeriods.
-	minBackoffPeriods, maxBackoffPeriods = 12, 72
+	minBackoffPeriods = 12
+	maxBackoffPeriods = 72
 )
 
 // maxDelay bounds Rights.Delays under a long Period, in which a member may get no second chance to report.
@@ -27,25 +27,29 @@ const maxDelay = 20 * time.Second
 
 // Config has this node's name, and the times of control.Config. Period is its StuckAfter.
 type Config struct {
-	Self                      string
-	Period, Grace, StartGrace time.Duration
+	Self       string
+	Period     time.Duration
+	Grace      time.Duration
+	StartGrace time.Duration
 }
 
 // Roster has the records of all members. Its methods take the time and the view from the latest call of Follow.
 type Roster struct {
-	cfg        Config
-	start, now time.Time
-	view       *state.View
-	records    []*record // in the order of view.Members
+	cfg     Config
+	start   time.Time
+	now     time.Time
+	view    *state.View
+	records []*record // in the order of view.Members
 
-	leads    bool
-	clock    time.Time // advances by one round in each Observe, however late that is called
-	isolated int       // consecutive rounds in which most members did not respond
-	stirred  time.Time // see Stir
+	leads          bool
+	clock          time.Time // advances by one round in each Observe, however late that is called
+	isolatedRounds int       // consecutive rounds in which most members did not respond
+	lastChange     time.Time // see NoteChange
 
-	// See Reluctant.
-	keptUp, behindAt time.Time
-	resigned         bool
+	// This node's own state; see ShouldNotLead.
+	keptUpAt time.Time // when this node last kept up
+	behindAt time.Time // when it was last behind
+	resigned bool
 }
 
 // record is all that a node knows about a member.
@@ -57,8 +61,8 @@ type record struct {
 
 	// These describe one process.
 	ladder
-	checks checks
-	pace   pace
+	checks   checks
+	workload workload
 }
 
 // Sighting is what gossip says about a member.
@@ -69,40 +73,61 @@ type Sighting struct {
 
 // New returns an empty Roster.
 func New(cfg Config, now time.Time) *Roster {
-	return &Roster{cfg: cfg, start: now, now: now, clock: now, keptUp: now}
+	return &Roster{cfg: cfg, start: now, now: now, clock: now, keptUpAt: now}
 }
 
 // Follow updates the records from a view and from gossip.
 func (r *Roster) Follow(now time.Time, v *state.View, gossip func(state.Member) Sighting) {
 	records := make([]*record, len(v.Members))
 	for i, m := range v.Members {
-		p := r.find(m.Name)
-		if p == nil {
-			p = &record{ladder: ladder{place: place{rung: top}}}
+		member := r.find(m.Name)
+		if member == nil {
+			member = &record{ladder: newLadder()}
 			for _, other := range r.records {
-				other.pace.refused = time.Time{} // there may be room now
+				other.workload.abandonedAt = time.Time{} // there may be room now
 			}
-		} else if p.Boot != m.Boot {
-			p.ladder, p.checks, p.pace = ladder{place: place{rung: top}}, checks{}, pace{}
+		} else if member.Boot != m.Boot { // it has restarted
+			member.ladder = newLadder()
+			member.checks = checks{}
+			member.workload = workload{}
 		}
-		if v.Supports(state.Protocol11) || m.Quarantine != p.Quarantine { // see move
-			p.moveTo(now, placeOf(m), r.cfg.Period)
+		if v.Supports(state.Protocol11) || m.Quarantine != member.Quarantine { // see move
+			member.moveTo(now, positionOf(m), r.cfg.Period)
 		}
-		p.Member, p.gossip, records[i] = m, gossip(m), p
-		p.seenAlive = p.seenAlive || p.gossip.Alive
-		p.absentSince = cmp.Or(p.absentSince, now)
-		if p.gossip.Alive && m.Stuck == "" {
-			p.absentSince = time.Time{}
-		}
+		member.Member = m
+		member.noteSighting(now, gossip(m))
+		records[i] = member
 	}
-	r.now, r.view, r.records = now, v, records
+	r.now = now
+	r.view = v
+	r.records = records
 }
 
-func (r *Roster) find(name string) *record {
-	if i, ok := slices.BinarySearchFunc(r.records, name, func(p *record, name string) int { return cmp.Compare(p.Name, name) }); ok {
-		return r.records[i]
+func (member *record) noteSighting(now time.Time, seen Sighting) {
+	member.gossip = seen
+	if seen.Alive {
+		member.seenAlive = true
 	}
-	return nil
+	switch {
+	case seen.Alive && member.Stuck == "":
+		member.absentSince = time.Time{}
+	case member.absentSince.IsZero():
+		member.absentSince = now
+	}
+}
+
+// departs reports whether the member is Draining or Leaving.
+func (member *record) departs() bool { return departure(member.Member) != 0 }
+
+// find returns a member's record, or nil.
+func (r *Roster) find(name string) *record {
+	i, found := slices.BinarySearchFunc(r.records, name, func(member *record, name string) int {
+		return cmp.Compare(member.Name, name)
+	})
+	if !found {
+		return nil
+	}
+	return r.records[i]
 }
 
 // SetLeading says whether this node is the leader. The health checks of an earlier term do not count.
@@ -110,23 +135,26 @@ func (r *Roster) SetLeading(leads bool) {
 	if leads == r.leads {
 		return
 	}
-	r.leads, r.isolated, r.stirred = leads, 0, r.now
-	for _, p := range r.records {
-		p.checks, p.pace.tolerated, p.pace.stays = checks{unheard: leads}, admission.Deadline{}, false
+	r.leads = leads
+	r.isolatedRounds = 0
+	r.lastChange = r.now
+	for _, member := range r.records {
+		member.checks = checks{unreported: leads}
+		member.workload.resetTolerance()
 	}
 }
 
-// Stir records when streams last moved or the shares changed. Members get time to show the effect.
-func (r *Roster) Stir(at time.Time) {
-	if at.After(r.stirred) {
-		r.stirred = at
+// NoteChange records when streams last moved or the shares changed. Members get time to show the effect.
+func (r *Roster) NoteChange(at time.Time) {
+	if at.After(r.lastChange) {
+		r.lastChange = at
 	}
 }
 
 // Hold gives a member no streams for balance until the given time.
 func (r *Roster) Hold(name string, until time.Time) {
-	if p := r.find(name); p != nil {
-		p.pace.heldUntil = until
+	if member := r.find(name); member != nil {
+		member.workload.heldUntil = until
 	}
 }
 
@@ -135,78 +163,94 @@ func (r *Roster) within(periods int, t time.Time) bool {
 	return t.After(r.now.Add(-time.Duration(periods) * r.cfg.Period))
 }
 
-func (r *Roster) states(p *record) States {
-	s := p.place.state()
-	if p.rung == replicasOnly && p.fell {
+// states returns all states that a member is in.
+func (r *Roster) states(member *record) States {
+	s := member.position.state()
+	if member.sidelined() {
 		s = Sidelined
 	}
-	if r.within(1, p.pace.behindAt) {
-		s |= when(p.pace.waiting > 0, Backlogged) | when(p.pace.stays, Slow)
+	if r.within(1, member.workload.behindAt) {
+		s |= when(member.workload.waiting > 0, Backlogged)
+		s |= when(member.workload.staysBehind, Slow)
 	}
-	held := r.queues(p) || r.now.Before(p.pace.heldUntil)
-	return s | departure(p.Member) | r.absence(p) | when(p.checks.unheard, Unheard) | when(held, Held)
+	s |= when(member.checks.unreported, Unreported)
+	s |= when(r.hasQueuedWork(member) || r.now.Before(member.workload.heldUntil), Held)
+	return s | departure(member.Member) | r.absence(member)
 }
 
-func (r *Roster) absence(p *record) States {
-	if p.absentSince.IsZero() || !p.seenAlive && r.now.Sub(r.start) < r.cfg.StartGrace { // gossip may yet discover it
+// absence returns which of Stuck, Dead and Gone apply to a member.
+func (r *Roster) absence(member *record) States {
+	if member.absentSince.IsZero() {
 		return 0
 	}
-	return when(p.Stuck != "", Stuck) | when(!p.gossip.Alive, Dead) | when(r.now.Sub(p.absentSince) >= r.cfg.Grace, Gone)
+	if !member.seenAlive && r.now.Sub(r.start) < r.cfg.StartGrace { // gossip may yet discover it
+		return 0
+	}
+	s := when(member.Stuck != "", Stuck)
+	s |= when(!member.gossip.Alive, Dead)
+	s |= when(r.now.Sub(member.absentSince) >= r.cfg.Grace, Gone)
+	return s
 }
 
-// queues reports whether work has waited on a member's present rung. A card that is nearly full shows a queue only
+func (r *Roster) isPresent(member *record) bool { return r.absence(member) == 0 }
+
+// hasQueuedWork reports whether work has waited on a member's present rung. A network link that is nearly full shows a queue only
 // now and then.
-func (r *Roster) queues(p *record) bool {
-	if p.rung == top || !p.pace.queuedAt.After(p.since) {
+func (r *Roster) hasQueuedWork(member *record) bool {
+	if member.rung == top || !member.workload.queuedAt.After(member.since) {
 		return false
 	}
-	return r.within(minBackoffPeriods, p.pace.queuedAt) && r.within(maxBackoffPeriods, p.fellAt)
+	return r.within(minBackoffPeriods, member.workload.queuedAt) && r.within(maxBackoffPeriods, member.descendedAt)
 }
 
 // Rights returns the rights of all members, by name.
 func (r *Roster) Rights() map[string]Rights {
 	out := make(map[string]Rights, len(r.records))
-	for _, p := range r.records {
-		rights := rightsOf(r.states(p), p.rung)
-		rights.Delays = rights.Delays && r.sinceProgress(p) < min(catchUpPeriods*r.cfg.Period, maxDelay)
-		if rights.Alive() && !rights.States.Any(Quarantined|Sidelined) {
-			rights.Unready = r.unready(p)
-			rights.Unresponsive = p.unresponsive()
+	for _, member := range r.records {
+		rights := rightsOf(r.states(member), member.rung)
+		if r.sinceProgress(member) >= min(catchUpPeriods*r.cfg.Period, maxDelay) {
+			rights.Delays = false
 		}
-		out[p.Name] = rights
+		if rights.Alive() && !rights.States.Any(Quarantined|Sidelined) {
+			rights.Unready = r.unready(member)
+			rights.Unresponsive = member.unresponsive()
+		}
+		out[member.Name] = rights
 	}
 	return out
 }
 
 // sinceProgress returns the time since a member's backlog shrank, or since a change that may shrink it.
-func (r *Roster) sinceProgress(p *record) time.Duration {
-	return min(r.now.Sub(p.pace.progressed), r.now.Sub(r.stirred))
+func (r *Roster) sinceProgress(member *record) time.Duration {
+	return min(r.now.Sub(member.workload.progressedAt), r.now.Sub(r.lastChange))
 }
 
 // AbsentSince returns when a member was first seen dead or stuck, or the zero time if it is neither.
 func (r *Roster) AbsentSince(name string) time.Time {
-	if p := r.find(name); p != nil {
-		return p.absentSince
+	if member := r.find(name); member != nil {
+		return member.absentSince
 	}
 	return time.Time{}
 }
 
-// Reluctant reports whether this node should leave the leadership to others, given its own report. A leader that is
+// ShouldNotLead reports whether this node should leave the leadership to others, given its own report. A leader that is
 // behind for two rounds delays every repair, and cannot check the other members.
-func (r *Roster) Reluctant(own Report) bool {
+func (r *Roster) ShouldNotLead(own Report) bool {
 	if own.behind(false, false) {
 		r.behindAt = r.now
 	} else {
-		r.keptUp = r.now
+		r.keptUpAt = r.now
 	}
 	self := r.find(r.cfg.Self)
 	if self == nil {
 		return false
 	}
 	// A node with a last replica cannot be quarantined. It is usually being rescued, and then the quorum needs it: a
-	// leader elsewhere would have to push every command through its full card.
-	unfit := self.cause != "" || r.StaysBehind() && !r.hasLastReplica(self, absent)
-	if recovered := self.rung == top && !r.within(catchUpPeriods, r.behindAt); r.leads || recovered {
+	// leader elsewhere would have to push every command through its saturated network link.
+	tooSlow := r.StaysBehind() && !r.hasLastReplica(self, absent)
+	unfit := self.inQuarantine() || tooSlow
+	recovered := self.rung == top && !r.within(catchUpPeriods, r.behindAt)
+	if r.leads || recovered {
 		r.resigned = unfit
 	}
 	return unfit
@@ -216,7 +260,7 @@ func (r *Roster) Reluctant(own Report) bool {
 // not choose it, because full members would pass the leadership back and forth.
 func (r *Roster) Resigned() bool { return r.resigned }
 
-// StaysBehind reports whether this node's own reports to Reluctant have been behind for two rounds.
-func (r *Roster) StaysBehind() bool { return r.now.Sub(r.keptUp) >= 2*r.round() }
+// StaysBehind reports whether this node's own reports to ShouldNotLead have been behind for two rounds.
+func (r *Roster) StaysBehind() bool { return r.now.Sub(r.keptUpAt) >= 2*r.round() }
 
 func (r *Roster) round() time.Duration { return r.cfg.Period / Rounds }

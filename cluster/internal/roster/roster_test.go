@@ -20,7 +20,7 @@ func TestFullMemberTakesNoPlaceInQuarantine(t *testing.T) {
 		c.require(c.view.Members[1].Quarantine.IsZero() && c.view.Members[2].Quarantine.IsZero(), "a full member is quarantined")
 	}
 	for _, x := range c.nodes {
-		c.require(x.keptUp == c.second, "a member is still behind")
+		c.require(x.keptUpAt == c.second, "a member is still behind")
 	}
 }
 
@@ -55,7 +55,7 @@ func TestResignedLeaderWaitsUntilItHasRecovered(t *testing.T) {
 	reluctantAfter := func(seconds int, own Report) bool {
 		c.second += seconds
 		c.follow(c.leader)
-		return c.leader.Reluctant(own)
+		return c.leader.ShouldNotLead(own)
 	}
 	behind := Report{Cause: "network"}
 	c.require(!reluctantAfter(1, Report{}) && !reluctantAfter(1, behind), "it resigns early")
@@ -68,7 +68,7 @@ func TestResignedLeaderWaitsUntilItHasRecovered(t *testing.T) {
 	c.require(!reluctantAfter(1, Report{}) && !c.leader.Resigned(), "it never takes the leadership back")
 }
 
-func TestUnheardMemberDelaysResyncsBriefly(t *testing.T) {
+func TestUnreportedMemberDelaysResyncsBriefly(t *testing.T) {
 	for _, period := range []time.Duration{5 * time.Second, time.Hour} {
 		c := newCluster(t, 3)
 		c.follower.cfg.Period = period
@@ -83,7 +83,7 @@ func TestUnheardMemberDelaysResyncsBriefly(t *testing.T) {
 func TestBurstOfAnOmittedSourceCounts(t *testing.T) {
 	c := newCluster(t, 3)
 	a := c.leader.find("a")
-	a.pace.read = 0
+	a.workload.read = 0
 	for _, bytes := range []map[uint64]uint64{{}, {1: c.nodes[0].bytes + 70}} {
 		c.leader.Observe(Round{Began: c.now(), Brief: true, Reports: []Report{{Name: "a", Boot: 1, Bytes: bytes}}})
 	}

@@ -14,13 +14,14 @@ type Change struct {
 	Command state.Command
 }
 
+// effect is what a rule does to a member.
 type effect uint8
 
 const (
 	markStuck effect = iota
 	clearStuck
 	toTop
-	toTopForLong
+	toTopAndExempt // and no further quarantine for maxBackoffPeriods
 	toBottom
 	toReplicasOnly
 	rungDown
@@ -39,12 +40,12 @@ var rules = [...]struct {
 }{
 	{"fail", anyState, (*decision).fails, markStuck},
 	{"pass", Stuck, (*decision).passes, clearStuck},
-	{"recall", confined, (*decision).isNeeded, toTop},
+	{"recall", anyQuarantine, (*decision).isNeeded, toTop},
 	{"quarantine", Slow | Sidelined, (*decision).mayLoseAll, toBottom},
 	{"sideline", Slow, (*decision).mayLoseStreams, toReplicasOnly},
-	{"abandon", confined, (*decision).overloadsOthers, toTopForLong},
+	{"abandon", anyQuarantine, (*decision).overloadsOthers, toTopAndExempt},
 	{"reduce", Backlogged, (*decision).stagnates, rungDown},
-	{"climb", Reduced | confined, (*decision).hasRecovered, rungUp},
+	{"climb", Reduced | anyQuarantine, (*decision).hasRecovered, rungUp},
 }
 
 // decision is the working state of one call of Decide.
@@ -57,107 +58,120 @@ type decision struct {
 // Decide applies at most one rule, because each alters the conditions of the next. The caller must commit the changes in
 // order and call Follow. fits reports whether the others have the memory for a member's streams.
 func (r *Roster) Decide(fits func(member string) bool) []Change {
-	d := &decision{r, slices.Clone(r.records), fits}
+	d := &decision{Roster: r, worstFirst: slices.Clone(r.records), fits: fits}
 	slices.SortStableFunc(d.worstFirst, func(a, b *record) int { return cmp.Compare(a.speed(), b.speed()) })
 	states := make([]States, len(d.worstFirst))
-	for i, p := range d.worstFirst {
-		states[i] = r.states(p)
+	for i, member := range d.worstFirst {
+		states[i] = r.states(member)
 	}
 	for _, rule := range rules {
-		for i, p := range d.worstFirst {
-			if states[i].Any(rule.from) && rule.applies(d, p) {
-				return d.apply(rule.name, rule.effect, p)
+		for i, member := range d.worstFirst {
+			if states[i].Any(rule.from) && rule.applies(d, member) {
+				return d.apply(rule.name, rule.effect, member)
 			}
 		}
 	}
 	return nil
 }
 
-func (d *decision) apply(rule string, e effect, p *record) []Change {
+func (d *decision) apply(rule string, e effect, member *record) []Change {
 	switch e {
 	case markStuck, clearStuck:
-		return []Change{{rule, state.Command{Stuck: &state.Stuck{Member: p.Name, Boot: p.Boot, Why: p.checks.failed}}}}
+		stuck := &state.Stuck{Member: member.Name, Boot: member.Boot, Why: member.checks.failed}
+		return []Change{{rule, state.Command{Stuck: stuck}}}
 	case toBottom:
-		return d.confine(rule, p, bottom)
+		return d.quarantine(rule, member, bottom)
 	case toReplicasOnly:
-		return d.confine(rule, p, replicasOnly)
+		return d.quarantine(rule, member, replicasOnly)
 	case rungDown:
-		return d.move(rule, p, place{p.rung - 1, p.cause})
+		return d.move(rule, member, position{member.rung - 1, member.cause})
 	case rungUp:
-		return d.move(rule, p, place{p.rung + 1, p.cause})
-	case toTopForLong:
-		p.pace.refused = d.now
+		return d.move(rule, member, position{member.rung + 1, member.cause})
+	case toTopAndExempt:
+		member.workload.abandonedAt = d.now
 	}
-	return d.move(rule, p, place{rung: top})
+	return d.move(rule, member, position{rung: top})
 }
 
-func (d *decision) confine(rule string, p *record, at rung) (out []Change) {
-	if yielder, _ := d.placeFor(p); yielder != nil {
-		out = d.move("yield", yielder, place{rung: top})
+// quarantine moves a member into quarantine, after the member whose place it takes has left.
+func (d *decision) quarantine(rule string, member *record, at rung) (out []Change) {
+	if displaced, _ := d.placeFor(member); displaced != nil {
+		out = d.move("yield", displaced, position{rung: top})
 	}
-	if p.rung >= quarter {
-		p.pace.proven, p.pace.measured = p.speed(), true
+	if member.rung >= quarter {
+		member.workload.bestRead = member.speed()
+		member.workload.knowsBestRead = true
 	}
-	return append(out, d.move(rule, p, place{at, cmp.Or(p.pace.cause, p.cause, string(admission.CPU))})...)
+	cause := cmp.Or(member.workload.cause, member.cause, string(admission.CPU))
+	return append(out, d.move(rule, member, position{at, cause})...)
 }
 
-func (d *decision) move(rule string, p *record, to place) []Change {
-	if p.cause == "" && to.cause == "" && !d.view.Supports(state.Protocol11) { // the log cannot store a reduced share yet
-		p.moveTo(d.now, to, d.cfg.Period)
+func (d *decision) move(rule string, member *record, to position) []Change {
+	if !member.inQuarantine() && !to.inQuarantine() && !d.view.Supports(state.Protocol11) { // the log cannot store a reduced share yet
+		member.moveTo(d.now, to, d.cfg.Period)
 		return nil
 	}
-	return []Change{{rule, to.command(p.Member)}}
+	return []Change{{rule, to.command(member.Member)}}
 }
 
-func (d *decision) fails(p *record) bool {
-	return p.Stuck == "" && p.checks.failed != "" && d.isolated == 0
+func (d *decision) fails(member *record) bool {
+	return member.Stuck == "" && member.checks.failed != "" && d.isolatedRounds == 0
 }
 
-func (d *decision) passes(p *record) bool { return p.checks.passed >= Rounds }
+func (d *decision) passes(member *record) bool { return member.checks.passed >= Rounds }
 
-func (d *decision) isNeeded(p *record) bool {
-	if !d.isMinority(d.confined()) || p.rung < quarter && d.peersOf(p).all == 0 {
+// isNeeded reports whether the cluster cannot do without a member in quarantine.
+func (d *decision) isNeeded(member *record) bool {
+	if !d.isMinority(d.countInQuarantine()) {
 		return true
 	}
-	return p.rung == bottom && d.hasLastReplica(p, absent|Quarantined)
+	if member.rung < quarter && d.peersOf(member).all == 0 { // no member takes streams
+		return true
+	}
+	return member.rung == bottom && d.hasLastReplica(member, absent|Quarantined)
 }
 
-func (d *decision) mayLoseAll(p *record) bool {
-	if p.rung == bottom || d.hasLastReplica(p, absent|Quarantined) {
+// mayLoseAll reports whether a member should give up its replicas as well as its streams.
+func (d *decision) mayLoseAll(member *record) bool {
+	if member.rung == bottom || d.hasLastReplica(member, absent|Quarantined) {
 		return false
 	}
-	return d.states(p).Any(Sidelined) || d.deservesQuarantine(p)
+	return d.states(member).Any(Sidelined) || d.deservesQuarantine(member)
 }
 
 // mayLoseStreams applies if the other replica is on a quarantined member. A member that has the only one is being
 // rescued, and failovers would have to read from it.
-func (d *decision) mayLoseStreams(p *record) bool {
-	return p.rung >= quarter && !d.hasLastReplica(p, absent) && d.deservesQuarantine(p)
+func (d *decision) mayLoseStreams(member *record) bool {
+	return member.rung >= quarter && !d.hasLastReplica(member, absent) && d.deservesQuarantine(member)
 }
 
-func (d *decision) overloadsOthers(p *record) bool {
-	peers := d.peersOf(p)
+// overloadsOthers reports whether at least half of the peers cannot carry a member's work.
+func (d *decision) overloadsOthers(member *record) bool {
+	peers := d.peersOf(member)
 	return peers.all > 0 && 2*peers.overloaded >= peers.all
 }
 
-func (d *decision) stagnates(p *record) bool {
-	if p.rung <= quarter || !d.takesStreams(p) {
+// stagnates reports whether a member's backlog does not shrink, while another member could take some of its streams.
+func (d *decision) stagnates(member *record) bool {
+	if member.rung <= quarter || !d.takesStreams(member) {
 		return false
 	}
-	if d.sinceProgress(p) < stepPeriods*d.cfg.Period || d.within(stepPeriods, p.since) || d.within(stepPeriods, p.pace.resyncedAt) {
+	loadChanged := d.within(trialPeriods, member.since) || d.within(trialPeriods, member.workload.resyncedAt)
+	if loadChanged || d.sinceProgress(member) < trialPeriods*d.cfg.Period {
 		return false
 	}
 	return slices.ContainsFunc(d.records, func(other *record) bool {
-		return d.takesStreams(other) && !d.within(stepPeriods, other.pace.behindAt)
+		return d.takesStreams(other) && !d.within(trialPeriods, other.workload.behindAt)
 	})
 }
 
-func (d *decision) hasRecovered(p *record) bool {
+// hasRecovered reports whether a member has passed the trial on its rung, and its backoff has ended.
+func (d *decision) hasRecovered(member *record) bool {
 	switch {
-	case !d.calm(p) || p.Phase != state.Active:
+	case !d.keepsUp(member) || member.Phase != state.Active:
 		return false
-	case p.rung > bottom && (!p.stepped || d.queues(p)):
+	case member.rung > bottom && (!member.passedTrial || d.hasQueuedWork(member)):
 		return false
 	}
-	return !p.fell || !d.within(p.backoff(), p.since)
+	return !member.descended || !d.within(member.backoff(), member.since)
 }
