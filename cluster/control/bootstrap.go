@@ -34,7 +34,8 @@ func Found(ctx context.Context, log *raftlog.Log, gossip Gossip, f Founding) (st
 	for _, p := range gossip.Peers() {
 		// If the log has been used, its content decides, regardless of the peers.
 		if !log.Used() && p.ServerID != f.First.ServerID && p.HasData {
-			return "", fmt.Errorf("%w: node %s (%s) already belongs to cluster %s: join it", ErrMayNotFound, p.Name, p.Address, p.ClusterID)
+			return "", fmt.Errorf("%w: node %s (%s) already belongs to cluster %s: join it",
+				ErrMayNotFound, p.Name, p.Address, p.ClusterID)
 		}
 	}
 	if f.ClusterID == "" {
@@ -44,8 +45,9 @@ func Found(ctx context.Context, log *raftlog.Log, gossip Gossip, f Founding) (st
 	for p := range moves {
 		moves[p] = state.Move{Partition: uint32(p), To: f.First.Name}
 	}
+	cluster := state.Founding{ClusterID: f.ClusterID, Partitions: f.Partitions, Replicas: f.Replicas}
 	err := log.Found(ctx, raft.ServerAddress(f.First.Raft),
-		state.Command{ID: newID(), Found: &state.Founding{ClusterID: f.ClusterID, Partitions: f.Partitions, Replicas: f.Replicas}, Protocol: f.Protocol},
+		state.Command{ID: newID(), Found: &cluster, Protocol: f.Protocol},
 		state.Command{ID: newID(), Introduce: &f.First},
 		state.Command{ID: newID(), Begin: &state.Begin{Moves: moves}},
 	)

@@ -23,29 +23,33 @@ func (c *Control) bypassPartition(ctx context.Context, peers map[string]gossip.P
 	}
 	var member, relay string
 	for _, name := range c.roster.Leaderless() {
-		if relay == "" {
-			member, relay = name, c.deps.Relay(name)
+		relay = c.deps.Relay(name)
+		if relay != "" {
+			member = name
+			break
 		}
 	}
 	if relay == "" {
 		return nil
 	}
-	seats, servers, _, err := c.seats(peers)
+	servers, _, err := c.listServers(peers)
 	if err != nil {
 		return err
 	}
 	c.lastTransfer = time.Now()
-	seats = slices.DeleteFunc(seats, func(s seat) bool { return c.deps.Relay(s.name) != "" })
-	c.checkCaughtUp(ctx, seats)
-	to := successor(slices.DeleteFunc(slices.Clone(seats), func(s seat) bool { return s.name != relay }), false)
+	servers = slices.DeleteFunc(servers, func(s server) bool { return c.deps.Relay(s.name) != "" })
+	c.checkCaughtUp(ctx, servers)
+	onlyRelay := slices.DeleteFunc(slices.Clone(servers), func(s server) bool { return s.name != relay })
+	to := successor(onlyRelay, false)
 	if to == nil {
-		to = successor(seats, false)
+		to = successor(servers, false)
 	}
 	if to == nil {
 		return nil
 	}
-	err = c.transferTo(ctx, to, servers[to.id], true, slog.LevelWarn, "transferring leadership because Raft does not reach a live member", "member", member)
-	if err != nil {
+	err = c.transferTo(ctx, to, true, slog.LevelWarn,
+		"transferring leadership because Raft does not reach a live member", "member", member)
+	if err != nil { // a transfer that succeeds returns raftlog.ErrNoLeader
 		c.lastBypass = time.Now()
 	}
 	return err

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,8 +41,11 @@ var (
 // CallErrors returns the sentinel errors that keep their identity across RPCs, for link.Config.Errors.
 func CallErrors() map[string]error {
 	return map[string]error{
-		"no-leader": raftlog.ErrNoLeader, "unknown-outcome": raftlog.ErrUnknownOutcome, "removed": ErrRemoved,
-		"member-needed": ErrNeeded, "no-quorum-left": ErrMajority,
+		"no-leader":       raftlog.ErrNoLeader,
+		"unknown-outcome": raftlog.ErrUnknownOutcome,
+		"removed":         ErrRemoved,
+		"member-needed":   ErrNeeded,
+		"no-quorum-left":  ErrMajority,
 	}
 }
 
@@ -81,14 +85,12 @@ type Config struct {
 }
 
 func (c *Config) applyDefaults() {
-	for d, v := range map[*time.Duration]time.Duration{
-		&c.Grace: time.Minute, &c.StartGrace: 10 * time.Second, &c.StuckAfter: 5 * time.Second, &c.Settle: 2 * time.Second, &c.Tick: 200 * time.Millisecond,
-		&c.WeighEvery: weighEvery,
-	} {
-		if *d == 0 {
-			*d = v
-		}
-	}
+	c.Grace = cmp.Or(c.Grace, time.Minute)
+	c.StartGrace = cmp.Or(c.StartGrace, 10*time.Second)
+	c.StuckAfter = cmp.Or(c.StuckAfter, 5*time.Second)
+	c.Settle = cmp.Or(c.Settle, 2*time.Second)
+	c.Tick = cmp.Or(c.Tick, 200*time.Millisecond)
+	c.WeighEvery = cmp.Or(c.WeighEvery, weighEvery)
 	c.MaxProtocol = max(c.MaxProtocol, c.Protocol)
 	if c.MaxMoves == 0 {
 		c.MaxMoves = plan.DefaultMaxMoves
@@ -101,10 +103,12 @@ func (c *Config) applyDefaults() {
 // Validate returns all errors in the configuration.
 func (c Config) Validate() error {
 	var errs []error
-	if c.Self.Name == "" || c.Self.ServerID == "" || c.Self.Boot == 0 || c.Self.Raft == "" {
-		errs = append(errs, fmt.Errorf("control: a node needs a name, a server id, a boot id and a raft address (%q, %q, %d, %q)", c.Self.Name, c.Self.ServerID, c.Self.Boot, c.Self.Raft))
+	identified := c.Self.Name != "" && c.Self.ServerID != "" && c.Self.Boot != 0
+	if !identified || c.Self.Raft == "" {
+		errs = append(errs, fmt.Errorf("control: a node needs a name, a server id, a boot id and a raft address (%q, %q, %d, %q)",
+			c.Self.Name, c.Self.ServerID, c.Self.Boot, c.Self.Raft))
 	}
-	if c.Grace < 0 || c.StartGrace < 0 || c.StuckAfter < 0 || c.Settle < 0 || c.Tick < 0 || c.MaxMoves < 0 {
+	if min(c.Grace, c.StartGrace, c.StuckAfter, c.Settle, c.Tick) < 0 || c.MaxMoves < 0 {
 		errs = append(errs, fmt.Errorf("control: negative: grace %v, start grace %v, stuck after %v, settle %v, tick %v, moves %d",
 			c.Grace, c.StartGrace, c.StuckAfter, c.Settle, c.Tick, c.MaxMoves))
 	}
@@ -152,7 +156,8 @@ type Deps struct {
 	Slow func(member string) bool
 	// Adopting reports whether a member is receiving the blocks of streams that move to it. It may be nil.
 	Adopting func(member string) bool
-	// Cause returns why a member has said that it is behind, or "". That arrives even if the member misses RPCs. It may be nil.
+	// Cause returns why a member has said that it is behind, or "".
+	// That arrives even if the member misses RPCs. It may be nil.
 	Cause func(member string) string
 	// Congested reports whether this node is under pressure, so that it accuses no member. It may be nil.
 	Congested func() bool

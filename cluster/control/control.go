@@ -22,26 +22,26 @@ import (
 // use, and may be called before Run.
 type Control struct {
 	// cfg, deps and log are immutable after New. The fields from view to deficits synchronize themselves.
-	cfg      Config
-	deps     Deps
-	log      *slog.Logger
-	view     atomic.Pointer[state.View] // latest applied view
-	wake     chan struct{}              // wakes Run; capacity 1
-	changed  watch.Watch                // notified when the view or mu.refusalReason changes
-	removed  chan struct{}              // closed when this process has been removed
-	removal  sync.Once                  // closes removed
-	leaving  atomic.Bool                // this node's phase was Leaving in the last view that listed it
-	ending   atomic.Bool                // the process is shutting down; set by Drain and HandOver
-	resigned atomic.Bool                // see roster.Roster.Resigned
+	cfg          Config
+	deps         Deps
+	log          *slog.Logger
+	view         atomic.Pointer[state.View] // latest applied view
+	wake         chan struct{}              // wakes Run; capacity 1
+	changed      watch.Watch                // notified when the view or mu.refusalReason changes
+	removed      chan struct{}              // closed when this process has been removed
+	removal      sync.Once                  // closes removed
+	leaving      atomic.Bool                // this node's phase was Leaving in the last view that listed it
+	shuttingDown atomic.Bool                // the process is shutting down; set by Drain and HandOver
+	resigned     atomic.Bool                // see roster.Roster.Resigned
 	// deficits is nil unless this node is the leader, and has polled the members.
 	deficits atomic.Pointer[map[string]plan.Deficit]
 	// The fields from roster to lastAdmissionCheck belong to the goroutine of Run.
-	roster  *roster.Roster
-	leader  leaderState // reset whenever this node is not the leader
-	vacancy vacancy     // reset whenever this node is the leader
+	roster     *roster.Roster
+	leader     leaderState // reset whenever this node is not the leader
+	leaderLoss leaderLoss  // reset whenever this node is the leader
 	// lastTransfer is when this node last tried to transfer leadership. It outlasts a term as leader.
 	lastTransfer       time.Time
-	ledLast            bool           // see deposed
+	wasLastLeader      bool           // see deposed
 	lastBypass         time.Time      // last leadership transfer by bypassPartition
 	lastAdmissionCheck time.Time      // when this node was last a member with a leader, or last sent methodWhy
 	statusRPCs         sync.WaitGroup // background status RPCs; Run waits for them before returning
@@ -49,7 +49,7 @@ type Control struct {
 		sync.Mutex
 		rights        map[string]roster.Rights // by member name; each step replaces the map, and none modifies it
 		refused       map[identity]string      // on the leader: why each refused process is not admitted
-		laterVoters   []state.Member           // see learnVoters
+		newerVoters   []state.Member           // see learnVoters
 		refusalReason string                   // why the leader refuses this node; empty if it does not
 		admissionErr  error                    // why the last admission check got no response; nil if it got one
 	}
@@ -85,10 +85,19 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	if deps.Unreached == nil {
 		deps.Unreached = func() []string { return nil }
 	}
+	rosterConfig := roster.Config{
+		Self:       cfg.Self.Name,
+		Period:     cfg.StuckAfter,
+		Grace:      cfg.Grace,
+		StartGrace: cfg.StartGrace,
+	}
 	c := &Control{
-		cfg: cfg, deps: deps, log: cfg.Logger.With("component", "control"),
-		wake: make(chan struct{}, 1), removed: make(chan struct{}),
-		roster:             roster.New(roster.Config{Self: cfg.Self.Name, Period: cfg.StuckAfter, Grace: cfg.Grace, StartGrace: cfg.StartGrace}, time.Now()),
+		cfg:                cfg,
+		deps:               deps,
+		log:                cfg.Logger.With("component", "control"),
+		wake:               make(chan struct{}, 1),
+		removed:            make(chan struct{}),
+		roster:             roster.New(rosterConfig, time.Now()),
 		lastAdmissionCheck: time.Now(),
 	}
 	c.mu.admissionErr = errNoPeers
@@ -113,11 +122,11 @@ func (c *Control) onView(v *state.View) {
 		c.noteRemoved()
 	}
 	c.changed.Notify()
-	c.poke()
+	c.wakeRun()
 }
 
-// poke wakes Run.
-func (c *Control) poke() {
+// wakeRun wakes Run.
+func (c *Control) wakeRun() {
 	select {
 	case c.wake <- struct{}{}:
 	default:
@@ -165,7 +174,8 @@ func (c *Control) Run(ctx context.Context) error {
 			removed = nil // still a voter: poll until the leader has demoted this node
 		default:
 		}
-		if leads || c.deposed() || removed == nil || !c.vacancy.since.IsZero() {
+		awaitsDemotion := removed == nil
+		if leads || c.expectsElection() || awaitsDemotion {
 			timer.Reset(transport.UntilTogether(time.Now(), c.cfg.Tick))
 		} else {
 			timer.Reset(transport.UntilNextRound(time.Now(), followerTicks*c.cfg.Tick))
@@ -215,31 +225,35 @@ func (c *Control) peers() map[string]gossip.Peer {
 
 // deposed reports whether this node has lost its leadership, and knows no successor.
 func (c *Control) deposed() bool {
-	id, led := c.deps.Log.Leader()
-	if led {
-		c.ledLast = string(id) == c.cfg.Self.ServerID
+	id, hasLeader := c.deps.Log.Leader()
+	if hasLeader {
+		c.wasLastLeader = string(id) == c.cfg.Self.ServerID
 	}
-	return c.ledLast && !led
+	return c.wasLastLeader && !hasLeader
 }
 
-// reluctant reports whether this node should leave the leadership to others.
-func (c *Control) reluctant() bool {
-	slow := c.roster.ShouldNotLead(roster.Report{Cause: c.deps.Behind()})
+// expectsElection reports whether the latest leader has been deposed or is dead.
+func (c *Control) expectsElection() bool { return c.deposed() || !c.leaderLoss.since.IsZero() }
+
+// shouldNotLead reports whether this node should leave the leadership to others.
+func (c *Control) shouldNotLead() bool {
+	unfit := c.roster.ShouldNotLead(roster.Report{Cause: c.deps.Behind()})
 	c.resigned.Store(c.roster.Resigned())
 	// A deposed leader often has the longest log. Under pressure it would win each election, and lose its quorum again.
 	if c.deposed() && c.deps.Congested() {
 		q := c.Quorum()
-		slow = slow || q.Alive > q.Needed
+		unfit = unfit || q.Alive > q.Needed
 	}
-	return slow
+	return unfit
 }
 
 // step updates the roster and runs the leader's or the follower's duties once.
 func (c *Control) step(ctx context.Context) (leads bool) {
 	peers := c.peers()
 	_, _, health := c.followRoster(peers)
-	c.deps.Log.SetReluctant(c.reluctant())
-	if err := errors.Join(c.deps.Log.PaceElections(), c.resign(ctx, peers)); err != nil && !errors.Is(err, raftlog.ErrNoLeader) && ctx.Err() == nil {
+	c.deps.Log.SetReluctant(c.shouldNotLead())
+	err := errors.Join(c.deps.Log.PaceElections(), c.resign(ctx, peers))
+	if err != nil && !errors.Is(err, raftlog.ErrNoLeader) && ctx.Err() == nil {
 		c.log.Warn("cannot stay out of leadership", "error", err)
 	}
 	leads = c.deps.Log.Leads(ctx)
@@ -251,9 +265,9 @@ func (c *Control) step(ctx context.Context) (leads bool) {
 		c.follow(ctx, peers)
 		return false
 	}
-	c.vacancy = vacancy{}
-	err := c.lead(ctx, peers, health)
-	if err != nil && ctx.Err() == nil && !errors.Is(err, raftlog.ErrNoLeader) && !errors.Is(err, raftlog.ErrUnknownOutcome) {
+	c.leaderLoss = leaderLoss{}
+	err = c.lead(ctx, peers, health)
+	if err != nil && ctx.Err() == nil && !lostLeadership(err) {
 		c.log.Warn("duty of the leader", "error", err)
 	}
 	return true

@@ -231,7 +231,10 @@ func TestNoVoteBeforeCaughtUp(t *testing.T) {
 		w.cluster(2)
 		w.register("n0", 1000)
 		late := w.add("n2")
-		late.set(func(p *process) { p.clusterID, p.noRaft = "c", true })
+		late.set(func(p *process) {
+			p.clusterID = "c"
+			p.noRaft = true
+		})
 		w.connect()
 		time.Sleep(30 * time.Second)
 		voters := func() (n int) {

@@ -54,7 +54,11 @@ func (c *Control) deficitsByCount() map[string]plan.Deficit {
 	deficits := plan.Deficits(plan.Input{View: c.View(), Health: health})
 	for name, d := range deficits {
 		if d.Cause != "" {
-			deficits[name] = plan.Deficit{Cause: "unknown", Reason: "the leader runs an older release, which gives no reason", Streams: d.Streams}
+			deficits[name] = plan.Deficit{
+				Cause:   "unknown",
+				Reason:  "the leader runs an older release, which gives no reason",
+				Streams: d.Streams,
+			}
 		}
 	}
 	return deficits
@@ -80,18 +84,19 @@ func (c *Control) publishDeficits(now time.Time, in plan.Input) {
 }
 
 // explainWait returns why the leader does not let the planner move streams for balance, or empty strings.
-func (r *pacing) explainWait(now time.Time, in plan.Input) (cause, reason string) {
+func (p *pacing) explainWait(now time.Time, in plan.Input) (cause, reason string) {
 	if owner := unresponsiveOwner(in.View, in.Rights); owner != "" {
 		return "owner_unresponsive", fmt.Sprintf("a handover needs the replicas of %s, which is starting or does not respond", owner)
 	}
-	left := r.moved.Add(r.delay).Sub(now)
+	left := p.movedAt.Add(p.delay).Sub(now)
 	switch {
 	case in.Streams.Behind || in.Streams.Balancing:
 		return "", ""
 	case in.Hold:
 		return "settling", "the members or the leader have just changed"
 	case left > 0:
-		return "paced", fmt.Sprintf("the load has changed since streams last moved; they move again in %v", left.Truncate(time.Second)+time.Second)
+		roundedUp := left.Truncate(time.Second) + time.Second
+		return "paced", fmt.Sprintf("the load has changed since streams last moved; they move again in %v", roundedUp)
 	}
 	return "", ""
 }

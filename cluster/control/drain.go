@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,12 +32,13 @@ func (c *Control) Drain(ctx context.Context, notBefore time.Time) error {
 		case !c.isMember() || !c.hasSuccessor(v):
 			return ErrNoSuccessor
 		case v.Supports(state.Protocol8) && !self.Draining:
-			actx, cancel := context.WithTimeout(ctx, drainAttempt)
-			_ = c.propose(actx, state.Command{Drain: &state.Drain{Member: self.Name, Boot: self.Boot}}) // the view shows the outcome
+			attemptCtx, cancel := context.WithTimeout(ctx, drainAttempt)
+			_ = c.propose(attemptCtx, state.Command{Drain: &state.Drain{Member: self.Name, Boot: self.Boot}}) // the view shows the outcome
 			cancel()
 		}
-		if !c.ending.Swap(true) {
-			c.poke()
+		announced := c.shuttingDown.Swap(true)
+		if !announced {
+			c.wakeRun()
 		}
 		needed := c.neededFor(c.View())
 		if needed == "" && !time.Now().Before(notBefore) {
@@ -55,16 +57,18 @@ func (c *Control) Drain(ctx context.Context, notBefore time.Time) error {
 
 // neededFor returns why this draining node should not exit yet, or "".
 func (c *Control) neededFor(v *state.View) string {
-	others, streams := c.successors(v), 0
+	others := c.successors(v)
+	streams := 0
 	if v.Supports(state.Protocol8) { // otherwise they fail over when this process ends
 		streams = streamsToHandOver(v, c.cfg.Self.Name)
 	}
 	// An older leader moves neither replicas nor votes for a drain.
-	relieved := v.Supports(state.Protocol10) && plan.OutlastsDrain(v, len(others))
-	switch partitions := c.soleReplicas(v, others, relieved); {
+	leaderHelps := v.Supports(state.Protocol10) && plan.OutlastsDrain(v, len(others))
+	partitions := c.soleReplicas(v, others, leaderHelps)
+	switch {
 	case streams > 0 || partitions > 0:
 		return fmt.Sprintf("%d streams are not handed over, and %d partitions have no other in-sync replica", streams, partitions)
-	case relieved && !c.othersHaveQuorum(v):
+	case leaderHelps && !c.othersHaveQuorum(v):
 		return "the members that keep running have no quorum yet"
 	}
 	return ""
@@ -72,9 +76,12 @@ func (c *Control) neededFor(v *state.View) string {
 
 // othersHaveQuorum reports whether the other voters that keep running are a quorum.
 func (c *Control) othersHaveQuorum(v *state.View) bool {
-	peers, roles, votes := c.peers(), c.roles(), 0
+	peers := c.peers()
+	roles := c.roles()
+	votes := 0
 	for _, m := range v.Members {
-		if role := roles[m.ServerID]; peers[m.ServerID].Alive && !m.Draining && (role == RoleVoter || role == RoleLeader) {
+		isVoter := roles[m.ServerID] == RoleVoter || roles[m.ServerID] == RoleLeader
+		if isVoter && peers[m.ServerID].Alive && !m.Draining {
 			votes++
 		}
 	}
@@ -88,7 +95,8 @@ func (c *Control) hasSuccessor(v *state.View) bool {
 
 // successors returns the other members that are alive and keep running.
 func (c *Control) successors(v *state.View) map[string]bool {
-	peers, out := c.peers(), map[string]bool{}
+	peers := c.peers()
+	out := map[string]bool{}
 	for _, m := range v.Members {
 		if peers[m.ServerID].Alive && m.TakesStreams() && m.Stuck == "" {
 			out[m.Name] = true
@@ -103,13 +111,14 @@ func (c *Control) soleReplicas(v *state.View, others map[string]bool, copied boo
 	for i, owners := range v.Owners {
 		p := uint32(i)
 		resyncs := slices.ContainsFunc(owners, func(o state.Owner) bool { return others[o.Name] && !v.Ready(p, o.Name) })
-		unique := v.Owned(p, c.cfg.Self.Name)
+		soleStripes := v.Owned(p, c.cfg.Self.Name)
 		for _, o := range owners {
 			if others[o.Name] && v.Ready(p, o.Name) {
-				unique &= o.Except
+				soleStripes &= o.Except
 			}
 		}
-		if (copied || resyncs) && v.Ready(p, c.cfg.Self.Name) && unique != 0 {
+		getsReplica := copied || resyncs
+		if getsReplica && v.Ready(p, c.cfg.Self.Name) && soleStripes != 0 {
 			n++
 		}
 	}
@@ -127,10 +136,8 @@ func (c *Control) stillServes(name string, now time.Time) bool {
 func (l *leaderState) noteLeaving(v *state.View, now time.Time) {
 	leaving := map[string]time.Time{}
 	for _, m := range v.Members {
-		if since, known := l.leaving[m.Name]; m.Phase == state.Leaving && known {
-			leaving[m.Name] = since
-		} else if m.Phase == state.Leaving {
-			leaving[m.Name] = now
+		if m.Phase == state.Leaving {
+			leaving[m.Name] = cmp.Or(l.leaving[m.Name], now)
 		}
 	}
 	l.leaving = leaving

@@ -8,9 +8,12 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// A receiver replays at most one stream for every replayShare that it ingests or should ingest, but at least minReplays, so that the
-// backlog of a slow member does not put it behind too.
-const replayShare, minReplays = 8, 2
+// A receiver replays at most one stream for every replayShare that it ingests or should ingest, but at least minReplays,
+// so that the backlog of a slow member does not put it behind too.
+const (
+	replayShare = 8
+	minReplays  = 2
+)
 
 // evacuation moves the streams of slow members. A handover would wait until the member has read its backlog.
 type evacuation struct {
@@ -32,7 +35,7 @@ func (e evacuation) failsOver(source uint64) bool {
 func (e evacuation) withdrawOffers() (out []state.Command) {
 	for _, source := range e.view.Handovers() {
 		if a := e.view.Assignments[source]; a.Handover.Offered() && e.failsOver(source) {
-			out = append(out, state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: a.Tenure, ID: a.Handover.ID, Step: state.HandoverCancel}})
+			out = append(out, advanceHandover(e.view, source, state.HandoverCancel))
 		}
 	}
 	return out
@@ -44,10 +47,11 @@ func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command
 	if !slices.ContainsFunc(e.view.Members, func(m state.Member) bool { return e.rights[m.Name].Evacuated() }) {
 		return nil, cmds
 	}
-	budget, hasOthers := e.budgets(), map[string]bool{}
+	budget := e.budgets()
+	hasQuickMoves := map[string]bool{}
 	for _, cmd := range cmds {
 		if a := cmd.Assign; a != nil && (e.failsOver(a.Source) || e.rates.movable[a.Source]) {
-			hasOthers[e.view.Assignments[a.Source].Node] = true
+			hasQuickMoves[e.view.Assignments[a.Source].Node] = true
 		}
 	}
 	for _, cmd := range cmds {
@@ -58,10 +62,11 @@ func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command
 		}
 		switch from := e.view.Assignments[a.Source].Node; {
 		case e.failsOver(a.Source):
-			if budget[a.Node]--; budget[a.Node] >= 0 {
+			budget[a.Node]--
+			if budget[a.Node] >= 0 {
 				failovers = append(failovers, cmd)
 			}
-		case !e.rights[from].Evacuated() || e.rates.movable[a.Source] || !hasOthers[from]:
+		case !e.rights[from].Evacuated() || e.rates.movable[a.Source] || !hasQuickMoves[from]:
 			rest = append(rest, cmd)
 		}
 	}
@@ -70,10 +75,13 @@ func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command
 
 // budgets returns how many more streams each member may replay.
 func (e evacuation) budgets() map[string]int {
-	streams, replaying, out := map[string]int{}, map[string]int{}, map[string]int{}
+	streams := map[string]int{}
+	replaying := map[string]int{}
+	out := map[string]int{}
 	for _, s := range e.view.Catalog.Sources() {
 		node := e.view.Assignments[s.ID].Node
-		if streams[node]++; slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.Filling }) {
+		streams[node]++
+		if slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.Filling }) {
 			replaying[node]++
 		}
 	}

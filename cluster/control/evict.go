@@ -21,7 +21,11 @@ const maxPurgeBacklog = catalog.MaxSlots / 4
 // dead in gossip. The peer has a new server ID, so it inherits no vote.
 func replaces(v *state.View, p gossip.Peer, peers map[string]gossip.Peer) bool {
 	m, ok := v.Member(p.Name)
-	return ok && m.ServerID != p.ServerID && p.Alive && p.Link != "" && !p.HasData && !peers[m.ServerID].Alive
+	if !ok || m.ServerID == p.ServerID {
+		return false
+	}
+	readyToJoin := p.Alive && p.Link != ""
+	return readyToJoin && !p.HasData && !peers[m.ServerID].Alive
 }
 
 // awaitsReplacement reports whether a peer is admitted once the member with its name is removed.
@@ -29,10 +33,14 @@ func (c *Control) awaitsReplacement(p gossip.Peer, peers map[string]gossip.Peer)
 	return p.Name != c.cfg.Self.Name && replaces(c.View(), p, peers) && c.incompatible(p) == ""
 }
 
-// staysAway reports whether a member has been dead for Config.RemoveAfter. Time in which it was only stuck does
+// isLongDead reports whether a member has been dead for Config.RemoveAfter. Time in which it was only stuck does
 // not count.
-func (c *Control) staysAway(m state.Member, p gossip.Peer) bool {
-	return c.cfg.RemoveAfter > 0 && !p.Alive && min(time.Since(c.roster.AbsentSince(m.Name)), time.Since(p.Since)) >= c.cfg.RemoveAfter
+func (c *Control) isLongDead(m state.Member, p gossip.Peer) bool {
+	if c.cfg.RemoveAfter <= 0 || p.Alive {
+		return false
+	}
+	deadFor := min(time.Since(c.roster.AbsentSince(m.Name)), time.Since(p.Since))
+	return deadFor >= c.cfg.RemoveAfter
 }
 
 // isIrreplaceable reports whether a member has the last replica of a partition, a stream that its engine pushes to
@@ -45,9 +53,10 @@ func (c *Control) isIrreplaceable(v *state.View, name string) bool {
 }
 
 // evict removes at most one dead member: one that a new node replaces, that exceeds maxPurgeBacklog, or that
-// stays away.
+// has been dead for Config.RemoveAfter.
 func (c *Control) evict(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
-	v, replaced := c.View(), map[string]bool{}
+	v := c.View()
+	replaced := map[string]bool{}
 	for _, p := range peers {
 		replaced[p.Name] = replaced[p.Name] || c.awaitsReplacement(p, peers)
 	}
@@ -60,7 +69,7 @@ func (c *Control) evict(ctx context.Context, peers map[string]gossip.Peer, healt
 			why = "a node with its name and an empty data directory replaces it"
 		case h == plan.Gone && len(v.ToPurge[m.Name]) >= maxPurgeBacklog && c.mayRemove(m) == nil:
 			why = "it keeps too many slot IDs from being reused"
-		case h == plan.Gone && c.staysAway(m, peers[m.ServerID]) && !c.isIrreplaceable(v, m.Name):
+		case h == plan.Gone && c.isLongDead(m, peers[m.ServerID]) && !c.isIrreplaceable(v, m.Name):
 			why = "it has been dead for " + c.cfg.RemoveAfter.String()
 		default:
 			continue

@@ -27,14 +27,14 @@ const (
 // requests the reason from its peers. A server that was removed during a network partition has no
 // other way to learn of its removal.
 func (c *Control) follow(ctx context.Context, peers map[string]gossip.Peer) {
-	_, led := c.deps.Log.Leader()
+	_, hasLeader := c.deps.Log.Leader()
 	if c.isMember() {
 		c.setRefusal("")
 	}
-	if led {
-		c.setLaterVoters(nil)
+	if hasLeader {
+		c.setNewerVoters(nil)
 	}
-	if c.isMember() && led {
+	if c.isMember() && hasLeader {
 		c.lastAdmissionCheck = time.Now()
 		return
 	}
@@ -42,16 +42,21 @@ func (c *Control) follow(ctx context.Context, peers map[string]gossip.Peer) {
 		return
 	}
 	c.lastAdmissionCheck = time.Now()
-	if !led {
+	if !hasLeader {
 		c.statusRPCs.Go(func() { c.learnVoters(ctx, peers) })
 	}
+	c.checkAdmission(ctx, peers)
+}
+
+// checkAdmission asks one peer after another whether this process is refused or removed, until one knows.
+func (c *Control) checkAdmission(ctx context.Context, peers map[string]gossip.Peer) {
 	admissionErr := errNoPeers
 	for _, id := range slices.Sorted(maps.Keys(peers)) {
 		if !peers[id].Alive {
 			continue
 		}
-		actx, cancel := context.WithTimeout(ctx, rpcTimeout)
-		text, err := c.callWithIdentity(actx, peers[id].Name, methodWhy)
+		attemptCtx, cancel := context.WithTimeout(ctx, rpcTimeout)
+		text, err := c.callWithIdentity(attemptCtx, peers[id].Name, methodWhy)
 		cancel()
 		switch {
 		case errors.Is(err, ErrRemoved):
@@ -66,7 +71,8 @@ func (c *Control) follow(ctx context.Context, peers map[string]gossip.Peer) {
 			return
 		}
 		if !errors.Is(admissionErr, raftlog.ErrNoLeader) {
-			admissionErr = fmt.Errorf("%s: %w", peers[id].Name, cmp.Or(errors.Unwrap(err), err)) // operators see this text, so omit the RPC method
+			cause := cmp.Or(errors.Unwrap(err), err) // operators see this text, so omit the RPC method
+			admissionErr = fmt.Errorf("%s: %w", peers[id].Name, cause)
 		}
 	}
 	c.setAdmissionErr(admissionErr)
@@ -131,7 +137,8 @@ const (
 	// proposeTimeout limits one attempt, so that a hung leader does not use up the caller's deadline.
 	proposeTimeout = 3 * time.Second
 	// The delay between attempts doubles from minRetryDelay to maxRetryDelay.
-	minRetryDelay, maxRetryDelay = 20 * time.Millisecond, 500 * time.Millisecond
+	minRetryDelay = 20 * time.Millisecond
+	maxRetryDelay = 500 * time.Millisecond
 )
 
 // Propose implements cluster.Log. It assigns the command an ID if it has none, sends it to the leader,
@@ -143,14 +150,14 @@ func (c *Control) Propose(ctx context.Context, cmd state.Command) (state.Result,
 	}
 	for pause := minRetryDelay; ; pause = min(2*pause, maxRetryDelay) {
 		elected := c.deps.Log.NextLeader()
-		actx, cancel := context.WithTimeout(ctx, proposeTimeout)
-		r, err := c.deps.Log.Propose(actx, cmd)
+		attemptCtx, cancel := context.WithTimeout(ctx, proposeTimeout)
+		r, err := c.deps.Log.Propose(attemptCtx, cmd)
 		cancel()
 		if err == nil {
 			return r, nil
 		}
-		again := errors.Is(err, raftlog.ErrNoLeader) || errors.Is(err, raftlog.ErrUnknownOutcome) || errors.Is(err, context.DeadlineExceeded)
-		if !again || ctx.Err() != nil {
+		retry := lostLeadership(err) || errors.Is(err, context.DeadlineExceeded)
+		if !retry || ctx.Err() != nil {
 			return state.Result{}, err
 		}
 		select {

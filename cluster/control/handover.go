@@ -2,8 +2,6 @@ package control
 
 import (
 	"cmp"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
@@ -28,19 +26,21 @@ func handoverLimit(v *state.View, loads *plan.Loads) int {
 	if loads == nil {
 		return maxHandovers
 	}
-	each := loads.Total() / float64(max(1, len(v.Assignments)))
-	return min(max(2, int(handoverBlocks/max(1, each))), maxHandovers)
+	blocksPerSource := loads.Total() / float64(max(1, len(v.Assignments)))
+	return min(max(2, int(handoverBlocks/max(1, blocksPerSource))), maxHandovers)
 }
 
 // reliefLimit replaces handoverLimit while a member is behind. Its streams should all leave while they are still
 // current, but the successors must buffer them for seconds, and an overflow loses batches. rate is
 // streamRates.mean.
 func reliefLimit(limit, successors int, rate float64) int {
-	const factor, bytesPerSecond = 16, 12 << 20 // the latter for each successor
+	const maxFactor = 16
+	const bytesPerSecond = 12 << 20 // that one successor can buffer
 	if rate == 0 {
 		return limit
 	}
-	return max(limit, int(min(factor*float64(limit), float64(successors)*bytesPerSecond/rate)))
+	bufferable := float64(successors) * bytesPerSecond / rate
+	return max(limit, int(min(maxFactor*float64(limit), bufferable)))
 }
 
 // movesForBalance reports whether a planned command takes a source from a member that could keep it.
@@ -60,17 +60,24 @@ func offerInstead(v *state.View, health map[string]plan.Health, limit int, cmds 
 	}
 	available := limit - len(v.Handovers())
 	for _, cmd := range cmds {
-		if cmd.Assign != nil {
-			if a, ok := v.Assignments[cmd.Assign.Source]; ok && isAlive(health, a.Node) {
-				if available--; available < 0 {
-					continue
-				}
-				cmd = state.Command{Handover: &state.AdvanceHandover{
-					Source: cmd.Assign.Source, Tenure: a.Tenure, Step: state.HandoverOffer, To: cmd.Assign.Node,
-				}}
-			}
+		if cmd.Assign == nil {
+			out = append(out, cmd)
+			continue
 		}
-		out = append(out, cmd)
+		a, assigned := v.Assignments[cmd.Assign.Source]
+		switch {
+		case !assigned || !isAlive(health, a.Node):
+			out = append(out, cmd)
+		case available > 0:
+			available--
+			offer := state.AdvanceHandover{
+				Source: cmd.Assign.Source,
+				Tenure: a.Tenure,
+				Step:   state.HandoverOffer,
+				To:     cmd.Assign.Node,
+			}
+			out = append(out, state.Command{Handover: &offer})
+		}
 	}
 	return out
 }
@@ -80,8 +87,8 @@ func isAlive(health map[string]plan.Health, name string) bool {
 	return known && h == plan.Alive
 }
 
-// handoverClock records the latest progress of each handover, by source.
-type handoverClock map[uint64]handoverProgress
+// handoverDeadlines records the latest progress of each handover, by source.
+type handoverDeadlines map[uint64]handoverProgress
 
 type handoverProgress struct {
 	state.Handover
@@ -105,11 +112,13 @@ func (p handoverProgress) queue() (handoverQueue, uint64) {
 
 // served returns, for each queue, the lowest index of the handovers that have passed it since the previous view.
 // That is progress for those that entered it no earlier.
-func (clock handoverClock) served(v *state.View) map[handoverQueue]uint64 {
+func (deadlines handoverDeadlines) served(v *state.View) map[handoverQueue]uint64 {
 	out := map[handoverQueue]uint64{}
-	for source, p := range clock {
+	for source, p := range deadlines {
 		a := v.Assignments[source]
-		if p.Released() && a.Tenure == p.epoch && a.Handover.ID != p.ID || p.Offered() && a.Handover.ID == p.ID && a.Handover.Released() {
+		finished := p.Released() && a.Tenure == p.epoch && a.Handover.ID != p.ID
+		released := p.Offered() && a.Handover.ID == p.ID && a.Handover.Released()
+		if finished || released {
 			q, entered := p.queue()
 			out[q] = min(cmp.Or(out[q], entered), entered)
 		}
@@ -118,48 +127,51 @@ func (clock handoverClock) served(v *state.View) map[handoverQueue]uint64 {
 }
 
 // renew gives more time to the released handovers whose successor is receiving blocks. adopting is Deps.Adopting.
-func (clock handoverClock) renew(now time.Time, adopting func(member string) bool) {
-	for source, p := range clock {
+func (deadlines handoverDeadlines) renew(now time.Time, adopting func(member string) bool) {
+	for source, p := range deadlines {
 		if p.Released() && adopting != nil && adopting(p.To) {
 			p.due.Renew(now, handoverTimeout)
-			clock[source] = p
+			deadlines[source] = p
 		}
 	}
 }
 
 // overdue returns the commands that end handovers which cannot complete. The planner fails
 // over those whose ingest node is dead. slow is Deps.Slow.
-func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[string]plan.Health, slow func(member string) bool) (out []state.Command) {
-	seen, ending, served := handoverClock{}, map[uint64]state.HandoverStep{}, clock.served(v)
+func (deadlines *handoverDeadlines) overdue(
+	now time.Time, v *state.View, health map[string]plan.Health, slow func(member string) bool,
+) (out []state.Command) {
+	seen := handoverDeadlines{}
+	served := deadlines.served(v)
 	for _, source := range v.Handovers() {
 		a := v.Assignments[source]
 		h := a.Handover
 		if !isAlive(health, a.Node) {
 			continue
 		}
-		last := (*clock)[source]
+		last := (*deadlines)[source]
 		due := last.due
 		q, entered := last.queue()
-		if ahead, ok := served[q]; last.ID != h.ID || last.epoch != a.Tenure || ok && ahead <= entered {
+		ahead, anyServed := served[q]
+		queueAdvanced := anyServed && ahead <= entered
+		newStep := last.ID != h.ID || last.epoch != a.Tenure
+		if newStep || queueAdvanced {
 			due = admission.NewDeadline(now, handoverTimeout)
 		}
 		from, _ := v.Member(h.From)
 		optional := h.Offered() && from.TakesStreams() // balance is not worth a failover
 		// A failover would repeat the work and may lose the blocks. A successor whose adoption fails still forces one.
-		late := due.Expired(now, !optional && (slow(h.From) || slow(h.To)))
+		extend := !optional && (slow(h.From) || slow(h.To))
+		late := due.Expired(now, extend)
 		seen[source] = handoverProgress{h, a.Tenure, due}
 		switch {
 		case !isAlive(health, h.To), late && optional:
-			ending[source] = state.HandoverCancel
+			out = append(out, advanceHandover(v, source, state.HandoverCancel))
 		case late:
-			ending[source] = state.HandoverForce
+			out = append(out, advanceHandover(v, source, state.HandoverForce))
 		}
 	}
-	*clock = seen
-	for _, source := range slices.Sorted(maps.Keys(ending)) {
-		a := v.Assignments[source]
-		out = append(out, state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: a.Tenure, ID: a.Handover.ID, Step: ending[source]}})
-	}
+	*deadlines = seen
 	return out
 }
 
@@ -167,7 +179,9 @@ func (clock *handoverClock) overdue(now time.Time, v *state.View, health map[str
 // whose successor still depends on its replicas.
 func streamsToHandOver(v *state.View, name string) (n int) {
 	for _, s := range v.Catalog.Sources() {
-		if a := v.Assignments[s.ID]; a.Node == name && !catalog.Binds(s.Endpoint) || a.Handover.From == name {
+		a := v.Assignments[s.ID]
+		canMove := a.Node == name && !catalog.Binds(s.Endpoint)
+		if canMove || a.Handover.From == name {
 			n++
 		}
 	}

@@ -11,7 +11,7 @@ import (
 func TestHandoverOfALargeWorkerIsNotForced(t *testing.T) {
 	for adopter, want := range map[string]time.Duration{"b": admission.MaxRenewal + handoverTimeout, "a": handoverTimeout} {
 		now := time.Now()
-		clock := handoverClock{1: {Handover: state.Handover{ID: 1, Step: state.HandoverRelease, From: "a", To: "b"}, due: admission.NewDeadline(now, handoverTimeout)}}
+		clock := handoverDeadlines{1: {Handover: state.Handover{ID: 1, Step: state.HandoverRelease, From: "a", To: "b"}, due: admission.NewDeadline(now, handoverTimeout)}}
 		due := clock[1].due
 		for ; !due.Expired(now, false) && due.Waited(now) < time.Hour; due = clock[1].due {
 			now = now.Add(time.Second)

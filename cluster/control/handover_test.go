@@ -57,7 +57,7 @@ func TestOverdueHandovers(t *testing.T) {
 		apply(state.Command{Handover: &state.AdvanceHandover{Source: s.Index(), Tenure: s.Index(), Step: state.HandoverOffer, To: to}})
 		return s.View()
 	}
-	var clock handoverClock
+	var clock handoverDeadlines
 	start := time.Now()
 	if got := clock.overdue(start, offer("b"), health, never); len(got) > 0 {
 		t.Errorf("a new handover is ended: %+v", got[0].Handover)

@@ -29,10 +29,14 @@ const fullEvery = 2 * roster.Rounds
 
 // begin starts a round, and returns what it asks for.
 func (h *healthCheck) begin(now time.Time, commitIndex uint64) statusDetail {
-	if h.quiet++; commitIndex != h.commitIndex {
+	if commitIndex == h.commitIndex {
+		h.quiet++
+	} else {
 		h.quiet = 0
 	}
-	h.started, h.commitIndex, h.replies = now, commitIndex, make(chan []reply, 1)
+	h.started = now
+	h.commitIndex = commitIndex
+	h.replies = make(chan []reply, 1)
 	return h.detail()
 }
 
@@ -53,19 +57,25 @@ type reply struct {
 
 // checkMembers gives a finished round to the roster, starts the next when it is due, and commits the roster's decisions.
 func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer) error {
-	r := &c.leader.healthCheck
+	check := &c.leader.healthCheck
 	v, rights, _ := c.followRoster(peers)
 	select {
-	case replies := <-r.replies:
-		r.replies = nil
-		c.roster.Observe(roster.Round{Began: r.started, Commit: r.commitIndex, Brief: r.detail() == briefStatus, UnderPressure: c.deps.Congested(), Reports: reportsOf(replies)})
-		c.leader.pacing.observe(r.started, v, replies)
+	case replies := <-check.replies:
+		check.replies = nil
+		c.roster.Observe(roster.Round{
+			Began:         check.started,
+			Commit:        check.commitIndex,
+			Brief:         check.detail() == briefStatus,
+			UnderPressure: c.deps.Congested(),
+			Reports:       reportsOf(replies),
+		})
+		c.leader.pacing.observe(check.started, v, replies)
 		c.leader.deficitsDue = true
 	default:
 	}
-	if r.replies == nil && time.Since(r.started) >= c.cfg.StuckAfter/roster.Rounds {
-		detail := r.begin(time.Now(), c.deps.Log.CommitIndex())
-		c.pollMembers(ctx, peers, detail, r.replies)
+	if check.replies == nil && time.Since(check.started) >= c.cfg.StuckAfter/roster.Rounds {
+		detail := check.begin(time.Now(), c.deps.Log.CommitIndex())
+		c.pollMembers(ctx, peers, detail, check.replies)
 	}
 	for range v.Members { // the next plan should know of all members that failed together
 		changes := c.roster.Decide(func(member string) bool {
@@ -92,7 +102,8 @@ func (c *Control) logChange(change roster.Change) {
 		c.log.Warn("quarantining a slow member", "member", q.Member, "cause", q.To.Cause)
 	default:
 		after := roster.RightsOf(state.Member{Phase: state.Active, Quarantine: q.To, Reduced: q.Reduced}, 0)
-		c.log.Info("changing a member's share", "member", q.Member, "rule", change.Rule, "share_of_streams", after.Share, "quarantined", !q.To.IsZero())
+		c.log.Info("changing a member's share",
+			"member", q.Member, "rule", change.Rule, "share_of_streams", after.Share, "quarantined", !q.To.IsZero())
 	}
 }
 
@@ -113,17 +124,21 @@ func (c *Control) pollMembers(ctx context.Context, peers map[string]gossip.Peer,
 				replies[i] = reply{member: m, status: c.status(detail)}
 				continue
 			}
-			all.Go(func() {
-				st, err := c.fetchStatus(ctx, m.Name, detail)
-				if replies[i] = (reply{m, st, err, c.deps.Slow(m.Name)}); err != nil && replies[i].slow && c.deps.Cause != nil {
-					replies[i].status.Intake.Cause = c.deps.Cause(m.Name)
-				}
-			})
+			all.Go(func() { replies[i] = c.pollMember(ctx, m, detail) })
 		}
 		all.Wait()
 		out <- replies
-		c.poke()
+		c.wakeRun()
 	})
+}
+
+func (c *Control) pollMember(ctx context.Context, m state.Member, detail statusDetail) reply {
+	st, err := c.fetchStatus(ctx, m.Name, detail)
+	slow := c.deps.Slow(m.Name)
+	if err != nil && slow && c.deps.Cause != nil {
+		st.Intake.Cause = c.deps.Cause(m.Name)
+	}
+	return reply{member: m, status: st, err: err, slow: slow}
 }
 
 func reportsOf(replies []reply) []roster.Report {
@@ -134,17 +149,31 @@ func reportsOf(replies []reply) []roster.Report {
 	return out
 }
 
-func (a *reply) report() roster.Report {
-	st, in := &a.status, &a.status.Intake
+func (r *reply) report() roster.Report {
+	st := &r.status
+	in := &r.status.Intake
 	out := roster.Report{
-		Name: a.member.Name, Boot: a.member.Boot, UnderPressure: a.slow, Fault: a.fault(), OwnFault: a.blamesItself(),
-		Applied: st.Applied, LowSpace: st.LowSpace, Joining: a.err == nil && !st.Member, Leaderless: st.Leaderless, Unreached: st.Unreached,
-		Cause: in.Cause, Paused: in.Behind, Queued: in.Queued, Loading: in.Loading, Utilization: in.Utilization, Bytes: make(map[uint64]uint64, len(in.Sources)),
+		Name:          r.member.Name,
+		Boot:          r.member.Boot,
+		UnderPressure: r.slow,
+		Fault:         r.fault(),
+		OwnFault:      r.reportsOwnFault(),
+		Applied:       st.Applied,
+		LowSpace:      st.LowSpace,
+		Joining:       r.err == nil && !st.Member,
+		Leaderless:    st.Leaderless,
+		Unreached:     st.Unreached,
+		Cause:         in.Cause,
+		Paused:        in.Behind,
+		Queued:        in.Queued,
+		Loading:       in.Loading,
+		Utilization:   in.Utilization,
+		Bytes:         make(map[uint64]uint64, len(in.Sources)),
 	}
 	switch {
-	case a.busy():
+	case r.busy():
 		out.Outcome = roster.Busy
-	case a.err != nil:
+	case r.err != nil:
 		out.Outcome = roster.Silent
 	}
 	for _, s := range in.Sources {
@@ -157,26 +186,26 @@ func (a *reply) report() roster.Report {
 }
 
 // busy reports whether the member rejected or missed the RPC because of overload.
-func (a *reply) busy() bool { return errors.Is(a.err, link.ErrBusy) || a.err != nil && a.slow }
+func (r *reply) busy() bool { return errors.Is(r.err, link.ErrBusy) || (r.err != nil && r.slow) }
 
-// blamesItself reports whether the member names a cause of its failure that pressure does not explain.
-func (a *reply) blamesItself() bool {
-	return a.status.Stalled != "" || a.status.LowSpace || a.status.Intake.Cause == string(admission.Disk)
+// reportsOwnFault reports whether the member names a cause of its failure that pressure does not explain.
+func (r *reply) reportsOwnFault() bool {
+	return r.status.Stalled != "" || r.status.LowSpace || r.status.Intake.Cause == string(admission.Disk)
 }
 
 // fault returns roster.Report.Fault.
-func (a *reply) fault() string {
+func (r *reply) fault() string {
 	switch {
-	case a.busy():
+	case r.busy():
 		return "it is too slow to respond"
-	case a.err != nil || a.status.ServerID != a.member.ServerID:
-		return fmt.Sprintf("its link port %s does not respond: check the firewall", a.member.Link)
-	case a.status.Stalled != "":
-		return fmt.Sprintf("its index is stalled: %s makes no progress", a.status.Stalled)
-	case a.status.Intake.Cause == string(admission.Disk):
+	case r.err != nil || r.status.ServerID != r.member.ServerID:
+		return fmt.Sprintf("its link port %s does not respond: check the firewall", r.member.Link)
+	case r.status.Stalled != "":
+		return fmt.Sprintf("its index is stalled: %s makes no progress", r.status.Stalled)
+	case r.status.Intake.Cause == string(admission.Disk):
 		return "its disk makes no progress"
-	case a.status.Leaderless && !a.status.LowSpace:
-		return fmt.Sprintf("its Raft port %s receives nothing from the leader: check the firewall", a.member.Raft)
+	case r.status.Leaderless && !r.status.LowSpace:
+		return fmt.Sprintf("its Raft port %s receives nothing from the leader: check the firewall", r.member.Raft)
 	}
 	return ""
 }

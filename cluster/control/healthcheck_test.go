@@ -72,7 +72,10 @@ func (r *rounds) responding(m state.Member, in Intake) reply {
 	return reply{member: m, status: status{ServerID: m.ServerID, Member: true, Applied: r.s.Index(), Intake: in}}
 }
 
-const stuckRounds, joiningStuckRounds = 5, 20
+const (
+	stuckRounds        = 5
+	joiningStuckRounds = 20
+)
 
 var errSilent = errors.New("silent")
 

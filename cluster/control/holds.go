@@ -35,7 +35,7 @@ func withdrawUnreachable(v *state.View, unreachable map[string]map[uint64]bool) 
 func (c *Control) holdAfterCancel(now time.Time, source uint64, h state.Handover, rights map[string]roster.Rights) {
 	until := now.Add(cancelledHold)
 	if rights[h.From].States.Any(roster.Backlogged) { // its load explains the failure, and relief cannot wait
-		until = now.Add(changingFor)
+		until = now.Add(changeWindow)
 	}
 	switch {
 	case !rights[h.To].Alive(): // the roster already gives it nothing

@@ -38,7 +38,7 @@ func TestReachingTheEnginesEndsTheDelay(t *testing.T) {
 	if s := r.run(time.Minute, Intake{}, Intake{Unreachable: []uint64{1}}); !s.Unreachable["b"][1] {
 		t.Errorf("the planner is not told: %+v", s)
 	}
-	r.moved = r.now
+	r.movedAt = r.now
 	r.delay = maxBalanceDelay
 	if s := r.run(time.Second, Intake{}, Intake{}); s.Unreachable["b"][1] || !r.due(r.now, s) {
 		t.Errorf("the hold outlives its cause: %+v", s)

@@ -11,7 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
-	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -48,11 +47,11 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 			continue
 		}
 		err := c.admit(ctx, memberOf(p), p.HighestProtocol())
-		var no *refusal
+		var rejection *refusal
 		switch {
-		case errors.As(err, &no):
-			refused[identity{p.ServerID, p.Boot}] = no.text
-		case errors.Is(err, raftlog.ErrNoLeader), errors.Is(err, raftlog.ErrUnknownOutcome):
+		case errors.As(err, &rejection):
+			refused[identity{p.ServerID, p.Boot}] = rejection.text
+		case lostLeadership(err):
 			return err
 		case err != nil:
 			errs = append(errs, err)
@@ -63,10 +62,12 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 
 // incompatible returns the reason why a peer cannot become a member under any name, or "".
 func (c *Control) incompatible(p gossip.Peer) string {
-	v, mismatch := c.View(), c.protocolMismatch(p.Protocol, p.HighestProtocol())
+	v := c.View()
+	mismatch := c.protocolMismatch(p.Protocol, p.HighestProtocol())
 	switch {
 	case p.ClusterID != "" && p.ClusterID != v.Cluster.ClusterID:
-		return fmt.Sprintf("its data directory belongs to cluster %s, this is cluster %s: start it on another directory, or move that directory away", p.ClusterID, v.Cluster.ClusterID)
+		return fmt.Sprintf("its data directory belongs to cluster %s, this is cluster %s: "+
+			"start it on another directory, or move that directory away", p.ClusterID, v.Cluster.ClusterID)
 	case mismatch != "":
 		return mismatch
 	case p.ServerID == "" || p.Boot == 0 || p.Raft == "":
@@ -84,7 +85,8 @@ func (c *Control) refusalFor(p gossip.Peer) string {
 	}
 	v := c.View()
 	if m, ok := v.Member(p.Name); ok && m.ServerID != p.ServerID {
-		return fmt.Sprintf("the name %s belongs to another node: to replace it, stop it and start this node with an empty data directory; otherwise choose another --name", p.Name)
+		return fmt.Sprintf("the name %s belongs to another node: "+
+			"to replace it, stop it and start this node with an empty data directory; otherwise choose another --name", p.Name)
 	}
 	if i := slices.IndexFunc(v.Members, func(m state.Member) bool { return m.ServerID == p.ServerID && m.Name != p.Name }); i >= 0 {
 		return fmt.Sprintf("its data directory belongs to member %s", v.Members[i].Name)
@@ -94,8 +96,16 @@ func (c *Control) refusalFor(p gossip.Peer) string {
 
 func memberOf(p gossip.Peer) state.Member {
 	return state.Member{
-		Name: p.Name, ServerID: p.ServerID, Raft: p.Raft, Link: p.Link, HTTP: p.HTTP,
-		Zone: p.Zone, Machine: p.Machine, Weight: p.Weight, Version: p.Version, Boot: p.Boot,
+		Name:     p.Name,
+		ServerID: p.ServerID,
+		Raft:     p.Raft,
+		Link:     p.Link,
+		HTTP:     p.HTTP,
+		Zone:     p.Zone,
+		Machine:  p.Machine,
+		Weight:   p.Weight,
+		Version:  p.Version,
+		Boot:     p.Boot,
 	}
 }
 
@@ -116,7 +126,9 @@ func (c *Control) admit(ctx context.Context, m state.Member, highestProtocol int
 	if known && old.Announced() == m {
 		return nil
 	}
-	if last, tried := c.leader.introducing[m.ServerID]; tried && last.member == m && last.index == v.Index && time.Since(last.when) < refusalBackoff {
+	last, tried := c.leader.introducing[m.ServerID]
+	sameAttempt := tried && last.member == m && last.index == v.Index
+	if sameAttempt && time.Since(last.when) < refusalBackoff {
 		return nil
 	}
 	if c.leader.introducing == nil {
@@ -141,7 +153,7 @@ func (c *Control) admit(ctx context.Context, m state.Member, highestProtocol int
 	}
 	delete(c.leader.introducing, m.ServerID)
 	if !known {
-		c.leader.arrival = time.Now()
+		c.leader.lastAdmission = time.Now()
 	}
 	c.log.Info("member introduced", "member", m.Name, "boot", m.Boot, "new", !known)
 	return nil

@@ -83,8 +83,9 @@ func (c *Control) LeaveAtShutdown(ctx context.Context) error {
 		case !c.hasSuccessor(v):
 			return ErrNoSuccessor
 		case self.Phase != state.Leaving:
-			actx, cancel := context.WithTimeout(ctx, drainAttempt)
-			_ = c.propose(actx, state.Command{Leave: &self.Name, Boots: []uint64{self.Boot}, AtShutdown: true}) // the view shows the outcome
+			attemptCtx, cancel := context.WithTimeout(ctx, drainAttempt)
+			leave := state.Command{Leave: &self.Name, Boots: []uint64{self.Boot}, AtShutdown: true}
+			_ = c.propose(attemptCtx, leave) // the view shows the outcome
 			cancel()
 		}
 		select {
@@ -124,7 +125,8 @@ func (c *Control) Remove(ctx context.Context, name string, force bool) error {
 		return fmt.Errorf("remove: %w: %s", ErrNotMember, name)
 	}
 	if !force && c.seemsAlive(m) {
-		return fmt.Errorf("remove %s: %w: use leave, or --force (?force=true over HTTP); a killed node is detected as dead within seconds", name, ErrAlive)
+		return fmt.Errorf("remove %s: %w: use leave, or --force (?force=true over HTTP); "+
+			"a killed node is detected as dead within seconds", name, ErrAlive)
 	}
 	if len(c.View().Members) == 1 {
 		return fmt.Errorf("remove %s: %w: it is the only member; end its process instead", name, ErrMajority)
@@ -152,12 +154,13 @@ func (c *Control) knownBootIDs(m state.Member) []uint64 {
 
 // mayRemove fails with ErrMajority if m is a live voter that the quorum depends on.
 func (c *Control) mayRemove(m state.Member) error {
-	seats, _, _, err := c.seats(c.peers())
+	servers, _, err := c.listServers(c.peers())
 	if err != nil {
 		return err
 	}
-	for _, s := range seats {
-		if s.id == m.ServerID && s.voter && s.alive && !hasQuorumWithout(seats, s.id) {
+	for _, s := range servers {
+		liveVoter := s.voter && s.alive
+		if s.id == m.ServerID && liveVoter && !hasQuorumWithout(servers, s.id) {
 			return fmt.Errorf("%w: bring dead members back first, or remove them", ErrMajority)
 		}
 	}
@@ -168,7 +171,9 @@ func (c *Control) seemsAlive(m state.Member) bool {
 	if m.Name == c.cfg.Self.Name {
 		return true
 	}
-	return slices.ContainsFunc(c.deps.Gossip.Peers(), func(p gossip.Peer) bool { return p.Name == m.Name && p.ServerID == m.ServerID && p.Alive })
+	return slices.ContainsFunc(c.deps.Gossip.Peers(), func(p gossip.Peer) bool {
+		return p.Name == m.Name && p.ServerID == m.ServerID && p.Alive
+	})
 }
 
 func (c *Control) isRemoved() bool {
@@ -192,8 +197,8 @@ func (c *Control) mayExit(ctx context.Context) bool {
 		if !p.Alive || id == c.cfg.Self.ServerID {
 			continue
 		}
-		actx, cancel := context.WithTimeout(ctx, rpcTimeout)
-		response, err := c.callWithIdentity(actx, p.Name, methodVotes)
+		attemptCtx, cancel := context.WithTimeout(ctx, rpcTimeout)
+		response, err := c.callWithIdentity(attemptCtx, p.Name, methodVotes)
 		cancel()
 		if err == nil && len(response) == 1 {
 			return response[0] == 0

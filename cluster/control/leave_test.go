@@ -377,10 +377,12 @@ func TestLeavingLeaderWithoutSuccessor(t *testing.T) {
 		if err := leader.p().ctl.BeginLeave(w.ctx, leader.name); err != nil {
 			t.Fatal(err)
 		}
-		changes, was := 0, leader
+		changes := 0
+		was := leader
 		for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 			if now := w.leader(); now != was {
-				changes, was = changes+1, now
+				changes = changes + 1
+				was = now
 			}
 		}
 		if most := int(2 * (30*time.Second/minTransferInterval + 1)); changes > most {

@@ -60,26 +60,42 @@ func (c *Control) Members() []MemberInfo {
 	health := healthOf(c.mu.rights)
 	var out []MemberInfo
 	for _, m := range v.Members {
-		i := MemberInfo{Member: m, Standing: standing(m, health[m.Name]), Role: cmp.Or(roles[m.ServerID], RoleNone), Self: m.Name == c.cfg.Self.Name}
+		info := MemberInfo{
+			Member:   m,
+			Standing: standing(m, health[m.Name]),
+			Role:     cmp.Or(roles[m.ServerID], RoleNone),
+			Self:     m.Name == c.cfg.Self.Name,
+		}
 		p, ok := peers[m.ServerID]
 		if ok {
-			i.Address, i.Since = p.Address, p.Since
+			info.Address = p.Address
+			info.Since = p.Since
 		}
-		if m.Stuck != "" && (p.Alive || i.Self) {
-			i.Standing, i.Reason = StandingStuck, m.Stuck
+		if m.Stuck != "" && (p.Alive || info.Self) {
+			info.Standing = StandingStuck
+			info.Reason = m.Stuck
 		}
-		i.count(v)
-		out = append(out, i)
+		info.countWork(v)
+		out = append(out, info)
 	}
 	for _, p := range peers {
-		if m, ok := v.Member(p.Name); ok && m.ServerID == p.ServerID || !p.Alive || v.WasRemoved(p.ServerID, p.Boot) {
+		m, ok := v.Member(p.Name)
+		listed := ok && m.ServerID == p.ServerID
+		if listed || !p.Alive || v.WasRemoved(p.ServerID, p.Boot) {
 			continue // already listed, dead, or removed and about to exit
 		}
-		i := MemberInfo{Member: memberOf(p), Standing: StandingJoining, Since: p.Since, Address: p.Address, Role: cmp.Or(roles[p.ServerID], RoleNone)}
-		if i.Reason = c.mu.refused[identity{p.ServerID, p.Boot}]; i.Reason != "" {
-			i.Standing = StandingRefused
+		info := MemberInfo{
+			Member:   memberOf(p),
+			Standing: StandingJoining,
+			Since:    p.Since,
+			Address:  p.Address,
+			Role:     cmp.Or(roles[p.ServerID], RoleNone),
 		}
-		out = append(out, i)
+		info.Reason = c.mu.refused[identity{p.ServerID, p.Boot}]
+		if info.Reason != "" {
+			info.Standing = StandingRefused
+		}
+		out = append(out, info)
 	}
 	slices.SortFunc(out, func(a, b MemberInfo) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ServerID, b.ServerID))
@@ -120,18 +136,19 @@ func (c *Control) roles() map[string]Role {
 	return out
 }
 
-func (i *MemberInfo) count(v *state.View) {
-	p := progressOf(v, i.Name)
-	i.Owned, i.Sources = p.Partitions, p.Sources
+func (info *MemberInfo) countWork(v *state.View) {
+	p := progressOf(v, info.Name)
+	info.Owned = p.Partitions
+	info.Sources = p.Sources
 	for _, owners := range v.Owners {
-		if slices.ContainsFunc(owners, func(o state.Owner) bool { return o.Boot == i.Boot && o.Name == i.Name }) {
-			i.Ready++
+		if slices.ContainsFunc(owners, func(o state.Owner) bool { return o.Boot == info.Boot && o.Name == info.Name }) {
+			info.Ready++
 		}
 	}
 	for _, j := range v.Jobs {
 		for _, m := range j.Moves {
-			if m.To == i.Name {
-				i.Filling++
+			if m.To == info.Name {
+				info.Filling++
 			}
 		}
 	}

@@ -93,7 +93,8 @@ func TestNewLeaderKnowsTheMeanRateAfterTwoReports(t *testing.T) {
 }
 
 func TestSlowMemberGetsASmallerShare(t *testing.T) {
-	r, behind := newReliefRounds(), Intake{Behind: true, Sources: []SourceIntake{{ID: 1, Waiting: true}}}
+	r := newReliefRounds()
+	behind := Intake{Behind: true, Sources: []SourceIntake{{ID: 1, Waiting: true}}}
 	if s := r.run(2*time.Second, behind, behind); !s.Behind || !s.Relieving {
 		t.Errorf("at first: %+v", s)
 	}
@@ -130,16 +131,18 @@ func TestStreamsPrecedeTheReplicasOfANewMember(t *testing.T) {
 	if !r.after(0).Relieving {
 		t.Error("replicas do not wait for the streams")
 	}
-	if r.streams(r.now.Add(changingFor)).Relieving {
+	if r.streams(r.now.Add(changeWindow)).Relieving {
 		t.Error("replicas wait although no stream moves")
 	}
 }
 
 func TestFluctuatingLoadIsNotChased(t *testing.T) {
-	r, rebalancings := newReliefRounds(), 0
+	r := newReliefRounds()
+	rebalancings := 0
 	for range 3600 {
 		if s := r.run(time.Second, Intake{}, Intake{}); r.due(r.now, s) {
-			if r.planned(r.now, !s.Balancing, false); !s.Balancing {
+			r.planned(r.now, !s.Balancing, false)
+			if !s.Balancing {
 				rebalancings++
 			}
 		}
@@ -154,7 +157,8 @@ func TestFluctuatingLoadIsNotChased(t *testing.T) {
 }
 
 func TestAdvancingHandoversAreNotForced(t *testing.T) {
-	r, health := newRounds(t, "a", "b"), map[string]plan.Health{"a": plan.Alive, "b": plan.Alive}
+	r := newRounds(t, "a", "b")
+	health := map[string]plan.Health{"a": plan.Alive, "b": plan.Alive}
 	step := func(source uint64, step state.HandoverStep) {
 		a := r.s.View().Assignments[source]
 		r.do(state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: a.Tenure, ID: a.Handover.ID, Step: step, To: "b"}})
@@ -169,7 +173,7 @@ func TestAdvancingHandoversAreNotForced(t *testing.T) {
 		step(source, state.HandoverRelease)
 		sources = append(sources, source)
 	}
-	var clock handoverClock
+	var clock handoverDeadlines
 	now := time.Now()
 	want := func(when string, slow bool, forced int) {
 		now = now.Add(handoverTimeout)

@@ -30,7 +30,7 @@ func (c *Control) proposePlan(ctx context.Context, index uint64, cmds []state.Co
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	if slices.ContainsFunc(cmds, func(cmd state.Command) bool { return cmd.Assign != nil }) {
-		c.leader.planAgain = time.Now().Add(time.Duration(c.View().Catalog.NumSources()) * planDelayPerSource)
+		c.leader.nextPlanAt = time.Now().Add(time.Duration(c.View().Catalog.NumSources()) * planDelayPerSource)
 	}
 	for len(cmds) > 0 {
 		n := 1

@@ -27,14 +27,17 @@ func (c *Control) protocolMismatch(lowest, highest int) string {
 	case version <= highest:
 		return ""
 	}
-	return fmt.Sprintf("it supports protocol %s, but the cluster runs protocol %d: %s", gossip.FormatProtocols(lowest, highest), c.Protocol(), remedy)
+	return fmt.Sprintf("it supports protocol %s, but the cluster runs protocol %d: %s",
+		gossip.FormatProtocols(lowest, highest), c.Protocol(), remedy)
 }
 
 // checkOwnProtocol fails if this node cannot run at the cluster's version. Only a leader can tell
 // that the version is too low, because a follower may still be replaying the log.
 func (c *Control) checkOwnProtocol(leads bool) error {
 	why := c.protocolMismatch(c.cfg.Protocol, c.cfg.MaxProtocol)
-	if why == "" || c.Protocol() < c.cfg.Protocol && (!leads || c.View().Cluster.ClusterID == "") {
+	tooLow := c.Protocol() < c.cfg.Protocol
+	knowsVersion := leads && c.View().Cluster.ClusterID != ""
+	if why == "" || (tooLow && !knowsVersion) {
 		return nil
 	}
 	return fmt.Errorf("%w on node %s: %s", ErrProtocol, c.cfg.Self.Name, why)
@@ -43,7 +46,9 @@ func (c *Control) checkOwnProtocol(leads bool) error {
 // raiseProtocol commits the highest version that all members support. A dead member blocks it,
 // because that member may return with its old binary.
 func (c *Control) raiseProtocol(ctx context.Context, peers map[string]gossip.Peer) error {
-	view, from, to := c.View(), c.Protocol(), c.cfg.MaxProtocol
+	view := c.View()
+	from := c.Protocol()
+	to := c.cfg.MaxProtocol
 	if to <= from {
 		return nil
 	}

@@ -14,7 +14,10 @@ func (w *world) install(name string, lowest, highest int) {
 	if w.node(name).p().running {
 		w.kill(name)
 	}
-	w.node(name).set(func(p *process) { p.protocol, p.maxProtocol = lowest, highest })
+	w.node(name).set(func(p *process) {
+		p.protocol = lowest
+		p.maxProtocol = highest
+	})
 	w.node(name).start()
 }
 

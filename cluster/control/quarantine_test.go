@@ -112,7 +112,8 @@ func TestShortBacklogsQuarantineNoNode(t *testing.T) {
 }
 
 func TestLoadingAWarmFleetQuarantinesNoNode(t *testing.T) {
-	r, loads := newQuarantineRounds(t, "a", "b", "c"), map[string]pace{"c": {cause: "cpu", input: 10, loading: true}}
+	r := newQuarantineRounds(t, "a", "b", "c")
+	loads := map[string]pace{"c": {cause: "cpu", input: 10, loading: true}}
 	r.want("while it loads", r.run(5*time.Minute, loads))
 	r.want("a load that never ends", r.run(10*time.Second, loads), "6:c:0")
 	r = newQuarantineRounds(t, "a", "b", "c")
@@ -120,7 +121,8 @@ func TestLoadingAWarmFleetQuarantinesNoNode(t *testing.T) {
 }
 
 func TestReturnHasStepsAndABackoff(t *testing.T) {
-	r, slow := newQuarantineRounds(t, "a", "b", "c", "d"), map[string]pace{"c": slowCard}
+	r := newQuarantineRounds(t, "a", "b", "c", "d")
+	slow := map[string]pace{"c": slowCard}
 	r.want("while the card stays slow", r.run(12*time.Minute, slow),
 		"5:c:0", "65:c:1", "76:c:2", "87:c:3", "88:c:0", "328:c:1", "339:c:2", "350:c:3", "351:c:0", "711:c:1")
 	r.want("once it is repaired", r.run(10*time.Minute, nil), "2:c:2", "13:c:3", "24:c:4", "35:c:-")
@@ -152,8 +154,12 @@ func TestEvacuation(t *testing.T) {
 		plan = append(plan, state.Command{Assign: &state.Assign{Source: r.s.Index(), Node: "a"}})
 		return r.s.Index()
 	}
-	first, second, third := add("1", "tcp://w:2", false), add("2", "tcp://w:2", true), add("3", "tcp://w:2", false)
-	current, late, silent := add("current", "", true), add("late", "", false), add("silent", "tcp://w:2", true)
+	first := add("1", "tcp://w:2", false)
+	second := add("2", "tcp://w:2", true)
+	third := add("3", "tcp://w:2", false)
+	current := add("current", "", true)
+	late := add("late", "", false)
+	silent := add("silent", "tcp://w:2", true)
 	rates.noReplay[silent] = true
 	r.do(state.Command{Quarantine: &state.SetQuarantine{Member: "c", Boot: 1, To: state.Quarantine{Cause: "cpu"}}})
 	e := func() evacuation { return evacuation{r.s.View(), r.rights(), &rates} }
@@ -185,10 +191,12 @@ func TestEvacuation(t *testing.T) {
 func TestSlowMemberThatLeavesIsEvacuated(t *testing.T) {
 	r := newQuarantineRounds(t, "a", "b")
 	r.do(state.Command{Leave: new("b")})
-	if r.run(10*time.Second, nil); r.rights()["b"].Evacuated() {
+	r.run(10*time.Second, nil)
+	if r.rights()["b"].Evacuated() {
 		t.Error("a member that keeps up must hand over")
 	}
-	if r.run(5*time.Second, map[string]pace{"b": slowCard}); !r.rights()["b"].Evacuated() {
+	r.run(5*time.Second, map[string]pace{"b": slowCard})
+	if !r.rights()["b"].Evacuated() {
 		t.Error("its streams wait for it")
 	}
 }
@@ -225,7 +233,8 @@ func TestRecoveredMemberYieldsItsPlace(t *testing.T) {
 }
 
 func TestAbandonedQuarantineBlocksNoOtherMember(t *testing.T) {
-	r, full := newQuarantineRounds(t, "a", "b", "c", "d"), pace{cause: "cpu", input: 120}
+	r := newQuarantineRounds(t, "a", "b", "c", "d")
+	full := pace{cause: "cpu", input: 120}
 	r.run(10*time.Second, map[string]pace{"c": slowCard})
 	r.run(21*time.Second, map[string]pace{"a": full, "b": full})
 	r.want("another member turns slow", r.run(30*time.Second, map[string]pace{"d": slowCard}), "5:d:0")

@@ -27,16 +27,17 @@ type Quorum struct {
 // or knows any entry to be committed.
 func (c *Control) Quorum() Quorum {
 	voters := c.voters()
-	_, led := c.deps.Log.Leader()
+	_, hasLeader := c.deps.Log.Leader()
 	c.mu.Lock()
-	if !led && len(voters) > 0 && c.mu.laterVoters != nil {
-		voters = c.mu.laterVoters
+	if !hasLeader && len(voters) > 0 && c.mu.newerVoters != nil {
+		voters = c.mu.newerVoters
 	}
 	c.mu.Unlock()
 	if voters == nil {
 		return Quorum{}
 	}
-	q, peers := Quorum{Voters: len(voters), Needed: len(voters)/2 + 1, Led: led}, c.peers()
+	q := Quorum{Voters: len(voters), Needed: len(voters)/2 + 1, Led: hasLeader}
+	peers := c.peers()
 	for _, m := range voters {
 		if m.ServerID == c.cfg.Self.ServerID || peers[m.ServerID].Alive {
 			q.Alive++
@@ -93,7 +94,8 @@ func (c *Control) learnVoters(ctx context.Context, peers map[string]gossip.Peer)
 		if p.Alive {
 			all.Go(func() {
 				var list voterList
-				if body, err := c.deps.Calls.Call(ctx, p.Name, methodVoters, nil); err == nil && state.Unmarshal(body, &list) == nil {
+				body, err := c.deps.Calls.Call(ctx, p.Name, methodVoters, nil)
+				if err == nil && state.Unmarshal(body, &list) == nil {
 					responses <- list
 				}
 			})
@@ -107,13 +109,13 @@ func (c *Control) learnVoters(ctx context.Context, peers map[string]gossip.Peer)
 			longest = list
 		}
 	}
-	c.setLaterVoters(longest.Voters)
+	c.setNewerVoters(longest.Voters)
 }
 
-func (c *Control) setLaterVoters(voters []state.Member) {
+func (c *Control) setNewerVoters(voters []state.Member) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.mu.laterVoters = voters
+	c.mu.newerVoters = voters
 }
 
 // Lack explains why Raft cannot commit, or returns "" if no cause is known.
@@ -128,7 +130,8 @@ func (q Quorum) Lack() string {
 		if n := q.Needed - q.Alive; n < len(names) {
 			start = fmt.Sprintf("%d of %s", n, start)
 		}
-		return fmt.Sprintf("no quorum (%d of %d voters are reachable, %d are needed): restart %s, or see kvcluster recover --help if their disks are lost", q.Alive, q.Voters, q.Needed, start)
+		return fmt.Sprintf("no quorum (%d of %d voters are reachable, %d are needed): "+
+			"restart %s, or see kvcluster recover --help if their disks are lost", q.Alive, q.Voters, q.Needed, start)
 	case !q.Led:
 		return "no Raft leader is elected"
 	}
@@ -147,7 +150,7 @@ const (
 func (c *Control) Waiting() (reason, text string, missing []state.Member) {
 	q := c.Quorum()
 	c.mu.Lock()
-	heard := c.mu.admissionErr
+	admissionErr := c.mu.admissionErr
 	c.mu.Unlock()
 	switch {
 	case c.deps.Log.Full():
@@ -158,11 +161,11 @@ func (c *Control) Waiting() (reason, text string, missing []state.Member) {
 		return WaitingForLeader, "the voters to elect a leader", nil
 	case q.Voters > 0:
 		return WaitingForLeader, "the leader to acknowledge this node's restart", nil
-	case errors.Is(heard, raftlog.ErrNoLeader):
+	case errors.Is(admissionErr, raftlog.ErrNoLeader):
 		return WaitingForLeader, "a Raft leader to be elected (run kvcluster status on a member for the cause; " +
 			"if every node reports this, the bootstrap node is gone: restart all nodes)", nil
-	case heard != nil:
-		return WaitingForLeader, "a response from the cluster: " + heard.Error(), nil
+	case admissionErr != nil:
+		return WaitingForLeader, "a response from the cluster: " + admissionErr.Error(), nil
 	case c.View().Index == 0:
 		return WaitingForLog, fmt.Sprintf("the Raft log; check that other nodes can reach %s (--host, --raft)", c.cfg.Self.Raft), nil
 	}

@@ -92,7 +92,10 @@ func TestWithdraw(t *testing.T) {
 					w.cluster(3)
 					w.settle()
 					added := w.add("n3")
-					added.set(func(p *process) { p.clusterID, p.noRaft = "c", noRaft })
+					added.set(func(p *process) {
+						p.clusterID = "c"
+						p.noRaft = noRaft
+					})
 					w.connect()
 					time.Sleep(after)
 					ctx, cancel := context.WithTimeout(w.ctx, 5*time.Second)

@@ -67,9 +67,11 @@ func (s *schedule) step() {
 	case 2, 3:
 		for range 1 + s.rng.IntN(4) {
 			s.sources++
-			home, endpoint := "", fmt.Sprintf("tcp://127.0.0.1:%d", s.sources)
+			home := ""
+			endpoint := fmt.Sprintf("tcp://127.0.0.1:%d", s.sources)
 			if s.rng.IntN(4) == 0 {
-				home, endpoint = n.name, fmt.Sprintf("tcp://*:%d", s.sources)
+				home = n.name
+				endpoint = fmt.Sprintf("tcp://*:%d", s.sources)
 			}
 			s.propose(n, state.Command{Register: &state.Registration{Node: home, Registration: catalog.Registration{
 				Instance: fmt.Sprint(s.sources), Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: endpoint}}})
@@ -106,7 +108,8 @@ func (s *schedule) step() {
 			_ = n.p().ctl.Leave(ctx, victim.name, func(Progress) {})
 		})
 	case 10:
-		victim, force := s.one(append(s.running(), s.down()...)), s.rng.IntN(3) == 0
+		victim := s.one(append(s.running(), s.down()...))
+		force := s.rng.IntN(3) == 0
 		s.note("remove %s at %s, force %v", victim.name, n.name, force)
 		ctx, cancel := context.WithTimeout(s.ctx, 10*time.Second)
 		defer cancel()

@@ -9,14 +9,15 @@ import (
 
 const (
 	// rateSpan is the time constant of a source's event rate, and minRateSpan the shortest measurement that counts.
-	rateSpan, minRateSpan = 30 * time.Second, 8 * time.Second
+	rateSpan    = 30 * time.Second
+	minRateSpan = 8 * time.Second
 )
 
 // Intake is a member's report on the streams that it ingests. Release 0.4 and earlier report none.
 type Intake struct {
 	Behind  bool // it has paused streams, or is about to
 	Sources []SourceIntake
-	// Cause is the result of Deps.Behind. Utilization is that of its card or CPU, if it knows
+	// Cause is the result of Deps.Behind. Utilization is that of its network link or CPU, if it knows
 	// their limits. Release 0.5 reports neither.
 	Cause       string  `msgpack:",omitempty"`
 	Utilization float64 `msgpack:",omitempty"`
@@ -36,31 +37,42 @@ type SourceIntake struct {
 	Idle     bool   `msgpack:"-"`           // it has had no events for a while
 }
 
-// unremarkable reports whether a brief status omits the source.
-func (s SourceIntake) unremarkable() bool { return s.Idle && !s.Waiting && !s.Fixed && !s.NoReplay }
+// omittedFromBrief reports whether a brief status omits the source.
+func (s SourceIntake) omittedFromBrief() bool { return s.Idle && s.movable() && !s.NoReplay }
+
+// movable reports whether a handover could begin now.
+func (s SourceIntake) movable() bool { return !s.Fixed && !s.Waiting }
 
 // streamRates measures the event rate of each source, across its ingest nodes.
 type streamRates struct {
-	meters            map[uint64]*rateMeter
-	rates             map[uint64]float64 // see plan.Streams
-	movable, noReplay map[uint64]bool
+	meters   map[uint64]*rateMeter
+	rates    map[uint64]float64 // see plan.Streams
+	movable  map[uint64]bool    // see plan.Streams
+	noReplay map[uint64]bool    // see SourceIntake
 }
 
 // rateMeter has decaying sums of the intervals between two reports in which a source was current.
 type rateMeter struct {
-	epoch, total   uint64 // the assignment epoch and SourceIntake.Bytes of the latest such report
-	at             time.Time
-	bytes, seconds float64
+	// From the latest such report.
+	epoch uint64 // the assignment epoch
+	total uint64 // SourceIntake.Bytes
+	at    time.Time
+
+	bytes   float64
+	seconds float64
 }
 
 func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 	if r.meters == nil {
-		*r = streamRates{map[uint64]*rateMeter{}, map[uint64]float64{}, map[uint64]bool{}, map[uint64]bool{}}
+		r.meters = map[uint64]*rateMeter{}
+		r.rates = map[uint64]float64{}
+		r.movable = map[uint64]bool{}
+		r.noReplay = map[uint64]bool{}
 	}
-	for _, a := range replies {
-		for _, s := range a.status.Intake.Sources {
+	for _, reply := range replies {
+		for _, s := range reply.status.Intake.Sources {
 			assigned := v.Assignments[s.ID]
-			if assigned.Node != a.member.Name {
+			if assigned.Node != reply.member.Name {
 				continue
 			}
 			m := r.meters[s.ID]
@@ -69,7 +81,7 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 				r.meters[s.ID] = m
 			}
 			if v.Supports(state.Protocol8) { // before it, a move is a failover
-				r.movable[s.ID] = !s.Fixed && !s.Waiting
+				r.movable[s.ID] = s.movable()
 			}
 			r.noReplay[s.ID] = s.NoReplay
 			if !s.Waiting {
@@ -94,9 +106,12 @@ func (m *rateMeter) add(now time.Time, epoch, total uint64) {
 	if !m.at.IsZero() && epoch == m.epoch && total >= m.total {
 		elapsed := now.Sub(m.at).Seconds()
 		decay := math.Exp(-elapsed / rateSpan.Seconds())
-		m.bytes, m.seconds = decay*m.bytes+float64(total-m.total), decay*m.seconds+elapsed
+		m.bytes = decay*m.bytes + float64(total-m.total)
+		m.seconds = decay*m.seconds + elapsed
 	}
-	m.epoch, m.total, m.at = epoch, total, now
+	m.epoch = epoch
+	m.total = total
+	m.at = now
 }
 
 // mean returns the average rate of the sources, or 0 if none was measured. It needs no minRateSpan, so a leader that
@@ -104,7 +119,8 @@ func (m *rateMeter) add(now time.Time, epoch, total uint64) {
 func (r *streamRates) mean() float64 {
 	var bytes, seconds float64
 	for _, m := range r.meters {
-		bytes, seconds = bytes+m.bytes, seconds+m.seconds
+		bytes = bytes + m.bytes
+		seconds = seconds + m.seconds
 	}
 	if seconds == 0 {
 		return 0

@@ -35,13 +35,17 @@ func (c *Control) noteFailovers(v *state.View, health map[string]plan.Health, cm
 		if since.IsZero() || health[from] == plan.Alive {
 			continue
 		}
-		all := &c.leader.recoveries
-		i := slices.IndexFunc(*all, func(r *recovery) bool { return r.member == from })
+		i := slices.IndexFunc(c.leader.recoveries, func(r *recovery) bool { return r.member == from })
 		if i < 0 {
-			i = len(*all)
-			*all = append(*all, &recovery{member: from, dead: since, assigned: time.Now(), sources: map[uint64]bool{}})
+			i = len(c.leader.recoveries)
+			c.leader.recoveries = append(c.leader.recoveries, &recovery{
+				member:   from,
+				dead:     since,
+				assigned: time.Now(),
+				sources:  map[uint64]bool{},
+			})
 		}
-		(*all)[i].sources[cmd.Assign.Source] = true
+		c.leader.recoveries[i].sources[cmd.Assign.Source] = true
 	}
 }
 

@@ -58,7 +58,7 @@ type status struct {
 	Abstains   bool   // it does not stand for election
 	Stalled    string // the lane or event loop that makes no progress
 
-	LeaderUnheard bool     // see leaderUnheard
+	LeaderUnheard bool     // see leaderDeadInGossip
 	Unreached     []string `msgpack:",omitempty"` // see Deps.Unreached; release 0.2 reports none
 	Resigned      bool     `msgpack:",omitempty"` // see roster.Roster.Resigned
 	Intake        Intake
@@ -227,17 +227,28 @@ func (c *Control) serveStatus(_ context.Context, _ string, req []byte) ([]byte, 
 
 func (c *Control) status(detail statusDetail) status {
 	l := c.deps.Log
-	_, led := l.Leader()
+	_, hasLeader := l.Leader()
 	intake := c.deps.Intake()
 	intake.Cause = c.deps.Behind()
 	if detail == briefStatus && intake.Cause == "" {
-		intake.Sources = slices.DeleteFunc(slices.Clone(intake.Sources), SourceIntake.unremarkable)
+		intake.Sources = slices.DeleteFunc(slices.Clone(intake.Sources), SourceIntake.omittedFromBrief)
 	}
 	return status{
-		ServerID: c.cfg.Self.ServerID, Applied: l.AppliedIndex(), Committed: l.CommitIndex(), Last: l.LastIndex(), Follows: l.Follows(),
-		Removed: c.isRemoved(), LowSpace: c.deps.LowSpace(), Member: c.isMember(), Leaderless: !led,
-		Abstains: l.Abstains(), Stalled: c.deps.Stalled(), LeaderUnheard: c.leaderUnheard(), Unreached: c.deps.Unreached(),
-		Resigned: c.resigned.Load(), Intake: intake,
+		ServerID:      c.cfg.Self.ServerID,
+		Applied:       l.AppliedIndex(),
+		Committed:     l.CommitIndex(),
+		Last:          l.LastIndex(),
+		Follows:       l.Follows(),
+		Removed:       c.isRemoved(),
+		LowSpace:      c.deps.LowSpace(),
+		Member:        c.isMember(),
+		Leaderless:    !hasLeader,
+		Abstains:      l.Abstains(),
+		Stalled:       c.deps.Stalled(),
+		LeaderUnheard: c.leaderDeadInGossip(),
+		Unreached:     c.deps.Unreached(),
+		Resigned:      c.resigned.Load(),
+		Intake:        intake,
 	}
 }
 

@@ -147,7 +147,9 @@ func (w *world) votersUnsettled(l *node, v *state.View, up func(state.Member) bo
 	if err != nil {
 		return err.Error()
 	}
-	voters, spare, deadVoters := 0, 0, 0
+	voters := 0
+	spare := 0
+	deadVoters := 0
 	for _, s := range servers {
 		i := slices.IndexFunc(v.Members, func(m state.Member) bool { return m.ServerID == string(s.ID) })
 		switch {
@@ -162,11 +164,11 @@ func (w *world) votersUnsettled(l *node, v *state.View, up func(state.Member) bo
 			spare++
 		}
 	}
-	var seats []seat
+	var candidates []server
 	for _, m := range v.Members {
-		seats = append(seats, seat{zone: m.Zone, fit: up(m)})
+		candidates = append(candidates, server{zone: m.Zone, fit: up(m)})
 	}
-	want := targetVoters(seats, len(v.Members))
+	want := targetVoters(candidates, len(v.Members))
 	if voters > want || voters < want && spare > 0 && voters+spare >= want || deadVoters > 0 && spare > 0 {
 		return fmt.Sprintf("%d voters (%d of them dead), %d could vote, %d wanted", voters, deadVoters, spare, want)
 	}
@@ -178,9 +180,11 @@ func (w *world) settle() {
 	w.t.Helper()
 	last := ""
 	for range 1500 {
-		if last = w.unsettled(); last == "" {
+		last = w.unsettled()
+		if last == "" {
 			time.Sleep(3 * time.Second)
-			if last = w.unsettled(); last == "" {
+			last = w.unsettled()
+			if last == "" {
 				return
 			}
 		}

@@ -14,11 +14,11 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-// vacancy tracks the leader's death on a follower. It belongs to the goroutine of Run.
-type vacancy struct {
-	leader raft.ServerID // the last leader that was seen alive
-	since  time.Time     // when gossip reported it dead; zero while it is alive
-	tries  int           // election attempts since then; selects the voter whose turn it is
+// leaderLoss tracks the leader's death on a follower. It belongs to the goroutine of Run.
+type leaderLoss struct {
+	leader   raft.ServerID // the last leader that was seen alive
+	since    time.Time     // when gossip reported it dead; zero while it is alive
+	attempts int           // election attempts since then; selects the voter whose turn it is
 }
 
 const (
@@ -34,8 +34,8 @@ const (
 // HandOver transfers leadership before this process exits. It returns when this node is not the leader,
 // no other voter is alive, or ctx is done.
 func (c *Control) HandOver(ctx context.Context) {
-	c.ending.Store(true)
-	c.poke()
+	c.shuttingDown.Store(true)
+	c.wakeRun()
 	for {
 		leader, _ := c.deps.Log.Leader()
 		if q := c.Quorum(); leader != raft.ServerID(c.cfg.Self.ServerID) || q.Alive < 2 {
@@ -56,44 +56,52 @@ func (c *Control) HandOver(ctx context.Context) {
 // The live voters therefore take turns, in name order, to do what a leadership transfer would: ask the
 // voter with the longest log to start an election. Gossip alone deposes no leader (see raftlog.Elect).
 func (c *Control) replaceDeadLeader(ctx context.Context, peers map[string]gossip.Peer) {
-	v, now := &c.vacancy, time.Now()
-	if id, led := c.deps.Log.Leader(); led && peers[string(id)].Alive {
-		*v = vacancy{leader: id}
+	loss := &c.leaderLoss
+	now := time.Now()
+	if id, hasLeader := c.deps.Log.Leader(); hasLeader && peers[string(id)].Alive {
+		*loss = leaderLoss{leader: id}
 	}
-	dead, known := peers[string(v.leader)]
+	dead, known := peers[string(loss.leader)]
 	if !known || dead.Alive {
-		v.since = time.Time{}
+		loss.since = time.Time{}
 		return
 	}
-	if v.since.IsZero() {
-		v.since, v.tries = now, 0
+	if loss.since.IsZero() {
+		loss.since = now
+		loss.attempts = 0
 	}
-	if now.Sub(v.since) < time.Duration(v.tries)*electionRetryInterval {
+	if now.Sub(loss.since) < time.Duration(loss.attempts)*electionRetryInterval {
 		return
 	}
-	v.tries++
-	seats, servers, _, err := c.seats(peers)
+	loss.attempts++
+	c.requestElection(ctx, peers, dead)
+}
+
+// requestElection asks another voter to stand for election, if it is this node's turn to ask.
+func (c *Control) requestElection(ctx context.Context, peers map[string]gossip.Peer, dead gossip.Peer) {
+	loss := &c.leaderLoss
+	servers, _, err := c.listServers(peers)
 	if err != nil {
 		return
 	}
-	voters := len(slices.DeleteFunc(slices.Clone(seats), func(s seat) bool { return !s.voter }))
-	living := slices.DeleteFunc(seats, func(s seat) bool { return !s.voter || !s.alive })
-	if len(living) <= voters/2 {
+	voters := count(servers, func(s server) bool { return s.voter })
+	liveVoters := slices.DeleteFunc(servers, func(s server) bool { return !s.voter || !s.alive })
+	if len(liveVoters) <= voters/2 {
 		return // no quorum
 	}
-	slices.SortFunc(living, func(a, b seat) int { return cmp.Compare(a.name, b.name) })
-	if !living[(v.tries-1)%len(living)].self {
+	slices.SortFunc(liveVoters, func(a, b server) int { return cmp.Compare(a.name, b.name) })
+	if !liveVoters[(loss.attempts-1)%len(liveVoters)].self {
 		return
 	}
-	to, ok := c.electionCandidate(ctx, living)
+	to, ok := c.electionCandidate(ctx, liveVoters)
 	if !ok {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, electionRetryInterval)
 	defer cancel()
-	err = c.deps.Log.Elect(ctx, servers[to.id])
+	err = c.deps.Log.Elect(ctx, to.entry)
 	if errors.Is(err, raftlog.ErrLed) {
-		v.tries-- // Raft has heard from the leader too recently; retry in the next step
+		loss.attempts-- // Raft has heard from the leader too recently; retry in the next step
 		return
 	}
 	if err != nil {
@@ -105,25 +113,27 @@ func (c *Control) replaceDeadLeader(ctx context.Context, peers map[string]gossip
 
 // electionCandidate returns the other voter with the longest log. It skips voters that abstain, and
 // those that are already candidates, because they would ignore the request.
-func (c *Control) electionCandidate(ctx context.Context, living []seat) (best seat, ok bool) {
+func (c *Control) electionCandidate(ctx context.Context, liveVoters []server) (best server, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, voterStatusTimeout)
 	defer cancel()
-	states := make([]status, len(living))
+	statuses := make([]status, len(liveVoters))
 	var wg sync.WaitGroup
-	for i, s := range living {
+	for i, s := range liveVoters {
 		if !s.self {
 			wg.Go(func() {
 				if st, err := c.fetchStatus(ctx, s.name, briefStatus); err == nil && st.ServerID == s.id {
-					states[i] = st
+					statuses[i] = st
 				}
 			})
 		}
 	}
 	wg.Wait()
 	last := uint64(0)
-	for i, st := range states {
+	for i, st := range statuses {
 		if st.Follows && !st.Abstains && st.Last > last {
-			best, last, ok = living[i], st.Last, true
+			best = liveVoters[i]
+			last = st.Last
+			ok = true
 		}
 	}
 	return best, ok

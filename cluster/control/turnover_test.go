@@ -172,7 +172,8 @@ func turnOver(w *world, seed uint64) {
 	w.removeAfter = time.Duration(seed%2) * 3 * afterGrace
 	w.currentCluster(3 + s.rng.IntN(3))
 	for step := range 14 {
-		running, down := s.running(), s.down()
+		running := s.running()
+		down := s.down()
 		slices.SortFunc(down, func(a, b *node) int { return strings.Compare(a.name, b.name) })
 		switch n, action := s.one(running), s.rng.IntN(6); {
 		case len(running) >= 3 && action < 2:

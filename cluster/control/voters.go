@@ -8,51 +8,70 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// seat is a Raft server with the facts that voter selection needs.
-type seat struct {
-	id, name, zone string
-	machine        string // see state.View.Machines
-	voter          bool
-	self           bool // this node
-	alive          bool // alive in gossip; checkCaughtUp clears it for a lagging voter
-	removed        bool // not a member; its process is exiting or has exited
-	stays          bool // a member that is not leaving
-	fit            bool // see roster.Rights.Vote
-	ready          bool // alive, fit and caught up, so it may be promoted
-	full           bool // its disk is nearly full; set by checkCaughtUp
-	silent         bool // it did not respond; set by checkCaughtUp
-	abstains       bool // it lacks roster.Rights.Lead, or checkCaughtUp found that it does not stand for election
-	resigned       bool // see status.Resigned
+// server is a Raft server with the facts that voter selection needs.
+type server struct {
+	entry    raftlog.Server // in the Raft configuration
+	id       string
+	name     string
+	zone     string
+	machine  string // see state.View.Machines
+	voter    bool
+	self     bool // this node
+	alive    bool // alive in gossip; checkCaughtUp clears it for a lagging voter
+	removed  bool // not a member; its process is exiting or has exited
+	stays    bool // a member that is not leaving
+	fit      bool // see roster.Rights.Vote
+	ready    bool // alive, fit and caught up, so it may be promoted
+	lowSpace bool // its disk is nearly full; set by checkCaughtUp
+	silent   bool // it did not respond; set by checkCaughtUp
+	abstains bool // it lacks roster.Rights.Lead, or checkCaughtUp found that it does not stand for election
+	resigned bool // see status.Resigned
 }
 
 // wantedVoters returns the largest odd number that exceeds neither members nor raftlog.MaxVoters, at least 1.
-func wantedVoters(members int) int { return max(1, min(raftlog.MaxVoters, members-1+members%2)) }
+func wantedVoters(members int) int {
+	if members%2 == 0 {
+		members--
+	}
+	return max(1, min(raftlog.MaxVoters, members))
+}
 
 // minVoters is the number of voters that absent members do not reduce. A single voter would tolerate no more
 // failures, and the loss of its disk would end the cluster.
 const minVoters = 3
 
-// targetVoters returns the number of voters that the seats should have. staying counts the members that are not
+// targetVoters returns the number of voters that the servers should have. staying counts the members that are not
 // leaving, present or absent.
-func targetVoters(seats []seat, staying int) int {
-	fit := count(seats, func(s seat) bool { return s.fit })
-	return min(wantedVoters(max(fit, min(staying, minVoters))), domainLimit(seats, sameZone), domainLimit(seats, sameMachine))
+func targetVoters(servers []server, staying int) int {
+	fit := count(servers, func(s server) bool { return s.fit })
+	counted := max(fit, min(staying, minVoters))
+	return min(wantedVoters(counted), domainLimit(servers, sameZone), domainLimit(servers, sameMachine))
 }
 
 // The values of shard.Member.Overlap.
-const sameZone, sameMachine = 1, 2
+const (
+	sameZone    = 1
+	sameMachine = 2
+)
 
-func (s seat) shares(domain int, other seat) bool {
-	return shard.Member{Zone: s.zone, Machine: s.machine}.Overlap(shard.Member{Zone: other.zone, Machine: other.machine}) >= domain
+// sharesDomain reports whether two servers are in the same zone, or on the same machine.
+func (s server) sharesDomain(domain int, other server) bool {
+	here := shard.Member{Zone: s.zone, Machine: s.machine}
+	there := shard.Member{Zone: other.zone, Machine: other.machine}
+	return here.Overlap(there) >= domain
 }
+
+// isFitVoter reports whether a server has a vote, and may keep it.
+func (s server) isFitVoter() bool { return s.voter && s.fit }
 
 // domainLimit returns 3 if the cluster could lose any zone, or any machine, with three voters but not with five, which
 // need a second member in two of them. Otherwise it returns raftlog.MaxVoters.
-func domainLimit(seats []seat, domain int) int {
+func domainLimit(servers []server, domain int) int {
 	ranks := map[int]int{} // how many members are the first in their domain, the second, and so on
-	for i, s := range seats {
+	for i, s := range servers {
 		if s.fit {
-			ranks[count(seats[:i], func(o seat) bool { return o.fit && s.shares(domain, o) })]++
+			rank := count(servers[:i], func(o server) bool { return o.fit && s.sharesDomain(domain, o) })
+			ranks[rank]++
 		}
 	}
 	if ranks[0] == 3 && ranks[1] == 1 {
@@ -61,8 +80,8 @@ func domainLimit(seats []seat, domain int) int {
 	return raftlog.MaxVoters
 }
 
-func count(seats []seat, is func(seat) bool) (n int) {
-	for _, s := range seats {
+func count(servers []server, is func(server) bool) (n int) {
+	for _, s := range servers {
 		if is(s) {
 			n++
 		}
@@ -75,12 +94,14 @@ func count(seats []seat, is func(seat) bool) (n int) {
 //
 // A leaving voter is demoted even without a replacement. No step leaves the live voters
 // without a quorum. Such a change could not commit, because it needs a quorum of the new configuration.
-func nextVoter(seats []seat, staying int) (promote, demote *seat) {
-	want, voters := targetVoters(seats, staying), 0
-	var unfit []*seat
-	ready, leaving := 0, false
-	for i := range seats {
-		switch s := &seats[i]; {
+func nextVoter(servers []server, staying int) (promote, demote *server) {
+	want := targetVoters(servers, staying)
+	voters := 0
+	var unfit []*server
+	ready := 0
+	leaving := false
+	for i := range servers {
+		switch s := &servers[i]; {
 		case s.voter:
 			voters++
 			if !s.fit && !s.self { // a leaving leader transfers leadership first
@@ -92,75 +113,78 @@ func nextVoter(seats []seat, staying int) (promote, demote *seat) {
 		}
 	}
 	// A leaving leader votes until it has a successor, so allow one extra voter.
-	if slices.ContainsFunc(seats, func(s seat) bool { return s.self && s.voter && !s.fit }) {
+	if slices.ContainsFunc(servers, func(s server) bool { return s.self && s.voter && !s.fit }) {
 		want = min(want+1, raftlog.MaxVoters)
 	}
+	// Promotions must be able to reach an odd number, unless an even one is wanted.
+	enoughReady := want%2 == 0 || ready >= 1+voters%2
 	switch {
 	case voters > want:
-		return nil, worstVoter(seats)
+		return nil, worstVoter(servers)
 	case len(unfit) > 0 && ready > 0 && voters < raftlog.MaxVoters:
-		return bestCandidate(seats), nil // the next step demotes the unfit voter
+		return bestCandidate(servers), nil // the next step demotes the unfit voter
 	case len(unfit) > 0 && ready > 0:
-		return nil, worstVoter(seats)
+		return nil, worstVoter(servers)
 	case leaving:
-		return nil, worstVoter(seats)
-	case voters < want && ready > 0 && (want%2 == 0 || ready >= 1+voters%2): // promote only if an odd number can be reached
-		return bestCandidate(seats), nil
-	case voters != want || !canSpread(seats):
+		return nil, worstVoter(servers)
+	case voters < want && ready > 0 && enoughReady:
+		return bestCandidate(servers), nil
+	case voters != want || !canSpread(servers):
 		return nil, nil
 	case voters < raftlog.MaxVoters:
-		return bestCandidate(seats), nil // the next step demotes a voter of the most represented zone
+		return bestCandidate(servers), nil // the next step demotes a voter of the most represented zone
 	}
-	return nil, worstVoter(seats) // the next step promotes the candidate
+	return nil, worstVoter(servers) // the next step promotes the candidate
 }
 
 // canSpread reports whether moving a vote would even out the zones or machines. A move passes through an even
 // number of voters, so it begins only while all of them are healthy.
-func canSpread(seats []seat) bool {
-	if slices.ContainsFunc(seats, func(s seat) bool { return s.voter && !(s.alive && s.fit) }) {
+func canSpread(servers []server) bool {
+	if slices.ContainsFunc(servers, func(s server) bool { return s.voter && !(s.alive && s.fit) }) {
 		return false
 	}
 	// The choice of the second step depends on the first.
-	seats = slices.Clone(seats)
-	steps := []func([]seat) *seat{bestCandidate, worstVoter}
-	if count(seats, func(s seat) bool { return s.voter }) >= raftlog.MaxVoters {
+	servers = slices.Clone(servers)
+	steps := []func([]server) *server{bestCandidate, worstVoter}
+	if count(servers, func(s server) bool { return s.voter }) >= raftlog.MaxVoters {
 		slices.Reverse(steps)
 	}
 	var joined, left []int
 	for _, step := range steps {
-		s := step(seats)
+		s := step(servers)
 		switch {
-		case s == nil || !s.voter && s.abstains:
+		case s == nil, !s.voter && s.abstains:
 			return false
 		case s.voter:
-			left = crowd(seats, *s)
+			left = votersNearby(servers, *s)
 		default:
-			joined = crowd(seats, *s)
+			joined = votersNearby(servers, *s)
 		}
 		s.voter = !s.voter
 	}
 	return slices.Compare(joined, left) < 0
 }
 
-// crowd counts the other fit voters in a seat's zone, and on its machine.
-func crowd(seats []seat, of seat) []int {
+// votersNearby counts the other fit voters in a server's zone, and on its machine.
+func votersNearby(servers []server, of server) []int {
 	in := func(domain int) int {
-		return count(seats, func(s seat) bool { return s.voter && s.fit && s.id != of.id && s.shares(domain, of) })
+		return count(servers, func(s server) bool { return s.isFitVoter() && s.id != of.id && s.sharesDomain(domain, of) })
 	}
 	return []int{in(sameZone), in(sameMachine)}
 }
 
 // bestCandidate returns a ready non-voter from the zone and machine with the fewest voters.
-func bestCandidate(seats []seat) *seat {
-	return pick(seats, func(s seat) bool { return !s.voter && s.ready }, func(a, b seat) int {
-		return cmp.Or(slices.Compare(crowd(seats, a), crowd(seats, b)), cmp.Compare(a.name, b.name))
+func bestCandidate(servers []server) *server {
+	return pick(servers, func(s server) bool { return !s.voter && s.ready }, func(a, b server) int {
+		return cmp.Or(slices.Compare(votersNearby(servers, a), votersNearby(servers, b)), cmp.Compare(a.name, b.name))
 	})
 }
 
 // hasQuorumWithout reports whether the live voters would have a quorum if one server were demoted.
-func hasQuorumWithout(seats []seat, without string) bool {
-	voters, alive := 0, 0
-	for _, s := range seats {
+func hasQuorumWithout(servers []server, without string) bool {
+	voters := 0
+	alive := 0
+	for _, s := range servers {
 		if s.voter && s.id != without {
 			voters++
 			if s.alive {
@@ -174,8 +198,8 @@ func hasQuorumWithout(seats []seat, without string) bool {
 // worstVoter returns the voter to demote. It prefers an unfit voter (dead, then removed, then any), then
 // a dead one, then one from the most represented zone. It never returns the leader or a voter that
 // the quorum depends on.
-func worstVoter(seats []seat) *seat {
-	rank := func(s seat) int {
+func worstVoter(servers []server) *server {
+	rank := func(s server) int {
 		switch {
 		case !s.fit && !s.alive:
 			return 0
@@ -188,30 +212,37 @@ func worstVoter(seats []seat) *seat {
 		}
 		return 4
 	}
-	return pick(seats, func(s seat) bool { return s.voter && !s.self && hasQuorumWithout(seats, s.id) }, func(a, b seat) int {
-		return cmp.Or(cmp.Compare(rank(a), rank(b)), -slices.Compare(crowd(seats, a), crowd(seats, b)), -cmp.Compare(a.name, b.name))
+	dispensable := func(s server) bool { return s.voter && !s.self && hasQuorumWithout(servers, s.id) }
+	return pick(servers, dispensable, func(a, b server) int {
+		return cmp.Or(
+			cmp.Compare(rank(a), rank(b)),
+			slices.Compare(votersNearby(servers, b), votersNearby(servers, a)),
+			byName(b, a),
+		)
 	})
 }
 
-// successor returns a live, fit voter with free disk space to take over leadership, or nil. If orFull is
+// successor returns a live, fit voter with free disk space to take over leadership, or nil. If acceptLowSpace is
 // set, it falls back to a voter whose disk is nearly full.
-func successor(seats []seat, orFull bool) *seat {
-	may := func(full bool) *seat {
-		return pick(seats, func(s seat) bool { return s.voter && !s.self && s.alive && s.fit && !s.abstains && s.full == full }, byName)
+func successor(servers []server, acceptLowSpace bool) *server {
+	mayLead := func(s server) bool {
+		return s.isFitVoter() && s.alive && !s.abstains
 	}
-	if orFull {
-		return cmp.Or(may(false), may(true))
+	best := pick(servers, func(s server) bool { return !s.self && mayLead(s) && !s.lowSpace }, byName)
+	if best == nil && acceptLowSpace {
+		best = pick(servers, func(s server) bool { return !s.self && mayLead(s) }, byName)
 	}
-	return may(false)
+	return best
 }
 
-func byName(a, b seat) int { return cmp.Compare(a.name, b.name) }
+func byName(a, b server) int { return cmp.Compare(a.name, b.name) }
 
-func pick(seats []seat, may func(seat) bool, compare func(a, b seat) int) *seat {
-	var best *seat
-	for i := range seats {
-		if may(seats[i]) && (best == nil || compare(seats[i], *best) < 0) {
-			best = &seats[i]
+// pick returns the least of the eligible servers, or nil.
+func pick(servers []server, eligible func(server) bool, compare func(a, b server) int) *server {
+	var best *server
+	for i := range servers {
+		if eligible(servers[i]) && (best == nil || compare(servers[i], *best) < 0) {
+			best = &servers[i]
 		}
 	}
 	return best

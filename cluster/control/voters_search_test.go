@@ -20,14 +20,14 @@ func words(alphabet string, length int) []string {
 }
 
 // tolerated returns how many more voters may fail.
-func tolerated(seats []seat) int {
-	return count(seats, func(s seat) bool { return s.voter && s.alive }) - count(seats, func(s seat) bool { return s.voter })/2 - 1
+func tolerated(servers []server) int {
+	return count(servers, func(s server) bool { return s.voter && s.alive }) - count(servers, func(s server) bool { return s.voter })/2 - 1
 }
 
 // changeVoters applies nextVoter to the end, and calls each after every step.
-func changeVoters(t *testing.T, seats []seat, each func()) {
+func changeVoters(t *testing.T, servers []server, each func()) {
 	for range 20 {
-		switch promote, demote := nextVoter(seats, len(seats)); {
+		switch promote, demote := nextVoter(servers, len(servers)); {
 		case promote != nil:
 			promote.voter = true
 		case demote != nil:
@@ -37,22 +37,22 @@ func changeVoters(t *testing.T, seats []seat, each func()) {
 		}
 		each()
 	}
-	t.Fatalf("the changes do not end: %+v", seats)
+	t.Fatalf("the changes do not end: %+v", servers)
 }
 
 func TestNoChangeOfVotersLowersTheFailuresTolerated(t *testing.T) {
 	for members := 3; members <= 5; members++ {
 		for _, others := range words("VvDdGg", members-1) {
-			seats := seatsOf("L" + others)
-			before := tolerated(seats)
+			servers := seatsOf("L" + others)
+			before := tolerated(servers)
 			if before < 0 {
 				continue
 			}
-			changeVoters(t, seats, func() {
-				if tolerated(seats) < before {
-					t.Fatalf("L%s: from %d to %d failures: %+v", others, before, tolerated(seats), seats)
+			changeVoters(t, servers, func() {
+				if tolerated(servers) < before {
+					t.Fatalf("L%s: from %d to %d failures: %+v", others, before, tolerated(servers), servers)
 				}
-				before = tolerated(seats)
+				before = tolerated(servers)
 			})
 		}
 	}
@@ -69,17 +69,18 @@ func TestQuorumSurvivesAnyOfThreeMachines(t *testing.T) {
 		}
 		for _, zones := range [][]string{{"", "", ""}, {"x", "x", "x"}, {"x", "x", "y"}} {
 			voters := wantedVoters(len(layout))
-			seats := seatsOf("L" + strings.Repeat("V", voters-1) + strings.Repeat("v", len(layout)-voters))
-			for i := range seats {
-				seats[i].machine, seats[i].zone = layout[i:i+1], zones[layout[i]-'a']
+			servers := seatsOf("L" + strings.Repeat("V", voters-1) + strings.Repeat("v", len(layout)-voters))
+			for i := range servers {
+				servers[i].machine = layout[i : i+1]
+				servers[i].zone = zones[layout[i]-'a']
 			}
-			changeVoters(t, seats, func() {})
+			changeVoters(t, servers, func() {})
 			for _, dead := range "abc" {
-				for i := range seats {
-					seats[i].alive = seats[i].machine != string(dead)
+				for i := range servers {
+					servers[i].alive = servers[i].machine != string(dead)
 				}
-				if tolerated(seats) < 0 {
-					t.Fatalf("%s in the zones %q: machine %c holds the quorum: %+v", layout, zones, dead, seats)
+				if tolerated(servers) < 0 {
+					t.Fatalf("%s in the zones %q: machine %c holds the quorum: %+v", layout, zones, dead, servers)
 				}
 			}
 		}

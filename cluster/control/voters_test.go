@@ -19,24 +19,34 @@ func TestWantedVoters(t *testing.T) {
 	}
 }
 
-// seatsOf builds one seat per letter. Capital letters are voters. L is the leader, X a leaving leader,
+// seatsOf builds one server per letter. Capital letters are voters. L is the leader, X a leaving leader,
 // V and v are healthy, D and d dead, G and g dead beyond the grace period, W leaving, and R removed.
-func seatsOf(spec string) (out []seat) {
+func seatsOf(spec string) (out []server) {
 	for i, r := range spec {
-		s := seat{id: fmt.Sprint(i), name: fmt.Sprint("n", i), alive: true, stays: true, fit: true}
+		s := server{id: fmt.Sprint(i), name: fmt.Sprint("n", i), alive: true, stays: true, fit: true}
 		switch r {
 		case 'L':
-			s.voter, s.self = true, true
+			s.voter = true
+			s.self = true
 		case 'X': // a leaving leader
-			s.voter, s.self, s.stays, s.fit = true, true, false, false
+			s.voter = true
+			s.self = true
+			s.stays = false
+			s.fit = false
 		case 'V':
 			s.voter = true
 		case 'D', 'd':
-			s.voter, s.alive = r == 'D', false
+			s.voter = r == 'D'
+			s.alive = false
 		case 'G', 'g':
-			s.voter, s.alive, s.fit = r == 'G', false, false
+			s.voter = r == 'G'
+			s.alive = false
+			s.fit = false
 		case 'W', 'R': // a leaving or removed voter
-			s.voter, s.stays, s.fit, s.removed = true, false, false, r == 'R'
+			s.voter = true
+			s.stays = false
+			s.fit = false
+			s.removed = r == 'R'
 		}
 		s.ready = s.alive && s.fit
 		out = append(out, s)
@@ -44,8 +54,8 @@ func seatsOf(spec string) (out []seat) {
 	return out
 }
 
-func staying(seats []seat) (n int) {
-	for _, s := range seats {
+func staying(servers []server) (n int) {
+	for _, s := range servers {
 		if s.stays {
 			n++
 		}
@@ -54,7 +64,7 @@ func staying(seats []seat) (n int) {
 }
 
 func TestNextVoter(t *testing.T) {
-	for _, c := range []struct{ seats, promote, demote string }{
+	for _, c := range []struct{ servers, promote, demote string }{
 		{"L", "", ""},
 		{"Lv", "", ""}, // two members: one votes
 		{"Lvv", "n1", ""},
@@ -88,28 +98,28 @@ func TestNextVoter(t *testing.T) {
 		{"XVVV", "", ""}, // unchanged until leadership is transferred
 		{"XVVVVv", "", ""},
 	} {
-		seats := seatsOf(c.seats)
-		p, d := nextVoter(seats, staying(seats))
-		name := func(s *seat) string {
+		servers := seatsOf(c.servers)
+		p, d := nextVoter(servers, staying(servers))
+		name := func(s *server) string {
 			if s == nil {
 				return ""
 			}
 			return s.name
 		}
 		if name(p) != c.promote || name(d) != c.demote {
-			t.Errorf("%s: promote %q, demote %q; want %q, %q", c.seats, name(p), name(d), c.promote, c.demote)
+			t.Errorf("%s: promote %q, demote %q; want %q, %q", c.servers, name(p), name(d), c.promote, c.demote)
 		}
 	}
 }
 
 func TestVotersSpreadOverZones(t *testing.T) {
-	seats := seatsOf("Lvvvvvvv")
-	for i := range seats {
-		seats[i].zone = string("aaaabbcc"[i])
+	servers := seatsOf("Lvvvvvvv")
+	for i := range servers {
+		servers[i].zone = string("aaaabbcc"[i])
 	}
 	count := map[string]int{}
 	for {
-		p, d := nextVoter(seats, len(seats))
+		p, d := nextVoter(servers, len(servers))
 		if d != nil {
 			t.Fatalf("demotes %s", d.name)
 		}
@@ -118,7 +128,7 @@ func TestVotersSpreadOverZones(t *testing.T) {
 		}
 		p.voter = true
 	}
-	for _, s := range seats {
+	for _, s := range servers {
 		if s.voter {
 			count[s.zone]++
 		}
@@ -153,17 +163,17 @@ func TestLeavingVoterStaysForTheMajority(t *testing.T) {
 }
 
 // followVoterSteps applies nextVoter until it returns no change, and checks each step.
-func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string, zones ...string) []seat {
-	seats := seatsOf(spec)
+func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string, zones ...string) []server {
+	servers := seatsOf(spec)
 	for i, zone := range zones {
-		seats[i].zone = zone
+		servers[i].zone = zone
 	}
 	for step := 0; ; step++ {
 		if step > 20 {
 			t.Fatalf("%s: no end", spec)
 		}
-		had := hasQuorumWithout(seats, "")
-		p, d := nextVoter(seats, staying(seats))
+		had := hasQuorumWithout(servers, "")
+		p, d := nextVoter(servers, staying(servers))
 		switch {
 		case p != nil && (p.voter || !p.ready), d != nil && (!d.voter || d.self):
 			t.Fatalf("%s: promote %+v, demote %+v", spec, p, d)
@@ -172,10 +182,10 @@ func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string, zones 
 		case d != nil:
 			d.voter = false
 		default:
-			return seats
+			return servers
 		}
 		n := 0
-		for _, s := range seats {
+		for _, s := range servers {
 			if s.voter {
 				n++
 			}
@@ -183,7 +193,7 @@ func followVoterSteps(t interface{ Fatalf(string, ...any) }, spec string, zones 
 		if n > raftlog.MaxVoters || n == 0 {
 			t.Fatalf("%s: %d voters", spec, n)
 		}
-		if had && !hasQuorumWithout(seats, "") {
+		if had && !hasQuorumWithout(servers, "") {
 			t.Fatalf("%s: the majority is gone", spec)
 		}
 	}
@@ -200,13 +210,13 @@ func TestVotersEndSpread(t *testing.T) {
 			zones = append(zones, string("aaabbcd"[rng.IntN(7)]))
 		}
 		rng.Shuffle(n, func(i, j int) { zones[i], zones[j] = zones[j], zones[i] })
-		seats := followVoterSteps(t, "LVVVV"[:voters]+strings.Repeat("v", n-voters), zones...)
+		servers := followVoterSteps(t, "LVVVV"[:voters]+strings.Repeat("v", n-voters), zones...)
 		for _, zone := range zones {
-			for i := range seats {
-				seats[i].alive = seats[i].zone != zone
+			for i := range servers {
+				servers[i].alive = servers[i].zone != zone
 			}
-			if !hasQuorumWithout(seats, "") {
-				t.Fatalf("seed %d: no quorum without zone %s: %+v", seed, zone, seats)
+			if !hasQuorumWithout(servers, "") {
+				t.Fatalf("seed %d: no quorum without zone %s: %+v", seed, zone, servers)
 			}
 		}
 	}

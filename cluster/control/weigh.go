@@ -11,7 +11,8 @@ const (
 	// weighEvery is the interval at which measured weights are compared with the planner's. New weights
 	// are adopted after unevenChecks consecutive checks show an imbalance. A short burst therefore moves
 	// nothing, yet a hot prefix is striped before it exhausts its owners' memory.
-	weighEvery, unevenChecks = 3 * time.Second, 3
+	weighEvery   = 3 * time.Second
+	unevenChecks = 3
 )
 
 // weighing holds the partition weights that the leader plans with. It belongs to the goroutine of Run.
@@ -40,8 +41,11 @@ func (w *weighing) update(now time.Time, every time.Duration, deps *Deps, in pla
 		w.uneven = 0
 		return
 	}
-	if w.uneven++; w.uneven >= unevenChecks || w.used == nil {
-		w.used, w.loads, w.uneven = weights, in.Loads, 0
+	w.uneven++
+	if w.uneven >= unevenChecks || w.used == nil {
+		w.used = weights
+		w.loads = in.Loads
+		w.uneven = 0
 	}
 }
 

@@ -26,8 +26,8 @@ func (c *Control) Withdraw(ctx context.Context) error {
 			if !p.Alive || id == c.cfg.Self.ServerID {
 				continue
 			}
-			actx, cancel := context.WithTimeout(ctx, rpcTimeout) // the first response may be lost
-			response, err := c.callWithIdentity(actx, p.Name, methodWithdraw)
+			attemptCtx, cancel := context.WithTimeout(ctx, rpcTimeout) // the first response may be lost
+			response, err := c.callWithIdentity(attemptCtx, p.Name, methodWithdraw)
 			cancel()
 			if err == nil && len(response) > 0 {
 				return nil
@@ -72,16 +72,18 @@ func (c *Control) serveWithdraw(ctx context.Context, _ string, req []byte) ([]by
 }
 
 // soleOwnedPartition returns a partition in which a member owns a stripe that no other live member serves.
-func (c *Control) soleOwnedPartition(name string) (partition uint32, soleOwnedPartition bool) {
+func (c *Control) soleOwnedPartition(name string) (partition uint32, found bool) {
 	v := c.View()
 	for p, owners := range v.Owners {
-		unique := v.Owned(uint32(p), name)
+		soleStripes := v.Owned(uint32(p), name)
 		for _, o := range owners {
-			if m, ok := v.Member(o.Name); ok && o.Name != name && o.Boot == m.Boot && c.seemsAlive(m) {
-				unique &= o.Except
+			m, isMember := v.Member(o.Name)
+			inSync := isMember && o.Boot == m.Boot
+			if o.Name != name && inSync && c.seemsAlive(m) {
+				soleStripes &= o.Except
 			}
 		}
-		if unique != 0 {
+		if soleStripes != 0 {
 			return uint32(p), true
 		}
 	}

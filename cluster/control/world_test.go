@@ -98,7 +98,9 @@ func (n *node) set(fn func(p *process)) {
 
 func newWorld(t *testing.T) *world {
 	w := &world{t: t}
-	w.mu.nodes, w.mu.isolated, w.mu.changed = map[string]*node{}, map[string]bool{}, map[string]time.Time{}
+	w.mu.nodes = map[string]*node{}
+	w.mu.isolated = map[string]bool{}
+	w.mu.changed = map[string]time.Time{}
 	w.ctx, w.stop = context.WithCancel(context.Background())
 	w.checks.Go(w.watch)
 	return w
@@ -136,7 +138,8 @@ func (w *world) close() {
 // add creates a node with an empty data directory and starts its first process. The name "a.1" puts it in zone a.
 func (w *world) add(name string) *node {
 	n := &node{w: w, name: name, serverID: fmt.Sprintf("id-%s-%d", name, len(w.all())), poke: make(chan struct{}, 1)}
-	n.mu.protocol, n.mu.maxProtocol = 1, w.protocol
+	n.mu.protocol = 1
+	n.mu.maxProtocol = w.protocol
 	if zone, _, ok := strings.Cut(name, "."); ok {
 		n.mu.zone = zone
 	}
@@ -156,7 +159,10 @@ func (n *node) start() {
 	p := n.mu.process
 	n.mu.Unlock()
 	p.boot++
-	p.low, p.err, p.running, p.done = false, nil, true, make(chan struct{})
+	p.low = false
+	p.err = nil
+	p.running = true
+	p.done = make(chan struct{})
 	n.set(func(q *process) { q.boot = p.boot })
 	_, p.trans = raft.NewInmemTransport(raft.ServerAddress(n.name))
 	gossip := &testGossip{n}
@@ -298,7 +304,8 @@ func (w *world) connect() {
 	nodes := w.all()
 	for a, na := range nodes {
 		for b, nb := range nodes {
-			pa, pb := na.p(), nb.p()
+			pa := na.p()
+			pb := nb.p()
 			switch {
 			case a == b || pa.trans == nil || pb.trans == nil:
 			case pa.running && w.reach(a, b) && !pa.noRaft && !pb.noRaft:

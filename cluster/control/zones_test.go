@@ -46,7 +46,8 @@ func (w *world) unspread() string {
 	if l == nil {
 		return "no leader"
 	}
-	voters, byZone := 0, map[string]int{}
+	voters := 0
+	byZone := map[string]int{}
 	for _, m := range l.p().ctl.Members() {
 		if m.Role == RoleLeader || m.Role == RoleVoter {
 			voters++

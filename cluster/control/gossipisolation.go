@@ -13,20 +13,20 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
 
-// leaderUnheard reports whether, in gossip, this node's Raft leader is dead and a quorum of voters is alive.
-func (c *Control) leaderUnheard() bool {
-	id, led := c.deps.Log.Leader()
-	if p, known := c.peers()[string(id)]; !led || !known || p.Alive {
+// leaderDeadInGossip reports whether, in gossip, this node's Raft leader is dead and a quorum of voters is alive.
+func (c *Control) leaderDeadInGossip() bool {
+	id, hasLeader := c.deps.Log.Leader()
+	if p, known := c.peers()[string(id)]; !hasLeader || !known || p.Alive {
 		return false
 	}
 	q := c.Quorum()
 	return q.Alive >= q.Needed
 }
 
-// resignUnheard stops a leader that is isolated from gossip. It sees one member after another
+// resignIfDeadInGossip stops a leader that is isolated from gossip. It sees one member after another
 // die, so it would assign every stream to itself and clear the workers, whose replicas it
 // considers dead. One death cannot hide two replicas, so a single failover is not delayed.
-func (c *Control) resignUnheard(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
+func (c *Control) resignIfDeadInGossip(ctx context.Context, peers map[string]gossip.Peer, health map[string]plan.Health) error {
 	dead := 0
 	for _, m := range c.View().Members {
 		if m.Name != c.cfg.Self.Name && !peers[m.ServerID].Alive && health[m.Name] != plan.Alive {
@@ -36,44 +36,46 @@ func (c *Control) resignUnheard(ctx context.Context, peers map[string]gossip.Pee
 	if dead < 2 {
 		return nil
 	}
-	seats, servers, _, err := c.seats(peers)
+	servers, _, err := c.listServers(peers)
 	if err != nil {
 		return err
 	}
-	to, st := c.firstStatus(ctx, slices.DeleteFunc(seats, func(s seat) bool { return !s.voter || s.self }))
+	to, st := c.firstStatus(ctx, slices.DeleteFunc(servers, func(s server) bool { return !s.voter || s.self }))
 	if !st.LeaderUnheard {
 		return nil
 	}
-	held := fmt.Errorf("%w: gossip does not connect the leader to %s", raftlog.ErrNoLeader, to.name)
+	stopDuties := fmt.Errorf("%w: gossip does not connect the leader to %s", raftlog.ErrNoLeader, to.name)
 	if st.Abstains || time.Since(c.lastTransfer) < minTransferInterval {
-		return held
+		return stopDuties
 	}
-	err = c.transferTo(ctx, &to, servers[to.id], true, slog.LevelWarn, "transferring leadership because the other nodes consider this one dead: check the gossip port")
+	err = c.transferTo(ctx, &to, true, slog.LevelWarn,
+		"transferring leadership because the other nodes consider this one dead: check the gossip port")
 	if err != nil && !errors.Is(err, raftlog.ErrNoLeader) {
 		c.log.Warn("cannot transfer leadership", "error", err)
 	}
-	return held
+	return stopDuties
 }
 
 // firstStatus returns the first server that responds and its status, or zero values.
-func (c *Control) firstStatus(ctx context.Context, seats []seat) (seat, status) {
+func (c *Control) firstStatus(ctx context.Context, servers []server) (server, status) {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	type response struct {
-		from   seat
+		from   server
 		status status
 	}
-	responses := make(chan response, len(seats))
-	for _, s := range seats {
+	responses := make(chan response, len(servers))
+	for _, s := range servers {
 		c.statusRPCs.Go(func() {
 			st, _ := c.fetchStatus(ctx, s.name, briefStatus) // a failure has no ServerID
 			responses <- response{s, st}
 		})
 	}
-	for range seats {
-		if r := <-responses; r.status.ServerID == r.from.id {
+	for range servers {
+		r := <-responses
+		if r.status.ServerID == r.from.id {
 			return r.from, r.status
 		}
 	}
-	return seat{}, status{}
+	return server{}, status{}
 }

@@ -1,0 +1,123 @@
+package control
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/gossip"
+	"github.com/kvcluster/kvcluster/cluster/raftlog"
+	"github.com/kvcluster/kvcluster/cluster/state"
+)
+
+// minTransferInterval is the minimum time between two attempts to transfer leadership. Each causes
+// an election, which the successor may lose if it cannot reach a quorum.
+const minTransferInterval = 5 * time.Second
+
+// resign transfers the leadership of a node that is stalled, slow or cannot append. It precedes the
+// other duties, because they wait for commands that such a node may be unable to apply.
+func (c *Control) resign(ctx context.Context, peers map[string]gossip.Peer) error {
+	if id, _ := c.deps.Log.Leader(); string(id) != c.cfg.Self.ServerID || !c.deps.Log.Abstains() {
+		return nil
+	}
+	return c.transferLeadership(ctx, peers)
+}
+
+// transferReasons says why a leader should transfer its leadership. The zero value has no reason.
+type transferReasons struct {
+	leaving      bool // or already removed
+	shuttingDown bool
+	lowSpace     bool
+	isolated     bool // most members respond only to Raft
+	unfit        bool // it does not stand for election, because it is behind, stalled or cannot append
+}
+
+func (c *Control) reasonsToTransfer() transferReasons {
+	self, isMember := c.View().Member(c.cfg.Self.Name)
+	return transferReasons{
+		leaving:      !isMember || self.Phase == state.Leaving,
+		shuttingDown: c.shuttingDown.Load(),
+		lowSpace:     c.deps.LowSpace(),
+		isolated:     c.roster.Isolated(),
+		unfit:        c.deps.Log.Abstains(),
+	}
+}
+
+// isOnlyBehind reports whether a backlog is this leader's only reason to resign.
+func (c *Control) isOnlyBehind(why transferReasons) bool {
+	if why != (transferReasons{unfit: true}) {
+		return false
+	}
+	self, _ := c.View().Member(c.cfg.Self.Name)
+	broken := c.deps.Log.Full() || c.deps.Log.DiskStalled() || c.deps.Stalled() != ""
+	return !broken && self.Quarantine.IsZero()
+}
+
+// transferLeadership transfers leadership for any of the transferReasons. The successor must have the whole log, or it
+// could not win the election.
+func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossip.Peer) error {
+	why := c.reasonsToTransfer()
+	if why == (transferReasons{}) || time.Since(c.lastTransfer) < minTransferInterval {
+		return nil
+	}
+	servers, _, err := c.listServers(peers)
+	if err != nil {
+		return err
+	}
+	// Low disk space alone does not justify moving to another full disk.
+	acceptLowSpace := why != transferReasons{lowSpace: true}
+	if successor(servers, acceptLowSpace) != nil {
+		c.lastTransfer = time.Now()
+		if !why.isolated { // an isolated leader cannot poll the servers, so it relies on Raft's own check
+			c.checkCaughtUp(ctx, servers)
+		}
+	}
+	if c.isOnlyBehind(why) {
+		servers = slices.DeleteFunc(servers, func(s server) bool { return s.resigned })
+	}
+
+	to := successor(servers, acceptLowSpace)
+	losesResponses := why.unfit && c.deps.Congested()
+	if to == nil && losesResponses {
+		to = c.silentSuccessor(servers)
+	}
+	if to == nil {
+		if why.lowSpace {
+			c.lastTransfer = time.Now()
+			c.log.Warn("the disk is nearly full, but no other live voter has enough disk space to take over leadership")
+		}
+		return nil
+	}
+	canPoll := !why.isolated && !losesResponses
+	return c.transferTo(ctx, to, canPoll, slog.LevelInfo, "transferring leadership",
+		"leaving", why.leaving, "ending", why.shuttingDown, "low_space", why.lowSpace, "unanswered", why.isolated, "unfit", why.unfit)
+}
+
+// silentSuccessor returns a voter whose response this congested node may have lost, and that kept up before, or nil.
+func (c *Control) silentSuccessor(servers []server) *server {
+	return pick(servers, func(s server) bool {
+		mayLead := s.voter && !s.abstains
+		return mayLead && s.silent && c.roster.KeptUp(s.name)
+	}, byName)
+}
+
+// transferTo transfers leadership, logs the reason, and returns raftlog.ErrNoLeader. With await, it returns nil instead if
+// the successor does not get the whole log in time.
+func (c *Control) transferTo(ctx context.Context, to *server, await bool, level slog.Level, reason string, args ...any) error {
+	resumeCommands := c.deps.Log.Hold()
+	defer resumeCommands()
+	if await { // the successor has followed this leader, so its last index refers to the same log
+		_, caughtUp := c.awaitStatus(ctx, to, func(st *status) bool { return st.Last >= c.deps.Log.LastIndex() })
+		if !caughtUp {
+			return nil
+		}
+	}
+	c.lastTransfer = time.Now()
+	if err := c.deps.Log.TransferLeadership(to.entry); err != nil {
+		return err
+	}
+	c.log.Log(ctx, level, reason, append([]any{"to", to.name}, args...)...)
+	return fmt.Errorf("%w: given to %s", raftlog.ErrNoLeader, to.name)
+}
