@@ -8,7 +8,11 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"os/signal"
+	"slices"
 	"strconv"
+	"strings"
+	"syscall"
 	"time"
 
 	"github.com/alecthomas/kong"
@@ -23,6 +27,7 @@ import (
 
 type dynamoCmd struct {
 	Server           string        `help:"Comma-separated addresses of index nodes. Default: run a node in this process." short:"s" placeholder:"ADDRESS"`
+	Shadow           bool          `help:"Load and follow the workers' caches, but get no query until kvcluster switch --to kvcluster."`
 	IndexTimeout     time.Duration `help:"Query the next node after this time. After twice this time, respond without scores." default:"250ms"`
 	Drain            time.Duration `help:"Time to keep serving at shutdown, once frontends are directed elsewhere." default:"3s"`
 	MetricsListen    string        `help:"Serve /metrics, /health and /ready at this HTTP address. Default: DYN_SYSTEM_PORT, if set." placeholder:"ADDRESS"`
@@ -37,20 +42,23 @@ type dynamoCmd struct {
 func (dynamoCmd) Help() string {
 	return `Replaces python -m dynamo.router --serve-indexer for frontends with --use-remote-indexer. It finds
 the workers in Dynamo's discovery and registers them with the nodes, which read their events. Run
-two or more with --server, so that requests do not depend on one process. Beside another indexer, it
-takes queries only once the caches are loaded; kvcluster switch then moves the rest.
+two or more with --server, so that requests do not depend on one process.
+
+Use --shadow beside a live deployment. Without it, the query server takes a share of the queries as
+soon as the caches are loaded.
 
 It reads Dynamo's variables: DYN_DISCOVERY_BACKEND (etcd, kubernetes or file), ETCD_ENDPOINTS,
 ETCD_AUTH_*, DYN_FILE_KV, POD_NAME, POD_NAMESPACE, POD_UID, DYN_NAMESPACE, DYN_NAMESPACE_PREFIX,
 DYN_TCP_RPC_HOST and DYN_TCP_RPC_PORT.
 
 Examples:
-  kvcluster dynamo
+  kvcluster dynamo --shadow
   ETCD_ENDPOINTS=http://10.0.0.9:2379 kvcluster dynamo --server 10.0.0.1,10.0.0.2,10.0.0.3`
 }
 
 // Run serves until interrupted.
 func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
+	signal.Ignore(syscall.SIGPIPE) // a closed terminal also ends the log's reader, before the traffic is handed over
 	env := dynamo.Environment(os.Getenv)
 	cfg, err := c.config(env, line)
 	if err != nil {
@@ -66,6 +74,10 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 	}
 	defer backend.Close()
 	l, address, err := env.Listen()
+	if c.Shadow && errors.Is(err, syscall.EADDRINUSE) {
+		a.log.Warn("DYN_TCP_RPC_PORT is in use, so a free port is taken; Dynamo's frontends must reach it after a switch")
+		l, address, err = env.With("DYN_TCP_RPC_PORT", "0").Listen()
+	}
 	if err != nil {
 		return err
 	}
@@ -77,7 +89,12 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 	var local node.Local
 	if runsOwnNode(line) {
 		var stopNode func() error
-		if ctx, stopNode, err = c.startNode(a, line, &index, local.Attach); err != nil {
+		ctx, stopNode, err = c.startNode(a, line, &index, local.Attach)
+		if c.Shadow && errors.Is(err, router.ErrAddressInUse) && c.nodeHasDefaultAddress(line) {
+			c.NodeFlag = append(c.NodeFlag, "listen=127.0.0.1:0")
+			ctx, stopNode, err = c.startNode(a, line, &index, local.Attach)
+		}
+		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, stopNode()) }()
@@ -103,7 +120,7 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 	}
 	f := dynamo.New(cfg, backend, a.log)
 	if at := c.metricsAddress(env); at != "" {
-		metrics, err := listenTCP("--metrics-listen", at)
+		metrics, err := c.listenForMetrics(a, at)
 		if err != nil {
 			return err
 		}
@@ -111,13 +128,17 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 		defer server.Close()
 		go func() { _ = server.Serve(metrics) }() // returns when closed
 	}
-	a.log.Info("serving Dynamo's frontends", "listen", address.String(), "discovery", where, "index", index.Index, "version", version)
+	started := "serving Dynamo's frontends"
+	if c.Shadow {
+		started = "following Dynamo's workers; kvcluster switch decides which indexer is queried"
+	}
+	a.log.Info(started, "listen", address.String(), "discovery", where, "index", index.Index, "version", version)
 	f.Run(ctx, l)
 	return nil
 }
 
 func (c *dynamoCmd) config(env dynamo.Environment, line *kong.Context) (dynamo.Config, error) {
-	cfg := dynamo.Config{Version: version, Serves: env.Serves, QueryTimeout: c.IndexTimeout, Drain: c.Drain}
+	cfg := dynamo.Config{Version: version, Serves: env.Serves, QueryTimeout: c.IndexTimeout, Drain: c.Drain, Shadow: c.Shadow}
 	switch {
 	case c.NoRouterKVEvents:
 		return cfg, errors.New(dynamo.NoEventsRemedy)
@@ -145,6 +166,28 @@ func (c *dynamoCmd) config(env dynamo.Environment, line *kong.Context) (dynamo.C
 		}
 	}
 	return cfg, cmp.Or(err, env.Check())
+}
+
+func (c *dynamoCmd) nodeHasDefaultAddress(line *kong.Context) bool {
+	setsAddress := func(setting string) bool {
+		name, _, _ := strings.Cut(strings.TrimPrefix(setting, "--"), "=")
+		return name == "listen" || name == "port"
+	}
+	return !isGiven(line, flagNamed(line, "node-listen")) && !slices.ContainsFunc(c.NodeFlag, setsAddress)
+}
+
+// listenForMetrics lets a shadow share its host and environment with Dynamo's indexer.
+func (c *dynamoCmd) listenForMetrics(a *app, address string) (net.Listener, error) {
+	l, err := listenTCP("--metrics-listen", address)
+	if !c.Shadow || c.MetricsListen != "" || !errors.Is(err, syscall.EADDRINUSE) {
+		return l, err
+	}
+	host, _, _ := net.SplitHostPort(address) // listenTCP has checked it
+	l, err = listenTCP("--metrics-listen", net.JoinHostPort(host, "0"))
+	if err == nil {
+		a.log.Warn("DYN_SYSTEM_PORT is in use, so /metrics and /ready are on a free port; choose one with --metrics-listen", "metrics", l.Addr().String())
+	}
+	return l, err
 }
 
 // metricsAddress returns "" for none. Dynamo turns its system port off with a negative number.

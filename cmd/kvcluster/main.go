@@ -106,7 +106,7 @@ func signals() context.Context {
 		}
 		end(nil)
 		time.Sleep(secondSignalDelay)
-		signal.Reset(all...)
+		signal.Reset(os.Interrupt, syscall.SIGTERM) // a closing terminal can repeat SIGHUP
 	}()
 	return ctx
 }

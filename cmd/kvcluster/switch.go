@@ -11,9 +11,9 @@ import (
 )
 
 type switchCmd struct {
-	To     string        `help:"The indexer that should receive all queries: kvcluster or dynamo." enum:"kvcluster,dynamo" required:"" placeholder:"INDEXER"`
+	To     string        `help:"The indexer that should receive all queries: kvcluster or dynamo. A dry run assumes kvcluster." placeholder:"INDEXER"`
 	DryRun bool          `help:"Check and compare, but switch nothing."`
-	Force  bool          `help:"Switch even if that indexer is still loading or has lower scores."`
+	Force  bool          `help:"Switch even if that indexer is still loading, has lower scores, or cannot be compared."`
 	Wait   time.Duration `help:"Time for that indexer to start and load the workers' caches." default:"2m"`
 	Drain  time.Duration `help:"Time for Dynamo's frontends to see the change, before this command returns." default:"3s"`
 }
@@ -22,17 +22,25 @@ type switchCmd struct {
 func (switchCmd) Help() string {
 	return `Checks that the chosen indexer serves every model, compares both indexers' scores on prompts from the
 workers' caches, and then changes Dynamo's discovery. Afterwards the other indexer can be stopped.
+The choice holds until the next switch, also for query servers that start with --shadow.
 
 Run it with the environment of kvcluster dynamo, on a host that workers and indexers can connect to.
 DYN_NAMESPACE limits it to one deployment.
 
 Examples:
+  kvcluster switch --dry-run
   kvcluster switch --to kvcluster
-  kvcluster switch --to dynamo --dry-run`
+  kvcluster switch --to dynamo`
 }
 
 // Run returns once the traffic has moved.
 func (c *switchCmd) Run(a *app) error {
+	if c.To == "" && !c.DryRun {
+		return fmt.Errorf("%w: give --to kvcluster, --to dynamo or --dry-run", errUsage)
+	}
+	if c.To != "" && c.To != "kvcluster" && c.To != "dynamo" {
+		return fmt.Errorf("%w: invalid --to %q: expected kvcluster or dynamo", errUsage, c.To)
+	}
 	if c.Wait < 0 || c.Drain < 0 {
 		return fmt.Errorf("%w: --wait and --drain must not be negative", errUsage)
 	}

@@ -7,6 +7,7 @@ from typing import Any
 
 def register() -> None:
     import torch
+    from vllm.distributed.kv_transfer.kv_connector.v1.offloading.common import TransferJob
     from vllm.utils import system_utils
     from vllm.v1.kv_cache_interface import FullAttentionSpec
     from vllm.v1.outputs import ModelRunnerOutput
@@ -20,5 +21,6 @@ def register() -> None:
     nomodel: Any = importlib.import_module("nomodel.worker")
     nomodel.Worker.get_kv_cache_spec = layers
     nomodel.ModelRunnerOutput = output
+    TransferJob.sync = False
     # A spawned engine would import everything again.
     system_utils._maybe_force_spawn = lambda: os.environ.update(VLLM_WORKER_MULTIPROC_METHOD="fork")

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
@@ -31,6 +31,23 @@ type standing struct {
 	conflictSeen time.Time
 	state        registry.State // Stopping if it must hold no record
 	announced    bool           // it holds a record
+	loaded       bool           // the nodes have had the group's caches
+	choice       registry.Side  // the last that was stored, which is kept if discovery loses its data
+	succeeded    bool           // the presence records of its predecessors are removed
+}
+
+// runningState returns the state of a query server that does not stop.
+func (s *standing) runningState(startedAsShadow bool) registry.State {
+	shadow := startedAsShadow && s.choice != registry.KVCluster
+	switch {
+	case shadow && s.loaded:
+		return registry.ShadowLoaded
+	case shadow:
+		return registry.ShadowLoading
+	case s.loaded:
+		return registry.Loaded
+	}
+	return registry.Loading
 }
 
 // announcer keeps this query server's records in discovery.
@@ -71,7 +88,8 @@ func (a *announcer) resurvey() {
 // leave goes on stepping during the drain, because a query server that stops at the same time may hand its records here.
 func (a *announcer) leave(ctx context.Context) {
 	a.stopped = time.Now()
-	a.unready.Store(new("stopping"))
+	a.publishStop()
+	defer a.publishStop()
 	if len(a.groups) == 0 {
 		return
 	}
@@ -116,13 +134,11 @@ func (a *announcer) observe(fleet *fleet, now time.Time) {
 		if x.conflict != "" || now.Sub(s.conflictSeen) > keepGroups {
 			s.conflict, s.conflictSeen = x.conflict, now
 		}
-		switch {
-		case !a.stopped.IsZero() || abandoned || s.conflict != "":
+		s.choice = cmp.Or(fleet.choice(group), s.choice)
+		s.loaded = s.loaded || (*a.loads.Load())[group].complete
+		s.state = s.runningState(a.cfg.Shadow)
+		if !a.stopped.IsZero() || abandoned || s.conflict != "" {
 			s.state = registry.Stopping
-		case s.state == registry.Loaded || (*a.loads.Load())[group].complete:
-			s.state = registry.Loaded
-		default:
-			s.state = registry.Loading
 		}
 		announced := len(x.heldBy(a.id)) > 0
 		if !a.backend.Moves() { // the table lacks this pod's records until it is ready
@@ -144,11 +160,44 @@ func (a *announcer) step(ctx context.Context) error {
 	defer cancel()
 	fleet := a.fleet.Load()
 	a.observe(fleet, time.Now())
+	alive := a.liveness(ctx, fleet)
+	err := a.returnTraffic(ctx, fleet, alive) // first, so that the frontends always have a record
+	if err := a.announceOwn(ctx, fleet); err != nil {
+		return err
+	}
+	if a.behind() {
+		return err
+	}
+	for group, s := range a.groups {
+		err = cmp.Or(err, a.adjustRecords(ctx, group, fleet.indexers[group], alive))
+		if s.choice == registry.KVCluster && fleet.choice(group) == "" {
+			err = cmp.Or(err, storeChoice(ctx, a.backend, fleet, group, s.choice))
+		}
+	}
+	return err
+}
+
+// liveness returns a test for the possible heirs. Its first call pings them all.
+func (a *announcer) liveness(ctx context.Context, fleet *fleet) func(entry) bool {
+	pings := sync.OnceValue(func() map[process]error {
+		heirs := map[process]bool{}
+		for _, x := range fleet.indexers {
+			for _, e := range slices.Concat(x.servers, x.records, x.displaced()) {
+				heirs[e.process()] = true
+			}
+		}
+		return a.ping(ctx, slices.Collect(maps.Keys(heirs)))
+	})
+	return func(e entry) bool { return pings()[e.process()] == nil }
+}
+
+// announceOwn writes the records that end with this process.
+func (a *announcer) announceOwn(ctx context.Context, fleet *fleet) error {
 	var own []*registry.Record
 	var held []registry.Key
 	for group, s := range a.groups {
 		if s.conflict == "" {
-			own = append(own, a.record(group, registry.PresenceEndpoint, a.id, registry.Note{State: s.state}))
+			own = append(own, a.record(group, registry.PresenceEndpoint, a.id, registry.Note{State: s.state, Name: a.cfg.Name}))
 		}
 		if s.announced && !a.backend.Moves() {
 			own = append(own, a.record(group, plane.QueryEndpoint, a.id, registry.Note{Holder: a.id}))
@@ -162,23 +211,36 @@ func (a *announcer) step(ctx context.Context) error {
 		a.faults.note(faultLease, "%v; requests may have failed until the records were restored", err)
 		return a.backend.Announce(ctx, a.table, own, held)
 	}
-	if err != nil || !a.backend.Moves() || a.behind() {
-		return err
-	}
-	var pings map[process]error
-	for group, s := range a.groups {
-		switch x := fleet.indexers[group]; {
-		case x.admits(s.state):
-			err = cmp.Or(err, a.acquire(ctx, group, x))
-		case s.state == registry.Stopping && s.announced:
-			if pings == nil {
-				pings = a.ping(ctx, fleet.processes)
-			}
-			heirs := x.heirs(func(e entry) bool { return !a.stopped.IsZero() && s.conflict == "" && pings[e.process()] == nil })
-			err = cmp.Or(err, a.release(ctx, x.heldBy(a.id), heirs))
-		}
-	}
 	return err
+}
+
+// adjustRecords changes the records of a group that can outlive this process.
+func (a *announcer) adjustRecords(ctx context.Context, group string, x indexers, alive func(entry) bool) error {
+	s := a.groups[group]
+	if !a.backend.Moves() {
+		return a.reclaimTraffic(ctx, s, x)
+	}
+	if !s.succeeded {
+		// A crashed process at this address seems to respond, so it could become an heir. This happens only once, because a
+		// live sidecar can have the same name and address, and then restores its record.
+		if err := removeAll(ctx, a.backend, filter(x.servers, a.isPredecessor)); err != nil {
+			return err
+		}
+		s.succeeded = true
+	}
+	switch {
+	case x.admits(s.state):
+		return a.acquire(ctx, group, x)
+	case s.state != registry.Stopping || !s.announced:
+		return nil
+	case a.stopped.IsZero() || s.conflict != "":
+		return removeAll(ctx, a.backend, x.heldBy(a.id))
+	}
+	return a.release(ctx, x.heldBy(a.id), x.heirs(alive))
+}
+
+func (a *announcer) isPredecessor(server entry) bool {
+	return server.InstanceID != a.id && server.Note.Name == a.cfg.Name && server.address() == a.cfg.Address.String()
 }
 
 // acquire takes over a surplus record, or else creates this query server's first.
@@ -205,50 +267,6 @@ func (a *announcer) release(ctx context.Context, records, heirs []entry) (err er
 		err = cmp.Or(err, a.backend.Replace(ctx, e.key, e.Record, next))
 	}
 	return err
-}
-
-// publish sets the faults and the readiness after a step.
-func (a *announcer) publish(failure error) {
-	fleet, s := a.fleet.Load(), a.table.Snapshot()
-	var absence string
-	serving := false
-	for _, group := range slices.Sorted(maps.Keys(fleet.groups)) {
-		if fleet.groups[group].queried() {
-			absence, serving = cmp.Or(absence, a.absence(group, fleet)), serving || a.groups[group].announced
-		}
-	}
-	a.faults.set(faultDiscovery, s.Err, "cannot read Dynamo's discovery, so workers stay as registered; check DYN_DISCOVERY_BACKEND and its settings")
-	a.faults.set(faultAnnounce, failure, "cannot write to Dynamo's discovery")
-	a.faults.setText(faultRecords, fleet.unsupported)
-	a.faults.setText(faultAbsent, absence)
-	a.faults.setText(faultInexact, fleet.inexact)
-	// In Kubernetes, all of a pod's records stop counting when it is unready. One announced group is therefore
-	// enough, and a failed write, which leaves the earlier records there, changes nothing.
-	switch {
-	case s.Listed.IsZero(), failure != nil && !a.backend.Moves():
-	case failure != nil:
-		a.unready.Store(new("cannot write to Dynamo's discovery"))
-	case serving:
-		a.unready.Store(new(""))
-	case absence != "" || s.Version == fleet.version: // an older fleet may lack workers only because it precedes the list
-		a.unready.Store(&absence)
-	}
-}
-
-// absence says why this query server gets no queries for a group, or returns "".
-func (a *announcer) absence(group string, fleet *fleet) string {
-	why := "its record has not appeared"
-	switch s, l := a.groups[group], (*a.loads.Load())[group]; {
-	case s.announced:
-		return ""
-	case s.conflict != "":
-		why = s.conflict + ", and then restart kvcluster dynamo; or exclude that namespace with DYN_NAMESPACE"
-	case fleet.indexers[group].switchedBack():
-		why = "it was switched to Dynamo's indexer; stop kvcluster dynamo, or run kvcluster switch --to kvcluster"
-	case s.state == registry.Loading:
-		why = fmt.Sprintf("the caches of %d of %d ranks are loaded; if that lasts, see kvcluster workers", l.active, fleet.groups[group].ranks)
-	}
-	return fmt.Sprintf("not announced for %.80q: %s", group, why)
 }
 
 func (q *QueryServer) record(group, endpoint string, id uint64, note registry.Note) *registry.Record {

@@ -208,7 +208,7 @@ func TestUnreadyUntilTheListIsSurveyed(t *testing.T) {
 			t.Fatal(a.table.Snapshot().Err)
 		}
 	}
-	if a.publish(nil); *a.unready.Load() == "" {
+	if a.publish(nil); a.status.Load().unready == "" {
 		t.Error("it is ready, but not announced")
 	}
 }

@@ -81,6 +81,16 @@ func (e Environment) Serves(namespace string) bool {
 	return ok && generation.FindString(rest) == rest
 }
 
+// With returns the environment with another value for one variable.
+func (e Environment) With(name, value string) Environment {
+	return func(asked string) string {
+		if asked == name {
+			return value
+		}
+		return e(asked)
+	}
+}
+
 // Listen opens the port for queries, and returns the address to announce.
 func (e Environment) Listen() (net.Listener, netip.AddrPort, error) {
 	port, err := strconv.ParseUint(cmp.Or(e.Value("DYN_TCP_RPC_PORT"), "0"), 10, 16)
@@ -100,7 +110,7 @@ func (e Environment) Listen() (net.Listener, netip.AddrPort, error) {
 	}
 	l, err := net.Listen("tcp", netip.AddrPortFrom(cmp.Or(bind, announced), uint16(port)).String())
 	if err != nil {
-		return nil, netip.AddrPort{}, fmt.Errorf("%w; check DYN_TCP_RPC_HOST and DYN_TCP_RPC_PORT", err)
+		return nil, netip.AddrPort{}, fmt.Errorf("%w; check DYN_TCP_RPC_HOST and DYN_TCP_RPC_PORT, where 0 means a free port", err)
 	}
 	return l, netip.AddrPortFrom(announced, uint16(l.Addr().(*net.TCPAddr).Port)), nil
 }

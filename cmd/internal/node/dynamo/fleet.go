@@ -25,12 +25,13 @@ type rankKey struct {
 // fleet is what one version of the records says about the served namespaces. It is immutable.
 type fleet struct {
 	version   uint64
-	groups    map[string]component  // routing groups with a model card
-	models    map[indexGroup]string // the base model of each model and adapter
-	ranks     []*rankSet            // that can be indexed. Successive fleets share the sets that are unchanged.
-	indexed   map[indexGroup]uint32 // the block sizes of the groups with such ranks
-	indexers  map[string]indexers   // by routing group
-	processes map[process][]entry   // the records of all indexers
+	groups    map[string]component        // routing groups with a model card
+	models    map[indexGroup]string       // the base model of each model and adapter
+	ranks     []*rankSet                  // that can be indexed. Successive fleets share the sets that are unchanged.
+	indexed   map[indexGroup]uint32       // the block sizes of the groups with such ranks
+	indexers  map[string]indexers         // by routing group
+	processes map[process][]entry         // the records of all indexers
+	choices   map[string]*registry.Record // by deployment
 	// unsupported describes the first record that keeps a worker from being indexed; "" = none.
 	unsupported string
 	inexact     string // describes the first worker whose events promise too much; "" = none
@@ -41,7 +42,7 @@ type rankSet map[rankKey]client.Registration
 func newFleet() *fleet {
 	return &fleet{
 		groups: map[string]component{}, indexers: map[string]indexers{}, models: map[indexGroup]string{},
-		indexed: map[indexGroup]uint32{}, processes: map[process][]entry{},
+		indexed: map[indexGroup]uint32{}, processes: map[process][]entry{}, choices: map[string]*registry.Record{},
 	}
 }
 
@@ -106,8 +107,10 @@ func survey(records map[registry.Key]*registry.Record, channelOf func(publisher 
 		case r.Type == registry.Source && r.Topic == plane.Topic:
 			p := publisher{r.Scope.Endpoint, r.Metadata.Worker.ID}
 			sources[p] = append(sources[p], r)
+		case r.Type == registry.Choice:
+			f.choices[r.Namespace] = r
 		case !serves(r.Namespace):
-		case r.Type == registry.Endpoint:
+		case r.Type == registry.Endpoint, r.Type == registry.Fallback:
 			endpoints = append(endpoints, entry{key, r})
 		case r.Type == registry.Model && r.Adapter != "":
 			adapters = append(adapters, r)
@@ -184,6 +187,14 @@ func (f *fleet) fault(format string, args ...any) {
 	f.unsupported = firstText(f.unsupported, fmt.Sprintf(format, args...))
 }
 
+// choice returns the side that a group's deployment was last switched to, or "".
+func (f *fleet) choice(group string) registry.Side {
+	if r := f.choices[deploymentOf(group)]; r != nil {
+		return r.Note.Side
+	}
+	return ""
+}
+
 func (f *fleet) baseModels(group string) (models []string) {
 	for g, base := range f.models {
 		if g == (indexGroup{group, base}) {
@@ -195,9 +206,12 @@ func (f *fleet) baseModels(group string) (models []string) {
 }
 
 func (f *fleet) addEndpoint(e entry) {
-	group := e.Namespace + "/" + e.Component
+	group := e.group()
 	x := f.indexers[group]
 	switch {
+	case e.Type == registry.Fallback:
+		x.fallbacks = append(x.fallbacks, e)
+		f.processes[e.process()] = append(f.processes[e.process()], e)
 	case e.Endpoint == recordEndpoint:
 		x.conflict = "its indexer runs with --no-router-kv-events, and tolerates no other; stop it, remove that flag from the frontends"
 	case e.Endpoint == plane.QueryEndpoint && e.Transport.TCP == "":

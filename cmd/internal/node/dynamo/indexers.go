@@ -17,6 +17,8 @@ type entry struct {
 	*registry.Record
 }
 
+func (e entry) group() string { return e.Namespace + "/" + e.Component }
+
 func (e entry) address() string {
 	address, _, _ := strings.Cut(e.Transport.TCP, "/")
 	return address
@@ -50,11 +52,33 @@ func filter(entries []entry, keep func(entry) bool) []entry {
 	return slices.DeleteFunc(slices.Clone(entries), func(e entry) bool { return !keep(e) })
 }
 
+// named returns the record under a key's name, or nil.
+func named(entries []entry, key registry.Key) *registry.Record {
+	if i := slices.IndexFunc(entries, func(e entry) bool { return e.key.Name == key.Name }); i >= 0 {
+		return entries[i].Record
+	}
+	return nil
+}
+
+// sameTarget reports whether two records lead to one process.
+func (e entry) sameTarget(other entry) bool { return e.Target() == other.Target() }
+
+// distinct keeps one record of each process.
+func distinct(entries []entry) (first []entry) {
+	for _, e := range entries {
+		if !slices.ContainsFunc(first, e.sameTarget) {
+			first = append(first, e)
+		}
+	}
+	return first
+}
+
 // indexers is what discovery says about the indexers of one routing group. Its methods are pure. The lists are
 // sorted, so a process whose view lags repeats its last change, which then has no effect.
 type indexers struct {
-	records []entry // frontends query these in turn
-	servers []entry // the presence record of each query server
+	records   []entry // frontends query these in turn
+	servers   []entry // the presence record of each query server
+	fallbacks []entry // the indexers of Dynamo whose records a switch has taken
 	// conflict says why no query server may announce itself here; "" = none.
 	conflict string
 }
@@ -71,8 +95,14 @@ func (x indexers) server(id uint64) (entry, bool) {
 	return entry{}, false
 }
 
-func (x indexers) serversIn(state registry.State) []entry {
-	return filter(x.servers, func(e entry) bool { return e.Note.State == state })
+func (x indexers) serversIn(states ...registry.State) []entry {
+	return filter(x.servers, func(e entry) bool { return slices.Contains(states, e.Note.State) })
+}
+
+// orphaned reports whether a record has outlived the query server that held it.
+func (x indexers) orphaned(e entry) bool {
+	_, present := x.server(e.Note.Holder)
+	return e.Note.Holder != 0 && !present
 }
 
 // switchedBack reports whether the switch command has given the group to Dynamo's indexer.
@@ -85,7 +115,7 @@ func (x indexers) switchedBack() bool {
 func (x indexers) admits(state registry.State) bool {
 	better := func(e entry) bool {
 		holder, ok := x.server(e.Note.Holder)
-		return !ok || holder.Note.State != registry.Loading
+		return e.Note.Holder == 0 || ok && holder.Note.State != registry.Loading
 	}
 	if x.switchedBack() {
 		return false
@@ -98,7 +128,8 @@ func (x indexers) admits(state registry.State) bool {
 func (x indexers) surplus(id uint64) (entry, bool) {
 	own := len(x.heldBy(id))
 	for _, e := range x.records {
-		if e.Note.Spare || e.Note.Holder != 0 && len(x.heldBy(e.Note.Holder)) > own+1 {
+		uneven := e.Note.Holder != 0 && len(x.heldBy(e.Note.Holder)) > own+1
+		if e.Note.Spare || x.orphaned(e) || uneven {
 			return e, true
 		}
 	}
@@ -115,7 +146,7 @@ func (x indexers) unusedID(id uint64) uint64 {
 
 // heirs returns the processes that should get the records of a query server that stops.
 func (x indexers) heirs(alive func(entry) bool) []entry {
-	for _, candidates := range [][]entry{x.serversIn(registry.Loaded), filter(x.records, entry.theirs), x.serversIn(registry.Loading)} {
+	for _, candidates := range [][]entry{x.serversIn(registry.Loaded), filter(x.records, entry.theirs), x.displaced(), x.serversIn(registry.Loading)} {
 		if candidates = filter(candidates, alive); len(candidates) > 0 {
 			return candidates
 		}

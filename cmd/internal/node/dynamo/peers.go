@@ -3,13 +3,16 @@ package dynamo
 import (
 	"context"
 	"errors"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
 	plane "github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
@@ -46,11 +49,26 @@ func (p *peer) observe(err error, ours bool) (dead bool) {
 	return p.reached && refused
 }
 
+// watchedBy returns the records that a query server may remove. A shadow changes nothing that a frontend reads.
+func (f *fleet) watchedBy(id uint64) map[process][]entry {
+	watched := map[process][]entry{}
+	for who, records := range f.processes {
+		for _, e := range records {
+			self, present := f.indexers[e.group()].server(id)
+			if e.Endpoint == registry.PresenceEndpoint || present && !self.Note.State.Shadow() {
+				watched[who] = append(watched[who], e)
+			}
+		}
+	}
+	return watched
+}
+
 // watchPeers removes the records of dead indexers, which would fail their share of all requests until they expire.
 func (q *QueryServer) watchPeers(ctx context.Context) {
 	peers := map[process]*peer{}
 	every(ctx, pingEvery, func() {
-		records, own := q.fleet.Load().processes, process{q.cfg.Address.String(), true}
+		records := q.fleet.Load().watchedBy(q.id)
+		own := process{q.cfg.Address.String(), true}
 		for who := range peers {
 			if records[who] == nil && time.Since(peers[who].removed) > keepGroups {
 				delete(peers, who)
@@ -60,7 +78,7 @@ func (q *QueryServer) watchPeers(ctx context.Context) {
 		if records[own] == nil || len(records) == 1 {
 			return
 		}
-		results := q.ping(ctx, records)
+		results := q.ping(ctx, slices.Collect(maps.Keys(records)))
 		if results[own] != nil || ctx.Err() != nil {
 			return
 		}
@@ -76,13 +94,13 @@ func (q *QueryServer) watchPeers(ctx context.Context) {
 }
 
 // ping pings all addresses at once, except those that this process must not connect to.
-func (q *QueryServer) ping(ctx context.Context, records map[process][]entry) map[process]error {
+func (q *QueryServer) ping(ctx context.Context, processes []process) map[process]error {
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
 	results := map[process]error{}
 	var mu sync.Mutex
 	var pings sync.WaitGroup
-	for who := range records {
+	for _, who := range processes {
 		at, err := netip.ParseAddrPort(who.address)
 		if err != nil || at != q.cfg.Address && q.cfg.MayRespond != nil && q.cfg.MayRespond(at.Addr()) != nil {
 			continue

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,8 +14,11 @@ import (
 	plane "github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
-// maxQueryBlocks keeps a query within a node's limit for a request body, even in JSON.
-const maxQueryBlocks = 1 << 18
+// These numbers of blocks keep a query within a node's limit for a request body, in each encoding.
+const (
+	maxJSONBlocks   = 1 << 18
+	maxPackedBlocks = 1_048_000
+)
 
 // queryMemory is reused from query to query.
 type queryMemory struct {
@@ -56,7 +60,7 @@ func (q *QueryServer) score(scores *queryMemory, r plane.Request) bool {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*q.cfg.QueryTimeout)
 	defer cancel()
-	found, err := q.cfg.Queries.QueryRanks(ctx, client.Query{Model: g.model, Group: g.group, Hashes: asked.Hashes[:min(len(asked.Hashes), maxQueryBlocks)], ExternalApart: true})
+	found, err := q.queryNodes(ctx, g, asked.Hashes, blockSize)
 	if err != nil {
 		if !errors.Is(err, client.ErrNotFound) { // the registration is under way, or is a fault of its own
 			q.faults.note(faultQuery, "a query got no scores: %v; check the nodes, or raise --index-timeout", err)
@@ -79,6 +83,24 @@ func (q *QueryServer) score(scores *queryMemory, r plane.Request) bool {
 		scores.Add(names[run.First:run.End], blocks)
 	}
 	return true
+}
+
+// queryNodes sends the rest of a very long prompt only if a rank holds all of its beginning. If that fails, the
+// scores of the beginning count as partial.
+func (q *QueryServer) queryNodes(ctx context.Context, g indexGroup, hashes []uint64, blockSize uint64) (*api.RankScores, error) {
+	query := client.Query{Model: g.model, Group: g.group, Hashes: hashes[:min(len(hashes), maxJSONBlocks)], ExternalApart: true}
+	found, err := q.cfg.Queries.QueryRanks(ctx, query)
+	holdsAll := func(run api.Run) bool { return run.Disk >= maxJSONBlocks*blockSize }
+	if err != nil || len(hashes) <= maxJSONBlocks || !slices.ContainsFunc(found.Runs, holdsAll) {
+		return found, err
+	}
+	query.Hashes = hashes[:min(len(hashes), maxPackedBlocks)]
+	whole, err := q.cfg.Queries.QueryRanks(ctx, query)
+	if err != nil {
+		found.Partial = true
+		return found, nil
+	}
+	return whole, nil
 }
 
 // rankNames holds the encoded names of a table's ranks. A worker that is not Dynamo's has none.

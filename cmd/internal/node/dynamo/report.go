@@ -2,6 +2,7 @@ package dynamo
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"net/http"
 	"slices"
@@ -44,6 +45,7 @@ func (q *QueryServer) report(ctx context.Context) {
 			Name: q.cfg.Name, Kind: api.KindDynamo, Group: "default", Version: q.cfg.Version, Boot: q.id, Number: number, Final: final,
 			Ranks: uint32(fleet.numRanks()), Counts: api.Counts{Requests: c.Requests, Errors: c.Failed}, Clients: c,
 		}
+		r.Standby = q.status.Load().dispensable
 		if groups := slices.Sorted(maps.Keys(fleet.groups)); len(groups) > 0 {
 			r.Group = groups[0]
 		}
@@ -62,10 +64,19 @@ func (q *QueryServer) CollectMetrics(s metric.Sink) {
 	s.Counter("kvcluster_dynamo_queries_partial_total", "Queries whose scores were partial or stale.", q.counts.partial.Load())
 	s.Counter("kvcluster_dynamo_requests_failed_total", "Requests that were refused, or whose response was not delivered.", q.counts.failed.Load())
 	s.Gauge("kvcluster_dynamo_ranks", "Ranks in Dynamo's discovery that can be indexed.", float64(q.fleet.Load().numRanks()))
+	now := q.status.Load()
+	for _, r := range roles {
+		value := 0.0
+		if r == now.role {
+			value = 1
+		}
+		s.Gauge("kvcluster_dynamo_role", "1 for the role of this query server: serving, shadow, standby or waiting.", value, "role", string(r))
+	}
+	s.Gauge("kvcluster_dynamo_components_unserved", "Components whose requests fail, because no indexer is announced.", float64(now.unserved))
 }
 
 // Monitoring serves /metrics, /health, Dynamo's /live, and /ready, which succeeds while the query server is announced,
-// or has no component to announce itself for.
+// is a loaded shadow, or has no component to announce itself for. With ?standby=true, a standby is ready too.
 func (q *QueryServer) Monitoring() http.Handler {
 	metrics := prometheus.NewRegistry()
 	metrics.MustRegister(metric.Collector(q), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -73,10 +84,14 @@ func (q *QueryServer) Monitoring() http.Handler {
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})
 	mux.HandleFunc("GET /live", func(http.ResponseWriter, *http.Request) {})
-	mux.HandleFunc("GET /ready", func(w http.ResponseWriter, _ *http.Request) {
-		if why := *q.unready.Load(); why != "" {
-			http.Error(w, why, http.StatusServiceUnavailable)
+	mux.HandleFunc("GET /ready", func(w http.ResponseWriter, r *http.Request) {
+		now := q.status.Load()
+		acceptsStandby := r.URL.Query().Get("standby") == "true"
+		if now.unready == "" || now.role == standby && acceptsStandby {
+			fmt.Fprintln(w, now.role)
+			return
 		}
+		http.Error(w, now.unready, http.StatusServiceUnavailable)
 	})
 	return mux
 }

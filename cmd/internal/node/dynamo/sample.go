@@ -4,13 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/vmihailenco/msgpack/v5"
-
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	plane "github.com/kvcluster/kvcluster/transport/dynamo"
@@ -18,94 +17,105 @@ import (
 )
 
 const (
-	// A sample comes from the workers, so that it favors neither indexer. A dump is costly, so few are requested,
-	// one at a time and once.
+	// A dump is costly, so few are requested, and one at a time.
 	sampleRanks, promptsPerRank = 4, 25
-	sampleTimeout               = 30 * time.Second
-	askTimeout                  = 5 * time.Second
-	// leastShare of the old indexer's blocks must be found by the new one. Caches change between two queries.
-	leastShare = 0.9
+	maxSampleBlocks             = 1 << 18 // of one rank
+	// sampleTimeout limits each step of a comparison, and the age of its sample.
+	sampleTimeout = 30 * time.Second
 )
 
-// comparison is how the two sides score the sample of one model.
-type comparison struct {
-	indexGroup
-	skipped              string // why there are no figures
-	prompts, equal       int
-	blocks, ours, theirs int // of all prompts; and those that the best rank holds, according to each side
+// sample has cached prompts of one model. It comes from the workers, so that it favors neither indexer.
+type sample struct {
+	taken   time.Time
+	ranks   []client.Registration
+	prompts [][]uint64   // as local hashes
+	held    []heldBlocks // by prompt: what the devices held. It lacks a rank whose dump cannot tell.
+	failure error        // of the first dump that has failed
 }
 
-func (c comparison) String() string {
-	name := fmt.Sprintf("%s, model %s", client.Printable(c.group), client.Printable(c.model))
-	if c.skipped != "" {
-		return name + ": scores were not compared, because " + c.skipped
-	}
-	return fmt.Sprintf("%s: %d of %d cached prompts have equal scores; of their %d blocks, kvcluster finds %d and Dynamo's indexer %d",
-		name, c.equal, c.prompts, c.blocks, c.ours, c.theirs)
-}
+func (s sample) usable() bool { return len(s.prompts) > 0 && time.Since(s.taken) < sampleTimeout }
 
-func (c comparison) loses(back bool) bool {
-	from, to := c.theirs, c.ours
-	if back {
-		from, to = to, from
-	}
-	return float64(to) < leastShare*float64(from)
-}
-
-// compare takes each side's processes in turn, as a frontend does. A failed query counts as no scores.
-func (w *switcher) compare(ctx context.Context, fleet *fleet, g indexGroup, ours, theirs []entry) comparison {
-	if len(ours) == 0 || len(theirs) == 0 {
-		return comparison{indexGroup: g, skipped: "only one side serves it"}
-	}
-	if _, taken := w.samples[g]; !taken {
-		w.samples[g] = w.sample(ctx, fleet, g)
-	}
-	c := comparison{indexGroup: g}
-	if len(w.samples[g]) == 0 {
-		c.skipped = "no worker supplied a cached prompt"
-	}
-	began := time.Now()
-	for i, prompt := range w.samples[g] {
-		a, ourErr := w.ask(ctx, ours[i%len(ours)], g.model, prompt)
-		b, theirErr := w.ask(ctx, theirs[i%len(theirs)], g.model, prompt)
-		c.prompts, c.blocks, c.ours, c.theirs = c.prompts+1, c.blocks+len(prompt), c.ours+a.best(), c.theirs+b.best()
-		if cmp.Or(ourErr, theirErr) == nil && maps.Equal(a, b) {
-			c.equal++
-		}
-		if time.Since(began) > sampleTimeout {
-			break
+// takeSample chooses ranks at random, so that a further attempt can avoid the empty and the busy ones.
+func (w *switcher) takeSample(ctx context.Context, fleet *fleet, g indexGroup) (s sample) {
+	for _, rank := range fleet.allRanks {
+		if rank.Replay != "" && g == (indexGroup{rank.Group, rank.Model}) {
+			s.ranks = append(s.ranks, rank)
 		}
 	}
-	return c
+	rand.Shuffle(len(s.ranks), func(i, j int) { s.ranks[i], s.ranks[j] = s.ranks[j], s.ranks[i] })
+	s.ranks = s.ranks[:min(len(s.ranks), sampleRanks)]
+	dumps := w.dumps(ctx, s.ranks)
+	for _, d := range dumps {
+		s.prompts = append(s.prompts, d.cache.prompts()...)
+		s.failure = cmp.Or(s.failure, d.failure)
+	}
+	s.held = heldIn(dumps, s.prompts)
+	s.taken = time.Now()
+	return s
 }
 
-// sample returns the local hashes of prompts that some of the model's ranks hold.
-func (w *switcher) sample(ctx context.Context, fleet *fleet, g indexGroup) (prompts [][]uint64) {
+// dump is as much of a rank's cache as has arrived.
+type dump struct {
+	rank      scoredRank
+	cache     cache
+	truncated bool
+	failure   error
+}
+
+func (w *switcher) dumps(ctx context.Context, ranks []client.Registration) (all []dump) {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
-	asked := 0
-	for _, rank := range fleet.allRanks {
-		if asked < sampleRanks && rank.Replay != "" && g == (indexGroup{rank.Group, rank.Model}) {
-			asked++
-			prompts = append(prompts, w.dump(ctx, rank).prompts()...)
+	for _, rank := range ranks {
+		all = append(all, w.dump(ctx, rank))
+	}
+	return all
+}
+
+func (w *switcher) dump(ctx context.Context, rank client.Registration) dump {
+	worker, _ := catalog.DynamoWorkerID(string(rank.Instance))
+	d := dump{rank: scoredRank{worker, rank.Rank}, cache: cache{}}
+	handler := plane.RecoveryHandler{
+		OnDump: func(uint64) error { return nil },
+		OnEvent: func(ev *plane.Event) error {
+			d.cache.apply(ev.Batch.Events)
+			d.truncated = d.truncated || len(d.cache) == maxSampleBlocks
+			return nil
+		},
+	}
+	_, err := w.caller.Call(ctx, plane.Call{
+		Address: strings.TrimPrefix(rank.Replay, "tcp://"),
+		Path:    rank.DynamoRecoveryPath,
+		Body:    plane.RecoveryRequest(worker, rank.Rank, 0),
+		Read: func(r *plane.Response) error {
+			_, err := r.ReadRecovery(handler)
+			return err
+		},
+	})
+	if err != nil {
+		d.truncated = true
+		d.failure = fmt.Errorf("worker %d: %s", worker, client.Printable(err.Error()))
+	}
+	return d
+}
+
+// heldIn returns the right scores of each prompt, as far as the dumps tell.
+func heldIn(dumps []dump, prompts [][]uint64) []heldBlocks {
+	held := make([]heldBlocks, len(prompts))
+	for i := range held {
+		held[i] = heldBlocks{}
+	}
+	for _, d := range dumps {
+		for i, n := range d.cache.match(prompts) {
+			if !d.truncated || n == len(prompts[i]) {
+				held[i][d.rank] = n
+			}
 		}
 	}
-	return prompts
+	return held
 }
 
-// dump returns as much as arrives. A busy worker may refuse, which only makes the sample smaller.
-func (w *switcher) dump(ctx context.Context, rank client.Registration) cache {
-	worker, _ := catalog.DynamoWorkerID(string(rank.Instance))
-	c := cache{}
-	handler := plane.RecoveryHandler{OnDump: func(uint64) error { return nil }, OnEvent: func(ev *plane.Event) error { c.apply(ev.Batch.Events); return nil }}
-	_, _ = w.caller.Call(ctx, plane.Call{
-		Address: strings.TrimPrefix(rank.Replay, "tcp://"), Path: rank.DynamoRecoveryPath, Body: plane.RecoveryRequest(worker, rank.Rank, 0),
-		Read: func(r *plane.Response) error { _, err := r.ReadRecovery(handler); return err },
-	})
-	return c
-}
-
-// cache has up to maxQueryBlocks of a worker's blocks, by engine hash.
+// cache has the blocks on a rank's device, by engine hash. Lower tiers are left out, because their local hashes can
+// lack the cache salt, and no frontend then asks for them.
 type cache map[uint64]cachedBlock
 
 type cachedBlock struct {
@@ -115,16 +125,40 @@ type cachedBlock struct {
 
 func (c cache) apply(events []engine.Event) {
 	for _, ev := range events {
+		if ev.Tier != indexer.Device {
+			continue
+		}
 		for i, hash := range ev.Hashes {
 			switch {
 			case ev.Kind == engine.Removed:
 				delete(c, hash)
-			case len(c) < maxQueryBlocks:
+			case len(c) < maxSampleBlocks:
 				c[hash] = cachedBlock{(*ev.Locals)[i], ev.Parent, !ev.HasParent}
 			}
 			ev.Parent, ev.HasParent = hash, true
 		}
 	}
+}
+
+// match returns how many leading blocks of each prompt the cache has.
+func (c cache) match(prompts [][]uint64) []int {
+	hashes := make(map[cachedBlock]uint64, len(c))
+	for hash, b := range c {
+		hashes[b] = hash
+	}
+	matched := make([]int, len(prompts))
+	for i, prompt := range prompts {
+		var parent uint64
+		for depth, local := range prompt {
+			hash, found := hashes[cachedBlock{local, parent, depth == 0}]
+			if !found {
+				break
+			}
+			parent = hash
+			matched[i]++
+		}
+	}
+	return matched
 }
 
 // prompts returns the paths to some leaves. It walks down from the first blocks, and so meets no orphan or cycle.
@@ -151,65 +185,4 @@ func (c cache) prompts() (prompts [][]uint64) {
 		prompts = append(prompts, prompt)
 	}
 	return prompts
-}
-
-type scoredRank struct {
-	Worker uint64 `msgpack:"worker_id"`
-	Rank   uint32 `msgpack:"dp_rank"`
-}
-
-// heldBlocks has the leading blocks of a prompt that each rank holds in any tier. It has no zeros.
-type heldBlocks map[scoredRank]int
-
-func (h heldBlocks) best() (most int) {
-	for _, n := range h {
-		most = max(most, n)
-	}
-	return most
-}
-
-// ask queries an indexer as a frontend does.
-func (w *switcher) ask(ctx context.Context, indexer entry, model string, hashes []uint64) (heldBlocks, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
-	defer cancel()
-	address, path, _ := strings.Cut(indexer.Transport.TCP, "/")
-	body, _ := msgpack.Marshal(map[string]any{"model_name": model, "block_hashes": append([]uint64{}, hashes...), "device_only": false})
-	response, err := w.caller.Call(ctx, plane.Call{Address: address, Path: path, Body: body})
-	type hit struct {
-		Rank   scoredRank
-		Blocks uint32
-	}
-	type tier struct {
-		Scores []hit `msgpack:"scores"`
-		Hits   []hit `msgpack:"hits"`
-	}
-	var r struct {
-		Error        string
-		TieredScores *struct {
-			Device tier `msgpack:"device"`
-			Lower  []struct {
-				Name string
-				Tier tier
-			} `msgpack:"lower_tier"`
-		}
-	}
-	if err == nil {
-		err = msgpack.Unmarshal(response, &r)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("cannot query the indexer at %.80q: %s", address, client.Printable(err.Error()))
-	}
-	if r.TieredScores == nil {
-		return nil, fmt.Errorf("the indexer at %.80q %w %.80q: %.200q", address, errRefused, model, r.Error)
-	}
-	held, hits := heldBlocks{}, r.TieredScores.Device.Scores
-	for _, lower := range r.TieredScores.Lower {
-		hits = append(hits, lower.Tier.Hits...)
-	}
-	for _, h := range hits {
-		if h.Blocks > 0 {
-			held[h.Rank] += int(h.Blocks)
-		}
-	}
-	return held, nil
 }

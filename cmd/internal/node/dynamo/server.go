@@ -8,7 +8,8 @@
 // Dynamo's frontends fail a user's request if a query fails, and never skip a broken instance. A query therefore
 // always gets a response, and the records of a dead indexer are removed (peers.go). They also cancel the open queries
 // of a record that is removed, but not of one that is rewritten. A record therefore outlives its process: a stop or a
-// switch points it at another indexer, and a start takes a surplus one (indexers.go).
+// switch points it at another indexer, and a start takes a surplus one (indexers.go). A switch also stores its choice
+// and the way back, which survive all query servers (fallback.go).
 // Whatever lowers scores is a fault, which is logged and shown by status (report.go).
 //
 // Registering, announcing, pinging and reporting each have one goroutine. They share the immutable fleet and atomic counters.
@@ -43,6 +44,8 @@ type Config struct {
 	QueryTimeout time.Duration
 	// Drain is how long queries are still served once no record leads here.
 	Drain time.Duration
+	// Shadow confines the query server to the deployments that were last switched to kvcluster.
+	Shadow bool
 }
 
 // QueryServer is one instance of the indexer.
@@ -59,7 +62,7 @@ type QueryServer struct {
 	fleet      atomic.Pointer[fleet]
 	blockSizes atomic.Pointer[map[indexGroup]uint32] // as registered
 	loads      atomic.Pointer[map[string]load]       // by routing group
-	unready    atomic.Pointer[string]                // why it is not announced; "" = it is
+	status     atomic.Pointer[status]
 	faults     faults
 	names      sync.Map // indexGroup to *rankNames
 	scores     sync.Pool
@@ -74,7 +77,7 @@ func New(cfg Config, backend registry.Backend, log *slog.Logger) *QueryServer {
 	q.surveyor, q.surveyed, q.loaded = newSurveyor(surveyParts, cfg.Serves), make(signal, 1), make(signal, 1)
 	q.fleet.Store(q.surveyor.next(q.table.Take()))
 	q.loads.Store(new(map[string]load))
-	q.unready.Store(new("not announced: waiting for Dynamo's discovery"))
+	q.status.Store(&status{role: waiting, unready: "not announced: waiting for Dynamo's discovery", dispensable: cfg.Shadow})
 	q.blockSizes.Store(new(map[indexGroup]uint32))
 	return q
 }

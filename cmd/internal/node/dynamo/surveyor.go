@@ -56,7 +56,11 @@ func (s *surveyor) next(now registry.Snapshot, changes map[registry.Key]registry
 		}
 		f.add(p.surveyed)
 	}
-	f.version, f.indexers, f.processes = now.Version, s.parts[0].surveyed.indexers, s.parts[0].surveyed.processes
+	first := s.parts[0].surveyed
+	f.version = now.Version
+	f.indexers = first.indexers
+	f.processes = first.processes
+	f.choices = first.choices
 	if len(f.groups) == 0 {
 		f.fault(noWorkers)
 	}

@@ -3,10 +3,8 @@ package dynamo
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -20,7 +18,7 @@ import (
 type Switch struct {
 	Back   bool // to Dynamo's indexer
 	DryRun bool // only check
-	Force  bool // accept lower scores, and caches that are still loading
+	Force  bool // accept lower scores, a missing sample, and caches that are still loading
 	// Wait limits the time until the checks pass. Drain is the time that frontends get to see the changed records.
 	Wait, Drain time.Duration
 	Serves      func(namespace string) bool
@@ -36,12 +34,12 @@ type switcher struct {
 	table    *registry.Table
 	surveyor *surveyor
 	caller   plane.Caller
-	samples  map[indexGroup][][]uint64
+	samples  map[indexGroup]sample
 }
 
 // Run returns once the indexers of the other side can be stopped.
 func (s Switch) Run(ctx context.Context, backend registry.Backend) error {
-	w := &switcher{Switch: s, backend: backend, table: registry.NewTable(), surveyor: newSurveyor(surveyParts, s.Serves), samples: map[indexGroup][][]uint64{}}
+	w := &switcher{Switch: s, backend: backend, table: registry.NewTable(), surveyor: newSurveyor(surveyParts, s.Serves), samples: map[indexGroup]sample{}}
 	defer w.caller.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	var following sync.WaitGroup
@@ -50,11 +48,22 @@ func (s Switch) Run(ctx context.Context, backend registry.Backend) error {
 	defer cancel()
 
 	p, err := w.awaitPlan(ctx)
+	stays := err != nil || s.DryRun
 	for _, c := range p.comparisons {
+		if stays { // a switch must follow its checks at once
+			w.settleDisputes(ctx, &c)
+		}
 		fmt.Fprintln(s.Out, c)
+	}
+	if stays {
+		w.printTraffic(p)
 	}
 	if err != nil {
 		return fmt.Errorf("nothing was switched: %w", err)
+	}
+	if s.DryRun && p.overridden != nil {
+		fmt.Fprintf(s.Out, "Only --force allows this switch: %v\nNothing was switched.\n", p.overridden)
+		return nil
 	}
 	if s.DryRun {
 		fmt.Fprintln(s.Out, "The checks have passed. Nothing was switched.")
@@ -66,133 +75,9 @@ func (s Switch) Run(ctx context.Context, backend registry.Backend) error {
 	if s.Back {
 		fmt.Fprintln(s.Out, "Dynamo's indexer receives all queries. You can stop kvcluster dynamo.")
 	} else {
-		fmt.Fprintln(s.Out, "kvcluster receives all queries. You can stop Dynamo's indexer.")
+		fmt.Fprintln(s.Out, "kvcluster receives all queries. You can stop Dynamo's indexer, or keep it as the fallback.")
 	}
 	return nil
-}
-
-// plan is the result of the checks.
-type plan struct {
-	heirs       map[string][]entry // the processes that get each routing group
-	comparisons []comparison
-}
-
-// errRefused marks a failed check that waiting does not repair.
-var errRefused = errors.New("does not serve the model")
-
-// awaitPlan repeats the checks, because the other side has often just been started.
-func (w *switcher) awaitPlan(ctx context.Context) (plan, error) {
-	began, shown := time.Now(), ""
-	for w.table.Snapshot().Listed.IsZero() && time.Since(began) < writeTimeout {
-		time.Sleep(surveyEvery)
-	}
-	for {
-		p, err := w.check(ctx)
-		switch {
-		case ctx.Err() != nil:
-			return plan{}, errors.New("interrupted")
-		case err == nil || errors.Is(err, errRefused) || time.Since(began) >= w.Wait:
-			return p, err
-		case err.Error() != shown:
-			shown = err.Error()
-			fmt.Fprintln(w.Out, "Waiting:", shown)
-		}
-		time.Sleep(refreshEvery)
-	}
-}
-
-func (w *switcher) check(ctx context.Context) (p plan, err error) {
-	s := w.table.Snapshot()
-	if s.Err != nil {
-		return p, fmt.Errorf("cannot read Dynamo's discovery; check DYN_DISCOVERY_BACKEND and its settings: %w", s.Err)
-	}
-	fleet := w.surveyor.next(w.table.Take())
-	p.heirs = map[string][]entry{}
-	for _, group := range slices.Sorted(maps.Keys(fleet.groups)) {
-		if !fleet.groups[group].queried() && !slices.ContainsFunc(fleet.indexers[group].records, entry.theirs) {
-			continue
-		}
-		if err := w.checkGroup(ctx, fleet, group, &p); err != nil {
-			return p, fmt.Errorf("%.80q: %w", group, err)
-		}
-	}
-	if len(p.heirs) == 0 {
-		return p, errors.New("cannot switch: " + noWorkers)
-	}
-	return p, nil
-}
-
-func (w *switcher) checkGroup(ctx context.Context, fleet *fleet, group string, p *plan) error {
-	x, models := fleet.indexers[group], fleet.baseModels(group)
-	ours := x.serversIn(registry.Loaded)
-	if len(ours) == 0 && w.Force {
-		ours = x.serversIn(registry.Loading)
-	}
-	if x.conflict != "" {
-		return errors.New(x.conflict + "; or exclude that namespace with DYN_NAMESPACE")
-	}
-	// An indexer that lost its record in an earlier switch may still run. If so, it is current.
-	ours, ourFailure := w.serving(ctx, ours, models)
-	announced, theirFailure := w.serving(ctx, filter(x.records, entry.theirs), models)
-	earlier, _ := w.serving(ctx, origins(x.records), models)
-	theirs := distinct(slices.Concat(announced, earlier))
-	p.heirs[group] = ours
-	switch {
-	case !w.Back && len(x.servers) == 0:
-		return errors.New("no query server of release 0.7 or later runs; start kvcluster dynamo with the same environment")
-	case !w.Back && len(ours) == 0:
-		return cmp.Or(ourFailure, errors.New("kvcluster has not loaded the workers' caches yet; see kvcluster status"))
-	case !w.Back:
-	case slices.ContainsFunc(x.heldBy(0), entry.ours):
-		return errors.New("a query server of release 0.6 runs; upgrade or stop it")
-	case errors.Is(theirFailure, errRefused):
-		return fmt.Errorf("%w. Its share of the requests fails: run kvcluster switch --to kvcluster, and restart it while no adapter is loaded", theirFailure)
-	case len(theirs) == 0:
-		return cmp.Or(theirFailure, errors.New("no indexer of Dynamo runs; start python -m dynamo.router --serve-indexer"))
-	default:
-		p.heirs[group] = theirs
-	}
-	for _, model := range models {
-		c := w.compare(ctx, fleet, indexGroup{group, model}, ours, theirs)
-		p.comparisons = append(p.comparisons, c)
-		if !w.Force && c.loses(w.Back) {
-			return fmt.Errorf("the scores of model %.80q would fall; let the indexer catch up, or use --force", model)
-		}
-	}
-	return nil
-}
-
-func origins(records []entry) (all []entry) {
-	for _, e := range records {
-		if e.Note.Origin.TCP != "" {
-			all = append(all, entry{Record: e.LeadingTo(e.Note.Origin, registry.Note{})})
-		}
-	}
-	return all
-}
-
-// distinct keeps one record of each process.
-func distinct(entries []entry) (first []entry) {
-	for _, e := range entries {
-		if !slices.ContainsFunc(first, func(f entry) bool { return f.Target() == e.Target() }) {
-			first = append(first, e)
-		}
-	}
-	return first
-}
-
-// serving returns the indexers that score all models, and the failures of the others.
-func (w *switcher) serving(ctx context.Context, candidates []entry, models []string) (good []entry, failures error) {
-	good = filter(distinct(candidates), func(e entry) bool {
-		for _, model := range models {
-			if _, err := w.ask(ctx, e, model, nil); err != nil {
-				failures = errors.Join(failures, err)
-				return false
-			}
-		}
-		return true
-	})
-	return good, failures
 }
 
 // move changes records until they have been right for the drain time.
@@ -200,33 +85,80 @@ func (w *switcher) move(ctx context.Context, p plan) error {
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout+w.Drain)
 	defer cancel()
 	for changed := time.Now(); ctx.Err() == nil; time.Sleep(2 * surveyEvery) {
-		s := w.table.Snapshot()
-		fleet, settled := w.surveyor.next(w.table.Take()), s.Err == nil
-		for group, heirs := range p.heirs {
-			x := fleet.indexers[group]
-			settled = settled && len(x.records) > 0
-			for i, e := range x.records {
-				next, done := w.next(x, e, heirs[i%len(heirs)])
-				settled = settled && done
-				if next == e.Record {
-					continue
-				}
-				if err := w.backend.Replace(ctx, e.key, e.Record, next); err != nil {
-					return fmt.Errorf("cannot write to Dynamo's discovery: %v", err) // not wrapped: an interrupt is a failure too
-				}
-			}
-		}
-		if !settled {
+		s, changes := w.table.Take()
+		settled, err := w.step(ctx, w.surveyor.next(s, changes), p)
+		switch {
+		case err != nil:
+			return fmt.Errorf("cannot write to Dynamo's discovery: %v", err) // not wrapped: an interrupt is a failure too
+		case !settled || s.Err != nil:
 			changed = time.Now()
-		} else if time.Since(changed) >= w.Drain {
+		case time.Since(changed) >= w.Drain:
 			return nil
 		}
 	}
 	return fmt.Errorf("records still lead to the old indexer: %v", ctx.Err())
 }
 
+// step makes the changes that are due, and reports whether none remains.
+func (w *switcher) step(ctx context.Context, fleet *fleet, p plan) (settled bool, err error) {
+	moved := true
+	announced := true
+	for group, heirs := range p.heirs {
+		done, err := w.moveRecords(ctx, fleet.indexers[group], heirs)
+		if err != nil {
+			return false, err
+		}
+		moved = moved && done
+		announced = announced && len(fleet.indexers[group].records) > 0
+	}
+	// The choice follows the moves, so that a shadow neither adds a needless record nor withdraws too early. Where no
+	// record can move, it is the shadows' signal to announce their own.
+	settled = moved && announced
+	signalsShadows := !w.Back && (moved || !w.backend.Moves())
+	if !settled && !signalsShadows {
+		return false, nil
+	}
+	for group := range p.heirs {
+		if fleet.choice(group) != w.side() {
+			settled = false
+			err = cmp.Or(err, storeChoice(ctx, w.backend, fleet, group, w.side()))
+		}
+		if w.Back {
+			err = cmp.Or(err, removeAll(ctx, w.backend, fleet.indexers[group].fallbacks))
+		}
+	}
+	return settled, err
+}
+
+func (s Switch) side() registry.Side {
+	if s.Back {
+		return registry.Dynamo
+	}
+	return registry.KVCluster
+}
+
+// moveRecords reports whether all records of a group have already led to the new side.
+func (w *switcher) moveRecords(ctx context.Context, x indexers, heirs []entry) (moved bool, err error) {
+	var missing []entry
+	if w.Back {
+		missing = filter(x.unrestored(), func(e entry) bool { return slices.ContainsFunc(heirs, e.sameTarget) })
+		err = restore(ctx, w.backend, x, missing, registry.Note{Chosen: true})
+	} else {
+		err = storeFallbacks(ctx, w.backend, x)
+	}
+	moved = len(missing) == 0
+	for i, e := range x.records {
+		next, done := w.next(x, e, heirs[i%len(heirs)])
+		moved = moved && done
+		if err == nil && next != e.Record {
+			err = w.backend.Replace(ctx, e.key, e.Record, next)
+		}
+	}
+	return moved, err
+}
+
 // next returns what a record should become now, which may be itself or nil, and whether it is final. Where records
-// cannot move, the query servers withdraw and announce their own in response to Note.Chosen.
+// cannot move, those of the old side are removed once the new side has one.
 func (w *switcher) next(x indexers, e, heir entry) (_ *registry.Record, done bool) {
 	switch moves := w.backend.Moves(); {
 	case w.Back && e.Note.Chosen, !w.Back && e.ours():
@@ -237,7 +169,7 @@ func (w *switcher) next(x indexers, e, heir entry) (_ *registry.Record, done boo
 		return e.handedTo(heir), false
 	case e.theirs() && e.Note.Chosen != w.Back:
 		return e.LeadingTo(e.Target(), registry.Note{Chosen: w.Back}), false
-	case e.theirs() && slices.ContainsFunc(x.records, entry.ours):
+	case e.theirs() && slices.ContainsFunc(x.records, entry.ours), e.ours() && x.switchedBack():
 		return nil, false
 	}
 	return e.Record, false

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -100,21 +101,58 @@ type mockQueryServer struct {
 	listener   net.Listener
 	stop       func()
 	monitoring http.Handler
+	backend    *severable
 }
 
 func runQueryServer(t *testing.T, root, servers string, drain time.Duration) mockQueryServer {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	return runQueryServerAt(t, "127.0.0.1:0", root, servers, dynamo.Config{Drain: drain})
+}
+
+func runShadow(t *testing.T, root, servers string) mockQueryServer {
+	return runQueryServerAt(t, "127.0.0.1:0", root, servers, dynamo.Config{Shadow: true})
+}
+
+// severable is a back end that drops all writes once its process counts as killed.
+type severable struct {
+	registry.Backend
+	severed atomic.Bool
+}
+
+func (s *severable) Announce(ctx context.Context, t *registry.Table, own []*registry.Record, held []registry.Key) error {
+	if s.severed.Load() {
+		return nil
+	}
+	return s.Backend.Announce(ctx, t, own, held)
+}
+
+func (s *severable) Replace(ctx context.Context, key registry.Key, old, next *registry.Record) error {
+	if s.severed.Load() {
+		return nil
+	}
+	return s.Backend.Replace(ctx, key, old, next)
+}
+
+// crash leaves the records as they are.
+func (f mockQueryServer) crash() {
+	f.backend.severed.Store(true)
+	f.listener.Close()
+	go f.stop()
+}
+
+func runQueryServerAt(t *testing.T, address, root, servers string, cfg dynamo.Config) mockQueryServer {
+	l, err := net.Listen("tcp", address)
 	must(t, err)
+	backend := &severable{Backend: registry.NewFiles(root)}
 	f := dynamo.New(dynamo.Config{
 		Name: l.Addr().String(), Address: netip.MustParseAddrPort(l.Addr().String()), Serves: func(namespace string) bool { return namespace != "foreign" },
-		Queries: connect(t, servers), Control: connect(t, servers), QueryTimeout: time.Second, Drain: drain,
-	}, registry.NewFiles(root), slog.New(slog.DiscardHandler))
+		Queries: connect(t, servers), Control: connect(t, servers), QueryTimeout: time.Second, Drain: cfg.Drain, Shadow: cfg.Shadow,
+	}, backend, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { f.Run(ctx, l) })
 	stop := func() { cancel(); running.Wait() }
 	t.Cleanup(stop)
-	return mockQueryServer{t, l, stop, f.Monitoring()}
+	return mockQueryServer{t, l, stop, f.Monitoring(), backend}
 }
 
 func (f mockQueryServer) target(namespace string) string {

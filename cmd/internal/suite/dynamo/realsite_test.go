@@ -44,6 +44,7 @@ type site struct {
 	rnd       *rand.Rand
 	addPod    func(name string) (env []string)            // makes a process known to Kubernetes
 	create    func(path string, body object) gjson.Result // an object in Kubernetes
+	setReady  func(pod string, ready bool) error          // nil without Kubernetes
 
 	etcd                  *rig.Process
 	etcdURL, etcdPassword string
@@ -192,12 +193,19 @@ const adminUser, limitedUser = "admin", "limited"
 func post(url string, body any) (gjson.Result, error) { return postAs("Bearer "+adminUser, url, body) }
 
 func postAs(authorization, url string, body any) (gjson.Result, error) {
+	return send(http.MethodPost, authorization, url, body)
+}
+
+func send(method, authorization, url string, body any) (gjson.Result, error) {
 	raw, _ := json.Marshal(body)
-	req, err := http.NewRequest(http.MethodPost, url, bytes.NewReader(raw))
+	req, err := http.NewRequest(method, url, bytes.NewReader(raw))
 	if err != nil {
 		return gjson.Result{}, err
 	}
 	req.Header.Set("Content-Type", "application/json")
+	if method == http.MethodPatch {
+		req.Header.Set("Content-Type", "application/json-patch+json")
+	}
 	if authorization != "" {
 		req.Header.Set("Authorization", authorization)
 	}
@@ -230,6 +238,8 @@ func (s *site) startEtcd() string {
 	return url
 }
 
+const endpointSlices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
+
 // startKubernetes starts an API server. The test takes the place of the kubelet and the EndpointSlice controller.
 func (s *site) startKubernetes() {
 	at, key := s.address(), s.dir+"/accounts.key"
@@ -252,6 +262,11 @@ func (s *site) startKubernetes() {
 		await(s.T, "create "+path, func() (err error) { created, err = post("https://"+at+path, body); return err })
 		return created
 	}
+	s.setReady = func(pod string, ready bool) error {
+		patch := []object{{"op": "replace", "path": "/endpoints/0/conditions/ready", "value": ready}}
+		_, err := send(http.MethodPatch, "Bearer "+adminUser, "https://"+at+endpointSlices+"/"+pod, patch)
+		return err
+	}
 	s.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", object{
 		"metadata": object{"name": "dynamoworkermetadatas.nvidia.com"},
 		"spec": object{"group": "nvidia.com", "scope": "Namespaced", "names": object{"kind": "DynamoWorkerMetadata", "plural": "dynamoworkermetadatas"},
@@ -260,7 +275,7 @@ func (s *site) startKubernetes() {
 	})
 	s.addPod = func(name string) []string {
 		uid := s.create("/api/v1/namespaces/default/pods", object{"metadata": object{"name": name}, "spec": object{"containers": []object{{"name": "main", "image": "none"}}}}).Get("metadata.uid").Str
-		s.create("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", object{
+		s.create(endpointSlices, object{
 			"metadata":    object{"name": name, "labels": object{"nvidia.com/dynamo-discovery-backend": "kubernetes", "nvidia.com/dynamo-discovery-enabled": "true"}},
 			"addressType": "IPv4",
 			"endpoints":   []object{{"addresses": []string{"10.0.0.1"}, "conditions": object{"ready": true}, "targetRef": object{"kind": "Pod", "name": name, "uid": uid}}},

@@ -73,10 +73,14 @@ func (s *site) busy(action func()) *tally {
 
 // trySwitch runs kvcluster switch.
 func (s *site) trySwitch(to string, flags ...string) (string, error) {
-	cmd := exec.CommandContext(s.Context(), *ourBinary, append([]string{"switch", "--to", to}, flags...)...)
+	return s.runSwitch(append([]string{"--to", to}, flags...)...)
+}
+
+func (s *site) runSwitch(flags ...string) (string, error) {
+	cmd := exec.CommandContext(s.Context(), *ourBinary, append([]string{"switch"}, flags...)...)
 	cmd.Env = slices.Concat(os.Environ(), s.env, []string{"POD_NAME=any", "POD_UID=any"})
 	out, err := cmd.CombinedOutput()
-	s.Logf("%s: kvcluster switch --to %s\n%s", time.Now().Format(time.StampMilli), to, out)
+	s.Logf("%s: kvcluster switch %s\n%s", time.Now().Format(time.StampMilli), strings.Join(flags, " "), out)
 	return string(out), err
 }
 
@@ -169,9 +173,6 @@ func TestRealStandby(t *testing.T) {
 			s.checkRepeats()
 			s.switchTo("dynamo")
 			s.switchTo("kvcluster")
-			if backend == "kubernetes" { // its record is gone
-				theirs = s.startTheirs("theirs2")
-			}
 			s.switchTo("dynamo")
 			failed, last := s.during(func() { theirs.Kill() })
 			if t.Logf("%d requests failed, the last after %v", failed, last); last > 3*time.Second {

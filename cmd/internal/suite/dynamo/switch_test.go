@@ -58,9 +58,14 @@ func newIndexer(t *testing.T, root string, endpoints ...string) *mockIndexer {
 
 func (f mockQueryServer) awaitReadiness(status int, text string) {
 	f.t.Helper()
-	await(f.t, "readiness", func() error {
+	f.awaitPage("/ready", status, text)
+}
+
+func (f mockQueryServer) awaitPage(path string, status int, text string) {
+	f.t.Helper()
+	await(f.t, path, func() error {
 		w := httptest.NewRecorder()
-		f.monitoring.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/ready", nil))
+		f.monitoring.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
 		return expect(fmt.Sprint(w.Code, " ", w.Body), w.Code == status && strings.Contains(w.Body.String(), text), true)
 	})
 }
@@ -70,13 +75,16 @@ func recordNames(root string) string {
 	return fmt.Sprint(paths)
 }
 
-// checkSwitch requires that the output or the error of a switch has a text.
-func checkSwitch(t *testing.T, root string, s dynamo.Switch, want string) {
+// checkSwitch requires that the output or the error of a switch has some texts.
+func checkSwitch(t *testing.T, root string, s dynamo.Switch, texts ...string) {
 	t.Helper()
 	var out strings.Builder
 	s.Out, s.Serves = &out, func(string) bool { return true }
-	if err := s.Run(t.Context(), registry.NewFiles(root)); !strings.Contains(fmt.Sprint(&out, err), want) {
-		t.Fatalf("got %q and %v, want %q", &out, err, want)
+	err := s.Run(t.Context(), registry.NewFiles(root))
+	for _, want := range texts {
+		if !strings.Contains(fmt.Sprint(&out, err), want) {
+			t.Fatalf("got %q and %v, want %q", &out, err, want)
+		}
 	}
 }
 
@@ -142,7 +150,8 @@ func TestStopsAndSwitchesRemoveNoRecord(t *testing.T) {
 	leadTo(theirs.target, a.target("dynamo"))
 
 	theirs.blocks.Store(5)
-	checkSwitch(t, root, dynamo.Switch{DryRun: true}, "1 of 1 cached prompts have equal scores; of their 5 blocks, kvcluster finds 5 and Dynamo's indexer 5")
+	checkSwitch(t, root, dynamo.Switch{DryRun: true}, "1 of 1 cached prompts have equal scores; of their 5 blocks, kvcluster finds 5 and Dynamo's indexer 5",
+		"kvcluster receives 1 in 2 queries now")
 	leadTo(theirs.target, a.target("dynamo"))
 	checkSwitch(t, root, dynamo.Switch{}, "You can stop Dynamo's indexer")
 	leadTo(a.target("dynamo"), a.target("dynamo"))
@@ -156,6 +165,7 @@ func TestStopsAndSwitchesRemoveNoRecord(t *testing.T) {
 	leadTo(b.target("dynamo"), b.target("dynamo"))
 	checkSwitch(t, root, dynamo.Switch{Back: true, Force: true, Drain: time.Second}, "You can stop kvcluster dynamo")
 	b.awaitReadiness(http.StatusServiceUnavailable, "was switched to Dynamo's indexer")
+	b.awaitPage("/ready?standby=true", http.StatusOK, "standby")
 	leadTo(theirs.target, theirs.target)
 
 	theirs.accepted.Store(0)

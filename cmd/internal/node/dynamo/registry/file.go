@@ -78,7 +78,7 @@ func (f *files) follow(ctx context.Context, t *Table, n notifier) error {
 			if err := d.refresh(n, events, records); err != nil {
 				return err
 			}
-			if d.watch == 0 {
+			if d.watch == 0 && d.bucket != storedBucket { // that one is missing until the first switch
 				limit = pollEvery
 			}
 		}

@@ -1,7 +1,6 @@
 package registry
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -13,7 +12,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/rest"
@@ -68,6 +66,8 @@ type resource struct {
 
 // NewKubernetes returns the back end for the namespace of pod.
 func NewKubernetes(cfg *rest.Config, pod Pod) (Backend, error) {
+	cfg = rest.CopyConfig(cfg)
+	cfg.QPS = -1 // writes are sequential, and requests may fail while one waits
 	client, err := dynamic.NewForConfig(cfg)
 	if err != nil {
 		return nil, err
@@ -128,11 +128,11 @@ func (k *kubernetes) reset(resources map[string]resource, readyIn map[string][]o
 }
 
 // join adds a resource's records, which are nil unless its pod is ready. A presence record always counts, because a
-// query server is unready until it is announced. The caller holds k.mu.
+// query server is unready while it loads. A Choice has no pod. The caller holds k.mu.
 func (k *kubernetes) join(records map[Key]*Record, name string) {
 	r := k.resources[name]
 	for key, record := range r.records {
-		if k.ready[owner{name, r.podUID}] == 0 && record.Endpoint != PresenceEndpoint {
+		if k.ready[owner{name, r.podUID}] == 0 && record.Endpoint != PresenceEndpoint && record.Type != Choice {
 			record = nil
 		}
 		records[key] = record
@@ -267,50 +267,4 @@ func readReady(u *unstructured.Unstructured) (ready []owner) {
 		}
 	}
 	return ready
-}
-
-type object = map[string]any
-
-// Announce uses server-side apply, which leaves alone the records of a Dynamo process in the same pod.
-func (k *kubernetes) Announce(ctx context.Context, _ *Table, endpoints []*Record, _ []Key) error {
-	name, records, present := resourceName(k.pod.Name, k.pod.Container), object{}, true
-	k.mu.Lock()
-	for _, r := range endpoints {
-		records[r.Key()] = r
-		present = present && k.resources[name].records[Key{name, endpointBucket, r.Key()}] != nil
-	}
-	k.mu.Unlock()
-	// The reference equals Dynamo's. Changing one may need the permission to delete the resource.
-	pod := object{"apiVersion": "v1", "kind": "Pod", "name": k.pod.Name, "uid": k.pod.UID, "controller": name == k.pod.Name, "blockOwnerDeletion": false}
-	body, err := json.Marshal(object{
-		"apiVersion": metadataResource.GroupVersion().String(), "kind": "DynamoWorkerMetadata",
-		"metadata": object{"name": name, "ownerReferences": []object{pod}},
-		"spec":     object{"data": object{buckets[endpointBucket]: records}},
-	})
-	if err != nil || present && bytes.Equal(body, k.applied) {
-		return err
-	}
-	k.applied = nil // a write that fails may still take effect
-	if _, err = k.metadata.Patch(ctx, name, types.ApplyPatchType, body, metav1.PatchOptions{FieldManager: "kvcluster", Force: new(true)}); err == nil {
-		k.applied = body
-	}
-	return err
-}
-
-func (k *kubernetes) Replace(ctx context.Context, key Key, _, next *Record) error {
-	annotations := object{chosenAnnotation: nil}
-	patch := object{"metadata": object{"annotations": annotations}}
-	if next == nil {
-		patch = object{"spec": object{"data": object{buckets[key.Bucket]: object{key.Name: nil}}}}
-	} else if next.Note.Chosen {
-		annotations[chosenAnnotation] = "true"
-	}
-	body, err := json.Marshal(patch)
-	if err == nil {
-		_, err = k.metadata.Patch(ctx, key.Resource, types.MergePatchType, body, metav1.PatchOptions{})
-	}
-	if apierrors.IsNotFound(err) {
-		return nil
-	}
-	return err
 }

@@ -11,11 +11,20 @@ const (
 	Loading  State = "loading"  // its nodes lack some of the workers' caches
 	Loaded   State = "loaded"   // it can take records
 	Stopping State = "stopping" // it gives up its records
+
+	// A shadow gets records only from the switch command. Release 0.7 does not know these states, so it hands it none.
+	ShadowLoading State = "shadow_loading"
+	ShadowLoaded  State = "shadow_loaded"
 )
+
+// Shadow reports whether the query server waits for a switch.
+func (s State) Shadow() bool { return s == ShadowLoading || s == ShadowLoaded }
 
 // Note is what kvcluster adds to an Endpoint record. Dynamo and release 0.6 ignore it, and write none.
 type Note struct {
-	State State `json:"state,omitempty"` // of a presence record
+	// In a presence record:
+	State State  `json:"state,omitempty"`
+	Name  string `json:"name,omitempty"` // the query server's host name and port
 
 	// In a record that leads to a query server:
 	Holder uint64 `json:"holder,omitempty"` // the instance ID of its presence record
@@ -24,6 +33,8 @@ type Note struct {
 	// In a record that leads to Dynamo's indexer:
 	Spare  bool `json:"spare,omitempty"`  // a query server left it there, and any may take it back
 	Chosen bool `json:"chosen,omitempty"` // the switch command chose this indexer, so query servers stay away
+
+	Side Side `json:"side,omitempty"` // of a Choice
 }
 
 // Target is the process that an Endpoint record leads to.

@@ -115,14 +115,20 @@ func (r *Record) encode() []byte {
 const endpointBucket = "instances"
 
 // buckets maps the directories and key prefixes to the fields of a Kubernetes resource.
-var buckets = map[string]string{endpointBucket: "endpoints", "mdc": "model_cards", "event_sources": "event_sources", "event_channels": "event_channels"}
+var buckets = map[string]string{
+	endpointBucket:   "endpoints",
+	"mdc":            "model_cards",
+	"event_sources":  "event_sources",
+	"event_channels": "event_channels",
+	storedBucket:     storedBucket,
+}
 
 // matters reports whether an indexer needs the record under a key.
 func matters(bucket, key string) bool {
 	switch bucket {
 	case endpointBucket:
 		return strings.Contains(key, "/kv_indexer_")
-	case "mdc":
+	case "mdc", storedBucket:
 		return true
 	}
 	return buckets[bucket] != "" && strings.Contains(key, "/kv-events/")

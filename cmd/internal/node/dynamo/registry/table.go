@@ -21,7 +21,8 @@ type Backend interface {
 	// If it is called at least every second, it keeps them from expiring, and also the held ones, which have moved here.
 	Announce(ctx context.Context, t *Table, endpoints []*Record, held []Key) error
 	// Replace changes any process's record from old to next, where nil means none. It does nothing if the record has
-	// changed meanwhile. Unless records move, it can only remove one, or change its Note.Chosen.
+	// changed meanwhile. Unless records move, it makes no such check, and an Endpoint can only be removed,
+	// restored from its Fallback, or have its Note.Chosen changed.
 	Replace(ctx context.Context, key Key, old, next *Record) error
 	// Moves reports whether a record can pass from one process to another.
 	Moves() bool

@@ -1,0 +1,170 @@
+package dynamo
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+// plan is the result of the checks before a switch.
+type plan struct {
+	heirs       map[string][]entry // the processes that get each routing group
+	probes      map[string]probes  // by routing group
+	comparisons []comparison
+	overridden  error // the failed comparisons that Force accepts
+}
+
+// awaitPlan repeats the checks, because the other side has often just been started.
+func (w *switcher) awaitPlan(ctx context.Context) (plan, error) {
+	began, shown := time.Now(), ""
+	for w.table.Snapshot().Listed.IsZero() && time.Since(began) < writeTimeout {
+		time.Sleep(surveyEvery)
+	}
+	for {
+		p, err := w.check(ctx)
+		switch {
+		case ctx.Err() != nil:
+			return plan{}, errors.New("interrupted")
+		case err == nil || errors.Is(err, errRefused) || time.Since(began) >= w.Wait:
+			return p, err
+		case err.Error() != shown:
+			shown = err.Error()
+			fmt.Fprintln(w.Out, "Waiting:", shown)
+		}
+		time.Sleep(refreshEvery)
+	}
+}
+
+// check goes on after a failure, so that every model is compared.
+func (w *switcher) check(ctx context.Context) (p plan, err error) {
+	s := w.table.Snapshot()
+	if s.Err != nil {
+		return p, fmt.Errorf("cannot read Dynamo's discovery; check DYN_DISCOVERY_BACKEND and its settings: %w", s.Err)
+	}
+	fleet := w.surveyor.next(w.table.Take())
+	p = plan{heirs: map[string][]entry{}, probes: map[string]probes{}}
+	for _, group := range slices.Sorted(maps.Keys(fleet.groups)) {
+		x := fleet.indexers[group]
+		if !fleet.groups[group].queried() && !slices.ContainsFunc(slices.Concat(x.records, x.fallbacks), entry.theirs) {
+			continue
+		}
+		if failure := w.checkGroup(ctx, fleet, group, &p); failure != nil {
+			err = errors.Join(err, fmt.Errorf("%.80q: %w", group, failure))
+		}
+	}
+	if err == nil && len(p.heirs) == 0 {
+		return p, errors.New("cannot switch: " + noWorkers)
+	}
+	return p, err
+}
+
+func (w *switcher) checkGroup(ctx context.Context, fleet *fleet, group string, p *plan) error {
+	x := fleet.indexers[group]
+	if x.conflict != "" {
+		return errors.New(x.conflict + "; or exclude that namespace with DYN_NAMESPACE")
+	}
+	models := fleet.baseModels(group)
+	probed := w.probe(ctx, slices.Concat(x.servers, x.records, x.displaced()), models)
+	p.probes[group] = probed
+	ours, ourErr := x.usableServers(probed, w.Force)
+	theirs, theirErr := x.usableTheirs(probed)
+	p.heirs[group] = ours
+	err := ourErr
+	old := filter(x.records, entry.theirs)
+	if w.Back {
+		p.heirs[group] = theirs
+		err = theirErr
+		old = filter(x.records, entry.ours)
+	}
+	if err != nil || !fleet.groups[group].queried() {
+		return err
+	}
+	// If no indexer of the old side works, requests may be failing, and any scores are better.
+	alone := len(ours) == 0 || len(theirs) == 0
+	urgent := alone && !w.DryRun && !slices.ContainsFunc(old, probed.mayServe)
+	for _, model := range models {
+		c := comparison{indexGroup: indexGroup{group, model}, skipped: "only one side serves it"}
+		if !urgent {
+			c = w.compare(ctx, fleet, c.indexGroup, ours, theirs)
+			err = errors.Join(err, c.verdict(w.Back))
+		}
+		p.comparisons = append(p.comparisons, c)
+	}
+	if w.Force {
+		p.overridden = errors.Join(p.overridden, err)
+		return nil
+	}
+	return err
+}
+
+// usableServers returns the query servers that can take the queries, or why there are none.
+func (x indexers) usableServers(probed probes, evenLoading bool) ([]entry, error) {
+	loaded := x.serversIn(registry.Loaded, registry.ShadowLoaded)
+	loading := filter(x.serversIn(registry.Loading, registry.ShadowLoading), probed.serves)
+	switch usable := filter(loaded, probed.serves); {
+	case len(usable) > 0:
+		return usable, nil
+	case len(loading) > 0 && evenLoading:
+		return loading, nil
+	case len(loading) > 0:
+		return nil, errors.New("kvcluster has not loaded the workers' caches yet; see kvcluster status")
+	}
+	return nil, cmp.Or(probed.failures(filter(x.servers, probed.mayServe)),
+		errors.New("no query server of release 0.7 or later runs; start kvcluster dynamo --shadow with the same environment"))
+}
+
+// usableTheirs returns Dynamo's working indexers, and why they cannot take the queries. One that lost its record in
+// an earlier switch has kept following the workers.
+func (x indexers) usableTheirs(probed probes) ([]entry, error) {
+	announced := filter(x.records, entry.theirs)
+	all := distinct(slices.Concat(announced, x.displaced()))
+	usable := filter(all, probed.serves)
+	switch failure := probed.failures(announced); {
+	case slices.ContainsFunc(x.heldBy(0), entry.ours):
+		return usable, errors.New("a query server of release 0.6 runs; upgrade or stop it")
+	case errors.Is(failure, errRefused):
+		return usable, fmt.Errorf("%w. Its share of the requests fails: run kvcluster switch --to kvcluster, and restart it while no adapter is loaded", failure)
+	case len(usable) > 0:
+		return usable, nil
+	}
+	return nil, cmp.Or(probed.failures(filter(all, probed.mayServe)), errors.New("no indexer of Dynamo runs; start python -m dynamo.router --serve-indexer"))
+}
+
+// printTraffic reads the records again, because the checks take time.
+func (w *switcher) printTraffic(p plan) {
+	fleet := w.surveyor.next(w.table.Take())
+	for _, group := range slices.Sorted(maps.Keys(p.probes)) {
+		fmt.Fprintf(w.Out, "%s: %s\n", client.Printable(group), fleet.indexers[group].traffic(p.probes[group]))
+	}
+}
+
+// traffic says who gets the queries. Frontends divide them evenly among the records.
+func (x indexers) traffic(probed probes) string {
+	all := len(x.records)
+	ours := len(filter(x.records, entry.ours))
+	arriving := slices.ContainsFunc(x.serversIn(registry.Loading, registry.Loaded), probed.serves) && !x.switchedBack()
+	var text string
+	switch {
+	case all == 0:
+		return "no indexer is announced, so all requests fail."
+	case ours == all:
+		text = "kvcluster receives all queries now."
+	case ours > 0:
+		text = fmt.Sprintf("kvcluster receives %d in %d queries now, and Dynamo's indexer the rest.", ours, all)
+	case arriving:
+		text = "Dynamo's indexer receives all queries now, but a query server that is no shadow will take some once it is ready."
+	default:
+		text = "Dynamo's indexer receives all queries now."
+	}
+	if broken := all - len(filter(x.records, probed.serves)); broken > 0 {
+		text += fmt.Sprintf(" %d %% go to an indexer that has failed a test query.", 100*broken/all)
+	}
+	return text
+}
