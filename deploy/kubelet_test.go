@@ -144,7 +144,7 @@ func (k *fakeKubelet) start(pod podObject) {
 	for _, mount := range container.VolumeMounts {
 		replacements = append(replacements, mount.MountPath, k.mount(p, mount.Name))
 	}
-	fields := map[string]string{"metadata.name": name, "status.podIP": p.ip}
+	fields := map[string]string{"metadata.name": name, "metadata.namespace": p.Metadata.Namespace, "metadata.uid": p.Metadata.UID, "status.podIP": p.ip}
 	for label, value := range p.Metadata.Labels {
 		fields["metadata.labels['"+label+"']"] = value
 	}

@@ -31,4 +31,4 @@ upstream=sigs.k8s.io/gateway-api-inference-extension@v1.6.2
 pool=$(go env GOMODCACHE)/$upstream/config/crd/bases/inference.networking.k8s.io_inferencepools.yaml
 touch "$work/hosts"
 "${isolate[@]}" sh -c 'ip link set lo up && mount --bind "$0" /etc/hosts && exec "$@"' "$work/hosts" \
-	"$work/test" -test.run '^Test(ChartValues|Kubernetes)$' -test.v -test.timeout 30m -kubernetes.binary "$bin" -kubernetes.hosts "$work/hosts" -kubernetes.pool-definition "$pool"
+	"$work/test" -test.run '^Test(ChartValues|Kubernetes|KubernetesDynamo)$' -test.v -test.timeout 30m -kubernetes.binary "$bin" -kubernetes.hosts "$work/hosts" -kubernetes.pool-definition "$pool"

@@ -106,7 +106,9 @@ picker:
 # Query servers that replace Dynamo's served indexer. Install the chart in the namespace of Dynamo's frontends.
 dynamo:
   enabled: false
-  # All requests fail while none runs.
+  # Get no query until kvcluster switch --to kvcluster. Otherwise each pod takes a share once the caches are loaded.
+  shadow: false
+  # All requests fail while no indexer runs.
   replicas: 2
   # Dynamo's variables, such as {DYN_NAMESPACE: prod}. Discovery defaults to kubernetes, and the port to 9005.
   # A list is joined with commas, and {valueFrom: ...} is passed on.

@@ -54,6 +54,8 @@ metadata:
   labels: {{ $labels }}
 spec:
   maxUnavailable: 1
+  # A shadow that cannot load the caches must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector: {matchLabels: {{ $labels }}}
 ---
 apiVersion: apps/v1
@@ -83,6 +85,9 @@ spec:
           args:
             - dynamo
             - --metrics-listen=:9090
+            {{- if $d.shadow }}
+            - --shadow
+            {{- end }}
             {{- include "kvcluster.clientArgs" (list . "register") | replace "\n- --engine-key-file=/etc/kvcluster/engine-key" "" | nindent 12 }}
             {{- range $d.extraArgs }}
             - {{ include "kvcluster.text" . | quote }}
@@ -93,7 +98,10 @@ spec:
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             - {name: DYN_TCP_RPC_HOST, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             {{- range $variable, $value := $env }}
-            {{- if and (kindIs "map" $value) (eq (keys $value | join ",") "valueFrom") }}
+            {{- /* YAML reads {A: b,c} as the keys A and c. A key without a value must therefore look like a variable. */}}
+            {{- if and (kindIs "invalid" $value) (not (regexMatch "^([A-Z_][A-Z0-9_]*|[a-z]+_proxy)$" $variable)) }}
+            {{- fail (printf "dynamo.env has the key %q without a value; put a value that has commas in quotes, or write it as a list" $variable) }}
+            {{- else if and (kindIs "map" $value) (eq (keys $value | join ",") "valueFrom") }}
             - {name: {{ quote $variable }}, valueFrom: {{ toJson $value.valueFrom }}}
             {{- else if kindIs "slice" $value }}
             {{- $items := list }}
@@ -113,7 +121,7 @@ spec:
             httpGet: {path: /health, port: metrics}
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /ready, port: metrics}
+            httpGet: {path: "/ready?standby=true", port: metrics}
             periodSeconds: 2
             timeoutSeconds: 5
           resources: {{ toJson $d.resources }}
