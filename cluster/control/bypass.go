@@ -18,12 +18,12 @@ const (
 // bypassPartition transfers leadership if a member that this leader reaches only through a relay gets
 // no Raft messages. Raft cannot use relays, so the preferred successor is the relay node, which reaches both.
 func (c *Control) bypassPartition(ctx context.Context, peers map[string]gossip.Peer) error {
-	if c.deps.Relay == nil || time.Since(c.lastBypass) < bypassEvery || time.Since(c.lastTransfer) < minTransferInterval {
+	if time.Since(c.lastBypass) < bypassEvery || time.Since(c.lastTransfer) < minTransferInterval {
 		return nil
 	}
 	var member, relay string
 	for _, name := range c.roster.Leaderless() {
-		relay = c.deps.Relay(name)
+		relay = c.deps.Node.Relay(name)
 		if relay != "" {
 			member = name
 			break
@@ -37,7 +37,7 @@ func (c *Control) bypassPartition(ctx context.Context, peers map[string]gossip.P
 		return err
 	}
 	c.lastTransfer = time.Now()
-	servers = slices.DeleteFunc(servers, func(s server) bool { return c.deps.Relay(s.name) != "" })
+	servers = slices.DeleteFunc(servers, func(s server) bool { return c.deps.Node.Relay(s.name) != "" })
 	c.checkCaughtUp(ctx, servers)
 	onlyRelay := slices.DeleteFunc(slices.Clone(servers), func(s server) bool { return s.name != relay })
 	to := successor(onlyRelay, false)

@@ -135,37 +135,66 @@ type Calls interface {
 	Handle(method string, fn link.CallHandler)
 }
 
+// Node describes this node's disk, index and links.
+type Node interface {
+	// LowSpace reports that the disk of the log is nearly full.
+	LowSpace() bool
+	// Stalled names a local lane or event loop that makes no progress, or returns "".
+	Stalled() string
+	// Unreached names the members that a failover to this node would wait for.
+	Unreached() []string
+	// Relay returns the node that forwards link messages to a member, or "".
+	Relay(member string) string
+}
+
+// Pressure describes the load of this node and its peers.
+type Pressure interface {
+	// Intake describes the streams that this node ingests.
+	Intake() Intake
+	// Behind returns why this node is behind at this moment, or "".
+	Behind() string
+	// UnderPressure reports whether this node is under pressure, so that it accuses no member.
+	UnderPressure() bool
+	// Slow reports whether a member still sends, and its or this node's pressure explains late responses.
+	Slow(member string) bool
+	// Adopting reports whether a member is receiving the blocks of streams that move to it.
+	Adopting(member string) bool
+	// Cause returns why a member has said that it is behind, or "". That arrives even if the member misses RPCs.
+	Cause(member string) string
+}
+
+// Sizes has the latest measurements of the cluster's data. Its methods do not block.
+type Sizes interface {
+	// Weights returns the weight of every partition. While it returns nil, nothing is rebalanced.
+	Weights() []float64
+	// Loads returns the load of every stripe, measured with Weights. While it returns nil, nothing is striped.
+	Loads() *plan.Loads
+	// Room returns the members' memory. While it returns nil, memory limits no move.
+	Room() *plan.Room
+}
+
 // Deps holds the dependencies of a Control. Log, Gossip and Calls are required.
 type Deps struct {
-	Log    *raftlog.Log
-	Gossip Gossip
-	Calls  Calls
-	// Relay returns the node that forwards link messages to a member, or "". It may be nil.
-	Relay func(member string) string
-	// LowSpace reports that the disk of the log is nearly full.
-	LowSpace func() bool
-	// Stalled names a local lane or event loop that makes no progress, or returns "". It may be nil.
-	Stalled func() string
-	// Unreached names the members that a failover to this node would wait for. It may be nil.
+	Log      *raftlog.Log
+	Gossip   Gossip
+	Calls    Calls
+	Node     Node
+	Pressure Pressure
+	Sizes    Sizes
+
+	// These functions serve programs written for release 0.7 and earlier. They stand in for the methods of Node,
+	// Pressure or Sizes if that is nil, and any may be nil itself. Congested is Pressure.UnderPressure.
+	LowSpace  func() bool
+	Stalled   func() string
 	Unreached func() []string
-	// Intake describes the streams that this node ingests. It may be nil.
-	Intake func() Intake
-	// Behind returns why this node is behind at this moment, or "". It may be nil.
-	Behind func() (cause string)
-	// Slow reports whether a member still sends, and its or this node's pressure explains late responses. It may be nil.
-	Slow func(member string) bool
-	// Adopting reports whether a member is receiving the blocks of streams that move to it. It may be nil.
-	Adopting func(member string) bool
-	// Cause returns why a member has said that it is behind, or "".
-	// That arrives even if the member misses RPCs. It may be nil.
-	Cause func(member string) string
-	// Congested reports whether this node is under pressure, so that it accuses no member. It may be nil.
+	Relay     func(member string) string
+	Intake    func() Intake
+	Behind    func() string
 	Congested func() bool
-	// Weights returns the measured weight of every partition, without blocking. While it returns nil,
-	// replicas are not rebalanced. If Weights itself is nil, all partitions have the same weight.
-	Weights func() []float64
-	// Loads returns the load of every stripe, measured with Weights. If it is nil, nothing is striped.
-	Loads func() *plan.Loads
-	// Room returns the members' measured memory, without blocking. If it is nil, memory limits no move.
-	Room func() *plan.Room
+	Slow      func(member string) bool
+	Adopting  func(member string) bool
+	Cause     func(member string) string
+	Weights   func() []float64
+	Loads     func() *plan.Loads
+	Room      func() *plan.Room
 }

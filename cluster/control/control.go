@@ -64,27 +64,7 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	if deps.Log == nil || deps.Gossip == nil || deps.Calls == nil {
 		return nil, errors.New("control: log, gossip and calls are required")
 	}
-	if deps.LowSpace == nil {
-		deps.LowSpace = func() bool { return false }
-	}
-	if deps.Stalled == nil {
-		deps.Stalled = func() string { return "" }
-	}
-	if deps.Intake == nil {
-		deps.Intake = func() Intake { return Intake{} }
-	}
-	if deps.Behind == nil {
-		deps.Behind = func() string { return "" }
-	}
-	if deps.Congested == nil {
-		deps.Congested = func() bool { return false }
-	}
-	if deps.Slow == nil {
-		deps.Slow = func(string) bool { return false }
-	}
-	if deps.Unreached == nil {
-		deps.Unreached = func() []string { return nil }
-	}
+	deps.adaptFuncs()
 	rosterConfig := roster.Config{
 		Self:       cfg.Self.Name,
 		Period:     cfg.StuckAfter,
@@ -237,10 +217,10 @@ func (c *Control) expectsElection() bool { return c.deposed() || !c.leaderLoss.s
 
 // shouldNotLead reports whether this node should leave the leadership to others.
 func (c *Control) shouldNotLead() bool {
-	unfit := c.roster.ShouldNotLead(roster.Report{Cause: c.deps.Behind()})
+	unfit := c.roster.ShouldNotLead(roster.Report{Cause: c.deps.Pressure.Behind()})
 	c.resigned.Store(c.roster.Resigned())
 	// A deposed leader often has the longest log. Under pressure it would win each election, and lose its quorum again.
-	if c.deposed() && c.deps.Congested() {
+	if c.deposed() && c.deps.Pressure.UnderPressure() {
 		q := c.Quorum()
 		unfit = unfit || q.Alive > q.Needed
 	}

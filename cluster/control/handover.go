@@ -126,10 +126,10 @@ func (deadlines handoverDeadlines) served(v *state.View) map[handoverQueue]uint6
 	return out
 }
 
-// renew gives more time to the released handovers whose successor is receiving blocks. adopting is Deps.Adopting.
+// renew gives more time to the released handovers whose successor is receiving blocks. adopting is Pressure.Adopting.
 func (deadlines handoverDeadlines) renew(now time.Time, adopting func(member string) bool) {
 	for source, p := range deadlines {
-		if p.Released() && adopting != nil && adopting(p.To) {
+		if p.Released() && adopting(p.To) {
 			p.due.Renew(now, handoverTimeout)
 			deadlines[source] = p
 		}
@@ -137,7 +137,7 @@ func (deadlines handoverDeadlines) renew(now time.Time, adopting func(member str
 }
 
 // overdue returns the commands that end handovers which cannot complete. The planner fails
-// over those whose ingest node is dead. slow is Deps.Slow.
+// over those whose ingest node is dead. slow is Pressure.Slow.
 func (deadlines *handoverDeadlines) overdue(
 	now time.Time, v *state.View, health map[string]plan.Health, slow func(member string) bool,
 ) (out []state.Command) {

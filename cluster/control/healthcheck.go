@@ -52,7 +52,7 @@ type reply struct {
 	member state.Member
 	status status
 	err    error
-	slow   bool // see Deps.Slow
+	slow   bool // see Pressure.Slow
 }
 
 // checkMembers gives a finished round to the roster, starts the next when it is due, and commits the roster's decisions.
@@ -66,7 +66,7 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 			Began:         check.started,
 			Commit:        check.commitIndex,
 			Brief:         check.detail() == briefStatus,
-			UnderPressure: c.deps.Congested(),
+			UnderPressure: c.deps.Pressure.UnderPressure(),
 			Reports:       reportsOf(replies),
 		})
 		c.leader.pacing.observe(check.started, v, replies)
@@ -134,9 +134,9 @@ func (c *Control) pollMembers(ctx context.Context, peers map[string]gossip.Peer,
 
 func (c *Control) pollMember(ctx context.Context, m state.Member, detail statusDetail) reply {
 	st, err := c.fetchStatus(ctx, m.Name, detail)
-	slow := c.deps.Slow(m.Name)
-	if err != nil && slow && c.deps.Cause != nil {
-		st.Intake.Cause = c.deps.Cause(m.Name)
+	slow := c.deps.Pressure.Slow(m.Name)
+	if err != nil && slow {
+		st.Intake.Cause = c.deps.Pressure.Cause(m.Name)
 	}
 	return reply{member: m, status: st, err: err, slow: slow}
 }

@@ -21,8 +21,8 @@ type rounds struct {
 	roster    *roster.Roster
 	now       time.Time
 	gossip    map[string]roster.Sighting // a missing member is alive
-	slow      bool                       // see Deps.Slow
-	congested bool                       // see Deps.Congested
+	slow      bool                       // see Pressure.Slow
+	congested bool                       // see Pressure.UnderPressure
 }
 
 func newRounds(t *testing.T, members ...string) *rounds {

@@ -39,7 +39,7 @@ func (c *Control) reasonsToTransfer() transferReasons {
 	return transferReasons{
 		leaving:      !isMember || self.Phase == state.Leaving,
 		shuttingDown: c.shuttingDown.Load(),
-		lowSpace:     c.deps.LowSpace(),
+		lowSpace:     c.deps.Node.LowSpace(),
 		isolated:     c.roster.Isolated(),
 		unfit:        c.deps.Log.Abstains(),
 	}
@@ -51,7 +51,7 @@ func (c *Control) isOnlyBehind(why transferReasons) bool {
 		return false
 	}
 	self, _ := c.View().Member(c.cfg.Self.Name)
-	broken := c.deps.Log.Full() || c.deps.Log.DiskStalled() || c.deps.Stalled() != ""
+	broken := c.deps.Log.Full() || c.deps.Log.DiskStalled() || c.deps.Node.Stalled() != ""
 	return !broken && self.Quarantine.IsZero()
 }
 
@@ -79,7 +79,7 @@ func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossi
 	}
 
 	to := successor(servers, acceptLowSpace)
-	losesResponses := why.unfit && c.deps.Congested()
+	losesResponses := why.unfit && c.deps.Pressure.UnderPressure()
 	if to == nil && losesResponses {
 		to = c.silentSuccessor(servers)
 	}

@@ -77,8 +77,8 @@ func (c *Control) endHandovers(now time.Time, e evacuation, health map[string]pl
 	if cmds := withdrawUnreachable(e.view, c.leader.pacing.unreachable); len(cmds) > 0 {
 		return cmds
 	}
-	c.leader.handovers.renew(now, c.deps.Adopting)
-	cmds := c.leader.handovers.overdue(now, e.view, health, c.deps.Slow)
+	c.leader.handovers.renew(now, c.deps.Pressure.Adopting)
+	cmds := c.leader.handovers.overdue(now, e.view, health, c.deps.Pressure.Slow)
 	for _, cmd := range cmds {
 		if h := cmd.Handover; h.Step == state.HandoverCancel {
 			c.holdAfterCancel(now, h.Source, e.view.Assignments[h.Source].Handover, e.rights)
@@ -99,15 +99,13 @@ func (c *Control) plannerInput(now time.Time, view *state.View, rights map[strin
 	if input.Room != nil && input.Room.Fill() > budget.TightFill {
 		c.leader.pacing.delay = 0 // streams must leave that member before it drops blocks
 	}
-	if c.deps.Weights != nil {
-		weights := &c.leader.weights
-		weights.update(now, c.cfg.WeighEvery, &c.deps, input)
-		input.Weights = weights.used
-		input.Loads = weights.loads
-		input.MaxMoves = weights.latest.MaxMoves(input.MaxMoves)
-		// Wait for weights, so as not to undo a weighted placement by the previous leader.
-		input.Hold = input.Hold || input.Weights == nil
-	}
+	weights := &c.leader.weights
+	weights.update(now, c.cfg.WeighEvery, c.deps.Sizes, input)
+	input.Weights = weights.used
+	input.Loads = weights.loads
+	input.MaxMoves = weights.latest.MaxMoves(input.MaxMoves)
+	// Wait for weights, so as not to undo a weighted placement by the previous leader.
+	input.Hold = input.Hold || input.Weights == nil
 	input.Streams = c.leader.pacing.streams(now)
 	return input
 }

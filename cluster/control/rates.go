@@ -17,7 +17,7 @@ const (
 type Intake struct {
 	Behind  bool // it has paused streams, or is about to
 	Sources []SourceIntake
-	// Cause is the result of Deps.Behind. Utilization is that of its network link or CPU, if it knows
+	// Cause is the result of Pressure.Behind. Utilization is that of its network link or CPU, if it knows
 	// their limits. Release 0.5 reports neither.
 	Cause       string  `msgpack:",omitempty"`
 	Utilization float64 `msgpack:",omitempty"`

@@ -59,7 +59,7 @@ type status struct {
 	Stalled    string // the lane or event loop that makes no progress
 
 	LeaderUnheard bool     // see leaderDeadInGossip
-	Unreached     []string `msgpack:",omitempty"` // see Deps.Unreached; release 0.2 reports none
+	Unreached     []string `msgpack:",omitempty"` // see Node.Unreached; release 0.2 reports none
 	Resigned      bool     `msgpack:",omitempty"` // see roster.Roster.Resigned
 	Intake        Intake
 }
@@ -228,8 +228,8 @@ func (c *Control) serveStatus(_ context.Context, _ string, req []byte) ([]byte, 
 func (c *Control) status(detail statusDetail) status {
 	l := c.deps.Log
 	_, hasLeader := l.Leader()
-	intake := c.deps.Intake()
-	intake.Cause = c.deps.Behind()
+	intake := c.deps.Pressure.Intake()
+	intake.Cause = c.deps.Pressure.Behind()
 	if detail == briefStatus && intake.Cause == "" {
 		intake.Sources = slices.DeleteFunc(slices.Clone(intake.Sources), SourceIntake.omittedFromBrief)
 	}
@@ -240,13 +240,13 @@ func (c *Control) status(detail statusDetail) status {
 		Last:          l.LastIndex(),
 		Follows:       l.Follows(),
 		Removed:       c.isRemoved(),
-		LowSpace:      c.deps.LowSpace(),
+		LowSpace:      c.deps.Node.LowSpace(),
 		Member:        c.isMember(),
 		Leaderless:    !hasLeader,
 		Abstains:      l.Abstains(),
-		Stalled:       c.deps.Stalled(),
+		Stalled:       c.deps.Node.Stalled(),
 		LeaderUnheard: c.leaderDeadInGossip(),
-		Unreached:     c.deps.Unreached(),
+		Unreached:     c.deps.Node.Unreached(),
 		Resigned:      c.resigned.Load(),
 		Intake:        intake,
 	}

@@ -26,17 +26,15 @@ type weighing struct {
 
 // update adopts the measured weights if they have shown a lasting imbalance in the placement of in. It
 // adopts the first measurement immediately.
-func (w *weighing) update(now time.Time, every time.Duration, deps *Deps, in plan.Input) {
+func (w *weighing) update(now time.Time, every time.Duration, sizes Sizes, in plan.Input) {
 	if w.used != nil && now.Sub(w.checked) < every {
 		return
 	}
 	w.checked = now
-	weights := deps.Weights()
+	weights := sizes.Weights()
 	in.Weights = w.used
-	if deps.Loads != nil {
-		in.Loads = deps.Loads()
-		w.latest = in.Loads
-	}
+	in.Loads = sizes.Loads()
+	w.latest = in.Loads
 	if weights == nil || !plan.Reweigh(in, weights) {
 		w.uneven = 0
 		return
@@ -51,10 +49,8 @@ func (w *weighing) update(now time.Time, every time.Duration, deps *Deps, in pla
 
 // room returns plan.Input.Room. It is nil while memory is ample, so that a new measurement causes no new plan.
 func (c *Control) room(v *state.View) *plan.Room {
-	if c.deps.Room != nil {
-		if room := c.deps.Room(); room.Binds(v) {
-			return room
-		}
+	if room := c.deps.Sizes.Room(); room.Binds(v) {
+		return room
 	}
 	return nil
 }

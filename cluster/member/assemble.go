@@ -273,25 +273,23 @@ func (m *Member) makeControl() (err error) {
 		Logger:      m.cfg.Logger,
 	}
 	m.control, err = control.New(cfg, control.Deps{
-		Log:       m.raft,
-		Gossip:    controlGossip{Gossip: m.gossip, changed: m.gossip.Watch()},
-		Calls:     m.hub,
-		Relay:     m.hub.Relay,
-		LowSpace:  m.deps.LowSpace,
-		Stalled:   m.watchdog.Stalled,
-		Unreached: m.adopter.Unreached,
-		Intake:    m.pressure.Intake,
-		Behind:    m.pressure.Behind,
-		Slow:      m.pressure.Slow,
-		Adopting:  m.pressure.Adopting,
-		Cause:     m.pressure.Cause,
-		Congested: m.pressure.UnderPressure,
-		Weights:   m.sizes.Weights,
-		Loads:     m.sizes.Loads,
-		Room:      m.sizes.Room,
+		Log:      m.raft,
+		Gossip:   controlGossip{Gossip: m.gossip, changed: m.gossip.Watch()},
+		Calls:    m.hub,
+		Node:     controlNode{m},
+		Pressure: m.pressure,
+		Sizes:    m.sizes,
 	})
 	return err
 }
+
+// controlNode implements control.Node.
+type controlNode struct{ m *Member }
+
+func (n controlNode) LowSpace() bool             { return n.m.deps.LowSpace != nil && n.m.deps.LowSpace() }
+func (n controlNode) Stalled() string            { return n.m.watchdog.Stalled() }
+func (n controlNode) Unreached() []string        { return n.m.adopter.Unreached() }
+func (n controlNode) Relay(member string) string { return n.m.hub.Relay(member) }
 
 func (m *Member) startSearch(g *tasks.Group) (err error) {
 	cfg := search.Config{
