@@ -23,7 +23,7 @@ type fleetLoadFlags struct {
 
 type benchRealtimeCmd struct {
 	Baseline string   `help:"Another kvcluster binary to compare with in interleaved runs." type:"existingfile" placeholder:"FILE"`
-	Only     []string `help:"Rows to measure: one, eight, page1, idle, proxy, picker. Default: all."`
+	Only     []string `help:"Rows to measure: one, eight, page1, idle, proxy, picker, growthN. Default: all but the last."`
 	Repeat   int      `help:"Runs of each binary." default:"5" short:"n"`
 	fleetLoadFlags
 	Quick bool   `help:"Small inputs, to check that it runs."`
@@ -40,6 +40,7 @@ Rows:
   page1          the same for one node at page size 1, with a sixteenth of the workers
   idle           CPU of a proxy without requests
   proxy, picker  CPU per request of the router and its node, with 16 workers and with all
+  growthN        CPU of 400 workers at --rate 0.5, and of twice their load, on N = 1, 3, 8 or 16 nodes
 
 Examples:
   kvcluster bench realtime --only one --repeat 1

@@ -33,6 +33,19 @@ func TestRealtimeInItsShortForm(t *testing.T) {
 	}
 }
 
+func TestGrowthInItsShortForm(t *testing.T) {
+	t.Parallel()
+	r, err := realtimebench.Measure(t.Context(), compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"growth1"}, Repeat: 1, Quick: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, key := range []string{"cores", "busiest", "doubled", "lag50"} {
+		if got := r.Rows[0].Figures["kvcluster."+key].Median; got <= 0 {
+			t.Errorf("%s is %v", key, got)
+		}
+	}
+}
+
 func TestPacedClusterInItsShortForm(t *testing.T) {
 	t.Parallel()
 	b := &compare.Bench{Config: compare.Config{Ours: []string{buildCommand(t)}, Quick: true}, Dir: t.TempDir()}

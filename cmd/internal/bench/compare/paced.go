@@ -39,7 +39,19 @@ type PacedArm struct {
 
 // StartPaced starts Dynamo or n nodes with harness.StartCluster, and publishes prompts until the
 // workers' caches are full.
-func (b *Bench) StartPaced(ctx context.Context, arm string, n int, fleet pacedfleet.Config) (_ *PacedArm, err error) {
+func (b *Bench) StartPaced(ctx context.Context, arm string, n int, fleet pacedfleet.Config) (*PacedArm, error) {
+	return b.startPaced(ctx, arm, fleet, func(a *PacedArm) (err error) {
+		a.Nodes, err = harness.StartCluster(ctx, harness.Options{Command: b.Command(arm), Replicas: PacedReplicas, Lanes: 1}, a.Dir, n, false, false)
+		return err
+	})
+}
+
+// StartPacedWithDefaults is StartPaced for nodes with default settings.
+func (b *Bench) StartPacedWithDefaults(ctx context.Context, arm string, n int, fleet pacedfleet.Config) (*PacedArm, error) {
+	return b.startPaced(ctx, arm, fleet, func(a *PacedArm) error { return a.launchOurs(ctx, b.Command(arm), a.Dir, n) })
+}
+
+func (b *Bench) startPaced(ctx context.Context, arm string, fleet pacedfleet.Config, launchNodes func(*PacedArm) error) (_ *PacedArm, err error) {
 	a := &PacedArm{name: arm}
 	defer func() {
 		if err != nil {
@@ -61,7 +73,7 @@ func (b *Bench) StartPaced(ctx context.Context, arm string, n int, fleet pacedfl
 	case arm == ArmDynamo:
 		err = a.launchDynamo(ctx, slices.Concat(harness.LowPriority, []string{b.Python}), a.Dir)
 	default:
-		a.Nodes, err = harness.StartCluster(ctx, harness.Options{Command: b.Command(arm), Replicas: PacedReplicas, Lanes: 1}, a.Dir, n, false, false)
+		err = launchNodes(a)
 	}
 	if err != nil {
 		return nil, err

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/routerload"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
@@ -30,6 +31,7 @@ type Config struct {
 	CardMbit    float64 // of every host, in each direction; 0 = unlimited
 
 	Disks bool // enables HangDisk
+	Proxy bool // enables Load.Requests
 
 	Workers, PageSize int
 	Decodes           int // batches of one block after each prompt
@@ -47,8 +49,9 @@ type Cluster struct {
 	nodes    []*node
 	cpuShare float64 // 0 = unlimited
 	traffic  *traffic
-	events   []string // since the last sample
-	counted  counters // at the last sample
+	proxy    *routerload.Router // nil without Config.Proxy
+	events   []string           // since the last sample
+	counted  counters           // at the last sample
 
 	mu sync.Mutex // guards each node's observed
 }
@@ -103,6 +106,11 @@ func Open(ctx context.Context, cfg Config, nodes int, out io.Writer) (c *Cluster
 	}
 	if err := c.startTraffic(); err != nil {
 		return nil, err
+	}
+	if cfg.Proxy {
+		if err := c.startProxy(); err != nil {
+			return nil, err
+		}
 	}
 	c.counted, err = c.count()
 	return c, err
@@ -164,6 +172,9 @@ func (c *Cluster) background(run func(context.Context)) (stop func()) {
 		wg.Wait()
 	}
 }
+
+// Running returns the number of nodes that have a process.
+func (c *Cluster) Running() int { return len(c.running()) }
 
 func (c *Cluster) running() (out []*node) {
 	for _, n := range c.nodes {

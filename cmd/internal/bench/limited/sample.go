@@ -15,7 +15,7 @@ import (
 // counters are the totals from which a sample's rates follow.
 type counters struct {
 	at        time.Time
-	cpu       time.Duration // of this process
+	cpu       time.Duration // of this process and the proxy
 	published pacedfleet.Totals
 	replays   pacedfleet.Replays
 	nodes     []nodeCounters
@@ -34,6 +34,11 @@ func (c *Cluster) count() (counters, error) {
 	c.WithFleet(func(f *pacedfleet.Fleet) { now.at, now.published, now.replays = time.Now(), f.Published(), f.Replays() })
 	for i, n := range c.nodes {
 		errs = errors.Join(errs, n.count(&now.nodes[i]))
+	}
+	if c.proxy != nil {
+		cpu, err := c.proxy.CPU()
+		now.cpu += cpu
+		errs = errors.Join(errs, err)
 	}
 	return now, errs
 }

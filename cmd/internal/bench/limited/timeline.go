@@ -16,6 +16,9 @@ const longStall = 50 * time.Millisecond
 type Scores struct {
 	Exact, ExactMarked, WrongMarked, WrongUnmarked, Failed int
 
+	// Routed counts the requests that the proxy routed by unmarked scores. Its others count as WrongMarked or Failed.
+	Routed int
+
 	// Unrestricted counts the probes without candidates, which any backlog marks, and UnrestrictedExact the unmarked ones.
 	Unrestricted, UnrestrictedExact int
 
@@ -23,9 +26,9 @@ type Scores struct {
 	Example string `json:",omitempty"` // of a probe that was not exact and unmarked
 }
 
-// Total returns the number of probes.
+// Total returns the number of probes and requests.
 func (s Scores) Total() int {
-	return s.Exact + s.ExactMarked + s.WrongMarked + s.WrongUnmarked + s.Failed
+	return s.Routed + s.Exact + s.ExactMarked + s.WrongMarked + s.WrongUnmarked + s.Failed
 }
 
 // Sample describes about one second. Its scores are those of the probes that ended in it.
@@ -36,8 +39,8 @@ type Sample struct {
 	IntendedMbit     float64
 	Mbit, Operations float64            // published per second
 	Replays          pacedfleet.Replays // since the start
-	FleetCores       float64
-	Stall            time.Duration // the longest time that the fleet was late
+	FleetCores       float64            // includes the proxy
+	Stall            time.Duration      // the longest time that the fleet was late
 	Nodes            []NodeSample
 }
 
@@ -50,13 +53,13 @@ type NodeSample struct {
 }
 
 // Clean reports whether there were probes, and all were exact and unmarked.
-func (s Sample) Clean() bool { return s.Exact > 0 && s.Exact == s.Total() }
+func (s Sample) Clean() bool { return s.Exact > 0 && s.Routed+s.Exact == s.Total() }
 
 // Excused reports whether a stall of the machine explains the sample's marks. It must have lasted for at least
 // half the share of the sample that they take.
 func (s Sample) Excused() bool {
 	marked := s.ExactMarked + s.WrongMarked
-	return marked > 0 && s.Exact+marked == s.Total() && s.Stall >= longStall && float64(marked)/float64(s.Total()) <= 2*s.Stall.Seconds()
+	return marked > 0 && s.Routed+s.Exact+marked == s.Total() && s.Stall >= longStall && float64(marked)/float64(s.Total()) <= 2*s.Stall.Seconds()
 }
 
 func heading(nodes int) string {
@@ -82,7 +85,7 @@ func (s Sample) String() string {
 		notes += fmt.Sprintf("%d cleared; ", s.Cleared)
 	}
 	return fmt.Sprintf("%4.0f %4.0f |%s |%s |%s | %3d %3d %3d %3d %3d | %4d %3.0f %3d  %s%.120s", s.To, s.Mbit, in, cpu, streams,
-		s.Exact, s.ExactMarked, s.WrongMarked, s.WrongUnmarked, s.Failed, s.Replays.Bytes/1e6, 100*s.FleetCores, s.Stall.Milliseconds(), notes, s.Example)
+		s.Routed+s.Exact, s.ExactMarked, s.WrongMarked, s.WrongUnmarked, s.Failed, s.Replays.Bytes/1e6, 100*s.FleetCores, s.Stall.Milliseconds(), notes, s.Example)
 }
 
 // Timeline is a series of consecutive samples.

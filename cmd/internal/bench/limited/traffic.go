@@ -30,6 +30,8 @@ const (
 type Load struct {
 	Mbit    float64 // of event payloads per second
 	Queries float64 // per second, spread over the ready nodes; each is a probe
+	// Requests per second go through the proxy, which queries the nodes for each.
+	Requests float64
 	// Unrestricted has every fifth probe ask for all workers.
 	Unrestricted bool
 	// Bound is the age up to which a score counts as exact.
@@ -38,13 +40,14 @@ type Load struct {
 
 // traffic is the fleet and the results of the probes. mu guards all fields.
 type traffic struct {
-	mu     sync.Mutex
-	fleet  *pacedfleet.Fleet
-	random *rand.Rand
-	load   Load
-	probes int
-	scores Scores        // since the last sample
-	stall  time.Duration // the longest delay of a burst since the last sample
+	mu      sync.Mutex
+	fleet   *pacedfleet.Fleet
+	random  *rand.Rand
+	load    Load
+	probes  int
+	routing int           // requests in flight
+	scores  Scores        // since the last sample
+	stall   time.Duration // the longest delay of a burst since the last sample
 	// current says for each probed worker whether all probes of its latest request were exact.
 	current map[int]bool
 }
@@ -52,7 +55,7 @@ type traffic struct {
 func (c *Cluster) startTraffic() error {
 	fleet, err := pacedfleet.Open(c.ctx, pacedfleet.Config{
 		Workers: c.Workers, PageSize: c.PageSize, PromptBlocks: promptTokens / c.PageSize, Capacity: minCacheTokens / c.PageSize,
-		Batches: 1 + c.Decodes, Seed: c.Seed, Libzmq: &pacedfleet.Libzmq{Host: rig.Hub.IP(), Replay: c.Replay},
+		Batches: 1 + c.Decodes, Seed: c.Seed, Serve: c.Proxy, Libzmq: &pacedfleet.Libzmq{Host: rig.Hub.IP(), Replay: c.Replay},
 	})
 	if err != nil {
 		return err
@@ -97,6 +100,11 @@ func (c Config) requestRate(mbit float64) float64 {
 	return mbit * 1e6 / 8 / (promptTokens * (tokenBytes + 2*hashBytes/float64(c.PageSize)))
 }
 
+// OperationRate estimates the block operations per second of a load, once the caches are full.
+func (c Config) OperationRate(mbit float64) float64 {
+	return 2 * c.requestRate(mbit) * promptTokens / float64(c.PageSize)
+}
+
 // SetLoad changes the load.
 func (c *Cluster) SetLoad(l Load) {
 	c.WithFleet(func(f *pacedfleet.Fleet) {
@@ -130,7 +138,7 @@ func (c *Cluster) TakeCurrent() float64 {
 // play is an open loop: a delay postpones batches and queries, but drops none.
 func (c *Cluster) play() {
 	t := c.traffic
-	var bytesDue, queriesDue float64
+	var bytesDue, queriesDue, requestsDue float64
 	for last := time.Now(); c.ctx.Err() == nil; time.Sleep(time.Until(last.Add(paceInterval))) {
 		ready := c.ready()
 		t.mu.Lock()
@@ -152,6 +160,10 @@ func (c *Cluster) play() {
 			if p, ok := t.fleet.Probe(worker, time.Now().Add(-t.load.Bound), back); ok {
 				go c.probe(ready[t.random.IntN(len(ready))], worker, p, back == 0, t.load.Unrestricted && t.probes%5 == 0)
 			}
+		}
+		requestsDue += t.load.Requests * elapsed.Seconds()
+		for ; requestsDue >= 1; requestsDue-- {
+			c.beginRequest()
 		}
 		t.mu.Unlock()
 	}

@@ -20,13 +20,14 @@ func check(ctx context.Context, args []string) error {
 	o.IntVar(&spec.Timeout, "timeout", spec.Timeout, "seconds to wait for each recovery")
 	o.IntVar(&spec.Hold, "hold", spec.Hold, "seconds of overload in the row stay")
 	o.IntVar(&spec.Watch, "watch", spec.Watch, "seconds for which a slow node stays slow after the recovery")
+	o.IntVar(&spec.Profile, "profile", 0, "seconds of each CPU profile of a node that is being rescued; 0 = none")
 	o.BoolVar(&spec.Skew, "skew", false, "a tenth of the workers send half of the events in every row")
 	o.BoolVar(&spec.Quick, "quick", false, "stop once scores are steady, without waiting for moves to end or checking the balance, or for a slow node's return")
 	_ = o.Parse(args) // exits on an error
 	names, rowsErr := choices("rows", *rowList, known)
 	sizes, sizesErr := numbers("workers", *workerList, 10, maxWorkers)
 	err := o.prepare(rowsErr, sizesErr, within("repeat", *repeat, 1, 100), within("mbit", spec.Mbit, 1, 10_000), within("cpu", spec.CPU, 0, 2),
-		within("timeout", spec.Timeout, 20, 3600), within("hold", spec.Hold, 20, 3600), within("watch", spec.Watch, 1, 3600))
+		within("timeout", spec.Timeout, 20, 3600), within("hold", spec.Hold, 20, 3600), within("watch", spec.Watch, 1, 3600), within("profile", spec.Profile, 0, 600))
 	if err != nil {
 		return err
 	}
@@ -57,7 +58,7 @@ func summarize(results []result) error {
 			line, failed = "FAIL "+strings.Join(checks, ", "), failed+1
 		}
 		for _, f := range r.Findings {
-			if slices.Contains([]string{"recovery", "current", "unmarked", "return", "clocks"}, f.Check) {
+			if slices.Contains([]string{"recovery", "current", "unmarked", "return", "clocks", "spread"}, f.Check) {
 				line += "; " + f.Text
 			}
 		}

@@ -93,3 +93,21 @@ func TestOnlyTheImpairedNodeMustBeQuarantined(t *testing.T) {
 		}
 	}
 }
+
+func TestSpreadRejectsABusyNodeAndAFailedQuery(t *testing.T) {
+	for _, c := range []struct {
+		cores  float64
+		failed int
+		want   string
+	}{{1.6, 0, ""}, {1.7, 0, "spread"}, {1, 1, "queries"}} {
+		phase := cleanTimeline()[:1]
+		phase[0].Nodes = []limited.NodeSample{{Cores: 1}, {Cores: c.cores}}
+		phase[0].Failed = c.failed
+		var r result
+		r.checkSpread(phase, 2)
+		r.checkNoFailure(phase)
+		if got := strings.Join(r.failures(), ","); got != c.want {
+			t.Errorf("%+v:%v", c, &r)
+		}
+	}
+}

@@ -26,6 +26,7 @@ type row struct {
 	first, hosts    int     // nodes at the start, and at the end
 	card            float64 // per Mbit/s of events; 0 = unlimited
 	replay          bool
+	proxy           bool
 	mayClear        bool
 	slow, hangsDisk bool // one node is impaired
 }
@@ -35,6 +36,8 @@ var rows = map[string]row{
 	"join-nic-noreplay": {play: rescue((*trial).exceedCard), first: 1, hosts: 4, card: fullCard},
 	"join-cpu":          {play: rescue((*trial).exceedCPU), first: 1, hosts: 4, replay: true},
 	"join-cpu-noreplay": {play: rescue((*trial).exceedCPU), first: 1, hosts: 4},
+	"join-large":        {play: joinLarge, first: 3, hosts: 4, replay: true},
+	"spread":            {play: spread, first: 3, hosts: 4, replay: true, proxy: true},
 	"restart":           {play: restart, first: 4, hosts: 4, card: sharedCard, replay: true, mayClear: true},
 	"stay":              {play: stay, first: 1, hosts: 1, card: fullCard, replay: true, mayClear: true},
 	"balance":           {play: rebalance, first: 4, hosts: 4},
@@ -65,7 +68,9 @@ func rescue(overload func(t *trial, seconds int) error) func(*trial) error {
 		if err := errors.Join(t.Start(1), t.Start(2), t.Start(3)); err != nil {
 			return err
 		}
-		return t.recover("three nodes join", !t.Quick)
+		stopProfiles := t.profileFirst()
+		err := t.recover("three nodes join", !t.Quick)
+		return errors.Join(err, stopProfiles())
 	}
 }
 

@@ -19,7 +19,7 @@ func scale(ctx context.Context, args []string) error {
 	withRescue := o.Bool("rescue", true, "also draw three nodes joining one whose card is full")
 	o.IntVar(&o.config.Workers, "workers", 128, "size of the fleet")
 	o.BoolVar(&o.config.Replay, "replay", true, "give the workers replay endpoints")
-	o.Float64Var(&spec.Queries, "queries", 0.25, "queries per Mbit of events; at least 4 per second are sent")
+	o.Float64Var(&spec.OperationsPerQuery, "operations-per-query", 1800, "block operations for each request through the proxy")
 	o.Float64Var(&spec.From, "from", 0, "first load in Mbit/s; 0 = estimate it")
 	o.IntVar(&spec.Window, "window", 10, "seconds for which the reported load must hold")
 	o.IntVar(&spec.Profile, "profile", 0, "seconds for which to profile the busiest node at that load, into busiest.pprof")
@@ -27,7 +27,7 @@ func scale(ctx context.Context, args []string) error {
 	limits, limitsErr := choices("limits", *limitList, []string{"nic", "cpu"})
 	sizes, sizesErr := numbers("nodes", *nodeList, 1, 32)
 	err := o.prepare(limitsErr, sizesErr, within("card", *card, 1, 10_000), within("cpu", *cpu, 0.01, 2), within("workers", o.config.Workers, 10, maxWorkers),
-		within("queries", spec.Queries, 0, 10), within("from", spec.From, 0, 100_000), within("window", spec.Window, stepSeconds, 600), within("profile", spec.Profile, 0, 600))
+		within("operations-per-query", spec.OperationsPerQuery, 100, 1e9), within("from", spec.From, 0, 100_000), within("window", spec.Window, stepSeconds, 600), within("profile", spec.Profile, 0, 600))
 	if err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ func reportScale(dir string, results []result) (errs error) {
 	if len(series) == 0 {
 		return errs
 	}
-	fmt.Println("\n| Each node has | Nodes | Events, Mbit/s | Factor | M operations/s | Queries/s | Busiest card, Mbit/s | Busiest node, cores | Cores with the fleet |")
+	fmt.Println("\n| Each node has | Nodes | Events, Mbit/s | Factor | M operations/s | Queries/s | Busiest card, Mbit/s | Busiest node, cores | Cores with fleet and proxy |")
 	fmt.Println("| --- | --- | --- | --- | --- | --- | --- | --- | --- |")
 	for _, s := range series {
 		for _, c := range s {

@@ -15,10 +15,10 @@ import (
 
 const (
 	// searchBound is short, so that a backlog of a twentieth of the load shows within the default window.
-	searchBound = 500 * time.Millisecond
-	stepSeconds = 3
-	minQueries  = 4  // per second
-	calmTimeout = 90 // seconds
+	searchBound   = 500 * time.Millisecond
+	stepSeconds   = 3
+	probesPerNode = 4  // per second
+	calmTimeout   = 90 // seconds
 
 	coarseStep, fineStep = 1.25, 1.06
 	maxAttempts          = 30
@@ -26,8 +26,8 @@ const (
 
 // searchSpec describes the search for one cluster's capacity. The flags of scale describe the fields.
 type searchSpec struct {
-	CPU, Queries, From float64
-	Window, Profile    int
+	CPU, OperationsPerQuery, From float64
+	Window, Profile               int
 }
 
 // capacity is the highest load that a cluster sustained, and what that took.
@@ -84,6 +84,7 @@ type search struct {
 }
 
 func (spec searchSpec) run(ctx context.Context, cfg limited.Config, out io.Writer, r *result) error {
+	cfg.Proxy = true
 	c, err := limited.Open(ctx, cfg, cfg.Hosts, out)
 	if err != nil {
 		return err
@@ -96,9 +97,9 @@ func (spec searchSpec) run(ctx context.Context, cfg limited.Config, out io.Write
 }
 
 func (s *search) measure(r *result) error {
-	const mbitPerCore = 1000 // only a starting point
-	single := 0.7 * cmp.Or(s.CardMbit, s.CPU*mbitPerCore)
-	load := cmp.Or(s.From, single*math.Pow(float64(s.Hosts), 0.8))
+	const mbitPerCore = 700 // only a starting point
+	single := 0.45 * cmp.Or(s.CardMbit, s.CPU*mbitPerCore)
+	load := cmp.Or(s.From, single*math.Pow(float64(s.Hosts), 0.7))
 	// Two nodes receive every block until the system prompt's partition is striped, so the warm-up begins with
 	// the load of a single node.
 	for _, warm := range []float64{0.7 * min(single, load), 0.7 * load} {
@@ -119,7 +120,7 @@ func (s *search) measure(r *result) error {
 		Limit: fmt.Sprintf("a card of %g Mbit/s", s.CardMbit), Nodes: s.Hosts, AllCores: s.held.Mean(allCores),
 		Mbit:       s.held.Mean(func(s limited.Sample) float64 { return s.Mbit }),
 		Operations: s.held.Mean(func(s limited.Sample) float64 { return s.Operations }),
-		Queries:    s.held.Mean(func(s limited.Sample) float64 { return float64(s.Total()) / (s.To - s.From) }),
+		Queries:    s.held.Mean(func(s limited.Sample) float64 { return float64(s.Routed) / (s.To - s.From) }),
 	}
 	if s.CPU > 0 {
 		x.Limit = fmt.Sprintf("%g cores", s.CPU)
@@ -139,7 +140,12 @@ func (s *search) measure(r *result) error {
 }
 
 func (s *search) load(mbit float64) {
-	s.SetLoad(limited.Load{Mbit: mbit, Queries: max(minQueries, s.Queries*mbit), Bound: searchBound})
+	s.SetLoad(limited.Load{
+		Mbit:     mbit,
+		Queries:  float64(probesPerNode * s.Hosts),
+		Requests: s.OperationRate(mbit) / s.OperationsPerQuery,
+		Bound:    searchBound,
+	})
 }
 
 // holds reports whether all scores are exact and unmarked at a load. If not, it lets the cluster recover.

@@ -5,8 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
@@ -22,10 +26,10 @@ const (
 
 // trialSpec selects a row. The flags of check describe the fields.
 type trialSpec struct {
-	Row                  string
-	Mbit, CPU            float64
-	Timeout, Hold, Watch int
-	Skew, Quick          bool
+	Row                           string
+	Mbit, CPU                     float64
+	Timeout, Hold, Watch, Profile int
+	Skew, Quick                   bool
 }
 
 var defaultTrial = trialSpec{Row: "join-nic", Mbit: 125, Timeout: 120, Hold: 40, Watch: 300}
@@ -46,6 +50,7 @@ var errNoRecovery = errors.New("no recovery")
 func (s trialSpec) run(ctx context.Context, cfg limited.Config, out io.Writer, r *result) error {
 	row := rows[s.Row]
 	cfg.Hosts, cfg.CardMbit, cfg.Replay, cfg.Disks = row.hosts, row.card*s.Mbit, row.replay, row.hangsDisk
+	cfg.Proxy = row.proxy
 	c, err := limited.Open(ctx, cfg, row.first, out)
 	if err != nil {
 		return err
@@ -107,6 +112,22 @@ func (t *trial) recover(event string, settle bool) error {
 	}
 }
 
+// profileFirst writes consecutive CPU profiles of the first node, if the flag is set, until stop is called.
+func (t *trial) profileFirst() (stop func() error) {
+	var stopped atomic.Bool
+	var profiles errgroup.Group
+	profiles.Go(func() (err error) {
+		for from := 0; t.Profile > 0 && err == nil && !stopped.Load(); from += t.Profile {
+			err = t.WriteProfile(0, t.Profile, filepath.Join(t.Dir, fmt.Sprintf("n1-%ds.pprof", from)))
+		}
+		return err
+	})
+	return func() error {
+		stopped.Store(true)
+		return profiles.Wait()
+	}
+}
+
 // balance describes the nodes' event loads, and reports whether they are even and at rest.
 func (t *trial) balance() (string, bool) {
 	if t.Timeline.Tail(quietSeconds).StreamsMoved() {
@@ -119,7 +140,7 @@ func (t *trial) balance() (string, bool) {
 	if err != nil {
 		return err.Error(), false
 	}
-	loads, even := eventLoads(streams.Nodes, t.weights, t.Hosts)
+	loads, even := eventLoads(streams.Nodes, t.weights, t.Running())
 	return fmt.Sprintf("at rest, with event loads of %.2f times the share", loads), even
 }
 

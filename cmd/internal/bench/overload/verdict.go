@@ -59,7 +59,7 @@ func (r *result) checkTimeline(row row, losses, blocks int) {
 	var peak float64
 	quarantined := map[int]bool{}
 	for i, s := range r.Timeline {
-		probes, wrong, failed = probes+s.Total(), wrong+s.WrongUnmarked, failed+s.Failed
+		probes, wrong, failed = probes+s.Total()-s.Routed, wrong+s.WrongUnmarked, failed+s.Failed
 		losses = max(losses, s.Cleared)
 		if s.Excused() {
 			excused++
@@ -105,8 +105,9 @@ func (r *result) checkQuarantines(quarantined map[int]bool) {
 	r.add("quarantine", ok, "of the nodes %v, with %v impaired (counted from 0)", slices.Sorted(maps.Keys(quarantined)), r.impaired)
 }
 
-func allCores(s limited.Sample) float64 {
-	cores := s.FleetCores
+func allCores(s limited.Sample) float64 { return s.FleetCores + nodeCores(s) }
+
+func nodeCores(s limited.Sample) (cores float64) {
 	for _, n := range s.Nodes {
 		cores += n.Cores
 	}

@@ -13,6 +13,9 @@
 // In the served rows, all processes have default settings, and queries go through Dynamo's request plane and list every
 // worker. A cluster's CPU and memory include its query server.
 //
+// In the growth rows, nodes have default settings and take the queries in turn, so a baseline whose routers do not
+// spread them gets the same load. The CPU per further request is what twice the events and queries add.
+//
 // In the routing rows, every worker has its own HTTP address, responds at once and publishes nothing. A fresh
 // router with one core gets completions of 2,048 tokens, one at a time, and its idle CPU is subtracted.
 package realtimebench

@@ -118,18 +118,26 @@ type IngestRun struct {
 	Figures       map[string]float64
 }
 
-// Measure plays a window of events alone, one with queries, and one with markers too. It repeats them if the shard map changes meanwhile.
+// Measure plays a window of events alone, one with queries, and one with markers too.
 func (r *IngestRun) Measure(ctx context.Context, balance bool) error {
-	for range maxWindowTries {
-		before, err := r.warmUp(ctx, balance)
-		if err == nil {
-			err = r.ingest(ctx)
-		}
+	return r.whileSettled(ctx, balance, func(ctx context.Context) error {
+		err := r.ingest(ctx)
 		if err == nil {
 			err = r.queries(ctx)
 		}
 		if err == nil && r.Indexes() {
 			err = r.lag(ctx)
+		}
+		return err
+	})
+}
+
+// whileSettled warms up and measures. It repeats both if the shard map changes meanwhile.
+func (r *IngestRun) whileSettled(ctx context.Context, balance bool, measure func(context.Context) error) error {
+	for range maxWindowTries {
+		before, err := r.warmUp(ctx, balance)
+		if err == nil {
+			err = measure(ctx)
 		}
 		if err != nil || len(r.Nodes) == 1 {
 			return err

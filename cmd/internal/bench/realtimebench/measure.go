@@ -41,7 +41,7 @@ func fleetRow(name, title, other string, prepare func(context.Context, *compare.
 	return compare.Row{Row: row, Prepare: prepare}
 }
 
-// Rows returns all rows of kvcluster beside the arm other, or alone if that is "".
+// Rows returns the default rows of kvcluster beside the arm other, or alone if that is "".
 func Rows(other string) []compare.Row {
 	busiest := figure{key: "busiest", title: "cores of the busiest node, ingest", unit: "cores", must: 0.7, aim: 0.4}
 	return []compare.Row{
@@ -74,6 +74,9 @@ func Measure(ctx context.Context, c compare.Config) (*report.Report, error) {
 		other = compare.ArmRelease
 	}
 	rows := Rows(other)
+	if len(c.Only) > 0 {
+		rows = append(rows, growthRows(other)...)
+	}
 	if err := bench.CheckRowNames(c.Only, rows, func(r compare.Row) string { return r.Name }); err != nil {
 		return nil, err
 	}

@@ -16,6 +16,8 @@ const (
 	servedTurns, servedCapacity = 7, 32768
 	// pageOneRate is a worker's requests per second at page size 1, which gives the fleet a million block operations.
 	pageOneRate = 0.6
+
+	maxFailedPercent = 1
 )
 
 // servedFigures are measured for each arm.
@@ -50,6 +52,9 @@ func servedRow(name, title string, pageSize int) compare.Row {
 			m := report.Measure{Key: arm + "." + f.key, Title: f.title + ", " + arm, Unit: f.unit}
 			if arm == compare.ArmOne {
 				m.AtLeast = f.must
+			}
+			if f.key == "failed" && arm != compare.ArmDynamo { // a failed query saves CPU
+				m.AtLeast = maxFailedPercent
 			}
 			row.Measures = append(row.Measures, m)
 		}

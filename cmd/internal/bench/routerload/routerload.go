@@ -42,9 +42,15 @@ type Router struct {
 	picker *grpc.ClientConn // nil for a proxy
 }
 
-// Start starts a router for the index nodes and waits until it is ready. An empty metrics
-// address selects a free one.
+// Start is StartWithDefaults with long timeouts. On a busy machine, the default ones would skip the work that is to
+// be observed.
 func Start(ctx context.Context, l *rig.Launcher, kind Kind, nodes, metrics string, flags ...string) (*Router, error) {
+	return StartWithDefaults(ctx, l, kind, nodes, metrics, append([]string{"--index-timeout", "10s", "--probe-timeout", "10s"}, flags...)...)
+}
+
+// StartWithDefaults starts a router for the index nodes and waits until it is ready. An empty metrics
+// address selects a free one.
+func StartWithDefaults(ctx context.Context, l *rig.Launcher, kind Kind, nodes, metrics string, flags ...string) (*Router, error) {
 	at, err := rig.FreeAddresses(2)
 	if err != nil {
 		return nil, err
@@ -52,9 +58,8 @@ func Start(ctx context.Context, l *rig.Launcher, kind Kind, nodes, metrics strin
 	if metrics == "" {
 		metrics = at[1]
 	}
-	r := &Router{Metrics: metrics, listen: at[0], http: &http.Transport{}}
-	// On a busy machine, the default timeouts would skip the work that is to be observed.
-	args := []string{string(kind), "--server", nodes, "--listen", r.listen, "--metrics-listen", metrics, "--index-timeout", "10s", "--probe-timeout", "10s"}
+	r := &Router{Metrics: metrics, listen: at[0], http: &http.Transport{MaxIdleConnsPerHost: 64}}
+	args := []string{string(kind), "--server", nodes, "--listen", r.listen, "--metrics-listen", metrics}
 	if kind == Picker {
 		args = append(args, "--plaintext")
 	}
@@ -89,6 +94,7 @@ type Decision struct {
 // Body returns the completion request for a prompt.
 func Body(tokens []uint32) []byte {
 	b := []byte(`{"model":"` + pacedfleet.Model + `","max_tokens":1,"prompt":[`)
+	b = slices.Grow(b, 7*len(tokens))
 	for i, t := range tokens {
 		if i > 0 {
 			b = append(b, ',')
