@@ -63,6 +63,7 @@ func checkDamageIsDetected(t *testing.T, f files, b *binary) {
 		{"kvcluster.service", "NoNewPrivileges=yes", "NoNewPrivileges=no", "NoNewPrivileges"},
 		{"kvcluster.service", "KVCLUSTER_CPUS", "KVCLUSTER_CORES", "KVCLUSTER_CORES"},
 		{"kvcluster.service", "UMask=0027", "UMask 0027", "UMask 0027"},
+		{"kvcluster@.service", "Slice=system.slice\n", "", "differ"},
 		{"kvcluster@.service", " --per-socket", "", "differ"},
 		{"node.env", "KVCLUSTER_ZONE=", "KVCLUSTER_RACK=", "KVCLUSTER_RACK"},
 		{"node.env", "COMMAND=serve", "COMMAND=join", "arguments"},

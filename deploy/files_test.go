@@ -141,6 +141,7 @@ func checkUnit(f files, b *binary) (errs []error) {
 		"ExecStart": "/usr/local/bin/kvcluster $COMMAND", "EnvironmentFile": "/etc/kvcluster/node.env", "User": "kvcluster",
 		"StateDirectory": "kvcluster", "Restart": "on-failure", "NoNewPrivileges": "yes",
 		"ProtectSystem": "strict", "CapabilityBoundingSet": "",
+		"Slice": "system.slice", // or the weights of the template, which has the same settings, would not count
 	} {
 		if got, ok := set["[Service]"+name]; !ok || got != want {
 			errs = append(errs, fmt.Errorf("%s is %q, want %q", name, got, want))
