@@ -757,6 +757,7 @@ components:
         since_seconds: {type: integer, description: Since alive last changed; 0 if unknown}
         boot: {type: string, description: "Hexadecimal, because JSON numbers lose bits"}
         zone: {type: string}
+        machine: {type: string, description: "Its --machine, or the detected ID; absent if unknown"}
         weight: {type: number}
         version: {type: string}
         partitions: {type: integer}

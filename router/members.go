@@ -20,7 +20,7 @@ func (r *Router) describeMembers() []api.Member {
 		out = append(out, api.Member{
 			Name: m.Name, Address: m.Address, HTTP: m.HTTP, Role: m.Role, Phase: m.Phase, Reason: m.Reason,
 			Alive: m.Alive, Since: uint64(m.Since.Seconds()), Boot: strconv.FormatUint(m.Boot, 16),
-			Zone: m.Zone, Weight: fourDigits(m.Weight), Version: m.Version, MaxProtocol: m.MaxProtocol,
+			Zone: m.Zone, Machine: m.Machine, Weight: fourDigits(m.Weight), Version: m.Version, MaxProtocol: m.MaxProtocol,
 			Partitions: m.Partitions, Ready: m.Ready, Sources: m.Sources, Blocks: m.Blocks, Quarantine: m.Quarantine,
 			BelowShare: m.BelowShare,
 		})

@@ -28,6 +28,7 @@ type MemberStatus struct {
 	Since   time.Duration
 	Boot    uint64 // boot ID of the process that the Raft log lists
 	Zone    string
+	Machine string // "" = unknown
 	Weight  float64
 	Version string
 	// MaxProtocol is the highest protocol version that it announces; 0 = not known.

@@ -3,12 +3,13 @@ package state
 import (
 	"cmp"
 	"net"
+	"strings"
 )
 
 // Machines returns, by member name, the machine that placement assumes, or nil if all members share one.
 // Addresses stand in for machines that are unknown, or that are all the same, as on cloned virtual machines.
 func (v *View) Machines() map[string]string {
-	for _, machineOf := range []func(Member) string{func(m Member) string { return cmp.Or(m.Machine, m.host()) }, Member.host} {
+	for _, machineOf := range []func(Member) string{func(m Member) string { return cmp.Or(CanonicalMachine(m.Machine), m.host()) }, Member.host} {
 		out, differ := make(map[string]string, len(v.Members)), false
 		for _, m := range v.Members {
 			out[m.Name] = machineOf(m)
@@ -19,6 +20,11 @@ func (v *View) Machines() map[string]string {
 		}
 	}
 	return nil
+}
+
+// CanonicalMachine ignores case, as host names do, and surrounding space. Nodes before 0.8 announce a name as it was given.
+func CanonicalMachine(name string) string {
+	return strings.ToLower(strings.TrimSpace(strings.ToValidUTF8(name, "?")))
 }
 
 func (m Member) host() string {

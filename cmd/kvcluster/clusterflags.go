@@ -25,7 +25,7 @@ type clusterFlags struct {
 	Link          string        `help:"Address for replication and queries between nodes, host:port. Default: as for --gossip, with port 7948." default:"" group:"cluster"`
 	KeyFile       string        `help:"Shared keys that authenticate and encrypt all traffic between nodes, one per line (16, 24 or 32 bytes as hex or base64). The first is used and all are accepted." type:"existingfile" group:"cluster"`
 	Zone          string        `help:"Failure zone. Replicas are placed in different zones where possible." default:"" group:"cluster"`
-	Machine       string        `help:"Name of this machine. Replicas are placed on different machines where possible. Default: detected." default:"" group:"cluster"`
+	Machine       string        `help:"Name of this machine; case is ignored. Replicas are placed on different machines where possible. Default: detected." default:"" group:"cluster"`
 	Weight        float64       `help:"Share of partitions and streams relative to other nodes." default:"1" group:"cluster"`
 	Replicas      int           `help:"Replication factor at bootstrap. Change it later with kvcluster replicas." default:"2" group:"cluster"`
 	QueryDeadline time.Duration `help:"Total time that a query waits for other nodes. The response is marked partial if data is still missing." default:"100ms" group:"cluster"`

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 const anyNodePort = "--node-listen=127.0.0.1:0"
@@ -19,6 +21,7 @@ func TestProxyWithEngineURLs(t *testing.T) {
 	cleanEnvironment(t)
 	t.Run("no events", testProxyServesEnginesWithoutEvents)
 	t.Run("join", testNodeJoinsAProxyThatThenRestarts)
+	t.Run("spread", testProxiesQueryANodeThatJoinsLater)
 	t.Run("restarts", testProxyWaitsForEnginesAndFollowsRestarts)
 	t.Run("security", testOwnNodeWithTokensAndHTTPS)
 	t.Run("shutdown", testShutdownDrainsTheProxyBeforeItsNode)
@@ -142,6 +145,38 @@ func testNodeJoinsAProxyThatThenRestarts(t *testing.T) {
 	second.awaitHit("new")
 	p.awaitLog("also routing to .* first=" + dropped.id())
 	await(t, func() string { return ok(t, "members", "-s", p.node) }, "n1", "n2")
+}
+
+func testProxiesQueryANodeThatJoinsLater(t *testing.T) {
+	t.Parallel()
+	certPEM, keyPEM := selfSigned(t)
+	cert := inputFile(t, certPEM)
+	key := inputFile(t, keyPEM)
+	token := inputFile(t, "secret-for-query\n")
+	data := t.TempDir()
+	member := []string{"--gossip=127.0.0.1:0", "--raft=127.0.0.1:0", "--link=127.0.0.1:0", "--query-token-file", token}
+	own := startRouter(t, "proxy", append(member, anyNodePort, "--node-name=n1", "--data", data,
+		"--node-tls-cert-file", cert, "--node-tls-key-file", key, newEngineSlot(t).start("m", 4, "").URL)...)
+	own.awaitHit("m")
+	remote := startRouter(t, "proxy", "--server", own.node, "--ca-file", cert, "--token-file", token)
+	remote.awaitHit("m")
+
+	seed := parsed[struct{ Gossip string }](t, awaitFile(t, filepath.Join(data, "addresses.json"))).Gossip
+	address := filepath.Join(t.TempDir(), "address")
+	beside(t, append([]string{"join", seed, "--name=n2", "--machine=ESX-01 ", "--data", t.TempDir(), "--listen=127.0.0.1:0",
+		"--address-file", address, "--drain-timeout=0", "--tls-cert-file", cert, "--tls-key-file", key}, member...)...)
+	joined := []string{"-s", awaitFile(t, address), "--ca-file", cert, "--token-file", token}
+	queries := func() uint64 {
+		return parsed[api.Status](t, ok(t, append([]string{"status", "--json"}, joined...)...)).Queries.Count
+	}
+	for _, chat := range []func(string, string) string{own.chat, remote.chat} {
+		before := queries()
+		await(t, func() string {
+			response := chat("m", "a")
+			return fmt.Sprint(response, " spread=", queries() >= before+5)
+		}, "Basis:[cache]", "spread=true")
+	}
+	await(t, func() string { return ok(t, append([]string{"members"}, joined...)...) }, " esx-01\n")
 }
 
 func testOwnNodeWithTokensAndHTTPS(t *testing.T) {

@@ -48,7 +48,7 @@ func (c *membersCmd) Run(a *app) error {
 		return fmt.Errorf("unexpected response from /members: %w", err)
 	}
 	t := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "NAME\tSTATE\tROLE\tPARTITIONS\tREADY\tSTREAMS\tZONE\tHTTP\tVERSION")
+	fmt.Fprintln(t, "NAME\tSTATE\tROLE\tPARTITIONS\tREADY\tSTREAMS\tZONE\tHTTP\tVERSION\tMACHINE")
 	for _, m := range ms {
 		state := m.Phase
 		if !m.Alive {
@@ -57,7 +57,7 @@ func (c *membersCmd) Run(a *app) error {
 				state += fmt.Sprintf(" %v", time.Duration(m.Since)*time.Second)
 			}
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%s\n", m.Name, state, live.Role(m), m.Partitions, m.Ready, m.Sources, orDash(m.Zone), orDash(m.HTTP), orDash(m.Version))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\t%s\t%s\n", m.Name, state, live.Role(m), m.Partitions, m.Ready, m.Sources, orDash(m.Zone), orDash(m.HTTP), orDash(m.Version), orDash(client.Printable(m.Machine)))
 	}
 	if err := t.Flush(); err != nil {
 		return err

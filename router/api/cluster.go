@@ -24,6 +24,8 @@ type Member struct {
 	Sources    int     `json:"sources"`               // streams that it ingests
 	Blocks     uint64  `json:"held_blocks,omitempty"` // absent if none, or if the node did not report
 
+	Machine string `json:"machine,omitempty"` // its --machine, or the detected ID; absent if unknown
+
 	MaxProtocol int `json:"max_protocol,omitempty"` // highest supported version; absent if unknown
 
 	Load *NodeLoad `json:"load,omitempty"` // nil if the node did not report

@@ -135,7 +135,7 @@ func (b *clusterBackend) Members() []router.MemberStatus {
 		x := router.MemberStatus{
 			Name: m.Name, Address: m.Link, HTTP: m.HTTP, Role: string(m.Role), Phase: string(m.Phase), Boot: m.Boot,
 			Alive: alive[m.Name], Reason: m.Reason, MaxProtocol: protocols[m.ServerID],
-			Zone: m.Zone, Weight: m.Weight, Version: m.Version, Partitions: m.Owned, Sources: m.Sources, Blocks: sizes.Held(m.Name),
+			Zone: m.Zone, Machine: m.Machine, Weight: m.Weight, Version: m.Version, Partitions: m.Owned, Sources: m.Sources, Blocks: sizes.Held(m.Name),
 		}
 		if alive[m.Name] {
 			x.Ready = m.Ready

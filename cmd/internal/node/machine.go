@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/zeebo/xxh3"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // maxMachine leaves space for the rest of a node's gossip metadata.
@@ -14,6 +16,7 @@ const maxMachine = 63
 // machineName returns the name of this machine as a failure domain, or "". The default is from the kernel's boot ID,
 // which containers share with their host, and which copies of one disk image do not share.
 func machineName(configured string) string {
+	configured = state.CanonicalMachine(configured)
 	if configured == "" {
 		id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it, the address stands in
 		return string(id[:min(len(id), 13)])

@@ -34,7 +34,7 @@ func describeZones(v *state.View, members []control.MemberInfo) (out []api.Zone)
 func describeMachines(v *state.View, members []control.MemberInfo) (out []api.Machine) {
 	nodes := map[string][]string{}
 	for _, m := range v.Members {
-		machine := strings.ToValidUTF8(m.Machine, "?")
+		machine := state.CanonicalMachine(m.Machine)
 		nodes[machine] = append(nodes[machine], m.Name)
 	}
 	for _, machine := range slices.Sorted(maps.Keys(nodes)) {
