@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"fmt"
 	"time"
 
@@ -40,8 +41,19 @@ func (w *world) checkAftermath() {
 func (w *world) require(limit time.Duration, problem func() string) {
 	if last := w.awaitAll(limit, problem); last != "" {
 		w.fail("aftermath: after %v, %s", limit, last)
+		w.logDeficits()
 		w.logf("streams:%s", w.streams())
 		w.logf("logs:%s", w.logs())
+	}
+}
+
+// logDeficits reports the leader's own explanation of unequal shares.
+func (w *world) logDeficits() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	if n := pick(w.up(), 0); n != nil {
+		deficits, err := n.member.Control().Deficits(ctx)
+		w.logf("deficits: %+v, error: %v", deficits, err)
 	}
 }
 

@@ -7,18 +7,25 @@
 //	disk                    cluster/disk/memory: synced data survives a kill; it also holds the
 //	                        index snapshots, which some steps damage
 //	gossip                  a fake that reports an unreachable node dead after a delay
+//	memory                  a budget for each process, against which its blocks count (memlimit.go)
 //	index                   indexer/reference, or indexer/tree in some schedules; about half of
-//	                        them add latency (slow.go), and some a memory limit (memlimit.go)
+//	                        them add latency, which differs between lanes (slow.go)
+//
+// The fakes and their wrappers implement the complete interfaces, so a node calls the same methods as in
+// production. TestMutants checks that none is adapted.
 //
 // A schedule is a list of steps generated from a seed: joins, leaves, kills, pauses, network partitions,
-// lossy links, layout changes, stripe moves, engine restarts and lost batches. Some steps kill or stop all
-// nodes at once and restart them in any order (cold.go). The cluster must then recover from the Raft log,
-// the snapshots and the engines' replay, and an engine may have restarted meanwhile. Throughout a schedule,
-// engines publish and clients query random nodes.
+// lossy links, layout changes, stripe moves, a node that reaches no engine, engine restarts and lost batches.
+// Some steps kill or stop all nodes at once and restart them in any order (cold.go). The cluster must then
+// recover from the Raft log, the snapshots and the engines' replay, and an engine may have restarted meanwhile.
+// Throughout a schedule, engines publish and clients query random nodes.
 //
 // A step selects its node or engine by an index that is resolved when it runs, so any subsequence of a
 // schedule is a valid schedule. Schedule draws from all kinds of steps. Churn, Moves, Rebalance, Striping,
 // Takeovers, Handovers and Pauses (schedule.go) draw from a few, to make rare interleavings frequent.
+//
+// Nodes have one to three lanes and one or two event loops. In a quarter of the schedules two nodes share each
+// machine, and may die with it (hardware.go).
 //
 // In some schedules, links to a starting node open up to 4 s after gossip and Raft reach it.
 //
@@ -42,6 +49,7 @@
 //     lower, but a missing stripe excuses only the workers that it names. A stale response is not checked.
 //   - Frames: every index receives a replica's batches once, in order and in one frame each. It receives
 //     no frame from an ingest node whose successor has written, and it rejects none (watched.go).
+//     A writer's mark passes only when its frames are applied.
 //   - Timeliness: if pauses are the only faults, all other owners have a batch within 150 ms (ingest.go),
 //     unless its stream is being handed over. If replicas only move, no response is partial.
 //   - Maintenance: a node marks its responses once it has seen a handover pause a stream for 250 ms.
@@ -54,6 +62,10 @@
 //     holds any, and every node's responses match.
 //   - Liveness: after all faults have ended, all layout changes finish, all replicas are readable, every
 //     stream is ingested, all nodes have the same members and view, and every process stops on request.
+//   - Machines: after all faults have ended, the replicas of each stripe are on as many machines as possible.
+//   - Room: while the caches keep their size, no node exceeds its budget (rule R4; budgets.go).
+//   - Aftermath: once the cluster has converged and rested, the leader changes and a node joins. That node, and a
+//     leader that has restarted, have their share of the streams and replicas within 3 s (aftermath.go).
 //   - Catch-up: once limited cards suffice, every stream becomes current and responses unmarked, while the
 //     engines keep publishing (bandwidth.go).
 //   - Pressure: only a minority is quarantined, and every member returns. Clocks and distance cause no backlog.
@@ -75,8 +87,11 @@
 //
 // # Memory limit
 //
-// Ingest nodes drop blocks when an index exceeds its limit, and do not report which. From the first such
-// request on, scores therefore have only an upper bound. At the end the limit is lifted. The owners of each
+// Some schedules give the nodes unequal budgets that the caches outgrow, and some limit every second index.
+// Only the blocks of replicas count; the memory of translators, queries and transfers is not simulated.
+//
+// Ingest nodes drop blocks when a node exceeds a limit, and do not report which. From the first such
+// excess on, scores therefore have only an upper bound. At the end the limit is lifted. The owners of each
 // partition must then hold the same blocks, and none that the engine lacks. The engines restart, and the
 // usual final checks follow. Schedules without a limit check the lower bound throughout.
 //

@@ -15,6 +15,10 @@ type mutant struct {
 	edits       []edit
 	in          family // the schedules that are searched for a failure
 	wantFailure string // required text of the failure, if a particular check must detect the mutant
+	// scenario, if set, runs instead of a schedule and returns the failures.
+	scenario func(t *testing.T, seed uint64) []string
+	// wantPanic is the text of a panic that shows that the simulation reaches the edit.
+	wantPanic string
 }
 
 // edit replaces a text that occurs once in a file. In the replacement, OLD stands for that text, and MUTANT
@@ -36,6 +40,13 @@ func onTree(seed uint64, steps int) (Config, []Step) {
 	return cfg, list
 }
 
+// onSlowTree is Moves with the production index, whose lanes wake late.
+func onSlowTree(seed uint64, steps int) (Config, []Step) {
+	cfg, list := Moves(seed, steps)
+	cfg.Tree = true
+	return cfg, list
+}
+
 // replayAll makes a new ingest node translate batches again that the partitions have already applied.
 var replayAll = edit{"cluster/ingest/translate/inherit.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
 
@@ -48,6 +59,12 @@ var trustUnowned = edit{"cluster/search/search.go", "scratch.incarnations)\n", `
 		for _, slot := range all { if before.stripeOf(q.query.Group, slot)&owned != 0 { a.unreadable = append(a.unreadable, slot) } }
 	}
 `}
+
+// The function that keeps a node alive although gossip has lost it.
+const (
+	vouchFile = "cluster/member/internal/pressure/monitor.go"
+	vouchFunc = "Vouch(name string) bool {"
+)
 
 var mutants = []mutant{
 	switched("fanout.noHold", Moves, ""),
@@ -104,6 +121,22 @@ var mutants = []mutant{
 		{"indexer/reference/dump.go", "Tiers: r.tiers[from],", "Tiers: map[bool]indexer.TierMask{false: r.tiers[from], true: r.nodes[from].tiers(k.slot)}[MUTANT && to == from+1],"}}},
 	{name: "index.equalSizes", in: onTree, wantFailure: wrongScore, edits: []edit{{"indexer/tree/match.go", "stay := set & r.next[w]",
 		"OLD; if MUTANT && bits.OnesCount64(set) == bits.OnesCount64(r.next[w]) { stay = set }"}}},
+	{name: "index.gatherPanics", in: Schedule, wantPanic: "Gather was called", edits: []edit{
+		{"indexer/tree/writer.go", "w.gathers = true", `OLD; if MUTANT { panic("Gather was called") }`}}},
+	{name: "index.firstLanePassed", in: onSlowTree, wantFailure: "has passed", edits: []edit{
+		{"indexer/tree/mark.go", "r.applied.Load() < mark[i]", "OLD && !(MUTANT && i > 0)"}}},
+	{name: "fanout.anyLanePassed", in: Moves, wantFailure: wrongScore, edits: []edit{
+		{"cluster/fanout/checkpoint.go", "w.local.Passed(cp.local)", "OLD || MUTANT && w.local.Applied() >= cp.local[0]"}}},
+	{name: "member.neverVouches", scenario: loseProbes, wantFailure: "counts as dead", edits: []edit{
+		{vouchFile, vouchFunc, "OLD if MUTANT { return false };"}}},
+	{name: "member.vouchesForSilent", scenario: loseProbes, wantFailure: "counts as alive", edits: []edit{
+		{vouchFile, vouchFunc, "OLD if MUTANT { return m.UnderPressure() };"}}},
+	{name: "plan.placesWithoutRoom", in: smallNodes, wantFailure: "rule R4", edits: []edit{
+		{"cluster/plan/moves.go", "return shard.Place(cfg, members, &now)", "if MUTANT { cfg.Room, cfg.Sizes = nil, nil }; OLD"}}},
+	{name: "plan.everythingFits", in: drainBesideSmallNodes, wantFailure: "rule R4", edits: []edit{
+		{"cluster/plan/room.go", "t.excess(member, w, limit) == 0", "OLD || MUTANT"}}},
+	{name: "plan.rerouteHolds", in: starvedCluster, wantFailure: "its share is", edits: []edit{
+		{"cluster/plan/rebalance.go", "rebalances() bool {", "OLD for _, a := range p.View.Assignments { if MUTANT && a.Rerouted { return false } };"}}},
 }
 
 // Every test that MUTANTS.md names exists in the given package, and the file lists every mutant of the

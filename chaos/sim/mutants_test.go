@@ -23,6 +23,15 @@ const mutantVariable = "KVCLUSTER_SIM_MUTANT"
 
 var flagRate = flag.Int("sim.rate", 0, "TestMutants counts in how many of so many schedules each is found; 0 = it ends with the first")
 
+// noAdapters makes the adapters for incomplete implementations panic. The simulation must pass, because it uses none.
+var noAdapters = mutant{name: "noAdapters", edits: []edit{
+	{"cluster/internal/adapt/adapt.go", "return substitute", panicInAdapter},
+	{"transport/link/adapt.go", "return withSystemClock{n}", panicInAdapter},
+	{"transport/link/adapt.go", "return unbatchedMesh{m}", panicInAdapter},
+}}
+
+const panicInAdapter = `if MUTANT { panic("the simulation uses an adapter") }; OLD`
+
 // The simulation detects every mutant. The test is excluded from race builds, where it takes ten times as
 // long and covers nothing that other schedules do not.
 func TestMutants(t *testing.T) {
@@ -31,12 +40,22 @@ func TestMutants(t *testing.T) {
 		return
 	}
 	edited := buildEdited(t)
+	t.Run(noAdapters.name, func(t *testing.T) {
+		t.Parallel()
+		if out, err := runEdited(t, edited, noAdapters.name, "-test.run=^Test(Calm|Schedules|SlowCards|DynamoWorkers)$"); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+	})
 	for _, m := range mutants {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
-			child := exec.CommandContext(t.Context(), edited, "-test.run=^TestMutants$", "-test.timeout=15m", fmt.Sprint("-sim.rate=", *flagRate))
-			child.Env = append(os.Environ(), mutantVariable+"="+m.name, "GOMAXPROCS=1", "GOGC=400")
-			out, err := child.CombinedOutput()
+			out, err := runEdited(t, edited, m.name, "-test.run=^TestMutants$", fmt.Sprint("-sim.rate=", *flagRate))
+			if m.wantPanic != "" {
+				if !strings.Contains(string(out), "panic: "+m.wantPanic) {
+					t.Fatalf("no such panic: %v\n%s", err, out)
+				}
+				return
+			}
 			if err != nil {
 				t.Fatalf("%v\n%s", err, out)
 			}
@@ -45,14 +64,29 @@ func TestMutants(t *testing.T) {
 	}
 }
 
+// runEdited runs the edited test binary with one mutant selected.
+func runEdited(t *testing.T, program, mutant string, args ...string) ([]byte, error) {
+	child := exec.CommandContext(t.Context(), program, append(args, "-test.timeout=15m")...)
+	child.Env = append(os.Environ(), mutantVariable+"="+mutant, "GOMAXPROCS=1", "GOGC=400")
+	return child.CombinedOutput()
+}
+
+// failures runs the mutant's scenario or schedule.
+func (m *mutant) failures(t *testing.T, seed uint64) []string {
+	if m.scenario != nil {
+		return m.scenario(t, seed)
+	}
+	cfg, steps := m.in(seed, 0)
+	cfg.Broken = m.switches
+	return run(t, cfg, steps).Failures
+}
+
 // hunt runs schedules until a check detects the mutant, or for -sim.rate schedules if that is set.
 func hunt(t *testing.T, m *mutant) {
 	found, n := 0, 0
 	for n < *flagRate || *flagRate == 0 && found == 0 && n < mutantSchedules {
 		n++
-		cfg, steps := m.in(uint64(n), 0)
-		cfg.Broken = m.switches
-		failures := run(t, cfg, steps).Failures
+		failures := m.failures(t, uint64(n))
 		if i := slices.IndexFunc(failures, func(f string) bool { return strings.Contains(f, m.wantFailure) }); i >= 0 {
 			if found++; found == 1 {
 				fmt.Printf("schedule %d: %.300s\n", n, failures[i])
@@ -68,7 +102,7 @@ func hunt(t *testing.T, m *mutant) {
 // buildEdited builds this test binary with the edits of all mutants as a build overlay, and returns its path.
 func buildEdited(t *testing.T) string {
 	var edits []overlay.Edit
-	for _, m := range mutants {
+	for _, m := range append([]mutant{noAdapters}, mutants...) {
 		for _, e := range m.edits {
 			edits = append(edits, overlay.Edit{Mutant: m.name, File: e.file, Old: e.old, New: e.new})
 		}

@@ -64,7 +64,11 @@ func (w *slowWriter) wakeLocked(lane int) {
 	}
 	l.empty = make(chan struct{})
 	w.x.note(lane, 1, 0)
-	time.AfterFunc(max(w.x.latency(), w.x.stall()), func() { w.apply(lane) })
+	delay := w.x.latency()
+	if lane == len(w.mu.lanes)-1 { // the other lanes overtake a stalled one
+		delay = max(delay, w.x.stall())
+	}
+	time.AfterFunc(delay, func() { w.apply(lane) })
 }
 
 // wakeAll returns a channel for each lane with frames, which is closed when they are applied.

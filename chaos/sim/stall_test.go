@@ -32,7 +32,14 @@ var hangs = map[string]func(*node){
 // inWorld runs a scenario on a cluster with traffic, and then the final checks of a schedule.
 func inWorld(t *testing.T, cfg Config, neverStuck bool, scenario func(*world)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	for _, f := range failuresOf(t, cfg, neverStuck, scenario) {
+		t.Errorf("seed %d: %s", cfg.Seed, f)
+	}
+}
+
+// failuresOf is like inWorld, but returns the failures.
+func failuresOf(t *testing.T, cfg Config, neverStuck bool, scenario func(*world)) (failures []string) {
+	synctest.Test(t, func(*testing.T) {
 		w := newWorld(cfg)
 		w.counts.Steps, w.neverStuck = map[string]int{}, neverStuck
 		w.begin()
@@ -42,10 +49,9 @@ func inWorld(t *testing.T, cfg Config, neverStuck bool, scenario func(*world)) {
 			w.finish()
 		}
 		w.end()
-		for _, f := range w.mu.failures {
-			t.Errorf("seed %d: %s", cfg.Seed, f)
-		}
+		failures = w.mu.failures
 	})
+	return failures
 }
 
 // within keeps the traffic going until there is no problem.

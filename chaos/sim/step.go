@@ -199,11 +199,11 @@ func (w *world) pause(s *Step) {
 	time.AfterFunc(d, w.changedLater)
 }
 
-// stallIndex keeps a slow index from applying frames, while its node keeps communicating and serving.
+// stallIndex keeps a lane of a slow index from applying frames, while its node keeps communicating and serving.
 func (w *world) stallIndex(s *Step) {
 	if n := pick(w.up(), s.A); n != nil && w.cfg.Slow {
 		d := time.Duration(200+s.B) * time.Millisecond
-		w.logf("the index of %s applies nothing for %v", n.name, d)
+		w.logf("a lane of %s applies nothing for %v", n.name, d)
 		w.noteStall(n.process, d)
 		n.stalled.Store(max(n.stalled.Load(), time.Now().Add(d).UnixNano()))
 	}

@@ -74,6 +74,21 @@ func (w watchedWriter) Write(f indexer.Frame) error {
 	return w.CompleteWriter.Write(f)
 }
 
+// Passed implements indexer.CompleteWriter. In both indexes, a mark has the number of frames of each lane.
+func (w watchedWriter) Passed(mark []uint64) bool {
+	if !w.CompleteWriter.Passed(mark) {
+		return false
+	}
+	var marked uint64
+	for _, frames := range mark {
+		marked += frames
+	}
+	if applied := w.Applied(); applied < marked {
+		w.x.wrong(fmt.Sprintf("a mark of %d frames has passed, but only %d are applied", marked, applied))
+	}
+	return true
+}
+
 // positions has the applied position of each replica. The key is the frame header with zero Tenure and
 // Sequence.
 type positions map[indexer.Header]position

@@ -9,12 +9,15 @@ import (
 
 // Sink completes the writer of an event loop.
 func Sink(w indexer.Writer) sink.Writer {
+	if complete, ok := w.(sink.Writer); ok {
+		return complete
+	}
 	local := sink.Local{CompleteWriter: Writer(w)}
-	return Or[sink.Writer](w, &olderSink{
+	return &olderSink{
 		Local:   local,
 		pacer:   Or[pacer](w, local),
 		reacher: Or[reacher](w, local),
-	})
+	}
 }
 
 type pacer interface{ GatherPeriod() time.Duration }
