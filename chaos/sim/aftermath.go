@@ -25,6 +25,9 @@ const (
 func (w *world) checkAftermath() {
 	w.logf("the aftermath begins")
 	w.inAftermath = true
+	if w.cfg.Holes {
+		w.endHoles()
+	}
 	stages := [][]func(){
 		{w.prepareStreams, w.transferLeadership, w.joinForShare},
 		{w.prepareStreams, w.restartLeader, w.joinForShare},
@@ -57,14 +60,21 @@ func (w *world) logDeficits() {
 	}
 }
 
+// endHoles lets streams move in a schedule with Config.Holes. It restarts the engines, and also the nodes, because
+// they have run without the health checks that rebalancing needs (see stuckAfter).
+func (w *world) endHoles() {
+	w.cfg.Holes = false
+	for _, e := range w.engines {
+		e.restart()
+	}
+	for _, n := range w.up() {
+		n.kill()
+	}
+	w.awaitParity() // revives the nodes
+}
+
 // prepareStreams adds engines until a further node has a share of at least one stream, and lets the cluster rest.
 func (w *world) prepareStreams() {
-	if w.cfg.Holes { // blocks below a hole may not survive a move
-		for _, e := range w.engines {
-			e.clear()
-			e.send()
-		}
-	}
 	for len(w.engines) <= len(w.up()) {
 		w.addEngine()
 	}
