@@ -1,6 +1,126 @@
-# page: scores are wrong, incomplete or unavailable, or requests fail. warn: redundancy or capacity is reduced.
-# alerts_test.yml tests every rule.
+# page: users get no answers, or many failed or incomplete ones, or the cluster has lost its quorum or blocks.
+# warn: a cause that can lead there. docs/runbook.md has an entry for every alert, and alerts_test.yml a test.
+# Scrape and evaluate at least every 30 s.
 groups:
+  - name: kvcluster-pages
+    rules:
+      - alert: KVClusterDown
+        # Also fires when the targets have vanished. The second part covers clusters with other job names, for a day.
+        expr: absent(kvcluster_ready{job="kvcluster"} == 1) or (group by (job) (last_over_time(kvcluster_ready[1d])) unless max by (job) (kvcluster_ready) == 1)
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "no index node is ready"
+          description: "Routers get no cache scores, or Prometheus has lost its targets. Start the nodes. kvcluster status says what a running node waits for."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterdown
+      - alert: KVClusterNoRouters
+        expr: group by (job) (last_over_time(kvcluster_proxy_ranks[1d])) unless group by (job) (kvcluster_proxy_ranks)
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "all proxies or pickers of {{ $labels.job }} are gone"
+          description: "Their clients get no responses. Read their last log lines, and start them again."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternorouters
+      - alert: KVClusterNoQueryServer
+        # The nodes report it, so it does not depend on the query servers' scrape targets.
+        expr: max by (job) (kvcluster_query_servers_missing) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "all of Dynamo's query servers have stopped"
+          description: "Dynamo's frontends fail every request. Start kvcluster dynamo."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternoqueryserver
+      - alert: KVClusterNoLeader
+        expr: max by (job) (kvcluster_has_leader) == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "the cluster has lost its quorum"
+          description: "Responses are stale, and registrations, failover and repairs have stopped. Restart the dead voters that kvcluster members lists."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternoleader
+      - alert: KVClusterPartitionsUnowned
+        # A node without the lease may be cut off, and then takes all others for dead.
+        expr: max by (job) (kvcluster_partitions{state="unowned"} and on (job, instance) kvcluster_lease_held == 1) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value }} partitions have no live replica"
+          description: "Their prompts get no scores. Restart the dead nodes. kvcluster shards lists the partitions and the resyncs in progress."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterpartitionsunowned
+      - alert: KVClusterEventsLost
+        expr: sum by (job) (increase(kvcluster_ingest_rank_losses_total[10m])) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "engine events were lost, and replay could not recover them"
+          description: "With the default --on-loss, the affected ranks were cleared and score too low. kvcluster workers lists them. Check their replay endpoints and buffers."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustereventslost
+      - alert: KVClusterMemoryLimit
+        expr: sum by (job) (increase(kvcluster_ingest_shed_blocks_total[10m])) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "blocks were dropped because a node's memory is full"
+          description: "Scores are too low. kvcluster status names the full node: give it more memory, or add nodes."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustermemorylimit
+      - alert: KVClusterMostStreamsDown
+        # Responses omit dead workers without a mark. A stopped fleet gets no queries, and does not page.
+        expr: (sum by (job) (dynamo_kvindexer_listeners{status!="active"}) / sum by (job) (dynamo_kvindexer_listeners) and sum by (job) (increase(kvcluster_answers_total[2m])) > 5) > 0.5
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the ranks deliver no events"
+          description: "Those ranks get no scores. kvcluster workers gives the error of each stream."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustermoststreamsdown
+      # Each share below needs more than five cases in two minutes. It must outlast that window, so one burst does not page.
+      - alert: KVClusterQueriesFail
+        expr: (sum by (job) (increase(dynamo_kvindexer_errors_total{status_class="5xx", endpoint=~"/query|/query_by_hash"}[2m])) > 5) / sum by (job) (increase(dynamo_kvindexer_requests_total{endpoint=~"/query|/query_by_hash"}[2m])) > 0.05
+        for: 3m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the index queries fail"
+          description: "Routers get no scores for them. kvcluster status names the cause."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterqueriesfail
+      - alert: KVClusterPartialAnswers
+        expr: (sum by (job) (increase(kvcluster_answers_total{completeness=~"partial|stale|partial_stale"}[2m])) > 5) / sum by (job) (increase(kvcluster_answers_total[2m])) > 0.05
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the responses are partial or stale"
+          description: "Routers miss cached prompts. kvcluster status names the node or worker that is unavailable or behind."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterpartialanswers
+      - alert: KVClusterRequestsFail
+        expr: (sum by (job) (increase(kvcluster_proxy_responses_total{result="failed"}[2m])) > 5) / sum by (job) (increase(kvcluster_proxy_responses_total[2m])) > 0.05
+        for: 3m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests fail after all retries"
+          description: "Clients receive 5xx, 429 or a broken stream. Run kvcluster status for the last error."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterrequestsfail
+      - alert: KVClusterRoutingWithoutScores
+        expr: (sum by (job) (increase(kvcluster_proxy_decisions_total{basis=~"index_failed|tokenizer_failed"}[2m])) > 5) / sum by (job) (increase(kvcluster_proxy_decisions_total[2m])) > 0.1
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests are routed without cache scores"
+          description: "They go by conversation and load, which finds fewer cached prompts. The routers' logs say whether the index or a tokenizer fails. Check kvcluster status, --index-timeout and --tokenize-timeout."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterroutingwithoutscores
+      - alert: KVClusterDynamoQueriesFail
+        # A refused request does not count as a query, so the ratio can exceed 1.
+        expr: clamp_max((sum by (job) (increase(kvcluster_dynamo_requests_failed_total[2m])) > 5) / sum by (job) (increase(kvcluster_dynamo_queries_total[2m])), 1) > 0.05
+        for: 3m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of Dynamo's queries get no response"
+          description: "Each one fails a request with HTTP 500. kvcluster status gives the last error. Check --allow-frontends and the network to the frontends."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterdynamoqueriesfail
+      - alert: KVClusterDynamoWithoutScores
+        expr: (sum by (job) (increase(kvcluster_dynamo_queries_unscored_total[2m])) > 5) / sum by (job) (increase(kvcluster_dynamo_queries_total[2m])) > 0.1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of Dynamo's queries get no scores"
+          description: "Dynamo routes them by load. The query servers' logs give the cause. Check kvcluster status, --server and --index-timeout."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterdynamowithoutscores
+
   - name: kvcluster-cluster
     rules:
       - alert: KVClusterNodeDown
@@ -9,28 +129,24 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
-          description: "Other replicas serve its partitions, and its replicas are rebuilt after --grace. If the node will not return, run kvcluster remove NAME."
+          description: "Restart it with the same data directory. If it will not return, run kvcluster remove NAME."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternodedown
       - alert: KVClusterNotReady
         expr: (kvcluster_ready unless kvcluster_quarantined > 0) == 0
         for: 2m
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
           description: "GET /ready reports what the node is waiting for. Gateways should use another node."
-      - alert: KVClusterNoLeader
-        expr: max by (job) (kvcluster_has_leader) == 0
-        for: 15s
-        labels: {severity: page}
-        annotations:
-          summary: "the cluster has no Raft leader"
-          description: "Queries and ingest continue. Registrations, failover and repairs need a quorum of voters. Check kvcluster members."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternotready
       - alert: KVClusterCannotProveItsMap
         expr: kvcluster_lease_held == 0
         for: 30s
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "{{ $labels.instance }} marks responses as stale or refuses queries"
           description: "The node cannot reach a leader to confirm its shard map. Check the quorum and the network."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustercannotproveitsmap
       - alert: KVClusterZoneCritical
         expr: max by (job, failure_zone) (kvcluster_zone_critical) > 0
         for: 10m
@@ -38,6 +154,7 @@ groups:
         annotations:
           summary: "losing zone {{ $labels.failure_zone }} would cost the quorum or a partition"
           description: "kvcluster status says which. Keep live nodes in three zones, and at least two replicas."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterzonecritical
       - alert: KVClusterMachineCritical
         expr: max by (job) (kvcluster_critical_machines) > 0
         for: 10m
@@ -45,6 +162,7 @@ groups:
         annotations:
           summary: "losing one machine would cost the quorum or a partition"
           description: "kvcluster status says which. Keep live nodes on three machines, and at least two replicas."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustermachinecritical
       - alert: KVClusterNoSpareRoom
         expr: max by (job) (kvcluster_memory_shortfall_bytes) > 0
         for: 10m
@@ -52,6 +170,7 @@ groups:
         annotations:
           summary: "the other nodes could not hold the share of one node"
           description: "Without that node, partitions stay under-replicated. kvcluster status says how much is missing. Add a node, or raise the nodes' memory."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternospareroom
       - alert: KVClusterLinkCut
         expr: kvcluster_link_relayed_peers > 0
         for: 1m
@@ -59,13 +178,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reaches {{ $value }} peers only through another node"
           description: "Responses are complete, but the relay carries extra traffic. kvcluster status names the pairs. Check the network and the link port between them."
-      - alert: KVClusterPartitionsUnowned
-        expr: max by (job) (kvcluster_partitions{state="unowned"}) > 0
-        for: 30s
-        labels: {severity: page}
-        annotations:
-          summary: "{{ $value }} partitions have no live replica: responses are partial"
-          description: "Restart the dead nodes. kvcluster shards lists the partitions and the resyncs in progress."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterlinkcut
       - alert: KVClusterCopiesMissing
         expr: max by (job) (kvcluster_partitions{state="unready"}) > 0
         for: 10m
@@ -73,6 +186,7 @@ groups:
         annotations:
           summary: "{{ $value }} partitions are under-replicated"
           description: "kvcluster shards shows resync progress. If nothing moves, check that enough nodes are alive to hold the replicas."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustercopiesmissing
       - alert: KVClusterOutOfBalance
         # Rebalancing starts at 1.2. Three equal nodes with two replicas cannot exceed 1.5.
         # A small index is left uneven on purpose.
@@ -82,6 +196,7 @@ groups:
         annotations:
           summary: "the fullest node holds {{ $value | humanize }} times its share"
           description: "Shares follow --weight. kvcluster shards shows moves and the largest partition. One stream's blocks in a partition cannot be split among nodes."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusteroutofbalance
       - alert: KVClusterNearlyFull
         expr: kvcluster_utilization_ratio > 0.8
         for: 5m
@@ -89,6 +204,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its {{ $labels.resource }}"
           description: "A full node falls behind the engines. Follow the remedy in kvcluster status."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternearlyfull
       - alert: KVClusterEventsOutOfBalance
         # Uneven events do no harm while every node is mostly idle.
         expr: max by (job) (kvcluster_event_balance_ratio and on (job) max by (job) (kvcluster_utilization_ratio) > 0.4) > 1.5
@@ -97,20 +213,15 @@ groups:
         annotations:
           summary: "the busiest node reads {{ $value | humanize }} times its share of the events"
           description: "Shares follow --weight. kvcluster status shows each node's events. One stream cannot be split among nodes."
-      - alert: KVClusterPartialAnswers
-        expr: sum by (instance) (rate(kvcluster_partial_reads_total[1m])) > 0
-        for: 2m
-        labels: {severity: page}
-        annotations:
-          summary: "{{ $labels.instance }} returns partial responses"
-          description: "The missing field of a response lists the partitions and workers that are unavailable or behind."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustereventsoutofbalance
       - alert: KVClusterTwoClusters
         expr: kvcluster_strangers > 0
         for: 30s
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "{{ $labels.instance }} sees {{ $value }} nodes of another cluster with the same name"
           description: "A node with an empty data directory and no --seeds bootstrapped a second cluster. kvcluster status names it. Stop it, empty its directory and start it with seeds."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustertwoclusters
       - alert: KVClusterLogLags
         # A node that receives no entries cannot know that it lags, so compare it with the others.
         expr: max by (job) (kvcluster_raft_commit_index offset 1m) - on (job) group_right kvcluster_raft_applied_index > 0
@@ -119,6 +230,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not applied {{ $value }} Raft entries committed over a minute ago"
           description: "Check the node's disk and its Raft port. kvcluster members shows why a node is stuck."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterloglags
       - alert: KVClusterDiskNearlyFull
         expr: kvcluster_disk_low == 1
         for: 1m
@@ -126,20 +238,23 @@ groups:
         annotations:
           summary: "the data directory of {{ $labels.instance }} is nearly full"
           description: "The node gives up leadership, and stops following Raft when the disk is full. Free disk space; the node recovers automatically."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterdisknearlyfull
       - alert: KVClusterDiskFull
         expr: kvcluster_disk_full == 1
         for: 1m
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "the data directory of {{ $labels.instance }} is full"
           description: "The node stays out of elections, stores no Raft entries and writes no snapshots. Free disk space; the node recovers automatically."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterdiskfull
       - alert: KVClusterBehind
         expr: kvcluster_behind_seconds > 0
         for: 1m
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "{{ $labels.instance }} is up to {{ $value | humanizeDuration }} behind the engines"
           description: "Scores are outdated and responses are partial. kvcluster status names the cause, and says whether more nodes would help."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterbehind
       - alert: KVClusterNodeQuarantined
         # Every node reports it, because the slow one may not be scraped.
         expr: max by (job, member, cause) (kvcluster_member_quarantined) > 0
@@ -148,36 +263,34 @@ groups:
         annotations:
           summary: "{{ $labels.member }} is quarantined because of its {{ $labels.cause }}"
           description: "The other nodes have its work, so more nodes are not needed. Check that machine. It returns by itself in steps."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternodequarantined
       - alert: KVClusterIndexStalled
         expr: kvcluster_index_stalled == 1
         for: 1m
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "a lane or event loop of {{ $labels.instance }} makes no progress"
           description: "Other nodes take over its streams and replicas. Send SIGQUIT to log its goroutines and end it, then start it again."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterindexstalled
 
   - name: kvcluster-streams
     rules:
-      - alert: KVClusterEventsLost
-        expr: increase(kvcluster_ingest_rank_losses_total[10m]) > 0
-        labels: {severity: page}
-        annotations:
-          summary: "{{ $labels.instance }} lost engine events that replay could not recover"
-          description: "With the default --on-loss, the affected ranks were cleared and score too low. kvcluster workers lists them. Register a replay endpoint, or enlarge the engine's replay buffer."
       - alert: KVClusterStreamDegraded
         expr: kvcluster_degraded_streams > 0
         for: 1m
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "{{ $value }} ranks lost events and kept their blocks"
           description: "Under --on-loss=keep their scores may be too high or too low. kvcluster workers lists them. Reset the engine's prefix cache or restart it."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterstreamdegraded
       - alert: KVClusterStreamFailed
         expr: sum by (instance) (dynamo_kvindexer_listeners{status="failed"}) > 0
         for: 1m
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "{{ $value }} streams failed"
           description: "kvcluster workers shows the last error of each."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterstreamfailed
       - alert: KVClusterStreamWarning
         expr: sum by (instance, kind) (kvcluster_stream_warnings) > 0
         for: 15m # longer than the ten-minute note after a successful failover
@@ -185,6 +298,7 @@ groups:
         annotations:
           summary: "{{ $value }} streams have the warning {{ $labels.kind }}"
           description: "kvcluster workers shows each warning and its remedy."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterstreamwarning
       - alert: KVClusterSequenceGaps
         expr: sum by (instance, instance_id, dp_rank) (rate(kvcluster_stream_sequence_gaps_total[5m])) > 0
         for: 15m
@@ -192,6 +306,7 @@ groups:
         annotations:
           summary: "worker {{ $labels.instance_id }} rank {{ $labels.dp_rank }} keeps dropping batches"
           description: "The stream depends on replay. Raise the engine's hwm, or give the node more CPU."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustersequencegaps
       - alert: KVClusterLag
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(kvcluster_lag_seconds_bucket[5m]))) > 1
         for: 5m
@@ -199,15 +314,17 @@ groups:
         annotations:
           summary: "events take {{ $value | humanizeDuration }} from the engine to the index (p99)"
           description: "Scores reflect stores and evictions that much later. A constant skew of a worker's clock does not count."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterlag
 
   - name: kvcluster-index
     rules:
       - alert: KVClusterIndexFaults
         expr: increase(kvcluster_index_faults_total[10m]) > 0
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "the index of {{ $labels.instance }} rejected {{ $value | humanize }} frames"
           description: "The affected replicas are resynced. This is a bug or memory exhaustion: report the log line with the slot, partition and sequence."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterindexfaults
       - alert: KVClusterMemoryLow
         expr: kvcluster_memory_fill_ratio > 0.85
         for: 1m
@@ -215,12 +332,7 @@ groups:
         annotations:
           summary: "the memory of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
           description: "A full node drops blocks, which lowers scores. Follow the remedy in kvcluster status."
-      - alert: KVClusterMemoryLimit
-        expr: increase(kvcluster_ingest_shed_blocks_total[10m]) > 0
-        labels: {severity: page}
-        annotations:
-          summary: "workers ingested by {{ $labels.instance }} lost blocks to a memory limit"
-          description: "Scores are too low. kvcluster status names the full node: give it more memory, or add nodes."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustermemorylow
       - alert: KVClusterReaderStalls
         expr: kvcluster_index_oldest_pin_seconds > 5
         for: 1m
@@ -228,13 +340,15 @@ groups:
         annotations:
           summary: "a query has been reading the index of {{ $labels.instance }} for {{ $value | humanizeDuration }}"
           description: "It delays memory reuse. Check for CPU throttling, swapping or a paused virtual machine."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterreaderstalls
       - alert: KVClusterServerErrors
         expr: sum by (instance, endpoint) (rate(dynamo_kvindexer_errors_total{status_class="5xx"}[5m])) > 0
         for: 2m
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "{{ $labels.instance }} responds to {{ $labels.endpoint }} with server errors"
           description: "The response body gives the cause. Check kvcluster status and the node's log."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterservererrors
 
   # Each rule gives one alert per job, however many engines and routers are affected.
   # The first two read the nodes' metrics, and the others those of the proxies and pickers.
@@ -247,6 +361,7 @@ groups:
         annotations:
           summary: "{{ $value }} routers stopped reporting without a shutdown"
           description: "kvcluster status names them. Check whether they crashed, ran out of memory or lost their connection to the nodes."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterroutervanished
       - alert: KVClusterEnginesOut
         expr: max by (job) (kvcluster_routed_ranks_out) > 0
         for: 5m
@@ -254,34 +369,31 @@ groups:
         annotations:
           summary: "routers have taken {{ $value }} ranks out of service"
           description: "Other ranks take their requests. The dashboard's Routing page gives each cause. Restart the engine, or run kvcluster drain ID during repairs."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterenginesout
       - alert: KVClusterManyEnginesOut
         expr: max by (job) (count by (job, instance) (kvcluster_proxy_rank_out{reason!="draining"}) / on (job, instance) kvcluster_proxy_ranks) > 0.25
         for: 1m
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "a router has {{ $value | humanizePercentage }} of its ranks out of service"
           description: "The dashboard's Routing page gives the causes. If only one router is affected, check its network. If the engines are refusing requests, add capacity."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustermanyenginesout
       - alert: KVClusterEngineErrors
         expr: sum by (job) (rate(kvcluster_proxy_requests_total{status=~"5..|error"}[5m])) / sum by (job) (rate(kvcluster_proxy_requests_total[5m])) > 0.05
         for: 5m
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the attempts to reach an engine fail"
           description: "Refused attempts are retried elsewhere; other failures reach the clients. Sort the Routing page by errors, and read the logs of those engines."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterengineerrors
       - alert: KVClusterRouterRefuses
         expr: sum by (job, reason) (rate(kvcluster_proxy_refusals_total{reason=~"no_workers|engines_unreachable|overloaded|headers_overloaded"}[1m])) > 0
         for: 2m
-        labels: {severity: page}
+        labels: {severity: warn}
         annotations:
           summary: "routers refuse {{ $value | humanize }} requests a second with {{ $labels.reason }}"
           description: "If they are overloaded, add routers or raise their --body-memory. Otherwise no engine is available: check kvcluster workers and the Routing page."
-      - alert: KVClusterRequestsFail
-        expr: sum by (job) (rate(kvcluster_proxy_responses_total{result="failed"}[5m])) / sum by (job) (rate(kvcluster_proxy_responses_total[5m])) > 0.05
-        for: 5m
-        labels: {severity: page}
-        annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests fail after all retries"
-          description: "Clients receive 5xx, 429 or a broken stream. Run kvcluster status for the last error."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterrouterrefuses
       - alert: KVClusterRequestsRejected
         expr: sum by (job) (rate(kvcluster_proxy_responses_total{result="rejected"}[5m])) / sum by (job) (rate(kvcluster_proxy_responses_total[5m])) > 0.9
         for: 5m
@@ -289,6 +401,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests receive 4xx"
           description: "Check the clients' model names and keys, and the engines' logs. Run kvcluster status for the last error."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterrequestsrejected
       - alert: KVClusterModelWithoutWorkers
         expr: max by (job) (kvcluster_proxy_models_without_workers) > 0
         for: 2m
@@ -296,13 +409,7 @@ groups:
         annotations:
           summary: "{{ $value }} models have no worker"
           description: "Their requests receive 503. Run kvcluster status for their names. Start a worker, or undo a drain."
-      - alert: KVClusterRoutingWithoutScores
-        expr: sum by (job) (rate(kvcluster_proxy_decisions_total{basis=~"index_failed|tokenizer_failed"}[5m])) / sum by (job) (rate(kvcluster_proxy_decisions_total[5m])) > 0.1
-        for: 10m
-        labels: {severity: warn}
-        annotations:
-          summary: "{{ $value | humanizePercentage }} of requests are routed without cache scores"
-          description: "They go by conversation and load, which finds fewer cached prompts. The routers' logs say whether the index or a tokenizer fails. Check kvcluster status, --index-timeout and --tokenize-timeout."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustermodelwithoutworkers
       - alert: KVClusterPredictedHitsMissing
         # Compares only the responses that have both a prediction and the engine's count. Below 100 tokens a second, that is noise.
         expr: sum by (job) (rate(kvcluster_proxy_actual_cached_tokens_total[10m]) - rate(kvcluster_proxy_unpredicted_cached_tokens_total[10m])) / (sum by (job) (rate(kvcluster_proxy_predicted_cached_tokens_total{reported="true"}[10m])) > 100) < 0.5
@@ -311,3 +418,4 @@ groups:
         annotations:
           summary: "engines find only {{ $value | humanizePercentage }} of the cached tokens that the index predicts"
           description: "The index credits blocks that the engines lack. Check kvcluster workers for stream warnings, and that each serving URL belongs to the engine that publishes the worker's events."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterpredictedhitsmissing

@@ -4,6 +4,227 @@
 rule_files: [alerts.yml]
 evaluation_interval: 30s
 tests:
+  - name: KVClusterDown when the targets vanish
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ready{instance="n1", job="kvcluster"}', values: 1x10 stale}
+      - {series: 'kvcluster_ready{instance="n2", job="kvcluster"}', values: 1x2 stale}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterDown", alertstate="firing"}', eval_time: 6m}
+      - expr: 'ALERTS{alertname="KVClusterDown", alertstate="firing"}'
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterDown", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterDown when no node is ready
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ready{instance="n1", job="kvcluster"}', values: 1x10 0x80}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterDown", alertstate="firing"}', eval_time: 6m}
+      - expr: 'ALERTS{alertname="KVClusterDown", alertstate="firing"}'
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterDown", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterDown for a second cluster
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ready{instance="n1", job="second"}', values: 1x10 stale}
+      - {series: 'kvcluster_ready{instance="n1", job="kvcluster"}', values: 1x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterDown", alertstate="firing"}', eval_time: 6m}
+      - expr: 'ALERTS{alertname="KVClusterDown", alertstate="firing"}'
+        eval_time: 40m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterDown", alertstate="firing", severity="page", job="second"}', value: 1}
+  - name: KVClusterNoRouters
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_ranks{instance="n1", job="routers"}', values: 8x10 stale}
+      - {series: 'kvcluster_proxy_ranks{instance="n2", job="routers"}', values: 8x2 stale}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterNoRouters", alertstate="firing"}', eval_time: 6m}
+      - expr: 'ALERTS{alertname="KVClusterNoRouters", alertstate="firing"}'
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterNoRouters", alertstate="firing", severity="page", job="routers"}', value: 1}
+  - name: KVClusterNoQueryServer
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_query_servers_missing{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+      - {series: 'kvcluster_query_servers_missing{instance="restarted", job="kvcluster"}', values: 0x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterNoQueryServer", alertstate="firing"}', eval_time: 6m}
+      - expr: 'ALERTS{alertname="KVClusterNoQueryServer", alertstate="firing"}'
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterNoQueryServer", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterNoLeader
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_has_leader{instance="n1", job="kvcluster"}', values: 0x90}
+      - {series: 'kvcluster_has_leader{instance="n2", job="kvcluster"}', values: 1x10 0x80}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterNoLeader", alertstate="firing"}', eval_time: 6m}
+      - expr: 'ALERTS{alertname="KVClusterNoLeader", alertstate="firing"}'
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterNoLeader", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterPartitionsUnowned
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_partitions{instance="n1", state="unowned", job="kvcluster"}', values: 0x10 3x80}
+      - {series: 'kvcluster_partitions{instance="n1", state="unready", job="kvcluster"}', values: 9x90}
+      - {series: 'kvcluster_lease_held{instance="n1", job="kvcluster"}', values: 1x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterPartitionsUnowned", alertstate="firing"}', eval_time: 6m}
+      - expr: 'ALERTS{alertname="KVClusterPartitionsUnowned", alertstate="firing"}'
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterPartitionsUnowned", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterEventsLost
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ingest_rank_losses_total{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterEventsLost", alertstate="firing"}', eval_time: 5m}
+      - expr: 'ALERTS{alertname="KVClusterEventsLost", alertstate="firing"}'
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterEventsLost", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterMemoryLimit
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ingest_shed_blocks_total{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterMemoryLimit", alertstate="firing"}', eval_time: 5m}
+      - expr: 'ALERTS{alertname="KVClusterMemoryLimit", alertstate="firing"}'
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterMemoryLimit", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterMostStreamsDown
+    interval: 30s
+    input_series:
+      - {series: 'dynamo_kvindexer_listeners{instance="n1", status="pending", job="kvcluster"}', values: 1x10 7x80}
+      - {series: 'dynamo_kvindexer_listeners{instance="n1", status="active", job="kvcluster"}', values: 7x10 1x80}
+      - {series: 'kvcluster_answers_total{instance="n1", completeness="complete", job="kvcluster"}', values: 0+100x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterMostStreamsDown", alertstate="firing"}', eval_time: 15m}
+      - expr: 'ALERTS{alertname="KVClusterMostStreamsDown", alertstate="firing"}'
+        eval_time: 16m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterMostStreamsDown", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterQueriesFail
+    interval: 30s
+    input_series:
+      - {series: 'dynamo_kvindexer_errors_total{instance="n1", endpoint="/query", status_class="5xx", job="kvcluster"}', values: 0x10 50+50x80}
+      - {series: 'dynamo_kvindexer_errors_total{instance="n1", endpoint="/ready", status_class="5xx", job="kvcluster"}', values: 0+100x90}
+      - {series: 'dynamo_kvindexer_requests_total{instance="n1", endpoint="/query", job="kvcluster"}', values: 0+100x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterQueriesFail", alertstate="firing"}', eval_time: 8m}
+      - expr: 'ALERTS{alertname="KVClusterQueriesFail", alertstate="firing"}'
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterQueriesFail", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterPartialAnswers
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_answers_total{instance="n1", completeness="partial", job="kvcluster"}', values: 0x10 50+50x80}
+      - {series: 'kvcluster_answers_total{instance="n1", completeness="complete", job="kvcluster"}', values: 0+100x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterPartialAnswers", alertstate="firing"}', eval_time: 10m}
+      - expr: 'ALERTS{alertname="KVClusterPartialAnswers", alertstate="firing"}'
+        eval_time: 11m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterPartialAnswers", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+  - name: KVClusterRequestsFail
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_responses_total{instance="n1", result="failed", job="routers"}', values: 0+2x10 70+50x80}
+      - {series: 'kvcluster_proxy_responses_total{instance="n1", result="ok", job="routers"}', values: 0+100x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterRequestsFail", alertstate="firing"}', eval_time: 8m}
+      - expr: 'ALERTS{alertname="KVClusterRequestsFail", alertstate="firing"}'
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterRequestsFail", alertstate="firing", severity="page", job="routers"}', value: 1}
+  - name: KVClusterRoutingWithoutScores
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_proxy_decisions_total{instance="n1", basis="index_failed", job="routers"}', values: 0+2x10 70+50x80}
+      - {series: 'kvcluster_proxy_decisions_total{instance="n1", basis="cache", job="routers"}', values: 0+100x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterRoutingWithoutScores", alertstate="firing"}', eval_time: 15m}
+      - expr: 'ALERTS{alertname="KVClusterRoutingWithoutScores", alertstate="firing"}'
+        eval_time: 16m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterRoutingWithoutScores", alertstate="firing", severity="page", job="routers"}', value: 1}
+  - name: KVClusterDynamoQueriesFail
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_dynamo_requests_failed_total{instance="n1", job="routers"}', values: 0x10 50+50x80}
+      - {series: 'kvcluster_dynamo_queries_total{instance="n1", job="routers"}', values: 0x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterDynamoQueriesFail", alertstate="firing"}', eval_time: 8m}
+      - expr: 'ALERTS{alertname="KVClusterDynamoQueriesFail", alertstate="firing"}'
+        eval_time: 9m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterDynamoQueriesFail", alertstate="firing", severity="page", job="routers"}', value: 1}
+  - name: KVClusterDynamoWithoutScores
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_dynamo_queries_unscored_total{instance="n1", job="routers"}', values: 0x10 50+50x80}
+      - {series: 'kvcluster_dynamo_queries_total{instance="n1", job="routers"}', values: 0+100x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterDynamoWithoutScores", alertstate="firing"}', eval_time: 10m}
+      - expr: 'ALERTS{alertname="KVClusterDynamoWithoutScores", alertstate="firing"}'
+        eval_time: 11m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterDynamoWithoutScores", alertstate="firing", severity="page", job="routers"}', value: 1}
+  - name: no page for a few partial responses
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ready{instance="n0", job="kvcluster"}', values: 1x90}
+      - {series: 'kvcluster_answers_total{instance="n1", completeness="partial", job="kvcluster"}', values: 0+1x90}
+      - {series: 'kvcluster_answers_total{instance="n1", completeness="complete", job="kvcluster"}', values: 0x90}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{severity="page", alertstate="firing"}[40m])', eval_time: 40m}
+  - name: no page for a small share of partial responses
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ready{instance="n0", job="kvcluster"}', values: 1x90}
+      - {series: 'kvcluster_answers_total{instance="n1", completeness="partial", job="kvcluster"}', values: 0+4x90}
+      - {series: 'kvcluster_answers_total{instance="n1", completeness="complete", job="kvcluster"}', values: 0+100x90}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{severity="page", alertstate="firing"}[40m])', eval_time: 40m}
+  - name: no page for a failover
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ready{instance="n0", job="kvcluster"}', values: 1x90}
+      - {series: 'kvcluster_answers_total{instance="n1", completeness="partial", job="kvcluster"}', values: 0x10 500 1000x80}
+      - {series: 'kvcluster_answers_total{instance="n1", completeness="complete", job="kvcluster"}', values: 0+100x90}
+      - {series: 'kvcluster_has_leader{instance="n1", job="kvcluster"}', values: 1x10 0 1x80}
+      - {series: 'up{instance="n2", job="kvcluster"}', values: 1x10 0x80}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{severity="page", alertstate="firing"}[40m])', eval_time: 40m}
+  - name: no page for one isolated node
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ready{instance="n0", job="kvcluster"}', values: 1x90}
+      - {series: 'kvcluster_partitions{instance="n1", state="unowned", job="kvcluster"}', values: 85x90}
+      - {series: 'kvcluster_lease_held{instance="n1", job="kvcluster"}', values: 0x90}
+      - {series: 'kvcluster_ready{instance="n1", job="kvcluster"}', values: 0x90}
+      - {series: 'kvcluster_has_leader{instance="n1", job="kvcluster"}', values: 0x90}
+      - {series: 'kvcluster_has_leader{instance="n0", job="kvcluster"}', values: 1x90}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{severity="page", alertstate="firing"}[40m])', eval_time: 40m}
+  - name: no page for a stopped fleet
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_ready{instance="n0", job="kvcluster"}', values: 1x90}
+      - {series: 'dynamo_kvindexer_listeners{instance="n1", status="pending", job="kvcluster"}', values: 8x90}
+      - {series: 'kvcluster_answers_total{instance="n1", completeness="complete", job="kvcluster"}', values: 9x90}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{severity="page", alertstate="firing"}[40m])', eval_time: 40m}
   - name: KVClusterNodeDown
     interval: 30s
     input_series:
@@ -25,7 +246,7 @@ tests:
       - expr: *KVClusterNotReady
         eval_time: 9m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterNotReady", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterNotReady", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterZoneCritical
     interval: 30s
     input_series:
@@ -67,17 +288,6 @@ tests:
         eval_time: 8m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterLinkCut", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
-  - name: KVClusterNoLeader
-    interval: 30s
-    input_series:
-      - {series: 'kvcluster_has_leader{instance="n1", job="kvcluster"}', values: 0x90}
-      - {series: 'kvcluster_has_leader{instance="n2", job="kvcluster"}', values: 1x10 0x80}
-    promql_expr_test:
-      - {expr: &KVClusterNoLeader 'ALERTS{alertname="KVClusterNoLeader", alertstate="firing"}', eval_time: 5m}
-      - expr: *KVClusterNoLeader
-        eval_time: 8m
-        exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterNoLeader", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
   - name: KVClusterCannotProveItsMap
     interval: 30s
     input_series:
@@ -87,18 +297,7 @@ tests:
       - expr: *KVClusterCannotProveItsMap
         eval_time: 8m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterCannotProveItsMap", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
-  - name: KVClusterPartitionsUnowned
-    interval: 30s
-    input_series:
-      - {series: 'kvcluster_partitions{instance="n1", job="kvcluster", state="unowned"}', values: 0x10 1x80}
-      - {series: 'kvcluster_partitions{instance="n1", job="kvcluster", state="unready"}', values: 5x90}
-    promql_expr_test:
-      - {expr: &KVClusterPartitionsUnowned 'ALERTS{alertname="KVClusterPartitionsUnowned", alertstate="firing"}', eval_time: 5m}
-      - expr: *KVClusterPartitionsUnowned
-        eval_time: 8m
-        exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterPartitionsUnowned", alertstate="firing", severity="page", job="kvcluster"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterCannotProveItsMap", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterCopiesMissing
     interval: 30s
     input_series:
@@ -143,16 +342,6 @@ tests:
         eval_time: 37m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterEventsOutOfBalance", alertstate="firing", severity="warn", job="kvcluster"}', value: 1}
-  - name: KVClusterPartialAnswers
-    interval: 30s
-    input_series:
-      - {series: 'kvcluster_partial_reads_total{instance="n1", job="kvcluster", reason="partition"}', values: 0x10 1+1x80}
-    promql_expr_test:
-      - {expr: &KVClusterPartialAnswers 'ALERTS{alertname="KVClusterPartialAnswers", alertstate="firing"}', eval_time: 7m}
-      - expr: *KVClusterPartialAnswers
-        eval_time: 9m
-        exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterPartialAnswers", alertstate="firing", severity="page", instance="n1"}', value: 1}
   - name: KVClusterTwoClusters
     interval: 30s
     input_series:
@@ -162,7 +351,7 @@ tests:
       - expr: *KVClusterTwoClusters
         eval_time: 8m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterTwoClusters", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterTwoClusters", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterLogLags
     interval: 30s
     input_series:
@@ -194,7 +383,7 @@ tests:
       - expr: *KVClusterDiskFull
         eval_time: 8m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterDiskFull", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterDiskFull", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterBehind
     interval: 30s
     input_series:
@@ -204,7 +393,7 @@ tests:
       - expr: *KVClusterBehind
         eval_time: 8m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterBehind", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterBehind", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterNodeQuarantined
     interval: 30s
     input_series:
@@ -224,17 +413,7 @@ tests:
       - expr: *KVClusterIndexStalled
         eval_time: 8m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterIndexStalled", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
-  - name: KVClusterEventsLost
-    interval: 30s
-    input_series:
-      - {series: 'kvcluster_ingest_rank_losses_total{instance="n1", job="kvcluster"}', values: 0x10 1x80}
-    promql_expr_test:
-      - {expr: &KVClusterEventsLost 'ALERTS{alertname="KVClusterEventsLost", alertstate="firing"}', eval_time: 5m}
-      - expr: *KVClusterEventsLost
-        eval_time: 7m
-        exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterEventsLost", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterIndexStalled", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterStreamDegraded
     interval: 30s
     input_series:
@@ -244,7 +423,7 @@ tests:
       - expr: *KVClusterStreamDegraded
         eval_time: 8m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterStreamDegraded", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterStreamDegraded", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterStreamFailed
     interval: 30s
     input_series:
@@ -255,7 +434,7 @@ tests:
       - expr: *KVClusterStreamFailed
         eval_time: 8m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterStreamFailed", alertstate="firing", severity="page", instance="n1"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterStreamFailed", alertstate="firing", severity="warn", instance="n1"}', value: 1}
   - name: KVClusterStreamWarning
     interval: 30s
     input_series:
@@ -297,7 +476,7 @@ tests:
       - expr: *KVClusterIndexFaults
         eval_time: 7m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterIndexFaults", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterIndexFaults", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterMemoryLow
     interval: 30s
     input_series:
@@ -308,16 +487,6 @@ tests:
         eval_time: 8m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterMemoryLow", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}
-  - name: KVClusterMemoryLimit
-    interval: 30s
-    input_series:
-      - {series: 'kvcluster_ingest_shed_blocks_total{instance="n1", job="kvcluster"}', values: 0x10 1x80}
-    promql_expr_test:
-      - {expr: &KVClusterMemoryLimit 'ALERTS{alertname="KVClusterMemoryLimit", alertstate="firing"}', eval_time: 5m}
-      - expr: *KVClusterMemoryLimit
-        eval_time: 7m
-        exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterMemoryLimit", alertstate="firing", severity="page", instance="n1", job="kvcluster"}', value: 1}
   - name: KVClusterReaderStalls
     interval: 30s
     input_series:
@@ -338,7 +507,7 @@ tests:
       - expr: *KVClusterServerErrors
         eval_time: 9m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterServerErrors", alertstate="firing", severity="page", instance="n1", endpoint="/query"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterServerErrors", alertstate="firing", severity="warn", instance="n1", endpoint="/query"}', value: 1}
   - name: KVClusterRouterVanished
     interval: 30s
     input_series:
@@ -376,7 +545,7 @@ tests:
       - expr: *KVClusterManyEnginesOut
         eval_time: 7m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterManyEnginesOut", alertstate="firing", severity="page", job="routers"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterManyEnginesOut", alertstate="firing", severity="warn", job="routers"}', value: 1}
   - name: KVClusterEngineErrors
     interval: 30s
     input_series:
@@ -389,7 +558,7 @@ tests:
       - expr: *KVClusterEngineErrors
         eval_time: 12m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterEngineErrors", alertstate="firing", severity="page", job="routers"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterEngineErrors", alertstate="firing", severity="warn", job="routers"}', value: 1}
   - name: KVClusterRouterRefuses
     interval: 30s
     input_series:
@@ -401,18 +570,7 @@ tests:
       - expr: *KVClusterRouterRefuses
         eval_time: 9m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterRouterRefuses", alertstate="firing", severity="page", job="routers", reason="no_workers"}', value: 1}
-  - name: KVClusterRequestsFail
-    interval: 30s
-    input_series:
-      - {series: 'kvcluster_proxy_responses_total{instance="r1", job="routers", result="ok"}', values: 0+100x90}
-      - {series: 'kvcluster_proxy_responses_total{instance="r1", job="routers", result="failed"}', values: 0+1x20 120+100x70}
-    promql_expr_test:
-      - {expr: &KVClusterRequestsFail 'ALERTS{alertname="KVClusterRequestsFail", alertstate="firing"}', eval_time: 11m}
-      - expr: *KVClusterRequestsFail
-        eval_time: 22m
-        exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterRequestsFail", alertstate="firing", severity="page", job="routers"}', value: 1}
+          - {labels: 'ALERTS{alertname="KVClusterRouterRefuses", alertstate="firing", severity="warn", job="routers", reason="no_workers"}', value: 1}
   - name: KVClusterRequestsRejected
     interval: 30s
     input_series:
@@ -434,18 +592,6 @@ tests:
         eval_time: 22m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterModelWithoutWorkers", alertstate="firing", severity="warn", job="routers"}', value: 1}
-  - name: KVClusterRoutingWithoutScores
-    interval: 30s
-    input_series:
-      - {series: 'kvcluster_proxy_decisions_total{instance="r1", job="routers", basis="cache"}', values: 0+100x90}
-      - {series: 'kvcluster_proxy_decisions_total{instance="r1", job="routers", basis="no_prompt"}', values: 0+100x90}
-      - {series: 'kvcluster_proxy_decisions_total{instance="r1", job="routers", basis="index_failed"}', values: 0x10 200+200x80}
-    promql_expr_test:
-      - {expr: &KVClusterRoutingWithoutScores 'ALERTS{alertname="KVClusterRoutingWithoutScores", alertstate="firing"}', eval_time: 15m}
-      - expr: *KVClusterRoutingWithoutScores
-        eval_time: 17m
-        exp_samples:
-          - {labels: 'ALERTS{alertname="KVClusterRoutingWithoutScores", alertstate="firing", severity="warn", job="routers"}', value: 1}
   - name: KVClusterPredictedHitsMissing
     interval: 30s
     input_series:

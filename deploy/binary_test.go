@@ -21,7 +21,7 @@ import (
 type binary struct {
 	path          string
 	commands      map[string]command
-	samples       []string // of a node's and a proxy's /metrics, name and labels
+	samples       []string // of the /metrics of a node, a proxy and a query server, name and labels
 	crashExitCode int      // as after a panic
 }
 
@@ -142,7 +142,7 @@ func (b *binary) check(args []string) error {
 	return nil
 }
 
-// scrape runs a node and a proxy briefly and returns the samples of their metrics.
+// scrape runs a node, a proxy and a query server briefly and returns the samples of their metrics.
 func (b *binary) scrape(t *testing.T) (samples []string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -174,6 +174,11 @@ func (b *binary) scrape(t *testing.T) (samples []string) {
 		var routed []string
 		routed, problem = b.scrapeProxy(ctx, address)
 		samples = append(samples, routed...)
+	}
+	if problem == "" {
+		var served []string
+		served, problem = b.scrapeQueryServer(ctx, address)
+		samples = append(samples, served...)
 	}
 	stopped := node.Process.Signal(syscall.SIGTERM)
 	if err := node.Wait(); problem != "" || stopped != nil || err != nil {

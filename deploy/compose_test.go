@@ -165,6 +165,8 @@ func checkAlerts(f files, b *binary) (errs []error) {
 	if err := fromYAML(f["alerts.yml"], &a); err != nil {
 		return []error{err}
 	}
+	pages, warnings, _ := strings.Cut(f["../docs/runbook.md"], "\n## Warnings")
+	runbook := map[string]string{"page": pages, "warn": warnings}
 	seen := map[string]bool{}
 	for _, g := range a.Groups {
 		for _, r := range g.Rules {
@@ -185,6 +187,13 @@ func checkAlerts(f files, b *binary) (errs []error) {
 			if strings.Contains(r.Expr, "kvcluster_proxy_") {
 				owner = "proxy"
 			}
+			if strings.Contains(r.Expr, "kvcluster_dynamo_") {
+				owner = "dynamo"
+			}
+			linked := strings.HasSuffix(r.Annotations["runbook_url"], "/docs/runbook.md#"+strings.ToLower(r.Alert))
+			if !linked || !strings.Contains(runbook[r.Labels["severity"]], "\n### "+r.Alert+"\n") {
+				fail("needs a runbook_url, and an entry among those of its severity in docs/runbook.md")
+			}
 			for _, text := range r.Annotations {
 				for _, m := range mentioning.FindAllStringSubmatch(text, -1) {
 					if _, ok := b.commands[m[1]]; m[1] != "" && !ok {
@@ -197,8 +206,8 @@ func checkAlerts(f files, b *binary) (errs []error) {
 			}
 		}
 	}
-	if len(seen) < 10 {
-		errs = append(errs, fmt.Errorf("only %d alerts", len(seen)))
+	if entries := strings.Count(pages+warnings, "\n### "); len(seen) < 10 || entries != len(seen) {
+		errs = append(errs, fmt.Errorf("%d alerts and %d runbook entries", len(seen), entries))
 	}
 	return errs
 }

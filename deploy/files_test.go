@@ -20,7 +20,7 @@ func load() (files, error) {
 	f := files{}
 	for _, name := range []string{"Dockerfile", "Dockerfile.dockerignore", "compose.yaml", "prometheus.yml", "alerts.yml", "alerts_test.yml", "grafana.json",
 		"kvcluster.service", "kvcluster@.service", "node.env", "engines/vllm.json", "engines/sglang.json", "README.md", "../go.mod", "../README.md", "../docs/operating.md",
-		"../docs/getting-started.md", "../docs/troubleshooting.md", "../docs/engines.md"} {
+		"../docs/getting-started.md", "../docs/troubleshooting.md", "../docs/runbook.md", "../docs/engines.md"} {
 		b, err := os.ReadFile(name)
 		if err != nil {
 			return nil, err
@@ -221,7 +221,7 @@ func checkReadme(f files, b *binary) (errs []error) {
 			errs = append(errs, fmt.Errorf("%s is not mentioned", name))
 		}
 	}
-	for _, name := range []string{"README.md", "../README.md", "../docs/operating.md", "../docs/getting-started.md", "../docs/troubleshooting.md", "../docs/engines.md"} {
+	for _, name := range []string{"README.md", "../README.md", "../docs/operating.md", "../docs/getting-started.md", "../docs/troubleshooting.md", "../docs/runbook.md", "../docs/engines.md"} {
 		for _, err := range checkCommands(f[name], b) {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
 		}

@@ -63,3 +63,34 @@ func (b *binary) scrapeProxy(ctx context.Context, nodeFile string) (samples []st
 	}
 	return nil, "proxy: " + ctx.Err().Error() + "; " + problem
 }
+
+// scrapeQueryServer is scrapeProxy for Dynamo's query server.
+func (b *binary) scrapeQueryServer(ctx context.Context, nodeFile string) (samples []string, problem string) {
+	node, err := os.ReadFile(nodeFile)
+	if err != nil {
+		return nil, err.Error()
+	}
+	free, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err.Error()
+	}
+	address := free.Addr().String()
+	free.Close()
+	addressFile := nodeFile + ".dynamo"
+	if err := os.WriteFile(addressFile, []byte(address), 0o644); err != nil {
+		return nil, err.Error()
+	}
+	server := exec.CommandContext(ctx, b.path, "dynamo", "--server", string(node), "--metrics-listen", address)
+	server.Env = []string{"DYN_DISCOVERY_BACKEND=file", "DYN_FILE_KV=" + nodeFile + ".discovery", "DYN_TCP_RPC_HOST=127.0.0.1"}
+	if err := server.Start(); err != nil {
+		return nil, err.Error()
+	}
+	defer func() { _, _ = server.Process.Kill(), server.Wait() }()
+	for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
+		samples, problem = metricsOf(addressFile, "kvcluster_dynamo_ranks")
+		if problem == "" {
+			return samples, ""
+		}
+	}
+	return nil, "query server: " + ctx.Err().Error() + "; " + problem
+}

@@ -50,4 +50,29 @@ spec:
   endpoints:
     - {port: metrics, interval: {{ .Values.serviceMonitor.interval }}}
 {{- end }}
+{{- if (.Values.dynamo).enabled }}
+{{- $labels := include "kvcluster.labels" (list . "dynamo-metrics") }}
+---
+# The query servers have another Service only under Kubernetes discovery.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-queries
+  labels: {{ $labels }}
+spec:
+  clusterIP: None
+  selector: {{ include "kvcluster.labels" (list . "dynamo") }}
+  ports:
+    - {name: metrics, port: 9090}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ $name }}-dynamo
+  labels: {{ merge (fromJson $labels) .Values.serviceMonitor.labels | toJson }}
+spec:
+  selector: {matchLabels: {{ $labels }}}
+  endpoints:
+    - {port: metrics, interval: {{ .Values.serviceMonitor.interval }}}
+{{- end }}
 {{- end }}

@@ -219,13 +219,15 @@ func TestAlertsAndCountersUnderFaults(t *testing.T) {
 	counters.add(c.start("n3", flags...).url)
 	c.awaitBalanced(3)
 
-	fired = expectAlerts(t, []string{n1}, "KVClusterNoLeader", "KVClusterCannotProveItsMap", "KVClusterPartitionsUnowned", "KVClusterPartialAnswers")
+	fired = expectAlerts(t, []string{n1}, "KVClusterNoLeader", "KVClusterCannotProveItsMap", "KVClusterPartitionsUnowned")
+	partial := expectRouterAlert(t, n1, "KVClusterPartialAnswers", ratio)
 	for _, name := range []string{"n2", "n3"} {
 		counters.forget(c.nodes[name].url)
 		c.kill(name)
 	}
 	family := 0
-	fired(func() {
+	fired()
+	partial(func() {
 		family = (family + 1) % 1000
 		if _, err := tryQuery(n1, "m", makePrompt(family, 0, 1, 0)); err != nil {
 			t.Fatal(err)
@@ -279,17 +281,19 @@ func TestAlertsWithOtherPolicies(t *testing.T) {
 	}
 	unreadable(0)
 	fired = expectAlerts(t, []string{survivor.url}, "KVClusterNotReady", "KVClusterServerErrors")
+	failing := expectRouterAlert(t, survivor.url, "KVClusterQueriesFail", ratio)
 	for _, name := range sortedNames(c.nodes) {
 		if name != survivor.name && name != ingest {
 			c.kill(name)
 		}
 	}
 	c.kill(ingest)
-	fired(func() {
+	failing(func() {
 		for family := range 20 { // one of them is in a partition of the survivor
 			call(t, "POST", survivor.url+"/query", promptBody("m", makePrompt(family, 0, 1, 0)), nil)
 		}
 	})
+	fired()
 	unreadable(1)
 	awaitProblem(t, survivor.url, "out_of_sync")
 }

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -17,22 +18,20 @@ import (
 )
 
 var (
-	routerSelector = regexp.MustCompile(`(kvcluster_proxy_\w+)(?:\{(\w+)(=~|!=|=)"([^"]*)"\})?`)
+	routerSelector = regexp.MustCompile(`((?:kvcluster|dynamo)_\w+)(?:\{([^}]*)\})?`)
+	labelMatcher   = regexp.MustCompile(`(\w+)(=~|!=|=)"([^"]*)"`)
 	finalBound     = regexp.MustCompile(`([<>]) ([\d.]+)$`)
 )
 
 // routerSeries returns the sum of each selector in a rule, in order, from a router's metrics.
 func routerSeries(t *testing.T, expr, metrics string) (sums []float64) {
 	for _, m := range routerSelector.FindAllStringSubmatch(expr, -1) {
-		name, label, operator, value := m[1], m[2], m[3], m[4]
-		matches := regexp.MustCompile(label + `="(?:` + value + `)"`)
-		sum := 0.0
-		for line := range strings.Lines(metrics) {
-			if label == "" || matches.MatchString(line) != (operator == "!=") {
-				sum += sumSeries(t, line, name, nil)
-			}
+		lines := strings.Split(metrics, "\n")
+		for _, matcher := range labelMatcher.FindAllStringSubmatch(m[2], -1) {
+			matches := regexp.MustCompile(matcher[1] + `="(?:` + matcher[3] + `)"`)
+			lines = slices.DeleteFunc(lines, func(line string) bool { return matches.MatchString(line) == (matcher[2] == "!=") })
 		}
-		sums = append(sums, sum)
+		sums = append(sums, sumSeries(t, strings.Join(lines, "\n"), m[1], nil))
 	}
 	return sums
 }
@@ -61,8 +60,8 @@ func expectRouterAlert(t *testing.T, url, alert string, formula func(sums []floa
 		await(t, time.Minute, func() string {
 			probe()
 			sums := read()
-			if strings.Contains(expr, "rate(") {
-				for i := range sums {
+			for i, selector := range routerSelector.FindAllString(expr, -1) {
+				if strings.Contains(expr, selector+"[") { // a rate or an increase
 					sums[i] -= base[i]
 				}
 			}
@@ -72,6 +71,22 @@ func expectRouterAlert(t *testing.T, url, alert string, formula func(sums []floa
 			}
 			return ""
 		})
+	}
+}
+
+func ratio(sums []float64) float64 { return sums[0] / sums[1] }
+
+// expectAbsence checks that a process exports the metric whose absence an alert detects, until it is killed.
+func expectAbsence(t *testing.T, url, alert string, kill func()) {
+	t.Helper()
+	name := routerSelector.FindStringSubmatch(alertRules(t)[alert])[1]
+	if _, text := call(t, "GET", url+"/metrics", nil, nil); !strings.Contains(text, "\n"+name+" ") {
+		t.Errorf("%s reads %s, which %s does not export", alert, name, url)
+	}
+	kill()
+	if resp, err := http.Get(url + "/metrics"); err == nil {
+		resp.Body.Close()
+		t.Errorf("%s cannot fire: the scrape of a killed process succeeds", alert)
 	}
 }
 
@@ -130,7 +145,6 @@ func TestAlertsOfTheRouters(t *testing.T) {
 	send := func(prompt any) func() {
 		return func() { call(t, "POST", proxy+"/v1/completions", map[string]any{"model": "m", "prompt": prompt}, nil) }
 	}
-	ratio := func(sums []float64) float64 { return sums[0] / sums[1] }
 	send(prompt)()
 
 	fired := expectRouterAlert(t, proxy, "KVClusterPredictedHitsMissing", func(sums []float64) float64 { return (sums[0] - sums[1]) / sums[2] })
@@ -166,4 +180,5 @@ func TestAlertsOfTheRouters(t *testing.T) {
 		}
 		return ""
 	})
+	expectAbsence(t, proxy, "KVClusterNoRouters", func() { routers[0].Kill() })
 }
