@@ -813,6 +813,7 @@ components:
         kind: {type: string, description: Stable identifier}
         severity: {type: string, description: critical or warning}
         text: {type: string, description: May contain user-supplied names}
+        node: {type: string, description: "The member whose name begins the text, if others can have the same problem"}
     Readiness:
       type: object
       required: [ready]

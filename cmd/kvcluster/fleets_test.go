@@ -45,7 +45,7 @@ func (s *engineSlot) startOld() (eventsPort, replayPort string) {
 }
 
 func (r *runningRouter) status() string {
-	_, out, _ := kvcluster(r.t, "status", "-s", r.node)
+	_, out, _ := kvcluster(r.t, "status", "--details", "-s", r.node)
 	return strings.Join(strings.Fields(out), " ")
 }
 

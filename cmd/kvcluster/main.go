@@ -43,34 +43,38 @@ type commands struct {
 	Verbose bool   `help:"Log debug messages." short:"v"`
 	LogJSON bool   `help:"Log as JSON lines instead of text." name:"log-json"`
 
-	Serve      serveCmd      `cmd:"" help:"Run a node: ingest engine events, index them, answer queries."`
-	Join       joinCmd       `cmd:"" help:"Run a node and join an existing cluster through any member."`
-	Status     statusCmd     `cmd:"" help:"Show problems, leader, balance, lag and streams."`
-	Top        topCmd        `cmd:"" help:"Watch status live: events, blocks, lag, busiest workers."`
-	Members    membersCmd    `cmd:"" help:"List the nodes of the cluster."`
-	Shards     shardsCmd     `cmd:"" help:"Show the shard map and moves in progress."`
-	Leave      leaveCmd      `cmd:"" help:"Move a live node's partitions and streams to other nodes, then remove it."`
-	Remove     removeCmd     `cmd:"" help:"Remove a dead node from the cluster."`
-	Replicas   replicasCmd   `cmd:"" help:"Show or change the replication factor."`
-	Recover    recoverCmd    `cmd:"" help:"Rebuild a cluster from one stopped node after a quorum of disks is lost."`
-	Snapshot   snapshotCmd   `cmd:"" help:"Write a node's index snapshot to disk."`
-	Register   registerCmd   `cmd:"" help:"Register a worker's event stream."`
-	Unregister unregisterCmd `cmd:"" help:"Unregister a worker or one of its ranks."`
-	Drain      drainCmd      `cmd:"" help:"Stop routing requests to a worker, and keep its blocks."`
-	Discover   discoverCmd   `cmd:"" help:"Register Kubernetes engine pods by label, and unregister deleted ones."`
-	Workers    workersCmd    `cmd:"" help:"List workers and the state of their streams."`
-	Export     exportCmd     `cmd:"" help:"Write the worker registrations to a file."`
-	Import     importCmd     `cmd:"" help:"Register the workers of an exported file."`
-	Query      queryCmd      `cmd:"" help:"Ask how many leading tokens of a prompt every worker holds."`
-	Proxy      proxyCmd      `cmd:"" help:"Route OpenAI and Anthropic API requests to the workers that cache their prompts."`
-	Picker     pickerCmd     `cmd:"" help:"Serve the same routing to a gateway, as an Envoy endpoint picker."`
-	Dynamo     dynamoCmd     `cmd:"" help:"Take the place of NVIDIA Dynamo's served indexer."`
-	Switch     switchCmd     `cmd:"" help:"Move the queries of a live Dynamo deployment to kvcluster, or back."`
-	Mock       mockCmd       `cmd:"" help:"Run mock inference workers that publish real event streams."`
-	Replay     replayCmd     `cmd:"" help:"Publish a recorded stream of event batches, or record one."`
-	Demo       demoCmd       `cmd:"" help:"Run a cluster and mock workers feeding it, and watch them."`
-	Bench      benchCmd      `cmd:"" help:"Run benchmarks with checked results."`
-	Version    versionCmd    `cmd:"" help:"Print the version."`
+	Demo   demoCmd   `cmd:"" section:"to run kvcluster" help:"Run a cluster and mock workers feeding it, and watch them."`
+	Serve  serveCmd  `cmd:"" section:"to run kvcluster" help:"Run a node: ingest engine events, index them, answer queries."`
+	Join   joinCmd   `cmd:"" section:"to run kvcluster" help:"Run a node and join an existing cluster through any member."`
+	Proxy  proxyCmd  `cmd:"" section:"to run kvcluster" help:"Route OpenAI and Anthropic API requests to the workers that cache their prompts."`
+	Picker pickerCmd `cmd:"" section:"to run kvcluster" help:"Serve the same routing to a gateway, as an Envoy endpoint picker."`
+	Dynamo dynamoCmd `cmd:"" section:"to run kvcluster" help:"Take the place of NVIDIA Dynamo's served indexer."`
+	Switch switchCmd `cmd:"" section:"to run kvcluster" help:"Move the queries of a live Dynamo deployment to kvcluster, or back."`
+
+	Status  statusCmd  `cmd:"" section:"to inspect it" help:"Show the health, and each problem with its remedy."`
+	Top     topCmd     `cmd:"" section:"to inspect it" help:"Watch status live: events, blocks, lag, busiest workers."`
+	Members membersCmd `cmd:"" section:"to inspect it" help:"List the nodes of the cluster."`
+	Shards  shardsCmd  `cmd:"" section:"to inspect it" help:"Show the shard map and moves in progress."`
+	Workers workersCmd `cmd:"" section:"to inspect it" help:"List workers and the state of their streams."`
+	Query   queryCmd   `cmd:"" section:"to inspect it" help:"Ask how many leading tokens of a prompt every worker holds."`
+	Version versionCmd `cmd:"" section:"to inspect it" help:"Print the version."`
+
+	Register   registerCmd   `cmd:"" section:"for workers" help:"Register a worker's event stream."`
+	Unregister unregisterCmd `cmd:"" section:"for workers" help:"Unregister a worker or one of its ranks."`
+	Drain      drainCmd      `cmd:"" section:"for workers" help:"Stop routing requests to a worker, and keep its blocks."`
+	Discover   discoverCmd   `cmd:"" section:"for workers" help:"Register Kubernetes engine pods by label, and unregister deleted ones."`
+	Export     exportCmd     `cmd:"" section:"for workers" help:"Write the worker registrations to a file."`
+	Import     importCmd     `cmd:"" section:"for workers" help:"Register the workers of an exported file."`
+
+	Leave    leaveCmd    `cmd:"" section:"for the cluster" help:"Move a live node's partitions and streams to other nodes, then remove it."`
+	Remove   removeCmd   `cmd:"" section:"for the cluster" help:"Remove a dead node from the cluster."`
+	Replicas replicasCmd `cmd:"" section:"for the cluster" help:"Show or change the replication factor."`
+	Snapshot snapshotCmd `cmd:"" section:"for the cluster" help:"Write a node's index snapshot to disk."`
+	Recover  recoverCmd  `cmd:"" section:"for the cluster" help:"Rebuild a cluster from one stopped node after a quorum of disks is lost."`
+
+	Mock   mockCmd   `cmd:"" section:"for tests" help:"Run mock inference workers that publish real event streams."`
+	Replay replayCmd `cmd:"" section:"for tests" help:"Publish a recorded stream of event batches, or record one."`
+	Bench  benchCmd  `cmd:"" section:"for tests" help:"Run benchmarks with checked results."`
 }
 
 // app is the environment that every command's Run receives. It is immutable.
@@ -188,8 +192,18 @@ func newParser(c *commands, options ...kong.Option) (*kong.Kong, error) {
 		kong.UsageOnError(),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true}),
 		kong.DefaultEnvars("KVCLUSTER"),
+		kong.PostBuild(groupCommands),
 		kong.PostBuild(onlyNodesByEnvironment),
 	})...)
+}
+
+// groupCommands lists the commands under their sections in the help. Kong's own group tag would also apply to their flags.
+func groupCommands(k *kong.Kong) error {
+	for _, c := range k.Model.Children {
+		section := c.Tag.Get("section")
+		c.Group = &kong.Group{Key: section, Title: "Commands " + section + ":"}
+	}
+	return nil
 }
 
 var pathMappers = []kong.Option{

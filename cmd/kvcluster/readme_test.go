@@ -27,7 +27,7 @@ PATH=$PWD/bin:$PATH
 make() {
 	# A busy machine must not make scores miss the query deadline.
 	KVCLUSTER_QUERY_DEADLINE=5s command make --old-file=build "$@" >make.log 2>&1 &
-	until grep -qs ' streams=14/14 ' make.log && [ $(kvcluster status | grep -cE '^ +[1-8] +0 +active +[1-9]') = 8 ]; do kill -0 $!; sleep 1; done
+	until grep -qs ' streams=14/14 ' make.log && [ $(kvcluster status --details | grep -cE '^ +[1-8] +0 +active +[1-9]') = 8 ]; do kill -0 $!; sleep 1; done
 }
 vllm() { [[ "$*" =~ --port\ ([0-9]+).*enable_kv_cache_events.*tcp://\*:0 ]] && touch "engine-${BASH_REMATCH[1]}" && exec sleep 600; }
 `
@@ -37,7 +37,7 @@ func TestReadmeCommands(t *testing.T) {
 	expectOutputs(t, paste(t, t.TempDir(), "README.md"),
 		`^$`,
 		eightScores,
-		`node n4 .* [1-9]\S* blocks`,
+		`n4 +active +\d+ +[1-9]`,
 		`(?s)n4 is dead.*`+eightScores,
 		cachedResponse("0")+cachedResponse("4"),
 		`^\{"scores":\{("\d":\{"0":16\},?){8}\}`,

@@ -117,17 +117,17 @@ func (s *shardsBody) print(w io.Writer) error {
 		most = max(most, n.blocks)
 	}
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "NODE\tSTATE\tOWNS\tREADY\tRESYNCING\tBLOCKS\t")
+	fmt.Fprintln(t, "NODE\tALIVE\tOWNS\tREADY\tRESYNCING\tBLOCKS\t")
 	for _, name := range slices.Sorted(maps.Keys(nodes)) {
 		n := nodes[name]
-		state, blocks := "alive", "-"
+		alive, blocks := "yes", "-"
 		if n.counted {
 			blocks = live.Count(float64(n.blocks))
 		}
 		if n.dead {
-			state = "DEAD"
+			alive = "NO"
 		}
-		fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%d\t%s\t%s\n", name, state, n.owned, n.ready, n.resyncing, blocks, strings.Repeat("█", int(n.blocks*32/most)))
+		fmt.Fprintf(t, "%s\t%s\t%d\t%d\t%d\t%s\t%s\n", name, alive, n.owned, n.ready, n.resyncing, blocks, strings.Repeat("█", int(n.blocks*32/most)))
 	}
 	if err := t.Flush(); err != nil {
 		return err

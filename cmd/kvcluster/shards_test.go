@@ -24,9 +24,9 @@ func TestShardsShowSizes(t *testing.T) {
 	}
 	for _, c := range []struct{ name, text, want string }{
 		{"in all", short.String(), "2M blocks held; the largest partition, 0, has 75 % of them"},
-		{"of a node", short.String(), "a     alive  2     2      0          2M      " + strings.Repeat("█", 32) + "\n"},
+		{"of a node", short.String(), "a     yes    2     2      0          2M      " + strings.Repeat("█", 32) + "\n"},
 		{"of a smaller one", short.String(), "499k    ███████\n"},
-		{"of a dead one", short.String(), "b     DEAD   1     0      0          -"},
+		{"of a dead one", short.String(), "b     NO     1     0      0          -"},
 		{"of a partition", long.String(), "1          500000"},
 	} {
 		if !strings.Contains(c.text, c.want) {

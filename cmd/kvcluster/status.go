@@ -12,21 +12,26 @@ import (
 
 type statusCmd struct {
 	serverFlags
-	JSON bool `help:"Print the response of GET /status, with the engines of GET /routing." name:"json"`
+	Details bool `help:"Also show all nodes, the routers, engines and workers, and internal figures."`
+	JSON    bool `help:"Print the response of GET /status, with the engines of GET /routing." name:"json"`
 }
 
 // Help shows the use in scripts.
 func (statusCmd) Help() string {
-	return `Lists problems first and reports whether the cluster can tolerate a node failure.
+	return `Gives the verdict, each problem with its remedy, the totals, and the worst nodes first.
 A starting node reports what it is waiting for.
 
 Terms:
   matched    share of queried blocks that the best worker held, over all nodes
   stream     the events of one worker rank; unknown if no ingest node reports it
+  lag        time from an engine's publication until this cluster applied the batch
+  MEMORY     how full a node is; it drops blocks at 100 %
+  BUSY       a node's busiest resource: its CPU, its network or a single thread
+
+With --details:
   degraded   streams that lost events and kept their blocks (--on-loss=keep)
   gaps       skipped batch numbers; replay usually recovers them
   orphans    blocks that cannot score yet, because the start of their prompt is missing
-  lag        time from an engine's publication until this cluster applied the batch
   map index  version of the shard map, which assigns partitions to nodes
   log lag    Raft entries that this node has not applied yet
   balance    blocks of the fullest node over its weighted share; 1.00 is even
@@ -46,6 +51,7 @@ With a proxy or picker, for the last minute:
 
 Examples:
   kvcluster status
+  kvcluster status --details
   kvcluster status --json | jq .ready,.cannot_lose`
 }
 
@@ -78,10 +84,13 @@ func (c *statusCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	if err := live.Table(a.stdout, cl.Base(), before, now, 20); err != nil {
+	if c.Details {
+		return live.Table(a.stdout, cl.Base(), before, now, 20)
+	}
+	if err := live.Summary(a.stdout, cl.Base(), before, now); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintln(a.stdout, "\n  kvcluster status --help explains these terms")
+	_, err = fmt.Fprintln(a.stdout, "\n  kvcluster status --details shows more, and --help explains the terms")
 	return err
 }
 

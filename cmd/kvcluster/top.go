@@ -1,8 +1,10 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/live"
@@ -17,7 +19,7 @@ type topCmd struct {
 
 // Help shows the plain form.
 func (topCmd) Help() string {
-	return `Redraws a table on a terminal. Otherwise prints one line per refresh.
+	return `Redraws a table on a terminal, until you press q or Ctrl-C. Otherwise prints one line per refresh.
 kvcluster status --help explains the terms.
 
 Examples:
@@ -40,5 +42,9 @@ func (c *topCmd) Run(a *app) error {
 		to := json.NewEncoder(a.stdout)
 		draw = func(prev, now *live.Snapshot) error { return to.Encode(now.Report(prev)) }
 	}
-	return live.Watch(a.ctx, cl, c.Period, c.Count, draw)
+	ctx, quit := context.WithCancel(a.ctx)
+	defer quit()
+	restore := live.OnQuitKey(os.Stdin, a.stdout, quit)
+	defer restore()
+	return live.Watch(ctx, cl, c.Period, c.Count, draw)
 }

@@ -27,21 +27,21 @@ func TestDiagnose(t *testing.T) {
 		got.WriteString(strings.TrimSuffix(p.Text, " (see kvcluster workers)") + "\n")
 	}
 	const want = `this node is not ready: a quorum
-1 partition unavailable: responses are partial
+1 partition unavailable: responses are partial; restart a dead owner (see kvcluster shards)
 no leader: registrations and repairs need a quorum of voters
-this node's shard map may be outdated: responses are stale
-2 workers lost events and kept old blocks: scores may be too high or too low
-1 worker cleared after lost events: scores may be too low
-1 worker lost blocks to the memory limit: scores may be too low
-1 worker with a failed stream
-1 worker with no publisher
+this node's shard map may be outdated: responses are stale until it reaches a leader
+2 workers lost events and kept old blocks: scores may be too high or too low; reset the engine's cache
+1 worker cleared after lost events: scores may be too low; check the replay endpoint and buffer
+1 worker lost blocks to the memory limit: scores may be too low; add memory or nodes
+1 worker with a failed stream: correct the endpoint
+1 worker with no publisher: start the engine, or unregister it
 1 worker missing the start of cached prompts: scores are too low
-1 worker not indexed: the registered block size is wrong
+1 worker not indexed: the registered block size is wrong; register again
 n3 is dead: restart it, or run kvcluster remove
 n4 is stuck: its disk is full
 2 partitions under-replicated
-1 rank out of sync on this node
-the disk is nearly full: 5.0 MiB free
+1 rank out of sync on this node, until a failover or resync ends
+the disk is nearly full: 5.0 MiB free; free disk space
 `
 	if got.String() != want {
 		t.Errorf("got\n%s", &got)

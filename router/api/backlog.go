@@ -63,7 +63,7 @@ func (d *diagnosis) backlogs(all []Backlog, members []Member) {
 		if b.Paused > 0 {
 			streams += fmt.Sprintf(" (%d paused)", b.Paused)
 		}
-		d.add("behind", Critical, "%s is up to %v behind%s, so responses are partial; %s", name, b.Age(), streams, b.remedy(grow))
+		d.addForNode("behind", Critical, "%s is up to %v behind%s, so responses are partial; %s", name, b.Age(), streams, b.remedy(grow))
 	}
 }
 

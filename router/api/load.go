@@ -62,7 +62,7 @@ func (d *diagnosis) loads(members []Member) {
 	}
 	for _, m := range members {
 		warn := func(part string, used float64, remedy string) {
-			d.add("nearly_full", Warning, "%s is nearly full: its %s is %.0f %% busy; %s%s", m.Name, part, 100*used, remedy, orGrow)
+			d.addForNode("nearly_full", Warning, "%s is nearly full: its %s is %.0f %% busy; %s%s", m.Name, part, 100*used, remedy, orGrow)
 		}
 		switch l := m.Load; {
 		case l == nil:
@@ -87,6 +87,6 @@ func (d *diagnosis) memory(members []Member) {
 		if m.Load.IndexLimit > 0 {
 			remedy = "raise or remove --memory-limit"
 		}
-		d.add("memory_low", Warning, "%s's memory is %.0f %% full, and blocks are dropped at 100 %%: %s, or add nodes", m.Name, 100*m.Load.MemoryFill, remedy)
+		d.addForNode("memory_low", Warning, "%s's memory is %.0f %% full, and blocks are dropped at 100 %%: %s, or add nodes", m.Name, 100*m.Load.MemoryFill, remedy)
 	}
 }

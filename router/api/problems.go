@@ -11,6 +11,8 @@ type Problem struct {
 	Kind     string `json:"kind"`     // stable identifier
 	Severity string `json:"severity"` // Critical or Warning
 	Text     string `json:"text"`     // may contain user-supplied names
+	// Node is set if Text begins with a member's name, and other members can have the same problem.
+	Node string `json:"node,omitempty"`
 }
 
 // The severities of a Problem.
@@ -29,9 +31,9 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	for _, m := range members {
 		switch {
 		case !m.Alive:
-			d.add("node_dead", Warning, "%s is dead: restart it, or run kvcluster remove", m.Name)
+			d.addForNode("node_dead", Warning, "%s is dead: restart it, or run kvcluster remove", m.Name)
 		case m.Reason != "":
-			d.add("node_"+m.Phase, Warning, "%s is %s: %s", m.Name, m.Phase, m.Reason)
+			d.addForNode("node_"+m.Phase, Warning, "%s is %s: %s", m.Name, m.Phase, m.Reason)
 		}
 	}
 	if p := s.Process; p != nil && p.PlacementFault != "" {
@@ -57,18 +59,24 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 type diagnosis []Problem
 
 func (d *diagnosis) add(kind, severity, format string, args ...any) {
-	*d = append(*d, Problem{kind, severity, fmt.Sprintf(format, args...)})
+	*d = append(*d, Problem{Kind: kind, Severity: severity, Text: fmt.Sprintf(format, args...)})
+}
+
+// addForNode is add for a text whose first argument is a member's name.
+func (d *diagnosis) addForNode(kind, severity, format, node string, args ...any) {
+	text := fmt.Sprintf(format, append([]any{node}, args...)...)
+	*d = append(*d, Problem{Kind: kind, Severity: severity, Text: text, Node: node})
 }
 
 func (d *diagnosis) cluster(c *Cluster, members []Member) {
 	if c.Unowned > 0 {
-		d.add("partitions_unavailable", Critical, "%s unavailable: responses are partial", count(c.Unowned, "partition"))
+		d.add("partitions_unavailable", Critical, "%s unavailable: responses are partial; restart a dead owner (see kvcluster shards)", count(c.Unowned, "partition"))
 	}
 	if c.Leader == "" {
 		d.add("no_leader", Critical, "no leader: registrations and repairs need a quorum of voters%s", quorumRemedy(members))
 	}
 	if !c.LeaseHeld {
-		d.add("stale_map", Critical, "this node's shard map may be outdated: responses are stale")
+		d.add("stale_map", Critical, "this node's shard map may be outdated: responses are stale until it reaches a leader")
 	}
 	if c.Isolated != "" {
 		d.add("isolated", Critical, "this node is isolated, so send queries to another: %s", c.Isolated)
@@ -77,7 +85,7 @@ func (d *diagnosis) cluster(c *Cluster, members []Member) {
 		d.add("link_cut", Warning, "no direct link between %s: check the network and the link port", describeCutLinks(c.CutLinks))
 	}
 	for _, node := range c.Strangers {
-		d.add("foreign_node", Critical, "another cluster uses this cluster's name: %s", node)
+		d.add("foreign_node", Critical, "another cluster uses this cluster's name: %s; stop the node that bootstrapped again, empty its data directory and start it with --seeds", node)
 	}
 	if c.Unready > 0 {
 		d.add("under_replicated", Warning, "%s under-replicated%s", count(c.Unready, "partition"), repairOutlook(c, members))
@@ -86,7 +94,7 @@ func (d *diagnosis) cluster(c *Cluster, members []Member) {
 	d.machines(c.Machines)
 	d.shortfalls(c.Shortfalls)
 	if c.Unreadable > 0 {
-		d.add("out_of_sync", Warning, "%s out of sync on this node", count(c.Unreadable, "rank"))
+		d.add("out_of_sync", Warning, "%s out of sync on this node, until a failover or resync ends", count(c.Unreadable, "rank"))
 	}
 	if c.Stalled != "" {
 		d.add("index_stalled", Critical, "this node's index is stalled: %s makes no progress; restart the node if this lasts", c.Stalled)
@@ -101,7 +109,7 @@ func (d *diagnosis) disk(disk *Disk) {
 	case disk.Full:
 		d.add("disk_full", Critical, "the disk is full (%.1f MiB free): this node cannot lead or follow the Raft log; free disk space", free)
 	case disk.Low:
-		d.add("disk_low", Warning, "the disk is nearly full: %.1f MiB free", free)
+		d.add("disk_low", Warning, "the disk is nearly full: %.1f MiB free; free disk space", free)
 	}
 	if disk.Stalled {
 		d.add("disk_stalled", Critical, "the disk makes no progress: this node cannot lead or follow the Raft log; check the disk")
@@ -154,20 +162,20 @@ var workerChecks = []struct {
 	kind, severity, text string
 	applies              func(Listener) bool
 }{
-	{"degraded", Critical, "lost events and kept old blocks: scores may be too high or too low", warns("degraded")},
-	{"events_lost", Critical, "cleared after lost events: scores may be too low", warns("events_lost")},
-	{"memory_limit", Critical, "lost blocks to the memory limit: scores may be too low", func(l Listener) bool { return l.Stats().RecentlyShed }},
-	{"failed", Critical, "with a failed stream", func(l Listener) bool { return l.Status == "failed" }},
+	{"degraded", Critical, "lost events and kept old blocks: scores may be too high or too low; reset the engine's cache", warns("degraded")},
+	{"events_lost", Critical, "cleared after lost events: scores may be too low; check the replay endpoint and buffer", warns("events_lost")},
+	{"memory_limit", Critical, "lost blocks to the memory limit: scores may be too low; add memory or nodes", func(l Listener) bool { return l.Stats().RecentlyShed }},
+	{"failed", Critical, "with a failed stream: correct the endpoint", func(l Listener) bool { return l.Status == "failed" }},
 	{"paused", Critical, "with a paused stream", func(l Listener) bool { return l.Status == "paused" }},
-	{"no_publisher", Critical, "with no publisher", func(l Listener) bool { return l.Status == "pending" && l.LastError != "" }},
+	{"no_publisher", Critical, "with no publisher: start the engine, or unregister it", func(l Listener) bool { return l.Status == "pending" && l.LastError != "" }},
 	{"slow_replay", Critical, "not credited until a slow replay ends", warns("slow_replay")},
-	{"oversized_batch", Critical, "with a batch above --max-message: its events are lost", warns("oversized_batch")},
-	{"replay_silent", Warning, "with a silent replay endpoint: lost events cannot be recovered", warns("replay_silent")},
-	{"awaits_dump", Warning, "missing events until a dump arrives: scores may be too high or too low", warns("awaits_dump")},
-	{"unknown_events", Warning, "with events of an unknown kind: scores may be too high or too low", warns("unknown_events")},
+	{"oversized_batch", Critical, "with a batch above --max-message: its events are lost; raise that limit", warns("oversized_batch")},
+	{"replay_silent", Warning, "with a silent replay endpoint: lost events cannot be recovered; check the replay port", warns("replay_silent")},
+	{"awaits_dump", Warning, "missing events until a dump arrives: scores may be too high or too low; if this lasts, check the recovery ports", warns("awaits_dump")},
+	{"unknown_events", Warning, "with events of an unknown kind: scores may be too high or too low; upgrade kvcluster", warns("unknown_events")},
 	{"orphans", Critical, "missing the start of cached prompts: scores are too low", warns("orphans")},
 	{"refused", Critical, "not indexed: the engine's hashes do not identify prefixes", warns("refused")},
-	{"block_size", Critical, "not indexed: the registered block size is wrong", func(l Listener) bool { return l.Stats().Mismatches > 0 && l.Held.Total() == 0 }},
+	{"block_size", Critical, "not indexed: the registered block size is wrong; register again", func(l Listener) bool { return l.Stats().Mismatches > 0 && l.Held.Total() == 0 }},
 }
 
 func warns(kind string) func(Listener) bool {

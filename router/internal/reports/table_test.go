@@ -139,12 +139,12 @@ func TestOutages(t *testing.T) {
 	}
 	run(t, func(r *rig) {
 		r.accept(r.report("p", out("a", "draining"), out("b", "stream")), r.report("q"))
-		r.wantProblems("critical no_publisher: 1 worker with no publisher (see kvcluster workers)", silent("b"))
+		r.wantProblems("critical no_publisher: 1 worker with no publisher: start the engine, or unregister it (see kvcluster workers)", silent("b"))
 
 		r.accept(r.report("p", out("a", "draining"), out("b", "probe")))
 		const one = "warning engine_out: 1 of 3 ranks out of service: b rank 0 (probe: why; at 1 of 2 routers)"
 		r.wantProblems(one, silent("b"))
-		r.wantProblems("critical no_publisher: 2 workers with no publisher (see kvcluster workers)\n"+one, silent("b"), silent("c"))
+		r.wantProblems("critical no_publisher: 2 workers with no publisher: start the engine, or unregister it (see kvcluster workers)\n"+one, silent("b"), silent("c"))
 		if got := r.Routing(true).Engines; len(got) != 2 || got[0].Out != "draining" {
 			r.Errorf("engines that are out: %+v", got)
 		}

@@ -14,25 +14,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// memberText summarizes a member's role, partitions, streams and blocks.
-func memberText(n api.Member) string {
-	state := Role(n)
-	switch {
-	case !n.Alive:
-		state = "DEAD"
-	case n.Phase != "active":
-		state = n.Phase
-	}
-	text := fmt.Sprintf("%-9s %d of %d partitions ready   %d stream", state, n.Ready, n.Partitions, n.Sources)
-	if n.Sources != 1 {
-		text += "s"
-	}
-	if n.Blocks > 0 {
-		text += fmt.Sprintf("   %s blocks", Count(float64(n.Blocks)))
-	}
-	return text
-}
-
 // problems returns the texts of the problems, most severe first. It is empty for a healthy node.
 func (s *Snapshot) problems() []string {
 	out := []string{}
@@ -86,12 +67,28 @@ func (s *Snapshot) held() (n uint64) {
 	return n
 }
 
-// maxNodes and maxLanes limit the rows for nodes and lanes, so that the table fits on one screen.
-const maxNodes, maxLanes = 8, 4
+// layout says how much of a snapshot is drawn. A table without rows is left out.
+type layout struct {
+	details bool // adds the internals
+	columns int  // at which problems are wrapped; 0 = no limit
+	nodes   int  // rows of nodes
+	routers int  // rows of routers
+	workers int  // lines for engines and workers
+}
 
-// Table writes a full screen. top limits the lines for engines and workers; 0 omits both.
+// maxNodes keeps the summary of a healthy cluster within 24 lines.
+const maxNodes = 6
+
+// Summary writes the verdict, the totals and the worst nodes.
+func Summary(w io.Writer, title string, prev, now *Snapshot) error {
+	_, _, columns := terminal(w)
+	return layout{columns: columns, nodes: maxNodes}.draw(w, title, prev, now)
+}
+
+// Table writes the summary with the internals, and all nodes. top limits the lines for engines and workers.
 func Table(w io.Writer, title string, prev, now *Snapshot, top int) error {
-	return table(w, title, prev, now, top, 0)
+	_, _, columns := terminal(w)
+	return layout{details: true, columns: columns, nodes: len(now.Nodes), routers: maxRouters, workers: top}.draw(w, title, prev, now)
 }
 
 // indent begins a line that continues the one above.
@@ -117,50 +114,85 @@ func wrap(text string, columns int) string {
 	return strings.Join(lines, indent)
 }
 
-// table is Table for a screen with the given columns, as in wrap.
-func table(w io.Writer, title string, prev, now *Snapshot, top, columns int) error {
+func (l layout) draw(w io.Writer, title string, prev, now *Snapshot) error {
 	ready := "ready"
 	if !now.Ready {
 		ready = "NOT READY"
 	}
 	fmt.Fprintf(w, "kvcluster  %s  %s  %s  %s\n\n", now.Node, title, ready, now.At.Format(time.TimeOnly))
-	health := "good"
-	if p := now.problems(); len(p) > 0 {
-		health = strings.Join(p, indent)
+	verdictLines(w, now, l.columns)
+	totalLines(w, prev, now)
+	if l.details {
+		detailLines(w, prev, now)
 	}
-	frail := now.Frail
-	if c := now.Cluster; c != nil && len(c.Machines) > 0 && c.Machines[0].Only {
-		frail = cmp.Or(frail, "this machine: all nodes run on it")
+	if err := nodeTable(w, now, l.nodes, l.details); err != nil {
+		return err
 	}
-	switch {
-	case frail != "" && health == "good":
-		health += "; cannot lose " + frail
-	case frail != "":
-		health += indent + "cannot lose " + frail
-	}
-	fmt.Fprintf(w, "  health    %s\n", wrap(health, columns))
-	if c := now.Cluster; c != nil {
-		leader := c.Leader
-		if leader == "" {
-			leader = "-"
+	lines := l.workers
+	if r := now.Routing; r != nil && l.routers > 0 {
+		if err := routerTable(w, "  ", r.Routers, l.routers); err != nil {
+			return err
 		}
-		fmt.Fprintf(w, "  cluster   leader %s   map index %d   log lag %d   changes %d   protocol %d\n", leader, c.MapIndex, c.LogLag, c.Changes, cmp.Or(c.Protocol, 7)) // protocol 7 does not report it
-		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f   %s\n", c.Striped, c.OwnersPerQuery, balanceText(c))
+		// Engines get half of the lines, if there is space for two tables.
+		rows := min(len(r.Engines), (lines-tableFrame)/2)
+		if rows > 0 {
+			if err := engineTable(w, "  ", r.Engines, rows, false); err != nil {
+				return err
+			}
+			lines -= rows + tableFrame
+		}
 	}
-	if m := now.Matches; m != nil {
-		fmt.Fprintf(w, "  matched   %s of queried blocks   last %d s: queries %s\n", percent(m.MatchedBlocks, m.QueriedBlocks), m.WindowSeconds, Count(float64(m.Queries)))
+	if lines <= 0 || len(now.Workers) == 0 {
+		return nil
 	}
-	if now.Routing != nil && seesEngines(now.Routing.Routers) {
-		routingLines(w, now.Routing)
+	return workerTable(w, prev, now, lines)
+}
+
+// totalLines writes the figures of the whole cluster. Their number does not depend on its size.
+func totalLines(w io.Writer, prev, now *Snapshot) {
+	if c := now.Cluster; c != nil {
+		fmt.Fprintf(w, "  cluster   %d of %d nodes alive   leader %s   replicas %d\n", now.alive(), len(now.Nodes), cmp.Or(c.Leader, "none"), c.Replicas)
 	}
-	fmt.Fprintf(w, "  streams   %s   degraded %d   gaps %d   orphans %d\n", states(now.Workers), now.Degraded, now.Gaps, now.Orphans)
-	fmt.Fprintf(w, "  events    %s/s   batches %s/s   lag %s\n", Count(rate(prev, now, (*Snapshot).events)),
-		Count(rate(prev, now, func(s *Snapshot) uint64 { return s.Batches })), lag(now.Lag))
+	fmt.Fprintf(w, "  streams   %s\n", streamsText(now))
 	held := Count(float64(now.held()))
 	if slices.ContainsFunc(now.Workers, func(w Worker) bool { return w.State == unknown }) {
 		held = "at least " + held
 	}
-	fmt.Fprintf(w, "  held      %s blocks   device %s  host %s  disk %s  external %s\n", held,
+	fmt.Fprintf(w, "  held      %s blocks   events %s/s   lag %s\n", held, Count(rate(prev, now, (*Snapshot).events)), lag(now.Lag))
+	if m := now.Matches; m != nil {
+		fmt.Fprintf(w, "  matched   %s of queried blocks   last %d s: queries %s\n", percent(m.MatchedBlocks, m.QueriedBlocks), m.WindowSeconds, Count(float64(m.Queries)))
+	}
+	if r := now.Routing; r != nil {
+		if seesEngines(r.Routers) {
+			routingLines(w, r)
+		}
+		dynamoLine(w, r.Routers)
+	}
+}
+
+func streamsText(now *Snapshot) string {
+	switch {
+	case len(now.Workers) > 0:
+		return states(now.Workers)
+	case now.Routing != nil && slices.ContainsFunc(now.Routing.Outages, func(o api.Outage) bool { return o.Loading > 0 }):
+		return "none yet: the router registers its engines once they have loaded"
+	}
+	return "no workers are registered (kvcluster register --help)"
+}
+
+// maxLanes limits the rows for lanes.
+const maxLanes = 4
+
+// detailLines writes the internals of the cluster and of the responding node.
+func detailLines(w io.Writer, prev, now *Snapshot) {
+	if c := now.Cluster; c != nil {
+		protocol := cmp.Or(c.Protocol, 7) // protocol 7 does not report it
+		fmt.Fprintf(w, "  raft      map index %d   log lag %d   changes %d   protocol %d\n", c.MapIndex, c.LogLag, c.Changes, protocol)
+		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f   %s\n", c.Striped, c.OwnersPerQuery, balanceText(c))
+	}
+	batches := rate(prev, now, func(s *Snapshot) uint64 { return s.Batches })
+	fmt.Fprintf(w, "  ingest    batches %s/s   degraded %d   gaps %d   orphans %d\n", Count(batches), now.Degraded, now.Gaps, now.Orphans)
+	fmt.Fprintf(w, "  tiers     device %s   host %s   disk %s   external %s\n",
 		Count(float64(now.Held[0])), Count(float64(now.Held[1])), Count(float64(now.Held[2])), Count(float64(now.Held[3])))
 	fmt.Fprintf(w, "  this node %s distinct blocks   index memory %s\n", Count(float64(now.Distinct)), Size(now.Reserved))
 	fmt.Fprintf(w, "  process   %s\n", processText(now.Process))
@@ -172,33 +204,6 @@ func table(w io.Writer, title string, prev, now *Snapshot, top, columns int) err
 		busy := min(1, rate(prev, now, func(s *Snapshot) uint64 { return s.busy(i) })/1000)
 		fmt.Fprintf(w, "  lane %-4d %s %3.0f %%   queued %d\n", i, bar(busy, 20), 100*busy, l.Queued)
 	}
-	for i, n := range now.Nodes {
-		if i == maxNodes {
-			fmt.Fprintf(w, "            and %d more: kvcluster members\n", len(now.Nodes)-i)
-			break
-		}
-		fmt.Fprintf(w, "  node %-4s %s\n", n.Name, memberText(n))
-		if n.Load != nil {
-			fmt.Fprintf(w, "            %s\n", loadText(n.Load))
-		}
-	}
-	if r := now.Routing; r != nil {
-		if err := routerTable(w, "  ", r.Routers, maxRouters); err != nil {
-			return err
-		}
-		if top > 0 && len(r.Engines) > 0 {
-			// The engines get half of the lines, or all if there is no room for two tables.
-			rows := min(len(r.Engines), max(top/2, min(top, tableFrame)))
-			if err := engineTable(w, "  ", r.Engines, rows, false); err != nil || len(now.Workers) == 0 {
-				return err
-			}
-			top -= rows + tableFrame
-		}
-	}
-	if top <= 0 {
-		return nil
-	}
-	return workerTable(w, prev, now, top)
 }
 
 // tableFrame is the number of a table's lines besides its rows: a blank one, the header, and "and N more".
@@ -206,14 +211,6 @@ const tableFrame = 3
 
 func workerTable(w io.Writer, prev, now *Snapshot, top int) error {
 	fmt.Fprintln(w)
-	if len(now.Workers) == 0 {
-		hint := "kvcluster register --help"
-		if now.Routing != nil && slices.ContainsFunc(now.Routing.Outages, func(o api.Outage) bool { return o.Loading > 0 }) {
-			hint = "the router registers its engines once they have loaded"
-		}
-		_, err := fmt.Fprintf(w, "  no workers are registered (%s)\n", hint)
-		return err
-	}
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "  WORKER\tRANK\tSTREAM\tHELD\t\tEVENTS/S\tLAG\t")
 	most := max(1, now.Workers[0].Held)
@@ -223,9 +220,11 @@ func workerTable(w io.Writer, prev, now *Snapshot, top int) error {
 			before[o.Instance+"/"+o.Rank] = o
 		}
 	}
-	for i, o := range now.Workers {
+	workers := slices.Clone(now.Workers)
+	slices.SortStableFunc(workers, func(a, b Worker) int { return trueFirst(a.State != "active", b.State != "active") })
+	for i, o := range workers {
 		if i == top {
-			fmt.Fprintf(t, "  and %d more\t\t\t\t\t\t\t\n", len(now.Workers)-top)
+			fmt.Fprintf(t, "  and %d more: kvcluster workers\n", len(now.Workers)-top)
 			break
 		}
 		if o.State == unknown {

@@ -39,7 +39,7 @@ func TestTable(t *testing.T) {
 	if err := Table(&b, "http://node", prev, now, 10); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"http://node", "2k/s", "1.5M blocks", "host 20", "active 1", "look at me", "50 %   queued 3", "6 of 7 partitions ready", "leader n1   map index 9   log lag 0", "balance 1.25 by blocks", "3 partitions under-replicated", "n2 is dead", "DEAD", strings.Repeat("█", 16)} {
+	for _, want := range []string{"http://node", "2k/s", "1.5M blocks", "host 20", "active 1", "look at me", "50 %   queued 3", "6 of 7 ready", "leader n1", "map index 9   log lag 0", "balance 1.25 by blocks", "3 partitions under-replicated", "n2 is dead", "DEAD", strings.Repeat("█", 16)} {
 		if !strings.Contains(b.String(), want) {
 			t.Errorf("no %q in\n%s", want, b.String())
 		}
@@ -78,28 +78,68 @@ func TestLag(t *testing.T) {
 	}
 }
 
-// The table fits on one screen for any cluster size, and its first line after the title shows the problems.
-func TestOnePage(t *testing.T) {
-	prev, now := snapshots()
+// largeCluster returns a healthy cluster with every optional line, and long names and figures.
+func largeCluster(t *testing.T) (prev, now *Snapshot) {
+	prev, now = snapshots()
+	now.Problems = nil
+	now.Nodes = nil
+	now.Cluster.Unready = 0
+	now.Matches = &api.Matches{WindowSeconds: 60, Queries: 123456, QueriedBlocks: 9, MatchedBlocks: 9}
+	now.Routing = largeRouting(t)
+	now.Routing.Routers = append(now.Routing.Routers, api.Router{Kind: api.KindDynamo, Clients: api.Clients{Routed: 123456}})
 	for i := range 200 {
-		now.Nodes = append(now.Nodes, api.Member{Name: fmt.Sprint("m", i), Alive: true, Phase: "active", Role: "follower"})
-		now.Lanes = append(now.Lanes, api.Lane{})
-		now.Workers = append(now.Workers, Worker{Instance: fmt.Sprint(i), Rank: "0"})
+		load := &api.NodeLoad{Card: 0.55, MemoryFill: 0.55, MemoryBudget: 900 << 20}
+		now.Nodes = append(now.Nodes, api.Member{Name: fmt.Sprint("a-long-release-kvcluster-", i), Alive: true, Phase: "active", Blocks: 1_230_000, Load: load})
+		now.Workers = append(now.Workers, Worker{Instance: fmt.Sprint(i), Rank: "0", State: "active"})
 	}
+	return prev, now
+}
+
+func summaryOf(t *testing.T, prev, now *Snapshot) string {
 	var b strings.Builder
-	if err := Table(&b, "x", prev, now, 10); err != nil {
+	if err := Summary(&b, "http://10.100.100.100:8090", prev, now); err != nil {
 		t.Fatal(err)
 	}
-	if n := strings.Count(b.String(), "\n"); n > 40 {
-		t.Errorf("%d lines", n)
+	return b.String()
+}
+
+func TestHealthySummaryFitsOneScreen(t *testing.T) {
+	prev, now := largeCluster(t)
+	text := summaryOf(t, prev, now)
+	const otherLines = 4 // the command, two lines for its hint, and the next prompt
+	if n := strings.Count(text, "\n") + otherLines; n > 24 || strings.Contains(text, "map index") {
+		t.Errorf("%d lines:\n%s", n, text)
 	}
-	if _, health, _ := strings.Cut(b.String(), "\n\n"); !strings.HasPrefix(health, "  health    n2 is dead: ") {
-		t.Errorf("it begins with\n%s", health[:200])
+	for line := range strings.SplitSeq(text, "\n") {
+		if len([]rune(line)) > 80 {
+			t.Errorf("too wide: %s", line)
+		}
 	}
-	*now = Snapshot{At: now.At, Ready: true, Cluster: &api.Cluster{Leader: "n1", LeaseHeld: true}}
-	b.Reset()
-	if err := Table(&b, "x", prev, now, 10); err != nil || !strings.Contains(b.String(), "health    good") || !strings.Contains(b.String(), "no workers are registered") {
-		t.Errorf("%v\n%s", err, &b)
+	screen, err := page("x", prev, now, 23, 80, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantInOrder(t, screen, "health good", "hit rate", "NODE", "WORKER", "look at me")
+	wantInOrder(t, summaryOf(t, nil, &Snapshot{Ready: true}), "health good", "no workers are registered")
+}
+
+func TestSummaryShowsEachProblemOnceAndTheWorstNodesFirst(t *testing.T) {
+	prev, now := largeCluster(t)
+	for i := range now.Nodes {
+		now.Nodes[i].Name = fmt.Sprint("n", i)
+	}
+	for _, n := range now.Nodes[100:110] {
+		n.Load.MemoryFill = 0.86
+	}
+	now.Nodes[105].Load.MemoryFill = 0.99
+	now.Nodes[199].Alive = false
+	backlogs := []api.Backlog{{Node: "n150", AgeMs: 900, Cause: "cpu"}, {Node: "n151", AgeMs: 61_500, Cause: "cpu"}, {Node: "n152", AgeMs: 900, Cause: "network"}}
+	now.Problems = api.Diagnose(&api.Status{Readiness: api.Readiness{Ready: true}, Backlogs: backlogs}, now.Nodes, nil)
+	text := summaryOf(t, prev, now)
+	wantInOrder(t, text, "health CRITICAL", "critical n150", "(also n151)", "critical n152", "warning n199 is dead", "warning n105's memory is 99 %", "n104 and 4 more)",
+		"NODE", "n199 DEAD", "n150", "n151", "n152", "n105", "n100", "and 194 more")
+	if n := strings.Count(text, "'s memory is"); n != 1 {
+		t.Errorf("the problem appears %d times:\n%s", n, text)
 	}
 }
 
@@ -157,7 +197,7 @@ func TestHealthShowsCannotLose(t *testing.T) {
 		"  health    good\n":                                              {Ready: true},
 		"good; cannot lose this machine":                                  {Ready: true, Cluster: &api.Cluster{Machines: []api.Machine{{Only: true}}}},
 		"  health    good; cannot lose n1: it alone votes\n":              {Ready: true, Frail: "n1: it alone votes"},
-		"  health    n3 is dead\n            cannot lose another voter\n": {Ready: true, Frail: "another voter", Problems: []api.Problem{{Text: "n3 is dead"}}},
+		"  warning   n3 is dead\n  note      cannot lose another voter\n": {Ready: true, Frail: "another voter", Problems: []api.Problem{{Severity: api.Warning, Text: "n3 is dead"}}},
 	} {
 		var b strings.Builder
 		if err := Table(&b, "x", nil, s, 10); err != nil || !strings.Contains(b.String(), want) {

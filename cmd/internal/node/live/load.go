@@ -11,23 +11,35 @@ import (
 func loadText(l *api.NodeLoad) string {
 	text := fmt.Sprintf("events %sB/s   loop %.0f %%   lane %.0f %%   CPU %.0f %%", Count(float64(l.EventBytes)), 100*l.Loop, 100*l.Lane, 100*l.CPU)
 	if l.MemoryBudget > 0 {
-		text += fmt.Sprintf("   memory %.0f %% of %s", 100*l.MemoryFill, Size(cmp.Or(l.IndexLimit, l.MemoryBudget)))
+		text += "   memory " + memoryText(l)
 	}
 	if l.CardSpeed > 0 {
-		text += fmt.Sprintf("   card %.0f %% of %sbit/s", 100*l.Card, Count(float64(l.CardSpeed)))
+		text += fmt.Sprintf("   network %.0f %% of %sbit/s", 100*l.Card, Count(float64(l.CardSpeed)))
 	}
 	return text
 }
 
-// withoutLoads returns the snapshot for a screen that is too small for the loads, and whether it had any.
-func (s *Snapshot) withoutLoads() (short *Snapshot, shorter bool) {
-	short = new(*s)
-	short.Nodes = nil
-	for _, n := range s.Nodes {
-		shorter, n.Load = shorter || n.Load != nil, nil
-		short.Nodes = append(short.Nodes, n)
+func memoryText(l *api.NodeLoad) string {
+	if l == nil || l.MemoryBudget == 0 {
+		return "-"
 	}
-	return short, shorter
+	return fmt.Sprintf("%.0f %% of %s", 100*l.MemoryFill, Size(cmp.Or(l.IndexLimit, l.MemoryBudget)))
+}
+
+// busiestText names the resource that a node would exhaust first.
+func busiestText(l *api.NodeLoad) string {
+	if l == nil {
+		return "-"
+	}
+	used := max(l.CPU, l.Card, l.Loop, l.Lane)
+	resource := "thread"
+	switch used {
+	case l.CPU:
+		resource = "CPU"
+	case l.Card:
+		resource = "network"
+	}
+	return fmt.Sprintf("%.0f %% %s", 100*used, resource)
 }
 
 // balanceText names what each balance measures, because even blocks do not imply even events.

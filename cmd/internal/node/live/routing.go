@@ -79,6 +79,24 @@ func routingLines(w io.Writer, r *api.Routing) {
 	}
 }
 
+// dynamoLine writes the totals of the query servers, if any is reporting.
+func dynamoLine(w io.Writer, routers []api.Router) {
+	var total api.Clients
+	servers := 0
+	for _, r := range routers {
+		if r.Kind != api.KindDynamo || r.Vanished {
+			continue
+		}
+		servers++
+		total.Routed += r.Clients.Routed
+		total.Unscored += r.Clients.Unscored
+		total.Failed += r.Clients.Failed
+	}
+	if servers > 0 {
+		fmt.Fprintf(w, "  dynamo    query servers: %d   failed %s   unscored %s\n", servers, Count(float64(total.Failed)), percent(total.Unscored, total.Routed))
+	}
+}
+
 // seesEngines reports whether any router is a proxy or a picker.
 func seesEngines(routers []api.Router) bool {
 	return slices.ContainsFunc(routers, func(r api.Router) bool { return r.Kind != api.KindDynamo })
@@ -177,10 +195,12 @@ func milliseconds(ms float64) string {
 	return lag(time.Duration(ms * float64(time.Millisecond)).Round(time.Millisecond))
 }
 
-// shortName keeps the end of a long name, where the names of pods and hosts differ.
-func shortName(name string) string {
-	if runes := []rune(name); len(runes) > maxNameWidth {
-		name = "…" + string(runes[len(runes)-maxNameWidth+1:])
+func shortName(name string) string { return shorten(name, maxNameWidth) }
+
+// shorten keeps the end of a long name, where the names of pods and hosts differ.
+func shorten(name string, width int) string {
+	if runes := []rune(name); len(runes) > width {
+		name = "…" + string(runes[len(runes)-width+1:])
 	}
 	return client.Printable(name)
 }

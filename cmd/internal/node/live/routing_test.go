@@ -56,13 +56,14 @@ func wantInOrder(t *testing.T, text string, parts ...string) {
 func TestRoutingOfALargeFleetFitsTheScreen(t *testing.T) {
 	prev, now := snapshots()
 	now.Routing = largeRouting(t)
-	for _, rows := range []int{23, 30, 50} {
+	for _, rows := range []int{23, 40, 50} {
 		text, err := page("x", prev, now, rows, 0, nil)
 		if err != nil || strings.Count(text, "\n") > rows {
 			t.Fatalf("%d rows: %v\n%s", rows, err, text)
 		}
-		wantInOrder(t, text, "ranks out 1 of 2000", "predicted 81% reported 78% TTFT 45ms", "proxy-19:8080", "VANISHED", "and 16 more")
-		if rows >= 30 {
+		wantInOrder(t, text, "ranks out 1 of 2000", "predicted 81% reported 78% TTFT 45ms", "WORKER", "look at me")
+		if rows >= 40 {
+			wantInOrder(t, text, "proxy-19:8080", "VANISHED", "and 16 more")
 			wantInOrder(t, text, `"sick\x1b" 0 0 0 0 - - - OUT probe`, "long 0 1.2k 0 9 81% 78% 45ms no scores", "e0", "more: kvcluster workers")
 		}
 		if rows == 50 {

@@ -96,40 +96,51 @@ func redraw(out io.Writer, title string, prev, now *Snapshot, rows, columns int,
 // smallScreenFooterLines is the number of lines offered to the footer before any worker is shown.
 const smallScreenFooterLines = 12
 
-// fewestWorkers is the number of workers for which a small screen omits the loads and lanes.
-const fewestWorkers = 3
+// fewestRows is the number of rows of a table on a small screen.
+const fewestRows = 3
 
-// page returns at most the given number of lines: the cluster's state, then as many workers and as much of
-// the footer as fit.
+// page returns at most the given number of lines: the verdict and the totals, and then as much of the footer, the
+// workers, the nodes and the routers as fits, in that order of priority.
 func page(title string, prev, now *Snapshot, lines, columns int, footer Footer) (string, error) {
+	needed := tableFrame + fewestRows
+	if footer != nil {
+		needed = smallScreenFooterLines
+	}
+	withoutRouting := *now
+	withoutRouting.Routing = nil
+	withoutRouting.Matches = nil
+	choices := []struct {
+		layout
+		snapshot *Snapshot
+	}{
+		{layout{columns: columns, nodes: maxNodes, routers: maxRouters}, now},
+		{layout{columns: columns, nodes: maxNodes}, now},
+		{layout{columns: columns, nodes: fewestRows}, now},
+		{layout{columns: columns, nodes: fewestRows}, &withoutRouting},
+		{layout{columns: columns}, &withoutRouting},
+	}
 	var b strings.Builder
-	if err := table(&b, title, prev, now, 0, columns); err != nil {
-		return "", err
-	}
-	left, foot := lines-strings.Count(b.String(), "\n"), ""
-	if footer != nil && left < smallScreenFooterLines && (now.Routing != nil || now.Matches != nil) { // the footer has priority over routing
-		short := *now
-		short.Routing, short.Matches = nil, nil
-		return page(title, prev, &short, lines, columns, footer)
-	}
-	if left < tableFrame+fewestWorkers || footer != nil && left < smallScreenFooterLines {
-		short, shorter := now.withoutLoads()
-		if !shorter && footer == nil {
-			shorter, short.Lanes = len(short.Lanes) > 0, nil
+	var left int
+	chosen := choices[0]
+	for _, chosen = range choices {
+		b.Reset()
+		if err := chosen.draw(&b, title, prev, chosen.snapshot); err != nil {
+			return "", err
 		}
-		if shorter {
-			return page(title, prev, short, lines, columns, footer)
+		left = lines - strings.Count(b.String(), "\n")
+		if left >= needed {
+			break
 		}
 	}
+	foot := ""
 	if footer != nil {
 		foot = "\n" + footer(max(left*2/3, min(left, smallScreenFooterLines))-1)
 		left -= strings.Count(foot, "\n")
 	}
-	if top := left - tableFrame; top > 0 {
-		b.Reset()
-		if err := table(&b, title, prev, now, top, columns); err != nil {
-			return "", err
-		}
+	chosen.workers = left - tableFrame
+	b.Reset()
+	if err := chosen.draw(&b, title, prev, chosen.snapshot); err != nil {
+		return "", err
 	}
 	all := strings.SplitAfter(b.String()+foot, "\n")
 	return strings.Join(all[:min(len(all), lines)], ""), nil

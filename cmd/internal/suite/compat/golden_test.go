@@ -192,7 +192,7 @@ func flagsOf(t *testing.T, bin string, path ...string) (out []string) {
 	for _, name := range names {
 		out = append(out, strings.TrimSpace(strings.Join(path, " ")+" "+name))
 	}
-	_, commands, _ := strings.Cut(help, "\nCommands:")
+	_, commands, _ := strings.Cut(help, "\nCommands")
 	for _, m := range commandPattern.FindAllStringSubmatch(commands, -1) {
 		if words := strings.Fields(m[1]); len(path) < 2 {
 			out = append(out, flagsOf(t, bin, append(slices.Clone(path), words[len(words)-1])...)...)

@@ -121,7 +121,7 @@ func TestStatusOfAnUnboundNode(t *testing.T) {
 	for flags, want := range map[string]string{"": "spans 2 NUMA nodes", "--cpus 0 --numa-node 1": "CPU 0 of --cpus"} {
 		n := node{start(t, "serve "+flags), "http://127.0.0.1:8090"}
 		n.await(t, startLimit, anyStatus)
-		if out, err := exec.Command("kvcluster", "status", "--server", n.url).CombinedOutput(); !strings.Contains(string(out), want) {
+		if out, err := exec.Command("kvcluster", "status", "--details", "--server", n.url).CombinedOutput(); !strings.Contains(string(out), want) {
 			t.Errorf("serve %s: status lacks %q: %v\n%s", flags, want, err, out)
 		}
 		n.Kill()

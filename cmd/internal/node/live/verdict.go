@@ -1,0 +1,93 @@
+package live
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+// verdictLines writes the health, and then each problem once.
+func verdictLines(w io.Writer, now *Snapshot, columns int) {
+	line := func(label, text string) {
+		fmt.Fprintf(w, "  %-9s %s\n", client.Printable(label), wrap(client.Printable(text), columns))
+	}
+	cannotLose := now.Frail
+	if c := now.Cluster; c != nil && len(c.Machines) > 0 && c.Machines[0].Only {
+		cannotLose = cmp.Or(cannotLose, "this machine: all nodes run on it")
+	}
+	switch {
+	case len(now.Problems) == 0 && cannotLose == "":
+		line("health", "good")
+	case len(now.Problems) == 0:
+		line("health", "good; cannot lose "+cannotLose)
+	case now.Problems[0].Severity == api.Critical:
+		line("health", "CRITICAL: scores or requests are affected")
+	default:
+		line("health", "WARNING: serving, but needs attention")
+	}
+	for _, p := range mergeProblems(now.Problems, now.worstFirst()) {
+		line(p.Severity, p.Text)
+	}
+	if len(now.Problems) > 0 {
+		if cannotLose != "" {
+			line("note", "cannot lose "+cannotLose)
+		}
+		fmt.Fprintln(w)
+	}
+}
+
+// figure matches a number or a duration.
+var figure = regexp.MustCompile(`\d[\w.]*`)
+
+// maxAlso bounds the further nodes that a problem names.
+const maxAlso = 5
+
+// mergeProblems joins the problems that differ only in their node and figures. It keeps the text of the node that
+// comes first in nodes, and names the others.
+func mergeProblems(problems []api.Problem, nodes []api.Member) []api.Problem {
+	var keys []string
+	groups := map[string][]api.Problem{}
+	for _, p := range problems {
+		key := p.Text
+		if p.Node != "" {
+			key = figure.ReplaceAllString(strings.TrimPrefix(p.Text, p.Node), "")
+		}
+		if groups[key] == nil {
+			keys = append(keys, key)
+		}
+		groups[key] = append(groups[key], p)
+	}
+	position := map[string]int{}
+	for i, n := range nodes {
+		position[n.Name] = i
+	}
+	var merged []api.Problem
+	for _, key := range keys {
+		group := groups[key]
+		slices.SortStableFunc(group, func(a, b api.Problem) int { return cmp.Compare(position[a.Node], position[b.Node]) })
+		first := group[0]
+		if first.Node != "" && len(group) > 1 {
+			first.Text += " (also " + nodesOf(group[1:]) + ")"
+		}
+		merged = append(merged, first)
+	}
+	return merged
+}
+
+func nodesOf(problems []api.Problem) string {
+	var names []string
+	for _, p := range problems[:min(len(problems), maxAlso)] {
+		names = append(names, p.Node)
+	}
+	text := strings.Join(names, ", ")
+	if more := len(problems) - len(names); more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
+}
