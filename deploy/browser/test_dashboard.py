@@ -56,7 +56,7 @@ class DashboardTest(BrowserTest):
         expect(page.locator("#nodes .usage")).to_contain_text(["loop"] * 3)
         expect(page.locator("#nodes .memory")).to_contain_text(["% of"] * 3)
         expect(problems).to_have_text("Healthyno problems")
-        expect(page.locator("#moves")).to_contain_text("No partitions")
+        expect(page.locator("#moves-section")).to_be_hidden()
         self.cluster.run("mock", "mock", "--register", url, "--model", "demo", "--repeat", "-1", "--speedup", "3", "--quiet")
         expect(page.locator("#workers tbody tr")).to_have_count(8)
 
@@ -105,7 +105,7 @@ class DashboardTest(BrowserTest):
             wait_for("a striped partition", lambda: query_and_look() and "striped" in page.inner_text("body"))
         self.cluster.kill("n3")
         expect(problems).to_contain_text("n3 is dead")
-        expect(page.locator("#nodes tbody tr").last).to_contain_text("dead")
+        expect(page.locator("#nodes tbody tr").first).to_contain_text("dead")
         expect(page.locator("#workers tbody .muted").first).to_contain_text("taken over")
         expect(page.locator("#workers tbody td.state.good")).to_have_count(8)
         keep_querying_for_screenshot()
@@ -117,6 +117,7 @@ class DashboardTest(BrowserTest):
 
         self.cluster.start("n4")  # the copy rate keeps its moves visible
         expect(page.locator("#moves")).to_contain_text(re.compile(r"\d+ partitions? to n"))
+        expect(page.locator("#moves-section")).to_be_visible()
         self.check_layout(page, "moving")
         self.cluster.kill("n1")
         expect(problems).to_contain_text("cannot reach this node")
@@ -163,9 +164,21 @@ class DashboardTest(BrowserTest):
         self.cluster.kill("n2")
         self.cluster.kill("n3")
         expect(page.locator("#problems")).to_contain_text("kvcluster recover")
+        expect(page.locator("#problems li", has_text="is dead")).to_have_text([re.compile(r"n2 is dead.*\(also n3\)")])
         page.fill("#search", "unknown")
         expect(page.locator("#workers tbody tr").first).to_contain_text("unknown–––no ingest node")
         self.check_layout(page, "no-quorum")
+
+    def test_long_remark_appears_once(self) -> None:
+        url = self.cluster.start("solo", member=False)
+        closed = self.enterContext(socket.socket())
+        closed.bind(("127.0.0.1", 0))
+        endpoint = f"tcp://127.0.0.1:{closed.getsockname()[1]}"
+        for worker in "abc":
+            call(url + "/register", {"instance_id": worker, "model_name": "m", "block_size": 16, "endpoint": endpoint, "topic": worker})
+        page = self.open(url)
+        expect(page.locator("#workers td:last-child")).to_contain_text(["127.0.0.1", "like worker a", "like worker a"])
+        self.check_layout(page, "remarks")
 
     def test_starting_node(self) -> None:
         absent = self.cluster.addresses.pop()

@@ -33,6 +33,7 @@ export const compact = new Intl.NumberFormat("en", { notation: "compact", maximu
 export const whole = new Intl.NumberFormat("en").format;
 export const percent = new Intl.NumberFormat("en", { style: "percent" }).format;
 export const plural = (n, noun) => `${whole(n)} ${noun}${n === 1 ? "" : "s"}`;
+export const withoutFigures = (text) => text.replaceAll(/\d[\w.]*/g, "");
 export const sum = (values) => values.reduce((a, b) => a + b, 0);
 
 // Each unit is [size, name], optionally followed by the value from which it is used.

@@ -1,5 +1,5 @@
 // The worker table: one row per rank.
-import { $, cell, compact, duration, el, sum, whole } from "./dom.js";
+import { $, cell, compact, duration, el, sum, whole, withoutFigures } from "./dom.js";
 import { Table } from "./table.js";
 import { outText, rankKey } from "./verdicts.js";
 
@@ -46,7 +46,16 @@ export function initWorkers(onSelect) {
   };
 }
 
-function row(r) {
+const longRemark = 50;
+
+// remark shows a long text once per page. Later rows refer to the first, and have their own figures in a tooltip.
+function remark(r, field, page) {
+  const first = page.find((other) => withoutFigures(other[field]) === withoutFigures(r[field]));
+  if (first === r || r[field].length < longRemark) return r[field];
+  return el("span", { title: r[field] }, `like worker ${first.id}`);
+}
+
+function row(r, _, page) {
   return el("tr", {},
     cell("", el("button", { className: "link", value: r.key, title: r.endpoint }, r.id), rankLabel(r)),
     modelCell(r),
@@ -55,7 +64,8 @@ function row(r) {
     cell("number", r.unknown ? "–" : whole(r.blocks)),
     cell("number wide", r.unknown ? "–" : compact(r.rate)),
     cell("number wide", r.age === Infinity ? "–" : r.age < 1 ? "now" : `${duration(Math.round(r.age))} ago`),
-    cell("warning", r.out && el("div", { className: "critical" }, r.out), r.notes, r.info && el("div", { className: "muted" }, r.info)));
+    cell("warning", r.out && el("div", { className: "critical" }, r.out), remark(r, "notes", page),
+      r.info && el("div", { className: "muted" }, remark(r, "info", page))));
 }
 
 export const rankLabel = (r) => (r.multiRank || Number(r.rank) ? el("span", { className: "muted" }, ` rank ${r.rank}`) : "");
