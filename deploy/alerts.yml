@@ -5,8 +5,8 @@ groups:
   - name: kvcluster-pages
     rules:
       - alert: KVClusterDown
-        # Also fires when the targets have vanished. The second part covers clusters with other job names, for a day.
-        expr: absent(kvcluster_ready{job="kvcluster"} == 1) or (group by (job) (last_over_time(kvcluster_ready[1d])) unless max by (job) (kvcluster_ready) == 1)
+        # Also fires when the targets have vanished: without end for the job kvcluster, and for a day for other jobs.
+        expr: absent(kvcluster_ready{job="kvcluster"}) or (group by (job) (last_over_time(kvcluster_ready[1d])) unless max by (job) (kvcluster_ready) == 1)
         for: 1m
         labels: {severity: page}
         annotations:

@@ -53,6 +53,7 @@ func checkDamageIsDetected(t *testing.T, f files, b *binary) {
 		{"alerts.yml", "severity: warn", "severity: low", "severity"},
 		{"alerts.yml", "kvcluster remove NAME", "kvcluster forget NAME", "forget"},
 		{"alerts.yml", "#kvclusterdown", "#down", "runbook_url"},
+		{"../docs/metrics.md", "`kvcluster_ready`", "`ready`", "kvcluster_ready"},
 		{"alerts.yml", "--weight", "--share", "--share"},
 		{"alerts.yml", "        for: 30s\n", "        within: 30s\n", "within"},
 		{"alerts.yml", "--body-memory", "--lanes", "proxy has no flag --lanes"},

@@ -20,7 +20,7 @@ func load() (files, error) {
 	f := files{}
 	for _, name := range []string{"Dockerfile", "Dockerfile.dockerignore", "compose.yaml", "prometheus.yml", "alerts.yml", "alerts_test.yml", "grafana.json",
 		"kvcluster.service", "kvcluster@.service", "node.env", "engines/vllm.json", "engines/sglang.json", "README.md", "../go.mod", "../README.md", "../docs/operating.md",
-		"../docs/getting-started.md", "../docs/troubleshooting.md", "../docs/runbook.md", "../docs/engines.md"} {
+		"../docs/getting-started.md", "../docs/troubleshooting.md", "../docs/runbook.md", "../docs/metrics.md", "../docs/engines.md"} {
 		b, err := os.ReadFile(name)
 		if err != nil {
 			return nil, err
@@ -33,7 +33,7 @@ func load() (files, error) {
 // problems checks the files against the binary and against each other.
 func problems(f files, b *binary) (all []error) {
 	for name, check := range map[string]func(files, *binary) []error{
-		"Dockerfile": checkImage, "compose.yaml": checkCompose, "alerts.yml": checkAlerts, "grafana.json": checkGrafana,
+		"Dockerfile": checkImage, "compose.yaml": checkCompose, "alerts.yml": checkAlerts, "grafana.json": checkGrafana, "../docs/metrics.md": checkMetricsPage,
 		"kvcluster.service": checkUnit, "kvcluster@.service": checkTemplate, "node.env": checkEnv, "engines": checkEngines, "README.md": checkReadme,
 	} {
 		for _, err := range check(f, b) {

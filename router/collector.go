@@ -33,7 +33,7 @@ var (
 	descHeld        = desc("kvcluster_index_held_blocks", "Blocks held, each counted for every rank that holds it.", "tier")
 	descDistinct    = desc("kvcluster_index_distinct_blocks", "Blocks stored and held by at least one rank, summed over lanes.")
 	descStored      = desc("kvcluster_index_stored_blocks", "Blocks that have storage, held or not.")
-	descChains      = desc("kvcluster_index_chains", "Units of storage.")
+	descChains      = desc("kvcluster_index_chains", "Chains in the tree: sequences of blocks that are stored once for all holders.")
 	descFrames      = desc("kvcluster_index_frames_total", "Frames applied.")
 	descFaults      = desc("kvcluster_index_faults_total", "Frames rejected because they violate an invariant.")
 	descBytes       = desc("kvcluster_index_bytes", "Live bytes of the index.", "purpose")
@@ -45,7 +45,7 @@ var (
 	descRevoked   = desc("kvcluster_index_revoked_queries_total", "Queries that started again because their reader stalled while memory ran short.")
 	descWantShed  = desc("kvcluster_index_want_shed_blocks", "Blocks to drop to come below the memory limit.")
 
-	descLaneApply   = desc("kvcluster_lane_apply_seconds", "Time from a frame's being written into a lane's ring until it was applied, of one frame in 64.", "lane")
+	descLaneApply   = desc("kvcluster_lane_apply_seconds", "Time that a frame takes from the queue of a lane into the tree, sampled for one frame in 64.", "lane")
 	descLaneQueued  = desc("kvcluster_lane_queued_frames", "Frames waiting for a lane.", "lane")
 	descLaneBusy    = desc("kvcluster_lane_busy_seconds_total", "Time in which a lane had work; its rate is the share of a core.", "lane")
 	descLaneCPU     = desc("kvcluster_lane_cpu", "Core that a lane is pinned to; -1 = none.", "lane")

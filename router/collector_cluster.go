@@ -20,12 +20,12 @@ var (
 	descDiskLow      = desc("kvcluster_disk_low", "1 when disk space is so low that this node avoids leadership.")
 
 	descLinkUp      = desc("kvcluster_link_up", "1 when frames can be sent to the peer.", "peer")
-	descLinkBytes   = desc("kvcluster_link_bytes_total", "Payload bytes of the link but calls: frames, fills and control, without what link and TCP add.", "peer", "direction")
-	descLinkWire    = desc("kvcluster_link_wire_bytes_total", "Bytes sent to the peer in all, without TCP: payloads, headers, acknowledgements, heartbeats and repetitions of sessions; and calls.", "peer", "what")
-	descFwdFrames   = desc("kvcluster_forwarded_frames_total", "Frames of streams sent to the peer for its copies.", "peer")
-	descFwdBlocks   = desc("kvcluster_forwarded_blocks_total", "Blocks that stores in these frames have.", "peer")
-	descFwdBytes    = desc("kvcluster_forwarded_bytes_total", "Bytes of these frames, removals included; over the blocks: what a new block costs.", "peer")
-	descFwdKnown    = desc("kvcluster_forwarded_known_blocks_total", "Those of these blocks that the session had carried before, so that they were named instead of sent: each saved 16 bytes.", "peer")
+	descLinkBytes   = desc("kvcluster_link_bytes_total", "Payload bytes of frames, resyncs and control messages. RPCs and headers are not counted.", "peer", "direction")
+	descLinkWire    = desc("kvcluster_link_wire_bytes_total", "All bytes sent to the peer above TCP, for sessions or for RPCs (calls).", "peer", "what")
+	descFwdFrames   = desc("kvcluster_forwarded_frames_total", "Frames sent to the peer for its replicas.", "peer")
+	descFwdBlocks   = desc("kvcluster_forwarded_blocks_total", "Stored blocks in the frames sent to the peer.", "peer")
+	descFwdBytes    = desc("kvcluster_forwarded_bytes_total", "Bytes of the frames sent to the peer, including removals.", "peer")
+	descFwdKnown    = desc("kvcluster_forwarded_known_blocks_total", "Forwarded blocks that the session had carried before. Each is sent as a reference, which saves 16 bytes.", "peer")
 	descResyncBytes = desc("kvcluster_fill_bytes_total", "Bytes sent to resync the peer's replicas.", "peer")
 
 	descReads        = desc("kvcluster_reads_total", "Index reads: local, sent to other nodes (remote), or served for other nodes.", "where")

@@ -58,7 +58,7 @@ func newMetrics(r *Router) *metrics {
 		}, []string{"endpoint", "status_class"}),
 	}
 	responses := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvcluster_answers_total", Help: "Answers to queries, by what they claim.",
+		Name: "kvcluster_answers_total", Help: "Responses to queries: complete, partial, stale, partial_stale or refused.",
 	}, []string{"completeness"})
 	m.complete, m.partial = responses.WithLabelValues("complete"), responses.WithLabelValues("partial")
 	m.stale, m.partialStale = responses.WithLabelValues("stale"), responses.WithLabelValues("partial_stale")

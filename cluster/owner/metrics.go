@@ -13,7 +13,7 @@ func (o *Owner) CollectMetrics(out metric.Sink) {
 	out.Counter("kvcluster_owner_frames_total", "Received frames written to the index.", s.Frames)
 	out.Counter("kvcluster_owner_resyncs_total", "Resyncs received completely.", s.Fills)
 	out.Counter("kvcluster_owner_dumps_total", "Dumps made of this node's replicas.", s.Dumps)
-	out.Counter("kvcluster_owner_dump_bytes_total", "Bytes of those dumps.", s.DumpBytes)
+	out.Counter("kvcluster_owner_dump_bytes_total", "Bytes of the dumps made of this node's replicas.", s.DumpBytes)
 	out.Gauge("kvcluster_owner_retained_dumps", "Dumps held in memory.", float64(s.DumpsKept))
 	out.Counter("kvcluster_owner_faults_total", "Frames that the index rejected.", s.Faults)
 	out.Counter("kvcluster_owner_leftovers_freed_total", "Replicas that this node freed itself because it no longer owns them.", s.Swept)

@@ -1,0 +1,184 @@
+package kvcluster_test
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+var update = flag.Bool("update", false, "regenerate docs/metrics.md")
+
+// The reference is read from the source, because many metrics appear in a scrape only after their event.
+// The tests of package deploy check it against real scrapes.
+func TestMetricsPage(t *testing.T) {
+	const (
+		path   = "docs/metrics.md"
+		marker = "<!-- Generated: go test . -run TestMetricsPage -update -->\n"
+	)
+	found := metricFinder{metrics: map[string]metricDoc{}, types: map[string]string{}}
+	for _, root := range []string{"cluster", "cmd", "indexer", "router", "transport"} {
+		if err := filepath.WalkDir(root, found.readFile); err != nil {
+			t.Fatal(err)
+		}
+	}
+	page, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	prose, tables, _ := strings.Cut(string(page), marker)
+	if *update {
+		if err := os.WriteFile(path, []byte(prose+marker+found.tables()), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	} else if tables != found.tables() {
+		t.Errorf("%s is outdated; run: go test . -run TestMetricsPage -update", path)
+	}
+}
+
+type metricDoc struct {
+	kind     string // empty for a descriptor, whose use decides it
+	variable string // that holds the descriptor
+	help     string
+	labels   []string
+}
+
+type metricFinder struct {
+	metrics map[string]metricDoc // by name
+	types   map[string]string    // by descriptor variable
+}
+
+func (f metricFinder) readFile(path string, _ fs.DirEntry, err error) error {
+	if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") {
+		return err
+	}
+	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+	if err != nil {
+		return err
+	}
+	prefix := ""
+	if filepath.Dir(path) == "cmd/internal/routing" { // its registry adds the prefix
+		prefix = "kvcluster_proxy_"
+	}
+	variable := ""
+	for node := range ast.Preorder(file) {
+		switch n := node.(type) {
+		case *ast.ValueSpec:
+			variable = n.Names[0].Name
+		case *ast.CallExpr:
+			f.readCall(n, prefix, variable)
+		}
+	}
+	return nil
+}
+
+var metricConstructor = regexp.MustCompile(`^New(Counter|Gauge|Histogram)`)
+
+// readCall knows each way in which the code defines a metric. All take its name, its help and its labels, in that order.
+func (f metricFinder) readCall(call *ast.CallExpr, prefix, variable string) {
+	function := lastName(call.Fun)
+	emitted := map[string]string{"gauge": "gauge", "counter": "counter", "seconds": "counter", "histogram": "histogram"}
+	if emitted[function] != "" && len(call.Args) > 0 {
+		f.types[lastName(call.Args[0])] = emitted[function]
+	}
+	texts := stringsIn(call.Args...)
+	if len(texts) < 2 {
+		return
+	}
+	doc := metricDoc{variable: variable, help: texts[1], labels: texts[2:]}
+	switch function {
+	case "desc", "NewDesc":
+	case "streamDesc":
+		prefix = "kvcluster_stream_"
+		doc.labels = append([]string{"*rank*"}, doc.labels...)
+	case "counters":
+		doc.kind = "counter"
+	case "Counter", "Gauge", "Histogram": // of metric.Sink, where the names and values of labels alternate
+		doc.kind = strings.ToLower(function)
+		doc.labels = nil
+		for i := 3; i < len(call.Args); i += 2 {
+			doc.labels = append(doc.labels, stringsIn(call.Args[i])...)
+		}
+	default:
+		match := metricConstructor.FindStringSubmatch(function)
+		if match == nil {
+			return
+		}
+		doc.kind = strings.ToLower(match[1])
+	}
+	f.metrics[prefix+texts[0]] = doc
+}
+
+func lastName(e ast.Expr) string {
+	switch e := e.(type) {
+	case *ast.Ident:
+		return e.Name
+	case *ast.SelectorExpr:
+		return e.Sel.Name
+	}
+	return ""
+}
+
+// stringsIn returns the string literals among the expressions, and inside their composite literals.
+func stringsIn(list ...ast.Expr) (texts []string) {
+	for _, e := range list {
+		switch e := e.(type) {
+		case *ast.BasicLit:
+			if text, err := strconv.Unquote(e.Value); err == nil {
+				texts = append(texts, text)
+			}
+		case *ast.KeyValueExpr:
+			texts = append(texts, stringsIn(e.Value)...)
+		case *ast.CompositeLit:
+			texts = append(texts, stringsIn(e.Elts...)...)
+		}
+	}
+	return texts
+}
+
+// metricSections are in the order of the page. A metric belongs to the last one whose pattern matches.
+var metricSections = []struct{ title, pattern string }{
+	{"Nodes: health and cluster", `.`},
+	{"Nodes: queries", `^kvcluster_(answers|matched|partial|quer(ied|y)|reads?|served|stale)_`},
+	{"Nodes: ingest", `^kvcluster_(behind|degraded|event|ingest|lag|stream)_`},
+	{"Nodes: index and memory", `^kvcluster_(index|lane|memory|translators)_`},
+	{"Nodes: replication", `^kvcluster_(fanout|fill|forwarded|link|owner|resyncs?)_`},
+	{"Nodes: names shared with Dynamo's indexer", `^dynamo_`},
+	{"Proxy and picker", `^kvcluster_proxy_`},
+	{"Query server for Dynamo", `^kvcluster_dynamo_`},
+	{"Plugin for llm-d", `^kvcluster_llmd_`},
+}
+
+func (f metricFinder) tables() string {
+	sectionOf := map[string]string{}
+	for _, section := range metricSections {
+		pattern := regexp.MustCompile(section.pattern)
+		for name := range f.metrics {
+			if pattern.MatchString(name) {
+				sectionOf[name] = section.title
+			}
+		}
+	}
+	var out strings.Builder
+	for _, section := range metricSections {
+		fmt.Fprintf(&out, "\n## %s\n\n| Metric | Type | Labels | Meaning |\n| --- | --- | --- | --- |\n", section.title)
+		for _, name := range slices.Sorted(maps.Keys(f.metrics)) {
+			if doc := f.metrics[name]; sectionOf[name] == section.title {
+				kind := cmp.Or(doc.kind, f.types[doc.variable], "gauge")
+				fmt.Fprintf(&out, "| `%s` | %s | %s | %s |\n", name, kind, strings.Join(doc.labels, ", "), doc.help)
+			}
+		}
+	}
+	return out.String()
+}
