@@ -133,11 +133,12 @@ func TestSummaryShowsEachProblemOnceAndTheWorstNodesFirst(t *testing.T) {
 	}
 	now.Nodes[105].Load.MemoryFill = 0.99
 	now.Nodes[199].Alive = false
+	now.Nodes[7].BelowShare.Reason = "it cannot reach the engines"
 	backlogs := []api.Backlog{{Node: "n150", AgeMs: 900, Cause: "cpu"}, {Node: "n151", AgeMs: 61_500, Cause: "cpu"}, {Node: "n152", AgeMs: 900, Cause: "network"}}
 	now.Problems = api.Diagnose(&api.Status{Readiness: api.Readiness{Ready: true}, Backlogs: backlogs}, now.Nodes, nil)
 	text := summaryOf(t, prev, now)
 	wantInOrder(t, text, "health CRITICAL", "critical n150", "(also n151)", "critical n152", "warning n199 is dead", "warning n105's memory is 99 %", "n104 and 4 more)",
-		"NODE", "n199 DEAD", "n150", "n151", "n152", "n105", "n100", "and 194 more")
+		"note n7 has less than its share: it cannot reach", "NODE", "n199 DEAD", "n150", "n151", "n152", "n105", "n100", "and 194 more")
 	if n := strings.Count(text, "'s memory is"); n != 1 {
 		t.Errorf("the problem appears %d times:\n%s", n, text)
 	}

@@ -34,12 +34,25 @@ func verdictLines(w io.Writer, now *Snapshot, columns int) {
 	for _, p := range mergeProblems(now.Problems, now.worstFirst()) {
 		line(p.Severity, p.Text)
 	}
+	for _, note := range mergeProblems(shareNotes(now.Nodes), now.Nodes) {
+		line("note", note.Text)
+	}
 	if len(now.Problems) > 0 {
 		if cannotLose != "" {
 			line("note", "cannot lose "+cannotLose)
 		}
 		fmt.Fprintln(w)
 	}
+}
+
+// shareNotes says why nodes have fewer streams than their share. Dead and quarantined nodes are problems already.
+func shareNotes(nodes []api.Member) (notes []api.Problem) {
+	for _, n := range nodes {
+		if n.Alive && n.Reason == "" && n.BelowShare.Reason != "" {
+			notes = append(notes, api.Problem{Node: n.Name, Text: n.Name + " has less than its share: " + n.BelowShare.Reason})
+		}
+	}
+	return notes
 }
 
 // figure matches a number or a duration.

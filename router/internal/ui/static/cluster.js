@@ -11,7 +11,7 @@ export function showProblems(problems) {
 const maxAlso = 5;
 
 // mergeProblems joins the problems that differ only in their node and figures, as kvcluster status does.
-export function mergeProblems(problems) {
+function mergeProblems(problems) {
   const groups = Map.groupBy(problems, (p) => (p.node ? withoutFigures(p.text.slice(p.node.length)) : p));
   return [...groups.values()].map(([first, ...others]) => {
     if (others.length === 0) return first;
@@ -61,6 +61,9 @@ function showNodes(status, members, shards) {
     striped && plural(striped, "striped partition"),
     owners && `${owners.toFixed(1)} owners per query`,
   ].filter(Boolean).join(" · ");
+  const belowShare = members.filter((m) => m.alive && !m.reason && m.below_share)
+    .map((m) => ({ node: m.name, text: `${m.name} has less than its share: ${m.below_share.reason}` }));
+  update($("#shares"), mergeProblems(belowShare).map(({ text }) => el("p", {}, text)));
   const troubled = new Set(status.problems.map((p) => p.node));
   const worstFirst = members.toSorted((a, b) => a.alive - b.alive || troubled.has(b.name) - troubled.has(a.name));
   update($("#nodes tbody"), worstFirst.map((m) => {

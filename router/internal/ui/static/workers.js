@@ -46,7 +46,7 @@ export function initWorkers(onSelect) {
   };
 }
 
-const longRemark = 50;
+const longRemark = 40;
 
 // remark shows a long text once per page. Later rows refer to the first, and have their own figures in a tooltip.
 function remark(r, field, page) {
