@@ -1,7 +1,6 @@
 package translate
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -10,75 +9,131 @@ import (
 // refreshCheckpoints recomputes the nodes that changed in this batch, and the nodes that depend on them.
 func (t *Translator) refreshCheckpoints() {
 	y := t.hybrid
-	// Parents first, so that most nodes are computed once. The list grows during the loop.
-	slices.SortStableFunc(y.dirty, func(a, b *node) int { return cmp.Compare(a.depth, b.depth) })
-	for _, n := range y.dirty {
-		t.ledger.touch(n.hash)
+	for _, h := range y.dirty {
+		t.ledger.touch(h)
 	}
-	slices.Reverse(y.dirty)
-	for len(y.dirty) > 0 {
-		last := len(y.dirty) - 1
-		n := y.dirty[last]
-		y.dirty[last], y.dirty, n.dirty = nil, y.dirty[:last], false
-		t.refresh(n)
-		y.visited = append(y.visited, n)
+	slices.Reverse(y.dirty) // a stack, which grows during the loop
+	for len(y.dirty)+len(y.lostChild) > 0 {
+		for _, h := range y.lostChild {
+			if n := y.node(h); n.id != 0 || t.pool.has(h) {
+				y.mark(n)
+			}
+		}
+		y.lostChild = y.lostChild[:0]
+		if last := len(y.dirty) - 1; last >= 0 {
+			n := y.node(y.dirty[last])
+			y.dirty = y.dirty[:last]
+			t.refreshPath(n)
+		}
 	}
-	// Depths can be outdated, so a streak may have changed twice. Emit only its final value, because an heir
-	// must not write to a partition in which nothing changes.
+	// A streak may have changed twice. Emit only its final value, because an heir must not write to a partition
+	// in which nothing changes.
 	for _, n := range y.visited {
 		t.setCheckpoints(n)
 	}
-	y.dirty, y.visited = reuse(y.dirty), reuse(y.visited)
 	t.flushRanges()
+	for _, h := range y.unmapped {
+		t.noteUnmapped(h)
+	}
+	y.dirty = reuse(y.dirty)
+	y.visited = reuse(y.visited)
+	y.unmapped = reuse(y.unmapped)
+	y.lostChild = reuse(y.lostChild)
+	y.unplaced = shrunk(y.unplaced, &y.peakUnplaced)
+	y.compactCells()
 }
 
-// refresh recomputes the streaks of one node, and marks its children if they changed. It deletes a node that
-// is no longer needed.
-func (t *Translator) refresh(n *node) {
+// refreshPath refreshes a queued node after the queued ancestors directly above it, so that most nodes are
+// computed once.
+func (t *Translator) refreshPath(n node) {
 	y := t.hybrid
-	if y.pathOnly && n.child == nil && !n.heldIn(indexer.Device) {
-		t.setTier(n.hash, indexer.Device, false)
+	first := len(y.visited)
+	for ok := true; ok && y.unmark(n); n, ok = y.parent(n) {
+		y.visited = append(y.visited, n)
+		if n.id == 0 {
+			break
+		}
+	}
+	path := y.visited[first:]
+	slices.Reverse(path)
+	for _, n := range path {
+		t.refresh(n)
+	}
+}
+
+// refresh recomputes one node, and marks its children if it changed. It frees what the node no longer needs.
+func (t *Translator) refresh(n node) {
+	y := t.hybrid
+	if y.pathOnly && !y.heldIn(n, indexer.Device) && y.isLeaf(n) {
+		t.setTier(n, indexer.Device, false)
 		t.pool.remove(n.hash)
 	}
-	if tiers := t.tiersOf(n.hash); !tiers.Has(indexer.Device) && !tiers.Has(indexer.Host) {
-		if n.depth > 0 {
-			t.noteUnmapped(n)
-		}
-		y.unlink(n)
+	if n.id != 0 && y.tiers(n)&residentTiers == 0 {
+		t.setCheckpoints(n) // drops them, which unmaps the block
 		t.ledger.touch(n.hash)
+		n.id = 0
 	}
-	changed := false
-	for tier := range indexer.Tier(2) {
-		for g := range y.groups {
-			if s := y.nextState(n, g, tier); s != n.state(g, tier) {
-				*n.edit(g, tier), changed = s, true
-			}
+	changed := y.refreshStreaks(n)
+	y.setList(n, y.cells.prune(y.list(n))&^queued)
+	if changed {
+		for child := range y.children(n) {
+			y.mark(child)
 		}
 	}
-	for c := n.child; changed && c != nil; c = c.next {
-		y.mark(c)
-	}
-	if n.heldIn(indexer.Device) || n.heldIn(indexer.Host) {
+	if y.placed == 0 || t.hashHasBatch(n.hash) {
 		return
 	}
-	if !t.hashHasBatch(n.hash) {
+	if !y.heldIn(n, indexer.Device) && !y.heldIn(n, indexer.Host) {
 		y.prunePieces(n)
-	}
-	if n.depth == 0 && n.child == nil {
-		delete(y.nodes, n.hash)
 	}
 }
 
-// nextState computes the streak of a node from that of its parent.
-func (y *hybrid) nextState(n *node, g int, tier indexer.Tier) state {
-	group, s := y.groups[g], state{count: n.state(g, tier).count}
-	if n.depth == 0 {
-		return s
+// refreshStreaks computes the streaks of a node from those of its parent, and reports whether any changed.
+func (y *hybrid) refreshStreaks(n node) (changed bool) {
+	y.own = y.states(y.own, y.list(n))
+	if n.id != 0 {
+		y.above = y.statesAbove(y.above, n)
 	}
-	above := state{streak: group.Window}
-	if n.parent != nil {
-		above = n.parent.state(g, tier)
+	for i, was := range y.own {
+		s := state{count: was.count}
+		if n.id != 0 {
+			s = y.nextState(n, column(i), was.count, y.above[i])
+		}
+		if s != was {
+			c := y.edit(n, column(i))
+			c.offset = s.offset
+			c.streak = s.streak
+			changed = true
+		}
 	}
+	return changed
+}
+
+// states overwrites buf with the states of a list, by column.
+func (y *hybrid) states(buf []state, l cellList) []state {
+	buf = append(buf[:0], make([]state, 2*len(y.groups))...)
+	for c := range y.cells.all(l) {
+		buf[c.column] = c.state()
+	}
+	return buf
+}
+
+// statesAbove is states for the parent of a mapped node. The root has a whole window of every group.
+func (y *hybrid) statesAbove(buf []state, n node) []state {
+	if parent, ok := y.parent(n); ok {
+		return y.states(buf, y.list(parent))
+	}
+	buf = y.states(buf, 0)
+	for i := range buf {
+		buf[i].streak = y.groups[column(i).group()].Window
+	}
+	return buf
+}
+
+// nextState computes one state of a mapped node from that of its parent.
+func (y *hybrid) nextState(n node, col column, count uint8, above state) state {
+	group := y.groups[col.group()]
+	s := state{count: count}
 	atEnd := above.offset+1 >= group.Span // the group's next block ends here
 	// A further full-attention group may hold a partial block, which does not end the streak.
 	if s.count == 0 || !atEnd && group.Window == WholePrefix {
@@ -87,7 +142,7 @@ func (y *hybrid) nextState(n *node, g int, tier indexer.Tier) state {
 		}
 		return s
 	}
-	held := y.heldPieces(n, g, tier)
+	held := y.heldPieces(n.hash, col.group(), col.tier())
 	if !atEnd || held < uint32(group.Split) {
 		above.streak = 0
 	}
@@ -106,16 +161,22 @@ func (t *Translator) tiersOf(h uint64) indexer.TierMask {
 }
 
 // setCheckpoints claims or drops the checkpoints of a node according to its streaks.
-func (t *Translator) setCheckpoints(n *node) {
-	y, tiers := t.hybrid, t.tiersOf(n.hash)
-	for tier := range indexer.Tier(2) {
-		complete := tiers.Has(tier) && len(y.groups) > 0
-		for g, group := range y.groups {
-			s := n.state(g, tier)
-			complete = complete && s.count > 0 && s.streak == group.Window
+func (t *Translator) setCheckpoints(n node) {
+	y := t.hybrid
+	tiers := y.tiers(n)
+	if tiers == 0 {
+		return
+	}
+	var windows [2]int // by tier: the groups that hold their whole window
+	for c := range y.cells.all(y.list(n)) {
+		if c.count > 0 && c.streak == y.groups[c.column.group()].Window {
+			windows[c.column.tier()]++
 		}
+	}
+	for tier := range indexer.Tier(2) {
+		complete := tiers.Has(tier) && len(y.groups) > 0 && windows[tier] == len(y.groups)
 		if complete != tiers.Has(checkpointOf[tier]) && !(complete && y.inherited) {
-			t.setTier(n.hash, checkpointOf[tier], complete)
+			t.setTier(n, checkpointOf[tier], complete)
 		}
 	}
 }
@@ -123,15 +184,15 @@ func (t *Translator) setCheckpoints(n *node) {
 // dropCheckpoint drops a checkpoint as soon as its block has left the tier. If that waited for the end of the
 // batch, the checkpoint would keep the name live after dead names. A store in the same batch would then reuse
 // that name, and an heir would find it loose.
-func (t *Translator) dropCheckpoint(h uint64, tier indexer.Tier) {
-	if tier <= indexer.Host && !t.tiersOf(h).Has(tier) {
-		t.setTier(h, checkpointOf[tier], false)
+func (t *Translator) dropCheckpoint(n node, tier indexer.Tier) {
+	if tier <= indexer.Host && !t.hybrid.tiers(n).Has(tier) {
+		t.setTier(n, checkpointOf[tier], false)
 	}
 }
 
 // setTier claims or drops one tier of a hash, if it is mapped. The caller must call flushRanges afterwards.
-func (t *Translator) setTier(h uint64, tier indexer.Tier, held bool) {
-	id := t.blocks.find(h)
+func (t *Translator) setTier(n node, tier indexer.Tier, held bool) {
+	id := n.id
 	if id == 0 || t.blocks.tiers(id).Has(tier) == held {
 		return
 	}
@@ -140,7 +201,7 @@ func (t *Translator) setTier(h uint64, tier indexer.Tier, held bool) {
 		return
 	}
 	if t.blocks.tiers(id) == tier.Mask() {
-		delete(t.loose, h)
+		delete(t.loose, n.hash)
 		t.flushRanges() // an owner must receive pending claims while the name is live
 	}
 	t.dropTiers(id>>2, 1<<(id&3), tier.Mask(), true)

@@ -97,8 +97,8 @@ func (t *Translator) dropDoubts() {
 func (t *Translator) wantedDoubt(dst []record, h uint64, mapped bool) []record {
 	part, wanted := t.doubts.parts[h]
 	if had := t.ledger.records[h]; !wanted && !mapped && len(had) > 0 && t.recordsDoubts() {
-		n := t.hybrid.nodes[h]
-		part, wanted = had[0].part, n != nil && n.heldIn(indexer.Device)
+		part = had[0].part
+		wanted = t.hybrid.heldIn(node{hash: h}, indexer.Device)
 	}
 	if wanted {
 		dst = append(dst, record{hash: h, encodedCount: doubtRecord, part: part})
@@ -106,9 +106,10 @@ func (t *Translator) wantedDoubt(dst []record, h uint64, mapped bool) []record {
 	return dst
 }
 
-// noteUnmapped handles a node that has left the tree. Without an earlier record, its doubt has no partition.
-func (t *Translator) noteUnmapped(n *node) {
-	if n.heldIn(indexer.Device) && t.recordsDoubts() && len(t.ledger.records[n.hash]) == 0 {
-		t.copies.markUncounted(n.hash)
+// noteUnmapped handles a hash that this batch has unmapped, unless it is mapped again. Without an earlier record,
+// its doubt has no partition.
+func (t *Translator) noteUnmapped(h uint64) {
+	if t.hybrid.heldIn(node{hash: h}, indexer.Device) && t.recordsDoubts() && len(t.ledger.records[h]) == 0 {
+		t.copies.markUncounted(h)
 	}
 }

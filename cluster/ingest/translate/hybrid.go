@@ -1,7 +1,6 @@
 package translate
 
 import (
-	"cmp"
 	"math"
 	"slices"
 
@@ -27,8 +26,8 @@ const (
 	MaxGroups = 64
 	// maxUnplaced limits the hashes that these groups hold but that are not mapped.
 	maxUnplaced = 1 << 18
-	// nodeBytes and stateBytes estimate the memory of a node and of its state in one group.
-	nodeBytes, stateBytes = 152, 16
+	// unplacedBytes and forkBytes estimate the memory of such a hash and of a fork.
+	unplacedBytes, forkBytes = 32, 80
 )
 
 // hybrid tracks which blocks the sliding-window and Mamba groups hold. From that it derives the checkpoints,
@@ -41,161 +40,72 @@ type hybrid struct {
 	pathOnly bool
 	// inherited is set while the groups come only from ledger records, which omit groups that hold nothing. No
 	// checkpoint is claimed until a batch has named the groups again.
-	inherited  bool
-	nodes      map[uint64]*node      // every hash that is mapped, held by a group or has children
-	held       [2]int                // number of states with a non-zero count, for the device and host tiers
+	inherited bool
+
+	blocks       *blockMap // the translator's; its annexes have the cell lists of mapped hashes
+	forks        forkTable
+	cells        cellTable
+	unplaced     map[uint64]cellList // of the hashes that are not mapped
+	peakUnplaced int                 // see shrunk
+	held         [2]int              // number of cells and pieces with a non-zero count, for the device and host tiers
+
 	pieces     map[pieceKey][]*piece // a piece has one entry for each block that it is part of
-	unfinished map[pieceKey][]uint64 // the pieces that end a store inside a block, by the last of them
 	placed     int                   // number of these entries
-	dirty      []*node               // nodes to refresh at the end of the batch
-	offsets    []bool                // buffer of heldPieces
-	visited    []*node               // buffer of refreshCheckpoints
-}
+	piecesOf   map[uint64][]*piece   // the same entries by block, in no order
+	unfinished map[pieceKey][]uint64 // the pieces that end a store inside a block, by the last of them
 
-// node is one engine hash in the tree of a hybrid slot.
-type node struct {
-	hash                      uint64
-	parent, child, prev, next *node      // child is the first child; prev and next are siblings
-	groups                    [][2]state // by group index, then device or host tier; missing groups hold nothing
-	pieces                    []*piece   // of all groups, in no order
-	depth                     uint32     // distance from the root, used to order the refresh; 0 = not linked
-	dirty                     bool       // the node is in hybrid.dirty
-}
+	// The work for the end of the batch.
+	dirty     []uint64 // hashes to refresh
+	unmapped  []uint64 // hashes that left their last tier
+	lostChild []uint64 // their parents, if pathOnly is set
 
-// state is what one group holds of one node in one tier.
-type state struct {
-	count uint8 // copies held
-	// offset is set inside a larger block of the group. It counts the indexed blocks since the previous one ended.
-	offset uint16
-	// streak is the number of the group's consecutive held blocks that end here, or offset blocks earlier, at
-	// most the window. A streak that reaches back to the root counts as a whole window.
-	streak uint32
+	offsets    []bool  // buffer of heldPieces
+	visited    []node  // buffer of refreshCheckpoints
+	own, above []state // buffers of refreshStreaks
 }
 
 // checkpointOf maps the device and host tiers to the tiers that represent their checkpoints.
 var checkpointOf = [2]indexer.Tier{indexer.DeviceCheckpoint, indexer.HostCheckpoint}
 
+// residentTiers are the tiers of a hybrid slot that hold blocks.
+const residentTiers indexer.TierMask = 1<<indexer.Device | 1<<indexer.Host
+
+func (t *Translator) newHybrid() *hybrid {
+	y := &hybrid{blocks: &t.blocks, cells: cellTable{mem: t.cfg.Memory}}
+	y.reset()
+	return y
+}
+
+// reset forgets all hashes and releases their memory. The caller must leave no block mapped.
+func (y *hybrid) reset() {
+	if y == nil {
+		return
+	}
+	y.cells.reset()
+	y.forks = newForkTable()
+	y.unplaced = map[uint64]cellList{}
+	y.held = [2]int{}
+	y.dirty = nil
+	for _, pieces := range y.piecesOf { // they keep their places until the end of the batch
+		for _, p := range pieces {
+			p.count = [2]uint8{}
+		}
+	}
+}
+
+// heapBytes estimates the part of bytes that is outside Config.Memory.
+func (y *hybrid) heapBytes() uint64 {
+	if y == nil {
+		return 0
+	}
+	return uint64(len(y.unplaced)*unplacedBytes + len(y.forks.byChild)*forkBytes + y.placed*pieceBytes + len(y.piecesOf)*hashBytes)
+}
+
 func (y *hybrid) bytes() uint64 {
 	if y == nil {
 		return 0
 	}
-	return uint64(len(y.nodes)*(nodeBytes+stateBytes*len(y.groups)) + y.placed*pieceBytes)
-}
-
-func (y *hybrid) node(h uint64) *node {
-	n := y.nodes[h]
-	if n == nil {
-		n = &node{hash: h}
-		y.nodes[h] = n
-	}
-	return n
-}
-
-func (n *node) state(group int, tier indexer.Tier) state {
-	if group >= len(n.groups) {
-		return state{}
-	}
-	return n.groups[group][tier]
-}
-
-// edit returns the state for writing.
-func (n *node) edit(group int, tier indexer.Tier) *state {
-	if missing := group + 1 - len(n.groups); missing > 0 {
-		n.groups = append(n.groups, make([][2]state, missing)...)
-	}
-	return &n.groups[group][tier]
-}
-
-func (y *hybrid) setCount(n *node, group int, tier indexer.Tier, count uint8) {
-	s := n.edit(group, tier)
-	y.held[tier] += int(min(count, 1)) - int(min(s.count, 1))
-	s.count = count
-	y.mark(n)
-}
-
-func (n *node) heldIn(tier indexer.Tier) bool {
-	return slices.ContainsFunc(n.groups, func(s [2]state) bool { return s[tier].count > 0 })
-}
-
-func (y *hybrid) mark(n *node) {
-	if !n.dirty {
-		n.dirty = true
-		y.dirty = append(y.dirty, n)
-	}
-}
-
-// touch marks a hash for refresh after its tiers have changed.
-func (y *hybrid) touch(h uint64) {
-	if y != nil && y.nodes[h] != nil {
-		y.mark(y.nodes[h])
-	}
-}
-
-// link inserts consecutive hashes into the tree, at the root or below a parent.
-func (y *hybrid) link(root bool, parent uint64, engines []uint64) {
-	var above *node
-	if !root {
-		above = y.node(parent)
-	}
-	for _, h := range engines {
-		n := y.node(h)
-		y.unlink(n)
-		n.parent, n.depth = above, 1
-		if above != nil {
-			n.depth += above.depth
-			n.next = above.child
-			if n.next != nil {
-				n.next.prev = n
-			}
-			above.child = n
-		}
-		y.mark(n)
-		above = n
-	}
-}
-
-func (y *hybrid) unlink(n *node) {
-	if n.prev != nil {
-		n.prev.next = n.next
-	} else if n.parent != nil {
-		n.parent.child = n.next
-	}
-	if n.next != nil {
-		n.next.prev = n.prev
-	}
-	if n.parent != nil && n.parent.child == nil {
-		y.mark(n.parent)
-	}
-	n.parent, n.prev, n.next, n.depth = nil, nil, nil, 0
-}
-
-// forget sets the counts of a hash and its pieces to 0 in the given tiers of every group.
-func (y *hybrid) forget(h uint64, tiers indexer.TierMask) {
-	if y == nil || y.nodes[h] == nil {
-		return
-	}
-	n := y.nodes[h]
-	for tier := range indexer.Tier(2) {
-		if !tiers.Has(tier) {
-			continue
-		}
-		for g := range n.groups {
-			y.setCount(n, g, tier, 0)
-		}
-		for _, p := range n.pieces {
-			y.setPiece(p, tier, 0)
-		}
-	}
-	y.mark(n)
-}
-
-// markAll marks all nodes for refresh. It sorts them, so that frames do not depend on map order.
-func (y *hybrid) markAll() {
-	from := len(y.dirty)
-	for _, n := range y.nodes {
-		y.mark(n)
-	}
-	slices.SortFunc(y.dirty[from:], func(a, b *node) int { return cmp.Compare(a.hash, b.hash) })
+	return y.heapBytes() + y.cells.bytes()
 }
 
 // group returns the index of a group, or -1.
@@ -229,7 +139,9 @@ func (t *Translator) SetHybrid(pathOnly bool) {
 		return
 	}
 	t.stats.Dropped += uint64(t.clearAll())
-	t.hybrid = &hybrid{pathOnly: pathOnly, nodes: map[uint64]*node{}}
+	t.hybrid.reset()
+	t.hybrid = t.newHybrid()
+	t.hybrid.pathOnly = pathOnly
 }
 
 // Untracked reports whether the previous ingest node claimed checkpoints without regard to a group, as an
@@ -284,24 +196,26 @@ func (t *Translator) changeGroup(id uint16, tier indexer.Tier, engines []uint64,
 	if g < 0 || tier > indexer.Host || t.refused {
 		return out
 	}
+	col := columnOf(g, tier)
 	for _, h := range engines {
 		for _, p := range y.pieces[pieceKey{h, g}] {
-			if !t.hashHasBatch(p.block.hash) {
+			if !t.hashHasBatch(p.block) {
 				y.setPiece(p, tier, change(p.count[tier]))
 			}
 		}
-		n := y.nodes[h]
+		n := y.node(h)
 		switch {
 		case t.hashHasBatch(h):
 			out.Settled++
-		case n != nil:
-			y.setCount(n, g, tier, change(n.state(g, tier).count))
-			if tier == indexer.Device && n.state(g, tier).count == maxCopies {
+		case y.knows(n):
+			count := change(y.count(n, col))
+			t.setCount(n, col, count)
+			if tier == indexer.Device && count == maxCopies {
 				t.copies.markUncounted(h)
 			}
 		case change(0) == 0:
-		case len(y.nodes)-t.blocks.len() < maxUnplaced:
-			y.setCount(y.node(h), g, tier, change(0))
+		case len(y.unplaced) < maxUnplaced:
+			t.setCount(n, col, change(0))
 		default:
 			out.Uncredited++
 		}
@@ -317,13 +231,11 @@ func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
 		return
 	}
 	y.markAll()
-	for h := range y.nodes {
+	for _, h := range y.dirty {
 		if !t.hashHasBatch(h) {
-			y.forget(h, mask)
+			t.forgetCounts(y.node(h), mask)
 		}
-	}
-	for _, n := range y.dirty {
-		t.dropCheckpoint(n.hash, tier)
+		t.dropCheckpoint(y.node(h), tier)
 	}
 	t.flushRanges()
 }
@@ -335,12 +247,13 @@ func (t *Translator) inheritState(h uint64, c countRecord) bool {
 		return false
 	}
 	y.pathOnly = c.pathOnly
-	n, g := y.node(h), y.group(c.group.ID)
+	g := y.group(c.group.ID)
 	switch {
 	case c.offset == 0:
-		y.setCount(n, g, c.tier, c.count)
+		t.setCount(y.node(h), columnOf(g, c.tier), c.count)
 	case c.offset < c.group.Split:
-		y.setPiece(y.place(pieceKey{c.piece, g}, n, c.offset), c.tier, c.count)
+		y.setPiece(y.place(pieceKey{c.piece, g}, h, c.offset), c.tier, c.count)
+		y.mark(y.node(h))
 	default:
 		return false
 	}
@@ -349,7 +262,8 @@ func (t *Translator) inheritState(h uint64, c countRecord) bool {
 
 func (t *Translator) inheritHybrid() *hybrid {
 	if t.hybrid == nil {
-		t.hybrid = &hybrid{inherited: true, nodes: map[uint64]*node{}}
+		t.hybrid = t.newHybrid()
+		t.hybrid.inherited = true
 	}
 	return t.hybrid
 }
@@ -359,13 +273,13 @@ func (t *Translator) isCheckpoint(tier indexer.Tier) bool {
 	return t.hybrid != nil && slices.Contains(checkpointOf[:], tier)
 }
 
-// placeHybrid links newly mapped hashes into the tree. For a root store, it sets the parent's anchor to
+// placeHybrid links the n blocks that mapRun has just mapped. For a root store, it sets the parent's anchor to
 // HybridAnchor.
-func (t *Translator) placeHybrid(at place, engines []uint64, parent *indexer.Parent) {
+func (t *Translator) placeHybrid(at place, n int, parent *indexer.Parent) {
 	if at.kind == atRoot {
 		parent.Anchor = indexer.HybridAnchor
-		t.hybrid.link(true, 0, engines)
+		t.hybrid.link(true, node{}, t.scratch.probes(n))
 	} else {
-		t.hybrid.link(false, t.blocks.key(at.id), engines)
+		t.hybrid.link(false, t.hybrid.nodeAt(at.id), t.scratch.probes(n))
 	}
 }

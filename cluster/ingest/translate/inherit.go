@@ -3,6 +3,7 @@ package translate
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -98,6 +99,9 @@ func (t *Translator) Inherit(parts []Inherited) (blocks, loose int, err error) {
 		}
 	}
 	t.linkInherited(parts)
+	if err := t.inheritLedger(parts); err != nil {
+		return 0, 0, err
+	}
 	if err := t.checkInherited(parts); err != nil {
 		return 0, 0, fmt.Errorf("%w: %w", ErrInherit, err)
 	}
@@ -133,21 +137,19 @@ func (t *Translator) inheritPart(p *Inherited) error {
 	part := t.parts.index(p.Partition)
 	top := indexer.Run(0)
 	used := map[indexer.Run]bool{}
-	for len(stretches) > 0 {
-		n := 1
-		for n < len(stretches) && stretches[n].Run == stretches[0].Run {
-			n++
-		}
-		number := stretches[0].Run
+	for run := range byRun(stretches) {
+		number := run[0].Run
 		if used[number] {
 			return fmt.Errorf("%w: run %d in two pieces", ErrInherit, number)
 		}
 		used[number] = true
 		top = max(top, number)
-		if err := t.inheritRun(part, stretches[:n]); err != nil {
+		if slices.ContainsFunc(run, func(s indexer.Stretch) bool { return s.Anchor != run[0].Anchor }) {
+			return fmt.Errorf("%w: run %d has two anchors", ErrInherit, number)
+		}
+		if err := t.inheritRun(part, run); err != nil {
 			return fmt.Errorf("%w: run %d: %w", ErrInherit, number, err)
 		}
-		stretches = stretches[n:]
 	}
 	rec := &t.parts.list[part]
 	rec.wires = uint32(top) + 1
@@ -162,10 +164,26 @@ func (t *Translator) inheritPart(p *Inherited) error {
 	return nil
 }
 
+// byRun yields the consecutive stretches of each run.
+func byRun(stretches []indexer.Stretch) iter.Seq[[]indexer.Stretch] {
+	return func(yield func([]indexer.Stretch) bool) {
+		for left := stretches; len(left) > 0; {
+			n := 1
+			for n < len(left) && left[n].Run == left[0].Run {
+				n++
+			}
+			if !yield(left[:n]) {
+				return
+			}
+			left = left[n:]
+		}
+	}
+}
+
 // inheritRun maps the names of one run. of holds all its stretches, in order.
 func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 	if of[0].Anchor == indexer.LedgerAnchor {
-		return t.inheritRecords(part, of)
+		return nil // see inheritLedger
 	}
 	mark := of[0].Mark
 	first := indexer.NewPath(of[0].Path, of[0].Locals)

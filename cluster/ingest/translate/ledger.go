@@ -32,11 +32,13 @@ import (
 // Window 0 marks the extra copies of the block itself. Counts of unmapped hashes have no partition and are not
 // recorded. Losing them only lowers scores.
 type ledger struct {
-	records map[uint64][]record // the stored records, by described hash
-	live    map[uint32]int      // number of stored records in each run
-	count   int                 // number of stored records
-	dirty   []uint64            // hashes whose counts may have changed in this batch
-	fresh   []record            // buffer of writeLedger
+	records  map[uint64][]record // the stored records that are not attached (cellrecords.go), by described hash
+	peak     int                 // of len(records); see shrunk
+	live     map[uint32]int      // number of stored records in each run
+	count    int                 // number of stored records
+	attached int                 // number of those that are attached
+	dirty    []uint64            // hashes whose counts may have changed in this batch
+	fresh    []record            // buffer of writeLedger
 }
 
 // record is one count that is stored in the index.
@@ -65,6 +67,8 @@ const (
 	ledgerRun = 64
 	// hashBytes and recordBytes estimate the memory for a described hash, and for each of its records.
 	hashBytes, recordBytes = 64, 48
+	// liveBytes estimates the memory for an entry of ledger.live.
+	liveBytes = 32
 	// resizedFormat is the format for a Group with Split or Span.
 	resizedFormat = 1
 	doubtFormat   = 2
@@ -124,10 +128,10 @@ func (l *ledger) bytes() uint64 {
 	if l == nil {
 		return 0
 	}
-	return uint64(len(l.records)*hashBytes + l.count*recordBytes)
+	return uint64(len(l.records)*hashBytes + (l.count-l.attached)*recordBytes + len(l.live)*liveBytes)
 }
 
-// wantedRecords appends the records that represent the current counts of a hash.
+// wantedRecords appends the records that represent the current counts of a hash, except those that are attached.
 func (t *Translator) wantedRecords(dst []record, h uint64) []record {
 	id := t.blocks.find(h)
 	dst = t.wantedDoubt(dst, h, id != 0)
@@ -143,13 +147,13 @@ func (t *Translator) wantedRecords(dst []record, h uint64) []record {
 	for tier, extra := range t.copies.extra {
 		add(countRecord{count: extra[h], tier: indexer.Tier(tier)})
 	}
-	if y := t.hybrid; y != nil && y.nodes[h] != nil {
-		for g, states := range y.nodes[h].groups {
-			for tier, s := range states {
-				add(countRecord{count: s.count, tier: indexer.Tier(tier), pathOnly: y.pathOnly, group: y.groups[g]})
+	if y := t.hybrid; y != nil {
+		for c := range y.cells.all(y.list(node{h, id})) {
+			if c.record == 0 {
+				add(y.countRecord(c))
 			}
 		}
-		for _, p := range y.nodes[h].pieces {
+		for _, p := range y.piecesOf[h] {
 			for tier, count := range p.count {
 				add(countRecord{count, indexer.Tier(tier), y.pathOnly, y.groups[p.group], p.offset, p.hash})
 			}
@@ -185,6 +189,16 @@ func (t *Translator) writeLedger() {
 		left = left[n:]
 	}
 	l.dirty, l.fresh = reuse(l.dirty), reuse(fresh)
+	l.records = shrunk(l.records, &l.peak)
+}
+
+// shrunk returns a copy of a map that has become much smaller than its peak, because a Go map keeps its memory.
+func shrunk[V any](m map[uint64]V, peak *int) map[uint64]V {
+	if *peak < 4*len(m)+256 {
+		return m
+	}
+	*peak = len(m)
+	return maps.Collect(maps.All(m))
 }
 
 // reuse empties a buffer for reuse. It releases the buffer instead if a large batch has grown it.
@@ -210,24 +224,31 @@ func (t *Translator) storeRecords(records []record, blocks int) {
 			locals[i+1], engines[i+1] = r.piece*tagMul^r.shape, r.piece
 		}
 		r.run, r.pos = run, uint16(i)
-		t.ledger.add(r)
+		t.addRecord(r)
 		i += r.blocks()
 	}
 }
 
-func (l *ledger) add(r record) {
-	l.records[r.hash] = append(l.records[r.hash], r)
-	l.live[r.run]++
-	l.count++
+func (t *Translator) addRecord(r record) {
+	if !t.attachRecord(r) {
+		t.ledger.list(r)
+	}
+	t.ledger.live[r.run]++
+	t.ledger.count++
 }
 
-// dropRecords drops the records of a hash for which obsolete returns true. The caller must call flushRanges
-// afterwards.
+func (l *ledger) list(r record) {
+	l.records[r.hash] = append(l.records[r.hash], r)
+	l.peak = max(l.peak, len(l.records))
+}
+
+// dropRecords drops the detached records of a hash for which obsolete returns true, and tries to attach the others.
+// The caller must call flushRanges afterwards.
 func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
 	l := t.ledger
 	left := slices.DeleteFunc(l.records[h], func(r record) bool {
 		if !obsolete(r) {
-			return false
+			return t.attachRecord(r)
 		}
 		t.addRange(indexer.OpDrop, indexer.Device, r.run, t.runs.at(r.run), int(r.pos), r.blocks())
 		l.count--
@@ -239,8 +260,9 @@ func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
 		}
 		return true
 	})
-	l.records[h] = left
-	if len(left) == 0 {
+	if len(left) > 0 {
+		l.records[h] = left
+	} else {
 		delete(l.records, h)
 	}
 }
@@ -249,15 +271,40 @@ func (t *Translator) dropRecords(h uint64, obsolete func(record) bool) {
 // owners. End stores those again that are still valid.
 func (t *Translator) dropLedgerForClear(tier indexer.Tier) {
 	l := t.ledger
-	if l == nil || len(l.records) == 0 || !tier.Mask().Has(indexer.Device) {
+	if l == nil || l.count == 0 || !tier.Mask().Has(indexer.Device) {
 		return
 	}
-	hashes := slices.Sorted(maps.Keys(l.records)) // frames must not depend on map order
-	for _, h := range hashes {
+	drop := func(h uint64) {
 		t.dropRecords(h, func(r record) bool { return !t.hasBatch(t.parts.list[r.part].id) })
+		l.touch(h)
 	}
-	l.dirty = append(l.dirty, hashes...)
+	for _, h := range slices.Sorted(maps.Keys(l.records)) { // frames must not depend on map order
+		drop(h)
+	}
+	if l.attached > 0 {
+		t.hybrid.eachMapped(func(n node) {
+			if t.hybrid.hasState(n) {
+				t.detachRecords(n)
+				drop(n.hash)
+			}
+		})
+	}
 	t.flushRanges()
+}
+
+// inheritLedger restores the records once all blocks are mapped, so that they can be attached at once.
+func (t *Translator) inheritLedger(parts []Inherited) error {
+	for _, p := range parts {
+		for run := range byRun(p.Stretches) {
+			if run[0].Anchor != indexer.LedgerAnchor {
+				continue
+			}
+			if err := t.inheritRecords(t.parts.index(p.Partition), run); err != nil {
+				return fmt.Errorf("partition %d: %w: run %d: %w", p.Partition, ErrInherit, run[0].Run, err)
+			}
+		}
+	}
+	return nil
 }
 
 // inheritRecords restores one run of records and the counts in it.
@@ -292,7 +339,6 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
 			r.piece, r.shape = blocks[1].hash, blocks[1].word
 		}
 		blocks = blocks[r.blocks():]
-		t.ledger.add(r)
 		switch c := r.decode(); {
 		case r.encodedCount == doubtRecord:
 			t.keepDoubt(r.hash, r.part)
@@ -303,14 +349,18 @@ func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
 		case !t.inheritState(r.hash, c):
 			return errors.New("malformed record of a cache group")
 		}
+		t.addRecord(r)
 	}
 	return nil
 }
 
 // checkInherited checks the conditions on dumps that involve more than one run.
 func (t *Translator) checkInherited(parts []Inherited) error {
+	notHybrid := func(s indexer.Stretch) bool {
+		return s.Anchor != indexer.HybridAnchor && s.Anchor != indexer.LedgerAnchor
+	}
 	for _, p := range parts {
-		if t.hybrid != nil && slices.ContainsFunc(p.Stretches, func(s indexer.Stretch) bool { return s.Anchor == 0 }) {
+		if t.hybrid != nil && slices.ContainsFunc(p.Stretches, notHybrid) {
 			return errors.New("it holds blocks of both a hybrid and a full-attention model")
 		}
 	}

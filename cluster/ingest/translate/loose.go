@@ -46,7 +46,6 @@ func (t *Translator) dropLoose(h uint64, id uint32) looseBlock {
 	delete(t.loose, h)
 	t.copies.forget(h)
 	t.copies.markUncounted(h)
-	t.hybrid.touch(h)
 	t.dropTiers(id>>2, 1<<(id&3), dropped.tiers, true)
 	return dropped
 }

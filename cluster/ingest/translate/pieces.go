@@ -29,7 +29,7 @@ type pieceKey struct {
 // No count exceeds the engine's.
 type piece struct {
 	pieceKey
-	block  *node
+	block  uint64   // its hash
 	offset uint16   // number of the group's blocks that follow it in the indexed block
 	count  [2]uint8 // copies held, in the device and host tiers
 }
@@ -62,14 +62,17 @@ func (t *Translator) PlacePieces(id uint16, parent uint64, engines []uint64) {
 		}
 		y.unfinished[pieceKey{rest[len(rest)-1], g}] = slices.Clone(rest)
 	}
-	var block *node
+	var block uint64
+	known := false
 	offset := uint32(0)
 	for _, h := range slices.Backward(engines[:end]) {
 		offset++
 		switch {
 		case t.Lookup(h) != HashUnknown:
-			block, offset = y.nodes[h], 0
-		case block != nil && offset < needed && !t.hashHasBatch(block.hash):
+			block = h
+			known = y.knows(y.node(h))
+			offset = 0
+		case known && offset < needed && !t.hashHasBatch(block):
 			p := y.place(pieceKey{h, g}, block, uint16(offset))
 			for tier := range indexer.Tier(2) {
 				y.setPiece(p, tier, t.knownCopies(p.pieceKey, tier))
@@ -78,13 +81,11 @@ func (t *Translator) PlacePieces(id uint16, parent uint64, engines []uint64) {
 	}
 }
 
-// knownCopies returns the best count of a piece. Its node counts all events, but does not survive a failover.
+// knownCopies returns the best count of a piece. Its cell counts all events, but does not survive a failover.
 func (t *Translator) knownCopies(key pieceKey, tier indexer.Tier) (count uint8) {
-	if n := t.hybrid.nodes[key.hash]; n != nil {
-		count = n.state(key.group, tier).count
-	}
+	count = t.hybrid.count(t.hybrid.node(key.hash), columnOf(key.group, tier))
 	for _, p := range t.hybrid.pieces[key] {
-		if !t.hashHasBatch(p.block.hash) {
+		if !t.hashHasBatch(p.block) {
 			count = max(count, p.count[tier])
 		}
 	}
@@ -93,19 +94,22 @@ func (t *Translator) knownCopies(key pieceKey, tier indexer.Tier) (count uint8) 
 
 // place returns the piece of a block at an offset. It replaces a piece with another hash, which bounds the
 // pieces of a block whatever the engine sends.
-func (y *hybrid) place(key pieceKey, block *node, offset uint16) *piece {
-	if i := slices.IndexFunc(block.pieces, func(p *piece) bool { return p.group == key.group && p.offset == offset }); i >= 0 {
-		if block.pieces[i].hash == key.hash {
-			return block.pieces[i]
+func (y *hybrid) place(key pieceKey, block uint64, offset uint16) *piece {
+	pieces := y.piecesOf[block]
+	if i := slices.IndexFunc(pieces, func(p *piece) bool { return p.group == key.group && p.offset == offset }); i >= 0 {
+		if pieces[i].hash == key.hash {
+			return pieces[i]
 		}
-		y.dropPiece(block.pieces[i])
-		block.pieces = slices.Delete(block.pieces, i, i+1)
+		y.dropPiece(pieces[i])
+		pieces = slices.Delete(pieces, i, i+1)
 	}
 	if y.pieces == nil {
 		y.pieces = map[pieceKey][]*piece{}
+		y.piecesOf = map[uint64][]*piece{}
 	}
 	p := &piece{pieceKey: key, block: block, offset: offset}
-	block.pieces, y.pieces[key] = append(block.pieces, p), append(y.pieces[key], p)
+	y.piecesOf[block] = append(pieces, p)
+	y.pieces[key] = append(y.pieces[key], p)
 	y.placed++
 	return p
 }
@@ -114,20 +118,25 @@ func (y *hybrid) setPiece(p *piece, tier indexer.Tier, count uint8) {
 	if count != p.count[tier] {
 		y.held[tier] += int(min(count, 1)) - int(min(p.count[tier], 1))
 		p.count[tier] = count
-		y.mark(p.block)
+		y.mark(y.node(p.block))
 	}
 }
 
 // prunePieces drops the pieces of a block that no group holds; a store of the block brings them back. While the
 // block is mapped, it keeps those that few other blocks share, so that their counts survive a failover.
-func (y *hybrid) prunePieces(n *node) {
-	n.pieces = slices.DeleteFunc(n.pieces, func(p *piece) bool {
-		needless := n.depth == 0 || p.count == [2]uint8{} || len(y.pieces[p.pieceKey]) > keptSharers
+func (y *hybrid) prunePieces(n node) {
+	left := slices.DeleteFunc(y.piecesOf[n.hash], func(p *piece) bool {
+		needless := n.id == 0 || p.count == [2]uint8{} || len(y.pieces[p.pieceKey]) > keptSharers
 		if needless {
 			y.dropPiece(p)
 		}
 		return needless
 	})
+	if len(left) > 0 {
+		y.piecesOf[n.hash] = left
+	} else {
+		delete(y.piecesOf, n.hash)
+	}
 }
 
 // dropPiece removes a piece from the slot. The caller must remove it from its block.
@@ -143,15 +152,16 @@ func (y *hybrid) dropPiece(p *piece) {
 	}
 }
 
-// heldPieces returns how many of a group's consecutive blocks end with n, which the group holds, and lie inside it.
-func (y *hybrid) heldPieces(n *node, g int, tier indexer.Tier) uint32 {
-	if len(n.pieces) == 0 {
+// heldPieces returns how many of a group's consecutive blocks end with a block that it holds, and lie inside it.
+func (y *hybrid) heldPieces(block uint64, g int, tier indexer.Tier) uint32 {
+	pieces := y.piecesOf[block]
+	if len(pieces) == 0 {
 		return 1
 	}
-	y.offsets = append(y.offsets[:0], make([]bool, len(n.pieces)+2)...) // the last stays false
+	y.offsets = append(y.offsets[:0], make([]bool, len(pieces)+2)...) // the last stays false
 	y.offsets[0] = true
-	for _, p := range n.pieces {
-		if p.group == g && p.count[tier] > 0 && int(p.offset) <= len(n.pieces) {
+	for _, p := range pieces {
+		if p.group == g && p.count[tier] > 0 && int(p.offset) <= len(pieces) {
 			y.offsets[p.offset] = true
 		}
 	}

@@ -14,6 +14,7 @@ type taggedPosition struct {
 // If several engine hashes share a position (rule N6), a dump may name any of them as a run's parent.
 // Checkpoints depend on what the groups hold of the true parent, so the path tag in the run's mark selects it.
 func (t *Translator) linkInherited(parts []Inherited) {
+	var last node // the end of the previous stretch
 	for _, p := range parts {
 		var byPosition map[taggedPosition]uint64 // built only when needed
 		for i := range p.Stretches {
@@ -33,9 +34,23 @@ func (t *Translator) linkInherited(parts []Inherited) {
 					parent = tagged
 				}
 			}
-			t.inheritHybrid().link(st.Parent.Root, parent, st.Engines)
+			last = t.linkStretch(st, parent, last)
 		}
 	}
+}
+
+// linkStretch links a stretch below last if it continues that run, and otherwise below parent. It returns its end.
+func (t *Translator) linkStretch(st *indexer.Stretch, parent uint64, last node) node {
+	y := t.inheritHybrid()
+	blocks := t.scratch.probes(len(st.Engines))
+	for i, h := range st.Engines {
+		blocks[i].id = t.blocks.find(h)
+	}
+	if !t.blocks.follows(last.id, blocks[0].id) {
+		last = node{hash: parent}
+	}
+	y.link(st.Parent.Root, last, blocks)
+	return y.nodeAt(blocks[len(blocks)-1].id)
 }
 
 // parentIsAmbiguous reports whether the parent named by the dump is unmapped or has the wrong path tag.

@@ -32,8 +32,10 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	}
 	if t.hybrid != nil {
 		for _, h := range engines {
-			t.hybrid.touch(h)
-			t.dropCheckpoint(h, tier)
+			if n := t.hybrid.node(h); n.id != 0 {
+				t.hybrid.touch(n)
+				t.dropCheckpoint(n, tier)
+			}
 		}
 	}
 	t.flushRanges()
@@ -46,7 +48,7 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	return out
 }
 
-// remove applies a removal of at most removeBatch hashes. It has a fast path for slots without lower tiers.
+// remove applies a removal of at most removeBatch hashes. It has a fast path for slots without lower tiers or groups.
 func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	m := &t.blocks
 	if m.count == 0 {
@@ -56,7 +58,7 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 		return
 	}
 	probes := t.scratch.probes(len(engines))
-	if tier == indexer.Device && m.lower == nil {
+	if tier == indexer.Device && m.lower == nil && t.hybrid == nil {
 		if len(t.copies.extra[tier]) > 0 {
 			t.scratch.keys = slices.DeleteFunc(append(t.scratch.keys[:0], engines...), func(h uint64) bool { return t.copies.take(h, tier) })
 			out.Trimmed, engines = out.Trimmed+len(engines)-len(t.scratch.keys), t.scratch.keys
@@ -188,6 +190,9 @@ func (t *Translator) dropUnit(u, dead uint32, tier indexer.Tier, send bool) {
 		t.dropPositions(tier, run, t.runs.at(run), m.pos(u<<2), dead)
 	}
 	m.clearTierBits(u, dead, tier)
+	if t.hybrid != nil {
+		t.unlink(u, dead&^m.liveBits(u))
+	}
 	if m.liveBits(u) == 0 {
 		m.freeUnit(u)
 		t.releaseUnit(run, t.runs.at(run))
@@ -260,6 +265,7 @@ func (t *Translator) clearAll() int {
 		t.stats.Held[tier] = 0
 	}
 	t.blocks.reset()
+	t.hybrid.reset()
 	t.runs.each(func(run uint32, rec *runRecord) {
 		t.namespaces.release(rec.ns)
 		t.runs.retire(&t.parts, run)

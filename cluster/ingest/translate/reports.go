@@ -62,7 +62,7 @@ func (t *Translator) mayBeReport(engines []uint64, missed bool) bool {
 	_, pathOnly := t.Hybrid()
 	absent := func(h uint64) bool {
 		if pathOnly {
-			return !t.copies.uncounted.has(h) && (t.hybrid.nodes[h] == nil || !t.hybrid.nodes[h].heldIn(indexer.Device))
+			return !t.copies.uncounted.has(h) && !t.hybrid.heldIn(t.hybrid.node(h), indexer.Device)
 		}
 		return !t.copies.uncounted.has(h) && !t.tiersOf(h).Has(indexer.Device) && !t.pool.has(h)
 	}
@@ -83,8 +83,8 @@ func (t *Translator) mayBeReport(engines []uint64, missed bool) bool {
 func (t *Translator) Lacks(id uint16, engines []uint64) bool {
 	g := t.hybrid.group(id)
 	return g >= 0 && !t.hybrid.pathOnly && t.losses() == t.lossesAtClear && slices.ContainsFunc(engines, func(h uint64) bool {
-		n := t.hybrid.nodes[h]
-		return n != nil && n.state(g, indexer.Device).count == 0 && t.blocks.find(h) != 0 && !t.hashHasBatch(h) && !t.copies.uncounted.has(h)
+		n := t.hybrid.node(h)
+		return n.id != 0 && t.hybrid.count(n, columnOf(g, indexer.Device)) == 0 && !t.hashHasBatch(h) && !t.copies.uncounted.has(h)
 	})
 }
 

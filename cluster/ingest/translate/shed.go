@@ -174,7 +174,9 @@ func (t *Translator) shedTail(units *[]uint32, from, n int) (dropped int) {
 			if live>>off&1 != 0 {
 				h := m.unit(u)[1+off]
 				t.copies.forget(h)
-				t.hybrid.forget(h, indexer.AllTiers.Mask())
+				if t.hybrid != nil {
+					t.forgetCounts(node{h, u<<2 | uint32(off)}, indexer.AllTiers.Mask())
+				}
 				dead |= 1 << off
 				dropped++
 			}

@@ -220,7 +220,6 @@ func (t *Translator) apply(s *Store, at place, ids []uint32, dropped []looseBloc
 // claim adds a tier to a mapped block. If the tier already holds the block, it counts a duplicate.
 func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome) {
 	t.runs.touch(t.runOf(id))
-	t.hybrid.touch(h)
 	if t.blocks.tiers(id).Has(tier) {
 		t.copies.add(h, tier)
 		out.Trimmed++
@@ -228,6 +227,7 @@ func (t *Translator) claim(id uint32, h uint64, tier indexer.Tier, out *Outcome)
 	}
 	out.Claimed++
 	t.addTier(id, tier)
+	t.hybrid.touch(node{h, id})
 }
 
 func (t *Translator) addTier(id uint32, tier indexer.Tier) {
@@ -264,7 +264,7 @@ func (t *Translator) storeStretch(at place, tier indexer.Tier, engines []uint64,
 			return at, false
 		}
 		if t.hybrid != nil {
-			t.placeHybrid(at, column, &parent)
+			t.placeHybrid(at, m, &parent)
 		}
 		locals, copied := t.builder(uint32(rec.part)).Store(tier, rec.name(), uint32(start), parent, m)
 		appendLocals(locals[:0], c, first+done, first+done+m, seed)

@@ -54,6 +54,9 @@ type blockMap struct {
 	lowestHole int           // chunks has no nil entry below this index
 	empty      []uint32      // chunks that became empty since the last trimUnits
 
+	annexes     []*annexChunk // by chunk, only in a hybrid slot; may be shorter than chunks
+	annexChunks int           // number of those that are not nil
+
 	removed int      // entries removed since the last size check in fit
 	burst   int      // largest single store or removal since then
 	churned bool     // shrink has checked the size, so the initial growth is over
@@ -74,13 +77,14 @@ func (m *blockMap) bytes() uint64 {
 			n += chunkUnits * 2
 		}
 	}
-	return n
+	return n + uint64(m.annexChunks)*annexChunkBytes + uint64(cap(m.annexes))*8
 }
 
 // reset removes all blocks and releases the memory.
 func (m *blockMap) reset() {
-	for _, c := range m.chunks {
+	for at, c := range m.chunks {
 		if c != nil {
+			m.dropAnnexes(at)
 			release(m.mem, c[:])
 		}
 	}
@@ -368,6 +372,7 @@ func (m *blockMap) moveUnit(from uint32) {
 	to := m.allocUnit()
 	src, dst := m.unit(from), m.unit(to)
 	*dst = *src
+	m.moveAnnex(from, to)
 	if low := m.lowerOf(from); low != 0 {
 		m.lowerWord(to)[to%chunkUnits] = low
 	}

@@ -75,6 +75,7 @@ func New(cfg Config) *Translator {
 // Close releases the translator's memory. The translator must not be used afterwards.
 func (t *Translator) Close() {
 	t.blocks.reset()
+	t.hybrid.reset()
 	t.runs.close()
 	t.pool.clear(indexer.AllTiers)
 }
@@ -152,8 +153,9 @@ func (t *Translator) Stats() Stats {
 	if t.hybrid != nil {
 		s.Held[indexer.DeviceCheckpoint], s.Held[indexer.HostCheckpoint] = 0, 0
 	}
-	s.HeapBytes = 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)) + t.ledger.bytes() + t.hybrid.bytes()
-	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + s.HeapBytes
+	s.HeapBytes = 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)) + t.ledger.bytes()
+	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + s.HeapBytes + t.hybrid.bytes()
+	s.HeapBytes += t.hybrid.heapBytes()
 	return s
 }
 

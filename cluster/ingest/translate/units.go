@@ -225,6 +225,7 @@ func (m *blockMap) addChunk() {
 // dropChunk releases an empty chunk.
 func (m *blockMap) dropChunk(at int) {
 	release(m.mem, m.chunks[at][:])
+	m.dropAnnexes(at)
 	m.chunks[at] = nil
 	m.free[at] = 0
 	m.freeUnits -= chunkUnits

@@ -12,6 +12,9 @@
 //	raise          as over, and then the budget grows by half: all is exact within two minutes
 //	density        130 M blocks from events take at most 42 B of RSS each
 //	density-dumps  the same from dumps
+//	window         20 M blocks with a sliding-window group and one checkpoint per turn take at most 80 B of RSS each
+//	window-all     the same if that group retains every block
+//	mamba          as window, with a Mamba group
 //	repair         one of three nodes dies, and the others cannot hold its share: status warns, all is exact within 10 s, and no block is dropped
 //	join           as over, and then three nodes join: dropping ends within 30 s, and all is exact within two minutes
 //	restart        three nodes with 65 M blocks restart one by one: no old prompt scores low, marked or not
@@ -20,8 +23,8 @@
 //
 // Nodes have default settings, except --query-deadline=2s outside the row restart.
 // In every row, no score is too high, no worker is cleared, no node is quarantined, and peak RSS stays within any budget.
-// The rows host, raise, join and density-dumps exist only in Dynamo's format. The rows host and restart measure delays, so they
-// need an idle core. The others wait for a slow node.
+// The rows host, raise, join and density-dumps exist only in Dynamo's format, and the hybrid models only in vLLM's.
+// The rows host and restart measure delays, so they need an idle core. The others wait for a slow node.
 package overflow
 
 import (
@@ -89,7 +92,7 @@ func Check(ctx context.Context, c Config, out io.Writer) error {
 		fit := &capacity{blocks: c.Fits}
 		for _, row := range rows {
 			selected := len(c.Rows) == 0 || slices.Contains(c.Rows, row.name)
-			if !selected || row.dynamoOnly && format != "dynamo" {
+			if !selected || cmp.Or(row.format, format) != format {
 				continue
 			}
 			t := &trial{Config: c, out: out, name: fmt.Sprintf("%s-%s-%d", row.name, format, c.PageSize), dynamo: format == "dynamo", fit: fit}
@@ -110,7 +113,7 @@ func Check(ctx context.Context, c Config, out io.Writer) error {
 		}
 	}
 	if len(summary) == 0 {
-		return fmt.Errorf("the rows %q need the format dynamo", c.Rows)
+		return fmt.Errorf("the rows %q do not exist in the formats %q: omit -formats", c.Rows, c.Formats)
 	}
 	fmt.Fprintf(out, "\n%s\n", strings.Join(summary, "\n"))
 	if len(failed) > 0 {

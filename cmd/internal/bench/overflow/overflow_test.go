@@ -29,11 +29,11 @@ func TestCompareChecksBothTiers(t *testing.T) {
 
 func TestBadSettingsAreNamed(t *testing.T) {
 	for want, edit := range map[string]func(*Config){
-		"unknown row":            func(c *Config) { c.Rows = []string{"under"} },
-		"invalid format":         func(c *Config) { c.Formats = []string{"json"} },
-		"invalid page size":      func(c *Config) { c.PageSize = 0 },
-		"invalid duration":       func(c *Config) { c.Duration = 0 },
-		"need the format dynamo": func(c *Config) { c.Rows, c.Formats = []string{"host"}, []string{"vllm"} },
+		"unknown row":       func(c *Config) { c.Rows = []string{"under"} },
+		"invalid format":    func(c *Config) { c.Formats = []string{"json"} },
+		"invalid page size": func(c *Config) { c.PageSize = 0 },
+		"invalid duration":  func(c *Config) { c.Duration = 0 },
+		"omit -formats":     func(c *Config) { c.Rows, c.Formats = []string{"host"}, []string{"vllm"} },
 	} {
 		c := Defaults
 		edit(&c)

@@ -17,30 +17,35 @@ const (
 	maxStreamWait                     = 250 * time.Millisecond
 	maxRefill                         = 2 * time.Minute
 	maxBlockBytes                     = 42
+	maxHybridBlockBytes               = 80
 	maxGrowth                         = 1.5 // of the peak RSS due to --memory-limit; garbage varies between runs
 )
 
 const (
 	slightOverflow, largeOverflow = 1.3, 4 // times what fits
+	windowTokens                  = 1024   // as in Gemma 3
 	hostRanks                     = 8
 )
 
 type row struct {
 	name           string
 	run            func(*trial) error
-	budget, blocks int // the defaults
-	dynamoOnly     bool
+	budget, blocks int    // the defaults
+	format         string // the only one; "" = both
 }
 
 var rows = []row{
 	{name: "over", run: (*trial).over, budget: 1024 * mib},
 	{name: "over4", run: (*trial).farOver, budget: 1024 * mib},
-	{name: "host", run: (*trial).host, budget: 2048 * mib, blocks: hostRanks * 3e6, dynamoOnly: true},
-	{name: "raise", run: (*trial).raise, budget: 1024 * mib, dynamoOnly: true},
+	{name: "host", run: (*trial).host, budget: 2048 * mib, blocks: hostRanks * 3e6, format: "dynamo"},
+	{name: "raise", run: (*trial).raise, budget: 1024 * mib, format: "dynamo"},
 	{name: "density", run: func(t *trial) error { return t.density(true) }, blocks: 130e6},
-	{name: "density-dumps", run: func(t *trial) error { return t.density(false) }, blocks: 130e6, dynamoOnly: true},
+	{name: "density-dumps", run: func(t *trial) error { return t.density(false) }, blocks: 130e6, format: "dynamo"},
+	{name: "window", run: func(t *trial) error { return t.hybridDensity(windowTokens, t.Tokens/turns) }, blocks: 20e6, format: "vllm"},
+	{name: "window-all", run: func(t *trial) error { return t.hybridDensity(windowTokens, t.PageSize) }, blocks: 20e6, format: "vllm"},
+	{name: "mamba", run: func(t *trial) error { return t.hybridDensity(t.PageSize, t.Tokens/turns) }, blocks: 20e6, format: "vllm"},
 	{name: "repair", run: (*trial).repair, budget: 1024 * mib},
-	{name: "join", run: (*trial).join, budget: 1024 * mib, dynamoOnly: true},
+	{name: "join", run: (*trial).join, budget: 1024 * mib, format: "dynamo"},
 	{name: "restart", run: (*trial).restart, blocks: 65e6},
 	{name: "sized", run: func(t *trial) error { return t.sized(4, 0) }, blocks: 45e6},
 	{name: "sized-host", run: func(t *trial) error { return t.sized(3, 4) }, blocks: 20e6},
@@ -217,9 +222,20 @@ func (t *trial) markerDelay() (time.Duration, error) {
 }
 
 func (t *trial) density(fromEvents bool) error {
-	const rest = 15 * time.Second // in which the node can return the memory of loading
 	t.FromEvents = fromEvents
-	if err := t.load(1, t.Blocks); err != nil {
+	return t.findDensity(t.shape(t.Blocks), maxBlockBytes)
+}
+
+// hybridDensity takes the window and the distance of checkpoints in tokens.
+func (t *trial) hybridDensity(window, interval int) error {
+	fleet := t.shape(t.Blocks)
+	fleet.Group = pacedfleet.StateGroup{Window: window / t.PageSize, Interval: interval / t.PageSize}
+	return t.findDensity(fleet, maxHybridBlockBytes)
+}
+
+func (t *trial) findDensity(fleet pacedfleet.Config, maxBytes float64) error {
+	const rest = 15 * time.Second // in which the node can return the memory of loading
+	if err := t.loadFleet(1, fleet); err != nil {
 		return err
 	}
 	if err := errors.Join(t.findExact(), bench.Sleep(t.ctx, rest)); err != nil {
@@ -227,7 +243,7 @@ func (t *trial) density(fromEvents bool) error {
 	}
 	n, blocks := t.serving()[0], float64(t.fleet.Held())
 	each := n.Memory("VmRSS") / blocks
-	t.find("density", each <= maxBlockBytes, "%.1f B of RSS per block after a rest of %v, and %.1f B at the peak", each, rest, n.Memory("VmHWM")/blocks)
+	t.find("density", each <= maxBytes, "%.1f B of RSS per block after a rest of %v, and %.1f B at the peak", each, rest, n.Memory("VmHWM")/blocks)
 	return nil
 }
 

@@ -11,6 +11,7 @@ import (
 type Conversation struct {
 	Worker int
 	// Of its Stored blocks, the first Held are in some tier, and the first Device on the device.
+	// For a hybrid model, both end at a checkpoint.
 	Stored, Held, Device int
 	Begun, Grown         time.Time // its first and its latest store
 
@@ -26,11 +27,11 @@ func (f *Fleet) Conversations(i int) (out []Conversation) {
 	}
 	for _, r := range append([]request{widest.evicted}, widest.cached...) {
 		if r.stored > 0 {
-			out = append(out, Conversation{Worker: i, Stored: r.stored, Held: r.held, Begun: r.begun, Grown: r.grown, start: r.start})
+			out = append(out, Conversation{Worker: i, Stored: r.stored, Held: f.Group.resumable(r.held), Begun: r.begun, Grown: r.grown, start: r.start})
 		}
 	}
 	for k, r := range w.cached {
-		out[len(out)-len(w.cached)+k].Device = r.held
+		out[len(out)-len(w.cached)+k].Device = f.Group.resumable(r.held)
 	}
 	return out
 }

@@ -53,6 +53,7 @@ func startOf(n int) int { return SystemTokens + n*1_000_003%poolStarts }
 // encoder has the buffers for encoding one batch at a time.
 type encoder struct {
 	pageSize                int
+	group                   StateGroup
 	removed, stored, locals []uint64
 	payload                 []byte
 }
@@ -85,6 +86,9 @@ func (e *encoder) batch(u update, now time.Time) batch {
 	}
 	if len(e.removed) == 0 {
 		events = events[1:]
+	}
+	if e.group.Window > 0 {
+		events = e.group.withEvents(u, events)
 	}
 	e.payload = encode.Append(e.payload[:0], encode.VLLMMap, &encode.Batch{Time: float64(now.UnixMicro()) / 1e6, Events: events})
 

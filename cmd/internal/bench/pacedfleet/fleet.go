@@ -46,6 +46,8 @@ type Config struct {
 	HostCapacity int
 	// Turns is the requests of one conversation, which ends early if it would outgrow the cache. It excludes probes.
 	Turns int
+	// Group needs vLLM's format. Of the right scores, only Conversations takes it into account.
+	Group StateGroup
 	// Serve gives every worker an HTTP API that responds at once.
 	Serve bool
 	// PageSize is the tokens of a block. It divides SystemTokens; 0 = BlockSize.
@@ -106,7 +108,7 @@ type worker struct {
 // Open opens the sockets. They close with Close, and all but libzmq's also when ctx ends.
 func Open(ctx context.Context, c Config) (*Fleet, error) {
 	c.PageSize, c.Batches = cmp.Or(c.PageSize, BlockSize), cmp.Or(c.Batches, RequestBatches)
-	f := &Fleet{Config: c, random: rand.New(rand.NewPCG(1+c.Seed, 2)), sockets: newSockets(ctx), encoder: encoder{pageSize: c.PageSize}}
+	f := &Fleet{Config: c, random: rand.New(rand.NewPCG(1+c.Seed, 2)), sockets: newSockets(ctx), encoder: encoder{pageSize: c.PageSize, group: c.Group}}
 	var err error
 	if c.Libzmq != nil {
 		if f.engines, err = openEngines(*c.Libzmq, c.Workers); err != nil {

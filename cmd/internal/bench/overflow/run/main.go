@@ -29,7 +29,7 @@ func parseFlags() overflow.Config {
 	c := overflow.Defaults
 	flag.StringVar(&c.Binary, "binary", "bin/kvcluster", "the kvcluster program to run")
 	flag.StringVar(&c.Dir, "out", "chaos-out", "directory in which each invocation creates its own directory")
-	flag.Func("rows", "some of over,over4,host,raise,density,density-dumps,restart (default all)", list(&c.Rows, ','))
+	flag.Func("rows", "some of the rows that package overflow lists, such as over,density (default all)", list(&c.Rows, ','))
 	flag.Func("formats", "event formats (default vllm,dynamo)", list(&c.Formats, ','))
 	flag.Func("node-flags", "further flags for every node, separated by spaces", list(&c.NodeFlags, ' '))
 	flag.IntVar(&c.PageSize, "page-size", c.PageSize, "tokens per block")

@@ -1,0 +1,177 @@
+package translate
+
+import (
+	"maps"
+	"math/bits"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// node refers to one engine hash of a hybrid slot. It is valid until the hash is mapped or unmapped, or units move.
+type node struct {
+	hash uint64
+	id   uint32 // the block; 0 = not mapped
+}
+
+func (y *hybrid) node(h uint64) node    { return node{h, y.blocks.find(h)} }
+func (y *hybrid) nodeAt(id uint32) node { return node{y.blocks.key(id), id} }
+
+func (y *hybrid) tiers(n node) indexer.TierMask {
+	if n.id == 0 {
+		return 0
+	}
+	return y.blocks.tiers(n.id)
+}
+
+func (y *hybrid) list(n node) cellList {
+	if n.id == 0 {
+		return y.unplaced[n.hash]
+	}
+	return y.blocks.annex(n.id >> 2).cells[n.id&3]
+}
+
+func (y *hybrid) setList(n node, l cellList) {
+	switch {
+	case n.id != 0:
+		y.blocks.annex(n.id >> 2).cells[n.id&3] = l
+	case l == 0:
+		delete(y.unplaced, n.hash)
+	default:
+		y.unplaced[n.hash] = l
+		y.peakUnplaced = max(y.peakUnplaced, len(y.unplaced))
+	}
+}
+
+// hasState is false for the many blocks that only the full-attention group knows. They need no refresh.
+func (y *hybrid) hasState(n node) bool {
+	return y.list(n) != 0 || y.tiers(n)&^residentTiers != 0 || y.placed > 0 && len(y.piecesOf[n.hash]) > 0
+}
+
+// knows reports whether a node is mapped, has a state or has children.
+func (y *hybrid) knows(n node) bool { return n.id != 0 || y.hasState(n) || !y.isLeaf(n) }
+
+func (y *hybrid) count(n node, col column) uint8 {
+	if c := y.cells.find(y.list(n), col); c != nil {
+		return c.count
+	}
+	return 0
+}
+
+// edit returns a cell for writing, and adds it if needed.
+func (y *hybrid) edit(n node, col column) *cell {
+	list := y.list(n)
+	if c := y.cells.find(list, col); c != nil {
+		return c
+	}
+	list = y.cells.push(list, cell{column: col})
+	y.setList(n, list)
+	return y.cells.at(list.first())
+}
+
+func (t *Translator) setCount(n node, col column, count uint8) {
+	y := t.hybrid
+	if c := y.edit(n, col); c.count != count {
+		t.detachRecord(n, c)
+		y.held[col.tier()] += int(min(count, 1)) - int(min(c.count, 1))
+		c.count = count
+	}
+	y.mark(n)
+}
+
+// heldIn reports whether any group holds a node in the tier.
+func (y *hybrid) heldIn(n node, tier indexer.Tier) bool {
+	for c := range y.cells.all(y.list(n)) {
+		if c.count > 0 && c.column.tier() == tier {
+			return true
+		}
+	}
+	return false
+}
+
+// forgetCounts sets the counts of a node and its pieces to 0 in the given tiers of every group.
+func (t *Translator) forgetCounts(n node, tiers indexer.TierMask) {
+	y := t.hybrid
+	for c := range y.cells.all(y.list(n)) {
+		if tiers.Has(c.column.tier()) {
+			t.setCount(n, c.column, 0)
+		}
+	}
+	for _, p := range y.piecesOf[n.hash] {
+		for tier := range indexer.Tier(2) {
+			if tiers.Has(tier) {
+				y.setPiece(p, tier, 0)
+			}
+		}
+	}
+}
+
+// mark queues a node for the refresh at the end of the batch.
+func (y *hybrid) mark(n node) {
+	if list := y.list(n); list&queued == 0 {
+		y.setList(n, list|queued)
+		y.dirty = append(y.dirty, n.hash)
+	}
+}
+
+// unmark reports whether a node was queued. Its hash stays in hybrid.dirty, where it is then skipped.
+func (y *hybrid) unmark(n node) bool {
+	list := y.list(n)
+	y.setList(n, list&^queued)
+	return list&queued != 0
+}
+
+// touch marks a mapped node after its tiers have changed, if that can have an effect.
+func (y *hybrid) touch(n node) {
+	if y != nil && (y.hasState(n) || y.pathOnly && y.isLeaf(n)) {
+		y.mark(n)
+	}
+}
+
+// markAll marks every node with a state, and those at which a state or the release of a path can begin. Frames
+// must not depend on map order, so it sorts the keys.
+func (y *hybrid) markAll() {
+	y.eachMapped(func(n node) {
+		if y.blocks.pos(n.id) == 0 {
+			y.mark(n)
+		}
+		y.touch(n)
+	})
+	others := slices.AppendSeq(slices.Collect(maps.Keys(y.unplaced)), maps.Keys(y.piecesOf))
+	slices.Sort(others)
+	for _, h := range others {
+		y.mark(y.node(h))
+	}
+}
+
+func (y *hybrid) eachMapped(visit func(node)) {
+	y.blocks.eachUnit(func(u uint32) {
+		for live := y.blocks.liveBits(u); live != 0; live &= live - 1 {
+			visit(y.nodeAt(u<<2 | uint32(bits.TrailingZeros32(live))))
+		}
+	})
+}
+
+// compactCells moves the cells into fewer pages, once enough are free to pay for a scan of the slot.
+func (y *hybrid) compactCells() {
+	if y.cells.live == 0 {
+		y.cells.reset()
+	}
+	if free := int(y.cells.made) - y.cells.live; free < y.cells.live/4+y.blocks.len()/16+int(pageCells) {
+		return
+	}
+	old := y.cells
+	y.cells = cellTable{mem: old.mem}
+	move := func(n node) {
+		var moved cellList
+		for c := range old.all(y.list(n)) {
+			moved = y.cells.push(moved, *c)
+		}
+		y.setList(n, moved)
+	}
+	y.eachMapped(move)
+	for h := range y.unplaced {
+		move(node{hash: h})
+	}
+	old.reset()
+}
