@@ -63,13 +63,9 @@ func (c *call) parse(b body, msgpack bool) (*request, error) {
 	if err := c.readBody(); err != nil {
 		return nil, err
 	}
-	q, _ := c.router.bodies.Get().(*request)
-	if q == nil {
-		q = &request{}
-	}
-	q.reset()
+	q := c.newRequest()
 	q.msgpack = format == formatMsgpack
-	c.req, q.tokens = q, c.body.tokens[:0]
+	q.tokens = c.body.tokens[:0]
 	var err error
 	if format == formatPacked {
 		err = b.parsePacked(c.body.raw, q)
@@ -141,30 +137,38 @@ func (c *call) releaseLarge() {
 }
 
 // After largeBodyGrace, a request that holds a large-body token must average minLargeBodyRate bytes per second,
-// or it fails with 408. Otherwise a few slow clients could block all other large queries.
+// or it fails with 408. Otherwise a few slow clients could block all other large queries. A smaller admitted
+// body blocks fewer, and gets smallBodyGrace.
 const (
 	minLargeBodyRate = 256 << 10
 	largeBodyGrace   = time.Second
+	smallBodyGrace   = 5 * time.Second
 )
 
 // readUntil sets the deadline for reading the body. It does nothing on a connection without deadlines, which
 // only tests have.
 func (c *call) readUntil(t time.Time) { _ = http.NewResponseController(c.w).SetReadDeadline(t) }
 
-// maxDiscardBytes and discardTimeout bound how much of an oversized body is read and discarded.
+// maxDiscardBytes and discardTimeout bound how much of a rejected body is read and discarded.
 const (
 	maxDiscardBytes = 64 << 20
 	discardTimeout  = 5 * time.Second
 )
 
-// tooLarge rejects an oversized body. It discards the rest of the body first, because many clients read the
+// reject returns the error for an unread body. It discards the rest of the body first, because many clients read the
 // response only after sending everything, and would otherwise see a broken connection.
-func (c *call) tooLarge() error {
+func (c *call) reject(err error) error {
 	c.releaseLarge()
+	c.releaseBody()
+	c.input.Release()
 	c.readUntil(time.Now().Add(discardTimeout))
-	_, _ = io.CopyN(io.Discard, c.r.Body, maxDiscardBytes) // the response is the same if this fails
+	buffer := c.router.memory.bodies[0].Get().(*bodyMemory)
+	buffer.reset(0)
+	// io.Discard alone would read 8 KiB at a time. The response is the same if this fails.
+	_, _ = io.CopyBuffer(struct{ io.Writer }{io.Discard}, io.LimitReader(c.r.Body, maxDiscardBytes), buffer.raw[:freeBytes])
+	c.router.memory.bodies[0].Put(buffer)
 	c.w.Header().Set("Connection", "close")
-	return c.sizeError()
+	return err
 }
 
 func (c *call) sizeError() error {
@@ -178,18 +182,21 @@ type bodyMemory struct {
 	tokens []uint32 // backs request.tokens
 }
 
+func (b *bodyMemory) bytes(q *request) int64 { return int64(cap(b.raw) + 4*cap(q.tokens)) }
+
 // releaseBody invalidates the body's bytes, the tokens, and hashes that are in the body. It may be called again.
 func (c *call) releaseBody() {
 	if c.body == nil {
 		return
 	}
 	if c.req != nil {
+		c.input.Resize(max(0, c.input.Bytes()-c.body.bytes(c.req)))
 		c.body.tokens, c.req.tokens = c.req.tokens, nil
 		if c.req.inBody {
 			c.req.hashes[0] = nil
 		}
 	}
-	c.router.memory.Put(c.body)
+	c.router.memory.bodies[c.class].Put(c.body)
 	c.body = nil
 }
 
@@ -200,51 +207,86 @@ func (c *call) readBody() error {
 		if c.r.Header.Get("Expect") != "" {
 			return c.sizeError() // the client waits for 100 Continue, so there is nothing to discard
 		}
-		return c.tooLarge()
+		return c.reject(c.sizeError())
 	}
 	end := time.Now().Add(c.router.cfg.ReadTimeout)
-	var due time.Time // for a large body, the deadline of the next read
-	if c.body, _ = c.router.memory.Get().(*bodyMemory); c.body == nil {
-		c.body = &bodyMemory{}
-	}
-	buf := c.body.raw[:0]
-	if n := c.r.ContentLength; n > 0 && int64(cap(buf)) < n+1 {
-		// Content-Length is untrusted, so at most largeBody bytes are allocated before data arrives.
-		buf = make([]byte, 0, min(max(n+1, 2*int64(cap(buf))), largeBody))
-	}
+	var due time.Time // for an admitted body, the deadline of the next read
+	c.body = c.router.memory.bodies[0].Get().(*bodyMemory)
+	c.body.reset(0)
 	in := http.MaxBytesReader(c.w, c.r.Body, limit)
 	for {
-		if !c.large && len(buf) >= largeBody { // received bytes count, so a header alone takes no token
-			if err := c.acquireLarge(); err != nil {
-				return err
+		if len(c.body.raw) == cap(c.body.raw) { // received bytes count, so a header alone takes no memory
+			if err := c.growBody(); err != nil {
+				return c.reject(err)
 			}
-			due = time.Now().Add(largeBodyGrace)
+			due = time.Now().Add(smallBodyGrace)
+			if c.large {
+				due = time.Now().Add(largeBodyGrace)
+			}
 		}
-		if c.large && due.Before(end) {
+		if due.After(end) {
+			due = end
+		}
+		if c.class > 0 {
 			c.readUntil(due)
 		}
-		if len(buf) == cap(buf) {
-			buf = append(make([]byte, 0, min(max(2*int64(len(buf)), 512), limit+1)), buf...)
-		}
+		buf := c.body.raw
 		n, err := in.Read(buf[len(buf):cap(buf)])
-		buf = buf[:len(buf)+n]
+		c.body.raw = buf[:len(buf)+n]
 		due = due.Add(time.Duration(n) * time.Second / minLargeBodyRate)
 		if err == nil {
 			continue
 		}
-		c.body.raw = buf
 		var large *http.MaxBytesError
 		switch {
 		case err == io.EOF:
-			if c.large {
+			if c.class > 0 {
 				c.readUntil(end) // net/http keeps reading to detect a disconnect
 			}
 			return nil
 		case errors.As(err, &large):
-			return c.tooLarge()
+			return c.reject(c.sizeError())
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return &plainError{http.StatusRequestTimeout, "request body did not arrive in time"}
 		}
 		return &plainError{http.StatusBadRequest, "request body could not be read: " + err.Error()}
 	}
+}
+
+// reset empties the body. The spare byte lets a read find the end of a body that fills its class.
+func (b *bodyMemory) reset(class sizeClass) {
+	if b.raw == nil {
+		b.raw = make([]byte, class.bytes()+1)
+	}
+	b.raw = b.raw[:0]
+}
+
+// growBody waits for the memory of the whole body, and moves its beginning there.
+func (c *call) growBody() error {
+	class := classOf(c.expectedLength())
+	if refusal := c.admit(&c.input, class.kind(), bodyFactor*class.bytes(), c.router.cfg.QueueTimeout); refusal != nil {
+		return refusal
+	}
+	if !c.large && class.bytes() > largeBody {
+		if err := c.acquireLarge(); err != nil {
+			return err
+		}
+	}
+	grown := c.router.memory.bodies[class].Get().(*bodyMemory)
+	grown.reset(class)
+	grown.raw = append(grown.raw, c.body.raw...)
+	c.releaseBody()
+	c.body = grown
+	c.class = class
+	return nil
+}
+
+// expectedLength returns the declared length of the body. Without one, it assumes the longest of the next kind.
+func (c *call) expectedLength() int64 {
+	for _, length := range [...]int64{c.r.ContentLength, largeBody, hugeBody} {
+		if length >= int64(len(c.body.raw)) {
+			return length
+		}
+	}
+	return c.route.maxBody
 }

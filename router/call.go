@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/internal/quota"
 	"github.com/kvcluster/kvcluster/router/internal/ui"
 )
 
@@ -25,6 +26,9 @@ type call struct {
 	member string      // member name from the URL path
 	large  bool        // holds a token of Router.large
 	search *searcher   // borrowed from Router.pool; nil = none
+
+	class         sizeClass   // of body and req
+	input, output quota.Grant // for the request and for its response
 }
 
 var unknownRoute = route{path: "unknown"}
@@ -52,6 +56,8 @@ func (r *Router) serve(w http.ResponseWriter, req *http.Request) {
 	finished := false
 	defer func() {
 		c.releaseLimits()
+		c.input.Release()
+		c.output.Release()
 		if !finished { // a panic: the call's memory is not reused
 			cause := recover()
 			if cause == http.ErrAbortHandler {
@@ -128,8 +134,12 @@ func (c *call) account(start time.Time) {
 func (r *Router) release(c *call) {
 	c.releaseBody()
 	if c.req != nil {
-		r.bodies.Put(c.req)
+		r.memory.requests[c.class].Put(c.req)
 	}
+	if cap(c.out) > maxPooledResponse {
+		c.out = nil
+	}
+	c.class = 0
 	c.w, c.r, c.req = nil, nil, nil
 	r.calls.Put(c)
 }
@@ -150,6 +160,13 @@ func (c *call) empty(status int) {
 
 func (c *call) send(status int, contentType string, body []byte) {
 	c.releaseLimits() // so that a client that reads slowly does not block other requests
+	if status == http.StatusOK {
+		c.releaseBody()
+		if refusal := c.admitResponse(len(body)); refusal != nil {
+			c.writeAPIError(refusal)
+			return
+		}
+	}
 	c.code = status
 	if c.route != nil && c.route.changesWorkers {
 		c.announceCatalog(c.router.cluster.View())

@@ -39,6 +39,9 @@ type Config struct {
 	// 12 MiB. Further ones wait up to QueueTimeout. An admitted body must arrive at 256 KiB per second on
 	// average, or the request fails. Default 64.
 	MaxLargeBodies int
+	// Memory admits dumps, and the bodies and responses above 32 KiB. A request that gets none within QueueTimeout
+	// receives 503. nil = no limit.
+	Memory MemoryBudget
 	// SilentAfter is how long a registered stream may send nothing before it gets a warning. Default 60 s.
 	SilentAfter time.Duration
 	// ShutdownTimeout is how long running requests may continue after Run's context ends. Default 5 s.

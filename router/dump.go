@@ -25,6 +25,9 @@ func (c *call) dump() error {
 	if err != nil {
 		return err
 	}
+	if refusal := c.admitDump(); refusal != nil {
+		return refusal
+	}
 	var groups []*catalog.Group
 	view := c.router.cluster.View()
 	for _, g := range view.Groups() {

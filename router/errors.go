@@ -93,7 +93,6 @@ func (c *call) writeError(err error) {
 		c.writeAPIError(&apiError{status: http.StatusBadRequest, text: err.Error()})
 	case errors.Is(err, ErrUnavailable), errors.Is(err, catalog.ErrExhausted), errors.Is(err, indexer.ErrClosed),
 		errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
-		c.w.Header().Set("Retry-After", "1")
 		c.writeAPIError(&apiError{status: http.StatusServiceUnavailable, text: err.Error()})
 	default:
 		c.router.log.Error("request failed", "path", c.route.path, "error", err)
@@ -102,6 +101,9 @@ func (c *call) writeError(err error) {
 }
 
 func (c *call) writeAPIError(e *apiError) {
+	if e.status == http.StatusServiceUnavailable {
+		c.w.Header().Set("Retry-After", "1")
+	}
 	b := append(c.out[:0], `{"error":`...)
 	b = appendString(b, e.text)
 	if c.req != nil && c.req.dialect.mooncake() {

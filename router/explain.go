@@ -49,8 +49,12 @@ func (c *call) explain(q *request, p prompt) error {
 	if err != nil {
 		return c.catalogError(err)
 	}
-	if n := max(len(p.tokens)/int(max(g.BlockSize, 1)), len(p.locals), len(p.sequence)); n > maxExplained {
+	n := p.blocks(g.BlockSize)
+	if n > maxExplained {
 		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("the prompt has %d blocks, at most %d can be explained", n, maxExplained)}
+	}
+	if refusal := c.admit(&c.output, dumps, int64(n)*explainedBlockBytes, r.cfg.QueueTimeout); refusal != nil {
+		return refusal
 	}
 	s, err := r.pool.acquire(c.r.Context())
 	if err != nil {

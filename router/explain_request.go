@@ -18,12 +18,7 @@ func (c *call) explainPost() error {
 
 // explainGet serves GET /explain. The fields are query parameters, and arrays are comma-separated numbers.
 func (c *call) explainGet() error {
-	q, _ := c.router.bodies.Get().(*request)
-	if q == nil {
-		q = &request{}
-	}
-	q.reset()
-	c.req = q
+	q := c.newRequest()
 	params, err := c.params()
 	if err != nil {
 		return err

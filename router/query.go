@@ -111,11 +111,13 @@ func (c *call) respondScores(p prompt) error {
 	if p.kind == promptTokens && r.cfg.OnPrompt != nil {
 		r.cfg.OnPrompt(g.ID, p.leadingText(), q.lora, q.cacheSalt)
 	}
+	c.chargePrompt(&p, g.BlockSize)
 	s, err := r.pool.acquire(c.r.Context())
 	if err != nil {
 		return err
 	}
 	c.search, s.scoring = s, c
+	s.longest = max(s.longest, p.blocks(g.BlockSize))
 	c.begin(s, g.ID, &p.limits)
 	found := r.search(s, g, p)
 	r.matches.Count(uint64(found.blocks), uint64(found.board.best))

@@ -23,14 +23,13 @@ type Router struct {
 	log     *slog.Logger
 	routes  map[string]*route // by path
 	metrics *metrics
-	access  *accessLog                // nil if disabled
-	guard   *guard                    // checks tokens and origins
-	names   nameCache                 // maps slots to ranks
-	pool    searcherPool              // searchers, and the bound on concurrent queries
-	large   chan struct{}             // semaphore: one token per large body in memory
-	calls   sync.Pool                 // *call
-	bodies  sync.Pool                 // *request
-	memory  sync.Pool                 // *bodyMemory
+	access  *accessLog    // nil if disabled
+	guard   *guard        // checks tokens and origins
+	names   nameCache     // maps slots to ranks
+	pool    searcherPool  // searchers, and the bound on concurrent queries
+	large   chan struct{} // semaphore: one token per large body in memory
+	calls   sync.Pool     // *call
+	memory  requestMemory
 	peers   peerSet                   // listed by /peers
 	hints   atomic.Pointer[peerHints] // from a peer's dump; nil = none
 	shed    shedder                   // closes client connections while the node is impaired
@@ -64,11 +63,12 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	r := &Router{cfg: cfg, cluster: cluster, log: logger, routes: map[string]*route{}, started: time.Now(), process: rand.Uint64()}
 	r.pool.init(cluster, cfg.MaxConcurrentQueries, cfg.QueueTimeout)
 	r.large = make(chan struct{}, cfg.MaxLargeBodies)
+	r.memory.init(cfg.Memory)
 	r.reports = newReportTable(cluster)
 	r.access = newAccessLog(cfg)
 	r.metrics = newMetrics(r)
 	r.guard = &guard{access: cfg.Access, log: logger}
-	r.metrics.registry.MustRegister(metric.Collector(r.guard))
+	r.metrics.registry.MustRegister(metric.Collector(r.guard), metric.Collector(&r.memory))
 	for _, p := range cfg.Peers {
 		r.peers.add(p)
 	}

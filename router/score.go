@@ -20,6 +20,10 @@ type prompt struct {
 	seed     uint64 // namespace, for tokens
 }
 
+func (p *prompt) blocks(blockSize uint32) int {
+	return max(len(p.tokens)/int(max(blockSize, 1)), len(p.locals), len(p.sequence))
+}
+
 type promptKind uint8
 
 const (

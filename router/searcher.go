@@ -27,6 +27,7 @@ type searcher struct {
 	keys      []uint64 // scratch for sequence hashes and selection keys
 	hinted    []place  // ranks whose scores a peer's dump raised
 
+	longest int           // the most blocks of any prompt, for which the buffers have grown
 	holds   chan struct{} // where the query has its token: searcherPool.slots or waiting
 	scoring *call         // a call that needs its body only until the prompt is hashed, or nil
 }
@@ -43,6 +44,8 @@ const (
 	maxWaiting = 512
 	// maxSpareHashes bounds the buffer of an idle searcher beyond one searcher per slot.
 	maxSpareHashes = 16 << 10
+	// maxIdleHashes bounds the buffers of the others.
+	maxIdleHashes = 160 << 10
 )
 
 // searcherPool lends searchers, and bounds the queries that use the CPU at the same time. A slot here is a token
@@ -130,8 +133,9 @@ func (p *searcherPool) release(s *searcher) {
 	s.behind.reset()
 	s.scoring = nil
 	holds := s.holds
+	hashes := max(s.longest, cap(s.locals))
 	p.mu.Lock()
-	keep := len(p.mu.idle) < cap(p.slots) || cap(s.locals) <= maxSpareHashes
+	keep := hashes <= maxSpareHashes || hashes <= maxIdleHashes && len(p.mu.idle) < cap(p.slots)
 	if keep {
 		p.mu.idle = append(p.mu.idle, s)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/router"
 )
@@ -180,6 +181,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	}
 	core.Index, core.IndexToken, core.IndexTLS = "http://"+dialable(at), func() string { return token }, nil
 	core.IndexRoots = nil
+	core.ProcessMemory = resources.Temporary
 	if server := cfg.Router.Access.TLS; server != nil {
 		core.Index, core.IndexTLS = "https://"+dialable(at), trustOnly(server)
 	}

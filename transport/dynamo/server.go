@@ -27,6 +27,9 @@ const (
 	serverMemory, requestOverhead = 256 << 20, 64 << 10
 )
 
+// MaxPooledBytes is the largest request whose buffers are reused. Small requests would keep larger ones alive.
+const MaxPooledBytes = 2 << 20
+
 // Server responds to calls on the request plane. Its fields must not change once it serves.
 type Server struct {
 	// Handle appends the msgpack response to dst. It must not keep the request's body.
@@ -134,7 +137,9 @@ func (s *Server) read(ctx context.Context, conn net.Conn, running *workers) erro
 		running.run(func() {
 			defer s.memory.Release(weight)
 			s.respond(request, b)
-			s.buffers.Put(b)
+			if len(message) <= MaxPooledBytes {
+				s.buffers.Put(b)
+			}
 		})
 	}
 }

@@ -20,5 +20,6 @@ func applyBudget(cfg *Config, logger *slog.Logger) {
 			"memory_budget", cfg.MemoryBudget, "memory_limit", cfg.Index.MemoryLimit, "available", budget)
 	}
 	cfg.Ingest.Process, cfg.Ingest.IndexLimit = new(resources.Process), cfg.Index.MemoryLimit
+	cfg.Router.Memory = resources.Temporary
 	cfg.Ingest.LoopBufferBytes = cmp.Or(cfg.Ingest.LoopBufferBytes, min(loopBufferBytes, int64(budget/8)/int64(max(1, cfg.Ingest.Loops))))
 }

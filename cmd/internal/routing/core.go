@@ -50,6 +50,8 @@ type Config struct {
 	ProbeInterval   time.Duration // between two health probes of a silent engine with requests in flight
 	ProbeTimeout    time.Duration
 	BodyMemory      int // bytes of request bodies held at once; at least MinBodyMemory
+	// ProcessMemory is set if a node shares the process.
+	ProcessMemory budget.Process
 	// ConversationMemory is the bytes for the block hashes of conversations; 0 = tokenize every request.
 	ConversationMemory int
 	// AllowSidecarHeaders lets clients name the prefill engine to a sidecar.
@@ -107,7 +109,7 @@ type Core struct {
 // New returns a core. It does no I/O.
 func New(cfg Config, log *slog.Logger) (_ *Core, err error) {
 	c := &Core{
-		cfg: cfg, log: log, seed: maphash.MakeSeed(), bodies: budget.New(cfg.BodyMemory), peers: peers.New(cfg.Group, log), ejected: make(signal, 1),
+		cfg: cfg, log: log, seed: maphash.MakeSeed(), bodies: budget.NewWithin(cfg.BodyMemory, cfg.ProcessMemory), peers: peers.New(cfg.Group, log), ejected: make(signal, 1),
 		responses: recent.NewShared[uint64, scheduler.Key](maxResponseOwners), lookups: make(chan struct{}, maxLookups),
 		servedNames: recent.NewShared[uint64, struct{}](maxServedNames),
 		transport: &http.Transport{

@@ -13,8 +13,12 @@
 //	density        130 M blocks from events take at most 42 B of RSS each
 //	density-dumps  the same from dumps
 //	window         20 M blocks with a sliding-window group and one checkpoint per turn take at most 80 B of RSS each
-//	window-all     the same if that group retains every block
+//	window-all     at most 110 B if that group retains every block
 //	mamba          as window, with a Mamba group
+//	queries        64 clients send a million tokens to a node that is three quarters full, for a fifth of the duration in each
+//	               query format, and then read dumps: no block is dropped, and 99 % of small queries succeed
+//	queries-full   the same at a node that is nearly full
+//	queries3       the same at one of three nodes, which are a third full
 //	repair         one of three nodes dies, and the others cannot hold its share: status warns, all is exact within 10 s, and no block is dropped
 //	join           as over, and then three nodes join: dropping ends within 30 s, and all is exact within two minutes
 //	restart        three nodes with 65 M blocks restart one by one: no old prompt scores low, marked or not
@@ -23,7 +27,7 @@
 //
 // Nodes have default settings, except --query-deadline=2s outside the row restart.
 // In every row, no score is too high, no worker is cleared, no node is quarantined, and peak RSS stays within any budget.
-// The rows host, raise, join and density-dumps exist only in Dynamo's format, and the hybrid models only in vLLM's.
+// The rows host, raise, join and density-dumps exist only in Dynamo's format, and the hybrid models and queries only in vLLM's.
 // The rows host and restart measure delays, so they need an idle core. The others wait for a slow node.
 package overflow
 

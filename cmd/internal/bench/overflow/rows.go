@@ -18,6 +18,7 @@ const (
 	maxRefill                         = 2 * time.Minute
 	maxBlockBytes                     = 42
 	maxHybridBlockBytes               = 80
+	maxRetainedBlockBytes             = 110 // each block then has a ledger record in the index too
 	maxGrowth                         = 1.5 // of the peak RSS due to --memory-limit; garbage varies between runs
 )
 
@@ -44,6 +45,9 @@ var rows = []row{
 	{name: "window", run: func(t *trial) error { return t.hybridDensity(windowTokens, t.Tokens/turns) }, blocks: 20e6, format: "vllm"},
 	{name: "window-all", run: func(t *trial) error { return t.hybridDensity(windowTokens, t.PageSize) }, blocks: 20e6, format: "vllm"},
 	{name: "mamba", run: func(t *trial) error { return t.hybridDensity(t.PageSize, t.Tokens/turns) }, blocks: 20e6, format: "vllm"},
+	{name: "queries", run: func(t *trial) error { return t.longQueries(1, 0.72) }, budget: 1024 * mib, format: "vllm"},
+	{name: "queries-full", run: func(t *trial) error { return t.longQueries(1, 0.93) }, budget: 1024 * mib, format: "vllm"},
+	{name: "queries3", run: func(t *trial) error { return t.longQueries(3, 0.6) }, budget: 1024 * mib, format: "vllm"},
 	{name: "repair", run: (*trial).repair, budget: 1024 * mib},
 	{name: "join", run: (*trial).join, budget: 1024 * mib, format: "dynamo"},
 	{name: "restart", run: (*trial).restart, blocks: 65e6},
@@ -230,6 +234,9 @@ func (t *trial) density(fromEvents bool) error {
 func (t *trial) hybridDensity(window, interval int) error {
 	fleet := t.shape(t.Blocks)
 	fleet.Group = pacedfleet.StateGroup{Window: window / t.PageSize, Interval: interval / t.PageSize}
+	if interval <= window {
+		return t.findDensity(fleet, maxRetainedBlockBytes)
+	}
 	return t.findDensity(fleet, maxHybridBlockBytes)
 }
 
@@ -238,7 +245,9 @@ func (t *trial) findDensity(fleet pacedfleet.Config, maxBytes float64) error {
 	if err := t.loadFleet(1, fleet); err != nil {
 		return err
 	}
-	if err := errors.Join(t.findExact(), bench.Sleep(t.ctx, rest)); err != nil {
+	cpu, err := t.serving()[0].CPU()
+	t.note("load", "%.1f CPU seconds", cpu.Seconds())
+	if err := errors.Join(err, t.findExact(), bench.Sleep(t.ctx, rest)); err != nil {
 		return err
 	}
 	n, blocks := t.serving()[0], float64(t.fleet.Held())

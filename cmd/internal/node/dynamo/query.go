@@ -30,7 +30,9 @@ type queryMemory struct {
 // fail the user's request.
 func (q *QueryServer) query(dst []byte, r plane.Request) []byte {
 	began, scores := time.Now(), q.scores.Get().(*queryMemory)
-	defer q.scores.Put(scores)
+	if len(r.Body) <= plane.MaxPooledBytes {
+		defer q.scores.Put(scores)
+	}
 	scores.Reset()
 	if !q.score(scores, r) {
 		q.counts.unscored.Add(1)
@@ -42,6 +44,12 @@ func (q *QueryServer) query(dst []byte, r plane.Request) []byte {
 
 // score reports whether the index has responded.
 func (q *QueryServer) score(scores *queryMemory, r plane.Request) bool {
+	bytes := 3 * int64(len(r.Body)) // the frame, its hashes and the query to the nodes
+	if !q.memory.Enter(bytes) {
+		q.faults.note(faultQuery, "a query of %d bytes got no scores, because others use the memory for requests; raise the memory budget", len(r.Body))
+		return false
+	}
+	defer q.memory.Leave(bytes)
 	asked, err := plane.ParseQuery(r, scores.hashes)
 	scores.hashes = asked.Hashes
 	if err != nil {

@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
 	"github.com/kvcluster/kvcluster/router/client"
 	plane "github.com/kvcluster/kvcluster/transport/dynamo"
 )
@@ -64,6 +65,7 @@ type QueryServer struct {
 	loads      atomic.Pointer[map[string]load]       // by routing group
 	status     atomic.Pointer[status]
 	faults     faults
+	memory     resources.Gate
 	names      sync.Map // indexGroup to *rankNames
 	scores     sync.Pool
 	counts     counts

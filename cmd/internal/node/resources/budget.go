@@ -55,8 +55,8 @@ type Process struct {
 	noHugePages bool   // this Process has disabled them
 }
 
-// Memory returns the budget, and the memory that the process needs. It also fits the garbage collector and the use
-// of huge pages to the rest.
+// Memory returns the budget, and the memory that the process needs apart from requests. It also fits their share, the
+// garbage collector and the use of huge pages to the rest.
 func (p *Process) Memory() (budget, needed uint64) {
 	budget, u := Budget(), readUsage()
 	limitHeap(budget, u)
@@ -64,7 +64,9 @@ func (p *Process) Memory() (budget, needed uint64) {
 	defer p.mu.Unlock()
 	p.peak = max(p.peak, u.outside())
 	p.allowHugePages(affordsHugePages(budget, u.outside(), p.peak))
-	return budget, u.outside() + u.heap()
+	needed = u.outside() + u.heap()
+	Temporary.follow(budget, needed)
+	return budget, needed
 }
 
 // affordsHugePages reports whether the kernel may merge pages into huge ones. That makes the free pages between them

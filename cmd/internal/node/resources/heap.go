@@ -17,15 +17,16 @@ const minHeadroom = 16 << 20
 
 // usage is the memory of the process in bytes.
 type usage struct {
-	resident uint64
-	runtime  uint64 // held by the Go runtime; its soft limit applies to this
-	needed   uint64 // the part of runtime that a collection cannot free
+	resident  uint64
+	runtime   uint64 // held by the Go runtime; its soft limit applies to this
+	needed    uint64 // the part of runtime that a collection cannot free, without temporary
+	temporary uint64 // see Temporary
 }
 
 // outside returns the resident memory that the Go runtime does not manage.
 func (u usage) outside() uint64 { return u.resident - min(u.resident, u.runtime) }
 
-// heap returns the least memory for the runtime. It includes room for some garbage: without that, the garbage
+// heap returns the least memory for the runtime, without requests. It includes room for some garbage: without that, the garbage
 // collector would run continuously and free nothing.
 func (u usage) heap() uint64 { return u.needed + max(u.needed/2, minHeadroom) }
 
@@ -34,7 +35,11 @@ func (u usage) heap() uint64 { return u.needed + max(u.needed/2, minHeadroom) }
 // the index grows outside the heap and a pod can be resized. GOMEMLIMIT takes precedence.
 func LimitHeap(ctx context.Context) {
 	for {
-		limitHeap(Budget(), readUsage())
+		budget, u := Budget(), readUsage()
+		limitHeap(budget, u)
+		if u.temporary > 2*Temporary.takeRecentPeak()+budget/64 { // a burst is over, and only collections empty its pools
+			debug.FreeOSMemory()
+		}
 		select {
 		case <-ctx.Done():
 			return
@@ -60,7 +65,7 @@ func softLimit(limit uint64, u usage) int64 {
 		return math.MaxInt64
 	}
 	budget := limit - limit/10
-	return int64(max(budget-min(budget, u.outside()), u.heap()))
+	return int64(max(budget-min(budget, u.outside()), u.heap()+u.temporary))
 }
 
 func readUsage() usage {
@@ -70,9 +75,12 @@ func readUsage() usage {
 		{Name: "/memory/classes/heap/free:bytes"},
 		{Name: "/memory/classes/heap/objects:bytes"},
 		{Name: "/gc/heap/live:bytes"},
+		{Name: "/gc/cycles/total:gc-cycles"},
 	}
 	metrics.Read(samples)
 	value := func(i int) uint64 { return samples[i].Value.Uint64() }
 	held, free, objects, live := value(0)-value(1), value(2), value(3), value(4)
-	return usage{resident: Resident(), runtime: held, needed: held - free - objects + live}
+	needed := held - free - objects + live
+	temporary := Temporary.inHeap(needed, value(5))
+	return usage{resident: Resident(), runtime: held, needed: needed - temporary, temporary: temporary}
 }

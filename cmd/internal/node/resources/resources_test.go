@@ -51,11 +51,12 @@ func TestSoftLimit(t *testing.T) {
 		usage usage
 		want  int64
 	}{
-		"no limit":               {0, usage{900 * mib, 100 * mib, 40 * mib}, math.MaxInt64},
-		"the index takes a part": {1000 * mib, usage{600 * mib, 100 * mib, 40 * mib}, 400 * mib},
-		"the index takes all":    {1000 * mib, usage{1100 * mib, 100 * mib, 40 * mib}, 60 * mib},
-		"a tiny heap":            {1000 * mib, usage{990 * mib, 10 * mib, 4 * mib}, 20 * mib},
-		"RSS is unknown":         {1000 * mib, usage{0, 100 * mib, 40 * mib}, 900 * mib},
+		"no limit":               {0, usage{900 * mib, 100 * mib, 40 * mib, 0}, math.MaxInt64},
+		"the index takes a part": {1000 * mib, usage{600 * mib, 100 * mib, 40 * mib, 0}, 400 * mib},
+		"the index takes all":    {1000 * mib, usage{1100 * mib, 100 * mib, 40 * mib, 0}, 60 * mib},
+		"requests":               {1000 * mib, usage{1100 * mib, 100 * mib, 40 * mib, 30 * mib}, 90 * mib},
+		"a tiny heap":            {1000 * mib, usage{990 * mib, 10 * mib, 4 * mib, 0}, 20 * mib},
+		"RSS is unknown":         {1000 * mib, usage{0, 100 * mib, 40 * mib, 0}, 900 * mib},
 	} {
 		if got := softLimit(c.limit, c.usage); got != c.want {
 			t.Errorf("%s: soft limit %d, want %d", name, got, c.want)

@@ -41,7 +41,8 @@ var (
 // beside the other incomplete bodies. The body that grew last can therefore always finish, and
 // uploads cannot deadlock.
 type Memory struct {
-	limit int
+	limit   int
+	process Process // nil = none
 
 	mu       sync.Mutex
 	used     int
@@ -67,6 +68,25 @@ type Body struct {
 
 // New returns a budget of limit bytes.
 func New(limit int) *Memory { return &Memory{limit: limit} }
+
+// Process is the memory for requests in a process that also runs a node; see router.MemoryBudget.
+type Process interface {
+	Share() int64
+	Add(bytes int64)
+}
+
+// processShares is the part of a Process for bodies of all sizes.
+const processShares = 2
+
+// NewWithin is New for a budget that shrinks to MinMemory as the node in its process fills. process may be nil.
+func NewWithin(limit int, process Process) *Memory { return &Memory{limit: limit, process: process} }
+
+func (m *Memory) addLocked(bytes int) {
+	m.used += bytes
+	if m.process != nil {
+		m.process.Add(int64(bytes))
+	}
+}
 
 // NewBody returns an empty body of a declared length, which is negative if unknown.
 func (m *Memory) NewBody(length int64) (*Body, *apierror.Error) {
@@ -165,18 +185,24 @@ func (b *Body) tryReserve(capacity, full int) bool {
 	if !m.dropSlowLocked(func() bool { return m.arriving-b.reserved+full <= limit }) || !m.makeRoomLocked(growth, limit) {
 		return false
 	}
-	m.used, m.arriving, b.reserved = m.used+growth, m.arriving+growth, capacity
+	m.addLocked(growth)
+	m.arriving += growth
+	b.reserved = capacity
 	return true
 }
 
 func (m *Memory) limitFor(size int) int {
+	limit := m.limit
+	if m.process != nil {
+		limit = min(limit, max(MinMemory, int(processShares*m.process.Share())))
+	}
 	switch {
 	case size <= smallBody:
-		return m.limit
+		return limit
 	case size <= mediumBody:
-		return m.limit / 8 * 7
+		return limit / 8 * 7
 	}
-	return m.limit / 4 * 3
+	return limit / 4 * 3
 }
 
 // makeRoomLocked drops sent bodies and then slow uploads until size more bytes fit in limit.
@@ -266,7 +292,7 @@ func (b *Body) charge(bytes, limit int) bool {
 	if !m.makeRoomLocked(bytes, limit) || b.released {
 		return false
 	}
-	m.used += bytes
+	m.addLocked(bytes)
 	b.charged += bytes
 	return true
 }
@@ -277,7 +303,7 @@ func (b *Body) Discharge() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if b.charged > 0 {
-		m.used -= b.charged
+		m.addLocked(-b.charged)
 		b.charged = 0
 		m.wakeLocked()
 	}
@@ -314,7 +340,7 @@ func (b *Body) releaseLocked() {
 	b.completeLocked()
 	b.unlistLocked()
 	if held := b.reserved + b.charged; held > 0 {
-		b.budget.used -= held
+		b.budget.addLocked(-held)
 		b.budget.wakeLocked()
 	}
 	b.data, b.reserved, b.charged, b.released = nil, 0, 0, true

@@ -1,0 +1,141 @@
+package router
+
+import (
+	"math/bits"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/metric"
+	"github.com/kvcluster/kvcluster/router/internal/quota"
+)
+
+// MemoryBudget is the memory that a process has for requests. It must be safe for concurrent use.
+type MemoryBudget interface {
+	// Share returns the bytes that one kind of request may hold now.
+	Share() int64
+	// Add reports bytes that were admitted, or released if negative.
+	Add(bytes int64)
+}
+
+const (
+	// freeBytes of a body or response need no admission. A connection takes about as much anyway.
+	freeBytes = 32 << 10
+	// hugeBody separates the longest prompts from those of about 100,000 tokens.
+	hugeBody = 1 << 20
+	// bodyFactor estimates the memory of a request from its body, until that is parsed.
+	bodyFactor = 3
+	// The memory per block of a query (its hash, and a message to another node), an explanation and a dump.
+	queriedBlockBytes, explainedBlockBytes, dumpedBlockBytes = 16, 256, 40
+	// maxPooledResponse limits the buffer that a call keeps for later requests.
+	maxPooledResponse = 1 << 20
+)
+
+// Each kind of memory has its own quota, so that small queries never wait for large ones.
+const (
+	smallBodies = iota
+	largeBodies
+	hugeBodies
+	responses
+	dumps // and explanations
+	memoryKinds
+)
+
+var memoryKindNames = [memoryKinds]string{"small_body", "large_body", "huge_body", "response", "dump"}
+
+// sizeClass stands for bodies of up to freeBytes<<sizeClass bytes. Each has its own pools. Otherwise small requests
+// would keep the buffers of a past burst of large ones alive.
+type sizeClass int
+
+const sizeClasses = 9 // up to MaxQueryBody
+
+func classOf(bytes int64) sizeClass {
+	return sizeClass(bits.Len64(uint64(max(bytes-1, 0) / freeBytes)))
+}
+
+func (s sizeClass) bytes() int64 { return freeBytes << s }
+
+func (s sizeClass) kind() int {
+	switch {
+	case s.bytes() <= largeBody:
+		return smallBodies
+	case s.bytes() <= hugeBody:
+		return largeBodies
+	}
+	return hugeBodies
+}
+
+// requestMemory admits and pools the memory of a Router's requests.
+type requestMemory struct {
+	quotas   [memoryKinds]quota.Quota
+	refused  [memoryKinds]atomic.Uint64
+	bodies   [sizeClasses]sync.Pool // *bodyMemory
+	requests [sizeClasses]sync.Pool // *request
+}
+
+func (m *requestMemory) init(budget MemoryBudget) {
+	for kind := range m.quotas {
+		m.quotas[kind].Budget = budget
+	}
+	for class := range sizeClass(sizeClasses) {
+		m.bodies[class].New = func() any { return &bodyMemory{} }
+		m.requests[class].New = func() any { return &request{} }
+	}
+}
+
+// CollectMetrics implements metric.Source.
+func (m *requestMemory) CollectMetrics(out metric.Sink) {
+	for kind, name := range memoryKindNames {
+		out.Counter("kvcluster_memory_refusals_total", "Requests that received 503 because the memory for their kind was in use.", m.refused[kind].Load(), "kind", name)
+	}
+}
+
+// admit replaces a grant of the call. A call that has one may wait only for a later kind, which excludes deadlocks.
+func (c *call) admit(grant *quota.Grant, kind int, bytes int64, timeout time.Duration) *apiError {
+	next, err := c.router.memory.quotas[kind].Acquire(c.r.Context(), bytes, timeout)
+	if err != nil {
+		c.router.memory.refused[kind].Add(1)
+		return &apiError{status: http.StatusServiceUnavailable, text: err.Error()}
+	}
+	grant.Release()
+	*grant = next
+	return nil
+}
+
+// chargePrompt corrects the estimate for a parsed request.
+func (c *call) chargePrompt(p *prompt, blockSize uint32) {
+	bytes := c.body.bytes(c.req) + int64(p.blocks(blockSize))*queriedBlockBytes
+	for _, hashes := range c.req.hashes {
+		bytes += 8 * int64(cap(hashes))
+	}
+	c.input.Resize(bytes)
+}
+
+// admitResponse accounts for a response while the client reads it. It does not wait, because that would hold the
+// memory too.
+func (c *call) admitResponse(bytes int) *apiError {
+	if bytes <= freeBytes || c.output.Bytes() > 0 {
+		c.output.Resize(int64(bytes))
+		return nil
+	}
+	return c.admit(&c.output, responses, int64(bytes), 0)
+}
+
+// admitDump waits for the memory of the largest rank, because a dump holds one at a time.
+func (c *call) admitDump() *apiError {
+	var largest uint64
+	for _, s := range c.router.cluster.Streams() {
+		for _, blocks := range s.Held {
+			largest = max(largest, blocks)
+		}
+	}
+	return c.admit(&c.output, dumps, 2*dumpChunk+int64(largest)*dumpedBlockBytes, c.router.cfg.QueueTimeout)
+}
+
+// newRequest sets c.req to an empty request.
+func (c *call) newRequest() *request {
+	c.req = c.router.memory.requests[c.class].Get().(*request)
+	c.req.reset()
+	return c.req
+}
