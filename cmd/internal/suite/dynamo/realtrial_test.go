@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -189,25 +188,3 @@ func TestRealClusterScoresAMillionBlocks(t *testing.T) {
 	checkLongPrompt(t, s.dir+"/store", s.startQueryServer("ours", s.servers).target)
 }
 
-// The host's events lack the salt. Dynamo's worker then takes the prefix for ambiguous, and drops the stores that extend it.
-func TestRealVLLMSaltsWithOffloading(t *testing.T) {
-	s := newSite(t, "file", 16)
-	worker := s.vllm("worker", "--kv-transfer-config",
-		`{"kv_connector":"OffloadingConnector","kv_role":"kv_both","kv_connector_extra_config":{"cpu_bytes_to_use":3145728,"self_describing_kv_events":true}}`)
-	theirs := queryServer{target: s.servedIndexer()}
-	s.startFrontend()
-	ours := s.startQueryServer("ours", "")
-	prompt := s.prompt(10)
-	for turn := range 3 {
-		s.excess(ours, prompt, "", "salt")
-		_, ourExcess := s.excess(ours, prompt, "", "salt")
-		_, theirExcess := s.excess(theirs, prompt, "", "salt")
-		t.Logf("turn %d: %d excess blocks", turn, ourExcess)
-		must(t, expect("excess blocks, beside Dynamo's indexer", ourExcess, theirExcess))
-		prompt = slices.Concat(prompt, s.prompt(5))
-	}
-	var metrics []byte
-	must(t, connect(t, worker).Get(t.Context(), "/metrics", nil, &metrics))
-	must(t, expect("the worker has dropped events", strings.Contains(string(metrics), "ambiguous_cache_namespace"), true))
-	s.switchTo("kvcluster")
-}

@@ -6,7 +6,9 @@ import (
 	"flag"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -64,7 +66,9 @@ func (s *site) excess(ours queryServer, tokens []uint32, adapter, salt string) (
 	res, err := post(s.frontend+"/v1/completions", body)
 	must(s.T, err)
 	cached = int(res.Get("usage.prompt_tokens_details.cached_tokens").Int()) / 16
-	return cached, scores[mockdynamo.Holder{Worker: res.Get("nvext.worker_id.decode_worker_id").Uint(), Tier: "device"}] - cached
+	worker := res.Get("nvext.worker_id.decode_worker_id").Uint()
+	score := scores[mockdynamo.Holder{Worker: worker, Tier: "device"}] + scores[mockdynamo.Holder{Worker: worker, Tier: "host_pinned"}]
+	return cached, score - cached
 }
 
 // Scores equal the engine's own cached tokens, with an adapter and a salt, while the cache evicts.
@@ -93,6 +97,44 @@ func TestRealVLLMScores(t *testing.T) {
 	}
 	must(t, expect("kinds of prompt with hits", len(hits), 4))
 	s.failsNothing("switches with an adapter", func() { s.switchTo("kvcluster"); s.switchTo("dynamo") })
+}
+
+// The host's store of a first block lacks the salt. If that of the second block comes later, Dynamo's worker drops it
+// as ambiguous. No other score may be wrong.
+func TestRealVLLMSaltsWithOffloading(t *testing.T) {
+	s := newSite(t, "file", 16)
+	worker := s.vllm("worker", "--kv-transfer-config",
+		`{"kv_connector":"OffloadingConnector","kv_role":"kv_both","kv_connector_extra_config":{"cpu_bytes_to_use":3145728,"self_describing_kv_events":true}}`)
+	s.startTheirs("theirs")
+	s.startFrontend()
+	ours := s.startQueryServer("ours", "")
+	var prompts [][]uint32
+	for i := range 8 {
+		prompts = append(prompts, s.prompt(12))
+		s.excess(ours, prompts[i], "", "salt")
+		_, excess := s.excess(ours, prompts[i], "", "salt")
+		must(t, expect("excess blocks on the device", excess, 0))
+	}
+	s.switchTo("kvcluster")
+	for range 4 { // evicts them from the device
+		s.excess(ours, s.prompt(100), "", "")
+	}
+	var metrics []byte
+	must(t, connect(t, worker).Get(t.Context(), "/metrics", nil, &metrics))
+	dropped := "0"
+	if found := regexp.MustCompile(`ambiguous_cache_namespace.* (\d+)\n`).FindSubmatch(metrics); found != nil {
+		dropped = string(found[1])
+	}
+	inexact := 0
+	for _, prompt := range prompts {
+		cached, excess := s.excess(ours, prompt, "", "salt")
+		must(t, expect("blocks in host memory", cached, 12))
+		if excess != 0 {
+			inexact++
+		}
+	}
+	t.Logf("%d of %d offloaded prompts score too low", inexact, len(prompts))
+	must(t, expect("inexact scores, beside the events that the worker has dropped", strconv.Itoa(inexact), dropped))
 }
 
 func TestRealVLLMEagle(t *testing.T) {
