@@ -294,9 +294,10 @@ survive: setup ## check scores and failover times on NODES nodes during joins, l
 BINARY   ?= $(BIN)
 FAULTS   ?= 0
 CLUSTERS ?= 1
+AFTERMATH ?= 0
 .PHONY: chaos chaos-short chaos-runner
 chaos: chaos-runner $(if $(filter $(BIN),$(BINARY)),build) ## FAULTS faults of KINDS on CLUSTERS real clusters in network namespaces, from SEED; report in chaos-out/
-	@bin/chaos -binary '$(BINARY)' -faults $(FAULTS) -seed $(SEED) -clusters $(CLUSTERS) -kinds '$(KINDS)'
+	@bin/chaos -binary '$(BINARY)' -faults $(FAULTS) -seed $(SEED) -clusters $(CLUSTERS) -kinds '$(KINDS)' -aftermath=$(AFTERMATH)
 
 chaos-short: KINDS = kill-one,isolate-node,rolling-restart
 chaos-short: CLUSTERS = 2

@@ -36,6 +36,7 @@ func run() (err error) {
 	flag.IntVar(&o.Faults, "faults", 0, "number of faults in total; 0 = each kind once")
 	flag.Uint64Var(&o.Seed, "seed", 1, "selects the order, targets and durations of the faults")
 	flag.IntVar(&o.Clusters, "clusters", 1, "number of clusters that run at the same time")
+	flag.BoolVar(&o.Aftermath, "aftermath", false, "after each fault, change the leader and require a new node to get its streams within 30 s")
 	kinds := flag.String("kinds", "", "comma-separated kinds of fault; default: "+strings.Join(runner.Kinds(), ", "))
 	out := flag.String("out", "chaos-out", "directory in which each run creates its own directory")
 	recheck := flag.Bool("judge", false, "inject nothing; check the history files given as arguments again")
@@ -71,6 +72,9 @@ func command(o runner.Options) string {
 	text := fmt.Sprintf("make chaos SEED=%d FAULTS=%d CLUSTERS=%d", o.Seed, o.Faults, o.Clusters)
 	if len(o.Kinds) > 0 {
 		text += " KINDS=" + strings.Join(o.Kinds, ",")
+	}
+	if o.Aftermath {
+		text += " AFTERMATH=1"
 	}
 	if o.Binary != defaultBinary {
 		text += " BINARY=" + o.Binary

@@ -21,7 +21,7 @@ const (
 	// smallSize is for rolling-restart. Streams move to a returning node only if another node has
 	// over 1.25 times its share, which the absence of one node in five does not cause.
 	smallSize = 3
-	hosts     = clusterSize + 1 // one is spare, for joins
+	hosts     = clusterSize + 2 // for a join, and for the aftermath of that join
 	replicas  = 2
 	// partitions suits the small caches. Resync time grows with it even if partitions are empty.
 	partitions = 64

@@ -79,4 +79,9 @@ func Kinds() (names []string) {
 	return names
 }
 
-func kindNamed(name string) kind { return kinds[slices.Index(Kinds(), name)] }
+func kindNamed(name string) kind {
+	if name == aftermath.name {
+		return aftermath
+	}
+	return kinds[slices.Index(Kinds(), name)]
+}

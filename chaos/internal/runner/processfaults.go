@@ -153,17 +153,22 @@ func downtimes(rng *rand.Rand, n int) (out []time.Duration) {
 
 func (t *trial) restartEach(down []time.Duration, start func(*node) error) error {
 	for i, n := range t.target(t.pick(len(t.nodes), t.nodes)...) {
-		if err := errors.Join(n.Signal(syscall.SIGTERM), n.Wait(stepLimit)); err != nil {
-			return fmt.Errorf("terminate %s: %w", n.name, err)
-		}
-		t.announce()
-		if err := sleep(t.ctx, down[i]); err != nil {
-			return err
-		}
-		if err := errors.Join(start(n), n.awaitReady(t.ctx)); err != nil {
+		if err := t.restart(n, down[i], start); err != nil {
 			return err
 		}
 	}
 	t.observed("%d processes exited with 0, and their successors started %v later and became ready", len(t.nodes), down)
 	return nil
+}
+
+// restart stops a node with SIGTERM, starts it after the given downtime, and waits until it is ready.
+func (t *trial) restart(n *node, down time.Duration, start func(*node) error) error {
+	if err := errors.Join(n.Signal(syscall.SIGTERM), n.Wait(stepLimit)); err != nil {
+		return fmt.Errorf("terminate %s: %w", n.name, err)
+	}
+	t.announce()
+	if err := sleep(t.ctx, down); err != nil {
+		return err
+	}
+	return errors.Join(start(n), n.awaitReady(t.ctx))
 }

@@ -32,6 +32,8 @@ type Options struct {
 	Faults   int      // in total; 0 = each kind once
 	Kinds    []string // nil = all
 	Clusters int      // that run at the same time
+	// Aftermath follows each fault with a change of leader and a join. Faults does not count those.
+	Aftermath bool
 }
 
 // Run injects the faults and returns one history per cluster. A cluster that does not recover
@@ -43,6 +45,9 @@ func Run(ctx context.Context, o Options) ([]*history.History, error) {
 	units, err := schedule(o.Seed, o.Faults, o.Kinds)
 	if err != nil {
 		return nil, err
+	}
+	if o.Aftermath {
+		units = withAftermath(units)
 	}
 	if o.Dir, err = filepath.Abs(o.Dir); err != nil {
 		return nil, err
