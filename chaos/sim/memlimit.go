@@ -68,7 +68,7 @@ func (p *process) indexLimit() uint64 { return p.boot % 2 * p.node.w.cfg.Room * 
 
 // Memory implements the Process of ingest.Config. A node drops blocks above seven eighths of its budget.
 func (p *process) Memory() (budget, needed uint64) {
-	room := uint64(p.node.budget) * blockBytes
+	room := uint64(p.node.budget.Load()) * blockBytes
 	var used uint64
 	if x := p.index.Load(); x != nil {
 		used = x.Stats().Reserved

@@ -41,7 +41,7 @@ type node struct {
 	name       string
 	zone       string
 	machine    string
-	budget     int // the blocks that fit into its memory
+	budget     atomic.Int64 // the blocks that fit into its memory
 	serverID   string
 	disk       *memory.Disk
 	leaving    bool // a leave has been requested
@@ -116,7 +116,8 @@ func (p *process) running() bool { return !p.killed.Load() && !p.stopping && !p.
 
 func (w *world) newNode(name string) *node {
 	w.servers++
-	n := &node{w: w, name: name, budget: ampleBlocks, serverID: fmt.Sprintf("%s-%d", name, w.servers)}
+	n := &node{w: w, name: name, serverID: fmt.Sprintf("%s-%d", name, w.servers)}
+	n.budget.Store(ampleBlocks)
 	n.disk = memory.New(n.serverID, w.cfg.Seed+uint64(w.servers))
 	n.setBandwidth(w.cfg.Bandwidth)
 	for _, other := range w.nodes {

@@ -396,7 +396,7 @@ func (w *world) addNode(bootstrap bool) *node {
 		n.machine = n.name
 	}
 	if w.names < len(w.cfg.Budgets) {
-		n.budget = w.cfg.Budgets[w.names]
+		n.budget.Store(int64(w.cfg.Budgets[w.names]))
 	}
 	if w.names < len(w.cfg.Zones) {
 		n.zone = w.cfg.Zones[w.names : w.names+1]

@@ -48,10 +48,7 @@ func (c *Control) serveDeficits(context.Context, string, []byte) ([]byte, error)
 
 // deficitsByCount compares the members' numbers of streams, for a leader that explains nothing.
 func (c *Control) deficitsByCount() map[string]plan.Deficit {
-	c.mu.Lock()
-	health := healthOf(c.mu.rights)
-	c.mu.Unlock()
-	deficits := plan.Deficits(plan.Input{View: c.View(), Health: health})
+	deficits := plan.Deficits(plan.Input{View: c.View(), Health: healthOf(c.latestRights())})
 	for name, d := range deficits {
 		if d.Cause != "" {
 			deficits[name] = plan.Deficit{

@@ -65,6 +65,11 @@ func (c *Control) neededFor(v *state.View) string {
 	// An older leader moves neither replicas nor votes for a drain.
 	leaderHelps := v.Supports(state.Protocol10) && plan.OutlastsDrain(v, len(others))
 	partitions := c.soleReplicas(v, others, leaderHelps)
+	if len(v.Handovers()) == 0 && plan.AwaitsSnapshots(plan.Input{View: v, Rights: c.latestRights()}) {
+		// The leader moves none of this node's streams, and waiting would use up the stopped members' grace period.
+		streams = 0
+		partitions = 0
+	}
 	switch {
 	case streams > 0 || partitions > 0:
 		return fmt.Sprintf("%d streams are not handed over, and %d partitions have no other in-sync replica", streams, partitions)

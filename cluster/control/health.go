@@ -33,9 +33,14 @@ func sightings(self state.Member, peers map[string]gossip.Peer) func(state.Membe
 
 // rightsOf returns a member's rights. The member may be from a later view than the roster has seen.
 func (c *Control) rightsOf(m state.Member) roster.Rights {
+	return roster.RightsOf(m, c.latestRights()[m.Name].States)
+}
+
+// latestRights returns the members' rights as of the latest step. The result must not be modified.
+func (c *Control) latestRights() map[string]roster.Rights {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return roster.RightsOf(m, c.mu.rights[m.Name].States)
+	return c.mu.rights
 }
 
 func healthOf(rights map[string]roster.Rights) map[string]plan.Health {

@@ -57,8 +57,5 @@ func (c *Control) room(v *state.View) *plan.Room {
 
 // Shortfalls returns plan.Shortfalls as this node sees the members.
 func (c *Control) Shortfalls(room *plan.Room) (now uint64, without map[string]uint64) {
-	c.mu.Lock()
-	rights := c.mu.rights
-	c.mu.Unlock()
-	return plan.Shortfalls(plan.Input{View: c.View(), Rights: rights, Room: room})
+	return plan.Shortfalls(plan.Input{View: c.View(), Rights: c.latestRights(), Room: room})
 }

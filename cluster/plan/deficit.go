@@ -85,6 +85,8 @@ func (p *planner) explainStreams(b *balance, name string) Deficit {
 		return lasting("handover_failed", "it did not accept a stream in time, and will be offered another: check its log")
 	case p.Rights[name].Unready > 0:
 		return passing("not_ready", "it is starting, or has no link to some member yet")
+	case p.awaitsSnapshots():
+		return lasting("owners_stopped", "all owners of a partition have shut down, so a move would clear workers: start them again")
 	case !p.hasRoomForStream(name):
 		return noMemory()
 	}

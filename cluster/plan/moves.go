@@ -199,6 +199,9 @@ func (p *planner) approachAll(l *moveList, wanted shard.Placement) {
 		if (p.Hold || p.noDrops) && ready[part] > 0 && (p.Streams.Relieving || ready[part] >= len(wanted.Owners[part])) {
 			continue
 		}
+		if p.onlyInSnapshots(p.units[part]) {
+			continue
+		}
 		p.approach(p.units[part], wanted.Owners[part], replicas, l)
 	}
 }

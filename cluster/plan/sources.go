@@ -38,6 +38,7 @@ func (p *planner) assignments() (out []state.Command) {
 	if len(candidates) == 0 || p.allPlaced(&b) {
 		return nil
 	}
+	awaitsSnapshots := p.awaitsSnapshots()
 	var unplaced []stream
 	movable := map[string][]stream{}
 	for _, src := range p.View.Catalog.Sources() {
@@ -50,9 +51,11 @@ func (p *planner) assignments() (out []state.Command) {
 			b.add(s, a.Handover.To, 1)
 		case p.Rights[a.Node].Streams > roster.Loses:
 			b.add(s, a.Node, 1)
-			if p.rebalances() && p.Streams.movable(src) && p.Rights[a.Node].Unready == 0 {
+			canMove := p.Streams.movable(src) && p.Rights[a.Node].Unready == 0
+			if canMove && p.rebalances() && !awaitsSnapshots {
 				movable[a.Node] = append(movable[a.Node], s)
 			}
+		case awaitsSnapshots && (p.alive(a.Node) || p.is(a.Node, roster.Draining)): // see stopped.go
 		default:
 			unplaced = append(unplaced, s)
 		}
@@ -69,14 +72,20 @@ func (p *planner) assignments() (out []state.Command) {
 		}
 		to := b.place(s, rights, slack)
 		from, size := p.View.Assignments[s.id].Node, p.memory.stream(s.stripe)
-		if p.alive(from) && !p.is(from, roster.Draining) && !p.memory.fits(to, size, streamFill) {
-			continue // its node keeps running, so it can wait for room
+		if !p.memory.fits(to, size, streamFill) && p.canWaitForRoom(from) {
+			continue
 		}
 		p.memory.move(size, from, to)
 		b.add(s, to, 1)
 		out = append(out, state.Command{Assign: &state.Assign{Source: s.id, Node: to}})
 	}
 	return out
+}
+
+// canWaitForRoom reports whether a stream should stay on a member rather than make its target drop blocks. That is so
+// if the member keeps running, or if it stops with last replicas, as when the whole cluster is shut down.
+func (p *planner) canWaitForRoom(name string) bool {
+	return p.alive(name) && (!p.stopping(name) || slices.ContainsFunc(p.units, p.onlyOnStopping))
 }
 
 func (p *planner) isMember(name string) bool {
