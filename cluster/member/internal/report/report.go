@@ -17,7 +17,7 @@ import (
 )
 
 // methodReport takes a request and returns a Report, both in msgpack.
-const methodReport = "node.report"
+const methodReport = "member.report"
 
 type request struct {
 	// Stripes asks for Report.Stripes, which takes a round trip to every lane.
