@@ -42,7 +42,7 @@ func RunHub(ctx context.Context, argument string) error {
 	cmd.Stdout, cmd.Stderr = os.Stdout, &stderr
 	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGTERM) }, 10*time.Second
 	netlab.Isolate(cmd)
-	cmd.SysProcAttr.Setsid = true // Ctrl-C must not reach the nodes
+	cmd.SysProcAttr.Setpgid = true // Ctrl-C must not reach the nodes; a new session would lose the priority of its caller
 	if err := StartChild(cmd); err != nil {
 		return fmt.Errorf("%w: %w", netlab.ErrPrivileges, err)
 	}
