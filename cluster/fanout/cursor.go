@@ -5,12 +5,18 @@ import "github.com/kvcluster/kvcluster/cluster/copywire"
 // AppendCursor sends a slot's cursor to all nodes with open replicas of it, after the frames written so far.
 // The next ingest node resumes the stream from that cursor.
 func (f *Fanout) AppendCursor(c copywire.Cursor) {
+	f.QueueCursor(c)
+	f.links.Flush()
+}
+
+// QueueCursor is AppendCursor for an event loop, which flushes its writer soon afterwards. Every node has some
+// replica of a slot, if only an empty one, so the cursors of many slots must share a message.
+func (f *Fanout) QueueCursor(c copywire.Cursor) {
 	t := f.table.Load()
 	s := t.slots[keyOf(c.Group, c.Slot)]
 	if s == nil || s.name != c.SlotLife || s.epoch != c.Tenure {
 		return
 	}
-	defer f.links.Flush()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.gone {

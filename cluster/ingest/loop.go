@@ -121,6 +121,7 @@ func (l *loop) tick() {
 	l.intake.Tick(now)
 	l.replays.next()
 	l.tickLoader(now)
+	l.out.NextCursors = now.Add(transport.UntilTogether(now, l.cfg.CursorEvery))
 	l.visitDue(now)
 	l.lag.Settle(l.w.Applied(), now)
 	clear(l.batches[:cap(l.batches)]) // they would keep a large message in memory
@@ -173,11 +174,15 @@ func (l *loop) prefetchEvent(hasParent bool, parent uint64, hashes []uint64) {
 }
 
 func (l *loop) emit(f indexer.Frame) error {
+	l.flushSoon()
+	return l.w.Write(f)
+}
+
+// flushSoon flushes the writer after the loop has read the input that is already waiting.
+func (l *loop) flushSoon() {
 	if !l.flushPosted {
-		// The posted flush runs after the loop has read the input that is already waiting.
 		l.flushPosted = l.tl.Post(l.flushBatch)
 	}
-	return l.w.Write(f)
 }
 
 func (l *loop) flushBatch() {

@@ -127,7 +127,10 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		l.out.NotesGaps = func() bool { return deps.Supports == nil || deps.Supports(state.Protocol11) }
 		if deps.Cursor != nil {
 			l.out.Repeats = func() bool { return deps.Supports == nil || deps.Supports(state.Protocol11) }
-			l.out.Cursor = func(c write.Cursor) { deps.Cursor(Cursor(c)) }
+			l.out.Cursor = func(c write.Cursor) {
+				l.flushSoon()
+				deps.Cursor(Cursor(c))
+			}
 		}
 		l.healing = heal.Loop{Healer: m.healer, Seed: cfg.HashSeed}
 		l.schedule.sources, l.cleared.ranks = map[int64][]*source{}, map[*source]int{}

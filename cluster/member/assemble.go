@@ -356,7 +356,7 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 			OwnersUsage: owners.Usage,
 			Sync:        m.syncLog,
 			Quiet:       m.depart,
-			Cursor:      func(c ingest.Cursor) { m.fanout.AppendCursor(wireCursor(c)) },
+			Cursor:      func(c ingest.Cursor) { m.fanout.QueueCursor(wireCursor(c)) },
 		},
 	})
 	if err != nil {

@@ -82,7 +82,7 @@ func (s *Slot) CursorSent() bool { return s.Stream.Cursor.Set && s.sent.next == 
 // TickCursor sends the slot's cursor to the owners if it has changed or is due to be resent.
 func (s *Slot) TickCursor(now time.Time, group int64) {
 	if !now.Before(s.sent.due) {
-		s.sent.due = now.Add(s.Out.CursorEvery)
+		s.sent.due = s.Out.NextCursors
 		s.sendCursor(now, group)
 	}
 }

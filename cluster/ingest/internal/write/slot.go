@@ -21,6 +21,7 @@ type Output struct {
 	Repeats     func() bool  // every member knows that a position may repeat; see transfer.Repeats
 	Cursor      func(Cursor) // nil = no other node continues a slot
 	CursorEvery time.Duration
+	NextCursors time.Time   // when all slots next send their cursors, so that those share one message per peer
 	NotesGaps   func() bool // every possible successor knows the note gapped
 	Log         *slog.Logger
 	Err         error // the first one of Emit: the index is closed or broken
