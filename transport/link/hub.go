@@ -59,6 +59,8 @@ type Hub struct {
 		ack     []byte          // scratch space for an acknowledgement
 		logged  map[string]bool // problems that have been logged, by peer and reason
 		leaving []*peer         // removed peers whose last sessions have not lapsed yet
+
+		overloadEnds clock // see warnOfRelay
 	}
 
 	// mu guards its fields and serializes changes to peers.

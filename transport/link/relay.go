@@ -3,6 +3,7 @@ package link
 import (
 	"encoding/binary"
 	"sync/atomic"
+	"time"
 )
 
 // Routing messages are requests and responses with the RPC ID 0, which no RPC uses. A node that does not
@@ -18,6 +19,8 @@ const (
 	relayCandidates = 3
 	// The first quickRounds rounds of probes are one Heartbeat apart. Later rounds are one Idle apart.
 	quickRounds = 4
+	// overloadMemory is how long further relays are attributed to an overload that has been logged.
+	overloadMemory = time.Minute
 )
 
 // route is the path to one peer. Apart from the atomics, it is guarded by Hub.dispatch.
@@ -30,6 +33,7 @@ type route struct {
 	nextRound clock // when the next round is due
 	direct    clock // the last direct reply; 0 = never
 	relayed   clock // the last reply through via
+	warned    bool  // the failure of the direct path has been logged
 }
 
 // isRouting reports whether the body of a request or response has the RPC ID 0.
@@ -91,7 +95,7 @@ func (h *Hub) probe(p *peer, now clock) {
 		case age <= h.cfg.suspectAfter():
 			return
 		case age > h.cfg.Timeout:
-			h.log.Warn("peer is no longer reachable through a relay", "peer", p.name, "relay", via.name)
+			h.log.Debug("peer is no longer reachable through a relay", "peer", p.name, "relay", via.name)
 			r.via.Store(nil)
 		}
 	}
@@ -155,17 +159,40 @@ func (h *Hub) onProbeReply(p, via *peer) {
 	r, now := &p.route, h.now()
 	switch current := r.via.Load(); {
 	case via == nil:
-		if r.via.Swap(nil) != nil {
+		if r.warned {
 			h.log.Info("peer is directly reachable again", "peer", p.name)
 		}
-		r.rounds, r.direct = 0, now
+		r.via.Store(nil)
+		r.rounds = 0
+		r.direct = now
+		r.warned = false
 	case r.rounds == 0:
 	case via == current:
 		r.relayed = now
 	case current == nil || now-r.relayed > h.cfg.suspectAfter():
-		h.log.Warn("peer is not directly reachable: using a relay", "peer", p.name, "relay", via.name)
+		h.log.Debug("using a relay", "peer", p.name, "relay", via.name)
 		r.via.Store(via)
 		r.relayed = now
+	}
+	if relay := r.via.Load(); relay != nil {
+		h.warnOfRelay(p, relay, now)
+	}
+}
+
+// warnOfRelay logs the cause of a relay once. Overloaded nodes respond late on every path, so their relays come
+// and go, and say nothing about the network. The caller holds h.dispatch.
+func (h *Hub) warnOfRelay(p, relay *peer, now clock) {
+	r := &p.route
+	overloadKnown := now < h.dispatch.overloadEnds
+	switch {
+	case h.cfg.Congested != nil && h.cfg.Congested(p.name):
+		if !overloadKnown {
+			h.log.Warn("peers respond late because nodes lack CPU or bandwidth; kvcluster status shows which", "first_peer", p.name)
+		}
+		h.dispatch.overloadEnds = now + overloadMemory
+	case !r.warned && !overloadKnown && now-r.suspected > h.cfg.Timeout:
+		h.log.Warn("peer is not directly reachable: using a relay", "peer", p.name, "relay", relay.name)
+		r.warned = true
 	}
 }
 

@@ -2,6 +2,8 @@ package link
 
 import (
 	"context"
+	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -57,5 +59,47 @@ func TestRelay(t *testing.T) {
 				t.Error(lines(bad))
 			}
 		})
+	}
+}
+
+func TestRelaysAreLoggedOnceWithTheirCause(t *testing.T) {
+	for name, c := range map[string]struct {
+		overloaded                bool
+		faults                    int
+		each                      time.Duration
+		wantNetwork, wantOverload int
+	}{
+		"brief delays":      {faults: 20, each: 2 * time.Second},
+		"overload":          {overloaded: true, faults: 20, each: 6 * time.Second, wantOverload: 1},
+		"lasting partition": {faults: 1, each: time.Minute, wantNetwork: 1},
+		"two partitions":    {faults: 2, each: time.Minute, wantNetwork: 2},
+	} {
+		var log strings.Builder
+		synctest.Test(t, func(t *testing.T) {
+			f := newFleet(t, 1, "a", "b", "c")
+			f.cfg = func(cfg *Config) {
+				cfg.Heartbeat, cfg.Timeout = 0, 0
+				cfg.Congested = func(string) bool { return c.overloaded }
+				if cfg.Name == "a" {
+					cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+				}
+			}
+			f.startAll()
+			defer f.stopAll()
+			for range c.faults {
+				time.Sleep(2 * time.Second)
+				f.net.CutMesh("b", "a")
+				time.Sleep(c.each)
+				if f.nodes[0].Relay("b") != "c" {
+					t.Errorf("%s: no relay", name)
+				}
+				f.heal()
+			}
+		})
+		network := strings.Count(log.String(), "not directly reachable")
+		overload := strings.Count(log.String(), "lack CPU")
+		if network != c.wantNetwork || overload != c.wantOverload {
+			t.Errorf("%s: %d warnings blame the network and %d an overload", name, network, overload)
+		}
 	}
 }
