@@ -52,7 +52,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, dataDir.Close()) }()
+	defer func() { err = errors.Join(err, closeDataDir(dataDir.Close)) }()
 	stores, err := dataDir.Stores()
 	if err != nil {
 		return err
@@ -202,6 +202,21 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		logger.Info("this node is still a member: restart it with the same data directory, or run kvcluster remove", "name", cfg.Name, "data", dataDir.Dir())
 	}
 	return err
+}
+
+// closeTimeout bounds the wait for a write that is still in progress when the node exits.
+const closeTimeout = 5 * time.Second
+
+// closeDataDir gives up if the disk hangs. That is as safe as a crash, and the directory stays locked until the process ends.
+func closeDataDir(closeDir func() error) error {
+	closed := make(chan error, 1)
+	go func() { closed <- closeDir() }()
+	select {
+	case err := <-closed:
+		return err
+	case <-time.After(closeTimeout):
+		return fmt.Errorf("close the data directory: a write has not returned within %v; check the disk", closeTimeout)
+	}
 }
 
 // openIndexEarly opens the index before its fault handler exists. The caller must store the handler in the

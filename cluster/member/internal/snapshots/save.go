@@ -56,7 +56,14 @@ func (s *Store) SaveFinal() {
 	advanced := func(time.Time) bool { return s.advanced.Swap(false) }
 	ctx, cancel := admission.WhileAdvancing(context.Background(), finalTimeout, advanced)
 	defer cancel()
-	if _, err := s.Save(ctx); err != nil {
+	var err error
+	select {
+	case s.writing <- struct{}{}: // a cancelled periodic snapshot may still have been cleaning up
+		_, err = s.writeUntilDone(ctx)
+	case <-ctx.Done():
+		err = ErrSaving
+	}
+	if err != nil {
 		s.deps.Log.Warn("index snapshot at shutdown failed; keeping the previous one", "error", cmp.Or(context.Cause(ctx), err))
 	}
 }
@@ -66,11 +73,33 @@ func (s *Store) Save(ctx context.Context) (snapshot.Result, error) {
 	if s.deps.Dir == nil {
 		return snapshot.Result{}, ErrNoDirectory
 	}
-	if !s.writing.TryLock() {
+	select {
+	case s.writing <- struct{}{}:
+		return s.writeUntilDone(ctx)
+	default:
 		return snapshot.Result{}, ErrSaving
 	}
-	defer s.writing.Unlock()
-	return s.write(ctx)
+}
+
+// writeUntilDone takes over the caller's token in s.writing. A call to the disk cannot be interrupted, so when ctx
+// ends, the snapshot is abandoned: it keeps the token until that call returns, but no longer reads the index.
+func (s *Store) writeUntilDone(ctx context.Context) (snapshot.Result, error) {
+	var result snapshot.Result
+	var err error
+	written := make(chan struct{})
+	go func() {
+		result, err = s.write(ctx)
+		<-s.writing
+		close(written)
+	}()
+	select {
+	case <-written:
+		return result, err
+	case <-ctx.Done():
+		s.reading <- struct{}{}
+		<-s.reading
+		return snapshot.Result{}, context.Cause(ctx)
+	}
 }
 
 func (s *Store) write(ctx context.Context) (snapshot.Result, error) {
@@ -134,6 +163,11 @@ func (s *Store) emitSlots(ctx context.Context, v *state.View, counted *snapshot.
 
 // dump appends a slot's replicas, if they fit into the free memory.
 func (s *Store) dump(ctx context.Context, dst []byte, slot copywire.SlotLife, stripe shard.StripeSet) (owner.Saved, error) {
+	s.reading <- struct{}{}
+	defer func() { <-s.reading }()
+	if err := ctx.Err(); err != nil { // the index may be closed by now
+		return owner.Saved{}, err
+	}
 	affordable := s.deps.Memory.FreeForSnapshot() / buffers.Encoding * buffers.Dumped
 	limit := min(max(affordable, buffers.Piece), snapshot.MaxSlotBytes)
 	owned := func(p indexer.PartitionID) bool { return s.owns(s.deps.Peers.View(), p, stripe) }

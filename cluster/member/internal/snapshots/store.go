@@ -39,8 +39,9 @@ type Store struct {
 	loaded   *snapshot.Loaded // the snapshot read at startup
 	restored chan struct{}    // closed when the loaded replicas are in the owner's table
 
-	writing  sync.Mutex  // held while a snapshot is being written
-	advanced atomic.Bool // set after each slot of a snapshot
+	writing  chan struct{} // holds a token while a snapshot is being written, even an abandoned one
+	reading  chan struct{} // holds a token while that snapshot reads the index
+	advanced atomic.Bool   // set after each slot of a snapshot
 
 	mu struct {
 		sync.Mutex
@@ -56,7 +57,13 @@ type replica struct {
 
 // New returns a Store that has loaded nothing.
 func New(deps Deps) *Store {
-	return &Store{deps: deps, loaded: &snapshot.Loaded{}, restored: make(chan struct{})}
+	return &Store{
+		deps:     deps,
+		loaded:   &snapshot.Loaded{},
+		restored: make(chan struct{}),
+		writing:  make(chan struct{}, 1),
+		reading:  make(chan struct{}, 1),
+	}
 }
 
 // Close releases what Load has read.
