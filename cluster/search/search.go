@@ -237,14 +237,7 @@ func newScratch() *scratch {
 }
 
 func (s *scratch) yieldIncarnations(yield func(indexer.Slot, uint64) bool) {
-	var stripes []shard.StripeSet
-	if s.except != 0 {
-		stripes = s.plan.stripes()[uint32(s.group)]
-	}
-	for _, x := range s.plan.liveSlots(s.group) {
-		if int(x.slot) < len(stripes) && stripes[x.slot]&s.except != 0 {
-			continue
-		}
+	for _, x := range s.plan.slotsOutside(s.group, s.except) {
 		if !yield(x.slot, x.incarnation) {
 			return
 		}
