@@ -713,6 +713,7 @@ components:
         held: {$ref: "#/components/schemas/Blocks"}
         rejected: {type: object, additionalProperties: {type: integer}, description: Events by reason}
         lag_us: {type: integer}
+        lacking_blocks: {type: integer, description: "With recently_shed, an estimate of the dropped blocks that the engine still holds"}
         recently_shed: {type: boolean, description: Blocks were dropped for a memory limit in the last ten minutes}
         degraded: {type: string}
         discovered: {type: boolean}

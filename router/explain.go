@@ -188,7 +188,7 @@ func (r *Router) causes(s *searcher, e *explanation, w catalog.Worker, rank cata
 		st = &StreamStatus{State: StreamPending, LastEvent: -1}
 	}
 	if e.states[block].Evicted {
-		if n := st.RejectedBlocks[RejectedShed]; n > 0 {
+		if n := max(st.RejectedBlocks[RejectedShed], st.Lacking); n > 0 {
 			add("evicted", "the engine evicted the block, or it is one of %d blocks of this rank that were dropped to stay within the memory budget or --memory-limit", n)
 			return out
 		}
@@ -218,7 +218,7 @@ func (r *Router) causes(s *searcher, e *explanation, w catalog.Worker, rank cata
 	if st.Degraded != "" {
 		add("degraded", "events may be missing, the block's among them: %s", st.Degraded)
 	}
-	if n := st.RejectedBlocks[RejectedShed]; n > 0 {
+	if n := max(st.RejectedBlocks[RejectedShed], st.Lacking); n > 0 {
 		add("memory_limit", "%d blocks of this rank were dropped to stay within the memory budget or --memory-limit; the block may be among them", n)
 	}
 	if st.Orphans > 0 || st.OrphansLost > 0 {

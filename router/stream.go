@@ -96,6 +96,8 @@ type StreamStatus struct {
 	// SinceCleared is the time since lost events cleared the rank, and SinceShed since a memory
 	// limit dropped some of its blocks; 0 = never.
 	SinceCleared, SinceShed time.Duration
+	// Lacking estimates the dropped blocks that the engine still holds.
+	Lacking uint64
 	// Refused is set if the engine's hashes do not identify prefixes. None of its blocks are credited then.
 	Refused bool
 	Lag     time.Duration // of the last batch, from the engine's clock to applied; 0 = not known

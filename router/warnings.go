@@ -87,7 +87,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 			add("never_matched", "%d blocks held and none of %d queries matched one: other tokens, LoRA or salt than the queries have?", held, n)
 		}
 	}
-	if n := s.RejectedBlocks[RejectedShed]; n > 0 && recent(s.SinceShed) {
+	if n := max(s.RejectedBlocks[RejectedShed], s.Lacking); n > 0 && recent(s.SinceShed) {
 		add("memory_limit", "%d blocks were dropped to stay within the memory budget or --memory-limit: the engine holds more than is credited", n)
 	}
 	if s.shares != "" {

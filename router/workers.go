@@ -131,7 +131,7 @@ func describeStream(rank catalog.Rank, s *StreamStatus) *api.Stream {
 		Batches: s.Batches, Events: s.Events, Gaps: s.Gaps, Losses: s.Losses, Replays: s.Replays, Lives: s.Lives,
 		Orphans: s.Orphans, OrphanBytes: s.OrphanBytes, Mismatches: s.BlockSizeMismatches,
 		Held: blocksByTier(s.Held), Rejected: countsOrEmpty(s.Rejected), LagUs: uint64(max(0, s.Lag.Microseconds())),
-		RecentlyShed: recent(s.SinceShed),
+		RecentlyShed: recent(s.SinceShed), LackingBlocks: s.Lacking,
 	}
 	if s.LastEvent >= 0 {
 		out.LastEventAgeMs = new(uint64(s.LastEvent.Milliseconds()))

@@ -67,7 +67,15 @@ func (st *stream) tickFetch(now time.Time) {
 // mayRefill reports whether dropped blocks can be requested now. Every other replay goes first.
 func (st *stream) mayRefill(now time.Time) bool {
 	l := st.src.loop
-	return l.room(now).Invites(st.lacking()) && l.probes < refillsPerTick && len(l.replays.waiting) == 0 && len(l.loader.queue) < refillsPerTick
+	room := l.room(now)
+	if l.probes >= refillsPerTick || len(l.replays.waiting) > 0 || len(l.loader.queue) >= refillsPerTick {
+		return false
+	}
+	size, lacking := st.lacking()
+	if room.Invites(size, lacking) {
+		return true
+	}
+	return st.src.sole.heal.Demand.Shared() && now.Sub(st.fetch.last) >= dump.DemandEvery && room.GrantsDemand(size)
 }
 
 // lacking estimates the blocks of the engine, and how many of them the index lacks.
@@ -91,7 +99,7 @@ func (l *loop) room(now time.Time) *dump.Room {
 }
 
 // admitFetched adds the batches to a dump that the stream has applied since. It returns false if some are missing,
-// or if the dump is only for dropped blocks that do not fit.
+// or if the dump is only for dropped blocks that neither fit nor are in demand.
 func (r *replay) admitFetched(now time.Time) bool {
 	st, d, expected := r.st, r.load, r.st.fetch.size
 	for r.applied.len() > 0 {
@@ -112,6 +120,12 @@ func (r *replay) admitFetched(now time.Time) bool {
 	}
 	_, lacking := st.lacking()
 	if st.NeedsDump() || d.cache.Omitted == 0 && st.src.loop.room(now).Fits(lacking) {
+		return true
+	}
+	if demand := st.src.sole.heal.Demand; demand.Shared() && d.cache.Omitted == 0 {
+		d.cache.Restrict(demand)
+		d.restricted = true
+		st.fetch.wait = 0 // the backoff is for dumps that bring nothing
 		return true
 	}
 	st.fetch.size = max(st.fetch.size, expected+expected/16) // the next request needs more room than this one had

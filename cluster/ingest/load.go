@@ -44,6 +44,7 @@ type load struct {
 	wire.Batch // without a payload
 	cache      *dump.Cache
 	tr         write.Translator // that it is being loaded into; nil = not begun
+	restricted bool             // only the blocks in demand are loaded
 	uncompared int              // see translate.Translator.Retain
 }
 
@@ -168,10 +169,8 @@ func (r *replay) loadPiece(now time.Time) (steps int) {
 	sl.End()
 	st.src.markDirty()
 	if unused > 0 {
-		if !sl.Lacks { // the status stops reporting dropped blocks
-			st.src.account()
-			sl.ShedAt = time.Time{}
-		}
+		st.src.account()
+		sl.report.NoteLoaded(d.cache.Blocks(), now)
 		st.do(st.OnLoaded(st.facts()))
 	}
 	return pieceSteps - unused
@@ -190,7 +189,8 @@ func (r *replay) beginLoad(now time.Time) {
 	sl.N.Events[engine.Cleared][Applied]++
 	sl.N.Shed += d.cache.Omitted
 	sl.BeginLoad(d.Seq)
-	sl.Lacks = d.cache.Omitted > 0
+	sl.Lacks = d.cache.Omitted > 0 || d.restricted
+	sl.heal.Demand = dump.Demand{}
 	d.uncompared = sl.Tr.BeginRetain()
 }
 

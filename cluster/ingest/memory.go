@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -34,9 +35,22 @@ func (m *Manager) KeepBudget(ctx context.Context, index indexer.Index, drop func
 	}
 	k := budget.Keeper{
 		Process: m.cfg.Process, IndexLimit: m.cfg.IndexLimit, Index: index.Stats,
-		Ingest: m.translatorBytes, Publish: m.setUsage, Economize: m.economize, Drop: drop,
+		Ingest: m.translatorBytes, Publish: m.setUsage, Economize: m.economize, Drop: m.logFirst(drop),
 	}
 	k.Run(ctx)
+}
+
+// logFirst logs each call of drop that follows a long time without one.
+func (m *Manager) logFirst(drop func(context.Context, budget.Excess)) func(context.Context, budget.Excess) {
+	var latest time.Time
+	return func(ctx context.Context, e budget.Excess) {
+		if u := m.Usage(); time.Since(latest) >= losses.ReportedFor {
+			m.deps.Logger.Warn("the node is full and drops blocks, which lowers scores; raise its memory or add nodes (kvcluster status estimates the need)",
+				"budget_bytes", u.Budget, "needed_bytes", u.Needed, "index_bytes", u.Index, "index_limit_bytes", u.IndexLimit)
+		}
+		latest = time.Now()
+		drop(ctx, e)
+	}
 }
 
 func (m *Manager) setUsage(u budget.Usage) {

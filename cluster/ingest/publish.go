@@ -64,7 +64,7 @@ func (sl *slot) status(now time.Time) RankStatus {
 		Rank: sl.rank, Slot: indexer.Slot(sl.Reg.Slot), Life: sl.Reg.Life, Discovered: sl.Reg.Discovered || sl.Reg.Life == 0,
 		State: state, LastError: d.LastError, Degraded: sl.Degraded, Warnings: d.Warnings, Notes: d.Notes, Short: sl.Short(),
 		ReplaySilent: d.ReplaySilent, Oversized: d.Oversized, Unresolved: sl.heal.Unresolved(), Unhealed: d.Unhealed,
-		UnknownEvents: d.UnknownEvents, Gapped: d.Gapped,
+		UnknownEvents: d.UnknownEvents, Gapped: d.Gapped, Lacking: r.Lacking,
 		HasSequence: sl.HasSeq && !sl.Loading(), Sequence: sl.Seq, HasAcknowledged: sl.Acked.Has, Acknowledged: sl.Acked.Seq,
 		LastBatch: r.LastBatch, LastEvent: r.LastEvent, Lag: r.Lag, Waiting: sl.queue.len(),
 		CanReplay: f.ReplayEndpoint != "", ReplayDepth: depth, WrongBlockSize: sl.events.WrongSize,
@@ -82,7 +82,9 @@ func (s *source) account() {
 	s.accounted = s.n
 	for _, sl := range s.slots {
 		sl.report.Account(&m.totals.Ranks, m.cfg.OnLoss == KeepOnLoss, now)
-		sl.report.ClearedAt = m.losses.Latest(losses.Rank{Source: s.spec.ID, Number: sl.rank}, sl.report.ClearedAt, now)
+		id := losses.Rank{Source: s.spec.ID, Number: sl.rank}
+		sl.report.ClearedAt = m.losses.Latest(id, sl.report.ClearedAt, now)
+		sl.report.ShareDrops(&m.losses, id, now)
 	}
 }
 

@@ -115,6 +115,8 @@ type RankStatus struct {
 	// LastCleared is when lost events or a newly revealed cache group last cleared the rank, and LastShed
 	// when a memory limit last dropped some of its blocks; zero if never.
 	LastCleared, LastShed time.Time
+	// Lacking estimates the dropped blocks that the engine still holds, for ten minutes after LastShed.
+	Lacking uint64
 
 	Counters   RankCounters
 	Translator translate.Stats

@@ -49,7 +49,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 		d.add("no_query_server", Critical, "all query servers have stopped, so Dynamo's requests fail unless its own indexer serves them: start kvcluster dynamo")
 	}
 	d.routing(s.Routing)
-	d.workers(workers, s.Routing)
+	d.workers(workers, members, s.Routing)
 	d.fleets(workers, s.Routing)
 	d.matches(s.Matches)
 	slices.SortStableFunc(d, func(a, b Problem) int { return cmp.Compare(a.Severity, b.Severity) })
@@ -182,7 +182,7 @@ func warns(kind string) func(Listener) bool {
 	return func(l Listener) bool { return slices.Contains(l.WarningKinds, kind) }
 }
 
-func (d *diagnosis) workers(workers []Worker, routing *RoutingSummary) {
+func (d *diagnosis) workers(workers []Worker, members []Member, routing *RoutingSummary) {
 	for _, check := range workerChecks {
 		affected, explained := 0, 0
 		for _, w := range workers {
@@ -197,6 +197,9 @@ func (d *diagnosis) workers(workers []Worker, routing *RoutingSummary) {
 			}
 		}
 		if affected > explained {
+			if check.kind == "memory_limit" {
+				check.text += memoryAdvice(members, workers)
+			}
 			d.add(check.kind, check.severity, "%s %s (see kvcluster workers)", count(affected, "worker"), check.text)
 		}
 	}

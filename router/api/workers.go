@@ -116,4 +116,6 @@ type Stream struct {
 	LagUs          uint64            `json:"lag_us,omitempty"`
 	// RecentlyShed is set for ten minutes after blocks were dropped for a memory limit.
 	RecentlyShed bool `json:"recently_shed,omitempty"`
+	// LackingBlocks estimates, meanwhile, how many of them the engine still holds.
+	LackingBlocks uint64 `json:"lacking_blocks,omitempty"`
 }

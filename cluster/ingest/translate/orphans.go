@@ -263,7 +263,7 @@ func (t *Translator) poolStretch(s *Store, parent uint64, i, j int, out *Outcome
 		}
 		parent = h
 	}
-	out.OrphansLost += t.pool.shrink(&t.copies)
+	out.OrphansLost += t.shrinkPool()
 }
 
 // attach stores the orphans of the newly mapped blocks in Scratch.fresh, and then their descendants.

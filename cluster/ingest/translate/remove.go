@@ -42,6 +42,7 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	if len(t.loose) > 0 {
 		t.forgetLoose(engines)
 	}
+	t.lacking.subtract(tier, out.Unknown)
 	t.blocks.expect(len(engines)) // an engine usually evicts before a store of similar size
 	t.blocks.fit()
 	t.count(&out)
@@ -241,6 +242,7 @@ func (t *Translator) Clear(tier indexer.Tier) Outcome {
 		t.copies.uncounted, t.lossesAtClear = nil, t.losses()
 		t.dropDoubts()
 	}
+	t.lacking.clear(tier.Mask())
 	t.clearGroups(tier, out.Dropped > 0)
 	if out.Dropped > 0 {
 		t.sweepLoose()

@@ -58,5 +58,6 @@ func (t *Translator) restoreBlock(c *Chain, i int, tier indexer.Tier, out *Outco
 	t.scratch.fresh = t.scratch.fresh[:0]
 	t.storeStretch(at, tier, c.Engines[i:i+1], blockhash.Content{Locals: c.Locals}, i, false)
 	out.Stored++
+	t.lacking.subtract(tier, 1)
 	t.attach(out)
 }

@@ -13,6 +13,7 @@ func (t *Translator) BeginRetain() (left int) {
 	t.heir = nil
 	t.pool.clear(indexer.AllTiers)
 	t.copies.uncounted, t.lossesAtClear = nil, t.losses()
+	t.lacking = lackingCounts{}
 	t.dropDoubts()
 	return len(t.blocks.free)
 }

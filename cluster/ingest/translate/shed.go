@@ -54,7 +54,7 @@ func (t *Translator) Size(in func(indexer.PartitionID) bool) uint64 {
 // Economize frees memory without dropping a mapped block: the table's space for growth, and the orphans above their
 // budget. Call it between batches.
 func (t *Translator) Economize() Outcome {
-	out := Outcome{OrphansLost: t.pool.shrink(&t.copies)}
+	out := Outcome{OrphansLost: t.shrinkPool()}
 	t.blocks.shrink()
 	t.count(&out)
 	return out
@@ -74,8 +74,8 @@ func (t *Translator) selectParts(in func(indexer.PartitionID) bool) (wanted []bo
 // segment is a range of a run's positions that were last used at the same time.
 type segment struct{ run, from, to uint32 }
 
-// byRecency divides the runs of the wanted partitions into segments, most recently used first. Using a block
-// uses all its ancestors, so every segment follows theirs, and the end of the last segment is a leaf.
+// byRecency divides the runs of the wanted partitions into segments: shared prefixes, and then the most recently
+// used first. Using a block uses all its ancestors, so every segment follows theirs, and the last ends in a leaf.
 func (t *Translator) byRecency(wanted []bool) []segment {
 	runs := make([]uint32, 0, t.runs.live)
 	t.runs.each(func(run uint32, rec *runRecord) {
@@ -84,17 +84,37 @@ func (t *Translator) byRecency(wanted []bool) []segment {
 		}
 	})
 	slices.SortFunc(runs, func(a, b uint32) int { return cmp.Compare(t.runs.at(b).used, t.runs.at(a).used) })
-	order := make([]segment, 0, len(runs))
-	listed := make([]uint32, t.runs.made) // by run: the leading positions that order has
+	o := dropOrder{segments: make([]segment, 0, len(runs)), listed: make([]uint32, t.runs.made)}
+	t.listShared(&o, runs, wanted)
 	for _, run := range runs {
-		first := len(order)
-		for to := uint32(indexer.MaxRunLength); listed[run] < to; run, to = t.fork(run) {
-			order = append(order, segment{run, listed[run], to})
-			listed[run] = to
-		}
-		slices.Reverse(order[first:])
+		t.listPath(&o, run, indexer.MaxRunLength)
 	}
-	return order
+	return o.segments
+}
+
+// dropOrder lists segments, of which the last is dropped first.
+type dropOrder struct {
+	segments []segment
+	listed   []uint32 // by run: the leading positions that segments has
+}
+
+// listPath appends and returns the unlisted part of the path that ends before position to of a run.
+func (t *Translator) listPath(o *dropOrder, run, to uint32) []segment {
+	first := len(o.segments)
+	for ; o.listed[run] < to; run, to = t.fork(run) {
+		o.segments = append(o.segments, segment{run, o.listed[run], to})
+		o.listed[run] = to
+	}
+	slices.Reverse(o.segments[first:])
+	return o.segments[first:]
+}
+
+// unlist undoes the latest listPath.
+func (o *dropOrder) unlist(path []segment) {
+	for _, s := range path {
+		o.listed[s.run] = s.from
+	}
+	o.segments = o.segments[:len(o.segments)-len(path)]
 }
 
 // fork returns the run of a run's parent and the position after the parent, or zeros if no parent is mapped.
@@ -113,6 +133,7 @@ func (t *Translator) fork(run uint32) (above, to uint32) {
 // shed drops n blocks of the wanted partitions (nil = all) from all their tiers, as an engine evicts: leaves, least
 // recently used first.
 func (t *Translator) shed(n int, wanted []bool, out *Outcome) {
+	defer t.noteShed(t.stats.Held)
 	for order := t.byRecency(wanted); n > 0 && len(order) > 0; {
 		// Only a scan finds a run's units. One scan suffices unless they have fewer than three blocks each.
 		first := len(order)

@@ -16,6 +16,7 @@ func TestShedDropsLeastRecentlyUsedLeaves(t *testing.T) {
 	type block struct {
 		hash, used uint64
 		parent     *block
+		children   int
 		partition  indexer.PartitionID
 	}
 	for seed := range uint64(40) {
@@ -29,6 +30,10 @@ func TestShedDropsLeastRecentlyUsedLeaves(t *testing.T) {
 			partition := indexer.PartitionID(now % 2)
 			if len(held) > 0 && rnd.IntN(10) > 0 {
 				at = held[len(held)-1-rnd.IntN(2)*rnd.IntN(len(held))]
+				if at.children == minForks-1 { // a shared prefix would go last
+					return
+				}
+				at.children++
 				s.HasParent, s.Parent, partition = true, at.hash, at.partition
 			}
 			for i := range 1 + rnd.Uint64N(1+seed) {
@@ -105,5 +110,43 @@ func TestShedDropsLeastRecentlyUsedLeaves(t *testing.T) {
 			}
 		}
 		index.Close()
+	}
+}
+
+func TestSharedPrefixesGoLast(t *testing.T) {
+	tr := New(splitConfig)
+	tr.Begin(1)
+	var newest uint64
+	store := func(parent uint64, blocks int) (last uint64) {
+		s := Store{HasParent: parent != 0, Parent: parent}
+		for range blocks {
+			newest++
+			s.Engines = append(s.Engines, newest)
+		}
+		s.Content.Locals = s.Engines
+		tr.Store(s)
+		return newest
+	}
+	shared, tooLong, single := store(0, 100), store(0, 400), store(0, 100)
+	for range minForks + 1 {
+		store(shared, 10)
+		store(tooLong, 10)
+	}
+	for range 100 {
+		store(0, 100)
+		tr.Shed(1-1000/float64(tr.Stats().Mapped), nil)
+	}
+	for h, want := range map[uint64]HashState{1: HashHeld, shared: HashHeld, newest: HashHeld, tooLong: HashUnknown, single: HashUnknown, single + 1: HashUnknown} {
+		if got := tr.Lookup(h); got != want {
+			t.Errorf("hash %d has state %d, want %d", h, got, want)
+		}
+	}
+	tr.Remove(indexer.Device, []uint64{single, newest})
+	if s := tr.Stats(); s.Mapped+s.Lacking != newest-2 {
+		t.Errorf("%d blocks are mapped and %d lacking, but the engine holds %d", s.Mapped, s.Lacking, newest-2)
+	}
+	tr.Shed(1, nil)
+	if n := tr.Stats().Mapped; n > 0 {
+		t.Errorf("%d blocks cannot be dropped", n)
 	}
 }

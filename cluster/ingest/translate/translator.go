@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"unsafe"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -41,6 +42,8 @@ type Translator struct {
 	loose map[uint64]struct{} // inherited hashes with an unknown path tag
 	keyed keyedRoots          // roots that were stored with a salt or LoRA name
 
+	shared        map[uint64]int // the ends of shared prefixes, with the most forks that each has had
+	lacking       lackingCounts
 	lossesAtClear uint64 // losses() when the device tier was last cleared
 }
 
@@ -149,6 +152,7 @@ func (t *Translator) Stats() Stats {
 	s.Orphans, s.OrphanBytes = uint64(t.pool.len()), uint64(t.pool.bytes())
 	s.Tainted = uint64(len(t.taint))
 	s.Loose = uint64(len(t.loose))
+	s.Lacking = slices.Max(t.lacking[:]) + s.Orphans
 	s.Refused = t.refused
 	if t.hybrid != nil {
 		s.Held[indexer.DeviceCheckpoint], s.Held[indexer.HostCheckpoint] = 0, 0

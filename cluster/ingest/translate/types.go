@@ -124,6 +124,7 @@ type Stats struct {
 	Refused                                                          bool
 	Bytes                                                            uint64 // gauge: memory without Scratch, partly estimated
 	HeapBytes                                                        uint64 // gauge: the part of Bytes that mapped blocks take outside Config.Memory
+	Lacking                                                          uint64 // gauge: estimated orphans and shed blocks that the engine still holds
 }
 
 // Interface is the part of Translator that ingest needs for every stream. All methods must be called from one
@@ -139,7 +140,8 @@ type Interface interface {
 	// until the next Begin of any translator with the same Scratch.
 	End(emit func(indexer.Frame) error) error
 	// Shed drops a share, in (0, 1], of the blocks in the partitions for which in returns true (nil = all). It
-	// must be called within a batch. The number is rounded up. Leaves go first, least recently used first.
+	// must be called within a batch. The number is rounded up. Leaves go first, least recently used first,
+	// and prefixes that many conversations have shared go last.
 	Shed(share float64, in func(indexer.PartitionID) bool) Outcome
 	// Ahead is a prefetch hint for an upcoming event; see Translator.Ahead.
 	Ahead(hasParent bool, parent uint64, engines []uint64)

@@ -19,17 +19,21 @@ const sameLoss = 5 * time.Second
 type Rank struct {
 	Source uint64
 	Number uint32
+	// Drops selects the rank's entry for a Drop. A node before protocol 12 would take it for lost events.
+	Drops bool `msgpack:",omitempty"`
 }
 
 // Loss is an entry as it is sent to another node.
 type Loss struct {
-	Rank Rank
-	Age  time.Duration // when it was sent; clocks need not agree
+	Rank   Rank
+	Age    time.Duration // when it was sent; clocks need not agree
+	Blocks uint64        `msgpack:",omitempty"` // see Drop
 }
 
 type entry struct {
 	at      time.Time // on this node's clock
 	version uint64    // of the table, when the entry was stored
+	blocks  uint64    // see Drop
 }
 
 // Table is safe for concurrent use. The zero value is empty.
@@ -48,7 +52,7 @@ func (t *Table) Latest(r Rank, at, now time.Time) time.Time {
 	if !at.After(old.at) {
 		return old.at
 	}
-	t.store(r, at, now)
+	t.store(r, at, 0, now)
 	return at
 }
 
@@ -58,14 +62,14 @@ func (t *Table) Merge(list []Loss, now time.Time) (sources []uint64) {
 	defer t.mu.Unlock()
 	for _, l := range list {
 		if at := now.Add(-max(l.Age, 0)); at.Sub(t.entries[l.Rank].at) > sameLoss {
-			t.store(l.Rank, at, now)
+			t.store(l.Rank, at, l.Blocks, now)
 			sources = append(sources, l.Rank.Source)
 		}
 	}
 	return sources
 }
 
-func (t *Table) store(r Rank, at, now time.Time) {
+func (t *Table) store(r Rank, at time.Time, blocks uint64, now time.Time) {
 	if now.Sub(at) >= ReportedFor {
 		return
 	}
@@ -77,7 +81,7 @@ func (t *Table) store(r Rank, at, now time.Time) {
 		t.swept = now
 	}
 	t.version++
-	t.entries[r] = entry{at, t.version}
+	t.entries[r] = entry{at, t.version, blocks}
 }
 
 // Since returns the unexpired losses that were stored after a version of the table, and its current version.
@@ -89,7 +93,7 @@ func (t *Table) Since(version uint64, now time.Time) (list []Loss, current uint6
 	}
 	for r, e := range t.entries {
 		if age := now.Sub(e.at); e.version > version && age < ReportedFor {
-			list = append(list, Loss{r, age})
+			list = append(list, Loss{r, age, e.blocks})
 		}
 	}
 	return list, t.version

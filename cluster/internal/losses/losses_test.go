@@ -7,7 +7,7 @@ import (
 
 func TestLossesSpreadOnceAndExpire(t *testing.T) {
 	var a, b Table
-	rank, clockA := Rank{7, 1}, time.Unix(1e9, 0)
+	rank, clockA := Rank{Source: 7, Number: 1}, time.Unix(1e9, 0)
 	clockB := clockA.Add(-time.Hour)
 	a.Latest(rank, clockA.Add(-time.Minute), clockA)
 	list, _ := a.Since(0, clockA)
@@ -28,7 +28,7 @@ func TestLossesSpreadOnceAndExpire(t *testing.T) {
 	if list, _ := a.Since(0, later); list != nil {
 		t.Errorf("expired losses are sent: %v", list)
 	}
-	a.Latest(Rank{8, 0}, later, later)
+	a.Latest(Rank{Source: 8}, later, later)
 	if len(a.entries) != 1 {
 		t.Errorf("expired losses are kept: %v", a.entries)
 	}

@@ -173,7 +173,7 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 		Rejected: map[string]uint64{}, RejectedBlocks: map[string]uint64{},
 		Healed: r.Counters.Healed, Unresolved: r.Unresolved, Unhealed: r.Unhealed, CanReplay: r.CanReplay, ReplayDepth: r.ReplayDepth,
 		SinceCleared: age(now, r.LastCleared), SinceShed: age(now, r.LastShed), ReplaySilent: r.ReplaySilent, Oversized: r.Oversized,
-		UnknownEvents: r.UnknownEvents, Gapped: r.Gapped,
+		UnknownEvents: r.UnknownEvents, Gapped: r.Gapped, Lacking: r.Lacking,
 	}
 	if out.LastError == "" {
 		out.LastError = s.LastError

@@ -17,6 +17,7 @@ type History struct {
 	// whether the stream can still deliver everything that the engine holds.
 	Discarded   bool
 	discardedAt time.Time // time of the latest NoteDiscard
+	drops
 }
 
 // NoteDiscard counts a clear that a replay may still recover from.
@@ -63,6 +64,7 @@ func (r *Rank) Continue(old *Rank) {
 	AddGrowth(&r.N, &write.Counters{}, &old.accounted)
 	own := r.History
 	r.History, r.ShedAt = old.History, old.ShedAt
+	r.uncounted = old.Lacking
 	if own.Discarded { // a slot without replay has started over already
 		r.Discarded, r.discardedAt = true, own.discardedAt
 	}

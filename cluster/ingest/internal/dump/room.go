@@ -15,6 +15,8 @@ const (
 	// calmFor is how long no node may have been full before dropped blocks are requested. A node that keeps dropping
 	// has room for a moment after each round.
 	calmFor = 10 * time.Second
+	// While there is no room, a loop requests one block of a dump per demandPace. A rank waits at least DemandEvery.
+	demandPace, DemandEvery = time.Microsecond, 3 * time.Second
 )
 
 // Room decides whether dropped blocks can return without displacing others. It has no I/O or clock.
@@ -22,6 +24,7 @@ type Room struct {
 	self           budget.Usage
 	owners         []budget.Usage
 	observed, calm time.Time // the latest observation, and since when each has shown room
+	nextDemand     time.Time // see GrantsDemand
 }
 
 // Observe records the usage of this node and of the other owners. known is false if some owner's is missing.
@@ -54,4 +57,17 @@ func (r *Room) Invites(size, lacking uint64) bool {
 	during := *r
 	during.self = r.self.With(0, int64(size*heapBytes))
 	return r.observed.Sub(r.calm) >= calmFor && size*BlockBytes <= largest(r.self) && during.Fits(lacking)
+}
+
+// GrantsDemand reports whether to request a dump of size blocks for a Demand, whose blocks displace colder ones.
+// If so, it delays the next such request.
+func (r *Room) GrantsDemand(size uint64) bool {
+	if r.observed.Before(r.nextDemand) || size*BlockBytes > largest(r.self) {
+		return false
+	}
+	if saved := r.observed.Add(-time.Second); r.nextDemand.Before(saved) { // ranks ask about once a second
+		r.nextDemand = saved
+	}
+	r.nextDemand = r.nextDemand.Add(time.Duration(size) * demandPace)
+	return true
 }

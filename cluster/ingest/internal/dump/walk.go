@@ -13,6 +13,7 @@ type walk struct {
 	scanned uint32   // blocks that were tried as a beginning, in both passes
 	climb   uint32   // the next block to add to path; 0 = the path is complete
 	path    []uint32 // deepest first
+	wanted  []uint32 // beginnings that replace the passes; see Restrict
 }
 
 // scansPerStep is how many blocks can be tried as a beginning for the cost of visiting one.
@@ -39,6 +40,9 @@ func (c *Cache) Next(p *Piece, steps int, blockSize uint32) (unused int) {
 			steps--
 		case len(w.path) > 0:
 			steps -= c.descend(p, steps, blockSize)
+		case len(w.wanted) > 0:
+			w.climb = w.wanted[0]
+			w.wanted = w.wanted[1:]
 		case w.scanned < 2*c.n:
 			c.scan()
 			steps--

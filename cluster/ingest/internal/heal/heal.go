@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
@@ -28,8 +29,8 @@ const (
 	// of them. At either limit the oldest proofs are dropped; a later store brings a new proof.
 	maxProofs   = 256
 	maxRemovals = 1 << 13
-	// healAfterShed suspends healing after a memory limit has dropped blocks, so that it does not restore them.
-	healAfterShed = time.Minute
+	// fullFor is how long a slot counts as full after a memory limit has dropped its blocks.
+	fullFor = time.Minute
 )
 
 // Loop is what the slots of one loop share.
@@ -45,6 +46,8 @@ type Slot struct {
 	Loop *Loop
 	// The engine has announced EAGLE pages, and a cache group with Mamba state. Both affect its hashes.
 	Bigram, Recurrent bool
+	// Demand has the orphans since the latest dump, if the engine can dump and the slot lacks dropped blocks.
+	Demand dump.Demand
 
 	until    time.Time        // when healing ends; zero = not healing
 	restored bool             // see Restored
@@ -55,6 +58,7 @@ type Slot struct {
 	removals []uint64         // hashes removed from the device since the oldest proof
 	version  uint64           // the directory's version when the proofs were last tried
 	prompts  uint64           // the healer's count of the group's prompts when healing began
+	debt     uint64           // blocks restored while full, less those that the engine has stored since
 	pool     pooled           // used only for a Mooncake pool
 }
 
@@ -99,16 +103,23 @@ func (sl *Slot) Observe(ev *engine.Event, effect Effect, pool bool, now time.Tim
 	if pool || ev.Backend != "" {
 		sl.poolEvent(ev, now)
 	}
+	if effect.Stored {
+		sl.debt -= min(sl.debt, uint64(len(ev.Hashes)))
+	}
+	if effect.Orphaned && sl.Lacks {
+		sl.Demand.Note(ev)
+	}
 	switch {
 	case ev.Kind == engine.Cleared && ev.Tier.Mask().Has(indexer.Device):
 		sl.proofs, sl.removals, sl.Emptied = nil, nil, true
 	case !sl.Active() && !effect.Orphaned || !sl.MissedBatches() && sl.Complete():
 	case ev.Tier != indexer.Device || sl.WindowOnly(): // a window-only chain does not prove residency; see PlaceWindow
 	case ev.Kind == engine.Removed:
-		if effect.Unknown {
+		if effect.Unknown && !sl.full(now) {
 			sl.Start(now)
 		}
 		sl.noteRemoval(ev.Hashes)
+	case !effect.Orphaned && sl.full(now): // dropping leaves no holes above a mapped block
 	case effect.Stored && provesAncestors(ev):
 		sl.healStore(ev, effect.Orphaned, now)
 	}
@@ -179,10 +190,16 @@ func (sl *Slot) mayRestore(now time.Time) bool {
 	if sl.Tr == nil || sl.Limits.NoHealing {
 		return false
 	}
-	return !sl.Inheriting() && sl.Phase == transfer.Active && !sl.noPrefix && !sl.suspended(now)
+	return !sl.Inheriting() && sl.Phase == transfer.Active && !sl.noPrefix && !sl.throttled(now)
 }
 
-func (sl *Slot) suspended(now time.Time) bool { return now.Sub(sl.ShedAt) <= healAfterShed }
+func (sl *Slot) full(now time.Time) bool { return now.Sub(sl.ShedAt) <= fullFor }
+
+// throttled prevents a cycle of dropping and restoring. Beyond half of its size, a full slot restores no more blocks
+// than its engine stores.
+func (sl *Slot) throttled(now time.Time) bool {
+	return sl.debt > 0 && sl.full(now) && sl.Tr != nil && sl.debt > sl.Size(nil)/2
+}
 
 // restore claims the blocks of a proof's chain that have not been removed since. It returns false if the chain
 // is unknown or the slot may not heal now. The caller must have begun a translator batch.
@@ -198,12 +215,16 @@ func (sl *Slot) restore(p proof, now time.Time) bool {
 	for _, h := range sl.removals[p.since:] {
 		removed[h] = true
 	}
+	before := sl.N.Healed
 	sl.restoreChain(p.lora, func(h uint64) indexer.TierMask {
 		if removed[h] {
 			return 0
 		}
 		return indexer.Device.Mask()
 	})
+	if sl.full(now) {
+		sl.debt += sl.N.Healed - before
+	}
 	return true
 }
 
@@ -233,7 +254,9 @@ func (sl *Slot) Tick(now time.Time) {
 	if !sl.mayRestore(now) {
 		return
 	}
-	sl.tickPool()
+	if !sl.full(now) { // a pool's hashes are no sign of use
+		sl.tickPool()
+	}
 	version := l.Healer.chains.Version()
 	if version == sl.version || sl.Exhausted() {
 		return
@@ -259,8 +282,11 @@ func (sl *Slot) hashProfile() ancestry.Profile {
 
 // requestChains requests the chains that the slot lacks from the healer. A request expires unless repeated.
 func (sl *Slot) requestChains(now time.Time) {
-	if sl.noPrefix || sl.suspended(now) {
+	if sl.noPrefix || sl.throttled(now) {
 		return
+	}
+	if sl.full(now) && len(sl.proofs) == 0 && !sl.WindowOnly() {
+		return // a full node has no memory for chains that it may never need
 	}
 	r := chainRequest{
 		at: now, incarnation: sl.Reg.Life, slot: sl.Reg.Slot, schemes: cmp.Or(sl.scheme, ancestry.AllSchemes),
@@ -290,8 +316,8 @@ func (sl *Slot) Unhealed(now time.Time) string {
 		return "no batch is known to be missing, so nothing is healed; " + resend
 	case sl.noPrefix:
 		return "the engine's hashes do not cover the prefix; upgrade the engine or clear its prefix cache"
-	case sl.suspended(now):
-		return "healing is suspended while blocks are dropped; raise the memory budget or --memory-limit, or add nodes"
+	case sl.throttled(now), sl.full(now) && (sl.Dumps || len(sl.pool.unresolved) > 0):
+		return "healing is limited while blocks are dropped; raise the memory budget or --memory-limit, or add nodes"
 	case sl.lora:
 		return "the hashes of LoRA blocks cannot be recomputed and no other worker holds them; " + resend
 	case sl.scheme != 0:

@@ -3,6 +3,7 @@ package upkeep
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,8 +22,8 @@ const (
 	lossesTimeout = time.Second
 )
 
-// LossSharer sends each member's process the losses that it has not acknowledged, so that events_lost survives
-// a failover. Like the backlog notices, it bypasses Raft.
+// LossSharer sends each member's process the losses that it has not acknowledged, so that events_lost and
+// memory_limit survive a failover. Like the backlog notices, it bypasses Raft.
 type LossSharer struct {
 	Peers  *peers.Directory
 	Ingest *ingest.Manager
@@ -48,6 +49,9 @@ func (s LossSharer) Run(ctx context.Context) error {
 		for i, x := range members {
 			versions[i] = acknowledged[x.Boot]
 			list, current := s.Ingest.LossesSince(versions[i])
+			if !s.Peers.View().Supports(state.Protocol12) {
+				list = slices.DeleteFunc(list, func(l losses.Loss) bool { return l.Rank.Drops })
+			}
 			switch {
 			case len(list) == 0:
 				versions[i] = current

@@ -19,6 +19,8 @@
 //	               query format, and then read dumps: no block is dropped, and 99 % of small queries succeed
 //	queries-full   the same at a node that is nearly full
 //	queries3       the same at one of three nodes, which are a third full
+//	resume         as over, and 20 applications resume after their system prompts were dropped: from 30 s on, 95 % of their
+//	               conversations are exact, and status estimates the memory that is needed
 //	repair         one of three nodes dies, and the others cannot hold its share: status warns, all is exact within 10 s, and no block is dropped
 //	join           as over, and then three nodes join: dropping ends within 30 s, and all is exact within two minutes
 //	restart        three nodes with 65 M blocks restart one by one: no old prompt scores low, marked or not

@@ -48,6 +48,7 @@ var rows = []row{
 	{name: "queries", run: func(t *trial) error { return t.longQueries(1, 0.72) }, budget: 1024 * mib, format: "vllm"},
 	{name: "queries-full", run: func(t *trial) error { return t.longQueries(1, 0.93) }, budget: 1024 * mib, format: "vllm"},
 	{name: "queries3", run: func(t *trial) error { return t.longQueries(3, 0.6) }, budget: 1024 * mib, format: "vllm"},
+	{name: "resume", run: (*trial).resume, budget: 1024 * mib},
 	{name: "repair", run: (*trial).repair, budget: 1024 * mib},
 	{name: "join", run: (*trial).join, budget: 1024 * mib, format: "dynamo"},
 	{name: "restart", run: (*trial).restart, blocks: 65e6},

@@ -16,7 +16,9 @@ type request struct {
 // span is the blocks from to to-1 of the request at start. The system prompt has the start 0.
 type span struct {
 	start, from, to int
-	marker          uint64 // the engine hash of a marker; 0 for other blocks
+	marker          uint64   // the engine hash of a marker; 0 for other blocks
+	hashes          []uint64 // of an Application's system prompt
+	below           uint64   // the last of those, in its conversations
 }
 
 func (s span) len() int { return s.to - s.from }
@@ -28,6 +30,9 @@ func (s span) hash(block int) uint64 {
 	if s.marker != 0 {
 		return s.marker
 	}
+	if s.hashes != nil {
+		return s.hashes[block]
+	}
 	x := (uint64(s.start)<<32 + uint64(block) + 1) * 0x9e3779b97f4a7c15
 	x = (x ^ x>>29) * 0xbf58476d1ce4e5b9
 	return x ^ x>>32
@@ -38,7 +43,9 @@ func (s span) parent(pageSize int) uint64 {
 	switch {
 	case s.from > 0:
 		return s.hash(s.from - 1)
-	case s.start == 0 || s.marker != 0:
+	case s.below != 0:
+		return s.below
+	case s.start == 0, s.marker != 0, s.hashes != nil:
 		return 0
 	}
 	return span{}.hash(SystemTokens/pageSize - 1)

@@ -71,6 +71,9 @@ func (f *Fleet) record(w *worker, u update) (events []update, first uint64) {
 		if u.tier == indexer.Device && w.marker.len() > 0 {
 			held = append(held, w.marker)
 		}
+		if u.tier == indexer.Device {
+			held = append(held, w.pinned...)
+		}
 		d.held[u.tier], keep = w.tier(u.tier).appendSpans(held), dynamoBuffer
 	}
 	before := len(d.recent)

@@ -100,9 +100,10 @@ type worker struct {
 
 	cache  // of the device
 	host   cache
-	phase  int  // batches since the last prompt
-	turns  int  // left in the newest conversation
-	marker span // empty if there is none
+	phase  int    // batches since the last prompt
+	turns  int    // left in the newest conversation
+	marker span   // empty if there is none
+	pinned []span // of applications
 }
 
 // Open opens the sockets. They close with Close, and all but libzmq's also when ctx ends.

@@ -1,0 +1,74 @@
+package translate
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+)
+
+// A prefix that many conversations have shared is dropped last, because the engine never announces it again, and
+// some cannot be healed. Each round of dropping counts the runs that fork from a block, so stores cost nothing more.
+
+const (
+	// minForks is the number of runs that make their parent the end of a shared prefix.
+	minForks = 3
+	// maxSharedPrefixes limits Translator.shared.
+	maxSharedPrefixes = 256
+	// Shared prefixes go last only while they are at most 1/sharedDivisor of the blocks.
+	sharedDivisor = 4
+)
+
+// sharedPrefixes updates t.shared with the forks of the runs, and returns its hashes, the most shared first.
+func (t *Translator) sharedPrefixes(runs []uint32) []uint64 {
+	parents := make([]uint64, 0, len(runs))
+	for _, run := range runs {
+		if rec := t.runs.at(run); rec.hasParent {
+			parents = append(parents, rec.parent)
+		}
+	}
+	slices.Sort(parents)
+	forksOf := map[uint64]int{}
+	maps.Copy(forksOf, t.shared)
+	first := 0
+	for i, h := range parents {
+		if h != parents[first] {
+			first = i
+		}
+		if forks := i - first + 1; forks >= minForks {
+			forksOf[h] = max(forksOf[h], forks)
+		}
+	}
+	maps.DeleteFunc(forksOf, func(h uint64, _ int) bool { return t.blocks.find(h) == 0 })
+	ends := slices.SortedFunc(maps.Keys(forksOf), func(a, b uint64) int { return cmp.Or(forksOf[b]-forksOf[a], cmp.Compare(a, b)) })
+	ends = ends[:min(len(ends), maxSharedPrefixes)]
+	t.shared = make(map[uint64]int, len(ends))
+	for _, h := range ends {
+		t.shared[h] = forksOf[h]
+	}
+	return ends
+}
+
+// listShared begins an order with the shared prefixes of the wanted partitions, whose runs are given.
+func (t *Translator) listShared(o *dropOrder, runs []uint32, wanted []bool) {
+	left := 0
+	for _, run := range runs {
+		left += 4 * t.runs.at(run).units()
+	}
+	left = min(left, t.blocks.len()) / sharedDivisor
+	for _, h := range t.sharedPrefixes(runs) {
+		id := t.blocks.find(h)
+		if wanted != nil && !wanted[t.runOf(id).part] {
+			continue
+		}
+		path := t.listPath(o, t.blocks.run(id), uint32(t.blocks.pos(id))+1)
+		blocks := 0
+		for _, s := range path {
+			blocks += int(s.to - s.from)
+		}
+		if blocks <= left {
+			left -= blocks
+		} else {
+			o.unlist(path)
+		}
+	}
+}
