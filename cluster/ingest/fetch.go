@@ -123,6 +123,9 @@ func (r *replay) admitFetched(now time.Time) bool {
 		return true
 	}
 	if demand := st.src.sole.heal.Demand; demand.Shared() && d.cache.Omitted == 0 {
+		if d.Seq != st.Cursor.Seq {
+			return false // the stream would skip to the dump, and lose the other stores on the way
+		}
 		d.cache.Restrict(demand)
 		d.restricted = true
 		st.fetch.wait = 0 // the backoff is for dumps that bring nothing

@@ -80,6 +80,15 @@ func TestSharedPrefixReturnsFromADumpWhileTheNodeIsFull(t *testing.T) {
 		equal(t, "dumps", d.Dumps(), 11)
 		equal(t, "blocks", f.rank("1", 0).Translator.Mapped, 10*120)
 		equal(t, "lacking blocks", f.rank("1", 0).Lacking, 10*100)
+
+		// The dump is ahead of the stream, whose other stores must not be skipped.
+		d.publish(below(10, 10), below(10, 110))
+		d.Record(cached(indexer.Device, 50, 0, 5))
+		f.wait(5 * time.Second)
+		d.publish(cached(indexer.Device, 50, 5, 6))
+		f.wait(20 * time.Second)
+		d.want(50, 6)
+		d.want(10, 110)
 	}, full)
 }
 
