@@ -28,7 +28,10 @@ func badNodes(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 22))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(3), Partitions: 4, Replicas: 2, Slow: seed%2 == 0, Bandwidth: 6 * engineRate, SlowVoters: true}
 	cfg.Engines = 2 * cfg.Nodes
-	out := mix{"slow card": 4, "starve": 3, "hang disk": 3, "heal": 2, "kill": 1, "return": 2, "leave": 1, "far": 1, "engine clock": 1}.draw(rng, cmp.Or(steps, 4))
+	out := mix{"slow card": 4, "starve": 3, "hang disk": 3, "cut engines": 1, "heal": 2, "kill": 1, "return": 2, "leave": 1, "far": 1, "engine clock": 1}.draw(rng, cmp.Or(steps, 4))
+	if rng.IntN(4) == 0 { // the others may lack the memory for a slow node's work
+		cfg.Budgets = cfg.unequalBudgets(rng)
+	}
 	for i := range out {
 		out[i].For += quarantineAfter
 	}

@@ -23,3 +23,16 @@ func TestDrainOverfillsNoNode(t *testing.T) {
 	cfg, steps := drainBesideSmallNodes(1, 0)
 	mustPass(t, cfg, steps)
 }
+
+// The caches outgrow unequal budgets while a machine with two nodes dies.
+func TestBudgetsFillUp(t *testing.T) {
+	t.Parallel()
+	cfg := Config{Seed: 1, Nodes: 4, Machines: "aabc", Engines: 3, Partitions: 4, Replicas: 2, Tree: true, Lanes: 2, Budgets: []int{30, 90, 50, 70}}
+	counts := mustPass(t, cfg, []Step{
+		{Kind: "calm", For: 4 * time.Second, Seed: 1},
+		{Kind: "kill machine", For: 2 * grace, Seed: 2},
+	})
+	if counts.Shed == 0 {
+		t.Errorf("nothing was dropped: %+v", counts)
+	}
+}

@@ -82,13 +82,11 @@ func (p *process) Memory() (budget, needed uint64) {
 // Reclaim implements the Process of ingest.Config. A simulated process has no garbage.
 func (p *process) Reclaim() {}
 
-// liftMemoryLimit ends the limits. If one was exceeded, it checks that all owners hold the same blocks, and
-// restarts the engines, so that the final checks can compare exactly.
-func (w *world) liftMemoryLimit() {
-	w.memoryLimit.lifted.Store(true)
-	if w.memoryLimit.exceeded.Load() == nil {
-		return
-	}
+func (c Config) limitsMemory() bool { return c.Room > 0 || len(c.Budgets) > 0 }
+
+// checkDrops checks that all owners hold the same blocks after the limits have ended. It then restarts the
+// engines, so that the final checks can compare exactly.
+func (w *world) checkDrops() {
 	for _, e := range w.engines {
 		e.random(w.rng)
 		e.send()

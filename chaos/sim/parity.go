@@ -26,12 +26,13 @@ const maxReturn = 3 * time.Minute
 func (w *world) finish() {
 	w.logf("all faults end")
 	w.healAll()
+	w.memoryLimit.lifted.Store(true)
 	w.revive()
 	if w.cfg.Bandwidth > 0 {
 		w.awaitCatchUp()
 	}
-	if w.cfg.Room > 0 || len(w.cfg.Budgets) > 0 {
-		w.liftMemoryLimit()
+	if w.cfg.limitsMemory() && w.memoryLimit.exceeded.Load() != nil {
+		w.checkDrops()
 	}
 	w.awaitAll(maxReturn, func() string {
 		w.revive()

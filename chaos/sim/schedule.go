@@ -97,7 +97,7 @@ func Handovers(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 12))
 	cfg := Config{Seed: seed, Nodes: 3 + rng.IntN(2), Engines: 2, Partitions: 4, Replicas: 2, Slow: seed%2 == 0}
 	return cfg.withEngineKinds().withHardware(), mix{
-		"hand over": 10, "cut links": 6, "heal": 6, "pause": 2, "stall index": 1, "cut raft": 1, "weather": 1, "move": 1, "kill": 1, "return": 1,
+		"hand over": 10, "cut engines": 2, "cut links": 6, "heal": 6, "pause": 2, "stall index": 1, "cut raft": 1, "weather": 1, "move": 1, "kill": 1, "return": 1,
 	}.draw(rng, cmp.Or(steps, 12))
 }
 

@@ -89,3 +89,20 @@ func TestStreamsAndLinksShareTheCard(t *testing.T) {
 		}
 	})
 }
+
+func TestCutEnginesAffectsOneHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newHostRig(t)
+		for _, step := range []struct {
+			host        string
+			cut         bool
+			connections int
+		}{{"b", true, 1}, {"a", true, 0}, {"a", false, 1}} {
+			r.host.Host(step.host).CutEngines(step.cut)
+			time.Sleep(time.Second)
+			if got := r.host.Connections("engine"); got != step.connections {
+				t.Errorf("%+v: %d connections", step, got)
+			}
+		}
+	})
+}
