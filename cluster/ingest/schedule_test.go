@@ -3,6 +3,7 @@ package ingest
 import (
 	"fmt"
 	"reflect"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -77,4 +78,45 @@ func TestCountersAreWords(t *testing.T) {
 	}
 	check(reflect.TypeFor[SourceCounters]())
 	check(reflect.TypeFor[RankCounters]())
+}
+
+// Cursors go to every peer, so those of slots that began at different times must share a message.
+func TestCursorsAreSentTogether(t *testing.T) {
+	var mu sync.Mutex
+	moments := map[time.Time]int{}
+	record := func(_ *Config, d *Deps) {
+		d.Cursor = func(Cursor) {
+			mu.Lock()
+			defer mu.Unlock()
+			moments[time.Now()]++
+		}
+	}
+	runWith(t, []option{record}, func(w *world) {
+		var engines []*mockEngine
+		publishFor := func(d time.Duration) {
+			const step = 100 * time.Millisecond
+			for range d / step {
+				for _, e := range engines {
+					e.publish(batch(store("", "ab"), remove("ab")))
+				}
+				w.wait(step)
+			}
+		}
+		for _, name := range []string{"w1", "w2", "w3"} {
+			e := w.engine(name, true)
+			w.register(name, e)
+			engines = append(engines, e)
+			publishFor(1300 * time.Millisecond)
+		}
+		mu.Lock()
+		clear(moments)
+		mu.Unlock()
+		publishFor(5 * time.Second)
+		mu.Lock()
+		defer mu.Unlock()
+		equal(t, "rounds of cursors", len(moments), 5)
+		for _, cursors := range moments {
+			equal(t, "cursors in a round", cursors, len(engines))
+		}
+	})
 }
