@@ -10,7 +10,10 @@ VERSION   := $(shell sed -n 's/^var version = "\(.*\)"/\1/p' cmd/kvcluster/versi
 LDFLAGS   := -s -w -X main.version=$(VERSION)
 # Packages without goroutines or threads gain nothing from the race detector.
 SEQUENTIAL := cluster/(copywire|ingest/translate|ingest/internal/sequence|internal/transfer|plan|state)|transport/engine(/.*)?|indexer/reference
-RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... | grep -vE '/($(SEQUENTIAL)|cluster/fanout)$$')
+# CI runs the race detector on the lock-free read path and the links, and on whole simulated nodes.
+RACE_CORE := indexer/tree|cluster/(owner|search|member/.*)|transport/(link|zmtp)
+RACE_CORE_SCHEDULES := ^Test(Failovers|Handovers|Striping)$$
+RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... | grep -vE '/($(SEQUENTIAL)|$(RACE_CORE)|cluster/fanout)$$')
 # Slow tests of the other packages that never read and write at the same time.
 SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|ChildrenSpread|FrameQueue)$$|^TestContract/^(random|size|tiers|dump)$$
 SEQUENTIAL_CMD_TESTS := ^Test(HelpOfEveryCommandHasExamplesThatParse|EverySettingIsReadOrNamed)$$
@@ -98,8 +101,9 @@ test: setup ## lint, unit, quick end-to-end and smoke tests, with stage times
 # The stages in real time wait much, so those that only compute fill the idle CPU time.
 # overload-short and overflow-short run alone, because their fleets and checks keep to real time.
 .PHONY: test-system
-test-system: setup ## the rest of CI: short simulation, end-to-end, upgrade and fault runs
-	@deploy/stages.sh overload-short overflow-short --background test-sim-short chaos-short --beside test-upgrade test-e2e-short
+test-system: setup ## the rest of CI: short simulation, end-to-end, upgrade and fault runs, and the race detector on the core
+	@deploy/stages.sh overload-short overflow-short --background 'test-sim-short test-roster test-race-nodes' chaos-short \
+		--beside test-upgrade test-e2e-short --wait test-race-core
 
 test-long: setup ## what CI omits: whole clusters, older releases, searches, models, benchmarks, browser, race detector, mutants, fuzzing
 	@deploy/stages.sh build --background 'test-searches test-invariants test-sim-long test-models test-llmd test-race-simulated' \
@@ -107,7 +111,7 @@ test-long: setup ## what CI omits: whole clusters, older releases, searches, mod
 		--wait test-race-cmd test-race-realtime test-mutants fuzz-short
 
 # These stages allocate much and measure no memory, so they collect garbage less often.
-verify test-searches test-invariants test-models test-sim-short: export GOGC ?= 400
+verify test-searches test-roster test-invariants test-models test-sim-short: export GOGC ?= 400
 
 .PHONY: test-e2e-quick test-e2e test-searches test-benchmarks test-explore test-traces test-captures fuzz-short
 # One more package than cores, because several mostly wait for sockets.
@@ -130,7 +134,11 @@ test-e2e-long: setup ## further failures, older releases, alerts and parity in e
 	$(GO) test ./cmd/internal/suite/e2e -timeout 30m -skip '$(QUICK_E2E)|$(SHORT_E2E)|$(UPGRADES)|$(MUTANTS)|$(PROMISE_MUTANTS)'
 
 test-searches: setup ## the packages' random and exhaustive searches for faults
-	$(GO) test -timeout 30m -run '^$(SEARCHES)' -skip $(MUTANTS) $$($(call tests_with,^func $(SEARCHES)) | grep -vE '$(OTHER_STAGES)')
+	$(GO) test -timeout 30m -run '^$(SEARCHES)' -skip $(MUTANTS) $$($(call tests_with,^func $(SEARCHES)) | grep -vE '$(OTHER_STAGES)|/roster$$')
+
+.PHONY: test-roster
+test-roster: setup ## the search through the leader's decisions about slow and failed members
+	$(GO) test -timeout 30m -run '^$(SEARCHES)' -skip $(MUTANTS) ./cluster/internal/roster
 
 test-benchmarks: setup ## the benchmarks' own tests, and each benchmark in its short form
 	$(GO) test -p 1 -timeout 30m -skip $(MUTANTS) ./cmd/internal/bench/...
@@ -169,11 +177,18 @@ test-sim-short: setup ## the scripted scenarios, and a few schedules of each kin
 test-sim-long: setup ## 560 schedules of random faults
 	@deploy/sim.sh 560
 
-.PHONY: test-race-simulated test-race-realtime
-test-race: test-race-simulated test-race-realtime ## the concurrent packages under the race detector
+.PHONY: test-race-core test-race-nodes test-race-simulated test-race-realtime
+test-race: test-race-core test-race-nodes test-race-simulated test-race-realtime ## the concurrent packages under the race detector
+
+test-race-core: setup
+	$(GO) test -race -short -timeout 30m -skip '$(MUTANTS)|$(SEQUENTIAL_TESTS)' $$($(GO) list ./... | grep -E '/($(RACE_CORE))$$')
+
+test-race-nodes: setup
+	$(GO) test -race -short -timeout 30m -run '$(RACE_CORE_SCHEDULES)' ./chaos/sim
 
 test-race-simulated: setup
-	$(GO) test -race -short -timeout 30m -skip $(MUTANTS) ./chaos/sim ./cluster/fanout
+	$(GO) test -race -short -timeout 30m -skip '$(MUTANTS)|$(RACE_CORE_SCHEDULES)' ./chaos/sim
+	$(GO) test -race -short -timeout 30m -skip $(MUTANTS) ./cluster/fanout
 
 test-race-realtime: setup
 	$(GO) test -race -short -timeout 30m -skip '$(MUTANTS)|$(SEQUENTIAL_TESTS)' $(RACE_PKGS)
