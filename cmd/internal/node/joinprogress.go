@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/plan"
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 const (
@@ -21,6 +22,7 @@ type joinProgress struct {
 	partitions                    int // with an in-sync replica on this node
 	movingStreams, movingReplicas int // in the whole cluster
 	deficit                       plan.Deficit
+	departing                     bool // it leaves or shuts down, so it has no share
 }
 
 func (b *clusterBackend) joinProgress(ctx context.Context) joinProgress {
@@ -29,6 +31,7 @@ func (b *clusterBackend) joinProgress(ctx context.Context) joinProgress {
 	for _, m := range b.m.Control().Members() {
 		if m.Self {
 			p.streams, p.partitions = m.Sources, m.Ready
+			p.departing = m.Draining || m.Phase == state.Leaving
 		}
 	}
 	for _, a := range v.Assignments {
@@ -76,18 +79,21 @@ func reportJoin(ctx context.Context, read func(context.Context) joinProgress, lo
 		case <-tick:
 		}
 		p := read(ctx)
+		if p.departing {
+			return
+		}
 		quiet := time.Since(reported) >= joinQuiet
 		expectsMore := p.movingStreams+p.movingReplicas > 0 || p.deficit.Passing
 		log := logger.With("streams", fmt.Sprint(p.streams, "/", p.allStreams), "partitions", p.partitions)
 		if p.deficit.Cause != "" {
-			log = log.With("share", p.deficit.Streams, "reason", p.deficit.Reason)
+			log = log.With("reason", p.deficit.Reason)
 		}
 		switch {
 		case p.movedSince(last) || quiet && expectsMore:
 			log.Info("join in progress", "moving_streams", p.movingStreams, "moving_replicas", p.movingReplicas)
 			reported = time.Now()
 		case quiet && p.deficit.Cause != "":
-			log.Warn("join complete, but this node has less than its share")
+			log.Warn("join complete, but this node has less than its share", "share", p.deficit.Streams)
 			return
 		case quiet:
 			log.Info("join complete", "took", reported.Sub(began).Round(time.Second), "then_quiet_for", joinQuiet)

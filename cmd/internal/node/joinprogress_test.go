@@ -57,7 +57,7 @@ func TestJoinWithoutItsShareSaysWhy(t *testing.T) {
 			}
 			return joinProgress{allStreams: 160, partitions: 32, deficit: deficit}
 		}, slog.New(slog.NewTextHandler(&out, nil)))
-		const want = `level=WARN msg="join complete, but this node has less than its share" streams=0/160 partitions=32 share=40 reason=firewall`
+		const want = `level=WARN msg="join complete, but this node has less than its share" streams=0/160 partitions=32 reason=firewall share=40`
 		if got := out.String(); !strings.Contains(got, "reason=starting") || !strings.HasSuffix(got, want+"\n") {
 			t.Error(got)
 		}
