@@ -24,7 +24,7 @@ type Node struct {
 	Weight float64 // above 0
 
 	credit    float64          // of the smooth weighted round robin
-	latencies [3]time.Duration // of the latest responses; their median ignores one long prompt
+	latencies [3]time.Duration // of the latest responses; their minimum ignores a long prompt or a short pause
 	inFlight  int
 	progress  time.Time     // when a query last ended, or began at the idle node
 	backoff   time.Duration // 0 unless the latest result was a failure
@@ -69,12 +69,11 @@ func (n *Node) trialDue(now time.Time) bool {
 
 // delay also counts the current silence, so that a frozen node is left before its first query times out.
 func (n *Node) delay(now time.Time) time.Duration {
-	sorted := n.latencies
-	slices.Sort(sorted[:])
+	usual := slices.Min(n.latencies[:])
 	if n.inFlight == 0 {
-		return sorted[1]
+		return usual
 	}
-	return max(sorted[1], now.Sub(n.progress))
+	return max(usual, now.Sub(n.progress))
 }
 
 func medianDelay(nodes []*Node, now time.Time) time.Duration {
