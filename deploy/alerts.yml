@@ -30,6 +30,14 @@ groups:
           summary: "all of Dynamo's query servers have stopped"
           description: "Dynamo's frontends fail every request. Start kvcluster dynamo."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternoqueryserver
+      - alert: KVClusterDynamoUnserved
+        expr: max by (job) (kvcluster_dynamo_components_unserved) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value }} of Dynamo's components have no indexer"
+          description: "Their requests fail, although a query server runs. kvcluster status says why it is not announced."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterdynamounserved
       - alert: KVClusterNoLeader
         expr: max by (job) (kvcluster_has_leader) == 0
         for: 1m

@@ -608,3 +608,13 @@ tests:
         eval_time: 27m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterPredictedHitsMissing", alertstate="firing", severity="warn", job="routers"}', value: 1}
+  - name: KVClusterDynamoUnserved
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_dynamo_components_unserved{instance="q1", job="routers"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterDynamoUnserved 'ALERTS{alertname="KVClusterDynamoUnserved", alertstate="firing"}', eval_time: 6m}
+      - expr: *KVClusterDynamoUnserved
+        eval_time: 8m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterDynamoUnserved", alertstate="firing", severity="page", job="routers"}', value: 1}

@@ -48,7 +48,7 @@ func TestAlertsUnderDynamo(t *testing.T) {
 		p, err := launcher.Run("query-server", append([]string{"dynamo", "--server", node, "--metrics-listen", at[1], "--drain", "0s"}, flags...)...)
 		check(err)
 		t.Cleanup(p.Stop)
-		check(p.AwaitHTTP(t.Context(), monitoring+"/ready"))
+		check(p.AwaitHTTP(t.Context(), monitoring+"/health"))
 		return p
 	}
 	var frontend dynamo.Caller
@@ -59,7 +59,20 @@ func TestAlertsUnderDynamo(t *testing.T) {
 		_, _ = mockdynamo.Ask(ctx, &frontend, at[0]+"/kvcluster/dynamo/backend", "m", []uint64{1}) // the metrics show the outcome
 	}
 
+	shadow := startServer("--shadow")
+	unserved := alertCondition(t, "KVClusterDynamoUnserved", monitoring)
+	await(t, time.Minute, func() string {
+		if !unserved() {
+			return "a shadow without another indexer raises no alert"
+		}
+		return ""
+	})
+	shadow.Stop()
+	expectAlerts(t, []string{node}, "KVClusterNoQueryServer")
+
 	server := startServer("--allow-frontends", "127.0.0.99")
+	check(server.AwaitHTTP(t.Context(), monitoring+"/ready"))
+	expectAlerts(t, []string{monitoring}, "KVClusterDynamoUnserved")
 	expectRouterAlert(t, monitoring, "KVClusterDynamoQueriesFail", ratio)(ask)
 	await(t, time.Minute, func() string {
 		if _, text := call(t, "GET", node+"/workers", nil, nil); !strings.Contains(text, `"status":"active"`) {
