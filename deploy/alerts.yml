@@ -272,6 +272,14 @@ groups:
           summary: "{{ $labels.member }} is quarantined because of its {{ $labels.cause }}"
           description: "The other nodes have its work, so more nodes are not needed. Check that machine. It returns by itself in steps."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternodequarantined
+      - alert: KVClusterSnapshotsFail
+        expr: kvcluster_snapshot_failing == 1
+        for: 10m
+        labels: {severity: warn}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write index snapshots"
+          description: "A restart of all nodes could lose blocks. kvcluster snapshot tries again and prints the error."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustersnapshotsfail
       - alert: KVClusterIndexStalled
         expr: kvcluster_index_stalled == 1
         for: 1m

@@ -618,3 +618,13 @@ tests:
         eval_time: 8m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterDynamoUnserved", alertstate="firing", severity="page", job="routers"}', value: 1}
+  - name: KVClusterSnapshotsFail
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_snapshot_failing{instance="n1", job="kvcluster"}', values: 0x10 1x80}
+    promql_expr_test:
+      - {expr: &KVClusterSnapshotsFail 'ALERTS{alertname="KVClusterSnapshotsFail", alertstate="firing"}', eval_time: 15m}
+      - expr: *KVClusterSnapshotsFail
+        eval_time: 17m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterSnapshotsFail", alertstate="firing", severity="warn", instance="n1", job="kvcluster"}', value: 1}

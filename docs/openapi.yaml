@@ -615,6 +615,7 @@ components:
         low: {type: boolean}
         full: {type: boolean, description: Raft entries cannot be stored}
         stalled: {type: boolean, description: A write of the Raft log makes no progress}
+        snapshot_error: {type: string, description: Why the latest index snapshot could not be written}
         damaged_snapshot: {type: string, description: Path of a snapshot that was discarded at a start in the last 10 minutes}
     Explanation:
       type: object

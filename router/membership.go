@@ -112,6 +112,8 @@ type DiskStatus struct {
 	Full  bool // Raft entries cannot be stored
 	// DamagedSnapshot is the path of a snapshot that was discarded at a recent start.
 	DamagedSnapshot string
+	// SnapshotError is why the latest index snapshot could not be written.
+	SnapshotError string
 }
 
 // ClusterStatus summarizes the state of the cluster for /status and /metrics. A standalone node has the zero

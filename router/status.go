@@ -114,6 +114,7 @@ func describeCluster(s *ClusterStatus) *api.Cluster {
 	}
 	if s.Disk.Known {
 		out.Disk = &api.Disk{Free: uint64(max(0, s.Disk.Free)), Low: s.Disk.Low, Full: s.Disk.Full, Stalled: s.Disk.Stalled, DamagedSnapshot: s.Disk.DamagedSnapshot}
+		out.Disk.SnapshotError = s.Disk.SnapshotError
 	}
 	return out
 }

@@ -66,5 +66,8 @@ var (
 // with ErrNoFolder, ErrSaving or a disk error.
 func (m *Member) Snapshot(ctx context.Context) (snapshot.Result, error) { return m.snapshots.Save(ctx) }
 
+// SnapshotFailure returns the error of the latest index snapshot, or nil.
+func (m *Member) SnapshotFailure() error { return m.snapshots.Failure() }
+
 // DamagedSnapshot returns the path of an index snapshot that this process could not use, or "".
 func (m *Member) DamagedSnapshot() string { return m.snapshots.Damaged() }

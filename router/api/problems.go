@@ -114,6 +114,9 @@ func (d *diagnosis) disk(disk *Disk) {
 	if disk.Stalled {
 		d.add("disk_stalled", Critical, "the disk makes no progress: this node cannot lead or follow the Raft log; check the disk")
 	}
+	if disk.SnapshotError != "" && !disk.Full {
+		d.add("snapshot_failing", Warning, "this node's last snapshot failed: %s; repair the data directory, and check with kvcluster snapshot", disk.SnapshotError)
+	}
 	if disk.DamagedSnapshot != "" {
 		d.add("snapshot_damaged", Warning, "the snapshot %s was unusable and was skipped at start-up; check the disk", disk.DamagedSnapshot)
 	}

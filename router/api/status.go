@@ -164,4 +164,6 @@ type Disk struct {
 	Stalled bool   `json:"stalled,omitempty"` // a write of the Raft log makes no progress
 	// DamagedSnapshot is the path of a snapshot that was discarded at a start in the last 10 minutes.
 	DamagedSnapshot string `json:"damaged_snapshot,omitempty"`
+	// SnapshotError is why the latest index snapshot could not be written.
+	SnapshotError string `json:"snapshot_error,omitempty"`
 }

@@ -30,6 +30,9 @@ func (b *clusterBackend) readCounters() *blockingCounters {
 func (b *clusterBackend) diskStatus() router.DiskStatus {
 	s := router.DiskStatus{Free: b.disk.FreeSpace(), Full: b.m.DiskFull(), Stalled: b.m.DiskStalled(), Known: true}
 	s.Low = s.Full || b.disk.LowSpace()
+	if err := b.m.SnapshotFailure(); err != nil {
+		s.SnapshotError = err.Error()
+	}
 	if time.Since(b.began) < damageShownFor {
 		s.DamagedSnapshot = cmp.Or(b.disk.DamagedSnapshot(), b.m.DamagedSnapshot())
 	}

@@ -89,6 +89,9 @@ func (s *Store) writeUntilDone(ctx context.Context) (snapshot.Result, error) {
 	written := make(chan struct{})
 	go func() {
 		result, err = s.write(ctx)
+		if ctx.Err() == nil { // a canceled snapshot says nothing about the disk
+			s.outcome.Store(&err)
+		}
 		<-s.writing
 		close(written)
 	}()
@@ -100,6 +103,14 @@ func (s *Store) writeUntilDone(ctx context.Context) (snapshot.Result, error) {
 		<-s.reading
 		return snapshot.Result{}, context.Cause(ctx)
 	}
+}
+
+// Failure returns the error of the latest snapshot, or nil.
+func (s *Store) Failure() error {
+	if outcome := s.outcome.Load(); outcome != nil {
+		return *outcome
+	}
+	return nil
 }
 
 func (s *Store) write(ctx context.Context) (snapshot.Result, error) {

@@ -43,6 +43,8 @@ type Store struct {
 	reading  chan struct{} // holds a token while that snapshot reads the index
 	advanced atomic.Bool   // set after each slot of a snapshot
 
+	outcome atomic.Pointer[error] // of the latest snapshot; nil before the first
+
 	mu struct {
 		sync.Mutex
 		// refused has the replicas that the index rejected while loading. It is nil before Load and after Restore.

@@ -226,3 +226,22 @@ func TestSnapshotPowerCut(t *testing.T) {
 	}
 	x.settle()
 }
+
+func TestFailingSnapshotsAreAProblem(t *testing.T) {
+	overlap(t, mostlyIdle)
+	c := startCluster(t, 1)
+	url := c.nodes["n1"].url
+	fired := expectAlerts(t, []string{url}, "KVClusterSnapshotsFail")
+	obstacle := filepath.Join(c.dir, "n1", "copies.snap")
+	if err := os.MkdirAll(filepath.Join(obstacle, "directory"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	fired(func() { call(t, "POST", url+"/snapshot", nil, nil) })
+	awaitProblem(t, url, "snapshot_failing")
+
+	if err := os.RemoveAll(obstacle); err != nil {
+		t.Fatal(err)
+	}
+	c.succeeds("snapshot", "--server", url)
+	expectAlerts(t, []string{url}, "KVClusterSnapshotsFail")
+}
