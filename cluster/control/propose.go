@@ -93,7 +93,7 @@ func (c *Control) logPlanned(cmd state.Command, r state.Result) {
 	case cmd.Assign != nil:
 		c.log.Info("stream assigned to an ingest node", "source", cmd.Assign.Source, "node", cmd.Assign.Node)
 	case cmd.Handover != nil && cmd.Handover.Step == state.HandoverOffer:
-		c.log.Info("stream handover begins", "source", cmd.Handover.Source, "node", cmd.Handover.To)
+		c.log.Debug("stream handover begins", "source", cmd.Handover.Source, "node", cmd.Handover.To)
 	case cmd.Handover != nil && cmd.Handover.Step == state.HandoverForce:
 		c.log.Warn("stream handover timed out: the stream fails over instead", "source", cmd.Handover.Source)
 	case cmd.Stuck != nil && cmd.Stuck.Why != "":

@@ -92,7 +92,7 @@ func (f *Fanout) sendReport(ctx context.Context, r *jobReport, out state.Report)
 	defer f.reports.mu.Unlock()
 	r.sending = false
 	if err == nil {
-		f.log.Info("layout change reported", "job", out.Job)
+		f.log.Debug("layout change reported", "job", out.Job)
 		r.backoff = 0
 		r.retryAt = time.Now().Add(f.cfg.RetryMax)
 		return

@@ -97,7 +97,7 @@ func (m *Member) newHub(handler link.Handler) (*link.Hub, error) {
 		Timeout:   m.cfg.LinkTimeout,
 		Errors:    map[string]error{},
 		Congested: m.pressureState.ExplainsSilence,
-		Logger:    m.cfg.Logger,
+		Logger:    m.peerLog.Logger(),
 	}
 	maps.Copy(cfg.Errors, control.CallErrors())
 	maps.Copy(cfg.Errors, owner.Errors())
@@ -201,7 +201,7 @@ func (m *Member) startLinks(g *tasks.Group) error {
 }
 
 func (m *Member) openLog(g *tasks.Group) (err error) {
-	cfg := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, Logger: m.cfg.Logger}
+	cfg := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, Logger: m.peerLog.Logger()}
 	if err := m.cfg.breakRules("raftlog", cfg.Break); err != nil {
 		return err
 	}
@@ -212,6 +212,7 @@ func (m *Member) openLog(g *tasks.Group) (err error) {
 	}
 	g.OnStop("log", m.raft.Close)
 	forwarder.Serve(m.raft)
+	m.raft.Subscribe(m.peerLog.NoteView)
 	return nil
 }
 

@@ -19,6 +19,7 @@
 //	sizes       the members' reports, summed for the planner
 //	memory      free memory, and dropping blocks
 //	snapshots   loading and writing the index snapshot
+//	peerlog     keeps planned shutdowns out of the warnings
 //	upkeep      leftover replicas, and sharing of event losses
 //
 // # Shutdown

@@ -16,6 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/member/internal/adoption"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/health"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/memory"
+	"github.com/kvcluster/kvcluster/cluster/member/internal/peerlog"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/pressure"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/report"
@@ -41,6 +42,7 @@ type Member struct {
 	admission     admission.Node
 	pressureState *pressure.State
 	memory        *memory.Gauge
+	peerLog       *peerlog.Filter
 	watchdog      health.Watchdog
 	phase         joinPhase
 	waiting       atomic.Pointer[Waiting]
@@ -88,6 +90,7 @@ func New(cfg Config, deps Deps) (*Member, error) {
 	m.admission.Buffers.Free = m.memory.FreeForBuffers
 	m.cfg.Ingest.Admission = &m.admission
 	m.pressureState = pressure.NewState(cfg.Self.Name, &m.admission)
+	m.peerLog = peerlog.New(cfg.Self, cfg.Logger)
 	m.waiting.Store(&Waiting{Reason: "starting", For: "its components to start"})
 	return m, nil
 }

@@ -30,7 +30,7 @@ func (o *Owner) OnSession(s link.Session) {
 	routes := maps.Clone(*o.routes.Load())
 	routes[s.Number] = w
 	o.routes.Store(&routes)
-	o.log.Info("session begins", "session", s)
+	o.log.Debug("session begins", "session", s)
 	o.signal()
 }
 
@@ -78,7 +78,7 @@ func (o *Owner) OnFrame(s link.Session, n uint64, payload []byte) {
 func (o *Owner) OnSilence(s link.Session) {
 	if w := o.route(s); w != nil {
 		w.carrier.silences.Add(1)
-		o.log.Warn("session is silent", "session", s)
+		o.log.Debug("session is silent", "session", s) // the link has warned
 	}
 }
 
@@ -93,7 +93,7 @@ func (o *Owner) OnResume(s link.Session) {
 		o.resume(w.carrier, silence)
 	}
 	w.queue.mark(silence)
-	o.log.Info("session is heard again", "session", s)
+	o.log.Debug("session is heard again", "session", s)
 	w.signal()
 }
 

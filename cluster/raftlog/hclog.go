@@ -95,9 +95,11 @@ func routine(msg string, args []any) bool {
 	case "heartbeat timeout reached, starting election":
 		return fmt.Sprint(value(args, "last-leader-id")) == "" // there has been no leader yet
 	case "failed to get previous log":
-		return fmt.Sprint(value(args, "last-index")) == "0" // the local log is empty
+		wanted, _ := value(args, "previous-index").(uint64)
+		last, _ := value(args, "last-index").(uint64)
+		return wanted > last // the local log is behind, as after a restart, and has no hole
 	case "appendEntries rejected, sending older logs":
-		return fmt.Sprint(value(args, "next")) == "1" // the follower's log was empty
+		return true // the follower catches up, and logs a fault of its log itself
 	}
 	return false
 }

@@ -25,10 +25,11 @@ func TestRaftIsQuiet(t *testing.T) {
 		}
 		log.Warn("heartbeat timeout reached, starting election", "last-leader-addr", "", "last-leader-id", "")
 		log.Warn("no known peers, aborting election")
-		log.Warn("failed to get previous log", "previous-index", 7, "last-index", 0, "error", "log not found")
+		log.Warn("failed to get previous log", "previous-index", uint64(7), "last-index", uint64(0), "error", "log not found")
+		log.Warn("failed to get previous log", "previous-index", uint64(7), "last-index", uint64(5), "error", "log not found")
 		log.Warn("appendEntries rejected, sending older logs", "peer", hclog.Fmt("%v", "b"), "next", 1)
 		log.Info("entering follower state")
-		expectLines("a start and a join", 0)
+		expectLines("a start, a join and a restart", 0)
 		for range 119 {
 			log.Error("failed to heartbeat to", "peer", "b", "error", "refused")
 			log.Error("failed to heartbeat to", "peer", "c", "error", "refused")
@@ -36,7 +37,7 @@ func TestRaftIsQuiet(t *testing.T) {
 		}
 		expectLines("two dead peers for two minutes", 4)
 		log.Warn("heartbeat timeout reached, starting election", "last-leader-addr", "b", "last-leader-id", "b")
-		log.Warn("failed to get previous log", "previous-index", 7, "last-index", 5, "error", "log not found")
+		log.Warn("failed to get previous log", "previous-index", uint64(7), "last-index", uint64(9), "error", "log not found")
 		expectLines("a leader that is lost, a log with a hole", 2)
 	})
 }

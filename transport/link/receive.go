@@ -267,7 +267,7 @@ func (i *inSink) onSession(s Session) {
 	p.acks.Unlock()
 	signal(i.h.wakeUrgent) // send the first acknowledgement soon, because the sender needs a new stamp
 	p.live.Store(&liveSession{session: s})
-	i.h.log.Info("session of a peer", "session", s)
+	i.h.log.Debug("session of a peer", "session", s)
 	i.h.handler.OnSession(s)
 }
 
