@@ -358,7 +358,8 @@ groups:
           description: "It delays memory reuse. Check for CPU throttling, swapping or a paused virtual machine."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterreaderstalls
       - alert: KVClusterServerErrors
-        expr: sum by (instance, endpoint) (rate(dynamo_kvindexer_errors_total{status_class="5xx"}[5m])) > 0
+        # Every restart fails /ready, which has an alert of its own.
+        expr: sum by (instance, endpoint) (rate(dynamo_kvindexer_errors_total{status_class="5xx", endpoint!="/ready"}[5m])) > 0
         for: 2m
         labels: {severity: warn}
         annotations:

@@ -502,6 +502,7 @@ tests:
     input_series:
       - {series: 'dynamo_kvindexer_errors_total{instance="n1", job="kvcluster", endpoint="/query", status_class="5xx"}', values: 0x10 1+1x80}
       - {series: 'dynamo_kvindexer_errors_total{instance="n1", job="kvcluster", endpoint="/query", status_class="4xx"}', values: 0+9x90}
+      - {series: 'dynamo_kvindexer_errors_total{instance="n1", job="kvcluster", endpoint="/ready", status_class="5xx"}', values: 0+9x90}
     promql_expr_test:
       - {expr: &KVClusterServerErrors 'ALERTS{alertname="KVClusterServerErrors", alertstate="firing"}', eval_time: 7m}
       - expr: *KVClusterServerErrors

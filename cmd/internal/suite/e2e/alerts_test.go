@@ -51,7 +51,7 @@ func alertCondition(t *testing.T, alert string, urls ...string) (holds func() bo
 	if m == nil {
 		t.Fatalf("%s: unsupported expression %q", alert, expr)
 	}
-	name, labels, operator := m[1], m[2], m[3]
+	name, operator := m[1], m[3]
 	threshold, err := strconv.ParseFloat(m[4], 64)
 	if err != nil {
 		t.Fatal(err)
@@ -61,7 +61,7 @@ func alertCondition(t *testing.T, alert string, urls ...string) (holds func() bo
 		if operator == "==" && !strings.Contains(text, "\n"+name+" ") {
 			t.Fatalf("%s does not export %s", url, name)
 		}
-		return sumSeries(t, text, name, []string{labels})
+		return routerSeries(t, expr, text)[0]
 	}
 	if strings.HasPrefix(expr, "histogram_quantile") { // count the observations above the threshold
 		bound := `le="` + m[4] + `"`
