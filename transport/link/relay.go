@@ -169,13 +169,11 @@ func (h *Hub) onProbeReply(p, via *peer) {
 	case r.rounds == 0:
 	case via == current:
 		r.relayed = now
+		h.warnOfRelay(p, via, now) // not at its first use, because a restarted peer often responds through a relay first
 	case current == nil || now-r.relayed > h.cfg.suspectAfter():
 		h.log.Debug("using a relay", "peer", p.name, "relay", via.name)
 		r.via.Store(via)
 		r.relayed = now
-	}
-	if relay := r.via.Load(); relay != nil {
-		h.warnOfRelay(p, relay, now)
 	}
 }
 
