@@ -36,3 +36,17 @@ func TestBudgetsFillUp(t *testing.T) {
 		t.Errorf("nothing was dropped: %+v", counts)
 	}
 }
+
+// A small node becomes the leader while one owner of most partitions is gone and the other is paused. It must not
+// take those partitions for empty.
+func TestUnmeasuredPartitionsOverfillNoNode(t *testing.T) {
+	t.Parallel()
+	cfg := Config{Seed: 77, Nodes: 2, Engines: 2, Partitions: 8, Replicas: 2, Steady: true, Budgets: []int{230, 210, 36}}
+	mustPass(t, cfg, []Step{
+		{"calm", 0, 0, 2000 * time.Millisecond, 0x4d},
+		{"join", 0, 0, 605 * time.Millisecond, 0x4d},
+		{"cut links", 160, 455, 4061 * time.Millisecond, 0xce2a5de16d60a9e9},
+		{"stop", 220, 510, 73 * time.Millisecond, 0x53f2222d18c57dbb},
+		{"pause", 676, 749, 6000 * time.Millisecond, 0x5ae417f5dc38aee6},
+	})
+}

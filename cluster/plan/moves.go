@@ -156,8 +156,30 @@ func (p *planner) addMove(l *moveList, u unit, drop, to string) {
 // mayReceive reports whether a member can become an owner of a unit now. After a restart, its own stripes of the
 // partition must be resynced first.
 func (p *planner) mayReceive(u unit, name string) bool {
+	if p.awaitsSize(u) {
+		return false
+	}
 	restarted := p.View.Owned(u.partition, name) != 0 && !p.View.Ready(u.partition, name)
 	return p.getsReplicas(name) && !restarted && !slices.Contains(u.owners, name)
+}
+
+// awaitsSize reports whether none of a unit's ready owners has been measured, although one still may be. The unit
+// looks empty until then, so it would fit anywhere (rule R4).
+func (p *planner) awaitsSize(u unit) bool {
+	if p.memory.room == nil {
+		return false
+	}
+	awaited := false
+	for _, name := range u.owners {
+		if !p.View.Ready(u.partition, name) {
+			continue
+		}
+		if p.memory.room.Knows(name) {
+			return false
+		}
+		awaited = awaited || !p.is(name, roster.Gone)
+	}
+	return awaited
 }
 
 // joinMove adds m's stripes to a move that is otherwise equal, and reports whether there is one.

@@ -3,6 +3,7 @@ package plan
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
@@ -252,5 +253,30 @@ func TestSidelinedMemberKeepsOnlyLastReplicas(t *testing.T) {
 		if dropped[p] != (v.Ready(p, sidelined) && !v.Ready(p, quarantined)) {
 			t.Errorf("partition %d of %v: dropped from %s: %t", p, v.Owners[p], sidelined, dropped[p])
 		}
+	}
+}
+
+// A new leader has no earlier size for a partition whose owners are all away.
+func TestRepairWaitsForTheSizeOfItsPartition(t *testing.T) {
+	w := newMemoryWorld(t, 3, fleets["no hot prompt"], 0.7)
+	w.health["n0"] = Gone
+	w.health["n1"] = Dead
+	in := w.input()
+	measured := ByStripe{}
+	for p, stripes := range w.held {
+		if in.View.Owned(p, "n2") != 0 {
+			measured[p] = stripes
+		}
+	}
+	in.Room = NewRoom(in.View, measured, 0, map[string]Memory{"n2": w.memory("n2")}, nil)
+	repairs := func() bool {
+		return slices.ContainsFunc(Next(in), func(c state.Command) bool { return c.Begin != nil })
+	}
+	if repairs() {
+		t.Error("partitions of unknown size are placed")
+	}
+	w.health["n1"] = Gone
+	if !repairs() {
+		t.Error("partitions whose owners are all gone get no new ones")
 	}
 }
