@@ -3,7 +3,6 @@ package search
 import (
 	"fmt"
 	"sync"
-	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -12,12 +11,10 @@ import (
 
 // plan is the routing table for reads, derived from one view. It is immutable, apart from its caches.
 type plan struct {
-	view       *state.View
-	segments   []segment                // by partition
-	stripes    func() state.SlotStripes // built on first use: only striped partitions need it
-	live       *sync.Map                // see liveSlots
-	selected   sync.Map                 // see slotsOutside
-	selections atomic.Int32             // entries in selected
+	view     *state.View
+	segments []segment                // by partition
+	stripes  func() state.SlotStripes // built on first use: only striped partitions need it
+	live     *sync.Map                // see liveSlots
 }
 
 type liveSlot struct {
@@ -41,33 +38,6 @@ func (p *plan) liveSlots(id indexer.GroupID) []liveSlot {
 		}
 	}
 	p.live.Store(id, slots)
-	return slots
-}
-
-// maxSelections bounds the cache of slotsOutside. Requests usually name all the stripes that this node has of a partition.
-const maxSelections = 256
-
-// slotsOutside returns a group's live slots whose stripes are not in except. It caches the result, so that a read costs
-// an owner its share of the workers and not all of them.
-func (p *plan) slotsOutside(group indexer.GroupID, except shard.StripeSet) []liveSlot {
-	if except == 0 {
-		return p.liveSlots(group)
-	}
-	key := [2]uint64{uint64(group), uint64(except)}
-	if cached, ok := p.selected.Load(key); ok {
-		return cached.([]liveSlot)
-	}
-	var slots []liveSlot
-	for _, x := range p.liveSlots(group) {
-		if p.stripeOf(group, x.slot)&except == 0 {
-			slots = append(slots, x)
-		}
-	}
-	if p.selections.Add(1) > maxSelections {
-		p.selected.Clear()
-		p.selections.Store(1)
-	}
-	p.selected.Store(key, slots)
 	return slots
 }
 

@@ -237,7 +237,14 @@ func newScratch() *scratch {
 }
 
 func (s *scratch) yieldIncarnations(yield func(indexer.Slot, uint64) bool) {
-	for _, x := range s.plan.slotsOutside(s.group, s.except) {
+	var stripes []shard.StripeSet
+	if s.except != 0 {
+		stripes = s.plan.stripes()[uint32(s.group)]
+	}
+	for _, x := range s.plan.liveSlots(s.group) {
+		if int(x.slot) < len(stripes) && stripes[x.slot]&s.except != 0 {
+			continue
+		}
 		if !yield(x.slot, x.incarnation) {
 			return
 		}
