@@ -29,7 +29,7 @@ type Load struct {
 	rate  float64    // messages per second in the previous window
 }
 
-// Delay takes the total number of messages so far and returns 0, or a quarter, half or all of longest,
+// Delay takes the total number of messages so far and returns 0, or half or all of longest,
 // depending on the rate. Each step divides the next, so that senders that align their flushes to different
 // steps still flush at common times.
 func (l *Load) Delay(now time.Time, total uint64, longest time.Duration) time.Duration {
@@ -43,8 +43,6 @@ func (l *Load) Delay(now time.Time, total uint64, longest time.Duration) time.Du
 	switch rate := max(l.rate, count/window.Seconds()); {
 	case rate <= freeRate:
 		return 0
-	case rate <= 1.5*freeRate:
-		return longest / 4
 	case rate <= 2*freeRate:
 		return longest / 2
 	}

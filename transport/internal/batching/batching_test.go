@@ -12,7 +12,7 @@ func TestDelayFollowsTheRate(t *testing.T) {
 	for _, step := range []struct {
 		rate int
 		want time.Duration
-	}{{150, 0}, {250, longest / 4}, {350, longest / 2}, {2000, longest}, {150, 0}, {50_000, longest}, {2, 0}} {
+	}{{150, 0}, {250, longest / 2}, {350, longest / 2}, {2000, longest}, {150, 0}, {50_000, longest}, {2, 0}} {
 		for i := range step.rate {
 			now, total = now.Add(time.Second/time.Duration(step.rate)), total+1
 			if got := load.Delay(now, total, longest); i >= step.rate/4+1 && got != step.want {
