@@ -31,8 +31,17 @@ type segmentPool struct {
 	spare [][]byte      // mapped but unused segments; the next sweep unmaps them
 }
 
-// LimitReadAhead lowers Config.ReceiveBytes for further input, until the next call.
-func (n *Network) LimitReadAhead(bytes int64) { n.readAheadLimit.Store(min(bytes, n.cfg.ReceiveBytes)) }
+// LimitReadAhead lowers Config.ReceiveBytes for further input, until the next call. The kernel's buffers of all
+// subscriptions get as much, besides their overhead.
+func (n *Network) LimitReadAhead(bytes int64) {
+	n.readAheadLimit.Store(min(bytes, n.cfg.ReceiveBytes))
+	n.windowsLimit.Store(bytes)
+}
+
+// largestWindow returns a subscription's part of that limit.
+func (n *Network) largestWindow() int {
+	return int(min(max(n.windowsLimit.Load()/max(1, n.sockets.Load()), minWindow/4), maxWindow))
+}
 
 // get returns an empty segment, or nil if the budget is used up.
 func (p *segmentPool) get() []byte {

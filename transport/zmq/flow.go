@@ -79,7 +79,7 @@ func (d *dialer) SetIntake(paused, buffer bool) {
 
 func (c *conn) onPausedInput() {
 	switch {
-	case c.unbuffered && !c.loop.congested: // bandwidth is not short
+	case c.unbuffered && !c.loop.congested && !c.tcpWindow.lacksMemory(): // neither bandwidth nor memory is short
 		c.tcpWindow.release(c.fd)
 	case c.unbuffered:
 		c.tcpWindow.close(c.fd)

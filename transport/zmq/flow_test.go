@@ -31,7 +31,7 @@ func TestPauseAndPing(t *testing.T) {
 		for c = range l.conns {
 			sock, c.subscription.SubscribeHandler = c.handler.(*dialer), r
 		}
-		c.tcpWindow = receiveWindow{size: minWindow, buffer: minBuffer}
+		c.tcpWindow = receiveWindow{size: minWindow, buffer: minBuffer, most: maxWindow}
 		if c.tcpWindow.begin(c.fd); c.tcpWindow.size < 128<<10 {
 			t.Errorf("a window of %d bytes is too small for the segments of loopback", c.tcpWindow.size)
 		}
@@ -111,7 +111,7 @@ func TestCongestionSuspendsTheKernelsTimeout(t *testing.T) {
 }
 
 func TestWindowFollowsTheRate(t *testing.T) {
-	w, received := receiveWindow{size: minWindow, buffer: minBuffer}, int64(0)
+	w, received := receiveWindow{size: minWindow, buffer: minBuffer, most: maxWindow}, int64(0)
 	for _, c := range []struct {
 		perSweep  int64
 		congested bool
@@ -143,7 +143,7 @@ func carry(w *receiveWindow, roundTrip, d time.Duration, offered func(elapsed ti
 func TestDistanceIsNoCongestion(t *testing.T) {
 	for _, distance := range []time.Duration{30 * time.Millisecond, 50 * time.Millisecond} {
 		far := func() *receiveWindow {
-			return &receiveWindow{size: minWindow, buffer: minBuffer, roundTrip: distance}
+			return &receiveWindow{size: minWindow, buffer: minBuffer, most: maxWindow, roundTrip: distance}
 		}
 		const batch, rate = 5_900_000, 1_500_000
 		if got := carry(far(), distance, time.Second, func(time.Duration) int64 { return batch }); got < batch {
@@ -159,6 +159,27 @@ func TestDistanceIsNoCongestion(t *testing.T) {
 		}
 		if w := far(); !w.inFlight(10<<10, distance) || w.inFlight(10<<10, 2*distance) || w.inFlight(minWindow, distance) {
 			t.Errorf("%v: bytes in flight are confused with a backlog", distance)
+		}
+	}
+}
+
+func TestSocketBuffersFollowTheMemoryBudget(t *testing.T) {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(fd)
+	var n Network
+	n.sockets.Store(256)
+	w := newReceiveWindow(fd)
+	for _, c := range []struct{ limit, want int }{{4 << 20, 48 << 10}, {1 << 30, minBuffer}, {0, 24 << 10}} {
+		n.LimitReadAhead(int64(c.limit))
+		for range 3 {
+			w.limit(fd, n.largestWindow())
+		}
+		got, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF)
+		if got != c.want || got < packetOverhead*w.size || w.lacksMemory() != (c.want < minBuffer) {
+			t.Errorf("%+v: a buffer of %d bytes for %+v: %v", c, got, w, err)
 		}
 	}
 }

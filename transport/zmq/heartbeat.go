@@ -55,6 +55,7 @@ func (c *conn) command(body []byte, offset int64) {
 
 // sweep sends heartbeats and enforces timeouts. A connection with unprocessed input never times out.
 func (c *conn) sweep() {
+	c.tcpWindow.limit(c.fd, c.loop.net.largestWindow())
 	c.tcpWindow.sweep(c.fd, c.received, c.loop.congested)
 	if c.paused {
 		c.pausedSweeps = min(c.pausedSweeps+1, maxRetransmitSweeps)

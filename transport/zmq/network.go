@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 	"sync/atomic"
 
@@ -25,6 +26,7 @@ type Network struct {
 	// streamBytes and replayBytes are the read-ahead memory in use.
 	streamBytes, replayBytes atomic.Int64
 	readAheadLimit           atomic.Int64 // of each
+	windowsLimit             atomic.Int64 // of the sum of all TCP windows
 
 	// mu guards the fields that it contains.
 	mu struct {
@@ -47,7 +49,7 @@ func New(cfg Config) (*Network, error) {
 		return nil, err
 	}
 	n := &Network{cfg: cfg.withDefaults()}
-	n.LimitReadAhead(n.cfg.ReceiveBytes)
+	n.LimitReadAhead(math.MaxInt64)
 	return n, nil
 }
 

@@ -1,6 +1,7 @@
 package zmq
 
 import (
+	"cmp"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -24,6 +25,7 @@ const (
 type receiveWindow struct {
 	size, buffer    int   // while it is open; 0 = the kernel sizes them
 	least           int   // the smallest size for the path
+	most            int   // the largest size for the node's memory
 	swept, applied  int64 // the bytes received at the latest sweep, and when size was last applied
 	closing, closed bool  // close has begun, and has fixed the buffer
 	released        bool  // the kernel may grow the buffer
@@ -43,7 +45,7 @@ func newReceiveWindow(fd int) receiveWindow {
 	if unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, maxWindow) != nil { // a Unix socket
 		return receiveWindow{}
 	}
-	return receiveWindow{size: minWindow, buffer: minBuffer}
+	return receiveWindow{size: minWindow, buffer: minBuffer, most: maxWindow}
 }
 
 // begin sizes the window of an established connection. A sender stalls unless several segments fit, and those of
@@ -66,12 +68,12 @@ func (w *receiveWindow) onInput(fd int, received int64, now time.Time) {
 		return
 	}
 	fast := func() bool { return now.Sub(w.markedAt) < w.roundTrip*5/2 }
-	if w.far() && w.size < maxWindow && !w.closing && !w.released && fast() {
+	if w.far() && w.size < w.most && !w.closing && !w.released && fast() {
 		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 			w.roundTrip = time.Duration(info.Min_rtt) * time.Microsecond // the handshake may have met a queue
 		}
 		if fast() {
-			w.size = min(2*w.size, maxWindow)
+			w.size = min(2*w.size, w.most)
 			w.buffer = max(w.buffer, packetOverhead*w.size)
 			w.open(fd)
 		}
@@ -97,12 +99,36 @@ func (w *receiveWindow) sweep(fd int, received int64, congested bool) {
 		return
 	}
 	if !congested {
-		w.size = max(minWindow, w.least, input/4, w.size/2)
+		w.size = min(max(minWindow, w.least, input/4, w.size/2), w.most)
 		w.buffer = max(w.buffer, packetOverhead*w.size)
 	}
 	w.applied = received
 	w.open(fd)
 }
+
+// limit fits the window and the buffer to the node's memory. The buffer keeps space for what was offered before, so
+// it may take several calls to shrink.
+func (w *receiveWindow) limit(fd, largest int) {
+	w.most = max(largest, w.least)
+	if w.size == 0 || w.closing || w.released {
+		return
+	}
+	buffer := min(max(w.buffer, minBuffer), packetOverhead*w.most)
+	if buffer >= w.buffer*3/4 && buffer <= w.buffer { // the limit changes a little all the time
+		return
+	}
+	info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil {
+		return
+	}
+	offered := cmp.Or(int(info.Rcv_wnd), w.size) // see close
+	w.size = min(w.size, w.most)
+	w.buffer = max(buffer, min(w.buffer, bufferUsed(fd)+packetOverhead*offered))
+	w.open(fd)
+}
+
+// lacksMemory reports whether the node cannot afford a buffer that the kernel sizes.
+func (w *receiveWindow) lacksMemory() bool { return w.most < minBuffer }
 
 // close must be repeated whenever input arrives. It narrows the window to two segments, and keeps space for what
 // was offered before. Once that has arrived, it fixes the buffer at what it holds.

@@ -14,6 +14,9 @@ const loopBufferBytes = 256 << 20
 // would otherwise displace most blocks of a small node.
 func applyBudget(cfg *Config, logger *slog.Logger) {
 	resources.SetBudget(cfg.MemoryBudget)
+	if cfg.Cluster != nil && resources.ShareWithFiles(cfg.Cluster.Data) && cfg.MemoryBudget == 0 {
+		logger.Info("the data directory is on tmpfs, so half of the memory is kept for snapshots; --memory-budget overrides that", "budget", resources.Budget())
+	}
 	budget := resources.Budget()
 	if max(cfg.MemoryBudget, cfg.Index.MemoryLimit) > budget {
 		logger.Warn("--memory-budget or --memory-limit exceeds the memory that the process may use, which applies instead",

@@ -58,6 +58,7 @@ func (b *clusterBackend) NodeLoads() map[string]api.NodeLoad {
 
 func (b *backend) ownLoad() (load api.NodeLoad, ok bool) {
 	load, ok = b.meter.Load()
+	load.MemoryOthers = resources.Others()
 	return withMemory(load, b.node.Ingest().Usage()), ok
 }
 
@@ -96,6 +97,7 @@ func (b *clusterBackend) exchangeLoads() {
 		if !ok {
 			return nil
 		}
+		own.MemoryOthers = resources.Others()
 		encoded, _ := json.Marshal(own) // nil, like an unknown load, if a ratio is not finite
 		return encoded
 	})

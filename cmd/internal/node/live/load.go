@@ -23,7 +23,11 @@ func memoryText(l *api.NodeLoad) string {
 	if l == nil || l.MemoryBudget == 0 {
 		return "-"
 	}
-	return fmt.Sprintf("%.0f %% of %s", 100*l.MemoryFill, Size(cmp.Or(l.IndexLimit, l.MemoryBudget)))
+	text := fmt.Sprintf("%.0f %% of %s", 100*l.MemoryFill, Size(cmp.Or(l.IndexLimit, l.MemoryBudget)))
+	if l.MemoryOthers > l.MemoryBudget/16 { // the kernel always takes a little
+		text += ", others " + Size(l.MemoryOthers)
+	}
+	return text
 }
 
 // busiestText names the resource that a node would exhaust first.

@@ -2,6 +2,8 @@ package resources
 
 import (
 	"cmp"
+	"os"
+	"path/filepath"
 	"runtime/debug"
 	"sync"
 	"time"
@@ -14,7 +16,9 @@ import (
 var processBudget struct {
 	sync.Mutex
 	set, available uint64
-	read           time.Time // of available
+	read           time.Time // of available and limits
+	limits         []cgroupLimit
+	halved         bool // see ShareWithFiles
 }
 
 // SetBudget limits Budget; 0 removes that limit.
@@ -31,9 +35,34 @@ func Budget() uint64 {
 	b.Lock()
 	defer b.Unlock()
 	if time.Since(b.read) >= 1500*time.Millisecond {
-		b.available, b.read = min(machineMemory(), cmp.Or(MemoryLimit(), unlimited)), time.Now()
+		b.limits = cgroupLimits(os.DirFS("/"))
+		b.available = min(machineMemory(), cmp.Or(lowest(b.limits), unlimited))
+		b.read = time.Now()
+	}
+	if b.halved && b.set == 0 {
+		return b.available / 2
 	}
 	return min(b.available, cmp.Or(b.set, unlimited))
+}
+
+// currentLimits returns those that Budget has read.
+func currentLimits() []cgroupLimit {
+	processBudget.Lock()
+	defer processBudget.Unlock()
+	return processBudget.limits
+}
+
+// ShareWithFiles halves the default budget if a directory is in memory, and reports that. A snapshot grows faster
+// than a full node could make room for it.
+func ShareWithFiles(dir string) (inMemory bool) {
+	var info unix.Statfs_t
+	for unix.Statfs(dir, &info) != nil && dir != filepath.Dir(dir) { // it may not exist yet
+		dir = filepath.Dir(dir)
+	}
+	processBudget.Lock()
+	defer processBudget.Unlock()
+	processBudget.halved = info.Type == unix.TMPFS_MAGIC
+	return processBudget.halved
 }
 
 // machineMemory counts only the socket of a process that is bound to one.
@@ -55,11 +84,10 @@ type Process struct {
 	noHugePages bool   // this Process has disabled them
 }
 
-// Memory returns the budget, and the memory that the process needs apart from requests. It also fits their share, the
+// Memory returns what others leave of Budget, and the memory that the process needs apart from requests. It also fits their share, the
 // garbage collector and the use of huge pages to the rest.
 func (p *Process) Memory() (budget, needed uint64) {
-	budget, u := Budget(), readUsage()
-	limitHeap(budget, u)
+	budget, u := measure()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.peak = max(p.peak, u.outside())

@@ -10,7 +10,7 @@ func TestBudgetIsTheLowestLimit(t *testing.T) {
 	}
 	for set, want := range map[uint64]uint64{available / 2: available / 2, available * 2: available} {
 		SetBudget(set)
-		if budget, needed := new(Process).Memory(); budget != want || needed < minHeadroom {
+		if budget, needed := new(Process).Memory(); Budget() != want || budget > want || budget < want && Others() == 0 || needed < minHeadroom {
 			t.Errorf("with %d set: %d needed of %d, want a budget of %d", set, needed, budget, want)
 		}
 	}

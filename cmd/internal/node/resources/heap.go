@@ -35,8 +35,7 @@ func (u usage) heap() uint64 { return u.needed + max(u.needed/2, minHeadroom) }
 // the index grows outside the heap and a pod can be resized. GOMEMLIMIT takes precedence.
 func LimitHeap(ctx context.Context) {
 	for {
-		budget, u := Budget(), readUsage()
-		limitHeap(budget, u)
+		budget, u := measure()
 		if u.temporary > 2*Temporary.takeRecentPeak()+budget/64 { // a burst is over, and only collections empty its pools
 			debug.FreeOSMemory()
 		}

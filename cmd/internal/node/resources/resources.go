@@ -8,7 +8,6 @@ import (
 	"os"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -19,20 +18,33 @@ const unlimited = 1 << 62
 // bytes, or 0 if there is none.
 func MemoryLimit() uint64 { return memoryLimit(os.DirFS("/")) }
 
-func memoryLimit(root fs.FS) uint64 {
-	limit := uint64(unlimited)
+func memoryLimit(root fs.FS) uint64 { return lowest(cgroupLimits(root)) }
+
+// cgroupLimit is a memory limit of this process's cgroup or of an ancestor.
+type cgroupLimit struct {
+	dir   string
+	bytes uint64
+}
+
+func cgroupLimits(root fs.FS) (limits []cgroupLimit) {
 	for _, dir := range cgroupDirs(root, "memory") {
 		for _, file := range []string{"memory.max", "memory.high", "memory.limit_in_bytes"} {
-			text, _ := fs.ReadFile(root, path.Join(dir, file))
-			if n, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64); err == nil {
-				limit = min(limit, n)
+			if n, ok := readNumber(root, path.Join(dir, file)); ok {
+				limits = append(limits, cgroupLimit{dir, n})
 			}
 		}
 	}
-	if limit == unlimited {
-		return 0
+	return limits
+}
+
+// lowest returns 0 if there is no limit.
+func lowest(limits []cgroupLimit) (bytes uint64) {
+	for i, l := range limits {
+		if i == 0 || l.bytes < bytes {
+			bytes = l.bytes
+		}
 	}
-	return limit
+	return bytes
 }
 
 // cgroupDirs returns the directories of this process's cgroup and its ancestors, in v2 and in a controller of v1.
