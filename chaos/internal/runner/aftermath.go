@@ -28,6 +28,8 @@ func withAftermath(units []unit) []unit {
 
 // joinUnderNewLeader changes the leader, and requires a new node to get its streams. That node then leaves again.
 func joinUnderNewLeader(t *trial) error {
+	// A new worker would go to the new node even while all moves are held.
+	t.traffic.SuspendRegistrations()
 	if err := t.changeLeader(); err != nil {
 		return err
 	}
