@@ -97,7 +97,7 @@ func (spec searchSpec) run(ctx context.Context, cfg limited.Config, out io.Write
 }
 
 func (s *search) measure(r *result) error {
-	const mbitPerCore = 700 // only a starting point
+	const mbitPerCore = 1000 // only a starting point
 	single := 0.45 * cmp.Or(s.CardMbit, s.CPU*mbitPerCore)
 	load := cmp.Or(s.From, single*math.Pow(float64(s.Hosts), 0.7))
 	// Two nodes receive every block until the system prompt's partition is striped, so the warm-up begins with
