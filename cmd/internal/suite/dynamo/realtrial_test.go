@@ -187,4 +187,3 @@ func TestRealClusterScoresAMillionBlocks(t *testing.T) {
 	s.startCluster()
 	checkLongPrompt(t, s.dir+"/store", s.startQueryServer("ours", s.servers).target)
 }
-
