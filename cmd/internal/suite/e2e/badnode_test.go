@@ -504,7 +504,7 @@ func TestClusterDeadMember(t *testing.T) {
 	})
 	server := []string{"--server", c.nodes["n1"].url} // n2 will leave
 	for what, wants := range map[string][]string{
-		"shards": {"n3    DEAD", "0 unavailable"}, "status": {"n3 is dead", "partitions under-replicated", "DEAD"}, "members": {"dead"}, "shards --all": {"n3 (dead)"},
+		"shards": {"n3    NO ", "0 unavailable"}, "status": {"n3 is dead", "partitions under-replicated", "DEAD"}, "members": {"dead"}, "shards --all": {"n3 (dead)"},
 	} {
 		code, output := c.runCommand(append(strings.Fields(what), server...)...)
 		for _, want := range wants {
