@@ -7,7 +7,9 @@ from typing import Any
 
 def register() -> None:
     import torch
-    from vllm.distributed.kv_transfer.kv_connector.v1.offloading.common import TransferJob
+    from vllm.distributed.kv_transfer.kv_connector.v1.offloading.common import (
+        TransferJob,
+    )
     from vllm.utils import system_utils
     from vllm.v1.kv_cache_interface import FullAttentionSpec
     from vllm.v1.outputs import ModelRunnerOutput
