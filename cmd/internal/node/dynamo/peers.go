@@ -134,7 +134,10 @@ func (p process) ping(ctx context.Context) error {
 func (q *QueryServer) remove(ctx context.Context, address string, records []entry, cause error) bool {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
-	for _, e := range records {
+	// Presence records go last. The others would look orphaned meanwhile, and each crash could leave one more.
+	presence := filter(records, func(e entry) bool { return e.Endpoint == registry.PresenceEndpoint })
+	others := filter(records, func(e entry) bool { return e.Endpoint != registry.PresenceEndpoint })
+	for _, e := range slices.Concat(others, presence) {
 		if err := q.backend.Replace(ctx, e.key, e.Record, nil); err != nil {
 			q.faults.note(faultPeer, "cannot remove the record of the dead indexer at %s, so requests fail until it expires: %v", address, err)
 			return false
