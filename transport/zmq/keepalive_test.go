@@ -36,7 +36,7 @@ func TestNoPingRestartsTheKeepaliveTimeout(t *testing.T) {
 			t.Fatal("the kernel reports no unanswered probes")
 		}
 	}
-	c := &conn{loop: &loop{}, watched: watched{fd: fd}, established: true}
+	c := &conn{loop: &loop{net: new(Network)}, watched: watched{fd: fd}, established: true}
 	for range pingSweeps {
 		c.sweep()
 	}
