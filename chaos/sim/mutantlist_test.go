@@ -100,7 +100,7 @@ var mutants = []mutant{
 	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"cluster/ingest/internal/sequence/live.go", "seq == s.Cursor.Seq+1", "(OLD || MUTANT && seq > s.Cursor.Seq)"}}},
 	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"cluster/ingest/internal/sequence/state.go", "c.Digest == digest", "OLD || MUTANT"}}},
 	{name: "ingest.restartTwice", in: restartInHandover, wantFailure: "without cause", edits: []edit{
-		{"cluster/ingest/handover.go", "o.Restarted || r.back, false", "OLD || MUTANT && r.back"},
+		{"cluster/ingest/backlog.go", "b.items[i].back = false", "if !MUTANT { OLD }"},
 		{"cluster/internal/transfer/source.go", "o.Restarted, o.Reconnected = false, false", "if !MUTANT { OLD }"}}},
 	{name: "translate.replayAll", in: Takeovers, wantFailure: " batch, {", edits: []edit{replayAll}},
 	{name: "translate.copiesSkip", in: Takeovers, edits: []edit{replayAll,

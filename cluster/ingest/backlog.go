@@ -79,6 +79,17 @@ func (b *backlog) unpop(r bufferedBatch) {
 	b.charge(r.size())
 }
 
+// takeRestart reports whether the sequence went back, and forgets that. The caller must account for the restart.
+func (b *backlog) takeRestart() bool {
+	restarted := b.back
+	b.back = false
+	for i := range b.items {
+		restarted = restarted || b.items[i].back
+		b.items[i].back = false
+	}
+	return restarted
+}
+
 // clear drops all batches, with the flags of those dropped earlier, and returns their number.
 func (b *backlog) clear() int {
 	n := b.len()

@@ -196,6 +196,10 @@ func (st *stream) resumeAtProof() {
 			st.Cursor = p
 		}
 	}
+	if st.Cursor.Set && st.src.hand.phase.Successor() {
+		// The outgoing node may have handled a buffered restart (rule H1). If not, the proof fails.
+		st.held.takeRestart()
+	}
 }
 
 // verify compares a batch from the engine with the proofs of unproved slots. A match activates the slot, and

@@ -202,7 +202,7 @@ func (st *stream) splice() transfer.Splice {
 		p := &sl.adoption.proof
 		return !p.Set || p.Seq != at.Sequence || !p.Is(at.Digest)
 	})}
-	o.Restarted, held.back = held.back, false
+	o.Restarted = held.takeRestart()
 	for i := range held.items {
 		r := &held.items[i]
 		o.Earlier, o.Later = o.Earlier || r.Seq < at.Sequence, r.Seq > at.Sequence
@@ -210,7 +210,6 @@ func (st *stream) splice() transfer.Splice {
 			o.Same = r.Digest == at.Digest
 			o.Other = !o.Same
 		}
-		o.Restarted, r.back = o.Restarted || r.back, false // the outcome accounts for it
 	}
 	outcome := s.hand.phase.Splice(o)
 	for outcome != transfer.SpliceRestart && held.len() > 0 && held.front().Seq < at.Sequence {

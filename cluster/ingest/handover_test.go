@@ -163,6 +163,34 @@ func TestHandoverIgnoresARestartBeforeTheRelease(t *testing.T) {
 	}
 }
 
+// An outgoing node that has lost its engine releases no position, so only the replay tells when a restart came.
+func TestHandoverWithoutOverlapAfterARestart(t *testing.T) {
+	for _, beforeRelease := range []bool{true, false} {
+		runHandoverWith(t, true, func(w *world, h *handoverLog, e *mockEngine) {
+			first, second := batch(store("", "abc")), batch(store("abc", "d"))
+			e.publish(second)
+			h.commit(false, state.HandoverSubscribed, state.Position{})
+			h.commit(false, state.HandoverRelease, state.Position{})
+			h.commit(true, state.HandoverOffer, state.Position{})
+			e.send(7, batch(store("", "old")))
+			if beforeRelease {
+				e.send(0, first)
+				e.send(1, second)
+			} else {
+				e.next, e.buffer = 0, nil
+				e.publish(batch(store("", "x")))
+			}
+			h.commit(true, state.HandoverRelease, state.Position{})
+			if beforeRelease {
+				w.want("abcd", 4)
+				equal(t, "new incarnations", w.renewals, 0)
+			} else {
+				w.want("abcd", 0, "x", 1)
+			}
+		})
+	}
+}
+
 func TestHandoverWithReplayDetectsARestartAfterTheRelease(t *testing.T) {
 	runHandoverWith(t, true, func(w *world, h *handoverLog, e *mockEngine) {
 		at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
