@@ -132,11 +132,16 @@ func forwardError(err error) error {
 
 // nameOf returns the name of the node with a Raft server ID. log may be nil.
 func nameOf(log *raftlog.Log, gossip Gossip, id raft.ServerID) (string, bool) {
-	if log != nil {
-		for _, m := range log.View().Members {
-			if m.ServerID == string(id) {
-				return m.Name, true
-			}
+	if log == nil {
+		return nameAmong(nil, gossip, id)
+	}
+	return nameAmong(log.View().Members, gossip, id)
+}
+
+func nameAmong(members []state.Member, gossip Gossip, id raft.ServerID) (string, bool) {
+	for _, m := range members {
+		if m.ServerID == string(id) {
+			return m.Name, true
 		}
 	}
 	for _, p := range gossip.Peers() {
@@ -178,7 +183,8 @@ func (c *Control) leaderName() (string, error) {
 	if !ok || string(id) == c.cfg.Self.ServerID {
 		return "", raftlog.ErrNoLeader
 	}
-	if name, ok := nameOf(c.deps.Log, c.deps.Gossip, id); ok {
+	// Log.View would block while a stalled event loop holds up the log, and the status must work then.
+	if name, ok := nameAmong(c.View().Members, c.deps.Gossip, id); ok {
 		return name, nil
 	}
 	return "", fmt.Errorf("%w: unknown address for server %s", raftlog.ErrNoLeader, id)
