@@ -49,6 +49,8 @@ type Spread struct {
 	Takeover ingest.Takeover     // adopts slots from other ingest nodes; if nil, they start over
 	Cursor   func(ingest.Cursor) // sends a slot's cursor to its owners
 	Ready    func() bool         // see ingest.Deps.Ready
+	// Succession is ingest.Deps.Succession.
+	Succession ingest.Succession
 	// OwnersUsage is ingest.Deps.OwnersUsage.
 	OwnersUsage func() ([]budget.Usage, bool)
 	// Quiet, if set, is called at shutdown, after ingest has written its last frame and while Fanout and
@@ -147,6 +149,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	if deps.Spread != nil {
 		in.Takeover, in.Cursor, in.Ready = deps.Spread.Takeover, deps.Spread.Cursor, deps.Spread.Ready
 		in.OwnersUsage = deps.Spread.OwnersUsage
+		in.Succession = deps.Spread.Succession
 	}
 	m, err := ingest.New(n.cfg.Ingest, in)
 	if err != nil {

@@ -10,6 +10,7 @@ type CompleteIndex interface {
 	Occupancy
 	ProgressReporter
 	ReplicaCounter
+	UseSampler
 }
 
 // CompleteWriter has every method that a node calls on a writer of its index.

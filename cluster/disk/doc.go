@@ -9,6 +9,7 @@
 //	dir/peers.json      the last known gossip addresses; only a hint
 //	dir/addresses.json  this node's last listen addresses (cmd/internal/node)
 //	dir/copies.snap     the index snapshot, which only cluster/snapshot reads and writes
+//	dir/copies.order    the order in which its blocks were used (cluster/internal/recency); optional
 //
 // The package itself stores no blocks or index data, and does not interpret the cluster's state. It never
 // repairs damage, because a server that forgets a vote or an acknowledged entry breaks Raft's safety for the

@@ -112,6 +112,8 @@ type Deps struct {
 	NewDecoder func() Decoder
 	// Takeover lets this node continue slots that another ingest node wrote. If it is nil, they start over.
 	Takeover Takeover
+	// Succession, if set, lets such slots keep their order of use.
+	Succession Succession
 	// Cursor, if set, receives each slot's progress, normally at most once per Config.CursorEvery. It is
 	// called on the slot's loop, after the frames that it covers. It must deliver the cursor to every owner
 	// in order with the frames. A failover cannot continue a slot whose owners have no cursor.
@@ -145,6 +147,9 @@ func (d *Deps) applyDefaults() {
 	}
 	if d.NewDecoder == nil {
 		d.NewDecoder = func() Decoder { return engine.NewDecoder(engine.DecoderConfig{KeepSparse: true}) }
+	}
+	if d.Succession == nil {
+		d.Succession = noSuccession{}
 	}
 	d.Logger = cmp.Or(d.Logger, slog.New(slog.DiscardHandler))
 }

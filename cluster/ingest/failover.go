@@ -142,6 +142,7 @@ func (sl *slot) rebuild(h *heir) error {
 	}
 	kept, loose := h.kept, h.loose
 	sl.SetTranslator(l.m.heirs.take(h))
+	sl.Tr.InheritOrderOfUse(l.m.deps.Succession.Take(sl.orderKey()))
 	sl.become(transfer.Adopted)
 	sl.adoption = adoption{dump: in.Parts, proof: sequence.Cursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}}
 	sl.adoption.memory = l.cfg.Admission.Buffers.Open(buffers.Optional)

@@ -163,7 +163,7 @@ func (st *stream) position() state.Position {
 	return state.Position{Set: st.Cursor.Set, Sequence: st.Cursor.Seq, Digest: st.Cursor.Digest}
 }
 
-// freeze stops the stream and sends its final cursor to the owners.
+// freeze stops the stream. It sends its final cursor to the owners, and its order of use to the successor.
 func (s *source) freeze() {
 	st := s.streams[0]
 	if st.Phase.Current() {
@@ -172,6 +172,9 @@ func (s *source) freeze() {
 	}
 	for _, sl := range s.slots {
 		sl.FinalCursor(s.loop.tl.Now(), sl.events.IndexedGroup(), sl.replaysOrphans())
+	}
+	for _, order := range s.ordersOfUse() {
+		s.loop.m.deps.Succession.Send(s.hand.To, order)
 	}
 }
 

@@ -44,6 +44,7 @@ type Manager struct {
 	healer  *heal.Healer      // has its own lock
 
 	usage         atomic.Pointer[budget.Usage] // see Usage
+	usageMeasured chan struct{}                // wakes SampleUses
 	loadedAt      atomic.Pointer[time.Time]    // see Loading
 	loadingLoops  atomic.Int32                 // those with a dump in their queue
 	unconnected   atomic.Uint64                // see UnconnectedVersion
@@ -105,6 +106,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	m := &Manager{cfg: cfg, deps: deps, healer: heal.NewHealer(), memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
 	m.network = adapt.Network(deps.Network)
 	m.usage.Store(&budget.Usage{})
+	m.usageMeasured = make(chan struct{}, 1)
 	m.dumps.Usage = m.Usage
 	m.behindChanged = make(chan struct{}, 1)
 	m.mu.entries, m.mu.standby = map[uint64]*entry{}, map[uint64]*entry{}
@@ -170,6 +172,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		l.flush()
 		l.w.Close()
 		for _, s := range l.sources {
+			m.deps.Succession.Put(s.ordersOfUse()...)
 			for _, sl := range s.slots {
 				sl.SetTranslator(nil)
 			}

@@ -58,6 +58,10 @@ func (m *Manager) setUsage(u budget.Usage) {
 	m.network.LimitReadAhead(u.ForBacklog())
 	m.healer.Follow(u)
 	m.orphans.SetMax(u.ForCache(m.cfg.AllOrphanBytes))
+	select {
+	case m.usageMeasured <- struct{}{}:
+	default:
+	}
 }
 
 func (m *Manager) translatorBytes() uint64 {

@@ -176,6 +176,7 @@ func (m *Member) loadSnapshot(g *tasks.Group) error {
 		Index:    m.index,
 		Owner:    m.owner,
 		Memory:   m.memory,
+		Orders:   &m.orders,
 		DiskFull: m.DiskFull,
 		Log:      m.log,
 	})
@@ -353,6 +354,7 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 			Fanout:      m.fanout,
 			Owner:       m.owner,
 			Takeover:    m.adopter,
+			Succession:  memory.NewSuccession(m.peers, &m.orders),
 			Ready:       m.adopter.Ready,
 			OwnersUsage: owners.Usage,
 			Sync:        m.syncLog,
@@ -366,11 +368,13 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 	m.memory.Attach(m.node.Ingest())
 	m.reporter.Serve()
 	limiter := memory.NewLimiter(m.peers, m.node.Ingest(), m.index, m.log)
+	uses := memory.NewUses(m.peers, m.node.Ingest(), m.index)
 
 	g.Run("node", m.node.Run)
 	g.Run("owners' memory", owners.Run)
 	if m.cfg.Bounded {
 		g.Run("memory limit", limiter.Run)
+		g.Run("uses", uses.Run)
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/fanout"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/internal/recency"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/adoption"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/health"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/memory"
@@ -42,6 +43,7 @@ type Member struct {
 	admission     admission.Node
 	pressureState *pressure.State
 	memory        *memory.Gauge
+	orders        recency.Orders
 	peerLog       *peerlog.Filter
 	watchdog      health.Watchdog
 	phase         joinPhase

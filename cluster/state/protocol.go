@@ -24,6 +24,7 @@ const (
 	// The response to a read may carry the mark of a slow handover, and an applied position may repeat.
 	Protocol11 = 11
 	// Protocol12 adds the node report, which replaces the separate RPCs for memory, load and sizes.
+	// Nodes also tell each other which blocks were used.
 	Protocol12 = 12
 	// LatestProtocol is the highest version that this build can apply.
 	LatestProtocol = Protocol12

@@ -35,6 +35,12 @@ func (x *Index) Occupied(ctx context.Context, g indexer.GroupID, s indexer.Slot,
 // AppendProgress implements indexer.ProgressReporter. The index has no lanes.
 func (x *Index) AppendProgress(dst []indexer.Progress) []indexer.Progress { return dst }
 
+// NextUses implements indexer.UseSampler. The index samples no query.
+func (x *Index) NextUses(ctx context.Context) ([]indexer.Use, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
 // Gather implements indexer.CompleteWriter. Write applies its frame, so none waits for a flush.
 func (w *writer) Gather() (flush func()) { return func() {} }
 

@@ -13,11 +13,12 @@ import (
 // Index implements indexer.Index with several lanes, each run by its own goroutine. It is safe for concurrent
 // use after Start.
 type Index struct {
-	cfg     Config     // immutable
-	pins    *pinSet    // pins of all readers; synchronizes itself
-	lanes   []*Lane    // immutable after Start
-	threads []*thread  // threads[i] runs lanes[i]; immutable after Start
-	budget  ringBudget // shared by all writers; atomic
+	cfg     Config      // immutable
+	pins    *pinSet     // pins of all readers; synchronizes itself
+	lanes   []*Lane     // immutable after Start
+	threads []*thread   // threads[i] runs lanes[i]; immutable after Start
+	budget  ringBudget  // shared by all writers; atomic
+	uses    *useSampler // shared by all readers; synchronizes itself
 
 	// mu guards the lifecycle state. Start and Close hold it for their whole duration.
 	mu struct {
@@ -35,7 +36,8 @@ func New(cfg Config) (*Index, error) {
 		return nil, fmt.Errorf("new index: %w", err)
 	}
 	cfg = cfg.withDefaults()
-	return &Index{cfg: cfg, pins: newPinSet(), budget: ringBudget{maxWords: cfg.RingWords}}, nil
+	uses := &useSampler{samples: make(chan []matchEnd, 1)}
+	return &Index{cfg: cfg, uses: uses, pins: newPinSet(), budget: ringBudget{maxWords: cfg.RingWords}}, nil
 }
 
 // Open calls New and Start.
@@ -158,7 +160,11 @@ func (x *Index) do(ctx context.Context, lane int, f func(*Lane)) error {
 }
 
 // NewReader implements indexer.Index. The index must have been started.
-func (x *Index) NewReader() indexer.Reader { return newReader(x.lanes, x.pins) }
+func (x *Index) NewReader() indexer.Reader {
+	r := newReader(x.lanes, x.pins)
+	r.uses = x.uses
+	return r
+}
 
 // Purge implements indexer.Index.
 func (x *Index) Purge(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {

@@ -20,6 +20,9 @@ func (r *Reader) Match(q indexer.Query, out *indexer.Scores) {
 		r.matchLane(l, q, &r.scores)
 		out.Rows, out.Tiers = append(out.Rows, r.scores.Rows...), append(out.Tiers, r.scores.Tiers...)
 	}
+	if r.uses != nil && r.uses.wanted.Load() {
+		r.offerSample(q, out)
+	}
 }
 
 // matchLane replaces out by the scores from one lane. A revoked pin always forces another walk, even after

@@ -12,6 +12,8 @@ type Reader struct {
 	pin    *pin    // nil after Close
 	pinned uint64  // the value that enter stored in pin
 
+	uses *useSampler // of the index; nil for a single lane
+
 	// State of the current walk. The buffers are reused between queries.
 	hops   []hop    // the chains on the path so far
 	active []uint64 // bit per slot: holds the whole path so far

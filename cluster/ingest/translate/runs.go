@@ -12,7 +12,7 @@ type runRecord struct {
 	ns        uint32 // index in namespaceTable; in a free record, the next free record
 	extent    uint32 // length (17) | units in use (15); 0 = not live
 	parent    uint64 // engine hash of the block before the run
-	used      uint64 // runTable.uses when the run was last stored, extended or announced again; 0 = inherited
+	used      uint64 // runTable.uses when the run was last stored, announced again or queried; 0 = unknown
 }
 
 const (

@@ -10,8 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
-// Shed drops exactly its share, only leaves, and none that was used after a block that stays. An heir does the same,
-// except that all inherited blocks are equally old.
+// Shed drops exactly its share, only leaves, and none that was used after a block that stays. An heir does the same.
+// Without the order of use, all its inherited blocks are equally old.
 func TestShedDropsLeastRecentlyUsedLeaves(t *testing.T) {
 	type block struct {
 		hash, used uint64
@@ -82,9 +82,14 @@ func TestShedDropsLeastRecentlyUsedLeaves(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+			order := tr.OrderOfUse()
 			tr = New(cfg)
 			if n, loose, err := tr.Inherit(parts); n != len(held) || loose != 0 || err != nil {
 				t.Fatalf("seed %d: inherited %d of %d blocks, %d loose: %v", seed, n, len(held), loose, err)
+			}
+			if seed%2 == 0 {
+				tr.InheritOrderOfUse(order)
+				return
 			}
 			for _, b := range held {
 				b.used = 0

@@ -21,6 +21,7 @@ func MemberIndex(x indexer.Index, member string, view func() *state.View) indexe
 		Index:            x,
 		ProgressReporter: Or[indexer.ProgressReporter](x, noLanes{}),
 		ReplicaCounter:   Or[indexer.ReplicaCounter](x, equalStripes{x, member, view}),
+		UseSampler:       Or[indexer.UseSampler](x, noSamples{}),
 	})
 }
 
@@ -28,6 +29,7 @@ type olderIndex struct {
 	indexer.Index
 	indexer.ProgressReporter
 	indexer.ReplicaCounter
+	indexer.UseSampler
 }
 
 func (x *olderIndex) Capture(ctx context.Context, g indexer.GroupID, s indexer.Slot, partitions []indexer.PartitionID) (indexer.Captured, error) {
@@ -36,6 +38,13 @@ func (x *olderIndex) Capture(ctx context.Context, g indexer.GroupID, s indexer.S
 
 func (x *olderIndex) Occupied(ctx context.Context, g indexer.GroupID, s indexer.Slot, partitions []indexer.PartitionID) ([]bool, error) {
 	return indexer.Occupied(ctx, x.Index, g, s, partitions)
+}
+
+type noSamples struct{}
+
+func (noSamples) NextUses(ctx context.Context) ([]indexer.Use, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
 }
 
 type noLanes struct{}

@@ -81,7 +81,10 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	defer stopNode()
 	ended := make(chan error, 1)
 	go func() { ended <- n.Run(nodeCtx) }()
-	defer background(nodeCtx, func(ctx context.Context) { n.Ingest().KeepBudget(ctx, idx, nil) })()
+	defer background(nodeCtx,
+		func(ctx context.Context) { n.Ingest().KeepBudget(ctx, idx, nil) },
+		func(ctx context.Context) { n.Ingest().SampleUses(ctx, idx, n.Ingest().NoteUse) },
+	)()
 
 	routerCtx, stopRouter := context.WithCancel(ctx)
 	defer stopRouter()

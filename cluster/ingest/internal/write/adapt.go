@@ -27,6 +27,7 @@ func Adapt(tr translate.Interface) Translator {
 		cacheTracker: or[cacheTracker](tr, missing),
 		restorer:     or[restorer](tr, missing),
 		retainer:     or[retainer](tr, missing),
+		useTracker:   or[useTracker](tr, missing),
 		prefetcher:   or[prefetcher](tr, missing),
 		closer:       or[closer](tr, missing),
 		limits:       Limits{NoGroups: !tracksGroups, NoHealing: !heals},
@@ -46,6 +47,7 @@ type olderTranslator struct {
 	cacheTracker
 	restorer
 	retainer
+	useTracker
 	prefetcher
 	closer
 	limits Limits
@@ -81,6 +83,9 @@ func (substitute) SetHybrid(bool)                              {}
 func (substitute) AddGroup(translate.Group) bool               { return false }
 func (substitute) Group(uint16) (translate.Group, bool)        { return translate.Group{}, false }
 func (substitute) PlacePieces(uint16, uint64, []uint64)        {}
+func (substitute) NoteUse(uint64)                              {}
+func (substitute) OrderOfUse() []uint64                        { return nil }
+func (substitute) InheritOrderOfUse([]uint64)                  {}
 func (substitute) Prefetch(int)                                {}
 func (substitute) Close()                                      {}
 

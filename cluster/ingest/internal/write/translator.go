@@ -13,6 +13,7 @@ type Translator interface {
 	cacheTracker
 	restorer
 	retainer
+	useTracker
 	prefetcher
 	closer
 }
@@ -56,6 +57,13 @@ type restorer interface {
 type retainer interface {
 	BeginRetain() int
 	Retain(left, limit int, keep func(uint64, indexer.TierMask) indexer.TierMask) (int, int, translate.Outcome)
+}
+
+// useTracker learns of uses that events do not show.
+type useTracker interface {
+	NoteUse(engine uint64)
+	OrderOfUse() []uint64
+	InheritOrderOfUse(order []uint64)
 }
 
 type prefetcher interface{ Prefetch(stage int) }

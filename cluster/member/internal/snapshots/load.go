@@ -26,6 +26,7 @@ func (s *Store) Load(ctx context.Context) error {
 		return err
 	}
 	s.loaded = loaded
+	s.warnOfLostOrders(s.loadOrders())
 	return nil
 }
 

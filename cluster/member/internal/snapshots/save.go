@@ -130,6 +130,7 @@ func (s *Store) write(ctx context.Context) (snapshot.Result, error) {
 	result.Skipped = counted.Skipped
 	result.Blocks = counted.Blocks
 	if err == nil {
+		s.warnOfLostOrders(s.saveOrders())
 		s.deps.Log.Info("snapshot written", "file", result.Path, "bytes", result.Bytes, "slots", result.Slots,
 			"copies", result.Copies, "blocks", result.Blocks, "seconds", result.Took.Seconds())
 	}

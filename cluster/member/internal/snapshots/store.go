@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/internal/recency"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/memory"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/owner"
@@ -27,6 +28,7 @@ type Deps struct {
 	Index    indexer.Index
 	Owner    *owner.Owner
 	Memory   *memory.Gauge
+	Orders   *recency.Orders
 	// DiskFull reports that the remaining disk space is reserved for Raft.
 	DiskFull func() bool
 	Log      *slog.Logger

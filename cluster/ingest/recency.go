@@ -1,0 +1,104 @@
+package ingest
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
+	"github.com/kvcluster/kvcluster/cluster/internal/recency"
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// A full node drops the least recently used blocks. This file tells the translators what events do not: which blocks
+// queries match, and the order of use before a handover or restart.
+
+const (
+	// sampleFromFill is how full a node is before it samples queries. The leader evens out the nodes' memory, so all
+	// owners are beyond it by the time that one drops blocks.
+	sampleFromFill = 0.5
+	// meanSampleDelay separates two samples. The delay is random, so that periodic clients are sampled fairly.
+	meanSampleDelay = 50 * time.Millisecond
+)
+
+// SampleUses passes a sample of the index's matches to note while memory is filling, until ctx is done.
+// note must bring each to NoteUse at the slot's ingest node, and must not block. It needs a running KeepBudget.
+func (m *Manager) SampleUses(ctx context.Context, index indexer.Index, note func(indexer.Use)) {
+	sampler := adapt.Index(index)
+	for {
+		var due <-chan time.Time
+		measured := m.usageMeasured
+		if m.Usage().Fill() >= sampleFromFill {
+			uses, _ := sampler.NextUses(ctx) // fails only at shutdown
+			for _, use := range uses {
+				note(use)
+			}
+			due, measured = time.After(rand.N(2*meanSampleDelay)), nil
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-due:
+		case <-measured:
+		}
+	}
+}
+
+// NoteUse makes a block count as just used, if this node ingests its slot. It does not wait.
+func (m *Manager) NoteUse(use indexer.Use) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.mu.view == nil {
+		return
+	}
+	spec, _ := m.mu.view.SlotSource(uint32(use.Group), uint32(use.Slot))
+	if e := m.mu.entries[spec.ID]; e != nil {
+		e.loop.tl.Post(func() { e.loop.noteUse(spec.ID, use) })
+	}
+}
+
+func (l *loop) noteUse(source uint64, use indexer.Use) {
+	s := l.sources[source]
+	if s == nil {
+		return
+	}
+	for _, sl := range s.slots {
+		if sl.Tr != nil && sl.Reg.Slot == uint32(use.Slot) {
+			sl.Tr.NoteUse(use.Engine)
+		}
+	}
+}
+
+// ordersOfUse returns the orders of the slots that have one.
+func (s *source) ordersOfUse() (orders []recency.Order) {
+	for _, sl := range s.slots {
+		if sl.Tr == nil {
+			continue
+		}
+		if runs := sl.Tr.OrderOfUse(); len(runs) > 0 {
+			orders = append(orders, recency.Order{Incarnation: sl.orderKey(), Runs: runs})
+		}
+	}
+	return orders
+}
+
+func (sl *slot) orderKey() recency.Incarnation {
+	return recency.Incarnation{Group: sl.Source.Group.ID, Slot: sl.Reg.Slot, Life: sl.Reg.Life}
+}
+
+// Succession passes the order of use from a slot's translator to its heir. No method may block.
+type Succession interface {
+	// Send gives an order to the successor in a handover.
+	Send(successor string, order recency.Order)
+	// Put keeps orders for this node's next process.
+	Put(...recency.Order)
+	// Take returns the runs of the order that a predecessor has left, or nil.
+	Take(recency.Incarnation) []uint64
+}
+
+// noSuccession is the Succession of a node whose slots nobody continues.
+type noSuccession struct{}
+
+func (noSuccession) Send(string, recency.Order)        {}
+func (noSuccession) Put(...recency.Order)              {}
+func (noSuccession) Take(recency.Incarnation) []uint64 { return nil }
