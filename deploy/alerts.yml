@@ -67,7 +67,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "blocks were dropped because a node's memory is full"
-          description: "Scores are too low. kvcluster status names the full node: give it more memory, or add nodes."
+          description: "Scores are too low. Add memory or nodes. kvcluster status estimates how much the fleet needs."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclustermemorylimit
       - alert: KVClusterMostStreamsDown
         # Responses omit dead workers without a mark. A stopped fleet gets no queries, and does not page.
@@ -270,7 +270,7 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "{{ $labels.member }} is quarantined because of its {{ $labels.cause }}"
-          description: "The other nodes have its work, so more nodes are not needed. Check that machine. It returns by itself in steps."
+          description: "Check that machine; more nodes are not needed. It regains its work in steps, and this alert lasts until it has all of it."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusternodequarantined
       - alert: KVClusterSnapshotsFail
         expr: kvcluster_snapshot_failing == 1

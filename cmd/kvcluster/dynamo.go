@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -134,6 +135,7 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 	}
 	a.log.Info(started, "listen", address.String(), "discovery", where, "index", index.Index, "version", version)
 	f.Run(ctx, l)
+	a.log.Info("stopped", "cause", context.Cause(ctx))
 	return nil
 }
 

@@ -29,9 +29,9 @@ func warnIgnored(log *slog.Logger, line *kong.Context, c *commands, file *fileRe
 	switch {
 	case len(unread) == 0:
 	case command == "demo" || strings.HasPrefix(command, "bench "):
-		log.Warn("this command ignores environment variables, but processes that it starts may inherit them", "variables", strings.Join(unread, " "))
+		log.Warn("this command ignores the listed environment variables, but processes that it starts may inherit them", "variables", strings.Join(unread, " "))
 	default:
-		log.Warn("this command ignores environment variables; "+remedy, "variables", strings.Join(unread, " "))
+		log.Warn("this command ignores the listed environment variables; "+remedy, "variables", strings.Join(unread, " "))
 	}
 	if c.Config != "" && (file == nil || kong.ExpandPath(file.path) != c.Config) {
 		log.Warn("configuration file ignored; give --config FILE once, in that form", "file", c.Config)

@@ -27,8 +27,8 @@ func TestDiagnose(t *testing.T) {
 		got.WriteString(strings.TrimSuffix(p.Text, " (see kvcluster workers)") + "\n")
 	}
 	const want = `this node is not ready: a quorum
-1 partition unavailable: responses are partial; restart a dead owner (see kvcluster shards)
 no leader: registrations and repairs need a quorum of voters
+1 partition unavailable: responses are partial; restart a dead owner (see kvcluster shards)
 this node's shard map may be outdated: responses are stale until it reaches a leader
 2 workers lost events and kept old blocks: scores may be too high or too low; reset the engine's cache
 1 worker cleared after lost events: scores may be too low; check the replay endpoint and buffer
@@ -106,4 +106,11 @@ func FuzzIDRoundTrip(f *testing.F) {
 			t.Fatalf("%q became %s, then %q (%v)", id, raw, back, err)
 		}
 	})
+}
+
+func TestRemovalIsNotAdvisedWithoutAQuorum(t *testing.T) {
+	members := []Member{{Name: "n1", Role: "voter", Alive: true}, {Name: "n2", Role: "voter"}}
+	if p := Diagnose(&Status{Readiness: Readiness{Ready: true}}, members, nil); len(p) != 1 || p[0].Text != "n2 is dead: restart it" {
+		t.Errorf("got %v", p)
+	}
 }

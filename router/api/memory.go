@@ -8,8 +8,11 @@ import (
 // usableShare is the part of its budget at which a node is full.
 const usableShare = 7.0 / 8
 
-// memoryAdvice estimates the memory with which the live members would hold all blocks below MemoryLow. It returns ""
-// if they have that much, or if the figures are missing.
+// ampleFill is the estimated need, over the present memory, that leaves room for an error of the estimate.
+const ampleFill = 0.8
+
+// memoryAdvice is the remedy for dropped blocks. It estimates the memory with which the live members would hold all
+// blocks below MemoryLow, unless the figures are missing.
 func memoryAdvice(members []Member, workers []Worker) string {
 	var held, lacking uint64
 	for _, w := range workers {
@@ -32,13 +35,18 @@ func memoryAdvice(members []Member, workers []Worker) string {
 		}
 	}
 	growth := float64(held+lacking) / float64(max(1, held)) / MemoryLow
+	const grow = "; add memory or nodes"
 	switch {
-	case held == 0, lacking == 0, fullest*growth <= 1:
-		return ""
+	case held == 0, lacking == 0, nodes == 0:
+		return grow
+	case fullest*growth <= ampleFill:
+		return "; there is room now, so they return with use"
+	case fullest*growth <= 1:
+		return grow
 	case indexLimit > 0:
-		return "; the fleet needs a --memory-limit of about " + roughSize(indexLimit*growth)
+		return grow + "; the fleet needs a --memory-limit of about " + roughSize(indexLimit*growth) + " per node"
 	}
-	return "; the fleet needs about " + roughSize(needed/nodes*growth/usableShare) + " per node"
+	return grow + "; the fleet needs about " + roughSize(needed/nodes*growth/usableShare) + " per node"
 }
 
 // roughSize rounds up.

@@ -27,7 +27,7 @@ func (d *diagnosis) routing(s *RoutingSummary) {
 		}
 	}
 	if n := len(vanished); n > 0 {
-		d.add("router_vanished", Warning, "%s stopped reporting without a shutdown: %s", count(n, "router"), firstOf(vanished, n))
+		d.add("router_vanished", Warning, "%s stopped reporting without a shutdown: %s; see its log", count(n, "router"), firstOf(vanished, n))
 	}
 }
 

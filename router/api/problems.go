@@ -30,6 +30,8 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	}
 	for _, m := range members {
 		switch {
+		case !m.Alive && quorumRemedy(members) != "": // a removal needs a quorum
+			d.addForNode("node_dead", Warning, "%s is dead: restart it", m.Name)
 		case !m.Alive:
 			d.addForNode("node_dead", Warning, "%s is dead: restart it, or run kvcluster remove", m.Name)
 		case m.Reason != "":
@@ -69,11 +71,11 @@ func (d *diagnosis) addForNode(kind, severity, format, node string, args ...any)
 }
 
 func (d *diagnosis) cluster(c *Cluster, members []Member) {
-	if c.Unowned > 0 {
-		d.add("partitions_unavailable", Critical, "%s unavailable: responses are partial; restart a dead owner (see kvcluster shards)", count(c.Unowned, "partition"))
-	}
 	if c.Leader == "" {
 		d.add("no_leader", Critical, "no leader: registrations and repairs need a quorum of voters%s", quorumRemedy(members))
+	}
+	if c.Unowned > 0 {
+		d.add("partitions_unavailable", Critical, "%s unavailable: responses are partial; restart a dead owner (see kvcluster shards)", count(c.Unowned, "partition"))
 	}
 	if !c.LeaseHeld {
 		d.add("stale_map", Critical, "this node's shard map may be outdated: responses are stale until it reaches a leader")
@@ -167,7 +169,7 @@ var workerChecks = []struct {
 }{
 	{"degraded", Critical, "lost events and kept old blocks: scores may be too high or too low; reset the engine's cache", warns("degraded")},
 	{"events_lost", Critical, "cleared after lost events: scores may be too low; check the replay endpoint and buffer", warns("events_lost")},
-	{"memory_limit", Critical, "lost blocks to the memory limit: scores may be too low; add memory or nodes", func(l Listener) bool { return l.Stats().RecentlyShed }},
+	{"memory_limit", Critical, "lost blocks to the memory limit: scores may be too low", func(l Listener) bool { return l.Stats().RecentlyShed }},
 	{"failed", Critical, "with a failed stream: correct the endpoint", func(l Listener) bool { return l.Status == "failed" }},
 	{"paused", Critical, "with a paused stream", func(l Listener) bool { return l.Status == "paused" }},
 	{"no_publisher", Critical, "with no publisher: start the engine, or unregister it", func(l Listener) bool { return l.Status == "pending" && l.LastError != "" }},

@@ -169,7 +169,7 @@ func TestOutages(t *testing.T) {
 	})
 }
 
-const vanishedP = "warning router_vanished: 1 router stopped reporting without a shutdown: proxy p (15s ago)"
+const vanishedP = "warning router_vanished: 1 router stopped reporting without a shutdown: proxy p (15s ago); see its log"
 
 func TestVanishedRouterIsAProblemForALimitedTime(t *testing.T) {
 	run(t, func(r *rig) {

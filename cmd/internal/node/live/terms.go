@@ -29,6 +29,8 @@ func Remarks(l api.Listener) []string {
 		return slices.Concat([]string{l.LastError}, l.Warnings, l.Notes)
 	case state == "pending" && len(l.Warnings) == 0:
 		return slices.Concat([]string{"connecting"}, l.Notes)
+	case len(l.Warnings) > 1 && slices.Index(l.WarningKinds, "silent") == 0: // an idle engine must not hide a loss
+		return slices.Concat(l.Warnings[1:], l.Warnings[:1], l.Notes)
 	}
 	return slices.Concat(l.Warnings, l.Notes)
 }
