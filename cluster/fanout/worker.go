@@ -42,9 +42,10 @@ func (f *Fanout) worker(ctx context.Context, work <-chan resyncNeed) {
 
 // workerState holds what one worker goroutine reuses between resyncs.
 type workerState struct {
-	f     *Fanout
-	local indexer.Writer // writes local replicas; created on first use
-	build indexer.FrameBuilder
+	f         *Fanout
+	local     indexer.Writer // writes local replicas; created on first use
+	build     indexer.FrameBuilder
+	stepBytes int // sent since the last wait for spare CPU
 }
 
 func (w *workerState) writer() indexer.Writer {
@@ -100,6 +101,11 @@ func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.Par
 				fr = withoutClear(fr)
 			}
 			first = false
+		}
+		w.stepBytes += 8 * len(fr)
+		if w.stepBytes >= admission.SpareStep {
+			w.stepBytes = 0
+			rs.f.cfg.Admission.AwaitSpareCPU(ctx)
 		}
 		if err := errors.Join(rs.f.pacer.wait(ctx, 8*len(fr)), rs.check()); err != nil {
 			return err

@@ -11,9 +11,8 @@ import (
 )
 
 // resyncRest is the pause after a resync in a strained cluster, over its duration. Every node may be resyncing
-// to the same target, or from the same source. Under a CPU quota a resync runs at full speed, and the process
-// stops afterwards, so the pause is cpuRest times as long.
-const resyncRest, cpuRest = 3, 2
+// to the same target, or from the same source.
+const resyncRest = 3
 
 // Node is the admission state that the components of one node share. The zero value is clear. It is safe for
 // concurrent use.
@@ -21,6 +20,9 @@ type Node struct {
 	Buffers buffers.Pool // the memory of transfers
 
 	history atomic.Pointer[History] // nil until the first evidence; replaced under mu
+
+	makeProbing sync.Once
+	probing     chan struct{} // holds a token while AwaitSpareCPU tests
 
 	mu      sync.Mutex
 	running [numWork]int
@@ -53,14 +55,10 @@ func (n *Node) Pressure() Pressure {
 // resyncs run one at a time and pause in between, so that they do not put a node behind again. A stalled resync
 // does not delay the next for long.
 func (n *Node) ResyncDelay(took time.Duration) time.Duration {
-	p, rest := n.Pressure(), min(resyncRest*took, levelFor)
-	switch {
-	case !p.Strained:
+	if !n.Pressure().Strained {
 		return 0
-	case p.ScarceCPU:
-		return cpuRest * rest
 	}
-	return rest
+	return min(resyncRest*took, levelFor)
 }
 
 // Acquire waits for a permit, in order of arrival. Unless it fails, the caller must call Release. A permit is
@@ -96,7 +94,7 @@ func (n *Node) Release(w Work) {
 
 func (n *Node) grantLocked(w Work) {
 	p := n.Pressure()
-	if w == Resync && p.Strained {
+	if w == Resync && (p.Strained || p.ScarceCPU) {
 		p.Level = max(p.Level, Behind)
 	}
 	for limit := p.Level.Limits()[w]; len(n.waiting[w]) > 0 && n.running[w] < limit; n.running[w]++ {

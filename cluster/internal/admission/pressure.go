@@ -30,7 +30,8 @@ type Sample struct {
 	DiskStalled  bool
 	Sidelined    bool // the node must lose its streams, but serves replicas, whose frames need its card
 	PeerBehind   bool // a member that is not quarantined has paused streams
-	PeerLacksCPU bool // that is their cause
+	PeerLacksCPU bool // that is their cause, or a resync at that member waits for CPU
+	ResyncWaited bool // for spare CPU, which is therefore still scarce
 }
 
 // Pressure is the one state that admission, marks, failure detection and the status read.
@@ -40,15 +41,16 @@ type Pressure struct {
 	Cause                          Cause
 	Unread, DiskStalled, Sidelined bool // see Sample
 	// Shared is set while this node or a peer is behind, and Strained for MaxExtension afterwards.
-	Shared, Strained bool
-	ScarceCPU        bool // a lack of CPU has caused the strain
-	Queued           bool // within causeFor; see Sample
+	Shared, Strained     bool
+	ScarceCPU            bool // within MaxExtension, a lack of CPU has caused strain or delayed a resync
+	Queued, ResyncWaited bool // within causeFor; see Sample
 }
 
 // History is when each kind of evidence was last observed. The zero value has observed none.
 type History struct {
 	levels                                   [Starved + 1]time.Time
 	late, disk, peer, queued, cpu, sidelined time.Time
+	resyncWaited                             time.Time
 	unreadSince, unreadAt                    time.Time // the latest period of unread input
 	cause                                    Cause
 }
@@ -72,6 +74,9 @@ func (h History) Step(now time.Time, s Sample) History {
 	if s.Queued {
 		h.queued = now
 	}
+	if s.ResyncWaited {
+		h.resyncWaited = now
+	}
 	if s.DiskStalled {
 		h.disk = now
 	}
@@ -81,7 +86,7 @@ func (h History) Step(now time.Time, s Sample) History {
 	if s.PeerBehind {
 		h.peer = now
 	}
-	if s.PeerLacksCPU || level > Clear && h.cause == CPU {
+	if s.PeerLacksCPU || s.ResyncWaited || level > Clear && h.cause == CPU {
 		h.cpu = now
 	}
 	for l := Behind; l <= level; l++ {
@@ -111,6 +116,7 @@ func (h *History) At(now time.Time) (p Pressure) {
 	p.Queued, p.Sidelined = within(h.queued, causeFor), within(h.sidelined, levelFor)
 	p.Shared = p.Level > Clear || within(h.peer, levelFor)
 	p.Strained = within(h.levels[Behind], MaxExtension) || within(h.peer, MaxExtension)
+	p.ResyncWaited = within(h.resyncWaited, causeFor)
 	p.ScarceCPU = within(h.cpu, MaxExtension)
 	return p
 }

@@ -29,12 +29,13 @@ const (
 
 // notice is the request of methodBehind. It replaces the sender's previous one.
 type notice struct {
-	Boot       uint64 // the sender's boot ID
-	Number     uint64 // orders the notices of that process
-	Backlogs   []cluster.Backlog
-	Cleared    []ingest.Cleared
-	Overloaded bool // see State.UnderPressure
-	Adopting   bool // see State.Adopting
+	Boot         uint64 // the sender's boot ID
+	Number       uint64 // orders the notices of that process
+	Backlogs     []cluster.Backlog
+	Cleared      []ingest.Cleared
+	Overloaded   bool // see State.UnderPressure
+	Adopting     bool // see State.Adopting
+	ResyncWaited bool `msgpack:",omitempty"` // see admission.Sample
 
 	// The receiver sets these. They are not encoded.
 	peer     string
@@ -50,7 +51,7 @@ func (x *notice) lacksCPU() bool {
 }
 
 func (x *notice) empty() bool {
-	return len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded && !x.Adopting
+	return len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded && !x.Adopting && !x.ResyncWaited
 }
 
 // sameMarks reports whether two notices mark the same responses.
@@ -81,7 +82,7 @@ func (n *notices) add(peer string, x notice) {
 	maps.DeleteFunc(n.latest, func(_ string, o notice) bool { return x.received.Sub(o.received) > noticeTTL })
 	var active []notice
 	for _, o := range n.latest {
-		if len(o.Backlogs)+len(o.Cleared) > 0 {
+		if len(o.Backlogs)+len(o.Cleared) > 0 || o.ResyncWaited {
 			active = append(active, o)
 		}
 	}

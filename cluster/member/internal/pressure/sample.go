@@ -34,6 +34,7 @@ func (m *Monitor) sample(overdue time.Duration) {
 			s.PeerBehind = true
 			s.PeerLacksCPU = s.PeerLacksCPU || x.lacksCPU()
 		}
+		s.PeerLacksCPU = s.PeerLacksCPU || x.ResyncWaited
 	}
 	m.own.Observe(s)
 
