@@ -91,6 +91,7 @@ func (t *Traffic) status(ctx context.Context, n *target) {
 	if c := s.Cluster; c != nil {
 		out.Striped = c.Striped > 0
 		out.Whole = s.Ready && c.Leader != "" && c.Alive == c.Members && c.Unready+c.Unowned+c.Unreadable+c.Changes == 0 && !out.Quarantine()
+		out.Whole = out.Whole && len(c.CutLinks) == 0 // TCP's backoff keeps a relay in use after the partition
 	}
 	t.record(func() {
 		out.At = t.Now()
