@@ -23,54 +23,63 @@ func (t *trial) exceedCard(seconds int) error {
 	return nil
 }
 
-// exceedCPU holds the node to the CPU share with which it applies 1/overloadFactor of the batches. A node
-// gets more efficient as it falls behind, so the share is adjusted throughout. Its last value then holds for all nodes.
+// exceedCPU holds the node to the CPU share with which it applies 1/overloadFactor of the batches. That share then
+// holds for all nodes. A node gets more efficient as it falls behind, so finding the share takes several attempts.
+// Each begins without a backlog, so that the overload lasts as long as in exceedCard.
 func (t *trial) exceedCPU(seconds int) error {
-	const (
-		stepSeconds, maxSteps = 2, 40
-		window                = 3   // steps from which the next share follows
-		behind                = 0.9 // of the batches
-		tolerance             = 1.04
-	)
+	const maxAttempts, tolerance = 8, 1.04
 	t.load(1, staleBound)
 	if err := t.Run(warmSeconds); err != nil {
 		return err
 	}
-	first, err := t.Streams()
-	if err != nil {
-		return err
-	}
-	readings := []limited.Streams{first} // since the node last kept up
-	applied := func(steps int) float64 {
-		a, b := readings[len(readings)-1-steps], readings[len(readings)-1]
-		return float64(b.Applied-a.Applied) / float64(max(1, b.Published-a.Published))
-	}
-	_, used := t.Timeline.Tail(stepSeconds).Busiest(cpuUse)
+	_, used := t.Timeline.Tail(adjustSeconds).Busiest(cpuUse)
 	share := cmp.Or(t.CPU, used/overloadFactor/overloadFactor)
-	t.LimitCPU(share)
-	t.Note("overload")
-	needed := seconds / stepSeconds
-	for range maxSteps {
-		if err := t.Run(stepSeconds); err != nil {
-			return err
-		}
-		now, err := t.Streams()
+	for range maxAttempts {
+		t.Note("overload")
+		applied, last, err := t.holdBehind(share, seconds)
 		if err != nil {
 			return err
 		}
-		readings = append(readings, now)
-		steps := len(readings) - 1
-		recent := min(steps, window)
-		_, used = t.Timeline.Tail(recent * stepSeconds).Busiest(cpuUse)
-		share = cmp.Or(t.CPU, used/overloadFactor/min(max(applied(recent), 0.5), 1))
-		t.LimitCPU(share)
-		switch {
-		case applied(steps) > behind:
-			readings = readings[steps:]
-		case steps >= needed && applied(needed) <= tolerance/overloadFactor:
-			t.result.add("load", true, "%.2f times what the node applied; every node gets %.3f cores", 1/applied(needed), share)
+		share = last
+		if applied <= tolerance/overloadFactor {
+			t.result.add("load", true, "%.2f times what the node applied; every node gets %.3f cores", 1/applied, share)
 			return nil
+		}
+		t.LimitCPU(0)
+		if err := t.Run(warmSeconds); err != nil {
+			return err
 		}
 	}
 	return errors.New("the node did not stay behind; lower -cpu or raise -mbit")
+}
+
+// adjustSeconds is the interval at which holdBehind corrects the share.
+const adjustSeconds = 2
+
+// holdBehind limits the node's CPU for a time. It returns the part of the batches that the node applied, and the last share.
+func (t *trial) holdBehind(share float64, seconds int) (applied, last float64, err error) {
+	const window = 3 // steps from which the next share follows
+	var readings []limited.Streams
+	appliedIn := func(steps int) float64 {
+		a, b := readings[len(readings)-1-steps], readings[len(readings)-1]
+		return float64(b.Applied-a.Applied) / float64(max(1, b.Published-a.Published))
+	}
+	for step := 0; ; step++ {
+		now, err := t.Streams()
+		if err != nil {
+			return 0, 0, err
+		}
+		readings = append(readings, now)
+		if recent := min(step, window); recent > 0 {
+			_, used := t.Timeline.Tail(recent * adjustSeconds).Busiest(cpuUse)
+			share = cmp.Or(t.CPU, used/overloadFactor/min(max(appliedIn(recent), 0.5), 1))
+		}
+		t.LimitCPU(share)
+		if step*adjustSeconds >= seconds {
+			return appliedIn(step), share, nil
+		}
+		if err := t.Run(adjustSeconds); err != nil {
+			return 0, 0, err
+		}
+	}
 }
