@@ -34,3 +34,10 @@ func TestUnknownStreamsHaveNoFigures(t *testing.T) {
 		}
 	}
 }
+
+func TestSilenceIsTheLeastUrgentWarning(t *testing.T) {
+	l := api.Listener{Status: "active", Stream: &api.Stream{}, Warnings: []string{"idle", "dropped"}, WarningKinds: []string{"silent", "memory_limit"}}
+	if got := Remarks(l); len(got) != 2 || got[0] != "dropped" || got[1] != "idle" {
+		t.Errorf("got %q", got)
+	}
+}
