@@ -111,3 +111,14 @@ func TestSpreadRejectsABusyNodeAndAFailedQuery(t *testing.T) {
 		}
 	}
 }
+
+func TestEachCaseReportsItsMedianRun(t *testing.T) {
+	var runs []capacity
+	for _, mbit := range []float64{30, 50, 40} {
+		runs = append(runs, capacity{Limit: "nic", Nodes: 8, Mbit: 5 * mbit}, capacity{Limit: "nic", Nodes: 1, Mbit: mbit}, capacity{Limit: "cpu", Nodes: 8})
+	}
+	want := capacity{Limit: "nic", Nodes: 8, Mbit: 200, LowestMbit: 150, HighestMbit: 250}
+	if series := medians(runs); len(series) != 2 || len(series[0]) != 2 || series[0][1] != want {
+		t.Errorf("got %+v", series)
+	}
+}

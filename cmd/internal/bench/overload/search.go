@@ -36,6 +36,7 @@ type capacity struct {
 	Nodes                               int
 	Mbit, Operations, Queries           float64 // per second
 	BusiestMbit, BusiestCores, AllCores float64
+	LowestMbit, HighestMbit             float64 // of all runs, if this is their median
 }
 
 // highestLoad raises the load in coarse and short steps until one fails twice, and bisects that step.
