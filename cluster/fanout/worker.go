@@ -42,10 +42,10 @@ func (f *Fanout) worker(ctx context.Context, work <-chan resyncNeed) {
 
 // workerState holds what one worker goroutine reuses between resyncs.
 type workerState struct {
-	f         *Fanout
-	local     indexer.Writer // writes local replicas; created on first use
-	build     indexer.FrameBuilder
-	stepBytes int // sent since the last wait for spare CPU
+	f     *Fanout
+	local indexer.Writer // writes local replicas; created on first use
+	build indexer.FrameBuilder
+	steps admission.Steps // of the current resync
 }
 
 func (w *workerState) writer() indexer.Writer {
@@ -59,6 +59,7 @@ func (w *workerState) writer() indexer.Writer {
 func (rs *resync) run(ctx context.Context, w *workerState) error {
 	rs.memory = rs.f.cfg.Admission.Buffers.Open(buffers.Resync)
 	defer rs.memory.Release()
+	w.steps = rs.f.cfg.Admission.BeginSteps()
 	var dump map[indexer.PartitionID]copywire.Copy
 	if rs.from != freeOnly {
 		var err error
@@ -102,11 +103,7 @@ func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.Par
 			}
 			first = false
 		}
-		w.stepBytes += 8 * len(fr)
-		if w.stepBytes >= admission.SpareStep {
-			w.stepBytes = 0
-			rs.f.cfg.Admission.AwaitSpareCPU(ctx)
-		}
+		w.steps.Advance(ctx, 8*len(fr))
 		if err := errors.Join(rs.f.pacer.wait(ctx, 8*len(fr)), rs.check()); err != nil {
 			return err
 		}

@@ -16,7 +16,31 @@ const (
 	calmFor = 100 * time.Millisecond
 	// maxSpareWait lets a node that has no spare CPU still give its replicas away.
 	maxSpareWait = time.Second
+	// maxStepsWait ends the waits of one resync, so that a large cache does not stay under-replicated for hours.
+	maxStepsWait = 2 * time.Second
 )
+
+// Steps divides the sending of one resync into steps that wait for spare CPU. One goroutine uses it.
+type Steps struct {
+	node   *Node
+	bytes  int // in the current step
+	waited time.Duration
+}
+
+// BeginSteps returns the Steps of a new resync.
+func (n *Node) BeginSteps() Steps { return Steps{node: n} }
+
+// Advance counts bytes, and waits if they complete a step.
+func (s *Steps) Advance(ctx context.Context, bytes int) {
+	s.bytes += bytes
+	if s.bytes < SpareStep || s.waited >= maxStepsWait {
+		return
+	}
+	began := time.Now()
+	s.node.AwaitSpareCPU(ctx)
+	s.waited += time.Since(began)
+	s.bytes = 0
+}
 
 // AwaitSpareCPU delays the next step of a resync until streams and queries leave CPU time, for at most maxSpareWait.
 // Callers proceed one at a time. It returns at once unless the cluster has recently lacked CPU.

@@ -55,3 +55,19 @@ func TestResyncsTakeTurnsOnlyWhileCPUIsScarce(t *testing.T) {
 		expect("once none has to", 0)
 	})
 }
+
+func TestTheWaitsOfALargeResyncAreBounded(t *testing.T) {
+	for size, want := range map[int]time.Duration{3 * SpareStep: 3 * probeSleep, 500 << 20: maxStepsWait} {
+		synctest.Test(t, func(t *testing.T) {
+			var n Node
+			n.Observe(Sample{PeerLacksCPU: true})
+			began, steps := time.Now(), n.BeginSteps()
+			for ; size > 0; size -= SpareStep / 4 {
+				steps.Advance(t.Context(), SpareStep/4)
+			}
+			if took := time.Since(began); took != want {
+				t.Errorf("waited %v, want %v", took, want)
+			}
+		})
+	}
+}
