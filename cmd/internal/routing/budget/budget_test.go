@@ -174,3 +174,33 @@ func TestChargesShareTheBudget(t *testing.T) {
 		}
 	})
 }
+
+type fakeProcess struct{ share, charged int64 }
+
+func (p *fakeProcess) Share() int64    { return p.share }
+func (p *fakeProcess) Add(bytes int64) { p.charged += bytes }
+
+func TestBodiesDrawOnTheNodeInTheirProcess(t *testing.T) {
+	chunk := make([]byte, smallBody)
+	for share, want := range map[int64]int64{1 << 20: MinMemory, 30 << 20: 60 << 20, 1 << 30: 2 * MinMemory} {
+		synctest.Test(t, func(t *testing.T) {
+			process := &fakeProcess{share: share}
+			memory := NewWithin(2*MinMemory, process)
+			var bodies []*Body
+			for range 1000 {
+				body, _ := memory.NewBody(smallBody)
+				bodies = append(bodies, body)
+				if body.Append(t.Context(), chunk) == ErrOverloaded {
+					break
+				}
+			}
+			admitted := process.charged
+			for _, body := range bodies {
+				body.Release()
+			}
+			if admitted != want || process.charged != 0 {
+				t.Errorf("with a share of %d: admitted %d bytes, want %d; %d stay charged", share, admitted, want, process.charged)
+			}
+		})
+	}
+}

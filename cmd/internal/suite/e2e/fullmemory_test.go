@@ -3,6 +3,10 @@ package e2e
 import (
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -54,4 +58,26 @@ func TestClusterAtItsLimitKeepsAnIdleWorker(t *testing.T) {
 		}
 		return ""
 	})
+}
+
+func TestDropsAreLoggedAndOutlastARollingRestart(t *testing.T) {
+	overlap(t, mostlyIdle)
+	c := startCluster(t, 3, smallIndex...)
+	u := unrelatedPrompts{manualEngine: newManualEngine(t, newSockets(t), c.anyURL(), "m", 1, nil)}
+	u.addUntilDropped(t, 100, func() {})
+	var lines []int
+	for _, name := range sortedNames(c.nodes) {
+		log, err := os.ReadFile(filepath.Join(c.dir, name+".log"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		lines = append(lines, strings.Count(string(log), "the node is full and drops blocks"))
+		c.terminate(name)
+		c.start(name)
+		c.awaitReady(name)
+	}
+	if slices.Max(lines) != 1 {
+		t.Errorf("the nodes logged their drops %v times, want once at each full node", lines)
+	}
+	awaitProblem(t, c.anyURL(), "memory_limit")
 }

@@ -87,14 +87,15 @@ func TestOrderOfUseSurvives(t *testing.T) {
 			c.awaitBalanced(nodes)
 			u := unrelatedPrompts{manualEngine: newManualEngine(t, newSockets(t), c.anyURL(), "m", 1, nil)}
 			u.addUntilDropped(t, 1, func() {})
-			newest := u.stored[len(u.stored)-50:]
+			newest, held := u.stored[len(u.stored)-50:], u.held(t)
 			for range min(nodes, 2) {
 				name := listenerOf(t, u.url, u.id).Reader
 				c.terminate(name)
 				u.url = c.start(name, smallIndex...).url
 				c.awaitReady(name)
 			}
-			u.addUntilDropped(t, u.held(t)/3, func() {})
+			u.add(1) // the new ingest node reports its blocks by then
+			u.addUntilDropped(t, held/3, func() {})
 			if kept := u.whole(newest); kept < len(newest) {
 				t.Errorf("only %d of the %d newest prompts remain", kept, len(newest))
 			}
