@@ -96,7 +96,7 @@ type Succession interface {
 	Take(recency.Incarnation) []uint64
 }
 
-// noSuccession is the Succession of a node whose slots nobody continues.
+// noSuccession is the Succession of a standalone node.
 type noSuccession struct{}
 
 func (noSuccession) Send(string, recency.Order)        {}

@@ -12,7 +12,7 @@ import (
 // keptFor outlasts the longest handover. An order remains if another node has adopted its slot.
 const keptFor = 10 * time.Minute
 
-// Incarnation identifies one life of a slot.
+// Incarnation is the key of an order.
 type Incarnation struct {
 	Group, Slot uint32
 	Life        uint64

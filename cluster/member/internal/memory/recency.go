@@ -12,7 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Both RPCs are hints about what to drop last, so nobody waits for them or repeats them.
+// Both RPCs are hints about what to drop last, so the sender neither awaits nor repeats them.
 const (
 	methodUse        = "ingest.use"          // an indexer.Use, little-endian
 	methodOrderOfUse = "ingest.order_of_use" // see recency.Encode
