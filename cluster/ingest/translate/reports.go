@@ -98,6 +98,10 @@ func (t *Translator) Complete() bool {
 // Inheritable reports whether an heir would know every device copy that the engine announced, or have a doubt
 // about its hash.
 func (t *Translator) Inheritable() bool {
+	if _, pathOnly := t.Hybrid(); pathOnly { // its dump is complete while every block has a position
+		placed := len(t.hybrid.unplaced) == 0 && t.pool.len() == 0
+		return placed && t.copies.uncounted == nil && t.losses() == t.lossesAtClear
+	}
 	recorded := !t.copies.unrecorded && t.doubts.queued == 0 && t.pool.len() == 0
 	return t.Complete() || recorded && t.recordsDoubts() && t.losses() == t.lossesAtClear
 }
