@@ -47,6 +47,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		return fmt.Errorf("%w: node %q at %s has cluster %s, and this node has joined none", errNotOurs, m.Name, n.Address(), m.ClusterID)
 	}
 	if otherCluster(cluster, m) {
+		d.g.table.dropForeign(n.Name)
 		d.g.stats.refused.Add(1)
 		return fmt.Errorf("%w: node %q at %s has cluster %s, not %s", errNotOurs, m.Name, n.Address(), m.ClusterID, cluster)
 	}

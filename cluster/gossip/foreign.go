@@ -67,3 +67,14 @@ func (t *table) foreignNodes(ttl time.Duration) (out []Stranger) {
 	slices.SortFunc(out, func(a, b Stranger) int { return strings.Compare(a.Name+a.ServerID, b.Name+b.ServerID) })
 	return out
 }
+
+// dropForeign deletes a process that became a peer before it chose another cluster. memberlist would keep it alive
+// with its old metadata, because it still responds to probes.
+func (t *table) dropForeign(name string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.mu.processes[name] != nil {
+		delete(t.mu.processes, name)
+		t.markDirty()
+	}
+}

@@ -89,3 +89,29 @@ func TestTwoClustersOfOneLabel(t *testing.T) {
 		w.await("it is forgotten", time.Minute, func() bool { return len(w.nodes["n2"].Strangers()) == 0 })
 	})
 }
+
+// A node on a reused address can enter the gossip before it has a cluster. It keeps responding to probes.
+func TestAPeerThatJoinsAnotherClusterIsDropped(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.cluster(2)
+		cfg := w.config(3)
+		cfg.Meta.ClusterID = ""
+		undecided := w.startConfig(cfg, addrOf(3))
+		list, _ := w.nodes["n1"].running()
+		if _, err := list.Join([]string{addrOf(3)}); err != nil {
+			t.Fatal(err)
+		}
+		w.await("it is a peer", 10*time.Second, func() bool { return w.nodes["n2"].alive() == 3 })
+		meta := undecided.Meta()
+		meta.ClusterID = "c2"
+		if err := undecided.SetMeta(meta); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * time.Minute)
+		for _, name := range []string{"n1", "n2"} {
+			if peers := w.nodes[name].Peers(); len(peers) != 2 {
+				t.Errorf("%s has the peers %+v", name, peers)
+			}
+		}
+	})
+}
