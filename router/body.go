@@ -215,7 +215,7 @@ func (c *call) readBody() error {
 	c.body.reset(0)
 	in := http.MaxBytesReader(c.w, c.r.Body, limit)
 	for {
-		if len(c.body.raw) == cap(c.body.raw) { // received bytes count, so a header alone takes no memory
+		if c.bodyShouldGrow() {
 			if err := c.growBody(); err != nil {
 				return c.reject(err)
 			}
@@ -259,6 +259,17 @@ func (b *bodyMemory) reset(class sizeClass) {
 		b.raw = make([]byte, class.bytes()+1)
 	}
 	b.raw = b.raw[:0]
+}
+
+// bodyShouldGrow counts received bytes, so a header alone takes no memory. A body of a declared, moderate length
+// grows after the bytes that came with its header, which saves a read and a copy.
+func (c *call) bodyShouldGrow() bool {
+	const withHeader = 2 << 10
+	received, declared := len(c.body.raw), c.r.ContentLength
+	if c.class == 0 && declared > freeBytes && declared <= largeBody {
+		return received >= withHeader
+	}
+	return received == cap(c.body.raw)
 }
 
 // growBody waits for the memory of the whole body, and moves its beginning there.
