@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/recency"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
@@ -57,6 +58,7 @@ func TestShutdownDoesNotWaitForAHangingDisk(t *testing.T) {
 				Every:    every,
 				Peers:    peers.New(peers.Deps{View: state.New().View}),
 				Owner:    replicas,
+				Orders:   new(recency.Orders),
 				DiskFull: func() bool { return false },
 				Log:      slog.New(slog.DiscardHandler),
 			})
