@@ -11,7 +11,8 @@ func adaptOwner(o Owner) completeOwner { return adapt.Or[completeOwner](o, older
 
 type olderOwner struct{ Owner }
 
-func (o olderOwner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
+func (o olderOwner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID,
+	incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
 	for _, p := range partitions {
 		dst = o.Unreadable(dst, o.Mark(), index, g, p, incarnations)
 	}

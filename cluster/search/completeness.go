@@ -78,7 +78,8 @@ func (l *shortfall) addStripes(x *Searcher, plan *plan) {
 		}
 		l.missingPartition = true
 		// Not bounded by maxMissing: clients need the workers, and there are few stripes.
-		text := fmt.Sprintf("partition %d stripe %d (instances %s): %s", q.Partition, stripe, strings.Join(names, ", "), reasons(x.failures, shard.Stripe(stripe).Set()))
+		why := reasons(x.failures, shard.Stripe(stripe).Set())
+		text := fmt.Sprintf("partition %d stripe %d (instances %s): %s", q.Partition, stripe, strings.Join(names, ", "), why)
 		if !slices.Contains(l.missing, text) && len(l.missing) < maxMissing+shard.Stripes {
 			l.missing = append(l.missing, text)
 		}
@@ -128,7 +129,8 @@ func (l *shortfall) addCatchingUp(x *Searcher, v *state.View, out *slotSet) {
 			continue
 		}
 		out.add(indexer.Slot(slot))
-		if l.missingSlots = true; len(l.missing) >= maxMissing {
+		l.missingSlots = true
+		if len(l.missing) >= maxMissing {
 			l.more++ // skip formatting: there may be thousands
 		} else {
 			l.add(fmt.Sprintf("instance %s rank %d: catching up after reassignment to another node", h.Instance, h.Rank))
@@ -138,7 +140,8 @@ func (l *shortfall) addCatchingUp(x *Searcher, v *state.View, out *slotSet) {
 
 func (l *shortfall) markStale(by string, age time.Duration) {
 	if l.staleNode == "" || age > l.age {
-		l.staleNode, l.age = by, age
+		l.staleNode = by
+		l.age = age
 	}
 }
 
@@ -152,7 +155,8 @@ func (x *Searcher) checkLease(index uint64) {
 // Completeness ends the request and reports what its results lack. If they are stale under
 // StaleRefuse, it returns an error that wraps ErrStale, and the caller must discard them.
 func (x *Searcher) Completeness() (Completeness, error) {
-	s, l := x.s, &x.shortfall
+	s := x.s
+	l := &x.shortfall
 	x.ctx = nil
 	if x.mostOwners == 0 { // no read has checked the lease, as for a prompt shorter than a block
 		x.checkLease(latest)
@@ -166,7 +170,8 @@ func (x *Searcher) Completeness() (Completeness, error) {
 	}
 	s.count.recordRequest(l, c, x.mostOwners)
 	if c.Stale && s.cfg.StaleReads == StaleRefuse {
-		return c, fmt.Errorf("%w: node %s cannot confirm that its shard map is current; it may be %v old", ErrStale, l.staleNode, l.age.Round(time.Millisecond))
+		return c, fmt.Errorf("%w: node %s cannot confirm that its shard map is current; it may be %v old",
+			ErrStale, l.staleNode, l.age.Round(time.Millisecond))
 	}
 	return c, nil
 }

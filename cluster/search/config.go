@@ -102,7 +102,8 @@ type Owner interface {
 	// Unreadable appends to dst each slot from incarnations whose replica of partition p was out of sync
 	// at any time after the mark since, is not current at this moment, or belongs to an assignment epoch
 	// later than the map index. Call it after reading the trees. It iterates incarnations at most once.
-	Unreadable(dst []indexer.Slot, since, index uint64, g indexer.GroupID, p indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
+	Unreadable(dst []indexer.Slot, since, index uint64, g indexer.GroupID, p indexer.PartitionID,
+		incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
 }
 
 func (c *Config) applyDefaults() {
@@ -141,8 +142,11 @@ func (c Config) Validate() error {
 }
 
 func (d Deps) validate() error {
-	if d.View == nil || d.Index == nil || d.Owner == nil || d.Ask == nil || d.Handle == nil || d.Alive == nil ||
-		d.ReadIndex == nil || d.WaitApplied == nil || d.Peek == nil || (d.AskBatched == nil) != (d.Flush == nil) {
+	hasLocal := d.View != nil && d.Index != nil && d.Owner != nil
+	hasRPCs := d.Ask != nil && d.Handle != nil && d.Peek != nil
+	hasCluster := d.Alive != nil && d.ReadIndex != nil && d.WaitApplied != nil
+	complete := hasLocal && hasRPCs && hasCluster
+	if !complete || (d.AskBatched == nil) != (d.Flush == nil) {
 		return errors.New("search: a dependency is missing")
 	}
 	return nil

@@ -20,11 +20,20 @@
 //	view after     is this process still a ready owner?
 //	lease          is the view that was used recent enough?                       (Q3)
 //
-// A query's scores are one read (Searcher.Score): each owner applies the group's traits and the
-// selection, so this node only merges. Below protocol 13, it takes a round for each tree and for prefixes.
-//
 // The order matters. The process may be paused between any two steps, so every condition that
 // validates a response is checked after the trees are read.
+//
+// The files, in the order of a read:
+//
+//	searcher.go, score.go        start a read, and serve the local stripes
+//	plan.go, peers.go, head.go   choose the owners, and how much of the prompt each gets
+//	fanout.go                    send, hedge and retry the RPCs
+//	serve.go, search.go          take the steps above at an owner
+//	merge.go                     combine the responses
+//	completeness.go              report what is missing or stale (with lease.go and pauses.go)
+//
+// A query's scores are one read (Searcher.Score): each owner applies the group's traits and the
+// selection, so this node only merges. Below protocol 13, it takes a round for each tree and for prefixes.
 //
 // Slots that one owner cannot read are requested from another (Q7). Completeness.Missing lists
 // what no owner could supply. It also lists ranks that were catching up after reassignment at the
@@ -70,36 +79,4 @@
 // A remote match is served on the goroutine that receives it, because waking another goroutine
 // costs more than the match. It goes to the regular handler only if this node must wait for the
 // requester's map index.
-//
-// # Wire format
-//
-// Messages consist of little-endian 8-byte words. Field widths below are in bits.
-//
-//	request    | version 8 | kind 8 | 0 16, or (score) sequence 1, hybrid 1, details 14 | group 32 |
-//	           | partition 32 | hashes 32 |
-//	           | map index that the owner must reach |
-//	           | anchor, or (score) chunk 32, min load 32 |
-//	           | sequence hash before the first, or slot, or (match, score) top k 32, seed 16, 0 16 |
-//	           | rows 32 | 0 32 |
-//	           | stripes not requested |
-//	           hashes ... | slot 32, depth 32 ...; for a match or score, 0 = candidate or 1 = excepted as depth
-//
-//	response   | version 8 | kind 8 | status 8 | current 1, paused 1, open 1, 0 5 | age of the map in ms 32 |
-//	           | map index |
-//	           | stripes not covered |
-//	           set of unreadable slots
-//	  match    | common depth 32 | others 32 | tier rows 32 | 0 32 |
-//	           set of the slots that have the common depth
-//	           others: slot 32, depth 32 ... | tier rows: slot 32, 4 depths 32, 0 32 ...
-//	  score    a match without tier rows, then the tables of tiers, own prefixes and mixed prefixes
-//	  explain  | n | n bytes: tiers 0-3, known 4, evicted 5; padded to words
-//	  path     | n | hashes ...
-//	  prefix   | n | length 32, device 32, host 32, lower 32 ...
-//	table      | rows |, then if there are any: | 4 common figures 32 |, the set of their slots,
-//	           others: | slot | 4 figures 32 | ...
-//	set        | members 32 | words of bits 32 |, then bits, or (words 0) members of 32
-//	           bits padded to a word: whichever is shorter
-//
-// Two thousand slots with a common prefix take 250 bytes. A response whose status is not statusOK
-// ends after the map index.
 package search

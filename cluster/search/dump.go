@@ -93,7 +93,8 @@ func (d *slotDump) dumpLocal(p indexer.PartitionID, occupied bool, mark uint64) 
 	}
 	plan := d.s.plan() // after the trees were read
 	unreadable := d.s.owner.Unreadable(nil, mark, plan.view.Index, d.group, p, d.only)
-	if plan.segment(p).here&d.stripe == 0 || len(unreadable) > 0 && d.isCurrent() {
+	movedAway := plan.segment(p).here&d.stripe == 0
+	if movedAway || (len(unreadable) > 0 && d.isCurrent()) {
 		d.remaining = append(d.remaining, remotePartition{partition: p, reasons: []string{d.s.cfg.Name + ": no in-sync replica"}})
 		return nil
 	}
@@ -106,25 +107,15 @@ func (d *slotDump) fetchBatch() error {
 	first := &d.remaining[0]
 	owner := d.choose(plan, first)
 	if owner == nil && !first.single {
-		first.single, first.failed = true, nil
+		first.single = true
+		first.failed = nil
 		owner = d.choose(plan, first)
 	}
 	if owner == nil {
 		return fmt.Errorf("partition %d of slot %d: %w: %s", first.partition, d.slot, ErrUnreadable,
 			strings.Join(append(first.reasons, "no other ready owner"), "; "))
 	}
-	var parts []indexer.PartitionID
-	inBatch := func(w *remotePartition) bool {
-		if w == first {
-			return true
-		}
-		return !first.single && !w.single && !slices.Contains(w.failed, owner) && slices.Contains(d.owners(plan, w), owner)
-	}
-	for i := range d.remaining {
-		if w := &d.remaining[i]; len(parts) < dumpBatch && inBatch(w) {
-			parts = append(parts, w.partition)
-		}
-	}
+	parts := d.batchFor(plan, owner)
 	d.buffered = d.buffered[:0]
 	ctx, cancel := context.WithTimeout(d.ctx, dumpTimeout)
 	err := d.s.deps.Peek(ctx, owner.name, d.group, d.slot, d.incarnation, parts, func(_ indexer.PartitionID, x indexer.Stretch) error {
@@ -138,6 +129,27 @@ func (d *slotDump) fetchBatch() error {
 	if ended := d.ctx.Err(); ended != nil {
 		return ended
 	}
+	d.recordFailure(owner, parts, err)
+	return nil
+}
+
+// batchFor returns the first remaining partition, and those that can be fetched from its owner in the same RPC.
+func (d *slotDump) batchFor(plan *plan, owner *peer) []indexer.PartitionID {
+	first := &d.remaining[0]
+	parts := []indexer.PartitionID{first.partition}
+	if first.single {
+		return parts
+	}
+	for i := 1; i < len(d.remaining) && len(parts) < dumpBatch; i++ {
+		w := &d.remaining[i]
+		if !w.single && !slices.Contains(w.failed, owner) && slices.Contains(d.owners(plan, w), owner) {
+			parts = append(parts, w.partition)
+		}
+	}
+	return parts
+}
+
+func (d *slotDump) recordFailure(owner *peer, parts []indexer.PartitionID, err error) {
 	for i := range d.remaining {
 		if w := &d.remaining[i]; slices.Contains(parts, w.partition) {
 			w.failed = append(w.failed, owner)
@@ -146,7 +158,6 @@ func (d *slotDump) fetchBatch() error {
 			}
 		}
 	}
-	return nil
 }
 
 // owners returns the other ready owners of the slot's stripe.
@@ -171,7 +182,9 @@ func (d *slotDump) choose(plan *plan, w *remotePartition) (best *peer) {
 
 // buffer saves a stretch. It clones the slices, which the producer reuses, and drops the unneeded path.
 func (d *slotDump) buffer(x indexer.Stretch) error {
-	x.Path, x.Locals, x.Engines = nil, slices.Clone(x.Locals), slices.Clone(x.Engines)
+	x.Path = nil
+	x.Locals = slices.Clone(x.Locals)
+	x.Engines = slices.Clone(x.Engines)
 	d.buffered = append(d.buffered, x)
 	return nil
 }

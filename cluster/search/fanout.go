@@ -15,10 +15,26 @@ import (
 const (
 	// One read makes at most maxCalls RPCs plus callsPerMember for each member. A striped partition
 	// needs one RPC per owner, and more for hedges and for resending the whole prompt.
-	maxCalls, callsPerMember = 8, 3
+	maxCalls       = 8
+	callsPerMember = 3
 	// maxReasonBytes limits the error text that is quoted in a response.
 	maxReasonBytes = 200
 )
+
+// remoteRead is the state of the RPCs of one read. Only the querying goroutine uses it. RPC callbacks
+// communicate with it through replies.
+type remoteRead struct {
+	x       *Searcher
+	ctx     context.Context // ends at the request's deadline
+	cancel  context.CancelFunc
+	hedge   *time.Timer
+	replies chan reply      // its capacity is also the limit on len(calls)
+	calls   []call          // all attempts, including those that failed before sending
+	deep    shard.StripeSet // stripes that need the whole prompt
+	stale   []reply         // responses without a lease, kept as a last resort
+	busy    bool            // other requests' remote reads were in progress at the start
+	ending  bool            // giveUp has begun, so stale responses are accepted
+}
 
 // call is one RPC to an owner for some stripes. Only the querying goroutine uses it.
 type call struct {
@@ -141,21 +157,6 @@ func (f *remoteRead) followMoves() bool {
 	return f.scatter(f.x.wanted(), false)
 }
 
-// remoteRead is the state of the RPCs of one read. Only the querying goroutine uses it. RPC callbacks
-// communicate with it through replies.
-type remoteRead struct {
-	x       *Searcher
-	ctx     context.Context // ends at the request's deadline
-	cancel  context.CancelFunc
-	hedge   *time.Timer
-	replies chan reply      // its capacity is also the limit on len(calls)
-	calls   []call          // all attempts, including those that failed before sending
-	deep    shard.StripeSet // stripes that need the whole prompt
-	stale   []reply         // responses without a lease, kept as a last resort
-	busy    bool            // other requests' remote reads were in progress at the start
-	ending  bool            // giveUp has begun, so stale responses are accepted
-}
-
 // end cancels the RPCs in flight. If there are any, it drops the channel, which their replies will use.
 func (f *remoteRead) end() {
 	err := context.Canceled
@@ -216,11 +217,12 @@ func (f *remoteRead) scatter(stripes shard.StripeSet, hedge bool) (launched bool
 		case !s.begin():
 			f.fail(&c, errEnded)
 		default:
-			if q := &f.x.req; segment.striped && q.kind.hasScores() && c.stripes&f.deep == 0 && !f.likelyDeep(c.stripes) {
-				c.head = s.heads.choose(&q.query, f.busy)
+			if segment.striped && f.startsWithHead(c.stripes) {
+				c.head = s.heads.choose(&f.x.req.query, f.busy)
 			}
 			f.launch(&c)
-			stripes, launched = stripes&^c.stripes, true
+			stripes &^= c.stripes
+			launched = true
 		}
 		f.calls = append(f.calls, c)
 	}
@@ -254,7 +256,8 @@ func (f *remoteRead) choose(owners []remoteOwner, stripes shard.StripeSet) (best
 			rank[0] = 0
 		}
 		if best.peer == nil || slices.Compare(rank[:], bestRank[:]) < 0 {
-			best, bestRank = o, rank
+			best = o
+			bestRank = rank
 		}
 	}
 	return best
@@ -262,8 +265,11 @@ func (f *remoteRead) choose(owners []remoteOwner, stripes shard.StripeSet) (best
 
 // launch sends c. The caller must append c to f.calls next, because the reply refers to that index.
 func (f *remoteRead) launch(c *call) {
-	s, p, q := f.x.s, c.peer, f.x.req
-	q.index, q.except = s.horizonAt(c.index).owners, ^c.stripes
+	s := f.x.s
+	p := c.peer
+	q := f.x.req
+	q.index = s.horizonAt(c.index).owners
+	q.except = ^c.stripes
 	if c.head > 0 {
 		q.query.Locals = q.query.Locals[:c.head]
 	}
@@ -277,7 +283,9 @@ func (f *remoteRead) launch(c *call) {
 	s.count.calls.Add(1)
 	f.x.owners++
 	p.inFlight.Add(1)
-	start, replies, number := time.Now(), f.replies, len(f.calls)
+	start := time.Now()
+	replies := f.replies
+	number := len(f.calls)
 	deadline, _ := f.ctx.Deadline()
 	c.inFlight = true
 	ask := s.deps.Ask
@@ -311,7 +319,9 @@ func (f *remoteRead) takeArrived() {
 
 // take merges a reply, or records why it cannot be used.
 func (f *remoteRead) take(r reply) {
-	x, s, c := f.x, f.x.s, &f.calls[r.call]
+	x := f.x
+	s := f.x.s
+	c := &f.calls[r.call]
 	c.inFlight = false
 	if r.err != nil {
 		s.count.failed(r.err)
@@ -349,7 +359,8 @@ func (f *remoteRead) take(r reply) {
 		f.fail(c, f.ctx.Err())
 		return
 	case deep:
-		f.deep, c.spent = f.deep|c.stripes, 0
+		f.deep |= c.stripes
+		c.spent = 0
 		return
 	case a.index < s.horizonAt(x.pin).slots && x.pending&^a.except == 0: // the RPC was sent before the first response set the pin
 		f.fail(c, fmt.Errorf("answered at map index %d, below %d", a.index, x.pin))
@@ -359,8 +370,14 @@ func (f *remoteRead) take(r reply) {
 		f.stale = append(f.stale, r)
 		return
 	}
+	f.accept(c, a)
+}
+
+// accept merges a usable response into the result.
+func (f *remoteRead) accept(c *call, a *readResponse) {
+	x := f.x
 	if c.hedge && c.stripes&f.inFlight() != 0 {
-		s.count.hedgesWon.Add(1)
+		x.s.count.hedgesWon.Add(1)
 	}
 	if a.paused && !x.paused {
 		x.shortfall.missingSlots = true
@@ -379,7 +396,8 @@ func reaches(s *indexer.Scores, depth uint32) bool {
 // replan records that an owner has rejected stripes. If the owner has a later shard map, this node
 // catches up, and the stripes may be requested again from any owner in that map.
 func (f *remoteRead) replan(c *call, refused shard.StripeSet, a *readResponse) {
-	x, s := f.x, f.x.s
+	x := f.x
+	s := f.x.s
 	reason := "is no owner"
 	if a.status == statusNotReady {
 		reason = "has not resynced the partition yet"

@@ -46,9 +46,16 @@ func (h *headSizes) note(p indexer.PartitionID, matched bool) {
 	h.of(p).Store(min(max(head, minHeadHashes), headHashes) - minHeadHashes)
 }
 
+// startsWithHead reports whether the owner of some stripes of a striped partition may get only a head.
+func (f *remoteRead) startsWithHead(stripes shard.StripeSet) bool {
+	return f.x.req.kind.hasScores() && stripes&f.deep == 0 && !f.likelyDeep(stripes)
+}
+
 // likelyDeep reports whether the owner of some stripes should get the whole prompt at once. A long prompt usually
 // continues a conversation, which this last owner has if no other does. A wrong guess costs less than an RPC.
 func (f *remoteRead) likelyDeep(stripes shard.StripeSet) bool {
 	n := len(f.x.req.query.Locals)
-	return stripes == f.x.pending && n > headHashes && n <= 4*headHashes && !reaches(&f.x.local.scores.Scores, headHashes)
+	lastOwner := stripes == f.x.pending
+	fewHeadsLong := n > headHashes && n <= 4*headHashes
+	return lastOwner && fewHeadsLong && !reaches(&f.x.local.scores.Scores, headHashes)
 }

@@ -58,8 +58,10 @@ func (l *lease) provedAt(index uint64) time.Duration {
 // held reports whether the view at index is proved to be at most tserve old and the process has not
 // just been paused. Call it after reading the trees.
 func (l *lease) held(index uint64) bool {
-	at, now := l.provedAt(index), l.now()
-	return l.off || at != 0 && now <= at+l.tserve && !l.wasPaused(now)
+	at := l.provedAt(index)
+	now := l.now()
+	proved := at != 0 && now <= at+l.tserve
+	return l.off || (proved && !l.wasPaused(now))
 }
 
 // wasPaused reports whether the process is resuming from a long pause. Engine events from the pause are
@@ -101,21 +103,25 @@ func (s *Search) keepLease(ctx context.Context) {
 		}
 		sent := l.now()
 		paused := l.isPause(sent - woke)
-		if woke = sent; paused {
+		woke = sent
+		if paused {
 			timer.Reset(l.tserve / pauseGraceDivisor)
 			continue
 		}
 		l.lastTick.Store(int64(sent))
 		err := s.proveLease(ctx, sent, timeout)
-		if timeout = min(2*timeout, l.tserve/4); err == nil {
+		timeout = min(2*timeout, l.tserve/4)
+		if err == nil {
 			timeout = l.tserve / 4
 		}
+		expired := err != nil && l.age(latest) > l.tserve
 		switch {
 		case err == nil && warned:
 			s.log.Info("shard map confirmed again")
 			warned = false
-		case err != nil && l.age(latest) > l.tserve && !warned && ctx.Err() == nil:
-			s.log.Warn("cannot confirm that the shard map is current: responses are stale", "age", l.age(latest).Round(time.Millisecond), "error", err)
+		case expired && !warned && ctx.Err() == nil:
+			s.log.Warn("cannot confirm that the shard map is current: responses are stale",
+				"age", l.age(latest).Round(time.Millisecond), "error", err)
 			warned = true
 		}
 		// Align renewals across nodes, so that the leader can serve them with one proof.

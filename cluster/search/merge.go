@@ -21,7 +21,8 @@ func (x *Searcher) merge(owner string, a *readResponse) {
 	if !a.current {
 		x.shortfall.markStale(owner, a.age)
 	}
-	served, first := ^a.except, x.pending == shard.AllStripes
+	served := ^a.except
+	first := x.pending == shard.AllStripes
 	fresh := served & x.pending
 	x.pending &^= served
 	// All responding owners know every incarnation that began at or before the lowest map index.
@@ -35,18 +36,28 @@ func (x *Searcher) merge(owner string, a *readResponse) {
 	if first && len(a.unreadable) == 0 {
 		return
 	}
+	plan := x.s.plan()
+	x.mergeSlots(plan, a, fresh, first)
+	x.unreadStripes = x.stripesOfUnread(plan)
+}
 
-	plan, group := x.s.plan(), x.req.query.Group
+// mergeSlots keeps the results for the slots that a response supplies, and updates x.unread. fresh are the stripes
+// that no earlier response has served. If first is set, the response is x.local itself.
+func (x *Searcher) mergeSlots(plan *plan, a *readResponse, fresh shard.StripeSet, first bool) {
+	served := ^a.except
 	var bySlot []shard.StripeSet
 	if served != shard.AllStripes || fresh != 0 && fresh != served {
-		bySlot = plan.stripes()[uint32(group)]
+		bySlot = plan.stripes()[uint32(x.req.query.Group)]
 	}
 	in := func(stripes shard.StripeSet, slot indexer.Slot) bool {
 		return stripes == shard.AllStripes || int(slot) < len(bySlot) && bySlot[slot]&stripes != 0
 	}
 	x.next.reset()
 	for _, slot := range a.unreadable {
-		if x.req.concerns(slot) && (x.unread.has(slot) || fresh == served || in(fresh, slot)) {
+		if !x.req.concerns(slot) {
+			continue
+		}
+		if x.unread.has(slot) || fresh == served || in(fresh, slot) {
 			x.next.add(slot)
 		}
 	}
@@ -57,7 +68,10 @@ func (x *Searcher) merge(owner string, a *readResponse) {
 		x.leaveOut(a, &x.next)
 	} else {
 		x.add(a, func(slot indexer.Slot) bool {
-			return !x.next.has(slot) && (in(fresh, slot) || x.unread.has(slot) && in(served, slot))
+			if x.next.has(slot) {
+				return false
+			}
+			return in(fresh, slot) || (x.unread.has(slot) && in(served, slot))
 		})
 	}
 	for _, slot := range x.unread.list {
@@ -66,14 +80,17 @@ func (x *Searcher) merge(owner string, a *readResponse) {
 		}
 	}
 	x.unread, x.next = x.next, x.unread
-	x.unreadStripes = 0
+}
+
+// stripesOfUnread returns the stripes to request again for the slots in x.unread.
+func (x *Searcher) stripesOfUnread(plan *plan) (stripes shard.StripeSet) {
 	if len(x.unread.list) > 0 && !plan.segment(x.req.query.Partition).striped {
-		x.unreadStripes = shard.AllStripes
-		return
+		return shard.AllStripes
 	}
 	for _, slot := range x.unread.list {
-		x.unreadStripes |= plan.stripeOf(group, slot)
+		stripes |= plan.stripeOf(x.req.query.Group, slot)
 	}
+	return stripes
 }
 
 // add merges a later response's results for the slots that supplies accepts.

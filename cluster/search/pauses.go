@@ -47,7 +47,8 @@ func (s *Search) timePauses(v *state.View) {
 	} else if len(v.Handovers()) == 0 {
 		return
 	}
-	now, next := time.Now(), map[pauseKey]pause{}
+	now := time.Now()
+	next := map[pauseKey]pause{}
 	for _, id := range v.Handovers() {
 		if h := v.Assignments[id].Handover; h.Step != state.HandoverOffer {
 			key := pauseKey{id, h.ID}
@@ -83,28 +84,31 @@ func (l *shortfall) addPaused(x *Searcher) {
 	if all == nil {
 		return
 	}
-	now, left := time.Now(), false
+	now := time.Now()
+	anyActive := false
 	for _, p := range *all {
 		if p.over(now) {
 			continue
 		}
-		left = true
+		anyActive = true
 		if !p.slow(now, x.req.query.Group) {
 			continue
 		}
 		// Hundreds of streams leave a full node at once, and it has no CPU to look up those that are only counted.
-		if l.missingSlots && len(l.missing) >= maxMissing && x.req.kind != kindExplain && x.req.kind != kindPrefix {
+		concernsAllSlots := x.req.kind != kindExplain && x.req.kind != kindPrefix
+		if l.missingSlots && len(l.missing) >= maxMissing && concernsAllSlots {
 			l.more += len(p.source.Ranks)
 			continue
 		}
 		for _, r := range p.source.Ranks {
 			if x.s.credits(&x.req, r) {
-				l.missingSlots, x.paused = true, true
+				l.missingSlots = true
+				x.paused = true
 				l.add(fmt.Sprintf("instance %s rank %d: %s", r.Instance, r.Rank, SlowHandover))
 			}
 		}
 	}
-	if !left {
+	if !anyActive {
 		x.s.pauses.CompareAndSwap(all, nil)
 	}
 }

@@ -17,7 +17,8 @@ const (
 	probeAfter = time.Second
 	// The hedge budget earns one hedge per callsPerHedge regular RPCs and holds at most maxHedgeBurst.
 	// Without it, hedging would double the load when all owners are slow.
-	callsPerHedge, maxHedgeBurst = 10, 20
+	callsPerHedge = 10
+	maxHedgeBurst = 20
 	// latencySamples is the number of recent latencies from which the percentile is computed.
 	latencySamples = 256
 )

@@ -67,7 +67,8 @@ func (s *Search) plan() *plan {
 		return last
 	}
 	p := &plan{view: v, segments: make([]segment, len(v.Owners)), stripes: sync.OnceValue(v.SlotStripes)}
-	if p.live = new(sync.Map); last != nil && last.view.Catalog == v.Catalog {
+	p.live = new(sync.Map)
+	if last != nil && last.view.Catalog == v.Catalog {
 		p.live = last.live
 	}
 	self, known := v.Member(s.cfg.Name)
@@ -127,7 +128,7 @@ func (s *Search) Ready() (ok bool, reason, detail string) {
 	if s.cfg.StaleReads == StaleRefuse && !s.lease.held(v.Index) {
 		return false, NotReadyLease, "no leader has confirmed this node's shard map"
 	}
-	owned, open := 0, 0
+	var owned, outOfSync int
 	for _, owners := range v.Owners {
 		for _, o := range owners {
 			if o.Name != s.cfg.Name {
@@ -135,13 +136,13 @@ func (s *Search) Ready() (ok bool, reason, detail string) {
 			}
 			owned++
 			if o.Boot != s.cfg.Boot {
-				open++
+				outOfSync++
 			}
 		}
 	}
 	switch {
-	case open > 0:
-		return false, NotReadyFilling, fmt.Sprintf("%d of %d partitions are not in sync yet", open, owned)
+	case outOfSync > 0:
+		return false, NotReadyFilling, fmt.Sprintf("%d of %d partitions are not in sync yet", outOfSync, owned)
 	case owned == 0:
 		return false, NotReadyJoining, "no partition is in sync on this node yet"
 	}

@@ -20,6 +20,13 @@ const (
 	numStatus      = iota + 1
 )
 
+// The flags in the first word of a response.
+const (
+	flagCurrent = 1 << (24 + iota)
+	flagPaused
+	flagOpen
+)
+
 // readResponse is one owner's response to a readRequest. Its slices are reused between reads.
 type readResponse struct {
 	status  status
@@ -45,13 +52,13 @@ type readResponse struct {
 func appendResponse(b []byte, k kind, a *readResponse) []byte {
 	head := wireVersion | uint64(k)<<8 | uint64(a.status)<<16
 	if a.current {
-		head |= 1 << 24
+		head |= flagCurrent
 	}
 	if a.paused {
-		head |= 1 << 25
+		head |= flagPaused
 	}
 	if k == kindScore && len(a.scores.Open) > 0 {
-		head |= 1 << 26
+		head |= flagOpen
 	}
 	head |= uint64(min(a.age.Milliseconds(), math.MaxUint32)) << 32
 	b = appendWords(b, head, a.index)
@@ -93,10 +100,12 @@ func appendResponse(b []byte, k kind, a *readResponse) []byte {
 // appendScores encodes the rows that have the most common depth as a slot set, and the others as a list.
 func appendScores(b []byte, s *indexer.Scores) []byte {
 	common := commonDepth(s.Rows)
-	shared, top := 0, indexer.Slot(0)
+	shared := 0
+	top := indexer.Slot(0)
 	for _, r := range s.Rows {
 		if r.Depth == common {
-			shared, top = shared+1, max(top, r.Slot)
+			shared++
+			top = max(top, r.Slot)
 		}
 	}
 	b = appendWords(b, uint64(common)|uint64(len(s.Rows)-shared)<<32, uint64(len(s.Tiers)))
@@ -128,7 +137,8 @@ func commonDepth(rows []indexer.Row) (d uint32) {
 	for _, r := range rows {
 		switch {
 		case votes == 0:
-			d, votes = r.Depth, 1
+			d = r.Depth
+			votes = 1
 		case r.Depth == d:
 			votes++
 		default:
@@ -143,50 +153,21 @@ func commonDepth(rows []indexer.Row) (d uint32) {
 func decodeResponse(b []byte, q *readRequest, a *readResponse, seen *bitSet) error {
 	r := decoder{b: b}
 	head := r.word()
-	a.status, a.current, a.age = status(head>>16), head>>24&1 != 0, time.Duration(head>>32)*time.Millisecond
-	a.index, a.paused = r.word(), head>>25&1 != 0
-	a.open = head>>26&1 != 0
+	a.status = status(head >> 16)
+	a.current = head&flagCurrent != 0
+	a.paused = head&flagPaused != 0
+	a.open = head&flagOpen != 0
+	a.age = time.Duration(head>>32) * time.Millisecond
+	a.index = r.word()
 	a.empty()
+	matchesRequest := uint8(head) == wireVersion && kind(head>>8) == q.kind
+	knownStatus := a.status != 0 && a.status < numStatus
 	knownFlags := uint8(head>>24) < 1<<3 && (!a.open || q.kind == kindScore)
-	if uint8(head) != wireVersion || kind(head>>8) != q.kind || a.status == 0 || a.status >= numStatus || !knownFlags {
+	if !matchesRequest || !knownStatus || !knownFlags {
 		return fmt.Errorf("%w: response header %#x for a request of kind %d", errWire, head, q.kind)
 	}
 	if a.status == statusOK {
-		a.except = shard.StripeSet(r.word())
-		r.bad = r.bad || a.except == shard.AllStripes
-		seen.reset()
-		a.unreadable = r.set(a.unreadable, seen)
-		switch q.kind {
-		case kindMatch:
-			r.scores(q, a, seen)
-		case kindScore:
-			r.result(q, a, seen)
-		case kindExplain:
-			r.states(q, a)
-		case kindPath:
-			n := r.word()
-			hashes := r.take(n)
-			if n > uint64(len(q.query.Locals)) {
-				r.bad = true
-			}
-			for i := 0; i < len(hashes)/8; i++ {
-				a.path = append(a.path, word(hashes, i))
-			}
-		case kindPrefix:
-			n := r.word()
-			if n != uint64(len(q.rows)) {
-				r.bad = true
-				break
-			}
-			for body := r.take(2 * n); len(body) > 0; body = body[16:] {
-				x, y := word(body, 0), word(body, 1)
-				p := indexer.Prefix{Length: uint32(x), Device: uint32(x >> 32), Host: uint32(y), Lower: uint32(y >> 32)}
-				if p.Length > uint32(len(q.query.Locals)) || max(p.Device, p.Host, p.Lower) > p.Length {
-					r.bad = true
-				}
-				a.prefixes = append(a.prefixes, p)
-			}
-		}
+		r.body(q, a, seen)
 	}
 	if r.bad || len(r.b) != 0 {
 		return fmt.Errorf("%w: response of %d bytes for a request of kind %d", errWire, len(b), q.kind)
@@ -194,14 +175,66 @@ func decodeResponse(b []byte, q *readRequest, a *readResponse, seen *bitSet) err
 	return nil
 }
 
+// body decodes what follows the map index.
+func (r *decoder) body(q *readRequest, a *readResponse, seen *bitSet) {
+	a.except = shard.StripeSet(r.word())
+	r.bad = r.bad || a.except == shard.AllStripes
+	seen.reset()
+	a.unreadable = r.set(a.unreadable, seen)
+	switch q.kind {
+	case kindMatch:
+		r.scores(q, a, seen)
+	case kindScore:
+		r.result(q, a, seen)
+	case kindExplain:
+		r.states(q, a)
+	case kindPath:
+		r.path(q, a)
+	case kindPrefix:
+		r.prefixes(q, a)
+	}
+}
+
+func (r *decoder) path(q *readRequest, a *readResponse) {
+	n := r.word()
+	hashes := r.take(n)
+	if n > uint64(len(q.query.Locals)) {
+		r.bad = true
+	}
+	for i := range len(hashes) / 8 {
+		a.path = append(a.path, word(hashes, i))
+	}
+}
+
+func (r *decoder) prefixes(q *readRequest, a *readResponse) {
+	n := r.word()
+	if n != uint64(len(q.rows)) {
+		r.bad = true
+		return
+	}
+	for body := r.take(2 * n); len(body) > 0; body = body[16:] {
+		x := word(body, 0)
+		y := word(body, 1)
+		p := indexer.Prefix{Length: uint32(x), Device: uint32(x >> 32), Host: uint32(y), Lower: uint32(y >> 32)}
+		if p.Length > uint32(len(q.query.Locals)) || max(p.Device, p.Host, p.Lower) > p.Length {
+			r.bad = true
+		}
+		a.prefixes = append(a.prefixes, p)
+	}
+}
+
 // scores decodes match rows. It rejects duplicate slots and depths beyond the length of the query.
 func (r *decoder) scores(q *readRequest, a *readResponse, seen *bitSet) {
-	x, tiers := r.word(), r.word()
-	common, others := uint32(x), x>>32
+	head := r.word()
+	tiers := r.word()
+	common := uint32(head)
+	others := head >> 32
 	deepest := uint32(len(q.query.Locals))
 	seen.reset()
 	a.slots = r.set(a.slots[:0], seen)
-	r.bad = r.bad || len(a.slots) > 0 && (common == 0 || common > deepest)
+	if len(a.slots) > 0 && (common == 0 || common > deepest) {
+		r.bad = true
+	}
 	for _, s := range a.slots {
 		a.scores.Rows = append(a.scores.Rows, indexer.Row{Slot: s, Depth: common})
 	}
@@ -214,18 +247,26 @@ func (r *decoder) scores(q *readRequest, a *readResponse, seen *bitSet) {
 		}
 		a.scores.Rows = append(a.scores.Rows, indexer.Row{Slot: indexer.Slot(uint32(w)), Depth: d})
 	}
-	if tiers > catalog.MaxSlots {
+	r.tierRows(tiers, deepest, a, seen)
+}
+
+// tierRows decodes n rows. It rejects duplicate slots, and depths that decrease or exceed deepest.
+func (r *decoder) tierRows(n uint64, deepest uint32, a *readResponse, seen *bitSet) {
+	if n > catalog.MaxSlots {
 		r.bad = true
 		return
 	}
 	seen.reset()
-	for body := r.take(3 * tiers); len(body) > 0; body = body[24:] {
-		x, y, z := word(body, 0), word(body, 1), word(body, 2)
+	for body := r.take(3 * n); len(body) > 0; body = body[24:] {
+		x := word(body, 0)
+		y := word(body, 1)
+		z := word(body, 2)
 		t := indexer.TierRow{Slot: indexer.Slot(uint32(x)), Depth: [indexer.NumTiers]uint32{uint32(x >> 32), uint32(y), uint32(y >> 32), uint32(z)}}
 		for i := 1; i < len(t.Depth); i++ {
 			r.bad = r.bad || t.Depth[i] < t.Depth[i-1]
 		}
-		if r.bad || z>>32 != 0 || t.Depth[len(t.Depth)-1] > deepest || !seen.add(uint32(t.Slot)) {
+		inRange := z>>32 == 0 && t.Depth[len(t.Depth)-1] <= deepest
+		if r.bad || !inRange || !seen.add(uint32(t.Slot)) {
 			r.bad = true
 			return
 		}

@@ -102,7 +102,8 @@ func (r *decoder) result(q *readRequest, a *readResponse, seen *bitSet) {
 	r.bad = r.bad || len(a.scores.Tiers) > 0
 	blocks := uint32(len(q.query.Locals))
 	a.scores.Tiers = r.table(a.scores.Tiers[:0], &a.slots, seen, func(c cells) bool {
-		return c[0] <= c[1] && c[1] <= c[2] && c[2] <= c[3] && c[3] <= blocks
+		cumulative := c[0] <= c[1] && c[1] <= c[2] && c[2] <= c[3]
+		return cumulative && c[3] <= blocks
 	})
 	a.scores.Own = r.table(a.scores.Own, &a.slots, seen, func(c cells) bool { return max(c[0], c[1], c[2], c[3]) <= blocks })
 	a.table = r.table(a.table[:0], &a.slots, seen, func(c cells) bool { return max(c[1], c[2], c[3]) <= c[0] && c[0] <= blocks })
@@ -121,14 +122,18 @@ func (r *decoder) table(dst []indexer.TierRow, shared *[]indexer.Slot, seen *bit
 	seen.reset()
 	common := r.cells()
 	*shared = r.set((*shared)[:0], seen)
-	r.bad = r.bad || n > catalog.MaxSlots || uint64(len(*shared)) > n || !valid(common)
+	if n > catalog.MaxSlots || uint64(len(*shared)) > n || !valid(common) {
+		r.bad = true
+	}
 	for _, slot := range *shared {
 		dst = append(dst, indexer.TierRow{Slot: slot, Depth: common})
 	}
 	for i := uint64(len(*shared)); i < n && !r.bad; i++ {
 		slot := r.word()
 		row := indexer.TierRow{Slot: indexer.Slot(slot), Depth: r.cells()}
-		r.bad = r.bad || slot >= catalog.MaxSlots || !seen.add(uint32(slot)) || !valid(row.Depth)
+		if slot >= catalog.MaxSlots || !seen.add(uint32(slot)) || !valid(row.Depth) {
+			r.bad = true
+		}
 		dst = append(dst, row)
 	}
 	return dst

@@ -55,8 +55,11 @@ func New(cfg Config, deps Deps) (*Search, error) {
 		return nil, err
 	}
 	s := &Search{
-		cfg: cfg, deps: deps, log: cfg.Logger.With("component", "search"),
-		lease: newLease(cfg.TServe, cfg.broken.noLease), pacer: newPacer(cfg.Hedge, cfg.Deadline),
+		cfg:     cfg,
+		deps:    deps,
+		log:     cfg.Logger.With("component", "search"),
+		lease:   newLease(cfg.TServe, cfg.broken.noLease),
+		pacer:   newPacer(cfg.Hedge, cfg.Deadline),
 		index:   adapt.Index(deps.Index),
 		owner:   adaptOwner(deps.Owner),
 		servers: make(chan *server, maxIdleServers),
@@ -98,7 +101,8 @@ func (s *Search) begin() bool {
 func (s *Search) end() {
 	s.calls.Lock()
 	defer s.calls.Unlock()
-	if s.calls.n--; s.calls.n == 0 && s.calls.ended {
+	s.calls.n--
+	if s.calls.n == 0 && s.calls.ended {
 		close(s.calls.idle)
 	}
 }
@@ -150,36 +154,28 @@ const maxReads = 3
 // replica came in sync, as happens in a handover. The response is valid either way.
 func (s *Search) readOnce(r indexer.CompleteReader, scratch *scratch, q *readRequest, a *readResponse) (raced bool) {
 	before := s.plan()
-	a.index, a.unreadable, a.current, a.age = before.view.Index, a.unreadable[:0], false, 0
+	a.index = before.view.Index
+	a.unreadable = a.unreadable[:0]
+	a.current = false
+	a.age = 0
 	a.except = q.except
 	if !s.owns(before, q.query.Partition, a) {
 		return false
 	}
 	early := s.cfg.broken.leaseFirst && s.lease.held(a.index)
 	mark := s.owner.Mark()
-	switch q.kind {
-	case kindMatch:
-		a.scores.Reset()
-		r.Match(q.query, &a.scores.Scores)
-	case kindScore:
-		scratch.score(r, q, &a.scores)
-	case kindExplain:
-		a.states = r.Explain(q.query, q.slot, a.states[:0])
-	case kindPath:
-		a.path = r.AppendPath(a.path[:0], indexer.SequenceQuery{
-			Group: q.query.Group, Partition: q.query.Partition, Anchor: q.query.Anchor, Before: q.before, Sequence: q.query.Locals,
-		})
-	case kindPrefix:
-		a.prefixes = scratch.prefixes.Append(a.prefixes[:0], r, q.query, q.rows)
-	}
+	scratch.readTrees(r, q, a)
 	if s.cfg.broken.lateMark {
 		mark = s.owner.Mark()
 	}
 	if !s.cfg.broken.unreadable {
-		scratch.plan, scratch.group, scratch.except = before, q.query.Group, a.except
+		scratch.plan = before
+		scratch.group = q.query.Group
+		scratch.except = a.except
 		a.unreadable = s.owner.Unreadable(a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.incarnations)
 	}
-	if after, except := s.plan(), a.except; after != before {
+	if after := s.plan(); after != before {
+		except := a.except
 		if !s.owns(after, q.query.Partition, a) {
 			a.index = after.view.Index
 			return false
@@ -199,7 +195,8 @@ func (s *Search) readOnce(r indexer.CompleteReader, scratch *scratch, q *readReq
 	if s.cfg.broken.anyProof {
 		proved = latest
 	}
-	if a.current = s.lease.held(proved) || early; !a.current {
+	a.current = s.lease.held(proved) || early
+	if !a.current {
 		a.age = s.lease.age(a.index)
 	}
 	return len(a.unreadable) > 0 && (s.owner.Mark() != mark || s.plan() != before)
@@ -239,6 +236,29 @@ func newScratch() *scratch {
 	s := &scratch{}
 	s.incarnations = s.yieldIncarnations
 	return s
+}
+
+// readTrees fills a response with what the local trees hold.
+func (s *scratch) readTrees(r indexer.CompleteReader, q *readRequest, a *readResponse) {
+	switch q.kind {
+	case kindMatch:
+		a.scores.Reset()
+		r.Match(q.query, &a.scores.Scores)
+	case kindScore:
+		s.score(r, q, &a.scores)
+	case kindExplain:
+		a.states = r.Explain(q.query, q.slot, a.states[:0])
+	case kindPath:
+		a.path = r.AppendPath(a.path[:0], indexer.SequenceQuery{
+			Group:     q.query.Group,
+			Partition: q.query.Partition,
+			Anchor:    q.query.Anchor,
+			Before:    q.before,
+			Sequence:  q.query.Locals,
+		})
+	case kindPrefix:
+		a.prefixes = s.prefixes.Append(a.prefixes[:0], r, q.query, q.rows)
+	}
 }
 
 func (s *scratch) yieldIncarnations(yield func(indexer.Slot, uint64) bool) {

@@ -68,9 +68,11 @@ func (x *Searcher) OnWait(fn func()) { x.onWait = fn }
 
 // Begin starts a request. All reads until Completeness share one deadline.
 func (x *Searcher) Begin(ctx context.Context) {
-	x.ctx, x.deadline = ctx, time.Time{}
+	x.ctx = ctx
+	x.deadline = time.Time{}
 	x.shortfall.reset()
-	x.mostOwners, x.readFrom = 0, x.readFrom[:0]
+	x.mostOwners = 0
+	x.readFrom = x.readFrom[:0]
 }
 
 // ReadFrom reports whether the request has used a node's replicas.
@@ -83,7 +85,8 @@ func (x *Searcher) Pin() uint64 { return x.pin }
 
 // Match implements indexer.Reader for the whole cluster.
 func (x *Searcher) Match(q indexer.Query, out *indexer.Scores) {
-	x.req.kind, x.req.query = kindMatch, q
+	x.req.kind = kindMatch
+	x.req.query = q
 	x.local.scores.Scores = *out
 	x.execute()
 	*out = x.local.scores.Scores
@@ -92,7 +95,9 @@ func (x *Searcher) Match(q indexer.Query, out *indexer.Scores) {
 
 // Explain implements indexer.Reader for the whole cluster.
 func (x *Searcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState {
-	x.req.kind, x.req.query, x.req.slot = kindExplain, q, slot
+	x.req.kind = kindExplain
+	x.req.query = q
+	x.req.slot = slot
 	x.execute()
 	for i := range q.Locals {
 		var state indexer.BlockState
@@ -106,7 +111,8 @@ func (x *Searcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.Blo
 
 // AppendPath implements indexer.SequenceReader for the whole cluster.
 func (x *Searcher) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
-	x.req.kind, x.req.before = kindPath, q.Before
+	x.req.kind = kindPath
+	x.req.before = q.Before
 	x.req.query = indexer.Query{Group: q.Group, Partition: q.Partition, Anchor: q.Anchor, Locals: q.Sequence}
 	x.execute()
 	return append(dst, x.local.path...)
@@ -115,7 +121,9 @@ func (x *Searcher) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
 // Prefixes appends an indexer.Prefix for each row's slot. A row's depth is the length of the slot's
 // match across tiers, as far as the caller knows it.
 func (x *Searcher) Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.Prefix) []indexer.Prefix {
-	x.req.kind, x.req.query, x.req.rows = kindPrefix, q, rows
+	x.req.kind = kindPrefix
+	x.req.query = q
+	x.req.rows = rows
 	x.execute()
 	for i := range rows {
 		var p indexer.Prefix
@@ -167,7 +175,8 @@ func (x *Searcher) finish() {
 // readLocal reads the wanted stripes of which this node is a ready owner. This node's view is at or
 // above the pin, because remoteRead.take waits for it.
 func (x *Searcher) readLocal() {
-	s, a := x.s, &x.remote
+	s := x.s
+	a := &x.remote
 	if x.pending == shard.AllStripes {
 		a = &x.local
 	}
@@ -186,5 +195,8 @@ func (x *Searcher) readLocal() {
 // empty clears a response's results and keeps the capacity of its slices.
 func (a *readResponse) empty() {
 	a.scores.Reset()
-	a.states, a.path, a.prefixes, a.unreadable = a.states[:0], a.path[:0], a.prefixes[:0], a.unreadable[:0]
+	a.states = a.states[:0]
+	a.path = a.path[:0]
+	a.prefixes = a.prefixes[:0]
+	a.unreadable = a.unreadable[:0]
 }

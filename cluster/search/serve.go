@@ -68,7 +68,8 @@ func (s *Search) respond(x *server) []byte {
 	} else if x.resp.except == x.req.except { // otherwise the requester needs the shard map too
 		x.resp.index = s.horizonAt(x.resp.index).slots
 	}
-	return appendResponse(make([]byte, 0, 64+16*len(x.resp.prefixes)+8*len(x.resp.path)+len(x.resp.states)+2*len(x.resp.scores.Rows)), x.req.kind, &x.resp)
+	estimate := 64 + 16*len(x.resp.prefixes) + 8*len(x.resp.path) + len(x.resp.states) + 2*len(x.resp.scores.Rows)
+	return appendResponse(make([]byte, 0, estimate), x.req.kind, &x.resp)
 }
 
 func (s *Search) server() *server {

@@ -84,27 +84,42 @@ type Stats struct {
 
 // Stats returns the current counters. It is safe to call at any time.
 func (s *Search) Stats() Stats {
-	c, requests := &s.count, uint64(0)
+	c := &s.count
+	requests := uint64(0)
 	for i := range c.byOwners {
 		requests += c.byOwners[i].Load()
 	}
 	// Both come from one load, because their difference is exported as a counter.
-	stale, refused := c.stale.Load(), uint64(0)
+	stale := c.stale.Load()
+	refused := uint64(0)
 	if s.cfg.StaleReads == StaleRefuse {
 		refused = stale
 	}
 	return Stats{
 		OwnersPerQuery: float64(c.owners.Load()) / float64(max(requests, 1)),
-		Requests:       c.requests.Load(), Local: c.local.Load(), Calls: c.calls.Load(), Served: c.served.Load(),
-		Hedges: c.hedges.Load(), HedgesWon: c.hedgesWon.Load(), Replans: c.replans.Load(),
+		Requests:       c.requests.Load(),
+		Local:          c.local.Load(),
+		Calls:          c.calls.Load(),
+		Served:         c.served.Load(),
+		Hedges:         c.hedges.Load(),
+		HedgesWon:      c.hedgesWon.Load(),
+		Replans:        c.replans.Load(),
 		Failed: map[string]uint64{
-			"timeout": c.timeouts.Load(), "cancelled": c.cancelled.Load(), "error": c.down.Load(), "not_owner": c.notOwner.Load(),
-			"behind": c.behind.Load(), "malformed": c.bad.Load(),
+			"timeout":   c.timeouts.Load(),
+			"cancelled": c.cancelled.Load(),
+			"error":     c.down.Load(),
+			"not_owner": c.notOwner.Load(),
+			"behind":    c.behind.Load(),
+			"malformed": c.bad.Load(),
 		},
 		ServedFailed: map[string]uint64{"behind": c.servedBehind.Load(), "not_owner": c.servedNotOwner.Load(), "malformed": c.malformed.Load()},
 		Unreadable:   c.unreadable.Load(),
 		Partial:      map[string]uint64{"partition": c.partialPartition.Load(), "slots": c.partialSlots.Load()},
-		Stale:        stale, Refused: refused,
-		LeaseHeld: s.lease.held(latest), MapAge: s.lease.age(latest), LeaseFailed: c.leaseFailed.Load(), HedgeDelay: s.pacer.delay(),
+		Stale:        stale,
+		Refused:      refused,
+		LeaseHeld:    s.lease.held(latest),
+		MapAge:       s.lease.age(latest),
+		LeaseFailed:  c.leaseFailed.Load(),
+		HedgeDelay:   s.pacer.delay(),
 	}
 }

@@ -40,7 +40,8 @@ func (s *Search) UnreadableSlots() (n int) {
 type completeOwner interface {
 	Owner
 	// UnreadableIn checks many partitions at once. It may return a slot several times.
-	UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
+	UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID,
+		incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
 }
 
 var _ completeOwner = (*owner.Owner)(nil)

@@ -13,6 +13,36 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
+// Messages consist of little-endian 8-byte words. Field widths below are in bits.
+//
+//	request    | version 8 | kind 8 | 0 16, or (score) sequence 1, hybrid 1, details 14 | group 32 |
+//	           | partition 32 | hashes 32 |
+//	           | map index that the owner must reach |
+//	           | anchor, or (score) chunk 32, min load 32 |
+//	           | sequence hash before the first, or slot, or (match, score) top k 32, seed 16, 0 16 |
+//	           | rows 32 | 0 32 |
+//	           | stripes not requested |
+//	           hashes ... | slot 32, depth 32 ...; for a match or score, 0 = candidate or 1 = excepted as depth
+//
+//	response   | version 8 | kind 8 | status 8 | current 1, paused 1, open 1, 0 5 | age of the map in ms 32 |
+//	           | map index |
+//	           | stripes not covered |
+//	           set of unreadable slots
+//	  match    | common depth 32 | others 32 | tier rows 32 | 0 32 |
+//	           set of the slots that have the common depth
+//	           others: slot 32, depth 32 ... | tier rows: slot 32, 4 depths 32, 0 32 ...
+//	  score    a match without tier rows, then the tables of tiers, own prefixes and mixed prefixes
+//	  explain  | n | n bytes: tiers 0-3, known 4, evicted 5; padded to words
+//	  path     | n | hashes ...
+//	  prefix   | n | length 32, device 32, host 32, lower 32 ...
+//	table      | rows |, then if there are any: | 4 common figures 32 |, the set of their slots,
+//	           others: | slot | 4 figures 32 | ...
+//	set        | members 32 | words of bits 32 |, then bits, or (words 0) members of 32
+//	           bits padded to a word: whichever is shorter
+//
+// Two thousand slots with a common prefix take 250 bytes. A response whose status is not statusOK
+// ends after the map index.
+
 // wireVersion is the format version of requests and responses.
 const wireVersion = 2
 
@@ -34,7 +64,7 @@ const (
 // hasScores reports whether the read returns a row for every holder of the path.
 func (k kind) hasScores() bool { return k == kindMatch || k == kindScore }
 
-// readRequest is one read of one partition. doc.go describes its encoding.
+// readRequest is one read of one partition.
 type readRequest struct {
 	kind   kind
 	index  uint64 // the requester's map index; the owner must use a view at or above it
@@ -56,12 +86,14 @@ const requestHead = 7 * 8
 
 // appendRequest appends the encoding of q.
 func appendRequest(b []byte, q *readRequest) []byte {
-	arg, rows := q.before, q.rows
+	arg := q.before
+	rows := q.rows
 	switch q.kind {
 	case kindExplain:
 		arg = uint64(q.slot)
 	case kindMatch, kindScore:
-		arg, rows = uint64(q.selection.TopK)|uint64(q.selection.Seed)<<32, selectionRows(&q.selection)
+		arg = uint64(q.selection.TopK) | uint64(q.selection.Seed)<<32
+		rows = selectionRows(&q.selection)
 	}
 	var flags uint16
 	anchor := q.query.Anchor
@@ -85,8 +117,10 @@ func decodeRequest(b []byte, q *readRequest) error {
 	if len(b) < requestHead || len(b)%8 != 0 {
 		return fmt.Errorf("%w: request of %d bytes", errWire, len(b))
 	}
-	head, part := word(b, 0), word(b, 1)
-	hashes, rows := int(part>>32), word(b, 5)
+	head := word(b, 0)
+	part := word(b, 1)
+	hashes := int(part >> 32)
+	rows := word(b, 5)
 	switch {
 	case uint8(head) != wireVersion:
 		return fmt.Errorf("%w: request of version %d, this node speaks %d", errWire, uint8(head), wireVersion)
@@ -95,9 +129,12 @@ func decodeRequest(b []byte, q *readRequest) error {
 	case rows > catalog.MaxSlots || len(b) != requestHead+8*(hashes+int(rows)):
 		return fmt.Errorf("%w: %d bytes for %d hashes and %d rows", errWire, len(b), hashes, rows)
 	}
-	q.kind, q.index, q.except = kind(head>>8), word(b, 2), shard.StripeSet(word(b, 6))
-	q.query.Group, q.query.Partition, q.query.Anchor = indexer.GroupID(head>>32), indexer.PartitionID(part), word(b, 3)
-	q.before, q.slot = 0, 0
+	q.kind = kind(head >> 8)
+	q.index = word(b, 2)
+	q.except = shard.StripeSet(word(b, 6))
+	q.query.Group = indexer.GroupID(head >> 32)
+	q.query.Partition = indexer.PartitionID(part)
+	q.query.Anchor = word(b, 3)
 	q.sequence = false
 	q.traits = indexer.Traits{}
 	q.details = 0
@@ -109,21 +146,14 @@ func decodeRequest(b []byte, q *readRequest) error {
 	if !known {
 		return fmt.Errorf("%w: flags %#x in a request of kind %d", errWire, flags, q.kind)
 	}
-	q.selection = indexer.Selection{Slots: q.selection.Slots[:0], Except: q.selection.Except[:0]}
-	switch arg := word(b, 4); {
-	case q.kind.hasScores() && arg>>48 == 0 && uint32(arg) <= catalog.MaxSlots:
-		q.selection.TopK, q.selection.Seed = int(uint32(arg)), uint16(arg>>32)
-	case q.kind == kindPath:
-		q.before = arg
-	case q.kind == kindExplain && arg < catalog.MaxSlots:
-		q.slot = indexer.Slot(arg)
-	case arg != 0:
-		return fmt.Errorf("%w: argument %d of kind %d", errWire, arg, q.kind)
+	if err := q.decodeArgument(word(b, 4)); err != nil {
+		return err
 	}
 	if q.kind != kindPrefix && !q.kind.hasScores() && rows != 0 {
 		return fmt.Errorf("%w: rows in a request of kind %d", errWire, q.kind)
 	}
-	q.query.Locals, q.rows = slices.Grow(q.query.Locals[:0], hashes)[:hashes], q.rows[:0]
+	q.query.Locals = slices.Grow(q.query.Locals[:0], hashes)[:hashes]
+	q.rows = q.rows[:0]
 	b = b[requestHead:]
 	b = b[copy(bytesOf(q.query.Locals), b):]
 	for i := range int(rows) {
@@ -135,6 +165,25 @@ func decodeRequest(b []byte, q *readRequest) error {
 	}
 	if q.kind.hasScores() && !q.takeSelectionRows() {
 		return fmt.Errorf("%w: unknown role of a selected slot", errWire)
+	}
+	return nil
+}
+
+// decodeArgument takes the word whose meaning depends on the kind of the request.
+func (q *readRequest) decodeArgument(arg uint64) error {
+	q.before = 0
+	q.slot = 0
+	q.selection = indexer.Selection{Slots: q.selection.Slots[:0], Except: q.selection.Except[:0]}
+	switch {
+	case q.kind.hasScores() && arg>>48 == 0 && uint32(arg) <= catalog.MaxSlots:
+		q.selection.TopK = int(uint32(arg))
+		q.selection.Seed = uint16(arg >> 32)
+	case q.kind == kindPath:
+		q.before = arg
+	case q.kind == kindExplain && arg < catalog.MaxSlots:
+		q.slot = indexer.Slot(arg)
+	case arg != 0:
+		return fmt.Errorf("%w: argument %d of kind %d", errWire, arg, q.kind)
 	}
 	return nil
 }
@@ -162,7 +211,8 @@ type decoder struct {
 
 func (r *decoder) word() uint64 {
 	if len(r.b) < 8 {
-		r.b, r.bad = nil, true
+		r.b = nil
+		r.bad = true
 		return 0
 	}
 	w := word(r.b, 0)
@@ -173,7 +223,8 @@ func (r *decoder) word() uint64 {
 // take consumes n words and returns their bytes. If fewer remain, it returns nil and sets bad.
 func (r *decoder) take(n uint64) []byte {
 	if n > uint64(len(r.b)/8) {
-		r.b, r.bad = nil, true
+		r.b = nil
+		r.bad = true
 		return nil
 	}
 	b := r.b[:8*n]
@@ -184,7 +235,8 @@ func (r *decoder) take(n uint64) []byte {
 // appendSetHead appends the header for a set of n slots, of which top is the highest. It selects the
 // shorter encoding and returns the bitmap's width in words, or 0 for a list.
 func appendSetHead(b []byte, n int, top indexer.Slot) (_ []byte, width int) {
-	if width = int(top)/64 + 1; n == 0 || (n+1)/2 < width {
+	width = int(top)/64 + 1
+	if n == 0 || (n+1)/2 < width {
 		width = 0
 	}
 	return appendWords(b, uint64(n)|uint64(width)<<32), width
@@ -224,7 +276,8 @@ func setBit(b []byte, s indexer.Slot) { b[s/8] |= 1 << (s % 8) }
 // set decodes a slot set and adds it to dst and seen. A slot that is already in seen sets bad.
 func (r *decoder) set(dst []indexer.Slot, seen *bitSet) []indexer.Slot {
 	head := r.word()
-	n, width := uint64(uint32(head)), head>>32
+	n := uint64(uint32(head))
+	width := head >> 32
 	if n > catalog.MaxSlots || width > catalog.MaxSlots/64 {
 		r.bad = true
 		return dst
