@@ -5,6 +5,7 @@ import (
 	"crypto/subtle"
 	"crypto/tls"
 	"encoding/hex"
+	"fmt"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -57,7 +58,13 @@ func (s *TokenSet) contains(d *tokenDigest) bool {
 
 // protects reports whether the routes of a role require a token.
 func (a *Access) protects(r role) bool {
-	return r >= roleQuery && a.Query != nil || r >= roleReport && (a.Report != nil || a.Register != nil) || r >= roleAdmin && a.Admin != nil
+	switch {
+	case a.Query != nil:
+		return r >= roleQuery
+	case a.Report != nil, a.Register != nil:
+		return r >= roleReport
+	}
+	return a.Admin != nil && r >= roleAdmin
 }
 
 // caller is the holder of a valid token. The zero value is an anonymous client.
@@ -91,20 +98,31 @@ var crossOrigin http.CrossOriginProtection
 func (a *Access) check(r *http.Request, need role) (caller, *apiError) {
 	// Queries change nothing, and a browser hides their responses from other origins.
 	if need >= roleReport && crossOrigin.Check(r) != nil {
-		return caller{}, &apiError{status: http.StatusForbidden, text: "cross-origin browser requests may not change the cluster; use the kvcluster command or another HTTP client"}
+		return caller{}, &apiError{
+			status: http.StatusForbidden,
+			text:   "cross-origin browser requests may not change the cluster; use the kvcluster command or another HTTP client",
+		}
 	}
 	if !a.protects(need) {
 		return caller{}, nil
 	}
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	if token = strings.TrimSpace(token); token == "" || !strings.EqualFold(scheme, "Bearer") {
-		return caller{}, &apiError{status: http.StatusUnauthorized, text: "this route requires a token with the " + need.String() + " role; send `Authorization: Bearer TOKEN`, or use --token-file"}
+	token = strings.TrimSpace(token)
+	if token == "" || !strings.EqualFold(scheme, "Bearer") {
+		return caller{}, &apiError{
+			status: http.StatusUnauthorized,
+			text:   "this route requires a token with the " + need.String() + " role; send `Authorization: Bearer TOKEN`, or use --token-file",
+		}
 	}
 	switch who := a.identify(token); {
 	case who.role == rolePublic:
-		return who, &apiError{status: http.StatusUnauthorized, text: "unknown bearer token; use one from this node's --" + need.String() + "-token-file"}
+		return who, &apiError{
+			status: http.StatusUnauthorized,
+			text:   "unknown bearer token; use one from this node's --" + need.String() + "-token-file",
+		}
 	case who.role < need:
-		return who, &apiError{status: http.StatusForbidden, text: "the token has the " + who.role.String() + " role, but this route requires " + need.String() + "; use one from this node's --" + need.String() + "-token-file"}
+		text := fmt.Sprintf("the token has the %s role, but this route requires %s; use one from this node's --%s-token-file", who.role, need, need)
+		return who, &apiError{status: http.StatusForbidden, text: text}
 	default:
 		return who, nil
 	}

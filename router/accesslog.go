@@ -44,7 +44,8 @@ func (l *accessLog) reopen() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	old := l.mu.file
-	if l.mu.file = f; old != nil {
+	l.mu.file = f
+	if old != nil {
 		return old.Close()
 	}
 	return nil
@@ -73,7 +74,8 @@ func (l *accessLog) record(c *call, start time.Time, took time.Duration) {
 	if l.local {
 		end = end.Local()
 	}
-	trace, model := c.r.Header.Get(l.traceID), c.model
+	trace := c.r.Header.Get(l.traceID)
+	model := c.model
 	if trace == "" {
 		trace = "-"
 	}

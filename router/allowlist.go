@@ -48,7 +48,8 @@ func ParseAllowList(entries []string) (*AllowList, error) {
 		case hostName.MatchString(strings.TrimPrefix(entry, "*.")):
 			l.names = append(l.names, strings.TrimPrefix(entry, "*"))
 		default:
-			return nil, fmt.Errorf("invalid entry %q: expected a CIDR network, an IP address, a host name, *.suffix, ipc or bind, without a port", given)
+			return nil, fmt.Errorf("invalid entry %q: expected a CIDR network, an IP address, a host name, *.suffix, ipc or bind, without a port",
+				given)
 		}
 	}
 	return l, nil
@@ -62,7 +63,11 @@ func (l *AllowList) check(r *catalog.Registration) error {
 		return nil
 	}
 	refuse := func(field, address string) error {
-		return &apiError{status: http.StatusForbidden, field: field, text: fmt.Sprintf("%s `%s` is not an allowed engine address; add it to this node's --allow-engines", field, address)}
+		return &apiError{
+			status: http.StatusForbidden,
+			field:  field,
+			text:   fmt.Sprintf("%s `%s` is not an allowed engine address; add it to this node's --allow-engines", field, address),
+		}
 	}
 	if !l.allowsEndpoint(r.Endpoint) {
 		return refuse("endpoint", r.Endpoint)

@@ -47,6 +47,16 @@ func bodyFormat(contentType string) int {
 	return formatOther
 }
 
+func acceptsFormat(b request.Body, format int, msgpack bool) bool {
+	switch format {
+	case formatMsgpack:
+		return msgpack
+	case formatPacked:
+		return b.Packable()
+	}
+	return format == formatJSON
+}
+
 var errNotJSON = &plainError{http.StatusUnsupportedMediaType, "expected a request with `Content-Type: application/json`"}
 
 // parse reads the request body into c.req, using the fields that b accepts, and determines the dialect.
@@ -56,7 +66,7 @@ func (c *call) parse(b request.Body, msgpack bool) (*request.Request, error) {
 	if b.Packable() {
 		c.w.Header()["Accept-Post"] = acceptPost
 	}
-	if format == formatOther || format == formatMsgpack && !msgpack || format == formatPacked && !b.Packable() {
+	if !acceptsFormat(b, format, msgpack) {
 		return nil, errNotJSON
 	}
 	if err := c.readBody(); err != nil {
@@ -85,7 +95,8 @@ func (c *call) warnIgnoredFields(b request.Body) {
 	names := c.req.IgnoredFields(b, c.body.raw)
 	if list := strings.Join(names, ", "); list != "" {
 		c.w.Header().Set("X-Kvcluster-Warning", "unknown fields ignored: "+list)
-		c.router.log.Warn("unknown fields ignored; check their spelling", "route", c.route.path, "instance", fmt.Sprintf("%.64s", c.req.Instance), "fields", list)
+		c.router.log.Warn("unknown fields ignored; check their spelling",
+			"route", c.route.path, "instance", fmt.Sprintf("%.64s", c.req.Instance), "fields", list)
 	}
 }
 

@@ -45,40 +45,53 @@ func (r *Router) serve(w http.ResponseWriter, req *http.Request) {
 	if c == nil {
 		c = &call{router: r}
 	}
-	c.w, c.r, c.code, c.model, c.member, c.req = w, req, 0, "", "", nil
-	c.route = r.routes[req.URL.Path]
-	if c.route == nil {
-		c.route, c.member = r.memberRoute(req.URL.Path)
-	}
-	if c.route == nil && ui.Owns(req.URL.Path) {
-		c.route = r.routes[ui.Path]
-	}
-	if c.route == nil {
-		c.route = &r.unknown
-	}
+	c.w = w
+	c.r = req
+	c.code = 0
+	c.model = ""
+	c.req = nil
+	c.route, c.member = r.findRoute(req.URL.Path)
 	finished := false
 	defer func() {
 		c.releaseLimits()
 		c.input.Release()
 		c.output.Release()
-		if !finished { // a panic: the call's memory is not reused
-			cause := recover()
-			if cause == http.ErrAbortHandler {
-				c.account(start)
-				panic(cause)
-			}
-			r.log.Error("handler panicked", "path", c.route.path, "cause", cause, "stack", string(debug.Stack()))
-			if c.code == 0 {
-				c.writeAPIError(&apiError{status: http.StatusInternalServerError, text: "internal error"})
-			}
-			c.account(start)
-			return
+		if finished {
+			r.release(c)
+		} else { // the call's memory is not reused
+			c.handlePanic(recover(), start)
 		}
-		r.release(c)
 	}()
 	c.dispatch()
 	c.account(start)
 	finished = true
+}
+
+// findRoute returns the route of a path, and the member that the path names, if any.
+func (r *Router) findRoute(path string) (rt *route, member string) {
+	if rt := r.routes[path]; rt != nil {
+		return rt, ""
+	}
+	if rt, member := r.memberRoute(path); rt != nil {
+		return rt, member
+	}
+	if ui.Owns(path) {
+		return r.routes[ui.Path], ""
+	}
+	return &r.unknown, ""
+}
+
+// handlePanic ends a request whose handler has panicked. It passes a deliberate abort on to net/http.
+func (c *call) handlePanic(cause any, start time.Time) {
+	if cause == http.ErrAbortHandler {
+		c.account(start)
+		panic(cause)
+	}
+	c.router.log.Error("handler panicked", "path", c.route.path, "cause", cause, "stack", string(debug.Stack()))
+	if c.code == 0 {
+		c.writeAPIError(&apiError{status: http.StatusInternalServerError, text: "internal error"})
+	}
+	c.account(start)
 }
 
 // dispatch runs the handler for the method. GET handlers serve HEAD too; net/http drops
@@ -146,7 +159,9 @@ func (r *Router) release(c *call) {
 	c.input = nil
 	c.output = nil
 	c.large = nil
-	c.w, c.r, c.req = nil, nil, nil
+	c.w = nil
+	c.r = nil
+	c.req = nil
 	r.calls.Put(c)
 }
 

@@ -43,7 +43,8 @@ var (
 
 // collectCluster emits the metrics that a standalone node does not have.
 func collectCluster(e metrics.Emitter, node *NodeStatus) {
-	s, r := &node.Cluster, &node.Search
+	s := &node.Cluster
+	r := &node.Search
 	e.Gauge(descMembers, float64(s.Alive), "alive")
 	e.Gauge(descMembers, float64(max(0, s.Members-s.Alive)), "not_alive")
 	e.Gauge(descLeader, metrics.Bool(s.Leader != ""))

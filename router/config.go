@@ -122,9 +122,14 @@ func (c Config) Validate() error {
 		}
 	}
 	for name, d := range map[string]time.Duration{
-		"read header timeout": c.ReadHeaderTimeout, "read timeout": c.ReadTimeout, "write timeout": c.WriteTimeout,
-		"idle timeout": c.IdleTimeout, "queue timeout": c.QueueTimeout, "silent after": c.SilentAfter,
-		"shutdown timeout": c.ShutdownTimeout, "peer hint TTL": c.PeerHintTTL,
+		"read header timeout": c.ReadHeaderTimeout,
+		"read timeout":        c.ReadTimeout,
+		"write timeout":       c.WriteTimeout,
+		"idle timeout":        c.IdleTimeout,
+		"queue timeout":       c.QueueTimeout,
+		"silent after":        c.SilentAfter,
+		"shutdown timeout":    c.ShutdownTimeout,
+		"peer hint TTL":       c.PeerHintTTL,
 	} {
 		if d < 0 {
 			errs = append(errs, fmt.Errorf("%s is negative: %v", name, d))

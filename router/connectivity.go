@@ -41,7 +41,8 @@ func (s *shedder) due() bool {
 	if !s.impaired.Load() {
 		return false
 	}
-	last, now := s.last.Load(), time.Now().UnixNano()
+	last := s.last.Load()
+	now := time.Now().UnixNano()
 	return time.Duration(now-last).Abs() >= shedEvery && s.last.CompareAndSwap(last, now)
 }
 
@@ -56,7 +57,11 @@ func (r *Router) isolation() Wait {
 func (c *call) checkReady() (api.Readiness, error) {
 	check := c.r.URL.Query().Get("check")
 	if check != "" && check != "isolation" && check != "quorum" {
-		return api.Readiness{}, &apiError{status: http.StatusBadRequest, text: "query parameter check: want isolation or quorum, not " + strconv.Quote(check), field: "check"}
+		return api.Readiness{}, &apiError{
+			status: http.StatusBadRequest,
+			text:   "query parameter check: want isolation or quorum, not " + strconv.Quote(check),
+			field:  "check",
+		}
 	}
 	ready, wait := c.router.cluster.Ready()
 	if ready && check != "" {

@@ -10,6 +10,7 @@
 //
 // # Packages
 //
+// A request is routed in call.go, by the table in router.go, and its token is checked in guard.go.
 // query.go shows a query's way through three stages. Once the pools are warm, none allocates in proportion to the
 // prompt or to the number of workers.
 //

@@ -33,8 +33,7 @@ func (c *call) dump() error {
 	var groups []*catalog.Group
 	view := c.router.cluster.View()
 	for _, g := range view.Groups() {
-		if (!params.Has("model_name") || params.Get("model_name") == g.Key.Model) &&
-			(!params.Has("routing_group") || params.Get("routing_group") == g.Key.RoutingGroup) {
+		if selected(params, g.Key.Model, g.Key.RoutingGroup) {
 			groups = append(groups, g)
 		}
 	}
@@ -65,7 +64,8 @@ func dumpKeys(groups []*catalog.Group) map[uint32]string {
 	}
 	out := map[uint32]string{}
 	for _, g := range groups {
-		if out[g.ID] = key(g); count[key(g)] > 1 {
+		out[g.ID] = key(g)
+		if count[key(g)] > 1 {
 			out[g.ID] = strings.NewReplacer("%", "%25", ":", "%3A").Replace(g.Key.Model) + ":" + g.Key.RoutingGroup
 		}
 	}
@@ -108,7 +108,8 @@ func (d *dumper) run(groups []*catalog.Group) error {
 // dumpGroup writes one group: a pass over its slots for the device tier, then a pass for each lower tier that
 // the first pass saw. A read error is written into the dump as the group's "error" field.
 func (d *dumper) dumpGroup(g *catalog.Group) error {
-	d.group, d.opened = g, false
+	d.group = g
+	d.opened = false
 	err := d.passes()
 	if err != nil && (errors.Is(err, errClient) || d.c.r.Context().Err() != nil) {
 		return err
@@ -151,7 +152,8 @@ func (d *dumper) pass(t indexer.Tier) (seen indexer.TierMask, err error) {
 		}
 		for _, r := range w.Ranks {
 			mask, err := d.slot(ctx, t, w.Instance, r)
-			if seen |= mask; err != nil {
+			seen |= mask
+			if err != nil {
 				return seen, err
 			}
 		}
@@ -165,7 +167,9 @@ func (d *dumper) slot(ctx context.Context, t indexer.Tier, instance string, r ca
 	err = d.c.router.cluster.DumpSlot(ctx, indexer.GroupID(d.group.ID), indexer.Slot(r.Slot), r.Life, func(s indexer.Stretch) error {
 		seen |= s.BlockTiers()
 		if s.BlockTiers().Has(t) {
-			s.Path, s.Locals, s.Engines = nil, slices.Clone(s.Locals), slices.Clone(s.Engines)
+			s.Path = nil
+			s.Locals = slices.Clone(s.Locals)
+			s.Engines = slices.Clone(s.Engines)
 			stretches = append(stretches, s)
 		}
 		return nil
@@ -198,7 +202,8 @@ func (d *dumper) stored(t indexer.Tier, instance string, rank uint32, s indexer.
 		b = wire.AppendUint(append(wire.Comma(b), `{"block_hash":`...), s.Engines[i])
 		b = wire.AppendUint(append(b, `,"tokens_hash":`...), s.Locals[i])
 		b = append(b, `,"mm_extra_info":null}`...)
-		if d.buf = b; len(b) >= dumpChunk {
+		d.buf = b
+		if len(b) >= dumpChunk {
 			if err := d.flush(1); err != nil {
 				return err
 			}

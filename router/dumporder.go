@@ -27,7 +27,8 @@ func parentsFirst(stretches []indexer.Stretch, visit func(indexer.Stretch) error
 	for i := range stretches {
 		chain = chain[:0]
 		for i >= 0 && !taken[i] {
-			taken[i], chain = true, append(chain, i)
+			taken[i] = true
+			chain = append(chain, i)
 			if stretches[i].Parent.Root {
 				break
 			}

@@ -72,7 +72,7 @@ func (c *call) writeError(err error) {
 		c.text(http.StatusBadRequest, packing.Error())
 	case errors.As(err, &plain):
 		c.text(plain.status, plain.text)
-	case c.req != nil && c.req.Msgpack && (errors.As(err, &shape) || errors.As(err, &body)):
+	case c.isMsgpack() && (errors.As(err, &shape) || errors.As(err, &body)):
 		c.writeMsgpackFault(err, body)
 	case errors.As(err, &shape), errors.As(err, &body) && body.Shape: // as the web framework of Dynamo's server does
 		c.text(http.StatusUnprocessableEntity, "JSON body of the wrong shape: "+err.Error())
@@ -108,7 +108,7 @@ func (c *call) writeAPIError(e *apiError) {
 		}
 	}
 	c.out = append(b, '}')
-	if c.req != nil && c.req.Msgpack {
+	if c.isMsgpack() {
 		c.writeReason(e)
 		return
 	}

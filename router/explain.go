@@ -69,7 +69,8 @@ func (c *call) explain() error {
 	}
 	node := explain.Node{View: r.cluster.View, Stream: func() explain.Stream { return r.explainStream(instance, rank.Rank) }}
 	e := explain.Explain(c.search, node, explain.Subject{Group: g, Instance: instance, Rank: rank, Prompt: prompt})
-	if e.Completeness, err = c.endSearch(false); err != nil {
+	e.Completeness, err = c.endSearch(false)
+	if err != nil {
 		return err
 	}
 	if m := &e.Completeness; m.Partial && score.IsJoining(view, g.ID, rank) {

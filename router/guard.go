@@ -41,7 +41,8 @@ func (g *guard) admit(w http.ResponseWriter, r *http.Request, path string, need 
 		w.Header().Set("WWW-Authenticate", `Bearer realm="kvcluster"`)
 	}
 	if count := g.countRefusal(need); count > 0 {
-		g.log.Warn("request refused", "route", path, "remote", r.RemoteAddr, "caller", who.String(), "status", refusal.status, "reason", refusal.text, "count", count)
+		g.log.Warn("request refused",
+			"route", path, "remote", r.RemoteAddr, "caller", who.String(), "status", refusal.status, "reason", refusal.text, "count", count)
 	}
 	return who, refusal
 }
@@ -51,8 +52,11 @@ func (g *guard) countRefusal(need role) (count uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	r := &g.mu.refused[need]
-	if r.total++; time.Since(r.lastLog) >= refusalLogInterval {
-		count, r.logged, r.lastLog = r.total-r.logged, r.total, time.Now()
+	r.total++
+	if time.Since(r.lastLog) >= refusalLogInterval {
+		count = r.total - r.logged
+		r.logged = r.total
+		r.lastLog = time.Now()
 	}
 	return count
 }
@@ -63,13 +67,15 @@ func (g *guard) CollectMetrics(out metric.Sink) {
 	refused := g.mu.refused
 	g.mu.Unlock()
 	for need := roleQuery; need <= roleAdmin; need++ {
-		out.Counter("kvcluster_access_denied_total", "Requests refused for their token or origin, by required role.", refused[need].total, "role", need.String())
+		out.Counter("kvcluster_access_denied_total", "Requests refused for their token or origin, by required role.",
+			refused[need].total, "role", need.String())
 	}
 }
 
 // serveGuarded runs a route's handler if the caller has the route's role.
 func (c *call) serveGuarded(handle func(*call) error) {
-	g, need := c.router.guard, roleOf(c.r.Method, c.route.path)
+	g := c.router.guard
+	need := roleOf(c.r.Method, c.route.path)
 	who, refusal := g.admit(c.w, c.r, c.route.path, need)
 	if refusal != nil {
 		c.writeAPIError(refusal)
@@ -117,7 +123,8 @@ func (g *guard) warnIfExposed(addr net.Addr) {
 	}
 	switch a := &g.access; {
 	case !a.protects(roleAdmin):
-		g.log.Warn("the HTTP API is reachable beyond loopback without tokens, so any client can remove nodes and workers; set --admin-token-file and --register-token-file", "address", addr.String())
+		g.log.Warn("the HTTP API is reachable beyond loopback without tokens, so any client can remove nodes and workers; set --admin-token-file and --register-token-file",
+			"address", addr.String())
 		return
 	case !a.protects(roleRegister):
 		g.log.Warn("any client beyond loopback can register and unregister workers; set --register-token-file", "address", addr.String())

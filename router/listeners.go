@@ -39,7 +39,10 @@ func (c *call) control(done string, do func(context.Context, string, uint32) err
 			continue
 		}
 		if s := c.router.streamsByRank().state(w.Instance, rank.Rank); !slices.Contains(from, s) {
-			return &apiError{status: http.StatusConflict, text: fmt.Sprintf("instance %s dp_rank %d cannot be %s from status %s", instance, number, done, s)}
+			return &apiError{
+				status: http.StatusConflict,
+				text:   fmt.Sprintf("instance %s dp_rank %d cannot be %s from status %s", instance, number, done, s),
+			}
 		}
 		if err := do(c.r.Context(), instance, number); err != nil {
 			return err

@@ -14,7 +14,8 @@ import (
 
 // beginSearch borrows a searcher as c.search, and starts a request on an index group.
 func (c *call) beginSearch(g *catalog.Group, l *request.Limits) (err error) {
-	if c.search, err = c.router.pool.Acquire(c.r.Context()); err != nil {
+	c.search, err = c.router.pool.Acquire(c.r.Context())
+	if err != nil {
 		return &apiError{status: http.StatusServiceUnavailable, text: err.Error()}
 	}
 	// Backlogs are read before the index, because they may end before the response.

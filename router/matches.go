@@ -25,13 +25,13 @@ func (r *Router) stepMatches() {
 	}
 }
 
-// hearMatches reports whether a relayed body came from stepMatches.
-func (r *Router) hearMatches(body []byte) bool {
+// receiveMatches reports whether a relayed body came from stepMatches.
+func (r *Router) receiveMatches(body []byte) bool {
 	var m relayedMatches
 	body, ok := bytes.CutPrefix(body, []byte(matchesPrefix))
 	if !ok || json.Unmarshal(body, &m) != nil {
 		return false
 	}
-	r.matches.Hear(m.Process, m.Window)
+	r.matches.Receive(m.Process, m.Window)
 	return true
 }

@@ -18,11 +18,26 @@ func (r *Router) describeMembers() []api.Member {
 	out := []api.Member{}
 	for _, m := range r.cluster.Members() {
 		out = append(out, api.Member{
-			Name: m.Name, Address: m.Address, HTTP: m.HTTP, Role: m.Role, Phase: m.Phase, Reason: m.Reason,
-			Alive: m.Alive, Since: uint64(m.Since.Seconds()), Boot: strconv.FormatUint(m.Boot, 16),
-			Zone: m.Zone, Machine: m.Machine, Weight: fourDigits(m.Weight), Version: m.Version, MaxProtocol: m.MaxProtocol,
-			Partitions: m.Partitions, Ready: m.Ready, Sources: m.Sources, Blocks: m.Blocks, Quarantine: m.Quarantine,
-			BelowShare: m.BelowShare,
+			Name:        m.Name,
+			Address:     m.Address,
+			HTTP:        m.HTTP,
+			Role:        m.Role,
+			Phase:       m.Phase,
+			Reason:      m.Reason,
+			Alive:       m.Alive,
+			Since:       uint64(m.Since.Seconds()),
+			Boot:        strconv.FormatUint(m.Boot, 16),
+			Zone:        m.Zone,
+			Machine:     m.Machine,
+			Weight:      fourDigits(m.Weight),
+			Version:     m.Version,
+			MaxProtocol: m.MaxProtocol,
+			Partitions:  m.Partitions,
+			Ready:       m.Ready,
+			Sources:     m.Sources,
+			Blocks:      m.Blocks,
+			Quarantine:  m.Quarantine,
+			BelowShare:  m.BelowShare,
 		})
 	}
 	r.describeLoads(out)
@@ -36,12 +51,26 @@ func (c *call) shards() error {
 	for i, p := range s.Partitions {
 		partition := api.Partition{Partition: i, Owners: []api.Owner{}, Blocks: p.Blocks, Receivers: listOrEmpty(p.Receivers)}
 		for _, o := range p.Owners {
-			partition.Owners = append(partition.Owners, api.Owner{Name: o.Name, Alive: o.Alive, Ready: o.Ready, Blocks: ifKnown(o.Blocks), Stripes: stripeList(o.Except)})
+			partition.Owners = append(partition.Owners, api.Owner{
+				Name:    o.Name,
+				Alive:   o.Alive,
+				Ready:   o.Ready,
+				Blocks:  ifKnown(o.Blocks),
+				Stripes: stripeList(o.Except),
+			})
 		}
 		out.Partitions = append(out.Partitions, partition)
 	}
 	for _, j := range s.Changes {
-		change := api.Change{ID: j.ID, Moves: []api.Move{}, Waiting: listOrEmpty(j.Waiting), Done: j.Done, Total: j.Total, Bytes: j.Bytes, Rate: uint64(j.Rate)}
+		change := api.Change{
+			ID:      j.ID,
+			Moves:   []api.Move{},
+			Waiting: listOrEmpty(j.Waiting),
+			Done:    j.Done,
+			Total:   j.Total,
+			Bytes:   j.Bytes,
+			Rate:    uint64(j.Rate),
+		}
 		for _, m := range j.Moves {
 			change.Moves = append(change.Moves, api.Move{Partition: m.Partition, To: m.To, Drop: m.Drop, Stripes: stripeList(m.Except)})
 		}
@@ -95,7 +124,12 @@ func (c *call) snapshot() error {
 	// The snapshot may have outlasted the write deadline.
 	_ = http.NewResponseController(c.w).SetWriteDeadline(time.Now().Add(c.router.cfg.WriteTimeout))
 	return c.respond(http.StatusOK, api.Snapshot{
-		Path: res.Path, Bytes: res.Bytes, Slots: res.Slots, Copies: res.Copies, Blocks: res.Blocks, Seconds: fourDigits(res.Took.Seconds()),
+		Path:    res.Path,
+		Bytes:   res.Bytes,
+		Slots:   res.Slots,
+		Copies:  res.Copies,
+		Blocks:  res.Blocks,
+		Seconds: fourDigits(res.Took.Seconds()),
 	})
 }
 
@@ -119,7 +153,11 @@ func queryBool(v url.Values, name string) (bool, error) {
 	}
 	b, err := strconv.ParseBool(v.Get(name))
 	if err != nil {
-		return false, &apiError{status: http.StatusBadRequest, text: "query parameter " + name + ": want true or false, not " + strconv.Quote(v.Get(name)), field: name}
+		return false, &apiError{
+			status: http.StatusBadRequest,
+			text:   "query parameter " + name + ": want true or false, not " + strconv.Quote(v.Get(name)),
+			field:  name,
+		}
 	}
 	return b, nil
 }
@@ -132,7 +170,8 @@ func (r *Router) memberRoute(path string) (rt *route, member string) {
 	}
 	template := "/members/{name}"
 	if name, ok := strings.CutSuffix(rest, "/leave"); ok {
-		rest, template = name, "/members/{name}/leave"
+		rest = name
+		template = "/members/{name}/leave"
 	}
 	if rest == "" || strings.Contains(rest, "/") {
 		return nil, ""

@@ -33,7 +33,9 @@ const (
 	// aloneShares is how many shares a request may take while it is alone in its kind.
 	aloneShares = 4
 	// The memory per block of a query (its hash, and a message to another node), an explanation and a dump.
-	queriedBlockBytes, explainedBlockBytes, dumpedBlockBytes = 16, 256, 40
+	queriedBlockBytes   = 16
+	explainedBlockBytes = 256
+	dumpedBlockBytes    = 40
 	// maxPooledResponse limits the buffer that a call keeps for later requests.
 	maxPooledResponse = 1 << 20
 )
@@ -107,7 +109,8 @@ func (m *requestMemory) emptyBody(class sizeClass) *bodyMemory {
 // CollectMetrics implements metric.Source.
 func (m *requestMemory) CollectMetrics(out metric.Sink) {
 	for kind, name := range memoryKindNames {
-		out.Counter("kvcluster_memory_refusals_total", "Requests that received 503 because the memory for their kind was in use.", m.refused[kind].Load(), "kind", name)
+		out.Counter("kvcluster_memory_refusals_total", "Requests that received 503 because the memory for their kind was in use.",
+			m.refused[kind].Load(), "kind", name)
 	}
 }
 

@@ -7,6 +7,9 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
+// isMsgpack reports whether the request has a msgpack body.
+func (c *call) isMsgpack() bool { return c.req != nil && c.req.Msgpack }
+
 // msgpack responds with a msgpack body whose keys are sorted.
 func (c *call) msgpack(status int, v any) error {
 	var buf bytes.Buffer

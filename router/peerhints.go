@@ -73,7 +73,8 @@ func fetchDump(ctx context.Context, peer string, access *Access) (*peerdump.Dump
 	if access.PeerToken != "" {
 		req.Header.Set("Authorization", "Bearer "+access.PeerToken)
 	}
-	res, err := (&http.Transport{DisableKeepAlives: true, TLSClientConfig: access.PeerTLS, ResponseHeaderTimeout: dumpTimeout / 2}).RoundTrip(req)
+	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: access.PeerTLS, ResponseHeaderTimeout: dumpTimeout / 2}
+	res, err := transport.RoundTrip(req)
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +98,8 @@ func usefulHints(h score.Hints, streams []StreamStatus, incarnations map[peerdum
 			incarnations[id] = s.Life
 		}
 		complete := s.Sequence >= 0 && s.Batches == uint64(s.Sequence)+1
-		if complete || s.Lives > 1 || s.Life != 0 && s.Life != incarnations[id] {
+		restarted := s.Lives > 1 || (s.Life != 0 && s.Life != incarnations[id])
+		if complete || restarted {
 			delete(h, id)
 		}
 	}

@@ -91,7 +91,11 @@ func (c *call) respondWithoutGroup(g *catalog.Group, blockSize uint32) error {
 		c.send(http.StatusOK, "application/msgpack", c.out)
 		return nil
 	case g == nil:
-		return &apiError{status: http.StatusNotFound, text: fmt.Sprintf("no indexer for model=%s tenant_id=%s", k.Model, k.RoutingGroup), field: "model"}
+		return &apiError{
+			status: http.StatusNotFound,
+			text:   fmt.Sprintf("no indexer for model=%s tenant_id=%s", k.Model, k.RoutingGroup),
+			field:  "model",
+		}
 	default:
 		text := fmt.Sprintf("block_size mismatch for model=%s tenant_id=%s: existing=%d, requested=%d", k.Model, k.RoutingGroup, g.BlockSize, blockSize)
 		return &apiError{status: http.StatusBadRequest, text: text, field: "block_size"}

@@ -31,7 +31,9 @@ func (c *call) register() error {
 	if err := c.router.cfg.Access.Engines.check(&reg); err != nil {
 		return err
 	}
-	if err := c.router.cluster.Register(c.r.Context(), reg); err != nil && !(q.Dialect.Mooncake() && c.router.repeats(reg, err)) {
+	err = c.router.cluster.Register(c.r.Context(), reg)
+	repeated := err != nil && q.Dialect.Mooncake() && c.router.repeats(reg, err)
+	if err != nil && !repeated {
 		return err
 	}
 	if !q.Dialect.Mooncake() {
@@ -64,7 +66,11 @@ func (r *Router) repeats(reg catalog.Registration, err error) bool {
 func (r *Router) checkService(reg *catalog.Registration) error {
 	for _, s := range r.cluster.View().Sources() {
 		if s.Endpoint == reg.Endpoint && s.Instance != reg.Instance && s.Topic == reg.Topic {
-			return &apiError{status: http.StatusConflict, text: fmt.Sprintf("endpoint %s already belongs to instance %s", reg.Endpoint, s.Instance), field: "endpoint"}
+			return &apiError{
+				status: http.StatusConflict,
+				text:   fmt.Sprintf("endpoint %s already belongs to instance %s", reg.Endpoint, s.Instance),
+				field:  "endpoint",
+			}
 		}
 	}
 	return nil
@@ -114,7 +120,7 @@ func (c *call) unregisterService(u catalog.Unregistration) error {
 
 // reply responds to a Mooncake client in the encoding of its request.
 func (c *call) reply(status int, v map[string]any) error {
-	if c.req != nil && c.req.Msgpack {
+	if c.isMsgpack() {
 		return c.msgpack(status, v)
 	}
 	b, err := json.Marshal(v)

@@ -29,7 +29,11 @@ func (c *call) setReplicas() error {
 	}
 	n, err := strconv.Atoi(params.Get("count"))
 	if err != nil {
-		return &apiError{status: http.StatusBadRequest, text: "query parameter count: want a whole number, not " + strconv.Quote(params.Get("count")), field: "count"}
+		return &apiError{
+			status: http.StatusBadRequest,
+			text:   "query parameter count: want a whole number, not " + strconv.Quote(params.Get("count")),
+			field:  "count",
+		}
 	}
 	if err := c.router.cluster.SetReplicas(c.r.Context(), n); err != nil {
 		return err

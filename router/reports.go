@@ -19,7 +19,7 @@ type ReportRelay interface {
 
 // AcceptReport applies a body of POST /routing/report that another node has relayed, or that node's own figures.
 func (r *Router) AcceptReport(body []byte) error {
-	if r.hearMatches(body) || r.reports.MergeLedger(body) {
+	if r.receiveMatches(body) || r.reports.MergeLedger(body) {
 		return nil
 	}
 	_, err := r.acceptReport(body)

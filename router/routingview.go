@@ -16,7 +16,10 @@ import (
 
 // Collecting the streams' states costs time per rank, on every node, so they are reused for
 // longer in a larger fleet. A credited stream that fails changes the catalog, which ends the reuse.
-const stateAgePerRank, maxStateAge = 5 * time.Millisecond, 10 * time.Second
+const (
+	stateAgePerRank = 5 * time.Millisecond
+	maxStateAge     = 10 * time.Second
+)
 
 type streamHealth struct {
 	state StreamState
@@ -38,20 +41,23 @@ func (h *streamHealthCache) get(cluster Cluster, view *catalog.View) map[streamK
 		return h.streams
 	}
 	all := cluster.Streams()
-	age, unsettled := min(time.Duration(len(all))*stateAgePerRank, maxStateAge), false
+	age := min(time.Duration(len(all))*stateAgePerRank, maxStateAge)
+	unsettled := false
 	h.streams = make(map[streamKey]streamHealth, len(all))
 	for i := range all {
 		s := &all[i]
 		health := streamHealth{state: s.State}
 		if s.State == StreamPending || s.State == StreamFailed {
-			health.fault, unsettled = s.LastError, true
+			health.fault = s.LastError
+			unsettled = true
 		}
 		h.streams[streamKey{s.Instance, s.Rank}] = health
 	}
 	if unsettled {
 		age /= 5
 	}
-	h.index, h.expires = view.Index, time.Now().Add(age)
+	h.index = view.Index
+	h.expires = time.Now().Add(age)
 	return h.streams
 }
 
@@ -76,9 +82,11 @@ func (c *call) routingView(params url.Values) error {
 		for _, rank := range w.Ranks {
 			l := workers[i].Listeners[rankKey(rank.Rank)]
 			if s, ok := streams[streamKey{w.Instance, rank.Rank}]; ok {
-				l.Status, l.LastError = string(s.state), s.fault
+				l.Status = string(s.state)
+				l.LastError = s.fault
 			}
-			workers[i].Listeners[rankKey(rank.Rank)], states = l, append(states, StreamState(l.Status))
+			workers[i].Listeners[rankKey(rank.Rank)] = l
+			states = append(states, StreamState(l.Status))
 		}
 		workers[i].Status = string(aggregate(states))
 	}
@@ -98,7 +106,8 @@ func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth
 			if r.DynamoPublisher != 0 {
 				b = binary.AppendUvarint(b, r.DynamoPublisher)
 			}
-			for _, text := range [...]string{w.Instance, w.Group.Key.Model, w.Group.Key.RoutingGroup, r.ServingURL, r.EngineType, streams[streamKey{w.Instance, r.Rank}].fault} {
+			fault := streams[streamKey{w.Instance, r.Rank}].fault
+			for _, text := range [...]string{w.Instance, w.Group.Key.Model, w.Group.Key.RoutingGroup, r.ServingURL, r.EngineType, fault} {
 				b = append(binary.AppendUvarint(b, uint64(len(text))), text...)
 			}
 		}
@@ -111,7 +120,11 @@ func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth
 // viewOf returns whether a request for the worker list asks for api.RoutingView.
 func viewOf(params url.Values) (routing bool, err error) {
 	if view := params.Get("view"); view != "" && view != api.RoutingView {
-		return false, &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("invalid view %.80q: expected %s, or omit it", view, api.RoutingView), field: "view"}
+		return false, &apiError{
+			status: http.StatusBadRequest,
+			text:   fmt.Sprintf("invalid view %.80q: expected %s, or omit it", view, api.RoutingView),
+			field:  "view",
+		}
 	}
 	return params.Get("view") != "", nil
 }

@@ -55,7 +55,8 @@ func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *s
 	s.handler.Store(g.protectStarting(startingHandler(starting)))
 	s.servers = []*http.Server{s.server(requests, http.HandlerFunc(s.serve))}
 	if cfg.MaxConnections > 0 {
-		main, s.servers[0].ConnState = connlimit.New(main, cfg.MaxConnections, logger), connlimit.Track
+		main = connlimit.New(main, cfg.MaxConnections, logger)
+		s.servers[0].ConnState = connlimit.Track
 	}
 	if cfg.Access.TLS != nil {
 		main = tls.NewListener(main, cfg.Access.TLS)
@@ -69,7 +70,8 @@ func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *s
 		}
 		pprofServer := s.server(requests, g.protect("/debug/pprof", roleAdmin, pprofHandler()))
 		pprofServer.WriteTimeout = 0 // the client chooses a profile's duration
-		s.servers, listeners = append(s.servers, pprofServer), append(listeners, debug)
+		s.servers = append(s.servers, pprofServer)
+		listeners = append(listeners, debug)
 	}
 	if cfg.OnHandler != nil {
 		cfg.OnHandler(s.servers[0].Handler)

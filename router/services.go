@@ -14,9 +14,15 @@ func (c *call) services() error {
 	for _, w := range c.router.cluster.View().Workers() {
 		for _, r := range w.Ranks {
 			one := map[string]any{
-				"InstanceID": w.Instance, "DPRank": r.Rank, "TenantID": r.Group.RoutingGroup, "ModelName": r.Group.Model,
-				"LoraName": r.Lora, "BlockSize": r.BlockSize, "Endpoint": r.Endpoint, "ReplayEndpoint": r.ReplayEndpoint,
-				"Type": r.EngineType,
+				"InstanceID":     w.Instance,
+				"DPRank":         r.Rank,
+				"TenantID":       r.Group.RoutingGroup,
+				"ModelName":      r.Group.Model,
+				"LoraName":       r.Lora,
+				"BlockSize":      r.BlockSize,
+				"Endpoint":       r.Endpoint,
+				"ReplayEndpoint": r.ReplayEndpoint,
+				"Type":           r.EngineType,
 			}
 			if h := request.ProfileOf(r.Registration); h != nil {
 				one["HashProfile"] = h.Fields()
@@ -41,8 +47,12 @@ func (c *call) globalView() error {
 	for _, g := range view.Groups() {
 		instances := map[string]any{}
 		one := map[string]any{
-			"tenant_id": g.Key.RoutingGroup, "model_name": g.Key.Model, "lora_name": "", "block_size": g.BlockSize,
-			"instances": instances, "prefix_count": held[g.ID],
+			"tenant_id":    g.Key.RoutingGroup,
+			"model_name":   g.Key.Model,
+			"lora_name":    "",
+			"block_size":   g.BlockSize,
+			"instances":    instances,
+			"prefix_count": held[g.ID],
 		}
 		for _, w := range view.Workers() {
 			if w.Group.ID != g.ID {

@@ -45,7 +45,12 @@ func startingHandler(now func() Starting) http.HandlerFunc {
 		if serveStoredWorkers(w, r, s.StoredWorkers) {
 			return
 		}
-		out := api.Starting{Readiness: readiness(false, s.Wait), Node: s.Node, Version: s.Version, WaitingSeconds: uint64(time.Since(s.Since) / time.Second)}
+		out := api.Starting{
+			Readiness:      readiness(false, s.Wait),
+			Node:           s.Node,
+			Version:        s.Version,
+			WaitingSeconds: uint64(time.Since(s.Since) / time.Second),
+		}
 		status := http.StatusOK
 		switch r.URL.Path {
 		case "/health", "/status":

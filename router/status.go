@@ -41,7 +41,8 @@ func (c *call) status() error {
 		return err
 	}
 	r := c.router
-	workers, node := r.describeWorkers(), r.cluster.Status()
+	workers := r.describeWorkers()
+	node := r.cluster.Status()
 	out := api.Status{
 		Readiness:     readiness(r.cluster.Ready()),
 		Node:          node.Node,
@@ -82,8 +83,16 @@ func (c *call) status() error {
 func describeIndex(node *NodeStatus) api.Index {
 	x := &node.Index
 	out := api.Index{
-		Held: blocksByTier(x.Held), Distinct: x.Distinct, Chains: x.Chains, Frames: x.Frames, Faults: x.Faults,
-		Bytes: countsOrEmpty(x.Bytes), Reserved: x.Reserved, Translators: node.Translators, Limbo: x.Limbo, Lanes: []api.Lane{},
+		Held:        blocksByTier(x.Held),
+		Distinct:    x.Distinct,
+		Chains:      x.Chains,
+		Frames:      x.Frames,
+		Faults:      x.Faults,
+		Bytes:       countsOrEmpty(x.Bytes),
+		Reserved:    x.Reserved,
+		Translators: node.Translators,
+		Limbo:       x.Limbo,
+		Lanes:       []api.Lane{},
 	}
 	for _, l := range x.Lanes {
 		out.Lanes = append(out.Lanes, api.Lane{Queued: l.Queued, Busy: uint64(l.Busy.Milliseconds()), Frames: l.Frames})
@@ -107,16 +116,40 @@ func describeCluster(s *ClusterStatus) *api.Cluster {
 		return nil
 	}
 	out := &api.Cluster{
-		ID: s.ID, Leader: s.Leader, MapIndex: s.MapIndex, LeaseHeld: s.LeaseHeld, MapAgeMs: uint64(s.MapAge.Milliseconds()),
-		Members: s.Members, Alive: s.Alive, Replicas: s.Replicas, Protocol: s.Protocol, Balance: fourDigits(s.Balance), LogLag: s.LogLag,
-		Unready: s.Unready, Unowned: s.Unowned, Degraded: s.DegradedSlots, Unreadable: s.UnreadableSlots,
-		Striped: s.Striped, OwnersPerQuery: fourDigits(s.OwnersPerQuery),
-		Changes: s.Changes, Grace: uint64(s.Grace.Seconds()), Strangers: s.Strangers, Stalled: s.Stalled, Zones: s.Zones,
-		Machines: s.Machines, Shortfalls: s.Shortfalls,
+		ID:             s.ID,
+		Leader:         s.Leader,
+		MapIndex:       s.MapIndex,
+		LeaseHeld:      s.LeaseHeld,
+		MapAgeMs:       uint64(s.MapAge.Milliseconds()),
+		Members:        s.Members,
+		Alive:          s.Alive,
+		Replicas:       s.Replicas,
+		Protocol:       s.Protocol,
+		Balance:        fourDigits(s.Balance),
+		LogLag:         s.LogLag,
+		Unready:        s.Unready,
+		Unowned:        s.Unowned,
+		Degraded:       s.DegradedSlots,
+		Unreadable:     s.UnreadableSlots,
+		Striped:        s.Striped,
+		OwnersPerQuery: fourDigits(s.OwnersPerQuery),
+		Changes:        s.Changes,
+		Grace:          uint64(s.Grace.Seconds()),
+		Strangers:      s.Strangers,
+		Stalled:        s.Stalled,
+		Zones:          s.Zones,
+		Machines:       s.Machines,
+		Shortfalls:     s.Shortfalls,
 	}
 	if s.Disk.Known {
-		out.Disk = &api.Disk{Free: uint64(max(0, s.Disk.Free)), Low: s.Disk.Low, Full: s.Disk.Full, Stalled: s.Disk.Stalled, DamagedSnapshot: s.Disk.DamagedSnapshot}
-		out.Disk.SnapshotError = s.Disk.SnapshotError
+		out.Disk = &api.Disk{
+			Free:            uint64(max(0, s.Disk.Free)),
+			Low:             s.Disk.Low,
+			Full:            s.Disk.Full,
+			Stalled:         s.Disk.Stalled,
+			DamagedSnapshot: s.Disk.DamagedSnapshot,
+			SnapshotError:   s.Disk.SnapshotError,
+		}
 	}
 	return out
 }

@@ -87,7 +87,8 @@ func (e endpoints) conflict(s catalog.Source) string {
 		return fmt.Sprintf("worker %s is registered at the same endpoint: both get the same engine's blocks", other)
 	}
 	if other, ok := e.replays[s.ReplayEndpoint]; ok && other.Instance != s.Instance && other.Endpoint != s.Endpoint {
-		return fmt.Sprintf("worker %s has another endpoint and the same replay endpoint %s: one of them gets the other's blocks", other.Instance, s.ReplayEndpoint)
+		return fmt.Sprintf("worker %s has another endpoint and the same replay endpoint %s: one of them gets the other's blocks",
+			other.Instance, s.ReplayEndpoint)
 	}
 	return ""
 }

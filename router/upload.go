@@ -24,7 +24,8 @@ func newUpload(c *call) *upload {
 
 // grow moves the body, which has filled its buffer, to a larger one.
 func (u *upload) grow() error {
-	c, began := u.c, time.Now()
+	c := u.c
+	began := time.Now()
 	final := classOf(c.expectedLength())
 	class := classOf(quota.Capacity(int64(len(c.body.raw)), final.bytes()))
 	var err error
@@ -48,7 +49,8 @@ func (u *upload) grow() error {
 
 // enter replaces the call's grant by one for a body that is expected to reach the class final.
 func (u *upload) enter(final sizeClass, bytes int64) error {
-	c, memory := u.c, &u.c.router.memory
+	c := u.c
+	memory := &u.c.router.memory
 	u.final = final
 	if c.large == nil && final.bytes() > largeBody {
 		c.large = memory.large.NewGrant(&u.progress, u.interrupt)

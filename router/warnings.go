@@ -14,7 +14,10 @@ import (
 type warning struct{ kind, text string }
 
 // warningKinds lists the values of the "kind" label of kvcluster_stream_warnings.
-var warningKinds = []string{"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "memory_limit", "slow_replay", "replay_silent", "oversized_batch", "unknown_events", "awaits_dump", "stream"}
+var warningKinds = []string{
+	"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint",
+	"memory_limit", "slow_replay", "replay_silent", "oversized_batch", "unknown_events", "awaits_dump", "stream",
+}
 
 // orphansAfter is how long a stream is ingested before orphan blocks cause a warning. Healing needs a few
 // queries or another worker's dump.
@@ -42,15 +45,17 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		held += n
 	}
 	serving := s.State != StreamPaused && s.State != StreamFailed
+	alwaysSilent := s.LastEvent < 0 && s.Registered > r.cfg.SilentAfter
 	switch {
 	case strings.HasPrefix(rank.Endpoint, api.UnindexedEndpoint): // a stand-in has no events
 	case s.Batches > 0 && s.Events == 0 && s.Registered > r.cfg.SilentAfter:
 		add("idle_rank", "the stream has been open for %s and its endpoint sends batches, but none with an event of this rank", round(s.Registered))
-	case serving && s.LastEvent < 0 && s.Registered > r.cfg.SilentAfter && held > 0:
+	case serving && alwaysSilent && held > 0:
 		// The blocks were inherited or restored, so the endpoint is known to be right.
 		add("silent", "nothing arrived since this node reads the stream; its blocks are from before")
-	case serving && s.LastEvent < 0 && s.Registered > r.cfg.SilentAfter:
-		add("silent", "no event in %s, which is normal until a prompt fills a block; if one has, check that the engine publishes KV events at %s", round(s.Registered), rank.Endpoint)
+	case serving && alwaysSilent:
+		add("silent", "no event in %s, which is normal until a prompt fills a block; if one has, check that the engine publishes KV events at %s",
+			round(s.Registered), rank.Endpoint)
 	case serving && s.LastEvent > r.cfg.SilentAfter:
 		add("silent", "nothing arrived for %s", round(s.LastEvent))
 	}
@@ -60,13 +65,15 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		}
 	}
 	if s.BlockSizeMismatches > 0 {
-		add("block_size", "%d stores with blocks of %d tokens, registered with %d: they are not indexed", s.BlockSizeMismatches, s.SeenBlockSize, rank.BlockSize)
+		add("block_size", "%d stores with blocks of %d tokens, registered with %d: they are not indexed",
+			s.BlockSizeMismatches, s.SeenBlockSize, rank.BlockSize)
 	}
 	if s.Degraded != "" {
 		add("degraded", "events were lost and --on-loss=keep retained this rank's blocks; scores may be too high or too low: %s", s.Degraded)
 	}
 	if recent(s.SinceCleared) {
-		add("events_lost", "this rank's blocks were cleared %s ago because events were or may have been lost; scores may be too low until the engine stores them again", round(s.SinceCleared))
+		add("events_lost", "this rank's blocks were cleared %s ago because events were or may have been lost; scores may be too low until the engine stores them again",
+			round(s.SinceCleared))
 	}
 	if s.Refused {
 		add("refused", "the engine's hashes do not name prefixes: nothing of it is credited")
@@ -89,20 +96,24 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		add("shared_endpoint", "%s", s.shares)
 	}
 	for _, text := range s.Warnings {
-		switch text {
-		case s.ReplaySilent:
-			add("replay_silent", "%s", text)
-		case s.UnknownEvents:
-			add("unknown_events", "%s", text)
-		case s.Gapped:
-			add("awaits_dump", "%s", text)
-		case s.Oversized:
-			add("oversized_batch", "%s", text)
-		default:
-			add("stream", "%s", text)
-		}
+		out = append(out, warning{s.kindOf(text), text})
 	}
 	return out
+}
+
+// kindOf returns the kind of an entry of s.Warnings.
+func (s *StreamStatus) kindOf(text string) string {
+	switch text {
+	case s.ReplaySilent:
+		return "replay_silent"
+	case s.UnknownEvents:
+		return "unknown_events"
+	case s.Gapped:
+		return "awaits_dump"
+	case s.Oversized:
+		return "oversized_batch"
+	}
+	return "stream"
 }
 
 func round(d time.Duration) time.Duration { return d.Round(time.Second) }

@@ -51,9 +51,15 @@ func (r *Router) describeCatalog(view *catalog.View, streams rankStreams) []api.
 	out := make([]api.Worker, 0, len(workers))
 	for _, w := range workers {
 		worker := api.Worker{
-			Instance: api.ID(w.Instance), Source: "zmq", Model: w.Group.Key.Model, Group: w.Group.Key.RoutingGroup,
-			BlockSize: w.Group.BlockSize, Endpoints: map[string]string{}, Listeners: map[string]api.Listener{},
-			Draining: w.Drainers != 0, DrainedBy: drainerNames(w.Drainers),
+			Instance:  api.ID(w.Instance),
+			Source:    "zmq",
+			Model:     w.Group.Key.Model,
+			Group:     w.Group.Key.RoutingGroup,
+			BlockSize: w.Group.BlockSize,
+			Endpoints: map[string]string{},
+			Listeners: map[string]api.Listener{},
+			Draining:  w.Drainers != 0,
+			DrainedBy: drainerNames(w.Drainers),
 		}
 		var states []StreamState
 		for _, rank := range w.Ranks {
@@ -69,19 +75,33 @@ func (r *Router) describeCatalog(view *catalog.View, streams rankStreams) []api.
 
 // describeListener describes one rank; s is nil while no ingest node reports it.
 func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *StreamStatus) api.Listener {
-	l := api.Listener{Status: string(StreamPending), Registration: api.Registration{
-		Endpoint: rank.Endpoint, Replay: rank.ReplayEndpoint, Topic: rank.Topic, Lora: rank.Lora, Salt: rank.Salt, CountCopies: rank.CountCopies,
-		ServingURL: rank.ServingURL, NoFullReports: rank.NoFullReports,
-		DynamoPublisher: rank.DynamoPublisher, DynamoRecoveryPath: rank.DynamoRecoveryPath,
-	}}
-	l.Type = rank.EngineType
-	l.HashProfile = request.ProfileOf(rank.Registration).Describe()
-	l.Discovered = rank.Discovered
+	l := api.Listener{
+		Status:      string(StreamPending),
+		Type:        rank.EngineType,
+		HashProfile: request.ProfileOf(rank.Registration).Describe(),
+		Discovered:  rank.Discovered,
+		Registration: api.Registration{
+			Endpoint:           rank.Endpoint,
+			Replay:             rank.ReplayEndpoint,
+			Topic:              rank.Topic,
+			Lora:               rank.Lora,
+			Salt:               rank.Salt,
+			CountCopies:        rank.CountCopies,
+			ServingURL:         rank.ServingURL,
+			NoFullReports:      rank.NoFullReports,
+			DynamoPublisher:    rank.DynamoPublisher,
+			DynamoRecoveryPath: rank.DynamoRecoveryPath,
+		},
+	}
 	if s == nil {
 		return l
 	}
-	l.Status, l.Reader, l.LastError = string(s.State), s.Reader, s.LastError
-	l.Stream, l.Degraded, l.Notes = describeStream(rank, s), s.Degraded, s.Notes
+	l.Status = string(s.State)
+	l.Reader = s.Reader
+	l.LastError = s.LastError
+	l.Stream = describeStream(rank, s)
+	l.Degraded = s.Degraded
+	l.Notes = s.Notes
 	for _, x := range r.warnings(w, rank, s) {
 		l.Warnings = append(l.Warnings, x.text)
 		l.WarningKinds = append(l.WarningKinds, x.kind)
@@ -91,16 +111,27 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 
 func describeStream(rank catalog.Rank, s *StreamStatus) *api.Stream {
 	out := &api.Stream{
-		Batches: s.Batches, Events: s.Events, Gaps: s.Gaps, Losses: s.Losses, Replays: s.Replays, Lives: s.Lives,
-		Orphans: s.Orphans, OrphanBytes: s.OrphanBytes, Mismatches: s.BlockSizeMismatches,
-		Held: blocksByTier(s.Held), Rejected: countsOrEmpty(s.Rejected), LagUs: uint64(max(0, s.Lag.Microseconds())),
-		RecentlyShed: recent(s.SinceShed), LackingBlocks: s.Lacking,
+		Batches:       s.Batches,
+		Events:        s.Events,
+		Gaps:          s.Gaps,
+		Losses:        s.Losses,
+		Replays:       s.Replays,
+		Lives:         s.Lives,
+		Orphans:       s.Orphans,
+		OrphanBytes:   s.OrphanBytes,
+		Mismatches:    s.BlockSizeMismatches,
+		Held:          blocksByTier(s.Held),
+		Rejected:      countsOrEmpty(s.Rejected),
+		LagUs:         uint64(max(0, s.Lag.Microseconds())),
+		RecentlyShed:  recent(s.SinceShed),
+		LackingBlocks: s.Lacking,
 	}
 	if s.LastEvent >= 0 {
 		out.LastEventAgeMs = new(uint64(s.LastEvent.Milliseconds()))
 	}
 	if s.Life == rank.Life { // otherwise the sequences belong to an earlier incarnation
-		out.Sequence, out.Acknowledged = ifKnown(s.Sequence), ifKnown(s.Acknowledged)
+		out.Sequence = ifKnown(s.Sequence)
+		out.Acknowledged = ifKnown(s.Acknowledged)
 	}
 	return out
 }
@@ -110,10 +141,8 @@ func rankKey(rank uint32) string { return strconv.FormatUint(uint64(rank), 10) }
 // aggregate returns the state of a worker from those of its ranks.
 func aggregate(states []StreamState) StreamState {
 	for _, s := range streamStates {
-		for _, have := range states {
-			if have == s {
-				return s
-			}
+		if slices.Contains(states, s) {
+			return s
 		}
 	}
 	return StreamPending

@@ -46,9 +46,12 @@ func (d *diagnosis) backlogs(all []Backlog, members []Member) {
 	for _, b := range all {
 		sum := nodes[b.Node]
 		if b.AgeMs >= sum.AgeMs {
-			sum.AgeMs, sum.Cause, sum.Instance = b.AgeMs, b.Cause, b.Instance
+			sum.AgeMs = b.AgeMs
+			sum.Cause = b.Cause
+			sum.Instance = b.Instance
 		}
-		sum.Streams, sum.Paused = sum.Streams+b.Streams, sum.Paused+b.Paused
+		sum.Streams += b.Streams
+		sum.Paused += b.Paused
 		nodes[b.Node] = sum
 	}
 	grow := moreNodesHelp(members, func(m Member) bool {
@@ -56,7 +59,8 @@ func (d *diagnosis) backlogs(all []Backlog, members []Member) {
 		return behind || m.Load.nearlyFull()
 	})
 	for _, name := range slices.Sorted(maps.Keys(nodes)) {
-		b, streams := nodes[name], ""
+		b := nodes[name]
+		streams := ""
 		if b.Streams > 0 {
 			streams = " on " + count(b.Streams, "stream")
 		}

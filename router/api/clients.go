@@ -8,7 +8,12 @@ import (
 
 // A router's errors are a problem from minErrors in the window, and from these shares of its
 // requests. A few 4xx responses are the clients' own fault.
-const minErrors, failedShare, rejectedShare, unscoredShare = 3, 0.05, 0.9, 0.1
+const (
+	minErrors     = 3
+	failedShare   = 0.05
+	rejectedShare = 0.9
+	unscoredShare = 0.1
+)
 
 // clients adds one problem of each kind for all the routers that have it.
 func (d *diagnosis) clients(s *RoutingSummary) {
@@ -19,10 +24,12 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 		c := r.Clients
 		describe := func(n uint64) string { return fmt.Sprintf("%d of %d at %s", n, c.Requests, r.Name) }
 		if c.Failed >= minErrors && float64(c.Failed) >= failedShare*float64(c.Requests) {
-			failing, first.LastFailure = append(failing, describe(c.Failed)), cmp.Or(first.LastFailure, c.LastFailure)
+			failing = append(failing, describe(c.Failed))
+			first.LastFailure = cmp.Or(first.LastFailure, c.LastFailure)
 		}
 		if c.Rejected >= minErrors && float64(c.Rejected) >= rejectedShare*float64(c.Requests) {
-			rejecting, first.LastRejection = append(rejecting, describe(c.Rejected)), cmp.Or(first.LastRejection, c.LastRejection)
+			rejecting = append(rejecting, describe(c.Rejected))
+			first.LastRejection = cmp.Or(first.LastRejection, c.LastRejection)
 		}
 		if c.Unscored >= minErrors && float64(c.Unscored) >= unscoredShare*float64(c.Routed) {
 			unscored = append(unscored, fmt.Sprintf("%d of %d at %s", c.Unscored, c.Routed, r.Name))
@@ -40,16 +47,19 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 		}
 	}
 	if n := len(failing); n > 0 {
-		d.add("requests_failing", Critical, "requests failed in the last %d s: %s, last with %s; see kvcluster workers and the router's log", s.WindowSeconds, firstOf(failing, n), first.LastFailure)
+		d.add("requests_failing", Critical, "requests failed in the last %d s: %s, last with %s; see kvcluster workers and the router's log",
+			s.WindowSeconds, firstOf(failing, n), first.LastFailure)
 	}
 	if n := len(rejecting); n > 0 {
-		d.add("requests_rejected", Warning, "requests were rejected in the last %d s: %s, last with %s; check the clients' model names and keys, and the engines' logs", s.WindowSeconds, firstOf(rejecting, n), first.LastRejection)
+		d.add("requests_rejected", Warning, "requests were rejected in the last %d s: %s, last with %s; check the clients' model names and keys, and the engines' logs",
+			s.WindowSeconds, firstOf(rejecting, n), first.LastRejection)
 	}
 	if n := len(unscored); n > 0 {
 		d.add("requests_unscored", Warning, "requests had no cache scores in the last %d s: %s; %s", s.WindowSeconds, firstOf(unscored, n), remedy)
 	}
 	if route := first.RouteWithoutScores; route != "" {
-		d.add("route_without_scores", Warning, "requests to %s have no cache scores, because an engine refuses to tokenize them; start vLLM with --enable-scale-out", route)
+		d.add("route_without_scores", Warning, "requests to %s have no cache scores, because an engine refuses to tokenize them; start vLLM with --enable-scale-out",
+			route)
 	}
 	if first.DynamoFault != "" {
 		d.add("dynamo", Warning, "%s", first.DynamoFault)

@@ -55,7 +55,8 @@ func (p Partition) Striped() bool {
 
 // Replicas returns the lowest number of owners that accept approves, over the stripes.
 func (p Partition) Replicas(accept func(Owner) bool) int {
-	whole, byStripe := 0, make([]int, Stripes)
+	whole := 0
+	byStripe := make([]int, Stripes)
 	for _, o := range p.Owners {
 		if !accept(o) {
 			continue

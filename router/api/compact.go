@@ -140,7 +140,8 @@ type varints struct {
 func (v *varints) next(limit uint64) uint64 {
 	n, size := binary.Uvarint(v.rest)
 	if size <= 0 || n > limit {
-		v.rest, v.bad = nil, true
+		v.rest = nil
+		v.bad = true
 		return 0
 	}
 	v.rest = v.rest[size:]
@@ -166,8 +167,10 @@ func ParseCompactScores(body []byte, known *RankTable) (*RankScores, error) {
 	if len(body) < 8 {
 		return nil, errCompact
 	}
-	id, v := binary.LittleEndian.Uint64(body), varints{rest: body[8:]}
-	flags, ranks := v.next(math.MaxUint64), v.next(math.MaxInt32)
+	id := binary.LittleEndian.Uint64(body)
+	v := varints{rest: body[8:]}
+	flags := v.next(math.MaxUint64)
+	ranks := v.next(math.MaxInt32)
 	s := &RankScores{Table: known, Partial: flags&flagPartial != 0, Stale: flags&flagStale != 0}
 	if flags&flagTable != 0 {
 		s.Table = &RankTable{ID: id, Ranks: v.ranks(ranks)}

@@ -2,5 +2,7 @@
 // types; the CLI, the tests and other Go clients decode them.
 //
 // The package is meant for import. Fields may be added in any release and are never renamed or removed. /query and /dump
-// have their own allocation-free writers in package router.
+// have their own writers in the server, for speed.
+//
+// Diagnose derives a node's problems from these types.
 package api

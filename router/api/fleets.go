@@ -7,7 +7,10 @@ import (
 
 // The values of Listener.Type for the engines of a fleet that separates prefill from decode.
 // Discovery takes them from pod labels.
-const RolePrefill, RoleDecode = "prefill", "decode"
+const (
+	RolePrefill = "prefill"
+	RoleDecode  = "decode"
+)
 
 // DisaggregationAdvice tells the operator of such a fleet what to do.
 const DisaggregationAdvice = "kvcluster's proxy and picker do not pair prefill with decode engines; use llm-d's picker with kvcluster's plugin (docs/llm-d.md)"
@@ -37,6 +40,13 @@ func (w *Worker) Role() string {
 
 func (e *RoutedEngine) outForRole() bool { return e.Out == OutPrefillOnly || e.Out == OutDecodeOnly }
 
+// routesTo reports whether a reporting router serves the worker's routing group. s may be nil.
+func (s *RoutingSummary) routesTo(w *Worker) bool {
+	return s != nil && slices.ContainsFunc(s.Routers, func(r Router) bool {
+		return !r.Vanished && (w.Group == r.Group || w.Group == UnindexedGroup(r.Group))
+	})
+}
+
 // fleets adds the problems of workers that are served, but not as their fleet intends. Decode
 // labels alone are none: llm-d also gives them to engines that serve whole requests.
 func (d *diagnosis) fleets(workers []Worker, s *RoutingSummary) {
@@ -47,8 +57,7 @@ func (d *diagnosis) fleets(workers []Worker, s *RoutingSummary) {
 		if w.IsStandIn() {
 			standIns = append(standIns, string(w.Instance))
 		}
-		routes := func(r Router) bool { return !r.Vanished && (w.Group == r.Group || w.Group == UnindexedGroup(r.Group)) }
-		if role := w.Role(); role != "" && !w.Draining && s != nil && slices.ContainsFunc(s.Routers, routes) {
+		if role := w.Role(); role != "" && !w.Draining && s.routesTo(w) {
 			roles[role]++
 		}
 	}

@@ -51,7 +51,8 @@ func (d *diagnosis) outage(o Outage) {
 	case len(o.Engines) > 0 && o.Engines[0].outForRole() && o.AllOutAt > 0:
 		d.add("disaggregated", Critical, "no engine serves whole requests%s: %s; %s", group, firstOf(engines, o.RanksOut), DisaggregationAdvice)
 	case len(o.Engines) > 0 && o.Engines[0].outForRole():
-		d.add("disaggregated", Warning, "%d of %s out of service%s: %s; %s", o.RanksOut, count(o.Ranks, "rank"), group, firstOf(engines, o.RanksOut), DisaggregationAdvice)
+		d.add("disaggregated", Warning, "%d of %s out of service%s: %s; %s",
+			o.RanksOut, count(o.Ranks, "rank"), group, firstOf(engines, o.RanksOut), DisaggregationAdvice)
 	case o.AllOutAt > 0:
 		if o.AllOutAt < o.Routers {
 			group += fmt.Sprintf(" at %d of %d routers", o.AllOutAt, o.Routers)
@@ -79,8 +80,8 @@ func firstOf(names []string, total int) string {
 func (s *RoutingSummary) namesAsDown(w *Worker, rank string) bool {
 	return s != nil && slices.ContainsFunc(s.Outages, func(o Outage) bool {
 		return o.Group == w.Group && slices.ContainsFunc(o.Engines, func(e RoutedEngine) bool {
-			return e.Instance == string(w.Instance) && strconv.FormatUint(uint64(e.Rank), 10) == rank &&
-				(e.Out == OutUnreachable || e.Out == OutProbe || e.Out == OutLoading)
+			down := e.Out == OutUnreachable || e.Out == OutProbe || e.Out == OutLoading
+			return down && e.Instance == string(w.Instance) && strconv.FormatUint(uint64(e.Rank), 10) == rank
 		})
 	})
 }

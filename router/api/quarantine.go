@@ -23,10 +23,12 @@ func (q Quarantine) Describe(isolated bool) (phase, reason string) {
 // moreNodesHelp reports whether the load of a member that is behind or nearly full has nowhere else to go. The leader
 // moves it if most members have room.
 func moreNodesHelp(members []Member, full func(Member) bool) bool {
-	live, busy := 0, 0
+	live := 0
+	busy := 0
 	for _, m := range members {
 		if m.Alive && m.Phase == "active" {
-			if live++; full(m) {
+			live++
+			if full(m) {
 				busy++
 			}
 		}

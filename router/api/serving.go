@@ -13,9 +13,16 @@ func ParseServingURL(text string) (*url.URL, error) {
 	if err == nil && u.User != nil {
 		return nil, fmt.Errorf("invalid serving URL for host %.200q: remove the credentials", u.Host)
 	}
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.RawQuery != "" || u.Fragment != "" {
+	if err != nil || !isBaseURL(u) {
 		return nil, fmt.Errorf("invalid serving URL %.200q: expected http://host:port or https://host:port, optionally with a path", text)
 	}
-	u.Path, u.RawPath = strings.TrimSuffix(strings.TrimRight(u.Path, "/"), "/v1"), ""
+	u.Path = strings.TrimSuffix(strings.TrimRight(u.Path, "/"), "/v1")
+	u.RawPath = ""
 	return u, nil
+}
+
+func isBaseURL(u *url.URL) bool {
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	endsWithPath := u.RawQuery == "" && u.Fragment == ""
+	return isHTTP && u.Hostname() != "" && endsWithPath
 }

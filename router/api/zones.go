@@ -22,7 +22,8 @@ func (d *diagnosis) zones(zones []Zone) {
 		}
 	}
 	if len(names) > 0 {
-		d.add("zone_critical", Warning, "the cluster cannot lose zone %s; keep live nodes in three zones, and at least two replicas", firstOf(names, len(names)))
+		d.add("zone_critical", Warning, "the cluster cannot lose zone %s; keep live nodes in three zones, and at least two replicas",
+			firstOf(names, len(names)))
 	}
 }
 

@@ -48,6 +48,16 @@ var (
 	ErrRefused = errors.New("the node refused")
 )
 
+// A call passes through these functions:
+//
+//	spreader.query        spread.go     with Options.Spread, a query tries ready members first
+//	do                    client.go     tries each given address at most once
+//	attemptInCluster      identity.go   names the chosen cluster
+//	attemptUnlessFrozen   frozen.go     ends the attempt if the node is frozen
+//	attempt               query.go      chooses a query's encoding: hashes or tokens, packed or JSON
+//	once                  client.go     records what the response says about the node, and decodes it
+//	send                  send.go       uses Options.Handler, a direct connection or net/http
+
 // Client calls the nodes of one cluster. It is safe for concurrent use: each field is either immutable after
 // construction or synchronizes itself.
 type Client struct {
@@ -90,7 +100,8 @@ func NewWithOptions(server string, opts Options) (*Client, error) {
 			s = scheme + s
 		}
 		u, err := url.Parse(s)
-		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+		isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+		if !isHTTP || u.Host == "" {
 			return nil, fmt.Errorf("server address %q is not a URL like http://127.0.0.1:8090", s)
 		}
 		if plain && u.Port() == "" {
@@ -208,8 +219,14 @@ type response struct {
 var errTruncated = errors.New("truncated response")
 
 func (r call) retriable(err error) bool {
+	if errors.Is(err, ErrNoServer) {
+		return true
+	}
+	if !r.readOnly {
+		return false
+	}
 	var status *Error
-	return errors.Is(err, ErrNoServer) || r.readOnly && (errors.Is(err, errTruncated) || errors.As(err, &status) && status.Status >= 500)
+	return errors.Is(err, errTruncated) || (errors.As(err, &status) && status.Status >= 500)
 }
 
 // do tries each node at most once, starting with the one in use. out may be nil, a *[]byte for the raw body,
@@ -219,7 +236,8 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 		return err
 	}
 	var failed []error
-	first, n := c.at.Load(), uint32(len(c.bases))
+	first := c.at.Load()
+	n := uint32(len(c.bases))
 	for i := range n {
 		at := (first + i) % n
 		err := c.attemptInCluster(ctx, at, r, out)
@@ -238,6 +256,7 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 	return errors.Join(failed...)
 }
 
+// once makes one request, and records what the response says about the node.
 func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 	res, err := c.send(ctx, at, &r)
 	if res.header != nil {
@@ -256,8 +275,13 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 	if err != nil {
 		return err
 	}
+	return deliver(c.bases[at], r.path, res, out)
+}
+
+// deliver stores a response in out, or returns the error that it stands for.
+func deliver(base, path string, res response, out any) error {
 	if res.header.Get(startingHeader) != "" {
-		s := &Starting{Base: c.bases[at], Body: res.body}
+		s := &Starting{Base: base, Body: res.body}
 		_ = json.Unmarshal(res.body, s) // fields that cannot be decoded stay empty
 		return s
 	}
@@ -266,7 +290,7 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 		return nil
 	}
 	if res.status/100 != 2 {
-		u, _ := url.Parse(c.bases[at] + r.path) // the request was sent there
+		u, _ := url.Parse(base + path) // the request was sent there
 		refusal := statusError(res.status, res.body, u)
 		refusal.cluster = res.header.Get(api.ClusterHeader)
 		return refusal
@@ -278,8 +302,8 @@ func (c *Client) once(ctx context.Context, at uint32, r call, out any) error {
 		*out = res.body
 		return nil
 	}
-	path, _, _ := strings.Cut(r.path, "?")
-	return decode(path, res.body, out)
+	route, _, _ := strings.Cut(path, "?")
+	return decode(route, res.body, out)
 }
 
 func decode(path string, body []byte, out any) error {

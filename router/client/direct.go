@@ -18,7 +18,10 @@ import (
 )
 
 // Limits of the idle connections to one node. A gateway queries once per concurrent request.
-const maxIdle, idleTimeout = 256, 90 * time.Second
+const (
+	maxIdle     = 256
+	idleTimeout = 90 * time.Second
+)
 
 // maxDirectResponse bounds the bytes of a response that direct reads.
 const maxDirectResponse = 16 << 20
@@ -48,7 +51,8 @@ var errIndirect = errors.New("not sent directly")
 // newDirect returns nil for an address that needs TLS, a password or a proxy.
 func newDirect(base string, proxy proxyFunc) *direct {
 	u, err := url.Parse(base)
-	if err != nil || u.Scheme != "http" || u.User != nil || u.Port() == "" {
+	plainHTTP := err == nil && u.Scheme == "http"
+	if !plainHTTP || u.User != nil || u.Port() == "" {
 		return nil
 	}
 	if proxy != nil {
@@ -60,7 +64,8 @@ func newDirect(base string, proxy proxyFunc) *direct {
 }
 
 func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, header http.Header) (response, error) {
-	now, deadline := time.Now(), time.Time{}
+	now := time.Now()
+	deadline := time.Time{}
 	if timeout > 0 {
 		deadline = now.Add(timeout)
 	}
@@ -76,7 +81,8 @@ func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, heade
 	_ = c.SetDeadline(deadline) // a closed connection fails below
 	keep := context.AfterFunc(ctx, func() { c.Close() })
 	res, reusable, err := d.exchange(c, r, header)
-	if c.used = now; keep() && reusable {
+	c.used = now
+	if keep() && reusable {
 		d.put(c)
 	} else {
 		c.Close()
@@ -90,7 +96,8 @@ func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, heade
 
 func (d *direct) exchange(c *directConn, r *call, header http.Header) (_ response, reusable bool, _ error) {
 	c.out.Reset()
-	for _, s := range [...]string{"POST ", d.prefix, r.path, " HTTP/1.1\r\nHost: ", d.host, "\r\nContent-Length: ", strconv.Itoa(len(r.body) + len(r.prompt)), "\r\n"} {
+	length := strconv.Itoa(len(r.body) + len(r.prompt))
+	for _, s := range [...]string{"POST ", d.prefix, r.path, " HTTP/1.1\r\nHost: ", d.host, "\r\nContent-Length: ", length, "\r\n"} {
 		c.out.WriteString(s)
 	}
 	_ = header.Write(&c.out) // a Buffer does not fail; line breaks in values become spaces
@@ -105,10 +112,12 @@ func (d *direct) exchange(c *directConn, r *call, header http.Header) (_ respons
 		return response{}, false, err
 	}
 	body, err := io.ReadAll(resp.Body)
-	if err == nil && (resp.StatusCode < 200 || resp.StatusCode/100 == 3 || c.limited.N == 0) {
+	unusual := resp.StatusCode < 200 || resp.StatusCode/100 == 3 || c.limited.N == 0
+	if err == nil && unusual {
 		err = errIndirect
 	}
-	return response{resp.StatusCode, resp.Header, body}, err == nil && !resp.Close && c.in.Buffered() == 0, err
+	reusable = err == nil && !resp.Close && c.in.Buffered() == 0
+	return response{resp.StatusCode, resp.Header, body}, reusable, err
 }
 
 // take returns an idle connection, or nil.
@@ -116,7 +125,8 @@ func (d *direct) take() (c *directConn) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if last := len(d.idle) - 1; last >= 0 {
-		c, d.idle = d.idle[last], d.idle[:last]
+		c = d.idle[last]
+		d.idle = d.idle[:last]
 	}
 	return c
 }
@@ -125,7 +135,8 @@ func (d *direct) put(c *directConn) {
 	_ = c.SetDeadline(time.Time{})
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.idle = append(d.idle, c); len(d.idle) > maxIdle {
+	d.idle = append(d.idle, c)
+	if len(d.idle) > maxIdle {
 		d.closeOldest()
 	}
 	if !d.expiring {
@@ -141,7 +152,8 @@ func (d *direct) expire() {
 	for len(d.idle) > 0 && time.Since(d.idle[0].used) >= idleTimeout {
 		d.closeOldest()
 	}
-	if d.expiring = len(d.idle) > 0; d.expiring {
+	d.expiring = len(d.idle) > 0
+	if d.expiring {
 		time.AfterFunc(idleTimeout-time.Since(d.idle[0].used), d.expire)
 	}
 }
@@ -157,5 +169,6 @@ func (d *direct) closeIdle() {
 // closeOldest needs mu.
 func (d *direct) closeOldest() {
 	d.idle[0].Close()
-	d.idle[0], d.idle = nil, d.idle[1:]
+	d.idle[0] = nil
+	d.idle = d.idle[1:]
 }

@@ -25,7 +25,11 @@ func (c *Client) changeDrain(ctx context.Context, path string, instance api.ID, 
 	err = c.Post(ctx, path, map[string]any{"instance_id": instance, "by": by}, &state)
 	// An older node responds with 404 to the route itself.
 	if e, ok := errors.AsType[*Error](err); ok && e.Status == http.StatusNotFound && !strings.HasPrefix(e.Text, "instance ") {
-		err = &Error{Status: e.Status, Text: c.Base() + " has no route " + path + "; draining a worker requires version 0.3 or later on all nodes", kind: ErrRefused}
+		err = &Error{
+			Status: e.Status,
+			Text:   c.Base() + " has no route " + path + "; draining a worker requires version 0.3 or later on all nodes",
+			kind:   ErrRefused,
+		}
 	}
 	return state, err
 }

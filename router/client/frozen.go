@@ -21,7 +21,9 @@ func (c *Client) attemptUnlessFrozen(ctx context.Context, at uint32, r call, out
 
 func (c *Client) attemptUnless(ctx context.Context, at uint32, r call, out any, isFrozen func(context.Context, uint32) bool) error {
 	deadline, bounded := ctx.Deadline()
-	if bounded && time.Until(deadline) <= frozenAfter || c.timeout > 0 && c.timeout <= frozenAfter {
+	shortDeadline := bounded && time.Until(deadline) <= frozenAfter
+	shortTimeout := c.timeout > 0 && c.timeout <= frozenAfter
+	if shortDeadline || shortTimeout {
 		return c.attempt(ctx, at, r, out)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -49,7 +51,8 @@ func (c *Client) isFrozen(ctx context.Context, at uint32) bool {
 	ctx, cancel := context.WithTimeout(ctx, frozenAfter)
 	defer cancel()
 	other := false
-	for probes, n := c.probeAll(ctx), len(c.bases); n > 0; n-- {
+	probes := c.probeAll(ctx)
+	for range c.bases {
 		p := <-probes
 		if p.at == at && ctx.Err() == nil {
 			return false

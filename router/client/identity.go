@@ -32,7 +32,10 @@ type identity struct {
 }
 
 func (d *identity) init(bases []string, log *slog.Logger) {
-	d.bases, d.log, d.named, d.decided = bases, log, make([]string, len(bases)), make(chan struct{})
+	d.bases = bases
+	d.log = log
+	d.named = make([]string, len(bases))
+	d.decided = make(chan struct{})
 }
 
 // isDecided reports whether a cluster has been chosen.
@@ -66,7 +69,8 @@ func (d *identity) leading() (id string, votes int) {
 	}
 	for _, candidate := range append(d.chosen[:len(d.chosen):len(d.chosen)], d.named...) {
 		if candidate != "" && count[candidate] > votes {
-			id, votes = candidate, count[candidate]
+			id = candidate
+			votes = count[candidate]
 		}
 	}
 	return id, votes
@@ -88,7 +92,8 @@ func (d *identity) choose() {
 			voters++
 		}
 		if named != "" && named != id {
-			d.log.Warn("an index address belongs to another cluster and is skipped; check the list of servers", "address", d.bases[at], "its_cluster", named, "cluster", id)
+			d.log.Warn("an index address belongs to another cluster and is skipped; check the list of servers",
+				"address", d.bases[at], "its_cluster", named, "cluster", id)
 		}
 	}
 	d.certain = 2*votes > len(d.named) || voters == len(d.named)

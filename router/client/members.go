@@ -150,7 +150,8 @@ func (s *spreader) anyReady() (*member, *Client) {
 func (s *spreader) adopt(cluster string, listed []api.Member) {
 	wanted := map[string]api.Member{} // members that listen only on loopback may all have one address
 	for _, l := range listed {
-		if (l.Phase == "active" || l.Phase == "returning") && isHostPort(l.HTTP) && !wanted[l.HTTP].Alive {
+		serves := l.Phase == "active" || l.Phase == "returning"
+		if serves && isHostPort(l.HTTP) && !wanted[l.HTTP].Alive {
 			wanted[l.HTTP] = l
 		}
 	}
@@ -182,7 +183,10 @@ func (s *spreader) adopt(cluster string, listed []api.Member) {
 
 func isHostPort(address string) bool {
 	u, err := url.Parse("http://" + address)
-	return err == nil && net.JoinHostPort(u.Hostname(), u.Port()) == address && u.Hostname() != "" && u.Port() != ""
+	if err != nil {
+		return false
+	}
+	return u.Hostname() != "" && u.Port() != "" && net.JoinHostPort(u.Hostname(), u.Port()) == address
 }
 
 // routesTo returns the clients for a member. They use HTTPS if any given address does. Members advertise IP addresses,

@@ -38,10 +38,12 @@ func (p *packing) refuse() {
 
 // pack encodes the query as api.PackedQuery, in two parts. Spaces align the second, so that a node need not copy it.
 func (q Query) pack() (head, prompt []byte, err error) {
-	if prompt = littleEndian(q.Tokens); q.Hashes != nil {
+	prompt = littleEndian(q.Tokens)
+	if q.Hashes != nil {
 		prompt = littleEndian(q.Hashes)
 	}
-	q.Tokens, q.Hashes = nil, nil
+	q.Tokens = nil
+	q.Hashes = nil
 	fields, err := json.Marshal(q)
 	padding := "       "[:-(4+len(fields))&7]
 	head = binary.LittleEndian.AppendUint32(make([]byte, 0, len(fields)+12), uint32(len(fields)+len(padding)))

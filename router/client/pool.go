@@ -16,8 +16,8 @@ const (
 	pingTimeout = 5 * time.Second
 )
 
-// pool holds the connections to one address. A firewall, gateway or sidecar loses all of them at once, so one that
-// fails condemns the others. Otherwise each would cost a request before it is found dead.
+// pool holds the connections to one address. A firewall, gateway or sidecar loses all of them at once, so when one
+// fails, the others are dropped too. Otherwise each would cost a request before it is found dead.
 type pool struct {
 	direct *direct               // nil = only through net/http
 	custom http.RoundTripper     // Options.Transport, which replaces the rest
@@ -26,7 +26,7 @@ type pool struct {
 	mu        sync.Mutex
 	transport *http.Transport
 	trusted   *x509.CertPool // the latest result of roots
-	condemned time.Time
+	lastReset time.Time
 }
 
 func newPool(base string, opts Options, proxy proxyFunc) *pool {
@@ -80,16 +80,17 @@ func (p *pool) replaceTransport() {
 
 // failed takes the context of a request that got no complete response.
 func (p *pool) failed(ctx context.Context) {
-	if errors.Is(ctx.Err(), context.Canceled) && context.Cause(ctx) != errFrozen || p.custom != nil {
+	canceledByCaller := errors.Is(ctx.Err(), context.Canceled) && context.Cause(ctx) != errFrozen
+	if canceledByCaller || p.custom != nil {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	// Concurrent failures count once, and a handshake that takes longer than the timeout can finish.
-	if time.Since(p.condemned) < checkEvery {
+	if time.Since(p.lastReset) < checkEvery {
 		return
 	}
-	p.condemned = time.Now()
+	p.lastReset = time.Now()
 	p.replaceTransport()
 	if p.direct != nil {
 		p.direct.closeIdle()

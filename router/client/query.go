@@ -100,7 +100,8 @@ func (c *Client) sendQuery(ctx context.Context, at uint32, r call, out any) (err
 	if p := &c.packing[at]; p.accepted.Load() {
 		packed := r
 		packed.contentType = api.PackedQuery
-		if packed.body, packed.prompt, err = r.query.pack(); err != nil {
+		packed.body, packed.prompt, err = r.query.pack()
+		if err != nil {
 			return err
 		}
 		err = c.once(ctx, at, packed, out)
@@ -113,7 +114,8 @@ func (c *Client) sendQuery(ctx context.Context, at uint32, r call, out any) (err
 		}
 		p.refuse()
 	}
-	if r.body, err = json.Marshal(r.query); err != nil {
+	r.body, err = json.Marshal(r.query)
+	if err != nil {
 		return err
 	}
 	return c.once(ctx, at, r, out)

@@ -94,8 +94,10 @@ func (c *Client) roundTrip(ctx context.Context, at uint32, r *call, header http.
 		return res, noServer(c.bases[at], errors.Unwrap(err), c.timeout)
 	}
 	defer resp.Body.Close()
-	res.status, res.header = resp.StatusCode, resp.Header
-	if res.body, err = io.ReadAll(resp.Body); err != nil {
+	res.status = resp.StatusCode
+	res.header = resp.Header
+	res.body, err = io.ReadAll(resp.Body)
+	if err != nil {
 		c.pools[at].failed(ctx)
 		err = fmt.Errorf("%w: %w from %s: %w", ErrRefused, errTruncated, req.URL, err)
 	}
@@ -108,7 +110,10 @@ func (c *Client) serve(ctx context.Context, r *call, header http.Header) (respon
 	if err != nil {
 		return response{}, err
 	}
-	req.Header, req.ContentLength, req.Host, req.RemoteAddr = header, int64(len(r.body)+len(r.prompt)), "localhost", "local"
+	req.Header = header
+	req.ContentLength = int64(len(r.body) + len(r.prompt))
+	req.Host = "localhost"
+	req.RemoteAddr = "local"
 	w := recorder{status: http.StatusOK, header: http.Header{}}
 	c.handler.ServeHTTP(&w, req)
 	return response(w), nil

@@ -65,7 +65,7 @@ func (s *spreader) query(ctx context.Context, r call) (response, error) {
 		if m == nil {
 			break
 		}
-		res, err := s.ask(ctx, m, route, r)
+		res, err := s.queryMember(ctx, m, route, r)
 		if err == nil && (needed == 0 || catalogIndex(res.header) >= needed) {
 			return res, nil
 		}
@@ -113,8 +113,8 @@ func (s *spreader) readyExcept(except *member, now time.Time) ([]*member, []*bal
 	return s.ready, s.loads
 }
 
-// ask completes the query that pick began.
-func (s *spreader) ask(ctx context.Context, m *member, route *Client, r call) (res response, err error) {
+// queryMember completes the query that pick began.
+func (s *spreader) queryMember(ctx context.Context, m *member, route *Client, r call) (res response, err error) {
 	began := time.Now()
 	r.cluster = m.cluster
 	err = route.attemptUnless(ctx, 0, r, &res, func(ctx context.Context, _ uint32) bool { return s.isFrozen(ctx, m, route) })

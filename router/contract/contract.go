@@ -101,15 +101,31 @@ func Run(t *testing.T, site Site) {
 		name string
 		run  func(*suite)
 	}{
-		{"framework", (*suite).framework}, {"body limits", (*suite).limits}, {"health", (*suite).health}, {"peers", (*suite).peers},
-		{"register", (*suite).register}, {"endpoints", (*suite).endpoints}, {"unregister", (*suite).unregister}, {"workers", (*suite).workers},
+		{"framework", (*suite).framework},
+		{"body limits", (*suite).limits},
+		{"health", (*suite).health},
+		{"peers", (*suite).peers},
+		{"register", (*suite).register},
+		{"endpoints", (*suite).endpoints},
+		{"unregister", (*suite).unregister},
+		{"workers", (*suite).workers},
 		{"listener control", (*suite).listeners},
-		{"worked example", (*suite).workedExample}, {"prompts", (*suite).prompts}, {"namespaces", (*suite).namespaces}, {"hashes", (*suite).hashes},
+		{"worked example", (*suite).workedExample},
+		{"prompts", (*suite).prompts},
+		{"namespaces", (*suite).namespaces},
+		{"hashes", (*suite).hashes},
 		{"bigram pages", (*suite).bigram},
-		{"mooncake draft", (*suite).mooncakeDraft}, {"mooncake ranks", (*suite).mooncakeRanks}, {"mooncake long", (*suite).mooncakeLong},
-		{"mooncake JSON", (*suite).mooncakeJSON}, {"mooncake msgpack", (*suite).mooncakeMsgpack},
-		{"restarted conductor clients", (*suite).conductorClients}, {"conductor reasons", (*suite).conductorReasons}, {"limited queries", (*suite).limitedQueries},
-		{"explain", (*suite).explain}, {"explain forms", (*suite).explainForms}, {"dump", (*suite).dump},
+		{"mooncake draft", (*suite).mooncakeDraft},
+		{"mooncake ranks", (*suite).mooncakeRanks},
+		{"mooncake long", (*suite).mooncakeLong},
+		{"mooncake JSON", (*suite).mooncakeJSON},
+		{"mooncake msgpack", (*suite).mooncakeMsgpack},
+		{"restarted conductor clients", (*suite).conductorClients},
+		{"conductor reasons", (*suite).conductorReasons},
+		{"limited queries", (*suite).limitedQueries},
+		{"explain", (*suite).explain},
+		{"explain forms", (*suite).explainForms},
+		{"dump", (*suite).dump},
 	} {
 		t.Run(part.name, func(t *testing.T) {
 			s.T = t

@@ -69,7 +69,8 @@ func (s *suite) explain() {
 	s.expectAll(request(`"instance_id":"x"`), status(404, "instance x not found"))
 	s.expectAll(request(`"instance_id":603`), status(404, "model=elsewhere"))
 	// A score and its explanation agree.
-	s.expectAll(post("/query", `{"model_name":"explained","token_ids":[`+list(p)+`]}`), has(200, `{"instances":{"601":{"gpu":8,"cpu":12,"disk":12}}}`))
+	s.expectAll(post("/query", `{"model_name":"explained","token_ids":[`+list(p)+`]}`),
+		has(200, `{"instances":{"601":{"gpu":8,"cpu":12,"disk":12}}}`))
 }
 
 func (s *suite) explainForms() {
@@ -77,13 +78,16 @@ func (s *suite) explainForms() {
 	s.worker(g, "611", 0)
 	b := Blocks{Group: g, Tokens: prompt(12, 9), To: 2}
 	s.store(g, "611", 0, indexer.Device, b.Tokens, 0, 1)
-	tokens, l := list(b.Tokens), b.Locals()
+	tokens := list(b.Tokens)
+	l := b.Locals()
 	seq := blockhash.AppendSequence(nil, l)
 	for _, query := range []string{"token_ids=" + tokens, "block_hashes=" + list(l), "seq_hashes=" + list(seq)} {
 		s.expectAll(get("/explain?model_name=forms&instance_id=611&dp_rank=0&"+query), stops("all tiers@1 never_announced"))
 	}
 	text := func(a Answer) string {
-		for _, part := range []string{"worker 611 rank 0", "9 tokens (1 in an incomplete block", "4 tokens on the device", "0-3", "not held by any rank", "never_announced"} {
+		for _, part := range []string{
+			"worker 611 rank 0", "9 tokens (1 in an incomplete block", "4 tokens on the device", "0-3", "not held by any rank", "never_announced",
+		} {
 			if !strings.Contains(a.Body, part) {
 				return "the text lacks " + part
 			}
@@ -91,7 +95,8 @@ func (s *suite) explainForms() {
 		return ""
 	}
 	s.expectAll(get("/explain?format=text&model_name=forms&instance_id=611&token_ids="+tokens), status(200, ""), text)
-	s.expectAll(Request{Method: "GET", Path: "/explain?model_name=forms&instance_id=611&token_ids=" + tokens, Header: [2]string{"Accept", "text/plain"}}, status(200, ""), text)
+	s.expectAll(Request{Method: "GET", Path: "/explain?model_name=forms&instance_id=611&token_ids=" + tokens, Header: [2]string{"Accept", "text/plain"}},
+		status(200, ""), text)
 	for query, want := range map[string]check{
 		"instance_id=611&token_ids=1":                                            status(422, "model_name"),
 		"model_name=forms&token_ids=1":                                           status(422, "instance_id"),
@@ -115,7 +120,8 @@ func (s *suite) dump() {
 	b := Blocks{Instance: "701", Rank: 2, Group: g, Tier: indexer.Device, Tokens: prompt(13, 32), To: 2}
 	s.Store(s.T, b)
 	disk := b
-	disk.Tier, disk.From = indexer.Disk, 1
+	disk.Tier = indexer.Disk
+	disk.From = 1
 	s.Store(s.T, disk)
 	l := b.Locals()
 	type event struct {
@@ -170,7 +176,8 @@ func (s *suite) dump() {
 			return err.Error()
 		}
 		x := groups["org/model:v1\n\"x\":g:h"]
-		if len(groups) != 1 || x.BlockSize != 16 || x.Model != g.Model || x.Group != "g:h" {
+		described := x.BlockSize == 16 && x.Model == g.Model && x.Group == "g:h"
+		if len(groups) != 1 || !described {
 			return "want one group"
 		}
 		if got := blocks(x.Events); !slices.Equal(got, want) {
@@ -203,5 +210,6 @@ func (s *suite) dump() {
 	})
 	empty := Group{Model: "empty", BlockSize: 4}
 	s.worker(empty, "702", 0)
-	s.expectAll(get("/dump?model_name=empty"), is(200, `{"empty:default":{"block_size":4,"model_name":"empty","routing_group":"default","events":[]}}`))
+	s.expectAll(get("/dump?model_name=empty"),
+		is(200, `{"empty:default":{"block_size":4,"model_name":"empty","routing_group":"default","events":[]}}`))
 }

@@ -68,7 +68,8 @@ func (s *suite) framework() {
 		{"escaped key and value", "POST", "/query", js, `{"\u006dodel_name":"\u006d","token_ids":[]}`, 200, `"scores":{}`},
 		{"unknown query parameter", "GET", "/workers?x=1", "", "", 200, `"instance_id":1`},
 	} {
-		s.expectAll(Request{Method: c.method, Path: c.path, ContentType: c.contentType, Body: c.body}, status(c.status, c.contains), func(a Answer) string {
+		request := Request{Method: c.method, Path: c.path, ContentType: c.contentType, Body: c.body}
+		s.expectAll(request, status(c.status, c.contains), func(a Answer) string {
 			switch a.Status {
 			case 404, 405:
 				if a.Body != "" {
@@ -93,10 +94,15 @@ func (s *suite) framework() {
 func (s *suite) limits() {
 	s.worker(Group{Model: "limits", BlockSize: 4}, "2", 0)
 	padded := func(size int, rest string) string {
-		head, tail := `{"x":"`, `",`+rest+`}`
+		head := `{"x":"`
+		tail := `",` + rest + `}`
 		return head + strings.Repeat("a", size-len(head)-len(tail)) + tail
 	}
-	const query, byHash, peer = `"token_ids":[1,2,3,4],"model_name":"limits"`, `"block_hashes":[1],"model_name":"limits"`, `"url":"http://p"`
+	const (
+		query  = `"token_ids":[1,2,3,4],"model_name":"limits"`
+		byHash = `"block_hashes":[1],"model_name":"limits"`
+		peer   = `"url":"http://p"`
+	)
 	for _, c := range []struct {
 		path, rest   string
 		size, status int

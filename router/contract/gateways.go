@@ -22,17 +22,26 @@ func hashProfile(strategy, algorithm, projection string) object {
 func (s *suite) service(model, instance string, profile object) object {
 	endpoint, replay := s.Endpoint(s.T, instance, 0)
 	return object{
-		"endpoint": endpoint, "replay_endpoint": replay, "type": "vLLM", "modelname": model, "tenant_id": "default",
-		"instance_id": instance, "block_size": 4, "dp_rank": 0, "hash_profile": profile,
+		"endpoint":        endpoint,
+		"replay_endpoint": replay,
+		"type":            "vLLM",
+		"modelname":       model,
+		"tenant_id":       "default",
+		"instance_id":     instance,
+		"block_size":      4,
+		"dp_rank":         0,
+		"hash_profile":    profile,
 	}
 }
 
 // conductorClients follows Mooncake's proxies and vLLM's router: register at every start,
 // read an entry for each worker on a cold prompt, then read cumulative tiers.
 func (s *suite) conductorClients() {
-	g, tokens := Group{Model: "gateway", BlockSize: 4}, prompt(21, 16)
+	g := Group{Model: "gateway", BlockSize: 4}
+	tokens := prompt(21, 16)
 	profiles := map[string]object{
-		"gw-disk": hashProfile("vllm_v1", "sha256", "low64_be"), "gw-pool": hashProfile("sglang", "sha256_raw", "first64_be"),
+		"gw-disk": hashProfile("vllm_v1", "sha256", "low64_be"),
+		"gw-pool": hashProfile("sglang", "sha256_raw", "first64_be"),
 		"gw-cold": hashProfile("sglang_bigram", "sha256_raw", "first64_be"),
 	}
 	for id, profile := range profiles {
@@ -101,15 +110,18 @@ func (s *suite) conductorReasons() {
 	s.expectAll(query([]any{1}, 0), reason(400, "invalid_value"))
 	s.expectAll(Request{Method: "POST", Path: "/query", ContentType: "application/msgpack", Body: "\xc1"}, reason(400, "invalid_msgpack"))
 	s.expectAll(s.pack("/register", s.service("gateway", "gw-disk", hashProfile("sglang", "sha256", "first64_be"))), reason(400, "unsupported"))
-	s.expectAll(s.pack("/register", s.service("gateway", "gw-disk", hashProfile("vllm_v1", "sha256_cbor", "low64_be"))), reason(409, "invalid_registration"))
+	s.expectAll(s.pack("/register", s.service("gateway", "gw-disk", hashProfile("vllm_v1", "sha256_cbor", "low64_be"))),
+		reason(409, "invalid_registration"))
 }
 
 // limitedQueries: worker 82n holds n blocks on the device, and 821 holds five with its host tier.
 func (s *suite) limitedQueries() {
-	g, tokens := Group{Model: "limited", BlockSize: 4}, prompt(22, 20)
+	g := Group{Model: "limited", BlockSize: 4}
+	tokens := prompt(22, 20)
 	for n := range 5 {
 		id := fmt.Sprint(820 + n)
-		if s.worker(g, id, 0); n > 0 {
+		s.worker(g, id, 0)
+		if n > 0 {
 			s.store(g, id, 0, indexer.Device, tokens, 0, n)
 		}
 	}

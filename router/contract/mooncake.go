@@ -18,7 +18,8 @@ func (s *suite) mooncakeDraft() {
 	g := Group{Model: "draft", BlockSize: 2}
 	for rank := range uint32(2) {
 		endpoint, replay := s.Endpoint(s.T, "engine", rank)
-		s.change(post("/register", fmt.Sprintf(`{"modelname":"draft","type":"SGLang","instance_id":"engine","endpoint":%q,"replay_endpoint":%q,"block_size":2,"dp_rank":%d}`, endpoint, replay, rank)), status(200, ""))
+		const body = `{"modelname":"draft","type":"SGLang","instance_id":"engine","endpoint":%q,"replay_endpoint":%q,"block_size":2,"dp_rank":%d}`
+		s.change(post("/register", fmt.Sprintf(body, endpoint, replay, rank)), status(200, ""))
 	}
 	b := Blocks{Group: g, Tokens: []uint32{1, 15, 100, 55, 89, 7}, To: 3}
 	s.store(g, "engine", 0, indexer.Device, b.Tokens, 0, 2)
@@ -46,7 +47,8 @@ func (s *suite) mooncakeRanks() {
 	s.store(g, "501", 0, indexer.Device, b.Tokens, 0, 1)
 	s.store(g, "501", 1, indexer.Device, b.Tokens, 0, 2)
 	s.Remove(s.T, Blocks{Instance: "501", Rank: 1, Group: g, Tier: indexer.Device, Tokens: b.Tokens, To: 1})
-	s.expectAll(post("/query_by_hash", `{"model":"ranks","block_hashes":[`+list(b.Locals())+`]}`), is(200, `{"data":{"501":{"longest_matched":4,"GPU":4,"DP":{"0":4},"CPU":0,"DISK":0}}}`))
+	s.expectAll(post("/query_by_hash", `{"model":"ranks","block_hashes":[`+list(b.Locals())+`]}`),
+		is(200, `{"data":{"501":{"longest_matched":4,"GPU":4,"DP":{"0":4},"CPU":0,"DISK":0}}}`))
 }
 
 // mooncakeLong checks a long prefix whose last blocks alternate between device and host memory.
@@ -66,7 +68,8 @@ func (s *suite) mooncakeLong() {
 			s.Remove(s.T, gone)
 		}
 	}
-	s.expectAll(post("/query_by_hash", `{"model":"long","block_hashes":[`+list(b.Locals())+`,7,8]}`), is(200, `{"data":{"502":{"longest_matched":1200,"GPU":1160,"DP":{"0":1160},"CPU":1160,"DISK":0}}}`))
+	s.expectAll(post("/query_by_hash", `{"model":"long","block_hashes":[`+list(b.Locals())+`,7,8]}`),
+		is(200, `{"data":{"502":{"longest_matched":1200,"GPU":1160,"DP":{"0":1160},"CPU":1160,"DISK":0}}}`))
 }
 
 func (s *suite) mooncakeJSON() {
@@ -74,11 +77,15 @@ func (s *suite) mooncakeJSON() {
 		endpoint, replay := s.Endpoint(s.T, instance, rank)
 		return post("/register", fmt.Sprintf(`{"endpoint":%q,"replay_endpoint":%q,"modelname":"deepseek","block_size":4,%s}`, endpoint, replay, fields))
 	}
-	s.change(reg("node1", 0, `"type":"SGLang","instance_id":"node1","dp_rank":0,"tenant_id":"default","lora_name":""`), is(200, `{"status":"registered successfully","instance_id":"node1"}`))
-	s.change(reg("node2", 0, `"type":"SGLang","instance_id":"node2","dp_rank":0,"tenant_id":"default","lora_name":"sql","additionalsalt":"w8a8"`), is(200, `{"status":"registered successfully","instance_id":"node2"}`))
-	s.change(reg("507", 3, `"type":"Mooncake","instance_id":507,"dp_rank":3,"tenant_id":"tenant"`), is(200, `{"status":"registered successfully","instance_id":"507"}`))
+	s.change(reg("node1", 0, `"type":"SGLang","instance_id":"node1","dp_rank":0,"tenant_id":"default","lora_name":""`),
+		is(200, `{"status":"registered successfully","instance_id":"node1"}`))
+	s.change(reg("node2", 0, `"type":"SGLang","instance_id":"node2","dp_rank":0,"tenant_id":"default","lora_name":"sql","additionalsalt":"w8a8"`),
+		is(200, `{"status":"registered successfully","instance_id":"node2"}`))
+	s.change(reg("507", 3, `"type":"Mooncake","instance_id":507,"dp_rank":3,"tenant_id":"tenant"`),
+		is(200, `{"status":"registered successfully","instance_id":"507"}`))
 	s.expectAll(reg("node1", 0, `"type":"SGLang","instance_id":"node1","dp_rank":0`), status(200, "registered successfully"))
-	s.expectAll(reg("node1", 0, `"type":"vLLM","instance_id":"node1","dp_rank":0`), is(409, `{"error":"instance node1 dp_rank 0 already registered","reason":"instance node1 dp_rank 0 already registered"}`))
+	s.expectAll(reg("node1", 0, `"type":"vLLM","instance_id":"node1","dp_rank":0`),
+		is(409, `{"error":"instance node1 dp_rank 0 already registered","reason":"instance node1 dp_rank 0 already registered"}`))
 	for _, c := range []struct {
 		fields string
 		status int
@@ -93,7 +100,8 @@ func (s *suite) mooncakeJSON() {
 		{`"type":"vLLM","instance_id":"x","dp_rank":0,"cache_group":1`, 400, `"field":"cache_group"`},
 		{`"type":"vLLM","instance_id":"x","dp_rank":0,"tenant_id":"a","routing_group":"b"`, 400, "different"},
 	} {
-		s.expectAll(post("/register", `{"endpoint":"tcp://1.1.1.1:5557","modelname":"deepseek","block_size":4,`+c.fields+`}`), status(c.status, c.part))
+		s.expectAll(post("/register", `{"endpoint":"tcp://1.1.1.1:5557","modelname":"deepseek","block_size":4,`+c.fields+`}`),
+			status(c.status, c.part))
 	}
 
 	g := Group{Model: "deepseek", BlockSize: 4}
@@ -111,9 +119,12 @@ func (s *suite) mooncakeJSON() {
 	s.expectAll(query(`"block_size":4`), is(200, `{"default":{`+node1+`,"node2":`+miss+`}}`))
 	s.expectAll(query(`"block_size":4,"instance_id":"node2"`), is(200, `{"default":{"node2":`+miss+`}}`))
 	s.expectAll(query(`"block_size":4,"instance_id":"node1","tenant_id":"default"`), is(200, `{"default":{`+node1+`}}`))
-	s.expectAll(query(`"block_size":4,"lora_name":"sql","cache_salt":"w8a8"`), is(200, `{"default":{"node1":`+miss+`,"node2":{"longest_matched":12,"GPU":12,"DP":{"0":12},"CPU":0,"DISK":0}}}`))
-	s.expectAll(query(`"block_size":4,"tenant_id":"tenant"`), is(200, `{"tenant":{"507":{"longest_matched":4,"GPU":0,"DP":{"3":0},"CPU":0,"DISK":4}}}`))
-	s.expectAll(post("/query_by_hash", `{"model":"deepseek","block_size":4,"cache_salt":"any","seq_hashes":[`+list(blockhash.AppendSequence(nil, b.Locals()))+`,5]}`), is(200, `{"default":{`+node1+`,"node2":`+miss+`}}`))
+	s.expectAll(query(`"block_size":4,"lora_name":"sql","cache_salt":"w8a8"`),
+		is(200, `{"default":{"node1":`+miss+`,"node2":{"longest_matched":12,"GPU":12,"DP":{"0":12},"CPU":0,"DISK":0}}}`))
+	s.expectAll(query(`"block_size":4,"tenant_id":"tenant"`),
+		is(200, `{"tenant":{"507":{"longest_matched":4,"GPU":0,"DP":{"3":0},"CPU":0,"DISK":4}}}`))
+	s.expectAll(post("/query_by_hash", `{"model":"deepseek","block_size":4,"cache_salt":"any","seq_hashes":[`+list(blockhash.AppendSequence(nil, b.Locals()))+`,5]}`),
+		is(200, `{"default":{`+node1+`,"node2":`+miss+`}}`))
 	for _, c := range []struct {
 		fields string
 		status int
@@ -131,12 +142,13 @@ func (s *suite) mooncakeJSON() {
 		s.expectAll(query(c.fields), status(c.status, c.part))
 	}
 
-	s.change(post("/unregister", `{"type":"vLLM","modelname":"deepseek","tenant_id":"default","instance_id":"node1","block_size":4,"dp_rank":0}`), is(200,
-		`{"status":"unregistered successfully","removed_instances":["node1|default|0"]}`))
+	s.change(post("/unregister", `{"type":"vLLM","modelname":"deepseek","tenant_id":"default","instance_id":"node1","block_size":4,"dp_rank":0}`),
+		is(200, `{"status":"unregistered successfully","removed_instances":["node1|default|0"]}`))
 	s.expectAll(query(`"block_size":4`), is(200, `{"default":{"node2":`+miss+`}}`))
 	s.expectAll(post("/unregister", `{"modelname":"deepseek","instance_id":"node1","dp_rank":0}`), status(404, ""))
 	s.expectAll(post("/unregister", `{"modelname":"deepseek","instance_id":"507","dp_rank":3}`), status(404, "")) // registered for another tenant
-	s.change(post("/unregister", `{"type":"Mooncake","tenant_id":"tenant","instance_id":507}`), is(200, `{"status":"unregistered successfully","removed_instances":["507|tenant|3"]}`))
+	s.change(post("/unregister", `{"type":"Mooncake","tenant_id":"tenant","instance_id":507}`),
+		is(200, `{"status":"unregistered successfully","removed_instances":["507|tenant|3"]}`))
 }
 
 type object = map[string]any
@@ -175,8 +187,17 @@ func (s *suite) mooncakeMsgpack() {
 	reg := func(rank uint32, more object) Request {
 		endpoint, replay := s.Endpoint(s.T, "engine-a", rank)
 		v := object{
-			"endpoint": endpoint, "replay_endpoint": replay, "type": "SGLang", "modelname": "test-model", "lora_name": "",
-			"tenant_id": "default", "instance_id": "engine-a", "block_size": 4, "dp_rank": rank, "cache_group": 0, "hash_profile": profile,
+			"endpoint":        endpoint,
+			"replay_endpoint": replay,
+			"type":            "SGLang",
+			"modelname":       "test-model",
+			"lora_name":       "",
+			"tenant_id":       "default",
+			"instance_id":     "engine-a",
+			"block_size":      4,
+			"dp_rank":         rank,
+			"cache_group":     0,
+			"hash_profile":    profile,
 		}
 		for k, x := range more {
 			v[k] = x
@@ -187,7 +208,9 @@ func (s *suite) mooncakeMsgpack() {
 		s.change(reg(rank, nil), unpacked(200, same(object{"status": "registered successfully", "instance_id": "engine-a"})))
 	}
 	for field, bad := range map[string]any{
-		"type": "Other", "cache_group": 2, "hash_profile": object{"strategy": "vllm_v1", "algorithm": "md5", "python_hash_seed": "0", "index_projection": "low64_be"},
+		"type":         "Other",
+		"cache_group":  2,
+		"hash_profile": object{"strategy": "vllm_v1", "algorithm": "md5", "python_hash_seed": "0", "index_projection": "low64_be"},
 	} {
 		s.expectAll(reg(5, object{field: bad}), unpacked(400, func(m object) string {
 			if m["reason"] == nil || !strings.HasPrefix(fmt.Sprint(m["field"]), field) {
@@ -220,9 +243,15 @@ func (s *suite) mooncakeMsgpack() {
 	s.store(g, "engine-a", 1, indexer.Host, ids, 0, 2)
 	n := func(gpu, cpu int64) object { return object{"GPU": gpu, "CPU": cpu, "DISK": int64(0)} }
 	want := object{"instances": object{"engine-a": object{
-		"longest_matched": int64(8), "GPU": int64(4), "CPU": int64(8), "DISK": int64(0), "DP": object{"0": int64(0), "1": int64(4)},
-		"0": n(0, 0), "1": n(4, 8),
-		"dp": object{"0": int64(0), "1": int64(4)}, "rank_matches": object{"0": cumulative(0, 0, 0, 0), "1": cumulative(4, 8, 8, 8)},
+		"longest_matched": int64(8),
+		"GPU":             int64(4),
+		"CPU":             int64(8),
+		"DISK":            int64(0),
+		"DP":              object{"0": int64(0), "1": int64(4)},
+		"0":               n(0, 0),
+		"1":               n(4, 8),
+		"dp":              object{"0": int64(0), "1": int64(4)},
+		"rank_matches":    object{"0": cumulative(0, 0, 0, 0), "1": cumulative(4, 8, 8, 8)},
 	}}}
 	maps.Copy(want["instances"].(object)["engine-a"].(object), cumulative(4, 8, 8, 8))
 	var bin []byte
@@ -230,7 +259,8 @@ func (s *suite) mooncakeMsgpack() {
 		bin = append(bin, byte(id), byte(id>>8), byte(id>>16), byte(id>>24))
 	}
 	for _, tokens := range []any{ids, bin} {
-		s.expectAll(s.pack("/query", object{"model": "test-model", "lora_name": "", "tenant_id": "default", "block_size": 4, "token_ids": tokens}), unpacked(200, same(want)))
+		s.expectAll(s.pack("/query", object{"model": "test-model", "lora_name": "", "tenant_id": "default", "block_size": 4, "token_ids": tokens}),
+			unpacked(200, same(want)))
 	}
 	for _, v := range []object{
 		{"model": "nobody's", "block_size": 4, "token_ids": ids}, {"model": "test-model", "block_size": 8, "token_ids": ids},
@@ -238,7 +268,8 @@ func (s *suite) mooncakeMsgpack() {
 	} {
 		s.expectAll(s.pack("/query", v), unpacked(200, same(object{"instances": object{}})))
 	}
-	s.expectAll(s.pack("/query", object{"model": "test-model", "block_size": 4, "token_ids": []any{1, 2, -3}}), unpacked(400, field("token_ids", int64(2))))
+	s.expectAll(s.pack("/query", object{"model": "test-model", "block_size": 4, "token_ids": []any{1, 2, -3}}),
+		unpacked(400, field("token_ids", int64(2))))
 	s.expectAll(s.pack("/query", object{"model": "test-model", "block_size": 4, "token_ids": []byte{1, 0, 0}}), unpacked(400, func(m object) string {
 		return field("token_ids", m["index"])(m)
 	}))

@@ -32,7 +32,8 @@ func (s *suite) prompts() {
 	for _, id := range []string{"401", "402", "4010", "name"} {
 		s.worker(g, id, 0)
 	}
-	p, other := prompt(2, 18), prompt(3, 4)
+	p := prompt(2, 18)
+	other := prompt(3, 4)
 	s.store(g, "401", 0, indexer.Device, p, 0, 4)
 	s.store(g, "4010", 0, indexer.Device, p, 0, 4)
 	s.Remove(s.T, Blocks{Instance: "4010", Group: g, Tier: indexer.Device, Tokens: p, From: 2, To: 3}) // a hole
@@ -49,8 +50,10 @@ func (s *suite) prompts() {
 		s.expectAll(post("/query", `{"token_ids":[`+tokens+`],"model_name":"prompts"}`), is(200, noScores))
 	}
 	s.expectAll(post("/query_by_hash", `{"block_hashes":[],"model_name":"prompts"}`), is(200, noScores))
-	s.expectAll(post("/query", `{"token_ids":[1],"model_name":"prompts","routing_group":"x"}`), is(404, `{"error":"no indexer for model=prompts routing_group=x"}`))
-	s.expectAll(post("/query_by_hash", `{"block_hashes":[1],"model_name":"q:\"/"}`), is(404, `{"error":"no indexer for model=q:\"/ routing_group=default"}`))
+	s.expectAll(post("/query", `{"token_ids":[1],"model_name":"prompts","routing_group":"x"}`),
+		is(404, `{"error":"no indexer for model=prompts routing_group=x"}`))
+	s.expectAll(post("/query_by_hash", `{"block_hashes":[1],"model_name":"q:\"/"}`),
+		is(404, `{"error":"no indexer for model=q:\"/ routing_group=default"}`))
 	// Once the missing block is stored again, the blocks after it count too.
 	s.store(g, "4010", 0, indexer.Device, p, 2, 3)
 	s.expectAll(post("/query", `{"token_ids":[`+list(p)+`],"model_name":"prompts"}`), has(200, `{"scores":{"401":{"0":16},"4010":{"0":16}}}`))
@@ -66,8 +69,11 @@ func (s *suite) namespaces() {
 		s.Store(s.T, Blocks{Instance: id, Group: g, Tier: indexer.Device, Tokens: p, To: 1, Lora: ns[0], Salt: ns[1]})
 	}
 	for fields, want := range map[string]string{
-		``: "411", `,"lora_name":"","cache_salt":""`: "411", `,"lora_name":"adapter-a"`: "412",
-		`,"lora_name":"adapter-a","cache_salt":"tenant-a"`: "413", `,"cache_salt":"tenant-a"`: "",
+		``:                                "411",
+		`,"lora_name":"","cache_salt":""`: "411",
+		`,"lora_name":"adapter-a"`:        "412",
+		`,"lora_name":"adapter-a","cache_salt":"tenant-a"`: "413",
+		`,"cache_salt":"tenant-a"`:                         "",
 	} {
 		body := noScores
 		if want != "" {
@@ -82,7 +88,8 @@ func (s *suite) hashes() {
 	s.worker(g, "421", 0)
 	b := Blocks{Group: g, To: 2}
 	for i := uint32(0); ; i++ { // a prompt whose second hash is negative when it is signed
-		if b.Tokens = prompt(100+i, 8); b.Locals()[1]>>63 != 0 {
+		b.Tokens = prompt(100+i, 8)
+		if b.Locals()[1]>>63 != 0 {
 			break
 		}
 	}
@@ -124,7 +131,8 @@ func (s *suite) bigram() {
 	p := prompt(5, 13)
 	s.store(g, "431", 0, indexer.Device, p, 0, 2)
 	query := post("/query", `{"token_ids":[`+list(p)+`],"model_name":"pages"}`)
-	s.expectAll(query, is(200, `{"scores":{"431":{"0":8}},"frequencies":[],"instances":{"431":{"longest_matched":8,"gpu":8,"dp":{"0":8},"cpu":8,"disk":8}}}`))
+	s.expectAll(query,
+		is(200, `{"scores":{"431":{"0":8}},"frequencies":[],"instances":{"431":{"longest_matched":8,"gpu":8,"dp":{"0":8},"cpu":8,"disk":8}}}`))
 	s.Store(s.T, Blocks{Instance: "432", Group: g, Tier: indexer.Device, Tokens: p, To: 3, Bigram: true})
 	s.expectAll(query, is(200, `{"scores":{"431":{"0":8},"432":{"0":12}},"frequencies":[],"instances":{
 	  "431":{"longest_matched":8,"gpu":8,"dp":{"0":8},"cpu":8,"disk":8},"432":{"longest_matched":12,"gpu":12,"dp":{"0":12},"cpu":12,"disk":12}}}`))

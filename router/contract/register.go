@@ -15,8 +15,10 @@ func (s *suite) register() {
 	s.expectAll(reg(`"instance_id":"101"`), is(409, `{"error":"instance 101 dp_rank 0 already registered"}`))
 	s.change(reg(`"instance_id":101,"dp_rank":1,"replay_endpoint":"tcp://127.0.0.1:5558"`), ok)
 	s.change(reg(`"instance_id":101,"dp_rank":2,"replay_endpoint":null,"lora_name":null`), ok)
-	s.expectAll(reg(`"instance_id":101,"dp_rank":3,"routing_group":"g"`), is(409, `{"error":"instance 101 is already registered for model=registered routing_group=default"}`))
-	s.expectAll(reg(`"instance_id":102,"block_size":32`), is(409, `{"error":"block_size mismatch for model=registered routing_group=default: existing=16, requested=32"}`))
+	s.expectAll(reg(`"instance_id":101,"dp_rank":3,"routing_group":"g"`),
+		is(409, `{"error":"instance 101 is already registered for model=registered routing_group=default"}`))
+	s.expectAll(reg(`"instance_id":102,"block_size":32`),
+		is(409, `{"error":"block_size mismatch for model=registered routing_group=default: existing=16, requested=32"}`))
 	s.change(reg(`"instance_id":18446744073709551615`), ok)
 	s.change(reg(`"instance_id":103,"tenant_id":"ignored","additional_salt":"unused","other":[]`), ok)
 	s.expectAll(get("/workers?model_name=registered"), func(a Answer) string {
@@ -60,11 +62,17 @@ func (s *suite) endpoints() {
 		s.change(reg(good, ""), is(201, `{"status":"ok"}`))
 	}
 	for bad, why := range map[string]string{
-		"host:1": "missing scheme", "tcp://": "missing address", "tcp://host": "missing TCP port", "tcp://::1:5": "missing TCP port",
-		"tcp://:5": "missing TCP host", "tcp://[::1:5": "missing closing `]`", "udp://h:1": "unsupported scheme `udp`",
+		"host:1":       "missing scheme",
+		"tcp://":       "missing address",
+		"tcp://host":   "missing TCP port",
+		"tcp://::1:5":  "missing TCP port",
+		"tcp://:5":     "missing TCP host",
+		"tcp://[::1:5": "missing closing `]`",
+		"udp://h:1":    "unsupported scheme `udp`",
 	} {
 		s.expectAll(reg(bad, ""), is(400, fmt.Sprintf(`{"error":"invalid ZMQ endpoint `+"`%s`: %s"+`"}`, bad, why)))
-		s.expectAll(reg("tcp://h:1", bad), is(400, fmt.Sprintf(`{"error":"invalid replay endpoint `+"`%s`: invalid ZMQ endpoint `%s`: %s"+`"}`, bad, bad, why)))
+		s.expectAll(reg("tcp://h:1", bad),
+			is(400, fmt.Sprintf(`{"error":"invalid replay endpoint `+"`%s`: invalid ZMQ endpoint `%s`: %s"+`"}`, bad, bad, why)))
 	}
 	s.expectAll(reg("tcp://h:70000", ""), status(400, "invalid TCP port: "))
 	// Endpoints are checked before conflicts.
@@ -79,8 +87,10 @@ func (s *suite) unregister() {
 	s.worker(g, "301", 0)
 	s.worker(g, "301", 1)
 	s.expectAll(un(`"instance_id":301,"model_name":"other"`), is(404, `{"error":"instance 301 not found"}`))
-	s.expectAll(un(`"instance_id":301,"model_name":"leaving","routing_group":"g"`), is(404, `{"error":"instance 301 is registered for model=leaving routing_group=default"}`))
-	s.expectAll(un(`"instance_id":301,"model_name":"leaving","routing_group":"default","dp_rank":7`), is(404, `{"error":"instance 301 dp_rank 7 not found"}`))
+	s.expectAll(un(`"instance_id":301,"model_name":"leaving","routing_group":"g"`),
+		is(404, `{"error":"instance 301 is registered for model=leaving routing_group=default"}`))
+	s.expectAll(un(`"instance_id":301,"model_name":"leaving","routing_group":"default","dp_rank":7`),
+		is(404, `{"error":"instance 301 dp_rank 7 not found"}`))
 	s.change(un(`"instance_id":301,"model_name":"leaving","routing_group":"default","dp_rank":1`), ok)
 	s.expectAll(get("/workers?model_name=leaving"), func(a Answer) string {
 		if !strings.Contains(a.Body, `"endpoints":{"0":`) || strings.Contains(a.Body, `"1":`) {
@@ -97,20 +107,29 @@ func (s *suite) unregister() {
 	s.worker(g, "302", 1)
 	s.change(un(`"instance_id":302,"model_name":"leaving","dp_rank":9,"tenant_id":5,"routing_group":null`), ok)
 	s.expectAll(get("/workers?model_name=leaving"), is(200, `[]`))
-	for _, fields := range []string{``, `"instance_id":1`, `"model_name":"m"`, `"instance_id":1,"model_name":5`, `"instance_id":1,"model_name":"m","dp_rank":-1`} {
+	for _, fields := range []string{
+		``, `"instance_id":1`, `"model_name":"m"`, `"instance_id":1,"model_name":5`, `"instance_id":1,"model_name":"m","dp_rank":-1`,
+	} {
 		s.expectAll(un(fields), status(422, ""))
 	}
 }
 
 func (s *suite) workers() {
-	s.change(post("/register", `{"instance_id":20,"endpoint":"tcp://127.0.0.1:15590","model_name":"llama3","routing_group":"acme","block_size":4}`), is(201, `{"status":"ok"}`))
-	s.expectAll(get("/workers?model_name=llama3"), has(200, `[{"instance_id":20,"source":"zmq","status":"pending","model_name":"llama3","routing_group":"acme","block_size":4,
+	s.change(post("/register", `{"instance_id":20,"endpoint":"tcp://127.0.0.1:15590","model_name":"llama3","routing_group":"acme","block_size":4}`),
+		is(201, `{"status":"ok"}`))
+	s.expectAll(get("/workers?model_name=llama3"),
+		has(200, `[{"instance_id":20,"source":"zmq","status":"pending","model_name":"llama3","routing_group":"acme","block_size":4,
 	  "endpoints":{"0":"tcp://127.0.0.1:15590"},"listeners":{"0":{"endpoint":"tcp://127.0.0.1:15590","status":"pending"}}}]`))
-	s.change(post("/register", `{"instance_id":"engine \"a\"","dp_rank":1,"endpoint":"tcp://127.0.0.1:15591","model_name":"llama4","routing_group":"acme","block_size":4}`), is(201, `{"status":"ok"}`))
+	s.change(post("/register", `{"instance_id":"engine \"a\"","dp_rank":1,"endpoint":"tcp://127.0.0.1:15591","model_name":"llama4","routing_group":"acme","block_size":4}`),
+		is(201, `{"status":"ok"}`))
 	s.expectAll(get("/workers?model_name=llama4"), has(200, `[{"instance_id":"engine \"a\"","endpoints":{"1":"tcp://127.0.0.1:15591"}}]`))
 	for query, want := range map[string]string{
-		"?model_name=llama3": `[{}]`, "?routing_group=acme": `[{},{}]`, "?model_name=llama3&routing_group=acme": `[{}]`,
-		"?model_name=llama3&routing_group=default": `[]`, "?model_name=": `[]`, "?routing_group=acme&tenant_id=zzz": `[{},{}]`,
+		"?model_name=llama3":                       `[{}]`,
+		"?routing_group=acme":                      `[{},{}]`,
+		"?model_name=llama3&routing_group=acme":    `[{}]`,
+		"?model_name=llama3&routing_group=default": `[]`,
+		"?model_name=":                             `[]`,
+		"?routing_group=acme&tenant_id=zzz":        `[{},{}]`,
 	} {
 		s.expectAll(get("/workers"+query), has(200, want))
 	}
@@ -120,7 +139,8 @@ func (s *suite) listeners() {
 	g := Group{Model: "listeners", BlockSize: 4}
 	s.worker(g, "5", 0)
 	s.worker(g, "5", 2)
-	const pause, resume = "/test/pause_listener", "/test/resume_listener"
+	const pause = "/test/pause_listener"
+	const resume = "/test/resume_listener"
 	s.expectAll(post(pause, `{"instance_id":9}`), is(404, `{"error":"instance 9 not found"}`))
 	s.expectAll(post(pause, `{"instance_id":5,"dp_rank":1}`), is(404, `{"error":"instance 5 dp_rank 1 not found"}`))
 	s.expectAll(post(pause, `{"dp_rank":1}`), status(422, "instance_id"))

@@ -37,21 +37,24 @@ type History struct {
 
 // Run adds a sample at every step until ctx ends.
 func (h *History) Run(ctx context.Context, read func() Totals) {
-	before, began := read(), time.Now()
+	before := read()
+	began := time.Now()
 	for tick := time.Tick(step); ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick:
 		}
-		now, s := read(), sample{end: time.Now()}
+		now := read()
+		s := sample{end: time.Now()}
 		s.EventsPerSecond = float64(now.Events-before.Events) / max(s.end.Sub(began), step).Seconds()
 		s.LagP50, s.LagP99 = quantiles(cumulative(now.Lag), cumulative(before.Lag))
 		s.QueryP50, s.QueryP99 = quantiles(now.Queries, before.Queries)
 		if m := now.Matches; m != nil {
 			s.MatchShare = new(float64(m.MatchedBlocks) / float64(m.QueriedBlocks))
 		}
-		before, began = now, s.end
+		before = now
+		began = s.end
 		h.mu.Lock()
 		h.samples = append(h.samples[max(0, len(h.samples)-kept+1):], s)
 		h.mu.Unlock()
@@ -73,7 +76,8 @@ func cumulative(h indexer.Histogram) (l api.Latency) {
 	for i, n := range h.Counts {
 		l.Count += n
 		if i < len(h.Bounds) {
-			l.Bounds, l.Cumulative = append(l.Bounds, h.Bounds[i].Seconds()), append(l.Cumulative, l.Count)
+			l.Bounds = append(l.Bounds, h.Bounds[i].Seconds())
+			l.Cumulative = append(l.Cumulative, l.Count)
 		}
 	}
 	return l
@@ -86,13 +90,16 @@ func quantiles(now, before api.Latency) (p50, p99 float64) {
 		return 0, 0
 	}
 	at := func(quantile float64) float64 {
-		rank, low, below := quantile*float64(now.Count-before.Count), 0.0, 0.0
+		rank := quantile * float64(now.Count-before.Count)
+		low := 0.0
+		below := 0.0
 		for i, bound := range now.Bounds {
 			upTo := float64(now.Cumulative[i] - before.Cumulative[i])
 			if upTo >= rank {
 				return low + (bound-low)*(rank-below)/(upTo-below)
 			}
-			low, below = bound, upTo
+			low = bound
+			below = upTo
 		}
 		return low
 	}

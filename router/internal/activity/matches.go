@@ -11,8 +11,8 @@ import (
 
 const (
 	windowSteps = 12
-	// heardFor is how long another node's window counts. It allows for one lost message.
-	heardFor = 5 * step / 2
+	// remoteTTL is how long another node's window counts. It allows for one lost message.
+	remoteTTL = 5 * step / 2
 )
 
 // Matches counts how much of this node's queries the best rank held, and has the same figures of the other nodes.
@@ -23,10 +23,10 @@ type Matches struct {
 
 	mu      sync.Mutex               // guards the fields below
 	earlier [windowSteps]api.Matches // the totals at the last steps, oldest first
-	others  map[uint64]heard         // by process
+	others  map[uint64]remoteWindow  // by process
 }
 
-type heard struct {
+type remoteWindow struct {
 	api.Matches
 	at time.Time
 }
@@ -53,10 +53,13 @@ func (m *Matches) Totals() api.Matches {
 }
 
 func (m *Matches) windowLocked() api.Matches {
-	now, before := m.Totals(), m.earlier[0]
+	now := m.Totals()
+	before := m.earlier[0]
 	w := api.Matches{WindowSeconds: uint64(windowSteps * step / time.Second), Queries: now.Queries - before.Queries}
 	if w.Queries > 0 {
-		w.QueriedBlocks, w.MatchedBlocks, w.Unmatched = now.QueriedBlocks-before.QueriedBlocks, now.MatchedBlocks-before.MatchedBlocks, now.Unmatched
+		w.QueriedBlocks = now.QueriedBlocks - before.QueriedBlocks
+		w.MatchedBlocks = now.MatchedBlocks - before.MatchedBlocks
+		w.Unmatched = now.Unmatched
 	}
 	return w
 }
@@ -68,18 +71,18 @@ func (m *Matches) Step() api.Matches {
 	w := m.windowLocked()
 	copy(m.earlier[:], m.earlier[1:])
 	m.earlier[windowSteps-1] = m.Totals()
-	maps.DeleteFunc(m.others, func(_ uint64, h heard) bool { return time.Since(h.at) > heardFor })
+	maps.DeleteFunc(m.others, func(_ uint64, h remoteWindow) bool { return time.Since(h.at) > remoteTTL })
 	return w
 }
 
-// Hear stores the window of another node's process.
-func (m *Matches) Hear(process uint64, w api.Matches) {
+// Receive stores the window of another node's process.
+func (m *Matches) Receive(process uint64, w api.Matches) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.others == nil {
-		m.others = map[uint64]heard{}
+		m.others = map[uint64]remoteWindow{}
 	}
-	m.others[process] = heard{w, time.Now()}
+	m.others[process] = remoteWindow{w, time.Now()}
 }
 
 // Sum returns the windows of all nodes, or nil without queries.

@@ -84,7 +84,8 @@ func (l *listener) Accept() (net.Conn, error) {
 		}
 		if time.Since(l.warned) >= warnEvery {
 			l.warned = time.Now()
-			l.log.Warn("too many HTTP connections, so idle ones are closed; look for a client that leaks them, or raise the limit on open files", "limit", l.limit)
+			l.log.Warn("too many HTTP connections, so idle ones are closed; look for a client that leaks them, or raise the limit on open files",
+				"limit", l.limit)
 		}
 		if idlest != nil {
 			idlest.Close()
@@ -107,7 +108,8 @@ func (l *listener) add(c *conn) (added bool, idlest *conn) {
 	oldest := int64(time.Since(l.began) - minIdle)
 	for other := range l.open {
 		if since := other.idleSince.Load(); since != 0 && since <= oldest {
-			idlest, oldest = other, since
+			idlest = other
+			oldest = since
 		}
 	}
 	return false, idlest

@@ -59,7 +59,11 @@ func cumulativeOf(found *score.Result, p score.Place) cumulative {
 	return cumulative{min(d[indexer.Device], length), min(d[indexer.Host], length), min(shared, length), length}
 }
 
-const cumulativeFields, perTierFields = 6, 3
+// The numbers of fields that packCumulative and packPerTier append.
+const (
+	cumulativeFields = 6
+	perTierFields    = 3
+)
 
 // packCumulative appends the current field names and the earlier gpu and cpu.
 func packCumulative(b []byte, found *score.Result, c cumulative) []byte {

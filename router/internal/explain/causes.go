@@ -13,27 +13,29 @@ func (e explainer) findStops() {
 	device := int(e.walk[indexer.Device])
 	all := int(e.walk.Longest())
 	if len(e.states) == 0 {
-		e.stops = []stop{{"all tiers", 0, []cause{{"prompt_too_short",
-			fmt.Sprintf("%d tokens are less than one block of %d", len(e.Prompt.Tokens), e.Group.BlockSize)}}}}
+		text := fmt.Sprintf("%d tokens are less than one block of %d", len(e.Prompt.Tokens), e.Group.BlockSize)
+		e.addStop("all tiers", 0, cause{"prompt_too_short", text})
 		return
 	}
 	if device < all {
-		e.stops = append(e.stops, stop{"device", device, []cause{{"lower_tier",
-			"the block is held in " + tierList(e.states[device].Tiers) + ", not on the device"}}})
+		text := "the block is held in " + tierList(e.states[device].Tiers) + ", not on the device"
+		e.addStop("device", device, cause{"lower_tier", text})
 	}
-	if all == len(e.states) {
-		return
+	switch {
+	case all == len(e.states):
+	case e.limit != nil:
+		e.addStop("all tiers", all, *e.limit)
+	case e.states[all].Tiers != 0:
+		text := "the block is held in " + tierList(e.states[all].Tiers) +
+			", but an earlier block is only in a lower tier: a score cannot return to a higher tier"
+		e.addStop("all tiers", all, cause{"tier_order", text})
+	default:
+		e.addStop("all tiers", all, e.causes(all)...)
 	}
-	if e.limit != nil {
-		e.stops = append(e.stops, stop{"all tiers", all, []cause{*e.limit}})
-		return
-	}
-	if e.states[all].Tiers != 0 {
-		e.stops = append(e.stops, stop{"all tiers", all, []cause{{"tier_order",
-			"the block is held in " + tierList(e.states[all].Tiers) + ", but an earlier block is only in a lower tier: a score cannot return to a higher tier"}}})
-		return
-	}
-	e.stops = append(e.stops, stop{"all tiers", all, e.causes(all)})
+}
+
+func (e explainer) addStop(count string, block int, causes ...cause) {
+	e.stops = append(e.stops, stop{count, block, causes})
 }
 
 // causes lists the reasons why a rank may lack a block, most certain first.
@@ -42,7 +44,8 @@ func (e explainer) causes(block int) (out []cause) {
 	st := e.node.Stream()
 	if e.states[block].Evicted {
 		if st.Dropped > 0 {
-			add("evicted", "the engine evicted the block, or it is one of %d blocks of this rank that were dropped to stay within the memory budget or --memory-limit", st.Dropped)
+			add("evicted", "the engine evicted the block, or it is one of %d blocks of this rank that were dropped to stay within the memory budget or --memory-limit",
+				st.Dropped)
 			return out
 		}
 		add("evicted", "the engine stored the block and later evicted it")
@@ -58,7 +61,8 @@ func (e explainer) causes(block int) (out []cause) {
 		add("refused", "the engine's hashes do not identify prefixes, so its blocks are not indexed")
 	}
 	if st.BlockSizeMismatches > 0 {
-		add("other_block_size", "the engine sends blocks of %d tokens and is registered with %d: %d stores were left out", st.SeenBlockSize, e.Rank.BlockSize, st.BlockSizeMismatches)
+		add("other_block_size", "the engine sends blocks of %d tokens and is registered with %d: %d stores were left out",
+			st.SeenBlockSize, e.Rank.BlockSize, st.BlockSizeMismatches)
 	}
 	switch {
 	case st.Stopped:
@@ -72,10 +76,12 @@ func (e explainer) causes(block int) (out []cause) {
 		add("degraded", "events may be missing, the block's among them: %s", st.Degraded)
 	}
 	if st.Dropped > 0 {
-		add("memory_limit", "%d blocks of this rank were dropped to stay within the memory budget or --memory-limit; the block may be among them", st.Dropped)
+		add("memory_limit", "%d blocks of this rank were dropped to stay within the memory budget or --memory-limit; the block may be among them",
+			st.Dropped)
 	}
 	if st.Orphans > 0 || st.OrphansLost > 0 {
-		add("orphaned", "%d blocks wait for a parent that was never announced (%d gave up waiting); the block may be among them", st.Orphans, st.OrphansLost)
+		add("orphaned", "%d blocks wait for a parent that was never announced (%d gave up waiting); the block may be among them",
+			st.Orphans, st.OrphansLost)
 	}
 	others := "no other rank holds it now"
 	if e.states[block].Known {

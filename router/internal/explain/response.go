@@ -27,10 +27,20 @@ func namesOfTiers(m indexer.TierMask) []string {
 func (e *Explanation) Response() api.Explanation {
 	size := uint64(e.Group.BlockSize)
 	out := api.Explanation{
-		Instance: api.ID(e.Instance), Rank: e.Rank.Rank, Model: e.Group.Key.Model, Group: e.Group.Key.RoutingGroup,
-		BlockSize: e.Group.BlockSize, Tokens: len(e.Prompt.Tokens), Blocks: len(e.states),
-		GPU: uint64(e.walk[indexer.Device]) * size, CPU: uint64(e.walk[indexer.Host]) * size, Disk: uint64(e.walk[indexer.External]) * size,
-		Stops: []api.Stop{}, Path: make([]api.Block, len(e.states)), Partial: e.Completeness.Partial, Stale: e.Completeness.Stale,
+		Instance:  api.ID(e.Instance),
+		Rank:      e.Rank.Rank,
+		Model:     e.Group.Key.Model,
+		Group:     e.Group.Key.RoutingGroup,
+		BlockSize: e.Group.BlockSize,
+		Tokens:    len(e.Prompt.Tokens),
+		Blocks:    len(e.states),
+		GPU:       uint64(e.walk[indexer.Device]) * size,
+		CPU:       uint64(e.walk[indexer.Host]) * size,
+		Disk:      uint64(e.walk[indexer.External]) * size,
+		Stops:     []api.Stop{},
+		Path:      make([]api.Block, len(e.states)),
+		Partial:   e.Completeness.Partial,
+		Stale:     e.Completeness.Stale,
 	}
 	for _, s := range e.stops {
 		stop := api.Stop{Count: s.count, Block: s.block, Reason: s.causes[0].reason}

@@ -46,7 +46,8 @@ func (e Emitter) Histogram(d *prometheus.Desc, h indexer.Histogram, labels ...st
 	if len(h.Bounds) == 0 {
 		return
 	}
-	count, buckets := uint64(0), make(map[float64]uint64, len(h.Bounds))
+	count := uint64(0)
+	buckets := make(map[float64]uint64, len(h.Bounds))
 	for i, n := range h.Counts {
 		count += n
 		if i < len(h.Bounds) {

@@ -37,18 +37,22 @@ func New(collect func(Emitter)) *Metrics {
 		registry:  prometheus.NewRegistry(),
 		collector: collect,
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "dynamo_kvindexer_request_duration_seconds", Help: "Time from the request's head to its answer.",
+			Name:    "dynamo_kvindexer_request_duration_seconds",
+			Help:    "Time from the request's head to its answer.",
 			Buckets: durationBounds,
 		}, []string{"endpoint"}),
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "dynamo_kvindexer_requests_total", Help: "Requests by route and method.",
+			Name: "dynamo_kvindexer_requests_total",
+			Help: "Requests by route and method.",
 		}, []string{"endpoint", "method"}),
 		errors: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "dynamo_kvindexer_errors_total", Help: "Requests answered with an error.",
+			Name: "dynamo_kvindexer_errors_total",
+			Help: "Requests answered with an error.",
 		}, []string{"endpoint", "status_class"}),
 	}
 	responses := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "kvcluster_answers_total", Help: "Responses to queries: complete, partial, stale, partial_stale or refused.",
+		Name: "kvcluster_answers_total",
+		Help: "Responses to queries: complete, partial, stale, partial_stale or refused.",
 	}, []string{"completeness"})
 	m.complete = responses.WithLabelValues("complete")
 	m.partial = responses.WithLabelValues("partial")

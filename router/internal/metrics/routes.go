@@ -42,7 +42,13 @@ func (m *Metrics) Route(path string, get, post bool) Route {
 
 // methods lists the HTTP methods with their own label value, so that a client cannot create arbitrary series.
 var methods = map[string]bool{
-	"GET": true, "HEAD": true, "POST": true, "PUT": true, "PATCH": true, "DELETE": true, "OPTIONS": true,
+	"GET":     true,
+	"HEAD":    true,
+	"POST":    true,
+	"PUT":     true,
+	"PATCH":   true,
+	"DELETE":  true,
+	"OPTIONS": true,
 }
 
 // Observe records a finished request.

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"unicode/utf8"
 
 	"github.com/klauspost/compress/gzip"
 	"github.com/prometheus/client_golang/prometheus"
@@ -69,10 +70,12 @@ func (x exposition) add(d *prometheus.Desc, kind, suffix, bound string, v float6
 	b = append(append(b, def.name...), suffix...)
 	separator := byte('{')
 	for _, i := range def.order {
-		b, separator = appendLabel(append(b, separator), def.labels[i], values[i]), ','
+		b = appendLabel(append(b, separator), def.labels[i], values[i])
+		separator = ','
 	}
 	if bound != "" {
-		b, separator = appendLabel(append(b, separator), "le", bound), ','
+		b = appendLabel(append(b, separator), "le", bound)
+		separator = ','
 	}
 	if separator == ',' {
 		b = append(b, '}')
@@ -88,7 +91,9 @@ func (x exposition) add(d *prometheus.Desc, kind, suffix, bound string, v float6
 
 func appendLabel(b []byte, name, value string) []byte {
 	for i := range len(value) {
-		if c := value[i]; c == '\\' || c == '"' || c == '\n' || c >= 0x80 {
+		c := value[i]
+		escaped := c == '\\' || c == '"' || c == '\n'
+		if escaped || c >= utf8.RuneSelf {
 			value = labelEscaper.Replace(strings.ToValidUTF8(value, "\uFFFD"))
 			break
 		}

@@ -57,11 +57,18 @@ type event struct {
 	} `json:"event"`
 }
 
-var tiers = map[string]indexer.Tier{"": indexer.Device, "device": indexer.Device, "host_pinned": indexer.Host, "disk": indexer.Disk, "external": indexer.External}
+var tiers = map[string]indexer.Tier{
+	"":            indexer.Device,
+	"device":      indexer.Device,
+	"host_pinned": indexer.Host,
+	"disk":        indexer.Disk,
+	"external":    indexer.External,
+}
 
 // Read parses a dump of at most maxBlocks blocks, one event at a time.
 func Read(in io.Reader, maxBlocks int) (*Dump, error) {
-	d, dec := &Dump{Ranks: map[RankID]*Rank{}}, json.NewDecoder(in)
+	d := &Dump{Ranks: map[RankID]*Rank{}}
+	dec := json.NewDecoder(in)
 	err := members(dec, func(key string) error { return d.readGroup(dec, key, maxBlocks) })
 	if err != nil {
 		return nil, fmt.Errorf("read dump at byte %d: %w", dec.InputOffset(), err)
@@ -108,7 +115,8 @@ func (d *Dump) readEvent(dec *json.Decoder, ranks map[RankID]*Rank, maxBlocks in
 	if !known || s == nil || len(s.Blocks) == 0 {
 		return nil
 	}
-	if d.Blocks += len(s.Blocks); d.Blocks > maxBlocks {
+	d.Blocks += len(s.Blocks)
+	if d.Blocks > maxBlocks {
 		return fmt.Errorf("more than %d blocks", maxBlocks)
 	}
 	id := RankID{string(e.Worker), e.Event.Rank}
@@ -128,7 +136,8 @@ func (r *Rank) add(first store) {
 		var path uint64
 		if s.Parent != nil {
 			var found bool
-			if path, found = r.paths[*s.Parent]; !found {
+			path, found = r.paths[*s.Parent]
+			if !found {
 				r.waiting[*s.Parent] = append(r.waiting[*s.Parent], s)
 				continue
 			}

@@ -25,7 +25,7 @@ const (
 		"If Dynamo's indexer serves it again, run a query server with --shadow once, or unregister its workers"
 )
 
-// dependency is the latest word on whether a deployment's requests need a query server.
+// dependency records whether a deployment's requests need a query server.
 type dependency struct {
 	Dependent bool  `json:"dependent"`
 	At        int64 `json:"at"` // in Unix milliseconds
@@ -42,7 +42,7 @@ func (l ledger) note(name string, dependent bool, now time.Time) {
 	}
 }
 
-// set makes room in a full ledger by forgetting the oldest entry.
+// set stores an entry. A full ledger drops its oldest one.
 func (l ledger) set(name string, d dependency) {
 	l[name] = d
 	if len(l) > api.MaxReportDeployments {
@@ -123,11 +123,11 @@ func (t *Table) deployments(cutOff bool) (reported map[string]api.Deployment, si
 	defer t.mu.Unlock()
 	t.advance()
 	// Silence proves nothing while reports may have been missed.
-	recentlyDeaf := t.timer != nil && t.now.Sub(t.deaf) < silentAfter
-	unsure := cutOff || recentlyDeaf || t.now.Sub(t.created) < silentAfter
+	recentlyMissed := t.timer != nil && t.now.Sub(t.missedAt) < silentAfter
+	unsure := cutOff || recentlyMissed || t.now.Sub(t.created) < silentAfter
 	reported = map[string]api.Deployment{}
 	for _, r := range t.sortedRouters() {
-		if t.now.Sub(r.heard) >= silentAfter {
+		if t.now.Sub(r.reportedAt) >= silentAfter {
 			continue
 		}
 		unsure = unsure || r.legacy
@@ -151,16 +151,16 @@ func (t *Table) deployments(cutOff bool) (reported map[string]api.Deployment, si
 	return reported, silent
 }
 
-// withServer adds one query server's report. All read the same discovery, so the gravest view counts.
+// withServer adds one query server's report. All read the same discovery, so the most severe view counts.
 func withServer(d api.Deployment, name string, report api.DeploymentReport) api.Deployment {
-	if d.Name == "" || graveness(report.DeploymentState) > graveness(d.DeploymentState) {
+	if d.Name == "" || severityOfState(report.DeploymentState) > severityOfState(d.DeploymentState) {
 		d.DeploymentState = report.DeploymentState
 	}
 	d.QueryServers = append(d.QueryServers, api.QueryServer{Name: name, DeploymentRole: report.DeploymentRole})
 	return d
 }
 
-func graveness(s api.DeploymentState) int {
+func severityOfState(s api.DeploymentState) int {
 	switch {
 	case s.Failure != "":
 		return 3

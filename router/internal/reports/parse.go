@@ -15,7 +15,8 @@ const maxCount = 1 << 40
 // Parse decodes and validates a report. It stops at the first limit that the body exceeds, whereas
 // encoding/json would first allocate every row. It ignores unknown fields.
 func Parse(body []byte) (*api.RouterReport, error) {
-	r, p := &api.RouterReport{}, parser{wire.NewJSON(body)}
+	r := &api.RouterReport{}
+	p := parser{wire.NewJSON(body)}
 	if err := p.object(func(key []byte) error { return p.reportField(r, key) }); err != nil {
 		return nil, err
 	}

@@ -31,15 +31,16 @@ const (
 	endedFor = time.Minute
 
 	tickEvery = time.Second
-	// deafAfter is the length of a pause or a network partition in which a final report may be lost.
-	deafAfter = 5 * time.Second
+	// lossyAfter is the length of a pause or a network partition in which a final report may be lost.
+	lossyAfter = 5 * time.Second
 
 	maxRouters = 256
 	// maxBytes bounds the ranks, rows and deployments, with their texts. The other constants are upper bounds
 	// for one of each, without text.
-	maxBytes            = 48 << 20
-	rankBytes, rowBytes = 1400, 64
-	deploymentBytes     = 128
+	maxBytes        = 48 << 20
+	rankBytes       = 1400
+	rowBytes        = 64
+	deploymentBytes = 128
 )
 
 type state int
@@ -61,7 +62,7 @@ type router struct {
 	kind, group, version string
 	state                state
 	number               uint64    // of its latest report
-	heard                time.Time // when that report arrived
+	reportedAt           time.Time // when that report arrived
 	window               window
 	clients              clientWindow
 	legacy               bool // see isLegacy
@@ -120,12 +121,12 @@ type Table struct {
 	history []sample
 	ledger  ledger
 
-	now       time.Time // of the last advance
-	step      int64     // of now
-	stepHeard bool      // a report has arrived in that step
-	since     time.Time // when the table last got its first router
-	connected time.Time // when the node was last known not to be cut off
-	deaf      time.Time // the last time at which reports may have been missed
+	now          time.Time // of the last advance
+	step         int64     // of now
+	stepReported bool      // a report has arrived in that step
+	since        time.Time // when the table last got its first router
+	connected    time.Time // when the node was last known not to be cut off
+	missedAt     time.Time // the last time at which reports may have been missed
 }
 
 // New returns an empty table. cutOff reports whether the node has lost contact with its cluster.
@@ -171,23 +172,35 @@ func (t *Table) Accept(report *api.RouterReport) error {
 		}
 	}
 	t.become(r, reporting)
-	r.kind, r.group, r.version, r.number, r.heard = report.Kind, report.Group, report.Version, report.Number, t.now
-	r.ranks, r.ranksOut, r.ranksDrained, r.inFlight = int(report.Ranks), int(report.RanksOut), int(report.RanksDrained), report.InFlight
+	t.apply(r, report, rows)
+	if report.Final {
+		t.become(r, ended)
+	}
+	return nil
+}
+
+// apply stores a report in its router, and adds its counts. rows are those that fit.
+func (t *Table) apply(r *router, report *api.RouterReport, rows []api.EngineReport) {
+	r.kind = report.Kind
+	r.group = report.Group
+	r.version = report.Version
+	r.number = report.Number
+	r.reportedAt = t.now
+	r.ranks = int(report.Ranks)
+	r.ranksOut = int(report.RanksOut)
+	r.ranksDrained = int(report.RanksDrained)
+	r.inFlight = report.InFlight
 	counts := tallyOf(&report.Counts)
 	r.window.add(t.step, &counts)
 	r.clients.add(t.step, report.Clients)
 	t.total.add(t.step, &counts)
-	t.stepHeard = true
+	t.stepReported = true
 	t.addRows(r, rows)
 	r.legacy = isLegacy(report)
 	t.addDeployments(r, deploymentsOf(report))
 	for _, d := range r.deployments {
 		t.ledger.note(d.Name, d.Dependent, t.now)
 	}
-	if report.Final {
-		t.become(r, ended)
-	}
-	return nil
 }
 
 func hasRow(e *api.EngineReport) bool { return e.InFlight > 0 || e.Out != "" || e.Unindexed }
@@ -214,7 +227,7 @@ func (t *Table) admit(r *router) error {
 	if len(t.routers) == maxRouters {
 		var oldest *router
 		for _, o := range t.routers {
-			if o.state != reporting && (oldest == nil || o.heard.Before(oldest.heard)) {
+			if o.state != reporting && (oldest == nil || o.reportedAt.Before(oldest.reportedAt)) {
 				oldest = o
 			}
 		}
@@ -230,7 +243,9 @@ func (t *Table) admit(r *router) error {
 	}
 	t.routers[r.routerKey] = r
 	if t.timer == nil && !t.closed {
-		t.since, t.connected, t.deaf = t.now, t.now, time.Time{}
+		t.since = t.now
+		t.connected = t.now
+		t.missedAt = time.Time{}
 		t.timer = time.AfterFunc(tickEvery, t.tick)
 	}
 	return nil
@@ -243,8 +258,15 @@ func (t *Table) become(r *router, s state) {
 		w.rank.inFlight -= w.inFlight
 	}
 	t.bytes -= r.rowBytes
-	r.state, r.ranks, r.ranksOut, r.ranksDrained, r.inFlight = s, 0, 0, 0, 0
-	r.rows, r.outRows, r.rowBytes, r.clients.last = nil, 0, 0, api.Clients{}
+	r.state = s
+	r.ranks = 0
+	r.ranksOut = 0
+	r.ranksDrained = 0
+	r.inFlight = 0
+	r.rows = nil
+	r.outRows = 0
+	r.rowBytes = 0
+	r.clients.last = api.Clients{}
 	r.deployments = nil
 }
 
@@ -276,7 +298,8 @@ func (t *Table) addRows(r *router, engines []api.EngineReport) {
 			others = append(others, row{rank: k, inFlight: e.InFlight})
 		}
 	}
-	r.rows, r.outRows = slices.Concat(out, others), len(out)
+	r.rows = slices.Concat(out, others)
+	r.outRows = len(out)
 	t.bytes += r.rowBytes
 }
 
@@ -287,8 +310,8 @@ func (t *Table) tick() {
 	defer t.mu.Unlock()
 	if now := time.Now(); !cutOff {
 		t.connected = now
-	} else if now.Sub(t.connected) >= deafAfter {
-		t.deaf = now
+	} else if now.Sub(t.connected) >= lossyAfter {
+		t.missedAt = now
 	}
 	t.advance()
 	if len(t.routers) == 0 || t.closed {
@@ -301,18 +324,18 @@ func (t *Table) tick() {
 // advance brings the table to the present.
 func (t *Table) advance() {
 	now := time.Now()
-	if now.Sub(t.now) >= deafAfter {
-		t.deaf = now
+	if now.Sub(t.now) >= lossyAfter {
+		t.missedAt = now
 	}
 	t.now = now
 	if step := int64(now.Sub(t.origin) / stepLength); step != t.step {
 		t.endStep(step)
 	}
 	for key, r := range t.routers {
-		switch silence := now.Sub(r.heard); {
+		switch silence := now.Sub(r.reportedAt); {
 		case r.state == reporting && silence >= vanishAfter:
 			// Reports that waited in a socket arrive just after a pause, and prove nothing.
-			if r.heard.Sub(t.deaf) < api.ReportInterval {
+			if r.reportedAt.Sub(t.missedAt) < api.ReportInterval {
 				t.become(r, ended)
 			} else {
 				t.become(r, vanished)
@@ -333,14 +356,16 @@ func (t *Table) endStep(next int64) {
 			t.bytes -= key.bytes()
 		}
 	}
-	if t.stepHeard {
+	if t.stepReported {
 		summary := t.summary()
 		s.Traffic = t.total.steps[t.step%windowSteps].traffic(summary.Total.InFlight)
-		s.Ranks, s.RanksOut = summary.Ranks, summary.RanksOut
+		s.Ranks = summary.Ranks
+		s.RanksOut = summary.RanksOut
 		t.history = append(t.history, sample{t.step, s})
 	}
 	t.history = slices.DeleteFunc(t.history, func(s sample) bool { return next-s.step > historySteps })
-	t.step, t.stepHeard = next, false
+	t.step = next
+	t.stepReported = false
 }
 
 // listed reports whether there is anything to show of a rank in a step.

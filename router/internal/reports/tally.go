@@ -15,8 +15,12 @@ type tally struct {
 
 func tallyOf(c *api.Counts) tally {
 	t := tally{
-		requests: c.Requests, errors: c.Errors, prompt: c.PromptTokens, predicted: c.PredictedTokens,
-		reportedPrompt: c.ReportedPromptTokens, reported: c.ReportedTokens,
+		requests:       c.Requests,
+		errors:         c.Errors,
+		prompt:         c.PromptTokens,
+		predicted:      c.PredictedTokens,
+		reportedPrompt: c.ReportedPromptTokens,
+		reported:       c.ReportedTokens,
 	}
 	copy(t.firstTokens[:], c.FirstTokens)
 	return t
@@ -36,9 +40,15 @@ func (t *tally) add(x *tally) {
 
 func (t *tally) traffic(inFlight uint64) api.Traffic {
 	return api.Traffic{
-		Requests: t.requests, Errors: t.errors, InFlight: inFlight, PromptTokens: t.prompt, PredictedTokens: t.predicted,
-		ReportedPromptTokens: t.reportedPrompt, ReportedTokens: t.reported,
-		FirstTokenP50Ms: t.firstTokenMs(0.5), FirstTokenP90Ms: t.firstTokenMs(0.9),
+		Requests:             t.requests,
+		Errors:               t.errors,
+		InFlight:             inFlight,
+		PromptTokens:         t.prompt,
+		PredictedTokens:      t.predicted,
+		ReportedPromptTokens: t.reportedPrompt,
+		ReportedTokens:       t.reported,
+		FirstTokenP50Ms:      t.firstTokenMs(0.5),
+		FirstTokenP90Ms:      t.firstTokenMs(0.9),
 	}
 }
 
@@ -95,20 +105,27 @@ func addClients(to *api.Clients, c api.Clients) {
 	to.Routed += c.Routed
 	to.Unscored += c.Unscored
 	to.RoutingMicros += c.RoutingMicros
-	to.LastFailure, to.LastRejection = cmp.Or(c.LastFailure, to.LastFailure), cmp.Or(c.LastRejection, to.LastRejection)
+	to.LastFailure = cmp.Or(c.LastFailure, to.LastFailure)
+	to.LastRejection = cmp.Or(c.LastRejection, to.LastRejection)
 }
 
 func (w *clientWindow) add(step int64, c api.Clients) {
 	i := step % windowSteps
 	if w.numbers[i] != step {
-		w.numbers[i], w.steps[i] = step, api.Clients{}
+		w.numbers[i] = step
+		w.steps[i] = api.Clients{}
 	}
 	addClients(&w.steps[i], c)
 	w.last = c
 }
 
 func (w *clientWindow) sum(step int64) api.Clients {
-	sum := api.Clients{ModelsWithoutWorkers: w.last.ModelsWithoutWorkers, RouteWithoutScores: w.last.RouteWithoutScores, DynamoFault: w.last.DynamoFault, HistoryRewritten: w.last.HistoryRewritten}
+	sum := api.Clients{
+		ModelsWithoutWorkers: w.last.ModelsWithoutWorkers,
+		RouteWithoutScores:   w.last.RouteWithoutScores,
+		DynamoFault:          w.last.DynamoFault,
+		HistoryRewritten:     w.last.HistoryRewritten,
+	}
 	for s := max(0, step-windowSteps+1); s <= step; s++ {
 		if w.numbers[s%windowSteps] == s {
 			addClients(&sum, w.steps[s%windowSteps])

@@ -33,7 +33,12 @@ func (t *Table) unsorted(onlyOut bool) api.Routing {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.advance()
-	out := api.Routing{RoutingSummary: t.summary(), Engines: []api.RoutedEngine{}, History: []api.RoutingSample{}, StepSeconds: uint64(stepLength / time.Second)}
+	out := api.Routing{
+		RoutingSummary: t.summary(),
+		Engines:        []api.RoutedEngine{},
+		History:        []api.RoutingSample{},
+		StepSeconds:    uint64(stepLength / time.Second),
+	}
 	verdicts := verdictsOf(t.sortedRouters())
 	if onlyOut {
 		for k, v := range verdicts {
@@ -70,11 +75,20 @@ func (t *Table) sortedRouters() (routers []*router) {
 func (t *Table) summary() api.RoutingSummary {
 	covered := min(t.now.Sub(t.startOf(t.step-windowSteps+1)), t.now.Sub(t.since))
 	s := api.RoutingSummary{WindowSeconds: uint64(max(covered.Round(time.Second), api.ReportInterval) / time.Second), Routers: []api.Router{}}
-	groups, inFlight := map[string][]*router{}, uint64(0)
+	groups := map[string][]*router{}
+	inFlight := uint64(0)
 	for _, r := range t.sortedRouters() {
 		s.Routers = append(s.Routers, api.Router{
-			Name: r.name, Kind: r.kind, Group: r.group, Version: r.version, AgeMs: uint64(t.now.Sub(r.heard).Milliseconds()),
-			Vanished: r.state == vanished, Ranks: r.ranks, RanksOut: r.ranksOut, Traffic: r.window.traffic(t.step, r.inFlight), Clients: r.clients.sum(t.step),
+			Name:     r.name,
+			Kind:     r.kind,
+			Group:    r.group,
+			Version:  r.version,
+			AgeMs:    uint64(t.now.Sub(r.reportedAt).Milliseconds()),
+			Vanished: r.state == vanished,
+			Ranks:    r.ranks,
+			RanksOut: r.ranksOut,
+			Traffic:  r.window.traffic(t.step, r.inFlight),
+			Clients:  r.clients.sum(t.step),
 		})
 		if r.state == reporting {
 			groups[r.group] = append(groups[r.group], r)
@@ -112,7 +126,8 @@ func (t *Table) outage(routers []*router) api.Outage {
 		}
 	}
 	ranks := slices.SortedFunc(maps.Keys(verdicts), func(a, b *rank) int {
-		return cmp.Or(gravity(verdicts[b].out)-gravity(verdicts[a].out), cmp.Compare(a.instance, b.instance), cmp.Compare(a.rank, b.rank))
+		mostSevereFirst := severityOfOut(verdicts[b].out) - severityOfOut(verdicts[a].out)
+		return cmp.Or(mostSevereFirst, cmp.Compare(a.instance, b.instance), cmp.Compare(a.rank, b.rank))
 	})
 	for _, k := range ranks[:min(len(ranks), maxOutageEngines)] {
 		o.Engines = append(o.Engines, t.describe(k, verdicts[k]))
@@ -120,13 +135,13 @@ func (t *Table) outage(routers []*router) api.Outage {
 	return o
 }
 
-// verdict is the gravest reason for which a rank is out, and the number of routers that give one as grave.
+// verdict is the most severe reason for which a rank is out, and the number of routers that give one as severe.
 type verdict struct {
 	out, detail string
 	routers     int
 }
 
-func gravity(out string) int {
+func severityOfOut(out string) int {
 	switch out {
 	case "":
 		return 0
@@ -145,9 +160,9 @@ func verdictsOf(routers []*router) map[*rank]verdict {
 	for _, r := range routers {
 		for _, w := range r.rows[:r.outRows] {
 			switch v := verdicts[w.rank]; {
-			case gravity(w.out) > gravity(v.out):
+			case severityOfOut(w.out) > severityOfOut(v.out):
 				verdicts[w.rank] = verdict{w.out, w.detail, 1}
-			case gravity(w.out) == gravity(v.out):
+			case severityOfOut(w.out) == severityOfOut(v.out):
 				v.routers++
 				verdicts[w.rank] = v
 			}
@@ -158,7 +173,13 @@ func verdictsOf(routers []*router) map[*rank]verdict {
 
 func (t *Table) describe(k *rank, v verdict) api.RoutedEngine {
 	return api.RoutedEngine{
-		Instance: k.instance, Rank: k.rank, Group: k.group, Traffic: k.window.traffic(t.step, k.inFlight),
-		Out: v.out, OutDetail: v.detail, OutAt: v.routers, Unindexed: k.unindexed,
+		Instance:  k.instance,
+		Rank:      k.rank,
+		Group:     k.group,
+		Traffic:   k.window.traffic(t.step, k.inFlight),
+		Out:       v.out,
+		OutDetail: v.detail,
+		OutAt:     v.routers,
+		Unindexed: k.unindexed,
 	}
 }

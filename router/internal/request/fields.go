@@ -98,7 +98,8 @@ var (
 		accept: modelFields | set(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
 			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports,
 			fDynamoPublisher, fDynamoRecoveryPath),
-		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports),
+		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile,
+			fTopic, fCountCopies, fServingURL, fNoFullReports),
 		mooncake: set(fType, fCacheGroup, fHashProfile),
 	}
 	UnregisterBody = Body{

@@ -54,7 +54,8 @@ func readSpan(v wire.Value) (blockhash.Span, error) {
 		}
 		return nil
 	})
-	if err == nil && (identifier == "" || !hasOffset || length == 0) {
+	complete := identifier != "" && hasOffset && length > 0
+	if err == nil && !complete {
 		err = &ShapeError{"expected a non-empty `identifier`, an `offset` and a `length` above 0"}
 	}
 	return blockhash.Span{Offset: int(offset), Length: int(length), Hash: blockhash.ItemHash([]byte(identifier))}, err

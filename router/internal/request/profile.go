@@ -21,7 +21,10 @@ type HashProfile struct {
 }
 
 // A catalog.Registration stores these two defaults as empty strings.
-const defaultStrategy, defaultAlgorithm = "vllm_v1", "sha256_cbor"
+const (
+	defaultStrategy  = "vllm_v1"
+	defaultAlgorithm = "sha256_cbor"
+)
 
 // strategies lists what each strategy allows. Only vLLM's has a seed.
 var strategies = map[string]struct {
@@ -50,7 +53,8 @@ func readProfile(v wire.Value) (*HashProfile, error) {
 		default:
 			return v.Skip()
 		}
-		if *to, err = v.String(); err != nil {
+		*to, err = v.String()
+		if err != nil {
 			return &FieldError{string(key), err}
 		}
 		return nil
@@ -127,8 +131,11 @@ func (p *HashProfile) Describe() api.HashProfile {
 // Fields returns the profile as Mooncake's conductor lists it.
 func (p *HashProfile) Fields() map[string]any {
 	return map[string]any{
-		"strategy": p.strategy, "algorithm": p.algorithm, "python_hash_seed": p.seed,
-		"index_projection": p.projection, "root_digest": p.RootDigest(),
+		"strategy":         p.strategy,
+		"algorithm":        p.algorithm,
+		"python_hash_seed": p.seed,
+		"index_projection": p.projection,
+		"root_digest":      p.RootDigest(),
 	}
 }
 

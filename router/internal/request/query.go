@@ -113,7 +113,9 @@ func (q *Request) tokenPrompt() Prompt {
 
 // hashPrompt returns the prompt from whichever hash field the request has.
 func (q *Request) hashPrompt() (Prompt, error) {
-	local, sequence, older := q.hashes[0], q.hashes[1], q.hashes[2]
+	local := q.hashes[0]
+	sequence := q.hashes[1]
+	older := q.hashes[2]
 	switch {
 	case q.has(fBlockHashes) && (q.has(fSeqHashes) || q.has(fBlockHash)):
 		return Prompt{}, invalid("block_hashes", "`block_hashes` are local and `seq_hashes` are sequence hashes: send one of them")

@@ -83,10 +83,20 @@ func (q *Request) checkRegistration() error {
 // the blocks in another namespace. cache_salt applies in every dialect, because Dynamo's clients never send it.
 func (q *Request) registration() catalog.Registration {
 	reg := catalog.Registration{
-		Instance: q.Instance, Rank: q.rank, Group: q.Group(), BlockSize: q.blockSize,
-		Endpoint: q.endpoint, ReplayEndpoint: q.replay, Topic: q.topic,
-		Lora: q.lora, EngineType: q.engineType, CountCopies: q.countCopies, ServingURL: q.servingURL, NoFullReports: q.noReports,
-		DynamoPublisher: q.dynamoPublisher, DynamoRecoveryPath: q.dynamoRecoveryPath,
+		Instance:           q.Instance,
+		Rank:               q.rank,
+		Group:              q.Group(),
+		BlockSize:          q.blockSize,
+		Endpoint:           q.endpoint,
+		ReplayEndpoint:     q.replay,
+		Topic:              q.topic,
+		Lora:               q.lora,
+		EngineType:         q.engineType,
+		CountCopies:        q.countCopies,
+		ServingURL:         q.servingURL,
+		NoFullReports:      q.noReports,
+		DynamoPublisher:    q.dynamoPublisher,
+		DynamoRecoveryPath: q.dynamoRecoveryPath,
 	}
 	if q.profile != nil {
 		q.profile.store(&reg)

@@ -108,7 +108,8 @@ func (q *Request) Resolve() error {
 	case q.has(fModelname) || q.has(fModel):
 		q.Dialect = MooncakeJSON
 	}
-	if q.Dialect.Mooncake() && q.has(fTenant) && q.has(fRoutingGroup) && q.tenant != q.routingGroup {
+	twoGroups := q.has(fTenant) && q.has(fRoutingGroup) && q.tenant != q.routingGroup
+	if q.Dialect.Mooncake() && twoGroups {
 		return ambiguous(fTenant, fRoutingGroup)
 	}
 	return nil

@@ -13,13 +13,13 @@ const maxBehind = 16
 
 // behind collects the credited ranks whose streams are behind their engines. It belongs to one searcher.
 type behind struct {
-	named    []laggard      // at most maxBehind
+	named    []behindRank   // at most maxBehind
 	more     bool           // further ranks were omitted
 	backlogs []api.Backlog  // see Searcher.Begin
 	lost     api.EventsLost // of the whole group, because a cleared rank may not be credited at all
 }
 
-type laggard struct {
+type behindRank struct {
 	instance string
 	rank     uint32
 	standing catalog.Standing
@@ -29,7 +29,7 @@ func (b *behind) add(instance string, rank uint32, standing catalog.Standing) {
 	if standing == catalog.Current { // it caught up after the index was read
 		standing = catalog.Gap
 	}
-	switch l := (laggard{instance, rank, standing}); {
+	switch l := (behindRank{instance, rank, standing}); {
 	case slices.Contains(b.named, l):
 	case len(b.named) < maxBehind:
 		b.named = append(b.named, l)

@@ -13,7 +13,7 @@ func AppendString(b []byte, s string) []byte {
 	start := 0
 	for i := 0; i < len(s); {
 		c := s[i]
-		if c >= 0x20 && c != '"' && c != '\\' && c < utf8.RuneSelf {
+		if isPlain(c) {
 			i++
 			continue
 		}
@@ -45,6 +45,14 @@ func AppendString(b []byte, s string) []byte {
 	return append(append(b, s[start:]...), '"')
 }
 
+// isPlain reports whether c is ASCII that a JSON string holds without an escape.
+func isPlain(c byte) bool {
+	if c < 0x20 || c >= utf8.RuneSelf {
+		return false
+	}
+	return c != '"' && c != '\\'
+}
+
 // AppendID appends an instance identity: as a number when it is the decimal form of a
 // u64, as Dynamo's clients expect, else as a string.
 func AppendID(b []byte, id string) []byte {
@@ -56,7 +64,8 @@ func AppendID(b []byte, id string) []byte {
 
 // isNumber reports whether id is the canonical decimal form of a u64.
 func isNumber(id string) bool {
-	if id == "" || len(id) > 1 && id[0] == '0' || id[0] == '+' {
+	leadingZero := len(id) > 1 && id[0] == '0'
+	if id == "" || leadingZero || id[0] == '+' {
 		return false
 	}
 	_, err := strconv.ParseUint(id, 10, 64)

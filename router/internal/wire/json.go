@@ -12,10 +12,17 @@ import (
 // that are not UTF-8, no lone surrogates. It belongs to one goroutine.
 type JSON struct {
 	data      []byte
-	pos       int                             // offset of the next byte
-	depth     int                             // open arrays and objects
-	key       []byte                          // unescaped key, when it had escapes
-	lineCache struct{ pos, lines, start int } // cache of where: bytes scanned, newlines in them, and the last line's offset
+	pos       int    // offset of the next byte
+	depth     int    // open arrays and objects
+	key       []byte // unescaped key, when it had escapes
+	lineCache lineCache
+}
+
+// lineCache is how far JSON.where has counted lines.
+type lineCache struct {
+	pos   int // bytes scanned
+	lines int // newlines in them
+	start int // offset of the last line
 }
 
 var _ Value = (*JSON)(nil)
@@ -27,7 +34,10 @@ func NewJSON(data []byte) *JSON { return &JSON{data: data} }
 func (j *JSON) Mark() Mark { return Mark{j.pos, j.depth} }
 
 // Reset implements Value.
-func (j *JSON) Reset(m Mark) { j.pos, j.depth = m.pos, m.depth }
+func (j *JSON) Reset(m Mark) {
+	j.pos = m.pos
+	j.depth = m.depth
+}
 
 // Object implements Value.
 func (j *JSON) Object(field func(key []byte) error) error {
@@ -56,7 +66,8 @@ func (j *JSON) Object(field func(key []byte) error) error {
 		if err := field(key); err != nil {
 			return err
 		}
-		if c = j.peek(); c == ',' {
+		c = j.peek()
+		if c == ',' {
 			j.pos++
 			continue
 		}
@@ -172,7 +183,8 @@ func (j *JSON) Bool() (bool, error) {
 
 // End implements Value.
 func (j *JSON) End() error {
-	if j.peek(); j.pos < len(j.data) {
+	j.peek()
+	if j.pos < len(j.data) {
 		return j.syntax(j.pos, "trailing characters")
 	}
 	return nil
@@ -251,7 +263,8 @@ func (j *JSON) expect(open byte, want string) error {
 }
 
 func (j *JSON) enter() error {
-	if j.depth++; j.depth > MaxDepth {
+	j.depth++
+	if j.depth > MaxDepth {
 		return j.syntax(j.pos, "recursion limit exceeded")
 	}
 	return nil
@@ -307,11 +320,12 @@ func (j *JSON) where(pos int) string {
 	// A body can have one ignored error per field, so line counting resumes where the previous call ended.
 	t := &j.lineCache
 	if pos < t.pos {
-		*t = struct{ pos, lines, start int }{}
+		*t = lineCache{}
 	}
 	more := j.data[t.pos:max(t.pos, min(pos, len(j.data)))]
 	if i := bytes.LastIndexByte(more, '\n'); i >= 0 {
-		t.lines, t.start = t.lines+bytes.Count(more, []byte{'\n'}), t.pos+i+1
+		t.lines += bytes.Count(more, []byte{'\n'})
+		t.start = t.pos + i + 1
 	}
 	t.pos += len(more)
 	return fmt.Sprintf("line %d column %d", 1+t.lines, pos-t.start+1)

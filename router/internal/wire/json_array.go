@@ -21,11 +21,14 @@ func (j *JSON) Tokens(dst []uint32) ([]uint32, error) {
 		return dst, err
 	}
 	base := len(dst)
-	data, pos := j.data, j.pos
+	data := j.data
+	pos := j.pos
 	for resume := pos + kernelPause; ; {
 		if pos >= resume && useKernels {
 			n, next := tokenKernel(dst[len(dst):cap(dst)], data, pos)
-			dst, pos, resume = dst[:len(dst)+n], next, next+kernelPause
+			dst = dst[:len(dst)+n]
+			pos = next
+			resume = next + kernelPause
 		}
 		if pos+9 <= len(data) {
 			v, n := leadingDigits(binary.LittleEndian.Uint64(data[pos:]))
@@ -81,11 +84,14 @@ func (j *JSON) Hashes(dst []uint64) ([]uint64, error) {
 	}
 	base := len(dst)
 	for resume := j.pos + kernelPause; ; {
-		data, pos := j.data, j.pos
+		data := j.data
+		pos := j.pos
 		for pos+hashText <= len(data) {
 			if pos >= resume && useKernels {
 				n, next := hashKernel(dst[len(dst):cap(dst)], data, pos)
-				dst, pos, resume = dst[:len(dst)+n], next, next+kernelPause
+				dst = dst[:len(dst)+n]
+				pos = next
+				resume = next + kernelPause
 				continue
 			}
 			v, n := fullHash((*[hashText]byte)(data[pos:]))
@@ -121,10 +127,19 @@ func fullHash(text *[hashText]byte) (value uint64, length int) {
 		negative = 1
 	}
 	digits := text[negative&1:]
-	const zeros, sixes, tops = 0x3030303030303030, 0x7676767676767676, 0x8080808080808080
-	a, b, c := binary.LittleEndian.Uint64(digits)^zeros, binary.LittleEndian.Uint64(digits[8:])^zeros, binary.LittleEndian.Uint64(digits[16:])^zeros
+	const (
+		zeros = 0x3030303030303030
+		sixes = 0x7676767676767676
+		tops  = 0x8080808080808080
+	)
+	a := binary.LittleEndian.Uint64(digits) ^ zeros
+	b := binary.LittleEndian.Uint64(digits[8:]) ^ zeros
+	c := binary.LittleEndian.Uint64(digits[16:]) ^ zeros
 	n := bits.TrailingZeros64((c+sixes|c)&tops) / 8
-	if (a+sixes|a|(b+sixes)|b)&tops != 0 || byte(a) == 0 || uint(n-1) > 3 || digits[16+n] != ',' {
+	if (a+sixes|a|(b+sixes)|b)&tops != 0 || byte(a) == 0 { // fewer than 16 digits, or a leading zero
+		return 0, 0
+	}
+	if uint(n-1) > 3 || digits[16+n] != ',' { // not 1 to 4 further digits and a comma
 		return 0, 0
 	}
 	over, value := bits.Mul64(eightDigits(a)*1e8+eightDigits(b), powersOfTen[n&7])
@@ -132,7 +147,8 @@ func fullHash(text *[hashText]byte) (value uint64, length int) {
 	if over|carry|negative&((value-1)>>63) != 0 {
 		return 0, 0
 	}
-	if length = int(negative) + 17 + n; digits[17+n] == ' ' {
+	length = int(negative) + 17 + n
+	if digits[17+n] == ' ' {
 		length++
 	}
 	return (value ^ -negative) + negative, length

@@ -8,7 +8,8 @@ import (
 // skipString validates and consumes the string at the position. plain means that it has no escapes.
 func (j *JSON) skipString() (plain bool, err error) {
 	start := j.pos
-	plain, ascii := true, true
+	plain = true
+	ascii := true
 	i := start + 1
 	for ; i < len(j.data); i++ {
 		switch c := j.data[i]; {
@@ -42,7 +43,8 @@ func (j *JSON) unescape(dst, raw []byte, pos int) ([]byte, error) {
 			dst = append(dst, c)
 			continue
 		}
-		if i++; i >= len(raw) {
+		i++
+		if i >= len(raw) {
 			return nil, j.syntax(pos+i, "invalid escape")
 		}
 		switch c := raw[i]; c {
@@ -86,7 +88,8 @@ func hexRune(b []byte) (r rune, n int) {
 		return 0, 0
 	}
 	lo, ok := hex4(b[6:])
-	if r = utf16.DecodeRune(hi, lo); !ok || r == utf8.RuneError {
+	r = utf16.DecodeRune(hi, lo)
+	if !ok || r == utf8.RuneError {
 		return 0, 0
 	}
 	return r, 10

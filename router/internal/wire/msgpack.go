@@ -51,7 +51,10 @@ type head struct {
 func (m *Msgpack) Mark() Mark { return Mark{m.pos, m.depth} }
 
 // Reset implements Value.
-func (m *Msgpack) Reset(k Mark) { m.pos, m.depth = k.pos, k.depth }
+func (m *Msgpack) Reset(k Mark) {
+	m.pos = k.pos
+	m.depth = k.depth
+}
 
 // Object implements Value.
 func (m *Msgpack) Object(field func(key []byte) error) error {

@@ -125,7 +125,8 @@ func (m *Msgpack) bigEndian(size int) (uint64, error) {
 }
 
 func (m *Msgpack) enter() error {
-	if m.depth++; m.depth > MaxDepth {
+	m.depth++
+	if m.depth > MaxDepth {
 		return m.syntax(m.pos, "recursion limit exceeded")
 	}
 	return nil

@@ -51,7 +51,8 @@ func Pick(nodes []*Node, now time.Time) int {
 	total := 0.0
 	for i, n := range nodes {
 		weight := n.weight(near, nearDelay, now)
-		if weight == 0 || !n.available(now) || n.slow() && !n.trialDue(now) {
+		skipsTurn := n.slow() && !n.trialDue(now)
+		if weight == 0 || !n.available(now) || skipsTurn {
 			continue
 		}
 		n.credit += weight
