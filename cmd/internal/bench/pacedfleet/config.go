@@ -1,0 +1,59 @@
+package pacedfleet
+
+// The shape of the traffic.
+const (
+	Model        = "bench"
+	BlockSize    = 16
+	SystemTokens = 1024
+	// RequestBatches is one batch for the prompt and 24 for decoding.
+	RequestBatches = 25
+	LargeFactor    = 16
+)
+
+// Config sizes a fleet.
+type Config struct {
+	Workers int
+	// PromptBlocks is the mean length of a prompt without the system prompt, at most 32,768 tokens.
+	PromptBlocks int
+	// Capacity is the blocks of one worker beside the system prompt, at least 2 * PromptBlocks + RequestBatches.
+	Capacity int
+	// HostCapacity is the blocks of a worker's host tier, which gets a copy of every store. It is 0, or at least Capacity.
+	HostCapacity int
+	// DiskCapacity is the same for a disk tier. It needs vLLM's format.
+	DiskCapacity int
+	// Large is the number of workers, from the first, whose prompts and caches are LargeFactor times as large.
+	Large int
+	// Turns is the requests of one conversation, which ends early if it would outgrow the cache. It excludes probes.
+	Turns int
+	Engine
+	// Serve gives every worker an HTTP API that responds at once.
+	Serve bool
+	// PageSize is the tokens of a block. It divides SystemTokens; 0 = BlockSize.
+	PageSize int
+	// Batches is the batches of one request; 0 = RequestBatches.
+	Batches int
+	// Seed selects the lengths of the prompts and the order of the workers.
+	Seed uint64
+	// Libzmq publishes as an engine does, so a slow subscriber does not slow the fleet. It also enables probes.
+	Libzmq *Libzmq
+	// Dynamo publishes in the format of Dynamo's event plane. It excludes Libzmq.
+	Dynamo bool
+	// Dumps has Dynamo's ranks serve their latest 1,024 events and their caches. Without it, an indexer must fetch
+	// a rank's dump before the first event, and a lost message shows in the scores.
+	Dumps bool
+}
+
+// Engine has the features of the workers' engines, which need vLLM's format. Of the right scores, NewCases takes all
+// of them into account, and Conversations the Group.
+type Engine struct {
+	Group StateGroup
+	// Chunk is the blocks that lower tiers store as a unit; 0 = single blocks. It excludes Group, and divides
+	// the system prompt and the capacities.
+	Chunk int
+	// Images gives every request an image at its start, and further ones at regular distances.
+	Images bool
+	// Lookahead is the tokens after a block that its hash covers, at most PageSize. All requests then begin with the same ones.
+	Lookahead int
+	// Adapter names the LoRA adapter of all prompts.
+	Adapter string
+}
