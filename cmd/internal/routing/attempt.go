@@ -99,25 +99,37 @@ func (a *Attempt) Observe(chunk []byte) {
 	if a.outcome != nil {
 		return
 	}
-	r, c, wantedID, events := a.route, a.route.core, a.scanner.WantID, a.scanner.Events
+	r := a.route
+	wantedID := a.scanner.WantID
+	eventsBefore := a.scanner.Events
 	a.scanner.Write(chunk)
 	if wantedID && !a.scanner.WantID {
-		c.responses.Put(maphash.String(c.seed, a.scanner.ID), a.target.Key)
+		r.core.responses.Put(maphash.String(r.core.seed, a.scanner.ID), a.target.Key)
 	}
-	if a.scanner.Events == events {
+	if a.scanner.Events == eventsBefore {
 		return
 	}
-	c.scheduler.Progress(a.booking)
-	if events == 0 {
-		r.scored.Served(a.target)
+	r.core.scheduler.Progress(a.booking)
+	if eventsBefore == 0 {
+		a.recordFirstOutput()
 	}
-	if events == 0 && r.stream {
-		r.scored.Scores, r.request.Credits, r.request.Targets = fleet.Scores{}, nil, nil // only a retry needs them
-		a.booking.Buffered = a.scanner.Buffered()
-		waited := c.scheduler.FirstToken(a.booking)
-		if r.request.Generation {
-			c.metrics.firstToken.Observe(waited.Seconds())
-		}
+}
+
+func (a *Attempt) recordFirstOutput() {
+	r := a.route
+	r.scored.Served(a.target)
+	if !r.stream {
+		return
+	}
+	// Only a retry needs these.
+	r.scored.Scores = fleet.Scores{}
+	r.request.Credits = nil
+	r.request.Targets = nil
+
+	a.booking.Buffered = a.scanner.Buffered()
+	waited := r.core.scheduler.FirstToken(a.booking)
+	if r.request.Generation {
+		r.core.metrics.firstToken.Observe(waited.Seconds())
 	}
 }
 
@@ -140,21 +152,28 @@ func (a *Attempt) End(ending Ending, cause error) {
 	if a.outcome != nil {
 		return
 	}
-	r, c := a.route, a.route.core
+	c := a.route.core
 	a.outcome = a.classify(ending, cause)
 	served := a.outcome.Event == health.Served
 	if served && ending == Completed {
 		c.scheduler.Progress(a.booking)
 	}
 	if a.outcome.Counts.ReportedPromptTokens > 0 {
-		r.scored.Check(a.predicted, a.scanner.Cached)
+		a.route.scored.Check(a.predicted, a.scanner.Cached)
 	}
 	c.metrics.attempted(a)
 	c.metrics.forgetUnlisted(c.fleet.Load(), a.target.Worker)
 	c.scheduler.End(a.booking, a.outcome)
-	switch _, seen := c.servedNames.Get(r.unlisted); {
+	a.relistIfAdaptersChanged(served)
+}
+
+// relistIfAdaptersChanged reads the engine's model list again if the response contradicts it.
+func (a *Attempt) relistIfAdaptersChanged(served bool) {
+	r := a.route
+	_, seen := r.core.servedNames.Get(r.unlisted)
+	switch {
 	case served && r.unlisted != 0 && !seen: // the engine may have loaded an adapter for this request
-		c.servedNames.Put(r.unlisted, struct{}{})
+		r.core.servedNames.Put(r.unlisted, struct{}{})
 		a.target.Engine.Relist()
 	case a.status == http.StatusNotFound && r.adapter && r.unlisted == 0: // or unloaded this one
 		a.target.Engine.Relist()
@@ -167,7 +186,8 @@ var errNoOutput = errors.New("the request was canceled before any output")
 
 // classify is the only place that interprets how an attempt ended.
 func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
-	r, status := &a.route.request, cmp.Or(a.scanner.Status, a.status)
+	r := &a.route.request
+	status := cmp.Or(a.scanner.Status, a.status)
 	o := &scheduler.Outcome{Label: "canceled", Cause: cause, Status: cmp.Or(endingStatuses[ending], status)}
 	if status != 0 {
 		o.Label = strconv.Itoa(status)
@@ -175,49 +195,70 @@ func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 	if status >= http.StatusBadRequest {
 		o.Cause = &engineapi.StatusError{Status: status}
 	}
-	switch progressed, lately := a.route.core.scheduler.Progressed(a.booking); {
+	progressed, lately := a.route.core.scheduler.Progressed(a.booking)
+	hasOutput := a.scanner.Events > 0
+	plainResponseBegan := status != 0 && !r.Prompt.Streamed
+	switch {
 	case ending == Withheld:
 	case ending == Unreachable:
-		o.Event, o.Label, o.Counts.Errors = health.Unreachable, "error", 1
+		o.Event = health.Unreachable
+		o.Label = "error"
+		o.Counts.Errors = 1
 	case ending == Bypassed:
-		o.Event, o.Label, o.Counts.Errors = health.Refused, "error", 1
+		o.Event = health.Refused
+		o.Label = "error"
+		o.Counts.Errors = 1
 	case scan.Refusal(status):
-		o.Event, o.Counts.Errors = health.Refused, 1
+		o.Event = health.Refused
+		o.Counts.Errors = 1
 	case scan.ServerError(status):
-		o.Event, o.Counts.Errors = health.Failed, 1
+		o.Event = health.Failed
+		o.Counts.Errors = 1
 	case !r.Generation && (status == http.StatusNotFound || status == http.StatusMethodNotAllowed):
 	case status == http.StatusUnauthorized || status == http.StatusForbidden:
 		o.Event = health.Missed // a client without a key must not drive conversations from their cache
 	case status >= http.StatusBadRequest:
 		o.Event = health.Rejected
 	case ending == Broken:
-		o.Event, o.Label, o.Counts.Errors = health.Failed, "error", 1
+		o.Event = health.Failed
+		o.Label = "error"
+		o.Counts.Errors = 1
 	case ending == Unobserved && status == 0:
-		o.Computed, o.Label = true, "unknown"
-	case ending != Canceled, a.scanner.Events > 0 && lately: // many clients leave at the last event
-		o.Computed, o.Event = true, health.Served
-	case a.scanner.Events > 0 || !r.Generation || status != 0 && !r.Prompt.Streamed:
+		o.Computed = true
+		o.Label = "unknown"
+	case ending != Canceled, hasOutput && lately: // many clients leave at the last event
+		o.Computed = true
+		o.Event = health.Served
+	case hasOutput || !r.Generation || plainResponseBegan:
 		o.Computed = true
 	case progressed:
-		o.Computed, o.Event = true, health.Missed
+		o.Computed = true
+		o.Event = health.Missed
 	default: // only a test can tell whether the rank is stuck
-		o.Computed, o.Event, o.Cause = true, health.Abandoned, errNoOutput
+		o.Computed = true
+		o.Event = health.Abandoned
+		o.Cause = errNoOutput
 	}
-	if o.Computed && r.Generation && (status == http.StatusOK || ending == Unobserved) {
+	accepted := status == http.StatusOK || ending == Unobserved
+	if o.Computed && r.Generation && accepted {
 		a.countTokens(o, ending == Completed || a.scanner.Finished)
 	}
 	return o
 }
 
 func (a *Attempt) countTokens(o *scheduler.Outcome, whole bool) {
-	s, prompt, states := &a.scanner, a.route.request.Prompt.Tokens, &a.target.Engine.StatesCached
+	s := &a.scanner
+	prompt := a.route.request.Prompt.Tokens
+	statesCached := &a.target.Engine.StatesCached
 	if whole {
 		o.OutputTokens = s.OutputTokens()
 	}
-	o.Counts.PromptTokens, o.Counts.PredictedTokens = uint64(prompt), uint64(min(max(a.predicted.Expected, 0), prompt))
+	o.Counts.PromptTokens = uint64(prompt)
+	o.Counts.PredictedTokens = uint64(min(max(a.predicted.Expected, 0), prompt))
 	// Some engines omit a count of 0 from the usage. Ignoring those responses would ignore every miss.
-	if s.HasCached || states.Load() && s.Generated > 0 {
-		states.Store(true)
-		o.Counts.ReportedPromptTokens, o.Counts.ReportedTokens = uint64(prompt), uint64(min(s.Cached, prompt))
+	if s.HasCached || statesCached.Load() && s.Generated > 0 {
+		statesCached.Store(true)
+		o.Counts.ReportedPromptTokens = uint64(prompt)
+		o.Counts.ReportedTokens = uint64(min(s.Cached, prompt))
 	}
 }

@@ -41,16 +41,26 @@ func (f *Front) NewCall(method, target string, header func(name string) string) 
 		method = http.MethodGet
 	}
 	c := &Call{
-		front: f, method: cmp.Or(method, http.MethodPost), route: path, query: query,
-		authorization: header("Authorization"), contentType: header("Content-Type"),
-		encoding: cmp.Or(header("X-Body-Compressed"), header("Content-Encoding")), // the first is SGLang's
+		front:         f,
+		method:        cmp.Or(method, http.MethodPost),
+		route:         path,
+		query:         query,
+		authorization: header("Authorization"),
+		contentType:   header("Content-Type"),
+		encoding:      cmp.Or(header("X-Body-Compressed"), header("Content-Encoding")), // the first is SGLang's
 	}
 	if name := f.core.cfg.SessionHeader; name != "" {
 		c.session = header(name)
 	}
-	if path == "" {
-		return c
+	if path != "" {
+		c.classifyPath(path)
 	}
+	return c
+}
+
+// classifyPath sets which route the decoded path leads to, and whether the engines guard it.
+func (c *Call) classifyPath(path string) {
+	f := c.front
 	clean := isClean(path)
 	known := clean && (engineRoutes.contains(c.method, path) || isStoredResponse(c.method, path))
 	added := clean && !known && f.extra.contains(c.method, path)
@@ -61,8 +71,8 @@ func (f *Front) NewCall(method, target string, header func(name string) string) 
 	}
 	// Browsers send no key with a preflight, and load balancers none with a health check.
 	public := c.method == http.MethodOptions || c.method == http.MethodGet && path == "/health"
-	c.keyless = (added || !clean || !isGuarded(c.route)) && !public && !f.cfg.GatewayAuth
-	return c
+	unguarded := added || !clean || !isGuarded(c.route)
+	c.keyless = unguarded && !public && !f.cfg.GatewayAuth
 }
 
 // Listed reports whether the request is for one of the engines' client routes, or an added one.
@@ -96,13 +106,17 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 		defer view.Release()
 		req.Body = view
 	}
-	req.Path, req.Authorization, req.Client, req.Session = c.routingPath(ctx), c.authorization, c.authorization, c.session
+	req.Path = c.routingPath(ctx)
+	req.Authorization = c.authorization
+	req.Client = c.authorization
+	req.Session = c.session
 	req.Lenient = f.cfg.Gateway || !isGuarded(req.Path)
 	if f.cfg.Gateway { // it often replaces the client's key after routing
 		req.Authorization = cmp.Or(f.core.EngineAuthorization(), c.authorization)
 	}
 	route, refusal := f.core.Route(ctx, req)
-	if (refusal == ErrNoEngine || refusal == roles.ErrDisaggregated) && req.Lenient && !f.cfg.Gateway { // the error confirms that the model exists
+	confirmsModel := refusal == ErrNoEngine || refusal == roles.ErrDisaggregated
+	if confirmsModel && req.Lenient && !f.cfg.Gateway {
 		refusal = cmp.Or(f.Authenticate(ctx, c.authorization), refusal)
 	}
 	return route, refusal
@@ -159,7 +173,8 @@ func (c *Call) Denied() *apierror.Error { return c.denied }
 func (c *Call) Responded(attempt *Attempt, status int) http.Header {
 	headers := attempt.Responded(status)
 	accepted := status == http.StatusSwitchingProtocols || status/100 == 2
-	if !accepted || !c.listed || c.method == http.MethodOptions || c.ListsModels() {
+	showsDecision := c.listed && c.method != http.MethodOptions && !c.ListsModels()
+	if !accepted || !showsDecision {
 		return nil
 	}
 	return headers

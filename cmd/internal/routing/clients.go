@@ -21,23 +21,26 @@ type clients struct {
 	refusedAt, rewrittenAt time.Time
 }
 
-// refusalLasts is longer than a tokenizer remembers a missing route, so the report has no gaps while such requests arrive.
-const refusalLasts = 90 * time.Second
+// reportRefusalFor is longer than a tokenizer remembers a missing route, so the report has no gaps while such requests arrive.
+const reportRefusalFor = 90 * time.Second
 
 func (c *Core) renderRefused(path string, engine *url.URL) {
-	c.warn("an engine refuses to tokenize a route, whose requests then have no cache scores; start vLLM with --enable-scale-out", "route", path, "engine", engine.Redacted())
+	c.warn("an engine refuses to tokenize a route, whose requests then have no cache scores; start vLLM with --enable-scale-out",
+		"route", path, "engine", engine.Redacted())
 	c.clients.mu.Lock()
 	defer c.clients.mu.Unlock()
-	c.clients.refusedRoute, c.clients.refusedAt = path, time.Now()
+	c.clients.refusedRoute = path
+	c.clients.refusedAt = time.Now()
 }
 
-// rewriteLasts covers the time between the user messages of a few agents.
-const rewriteLasts = 10 * time.Minute
+// reportRewriteFor covers the time between the user messages of a few agents.
+const reportRewriteFor = 10 * time.Minute
 
 func (c *Core) rewritten(model, message string) {
 	c.clients.mu.Lock()
 	defer c.clients.mu.Unlock()
-	c.clients.rewrite, c.clients.rewrittenAt = clip(model+" at "+message), time.Now()
+	c.clients.rewrite = clip(model + " at " + message)
+	c.clients.rewrittenAt = time.Now()
 }
 
 func (c *Core) routed(basis string, delay time.Duration) {
@@ -54,14 +57,19 @@ func (c *Core) routed(basis string, delay time.Duration) {
 
 // responded counts a client's request by its final status. The cause describes an error.
 func (c *Core) responded(status int, cause string) {
-	n, result := &c.clients, "ok"
+	n := &c.clients
+	result := "ok"
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.Requests++
 	if scan.Refusal(status) || scan.ServerError(status) {
-		n.Failed, n.LastFailure, result = n.Failed+1, clip(cause), "failed"
+		n.Failed++
+		n.LastFailure = clip(cause)
+		result = "failed"
 	} else if status >= http.StatusBadRequest {
-		n.Rejected, n.LastRejection, result = n.Rejected+1, clip(cause), "rejected"
+		n.Rejected++
+		n.LastRejection = clip(cause)
+		result = "rejected"
 	}
 	c.metrics.responses.WithLabelValues(result).Inc()
 }
@@ -77,13 +85,14 @@ func (a *Attempt) Replaced(status int) {
 	a.route.core.responded(status, fmt.Sprint(status, " from the gateway"))
 }
 
-func (c *Core) takeClients() (counts api.Clients) {
+func (c *Core) takeClients() api.Clients {
 	c.clients.mu.Lock()
-	counts, c.clients.Clients = c.clients.Clients, counts
-	if time.Since(c.clients.refusedAt) < refusalLasts {
+	counts := c.clients.Clients
+	c.clients.Clients = api.Clients{}
+	if time.Since(c.clients.refusedAt) < reportRefusalFor {
 		counts.RouteWithoutScores = c.clients.refusedRoute
 	}
-	if time.Since(c.clients.rewrittenAt) < rewriteLasts {
+	if time.Since(c.clients.rewrittenAt) < reportRewriteFor {
 		counts.HistoryRewritten = c.clients.rewrite
 	}
 	c.clients.mu.Unlock()

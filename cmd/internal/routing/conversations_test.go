@@ -76,7 +76,8 @@ func (s *chatSite) query(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewDecoder(r.Body).Decode(&q) // the scores would be wrong
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	scores, chain := map[string]api.Score{}, chainOf(q)
+	scores := map[string]api.Score{}
+	chain := chainOf(q)
 	for i := range s.caches {
 		if n := uint64(s.cached(i, chain)); n > 0 {
 			scores[fmt.Sprint("e", i)] = api.Score{GPU: n, CPU: n, Disk: n, DP: map[string]uint64{"0": n}}
@@ -90,7 +91,8 @@ func (s *chatSite) render(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !slices.Contains(s.lengths, len(q.Tokens)) { // a busy machine causes hedges
-		s.lengths, s.tokenized = append(s.lengths, len(q.Tokens)), s.tokenized+len(q.Tokens)
+		s.lengths = append(s.lengths, len(q.Tokens))
+		s.tokenized += len(q.Tokens)
 	}
 	fmt.Fprintf(w, `{"token_ids":%s`, checked(json.Marshal(q.Tokens)))
 	if m := q.Multimodal; s.imageHashes && m != nil {
@@ -116,7 +118,8 @@ var chatPaths = []string{request.ChatPath, request.MessagesPath, request.Respons
 func runChats(t *testing.T, run func(*chatSite)) {
 	runScenario(t, func(base *scenario) {
 		s := &chatSite{scenario: base}
-		s.engines, s.blockSize = append(s.engines, routingtest.NewEngine(s.T)), chatBlock
+		s.engines = append(s.engines, routingtest.NewEngine(s.T))
+		s.blockSize = chatBlock
 		s.index.Handle("/query", s.query)
 		s.index.Handle("/query_by_hash", s.query)
 		s.renderWith(s.render)
@@ -152,7 +155,9 @@ type chat struct {
 
 // ask sends the next turn, and reports whether it stayed on the last worker.
 func (c *chat) ask(f frontEnd, header ...string) bool {
-	word, image, list := fmt.Sprintf("w%06d ", c.id+1), "", "messages"
+	word := fmt.Sprintf("w%06d ", c.id+1)
+	image := ""
+	list := "messages"
 	if c.image {
 		image = fmt.Sprintf(`{"type":"image_url","image_url":"img%d"},`, c.id)
 	}
@@ -162,8 +167,11 @@ func (c *chat) ask(f frontEnd, header ...string) bool {
 	later := strings.Repeat(`,{"role":"assistant","content":"w0"},{"role":"user","content":"`+strings.Repeat(word, 64)+`"}`, c.turns)
 	res, text := f.post(cmp.Or(c.path, request.ChatPath), fmt.Sprintf(`{"model":%q,%q:[{"role":"user","content":[%s{"text":"%s"}]}%s]}`, cmp.Or(c.model, "m"), list, image, strings.Repeat(word, c.tokens), later), header...)
 	before := c.worker
-	c.turns, c.worker, c.basis = c.turns+1, res.Header.Get(workerHeader), res.Header.Get(basisHeader)
-	c.predicted, c.cached = gjson.Parse(res.Header.Get(predictedHeader)).Int(), gjson.Get(text, "usage.cache_read_input_tokens").Int()
+	c.turns++
+	c.worker = res.Header.Get(workerHeader)
+	c.basis = res.Header.Get(basisHeader)
+	c.predicted = gjson.Parse(res.Header.Get(predictedHeader)).Int()
+	c.cached = gjson.Get(text, "usage.cache_read_input_tokens").Int()
 	return res.StatusCode == http.StatusOK && (before == "" || before == c.worker)
 }
 
@@ -207,7 +215,8 @@ func TestRefreshesTokenizeLittleAndLoseNoReuse(t *testing.T) {
 				s.start(1)
 				replicas = append(replicas, s.frontEnd)
 			}
-			c, sent := &chat{tokens: 1000}, 0
+			c := &chat{tokens: 1000}
+			sent := 0
 			for turn := range 32 {
 				if !c.ask(replicas[turn%n]) || c.predicted > c.cached {
 					s.Fatalf("%+v", c)
@@ -307,7 +316,8 @@ func TestChatsStayIfTheyOpenWithAnImageOrEventsNameNoAdapter(t *testing.T) {
 	for _, kind := range []string{"image hashes", "image", "adapter"} {
 		runChats(t, func(s *chatSite) {
 			s.imageHashes = kind == "image hashes"
-			model, used := "", map[string]bool{}
+			model := ""
+			used := map[string]bool{}
 			for _, e := range s.engines {
 				if kind == "adapter" {
 					model = "m:a"

@@ -61,8 +61,16 @@ type Config struct {
 // Defaults returns the default configuration for an index.
 func Defaults(index string) Config {
 	return Config{
-		Index: index, Group: "default", SessionHeader: "X-Session-Id", IndexTimeout: 250 * time.Millisecond, TokenizeTimeout: 2 * time.Second,
-		Refresh: 2 * time.Second, ProbeInterval: 2 * time.Second, ProbeTimeout: 2 * time.Second, BodyMemory: 96 << 20, ConversationMemory: 32 << 20,
+		Index:              index,
+		Group:              "default",
+		SessionHeader:      "X-Session-Id",
+		IndexTimeout:       250 * time.Millisecond,
+		TokenizeTimeout:    2 * time.Second,
+		Refresh:            2 * time.Second,
+		ProbeInterval:      2 * time.Second,
+		ProbeTimeout:       2 * time.Second,
+		BodyMemory:         96 << 20,
+		ConversationMemory: 32 << 20,
 	}
 }
 
@@ -103,48 +111,86 @@ type Core struct {
 }
 
 // New returns a core. It does no I/O.
-func New(cfg Config, log *slog.Logger) (_ *Core, err error) {
+func New(cfg Config, log *slog.Logger) (*Core, error) {
 	c := &Core{
-		cfg: cfg, log: log, seed: maphash.MakeSeed(), bodies: budget.NewWithin(cfg.BodyMemory, cfg.ProcessMemory), peers: peers.New(cfg.Group, log), ejected: make(signal, 1),
-		responses: recent.NewShared[uint64, scheduler.Key](maxResponseOwners), lookups: make(chan struct{}, maxLookups),
+		cfg:         cfg,
+		log:         log,
+		seed:        maphash.MakeSeed(),
+		bodies:      budget.NewWithin(cfg.BodyMemory, cfg.ProcessMemory),
+		peers:       peers.New(cfg.Group, log),
+		ejected:     make(signal, 1),
+		responses:   recent.NewShared[uint64, scheduler.Key](maxResponseOwners),
+		lookups:     make(chan struct{}, maxLookups),
 		servedNames: recent.NewShared[uint64, struct{}](maxServedNames),
 		transport:   upstream.NewTransport(),
 	}
 	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1)}
 	c.watcher.nextSweep.Store(new(make(chan struct{})))
-	for to, timeout := range map[**client.Client]time.Duration{&c.index: cfg.IndexTimeout, &c.watcher.registry: listTimeout, &c.reports: reportTimeout} {
-		*to, err = client.NewWithOptions(cfg.Index, client.Options{
-			Timeout:     timeout,
-			Token:       cfg.IndexToken,
-			TLS:         cfg.IndexTLS,
-			RootCAs:     cfg.IndexRoots,
-			Spread:      !cfg.NoSpread,
-			MemberToken: cfg.MemberToken,
-			HashBlocks:  prompthash.Blocks,
-			Logger:      log,
-		})
-		if err != nil {
-			return nil, err
-		}
+	if err := c.makeIndexClients(); err != nil {
+		return nil, err
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	engines := &upstream.Config{Transport: c.transport, Authorization: c.EngineAuthorization(), ProbeTimeout: cfg.ProbeTimeout, Warn: c.warn, RenderRefused: c.renderRefused, Relisted: c.watcher.modelsChanged}
-	engines.ClientsPair = cfg.AllowSidecarHeaders
+	engines := &upstream.Config{
+		Transport:     c.transport,
+		Authorization: c.EngineAuthorization(),
+		ProbeTimeout:  cfg.ProbeTimeout,
+		Warn:          c.warn,
+		RenderRefused: c.renderRefused,
+		Relisted:      c.watcher.modelsChanged,
+		ClientsPair:   cfg.AllowSidecarHeaders,
+	}
 	c.newEngine = func(u *url.URL) *upstream.Engine { return upstream.New(c.ctx, u, engines) }
 	var dedicated []*upstream.Engine
 	for _, u := range cfg.Tokenizers {
 		dedicated = append(dedicated, c.newEngine(u))
 	}
-	c.tokenizer, c.metrics = tokenizer.New(dedicated, cfg.TokenizeTimeout), newMetrics(c)
-	c.scorer = scoring.New(c.ctx, scoring.Config{Query: c.query, Tokenize: c.tokenizer.Tokenize, Memory: cfg.ConversationMemory, Warn: c.warn, Rewritten: c.rewritten})
+	c.tokenizer = tokenizer.New(dedicated, cfg.TokenizeTimeout)
+	c.metrics = newMetrics(c)
+	c.scorer = scoring.New(c.ctx, scoring.Config{
+		Query:     c.query,
+		Tokenize:  c.tokenizer.Tokenize,
+		Memory:    cfg.ConversationMemory,
+		Warn:      c.warn,
+		Rewritten: c.rewritten,
+	})
 	c.scheduler = scheduler.New(scheduler.Config{
-		ProbeInterval: cfg.ProbeInterval, ProbeTimeout: cfg.ProbeTimeout, Peers: c.peers, Log: log, Warn: c.warn, Returned: c.watcher.recheck,
+		ProbeInterval: cfg.ProbeInterval,
+		ProbeTimeout:  cfg.ProbeTimeout,
+		Peers:         c.peers,
+		Log:           log,
+		Warn:          c.warn,
+		Returned:      c.watcher.recheck,
 		Ejected: func(reason string) {
 			c.metrics.ejections.WithLabelValues(reason).Inc()
 			c.ejected.send()
 		},
 	})
 	return c, nil
+}
+
+func (c *Core) makeIndexClients() (err error) {
+	newClient := func(timeout time.Duration) (*client.Client, error) {
+		return client.NewWithOptions(c.cfg.Index, client.Options{
+			Timeout:     timeout,
+			Token:       c.cfg.IndexToken,
+			TLS:         c.cfg.IndexTLS,
+			RootCAs:     c.cfg.IndexRoots,
+			Spread:      !c.cfg.NoSpread,
+			MemberToken: c.cfg.MemberToken,
+			HashBlocks:  prompthash.Blocks,
+			Logger:      c.log,
+		})
+	}
+	c.index, err = newClient(c.cfg.IndexTimeout)
+	if err != nil {
+		return err
+	}
+	c.watcher.registry, err = newClient(listTimeout)
+	if err != nil {
+		return err
+	}
+	c.reports, err = newClient(reportTimeout)
+	return err
 }
 
 // Start follows the worker list and the peers, and probes the engines until stop is called.
@@ -193,13 +239,18 @@ func (c *Core) warn(message string, args ...any) {
 // Ready returns nil if a worker can receive requests.
 func (c *Core) Ready() *apierror.Error {
 	f, err := c.routable()
-	if err == nil && !slices.ContainsFunc(f.All, func(t *scheduler.Target) bool { return !t.Draining }) {
+	if err != nil {
+		return err
+	}
+	serving := func(t *scheduler.Target) bool { return !t.Draining }
+	if !slices.ContainsFunc(f.All, serving) {
 		return noEngineAmong(f.All)
 	}
-	if err == nil && c.cfg.Static != nil && !slices.ContainsFunc(f.All, func(t *scheduler.Target) bool { return !t.Draining && !t.Engine.Down.Load() }) {
+	reachable := func(t *scheduler.Target) bool { return serving(t) && !t.Engine.Down.Load() }
+	if c.cfg.Static != nil && !slices.ContainsFunc(f.All, reachable) {
 		return errEnginesDown
 	}
-	return err
+	return nil
 }
 
 // noEngineAmong explains why none of the targets takes a request.

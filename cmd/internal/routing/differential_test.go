@@ -33,7 +33,8 @@ func (s *simulation) addMixedFleet(random *rand.Rand, seed int) (ranks []*simRan
 			} else if mixed && i > 0 && random.IntN(4) == 0 {
 				k.fault = fault(random.IntN(int(faultKinds)))
 			}
-			if k.from = time.Duration(random.Int64N(int64(mixedDuration / 8))); random.IntN(2) == 0 {
+			k.from = time.Duration(random.Int64N(int64(mixedDuration / 8)))
+			if random.IntN(2) == 0 {
 				k.until = mixedDuration / 3 // it returns
 			}
 		}
@@ -50,7 +51,8 @@ func mixedTraffic(random *rand.Rand) (requests []simRequest) {
 			r = requests[i]
 			r.tokens += 1 + random.IntN(50)
 		}
-		r.stream, r.duration = random.IntN(2) == 0, time.Duration(random.Int64N(int64(8*time.Second)))
+		r.stream = random.IntN(2) == 0
+		r.duration = time.Duration(random.Int64N(int64(8 * time.Second)))
 		r.timeout = time.Second << random.IntN(4)
 		if random.IntN(60) == 0 {
 			r.status = []int{http.StatusBadRequest, http.StatusInternalServerError}[random.IntN(2)]
@@ -74,12 +76,14 @@ func TestNeverWorseThanRoundRobin(t *testing.T) {
 }
 
 func compareWithRoundRobin(t *testing.T, seed int) {
-	s, random := &simulation{T: t}, rand.New(rand.NewPCG(uint64(seed), 35))
+	s := &simulation{T: t}
+	random := rand.New(rand.NewPCG(uint64(seed), 35))
 	ranks := s.addMixedFleet(random, seed)
 	s.start()
 	var clients sync.WaitGroup
 	var ours atomic.Int32
-	roundRobin, ejected := int32(0), map[*simRank]string{}
+	roundRobin := int32(0)
+	ejected := map[*simRank]string{}
 	for i, r := range mixedTraffic(random) {
 		s.locked(func() {
 			s.engines[2].unlisted = i/12 == 20 // it registers again while it has requests

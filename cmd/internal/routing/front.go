@@ -58,7 +58,13 @@ func NewFront(core *Core, cfg FrontConfig) (*Front, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Front{core: core, cfg: cfg, extra: extra, keys: recent.NewShared[[sha256.Size]byte, time.Time](maxKeys), headers: semaphore.NewWeighted(int64(core.cfg.BodyMemory / 4))}, nil
+	return &Front{
+		core:    core,
+		cfg:     cfg,
+		extra:   extra,
+		keys:    recent.NewShared[[sha256.Size]byte, time.Time](maxKeys),
+		headers: semaphore.NewWeighted(int64(core.cfg.BodyMemory / 4)),
+	}, nil
 }
 
 // Refused counts a request that ends with e, and logs each reason at a bounded rate.
@@ -68,7 +74,8 @@ func (f *Front) Refused(e *apierror.Error, logArgs ...any) {
 		return
 	}
 	f.core.metrics.refusals.WithLabelValues(reason).Inc()
-	if e.Status >= http.StatusInternalServerError || scan.Refusal(e.Status) || reason == codeUnknownModel { // not a stray or malformed request
+	// Stray and malformed requests stay out of the clients' results.
+	if e.Status >= http.StatusInternalServerError || scan.Refusal(e.Status) || reason == codeUnknownModel {
 		f.core.responded(e.Status, reason)
 	}
 	f.core.warn("refused a request: "+reason, append([]any{"status", e.Status}, logArgs...)...)

@@ -46,7 +46,8 @@ func checked[T any](v T, err error) T {
 }
 
 func serveUntilCleanup(t *testing.T, serve func(context.Context, net.Listener) error) (address string) {
-	l, served := checked(net.Listen("tcp", "127.0.0.1:0")), make(chan error)
+	l := checked(net.Listen("tcp", "127.0.0.1:0"))
+	served := make(chan error)
 	go func() { served <- serve(t.Context(), l) }()
 	t.Cleanup(func() {
 		if err := <-served; err != nil {
@@ -69,7 +70,9 @@ func startProxy(t *testing.T, cfg routing.Config) frontEnd {
 
 func startPicker(t *testing.T, core routing.Config) frontEnd {
 	cfg := picker.Defaults("")
-	cfg.Config, cfg.DrainDelay, cfg.Drain = core, 0, time.Second
+	cfg.Config = core
+	cfg.DrainDelay = 0
+	cfg.Drain = time.Second
 	s := checked(picker.New(cfg, slog.New(slog.DiscardHandler)))
 	address := serveUntilCleanup(t, func(ctx context.Context, l net.Listener) error { return s.Serve(ctx, l, nil) })
 	conn := checked(grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials())))

@@ -20,7 +20,8 @@ const (
 	maxKeys       = 1 << 13
 )
 
-var errKeyUnchecked = apierror.New(http.StatusServiceUnavailable, "engines_unreachable", "no engine responded to check the request's credentials; retry later")
+var errKeyUnchecked = apierror.New(http.StatusServiceUnavailable, "engines_unreachable",
+	"no engine responded to check the request's credentials; retry later")
 
 // checkKey returns nil if e, or any engine if e is nil, accepts a client's key or needs none.
 func (f *Front) checkKey(ctx context.Context, e *upstream.Engine, authorization string) *apierror.Error {
@@ -62,7 +63,8 @@ func (c *Core) authenticateAt(ctx context.Context, e *upstream.Engine, authoriza
 // authenticate returns nil if an engine shows this client its models, and otherwise the
 // engine's rejection. Only the engines know which keys are valid.
 func (c *Core) authenticate(ctx context.Context, f *fleet.Fleet, authorization string) *apierror.Error {
-	start, tries := int(rand.Int32()), 0
+	start := int(rand.Int32())
+	tries := 0
 	for _, down := range []bool{false, true} {
 		for i := 0; i < len(f.Engines) && tries < maxAttempts; i++ {
 			if e := f.Engines[(start+i)%len(f.Engines)]; e.Down.Load() == down {

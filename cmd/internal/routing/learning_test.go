@@ -67,9 +67,13 @@ func TestEventsDoNotCountAsTokens(t *testing.T) {
 			n := 0
 			for i := range uint32(100) {
 				route, _ := s.route(simRequest{session: i, tokens: 200, stream: true})
-				a, perEvent, speed := route.Next(), 1, 1.0
+				a := route.Next()
+				perEvent := 1
+				speed := 1.0
 				if a.URL().Host == "e1" {
-					n, perEvent, speed = n+1, c.perEvent, c.speed
+					n++
+					perEvent = c.perEvent
+					speed = c.speed
 				}
 				clients.Go(func() {
 					a.Responded(http.StatusOK)

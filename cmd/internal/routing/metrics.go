@@ -32,9 +32,12 @@ func newMetrics(c *Core) *metrics {
 	prefixed := prometheus.WrapRegistererWithPrefix("kvcluster_proxy_", registry)
 	prefixed.MustRegister(fleetCollector{c})
 	f := promauto.With(prefixed)
-	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "body_bytes", Help: "Memory reserved for request bodies."}, func() float64 { return float64(c.bodies.Used()) })
-	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "peers", Help: "Other replicas whose load this one counts."}, func() float64 { return float64(c.peers.Count()) })
-	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "models_without_workers", Help: "Models whose workers all drain or have recently left."}, func() float64 { return float64(len(c.modelsWithoutWorkers())) })
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "body_bytes", Help: "Memory reserved for request bodies."},
+		func() float64 { return float64(c.bodies.Used()) })
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "peers", Help: "Other replicas whose load this one counts."},
+		func() float64 { return float64(c.peers.Count()) })
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "models_without_workers", Help: "Models whose workers all drain or have recently left."},
+		func() float64 { return float64(len(c.modelsWithoutWorkers())) })
 	counters := func(name, help string, labels ...string) *prometheus.CounterVec {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
@@ -51,13 +54,27 @@ func newMetrics(c *Core) *metrics {
 		responses:   counters("responses_total", "Requests by what their client received: ok, failed (5xx, 429 or a broken response) or rejected (another 4xx).", "result"),
 		ejections:   counters("ejections_total", "Times that an engine or a rank was taken out of service, by reason.", "reason"),
 		routing: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "routing_seconds", Help: "Time to parse, tokenize and score a request.", Buckets: prometheus.ExponentialBuckets(0.00025, 2, 14),
+			Name:    "routing_seconds",
+			Help:    "Time to parse, tokenize and score a request.",
+			Buckets: prometheus.ExponentialBuckets(0.00025, 2, 14),
 		}),
 		firstToken: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "first_token_seconds", Help: "Time from sending a streamed request to an engine until its first output.", Buckets: prometheus.ExponentialBuckets(0.004, 2, 16),
+			Name:    "first_token_seconds",
+			Help:    "Time from sending a streamed request to an engine until its first output.",
+			Buckets: prometheus.ExponentialBuckets(0.004, 2, 16),
 		}),
 	}
-	for _, basis := range []string{scoring.Cache, scoring.Prefix, scoring.Partial, scoring.Stale, scoring.IndexFailed, scoring.TokenizerFailed, scoring.NoPrompt, scoring.StoredResponse} {
+	m.initLabels()
+	return m
+}
+
+// initLabels creates the series of the known label values, so that each starts at 0.
+func (m *metrics) initLabels() {
+	bases := []string{
+		scoring.Cache, scoring.Prefix, scoring.Partial, scoring.Stale,
+		scoring.IndexFailed, scoring.TokenizerFailed, scoring.NoPrompt, scoring.StoredResponse,
+	}
+	for _, basis := range bases {
 		m.decisions.WithLabelValues(basis)
 	}
 	for _, reason := range []string{health.OutErrors, health.OutStalled, api.OutUnreachable, api.OutProbe} {
@@ -66,7 +83,6 @@ func newMetrics(c *Core) *metrics {
 	for _, result := range []string{"ok", "failed", "rejected"} {
 		m.responses.WithLabelValues(result)
 	}
-	return m
 }
 
 // Monitoring returns a mux with /health, /ready and optionally /metrics.

@@ -125,7 +125,8 @@ func TestModelThatLostItsLastWorkerIsUnavailable(t *testing.T) {
 		runScenario(t, func(s *scenario) {
 			s.engines[0].Reply(routing.ModelsPath, strings.Replace(sglangModels, "sglang", owner, 1))
 			s.start(1)
-			m, n := routingtest.Worker("e0", "default", s.engines[0].URL), routingtest.Worker("e1", "default", s.engines[1].URL)
+			m := routingtest.Worker("e0", "default", s.engines[0].URL)
+			n := routingtest.Worker("e1", "default", s.engines[1].URL)
 			n.Model = "n"
 			for _, workers := range [][]api.Worker{{m, n}, {m}, {m, n}} {
 				s.index.List(workers...)

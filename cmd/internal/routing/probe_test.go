@@ -68,7 +68,8 @@ func TestIdleProbesOfALargeFleetAreBoundedAndSpread(t *testing.T) {
 		total := 0 // 32 probes a second reach all engines in 20 s
 		for range 22 {
 			calls := s.callsDuring(func() { time.Sleep(time.Second) })
-			if total += calls["/health"]; calls["/health"] > 96 {
+			total += calls["/health"]
+			if calls["/health"] > 96 {
 				t.Errorf("in a second: %v", calls)
 			}
 		}
@@ -142,7 +143,9 @@ func TestRankWithoutProgressLeavesAndReturns(t *testing.T) {
 		home := s.send(shortRequest(1))
 		s.locked(func() { home.fault = stalls })
 		stuck := shortRequest(1)
-		stuck.tokens, stuck.stream, stuck.timeout = 4000, true, time.Minute
+		stuck.tokens = 4000
+		stuck.stream = true
+		stuck.timeout = time.Minute
 		s.locked(func() { home.cached[1] = 4000 })
 		go s.send(stuck)
 		if time.Sleep(13 * time.Second); s.send(stuck) == nil {

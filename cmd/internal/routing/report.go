@@ -46,7 +46,11 @@ type reporter struct {
 func (c *Core) Report(kind string, listen net.Addr) (stop func()) {
 	host, _ := os.Hostname() // the port alone is still a name
 	r := &reporter{core: c, head: api.RouterReport{
-		Name: clip(cmp.Or(c.cfg.Name, defaultName(host, listen))), Kind: kind, Group: c.cfg.Group, Version: clip(c.cfg.Version), Boot: rand.Uint64(),
+		Name:    clip(cmp.Or(c.cfg.Name, defaultName(host, listen))),
+		Kind:    kind,
+		Group:   c.cfg.Group,
+		Version: clip(c.cfg.Version),
+		Boot:    rand.Uint64(),
 	}}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -84,7 +88,8 @@ func (r *reporter) run(ctx context.Context) {
 	if r.known || r.head.Number > 0 && r.logged == "" { // the first report may have been cut short
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), reportTimeout)
 		defer cancel()
-		r.head.Final, r.pausedUntil = true, time.Time{}
+		r.head.Final = true
+		r.pausedUntil = time.Time{}
 		r.send(last)
 	}
 }
@@ -105,7 +110,8 @@ func (r *reporter) send(ctx context.Context) {
 }
 
 func (r *reporter) succeeded() {
-	r.pause, r.known = 0, true
+	r.pause = 0
+	r.known = true
 	r.successes++
 	if r.successes == quietReports {
 		r.logged = ""
@@ -113,13 +119,15 @@ func (r *reporter) succeeded() {
 }
 
 func (r *reporter) failed(err error) {
-	message, refused := "cannot report to the index; routing is unaffected", false
+	message := "cannot report to the index; routing is unaffected"
+	refused := false
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		switch e.Status {
 		case http.StatusNotFound:
 			message = "the index is older than 0.4 and cannot show this router; routing is unaffected"
 		case http.StatusUnauthorized, http.StatusForbidden:
-			message = "the index refuses this router's reports; routing is unaffected. To show it in status and the dashboard, put a token with the report role in --token-file"
+			message = "the index refuses this router's reports; routing is unaffected. " +
+				"To show it in status and the dashboard, put a token with the report role in --token-file"
 		}
 		// During an upgrade, a load balancer alternates between old nodes and those that expect the next report.
 		refused = e.Status < http.StatusInternalServerError && (e.Status != http.StatusNotFound || !r.known)
@@ -138,7 +146,10 @@ func (r *reporter) failed(err error) {
 // nextReport completes a report with the traffic since the last one, and the present load and health.
 func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
 	total, ranks, rows := c.scheduler.Snapshot(true)
-	report.Counts, report.Ranks, report.Engines, report.Clients = total, uint32(ranks), rows, c.takeClients()
+	report.Counts = total
+	report.Ranks = uint32(ranks)
+	report.Engines = rows
+	report.Clients = c.takeClients()
 	for i, row := range rows {
 		rows[i].OutDetail = clip(row.OutDetail)
 		if row.Out == api.OutDraining {
@@ -168,8 +179,12 @@ func fitReport(rows []api.EngineReport) []api.EngineReport {
 }
 
 func rowsThatFit(rows []api.EngineReport) int {
-	// Upper bounds of the JSON: for all but the rows, for a row without texts and buckets, and for a bucket.
-	const headBytes, rowBytes, bucketBytes = 64 << 10, 320, 7
+	// Upper bounds of the JSON.
+	const (
+		headBytes   = 64 << 10 // all but the rows
+		rowBytes    = 320      // a row without texts and buckets
+		bucketBytes = 7
+	)
 	left := api.MaxReportBody - headBytes
 	for i := range rows {
 		e := &rows[i]
@@ -185,11 +200,19 @@ func rowsThatFit(rows []api.EngineReport) int {
 func escapedSize(s string) int {
 	n := len(s)
 	for _, c := range []byte(s) {
-		if c < ' ' || c > '~' || c == '"' || c == '\\' || c == '<' || c == '>' || c == '&' {
+		if mayBeEscaped(c) {
 			n += len(`\u0000`) - 1
 		}
 	}
 	return n
+}
+
+func mayBeEscaped(c byte) bool {
+	switch c {
+	case '"', '\\', '<', '>', '&':
+		return true
+	}
+	return c < ' ' || c > '~'
 }
 
 // clip shortens a text to the limit of a report, as valid UTF-8.

@@ -142,7 +142,8 @@ func TestFailingReportsLogOnceAndLeaveRoutingAlone(t *testing.T) {
 				time.Sleep(10 * time.Second)
 			}
 			in.locked(func() {
-				if in.status = http.StatusOK; len(in.received) > c.maxReports {
+				in.status = http.StatusOK
+				if len(in.received) > c.maxReports {
 					in.Errorf("status %d: %d reports in 10 minutes", c.status, len(in.received))
 				}
 				in.received = nil
@@ -193,7 +194,8 @@ func TestOversizedReportKeepsTheRanksThatAreOut(t *testing.T) {
 func TestIdleRanksAreReportedOnlyIfDrainedOrUnindexed(t *testing.T) {
 	c := coreWithRanks(t, 2000)
 	all := c.fleet.Load().All
-	all[1].Draining, all[2].Unindexed = true, true
+	all[1].Draining = true
+	all[2].Unindexed = true
 	want := &api.RouterReport{Ranks: 2000, RanksDrained: 1, Engines: []api.EngineReport{{Instance: "engine-1", Out: api.OutDraining}, {Instance: "engine-2", Unindexed: true}}}
 	if got := c.nextReport(api.RouterReport{}); !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v", got)
@@ -204,7 +206,8 @@ func TestIdleRanksAreReportedOnlyIfDrainedOrUnindexed(t *testing.T) {
 func BenchmarkReport(b *testing.B) {
 	for _, busy := range []int{0, 2000} {
 		b.Run(fmt.Sprint("busy=", busy), func(b *testing.B) {
-			c, size := coreWithRanks(b, 2000), 0
+			c := coreWithRanks(b, 2000)
+			size := 0
 			for b.Loop() {
 				for _, t := range c.fleet.Load().All[:busy] {
 					booking := c.scheduler.Book(&scheduler.Request{Generation: true, Prompt: &policy.Prompt{}}, []*scheduler.Target{t}, false)

@@ -31,9 +31,22 @@ func (c *Core) responseOwner(ctx context.Context, id string, targets []*schedule
 			return targets[i]
 		}
 	}
+	e := c.findResponse(ctx, id, targets, authorization)
+	if e == nil {
+		return nil
+	}
+	ranks := scheduler.Filter(targets, func(t *scheduler.Target) bool { return t.Engine == e })
+	owner := ranks[digest%uint64(len(ranks))] // the engine does not tell which rank computed it
+	c.responses.Put(digest, owner.Key)
+	return owner
+}
+
+// findResponse asks the targets' engines for a stored response. It returns one that has it, or nil.
+func (c *Core) findResponse(ctx context.Context, id string, targets []*scheduler.Target, authorization string) *upstream.Engine {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.TokenizeTimeout)
 	defer cancel()
-	found, asked := make(chan *upstream.Engine, len(targets)), map[*upstream.Engine]bool{}
+	found := make(chan *upstream.Engine, len(targets))
+	asked := map[*upstream.Engine]bool{}
 	var lookups sync.WaitGroup
 	for _, t := range targets {
 		if asked[t.Engine] || t.Engine.Frozen.Load() {
@@ -59,9 +72,5 @@ func (c *Core) responseOwner(ctx context.Context, id string, targets []*schedule
 	if len(found) == 0 {
 		return nil
 	}
-	e := <-found
-	ranks := scheduler.Filter(targets, func(t *scheduler.Target) bool { return t.Engine == e })
-	owner := ranks[digest%uint64(len(ranks))] // the engine does not tell which rank computed it
-	c.responses.Put(digest, owner.Key)
-	return owner
+	return <-found
 }

@@ -27,7 +27,8 @@ const (
 )
 
 // ErrNoEngine means that every worker for a request has left, is draining or is excluded by the gateway.
-var ErrNoEngine = apierror.New(http.StatusServiceUnavailable, "no_workers", "no worker is available for this request; check for missing or draining workers with: kvcluster workers")
+var ErrNoEngine = apierror.New(http.StatusServiceUnavailable, "no_workers",
+	"no worker is available for this request; check for missing or draining workers with: kvcluster workers")
 
 // Request is an inference request.
 type Request struct {
@@ -70,7 +71,8 @@ type parsed struct {
 
 // Route parses and scores a request. The first Next on the result succeeds.
 func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error) {
-	began, r := time.Now(), &Route{core: c, scored: scoring.Result{Basis: scoring.NoPrompt}, hidden: req.ResponseHidden}
+	began := time.Now()
+	r := &Route{core: c, scored: scoring.Result{Basis: scoring.NoPrompt}, hidden: req.ResponseHidden}
 	p := r.parse(req)
 	if refusal := r.findTargets(ctx, req, p); refusal != nil {
 		if !req.Lenient && p.Fleet != nil { // the error tells whether the model exists
@@ -84,7 +86,8 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 	if ctx.Err() != nil {
 		return nil, apierror.Canceled
 	}
-	r.request.Prompt.Streamed, r.request.Canceled = r.stream && !req.ResponseHidden, ctx.Done()
+	r.request.Prompt.Streamed = r.stream && !req.ResponseHidden
+	r.request.Canceled = ctx.Done()
 	c.routed(r.scored.Basis, time.Since(began))
 	return r, nil
 }
@@ -93,7 +96,9 @@ func (r *Route) parse(req Request) *parsed {
 	req.Body.Complete()
 	body, _ := req.Body.Bytes()
 	p := &parsed{Input: scoring.Input{Session: req.Session, Client: req.Client}}
-	p.Authorization, p.Reserve, p.Bytes = req.Authorization, req.Body.Charge, len(body)
+	p.Authorization = req.Authorization
+	p.Reserve = req.Body.Charge
+	p.Bytes = len(body)
 	p.Fields, _ = request.Parse(body) // nil for a body that is not JSON, which the engine rejects
 	p.Path, p.responseID = request.Classify(req.Path)
 	if req.Path == "" {
@@ -102,9 +107,12 @@ func (r *Route) parse(req Request) *parsed {
 	if p.Path == request.ResponsesPath {
 		p.responseID = p.Fields.Text("previous_response_id")
 	}
-	r.path, r.stream = p.Path, p.Fields["stream"].Bool()
+	r.path = p.Path
+	r.stream = p.Fields["stream"].Bool()
 	r.request = scheduler.Request{
-		Generation: p.Path != "", Fingerprint: maphash.Bytes(r.core.seed, body), Prompt: &policy.Prompt{Tokens: scoring.Estimate(len(body))},
+		Generation:  p.Path != "",
+		Fingerprint: maphash.Bytes(r.core.seed, body),
+		Prompt:      &policy.Prompt{Tokens: scoring.Estimate(len(body))},
 	}
 	return p
 }
@@ -115,17 +123,11 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 	if refusal != nil {
 		return refusal
 	}
-	name := p.Fields.Text("model")
-	switch known := r.resolve(ctx, p, name); {
-	case p.Fleet.Catalog.Miss(name):
-		return ErrNoEngine
-	case known:
-	case !req.Lenient && p.Fields != nil && (name != "" || p.Path != "" && p.responseID == ""):
-		return apierror.New(http.StatusNotFound, codeUnknownModel, "no worker serves model %.200q; available models: %.1000s", name, strings.Join(p.Fleet.Catalog.Names(), ", "))
-	default:
-		p.Model = p.Fleet.Catalog.All
+	if refusal := r.selectModel(ctx, req, p); refusal != nil {
+		return refusal
 	}
-	holders, targets := p.Model.Targets, p.Model.Serving
+	holders := p.Model.Targets
+	targets := p.Model.Serving
 	if req.Eligible != nil {
 		holders = scheduler.Filter(holders, func(t *scheduler.Target) bool {
 			address := t.Engine.Address()
@@ -135,12 +137,32 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 	}
 	// Only its own engine has a stored response, so health and draining do not apply.
 	if owner := r.core.responseOwner(ctx, p.responseID, holders, req.Authorization); owner != nil {
-		targets, r.scored.Basis = []*scheduler.Target{owner}, scoring.StoredResponse
+		targets = []*scheduler.Target{owner}
+		r.scored.Basis = scoring.StoredResponse
 	}
 	if len(targets) == 0 {
 		return noEngineAmong(holders)
 	}
-	r.request.Targets, r.adapter = targets, p.Model.Lora != ""
+	r.request.Targets = targets
+	r.adapter = p.Model.Lora != ""
+	return nil
+}
+
+// selectModel sets the model, or returns why no engine should get the request.
+func (r *Route) selectModel(ctx context.Context, req Request, p *parsed) *apierror.Error {
+	name := p.Fields.Text("model")
+	known := r.resolve(ctx, p, name)
+	needsModel := name != "" || p.Path != "" && p.responseID == ""
+	switch {
+	case p.Fleet.Catalog.Miss(name):
+		return ErrNoEngine
+	case known:
+	case !req.Lenient && p.Fields != nil && needsModel:
+		return apierror.New(http.StatusNotFound, codeUnknownModel,
+			"no worker serves model %.200q; available models: %.1000s", name, strings.Join(p.Fleet.Catalog.Names(), ", "))
+	default:
+		p.Model = p.Fleet.Catalog.All
+	}
 	return nil
 }
 
@@ -187,8 +209,15 @@ func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 	}
 	b := r.core.scheduler.Book(&r.request, targets, confirm)
 	t := &b.Target
-	a := &Attempt{route: r, booking: b, target: t, predicted: r.scored.Predict(&r.request, t), scanner: scan.Scanner{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath}}
-	b.Unscored, r.tried = !a.predicted.Exact, append(r.tried, t.Engine)
+	a := &Attempt{
+		route:     r,
+		booking:   b,
+		target:    t,
+		predicted: r.scored.Predict(&r.request, t),
+		scanner:   scan.Scanner{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
+	}
+	b.Unscored = !a.predicted.Exact
+	r.tried = append(r.tried, t.Engine)
 	if r.hidden {
 		r.scored.Served(t)
 	}

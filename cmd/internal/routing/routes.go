@@ -71,7 +71,9 @@ func parseRoutes(patterns []string) (l routeList, err error) {
 func (l routeList) contains(method, path string) bool {
 	return slices.ContainsFunc(l, func(r listedRoute) bool {
 		prefix, subtree := strings.CutSuffix(r.path, "*")
-		return (path == r.path || subtree && strings.HasPrefix(path, prefix)) && (r.method == "" || r.method == method || method == http.MethodOptions)
+		pathMatches := path == r.path || subtree && strings.HasPrefix(path, prefix)
+		methodMatches := r.method == "" || r.method == method || method == http.MethodOptions
+		return pathMatches && methodMatches
 	})
 }
 
@@ -84,7 +86,13 @@ func isClean(p string) bool {
 func isStoredResponse(method, path string) bool {
 	id, below := strings.CutPrefix(path, request.ResponsesPath+"/")
 	id, cancels := strings.CutSuffix(id, "/cancel")
-	return below && request.ValidResponseID(id) && (method == http.MethodOptions || cancels && method == http.MethodPost || !cancels && method == http.MethodGet)
+	if !below || !request.ValidResponseID(id) {
+		return false
+	}
+	if cancels {
+		return method == http.MethodOptions || method == http.MethodPost
+	}
+	return method == http.MethodOptions || method == http.MethodGet
 }
 
 func isGuarded(path string) bool {

@@ -20,7 +20,8 @@ import (
 // randomScores scores the ranks of a table in both forms. JSON has lower tiers only per worker, so
 // only workers with one rank get them.
 func randomScores(random *rand.Rand, table *api.RankTable, ranksOf map[api.ID]int) (*api.RankScores, api.Scores) {
-	compact, full := &api.RankScores{Table: table}, api.Scores{Instances: map[string]api.Score{}}
+	compact := &api.RankScores{Table: table}
+	full := api.Scores{Instances: map[string]api.Score{}}
 	for i, id := range table.Ranks {
 		gpu := []uint64{0, 128, 128, 128, 16 * random.Uint64N(20)}[random.IntN(5)]
 		tiers := api.Tiers{GPU: gpu, CPU: gpu, Disk: gpu}
@@ -40,7 +41,10 @@ func randomScores(random *rand.Rand, table *api.RankTable, ranksOf map[api.ID]in
 		if s.DP == nil {
 			s.DP = map[string]uint64{}
 		}
-		s.GPU, s.CPU, s.Disk, s.DP[fmt.Sprint(id.Rank)] = max(s.GPU, gpu), max(s.CPU, tiers.CPU), max(s.Disk, tiers.Disk), gpu
+		s.GPU = max(s.GPU, gpu)
+		s.CPU = max(s.CPU, tiers.CPU)
+		s.Disk = max(s.Disk, tiers.Disk)
+		s.DP[fmt.Sprint(id.Rank)] = gpu
 		full.Instances[string(id.Instance)] = s
 	}
 	return compact, full
@@ -50,7 +54,8 @@ func randomScores(random *rand.Rand, table *api.RankTable, ranksOf map[api.ID]in
 // changes, lacks some ranks of the fleet and has foreign ones.
 func TestCompactAndFullScoresGiveTheSameDecisions(t *testing.T) {
 	for run := range 8 {
-		random, asCompact := rand.New(rand.NewPCG(uint64(run/2), 33)), run%2 == 0
+		random := rand.New(rand.NewPCG(uint64(run/2), 33))
+		asCompact := run%2 == 0
 		var compact *api.RankScores
 		var full api.Scores
 		var ranks []*simRank
@@ -58,7 +63,8 @@ func TestCompactAndFullScoresGiveTheSameDecisions(t *testing.T) {
 		simulate(t, 0, func(s *simulation) {
 			for range 3 + random.IntN(20) {
 				e := s.addEngine(1 + random.IntN(2)*random.IntN(4))
-				ranks, ranksOf[api.ID(e.name)] = append(ranks, e.ranks...), len(e.ranks)
+				ranks = append(ranks, e.ranks...)
+				ranksOf[api.ID(e.name)] = len(e.ranks)
 			}
 			s.query = func(w http.ResponseWriter, r *http.Request) {
 				if !asCompact {
@@ -80,12 +86,15 @@ func TestCompactAndFullScoresGiveTheSameDecisions(t *testing.T) {
 				}
 				compact, full = randomScores(random, table, ranksOf)
 				r := simRequest{session: random.Uint32N(12), tokens: 600}
-				candidates, held := make([]policy.Candidate, len(ranks)), make([]uint64, len(ranks))
+				candidates := make([]policy.Candidate, len(ranks))
+				held := make([]uint64, len(ranks))
 				for i, k := range ranks {
 					score := full.Instances[k.engine.name]
-					candidates[i], held[i] = policy.Candidate{Load: &loads[i], Cached: int(score.Rank(uint32(k.number)))}, score.Rank(uint32(k.number))
+					candidates[i] = policy.Candidate{Load: &loads[i], Cached: int(score.Rank(uint32(k.number)))}
+					held[i] = score.Rank(uint32(k.number))
 					if len(k.engine.ranks) == 1 {
-						candidates[i].Cached, held[i] = int(float64(score.GPU)+0.8*float64(score.CPU-score.GPU)+0.3*float64(score.Disk-score.CPU)), score.Disk
+						candidates[i].Cached = int(float64(score.GPU) + 0.8*float64(score.CPU-score.GPU) + 0.3*float64(score.Disk-score.CPU))
+						held[i] = score.Disk
 					}
 				}
 				tokens := append([]uint32{r.session}, slices.Repeat([]uint32{1}, r.tokens-1)...)

@@ -40,8 +40,11 @@ func newSite(t *testing.T, engines ...string) *site {
 	s := &site{index: routingtest.NewFake(t)}
 	var workers []api.Worker
 	for i, description := range engines {
-		words, e := strings.Fields(description), routingtest.NewEngine(t)
-		s.engines, s.adapters, s.cached = append(s.engines, e), append(s.adapters, words[1:]), append(s.cached, map[string]bool{})
+		words := strings.Fields(description)
+		e := routingtest.NewEngine(t)
+		s.engines = append(s.engines, e)
+		s.adapters = append(s.adapters, words[1:])
+		s.cached = append(s.cached, map[string]bool{})
 		e.Reply("/ready", "")
 		e.Handle(routing.ModelsPath, s.locked(func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprintf(w, `{"data":[{"id":"m","owned_by":%q,"max_model_len":4096}`, words[0])
@@ -88,9 +91,12 @@ func (s *site) generate(w http.ResponseWriter, r *http.Request, i int, kind stri
 	}
 	_ = json.NewDecoder(r.Body).Decode(&request)
 	_, adapter, _ := strings.Cut(request.Model, ":")
-	adapter, status := cmp.Or(adapter, request.LoraPath), http.StatusBadRequest
+	adapter = cmp.Or(adapter, request.LoraPath)
+	status := http.StatusBadRequest
 	if kind == "vllm" {
-		if adapter, status = request.Model, http.StatusNotFound; adapter == "m" {
+		adapter = request.Model
+		status = http.StatusNotFound
+		if adapter == "m" {
 			adapter = ""
 		}
 	}
@@ -212,18 +218,24 @@ func TestConversationsReturnWithoutScores(t *testing.T) {
 			}},
 		} {
 			s := newSite(t, "sglang", "sglang", "sglang", "sglang")
-			replicas, homes, used := []frontEnd{s.start(t, start), s.start(t, start)}, map[int]string{}, map[string]bool{}
+			replicas := []frontEnd{s.start(t, start), s.start(t, start)}
+			homes := map[int]string{}
+			used := map[string]bool{}
 			c.fail(s)
 			for turn := range 4 {
 				for i := range 8 {
 					session := (i*(2*turn+1) + turn) % 8 // in another order each time
-					body, header := conversationTurn(session, turn), []string(nil)
+					body := conversationTurn(session, turn)
+					var header []string
 					if c.session { // as an agent that rewrites its history
-						body, header = conversationTurn(turn, 0), []string{"X-Session-Id", fmt.Sprint(session)}
+						body = conversationTurn(turn, 0)
+						header = []string{"X-Session-Id", fmt.Sprint(session)}
 					}
 					res, _ := replicas[turn%2].post(c.path, body, header...)
 					worker := res.Header.Get(workerHeader)
-					if homes[session], used[worker] = cmp.Or(homes[session], worker), true; worker != homes[session] || res.Header.Get(basisHeader) != c.basis || res.Header[predictedHeader] != nil {
+					homes[session] = cmp.Or(homes[session], worker)
+					used[worker] = true
+					if worker != homes[session] || res.Header.Get(basisHeader) != c.basis || res.Header[predictedHeader] != nil {
 						t.Fatalf("%s: turn %d of a conversation on %s: %d %v", c.basis, turn, homes[session], res.StatusCode, res.Header)
 					}
 				}
@@ -253,14 +265,16 @@ func holdStream(next <-chan struct{}, events ...string) http.HandlerFunc {
 func TestOneSessionCannotOverloadAnEngine(t *testing.T) {
 	throughBothFrontEnds(t, func(t *testing.T, start startFunc) {
 		s := newSite(t, "sglang", "sglang", "sglang", "sglang")
-		f, counts := s.start(t, start), map[string]int{}
+		f := s.start(t, start)
+		counts := map[string]int{}
 		for _, e := range s.engines {
 			e.Handle(request.MessagesPath, holdStream(nil, "data: {}"))
 		}
 		for range 24 {
 			res := f.open(f.url+request.MessagesPath, conversationTurn(0, 0))
 			defer res.Body.Close()
-			if counts[res.Header.Get(workerHeader)]++; counts[res.Header.Get(workerHeader)] > 10 { // 1.25 × 6 + 3
+			counts[res.Header.Get(workerHeader)]++
+			if counts[res.Header.Get(workerHeader)] > 10 { // 1.25 × 6 + 3
 				t.Fatalf("open requests: %v", counts)
 			}
 		}
@@ -269,7 +283,8 @@ func TestOneSessionCannotOverloadAnEngine(t *testing.T) {
 
 func TestKeepAliveCommentIsNotTheFirstToken(t *testing.T) {
 	throughBothFrontEnds(t, func(t *testing.T, start startFunc) {
-		s, next := newSite(t, "vllm"), make(chan struct{})
+		s := newSite(t, "vllm")
+		next := make(chan struct{})
 		f := s.start(t, start)
 		s.engines[0].Handle(request.ChatPath, holdStream(next, ": keep-alive", `data: {"choices":[]}`))
 		res := f.open(f.url+request.ChatPath, `{"model":"m","stream":true,"messages":[]}`)

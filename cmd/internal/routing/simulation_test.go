@@ -113,7 +113,8 @@ func (l pipeListener) Accept() (net.Conn, error) {
 
 // start runs the core with its default configuration.
 func (s *simulation) start() {
-	listener, index := pipeListener{conns: make(chan net.Conn)}, &http.Server{Handler: http.HandlerFunc(s.serveIndex)}
+	listener := pipeListener{conns: make(chan net.Conn)}
+	index := &http.Server{Handler: http.HandlerFunc(s.serveIndex)}
 	go func() { _ = index.Serve(listener) }()
 	shared := http.DefaultTransport // the index's client copies it
 	http.DefaultTransport = &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
@@ -122,11 +123,13 @@ func (s *simulation) start() {
 		return client, nil
 	}}
 	core, err := New(Defaults("index"), slog.New(cmp.Or(s.log, slog.DiscardHandler)))
-	if http.DefaultTransport = shared; err != nil {
+	http.DefaultTransport = shared
+	if err != nil {
 		s.Fatal(err)
 	}
 	core.transport.RegisterProtocol("http", s)
-	s.core, s.began = core, time.Now()
+	s.core = core
+	s.began = time.Now()
 	stop := core.Start()
 	s.Cleanup(func() { stop(); index.Close() })
 	time.Sleep(time.Second)
@@ -145,22 +148,27 @@ func (s *simulation) serveIndex(w http.ResponseWriter, r *http.Request) {
 		Tokens []uint32 `json:"token_ids"`
 	}
 	_ = json.NewDecoder(r.Body).Decode(&query) // a GET has no body
-	workers, scores := []api.Worker{}, api.Scores{Instances: map[string]api.Score{}}
+	workers := []api.Worker{}
+	scores := api.Scores{Instances: map[string]api.Score{}}
 	s.mu.Lock()
 	for _, e := range s.engines {
 		if e.unlisted {
 			continue
 		}
-		worker, score := api.Worker{Instance: api.ID(e.name), Model: "m", Group: "default", Listeners: map[string]api.Listener{}}, api.Score{DP: map[string]uint64{}}
+		worker := api.Worker{Instance: api.ID(e.name), Model: "m", Group: "default", Listeners: map[string]api.Listener{}}
+		score := api.Score{DP: map[string]uint64{}}
 		for _, k := range e.ranks {
 			worker.Listeners[strconv.Itoa(k.number)] = api.Listener{Status: "active", Registration: api.Registration{ServingURL: "http://" + e.name}}
 			if len(query.Tokens) > 0 && k.cached[query.Tokens[0]] > 0 {
 				n := min(k.cached[query.Tokens[0]], uint64(len(query.Tokens)))
-				score.DP[strconv.Itoa(k.number)], score.GPU = n, max(score.GPU, n)
+				score.DP[strconv.Itoa(k.number)] = n
+				score.GPU = max(score.GPU, n)
 			}
 		}
-		score.CPU, score.Disk = score.GPU, score.GPU
-		workers, scores.Instances[e.name] = append(workers, worker), score
+		score.CPU = score.GPU
+		score.Disk = score.GPU
+		workers = append(workers, worker)
+		scores.Instances[e.name] = score
 	}
 	s.mu.Unlock()
 	_ = json.NewEncoder(w).Encode(map[string]any{"/workers": workers, "/query": scores}[r.URL.Path])
@@ -175,7 +183,9 @@ func (s *simulation) rank(host, header string) *simRank {
 func (s *simulation) RoundTrip(r *http.Request) (*http.Response, error) {
 	s.mu.Lock()
 	k := s.rank(r.URL.Host, r.Header.Get(upstream.RankHeader))
-	e, status, body := k.engine, http.StatusOK, "{}"
+	e := k.engine
+	status := http.StatusOK
+	body := "{}"
 	e.calls[r.URL.Path]++
 	switch {
 	case e.frozen:
@@ -226,7 +236,8 @@ func (s *simulation) route(r simRequest) (*Route, *apierror.Error) {
 		return nil, refusal
 	}
 	defer body.Release()
-	if refusal = body.Append(s.Context(), []byte(text)); refusal != nil {
+	refusal = body.Append(s.Context(), []byte(text))
+	if refusal != nil {
 		return nil, refusal
 	}
 	return s.core.Route(s.Context(), Request{Path: request.CompletionsPath, Body: body})
@@ -261,7 +272,8 @@ func (s *simulation) send(r simRequest) *simRank {
 		a.Observe([]byte("data: {}\n\n"))
 	}
 	s.locked(func() {
-		k.cached[r.session], k.served = max(k.cached[r.session], uint64(r.tokens)), append(k.served, time.Since(s.began))
+		k.cached[r.session] = max(k.cached[r.session], uint64(r.tokens))
+		k.served = append(k.served, time.Since(s.began))
 	})
 	if time.Sleep(r.duration); !r.stream {
 		a.Responded(status)

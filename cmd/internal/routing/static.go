@@ -27,7 +27,8 @@ type StaticEngines interface {
 	Recheck(url string)
 }
 
-var errEnginesDown = apierror.New(http.StatusServiceUnavailable, "no_workers", "no engine is ready: they are still loading or unreachable; retry later, or see the router's log")
+var errEnginesDown = apierror.New(http.StatusServiceUnavailable, "no_workers",
+	"no engine is ready: they are still loading or unreachable; retry later, or see the router's log")
 
 // reportLoading adds the static engines that are not in the fleet yet, so that a wrong URL is visible.
 func (c *Core) reportLoading(report *api.RouterReport) {
@@ -39,7 +40,9 @@ func (c *Core) reportLoading(report *api.RouterReport) {
 			report.Ranks++
 			report.RanksOut++
 			report.Engines = append(report.Engines, api.EngineReport{
-				Instance: string(s.ID), Out: api.OutLoading, OutDetail: "if it has loaded, check its URL and the router's log",
+				Instance:  string(s.ID),
+				Out:       api.OutLoading,
+				OutDetail: "if it has loaded, check its URL and the router's log",
 			})
 		}
 	}
@@ -50,9 +53,12 @@ func withStatic(workers []api.Worker, static []StaticEngine, group string) (merg
 	if len(static) == 0 {
 		return workers
 	}
-	byURL, ids, listed := map[string]StaticEngine{}, map[api.ID]bool{}, map[string]bool{}
+	byURL := map[string]StaticEngine{}
+	ids := map[api.ID]bool{}
+	listed := map[string]bool{}
 	for _, s := range static {
-		byURL[s.URL], ids[s.ID] = s, true
+		byURL[s.URL] = s
+		ids[s.ID] = true
 	}
 	for _, w := range workers {
 		var s StaticEngine
@@ -67,13 +73,19 @@ func withStatic(workers []api.Worker, static []StaticEngine, group string) (merg
 			merged = append(merged, w)
 		case s.Model == "" || ids[w.Instance] && w.Model != s.Model: // registered before the engine's restart
 		default:
-			merged, listed[s.URL] = append(merged, withoutDeadStreams(w)), true
+			merged = append(merged, withoutDeadStreams(w))
+			listed[s.URL] = true
 		}
 	}
 	for _, s := range static {
 		if s.Model != "" && !listed[s.URL] {
 			rank := api.Listener{Status: fleet.StatusUnindexed, Registration: api.Registration{ServingURL: s.URL}}
-			merged = append(merged, api.Worker{Instance: s.ID, Model: s.Model, Group: group, Listeners: map[string]api.Listener{"0": rank}})
+			merged = append(merged, api.Worker{
+				Instance:  s.ID,
+				Model:     s.Model,
+				Group:     group,
+				Listeners: map[string]api.Listener{"0": rank},
+			})
 		}
 	}
 	return merged

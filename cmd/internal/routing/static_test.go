@@ -44,7 +44,8 @@ func TestUnindexedRankGetsItsShareOfTheLoad(t *testing.T) {
 		"many conversations": func(i int) uint64 { return uint64(i+1) * 0x9e3779b97f4a7c15 },
 		"three popular ones": func(i int) uint64 { return uint64(i%3 + 1) },
 	} {
-		c, n := coreWithRanks(t, 4), 0
+		c := coreWithRanks(t, 4)
+		n := 0
 		f := c.fleet.Load()
 		f.All[3].Unindexed = true
 		for i, id := range []string{"a", "b", "c", "d"} {

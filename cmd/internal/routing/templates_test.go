@@ -25,9 +25,11 @@ func withTemplate(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		body := gjson.ParseBytes(checked(io.ReadAll(r.Body)))
 		var system, rest []string
-		keep, dropped := body.Get("chat_template_kwargs.keep").Bool(), false
+		keep := body.Get("chat_template_kwargs.keep").Bool()
+		dropped := false
 		for _, m := range slices.Backward(body.Get("messages").Array()) {
-			role, text := m.Get("role").Str, m.Get("content").Str
+			role := m.Get("role").Str
+			text := m.Get("content").Str
 			if role == "system" {
 				system = append(system, text)
 				continue
@@ -35,7 +37,8 @@ func withTemplate(h http.HandlerFunc) http.HandlerFunc {
 			if keep || !dropped {
 				text = m.Get("reasoning").Str + text
 			}
-			rest, dropped = append(rest, text), dropped || role == "user" && !strings.Contains(text, "quoted")
+			rest = append(rest, text)
+			dropped = dropped || role == "user" && !strings.Contains(text, "quoted")
 		}
 		rest = append(rest, system...)
 		slices.Reverse(rest)
@@ -113,13 +116,16 @@ func (a *agent) task(text string) (tools, users int) {
 
 func TestOnlyTurnsThatRewriteHistoryAreTokenizedFirst(t *testing.T) {
 	runAgents(t, func(s *chatSite) {
-		plain, keeping := s.newAgent("k", ""), s.newAgent("k", `"chat_template_kwargs":{"keep":true},`)
+		plain := s.newAgent("k", "")
+		keeping := s.newAgent("k", `"chat_template_kwargs":{"keep":true},`)
 		var tools, users, keptUsers int
 		for range 6 {
 			n, m := keeping.task("")
-			tools, keptUsers = tools+n, keptUsers+m
+			tools += n
+			keptUsers += m
 			n, m = plain.task("")
-			tools, users = tools+n, users+m
+			tools += n
+			users += m
 		}
 		// Each agent has two kinds of tool turn, and up to four of user turn.
 		if plain.high+keeping.high > 0 || tools > 8 || users < 4 || keptUsers > 4 {
@@ -150,7 +156,8 @@ func TestMovedSystemMessagesArePredictedExactlyAndReported(t *testing.T) {
 
 func TestOneClientTeachesNothingAboutAnother(t *testing.T) {
 	runAgents(t, func(s *chatSite) {
-		odd, usual := s.newAgent("odd", ""), s.newAgent("usual", "")
+		odd := s.newAgent("odd", "")
+		usual := s.newAgent("usual", "")
 		last := 0
 		for range 6 {
 			_, last = odd.task("quoted")
@@ -181,10 +188,11 @@ func TestSampleFindsATemplateThatBeganToRewrite(t *testing.T) {
 	})
 }
 
-// Four keys have separate memories and lessons, as four replicas do.
+// Four keys have separate memories and turn checks, as four replicas do.
 func TestPlainToolTurnsWaitOnlyAtAReplicaThatIsNewToThem(t *testing.T) {
 	runAgents(t, func(s *chatSite) {
-		a, waited := s.newAgent("0", ""), 0
+		a := s.newAgent("0", "")
+		waited := 0
 		for turn := 1; turn < 12; turn++ {
 			a.key = fmt.Sprint(turn % 4)
 			waited += strings.Count(a.plainTool(), "cache")

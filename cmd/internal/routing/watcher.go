@@ -65,7 +65,8 @@ func (w *watcher) followWorkers(ctx context.Context) {
 	var staticChanged <-chan struct{}
 	for running := true; running; running = await(ctx, staticChanged, cfg.Refresh) {
 		if cfg.Static != nil { // read first, so that the worker list has their registrations
-			static, staticChanged = cfg.Static.Engines(), cfg.Static.Changed()
+			static = cfg.Static.Engines()
+			staticChanged = cfg.Static.Changed()
 		}
 		list, err := fleet.ReadWorkers(ctx, w.registry, cfg.Group, last)
 		if ctx.Err() != nil {
@@ -75,9 +76,11 @@ func (w *watcher) followWorkers(ctx context.Context) {
 			w.core.warn("cannot read the worker list; keeping the previous one", "error", err)
 		}
 		if current := err == nil; list != last || current != w.current || !slices.Equal(static, lastStatic) {
-			last, lastStatic = list, static
+			last = list
+			lastStatic = static
 			w.mu.Lock()
-			w.workers, w.current = withStatic(cmp.Or(list, &fleet.Workers{}).List, static, cfg.Group), current
+			w.workers = withStatic(cmp.Or(list, &fleet.Workers{}).List, static, cfg.Group)
+			w.current = current
 			w.outdated.Store(true)
 			w.mu.Unlock()
 			w.rebuild()
@@ -144,9 +147,11 @@ func (w *watcher) awaitSweep(ctx context.Context) {
 // wait long for a slow engine, whose list takes effect when it arrives.
 func (w *watcher) sweep(ctx context.Context) {
 	for next := 0; await(ctx, w.sweepWanted, forever); {
-		done, all := *w.nextSweep.Swap(new(make(chan struct{}))), w.core.fleet.Load().Engines
+		done := *w.nextSweep.Swap(new(make(chan struct{})))
+		all := w.core.fleet.Load().Engines
 		var lists sync.WaitGroup
-		n, listed := min(len(all), sweepSize), make(signal, 1)
+		n := min(len(all), sweepSize)
+		listed := make(signal, 1)
 		for range n {
 			next++
 			if e := all[next%len(all)]; !e.Down.Load() {

@@ -24,7 +24,10 @@ func choose(key uint64, ids []uint64, requests []int) (int, bool) {
 
 func TestKeysSpreadEvenlyAndMoveOnlyWithTheirRank(t *testing.T) {
 	const ranks, perRank = 20, 1000
-	random, ids, idle, counts := rand.New(rand.NewPCG(1, 2)), rankIDs(ranks), make([]int, ranks), make([]int, ranks)
+	random := rand.New(rand.NewPCG(1, 2))
+	ids := rankIDs(ranks)
+	idle := make([]int, ranks)
+	counts := make([]int, ranks)
 	others := slices.Clone(ids[1:])
 	slices.Reverse(others)
 	for range ranks * perRank {
@@ -42,7 +45,10 @@ func TestKeysSpreadEvenlyAndMoveOnlyWithTheirRank(t *testing.T) {
 
 func TestLoadIsBounded(t *testing.T) {
 	for _, keys := range []uint64{1, 3, 1000} {
-		random, ids, requests, atHome := rand.New(rand.NewPCG(keys, 2)), rankIDs(16), make([]int, 16), 0
+		random := rand.New(rand.NewPCG(keys, 2))
+		ids := rankIDs(16)
+		requests := make([]int, 16)
+		atHome := 0
 		for total := range 400 {
 			i, ok := choose(RankID("key", uint32(random.Uint64N(keys))), ids, requests)
 			if ok {
@@ -50,7 +56,8 @@ func TestLoadIsBounded(t *testing.T) {
 			} else {
 				i = slices.Index(requests, slices.Min(requests))
 			}
-			if requests[i]++; float64(requests[i]) > 1.25*float64(total)/16+3 {
+			requests[i]++
+			if float64(requests[i]) > 1.25*float64(total)/16+3 {
 				t.Fatalf("%d keys: requests in flight %v", keys, requests)
 			}
 		}
@@ -61,7 +68,8 @@ func TestLoadIsBounded(t *testing.T) {
 }
 
 func TestAFullHomeHasAStableSecond(t *testing.T) {
-	ids, requests := rankIDs(8), make([]int, 8)
+	ids := rankIDs(8)
+	requests := make([]int, 8)
 	first, _ := choose(7, ids, requests)
 	requests[first] = 9
 	second, ok := choose(7, ids, requests)
@@ -90,7 +98,9 @@ func TestHomesAreFixed(t *testing.T) {
 }
 
 func BenchmarkChoiceAmong2000(b *testing.B) {
-	ids, requests, key := rankIDs(2000), make([]int, 2000), uint64(0)
+	ids := rankIDs(2000)
+	requests := make([]int, 2000)
+	key := uint64(0)
 	for b.Loop() {
 		key++
 		choose(key, ids, requests)

@@ -19,7 +19,8 @@ const (
 	// MinMemory is the smallest budget that admits a body of MaxBody bytes.
 	MinMemory = 48 << 20
 	// Larger bodies may fill less of the budget, so that uploads of images cannot starve text.
-	smallBody, mediumBody = 256 << 10, 1 << 20
+	smallBody  = 256 << 10
+	mediumBody = 1 << 20
 	// bodyWait is how long a request waits for memory.
 	bodyWait = 10 * time.Second
 )
@@ -27,7 +28,8 @@ const (
 var (
 	errBodyTooLarge = apierror.New(http.StatusRequestEntityTooLarge, "body_too_large", "the request body exceeds %d MiB", MaxBody>>20)
 	// ErrOverloaded means that the memory for request bodies is exhausted.
-	ErrOverloaded = apierror.New(http.StatusServiceUnavailable, "overloaded", "too many request bodies are in transit; retry later, or raise --body-memory")
+	ErrOverloaded = apierror.New(http.StatusServiceUnavailable, "overloaded",
+		"too many request bodies are in transit; retry later, or raise --body-memory")
 	// ErrSlowBody means that a request body missed its deadline.
 	ErrSlowBody = apierror.New(http.StatusRequestTimeout, "body_timeout", "the request body arrived too slowly; send it again")
 )

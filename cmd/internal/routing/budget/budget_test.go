@@ -99,7 +99,8 @@ func TestSlowUploadsGiveWayOnlyWhenMemoryIsShort(t *testing.T) {
 			u.Errorf("alone: %s", err.Body)
 		}
 		for step, want := range map[int]*apierror.Error{1: ErrSlowBody, quota.MinRate / 20: ErrSlowBody, quota.MinRate / 5: nil} {
-			slow, ended := u.mustSend(MaxBody, 20<<20), make(chan *apierror.Error)
+			slow := u.mustSend(MaxBody, 20<<20)
+			ended := make(chan *apierror.Error)
 			go func() { ended <- drip(slow, step) }()
 			began := time.Now()
 			u.mustSend(8<<20, 8<<20).Release()

@@ -89,7 +89,9 @@ func decodedView(ctx context.Context, memory *Memory, encoding string, data []by
 	}
 	defer decoder.Close()
 	var model modelFinder
-	view, fits, chunk := memory.newBody(0), true, make([]byte, 32<<10)
+	view := memory.newBody(0)
+	fits := true
+	chunk := make([]byte, 32<<10)
 	for size, n := 0, 0; err == nil; size += n {
 		n, err = decoder.Read(chunk)
 		if size+n > MaxBody {
@@ -144,7 +146,11 @@ func newDecoder(encoding string, data []byte) (io.ReadCloser, error) {
 	case "deflate":
 		return zlib.NewReader(source)
 	case "zstd":
-		decoder, err := zstd.NewReader(source, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true), zstd.WithDecoderMaxWindow(uint64(zstdWindow(data))))
+		decoder, err := zstd.NewReader(source,
+			zstd.WithDecoderConcurrency(1),
+			zstd.WithDecoderLowmem(true),
+			zstd.WithDecoderMaxWindow(uint64(zstdWindow(data))),
+		)
 		if err != nil {
 			return nil, err
 		}

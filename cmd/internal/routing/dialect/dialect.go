@@ -50,5 +50,8 @@ func (d Dialect) ChatFields() []string {
 			"add_generation_prompt", "continue_final_message", "add_special_tokens", "mm_processor_kwargs", "media_io_kwargs",
 		}
 	}
-	return []string{"messages", "tools", "tool_choice", "response_format", "reasoning_effort", "chat_template_kwargs", "continue_final_message", "thinking", "reasoning", "task"}
+	return []string{
+		"messages", "tools", "tool_choice", "response_format", "reasoning_effort", "chat_template_kwargs",
+		"continue_final_message", "thinking", "reasoning", "task",
+	}
 }

@@ -49,12 +49,14 @@ func (e Engine) Describe(ctx context.Context) (Description, error) {
 		if vllm {
 			example = "vllm.json"
 		}
-		return d, fmt.Errorf("%s reports no KV event publisher; its --kv-events-config needs the publisher zmq and a TCP endpoint, as in deploy/engines/%s", e.URL, example)
+		return d, fmt.Errorf("%s reports no KV event publisher; its --kv-events-config needs the publisher zmq and a TCP endpoint, "+
+			"as in deploy/engines/%s", e.URL, example)
 	}
 	origins := map[uint32]origin{}
 	for i, s := range d.Sources {
 		origins[s.Rank] = originOf(s.Endpoint, vllm)
-		d.Sources[i].Endpoint, d.Sources[i].Replay = e.reachable(s.Endpoint), e.reachable(s.Replay)
+		d.Sources[i].Endpoint = e.reachable(s.Endpoint)
+		d.Sources[i].Replay = e.reachable(s.Replay)
 	}
 	if err := e.checkLayout(ctx, d.Sources, origins); err != nil {
 		return d, err
@@ -78,7 +80,10 @@ func BaseModel(models []Model) string {
 // Registrations returns a copy of r for each source, with its rank and endpoints.
 func (d Description) Registrations(r client.Registration) (ranks []client.Registration) {
 	for _, s := range d.Sources {
-		r.Rank, r.Endpoint, r.Replay, r.Topic = s.Rank, s.Endpoint, s.Replay, s.Topic
+		r.Rank = s.Rank
+		r.Endpoint = s.Endpoint
+		r.Replay = s.Replay
+		r.Topic = s.Topic
 		ranks = append(ranks, r)
 	}
 	return ranks
@@ -157,8 +162,12 @@ func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 func (e Engine) reachable(endpoint string) string {
 	address, tcp := strings.CutPrefix(endpoint, "tcp://")
 	host, port, err := net.SplitHostPort(address)
-	if !tcp || err != nil || host != "*" && host != "" && !net.ParseIP(host).IsUnspecified() {
+	if !tcp || err != nil || !isWildcard(host) {
 		return endpoint
 	}
 	return "tcp://" + net.JoinHostPort(e.URL.Hostname(), port)
+}
+
+func isWildcard(host string) bool {
+	return host == "*" || host == "" || net.ParseIP(host).IsUnspecified()
 }

@@ -41,14 +41,15 @@ const (
 
 // originOf classifies a reported endpoint. vLLM binds "*" and "::", and SGLang also "0.0.0.0".
 func originOf(endpoint string, vllm bool) origin {
-	host, _, err := net.SplitHostPort(strings.TrimPrefix(endpoint, "tcp://"))
+	hostPort, tcp := strings.CutPrefix(endpoint, "tcp://")
+	host, _, err := net.SplitHostPort(hostPort)
 	ip := net.ParseIP(host)
 	switch {
-	case err != nil || !strings.HasPrefix(endpoint, "tcp://") || host == "*" || host == "":
+	case err != nil || !tcp:
 		return wildcard
 	case vllm && ip.Equal(net.IPv4zero):
 		return address
-	case ip.IsUnspecified():
+	case isWildcard(host):
 		return wildcard
 	case vllm && ip != nil || strings.Contains(host, "::"):
 		return address
@@ -71,27 +72,31 @@ func (e Engine) checkLayout(ctx context.Context, sources []Source, origins map[u
 	}
 	probes.Wait()
 	for i, s := range sources {
-		var why string
-		switch o, p := origins[s.Rank], peers[i]; {
-		case p == publisher:
-		case o == remote || o == address && p != unknown:
-			why = "the engine connects to that address instead of binding it. Set its endpoint to tcp://*:PORT, " +
-				"or point it at a node and register it there by ID, with tcp://*:PORT and its topic"
-		case p == closed && slices.Contains(peers, publisher):
-			why = "the port is closed, so the rank runs on another host. With vLLM, set endpoint and replay_endpoint to tcp://*:0, " +
-				"which reports each rank's own address; otherwise register each rank by ID and endpoint"
-		case p == closed && ipv6:
-			why = "the port is closed, because a wildcard binds only IPv4. With vLLM, set endpoint and replay_endpoint to tcp://*:0; " +
-				"otherwise use the engine's IPv4 address"
-		}
-		if why != "" {
+		if why := layoutFault(origins[s.Rank], peers[i], peers, ipv6); why != "" {
 			return fmt.Errorf("%w %.200q for rank %d of %s: %s", ErrLayout, s.Endpoint, s.Rank, e.URL, why)
 		}
 	}
 	return nil
 }
 
-// probe reads the socket type from a ZMTP 3.0 handshake, which it does not complete.
+// layoutFault returns why a rank's stream would never arrive, with the remedy, or "".
+func layoutFault(o origin, p peer, allRanks []peer, ipv6 bool) string {
+	switch {
+	case p == publisher:
+	case o == remote || o == address && p != unknown:
+		return "the engine connects to that address instead of binding it. Set its endpoint to tcp://*:PORT, " +
+			"or point it at a node and register it there by ID, with tcp://*:PORT and its topic"
+	case p == closed && slices.Contains(allRanks, publisher):
+		return "the port is closed, so the rank runs on another host. With vLLM, set endpoint and replay_endpoint to tcp://*:0, " +
+			"which reports each rank's own address; otherwise register each rank by ID and endpoint"
+	case p == closed && ipv6:
+		return "the port is closed, because a wildcard binds only IPv4. With vLLM, set endpoint and replay_endpoint to tcp://*:0; " +
+			"otherwise use the engine's IPv4 address"
+	}
+	return ""
+}
+
+// probe returns what listens at an endpoint.
 func (e Engine) probe(ctx context.Context, endpoint string) peer {
 	hostPort, tcp := strings.CutPrefix(endpoint, "tcp://")
 	if _, network := e.Transport.(*http.Transport); !tcp || !network {
@@ -107,7 +112,11 @@ func (e Engine) probe(ctx context.Context, endpoint string) peer {
 	}
 	defer conn.Close()
 	context.AfterFunc(ctx, func() { conn.Close() })
+	return readSocketType(conn)
+}
 
+// readSocketType begins a ZMTP 3.0 handshake, which it does not complete.
+func readSocketType(conn net.Conn) peer {
 	var greeting [64]byte
 	copy(greeting[:], "\xff\x00\x00\x00\x00\x00\x00\x00\x00\x7f\x03\x00NULL")
 	if _, err := conn.Write(greeting[:]); err != nil {

@@ -42,14 +42,18 @@ func closedPort(t *testing.T) int {
 	t.Cleanup(func() { syscall.Close(fd) })
 	bound := syscall.Bind(fd, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}})
 	at, err := syscall.Getsockname(fd)
-	if err = errors.Join(bound, err); err != nil {
+	err = errors.Join(bound, err)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return at.(*syscall.SockaddrInet4).Port
 }
 
 func TestDescribeChecksTheLayout(t *testing.T) {
-	pub, sub, silent, shut := zmtpPeer(t, "PUB"), zmtpPeer(t, "SUB"), zmtpPeer(t, ""), closedPort(t)
+	pub := zmtpPeer(t, "PUB")
+	sub := zmtpPeer(t, "SUB")
+	silent := zmtpPeer(t, "")
+	shut := closedPort(t)
 	vllm := func(host string, ports ...int) canned {
 		var ranks []string
 		for rank, port := range ports {

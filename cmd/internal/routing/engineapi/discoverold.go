@@ -16,7 +16,8 @@ import (
 var ErrUnreported = errors.New("serves neither /kv_event_sources (vLLM 0.31 or later) nor /server_info (SGLang)")
 
 // PortFlagsAdvice is the remedy for ErrUnreported in the commands that take engine URLs.
-const PortFlagsAdvice = "add --events-port 5557 --replay-port 6557, or the fixed ports of its --kv-events-config; engines on one host need one port per URL, separated by commas"
+const PortFlagsAdvice = "add --events-port 5557 --replay-port 6557, or the fixed ports of its --kv-events-config; " +
+	"engines on one host need one port per URL, separated by commas"
 
 // Ports are those of an engine's --kv-events-config; 0 = none. Rank r adds r to each.
 type Ports struct{ Events, Replay uint16 }

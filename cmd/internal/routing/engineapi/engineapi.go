@@ -72,10 +72,15 @@ func (e *StatusError) Error() string {
 
 // Is matches errNoRoute, ErrUnauthorized and ErrExpectsTLS.
 func (e *StatusError) Is(target error) bool {
-	if target == ErrExpectsTLS {
+	switch target {
+	case errNoRoute:
+		return e.Status == http.StatusNotFound
+	case ErrUnauthorized:
+		return e.Status == http.StatusUnauthorized
+	case ErrExpectsTLS:
 		return e.Status == http.StatusBadRequest && bytes.HasPrefix(e.Body, []byte("Client sent an HTTP request to an HTTPS server"))
 	}
-	return target == errNoRoute && e.Status == http.StatusNotFound || target == ErrUnauthorized && e.Status == http.StatusUnauthorized
+	return false
 }
 
 // StatusOf returns the status of the error response in err, or 0.
@@ -155,7 +160,8 @@ func (e Engine) call(ctx context.Context, path string, body, out any) error {
 
 // exchange sends a GET, or a POST of the concatenated parts, and reads a successful response.
 func (e Engine) exchange(ctx context.Context, path string, parts []string, read func(io.Reader) error) error {
-	method, address := http.MethodGet, e.URL.String()+path
+	method := http.MethodGet
+	address := e.URL.String() + path
 	if parts != nil {
 		method = http.MethodPost
 	}

@@ -46,8 +46,8 @@ func (e Engine) Tokenize(ctx context.Context, parts []string) (Tokens, error) {
 // --enable-scale-out. It returns at least one token.
 func (e Engine) Render(ctx context.Context, path string, parts []string) (Tokens, error) {
 	tokens, err := e.tokens(ctx, path+"/render", parts, `"token_ids"`)
-	// /tokenize can stand in for the other paths.
-	if StatusOf(err) == http.StatusForbidden && e.RenderRefused != nil && (path == request.ResponsesPath || path == request.MessagesPath) {
+	needsRender := path == request.ResponsesPath || path == request.MessagesPath // /tokenize can stand in for the others
+	if StatusOf(err) == http.StatusForbidden && e.RenderRefused != nil && needsRender {
 		e.RenderRefused(path, e.URL)
 	}
 	return tokens, err
@@ -90,7 +90,10 @@ func readMedia(rest []byte, tokens int) (media []client.Media) {
 	object := "{" + string(rest)
 	var hashes map[string][]string
 	var places map[string][]client.Media
-	if json.Unmarshal([]byte(gjson.Get(object, "features.mm_hashes").Raw), &hashes) != nil || json.Unmarshal([]byte(gjson.Get(object, "features.mm_placeholders").Raw), &places) != nil {
+	decode := func(path string, into any) bool {
+		return json.Unmarshal([]byte(gjson.Get(object, path).Raw), into) == nil
+	}
+	if !decode("features.mm_hashes", &hashes) || !decode("features.mm_placeholders", &places) {
 		return nil
 	}
 	for modality, items := range places {
@@ -105,7 +108,8 @@ func readMedia(rest []byte, tokens int) (media []client.Media) {
 	slices.SortFunc(media, func(a, b client.Media) int { return cmp.Compare(a.Offset, b.Offset) })
 	end := 0
 	for _, m := range media {
-		if m.Identifier == "" || m.Offset < end || m.Length < 1 || m.Length > tokens-m.Offset {
+		fits := m.Offset >= end && m.Length >= 1 && m.Length <= tokens-m.Offset
+		if m.Identifier == "" || !fits {
 			return nil
 		}
 		end = m.Offset + m.Length

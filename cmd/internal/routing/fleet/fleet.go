@@ -34,7 +34,12 @@ type Fleet struct {
 // Next builds the fleet for a worker list. Engines carry over from f. Current is false if
 // the index is unreachable.
 func (f *Fleet) Next(workers []api.Worker, group string, current bool, newEngine func(*url.URL) *upstream.Engine) *Fleet {
-	next := &Fleet{Workers: map[string]bool{}, engines: map[string]*upstream.Engine{}, targets: map[scheduler.Key]*scheduler.Target{}, shortestContext: math.MaxInt}
+	next := &Fleet{
+		Workers:         map[string]bool{},
+		engines:         map[string]*upstream.Engine{},
+		targets:         map[scheduler.Key]*scheduler.Target{},
+		shortestContext: math.MaxInt,
+	}
 	var targets []scheduler.Target // one array, because every decision passes over it
 	for _, w := range workers {
 		if w.Group == group {
@@ -45,26 +50,37 @@ func (f *Fleet) Next(workers []api.Worker, group string, current bool, newEngine
 			targets = append(targets, ranks...)
 		}
 	}
-	dead := 0
 	for i := range targets {
-		t := &targets[i]
-		t.Index, next.All, next.targets[t.Key] = int32(i), append(next.All, t), t
-		next.Workers[t.Worker], next.shortestContext = true, min(next.shortestContext, t.MaxTokens)
-		if t.StreamErr != "" {
-			dead++
-		}
-		if t.Unindexed {
-			next.Unindexed++
-		}
+		next.add(&targets[i])
 	}
 	next.Catalog = newCatalog(next.All, f.Catalog)
 	// If most streams are dead, the fault is likely on the index's side of the network.
-	if !current || 2*dead > len(next.All) {
+	if !current || 2*next.deadStreams() > len(next.All) {
 		for _, t := range next.All {
 			t.StreamErr = ""
 		}
 	}
 	return next
+}
+
+func (f *Fleet) add(t *scheduler.Target) {
+	t.Index = int32(len(f.All))
+	f.All = append(f.All, t)
+	f.targets[t.Key] = t
+	f.Workers[t.Worker] = true
+	f.shortestContext = min(f.shortestContext, t.MaxTokens)
+	if t.Unindexed {
+		f.Unindexed++
+	}
+}
+
+func (f *Fleet) deadStreams() (n int) {
+	for _, t := range f.All {
+		if t.StreamErr != "" {
+			n++
+		}
+	}
+	return n
 }
 
 // ranksOf returns the ranks of a worker that have a serving URL, in order, and adds their engines.
@@ -76,39 +92,56 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 		if badRank != nil || badURL != nil {
 			continue
 		}
-		address := u.String()
-		e := f.engines[address]
-		if e == nil {
-			e = old.engines[address]
-			if e == nil {
-				e = newEngine(u)
-			}
-			f.engines[address], f.Engines = e, append(f.Engines, e)
-			if len(e.Models()) == 0 {
-				f.WithoutModels++
-			}
-		}
+		e := f.engineAt(u, old, newEngine)
 		t := scheduler.Target{
-			Key: scheduler.Key{Worker: string(w.Instance), Rank: uint32(rank)}, Model: w.Model, RankKey: key, Engine: e,
-			ID: affinity.RankID(string(w.Instance), uint32(rank)), Draining: w.Draining, MaxTokens: math.MaxInt,
-			BlockSize: int(w.BlockSize), StreamErr: StreamFault(l), Unindexed: l.Status == StatusUnindexed,
+			Key:       scheduler.Key{Worker: string(w.Instance), Rank: uint32(rank)},
+			Model:     w.Model,
+			RankKey:   key,
+			Engine:    e,
+			ID:        affinity.RankID(string(w.Instance), uint32(rank)),
+			Draining:  w.Draining,
+			MaxTokens: math.MaxInt,
+			BlockSize: int(w.BlockSize),
+			StreamErr: StreamFault(l),
+			Unindexed: l.Status == StatusUnindexed,
 		}
 		if out := e.OutForRole(); out != "" && !w.Draining {
-			t.RoleOut, t.Draining = out, true
+			t.RoleOut = out
+			t.Draining = true
 		}
 		if limit := e.BaseModel().MaxTokens; limit > 0 {
 			t.MaxTokens = limit
 		}
-		targets, byEngine[e] = append(targets, t), append(byEngine[e], t.Rank)
+		targets = append(targets, t)
+		byEngine[e] = append(byEngine[e], t.Rank)
 	}
 	for i := range targets {
 		// A vLLM server that fronts only some of the ranks numbers them from 0.
-		if t, ranks := &targets[i], byEngine[targets[i].Engine]; len(ranks) > 1 {
+		t := &targets[i]
+		if ranks := byEngine[t.Engine]; len(ranks) > 1 {
 			t.RankHeader = strconv.FormatUint(uint64(t.Rank-slices.Min(ranks)), 10)
 		}
 	}
 	slices.SortFunc(targets, func(a, b scheduler.Target) int { return int(a.Rank) - int(b.Rank) })
 	return targets
+}
+
+// engineAt returns the engine with a URL. If f lacks it, it adds the one of the old fleet, or a new one.
+func (f *Fleet) engineAt(u *url.URL, old *Fleet, newEngine func(*url.URL) *upstream.Engine) *upstream.Engine {
+	address := u.String()
+	if e := f.engines[address]; e != nil {
+		return e
+	}
+	e := old.engines[address]
+	if e == nil {
+		e = newEngine(u)
+	}
+	f.engines[address] = e
+	f.Engines = append(f.Engines, e)
+	if len(e.Models()) == 0 {
+		f.WithoutModels++
+	}
+	return e
 }
 
 // Disaggregated reports whether one of the targets is out of service for its role.

@@ -38,8 +38,10 @@ type Model struct {
 }
 
 func (m *Model) add(t *scheduler.Target) {
-	m.Targets, m.Context = append(m.Targets, t), max(m.Context, t.Engine.BaseModel().MaxTokens)
-	m.Dialects, m.BlockSize = m.Dialects|t.Engine.Dialect(), max(m.BlockSize, t.BlockSize)
+	m.Targets = append(m.Targets, t)
+	m.Context = max(m.Context, t.Engine.BaseModel().MaxTokens)
+	m.Dialects |= t.Engine.Dialect()
+	m.BlockSize = max(m.BlockSize, t.BlockSize)
 	if !t.Draining {
 		m.Serving = append(m.Serving, t)
 	}
@@ -47,9 +49,11 @@ func (m *Model) add(t *scheduler.Target) {
 
 // withUnlisted returns the same ranks for an adapter that none of them lists.
 func (m Model) withUnlisted(adapter string) Model {
-	m.Lora, m.Unlisted = adapter, true
+	m.Lora = adapter
+	m.Unlisted = true
 	if m.Base == "" || len(adapter) > maxAdapterName {
-		m.Base, m.Lora = "", ""
+		m.Base = ""
+		m.Lora = ""
 	}
 	return m
 }
@@ -101,7 +105,8 @@ func (c *Catalog) add(t *scheduler.Target) {
 		f = &family{all: empty, sglang: empty, others: empty, adapters: map[string]*Model{}}
 		c.families[t.Model] = f
 	}
-	cards, sglang := t.Engine.Models(), t.Engine.Dialect().Has(dialect.ColonAdapters)
+	cards := t.Engine.Models()
+	sglang := t.Engine.Dialect().Has(dialect.ColonAdapters)
 	c.All.add(t)
 	f.all.add(t)
 	f.identified = f.identified || len(cards) > 0
@@ -206,20 +211,24 @@ func (c *Catalog) Card(name string) json.RawMessage {
 
 // Resolve returns what a request selects. It reports false if no engine could serve it.
 func (c *Catalog) Resolve(path string, f request.Fields) (Model, bool) {
-	name, loraPath := f.Text("model"), f.LoraPath(path)
+	name := f.Text("model")
+	loraPath := f.LoraPath(path)
 	m, ok := c.resolveName(name)
-	if path == request.GeneratePath && ok && m.Base != "" { // it reads no model name
+	if !ok {
+		return m, false
+	}
+	if path == request.GeneratePath && m.Base != "" { // it reads no model name
 		m = c.families[m.Base].native()
 	}
-	if ok && m.Base != "" && m.Lora == "" && loraPath != "" {
+	if m.Base != "" && m.Lora == "" && loraPath != "" {
 		if adapter, selected := c.families[m.Base].adapter(loraPath); selected {
 			return adapter, true
 		}
 	}
-	if ok && path == request.ResponsesPath && m.Lora != "" && m.Dialects.Has(dialect.ColonAdapters) { // it applies no adapter there
+	if path == request.ResponsesPath && m.Lora != "" && m.Dialects.Has(dialect.ColonAdapters) { // it applies no adapter there
 		m.Lora = ""
 	}
-	return m, ok
+	return m, true
 }
 
 func (c *Catalog) resolveName(name string) (Model, bool) {

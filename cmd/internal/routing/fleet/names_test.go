@@ -16,7 +16,8 @@ import (
 func testCatalog(old *Catalog, workers ...string) *Catalog {
 	var targets []*scheduler.Target
 	for i, worker := range workers {
-		words, e := strings.Fields(worker), new(upstream.Engine)
+		words := strings.Fields(worker)
+		e := new(upstream.Engine)
 		if len(words) > 1 {
 			cards := []engineapi.Model{{ID: words[0], Owner: words[1]}}
 			for _, name := range words[2:] {
@@ -30,7 +31,8 @@ func testCatalog(old *Catalog, workers ...string) *Catalog {
 }
 
 func TestResolve(t *testing.T) {
-	sglang, mixed := testCatalog(nil, "s3://m sglang", "s3://m sglang a"), testCatalog(nil, "m sglang a", "n sglang", "o vllm")
+	sglang := testCatalog(nil, "s3://m sglang", "s3://m sglang a")
+	mixed := testCatalog(nil, "m sglang a", "n sglang", "o vllm")
 	shrunk := testCatalog(testCatalog(mixed, "m sglang a"), "m sglang a")
 	for _, c := range []struct {
 		catalog             *Catalog

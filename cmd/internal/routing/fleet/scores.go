@@ -10,7 +10,10 @@ import (
 )
 
 // hostCredit and diskCredit discount offloaded tokens, which must be loaded first.
-const hostCredit, diskCredit = 0.8, 0.3
+const (
+	hostCredit = 0.8
+	diskCredit = 0.3
+)
 
 // numbering translates between the index's rank table and a fleet. It is immutable.
 type numbering struct {
@@ -28,7 +31,8 @@ func (f *Fleet) Scores(model string, found *api.RankScores) Scores {
 	n := &numbering{table, slices.Repeat([]int32{-1}, len(table.Ranks)), slices.Repeat([]int32{-1}, len(f.All))}
 	for number, id := range table.Ranks {
 		if t := f.targets[scheduler.Key{Worker: string(id.Instance), Rank: id.Rank}]; t != nil {
-			n.index[number], n.number[t.Index] = t.Index, int32(number)
+			n.index[number] = t.Index
+			n.number[t.Index] = int32(number)
 		}
 	}
 	f.numberings.Store(model, n)

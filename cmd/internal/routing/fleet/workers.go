@@ -23,10 +23,12 @@ func ReadWorkers(ctx context.Context, index *client.Client, group string, last *
 	}
 	// A stand-in is unregistered after its successor is registered, so this order sees one of them.
 	var err error
-	if next.standIns, err = index.RoutingWorkers(ctx, api.UnindexedGroup(group), next.standIns); err != nil {
+	next.standIns, err = index.RoutingWorkers(ctx, api.UnindexedGroup(group), next.standIns)
+	if err != nil {
 		return last, err
 	}
-	if next.indexed, err = index.RoutingWorkers(ctx, group, next.indexed); err != nil {
+	next.indexed, err = index.RoutingWorkers(ctx, group, next.indexed)
+	if err != nil {
 		return last, err
 	}
 	if last != nil && next.indexed == last.indexed && next.standIns == last.standIns {
@@ -50,7 +52,9 @@ func withStandIns(workers, standIns []api.Worker, group string) []api.Worker {
 	for _, w := range standIns {
 		if l := w.Listeners["0"]; w.Group == api.UnindexedGroup(group) && !indexed[l.ServingURL] {
 			l.Status = StatusUnindexed
-			w.Group, w.BlockSize, w.Listeners = group, 0, map[string]api.Listener{"0": l}
+			w.Group = group
+			w.BlockSize = 0
+			w.Listeners = map[string]api.Listener{"0": l}
 			workers = append(workers, w)
 		}
 	}

@@ -51,19 +51,33 @@ const (
 )
 
 // The reasons for which a rank is out of service, besides those of package api.
-const OutErrors, OutStalled, OutRefusing = "errors", "stalled", "refusing"
+const (
+	OutErrors   = "errors"
+	OutStalled  = "stalled"
+	OutRefusing = "refusing"
+)
 
-var reasons = map[Event]string{Unreachable: api.OutUnreachable, ProbeFailed: api.OutProbe, TestUnclear: OutErrors, TestFailed: OutErrors, TestTimedOut: OutStalled}
+var reasons = map[Event]string{
+	Unreachable:  api.OutUnreachable,
+	ProbeFailed:  api.OutProbe,
+	TestUnclear:  OutErrors,
+	TestFailed:   OutErrors,
+	TestTimedOut: OutStalled,
+}
 
 const (
 	// A failure may be the request's fault, so missesToTest in a row only start a test.
-	missesToTest, errorsToEject = 2, 3
+	missesToTest = 2
+	// errorsToEject failures of different requests eject a rank whose test is unclear.
+	errorsToEject = 3
 	// A refusal holds requests back for minHold, doubling up to maxHold. A trial does for trialHold.
-	minHold, maxHold, trialHold = 250 * time.Millisecond, 8 * time.Second, time.Second
+	minHold   = 250 * time.Millisecond
+	maxHold   = 8 * time.Second
+	trialHold = time.Second
 	// An ejection lasts two probe intervals. Both kinds of hold double at most maxDoublings times.
 	maxDoublings = 5
-	// forgiveAfter is the time after which ejections are short again.
-	forgiveAfter = 5 * time.Minute
+	// resetAfter is the time after which ejections are short again.
+	resetAfter = 5 * time.Minute
 )
 
 type condition uint8
@@ -99,7 +113,7 @@ var transitions = []struct {
 // Rank is the health of one rank. The zero value is Serving.
 type Rank struct {
 	until     time.Duration // the end of the hold in Refusing, Failing and Down; otherwise 0
-	forgiven  time.Duration // when ejections returns to 0
+	resetAt   time.Duration // when ejections returns to 0
 	ejections uint8         // recent ones, which double the next
 	refusals  uint8         // in Refusing: the refused trials, which double the hold
 	misses    uint8         // Failed and Abandoned in a row
@@ -117,14 +131,20 @@ func (h *Rank) Apply(e Event, fingerprint uint64, now, probeInterval time.Durati
 	isNew := h.Share.record(e, fingerprint, now)
 	switch e {
 	case Served, TestPassed:
-		h.misses, h.errors = 0, 0
+		h.misses = 0
+		h.errors = 0
 	case Failed, Abandoned:
 		h.misses = min(h.misses+1, missesToTest)
 		if isNew {
 			h.errors = min(h.errors+1, errorsToEject)
 		}
 	}
-	holds := [...]bool{always: true, holdOver: now >= h.until, onTrial: h.entered == Booked, manyErrors: h.errors == errorsToEject}
+	holds := [...]bool{
+		always:     true,
+		holdOver:   now >= h.until,
+		onTrial:    h.entered == Booked,
+		manyErrors: h.errors == errorsToEject,
+	}
 	for i := range transitions {
 		if t := &transitions[i]; holds[t.when] && slices.Contains(t.events, e) && slices.Contains(t.from, h.state) {
 			h.become(t.to, e, now, probeInterval)
@@ -141,18 +161,24 @@ func (h *Rank) become(to State, e Event, now, probeInterval time.Duration) {
 		h.refusals = min(h.refusals+1, maxDoublings)
 		h.until = now + min(minHold<<h.refusals, maxHold)
 	case to == Refusing:
-		h.until, h.refusals = now+minHold, 0
+		h.until = now + minHold
+		h.refusals = 0
 	case to >= Failing:
-		if h.state < Failing && now > h.forgiven {
+		if h.state < Failing && now > h.resetAt {
 			h.ejections = 0
 		}
-		h.until, h.ejections = now+2*probeInterval<<h.ejections, min(h.ejections+1, maxDoublings)
-	case h.state >= Failing: // it takes one more error to eject it again
-		h.until, h.forgiven, h.errors, h.Share = 0, now+forgiveAfter, min(h.errors, errorsToEject-1), Share{}
+		h.until = now + 2*probeInterval<<h.ejections
+		h.ejections = min(h.ejections+1, maxDoublings)
+	case h.state >= Failing:
+		h.until = 0
+		h.resetAt = now + resetAfter
+		h.errors = min(h.errors, errorsToEject-1) // it takes one more error to eject it again
+		h.Share = Share{}
 	default:
 		h.until = 0
 	}
-	h.state, h.entered = to, e
+	h.state = to
+	h.entered = e
 }
 
 // WantsTest reports whether the rank should be tested after an event, which may be None.

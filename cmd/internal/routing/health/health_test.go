@@ -47,19 +47,23 @@ func TestDocsListEveryTransition(t *testing.T) {
 // reachable returns every value of a Rank at time 0, after any events and delays. Of its Share, a
 // transition reads only whether a request is new, so both cases are tried.
 func reachable(visit func(from Rank, e Event, to Rank)) map[Rank]bool {
-	seen, queue := map[Rank]bool{{}: true}, []Rank{{}}
+	seen := map[Rank]bool{{}: true}
+	queue := []Rank{{}}
 	add := func(h Rank) {
 		h.Share = Share{}
 		if !seen[h] {
-			seen[h], queue = true, append(queue, h)
+			seen[h] = true
+			queue = append(queue, h)
 		}
 	}
 	for ; len(queue) > 0; queue = queue[1:] {
 		from := queue[0]
-		held, forgiven := from, from
-		held.until, forgiven.forgiven = 0, -1
+		held := from
+		reset := from
+		held.until = 0
+		reset.resetAt = -1
 		add(held)
-		add(forgiven)
+		add(reset)
 		for e := None; e <= TestTimedOut; e++ {
 			for fingerprint := range uint64(2) {
 				to := from
@@ -80,7 +84,8 @@ func TestEveryHealthyRankReturnsToService(t *testing.T) {
 	t.Logf("%d values", len(all))
 	for start := range all {
 		for _, result := range []Event{TestPassed, TestUnclear} {
-			h, now := start, time.Duration(0)
+			h := start
+			now := time.Duration(0)
 			for ; h.Standing(now) != InService; now += interval {
 				if now > 128*time.Second {
 					t.Fatalf("%+v stays out with %s: %+v", start, eventNames[result], h)
@@ -136,7 +141,7 @@ func TestEjectionsGrowAndAreForgiven(t *testing.T) {
 	var h Rank
 	var now time.Duration
 	var got []time.Duration
-	for _, pause := range []time.Duration{7: 2 * forgiveAfter} {
+	for _, pause := range []time.Duration{7: 2 * resetAfter} {
 		now += pause
 		h.Apply(TestFailed, 0, now, time.Second)
 		_, delay := h.Out(now)

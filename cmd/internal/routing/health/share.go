@@ -39,7 +39,8 @@ func (s *Share) record(e Event, fingerprint uint64, now time.Duration) (isNew bo
 	case Booked:
 		s.passedOver = 0
 	case Served:
-		s.streak, s.failureRate = 0, s.failureRate*(1-failureWeight)
+		s.streak = 0
+		s.failureRate *= 1 - failureWeight
 		if s.failureRate < tolerance/2 {
 			*s = Share{}
 		}
@@ -50,7 +51,8 @@ func (s *Share) record(e Event, fingerprint uint64, now time.Duration) (isNew bo
 		return false
 	}
 	copy(s.failed[1:], s.failed[:])
-	s.failed[0], s.streak = failedRequest{fingerprint, now + rememberFor}, s.streak+1
+	s.failed[0] = failedRequest{fingerprint, now + rememberFor}
+	s.streak++
 	return true
 }
 

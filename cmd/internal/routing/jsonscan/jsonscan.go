@@ -99,7 +99,8 @@ func (s *Scanner) Write(chunk []byte, paths *Paths, v Visitor) {
 		}
 		switch c := chunk[i]; c {
 		case '"':
-			s.inString, s.length = true, 0
+			s.inString = true
+			s.length = 0
 		case '{', '[':
 			s.begin(c == '{', paths, v)
 		case '}', ']':
@@ -129,7 +130,8 @@ func (s *Scanner) keep(text []byte) {
 
 // readString returns the position of the closing quote, or len(chunk).
 func (s *Scanner) readString(chunk []byte, v Visitor) int {
-	end, escaped := 0, s.escaped
+	end := 0
+	escaped := s.escaped
 	for ; end < len(chunk) && (escaped || chunk[end] != '"'); end++ {
 		escaped = !escaped && chunk[end] == '\\'
 	}
@@ -141,11 +143,13 @@ func (s *Scanner) readString(chunk []byte, v Visitor) int {
 		return end
 	}
 	if s.wantKey {
-		s.next, s.wantKey = s.open[s.depth-1].paths.members[string(s.kept())], false
+		s.next = s.open[s.depth-1].paths.members[string(s.kept())]
+		s.wantKey = false
 	} else {
 		s.report(String, v)
 	}
-	s.inString, s.length = false, 0
+	s.inString = false
+	s.length = 0
 	return end
 }
 
@@ -159,7 +163,8 @@ func (s *Scanner) report(kind Kind, v Visitor) {
 	if s.next != nil && s.next.label != 0 {
 		v.Value(s.next.label, kind, s.kept())
 	}
-	s.next, s.length = nil, 0
+	s.next = nil
+	s.length = 0
 }
 
 func (s *Scanner) begin(object bool, root *Paths, v Visitor) {
@@ -179,12 +184,14 @@ func (s *Scanner) begin(object bool, root *Paths, v Visitor) {
 }
 
 func (s *Scanner) end(v Visitor) {
-	s.next, s.wantKey = nil, false
+	s.next = nil
+	s.wantKey = false
 	switch {
 	case s.skipped > 0:
 		s.skipped--
 	case s.depth > 0:
-		if s.depth--; s.depth == 0 {
+		s.depth--
+		if s.depth == 0 {
 			v.End()
 		}
 	}
@@ -192,7 +199,8 @@ func (s *Scanner) end(v Visitor) {
 
 // expectItem prepares for the next member or element of the innermost container.
 func (s *Scanner) expectItem() {
-	s.next, s.wantKey = nil, false
+	s.next = nil
+	s.wantKey = false
 	if s.skipped > 0 || s.depth == 0 {
 		return
 	}

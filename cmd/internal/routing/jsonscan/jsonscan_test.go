@@ -31,12 +31,14 @@ func scan(text []byte, size int) (r record) {
 
 // walk finds the same values in a decoded document.
 func (r *record) walk(path string, value any) {
-	kind, text := Container, []byte(nil)
+	kind := Container
+	var text []byte
 	switch value.(type) {
 	case map[string]any, []any:
 	case string:
 		text, _ = json.Marshal(value)
-		kind, text = String, text[1:len(text)-1]
+		kind = String
+		text = text[1 : len(text)-1]
 	default:
 		kind = Literal
 		text, _ = json.Marshal(value)

@@ -25,7 +25,9 @@ const (
 	retryInterval = time.Second
 	warnInterval  = time.Minute
 	// The limits of one stream. maxWork keeps the sum over maxPeers within 32 bits.
-	maxLine, maxRanks, maxWork = 4 << 10, 1 << 16, 1 << 24
+	maxLine  = 4 << 10
+	maxRanks = 1 << 16
+	maxWork  = 1 << 24
 )
 
 // errKnown means that an address leads to this replica, or to one that it already follows.
@@ -42,7 +44,8 @@ func ParseAddresses(list string) (addresses []Address, err error) {
 	for text := range strings.FieldsFuncSeq(list, func(r rune) bool { return r == ',' || r == ' ' }) {
 		host, port, _ := net.SplitHostPort(text) // both are empty after an error
 		number, err := strconv.ParseUint(port, 10, 16)
-		if err != nil || number == 0 || host == "" || strings.Contains(host, "/") {
+		validHost := host != "" && !strings.Contains(host, "/")
+		if err != nil || number == 0 || !validHost {
 			return nil, fmt.Errorf("invalid address %q: expected host:port", text)
 		}
 		addresses = append(addresses, Address{host, uint16(number)})
@@ -99,9 +102,11 @@ func (s *Set) warner(ctx context.Context) func(peer string, err error) {
 	return func(peer string, err error) {
 		mu.Lock()
 		defer mu.Unlock()
-		if err != nil && !errors.Is(err, errKnown) && ctx.Err() == nil && time.Since(last) > warnInterval {
+		failed := err != nil && !errors.Is(err, errKnown) && ctx.Err() == nil
+		if failed && time.Since(last) > warnInterval {
 			last = time.Now()
-			s.log.Warn("cannot follow a peer; routing without its load; --load-peers must name each replica's --metrics-listen", "peer", peer, "error", err)
+			s.log.Warn("cannot follow a peer; routing without its load; --load-peers must name each replica's --metrics-listen",
+				"peer", peer, "error", err)
 		}
 	}
 }
@@ -154,7 +159,10 @@ func (s *Set) read(stream io.Reader, alive func()) error {
 		}
 		s.mu.Lock()
 		s.replaceLocked(counted, u.Rank, policy.Work{
-			Requests: min(u.Requests, maxWork), Tokens: min(u.Tokens, maxWork), Queued: min(u.Queued, maxWork), Context: min(u.Context, maxWork),
+			Requests: min(u.Requests, maxWork),
+			Tokens:   min(u.Tokens, maxWork),
+			Queued:   min(u.Queued, maxWork),
+			Context:  min(u.Context, maxWork),
 		})
 		s.mu.Unlock()
 	}

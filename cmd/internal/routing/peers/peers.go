@@ -75,9 +75,13 @@ type subscriber struct {
 // New returns the set of a replica that routes for a group.
 func New(group string, log *slog.Logger) *Set {
 	return &Set{
-		self: hello{rand.Text(), group}, log: log,
-		own: map[Rank]policy.Work{}, subscribers: map[*subscriber]struct{}{}, followed: map[string]bool{}, others: map[Rank]policy.Work{},
-		changed: map[Rank]struct{}{},
+		self:        hello{rand.Text(), group},
+		log:         log,
+		own:         map[Rank]policy.Work{},
+		subscribers: map[*subscriber]struct{}{},
+		followed:    map[string]bool{},
+		others:      map[Rank]policy.Work{},
+		changed:     map[Rank]struct{}{},
 	}
 }
 
@@ -143,7 +147,9 @@ func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer s.unsubscribe(sub)
 	w.Header().Set("Content-Type", "application/x-ndjson")
-	flow, out, beat := http.NewResponseController(w), json.NewEncoder(w), time.NewTicker(heartbeat)
+	flow := http.NewResponseController(w)
+	out := json.NewEncoder(w)
+	beat := time.NewTicker(heartbeat)
 	defer beat.Stop()
 	for lines := []any{s.self}; ; {
 		for rank, work := range s.take(sub) {

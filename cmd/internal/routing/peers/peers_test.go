@@ -50,9 +50,11 @@ func TestEachOtherReplicaCountsOnceWhileItLives(t *testing.T) {
 		server := httptest.NewServer(s)
 		defer server.Close()
 		port := uint16(server.Listener.Addr().(*net.TCPAddr).Port)
-		servers, addresses = append(servers, server), append(addresses, Address{"127.0.0.1", port})
+		servers = append(servers, server)
+		addresses = append(addresses, Address{"127.0.0.1", port})
 	}
-	early, work := Rank{"early", 1}, policy.Work{Requests: 1, Tokens: 20, Queued: 10}
+	early := Rank{"early", 1}
+	work := policy.Work{Requests: 1, Tokens: 20, Queued: 10}
 	for _, s := range sets {
 		s.Publish(early, work)
 	}
@@ -111,7 +113,8 @@ func TestQuietPeerCountsAndFrozenPeerDoesNot(t *testing.T) {
 	})
 	for want, peer := range []http.Handler{frozen, quiet} {
 		synctest.Test(t, func(t *testing.T) {
-			s, transport := newSet(), piped(t, peer)
+			s := newSet()
+			transport := piped(t, peer)
 			go func() { _ = s.follow(t.Context(), transport, netip.MustParseAddrPort("127.0.0.1:1")) }()
 			time.Sleep(heartbeat)
 			before := len(counted(s))

@@ -26,10 +26,11 @@ const (
 	maxChunk = 62000
 )
 
-// errAnswered ends a stream whose client has been sent an immediate response.
-var errAnswered = errors.New("answered")
+// errResponded ends a stream whose client has been sent an immediate response.
+var errResponded = errors.New("responded")
 
-var errTooManyStreams = apierror.New(http.StatusTooManyRequests, "overloaded", "the endpoint picker has too many requests in progress; retry later, or raise --max-streams")
+var errTooManyStreams = apierror.New(http.StatusTooManyRequests, "overloaded",
+	"the endpoint picker has too many requests in progress; retry later, or raise --max-streams")
 
 type phase int
 
@@ -97,16 +98,18 @@ func (x *exchange) close() {
 }
 
 func (x *exchange) handle(m *extprocv3.ProcessingRequest) error {
-	// If an earlier filter answers the request, the stream begins with that response.
+	// If an earlier filter responds to the request, the stream begins with that response.
 	opens := m.GetRequestHeaders() != nil || m.GetResponseHeaders() != nil && x.phase == awaitingHeaders
 	if opens != (x.phase == awaitingHeaders) {
 		return status.Error(codes.FailedPrecondition, "expected the request headers first and once; set request_header_mode to SEND")
 	}
 	if opens {
 		// A gateway that names no modes follows the picker protocol.
-		x.requestMode, x.responseMode = duplex, duplex
+		x.requestMode = duplex
+		x.responseMode = duplex
 		if config := m.GetProtocolConfig(); config != nil {
-			x.requestMode, x.responseMode = config.GetRequestBodyMode(), config.GetResponseBodyMode()
+			x.requestMode = config.GetRequestBodyMode()
+			x.responseMode = config.GetResponseBodyMode()
 		}
 	}
 	if x.phase != forwarded {
@@ -138,14 +141,16 @@ func (x *exchange) handle(m *extprocv3.ProcessingRequest) error {
 
 func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	if x.shed {
-		return x.answer(errTooManyStreams)
+		return x.refuse(errTooManyStreams)
 	}
-	method, path := header(h, ":method"), header(h, ":path")
-	x.phase, x.call = awaitingBody, x.server.front.NewCall(method, path, func(name string) string { return header(h, name) })
+	method := header(h, ":method")
+	path := header(h, ":path")
+	x.phase = awaitingBody
+	x.call = x.server.front.NewCall(method, path, func(name string) string { return header(h, name) })
 	var refusal *apierror.Error
 	x.releaseHeaders, refusal = x.server.front.HoldHeaders(x.call.HeaderBytes())
 	if refusal != nil {
-		return x.answer(refusal)
+		return x.refuse(refusal)
 	}
 	// NGINX sends no path and has no response phase.
 	x.unobserved = path == "" || x.responseMode == filterv3.ProcessingMode_NONE
@@ -153,16 +158,18 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	if x.request.Eligible == nil {
 		x.request.Eligible = func(netip.AddrPort) bool { return true }
 	}
-	buffered, tunnel := isBuffered(x.requestMode), opensTunnel(method, header(h, "upgrade"))
+	buffered := isBuffered(x.requestMode)
+	tunnel := opensTunnel(method, header(h, "upgrade"))
 	// In the other modes the gateway connects to an engine before the body arrives.
-	needsBody := !h.GetEndOfStream() && !tunnel && (buffered || x.requestMode == duplex)
+	bodyPrecedesRouting := buffered || x.requestMode == duplex
+	needsBody := !h.GetEndOfStream() && !tunnel && bodyPrecedesRouting
 	var length int64
 	if needsBody {
 		length, _ = strconv.ParseInt(header(h, "content-length"), 10, 64) // 0 lets the body grow
 	}
 	x.request.Body, refusal = x.server.core.NewBody(length)
 	if refusal != nil {
-		return x.answer(refusal)
+		return x.refuse(refusal)
 	}
 	switch {
 	case tunnel && buffered: // the gateway would hold its frames until it closes
@@ -193,7 +200,7 @@ func (x *exchange) requestBody(b *extprocv3.HttpBody) error {
 		return x.passOn(requestBodyReply, x.requestMode, b.GetBody(), b.GetEndOfStream())
 	}
 	if refusal := x.request.Body.Append(x.stream.Context(), b.GetBody()); refusal != nil {
-		return x.answer(refusal)
+		return x.refuse(refusal)
 	}
 	switch {
 	case x.requestMode != duplex:
@@ -212,7 +219,7 @@ func (x *exchange) forward(reply replyKind) error {
 		x.attempt, refusal = x.call.Next(x.stream.Context(), route)
 	}
 	if refusal != nil {
-		return x.answer(refusal)
+		return x.refuse(refusal)
 	}
 	x.phase = forwarded
 	endpoints := []netip.AddrPort{x.attempt.Address()}
@@ -226,7 +233,7 @@ func (x *exchange) forbiddenHeaders() []string {
 	return roles.HeadersToRemove(x.server.cfg.AllowSidecarHeaders)
 }
 
-// forwardStreamed answers the headers and returns the body, which the gateway did not keep.
+// forwardStreamed replies to the headers and returns the body, which the gateway did not keep.
 func (x *exchange) forwardStreamed(endOfStream bool) error {
 	defer x.request.Body.Release()
 	if err := x.forward(requestHeadersReply); err != nil {
@@ -250,11 +257,11 @@ func (x *exchange) passOn(reply replyKind, mode filterv3.ProcessingMode_BodySend
 	return x.stream.Send(reply(streamed(body, endOfStream)))
 }
 
-// answer has the gateway respond to the client in place of an engine.
-func (x *exchange) answer(e *apierror.Error) error {
+// refuse has the gateway respond to the client in place of an engine.
+func (x *exchange) refuse(e *apierror.Error) error {
 	x.server.front.Refused(e)
 	if err := x.stream.Send(immediateReply(e)); err != nil {
 		return err
 	}
-	return errAnswered
+	return errResponded
 }

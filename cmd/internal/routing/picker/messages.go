@@ -106,8 +106,9 @@ func destinationReply(reply replyKind, endpoints []netip.AddrPort, rank string, 
 	mutation := setHeaders(headers)
 	mutation.RemoveHeaders = remove
 	message := reply(&extprocv3.CommonResponse{HeaderMutation: mutation, ClearRouteCache: true})
+	fields := map[string]*structpb.Value{destinationKey: structpb.NewStringValue(destination)}
 	message.DynamicMetadata = &structpb.Struct{Fields: map[string]*structpb.Value{
-		balancerSpace: structpb.NewStructValue(&structpb.Struct{Fields: map[string]*structpb.Value{destinationKey: structpb.NewStringValue(destination)}}),
+		balancerSpace: structpb.NewStructValue(&structpb.Struct{Fields: fields}),
 	}}
 	return message
 }
@@ -122,31 +123,45 @@ func streamed(chunk []byte, endOfStream bool) *extprocv3.CommonResponse {
 type replyKind func(*extprocv3.CommonResponse) *extprocv3.ProcessingResponse
 
 func requestHeadersReply(r *extprocv3.CommonResponse) *extprocv3.ProcessingResponse {
-	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_RequestHeaders{RequestHeaders: &extprocv3.HeadersResponse{Response: r}}}
+	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_RequestHeaders{
+		RequestHeaders: &extprocv3.HeadersResponse{Response: r},
+	}}
 }
 
 func requestBodyReply(r *extprocv3.CommonResponse) *extprocv3.ProcessingResponse {
-	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_RequestBody{RequestBody: &extprocv3.BodyResponse{Response: r}}}
+	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_RequestBody{
+		RequestBody: &extprocv3.BodyResponse{Response: r},
+	}}
 }
 
 func responseHeadersReply(r *extprocv3.CommonResponse) *extprocv3.ProcessingResponse {
-	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseHeaders{ResponseHeaders: &extprocv3.HeadersResponse{Response: r}}}
+	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseHeaders{
+		ResponseHeaders: &extprocv3.HeadersResponse{Response: r},
+	}}
 }
 
 func responseBodyReply(r *extprocv3.CommonResponse) *extprocv3.ProcessingResponse {
-	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseBody{ResponseBody: &extprocv3.BodyResponse{Response: r}}}
+	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseBody{
+		ResponseBody: &extprocv3.BodyResponse{Response: r},
+	}}
 }
 
 func requestTrailersReply() *extprocv3.ProcessingResponse {
-	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_RequestTrailers{RequestTrailers: &extprocv3.TrailersResponse{}}}
+	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_RequestTrailers{
+		RequestTrailers: &extprocv3.TrailersResponse{},
+	}}
 }
 
 func responseTrailersReply() *extprocv3.ProcessingResponse {
-	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseTrailers{ResponseTrailers: &extprocv3.TrailersResponse{}}}
+	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ResponseTrailers{
+		ResponseTrailers: &extprocv3.TrailersResponse{},
+	}}
 }
 
 func immediateReply(e *apierror.Error) *extprocv3.ProcessingResponse {
 	return &extprocv3.ProcessingResponse{Response: &extprocv3.ProcessingResponse_ImmediateResponse{ImmediateResponse: &extprocv3.ImmediateResponse{
-		Status: &typev3.HttpStatus{Code: typev3.StatusCode(e.Status)}, Headers: setHeaders(http.Header{"content-type": {"application/json"}}), Body: e.Body,
+		Status:  &typev3.HttpStatus{Code: typev3.StatusCode(e.Status)},
+		Headers: setHeaders(http.Header{"content-type": {"application/json"}}),
+		Body:    e.Body,
 	}}}
 }

@@ -48,13 +48,17 @@ func newRig(t *testing.T, options ...func(*Config)) *rig {
 	r.index.List(routingtest.Worker("a", "default", r.a.URL), routingtest.Worker("b", "default", r.b.URL, r.b.URL),
 		routingtest.Worker("c", "default", strings.Replace(r.c.URL, "127.0.0.1", "localhost", 1)))
 	cfg := Defaults("")
-	cfg.Config, cfg.DrainDelay, cfg.Drain, cfg.UnobservedFor = routingtest.Config(r.index), 0, routingtest.Timeout, time.Hour
+	cfg.Config = routingtest.Config(r.index)
+	cfg.DrainDelay = 0
+	cfg.Drain = routingtest.Timeout
+	cfg.UnobservedFor = time.Hour
 	cfg.TLS = must(SelfSigned())
 	for _, option := range options {
 		option(&cfg)
 	}
 	r.server = must(New(cfg, slog.New(slog.DiscardHandler)))
-	l, health := must(net.Listen("tcp", "127.0.0.1:0")), must(net.Listen("tcp", "127.0.0.1:0"))
+	l := must(net.Listen("tcp", "127.0.0.1:0"))
+	health := must(net.Listen("tcp", "127.0.0.1:0"))
 	ctx, stop := context.WithCancel(t.Context())
 	go func() {
 		defer close(r.stopped)
@@ -62,7 +66,8 @@ func newRig(t *testing.T, options ...func(*Config)) *rig {
 			t.Error(err)
 		}
 	}()
-	r.address, r.stop = l.Addr().String(), stop
+	r.address = l.Addr().String()
+	r.stop = stop
 	r.conn = r.dial()
 	r.probes = must(grpc.NewClient(health.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials())))
 	t.Cleanup(func() { r.conn.Close(); r.probes.Close(); <-r.stopped })
@@ -146,7 +151,8 @@ func (g *gateway) next() string {
 	} {
 		set := map[string]string{}
 		for _, h := range c.GetHeaderMutation().GetSetHeaders() {
-			if set[h.Header.Key] = string(h.Header.RawValue); h.AppendAction != corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD {
+			set[h.Header.Key] = string(h.Header.RawValue)
+			if h.AppendAction != corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD {
 				g.Errorf("%s does not overwrite", h.Header.Key)
 			}
 		}

@@ -26,14 +26,15 @@ func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.Proces
 		x.local = code
 	}
 	if x.call != nil && x.call.Denied() != nil && isFromUpstream(h) {
-		return x.answer(x.call.Denied())
+		return x.refuse(x.call.Denied())
 	}
 	var headers http.Header
 	if code != 0 && x.attempt != nil && x.local == 0 {
 		headers = x.call.Responded(x.attempt, code)
 	}
 	reply := &extprocv3.CommonResponse{HeaderMutation: setHeaders(headers)}
-	replaced := code == http.StatusOK && x.call != nil && x.call.ListsModels() && isFromUpstream(h) && !h.GetEndOfStream()
+	listsModels := code == http.StatusOK && x.call != nil && x.call.ListsModels()
+	replaced := listsModels && isFromUpstream(h) && !h.GetEndOfStream()
 	if replaced {
 		x.replaceBody(reply, x.server.front.ModelList())
 	}
@@ -44,7 +45,8 @@ func (x *exchange) responseHeaders(h *extprocv3.HttpHeaders, m *extprocv3.Proces
 	bodyHidden := x.responseMode == filterv3.ProcessingMode_NONE
 	streams := code == http.StatusSwitchingProtocols || strings.HasPrefix(header(h, "content-type"), "text/event-stream")
 	x.unobserved = bodyHidden
-	if h.GetEndOfStream() || replaced || bodyHidden && !streams {
+	endsWithHeaders := bodyHidden && !streams
+	if h.GetEndOfStream() || replaced || endsWithHeaders {
 		x.end(routing.Completed)
 	}
 	return x.stream.Send(responseHeadersReply(reply))
@@ -73,7 +75,8 @@ func (x *exchange) responseBody(b *extprocv3.HttpBody) error {
 	case x.replacement != nil && !b.GetEndOfStream():
 		return nil
 	case x.replacement != nil:
-		chunk, x.replacement = x.replacement, nil
+		chunk = x.replacement
+		x.replacement = nil
 	case x.attempt == nil:
 	case x.local != 0:
 		x.attempt.End(classifyLocalReply(x.local, chunk))
@@ -102,8 +105,10 @@ func classifyLocalReply(status int, body []byte) (routing.Ending, error) {
 			return ending, fmt.Errorf("the gateway reports: %s", reason)
 		}
 	}
+	timedOut := status == http.StatusGatewayTimeout || status == http.StatusRequestTimeout
 	// Without its text, a 502 or 503 may also be a failed connection. The rank's test tells.
-	if status == http.StatusGatewayTimeout || status == http.StatusRequestTimeout || status >= http.StatusBadGateway && len(body) == 0 {
+	unexplained := status >= http.StatusBadGateway && len(body) == 0
+	if timedOut || unexplained {
 		return routing.Canceled, nil
 	}
 	return routing.Withheld, nil

@@ -50,8 +50,13 @@ type Config struct {
 // Defaults returns the default configuration for an index, without TLS.
 func Defaults(index string) Config {
 	return Config{
-		Config: routing.Defaults(index), MaxStreams: 10000, DrainDelay: 5 * time.Second, Drain: 30 * time.Second,
-		RequestTimeout: time.Minute, UnobservedFor: 10 * time.Second, Keepalive: 15 * time.Second,
+		Config:         routing.Defaults(index),
+		MaxStreams:     10000,
+		DrainDelay:     5 * time.Second,
+		Drain:          30 * time.Second,
+		RequestTimeout: time.Minute,
+		UnobservedFor:  10 * time.Second,
+		Keepalive:      15 * time.Second,
 	}
 }
 
@@ -99,17 +104,9 @@ func (s *Server) Monitoring() http.Handler {
 func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
 	defer s.core.Start()()
 	defer s.core.Report("picker", l.Addr())()
-	options := []grpc.ServerOption{
-		grpc.MaxRecvMsgSize(budget.MaxBody + 1<<20), // a buffered body is one message
-		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(16 * streamWindow),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: s.cfg.Keepalive, Timeout: s.cfg.Keepalive}),
-		// The default closes the connection of a gateway that pings more than once in five minutes.
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 100 * time.Millisecond, PermitWithoutStream: true}),
-	}
-	if s.cfg.TLS != nil {
-		options = append(options, grpc.Creds(credentials.NewTLS(s.cfg.TLS)))
-	}
-	picker, probes, failed := grpc.NewServer(options...), grpc.NewServer(), make(chan error, 2)
+	picker := grpc.NewServer(s.grpcOptions()...)
+	probes := grpc.NewServer()
+	failed := make(chan error, 2)
 	defer picker.Stop()
 	defer probes.Stop()
 	extprocv3.RegisterExternalProcessorServer(picker, s)
@@ -124,25 +121,52 @@ func (s *Server) Serve(ctx context.Context, l, health net.Listener) error {
 		return fmt.Errorf("serve picker: %w", err)
 	case <-ctx.Done():
 	}
+	s.drain(picker)
+	return nil
+}
+
+func (s *Server) grpcOptions() []grpc.ServerOption {
+	options := []grpc.ServerOption{
+		grpc.MaxRecvMsgSize(budget.MaxBody + 1<<20), // a buffered body is one message
+		grpc.StaticStreamWindowSize(streamWindow),
+		grpc.StaticConnWindowSize(16 * streamWindow),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: s.cfg.Keepalive, Timeout: s.cfg.Keepalive}),
+		// The default closes the connection of a gateway that pings more than once in five minutes.
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 100 * time.Millisecond, PermitWithoutStream: true}),
+	}
+	if s.cfg.TLS != nil {
+		options = append(options, grpc.Creds(credentials.NewTLS(s.cfg.TLS)))
+	}
+	return options
+}
+
+// drain keeps serving for Config.DrainDelay, and then gives the remaining requests Config.Drain to finish.
+func (s *Server) drain(picker *grpc.Server) {
 	s.draining.Store(true)
 	s.log.Info("picker draining", "requests", s.streams.Load())
 	time.Sleep(s.cfg.DrainDelay)
-	defer time.AfterFunc(s.cfg.Drain, func() {
+	deadline := time.AfterFunc(s.cfg.Drain, func() {
 		s.log.Warn("cutting requests that did not finish in time; raise --drain", "requests", s.streams.Load())
 		picker.Stop()
-	}).Stop()
+	})
+	defer deadline.Stop()
 	picker.GracefulStop()
-	return nil
 }
 
 var errRequestTimeout = status.Error(codes.DeadlineExceeded, "the request's headers or body did not arrive in time")
 
 // Process implements extprocv3.ExternalProcessorServer.
 func (s *Server) Process(stream extprocv3.ExternalProcessor_ProcessServer) error {
+	streams := s.streams.Add(1)
 	defer s.streams.Add(-1)
 	timeout := time.NewTimer(s.cfg.RequestTimeout)
 	defer timeout.Stop()
-	x := &exchange{server: s, stream: stream, shed: s.streams.Add(1) > int64(s.cfg.MaxStreams), routed: func() { timeout.Stop() }}
+	x := &exchange{
+		server: s,
+		stream: stream,
+		shed:   streams > int64(s.cfg.MaxStreams),
+		routed: func() { timeout.Stop() },
+	}
 	// Only returning from here interrupts a blocked Recv or Send.
 	done := make(chan error, 1)
 	go func() { done <- x.run() }()
@@ -151,7 +175,7 @@ func (s *Server) Process(stream extprocv3.ExternalProcessor_ProcessServer) error
 		s.front.Refused(budget.ErrSlowBody)
 		return errRequestTimeout
 	case err := <-done:
-		if errors.Is(err, errAnswered) {
+		if errors.Is(err, errResponded) {
 			return nil
 		}
 		return err

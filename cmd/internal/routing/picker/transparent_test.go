@@ -130,7 +130,8 @@ func TestOnlyAnExactInferenceRouteLearnsAboutCaches(t *testing.T) {
 }
 
 func TestKeylessRoutesNeedTheKey(t *testing.T) {
-	r, trusting := newKeyedRig(t), newKeyedRig(t, func(c *Config) { c.GatewayAuth = true })
+	r := newKeyedRig(t)
+	trusting := newKeyedRig(t, func(c *Config) { c.GatewayAuth = true })
 	lines := []string{"POST /tokenize", "POST /invocations", "POST /sleep", "POST /team/score", "POST /sleep#/v1/", "POST /%73leep"}
 	for _, line := range lines {
 		got := []string{r.answered(line, hello), r.answered(line, hello, "authorization", routingtest.Key), trusting.answered(line, hello)}

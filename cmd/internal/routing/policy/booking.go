@@ -29,8 +29,13 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	k := c.Load
 	token, _ := l.seconds(k)
 	b := Booking{
-		Index: i, load: k, share: Work{Requests: 1, Tokens: max(p.Tokens-c.Cached, 0), Context: p.Tokens}, waiting: p.Streamed, Unscored: p.Unscored,
-		work: prefillWork(int(c.indexed+c.Awaited), p.Tokens), ahead: max(k.prefillEnd-now.Seconds(), 0) / token,
+		Index:    i,
+		load:     k,
+		share:    Work{Requests: 1, Tokens: max(p.Tokens-c.Cached, 0), Context: p.Tokens},
+		waiting:  p.Streamed,
+		Unscored: p.Unscored,
+		work:     prefillWork(int(c.indexed+c.Awaited), p.Tokens),
+		ahead:    max(k.prefillEnd-now.Seconds(), 0) / token,
 		credited: l.credits.grant(k, p.strides[min(int(c.indexed)/Stride, len(p.strides)):]),
 	}
 	if c.indexed > 0 && p.Home == 0 { // with a Home, the score may be assumed
@@ -56,13 +61,16 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	perRequest := requestShare * l.charged.add(float64(b.share.Tokens), outputMemory) * idleRecentWeight / l.recentWeight()
 	b.recent = float32(b.share.Tokens+1) + float32(perRequest) // a fully cached request still breaks ties
 	k.recent += b.recent
-	b.arrivals, b.workMark = k.arrivals, k.work
+	b.arrivals = k.arrivals
+	b.workMark = k.work
 	b.beginPhase(now)
 	return b
 }
 
 func (b *Booking) beginPhase(now time.Duration) {
-	b.since, b.requests, b.context = now, float64(b.load.requests), float64(b.load.context)
+	b.since = now
+	b.requests = float64(b.load.requests)
+	b.context = float64(b.load.context)
 }
 
 func (b *Booking) release() {
@@ -93,12 +101,15 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 	k := b.load
 	token, _ := l.seconds(k)
 	k.add(Work{Queued: -b.share.Queued})
-	b.share.Queued, b.waiting, k.waiting = 0, false, k.waiting-1
+	b.share.Queued = 0
+	b.waiting = false
+	k.waiting--
 	defer l.expectFirstToken(now, k)
 	if b.Buffered {
 		return
 	}
-	if waited := l.waitedForSlot(now, b); !waited && b.workKnown() {
+	waited := l.waitedForSlot(now, b)
+	if !waited && b.workKnown() {
 		l.learn(k, now-b.since, b.ahead+b.work, firstTokenPasses*(1+b.context/contextPerPass))
 	}
 	k.prefillEnd = now.Seconds() + token*b.later() // engines prefill in order of arrival
@@ -109,24 +120,35 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 // Complete ends a request whose whole response has arrived, and learns from its duration.
 // outputTokens is 0 if the response did not tell.
 func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
-	if k := b.load; outputTokens > 0 {
-		token, _ := l.seconds(k)
-		passes := float64(outputTokens)
-		work := max(b.later()-max(k.prefillEnd-now.Seconds(), 0)/token, 0) // the prefills that stalled it
-		if b.decoding {
-			passes--
-		} else {
-			work += b.ahead + b.work
-		}
-		requests, context := (b.requests+float64(k.requests))/2, (b.context+float64(k.context))/2
-		work += passes * requests
-		passes *= 1 + context/contextPerPass
-		if passes > 0 && (b.decoding || b.workKnown() && !l.endedLate(now, &b, work, passes)) {
-			l.learn(k, now-b.since, work, passes)
-		}
+	if outputTokens > 0 {
+		l.learnFromDuration(now, &b, outputTokens)
 		l.output.add(min(float64(outputTokens), 16*l.meanOutput()), outputMemory)
 	}
 	l.Finish(now, b)
+}
+
+// learnFromDuration takes a speed sample from the last phase of a request, unless its work is
+// unknown or it waited for a slot.
+func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens int) {
+	k := b.load
+	token, _ := l.seconds(k)
+	passes := float64(outputTokens)
+	work := max(b.later()-max(k.prefillEnd-now.Seconds(), 0)/token, 0) // the prefills that stalled it
+	if b.decoding {
+		passes--
+	} else {
+		work += b.ahead + b.work
+	}
+	requests := (b.requests + float64(k.requests)) / 2
+	context := (b.context + float64(k.context)) / 2
+	work += passes * requests
+	passes *= 1 + context/contextPerPass
+	if passes > 0 {
+		usable := b.decoding || b.workKnown() && !l.endedLate(now, b, work, passes)
+		if usable {
+			l.learn(k, now-b.since, work, passes)
+		}
+	}
 }
 
 // Finish ends a request that the engine may have computed.
@@ -146,7 +168,8 @@ func (l *Ledger) Refund(b Booking) {
 	k := b.load
 	token, _ := l.seconds(k)
 	k.prefillEnd -= token * b.work
-	k.arrivals, k.work = k.arrivals-1, k.work-b.work
+	k.arrivals--
+	k.work -= b.work
 	k.recent = max(k.recent-b.recent, 0)
 	b.release()
 	l.credits.revoke(k, b.credited)

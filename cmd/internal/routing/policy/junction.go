@@ -38,5 +38,7 @@ func assumeJunction(p *Prompt, candidates []Candidate) {
 // hitUnknown reports whether the candidate may reuse more or less than its score and its credit.
 // A hybrid engine need not have a checkpoint where a credit ends.
 func (c *Candidate) hitUnknown() bool {
-	return c.Load.hybrid && c.Awaited > 0 || !c.Load.reported && c.Junction > 0
+	awaitsCheckpoint := c.Load.hybrid && c.Awaited > 0
+	junctionAssumed := !c.Load.reported && c.Junction > 0
+	return awaitsCheckpoint || junctionAssumed
 }

@@ -8,7 +8,8 @@ import (
 
 // timed serves one request alone on an engine with the given seconds per token and per pass.
 func (f *fleet) timed(engine int, streamed bool, token, pass float64) {
-	prompt, output := 100+f.random.IntN(20_000), 2+f.random.IntN(500)
+	prompt := 100 + f.random.IntN(20_000)
+	output := 2 + f.random.IntN(500)
 	b := f.Book(f.now, &Prompt{Tokens: prompt, Streamed: streamed}, []Candidate{{Load: &f.loads[engine]}})
 	step := pass*(1+float64(prompt)/contextPerPass) + token
 	f.now += time.Duration((token*prefillWork(0, prompt) + step) * 1e9)
@@ -130,14 +131,17 @@ func TestSlotsAreLearnedWithoutFirstTokens(t *testing.T) {
 		}
 		var open []response // by end
 		for i := range 200 {
-			if f.now += time.Second; len(open) >= min(2+i/4, clients) {
+			f.now += time.Second
+			if len(open) >= min(2+i/4, clients) {
 				f.now = max(open[0].end, f.now-time.Second)
 				f.Complete(f.now, open[0].booking, output)
 				open = open[1:]
 			}
-			start, running := f.now, len(open)+1
+			start := f.now
+			running := len(open) + 1
 			if limited && running > slots {
-				start, running = max(open[len(open)-slots].end, start), slots
+				start = max(open[len(open)-slots].end, start)
+				running = slots
 			}
 			duration := time.Duration(output * (initialPass + initialToken*float64(running)) * 1e9)
 			open = append(open, response{f.Book(f.now, &Prompt{Tokens: 10}, []Candidate{{Load: k}}), start + duration})
@@ -165,7 +169,8 @@ func TestPrefillThatIsNotStreamedCountsUntilItIsDue(t *testing.T) {
 // The engine is far faster than assumed, and nothing corrects that.
 func TestBacklogStaysBoundedWithoutSamples(t *testing.T) {
 	f := newFleet(2)
-	own, shared := &f.loads[0], &f.loads[1]
+	own := &f.loads[0]
+	shared := &f.loads[1]
 	book := func() Booking {
 		return f.Book(f.now, &Prompt{Tokens: 10_000, Unscored: true}, []Candidate{{Load: own}})
 	}

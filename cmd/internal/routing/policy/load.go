@@ -67,9 +67,12 @@ func (k *Load) Total() Work { return k.own.Plus(k.peers) }
 func (k *Load) add(w Work) {
 	k.own = k.own.Plus(w)
 	t := k.Total()
-	k.requests, k.context, k.queued = float32(t.Requests), float32(t.Context), float32(t.Queued)
+	k.requests = float32(t.Requests)
+	k.context = float32(t.Context)
+	k.queued = float32(t.Queued)
 	if t.Requests == 0 {
-		k.prefillEnd, k.due = 0, 0
+		k.prefillEnd = 0
+		k.due = 0
 	}
 }
 
@@ -105,7 +108,8 @@ func (l *Ledger) SetPeers(now time.Duration, k *Load, peers Work) {
 	if change.Requests < 0 {
 		k.lastFinish = now
 	}
-	k.peers, k.arrivals = peers, k.arrivals+max(change.Requests, 0)
+	k.peers = peers
+	k.arrivals += max(change.Requests, 0)
 	k.add(Work{})
 	switch {
 	case k.queued > 0:

@@ -36,9 +36,11 @@ const (
 	prefillWeight = 18
 	// stallWeight is below 1 because some requests in flight end before the prefill runs.
 	stallWeight = 0.75
-	// The weight of recent work rises from the first value by the second, until requests find
+	// The weight of recent work rises from idleRecentWeight by busyRecentWeight, until requests find
 	// busyBatch others on their rank. A high weight in an idle fleet would fill its slow ranks.
-	idleRecentWeight, busyRecentWeight, busyBatch = 0.1, 2.5, 12
+	idleRecentWeight = 0.1
+	busyRecentWeight = 2.5
+	busyBatch        = 12
 	// recentWindow is the decay constant of recent work, in requests per candidate.
 	recentWindow = 16
 	// In an idle fleet, each request adds requestShare of a mean prefill to the recent work. Tokens
@@ -77,26 +79,36 @@ type Ledger struct {
 // Cheapest returns the index of the cheapest of at least one candidate. Among equals it takes
 // the first from position start, cyclically. It changes nothing.
 func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, start uint64) int {
-	best, lowest, first := 0, math.Inf(1), int(start%uint64(len(candidates)))
+	best := 0
+	lowest := math.Inf(1)
+	first := int(start % uint64(len(candidates)))
 	fleetToken, fleetPass := l.fleet.seconds()
 	fleetToken = max(fleetToken, minTokenShare*fleetPass)
-	seconds, output, length := now.Seconds(), l.meanOutput(), float64(p.Tokens)/contextPerPass
+	seconds := now.Seconds()
+	output := l.meanOutput()
+	length := float64(p.Tokens) / contextPerPass
 	if p.MaxOutput > 0 {
 		output = min(output, float64(p.MaxOutput))
 	}
-	recentWeight, usual := l.recentWeight(), max(l.batch, assumedSlots)
+	recentWeight := l.recentWeight()
+	usual := max(l.batch, assumedSlots)
 	// An idle fleet has capacity to spare, so a prefill ahead of the request then weighs as much as its own.
 	idle := max(1-l.batch, 0)
 	idleWeight := (prefillWeight - waitWeight) * idle
 	queuedLeft, unstreamedLeft := l.unfinishedShares()
-	cached, work := -1, 0.0 // most candidates have the same score
+	// Most candidates have the same score, so its work is kept.
+	cached := -1
+	work := 0.0
 	for i := range candidates {
 		c := &candidates[i]
 		if c.Cached != cached {
-			cached, work = c.Cached, prefillWork(c.Cached, p.Tokens)
+			cached = c.Cached
+			work = prefillWork(c.Cached, p.Tokens)
 		}
 		k := c.Load
-		n, token, emptyPass := float64(k.requests), fleetToken*float64(1+k.slowerPrefill), fleetPass*float64(1+k.slowerDecode)
+		n := float64(k.requests)
+		token := fleetToken * float64(1+k.slowerPrefill)
+		emptyPass := fleetPass * float64(1+k.slowerDecode)
 		cost := token * (work*(prefillWeight+stallWeight*n) + recentWeight*float64(k.recent))
 		if c.Junction > 0 {
 			cost -= token * c.junctionWork() * prefillWeight * junctionShare
@@ -118,8 +130,10 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 			wait += k.slots.unproven(usual).wait(n, l.meanOutput()*pass)
 		}
 		cost += waitWeight*wait + output*(pass+n*(emptyPass*length+token))
-		if cost < lowest || cost == lowest && best < first && first <= i {
-			best, lowest = i, cost
+		winsTie := cost == lowest && best < first && first <= i
+		if cost < lowest || winsTie {
+			best = i
+			lowest = cost
 		}
 	}
 	return best

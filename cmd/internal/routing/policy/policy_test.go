@@ -75,7 +75,8 @@ func TestOverlapWinsUntilLoadOutweighsIt(t *testing.T) {
 func TestSharedPromptSpreads(t *testing.T) {
 	for _, system := range []int{300, 2000, 12288, 12400} {
 		for _, own := range []int{0, 5, 32, 500} {
-			f, inFlight := newFleet(4), make([]int, 4)
+			f := newFleet(4)
+			inFlight := make([]int, 4)
 			shared := f.extend(nil, system)
 			f.serve(f.extend(shared, own))
 			for range 40 {
@@ -86,7 +87,8 @@ func TestSharedPromptSpreads(t *testing.T) {
 			}
 		}
 		for _, own := range []int{32, 500} {
-			f, served := newFleet(4), make([]int, 4)
+			f := newFleet(4)
+			served := make([]int, 4)
 			shared := f.extend(nil, system)
 			for range 80 {
 				served[f.serve(f.extend(shared, own))]++
@@ -101,7 +103,8 @@ func TestSharedPromptSpreads(t *testing.T) {
 func TestNewPromptIsComputedByAtMostTwoEngines(t *testing.T) {
 	for _, length := range []int{2048, 8000, 100000} {
 		for _, own := range []int{0, 32} {
-			f, engines := newFleet(4), map[int]bool{}
+			f := newFleet(4)
+			engines := map[int]bool{}
 			shared := f.extend(nil, length)
 			for range 8 {
 				engines[f.book(f.extend(shared, own)).Index] = true
@@ -117,7 +120,8 @@ func TestNewPromptIsComputedByAtMostTwoEngines(t *testing.T) {
 func TestIdleFleetSpreadsConversationsAndKeepsTheirTurnsTogether(t *testing.T) {
 	const engines, conversations = 4, 80
 	for _, c := range []struct{ system, turn, turns int }{{200, 500, 3}, {12288, 500, 3}, {4096, 300, 12}} {
-		f, served := newFleet(engines), make([]int, engines)
+		f := newFleet(engines)
+		served := make([]int, engines)
 		shared := f.extend(nil, c.system)
 		for range conversations {
 			history := f.extend(shared, c.turn)
@@ -168,11 +172,14 @@ func TestAPrefillInProgressOutweighsASmallOverlap(t *testing.T) {
 }
 
 func TestReplicasAgreeOnANewPromptAndSpreadDifferentOnes(t *testing.T) {
-	source, engines := newFleet(1), map[int]bool{}
+	source := newFleet(1)
+	engines := map[int]bool{}
 	for range 40 {
 		tokens := source.extend(nil, 1000)
-		first, second := newFleet(4).book(tokens).Index, newFleet(4).book(tokens).Index
-		if engines[first] = true; first != second {
+		first := newFleet(4).book(tokens).Index
+		second := newFleet(4).book(tokens).Index
+		engines[first] = true
+		if first != second {
 			t.Errorf("engines %d and %d", first, second)
 		}
 	}
@@ -198,7 +205,8 @@ func TestCreditEnds(t *testing.T) {
 	if credit() != len(tokens) {
 		t.Errorf("credit %d just after the request", credit())
 	}
-	if f.now += eventDelay; credit() != 0 {
+	f.now += eventDelay
+	if credit() != 0 {
 		t.Errorf("credit %d after the events were due", credit())
 	}
 }

@@ -42,23 +42,7 @@ func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 		t.prefixes = recent.New[uint64, prefix](maxPrefixes)
 	}
 	t.clock++
-	window := float64(recentWindow * len(candidates))
-	depth, fork := 0, prefix{}         // the longest known prefix
-	seen, decay := t.clock, float32(1) // neighbors were mostly seen together
-	for i, stride := range p.strides {
-		x, known := prefix{}, false
-		if depth == i { // the extensions of an unknown prefix are unknown
-			x, known = t.prefixes.Get(stride)
-		}
-		if known && x.seen != seen {
-			seen, decay = x.seen, float32(math.Exp(-float64(t.clock-x.seen)/window))
-		}
-		x.uses, x.seen = x.uses*decay+1, t.clock
-		t.prefixes.Put(stride, x)
-		if known {
-			depth, fork = i+1, x
-		}
-	}
+	depth, fork := t.countUses(p, float64(recentWindow*len(candidates)))
 	if depth > 0 {
 		h := holdersOf(depth*Stride, candidates)
 		if branches(p, depth, fork, h.busy) {
@@ -76,6 +60,32 @@ func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 		t.prefixes.Put(p.strides[n-1], last)
 	}
 	p.hashAfter = nil
+}
+
+// countUses adds a use to each prefix of p. It returns the longest known one, and its depth in strides.
+func (t *popularity) countUses(p *Prompt, window float64) (depth int, fork prefix) {
+	// Neighbors were mostly seen together, so their decay is kept.
+	seen := t.clock
+	decay := float32(1)
+	for i, stride := range p.strides {
+		var x prefix
+		known := false
+		if depth == i { // the extensions of an unknown prefix are unknown
+			x, known = t.prefixes.Get(stride)
+		}
+		if known && x.seen != seen {
+			seen = x.seen
+			decay = float32(math.Exp(-float64(t.clock-x.seen) / window))
+		}
+		x.uses = x.uses*decay + 1
+		x.seen = t.clock
+		t.prefixes.Put(stride, x)
+		if known {
+			depth = i + 1
+			fork = x
+		}
+	}
+	return depth, fork
 }
 
 // holders describes the candidates that have the blocks of a prefix.
@@ -127,7 +137,8 @@ func (h *holders) spread(uses float32, candidates []Candidate) {
 // branches reports whether p is independent of the last request that ended after fork. The
 // next turn of a conversation is not. A repeated prompt is, while its holders are busy.
 func branches(p *Prompt, depth int, fork prefix, busy bool) bool {
-	rest, tail := p.Tokens-depth*Stride, int(fork.tailLength)
+	rest := p.Tokens - depth*Stride
+	tail := int(fork.tailLength)
 	switch {
 	case rest < tail || p.hashAfter(depth, tail-templateTail) != fork.tailHash:
 		return true

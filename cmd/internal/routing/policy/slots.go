@@ -7,17 +7,23 @@ import (
 
 const (
 	// A first token is late after lateFactor times its expected delay, plus lateSeconds.
-	lateFactor, lateSeconds = 1.5, 0.1
+	lateFactor  = 1.5
+	lateSeconds = 0.1
 	// A wait with fewer than this share of the requests that a rank has run at once had another cause.
 	plausibleShare = 0.75
-	// The confidence after the first wait, and the least after waits that disagree on the limit.
-	firstConfidence, varyingConfidence = 0.25, 0.05
-	// slotFade is the confidence lost per call of age, and minConfidence the least that counts.
-	slotFade, minConfidence = 1.0 / 256, 1.0 / 64
+	// firstConfidence holds after the first wait.
+	firstConfidence = 0.25
+	// varyingConfidence is the least after waits that disagree on the limit.
+	varyingConfidence = 0.05
+	// slotFade is the confidence lost per call of age.
+	slotFade = 1.0 / 256
+	// minConfidence is the least that counts.
+	minConfidence = 1.0 / 64
 	// Beyond what a rank has run at once, the fleet's usual batch and assumedSlots, a request is
 	// expected to wait with unprovenConfidence. A response that is not streamed shows a limit only at
 	// its end, and until then a cached prefix would draw a long queue.
-	assumedSlots, unprovenConfidence = 4, 0.25
+	assumedSlots       = 4
+	unprovenConfidence = 0.25
 )
 
 // These apply to responses that are not streamed.
@@ -27,7 +33,8 @@ const (
 	// roughShare lowers a rough limit, because one that is too high costs more than one too low.
 	roughShare = 0.9
 	// A rough limit within roughAgreement of the known one confirms it, and moves it by roughStep.
-	roughAgreement, roughStep = 0.2, 0.25
+	roughAgreement = 0.2
+	roughStep      = 0.25
 )
 
 // slots estimates how many requests a rank runs at once, whether its configuration or its KV
@@ -59,16 +66,20 @@ func (s *slots) observe(running float32, waited bool) {
 	case !waited:
 		s.peak = max(s.peak, running)
 		if s.confidence > 0 && running > s.limit {
-			s.limit, s.confidence = running, s.confidence/2
+			s.limit = running
+			s.confidence /= 2
 		}
 	case running < plausibleShare*s.peak:
 		s.peak *= 0.9
 	case s.confidence == 0:
-		s.limit, s.confidence = running, firstConfidence
+		s.limit = running
+		s.confidence = firstConfidence
 	case math.Abs(float64(running-s.limit)) < 1:
-		s.limit, s.confidence = running, (1+s.confidence)/2
+		s.limit = running
+		s.confidence = (1 + s.confidence) / 2
 	default: // KV memory sets a limit that varies, and a request that leaves its prefix needs more of it
-		s.limit, s.confidence = running, max(s.confidence/2, varyingConfidence)
+		s.limit = running
+		s.confidence = max(s.confidence/2, varyingConfidence)
 	}
 }
 
@@ -104,8 +115,9 @@ func (l *Ledger) waitedForSlot(now time.Duration, b *Booking) bool {
 	own := token*prefillWork(0, b.share.Context) + firstTokenPasses*pass*(1+b.context/contextPerPass)
 	late := (now - b.since).Seconds() > lateFactor*(own+token*b.ahead)+lateSeconds
 	freed := running < b.requests && (now-k.lastFinish).Seconds() < lateFactor*own+lateSeconds
-	k.slots.observe(float32(running), late && freed)
-	return late && freed || k.slots.confidence > 0 && float32(b.requests) > k.slots.limit
+	waited := late && freed
+	k.slots.observe(float32(running), waited)
+	return waited || k.slots.confidence > 0 && float32(b.requests) > k.slots.limit
 }
 
 // endedLate is waitedForSlot for a response without a first token, whose work and passes are as in
@@ -117,7 +129,8 @@ func (l *Ledger) waitedForSlot(now time.Duration, b *Booking) bool {
 func (l *Ledger) endedLate(now time.Duration, b *Booking, work, passes float64) bool {
 	k := b.load
 	token, pass := l.seconds(k)
-	elapsed, predicted := (now - b.since).Seconds(), token*work+pass*passes
+	elapsed := (now - b.since).Seconds()
+	predicted := token*work + pass*passes
 	admitted := 1.0 // requests that wait do not lengthen a pass
 	if k.slots.confidence > 0 {
 		admitted = min(float64(k.slots.limit)/b.requests, 1)
@@ -126,7 +139,8 @@ func (l *Ledger) endedLate(now time.Duration, b *Booking, work, passes float64) 
 	if admitted == 1 { // a lasting queue must not widen the tolerance
 		l.misses.whole.add(min(math.Abs(math.Log((elapsed+timingNoise)/(predicted+timingNoise))), maxError), fleetMemory)
 	}
-	wait, tolerance := elapsed-predicted, lateMisses*l.misses.whole.value*max(predicted, duration)+lateSeconds
+	wait := elapsed - predicted
+	tolerance := lateMisses*l.misses.whole.value*max(predicted, duration) + lateSeconds
 	running := float32(max(roughShare*b.requests/(1+max(wait, tolerance)/duration), 1))
 	if wait > tolerance {
 		return b.requests > 1 && k.slots.observeRoughWait(running)

@@ -11,7 +11,8 @@ import (
 //	prefill = token × prefillWork
 //	a pass  = pass × (1 + context / contextPerPass) + token × requests
 const (
-	initialToken, initialPass = 50e-6, 10e-3 // seconds
+	initialToken = 50e-6 // seconds
+	initialPass  = 10e-3 // seconds
 	// attentionTokens is the position at which a prompt token costs twice as much as the first.
 	attentionTokens = 60_000
 	// contextPerPass is the context of a batch that doubles the duration of a pass.
@@ -28,21 +29,28 @@ const (
 	// maxError bounds the influence of one sample, such as a slow client's, to a factor of two.
 	maxError = math.Ln2
 	// The memories are the numbers of samples that an estimate averages over.
-	fleetMemory, rankMemory, outputMemory = 64, 24, 256
+	fleetMemory  = 64
+	rankMemory   = 24
+	outputMemory = 256
 	// A sample displaces at least minShare of an old one, so that a factor with a small part in
 	// every sample still follows a change.
 	minShare = 0.25
 	// A rank counts as equal to the fleet within equalBand plus the noise of the samples, which
 	// weighs more below half of rankMemory. Its difference counts in full from rampWidth beyond
 	// that. Both are logarithms.
-	equalBand, rampWidth = 0.15, 0.15
+	equalBand = 0.15
+	rampWidth = 0.15
 	// rankPrior is the number of samples for which a new rank is believed to be as fast as the fleet.
 	rankPrior = 3
-	// The bounds of the estimates: about 1,000 times the initial values, and 20 times the fleet's.
-	maxFleetLog, maxRankLog = 7, 3
-	// A rank's estimates drift back to the fleet's at these rates per call of age. The second
-	// applies after staleAfter calls without a sample, so that a rank which was slow gets another try.
-	driftRate, staleRate, staleAfter = 1.0 / 512, 1.0 / 32, 16
+	// maxFleetLog bounds the fleet's estimates to about 1,000 times the initial values.
+	maxFleetLog = 7
+	// maxRankLog bounds a rank's estimates to about 20 times the fleet's.
+	maxRankLog = 3
+	// A rank's estimates drift back to the fleet's at driftRate per call of age. staleRate applies
+	// after staleAfter calls without a sample, so that a rank which was slow gets another try.
+	driftRate  = 1.0 / 512
+	staleRate  = 1.0 / 32
+	staleAfter = 16
 )
 
 // prefillWork returns the cost of the prompt positions from..to-1, in tokens at position 0.
@@ -84,7 +92,8 @@ type commonMiss struct{ weighted, weight average }
 
 // remove adds a sample, and returns the part of its miss that is the rank's own.
 func (c *commonMiss) remove(share, miss float64) float64 {
-	weighted, weight := c.weighted.add(share*miss, fleetMemory), c.weight.add(share, fleetMemory)
+	weighted := c.weighted.add(share*miss, fleetMemory)
+	weight := c.weight.add(share, fleetMemory)
 	return miss - weighted/max(weight, 1e-9)
 }
 
@@ -100,7 +109,8 @@ func (s *speed) seconds() (token, pass float64) {
 // is not streamed may be decoding already, so evidence of either speed lowers its share. That share
 // ends after outputMemory requests, because responses without usage never give evidence.
 func (l *Ledger) unfinishedShares() (streamed, unstreamed float64) {
-	s, fresh := &l.fleet, 1-l.charged.samples/outputMemory
+	s := &l.fleet
+	fresh := 1 - l.charged.samples/outputMemory
 	return 1 / (2 + s.prefill.evidence), fresh / (2 + s.prefill.evidence + s.decode.evidence)
 }
 
@@ -117,7 +127,8 @@ func (l *Ledger) learn(k *Load, elapsed time.Duration, work, passes float64) {
 	token, pass := l.seconds(k)
 	overhead := timingNoise * math.Exp(l.overhead.log)
 	predicted := token*work + pass*passes + overhead
-	prefill, decode := token*work/predicted, pass*passes/predicted
+	prefill := token * work / predicted
+	decode := pass * passes / predicted
 	miss := min(max(math.Log((elapsed.Seconds()+timingNoise)/predicted), -maxError), maxError)
 	l.fleet.prefill.correct(prefill, miss, 1, fleetMemory, maxFleetLog)
 	l.fleet.decode.correct(decode, miss, 1, fleetMemory, maxFleetLog)
@@ -125,12 +136,18 @@ func (l *Ledger) learn(k *Load, elapsed time.Duration, work, passes float64) {
 	l.overhead.log = max(l.overhead.log, 0)
 	// An error that all ranks share must not set them apart. It is removed for each factor, or else
 	// the rank with the longest prompts would take an error of the fleet's prefill speed as its own.
-	prefillMiss, decodeMiss := l.misses.prefill.remove(prefill, miss), l.misses.decode.remove(decode, miss)
+	prefillMiss := l.misses.prefill.remove(prefill, miss)
+	decodeMiss := l.misses.decode.remove(decode, miss)
 	k.speed.prefill.correct(prefill, prefillMiss, rankPrior, rankMemory, maxRankLog)
 	k.speed.decode.correct(decode, decodeMiss, rankPrior, rankMemory, maxRankLog)
 	noise := l.misses.noise.add(math.Abs(prefill*prefillMiss+decode*decodeMiss)/(prefill+decode), fleetMemory)
 	k.unsampled = 0
-	k.slowerPrefill, k.slowerDecode = k.speed.prefill.excess(noise), k.speed.decode.excess(noise)
+	k.updateSlowdown(noise)
+}
+
+func (k *Load) updateSlowdown(noise float64) {
+	k.slowerPrefill = k.speed.prefill.excess(noise)
+	k.slowerDecode = k.speed.decode.excess(noise)
 }
 
 // ageSpeed moves the rank's estimates toward the fleet's.
@@ -144,14 +161,18 @@ func (k *Load) ageSpeed(noise float64) {
 		keep = 1 - staleRate
 	}
 	for _, e := range []*estimate{&k.speed.prefill, &k.speed.decode} {
-		e.log, e.evidence = fade(e.log, keep), fade(e.evidence, keep)
+		e.log = fade(e.log, keep)
+		e.evidence = fade(e.evidence, keep)
 	}
-	k.slowerPrefill, k.slowerDecode = k.speed.prefill.excess(noise), k.speed.decode.excess(noise)
+	k.updateSlowdown(noise)
 }
 
 // Forget drops what was learned about a rank, because another engine now serves it.
 func (k *Load) Forget() {
-	k.speed, k.slots, k.slowerPrefill, k.slowerDecode = speed{}, slots{}, 0, 0
+	k.speed = speed{}
+	k.slots = slots{}
+	k.slowerPrefill = 0
+	k.slowerDecode = 0
 }
 
 // average is a running mean.

@@ -33,7 +33,8 @@ func TestTurnLeavesAPrefillOfUnknownSpeed(t *testing.T) {
 				}
 				var loads [2]Load
 				var l Ledger
-				holder, now := []Candidate{{Load: &loads[0]}}, prefill(4096, 1)
+				holder := []Candidate{{Load: &loads[0]}}
+				now := prefill(4096, 1)
 				first := l.Book(0, &Prompt{Tokens: 4096, Streamed: streamed}, holder)
 				l.FirstToken(now, &first)
 				l.Complete(now, first, 1)

@@ -87,21 +87,25 @@ func (c *meteredConn) setInHeaders(in bool) {
 	if c.release != nil {
 		c.release()
 	}
-	c.inHeaders, c.received, c.release = in && !c.http2, 0, nil
+	c.inHeaders = in && !c.http2
+	c.received = 0
+	c.release = nil
 }
 
 func (c *meteredConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	c.mu.Lock()
 	if c.inHeaders && c.received == 0 && bytes.HasPrefix(p[:n], []byte("PRI * ")) {
-		c.http2, c.inHeaders = true, false
+		c.http2 = true
+		c.inHeaders = false
 	}
 	if !c.inHeaders {
 		c.mu.Unlock()
 		return n, err
 	}
 	c.received += n
-	begun, large := c.received > 0, c.received > routing.FreeHeaders && c.release == nil
+	begun := c.received > 0
+	large := c.received > routing.FreeHeaders && c.release == nil
 	c.mu.Unlock()
 	switch {
 	case begun && errors.Is(err, os.ErrDeadlineExceeded):

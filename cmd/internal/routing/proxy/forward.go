@@ -49,18 +49,22 @@ func (d *delivery) run() *apierror.Error {
 		if refusal != nil {
 			return refusal
 		}
-		switch connected, err := d.forward(attempt); {
+		connected, err := d.forward(attempt)
+		switch {
 		case err == nil || d.r.Context().Err() != nil:
 			return nil
 		case errors.Is(err, errRefused):
 		case errors.Is(err, errEvicted):
 			return budget.ErrOverloaded
 		case errors.Is(err, errSilent):
-			return apierror.New(http.StatusGatewayTimeout, "engine_timeout", "the engine stopped responding and may have received the request; it was not retried")
+			return apierror.New(http.StatusGatewayTimeout, "engine_timeout",
+				"the engine stopped responding and may have received the request; it was not retried")
 		case connected:
-			return apierror.New(http.StatusBadGateway, "engine_failed", "the engine failed before responding and may have received the request; it was not retried")
+			return apierror.New(http.StatusBadGateway, "engine_failed",
+				"the engine failed before responding and may have received the request; it was not retried")
 		case !d.route.HasNext():
-			return apierror.New(http.StatusServiceUnavailable, "engines_unreachable", "no engine accepted the request; retry later, and check the proxy's log")
+			return apierror.New(http.StatusServiceUnavailable, "engines_unreachable",
+				"no engine accepted the request; retry later, and check the proxy's log")
 		}
 	}
 }
@@ -78,23 +82,8 @@ func (d *delivery) forward(attempt *routing.Attempt) (connected bool, failure er
 	response := &response{attempt: attempt, watchdog: d.watch(d.route, attempt, cancel)}
 	defer response.watchdog.stop()
 	var hasConn atomic.Bool
-	defer func() { // ReverseProxy panics to abort a broken stream
-		switch {
-		case errors.Is(failure, errEvicted):
-			attempt.End(routing.Withheld, nil)
-		case d.r.Context().Err() != nil:
-			attempt.End(routing.Canceled, nil)
-		case failure != nil && !hasConn.Load():
-			attempt.End(routing.Unreachable, failure)
-		case failure != nil || response.err != nil:
-			attempt.End(routing.Broken, errors.Join(failure, response.err))
-		default: // writing to the client failed, or a WebSocket closed
-			attempt.End(routing.Canceled, nil)
-		}
-		if failure == nil {
-			attempt.Delivered()
-		}
-	}()
+	// It is deferred because ReverseProxy panics to abort a broken stream.
+	defer func() { d.end(response, hasConn.Load(), failure) }()
 	if isWebSocket(d.r) {
 		d.tunnels.Add(1)
 		defer d.tunnels.Add(-1)
@@ -119,6 +108,26 @@ func (d *delivery) forward(attempt *routing.Attempt) (connected bool, failure er
 	return hasConn.Load(), failure
 }
 
+// end ends an attempt. The client has received its response unless there is a failure.
+func (d *delivery) end(observed *response, connected bool, failure error) {
+	attempt := observed.attempt
+	switch {
+	case errors.Is(failure, errEvicted):
+		attempt.End(routing.Withheld, nil)
+	case d.r.Context().Err() != nil:
+		attempt.End(routing.Canceled, nil)
+	case failure != nil && !connected:
+		attempt.End(routing.Unreachable, failure)
+	case failure != nil || observed.err != nil:
+		attempt.End(routing.Broken, errors.Join(failure, observed.err))
+	default: // writing to the client failed, or a WebSocket closed
+		attempt.End(routing.Canceled, nil)
+	}
+	if failure == nil {
+		attempt.Delivered()
+	}
+}
+
 // accept prepares an engine's response for the client, or returns errRefused to try another.
 func (d *delivery) accept(res *http.Response, observed *response) error {
 	maps.Copy(res.Header, d.call.Responded(observed.attempt, res.StatusCode))
@@ -130,12 +139,15 @@ func (d *delivery) accept(res *http.Response, observed *response) error {
 	if d.call.ListsModels() && res.StatusCode == http.StatusOK {
 		_ = res.Body.Close() // only its headers are used
 		list := d.front.ModelList()
-		res.Body, res.ContentLength = io.NopCloser(bytes.NewReader(list)), int64(len(list))
+		res.Body = io.NopCloser(bytes.NewReader(list))
+		res.ContentLength = int64(len(list))
 		res.Header.Set("Content-Length", strconv.Itoa(len(list)))
 	}
-	observed.ReadCloser, res.Body = res.Body, observed
+	observed.ReadCloser = res.Body
+	res.Body = observed
 	streams := res.StatusCode == http.StatusOK && strings.HasPrefix(res.Header.Get("Content-Type"), "text/event-stream")
-	refused := scan.Refusal(res.StatusCode) || streams && d.route.HasNext() && observed.refuses()
+	refusesInBody := streams && d.route.HasNext() && observed.refuses()
+	refused := scan.Refusal(res.StatusCode) || refusesInBody
 	if refused && d.route.HasNext() {
 		if _, held := d.body.Bytes(); held {
 			return errRefused
@@ -167,7 +179,9 @@ func (p *Proxy) rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, bod
 	if rank := attempt.Rank(); rank != "" {
 		out.Header.Set(upstream.RankHeader, rank)
 	}
-	out.Body, out.ContentLength, out.TransferEncoding = http.NoBody, int64(len(body.unread)), nil
+	out.Body = http.NoBody
+	out.ContentLength = int64(len(body.unread))
+	out.TransferEncoding = nil
 	if out.ContentLength == 0 {
 		return
 	}

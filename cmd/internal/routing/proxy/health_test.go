@@ -208,7 +208,8 @@ func TestDrainingAndDeadStreams(t *testing.T) {
 	r, _, workers := newFleetRig(t)
 	dead := func(w api.Worker) api.Worker {
 		l := w.Listeners["0"]
-		l.Status, l.LastError = "pending", "the publisher is gone"
+		l.Status = "pending"
+		l.LastError = "the publisher is gone"
 		w.Listeners = map[string]api.Listener{"0": l}
 		return w
 	}
@@ -233,7 +234,8 @@ func TestDrainingAndDeadStreams(t *testing.T) {
 func TestFaultsLeaveNothingBooked(t *testing.T) {
 	random := rand.New(rand.NewPCG(7, 7))
 	r, engines, workers := newFleetRig(t, fastProbes, func(c *Config) {
-		c.ResponseTimeout, c.TokenizeTimeout = 50*time.Millisecond, 20*time.Millisecond
+		c.ResponseTimeout = 50 * time.Millisecond
+		c.TokenizeTimeout = 20 * time.Millisecond
 	})
 	status := func(code int) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) }

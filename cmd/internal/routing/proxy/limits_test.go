@@ -89,7 +89,8 @@ func TestWebSocketOverTLSOutlastsTheStartOfAShutdown(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	certified, plain := httptest.NewTLSServer(nil), httptest.NewUnstartedServer(nil).Listener
+	certified := httptest.NewTLSServer(nil)
+	plain := httptest.NewUnstartedServer(nil).Listener
 	defer certified.Close()
 	ctx, shutDown := context.WithCancel(t.Context())
 	defer shutDown()

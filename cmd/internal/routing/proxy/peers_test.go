@@ -14,7 +14,8 @@ import (
 )
 
 func TestReplicaAvoidsAPeersPrefill(t *testing.T) {
-	first, prefilled := newRig(t), make(chan struct{})
+	first := newRig(t)
+	prefilled := make(chan struct{})
 	private := httptest.NewServer(first.proxy.Monitoring())
 	t.Cleanup(private.Close)
 	addresses, err := peers.ParseAddresses(private.Listener.Addr().String())

@@ -67,31 +67,48 @@ func (p *Proxy) Serve(ctx context.Context, l net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	requests, cutRequests := context.WithCancel(context.Background())
-	server := &http.Server{
-		Handler: p.handler(), ReadHeaderTimeout: headerTimeout, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: routing.MaxHeaders,
-		BaseContext: func(net.Listener) context.Context { return requests }, ConnContext: withMeter, ConnState: meterNextRequest,
-		Protocols: new(http.Protocols), ErrorLog: slog.NewLogLogger(p.log.Handler(), slog.LevelWarn),
-		HTTP2:                        http2Config(),
-		DisableGeneralOptionsHandler: true,
-	}
-	server.Protocols.SetHTTP1(true)
-	server.Protocols.SetUnencryptedHTTP2(true)
+	server := p.newServer(requests)
 	background.Go(func() {
 		defer cutRequests()
 		<-ctx.Done()
-		drain, cancel := context.WithTimeout(context.WithoutCancel(ctx), p.cfg.Drain)
-		defer cancel()
-		if server.Shutdown(drain) != nil {
-			server.Close()
-		}
-		for p.tunnels.Load() > 0 && drain.Err() == nil {
-			time.Sleep(20 * time.Millisecond)
-		}
+		p.drain(context.WithoutCancel(ctx), server)
 	})
 	if err := server.Serve(meteredListener{l, p.front}); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("serve proxy: %w", err)
 	}
 	return nil
+}
+
+// newServer returns a server whose requests end with the given context.
+func (p *Proxy) newServer(requests context.Context) *http.Server {
+	server := &http.Server{
+		Handler:                      p.handler(),
+		ReadHeaderTimeout:            headerTimeout,
+		IdleTimeout:                  2 * time.Minute,
+		MaxHeaderBytes:               routing.MaxHeaders,
+		BaseContext:                  func(net.Listener) context.Context { return requests },
+		ConnContext:                  withMeter,
+		ConnState:                    meterNextRequest,
+		Protocols:                    new(http.Protocols),
+		ErrorLog:                     slog.NewLogLogger(p.log.Handler(), slog.LevelWarn),
+		HTTP2:                        http2Config(),
+		DisableGeneralOptionsHandler: true,
+	}
+	server.Protocols.SetHTTP1(true)
+	server.Protocols.SetUnencryptedHTTP2(true)
+	return server
+}
+
+// drain stops the server, and gives its requests and tunnels Config.Drain to finish.
+func (p *Proxy) drain(ctx context.Context, server *http.Server) {
+	ctx, cancel := context.WithTimeout(ctx, p.cfg.Drain)
+	defer cancel()
+	if server.Shutdown(ctx) != nil {
+		server.Close()
+	}
+	for p.tunnels.Load() > 0 && ctx.Err() == nil {
+		time.Sleep(20 * time.Millisecond)
+	}
 }
 
 func (p *Proxy) handler() http.Handler {
@@ -126,7 +143,8 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *apierror.Error {
 		return apierror.New(http.StatusNotFound, "unknown_route", "this is the proxy; an index node serves %s, by default on port 8090", r.URL.Path)
 	case !call.Listed():
 		return apierror.New(http.StatusNotFound, "unknown_route",
-			"%.20s %.200q is not proxied; use an inference route such as POST /v1/chat/completions, or add it with --allow-route", r.Method, r.URL.Path)
+			"%.20s %.200q is not proxied; use an inference route such as POST /v1/chat/completions, or add it with --allow-route",
+			r.Method, r.URL.Path)
 	case call.ListsModels() && r.Header.Get("Origin") == "": // a browser needs an engine's CORS headers
 		return p.serveModels(w, r)
 	}

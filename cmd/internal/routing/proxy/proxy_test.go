@@ -117,7 +117,8 @@ func TestRetriesOnlyUndeliveredRequests(t *testing.T) {
 }
 
 func TestStreamsAndPassesOnCancellation(t *testing.T) {
-	r, canceled := newRig(t), make(chan struct{})
+	r := newRig(t)
+	canceled := make(chan struct{})
 	r.b.Handle(chatPath, func(w http.ResponseWriter, req *http.Request) {
 		w.Header().Set("Content-Type", "text/event-stream")
 		fmt.Fprint(w, "data: first\n\n")

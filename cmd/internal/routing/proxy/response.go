@@ -11,7 +11,10 @@ import (
 
 // A stream is held back for its first event within these bounds. A refusal comes at once, and a
 // client should not wait for its headers throughout a long prefill.
-const maxHold, maxHeld = 2 * time.Second, 64 << 10
+const (
+	maxHold = 2 * time.Second
+	maxHeld = 64 << 10
+)
 
 // response shows an engine's response to the attempt on its way to the client.
 type response struct {

@@ -60,7 +60,8 @@ func newFleetRig(t *testing.T, options ...func(*Config)) (*rig, []*routingtest.F
 }
 
 func (r *rig) start(options ...func(*Config)) {
-	t, cfg := r.T, Config{Config: routingtest.Config(r.index), Drain: time.Second}
+	t := r.T
+	cfg := Config{Config: routingtest.Config(r.index), Drain: time.Second}
 	for _, option := range options {
 		option(&cfg)
 	}
@@ -72,7 +73,8 @@ func (r *rig) start(options ...func(*Config)) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.url, r.proxy = "http://"+l.Addr().String(), p
+	r.url = "http://" + l.Addr().String()
+	r.proxy = p
 	ctx, cancel := context.WithCancel(t.Context())
 	served := make(chan error)
 	go func() { served <- p.Serve(ctx, l) }()

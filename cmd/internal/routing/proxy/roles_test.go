@@ -25,7 +25,8 @@ func newRoleRig(t *testing.T, modes []string, options ...func(*Config)) (*rig, [
 		e.Reply("/v1/models", `{"data":[{"id":"m","owned_by":"sglang"}]}`)
 		e.Reply("/ready", "")
 		setMode(e, mode)
-		engines, workers = append(engines, e), append(workers, worker(fmt.Sprint("e", i), "default", e.URL))
+		engines = append(engines, e)
+		workers = append(workers, worker(fmt.Sprint("e", i), "default", e.URL))
 	}
 	r.index.Reply("/query", `{"instances":{}}`)
 	r.index.List(workers...)
@@ -55,7 +56,8 @@ func TestEnginesWithARoleLeaveAndReturn(t *testing.T) {
 	for i := range 20 {
 		r.chat(fmt.Sprintf(`{"model":"m","messages":[{"role":"user","content":"%d"}]}`, i), "200 e2/0 cache")
 	}
-	asked, listed := engines[2].Count("/server_info"), engines[2].Count("/v1/models")
+	asked := engines[2].Count("/server_info")
+	listed := engines[2].Count("/v1/models")
 	routingtest.Await(t, "true", func() string { return fmt.Sprint(engines[2].Count("/v1/models") > listed+2) })
 	if n := engines[2].Count("/server_info"); n > max(asked, 1) {
 		t.Errorf("an engine that serves was asked for its role %d times", n)
@@ -109,7 +111,8 @@ func TestDeadEngineBehindASidecarLeavesAndReturns(t *testing.T) {
 		"failing":                              {"uvicorn", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r, e := &rig{T: t, index: routingtest.NewFake(t)}, routingtest.NewEngine(t)
+			r := &rig{T: t, index: routingtest.NewFake(t)}
+			e := routingtest.NewEngine(t)
 			alive := func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set("Server", c.server)
 				fmt.Fprint(w, `{"data":[{"id":"m","owned_by":"vllm"}]}`)

@@ -27,7 +27,8 @@ type watchdog struct {
 }
 
 func (p *Proxy) watch(route *routing.Route, attempt *routing.Attempt, cancel context.CancelCauseFunc) *watchdog {
-	limit, frozenLimit := p.cfg.ResponseTimeout, frozenTimeouts*p.cfg.ProbeTimeout
+	limit := p.cfg.ResponseTimeout
+	frozenLimit := frozenTimeouts * p.cfg.ProbeTimeout
 	if limit == 0 && route.Streams() {
 		limit = streamTimeout
 	}
@@ -42,9 +43,11 @@ func (p *Proxy) watch(route *routing.Route, attempt *routing.Attempt, cancel con
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		silence := time.Since(w.since)
+		overLimit := limit > 0 && silence > limit
+		frozen := silence > frozenLimit && attempt.EngineFrozen()
 		switch {
 		case w.timer == nil:
-		case !w.since.IsZero() && (limit > 0 && silence > limit || silence > frozenLimit && attempt.EngineFrozen()):
+		case !w.since.IsZero() && (overLimit || frozen):
 			cancel(errSilent)
 		default:
 			w.timer.Reset(interval)

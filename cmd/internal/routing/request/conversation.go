@@ -68,13 +68,15 @@ func (d *digest) messages(list gjson.Result) {
 		d.content(list)
 		return
 	}
-	count, asked := 0, false
+	count := 0
+	sawUser := false
 	list.ForEach(func(_, message gjson.Result) bool {
 		role := message.Get("role").Str
-		if asked && role != "user" && role != "system" && role != "developer" {
+		isInput := role == "user" || role == "system" || role == "developer"
+		if sawUser && !isInput {
 			return false
 		}
-		asked = asked || role == "user"
+		sawUser = sawUser || role == "user"
 		d.content(message.Get("content"))
 		count++
 		return count < maxLeadingMessages

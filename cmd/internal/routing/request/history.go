@@ -20,7 +20,11 @@ const (
 )
 
 // shapingFields affect a conversation's tokens or its cache namespace, besides its messages.
-var shapingFields = slices.Concat(dialect.VLLM.ChatFields(), dialect.SGLang.ChatFields(), []string{"system", "instructions", "cache_salt", "output_config", "text"})
+var shapingFields = slices.Concat(
+	dialect.VLLM.ChatFields(),
+	dialect.SGLang.ChatFields(),
+	[]string{"system", "instructions", "cache_salt", "output_config", "text"},
+)
 
 // textFields are the shaping fields that differ between conversations without selecting another template.
 var textFields = []string{"tools", "documents", "system", "instructions", "cache_salt", "response_format", "text"}
@@ -65,26 +69,16 @@ func (h *History) Previous() Mark {
 func (f Fields) History(path string, seed maphash.Seed, scope string) History {
 	w := historyWriter{History: History{Media: f.HasAny("image_data", "video_data", "audio_data")}}
 	w.OpensWithMedia = w.Media
+	if !hasMessages(path) {
+		return w.History
+	}
 	list := f["messages"]
 	if path == ResponsesPath {
 		list = f["input"]
-	} else if path != ChatPath && path != MessagesPath {
-		return w.History
 	}
 	w.hash.SetSeed(seed)
 	w.label(path + "\x00" + scope)
-	template := w.hash.Sum64()
-	for i, name := range shapingFields {
-		if value, ok := f[name]; ok && name != "messages" && slices.Index(shapingFields, name) == i {
-			w.label(name)
-			w.content(value.Raw, 0)
-			if slices.Contains(textFields, name) {
-				value.Raw = ""
-			}
-			template = maphash.Comparable(seed, [...]uint64{template, uint64(i), maphash.String(seed, value.Raw)})
-		}
-	}
-	w.Template = template
+	w.options(f, seed)
 	if list.IsArray() {
 		eachItem(list.Raw, w.message)
 	} else if list.Type == gjson.String {
@@ -97,10 +91,27 @@ func (f Fields) History(path string, seed maphash.Seed, scope string) History {
 // and move their cache_control marks.
 type historyWriter struct {
 	History
-	hash  maphash.Hash
-	mark  Mark
-	asked bool   // the last message was not the model's
-	found Traits // in the current message
+	hash        maphash.Hash
+	mark        Mark
+	awaitsReply bool   // the last message was not the model's
+	found       Traits // in the current message
+}
+
+// options adds the shaping fields, and sets Template.
+func (w *historyWriter) options(f Fields, seed maphash.Seed) {
+	w.Template = w.hash.Sum64()
+	for i, name := range shapingFields {
+		value, ok := f[name]
+		if !ok || name == "messages" || slices.Index(shapingFields, name) != i {
+			continue
+		}
+		w.label(name)
+		w.content(value.Raw, 0)
+		if slices.Contains(textFields, name) {
+			value.Raw = ""
+		}
+		w.Template = maphash.Comparable(seed, [...]uint64{w.Template, uint64(i), maphash.String(seed, value.Raw)})
+	}
 }
 
 func (w *historyWriter) label(s string) {
@@ -110,8 +121,10 @@ func (w *historyWriter) label(s string) {
 
 // message, content and object read the value with which from begins, and return the text after it.
 func (w *historyWriter) message(_, from string) (rest string) {
-	role, kind := "user", ""
-	w.found, w.mark.Media = 0, false
+	role := "user"
+	kind := ""
+	w.found = 0
+	w.mark.Media = false
 	if from[0] == '{' {
 		role, kind, rest = w.object(from, 0)
 	} else {
@@ -124,10 +137,11 @@ func (w *historyWriter) message(_, from string) (rest string) {
 	if w.mark.Traits == User { // text beside a tool result may or may not count as a user message
 		w.mark.Open = 0
 	}
-	if reply && w.asked {
+	if reply && w.awaitsReply {
 		w.mark.Replies++
 	}
-	w.asked, w.mark.Digest = !reply && (w.asked || role != "system"), w.hash.Sum64()
+	w.awaitsReply = !reply && (w.awaitsReply || role != "system")
+	w.mark.Digest = w.hash.Sum64()
 	w.OpensWithMedia = w.OpensWithMedia || w.Media && w.mark.Replies == 0
 	if len(w.Marks) == maxMarks {
 		w.Marks = slices.Delete(w.Marks, 0, maxMarks/2)
@@ -174,14 +188,17 @@ func (w *historyWriter) object(from string, depth int) (role, kind, rest string)
 		}
 		return rest
 	})
-	role, kind = strings.Trim(role, `"`), strings.Trim(kind, `"`)
+	role = strings.Trim(role, `"`)
+	kind = strings.Trim(kind, `"`)
 	traits := traitsOfType(kind)
 	if traits == 0 && depth == 1 {
 		traits = User
 	}
 	w.found |= traits
 	if isMedia(kind) {
-		w.Media, w.mark.Media, w.mark.Bytes = true, true, before+mediaBytes
+		w.Media = true
+		w.mark.Media = true
+		w.mark.Bytes = before + mediaBytes
 	}
 	return role, kind, rest
 }

@@ -27,7 +27,8 @@ func TestLaterTurnsContainTheDigestOfEarlierOnes(t *testing.T) {
 		{ChatPath, first, `"cache_salt":"s","messages":[` + user + more, false},
 		{ChatPath, first, `"chat_template_kwargs":{"enable_thinking":false},"messages":[` + user + more, false},
 	} {
-		before, after := mustParse(t, "{"+c.first+"}").History(c.path, seed, ""), mustParse(t, "{"+c.later+"}").History(c.path, seed, "")
+		before := mustParse(t, "{"+c.first+"}").History(c.path, seed, "")
+		after := mustParse(t, "{"+c.later+"}").History(c.path, seed, "")
 		if (after.Marks[0].Digest == before.Last().Digest) != c.continues || after.Last().Replies != 1 || c.continues && after.Previous().Bytes != before.Last().Bytes {
 			t.Errorf("%s: %+v after %+v", c.later, after, before)
 		}
@@ -55,7 +56,8 @@ func FuzzHistory(f *testing.F) {
 		if err != nil || !json.Valid([]byte("["+messages+"]")) {
 			return
 		}
-		before, after := mustParse(t, `{"messages":[`+messages+`]}`).History(ChatPath, seed, ""), longer.History(ChatPath, seed, "")
+		before := mustParse(t, `{"messages":[`+messages+`]}`).History(ChatPath, seed, "")
+		after := longer.History(ChatPath, seed, "")
 		if n := len(after.Marks); n > maxMarks || after.Marks[n-2] != before.Last() || after.Previous().Bytes > after.Last().Bytes {
 			t.Fatalf("%+v after %+v", after, before)
 		}

@@ -87,7 +87,8 @@ func TestTurnsOfAConversationShareAKey(t *testing.T) {
 			}
 		}
 	}
-	empty, chat := mustParse(t, `{"messages":[],"prompt":["a","b"]}`), mustParse(t, "{"+conversations[0].turns[0]+"}")
+	empty := mustParse(t, `{"messages":[],"prompt":["a","b"]}`)
+	chat := mustParse(t, "{"+conversations[0].turns[0]+"}")
 	if empty.Conversation(ChatPath, "") != 0 || empty.Conversation(CompletionsPath, "") != 0 || chat.Conversation("", "session") != 0 {
 		t.Error("a request without a single prompt has a key")
 	}

@@ -25,9 +25,14 @@ const (
 	GeneratePath    = "/generate" // SGLang
 )
 
-// HasPrompt reports whether path is one of them.
-func HasPrompt(path string) bool {
-	return path == ChatPath || path == CompletionsPath || path == ResponsesPath || path == MessagesPath || path == GeneratePath
+var promptPaths = []string{ChatPath, CompletionsPath, ResponsesPath, MessagesPath, GeneratePath}
+
+// HasPrompt reports whether requests to path have a prompt.
+func HasPrompt(path string) bool { return slices.Contains(promptPaths, path) }
+
+// hasMessages reports whether requests to path have a list of messages.
+func hasMessages(path string) bool {
+	return path == ChatPath || path == ResponsesPath || path == MessagesPath
 }
 
 // Fields is a request body. Values stay raw because the engine validates them. They share the
@@ -103,7 +108,7 @@ func (f Fields) Prompt(path string, reserve func(bytes int) bool) ([]uint32, err
 	switch prompt := f.plainPrompt(path); {
 	case isTokenArray(prompt):
 		return tokenIDs(prompt.Raw, reserve)
-	case path == ChatPath || path == ResponsesPath || path == MessagesPath || prompt.Type == gjson.String:
+	case hasMessages(path) || prompt.Type == gjson.String:
 		return nil, nil
 	}
 	return nil, ErrNoPrompt
@@ -143,7 +148,8 @@ func tokenIDs(array string, reserve func(bytes int) bool) ([]uint32, error) {
 
 // OutputTokens returns the request's limit on its output, or 0.
 func (f Fields) OutputTokens() int {
-	for _, limit := range []gjson.Result{f["max_completion_tokens"], f["max_tokens"], f["max_output_tokens"], f["sampling_params"].Get("max_new_tokens")} {
+	limits := []gjson.Result{f["max_completion_tokens"], f["max_tokens"], f["max_output_tokens"], f["sampling_params"].Get("max_new_tokens")}
+	for _, limit := range limits {
 		if limit.Type == gjson.Number {
 			return int(min(max(limit.Num, 0), math.MaxInt32/2))
 		}
@@ -199,7 +205,7 @@ func (f Fields) LoraPath(path string) string {
 // Classify returns the API of a path, or the ID of the stored response that it addresses. It
 // ignores a prefix, which a gateway may rewrite after routing.
 func Classify(path string) (api, responseID string) {
-	for _, api := range []string{ChatPath, CompletionsPath, ResponsesPath, MessagesPath, GeneratePath} {
+	for _, api := range promptPaths {
 		if strings.HasSuffix(path, api) {
 			return api, ""
 		}

@@ -36,9 +36,11 @@ func (f Fields) RenderBody(model string) []string {
 // TokenizeBody returns the request for /tokenize that yields the tokens of a chat or of a
 // plain prompt.
 func (f Fields) TokenizeBody(path, model string, d dialect.Dialect, withoutTools bool) []string {
-	o, names := newObject(model), d.ChatFields()
+	o := newObject(model)
+	names := d.ChatFields()
 	if path != ChatPath {
-		o, names = o.with("prompt", f.plainPrompt(path).Raw), []string{"add_special_tokens"}
+		o = o.with("prompt", f.plainPrompt(path).Raw)
+		names = []string{"add_special_tokens"}
 	}
 	for _, name := range names {
 		switch value, ok := f[name]; {
@@ -62,9 +64,11 @@ func withReasoning(messages gjson.Result) []string {
 		return []string{messages.Raw}
 	}
 	var parts []string
-	done, rewritten := 0, 0 // bytes of messages.Raw in parts
+	done := 0 // bytes of messages.Raw in parts
+	rewritten := 0
 	gjson.Parse(messages.Raw).ForEach(func(_, message gjson.Result) bool {
-		if old := message.Get("reasoning_content"); message.IsObject() && old.Type != gjson.Null && message.Get("reasoning").Type == gjson.Null {
+		old := message.Get("reasoning_content")
+		if message.IsObject() && old.Type != gjson.Null && message.Get("reasoning").Type == gjson.Null {
 			brace := message.Index + len(message.Raw) - 1
 			parts = append(parts, messages.Raw[done:brace], `,"reasoning":`, old.Raw)
 			done = brace

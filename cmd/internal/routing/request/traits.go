@@ -20,7 +20,9 @@ func traitsOfType(kind string) Traits {
 	switch {
 	case kind == "reasoning" || strings.HasSuffix(kind, "thinking"):
 		return Reasoning
-	case strings.HasSuffix(kind, "_call") || strings.HasSuffix(kind, "_output") || strings.HasSuffix(kind, "tool_use") || strings.HasSuffix(kind, "tool_result"):
+	case strings.HasSuffix(kind, "_call"), strings.HasSuffix(kind, "_output"): // the Responses API
+		return Tool
+	case strings.HasSuffix(kind, "tool_use"), strings.HasSuffix(kind, "tool_result"): // the Messages API
 		return Tool
 	}
 	return 0

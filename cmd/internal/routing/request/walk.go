@@ -57,7 +57,8 @@ func skipSeparators(s string) string {
 // eachItem calls read for each item of the object or array with which s begins. Read gets the quoted
 // key, if any, and the text from the value on. Both return the text after what they have read.
 func eachItem(s string, read func(key, from string) (rest string)) (rest string) {
-	isObject, key := s[0] == '{', ""
+	isObject := s[0] == '{'
+	key := ""
 	for s = skipSeparators(s[1:]); s[0] != '}' && s[0] != ']'; {
 		if isObject {
 			key, s = cutValue(s)

@@ -13,7 +13,8 @@ import (
 )
 
 // ErrDisaggregated means that the engines for a request run only prefill or only decode.
-var ErrDisaggregated = apierror.New(http.StatusServiceUnavailable, "disaggregated_fleet", "the engines run only prefill or only decode: %s", api.DisaggregationAdvice)
+var ErrDisaggregated = apierror.New(http.StatusServiceUnavailable, "disaggregated_fleet",
+	"the engines run only prefill or only decode: %s", api.DisaggregationAdvice)
 
 // sidecarHeaders name addresses that llm-d's sidecar then calls. Its own allowlist is off by default.
 var sidecarHeaders = []string{

@@ -38,7 +38,12 @@ type Fake struct {
 
 // NewFake starts a server that responds with 404 to everything.
 func NewFake(t *testing.T) *Fake {
-	f := &Fake{handlers: map[string]http.HandlerFunc{}, bodies: map[string]string{}, headers: map[string]http.Header{}, counts: map[string]int{}}
+	f := &Fake{
+		handlers: map[string]http.HandlerFunc{},
+		bodies:   map[string]string{},
+		headers:  map[string]http.Header{},
+		counts:   map[string]int{},
+	}
 	f.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body) // a test sees what arrived
 		r.Body = io.NopCloser(strings.NewReader(string(body)))
@@ -47,7 +52,8 @@ func NewFake(t *testing.T) *Fake {
 		if h == nil {
 			h = f.handlers[r.URL.Path]
 		}
-		f.bodies[r.URL.Path], f.headers[r.URL.Path] = string(body), r.Header
+		f.bodies[r.URL.Path] = string(body)
+		f.headers[r.URL.Path] = r.Header
 		f.counts[r.URL.Path]++
 		f.mu.Unlock()
 		if h == nil {
@@ -126,7 +132,10 @@ func Worker(id, group string, urls ...string) api.Worker {
 // Config returns a configuration that follows the index quickly, and neither probes nor times out.
 func Config(index *Fake) routing.Config {
 	cfg := routing.Defaults(index.URL)
-	cfg.IndexTimeout, cfg.TokenizeTimeout, cfg.ProbeInterval, cfg.ProbeTimeout = Timeout, Timeout, time.Hour, Timeout
+	cfg.IndexTimeout = Timeout
+	cfg.TokenizeTimeout = Timeout
+	cfg.ProbeInterval = time.Hour
+	cfg.ProbeTimeout = Timeout
 	cfg.Refresh = 20 * time.Millisecond
 	return cfg
 }

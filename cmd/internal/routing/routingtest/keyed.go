@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/klauspost/compress/zstd"
@@ -21,7 +22,7 @@ func KeyedEngine(models string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Access-Control-Allow-Origin", "*")
 		prefix, _, _ := strings.Cut(r.URL.Path[1:], "/")
-		guarded := prefix == "v1" || prefix == "v2" || prefix == "inference" || prefix == "cohere"
+		guarded := slices.Contains([]string{"v1", "v2", "inference", "cohere"}, prefix)
 		switch {
 		case guarded && r.Method != http.MethodOptions && r.Header.Get("Authorization") != Key:
 			http.Error(w, `{"error":"Unauthorized"}`, http.StatusUnauthorized)

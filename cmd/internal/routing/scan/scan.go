@@ -45,13 +45,22 @@ const (
 // responsePaths are the only places that the scanner reads. Elsewhere a response holds what the
 // model or the client chose, such as the input of a tool call.
 var responsePaths = jsonscan.NewPaths(map[string]int{
-	"id": labelID, "response.id": labelID, "type": labelType, "object": labelObject, "code": labelCode,
+	"id":          labelID,
+	"response.id": labelID,
+	"type":        labelType,
+	"object":      labelObject,
+	"code":        labelCode,
 
-	"error": labelError, "error.code": labelErrorCode, "error.type": labelErrorCode,
-	"response.error": labelError, "response.error.code": labelErrorCode, "response.error.message": labelErrorMessage,
+	"error":                  labelError,
+	"error.code":             labelErrorCode,
+	"error.type":             labelErrorCode,
+	"response.error":         labelError,
+	"response.error.code":    labelErrorCode,
+	"response.error.message": labelErrorMessage,
 
-	"choices.[].finish_reason":     labelFinish,
-	"meta_info.finish_reason.type": labelFinish, "meta_info.finish_reason.status_code": labelErrorCode,
+	"choices.[].finish_reason":            labelFinish,
+	"meta_info.finish_reason.type":        labelFinish,
+	"meta_info.finish_reason.status_code": labelErrorCode,
 
 	"usage.prompt_tokens_details.cached_tokens":         labelCached,
 	"usage.input_tokens_details.cached_tokens":          labelCached,
@@ -60,19 +69,28 @@ var responsePaths = jsonscan.NewPaths(map[string]int{
 	"message.usage.cache_read_input_tokens":             labelCached,
 	"meta_info.cached_tokens":                           labelCached,
 
-	"usage.completion_tokens": labelGenerated, "usage.output_tokens": labelGenerated,
-	"response.usage.output_tokens": labelGenerated, "meta_info.completion_tokens": labelGenerated,
+	"usage.completion_tokens":      labelGenerated,
+	"usage.output_tokens":          labelGenerated,
+	"response.usage.output_tokens": labelGenerated,
+	"meta_info.completion_tokens":  labelGenerated,
 
-	"choices.[].text": labelText, "choices.[].delta.content": labelText, "choices.[].delta.reasoning": labelText, "choices.[].delta.reasoning_content": labelText,
-	"choices.[].delta.tool_calls.[].function.arguments": labelText, "choices.[].delta.tool_calls.[]": labelToolCall,
+	"choices.[].text":                                   labelText,
+	"choices.[].delta.content":                          labelText,
+	"choices.[].delta.reasoning":                        labelText,
+	"choices.[].delta.reasoning_content":                labelText,
+	"choices.[].delta.tool_calls.[].function.arguments": labelText,
+	"choices.[].delta.tool_calls.[]":                    labelToolCall,
 })
 
 // errorStatuses translates the errors of the Anthropic and Responses APIs, which have no number.
 var errorStatuses = map[string]int{
-	"rate_limit_error": http.StatusTooManyRequests, "rate_limit_exceeded": http.StatusTooManyRequests,
-	"overloaded_error": http.StatusServiceUnavailable,
-	"api_error":        http.StatusInternalServerError, "server_error": http.StatusInternalServerError,
-	"internal_error": http.StatusInternalServerError, "InternalServerError": http.StatusInternalServerError,
+	"rate_limit_error":    http.StatusTooManyRequests,
+	"rate_limit_exceeded": http.StatusTooManyRequests,
+	"overloaded_error":    http.StatusServiceUnavailable,
+	"api_error":           http.StatusInternalServerError,
+	"server_error":        http.StatusInternalServerError,
+	"internal_error":      http.StatusInternalServerError,
+	"InternalServerError": http.StatusInternalServerError,
 }
 
 // queueFull is all that tells SGLang's refusal from a failure in the Responses API.
@@ -128,8 +146,11 @@ type event struct {
 	named        int // the status that the error's name or message stands for
 }
 
-// More than maxFirstText bytes are not the output of one forward pass.
-const bytesPerToken, maxFirstText = 4, 64
+const (
+	bytesPerToken = 4
+	// More than maxFirstText bytes are not the output of one forward pass.
+	maxFirstText = 64
+)
 
 // OutputTokens returns the length of the output, or 0 if it is unknown. Without usage it measures
 // the text, which unlike the number of events does not depend on the engine.
@@ -164,7 +185,8 @@ func (s *Scanner) Write(chunk []byte) {
 			}
 			chunk = rest
 			if ended {
-				s.framing, s.nameSize = inName, 0
+				s.framing = inName
+				s.nameSize = 0
 			}
 		}
 	}
@@ -187,12 +209,14 @@ func (s *Scanner) readName(c byte) {
 	case c == '\r':
 	case c == '\n':
 		if s.nameSize == 0 && s.event.begun { // its data was not JSON
-			s.json, s.event = jsonscan.Scanner{}, event{}
+			s.json = jsonscan.Scanner{}
+			s.event = event{}
 			s.produced()
 		}
 		s.nameSize = 0
 	case c == ':' && string(s.name[:s.nameSize]) == "data":
-		s.framing, s.event.begun = inData, true
+		s.framing = inData
+		s.event.begun = true
 	case c == ':' || s.nameSize == len(s.name):
 		s.framing = inIgnored
 	default:
@@ -207,7 +231,8 @@ func (s *Scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 	switch label {
 	case labelID:
 		if s.WantID && kind == jsonscan.String && request.ValidResponseID(string(text)) {
-			s.ID, s.WantID = string(text), false
+			s.ID = string(text)
+			s.WantID = false
 		}
 	case labelType:
 		switch string(text) {
@@ -221,11 +246,14 @@ func (s *Scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 			s.Finished = true
 		}
 	case labelObject:
-		e.isError, e.stored = e.isError || string(text) == "error", string(text) == "response"
+		e.isError = e.isError || string(text) == "error"
+		e.stored = string(text) == "response"
 	case labelError:
-		e.isError = e.isError || kind == jsonscan.Container || kind == jsonscan.String && len(text) > 0
+		hasContent := kind == jsonscan.Container || kind == jsonscan.String && len(text) > 0
+		e.isError = e.isError || hasContent
 	case labelErrorCode:
-		e.numbered, e.named = cmp.Or(e.numbered, errorNumber(text)), cmp.Or(e.named, errorStatuses[string(text)])
+		e.numbered = cmp.Or(e.numbered, errorNumber(text))
+		e.named = cmp.Or(e.named, errorStatuses[string(text)])
 	case labelErrorMessage:
 		if string(text) == queueFull {
 			e.named = http.StatusServiceUnavailable
@@ -247,7 +275,8 @@ func (s *Scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 		}
 	case labelCached:
 		if n, ok := parseCount(text); ok {
-			s.Cached, s.HasCached = n, true
+			s.Cached = n
+			s.HasCached = true
 		}
 	}
 }
@@ -255,7 +284,8 @@ func (s *Scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 // End implements jsonscan.Visitor.
 func (s *Scanner) End() {
 	e := s.event
-	s.event, s.text = event{}, s.text+e.text
+	s.event = event{}
+	s.text += e.text
 	switch {
 	case e.aborted:
 		s.fail(cmp.Or(e.numbered, http.StatusInternalServerError))
@@ -281,7 +311,8 @@ func (s *Scanner) fail(status int) {
 	if s.Status != 0 {
 		return
 	}
-	s.Status, s.Opening = status, Served
+	s.Status = status
+	s.Opening = Served
 	if s.Events == 0 && Refusal(status) {
 		s.Opening = Refused
 	}

@@ -82,7 +82,8 @@ func (s *Scheduler) Book(r *Request, targets []*Target, confirm bool) *Booking {
 		}
 		s.apply(&b.Target, health.Booked, 0, nil)
 		s.count(b, 1)
-		if !confirm || len(targets) == 1 || choices > maxChoices || s.confirm(b) {
+		mayChooseAgain := confirm && len(targets) != 1 && choices <= maxChoices
+		if !mayChooseAgain || s.confirm(b) {
 			return b
 		}
 		s.ledger.Refund(b.Booking)
@@ -103,7 +104,8 @@ func (s *Scheduler) syncPeers() time.Duration {
 
 // count adds n to the requests in flight, and tells the peers the rank's load.
 func (s *Scheduler) count(b *Booking, n int) {
-	r, k := b.request, b.Target.state
+	r := b.request
+	k := b.Target.state
 	b.Target.server.requests += n
 	k.traffic.InFlight += uint64(n)
 	s.traffic.InFlight += uint64(n)
@@ -124,7 +126,7 @@ func (s *Scheduler) Progress(b *Booking) {
 	if b.request.Generation {
 		now := s.now()
 		b.Target.state.progress.set(now)
-		b.Target.server.answered.set(now)
+		b.Target.server.lastAlive.set(now)
 	}
 }
 
@@ -155,7 +157,8 @@ func (s *Scheduler) FirstToken(b *Booking) time.Duration {
 func (s *Scheduler) End(b *Booking, o *Outcome) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t, k, event := &b.Target, b.Target.state, o.Event
+	t := &b.Target
+	k := t.state
 	if o.Computed {
 		s.ledger.Complete(s.syncPeers(), b.Booking, o.OutputTokens)
 	} else {
@@ -170,20 +173,30 @@ func (s *Scheduler) End(b *Booking, o *Outcome) {
 		c.ReportedPromptTokens += o.Counts.ReportedPromptTokens
 		c.ReportedTokens += o.Counts.ReportedTokens
 	}
-	switch generation := b.request.Generation; {
-	case generation && event == health.Served:
-		k.generationFailed, s.generates[t.Model] = false, true
-	case generation && event >= health.Rejected:
-		k.generationFailed = true
-	case event == health.Served && !s.generates[t.Model]:
-		s.generates[t.Model] = false
-	case event == health.Served && k.generationFailed:
-		event = health.Responded
-	}
+	event := s.trackGeneration(b, o.Event)
 	s.apply(t, event, b.request.Fingerprint, o.Cause)
 	if message := warnings[event]; message != "" && (event != health.Rejected || k.health.KeepsFailing()) {
 		s.cfg.Warn(message, "engine", t.Engine.URL.String(), "status", o.Label, "error", o.Cause)
 	}
+}
+
+// trackGeneration records whether the rank and its model generate, and returns the event for the
+// rank's health. A response without generation does not show that generation works again.
+func (s *Scheduler) trackGeneration(b *Booking, event health.Event) health.Event {
+	k := b.Target.state
+	model := b.Target.Model
+	switch generation := b.request.Generation; {
+	case generation && event == health.Served:
+		k.generationFailed = false
+		s.generates[model] = true
+	case generation && event >= health.Rejected:
+		k.generationFailed = true
+	case event == health.Served && !s.generates[model]:
+		s.generates[model] = false
+	case event == health.Served && k.generationFailed:
+		return health.Responded
+	}
+	return event
 }
 
 var warnings = map[health.Event]string{

@@ -32,7 +32,8 @@ func (t *Target) standing(now time.Duration) health.Standing {
 
 // available reports whether a target that passes a filter may take the request.
 func (r *Request) available(now time.Duration, passes func(*Target) bool) bool {
-	best, passing := health.Frozen, health.Frozen+1
+	best := health.Frozen
+	passing := health.Frozen + 1
 	for _, t := range r.Targets {
 		best = min(best, t.standing(now))
 		if passes(t) {
@@ -50,40 +51,14 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 	if r.Credits != nil {
 		l.credit = r.Credits(l.credit)
 	}
-	listed, candidates := slices.Grow(l.targets[:0], len(targets))[:len(targets)], slices.Grow(l.candidates[:0], len(targets))[:len(targets)]
-	n, best, failureRates := 0, health.Frozen+1, 0.0
-	for _, t := range targets {
-		h, standing := &t.state.health, health.InService
-		if h.State() != health.Serving || t.StreamErr != "" { // spares a healthy rank the call
-			standing = t.standing(now)
-		}
-		if standing > best {
-			continue
-		}
-		if standing < best {
-			n, best, failureRates, l.failing = 0, standing, 0, l.failing[:0]
-		}
-		if rate := h.FailureRate(); rate > 0 {
-			failureRates, l.failing = failureRates+rate, append(l.failing, &h.Share)
-		}
-		c := &candidates[n] // assigning fields in place spares a copy
-		*c = policy.Candidate{}
-		listed[n], c.Load, c.ID = t, &t.state.load, t.ID
-		if r.Credits != nil {
-			credit := l.credit[t.Index]
-			c.Cached = int(credit.Cached)
-			c.Junction = credit.Junction
-		}
-		n++
-	}
-	l.targets, l.candidates = listed[:n], candidates[:n]
-	for i := 0; r.Held > 0 && i < n; i++ {
-		if c := &candidates[i]; c.ID == r.Holder {
+	failureRates := l.listHealthiest(r, targets, now)
+	for i := 0; r.Held > 0 && i < len(l.candidates); i++ {
+		if c := &l.candidates[i]; c.ID == r.Holder {
 			c.Cached = max(c.Cached, r.Held)
 		}
 	}
 	if failureRates > 0 {
-		l.limitShares(r, failureRates/float64(n), now)
+		l.limitShares(r, failureRates/float64(len(l.candidates)), now)
 	}
 	// Unindexed ranks would lose every comparison of cached tokens. Each gets the conversations that
 	// it would get in a fleet without any scores, within the same load bound.
@@ -93,10 +68,53 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 	}
 }
 
+// listHealthiest lists the targets of the best standing, and returns the sum of their failure rates.
+func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Duration) (failureRates float64) {
+	listed := slices.Grow(l.targets[:0], len(targets))[:len(targets)]
+	candidates := slices.Grow(l.candidates[:0], len(targets))[:len(targets)]
+	n := 0
+	best := health.Frozen + 1
+	for _, t := range targets {
+		h := &t.state.health
+		standing := health.InService
+		if h.State() != health.Serving || t.StreamErr != "" { // spares a healthy rank the call
+			standing = t.standing(now)
+		}
+		if standing > best {
+			continue
+		}
+		if standing < best {
+			n = 0
+			best = standing
+			failureRates = 0
+			l.failing = l.failing[:0]
+		}
+		if rate := h.FailureRate(); rate > 0 {
+			failureRates += rate
+			l.failing = append(l.failing, &h.Share)
+		}
+		c := &candidates[n] // assigning fields in place spares a copy
+		*c = policy.Candidate{}
+		listed[n] = t
+		c.Load = &t.state.load
+		c.ID = t.ID
+		if r.Credits != nil {
+			credit := l.credit[t.Index]
+			c.Cached = int(credit.Cached)
+			c.Junction = credit.Junction
+		}
+		n++
+	}
+	l.targets = listed[:n]
+	l.candidates = candidates[:n]
+	return failureRates
+}
+
 // limitShares drops the ranks that have failed this very request, and those that have had their
 // share. A few failures may be the clients' fault, so they do not cost a conversation its cache.
 func (l *shortlist) limitShares(r *Request, meanFailureRate float64, now time.Duration) {
-	n, elsewhere := len(l.targets), 0
+	n := len(l.targets)
+	elsewhere := 0
 	for i, t := range l.targets {
 		if !t.state.health.Spent(meanFailureRate, n) {
 			elsewhere = max(elsewhere, l.candidates[i].Cached)
@@ -104,8 +122,15 @@ func (l *shortlist) limitShares(r *Request, meanFailureRate float64, now time.Du
 	}
 	home, hasHome := policy.Home(r.Prompt, l.candidates)
 	l.keep(func(i int, t *Target) bool {
-		h, needed := &t.state.health, l.candidates[i].Cached > elsewhere || hasHome && i == home
-		return h.FailureRate() == 0 || !h.HasFailed(now, r.Fingerprint) && (needed && !h.KeepsFailing() || !h.Spent(meanFailureRate, n))
+		h := &t.state.health
+		if h.FailureRate() == 0 {
+			return true
+		}
+		if h.HasFailed(now, r.Fingerprint) {
+			return false
+		}
+		needed := l.candidates[i].Cached > elsewhere || hasHome && i == home
+		return needed && !h.KeepsFailing() || !h.Spent(meanFailureRate, n)
 	})
 }
 
@@ -114,11 +139,13 @@ func (l *shortlist) keep(wanted func(int, *Target) bool) {
 	kept := 0
 	for i, t := range l.targets {
 		if wanted(i, t) {
-			l.targets[kept], l.candidates[kept] = t, l.candidates[i]
+			l.targets[kept] = t
+			l.candidates[kept] = l.candidates[i]
 			kept++
 		}
 	}
 	if kept > 0 {
-		l.targets, l.candidates = l.targets[:kept], l.candidates[:kept]
+		l.targets = l.targets[:kept]
+		l.candidates = l.candidates[:kept]
 	}
 }

@@ -67,7 +67,7 @@ type rank struct {
 
 	generations, streams      int           // in flight; streams are those whose output is visible as it comes
 	waitingSince              time.Duration // since when there have been generations
-	progress                  moment        // its last output
+	progress                  atomicTime    // its last output
 	cause                     error         // of its last failure
 	generationFailed, testing bool
 	traffic                   api.Counts // since the last report
@@ -80,14 +80,14 @@ type server struct {
 	requests       int           // in flight
 	probing        chan struct{} // closed when the probe under way ends; nil = none
 	probed, listed time.Duration // when the last probe began, and the last read of its models
-	answered       moment        // its last output or passed probe
+	lastAlive      atomicTime    // its last output or passed probe
 }
 
-// moment is a value of Scheduler.now that needs no lock.
-type moment struct{ atomic.Int64 }
+// atomicTime is a value of Scheduler.now that needs no lock.
+type atomicTime struct{ atomic.Int64 }
 
-func (m *moment) get() time.Duration    { return time.Duration(m.Load()) }
-func (m *moment) set(now time.Duration) { m.Store(int64(now)) }
+func (t *atomicTime) get() time.Duration    { return time.Duration(t.Load()) }
+func (t *atomicTime) set(now time.Duration) { t.Store(int64(now)) }
 
 // Config configures a Scheduler. Its functions run under the lock, and must not block.
 type Config struct {
@@ -126,7 +126,9 @@ func (s *Scheduler) now() time.Duration { return time.Since(s.began) }
 func (s *Scheduler) Attach(targets []*Target, engines []*upstream.Engine) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, servers, models := s.now(), make(map[*upstream.Engine]*server, len(engines)), map[string]bool{}
+	now := s.now()
+	servers := make(map[*upstream.Engine]*server, len(engines))
+	models := map[string]bool{}
 	for _, e := range engines {
 		servers[e] = s.servers[e]
 		if servers[e] == nil {
@@ -140,19 +142,22 @@ func (s *Scheduler) Attach(targets []*Target, engines []*upstream.Engine) {
 		}
 	}
 	for _, t := range targets {
-		t.server, models[t.Model] = servers[t.Engine], true
+		t.server = servers[t.Engine]
+		models[t.Model] = true
 		s.attach(t, now)
 	}
 	for _, old := range s.targets {
 		if old.state.target == old {
-			old.state.target, old.state.used = nil, now
+			old.state.target = nil
+			old.state.used = now
 		}
 	}
 	maps.DeleteFunc(s.ranks, func(_ Key, k *rank) bool {
 		return k.target == nil && k.traffic.InFlight == 0 && now-k.used > keepUnlisted
 	})
 	maps.DeleteFunc(s.generates, func(model string, _ bool) bool { return !models[model] })
-	s.targets, s.servers = targets, servers
+	s.targets = targets
+	s.servers = servers
 }
 
 func (s *Scheduler) attach(t *Target, now time.Duration) {
@@ -163,13 +168,22 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 		s.ranks[t.Key] = k
 	}
 	was := cmp.Or(k.target, &Target{})
-	t.state, k.target, t.server.targets = k, t, append(t.server.targets, t)
+	t.state = k
+	k.target = t
+	t.server.targets = append(t.server.targets, t)
 	if was.Engine != t.Engine { // the faults and the speed were another engine's
-		k.health, k.generationFailed = health.Rank{}, false
+		k.health = health.Rank{}
+		k.generationFailed = false
 		k.load.Forget()
 	}
+	s.logListing(was, t)
+}
+
+// logListing logs a change in why the fleet takes a rank out.
+func (s *Scheduler) logListing(was, t *Target) {
+	before, _ := was.listedReason()
 	reason, detail := t.listedReason()
-	switch before, _ := was.listedReason(); reason {
+	switch reason {
 	case before:
 	case "":
 		s.cfg.Log.Info("worker is routable again", "worker", t.Worker, "rank", t.Rank)
@@ -199,23 +213,33 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	read := func(c *api.Counts) api.Counts {
-		counts := api.Counts{InFlight: c.InFlight}
-		if take {
-			counts, *c = *c, counts
+		if !take {
+			return api.Counts{InFlight: c.InFlight}
 		}
+		counts := *c
+		*c = api.Counts{InFlight: counts.InFlight}
 		return counts
 	}
 	now := s.now()
 	for _, t := range s.targets {
-		k, detail := t.state, ""
+		k := t.state
+		detail := ""
 		out, _ := k.health.Out(now)
 		if k.health.State() >= health.Failing && !t.Draining {
 			detail = fmt.Sprint(k.cause)
 		} else if listed, why := t.listedReason(); listed != "" {
-			out, detail = listed, why
+			out = listed
+			detail = why
 		}
 		if out != "" || k.traffic.Requests+k.traffic.InFlight > 0 || t.Unindexed {
-			rows = append(rows, api.EngineReport{Instance: t.Worker, Rank: t.Rank, Counts: read(&k.traffic), Out: out, OutDetail: detail, Unindexed: t.Unindexed})
+			rows = append(rows, api.EngineReport{
+				Instance:  t.Worker,
+				Rank:      t.Rank,
+				Counts:    read(&k.traffic),
+				Out:       out,
+				OutDetail: detail,
+				Unindexed: t.Unindexed,
+			})
 		}
 	}
 	return read(&s.traffic), len(s.targets), rows

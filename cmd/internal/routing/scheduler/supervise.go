@@ -31,7 +31,8 @@ const (
 	ticksPerInterval = 4
 	maxProbeWait     = 500 * time.Millisecond
 	// The probe intervals without output after which a rank with requests in flight is tested.
-	streamSilence, responseSilence = 5, 15
+	streamSilence   = 5
+	responseSilence = 15
 )
 
 func (s *Scheduler) idleInterval(engines int) time.Duration {
@@ -66,22 +67,19 @@ func (s *Scheduler) Supervise(ctx context.Context) {
 func (s *Scheduler) supervise(e *server, now time.Duration) {
 	down := false
 	for _, t := range e.targets {
-		k, silence := t.state, responseSilence*s.cfg.ProbeInterval
-		if k.streams > 0 {
-			silence = streamSilence * s.cfg.ProbeInterval
-		}
-		stuck := k.generations > 0 && k.health.State() < health.Failing && now-max(k.waitingSince, k.progress.get()) >= silence
-		if stuck || k.health.WantsTest(health.None, now) {
+		k := t.state
+		if s.seemsStuck(k, now) || k.health.WantsTest(health.None, now) {
 			s.test(t)
 		}
 		down = down || k.health.State() == health.Down
 	}
-	idle, answered := s.idleInterval(len(s.servers)), e.answered.get()
+	idle := s.idleInterval(len(s.servers))
+	lastAlive := e.lastAlive.get()
 	interval := idle
 	if e.requests > 0 || down || e.targets == nil { // no request waits for the probe of a tokenizer
 		interval = s.cfg.ProbeInterval
 	}
-	switch silent := answered == 0 || now-answered >= interval || down; {
+	switch silent := lastAlive == 0 || now-lastAlive >= interval || down; {
 	case silent && now-e.probed >= interval:
 		s.probe(e, now-e.listed >= idle*3/2) // the model list can use the same connection
 	case now-e.listed >= idle*5/2:
@@ -90,14 +88,25 @@ func (s *Scheduler) supervise(e *server, now time.Duration) {
 	}
 }
 
+// seemsStuck reports whether a rank in service has generations in flight, and has had no output for too long.
+func (s *Scheduler) seemsStuck(k *rank, now time.Duration) bool {
+	silence := responseSilence * s.cfg.ProbeInterval
+	if k.streams > 0 {
+		silence = streamSilence * s.cfg.ProbeInterval
+	}
+	return k.generations > 0 && k.health.State() < health.Failing && now-max(k.waitingSince, k.progress.get()) >= silence
+}
+
 // confirm reports whether a booking may stand. It releases the lock while it waits for a probe.
 func (s *Scheduler) confirm(b *Booking) bool {
-	e, h := b.Target.server, &b.Target.state.health
-	if b.began-e.answered.get() <= s.cfg.ProbeInterval+s.cfg.ProbeInterval/ticksPerInterval || h.State() >= health.Silent {
+	e := b.Target.server
+	h := &b.Target.state.health
+	if b.began-e.lastAlive.get() <= s.cfg.ProbeInterval+s.cfg.ProbeInterval/ticksPerInterval || h.State() >= health.Silent {
 		return true
 	}
 	s.probe(e, false)
-	probed, late := e.probing, false
+	probed := e.probing
+	late := false
 	s.mu.Unlock()
 	select {
 	case <-probed:
@@ -116,7 +125,8 @@ func (s *Scheduler) probe(e *server, thenList bool) {
 	if e.probing != nil {
 		return
 	}
-	e.probing, e.probed = make(chan struct{}), s.now()
+	e.probing = make(chan struct{})
+	e.probed = s.now()
 	go func() {
 		err := e.Probe(thenList)
 		s.mu.Lock()
@@ -127,7 +137,7 @@ func (s *Scheduler) probe(e *server, thenList bool) {
 			s.applyToEngine(e, health.ProbeFailed, err)
 			return
 		}
-		e.answered.set(s.now())
+		e.lastAlive.set(s.now())
 		returned := s.applyToEngine(e, health.ProbePassed, nil)
 		if returned {
 			s.cfg.Returned(e.Engine)
@@ -142,7 +152,8 @@ func (s *Scheduler) probe(e *server, thenList bool) {
 // test has a rank generate one token, which tells its own fault from a request's, and a stall from
 // a long generation.
 func (s *Scheduler) test(t *Target) {
-	k, began := t.state, s.now()
+	k := t.state
+	began := s.now()
 	if k.testing {
 		return
 	}
@@ -159,24 +170,31 @@ func (s *Scheduler) test(t *Target) {
 		late.Stop()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		generates, known := s.generates[t.Model]
-		applies := generates || !known && !t.Engine.Dialect().Has(dialect.FailsWithoutGeneration)
-		dial, _ := errors.AsType[*net.OpError](err)
-		switch timedOut := errors.Is(err, context.DeadlineExceeded); {
-		case err == nil:
-			k.generationFailed, s.generates[t.Model] = false, true
-			s.apply(t, health.TestPassed, 0, nil)
-		case dial != nil && dial.Op == "dial":
-			s.apply(t, health.Unreachable, 0, err)
-		case timedOut && k.progress.get() <= began: // otherwise it is only busy
-			s.apply(t, health.TestTimedOut, 0, errors.New("no output, and no token for a probe"))
-		case !timedOut && applies && scan.ServerError(cmp.Or(engineapi.StatusOf(err), http.StatusBadGateway)):
-			s.apply(t, health.TestFailed, 0, err)
-		default:
-			s.apply(t, health.TestUnclear, 0, nil)
-		}
-		k.testing, k.waitingSince = false, s.now()
+		s.applyTestResult(t, began, err)
+		k.testing = false
+		k.waitingSince = s.now()
 	}()
+}
+
+func (s *Scheduler) applyTestResult(t *Target, began time.Duration, err error) {
+	k := t.state
+	generates, known := s.generates[t.Model]
+	applies := generates || !known && !t.Engine.Dialect().Has(dialect.FailsWithoutGeneration)
+	dial, _ := errors.AsType[*net.OpError](err)
+	switch timedOut := errors.Is(err, context.DeadlineExceeded); {
+	case err == nil:
+		k.generationFailed = false
+		s.generates[t.Model] = true
+		s.apply(t, health.TestPassed, 0, nil)
+	case dial != nil && dial.Op == "dial":
+		s.apply(t, health.Unreachable, 0, err)
+	case timedOut && k.progress.get() <= began: // otherwise it is only busy
+		s.apply(t, health.TestTimedOut, 0, errors.New("no output, and no token for a probe"))
+	case !timedOut && applies && scan.ServerError(cmp.Or(engineapi.StatusOf(err), http.StatusBadGateway)):
+		s.apply(t, health.TestFailed, 0, err)
+	default:
+		s.apply(t, health.TestUnclear, 0, nil)
+	}
 }
 
 // apply gives an event to a rank's health, unless the rank has left or has another engine by now.
@@ -214,7 +232,9 @@ func (s *Scheduler) step(t *Target, event health.Event, fingerprint uint64, caus
 	if t.Engine.Context.Err() != nil {
 		return false
 	}
-	h, now, from := &t.state.health, s.now(), t.state.health.State()
+	h := &t.state.health
+	now := s.now()
+	from := h.State()
 	h.Apply(event, fingerprint, now, s.cfg.ProbeInterval)
 	if cause != nil && from != health.Down {
 		t.state.cause = cause
@@ -232,7 +252,8 @@ func (s *Scheduler) announce(t *Target, rank ...any) {
 	log := s.cfg.Log.With("engine", t.Engine.URL.String())
 	if reason, hold := t.state.health.Out(s.now()); reason != "" {
 		s.cfg.Ejected(reason)
-		log.Warn("engine is out of service", append([]any{"reason", reason, "error", t.state.cause, "at_least", hold.Round(time.Millisecond)}, rank...)...)
+		details := []any{"reason", reason, "error", t.state.cause, "at_least", hold.Round(time.Millisecond)}
+		log.Warn("engine is out of service", append(details, rank...)...)
 	} else {
 		log.Info("engine is back in service", rank...)
 	}

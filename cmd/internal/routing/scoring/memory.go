@@ -50,20 +50,21 @@ type memory struct {
 	used     int
 }
 
-// recollection is what a memory has about the earlier turns of a request.
-type recollection struct {
+// earlierTurns is what a memory holds of a request's conversation.
+type earlierTurns struct {
 	rank   uint64         // that served the latest known turn; 0 = none
 	unseen bool           // later turns went through other replicas, or were edited
 	prefix *prefix        // the longest; may be nil
 	added  request.Traits // of the messages after it
 }
 
-func (m *memory) recall(h *request.History, session uint64) (r recollection) {
+func (m *memory) recall(h *request.History, session uint64) (r earlierTurns) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, mark := range slices.Backward(h.Marks) {
 		if rank, ok := m.ranks.Get(mark.Digest); ok && r.rank == 0 {
-			r.rank, r.unseen = rank, h.Last().Replies > mark.Replies+1
+			r.rank = rank
+			r.unseen = h.Last().Replies > mark.Replies+1
 		}
 		if e := m.prefixes[mark.Digest]; e != nil && r.prefix == nil {
 			m.byUse.MoveToBack(e)
@@ -76,7 +77,8 @@ func (m *memory) recall(h *request.History, session uint64) (r recollection) {
 		}
 	}
 	if rank, ok := m.ranks.Get(session); ok && r.rank == 0 {
-		r.rank, r.unseen = rank, true
+		r.rank = rank
+		r.unseen = true
 	}
 	return r
 }
@@ -112,7 +114,8 @@ func (m *memory) replace(old, p *prefix) {
 		return
 	}
 	m.dropLocked(p.Digest)
-	m.prefixes[p.Digest], m.used = m.byUse.PushBack(p), m.used+p.size()
+	m.prefixes[p.Digest] = m.byUse.PushBack(p)
+	m.used += p.size()
 	for m.used > m.limit {
 		m.dropLocked(m.byUse.Front().Value.(*prefix).Digest)
 	}

@@ -9,7 +9,8 @@ import (
 
 func TestMemoryKeepsItsBoundAndTheConversationsInUse(t *testing.T) {
 	const limit = 1 << 16
-	m, random := &New(t.Context(), Config{Memory: limit}).memory, rand.New(rand.NewPCG(46, 1))
+	m := &New(t.Context(), Config{Memory: limit}).memory
+	random := rand.New(rand.NewPCG(46, 1))
 	active := &prefix{Mark: request.Mark{Digest: 1000}}
 	m.replace(nil, active)
 	m.replace(nil, &prefix{hashes: make([]uint64, limit)})

@@ -6,6 +6,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/client/prompthash"
 )
@@ -23,16 +25,21 @@ const (
 
 // remembers reports whether the request's hashes can stand for the beginning of its next turn.
 func (p *pass) remembers() bool {
-	return p.cfg.Memory > 0 && p.Model.BlockSize > 0 && p.history.Last().Bytes >= MinBytes && !p.Needs.Has(dialect.Truncates) && !p.Fields.HasAny("input_ids")
+	if p.cfg.Memory <= 0 || p.Model.BlockSize <= 0 {
+		return false
+	}
+	return p.history.Last().Bytes >= MinBytes && !p.Needs.Has(dialect.Truncates) && !p.Fields.HasAny("input_ids")
 }
 
 // remember returns the prompt's hashes if it has computed them.
 func (p *pass) remember(tokens engineapi.Tokens) client.Blocks {
-	size, n := p.Model.BlockSize, len(tokens.IDs)-templateTail
-	if !p.remembers() || n < size || p.Media && tokens.Media == nil {
+	size := p.Model.BlockSize
+	n := len(tokens.IDs) - templateTail
+	if !p.remembers() || n < size || p.hasUnlocatedMedia(tokens) {
 		return client.Blocks{}
 	}
-	hashes := prompthash.Blocks(client.Query{Tokens: tokens.IDs, Lora: p.Model.Lora, Salt: p.Fields["cache_salt"].Str, Multimodal: tokens.Media}, size)
+	prompt := client.Query{Tokens: tokens.IDs, Lora: p.Model.Lora, Salt: p.Fields["cache_salt"].Str, Multimodal: tokens.Media}
+	hashes := prompthash.Blocks(prompt, size)
 	if hashes == nil {
 		return client.Blocks{}
 	}
@@ -47,8 +54,13 @@ func (p *pass) remember(tokens engineapi.Tokens) client.Blocks {
 // rewritten the prefix, or if the prefix leaves open where the rest is cached: after an eviction, on
 // a model that keeps only its latest state, or if another replica may have moved the conversation.
 func (p *pass) byPrefix(ctx context.Context) bool {
-	known, last, home := p.known.prefix, p.history.Last(), p.home()
-	if known == nil || home == nil || !p.remembers() || known.Digest == last.Digest || known.blockSize != p.Model.BlockSize {
+	known := p.known.prefix
+	last := p.history.Last()
+	home := p.home()
+	if known == nil || home == nil || !p.remembers() {
+		return false
+	}
+	if known.Digest == last.Digest || known.blockSize != p.Model.BlockSize {
 		return false
 	}
 	p.q.Prompt.Tokens = known.tokens * last.Bytes / known.Bytes
@@ -56,42 +68,56 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 		return false
 	}
 	// Near the end of the shortest context, only the exact length tells which ranks can hold the prompt.
-	if most := known.tokens + last.Bytes - known.Bytes + p.Fields.OutputTokens(); len(p.Fleet.Fitting(p.q.Targets, most)) != len(p.Fleet.Fitting(p.q.Targets, known.tokens)) {
+	most := known.tokens + last.Bytes - known.Bytes + p.Fields.OutputTokens()
+	if len(p.Fleet.Fitting(p.q.Targets, most)) != len(p.Fleet.Fitting(p.q.Targets, known.tokens)) {
 		return false
 	}
 	found := p.query(ctx, client.Query{Hashes: known.hashes})
 	if found == nil {
 		return true
 	}
-	whole, holders := len(known.hashes)*known.blockSize, 0
+	if !p.confirmsHome(found, home) {
+		return false
+	}
+	p.use(found, Prefix)
+	p.creditHome(home)
+	p.informed = true
+	p.out.prefix = known.Digest
+	checkDue := p.turnChecks.trusted(p.kind())
+	if checkDue || float64(known.Bytes) < RefreshBelow*float64(last.Bytes) {
+		p.refresh(ctx)
+	}
+	return true
+}
+
+// confirmsHome reports whether the scores of the remembered prefix show that the conversation is still at home.
+func (p *pass) confirmsHome(found *api.RankScores, home *scheduler.Target) bool {
+	whole := len(p.known.prefix.hashes) * p.known.prefix.blockSize
+	holders := 0
 	for _, run := range found.Runs {
 		if int(run.Disk) >= whole {
 			holders += run.End - run.First
 		}
 	}
-	if p.Fleet.Scores(p.Model.Base, found).Of(home).GPU < uint64(whole) || p.known.unseen && holders > 1 {
-		return false
-	}
-	p.use(found, Prefix)
-	p.creditHome(home)
-	p.informed, p.out.prefix = true, known.Digest
-	if due := p.lessons.trusted(p.kind()); due || float64(known.Bytes) < RefreshBelow*float64(last.Bytes) {
-		p.refresh(ctx)
-	}
-	return true
+	evicted := p.Fleet.Scores(p.Model.Base, found).Of(home).GPU < uint64(whole)
+	mayHaveMoved := p.known.unseen && holders > 1
+	return !evicted && !mayHaveMoved
 }
 
 // refresh tokenizes the request in the background once an engine serves it, so that the two do not
 // compete. Without memory or an idle tokenizer, a later turn tries again.
 func (p *pass) refresh(request context.Context) {
 	old := cmp.Or(p.known.prefix, &prefix{})
-	if !p.remembers() || p.Media && p.out.Basis == TokenizerFailed || !old.refreshing.CompareAndSwap(false, true) {
+	mediaFailed := p.Media && p.out.Basis == TokenizerFailed
+	if !p.remembers() || mediaFailed || !old.refreshing.CompareAndSwap(false, true) {
 		return
 	}
-	served, job := make(chan struct{}, 1), p.Job
+	served := make(chan struct{}, 1)
+	job := p.Job
 	p.out.served = served
 	held, _ := p.refreshes.NewBody(0) // only a length can be refused
-	job.Reserve, job.Background = held.Charge, true
+	job.Reserve = held.Charge
+	job.Background = true
 	go func() {
 		replaced := false // a request that has already recalled old must then not refresh it again
 		defer func() { old.refreshing.Store(replaced) }()

@@ -11,13 +11,13 @@ type Result struct {
 	Basis  string
 	Scores fleet.Scores
 
-	rough  bool            // the scores cover only the beginning of the prompt
-	needs  dialect.Dialect // they hold only for engines with these traits
-	native bool            // the request is for /generate
-	memory *memory
-	keys   []uint64        // under which its rank is remembered
-	prefix uint64          // the digest of the prefix that was scored; 0 = none
-	served chan<- struct{} // starts a refresh; may be nil
+	prefixOnly bool            // the scores cover only the beginning of the prompt
+	needs      dialect.Dialect // they hold only for engines with these traits
+	native     bool            // the request is for /generate
+	memory     *memory
+	keys       []uint64        // under which its rank is remembered
+	prefix     uint64          // the digest of the prefix that was scored; 0 = none
+	served     chan<- struct{} // starts a refresh; may be nil
 }
 
 // Prediction is what a request will find on one rank.
@@ -31,12 +31,15 @@ type Prediction struct {
 // Predict returns the prediction for a target of q.
 func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target) Prediction {
 	p := Prediction{Basis: r.Basis, Tokens: -1, Expected: -1}
-	switch d := t.Engine.Dialect(); {
+	d := t.Engine.Dialect()
+	rankIgnored := r.native && t.RankHeader != "" && d.Has(dialect.GenerateIgnoresRank)
+	switch {
 	case !r.Scores.Known():
 	case t.Unindexed:
 		p.Basis = NoEvents
-	case d.Has(r.needs) && !(r.native && t.RankHeader != "" && d.Has(dialect.GenerateIgnoresRank)):
-		p.Tokens, p.Exact = int(r.Scores.Of(t).Disk), !r.rough && t.ID != q.Holder
+	case d.Has(r.needs) && !rankIgnored:
+		p.Tokens = int(r.Scores.Of(t).Disk)
+		p.Exact = !r.prefixOnly && t.ID != q.Holder
 		p.Expected = p.Tokens
 		if r.prefix != 0 && t.ID == q.Holder {
 			p.Expected = max(p.Tokens, q.Held)

@@ -61,19 +61,23 @@ type Config struct {
 
 // Scorer is safe for concurrent use.
 type Scorer struct {
-	cfg       Config
-	ctx       context.Context
-	seed      maphash.Seed
-	memory    memory
-	lessons   lessons
-	refreshes *budget.Memory // for their bodies and tokens
+	cfg        Config
+	ctx        context.Context
+	seed       maphash.Seed
+	memory     memory
+	turnChecks turnChecks
+	refreshes  *budget.Memory // for their bodies and tokens
 }
 
 // New returns a scorer whose background work ends with ctx.
 func New(ctx context.Context, cfg Config) *Scorer {
 	return &Scorer{
-		cfg: cfg, ctx: ctx, seed: maphash.MakeSeed(), refreshes: budget.New(refreshMemory), lessons: lessons{kinds: recent.New[turnKind, lesson](maxKinds)},
-		memory: memory{limit: cfg.Memory, ranks: recent.New[uint64, uint64](maxTurns), prefixes: map[uint64]*list.Element{}},
+		cfg:        cfg,
+		ctx:        ctx,
+		seed:       maphash.MakeSeed(),
+		refreshes:  budget.New(refreshMemory),
+		turnChecks: turnChecks{kinds: recent.New[turnKind, kindChecks](maxKinds)},
+		memory:     memory{limit: cfg.Memory, ranks: recent.New[uint64, uint64](maxTurns), prefixes: map[uint64]*list.Element{}},
 	}
 }
 
@@ -92,13 +96,14 @@ type pass struct {
 	out      *Result
 	q        *scheduler.Request
 	history  request.History
-	known    recollection
+	known    earlierTurns
 	informed bool // the scores show where the prompt is cached
 }
 
 // Score completes q, drops the targets that cannot hold the prompt, and sets out. The request's ctx must end eventually.
 func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out *Result) {
-	p, unindexed := &pass{Scorer: s, Input: in, out: out, q: q}, 0
+	p := &pass{Scorer: s, Input: in, out: out, q: q}
+	unindexed := 0
 	p.read()
 	if in.Fleet.Unindexed > 0 {
 		unindexed = len(scheduler.Filter(q.Targets, func(t *scheduler.Target) bool { return t.Unindexed }))
@@ -113,44 +118,55 @@ func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out 
 	if tokens == nil {
 		prompt = q.Prompt.Tokens
 	}
-	q.Targets, q.Prompt.MaxOutput = in.Fleet.Fitting(q.Targets, prompt+max(output, 1)), output
+	q.Targets = in.Fleet.Fitting(q.Targets, prompt+max(output, 1))
+	q.Prompt.MaxOutput = output
 	if out.Scores.Known() {
 		q.Credits = out.Scores.Credits
 	}
-	switch home := p.home(); {
-	case home != nil && (!p.informed || out.Basis == Partial):
-		q.Prompt.Home = home.ID
-		p.creditHome(home)
-	case !p.informed:
-		q.Prompt.Conversation = in.Fields.Conversation(in.Path, in.Session)
-		if out.Basis != TokenizerFailed && out.Basis != IndexFailed { // replicas keep agreeing without a memory
-			out.keys = nil
-		}
-	case unindexed > 0:
-		q.Mixed = in.Fields.Conversation(in.Path, in.Session)
-	}
+	p.setAffinity(unindexed > 0)
 	if p.informed && tokens != nil {
 		// The requests of a session need not be turns of a chat, and may share anything.
 		q.Prompt.Previous = policy.Turn{Rank: p.known.rank, Tokens: cmp.Or(p.previousTokens(), len(tokens))}
 	}
 }
 
+// setAffinity keeps the request with its conversation where the scores do not show its cache.
+func (p *pass) setAffinity(someUnindexed bool) {
+	switch home := p.home(); {
+	case home != nil && (!p.informed || p.out.Basis == Partial):
+		p.q.Prompt.Home = home.ID
+		p.creditHome(home)
+	case !p.informed:
+		p.q.Prompt.Conversation = p.Fields.Conversation(p.Path, p.Session)
+		if p.out.Basis != TokenizerFailed && p.out.Basis != IndexFailed { // replicas keep agreeing without a memory
+			p.out.keys = nil
+		}
+	case someUnindexed:
+		p.q.Mixed = p.Fields.Conversation(p.Path, p.Session)
+	}
+}
+
 // read finds the request's earlier turns, and the traits that its tokens depend on.
 func (p *pass) read() {
-	scope, session := p.Client+"\x00"+p.Model.Base+"\x00"+p.Model.Lora, uint64(0)
+	scope := p.Client + "\x00" + p.Model.Base + "\x00" + p.Model.Lora
+	session := uint64(0)
 	if p.Session != "" {
 		session = maphash.String(p.seed, scope+"\x00"+p.Session)
 	}
 	p.history = p.Fields.History(p.Path, p.seed, scope)
-	p.known, p.Media = p.memory.recall(&p.history, session), p.history.Media
+	p.known = p.memory.recall(&p.history, session)
+	p.Media = p.history.Media
 	if p.Media {
-		p.Needs, p.q.Prompt.Tokens = dialect.ScoresMedia, Estimate(p.history.Last().Bytes)
+		p.Needs = dialect.ScoresMedia
+		p.q.Prompt.Tokens = Estimate(p.history.Last().Bytes)
 	}
 	if p.Fields.Truncation() != 0 {
 		p.Needs |= p.Model.Dialects & dialect.Truncates
 	}
-	p.out.memory, p.out.keys = &p.memory, []uint64{p.history.Last().Digest, session}
-	p.out.needs, p.out.native = p.Needs, p.Path == request.GeneratePath
+	p.out.memory = &p.memory
+	p.out.keys = []uint64{p.history.Last().Digest, session}
+	p.out.needs = p.Needs
+	p.out.native = p.Path == request.GeneratePath
 }
 
 // home returns the target that served the conversation last, or nil.
@@ -186,15 +202,22 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 		return nil
 	}
 	hashed := p.remember(tokens)
-	salt, ids := p.Fields.Text("cache_salt"), tokens.IDs
-	// Engines always compute the last token.
-	found := p.query(ctx, client.Query{Lora: p.Model.Lora, Salt: salt, Tokens: ids[:len(ids)-1], Multimodal: tokens.Media, Hashed: hashed, Prefixes: true})
+	salt := p.Fields.Text("cache_salt")
+	ids := tokens.IDs
+	found := p.query(ctx, client.Query{
+		Lora:       p.Model.Lora,
+		Salt:       salt,
+		Tokens:     ids[:len(ids)-1], // engines always compute the last token
+		Multimodal: tokens.Media,
+		Hashed:     hashed,
+		Prefixes:   true,
+	})
 	if found != nil {
 		p.use(found, Cache)
 		unnamed := p.Model.Lora != "" && p.Model.Dialects.Has(dialect.EventsMayOmitAdapters)
 		p.informed = len(found.Runs) > 0 || !found.Partial && !unnamed
 	}
-	if found != nil && p.Media && tokens.Media == nil { // the scores end at the first image
+	if found != nil && p.hasUnlocatedMedia(tokens) { // the scores end at the first image
 		p.use(found, Prefix)
 		p.informed = p.informed && !p.history.OpensWithMedia && p.known.rank == 0
 	}
@@ -204,15 +227,20 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 	return ids
 }
 
+// hasUnlocatedMedia reports whether the prompt has media whose positions the tokenizer did not give.
+func (p *pass) hasUnlocatedMedia(tokens engineapi.Tokens) bool { return p.Media && tokens.Media == nil }
+
 // separateMedia changes a token of each image, because different images have equal tokens. Without
 // their positions, it takes the estimated start of each message that has one.
 func (p *pass) separateMedia(tokens engineapi.Tokens) {
 	for _, m := range tokens.Media {
 		tokens.IDs[m.Offset] = uint32(blockhash.ItemHash([]byte(m.Identifier)))
 	}
+	if !p.hasUnlocatedMedia(tokens) {
+		return
+	}
 	start := 0
-	for i := 0; p.Media && tokens.Media == nil && i < len(p.history.Marks); i++ {
-		m := p.history.Marks[i]
+	for _, m := range p.history.Marks {
 		if m.Media {
 			tokens.IDs[min(start, len(tokens.IDs)-1)] ^= uint32(m.Digest)
 		}
@@ -235,7 +263,9 @@ func (p *pass) query(ctx context.Context, q client.Query) *api.RankScores {
 }
 
 func (p *pass) use(found *api.RankScores, basis string) {
-	p.out.Scores, p.out.Basis, p.out.rough = p.Fleet.Scores(p.Model.Base, found), basis, basis == Prefix
+	p.out.Scores = p.Fleet.Scores(p.Model.Base, found)
+	p.out.Basis = basis
+	p.out.prefixOnly = basis == Prefix
 	if found.Partial {
 		p.out.Basis = Partial
 	} else if found.Stale {

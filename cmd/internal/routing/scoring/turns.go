@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// maxKinds bounds the lessons, which take up to 1 MiB. A forgotten kind is learned again.
+	// maxKinds bounds the checked kinds, which take up to 1 MiB. A forgotten kind is learned again.
 	maxKinds = 1 << 14
 	// sampleEvery is the turns of a trusted kind after which one is checked, unless a refresh has done
 	// so. A kind that rewrote its prefix must keep it as many times in a row to be trusted again.
@@ -27,50 +27,50 @@ type turnKind struct {
 // or at a user or system message. A tool turn without either need not wait once at every replica.
 func (k turnKind) presumed() bool { return k.added == request.Tool && k.open&^request.Tool == 0 }
 
-// lesson is what the tokenized turns of one kind have shown.
-type lesson struct {
-	doubt     uint8 // checks that must still pass; 0 = it keeps the earlier tokens
+// kindChecks is what the checks of one kind of turn have shown.
+type kindChecks struct {
+	required  uint8 // checks that must still pass; 0 = it keeps the earlier tokens
 	unchecked uint8 // turns that were trusted since the last check
 }
 
-// lessons learns which kinds of turn keep the tokens of the earlier prompt. It compares only the
+// turnChecks learns which kinds of turn keep the tokens of the earlier prompt. It compares only the
 // router's own tokenizations, because engines need not report cached tokens.
-type lessons struct {
+type turnChecks struct {
 	mu    sync.Mutex
-	kinds *recent.Map[turnKind, lesson]
+	kinds *recent.Map[turnKind, kindChecks]
 }
 
 // keeps reports whether the kind is trusted to keep the earlier tokens, and whether it was seen at all.
-func (l *lessons) keeps(k turnKind) (keeps, seen bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	x, seen := l.kinds.Get(k)
-	return (seen || k.presumed()) && x.doubt == 0, seen
+func (c *turnChecks) keeps(k turnKind) (keeps, seen bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	x, seen := c.kinds.Get(k)
+	return (seen || k.presumed()) && x.required == 0, seen
 }
 
 // trusted counts a turn that was not tokenized, and reports whether a check is due.
-func (l *lessons) trusted(k turnKind) (due bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	x, seen := l.kinds.Get(k)
+func (c *turnChecks) trusted(k turnKind) (due bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	x, seen := c.kinds.Get(k)
 	x.unchecked = (x.unchecked + 1) % sampleEvery
 	if seen {
-		l.kinds.Put(k, x)
+		c.kinds.Put(k, x)
 	}
 	return !seen || x.unchecked == 0
 }
 
-// checked records whether a turn kept the earlier tokens, and reports whether the kind was in doubt before.
-func (l *lessons) checked(k turnKind, kept bool) (doubted bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	x, _ := l.kinds.Get(k)
-	next := lesson{doubt: sampleEvery}
+// checked records whether a turn kept the earlier tokens, and reports whether the kind was distrusted before.
+func (c *turnChecks) checked(k turnKind, kept bool) (distrusted bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	x, _ := c.kinds.Get(k)
+	next := kindChecks{required: sampleEvery}
 	if kept {
-		next.doubt = max(x.doubt, 1) - 1
+		next.required = max(x.required, 1) - 1
 	}
-	l.kinds.Put(k, next)
-	return x.doubt > 0
+	c.kinds.Put(k, next)
+	return x.required > 0
 }
 
 // kind returns the kind of the messages after the remembered prefix.
@@ -82,9 +82,9 @@ func (p *pass) kind() turnKind {
 // are credited to their rank too, so it must not be known to rewrite those either.
 func (p *pass) appends() bool {
 	k := p.kind()
-	keepsPrefix, _ := p.lessons.keeps(k)
+	keepsPrefix, _ := p.turnChecks.keeps(k)
 	k.open = p.history.Previous().Open
-	keepsRest, seen := p.lessons.keeps(k)
+	keepsRest, seen := p.turnChecks.keeps(k)
 	return keepsPrefix && (keepsRest || !seen)
 }
 
@@ -100,7 +100,8 @@ func (p *pass) learn(now *prefix, tokens []uint32) {
 	}
 	kept := same == len(old.hashes) && len(tokens) >= old.tokens-templateTail && old.rest == old.restOf(tokens)
 	// A single rewrite may be a new date. A client's own template is not the operator's to fix.
-	if doubted := p.lessons.checked(p.kind(), kept); doubted && same+1 < len(old.hashes) && !p.Fields.HasAny("chat_template") {
+	distrusted := p.turnChecks.checked(p.kind(), kept)
+	if distrusted && same+1 < len(old.hashes) && !p.Fields.HasAny("chat_template") {
 		p.cfg.Rewritten(p.Model.Base, describe(p.known.added))
 	}
 }

@@ -7,7 +7,7 @@ import (
 )
 
 func TestOnlyPlainToolTurnsAreTrustedUntilTheirFirstCheck(t *testing.T) {
-	l := &New(t.Context(), Config{}).lessons
+	l := &New(t.Context(), Config{}).turnChecks
 	for _, k := range []turnKind{
 		{added: request.Tool | request.User}, {added: request.Tool | request.System}, {added: request.Answer},
 		{open: request.Tool | request.Reasoning, added: request.Tool},

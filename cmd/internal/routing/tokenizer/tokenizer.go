@@ -24,15 +24,18 @@ const (
 	maxAttempts = 3
 	// A second tokenizer is asked after hedgeDelay plus hedgePerByte for each byte of the request.
 	// Tokenizing 32 KB takes vLLM about 25 ms.
-	hedgeDelay, hedgePerByte = 100 * time.Millisecond, 2 * time.Microsecond
-	backgroundTimeouts       = 15
+	hedgeDelay   = 100 * time.Millisecond
+	hedgePerByte = 2 * time.Microsecond
+	// backgroundTimeouts is the number of timeouts given to a job for which no request waits.
+	backgroundTimeouts = 15
 	// slowFor is how long a slow or failing tokenizer is a last resort.
 	slowFor = 10 * time.Second
 	// After timeoutsToSkip timeouts in a row, a tokenizer gets one request in each slowFor.
 	timeoutsToSkip = 3
 	// The search for a tokenizer begins at one engine for turnsPerEngine requests, which reuse a
 	// connection. It accepts a busy one after maxSearch engines.
-	turnsPerEngine, maxSearch = 16, 128
+	turnsPerEngine = 16
+	maxSearch      = 128
 	// traitsFor is how long a fact about an engine's routes is trusted.
 	traitsFor = time.Minute
 )
@@ -50,11 +53,18 @@ type Pool struct {
 
 // New returns a pool that gives up on a request after timeout.
 func New(dedicated []*upstream.Engine, timeout time.Duration) *Pool {
-	// Replicas begin at different engines.
-	return &Pool{Dedicated: dedicated, timeout: timeout, began: time.Now(), servers: map[*upstream.Engine]*server{}, turn: uint64(rand.Uint32()) * turnsPerEngine}
+	return &Pool{
+		Dedicated: dedicated,
+		timeout:   timeout,
+		began:     time.Now(),
+		servers:   map[*upstream.Engine]*server{},
+		turn:      uint64(rand.Uint32()) * turnsPerEngine, // replicas begin at different engines
+	}
 }
 
 func (p *Pool) now() time.Duration { return time.Since(p.began) }
+
+func (p *Pool) markSlow(e *server) { e.slowUntil.Store(int64(p.now() + slowFor)) }
 
 // server is what is known about an engine as a tokenizer.
 type server struct {
@@ -145,7 +155,9 @@ func (p *Pool) askTokenizers(ctx context.Context, job Job) (engineapi.Tokens, er
 		tokens engineapi.Tokens
 		err    error
 	}
-	results, asked, running := make(chan result, maxAttempts), []*server(nil), 0
+	results := make(chan result, maxAttempts)
+	var asked []*server
+	running := 0
 	hedge := time.NewTimer(time.Hour)
 	defer hedge.Stop()
 	ask := func(worst fitness, dedicated bool) {
@@ -154,7 +166,8 @@ func (p *Pool) askTokenizers(ctx context.Context, job Job) (engineapi.Tokens, er
 		if e == nil {
 			return
 		}
-		asked, running = append(asked, e), running+1
+		asked = append(asked, e)
+		running++
 		if !job.Media {
 			hedge.Reset(hedgeDelay + time.Duration(job.Bytes)*hedgePerByte)
 		}
@@ -165,18 +178,20 @@ func (p *Pool) askTokenizers(ctx context.Context, job Job) (engineapi.Tokens, er
 		}()
 	}
 	err := errNoTokenizer
-	for ask(slow, true); running > 0; {
+	ask(slow, true)
+	for running > 0 {
 		select {
 		case <-hedge.C:
 			late := asked[len(asked)-1]
-			late.slowUntil.Store(int64(p.now() + slowFor))
+			p.markSlow(late)
 			// If every engine is slow or busy, asking a second one only adds to their load.
 			ask(idle, true)
 			if late.dedicated && late == asked[len(asked)-1] {
 				ask(slow, false)
 			}
 		case r := <-results:
-			running, err = running-1, r.err
+			running--
+			err = r.err
 			switch t := r.engine; {
 			case err == nil:
 				t.slowUntil.Store(0)
@@ -185,15 +200,15 @@ func (p *Pool) askTokenizers(ctx context.Context, job Job) (engineapi.Tokens, er
 			case ctx.Err() != nil:
 				// A render route downloads media, which may be what is slow.
 				if context.Cause(ctx) == errNoTokenizer && !job.Media {
-					t.slowUntil.Store(int64(p.now() + slowFor))
+					p.markSlow(t)
 					t.timeouts.Add(1)
 				}
 			case errors.Is(err, engineapi.ErrTooManyTokens):
 				return engineapi.Tokens{}, request.ErrNoPrompt
 			case !errors.Is(err, request.ErrNoPrompt) && upstream.Unhealthy(err):
-				t.slowUntil.Store(int64(p.now() + slowFor))
+				p.markSlow(t)
 				ask(slow, true)
-			case r.engine.dedicated: // it may lack a route, a key or a model that the engines have
+			case t.dedicated: // it may lack a route, a key or a model that the engines have
 				ask(slow, false)
 			default:
 				return engineapi.Tokens{}, err // another engine would say the same
@@ -237,15 +252,17 @@ func (p *Pool) nextTokenizer(job Job, asked []*server, worst fitness, dedicated 
 		return nil
 	}
 	var best *server
-	now, bestFitness := p.now(), worst+1
+	now := p.now()
+	bestFitness := worst + 1
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	consider := func(engine *upstream.Engine) {
 		e := p.serverLocked(engine)
 		f := e.fitness(job, now)
-		better := f < bestFitness || f == bestFitness && best != nil && e.running.Load() < best.running.Load()
-		if better && !slices.Contains(asked, e) {
-			best, bestFitness = e, f
+		lessBusy := f == bestFitness && best != nil && e.running.Load() < best.running.Load()
+		if (f < bestFitness || lessBusy) && !slices.Contains(asked, e) {
+			best = e
+			bestFitness = f
 		}
 	}
 	p.turn++
@@ -255,7 +272,11 @@ func (p *Pool) nextTokenizer(job Job, asked []*server, worst fitness, dedicated 
 		}
 	}
 	if targets := job.Model.Targets; best == nil || bestFitness > busy {
-		for i := 0; i < len(targets) && bestFitness != idle && (i < maxSearch || bestFitness > busy); i++ {
+		for i := range targets {
+			goodEnough := bestFitness == idle || i >= maxSearch && bestFitness <= busy
+			if goodEnough {
+				break
+			}
 			if t := targets[(p.turn/turnsPerEngine+uint64(i))%uint64(len(targets))]; !t.Draining {
 				consider(t.Engine)
 			}
@@ -273,7 +294,8 @@ func (p *Pool) nextTokenizer(job Job, asked []*server, worst fitness, dedicated 
 
 // tokenize prefers the engine's render route, which shares the code of its inference route.
 func (e *server) tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
-	server, f := e.API(job.Authorization), job.Fields
+	server := e.API(job.Authorization)
+	f := job.Fields
 	server.Reserve = job.Reserve
 	name := job.Model.Base
 	if !e.Lists(name) { // a worker may be registered under a name that its engine does not serve
@@ -293,7 +315,8 @@ func (e *server) tokenize(ctx context.Context, job Job) (engineapi.Tokens, error
 	if job.Path == request.ResponsesPath || job.Path == request.MessagesPath {
 		return engineapi.Tokens{}, request.ErrNoPrompt
 	}
-	withoutTools := f["tool_choice"].Str == "none" && f.HasAny("tools") && e.Dialect().Has(dialect.MayDropTools) && excludesUnusedTools(ctx, e, server, name)
+	toolsUnused := f["tool_choice"].Str == "none" && f.HasAny("tools")
+	withoutTools := toolsUnused && e.Dialect().Has(dialect.MayDropTools) && excludesUnusedTools(ctx, e, server, name)
 	tokens, err := server.Tokenize(ctx, f.TokenizeBody(job.Path, name, e.Dialect(), withoutTools))
 	if err != nil {
 		return engineapi.Tokens{}, err

@@ -21,7 +21,8 @@ import (
 
 // tokenizerFleet has an engine for each context length.
 func tokenizerFleet(contexts ...int) (*Pool, Job) {
-	m, ctx := fleet.Model{Context: slices.Max(contexts)}, context.Background()
+	m := fleet.Model{Context: slices.Max(contexts)}
+	ctx := context.Background()
 	for _, context := range contexts {
 		e := upstream.New(ctx, &url.URL{}, nil)
 		e.SetModels([]engineapi.Model{{ID: "m", MaxTokens: context}})
@@ -81,7 +82,9 @@ func TestOnlyTextIsHedgedAndOnlyOnIdleEngines(t *testing.T) {
 		"text": {Job{}, 1, 3}, "media": {Job{Media: true}, 1, 1}, "a burst": {Job{}, 8, 8}, "refreshes": {Job{Background: true}, 8, 4},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			p, servers, job := New(nil, 2*time.Second), new(slowServers), c.job
+			p := New(nil, 2*time.Second)
+			servers := new(slowServers)
+			job := c.job
 			job.Path = request.ChatPath
 			for range 4 {
 				job.Model.Targets = append(job.Model.Targets, &scheduler.Target{Engine: upstream.New(t.Context(), &url.URL{}, &upstream.Config{Transport: servers})})

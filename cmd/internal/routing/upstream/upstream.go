@@ -51,12 +51,12 @@ type Engine struct {
 	cards   atomic.Pointer[[]engineapi.Model]
 	address atomic.Pointer[netip.AddrPort]
 	listing atomic.Bool
-	// For dialect.SlowHealth: it lacks /ready, its /health is being asked, and that failed last time.
-	noReady, asking, healthFailed atomic.Bool
-	// A sidecar may answer /health for a dead engine. It shows by a Server header that differs from
+	// For dialect.SlowHealth: it lacks /ready, a call of its /health is under way, and that failed last time.
+	noReady, checkingHealth, healthFailed atomic.Bool
+	// A sidecar may respond to /health for a dead engine. It shows by a Server header that differs from
 	// that of the model list, or by a gateway's error in place of the list.
-	listServer atomic.Pointer[string]
-	listCutOff atomic.Bool
+	listServer       atomic.Pointer[string]
+	listGatewayError atomic.Bool
 	// For dialect.ReportsRole. /server_info waits for the engine's scheduler, so it is not polled.
 	outForRole atomic.Pointer[string]
 	roleKnown  atomic.Bool
@@ -137,12 +137,16 @@ func (e *Engine) List() {
 	}
 	before := e.Models()
 	e.SetModels(cards)
-	if !slices.EqualFunc(before, cards, func(a, b engineapi.Model) bool {
-		return a.ID == b.ID && a.Parent == b.Parent && a.Owner == b.Owner && a.MaxTokens == b.MaxTokens
-	}) {
+	if !slices.EqualFunc(before, cards, routedAlike) {
 		e.cfg.Relisted(e, len(before) == 0)
 	}
 	e.readRole(ctx)
+}
+
+// routedAlike reports whether two entries of a model list agree in the fields that decide routing.
+func routedAlike(a, b engineapi.Model) bool {
+	sameModel := a.ID == b.ID && a.Parent == b.Parent
+	return sameModel && a.Owner == b.Owner && a.MaxTokens == b.MaxTokens
 }
 
 func (e *Engine) models(ctx context.Context) ([]engineapi.Model, error) {
@@ -150,10 +154,10 @@ func (e *Engine) models(ctx context.Context) ([]engineapi.Model, error) {
 	server.Server = new(string)
 	cards, err := server.Models(ctx)
 	if status := engineapi.StatusOf(err); status == http.StatusBadGateway || status == http.StatusServiceUnavailable {
-		e.listCutOff.Store(true)
+		e.listGatewayError.Store(true)
 	} else if !Unhealthy(err) {
 		e.listServer.Store(server.Server)
-		e.listCutOff.Store(false)
+		e.listGatewayError.Store(false)
 	}
 	return cards, err
 }
@@ -178,7 +182,8 @@ func (e *Engine) readRole(ctx context.Context) {
 		out = roles.Out(role, e.cfg.ClientsPair)
 		e.roleKnown.Store(out == "")
 	}
-	if before := e.outForRole.Swap(&out); out != *cmp.Or(before, new(string)) {
+	before := e.outForRole.Swap(&out)
+	if out != *cmp.Or(before, new(string)) {
 		e.cfg.Relisted(e, false)
 	}
 }
@@ -208,9 +213,9 @@ func (e *Engine) probe(thorough bool) error {
 		}
 		e.noReady.Store(true)
 	}
-	if (thorough || e.healthFailed.Load()) && e.asking.CompareAndSwap(false, true) {
+	if (thorough || e.healthFailed.Load()) && e.checkingHealth.CompareAndSwap(false, true) {
 		go func() {
-			defer e.asking.Store(false)
+			defer e.checkingHealth.Store(false)
 			e.healthFailed.Store(Unhealthy(e.check("/health", generateTimeouts)))
 		}()
 	}
@@ -220,14 +225,15 @@ func (e *Engine) probe(thorough bool) error {
 	return errors.New("GET /health failed")
 }
 
-// checkHealth also reads the model list if a sidecar may have answered, since it passes that on.
+// checkHealth also reads the model list if a sidecar may have responded, since it passes that on.
 func (e *Engine) checkHealth() error {
 	ctx, cancel := context.WithTimeout(e.Context, e.cfg.ProbeTimeout)
 	defer cancel()
 	server := e.API(e.cfg.Authorization)
 	server.Server = new(string)
 	err := server.Check(ctx, "/health", nil)
-	if sidecar := e.listCutOff.Load() || *cmp.Or(e.listServer.Load(), server.Server) != *server.Server; sidecar && !Unhealthy(err) {
+	sidecar := e.listGatewayError.Load() || *cmp.Or(e.listServer.Load(), server.Server) != *server.Server
+	if sidecar && !Unhealthy(err) {
 		_, err = e.models(ctx)
 	}
 	return err
@@ -253,7 +259,8 @@ func (e *Engine) Test(model, rankHeader string) error {
 	if rankHeader != "" {
 		server.Header = http.Header{RankHeader: {rankHeader}}
 	}
-	text, err := server.Fetch(ctx, request.CompletionsPath, map[string]any{"model": cmp.Or(e.BaseModel().ID, model), "prompt": "a", "max_tokens": 1})
+	body := map[string]any{"model": cmp.Or(e.BaseModel().ID, model), "prompt": "a", "max_tokens": 1}
+	text, err := server.Fetch(ctx, request.CompletionsPath, body)
 	var s scan.Scanner
 	s.Write(text)
 	if status := cmp.Or(s.Status, engineapi.StatusOf(err)); status != 0 {
