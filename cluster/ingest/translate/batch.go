@@ -42,9 +42,11 @@ func (m *blockMap) undoEnter(keys []uint64, blocks []probe) {
 // reinsert enters blocks into a new table in batches, so that it can use the batch kernels.
 func (m *blockMap) reinsert(each func(add func(id uint32))) {
 	var keys [128]uint64
-	blocks, n := m.scratch.probes(len(keys)), 0
+	blocks := m.scratch.probes(len(keys))
+	n := 0
 	each(func(id uint32) {
-		keys[n], blocks[n].id = m.key(id), id
+		keys[n] = m.key(id)
+		blocks[n].id = id
 		n++
 		if n == len(keys) {
 			m.enter(keys[:], blocks)

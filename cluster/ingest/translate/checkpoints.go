@@ -155,7 +155,8 @@ func (y *hybrid) nextState(n node, col column, count uint8, above state) state {
 	// A further full-attention group may hold a partial block, which does not end the streak.
 	if s.count == 0 || !atEnd && group.Window == WholePrefix {
 		if !atEnd && above.streak > 0 {
-			s.offset, s.streak = above.offset+1, above.streak
+			s.offset = above.offset + 1
+			s.streak = above.streak
 		}
 		return s
 	}
@@ -192,7 +193,8 @@ func (t *Translator) setCheckpoints(n node) {
 	}
 	for tier := range indexer.Tier(2) {
 		complete := tiers.Has(tier) && len(y.groups) > 0 && windows[tier] == len(y.groups)
-		if complete != tiers.Has(checkpointOf[tier]) && !(complete && y.inherited) {
+		withheld := complete && y.inherited
+		if complete != tiers.Has(checkpointOf[tier]) && !withheld {
 			t.setTier(n, checkpointOf[tier], complete)
 		}
 	}

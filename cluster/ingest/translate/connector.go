@@ -55,7 +55,9 @@ func (k *keyedRoots) add(s *Store) {
 // ambiguous reports whether a Keyless root store may have omitted its namespace.
 func (k *keyedRoots) ambiguous(s *Store) bool {
 	kinds := k.all | k.blocks[rootKey(s)]
-	return kinds&keyedBySalt != 0 && s.Salt == "" || kinds&keyedByLora != 0 && s.Lora == ""
+	mayLackSalt := kinds&keyedBySalt != 0 && s.Salt == ""
+	mayLackLora := kinds&keyedByLora != 0 && s.Lora == ""
+	return mayLackSalt || mayLackLora
 }
 
 func rootKey(s *Store) uint64 {
@@ -69,15 +71,21 @@ func rootKey(s *Store) uint64 {
 // as a placeholder, which only claims the tier for known hashes.
 func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 	ids := t.lookupAll(s.Engines)
-	known, loose := false, s.HasParent && t.isLoose(s.Parent)
+	known := false
+	loose := s.HasParent && t.isLoose(s.Parent)
 	for i, id := range ids {
-		if id != 0 && !known && at.kind == atRoot {
+		if id == 0 {
+			continue
+		}
+		if !known && at.kind == atRoot {
 			at.ns = t.runOf(id).ns
 		}
-		known, loose = known || id != 0, loose || id != 0 && t.isLoose(s.Engines[i])
+		known = true
+		loose = loose || t.isLoose(s.Engines[i])
 	}
+	newRoot := at.kind == atRoot && !known
 	switch {
-	case at.kind == atRoot && !known && s.Keyless && t.keyed.ambiguous(s):
+	case newRoot && s.Keyless && t.keyed.ambiguous(s):
 		out.Uncredited = len(ids)
 	case t.heir != nil && t.storeIsApplied(s, at, ids):
 		t.replayAppliedStore(s, at, ids, out)
@@ -86,6 +94,11 @@ func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 	default:
 		t.apply(s, at, ids, nil, out)
 	}
+}
+
+// mayRelocate reports whether a lower tier may have misplaced blocks of a device store without contradicting it.
+func (t *Translator) mayRelocate(s *Store, at place, ids []uint32) bool {
+	return s.Content.Multimodal != nil || t.inOtherPartition(s, at, ids)
 }
 
 // inOtherPartition reports whether some of a store's blocks are mapped outside its partition. That is the only sign
@@ -107,7 +120,8 @@ func (t *Translator) inOtherPartition(s *Store, at place, ids []uint32) bool {
 func (t *Translator) yieldToDevice(s *Store, ids []uint32) (dropped []looseBlock) {
 	for i, h := range s.Engines {
 		if ids[i] != 0 && !t.blocks.tiers(ids[i]).Has(indexer.Device) {
-			dropped, ids[i] = append(dropped, t.dropLoose(h, ids[i])), 0
+			dropped = append(dropped, t.dropLoose(h, ids[i]))
+			ids[i] = 0
 		} else if o, ok := t.pool.get(h); ok && !o.tiers.Has(indexer.Device) {
 			dropped = append(dropped, looseBlock{h, o.tiers})
 			t.pool.remove(h)

@@ -11,50 +11,69 @@ func (t *Translator) contradiction(s *Store, at place, ids []uint32) string {
 	if t.scratch.duplicate(keys, t.blocks.mul) {
 		return "a hash occurs twice"
 	}
-	known := at.kind == atRoot || at.id != 0 // the path so far is known
-	ns, prev := at.ns, at.id
-	tag := t.tagAt(at)
-	above, hasAbove := s.Parent, s.HasParent
+	path := eventPath{
+		known:   at.kind == atRoot || at.id != 0,
+		ns:      at.ns,
+		tag:     t.tagAt(at),
+		id:      at.id,
+		hash:    s.Parent,
+		hasHash: s.HasParent,
+	}
 	for i, h := range s.Engines {
-		if id := ids[i]; id != 0 {
-			if why := t.mappedElsewhere(s, id, known, ns, prev, tag, above, hasAbove); why != "" {
+		id := ids[i]
+		if id != 0 {
+			if why := t.mappedElsewhere(s, id, &path); why != "" {
 				return why
 			}
-			known, ns, tag, prev = true, t.runOf(id).ns, t.blocks.tag(id), id
+			path.known = true
+			path.ns = t.runOf(id).ns
+			path.tag = t.blocks.tag(id)
 		} else {
 			if o, ok := t.pool.get(h); ok {
-				if !hasAbove || o.parent != above {
+				if !path.endsIn(o.parent) {
 					return "an orphan gets another parent"
 				}
 				if g := o.group; differ(g.lora, s.Lora) || differ(g.salt, s.Salt) {
 					return "an orphan gets another namespace"
 				}
 			}
-			tag, prev = mixTag(tag, h), 0
+			path.tag = mixTag(path.tag, h)
 		}
-		above, hasAbove = h, true
+		path.id = id
+		path.hash = h
+		path.hasHash = true
 	}
 	return ""
 }
 
-// mappedElsewhere returns the reason why block id cannot be at its position in the event, or "". known reports
-// whether the path before that position is known, and ns and tag are then its namespace and path tag. prev is
-// the preceding block if it is mapped, and above is the preceding hash.
-func (t *Translator) mappedElsewhere(s *Store, id uint32, known bool, ns, prev uint32, tag uint16, above uint64, hasAbove bool) string {
+// eventPath is the path that precedes one block of an event.
+type eventPath struct {
+	known   bool   // ns and tag are valid
+	ns      uint32 // namespace
+	tag     uint16 // path tag
+	id      uint32 // its last block; 0 = not mapped
+	hash    uint64 // engine hash of that block
+	hasHash bool   // false at the root
+}
+
+func (p *eventPath) endsIn(h uint64) bool { return p.hasHash && p.hash == h }
+
+// mappedElsewhere returns the reason why block id cannot continue the path, or "".
+func (t *Translator) mappedElsewhere(s *Store, id uint32, path *eventPath) string {
 	rec := t.runOf(id)
-	if !known {
+	if !path.known {
 		if !t.namespaces.agrees(rec.ns, s.Lora, s.Salt) {
 			return "a mapped hash is stored in another namespace"
 		}
 		return ""
 	}
-	if t.blocks.follows(prev, id) {
+	if t.blocks.follows(path.id, id) {
 		return "" // consecutive names of one run are on the same path
 	}
 	// If the predecessor is in the same unit, its hash can be compared exactly. In all cases the namespace and
 	// the path tag must match.
-	if id&3 != 0 && (!hasAbove || t.blocks.key(id-1) != above) ||
-		rec.ns != ns || t.blocks.tag(id) != mixTag(tag, t.blocks.key(id)) {
+	otherParent := id&3 != 0 && !path.endsIn(t.blocks.key(id-1))
+	if otherParent || rec.ns != path.ns || t.blocks.tag(id) != mixTag(path.tag, t.blocks.key(id)) {
 		return "a mapped hash is stored on another path"
 	}
 	return ""

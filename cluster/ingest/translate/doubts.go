@@ -29,7 +29,10 @@ type doubts struct {
 }
 
 func (t *Translator) recordsDoubts() bool {
-	return t.ledger != nil && t.hybrid != nil && !t.hybrid.pathOnly && t.cfg.PersistDoubts != nil && t.cfg.PersistDoubts()
+	if t.ledger == nil || t.hybrid == nil || t.hybrid.pathOnly {
+		return false
+	}
+	return t.cfg.PersistDoubts != nil && t.cfg.PersistDoubts()
 }
 
 // doubt marks the hashes of an uncounted root store, and prepares their doubts.
@@ -37,19 +40,25 @@ func (t *Translator) doubt(engines []uint64) {
 	if len(engines) == 0 {
 		return
 	}
-	d, record := &t.doubts, t.recordsDoubts()
+	d := &t.doubts
+	record := t.recordsDoubts()
 	wanted := []uint64{engines[0]}
 	for i, h := range engines {
 		t.copies.filter(h)
-		if _, known := d.parts[h]; record && !known && i > 0 && !t.copies.unrecorded {
+		if i == 0 || !record || t.copies.unrecorded {
+			continue
+		}
+		if _, known := d.parts[h]; !known {
 			wanted = append(wanted, h)
 		}
 	}
 	if !record || len(d.parts)+d.queued+len(wanted) > maxDoubts {
-		t.copies.unrecorded, wanted = true, wanted[:1]
+		t.copies.unrecorded = true
+		wanted = wanted[:1]
 	}
 	if record && len(d.parts)+d.queued < 2*maxDoubts {
-		d.pending, d.queued = append(d.pending, wanted), d.queued+len(wanted)
+		d.pending = append(d.pending, wanted)
+		d.queued += len(wanted)
 	}
 }
 
@@ -60,7 +69,8 @@ func (t *Translator) placeDoubts() {
 	d.pending = slices.DeleteFunc(d.pending, func(engines []uint64) bool {
 		part, known := d.parts[engines[0]]
 		if id := t.blocks.find(engines[0]); id != 0 {
-			part, known = t.runOf(id).part, true
+			part = t.runOf(id).part
+			known = true
 		}
 		switch {
 		case !known:
@@ -91,13 +101,16 @@ func (t *Translator) dropDoubts() {
 	for h := range t.doubts.parts {
 		t.ledger.touch(h)
 	}
-	t.doubts, t.copies.unrecorded = doubts{}, t.copies.uncounted != nil
+	t.doubts = doubts{}
+	t.copies.unrecorded = t.copies.uncounted != nil
 }
 
 // wantedDoubt appends the doubt that a hash needs, if any. recorded is true if its counts are recorded.
 func (t *Translator) wantedDoubt(dst []newRecord, h uint64, recorded bool) []newRecord {
 	part, wanted := t.doubts.parts[h]
-	if had := t.ledger.records[h]; !wanted && !recorded && len(had) > 0 && t.recordsDoubts() {
+	had := t.ledger.records[h]
+	losesRecords := !recorded && len(had) > 0
+	if !wanted && losesRecords && t.recordsDoubts() {
 		part = had[0].part
 		wanted = t.hybrid.heldIn(node{hash: h}, indexer.Device)
 	}

@@ -27,7 +27,8 @@ const (
 	// maxUnplaced limits the hashes that these groups hold but that are not mapped.
 	maxUnplaced = 1 << 18
 	// unplacedBytes and forkBytes estimate the memory of such a hash and of a fork.
-	unplacedBytes, forkBytes = 32, 80
+	unplacedBytes = 32
+	forkBytes     = 80
 )
 
 // hybrid tracks which blocks the sliding-window and Mamba groups hold. From that it derives the checkpoints,
@@ -148,7 +149,10 @@ func (t *Translator) SetHybrid(pathOnly bool) {
 // earlier release may have. It must be called before the first AddGroup after Inherit.
 func (t *Translator) Untracked(id uint16) bool {
 	y := t.hybrid
-	return y != nil && y.inherited && y.group(id) < 0 && t.stats.Held[indexer.DeviceCheckpoint] > 0
+	if y == nil || !y.inherited {
+		return false
+	}
+	return y.group(id) < 0 && t.stats.Held[indexer.DeviceCheckpoint] > 0
 }
 
 // AddGroup adds a group to a hybrid slot. From then on, a checkpoint also requires that group. AddGroup
@@ -166,7 +170,8 @@ func (y *hybrid) add(g Group) bool {
 	if i := y.group(g.ID); i >= 0 {
 		return y.groups[i] == g
 	}
-	if y == nil || g.Window == 0 || g.Split > 0 && g.Span > 0 || len(y.groups) == MaxGroups {
+	valid := g.Window > 0 && (g.Split == 0 || g.Span == 0)
+	if y == nil || !valid || len(y.groups) == MaxGroups {
 		return false
 	}
 	y.groups = append(y.groups, g)
@@ -236,8 +241,9 @@ func (t *Translator) changePieces(key pieceKey, tier indexer.Tier, change func(u
 
 // clearGroups applies a clear to the groups. dropped reports whether the clear removed any mapped blocks.
 func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
-	y, mask := t.hybrid, tier.Mask()
-	if y == nil || !dropped && !(mask.Has(indexer.Device) && y.held[indexer.Device] > 0) && !(mask.Has(indexer.Host) && y.held[indexer.Host] > 0) {
+	y := t.hybrid
+	mask := tier.Mask()
+	if y == nil || !dropped && !y.holdsAny(mask) {
 		return
 	}
 	y.markAll()
@@ -250,10 +256,18 @@ func (t *Translator) clearGroups(tier indexer.Tier, dropped bool) {
 	t.flushRanges()
 }
 
+// holdsAny reports whether some group holds a block in one of the tiers.
+func (y *hybrid) holdsAny(tiers indexer.TierMask) bool {
+	onDevice := tiers.Has(indexer.Device) && y.held[indexer.Device] > 0
+	onHost := tiers.Has(indexer.Host) && y.held[indexer.Host] > 0
+	return onDevice || onHost
+}
+
 // inheritState restores the count of a group from a ledger record.
 func (t *Translator) inheritState(h uint64, c countRecord) bool {
 	y := t.inheritHybrid()
-	if c.tier > indexer.Host || len(y.groups) > 0 && y.pathOnly != c.pathOnly || !y.add(c.group) {
+	otherMode := len(y.groups) > 0 && y.pathOnly != c.pathOnly
+	if c.tier > indexer.Host || otherMode || !y.add(c.group) {
 		return false
 	}
 	y.pathOnly = c.pathOnly

@@ -110,7 +110,10 @@ func (t *Translator) Inherit(parts []Inherited) (blocks, loose int, err error) {
 	return t.blocks.len(), len(t.loose), nil
 }
 
-func (t *Translator) useScratch(s *Scratch) { t.scratch, t.blocks.scratch = s, s }
+func (t *Translator) useScratch(s *Scratch) {
+	t.scratch = s
+	t.blocks.scratch = s
+}
 
 // sizeFor allocates the table once. Doubling would take longer, and leave it up to twice as large.
 func (t *Translator) sizeFor(parts []Inherited) {
@@ -195,20 +198,22 @@ func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 		t.keyed.all |= keyedBySalt // a dump lacks the tokens needed to identify the salted roots
 	}
 	b := inheritedRun{
-		run: t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: ns, extent: indexer.MaxRunLength}),
-		tag: mark.Tag, known: mark.Set,
+		run:   t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: ns, extent: indexer.MaxRunLength}),
+		tag:   mark.Tag,
+		known: mark.Set,
 	}
 	b.rec = t.runs.at(b.run)
-	b.rec.hasParent, b.rec.parent = !of[0].Parent.Root, of[0].Parent.Engine
+	b.rec.hasParent = !of[0].Parent.Root
+	b.rec.parent = of[0].Parent.Engine
 	t.parts.list[part].runs++
 	t.runs.live++
 	end := 0 // end of the previous stretch
 	for i := range of {
 		st := &of[i]
 		n := len(st.Engines)
+		validTiers := st.Tiers != 0 && st.Tiers < 1<<indexer.NumTiers
 		switch {
-		case n == 0 || n != len(st.Locals) || int(st.Start) < end || int(st.Start)+n > indexer.MaxRunLength ||
-			st.Tiers == 0 || st.Tiers >= 1<<indexer.NumTiers || st.Mark != mark:
+		case !liesWithin(st, end, indexer.MaxRunLength) || !validTiers || st.Mark != mark:
 			return fmt.Errorf("stretch of %d names at %d", n, st.Start)
 		case t.blocks.len()+n > maxHeld:
 			return errors.New("too many blocks")
@@ -220,6 +225,15 @@ func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 		}
 	}
 	return nil
+}
+
+// liesWithin reports whether a stretch has blocks, each with both hashes, and only at the positions [from, to).
+func liesWithin(st *indexer.Stretch, from, to int) bool {
+	n := len(st.Engines)
+	if n == 0 || n != len(st.Locals) {
+		return false
+	}
+	return int(st.Start) >= from && int(st.Start)+n <= to
 }
 
 // inheritedRun is the state of a run while Inherit rebuilds it. The run gets the maximum length so that no
@@ -244,7 +258,8 @@ func (t *Translator) inheritNames(b *inheritedRun, st *indexer.Stretch) bool {
 		for i, h := range hashes {
 			off := uint32(pos & 3)
 			if base := pos&^3 + 1; b.base != base {
-				b.unit, b.base = m.allocUnit(), base
+				b.unit = m.allocUnit()
+				b.base = base
 				*m.unit(b.unit) = [unitWords]uint64{packUnit(b.run, pos, b.tag)}
 				b.rec.extent += oneUnit
 			}
@@ -331,7 +346,8 @@ func (t *Translator) replayAppliedStore(s *Store, at place, ids []uint32, out *O
 		} else {
 			j++
 		}
-		parent, i = s.Engines[j-1], j
+		parent = s.Engines[j-1]
+		i = j
 	}
 	out.Settled -= out.Orphaned
 }
@@ -355,4 +371,24 @@ func (t *Translator) clearUnapplied(tier indexer.Tier) (n int) {
 	t.clearCopies(tier)
 	t.blocks.fit()
 	return n
+}
+
+// checkInherited checks the conditions on dumps that involve more than one run.
+func (t *Translator) checkInherited(parts []Inherited) error {
+	notHybrid := func(s indexer.Stretch) bool {
+		return s.Anchor != indexer.HybridAnchor && s.Anchor != indexer.LedgerAnchor
+	}
+	for _, p := range parts {
+		if t.hybrid != nil && slices.ContainsFunc(p.Stretches, notHybrid) {
+			return errors.New("it holds blocks of both a hybrid and a full-attention model")
+		}
+	}
+	if t.ledger == nil {
+		return nil
+	}
+	if err := t.checkLedger(); err != nil {
+		return err
+	}
+	t.ledger.dirty = nil
+	return nil
 }

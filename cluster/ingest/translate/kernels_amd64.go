@@ -82,7 +82,8 @@ func (m *blockMap) locate(keys []uint64, blocks []probe) {
 	}
 	if n := len(keys) &^ 7; m.scratch.kernel == kernelAVX512 && n > 0 {
 		locateAVX512(&keys[0], &blocks[0], n, &m.table[0], m.buckets, m.mul, m.tagMask)
-		keys, blocks = keys[n:], blocks[n:]
+		keys = keys[n:]
+		blocks = blocks[n:]
 		if len(keys) == 0 {
 			return
 		}

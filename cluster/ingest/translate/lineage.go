@@ -215,7 +215,8 @@ func (y *hybrid) link(root bool, parent node, blocks []probe) {
 // unlink removes the positions of a unit that have just left their last tier. It must not look up hashes, because
 // callers erase the table entries either before or afterwards.
 func (t *Translator) unlink(u, dead uint32) {
-	y, m := t.hybrid, &t.blocks
+	y := t.hybrid
+	m := &t.blocks
 	live := m.liveBits(u)
 	for dead != 0 {
 		off := uint32(bits.Len32(dead) - 1)

@@ -34,7 +34,8 @@ func (t *Translator) isLoose(h uint64) bool {
 func (t *Translator) dropLooseBlocks(s *Store, ids []uint32) (dropped []looseBlock) {
 	for i, h := range s.Engines {
 		if ids[i] != 0 && t.isLoose(h) {
-			dropped, ids[i] = append(dropped, t.dropLoose(h, ids[i])), 0
+			dropped = append(dropped, t.dropLoose(h, ids[i]))
+			ids[i] = 0
 		}
 	}
 	return dropped

@@ -14,7 +14,8 @@ func (t *Translator) openRun(at place, c blockhash.Content, first int, seed uint
 		return t.runs.open(&t.parts, part, t.namespaces.hold(at.ns)), 0, parent
 	}
 	word := t.blocks.unit(at.id >> 2)[0]
-	prev, pos := uint32(word&runMask), unitPos(word)+int(at.id&3)
+	prev := uint32(word & runMask)
+	pos := unitPos(word) + int(at.id&3)
 	rec := t.runs.at(prev)
 	if n := rec.length(); pos == n-1 && n+need <= indexer.MaxRunLength {
 		return prev, n, parent
@@ -22,7 +23,8 @@ func (t *Translator) openRun(at place, c blockhash.Content, first int, seed uint
 	parent = indexer.Parent{Kind: indexer.ParentName, Run: rec.name(), Pos: uint32(pos)}
 	run = t.runs.open(&t.parts, uint32(rec.part), t.namespaces.hold(at.ns))
 	child := t.runs.at(run)
-	child.hasParent, child.parent = true, t.blocks.key(at.id)
+	child.hasParent = true
+	child.parent = t.blocks.key(at.id)
 	return run, 0, parent
 }
 
@@ -49,7 +51,10 @@ func (t *Translator) mapRun(at place, run uint32, rec *runRecord, start int, tie
 			*(*[4]uint64)(unit[1:]) = *four
 			tag = mixTags(tag, four)
 			ids := (*[4]probe)(blocks[i:])
-			ids[0].id, ids[1].id, ids[2].id, ids[3].id = u<<2, u<<2|1, u<<2|2, u<<2|3
+			ids[0].id = u << 2
+			ids[1].id = u<<2 | 1
+			ids[2].id = u<<2 | 2
+			ids[3].id = u<<2 | 3
 		} else {
 			for j, h := range engines[i : i+n] {
 				unit[1+(off+j)&3] = h

@@ -1,6 +1,9 @@
 package translate
 
-import "unsafe"
+import (
+	"maps"
+	"unsafe"
+)
 
 // allocate returns n values without pointers, whose content is undefined. A nil Memory stands for the Go heap.
 func allocate[T any](m *Memory, n int) []T {
@@ -15,4 +18,22 @@ func release[T any](m *Memory, s []T) {
 	if m != nil && len(s) > 0 {
 		m.release(unsafe.Pointer(&s[0]), len(s)*int(unsafe.Sizeof(s[0])))
 	}
+}
+
+// shrunk returns a copy of a map that has become much smaller than its peak, because a Go map keeps its memory.
+func shrunk[V any](m map[uint64]V, peak *int) map[uint64]V {
+	if *peak < 4*len(m)+256 {
+		return m
+	}
+	*peak = len(m)
+	return maps.Collect(maps.All(m))
+}
+
+// reuse empties a buffer for reuse. It releases the buffer instead if a large batch has grown it.
+func reuse[T any](s []T) []T {
+	if cap(s) > 1024 {
+		return nil
+	}
+	clear(s)
+	return s[:0]
 }

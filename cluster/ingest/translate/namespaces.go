@@ -39,7 +39,8 @@ func (s *namespaceTable) internKey(k namespaceKey) uint32 {
 	}
 	var i uint32
 	if n := len(s.free); n > 0 {
-		i, s.free = s.free[n-1], s.free[:n-1]
+		i = s.free[n-1]
+		s.free = s.free[:n-1]
 	} else {
 		i = uint32(len(s.list))
 		s.list = append(s.list, namespace{})
@@ -80,8 +81,11 @@ func (s *namespaceTable) agrees(ns uint32, lora, salt string) bool {
 	if lora == "" && salt == "" {
 		return true
 	}
-	l, x := blockhash.Namespace(lora, salt)
-	return (lora == "" || l == s.list[ns].lora) && (salt == "" || x == s.list[ns].salt)
+	loraHash, saltHash := blockhash.Namespace(lora, salt)
+	if lora != "" && loraHash != s.list[ns].lora {
+		return false
+	}
+	return salt == "" || saltHash == s.list[ns].salt
 }
 
 // differ reports whether a and b are both non-empty and different.

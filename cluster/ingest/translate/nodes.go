@@ -45,7 +45,10 @@ func (y *hybrid) setList(n node, l cellList) {
 
 // hasState is false for the many blocks that only the full-attention group knows. They need no refresh.
 func (y *hybrid) hasState(n node) bool {
-	return y.list(n) != 0 || y.tiers(n)&^residentTiers != 0 || y.placed > 0 && len(y.piecesOf[n.hash]) > 0
+	if y.list(n) != 0 || y.tiers(n)&^residentTiers != 0 {
+		return true
+	}
+	return y.placed > 0 && len(y.piecesOf[n.hash]) > 0
 }
 
 // knows reports whether a node is mapped, has a state or has children.
@@ -126,7 +129,10 @@ func (y *hybrid) unmark(n node) bool {
 
 // touch marks a mapped node after its tiers have changed, if that can have an effect.
 func (y *hybrid) touch(n node) {
-	if y != nil && (y.hasState(n) || y.pathOnly && y.isLeaf(n)) {
+	if y == nil {
+		return
+	}
+	if y.hasState(n) || y.pathOnly && y.isLeaf(n) {
 		y.mark(n)
 	}
 }

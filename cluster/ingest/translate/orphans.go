@@ -76,7 +76,9 @@ func (p *orphanPool) charge() {
 
 func (g *orphanGroup) bytes() int64 {
 	c := &g.content
-	return groupBytes + int64(cap(c.Tokens))*4 + int64(cap(c.Locals))*8 + int64(cap(c.Multimodal))*int64(unsafe.Sizeof(blockhash.Item{})) + int64(len(g.lora)+len(g.salt))
+	content := int64(cap(c.Tokens))*4 + int64(cap(c.Locals))*8
+	items := int64(cap(c.Multimodal)) * int64(unsafe.Sizeof(blockhash.Item{}))
+	return groupBytes + content + items + int64(len(g.lora)+len(g.salt))
 }
 
 func (p *orphanPool) has(h uint64) bool {
@@ -116,7 +118,15 @@ func (p *orphanPool) newGroup(s *Store, i, j, refs int) *orphanGroup {
 func (p *orphanPool) insert(h, parent uint64, group *orphanGroup, index uint32, tier indexer.Tier, batch uint64) {
 	p.stamp++
 	first, more := p.children[parent]
-	p.blocks[h] = orphan{parent: parent, next: first, more: more, stamp: p.stamp, group: group, index: index, tiers: tier.Mask()}
+	p.blocks[h] = orphan{
+		parent: parent,
+		next:   first,
+		more:   more,
+		stamp:  p.stamp,
+		group:  group,
+		index:  index,
+		tiers:  tier.Mask(),
+	}
 	p.children[parent] = h
 	p.held[tier]++
 	if more {
@@ -140,7 +150,8 @@ func (p *orphanPool) remove(h uint64) {
 	}
 	if first := p.children[o.parent]; first != h {
 		b := p.blocks[o.prev]
-		b.next, b.more = o.next, o.more
+		b.next = o.next
+		b.more = o.more
 		p.blocks[o.prev] = b
 	} else if o.more {
 		p.children[o.parent] = o.next
@@ -164,8 +175,10 @@ func (p *orphanPool) remove(h uint64) {
 
 // shrinkMaps reallocates the maps and order, to release the memory of removed orphans.
 func (p *orphanPool) shrinkMaps() {
-	blocks, children := p.blocks, p.children
-	p.blocks, p.children = make(map[uint64]orphan, len(blocks)), make(map[uint64]uint64, len(children))
+	blocks := p.blocks
+	children := p.children
+	p.blocks = make(map[uint64]orphan, len(blocks))
+	p.children = make(map[uint64]uint64, len(children))
 	maps.Copy(p.blocks, blocks)
 	maps.Copy(p.children, children)
 	p.peak = len(blocks)
@@ -179,7 +192,8 @@ func (p *orphanPool) compactOrder(to []orphanStamp) {
 			to = append(to, e)
 		}
 	}
-	p.order, p.head = to, 0
+	p.order = to
+	p.head = 0
 }
 
 // oldest returns the batch that stored the oldest orphan.
@@ -297,7 +311,9 @@ func (t *Translator) attachChain(id uint32, h uint64, out *Outcome) {
 	}
 	tier := lowest(o.tiers)
 	sc := t.scratch
-	sc.engines, sc.locals, sc.masks = sc.engines[:0], sc.locals[:0], sc.masks[:0]
+	sc.engines = sc.engines[:0]
+	sc.locals = sc.locals[:0]
+	sc.masks = sc.masks[:0]
 	seed := t.namespaces.seed(ns)
 	for ok := true; ok; {
 		o, _ = t.pool.get(h)

@@ -47,7 +47,8 @@ func (p *partTable) closeBatch() {
 
 // builder returns the builder of a partition's frame in the open batch, and starts the frame if needed.
 func (t *Translator) builder(part uint32) *indexer.FrameBuilder {
-	p, s := &t.parts, t.scratch
+	p := &t.parts
+	s := t.scratch
 	if p.list[part].frame == 0 {
 		if len(p.active) == len(s.builders) {
 			s.builders = append(s.builders, new(indexer.FrameBuilder))
@@ -59,8 +60,12 @@ func (t *Translator) builder(part uint32) *indexer.FrameBuilder {
 			seq = max(seq, t.heir.cursor(p.list[part].id))
 		}
 		s.builders[len(p.active)-1].Reset(indexer.Header{
-			Group: t.cfg.Group, Partition: p.list[part].id, Slot: t.cfg.Slot,
-			Life: t.cfg.Life, Tenure: t.cfg.Tenure, Sequence: seq,
+			Group:     t.cfg.Group,
+			Partition: p.list[part].id,
+			Slot:      t.cfg.Slot,
+			Life:      t.cfg.Life,
+			Tenure:    t.cfg.Tenure,
+			Sequence:  seq,
 		})
 	}
 	return s.builders[p.list[part].frame-1]

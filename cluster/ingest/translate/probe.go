@@ -33,7 +33,8 @@ func (m *blockMap) probe(keys []uint64, out []probe) (open int) {
 func (m *blockMap) locateGo(keys []uint64, blocks []probe) {
 	for i, k := range keys {
 		home, tag := m.hash(k)
-		blocks[i].home, blocks[i].tag = uint32(home), tag
+		blocks[i].home = uint32(home)
+		blocks[i].tag = tag
 	}
 }
 
@@ -41,7 +42,8 @@ func (m *blockMap) locateGo(keys []uint64, blocks []probe) {
 func (m *blockMap) probeGo(out []probe) (open int) {
 	for i := range out {
 		p := &out[i]
-		home, tag := uint64(p.home), p.tag
+		home := uint64(p.home)
+		tag := p.tag
 		found := m.scanGo(home, tag)
 		p.id = 0
 		if f := found & probeMatch; f != 0 {

@@ -55,7 +55,8 @@ func (t *Translator) linkStretch(st *indexer.Stretch, parent uint64, last node) 
 
 // parentIsAmbiguous reports whether the parent named by the dump is unmapped or has the wrong path tag.
 func (t *Translator) parentIsAmbiguous(st *indexer.Stretch) bool {
-	if st.Path == nil || st.Start > 0 || !st.Mark.Set || t.isLoose(st.Parent.Engine) {
+	hasParentTag := st.Path != nil && st.Start == 0 && st.Mark.Set
+	if !hasParentTag || t.isLoose(st.Parent.Engine) {
 		return false
 	}
 	id := t.blocks.find(st.Parent.Engine)

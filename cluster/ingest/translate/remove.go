@@ -25,7 +25,8 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 	}
 	if t.heir != nil { // omit the partitions that have already applied the batch
 		t.scratch.engines = slices.DeleteFunc(append(t.scratch.engines[:0], engines...), t.hashHasBatch)
-		out.Settled, engines = len(engines)-len(t.scratch.engines), t.scratch.engines
+		out.Settled = len(engines) - len(t.scratch.engines)
+		engines = t.scratch.engines
 	}
 	for part := range slices.Chunk(engines, removeBatch) {
 		t.remove(tier, part, &out)
@@ -54,7 +55,8 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 	if tier == indexer.Device && m.lower == nil && t.hybrid == nil {
 		if len(t.copies.extra[tier]) > 0 {
 			t.scratch.keys = slices.DeleteFunc(append(t.scratch.keys[:0], engines...), func(h uint64) bool { return t.copies.take(h, tier) })
-			out.Trimmed, engines = out.Trimmed+len(engines)-len(t.scratch.keys), t.scratch.keys
+			out.Trimmed += len(engines) - len(t.scratch.keys)
+			engines = t.scratch.keys
 			if len(engines) == 0 {
 				return
 			}
@@ -82,7 +84,8 @@ func (t *Translator) remove(tier indexer.Tier, engines []uint64, out *Outcome) {
 		}
 		if id>>2 != cur {
 			t.dropRemoved(cur, dead, tier)
-			cur, dead = id>>2, 0
+			cur = id >> 2
+			dead = 0
 			have = m.tierBits(cur, tier)
 		}
 		bit := uint32(1) << (id & 3)
@@ -134,14 +137,16 @@ func (t *Translator) dropTaken(engines []uint64, blocks []probe, out *Outcome) {
 			i++
 			continue
 		}
-		u, dead := id>>2, uint32(0)
+		u := id >> 2
+		dead := uint32(0)
 		for ; i < len(blocks) && blocks[i].id>>2 == u; i++ {
 			dead |= 1 << (blocks[i].id & 3)
 		}
 		unit := m.unit(u)
 		word := unit[0]
 		if r := uint32(word & runMask); r != run {
-			run, rec = r, t.runs.at(r)
+			run = r
+			rec = t.runs.at(r)
 		}
 		gone += bits.OnesCount32(dead)
 		t.dropPositions(indexer.Device, run, rec, unitPos(word), dead)
@@ -245,7 +250,8 @@ func (t *Translator) Clear(tier indexer.Tier) Outcome {
 		out.Dropped = t.clearTier(tier)
 	}
 	if t.heir == nil && tier.Mask().Has(indexer.Device) {
-		t.copies.uncounted, t.lossesAtClear = nil, t.losses()
+		t.copies.uncounted = nil
+		t.lossesAtClear = t.losses()
 		t.dropDoubts()
 	}
 	t.lacking.clear(tier.Mask())

@@ -45,17 +45,24 @@ func (t *Translator) MayBeReport(engines []uint64, missed bool) bool {
 // StoreMayBeReport is MayBeReport for a root store with its content, which names its partition. It can therefore
 // rule out a report during a replay too, unless that partition has already applied the batch.
 func (t *Translator) StoreMayBeReport(root Store, missed bool) bool {
-	if t.heir == nil || root.HasParent || root.Content.Len() == 0 || len(root.Engines) == 0 {
+	if t.heir == nil || !root.namesPartition() {
 		return t.MayBeReport(root.Engines, missed)
 	}
 	at, _ := t.startPlace(&root, 0)
 	defer t.namespaces.release(t.namespaces.hold(at.ns))
 	applied := t.storeIsApplied(&root, at, nil)
 	// If the previous ingest node had not counted the store, its first hash would have a doubt.
-	if _, doubted := t.doubts.parts[root.Engines[0]]; applied && !doubted && t.recordsDoubts() && len(t.doubts.parts) < maxDoubts {
+	_, doubted := t.doubts.parts[root.Engines[0]]
+	counted := !doubted && len(t.doubts.parts) < maxDoubts
+	if applied && counted && t.recordsDoubts() {
 		return true
 	}
 	return t.mayBeReport(root.Engines, missed || applied)
+}
+
+// namesPartition reports whether a store has a first block of a chain, whose content selects the partition.
+func (s *Store) namesPartition() bool {
+	return !s.HasParent && s.Content.Len() != 0 && len(s.Engines) > 0
 }
 
 func (t *Translator) mayBeReport(engines []uint64, missed bool) bool {
@@ -82,9 +89,13 @@ func (t *Translator) mayBeReport(engines []uint64, missed bool) bool {
 // Only mapped hashes are evidence, because the counts of others may not survive a failover.
 func (t *Translator) Lacks(id uint16, engines []uint64) bool {
 	g := t.hybrid.group(id)
-	return g >= 0 && !t.hybrid.pathOnly && t.losses() == t.lossesAtClear && slices.ContainsFunc(engines, func(h uint64) bool {
+	if g < 0 || t.hybrid.pathOnly || t.losses() != t.lossesAtClear {
+		return false
+	}
+	return slices.ContainsFunc(engines, func(h uint64) bool {
 		n := t.hybrid.node(h)
-		return n.id != 0 && t.hybrid.count(n, columnOf(g, indexer.Device)) == 0 && !t.stateHasBatch(h) && !t.copies.uncounted.has(h)
+		lacking := n.id != 0 && t.hybrid.count(n, columnOf(g, indexer.Device)) == 0
+		return lacking && !t.stateHasBatch(h) && !t.copies.uncounted.has(h)
 	})
 }
 
@@ -102,6 +113,9 @@ func (t *Translator) Inheritable() bool {
 		placed := len(t.hybrid.unplaced) == 0 && t.pool.len() == 0
 		return placed && t.copies.uncounted == nil && t.losses() == t.lossesAtClear
 	}
+	if t.Complete() {
+		return true
+	}
 	recorded := !t.copies.unrecorded && t.doubts.queued == 0 && t.pool.len() == 0
-	return t.Complete() || recorded && t.recordsDoubts() && t.losses() == t.lossesAtClear
+	return recorded && t.recordsDoubts() && t.losses() == t.lossesAtClear
 }

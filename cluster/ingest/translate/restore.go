@@ -22,14 +22,16 @@ func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask)
 	}
 	space := namespaceKey{c.Lora, c.Salt}
 	for i, h := range c.Engines {
-		tiers, id := proved(h), t.blocks.find(h)
+		tiers := proved(h)
+		id := t.blocks.find(h)
 		if id != 0 && tiers != 0 && t.isLoose(h) { // a loose block cannot be a parent, so map it again
 			tiers |= t.dropLoose(h, id).tiers
 			t.flushRanges()
 			id = 0
 		}
 		if id == 0 {
-			if tiers == 0 || t.pool.has(h) || i > 0 && t.isLoose(c.Engines[i-1]) {
+			looseParent := i > 0 && t.isLoose(c.Engines[i-1])
+			if tiers == 0 || t.pool.has(h) || looseParent {
 				break
 			}
 			t.restoreBlock(&c, i, lowest(tiers), &out)
@@ -53,7 +55,8 @@ func (t *Translator) restoreBlock(c *Chain, i int, tier indexer.Tier, out *Outco
 	at := place{kind: atRoot, ns: t.namespaces.hold(t.namespaces.internKey(namespaceKey{c.Lora, c.Salt}))}
 	defer t.namespaces.release(at.ns)
 	if i > 0 {
-		at.kind, at.id = atBlock, t.blocks.find(c.Engines[i-1])
+		at.kind = atBlock
+		at.id = t.blocks.find(c.Engines[i-1])
 	}
 	t.scratch.fresh = t.scratch.fresh[:0]
 	t.storeStretch(at, tier, c.Engines[i:i+1], blockhash.Content{Locals: c.Locals}, i, false)

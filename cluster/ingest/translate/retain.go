@@ -12,7 +12,8 @@ func (t *Translator) BeginRetain() (left int) {
 	t.mustBeOpen()
 	t.heir = nil
 	t.pool.clear(indexer.AllTiers)
-	t.copies.uncounted, t.lossesAtClear = nil, t.losses()
+	t.copies.uncounted = nil
+	t.lossesAtClear = t.losses()
 	t.lacking = lackingCounts{}
 	t.dropDoubts()
 	return len(t.blocks.free)
@@ -32,7 +33,8 @@ func (t *Translator) Retain(left, limit int, keep func(engine uint64, held index
 			u := uint32(left*chunkUnits + bits.TrailingZeros64(used))
 			for live := m.liveBits(u); live != 0; live &= live - 1 {
 				id := u<<2 | uint32(bits.TrailingZeros32(live))
-				h, gone := m.key(id), m.tiers(id)
+				h := m.key(id)
+				gone := m.tiers(id)
 				if t.isLoose(h) {
 					delete(t.loose, h)
 				} else {

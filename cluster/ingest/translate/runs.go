@@ -112,7 +112,8 @@ func (r *runTable) recycle(parts *partTable, run uint32) {
 	rec := r.at(run)
 	p := &parts.list[rec.part]
 	rec.extent = 0
-	rec.ns, p.free = p.free, run
+	rec.ns = p.free
+	p.free = run
 }
 
 // endBatch makes the runs that this batch emptied reusable. With wait, that happens only when the batch is

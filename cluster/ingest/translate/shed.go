@@ -13,7 +13,8 @@ import (
 func (t *Translator) Shed(share float64, in func(indexer.PartitionID) bool) Outcome {
 	t.mustBeOpen()
 	var out Outcome
-	have, wanted := t.blocks.len(), t.selectParts(in)
+	have := t.blocks.len()
+	wanted := t.selectParts(in)
 	if wanted != nil {
 		t.blocks.eachUnit(func(u uint32) {
 			if !wanted[t.runOf(u<<2).part] {
@@ -165,7 +166,8 @@ func (t *Translator) shed(n int, wanted []bool, out *Outcome) {
 
 // unitsOf returns the units of each segment's whole run, ordered by position.
 func (t *Translator) unitsOf(segments []segment) map[uint32]*[]uint32 {
-	m, units := &t.blocks, map[uint32]*[]uint32{}
+	m := &t.blocks
+	units := map[uint32]*[]uint32{}
 	for _, s := range segments {
 		units[s.run] = new([]uint32)
 	}
@@ -173,7 +175,8 @@ func (t *Translator) unitsOf(segments []segment) map[uint32]*[]uint32 {
 	var list *[]uint32
 	m.eachUnit(func(u uint32) {
 		if r := m.run(u << 2); r != run {
-			run, list = r, units[r]
+			run = r
+			list = units[r]
 		}
 		if list != nil {
 			*list = append(*list, u)
@@ -190,7 +193,8 @@ func (t *Translator) unitsOf(segments []segment) map[uint32]*[]uint32 {
 func (t *Translator) shedTail(units *[]uint32, from, n int) (dropped int) {
 	m := &t.blocks
 	for i, u := range slices.Backward(*units) {
-		live, dead := m.liveBits(u), uint32(0)
+		live := m.liveBits(u)
+		dead := uint32(0)
 		for off := 3; off >= max(0, from-m.pos(u<<2)) && dropped < n; off-- {
 			if live>>off&1 != 0 {
 				h := m.unit(u)[1+off]

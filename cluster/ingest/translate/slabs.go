@@ -99,7 +99,8 @@ func (m *Memory) addSlab() {
 	if m.mu.slabs == nil {
 		m.mu.slabs = map[uintptr]*slab{}
 	}
-	m.mu.slabs[s.address()], m.mu.open = s, append(m.mu.open, s)
+	m.mu.slabs[s.address()] = s
+	m.mu.open = append(m.mu.open, s)
 }
 
 func (m *Memory) removeSlab(s *slab) {
@@ -179,11 +180,13 @@ func roundUp(n int) int { return (n + slabBytes - 1) &^ (slabBytes - 1) }
 // mapped maps size zeroed bytes, aligned and rounded up to the slab size. The caller must hold mu.
 func (m *Memory) mapped(size int) []byte {
 	n := roundUp(size)
-	start, err := unix.MmapPtr(-1, 0, nil, uintptr(n+slabBytes), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_NORESERVE)
+	const flags = unix.MAP_PRIVATE | unix.MAP_ANON | unix.MAP_NORESERVE
+	start, err := unix.MmapPtr(-1, 0, nil, uintptr(n+slabBytes), unix.PROT_READ|unix.PROT_WRITE, flags)
 	if err != nil {
 		panic(fmt.Sprintf("translate: map %d bytes: %v", n+slabBytes, err)) // as the runtime does when the heap cannot grow
 	}
-	b, skip := unsafe.Slice((*byte)(start), n+slabBytes), int(-uintptr(start)&(slabBytes-1))
+	b := unsafe.Slice((*byte)(start), n+slabBytes)
+	skip := int(-uintptr(start) & (slabBytes - 1))
 	trim(b[:skip])
 	trim(b[skip+n:])
 	b = b[skip : skip+n : skip+n]

@@ -75,7 +75,8 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	if t.cfg.TrustDevice && !s.HasParent {
 		t.keyed.add(s)
 	}
-	if why == "" && at.kind <= atBlock && t.fastPathAllowed() && n <= indexer.MaxRunLength {
+	placed := why == "" && at.kind <= atBlock
+	if placed && t.fastPathAllowed() && n <= indexer.MaxRunLength {
 		// Fast path: nearly always, all hashes are new. Only a hash that is already mapped or occurs twice can
 		// then contradict the map, and inserting the hashes detects both.
 		if _, ok := t.storeStretch(at, s.Tier, s.Engines, s.Content, 0, true); ok {
@@ -84,15 +85,21 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 			return
 		}
 	}
+	t.storeValidated(s, at, why, out)
+}
+
+// storeValidated is the slow path of storeBlocks. at and why are the results of startPlace.
+func (t *Translator) storeValidated(s *Store, at place, why string, out *Outcome) {
 	ids := t.lookupAll(s.Engines)
-	if t.heir != nil && (why == "" || t.isLoose(s.Parent)) && t.storeIsApplied(s, at, ids) {
+	mayBeApplied := t.heir != nil && (why == "" || t.isLoose(s.Parent))
+	if mayBeApplied && t.storeIsApplied(s, at, ids) {
 		t.replayAppliedStore(s, at, ids, out)
 		return
 	}
 	var dropped []looseBlock
 	if len(t.loose) > 0 {
-		if parent != 0 && t.isLoose(s.Parent) {
-			t.dropLoose(s.Parent, parent)
+		if at.id != 0 && t.isLoose(s.Parent) {
+			t.dropLoose(s.Parent, at.id)
 			t.stats.LooseDropped++
 			at, why = t.startPlace(s, 0)
 		}
@@ -104,7 +111,7 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 	if why == "" {
 		why = t.contradiction(s, at, ids)
 	}
-	if t.cfg.TrustDevice && (why != "" || s.Content.Multimodal != nil || t.inOtherPartition(s, at, ids)) {
+	if t.cfg.TrustDevice && (why != "" || t.mayRelocate(s, at, ids)) {
 		dropped = append(dropped, t.yieldToDevice(s, ids)...)
 		if why != "" && t.yieldParent(s) {
 			at, _ = t.startPlace(s, 0)
@@ -114,21 +121,27 @@ func (t *Translator) storeBlocks(s *Store, out *Outcome) {
 		}
 	}
 	if why != "" {
-		for _, h := range s.Engines {
-			t.taintHash(h)
-		}
-		out.Uncredited = n
-		out.Err = fmt.Errorf("store of %d blocks: %w: %s", n, ErrRejected, why)
-		t.checkTaint(out)
+		t.reject(s, why, out)
 		return
 	}
 	t.apply(s, at, ids, dropped, out)
 }
 
+// reject taints the hashes of a store that contradicts the map (rule N2).
+func (t *Translator) reject(s *Store, why string, out *Outcome) {
+	for _, h := range s.Engines {
+		t.taintHash(h)
+	}
+	out.Uncredited = len(s.Engines)
+	out.Err = fmt.Errorf("store of %d blocks: %w: %s", len(s.Engines), ErrRejected, why)
+	t.checkTaint(out)
+}
+
 // fastPathAllowed reports whether the translator has no replay, loose blocks, tainted hashes or orphans to
 // consider.
 func (t *Translator) fastPathAllowed() bool {
-	return t.heir == nil && len(t.loose) == 0 && len(t.taint) == 0 && t.pool.len() == 0
+	inherited := t.heir != nil || len(t.loose) > 0
+	return !inherited && len(t.taint) == 0 && t.pool.len() == 0
 }
 
 // lookupAll returns the block of each hash, or 0 if it is not mapped. The result is valid until the next call.
@@ -153,7 +166,8 @@ func (t *Translator) startPlace(s *Store, parent uint32) (at place, why string) 
 		if s.Lora == "" && s.Salt == "" {
 			return place{kind: atRoot}, ""
 		}
-		lora, salt := s.Lora, s.Salt
+		lora := s.Lora
+		salt := s.Salt
 		if lora == "" {
 			lora = t.cfg.Lora
 		}
@@ -164,7 +178,8 @@ func (t *Translator) startPlace(s *Store, parent uint32) (at place, why string) 
 	}
 	at = place{kind: atOrphan, id: parent, hash: s.Parent}
 	if parent != 0 {
-		at.kind, at.ns = atBlock, t.runOf(parent).ns
+		at.kind = atBlock
+		at.ns = t.runOf(parent).ns
 		if !t.namespaces.agrees(at.ns, s.Lora, s.Salt) {
 			why = "namespace differs from the parent's"
 		}

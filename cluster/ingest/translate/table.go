@@ -210,9 +210,11 @@ func (m *blockMap) expect(n int) { m.burst = max(m.burst, n) }
 
 // reserve grows the table if needed, so that n more entries fit.
 func (m *blockMap) reserve(n int) {
-	limit, load := maxLoad, growLoad
+	limit := maxLoad
+	load := growLoad
 	if m.churned {
-		limit, load = peakLoad, fitLoad
+		limit = peakLoad
+		load = fitLoad
 	}
 	need := m.count + n
 	m.expect(n)
@@ -250,8 +252,11 @@ func (m *blockMap) double(idBits int) {
 
 // newTable replaces the table by an empty one. The caller must release the old one.
 func (m *blockMap) newTable(buckets uint64, idBits int) (old []uint32) {
-	old, m.table = m.table, allocate[uint32](m.mem, int(buckets)*bucketWords)
-	m.buckets, m.tagMask, m.count = buckets, ^uint32(0)<<idBits, 0
+	old = m.table
+	m.table = allocate[uint32](m.mem, int(buckets)*bucketWords)
+	m.buckets = buckets
+	m.tagMask = ^uint32(0) << idBits
+	m.count = 0
 	clear(m.table)
 	return old
 }
@@ -282,7 +287,8 @@ func (m *blockMap) splitGo(old []uint32, oldMask uint32) {
 func (m *blockMap) fit() {
 	if m.removed > m.count/2 && m.buckets > minTable {
 		m.shrink()
-		m.removed, m.burst = 0, 0
+		m.removed = 0
+		m.burst = 0
 	}
 }
 
@@ -358,19 +364,22 @@ func (m *blockMap) compact() {
 		m.dropChunk(at)
 	}
 	for n := len(m.chunks); n > 1 && m.chunks[n-1] == nil; n = len(m.chunks) {
-		m.chunks, m.free = m.chunks[:n-1], m.free[:n-1]
+		m.chunks = m.chunks[:n-1]
+		m.free = m.free[:n-1]
 		if m.lower != nil {
 			m.lower = m.lower[:n-1]
 		}
 		m.holes--
 	}
-	m.lowestHole, m.rotor = 0, 0
+	m.lowestHole = 0
+	m.rotor = 0
 }
 
 // moveUnit copies a unit to a newly allocated one, and updates the block IDs in the table.
 func (m *blockMap) moveUnit(from uint32) {
 	to := m.allocUnit()
-	src, dst := m.unit(from), m.unit(to)
+	src := m.unit(from)
+	dst := m.unit(to)
 	*dst = *src
 	m.moveAnnex(from, to)
 	if low := m.lowerOf(from); low != 0 {

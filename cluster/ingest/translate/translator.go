@@ -89,7 +89,8 @@ func (t *Translator) Begin(sequence uint64) {
 	if t.open {
 		panic("translate: Begin inside a batch")
 	}
-	t.open, t.seq = true, sequence
+	t.open = true
+	t.seq = sequence
 	if t.heir != nil && sequence > t.heir.last {
 		t.heir = nil // the batch is new to every partition, so the replay is over
 	}
@@ -153,13 +154,15 @@ func (t *Translator) Stats() Stats {
 	s := t.stats
 	s.Mapped = uint64(t.blocks.len())
 	s.Runs = uint64(t.runs.live)
-	s.Orphans, s.OrphanBytes = uint64(t.pool.len()), uint64(t.pool.bytes())
+	s.Orphans = uint64(t.pool.len())
+	s.OrphanBytes = uint64(t.pool.bytes())
 	s.Tainted = uint64(len(t.taint))
 	s.Loose = uint64(len(t.loose))
 	s.Lacking = slices.Max(t.lacking[:]) + s.Orphans
 	s.Refused = t.refused
 	if t.hybrid != nil {
-		s.Held[indexer.DeviceCheckpoint], s.Held[indexer.HostCheckpoint] = 0, 0
+		s.Held[indexer.DeviceCheckpoint] = 0
+		s.Held[indexer.HostCheckpoint] = 0
 	}
 	s.HeapBytes = 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)) + t.ledger.bytes()
 	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + s.HeapBytes + t.hybrid.bytes()
@@ -202,7 +205,8 @@ func (t *Translator) checkTaint(out *Outcome) {
 		return
 	}
 	t.clearAll()
-	t.refused, out.Refusal = true, true
+	t.refused = true
+	out.Refusal = true
 	t.taint = map[uint64]struct{}{}
 	out.Err = fmt.Errorf("%w: more than %d hashes contradict each other", ErrRefused, t.cfg.MaxTainted)
 }

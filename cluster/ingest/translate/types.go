@@ -115,19 +115,23 @@ const (
 // and LooseDropped those that a store unmapped and did not map again. Refused is set once stores fail with
 // ErrRefused.
 type Stats struct {
-	Stored, Claimed, Trimmed, Attached, Orphaned, Forgotten, Dropped uint64 // blocks
+	// Counters of blocks, except for Rejected.
+	Stored, Claimed, Trimmed, Attached, Orphaned, Forgotten, Dropped uint64
 	Unknown, Uncredited, OrphansLost, Shed, Rejected                 uint64
-	Inherited, LooseDropped                                          uint64                   // blocks
-	Held                                                             [indexer.NumTiers]uint64 // gauge: mapped hashes per tier
-	Mapped                                                           uint64                   // gauge: mapped hashes
-	Runs                                                             uint64                   // gauge: live runs
-	Orphans, OrphanBytes                                             uint64                   // gauges: orphans, estimated bytes
-	Tainted                                                          uint64                   // gauge: tainted hashes
-	Loose                                                            uint64                   // gauge: loose blocks; see Heir
-	Refused                                                          bool
-	Bytes                                                            uint64 // gauge: memory without Scratch, partly estimated
-	HeapBytes                                                        uint64 // gauge: the part of Bytes that mapped blocks take outside Config.Memory
-	Lacking                                                          uint64 // gauge: estimated orphans and shed blocks that the engine still holds
+	Inherited, LooseDropped                                          uint64
+
+	// Gauges.
+	Held        [indexer.NumTiers]uint64 // mapped hashes per tier
+	Mapped      uint64                   // mapped hashes
+	Runs        uint64                   // live runs
+	Orphans     uint64
+	OrphanBytes uint64 // estimated
+	Tainted     uint64 // tainted hashes
+	Loose       uint64 // loose blocks; see Heir
+	Refused     bool
+	Bytes       uint64 // memory without Scratch, partly estimated
+	HeapBytes   uint64 // the part of Bytes that mapped blocks take outside Config.Memory
+	Lacking     uint64 // estimated orphans and shed blocks that the engine still holds
 }
 
 // Interface is the part of Translator that ingest needs for every stream. All methods must be called from one

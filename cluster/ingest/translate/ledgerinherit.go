@@ -1,0 +1,123 @@
+package translate
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// inheritLedger restores the records once all blocks are mapped, so that they can be attached at once.
+func (t *Translator) inheritLedger(parts []Inherited) error {
+	for _, p := range parts {
+		for run := range byRun(p.Stretches) {
+			if run[0].Anchor != indexer.LedgerAnchor {
+				continue
+			}
+			if err := t.inheritRecords(t.parts.index(p.Partition), run); err != nil {
+				return fmt.Errorf("partition %d: %w: run %d: %w", p.Partition, ErrInherit, run[0].Run, err)
+			}
+		}
+	}
+	return nil
+}
+
+// inheritRecords restores one run of records and the counts in it.
+func (t *Translator) inheritRecords(part uint32, of []indexer.Stretch) error {
+	if t.ledger == nil {
+		return errors.New("holds counts, and Config.PersistCounts is off")
+	}
+	run := t.runs.make(runRecord{wire: uint32(of[0].Run), part: uint16(part), ns: t.namespaces.hold(0), extent: ledgerRun})
+	t.parts.list[part].runs++
+	t.runs.live++
+	blocks, err := ledgerBlocks(run, uint16(part), of)
+	if err != nil {
+		return err
+	}
+	for len(blocks) > 0 {
+		r, err := firstRecord(blocks)
+		if err != nil {
+			return err
+		}
+		if err := t.inheritCount(r); err != nil {
+			return err
+		}
+		t.addRecord(r, nil)
+		blocks = blocks[r.blocks():]
+	}
+	return nil
+}
+
+// ledgerBlocks returns each block of a run of records as if it began a record.
+func ledgerBlocks(run uint32, part uint16, of []indexer.Stretch) (blocks []record, err error) {
+	end := 0
+	for _, st := range of {
+		if !liesWithin(&st, end, ledgerRun) || st.Tiers != indexer.Device.Mask() {
+			return nil, errors.New("malformed stretch of records")
+		}
+		end = int(st.Start) + len(st.Engines)
+		for i, h := range st.Engines {
+			blocks = append(blocks, record{
+				hash:         h,
+				encodedCount: encodedCount{word: st.Locals[i] ^ h*tagMul},
+				run:          run,
+				pos:          uint16(int(st.Start) + i),
+				part:         part,
+			})
+		}
+	}
+	return blocks, nil
+}
+
+// firstRecord returns the record that begins with the first of these blocks.
+func firstRecord(blocks []record) (record, error) {
+	r := blocks[0]
+	if r.format() > doubtFormat {
+		return record{}, fmt.Errorf("record of format %d, which a later release wrote", r.format())
+	}
+	if r.format() == resizedFormat {
+		if len(blocks) == 1 || blocks[1].pos != r.pos+1 {
+			return record{}, errors.New("truncated record")
+		}
+		r.piece = blocks[1].hash
+		r.shape = blocks[1].word
+	}
+	return r, nil
+}
+
+// inheritCount restores the doubt or the count in a record.
+func (t *Translator) inheritCount(r record) error {
+	c := r.decode()
+	empty := c.count == 0 && c.offset == 0
+	switch {
+	case r.encodedCount == doubtRecord:
+		t.keepDoubt(r.hash, r.part)
+	case r.format() == doubtFormat || c.tier >= indexer.NumTiers || empty:
+		return errors.New("malformed record")
+	case c.group.Window == 0:
+		t.copies.set(r.hash, c.tier, min(c.count, maxCopies-1))
+	case !t.inheritState(r.hash, c):
+		return errors.New("malformed record of a cache group")
+	}
+	return nil
+}
+
+// checkLedger checks that each inherited count is in the partition of the hash that it describes.
+func (t *Translator) checkLedger() error {
+	for h, records := range t.ledger.records {
+		id := t.blocks.find(h)
+		part, _ := t.ledger.home(h)
+		if id != 0 {
+			part = t.runOf(id).part
+		}
+		for _, r := range records {
+			c := r.decode()
+			needsBlock := c.group.Window == 0 || c.pathOnly
+			misplaced := r.part != part || id == 0 && needsBlock
+			if misplaced && r.encodedCount != doubtRecord {
+				return errors.New("a count describes a block that its partition does not hold")
+			}
+		}
+	}
+	return nil
+}

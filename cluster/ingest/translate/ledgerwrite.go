@@ -1,0 +1,190 @@
+package translate
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// newRecord is a record that is about to be stored.
+type newRecord struct {
+	record
+	cell *cell // the one that it repeats, if that is known
+}
+
+// writeLedger adds operations to the batch's frames that drop the outdated records and store the new ones.
+func (t *Translator) writeLedger() {
+	l := t.ledger
+	slices.Sort(l.dirty)
+	fresh := t.scratch.records[:0]
+	obsolete := t.scratch.obsolete[:0]
+	for _, h := range slices.Compact(l.dirty) {
+		from := len(fresh)
+		fresh = t.wantedRecords(fresh, h)
+		obsolete = t.takeRecords(obsolete, h, func(r record) bool {
+			i := slices.IndexFunc(fresh[from:], func(w newRecord) bool { return w.encodedCount == r.encodedCount && w.part == r.part })
+			if i >= 0 {
+				fresh = slices.Delete(fresh, from+i, from+i+1)
+			}
+			return i < 0 && !t.hasBatch(t.parts.list[r.part].id)
+		})
+	}
+	t.dropRecords(obsolete)
+	t.scratch.obsolete = reuse(obsolete)
+	t.storeFresh(fresh)
+	l.dirty = reuse(l.dirty)
+	l.records = shrunk(l.records, &l.peak)
+}
+
+// wantedRecords appends the records that represent the current counts of a hash, except those that are attached.
+func (t *Translator) wantedRecords(dst []newRecord, h uint64) []newRecord {
+	id := t.blocks.find(h)
+	part, recorded := t.partOfCounts(node{h, id})
+	dst = t.wantedDoubt(dst, h, recorded)
+	if !recorded {
+		return dst
+	}
+	add := func(c countRecord) {
+		// An evicted piece keeps its place, because the store of another block may bring it back.
+		if c.count > 0 || c.offset > 0 && c.tier == indexer.Device {
+			dst = append(dst, newRecord{record: record{hash: h, encodedCount: c.encode(), part: part}})
+		}
+	}
+	for tier, extra := range t.copies.extra {
+		if id != 0 {
+			add(countRecord{count: extra[h], tier: indexer.Tier(tier)})
+		}
+	}
+	if y := t.hybrid; y != nil {
+		for c := range y.cells.all(y.list(node{h, id})) {
+			if c.record == 0 {
+				add(y.countRecord(c))
+			}
+		}
+		for _, p := range y.piecesOf[h] {
+			for tier, count := range p.count {
+				add(countRecord{
+					count:    count,
+					tier:     indexer.Tier(tier),
+					pathOnly: y.pathOnly,
+					group:    y.groups[p.group],
+					offset:   p.offset,
+					piece:    p.hash,
+				})
+			}
+		}
+	}
+	return dst
+}
+
+// partOfCounts returns the partition in which the counts of a hash are recorded, if there is one.
+func (t *Translator) partOfCounts(n node) (part uint16, ok bool) {
+	if n.id != 0 {
+		return t.runOf(n.id).part, true
+	}
+	part, ok = t.ledger.home(n.hash)
+	return part, ok && (t.recordsUnmapped() || t.hasBatch(t.parts.list[part].id))
+}
+
+func (t *Translator) recordsUnmapped() bool {
+	return t.recordsDoubts() && t.cfg.PersistUnmapped != nil && t.cfg.PersistUnmapped()
+}
+
+// takeRecords moves the detached records of a hash for which obsolete returns true to dst, and tries to attach
+// the others.
+func (t *Translator) takeRecords(dst []record, h uint64, obsolete func(record) bool) []record {
+	l := t.ledger
+	left := slices.DeleteFunc(l.records[h], func(r record) bool {
+		if !obsolete(r) {
+			return t.attachRecord(r, t.cellOf(r))
+		}
+		dst = append(dst, r)
+		return true
+	})
+	if len(left) > 0 {
+		l.records[h] = left
+	} else {
+		delete(l.records, h)
+	}
+	return dst
+}
+
+// dropRecords drops the records that takeRecords has returned, in as few ranges as possible.
+func (t *Translator) dropRecords(records []record) {
+	slices.SortFunc(records, func(a, b record) int { return cmp.Or(cmp.Compare(a.run, b.run), cmp.Compare(a.pos, b.pos)) })
+	for _, r := range records {
+		t.dropRecord(r.run, int(r.pos), r.blocks())
+	}
+	t.flushRanges()
+}
+
+// storeFresh stores records in as few runs as possible. Those of one cache group keep their order and stay
+// together, so that an eviction drops them as one range.
+func (t *Translator) storeFresh(fresh []newRecord) {
+	order := func(a, b newRecord) int {
+		return cmp.Or(cmp.Compare(a.part, b.part), cmp.Compare(a.word>>8, b.word>>8))
+	}
+	if !slices.IsSortedFunc(fresh, order) {
+		slices.SortStableFunc(fresh, order)
+	}
+	for left := fresh; len(left) > 0; {
+		n := 0
+		blocks := 0
+		for ; n < len(left) && blocks+left[n].blocks() <= ledgerRun && left[n].part == left[0].part; n++ {
+			blocks += left[n].blocks()
+		}
+		t.storeRecords(left[:n], blocks)
+		left = left[n:]
+	}
+	t.scratch.records = reuse(fresh)
+}
+
+// storeRecords stores records of one partition as a new run of that many blocks.
+func (t *Translator) storeRecords(records []newRecord, blocks int) {
+	part := uint32(records[0].part)
+	run := t.runs.open(&t.parts, part, t.namespaces.hold(0))
+	rec := t.runs.at(run)
+	rec.extent = uint32(blocks)
+	locals, engines := t.builder(part).Store(indexer.Device, rec.name(), 0, indexer.Parent{Anchor: indexer.LedgerAnchor}, blocks)
+	i := 0
+	for _, r := range records {
+		engines[i] = r.hash
+		locals[i] = r.hash*tagMul ^ r.word
+		if r.format() == resizedFormat {
+			engines[i+1] = r.piece
+			locals[i+1] = r.piece*tagMul ^ r.shape
+		}
+		r.run = run
+		r.pos = uint16(i)
+		t.addRecord(r.record, r.cell)
+		i += r.blocks()
+	}
+}
+
+// dropLedgerForClear drops all records before a clear of the device tier, which would also remove them at the
+// owners. End stores those again that are still valid.
+func (t *Translator) dropLedgerForClear(tier indexer.Tier) {
+	l := t.ledger
+	if l == nil || l.count == 0 || !tier.Mask().Has(indexer.Device) {
+		return
+	}
+	var obsolete []record
+	drop := func(h uint64) {
+		obsolete = t.takeRecords(obsolete, h, func(r record) bool { return !t.hasBatch(t.parts.list[r.part].id) })
+		l.touch(h)
+	}
+	for _, h := range slices.Sorted(maps.Keys(l.records)) { // frames must not depend on map order
+		drop(h)
+	}
+	if l.attached > 0 {
+		t.hybrid.eachMapped(func(n node) {
+			if t.hybrid.hasState(n) {
+				t.detachRecords(n)
+				drop(n.hash)
+			}
+		})
+	}
+	t.dropRecords(obsolete)
+}
