@@ -22,8 +22,9 @@ import (
 const (
 	// MaxBytes is the most memory that a Directory and one Dump take. They take about generationBytes for each block
 	// of a generation, which holds at least minGeneration.
-	MaxBytes                       = 128 << 20
-	generationBytes, minGeneration = 512, 1 << 12
+	MaxBytes        = 128 << 20
+	generationBytes = 512
+	minGeneration   = 1 << 12
 	// maxDepth limits the length of a resolved chain. It also ends a walk over hashes that form a cycle.
 	maxDepth = 1 << 16
 	// keptTips is the number of prompts that Tips remembers.
@@ -74,7 +75,8 @@ func (t *table[V]) get(k Key) (V, bool) {
 
 func (t *table[V]) put(k Key, b V, generation int) {
 	if t.young == nil || len(t.young) >= generation {
-		t.young, t.old = map[uint64]V{}, t.young
+		t.old = t.young
+		t.young = map[uint64]V{}
 	}
 	t.young[k.folded()] = b
 }
@@ -111,7 +113,9 @@ func (d *Directory) Version() uint64 {
 func (d *Directory) Reset() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.computed, d.announced, d.digests = table[block]{}, table[block]{}, table[enginehash.Digest]{}
+	d.computed = table[block]{}
+	d.announced = table[block]{}
+	d.digests = table[enginehash.Digest]{}
 }
 
 func (d *Directory) get(k Key) (block, bool) {
@@ -134,16 +138,19 @@ func (d *Directory) Has(k Key) bool {
 func (d *Directory) Resolve(k Key, c *Chain) bool {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
-	c.Engines, c.Locals = c.Engines[:0], c.Locals[:0]
+	c.Engines = c.Engines[:0]
+	c.Locals = c.Locals[:0]
 	for len(c.Engines) < maxDepth {
 		b, ok := d.get(k)
 		if len(c.Engines) == 0 {
-			c.Salt, c.Scheme = b.salt, b.scheme
+			c.Salt = b.salt
+			c.Scheme = b.scheme
 		}
 		if !ok || b.salt != c.Salt {
 			return false
 		}
-		c.Engines, c.Locals = append(c.Engines, k.Hash), append(c.Locals, b.local)
+		c.Engines = append(c.Engines, k.Hash)
+		c.Locals = append(c.Locals, b.local)
 		if b.root {
 			slices.Reverse(c.Engines)
 			slices.Reverse(c.Locals)
@@ -181,7 +188,8 @@ func (d *Directory) addComputed(scope Scope, parent *uint64, c *Chain, digests [
 	for i, h := range c.Engines {
 		b.local = c.Locals[i]
 		d.computed.put(Key{scope, h}, b, d.generation())
-		b.parent, b.root = h, false
+		b.parent = h
+		b.root = false
 	}
 	for i, digest := range digests {
 		d.digests.put(Key{scope, c.Engines[i]}, digest, d.generation())

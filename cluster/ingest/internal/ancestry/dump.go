@@ -51,7 +51,8 @@ func (u *Dump) Visit(s indexer.Stretch) error {
 		if min(h, -h) >= minDigest {
 			u.blocks[Key{scope, h}] = dumped{block: b}
 		}
-		b.parent, b.root = h, false
+		b.parent = h
+		b.root = false
 	}
 	return nil
 }
@@ -91,7 +92,8 @@ func (d *Directory) learnChain(u *Dump, k Key) (learned int) {
 			break
 		}
 		b.visited = true
-		u.blocks[k], chain = b, append(chain, k)
+		u.blocks[k] = b
+		chain = append(chain, k)
 		if b.root {
 			rooted = true
 			break

@@ -98,7 +98,8 @@ func (p Profile) hash(c *Chain, parent *enginehash.Digest, tokens []uint32, salt
 			digest = *parent
 		}
 		for i := range c.Locals {
-			digest, salt = next(&digest, tokens[i*p.BlockSize:][:p.BlockSize], salt), ""
+			digest = next(&digest, tokens[i*p.BlockSize:][:p.BlockSize], salt)
+			salt = ""
 			c.Engines = append(c.Engines, enginehash.FoldVLLM(digest))
 			if p.Continued {
 				digests = append(digests, digest)

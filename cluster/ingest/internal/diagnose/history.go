@@ -23,15 +23,20 @@ type History struct {
 // NoteDiscard counts a clear that a replay may still recover from.
 func (r *Rank) NoteDiscard(cause sequence.Cause, now time.Time) {
 	r.N.Clears[cause]++
-	r.Discarded, r.discardedAt = true, now
+	r.Discarded = true
+	r.discardedAt = now
 }
 
 // LastCleared returns when the slot last lost blocks. Without a replay only the next batch can show
 // that a discarded incarnation was no loss, and that batch may never come.
 func (r *Rank) LastCleared(canReplay bool) time.Time {
 	st := r.Stream
-	unrecoverable := !canReplay || st != nil && (st.Endpoint == sequence.Silent || st.Endpoint == sequence.Failed)
-	if r.Discarded && unrecoverable && (st == nil || !st.Cursor.Set || st.Missed()) && r.discardedAt.After(r.ClearedAt) {
+	if !r.Discarded || !r.discardedAt.After(r.ClearedAt) {
+		return r.ClearedAt
+	}
+	replayFails := st != nil && (st.Endpoint == sequence.Silent || st.Endpoint == sequence.Failed)
+	mayLackBatches := st == nil || !st.Cursor.Set || st.Missed()
+	if (!canReplay || replayFails) && mayLackBatches {
 		return r.discardedAt
 	}
 	return r.ClearedAt
@@ -48,7 +53,8 @@ func (r *Rank) Account(total *write.Counters, keep bool, now time.Time) {
 	case !r.Discarded || !r.Phase.Writes() || !r.Used:
 	case r.MissedBatches():
 		r.N.Degraded++
-		r.Discarded, r.ClearedAt = false, now
+		r.Discarded = false
+		r.ClearedAt = now
 	default:
 		r.Discarded = r.Short()
 	}
@@ -63,10 +69,12 @@ func (r *Rank) Account(total *write.Counters, keep bool, now time.Time) {
 func (r *Rank) Continue(old *Rank) {
 	AddGrowth(&r.N, &write.Counters{}, &old.accounted)
 	own := r.History
-	r.History, r.ShedAt = old.History, old.ShedAt
+	r.History = old.History
+	r.ShedAt = old.ShedAt
 	r.uncounted = old.Lacking
 	if own.Discarded { // a slot without replay has started over already
-		r.Discarded, r.discardedAt = true, own.discardedAt
+		r.Discarded = true
+		r.discardedAt = own.discardedAt
 	}
 }
 
@@ -91,6 +99,7 @@ func (r *Rank) ContinueLoss(l state.Loss, bit uint64, now time.Time) {
 		r.ClearedAt = now.Add(-l.Age)
 	}
 	if l.Discarded&bit != 0 {
-		r.Discarded, r.discardedAt = true, now.Add(-l.Age)
+		r.Discarded = true
+		r.discardedAt = now.Add(-l.Age)
 	}
 }

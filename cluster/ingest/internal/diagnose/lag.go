@@ -54,7 +54,8 @@ func (m *LagMeter) Settle(applied uint64, now time.Time) bool {
 // AddTo adds the completed samples to h, which may be the zero value.
 func (m *LagMeter) AddTo(h *indexer.Histogram) {
 	if h.Counts == nil {
-		h.Bounds, h.Counts = lagBounds[:], make([]uint64, len(m.counts))
+		h.Bounds = lagBounds[:]
+		h.Counts = make([]uint64, len(m.counts))
 	}
 	for i := range m.counts {
 		h.Counts[i] += m.counts[i].Load()

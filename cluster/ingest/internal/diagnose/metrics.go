@@ -47,7 +47,8 @@ type Totals struct {
 // (TestCountersAreWords), so a new counter cannot be left out.
 func AddGrowth[T SourceCounters | write.Counters](sum, before, now *T) {
 	words := func(c *T) []uint64 { return unsafe.Slice((*uint64)(unsafe.Pointer(c)), unsafe.Sizeof(*c)/8) }
-	to, from := words(sum), words(before)
+	to := words(sum)
+	from := words(before)
 	for i, n := range words(now) {
 		to[i] += n - from[i]
 	}
@@ -56,13 +57,20 @@ func AddGrowth[T SourceCounters | write.Counters](sum, before, now *T) {
 // Collect exports the totals, and the number of batches with a skewed timestamp.
 func (t *Totals) Collect(out metric.Sink, skewed uint64) {
 	t.Lock()
-	s, r := t.Sources, t.Ranks
+	s := t.Sources
+	r := t.Ranks
 	t.Unlock()
 	out.Counter("kvcluster_ingest_messages_total", "Live messages received from engines.", s.Messages)
 	out.Counter("kvcluster_ingest_bytes_total", "Payload bytes received from engines.", s.Bytes)
 	for reason, n := range map[string]uint64{
-		"malformed": s.Malformed, "undecodable": s.Undecodable, "duplicate": s.Duplicates, "no_rank": s.NoRank,
-		"other_topic": s.OtherTopic, "conflict": s.Conflicts, "backlog_full": s.Overflow, "no_slot": r.DroppedWait,
+		"malformed":    s.Malformed,
+		"undecodable":  s.Undecodable,
+		"duplicate":    s.Duplicates,
+		"no_rank":      s.NoRank,
+		"other_topic":  s.OtherTopic,
+		"conflict":     s.Conflicts,
+		"backlog_full": s.Overflow,
+		"no_slot":      r.DroppedWait,
 	} {
 		out.Counter("kvcluster_ingest_dropped_messages_total", "Engine messages that were not applied.", n, "reason", reason)
 	}
@@ -71,7 +79,8 @@ func (t *Totals) Collect(out metric.Sink, skewed uint64) {
 	out.Counter("kvcluster_ingest_replays_total", "Replay requests, probes included.", s.Replays)
 	out.Counter("kvcluster_ingest_replayed_batches_total", "Batches applied from replays.", s.ReplayedBatches)
 	for reason, n := range append(s.ReplayFailed[:], s.ReplayOversized) {
-		out.Counter("kvcluster_ingest_replay_failures_total", "Replays that did not recover the requested batches.", n, "reason", sequence.Failure(reason).String())
+		out.Counter("kvcluster_ingest_replay_failures_total", "Replays that did not recover the requested batches.",
+			n, "reason", sequence.Failure(reason).String())
 	}
 	out.Counter("kvcluster_ingest_probes_total", "Replay requests sent to idle engines or for older batches.", s.Probes)
 	out.Counter("kvcluster_ingest_probe_timeouts_total", "Probes without a response.", s.ProbesSilent)

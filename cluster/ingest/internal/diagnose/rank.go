@@ -127,7 +127,14 @@ func (f *Failover) note(phase transfer.SlotPhase, now time.Time) string {
 func (r *Rank) LogFailover(now time.Time) {
 	ms := func(from, to time.Time) time.Duration { return to.Sub(from).Round(time.Millisecond) }
 	if f := &r.Failover; !f.Begun.IsZero() && !f.Applied.IsZero() {
-		r.Out.Log.Info("failover complete", "instance", r.Source.Instance, "rank", r.Reg.Rank, "continued", f.Kept != nil, "took", ms(f.Begun, now),
-			"owners", ms(f.Begun, f.Owners), "engine", ms(f.Owners, f.Engine), "applied", ms(f.Engine, f.Applied), "log", ms(f.Applied, now))
+		r.Out.Log.Info("failover complete",
+			"instance", r.Source.Instance,
+			"rank", r.Reg.Rank,
+			"continued", f.Kept != nil,
+			"took", ms(f.Begun, now),
+			"owners", ms(f.Begun, f.Owners),
+			"engine", ms(f.Owners, f.Engine),
+			"applied", ms(f.Engine, f.Applied),
+			"log", ms(f.Applied, now))
 	}
 }

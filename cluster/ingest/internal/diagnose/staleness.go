@@ -33,14 +33,17 @@ func (r *Rank) StandingSettled() bool { return r.Reg.Standing == r.seen }
 
 // observedStanding derives the standing from the stream's state. If ok is false, the standing should not change.
 func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok bool) {
-	switch st := r.Stream; {
+	st := r.Stream
+	unfed := !c.Connected || st == nil
+	mayReplayUnmarked := r.Reg.Standing == catalog.Current && c.CanReplay
+	switch {
 	case r.Phase == transfer.Salvaging && !r.Reg.Filling:
 		return catalog.Gap, true
-	case r.Phase.Writes() && st != nil && st.Gapped && st.Phase.Current():
+	case r.Phase.Writes() && r.liveWithGap():
 		return catalog.Gap, true
 	case !r.Phase.Writes() || r.Reg.Filling: // nothing is credited
 		return 0, false
-	case !r.Used && (r.Reg.Standing != catalog.Current || !c.CanReplay) && (!c.Connected || st == nil):
+	case !r.Used && unfed && !mayReplayUnmarked:
 		return 0, false // the slot is empty, and no replay of old batches can begin unmarked
 	case c.Paused:
 		return catalog.Paused, true
@@ -55,6 +58,11 @@ func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok boo
 	default:
 		return catalog.Current, st.Phase.Current() && c.Proved
 	}
+}
+
+// liveWithGap reports whether the stream applies live batches although earlier ones may be missing.
+func (r *Rank) liveWithGap() bool {
+	return r.Stream != nil && r.Stream.Gapped && r.Stream.Phase.Current()
 }
 
 // Standing returns the standing that the stream has now, without regard to cache groups. If recovered is true, the
@@ -75,13 +83,14 @@ func (r *Rank) Standing(c Connection, now time.Time) (standing catalog.Standing,
 		r.disconnectedAt = now
 	}
 	r.seen = seen
+	immediate := seen == catalog.Replaying || seen == catalog.Paused || r.Phase == transfer.Salvaging
 	switch {
 	case seen == catalog.Current && have != catalog.Current:
 		return seen, true
 	case have == catalog.Dead: // it stays Dead until the engine run is proved and the stream has caught up
 	case seen == catalog.Disconnected && c.DeadAfter > 0 && now.Sub(r.disconnectedAt) >= c.DeadAfter:
 		return catalog.Dead, false
-	case seen == catalog.Replaying || seen == catalog.Paused || r.Phase == transfer.Salvaging || now.Sub(r.behind) >= standingGrace:
+	case immediate || now.Sub(r.behind) >= standingGrace:
 		return seen, false
 	}
 	return have, false

@@ -19,8 +19,10 @@ func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 		}
 	}
 	warn(f.TopicProblem)
-	if f.TopicProblem == "" && r.Stream != nil && r.Stream.Endpoint.Mute() && f.Connected {
-		d.ReplaySilent = fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; check the engine's replay_endpoint and the registration", f.ReplayEndpoint)
+	replaySilent := r.Stream != nil && r.Stream.Endpoint.Mute()
+	if f.TopicProblem == "" && replaySilent && f.Connected {
+		d.ReplaySilent = fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; "+
+			"check the engine's replay_endpoint and the registration", f.ReplayEndpoint)
 		warn(d.ReplaySilent)
 	}
 	if now.Sub(f.Oversized.At) < ReportedFor {
@@ -34,15 +36,7 @@ func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 		}
 	}
 	if !f.Connected && !f.LastConnected.IsZero() && f.Pending {
-		blocks := "what it held still counts"
-		if r.Reg.Standing == catalog.Dead {
-			blocks = "its blocks are not credited until it reconnects"
-		}
-		last := "no batch has arrived"
-		if !r.LastBatch.IsZero() {
-			last = fmt.Sprintf("last batch %v ago", now.Sub(r.LastBatch).Round(time.Second))
-		}
-		warn(fmt.Sprintf("connection lost, %s; %s: unregister it if it is gone", last, blocks))
+		warn(r.connectionLost(now))
 	}
 	if r.Reg.Discovered || r.Reg.Life == 0 {
 		warn("rank is not registered")
@@ -55,8 +49,9 @@ func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 	if text := f.Note.Shown(now, false); text != "" {
 		d.Notes = append(d.Notes, text)
 	}
-	if st := r.Stream; st != nil && st.Gapped && st.Phase.Current() {
-		d.Gapped = "events may be missing, so scores may be too high or too low; the blocks are kept until the worker sends a dump; check its load and " + f.ReplayEndpoint
+	if r.liveWithGap() {
+		d.Gapped = "events may be missing, so scores may be too high or too low; " +
+			"the blocks are kept until the worker sends a dump; check its load and " + f.ReplayEndpoint
 		warn(d.Gapped)
 	}
 	if now.Sub(r.UnknownAt) < ReportedFor {
@@ -66,6 +61,19 @@ func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 	if r.Short() {
 		warn(fmt.Sprintf("began at batch %d: the replay failed, older blocks are unknown; it is asked again", r.Stream.Base))
 	}
+}
+
+// connectionLost returns the warning about a publisher that has disconnected.
+func (r *Rank) connectionLost(now time.Time) string {
+	blocks := "what it held still counts"
+	if r.Reg.Standing == catalog.Dead {
+		blocks = "its blocks are not credited until it reconnects"
+	}
+	last := "no batch has arrived"
+	if !r.LastBatch.IsZero() {
+		last = fmt.Sprintf("last batch %v ago", now.Sub(r.LastBatch).Round(time.Second))
+	}
+	return fmt.Sprintf("connection lost, %s; %s: unregister it if it is gone", last, blocks)
 }
 
 // skipCauses has the diagnosis for a slot that has stored nothing, by its most frequent skip reason.
@@ -81,7 +89,8 @@ var skipCauses = map[engine.SkipReason]string{
 // whyNothingStored explains why the slot has no blocks. It returns "" if nothing is wrong, or if another
 // warning already reports the cause.
 func (r *Rank) whyNothingStored(f *Facts) string {
-	source, stores := f.Counters, &r.N.Events[engine.Stored]
+	source := f.Counters
+	stores := &r.N.Events[engine.Stored]
 	switch most := slices.Max(r.N.Skipped[:]); {
 	case stores[write.WrongBlockSize] > 0:
 		return ""

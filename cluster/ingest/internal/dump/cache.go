@@ -78,7 +78,8 @@ func (c *Cache) intern(hash uint64) uint32 {
 		if int(c.n/chunkBlocks) == len(c.chunks) {
 			c.chunks = append(c.chunks, new([chunkBlocks]block))
 		}
-		*e, *c.at(c.n) = c.n, block{hash: hash}
+		*e = c.n
+		*c.at(c.n) = block{hash: hash}
 	}
 	return *e
 }
@@ -95,7 +96,10 @@ func (c *Cache) Add(b *engine.Batch) {
 		case ev.Kind == engine.Removed:
 			c.remove(ev)
 		case c.n > 0:
-			c.table, c.n, c.held, c.Omitted = make([]uint32, 8), 0, 0, 0
+			c.table = make([]uint32, 8)
+			c.n = 0
+			c.held = 0
+			c.Omitted = 0
 		}
 	}
 }
@@ -116,7 +120,8 @@ func (c *Cache) store(ev *engine.Event) {
 			c.held++
 		}
 		if b.tiers == 0 || ev.Tier == indexer.Device { // a lower tier may have hashed it without its salt
-			b.parent, b.local = parent, (*ev.Locals)[i]
+			b.parent = parent
+			b.local = (*ev.Locals)[i]
 		}
 		b.tiers |= ev.Tier.Mask()
 		if parent != 0 {

@@ -71,7 +71,8 @@ func (p *Pool) reserve(bytes, allowance uint64) (release func()) {
 	return func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		*account, p.garbage = *account-bytes, p.garbage+bytes
+		*account -= bytes
+		p.garbage += bytes
 	}
 }
 

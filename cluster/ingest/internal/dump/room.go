@@ -9,27 +9,31 @@ import (
 
 const (
 	// The estimated memory of a block in a replica and in a translator.
-	indexBytes, ingestBytes = 19, 17
+	indexBytes  = 19
+	ingestBytes = 17
 	// heapBytes is what a block of a Cache counts in the budget, which includes space for garbage.
 	heapBytes = BlockBytes * 3 / 2
 	// calmFor is how long no node may have been full before dropped blocks are requested. A node that keeps dropping
-	// has room for a moment after each round.
+	// has free memory for a moment after each round.
 	calmFor = 10 * time.Second
-	// While there is no room, a loop requests one block of a dump per demandPace. A rank waits at least DemandEvery.
-	demandPace, DemandEvery = time.Microsecond, 3 * time.Second
+	// While memory is full, a loop requests one block of a dump per demandPace.
+	demandPace = time.Microsecond
+	// DemandEvery is the minimum delay between two such requests of one rank.
+	DemandEvery = 3 * time.Second
 )
 
 // Room decides whether dropped blocks can return without displacing others. It has no I/O or clock.
 type Room struct {
 	self           budget.Usage
 	owners         []budget.Usage
-	observed, calm time.Time // the latest observation, and since when each has shown room
+	observed, calm time.Time // the latest observation, and since when each has shown free memory
 	nextDemand     time.Time // see GrantsDemand
 }
 
 // Observe records the usage of this node and of the other owners. known is false if some owner's is missing.
 func (r *Room) Observe(now time.Time, self budget.Usage, owners []budget.Usage, known bool) {
-	r.self, r.owners = self, owners
+	r.self = self
+	r.owners = owners
 	if !known || r.Fill() >= budget.FullFill || now.Sub(r.observed) > calmFor {
 		r.calm = now
 	}

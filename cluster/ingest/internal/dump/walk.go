@@ -28,14 +28,19 @@ type Piece struct {
 // Next fills p with the next stores. Each block takes two steps. It returns the unused steps, which are positive
 // only if no block is left.
 func (c *Cache) Next(p *Piece, steps int, blockSize uint32) (unused int) {
-	p.Events, p.hashes, p.locals = p.Events[:0], p.hashes[:0], p.locals[:0]
+	p.Events = p.Events[:0]
+	p.hashes = p.hashes[:0]
+	p.locals = p.locals[:0]
 	for w := &c.walk; steps > 0; {
 		switch {
 		case w.climb != 0:
-			id, b := w.climb, c.at(w.climb)
+			id := w.climb
+			b := c.at(id)
 			w.climb = 0
 			if !b.visited && b.tiers != 0 {
-				b.visited, w.climb, w.path = true, b.parent, append(w.path, id)
+				b.visited = true
+				w.climb = b.parent
+				w.path = append(w.path, id)
 			}
 			steps--
 		case len(w.path) > 0:
@@ -66,7 +71,8 @@ func (c *Cache) scan() {
 
 // descend stores the top blocks of the path that the same tiers lack, at most limit, and returns their number.
 func (c *Cache) descend(p *Piece, limit int, blockSize uint32) (n int) {
-	w, from := &c.walk, len(p.hashes)
+	w := &c.walk
+	from := len(p.hashes)
 	first := c.at(w.path[len(w.path)-1])
 	lacking := first.tiers &^ first.indexed
 	for ; n < limit && len(w.path) > 0; n++ {
@@ -74,11 +80,14 @@ func (c *Cache) descend(p *Piece, limit int, blockSize uint32) (n int) {
 		if b.tiers&^b.indexed != lacking {
 			break
 		}
-		p.hashes, p.locals, w.path = append(p.hashes, b.hash), append(p.locals, b.local), w.path[:len(w.path)-1]
+		p.hashes = append(p.hashes, b.hash)
+		p.locals = append(p.locals, b.local)
+		w.path = w.path[:len(w.path)-1]
 	}
 	ev := engine.Event{Kind: engine.Stored, Group: -1, BlockSize: blockSize, Hashes: p.hashes[from:], Locals: new(p.locals[from:])}
 	if first.parent != 0 {
-		ev.HasParent, ev.Parent = true, c.at(first.parent).hash
+		ev.HasParent = true
+		ev.Parent = c.at(first.parent).hash
 	}
 	for tier := range indexer.Tier(indexer.NumTiers) {
 		if lacking.Has(tier) {

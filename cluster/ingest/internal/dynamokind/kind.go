@@ -57,7 +57,14 @@ func (s *Shared) Rest() {
 func (s *Shared) Kind(source catalog.Source) wire.Kind {
 	r := &source.Ranks[0]
 	worker, _ := catalog.DynamoWorkerID(source.Instance) // checked by the catalog
-	return &kind{Shared: s, publisher: r.DynamoPublisher, worker: worker, rank: r.Rank, blockSize: source.Group.BlockSize, path: r.DynamoRecoveryPath}
+	return &kind{
+		Shared:    s,
+		publisher: r.DynamoPublisher,
+		worker:    worker,
+		rank:      r.Rank,
+		blockSize: source.Group.BlockSize,
+		path:      r.DynamoRecoveryPath,
+	}
 }
 
 type kind struct {
@@ -87,10 +94,12 @@ func (k *kind) Split(dst []wire.Batch, frames [][]byte) ([]byte, []wire.Batch, e
 		return nil, dst, err
 	}
 	if m.Publisher != k.publisher {
-		return nil, dst, fmt.Errorf("publisher %d has taken the address of publisher %d; kvcluster dynamo updates the registration", m.Publisher, k.publisher)
+		return nil, dst, fmt.Errorf("publisher %d has taken the address of publisher %d; kvcluster dynamo updates the registration",
+			m.Publisher, k.publisher)
 	}
 	k.live.Reset()
-	k.events, k.decoded = k.events[:0], nil
+	k.events = k.events[:0]
+	k.decoded = nil
 	for m.Events.Len() > 0 {
 		ev, err := k.live.Next(&m.Events)
 		if err != nil {
@@ -98,7 +107,8 @@ func (k *kind) Split(dst []wire.Batch, frames [][]byte) ([]byte, []wire.Batch, e
 		}
 		b := k.batchOf(ev.ID, ev.Payload)
 		b.Time = k.stamp(m.Time)
-		k.events, dst = append(k.events, ev), append(dst, b)
+		k.events = append(k.events, ev)
+		dst = append(dst, b)
 	}
 	k.decoded = k.events
 	return topic, dst, nil
@@ -110,7 +120,8 @@ func (k *kind) stamp(published float64) float64 {
 	if published == k.published && published != 0 {
 		k.stamped += 1e-6
 	} else {
-		k.published, k.stamped = published, published
+		k.published = published
+		k.stamped = published
 	}
 	return k.stamped
 }
@@ -118,14 +129,16 @@ func (k *kind) stamp(published float64) float64 {
 // Decode implements wire.Kind.
 func (k *kind) Decode(b wire.Batch) (_ *engine.Batch, err error) {
 	if len(k.decoded) > 0 && len(b.Payload) > 0 && &k.decoded[0].Payload[0] == &b.Payload[0] {
-		k.batch, k.decoded = k.decoded[0].Batch, k.decoded[1:]
+		k.batch = k.decoded[0].Batch
+		k.decoded = k.decoded[1:]
 	} else {
 		k.batch, err = k.other.Decode(b.Payload)
 	}
 	if err != nil {
 		return nil, err
 	}
-	k.batch.Time, k.batch.Rank = b.Time, int64(k.rank)
+	k.batch.Time = b.Time
+	k.batch.Rank = int64(k.rank)
 	for i := range k.batch.Events {
 		k.batch.Events[i].BlockSize = k.blockSize
 	}

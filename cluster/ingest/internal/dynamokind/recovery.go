@@ -100,10 +100,14 @@ var errIncomplete = errors.New("the events are not consecutive")
 
 // fetch makes a request, and returns the replies that it has not delivered yet.
 func (r *recovery) fetch(start uint64) ([]wire.Reply, error) {
-	k, x := r.kind, response{recovery: r, next: start}
+	k := r.kind
+	x := response{recovery: r, next: start}
 	whole, err := k.Caller.Call(r.ctx, dynamo.Call{
-		Address: r.address, Path: k.path, Body: dynamo.RecoveryRequest(k.worker, k.rank, start),
-		OnProgress: func() { r.progress.Store(true) }, Read: x.read,
+		Address:    r.address,
+		Path:       k.path,
+		Body:       dynamo.RecoveryRequest(k.worker, k.rank, start),
+		OnProgress: func() { r.progress.Store(true) },
+		Read:       x.read,
 	})
 	if whole != nil && err == nil { // a Caller need not stream
 		err = x.read(dynamo.NewResponse(whole))
@@ -170,13 +174,17 @@ func (x *response) onEvent(ev *dynamo.Event) error {
 	case ev.ID != x.next:
 		return errIncomplete
 	}
-	x.replies, x.bytes, x.next = append(x.replies, reply), x.bytes+len(ev.Payload), ev.ID+1
+	x.replies = append(x.replies, reply)
+	x.bytes += len(ev.Payload)
+	x.next = ev.ID + 1
 	if x.bytes < deliverBytes {
 		return nil
 	}
 	x.yield()
-	replies, delivered := x.replies, make(chan struct{})
-	x.replies, x.bytes = nil, 0
+	replies := x.replies
+	delivered := make(chan struct{})
+	x.replies = nil
+	x.bytes = 0
 	x.post(func() {
 		x.deliver(replies)
 		close(delivered)

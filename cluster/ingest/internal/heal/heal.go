@@ -66,8 +66,9 @@ type Slot struct {
 func (sl *Slot) Active() bool { return !sl.until.IsZero() }
 
 // Restored reports whether healing may have claimed blocks since the previous call.
-func (sl *Slot) Restored() (restored bool) {
-	restored, sl.restored = sl.restored, false
+func (sl *Slot) Restored() bool {
+	restored := sl.restored
+	sl.restored = false
 	return restored
 }
 
@@ -111,8 +112,11 @@ func (sl *Slot) Observe(ev *engine.Event, effect Effect, pool bool, now time.Tim
 	}
 	switch {
 	case ev.Kind == engine.Cleared && ev.Tier.Mask().Has(indexer.Device):
-		sl.proofs, sl.removals, sl.Emptied = nil, nil, true
-	case !sl.Active() && !effect.Orphaned || !sl.MissedBatches() && sl.Complete():
+		sl.proofs = nil
+		sl.removals = nil
+		sl.Emptied = true
+	case !sl.Active() && !effect.Orphaned:
+	case !sl.MissedBatches() && sl.Complete():
 	case ev.Tier != indexer.Device || sl.WindowOnly(): // a window-only chain does not prove residency; see PlaceWindow
 	case ev.Kind == engine.Removed:
 		if effect.Unknown && !sl.full(now) {
@@ -131,7 +135,9 @@ func (sl *Slot) Observe(ev *engine.Event, effect Effect, pool bool, now time.Tim
 // state-space groups do not, because those groups free blocks of running requests.
 func provesAncestors(ev *engine.Event) bool {
 	full, known := ev.SpecKind.PrefixIndexable()
-	return ev.HasParent && !ev.Placeholder && ev.Locals == nil && (full || !known) // healing needs tokens
+	hasTokens := !ev.Placeholder && ev.Locals == nil // healing needs them
+	mayBeFull := full || !known
+	return ev.HasParent && hasTokens && mayBeFull
 }
 
 // newProof returns a proof, valid from now, for the chain that ends in last, in the namespace of ev.
@@ -169,7 +175,8 @@ func (sl *Slot) healStore(ev *engine.Event, orphaned bool, now time.Time) {
 // maxRemovals/2 hashes.
 func (sl *Slot) noteRemoval(hashes []uint64) {
 	if len(sl.proofs) == 0 {
-		sl.proofs, sl.removals = sl.proofs[:0], sl.removals[:0]
+		sl.proofs = sl.proofs[:0]
+		sl.removals = sl.removals[:0]
 		return
 	}
 	sl.removals = append(sl.removals, hashes...)
@@ -190,10 +197,10 @@ func (sl *Slot) scope(lora uint64) ancestry.Scope {
 }
 
 func (sl *Slot) mayRestore(now time.Time) bool {
-	if sl.Tr == nil || sl.Limits.NoHealing {
+	if sl.Tr == nil || sl.Limits.NoHealing || sl.noPrefix {
 		return false
 	}
-	return !sl.Inheriting() && sl.Phase == transfer.Active && !sl.noPrefix && !sl.throttled(now)
+	return !sl.Inheriting() && sl.Phase == transfer.Active && !sl.throttled(now)
 }
 
 func (sl *Slot) full(now time.Time) bool { return now.Sub(sl.ShedAt) <= fullFor }
@@ -201,7 +208,10 @@ func (sl *Slot) full(now time.Time) bool { return now.Sub(sl.ShedAt) <= fullFor 
 // throttled prevents a cycle of dropping and restoring. Beyond half of its size, a full slot restores no more blocks
 // than its engine stores.
 func (sl *Slot) throttled(now time.Time) bool {
-	return sl.debt > 0 && sl.full(now) && sl.Tr != nil && sl.debt > sl.Size(nil)/2
+	if sl.debt == 0 || !sl.full(now) {
+		return false
+	}
+	return sl.Tr != nil && sl.debt > sl.Size(nil)/2
 }
 
 // restore claims the blocks of a proof's chain that have not been removed since. It returns false if the chain
@@ -250,7 +260,9 @@ func (sl *Slot) Tick(now time.Time) {
 		return
 	}
 	if now.After(sl.until) && len(sl.pool.unresolved) == 0 {
-		sl.until, sl.proofs, sl.removals = time.Time{}, nil, nil
+		sl.until = time.Time{}
+		sl.proofs = nil
+		sl.removals = nil
 		return
 	}
 	sl.requestChains(now)
@@ -278,8 +290,11 @@ func (sl *Slot) Tick(now time.Time) {
 
 func (sl *Slot) hashProfile() ancestry.Profile {
 	return ancestry.Profile{
-		Group: sl.group(), BlockSize: int(sl.Source.Group.BlockSize), Salt: sl.Reg.Salt,
-		Seed: cmp.Or(sl.Reg.HashSeed, sl.Loop.Seed), Continued: sl.Recurrent && sl.WindowOnly(),
+		Group:     sl.group(),
+		BlockSize: int(sl.Source.Group.BlockSize),
+		Salt:      sl.Reg.Salt,
+		Seed:      cmp.Or(sl.Reg.HashSeed, sl.Loop.Seed),
+		Continued: sl.Recurrent && sl.WindowOnly(),
 	}
 }
 
@@ -292,8 +307,12 @@ func (sl *Slot) requestChains(now time.Time) {
 		return // a full node has no memory for chains that it may never need
 	}
 	r := chainRequest{
-		at: now, incarnation: sl.Reg.Life, slot: sl.Reg.Slot, schemes: cmp.Or(sl.scheme, ancestry.AllSchemes),
-		profile: sl.hashProfile(), wanted: sl.wantedByPool(),
+		at:          now,
+		incarnation: sl.Reg.Life,
+		slot:        sl.Reg.Slot,
+		schemes:     cmp.Or(sl.scheme, ancestry.AllSchemes),
+		profile:     sl.hashProfile(),
+		wanted:      sl.wantedByPool(),
 	}
 	if !sl.Bigram {
 		r.schemes &^= ancestry.SGLangBigram
@@ -311,15 +330,17 @@ func (sl *Slot) Unhealed(now time.Time) string {
 		resend = "clear the engine's prefix cache"
 	}
 	remedy := ", or " + resend
-	if len(sl.pool.unresolved) > 0 {
+	pooled := len(sl.pool.unresolved) > 0
+	if pooled {
 		remedy = ""
 	}
+	needsChains := pooled || sl.WindowOnly() // even if no batch is missing
 	switch {
-	case len(sl.pool.unresolved) == 0 && !sl.MissedBatches() && sl.Complete() && !sl.WindowOnly():
+	case !needsChains && !sl.MissedBatches() && sl.Complete():
 		return "no batch is known to be missing, so nothing is healed; " + resend
 	case sl.noPrefix:
 		return "the engine's hashes do not cover the prefix; upgrade the engine or clear its prefix cache"
-	case sl.throttled(now), sl.full(now) && (sl.Dumps || len(sl.pool.unresolved) > 0):
+	case sl.throttled(now), sl.full(now) && (sl.Dumps || pooled):
 		return "healing is limited while blocks are dropped; raise the memory budget or --memory-limit, or add nodes"
 	case sl.lora:
 		return "the hashes of LoRA blocks cannot be recomputed and no other worker holds them; " + resend
@@ -328,14 +349,16 @@ func (sl *Slot) Unhealed(now time.Time) string {
 	case sl.Loop.Healer.promptsOf(sl.group()) == sl.prompts:
 		return "no other worker holds these hashes and no query with token_ids has arrived; query such a prompt by its tokens" + remedy
 	}
-	return "no other worker holds these hashes and hashing the queried tokens does not reproduce them; if the engine sets PYTHONHASHSEED, pass its value as --engine-hash-seed" + remedy
+	return "no other worker holds these hashes and hashing the queried tokens does not reproduce them; " +
+		"if the engine sets PYTHONHASHSEED, pass its value as --engine-hash-seed" + remedy
 }
 
 // HashAlong computes the hashes that a model with only Mamba layers omits. It announces every token, but only the
 // hashes of the states that it keeps. No query contains an answer before the next turn is scored.
 func (sl *Slot) HashAlong(ev *engine.Event) {
 	p := sl.hashProfile()
-	if !p.Continued || int(ev.BlockSize) != p.BlockSize || ev.LoraName != "" || ev.LoraID != 0 || sl.Reg.Lora != "" {
+	hasAdapter := ev.LoraName != "" || ev.LoraID != 0 || sl.Reg.Lora != ""
+	if !p.Continued || int(ev.BlockSize) != p.BlockSize || hasAdapter {
 		return
 	}
 	chains := &sl.Loop.Healer.chains

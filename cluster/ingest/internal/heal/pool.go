@@ -99,7 +99,8 @@ func (sl *Slot) wantedByPool() (wanted []ancestry.Key) {
 
 // tickPool claims the unresolved hashes whose chains have become known.
 func (sl *Slot) tickPool() {
-	p, l := &sl.pool, sl.Loop
+	p := &sl.pool
+	l := sl.Loop
 	if len(p.unresolved) == 0 {
 		return
 	}
@@ -108,7 +109,8 @@ func (sl *Slot) tickPool() {
 	scope := sl.scope(lora)
 	var sample, tips []uint64
 	if version := chains.Version(); version != p.version || len(p.unresolved) > poolSample {
-		p.version, sample = version, p.sample()
+		p.version = version
+		sample = p.sample()
 	}
 	tips, p.tips = chains.Tips(nil, scope, p.tips)
 	take := func(h uint64) indexer.TierMask {
@@ -116,7 +118,8 @@ func (sl *Slot) tickPool() {
 		delete(p.unresolved, h)
 		return tiers
 	}
-	steps, open := 0, false
+	steps := 0
+	open := false
 	try := func(h uint64) {
 		known := chains.Resolve(ancestry.Key{Scope: scope, Hash: h}, &l.chain)
 		steps += len(l.chain.Engines)

@@ -28,7 +28,9 @@ func (l *Loop) updateLate(now time.Duration) {
 		written, applied := l.cfg.Frames()
 		for _, x := range l.late {
 			if x.caughtUp == 0 {
-				x.caughtUp, x.written, x.Paused = now, written, false
+				x.caughtUp = now
+				x.written = written
+				x.Paused = false
 			}
 			if !x.stream.Behind() && applied < x.written && now-x.caughtUp < applyWithin {
 				kept = append(kept, x)

@@ -57,7 +57,8 @@ func (l *Loop) Limit(w admission.Work) int {
 
 // Tick adapts the loop to the node's congestion.
 func (l *Loop) Tick(now time.Time) {
-	at, congested := l.clock(now), l.cfg.Node.Pressure().Cause == admission.Network
+	at := l.clock(now)
+	congested := l.cfg.Node.Pressure().Cause == admission.Network
 	l.sampled = false
 	l.cfg.Transport.SetCongested(congested)
 	l.scheduleStep()
@@ -83,8 +84,10 @@ func (l *Loop) scheduleStep() {
 
 // step pauses and resumes the watched streams, and publishes those that are behind.
 func (l *Loop) step() {
-	now, node := l.cfg.Transport.Now(), l.cfg.Node
-	at, p := l.clock(now), node.Pressure()
+	now := l.cfg.Transport.Now()
+	node := l.cfg.Node
+	at := l.clock(now)
+	p := node.Pressure()
 	l.watches = slices.DeleteFunc(l.watches, func(w *watch) bool {
 		if w.stream.watch == w {
 			w.observe(at, p)
@@ -99,7 +102,10 @@ func (l *Loop) step() {
 		unpaced = unpaced || w.sock == nil && w.Late(at)
 	}
 	sample := l.queue.Step(at, l.queued, admission.Load{
-		Streams: l.cfg.Sources(), Level: p.Level, Turns: l.Limit(admission.CatchUp), CaughtUp: l.caughtUp,
+		Streams:   l.cfg.Sources(),
+		Level:     p.Level,
+		Turns:     l.Limit(admission.CatchUp),
+		CaughtUp:  l.caughtUp,
 		Congested: p.Cause == admission.Network,
 	})
 	sample.Late = sample.Late || unpaced
@@ -114,7 +120,9 @@ func (l *Loop) step() {
 		}
 	}
 	clear(l.queued)
-	l.queued, l.caughtUp, l.stepping = l.queued[:0], 0, false
+	l.queued = l.queued[:0]
+	l.caughtUp = 0
+	l.stepping = false
 	l.updateLate(at)
 	l.cfg.Publish(now, l.late)
 	l.scheduleStep()

@@ -77,7 +77,10 @@ func (s *Stream) OnPong(drained bool) {
 }
 
 // OnDisconnect discards the measurements of a connection that has ended.
-func (s *Stream) OnDisconnect() { s.meter, s.watch = admission.Meter{}, nil }
+func (s *Stream) OnDisconnect() {
+	s.meter = admission.Meter{}
+	s.watch = nil
+}
 
 // Watched reports whether the stream may have a backlog.
 func (s *Stream) Watched() bool { return s.watch != nil }
@@ -91,7 +94,9 @@ func (s *Stream) Behind() bool { return s.watch != nil && s.watch.behind }
 // Pause stops reading a watched stream that has become Frozen.
 func (s *Stream) Pause() {
 	if w := s.watch; w != nil && w.sock != nil {
-		w.State, w.paused, w.pingedAt = admission.Paused, true, 0
+		w.State = admission.Paused
+		w.paused = true
+		w.pingedAt = 0
 		w.sock.SetIntake(true, false)
 	}
 }
@@ -110,7 +115,10 @@ func (s *Stream) ConfirmedSince(t time.Time) bool {
 // one late response has the others pinged too.
 func (s *Stream) SampleUntimed(now time.Time) {
 	l := s.loop
-	if at := l.clock(now); !l.sampled && !s.meter.Timed() && s.watch == nil && s.meter.Lag(at) >= silentAfter {
+	if l.sampled || s.meter.Timed() || s.watch != nil {
+		return
+	}
+	if at := l.clock(now); s.meter.Lag(at) >= silentAfter {
 		s.verify(at)
 		l.sampled = s.watch != nil
 	}
@@ -126,7 +134,12 @@ func (s *Stream) verify(now time.Duration) {
 
 func (s *Stream) beginWatch(now time.Duration) {
 	l := s.loop
-	s.watch = &watch{stream: s, sock: s.owner.FlowSocket(), from: now - s.meter.Lag(now), Stream: admission.Stream{Watched: now}}
+	s.watch = &watch{
+		Stream: admission.Stream{Watched: now},
+		stream: s,
+		sock:   s.owner.FlowSocket(),
+		from:   now - s.meter.Lag(now),
+	}
 	if s.watch.sock != nil {
 		s.watch.ping(now, l.cfg.Node.Pressure())
 	}

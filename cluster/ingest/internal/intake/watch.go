@@ -61,9 +61,11 @@ func (w *watch) observe(now time.Duration, p admission.Pressure) {
 	s := w.stream
 	w.endIfCurrent(now)
 	s.owner.OnLag(false)
-	w.Lag, w.Urgent = w.lag(now), s.owner.Move() != Staying
+	w.Lag = w.lag(now)
+	w.Urgent = s.owner.Move() != Staying
 	w.FailsOver = p.Sidelined && s.owner.CanFailOver()
-	w.Arriving = now-s.arrived < admission.MarkFrom && s.arrived >= w.Watched || p.Cause == admission.Network || p.Unread
+	recentBatch := now-s.arrived < admission.MarkFrom && s.arrived >= w.Watched
+	w.Arriving = recentBatch || p.Cause == admission.Network || p.Unread
 	if w.sock == nil && !w.trend.Backlog() {
 		w.Lag = 0
 	}
@@ -77,7 +79,8 @@ func (w *watch) observe(now time.Duration, p admission.Pressure) {
 func (w *watch) carryOut(now time.Duration, p admission.Pressure) {
 	w.behind = w.behind || w.State != admission.Admitted
 	if paused := w.State == admission.Paused; paused != w.paused {
-		w.paused, w.pingedAt = paused, 0
+		w.paused = paused
+		w.pingedAt = 0
 		w.stream.owner.OnLag(true)
 	}
 	fast := float64(w.batches) > fastStream*max(now-w.Lag-w.from, admission.CurrentWithin).Seconds()
@@ -90,7 +93,11 @@ func (w *watch) carryOut(now time.Duration, p admission.Pressure) {
 // ping keeps one ping in flight. A node with unread input saves those of admitted streams, because it knows why
 // they are late.
 func (w *watch) ping(now time.Duration, p admission.Pressure) {
-	if w.pingedAt == 0 && (w.State != admission.Admitted || w.stream.owner.Move() != Staying || !w.stream.meter.Timed() || !p.Unread) {
+	if w.pingedAt != 0 {
+		return
+	}
+	ordinary := w.State == admission.Admitted && w.stream.owner.Move() == Staying && w.stream.meter.Timed()
+	if !ordinary || !p.Unread {
 		w.sock.Ping()
 		w.pingedAt = now
 	}

@@ -70,7 +70,8 @@ func (sl *Slot) Apply(events []engine.Event, pool bool, now time.Time) *Findings
 	sl.Scratch.found = Findings{}
 	sl.findRoots(events)
 	sl.findGroups(events)
-	n, b := &sl.N, batchState{now: now, pool: pool, offloads: sl.findOffloads(events)}
+	n := &sl.N
+	b := batchState{now: now, pool: pool, offloads: sl.findOffloads(events)}
 	roots := 0 // root stores that b.report still applies to
 	for i := range events {
 		ev := &events[i]
@@ -79,23 +80,32 @@ func (sl *Slot) Apply(events []engine.Event, pool bool, now time.Time) *Findings
 		}
 		if roots == 0 {
 			b.report = false
-			if deviceStore(ev) && !ev.HasParent && ev.Group >= 0 && !sl.Reg.NoFullReports {
+			rootStore := deviceStore(ev) && !ev.HasParent
+			if rootStore && ev.Group >= 0 && !sl.Reg.NoFullReports {
 				sl.applyWaiting(&b)
 				roots, b.report = sl.rootStores(events[:i], events[i:])
 			}
 		}
 		roots = max(roots-1, 0)
 		// A group's store waits for the full-attention store after it, because counting mapped hashes is cheaper.
-		if sl.groups.hybrid && deviceStore(ev) && sl.stateGroup(ev) && !sl.WindowOnly() {
+		groupStore := sl.groups.hybrid && deviceStore(ev) && sl.stateGroup(ev)
+		if groupStore && !sl.WindowOnly() {
 			sl.Scratch.waiting = append(sl.Scratch.waiting, waitingStore{ev, sl.counting(ev, &b)})
 			continue
 		}
 		if !deviceStore(ev) {
 			sl.applyWaiting(&b)
 		}
-		stored, orphaned, unknown := n.Stored+n.Claimed+n.Orphaned, n.Orphaned, n.Unknown
+		stored := n.Stored + n.Claimed + n.Orphaned
+		orphaned := n.Orphaned
+		unknown := n.Unknown
 		sl.event(ev, &b)
-		sl.Heal.Observe(ev, heal.Effect{Stored: n.Stored+n.Claimed+n.Orphaned > stored, Orphaned: n.Orphaned > orphaned, Unknown: n.Unknown > unknown}, pool, now)
+		effect := heal.Effect{
+			Stored:   n.Stored+n.Claimed+n.Orphaned > stored,
+			Orphaned: n.Orphaned > orphaned,
+			Unknown:  n.Unknown > unknown,
+		}
+		sl.Heal.Observe(ev, effect, pool, now)
 		sl.applyWaiting(&b)
 	}
 	sl.applyWaiting(&b)
@@ -196,23 +206,33 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 // describe converts a store event to the translator's form, with the registered block size.
 func (sl *Slot) describe(ev *engine.Event, count translate.Counting) translate.Store {
 	st := translate.Store{
-		Tier: ev.Tier, HasParent: ev.HasParent, Parent: ev.Parent, Engines: ev.Hashes,
-		Lora: ev.LoraName, Salt: ev.Salt, Placeholder: ev.Placeholder, Count: count, Keyless: ev.Keyless,
+		Tier:        ev.Tier,
+		HasParent:   ev.HasParent,
+		Parent:      ev.Parent,
+		Engines:     ev.Hashes,
+		Lora:        ev.LoraName,
+		Salt:        ev.Salt,
+		Placeholder: ev.Placeholder,
+		Count:       count,
+		Keyless:     ev.Keyless,
 	}
 	if ev.Placeholder {
 		return st
 	}
 	if ev.Locals != nil { // Dynamo's workers report only the last removal of a block
-		st.Content, st.Count = blockhash.Content{Locals: *ev.Locals}, translate.CountNever
+		st.Content = blockhash.Content{Locals: *ev.Locals}
+		st.Count = translate.CountNever
 		return st
 	}
 	st.Lora = sl.Lora(ev)
-	size, lookahead := int(sl.Source.Group.BlockSize), ev.Lookahead
+	size := int(sl.Source.Group.BlockSize)
+	lookahead := ev.Lookahead
 	if ev.Bigram {
 		lookahead = 1
 	}
 	if lookahead > 0 && !sl.Heal.Bigram {
-		sl.Heal.Bigram, sl.Scratch.found.Bigram = true, true
+		sl.Heal.Bigram = true
+		sl.Scratch.found.Bigram = true
 	}
 	if lookahead > 1 {
 		sl.reportTraits(catalog.Traits{Lookahead: lookahead})

@@ -23,13 +23,17 @@ func fullStore(ev *engine.Event) bool {
 
 // otherSize reports whether a store proves that its full-attention group lacks the registered block size.
 func otherSize(ev *engine.Event, blockSize uint32) bool {
-	return fullStore(ev) && (ev.BlockSize > blockSize || ev.BlockSize < blockSize && len(ev.Hashes) > 1)
+	if !fullStore(ev) {
+		return false
+	}
+	return ev.BlockSize > blockSize || ev.BlockSize < blockSize && len(ev.Hashes) > 1
 }
 
 // findSizes notes the full-attention groups of other sizes, and reports whether the batch has one beside an
 // indexed group.
 func (sl *Slot) findSizes(events []engine.Event) (further bool) {
-	g, blockSize := &sl.groups, sl.Source.Group.BlockSize
+	g := &sl.groups
+	blockSize := sl.Source.Group.BlockSize
 	first := slices.IndexFunc(events, func(ev engine.Event) bool { return otherSize(&ev, blockSize) })
 	if first < 0 {
 		return false
@@ -38,16 +42,17 @@ func (sl *Slot) findSizes(events []engine.Event) (further bool) {
 	for i := range events {
 		ev := &events[i]
 		// The indexed group of a hybrid model may have been chosen by a partial store.
-		if !otherSize(ev, blockSize) || g.has && ev.Group == g.chosen && !sl.Heal.Recurrent {
+		if !otherSize(ev, blockSize) || g.indexes(ev.Group) && !sl.Heal.Recurrent {
 			continue
 		}
-		if g.has && ev.Group == g.chosen {
+		if g.indexes(ev.Group) {
 			sl.dropIndexedGroup(fmt.Sprintf("cache group %d has blocks of %d tokens", ev.Group, ev.BlockSize))
 		}
 		if len(g.otherSizes) < maxCacheGroups && !slices.Contains(g.otherSizes, ev.Group) {
 			g.otherSizes = append(g.otherSizes, ev.Group)
 		}
-		further, several = true, several || ev.BlockSize != events[first].BlockSize
+		further = true
+		several = several || ev.BlockSize != events[first].BlockSize
 	}
 	indexed := g.has || slices.ContainsFunc(events, func(ev engine.Event) bool {
 		return fullStore(&ev) && ev.BlockSize == blockSize && !slices.Contains(g.otherSizes, ev.Group)
@@ -55,7 +60,8 @@ func (sl *Slot) findSizes(events []engine.Event) (further bool) {
 	if indexed {
 		g.unindexed = 0
 	} else if several && g.unindexed == 0 {
-		g.unindexed, sl.Scratch.found.Untracked = events[first].BlockSize, true
+		g.unindexed = events[first].BlockSize
+		sl.Scratch.found.Untracked = true
 	}
 	return further && indexed
 }

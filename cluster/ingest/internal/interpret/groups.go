@@ -34,6 +34,9 @@ type groupFilter struct {
 	drafter               drafterSigns
 }
 
+// indexes reports whether a group has been chosen as the indexed one.
+func (g *groupFilter) indexes(group int64) bool { return g.has && group == g.chosen }
+
 // Restart forgets the cache groups for another incarnation. group is its indexed one, or -1 if none was chosen.
 func (sl *Slot) Restart(group int64) {
 	sl.groups = groupFilter{}
@@ -98,20 +101,22 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 		ok = ev.Group == 0 // an engine with a single group may omit the kind
 	}
 	switch {
-	case g.has && ev.Group == g.chosen && !ok:
+	case g.indexes(ev.Group) && !ok:
 		return disproved
 	case !ok || g.has && ev.Group != g.chosen:
 		return otherGroup
 	}
 	v := checkBlockSize(ev, blockSize)
 	if v == wrongSize && g.partial(ev, blockSize) {
-		v, g.matchUnit = otherGroup, ev.BlockSize
+		v = otherGroup
+		g.matchUnit = ev.BlockSize
 	}
 	if v == admit && !g.has && slices.Contains(g.otherSizes, ev.Group) {
 		v = otherGroup // a partial store
 	}
 	if v == admit && !g.has {
-		g.chosen, g.has = ev.Group, true
+		g.chosen = ev.Group
+		g.has = true
 	}
 	return v
 }
@@ -119,12 +124,16 @@ func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
 // partial reports whether a store announces the end of a prompt inside a full-attention block. vLLM does so if
 // it hashes smaller blocks, but resumes there only with a Mamba group; see resumesInside.
 func (g *groupFilter) partial(ev *engine.Event, blockSize uint32) bool {
-	return g.hybrid && deviceStore(ev) && ev.SpecKind != engine.SpecOther && len(ev.Hashes) == 1 &&
-		ev.BlockSize > 0 && ev.BlockSize < blockSize && blockSize%ev.BlockSize == 0
+	if !g.hybrid || !deviceStore(ev) || ev.SpecKind == engine.SpecOther {
+		return false
+	}
+	smaller := ev.BlockSize > 0 && ev.BlockSize < blockSize
+	return len(ev.Hashes) == 1 && smaller && blockSize%ev.BlockSize == 0
 }
 
 func checkBlockSize(ev *engine.Event, blockSize uint32) verdict {
-	if !ev.Placeholder && len(ev.Hashes) > 0 && ev.BlockSize != blockSize && chunkBlocks(ev, blockSize) == 0 {
+	hasContent := !ev.Placeholder && len(ev.Hashes) > 0
+	if hasContent && ev.BlockSize != blockSize && chunkBlocks(ev, blockSize) == 0 {
 		return wrongSize
 	}
 	return admit
@@ -142,23 +151,29 @@ func (sl *Slot) AppendWarnings(causes []string) []string {
 		causes = append(causes, sl.groups.untracked)
 	}
 	if size := sl.groups.unindexed; size > 0 {
-		causes = append(causes, fmt.Sprintf("no score: the model's full-attention layers have several block sizes, which vLLM does not report; unregister its workers and register them with --block-size %d", size))
+		causes = append(causes, fmt.Sprintf("no score: the model's full-attention layers have several block sizes, which vLLM does not report; "+
+			"unregister its workers and register them with --block-size %d", size))
 	}
 	if unit := sl.groups.matchUnit; unit > 0 && sl.groups.resumesInside(unit) && sl.WrongSize == 0 {
 		why := "start it without --prefix-match-unit for exact scores"
 		if sl.groups.split {
 			why = "vLLM does so because a cache group has smaller blocks than the Mamba layers"
 		}
-		causes = append(causes, fmt.Sprintf("score too low: vLLM resumes inside blocks, every %d tokens, and only whole blocks are indexed; %s", unit, why))
+		causes = append(causes, fmt.Sprintf("score too low: vLLM resumes inside blocks, every %d tokens, "+
+			"and only whole blocks are indexed; %s", unit, why))
 	}
 	if sl.groups.chunked && sl.MissedStores() {
-		causes = append(causes, "score too low: new prompts of a model with chunked local attention cannot be told from full reports; register with no_full_reports, or clear the engine's prefix cache")
+		causes = append(causes, "score too low: new prompts of a model with chunked local attention cannot be told from full reports; "+
+			"register with no_full_reports, or clear the engine's prefix cache")
 	}
 	if sl.groups.drafter.windowOptional() {
-		causes = append(causes, "score can be too low: recomputed short prompts cannot be told from full reports of an engine with a DFlash drafter; register with no_full_reports if no client asks for reports")
+		causes = append(causes, "score can be too low: "+
+			"recomputed short prompts cannot be told from full reports of an engine with a DFlash drafter; "+
+			"register with no_full_reports if no client asks for reports")
 	}
 	if sl.Heal.Unplaced() {
-		causes = append(causes, fmt.Sprintf("score too low: the model has only sliding-window layers, its events omit block positions, and no queried tokens have reproduced its hashes yet; "+
+		causes = append(causes, fmt.Sprintf("score too low: the model has only sliding-window layers, "+
+			"its events omit block positions, and no queried tokens have reproduced its hashes yet; "+
 			"check --engine-hash-seed, or start vLLM with --prefix-cache-retention-interval %d", sl.Source.Group.BlockSize))
 	}
 	return causes

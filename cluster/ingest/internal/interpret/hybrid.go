@@ -21,14 +21,15 @@ const maxSizeRatio = 1 << 10
 // for chunked local attention, so such a group requires the whole prefix, which suffices for any chunk size.
 func groupOfStore(ev *engine.Event, blockSize uint32, full bool) translate.Group {
 	g := translate.Group{ID: uint16(ev.Group), Window: translate.WholePrefix}
-	small, large := min(ev.BlockSize, blockSize), max(ev.BlockSize, blockSize)
+	small := min(ev.BlockSize, blockSize)
+	large := max(ev.BlockSize, blockSize)
 	switch {
 	case ev.Group > math.MaxUint16:
 		return translate.Group{}
 	case ev.Recurrent:
 		return translate.Group{ID: g.ID, Window: 1}
 	case small == large:
-	case !full || small == 0 || large%small != 0 || large/small > maxSizeRatio:
+	case !full || !validRatio(small, large):
 		return translate.Group{}
 	case small == blockSize:
 		g.Span = uint16(large / small)
@@ -43,10 +44,15 @@ func groupOfStore(ev *engine.Event, blockSize uint32, full bool) translate.Group
 	return g
 }
 
+func validRatio(small, large uint32) bool {
+	return small > 0 && large%small == 0 && large/small <= maxSizeRatio
+}
+
 // untrack marks the slot's scores as possibly too high. It keeps the first reason.
 func (sl *Slot) untrack(ev *engine.Event, remedy string) {
 	if sl.groups.untracked == "" {
-		sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, so scores can be too high and responses are partial; %s",
+		sl.groups.untracked = fmt.Sprintf("cache group %d (block size %d, window %d) is not tracked, "+
+			"so scores can be too high and responses are partial; %s",
 			ev.Group, ev.BlockSize, ev.SlidingWindow, remedy)
 		sl.Scratch.found.Untracked = true
 	}
@@ -60,7 +66,8 @@ func (sl *Slot) findGroups(events []engine.Event) {
 		return
 	}
 	further := sl.findSizes(events)
-	full, other := false, further
+	full := false
+	other := further
 	for i := range events {
 		if ev := &events[i]; deviceStore(ev) {
 			full = full || ev.SpecKind != engine.SpecOther
@@ -75,8 +82,10 @@ func (sl *Slot) findGroups(events []engine.Event) {
 		pathOnly = false
 	}
 	tracked := func(ev *engine.Event) bool {
-		return deviceStore(ev) && ev.Group >= 0 && !(sl.groups.has && ev.Group == sl.groups.chosen) &&
-			(ev.SpecKind == engine.SpecOther || further && otherSize(ev, sl.Source.Group.BlockSize))
+		if !deviceStore(ev) || ev.Group < 0 || sl.groups.indexes(ev.Group) {
+			return false
+		}
+		return ev.SpecKind == engine.SpecOther || further && otherSize(ev, sl.Source.Group.BlockSize)
 	}
 	if other && slices.ContainsFunc(events, func(ev engine.Event) bool { return tracked(&ev) && t.Untracked(uint16(ev.Group)) }) {
 		sl.noteLoss("an earlier release did not track one of the engine's cache groups")
@@ -93,7 +102,8 @@ func (sl *Slot) findGroups(events []engine.Event) {
 		}
 		group := groupOfStore(ev, sl.Source.Group.BlockSize, full)
 		if group.Window > 0 && !hybrid {
-			hybrid, pathOnly = true, !full
+			hybrid = true
+			pathOnly = !full
 			sl.setHybrid(pathOnly)
 		}
 		if group.Window == 0 || !t.AddGroup(group) {
@@ -112,7 +122,9 @@ func (sl *Slot) findGroups(events []engine.Event) {
 func (sl *Slot) setHybrid(pathOnly bool) {
 	before := sl.Tr.Stats().Dropped
 	sl.Tr.SetHybrid(pathOnly)
-	sl.WrongSize, sl.groups.untracked = 0, "" // both were set without knowing the model's groups
+	// Both were set without knowing the model's groups.
+	sl.WrongSize = 0
+	sl.groups.untracked = ""
 	if dropped := sl.Tr.Stats().Dropped - before; dropped > 0 {
 		sl.N.Dropped += dropped
 		sl.noteLoss("the engine revealed another kind of cache group")
@@ -122,9 +134,13 @@ func (sl *Slot) setHybrid(pathOnly bool) {
 // noteLoss counts and reports that blocks no longer score because of the engine's cache groups. The incarnation continues.
 func (sl *Slot) noteLoss(why string) {
 	f := &sl.Scratch.found
-	sl.Missed, sl.Exact, sl.Emptied = true, false, false // the engine still holds them
+	sl.Missed = true // the engine still holds the blocks
+	sl.Exact = false
+	sl.Emptied = false
 	sl.N.Clears[sequence.CacheGroups]++
-	f.Cleared, f.Lost, f.Error = append(f.Cleared, why), true, "blocks cleared: "+why
+	f.Cleared = append(f.Cleared, why)
+	f.Lost = true
+	f.Error = "blocks cleared: " + why
 }
 
 // stateGroup reports whether an event belongs to a tracked group besides the indexed one.
@@ -138,7 +154,9 @@ func (sl *Slot) stateGroup(ev *engine.Event) bool {
 
 // stateEvent translates a store or removal of such a group.
 func (sl *Slot) stateEvent(ev *engine.Event, count translate.Counting, now time.Time) {
-	t, id, hashes := sl.Tr, uint16(ev.Group), ev.Hashes
+	t := sl.Tr
+	id := uint16(ev.Group)
+	hashes := ev.Hashes
 	if len(sl.groups.drafter.witnesses) > 0 && ev.Tier == indexer.Device {
 		sl.groups.drafter.observe(ev, sl.MissedStores())
 	}
@@ -147,12 +165,13 @@ func (sl *Slot) stateEvent(ev *engine.Event, count translate.Counting, now time.
 		return
 	}
 	group, _ := t.Group(id)
+	report := ev.Tier == indexer.Device && count == translate.CountNever
 	switch {
 	case inside(ev, group, sl.Source.Group.BlockSize) && !sl.groups.resumesInside(ev.BlockSize):
 		return
-	case ev.Tier == indexer.Device && count == translate.CountNever && sl.groups.drafter.windowOptional() && ev.SlidingWindow > 0:
+	case report && sl.groups.drafter.windowOptional() && ev.SlidingWindow > 0:
 		hashes = nil
-	case ev.Tier == indexer.Device && count == translate.CountNever:
+	case report:
 		hashes = neededForHit(ev, group)
 		sl.groups.chunked = sl.groups.chunked || len(hashes) < len(ev.Hashes) && group.Window == translate.WholePrefix
 	}

@@ -16,7 +16,10 @@ const maxChunk = 1 << 14
 // chunks larger than a block, as LMCache's do. Otherwise it returns 0.
 func chunkBlocks(ev *engine.Event, blockSize uint32) int {
 	n := ev.BlockSize / blockSize
-	if ev.Tier == indexer.Device || ev.Placeholder || len(ev.Tokens) == 0 || n < 2 || n > maxChunk || ev.BlockSize%blockSize != 0 {
+	if ev.Tier == indexer.Device || ev.Placeholder || len(ev.Tokens) == 0 {
+		return 0
+	}
+	if n < 2 || n > maxChunk || ev.BlockSize%blockSize != 0 {
 		return 0
 	}
 	return int(n)
@@ -37,7 +40,9 @@ func (sl *Slot) splitChunks(st *translate.Store, blocks int) {
 			sc.names = append(sc.names, chunkName(chunk, i))
 		}
 	}
-	st.Engines, st.Parent, st.Keyless = sc.names, chunkName(st.Parent, 0), true
+	st.Engines = sc.names
+	st.Parent = chunkName(st.Parent, 0)
+	st.Keyless = true
 }
 
 // isChunk reports whether a hash names a stored chunk.
@@ -72,8 +77,10 @@ func (sl *Slot) findOffloads(events []engine.Event) (offloads map[uint64]indexer
 	for i := range events {
 		ev := &events[i]
 		removed = removed || ev.Kind == engine.Removed && ev.Tier == indexer.Device
-		if !removed || ev.Kind != engine.Stored || ev.Tier == indexer.Device || !ev.Placeholder && !ev.Keyless ||
-			!sl.groups.remove(ev) || sl.stateGroup(ev) || chunkBlocks(ev, sl.Source.Group.BlockSize) > 0 {
+		if !removed || !incompleteOffload(ev) {
+			continue
+		}
+		if !sl.groups.remove(ev) || sl.stateGroup(ev) || chunkBlocks(ev, sl.Source.Group.BlockSize) > 0 {
 			continue
 		}
 		if offloads == nil {
@@ -84,6 +91,12 @@ func (sl *Slot) findOffloads(events []engine.Event) (offloads map[uint64]indexer
 		}
 	}
 	return offloads
+}
+
+// incompleteOffload reports whether an event is a lower-tier store without tokens or without its namespace.
+func incompleteOffload(ev *engine.Event) bool {
+	lowerStore := ev.Kind == engine.Stored && ev.Tier != indexer.Device
+	return lowerStore && (ev.Placeholder || ev.Keyless)
 }
 
 // claimOffloads claims the lower tiers of blocks before their device removal is applied. It marks them in

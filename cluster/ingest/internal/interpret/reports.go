@@ -58,7 +58,9 @@ func (sl *Slot) lackingBlock(roots []engine.Event, last uint64) (_ groupBlock, o
 func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	var hashes []uint64
 	var root *engine.Event // has them
-	dense, group, blockSize := true, int64(-1), sl.Source.Group.BlockSize
+	dense := true
+	group := int64(-1)
+	blockSize := sl.Source.Group.BlockSize
 	for ; n < len(events); n++ {
 		ev := &events[n]
 		if n > 0 && sl.partial(ev) {
@@ -68,26 +70,26 @@ func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 			break
 		}
 		if ev.BlockSize == blockSize {
-			root, hashes = ev, ev.Hashes
+			root = ev
+			hashes = ev.Hashes
 		}
-		group, dense = ev.Group, dense && hashesEveryBlock(ev)
+		group = ev.Group
+		dense = dense && hashesEveryBlock(ev)
 	}
 	if sl.Limits.NoGroups || !dense || len(hashes) == 0 {
 		return n, false
 	}
-	// A load from a lower tier stores the whole prefix again, and for a window or Mamba group at most the
-	// state at the prefix's end. A report would list that group from the root too.
-	loaded := func(ev *engine.Event) bool {
-		return deviceStore(ev) && ev.HasParent && (len(ev.Hashes) == 0 || ev.Hashes[len(ev.Hashes)-1] == hashes[len(hashes)-1]) &&
-			sl.stateGroup(ev) && !slices.ContainsFunc(events[:n], func(root engine.Event) bool { return root.Group == ev.Group })
+	last := hashes[len(hashes)-1]
+	if len(before) > 0 && sl.endsLoad(&before[len(before)-1], events[:n], last) {
+		return n, false
 	}
-	if len(before) > 0 && loaded(&before[len(before)-1]) || n < len(events) && loaded(&events[n]) {
+	if n < len(events) && sl.endsLoad(&events[n], events[:n], last) {
 		return n, false
 	}
 	// A request's new blocks follow its report. This identifies a report even if it names blocks that were missed.
 	next := slices.IndexFunc(events[n:], func(ev engine.Event) bool { return deviceStore(&ev) && !sl.partial(&ev) })
-	continued := next >= 0 && events[n+next].HasParent && events[n+next].Parent == hashes[len(hashes)-1]
-	lacking, recomputed := sl.lackingBlock(events[:n], hashes[len(hashes)-1])
+	continued := next >= 0 && events[n+next].HasParent && events[n+next].Parent == last
+	lacking, recomputed := sl.lackingBlock(events[:n], last)
 	if recomputed && continued {
 		sl.groups.drafter.add(lacking)
 	}
@@ -95,7 +97,22 @@ func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 		return n, false
 	}
 	// A hybrid slot must mark every uncounted store, because it then lacks the blocks before the last window.
-	return n, sl.Tr.StoreMayBeReport(sl.describe(root, translate.CountNever), sl.MissedStores() || continued && sl.groups.hybrid) || continued
+	store := sl.describe(root, translate.CountNever)
+	missed := sl.MissedStores() || continued && sl.groups.hybrid
+	return n, sl.Tr.StoreMayBeReport(store, missed) || continued
+}
+
+// endsLoad reports whether ev shows that the root stores, which end in the hash last, are a load from a lower tier.
+// A load stores the whole prefix again, and for a window or Mamba group at most the state at the prefix's end.
+// A report would list that group from the root too.
+func (sl *Slot) endsLoad(ev *engine.Event, roots []engine.Event, last uint64) bool {
+	if !deviceStore(ev) || !ev.HasParent {
+		return false
+	}
+	if len(ev.Hashes) > 0 && ev.Hashes[len(ev.Hashes)-1] != last {
+		return false
+	}
+	return sl.stateGroup(ev) && !slices.ContainsFunc(roots, func(root engine.Event) bool { return root.Group == ev.Group })
 }
 
 // partial reports whether a store ends inside a block of a full-attention group.

@@ -11,31 +11,41 @@ func (s *Stream) OnBusy() { s.heard() }
 // OnCache reports whether a dump as of batch seq is to be loaded in pieces. The request then stays open until
 // OnLoaded. Otherwise the caller passes the dump to OnDump, and ends the response.
 func (s *Stream) OnCache(seq uint64) bool {
-	if s.Phase == Checking || s.Phase != Fetching && s.Cursor.Set && seq <= s.Cursor.Seq {
+	applied := s.Cursor.Set && seq <= s.Cursor.Seq
+	if s.Phase == Checking || s.Phase != Fetching && applied {
 		return false
 	}
 	if s.Phase == Probing {
 		s.Become(Skipped)
 	}
-	s.Endpoint, s.Answer = Usable, Answer{Stage: Heard}
+	s.Endpoint = Usable
+	s.Answer = Answer{Stage: Heard}
 	return true
 }
 
 // OnLoad precedes the first piece. Live batches wait from here on. A load that is interrupted leaves a gap.
 func (s *Stream) OnLoad(seq, digest uint64) {
 	s.Become(Skipped)
-	s.Cursor, s.History, s.Gapped = Cursor{Set: true, Seq: seq, Digest: digest}, Complete, true
+	s.Cursor = Cursor{Set: true, Seq: seq, Digest: digest}
+	s.History = Complete
+	s.Gapped = true
 }
 
 // OnLoaded follows the last piece, and ends the response.
 func (s *Stream) OnLoaded(f Facts) Step {
-	s.Answer, s.attempts, s.requestedAgain, s.Gapped = Answer{Stage: Progressed, last: s.Cursor.Seq}, 0, false, false
+	s.Answer = Answer{Stage: Progressed, last: s.Cursor.Seq}
+	s.attempts = 0
+	s.requestedAgain = false
+	s.Gapped = false
 	return s.OnEnd(f)
 }
 
 // bypass lets the stream continue with its blocks, although batches may be missing.
 func (s *Stream) bypass(step Step) Step {
 	step.Bypassed = !s.Gapped || step.Event != 0
-	s.Gapped, s.Broken, s.hole, s.unread = true, false, Mark{}, Mark{}
+	s.Gapped = true
+	s.Broken = false
+	s.hole = Mark{}
+	s.unread = Mark{}
 	return step
 }

@@ -26,7 +26,10 @@ func (s *Stream) OnDisconnect(used bool) Step {
 	if s.Endpoint == Failed {
 		s.Endpoint = Usable
 	}
-	s.Arrived, s.unread, s.requestedAgain, s.Broken = Mark{}, Mark{}, false, s.Cursor.Set || used
+	s.Arrived = Mark{}
+	s.unread = Mark{}
+	s.requestedAgain = false
+	s.Broken = s.Cursor.Set || used
 	s.forgetFloor()
 	return s.Become(Stopped)
 }
@@ -72,36 +75,47 @@ func (s *Stream) OnBatch(f Facts, b Batch) Step {
 	if b.Back {
 		s.forgetFloor()
 	}
-	switch c := s.Cursor; {
+	c := s.Cursor
+	ahead := b.Seq > c.Seq
+	overtaken := b.Overtaken && !b.Back
+	switch {
 	case !s.Proved(f):
 		return s.OnReconnect(f)
 	case !c.Set:
 		return s.firstBatch(f, b.Seq)
-	case b.Back && b.Seq > c.Seq: // it went back from a batch that was buffered or dropped
+	case b.Back && ahead: // it went back from a batch that was buffered or dropped
 	case s.Continues(b.Seq):
 		return Step{Fate: Apply}
-	case b.Seq > c.Seq && f.Dumps && (s.NeedsDump() || !s.CanReplay(f)):
-		return s.bypass(Step{Fate: Apply})
-	case b.Seq > c.Seq && s.CanReplay(f):
-		return s.Become(Skipped)
-	case b.Seq > c.Seq:
-		return s.Clear(f, Gap, 0, "batches %d to %d are lost, no replay", c.Seq+1, b.Seq-1)
+	case ahead:
+		return s.onGap(f, b.Seq)
 	case b.Back && b.Seq < s.first && !f.Pushed:
 		// This connection never delivered the batch before, so a replay of the new run was merged with the old run.
-	case b.Repeated, b.Overtaken && !b.Back && (s.requestedAgain || !s.CanReplay(f)):
+	case b.Repeated, overtaken && (s.requestedAgain || !s.CanReplay(f)):
 		return Step{Fate: Repeat}
-	case b.Overtaken && !b.Back: // or the engine has restarted since the replay
+	case overtaken: // or the engine has restarted since the replay
 		s.requestedAgain = true
 		return s.Become(Doubted)
 	}
 	if f.Pushed && !f.Opened { // a restart needs a new connection
 		step := s.Become(Collided)
 		cleared := s.Clear(f, Conflict, 0, "two publishers share a topic and a rank")
-		step.Why, step.Cause = cleared.Why, cleared.Cause
+		step.Why = cleared.Why
+		step.Cause = cleared.Cause
 		return step
 	}
 	s.first = min(s.first, b.Seq)
 	return s.Clear(f, Restart, 0, "sequence went back from %d to %d", s.Cursor.Seq, b.Seq)
+}
+
+// onGap decides on a live batch that skips some after the cursor.
+func (s *Stream) onGap(f Facts, seq uint64) Step {
+	switch {
+	case f.Dumps && (s.NeedsDump() || !s.CanReplay(f)):
+		return s.bypass(Step{Fate: Apply})
+	case s.CanReplay(f):
+		return s.Become(Skipped)
+	}
+	return s.Clear(f, Gap, 0, "batches %d to %d are lost, no replay", s.Cursor.Seq+1, seq-1)
 }
 
 // firstBatch decides on a live batch while the stream has no cursor.
@@ -109,14 +123,16 @@ func (s *Stream) firstBatch(f Facts, seq uint64) Step {
 	switch {
 	case seq <= s.from || !f.Endpoint:
 	case s.Phase == Fetching:
-		s.History, s.Base = Short, seq
+		s.History = Short
+		s.Base = seq
 	case s.CanReplay(f) && !s.requestedAgain: // the earlier batches may have been lost since the last replay
 		s.requestedAgain = true
 		return s.Become(Joined)
 	case s.History == Refilling && seq > s.Base:
 		return s.refillFailed(f)
 	case !s.CanReplay(f):
-		s.History, s.Base = Short, seq
+		s.History = Short
+		s.Base = seq
 		if s.Endpoint == Spared {
 			s.History = Deferred
 		}
@@ -153,7 +169,8 @@ func (s *Stream) Missed() bool { return s.History == Late || s.History == Short 
 // OnUnreadable handles a batch that cannot be decoded. A live one is fetched again by replay, which distinguishes
 // a corrupted message from an engine that sends garbage.
 func (s *Stream) OnUnreadable(f Facts, seq uint64, live bool) Step {
-	if live && s.Cursor.Set && s.CanReplay(f) && !f.Hurried {
+	replayable := s.Cursor.Set && s.CanReplay(f)
+	if live && replayable && !f.Hurried {
 		s.unread = Mark{true, seq}
 		return s.Become(Skipped)
 	}
@@ -171,7 +188,8 @@ func (s *Stream) Clear(f Facts, cause Cause, next uint64, format string, args ..
 	s.from = s.floor
 	switch {
 	case cause == Refill:
-		s.History, s.Base = Refilling, old.Base
+		s.History = Refilling
+		s.Base = old.Base
 	case f.Hurried && s.CanReplay(f): // otherwise the engine would resend its buffer repeatedly
 		s.Endpoint = Spared
 	}
@@ -179,7 +197,9 @@ func (s *Stream) Clear(f Facts, cause Cause, next uint64, format string, args ..
 		s.from = max(s.floor, old.Cursor.Seq+1)
 	}
 	step := s.Become(Cleared)
-	step.Why, step.Cause, step.Next = fmt.Sprintf(format, args...), cause, s.floor
+	step.Why = fmt.Sprintf(format, args...)
+	step.Cause = cause
+	step.Next = s.floor
 	return step
 }
 
@@ -187,6 +207,8 @@ func (s *Stream) Clear(f Facts, cause Cause, next uint64, format string, args ..
 // and the position of a loss in the old run would hide the first batches of the new one.
 func (s *Stream) forgetFloor() {
 	if !s.Cursor.Set && s.from > 0 {
-		s.from, s.floor, s.requestedAgain = 0, 0, false
+		s.from = 0
+		s.floor = 0
+		s.requestedAgain = false
 	}
 }

@@ -85,7 +85,8 @@ func (s *Stream) Become(e Event) Step {
 	if t.from != nil && !slices.Contains(t.from, s.Phase) {
 		return Step{}
 	}
-	s.Phase, s.Answer = t.to, Answer{}
+	s.Phase = t.to
+	s.Answer = Answer{}
 	if s.Phase == Live {
 		s.attempts = 0
 	}

@@ -40,12 +40,16 @@ func (s *Stream) heard() (pinged bool) {
 // OnReply decides on a replayed batch. The caller applies it if the Fate is Apply, and then calls Merge.
 func (s *Stream) OnReply(f Facts, seq, digest uint64) Step {
 	pinged := s.heard()
-	switch a, c := &s.Answer, &s.Cursor; {
+	a := &s.Answer
+	c := &s.Cursor
+	switch {
 	case pinged:
 		return s.again()
 	case s.Phase == Checking:
 		return s.check(seq)
-	case a.Stage >= Begun && seq <= a.last, a.Stage < Begun && c.Set && seq < c.Seq:
+	case a.Stage >= Begun && seq <= a.last:
+		return Step{}
+	case a.Stage < Begun && c.Set && seq < c.Seq:
 		return Step{}
 	case a.Stage >= Begun && seq > a.last+1:
 		return s.jumped(f, seq)
@@ -61,10 +65,12 @@ func (s *Stream) OnReply(f Facts, seq, digest uint64) Step {
 	case !c.Is(digest):
 		return s.otherRun(f, Restart, "batch %d has other content than before: the engine restarted", seq).failed(OtherContent)
 	default:
-		*a, *c = Answer{Stage: Begun, last: seq}, Cursor{Set: true, Seq: seq, Digest: digest}
+		*a = Answer{Stage: Begun, last: seq}
+		*c = Cursor{Set: true, Seq: seq, Digest: digest}
 		return Step{Fate: Proof}
 	}
-	s.Answer, s.attempts = Answer{Stage: Progressed, last: seq}, 0
+	s.Answer = Answer{Stage: Progressed, last: seq}
+	s.attempts = 0
 	return Step{Fate: Apply}
 }
 
@@ -78,8 +84,12 @@ func (s *Stream) OnDump(f Facts, seq, digest uint64) Step {
 		return s.OnReply(f, seq, digest)
 	}
 	s.heard()
-	s.Cursor, s.History, s.Gapped = Cursor{Set: true, Seq: seq, Digest: digest}, Complete, false
-	s.Answer, s.attempts, s.requestedAgain = Answer{Stage: Progressed, last: seq}, 0, false
+	s.Cursor = Cursor{Set: true, Seq: seq, Digest: digest}
+	s.History = Complete
+	s.Gapped = false
+	s.Answer = Answer{Stage: Progressed, last: seq}
+	s.attempts = 0
+	s.requestedAgain = false
 	return Step{Fate: Apply}
 }
 
@@ -95,7 +105,8 @@ func (s *Stream) jumped(f Facts, seq uint64) Step {
 // check handles a reply to a check, which is never applied. The stream starts over only after a complete response
 // with older batches, so that a failing endpoint costs no blocks.
 func (s *Stream) check(seq uint64) Step {
-	if s.Answer.Stage < Begun && s.Cursor.Set && (!s.Provisional() || seq >= s.Base) {
+	older := s.Provisional() && seq < s.Base
+	if s.Answer.Stage < Begun && s.Cursor.Set && !older {
 		return s.nothingOlder()
 	}
 	s.Answer = Answer{Stage: Begun, last: max(s.Answer.last, seq)}
@@ -151,7 +162,8 @@ func (s *Stream) OnOversize(f Facts, seq uint64) Step {
 		return s.again()
 	case s.Phase == Checking:
 		if !c.Set || s.Provisional() {
-			s.floor, s.from = max(s.floor, seq+1), max(s.from, seq+1)
+			s.floor = max(s.floor, seq+1)
+			s.from = max(s.from, seq+1)
 		}
 		return s.giveUp(f, TooLarge)
 	case seq < s.RequestFrom(): // the endpoint ignores what is requested
@@ -203,7 +215,7 @@ func (s *Stream) OnTimeout(f Facts, unsent bool) Step {
 
 // Merge ends a replay that has reached the buffered live batches.
 func (s *Stream) Merge(f Facts) Step {
-	if s.Phase.Replays() && s.Answer.Stage >= Begun && f.Held.Set && s.caughtUp(f) {
+	if s.Phase.Replays() && s.Answer.Stage >= Begun && s.reachedHeld(f) {
 		return s.finish()
 	}
 	return Step{}
@@ -211,11 +223,19 @@ func (s *Stream) Merge(f Facts) Step {
 
 // caughtUp reports whether the buffered batches, or the next live one, continue the cursor.
 func (s *Stream) caughtUp(f Facts) bool {
-	return !(s.unread.Set && s.Cursor.Seq < s.unread.Seq) && (!f.Held.Set || f.Held.Seq <= s.Cursor.Seq+1)
+	if s.unread.Set && s.Cursor.Seq < s.unread.Seq {
+		return false
+	}
+	return !f.Held.Set || f.Held.Seq <= s.Cursor.Seq+1
 }
 
+// reachedHeld reports whether batches are buffered, and continue the cursor.
+func (s *Stream) reachedHeld(f Facts) bool { return f.Held.Set && s.caughtUp(f) }
+
 func (s *Stream) finish() Step {
-	s.Broken, s.hole, s.unread = false, Mark{}, Mark{}
+	s.Broken = false
+	s.hole = Mark{}
+	s.unread = Mark{}
 	return s.Become(Finished)
 }
 
@@ -252,7 +272,9 @@ func (s *Stream) giveUp(f Facts, failure Failure) (step Step) {
 		step = s.Become(Abandoned)
 	case s.History == Refilling:
 		step = s.refillFailed(f)
-	case !s.Cursor.Set && !f.Overflowed, s.Cursor.Set && s.Phase != Proving && f.Held.Set && s.caughtUp(f):
+	case !s.Cursor.Set && !f.Overflowed:
+		step = s.Become(Abandoned)
+	case s.Cursor.Set && s.Phase != Proving && s.reachedHeld(f):
 		step = s.Become(Abandoned)
 	case s.unread.Set:
 		step = s.Clear(f, Unreadable, s.unread.Seq+1, why, failure)
@@ -267,7 +289,8 @@ func (s *Stream) giveUp(f Facts, failure Failure) (step Step) {
 // unverified handles a response that lacks the cursor's batch. If live batches are waiting on an unbroken
 // connection, the engine run is still the same and this is a gap. If not, it starts over with the given cause.
 func (s *Stream) unverified(f Facts, otherwise Cause, format string, args ...any) Step {
-	if s.Proved(f) && (s.Phase == Recovering || s.Phase == Joining && f.Held.Set && otherwise == Unproved) {
+	joinedLate := s.Phase == Joining && f.Held.Set && otherwise == Unproved
+	if s.Proved(f) && (s.Phase == Recovering || joinedLate) {
 		return s.Clear(f, Gap, 0, format, args...)
 	}
 	return s.otherRun(f, otherwise, format, args...)

@@ -174,6 +174,7 @@ type Step struct {
 }
 
 func (s Step) failed(f Failure) Step {
-	s.Failed, s.Failure = true, f
+	s.Failed = true
+	s.Failure = f
 	return s
 }

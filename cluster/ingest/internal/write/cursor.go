@@ -43,7 +43,9 @@ func (c Cursor) CacheGroup() int64 {
 // note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
 func (s *Slot) note(group int64, sound bool) uint16 {
 	switch {
-	case !sound || s.sent.voided || s.Degraded != "" || group >= missed-2:
+	case !sound || s.sent.voided || s.Degraded != "":
+		return unsound
+	case group >= missed-2: // it does not fit into the note
 		return unsound
 	case s.loaded != nil, s.gapped() && !s.Out.NotesGaps():
 		return unsound
@@ -57,6 +59,8 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	}
 	return uint16(group + 1)
 }
+
+func (s *Slot) active() bool { return s.Tr != nil && s.Phase == transfer.Active }
 
 func (s *Slot) gapped() bool { return s.Stream != nil && s.Stream.Gapped }
 
@@ -103,18 +107,25 @@ func (s *Slot) FinalCursor(now time.Time, group int64, replaysOrphans bool) {
 // Partitions that are further ahead skip those batches (rule T4).
 func (s *Slot) sendCursor(now time.Time, group int64) {
 	st := s.Stream
-	if s.Out.Cursor == nil || s.Tr == nil || s.Phase != transfer.Active || s.Inheriting() || st == nil || !st.Cursor.Set || st.Cursor.Inherited || st.Phase == sequence.Conflicted {
+	if s.Out.Cursor == nil || !s.active() || s.Inheriting() {
 		return
 	}
-	seq, digest := st.Cursor.Seq, st.Cursor.Digest
+	hasOwnCursor := st != nil && st.Cursor.Set && !st.Cursor.Inherited
+	if !hasOwnCursor || st.Phase == sequence.Conflicted {
+		return
+	}
+	seq := st.Cursor.Seq
+	digest := st.Cursor.Digest
 	if at, waits := s.Tr.Orphaned(); waits {
 		first := uint64(indexer.LastBatch(at))
 		if d, ok := s.Seen.Get(first - 1); ok && first > 0 && first <= seq {
-			seq, digest = first-1, d
+			seq = first - 1
+			digest = d
 		}
 	}
 	if seq+1 != s.sent.next || now.Sub(s.sent.at) >= resendIntervals*s.Out.CursorEvery {
-		s.sent.next, s.sent.at = seq+1, now
+		s.sent.next = seq + 1
+		s.sent.at = now
 		s.send(indexer.Sequence(seq, 0), digest, s.note(group, s.Tr.Sound() && !s.Short()))
 	}
 }
@@ -128,7 +139,14 @@ func (s *Slot) void(at uint64) {
 
 func (s *Slot) send(at, digest uint64, note uint16) {
 	if s.Out.Cursor != nil {
-		s.Out.Cursor(Cursor{indexer.GroupID(s.Source.Group.ID), indexer.Slot(s.Reg.Slot), s.Reg.Life, s.Epoch, at, digest&^0xffff | uint64(note)})
+		s.Out.Cursor(Cursor{
+			Group:    indexer.GroupID(s.Source.Group.ID),
+			Slot:     indexer.Slot(s.Reg.Slot),
+			Life:     s.Reg.Life,
+			Tenure:   s.Epoch,
+			Sequence: at,
+			Digest:   digest&^0xffff | uint64(note),
+		})
 	}
 }
 
@@ -149,10 +167,16 @@ func (s *Slot) TickAcknowledged(w indexer.Writer) (advanced bool) {
 	a := &s.Acked
 	advanced = a.Waits && w.Applied() >= a.mark
 	if advanced {
-		a.Has, a.Seq, a.Waits = true, a.next, false
+		a.Has = true
+		a.Seq = a.next
+		a.Waits = false
 	}
-	if !a.Waits && a.behind && s.Phase.Writes() && !s.gapped() {
-		a.Waits, a.behind, a.next, a.mark = true, false, s.Seq, w.Written()
+	hasNext := !a.Waits && a.behind
+	if hasNext && s.Phase.Writes() && !s.gapped() {
+		a.Waits = true
+		a.behind = false
+		a.next = s.Seq
+		a.mark = w.Written()
 	}
 	return advanced
 }

@@ -1,9 +1,6 @@
 package write
 
-import (
-	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
-	"github.com/kvcluster/kvcluster/indexer"
-)
+import "github.com/kvcluster/kvcluster/indexer"
 
 // The pieces of a dump share one applied position, so replicas at that position may differ (rule I2). The owners
 // therefore have an unsound cursor from before the first piece. After the last, an empty frame moves each replica
@@ -17,7 +14,8 @@ func (s *Slot) BeginLoad(seq uint64) {
 	}
 	if s.Inheriting() { // some replicas may be ahead of the inherited cursor
 		if last := s.Tr.InheritedPosition(); uint64(indexer.LastBatch(last)) == seq {
-			s.since, written = max(s.since, last&indexer.MaxSince), true
+			s.since = max(s.since, last&indexer.MaxSince)
+			written = true
 		}
 	}
 	switch {
@@ -27,7 +25,10 @@ func (s *Slot) BeginLoad(seq uint64) {
 	default:
 		s.since = min(s.since+1, indexer.MaxSince)
 	}
-	s.Lacks, s.shedSeen, s.Emptied, s.Degraded = false, s.N.Shed, true, ""
+	s.Lacks = false
+	s.shedSeen = s.N.Shed
+	s.Emptied = true
+	s.Degraded = ""
 	s.Begin()
 }
 
@@ -74,7 +75,9 @@ func (s *Slot) noteShed() {
 
 // Announce sends the cursor at once, because a successor must know whether the slot needs a dump.
 func (s *Slot) Announce() {
-	if st := s.Stream; st != nil && st.Cursor.Set && st.Cursor.Seq == s.Seq && s.Tr != nil && s.Phase == transfer.Active {
+	st := s.Stream
+	atCursor := st != nil && st.Cursor.Set && st.Cursor.Seq == s.Seq
+	if atCursor && s.active() {
 		s.send(indexer.Sequence(s.Seq, 0), st.Cursor.Digest, s.note(-1, s.Tr.Sound() && !s.Short()))
 	}
 }

@@ -72,7 +72,12 @@ func (s *Slot) SetTranslator(tr Translator) {
 }
 
 // Advance makes seq the slot's latest batch.
-func (s *Slot) Advance(seq uint64) { s.HasSeq, s.Seq, s.since, s.Acked.behind = true, seq, 0, true }
+func (s *Slot) Advance(seq uint64) {
+	s.HasSeq = true
+	s.Seq = seq
+	s.since = 0
+	s.Acked.behind = true
+}
 
 // position returns the applied position of the latest batch, which may be synthetic.
 func (s *Slot) position() uint64 {
@@ -130,7 +135,8 @@ func (s *Slot) BeginSynthetic() {
 
 // Exhausted reports whether no applied position is left before the engine's next batch.
 func (s *Slot) Exhausted() bool {
-	return s.since == indexer.MaxSince && s.Out.Cursor != nil && s.loaded == nil && !s.Out.Repeats()
+	atLast := s.since == indexer.MaxSince && s.loaded == nil
+	return atLast && s.Out.Cursor != nil && !s.Out.Repeats()
 }
 
 // Inheriting reports whether the slot replays batches that owners already have. A synthetic batch has no valid
@@ -170,13 +176,17 @@ func (s *Slot) Short() bool { return s.Stream != nil && s.Stream.Provisional() }
 // MissedBatches reports whether the engine may hold blocks whose stores this incarnation never saw. It is
 // conservative: it is also true for an inherited incarnation.
 func (s *Slot) MissedBatches() bool {
-	return (s.Missed || s.Stream != nil && s.Stream.Missed()) && !s.Emptied
+	missed := s.Missed || s.Stream != nil && s.Stream.Missed()
+	return missed && !s.Emptied
 }
 
 // MissedStores reports whether the engine may hold blocks that no ingest node of this
 // incarnation has indexed. Unlike MissedBatches, it is false after an exact failover.
 func (s *Slot) MissedStores() bool {
-	return s.MissedBatches() && !s.Exact || s.Degraded != "" || s.Short()
+	if s.MissedBatches() && !s.Exact {
+		return true
+	}
+	return s.Degraded != "" || s.Short()
 }
 
 // Complete reports whether the index has every physical copy of a block that the engine holds.
