@@ -44,13 +44,17 @@ func (b *backlog) front() *bufferedBatch { return &b.items[0] }
 // push appends a copy of a batch. It returns the number of batches dropped on
 // overflow. That number includes r if r does not fit even into the emptied backlog.
 func (b *backlog) push(r bufferedBatch) (dropped int) {
-	r.back, r.afterDrop = r.back || b.back, r.afterDrop || b.afterDrop
-	b.back, b.afterDrop = false, false
+	r.back = r.back || b.back
+	r.afterDrop = r.afterDrop || b.afterDrop
+	b.back = false
+	b.afterDrop = false
 	if b.len() >= b.maxItems || b.bytes+r.size() > b.maxBytes || b.shared.used+r.size() > b.shared.max {
 		r.back = r.back || slices.ContainsFunc(b.items, func(o bufferedBatch) bool { return o.back }) // keep the evidence of a restart
-		dropped, r.afterDrop = b.clear(), true
+		dropped = b.clear()
+		r.afterDrop = true
 		if r.size() > b.maxBytes || b.shared.used+r.size() > b.shared.max {
-			b.back, b.afterDrop = r.back, true
+			b.back = r.back
+			b.afterDrop = true
 			return dropped + 1
 		}
 	}
@@ -60,12 +64,16 @@ func (b *backlog) push(r bufferedBatch) (dropped int) {
 	return dropped
 }
 
-func (b *backlog) charge(n int64) { b.bytes, b.shared.used = b.bytes+n, b.shared.used+n }
+func (b *backlog) charge(n int64) {
+	b.bytes += n
+	b.shared.used += n
+}
 
 // pop removes and returns the oldest batch.
 func (b *backlog) pop() bufferedBatch {
 	r := b.items[0]
-	b.items[0], b.items = bufferedBatch{}, b.items[1:]
+	b.items[0] = bufferedBatch{}
+	b.items = b.items[1:]
 	b.charge(-r.size())
 	if len(b.items) == 0 {
 		b.items = nil // frees the array
@@ -94,6 +102,8 @@ func (b *backlog) takeRestart() bool {
 func (b *backlog) clear() int {
 	n := b.len()
 	b.charge(-b.bytes)
-	b.items, b.back, b.afterDrop = nil, false, false
+	b.items = nil
+	b.back = false
+	b.afterDrop = false
 	return n
 }

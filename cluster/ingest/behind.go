@@ -91,7 +91,8 @@ func (l *loop) noteBacklog(late []transport.Backlog) {
 // publishLagging publishes the watched streams that are too far behind their engines.
 func (l *loop) publishLagging(now time.Time, late []intake.Late) {
 	var groups behindGroups
-	p, workers := l.cfg.Admission.Pressure(), map[indexer.GroupID][]string{}
+	p := l.cfg.Admission.Pressure()
+	workers := map[indexer.GroupID][]string{}
 	for _, x := range late {
 		s := x.Owner.(*stream).src
 		groups.add(s, now.Add(-x.Lag), cmp.Or(Cause(p.Cause), Network), x.Paused)
@@ -114,12 +115,14 @@ func (g *behindGroups) add(s *source, since time.Time, cause Cause, paused bool)
 	}
 	i := slices.IndexFunc(*g, func(b Behind) bool { return b.Group == s.group() && b.Cause == cause })
 	if i < 0 {
-		i, *g = len(*g), append(*g, Behind{Group: s.group(), Cause: cause})
+		i = len(*g)
+		*g = append(*g, Behind{Group: s.group(), Cause: cause})
 	}
 	b := &(*g)[i]
 	b.Streams++
 	if b.Streams == 1 || since.Before(b.Since) {
-		b.Instance, b.Since = s.spec.Instance, since
+		b.Instance = s.spec.Instance
+		b.Since = since
 	}
 	if paused {
 		b.Paused++

@@ -41,7 +41,10 @@ func (l *loop) bind(s *source) (*bound, error) {
 	if b == nil {
 		b = &bound{loop: l, endpoint: s.spec.Endpoint}
 		sock, err := l.tl.Subscribe(transport.SubscribeConfig{
-			Endpoint: s.spec.Endpoint, Bind: true, HighWater: l.cfg.HighWater, MaxMessage: l.cfg.MaxMessage,
+			Endpoint:   s.spec.Endpoint,
+			Bind:       true,
+			HighWater:  l.cfg.HighWater,
+			MaxMessage: l.cfg.MaxMessage,
 		}, b)
 		if err != nil {
 			return nil, err
@@ -128,7 +131,8 @@ func (s *source) admitTopic(topic []byte) bool {
 		return false
 	}
 	if !k.held || k.topic != string(topic) {
-		k.topic, k.held = string(topic), true
+		k.topic = string(topic)
+		k.held = true
 	}
 	k.disconnects = s.bound.disconnects
 	return true

@@ -41,7 +41,8 @@ func (m *Manager) AppendCleared(dst []Cleared) []Cleared {
 
 // noteCleared records how many of a source's ranks were cleared recently. ranks is nil for a closed source.
 func (l *loop) noteCleared(s *source, ranks []RankStatus, now time.Time) {
-	c, n := &l.cleared, 0
+	c := &l.cleared
+	n := 0
 	for i := range ranks {
 		if now.Sub(ranks[i].LastCleared) < diagnose.ReportedFor && l.sources[s.spec.ID] == s {
 			n++

@@ -156,7 +156,8 @@ func (c *Config) complete() error {
 		positive("FillPatience", &c.FillPatience, 10*time.Second),
 		positive("Tick", &c.Tick, 200*time.Millisecond),
 	}
-	errs = append(errs, atLeast("RestartBackoffMax", c.RestartBackoffMax, "RestartBackoff", c.RestartBackoff), atLeast("RetryMax", c.RetryMax, "RetryMin", c.RetryMin))
+	errs = append(errs, atLeast("RestartBackoffMax", c.RestartBackoffMax, "RestartBackoff", c.RestartBackoff))
+	errs = append(errs, atLeast("RetryMax", c.RetryMax, "RetryMin", c.RetryMin))
 	if c.ProbeAfter > 0 {
 		errs = append(errs, atLeast("ProbeMax", c.ProbeMax, "ProbeAfter", c.ProbeAfter))
 	}

@@ -194,7 +194,8 @@ const probeTopic = "\x00kvcluster-probe"
 
 // CanReach reports whether a publisher completes a handshake at the endpoint before ctx is done.
 func (m *Manager) CanReach(ctx context.Context, endpoint string) bool {
-	l, reached := m.loops[0], make(chan struct{})
+	l := m.loops[0]
+	reached := make(chan struct{})
 	probe := observer{message: func([][]byte) {}, connect: sync.OnceFunc(func() { close(reached) })}
 	var sock transport.Socket
 	l.tl.Post(func() {

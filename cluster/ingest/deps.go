@@ -144,6 +144,8 @@ type Deps struct {
 	Logger *slog.Logger // nil = discard
 }
 
+func (d *Deps) supports(protocol int) bool { return d.Supports == nil || d.Supports(protocol) }
+
 func (d *Deps) applyDefaults() {
 	if d.NewTranslator == nil {
 		d.NewTranslator = func(c translate.Config) translate.Interface { return translate.New(c) }

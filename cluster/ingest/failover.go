@@ -34,7 +34,8 @@ type adoption struct {
 func (s *source) noteResumed() {
 	for _, sl := range s.slots {
 		if f := &sl.report.Failover; !f.Resumed {
-			f.Resumed, f.Replayed = true, s.n.ReplayedBatches
+			f.Resumed = true
+			f.Replayed = s.n.ReplayedBatches
 		}
 	}
 }
@@ -42,9 +43,12 @@ func (s *source) noteResumed() {
 // inherit begins to adopt an incarnation that was written under an earlier assignment epoch. If it cannot be
 // continued, the slot starts over.
 func (sl *slot) inherit(r catalog.Rank) {
-	s, l, now := sl.src, sl.src.loop, sl.src.loop.tl.Now()
+	s := sl.src
+	l := s.loop
+	now := l.tl.Now()
 	sl.setIncarnation(r, l.m.deps.Takeover != nil)
-	sl.report.Failover, sl.catchUpBy = diagnose.Failover{Recent: true, Begun: now}, admission.Deadline{}
+	sl.report.Failover = diagnose.Failover{Recent: true, Begun: now}
+	sl.catchUpBy = admission.Deadline{}
 	sl.become(transfer.Inherited)
 	switch {
 	case l.m.deps.Takeover == nil:
@@ -87,8 +91,10 @@ func (sl *slot) tickAdoption(now time.Time) {
 
 // adopt ends the phase Adopting with the owners' response.
 func (sl *slot) adopt(h *heir) {
-	in, err := h.Inheritance, h.err
-	s, handover := sl.src, sl.src.hand.phase.Successor()
+	in := h.Inheritance
+	err := h.err
+	s := sl.src
+	handover := s.hand.phase.Successor()
 	empty := len(in.Cursors) == 0 && !slices.ContainsFunc(in.Parts, func(p translate.Inherited) bool { return len(p.Stretches) > 0 })
 	if err == nil && handover && empty { // the engine has not published yet
 		sl.openTranslator()
@@ -112,9 +118,11 @@ func (sl *slot) adopt(h *heir) {
 
 // startOver replaces an inherited incarnation to which this node has written nothing.
 func (sl *slot) startOver(why string) {
-	s, now := sl.src, sl.src.loop.tl.Now()
+	s := sl.src
+	now := s.loop.tl.Now()
 	sl.own = sl.own && !s.loop.m.disown(incarnationOf(sl.src.spec, sl.Reg))
-	sl.report.Failover.Why, sl.report.Failover.Owners = why, now
+	sl.report.Failover.Why = why
+	sl.report.Failover.Owners = now
 	sl.report.NoteDiscard(sequence.Failover, now)
 	sl.become(transfer.AdoptionFailed)
 	sl.tick(now)
@@ -124,43 +132,57 @@ func (sl *slot) startOver(why string) {
 // errUnsound means that an owner has an unsound cursor: the slot had state that its dumps cannot restore.
 var errUnsound = errors.New("its hashes contradict each other or its content is doubtful")
 
+// lowestCursor returns the cursor up to which all replicas are complete, or why the slot cannot be continued.
+func (in Inheritance) lowestCursor(partitions uint32) (Cursor, error) {
+	if len(in.Cursors) == 0 {
+		return Cursor{}, errors.New("no owner knows how far it had come")
+	}
+	if slices.ContainsFunc(in.Cursors, Cursor.Unsound) {
+		return Cursor{}, errUnsound
+	}
+	low := slices.MinFunc(in.Cursors, func(a, b Cursor) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	if len(in.Parts) != int(partitions) {
+		return Cursor{}, fmt.Errorf("%d of %d partitions", len(in.Parts), partitions)
+	}
+	for _, p := range in.Parts {
+		if uint32(p.Partition) >= partitions || p.Cursor < low.Sequence {
+			return Cursor{}, fmt.Errorf("partition %d at batch %d", p.Partition, indexer.LastBatch(p.Cursor))
+		}
+	}
+	return low, nil
+}
+
 // rebuild installs the translator of the adopted replicas. The stream will resume at the lowest cursor,
 // because every replica is complete up to it. The engine must send that batch again as proof (rule T3).
 func (sl *slot) rebuild(h *heir) error {
-	l, in := sl.src.loop, h.Inheritance
-	if len(in.Cursors) == 0 {
-		return errors.New("no owner knows how far it had come")
-	}
-	if slices.ContainsFunc(in.Cursors, Cursor.Unsound) {
-		return errUnsound
-	}
-	low := slices.MinFunc(in.Cursors, func(a, b Cursor) int { return cmp.Compare(a.Sequence, b.Sequence) })
-	if len(in.Parts) != int(l.cfg.Layout.Partitions) {
-		return fmt.Errorf("%d of %d partitions", len(in.Parts), l.cfg.Layout.Partitions)
-	}
-	for _, p := range in.Parts {
-		if uint32(p.Partition) >= l.cfg.Layout.Partitions || p.Cursor < low.Sequence {
-			return fmt.Errorf("partition %d at batch %d", p.Partition, indexer.LastBatch(p.Cursor))
-		}
+	l := sl.src.loop
+	in := h.Inheritance
+	low, err := in.lowestCursor(l.cfg.Layout.Partitions)
+	if err != nil {
+		return err
 	}
 	if h.invalid != nil {
 		return h.invalid
 	}
-	kept, loose := h.kept, h.loose
+	kept := h.kept
+	loose := h.loose
 	sl.SetTranslator(l.m.heirs.take(h))
 	sl.Tr.InheritOrderOfUse(l.m.deps.Succession.Take(sl.orderKey()))
 	sl.become(transfer.Adopted)
-	sl.adoption = adoption{dump: in.Parts, proof: sequence.Cursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}}
+	proof := sequence.Cursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}
+	sl.adoption = adoption{dump: in.Parts, proof: proof}
 	sl.adoption.memory = l.cfg.Admission.Buffers.Open(buffers.Optional)
 	if !sl.adoption.memory.TryGrow(kept * buffers.Dumped) { // hundreds of slots may be waiting for their proofs
 		sl.adoption.dump = []translate.Inherited{}
 	}
 	sl.report.Failover.Kept = &kept
 	sl.events.Restart(write.Cursor(low).CacheGroup())
-	sl.Exact = sl.Reg.Standing != catalog.Untracked && !slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Missed() })
+	missed := slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Missed() })
+	sl.Exact = sl.Reg.Standing != catalog.Untracked && !missed
 	for _, c := range in.Cursors {
 		if c := write.Cursor(c); sl.Dumps && sl.stream != nil {
-			sl.Lacks, sl.stream.Gapped = sl.Lacks || c.Missed(), sl.stream.Gapped || c.Gapped()
+			sl.Lacks = sl.Lacks || c.Missed()
+			sl.stream.Gapped = sl.stream.Gapped || c.Gapped()
 		}
 	}
 	sl.N.Inherited += uint64(kept)
@@ -232,12 +254,15 @@ func (st *stream) verify(seq, digest uint64) {
 
 // pollCatchUp proposes Filled once the slot has caught up. late is how overdue this poll is.
 func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
-	f, s, l := &sl.report.Failover, sl.src, sl.src.loop
+	f := &sl.report.Failover
+	s := sl.src
+	l := s.loop
 	if sl.Phase.Writes() && !sl.catchUpBy.Set() {
 		sl.catchUpBy = admission.NewDeadline(now, l.cfg.FillPatience)
 	}
 	overdue := sl.catchUpBy.Expired(now, late >= l.cfg.Tick)
-	if st := sl.stream; sl.Phase == transfer.Unproved && overdue && (st == nil || st.Phase == sequence.Idle) {
+	disconnected := sl.stream == nil || sl.stream.Phase == sequence.Idle
+	if sl.Phase == transfer.Unproved && overdue && disconnected {
 		sl.clear(sequence.Failover, "its engine is gone, and its evictions since then are unknown")
 	}
 	if sl.Phase != transfer.Active || !sl.historyReplayed(overdue) {
@@ -245,7 +270,8 @@ func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
 		return
 	}
 	if sl.catchUpApplied == nil {
-		sl.catchUpApplied, f.Engine = sl.appliedBarrier(), now
+		sl.catchUpApplied = sl.appliedBarrier()
+		f.Engine = now
 	}
 	if sl.catchUpApplied() {
 		l.propose(&sl.caughtUp, nil, l.cfg.RetryMax, func(done func(error)) {
@@ -274,14 +300,20 @@ func (sl *slot) historyReplayed(overdue bool) bool {
 	case st != nil && st.Phase.Replays() && st.rep.load != nil:
 		return false
 	case overdue:
-		return st == nil || !st.Phase.Replays() || st.Answer.Stage != sequence.Progressed && st.rep.turn != waitsForTurn
+		return st == nil || !st.replayAdvances()
 	case st == nil:
 		return len(sl.src.streams) > 0
 	case st.Gapped && sl.Reg.Standing.Follows(): // one mark must begin before the other ends
 		return false
 	default:
-		return st.Phase.Current() && (st.Endpoint == sequence.Silent || !st.Provisional() && st.Endpoint != sequence.Spared)
+		mayReplayOlder := st.Provisional() || st.Endpoint == sequence.Spared
+		return st.Phase.Current() && (st.Endpoint == sequence.Silent || !mayReplayOlder)
 	}
+}
+
+// replayAdvances reports whether the stream's replay has moved its cursor, or only waits for its turn.
+func (st *stream) replayAdvances() bool {
+	return st.Phase.Replays() && (st.Answer.Stage == sequence.Progressed || st.rep.turn == waitsForTurn)
 }
 
 // hasReplayEndpoint reports whether the slot's stream, which need not exist yet, can be replayed.

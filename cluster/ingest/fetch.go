@@ -10,13 +10,14 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// An engine that can dump its cache loses nothing for good. If its recovery fails, or a memory limit drops its blocks,
+// No loss is permanent if the engine can dump its cache. If its recovery fails, or a memory limit drops its blocks,
 // the stream stays live and fetches a dump later.
 
 const (
 	// Dynamo's own indexer makes dumpAttempts attempts of dumpTimeout each.
-	dumpTimeout, dumpAttempts = 30 * time.Second, 8
-	// refillsPerTick limits a loop's requests for dropped blocks, so that few are open when the room ends.
+	dumpTimeout  = 30 * time.Second
+	dumpAttempts = 8
+	// refillsPerTick limits a loop's requests for dropped blocks, so that few are open when the memory runs out.
 	refillsPerTick = 8
 )
 
@@ -36,14 +37,18 @@ func (st *stream) wantsDump() bool {
 
 // awaitsDump reports whether the stream is live, but still expects a dump for batches that it has missed.
 func (st *stream) awaitsDump() bool {
-	return st.src.dumps() && st.Phase.Current() && st.NeedsDump() && st.fetch.failures < dumpAttempts
+	if !st.src.dumps() || st.fetch.failures >= dumpAttempts {
+		return false
+	}
+	return st.Phase.Current() && st.NeedsDump()
 }
 
 func (s *source) dumps() bool { return s.kind.Dumps() && s.spec.ReplayEndpoint != "" && s.sole != nil }
 
 // tickFetch requests a dump for a live stream that wants one. The delays double up to RetryMax.
 func (st *stream) tickFetch(now time.Time) {
-	f, l := &st.fetch, st.src.loop
+	f := &st.fetch
+	l := st.src.loop
 	switch {
 	case f.at.IsZero():
 		if now.Sub(f.last) > dumpAttempts*dumpTimeout {
@@ -54,9 +59,11 @@ func (st *stream) tickFetch(now time.Time) {
 	case now.Before(f.at):
 	case st.NeedsDump() || st.mayRefill(now):
 		l.probes++
-		f.at, f.last = time.Time{}, now
+		f.at = time.Time{}
+		f.last = now
 		refills := !st.NeedsDump()
-		if st.do(st.Become(sequence.Fetched)); st.rep != nil {
+		st.do(st.Become(sequence.Fetched))
+		if st.rep != nil {
 			st.rep.refills = refills
 		}
 	default:
@@ -90,7 +97,8 @@ func (st *stream) lacking() (size, lacking uint64) {
 
 // room returns the current memory of this node and the other owners.
 func (l *loop) room(now time.Time) *dump.Room {
-	owners, known := []budget.Usage(nil), true
+	var owners []budget.Usage
+	known := true
 	if l.m.deps.OwnersUsage != nil {
 		owners, known = l.m.deps.OwnersUsage()
 	}
@@ -101,7 +109,9 @@ func (l *loop) room(now time.Time) *dump.Room {
 // admitFetched adds the batches to a dump that the stream has applied since. It returns false if some are missing,
 // or if the dump is only for dropped blocks that neither fit nor are in demand.
 func (r *replay) admitFetched(now time.Time) bool {
-	st, d, expected := r.st, r.load, r.st.fetch.size
+	st := r.st
+	d := r.load
+	expected := st.fetch.size
 	for r.applied.len() > 0 {
 		if in := r.applied.pop(); in.Seq == d.Seq+1 {
 			b, err := st.src.decode(in.Batch, nil)
@@ -131,7 +141,7 @@ func (r *replay) admitFetched(now time.Time) bool {
 		st.fetch.wait = 0 // the backoff is for dumps that bring nothing
 		return true
 	}
-	st.fetch.size = max(st.fetch.size, expected+expected/16) // the next request needs more room than this one had
+	st.fetch.size = max(st.fetch.size, expected+expected/16) // the next request needs more free memory than this one had
 	return false
 }
 

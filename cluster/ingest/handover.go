@@ -47,12 +47,14 @@ type handoverPhaseData struct {
 
 // become is the only function that changes a source's phase. It also runs the phase's entry and exit actions.
 func (s *source) become(e transfer.SourceEvent) {
-	h, previous := &s.hand, s.hand.phase
+	h := &s.hand
+	previous := h.phase
 	next, ok := previous.Next(e)
 	if !ok || next == previous {
 		return
 	}
-	h.phase, h.handoverPhaseData = next, handoverPhaseData{}
+	h.phase = next
+	h.handoverPhaseData = handoverPhaseData{}
 	s.loop.log.Debug("source phase changed", "instance", s.spec.Instance, "source", s.spec.ID, "phase", next)
 	s.loop.watch(s)
 	switch st := s.streams; {
@@ -82,7 +84,8 @@ func (s *source) followHandover(next Handover) {
 
 // pollHandover advances the handover as far as possible, and reports whether one is in progress.
 func (s *source) pollHandover(now time.Time) bool {
-	h, l := &s.hand, s.loop
+	h := &s.hand
+	l := s.loop
 	if h.phase == transfer.Steady {
 		return false
 	}
@@ -97,15 +100,7 @@ func (s *source) pollHandover(now time.Time) bool {
 		l.propose(&h.step, a, l.cfg.RetryMin, func(done func(error)) {
 			cmd := state.AdvanceHandover{Source: s.spec.ID, Tenure: h.Tenure, ID: h.ID, Step: a.Step, Position: a.At}
 			if a.Step == state.HandoverRelease {
-				st := s.streams[0]
-				s.account()
-				for _, sl := range s.slots {
-					sl.report.AddLoss(&cmd.Loss, state.RankBit(sl.rank), l.tl.Now())
-				}
-				cmd.Loss.Silent = st.Endpoint == sequence.Silent && s.connected
-				if st.Provisional() {
-					cmd.Loss.Base = st.Base
-				}
+				cmd.Loss = s.lossForSuccessor()
 			}
 			l.m.deps.Handover(cmd, done)
 		}, nil)
@@ -113,19 +108,38 @@ func (s *source) pollHandover(now time.Time) bool {
 	return true
 }
 
+// lossForSuccessor returns what the successor needs to keep reporting the source's losses.
+func (s *source) lossForSuccessor() (loss state.Loss) {
+	st := s.streams[0]
+	s.account()
+	for _, sl := range s.slots {
+		sl.report.AddLoss(&loss, state.RankBit(sl.rank), s.loop.tl.Now())
+	}
+	loss.Silent = st.Endpoint == sequence.Silent && s.connected
+	if st.Provisional() {
+		loss.Base = st.Base
+	}
+	return loss
+}
+
 // progress collects the inputs for transfer.SourcePhase.Poll.
 func (s *source) progress(now time.Time) transfer.Progress {
-	h, st, ready := &s.hand, s.streams[0], s.loop.m.deps.Ready
+	h := &s.hand
+	st := s.streams[0]
+	ready := s.loop.m.deps.Ready
 	// Quiet requires two polls, because after a stall the loop runs the first one before it reads the socket.
 	wasQuiet := h.wasQuiet
 	h.wasQuiet = now.Sub(s.lastMsg) >= quietFor
 	x := transfer.Progress{
-		Connected: s.connected, Settled: min(now.Sub(s.opened), now.Sub(s.lastConn)) >= subscribeSettle,
-		Quiet: wasQuiet && h.wasQuiet, Ready: h.phase == transfer.Standby && (ready == nil || ready()),
-		Live:    st.Phase.Current() && !st.Broken && st.held.len() == 0 && (st.Phase != sequence.Checking || st.NeedsCheck()),
-		Waiting: st.Phase == sequence.Waiting || st.heldBySlot(),
-		Applied: !slices.ContainsFunc(h.applied, func(applied func() bool) bool { return !applied() }),
-		Cursor:  st.position(), Continuable: s.continuable(),
+		Connected:   s.connected,
+		Settled:     min(now.Sub(s.opened), now.Sub(s.lastConn)) >= subscribeSettle,
+		Quiet:       wasQuiet && h.wasQuiet,
+		Ready:       h.phase == transfer.Standby && (ready == nil || ready()),
+		Live:        st.liveForHandover(),
+		Waiting:     st.Phase == sequence.Waiting || st.heldBySlot(),
+		Applied:     !slices.ContainsFunc(h.applied, func(applied func() bool) bool { return !applied() }),
+		Cursor:      st.position(),
+		Continuable: s.continuable(),
 	}
 	// Under load, silence and elapsed time prove nothing: batches or the subscription may still be on their way.
 	switch {
@@ -148,15 +162,26 @@ func (s *source) progress(now time.Time) transfer.Progress {
 	return x
 }
 
+// liveForHandover reports whether the stream has applied all that it has received. A check of an endpoint that
+// seems usable must end first.
+func (st *stream) liveForHandover() bool {
+	caughtUp := st.Phase.Current() && !st.Broken && st.held.len() == 0
+	return caughtUp && (st.Phase != sequence.Checking || st.NeedsCheck())
+}
+
 // continuable reports whether a successor can rebuild the slots' state from their replicas.
 func (s *source) continuable() bool {
 	st := s.streams[0]
-	return !st.hasSlot(func(sl *slot) bool { return !sl.Continuable(sl.events.IndexedGroup()) }) && (!st.Provisional() || st.History == sequence.Short && s.connected)
+	if st.hasSlot(func(sl *slot) bool { return !sl.Continuable(sl.events.IndexedGroup()) }) {
+		return false
+	}
+	return !st.Provisional() || st.History == sequence.Short && s.connected
 }
 
 // movable reports whether a handover that began now would keep the source's blocks.
 func (s *source) movable() bool {
-	return s.sock != nil && s.connected && s.streams[0].Phase.Current() && s.continuable()
+	subscribed := s.sock != nil && s.connected
+	return subscribed && s.streams[0].Phase.Current() && s.continuable()
 }
 
 func (st *stream) position() state.Position {
@@ -200,15 +225,22 @@ func (s *source) thaw() {
 
 // splice compares the successor's buffer with the released batch, and drops what precedes it.
 func (st *stream) splice() transfer.Splice {
-	s, at, held := st.src, st.src.hand.Position, &st.held
-	o := transfer.Overlap{Reconnected: s.n.Disconnects > 0, OwnersAgree: !st.Cursor.Set && !st.hasSlot(func(sl *slot) bool {
+	s := st.src
+	at := s.hand.Position
+	held := &st.held
+	disagrees := func(sl *slot) bool {
 		p := &sl.adoption.proof
 		return !p.Set || p.Seq != at.Sequence || !p.Is(at.Digest)
-	})}
+	}
+	o := transfer.Overlap{
+		Reconnected: s.n.Disconnects > 0,
+		OwnersAgree: !st.Cursor.Set && !st.hasSlot(disagrees),
+	}
 	o.Restarted = held.takeRestart()
 	for i := range held.items {
 		r := &held.items[i]
-		o.Earlier, o.Later = o.Earlier || r.Seq < at.Sequence, r.Seq > at.Sequence
+		o.Earlier = o.Earlier || r.Seq < at.Sequence
+		o.Later = r.Seq > at.Sequence
 		if r.Seq == at.Sequence {
 			o.Same = r.Digest == at.Digest
 			o.Other = !o.Same
@@ -228,7 +260,8 @@ func (st *stream) splice() transfer.Splice {
 			held.pop()
 		}
 		st.advance(at.Sequence, at.Digest)
-		st.History, st.lastActivity = sequence.Complete, s.loop.tl.Now() // each slot inherits its own record of missed batches
+		st.History = sequence.Complete // each slot inherits its own record of missed batches
+		st.lastActivity = s.loop.tl.Now()
 	}
 	return outcome
 }

@@ -15,7 +15,8 @@ import (
 func (sl *slot) become(e transfer.SlotEvent) {
 	if next, ok := sl.Phase.Next(e); ok {
 		sl.adoption.memory.Release()
-		sl.Phase, sl.adoption = next, adoption{}
+		sl.Phase = next
+		sl.adoption = adoption{}
 		sl.src.markDirty()
 		sl.src.loop.log.Debug("slot phase changed", "instance", sl.src.spec.Instance, "rank", sl.rank, "phase", next)
 	}
@@ -38,9 +39,11 @@ func (sl *slot) follow(r catalog.Rank) {
 
 // begin starts an empty incarnation and applies the queued batches.
 func (sl *slot) begin(r catalog.Rank) {
-	s, now := sl.src, sl.src.loop.tl.Now()
-	unasked, healing := sl.Phase.Writes(), sl.heal.Active()
-	if unasked && sl.Used {
+	s := sl.src
+	now := s.loop.tl.Now()
+	unproposed := sl.Phase.Writes() // by this node
+	healing := sl.heal.Active()
+	if unproposed && sl.Used {
 		sl.report.NoteDiscard(sequence.Failover, now)
 	}
 	if sl.Reg.Life != 0 {
@@ -56,7 +59,8 @@ func (sl *slot) begin(r catalog.Rank) {
 	}
 	sl.openTranslator()
 	sl.drain()
-	if st := sl.stream; unasked && st != nil { // a previous ingest node proposed it, so it lacks the batches that were applied here
+	// If a previous ingest node proposed the incarnation, it lacks the batches that were applied here.
+	if st := sl.stream; unproposed && st != nil {
 		st.do(st.Clear(st.facts(), sequence.Restart, 0, "another node ended the incarnation"))
 	}
 }
@@ -66,7 +70,8 @@ func (sl *slot) begin(r catalog.Rank) {
 // salvaged for healing. Under KeepOnLoss, a loss only degrades the slot. An unused slot keeps its incarnation.
 func (sl *slot) clear(cause sequence.Cause, why string) {
 	now := sl.src.loop.tl.Now()
-	switch held := sl.Used && sl.Phase.Writes() || sl.Phase == transfer.Unproved; {
+	held := sl.Used && sl.Phase.Writes() || sl.Phase == transfer.Unproved
+	switch {
 	case cause.Loss() && sl.src.loop.cfg.OnLoss == KeepOnLoss:
 		sl.heal.DropProofs()
 		if sl.Degrade(why) {
@@ -84,15 +89,21 @@ func (sl *slot) clear(cause sequence.Cause, why string) {
 	switch {
 	case !sl.Phase.Writes():
 		sl.queue.clear()
-		return
 	case sl.Phase == transfer.Active && !sl.Used:
 		sl.Degraded = ""
-		return
+	default:
+		sl.endIncarnation(cause, why, now)
 	}
-	event, f := transfer.Ended, &sl.report.Failover
+}
+
+// endIncarnation salvages or clears the blocks of a slot that writes, and schedules its next incarnation.
+func (sl *slot) endIncarnation(cause sequence.Cause, why string, now time.Time) {
+	event := transfer.Ended
+	f := &sl.report.Failover
 	f.Recent = sl.Phase == transfer.Unproved
 	if f.Recent {
-		event, f.Why = transfer.Disproved, why
+		event = transfer.Disproved
+		f.Why = why
 		// An inherited incarnation counts as having missed batches. The next one does only if the stream cannot begin anew.
 		resumed := sl.stream != nil && sl.stream.Cursor.Set
 		sl.Missed = sl.Missed && (resumed || cause.Loss())
@@ -107,7 +118,8 @@ func (sl *slot) clear(cause sequence.Cause, why string) {
 		sl.Wipe()
 	}
 	sl.src.logWarning("incarnation ended", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Life, "why", why)
-	sl.report.Error, sl.renewal.retryAt = diagnose.Message{Text: why, At: now}, sl.renewalTime(now)
+	sl.report.Error = diagnose.Message{Text: why, At: now}
+	sl.renewal.retryAt = sl.renewalTime(now)
 	sl.become(event)
 	sl.tick(now)
 }
@@ -115,7 +127,8 @@ func (sl *slot) clear(cause sequence.Cause, why string) {
 // salvage lets healing read the ended incarnation. It returns true if the slot must be dumped first. The slot is
 // then cleared when the dump ends or heal.SalvageTimeout expires.
 func (sl *slot) salvage() bool {
-	l, incarnation := sl.src.loop, sl.Reg.Life
+	l := sl.src.loop
+	incarnation := sl.Reg.Life
 	finish := func() {
 		if sl.Reg.Life == incarnation && sl.Phase == transfer.Salvaging {
 			sl.become(transfer.Salvaged)
@@ -133,12 +146,15 @@ func (sl *slot) salvage() bool {
 // renewalTime returns when the next incarnation may be proposed. Repeated restarts back off exponentially, so
 // that they cannot flood the Raft log.
 func (sl *slot) renewalTime(now time.Time) time.Time {
-	cfg, due := sl.src.loop.cfg, sl.renewed.Add(sl.renewGap)
+	cfg := sl.src.loop.cfg
+	due := sl.renewed.Add(sl.renewGap)
 	if sl.renewed.IsZero() || now.Sub(sl.renewed) >= cfg.RestartBackoffMax {
-		sl.renewed, sl.renewGap = now, cfg.RestartBackoff
+		sl.renewed = now
+		sl.renewGap = cfg.RestartBackoff
 		return now
 	}
-	sl.renewed, sl.renewGap = now, min(2*sl.renewGap, cfg.RestartBackoffMax)
+	sl.renewed = now
+	sl.renewGap = min(2*sl.renewGap, cfg.RestartBackoffMax)
 	if due.After(now) {
 		sl.renewed = due
 	}
@@ -147,10 +163,13 @@ func (sl *slot) renewalTime(now time.Time) time.Time {
 
 // proposeIncarnation proposes the slot's first or next incarnation to Raft.
 func (sl *slot) proposeIncarnation() {
-	s, l, what := sl.src, sl.src.loop, "new incarnation"
+	s := sl.src
+	l := s.loop
+	what := "new incarnation"
 	send := func(done func(error)) { l.m.deps.Log.NewLife(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, done) }
 	if sl.Phase == transfer.Unassigned {
-		what, send = "slot for discovered rank", func(done func(error)) { l.m.deps.Log.Discover(s.spec.ID, sl.rank, done) }
+		what = "slot for discovered rank"
+		send = func(done func(error)) { l.m.deps.Log.Discover(s.spec.ID, sl.rank, done) }
 	}
 	l.propose(&sl.renewal, nil, l.cfg.RetryMax, send, func(err error) {
 		if err == nil || sl.Phase == transfer.Gone {

@@ -12,9 +12,12 @@ import (
 
 func (l *loop) newIntake() *intake.Loop {
 	return intake.NewLoop(intake.Config{
-		Transport: l.tl, Node: l.cfg.Admission, Loops: l.cfg.Loops, Publish: l.publishLagging,
-		Sources: func() int { return len(l.sources) },
-		Frames:  func() (written, applied uint64) { return l.w.Written(), l.w.Applied() },
+		Transport: l.tl,
+		Node:      l.cfg.Admission,
+		Loops:     l.cfg.Loops,
+		Publish:   l.publishLagging,
+		Sources:   func() int { return len(l.sources) },
+		Frames:    func() (written, applied uint64) { return l.w.Written(), l.w.Applied() },
 		Streams: func(yield func(*intake.Stream) bool) {
 			for _, s := range l.sources {
 				if s.sock != nil && !yield(&s.streams[0].flow) {
@@ -72,8 +75,10 @@ func (c subscriber) OnPong(drained bool) { c.s.streams[0].flow.OnPong(drained) }
 
 // stopAtOverlap ends the reading of a late stream as soon as its successor has the remainder of the backlog.
 func (st *stream) stopAtOverlap(seq uint64) {
-	s, h := st.src, &st.src.hand
-	if h.phase != transfer.Offering || !h.Position.Set || seq < h.Position.Sequence || st.FlowSocket() == nil {
+	s := st.src
+	h := &s.hand
+	overlaps := h.phase == transfer.Offering && h.Position.Set && seq >= h.Position.Sequence
+	if !overlaps || st.FlowSocket() == nil {
 		return
 	}
 	s.pollHandover(s.lastMsg)

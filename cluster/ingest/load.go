@@ -20,8 +20,9 @@ const (
 	// pieceSteps bounds a piece. Comparing a block is one step, and storing it two.
 	pieceSteps = 32 << 10
 	// pieceEvery bounds the growth of the index between two samples of the memory budget. It is multiplied by
-	// pressedFactor while a node is full, or this one has unread events.
-	pieceEvery, pressedFactor = 4 * time.Millisecond, 4
+	// pressureFactor while a node is full, or this one has unread events.
+	pieceEvery     = 4 * time.Millisecond
+	pressureFactor = 4
 	// piecesAhead is how many pieces the replicas may have yet to apply.
 	piecesAhead = 16
 	// maxPieceDelay bounds a piece's wait for replicas, or for a node to drop blocks.
@@ -50,7 +51,8 @@ type load struct {
 
 // onCache queues a dump, unless the stream has all of it.
 func (r *replay) onCache(reply wire.Reply) {
-	st, l := r.st, r.st.src.loop
+	st := r.st
+	l := st.src.loop
 	r.bytes += int64(reply.Cache.Blocks() * dump.BlockBytes)
 	if !st.OnCache(reply.Seq) {
 		r.dump(reply.Batch)
@@ -58,7 +60,8 @@ func (r *replay) onCache(reply wire.Reply) {
 		return
 	}
 	st.acceptRun()
-	r.ended, r.load = true, &load{Batch: reply.Batch, cache: reply.Cache}
+	r.ended = true
+	r.load = &load{Batch: reply.Batch, cache: reply.Cache}
 	if len(l.loader.queue) == 0 {
 		l.m.loadingLoops.Add(1)
 	}
@@ -104,7 +107,8 @@ func (l *loop) scheduleLoad(after time.Duration) {
 }
 
 func (l *loop) loadNext() {
-	q, now := &l.loader, l.tl.Now()
+	q := &l.loader
+	now := l.tl.Now()
 	q.scheduled = false
 	i := slices.IndexFunc(q.queue, (*replay).loadable)
 	if i < 0 { // the tick tries again
@@ -115,7 +119,8 @@ func (l *loop) loadNext() {
 			l.scheduleLoad(pieceEvery / 2)
 			return
 		}
-		q.spent, q.marks = 0, append(q.marks[max(0, len(q.marks)+1-piecesAhead):], l.w.Written())
+		q.spent = 0
+		q.marks = append(q.marks[max(0, len(q.marks)+1-piecesAhead):], l.w.Written())
 	}
 	r := q.queue[i]
 	q.began = now
@@ -126,12 +131,14 @@ func (l *loop) loadNext() {
 
 // delaysPiece reports whether the next piece must wait. The loops share one rate unless memory is plentiful.
 func (l *loop) delaysPiece(now time.Time) bool {
-	q, delay, loops := &l.loader, pieceEvery, time.Duration(l.m.loadingLoops.Load())
+	q := &l.loader
+	delay := pieceEvery
+	loops := time.Duration(l.m.loadingLoops.Load())
 	switch fill := l.room(now).Fill(); {
 	case fill > 1, len(q.marks) == piecesAhead && l.w.Applied() < q.marks[0]:
 		delay = maxPieceDelay
 	case fill >= budget.FullFill, l.cfg.Admission.Pressure().Unread:
-		delay *= pressedFactor * loops
+		delay *= pressureFactor * loops
 	case fill >= budget.TightFill/2:
 		delay *= loops
 	}
@@ -140,7 +147,10 @@ func (l *loop) delaysPiece(now time.Time) bool {
 
 // loadPiece applies the next piece of the dump, and returns its steps.
 func (r *replay) loadPiece(now time.Time) (steps int) {
-	st, sl, d, piece := r.st, r.st.src.sole, r.load, &r.st.src.loop.loader.piece
+	st := r.st
+	sl := st.src.sole
+	d := r.load
+	piece := &st.src.loop.loader.piece
 	switch {
 	case d.tr == sl.Tr:
 		sl.Begin()
@@ -178,11 +188,15 @@ func (r *replay) loadPiece(now time.Time) (steps int) {
 
 // beginLoad moves the stream to the dump's batch, and begins the first piece.
 func (r *replay) beginLoad(now time.Time) {
-	st, sl, d := r.st, r.st.src.sole, r.load
+	st := r.st
+	sl := st.src.sole
+	d := r.load
 	st.OnLoad(d.Seq, d.Digest)
 	st.seen.Add(d.Seq, d.Digest)
 	st.dropHeldBefore(d.Seq + 1)
-	st.fetch.size, st.fetch.failures, d.tr = d.cache.Blocks(), 0, sl.Tr
+	st.fetch.size = d.cache.Blocks()
+	st.fetch.failures = 0
+	d.tr = sl.Tr
 	st.src.n.ReplayedBatches++
 	sl.countBatch(d.cache.Skipped, now)
 	sl.report.LastEvent = now

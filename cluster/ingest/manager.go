@@ -103,47 +103,73 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		return nil, errors.New("ingest: Deps needs Network, Log and NewWriter")
 	}
 	deps.applyDefaults()
-	m := &Manager{cfg: cfg, deps: deps, healer: heal.NewHealer(), memory: translate.NewMemory(), orphans: translate.NewRoom(cfg.AllOrphanBytes, nil)}
-	m.network = adapt.Network(deps.Network)
+	m := &Manager{
+		cfg:           cfg,
+		deps:          deps,
+		network:       adapt.Network(deps.Network),
+		healer:        heal.NewHealer(),
+		memory:        translate.NewMemory(),
+		orphans:       translate.NewRoom(cfg.AllOrphanBytes, nil),
+		usageMeasured: make(chan struct{}, 1),
+		behindChanged: make(chan struct{}, 1),
+	}
 	m.usage.Store(&budget.Usage{})
-	m.usageMeasured = make(chan struct{}, 1)
 	m.dumps.Usage = m.Usage
-	m.behindChanged = make(chan struct{}, 1)
-	m.mu.entries, m.mu.standby = map[uint64]*entry{}, map[uint64]*entry{}
+	m.mu.entries = map[uint64]*entry{}
+	m.mu.standby = map[uint64]*entry{}
 	m.mu.byInstance = map[string][]*entry{}
 	m.mu.bound = map[string]*boundUse{}
-	m.mu.owned, m.mu.left = map[catalog.Retired]*ownedIncarnation{}, map[catalog.Retired]bool{}
+	m.mu.owned = map[catalog.Retired]*ownedIncarnation{}
+	m.mu.left = map[catalog.Retired]bool{}
 	m.mu.load = make([]int, cfg.Loops)
 	for i := range cfg.Loops {
 		tl, err := m.network.NewLoop(fmt.Sprintf("ingest-%d", i))
 		if err != nil {
 			return nil, fmt.Errorf("ingest loop %d: %w", i, err)
 		}
-		l := &loop{
-			m: m, cfg: &m.cfg, index: i, tl: adapt.Loop(tl), dec: deps.NewDecoder(),
-			log: deps.Logger.With("loop", i), rnd: rand.New(rand.NewPCG(uint64(i), rand.Uint64())),
-			sources: map[uint64]*source{}, watched: map[*source]bool{}, bound: map[string]*bound{},
-			buffers: bufferLimit{max: cfg.LoopBufferBytes}, shared: translate.NewScratch(), replays: replayQueue{size: initialResponseSize},
-		}
-		l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
-		l.out.NotesGaps = func() bool { return deps.Supports == nil || deps.Supports(state.Protocol11) }
-		if deps.Cursor != nil {
-			l.out.Repeats = func() bool { return deps.Supports == nil || deps.Supports(state.Protocol11) }
-			l.out.Cursor = func(c write.Cursor) {
-				l.flushSoon()
-				deps.Cursor(Cursor(c))
-			}
-		}
-		l.healing = heal.Loop{Healer: m.healer, Seed: cfg.HashSeed}
-		l.schedule.sources, l.cleared.ranks = map[int64][]*source{}, map[*source]int{}
-		l.intake = l.newIntake()
-		l.replays.admitted = l.admittedReplays
-		l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
-		l.dynamo.Loop, l.dynamo.Caller, l.dynamo.Pool = tl, cfg.DynamoCaller, &m.dumps
-		l.dec.Announce(l.prefetchEvent)
-		m.loops = append(m.loops, l)
+		m.loops = append(m.loops, m.newLoop(i, tl))
 	}
 	return m, nil
+}
+
+func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
+	cfg := &m.cfg
+	deps := &m.deps
+	l := &loop{
+		m:       m,
+		cfg:     cfg,
+		index:   index,
+		tl:      adapt.Loop(tl),
+		dec:     deps.NewDecoder(),
+		log:     deps.Logger.With("loop", index),
+		rnd:     rand.New(rand.NewPCG(uint64(index), rand.Uint64())),
+		sources: map[uint64]*source{},
+		watched: map[*source]bool{},
+		bound:   map[string]*bound{},
+		buffers: bufferLimit{max: cfg.LoopBufferBytes},
+		shared:  translate.NewScratch(),
+		replays: replayQueue{size: initialResponseSize},
+	}
+	l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
+	l.out.NotesGaps = func() bool { return deps.supports(state.Protocol11) }
+	if deps.Cursor != nil {
+		l.out.Repeats = func() bool { return deps.supports(state.Protocol11) }
+		l.out.Cursor = func(c write.Cursor) {
+			l.flushSoon()
+			deps.Cursor(Cursor(c))
+		}
+	}
+	l.healing = heal.Loop{Healer: m.healer, Seed: cfg.HashSeed}
+	l.schedule.sources = map[int64][]*source{}
+	l.cleared.ranks = map[*source]int{}
+	l.intake = l.newIntake()
+	l.replays.admitted = l.admittedReplays
+	l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
+	l.dynamo.Loop = tl
+	l.dynamo.Caller = cfg.DynamoCaller
+	l.dynamo.Pool = &m.dumps
+	l.dec.Announce(l.prefetchEvent)
+	return l
 }
 
 // Run runs the loops until ctx is done or one of them fails. It leaves the slots' blocks in the index,
@@ -169,25 +195,30 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 	wg.Wait()
 	for _, l := range m.loops {
-		l.flush()
-		l.w.Close()
-		for _, s := range l.sources {
-			m.deps.Succession.Put(s.ordersOfUse()...)
-			for _, sl := range s.slots {
-				sl.SetTranslator(nil)
-			}
-			for _, st := range s.streams {
-				if st.rep != nil && st.rep.sock != nil && s.kind.Dumps() { // its request has a goroutine of its own
-					st.rep.sock.Close()
-				}
-			}
-		}
+		m.closeLoop(l)
 	}
 	m.heirs.close()
 	if left := m.memory.Close(); left > 0 {
 		m.deps.Logger.Error("translators have been left open", "bytes", left)
 	}
 	return errors.Join(errs...)
+}
+
+// closeLoop releases the writer, translators and dump requests of a loop that has stopped.
+func (m *Manager) closeLoop(l *loop) {
+	l.flush()
+	l.w.Close()
+	for _, s := range l.sources {
+		m.deps.Succession.Put(s.ordersOfUse()...)
+		for _, sl := range s.slots {
+			sl.SetTranslator(nil)
+		}
+		for _, st := range s.streams {
+			if st.rep != nil && st.rep.sock != nil && s.kind.Dumps() { // its request has a goroutine of its own
+				st.rep.sock.Close()
+			}
+		}
+	}
 }
 
 // Heal lets slots recover blocks whose announcements they missed, until ctx is done. Without
@@ -265,7 +296,11 @@ func (m *Manager) Reports(r catalog.Retired) bool {
 func (m *Manager) disown(r catalog.Retired) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if l := m.mu.owned[r]; !isLive(m.mu.view, r) || l == nil || l.reassigned || l.reportExpected {
+	owned := m.mu.owned[r]
+	if !isLive(m.mu.view, r) || owned == nil {
+		return false
+	}
+	if owned.reassigned || owned.reportExpected {
 		return false
 	}
 	delete(m.mu.owned, r)
@@ -282,7 +317,8 @@ func (m *Manager) reported(r catalog.Retired) {
 // this node gets its former loop, so that all frames of a slot pass through one writer. Sources with the same
 // listening endpoint share a socket and thus a loop, which takes precedence. The caller holds m.mu.
 func (m *Manager) place(spec catalog.Source) int {
-	best, endpoint := slices.Index(m.mu.load, slices.Min(m.mu.load)), spec.Endpoint
+	best := slices.Index(m.mu.load, slices.Min(m.mu.load))
+	endpoint := spec.Endpoint
 	for _, r := range spec.Ranks {
 		if l := m.mu.owned[incarnationOf(spec, r)]; l != nil {
 			best = l.loop.index

@@ -34,8 +34,13 @@ func (m *Manager) KeepBudget(ctx context.Context, index indexer.Index, drop func
 		}
 	}
 	k := budget.Keeper{
-		Process: m.cfg.Process, IndexLimit: m.cfg.IndexLimit, Index: index.Stats,
-		Ingest: m.translatorBytes, Publish: m.setUsage, Economize: m.economize, Drop: m.logFirst(drop),
+		Process:    m.cfg.Process,
+		IndexLimit: m.cfg.IndexLimit,
+		Index:      index.Stats,
+		Ingest:     m.translatorBytes,
+		Publish:    m.setUsage,
+		Economize:  m.economize,
+		Drop:       m.logFirst(drop),
 	}
 	k.Run(ctx)
 }
@@ -45,7 +50,8 @@ func (m *Manager) logFirst(drop func(context.Context, budget.Excess)) func(conte
 	var latest time.Time
 	return func(ctx context.Context, e budget.Excess) {
 		if u := m.Usage(); time.Since(latest) >= losses.ReportedFor {
-			m.deps.Logger.Warn("the node is full and drops blocks, which lowers scores; raise its memory or add nodes (kvcluster status estimates the need)",
+			m.deps.Logger.Warn("the node is full and drops blocks, which lowers scores; "+
+				"raise its memory or add nodes (kvcluster status estimates the need)",
 				"budget_bytes", u.Budget, "needed_bytes", u.Needed, "index_bytes", u.Index, "index_limit_bytes", u.IndexLimit)
 		}
 		latest = time.Now()

@@ -23,13 +23,15 @@ func (l *loop) propose(p *proposal, command any, maxDelay time.Duration, send fu
 	}
 	l.attempts++
 	attempt := l.attempts
-	p.attempt, p.retryAt = attempt, now.Add(l.cfg.LogTimeout)
+	p.attempt = attempt
+	p.retryAt = now.Add(l.cfg.LogTimeout)
 	send(func(err error) {
 		l.tl.Post(func() {
 			if p.attempt != attempt {
 				return
 			}
-			p.attempt, p.delay = 0, min(max(2*p.delay, l.cfg.RetryMin), maxDelay)
+			p.attempt = 0
+			p.delay = min(max(2*p.delay, l.cfg.RetryMin), maxDelay)
 			p.retryAt = l.tl.Now().Add(p.delay)
 			if responded != nil {
 				responded(err)

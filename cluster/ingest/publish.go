@@ -19,13 +19,25 @@ const publishEvery = 250 * time.Millisecond
 func (s *source) publish(now time.Time) {
 	s.account()
 	if s.dirty || s.flowed {
-		s.dirty, s.flowed, s.changed = false, false, now
+		s.dirty = false
+		s.flowed = false
+		s.changed = now
 	}
 	s.publishAt = now.Add(publishEvery)
 	st := &SourceStatus{
-		ID: s.spec.ID, Instance: s.spec.Instance, Group: s.group(), Endpoint: s.spec.Endpoint, ReplayEndpoint: s.spec.ReplayEndpoint,
-		Topic: s.spec.Topic, Binds: s.bindsHere(), Loop: s.loop.index, Connected: s.connected,
-		Opened: s.opened, LastMessage: s.lastMsg, LastConnected: s.lastConn, Counters: SourceCounters(s.n),
+		ID:             s.spec.ID,
+		Instance:       s.spec.Instance,
+		Group:          s.group(),
+		Endpoint:       s.spec.Endpoint,
+		ReplayEndpoint: s.spec.ReplayEndpoint,
+		Topic:          s.spec.Topic,
+		Binds:          s.bindsHere(),
+		Loop:           s.loop.index,
+		Connected:      s.connected,
+		Opened:         s.opened,
+		LastMessage:    s.lastMsg,
+		LastConnected:  s.lastConn,
+		Counters:       SourceCounters(s.n),
 	}
 	for _, x := range s.streams {
 		st.Held += x.held.len()
@@ -46,36 +58,73 @@ func (s *source) publish(now time.Time) {
 
 // status returns a snapshot of the rank.
 func (sl *slot) status(now time.Time) RankStatus {
-	s, r, state := sl.src, &sl.report, sl.src.state(sl)
+	s := sl.src
+	r := &sl.report
+	state := s.state(sl)
 	if !sl.Phase.Writes() && (state == Active || state == CatchingUp) {
 		state = Buffering
 	}
 	f := diagnose.Facts{
-		Pending: state == Pending, Active: state == Active, Stuck: state == Failed || state == Buffering,
-		Connected: s.connected, Mooncake: s.mooncake, Opened: s.opened, LastConnected: s.lastConn,
-		Counters: &s.n, Error: s.lastError, Note: s.lastNote, ReplayEndpoint: s.replayEndpoint(int64(sl.rank)),
+		Pending:        state == Pending,
+		Active:         state == Active,
+		Stuck:          state == Failed || state == Buffering,
+		Connected:      s.connected,
+		Mooncake:       s.mooncake,
+		Opened:         s.opened,
+		LastConnected:  s.lastConn,
+		Counters:       &s.n,
+		Error:          s.lastError,
+		Note:           s.lastNote,
+		ReplayEndpoint: s.replayEndpoint(int64(sl.rank)),
 	}
 	var depth uint64
 	if st := sl.stream; st != nil {
-		f.Oversized, f.TopicProblem, depth = st.oversized, cmp.Or(st.otherTopic, s.topicCheck.problem), st.depth
+		f.Oversized = st.oversized
+		f.TopicProblem = cmp.Or(st.otherTopic, s.topicCheck.problem)
+		depth = st.depth
 	}
 	d := r.Diagnose(&f, now)
 	return RankStatus{
-		Rank: sl.rank, Slot: indexer.Slot(sl.Reg.Slot), Life: sl.Reg.Life, Discovered: sl.Reg.Discovered || sl.Reg.Life == 0,
-		State: state, LastError: d.LastError, Degraded: sl.Degraded, Warnings: d.Warnings, Notes: d.Notes, Short: sl.Short(),
-		ReplaySilent: d.ReplaySilent, Oversized: d.Oversized, Unresolved: sl.heal.Unresolved(), Unhealed: d.Unhealed,
-		UnknownEvents: d.UnknownEvents, Gapped: d.Gapped, Lacking: r.Lacking,
-		HasSequence: sl.HasSeq && !sl.Loading(), Sequence: sl.Seq, HasAcknowledged: sl.Acked.Has, Acknowledged: sl.Acked.Seq,
-		LastBatch: r.LastBatch, LastEvent: r.LastEvent, Lag: r.Lag, Waiting: sl.queue.len(),
-		CanReplay: f.ReplayEndpoint != "", ReplayDepth: depth, WrongBlockSize: sl.events.WrongSize,
-		LastCleared: r.LastCleared(f.ReplayEndpoint != ""), LastShed: sl.ShedAt, Counters: RankCounters(sl.N), Translator: d.Translator,
+		Rank:            sl.rank,
+		Slot:            indexer.Slot(sl.Reg.Slot),
+		Life:            sl.Reg.Life,
+		Discovered:      sl.Reg.Discovered || sl.Reg.Life == 0,
+		State:           state,
+		LastError:       d.LastError,
+		Degraded:        sl.Degraded,
+		Warnings:        d.Warnings,
+		Notes:           d.Notes,
+		Short:           sl.Short(),
+		ReplaySilent:    d.ReplaySilent,
+		Oversized:       d.Oversized,
+		Unresolved:      sl.heal.Unresolved(),
+		Unhealed:        d.Unhealed,
+		UnknownEvents:   d.UnknownEvents,
+		Gapped:          d.Gapped,
+		Lacking:         r.Lacking,
+		HasSequence:     sl.HasSeq && !sl.Loading(),
+		Sequence:        sl.Seq,
+		HasAcknowledged: sl.Acked.Has,
+		Acknowledged:    sl.Acked.Seq,
+		LastBatch:       r.LastBatch,
+		LastEvent:       r.LastEvent,
+		Lag:             r.Lag,
+		Waiting:         sl.queue.len(),
+		CanReplay:       f.ReplayEndpoint != "",
+		ReplayDepth:     depth,
+		WrongBlockSize:  sl.events.WrongSize,
+		LastCleared:     r.LastCleared(f.ReplayEndpoint != ""),
+		LastShed:        sl.ShedAt,
+		Counters:        RankCounters(sl.N),
+		Translator:      d.Translator,
 	}
 }
 
 // account adds the source's counter increments since the last call to the totals, and shares its ranks' losses
 // with the other nodes. It must run before the source or one of its slots is discarded.
 func (s *source) account() {
-	m, now := s.loop.m, s.loop.tl.Now()
+	m := s.loop.m
+	now := s.loop.tl.Now()
 	m.totals.Lock()
 	defer m.totals.Unlock()
 	diagnose.AddGrowth(&m.totals.Sources, &s.accounted, &s.n)
@@ -131,10 +180,16 @@ func (s *source) state(sl *slot) State {
 
 // wantedStanding is the standing that the catalog should have now.
 func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
-	s, st := sl.src, sl.stream
-	want, recovered := sl.report.Standing(diagnose.Connection{
-		Paused: s.paused, Connected: s.connected, CanReplay: sl.hasReplayEndpoint(), Proved: st != nil && st.Proved(st.facts()), DeadAfter: s.loop.cfg.DeadAfter,
-	}, now)
+	s := sl.src
+	st := sl.stream
+	conn := diagnose.Connection{
+		Paused:    s.paused,
+		Connected: s.connected,
+		CanReplay: sl.hasReplayEndpoint(),
+		Proved:    st != nil && st.Proved(st.facts()),
+		DeadAfter: s.loop.cfg.DeadAfter,
+	}
+	want, recovered := sl.report.Standing(conn, now)
 	if !recovered {
 		sl.currentApplied = nil
 	} else if sl.currentApplied == nil {
@@ -152,7 +207,8 @@ func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
 
 // tickStanding proposes the wanted standing if it differs from the catalog's, one command at a time.
 func (sl *slot) tickStanding(now time.Time) {
-	s, l := sl.src, sl.src.loop
+	s := sl.src
+	l := s.loop
 	if l.m.deps.SetStanding == nil {
 		return
 	}

@@ -33,7 +33,8 @@ func (m *Manager) SampleUses(ctx context.Context, index indexer.Index, note func
 			for _, use := range uses {
 				note(use)
 			}
-			due, measured = time.After(rand.N(2*meanSampleDelay)), nil
+			due = time.After(rand.N(2 * meanSampleDelay))
+			measured = nil
 		}
 		select {
 		case <-ctx.Done():

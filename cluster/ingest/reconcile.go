@@ -59,7 +59,8 @@ func (m *Manager) reconcileCatalog(view *catalog.View, ids []uint64, mine func(i
 		spec, ok := view.Source(id)
 		ok = ok && mine(id)
 		if ok {
-			h.Source, h.Tenure = spec, m.cfg.Tenure(spec)
+			h.Source = spec
+			h.Tenure = m.cfg.Tenure(spec)
 		}
 		return h, ok
 	})
@@ -71,7 +72,8 @@ func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id u
 	if view.Index < m.mu.index {
 		return
 	}
-	m.mu.index, m.mu.view = view.Index, view
+	m.mu.index = view.Index
+	m.mu.view = view
 	var gone []uint64
 	for _, id := range ids {
 		h, mine := assigned(id)
@@ -80,7 +82,9 @@ func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id u
 			gone = append(gone, id)
 			continue
 		}
-		spec, foreign, e := h.Source, foreignRanks(view, h.Source), m.mu.entries[id]
+		spec := h.Source
+		foreign := foreignRanks(view, spec)
+		e := m.mu.entries[id]
 		switch {
 		case h.Tenure == 0: // the assignment is outdated, and a newer view will follow
 			continue
@@ -88,7 +92,8 @@ func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id u
 			e = m.open(e, h, foreign)
 		case !sameSource(e.spec, spec) || !slices.Equal(e.foreign, foreign):
 			had := e.spec.Ranks
-			e.spec, e.foreign = spec, foreign
+			e.spec = spec
+			e.foreign = foreign
 			m.own(e, had)
 			e.loop.tl.Post(func() { e.source.update(spec, foreign) })
 		}
@@ -135,7 +140,8 @@ func (e *entry) postHandover(h Handover) {
 // if there is one. e is the entry from an earlier epoch, or nil. That entry's source is closed and replaced,
 // because other nodes may have written its slots since. The caller holds m.mu.
 func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
-	spec, standby := h.Source, m.mu.standby[h.Source.ID]
+	spec := h.Source
+	standby := m.mu.standby[spec.ID]
 	if e != nil {
 		m.leave(e)
 	} else {
@@ -147,7 +153,10 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 		m.mu.entries[spec.ID] = e
 		m.mu.byInstance[spec.Instance] = append(m.mu.byInstance[spec.Instance], e)
 	}
-	e.spec, e.foreign, e.epoch, e.handover = spec, foreign, h.Tenure, h.Handover
+	e.spec = spec
+	e.foreign = foreign
+	e.epoch = h.Tenure
+	e.handover = h.Handover
 	m.own(e, nil)
 	e.loop.tl.Post(func() {
 		var closed *source
@@ -159,7 +168,8 @@ func (m *Manager) open(e *entry, h Handover, foreign []uint32) *entry {
 			e.source = newSource(e.loop, e, spec)
 		}
 		s := e.source
-		s.epoch, e.loop.sources[spec.ID] = h.Tenure, s
+		s.epoch = h.Tenure
+		e.loop.sources[spec.ID] = s
 		s.followHandover(h)
 		s.update(spec, foreign)
 		s.continueHistory(closed, h.Loss)

@@ -30,11 +30,17 @@ type replay struct {
 	load        *load                  // the dump that has arrived; nil = none
 }
 
-// begin opens the replay request for the stream's phase. A full replay waits for its turn, unless its endpoint
-// did not respond last time. On a node that is behind, every replay does.
+// begin opens the replay request for the stream's phase.
 func (st *stream) begin() {
-	s, l := st.src, st.src.loop
-	r := &replay{st: st, start: st.RequestFrom(), connCounts: s.connCounts(), requestedAt: l.tl.Now(), applied: l.newBacklog()}
+	s := st.src
+	l := s.loop
+	r := &replay{
+		st:          st,
+		start:       st.RequestFrom(),
+		connCounts:  s.connCounts(),
+		requestedAt: l.tl.Now(),
+		applied:     l.newBacklog(),
+	}
 	r.extend(r.requestedAt)
 	st.rep = r
 	s.n.Replays++
@@ -45,13 +51,30 @@ func (st *stream) begin() {
 	switch {
 	case err != nil:
 		r.failed(err)
-	case !st.Endpoint.Mute() && (st.Phase == sequence.Joining || !st.Cursor.Set || r.start != st.Cursor.Seq),
-		st.Phase.Replays() && (l.cfg.Admission.Pressure().Level != admission.Clear || s.kind.Dumps() && !st.Endpoint.Mute()): // the response may be a dump
-		r.sock, r.turn = sock, needsTurn
+	case r.mustQueue():
+		r.sock = sock
+		r.turn = needsTurn
 	default:
 		r.sock = sock
 		r.sendRequest()
 	}
+}
+
+// mustQueue reports whether a new replay waits for its turn. A full replay does, unless its endpoint did not respond
+// last time. On a node that is behind, every replay does.
+func (r *replay) mustQueue() bool {
+	st := r.st
+	responds := !st.Endpoint.Mute()
+	full := st.Phase == sequence.Joining || !st.Cursor.Set || r.start != st.Cursor.Seq
+	switch {
+	case responds && full:
+		return true
+	case !st.Phase.Replays():
+		return false
+	case st.src.loop.cfg.Admission.Pressure().Level != admission.Clear:
+		return true
+	}
+	return st.src.kind.Dumps() && responds // the response may be a dump
 }
 
 // sendRequest sends the request and restarts the timeout.
@@ -81,36 +104,51 @@ func (r *replay) failed(err error) {
 	if isShortage(err) {
 		wait = s.loop.jitter(s.loop.cfg.RetryMin)
 	}
-	r.err, r.deadline = err, admission.NewDeadline(s.loop.tl.Now(), wait)
+	r.err = err
+	r.deadline = admission.NewDeadline(s.loop.tl.Now(), wait)
 }
 
 // tick handles the replay's timeouts. They do not run while the replay waits for its turn, or while a dump arrives
 // or is loaded.
 func (r *replay) tick(now time.Time) {
-	st, l := r.st, r.st.src.loop
+	st := r.st
+	l := st.src.loop
 	if r.turn == waitsForTurn {
 		return
 	}
-	if r.loadable() || st.src.kind.Dumps() && r.err == nil && !r.sock.Idle() {
+	if r.loadable() || r.dumpArriving() {
 		r.extend(now)
 		r.noteLoading(now)
 		if r.load != nil {
 			return
 		}
 	}
-	switch timeout, expired := l.cfg.ReplayTimeout, r.deadline.Expired(now, r.excused(now)); {
+	expired := r.deadline.Expired(now, r.excused(now))
+	switch {
 	case expired && isShortage(r.err):
 		st.do(sequence.Step{Ask: true})
 	case expired:
 		r.expire()
-	case r.turn == hasTurn && (now.Sub(r.requestedAt) > maxTurn || r.deadline.Waited(now) > timeout/4 && r.sock.Idle()):
+	case r.turn == hasTurn && r.turnExpired(now):
 		l.replays.release(r) // the replay continues, but a slow or silent engine must not block other replays
 	}
 }
 
+func (r *replay) dumpArriving() bool { return r.st.src.kind.Dumps() && r.err == nil && !r.sock.Idle() }
+
+// turnExpired reports whether the response is too long, or has stalled for a quarter of ReplayTimeout.
+func (r *replay) turnExpired(now time.Time) bool {
+	if now.Sub(r.requestedAt) > maxTurn {
+		return true
+	}
+	return r.deadline.Waited(now) > r.st.src.loop.cfg.ReplayTimeout/4 && r.sock.Idle()
+}
+
 // expire ends an attempt that has failed or stalled.
 func (r *replay) expire() {
-	st, f, fetching := r.st, r.st.facts(), r.st.Phase == sequence.Fetching
+	st := r.st
+	f := st.facts()
+	fetching := st.Phase == sequence.Fetching
 	if !st.Phase.Replays() && !fetching && st.Answer.Stage < sequence.Begun {
 		st.src.n.ProbesSilent++
 	}
@@ -160,7 +198,8 @@ func (st *stream) noteOversize(limit int64) {
 
 // OnReply implements wire.Receiver.
 func (r *replay) OnReply(reply wire.Reply) {
-	st, s := r.st, r.st.src
+	st := r.st
+	s := st.src
 	switch {
 	case st.rep != r:
 	case reply.Type == wire.Malformed:
@@ -168,7 +207,8 @@ func (r *replay) OnReply(reply wire.Reply) {
 		s.n.Malformed++
 		s.fail("%v", reply.Err)
 	case reply.Type == wire.Busy:
-		r.stuck, r.busy = true, true
+		r.stuck = true
+		r.busy = true
 		st.OnBusy()
 		s.lastNote = s.message("%v", reply.Err)
 	case reply.Cache != nil:
@@ -184,12 +224,15 @@ func (r *replay) OnReply(reply wire.Reply) {
 
 // receive handles a batch, a dump or the end marker.
 func (r *replay) receive(reply wire.Reply) {
-	st, s := r.st, r.st.src
+	st := r.st
+	s := st.src
 	if r.bytes == 0 {
 		r.responded(r.requestedAt)
 	}
 	s.markDirty()
-	r.bytes, r.ended, r.stuck = r.bytes+int64(len(reply.Payload)), reply.Type == wire.End, true
+	r.bytes += int64(len(reply.Payload))
+	r.ended = reply.Type == wire.End
+	r.stuck = true
 	before := st.Answer
 	switch {
 	case r.ended:
@@ -211,7 +254,10 @@ func (r *replay) receive(reply wire.Reply) {
 
 // batch passes a replayed batch to package sequence, and applies it or uses it as proof.
 func (r *replay) batch(in wire.Batch) {
-	st, seq, digest, cursor := r.st, in.Seq, in.Digest, r.st.Cursor
+	st := r.st
+	seq := in.Seq
+	digest := in.Digest
+	cursor := st.Cursor
 	st.sawOwnTopic = true
 	step := st.Stream.OnReply(st.facts(), seq, digest)
 	st.do(step)

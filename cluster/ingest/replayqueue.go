@@ -31,8 +31,9 @@ const (
 	// initialResponseSize is the assumed size of a response until one is measured: vLLM's 10,000 buffered
 	// batches, of 3 KiB each.
 	initialResponseSize = 32 << 20
+	minTurns            = 4
 	// maxTurns limits concurrency while responses are small, because the next one may be large.
-	minTurns, maxTurns = 4, 128
+	maxTurns = 128
 )
 
 // turn is a replay's state in the admission queue.

@@ -65,10 +65,13 @@ func newSlot(s *source, rank uint32) *slot {
 // setIncarnation replaces the state of the incarnation in every stage.
 func (sl *slot) setIncarnation(r catalog.Rank, own bool) {
 	sl.SetTranslator(nil)
-	sl.Reg, sl.Incarnation, sl.incarnation = r, write.Incarnation{}, incarnation{own: own}
+	sl.Reg = r
+	sl.Incarnation = write.Incarnation{}
+	sl.incarnation = incarnation{own: own}
 	sl.heal = heal.Slot{Slot: &sl.Slot, Loop: &sl.src.loop.healing}
 	sl.events.Restart(-1)
-	sl.report.Error, sl.report.Failover.Kept = diagnose.Message{}, nil
+	sl.report.Error = diagnose.Message{}
+	sl.report.Failover.Kept = nil
 }
 
 func (sl *slot) openTranslator() {
@@ -77,19 +80,33 @@ func (sl *slot) openTranslator() {
 
 // translatorConfig returns a configuration whose functions any goroutine may call.
 func (sl *slot) translatorConfig() translate.Config {
-	s, l, r := sl.src, sl.src.loop, &sl.Reg
-	group, number := s.spec.Group.ID, r.Slot
+	s := sl.src
+	l := s.loop
+	r := &sl.Reg
+	group := s.spec.Group.ID
+	number := r.Slot
 	return translate.Config{
-		Group: s.group(), Slot: indexer.Slot(r.Slot), Life: r.Life, Tenure: s.epoch,
+		Group:     s.group(),
+		Slot:      indexer.Slot(r.Slot),
+		Life:      r.Life,
+		Tenure:    s.epoch,
 		BlockSize: int(s.spec.Group.BlockSize),
 		Partition: func(first uint64) indexer.PartitionID {
 			return indexer.PartitionID(l.cfg.Layout.Partition(group, first, number))
 		},
-		Lora: r.Lora, Salt: r.Salt, CountCopies: r.CountCopies, PersistCounts: true, TrustDevice: true,
-		PersistDoubts:   func() bool { return l.m.deps.Supports == nil || l.m.deps.Supports(state.Protocol10) },
-		PersistUnmapped: func() bool { return l.m.deps.Supports == nil || l.m.deps.Supports(state.Protocol13) },
-		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks, OrphanRoom: s.orphans, MaxTainted: l.cfg.MaxTainted, MaxBlocks: l.cfg.MaxBlocks,
-		Memory: l.m.memory, Scratch: l.shared,
+		Lora:            r.Lora,
+		Salt:            r.Salt,
+		CountCopies:     r.CountCopies,
+		PersistCounts:   true,
+		TrustDevice:     true,
+		PersistDoubts:   func() bool { return l.m.deps.supports(state.Protocol10) },
+		PersistUnmapped: func() bool { return l.m.deps.supports(state.Protocol13) },
+		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks,
+		OrphanRoom:      s.orphans,
+		MaxTainted:      l.cfg.MaxTainted,
+		MaxBlocks:       l.cfg.MaxBlocks,
+		Memory:          l.m.memory,
+		Scratch:         l.shared,
 	}
 }
 
@@ -116,7 +133,8 @@ func (sl *slot) deliver(in wire.Batch, b *engine.Batch) {
 	dropped := sl.queue.push(bufferedBatch{Batch: in})
 	sl.N.DroppedWait += uint64(dropped)
 	if dropped > 0 {
-		sl.Missed, sl.report.Discarded = true, true
+		sl.Missed = true
+		sl.report.Discarded = true
 	}
 }
 
@@ -180,7 +198,8 @@ func (sl *slot) countBatch(skipped engine.SkipCounts, now time.Time) {
 
 // announce passes the findings of a batch to the catalog, the status and the log.
 func (sl *slot) announce(f *interpret.Findings, now time.Time) {
-	s, l := sl.src, sl.src.loop
+	s := sl.src
+	l := s.loop
 	if f.Bigram {
 		l.m.setBigram(s.group())
 	}

@@ -69,10 +69,14 @@ type source struct {
 
 func newSource(l *loop, e *entry, spec catalog.Source) *source {
 	s := &source{
-		loop: l, entry: e, kind: l.kindOf(spec), spec: spec,
-		removed: map[uint32]bool{},
-		opened:  l.tl.Now(), openWait: l.cfg.RetryMin,
-		orphans: translate.NewRoom(l.cfg.OrphanBytes, l.m.orphans),
+		loop:     l,
+		entry:    e,
+		kind:     l.kindOf(spec),
+		spec:     spec,
+		removed:  map[uint32]bool{},
+		opened:   l.tl.Now(),
+		openWait: l.cfg.RetryMin,
+		orphans:  translate.NewRoom(l.cfg.OrphanBytes, l.m.orphans),
 	}
 	s.markDirty()
 	return s
@@ -88,8 +92,10 @@ func (s *source) open() {
 			s.addStream(-1)
 		}
 		s.sock, err = s.loop.connect(transport.SubscribeConfig{
-			Endpoint: s.spec.Endpoint, Topic: s.spec.Topic,
-			HighWater: s.loop.cfg.HighWater, MaxMessage: s.loop.cfg.MaxMessage,
+			Endpoint:   s.spec.Endpoint,
+			Topic:      s.spec.Topic,
+			HighWater:  s.loop.cfg.HighWater,
+			MaxMessage: s.loop.cfg.MaxMessage,
 		}, subscriber{s})
 	}
 	s.openErr = err
@@ -135,7 +141,8 @@ func (s *source) closeSocket() {
 // update applies a newer view of the source, in which ranks may be added, removed or have a new incarnation.
 func (s *source) update(spec catalog.Source, foreign []uint32) {
 	s.markDirty()
-	s.spec, s.foreign = spec, foreign
+	s.spec = spec
+	s.foreign = foreign
 	s.mooncake = len(spec.Ranks) > 0 && strings.EqualFold(spec.Ranks[0].EngineType, "mooncake")
 	have := map[uint32]bool{}
 	for _, r := range spec.Ranks {
@@ -202,10 +209,12 @@ func (s *source) rankOf(b *engine.Batch) (uint32, bool) {
 	if b.Rank >= 0 && !s.mooncake {
 		return uint32(b.Rank), true
 	}
-	only, n := uint32(0), 0
+	only := uint32(0)
+	n := 0
 	for _, r := range s.spec.Ranks {
 		if !r.Discovered {
-			only, n = r.Rank, n+1
+			only = r.Rank
+			n++
 		}
 	}
 	if n == 1 {
@@ -216,7 +225,8 @@ func (s *source) rankOf(b *engine.Batch) (uint32, bool) {
 
 // setSlots is the only function that changes the source's slots. It links them with the streams that feed them.
 func (s *source) setSlots(slots []*slot) {
-	s.slots, s.sole = slots, nil
+	s.slots = slots
+	s.sole = nil
 	if len(slots) == 1 {
 		s.sole = slots[0]
 	}
@@ -229,7 +239,9 @@ func (s *source) setSlots(slots []*slot) {
 			}
 		}
 		for _, sl := range st.slots {
-			sl.stream, sl.Stream, sl.Seen = st, &st.Stream, &st.seen
+			sl.stream = st
+			sl.Stream = &st.Stream
+			sl.Seen = &st.seen
 		}
 	}
 }
@@ -315,7 +327,8 @@ func (s *source) noteConnect(connected bool) {
 	for _, st := range s.streams {
 		st.probeWait = 0 // a batch may precede the new subscription
 	}
-	s.connected, s.lastConn = connected, s.loop.tl.Now()
+	s.connected = connected
+	s.lastConn = s.loop.tl.Now()
 }
 
 func (s *source) noteDisconnect(connected bool) {
@@ -383,7 +396,8 @@ func (s *source) pause() {
 }
 
 func (s *source) resume() {
-	s.paused, s.lastError = false, diagnose.Message{}
+	s.paused = false
+	s.lastError = diagnose.Message{}
 	s.markDirty()
 	for _, st := range s.streams {
 		st.do(st.Become(sequence.Parted))
@@ -422,7 +436,8 @@ func (s *source) tick(now time.Time) {
 	for _, sl := range s.slots {
 		sl.tick(now)
 	}
-	if (s.dirty || s.flowed) && !now.Before(s.publishAt) || now.Sub(s.publishAt) > 4*time.Second {
+	changeDue := (s.dirty || s.flowed) && !now.Before(s.publishAt)
+	if changeDue || now.Sub(s.publishAt) > 4*time.Second {
 		s.publish(now)
 	}
 }

@@ -63,7 +63,15 @@ const (
 
 // String is the metric label.
 func (r Result) String() string {
-	return [...]string{"ok", "parent_block_not_found", "block_not_found", "invalid_block", "refused", "other_cache_group", "block_size_mismatch"}[r]
+	return [...]string{
+		Applied:        "ok",
+		Orphaned:       "parent_block_not_found",
+		UnknownBlock:   "block_not_found",
+		Rejected:       "invalid_block",
+		Refused:        "refused",
+		OtherGroup:     "other_cache_group",
+		WrongBlockSize: "block_size_mismatch",
+	}[r]
 }
 
 // SourceCounters are the counters of one source since this node opened it.

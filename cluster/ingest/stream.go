@@ -57,21 +57,29 @@ func (s *source) addStream(rank int64) *stream {
 func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.Used }) }
 
 func (st *stream) facts() sequence.Facts {
-	s, cfg := st.src, st.src.loop.cfg
+	s := st.src
+	cfg := s.loop.cfg
 	f := sequence.Facts{
-		Endpoint: s.replayEndpoint(st.rank) != "", Attempts: cfg.ReplayAttempts, Keep: cfg.OnLoss == KeepOnLoss, Dumps: s.dumps(),
-		Hurried: s.loop.tl.Now().Sub(st.rebased) < cfg.RestartBackoff,
-		Pushed:  s.bound != nil, Opened: s.connCounts().connects > st.cursorConns.connects, Replaced: s.replaced(st.cursorConns),
+		Endpoint: s.replayEndpoint(st.rank) != "",
+		Attempts: cfg.ReplayAttempts,
+		Keep:     cfg.OnLoss == KeepOnLoss,
+		Dumps:    s.dumps(),
+		Hurried:  s.loop.tl.Now().Sub(st.rebased) < cfg.RestartBackoff,
+		Pushed:   s.bound != nil,
+		Opened:   s.connCounts().connects > st.cursorConns.connects,
+		Replaced: s.replaced(st.cursorConns),
 	}
 	if st.held.len() > 0 {
-		f.Held, f.Overflowed = sequence.Mark{Set: true, Seq: st.held.front().Seq}, st.held.front().afterDrop
+		f.Held = sequence.Mark{Set: true, Seq: st.held.front().Seq}
+		f.Overflowed = st.held.front().afterDrop
 	}
 	return f
 }
 
 // do carries out a step. The caller handles step.Fate.
 func (st *stream) do(step sequence.Step) {
-	s, r := st.src, st.rep
+	s := st.src
+	r := st.rep
 	if step == (sequence.Step{Fate: step.Fate}) {
 		return
 	}
@@ -101,7 +109,8 @@ func (st *stream) do(step sequence.Step) {
 		st.oldest = 0
 		st.disprove("")
 		s.noteResumed()
-		st.lastActivity, st.cursorConns = s.loop.tl.Now(), r.connCounts
+		st.lastActivity = s.loop.tl.Now()
+		st.cursorConns = r.connCounts
 		st.overlap = st.lastActivity.Add(3 * s.loop.cfg.ReplayTimeout)
 	}
 	if step.Why != "" {
@@ -116,7 +125,10 @@ func (st *stream) stop() {
 	st.do(st.OnDisconnect(st.used()))
 	st.flow.OnDisconnect()
 	st.held.clear()
-	st.otherTopic, st.checkWait, st.checkAt = "", 0, time.Time{} // the next connection may reach another process
+	// The next connection may reach another process.
+	st.otherTopic = ""
+	st.checkWait = 0
+	st.checkAt = time.Time{}
 }
 
 func (st *stream) onConnect() {
@@ -130,19 +142,23 @@ func (st *stream) onConnect() {
 
 // join starts the stream, or makes it wait if its handover or one of its slots requires that.
 func (st *stream) join() {
-	h, outcome := &st.src.hand, transfer.SpliceProve
+	h := &st.src.hand
+	outcome := transfer.SpliceProve
 	if h.phase.Compares() && !st.heldBySlot() {
 		outcome = st.splice()
 	}
-	proved, waits := outcome == transfer.SpliceContinue, h.phase.Buffers() || outcome == transfer.SpliceWait
-	if h.phase.Successor() && h.Loss.Silent && (proved || !h.Position.Set) { // if a replay must prove the run, try the endpoint again
+	proved := outcome == transfer.SpliceContinue
+	waits := h.phase.Buffers() || outcome == transfer.SpliceWait
+	needsProof := h.Position.Set && !proved // by a replay, so the endpoint is tried again
+	if h.phase.Successor() && h.Loss.Silent && !needsProof {
 		st.Endpoint = sequence.Silent
 	}
 	if !waits && !proved {
 		st.resumeAtProof()
 	}
 	if h.phase.Successor() && h.Loss.Base > 0 && st.Cursor.Set {
-		st.History, st.Base = sequence.Short, h.Loss.Base
+		st.History = sequence.Short
+		st.Base = h.Loss.Base
 	}
 	if waits || st.heldBySlot() {
 		st.do(st.Become(sequence.Held))
@@ -153,8 +169,10 @@ func (st *stream) join() {
 
 // onLive handles a batch from the subscription. b is its content if already decoded.
 func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
-	s, seq := st.src, in.Seq
-	st.lastActivity, st.probeWait = s.lastMsg, 0
+	s := st.src
+	seq := in.Seq
+	st.lastActivity = s.lastMsg
+	st.probeWait = 0
 	st.flow.OnBatch(s.lastMsg, in.Time)
 	st.forgetOldRun()
 	back := st.Arrive(seq)
@@ -172,7 +190,8 @@ func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
 	}
 	if st.Phase.Current() && st.held.len() == 0 {
 		back = back || st.held.back // a dropped batch has revealed a restart
-		st.held.back, st.held.afterDrop = false, false
+		st.held.back = false
+		st.held.afterDrop = false
 		if st.handle(in, back, b) {
 			if st.flow.Watched() {
 				st.stopAtOverlap(seq)
@@ -231,14 +250,20 @@ func (st *stream) settle() {
 // handle checks the sequence of one live batch, and applies or drops the batch. It returns false if the caller
 // must buffer the batch and retry it after the phase has changed.
 func (st *stream) handle(in wire.Batch, back bool, b *engine.Batch) bool {
-	s, seq := st.src, in.Seq
+	s := st.src
+	seq := in.Seq
 	if !back && st.Continues(seq) && !s.replaced(st.cursorConns) {
 		st.process(in, b, false)
 		return true
 	}
 	known, ok := st.seen.Get(seq) // a source that is one run needs no digest to show a repeat
 	before := st.Cursor.Seq
-	step := st.OnBatch(st.facts(), sequence.Batch{Seq: seq, Back: back, Repeated: ok && known == in.Digest || s.kind.Dumps(), Overtaken: !ok && s.loop.tl.Now().Before(st.overlap)})
+	step := st.OnBatch(st.facts(), sequence.Batch{
+		Seq:       seq,
+		Back:      back,
+		Repeated:  ok && known == in.Digest || s.kind.Dumps(),
+		Overtaken: !ok && s.loop.tl.Now().Before(st.overlap),
+	})
 	if step.Event == sequence.Skipped || step.Bypassed || step.Cause == sequence.Gap {
 		s.n.Gaps++
 		s.fail("gap: batch %d came after %d", seq, before)
@@ -261,7 +286,8 @@ func (st *stream) handle(in wire.Batch, back bool, b *engine.Batch) bool {
 
 // process decodes and delivers the stream's first batch, or the one that follows its cursor.
 func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
-	s, seq := st.src, in.Seq
+	s := st.src
+	seq := in.Seq
 	var err error
 	if b == nil {
 		b, err = s.decode(in, s.sole)
@@ -317,7 +343,9 @@ func (st *stream) advance(seq, digest uint64) {
 // rebase carries out a step that breaks the stream's continuity. Its slots begin new incarnations. They are
 // only marked as degraded if the engine run is provably the same and the policy is KeepOnLoss.
 func (st *stream) rebase(step sequence.Step) {
-	s, cause, why := st.src, step.Cause, step.Why
+	s := st.src
+	cause := step.Cause
+	why := step.Why
 	if step.Resubscribe {
 		s.closeSocket()
 		st.held.clear()
@@ -338,7 +366,8 @@ func (st *stream) rebase(step sequence.Step) {
 		s.lastNote = s.message("%s", why)
 	default: // earlier errors concern the previous engine run
 		s.n.Restarts++
-		s.lastError, s.lastNote = diagnose.Message{}, s.message("the stream started over, as after an engine restart (%s)", why)
+		s.lastError = diagnose.Message{}
+		s.lastNote = s.message("the stream started over, as after an engine restart (%s)", why)
 	}
 	for _, sl := range st.slots {
 		sl.Missed = sl.Missed && cause.Loss()

@@ -19,11 +19,15 @@ const probesPerTick = 128
 
 // A publisher drops batches only during a burst or a reconnection, so the first probe after either finds them. Later
 // probes cost a connection each and are only a safeguard. A failed endpoint is still checked once per maxCheckWait.
-const probeBackoff, maxCheckWait = 4, time.Minute
+const (
+	probeBackoff = 4
+	maxCheckWait = time.Minute
+)
 
 // isShortage reports whether err is a local resource shortage, and thus no fault of the endpoint.
 func isShortage(err error) bool {
-	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.ENOMEM)
+	noDescriptors := errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
+	return noDescriptors || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.ENOMEM)
 }
 
 // excused reports whether the time since the previous tick does not count. That is the case if the loop was stalled,
@@ -34,8 +38,10 @@ func (r *replay) excused(now time.Time) bool {
 	if r.err != nil || r.stuck {
 		return false
 	}
-	congested := l.cfg.Admission.Pressure().Level >= admission.Full || l.slow.source != r.st.src.spec.ID && now.Sub(l.slow.at) < 2*l.cfg.ReplayTimeout
-	return l.stalled || congested && r.st.Phase.Replays() || !r.sock.Idle()
+	full := l.cfg.Admission.Pressure().Level >= admission.Full
+	othersSlow := l.slow.source != r.st.src.spec.ID && now.Sub(l.slow.at) < 2*l.cfg.ReplayTimeout
+	congested := (full || othersSlow) && r.st.Phase.Replays()
+	return l.stalled || congested || !r.sock.Idle()
 }
 
 // slowResponse records a loop's latest slow response from any replay endpoint.
@@ -55,7 +61,10 @@ func (r *replay) responded(since time.Time) {
 // due returns when the stream next needs a tick. The zero time means that it has no timer.
 func (st *stream) due(now time.Time) time.Time {
 	due := st.requestDue(now)
-	if at := cmp.Or(st.fetch.at, now); st.Phase == sequence.Live && st.wantsDump() && (due.IsZero() || at.Before(due)) {
+	if st.Phase != sequence.Live || !st.wantsDump() {
+		return due
+	}
+	if at := cmp.Or(st.fetch.at, now); due.IsZero() || at.Before(due) {
 		return at
 	}
 	return due
@@ -66,7 +75,9 @@ func (st *stream) requestDue(now time.Time) time.Time {
 	switch s := st.src; {
 	case st.rep != nil:
 		return now
-	case st.Phase != sequence.Live || !s.engineMayBeUp() || s.replayEndpoint(st.rank) == "", s.dumps() && st.NeedsDump():
+	case st.Phase != sequence.Live || !s.engineMayBeUp() || s.replayEndpoint(st.rank) == "":
+		return time.Time{}
+	case s.dumps() && st.NeedsDump(): // see tickFetch
 		return time.Time{}
 	case st.NeedsCheck():
 		return cmp.Or(st.checkAt, now)
@@ -81,9 +92,11 @@ func (st *stream) requestDue(now time.Time) time.Time {
 // tick runs the timeouts of the open replay request. Without one, it checks a replay endpoint that has failed,
 // or probes an idle engine for lost batches (rule T5). Both delays grow up to ProbeMax.
 func (st *stream) tick(now time.Time) {
-	l, cfg := st.src.loop, st.src.loop.cfg
+	l := st.src.loop
+	cfg := l.cfg
 	if st.Phase == sequence.Live && !st.NeedsCheck() {
-		st.checkWait, st.checkAt = 0, time.Time{}
+		st.checkWait = 0
+		st.checkAt = time.Time{}
 	}
 	if st.Phase == sequence.Live && st.wantsDump() {
 		st.tickFetch(now)
@@ -96,7 +109,8 @@ func (st *stream) tick(now time.Time) {
 		st.checkWait = min(max(2*st.checkWait, cfg.RestartBackoff), cfg.ProbeMax, maxCheckWait)
 		st.checkAt = now.Add(l.jitter(st.checkWait))
 	case !st.NeedsCheck() && st.probeWait == 0:
-		st.probeWait, st.probeDelay = cfg.ProbeAfter, l.jitter(cfg.ProbeAfter)
+		st.probeWait = cfg.ProbeAfter
+		st.probeDelay = l.jitter(cfg.ProbeAfter)
 	case st.flow.Watched() || cfg.Admission.Pressure().Unread: // a replay would send its backlog a second time
 	case l.probes >= min(probesPerTick, l.intake.Limit(admission.Probe)):
 	case st.NeedsCheck():
@@ -106,7 +120,8 @@ func (st *stream) tick(now time.Time) {
 	default:
 		l.probes++
 		st.probeWait = min(probeBackoff*st.probeWait, cfg.ProbeMax)
-		st.lastActivity, st.probeDelay = now, l.jitter(st.probeWait)
+		st.lastActivity = now
+		st.probeDelay = l.jitter(st.probeWait)
 		st.do(st.Become(sequence.Probed))
 	}
 }

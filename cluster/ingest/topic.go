@@ -18,7 +18,8 @@ func (s *source) acceptsTopic(topic []byte) bool {
 }
 
 func (s *source) topicProblem(endpoint string, topic []byte) string {
-	return fmt.Sprintf("%s sends topic %.200q, but %q is registered; correct the registration, or unregister the worker if another engine has its address", endpoint, topic, s.spec.Topic)
+	return fmt.Sprintf("%s sends topic %.200q, but %q is registered; "+
+		"correct the registration, or unregister the worker if another engine has its address", endpoint, topic, s.spec.Topic)
 }
 
 // onOtherTopic ends a replay whose response has another engine's topic.
@@ -26,7 +27,8 @@ func (st *stream) onOtherTopic(topic []byte) {
 	s := st.src
 	s.n.OtherTopic++
 	st.do(st.OnOtherTopic(st.facts(), st.sawOwnTopic))
-	st.sawOwnTopic, st.otherTopic = false, s.topicProblem(s.replayEndpoint(st.rank), topic)
+	st.sawOwnTopic = false
+	st.otherTopic = s.topicProblem(s.replayEndpoint(st.rank), topic)
 	s.fail("%s", st.otherTopic)
 }
 
@@ -49,7 +51,10 @@ func (c *topicCheck) end(problem string) {
 
 // topicSilent reports whether the source has a topic filter and has received nothing since it connected.
 func (s *source) topicSilent() bool {
-	return s.spec.Topic != "" && s.sock != nil && s.connected && s.lastMsg.Before(s.lastConn)
+	if s.spec.Topic == "" || s.sock == nil {
+		return false
+	}
+	return s.connected && s.lastMsg.Before(s.lastConn)
 }
 
 // topicCheckDue reports whether tickTopic has yet to begin a check.
@@ -64,7 +69,9 @@ func (s *source) tickTopic(now time.Time) {
 		}
 		c.end("")
 	case c.sock == nil && c.problem == "":
-		if sock, err := s.loop.tl.Subscribe(transport.SubscribeConfig{Endpoint: s.spec.Endpoint, HighWater: 1, MaxMessage: s.loop.cfg.MaxMessage}, observer{message: s.checkTopic, connect: func() {}}); err == nil {
+		cfg := transport.SubscribeConfig{Endpoint: s.spec.Endpoint, HighWater: 1, MaxMessage: s.loop.cfg.MaxMessage}
+		sock, err := s.loop.tl.Subscribe(cfg, observer{message: s.checkTopic, connect: func() {}})
+		if err == nil {
 			c.sock = sock
 		}
 	}
