@@ -144,7 +144,7 @@ func (p *Player) play(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("play %s: %w", p.cfg.Path, err)
 	}
-	if !sleep(ctx, p.cfg.Settle) {
+	if transport.Sleep(ctx, p.cfg.Settle) != nil {
 		return nil
 	}
 	start := time.Now()
@@ -166,7 +166,7 @@ func (p *Player) play(ctx context.Context) error {
 			due = time.Duration(float64(frame.At-first) / p.cfg.Speedup)
 		}
 		ahead := time.Until(start.Add(due))
-		if !sleep(ctx, ahead) {
+		if transport.Sleep(ctx, ahead) != nil {
 			return nil
 		}
 		if err := p.pub.Publish(frame.Topic, frame.Sequence, frame.Payload); err != nil {
@@ -178,20 +178,5 @@ func (p *Player) play(ctx context.Context) error {
 		p.mu.stats.At = frame.At
 		p.mu.stats.Lag = max(-ahead, 0)
 		p.mu.Unlock()
-	}
-}
-
-// sleep waits for d. It returns false if ctx is done.
-func sleep(ctx context.Context, d time.Duration) bool {
-	if d <= 0 {
-		return ctx.Err() == nil
-	}
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // Fanout is the sending side of replication on one node. Its methods are safe for concurrent use.
@@ -207,7 +208,7 @@ func (f *Fanout) Run(ctx context.Context) error {
 		}
 		now := time.Now()
 		if wait := delay - now.Sub(last); wait > 0 {
-			if sleep(ctx, wait) != nil {
+			if transport.Sleep(ctx, wait) != nil {
 				continue
 			}
 			now = time.Now()

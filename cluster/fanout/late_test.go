@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // lateIndex applies frames after a random delay, as lanes do. Each writer has one ring per lane, and the rings
@@ -103,7 +104,7 @@ func (w *lateWriter) Passed(mark []uint64) bool {
 
 func (w *lateWriter) Flush(ctx context.Context) error {
 	for m := w.AppendMark(nil); !w.Passed(m); {
-		if err := sleep(ctx, 50*time.Microsecond); err != nil {
+		if err := transport.Sleep(ctx, 50*time.Microsecond); err != nil {
 			return fmt.Errorf("flush: %w", err)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // capturedReplica is a local replica whose Stretches are still to be taken.
@@ -59,7 +60,7 @@ func (rs *resync) captureOne(ctx context.Context, p indexer.PartitionID) (captur
 			s.mu.Unlock()
 		}
 		for w != nil && !w.closed.Load() && !w.local.Passed(m) && !s.f.cfg.broken.earlyDump {
-			if err := sleep(ctx, 100*time.Microsecond); err != nil {
+			if err := transport.Sleep(ctx, 100*time.Microsecond); err != nil {
 				if try >= maxUnlockedAttempts {
 					s.mu.Unlock()
 				}
@@ -123,7 +124,7 @@ func (rs *resync) beginLocal(ctx context.Context) error {
 	}
 	rs.s.mu.Unlock()
 	for w != nil && !w.closed.Load() && !w.local.Passed(m) && !rs.f.cfg.broken.beside {
-		if err := sleep(ctx, 100*time.Microsecond); err != nil {
+		if err := transport.Sleep(ctx, 100*time.Microsecond); err != nil {
 			return err
 		}
 	}
@@ -244,7 +245,7 @@ func (f *Fanout) FlushLocal(ctx context.Context, g indexer.GroupID, s indexer.Sl
 			if m != nil && w.local.Passed(m) {
 				break
 			}
-			if err := sleep(ctx, 100*time.Microsecond); err != nil {
+			if err := transport.Sleep(ctx, 100*time.Microsecond); err != nil {
 				return fmt.Errorf("flush slot %d of group %d: %w", s, g, err)
 			}
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -174,7 +175,7 @@ func (n *node) report(ctx context.Context, r state.Report) error {
 	if n.w.strict {
 		n.checkReport(r)
 	}
-	if err := sleep(ctx, 3*time.Millisecond); err != nil {
+	if err := transport.Sleep(ctx, 3*time.Millisecond); err != nil {
 		return err
 	}
 	_, err := n.w.propose(state.Command{Report: &r})
@@ -241,7 +242,7 @@ func (n *node) follow(ctx context.Context) {
 				lag = n.w.mu.lag(n.name)
 			}
 			n.w.mu.Unlock()
-			if lag > 0 && sleep(ctx, lag) != nil {
+			if lag > 0 && transport.Sleep(ctx, lag) != nil {
 				return
 			}
 			n.fan.SetView(v)
@@ -266,7 +267,7 @@ func (n *node) proposeFilled(ctx context.Context, v *state.View) {
 		for _, r := range src.Ranks {
 			if r.Filling && v.Assignments[src.ID].Node == n.name {
 				n.done.Go(func() {
-					if sleep(ctx, time.Millisecond) == nil {
+					if transport.Sleep(ctx, time.Millisecond) == nil {
 						_, _ = n.w.propose(state.Command{Filled: &state.Filled{Instance: src.Instance, Rank: r.Rank, Life: r.Life}})
 					}
 				})
@@ -371,7 +372,7 @@ func (n *node) read(p uint32, path []uint64) {
 // readLoop queries the node at random intervals until ctx is done.
 func (n *node) readLoop(ctx context.Context, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, n.boot))
-	for sleep(ctx, time.Duration(1+rng.IntN(12_000))*time.Microsecond) == nil {
+	for transport.Sleep(ctx, time.Duration(1+rng.IntN(12_000))*time.Microsecond) == nil {
 		n.read(uint32(rng.IntN(int(n.w.partitions))), allPrompts[rng.IntN(len(allPrompts))])
 	}
 }

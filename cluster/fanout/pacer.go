@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // pacer limits the bytes of all resyncs to a rate, and to the CPU time that other work leaves.
@@ -37,7 +39,7 @@ func (p *pacer) wait(ctx context.Context, n int) error {
 	if delay <= 0 {
 		return ctx.Err()
 	}
-	return sleep(ctx, delay)
+	return transport.Sleep(ctx, delay)
 }
 
 func (p *pacer) reserve(now time.Time, n int) (delay time.Duration, check bool) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 var (
@@ -122,7 +123,7 @@ func random(t *testing.T, seed int64, broken mutant) (w *world, wrong []string) 
 // readLoop queries the named node's current process until ctx is done.
 func (x *chaos) readLoop(ctx context.Context, name string, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, 3))
-	for sleep(ctx, time.Duration(1+rng.IntN(8_000))*time.Microsecond) == nil {
+	for transport.Sleep(ctx, time.Duration(1+rng.IntN(8_000))*time.Microsecond) == nil {
 		if n := x.node(name); n != nil {
 			n.read(uint32(rng.IntN(int(x.partitions))), allPrompts[rng.IntN(len(allPrompts))])
 		}

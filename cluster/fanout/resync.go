@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // source identifies where a resync gets its content.
@@ -231,7 +232,7 @@ func (rs *resync) whileAlive(ctx context.Context) (context.Context, context.Canc
 	lastResort := !rs.f.cfg.Alive(rs.at.name)
 	go func() {
 		defer cancel()
-		for !rs.fenced.broken.Load() && (lastResort || rs.f.cfg.Alive(rs.at.name)) && sleep(ctx, alivePollInterval) == nil {
+		for !rs.fenced.broken.Load() && (lastResort || rs.f.cfg.Alive(rs.at.name)) && transport.Sleep(ctx, alivePollInterval) == nil {
 		}
 	}()
 	return ctx, cancel

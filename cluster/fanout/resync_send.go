@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -42,7 +43,7 @@ func (rs *resync) rest(ctx context.Context, delay time.Duration) {
 		defer cancel()
 		_ = rs.awaitWindow(draining, admission.MinWindow) // the next resync detects a failed target
 	}
-	_ = sleep(ctx, time.Until(until)) // the worker sees a cancellation
+	_ = transport.Sleep(ctx, time.Until(until)) // the worker sees a cancellation
 }
 
 // awaitWindow blocks until the session's resync window is open, with at most the given bytes in flight.

@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/internal/sink"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // writer is the indexer.Writer of one ingest loop. Written counts the frames passed to Write. Applied counts
@@ -114,7 +115,7 @@ func (w *writer) Applied() uint64 { return w.acks.applied(w) }
 func (w *writer) Flush(ctx context.Context) error {
 	target := w.written.Load()
 	for wait := 50 * time.Microsecond; w.Applied() < target; wait = min(2*wait, 2*time.Millisecond) {
-		if err := sleep(ctx, wait); err != nil {
+		if err := transport.Sleep(ctx, wait); err != nil {
 			return fmt.Errorf("flush: %w", err)
 		}
 	}
@@ -142,18 +143,6 @@ func (w *writer) awaitLocal() {
 	}
 	for m := w.local.AppendMark(nil); !w.local.Passed(m) && !w.closed.Load(); {
 		time.Sleep(50 * time.Microsecond)
-	}
-}
-
-// sleep waits for d. It returns ctx.Err() if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-t.C:
-		return nil
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // joinPhase tracks how far this process has joined the cluster. It is safe for concurrent use.
@@ -36,7 +37,7 @@ func (p *joinPhase) inFirstJoin() bool { return p.value.Load() == firstJoin }
 // since the last check, all are ready, and no move targets this node.
 func (p *joinPhase) watchFirstJoin(ctx context.Context, directory *peers.Directory) {
 	previous := 0
-	for p.inFirstJoin() && tasks.Sleep(ctx, tasks.PollEvery) {
+	for p.inFirstJoin() && transport.Sleep(ctx, tasks.PollEvery) == nil {
 		owned, complete := share(directory.View(), directory.Self())
 		if complete && owned > 0 && owned == previous {
 			p.value.Store(joined)

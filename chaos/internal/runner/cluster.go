@@ -14,6 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -228,17 +229,8 @@ func poll(ctx context.Context, interval time.Duration, try func() error) error {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("after %v: %w", stepLimit, err)
 		}
-		if err := sleep(ctx, interval); err != nil {
+		if err := transport.Sleep(ctx, interval); err != nil {
 			return err
 		}
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/internal/netlab"
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 func (n *node) snapshotFile() string { return filepath.Join(string(n.disk), snapshot.FileName) }
@@ -54,7 +55,7 @@ const snapshotLoaded = "loaded replicas from the index snapshot"
 // killAll kills every node right after a snapshot, so that replay can cover the gap.
 func killAll(t *trial) error {
 	all := t.target(t.nodes...)
-	if err := errors.Join(t.snapshot(all...), t.kill(all...), sleep(t.ctx, t.between(0, time.Second))); err != nil {
+	if err := errors.Join(t.snapshot(all...), t.kill(all...), transport.Sleep(t.ctx, t.between(0, time.Second))); err != nil {
 		return err
 	}
 	return t.startAndExpect(snapshotLoaded, all...)

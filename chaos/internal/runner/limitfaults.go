@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/internal/check"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -19,7 +20,7 @@ const (
 func (t *trial) shortage(read func() (float64, error)) (float64, error) {
 	before, err := read()
 	began := time.Now()
-	if err := errors.Join(err, sleep(t.ctx, usageWindow)); err != nil {
+	if err := errors.Join(err, transport.Sleep(t.ctx, usageWindow)); err != nil {
 		return 0, err
 	}
 	after, err := read()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -24,7 +25,7 @@ func lowerBudget(t *trial) error {
 	dropped, budget := before, int(n.resident())
 	for err == nil && dropped == before && budget > lowestBudget {
 		budget /= 4 + t.rng.IntN(12)
-		if err = errors.Join(n.cgroup.SetMemory(budget), sleep(t.ctx, budgetDelay)); err == nil {
+		if err = errors.Join(n.cgroup.SetMemory(budget), transport.Sleep(t.ctx, budgetDelay)); err == nil {
 			dropped, err = t.droppedBlocks()
 		}
 	}
@@ -32,7 +33,7 @@ func lowerBudget(t *trial) error {
 		t.observed("a budget of %d KiB dropped %.0f blocks", budget>>10, dropped-before)
 		err = t.hold(t.between(0, 8*time.Second), t.nodes)
 	}
-	return errors.Join(err, n.cgroup.SetMemory(0), sleep(t.ctx, budgetDelay), n.Failure())
+	return errors.Join(err, n.cgroup.SetMemory(0), transport.Sleep(t.ctx, budgetDelay), n.Failure())
 }
 
 // droppedBlocks returns the sum over all nodes, because ingest nodes drop blocks for a full owner.

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // kill ends nodes at the same moment with SIGKILL.
@@ -80,7 +82,7 @@ func pause(t *trial) error {
 
 // pauseBriefly resumes the node before or around the time that its peers detect the pause.
 func pauseBriefly(t *trial) error {
-	return t.pauseDuring(t.victims(1)[0], func() error { return sleep(t.ctx, t.between(200*time.Millisecond, 2*time.Second)) })
+	return t.pauseDuring(t.victims(1)[0], func() error { return transport.Sleep(t.ctx, t.between(200*time.Millisecond, 2*time.Second)) })
 }
 
 // starve lets a node run for 5 ms at a time, like a CPU quota. Unlike a cgroup, it leaves nothing behind.
@@ -89,7 +91,7 @@ func starve(t *trial) error {
 	n, wait := t.victims(1)[0], t.between(100*time.Millisecond, 400*time.Millisecond)
 	throttled := 0
 	for began := time.Now(); time.Since(began) < pastNodeBounds; time.Sleep(slice) {
-		confirmed, err := n.stopped(func() error { return sleep(t.ctx, wait) })
+		confirmed, err := n.stopped(func() error { return transport.Sleep(t.ctx, wait) })
 		if err != nil {
 			return err
 		}
@@ -138,7 +140,7 @@ func (t *trial) startSlowly(n *node) error {
 	if _, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK); err != nil {
 		return fmt.Errorf("take a lease on %s: %w; set the sysctl fs.leases-enable to 1", f.Name(), err)
 	}
-	return errors.Join(t.start(n), sleep(t.ctx, loadTime))
+	return errors.Join(t.start(n), transport.Sleep(t.ctx, loadTime))
 }
 
 // downtimes draws one time from each of n ranges between 1 and 10 s, in random order. The ranges
@@ -167,7 +169,7 @@ func (t *trial) restart(n *node, down time.Duration, start func(*node) error) er
 		return fmt.Errorf("terminate %s: %w", n.name, err)
 	}
 	t.announce()
-	if err := sleep(t.ctx, down); err != nil {
+	if err := transport.Sleep(t.ctx, down); err != nil {
 		return err
 	}
 	return errors.Join(start(n), n.awaitReady(t.ctx))

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -39,7 +41,7 @@ func overload(t *trial) error {
 	var throttleErr error
 	tasks.Go(func() { throttleErr = n.throttle(ctx, overloadQuota) })
 	tasks.Go(func() {
-		for before := n.resident(); sleep(ctx, 100*time.Millisecond) == nil; {
+		for before := n.resident(); transport.Sleep(ctx, 100*time.Millisecond) == nil; {
 			t.record.Growth = max(t.record.Growth, n.resident()-before)
 		}
 	})
@@ -62,7 +64,7 @@ func overload(t *trial) error {
 func (n *node) throttle(ctx context.Context, share float64) (err error) {
 	const slice, longestStop = 3 * time.Millisecond, 50 * time.Millisecond
 	var used, before time.Duration
-	for last := time.Now(); sleep(ctx, slice) == nil; last = time.Now() {
+	for last := time.Now(); transport.Sleep(ctx, slice) == nil; last = time.Now() {
 		before = used
 		if used, err = n.CPU(); err != nil {
 			return err

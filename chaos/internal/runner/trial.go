@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/internal/history"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -116,11 +117,11 @@ func (t *trial) between(low, high time.Duration) time.Duration {
 func (t *trial) hold(minimum time.Duration, witnesses []*node) error {
 	began := time.Now()
 	for i := 0; len(t.record.Problems) > 0 && time.Since(began) < detectionLimit && !t.namedAt(witnesses[i%len(witnesses)]); i++ {
-		if err := sleep(t.ctx, 250*time.Millisecond); err != nil {
+		if err := transport.Sleep(t.ctx, 250*time.Millisecond); err != nil {
 			return err
 		}
 	}
-	return sleep(t.ctx, max(namedFor, minimum-time.Since(began))+t.between(0, time.Second))
+	return transport.Sleep(t.ctx, max(namedFor, minimum-time.Since(began))+t.between(0, time.Second))
 }
 
 func (t *trial) namedAt(n *node) bool {

@@ -210,7 +210,7 @@ func (t *Traffic) RestartEngine(ctx context.Context, worker string, down time.Du
 	if set(true, e.Crash); err != nil {
 		return "", err
 	}
-	sleep(ctx, down)
+	transport.Sleep(ctx, down)
 	set(false, e.Restart)
 	return evidence, err
 }
@@ -225,6 +225,6 @@ func (t *Traffic) OutrunReplay(ctx context.Context) {
 			}
 		}
 		t.mu.Unlock()
-		sleep(ctx, 3*time.Millisecond)
+		transport.Sleep(ctx, 3*time.Millisecond)
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/internal/check"
 	"github.com/kvcluster/kvcluster/chaos/internal/history"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const pollEvery = 200 * time.Millisecond
@@ -53,7 +54,7 @@ func (t *Traffic) AwaitRecovery(ctx context.Context, f history.Fault) error {
 	// Resources may be released later than scores recover. The live heap is that of the latest collection,
 	// which an idle Go process runs every two minutes.
 	for end := time.Now().Add(2*time.Minute + check.Calm); err == nil && ctx.Err() == nil && time.Now().Before(end) && len(check.Leaks(t.h, usage)) > 0; {
-		sleep(ctx, time.Second)
+		transport.Sleep(ctx, time.Second)
 		if later, err := t.audit(ctx); err == nil {
 			usage = later
 		}
@@ -131,7 +132,7 @@ func (t *Traffic) IngestsWithoutReplay(ctx context.Context, node string) (bool, 
 
 // poll calls try until it succeeds. When ctx ends, it returns the last error that ctx did not cause.
 func poll(ctx context.Context, try func() error) error {
-	for last := error(nil); ; sleep(ctx, pollEvery) {
+	for last := error(nil); ; transport.Sleep(ctx, pollEvery) {
 		err := try()
 		switch {
 		case err == nil:

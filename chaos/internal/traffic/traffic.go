@@ -18,6 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/internal/history"
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
@@ -235,13 +236,6 @@ func every(ctx context.Context, period time.Duration, fn func()) {
 	for ctx.Err() == nil {
 		began := time.Now()
 		fn()
-		sleep(ctx, period-time.Since(began))
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
+		transport.Sleep(ctx, period-time.Since(began))
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -135,7 +136,7 @@ func (m *Monitor) recheck(ctx context.Context) {
 			return
 		case <-m.listed:
 		}
-		for len(m.Unreachable()) > 0 && sleep(ctx, recheckDelay) {
+		for len(m.Unreachable()) > 0 && transport.Sleep(ctx, recheckDelay) == nil {
 			for progress := true; progress; {
 				progress = m.recheckNext(ctx)
 			}
@@ -186,14 +187,4 @@ func (m *Monitor) serveReach(ctx context.Context, _ string, req []byte) ([]byte,
 		return nil, fmt.Errorf("decode source IDs: %w", err)
 	}
 	return msgpack.Marshal(m.probe(ctx, ids))
-}
-
-// sleep waits for d, and reports false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

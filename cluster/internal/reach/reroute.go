@@ -36,7 +36,7 @@ type outage struct {
 func (m *Monitor) watchConnections(ctx context.Context) {
 	var outages map[uint64]*outage
 	var seenVersion uint64
-	for sleep(ctx, transport.UntilNextRound(time.Now(), pollInterval)) {
+	for transport.Sleep(ctx, transport.UntilNextRound(time.Now(), pollInterval)) == nil {
 		version := m.deps.Ingest.UnconnectedVersion()
 		if version == seenVersion && len(outages) == 0 {
 			continue

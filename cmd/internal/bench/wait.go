@@ -36,13 +36,3 @@ func Await(ctx context.Context, limit time.Duration, ok func() error) error {
 		}
 	}
 }
-
-// Sleep waits for d, or returns the error of ctx if that ends first.
-func Sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
-}

@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -209,15 +210,8 @@ func (h *Healer) hashPrompts(ctx context.Context, deps Deps) {
 			h.mu.Unlock()
 		}
 		if hashed > hashesPerRound { // a long prompt uses the budget of later rounds
-			sleep(ctx, healEvery*time.Duration(hashed/hashesPerRound-1))
+			transport.Sleep(ctx, healEvery*time.Duration(hashed/hashesPerRound-1))
 		}
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
 	}
 }
 
@@ -259,7 +253,7 @@ func (h *Healer) dumpPeers(ctx context.Context, deps Deps) {
 			}
 			schedules[r.incarnation] = dumpSchedule{time.Now().Add(delay), delay}
 		}
-		sleep(ctx, min((dumpDuty-1)*time.Since(began), MaxDumpDelay))
+		transport.Sleep(ctx, min((dumpDuty-1)*time.Since(began), MaxDumpDelay))
 	}
 }
 

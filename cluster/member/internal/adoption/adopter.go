@@ -30,6 +30,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -148,7 +149,7 @@ func (a *Adopter) retry(ctx context.Context, j *job) error {
 		if !temporary || time.Until(j.deadline) < retryDelay {
 			return err
 		}
-		if !tasks.Sleep(ctx, retryDelay) {
+		if transport.Sleep(ctx, retryDelay) != nil {
 			return err
 		}
 		j.live = a.reachable
@@ -277,7 +278,7 @@ func (a *Adopter) awaitSessions(ctx context.Context, nodes []string) {
 	defer cancel()
 	unconnected := func(name string) bool { return !a.deps.Fanout.Up(name) && a.deps.Peers.Available(name) }
 	for slices.ContainsFunc(nodes, unconnected) {
-		if !tasks.Sleep(ctx, pollInterval) {
+		if transport.Sleep(ctx, pollInterval) != nil {
 			return
 		}
 	}

@@ -12,11 +12,11 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // MethodHandover is copywire.MethodAdopt for a handover. The owner fences the slot only
@@ -58,7 +58,7 @@ func (f *Fences) ServeHandover(ctx context.Context, peer string, req []byte) ([]
 		return nil, err
 	}
 	for f.index.Load() < r.Tenure {
-		if !tasks.Sleep(ctx, time.Millisecond) {
+		if transport.Sleep(ctx, time.Millisecond) != nil {
 			return nil, ctx.Err()
 		}
 	}
@@ -134,7 +134,7 @@ func (a *Adopter) fenceAt(ctx context.Context, name string, j *job, handover boo
 // failure before this node did. A slow node is awaited, because a second request would queue behind the first.
 func (a *Adopter) awaitFailure(ctx context.Context, name string, live func(name string) bool) {
 	deadline := admission.NewDeadline(time.Now(), fenceTimeout)
-	for tasks.Sleep(ctx, pollInterval) {
+	for transport.Sleep(ctx, pollInterval) == nil {
 		dead := name != a.self && !live(name)
 		if dead || deadline.Expired(time.Now(), a.deps.Pressure.Slow(name)) {
 			return

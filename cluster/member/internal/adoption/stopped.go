@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // A member that has shut down keeps its replicas in its final snapshot. If a partition has no other replica, the
@@ -43,7 +43,7 @@ func (a *Adopter) awaitStopped(ctx context.Context, owners []string) {
 	defer a.waiting.Add(-1)
 	settled := func(name string) bool { return !a.mayReturn(name) }
 	for !slices.ContainsFunc(owners, settled) {
-		if !tasks.Sleep(ctx, retryDelay) {
+		if transport.Sleep(ctx, retryDelay) != nil {
 			return
 		}
 	}

@@ -16,10 +16,10 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // A full node does not drop blocks itself (rule N8). It asks its feeders, the ingest nodes that write to it, for the
@@ -92,7 +92,7 @@ func (l *Limiter) dropExcess(ctx context.Context, e budget.Excess) {
 	feeders := l.feeders(v, e.OfProcess)
 	if !v.Supports(state.Protocol11) {
 		l.askFeeders(ctx, feeders, methodShed, math.Float64bits(e.Share))
-		tasks.Sleep(ctx, budget.LimitPeriod) // the response does not wait for the effect
+		transport.Sleep(ctx, budget.LimitPeriod) // the response does not wait for the effect
 		return
 	}
 	cacheSizes := l.askFeeders(ctx, feeders, methodCacheSizes, 0)

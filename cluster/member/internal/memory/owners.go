@@ -8,8 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/report"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -62,7 +62,7 @@ func (o *Owners) Run(ctx context.Context) error {
 		if v := o.peers.View(); v.Supports(state.Protocol11) {
 			o.latest.Store(o.poll(ctx, v))
 		}
-		tasks.Sleep(ctx, minPollInterval)
+		transport.Sleep(ctx, minPollInterval)
 	}
 }
 

@@ -36,22 +36,10 @@ func (b *Background) Stop() {
 	b.pending.Wait()
 }
 
-// Sleep waits for d. It returns false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // PollEvery is the interval of the components' polls.
 const PollEvery = time.Second
 
 // NextPoll waits for the next poll, or returns false when ctx ends. All polls coincide, so an idle node wakes once.
 func NextPoll(ctx context.Context) bool {
-	return Sleep(ctx, transport.UntilNextRound(time.Now(), PollEvery))
+	return transport.Sleep(ctx, transport.UntilNextRound(time.Now(), PollEvery)) == nil
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
-	"github.com/kvcluster/kvcluster/cluster/member/internal/tasks"
 	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -35,7 +34,7 @@ type Sweeper struct {
 func (s Sweeper) Run(ctx context.Context) error {
 	type version struct{ mapIndex, ownerChanges uint64 }
 	var swept version
-	for tasks.Sleep(ctx, transport.UntilTogether(time.Now(), sweepEvery)) {
+	for transport.Sleep(ctx, transport.UntilTogether(time.Now(), sweepEvery)) == nil {
 		v := s.Peers.View()
 		current := version{v.Index, s.Owner.Changes()}
 		if current == swept {

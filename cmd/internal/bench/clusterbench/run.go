@@ -16,6 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -101,7 +102,7 @@ func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node,
 	if r.began, err = harness.CountersOf(ctx, nodes); err != nil {
 		return err
 	}
-	idle, err := harness.UsageOf(nodes, func() error { return bench.Sleep(ctx, idleWindow) })
+	idle, err := harness.UsageOf(nodes, func() error { return transport.Sleep(ctx, idleWindow) })
 	if err != nil {
 		return err
 	}
@@ -163,7 +164,7 @@ func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node,
 func awaitQuiet(ctx context.Context, nodes []*harness.Node) error {
 	const interval = 100 * time.Millisecond
 	for range harness.DrainTimeout / 4 / interval {
-		used, err := harness.UsageOf(nodes, func() error { return bench.Sleep(ctx, interval) })
+		used, err := harness.UsageOf(nodes, func() error { return transport.Sleep(ctx, interval) })
 		if err != nil || used.CPU < interval/4 {
 			return err
 		}

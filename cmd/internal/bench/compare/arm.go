@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
@@ -61,7 +62,7 @@ func (b *Bench) Start(ctx context.Context, arm string, tape *workload.Tape) (a *
 	}
 	// Dynamo does not report when it has connected, and it would request a replay of any earlier
 	// batch.
-	return a, bench.Sleep(ctx, time.Second)
+	return a, transport.Sleep(ctx, time.Second)
 }
 
 func (a *Arm) launchOurs(ctx context.Context, command []string, dir string, n int) error {

@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
@@ -57,7 +58,7 @@ func (r *fleetRun) arrivals(ctx context.Context, dir string) error {
 	if err := r.awaitActive(ctx, first); err != nil {
 		return err
 	}
-	if err := bench.Sleep(ctx, r.cfg.Quiet); err != nil {
+	if err := transport.Sleep(ctx, r.cfg.Quiet); err != nil {
 		return err
 	}
 	var caller dynamo.Caller
@@ -75,7 +76,7 @@ func (r *fleetRun) arrivals(ctx context.Context, dir string) error {
 			asking, cancel := context.WithTimeout(ctx, fleetTimeout)
 			_, err := mockdynamo.Ask(asking, &caller, target, pacedfleet.Model, prompt)
 			cancel()
-			if err := errors.Join(err, bench.Sleep(ctx, at+queryPause-time.Since(began))); err != nil {
+			if err := errors.Join(err, transport.Sleep(ctx, at+queryPause-time.Since(began))); err != nil {
 				return err
 			}
 		}
@@ -84,7 +85,7 @@ func (r *fleetRun) arrivals(ctx context.Context, dir string) error {
 	perWindow := max(1, int(r.cfg.Idle*3/4/arrivalPause)) // the rest is for the work that follows later
 	without, with := func() error { return window(0) }, func() error { return window(perWindow) }
 	var idle, steady, busy usage
-	err = errors.Join(idle.add(r.nodes, func() error { return bench.Sleep(ctx, r.cfg.Idle) }), steady.add(r.nodes, without))
+	err = errors.Join(idle.add(r.nodes, func() error { return transport.Sleep(ctx, r.cfg.Idle) }), steady.add(r.nodes, without))
 	for err == nil && next < fleet.Workers {
 		err = errors.Join(busy.add(r.nodes, with), steady.add(r.nodes, without))
 	}
@@ -130,7 +131,7 @@ func (r *fleetRun) startQueryServer(dir, root string) (string, error) {
 
 func (r *fleetRun) awaitActive(ctx context.Context, want int) error {
 	return bench.Await(ctx, fleetTimeout, func() error {
-		if err := errors.Join(r.nodes[fleetNodes].Alive(), bench.Sleep(ctx, time.Duration(want)*time.Millisecond)); err != nil {
+		if err := errors.Join(r.nodes[fleetNodes].Alive(), transport.Sleep(ctx, time.Duration(want)*time.Millisecond)); err != nil {
 			return bench.Final(err)
 		}
 		workers, err := r.nodes[0].HTTP.Workers(ctx)

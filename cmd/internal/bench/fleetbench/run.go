@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -124,7 +125,7 @@ func (r *fleetRun) awaitHolders(ctx context.Context, prompt []uint32, n int) err
 				return err
 			}
 			// A response grows with the fleet, so polling slows down to keep its cost constant.
-			if err := bench.Sleep(ctx, 20*time.Millisecond+time.Duration(n)*50*time.Microsecond); err != nil {
+			if err := transport.Sleep(ctx, 20*time.Millisecond+time.Duration(n)*50*time.Microsecond); err != nil {
 				return err
 			}
 		}
@@ -161,10 +162,10 @@ func (r *fleetRun) idle(ctx context.Context) error {
 	if err := r.awaitHolders(ctx, prompt, r.workers); err != nil {
 		return err
 	}
-	if err := bench.Sleep(ctx, r.cfg.Quiet); err != nil {
+	if err := transport.Sleep(ctx, r.cfg.Quiet); err != nil {
 		return err
 	}
-	wall, cpu, err := r.timed(func() error { return bench.Sleep(ctx, r.cfg.Idle) })
+	wall, cpu, err := r.timed(func() error { return transport.Sleep(ctx, r.cfg.Idle) })
 	if err != nil {
 		return err
 	}
@@ -189,7 +190,7 @@ func (r *fleetRun) scrape(ctx context.Context) error {
 			return err
 		}
 		r.figures[fleetMetricsCPU] += 1000 * cpu / fleetScrapes
-		if err := bench.Sleep(ctx, scrapePause); err != nil {
+		if err := transport.Sleep(ctx, scrapePause); err != nil {
 			return err
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // Node is a node process.
@@ -139,7 +140,7 @@ func Settled(ctx context.Context, nodes []*Node, replicas int, d time.Duration) 
 		if err != nil {
 			return err
 		}
-		if err := bench.Sleep(ctx, d); err != nil {
+		if err := transport.Sleep(ctx, d); err != nil {
 			return err
 		}
 		if err := Balanced(ctx, nodes, replicas); err != nil {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -96,5 +97,5 @@ func queryUntilComplete(ctx context.Context, nodes []*Node, i int, body json.Raw
 
 // Backoff waits after a partial response. Attempts count from 1.
 func Backoff(ctx context.Context, attempt int) error {
-	return bench.Sleep(ctx, retryDelay<<(attempt-1))
+	return transport.Sleep(ctx, retryDelay<<(attempt-1))
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // LimitCardOf changes the card of node i.
@@ -29,7 +30,7 @@ func (c *Cluster) HangDisk(i int) (resume func() (held int), err error) {
 func (c *Cluster) FollowReadiness() {
 	for _, n := range c.running() {
 		c.background(func(ctx context.Context) {
-			for ; ctx.Err() == nil; sleep(ctx, time.Second) {
+			for ; ctx.Err() == nil; transport.Sleep(ctx, time.Second) {
 				_, err := n.fetch(ctx, n.url("ready"), time.Second)
 				c.mu.Lock()
 				n.observed.avoided = err != nil

@@ -16,6 +16,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -63,7 +64,7 @@ func get[T any](ctx context.Context, n *node, route string) (out T, err error) {
 
 // watch waits until a node is ready, and then polls its view of the members.
 func (c *Cluster) watch(ctx context.Context, n *node) {
-	for ; ctx.Err() == nil; sleep(ctx, 200*time.Millisecond) {
+	for ; ctx.Err() == nil; transport.Sleep(ctx, 200*time.Millisecond) {
 		if _, err := get[api.Readiness](ctx, n, "ready"); err == nil {
 			c.mu.Lock()
 			n.observed = observed{ready: true, aliveAt: map[string]bool{}}
@@ -71,7 +72,7 @@ func (c *Cluster) watch(ctx context.Context, n *node) {
 			break
 		}
 	}
-	for ; ctx.Err() == nil; sleep(ctx, time.Second) {
+	for ; ctx.Err() == nil; transport.Sleep(ctx, time.Second) {
 		members, _ := get[[]api.Member](ctx, n, "members") // the probes show a node that does not respond
 		c.mu.Lock()
 		for _, m := range members {
@@ -94,13 +95,6 @@ func (o *observed) note(observer string, observerSlow bool, m api.Member) {
 		o.streams, o.leader = m.Sources, m.Role == "leader"
 	} else if !observerSlow {
 		o.quarantined = m.Quarantine.Cause != ""
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
 	}
 }
 

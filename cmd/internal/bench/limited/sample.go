@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // counters are the totals from which a sample's rates follow.
@@ -68,7 +69,7 @@ func (c *Cluster) Note(format string, args ...any) int {
 // Run adds one sample per second to the timeline.
 func (c *Cluster) Run(seconds int) error {
 	for range seconds {
-		sleep(c.ctx, time.Until(c.counted.at.Add(time.Second)))
+		transport.Sleep(c.ctx, time.Until(c.counted.at.Add(time.Second)))
 		now, err := c.count()
 		if err := errors.Join(c.failure(), err); err != nil {
 			return err

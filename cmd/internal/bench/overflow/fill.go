@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -260,12 +261,12 @@ func (t *trial) approachLimit(n *node) error {
 	const steps, pause = 12, 500 * time.Millisecond
 	held := make([]int, steps)
 	step := t.fleet.Published().Bytes / 100
-	if err := bench.Sleep(t.ctx, staleBound); err != nil {
+	if err := transport.Sleep(t.ctx, staleBound); err != nil {
 		return err
 	}
 	for i := range held {
 		s, err := n.status(t.ctx)
-		if err := errors.Join(err, t.fillSome(step), bench.Sleep(t.ctx, pause)); err != nil {
+		if err := errors.Join(err, t.fillSome(step), transport.Sleep(t.ctx, pause)); err != nil {
 			return err
 		}
 		held[i] = int(s.Index.Held.Total())

@@ -14,9 +14,9 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -60,7 +60,7 @@ type outcomes struct{ served, refused, failed atomic.Int64 }
 func (o *outcomes) repeat(ctx context.Context, url string, c call, pause time.Duration) {
 	client := &http.Client{Transport: &http.Transport{}}
 	defer client.CloseIdleConnections()
-	for bench.Sleep(ctx, pause) == nil {
+	for transport.Sleep(ctx, pause) == nil {
 		res, err := c.send(ctx, client, url)
 		switch {
 		case err != nil && ctx.Err() != nil:
@@ -108,7 +108,7 @@ func (t *trial) longQueries(nodes int, share float64) error {
 	for _, c := range append(long, call{name: "dump", method: http.MethodGet, path: "/dump"}) {
 		t.flood(n.URL, c, small[0])
 	}
-	if err := errors.Join(bench.Sleep(t.ctx, 5*time.Second), t.findExact()); err != nil {
+	if err := errors.Join(transport.Sleep(t.ctx, 5*time.Second), t.findExact()); err != nil {
 		return err
 	}
 	t.note("pools", "RSS %.0f MiB before the requests, and %.0f MiB afterwards", before/mib, n.Memory("VmRSS")/mib)

@@ -7,8 +7,8 @@ import (
 	"io"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // The limits of the checks that the package comment lists.
@@ -248,7 +248,7 @@ func (t *trial) findDensity(fleet pacedfleet.Config, maxBytes float64) error {
 	}
 	cpu, err := t.serving()[0].CPU()
 	t.note("load", "%.1f CPU seconds", cpu.Seconds())
-	if err := errors.Join(err, t.findExact(), bench.Sleep(t.ctx, rest)); err != nil {
+	if err := errors.Join(err, t.findExact(), transport.Sleep(t.ctx, rest)); err != nil {
 		return err
 	}
 	n, blocks := t.serving()[0], float64(t.fleet.Held())
@@ -271,7 +271,7 @@ func (t *trial) restart() error {
 	}
 	restarted := make(chan error, 1)
 	go func() {
-		restarted <- errors.Join(bench.Sleep(t.ctx, staleBound), t.restartAll(), bench.Sleep(t.ctx, rest))
+		restarted <- errors.Join(transport.Sleep(t.ctx, staleBound), t.restartAll(), transport.Sleep(t.ctx, rest))
 	}()
 	began := time.Now()
 	s, err := t.play(traffic{blocks: float64(t.Blocks) / cacheLifetime.Seconds(), queries: 100, oldPrompts: true}, func() bool { return len(restarted) > 0 })

@@ -5,10 +5,10 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -111,7 +111,7 @@ func (t *trial) audit(newSince time.Time) (s scores, err error) {
 	if err := t.drain(); err != nil {
 		return s, err
 	}
-	if err := bench.Sleep(t.ctx, time.Second); err != nil { // other lanes may trail the marker's
+	if err := transport.Sleep(t.ctx, time.Second); err != nil { // other lanes may trail the marker's
 		return s, err
 	}
 	for i := range t.fleet.Workers {

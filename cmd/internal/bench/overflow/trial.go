@@ -17,6 +17,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -146,7 +147,7 @@ func (t *trial) await(what string, try func() error) error {
 
 // watch samples a node every second until it is out of service, and ends the trial if the node fails.
 func (t *trial) watch(n *node) {
-	for second := 1; bench.Sleep(t.ctx, time.Second) == nil; second++ {
+	for second := 1; transport.Sleep(t.ctx, time.Second) == nil; second++ {
 		err, resident := n.Alive(), n.Memory("VmRSS")
 		t.mu.Lock()
 		budget, serving := t.Budget, slices.Contains(t.nodes, n)

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
@@ -129,7 +129,7 @@ func ingestTape(b *compare.Bench, work *workload.Work, rate float64, idle time.D
 			}
 			arms[name], figures[name+".rate"] = a, float64(tape.Operations())/used.Seconds()/1e6
 		}
-		if err := bench.Sleep(ctx, idle); err != nil {
+		if err := transport.Sleep(ctx, idle); err != nil {
 			return nil, err
 		}
 		for name, a := range arms {

@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
@@ -92,7 +93,7 @@ func prepareLag(_ context.Context, b *compare.Bench) (compare.Repetition, error)
 		var lags []float64
 		for i := 0; len(lags) < probes; i++ {
 			due = due.Add(time.Duration(r.ExpFloat64() * float64(time.Second) / rate))
-			if err := bench.Sleep(ctx, time.Until(due)); err != nil {
+			if err := transport.Sleep(ctx, time.Until(due)); err != nil {
 				return 0, err
 			}
 			marker, published := a.NewMarker(), time.Now()

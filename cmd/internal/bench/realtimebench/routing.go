@@ -16,6 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/routerload"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -143,10 +144,10 @@ func prepareIdleProxy(ctx context.Context, b *compare.Bench) (compare.Repetition
 	return eachArm(func(ctx context.Context, arm string) (figures map[string]float64, err error) {
 		b.Stage(arm)
 		err = arms[arm].withRouter(ctx, routerload.Proxy, func(r *routerRun) error {
-			if err := bench.Sleep(ctx, warmUp); err != nil {
+			if err := transport.Sleep(ctx, warmUp); err != nil {
 				return err
 			}
-			cores, _, err := r.both.CoresOf(func() error { return bench.Sleep(ctx, window) })
+			cores, _, err := r.both.CoresOf(func() error { return transport.Sleep(ctx, window) })
 			if err != nil {
 				return err
 			}
@@ -180,7 +181,7 @@ func (a *routedArm) cost(ctx context.Context, kind routerload.Kind, d, idle time
 			return err
 		}
 		each := milliseconds(time.Since(began)) / float64(requests)
-		quiet, _, err := r.both.CoresOf(func() error { return bench.Sleep(ctx, idle) })
+		quiet, _, err := r.both.CoresOf(func() error { return transport.Sleep(ctx, idle) })
 		if err == nil {
 			c = requestCost{(busy[0] - quiet[0]) * each, (busy[1] - quiet[1]) * each, busy[0] * each}
 		}

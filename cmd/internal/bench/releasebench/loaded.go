@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -96,7 +97,7 @@ func measureIdle(ctx context.Context, window time.Duration, clusters ...*loaded)
 	}
 	cores := make([][]float64, len(clusters))
 	for range windows {
-		used, err := harness.UsageOf(nodes, func() error { return bench.Sleep(ctx, min(window, maxWindow)) })
+		used, err := harness.UsageOf(nodes, func() error { return transport.Sleep(ctx, min(window, maxWindow)) })
 		if err != nil {
 			return err
 		}
@@ -126,7 +127,7 @@ func (l *loaded) busyCPU(work func() error) (time.Duration, error) {
 func (l *loaded) awaitQuiet(ctx context.Context) error {
 	const window, maxWindows, busyCores = 20 * time.Millisecond, 250, 0.2
 	for range maxWindows {
-		_, cores, err := l.CoresOf(func() error { return bench.Sleep(ctx, window) })
+		_, cores, err := l.CoresOf(func() error { return transport.Sleep(ctx, window) })
 		if err != nil || cores < l.idleCores+busyCores {
 			return err
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // settleTime lets new routers subscribe, replay events and join their mesh while the trace is paused.
@@ -75,7 +76,7 @@ func (d *deployment) replace(ctx context.Context) (err error) {
 	if err := d.startReplicas(ctx, g); err != nil {
 		return err
 	}
-	sleep(ctx, settleTime)
+	transport.Sleep(ctx, settleTime)
 	if g.startup, err = g.cpu(); err != nil {
 		return err
 	}

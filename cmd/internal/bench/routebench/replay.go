@@ -16,6 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -170,7 +171,7 @@ func (r *replayer) play(ctx context.Context) (err error) {
 			to := min(requests[i].Time, r.stepEnd())
 			// Lost time is not made up, since that would exceed the speed.
 			if r.speed > 0 && r.wire != direct && r.sent > 0 {
-				sleep(ctx, time.Duration(float64(to-r.now)/r.speed)-time.Since(stepped))
+				transport.Sleep(ctx, time.Duration(float64(to-r.now)/r.speed)-time.Since(stepped))
 			}
 			stepped = time.Now()
 			if err := r.advance(ctx, to); err != nil {
@@ -207,13 +208,6 @@ func (r *replayer) stepEnd() time.Duration {
 		end = min(end, engine.Next())
 	}
 	return max(end, r.now+minStep)
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
 }
 
 func (r *replayer) restart(ctx context.Context) error {

@@ -18,6 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -126,7 +127,7 @@ func (s Streams) measure(ctx context.Context, t Traffic, p Policy) (router, node
 		for chat := range t.Chats {
 			path, body := client.requestBody(turn*t.Chats+chat, 2)
 			sending.Go(func() error { return client.stream(ctx, d.current.urls[0]+path, body, &chunk{}) })
-			sleep(ctx, t.Gap)
+			transport.Sleep(ctx, t.Gap)
 		}
 		if err := sending.Wait(); err != nil {
 			return 0, 0, err

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
@@ -63,7 +62,7 @@ func (s *Sockets) Play(ctx context.Context, rate float64, batches []Batch) error
 			continue
 		}
 		if ahead := time.Until(start.Add(time.Duration(float64(blocks) / rate * float64(time.Second)))); ahead > time.Millisecond {
-			if err := bench.Sleep(ctx, ahead); err != nil {
+			if err := transport.Sleep(ctx, ahead); err != nil {
 				return err
 			}
 		}

@@ -24,6 +24,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // AllNamespaces stands for every namespace in Config.Namespaces.
@@ -127,7 +128,7 @@ func (d *Discoverer) Run(ctx context.Context) {
 			delay = retry.next()
 			d.log.Warn("cannot update the workers; retrying", "error", err, "retry_in", delay)
 		}
-		sleep(ctx, minRetryDelay) // batches the changes of a rollout
+		transport.Sleep(ctx, minRetryDelay) // batches the changes of a rollout
 	}
 }
 
@@ -148,14 +149,4 @@ func (b *backoff) next() time.Duration {
 	delay := min(max(2*time.Duration(*b), minRetryDelay), maxRetryDelay)
 	*b = backoff(delay)
 	return delay
-}
-
-// sleep reports whether ctx is still live.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const describeTimeout = 10 * time.Second
@@ -92,7 +93,7 @@ func (d *Discoverer) resolve(ctx context.Context, e *engine) {
 		if known {
 			delay = d.cfg.Resync/2 + rand.N(d.cfg.Resync/2) // spreads the requests of a large fleet
 		}
-		if e.settings.complete() || !sleep(ctx, delay) {
+		if e.settings.complete() || transport.Sleep(ctx, delay) != nil {
 			return
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/watch"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -117,7 +118,7 @@ func (d *Discoverer) follow(ctx context.Context, namespace string) {
 			d.log.Warn("cannot follow pods; workers stay registered. Check the API server and the permission to list and watch pods",
 				"namespace", namespace, "error", err, "retry_in", delay)
 		}
-		if !sleep(ctx, delay) {
+		if transport.Sleep(ctx, delay) != nil {
 			return
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // faultPolls is how long a stream may fail beside a responding engine before that is logged. The
@@ -59,8 +60,8 @@ func (s *Static) keepRegistered(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-s.described:
-			list = nil                                   // the list's version does not cover event endpoints
-			sleep(ctx, min(minRetryDelay, s.cfg.Poll/2)) // batches engines that load together
+			list = nil                                             // the list's version does not cover event endpoints
+			transport.Sleep(ctx, min(minRetryDelay, s.cfg.Poll/2)) // batches engines that load together
 		case <-time.After(s.cfg.Poll):
 		}
 	}
