@@ -13,7 +13,7 @@ import (
 )
 
 // checkedTrees hold the code that calls only complete interfaces.
-var checkedTrees = []string{"cluster/", "router/", "transport/link/"}
+var checkedTrees = []string{"cluster/", "router/", "transport/"}
 
 // foreignConcreteTypes are the types of other modules that code may assert, besides pointers.
 var foreignConcreteTypes = []string{"time.Time", "raft.LeaderObservation", "hclog.Format", "http.HandlerFunc", "json.RawMessage"}

@@ -31,3 +31,18 @@ type CompleteMeshNetwork interface {
 	MeshNetwork
 	Clock
 }
+
+// CompleteSubscribeHandler has every method that a connecting subscription calls.
+type CompleteSubscribeHandler interface {
+	SubscribeHandler
+	PongHandler
+	OversizeHandler
+	Prefetcher
+}
+
+// CompleteReplayHandler has every method that a replay socket calls.
+type CompleteReplayHandler interface {
+	ReplayHandler
+	ReplayLimiter
+	OversizeHandler
+}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/adapt"
 )
 
 // These defaults equal those of package zmq.
@@ -39,8 +40,8 @@ type event struct {
 // receiver gets the events of a socket, on its loop.
 type receiver interface {
 	deliver(frames [][]byte)
-	// handler returns the caller's handler, for its optional methods.
-	handler() any
+	// optional returns the optional methods of the caller's handler.
+	optional() *adapt.Hooks
 	OnConnect()
 	OnDisconnect()
 }
@@ -143,12 +144,10 @@ func (s *socket) handle(e event) {
 		c.disconnects.Add(1)
 		s.recv.OnDisconnect()
 	case eventOversize:
-		if h, ok := s.recv.handler().(transport.OversizeHandler); ok {
-			h.OnOversize(e.frames, s.maxMessage)
-		}
+		s.recv.optional().OnOversize(e.frames, s.maxMessage)
 	case eventPong:
-		if h, ok := s.recv.handler().(transport.PongHandler); ok && e.pong.number == s.pings {
-			h.OnPong(e.pong.drained)
+		if e.pong.number == s.pings {
+			s.recv.optional().OnPong(e.pong.drained)
 		}
 	case eventMessage:
 		c.messages.Add(1)
@@ -192,10 +191,13 @@ func (s *socket) Close() {
 }
 
 // subscription passes messages to the handler unchanged.
-type subscription struct{ transport.SubscribeHandler }
+type subscription struct {
+	transport.SubscribeHandler
+	hooks *adapt.Hooks
+}
 
 func (s subscription) deliver(frames [][]byte) { s.OnMessage(frames) }
-func (s subscription) handler() any            { return s.SubscribeHandler }
+func (s subscription) optional() *adapt.Hooks  { return s.hooks }
 
 // Subscribe implements transport.Loop.
 func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHandler) (transport.Socket, error) {
@@ -215,7 +217,7 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 	if cfg.MaxMessage == 0 {
 		cfg.MaxMessage = defaultMaxMessage
 	}
-	s := l.newSocket(what, roleSub, cfg.MaxMessage, subscription{h})
+	s := l.newSocket(what, roleSub, cfg.MaxMessage, subscription{h, new(adapt.HooksOf(h))})
 	s.end.topic, s.end.highWater = cfg.Topic, cfg.HighWater
 	if err := s.attach(cfg.Endpoint, cfg.Bind); err != nil {
 		return nil, err
@@ -245,9 +247,10 @@ func (s *socket) attach(name string, bind bool) error {
 type replay struct {
 	*socket
 	transport.ReplayHandler
+	hooks adapt.Hooks
 }
 
-func (r *replay) handler() any { return r.ReplayHandler }
+func (r *replay) optional() *adapt.Hooks { return &r.hooks }
 
 // deliver removes the empty delimiter.
 func (r *replay) deliver(frames [][]byte) {
@@ -266,11 +269,11 @@ func (l *loop) OpenReplay(name string, h transport.ReplayHandler) (transport.Rep
 	if err := checkName(name, false); err != nil {
 		return nil, fmt.Errorf("replay: %w", err)
 	}
-	maxMessage := int64(defaultMaxMessage)
-	if limiter, ok := h.(transport.ReplayLimiter); ok && limiter.MaxMessage() > 0 {
-		maxMessage = limiter.MaxMessage()
+	r := &replay{ReplayHandler: h, hooks: adapt.HooksOf(h)}
+	maxMessage := r.hooks.MaxMessage()
+	if maxMessage <= 0 {
+		maxMessage = defaultMaxMessage
 	}
-	r := &replay{ReplayHandler: h}
 	r.socket = l.newSocket(what, roleDealer, maxMessage, r)
 	if err := r.attach(name, false); err != nil {
 		return nil, err

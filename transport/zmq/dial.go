@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/adapt"
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
@@ -25,8 +26,8 @@ type receiver interface {
 	connected(c *conn)
 	// deliver gets the frames of one message, valid until it returns.
 	deliver(frames [][]byte)
-	// handler returns the caller's handler, for its optional methods.
-	handler() any
+	// optional returns the optional methods of the caller's handler.
+	optional() *adapt.Hooks
 	OnDisconnect()
 }
 
@@ -186,8 +187,8 @@ func (d *dialer) lost(c *conn, err error) {
 		d.failures-- // try the same address first
 		d.loop.count.disconnects.Add(1)
 		var oversize *framing.OversizeError
-		if h, ok := d.handler().(transport.OversizeHandler); ok && errors.As(err, &oversize) {
-			h.OnOversize(oversize.Before, oversize.Limit)
+		if errors.As(err, &oversize) {
+			d.optional().OnOversize(oversize.Before, oversize.Limit)
 		}
 		if !d.closed {
 			d.OnDisconnect()

@@ -6,7 +6,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
@@ -54,10 +53,8 @@ func (c *conn) pong(context []byte, offset int64) {
 		return
 	}
 	c.awaitsPong, c.pausedSweeps = false, 0
-	if h, ok := c.subscription.SubscribeHandler.(transport.PongHandler); ok {
-		ahead := offset - c.pingOffset
-		h.OnPong(ahead < drainedBytes || c.tcpWindow.inFlight(ahead, time.Since(c.pingedAt)))
-	}
+	ahead := offset - c.pingOffset
+	c.subscription.hooks.OnPong(ahead < drainedBytes || c.tcpWindow.inFlight(ahead, time.Since(c.pingedAt)))
 }
 
 // SetIntake implements transport.FlowSocket.

@@ -66,7 +66,7 @@ func (l *loop) fetch(sockets []*watched) (n int) {
 	}
 	for i, s := range subscriptions[:n] { // a separate loop, so that these cache misses overlap too
 		if s != nil {
-			handlers[i] = s.prefetcher
+			handlers[i] = s.hooks.Prefetcher
 		}
 	}
 	for stage := range transport.PrefetchStages {

@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/adapt"
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
@@ -17,11 +18,11 @@ var (
 // subscription is a SUB socket. It is immutable after construction.
 type subscription struct {
 	transport.SubscribeHandler
-	prefetcher transport.Prefetcher // the handler, if it implements Prefetcher; otherwise nil
-	topic      []byte               // prefix that messages must have
+	topic []byte // prefix that messages must have
+	hooks adapt.Hooks
 }
 
-func (s *subscription) handler() any { return s.SubscribeHandler }
+func (s *subscription) optional() *adapt.Hooks { return &s.hooks }
 
 func (s *subscription) connected(c *conn) {
 	c.send(framing.AppendFrame(nil, 0, append([]byte{1}, s.topic...))) // 1 = subscribe
@@ -61,8 +62,7 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 		handshake: subHandshake, peerTypes: []string{"PUB", "XPUB"}, keepAlive: true,
 		maxMessage: cfg.MaxMessage, readAhead: int64(min(cfg.HighWater, math.MaxInt32)) * nominalMessage,
 	}
-	sub := &subscription{SubscribeHandler: h, topic: []byte(cfg.Topic)}
-	sub.prefetcher, _ = h.(transport.Prefetcher)
+	sub := &subscription{SubscribeHandler: h, topic: []byte(cfg.Topic), hooks: adapt.HooksOf(h)}
 	r.subscription = sub
 	var s transport.Socket
 	if cfg.Bind {
@@ -79,6 +79,7 @@ func (l *loop) Subscribe(cfg transport.SubscribeConfig, h transport.SubscribeHan
 // replay is a DEALER socket to an engine's ROUTER. It belongs to the loop goroutine.
 type replay struct {
 	transport.ReplayHandler
+	hooks   adapt.Hooks
 	dialer  *dialer
 	waiting []byte // encoded requests that wait for an established connection
 	counted bool   // counted in loop.newReplays, until the first reply or Close
@@ -94,11 +95,11 @@ func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.Rep
 	if err != nil {
 		return nil, fmt.Errorf("replay: %w", err)
 	}
-	maxMessage := int64(defaultMaxMessage)
-	if limiter, ok := h.(transport.ReplayLimiter); ok && limiter.MaxMessage() > 0 {
-		maxMessage = limiter.MaxMessage()
+	r := &replay{ReplayHandler: h, hooks: adapt.HooksOf(h)}
+	maxMessage := r.hooks.MaxMessage()
+	if maxMessage <= 0 {
+		maxMessage = defaultMaxMessage
 	}
-	r := &replay{ReplayHandler: h}
 	// Replays yield to live streams, where a delayed removal leaves a score too high. Only the
 	// network's budget limits their read-ahead: the engine silently drops what it cannot send.
 	r.dialer, err = l.dial(what, e, role{
@@ -114,7 +115,7 @@ func (l *loop) OpenReplay(text string, h transport.ReplayHandler) (transport.Rep
 	return r, nil
 }
 
-func (r *replay) handler() any { return r.ReplayHandler }
+func (r *replay) optional() *adapt.Hooks { return &r.hooks }
 
 func (r *replay) uncount() {
 	if r.counted {
