@@ -104,8 +104,8 @@ func (f metricFinder) readCall(call *ast.CallExpr, prefix, variable string) {
 		doc.labels = append([]string{"*rank*"}, doc.labels...)
 	case "counters":
 		doc.kind = "counter"
-	case "Counter", "Gauge", "Histogram": // of metric.Sink, where the names and values of labels alternate
-		doc.kind = strings.ToLower(function)
+	case "Counter", "Seconds", "Gauge", "Histogram": // of metric.Sink, where the names and values of labels alternate
+		doc.kind = emitted[strings.ToLower(function)]
 		doc.labels = nil
 		for i := 3; i < len(call.Args); i += 2 {
 			doc.labels = append(doc.labels, stringsIn(call.Args[i])...)

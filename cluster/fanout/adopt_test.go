@@ -183,6 +183,9 @@ func TestResyncWaitsForCatchUp(t *testing.T) {
 	if got := lacking(0); len(got) != 0 {
 		t.Errorf("copied to %v before it is whole", got)
 	}
+	if n := p.fan.gate.causes[waitDeferred].count; n != 2 {
+		t.Errorf("the gate knows of %d deferred resyncs, want 2", n)
+	}
 	if got := lacking(maxResyncDeferral); !slices.Equal(got, []string{"a", "b"}) {
 		t.Errorf("copied to %v when that takes long", got)
 	}

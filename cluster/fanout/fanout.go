@@ -26,7 +26,7 @@ import (
 //	packing.mu          held while the link numbers a frame
 //
 // checkpoints.mu is taken before holds. The following are leaves: peers.mu, holds, resyncRequests.mu,
-// writers.mu, localResyncs.mu and pacer.mu.
+// writers.mu, localResyncs.mu, pacer.mu and gate.mu.
 type Fanout struct {
 	cfg        Config                // immutable
 	index      indexer.CompleteIndex // immutable
@@ -39,6 +39,7 @@ type Fanout struct {
 	workerIdle chan struct{}         // signals Run that a worker has finished a task; capacity 1
 	token      atomic.Uint64         // the latest fence token
 	pacer      pacer                 // enforces Config.Throttle; has its own lock
+	gate       gate                  // counts the waits of resyncs; has its own lock
 	began      time.Time             // origin of clock; immutable
 
 	bufferedBytes atomic.Int64 // size of all frame queues together
@@ -281,6 +282,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 		return needs, true
 	}
 	idle = true
+	deferred, retrying := 0, 0
 	missing, covered := newSet(t.partitions), newSet(t.partitions)
 	wanted := newSet(t.partitions) // missing on a reachable receiver
 	all := f.peers.all()
@@ -332,8 +334,13 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 				idle = false
 				wanted.or(missing)
 				missing.andNot(redundant)
-				deferred := s.isNew(now) && (t.catchingUp[s] || f.appearsDead(pe)) || quarantines[i].Isolated() || missing.empty()
-				if c.resync == nil && !deferred && !now.Before(c.retryAt) && !c.sess.lapsed.Load() {
+				switch {
+				case c.resync != nil, missing.empty(), c.sess.lapsed.Load():
+				case quarantines[i].Isolated(), s.isNew(now) && (t.catchingUp[s] || f.appearsDead(pe)):
+					deferred++
+				case now.Before(c.retryAt):
+					retrying++
+				default:
 					needs = append(needs, resyncNeed{s, pe})
 				}
 			}
@@ -350,5 +357,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 		}
 		s.mu.Unlock()
 	}
+	f.gate.hold(waitDeferred, deferred)
+	f.gate.hold(waitRetry, retrying)
 	return needs, idle
 }

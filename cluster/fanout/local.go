@@ -3,10 +3,8 @@ package fanout
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
-	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport"
 )
@@ -35,7 +33,7 @@ func (rs *resync) dumpLocal(ctx context.Context) (out []copywire.Copy, err error
 
 func (rs *resync) take(ctx context.Context, c indexer.Captured) ([]indexer.Stretch, error) {
 	defer c.Close()
-	if err := rs.memory.Grow(ctx, c.Blocks()*buffers.Rebuilding); err != nil {
+	if err := rs.awaitMemory(ctx, c.Blocks()); err != nil {
 		return nil, err
 	}
 	return c.Take(ctx, 0)
@@ -59,13 +57,14 @@ func (rs *resync) captureOne(ctx context.Context, p indexer.PartitionID) (captur
 		if try < maxUnlockedAttempts {
 			s.mu.Unlock()
 		}
-		for w != nil && !w.closed.Load() && !w.local.Passed(m) && !s.f.cfg.broken.earlyDump {
-			if err := transport.Sleep(ctx, 100*time.Microsecond); err != nil {
-				if try >= maxUnlockedAttempts {
-					s.mu.Unlock()
-				}
-				return capturedReplica{}, err
+		if s.f.cfg.broken.earlyDump {
+			w = nil
+		}
+		if err := rs.awaitMark(ctx, w, m); err != nil {
+			if try >= maxUnlockedAttempts {
+				s.mu.Unlock()
 			}
+			return capturedReplica{}, err
 		}
 		if try < maxUnlockedAttempts {
 			s.mu.Lock()
@@ -123,17 +122,15 @@ func (rs *resync) beginLocal(ctx context.Context) error {
 		m = w.local.AppendMark(nil)
 	}
 	rs.s.mu.Unlock()
-	for w != nil && !w.closed.Load() && !w.local.Passed(m) && !rs.f.cfg.broken.beside {
-		if err := transport.Sleep(ctx, 100*time.Microsecond); err != nil {
-			return err
-		}
+	if rs.f.cfg.broken.beside {
+		return nil
 	}
-	return nil
+	return rs.awaitMark(ctx, w, m)
 }
 
 // writeLocal writes one resync frame to the local index.
 func (rs *resync) writeLocal(w *workerState, fr indexer.Frame) error {
-	if err := w.writer().Write(fr); err != nil {
+	if err := rs.awaitIndex(func() error { return w.writer().Write(fr) }); err != nil {
 		return fmt.Errorf("fill this node's copy: %w", err)
 	}
 	rs.target.count.resyncFrames.Add(1)
@@ -193,14 +190,14 @@ func (rs *resync) writeBuffered(ctx context.Context, w *workerState, frames []bu
 		if err != nil {
 			return fmt.Errorf("own payload: %w", err)
 		}
-		if err := w.writer().Write(m.Frame); err != nil {
+		if err := rs.awaitIndex(func() error { return w.writer().Write(m.Frame) }); err != nil {
 			return fmt.Errorf("fill this node's copy: %w", err)
 		}
 	}
 	if rs.f.cfg.broken.beside {
 		return nil
 	}
-	return w.writer().Flush(ctx)
+	return rs.awaitApplied(ctx, w)
 }
 
 // trackLocalResync adds rs to f.localResyncs if begin is true, and removes it otherwise.
@@ -245,7 +242,7 @@ func (f *Fanout) FlushLocal(ctx context.Context, g indexer.GroupID, s indexer.Sl
 			if m != nil && w.local.Passed(m) {
 				break
 			}
-			if err := transport.Sleep(ctx, 100*time.Microsecond); err != nil {
+			if err := transport.Sleep(ctx, indexPollInterval); err != nil {
 				return fmt.Errorf("flush slot %d of group %d: %w", s, g, err)
 			}
 		}
@@ -262,7 +259,7 @@ func (rs *resync) freeLocal(ctx context.Context, w *workerState) error {
 			return err
 		}
 	}
-	if err := w.writer().Flush(ctx); err != nil {
+	if err := rs.awaitApplied(ctx, w); err != nil {
 		return err
 	}
 	rs.s.mu.Lock()

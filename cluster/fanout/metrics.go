@@ -14,6 +14,9 @@ func (f *Fanout) CollectMetrics(out metric.Sink) {
 	out.Counter("kvcluster_resync_overflows_total", "Resyncs that buffered too many live frames.", s.Overflows)
 	out.Counter("kvcluster_resync_source_lost_total", "Resyncs whose source replica was out of sync.", s.ClosedSources)
 	out.Counter("kvcluster_resync_requests_total", "Replicas that their owners reported as out of sync.", s.Refills)
+	for cause, waited := range f.ResyncWaits() {
+		out.Seconds("kvcluster_resync_wait_seconds_total", "Time during which a resync of this ingest node waited, by cause.", waited, "cause", cause)
+	}
 	out.Gauge("kvcluster_resync_buffered_bytes", "Bytes of live frames buffered until a resync ends.", float64(s.HeldBytes))
 	out.Counter("kvcluster_fanout_send_errors_total", "Failed sends to owners.", sendErrors)
 	out.Counter("kvcluster_fanout_stray_frames_total", "Frames of slots that this node does not ingest.", s.Strayed)

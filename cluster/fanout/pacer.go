@@ -18,43 +18,55 @@ type pacer struct {
 	unchecked int        // bytes since the latest check for CPU
 }
 
-const (
-	// burst is how far senders may run ahead of the rate.
-	burst = 50 * time.Millisecond
-	// Goroutines have no priorities, so resyncs that use every processor delay each step of a query. After checkBytes,
-	// one sleeps for checkSleep. If it wakes later than timerSlack, all rest for restFactor times the excess, and
-	// for at most maxRest.
-	checkBytes                      = 512 << 10
-	checkSleep, timerSlack, maxRest = time.Millisecond, time.Millisecond, 50 * time.Millisecond
-	restFactor                      = 8
-)
+// burst is how far senders may run ahead of the rate.
+const burst = 50 * time.Millisecond
 
-// wait reserves n bytes and blocks until they may be sent.
-func (p *pacer) wait(ctx context.Context, n int) error {
-	delay, check := p.reserve(time.Now(), n)
-	if check {
-		delay = max(delay, checkSleep)
-		defer func(due time.Time) { p.woke(due, time.Now()) }(time.Now().Add(delay))
+// reserve returns the delay after which the rate allows n further bytes.
+func (p *pacer) reserve(now time.Time, n int) time.Duration {
+	if p.rate == 0 {
+		return 0
 	}
-	if delay <= 0 {
-		return ctx.Err()
-	}
-	return transport.Sleep(ctx, delay)
-}
-
-func (p *pacer) reserve(now time.Time, n int) (delay time.Duration, check bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.free.Before(now) {
 		p.free = now
 	}
-	if p.rate > 0 {
-		p.free = p.free.Add(time.Duration(float64(n) / float64(p.rate) * float64(time.Second)))
+	p.free = p.free.Add(time.Duration(float64(n) / float64(p.rate) * float64(time.Second)))
+	return p.free.Sub(now) - burst
+}
+
+// Goroutines have no priorities, so resyncs that use every processor delay each step of a query. After checkBytes,
+// one sleeps for checkSleep. If it wakes later than timerSlack, all rest for restFactor times the excess, and
+// for at most maxRest.
+const (
+	checkBytes = 512 << 10
+	checkSleep = time.Millisecond
+	timerSlack = time.Millisecond
+	restFactor = 8
+	maxRest    = 50 * time.Millisecond
+)
+
+// yield blocks until other work leaves CPU time for n further bytes.
+func (p *pacer) yield(ctx context.Context, n int) error {
+	delay, check := p.count(time.Now(), n)
+	if check {
+		delay = max(delay, checkSleep)
+		due := time.Now().Add(delay)
+		defer func() { p.woke(due, time.Now()) }()
 	}
-	if p.unchecked += n; p.unchecked >= checkBytes {
-		p.unchecked, check = 0, true
+	return transport.Sleep(ctx, delay)
+}
+
+// count returns the remainder of the current rest, and whether n further bytes are due for a check.
+func (p *pacer) count(now time.Time, n int) (delay time.Duration, check bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.unchecked += n
+	check = p.unchecked >= checkBytes
+	if check {
+		p.unchecked = 0
 	}
-	return max(p.free.Sub(now)-burst, p.rested.Sub(now)), check
+	return p.rested.Sub(now), check
 }
 
 // woke records the end of a check's sleep.

@@ -190,7 +190,7 @@ func (rs *resync) fetch(ctx context.Context) (dump map[indexer.PartitionID]copyw
 	case fromPeer:
 		ctx, stop := rs.whileAlive(ctx)
 		defer stop()
-		list, err = copywire.Fetch(ctx, rs.memory.Fetching(rs.call(rs.at.name), buffers.Rebuilding), rs.token, rs.f.cfg.DumpBytes)
+		list, err = copywire.Fetch(ctx, rs.memory.Fetching(rs.awaitSource(), rs.awaitMemory), rs.token, rs.f.cfg.DumpBytes)
 		if err != nil {
 			rs.at.avoidUntil.Store(rs.f.clock() + int64(rs.f.cfg.RetryMax))
 		}
@@ -251,15 +251,6 @@ func (rs *resync) sourceName() string {
 		return "none"
 	}
 	return rs.at.name
-}
-
-// call returns a Caller whose RPCs to peer time out after Config.CallTimeout.
-func (rs *resync) call(peer string) copywire.Caller {
-	return func(ctx context.Context, method string, req []byte) ([]byte, error) {
-		ctx, cancel := context.WithTimeout(ctx, rs.f.cfg.CallTimeout)
-		defer cancel()
-		return rs.f.links.Call(ctx, peer, method, req)
-	}
 }
 
 // abortErr returns the reason why the resync cannot continue, or nil. The caller holds the slot's lock.

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
-	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -31,56 +29,12 @@ func (rs *resync) send(ctx context.Context, payload []byte) error {
 	return rs.awaitWindow(ctx, rs.f.cfg.FillWindow*max(1, rs.target.activeResyncs.Load()))
 }
 
-// drainTimeout bounds how long a slow target prolongs a rest.
-const drainTimeout = 100 * time.Millisecond
-
-// rest pauses after a resync, at least until it has left the card. One that fits into the window ends before it is
-// sent, so a pause in proportion to its duration would keep the card full.
-func (rs *resync) rest(ctx context.Context, delay time.Duration) {
-	until := time.Now().Add(delay)
-	if !rs.target.self() {
-		draining, cancel := context.WithTimeout(ctx, drainTimeout)
-		defer cancel()
-		_ = rs.awaitWindow(draining, admission.MinWindow) // the next resync detects a failed target
-	}
-	_ = transport.Sleep(ctx, time.Until(until)) // the worker sees a cancellation
-}
-
-// awaitWindow blocks until the session's resync window is open, with at most the given bytes in flight.
-func (rs *resync) awaitWindow(ctx context.Context, most int64) error {
-	for {
-		changed := rs.sess.changed.Next()
-		if rs.f.windowOpen(rs.sess, most) {
-			return nil
-		}
-		if err := rs.await(ctx, changed); err != nil {
-			return err
-		}
-	}
-}
-
 // windowOpen passes a session's acknowledgements to its resync window, and reports whether more may be sent.
 func (f *Fanout) windowOpen(s *session, most int64) bool {
 	s.resyncs.Lock()
 	defer s.resyncs.Unlock()
 	s.resyncs.OnAck(time.Duration(f.clock()), s.acked.Load())
 	return s.resyncs.Open(most)
-}
-
-// ackTimeout is how long a resync with a full window waits for an acknowledgement before it fails.
-const ackTimeout = 5 * time.Second
-
-func (rs *resync) await(ctx context.Context, changed <-chan struct{}) error {
-	timer := time.NewTimer(ackTimeout)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-changed:
-	case <-timer.C:
-		return errStalled
-	}
-	return rs.check()
 }
 
 // buffered returns the queue of frames that the dump does not contain. The caller holds the slot's lock.

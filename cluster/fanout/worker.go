@@ -20,7 +20,7 @@ func (f *Fanout) worker(ctx context.Context, work <-chan resyncNeed) {
 		case <-ctx.Done():
 			return
 		case n := <-work:
-			if f.cfg.Admission.Acquire(ctx, admission.Resync) != nil {
+			if f.awaitTurn(ctx) != nil {
 				return
 			}
 			if rs := n.s.beginResync(f.table.Load(), n.to, time.Now()); rs != nil {
@@ -72,7 +72,7 @@ func (rs *resync) run(ctx context.Context, w *workerState) error {
 		defer func() {
 			// FlushLocal returns once the resync has ended, so all of its frames must be applied by then.
 			if w.local != nil {
-				_ = w.local.Flush(ctx)
+				_ = rs.awaitApplied(ctx, w)
 			}
 			rs.f.trackLocalResync(rs, false)
 		}()
@@ -103,8 +103,7 @@ func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.Par
 			}
 			first = false
 		}
-		w.steps.Advance(ctx, 8*len(fr))
-		if err := errors.Join(rs.f.pacer.wait(ctx, 8*len(fr)), rs.check()); err != nil {
+		if err := errors.Join(rs.awaitPace(ctx, w, 8*len(fr)), rs.check()); err != nil {
 			return err
 		}
 		rs.memory.Advance(8 * len(fr))

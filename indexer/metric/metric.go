@@ -5,7 +5,11 @@
 // every layer that has metrics may import that directory.
 package metric
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
 
 // Source is a component with metrics. CollectMetrics may be called from any goroutine.
 type Source interface {
@@ -18,6 +22,11 @@ type Sink struct{ out chan<- prometheus.Metric }
 // Counter reports a value that never decreases while the process runs.
 func (s Sink) Counter(name, help string, value uint64, labels ...string) {
 	s.send(name, help, prometheus.CounterValue, float64(value), labels)
+}
+
+// Seconds is Counter for a duration.
+func (s Sink) Seconds(name, help string, value time.Duration, labels ...string) {
+	s.send(name, help, prometheus.CounterValue, value.Seconds(), labels)
 }
 
 // Gauge reports a current value.

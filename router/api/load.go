@@ -25,6 +25,10 @@ type NodeLoad struct {
 	MemoryOthers uint64 `json:"memory_others_bytes,omitempty"`
 	// IndexLimit is --memory-limit if that is nearer than the budget, and otherwise 0.
 	IndexLimit uint64 `json:"index_limit_bytes,omitempty"`
+	// ResyncWaitCause is what the node's resyncs waited for longest, and ResyncWait the share of the time in which
+	// one did. Both are zero if none waited. The runbook lists the causes.
+	ResyncWaitCause string  `json:"resync_wait_cause,omitempty"`
+	ResyncWait      float64 `json:"resync_wait,omitempty"`
 }
 
 func (l *NodeLoad) nearlyFull() bool {
@@ -46,7 +50,8 @@ func EventBalance(members []Member) float64 {
 		if weight == 0 {
 			weight = 1
 		}
-		bytes, weights = bytes+float64(m.Load.EventBytes), weights+weight
+		bytes += float64(m.Load.EventBytes)
+		weights += weight
 		highest = max(highest, float64(m.Load.EventBytes)/weight)
 	}
 	if bytes == 0 {

@@ -169,9 +169,9 @@ func (p *Pool) addGarbage(n int64) {
 	}
 }
 
-// Fetching wraps the caller that fetches one dump. The first chunk tells the dump's size, and the buffer then grows
-// by perBlock bytes for each of its blocks.
-func (b *Buffer) Fetching(call copywire.Caller, perBlock int) copywire.Caller {
+// Fetching wraps the caller that fetches one dump. The first chunk tells the dump's size, and admit then grows the
+// buffer for its blocks.
+func (b *Buffer) Fetching(call copywire.Caller, admit func(ctx context.Context, blocks int) error) copywire.Caller {
 	admitted := false
 	return func(ctx context.Context, method string, req []byte) ([]byte, error) {
 		response, err := call(ctx, method, req)
@@ -184,6 +184,6 @@ func (b *Buffer) Fetching(call copywire.Caller, perBlock int) copywire.Caller {
 		if err != nil {
 			return nil, err
 		}
-		return response, b.Grow(ctx, int(min(c.Total, math.MaxInt32))/Dumped*perBlock)
+		return response, admit(ctx, int(min(c.Total, math.MaxInt32))/Dumped)
 	}
 }

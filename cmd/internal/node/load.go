@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math"
 	"os"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -19,8 +20,8 @@ import (
 // it from protocol 12 on.
 const methodLoad = "node.load"
 
-// measureLoad feeds the meter until ctx ends.
-func (b *backend) measureLoad(ctx context.Context) {
+// measureLoad feeds the meter until ctx ends. resyncWaits is nil on a standalone node.
+func (b *backend) measureLoad(ctx context.Context, resyncWaits func() map[string]time.Duration) {
 	cards := nodeload.FindCards(os.DirFS("/sys/class/net"))
 	b.meter.Run(ctx, func() nodeload.Counters {
 		lanes := b.node.Index().Stats().Lanes // first, because it waits for every lane
@@ -29,7 +30,11 @@ func (b *backend) measureLoad(ctx context.Context) {
 			c.Lanes = append(c.Lanes, l.Busy)
 		}
 		for _, l := range b.node.Ingest().Loops() {
-			c.EventBytes, c.Loops = c.EventBytes+l.Bytes, append(c.Loops, l.Busy)
+			c.EventBytes += l.Bytes
+			c.Loops = append(c.Loops, l.Busy)
+		}
+		if resyncWaits != nil {
+			c.ResyncWaits = resyncWaits()
 		}
 		return c
 	})

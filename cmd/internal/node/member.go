@@ -177,7 +177,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		defer background(ctx,
 			func(ctx context.Context) { m.Node().Ingest().Heal(ctx, heal) },
 			func(ctx context.Context) { b.paceSnapshots(ctx, logger) },
-			b.measureLoad,
+			func(ctx context.Context) { b.measureLoad(ctx, m.Fanout().ResyncWaits) },
 		)()
 		if isNew && !bootstrap {
 			defer background(ctx, func(ctx context.Context) { reportJoin(ctx, b.joinProgress, logger) })()

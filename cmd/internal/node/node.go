@@ -71,9 +71,12 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	b := &backend{node: n, cfg: cfg}
 	var prompts sampler
 	prompts.attach(&cfg.Router)
-	defer background(ctx, b.measureLoad, func(ctx context.Context) {
-		n.Ingest().Heal(ctx, ingest.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
-	})()
+	defer background(ctx,
+		func(ctx context.Context) { b.measureLoad(ctx, nil) },
+		func(ctx context.Context) {
+			n.Ingest().Heal(ctx, ingest.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
+		},
+	)()
 	r := router.New(cfg.Router, b, logger)
 	r.RegisterMetrics(metric.Collector(n))
 

@@ -247,7 +247,9 @@ func (a *Adopter) dump(ctx context.Context, slot copywire.SlotLife, chosen []cho
 	}
 	out := make([]translate.Inherited, len(chosen))
 	for name, partitions := range byNode {
-		call := buffer.Fetching(a.deps.Peers.Caller(name), buffers.Dumped+buffers.Translated)
+		call := buffer.Fetching(a.deps.Peers.Caller(name), func(ctx context.Context, blocks int) error {
+			return buffer.Grow(ctx, blocks*(buffers.Dumped+buffers.Translated))
+		})
 		dumps, err := copywire.Peek(ctx, call, copywire.PeekRequest{SlotLife: slot, Partitions: partitions}, peers.MaxDump)
 		if err != nil {
 			return nil, fmt.Errorf("dump at %s: %w", name, err)

@@ -34,7 +34,7 @@ func verdictLines(w io.Writer, now *Snapshot, columns int) {
 	for _, p := range mergeProblems(now.Problems, now.worstFirst()) {
 		line(p.Severity, p.Text)
 	}
-	for _, note := range mergeProblems(shareNotes(now.Nodes), now.Nodes) {
+	for _, note := range mergeProblems(append(shareNotes(now.Nodes), resyncNotes(now.Nodes)...), now.Nodes) {
 		line("note", note.Text)
 	}
 	if len(now.Problems) > 0 {

@@ -3,7 +3,9 @@ package nodeload
 
 import (
 	"context"
+	"maps"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -22,8 +24,9 @@ type Counters struct {
 	EventBytes   uint64
 	Loops, Lanes []time.Duration // busy time of each
 	CPU          time.Duration
-	Cores        float64         // that the process may use
-	Cards        map[string]Card // by name
+	Cores        float64                  // that the process may use
+	Cards        map[string]Card          // by name
+	ResyncWaits  map[string]time.Duration // by cause
 }
 
 type reading struct {
@@ -73,6 +76,12 @@ func (m *Meter) Load() (load api.NodeLoad, ok bool) {
 		used := utilization(8 * max(growth(before.Received, now.Received), growth(before.Sent, now.Sent)) / float64(now.Speed))
 		if known && (used > load.Card || used == load.Card && now.Speed > load.CardSpeed) {
 			load.Card, load.CardSpeed = used, now.Speed
+		}
+	}
+	for _, cause := range slices.Sorted(maps.Keys(b.ResyncWaits)) {
+		if share := utilization((b.ResyncWaits[cause] - a.ResyncWaits[cause]).Seconds()); share > load.ResyncWait {
+			load.ResyncWaitCause = cause
+			load.ResyncWait = share
 		}
 	}
 	return load, time.Since(b.at) < Window

@@ -22,10 +22,11 @@ func TestMeterAveragesTheLastWindow(t *testing.T) {
 			d := min(time.Since(began), 3*Window)
 			n := uint64(d.Seconds())
 			return Counters{EventBytes: 700 * n, Loops: []time.Duration{d / 10, d / 2}, Lanes: []time.Duration{d / 4}, CPU: d / 10, Cores: 0.5,
-				Cards: map[string]Card{"a": {8000, 100 * n, 900 * n}, "b": {80_000, 1000 * n, 0}}}
+				Cards:       map[string]Card{"a": {8000, 100 * n, 900 * n}, "b": {80_000, 1000 * n, 0}},
+				ResyncWaits: map[string]time.Duration{"cpu": time.Hour + d/10, "network": d / 2}}
 		})
 		time.Sleep(time.Second)
-		for _, want := range []api.NodeLoad{{EventBytes: 700, Loop: 0.5, Lane: 0.25, CPU: 0.2, Card: 0.9, CardSpeed: 8000}, {CardSpeed: 80_000}} {
+		for _, want := range []api.NodeLoad{{EventBytes: 700, Loop: 0.5, Lane: 0.25, CPU: 0.2, Card: 0.9, CardSpeed: 8000, ResyncWaitCause: "network", ResyncWait: 0.5}, {CardSpeed: 80_000}} {
 			time.Sleep(2 * Window)
 			if got, ok := m.Load(); got != want || !ok {
 				t.Errorf("got %+v, %v; want %+v", got, ok, want)
