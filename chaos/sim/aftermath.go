@@ -26,7 +26,9 @@ func (w *world) checkAftermath() {
 	w.logf("the aftermath begins")
 	w.inAftermath = true
 	if w.cfg.Holes {
+		w.counts.KeptHoles++
 		w.endHoles()
+		w.awaitParity()
 	}
 	stages := [][]func(){
 		{w.prepareStreams, w.transferLeadership, w.joinForShare},
@@ -60,17 +62,16 @@ func (w *world) logDeficits() {
 	}
 }
 
-// endHoles lets streams move in a schedule with Config.Holes. It restarts the engines, and also the nodes, because
-// they have run without the health checks that rebalancing needs (see stuckAfter).
+// endHoles lets streams move in a schedule with Config.Holes. It restarts the engines, which ends the claims below their holes.
 func (w *world) endHoles() {
+	if !w.cfg.Holes {
+		return
+	}
+	w.logf("the engines restart, and evict only leaves from now on")
 	w.cfg.Holes = false
 	for _, e := range w.engines {
 		e.restart()
 	}
-	for _, n := range w.up() {
-		n.kill()
-	}
-	w.awaitParity() // revives the nodes
 }
 
 // prepareStreams adds engines until a further node has a share of at least one stream, and lets the cluster rest.

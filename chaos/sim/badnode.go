@@ -50,7 +50,7 @@ func faultyClocks(seed uint64, steps int) (Config, []Step) {
 	for i := range out {
 		out[i].For += steadyClock
 	}
-	return cfg, out
+	return cfg.withHardware(), out
 }
 
 // steadyClock separates two steps of a clock. A stream without pings cannot tell a faster series from a backlog.

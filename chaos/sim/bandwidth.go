@@ -37,7 +37,7 @@ func outgrow(seed uint64, _ int) (Config, []Step) {
 	cfg := Config{Seed: seed, Nodes: 1, Engines: 8, Partitions: 4, Replicas: 2, Slow: seed%2 == 0}
 	cfg.Bandwidth = cfg.Engines * engineRate * 10 / (13 + rng.IntN(4))
 	overload := Step{Kind: "calm", For: time.Duration(5+rng.IntN(16)) * time.Second, Seed: rng.Uint64()}
-	return cfg, append([]Step{overload}, mix{"join": 1}.draw(rng, 2+rng.IntN(2))...)
+	return cfg.withHardware(), append([]Step{overload}, mix{"join": 1}.draw(rng, 2+rng.IntN(2))...)
 }
 
 // slowCard leaves a node between a third and a tenth of its bandwidth.

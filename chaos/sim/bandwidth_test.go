@@ -9,8 +9,12 @@ import (
 func TestSlowCards(t *testing.T) { schedules(t, slowCards, *flagSchedules/12) }
 
 func TestOutgrow(t *testing.T) {
-	if total, n := schedules(t, outgrow, *flagSchedules/12); n > 0 && total.Takeovers == 0 {
+	total, n := schedules(t, outgrow, *flagSchedules/12)
+	if n > 0 && total.Takeovers == 0 {
 		t.Errorf("no stream moved: %+v", total)
+	}
+	if n > 0 && total.ResyncWaits["pressure"] == 0 {
+		t.Errorf("no resync waited for its turn: %+v", total)
 	}
 }
 

@@ -8,11 +8,11 @@
 //	                        index snapshots, which some steps damage
 //	gossip                  a fake that reports an unreachable node dead after a delay
 //	memory                  a budget for each process, against which its blocks count (memlimit.go)
-//	index                   indexer/reference, or indexer/tree in some schedules; about half of
-//	                        them add latency, which differs between lanes (slow.go)
+//	index                   indexer/tree in half of each family's schedules, and otherwise
+//	                        indexer/reference; about half add latency, which differs between lanes (slow.go)
 //
 // The fakes and their wrappers implement the complete interfaces, so a node calls the same methods as in
-// production. TestMutants checks that none is adapted.
+// production. TestNoAdapters checks that none is adapted.
 //
 // A schedule is a list of steps generated from a seed: joins, leaves, kills, pauses, network partitions,
 // lossy links, layout changes, stripe moves, a node that reaches no engine, engine restarts and lost batches.
@@ -73,8 +73,8 @@
 //     fault explains every logged error (hygiene.go). A leaked goroutine or a panic fails the test,
 //     because the bubble waits for all goroutines.
 //   - Coverage: across the schedules of a run, every kind of fault occurred, responses were checked during
-//     writes, some were marked, replicas and streams moved, incarnations survived a full outage, and
-//     damaged snapshots were rejected.
+//     writes, some were marked, replicas and streams moved, incarnations survived a full outage,
+//     damaged snapshots were rejected, and resyncs waited at the gate.
 //
 // # Causes that end an incarnation
 //
@@ -125,7 +125,7 @@
 // The simulation avoids situations that are known to lower scores or to need an operator, so that every
 // failure is a bug:
 //
-//   - Engines evict leaves first in schedules that may reassign streams (see Config.Holes), and no block
+//   - Engines evict leaves first once a stream has been reassigned (see Config.Holes), and no block
 //     is stored before its parent.
 //   - After a restart in place, an engine's first visible batch never has exactly the sequence number
 //     that the previous run would have used next.

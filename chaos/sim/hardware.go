@@ -9,6 +9,7 @@ import (
 )
 
 // withHardware gives the nodes one to three lanes, and one or two event loops. In a quarter of the seeds, nodes share machines.
+// Half run the production tree. The others keep the reference index, whose imitated lanes fall further behind.
 func (c Config) withHardware() Config {
 	rng := rand.New(rand.NewPCG(c.Seed, 25))
 	c.Lanes = 1 + rng.IntN(3)
@@ -18,6 +19,7 @@ func (c Config) withHardware() Config {
 	if rng.IntN(4) == 0 {
 		c.Machines = []string{"aabbccddee", "ababcdcdee", "abcabcdede"}[rng.IntN(3)]
 	}
+	c.Tree = rng.IntN(2) == 0
 	return c
 }
 

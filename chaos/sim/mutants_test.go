@@ -32,6 +32,14 @@ var noAdapters = mutant{name: "noAdapters", edits: []edit{
 
 const panicInAdapter = `if MUTANT { panic("the simulation uses an adapter") }; OLD`
 
+func TestNoAdapters(t *testing.T) {
+	t.Parallel()
+	edited := buildEdited(t, []mutant{noAdapters})
+	if out, err := runEdited(t, edited, noAdapters.name, "-test.run=^Test(Calm|Schedules|SlowCards|DynamoWorkers)$"); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+}
+
 // The simulation detects every mutant. The test is excluded from race builds, where it takes ten times as
 // long and covers nothing that other schedules do not.
 func TestMutants(t *testing.T) {
@@ -39,13 +47,7 @@ func TestMutants(t *testing.T) {
 		hunt(t, &mutants[i])
 		return
 	}
-	edited := buildEdited(t)
-	t.Run(noAdapters.name, func(t *testing.T) {
-		t.Parallel()
-		if out, err := runEdited(t, edited, noAdapters.name, "-test.run=^Test(Calm|Schedules|SlowCards|DynamoWorkers)$"); err != nil {
-			t.Fatalf("%v\n%s", err, out)
-		}
-	})
+	edited := buildEdited(t, mutants)
 	for _, m := range mutants {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
@@ -99,10 +101,10 @@ func hunt(t *testing.T, m *mutant) {
 	}
 }
 
-// buildEdited builds this test binary with the edits of all mutants as a build overlay, and returns its path.
-func buildEdited(t *testing.T) string {
+// buildEdited builds this test binary with the edits of some mutants as a build overlay, and returns its path.
+func buildEdited(t *testing.T, mutants []mutant) string {
 	var edits []overlay.Edit
-	for _, m := range append([]mutant{noAdapters}, mutants...) {
+	for _, m := range mutants {
 		for _, e := range m.edits {
 			edits = append(edits, overlay.Edit{Mutant: m.name, File: e.file, Old: e.old, New: e.new})
 		}

@@ -229,9 +229,9 @@ func (w *world) adoptTimeout() time.Duration {
 }
 
 // stuckAfter returns the stuck timeout, scaled like the other timeouts. A bad network may make a member seem
-// stuck and reassign its streams, so schedules that must not reassign any disable the timeout.
+// stuck and reassign its streams, so scenarios that must not reassign any disable the timeout.
 func (w *world) stuckAfter() time.Duration {
-	if w.cfg.Holes || w.neverStuck {
+	if w.neverStuck {
 		return time.Hour
 	}
 	return 1500 * time.Millisecond

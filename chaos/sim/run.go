@@ -14,19 +14,21 @@ type Counts struct {
 	LateLinks, Quarantines int
 	Asked, None            int64 // queries; those without a response
 	Partial, Stale         int64
-	PartialLate            int64         // partial responses to queries that began after every engine's first acknowledgement
-	Judged, Moving, Rows   int64         // checked responses; those concurrent with writes; those of Moving with a score above 0
-	Full                   int64         // scores with a lower bound above 0
-	Host, Disk             int64         // scores to which that tier had to add blocks
-	Resumed, Cut           int64         // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
-	Striped                int64         // checked responses from striped partitions
-	Jobs, Takeovers        int           // layout changes; stream reassignments
-	Survived, Refused      int           // incarnations that survived a full outage; nodes that rejected a damaged snapshot
-	Shed                   int           // blocks missing at the end because of the memory limit
-	Decided, Undecided     int           // commands in the ledger with and without a response
-	Reads, Vouched         int           // checked read indexes; checked age claims for outdated shard maps
-	LongestJoin            time.Duration // that a node waited for its share in the aftermath
-	Virtual                time.Duration // elapsed virtual time
+	PartialLate            int64                    // partial responses to queries that began after every engine's first acknowledgement
+	Judged, Moving, Rows   int64                    // checked responses; those concurrent with writes; those of Moving with a score above 0
+	Full                   int64                    // scores with a lower bound above 0
+	Host, Disk             int64                    // scores to which that tier had to add blocks
+	Resumed, Cut           int64                    // hybrid scores with a lower bound above 0; those that a missing checkpoint had to shorten
+	Striped                int64                    // checked responses from striped partitions
+	Jobs, Takeovers        int                      // layout changes; stream reassignments
+	Survived, Refused      int                      // incarnations that survived a full outage; nodes that rejected a damaged snapshot
+	Shed                   int                      // blocks missing at the end because of the memory limit
+	Decided, Undecided     int                      // commands in the ledger with and without a response
+	Reads, Vouched         int                      // checked read indexes; checked age claims for outdated shard maps
+	KeptHoles              int                      // schedules whose engines evicted inner blocks until the aftermath
+	ResyncWaits            map[string]time.Duration // by cause, of the processes that ran until the end
+	LongestJoin            time.Duration            // that a node waited for its share in the aftermath
+	Virtual                time.Duration            // elapsed virtual time
 }
 
 // Add adds o to c.
@@ -37,6 +39,8 @@ func (c *Counts) Add(o Counts) {
 	for k, n := range o.Steps {
 		c.Steps[k] += n
 	}
+	c.addResyncWaits(o.ResyncWaits)
+	c.KeptHoles += o.KeptHoles
 	c.Batches += o.Batches
 	c.Acknowledged += o.Acknowledged
 	c.Believed += o.Believed
@@ -71,6 +75,15 @@ func (c *Counts) Add(o Counts) {
 	c.Virtual += o.Virtual
 }
 
+func (c *Counts) addResyncWaits(waits map[string]time.Duration) {
+	if c.ResyncWaits == nil {
+		c.ResyncWaits = map[string]time.Duration{}
+	}
+	for cause, d := range waits {
+		c.ResyncWaits[cause] += d
+	}
+}
+
 // Report is the outcome of a schedule.
 type Report struct {
 	Failures []string
@@ -95,6 +108,9 @@ func Run(cfg Config, steps []Step) Report {
 	}
 	if !w.failed() {
 		w.checkAftermath()
+	}
+	for _, n := range w.up() {
+		w.counts.addResyncWaits(n.member.Fanout().ResyncWaits())
 	}
 	w.end()
 	synctest.Wait()

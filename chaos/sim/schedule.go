@@ -10,7 +10,7 @@ import (
 func Schedule(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	cfg := Config{
-		Seed: seed, Nodes: 2 + rng.IntN(3), Engines: 2 + rng.IntN(2), Partitions: uint32(4 << rng.IntN(2)), Replicas: 2, Tree: rng.IntN(4) == 0,
+		Seed: seed, Nodes: 2 + rng.IntN(3), Engines: 2 + rng.IntN(2), Partitions: uint32(4 << rng.IntN(2)), Replicas: 2,
 	}
 	cfg.Slow = seed%2 == 0
 	cfg.Stripes = seed%3 == 0

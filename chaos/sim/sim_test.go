@@ -161,6 +161,7 @@ func requireCoverage(t *testing.T, c *Counts) {
 		"scores from the host": c.Host / 50, "scores from the disk": c.Disk / 10,
 		"hybrid scores with a lower bound": c.Resumed / 50, "hybrid scores that end at a checkpoint": c.Cut / 20,
 		"commands without an answer": int64(c.Undecided) / 5, "reads of the log": int64(c.Reads) / 200, "old maps that were vouched for": int64(c.Vouched) / 20,
+		"schedules with holes": int64(c.KeptHoles), "resyncs that waited for a dump": int64(c.ResyncWaits["source"]), "deferred resyncs": int64(c.ResyncWaits["deferred"]),
 		"acknowledgements that were taken at their word": int64(c.Believed),
 		"links that opened late":                         int64(c.LateLinks) / 10, "partial answers": c.Partial / 100, "stale answers": c.Stale / 20,
 	} {
@@ -192,6 +193,21 @@ func explain(t *testing.T, seed uint64, cfg Config, steps []Step, r Report) stri
 	}
 	return fmt.Sprintf("seed %d fails:\n  %s\nshortest schedule found, %+v:\n  %s\n%sagain: go test ./chaos/sim -count=500 -failfast -run '^%s$' -sim.seed=%d -sim.steps=%d",
 		seed, strings.Join(r.Failures, "\n  "), cfg, strings.Join(r.Lines, "\n  "), text.String(), t.Name(), seed, *flagSteps)
+}
+
+func TestEveryFamilyDrawsBothIndexes(t *testing.T) {
+	families := []family{Schedule, Churn, Moves, Rebalance, Striping, Takeovers, Handovers, DynamoWorkers, Pauses, slowCards, outgrow, badNodes, faultyClocks, smallNodes}
+	for i, schedule := range families {
+		trees := 0
+		for seed := range uint64(100) {
+			if cfg, _ := schedule(seed, 0); cfg.Tree {
+				trees++
+			}
+		}
+		if trees < 35 || trees > 65 {
+			t.Errorf("family %d runs the tree in %d of 100 schedules", i, trees)
+		}
+	}
 }
 
 // The same seed generates the same schedule.

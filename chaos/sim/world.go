@@ -3,10 +3,8 @@ package sim
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing/synctest"
@@ -21,70 +19,6 @@ import (
 const clusterID = "simulated"
 
 var groupKey = catalog.GroupKey{Model: "m"}
-
-// Config describes the cluster of a schedule.
-type Config struct {
-	Seed       uint64
-	Nodes      int
-	Engines    int
-	Partitions uint32
-	Replicas   int
-	Tree       bool // indexer/tree instead of the reference
-	Slow       bool // the index has latency (slow.go)
-	Lanes      int  // of the tree or a slow index; 0 = 1
-	Loops      int  // event loops of each node; 0 = 1
-	// Zones has one letter for each of the first nodes, which is its zone.
-	Zones string
-	// Machines does the same for their machines. If it is set, each further node has a machine of its own.
-	Machines string
-	// SnapshotEvery is the interval between index snapshots. With 0, nodes write one only at a graceful
-	// shutdown and in a "snapshot" step.
-	SnapshotEvery time.Duration
-	// Room is the memory limit, in blocks, of the index of every second process. 0 means no limit.
-	Room uint64
-	// Budgets has the memory budgets of the first nodes, as the blocks that fit. Further nodes have ample memory.
-	Budgets []int
-	// Steady keeps the engines' caches at one size, and forbids any node to exceed its budget (budgets.go).
-	Steady bool
-	// Holes lets engines evict blocks that have descendants. A failover loses some of those descendants
-	// (docs/design/decisions/0007), so such a schedule must not reassign streams.
-	Holes bool
-	// Pinned keeps the leader from moving replicas for balance or away from dead members.
-	Pinned bool
-	// Grace replaces the short default of the time until a dead member's replicas are rebuilt. Adoptions
-	// then have the timeout of production.
-	Grace time.Duration
-	// Stripes lets the planner stripe partitions of a few blocks, and keep those that steps widen.
-	Stripes bool
-	// Offload gives engines a connector with a host and a disk tier (offload.go).
-	Offload bool
-	// Hybrid gives the first engine a sliding-window group (hybrid.go).
-	Hybrid bool
-	// Dynamo makes the last engine a Dynamo worker (dynamo.go).
-	Dynamo bool
-	// NoReplay registers the engines without their replay endpoints. The checks then tolerate no clear.
-	NoReplay bool
-	// Relays lets nodes forward link messages. Without them a cut pair stays cut, which reaches more of the repair code.
-	Relays bool
-	// LateLinks opens links to a restarted or joining node seconds after gossip and Raft reach it.
-	LateLinks bool
-	// Bandwidth limits each node's network card, in bytes per second (bandwidth.go). 0 means no limit.
-	Bandwidth int
-	// NoPings makes the engines ignore pings. It excludes Bandwidth and the step "cut engines".
-	NoPings bool
-	// Timely enables the timeliness check. The schedule's only faults must be pauses and stalls.
-	Timely bool
-	// Whole forbids partial responses once the streams have started. The schedule must have no failures.
-	Whole bool
-	// Unpressed forbids backlogs and congestion.
-	Unpressed bool
-	// SlowVoters excuses the elections that take place while every quorum includes a slow node.
-	SlowVoters bool
-	// Broken lists the rules to switch off; see member.Config.
-	Broken []string
-	// Log, if set, receives the log lines of the nodes and the driver.
-	Log func(line string)
-}
 
 // world is one simulated cluster. The driver goroutine inspects it only while nothing else runs (see tick).
 // The driver owns the fields that change and have no synchronization of their own.
@@ -137,63 +71,6 @@ func newWorld(cfg Config) *world {
 	w.rng = rand.New(rand.NewPCG(cfg.Seed, 1))
 	w.prompts = prompts()
 	return w
-}
-
-const maxFailures = 5
-
-func (w *world) fail(format string, args ...any) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if len(w.mu.failures) < maxFailures {
-		w.mu.failures = append(w.mu.failures, fmt.Sprintf("[%v] ", time.Since(w.began).Round(time.Millisecond))+fmt.Sprintf(format, args...))
-	}
-}
-
-func (w *world) failed() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return len(w.mu.failures) > 0
-}
-
-// logf adds a line to the report and to Config.Log.
-func (w *world) logf(format string, args ...any) {
-	line := fmt.Sprintf("[%v] ", time.Since(w.began).Round(time.Millisecond)) + fmt.Sprintf(format, args...)
-	w.mu.Lock()
-	w.mu.lines = append(w.mu.lines, line)
-	w.mu.Unlock()
-	if w.cfg.Log != nil {
-		w.cfg.Log(line)
-	}
-}
-
-// debugf writes a line only to Config.Log.
-func (w *world) debugf(format string, args ...any) {
-	if w.cfg.Log != nil {
-		w.cfg.Log(fmt.Sprintf("    [%v] ", time.Since(w.began).Round(time.Millisecond)) + fmt.Sprintf(format, args...))
-	}
-}
-
-// logger returns a process's logger, which fails the run on unexpected errors.
-func (w *world) logger(p *process) *slog.Logger {
-	if w.cfg.Log == nil {
-		return slog.New(alarms{slog.DiscardHandler, p})
-	}
-	began := w.began
-	text := slog.NewTextHandler(lines{w}, &slog.HandlerOptions{Level: slog.LevelDebug, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
-		if a.Key == slog.TimeKey {
-			return slog.String("t", fmt.Sprint(time.Since(began).Round(time.Millisecond)))
-		}
-		return a
-	}})
-	return slog.New(alarms{text, p}).With("at", p.node.name)
-}
-
-// lines is an io.Writer that forwards log lines to Config.Log.
-type lines struct{ w *world }
-
-func (l lines) Write(b []byte) (int, error) {
-	l.w.cfg.Log("    " + strings.TrimSpace(string(b)))
-	return len(b), nil
 }
 
 // changed must be called by the driver whenever reachability between nodes changes.
@@ -282,6 +159,10 @@ func (w *world) observe() {
 		if old, ok := w.epochs[id]; ok && old != a.Tenure {
 			w.counts.Takeovers++
 			w.handed[id] = now
+			w.endHoles()
+		}
+		if a.Handover.ID != 0 {
+			w.endHoles()
 		}
 		if a.Handover.Released() { // the old replicas stay readable until it ends (rule H3)
 			w.handed[id] = now
