@@ -5,10 +5,12 @@ package limited
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
@@ -145,6 +147,32 @@ func (c *Cluster) Kill(i int) {
 	n.process.Kill()
 	n.unthrottle()
 	n.process = nil
+}
+
+// Stop shuts node i down as an orchestrator does: clients avoid it, and it then gets SIGTERM. The timeline continues
+// until it has exited.
+func (c *Cluster) Stop(i int) error {
+	n := c.nodes[i]
+	c.mu.Lock()
+	n.leaving = true
+	n.observed.avoided = true
+	c.mu.Unlock()
+	if err := errors.Join(c.Run(1), n.process.Signal(syscall.SIGTERM)); err != nil {
+		return err
+	}
+	for began := time.Now(); n.process.Running(); {
+		if time.Since(began) > setupTimeout {
+			return fmt.Errorf("%s still runs %v after SIGTERM; see the logs in %s", n.name, setupTimeout, c.Dir)
+		}
+		if err := c.Run(1); err != nil {
+			return err
+		}
+	}
+	c.Kill(i)
+	c.mu.Lock()
+	n.leaving = false
+	c.mu.Unlock()
+	return nil
 }
 
 // LimitCPU holds every node, also those that start later, to a share of one core; 0 = unlimited.

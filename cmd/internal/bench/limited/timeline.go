@@ -22,8 +22,9 @@ type Scores struct {
 	// Unrestricted counts the probes without candidates, which any backlog marks, and UnrestrictedExact the unmarked ones.
 	Unrestricted, UnrestrictedExact int
 
-	Cleared int    // the most workers that a response reported as events_lost
-	Example string `json:",omitempty"` // of a probe that was not exact and unmarked
+	Slowest time.Duration // round trip of a probe
+	Cleared int           // the most workers that a response reported as events_lost
+	Example string        `json:",omitempty"` // of a probe that was not exact and unmarked
 }
 
 // Total returns the number of probes and requests.

@@ -177,11 +177,14 @@ func (c *Cluster) probe(n *node, worker int, p pacedfleet.Probe, latest, unrestr
 	if unrestricted {
 		q.Candidates = nil
 	}
+	began := time.Now()
 	response, err := n.queries.Query(c.ctx, q)
+	took := time.Since(began)
 
 	t := c.traffic
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.scores.Slowest = max(t.scores.Slowest, took)
 	exact := false
 	if err != nil {
 		t.scores.Failed++

@@ -58,7 +58,7 @@ func summarize(results []result) error {
 			line, failed = "FAIL "+strings.Join(checks, ", "), failed+1
 		}
 		for _, f := range r.Findings {
-			if slices.Contains([]string{"recovery", "current", "unmarked", "return", "clocks", "spread"}, f.Check) {
+			if slices.Contains([]string{"recovery", "exact", "rest", "current", "unmarked", "return", "clocks", "spread"}, f.Check) {
 				line += "; " + f.Text
 			}
 		}

@@ -26,6 +26,7 @@ func (t *trial) exceedCard(seconds int) error {
 // exceedCPU holds the node to the CPU share with which it applies 1/overloadFactor of the batches. That share then
 // holds for all nodes. A node gets more efficient as it falls behind, so finding the share takes several attempts.
 // Each begins without a backlog, so that the overload lasts as long as in exceedCard.
+// The load rises if the share would be below minCores.
 func (t *trial) exceedCPU(seconds int) error {
 	const maxAttempts, tolerance = 8, 1.04
 	t.load(1, staleBound)
@@ -35,6 +36,11 @@ func (t *trial) exceedCPU(seconds int) error {
 	_, used := t.Timeline.Tail(adjustSeconds).Busiest(cpuUse)
 	share := cmp.Or(t.CPU, used/overloadFactor/overloadFactor)
 	for range maxAttempts {
+		if t.CPU == 0 && share <= minCores {
+			t.Mbit *= overloadFactor * minCores / share
+			t.load(1, staleBound)
+			share = overloadFactor * minCores
+		}
 		t.Note("overload")
 		applied, last, err := t.holdBehind(share, seconds)
 		if err != nil {
@@ -42,7 +48,7 @@ func (t *trial) exceedCPU(seconds int) error {
 		}
 		share = last
 		if applied <= tolerance/overloadFactor {
-			t.result.add("load", true, "%.2f times what the node applied; every node gets %.3f cores", 1/applied, share)
+			t.result.add("load", true, "%.0f Mbit/s, %.2f times what the node applied; every node gets %.3f cores", t.Mbit, 1/applied, share)
 			return nil
 		}
 		t.LimitCPU(0)
@@ -52,6 +58,9 @@ func (t *trial) exceedCPU(seconds int) error {
 	}
 	return errors.New("the node did not stay behind; lower -cpu or raise -mbit")
 }
+
+// minCores is the least share of a node. With less, its fixed costs would decide the result.
+const minCores = 0.1
 
 // adjustSeconds is the interval at which holdBehind corrects the share.
 const adjustSeconds = 2
@@ -72,7 +81,7 @@ func (t *trial) holdBehind(share float64, seconds int) (applied, last float64, e
 		readings = append(readings, now)
 		if recent := min(step, window); recent > 0 {
 			_, used := t.Timeline.Tail(recent * adjustSeconds).Busiest(cpuUse)
-			share = cmp.Or(t.CPU, used/overloadFactor/min(max(appliedIn(recent), 0.5), 1))
+			share = cmp.Or(t.CPU, max(minCores, used/overloadFactor/min(max(appliedIn(recent), 0.5), 1)))
 		}
 		t.LimitCPU(share)
 		if step*adjustSeconds >= seconds {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
@@ -55,17 +56,46 @@ func spread(t *trial) error {
 
 // joinLarge lets a fourth node join three that hold caches of real size.
 func joinLarge(t *trial) error {
-	if err := t.fill(largeCacheTokens / t.PageSize); err != nil {
-		return err
-	}
-	t.load(1, staleBound)
-	if err := t.recover("full caches", true); err != nil {
+	if err := t.restWithLargeCaches(); err != nil {
 		return err
 	}
 	from := len(t.Timeline)
 	err := t.joinFourth()
 	t.result.checkNoFailure(t.Timeline[from:])
 	return err
+}
+
+// rollingRestart restarts three nodes with caches of real size, each once the previous one is ready.
+func rollingRestart(t *trial) error {
+	if err := t.restWithLargeCaches(); err != nil {
+		return err
+	}
+	from := len(t.Timeline)
+	for node := range t.Hosts {
+		t.Note("%s restarts", nodeName(node))
+		if err := errors.Join(t.Stop(node), t.Start(node)); err != nil {
+			return err
+		}
+		for began := len(t.Timeline); t.Settled() != nil; {
+			if t.Timeline[began:].Seconds() >= float64(t.Timeout) {
+				return fmt.Errorf("%s is not back after %d s: %w", nodeName(node), t.Timeout, t.Settled())
+			}
+			if err := t.Run(1); err != nil {
+				return err
+			}
+		}
+	}
+	err := t.recover("all nodes have restarted", !t.Quick)
+	t.result.checkNoFailure(t.Timeline[from:])
+	return err
+}
+
+func (t *trial) restWithLargeCaches() error {
+	if err := t.fill(largeCacheTokens / t.PageSize); err != nil {
+		return err
+	}
+	t.load(1, staleBound)
+	return t.recover("full caches", true)
 }
 
 func (t *trial) joinFourth() error {

@@ -46,6 +46,24 @@ func TestEachCheckRejectsItsDefect(t *testing.T) {
 	}
 }
 
+func TestRestChecksRejectTheirDefects(t *testing.T) {
+	for _, c := range []struct {
+		marked, at, movesUntil int
+		want                   string
+	}{{40, 59, 180, ""}, {40, 60, 10, ""}, {200, 60, 10, "exact"}, {200, 59, 181, "rest"}} {
+		var phase limited.Timeline
+		for i := range 190 {
+			phase = append(phase, limited.Sample{From: float64(i), To: float64(i + 1), Scores: limited.Scores{Exact: 40}})
+		}
+		phase[c.at].ExactMarked = c.marked
+		var r result
+		r.checkRest("join", phase, phase[:c.movesUntil])
+		if got := strings.Join(r.failures(), ","); got != c.want {
+			t.Errorf("%+v:%v", c, &r)
+		}
+	}
+}
+
 func TestBalanceFollowsEventsNotStreams(t *testing.T) {
 	weights := []int{3, 1, 1, 1}
 	if loads, even := eventLoads([]int{0, 0, 1, 1}, weights, 2); even {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
@@ -32,11 +31,12 @@ type row struct {
 }
 
 var rows = map[string]row{
-	"join-nic":          {play: rescue((*trial).exceedCard), first: 1, hosts: 4, card: fullCard, replay: true},
-	"join-nic-noreplay": {play: rescue((*trial).exceedCard), first: 1, hosts: 4, card: fullCard},
-	"join-cpu":          {play: rescue((*trial).exceedCPU), first: 1, hosts: 4, replay: true},
-	"join-cpu-noreplay": {play: rescue((*trial).exceedCPU), first: 1, hosts: 4},
+	"join-nic":          {play: rescueNIC, first: 1, hosts: 4, card: fullCard, replay: true},
+	"join-nic-noreplay": {play: rescueNIC, first: 1, hosts: 4, card: fullCard},
+	"join-cpu":          {play: rescueCPU, first: 1, hosts: 4, replay: true},
+	"join-cpu-noreplay": {play: rescueCPU, first: 1, hosts: 4},
 	"join-large":        {play: joinLarge, first: 3, hosts: 4, replay: true},
+	"rolling":           {play: rollingRestart, first: 3, hosts: 3, replay: true},
 	"spread":            {play: spread, first: 3, hosts: 4, replay: true, proxy: true},
 	"restart":           {play: restart, first: 4, hosts: 4, card: sharedCard, replay: true, mayClear: true},
 	"stay":              {play: stay, first: 1, hosts: 1, card: fullCard, replay: true, mayClear: true},
@@ -57,21 +57,6 @@ var rows = map[string]row{
 
 func slowRow(play func(*trial) error) row {
 	return row{play: play, first: 4, hosts: 4, card: roomyCard, replay: true, slow: true}
-}
-
-// rescue overloads one node, and then lets three join.
-func rescue(overload func(t *trial, seconds int) error) func(*trial) error {
-	return func(t *trial) error {
-		if err := overload(t, overloadSeconds); err != nil {
-			return err
-		}
-		if err := errors.Join(t.Start(1), t.Start(2), t.Start(3)); err != nil {
-			return err
-		}
-		stopProfiles := t.profileFirst()
-		err := t.recover("three nodes join", !t.Quick)
-		return errors.Join(err, stopProfiles())
-	}
 }
 
 // restart starts the fleet with a prompt of every worker at once, kills a node and starts it again.

@@ -15,6 +15,7 @@ const (
 	maxRecoverySeconds                            = 60
 	maxSlowSeconds, maxReturnSeconds, minUnmarked = 30, 600, 0.99 // with one slow node
 	maxHandoverSeconds                            = 70            // from a slow node, for streams without replay
+	maxRestSeconds, minExact                      = 180, 0.97     // after a join to a node that lacks CPU
 	minCurrent                                    = 0.5
 	maxImbalance                                  = 0.2
 	maxReplayFactor                               = 2
