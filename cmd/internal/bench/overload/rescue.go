@@ -56,7 +56,7 @@ func (t *trial) awaitRest(event string) error {
 	}
 }
 
-// checkRest judges the phase after an event. moving is its part until the last move.
+// checkRest checks the phase after an event. moving is its part until the last move.
 func (r *result) checkRest(event string, phase, moving limited.Timeline) {
 	share := exactShare(afterRecoveryLimit(phase))
 	r.add("exact", share >= minExact, "%s: from %d s on, %.1f %% of the responses are exact and unmarked", event, maxRecoverySeconds, 100*share)

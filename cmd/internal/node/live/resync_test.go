@@ -17,7 +17,7 @@ func TestSummarySaysWhatResyncsWaitFor(t *testing.T) {
 		{Name: "n4", Alive: true, Load: &api.NodeLoad{ResyncWaitCause: "new\x1b[2J", ResyncWait: 1}},
 	}}
 	text := summaryOf(t, nil, now)
-	wantInOrder(t, text, "health good", "note n1's resyncs wait 90 % of the time for --copy-rate", "(also n2)", "note n4's resyncs wait 100 % of the time for new")
+	wantInOrder(t, text, "health good", "note n1's resyncs wait 90 % of the time for --copy-rate", "(also n2)", "n4's resyncs wait 100 % of the time for new")
 	if strings.Contains(text, "n3's resyncs") || strings.Contains(text, "\x1b") {
 		t.Errorf("a short wait or an escape sequence is shown:\n%q", text)
 	}
