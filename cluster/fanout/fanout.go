@@ -178,8 +178,9 @@ const (
 	// rescanInterval is how often Run scans without a wake-up, to start retries that are due. While no replica
 	// is missing and no layout change runs, the interval starts at minIdleRescan and doubles up to
 	// maxIdleRescan. A wake-up resets it.
-	rescanInterval               = 200 * time.Millisecond
-	minIdleRescan, maxIdleRescan = time.Second, 4 * time.Second
+	rescanInterval = 200 * time.Millisecond
+	minIdleRescan  = time.Second
+	maxIdleRescan  = 4 * time.Second
 	// The delay between two scans is at least minScanDelay, and at least scanDelayFactor times the duration
 	// of the last scan. That limits scans to a tenth of a core. One takes 4 ms for 2,000 slots and 8 nodes.
 	minScanDelay    = 2 * time.Millisecond
@@ -200,7 +201,9 @@ func (f *Fanout) Run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	var needs []resyncNeed
-	last, delay, idleDelay := time.Time{}, minScanDelay, minIdleRescan
+	last := time.Time{}
+	delay := minScanDelay
+	idleDelay := minIdleRescan
 	for {
 		select {
 		case <-ctx.Done():
@@ -222,7 +225,8 @@ func (f *Fanout) Run(ctx context.Context) error {
 		f.report(ctx, &wg, t, now)
 		due := now.Add(rescanInterval)
 		if idle && (t.view == nil || len(t.view.Jobs) == 0) {
-			due, idleDelay = now.Add(idleDelay), min(2*idleDelay, maxIdleRescan)
+			due = now.Add(idleDelay)
+			idleDelay = min(2*idleDelay, maxIdleRescan)
 		}
 		if !next.IsZero() && next.Before(due) {
 			due = next
@@ -237,7 +241,8 @@ func (f *Fanout) Run(ctx context.Context) error {
 			f.backlog.Store(int64(len(needs)))
 			i := f.next(needs)
 			if i >= 0 {
-				to, next = work, needs[i]
+				to = work
+				next = needs[i]
 			}
 			select {
 			case <-ctx.Done():
@@ -248,7 +253,8 @@ func (f *Fanout) Run(ctx context.Context) error {
 				needs = needs[1:]
 			case <-f.workerIdle:
 			case <-f.wake:
-				waiting, idleDelay = false, minIdleRescan
+				waiting = false
+				idleDelay = minIdleRescan
 			case <-timer.C:
 				waiting = false
 			}
@@ -282,8 +288,10 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 		return needs, true
 	}
 	idle = true
-	deferred, retrying := 0, 0
-	missing, covered := newSet(t.partitions), newSet(t.partitions)
+	deferred := 0
+	retrying := 0
+	missing := newSet(t.partitions)
+	covered := newSet(t.partitions)
 	wanted := newSet(t.partitions) // missing on a reachable receiver
 	all := f.peers.all()
 	quarantines := make([]state.Quarantine, len(all))

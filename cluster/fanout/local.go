@@ -49,7 +49,8 @@ func (rs *resync) captureOne(ctx context.Context, p indexer.PartitionID) (captur
 		// The index must have applied all frames so far, and no frame may be written until the replica is
 		// captured. Only the last attempt blocks the stream while it waits for the index.
 		s.mu.Lock()
-		w, count := s.local, s.localCount
+		w := s.local
+		count := s.localCount
 		var m []uint64
 		if w != nil {
 			m = w.local.AppendMark(nil)
@@ -101,7 +102,8 @@ func (rs *resync) captureNow(ctx context.Context, p indexer.PartitionID) (captur
 		content.Close()
 		return c, nil
 	}
-	c.Open, c.content = true, content
+	c.Open = true
+	c.content = content
 	s.replicas[rs.target.index].buffering.add(int(p))
 	return c, nil
 }

@@ -7,7 +7,9 @@ func (f *Fanout) CollectMetrics(out metric.Sink) {
 	s := f.Stats()
 	var resyncs, failed, sendErrors uint64
 	for _, p := range s.Peers {
-		resyncs, failed, sendErrors = resyncs+p.Fills, failed+p.FailedFills, sendErrors+p.SendErrors
+		resyncs += p.Fills
+		failed += p.FailedFills
+		sendErrors += p.SendErrors
 	}
 	out.Counter("kvcluster_resyncs_total", "Replica resyncs completed by this ingest node.", resyncs)
 	out.Counter("kvcluster_resync_failures_total", "Replica resyncs that failed.", failed)

@@ -115,7 +115,8 @@ func (s *slot) beginResync(t *table, pe *peer, now time.Time) *resync {
 		case !ok:
 			continue
 		case rs.parts.empty():
-			rs.from, rs.at = from, at
+			rs.from = from
+			rs.at = at
 		case rs.from != from || rs.at != at:
 			continue
 		}
@@ -127,7 +128,8 @@ func (s *slot) beginResync(t *table, pe *peer, now time.Time) *resync {
 	rs.list = rs.parts.list()
 	switch rs.from {
 	case fromPeer:
-		rs.token, rs.fenced = s.f.token.Add(1), s.replicas[rs.at.index].sess
+		rs.token = s.f.token.Add(1)
+		rs.fenced = s.replicas[rs.at.index].sess
 		if !s.f.sendControl(rs.fenced, copywire.AppendFence(nil, rs.token, s.name, rs.list)) {
 			return nil
 		}
@@ -137,7 +139,8 @@ func (s *slot) beginResync(t *table, pe *peer, now time.Time) *resync {
 			rs.positions[p] = s.position[p]
 		}
 	case fromPending:
-		s.pend.busy, rs.complete = true, true
+		s.pend.busy = true
+		rs.complete = true
 	}
 	c.had.or(rs.parts)
 	c.resync = rs
@@ -151,7 +154,8 @@ func (s *slot) sourceOf(p indexer.PartitionID, target *peer) (from source, at *p
 	if s.pend.parts != nil && s.pend.parts.has(int(p)) {
 		return fromPending, nil, !s.pend.busy
 	}
-	best, v := 0, s.f.table.Load().view
+	best := 0
+	v := s.f.table.Load().view
 	for _, pe := range s.f.peers.all() {
 		c := s.live(pe)
 		if c == nil || pe == target || !c.open.has(int(p)) {
@@ -168,7 +172,8 @@ func (s *slot) sourceOf(p indexer.PartitionID, target *peer) (from source, at *p
 			rank = 2
 		}
 		if rank > best {
-			best, at = rank, pe
+			best = rank
+			at = pe
 		}
 	}
 	return fromPeer, at, at != nil

@@ -59,7 +59,8 @@ func (rs *resync) finish(ctx context.Context) error {
 			s.mu.Unlock()
 			return err
 		}
-		more, left := rs.buffered().frames[sent:], 0
+		more := rs.buffered().frames[sent:]
+		left := 0
 		for _, e := range more {
 			left += len(e.payload)
 		}
@@ -94,7 +95,8 @@ func (rs *resync) open() {
 
 // done releases the resync's resources and updates the counters. After a failure it schedules the retry.
 func (rs *resync) done(err error) {
-	s, f := rs.s, rs.f
+	s := rs.s
+	f := rs.f
 	close(rs.ended)
 	s.mu.Lock()
 	c := &s.replicas[rs.target.index]

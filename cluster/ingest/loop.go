@@ -125,7 +125,8 @@ func (l *loop) followLinks() {
 // tick drives all timeouts, so a loop needs one timer instead of one per source.
 func (l *loop) tick() {
 	now := l.tl.Now()
-	l.probes, l.stalled = 0, !l.tickDue.IsZero() && now.Sub(l.tickDue) >= l.cfg.Tick
+	l.probes = 0
+	l.stalled = !l.tickDue.IsZero() && now.Sub(l.tickDue) >= l.cfg.Tick
 	l.intake.Tick(now)
 	l.replays.next()
 	l.tickLoader(now)
@@ -164,7 +165,8 @@ func (l *loop) kindOf(s catalog.Source) wire.Kind {
 // to hide that memory latency.
 func (s *source) decode(in wire.Batch, sl *slot) (*engine.Batch, error) {
 	l := s.loop
-	l.decoding, l.prefetched = sl, 0
+	l.decoding = sl
+	l.prefetched = 0
 	b, err := s.kind.Decode(in)
 	l.decoding = nil
 	return b, err

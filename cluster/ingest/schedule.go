@@ -16,7 +16,8 @@ import (
 //	idle                              every quietTicks ticks, and for a probe or check
 const (
 	// An idle source whose cursor has not been sent to the owners counts as flowing for settleTicks.
-	settleTicks, quietTicks = 5, 25
+	settleTicks = 5
+	quietTicks  = 25
 	// flowingPerTick is roughly how many flowing sources a tick visits. It is exceeded if a source would
 	// otherwise be visited less than once per Config.CursorEvery.
 	flowingPerTick = 48
@@ -112,16 +113,22 @@ func (s *source) plan(now time.Time, wasDirty bool) {
 
 // steady reports whether the source has no pending timeout or proposal, apart from probes and checks.
 func (s *source) steady() bool {
-	return s.connected && !s.topicCheckDue() &&
-		!slices.ContainsFunc(s.slots, func(sl *slot) bool { return !sl.Phase.Writes() || sl.heal.Active() || !sl.report.StandingSettled() }) &&
-		!slices.ContainsFunc(s.streams, func(st *stream) bool { return st.Phase != sequence.Live })
+	if !s.connected || s.topicCheckDue() {
+		return false
+	}
+	unsettled := func(sl *slot) bool { return !sl.Phase.Writes() || sl.heal.Active() || !sl.report.StandingSettled() }
+	recovering := func(st *stream) bool { return st.Phase != sequence.Live }
+	return !slices.ContainsFunc(s.slots, unsettled) && !slices.ContainsFunc(s.streams, recovering)
 }
 
 // flowing reports whether the source has recent batches that its status or the owners do not reflect yet.
 func (s *source) flowing(now time.Time) bool {
 	cfg := s.loop.cfg
 	recent := now.Sub(s.changed) < max(settleTicks*cfg.Tick, cfg.CursorEvery)
-	return s.flowed || slices.ContainsFunc(s.slots, func(sl *slot) bool { return sl.Acked.Waits || recent && sl.stream != nil && !sl.CursorSent() })
+	return s.flowed || slices.ContainsFunc(s.slots, func(sl *slot) bool {
+		cursorDue := recent && sl.stream != nil && !sl.CursorSent()
+		return sl.Acked.Waits || cursorDue
+	})
 }
 
 // pollEvery is short, because the poll delays the end of partial responses, handovers and unregistrations.

@@ -124,7 +124,8 @@ func (d *diagnosis) disk(disk *Disk) {
 
 // quorumRemedy is empty while enough voters are alive for an election.
 func quorumRemedy(members []Member) string {
-	voters, alive := 0, 0
+	voters := 0
+	alive := 0
 	for _, m := range members {
 		if m.Role == "voter" || m.Role == "leader" {
 			voters++
@@ -145,13 +146,16 @@ func repairOutlook(c *Cluster, members []Member) string {
 	if c.Changes > 0 {
 		return ": resync in progress"
 	}
-	left, name, alive := uint64(0), "", 0
+	left := uint64(0)
+	name := ""
+	alive := 0
 	for _, m := range members {
 		switch {
 		case m.Alive:
 			alive++
 		case m.Since < c.Grace && c.Grace-m.Since > left:
-			left, name = c.Grace-m.Since, m.Name
+			left = c.Grace - m.Since
+			name = m.Name
 		}
 	}
 	if name == "" || alive < 2 || c.Leader == "" {
@@ -187,7 +191,8 @@ func warns(kind string) func(Listener) bool {
 
 func (d *diagnosis) workers(workers []Worker, members []Member, routing *RoutingSummary) {
 	for _, check := range workerChecks {
-		affected, explained := 0, 0
+		affected := 0
+		explained := 0
 		for _, w := range workers {
 			for rank, l := range w.Listeners {
 				if check.applies(l) {

@@ -31,7 +31,8 @@ func (d *Deadline) Waited(now time.Time) time.Duration { return now.Sub(d.began)
 // Shorten leaves at most the given time without pressure.
 func (d *Deadline) Shorten(now time.Time, left time.Duration) {
 	if soon := now.Add(left); soon.Before(d.due) {
-		d.due, d.checked = soon, now
+		d.due = soon
+		d.checked = now
 	}
 }
 

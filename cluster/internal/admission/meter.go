@@ -36,13 +36,16 @@ func (m *Meter) OnBatch(now, stamp time.Duration) (late bool) {
 		m.base = offset - min(m.age, now-m.through)
 	}
 	m.age = max(0, min(offset-m.base, now-m.drained))
-	m.stamp, m.base, m.through = stamp, offset-m.age, max(m.through, now-m.age)
+	m.stamp = stamp
+	m.base = offset - m.age
+	m.through = max(m.through, now-m.age)
 	return m.age >= CurrentWithin
 }
 
 // OnDrained records that all that the publisher sent before the given time has been read.
 func (m *Meter) OnDrained(at time.Duration) {
-	m.through, m.drained = max(m.through, at), max(m.drained, at)
+	m.through = max(m.through, at)
+	m.drained = max(m.drained, at)
 }
 
 // Drained returns the latest time given to OnDrained.
@@ -80,7 +83,9 @@ type Trend struct {
 // OnBatch records the age of a late batch.
 func (t *Trend) OnBatch(now, age time.Duration) {
 	if t.since == 0 || (age-t.age).Abs() > CurrentWithin/2+(now-t.since)/maxSlew {
-		t.age, t.since, t.changes = age, now, t.changes+1
+		t.age = age
+		t.since = now
+		t.changes++
 	}
 }
 

@@ -112,8 +112,10 @@ func (h *History) At(now time.Time) (p Pressure) {
 	if within(h.late, causeFor) {
 		p.Cause = h.cause
 	}
-	p.Unread, p.DiskStalled = within(h.unreadAt, levelFor), within(h.disk, levelFor)
-	p.Queued, p.Sidelined = within(h.queued, causeFor), within(h.sidelined, levelFor)
+	p.Unread = within(h.unreadAt, levelFor)
+	p.DiskStalled = within(h.disk, levelFor)
+	p.Queued = within(h.queued, causeFor)
+	p.Sidelined = within(h.sidelined, levelFor)
 	p.Shared = p.Level > Clear || within(h.peer, levelFor)
 	p.Strained = within(h.levels[Behind], MaxExtension) || within(h.peer, MaxExtension)
 	p.ResyncWaited = within(h.resyncWaited, causeFor)

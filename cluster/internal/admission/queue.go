@@ -85,7 +85,8 @@ func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Sample {
 			if s.Lag >= s.turnLag {
 				s.yielded = now
 			}
-			s.turnAt, s.turnLag = now, s.Lag
+			s.turnAt = now
+			s.turnLag = s.Lag
 		}
 	}
 	slices.SortStableFunc(streams, func(a, b *Stream) int {
@@ -105,10 +106,13 @@ func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Sample {
 		case s.State == Admitted:
 			continue
 		case !s.Urgent && (turns <= 0 || s.FailsOver && s.Lag < awaitFailover):
-			s.State, level = Paused, max(level, Behind)
+			s.State = Paused
+			level = max(level, Behind)
 			continue
 		case s.State == Paused:
-			s.State, s.turnAt, s.turnLag = CatchingUp, now, s.Lag
+			s.State = CatchingUp
+			s.turnAt = now
+			s.turnLag = s.Lag
 		}
 		turns--
 	}
@@ -134,7 +138,8 @@ func (s *Stream) priority() time.Duration {
 // pauseLate pauses some of the admitted streams that are late, beginning with the last. It reports whether any is late.
 func (q *Queue) pauseLate(now time.Duration, elapsed float64, streams []*Stream, load Load) (Level, bool) {
 	all := float64(load.Streams)
-	admitted, late := all, 0.0
+	admitted := all
+	late := 0.0
 	for _, s := range streams {
 		if s.State != Admitted {
 			admitted--

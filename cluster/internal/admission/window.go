@@ -8,8 +8,9 @@ import (
 const (
 	// Bulk data is acknowledged promptly within promptAck, of which the receiver waits ackDelay, and late after lateAck.
 	// Queries queue behind it, and their default deadline is 100 ms.
-	promptAck, lateAck = 36 * time.Millisecond, 48 * time.Millisecond
-	ackDelay           = 25 * time.Millisecond
+	promptAck = 36 * time.Millisecond
+	lateAck   = 48 * time.Millisecond
+	ackDelay  = 25 * time.Millisecond
 )
 
 // MinWindow is the bytes that may always be in flight.

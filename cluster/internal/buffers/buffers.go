@@ -113,7 +113,8 @@ func (b *Buffer) Grow(ctx context.Context, n int) error {
 }
 
 func (b *Buffer) grow(n int64, queue bool) bool {
-	p, free := b.pool, b.pool.free()
+	p := b.pool
+	free := b.pool.free()
 	if !queue {
 		free = min(free/4, maxOptional)
 	}
@@ -129,7 +130,8 @@ func (b *Buffer) grow(n int64, queue bool) bool {
 	if !exempt && p.held+n > free {
 		return false
 	}
-	b.size, p.held = b.size+n, p.held+n
+	b.size += n
+	p.held += n
 	return true
 }
 
@@ -140,7 +142,8 @@ func (b *Buffer) Advance(n int) {
 	defer p.mu.Unlock()
 	p.moved[b.kind] += n
 	if p.moved[b.kind] >= Piece {
-		p.moved[b.kind], p.advanced[b.kind] = 0, time.Now()
+		p.moved[b.kind] = 0
+		p.advanced[b.kind] = time.Now()
 	}
 }
 
@@ -157,7 +160,8 @@ func (b *Buffer) Release() {
 	if b.size > Piece {
 		p.addGarbage(b.size)
 	}
-	b.size, p.held = 0, p.held-b.size
+	p.held -= b.size
+	b.size = 0
 }
 
 // addGarbage schedules or postpones a collection. The caller holds mu.
@@ -165,7 +169,8 @@ func (p *Pool) addGarbage(n int64) {
 	p.garbage += n
 	postponed := p.collect != nil && p.collect.Stop()
 	if postponed || p.garbage >= collectFrom {
-		p.garbage, p.collect = 0, time.AfterFunc(collectAfter, debug.FreeOSMemory)
+		p.garbage = 0
+		p.collect = time.AfterFunc(collectAfter, debug.FreeOSMemory)
 	}
 }
 

@@ -27,9 +27,10 @@ const (
 	requestLifetime = 2 * time.Second
 	// The delay between dumps of other workers starts at minDumpDelay, and doubles up to MaxDumpDelay while
 	// the dumps resolve nothing. Dumping takes at most 1/dumpDuty of the time.
-	minDumpDelay, MaxDumpDelay = 250 * time.Millisecond, 30 * time.Second
-	dumpDuty                   = 20
-	dumpTimeout                = 5 * time.Second
+	minDumpDelay = 250 * time.Millisecond
+	MaxDumpDelay = 30 * time.Second
+	dumpDuty     = 20
+	dumpTimeout  = 5 * time.Second
 	// SalvageTimeout bounds how long the clearing of a slot waits for its dump.
 	SalvageTimeout = 500 * time.Millisecond
 )
@@ -85,7 +86,8 @@ type dumpRequest struct {
 // NewHealer returns a Healer that ignores all requests until it runs.
 func NewHealer() *Healer {
 	h := &Healer{salvage: make(chan dumpRequest, 64), wake: [2]chan struct{}{make(chan struct{}, 1), make(chan struct{}, 1)}}
-	h.mu.requests, h.mu.prompts = map[*write.Slot]chainRequest{}, map[indexer.GroupID]uint64{}
+	h.mu.requests = map[*write.Slot]chainRequest{}
+	h.mu.prompts = map[indexer.GroupID]uint64{}
 	return h
 }
 
@@ -223,7 +225,8 @@ type dumpSchedule struct {
 
 // dumpPeers searches the other slots of a group for the wanted hashes, by dumping one slot at a time.
 func (h *Healer) dumpPeers(ctx context.Context, deps Deps) {
-	schedules, turns := map[uint64]dumpSchedule{}, map[indexer.GroupID]int{}
+	schedules := map[uint64]dumpSchedule{}
+	turns := map[indexer.GroupID]int{}
 	for requests := h.next(ctx, h.wake[1]); requests != nil; requests = h.next(ctx, h.wake[1]) {
 		maps.DeleteFunc(schedules, func(_ uint64, s dumpSchedule) bool { return time.Since(s.at) > 2*MaxDumpDelay })
 		i := slices.IndexFunc(requests, func(r chainRequest) bool {
@@ -239,7 +242,8 @@ func (h *Healer) dumpPeers(ctx context.Context, deps Deps) {
 		for _, r := range requests {
 			wanted = append(wanted, r.wanted...)
 		}
-		began, unknown := time.Now(), h.unknown(wanted)
+		began := time.Now()
+		unknown := h.unknown(wanted)
 		if len(peers) > 0 {
 			turns[group]++
 			peer := dumpRequest{group: group, rank: peers[turns[group]%len(peers)], deadline: time.Now().Add(dumpTimeout)}
