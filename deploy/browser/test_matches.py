@@ -33,3 +33,18 @@ class MatchesTest(BrowserTest):
         page.get_by_role("link", name="Overview").click()
         expect(page.locator("#totals")).to_contain_text("Blocks matched")
         self.check_layout(page, "matches-overview")
+
+    def test_each_deployment_has_its_state(self) -> None:
+        url = self.cluster.start("n1")
+        wait_for("the node", lambda: call(url + "/status")["ready"])
+        page = self.open(url, "#routing")
+        deployments = [
+            {"name": "chat", "choice": "kvcluster", "served_by": "kvcluster", "fallback": "alive", "role": "serving"},
+            {"name": "code", "served_by": "none", "fallback": "none", "role": "shadow", "failure": HTML},
+        ]
+        call(url + "/routing/report", {"name": "qs-1", "kind": "dynamo", "number": 1, "deployments": deployments})
+        rows = page.locator("#deployments tbody tr")
+        expect(rows.filter(has_text="chat").locator("td")).to_have_text(["chat", "kvcluster", "alive", "qs-1: serving", "ok"])
+        expect(rows.filter(has_text="code").locator("td")).to_have_text(["code", "no indexer", "none", "qs-1: shadow", "requests fail"])
+        expect(page.locator("#problems")).to_contain_text(HTML)
+        self.check_layout(page, "deployments")

@@ -31,7 +31,7 @@ no leader: registrations and repairs need a quorum of voters
 1 partition unavailable: responses are partial; restart a dead owner (see kvcluster shards)
 this node's shard map may be outdated: responses are stale until it reaches a leader
 2 workers lost events and kept old blocks: scores may be too high or too low; reset the engine's cache
-1 worker cleared after lost events: scores may be too low; check the replay endpoint and buffer
+1 worker cleared after lost events: scores may be too low; restart any dead nodes, or check the replay endpoint and buffer
 1 worker lost blocks to the memory limit: scores may be too low; add memory or nodes
 1 worker with a failed stream: correct the endpoint
 1 worker with no publisher: start the engine, or unregister it

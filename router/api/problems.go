@@ -170,7 +170,7 @@ var workerChecks = []struct {
 	applies              func(Listener) bool
 }{
 	{"degraded", Critical, "lost events and kept old blocks: scores may be too high or too low; reset the engine's cache", warns("degraded")},
-	{"events_lost", Critical, "cleared after lost events: scores may be too low; check the replay endpoint and buffer", warns("events_lost")},
+	{"events_lost", Critical, "cleared after lost events: scores may be too low; restart any dead nodes, or check the replay endpoint and buffer", warns("events_lost")},
 	{"memory_limit", Critical, "lost blocks to the memory limit: scores may be too low", func(l Listener) bool { return l.Stats().RecentlyShed }},
 	{"failed", Critical, "with a failed stream: correct the endpoint", func(l Listener) bool { return l.Status == "failed" }},
 	{"paused", Critical, "with a paused stream", func(l Listener) bool { return l.Status == "paused" }},

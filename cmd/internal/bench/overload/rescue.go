@@ -71,12 +71,14 @@ func afterRecoveryLimit(phase limited.Timeline) limited.Timeline {
 	return phase[first:]
 }
 
-// exactShare returns the share of the probes that were exact and unmarked.
+// exactShare returns the share of the probes that were exact and unmarked, without the seconds that a stall excuses.
 func exactShare(phase limited.Timeline) float64 {
 	exact, total := 0, 0
 	for _, s := range phase {
-		exact += s.Exact
-		total += s.Total()
+		if !s.Excused() {
+			exact += s.Exact
+			total += s.Total()
+		}
 	}
 	return float64(exact) / float64(max(1, total))
 }
