@@ -6,9 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 // batcher combines concurrent commands into log entries. Commands that are submitted while an entry is
@@ -17,7 +15,6 @@ import (
 type batcher struct {
 	propose func(ctx context.Context, c state.Command) (state.Result, error) // immutable
 	run     func(fn func(ctx context.Context))                               // starts fn on a goroutine that ends with the node; immutable
-	load    *admission.Node                                                  // nil on a standalone node; immutable
 	mu      struct {
 		sync.Mutex
 		waiting []pendingCommand // commands not yet proposed, in order
@@ -46,10 +43,6 @@ const (
 	burstSize  = 10
 	burstDelay = 25 * time.Millisecond
 )
-
-// overloadDelay follows every entry while a node is behind, because that node must store and apply each one.
-// All nodes end it together, so that their entries share a write, a view and a plan.
-const overloadDelay = 300 * time.Millisecond
 
 // submit proposes a command, possibly in a batch, and waits for the outcome. If ctx ends first, the command
 // may still be applied.
@@ -84,10 +77,7 @@ func (b *batcher) flush(ctx context.Context) {
 			return
 		}
 		b.proposeBatch(ctx, all)
-		switch {
-		case b.load != nil && b.load.Pressure().Shared:
-			time.Sleep(transport.UntilNextRound(time.Now(), overloadDelay))
-		case n >= burstSize:
+		if n >= burstSize {
 			time.Sleep(burstDelay)
 		}
 	}

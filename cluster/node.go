@@ -138,7 +138,6 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	n.purged.slots = map[catalog.Retired]bool{}
 	n.runCtx, n.end = context.WithCancel(context.Background())
 	n.batcher.propose, n.batcher.run = deps.Log.Propose, commands{n}.run
-	n.batcher.load = cfg.Ingest.Admission
 	deps.Log.Subscribe(n.onView)
 	n.cfg.Ingest.Layout = shard.Layout{Partitions: n.View().Cluster.Partitions}
 	newWriter := func() indexer.Writer { return sink.Local{CompleteWriter: adapt.Writer(deps.Index.NewWriter())} }

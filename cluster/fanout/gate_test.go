@@ -56,11 +56,11 @@ func TestEachThrottleCountsUnderItsCause(t *testing.T) {
 		},
 		"copy_rate": func(ctx context.Context, rs *resync) error {
 			rs.f.pacer.rate = 1
-			return rs.awaitPace(ctx, &workerState{}, 100)
+			return rs.awaitPace(ctx, 100)
 		},
 		"cpu": func(ctx context.Context, rs *resync) error {
 			rs.f.pacer.rested = time.Now().Add(time.Hour)
-			return rs.awaitPace(ctx, &workerState{}, 100)
+			return rs.awaitPace(ctx, 100)
 		},
 		"network": func(ctx context.Context, rs *resync) error {
 			rs.sess.resyncs.OnSend(0, 1, 2*admission.MinWindow)

@@ -59,17 +59,14 @@ func (rs *resync) awaitApplied(ctx context.Context, w *workerState) error {
 }
 
 // awaitPace blocks until the given bytes of a dump may be sent.
-func (rs *resync) awaitPace(ctx context.Context, w *workerState, bytes int) error {
+func (rs *resync) awaitPace(ctx context.Context, bytes int) error {
 	f := rs.f
 	if delay := f.pacer.reserve(time.Now(), bytes); delay > 0 {
 		if err := f.gate.wait(waitCopyRate, func() error { return transport.Sleep(ctx, delay) }); err != nil {
 			return err
 		}
 	}
-	return f.gate.wait(waitCPU, func() error {
-		w.steps.Advance(ctx, bytes)
-		return f.pacer.yield(ctx, bytes)
-	})
+	return f.gate.wait(waitCPU, func() error { return f.pacer.yield(ctx, bytes) })
 }
 
 // ackTimeout is how long a resync with a full window waits for an acknowledgement before it fails.
@@ -99,20 +96,4 @@ func (rs *resync) awaitAck(ctx context.Context, changed <-chan struct{}) error {
 	case <-timer.C:
 		return errStalled
 	}
-}
-
-// drainTimeout bounds how long a slow target prolongs a rest.
-const drainTimeout = 100 * time.Millisecond
-
-// rest pauses after a resync, at least until it has left the NIC. One that fits into the window ends before it is
-// sent, so a pause in proportion to its duration would keep the NIC full.
-func (rs *resync) rest(ctx context.Context, delay time.Duration) {
-	until := time.Now().Add(delay)
-	if !rs.target.self() {
-		draining, cancel := context.WithTimeout(ctx, drainTimeout)
-		defer cancel()
-		_ = rs.awaitWindow(draining, admission.MinWindow) // the next resync detects a failed target
-	}
-	// The worker sees a cancellation.
-	_ = rs.f.gate.wait(waitPressure, func() error { return transport.Sleep(ctx, time.Until(until)) })
 }

@@ -24,11 +24,7 @@ func (f *Fanout) worker(ctx context.Context, work <-chan resyncNeed) {
 				return
 			}
 			if rs := n.s.beginResync(f.table.Load(), n.to, time.Now()); rs != nil {
-				began := time.Now()
 				rs.done(rs.run(ctx, w))
-				if delay := f.cfg.Admission.ResyncDelay(time.Since(began)); delay > 0 {
-					rs.rest(ctx, delay)
-				}
 			}
 			f.cfg.Admission.Release(admission.Resync)
 			n.to.activeResyncs.Add(-1)
@@ -45,7 +41,6 @@ type workerState struct {
 	f     *Fanout
 	local indexer.Writer // writes local replicas; created on first use
 	build indexer.FrameBuilder
-	steps admission.Steps // of the current resync
 }
 
 func (w *workerState) writer() indexer.Writer {
@@ -59,7 +54,6 @@ func (w *workerState) writer() indexer.Writer {
 func (rs *resync) run(ctx context.Context, w *workerState) error {
 	rs.memory = rs.f.cfg.Admission.Buffers.Open(buffers.Resync)
 	defer rs.memory.Release()
-	w.steps = rs.f.cfg.Admission.BeginSteps()
 	var dump map[indexer.PartitionID]copywire.Copy
 	if rs.from != freeOnly {
 		var err error
@@ -103,7 +97,7 @@ func (rs *resync) sendContent(ctx context.Context, w *workerState, p indexer.Par
 			}
 			first = false
 		}
-		if err := errors.Join(rs.awaitPace(ctx, w, 8*len(fr)), rs.check()); err != nil {
+		if err := errors.Join(rs.awaitPace(ctx, 8*len(fr)), rs.check()); err != nil {
 			return err
 		}
 		rs.memory.Advance(8 * len(fr))

@@ -16,7 +16,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/sink"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -100,21 +99,10 @@ func (l *loop) start() {
 	l.tick()
 }
 
-// scarcePace is how often a busy loop reads while the cluster lacks CPU. Fewer wake-ups, here and at the owners, leave
-// time for backlogs and resyncs. It is a multiple of the links' periods.
-const scarcePace = 40 * time.Millisecond
-
 // followLinks paces a busy loop to the period at which the writer sends batched frames to other nodes. Reading
 // more often would wake the node without making the other replicas more current.
 func (l *loop) followLinks() {
 	l.tl.SetPace(func() time.Duration {
-		p := l.cfg.Admission.Pressure()
-		if p.ScarceCPU && p.Level == admission.Clear {
-			return scarcePace
-		}
-		if p.Shared && p.Level == admission.Clear {
-			return 2 * l.w.GatherPeriod() // each message wakes the node that is behind
-		}
 		if !l.pollDue.IsZero() { // a failover or handover is in progress
 			return 0
 		}

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -168,11 +167,7 @@ func (l *loop) poll() {
 	l.reportPurges()
 	l.pollDue = time.Time{}
 	if len(l.watched)+len(l.purges) > 0 {
-		every := pollEvery
-		if l.cfg.Admission.Pressure().Shared { // responses are marked anyway
-			every = admission.StepEvery
-		}
-		l.pollDue = now.Add(every)
-		l.tl.AfterFunc(every, l.poll)
+		l.pollDue = now.Add(pollEvery)
+		l.tl.AfterFunc(pollEvery, l.poll)
 	}
 }

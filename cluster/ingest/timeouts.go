@@ -112,7 +112,7 @@ func (st *stream) tick(now time.Time) {
 		st.probeWait = cfg.ProbeAfter
 		st.probeDelay = l.jitter(cfg.ProbeAfter)
 	case st.flow.Watched() || cfg.Admission.Pressure().Unread: // a replay would send its backlog a second time
-	case l.probes >= min(probesPerTick, l.intake.Limit(admission.Probe)):
+	case l.probes >= probesPerTick:
 	case st.NeedsCheck():
 		l.probes++
 		st.checkAt = time.Time{}

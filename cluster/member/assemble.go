@@ -115,7 +115,6 @@ func (m *Member) newOwner() (*owner.Owner, error) {
 		Links:     m.hub,
 		Broken:    m.peers.RequestResync,
 		Buffers:   &m.admission.Buffers,
-		Admission: &m.admission,
 		DumpBytes: peers.MaxDump,
 		Logger:    m.cfg.Logger,
 		FlushLocal: func(ctx context.Context, g indexer.GroupID, s indexer.Slot) error {

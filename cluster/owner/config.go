@@ -64,7 +64,7 @@ type Config struct {
 	DumpBytes int64
 	// Buffers admits the memory of dumps; nil = unlimited.
 	Buffers *buffers.Pool
-	// Admission delays the dumps for resyncs while CPU is scarce; nil = never.
+	// Admission has no effect. It remains for programs that set it.
 	Admission *admission.Node
 	// DumpTTL is how long a dump is retained after it was created or last requested (default 30 s).
 	DumpTTL time.Duration
@@ -100,7 +100,6 @@ func (c Config) withDefaults() Config {
 	c.MaxDumps = cmp.Or(c.MaxDumps, 64)
 	c.DumpBytes = cmp.Or(c.DumpBytes, 256<<20)
 	c.Buffers = cmp.Or(c.Buffers, new(buffers.Pool))
-	c.Admission = cmp.Or(c.Admission, new(admission.Node))
 	c.DumpTTL = cmp.Or(c.DumpTTL, 30*time.Second)
 	c.Checkpoint = cmp.Or(c.Checkpoint, 1<<20)
 	if c.Logger == nil {

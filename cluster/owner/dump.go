@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/link"
@@ -206,13 +205,6 @@ func (w *sessionWorker) fence(ctx context.Context, m *copywire.Message) error {
 	switch c, err := w.o.capture(ctx, m.SlotLife, w.o.observe(m.SlotLife, m.Partitions)); {
 	case err != nil:
 		finish(nil, err)
-	case c.Blocks()*buffers.Encoding > admission.SpareStep && w.o.cfg.Admission.Pressure().ScarceCPU:
-		w.dumping.Go(func() {
-			w.o.cfg.Admission.AwaitSpareCPU(ctx)
-			bytes, err := w.o.dump(ctx, c, false)
-			w.o.cfg.Admission.AwaitSpareCPU(ctx) // sending costs about as much again
-			finish(bytes, err)
-		})
 	case c.Blocks()*buffers.Encoding <= buffers.Piece:
 		finish(w.o.dump(ctx, c, false))
 	default: // the session carries other streams too

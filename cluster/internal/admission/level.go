@@ -52,7 +52,6 @@ type Work uint8
 const (
 	CatchUp  Work = iota // reading the backlog of a late stream
 	Replay               // a replay that a stream waits for
-	Probe                // a replay request that no stream waits for
 	Adoption             // fetching a slot from its owners
 	Resync               // rebuilding a replica
 	numWork
@@ -65,9 +64,9 @@ const Unlimited = math.MaxInt32
 // at least one, so that a node that stays full still makes progress.
 func (l Level) Limits() [numWork]int {
 	return [...][numWork]int{
-		Clear:   {CatchUp: 4, Replay: Unlimited, Probe: Unlimited, Adoption: 4, Resync: Unlimited},
-		Behind:  {CatchUp: 4, Replay: 4, Probe: 1, Adoption: 4, Resync: 1},
-		Full:    {CatchUp: 1, Replay: 2, Probe: 0, Adoption: 2, Resync: 1},
-		Starved: {CatchUp: 0, Replay: 1, Probe: 0, Adoption: 1, Resync: 1},
+		Clear:   {CatchUp: 4, Replay: Unlimited, Adoption: 4, Resync: Unlimited},
+		Behind:  {CatchUp: 4, Replay: 4, Adoption: 4, Resync: 1},
+		Full:    {CatchUp: 1, Replay: 2, Adoption: 2, Resync: 1},
+		Starved: {CatchUp: 0, Replay: 1, Adoption: 1, Resync: 1},
 	}[l]
 }

@@ -10,19 +10,12 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 )
 
-// resyncRest is the pause after a resync in a strained cluster, over its duration. Every node may be resyncing
-// to the same target, or from the same source.
-const resyncRest = 3
-
 // Node is the admission state that the components of one node share. The zero value is clear. It is safe for
 // concurrent use.
 type Node struct {
 	Buffers buffers.Pool // the memory of transfers
 
 	history atomic.Pointer[History] // nil until the first evidence; replaced under mu
-
-	makeProbing sync.Once
-	probing     chan struct{} // holds a token while AwaitSpareCPU tests
 
 	mu      sync.Mutex
 	running [numWork]int
@@ -49,16 +42,6 @@ func (n *Node) Pressure() Pressure {
 		return h.At(time.Now())
 	}
 	return Pressure{}
-}
-
-// ResyncDelay returns how long a resync keeps its permit after it has run for the given time. In a strained cluster,
-// resyncs run one at a time and pause in between, so that they do not put a node behind again. A stalled resync
-// does not delay the next for long.
-func (n *Node) ResyncDelay(took time.Duration) time.Duration {
-	if !n.Pressure().Strained {
-		return 0
-	}
-	return min(resyncRest*took, levelFor)
 }
 
 // Acquire waits for a permit, in order of arrival. Unless it fails, the caller must call Release. A permit is
@@ -94,7 +77,7 @@ func (n *Node) Release(w Work) {
 
 func (n *Node) grantLocked(w Work) {
 	p := n.Pressure()
-	if w == Resync && (p.Strained || p.ScarceCPU) {
+	if w == Resync && p.Strained { // every node may be resyncing to the one that has just caught up, or from it
 		p.Level = max(p.Level, Behind)
 	}
 	for limit := p.Level.Limits()[w]; len(n.waiting[w]) > 0 && n.running[w] < limit; n.running[w]++ {

@@ -58,15 +58,22 @@ func TestPermitsFollowTheLevel(t *testing.T) {
 	})
 }
 
-func TestResyncsStaySlowAfterAnOverload(t *testing.T) {
+func TestResyncsTakeTurnsAfterAnOverload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var n Node
 		n.Observe(Sample{PeerBehind: true})
-		for _, want := range []time.Duration{resyncRest * time.Millisecond, 0} {
-			time.Sleep(MaxExtension / 2)
-			if got := n.ResyncDelay(time.Millisecond); got != want {
-				t.Errorf("delay %v, want %v", got, want)
-			}
+		acquire := func() bool {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+			defer cancel()
+			return n.Acquire(ctx, Resync) == nil
+		}
+		time.Sleep(MaxExtension / 2)
+		if !acquire() || acquire() {
+			t.Error("not exactly one resync runs")
+		}
+		time.Sleep(MaxExtension / 2)
+		if !acquire() {
+			t.Error("resyncs still take turns")
 		}
 	})
 }

@@ -21,17 +21,15 @@ const (
 
 // Sample is what a loop or the member observes at one moment. Only Queued may rest on the difference of two clocks alone.
 type Sample struct {
-	Streams      Level         // the result of Queue.Step
-	Late         bool          // admitted streams, or half of the links, deliver late
-	Repaying     bool          // a notable share of the streams is catching up
-	Unread       bool          // input waits inside this process
-	Queued       bool          // a message or timer seemed to wait, if only briefly. It never raises the level.
-	LinkDelay    time.Duration // that most links have
-	DiskStalled  bool
-	Sidelined    bool // the node must lose its streams, but serves replicas, whose frames need its card
-	PeerBehind   bool // a member that is not quarantined has paused streams
-	PeerLacksCPU bool // that is their cause, or a resync at that member waits for CPU
-	ResyncWaited bool // for spare CPU, which is therefore still scarce
+	Streams     Level         // the result of Queue.Step
+	Late        bool          // admitted streams, or half of the links, deliver late
+	Repaying    bool          // a notable share of the streams is catching up
+	Unread      bool          // input waits inside this process
+	Queued      bool          // a message or timer seemed to wait, if only briefly. It never raises the level.
+	LinkDelay   time.Duration // that most links have
+	DiskStalled bool
+	Sidelined   bool // the node must lose its streams, but serves replicas, whose frames need its card
+	PeerBehind  bool // a member that is not quarantined has paused streams
 }
 
 // Pressure is the one state that admission, marks, failure detection and the status read.
@@ -40,19 +38,16 @@ type Pressure struct {
 	// Cause is why the node was late within causeFor, or "". While it is set, a missed response proves no failure.
 	Cause                          Cause
 	Unread, DiskStalled, Sidelined bool // see Sample
-	// Shared is set while this node or a peer is behind, and Strained for MaxExtension afterwards.
-	Shared, Strained     bool
-	ScarceCPU            bool // within MaxExtension, a lack of CPU has caused strain or delayed a resync
-	Queued, ResyncWaited bool // within causeFor; see Sample
+	Queued                         bool // within causeFor; see Sample
+	Strained                       bool // within MaxExtension, this node or a peer was behind
 }
 
 // History is when each kind of evidence was last observed. The zero value has observed none.
 type History struct {
-	levels                                   [Starved + 1]time.Time
-	late, disk, peer, queued, cpu, sidelined time.Time
-	resyncWaited                             time.Time
-	unreadSince, unreadAt                    time.Time // the latest period of unread input
-	cause                                    Cause
+	levels                              [Starved + 1]time.Time
+	late, disk, peer, queued, sidelined time.Time
+	unreadSince, unreadAt               time.Time // the latest period of unread input
+	cause                               Cause
 }
 
 // Step returns the history after a sample.
@@ -74,9 +69,6 @@ func (h History) Step(now time.Time, s Sample) History {
 	if s.Queued {
 		h.queued = now
 	}
-	if s.ResyncWaited {
-		h.resyncWaited = now
-	}
 	if s.DiskStalled {
 		h.disk = now
 	}
@@ -85,9 +77,6 @@ func (h History) Step(now time.Time, s Sample) History {
 	}
 	if s.PeerBehind {
 		h.peer = now
-	}
-	if s.PeerLacksCPU || s.ResyncWaited || level > Clear && h.cause == CPU {
-		h.cpu = now
 	}
 	for l := Behind; l <= level; l++ {
 		h.levels[l] = now
@@ -116,9 +105,6 @@ func (h *History) At(now time.Time) (p Pressure) {
 	p.DiskStalled = within(h.disk, levelFor)
 	p.Queued = within(h.queued, causeFor)
 	p.Sidelined = within(h.sidelined, levelFor)
-	p.Shared = p.Level > Clear || within(h.peer, levelFor)
 	p.Strained = within(h.levels[Behind], MaxExtension) || within(h.peer, MaxExtension)
-	p.ResyncWaited = within(h.resyncWaited, causeFor)
-	p.ScarceCPU = within(h.cpu, MaxExtension)
 	return p
 }

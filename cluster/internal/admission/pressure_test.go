@@ -47,9 +47,9 @@ func TestPressureEnds(t *testing.T) {
 	var h History
 	last := sustain(&h, start, time.Second, Sample{Streams: Full, Late: true, Unread: true, DiskStalled: true})
 	for after, want := range map[time.Duration]Pressure{
-		levelFor - 1: {Level: Full, Cause: CPU, Unread: true, DiskStalled: true, Shared: true, Strained: true, ScarceCPU: true},
-		levelFor:     {Cause: CPU, Strained: true, ScarceCPU: true},
-		causeFor:     {Strained: true, ScarceCPU: true},
+		levelFor - 1: {Level: Full, Cause: CPU, Unread: true, DiskStalled: true, Strained: true},
+		levelFor:     {Cause: CPU, Strained: true},
+		causeFor:     {Strained: true},
 		MaxExtension: {},
 	} {
 		if got := h.At(last.Add(after)); got != want {

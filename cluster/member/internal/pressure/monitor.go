@@ -120,12 +120,11 @@ func (m *Monitor) Run(ctx context.Context) error {
 
 func (m *Monitor) ownNotice(now time.Time) notice {
 	return notice{
-		Boot:         m.deps.Boot,
-		Overloaded:   m.UnderPressure(),
-		Adopting:     m.AdoptedSince(now.Add(-2 * renewEvery)),
-		ResyncWaited: m.own.Pressure().ResyncWaited,
-		Backlogs:     m.appendOwnBacklogs(nil, now),
-		Cleared:      m.node().Ingest().AppendCleared(nil),
+		Boot:       m.deps.Boot,
+		Overloaded: m.UnderPressure(),
+		Adopting:   m.AdoptedSince(now.Add(-2 * renewEvery)),
+		Backlogs:   m.appendOwnBacklogs(nil, now),
+		Cleared:    m.node().Ingest().AppendCleared(nil),
 	}
 }
 

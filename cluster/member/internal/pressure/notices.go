@@ -29,13 +29,12 @@ const (
 
 // notice is the request of methodBehind. It replaces the sender's previous one.
 type notice struct {
-	Boot         uint64 // the sender's boot ID
-	Number       uint64 // orders the notices of that process
-	Backlogs     []cluster.Backlog
-	Cleared      []ingest.Cleared
-	Overloaded   bool // see State.UnderPressure
-	Adopting     bool // see State.Adopting
-	ResyncWaited bool `msgpack:",omitempty"` // see admission.Sample
+	Boot       uint64 // the sender's boot ID
+	Number     uint64 // orders the notices of that process
+	Backlogs   []cluster.Backlog
+	Cleared    []ingest.Cleared
+	Overloaded bool // see State.UnderPressure
+	Adopting   bool // see State.Adopting
 
 	// The receiver sets these. They are not encoded.
 	peer     string
@@ -46,12 +45,8 @@ func (x *notice) paused() bool {
 	return slices.ContainsFunc(x.Backlogs, func(b cluster.Backlog) bool { return b.Paused > 0 })
 }
 
-func (x *notice) lacksCPU() bool {
-	return slices.ContainsFunc(x.Backlogs, func(b cluster.Backlog) bool { return b.Cause == ingest.CPU })
-}
-
 func (x *notice) empty() bool {
-	return len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded && !x.Adopting && !x.ResyncWaited
+	return len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded && !x.Adopting
 }
 
 // sameMarks reports whether two notices mark the same responses.
@@ -82,7 +77,7 @@ func (n *notices) add(peer string, x notice) {
 	maps.DeleteFunc(n.latest, func(_ string, o notice) bool { return x.received.Sub(o.received) > noticeTTL })
 	var active []notice
 	for _, o := range n.latest {
-		if len(o.Backlogs)+len(o.Cleared) > 0 || o.ResyncWaited {
+		if len(o.Backlogs)+len(o.Cleared) > 0 {
 			active = append(active, o)
 		}
 	}

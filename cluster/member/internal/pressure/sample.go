@@ -32,9 +32,7 @@ func (m *Monitor) sample(overdue time.Duration) {
 	for x := range m.notices.valid {
 		if x.paused() && !r.isolated[x.peer] {
 			s.PeerBehind = true
-			s.PeerLacksCPU = s.PeerLacksCPU || x.lacksCPU()
 		}
-		s.PeerLacksCPU = s.PeerLacksCPU || x.ResyncWaited
 	}
 	m.own.Observe(s)
 

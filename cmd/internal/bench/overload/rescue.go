@@ -31,44 +31,31 @@ func (t *trial) joinThree(watch func(event string) error) error {
 	return errors.Join(err, stopProfiles())
 }
 
-// awaitRest watches a cluster until maxRestSeconds, and then for quietSeconds. It ends earlier only if both of its
-// checks pass and the load is balanced, because no stream has a reason to move then.
+// awaitRest watches a cluster until maxRestSeconds after an event, and then for quietSeconds.
 func (t *trial) awaitRest(event string) error {
 	from := t.Note("%s", event)
 	rested := from // the first sample after the latest move
-	for {
+	for t.Timeline[from:].Seconds() < maxRestSeconds+quietSeconds {
 		if err := t.Run(1); err != nil {
 			return err
 		}
 		if t.Timeline.Tail(2).StreamsMoved() || t.Settled() != nil {
 			rested = len(t.Timeline)
 		}
-		phase := t.Timeline[from:]
-		quiet := len(t.Timeline)-rested >= quietSeconds
-		done := phase.Seconds() >= maxRestSeconds+quietSeconds
-		if !done && quiet && phase.Seconds() >= maxRecoverySeconds+quietSeconds && exactShare(afterRecoveryLimit(phase)) >= minExact {
-			_, done = t.balance()
-		}
-		if done {
-			t.result.checkRest(event, phase, t.Timeline[from:rested])
-			return nil
-		}
 	}
+	t.result.checkRest(event, t.Timeline[from:], t.Timeline[from:rested])
+	return nil
 }
 
 // checkRest checks the phase after an event. moving is its part until the last move.
 func (r *result) checkRest(event string, phase, moving limited.Timeline) {
-	share := exactShare(afterRecoveryLimit(phase))
-	r.add("exact", share >= minExact, "%s: from %d s on, %.1f %% of the responses are exact and unmarked", event, maxRecoverySeconds, 100*share)
-	r.add("rest", moving.Seconds() <= maxRestSeconds, "streams or replicas moved until %.0f s", moving.Seconds())
-}
-
-func afterRecoveryLimit(phase limited.Timeline) limited.Timeline {
 	first := 0
 	for first < len(phase) && phase[:first].Seconds() < maxRecoverySeconds {
 		first++
 	}
-	return phase[first:]
+	share := exactShare(phase[first:])
+	r.add("exact", share >= minExact, "%s: from %d s on, %.1f %% of the responses are exact and unmarked", event, maxRecoverySeconds, 100*share)
+	r.add("rest", moving.Seconds() <= maxRestSeconds, "streams or replicas moved until %.0f s", moving.Seconds())
 }
 
 // exactShare returns the share of the probes that were exact and unmarked, without the seconds that a stall excuses.
