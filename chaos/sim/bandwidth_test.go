@@ -13,8 +13,8 @@ func TestOutgrow(t *testing.T) {
 	if n > 0 && total.Takeovers == 0 {
 		t.Errorf("no stream moved: %+v", total)
 	}
-	if n > 0 && total.ResyncWaits["pressure"] == 0 {
-		t.Errorf("no resync waited for its turn: %+v", total)
+	if n > 0 && total.ResyncWaits["source"] == 0 {
+		t.Errorf("no resync waited for the full node's dump: %+v", total)
 	}
 }
 

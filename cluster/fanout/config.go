@@ -97,7 +97,7 @@ type Config struct {
 	HoldBytes, HoldTotal int64
 	// Workers is the number of resyncs that may run concurrently; 0 = 4.
 	Workers int
-	// Admission lowers that number while the node is behind; nil = never.
+	// Admission holds the account of the memory for dumps; nil = unlimited.
 	Admission *admission.Node
 	// Throttle limits the dump content that resyncs send, in bytes per second; 0 = unlimited. It does not
 	// apply to buffered frames.

@@ -11,7 +11,6 @@ type waitCause uint8
 const (
 	waitDeferred waitCause = iota // its stream is catching up, or its target appears dead or is quarantined
 	waitRetry                     // the backoff after a failure
-	waitPressure                  // its turn, in a cluster that is or was behind
 	waitMemory                    // free memory for the dump
 	waitSource                    // the dump of another node
 	waitIndex                     // this node's lanes
@@ -21,7 +20,7 @@ const (
 	numWaitCauses
 )
 
-var waitCauseNames = [numWaitCauses]string{"deferred", "retry", "pressure", "memory", "source", "index", "copy_rate", "cpu", "network"}
+var waitCauseNames = [numWaitCauses]string{"deferred", "retry", "memory", "source", "index", "copy_rate", "cpu", "network"}
 
 // gate is where a node's resyncs wait. It measures, by cause, the time during which at least one of them did.
 // The zero value is ready, and safe for concurrent use.

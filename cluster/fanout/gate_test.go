@@ -43,11 +43,6 @@ func TestGateCountsOverlappingWaitsOnce(t *testing.T) {
 // Each throttle blocks a resync for a second, until its context ends.
 func TestEachThrottleCountsUnderItsCause(t *testing.T) {
 	for cause, block := range map[string]func(context.Context, *resync) error{
-		"pressure": func(ctx context.Context, rs *resync) error {
-			rs.f.cfg.Admission.Observe(admission.Sample{Streams: admission.Behind})
-			_ = rs.f.awaitTurn(ctx)
-			return rs.f.awaitTurn(ctx)
-		},
 		"memory": func(ctx context.Context, rs *resync) error {
 			pool := buffers.Pool{Free: func() int64 { return 0 }}
 			_ = pool.Open(buffers.Resync).Grow(ctx, 2*buffers.Piece)

@@ -5,17 +5,11 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
 // This file has every wait of a running resync, in the order in which they occur. Each goes through gate.wait.
-
-// awaitTurn takes a permit, which the caller must release unless awaitTurn fails.
-func (f *Fanout) awaitTurn(ctx context.Context) error {
-	return f.gate.wait(waitPressure, func() error { return f.cfg.Admission.Acquire(ctx, admission.Resync) })
-}
 
 // awaitSource returns a Caller for the RPCs that fetch the dump. Each times out after Config.CallTimeout.
 func (rs *resync) awaitSource() copywire.Caller {

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -20,13 +19,9 @@ func (f *Fanout) worker(ctx context.Context, work <-chan resyncNeed) {
 		case <-ctx.Done():
 			return
 		case n := <-work:
-			if f.awaitTurn(ctx) != nil {
-				return
-			}
 			if rs := n.s.beginResync(f.table.Load(), n.to, time.Now()); rs != nil {
 				rs.done(rs.run(ctx, w))
 			}
-			f.cfg.Admission.Release(admission.Resync)
 			n.to.activeResyncs.Add(-1)
 			select {
 			case f.workerIdle <- struct{}{}:

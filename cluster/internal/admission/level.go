@@ -7,7 +7,7 @@
 //	History    the node's Pressure, from the samples of its loops, links and disk
 //	Level      how much recovery work may run under that pressure
 //	Deadline   a timeout that pressure extends, within a bound
-//	Node       the history that all components of a node share, and the permits for transfers
+//	Node       the history that all components of a node share, and the queue of adoptions
 //
 // Only Node has a lock or a clock. In Meter and Queue, a time is the duration since an origin that the caller chooses.
 // docs/design/pressure.md describes the behavior, and tests keep its tables equal to History.Step and Level.Limits.
@@ -53,7 +53,6 @@ const (
 	CatchUp  Work = iota // reading the backlog of a late stream
 	Replay               // a replay that a stream waits for
 	Adoption             // fetching a slot from its owners
-	Resync               // rebuilding a replica
 	numWork
 )
 
@@ -64,9 +63,9 @@ const Unlimited = math.MaxInt32
 // at least one, so that a node that stays full still makes progress.
 func (l Level) Limits() [numWork]int {
 	return [...][numWork]int{
-		Clear:   {CatchUp: 4, Replay: Unlimited, Adoption: 4, Resync: Unlimited},
-		Behind:  {CatchUp: 4, Replay: 4, Adoption: 4, Resync: 1},
-		Full:    {CatchUp: 1, Replay: 2, Adoption: 2, Resync: 1},
-		Starved: {CatchUp: 0, Replay: 1, Adoption: 1, Resync: 1},
+		Clear:   {CatchUp: 4, Replay: Unlimited, Adoption: 4},
+		Behind:  {CatchUp: 4, Replay: 4, Adoption: 4},
+		Full:    {CatchUp: 1, Replay: 2, Adoption: 2},
+		Starved: {CatchUp: 0, Replay: 1, Adoption: 1},
 	}[l]
 }

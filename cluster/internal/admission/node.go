@@ -17,9 +17,9 @@ type Node struct {
 
 	history atomic.Pointer[History] // nil until the first evidence; replaced under mu
 
-	mu      sync.Mutex
-	running [numWork]int
-	waiting [numWork][]chan struct{} // oldest first; closing one grants its permit
+	mu       sync.Mutex
+	adopting int
+	waiting  []chan struct{} // adoptions, oldest first; closing one admits it
 }
 
 // Observe records a sample.
@@ -44,44 +44,42 @@ func (n *Node) Pressure() Pressure {
 	return Pressure{}
 }
 
-// Acquire waits for a permit, in order of arrival. Unless it fails, the caller must call Release. A permit is
-// never revoked: work that was admitted finishes.
-func (n *Node) Acquire(ctx context.Context, w Work) error {
-	granted := make(chan struct{})
+// BeginAdoption waits until the level admits a further adoption, in order of arrival. Unless it fails, the caller must
+// call EndAdoption. An adoption that was admitted finishes at any level.
+func (n *Node) BeginAdoption(ctx context.Context) error {
+	admitted := make(chan struct{})
 	n.mu.Lock()
-	n.waiting[w] = append(n.waiting[w], granted)
-	n.grantLocked(w)
+	n.waiting = append(n.waiting, admitted)
+	n.admitLocked()
 	n.mu.Unlock()
 	select {
-	case <-granted:
+	case <-admitted:
 		return nil
 	case <-ctx.Done():
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	i := slices.Index(n.waiting[w], granted)
+	i := slices.Index(n.waiting, admitted)
 	if i < 0 {
 		return nil
 	}
-	n.waiting[w] = slices.Delete(n.waiting[w], i, i+1)
+	n.waiting = slices.Delete(n.waiting, i, i+1)
 	return ctx.Err()
 }
 
-// Release returns a permit.
-func (n *Node) Release(w Work) {
+// EndAdoption admits the next adoptions.
+func (n *Node) EndAdoption() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.running[w]--
-	n.grantLocked(w)
+	n.adopting--
+	n.admitLocked()
 }
 
-func (n *Node) grantLocked(w Work) {
-	p := n.Pressure()
-	if w == Resync && p.Strained { // every node may be resyncing to the one that has just caught up, or from it
-		p.Level = max(p.Level, Behind)
-	}
-	for limit := p.Level.Limits()[w]; len(n.waiting[w]) > 0 && n.running[w] < limit; n.running[w]++ {
-		close(n.waiting[w][0])
-		n.waiting[w] = n.waiting[w][1:]
+func (n *Node) admitLocked() {
+	limit := n.Pressure().Level.Limits()[Adoption]
+	for len(n.waiting) > 0 && n.adopting < limit {
+		close(n.waiting[0])
+		n.waiting = n.waiting[1:]
+		n.adopting++
 	}
 }

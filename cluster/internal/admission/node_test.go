@@ -42,7 +42,7 @@ func TestPermitsFollowTheLevel(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		for range 8 {
 			go func() {
-				if n.Acquire(ctx, Adoption) == nil {
+				if n.BeginAdoption(ctx) == nil {
 					granted.Add(1)
 				} else {
 					refused.Add(1)
@@ -51,29 +51,9 @@ func TestPermitsFollowTheLevel(t *testing.T) {
 		}
 		want(2, 0)
 		time.Sleep(levelFor)
-		n.Release(Adoption)
+		n.EndAdoption()
 		want(5, 0)
 		cancel()
 		want(5, 3)
-	})
-}
-
-func TestResyncsTakeTurnsAfterAnOverload(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var n Node
-		n.Observe(Sample{PeerBehind: true})
-		acquire := func() bool {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-			defer cancel()
-			return n.Acquire(ctx, Resync) == nil
-		}
-		time.Sleep(MaxExtension / 2)
-		if !acquire() || acquire() {
-			t.Error("not exactly one resync runs")
-		}
-		time.Sleep(MaxExtension / 2)
-		if !acquire() {
-			t.Error("resyncs still take turns")
-		}
 	})
 }

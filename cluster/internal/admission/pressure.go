@@ -29,7 +29,6 @@ type Sample struct {
 	LinkDelay   time.Duration // that most links have
 	DiskStalled bool
 	Sidelined   bool // the node must lose its streams, but serves replicas, whose frames need its card
-	PeerBehind  bool // a member that is not quarantined has paused streams
 }
 
 // Pressure is the one state that admission, marks, failure detection and the status read.
@@ -39,15 +38,14 @@ type Pressure struct {
 	Cause                          Cause
 	Unread, DiskStalled, Sidelined bool // see Sample
 	Queued                         bool // within causeFor; see Sample
-	Strained                       bool // within MaxExtension, this node or a peer was behind
 }
 
 // History is when each kind of evidence was last observed. The zero value has observed none.
 type History struct {
-	levels                              [Starved + 1]time.Time
-	late, disk, peer, queued, sidelined time.Time
-	unreadSince, unreadAt               time.Time // the latest period of unread input
-	cause                               Cause
+	levels                        [Starved + 1]time.Time
+	late, disk, queued, sidelined time.Time
+	unreadSince, unreadAt         time.Time // the latest period of unread input
+	cause                         Cause
 }
 
 // Step returns the history after a sample.
@@ -74,9 +72,6 @@ func (h History) Step(now time.Time, s Sample) History {
 	}
 	if s.Sidelined {
 		h.sidelined = now
-	}
-	if s.PeerBehind {
-		h.peer = now
 	}
 	for l := Behind; l <= level; l++ {
 		h.levels[l] = now
@@ -105,6 +100,5 @@ func (h *History) At(now time.Time) (p Pressure) {
 	p.DiskStalled = within(h.disk, levelFor)
 	p.Queued = within(h.queued, causeFor)
 	p.Sidelined = within(h.sidelined, levelFor)
-	p.Strained = within(h.levels[Behind], MaxExtension) || within(h.peer, MaxExtension)
 	return p
 }

@@ -47,10 +47,9 @@ func TestPressureEnds(t *testing.T) {
 	var h History
 	last := sustain(&h, start, time.Second, Sample{Streams: Full, Late: true, Unread: true, DiskStalled: true})
 	for after, want := range map[time.Duration]Pressure{
-		levelFor - 1: {Level: Full, Cause: CPU, Unread: true, DiskStalled: true, Strained: true},
-		levelFor:     {Cause: CPU, Strained: true},
-		causeFor:     {Strained: true},
-		MaxExtension: {},
+		levelFor - 1: {Level: Full, Cause: CPU, Unread: true, DiskStalled: true},
+		levelFor:     {Cause: CPU},
+		causeFor:     {},
 	} {
 		if got := h.At(last.Add(after)); got != want {
 			t.Errorf("after %v: %+v, want %+v", after, got, want)
@@ -67,7 +66,7 @@ func TestCauseFollowsTheBottleneck(t *testing.T) {
 		sample Sample
 		want   Cause
 	}{
-		{"a peer's backlog", time.Second, Sample{PeerBehind: true}, ""},
+		{"a short queue", time.Second, Sample{Queued: true}, ""},
 		{"late streams", time.Second, Sample{Late: true}, Network},
 		{"a short stall", time.Second, Sample{Late: true, Unread: true}, Network},
 		{"a long one", 2 * time.Second, Sample{Late: true, Unread: true}, CPU},

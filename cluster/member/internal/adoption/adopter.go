@@ -160,10 +160,10 @@ func (a *Adopter) retry(ctx context.Context, j *job) error {
 // for admission extends the deadline, because an adoption that times out loses the slot's blocks.
 func (a *Adopter) attempt(ctx context.Context, j *job) error {
 	queued := time.Now()
-	if err := a.deps.Admission.Acquire(ctx, admission.Adoption); err != nil {
+	if err := a.deps.Admission.BeginAdoption(ctx); err != nil {
 		return err
 	}
-	defer a.deps.Admission.Release(admission.Adoption)
+	defer a.deps.Admission.EndAdoption()
 	j.deadline = j.deadline.Add(time.Since(queued))
 
 	buffer := a.deps.Admission.Buffers.Open(buffers.Adoption)

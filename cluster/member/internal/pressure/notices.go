@@ -41,10 +41,6 @@ type notice struct {
 	received time.Time
 }
 
-func (x *notice) paused() bool {
-	return slices.ContainsFunc(x.Backlogs, func(b cluster.Backlog) bool { return b.Paused > 0 })
-}
-
 func (x *notice) empty() bool {
 	return len(x.Backlogs)+len(x.Cleared) == 0 && !x.Overloaded && !x.Adopting
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// sample adds what the links, the disk and the peers show to the node's pressure. The loops add their streams.
+// sample adds what the links and the disk show to the node's pressure. The loops add their streams.
 // overdue is how late this call is.
 func (m *Monitor) sample(overdue time.Duration) {
 	hub := m.deps.Hub
@@ -28,11 +28,6 @@ func (m *Monitor) sample(overdue time.Duration) {
 		Sidelined:   self.Quarantine.Share() == 0 && !self.Quarantine.Isolated(),
 		LinkDelay:   linkDelay,
 		Late:        mostLinksLate(transits, r),
-	}
-	for x := range m.notices.valid {
-		if x.paused() && !r.isolated[x.peer] {
-			s.PeerBehind = true
-		}
 	}
 	m.own.Observe(s)
 

@@ -14,7 +14,6 @@ const notableResyncWait = 0.5
 var resyncWaitTexts = map[string]string{
 	"deferred":  "a failover or quarantine to end",
 	"retry":     "a retry: see \"fill failed\" in its log",
-	"pressure":  "their turn, because a node is or was behind",
 	"memory":    "memory: give it more",
 	"source":    "dumps from other owners: check their load",
 	"index":     "its lanes: give it more CPU and --lanes",
