@@ -29,7 +29,8 @@ func TestPauseAndPing(t *testing.T) {
 	var sock transport.FlowSocket
 	on(func() {
 		for c = range l.conns {
-			sock, c.subscription.SubscribeHandler = c.handler.(*dialer), r
+			sock = c.handler.(*dialer)
+			c.subscription.hooks.PongHandler = r
 		}
 		c.tcpWindow = receiveWindow{size: minWindow, buffer: minBuffer, most: maxWindow}
 		if c.tcpWindow.begin(c.fd); c.tcpWindow.size < 128<<10 {

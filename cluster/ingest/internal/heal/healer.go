@@ -15,7 +15,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/shard/catalog"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -212,7 +211,7 @@ func (h *Healer) hashPrompts(ctx context.Context, deps Deps) {
 			h.mu.Unlock()
 		}
 		if hashed > hashesPerRound { // a long prompt uses the budget of later rounds
-			transport.Sleep(ctx, healEvery*time.Duration(hashed/hashesPerRound-1))
+			sleep(ctx, healEvery*time.Duration(hashed/hashesPerRound-1))
 		}
 	}
 }
@@ -257,7 +256,7 @@ func (h *Healer) dumpPeers(ctx context.Context, deps Deps) {
 			}
 			schedules[r.incarnation] = dumpSchedule{time.Now().Add(delay), delay}
 		}
-		transport.Sleep(ctx, min((dumpDuty-1)*time.Since(began), MaxDumpDelay))
+		sleep(ctx, min((dumpDuty-1)*time.Since(began), MaxDumpDelay))
 	}
 }
 
@@ -295,5 +294,13 @@ func (sl *Slot) Salvage(inherited []translate.Inherited, done func()) bool {
 		return true
 	default:
 		return false
+	}
+}
+
+// sleep is transport.Sleep, which this package may not import.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
 	}
 }
