@@ -6,13 +6,13 @@
 //
 // An event passes through five stages, one way. No stage's package imports this one.
 //
-//	receive    source.go  internal/wire       The source's kind splits a message into numbered batches.
-//	sequence   stream.go  internal/sequence   A batch is applied, dropped, or buffered while a replay fetches
-//	                                          earlier ones. It is decoded and goes to the slot of its rank.
-//	interpret  slot.go    internal/interpret  Cache groups, hybrids, offloads and reports become plain stores
-//	                                          and removals. A slot without an incarnation queues the batch.
-//	translate             translate           Engine hashes become runs and positions.
-//	write                 internal/write      The frames go to the loop's writer, and cursors to the owners.
+//	receive    subscriber.go  internal/wire       The source's kind splits a message into numbered batches.
+//	sequence   stream.go      internal/sequence   A batch is applied, dropped, or buffered while a replay fetches
+//	                                              earlier ones. It is decoded and goes to the slot of its rank.
+//	interpret  slot.go        internal/interpret  Cache groups, hybrids, offloads and reports become plain stores
+//	                                              and removals. A slot without an incarnation queues the batch.
+//	translate                 translate           Engine hashes become runs and positions.
+//	write                     internal/write      The frames go to the loop's writer, and cursors to the owners.
 //
 // Three packages stand beside the path:
 //
