@@ -28,12 +28,13 @@ func TestMemoryOfABurstReturns(t *testing.T) {
 		var before, after, later runtime.MemStats
 		runtime.ReadMemStats(&before)
 
+		// Admission precedes the allocation, as for a request: a round in between would count the buffers as lasting.
+		Temporary.Add(queries * queryBytes / 4) // it sees only a part of a query's memory
 		var pool sync.Pool
 		buffers := make([]*[queryBytes]byte, queries)
 		for i := range buffers {
 			buffers[i] = new([queryBytes]byte)
 		}
-		Temporary.Add(queries * queryBytes / 4) // admission sees only a part of a query's memory
 		runtime.GC()
 		time.Sleep(3 * time.Second)
 		for _, b := range buffers {
