@@ -5,13 +5,19 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 )
 
+// maxDefaultParallel bounds the memory of the clusters on a machine with many cores.
+const maxDefaultParallel = 4
+
 // check runs the selected rows and fails if any finding does.
 func check(ctx context.Context, args []string) error {
-	o, spec, known := newOptions("check", "chaos-out", 3), defaultTrial, slices.Sorted(maps.Keys(rows))
+	o := newOptions("check", "chaos-out", min(runtime.NumCPU(), maxDefaultParallel))
+	spec := defaultTrial
+	known := slices.Sorted(maps.Keys(rows))
 	rowList := o.String("rows", strings.Join(known, ","), "situations to run")
 	workerList := o.String("workers", "64,500", "sizes of the fleet")
 	repeat := o.Int("repeat", 1, "runs of each row and size")
@@ -33,18 +39,25 @@ func check(ctx context.Context, args []string) error {
 	}
 	defer os.Remove(o.config.Binary)
 
-	var jobs []job
+	// The sizes alternate, so that the largest fleets seldom run at the same time.
+	var together, alone []job
 	for n := range uint64(*repeat) {
-		for _, workers := range slices.Backward(sizes) {
-			for _, spec.Row = range names {
+		for _, spec.Row = range names {
+			for _, workers := range slices.Backward(sizes) {
 				j := job{Config: o.config, Trial: new(spec)}
 				j.Workers, j.Seed = workers, j.Seed+n
 				j.Name = fmt.Sprintf("%s-%d-seed%d", spec.Row, workers, j.Seed)
-				jobs = append(jobs, j)
+				if rows[spec.Row].alone {
+					alone = append(alone, j)
+				} else {
+					together = append(together, j)
+				}
 			}
 		}
 	}
-	return summarize(o.runJobs(ctx, jobs))
+	o.verbose = o.verbose || len(together)+len(alone) == 1
+	results := o.runJobs(ctx, alone, 1)
+	return summarize(append(results, o.runJobs(ctx, together, o.parallel)...))
 }
 
 // summarize prints one line per run.

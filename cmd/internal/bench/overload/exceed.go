@@ -59,8 +59,9 @@ func (t *trial) exceedCPU(seconds int) error {
 	return errors.New("the node did not stay behind; lower -cpu or raise -mbit")
 }
 
-// minCores is the least share of a node. With less, its fixed costs would decide the result.
-const minCores = 0.1
+// minCores is the least share of a node. With less, its fixed costs would decide the result: at 0.12 cores,
+// four nodes at rest use nine tenths of their shares.
+const minCores = 0.2
 
 // adjustSeconds is the interval at which holdBehind corrects the share.
 const adjustSeconds = 2

@@ -67,12 +67,12 @@ func (r *result) String() string {
 }
 
 // runJobs runs each job in its own namespaces, and prints its findings when it ends.
-func (o *options) runJobs(ctx context.Context, jobs []job) []result {
+func (o *options) runJobs(ctx context.Context, jobs []job, parallel int) []result {
 	results := make([]result, len(jobs))
 	var group errgroup.Group
-	group.SetLimit(o.parallel)
+	group.SetLimit(parallel)
 	for i, j := range jobs {
-		j.Dir, j.Verbose = filepath.Join(j.Dir, j.Name), o.verbose || len(jobs) == 1
+		j.Dir, j.Verbose = filepath.Join(j.Dir, j.Name), o.verbose
 		group.Go(func() error {
 			r := &results[i]
 			r.Name = j.Name

@@ -27,14 +27,15 @@ type row struct {
 	replay          bool
 	proxy           bool
 	mayClear        bool
+	alone           bool // its limits follow from the machine's speed, which another cluster would change
 	slow, hangsDisk bool // one node is impaired
 }
 
 var rows = map[string]row{
 	"join-nic":          {play: rescueNIC, first: 1, hosts: 4, card: fullCard, replay: true},
 	"join-nic-noreplay": {play: rescueNIC, first: 1, hosts: 4, card: fullCard},
-	"join-cpu":          {play: rescueCPU, first: 1, hosts: 4, replay: true},
-	"join-cpu-noreplay": {play: rescueCPU, first: 1, hosts: 4},
+	"join-cpu":          {play: rescueCPU, first: 1, hosts: 4, replay: true, alone: true},
+	"join-cpu-noreplay": {play: rescueCPU, first: 1, hosts: 4, alone: true},
 	"join-large":        {play: joinLarge, first: 3, hosts: 4, replay: true},
 	"rolling":           {play: rollingRestart, first: 3, hosts: 3, replay: true},
 	"spread":            {play: spread, first: 3, hosts: 4, replay: true, proxy: true},

@@ -55,7 +55,8 @@ func scale(ctx context.Context, args []string) error {
 	if *withRescue {
 		jobs = append(jobs, job{Config: o.config, Name: "rescue", Trial: &defaultTrial})
 	}
-	return reportScale(o.config.Dir, o.runJobs(ctx, jobs))
+	o.verbose = o.verbose || len(jobs) == 1
+	return reportScale(o.config.Dir, o.runJobs(ctx, jobs, o.parallel))
 }
 
 // repeated returns all jobs once for each of n consecutive seeds.
