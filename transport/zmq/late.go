@@ -18,10 +18,11 @@ const (
 	overdueAfter = transport.LateAfter + 2*auditEvery
 
 	// An empty socket does not prove that a late connection has caught up: the publisher may still be
-	// emptying its own queue. The proof is one calm window: a calmWindow with less than calmBytes of
-	// input, which is several times an engine's rate. After a window with more input, calmAfterFlood calm
+	// emptying its own queue. The proof is one calm window: a calmWindow with less than calmBytes of input,
+	// or less than floodFactor times the connection's mean. After a window with more input, calmAfterFlood calm
 	// windows are required. A connection that the loop keeps up with for maxSettle has caught up anyway.
 	calmWindow, calmBytes = 100 * time.Millisecond, 128 << 10
+	floodFactor           = 3
 	calmAfterFlood        = 5
 	maxSettle             = 10 * time.Second
 )
@@ -29,6 +30,7 @@ const (
 // lateness is the part of a connection that tracks the age of its unread input. The loop goroutine owns it.
 type lateness struct {
 	since    time.Time // while the connection is queued: no unread byte arrived before this time
+	opened   time.Time // when the connection was created
 	received int64     // total bytes read from the socket
 
 	late     bool      // the connection is in audit.late
@@ -92,7 +94,9 @@ func (l *loop) auditInput() {
 		case !ok || c.closed || !c.established:
 		case now.Sub(c.since) >= transport.LateAfter:
 			if !c.late {
-				a.late, c.calmLeft, c.before = append(a.late, c), 1, c.received
+				a.late = append(a.late, c)
+				c.calmLeft = 1
+				c.before = c.received
 			}
 			c.late, c.reported, c.keptUp = true, c.since, time.Time{}
 		case !c.late && c.since.Before(oldest):
@@ -122,13 +126,22 @@ func (c *conn) caughtUp(now time.Time) bool {
 	if now.Sub(c.window) < calmWindow {
 		return false
 	}
-	if c.received-c.before >= calmBytes {
+	if c.flooded(now) {
 		c.calmLeft = calmAfterFlood
 	} else if !c.queued || now.Sub(c.since) < 2*auditEvery {
 		c.calmLeft--
 	}
 	c.window, c.before = now, c.received
 	return c.calmLeft == 0 || now.Sub(c.keptUp) >= maxSettle
+}
+
+// flooded reports whether the input of the window that ends now is too much to be calm. All input was published
+// after the connection opened, so no backlog raises its mean above the publisher's.
+func (c *conn) flooded(now time.Time) bool {
+	input := c.received - c.before
+	rate := float64(input) / now.Sub(c.window).Seconds()
+	mean := float64(c.received) / now.Sub(c.opened).Seconds()
+	return input >= calmBytes && rate >= floodFactor*mean
 }
 
 // Unreported implements transport.BacklogLoop.

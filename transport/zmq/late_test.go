@@ -19,6 +19,7 @@ func newAudited() *audited {
 	a := &audited{l: &loop{lastPoll: time.Unix(1000, 0)}}
 	a.c = &conn{loop: a.l, role: &role{subscription: &subscription{}}, established: true}
 	a.c.owner = a.c
+	a.c.opened = a.l.lastPoll
 	a.l.OnBacklog(func(b []transport.Backlog) { a.late = len(b) > 0 })
 	return a
 }
@@ -46,10 +47,10 @@ func (a *audited) run(d time.Duration, bytesPerSecond int64, keepsUp bool) (late
 
 func TestLateConnections(t *testing.T) {
 	const engine, flood = 200 << 10, 100 << 20
-	a := newAudited()
-	if a.run(time.Minute, flood, true) != 0 {
+	if newAudited().run(time.Minute, flood, true) != 0 {
 		t.Error("a loop that keeps up reports a backlog")
 	}
+	a := newAudited()
 	if a.run(transport.LateAfter-auditEvery, engine, false) != 0 || a.run(2*auditEvery, engine, false) == 0 {
 		t.Error("input is not reported at LateAfter")
 	}
@@ -72,6 +73,35 @@ func TestLateConnections(t *testing.T) {
 	a.run(time.Second, flood, false)
 	if got := a.run(time.Minute, flood, true); got > maxSettle+2*calmWindow {
 		t.Errorf("a fast stream that is read in time was late for %v", got)
+	}
+}
+
+func TestFastConnectionIsCurrentAtItsUsualRate(t *testing.T) {
+	for _, usual := range []int64{1 << 20, 2 << 20, 20 << 20} {
+		a := newAudited()
+		a.run(time.Minute, usual, true)
+		if a.run(time.Second, usual, false) == 0 {
+			t.Fatalf("%d MiB/s: a backlog is not reported", usual>>20)
+		}
+		if got := a.run(time.Second, 5*usual, true); got != time.Second {
+			t.Errorf("%d MiB/s: reported for only %v of the publisher's backlog", usual>>20, got)
+		}
+		if got := a.run(time.Minute, 2*usual, true); got > (calmAfterFlood+2)*calmWindow {
+			t.Errorf("%d MiB/s: late for %v after the backlog", usual>>20, got)
+		}
+	}
+}
+
+// A node that takes over a stream may fall behind before it has read anything.
+func TestNewFastConnectionIsCurrentAfterItsBacklog(t *testing.T) {
+	const usual = 2 << 20
+	a := newAudited()
+	a.run(3*time.Second, 0, false)
+	if got := a.run(time.Second, 4*usual, true); got != time.Second {
+		t.Errorf("reported for only %v of the publisher's backlog", got)
+	}
+	if got := a.run(time.Minute, usual, true); got > (calmAfterFlood+2)*calmWindow {
+		t.Errorf("late for %v after the backlog", got)
 	}
 }
 
