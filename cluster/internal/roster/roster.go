@@ -81,6 +81,9 @@ func (r *Roster) Follow(now time.Time, v *state.View, gossip func(state.Member) 
 	records := make([]*record, len(v.Members))
 	for i, m := range v.Members {
 		member := r.find(m.Name)
+		if member == nil || member.Boot != m.Boot { // Decide may run before the planner reports the new shares
+			r.NoteChange(now)
+		}
 		if member == nil {
 			member = &record{ladder: newLadder()}
 			for _, other := range r.records {

@@ -1,8 +1,11 @@
 package roster
 
 import (
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // The three members carry the load together, but no two of them do.
@@ -123,4 +126,46 @@ func TestReducedShareOutlastsTheLeader(t *testing.T) {
 		t.Errorf("%+v after %q", r, c.trace)
 	}
 	c.checkReturn()
+}
+
+// rescue has a member "a" that is full alone, until "b" joins it.
+type rescue struct{ *cluster }
+
+// report runs a round for each number of streams that wait at "a".
+func (c rescue) report(waiting ...int) {
+	for _, n := range waiting {
+		c.second++
+		c.follow(c.leader)
+		reports := []Report{{Name: "a", Boot: 1, Cause: "cpu", Waiting: n}, {Name: "b", Boot: 1}}
+		c.leader.Observe(Round{Began: c.now(), Reports: reports[:len(c.nodes)]})
+		c.decide()
+	}
+}
+
+func (c rescue) join() {
+	c.view = new(*c.view)
+	c.view.Members = append(c.view.Members, state.Member{Name: "b", Boot: 1, Phase: state.Active})
+	c.nodes = append(c.nodes, modelNode{speed: healthy})
+}
+
+func (c rescue) reduced() bool { return c.view.Members[0].Reduced > 0 }
+
+func TestJoinGivesAFullMemberTime(t *testing.T) {
+	c := rescue{newCluster(t, 1)}
+	c.report(slices.Repeat([]int{20}, 30)...)
+	c.join()
+	c.report(slices.Repeat([]int{20}, 10)...)
+	c.require(!c.reduced(), "the share is reduced before the new member could help")
+	c.report(20, 20)
+	c.require(c.reduced(), "the share is not reduced although the backlog stays")
+}
+
+func TestBacklogThatShrinksAfterAJoinCostsNoShare(t *testing.T) {
+	c := rescue{newCluster(t, 1)}
+	c.report(40, 1, 20, 30, 30) // a lull before the join is no measure for the time after it
+	c.join()
+	for waiting := 30; waiting > 0; waiting-- {
+		c.report(waiting)
+	}
+	c.require(!c.reduced(), "the share is reduced while the backlog shrinks")
 }

@@ -27,9 +27,9 @@ type workload struct {
 
 	// Its streams with a backlog.
 	waiting       int
-	mostWaiting   int       // since it fell behind
+	mostWaiting   int       // since it fell behind, or since Roster.lastChange
 	fewestWaiting int       // since mostWaiting
-	progressedAt  time.Time // when it fell behind, or fewestWaiting last fell
+	progressedAt  time.Time // when those counts began, or fewestWaiting last fell
 	resyncedAt    time.Time // when resyncs last added to the load
 
 	// From this node's decisions.
@@ -67,7 +67,8 @@ func (r *Roster) noteBehind(now time.Time, member *record, report *Report, resyn
 	sinceBehind := now.Sub(workload.behindAt)
 	workload.behindAt = now
 	workload.cause = cmp.Or(report.Cause, workload.cause)
-	workload.noteBacklog(now, sinceBehind >= trialPeriods*r.cfg.Period)
+	fellBehind := sinceBehind >= trialPeriods*r.cfg.Period
+	workload.noteBacklog(now, fellBehind || r.lastChange.After(workload.progressedAt))
 
 	if !workload.tolerance.Set() || sinceBehind > catchUpPeriods*r.cfg.Period {
 		wait := r.cfg.Period - r.round()                     // each report stands for a round
@@ -119,7 +120,8 @@ func (w *workload) noteResponse(now time.Time, report *Report, weight float64, b
 	}
 }
 
-// noteBacklog tracks whether the number of waiting streams falls. begins is set if the member has just fallen behind.
+// noteBacklog tracks whether the number of waiting streams falls. begins is set if earlier numbers are no measure,
+// because the member has just fallen behind or its load has changed.
 func (w *workload) noteBacklog(now time.Time, begins bool) {
 	switch {
 	case begins || w.mostWaiting == 0:
