@@ -28,9 +28,8 @@ func TestNoPingRestartsTheKeepaliveTimeout(t *testing.T) {
 		t.Fatal("a new connection counts as unreachable")
 	}
 
-	// This filter discards every packet that arrives, as a network partition would.
-	dropAll := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
-	must(unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &dropAll))
+	// The kernel now discards every packet that arrives, as a network partition would. A socket filter may need root.
+	must(unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MINTTL, 255))
 	for deadline := time.Now().Add(time.Minute); !peerUnreachable(fd); time.Sleep(50 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the kernel reports no unanswered probes")
