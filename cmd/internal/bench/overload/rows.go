@@ -27,7 +27,7 @@ type row struct {
 	replay          bool
 	proxy           bool
 	mayClear        bool
-	alone           bool // its limits follow from the machine's speed, which another cluster would change
+	alone           bool // it needs most of two cores, or its limits follow from the machine's speed
 	slow, hangsDisk bool // one node is impaired
 }
 
@@ -38,7 +38,7 @@ var rows = map[string]row{
 	"join-cpu-noreplay": {play: rescueCPU, first: 1, hosts: 4, alone: true},
 	"join-large":        {play: joinLarge, first: 3, hosts: 4, replay: true},
 	"rolling":           {play: rollingRestart, first: 3, hosts: 3, replay: true},
-	"spread":            {play: spread, first: 3, hosts: 4, replay: true, proxy: true},
+	"spread":            {play: spread, first: 3, hosts: 4, replay: true, proxy: true, alone: true},
 	"restart":           {play: restart, first: 4, hosts: 4, card: sharedCard, replay: true, mayClear: true},
 	"stay":              {play: stay, first: 1, hosts: 1, card: fullCard, replay: true, mayClear: true},
 	"balance":           {play: rebalance, first: 4, hosts: 4},
