@@ -44,7 +44,7 @@ func (d *decision) isSlower(member *record, peers peers, displaces bool) bool {
 		return true
 	case member.speed()*peers.shares <= slowerThan*peers.read:
 		return true
-	case displaces || d.quarantineEndedEarly():
+	case displaces || d.quarantineEndedEarly() || d.resyncedLately(member):
 		return false
 	}
 	// A member that reads about as much as its peers may only be full, so a smaller share is tried first. One that

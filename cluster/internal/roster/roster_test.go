@@ -169,3 +169,29 @@ func TestBacklogThatShrinksAfterAJoinCostsNoShare(t *testing.T) {
 	}
 	c.require(!c.reduced(), "the share is reduced while the backlog shrinks")
 }
+
+// A rescued member sends every replica right after its backlog ends, so it seems to have been behind all along.
+func TestResyncsDoNotQuarantineAFullMember(t *testing.T) {
+	c := newCluster(t, 4)
+	quarantinedAfter := func(seconds int) bool {
+		for range seconds {
+			c.second++
+			c.follow(c.leader)
+			var reports []Report
+			for i, m := range c.view.Members {
+				c.nodes[i].bytes += 100
+				reports = append(reports, Report{Name: m.Name, Boot: 1, Bytes: map[uint64]uint64{1: c.nodes[i].bytes}})
+			}
+			reports[0].Cause = "cpu"
+			c.nodes[0].behindAt = c.second
+			c.leader.Observe(Round{Began: c.now(), Reports: reports})
+			c.decide()
+		}
+		return !c.view.Members[0].Quarantine.IsZero()
+	}
+	c.view.Jobs = []state.Job{{Boots: map[string]uint64{"b": 1}}}
+	c.require(!quarantinedAfter(30), "the member is quarantined during the resyncs")
+	c.view.Jobs = nil
+	c.require(!quarantinedAfter(9), "the member gets no time after the resyncs")
+	c.require(quarantinedAfter(1), "the member keeps its work although it stays behind")
+}

@@ -160,6 +160,11 @@ func (r *Roster) keepsUp(member *record) bool {
 	return r.isPresent(member) && r.within(1, member.workload.respondedAt) && !r.within(1, member.workload.behindAt)
 }
 
+// resyncedLately reports whether resyncs, which are a passing load, may explain why a member is behind.
+func (r *Roster) resyncedLately(member *record) bool {
+	return r.within(trialPeriods, member.workload.resyncedAt)
+}
+
 // KeptUp reports whether a member was not behind in its latest report.
 func (r *Roster) KeptUp(name string) bool {
 	member := r.find(name)
