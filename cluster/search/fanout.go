@@ -80,7 +80,8 @@ var (
 //   - Hedging. After the pacer's delay, outstanding stripes are also requested from other owners. The
 //     first usable response for a stripe wins. About one RPC in ten may be hedged early, and any RPC
 //     after half of the deadline.
-//   - Failure. After an error or an unusable response, the next owner is tried immediately.
+//   - Failure. After an error or an unusable response, the next owner is tried immediately. Neither that
+//     nor the whole prompt after a head waits for another RPC in flight.
 //   - Stale owners. A response without a lease is used only if no other owner supplies its stripes,
 //     or if this node has no lease either.
 //   - Stale plans (rule Q2). If an owner rejects stripes at a later map index, this node catches up
@@ -128,7 +129,7 @@ func (f *remoteRead) wait() {
 		select {
 		case r := <-f.replies:
 			f.take(r)
-			f.scatter(x.wanted()&^f.inFlight(), false)
+			f.followUp(f.calls[r.call].stripes)
 		case <-f.hedge.C:
 			f.takeArrived()
 			if f.scatter(x.wanted(), true) {
@@ -145,6 +146,15 @@ func (f *remoteRead) wait() {
 	if x.wanted() != 0 {
 		f.giveUp()
 	}
+}
+
+// followUp requests what is still wanted after a reply for the given stripes. Another RPC for those is no reason to
+// wait, because one of the two was slow enough to be hedged.
+func (f *remoteRead) followUp(replied shard.StripeSet) {
+	wanted := f.x.wanted()
+	inFlight := f.inFlight()
+	f.scatter(wanted&^inFlight, false)
+	f.scatter(wanted&inFlight&replied, true)
 }
 
 // followMoves reads the stripes that have moved to this node, and requests those that moved away

@@ -132,6 +132,28 @@ func TestSlowStripeIsHedged(t *testing.T) {
 	})
 }
 
+// An owner that matches all of a head gets the whole prompt at once, although the RPC to a stalled one is still in flight.
+func TestHedgedHeadIsContinued(t *testing.T) {
+	for _, stalled := range []string{"c", "d"} {
+		inBubble(t, func(t *testing.T) *rig {
+			r, _ := striped(t)
+			read := hybridRead(counting(5 * headHashes))
+			const held = headHashes + 100
+			r.storeHybrid(1, read.Locals[:held], 7)
+			r.nodes["a"].s.peer("d").note(time.Millisecond, time.Now()) // c is asked first
+			r.nodes["c"].index.pause.Store(int64(70 * time.Millisecond))
+			r.nodes["d"].index.pause.Store(int64(30 * time.Millisecond))
+			r.nodes[stalled].index.pause.Store(int64(time.Second))
+			got, calls := r.score("a", read)
+			if want := (indexer.TierRow{Slot: 1, Depth: cells{7, held, held, held}}); !slices.Contains(got[0].Tiers, want) || calls != 3 {
+				t.Errorf("%s stalls: %v in %d RPCs, want %v in 3", stalled, got[0].Tiers, calls, want)
+			}
+			time.Sleep(2 * time.Second)
+			return r
+		})
+	}
+}
+
 func TestOnlyDeepMatchesGetTheWholePrompt(t *testing.T) {
 	t.Run("lone", func(t *testing.T) { testHeads(t, 0, headHashes) })
 	t.Run("busy", func(t *testing.T) { testHeads(t, 1, minHeadHashes) })
