@@ -110,6 +110,23 @@ func TestFullCard(t *testing.T) {
 	}
 }
 
+// Packet loss stalls some connections for seconds. The others recover too quickly to confirm the congestion.
+func TestStalledStreamIsMarkedAtTheOnsetOfLoss(t *testing.T) {
+	var f cardFleet
+	run(t, []option{f.option}, func(w *world) {
+		f.start(w, 8)
+		f.card.SetDelay(f.engines[0].p.Endpoint(), memory.ToIndexer, 10*time.Second)
+		f.card.SetDelay(f.engines[1].p.Endpoint(), memory.ToIndexer, 400*time.Millisecond)
+		f.play(cardBatchEvery, 10, func() {})
+		f.card.SetDelay(f.engines[1].p.Endpoint(), memory.ToIndexer, 0)
+		f.play(2*time.Second-cardBatchEvery, 10, func() {})
+		behind := w.m.AppendBehind(nil, time.Now())
+		if len(behind) != 1 || behind[0].Workers != admission.NewWorkerSet([]string{"w0"}) {
+			w.t.Errorf("behind after 2 s: %+v, want only w0", behind)
+		}
+	})
+}
+
 func TestConstantBacklogStaysMarked(t *testing.T) {
 	var f cardFleet
 	run(t, []option{f.option}, func(w *world) {

@@ -14,7 +14,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// silentAfter is the silence after which a congested node pings a stream, which may be stalled and not idle.
+// silentAfter is the silence after which a stream may be stalled and not idle. It is pinged if the node may be congested.
 const silentAfter = 6 * admission.StepEvery
 
 // Config connects a Loop to its event loop.
@@ -41,6 +41,7 @@ type Loop struct {
 	stepping bool                // a step is scheduled
 	caughtUp int                 // see admission.Load
 	sampled  bool                // a stream without timestamps was pinged in this tick
+	lateAt   time.Duration       // when a current stream last had a batch that seemed late
 }
 
 // NewLoop returns a Loop without late streams.
@@ -58,13 +59,20 @@ func (l *Loop) Limit(w admission.Work) int {
 // Tick adapts the loop to the node's congestion.
 func (l *Loop) Tick(now time.Time) {
 	at := l.clock(now)
-	congested := l.cfg.Node.Pressure().Cause == admission.Network
+	p := l.cfg.Node.Pressure()
+	congested := p.Cause == admission.Network
 	l.sampled = false
 	l.cfg.Transport.SetCongested(congested)
 	l.scheduleStep()
-	if congested {
+	if congested || l.suspectsLoss(at, p) {
 		l.verifySilent(at)
 	}
+}
+
+// suspectsLoss reports whether a recent batch seemed late for no known reason. Packet loss stalls some connections at
+// once, and can take seconds to delay another for long enough to confirm the congestion.
+func (l *Loop) suspectsLoss(now time.Duration, p admission.Pressure) bool {
+	return now-l.lateAt < admission.MarkFrom && p.Cause == "" && !p.Unread
 }
 
 func (l *Loop) verifySilent(now time.Duration) {

@@ -48,6 +48,7 @@ func (s *Stream) OnBatch(now time.Time, stamp float64) {
 	s.arrived = s.loop.clock(now)
 	late := s.meter.OnBatch(s.arrived, duration(stamp))
 	if late && s.watch == nil {
+		s.loop.lateAt = s.arrived
 		s.beginWatch(s.arrived)
 	}
 	if s.watch != nil {
