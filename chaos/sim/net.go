@@ -98,7 +98,20 @@ func (n *network) onLink(p pair) []time.Duration {
 	if n.mu.rng.Float64() < n.mu.weather.double {
 		out = append(out, n.delayLocked(p, now))
 	}
+	if n.mu.paused[p.from].After(now) || n.mu.paused[p.to].After(now) {
+		time.AfterFunc(out[0], func() { n.restartSilence(p) })
+	}
 	return out
+}
+
+// restartSilence records the arrival of a message that a pause has held. It arrives although a later pause or cut
+// may have begun.
+func (n *network) restartSilence(p pair) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if _, silent := n.mu.silentSince[p]; silent {
+		n.mu.silentSince[p] = time.Now()
+	}
 }
 
 // delayLocked is how long a message takes, pauses included.
