@@ -127,6 +127,22 @@ func TestStalledStreamIsMarkedAtTheOnsetOfLoss(t *testing.T) {
 	})
 }
 
+// A nearly full card delays single batches. Such a stream gets the usual time to recover, also if it was being pinged.
+func TestRetransmissionsPauseNothing(t *testing.T) {
+	var f cardFleet
+	run(t, []option{f.option}, func(w *world) {
+		f.start(w, 2)
+		f.card.SetDelay(f.engines[0].p.Endpoint(), memory.ToIndexer, 1150*time.Millisecond)
+		f.card.SetDelay(f.engines[1].p.Endpoint(), memory.ToIndexer, 400*time.Millisecond)
+		f.play(cardBatchEvery, 10, func() {})
+		for _, e := range f.engines {
+			f.card.SetDelay(e.p.Endpoint(), memory.ToIndexer, 0)
+		}
+		w.wait(3 * time.Second)
+		equal(w.t, "pressure", w.m.cfg.Admission.Pressure(), admission.Pressure{})
+	})
+}
+
 func TestConstantBacklogStaysMarked(t *testing.T) {
 	var f cardFleet
 	run(t, []option{f.option}, func(w *world) {

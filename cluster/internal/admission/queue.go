@@ -12,9 +12,9 @@ const (
 	// MaxDebt is the lag at which a backlog is dropped, which bounds the memory that it takes in the engine.
 	MaxDebt = 5 * time.Minute
 
-	// A stream is late if it is not current after it has been watched for lateAfter. That lets a node absorb
+	// ConfirmAfter is how long a stream is watched before it counts as late. That lets a node absorb
 	// a burst or a short pause, and lets a ping refute what a clock suggests.
-	lateAfter = 3 * StepEvery
+	ConfirmAfter = 3 * StepEvery
 	// pauseRate is the share of all streams that may be paused per second.
 	pauseRate = 0.5
 	// fullShare is the share of late streams that indicates a full node, and not a few slow engines.
@@ -54,7 +54,7 @@ func (s *Stream) Late(now time.Duration) bool {
 }
 
 // Confirmed reports whether a ping has had time to refute the lag.
-func (s *Stream) Confirmed(now time.Duration) bool { return now-s.Watched >= lateAfter }
+func (s *Stream) Confirmed(now time.Duration) bool { return now-s.Watched >= ConfirmAfter }
 
 // Queue decides which late streams of one loop are read.
 type Queue struct {

@@ -22,10 +22,14 @@ type watch struct {
 	pingedAt time.Duration        // when the unanswered ping was sent; 0 = none
 	batches  int                  // that have arrived during the watch
 	from     time.Duration        // when the first of them was published
+	firstAt  time.Duration        // when it arrived
 }
 
 func (w *watch) onBatch() {
 	s := w.stream
+	if w.batches == 0 {
+		w.firstAt = s.arrived
+	}
 	w.batches++
 	if w.sock == nil {
 		w.trend.OnBatch(s.arrived, s.meter.Age())
@@ -64,8 +68,9 @@ func (w *watch) observe(now time.Duration, p admission.Pressure) {
 	w.Lag = w.lag(now)
 	w.Urgent = s.owner.Move() != Staying
 	w.FailsOver = p.Sidelined && s.owner.CanFailOver()
-	recentBatch := now-s.arrived < admission.MarkFrom && s.arrived >= w.Watched
-	w.Arriving = recentBatch || p.Cause == admission.Network || p.Unread
+	// The time to recover counts from the first batch, because a watch can begin with a ping long before it.
+	flowing := w.batches > 0 && now-w.firstAt >= admission.ConfirmAfter && now-s.arrived < admission.MarkFrom
+	w.Arriving = flowing || p.Cause == admission.Network || p.Unread
 	if w.sock == nil && !w.trend.Backlog() {
 		w.Lag = 0
 	}
