@@ -58,6 +58,17 @@ func (f *cardFleet) play(d time.Duration, capacity float64, each func()) {
 	}
 }
 
+// playDelayed publishes one batch per engine. Those of the first engines take the given times, and hold up later ones.
+func (f *cardFleet) playDelayed(delays ...time.Duration) {
+	for i, d := range delays {
+		f.card.SetDelay(f.engines[i].p.Endpoint(), memory.ToIndexer, d)
+	}
+	f.play(cardBatchEvery, 10, func() {})
+	for i := range delays {
+		f.card.SetDelay(f.engines[i].p.Endpoint(), memory.ToIndexer, 0)
+	}
+}
+
 // outdated counts the streams whose published status is more than 2 s behind.
 func (f *cardFleet) outdated() (n int) {
 	for i, e := range f.engines {
@@ -115,10 +126,7 @@ func TestStalledStreamIsMarkedAtTheOnsetOfLoss(t *testing.T) {
 	var f cardFleet
 	run(t, []option{f.option}, func(w *world) {
 		f.start(w, 8)
-		f.card.SetDelay(f.engines[0].p.Endpoint(), memory.ToIndexer, 10*time.Second)
-		f.card.SetDelay(f.engines[1].p.Endpoint(), memory.ToIndexer, 400*time.Millisecond)
-		f.play(cardBatchEvery, 10, func() {})
-		f.card.SetDelay(f.engines[1].p.Endpoint(), memory.ToIndexer, 0)
+		f.playDelayed(10*time.Second, 400*time.Millisecond)
 		f.play(2*time.Second-cardBatchEvery, 10, func() {})
 		behind := w.m.AppendBehind(nil, time.Now())
 		if len(behind) != 1 || behind[0].Workers != admission.NewWorkerSet([]string{"w0"}) {
@@ -132,12 +140,7 @@ func TestRetransmissionsPauseNothing(t *testing.T) {
 	var f cardFleet
 	run(t, []option{f.option}, func(w *world) {
 		f.start(w, 2)
-		f.card.SetDelay(f.engines[0].p.Endpoint(), memory.ToIndexer, 1150*time.Millisecond)
-		f.card.SetDelay(f.engines[1].p.Endpoint(), memory.ToIndexer, 400*time.Millisecond)
-		f.play(cardBatchEvery, 10, func() {})
-		for _, e := range f.engines {
-			f.card.SetDelay(e.p.Endpoint(), memory.ToIndexer, 0)
-		}
+		f.playDelayed(1150*time.Millisecond, 400*time.Millisecond)
 		w.wait(3 * time.Second)
 		equal(w.t, "pressure", w.m.cfg.Admission.Pressure(), admission.Pressure{})
 	})
