@@ -69,7 +69,7 @@ func (f *Fleet) TrimReplay(i, n int) {
 	if e := f.workers[i].engine; e != nil {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.kept = slices.Clone(e.kept[max(0, len(e.kept)-n):])
+		e.kept.trim(n)
 	}
 }
 

@@ -59,18 +59,16 @@ type engineSockets struct {
 	subscribed               bool
 
 	mu      sync.Mutex
-	kept    []keptBatch
+	kept    replayLog
 	applied uint64 // a probe has shown the batches below this sequence number
 	served  Replays
 }
 
-// keptBatch is encoded again for each replay, which keeps the buffers small.
-type keptBatch struct {
+// replayedBatch is what a replay needs to encode a batch again.
+type replayedBatch struct {
 	update
 	time     time.Time
-	size     int
 	sequence uint64
-	replayed bool
 }
 
 func openEngines(c Libzmq, workers int, encoder *encoder) (_ *engines, err error) {
@@ -155,15 +153,11 @@ func send(socket *zmq4.Socket, sequence uint64, payload []byte, envelope ...[]by
 }
 
 // replay counts a request and returns its batches.
-func (e *engineSockets) replay(from uint64) (out []keptBatch) {
+func (e *engineSockets) replay(from uint64) (out []replayedBatch) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.served.Requests++
-	for i := range e.kept {
-		b := &e.kept[i]
-		if b.sequence < from {
-			continue
-		}
+	e.kept.from(from, func(b *keptBatch, u update) {
 		if len(out) > 0 {
 			e.served.Bytes += b.size
 			if !b.replayed && b.sequence >= e.applied {
@@ -171,16 +165,16 @@ func (e *engineSockets) replay(from uint64) (out []keptBatch) {
 			}
 			b.replayed = true
 		}
-		out = append(out, *b)
-	}
+		out = append(out, replayedBatch{u, time.UnixMicro(b.micros), b.sequence})
+	})
 	return out
 }
 
 func (e *engineSockets) publish(sequence uint64, u update, now time.Time, payload []byte) {
 	if e.replayEndpoint != "" {
-		b := keptBatch{update: u, time: now, size: len(payload), sequence: sequence}
 		e.mu.Lock()
-		e.kept = append(e.kept[max(0, len(e.kept)+1-replayBuffer):], b)
+		e.kept.add(sequence, &u, now, len(payload))
+		e.kept.trim(replayBuffer)
 		e.mu.Unlock()
 	}
 	send(e.events, sequence, payload)
