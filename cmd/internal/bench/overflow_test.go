@@ -15,7 +15,9 @@ func TestFullIndexStaysUseful(t *testing.T) {
 			t.Parallel()
 			c := overflow.Defaults
 			c.Binary, c.Dir, c.Rows, c.Formats = buildCommand(t), t.TempDir(), []string{"over"}, []string{format}
-			c.IndexLimit, c.Duration, c.Timeout = 16<<20, 12*time.Second, 2*time.Minute
+			// The node counts about 240 of the check's queries as uses. The fleet needs far more conversations than
+			// that, or most old ones become more recent than the new ones.
+			c.IndexLimit, c.Duration, c.Timeout = 48<<20, 12*time.Second, 2*time.Minute
 			if err := overflow.Check(t.Context(), c, t.Output()); err != nil {
 				t.Error(err)
 			}
