@@ -217,15 +217,22 @@ func minority(quarantined, members int) string {
 	return ""
 }
 
+// pressureLasts is how long a node's pressure outlasts its reason.
+const pressureLasts = 500 * time.Millisecond
+
+// round returns the interval of the health checks.
+func (w *world) round() time.Duration { return w.stuckAfter() / 5 }
+
+// faultVisibleFor returns how long after its end a fault can count against a node.
+func (w *world) faultVisibleFor() time.Duration { return pressureLasts + 2*w.round() }
+
 // noteStall records a stall that begins now. Stalls of one index add up to a fault if four rounds of health checks
-// can see them without two good rounds in between. Pressure outlasts a stall by pressureLasts.
+// can see them without two good rounds in between.
 func (w *world) noteStall(p *process, d time.Duration) {
-	const pressureLasts = 500 * time.Millisecond
-	round := w.stuckAfter() / 5
-	if p.stall() < -(pressureLasts + 2*round) {
+	if p.stall() < -w.faultVisibleFor() {
 		p.stallsBegan = time.Now()
 	}
-	if time.Since(p.stallsBegan)+d+pressureLasts >= transport.LateAfter+4*round {
+	if time.Since(p.stallsBegan)+d+pressureLasts >= transport.LateAfter+4*w.round() {
 		w.stalledLong.Store(p.boot, true)
 	}
 }

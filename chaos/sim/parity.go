@@ -26,6 +26,7 @@ const maxReturn = 3 * time.Minute
 func (w *world) finish() {
 	w.logf("all faults end")
 	w.healAll()
+	healedAt := time.Now()
 	w.memoryLimit.lifted.Store(true)
 	w.revive()
 	if w.cfg.Bandwidth > 0 {
@@ -34,14 +35,39 @@ func (w *world) finish() {
 	if w.cfg.limitsMemory() && w.memoryLimit.exceeded.Load() != nil {
 		w.checkDrops()
 	}
+	w.awaitReturns()
+	w.awaitParity()
+	if !w.failed() && !w.neverStuck && w.quarantineFollows(healedAt) {
+		w.awaitReturns()
+		w.awaitParity()
+	}
+}
+
+// awaitReturns waits until no member is quarantined.
+func (w *world) awaitReturns() {
 	w.awaitAll(maxReturn, func() string {
 		w.revive()
 		if len(w.quarantined) > 0 {
-			return "a member is quarantined" // the wait below reports it
+			return "a member is quarantined" // awaitParity reports it
 		}
 		return ""
 	})
-	w.awaitParity()
+}
+
+// quarantineFollows waits until the health checks can no longer see the last fault, and reports whether they have
+// quarantined a member. The cluster can converge before that.
+func (w *world) quarantineFollows(healedAt time.Time) bool {
+	w.awaitAll(quietFor, func() string {
+		faultLeft := time.Until(healedAt)
+		for _, n := range w.which((*node).running) { // these outlast healAll
+			faultLeft = max(faultLeft, w.net.pauseLeft(n.name), n.stall())
+		}
+		if faultLeft > -w.faultVisibleFor() {
+			return "the health checks may still see a fault"
+		}
+		return ""
+	})
+	return len(w.quarantined) > 0
 }
 
 // awaitParity publishes one more batch of each engine, and waits until the cluster has converged on it.
