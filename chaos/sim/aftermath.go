@@ -71,6 +71,7 @@ func (w *world) endHoles() {
 	w.cfg.Holes = false
 	for _, e := range w.engines {
 		e.restart()
+		w.batch(e) // awaitParity may have published already, and needs a batch of this run
 	}
 }
 
