@@ -9,6 +9,12 @@ import (
 // refreshCheckpoints recomputes the nodes that changed in this batch, and the nodes that depend on them.
 func (t *Translator) refreshCheckpoints() {
 	y := t.hybrid
+	for _, h := range y.postponed {
+		if n := y.node(h); n.id != 0 {
+			y.mark(n)
+		}
+	}
+	y.postponed = nil
 	for _, h := range y.dirty {
 		if t.ledger != nil && (y.placed > 0 || len(t.ledger.records[h]) > 0) {
 			t.ledger.touch(h)
@@ -79,7 +85,7 @@ func (t *Translator) refreshPath(n node) {
 // next is the child that the caller refreshes anyway, or 0.
 func (t *Translator) refresh(n node, next uint32) {
 	y := t.hybrid
-	if y.pathOnly && !y.heldIn(n, indexer.Device) && y.isLeaf(n) {
+	if y.pathOnly && !y.heldIn(n, indexer.Device) && y.isLeaf(n) && !t.postpone(n) {
 		t.setTier(n, indexer.Device, false)
 		t.pool.remove(n.hash)
 	}
@@ -194,10 +200,24 @@ func (t *Translator) setCheckpoints(n node) {
 	for tier := range indexer.Tier(2) {
 		complete := tiers.Has(tier) && len(y.groups) > 0 && windows[tier] == len(y.groups)
 		withheld := complete && y.inherited
-		if complete != tiers.Has(checkpointOf[tier]) && !withheld {
+		if complete != tiers.Has(checkpointOf[tier]) && !withheld && !t.postpone(n) {
 			t.setTier(n, checkpointOf[tier], complete)
 		}
 	}
+}
+
+// postpone leaves a change of a node to the next batch if its partition has already applied this one (rule T4), and
+// reports that. An heir can disagree with its predecessor about such a node, because a dump may name another hash
+// as the parent of a loose block.
+func (t *Translator) postpone(n node) bool {
+	y := t.hybrid
+	if t.heir == nil || y.tiers(n)&residentTiers == 0 || !t.blockHasBatch(n.id) {
+		return false
+	}
+	if last := len(y.postponed) - 1; last < 0 || y.postponed[last] != n.hash {
+		y.postponed = append(y.postponed, n.hash)
+	}
+	return true
 }
 
 // dropCheckpoint drops a checkpoint as soon as its block has left the tier. If that waited for the end of the

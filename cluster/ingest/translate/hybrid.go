@@ -59,6 +59,7 @@ type hybrid struct {
 	dirty     []uint64 // hashes to refresh
 	unmapped  []uint64 // hashes that left their last tier
 	lostChild []uint64 // their parents, if pathOnly is set
+	postponed []uint64 // hashes to refresh again in the next batch
 
 	offsets    []bool  // buffer of heldPieces
 	visited    []node  // buffer of refreshCheckpoints
