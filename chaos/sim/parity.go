@@ -158,6 +158,9 @@ func (w *world) layoutProblem(v *state.View) string {
 		return fmt.Sprintf("members are %v, running are %v", got, names)
 	}
 	for _, m := range v.Members {
+		if m.Phase == state.Leaving {
+			return fmt.Sprintf("%s is still leaving", m.Name)
+		}
 		if m.Stuck != "" {
 			return fmt.Sprintf("%s is stuck: %s", m.Name, m.Stuck)
 		}
