@@ -34,11 +34,14 @@ type handover struct {
 	Handover                      // from the latest view
 	step     proposal             // of the next handover step
 	phase    transfer.SourcePhase // changed only by source.become
+	// shortBuffer means that the check of this handover found fewer than orphanReach batches in the replay buffer.
+	shortBuffer bool
 	handoverPhaseData
 }
 
 // handoverPhaseData is reset at every phase change.
 type handoverPhaseData struct {
+	checkDue   bool           // Offering: the replay endpoint has yet to be checked for the orphans
 	wasQuiet   bool           // Offering: the stream was idle at the previous poll
 	subscribed time.Time      // Offering: when a poll first saw that the successor has subscribed
 	position   state.Position // Frozen: where the stream stopped
@@ -57,9 +60,10 @@ func (s *source) become(e transfer.SourceEvent) {
 	h.handoverPhaseData = handoverPhaseData{}
 	s.loop.log.Debug("source phase changed", "instance", s.spec.Instance, "source", s.spec.ID, "phase", next)
 	s.loop.watch(s)
-	switch st := s.streams; {
-	case next == transfer.Offering && len(st) > 0 && st[0].hasSlot((*slot).replaysOrphans):
-		st[0].do(st[0].Become(sequence.Checked)) // the replay endpoint may have stopped responding unnoticed
+	switch {
+	case next == transfer.Offering:
+		h.shortBuffer = false
+		h.checkDue = len(s.streams) > 0 && s.streams[0].hasSlot((*slot).replaysOrphans)
 	case next == transfer.Frozen:
 		s.freeze()
 	case previous == transfer.Frozen:
@@ -91,6 +95,9 @@ func (s *source) pollHandover(now time.Time) bool {
 	}
 	if h.phase.Successor() {
 		s.resumeStreams()
+	}
+	if h.checkDue {
+		s.streams[0].checkForOrphans()
 	}
 	a := h.phase.Poll(h.Handover.Handover, s.progress(now))
 	for ; a.Moves; a = h.phase.Poll(h.Handover.Handover, s.progress(now)) {
@@ -163,10 +170,11 @@ func (s *source) progress(now time.Time) transfer.Progress {
 }
 
 // liveForHandover reports whether the stream has applied all that it has received. A check of an endpoint that
-// seems usable must end first.
+// seems usable must end first, and so must a probe that delays such a check.
 func (st *stream) liveForHandover() bool {
 	caughtUp := st.Phase.Current() && !st.Broken && st.held.len() == 0
-	return caughtUp && (st.Phase != sequence.Checking || st.NeedsCheck())
+	checking := st.Phase == sequence.Checking || st.Phase == sequence.Probing && st.src.hand.checkDue
+	return caughtUp && (!checking || st.NeedsCheck())
 }
 
 // continuable reports whether a successor can rebuild the slots' state from their replicas.
@@ -201,15 +209,6 @@ func (s *source) freeze() {
 	for _, order := range s.ordersOfUse() {
 		s.loop.m.deps.Succession.Send(s.hand.To, order)
 	}
-}
-
-// replaysOrphans reports whether the successor should replay from before the slot's orphans (rule N9).
-func (sl *slot) replaysOrphans() bool {
-	if sl.Tr == nil {
-		return false
-	}
-	_, ok := sl.Tr.Orphaned()
-	return ok && sl.hasReplayEndpoint() && !sl.stream.NeedsCheck()
 }
 
 // thaw processes what was buffered while the source was frozen.

@@ -12,7 +12,8 @@ import (
 // replay is one replay request and its response. Each request has its own socket, because replies do not
 // identify their request. The loop's tick drives its timeouts.
 type replay struct {
-	refills bool // it asks only for blocks that a memory limit has dropped
+	refills  bool // it asks only for blocks that a memory limit has dropped
+	measures bool // it asks only whether the engine still has the first requested batch; see orphanReach
 
 	st          *stream                // the replay is abandoned once st.rep differs from it
 	sock        transport.ReplaySocket // nil if opening it failed
@@ -35,11 +36,15 @@ func (st *stream) begin() {
 	s := st.src
 	l := s.loop
 	r := &replay{
+		measures:    st.measuresBuffer(),
 		st:          st,
 		start:       st.RequestFrom(),
 		connCounts:  s.connCounts(),
 		requestedAt: l.tl.Now(),
 		applied:     l.newBacklog(),
+	}
+	if r.measures {
+		r.start -= min(r.start, orphanReach)
 	}
 	r.extend(r.requestedAt)
 	st.rep = r
@@ -65,7 +70,7 @@ func (st *stream) begin() {
 func (r *replay) mustQueue() bool {
 	st := r.st
 	responds := !st.Endpoint.Mute()
-	full := st.Phase == sequence.Joining || !st.Cursor.Set || r.start != st.Cursor.Seq
+	full := st.Phase == sequence.Joining || !st.Cursor.Set || r.start != st.Cursor.Seq && !r.measures
 	switch {
 	case responds && full:
 		return true
@@ -258,7 +263,11 @@ func (r *replay) batch(in wire.Batch) {
 	seq := in.Seq
 	digest := in.Digest
 	cursor := st.Cursor
+	beganLate := seq > r.start+1 // if this is the first reply; some publishers count from 1
 	st.sawOwnTopic = true
+	if r.measures {
+		st.src.hand.shortBuffer = beganLate
+	}
 	step := st.Stream.OnReply(st.facts(), seq, digest)
 	st.do(step)
 	switch {
@@ -270,7 +279,7 @@ func (r *replay) batch(in wire.Batch) {
 	case step.Fate == sequence.Apply:
 		if !cursor.Set {
 			st.oldest = 0
-			if seq > r.start+1 { // some publishers count from 1
+			if beganLate {
 				st.oldest = seq
 			}
 		}
