@@ -64,6 +64,23 @@ func TestRestChecksRejectTheirDefects(t *testing.T) {
 	}
 }
 
+func TestWatchOutlastsMarksWithinABound(t *testing.T) {
+	const watch = 40
+	for _, c := range []struct{ markedUntil, want int }{{10, watch}, {watch + 1, watch + 1 + steadySeconds}, {80, watch + maxSlowSeconds}} {
+		phase := cleanTimeline()
+		for i := range c.markedUntil {
+			phase[i].WrongMarked = 1
+		}
+		got := 0
+		for got < len(phase) && !watchEnds(phase[:got], watch) {
+			got++
+		}
+		if got != c.want {
+			t.Errorf("with marks for %d s, the watch ends after %d s, want %d", c.markedUntil, got, c.want)
+		}
+	}
+}
+
 func TestBalanceFollowsEventsNotStreams(t *testing.T) {
 	weights := []int{3, 1, 1, 1}
 	if loads, even := eventLoads([]int{0, 0, 1, 1}, weights, 2); even {

@@ -79,12 +79,21 @@ func slowNode(impair impairment, leader bool) func(*trial) error {
 			return errors.Join(err, end())
 		}
 		from := t.Note("the later minutes")
-		if err := t.Run(t.Watch); err != nil {
-			return err
+		for !watchEnds(t.Timeline[from:], t.Watch) {
+			if err := t.Run(1); err != nil {
+				return err
+			}
 		}
 		t.result.checkUnmarked(t.Timeline[from:])
 		return errors.Join(end(), t.awaitShare(victim))
 	}
+}
+
+// watchEnds reports whether a slow node has been watched for long enough. If it has just caused marks, the watch goes
+// on until the scores are steady, because the rest of those marks would be blamed on its return.
+func watchEnds(phase limited.Timeline, seconds int) bool {
+	_, clean := phase.Recovery()
+	return len(phase) >= seconds && clean >= steadySeconds || len(phase) >= seconds+maxSlowSeconds
 }
 
 // slowInTurn limits the cards of one group of nodes after another, with a pause in which none is slow. It numbers the
