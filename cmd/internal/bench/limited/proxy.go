@@ -28,6 +28,9 @@ func (c *Cluster) beginRequest() {
 		return
 	}
 	if p, ok := t.fleet.Probe(t.random.IntN(c.Workers), time.Now(), 0); ok {
+		if limit := t.load.MaxRequestTokens; limit > 0 {
+			p.Tokens = p.Tokens[:min(limit, len(p.Tokens))]
+		}
 		t.routing++
 		go c.route(p.Tokens)
 	}

@@ -32,6 +32,8 @@ type Load struct {
 	Queries float64 // per second, spread over the ready nodes; each is a probe
 	// Requests per second go through the proxy, which queries the nodes for each.
 	Requests float64
+	// MaxRequestTokens cuts the prompts of those requests; 0 = unlimited.
+	MaxRequestTokens int
 	// Unrestricted has every fifth probe ask for all workers.
 	Unrestricted bool
 	// Bound is the age up to which a score counts as exact.

@@ -13,6 +13,8 @@ const (
 	spreadRequests  = 2    // per second, for each Mbit/s of the trial's load
 	spreadEventPart = 0.05 // of the trial's load
 	maxBusiest      = 1.25 // times the nodes' mean CPU
+	// Longer prompts add little work for the nodes, but the clients and the proxy would fill two cores during the join.
+	spreadTokens = 2048
 
 	largeCacheTokens = 1 << 20 // of one worker
 	fillFactor       = 4       // times the trial's load
@@ -28,12 +30,12 @@ func spread(t *trial) error {
 	load := limited.Load{Mbit: spreadEventPart * t.Mbit, Queries: probesPerNode, Bound: staleBound}
 	t.SetLoad(load)
 	from := t.Note("events alone")
-	if err := t.Run(warmSeconds); err != nil {
+	if err := t.Run(1 + warmSeconds); err != nil {
 		return err
 	}
-	without := t.Timeline[from:].Mean(nodeCores)
+	without := t.Timeline[from+1:].Mean(nodeCores) // the first second still has the earlier load
 
-	load.Requests = spreadRequests * t.Mbit
+	load.Requests, load.MaxRequestTokens = spreadRequests*t.Mbit, spreadTokens
 	t.SetLoad(load)
 	from = t.Note("queries")
 	if err := t.Run(quietSeconds); err != nil {
