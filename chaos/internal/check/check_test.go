@@ -104,6 +104,18 @@ func fullMemory(h *history.History) {
 	h.Listings[1].Cleared, h.Listings[1].Dropped = nil, []string{"1"}
 }
 
+// dropThenKill drops blocks of noReplay, and kills a node from 26 s to 28 s without clearing that worker.
+func dropThenKill(h *history.History) {
+	kill := h.Faults[0]
+	kill.Start, kill.End, kill.Settled = 26*sec, 28*sec, 30*sec
+	fullMemory(h)
+	h.Faults, h.Listings[1].Dropped = append(h.Faults, kill), []string{"2"}
+	h.Statuses = append(h.Statuses, history.Status{At: 27 * sec, Problems: kill.Problems}, history.Status{At: 29 * sec, Whole: true})
+	audit := h.Listings[0]
+	audit.Sent, audit.Done = 29*sec, 29*sec
+	h.Listings, h.Usage = append(h.Listings, audit), append(h.Usage, history.Usage{AfterFaults: 2, Nodes: h.Usage[0].Nodes})
+}
+
 func TestChecks(t *testing.T) {
 	type H = *history.History
 	call := func(h H, at time.Duration, worker string, remove bool, outcome history.Outcome) {
@@ -164,6 +176,13 @@ func TestChecks(t *testing.T) {
 
 		{"dropped blocks", passes, func(h H) { fullMemory(h); respond(h, 22*sec, steady, 0, 3) }},
 		{"unreported drop", SilentLoss, func(h H) { fullMemory(h); respond(h, 16*sec, steady, 3, 0) }},
+		{"drop seen in a later fault", passes, func(h H) { dropThenKill(h); respond(h, 27*sec, late, 0, 0) }},
+		{"unreported drop seen in a later fault", SilentLoss, func(h H) { dropThenKill(h); respond(h, 27*sec, late, 0, 0); h.Listings[1].Dropped = nil }},
+		{"unreported loss after a healed drop", SilentLoss, func(h H) {
+			dropThenKill(h)
+			respond(h, 25*sec, late, 0, 1)
+			respond(h, 27*sec, late, 0, 0)
+		}},
 		{"drop after recovery", TooLow, func(h H) { fullMemory(h); respond(h, 26*sec, steady, 0, 3) }},
 		{"clear for memory", NeedlessLoss, func(h H) { fullMemory(h); h.Listings[1].Cleared = []string{"2"} }},
 		{"eviction overdue in full memory", TooHigh, func(h H) { fullMemory(h); evict(h, 11); respond(h, 11300*ms, steady, 3, 3) }},

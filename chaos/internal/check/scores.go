@@ -52,7 +52,7 @@ func (j *checker) scores() {
 					j.wrongScore(TooLow, r, w, "at least", least, from)
 				case j.mustHaveHealed(l, r):
 					j.wrongScore(NotHealed, r, w, "at least", least, from)
-				case !seen[l]:
+				case !seen[l] && (j.unreported(l, r) == "" || !j.lostEarlier(l, r)):
 					seen[l] = true
 					j.lossReported(l, r)
 				}
@@ -146,29 +146,55 @@ func (j *checker) mustHaveHealed(l loss, r *history.Response) bool {
 	})
 }
 
-// lossReported requires /status, /workers and query responses to report a cleared worker, and /workers to report
-// dropped blocks.
+// lostEarlier reports whether the reported loss of an earlier fault explains a low score. A later fault that may
+// clear the worker need not have done so.
+func (j *checker) lostEarlier(l loss, r *history.Response) bool {
+	for i := range j.h.Faults {
+		earlier := loss{&j.h.Faults[i], l.worker}
+		if earlier.fault.Start >= l.fault.Start || !j.mayLose(earlier.fault, l.worker) {
+			continue
+		}
+		if j.missedIn(earlier, r) && !j.mustHaveHealed(earlier, r) && j.unreported(earlier, r) == "" {
+			return true
+		}
+	}
+	return false
+}
+
+// lossReported counts a loss, and requires its reports.
 func (j *checker) lossReported(l loss, r *history.Response) {
+	if l.fault.Effect != history.MemoryFull {
+		j.stats(l.fault).Cleared++
+	}
+	if missing := j.unreported(l, r); missing != "" {
+		j.fail(SilentLoss, r.Sent, "worker %s lost blocks, but %s", j.h.Workers[l.worker].Name, missing)
+	}
+}
+
+// unreported describes the missing report of a loss, if any. /status, /workers and query responses must report a
+// cleared worker, and /workers must report dropped blocks.
+func (j *checker) unreported(l loss, r *history.Response) string {
 	name, from, to := j.h.Workers[l.worker].Name, l.fault.Start, max(l.fault.Settled, r.Done)
 	if l.fault.Effect == history.MemoryFull {
 		if !slices.ContainsFunc(j.h.Listings, func(s history.Listing) bool {
 			return s.Done >= from && s.Sent <= to && slices.Contains(s.Dropped, name)
 		}) {
-			j.fail(SilentLoss, r.Sent, "worker %s lost blocks, but /workers did not report memory_limit for it", name)
+			return "/workers did not report memory_limit for it"
 		}
-		return
+		return ""
 	}
-	j.stats(l.fault).Cleared++
 	listed := slices.ContainsFunc(j.h.Listings, func(s history.Listing) bool {
 		return s.Done >= from && s.Sent <= to && slices.Contains(s.Cleared, name)
 	})
 	if !listed || !j.reported([]string{"events_lost"}, from, to) {
-		j.fail(SilentLoss, r.Sent, "worker %s lost blocks, but /status and /workers did not both report events_lost for it", name)
-	} else if !slices.ContainsFunc(j.h.Responses, func(q history.Response) bool {
+		return "/status and /workers did not both report events_lost for it"
+	}
+	if !slices.ContainsFunc(j.h.Responses, func(q history.Response) bool {
 		return q.Done >= from && q.Sent <= to && slices.Contains(q.Cleared, name)
 	}) {
-		j.fail(SilentLoss, r.Sent, "worker %s lost blocks, but no query response named it in events_lost", name)
+		return "no query response named it in events_lost"
 	}
+	return ""
 }
 
 // marks requires complete responses from ready nodes, unless an unplanned fault is active. Planned
