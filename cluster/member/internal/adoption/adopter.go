@@ -55,6 +55,10 @@ const (
 // or still starting, so the adoption is retried.
 var errAbsent = errors.New("owners cannot be reached")
 
+// errChanged means that a dump does not match its owner's report. A late frame of the previous ingest node closes a
+// replica, which spoils a dump in progress but leaves the replica intact, so the adoption is retried.
+var errChanged = errors.New("it has changed since the fence")
+
 // Deps holds the dependencies of an Adopter. All are required.
 type Deps struct {
 	Peers      *peers.Directory
@@ -145,7 +149,7 @@ func (a *Adopter) retry(ctx context.Context, j *job) error {
 			a.awaitStopped(ctx, stopped.owners)
 			j.deadline = time.Now().Add(adoptTimeout)
 		}
-		temporary := busy || awaits || errors.Is(err, errAbsent) || errors.Is(err, link.ErrLost)
+		temporary := busy || awaits || errors.Is(err, errAbsent) || errors.Is(err, errChanged) || errors.Is(err, link.ErrLost)
 		if !temporary || time.Until(j.deadline) < retryDelay {
 			return err
 		}
@@ -261,7 +265,7 @@ func (a *Adopter) dump(ctx context.Context, slot copywire.SlotLife, chosen []cho
 			}
 			want := chosen[d.Partition].position
 			if !d.Open || d.Tenure != want.Tenure || d.Sequence != want.Sequence {
-				return nil, fmt.Errorf("the replica of partition %d at %s has changed", d.Partition, name)
+				return nil, fmt.Errorf("the replica of partition %d at %s: %w", d.Partition, name, errChanged)
 			}
 			out[d.Partition] = translate.Inherited{Partition: d.Partition, Stretches: d.Stretches}
 			received++

@@ -1,0 +1,61 @@
+package sim
+
+import (
+	"bytes"
+	"maps"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/copywire"
+)
+
+// spoilNextPeek makes an owner respond to the next peek that its replicas are closed, by changing the incarnation
+// in the request. The result is set once that has happened. Package link documents the offsets.
+func (w *world) spoilNextPeek() *atomic.Bool {
+	const kindAt, request, methodAt = 3, 7, 33
+	const incarnationAt = methodAt + len(copywire.MethodPeek) + 8
+	spoiled := new(atomic.Bool)
+	for _, from := range w.nodeNames() {
+		for _, to := range w.nodeNames() {
+			w.net.mem.SetMeshFault(from, to, func(m []byte) []time.Duration {
+				isPeek := m[kindAt] == request && bytes.HasPrefix(m[methodAt:], []byte(copywire.MethodPeek))
+				if isPeek && spoiled.CompareAndSwap(false, true) {
+					m[incarnationAt]++
+				}
+				return w.net.onLink(pair{from, to})
+			})
+		}
+	}
+	return spoiled
+}
+
+// An owner dumps a replica as closed if a late frame of the previous ingest node arrives during the capture.
+// The replica is still intact, so the worker must keep its blocks.
+func TestFailoverSurvivesAReplicaThatClosesDuringItsDump(t *testing.T) {
+	t.Parallel()
+	inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 7, Partitions: 8, Replicas: 2, Log: testLog()}, false, func(w *world) {
+		incarnations := func() map[uint64]bool {
+			all := map[uint64]bool{}
+			v := w.view()
+			for id := range v.Assignments {
+				source, _ := v.Catalog.Source(id)
+				for _, rank := range source.Ranks {
+					all[rank.Life] = true
+				}
+			}
+			return all
+		}
+		w.traffic(2 * time.Second)
+		before := incarnations()
+		spoiled := w.spoilNextPeek()
+		w.which(func(n *node) bool { return !n.leads.Load() })[0].kill()
+		w.traffic(detect + 5*time.Second)
+		if !spoiled.Load() {
+			w.fail("no replica was dumped")
+		}
+		if after := incarnations(); !maps.Equal(before, after) {
+			w.fail("a slot started over: the incarnations were %v, and are %v", before, after)
+		}
+	})
+}
