@@ -204,13 +204,12 @@ func TestSlowMemberThatLeavesIsEvacuated(t *testing.T) {
 func TestReturnWaitsWhileWorkIsQueued(t *testing.T) {
 	queued := map[string]pace{"d": {input: 25, queued: true}}
 	for _, later := range []struct {
-		cause  string
 		after  int // half minutes, each of which has one report of a queue
 		paces  map[string]pace
 		within time.Duration
-	}{{"cpu", 5, nil, 70 * time.Second}, {"cpu", 10, queued, 2 * time.Minute}, {"network", 10, queued, 2 * time.Minute}} {
+	}{{5, nil, 70 * time.Second}, {10, queued, 2 * time.Minute}} {
 		r := newQuarantineRounds(t, "a", "b", "c", "d")
-		r.run(10*time.Second, map[string]pace{"d": {cause: later.cause, input: 40}})
+		r.run(10*time.Second, map[string]pace{"d": slowCard})
 		changes := r.run(70*time.Second, queued)
 		for range later.after - 2 {
 			changes = slices.Concat(changes, r.run(time.Second, queued), r.run(29*time.Second, nil))
@@ -221,17 +220,6 @@ func TestReturnWaitsWhileWorkIsQueued(t *testing.T) {
 		if changes := r.run(later.within, later.paces); len(changes) != 4 {
 			t.Errorf("want the remaining steps within %v: %v", later.within, changes)
 		}
-	}
-}
-
-// A slow card shows a queue while it receives its replicas. The quiet afterwards is no sign of a repair.
-func TestSlowCardGetsNoStreamsAfterOneQueue(t *testing.T) {
-	r := newQuarantineRounds(t, "a", "b", "c", "d")
-	r.want("the card turns slow", r.run(10*time.Second, map[string]pace{"d": slowCard}), "5:d:0")
-	r.want("its replicas return", r.run(70*time.Second, map[string]pace{"d": {input: 25, queued: true}}), "55:d:1")
-	r.want("until 6 minutes after its descent", r.run(284*time.Second, nil))
-	if changes := r.run(40*time.Second, nil); len(changes) != 4 {
-		t.Errorf("want the remaining steps: %v", changes)
 	}
 }
 

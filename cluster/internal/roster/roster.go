@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -198,15 +197,13 @@ func (r *Roster) absence(member *record) States {
 
 func (r *Roster) isPresent(member *record) bool { return r.absence(member) == 0 }
 
-// hasQueuedWork reports whether work has waited on a member's present rung, and still counts against it.
+// hasQueuedWork reports whether work has waited on a member's present rung. A network link that is nearly full shows a queue only
+// now and then.
 func (r *Roster) hasQueuedWork(member *record) bool {
-	queuedAt := member.workload.queuedAt
-	if member.rung == top || !queuedAt.After(member.since) || !r.within(maxBackoffPeriods, member.descendedAt) {
+	if member.rung == top || !member.workload.queuedAt.After(member.since) {
 		return false
 	}
-	// A slow card shows a queue only while it is full, as during a resync, so a quiet time proves no repair.
-	returnsFromSlowCard := member.cause == string(admission.Network) && !member.descended
-	return returnsFromSlowCard || r.within(minBackoffPeriods, queuedAt)
+	return r.within(minBackoffPeriods, member.workload.queuedAt) && r.within(maxBackoffPeriods, member.descendedAt)
 }
 
 // Rights returns the rights of all members, by name.
