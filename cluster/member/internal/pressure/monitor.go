@@ -9,6 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/reach"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/health"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
@@ -20,6 +21,10 @@ import (
 // heardWithin is how recently a link must have carried a message from a member that counts as slow and not as
 // dead. It is below the default detection time, so a host that fails is detected no later.
 const heardWithin = 1200 * time.Millisecond
+
+// heardLateWithin replaces heardWithin while this node reads its links late. With a fiftieth of a core, healthy
+// members seem silent for more than 3 s.
+const heardLateWithin = 5 * time.Second
 
 // noticeRepeats is how often a changed notice is sent again, because one may be lost.
 const noticeRepeats = 3
@@ -73,7 +78,20 @@ func (m *Monitor) Vouch(name string) bool {
 	return m.stillSends(name) && (m.UnderPressure() || m.notices.anyOverloaded())
 }
 
-func (m *Monitor) stillSends(name string) bool { return m.deps.Hub.Silence(name) < heardWithin }
+func (m *Monitor) stillSends(name string) bool {
+	limit := heardWithin
+	if m.readsLate() {
+		limit = heardLateWithin
+	}
+	return m.deps.Hub.Silence(name) < limit
+}
+
+// readsLate reports whether a silence is probably this node's own fault: it lacks CPU, or it alone is under pressure.
+// The cause does not suffice, because a node that lacks CPU sometimes blames the network.
+func (m *Monitor) readsLate() bool {
+	cause := m.own.Pressure().Cause
+	return cause == admission.CPU || cause != "" && !m.notices.anyOverloaded()
+}
 
 // Run samples the pressure until ctx is done. It sends notices while this node is behind or has cleared ranks, and
 // a few more after a change.
