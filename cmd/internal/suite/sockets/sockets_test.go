@@ -18,6 +18,8 @@ const (
 	startLimit  = time.Minute
 	changeLimit = 10 * time.Second
 	socketBytes = 1 << 30
+	// The guest keeps data directories on tmpfs, so a node leaves half of its socket's memory for snapshots.
+	maxBudget = socketBytes / 2
 )
 
 func anyStatus(api.Status) bool { return true }
@@ -87,8 +89,8 @@ func TestOneNodePerSocket(t *testing.T) {
 			if p.CPUs != 2 || p.Loops != 1 || len(s.Index.Lanes) != 1 {
 				t.Errorf("not sized for the socket: %d lanes, %+v", len(s.Index.Lanes), p)
 			}
-			if budget := n.budget(t); budget < socketBytes/2 || budget > socketBytes {
-				t.Errorf("a memory budget of %.0f bytes on a socket with %d", budget, socketBytes)
+			if budget := n.budget(t); budget < maxBudget/2 || budget > maxBudget {
+				t.Errorf("a memory budget of %.0f bytes on a socket with %d, want %d to %d", budget, socketBytes, maxBudget/2, maxBudget)
 			}
 		})
 	}
