@@ -128,6 +128,10 @@ type Completeness struct {
 	MapAge time.Duration
 	// EventsLost is set by the router from Losses. A Searcher leaves it empty.
 	EventsLost api.EventsLost
+
+	// AppendMissing, if a Searcher sets it, supplies further entries of Missing. The router calls it before the next
+	// request, and only for a client that reads text.
+	AppendMissing func([]string) []string
 }
 
 // Backlog reports that a node has not applied engine events within the staleness bound.

@@ -69,11 +69,11 @@ func (c *call) explain() error {
 	}
 	node := explain.Node{View: r.cluster.View, Stream: func() explain.Stream { return r.explainStream(instance, rank.Rank) }}
 	e := explain.Explain(c.search, node, explain.Subject{Group: g, Instance: instance, Rank: rank, Prompt: prompt})
-	e.Completeness, err = c.endSearch(false)
+	e.Completeness, err = c.endSearch(false, true)
 	if err != nil {
 		return err
 	}
-	if m := &e.Completeness; m.Partial && score.IsJoining(view, g.ID, rank) {
+	if m := &e.Completeness; m.Partial && g.Joining(rank.Slot) {
 		m.Missing = append(m.Missing, fmt.Sprintf("instance %s rank %d: %s", instance, rank.Rank, score.JoiningText))
 	}
 	if wantsText(c.r) {

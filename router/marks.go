@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"net/http"
 	"strconv"
-	"strings"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/request"
@@ -50,9 +49,9 @@ func (r indexReader) Marks() (score.Marks, error) {
 }
 
 // endSearch ends the searcher's request, counts the response, and sets the headers for a partial or stale one.
-// hinted means that the response uses unconfirmed blocks of a peer's dump.
-func (c *call) endSearch(hinted bool) (score.Marks, error) {
-	m, err := c.search.End()
+// hinted means that the response uses unconfirmed blocks of a peer's dump, and withText that it names what it lacks.
+func (c *call) endSearch(hinted, withText bool) (score.Marks, error) {
+	m, err := c.search.End(withText)
 	if err != nil {
 		c.router.metrics.CountRefusal()
 		return m, err
@@ -66,18 +65,24 @@ func (c *call) endSearch(hinted bool) (score.Marks, error) {
 // maxHeader bounds a header value in bytes, because proxies reject long headers.
 const maxHeader = 1024
 
-// headerText replaces all but printable ASCII in s, and truncates it to maxHeader bytes.
-func headerText(s string) string {
-	s = strings.Map(func(r rune) rune {
-		if r < ' ' || r > '~' {
-			return '?'
+// headerText joins parts, replaces all but printable ASCII, and truncates the result to maxHeader bytes.
+func headerText(parts []string) string {
+	b := make([]byte, 0, maxHeader+len(", "))
+	for i, part := range parts {
+		if i > 0 {
+			b = append(b, ", "...)
 		}
-		return r
-	}, s)
-	if len(s) > maxHeader {
-		s = s[:maxHeader-3] + "..."
+		for _, r := range part {
+			if len(b) >= maxHeader {
+				return string(b[:maxHeader-3]) + "..."
+			}
+			if r < ' ' || r > '~' {
+				r = '?'
+			}
+			b = append(b, byte(r))
+		}
 	}
-	return s
+	return string(b)
 }
 
 // announce sets the headers that mark a response. They serve proxies, and dialects whose bodies have no field
@@ -87,7 +92,7 @@ func (c *call) announce(m score.Marks) {
 		c.w.Header().Set("Connection", "close")
 	}
 	if m.Partial {
-		c.w.Header().Set("X-Kvcluster-Partial", cmp.Or(headerText(strings.Join(m.Missing, ", ")), "true"))
+		c.w.Header().Set("X-Kvcluster-Partial", cmp.Or(headerText(m.Missing), "true"))
 	}
 	if m.Stale {
 		age := "true"

@@ -33,7 +33,7 @@ func byRank(all []StreamStatus, view *catalog.View) rankStreams {
 				continue
 			}
 			s.shares = shares
-			if score.IsJoining(view, source.Group.ID, rank) {
+			if source.Group.Joining(rank.Slot) {
 				s.showJoining()
 			}
 		}

@@ -3,7 +3,6 @@ package search
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -11,11 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// maxMissing limits the entries in Completeness.Missing. Further entries are only counted.
+// maxMissing limits the ranks that Completeness.Missing names one by one. Further ones are only counted.
 const maxMissing = 16
-
-// maxNamed limits the workers that are listed for one missing stripe.
-const maxNamed = 64
 
 // Completeness describes what a request's results may lack (guarantee 3). The zero value means that
 // they are complete and current.
@@ -29,75 +25,78 @@ type Completeness struct {
 	MapAge time.Duration
 }
 
-// shortfall accumulates the missing and stale parts of one request. It belongs to a Searcher.
+// shortfall accumulates the missing and stale parts of one request. It belongs to a Searcher. It holds no text,
+// because a failover marks every response, and routers read none (missing.go).
 type shortfall struct {
-	missing          []string      // distinct entries for Completeness.Missing
-	more             int           // number of entries omitted from missing
-	missingPartition bool          // no owner supplied some partition or stripe
-	missingSlots     bool          // some slot is unreadable, catching up or paused
-	staleNode        string        // the node without a lease that has the oldest shard map; empty if none
-	age              time.Duration // upper bound on the age of staleNode's shard map
+	partitions []missingStripes
+	ranks      []missingRank // distinct; at most maxMissing
+	moreRanks  int           // the number omitted from ranks
+	staleNode  string        // the node without a lease that has the oldest shard map; empty if none
+	age        time.Duration // upper bound on the age of staleNode's shard map
 }
 
-func (l *shortfall) reset() { *l = shortfall{missing: l.missing[:0]} }
+// missingStripes are stripes of one partition that no owner supplied.
+type missingStripes struct {
+	partition indexer.PartitionID
+	stripes   shard.StripeSet
+	slots     *slotTable // nil if the partition is not striped
+	failures  []failure
+}
 
-func (l *shortfall) add(text string) {
+// missingRank is a rank whose score is absent or may be wrong.
+type missingRank struct {
+	cause     cause
+	rank      uint32
+	partition indexer.PartitionID // only for outOfSync
+	instance  string
+}
+
+type cause uint8
+
+const (
+	outOfSync cause = iota
+	catchingUp
+	paused
+	pausedAtOwner // the owner does not say which rank
+)
+
+func (l *shortfall) reset() {
+	clear(l.partitions)
+	*l = shortfall{partitions: l.partitions[:0], ranks: l.ranks[:0]}
+}
+
+// full reports whether further ranks are only counted.
+func (l *shortfall) full() bool { return len(l.ranks) == maxMissing }
+
+func (l *shortfall) add(r missingRank) {
 	switch {
-	case slices.Contains(l.missing, text):
-	case len(l.missing) < maxMissing:
-		l.missing = append(l.missing, text)
-	default:
-		l.more++
+	case l.full():
+		l.moreRanks++
+	case !slices.Contains(l.ranks, r):
+		l.ranks = append(l.ranks, r)
 	}
 }
 
-// addStripes records the stripes that no owner supplied. In a striped partition it lists their workers.
+// addStripes records the stripes that no owner supplied, unless they have no workers.
 func (l *shortfall) addStripes(x *Searcher, plan *plan) {
 	q := x.req.query
-	if x.pending == shard.AllStripes && !plan.segment(q.Partition).striped {
-		l.missingPartition = true
-		l.add(fmt.Sprintf("partition %d: %s", q.Partition, reasons(x.failures, x.pending)))
-		return
+	m := missingStripes{partition: q.Partition, stripes: x.pending}
+	if x.pending != shard.AllStripes || plan.segment(q.Partition).striped {
+		if x.pending == 0 {
+			return
+		}
+		m.slots = plan.slots(q.Group)
+		m.stripes &= m.slots.occupied
 	}
-	if x.pending == 0 {
-		return
-	}
-	var workers [shard.Stripes][]string
-	for _, src := range plan.view.Catalog.Sources() {
-		stripe := plan.view.SourceStripe(src.ID)
-		if src.Group.ID == uint32(q.Group) && x.pending.Has(stripe) && !slices.Contains(workers[stripe], src.Instance) {
-			workers[stripe] = append(workers[stripe], src.Instance)
+	for _, earlier := range l.partitions {
+		if earlier.partition == m.partition {
+			m.stripes &^= earlier.stripes
 		}
 	}
-	for stripe, names := range workers {
-		if len(names) == 0 {
-			continue
-		}
-		if len(names) > maxNamed {
-			names = append(names[:maxNamed], fmt.Sprintf("and %d more", len(names)-maxNamed))
-		}
-		l.missingPartition = true
-		// Not bounded by maxMissing: clients need the workers, and there are few stripes.
-		why := reasons(x.failures, shard.Stripe(stripe).Set())
-		text := fmt.Sprintf("partition %d stripe %d (instances %s): %s", q.Partition, stripe, strings.Join(names, ", "), why)
-		if !slices.Contains(l.missing, text) && len(l.missing) < maxMissing+shard.Stripes {
-			l.missing = append(l.missing, text)
-		}
+	if m.stripes != 0 {
+		m.failures = slices.Clone(x.failures)
+		l.partitions = append(l.partitions, m)
 	}
-}
-
-// reasons formats the distinct failures that affect the given stripes.
-func reasons(failures []failure, stripes shard.StripeSet) string {
-	var why []string
-	for _, f := range failures {
-		if text := f.owner + ": " + f.reason; f.stripes&stripes != 0 && !slices.Contains(why, text) {
-			why = append(why, text)
-		}
-	}
-	if len(why) == 0 {
-		return "no ready owner"
-	}
-	return strings.Join(why, "; ")
 }
 
 // addSlots records the slots that were unreadable at every owner that responded.
@@ -108,11 +107,12 @@ func (l *shortfall) addSlots(x *Searcher, v *state.View) {
 	}
 	for _, slot := range x.unread.list {
 		h, live := g.Holder(uint32(slot))
-		if !live || h.Life > x.pin || v.Catalog.Joining(g.ID, uint32(slot)) {
-			continue // the slot is retired or reused, or its worker is joining and not credited yet
+		if !live || h.Life > x.pin || h.Whole > x.pin {
+			continue // the slot is retired or reused, or addCatchingUp records it
 		}
-		l.missingSlots = true
-		l.add(fmt.Sprintf("instance %s rank %d in partition %d: no in-sync replica", h.Instance, h.Rank, x.req.query.Partition))
+		if !g.Joining(uint32(slot)) { // otherwise it is not credited yet
+			l.add(missingRank{cause: outOfSync, instance: h.Instance, rank: h.Rank, partition: x.req.query.Partition})
+		}
 	}
 }
 
@@ -129,12 +129,7 @@ func (l *shortfall) addCatchingUp(x *Searcher, v *state.View, out *slotSet) {
 			continue
 		}
 		out.add(indexer.Slot(slot))
-		l.missingSlots = true
-		if len(l.missing) >= maxMissing {
-			l.more++ // skip formatting: there may be thousands
-		} else {
-			l.add(fmt.Sprintf("instance %s rank %d: catching up after reassignment to another node", h.Instance, h.Rank))
-		}
+		l.add(missingRank{cause: catchingUp, instance: h.Instance, rank: h.Rank})
 	}
 }
 
@@ -155,19 +150,23 @@ func (x *Searcher) checkLease(index uint64) {
 // Completeness ends the request and reports what its results lack. If they are stale under
 // StaleRefuse, it returns an error that wraps ErrStale, and the caller must discard them.
 func (x *Searcher) Completeness() (Completeness, error) {
+	c, err := x.Marks()
+	if c.Partial {
+		c.Missing = x.AppendMissing(nil)
+	}
+	return c, err
+}
+
+// Marks is Completeness without the text of Missing, which AppendMissing supplies on demand.
+func (x *Searcher) Marks() (Completeness, error) {
 	s := x.s
 	l := &x.shortfall
 	x.ctx = nil
 	if x.mostOwners == 0 { // no read has checked the lease, as for a prompt shorter than a block
 		x.checkLease(latest)
 	}
-	c := Completeness{Partial: len(l.missing) > 0 && !s.cfg.broken.whole, Stale: l.staleNode != "", MapAge: l.age}
-	if c.Partial {
-		c.Missing = slices.Clone(l.missing)
-		if l.more > 0 {
-			c.Missing = append(c.Missing, fmt.Sprintf("and %d more", l.more))
-		}
-	}
+	partial := len(l.partitions)+len(l.ranks) > 0
+	c := Completeness{Partial: partial && !s.cfg.broken.whole, Stale: l.staleNode != "", MapAge: l.age}
 	s.count.recordRequest(l, c, x.mostOwners)
 	if c.Stale && s.cfg.StaleReads == StaleRefuse {
 		return c, fmt.Errorf("%w: node %s cannot confirm that its shard map is current; it may be %v old",

@@ -30,7 +30,8 @@
 //	fanout.go                    send, hedge and retry the RPCs
 //	serve.go, search.go          take the steps above at an owner
 //	merge.go                     combine the responses
-//	completeness.go              report what is missing or stale (with lease.go and pauses.go)
+//	completeness.go              record what is missing or stale (with lease.go and pauses.go)
+//	missing.go                   describe it, for the clients that read text
 //
 // A query's scores are one read (Searcher.Score): each owner applies the group's traits and the
 // selection, so this node only merges. Below protocol 13, it takes a round for each tree and for prefixes.

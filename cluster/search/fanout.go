@@ -17,23 +17,23 @@ const (
 	// needs one RPC per owner, and more for hedges and for resending the whole prompt.
 	maxCalls       = 8
 	callsPerMember = 3
-	// maxReasonBytes limits the error text that is quoted in a response.
-	maxReasonBytes = 200
 )
 
 // remoteRead is the state of the RPCs of one read. Only the querying goroutine uses it. RPC callbacks
 // communicate with it through replies.
 type remoteRead struct {
-	x       *Searcher
-	ctx     context.Context // ends at the request's deadline
-	cancel  context.CancelFunc
-	hedge   *time.Timer
-	replies chan reply      // its capacity is also the limit on len(calls)
-	calls   []call          // all attempts, including those that failed before sending
-	deep    shard.StripeSet // stripes that need the whole prompt
-	stale   []reply         // responses without a lease, kept as a last resort
-	busy    bool            // other requests' remote reads were in progress at the start
-	ending  bool            // giveUp has begun, so stale responses are accepted
+	x        *Searcher
+	ctx      context.Context // ends at the request's deadline
+	cancel   context.CancelFunc
+	hedge    *time.Timer
+	replies  chan reply      // its capacity is also the limit on len(calls)
+	calls    []call          // all attempts, including those that failed before sending
+	deep     shard.StripeSet // stripes that need the whole prompt
+	stale    []reply         // responses without a lease, kept as a last resort
+	busy     bool            // other requests' remote reads were in progress at the start
+	unpaid   int             // hedges beyond the budget
+	hedgeWon bool            // a hedge has responded before the RPC that it repeats
+	ending   bool            // giveUp has begun, so stale responses are accepted
 }
 
 // call is one RPC to an owner for some stripes. Only the querying goroutine uses it.
@@ -60,7 +60,7 @@ type reply struct {
 type failure struct {
 	owner   string
 	stripes shard.StripeSet
-	reason  string
+	err     error
 }
 
 var (
@@ -78,8 +78,8 @@ var (
 //   - Batching. If other remote reads are in progress, RPCs wait until the runnable goroutines have
 //     added theirs, and are sent in one write per peer. Otherwise they are sent immediately.
 //   - Hedging. After the pacer's delay, outstanding stripes are also requested from other owners. The
-//     first usable response for a stripe wins. About one RPC in ten may be hedged early, and any RPC
-//     after half of the deadline.
+//     first usable response for a stripe wins. About one RPC in ten may be hedged. Beyond that budget,
+//     RPCs are hedged after half of the deadline for as long as such hedges win (see pacer).
 //   - Failure. After an error or an unusable response, the next owner is tried immediately. Neither that
 //     nor the whole prompt after a head waits for another RPC in flight.
 //   - Stale owners. A response without a lease is used only if no other owner supplies its stripes,
@@ -132,7 +132,7 @@ func (f *remoteRead) wait() {
 			f.followUp(f.calls[r.call].stripes)
 		case <-f.hedge.C:
 			f.takeArrived()
-			if f.scatter(x.wanted(), true) {
+			if x.s.pacer.mayHedge() && f.scatter(x.wanted(), true) {
 				f.hedge.Reset(f.hedgeDelay())
 			}
 		case <-f.ctx.Done():
@@ -178,6 +178,9 @@ func (f *remoteRead) end() {
 			c.cancel(err)
 			f.x.replies = nil
 		}
+	}
+	if f.unpaid > 0 && !f.hedgeWon {
+		f.x.s.pacer.owe(f.unpaid)
 	}
 	clear(f.calls)
 	f.x.calls = f.calls
@@ -286,7 +289,9 @@ func (f *remoteRead) launch(c *call) {
 	f.x.encoded = appendRequest(f.x.encoded[:0], &q)
 	if c.hedge {
 		s.count.hedges.Add(1)
-		s.pacer.spend()
+		if !s.pacer.spend() {
+			f.unpaid++
+		}
 	} else {
 		s.pacer.earn()
 	}
@@ -353,7 +358,7 @@ func (f *remoteRead) take(r reply) {
 	if !s.cfg.broken.oldView {
 		if err := s.catchUp(f.ctx, a.index); err != nil {
 			s.count.behind.Add(1)
-			x.failures = append(x.failures, failure{c.peer.name, c.stripes, err.Error()})
+			x.failures = append(x.failures, failure{c.peer.name, c.stripes, err})
 			return
 		}
 	}
@@ -388,10 +393,10 @@ func (f *remoteRead) accept(c *call, a *readResponse) {
 	x := f.x
 	if c.hedge && c.stripes&f.inFlight() != 0 {
 		x.s.count.hedgesWon.Add(1)
+		f.hedgeWon = true
 	}
 	if a.paused && !x.paused {
-		x.shortfall.missingSlots = true
-		x.shortfall.add("any instance: " + SlowHandover)
+		x.shortfall.add(missingRank{cause: pausedAtOwner})
 	}
 	x.merge(c.peer.name, a)
 	x.checkLease(x.pin)
@@ -408,17 +413,13 @@ func reaches(s *indexer.Scores, depth uint32) bool {
 func (f *remoteRead) replan(c *call, refused shard.StripeSet, a *readResponse) {
 	x := f.x
 	s := f.x.s
-	reason := "is no owner"
-	if a.status == statusNotReady {
-		reason = "has not resynced the partition yet"
-	}
-	x.failures = append(x.failures, failure{c.peer.name, refused, fmt.Sprintf("%s (map index %d)", reason, a.index)})
+	x.failures = append(x.failures, failure{c.peer.name, refused, rejection{a.status, a.index}})
 	if a.index <= c.index {
 		return
 	}
 	s.count.replans.Add(1)
 	if err := s.catchUp(f.ctx, a.index); err != nil {
-		x.failures = append(x.failures, failure{s.cfg.Name, refused, err.Error()})
+		x.failures = append(x.failures, failure{s.cfg.Name, refused, err})
 		return
 	}
 	for i := range f.calls {
@@ -461,12 +462,5 @@ func (f *remoteRead) giveUp() {
 }
 
 func (f *remoteRead) fail(c *call, err error) {
-	reason := err.Error()
-	if errors.Is(err, context.DeadlineExceeded) {
-		reason = fmt.Sprintf("no answer within %v", f.x.s.cfg.Deadline)
-	}
-	if len(reason) > maxReasonBytes { // the text may come from another node
-		reason = reason[:maxReasonBytes] + "..."
-	}
-	f.x.failures = append(f.x.failures, failure{c.peer.name, c.stripes, reason})
+	f.x.failures = append(f.x.failures, failure{c.peer.name, c.stripes, err})
 }

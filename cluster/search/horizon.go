@@ -1,10 +1,6 @@
 package search
 
-import (
-	"slices"
-
-	"github.com/kvcluster/kvcluster/cluster/state"
-)
+import "github.com/kvcluster/kvcluster/cluster/state"
 
 // horizon says how much of the log the other end of a remote read must have applied. Handovers and resyncs commit
 // many entries that change no result. A read that waited for those would lose whole stripes to one slow fsync. A
@@ -30,8 +26,7 @@ func (h horizon) next(v *state.View) horizon {
 			h.slots = max(h.slots, a.Tenure)
 		}
 	}
-	sameProcess := func(a, b state.Member) bool { return a.Name == b.Name && a.Boot == b.Boot }
-	if !slices.EqualFunc(v.Members, last.Members, sameProcess) || !slices.EqualFunc(v.Owners, last.Owners, slices.Equal) {
+	if !sameOwners(v, last) {
 		h.owners = v.Index
 	}
 	return horizon{v, h.slots, max(h.owners, h.slots)}

@@ -47,7 +47,7 @@ func (x *Searcher) mergeSlots(plan *plan, a *readResponse, fresh shard.StripeSet
 	served := ^a.except
 	var bySlot []shard.StripeSet
 	if served != shard.AllStripes || fresh != 0 && fresh != served {
-		bySlot = plan.stripes()[uint32(x.req.query.Group)]
+		bySlot = plan.slots(x.req.query.Group).stripes
 	}
 	in := func(stripes shard.StripeSet, slot indexer.Slot) bool {
 		return stripes == shard.AllStripes || int(slot) < len(bySlot) && bySlot[slot]&stripes != 0
@@ -82,13 +82,21 @@ func (x *Searcher) mergeSlots(plan *plan, a *readResponse, fresh shard.StripeSet
 	x.unread, x.next = x.next, x.unread
 }
 
-// stripesOfUnread returns the stripes to request again for the slots in x.unread.
+// stripesOfUnread returns the stripes to request again for the slots in x.unread. A slot that is catching up is
+// worth no request, because finish leaves it out.
 func (x *Searcher) stripesOfUnread(plan *plan) (stripes shard.StripeSet) {
-	if len(x.unread.list) > 0 && !plan.segment(x.req.query.Partition).striped {
-		return shard.AllStripes
+	g, ok := plan.view.Catalog.GroupByID(uint32(x.req.query.Group))
+	if !ok || len(x.unread.list) == 0 {
+		return 0
 	}
+	slots := plan.slots(x.req.query.Group)
 	for _, slot := range x.unread.list {
-		stripes |= plan.stripeOf(x.req.query.Group, slot)
+		if h, _ := g.Holder(uint32(slot)); h.Whole <= x.pin {
+			stripes |= slots.stripeOf(slot)
+		}
+	}
+	if stripes != 0 && !plan.segment(x.req.query.Partition).striped {
+		return shard.AllStripes
 	}
 	return stripes
 }

@@ -1,7 +1,6 @@
 package search
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -96,15 +95,14 @@ func (l *shortfall) addPaused(x *Searcher) {
 		}
 		// Hundreds of streams leave a full node at once, and it has no CPU to look up those that are only counted.
 		concernsAllSlots := x.req.kind != kindExplain && x.req.kind != kindPrefix
-		if l.missingSlots && len(l.missing) >= maxMissing && concernsAllSlots {
-			l.more += len(p.source.Ranks)
+		if l.full() && concernsAllSlots {
+			l.moreRanks += len(p.source.Ranks)
 			continue
 		}
 		for _, r := range p.source.Ranks {
 			if x.s.credits(&x.req, r) {
-				l.missingSlots = true
 				x.paused = true
-				l.add(fmt.Sprintf("instance %s rank %d: %s", r.Instance, r.Rank, SlowHandover))
+				l.add(missingRank{cause: paused, instance: r.Instance, rank: r.Rank})
 			}
 		}
 	}

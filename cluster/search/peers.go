@@ -19,6 +19,8 @@ const (
 	// Without it, hedging would double the load when all owners are slow.
 	callsPerHedge = 10
 	maxHedgeBurst = 20
+	// maxHedgeDebt covers the hedges of all reads that can be in flight when hedging stops.
+	maxHedgeDebt = callsPerHedge * 512
 	// latencySamples is the number of recent latencies from which the percentile is computed.
 	latencySamples = 256
 )
@@ -75,6 +77,9 @@ func (p *peer) probe(now time.Time) bool {
 }
 
 // pacer decides when to hedge. It is safe for concurrent use.
+//
+// A hedge beyond the budget is free if it wins, so all reads can leave a frozen owner. If it loses, as when all
+// owners are slow, it becomes a debt. No RPC is hedged while that debt exceeds a burst.
 type pacer struct {
 	fixed    time.Duration // Config.Hedge; immutable
 	deadline time.Duration // Config.Deadline; immutable
@@ -132,8 +137,20 @@ func (p *pacer) earn() {
 	}
 }
 
-func (p *pacer) spend() {
-	if p.credit.Load() >= callsPerHedge {
+// spend reports whether the budget has covered a hedge.
+func (p *pacer) spend() (paid bool) {
+	paid = p.credit.Load() >= callsPerHedge
+	if paid {
 		p.credit.Add(-callsPerHedge)
 	}
+	return paid
 }
+
+// owe records hedges beyond the budget that have lost. The debt is bounded, so that it does not outlast an overload.
+func (p *pacer) owe(hedges int) {
+	if p.credit.Load() > -maxHedgeDebt {
+		p.credit.Add(-callsPerHedge * int64(hedges))
+	}
+}
+
+func (p *pacer) mayHedge() bool { return p.credit.Load() > -callsPerHedge*maxHedgeBurst }

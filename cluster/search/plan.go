@@ -2,44 +2,21 @@ package search
 
 import (
 	"fmt"
-	"sync"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 )
 
-// plan is the routing table for reads, derived from one view. It is immutable, apart from its caches.
+// plan is the routing table for reads, derived from one view. It is immutable.
 type plan struct {
 	view     *state.View
-	segments []segment                // by partition
-	stripes  func() state.SlotStripes // built on first use: only striped partitions need it
-	live     *sync.Map                // see liveSlots
+	segments []segment // by partition
+	tables   *slotTables
 }
 
-type liveSlot struct {
-	incarnation uint64
-	slot        indexer.Slot
-}
-
-// liveSlots returns those of a group. Every read passes over them, and the catalog would cost a cache miss for each.
-func (p *plan) liveSlots(id indexer.GroupID) []liveSlot {
-	if cached, ok := p.live.Load(id); ok {
-		return cached.([]liveSlot)
-	}
-	g, ok := p.view.Catalog.GroupByID(uint32(id))
-	if !ok {
-		return nil
-	}
-	slots := make([]liveSlot, 0, g.NumSlots())
-	for slot := range uint32(g.NumSlots()) {
-		if h, live := g.Holder(slot); live {
-			slots = append(slots, liveSlot{incarnation: h.Life, slot: indexer.Slot(slot)})
-		}
-	}
-	p.live.Store(id, slots)
-	return slots
-}
+func (p *plan) slots(g indexer.GroupID) *slotTable { return p.tables.of(p.view, g) }
 
 // segment lists the ready owners of one partition.
 type segment struct {
@@ -56,7 +33,7 @@ type remoteOwner struct {
 
 // stripeOf returns a set that contains only the slot's stripe, or the empty set if the slot is not live.
 func (p *plan) stripeOf(g indexer.GroupID, s indexer.Slot) shard.StripeSet {
-	return p.stripes().Of(uint32(g), uint32(s))
+	return p.slots(g).stripeOf(s)
 }
 
 // plan returns the plan for the current view. It is cached until the view changes.
@@ -66,11 +43,12 @@ func (s *Search) plan() *plan {
 	if last != nil && last.view == v {
 		return last
 	}
-	p := &plan{view: v, segments: make([]segment, len(v.Owners)), stripes: sync.OnceValue(v.SlotStripes)}
-	p.live = new(sync.Map)
-	if last != nil && last.view.Catalog == v.Catalog {
-		p.live = last.live
+	if last != nil && sameOwners(v, last.view) {
+		next := &plan{view: v, segments: last.segments, tables: &s.tables}
+		s.current.Store(next)
+		return next
 	}
+	p := &plan{view: v, segments: make([]segment, len(v.Owners)), tables: &s.tables}
 	self, known := v.Member(s.cfg.Name)
 	present := known && (self.Boot == s.cfg.Boot || s.cfg.broken.otherBoot)
 	boots := make(map[string]uint64, len(v.Members))
@@ -98,6 +76,12 @@ func (s *Search) plan() *plan {
 	// replaces it.
 	s.current.Store(p)
 	return p
+}
+
+// sameOwners reports whether two views have the same shard map, and the same processes as members.
+func sameOwners(a, b *state.View) bool {
+	sameProcess := func(a, b state.Member) bool { return a.Name == b.Name && a.Boot == b.Boot }
+	return slices.EqualFunc(a.Members, b.Members, sameProcess) && slices.EqualFunc(a.Owners, b.Owners, slices.Equal)
 }
 
 // segment returns the owners of a partition. An unknown partition has none.

@@ -2,7 +2,6 @@ package search
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -34,6 +33,7 @@ type Search struct {
 	rotation    atomic.Uint32                      // rotates the choice among equally ranked owners
 	remoteReads atomic.Int32                       // number of reads that are waiting for other nodes
 	heads       headSizes                          // adaptive head length per partition
+	tables      slotTables
 	count       counters
 
 	calls struct { // outgoing RPCs; guarded by the embedded mutex
@@ -131,7 +131,7 @@ func (s *Search) catchUp(ctx context.Context, index uint64) error {
 			}
 		}
 		if err != nil {
-			return fmt.Errorf("node %s has applied the log to %d, not to %d: %w", s.cfg.Name, s.deps.View().Index, index, err)
+			return &behindError{node: s.cfg.Name, applied: s.deps.View().Index, wanted: index, cause: err}
 		}
 	}
 	return nil
@@ -185,7 +185,7 @@ func (s *Search) readOnce(r indexer.CompleteReader, scratch *scratch, q *readReq
 		}
 	}
 	if a.except != 0 { // the trees may hold other stripes, in any state
-		stripes := before.stripes()[uint32(q.query.Group)]
+		stripes := before.slots(q.query.Group).stripes
 		a.restrict(q, func(slot indexer.Slot) bool { return int(slot) < len(stripes) && stripes[slot]&^a.except != 0 })
 	}
 	if q.kind.hasScores() {
@@ -262,15 +262,10 @@ func (s *scratch) readTrees(r indexer.CompleteReader, q *readRequest, a *readRes
 }
 
 func (s *scratch) yieldIncarnations(yield func(indexer.Slot, uint64) bool) {
-	var stripes []shard.StripeSet
-	if s.except != 0 {
-		stripes = s.plan.stripes()[uint32(s.group)]
-	}
-	for _, x := range s.plan.liveSlots(s.group) {
-		if int(x.slot) < len(stripes) && stripes[x.slot]&s.except != 0 {
-			continue
-		}
-		if !yield(x.slot, x.incarnation) {
+	t := s.plan.slots(s.group)
+	served := ^s.except
+	for slot, stripe := range t.stripes {
+		if stripe&served != 0 && !yield(indexer.Slot(slot), t.incarnations[slot]) {
 			return
 		}
 	}

@@ -41,10 +41,10 @@ func (c *counters) recordRequest(l *shortfall, a Completeness, owners int) {
 		c.byOwners[bucket].Add(1)
 		c.owners.Add(uint64(owners))
 	}
-	if l.missingPartition {
+	if len(l.partitions) > 0 {
 		c.partialPartition.Add(1)
 	}
-	if l.missingSlots {
+	if len(l.ranks) > 0 {
 		c.partialSlots.Add(1)
 	}
 	if a.Stale {

@@ -37,6 +37,7 @@ type sourceEntry struct {
 // holders is a chunk of consecutive slots of a group. It is immutable once published.
 type holders struct {
 	slots    [holderChunk]Holder // Life 0 = the slot is not live
+	ranks    [holderChunk]*Rank  // in the workers' entries; nil = the slot is not live
 	maxWhole uint64              // the highest Whole in slots
 }
 
@@ -88,6 +89,7 @@ func (c *Catalog) View() *View {
 			v.changed = append(v.changed, s.ID)
 		}
 	}
+	var entries []*workerEntry // the new ones
 	for instance := range p.dirty {
 		if old, ok := p.workers.Delete(&workerEntry{instance: instance}); ok {
 			note(old)
@@ -98,6 +100,7 @@ func (c *Catalog) View() *View {
 		if w := c.workers[instance]; w != nil {
 			e := w.entry()
 			note(e)
+			entries = append(entries, e)
 			p.workers.ReplaceOrInsert(e)
 			for i, s := range e.sources {
 				p.sources.ReplaceOrInsert(sourceEntry{s.ID, e.group, &e.sources[i]})
@@ -109,6 +112,12 @@ func (c *Catalog) View() *View {
 	for k, g := range c.groups {
 		out := g.publish(previous.byID[g.id], stale[g.id])
 		v.groups[k], v.byID[g.id] = out, out
+	}
+	for _, e := range entries { // their chunks were stale, so no earlier view shares them
+		for i := range e.ranks {
+			r := &e.ranks[i]
+			v.byID[e.group].holders[r.Slot/holderChunk].ranks[r.Slot%holderChunk] = r
+		}
 	}
 	v.workers, v.sources = p.workers.Clone(), p.sources.Clone()
 	c.view, p.view, p.dirty = v, v, map[string]bool{}
@@ -161,6 +170,9 @@ func (g *group) publish(old *Group, stale []uint32) *Group {
 			for j, s := range g.slots[i*holderChunk : min((i+1)*holderChunk, len(g.slots))] {
 				if s.state == slotLive {
 					chunk.slots[j], chunk.maxWhole = s.holder, max(chunk.maxWhole, s.holder.Whole)
+				}
+				if s.state == slotLive && old != nil {
+					chunk.ranks[j] = old.Rank(uint32(i*holderChunk + j))
 				}
 			}
 			out.holders[i] = chunk

@@ -73,9 +73,36 @@ func TestIncrementalViews(t *testing.T) {
 				}
 			}
 		}
+		checkSlots(t, v, previous, known)
 		if known && len(changed) > 100 {
 			t.Fatalf("index %d: %d changed sources after a few commands", index, len(changed))
 		}
 		previous, previousWant = v, want
+	}
+}
+
+// checkSlots checks the ranks by slot, and their changes since an earlier view.
+func checkSlots(t *testing.T, v, previous *View, incremental bool) {
+	for _, w := range v.Workers() {
+		for _, rank := range w.Ranks {
+			if got := w.Group.Rank(rank.Slot); got == nil || *got != rank {
+				t.Fatalf("index %d: slot %d has %+v, want %+v", v.Index, rank.Slot, got, rank)
+			}
+		}
+	}
+	for _, g := range v.Groups() {
+		old, ok := previous.GroupByID(g.ID)
+		if !ok {
+			old = new(Group)
+		}
+		changed := slices.Collect(g.ChangedSlots(old))
+		if incremental && len(changed) > 100 || !slices.Equal(changed, slices.Collect(old.ChangedSlots(g))) {
+			t.Fatalf("index %d: changed slots %v", v.Index, changed)
+		}
+		for slot := range uint32(g.NumSlots()) {
+			if !reflect.DeepEqual(g.Rank(slot), old.Rank(slot)) && !slices.Contains(changed, slot) {
+				t.Fatalf("index %d: slot %d has changed and is not in %v", v.Index, slot, changed)
+			}
+		}
 	}
 }

@@ -1,9 +1,6 @@
 package catalog
 
-import (
-	"fmt"
-	"slices"
-)
+import "fmt"
 
 // Standing describes whether the stream of a rank is known to be behind its engine.
 type Standing uint8
@@ -76,15 +73,5 @@ func (c *Catalog) ExpectReplay(index uint64, instance string, rank uint32) {
 // An incarnation that went through a failover is not joining: its blocks have been credited before.
 func (v *View) Joining(group, slot uint32) bool {
 	g, ok := v.GroupByID(group)
-	if !ok {
-		return false
-	}
-	h, live := g.Holder(slot)
-	if !live || h.Whole != 0 {
-		return false
-	}
-	w, _ := v.Worker(h.Instance)
-	return slices.ContainsFunc(w.Ranks, func(r Rank) bool {
-		return r.Slot == slot && r.Standing == Replaying && r.StandingSince == r.Life
-	})
+	return ok && g.Joining(slot)
 }

@@ -58,11 +58,15 @@ type clusterSearcher struct{ *search.Searcher }
 
 // Completeness implements router.Searcher.
 func (s clusterSearcher) Completeness() (router.Completeness, error) {
-	c, err := s.Searcher.Completeness()
+	c, err := s.Marks()
 	if err != nil {
 		err = fmt.Errorf("%w: %w", router.ErrUnavailable, err)
 	}
-	return router.Completeness{Partial: c.Partial, Missing: c.Missing, Stale: c.Stale, MapAge: c.MapAge}, err
+	out := router.Completeness{Partial: c.Partial, Stale: c.Stale, MapAge: c.MapAge}
+	if c.Partial {
+		out.AppendMissing = s.AppendMissing
+	}
+	return out, err
 }
 
 // DumpSlot implements router.Cluster.

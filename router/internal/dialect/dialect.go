@@ -40,10 +40,15 @@ func (w *Writer) Append(b []byte, header http.Header, req *request.Request, l *r
 	case request.MooncakeMsgpack:
 		return appendConductor(b, l, found), "application/msgpack"
 	}
-	if strings.Contains(header.Get("Accept"), api.CompactScores) {
+	if Compact(req.Dialect, header) {
 		return w.appendCompact(b, header, found), api.CompactScores
 	}
 	return appendDynamo(b, found), "application/json"
+}
+
+// Compact reports whether a request gets api.CompactScores, which have no text.
+func Compact(d request.Dialect, header http.Header) bool {
+	return d == request.Dynamo && strings.Contains(header.Get("Accept"), api.CompactScores)
 }
 
 func hasPrefixes(found *score.Result) bool { return found.Details&indexer.OwnPrefixes != 0 }

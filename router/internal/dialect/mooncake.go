@@ -19,16 +19,30 @@ func appendMooncakeDraft(b []byte, found *score.Result) []byte {
 	return append(appendCompleteness(b, &found.Completeness), '}')
 }
 
+// maxRepeatedMarks bounds the bytes in which a response repeats "missing". In a large fleet, they would be most of it.
+const maxRepeatedMarks = 8 << 10
+
 // appendMooncakeJSON appends a response of Mooncake's JSON conductor. Its top level may hold only tenants, so every
-// worker carries the marks.
+// worker carries the marks. Only the first workers have entries in "missing".
 func appendMooncakeJSON(b []byte, tenant string, l *request.Limits, found *score.Result) []byte {
-	end := appendCompleteness([]byte{'0'}, &found.Completeness) // as after a worker's last number
-	end = append(end[1:], '}')
+	marks := found.Completeness
+	end := endOfWorker(&marks)
+	repeats := max(1, maxRepeatedMarks/len(end))
 	b = append(wire.AppendKey(append(b, '{'), tenant), '{')
 	for w := range listed(l, found) {
+		if repeats == 0 {
+			marks.Missing = nil
+			end = endOfWorker(&marks)
+		}
+		repeats--
 		b = append(appendHits(b, found, w), end...)
 	}
 	return append(b, '}', '}')
+}
+
+// endOfWorker returns what follows a worker's last number.
+func endOfWorker(m *score.Marks) []byte {
+	return append(appendCompleteness([]byte{'0'}, m)[1:], '}')
 }
 
 // listsMisses reports whether the conductors also list the candidates that have no hit.

@@ -3,6 +3,7 @@ package score
 import (
 	"fmt"
 	"slices"
+	"strconv"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -30,7 +31,7 @@ func (b *behind) add(instance string, rank uint32, standing catalog.Standing) {
 		standing = catalog.Gap
 	}
 	switch l := (behindRank{instance, rank, standing}); {
-	case slices.Contains(b.named, l):
+	case b.more, slices.Contains(b.named, l):
 	case len(b.named) < maxBehind:
 		b.named = append(b.named, l)
 	default:
@@ -40,24 +41,25 @@ func (b *behind) add(instance string, rank uint32, standing catalog.Standing) {
 
 func (b *behind) reset() { *b = behind{named: b.named[:0]} }
 
-// mark makes a response partial and names the ranks. Lost events alone do not make it partial.
+// mark makes a response partial. Lost events alone do not.
 func (b *behind) mark(m *Marks, r Reader) {
 	m.EventsLost = b.lost
-	listed := 0
-	for _, x := range b.backlogs {
-		if listed < maxBehind && (!x.Replicas || r.ReadFrom(x.Node)) {
-			m.Partial = true
-			m.Missing = append(m.Missing, describeBacklog(x))
-			listed++
-		}
+	b.backlogs = slices.DeleteFunc(b.backlogs, func(x api.Backlog) bool { return x.Replicas && !r.ReadFrom(x.Node) })
+	m.Partial = m.Partial || len(b.backlogs)+len(b.named) > 0
+}
+
+// appendMissing names the backlogs and ranks that mark has counted.
+func (b *behind) appendMissing(dst []string) []string {
+	for _, x := range b.backlogs[:min(len(b.backlogs), maxBehind)] {
+		dst = append(dst, describeBacklog(x))
 	}
 	for _, l := range b.named {
-		m.Partial = true
-		m.Missing = append(m.Missing, fmt.Sprintf("instance %s rank %d: %s", l.instance, l.rank, l.standing))
+		dst = append(dst, "instance "+l.instance+" rank "+strconv.Itoa(int(l.rank))+": "+l.standing.String())
 	}
 	if b.more {
-		m.Missing = append(m.Missing, "and more ranks whose streams are behind")
+		dst = append(dst, "and more ranks whose streams are behind")
 	}
+	return dst
 }
 
 func describeBacklog(b api.Backlog) string {
@@ -77,8 +79,3 @@ func describeBacklog(b api.Backlog) string {
 
 // JoiningText describes a rank for which catalog.View.Joining holds.
 const JoiningText = "not credited until its engine's history has been replayed"
-
-// IsJoining is catalog.View.Joining, but skips the lookup for ranks that are not replaying.
-func IsJoining(v *catalog.View, group uint32, r catalog.Rank) bool {
-	return r.Standing == catalog.Replaying && v.Joining(group, r.Slot)
-}

@@ -16,36 +16,50 @@ type usage struct {
 	holding atomic.Uint64
 }
 
-// Names caches the rosters of the newest view that a query has used, and keeps the usage counters, which
+// Names caches each group's newest roster that a query has used, and keeps the usage counters, which
 // outlive views. It is safe for concurrent use.
 type Names struct {
-	current      atomic.Pointer[viewRosters]
-	incarnations sync.Map // incarnation to *usage
-	queries      sync.Map // group ID to *atomic.Uint64
-}
-
-// viewRosters holds the rosters of one view, which are built on demand.
-type viewRosters struct {
-	view   *catalog.View
-	groups sync.Map // group ID to *Roster
+	building     sync.Mutex // so that concurrent queries build a roster once
+	rosters      sync.Map   // group ID to *Roster
+	incarnations sync.Map   // incarnation to *usage
+	queries      sync.Map   // group ID to *atomic.Uint64
 }
 
 // roster returns the roster of a group of a view.
 func (n *Names) roster(v *catalog.View, g *catalog.Group) *Roster {
-	cur := n.current.Load()
-	if cur == nil || cur.view != v {
-		next := &viewRosters{view: v}
-		if cur != nil && cur.view.Index > v.Index { // a slow query with an old view
-			return n.newRoster(v, g)
+	if last := n.latest(g); last != nil && last.Group == g {
+		return last
+	}
+	n.building.Lock()
+	defer n.building.Unlock()
+	var r *Roster
+	last := n.latest(g)
+	if last != nil {
+		r = last.derive(v, g)
+	}
+	if r == nil {
+		r = n.newRoster(v, g)
+		n.dropRemovedRosters(v)
+	}
+	if last == nil || last.index <= v.Index { // otherwise a slow query has an old view
+		n.rosters.Store(g.ID, r)
+	}
+	return r
+}
+
+func (n *Names) latest(g *catalog.Group) *Roster {
+	if r, ok := n.rosters.Load(g.ID); ok {
+		return r.(*Roster)
+	}
+	return nil
+}
+
+func (n *Names) dropRemovedRosters(v *catalog.View) {
+	for id := range n.rosters.Range {
+		if _, ok := v.GroupByID(id.(uint32)); !ok {
+			n.rosters.Delete(id)
 		}
-		n.current.CompareAndSwap(cur, next) // after a lost race, next serves only this call
-		cur = next
 	}
-	if g, ok := cur.groups.Load(g.ID); ok {
-		return g.(*Roster)
-	}
-	out, _ := cur.groups.LoadOrStore(g.ID, n.newRoster(v, g))
-	return out.(*Roster)
 }
 
 func (n *Names) queriesOf(group uint32) *atomic.Uint64 {

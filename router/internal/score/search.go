@@ -2,7 +2,6 @@ package score
 
 import (
 	"slices"
-	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/internal/request"
@@ -100,7 +99,7 @@ func (s *Searcher) resetResult(g *catalog.Group, want indexer.Details) *Result {
 	if now, ok := view.GroupByID(g.ID); ok {
 		found.Roster = s.names.roster(view, now)
 	} else { // the group and all its slots were removed
-		found.Roster = &Roster{Group: g, queries: new(atomic.Uint64)}
+		found.Roster = s.names.newRoster(view, g)
 	}
 	found.reset(len(found.Roster.Ranks), want)
 	found.Details = want
@@ -166,11 +165,17 @@ func (s *Searcher) credit(slot indexer.Slot, d *Depths, pin uint64, before *cata
 // creditUnsettled reports whether a rank that is not settled at the pin counts, and notes it as behind if so.
 func (s *Searcher) creditUnsettled(p Place, pin uint64, before *catalog.View) bool {
 	roster := s.found.Roster
-	h := &roster.holders[p]
-	if h.incarnation > pin || h.standing == catalog.Dead || h.joining {
+	if roster.settled[p] == neverCredited {
 		return false
 	}
-	if h.standingSince > pin && before.Joining(roster.Group.ID, uint32(h.slot)) {
+	if pin >= roster.index && s.behind.more { // the rank is as it was at the pin, and would not be named
+		return true
+	}
+	rank := roster.rankAt(p)
+	if rank.Life > pin {
+		return false
+	}
+	if rank.StandingSince > pin && before.Joining(roster.Group.ID, rank.Slot) {
 		return false // its first replay ended during the read
 	}
 	s.noteBehindAt(p)
@@ -179,5 +184,5 @@ func (s *Searcher) creditUnsettled(p Place, pin uint64, before *catalog.View) bo
 
 func (s *Searcher) noteBehindAt(p Place) {
 	roster := s.found.Roster
-	s.NoteBehind(roster.workerAt(p).Instance, roster.Ranks[p].Number, roster.holders[p].standing)
+	s.NoteBehind(roster.workerAt(p).Instance, roster.Ranks[p].Number, roster.rankAt(p).Standing)
 }

@@ -44,6 +44,8 @@ type Marks struct {
 	Stale      bool
 	MapAge     time.Duration
 	EventsLost api.EventsLost
+
+	AppendMissing func([]string) []string
 }
 
 // Body is the memory of a request.
@@ -88,10 +90,20 @@ func (s *Searcher) NoteBehind(instance string, rank uint32, standing catalog.Sta
 }
 
 // End ends the request, and reports what its results may lack. After an error they must not be used.
-func (s *Searcher) End() (Marks, error) {
+// Marks.Missing stays empty unless withText is set.
+func (s *Searcher) End(withText bool) (Marks, error) {
 	m, err := s.Marks()
-	if err == nil {
-		s.behind.mark(&m, s.Reader)
+	if err != nil {
+		return m, err
 	}
-	return m, err
+	s.behind.mark(&m, s.Reader)
+	if !withText {
+		m.Missing = nil
+		return m, nil
+	}
+	if m.AppendMissing != nil {
+		m.Missing = m.AppendMissing(m.Missing)
+	}
+	m.Missing = s.behind.appendMissing(m.Missing)
+	return m, nil
 }
