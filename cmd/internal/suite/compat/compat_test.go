@@ -51,6 +51,10 @@ func checkUpgrade(t *testing.T, c *cluster, fixture string) {
 	if strings.Contains(jsonText(recorded), `"instance_id":"`+hybridWorker+`"`) {
 		c.checkLedger(engines[len(workers)])
 	}
+	if strings.Contains(jsonText(recorded), `"instance_id":"`+unmappedWorker+`"`) { // since 0.9
+		c.checkUnmappedRecords(engines[len(workers)+1])
+		c.checkDeployments()
+	}
 
 	// An eviction takes effect only if the engine hashes were restored too.
 	eviction := encode.Event{Kind: engine.Removed, Medium: "GPU", Group: -1}

@@ -12,6 +12,7 @@
 // Since 6b2f82d they also include Dynamo's workers (Raft state image 4) and a hybrid model (ledger format 2).
 // Since 0c1ff02 the members have machines (Raft state image 5).
 // Since 0dc8868 the directories include the order of use (copies.order, format 1).
+// Since 24649df they include the file deployments (format 1), and ledger records without their block in place of format 2.
 //
 // To add a fixture, run: make fixture NAME=format-3 [FIXTURE_BIN=path].
 // Existing files are never overwritten. Writing takes up to five minutes, because Raft

@@ -10,7 +10,7 @@ import (
 )
 
 // Since 6b2f82d, fixtures have a worker with a sliding-window group, whose counts are ledger records.
-// It holds hybridBlocks of prompt 0. The window group holds one more, which takes a record of format 2.
+// It holds hybridBlocks of prompt 0. The window group holds one more, which takes a record of format 2 before protocol 13.
 const (
 	hybridWorker = "hybrid" // also its model
 	hybridBlocks = 4
@@ -20,12 +20,12 @@ func (c *cluster) fullAttentionEviction(block int) []byte {
 	return c.payload(encode.Event{Kind: engine.Removed, Medium: "GPU", Hashes: []uint64{engineHash(0, block)}})
 }
 
-func (c *cluster) awaitHybridScore(blocks int) {
+func (c *cluster) awaitHybridScore(worker string, blocks int) {
 	c.t.Helper()
-	want := fmt.Sprintf(`{%q:{"0":%d}}`, hybridWorker, blocks*blockSize)
+	want := fmt.Sprintf(`{%q:{"0":%d}}`, worker, blocks*blockSize)
 	for node := range c.nodes {
 		eventually(c.t, time.Minute, func() error {
-			body := c.ok(node, `POST /query {"model_name":"`+hybridWorker+`","token_ids":`+jsonText(tokens(0, 0, 8))+`}`).(map[string]any)
+			body := c.ok(node, `POST /query {"model_name":"`+worker+`","token_ids":`+jsonText(tokens(0, 0, 8))+`}`).(map[string]any)
 			if jsonText(body["scores"]) != want {
 				return fmt.Errorf("node %d: got %v, want scores %s", node+1, body, want)
 			}
@@ -36,7 +36,7 @@ func (c *cluster) awaitHybridScore(blocks int) {
 
 // checkLedger expects the restored records to be inherited. A node that cannot read one clears the worker.
 func (c *cluster) checkLedger(e transport.Publisher) {
-	c.awaitHybridScore(hybridBlocks)
+	c.awaitHybridScore(hybridWorker, hybridBlocks)
 	must(c.t, e.Publish("", lastSequence+1, c.fullAttentionEviction(hybridBlocks-1)))
-	c.awaitHybridScore(hybridBlocks - 1)
+	c.awaitHybridScore(hybridWorker, hybridBlocks-1)
 }

@@ -49,12 +49,12 @@ func (c *cluster) payload(events ...encode.Event) []byte {
 	return encode.Append(nil, encode.VLLMMap, &encode.Batch{Time: float64(time.Now().Unix()), Events: events})
 }
 
-// openEngines returns the engines of workers, and then that of hybridWorker.
+// openEngines returns the engines of workers, and then those of hybridWorker and unmappedWorker.
 func (c *cluster) openEngines() (engines []transport.Publisher) {
 	network, err := zmq.New(zmq.Config{Logger: slog.New(slog.DiscardHandler)})
 	must(c.t, err)
 	c.t.Cleanup(func() { must(c.t, network.Close()) })
-	for i := range len(workers) + 1 {
+	for i := range len(workers) + 2 {
 		p, err := network.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://" + c.address(20+i), ReplayEndpoint: "tcp://" + c.address(30+i), FourFrames: true})
 		must(c.t, err)
 		c.t.Cleanup(func() { must(c.t, p.Close()) })

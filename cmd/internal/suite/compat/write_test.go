@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -83,16 +84,17 @@ func (c *cluster) addDynamo(id int) {
 		"replay_endpoint":"tcp://%s","dynamo_publisher_id":%d,"dynamo_recovery_path":"recovery/%[1]d"}`, id, c.address(id), 1<<63+uint64(id)))
 }
 
-func (c *cluster) addHybrid(e transport.Publisher, last []byte) {
-	full := stored(0, 0, hybridBlocks+1, "GPU")
-	window := full
-	full.Group, full.SpecKind = 0, "full_attention"
-	window.Group, window.SpecKind, window.SlidingWindow = 1, "sliding_window", 2*blockSize
-	for seq, payload := range [][]byte{c.payload(full, window), c.fullAttentionEviction(hybridBlocks), last} {
+// addHybrid registers a worker that has stored blocks in all groups, and has evicted the last one's full attention.
+func (c *cluster) addHybrid(worker string, e transport.Publisher, last []byte, blocks int, spans ...int) {
+	stores := []encode.Event{fullAttentionStore(0, 0, blocks)}
+	for _, span := range spans {
+		stores = append(stores, windowStore(0, blocks, span))
+	}
+	for seq, payload := range [][]byte{c.payload(stores...), c.fullAttentionEviction(blocks - 1), last} {
 		must(c.t, e.Record("", uint64(seq), payload))
 	}
-	c.ok(0, fmt.Sprintf("kvcluster register %s %s --replay %s -m %[1]s -b %[4]d", hybridWorker, e.Endpoint(), e.ReplayEndpoint(), blockSize))
-	c.awaitHybridScore(hybridBlocks)
+	c.ok(0, fmt.Sprintf("kvcluster register %s %s --replay %s -m %[1]s -b %[4]d", worker, e.Endpoint(), e.ReplayEndpoint(), blockSize))
+	c.awaitHybridScore(worker, blocks-slices.Max(spans))
 }
 
 // requireFormats checks that the workload has produced the formats that it is meant to cover.
@@ -106,9 +108,16 @@ func (c *cluster) requireFormats() {
 		}
 		return all
 	}
-	doubt := engineHash(0, hybridBlocks)*0x9e3779b97f4a7c15 ^ 0x2001 // see translate's ledger
-	if !bytes.Contains(read("*/copies.snap"), binary.LittleEndian.AppendUint64(nil, doubt)) {
-		c.t.Fatal("no index snapshot has a ledger record of format 2")
+	for format := range uint64(2) {
+		// See translate's ledgerformat.go. The group's ID is its span, and its window counts its own blocks.
+		word := 1 | format<<12 | (format+1)<<16 | (2-format)<<32
+		record := engineHash(0, unmappedBlocks-1)*0x9e3779b97f4a7c15 ^ word
+		if !bytes.Contains(read("*/copies.snap"), binary.LittleEndian.AppendUint64(nil, record)) {
+			c.t.Fatalf("no index snapshot has a ledger record of format %d without its block", format)
+		}
+	}
+	if !bytes.HasPrefix(read("n1/deployments"), []byte("deployments 1 ")) {
+		c.t.Fatal("node 1 has not stored the file deployments in format 1")
 	}
 	if !bytes.HasPrefix(read("*/copies.order"), []byte("KVCUSE1\n")) {
 		c.t.Fatal("no node has stored an order of use of format 1")
@@ -149,7 +158,10 @@ func (c *cluster) writeArchive(path string) {
 	}
 	c.addDrained("in-log")
 	c.addDynamo(72)
-	c.addHybrid(engines[len(workers)], last)
+	c.addHybrid(hybridWorker, engines[len(workers)], last, hybridBlocks+1, 1)
+	c.addHybrid(unmappedWorker, engines[len(workers)+1], last, unmappedBlocks, 1, 2)
+	c.ok(0, `POST /routing/report {"name":"server","kind":"dynamo","routing_group":"default","boot":1,"number":1,
+		"deployments":[{"name":"`+dependentDeployment+`","served_by":"kvcluster","role":"serving","dependent":true}]}`)
 	c.awaitScores(storedDepths)
 	time.Sleep(2 * time.Second) // no score shows that the empty batch has arrived
 	c.t.Log(c.ok(0, "kvcluster shards"))

@@ -35,7 +35,7 @@ func TestRoutersOfTwoReleases(t *testing.T) { testRoutersOfTwoReleases(t, previo
 
 func TestRoutersOfTwoReleasesFarApart(t *testing.T) {
 	t.Parallel()
-	for _, from := range []release{release03, release05, release06, release07} {
+	for _, from := range []release{release03, release05, release06, release07, release08} {
 		t.Run(from.commit, func(t *testing.T) { testRoutersOfTwoReleases(t, from) })
 	}
 }

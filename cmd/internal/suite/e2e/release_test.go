@@ -24,7 +24,8 @@ var (
 	release05       = release{"23c59c9", state.Protocol9}
 	release06       = release{"6b2f82d", state.Protocol10}
 	release07       = release{"0c1ff02", state.Protocol11}
-	previousRelease = release{"0dc8868", state.Protocol12}
+	release08       = release{"0dc8868", state.Protocol12}
+	previousRelease = release{"24649df", state.Protocol13}
 
 	oldBinary = flag.String("old-binary", "", "binary of the previous release; default: built from the Git history")
 	// building keeps parallel tests from building one release twice.

@@ -17,7 +17,7 @@ func TestClusterRollingUpgrade(t *testing.T) { testRollingUpgrade(t, previousRel
 
 func TestClusterRollingUpgradeFromOlderReleases(t *testing.T) {
 	t.Parallel()
-	for _, from := range []release{release02, release03, release04, release05, release06, release07} {
+	for _, from := range []release{release02, release03, release04, release05, release06, release07, release08} {
 		t.Run(from.commit, func(t *testing.T) { testRollingUpgrade(t, from) })
 	}
 }
