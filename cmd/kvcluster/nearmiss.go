@@ -33,7 +33,9 @@ func refuseOneDash(app *kong.Application, args []string) error {
 			continue
 		}
 		for _, name := range slices.Sorted(maps.Keys(known)) {
-			if letters(word[1]) == letters(name) || slices.Contains(guards, name) && resembles(word[1], name) {
+			// With another first letter, such as in -gshadow, the word is a short flag and its value.
+			mistyped := slices.Contains(guards, name) && word[1][0] == name[0] && resembles(word[1], name)
+			if letters(word[1]) == letters(name) || mistyped {
 				return fmt.Errorf("invalid flag -%s: write --%s with two dashes, or put a space between a short flag and its value", word[1], name)
 			}
 		}

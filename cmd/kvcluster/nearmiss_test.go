@@ -55,7 +55,7 @@ func TestGuardsRefuseNoWorkingLine(t *testing.T) {
 	t.Setenv("KVCLUSTER_SHADOW", "true")
 	t.Setenv("KVCLUSTER_DRY_RUN", "false")
 	t.Setenv("KVCLUSTER_ADMIN_TOKEN_FILE", "for-a-node")
-	for _, text := range []string{"dynamo --shadow", "dynamo --shadow=false", "switch --to dynamo", "status -slocalhost", "workers -vmllama", "unregister -m m -- -shadow"} {
+	for _, text := range []string{"dynamo --shadow", "dynamo --shadow=false", "switch --to dynamo", "status -slocalhost", "workers -vmllama", "workers -gshadow", "workers -mshadow", "workers -mdry-run", "unregister -m m -- -shadow"} {
 		args := strings.Fields(text)
 		line, err := r.parser.Parse(args)
 		if err == nil {
