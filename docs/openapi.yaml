@@ -1113,9 +1113,11 @@ components:
         name: {type: string, maxLength: 256, description: "Its namespace"}
         choice: {type: string, maxLength: 256, description: "Of the last switch: kvcluster or dynamo"}
         served_by: {type: string, maxLength: 256, description: "kvcluster, dynamo, both, none or unknown"}
-        fallback: {type: string, maxLength: 256, description: "alive, broken or none"}
+        fallback: {type: string, maxLength: 256, description: "alive, broken, unverified or none"}
         fallback_fault: {type: string, maxLength: 4096}
         failure: {type: string, maxLength: 4096, description: "Why some or all of its requests fail, with the remedy"}
+        unverified: {type: string, maxLength: 4096, description: "An indexer that gets queries and cannot be tested, with the remedy"}
+        unconfirmed: {type: string, maxLength: 4096, description: "A query server that a switch has chosen and that has served no frontend yet, with the remedy"}
         query_servers: {type: array, items: {$ref: "#/components/schemas/QueryServer"}, description: "Those that are reporting"}
     QueryServer:
       type: object
@@ -1132,9 +1134,11 @@ components:
         name: {type: string, maxLength: 256, description: "Its namespace"}
         choice: {type: string, maxLength: 256, description: "Of the last switch: kvcluster or dynamo"}
         served_by: {type: string, maxLength: 256, description: "kvcluster, dynamo, both, none or unknown"}
-        fallback: {type: string, maxLength: 256, description: "alive, broken or none"}
+        fallback: {type: string, maxLength: 256, description: "alive, broken, unverified or none"}
         fallback_fault: {type: string, maxLength: 4096}
         failure: {type: string, maxLength: 4096, description: "Why some or all of its requests fail, with the remedy"}
+        unverified: {type: string, maxLength: 4096, description: "An indexer that gets queries and cannot be tested, with the remedy"}
+        unconfirmed: {type: string, maxLength: 4096, description: "A query server that a switch has chosen and that has served no frontend yet, with the remedy"}
         role: {type: string, maxLength: 256, description: "serving, standby, shadow or waiting"}
         started_as_shadow: {type: boolean}
         dependent: {type: boolean, description: "Its requests fail unless a query server runs"}

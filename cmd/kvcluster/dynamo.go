@@ -32,12 +32,30 @@ type dynamoCmd struct {
 	IndexTimeout     time.Duration `help:"Query the next node after this time. After twice this time, respond without scores." default:"250ms"`
 	Drain            time.Duration `help:"Time to keep serving at shutdown, once frontends are directed elsewhere." default:"3s"`
 	HandOverTimeout  time.Duration `help:"Time to keep serving at shutdown while discovery cannot be changed. After it, the exit code is 1." default:"20s"`
+	RPCPort          *uint16       `help:"Port for the queries of Dynamo's frontends; 0 = any free one. Default: DYN_TCP_RPC_PORT, or 0." name:"rpc-port" placeholder:"PORT"`
 	MetricsListen    string        `help:"Serve /metrics, /health and /ready at this HTTP address. Default: DYN_SYSTEM_PORT, if set." placeholder:"ADDRESS"`
 	AllowFrontends   []string      `help:"Networks and IP addresses that this process may connect to: Dynamo's frontends and the other indexers. Default: all." placeholder:"CIDR"`
 	NoRouterKVEvents bool          `name:"no-router-kv-events" hidden:""`
+	responsePortFlag
 	spreadFlag
 	credentialFlags
 	ownNodeFlags
+}
+
+type responsePortFlag struct {
+	ResponsePort uint16 `help:"Port on which this process receives the responses to its test queries; 0 = any free one." default:"0"`
+}
+
+// checkResponsePort fails early, because the port opens only with the first test query.
+func (f responsePortFlag) checkResponsePort(host string) error {
+	if f.ResponsePort == 0 {
+		return nil
+	}
+	l, err := net.Listen("tcp", net.JoinHostPort(host, fmt.Sprint(f.ResponsePort)))
+	if err != nil {
+		return fmt.Errorf("cannot open --response-port: %w; give each query server and switch on a host its own", err)
+	}
+	return l.Close()
 }
 
 // Help lists the variables.
@@ -75,8 +93,11 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	defer backend.Close()
+	if c.RPCPort != nil {
+		env = env.With("DYN_TCP_RPC_PORT", fmt.Sprint(*c.RPCPort))
+	}
 	l, address, err := env.Listen()
-	if c.Shadow && errors.Is(err, syscall.EADDRINUSE) {
+	if c.Shadow && c.RPCPort == nil && errors.Is(err, syscall.EADDRINUSE) {
 		a.log.Warn("DYN_TCP_RPC_PORT is in use, so a free port is taken; Dynamo's frontends must reach it after a switch")
 		l, address, err = env.With("DYN_TCP_RPC_PORT", "0").Listen()
 	}
@@ -84,6 +105,10 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 		return err
 	}
 	defer l.Close()
+	if err := c.checkResponsePort(address.Addr().String()); err != nil {
+		return err
+	}
+	cfg.ResponsePort = c.ResponsePort
 	host, _ := os.Hostname() // without one, the port still tells query servers apart
 	cfg.Address, cfg.Name = address, net.JoinHostPort(host, strconv.Itoa(int(address.Port())))
 

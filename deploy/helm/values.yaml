@@ -114,7 +114,15 @@ dynamo:
   shadow: false
   # All requests fail while no indexer runs.
   replicas: 2
-  # Dynamo's variables, such as {DYN_NAMESPACE: prod}. Discovery defaults to kubernetes, and the port to 9005.
+  ports:
+    # For the frontends' queries. DYN_TCP_RPC_PORT in env takes precedence.
+    rpc: 9005
+    metrics: 9090
+    # For the responses of Dynamo's indexer to test queries; 0 = any free one.
+    response: 0
+    # Of the nodes, for the events that workers send again; 0 = any free one.
+    recovery: 0
+  # Dynamo's variables, such as {DYN_NAMESPACE: prod}. Discovery defaults to kubernetes.
   # A list is joined with commas, and {valueFrom: ...} is passed on.
   env: {}
   # A Secret with further variables, such as ETCD_AUTH_PASSWORD.

@@ -19,9 +19,10 @@ const (
 
 // The values of DeploymentState.Fallback.
 const (
-	FallbackAlive  = "alive"
-	FallbackBroken = "broken" // DeploymentState.FallbackFault says why
-	FallbackNone   = "none"
+	FallbackAlive      = "alive"
+	FallbackBroken     = "broken"     // DeploymentState.FallbackFault says why
+	FallbackUnverified = "unverified" // it has never responded to a test query; FallbackFault says why
+	FallbackNone       = "none"
 )
 
 // DeploymentState says which indexer serves a Dynamo deployment, and whether that works.
@@ -34,6 +35,10 @@ type DeploymentState struct {
 	FallbackFault string `json:"fallback_fault,omitempty"`
 	// Failure says why some or all of its requests fail, with the remedy.
 	Failure string `json:"failure,omitempty"`
+	// Unverified names an indexer that gets queries and that a query server cannot test, with the remedy.
+	Unverified string `json:"unverified,omitempty"`
+	// Unconfirmed names a query server that a switch has chosen and that has served no frontend yet, with the remedy.
+	Unconfirmed string `json:"unconfirmed,omitempty"`
 }
 
 // DeploymentRole is the part of one query server in a deployment.
@@ -83,6 +88,13 @@ func (d *diagnosis) deployments(s *Status) {
 			d.add("deployment_failing", Critical, "requests of deployment %.80q fail: %s", x.Name, x.Failure)
 		case x.Fallback == FallbackBroken:
 			d.add("fallback_broken", Warning, "deployment %.80q has no working fallback: %s", x.Name, x.FallbackFault)
+		case x.Unverified != "":
+			d.add("indexer_unverified", Warning, "deployment %.80q has an unverified indexer: %s", x.Name, x.Unverified)
+		case x.Fallback == FallbackUnverified:
+			d.add("indexer_unverified", Warning, "deployment %.80q has an unverified fallback: %s", x.Name, x.FallbackFault)
+		}
+		if x.Unconfirmed != "" {
+			d.add("switch_unconfirmed", Warning, "the switch of deployment %.80q is unconfirmed: %s", x.Name, x.Unconfirmed)
 		}
 	}
 	if s.QueryServersMissing && len(s.Deployments) == 0 { // the status of release 0.8

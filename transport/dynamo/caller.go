@@ -22,6 +22,9 @@ const MaxResponse = 512 << 20
 // ErrBusy means that a server has refused a call because of its load.
 var ErrBusy = errors.New("the worker is busy")
 
+// ErrNoAcknowledgement means that a server has accepted a connection, but has not acknowledged the request on it.
+var ErrNoAcknowledgement = errors.New("no acknowledgement")
+
 // overloaded begins the text of such a refusal.
 const overloaded = "Server overloaded:"
 
@@ -88,7 +91,7 @@ func (c *Caller) CallOn(ctx context.Context, conn net.Conn, call Call) (_ []byte
 	}
 	switch refusal, err := readSized(nil, conn, 4, maxHeader); {
 	case err != nil:
-		return nil, fmt.Errorf("no acknowledgement (TLS on the request plane is not supported): %w", err)
+		return nil, fmt.Errorf("%w (TLS on the request plane is not supported): %w", ErrNoAcknowledgement, err)
 	case strings.HasPrefix(string(refusal), overloaded):
 		return nil, fmt.Errorf("%w, and refused: %.200q", ErrBusy, refusal)
 	case len(refusal) > 0:

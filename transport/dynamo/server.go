@@ -41,6 +41,8 @@ type Server struct {
 	MayRespond func(netip.Addr) error
 	// OnError is told of every request that gets no response.
 	OnError func(error)
+	// OnResponse, if set, is told of every request whose response was sent. It must not keep the request's body.
+	OnResponse func(Request)
 
 	memory  *semaphore.Weighted
 	buffers sync.Pool // *callBuffers
@@ -156,8 +158,10 @@ func Ping(ctx context.Context, address string) error {
 	if _, err := conn.Write(make([]byte, 2+2+4)); err != nil {
 		return err
 	}
-	_, err = readSized(nil, conn, 4, 0)
-	return err
+	if _, err := readSized(nil, conn, 4, 0); err != nil {
+		return fmt.Errorf("%w: %w", ErrNoAcknowledgement, err)
+	}
+	return nil
 }
 
 func acknowledge(conn net.Conn, refusal string) error {
@@ -189,6 +193,8 @@ func (s *Server) respond(r Request, b *callBuffers) {
 		}
 		if err != nil {
 			s.OnError(fmt.Errorf("respond to %s: %w", r.replyTo, err))
+		} else if s.OnResponse != nil {
+			s.OnResponse(r)
 		}
 	}
 	var late *time.Timer

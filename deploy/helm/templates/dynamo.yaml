@@ -3,7 +3,8 @@
 {{- $name := printf "%s-dynamo" (include "kvcluster.name" .) }}
 {{- $labels := include "kvcluster.labels" (list . "dynamo") }}
 {{- $found := merge (dict "nvidia.com/dynamo-discovery-backend" "kubernetes" "nvidia.com/dynamo-discovery-enabled" "true") (fromJson $labels) | toJson }}
-{{- $env := merge (deepCopy ($d.env | default dict)) (dict "DYN_DISCOVERY_BACKEND" "kubernetes" "DYN_TCP_RPC_PORT" 9005 "CONTAINER_NAME" "main") }}
+{{- $env := merge (deepCopy ($d.env | default dict)) (dict "DYN_DISCOVERY_BACKEND" "kubernetes" "DYN_TCP_RPC_PORT" (($d.ports).rpc | default 9005 | int) "CONTAINER_NAME" "main") }}
+{{- $metrics := ($d.ports).metrics | default 9090 | int }}
 {{- $kubernetes := eq (include "kvcluster.text" $env.DYN_DISCOVERY_BACKEND) "kubernetes" }}
 {{- $containers := eq ($env.DYN_KUBE_DISCOVERY_MODE | default "" | include "kvcluster.text") "container" }}
 {{- if $kubernetes }}
@@ -44,7 +45,7 @@ metadata:
 spec:
   selector: {{ $labels }}
   ports:
-    - {name: dynamo-metrics, port: 9090}
+    - {name: dynamo-metrics, port: {{ $metrics }}}
 ---
 {{- end }}
 {{- if .Values.strictMesh }}
@@ -60,6 +61,9 @@ spec:
   selector: {{ $labels }}
   ports:
     - {name: rpc, port: {{ include "kvcluster.text" $env.DYN_TCP_RPC_PORT }}, appProtocol: tcp}
+    {{- with ($d.ports).response }}
+    - {name: response, port: {{ int . }}, appProtocol: tcp}
+    {{- end }}
 ---
 {{- end }}
 apiVersion: policy/v1
@@ -99,7 +103,10 @@ spec:
           {{- include "kvcluster.container" . | nindent 10 }}
           args:
             - dynamo
-            - --metrics-listen=:9090
+            - --metrics-listen=:{{ $metrics }}
+            {{- with ($d.ports).response }}
+            - --response-port={{ int . }}
+            {{- end }}
             {{- if $d.shadow }}
             - --shadow
             {{- end }}
@@ -131,7 +138,7 @@ spec:
             - secretRef: {name: {{ quote . }}}
           {{- end }}
           ports:
-            - {name: metrics, containerPort: 9090}
+            - {name: metrics, containerPort: {{ $metrics }}}
           livenessProbe:
             httpGet: {path: /health, port: metrics}
             timeoutSeconds: 5

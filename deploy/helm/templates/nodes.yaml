@@ -74,6 +74,9 @@ spec:
             - --tls-cert-file=/etc/kvcluster/tls.crt
             - --tls-key-file=/etc/kvcluster/tls.key
             {{- end }}
+            {{- with ((.Values.dynamo).ports).recovery }}
+            - --dynamo-recovery-port={{ int . }}
+            {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
             {{- end }}

@@ -69,7 +69,7 @@ spec:
   clusterIP: None
   selector: {{ include "kvcluster.labels" (list . "dynamo") }}
   ports:
-    - {name: metrics, port: 9090}
+    - {name: metrics, port: {{ (.Values.dynamo.ports).metrics | default 9090 | int }}}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

@@ -94,7 +94,8 @@ func deploymentsOf(report *api.RouterReport) []api.DeploymentReport {
 
 func bytesOfDeployments(deployments []api.DeploymentReport) (n int) {
 	for _, d := range deployments {
-		n += deploymentBytes + len(d.Name) + len(d.Choice) + len(d.ServedBy) + len(d.Fallback) + len(d.FallbackFault) + len(d.Failure) + len(d.Role)
+		n += deploymentBytes + len(d.Name) + len(d.Choice) + len(d.ServedBy) + len(d.Fallback) + len(d.Role)
+		n += len(d.FallbackFault) + len(d.Failure) + len(d.Unverified) + len(d.Unconfirmed)
 	}
 	return n
 }
@@ -153,9 +154,11 @@ func (t *Table) deployments(cutOff bool) (reported map[string]api.Deployment, si
 
 // withServer adds one query server's report. All read the same discovery, so the most severe view counts.
 func withServer(d api.Deployment, name string, report api.DeploymentReport) api.Deployment {
+	unconfirmed := cmp.Or(d.Unconfirmed, report.Unconfirmed) // each tells only about itself
 	if d.Name == "" || severityOfState(report.DeploymentState) > severityOfState(d.DeploymentState) {
 		d.DeploymentState = report.DeploymentState
 	}
+	d.Unconfirmed = unconfirmed
 	d.QueryServers = append(d.QueryServers, api.QueryServer{Name: name, DeploymentRole: report.DeploymentRole})
 	return d
 }
@@ -163,8 +166,10 @@ func withServer(d api.Deployment, name string, report api.DeploymentReport) api.
 func severityOfState(s api.DeploymentState) int {
 	switch {
 	case s.Failure != "":
-		return 3
+		return 4
 	case s.Fallback == api.FallbackBroken:
+		return 3
+	case s.Unverified != "" || s.Fallback == api.FallbackUnverified:
 		return 2
 	case s.ServedBy != api.ServedByUnknown:
 		return 1

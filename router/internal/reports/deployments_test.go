@@ -36,6 +36,17 @@ func (r *rig) wantAbandoned(table *Table, when string, want ...string) {
 	}
 }
 
+func TestWarningsOfAllQueryServersShow(t *testing.T) {
+	var d api.Deployment
+	for _, state := range []api.DeploymentState{{Unconfirmed: "a"}, {Unverified: "b"}, {}} {
+		state.Name = "shop"
+		d = withServer(d, "server", api.DeploymentReport{DeploymentState: state})
+	}
+	if d.Unconfirmed != "a" || d.Unverified != "b" {
+		t.Errorf("got %+v", d.DeploymentState)
+	}
+}
+
 func TestAbandonedDeployments(t *testing.T) {
 	run(t, func(r *rig) {
 		r.wantAbandoned(r.Table, "without Dynamo")

@@ -168,6 +168,10 @@ func (p parser) deployment(r *api.RouterReport) error {
 			d.ServedBy, err = p.text(api.MaxReportText)
 		case "fallback":
 			d.Fallback, err = p.text(api.MaxReportText)
+		case "unverified":
+			d.Unverified, err = p.text(api.MaxReportID)
+		case "unconfirmed":
+			d.Unconfirmed, err = p.text(api.MaxReportID)
 		case "fallback_fault":
 			d.FallbackFault, err = p.text(api.MaxReportID)
 		case "failure":

@@ -40,7 +40,7 @@ const (
 	maxBytes        = 48 << 20
 	rankBytes       = 1400
 	rowBytes        = 64
-	deploymentBytes = 128
+	deploymentBytes = 160
 )
 
 type state int

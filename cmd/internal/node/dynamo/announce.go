@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"strings"
 	"time"
 
@@ -32,6 +33,9 @@ type standing struct {
 	loaded       bool           // the nodes have had the group's caches
 	choice       registry.Side  // the last that was stored, which is kept if discovery loses its data
 	succeeded    bool           // the presence records of its predecessors are removed
+	reach        registry.Reach
+	writer       registry.Writer      // the only way in which it changes the records of others
+	evictions    map[process]eviction // of the indexers that have not responded since
 }
 
 // runningState returns the state of a query server that does not stop.
@@ -87,24 +91,23 @@ func (a *announcer) resurvey() {
 
 // situation returns what this query server knows about a group in which it has a standing.
 func (a *announcer) situation(fleet *fleet, group string) situation {
-	known := a.pinger.peers()
-	healthOf := func(e entry) health {
-		if e.process() == a.pinger.self {
-			return healthy
-		}
-		return known[e.process()].health()
-	}
-	return situation{indexers: fleet.indexers[group], choice: a.groups[group].choice, health: healthOf, moves: a.backend.Moves()}
+	return situation{indexers: fleet.indexers[group], choice: a.groups[group].choice, health: a.view(fleet.indexers[group], group).health, moves: a.backend.Moves()}
+}
+
+func (a *announcer) view(x indexers, group string) view {
+	return view{indexers: x, self: a.pinger.self, known: a.pinger.peers(), evictions: a.groups[group].evictions, moves: a.backend.Moves()}
 }
 
 // observe updates the standings.
 func (a *announcer) observe(fleet *fleet, now time.Time) {
 	for group := range fleet.groups {
-		a.groups[group] = cmp.Or(a.groups[group], &standing{})
+		a.groups[group] = cmp.Or(a.groups[group], &standing{evictions: map[process]eviction{}})
 		a.groups[group].seen = now
 	}
+	known := a.pinger.peers()
 	for group, s := range a.groups {
 		x := fleet.indexers[group]
+		maps.DeleteFunc(s.evictions, func(who process, _ eviction) bool { return known[who].missed == 0 })
 		abandoned := now.Sub(s.seen) > keepGroups
 		if x.conflict != "" || now.Sub(s.conflictSeen) > keepGroups {
 			s.conflict = x.conflict
@@ -124,10 +127,20 @@ func (a *announcer) observe(fleet *fleet, now time.Time) {
 			a.log.Info("the announcement for a Dynamo component has changed", "routing_group", group, "announced", announced)
 		}
 		s.announced = announced
+		s.reach = a.arrivals.reach(group, announced)
+		s.writer = a.writerFor(s)
 		if abandoned && !announced {
 			delete(a.groups, group)
 		}
 	}
+}
+
+// writerFor gives a shadow no access to discovery, except while it returns the queries that a switch gave it.
+func (a *announcer) writerFor(s *standing) registry.Writer {
+	if s.shadow && !s.announced {
+		return readOnly{}
+	}
+	return a.backend
 }
 
 func (a *announcer) adoptChoice(group string, stored registry.Side) {
@@ -151,24 +164,21 @@ func (a *announcer) step(ctx context.Context) (settled bool, err error) {
 		return false, err
 	}
 	settled = true
-	complete := true
-	var taken []entry
 	for group, s := range a.groups {
 		now := a.situation(fleet, group)
 		changes, current := a.changes(fleet, group, now)
+		failure := apply(ctx, s.writer, changes)
+		if errors.Is(failure, errReadOnly) {
+			continue
+		}
 		settled = settled && current && len(changes) == 0
-		failure := apply(ctx, a.backend, changes)
-		complete = complete && failure == nil
 		switch {
 		case failure == nil:
 			s.succeeded = s.succeeded || current
-			taken = append(taken, now.evictedBy(changes)...)
+			a.noteEvictions(s, now, now.evictedBy(changes))
 		case !errors.Is(failure, registry.ErrChanged): // another process was faster
 			err = cmp.Or(err, failure)
 		}
-	}
-	if complete {
-		a.noteEvictions(distinct(taken))
 	}
 	return settled, err
 }
@@ -199,10 +209,10 @@ func (a *announcer) isPredecessor(server entry) bool {
 	return server.InstanceID != a.id && server.Note.Name == a.cfg.Name && server.address() == a.cfg.Address.String()
 }
 
-func (a *announcer) noteEvictions(evicted []entry) {
+func (a *announcer) noteEvictions(s *standing, now situation, evicted []entry) {
 	for _, e := range evicted {
-		a.faults.note(faultPeer, "requests may have failed until this query server took the records of the indexer at %.80q, which does not work; see that indexer's log", e.address())
-		a.pinger.evict(e.process())
+		a.faults.note(faultPeer, "requests may have failed until this query server took the records of the indexer at %.80q, which failed its test; see that indexer's log", e.address())
+		s.evictions[e.process()] = eviction{now.health(e), e.Record}
 	}
 }
 
@@ -212,7 +222,7 @@ func (a *announcer) announceOwn(ctx context.Context, fleet *fleet) error {
 	var held []registry.Key
 	for group, s := range a.groups {
 		if s.conflict == "" {
-			own = append(own, a.record(group, registry.PresenceEndpoint, registry.Note{State: s.state, Name: a.cfg.Name}))
+			own = append(own, a.record(group, registry.PresenceEndpoint, registry.Note{State: s.state, Name: a.cfg.Name, Reach: s.reach}))
 		}
 		if s.announced && !a.backend.Moves() {
 			own = append(own, a.record(group, plane.QueryEndpoint, registry.Note{Holder: a.id}))

@@ -44,17 +44,33 @@ type scores struct {
 	roundTrip       time.Duration
 }
 
+// testMark ends a test query to a query server, which must not take it for a frontend's. It is the field Test in msgpack.
+const testMark = "\xaekvcluster_test\xc3"
+
+func testQuery(model string, hashes []uint64, marked bool) []byte {
+	body, _ := msgpack.Marshal(struct { // these types always encode
+		Model      string   `msgpack:"model_name"`
+		Hashes     []uint64 `msgpack:"block_hashes"`
+		DeviceOnly bool     `msgpack:"device_only"`
+		Test       bool     `msgpack:"kvcluster_test,omitempty"`
+	}{Model: model, Hashes: append([]uint64{}, hashes...), Test: marked})
+	return body
+}
+
 // ask queries an indexer as a frontend does.
 func ask(ctx context.Context, caller *plane.Caller, indexer entry, model string, hashes []uint64) (scores, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	address, path, _ := strings.Cut(indexer.Transport.TCP, "/")
-	body, _ := msgpack.Marshal(map[string]any{"model_name": model, "block_hashes": append([]uint64{}, hashes...), "device_only": false})
+	body := testQuery(model, hashes, indexer.ours())
 	began := time.Now()
 	response, err := caller.Call(ctx, plane.Call{Address: address, Path: path, Body: body})
 	result := scores{device: heldBlocks{}, anyTier: heldBlocks{}, roundTrip: time.Since(began)}
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return scores{}, fmt.Errorf("the indexer at %.80q %w", address, errEnded)
+	}
+	if errors.Is(err, plane.ErrNoAcknowledgement) {
+		return scores{}, fmt.Errorf("cannot query the indexer at %.80q: %w", address, err)
 	}
 	type hit struct {
 		Rank   scoredRank

@@ -1,13 +1,10 @@
 package dynamo
 
 import (
-	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -139,23 +136,25 @@ func TestUnknownRankIsRemovedOnlyAfterANewerList(t *testing.T) {
 	}
 }
 
-func TestOnlyADeadPeerLosesItsRecords(t *testing.T) {
-	ping := map[rune]error{'+': nil, 'r': syscall.ECONNREFUSED, 't': os.ErrDeadlineExceeded, 'e': errors.New("reset")}
-	for pings, want := range map[string]int{
-		"+t+t+": 0, "+tt": 1, "+ee": 1, "rr": 1, "tttt": 0, "+tttttt": 1, "rrrrrr": 1, "+tt+tt": 2, "D+rr": 1, "Dr+": 0, "Drrrrrr": 1, "D+tttt": 0,
+func TestHealthFollowsTheEvidence(t *testing.T) {
+	// U is a ping after a frontend's query.
+	ping := map[rune]outcome{'.': untested, '+': answered, 'm': refusedModel, 'x': exited, 'h': hung, 'c': closedPort, 'u': unreachable, 'U': unreachable}
+	for want, histories := range map[health]string{
+		healthy:    "+ +.. +h+h+ cc+ +xx+ m+",
+		unverified: "... +h c hhhh UUUU +uuuu +Uuu ccu",
+		suspect:    "+hh cc +uU +uUuu +hhuu",
+		broken:     "m +m.",
+		dead:       ".x +x +hhx",
+		gone:       strings.Repeat("x", gonePings),
 	} {
-		results, theirs := strings.CutPrefix(pings, "D") // Dynamo's indexer
-		p := peer{ours: !theirs}
-		evictions := 0
-		for _, result := range results {
-			p = p.observe(ping[result])
-			if p.health() == dead || p.health() == broken {
-				p = p.evict()
-				evictions++
+		for pings := range strings.FieldsSeq(histories) {
+			var p peer
+			for _, result := range pings {
+				p = p.observe(ping[result], nil, result == 'U')
 			}
-		}
-		if evictions != want {
-			t.Errorf("%s: %d evictions, want %d", pings, evictions, want)
+			if p.health() != want {
+				t.Errorf("%s: got health %d, want %d", pings, p.health(), want)
+			}
 		}
 	}
 }

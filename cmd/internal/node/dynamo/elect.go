@@ -13,9 +13,11 @@ const (
 	// unverified does not respond to this process, but may to the frontends. It keeps its records, and gets none.
 	unverified health = iota
 	healthy
-	// broken refuses a model, or refuses connections without ever having responded. It may recover, or be behind a firewall.
-	broken
-	dead
+	// suspect probably fails the frontends too. That is not proven, so taking its records must fail no query.
+	suspect
+	broken // it refuses a model
+	dead   // its process has ended
+	gone   // it has been dead for so long that its fallback record is deleted
 )
 
 // situation is all that decides who serves one routing group. Its methods are pure, so every query server and the
@@ -55,7 +57,10 @@ func (s situation) preferences() [][]entry {
 	case registry.Dynamo:
 		return [][]entry{theirs, loaded, loading, holdingShadows}
 	}
-	sharing := distinct(filter(announced, func(e entry) bool { return !e.Note.Spare }))
+	sharing := distinct(slices.Concat(
+		filter(announced, func(e entry) bool { return !e.Note.Spare }),
+		filter(s.displaced(), func(e entry) bool { return e.Note.Shared }),
+	))
 	return [][]entry{slices.Concat(loaded, sharing), theirs, loading, holdingShadows}
 }
 
@@ -65,12 +70,15 @@ func (s situation) elect() []entry {
 		return s.health(e) == healthy || s.health(e) == unverified && s.hasRecord(e)
 	}
 	// A doubtful heir is better than no record at all, because the doubt may be due to a firewall.
-	lastResort := len(s.serversIn(registry.Stopping)) > 0 && !slices.ContainsFunc(s.records, entry.theirs)
-	mayInherit := func(e entry) bool {
-		return lastResort && s.health(e) != dead && (e.ours() || s.hasFallback(e))
+	lastResort := len(s.serversIn(registry.Stopping)) > 0
+	inherits := func(h health) func(entry) bool {
+		return func(e entry) bool {
+			canGetRecord := e.ours() || s.hasFallback(e) || s.hasRecord(e)
+			return lastResort && s.health(e) == h && canGetRecord
+		}
 	}
 	tiers := s.preferences()
-	for _, eligible := range []func(entry) bool{works, mayInherit} {
+	for _, eligible := range []func(entry) bool{works, inherits(unverified), inherits(suspect), inherits(broken)} {
 		for _, tier := range tiers {
 			if elected := filter(tier, eligible); len(elected) > 0 {
 				return elected

@@ -100,7 +100,7 @@ func (e Environment) Listen() (net.Listener, netip.AddrPort, error) {
 	}
 	l, err := net.Listen("tcp", netip.AddrPortFrom(cmp.Or(bind, announced), uint16(port)).String())
 	if err != nil {
-		return nil, netip.AddrPort{}, fmt.Errorf("%w; check DYN_TCP_RPC_HOST and DYN_TCP_RPC_PORT, where 0 means a free port", err)
+		return nil, netip.AddrPort{}, fmt.Errorf("%w; check DYN_TCP_RPC_HOST, and --rpc-port or DYN_TCP_RPC_PORT, where 0 means a free port", err)
 	}
 	return l, netip.AddrPortFrom(announced, uint16(l.Addr().(*net.TCPAddr).Port)), nil
 }

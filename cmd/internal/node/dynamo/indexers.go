@@ -169,11 +169,16 @@ func (x indexers) keepsAddress(e entry) bool {
 	})
 }
 
-// unrestored returns the fallbacks whose record is missing, or leads to a query server.
+// unrestored returns the fallbacks whose record is missing, or was redirected to another indexer.
 func (x indexers) unrestored() []entry {
-	theirs := filter(x.records, entry.theirs)
 	return filter(x.fallbacks, func(e entry) bool {
 		key, _ := e.Restored(e.key, registry.Note{})
-		return named(theirs, key) == nil && x.keepsAddress(e)
+		inPlace := filter(x.records, func(r entry) bool { return r.original() || r.process() == e.process() })
+		return named(inPlace, key) == nil && x.keepsAddress(e)
 	})
+}
+
+// lists reports whether one version of an endpoint or presence record is current.
+func (x indexers) lists(r *registry.Record) bool {
+	return slices.ContainsFunc(slices.Concat(x.records, x.servers), func(e entry) bool { return e.Record == r })
 }

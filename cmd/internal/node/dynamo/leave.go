@@ -73,16 +73,21 @@ func (a *announcer) noteServed(served map[string]bool) (holds bool) {
 func (a *announcer) outcome(served map[string]bool, failure error) (err error) {
 	fleet := a.fleet.Load()
 	for _, group := range slices.Sorted(maps.Keys(served)) {
-		x := fleet.indexers[group]
-		cause := a.failure(x)
+		if a.groups[group] == nil { // it has had no workers for long
+			continue
+		}
+		x := a.situation(fleet, group)
+		cause := cmp.Or(a.failure(x), a.firstDoubt(filter(x.records, x.fails)))
 		switch {
 		case !fleet.groups[group].queried():
 		case failure != nil && (a.groups[group].announced || cause != ""):
 			err = errors.Join(err, fmt.Errorf("cannot hand over the queries of %.80q, so its requests fail: %v; %s", group, failure, leaveRemedy))
-		case cause != "" && (a.cfg.Shadow || len(x.fallbacks) > 0):
+		case cause != "" && (a.cfg.Shadow || slices.ContainsFunc(x.fallbacks, not(x.isDead))):
 			err = errors.Join(err, fmt.Errorf("cannot return the queries of %.80q, so its requests fail: %s; %s", group, cause, leaveRemedy))
 		case cause != "":
 			a.log.Warn("the requests of a Dynamo component fail from now on: "+cause+"; "+leaveRemedy, "routing_group", group)
+		case a.firstDoubt(x.records) != "":
+			a.log.Warn("the queries of a Dynamo component go to an unverified indexer: "+a.firstDoubt(x.records), "routing_group", group)
 		}
 	}
 	return err

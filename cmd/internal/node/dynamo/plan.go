@@ -2,6 +2,7 @@ package dynamo
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
@@ -20,10 +21,19 @@ type change struct {
 
 func removal(e entry) change { return change{key: e.key, old: e.Record} }
 
+// readOnly is the writer of a shadow. It has no access to discovery.
+type readOnly struct{}
+
+var errReadOnly = errors.New("a shadow changes no record")
+
+func (readOnly) Replace(context.Context, registry.Key, *registry.Record, *registry.Record) error {
+	return errReadOnly
+}
+
 // apply stops at the first failure, because each change relies on the earlier ones.
-func apply(ctx context.Context, backend registry.Backend, changes []change) error {
+func apply(ctx context.Context, writer registry.Writer, changes []change) error {
 	for _, c := range changes {
-		if err := backend.Replace(ctx, c.key, c.old, c.next); err != nil {
+		if err := writer.Replace(ctx, c.key, c.old, c.next); err != nil {
 			return err
 		}
 	}
@@ -60,7 +70,7 @@ func (s situation) plan(self uint64) []change {
 	}
 	// A dead query server's presence goes last. Its records would look orphaned meanwhile, and be kept for good.
 	return slices.Concat(
-		removals(filter(s.fallbacks, s.isDead)),
+		removals(filter(s.fallbacks, s.isGone)),
 		p.storeFallbacks(),
 		restorations,
 		p.acquire(self),
@@ -69,7 +79,11 @@ func (s situation) plan(self uint64) []change {
 	)
 }
 
-func (s situation) isDead(e entry) bool { return s.health(e) == dead }
+func (s situation) isDead(e entry) bool { return s.health(e) == dead || s.isGone(e) }
+func (s situation) isGone(e entry) bool { return s.health(e) == gone }
+
+// fails reports whether an indexer's health is a reason to take its records.
+func (s situation) fails(e entry) bool { return s.health(e) != healthy && s.health(e) != unverified }
 
 func (p *planner) isElected(e entry) bool { return includes(p.elected, e) }
 
@@ -87,9 +101,14 @@ func (p *planner) storeFallbacks() (changes []change) {
 	}
 	theirs := filter(p.records, entry.theirs)
 	for _, e := range distinct(slices.Concat(filter(theirs, entry.original), theirs)) {
-		if !p.isElected(e) && !p.isDead(e) && !p.hasFallback(e) {
-			key, fallback := registry.NewFallback(e.key, e.Record)
-			changes = append(changes, change{key, named(filter(p.fallbacks, not(p.isDead)), key), fallback})
+		if p.isElected(e) || p.isGone(e) || p.hasFallback(e) {
+			continue
+		}
+		key, fallback := registry.NewFallback(e.key, e.Record)
+		fallback.Note.Shared = p.chosen() == "" && !e.Note.Spare
+		// The place of a redirected record belongs to the indexer that created it.
+		if old := named(filter(p.fallbacks, not(p.isGone)), key); old == nil || e.original() || !p.moves {
+			changes = append(changes, change{key, old, fallback})
 		}
 	}
 	return changes
@@ -98,7 +117,11 @@ func (p *planner) storeFallbacks() (changes []change) {
 // restore gives each elected indexer of Dynamo its own record back.
 func (p *planner) restore() (changes []change) {
 	for _, e := range filter(p.unrestored(), p.isElected) {
-		key, record := e.Restored(e.key, p.noteForTheirs())
+		note := p.noteForTheirs()
+		if e.Note.Shared && p.chosen() == "" {
+			note = registry.Note{}
+		}
+		key, record := e.Restored(e.key, note)
 		if named(filter(p.records, p.isDead), key) == nil { // otherwise that record is removed first
 			changes = append(changes, change{key, named(p.records, key), record})
 			p.held[e.process()]++
@@ -116,7 +139,7 @@ func (p *planner) noteForTheirs() registry.Note {
 }
 
 // dismiss takes a record from an indexer that is not elected. Only a removal makes the frontends cancel the record's
-// open queries. A dead indexer's record is therefore removed, and a live one's redirected.
+// open queries. A dead indexer's record is therefore removed, and that of one that may be alive is redirected.
 func (p *planner) dismiss(e entry) []change {
 	remove := []change{removal(e)}
 	switch {
@@ -124,11 +147,16 @@ func (p *planner) dismiss(e entry) []change {
 		return nil
 	case p.isDead(e):
 		return remove
-	case e.ours() && e.Note.Holder == 0: // release 0.6 manages its own
+	case p.health(e) == suspect && !slices.ContainsFunc(p.elected, not(p.fails)):
+		return nil
+	case e.ours() && e.Note.Holder == 0: // release 0.6 manages its own, and restores it
+		if p.health(e) == suspect {
+			return remove
+		}
 		return nil
 	case !p.moves:
-		withdrawsItself := e.ours() && p.health(e) != broken
-		if withdrawsItself || !slices.ContainsFunc(p.elected, p.hasRecord) {
+		withdrawsItself := e.ours() && !p.fails(e)
+		if withdrawsItself || len(p.held) == 0 {
 			return nil
 		}
 		return remove
@@ -136,7 +164,7 @@ func (p *planner) dismiss(e entry) []change {
 		return remove
 	}
 	heir := slices.MinFunc(p.heirs, func(a, b entry) int { return p.held[a.process()] - p.held[b.process()] })
-	if e.theirs() && p.held[heir.process()] >= maxHeld {
+	if e.theirs() && p.health(e) != suspect && p.held[heir.process()] >= maxHeld {
 		return remove
 	}
 	p.held[heir.process()]++
@@ -178,7 +206,7 @@ func choiceChange(fleet *fleet, group string, side registry.Side) change {
 func (s situation) evictedBy(changes []change) (evicted []entry) {
 	for _, c := range changes {
 		e := entry{c.key, c.old}
-		if c.old != nil && c.old.Type == registry.Endpoint && (s.health(e) == dead || s.health(e) == broken) {
+		if c.old != nil && c.old.Type == registry.Endpoint && s.fails(e) {
 			evicted = append(evicted, e)
 		}
 	}

@@ -135,6 +135,7 @@ func (r *reporter) deployments() []api.DeploymentReport {
 		}
 		d.Name = clip(cmp.Or(d.Name, "-"), api.MaxReportText)
 		d.Failure = clip(d.Failure, api.MaxReportID)
+		d.Unverified = clip(d.Unverified, api.MaxReportID)
 		d.FallbackFault = clip(d.FallbackFault, api.MaxReportID)
 	}
 	return all

@@ -54,12 +54,15 @@ func allEvents() []event {
 		when("dynamo", up, func(w *world) { w.startIndexer(false) }),
 		when("dynamo-refusing", up, func(w *world) { w.startIndexer(true) }),
 		when("outage", always, func(w *world) { w.down = !w.down }),
+		when("heal", (*world).disturbed, (*world).heal),
 		when("expire", up, (*world).expire),
 	}
+	// A switch to an isolated query server fails requests until it is undone, which the model leaves out.
+	maySwitch := func(w *world) bool { return !w.down && !w.hasIsolated() }
 	for _, side := range []string{"over", "back"} {
 		events = append(events,
-			event{side, func(w *world) bool { return !w.down && w.runSwitch(side == "back", 4, -1) }},
-			event{side + "-interrupted", func(w *world) bool { return !w.down && w.runSwitch(side == "back", 1, 1) }})
+			event{side, func(w *world) bool { return maySwitch(w) && w.runSwitch(side == "back", 4, -1) }},
+			event{side + "-interrupted", func(w *world) bool { return maySwitch(w) && w.runSwitch(side == "back", 1, 1) }})
 	}
 	for i := range 3 {
 		runs := func(w *world) bool { return i < len(w.indexers) && w.indexers[i].running }
@@ -67,9 +70,13 @@ func allEvents() []event {
 			w.indexers[i].running = false
 			w.faulty = true
 		}))
+		events = append(events, when(fmt.Sprint("freeze-dynamo", i), runs, func(w *world) {
+			w.indexers[i].frozen = true
+			w.faulty = true
+		}))
 	}
 	for i := range 4 {
-		runs := func(w *world) bool { return i < len(w.servers) && w.servers[i].running }
+		runs := func(w *world) bool { return i < len(w.servers) && w.servers[i].running && !w.servers[i].frozen }
 		add := func(name string, happen func(*world, *modelServer)) {
 			events = append(events, when(fmt.Sprint(name, i), runs, func(w *world) { happen(w, &w.servers[i]) }))
 		}
@@ -82,8 +89,71 @@ func allEvents() []event {
 			s.running = false
 			w.faulty = true
 		})
+		add("freeze", func(w *world, s *modelServer) {
+			s.frozen = true
+			w.faulty = true
+		})
+		events = append(events, networkEvents(i)...)
 	}
 	return events
+}
+
+// networkEvents returns the faults of one query server's network. Only the isolation of one that serves fails a request.
+func networkEvents(i int) []event {
+	runs := func(w *world) bool { return i < len(w.servers) && w.servers[i].running }
+	standsBy := func(w *world) bool {
+		idle := runs(w) && w.servers[i].standing.choice == registry.Dynamo && !w.servers[i].standing.announced
+		return idle && w.cast().choice == registry.Dynamo && !w.faulty && len(w.fleetOf(w.records).indexers[modelGroup].heldBy(w.servers[i].id)) == 0
+	}
+	servesInAPair := func(w *world) bool {
+		x := w.fleetOf(w.records).indexers[modelGroup]
+		return runs(w) && len(w.servers) == 2 && len(x.heldBy(1)) > 0 && len(x.heldBy(2)) > 0
+	}
+	events := []event{
+		when(fmt.Sprint("isolate", i), standsBy, func(w *world) { w.servers[i].isolated = true }),
+		when(fmt.Sprint("isolate-serving", i), servesInAPair, func(w *world) {
+			w.servers[i].isolated = true
+			w.faulty = true
+		}),
+	}
+	for _, kind := range []cut{refusing, losing} {
+		for j := range 2 {
+			hasServer := func(w *world) bool { return runs(w) && j != i && j < len(w.servers) }
+			hasIndexer := func(w *world) bool { return runs(w) && j < len(w.indexers) }
+			events = append(events,
+				when(fmt.Sprintf("%s%d-%d", kind, i, j), hasServer, func(w *world) { w.cutOff(i, w.servers[j].address(), kind) }),
+				when(fmt.Sprintf("%s%d-dynamo%d", kind, i, j), hasIndexer, func(w *world) { w.cutOff(i, w.indexers[j].address(), kind) }))
+		}
+	}
+	return events
+}
+
+func (w *world) cutOff(server int, address string, kind cut) {
+	w.servers[server].cuts[address] = kind
+	w.firewalled = true
+}
+
+// heal ends all cuts and freezes.
+func (w *world) heal() {
+	for i := range w.servers {
+		s := &w.servers[i]
+		clear(s.cuts)
+		s.isolated = false
+		s.frozen = false
+	}
+	for i := range w.indexers {
+		w.indexers[i].frozen = false
+	}
+}
+
+func (w *world) hasIsolated() bool {
+	return slices.ContainsFunc(w.servers, func(s modelServer) bool { return s.isolated })
+}
+
+// disturbed reports whether there is anything to heal.
+func (w *world) disturbed() bool {
+	return slices.ContainsFunc(w.servers, func(s modelServer) bool { return s.frozen || s.isolated || len(s.cuts) > 0 }) ||
+		slices.ContainsFunc(w.indexers, func(x modelIndexer) bool { return x.frozen })
 }
 
 // after returns nil if the event cannot happen.
@@ -103,7 +173,8 @@ func (w *world) after(e event) *world {
 // cast says which processes run and stay.
 type cast struct {
 	choice                  registry.Side
-	shadow, server, loaded  bool // of kvcluster; server and loaded leave out the shadows
+	server, loaded          bool // of kvcluster, without the shadows
+	handsOver               bool // a query server that is no shadow stops
 	workingIndexer, stopper bool
 }
 
@@ -114,8 +185,8 @@ func (w *world) cast() (c cast) {
 		case !s.running:
 		case s.stopping:
 			c.stopper = true
+			c.handsOver = c.handsOver || !s.shadow || c.choice == registry.KVCluster
 		case s.shadow && c.choice != registry.KVCluster:
-			c.shadow = true
 		default:
 			c.server = true
 			c.loaded = c.loaded || s.loaded
@@ -129,22 +200,36 @@ func (w *world) cast() (c cast) {
 func (w *world) checkRepair() error {
 	w = w.clone()
 	w.down = false
+	if w.disturbed() {
+		w.settle()
+		if !w.comesToRest() && !w.cast().stopper { // a real stop has a time limit
+			return errors.New("the query servers keep undoing each other's changes")
+		}
+		w.heal()
+	}
+	if w.firewalled { // which can hide the end of a process
+		w.expire()
+	}
 	c := w.cast()
 	w.settle()
 	x := w.fleetOf(w.records).indexers[modelGroup]
 	ours := len(filter(x.records, entry.ours))
-	heldByShadow := func(e entry) bool { return e.ours() && w.servers[e.Note.Holder-1].standing.shadow }
+	owed := func(e entry) bool { return e.theirs() && w.query(e) == nil && !x.hasRecord(e) }
+	heldByShadow := func(e entry) bool { return e.ours() && w.query(e) == nil && w.servers[e.Note.Holder-1].standing.shadow }
 	switch {
-	case !c.server && !c.shadow && !c.stopper:
-		return nil
+	case w.harm != nil:
+		return w.harm
+	case (c.server || c.workingIndexer) && slices.ContainsFunc(x.records, heldByShadow):
+		return errors.New("a shadow gets queries")
+	case !c.server && !c.handsOver: // a shadow repairs nothing
 	case (c.server || c.workingIndexer) && !w.works():
 		return errors.New("requests keep failing")
 	case c.choice == registry.KVCluster && c.loaded && ours < len(x.records):
 		return errors.New("the switch to kvcluster does not hold")
 	case c.choice == registry.Dynamo && c.workingIndexer && ours > 0:
 		return errors.New("the switch to Dynamo's indexer does not hold")
-	case (c.server || c.workingIndexer) && slices.ContainsFunc(x.records, heldByShadow):
-		return errors.New("a shadow gets queries")
+	case c.choice != registry.KVCluster && slices.ContainsFunc(x.all(), owed):
+		return errors.New("a working indexer of Dynamo does not get its record back")
 	}
 	for range repairRounds {
 		if wrote := w.round(); !wrote && !w.cast().stopper {
@@ -154,8 +239,20 @@ func (w *world) checkRepair() error {
 	return errors.New("the writes or a stop do not end")
 }
 
+func (w *world) comesToRest() bool {
+	for range repairRounds {
+		if !w.round() {
+			return true
+		}
+	}
+	return false
+}
+
 // checkStep requires that nothing fails without a fault, and that no way back is lost.
 func checkStep(before, w *world) error {
+	if w.harm != nil {
+		return w.harm
+	}
 	c := w.cast()
 	if hasHeir := c.loaded || c.workingIndexer; !w.faulty && hasHeir && before.works() && !w.works() {
 		return errors.New("requests fail without a fault")
@@ -179,6 +276,9 @@ func setUps(moves bool, events []event) (worlds []*world) {
 		"dynamo shadow start load0 load1 settle over settle",
 		"dynamo shadow start load0 load1 settle over settle back settle",
 		"start start load0 load1 settle",
+		"dynamo dynamo shadow load0 settle",
+		"dynamo start load0 settle freeze-dynamo0 settle",
+		"start start load0 load1 settle refuse0-1 refuse1-0",
 	} {
 		w := &world{moves: moves, records: discovery{}}
 		for name := range strings.FieldsSeq(history) {

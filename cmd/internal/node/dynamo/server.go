@@ -10,8 +10,9 @@
 //
 // Who should serve a component is a pure function of the stored choice, the query servers' states and the indexers'
 // health (elect.go). Another lists the changes that lead there (plan.go). Every query server makes them whenever
-// discovery or a ping (peers.go) brings news (announce.go). A stop is only a change of state (leave.go), and a switch
-// only one of the choice (switch.go). Whatever lowers scores is a fault, which is logged and shown by status (report.go).
+// discovery or a ping (ping.go, peers.go) brings news (announce.go). A stop is only a change of state (leave.go), and a switch
+// only one of the choice (switch.go), which a frontend's query confirms (confirm.go).
+// Whatever lowers scores is a fault, which is logged and shown by status (report.go).
 //
 // Registering, announcing, pinging and reporting each have one goroutine. They share the immutable fleet and atomic counters.
 package dynamo
@@ -36,6 +37,7 @@ import (
 type Config struct {
 	Name, Version string         // for status
 	Address       netip.AddrPort // at which Dynamo's frontends reach the listener
+	ResponsePort  uint16         // for the responses to test queries; 0 = chosen automatically
 	// Serves selects the Dynamo namespaces whose workers belong to this query server.
 	Serves func(namespace string) bool
 	// MayRespond, if set, restricts the addresses that responses go to.
@@ -62,6 +64,7 @@ type QueryServer struct {
 
 	surveyor *surveyor // belongs to the announcer
 	pinger   pinger
+	arrivals arrivals
 	surveyed signal // the fleet has changed
 	observed signal // the loads or an indexer's health have changed
 	assessed signal // the state of a deployment has changed
@@ -86,6 +89,8 @@ func New(cfg Config, backend registry.Backend, log *slog.Logger) *QueryServer {
 	q.surveyor = newSurveyor(surveyParts, cfg.Serves)
 	q.pinger.self = process{address: cfg.Address.String(), id: q.id}
 	q.pinger.mayReach = cfg.MayRespond
+	q.pinger.caller.Port = cfg.ResponsePort
+	q.pinger.ports = map[string]*port{}
 	q.surveyed = make(signal, 1)
 	q.observed = make(signal, 1)
 	q.assessed = make(signal, 1)
@@ -100,9 +105,9 @@ func New(cfg Config, backend registry.Backend, log *slog.Logger) *QueryServer {
 // Run serves queries on l until ctx ends and the query server has drained. It returns an error if it leaves requests
 // failing that it should have handed over.
 func (q *QueryServer) Run(ctx context.Context, l net.Listener) error {
-	defer q.pinger.caller.Close()
+	defer q.pinger.close()
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
-	server := &plane.Server{Handle: q.query, MayRespond: q.admit, OnError: func(err error) {
+	server := &plane.Server{Handle: q.query, OnResponse: q.noteResponse, MayRespond: q.admit, OnError: func(err error) {
 		q.faults.note(faultRequest, "%v", err)
 		q.counts.lastFailure.Store(&err)
 		q.counts.failed.Add(1)

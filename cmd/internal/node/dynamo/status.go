@@ -95,14 +95,27 @@ func (a *announcer) describe(fleet *fleet, group string) api.DeploymentReport {
 		d.ServedBy = servedByEither(d.ServedBy, side)
 	}
 	d.Fallback, d.FallbackFault = a.fallback(now)
-	if cause := a.failure(now.indexers); cause != "" {
-		d.Failure = cause + "; start or repair Dynamo's indexer, or run kvcluster switch --to kvcluster"
-		if !s.shadow {
-			d.Failure = cause + "; the query server's log says why it cannot take over"
-		}
+	if cause := a.failure(now); cause != "" {
+		d.Failure = cause + "; " + s.remedy(now)
+	}
+	d.Unverified = a.firstDoubt(now.records)
+	if s.announced && s.reach != registry.Confirmed && s.choice == registry.KVCluster {
+		d.Unconfirmed = fmt.Sprintf("the query server at %s has served no frontend yet; send a request, and if that fails, "+
+			"open that address to the frontends or run kvcluster switch --to dynamo", a.cfg.Address)
 	}
 	d.Dependent = slices.ContainsFunc(now.records, entry.ours) || d.Failure != "" && !s.shadow && s.conflict == ""
 	return d
+}
+
+// remedy says how to end the failures that this query server does not repair.
+func (s *standing) remedy(now situation) string {
+	switch {
+	case s.shadow:
+		return "a shadow repairs nothing, so run kvcluster switch with a working indexer"
+	case s.role(now) == standby:
+		return "if the frontends cannot reach it either, run kvcluster switch --to kvcluster"
+	}
+	return "the query server's log says why it cannot take over"
 }
 
 func servedByEither(a, b string) string {
@@ -119,25 +132,49 @@ func servedByEither(a, b string) string {
 func combine(a, b api.DeploymentReport) api.DeploymentReport {
 	a.Role = string(first(roles, role(a.Role), role(b.Role)))
 	a.ServedBy = servedByEither(a.ServedBy, b.ServedBy)
-	a.Fallback = first([]string{api.FallbackBroken, api.FallbackNone, api.FallbackAlive}, a.Fallback, b.Fallback)
+	a.Fallback = first([]string{api.FallbackBroken, api.FallbackUnverified, api.FallbackNone, api.FallbackAlive}, a.Fallback, b.Fallback)
 	a.FallbackFault = cmp.Or(a.FallbackFault, b.FallbackFault)
 	a.Failure = cmp.Or(a.Failure, b.Failure)
+	a.Unverified = cmp.Or(a.Unverified, b.Unverified)
+	if b.Unconfirmed == "" { // the components share their frontends
+		a.Unconfirmed = ""
+	}
 	a.Dependent = a.Dependent || b.Dependent
 	return a
 }
 
 // failure says why some of a group's queries fail, or returns "".
-func (a *announcer) failure(x indexers) string {
-	if len(x.records) == 0 && x.conflict == "" {
+func (a *announcer) failure(now situation) string {
+	if len(now.records) == 0 && now.conflict == "" {
 		return "no indexer is announced"
 	}
 	known := a.pinger.peers()
-	for _, e := range x.records {
-		if fault := known[e.process()].fault(e.address()); fault != "" {
+	for _, e := range now.records {
+		p := known[e.process()]
+		mayWork := e.ours() && !now.fails(e) || a.view(now.indexers, e.group()).overruled(e)
+		if fault := p.fault(e.address()); fault != "" && !mayWork {
 			return fault
 		}
 	}
 	return ""
+}
+
+// doubt says why this query server cannot tell whether an indexer works, or returns "".
+func (a *announcer) doubt(e entry) string {
+	switch p := a.pinger.peers()[e.process()]; {
+	case !a.pinger.mayPing(e):
+		return fmt.Sprintf("%s may not test the indexer at %.80q; add it to --allow-frontends", a.cfg.Name, e.address())
+	case p.silent():
+		return fmt.Sprintf("the indexer at %.80q does not respond to %s (%v); if it runs, open its port to that query server, and --response-port to it", e.address(), a.cfg.Name, p.err)
+	}
+	return ""
+}
+
+func (a *announcer) firstDoubt(records []entry) (text string) {
+	for _, e := range records {
+		text = cmp.Or(text, a.doubt(e))
+	}
+	return text
 }
 
 // fallback describes the best indexer of Dynamo that could take a query server's records.
@@ -153,13 +190,13 @@ func (a *announcer) fallback(now situation) (state, fault string) {
 		switch {
 		case p.health() == healthy:
 			return api.FallbackAlive, ""
-		case !now.hasFallback(e) || p.health() == dead:
+		case !now.hasFallback(e) || now.isDead(e):
 		case cause != "":
 			state = api.FallbackBroken
-			fault = cause + "; restart it while no adapter is loaded, or stop it"
-		case p.missed >= deadPings || !a.pinger.mayPing(e):
-			state = api.FallbackBroken
-			fault = fmt.Sprintf("the indexer at %.80q cannot be checked; see its log, the network and --allow-frontends", e.address())
+			fault = cause
+		case a.doubt(e) != "":
+			state = api.FallbackUnverified
+			fault = a.doubt(e)
 		}
 	}
 	return state, fault
@@ -222,6 +259,8 @@ func (a *announcer) absence(group string, fleet *fleet) string {
 		why = s.conflict + ", and then restart kvcluster dynamo; or exclude that namespace with DYN_NAMESPACE"
 	case !s.loaded:
 		why = fmt.Sprintf("the caches of %d of %d ranks are loaded; if that lasts, see kvcluster workers", (*a.loads.Load())[group].active, fleet.groups[group].ranks)
+	case !s.shadow && a.view(fleet.indexers[group], group).ownHealth() != healthy:
+		why = "it cannot reach the query servers that are; check the network between them"
 	case s.shadow:
 		why = "this is a shadow, and Dynamo's indexer is not announced; start it, or run kvcluster switch --to kvcluster"
 	}

@@ -70,9 +70,9 @@ func (s *surveyor) next(now registry.Snapshot, changes map[registry.Key]registry
 func (s *surveyor) set(e entry, present bool) {
 	var worker uint64
 	switch {
-	case e.Record == nil:
+	case e.Record == nil, e.Type == registry.Channel && e.Topic != plane.Topic:
 		return
-	case e.Type == registry.Channel && e.Topic == plane.Topic:
+	case e.Type == registry.Channel:
 		s.setChannel(e, present)
 		return
 	case e.Type == registry.Source:

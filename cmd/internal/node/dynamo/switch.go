@@ -21,8 +21,11 @@ type Switch struct {
 	Force  bool // accept lower scores, a missing sample, and caches that are still loading
 	// Wait limits the time until the checks pass. Drain is the time that frontends get to see the changed records.
 	Wait, Drain time.Duration
-	Serves      func(namespace string) bool
-	Out         io.Writer
+	// ConfirmTimeout is the further time for the frontends' queries to reach kvcluster; 0 = the switch is never undone.
+	ConfirmTimeout time.Duration
+	ResponsePort   uint16 // 0 = chosen automatically
+	Serves         func(namespace string) bool
+	Out            io.Writer
 }
 
 // moveTimeout allows for the readiness probe of a pod.
@@ -40,6 +43,7 @@ type switcher struct {
 // Run returns once the indexers of the other side can be stopped.
 func (s Switch) Run(ctx context.Context, backend registry.Backend) error {
 	w := &switcher{Switch: s, backend: backend, table: registry.NewTable(), surveyor: newSurveyor(surveyParts, s.Serves), samples: map[indexGroup]sample{}}
+	w.caller.Port = s.ResponsePort
 	defer w.caller.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	var following sync.WaitGroup
@@ -69,13 +73,35 @@ func (s Switch) Run(ctx context.Context, backend registry.Backend) error {
 		fmt.Fprintln(s.Out, "The checks have passed. Nothing was switched.")
 		return nil
 	}
-	if err := w.move(ctx, p); err != nil {
-		return fmt.Errorf("the switch is incomplete, so keep both indexers running and repeat it: %w", err)
+	if !s.Back {
+		return w.switchOver(ctx, p)
 	}
-	if s.Back {
-		fmt.Fprintln(s.Out, "Dynamo's indexer receives all queries. You can stop kvcluster dynamo.")
-	} else {
-		fmt.Fprintln(s.Out, "kvcluster receives all queries. You can stop Dynamo's indexer, or keep it as the fallback.")
+	if err := w.move(ctx, p); err != nil {
+		return fmt.Errorf("%w: %w", errIncomplete, err)
+	}
+	fmt.Fprintln(s.Out, "Dynamo's indexer receives all queries. You can stop kvcluster dynamo.")
+	return nil
+}
+
+var errIncomplete = errors.New("the switch is incomplete, so keep both indexers running and repeat it")
+
+func (w *switcher) switchOver(ctx context.Context, p verdict) error {
+	traffic, err := w.observeTraffic(ctx, p)
+	if err != nil {
+		return fmt.Errorf("nothing was switched: %w", err)
+	}
+	defer traffic.stop()
+	if err := w.move(ctx, p); err != nil {
+		return fmt.Errorf("%w: %w", errIncomplete, err)
+	}
+	confirmed, err := w.confirm(ctx, p, traffic)
+	switch {
+	case err != nil:
+		return err
+	case confirmed:
+		fmt.Fprintln(w.Out, "kvcluster receives all queries. You can stop Dynamo's indexer, or keep it as the fallback.")
+	default:
+		fmt.Fprintln(w.Out, "kvcluster receives all queries. You can stop Dynamo's indexer only once that is confirmed.")
 	}
 	return nil
 }
@@ -144,7 +170,8 @@ func (s situation) switchPlan() (changes []change) {
 		}
 	}
 	if back && s.switched() {
-		changes = append(changes, removals(s.fallbacks)...)
+		unrestored := s.unrestored() // they may only be unreachable from here
+		changes = append(changes, removals(filter(s.fallbacks, func(e entry) bool { return !includes(unrestored, e) }))...)
 	}
 	return changes
 }

@@ -29,6 +29,10 @@ func deploymentTable(w io.Writer, deployments []api.Deployment, limit int) error
 		switch {
 		case d.Failure != "":
 			state = "FAILING"
+		case d.Unconfirmed != "":
+			state = "unconfirmed"
+		case d.Unverified != "":
+			state = "unverified"
 		case d.ServedBy == api.ServedByUnknown:
 			state = "-"
 		}

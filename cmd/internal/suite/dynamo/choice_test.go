@@ -67,13 +67,14 @@ func TestStandbyReplacesAnIndexerThatRefusesTheModel(t *testing.T) {
 	d.leadsTo(d.theirs.target, d.theirs.target)
 }
 
-func TestShadowRepairsACrash(t *testing.T) {
+func TestShadowReportsACrash(t *testing.T) {
 	d := newTrial(t)
 	f := runQueryServer(t, d.root, d.node, 0)
 	d.leadsTo(d.theirs.target, f.target("dynamo"))
 	d.shadow()
 	f.crash()
-	d.leadsTo(d.theirs.target)
+	awaitStatus(t, d.node, criticalProblems, "a shadow repairs nothing")
+	d.leadsTo(d.theirs.target, f.target("dynamo"))
 }
 
 func TestLaterShadowSaysThatItServes(t *testing.T) {

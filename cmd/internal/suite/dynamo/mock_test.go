@@ -99,7 +99,7 @@ func device(worker uint64, blocks int) mockdynamo.Scores {
 // mockQueryServer is a query server in this process.
 type mockQueryServer struct {
 	t          *testing.T
-	listener   net.Listener
+	listener   *mockPort
 	stop       func() error
 	monitoring http.Handler
 	backend    *severable
@@ -168,8 +168,7 @@ func (f mockQueryServer) crash() {
 }
 
 func runQueryServerAt(t *testing.T, address, root, servers string, cfg dynamo.Config) mockQueryServer {
-	l, err := net.Listen("tcp", address)
-	must(t, err)
+	l := newPort(t, address)
 	backend := &severable{Backend: registry.NewFiles(root)}
 	cfg.Name = l.Addr().String()
 	cfg.Address = netip.MustParseAddrPort(cfg.Name)

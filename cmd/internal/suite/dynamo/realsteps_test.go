@@ -130,7 +130,10 @@ func (d *deployment) theirsWorks() bool {
 // expectation says whether all requests must succeed, and who must serve them if a switch has chosen.
 func (d *deployment) expectation() (works bool, servedBy string) {
 	active := slices.ContainsFunc(d.servers, func(p ourProcess) bool { return !p.shadow || d.choice == "kvcluster" })
-	theirs := len(d.servers) > 0 && d.theirsWorks()
+	leadsElsewhere := func(record string) bool { return !strings.Contains(record, d.theirsTarget) }
+	records := d.stored("v1/instances/" + d.name + "/backend/kv_indexer_query/")
+	intact := len(records) > 0 && !slices.ContainsFunc(records, leadsElsewhere) // a shadow repairs nothing
+	theirs := len(d.servers) > 0 && (active || intact) && d.theirsWorks()
 	if d.choice == "kvcluster" && active || d.choice == "dynamo" && theirs {
 		servedBy = d.choice
 	}
@@ -149,10 +152,11 @@ func (d *deployment) check(ended time.Time) {
 		state := status.Get(`deployments.#(name=="` + d.name + `")`)
 		critical := strings.Contains(status.Get(criticalProblems).Raw, `deployment \"`+d.name)
 		unwatched := len(d.servers) == 0 && (!state.Exists() || state.Get("served_by").Str == "unknown")
+		unverified := !works && state.Get("unverified").Exists() // a shadow has started after the crash
 		fails := d.failsSince(time.Now().Add(-time.Second))
 		var err error
 		switch {
-		case fails && !critical && !unwatched:
+		case fails && !critical && !unwatched && !unverified:
 			err = fmt.Errorf("requests fail, but status has %s and %s", state, status.Get("problems"))
 		case works && (critical || servedBy != "" && state.Get("served_by").Str != servedBy):
 			err = fmt.Errorf("it should be served by %q, but status has %s", servedBy, state)

@@ -183,6 +183,29 @@ func TestRealStandby(t *testing.T) {
 	}
 }
 
+// The clients repeat cached prompts, so the workers publish no KV event. Then they stop.
+func TestRealSwitchIsConfirmed(t *testing.T) {
+	s := newSite(t, "etcd", 16)
+	s.mocker("worker0", 1, "")
+	s.startTheirs("theirs")
+	s.env = append(s.env, "DYN_TCP_RESPONSE_STREAM_HOST=127.0.0.2")
+	s.startFrontend()
+	ours := s.run("closed", nil, *ourBinary, "dynamo", "--shadow", "--allow-frontends", "127.0.0.1")
+	expectSwitch := func(text string, succeeds bool) {
+		t.Helper()
+		if out, err := s.trySwitch("kvcluster", "--response-port", s.freePort()); !strings.Contains(out, text) || (err == nil) != succeeds {
+			t.Fatalf("the switch returned %v, and should say %q", err, text)
+		}
+	}
+	s.busy(func() { expectSwitch("The switch was undone", false) })
+	s.checkRepeats()
+	ours.Stop()
+	port := s.freePort()
+	s.run("open", nil, *ourBinary, "dynamo", "--shadow", "--rpc-port", port, "--response-port", s.freePort())
+	expectSwitch("unconfirmed, because no frontend has queried 127.0.0.1:"+port, true)
+	s.busy(func() { expectSwitch("or keep it as the fallback", true) })
+}
+
 func TestRealIndexerWithoutEvents(t *testing.T) {
 	s := newSite(t, "file", 16)
 	s.mocker("worker0", 1, "")

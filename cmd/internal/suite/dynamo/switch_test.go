@@ -1,10 +1,11 @@
 package dynamo
 
 import (
+	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -23,15 +24,10 @@ import (
 
 // mockIndexer stands for Dynamo's own.
 type mockIndexer struct {
-	net.Listener
-	accepted atomic.Int32
-	target   string
-	blocks   atomic.Int32 // the score of worker 1 for any prompt; negative = it refuses the model
-}
-
-func (x *mockIndexer) Accept() (net.Conn, error) {
-	defer x.accepted.Add(1)
-	return x.Listener.Accept()
+	*mockPort
+	target string
+	mute   atomic.Bool  // it reads requests, and sends no response
+	blocks atomic.Int32 // the score of worker 1 for any prompt; negative = it refuses the model
 }
 
 func newIndexer(t *testing.T, root string, endpoints ...string) *mockIndexer {
@@ -39,9 +35,8 @@ func newIndexer(t *testing.T, root string, endpoints ...string) *mockIndexer {
 }
 
 func newIndexerWithID(t *testing.T, root string, id int, endpoints ...string) *mockIndexer {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	x := &mockIndexer{Listener: l, target: fmt.Sprintf("%s/%x/%s", l.Addr(), id, plane.QueryEndpoint)}
+	l := newPort(t, "127.0.0.1:0")
+	x := &mockIndexer{mockPort: l, target: fmt.Sprintf("%s/%x/%s", l.Addr(), id, plane.QueryEndpoint)}
 	server := plane.Server{OnError: func(error) {}, Handle: func(dst []byte, _ plane.Request) []byte {
 		if x.blocks.Load() < 0 {
 			refusal, _ := msgpack.Marshal(map[string]string{"Error": "not registered"})
@@ -51,6 +46,12 @@ func newIndexerWithID(t *testing.T, root string, id int, endpoints ...string) *m
 		scores.Add([]plane.Rank{plane.NewRank(1, 0)}, [4]uint32{uint32(x.blocks.Load())})
 		return scores.Append(dst)
 	}}
+	server.MayRespond = func(netip.Addr) error {
+		if x.mute.Load() {
+			return errors.New("no route to the caller")
+		}
+		return nil
+	}
 	go server.Serve(t.Context(), x)
 	for _, endpoint := range append(endpoints, plane.QueryEndpoint) {
 		must(t, mockdynamo.Write(root, map[string]map[string]any{fmt.Sprintf("instances/dynamo/backend/%s/%x", endpoint, id): {

@@ -67,7 +67,7 @@ func TestShadowGetsNoQuery(t *testing.T) {
 	checkSwitch(t, d.root, dynamo.Switch{DryRun: true}, "0 of 1 cached prompts", "confirm kvcluster for 1, Dynamo's indexer for 0",
 		"Round trip to kvcluster", "Round trip to Dynamo's indexer", "Dynamo's indexer receives all queries now.", "The checks have passed")
 
-	d.theirs.Close() // a firewall can look the same
+	d.theirs.Close()
 	time.Sleep(time.Second)
 	d.leadsTo(d.theirs.target)
 	d.lose("instances")

@@ -124,7 +124,7 @@ function showMatches(status) {
 const stateCell = (r) => (r.vanished ? cell("critical", `vanished ${duration(Math.round(r.age_ms / 1000))} ago`) : cell("state good", "reporting"));
 
 const servedBy = { kvcluster: "kvcluster", dynamo: "Dynamo's indexer", both: "kvcluster and Dynamo's indexer", none: "no indexer" };
-const fallbackTones = { alive: "good", broken: "warning" };
+const fallbackTones = { alive: "good", broken: "warning", unverified: "warning" };
 
 function roleText({ name, role = "before 0.9", started_as_shadow: asShadow }) {
   return `${name}: ${role}${asShadow && role === "serving" ? " (started with --shadow)" : ""}`;
@@ -132,6 +132,8 @@ function roleText({ name, role = "before 0.9", started_as_shadow: asShadow }) {
 
 function deploymentState(d) {
   if (d.failure) return cell("state critical", "requests fail");
+  if (d.unconfirmed) return cell("state warning", "unconfirmed");
+  if (d.unverified) return cell("state warning", "unverified");
   return d.served_by === "unknown" ? cell("absent", "–") : cell("state good", "ok");
 }
 

@@ -17,11 +17,21 @@ const (
 	ShadowLoaded  State = "shadow_loaded"
 )
 
+// Reach says whether frontends have reached a query server. Release 0.9 and earlier do not tell.
+type Reach string
+
+// The values of Reach.
+const (
+	Unconfirmed Reach = "unconfirmed"
+	Confirmed   Reach = "confirmed" // it has served a frontend since it last got a record
+)
+
 // Note is what kvcluster adds to an Endpoint record. Dynamo and release 0.6 ignore it, and write none.
 type Note struct {
 	// In a presence record:
 	State State  `json:"state,omitempty"`
 	Name  string `json:"name,omitempty"` // the query server's host name and port
+	Reach Reach  `json:"reach,omitempty"`
 
 	// In a record that leads to a query server:
 	Holder uint64 `json:"holder,omitempty"` // the instance ID of its presence record
@@ -31,7 +41,9 @@ type Note struct {
 	Spare  bool `json:"spare,omitempty"`  // a query server left it there, and any may take it back
 	Chosen bool `json:"chosen,omitempty"` // the switch command chose this indexer, so query servers stay away
 
-	Owner Owner `json:"owner,omitempty"` // of the file that a Fallback was copied from
+	// In a Fallback:
+	Owner  Owner `json:"owner,omitempty"`  // of the file that it was copied from
+	Shared bool  `json:"shared,omitempty"` // it was copied before any switch, so its indexer is owed its share
 
 	Side Side `json:"side,omitempty"` // of a Choice
 }

@@ -131,6 +131,8 @@ func matters(bucket, key string) bool {
 		return strings.Contains(key, "/kv_indexer_")
 	case "mdc", storedBucket:
 		return true
+	case "event_channels": // the other two show requests that change no cache
+		return strings.Contains(key, "/kv-events/") || strings.Contains(key, "/kv_metrics/") || strings.Contains(key, "/active_sequences_events/")
 	}
 	return buckets[bucket] != "" && strings.Contains(key, "/kv-events/")
 }

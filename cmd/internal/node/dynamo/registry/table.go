@@ -16,6 +16,14 @@ type Key struct {
 // ErrChanged means that another process has changed a record first. The table will show how.
 var ErrChanged = errors.New("the record has changed meanwhile")
 
+// Writer can change the records of other processes.
+type Writer interface {
+	// Replace changes any process's record from old to next, where nil means none. It returns ErrChanged if the record
+	// is no longer old. Unless records move, it makes no such check, and an Endpoint can only be removed,
+	// restored from its Fallback, or have its Note.Chosen changed.
+	Replace(ctx context.Context, key Key, old, next *Record) error
+}
+
 // Backend is one kind of discovery.
 type Backend interface {
 	// Follow lists all records into t, and then applies changes until ctx ends or it fails.
@@ -23,10 +31,7 @@ type Backend interface {
 	// Announce makes endpoints the only records that this process has announced. It restores those that were removed.
 	// If it is called at least every second, it keeps them from expiring, and also the held ones, which have moved here.
 	Announce(ctx context.Context, t *Table, endpoints []*Record, held []Key) error
-	// Replace changes any process's record from old to next, where nil means none. It returns ErrChanged if the record
-	// is no longer old. Unless records move, it makes no such check, and an Endpoint can only be removed,
-	// restored from its Fallback, or have its Note.Chosen changed.
-	Replace(ctx context.Context, key Key, old, next *Record) error
+	Writer
 	// Moves reports whether a record can pass from one process to another.
 	Moves() bool
 	Close()
@@ -113,6 +118,18 @@ func (t *Table) Take() (Snapshot, map[Key]Change) {
 	changes := t.changes
 	t.changes = map[Key]Change{}
 	return t.now, changes
+}
+
+// Channels returns the channels on which workers publish only while they have requests, in no order.
+func (t *Table) Channels() (channels []*Record) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, r := range t.records {
+		if r.Type == Channel {
+			channels = append(channels, r)
+		}
+	}
+	return channels
 }
 
 func (t *Table) has(key Key) bool {

@@ -1,0 +1,121 @@
+package dynamo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+// observeTraffic comes before the move, because a bad switch ends the workers' traffic. It does not delay a switch
+// that may be a repair.
+func (w *switcher) observeTraffic(ctx context.Context, p verdict) (activity, error) {
+	traffic, err := watchActivity(ctx, w.table.Channels(), w.Serves)
+	if err != nil {
+		return traffic, fmt.Errorf("cannot listen for the workers' traffic: %w", err)
+	}
+	// Traffic that shows in half the time will hardly pause for all of it.
+	deadline := time.Now().Add(w.ConfirmTimeout / 2)
+	fleet := w.surveyor.next(w.table.Take())
+	for group, probed := range p.probes {
+		if slices.ContainsFunc(fleet.indexers[group].records, probed.mayServe) {
+			traffic.await(ctx, api.DeploymentOf(group), deadline)
+		}
+	}
+	return traffic, nil
+}
+
+// only returns the part of a verdict that concerns one deployment.
+func (p verdict) only(deployment string) verdict {
+	part := verdict{probes: maps.Clone(p.probes)}
+	maps.DeleteFunc(part.probes, func(group string, _ probes) bool { return api.DeploymentOf(group) != deployment })
+	return part
+}
+
+func (p verdict) deployments() (names []string) {
+	for group := range p.probes {
+		names = append(names, api.DeploymentOf(group))
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// addresses lists the query servers with a record in the verdict's groups that report a given reach. Sidecars and
+// components share an address, which one query confirms.
+func (p verdict) addresses(fleet *fleet, reach registry.Reach) string {
+	reaches := map[string]registry.Reach{}
+	for group := range p.probes {
+		x := fleet.indexers[group]
+		for _, server := range filter(x.servers, x.hasRecord) {
+			if reaches[server.address()] != registry.Confirmed {
+				reaches[server.address()] = server.Note.Reach
+			}
+		}
+	}
+	maps.DeleteFunc(reaches, func(_ string, r registry.Reach) bool { return r != reach })
+	return client.Printable(strings.Join(slices.Sorted(maps.Keys(reaches)), ", "))
+}
+
+// confirm waits until the frontends have reached each query server, and switches back the deployments with traffic
+// in which they do not. It reports whether all are confirmed.
+func (w *switcher) confirm(ctx context.Context, p verdict, traffic activity) (confirmed bool, err error) {
+	confirmed = true
+	deadline := time.Now().Add(w.ConfirmTimeout)
+	for _, name := range p.deployments() {
+		part := p.only(name)
+		expected := traffic.busy(name) && w.ConfirmTimeout > 0
+		if expected {
+			w.awaitQueries(ctx, part, deadline)
+		}
+		if ctx.Err() != nil {
+			return false, errors.Join(err, errors.New("interrupted before the switch was confirmed; see kvcluster status, and run kvcluster switch --to dynamo if requests fail"))
+		}
+		fleet := w.surveyor.next(w.table.Take())
+		unreached := part.addresses(fleet, registry.Unconfirmed)
+		older := part.addresses(fleet, "")
+		reached := part.addresses(fleet, registry.Confirmed)
+		if reached == "" || unreached != "" || older != "" {
+			confirmed = false
+		}
+		switch {
+		case unreached != "" && expected:
+			err = errors.Join(err, fmt.Errorf("deployment %.80q has traffic, but no frontend was served at %s. Open that address to the frontends, "+
+				"allow connections back to them (also in --allow-frontends), or raise --confirm-timeout if requests are rare. %s", name, unreached, w.undo(ctx, fleet, part)))
+		case unreached != "":
+			fmt.Fprintf(w.Out, "The switch of %.80q is unconfirmed, because no frontend has queried %s yet. Send some requests, and see kvcluster status.\n", name, unreached)
+		case older != "":
+			fmt.Fprintf(w.Out, "The switch of %.80q is unconfirmed, because %s runs release 0.9 or earlier. Check that requests succeed.\n", name, older)
+		}
+	}
+	return confirmed, err
+}
+
+func (w *switcher) awaitQueries(ctx context.Context, p verdict, deadline time.Time) {
+	for ctx.Err() == nil && time.Now().Before(deadline) {
+		if p.addresses(w.surveyor.next(w.table.Take()), registry.Unconfirmed) == "" {
+			return
+		}
+		time.Sleep(surveyEvery)
+	}
+}
+
+// undo switches a deployment back, and describes the result.
+func (w *switcher) undo(ctx context.Context, fleet *fleet, p verdict) string {
+	for group, probed := range p.probes {
+		if _, err := fleet.indexers[group].usableTheirs(probed); err != nil {
+			return fmt.Sprintf("The switch cannot be undone: %v", err)
+		}
+	}
+	back := switcher{Switch: Switch{Back: true, Drain: w.Drain}, backend: w.backend, table: w.table, surveyor: w.surveyor}
+	if err := back.move(ctx, p); err != nil {
+		return fmt.Sprintf("The switch could not be undone, so run kvcluster switch --to dynamo: %v", err)
+	}
+	return "The switch was undone, and Dynamo's indexer receives its queries"
+}
