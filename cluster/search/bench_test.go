@@ -26,7 +26,7 @@ func (allReadable) Unreadable(dst []indexer.Slot, _, _ uint64, _ indexer.GroupID
 
 // pair returns searchers on a node that owns everything and on one that owns nothing. RPCs between them
 // are direct function calls, so measurements include only the two ends.
-func pair(t testing.TB, workers, blocks int) (owner, other *Searcher, q indexer.Query) {
+func pair(t testing.TB, workers, blocks int, faults ...func(*state.View) []state.Command) (owner, other *Searcher, q indexer.Query) {
 	st := state.New()
 	index := uint64(0)
 	apply := func(c state.Command) {
@@ -53,7 +53,7 @@ func pair(t testing.TB, workers, blocks int) (owner, other *Searcher, q indexer.
 	w := x.NewWriter()
 	var f indexer.FrameBuilder
 	for i := range workers {
-		apply(state.Command{Register: &state.Registration{Registration: catalog.Registration{
+		apply(state.Command{Register: &state.Registration{Node: "a", Registration: catalog.Registration{
 			Instance: fmt.Sprint(i), Group: testGroup, BlockSize: 16, Endpoint: fmt.Sprintf("tcp://w%d:1", i),
 		}}})
 		depth := blocks // every eighth worker holds a shorter prefix
@@ -72,6 +72,11 @@ func pair(t testing.TB, workers, blocks int) (owner, other *Searcher, q indexer.
 		t.Fatal(err)
 	}
 	w.Close()
+	for _, fault := range faults {
+		for _, c := range fault(st.View()) {
+			apply(c)
+		}
+	}
 	view := st.View()
 	handlers := map[string]func(context.Context, string, []byte) ([]byte, error){}
 	node := func(name string, boot uint64) *Search {

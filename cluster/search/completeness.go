@@ -129,7 +129,11 @@ func (l *shortfall) addCatchingUp(x *Searcher, v *state.View, out *slotSet) {
 			continue
 		}
 		out.add(indexer.Slot(slot))
-		l.add(missingRank{cause: catchingUp, instance: h.Instance, rank: h.Rank})
+		if l.full() {
+			l.moreRanks++
+		} else {
+			l.add(missingRank{cause: catchingUp, instance: h.Instance, rank: h.Rank})
+		}
 	}
 }
 

@@ -82,21 +82,17 @@ func (x *Searcher) mergeSlots(plan *plan, a *readResponse, fresh shard.StripeSet
 	x.unread, x.next = x.next, x.unread
 }
 
-// stripesOfUnread returns the stripes to request again for the slots in x.unread. A slot that is catching up is
-// worth no request, because finish leaves it out.
+// stripesOfUnread returns the stripes to request again for the slots in x.unread.
 func (x *Searcher) stripesOfUnread(plan *plan) (stripes shard.StripeSet) {
-	g, ok := plan.view.Catalog.GroupByID(uint32(x.req.query.Group))
-	if !ok || len(x.unread.list) == 0 {
+	if len(x.unread.list) == 0 {
 		return 0
+	}
+	if !plan.segment(x.req.query.Partition).striped {
+		return shard.AllStripes
 	}
 	slots := plan.slots(x.req.query.Group)
 	for _, slot := range x.unread.list {
-		if h, _ := g.Holder(uint32(slot)); h.Whole <= x.pin {
-			stripes |= slots.stripeOf(slot)
-		}
-	}
-	if stripes != 0 && !plan.segment(x.req.query.Partition).striped {
-		return shard.AllStripes
+		stripes |= slots.stripeOf(slot)
 	}
 	return stripes
 }
@@ -141,14 +137,37 @@ func (x *Searcher) leaveOut(a *readResponse, slots *slotSet) {
 		a.states = a.states[:0]
 		return
 	}
-	a.restrict(&x.req, func(s indexer.Slot) bool { return !slots.has(s) })
+	keep := func(s indexer.Slot) bool { return !slots.has(s) }
+	a.restrict(&x.req, keepRows(a.scores.Rows, keep), keep)
 }
 
-// restrict removes the results for slots that keep rejects.
-func (a *readResponse) restrict(q *readRequest, keep func(indexer.Slot) bool) {
+// restrictToStripes removes the results for the slots whose stripe in bySlot the response does not cover.
+func (a *readResponse) restrictToStripes(q *readRequest, bySlot []shard.StripeSet) {
+	served := ^a.except
+	keep := func(s indexer.Slot) bool { return int(s) < len(bySlot) && bySlot[s]&served != 0 }
+	a.restrict(q, keepRows(a.scores.Rows, keep), keep)
+}
+
+// keepRows filters rows in place. There is one for each worker that holds a shared prompt, so it is kept small enough
+// for the compiler to inline it together with keep.
+func keepRows(rows []indexer.Row, keep func(indexer.Slot) bool) []indexer.Row {
+	n := 0
+	for _, row := range rows {
+		rows[n] = row
+		if keep(row.Slot) {
+			n++
+		}
+	}
+	return rows[:n]
+}
+
+// restrict removes the results for slots that keep rejects. rows is the result of keepRows.
+func (a *readResponse) restrict(q *readRequest, rows []indexer.Row, keep func(indexer.Slot) bool) {
 	switch q.kind {
 	case kindMatch, kindScore:
+		a.scores.Rows = nil
 		a.scores.Keep(keep)
+		a.scores.Rows = rows
 	case kindExplain:
 		if !keep(q.slot) {
 			for i, state := range a.states {

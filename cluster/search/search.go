@@ -168,9 +168,10 @@ func (s *Search) readOnce(r indexer.CompleteReader, scratch *scratch, q *readReq
 	if s.cfg.broken.lateMark {
 		mark = s.owner.Mark()
 	}
+	slots := before.slots(q.query.Group)
 	if !s.cfg.broken.unreadable {
-		scratch.plan = before
-		scratch.group = q.query.Group
+		scratch.table = slots
+		scratch.stripes = slots.creditable
 		scratch.except = a.except
 		a.unreadable = s.owner.Unreadable(a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.incarnations)
 	}
@@ -184,9 +185,9 @@ func (s *Search) readOnce(r indexer.CompleteReader, scratch *scratch, q *readReq
 			return s.readOnce(r, scratch, q, a)
 		}
 	}
-	if a.except != 0 { // the trees may hold other stripes, in any state
-		stripes := before.slots(q.query.Group).stripes
-		a.restrict(q, func(slot indexer.Slot) bool { return int(slot) < len(stripes) && stripes[slot]&^a.except != 0 })
+	// The trees may hold other stripes and unchecked slots, in any state.
+	if a.except != 0 || slots.catchingUp > 0 {
+		a.restrictToStripes(q, slots.creditable)
 	}
 	if q.kind.hasScores() {
 		scratch.selectRows(&q.selection, a)
@@ -224,10 +225,10 @@ type scratch struct {
 	selector indexer.Selector
 	scorer   indexer.Scorer // reads the local trees
 	rounds   indexer.Scorer // reads the cluster below protocol 13
-	// incarnations is yieldIncarnations, bound once. It yields the live slots of group in plan, apart
-	// from those in the except stripes.
-	plan         *plan
-	group        indexer.GroupID
+	// incarnations is yieldIncarnations, bound once. It yields the slots of table that have an entry in stripes,
+	// apart from those in except.
+	table        *slotTable
+	stripes      []shard.StripeSet
 	except       shard.StripeSet
 	incarnations func(yield func(indexer.Slot, uint64) bool)
 }
@@ -262,10 +263,10 @@ func (s *scratch) readTrees(r indexer.CompleteReader, q *readRequest, a *readRes
 }
 
 func (s *scratch) yieldIncarnations(yield func(indexer.Slot, uint64) bool) {
-	t := s.plan.slots(s.group)
+	incarnations := s.table.incarnations
 	served := ^s.except
-	for slot, stripe := range t.stripes {
-		if stripe&served != 0 && !yield(indexer.Slot(slot), t.incarnations[slot]) {
+	for slot, stripe := range s.stripes {
+		if stripe&served != 0 && !yield(indexer.Slot(slot), incarnations[slot]) {
 			return
 		}
 	}

@@ -82,7 +82,7 @@ func (s *Search) server() *server {
 }
 
 func (s *Search) release(x *server) {
-	x.scratch.plan = nil
+	x.scratch.table = nil
 	select {
 	case s.servers <- x:
 	default:

@@ -10,11 +10,15 @@ import (
 )
 
 // slotTable has what reads need of a group's slots. Every read passes over it, and the catalog would cost a cache
-// miss for each slot. It is immutable, and serves all views that have the same incarnations.
+// miss for each slot. It is immutable, and successive tables share what has not changed.
 type slotTable struct {
 	incarnations []uint64          // by slot; 0 = not live
 	stripes      []shard.StripeSet // by slot: its one stripe, or none if it is not live
-	occupied     shard.StripeSet   // the stripes that have a live slot
+	// creditable is stripes without the slots that are catching up after reassignment. Every requester leaves those
+	// out and marks them (addCatchingUp), so an owner need not check or send them.
+	creditable []shard.StripeSet
+	catchingUp int             // the number of those slots
+	occupied   shard.StripeSet // the stripes that have a live slot
 	// workers returns the list of each stripe's workers, as Completeness.Missing has it.
 	workers func() *[shard.Stripes]string
 }
@@ -77,32 +81,46 @@ func (c *slotTables) dropRemovedGroups(v *state.View) {
 
 // derive returns the table for the group in another view. It looks up only the slots that have changed.
 func (last *groupSlots) derive(v *state.View, g *catalog.Group) *slotTable {
-	t := last.slotTable
+	t := *last.slotTable
+	slots := max(g.NumSlots(), len(t.stripes))
+	t.creditable = resized(t.creditable, slots)
+	newIncarnations := false
 	for slot := range g.ChangedSlots(last.group) {
 		now, _ := g.Holder(slot)
 		before, _ := last.group.Holder(slot)
 		stripe := v.SlotStripe(g.ID, slot)
+		t.creditable[slot] = stripe
+		if now.Whole == catalog.NotYet {
+			t.creditable[slot] = 0
+			t.catchingUp++
+		}
+		if before.Whole == catalog.NotYet {
+			t.catchingUp--
+		}
 		if now.Life == before.Life && stripe == t.stripeOf(indexer.Slot(slot)) {
 			continue
 		}
-		if t == last.slotTable {
-			t = t.clone(max(g.NumSlots(), len(t.stripes)))
+		if !newIncarnations {
+			t.incarnations = resized(t.incarnations, slots)
+			t.stripes = resized(t.stripes, slots)
+			newIncarnations = true
 		}
 		t.incarnations[slot] = now.Life
 		t.stripes[slot] = stripe
 	}
-	if t != last.slotTable {
+	if newIncarnations {
+		t.occupied = 0
 		for _, stripe := range t.stripes {
 			t.occupied |= stripe
 		}
 		t.workers = sync.OnceValue(func() *[shard.Stripes]string { return listWorkers(g, t.stripes) })
 	}
-	return t
+	return &t
 }
 
-func (t *slotTable) clone(slots int) *slotTable {
-	out := &slotTable{incarnations: make([]uint64, slots), stripes: make([]shard.StripeSet, slots)}
-	copy(out.incarnations, t.incarnations)
-	copy(out.stripes, t.stripes)
+// resized returns a copy of s with n elements.
+func resized[T any](s []T, n int) []T {
+	out := make([]T, n)
+	copy(out, s)
 	return out
 }

@@ -12,20 +12,22 @@ import (
 // in some partition that the node serves (rule Q5). It visits every replica on the node.
 func (s *Search) UnreadableSlots() (n int) {
 	scan := newScratch()
-	scan.plan = s.plan()
-	view := scan.plan.view
+	plan := s.plan()
+	view := plan.view
 	byStripes := map[shard.StripeSet][]indexer.PartitionID{}
-	for p, segment := range scan.plan.segments {
+	for p, segment := range plan.segments {
 		if segment.here != 0 {
 			byStripes[segment.here] = append(byStripes[segment.here], indexer.PartitionID(p))
 		}
 	}
 	for _, g := range view.Catalog.Groups() {
-		scan.group = indexer.GroupID(g.ID)
+		group := indexer.GroupID(g.ID)
+		scan.table = plan.slots(group)
+		scan.stripes = scan.table.stripes
 		unreadable := make([]bool, g.NumSlots())
 		for stripes, partitions := range byStripes {
 			scan.except = ^stripes
-			for _, slot := range s.owner.UnreadableIn(nil, view.Index, scan.group, partitions, scan.incarnations) {
+			for _, slot := range s.owner.UnreadableIn(nil, view.Index, group, partitions, scan.incarnations) {
 				if !unreadable[slot] {
 					unreadable[slot] = true
 					n++
