@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -32,10 +34,12 @@ type Config struct {
 	Hosts       int
 	CardMbit    float64 // of every host, in each direction; 0 = unlimited
 
+	Apart bool // the nodes share one core, and everything else the others
 	Disks bool // enables HangDisk
 	Proxy bool // enables Load.Requests
 
 	Workers, PageSize int
+	PromptTokens      int // the mean; 0 = defaultPromptTokens
 	Decodes           int // batches of one block after each prompt
 	Replay            bool
 	Seed              uint64
@@ -46,14 +50,15 @@ type Cluster struct {
 	Config
 	Timeline Timeline
 
-	ctx      context.Context
-	out      io.Writer
-	nodes    []*node
-	cpuShare float64 // 0 = unlimited
-	traffic  *traffic
-	proxy    *routerload.Router // nil without Config.Proxy
-	events   []string           // since the last sample
-	counted  counters           // at the last sample
+	ctx        context.Context
+	out        io.Writer
+	nodes      []*node
+	onNodeCore []string // the command that starts a node with Config.Apart
+	cpuShare   float64  // 0 = unlimited
+	traffic    *traffic
+	proxy      *routerload.Router // nil without Config.Proxy
+	events     []string           // since the last sample
+	counted    counters           // at the last sample
 
 	mu sync.Mutex // guards each node's observed
 }
@@ -85,6 +90,11 @@ func Open(ctx context.Context, cfg Config, nodes int, out io.Writer) (c *Cluster
 		}
 	}
 	c = &Cluster{Config: cfg, ctx: ctx, out: out}
+	if cfg.Apart {
+		if c.onNodeCore, err = reserveCore(); err != nil {
+			return nil, err
+		}
+	}
 	for h := rig.Host(1); int(h) <= cfg.Hosts; h++ {
 		n := &node{host: h, name: fmt.Sprint("n", h), unthrottle: func() {}}
 		n.inside = &http.Client{Transport: &http.Transport{DialContext: h.Dial, DisableCompression: true}}
@@ -123,6 +133,10 @@ func (c *Cluster) Start(i int) error {
 	n := c.nodes[i]
 	// Go gives a container with a small CPU quota two threads.
 	l := rig.Launcher{Command: n.host.Command(c.Binary).Args, Dir: c.Dir, Env: []string{"GOMAXPROCS=2"}}
+	if c.Apart {
+		l.Command = slices.Concat(c.onNodeCore, l.Command)
+		l.Env = nil
+	}
 	if others := c.running(); len(others) > 0 {
 		l.Seed = others[0].host.IP()
 	}
@@ -211,6 +225,15 @@ func (c *Cluster) running() (out []*node) {
 		}
 	}
 	return out
+}
+
+// addresses lists all nodes, as for --server.
+func (c *Cluster) addresses() string {
+	var list []string
+	for _, n := range c.nodes {
+		list = append(list, n.host.IP())
+	}
+	return strings.Join(list, ",")
 }
 
 // failure returns an error if the run was interrupted or a node has exited by itself.

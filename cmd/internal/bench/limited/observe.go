@@ -160,6 +160,34 @@ func (c *Cluster) Streams() (Streams, error) {
 	return s, err
 }
 
+// Term returns the Raft term of the first running node.
+func (c *Cluster) Term() (int, error) {
+	n := c.running()[0]
+	body, err := n.fetch(c.ctx, n.url("metrics"), observeTimeout)
+	if err != nil {
+		return 0, err
+	}
+	term, err := numberAfter(body, "kvcluster_raft_term ")
+	return int(term), err
+}
+
+// WatchStatus reads the status of the first running node as the dashboard does, until stop returns the results.
+func (c *Cluster) WatchStatus() (stop func() []api.Status) {
+	n := c.running()[0]
+	var all []api.Status
+	end := c.background(func(ctx context.Context) {
+		for transport.Sleep(ctx, 2*time.Second) == nil {
+			if status, err := get[api.Status](ctx, n, "status"); err == nil {
+				all = append(all, status)
+			}
+		}
+	})
+	return func() []api.Status {
+		end()
+		return all
+	}
+}
+
 // WriteProfile writes a CPU profile of node i to a file. It may run beside other methods.
 func (c *Cluster) WriteProfile(i, seconds int, file string) error {
 	url := fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", pprofAddress, seconds)

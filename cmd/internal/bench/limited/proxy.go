@@ -7,6 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/routerload"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // startProxy starts a proxy with default settings that knows only the first node.
@@ -14,6 +15,17 @@ func (c *Cluster) startProxy() (err error) {
 	l := &rig.Launcher{Command: []string{c.Binary}, Dir: c.Dir}
 	c.proxy, err = routerload.StartWithDefaults(c.ctx, l, routerload.Proxy, c.nodes[0].host.IP(), "")
 	return err
+}
+
+// ProxyClient sends completions through the proxy. It needs Config.Proxy.
+func (c *Cluster) ProxyClient() (Client, error) {
+	return func(ctx context.Context, tokens []uint32, _ api.ID) (Reply, error) {
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+		defer cancel()
+		decision, err := c.proxy.Complete(ctx, routerload.Body(tokens))
+		marked := decision.Basis == scoring.Partial || decision.Basis == scoring.Stale
+		return Reply{Scored: marked || decision.Basis == scoring.Cache, Marked: marked, Score: unknownScore}, err
+	}, nil
 }
 
 // maxRouting bounds the requests in flight, so that a machine that falls behind recovers. Further ones count as failed.

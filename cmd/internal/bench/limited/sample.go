@@ -98,6 +98,8 @@ func (c *Cluster) sample(before, now counters) Sample {
 
 	t := c.traffic
 	t.mu.Lock()
+	s.Demand = t.demand
+	t.demand = Demand{}
 	s.IntendedMbit = t.load.Mbit
 	s.Scores, s.Stall, t.scores, t.stall = t.scores, t.stall, Scores{}, 0
 	t.mu.Unlock()

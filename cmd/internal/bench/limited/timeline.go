@@ -37,6 +37,7 @@ type Sample struct {
 	From, To float64 // seconds since the start
 	Event    string  `json:",omitempty"`
 	Scores
+	Demand           Demand `json:",omitzero"`
 	IntendedMbit     float64
 	Mbit, Operations float64            // published per second
 	Replays          pacedfleet.Replays // since the start
@@ -81,6 +82,9 @@ func (s Sample) String() string {
 		if n.Accused {
 			notes += fmt.Sprintf("n%d DECLARED DEAD; ", i+1)
 		}
+	}
+	if d := s.Demand; d.Total() > 0 {
+		notes += fmt.Sprintf("queries: %d complete, %d marked, %d without scores, %d late; ", d.Complete, d.Marked, d.Unscored+d.Failed, d.Late)
 	}
 	if s.Cleared > 0 {
 		notes += fmt.Sprintf("%d cleared; ", s.Cleared)

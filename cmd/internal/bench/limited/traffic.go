@@ -1,6 +1,7 @@
 package limited
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -12,14 +13,13 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
-	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
 const (
-	promptTokens = 13_600 // the mean
-	// A worker's cache holds cacheSeconds of the highest load so far, and at least minCacheTokens.
+	defaultPromptTokens = 13_600
+	// A worker's cache holds cacheSeconds of the highest load so far, and at least minCacheTokens. Other prompts scale that.
 	minCacheTokens = 131_072
 	cacheSeconds   = 10
 	// paceInterval separates two bursts of what has become due. Each burst wakes every node.
@@ -34,6 +34,9 @@ type Load struct {
 	Requests float64
 	// MaxRequestTokens cuts the prompts of those requests; 0 = unlimited.
 	MaxRequestTokens int
+	// Demand is the queries per second that Client sends. They ask for all workers, and do not wait for each other.
+	Demand float64
+	Client Client
 	// Unrestricted has every fifth probe ask for all workers.
 	Unrestricted bool
 	// Bound is the age up to which a score counts as exact.
@@ -50,14 +53,18 @@ type traffic struct {
 	routing int           // requests in flight
 	scores  Scores        // since the last sample
 	stall   time.Duration // the longest delay of a burst since the last sample
+
+	demand         Demand // since the last sample
+	demandInFlight int
 	// current says for each probed worker whether all probes of its latest request were exact.
 	current map[int]bool
 }
 
 func (c *Cluster) startTraffic() error {
 	fleet, err := pacedfleet.Open(c.ctx, pacedfleet.Config{
-		Workers: c.Workers, PageSize: c.PageSize, PromptBlocks: promptTokens / c.PageSize, Capacity: minCacheTokens / c.PageSize,
-		Batches: 1 + c.Decodes, Seed: c.Seed, Serve: c.Proxy, Libzmq: &pacedfleet.Libzmq{Host: rig.Hub.IP(), Replay: c.Replay},
+		Workers: c.Workers, PageSize: c.PageSize, PromptBlocks: c.promptTokens() / c.PageSize,
+		Capacity: minCacheTokens * c.promptTokens() / defaultPromptTokens / c.PageSize,
+		Batches:  1 + c.Decodes, Seed: c.Seed, Serve: c.Proxy, Libzmq: &pacedfleet.Libzmq{Host: rig.Hub.IP(), Replay: c.Replay},
 	})
 	if err != nil {
 		return err
@@ -96,14 +103,19 @@ func (c *Cluster) startTraffic() error {
 	return err
 }
 
+func (c Config) promptTokens() int { return cmp.Or(c.PromptTokens, defaultPromptTokens) }
+
+// MbitOf estimates the load that some requests per second cause.
+func (c Config) MbitOf(requests float64) float64 { return requests / c.requestRate(1) }
+
 // requestRate estimates the requests per second that cause a load.
 func (c Config) requestRate(mbit float64) float64 {
-	return mbit * 1e6 / 8 / float64(promptTokens/c.PageSize*pacedfleet.BlockBytes(c.PageSize))
+	return mbit * 1e6 / 8 / float64(c.promptTokens()/c.PageSize*pacedfleet.BlockBytes(c.PageSize))
 }
 
 // OperationRate estimates the block operations per second of a load, once the caches are full.
 func (c Config) OperationRate(mbit float64) float64 {
-	return 2 * c.requestRate(mbit) * promptTokens / float64(c.PageSize)
+	return 2 * c.requestRate(mbit) * float64(c.promptTokens()) / float64(c.PageSize)
 }
 
 // SetLoad changes the load.
@@ -139,7 +151,7 @@ func (c *Cluster) TakeCurrent() float64 {
 // play is an open loop: a delay postpones batches and queries, but drops none.
 func (c *Cluster) play() {
 	t := c.traffic
-	var bytesDue, queriesDue, requestsDue float64
+	var bytesDue, queriesDue, requestsDue, demandDue float64
 	for last := time.Now(); c.ctx.Err() == nil; time.Sleep(time.Until(last.Add(paceInterval))) {
 		ready := c.ready()
 		t.mu.Lock()
@@ -166,6 +178,10 @@ func (c *Cluster) play() {
 		for ; requestsDue >= 1; requestsDue-- {
 			c.beginRequest()
 		}
+		demandDue += t.load.Demand * elapsed.Seconds()
+		for ; demandDue >= 1; demandDue-- {
+			c.beginQuery()
+		}
 		t.mu.Unlock()
 	}
 }
@@ -174,7 +190,7 @@ func (c *Cluster) probe(n *node, worker int, p pacedfleet.Probe, latest, unrestr
 	id := pacedfleet.ID(worker)
 	q := client.Query{Model: pacedfleet.Model, Tokens: p.Tokens, Candidates: []api.ID{id}}
 	if c.PageSize > 2 { // hashes are shorter
-		q.Tokens, q.Hashes = nil, blockhash.AppendTokens(nil, p.Tokens, c.PageSize, blockhash.NamespaceSeed("", ""))
+		q.Tokens, q.Hashes = nil, c.hashes(p.Tokens)
 	}
 	if unrestricted {
 		q.Candidates = nil

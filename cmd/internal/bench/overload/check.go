@@ -19,10 +19,11 @@ func check(ctx context.Context, args []string) error {
 	spec := defaultTrial
 	known := slices.Sorted(maps.Keys(rows))
 	rowList := o.String("rows", strings.Join(known, ","), "situations to run")
-	workerList := o.String("workers", "64,500", "sizes of the fleet")
+	workerList := o.String("workers", "64,500", "sizes of the fleet, except in the rows at peak load")
 	repeat := o.Int("repeat", 1, "runs of each row and size")
 	o.Float64Var(&spec.Mbit, "mbit", spec.Mbit, "event load in Mbit/s, from which the limits follow")
 	o.Float64Var(&spec.CPU, "cpu", 0, "share of a core in the CPU rows; 0 = find the share that the load exceeds 1.3 times")
+	o.Float64Var(&spec.Surge, "surge", spec.Surge, "queries of a surge, as a multiple of the capacity")
 	o.IntVar(&spec.Timeout, "timeout", spec.Timeout, "seconds to wait for each recovery")
 	o.IntVar(&spec.Hold, "hold", spec.Hold, "seconds of overload in the row stay")
 	o.IntVar(&spec.Watch, "watch", spec.Watch, "seconds for which a slow node stays slow after the recovery")
@@ -33,6 +34,7 @@ func check(ctx context.Context, args []string) error {
 	names, rowsErr := choices("rows", *rowList, known)
 	sizes, sizesErr := numbers("workers", *workerList, 10, maxWorkers)
 	err := o.prepare(rowsErr, sizesErr, within("repeat", *repeat, 1, 100), within("mbit", spec.Mbit, 1, 10_000), within("cpu", spec.CPU, 0, 2),
+		within("surge", spec.Surge, 1, 20),
 		within("timeout", spec.Timeout, 20, 3600), within("hold", spec.Hold, 20, 3600), within("watch", spec.Watch, 1, 3600), within("profile", spec.Profile, 0, 600))
 	if err != nil {
 		return err
@@ -43,7 +45,11 @@ func check(ctx context.Context, args []string) error {
 	var together, alone []job
 	for n := range uint64(*repeat) {
 		for _, spec.Row = range names {
-			for _, workers := range slices.Backward(sizes) {
+			fleets := sizes
+			if workers := rows[spec.Row].peakWorkers; workers > 0 {
+				fleets = []int{workers}
+			}
+			for _, workers := range slices.Backward(fleets) {
 				j := job{Config: o.config, Trial: new(spec)}
 				j.Workers, j.Seed = workers, j.Seed+n
 				j.Name = fmt.Sprintf("%s-%d-seed%d", spec.Row, workers, j.Seed)
@@ -71,7 +77,7 @@ func summarize(results []result) error {
 			line, failed = "FAIL "+strings.Join(checks, ", "), failed+1
 		}
 		for _, f := range r.Findings {
-			if slices.Contains([]string{"recovery", "exact", "rest", "current", "unmarked", "return", "clocks", "spread"}, f.Check) {
+			if slices.Contains([]string{"recovery", "exact", "rest", "current", "unmarked", "return", "clocks", "spread", "scored", "goodput", "cost", "requests"}, f.Check) {
 				line += "; " + f.Text
 			}
 		}

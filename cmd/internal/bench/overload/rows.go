@@ -28,6 +28,7 @@ type row struct {
 	proxy           bool
 	mayClear        bool
 	alone           bool // it needs most of two cores, or its limits follow from the machine's speed
+	peakWorkers     int  // if not 0, the row has the workload of peak.go, and this is the size of its fleet
 	slow, hangsDisk bool // one node is impaired
 }
 
@@ -54,6 +55,16 @@ var rows = map[string]row{
 	"disk-leader":       {play: slowNode(hungDisk, true), first: 4, hosts: 4, card: roomyCard, replay: true, slow: true, hangsDisk: true},
 	"clocks":            {play: faultyClocks, first: 4, hosts: 4},
 	"all-full":          {play: allFull, first: 4, hosts: 4, card: tightCard, replay: true, mayClear: true},
+
+	"peak-kill":        peakRow((*limited.Cluster).RoutersClient, killAtHalf(false)),
+	"peak-kill-leader": peakRow((*limited.Cluster).RoutersClient, killAtHalf(true)),
+	"marked-cost":      peakRow((*limited.Cluster).RoutersClient, markedCost),
+	"surge":            peakRow((*limited.Cluster).RoutersClient, surge(minGoodput)),
+	"surge-retries":    peakRow((*limited.Cluster).RetryingClient, surge(minPlainGoodput)),
+	"surge-json":       peakRow((*limited.Cluster).JSONClient, surge(minPlainGoodput)),
+	"surge-kill":       peakRow((*limited.Cluster).RoutersClient, killInSurge),
+	"surge-proxy":      slowNodesBehindProxy(),
+	"surge-dynamo":     slowNodesBehindQueryServer(),
 }
 
 func slowRow(play func(*trial) error) row {

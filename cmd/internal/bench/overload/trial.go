@@ -27,12 +27,12 @@ const (
 // trialSpec selects a row. The flags of check describe the fields.
 type trialSpec struct {
 	Row                           string
-	Mbit, CPU                     float64
+	Mbit, CPU, Surge              float64
 	Timeout, Hold, Watch, Profile int
 	Skew, Quick                   bool
 }
 
-var defaultTrial = trialSpec{Row: "join-nic", Mbit: 125, Timeout: 120, Hold: 40, Watch: 300}
+var defaultTrial = trialSpec{Row: "join-nic", Mbit: 125, Surge: 2, Timeout: 120, Hold: 40, Watch: 300}
 
 // trial is one run of a row.
 type trial struct {
@@ -51,6 +51,11 @@ func (s trialSpec) run(ctx context.Context, cfg limited.Config, out io.Writer, r
 	row := rows[s.Row]
 	cfg.Hosts, cfg.CardMbit, cfg.Replay, cfg.Disks = row.hosts, row.card*s.Mbit, row.replay, row.hangsDisk
 	cfg.Proxy = row.proxy
+	if row.peakWorkers > 0 {
+		cfg.Apart = true
+		cfg.PromptTokens = peakPromptTokens
+		cfg.Decodes = 0
+	}
 	c, err := limited.Open(ctx, cfg, row.first, out)
 	if err != nil {
 		return err

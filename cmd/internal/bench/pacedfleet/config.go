@@ -26,6 +26,8 @@ type Config struct {
 	// Turns is the requests of one conversation, which ends early if it would outgrow the cache. It excludes probes.
 	Turns int
 	Engine
+	// Host is the IP address of the sockets other than libzmq's; "" = loopback.
+	Host string
 	// Serve gives every worker an HTTP API that responds at once.
 	Serve bool
 	// PageSize is the tokens of a block. It divides SystemTokens; 0 = BlockSize.

@@ -69,6 +69,7 @@ type worker struct {
 func Open(ctx context.Context, c Config) (*Fleet, error) {
 	c.PageSize, c.Batches = cmp.Or(c.PageSize, BlockSize), cmp.Or(c.Batches, RequestBatches)
 	f := &Fleet{Config: c, random: rand.New(rand.NewPCG(1+c.Seed, 2)), sockets: newSockets(ctx)}
+	f.sockets.host = c.Host
 	f.encoder = newEncoder(c.Engine, c.PageSize)
 	f.dynamoEncoder.pageSize = c.PageSize
 	var err error

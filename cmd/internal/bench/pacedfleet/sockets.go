@@ -2,6 +2,7 @@ package pacedfleet
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"io"
 	"net"
@@ -24,6 +25,7 @@ var handshake = "\xff\x00\x00\x00\x00\x00\x00\x00\x01\x7f\x03\x01NULL" + strings
 type sockets struct {
 	ctx     context.Context
 	cancel  func()
+	host    string // see Config.Host
 	running sync.WaitGroup
 	http    *http.Server
 }
@@ -41,7 +43,7 @@ func (s *sockets) close() {
 }
 
 func (s *sockets) listen(serve func(net.Listener)) (address string, err error) {
-	l, err := (&net.ListenConfig{KeepAlive: -1}).Listen(s.ctx, "tcp", "127.0.0.1:0")
+	l, err := (&net.ListenConfig{KeepAlive: -1}).Listen(s.ctx, "tcp", cmp.Or(s.host, "127.0.0.1")+":0")
 	if err != nil {
 		return "", err
 	}

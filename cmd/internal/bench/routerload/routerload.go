@@ -4,6 +4,7 @@ package routerload
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -114,7 +115,7 @@ func (r *Router) Complete(ctx context.Context, body []byte) (Decision, error) {
 	if err != nil {
 		return Decision{}, errors.Join(err, r.Failure())
 	}
-	predicted, err := strconv.Atoi(h.Get("X-Kvcluster-Predicted-Tokens"))
+	predicted, err := strconv.Atoi(cmp.Or(h.Get("X-Kvcluster-Predicted-Tokens"), "0")) // a request without scores has none
 	return Decision{h.Get("X-Kvcluster-Worker"), h.Get("X-Kvcluster-Basis"), predicted}, err
 }
 

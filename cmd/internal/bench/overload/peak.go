@@ -1,0 +1,119 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+)
+
+// The workload of the rows at peak load.
+const (
+	peakWorkers      = 2000
+	peakPromptTokens = 256
+	peakPromptRate   = 600 // per second, in the whole fleet
+	peakProbeRate    = 10
+	// idleDemand is the rate of queries that only observe the cluster, and lightDemand one that any machine serves.
+	idleDemand  = 40
+	lightDemand = 600
+	// minComplete is the share of complete responses in normal operation. It defines the capacity.
+	minComplete = 0.99
+)
+
+// peak is a trial in which queries for all workers fill the core that three nodes share.
+type peak struct {
+	*trial
+	client   limited.Client
+	capacity float64 // queries per second
+}
+
+type newClient func(*limited.Cluster) (limited.Client, error)
+
+func peakRow(connect newClient, play func(*peak) error) row {
+	return row{first: 3, hosts: 3, replay: true, alone: true, peakWorkers: peakWorkers, play: func(t *trial) error {
+		client, err := connect(t.Cluster)
+		if err != nil {
+			return err
+		}
+		t.WithFleet(func(f *pacedfleet.Fleet) {
+			for i := range f.Workers {
+				f.Prefill(i)
+			}
+		})
+		p := &peak{trial: t, client: client}
+		if err := p.settle(); err != nil {
+			return err
+		}
+		return play(p)
+	}}
+}
+
+func (p *peak) demand(rate float64, bound time.Duration) {
+	p.SetLoad(limited.Load{Mbit: p.MbitOf(peakPromptRate), Queries: peakProbeRate, Bound: bound, Demand: rate, Client: p.client})
+}
+
+// runFor adds samples, and returns them.
+func (p *peak) runFor(seconds int) (limited.Timeline, error) {
+	from := len(p.Timeline)
+	err := p.Run(seconds)
+	return p.Timeline[from:], err
+}
+
+func normal(d limited.Demand) bool { return d.Share(d.Complete) >= minComplete }
+
+// settle waits, almost without queries, until responses are complete and nothing moves.
+func (p *peak) settle() error {
+	const seconds = 3
+	p.demand(idleDemand, staleBound)
+	state := errors.New("responses are incomplete, or streams move")
+	for waited := range p.Timeout {
+		if err := p.Run(1); err != nil {
+			return err
+		}
+		recent := p.Timeline.Tail(seconds)
+		underused := slices.ContainsFunc(recent.Last().Nodes, func(n limited.NodeSample) bool {
+			return float64(n.Streams*p.Hosts) < (1-maxImbalance)*float64(p.Workers)
+		})
+		if waited+1 >= seconds && normal(recent.Demand()) && !recent.StreamsMoved() && !underused {
+			if state = p.Settled(); state == nil {
+				return nil
+			}
+		}
+	}
+	return fmt.Errorf("the cluster is not at rest after %d s: %w", p.Timeout, state)
+}
+
+// findCapacity raises the rate until one fails three times, so that a stall of the machine does not end the search.
+func (p *peak) findCapacity() error {
+	const maxSteps, attempts = 60, 3
+	seconds := 2
+	if p.Quick {
+		seconds = 1
+	}
+	p.Note("search for the capacity")
+	rate := float64(lightDemand)
+	failures := 0
+	for step := 0; step < maxSteps && failures < attempts; step++ {
+		p.demand(rate, staleBound)
+		phase, err := p.runFor(seconds)
+		if err != nil {
+			return err
+		}
+		// Queries that are still in a growing queue have not been served at this rate.
+		if d := phase.Demand(); !normal(d) || float64(d.Total()) < minPace*rate*phase.Seconds() {
+			failures++
+			continue
+		}
+		failures = 0
+		p.capacity = rate
+		rate *= min(max(1/phase.Mean(nodeCores), 1.08), 2)
+	}
+	p.result.add("capacity", p.capacity > 0, "%.0f queries/s", p.capacity)
+	if p.capacity == 0 {
+		return errNoRecovery
+	}
+	return p.settle()
+}

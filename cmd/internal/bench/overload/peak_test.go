@@ -1,0 +1,60 @@
+package main
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// troubled returns 20 s of 1,000 queries each, of which the first seconds have the given results.
+func troubled(seconds int, d limited.Demand) limited.Timeline {
+	phase := cleanTimeline()[:20]
+	for i := range phase {
+		phase[i].Demand = limited.Demand{Complete: 1000}
+		if i < seconds {
+			phase[i].Demand = d
+		}
+	}
+	return phase
+}
+
+func TestPeakChecksRejectTheirDefects(t *testing.T) {
+	marked := limited.Demand{Marked: 1000}
+	lasting := func(seconds int, d limited.Demand) outage {
+		return findOutage(time.Now(), troubled(seconds, d), normal)
+	}
+	named := []api.Problem{{Kind: "queries_refused"}}
+	for i, c := range []struct {
+		want  string
+		check func(*result)
+	}{
+		{"", func(r *result) {
+			r.checkKill(lasting(2, marked), lasting(6, limited.Demand{Marked: 910, Failed: 90}), 1000)
+		}},
+		{"recovery", func(r *result) { r.checkKill(lasting(2, marked), lasting(7, marked), 1000) }},
+		{"recovery", func(r *result) { r.checkKill(lasting(9, marked), lasting(16, marked), 1000) }},
+		{"scored", func(r *result) {
+			r.checkKill(lasting(2, marked), lasting(3, limited.Demand{Marked: 890, Unscored: 110}), 1000)
+		}},
+		{"", func(r *result) { r.checkSurge(troubled(5, marked), 1000, minGoodput, lasting(5, marked)) }},
+		{"goodput,recovery", func(r *result) { r.checkSurge(troubled(7, marked), 1000, minGoodput, lasting(6, limited.Demand{})) }},
+		{"", func(r *result) { r.checkStatuses([]api.Status{{Problems: named}}) }},
+		{"status", func(r *result) { r.checkStatuses([]api.Status{{}}) }},
+		{"paused,status", func(r *result) {
+			r.checkStatuses([]api.Status{{Problems: named, Backlogs: []api.Backlog{{Cause: "network", Paused: 1}}}})
+		}},
+		{"", func(r *result) { r.checkRequests(limited.Demand{Unscored: 100, Late: 49}) }},
+		{"requests", func(r *result) { r.checkRequests(limited.Demand{Unscored: 100, Late: 50}) }},
+		{"requests", func(r *result) { r.checkRequests(limited.Demand{Unscored: 100, Failed: 1}) }},
+		{"load", func(r *result) { r.checkRequests(limited.Demand{Complete: 100}) }},
+	} {
+		var r result
+		c.check(&r)
+		if got := strings.Join(r.failures(), ","); got != c.want {
+			t.Errorf("case %d should fail %q:%v", i, c.want, &r)
+		}
+	}
+}
