@@ -15,6 +15,7 @@ paths:
       operationId: query
       summary: Score a prompt given as tokens
       parameters:
+        - {name: X-Kvcluster-Timeout-Ms, in: header, description: "See api.md, Too many queries", schema: {type: integer}}
         - {name: X-Kvcluster-Rank-Table, in: header, description: The rank table that a client of compact scores has, schema: {type: string}}
       requestBody:
         required: true
@@ -40,6 +41,7 @@ paths:
       summary: Score a prompt given as block hashes
       parameters:
         - {name: X-Kvcluster-Block-Size, in: header, description: "See api.md, Hashes in place of tokens", schema: {type: integer}}
+        - {name: X-Kvcluster-Timeout-Ms, in: header, description: "See api.md, Too many queries", schema: {type: integer}}
         - {name: X-Kvcluster-Rank-Table, in: header, description: The rank table that a client of compact scores has, schema: {type: string}}
       requestBody:
         required: true
@@ -783,6 +785,8 @@ components:
         loop: {type: number, description: Utilization of the busiest event loop}
         lane: {type: number, description: Utilization of the busiest lane}
         cpu: {type: number, description: Utilization of the process's cores or CPU quota}
+        queries_per_second: {type: number, description: Admitted; absent if 0}
+        refused_queries_per_second: {type: number, description: Refused for lack of CPU; absent if 0}
         card: {type: number, description: Utilization of the host's busiest network card; absent if 0 or unknown}
         card_bits_per_second: {type: integer, description: That card's speed; absent if the system reports none}
         memory_fill: {type: number, description: "Current use of the memory budget or of --memory-limit, whichever is higher. Blocks are dropped above 1."}

@@ -74,6 +74,11 @@ func (c *call) parse(b request.Body, msgpack bool) (*request.Request, error) {
 	}
 	q := c.newRequest()
 	q.Msgpack = format == formatMsgpack
+	if c.route.query {
+		if err := c.admitQuery(format); err != nil {
+			return nil, err
+		}
+	}
 	c.tokens = c.router.memory.tokens[c.class].Get().(*tokenMemory)
 	q.Tokens = c.tokens.ids[:0]
 	var err error

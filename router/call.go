@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/internal/dialect"
+	"github.com/kvcluster/kvcluster/router/internal/gate"
 	"github.com/kvcluster/kvcluster/router/internal/request"
 	"github.com/kvcluster/kvcluster/router/internal/score"
 	"github.com/kvcluster/kvcluster/router/internal/ui"
@@ -29,6 +30,7 @@ type call struct {
 	model  string           // for the access log
 	member string           // member name from the URL path
 	search *score.Searcher  // borrowed from Router.pool; nil = none
+	ticket gate.Ticket
 	writer dialect.Writer
 
 	class         sizeClass    // of body and req
@@ -128,13 +130,14 @@ func (c *call) dispatch() {
 	c.empty(http.StatusMethodNotAllowed)
 }
 
-// releaseLimits returns the place among the large bodies and the searcher, for which other requests may wait. It is idempotent.
+// releaseLimits returns the place among the large bodies, the searcher and its slot, for which other requests may wait. It is idempotent.
 func (c *call) releaseLimits() {
 	c.large.Release()
 	if c.search != nil {
 		c.router.pool.Release(c.search)
 		c.search = nil
 	}
+	c.ticket.Leave()
 }
 
 // account records the finished request in the metrics and the access log.

@@ -32,7 +32,8 @@ type Config struct {
 	// ClusterID is sent in api.ClusterHeader, and requests for another cluster are refused. "" disables both.
 	ClusterID string
 	// MaxConcurrentQueries bounds the queries that run at the same time. Further ones wait up to QueueTimeout
-	// and then get 503. Up to 512 queries that wait for other nodes do not count. Defaults 4 x GOMAXPROCS, 1 s.
+	// and then get 503, or get it at once if the node cannot serve them in time (docs/design/pressure.md).
+	// Up to 512 queries that wait for other nodes do not count. Defaults 4 x GOMAXPROCS, 1 s.
 	MaxConcurrentQueries int
 	QueueTimeout         time.Duration
 	// MaxLargeBodies bounds the bodies above 256 KiB that are in memory at the same time. Each takes at most about

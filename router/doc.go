@@ -22,7 +22,7 @@
 //
 // # Concurrency
 //
-// Each request runs on its own net/http goroutine, which owns the pooled call, request and searcher. A semaphore
-// bounds the running queries (score.Pool), and requestMemory bounds the large bodies and their bytes. Queries read an
+// Each request runs on its own net/http goroutine, which owns the pooled call, request and searcher. A gate
+// admits the queries (admission.go), and requestMemory bounds the large bodies and their bytes. Queries read an
 // immutable catalog view. Each mutable part of a Router has its own mutex or is atomic.
 package router

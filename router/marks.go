@@ -2,7 +2,6 @@ package router
 
 import (
 	"cmp"
-	"net/http"
 	"strconv"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -12,11 +11,11 @@ import (
 )
 
 // beginSearch borrows a searcher as c.search, and starts a request on an index group.
-func (c *call) beginSearch(g *catalog.Group, l *request.Limits) (err error) {
-	c.search, err = c.router.pool.Acquire(c.r.Context())
-	if err != nil {
-		return &apiError{status: http.StatusServiceUnavailable, text: err.Error()}
+func (c *call) beginSearch(g *catalog.Group, l *request.Limits) error {
+	if err := c.enterGate(c.clientTimeout()); err != nil {
+		return err
 	}
+	c.search = c.router.pool.Acquire(c)
 	// Backlogs are read before the index, because they may end before the response.
 	var backlogs []api.Backlog
 	for _, b := range c.router.cluster.AppendBacklogs(nil) {

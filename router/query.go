@@ -38,6 +38,9 @@ func (c *call) serveQuery(body request.Body, validate func(*request.Request) (re
 	if err := c.negotiateHashes(g, &q); err != nil {
 		return err
 	}
+	if !c.ticket.Held() {
+		return c.respondWithoutScores(view, g)
+	}
 	found, err := c.score(g, &q)
 	if err != nil {
 		return err
@@ -63,18 +66,18 @@ func (c *call) score(g *catalog.Group, q *request.Query) (found *score.Result, e
 	if err := c.beginSearch(g, &q.Limits); err != nil {
 		return nil, err
 	}
-	c.search.Body = c
 	found = c.search.Search(g, q, dialect.Details(c.req.Dialect, q), hints)
 	r.matches.Count(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()))
 	found.Completeness, err = c.endSearch(found.Hinted, !dialect.Compact(c.req.Dialect, c.r.Header))
 	return found, err
 }
 
-// ReleaseHashedBody implements score.Body.
-func (c *call) ReleaseHashedBody() {
-	if !c.req.InBody {
+// BeforeWait implements score.Request.
+func (c *call) BeforeWait() {
+	if c.route.query && !c.req.InBody {
 		c.releaseBody()
 	}
+	c.ticket.StepAway()
 }
 
 // respondWithoutGroup responds to a query for an unknown index group, or for g with another block size. Mooncake's

@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/activity"
+	"github.com/kvcluster/kvcluster/router/internal/gate"
 	"github.com/kvcluster/kvcluster/router/internal/metrics"
 	"github.com/kvcluster/kvcluster/router/internal/reports"
 	"github.com/kvcluster/kvcluster/router/internal/score"
@@ -29,7 +30,8 @@ type Router struct {
 	access  *accessLog  // nil if disabled
 	guard   *guard      // checks tokens and origins
 	names   score.Names // maps slots to ranks
-	pool    *score.Pool // searchers, and the bound on concurrent queries
+	pool    *score.Pool // searchers
+	gate    *gate.Gate  // admits queries
 	calls   sync.Pool   // *call
 	memory  requestMemory
 	peers   peerSet                     // listed by /peers
@@ -55,6 +57,7 @@ type route struct {
 	uncounted bool  // not in the metrics
 	stats     metrics.Route
 
+	query          bool // its requests pass the gate before they are parsed
 	changesWorkers bool // its responses have api.CatalogHeader
 }
 
@@ -67,22 +70,22 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 		cluster: completeCluster(cluster),
 		log:     logger,
 		routes:  map[string]*route{},
+		gate:    newGate(cfg),
 		started: time.Now(),
 		process: rand.Uint64(),
 	}
 	r.pool = score.NewPool(score.Config{
-		Node:         r.cluster,
-		Names:        &r.names,
-		NewReader:    func() score.Reader { return indexReader{completeSearcher(cluster.NewSearcher())} },
-		Concurrency:  cfg.MaxConcurrentQueries,
-		QueueTimeout: cfg.QueueTimeout,
+		Node:        r.cluster,
+		Names:       &r.names,
+		NewReader:   func() score.Reader { return indexReader{completeSearcher(cluster.NewSearcher())} },
+		Concurrency: cfg.MaxConcurrentQueries,
 	})
 	r.memory.init(cfg.Memory)
 	r.reports = reports.New(r.cluster.CutOff)
 	r.access = newAccessLog(cfg)
 	r.metrics = metrics.New(r.collect)
 	r.guard = &guard{access: cfg.Access, log: logger}
-	r.metrics.Register(metric.Collector(r.guard), metric.Collector(&r.memory))
+	r.metrics.Register(metric.Collector(r.guard), metric.Collector(&r.memory), metric.Collector(gateMetrics{r.gate}))
 	for _, p := range cfg.Peers {
 		r.peers.add(p)
 	}
@@ -114,8 +117,8 @@ func (r *Router) mount() {
 	add(route{path: "/workers", get: markStale((*call).workers)})
 	add(route{path: "/routing", get: markStale((*call).routing)})
 	add(route{path: "/routing/report", post: markStale((*call).report), maxBody: api.MaxReportBody}) // so that a router leaves an isolated node
-	add(route{path: "/query", post: (*call).query, maxBody: MaxQueryBody})
-	add(route{path: "/query_by_hash", post: (*call).queryByHash, maxBody: MaxQueryBody})
+	add(route{path: "/query", post: (*call).query, maxBody: MaxQueryBody, query: true})
+	add(route{path: "/query_by_hash", post: (*call).queryByHash, maxBody: MaxQueryBody, query: true})
 	add(route{path: "/explain", get: (*call).explainGet, post: (*call).explainPost, maxBody: MaxQueryBody})
 	add(route{path: "/dump", get: markStale((*call).dump)})
 	add(route{path: "/register_peer", post: (*call).registerPeer})
@@ -141,6 +144,7 @@ func (r *Router) Handler() http.Handler { return http.HandlerFunc(r.serve) }
 
 // Close closes the searchers and the access log. No request may be running.
 func (r *Router) Close() error {
+	r.gate.Close()
 	r.pool.Close()
 	r.reports.Close()
 	return r.access.close()

@@ -10,7 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
-	"github.com/kvcluster/kvcluster/router/internal/score"
+	"github.com/kvcluster/kvcluster/router/internal/gate"
 )
 
 // remoteCluster has searchers whose matches wait for another node.
@@ -40,12 +40,12 @@ func (s *remoteSearcher) Score(reads []indexer.Read, out []indexer.Result) {
 }
 
 func TestWaitingQueriesHoldNoSlotUpToALimit(t *testing.T) {
-	c := &remoteCluster{newFake(), make(chan struct{}, score.MaxWaiting+1), make(chan struct{})}
+	c := &remoteCluster{newFake(), make(chan struct{}, gate.MaxAway+1), make(chan struct{})}
 	f := &fixture{t, c.fakeCluster, New(Config{MaxConcurrentQueries: 1, QueueTimeout: time.Millisecond}, c, slog.New(slog.DiscardHandler))}
 	f.register("1", 0)
 	c.hold("1", 0, indexer.Device, 0, blockhash.AppendTokens(nil, []uint32{1, 2, 3, 4}, 4, blockhash.Seed)...)
 	var queries sync.WaitGroup
-	for i := range score.MaxWaiting + 1 {
+	for i := range gate.MaxAway + 1 {
 		queries.Go(func() { // later prompts reuse the memory of earlier ones
 			a := f.post("/query", fmt.Sprintf(`{"model_name":"m","token_ids":[1,2,3,%d]}`, 4+i%2))
 			if a.status != 200 || strings.Contains(a.body, `"1":{"0":4}`) != (i%2 == 0) {

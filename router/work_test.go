@@ -2,9 +2,12 @@ package router
 
 import (
 	"maps"
+	"math/rand/v2"
+	"strings"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // countingSearcher counts the reads of a query. On a cluster, each is a round of requests.
@@ -77,6 +80,55 @@ func TestNoQueryAllocatesPerWorker(t *testing.T) {
 			if n := f.query(t, r, form).allocations(t); n > workers/4 {
 				t.Errorf("%s, %s: %.0f allocations for %d workers", kind.name, form.name, n, workers)
 			}
+		}
+	}
+}
+
+// setStanding changes the standing of the first rank of some workers, in one new view.
+func (f *fleet) setStanding(t testing.TB, workers []catalog.Worker, standing catalog.Standing) {
+	for _, w := range workers {
+		if err := f.catalog.SetStanding(f.view.Index+1, w.Instance, w.Ranks[0].Rank, w.Ranks[0].Life, standing); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f.view = f.catalog.View()
+}
+
+func TestMarksAddLittleToAnyResponse(t *testing.T) {
+	const workers = 400
+	for _, form := range queryForms {
+		f := newFleet(t, fleetKinds[0], workers)
+		query := f.query(t, f.router(t), form)
+		bytes, allocations := len(query.response(t)), query.allocations(t)
+		f.setStanding(t, f.view.Workers(), catalog.Gap)
+		marked := string(query.response(t))
+		if readsText := form.accept == ""; strings.Contains(marked, " rank 0: ") != readsText {
+			t.Errorf("%s: %.300q", form.name, marked)
+		}
+		if len(marked) > bytes+10_000+30*workers {
+			t.Errorf("%s: %d bytes with marks, and %d without", form.name, len(marked), bytes)
+		}
+		if n := query.allocations(t); n > allocations+workers/5 {
+			t.Errorf("%s: %.0f allocations with marks, and %.0f without", form.name, n, allocations)
+		}
+	}
+}
+
+// A failover makes a view for each change of a standing.
+func TestNewStandingsKeepTheRankTable(t *testing.T) {
+	f := newFleet(t, fleetKinds[0], 100)
+	r := f.router(t)
+	table := r.names.Table(f.view, f.view.Groups()[0])
+	random := rand.New(rand.NewPCG(1, 1))
+	standings := []catalog.Standing{catalog.Current, catalog.Gap, catalog.Dead, catalog.Replaying, catalog.Unindexed}
+	for range 40 {
+		f.setStanding(t, f.view.Workers()[random.IntN(70):][:30], standings[random.IntN(len(standings))])
+		form := queryForms[random.IntN(len(queryForms))]
+		if got, want := f.query(t, r, form).response(t), f.query(t, f.router(t), form).response(t); string(got) != string(want) {
+			t.Fatalf("%s: %q, but a new router responds with %q", form.name, got, want)
+		}
+		if r.names.Table(f.view, f.view.Groups()[0]) != table {
+			t.Fatal("the table was built again")
 		}
 	}
 }

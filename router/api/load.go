@@ -12,6 +12,9 @@ type NodeLoad struct {
 	Loop       float64 `json:"loop"`                   // of the busiest event loop
 	Lane       float64 `json:"lane"`                   // of the busiest lane
 	CPU        float64 `json:"cpu"`                    // of the process's cores or CPU quota
+	// Queries are those that the node admitted, and RefusedQueries the excess. Both are 0 before release 1.0.
+	Queries        float64 `json:"queries_per_second,omitempty"`
+	RefusedQueries float64 `json:"refused_queries_per_second,omitempty"`
 	// Card is the busier direction of the host's busiest network card, and CardSpeed that card's speed.
 	// Both are 0 if the system reports no speed.
 	Card      float64 `json:"card,omitempty"`
@@ -75,6 +78,7 @@ func (d *diagnosis) loads(members []Member) {
 		case l == nil:
 		case l.Card >= NearlyFull:
 			warn("network card", l.Card, "give it a faster card")
+		case l.refusesQueries(): // that problem says what fills the CPU
 		case l.CPU >= NearlyFull:
 			warn("CPU", l.CPU, "give it more CPU")
 		case l.Lane >= NearlyFull: // a loop that waits for a lane is busy too

@@ -45,6 +45,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 		d.cluster(s.Cluster, members)
 	}
 	d.backlogs(s.Backlogs, members)
+	d.refusals(members, s.Backlogs)
 	d.loads(members)
 	d.memory(members)
 	d.deployments(s)

@@ -8,6 +8,9 @@
 //
 // When a connection fails or times out, the client drops its other connections to that address too.
 //
+// Queries do not multiply the load of slow nodes. Retries after a timeout or a 5xx status stop while more than one
+// for ten successful queries fails. A node that refuses queries gets fewer; see ErrOverloaded.
+//
 // With Options.Spread, Query and QueryRanks use the cluster's ready nodes instead, the near ones first. A gateway
 // should set it, because the node that receives a query does most of its work.
 //
@@ -74,7 +77,8 @@ type Client struct {
 	packing  []packing   // parallel to bases
 	tables   rankTables  // cache of QueryRanks
 	identity identity
-	spreader *spreader // nil without Options.Spread
+	retries  retryBudget // of queries, also of those that go to members
+	spreader *spreader   // nil without Options.Spread
 
 	hashBlocks func(Query, int) []uint64 // see Options.HashBlocks
 	hashOffers []hashOffers              // parallel to bases
@@ -202,6 +206,7 @@ type call struct {
 	blockSize            int    // at which the client has hashed the query's tokens; 0 = it has not
 	header               http.Header
 	cluster              []string // api.ClusterHeader; nil = none
+	previous             error    // of the query's previous attempt; nil = none
 	// readOnly calls are also retried after a 5xx status or a truncated response.
 	readOnly bool
 	// background calls are limited only by their context, because the client's timeout is chosen for queries.
@@ -241,6 +246,10 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 	for i := range n {
 		at := (first + i) % n
 		err := c.attemptInCluster(ctx, at, r, out)
+		if r.query != nil {
+			c.retries.record(r.previous, err)
+			r.previous = err
+		}
 		if err != nil && ctx.Err() != nil {
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) { // a stalled node must not use up the next deadline too
 				c.at.CompareAndSwap(at, (at+1)%n)
@@ -252,6 +261,9 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 		}
 		failed = append(failed, err)
 		c.at.CompareAndSwap(at, (at+1)%n)
+		if r.query != nil && !c.retries.allows(err) {
+			break
+		}
 	}
 	return errors.Join(failed...)
 }
@@ -293,6 +305,9 @@ func deliver(base, path string, res response, out any) error {
 		u, _ := url.Parse(base + path) // the request was sent there
 		refusal := statusError(res.status, res.body, u)
 		refusal.cluster = res.header.Get(api.ClusterHeader)
+		if res.header.Get(api.OverloadedHeader) != "" {
+			refusal.kind = ErrOverloaded
+		}
 		return refusal
 	}
 	switch out := out.(type) {
@@ -390,5 +405,5 @@ type Error struct {
 // Error returns the node's error text and the HTTP status.
 func (e *Error) Error() string { return fmt.Sprintf("%s (HTTP %d)", e.Text, e.Status) }
 
-// Unwrap returns ErrNotFound, ErrBadRequest or ErrRefused.
+// Unwrap returns ErrNotFound, ErrBadRequest, ErrOverloaded or ErrRefused.
 func (e *Error) Unwrap() error { return e.kind }

@@ -23,6 +23,8 @@ type pool struct {
 	custom http.RoundTripper     // Options.Transport, which replaces the rest
 	roots  func() *x509.CertPool // see sharedRoots; may be nil
 
+	queries window
+
 	mu        sync.Mutex
 	transport *http.Transport
 	trusted   *x509.CertPool // the latest result of roots
@@ -82,6 +84,9 @@ func (p *pool) replaceTransport() {
 func (p *pool) failed(ctx context.Context) {
 	canceledByCaller := errors.Is(ctx.Err(), context.Canceled) && context.Cause(ctx) != errFrozen
 	if canceledByCaller || p.custom != nil {
+		return
+	}
+	if p.queries.refusing() { // the node responds, and new connections would add to its overload
 		return
 	}
 	p.mu.Lock()

@@ -42,7 +42,8 @@ type Media struct {
 }
 
 // Query returns the scores of a prompt. It retries on the next node after a connection
-// failure, a timeout or a 5xx status. A partial or stale result is not an error: check
+// failure, a timeout or a 5xx status, unless such retries keep failing. It does not retry
+// after ErrOverloaded. A partial or stale result is not an error: check
 // Scores.Complete.
 //
 // The prompt is sent as api.PackedQuery to a node that has offered it, and otherwise as JSON.
@@ -84,10 +85,15 @@ func parseScores(body []byte) (*api.Scores, error) {
 }
 
 // attempt sends a call to one node, a query in the best encoding that the node accepts.
-func (c *Client) attempt(ctx context.Context, at uint32, r call, out any) error {
+func (c *Client) attempt(ctx context.Context, at uint32, r call, out any) (err error) {
 	if r.query == nil {
 		return c.once(ctx, at, r, out)
 	}
+	window := &c.pools[at].queries
+	if !window.enter() {
+		return errWithheld
+	}
+	defer func() { window.leave(err) }()
 	if hashed, ok := c.withHashes(at, r); ok {
 		if err := c.sendQuery(ctx, at, hashed, out); err != errNeedsTokens {
 			return err

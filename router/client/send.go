@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"strconv"
 	"sync"
 	"time"
 
@@ -18,6 +19,9 @@ import (
 // send delivers a call to one node by the cheapest way. With errTruncated, the response has its status and header.
 func (c *Client) send(ctx context.Context, at uint32, r *call) (response, error) {
 	header := c.headerOf(r)
+	if r.query != nil {
+		header[api.TimeoutHeader] = []string{strconv.FormatInt(max(1, c.timeLeft(ctx).Milliseconds()), 10)}
+	}
 	if c.handler != nil {
 		return c.serve(ctx, r, header)
 	}
@@ -36,6 +40,15 @@ func (c *Client) send(ctx context.Context, at uint32, r *call) (response, error)
 		}
 	}
 	return c.roundTrip(ctx, at, r, header)
+}
+
+// timeLeft returns how long an attempt may take. No node queues a query for a minute, so that stands for any time.
+func (c *Client) timeLeft(ctx context.Context) time.Duration {
+	left := cmp.Or(c.timeout, time.Minute)
+	if deadline, ok := ctx.Deadline(); ok {
+		left = min(left, time.Until(deadline))
+	}
+	return left
 }
 
 func (c *Client) headerOf(r *call) http.Header {

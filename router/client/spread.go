@@ -61,11 +61,16 @@ func (s *spreader) query(ctx context.Context, r call) (response, error) {
 		if ctx.Err() != nil || needed == unknownIndex {
 			break
 		}
-		m, route := s.pick(tried)
+		m, route, overloaded := s.pick(tried)
+		if overloaded {
+			return response{}, errWithheld
+		}
 		if m == nil {
 			break
 		}
 		res, err := s.queryMember(ctx, m, route, r)
+		s.given.retries.record(r.previous, err)
+		r.previous = err
 		if err == nil && (needed == 0 || catalogIndex(res.header) >= needed) {
 			return res, nil
 		}
@@ -75,6 +80,9 @@ func (s *spreader) query(ctx context.Context, r call) (response, error) {
 		// The member may lack a registration that the given node has already shown to the caller.
 		if err == nil || notFound != nil {
 			break
+		}
+		if ctx.Err() == nil && !s.given.retries.allows(err) {
+			return res, err
 		}
 		tried = m
 	}
@@ -86,8 +94,8 @@ func (s *spreader) query(ctx context.Context, r call) (response, error) {
 	return res, err
 }
 
-// pick begins a query at a ready member. It returns nil if there is none.
-func (s *spreader) pick(except *member) (*member, *Client) {
+// pick begins a query at a ready member. It returns nil if there is none, and then reports whether overload is the cause.
+func (s *spreader) pick(except *member) (_ *member, route *Client, overloaded bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
@@ -95,23 +103,26 @@ func (s *spreader) pick(except *member) (*member, *Client) {
 	ready, loads := s.readyExcept(except, now)
 	i := balance.Pick(loads, now)
 	if i < 0 {
-		return nil, nil
+		return nil, nil, slices.ContainsFunc(s.members, func(m *member) bool { return m.ready(now) && m.full(now) })
 	}
-	return ready[i], ready[i].route
+	return ready[i], ready[i].route, false
 }
 
-// readyExcept returns the ready members and their records. They are valid while the caller holds mu.
+// readyExcept returns the ready members that have room for a query, and their records. They are valid while the caller holds mu.
 func (s *spreader) readyExcept(except *member, now time.Time) ([]*member, []*balance.Node) {
 	s.ready = s.ready[:0]
 	s.loads = s.loads[:0]
 	for _, m := range s.members {
-		if m != except && m.ready(now) {
+		if m != except && m.ready(now) && !m.full(now) {
 			s.ready = append(s.ready, m)
 			s.loads = append(s.loads, &m.load)
 		}
 	}
 	return s.ready, s.loads
 }
+
+// full reports whether a ready member has as many queries in flight as it takes.
+func (m *member) full(now time.Time) bool { return m.route.pools[0].queries.full(now) }
 
 // queryMember completes the query that pick began.
 func (s *spreader) queryMember(ctx context.Context, m *member, route *Client, r call) (res response, err error) {
@@ -140,7 +151,7 @@ func (m *member) outcomeOf(ctx context.Context, err error) balance.Outcome {
 	if err == nil {
 		return balance.Responded
 	}
-	if errors.Is(ctx.Err(), context.Canceled) {
+	if errors.Is(ctx.Err(), context.Canceled) || errors.Is(err, ErrOverloaded) {
 		return balance.Inconclusive
 	}
 	status, responded := errors.AsType[*Error](err)

@@ -25,6 +25,7 @@ type Sample struct {
 	Late        bool          // admitted streams, or half of the links, deliver late
 	Repaying    bool          // a notable share of the streams is catching up
 	Unread      bool          // input waits inside this process
+	CPUShort    bool          // timers keep firing late. It never raises the level.
 	Queued      bool          // a message or timer seemed to wait, if only briefly. It never raises the level.
 	LinkDelay   time.Duration // that most links have
 	DiskStalled bool
@@ -44,6 +45,7 @@ type Pressure struct {
 type History struct {
 	levels                        [Starved + 1]time.Time
 	late, disk, queued, sidelined time.Time
+	cpuShort                      time.Time
 	unreadSince, unreadAt         time.Time // the latest period of unread input
 	cause                         Cause
 }
@@ -56,6 +58,9 @@ func (h History) Step(now time.Time, s Sample) History {
 			h.unreadSince = now
 		}
 		h.unreadAt = now
+	}
+	if s.CPUShort {
+		h.cpuShort = now
 	}
 	known := h.At(now).Cause
 	if s.Late || s.Repaying || level > Clear {
@@ -80,7 +85,11 @@ func (h History) Step(now time.Time, s Sample) History {
 }
 
 // bottleneck returns why input is late. A short stall of the process does not outweigh known congestion.
+// A lasting lack of CPU does, because input that is read late looks like input that arrives late.
 func (h *History) bottleneck(now time.Time, known Cause) Cause {
+	if now.Sub(h.cpuShort) < 2*levelFor {
+		return CPU
+	}
 	if now.Sub(h.unreadAt) < 2*levelFor && (known != Network || h.unreadAt.Sub(h.unreadSince) >= 4*levelFor) {
 		return CPU
 	}

@@ -26,14 +26,15 @@ func TestManualHasThePressureTable(t *testing.T) {
 		t.Fatal(err)
 	}
 	for observation, s := range map[string]Sample{
-		"Most links have a delay of 50 ms":         {LinkDelay: 50 * time.Millisecond},
-		"Input waits in the node":                  {Unread: true},
-		"A few streams are late":                   {Late: true},
-		"Some streams are paused":                  {Streams: Behind},
-		"A twentieth of the read streams are late": {Streams: Full, Late: true},
-		"The same, while input waits in the node":  {Streams: Full, Late: true, Unread: true},
-		"Most links have a delay of 150 ms":        {LinkDelay: 150 * time.Millisecond},
-		"Most links have a delay of 400 ms":        {LinkDelay: 400 * time.Millisecond},
+		"Most links have a delay of 50 ms":                   {LinkDelay: 50 * time.Millisecond},
+		"Input waits in the node":                            {Unread: true},
+		"A few streams are late":                             {Late: true},
+		"Some streams are paused":                            {Streams: Behind},
+		"A twentieth of the read streams are late":           {Streams: Full, Late: true},
+		"The same, while input waits in the node":            {Streams: Full, Late: true, Unread: true},
+		"Most links have a delay of 150 ms":                  {LinkDelay: 150 * time.Millisecond},
+		"The same, while half of the timers fire 20 ms late": {LinkDelay: 150 * time.Millisecond, CPUShort: true},
+		"Most links have a delay of 400 ms":                  {LinkDelay: 400 * time.Millisecond},
 	} {
 		var h History
 		p := h.At(sustain(&h, start, time.Second, s))

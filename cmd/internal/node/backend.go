@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster"
@@ -29,7 +30,8 @@ type backend struct {
 	node *cluster.Node
 	cfg  Config
 
-	meter nodeload.Meter // synchronizes itself
+	meter  nodeload.Meter                // synchronizes itself
+	router atomic.Pointer[router.Router] // nil until the node serves
 }
 
 func (b *backend) View() *catalog.View  { return b.node.View().Catalog }

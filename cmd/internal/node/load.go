@@ -33,6 +33,9 @@ func (b *backend) measureLoad(ctx context.Context, resyncWaits func() map[string
 			c.EventBytes += l.Bytes
 			c.Loops = append(c.Loops, l.Busy)
 		}
+		if r := b.router.Load(); r != nil {
+			c.Queries, c.RefusedQueries = r.QueryTotals()
+		}
 		if resyncWaits != nil {
 			c.ResyncWaits = resyncWaits()
 		}

@@ -187,6 +187,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		}
 		cfg.Router.ClusterID = id
 		r := router.New(cfg.Router, b, logger)
+		b.router.Store(r)
 		b.receiveReports(r)
 		defer b.startLedger(r, dataDir.Dir(), logger)()
 		r.RegisterMetrics(metric.Collector(m, g, dataDir, c.Keys), libraryCollector{libraries, m.Node().View})

@@ -78,6 +78,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		},
 	)()
 	r := router.New(cfg.Router, b, logger)
+	b.router.Store(r)
 	r.RegisterMetrics(metric.Collector(n))
 
 	nodeCtx, stopNode := context.WithCancel(context.WithoutCancel(ctx))

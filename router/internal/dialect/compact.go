@@ -26,8 +26,13 @@ func (w *Writer) appendCompact(b []byte, header http.Header, found *score.Result
 	if hasPrefixes(found) {
 		out.Prefixes = w.runPrefixes(found)
 	}
+	return AppendRanks(b, header, &out)
+}
+
+// AppendRanks appends scores as api.CompactScores. header is that of the request.
+func AppendRanks(b []byte, header http.Header, scores *api.RankScores) []byte {
 	known, _ := strconv.ParseUint(header.Get(api.RankTableHeader), 10, 64) // an invalid header names no table
-	return out.AppendCompact(b, known)
+	return scores.AppendCompact(b, known)
 }
 
 // findRuns joins neighboring ranks with equal results.

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -45,6 +46,11 @@ func (n *Names) roster(v *catalog.View, g *catalog.Group) *Roster {
 		n.rosters.Store(g.ID, r)
 	}
 	return r
+}
+
+// Table returns the rank table of a group of a view.
+func (n *Names) Table(v *catalog.View, g *catalog.Group) *api.RankTable {
+	return n.roster(v, g).Table()
 }
 
 func (n *Names) latest(g *catalog.Group) *Roster {

@@ -48,21 +48,20 @@ type Marks struct {
 	AppendMissing func([]string) []string
 }
 
-// Body is the memory of a request.
-type Body interface {
-	// ReleaseHashedBody frees the part that a query no longer needs once its prompt is hashed.
-	ReleaseHashedBody()
+// Request is the borrower of a Searcher.
+type Request interface {
+	// BeforeWait frees what the request does not need while it waits for other nodes. Its prompt is hashed by then.
+	BeforeWait()
 }
 
 // Searcher is a Reader with the scratch memory of one query. Between Pool.Acquire and Release it belongs to that
 // query's goroutine.
 type Searcher struct {
 	Reader
-	// Body, if set, is released before the query waits for other nodes.
-	Body Body
 
-	node  Node
-	names *Names
+	request Request
+	node    Node
+	names   *Names
 
 	locals    []uint64          // backs the prompt's paths
 	selection indexer.Selection // top_k and candidates, as slots
@@ -73,8 +72,7 @@ type Searcher struct {
 	keys      []uint64 // scratch for sequence hashes and selection keys
 	hinted    []Place  // ranks whose scores a peer's dump raised
 
-	longest int           // the most blocks of any prompt, for which the buffers have grown
-	holds   chan struct{} // where the query has its token: Pool.slots or waiting
+	longest int // the most blocks of any prompt, for which the buffers have grown
 }
 
 // Begin starts a request. The backlogs that can affect it make its response partial, and lost describes its group.

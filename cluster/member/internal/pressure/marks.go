@@ -1,6 +1,7 @@
 package pressure
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -59,7 +60,8 @@ func (m *Monitor) appendReplicaBacklogs(dst []cluster.Backlog) []cluster.Backlog
 		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: ingest.CPU})
 	}
 	if lag := time.Duration(m.transitLag.Load()); lag >= admission.MarkFrom {
-		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: ingest.Network})
+		cause := cmp.Or(ingest.Cause(m.own.Pressure().Cause), ingest.Network)
+		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: cause})
 	}
 	return dst
 }

@@ -48,6 +48,7 @@ type Monitor struct {
 	streams     atomic.Pointer[streams] // nil before Attach
 	transitLag  atomic.Int64            // a time.Duration; see replicaLag
 	latestRoles atomic.Pointer[roles]
+	timers      lateTimers // belongs to Run
 }
 
 // streams holds the components that exist only once this process is a member.
@@ -87,7 +88,7 @@ func (m *Monitor) stillSends(name string) bool {
 }
 
 // readsLate reports whether a silence is probably this node's own fault: it lacks CPU, or it alone is under pressure.
-// The cause does not suffice, because a node that lacks CPU sometimes blames the network.
+// The cause does not suffice, because a lack of CPU takes several samples to show.
 func (m *Monitor) readsLate() bool {
 	cause := m.own.Pressure().Cause
 	return cause == admission.CPU || cause != "" && !m.notices.anyOverloaded()

@@ -1,6 +1,7 @@
 package pressure
 
 import (
+	"math/bits"
 	"slices"
 	"time"
 
@@ -24,6 +25,7 @@ func (m *Monitor) sample(overdue time.Duration) {
 	s := admission.Sample{
 		Unread:      waited >= transport.LateAfter,
 		Queued:      waited >= transport.LateAfter/2 || hub.SinceSuspect() < renewEvery,
+		CPUShort:    m.timers.observe(overdue),
 		DiskStalled: m.deps.Raft.DiskStalled(),
 		Sidelined:   self.Quarantine.Share() == 0 && !self.Quarantine.Isolated(),
 		LinkDelay:   linkDelay,
@@ -33,6 +35,24 @@ func (m *Monitor) sample(overdue time.Duration) {
 
 	fromIngestNodes := slices.DeleteFunc(transits, func(x link.Transit) bool { return !r.ingests[x.Peer] })
 	m.transitLag.Store(int64(replicaLag(fromIngestNodes, m.Congested())))
+}
+
+// timerLate is a delay that a timer does not have in a process with spare CPU.
+const timerLate = 20 * time.Millisecond
+
+// lateTimers has a bit for each of the latest eight timers, which is set if that timer was late.
+type lateTimers uint8
+
+// observe records a timer, and reports whether half of them were late. The network cannot cause that, and neither
+// can a single stall. overdue is negative if the timer has not fired.
+func (t *lateTimers) observe(overdue time.Duration) bool {
+	if overdue >= 0 {
+		*t <<= 1
+	}
+	if overdue >= timerLate {
+		*t |= 1
+	}
+	return bits.OnesCount8(uint8(*t)) >= 4
 }
 
 // mostLinksLate reports whether most links were late recently, and one of them just now. Retransmission timeouts

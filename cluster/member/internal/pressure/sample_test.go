@@ -15,3 +15,18 @@ func TestSilentLinkOfAFullCardDelaysReplicas(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyRepeatedDelaysShowALackOfCPU(t *testing.T) {
+	// A timer is late (L) or prompt (.), or the monitor wakes before it (e).
+	delays := map[rune]time.Duration{'L': 3 * timerLate, '.': time.Millisecond, 'e': -time.Millisecond}
+	for timers, want := range map[string]bool{"....L": false, "L..L..L..L": false, "L.L.L.L": true, "LLeeeeeeeeLL": true, "LLLLLL.....": false} {
+		var late lateTimers
+		got := false
+		for _, timer := range timers {
+			got = late.observe(delays[timer])
+		}
+		if got != want {
+			t.Errorf("%s: %v", timers, got)
+		}
+	}
+}

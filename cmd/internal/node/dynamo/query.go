@@ -70,7 +70,9 @@ func (q *QueryServer) score(scores *queryMemory, r plane.Request) bool {
 	defer cancel()
 	found, err := q.queryNodes(ctx, g, asked.Hashes, blockSize)
 	if err != nil {
-		if !errors.Is(err, client.ErrNotFound) { // the registration is under way, or is a fault of its own
+		if errors.Is(err, client.ErrOverloaded) {
+			q.faults.note(faultQuery, "a query got no scores, because the nodes get too many; give them more CPU, or add nodes")
+		} else if !errors.Is(err, client.ErrNotFound) { // the registration is under way, or is a fault of its own
 			q.faults.note(faultQuery, "a query got no scores: %v; check the nodes, or raise --index-timeout", err)
 		}
 		return false

@@ -21,12 +21,13 @@ const (
 
 // Counters are a node's totals since its start.
 type Counters struct {
-	EventBytes   uint64
-	Loops, Lanes []time.Duration // busy time of each
-	CPU          time.Duration
-	Cores        float64                  // that the process may use
-	Cards        map[string]Card          // by name
-	ResyncWaits  map[string]time.Duration // by cause
+	EventBytes              uint64
+	Queries, RefusedQueries uint64
+	Loops, Lanes            []time.Duration // busy time of each
+	CPU                     time.Duration
+	Cores                   float64                  // that the process may use
+	Cards                   map[string]Card          // by name
+	ResyncWaits             map[string]time.Duration // by cause
 }
 
 type reading struct {
@@ -65,11 +66,15 @@ func (m *Meter) Load() (load api.NodeLoad, ok bool) {
 	a, b := m.readings[0], m.readings[len(m.readings)-1]
 	seconds := max(b.at.Sub(a.at), Window).Seconds()
 	utilization := func(busySeconds float64) float64 { return math.Round(1000*min(max(busySeconds/seconds, 0), 1)) / 1000 }
+	perSecond := func(before, now uint64) float64 { return math.Round(growth(before, now) / seconds) }
 	load = api.NodeLoad{
 		EventBytes: uint64(growth(a.EventBytes, b.EventBytes) / seconds),
 		Loop:       utilization(busiest(a.Loops, b.Loops)),
 		Lane:       utilization(busiest(a.Lanes, b.Lanes)),
 		CPU:        utilization((b.CPU - a.CPU).Seconds() / b.Cores),
+
+		Queries:        perSecond(a.Queries, b.Queries),
+		RefusedQueries: perSecond(a.RefusedQueries, b.RefusedQueries),
 	}
 	for name, now := range b.Cards {
 		before, known := a.Cards[name]

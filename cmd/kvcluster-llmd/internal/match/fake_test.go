@@ -26,6 +26,7 @@ type node struct {
 	scores  api.RankScores
 	status  int  // of queries; 0 = 200
 	stalled bool // queries get no response
+	full    bool // queries are refused
 	token   string
 	queries []client.Query
 }
@@ -75,6 +76,9 @@ func (n *node) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusUnauthorized)
 	case r.URL.Path == "/workers":
 		_ = json.NewEncoder(w).Encode(n.workers)
+	case n.full:
+		w.Header().Set(api.OverloadedHeader, "true")
+		w.WriteHeader(http.StatusServiceUnavailable)
 	case n.status != 0:
 		w.WriteHeader(n.status)
 	default:

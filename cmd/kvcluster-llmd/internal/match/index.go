@@ -149,6 +149,8 @@ func (x *Index) send(ctx context.Context, q client.Query) (found *api.RankScores
 	switch found, err = x.client.QueryRanks(ctx, q); {
 	case errors.Is(err, client.ErrNotFound), errors.Is(err, client.ErrBadRequest):
 		return nil, rejected, err
+	case errors.Is(err, client.ErrOverloaded):
+		return nil, overloaded, err
 	case err != nil:
 		return nil, failed, err
 	case found.Partial:

@@ -64,6 +64,17 @@ func TestClientsCannotCauseAnOutage(t *testing.T) {
 	f.expect("index_available", "", 1)
 }
 
+func TestRefusedQueriesBeginNoOutage(t *testing.T) {
+	n := newNode()
+	n.full = true
+	f := open(t, serve(t, n))
+	for range 2 * maxFailures {
+		f.match(request(50), a)
+	}
+	f.expect("queries_total", overloaded, 2*maxFailures)
+	f.expect("index_available", "", 1)
+}
+
 func TestMarkedScoresAreUsedAndCounted(t *testing.T) {
 	n := newNode()
 	f := open(t, serve(t, n))

@@ -8,12 +8,13 @@ import (
 
 // The outcomes of a query.
 const (
-	complete = "complete"
-	partial  = "partial"
-	stale    = "stale"
-	rejected = "rejected" // the index works, but refuses this query
-	failed   = "failed"
-	skipped  = "skipped" // during an outage
+	complete   = "complete"
+	partial    = "partial"
+	stale      = "stale"
+	rejected   = "rejected"   // the index works, but refuses this query
+	overloaded = "overloaded" // the index serves other queries, so this begins no outage
+	failed     = "failed"
+	skipped    = "skipped" // during an outage
 )
 
 type metrics struct {
@@ -42,7 +43,7 @@ func newMetrics(r prometheus.Registerer, available func() bool) (*metrics, error
 			Name: "kvcluster_llmd_cached_tokens_total", Help: "Routed tokens that the index reported as cached on their endpoint.",
 		}),
 	}
-	for _, outcome := range []string{complete, partial, stale, rejected, failed, skipped} {
+	for _, outcome := range []string{complete, partial, stale, rejected, overloaded, failed, skipped} {
 		m.queries.WithLabelValues(outcome)
 	}
 	up := prometheus.NewGaugeFunc(prometheus.GaugeOpts{

@@ -1,0 +1,112 @@
+package router
+
+import (
+	"bytes"
+	"net/http"
+	"runtime"
+	"strconv"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/metric"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/internal/dialect"
+	"github.com/kvcluster/kvcluster/router/internal/gate"
+	"github.com/kvcluster/kvcluster/router/internal/request"
+	"github.com/kvcluster/kvcluster/router/internal/score"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+func newGate(cfg Config) *gate.Gate {
+	return gate.New(gate.Config{
+		Slots:   cfg.MaxConcurrentQueries,
+		MaxWait: cfg.QueueTimeout,
+		Cores:   runtime.GOMAXPROCS(0),
+		GiveWay: gate.AwaitPoll,
+	})
+}
+
+// The responses to a query that the gate has not admitted.
+var (
+	errTooManyQueries = &apiError{status: http.StatusServiceUnavailable, text: gate.ErrBusy.Error()}
+	errClientLeft     = &apiError{status: http.StatusServiceUnavailable, text: gate.ErrCanceled.Error()}
+)
+
+var overloaded = []string{"true"}
+
+// earlierRouterTimeout is the default of the routers before release 1.0, which do not state theirs.
+const earlierRouterTimeout = 250 * time.Millisecond
+
+// admitQuery precedes the parsing of a query, which can cost more than its scores. If it returns nil without a
+// ticket, the caller must use respondWithoutScores.
+func (c *call) admitQuery(format int) error {
+	timeout := c.clientTimeout()
+	earlierRouter := timeout == 0 && format == formatPacked && dialect.Compact(request.Dynamo, c.r.Header)
+	if earlierRouter {
+		timeout = earlierRouterTimeout
+	}
+	err := c.enterGate(timeout)
+	if err == errTooManyQueries && earlierRouter {
+		return nil
+	}
+	if err != nil && format == formatJSON && !bytes.Contains(c.body.raw, []byte(`"model_name"`)) {
+		c.req.Dialect = request.MooncakeJSON // its errors have a further field
+	}
+	return err
+}
+
+// enterGate admits the call as a query, unless that has happened. The body must have been read, so that a slow
+// upload holds no slot, and so that net/http notices a client that leaves.
+func (c *call) enterGate(timeout time.Duration) (err error) {
+	if c.ticket.Held() {
+		return nil
+	}
+	c.ticket, err = c.router.gate.Enter(c.r.Context(), timeout)
+	switch err {
+	case nil:
+		return nil
+	case gate.ErrCanceled:
+		return errClientLeft
+	}
+	c.w.Header()[api.OverloadedHeader] = overloaded
+	return errTooManyQueries
+}
+
+// clientTimeout returns the api.TimeoutHeader, or 0 if that is absent or invalid.
+func (c *call) clientTimeout() time.Duration {
+	values := c.r.Header[api.TimeoutHeader]
+	if len(values) == 0 {
+		return 0
+	}
+	ms, _ := strconv.ParseUint(values[0], 10, 32)
+	return time.Duration(ms) * time.Millisecond
+}
+
+// respondWithoutScores refuses the query of an earlier router. It would send one that fails to three or more nodes, whose
+// refusals alone would then fill them. It takes a partial response as final.
+func (c *call) respondWithoutScores(view *catalog.View, g *catalog.Group) error {
+	if !dialect.Compact(c.req.Dialect, c.r.Header) {
+		return errTooManyQueries
+	}
+	c.announce(score.Marks{Partial: true})
+	c.out = dialect.AppendRanks(c.out[:0], c.r.Header, &api.RankScores{Table: c.router.names.Table(view, g), Partial: true})
+	c.send(http.StatusOK, api.CompactScores, c.out)
+	return nil
+}
+
+// QueryTotals returns how many queries the router has admitted since New, and how many it has refused for lack of CPU.
+func (r *Router) QueryTotals() (admitted, refused uint64) {
+	t := r.gate.Totals()
+	return t.Admitted, t.Refused
+}
+
+// gateMetrics implements metric.Source.
+type gateMetrics struct{ *gate.Gate }
+
+func (g gateMetrics) CollectMetrics(out metric.Sink) {
+	const name = "kvcluster_query_admissions_total"
+	const help = "Queries by result: admitted, refused for lack of CPU or by --max-queries, or abandoned by their client before their turn."
+	t := g.Totals()
+	out.Counter(name, help, t.Admitted, "result", "admitted")
+	out.Counter(name, help, t.Refused, "result", "refused")
+	out.Counter(name, help, t.Abandoned, "result", "abandoned")
+}

@@ -1,0 +1,251 @@
+// Package gate admits a node's queries, and refuses those that it cannot serve in time.
+//
+// A Go server that lacks CPU queues its requests in the scheduler, where they delay events, heartbeats and Raft
+// alike. A semaphore never sees that queue, because a short request runs to its end before the next one starts.
+// The gate therefore gives the queries one turn at a time. After each it stays closed until the process has polled the
+// network, which the runtime does when it has nothing else to run, or after about 10 ms (poll.go). An idle node
+// loses microseconds. On a full one, all other work runs between two turns, and the excess queries wait here.
+//
+// The queue is first in, first out. It takes any burst. Once it has stood for longer than a query should wait, it
+// refuses on arrival the queries that would wait longer than that.
+package gate
+
+import (
+	"container/list"
+	"context"
+	"errors"
+	"sync"
+	"time"
+)
+
+const (
+	// MaxAway bounds the queries that wait for other nodes without a slot. Further ones keep
+	// their slots, so a slow peer cannot make this node hold any number of prompts.
+	MaxAway = 512
+	// assumedTimeout stands for the timeout of a client that states none, in a queue that stands.
+	assumedTimeout = 300 * time.Millisecond
+)
+
+// Errors of Gate.Enter.
+var (
+	ErrBusy     = errors.New("too many queries at the same time, try again")
+	ErrCanceled = errors.New("request ended while it waited for its turn")
+)
+
+// Config is the configuration of a Gate.
+type Config struct {
+	Slots   int           // the queries that may run at the same time
+	MaxWait time.Duration // for a slot
+	Cores   int           // that run queries
+	// GiveWay returns once the process's other work has had its turn. See AwaitPoll.
+	GiveWay func()
+}
+
+// Totals counts the queries since New.
+type Totals struct {
+	Admitted, Refused uint64
+	Abandoned         uint64 // their clients left before they were admitted
+}
+
+// Gate is safe for concurrent use.
+type Gate struct {
+	cfg    Config
+	active sync.WaitGroup // admitted queries, and the goroutine of giveWay
+
+	mu            sync.Mutex
+	running, away int
+	turn          time.Duration // per core
+	spent         time.Duration // for which queries have held slots in the current turn
+	givingWay     bool
+	queue         list.List // of *waiter; empty unless the gate is closed or all slots are taken
+	standsSince   time.Time // when the queue was last empty
+	dequeued      uint64    // the waiters that have got a slot
+	totals        Totals
+}
+
+// waiter is a query in the queue.
+type waiter struct {
+	arrived  time.Time
+	dequeued uint64        // Gate.dequeued at its arrival
+	element  *list.Element // nil once it is admitted
+	admitted chan struct{}
+}
+
+// New returns an open gate.
+func New(cfg Config) *Gate { return &Gate{cfg: cfg, turn: maxTurn} }
+
+// Enter waits until a query may run. timeout is how long its client waits for the response, or 0 if that is unknown.
+// Unless Enter fails, the caller must call Leave on the ticket.
+func (g *Gate) Enter(ctx context.Context, timeout time.Duration) (Ticket, error) {
+	// A client's timeout must also cover the network and the reads at other nodes.
+	usualWait := assumedTimeout / 3
+	maxWait := g.cfg.MaxWait
+	if timeout > 0 {
+		usualWait = timeout / 3
+		maxWait = min(maxWait, timeout/2)
+	}
+	w, err := g.arrive(ctx, min(usualWait, maxWait))
+	if w != nil {
+		err = g.await(ctx, w, maxWait)
+	}
+	if err != nil {
+		return Ticket{}, err
+	}
+	g.active.Add(1)
+	return Ticket{gate: g, since: time.Now()}, nil
+}
+
+// arrive admits a query, refuses it, or returns its place in the queue.
+func (g *Gate) arrive(ctx context.Context, usualWait time.Duration) (*waiter, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if ctx.Err() != nil {
+		g.totals.Abandoned++
+		return nil, ErrCanceled
+	}
+	if g.isOpen() {
+		g.running++
+		g.totals.Admitted++
+		return nil, nil
+	}
+	now := time.Now()
+	if g.queue.Len() == 0 {
+		g.standsSince = now
+	}
+	// After a stall of the process, even a short queue has stood for long.
+	stands := g.queue.Len() > g.cfg.Slots && now.Sub(g.standsSince) > usualWait
+	if stands && g.expectedWait(now) > usualWait {
+		g.totals.Refused++
+		return nil, ErrBusy
+	}
+	w := &waiter{arrived: now, dequeued: g.dequeued, admitted: make(chan struct{})}
+	w.element = g.queue.PushBack(w)
+	return w, nil
+}
+
+// expectedWait assumes that queries get slots at the same rate as while the first one has waited.
+func (g *Gate) expectedWait(now time.Time) time.Duration {
+	first := g.queue.Front().Value.(*waiter)
+	return now.Sub(first.arrived) / time.Duration(g.dequeued-first.dequeued+1) * time.Duration(g.queue.Len()+1)
+}
+
+func (g *Gate) await(ctx context.Context, w *waiter, maxWait time.Duration) error {
+	timer := time.NewTimer(maxWait)
+	defer timer.Stop()
+	select {
+	case <-w.admitted:
+	case <-ctx.Done():
+	case <-timer.C:
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	hasSlot := w.element == nil
+	if !hasSlot {
+		g.queue.Remove(w.element)
+	}
+	switch {
+	case ctx.Err() != nil:
+		if hasSlot {
+			g.freeSlot(0)
+		}
+		g.totals.Abandoned++
+		return ErrCanceled
+	case hasSlot:
+	case g.running+g.queue.Len() < g.cfg.Slots: // only a slow poll has held it, which is no excess of queries
+		g.running++
+	default:
+		g.totals.Refused++
+		return ErrBusy
+	}
+	g.totals.Admitted++
+	return nil
+}
+
+func (g *Gate) isOpen() bool { return !g.givingWay && g.running < g.cfg.Slots }
+
+// freeSlot ends the turn if it is spent, and otherwise passes the slot on. The caller holds mu.
+func (g *Gate) freeSlot(held time.Duration) {
+	g.running--
+	g.spent += held
+	if held > 0 && g.spent >= g.turn*time.Duration(g.cfg.Cores) && !g.givingWay {
+		g.givingWay = true
+		g.active.Go(g.giveWay)
+	}
+	g.admitWaiters()
+}
+
+func (g *Gate) giveWay() {
+	began := time.Now()
+	g.cfg.GiveWay()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.turn = nextTurn(g.turn, time.Since(began))
+	g.givingWay = false
+	g.spent = 0
+	g.admitWaiters()
+}
+
+func (g *Gate) admitWaiters() {
+	for g.isOpen() && g.queue.Len() > 0 {
+		w := g.queue.Remove(g.queue.Front()).(*waiter)
+		w.element = nil
+		g.dequeued++
+		g.running++
+		close(w.admitted)
+	}
+}
+
+// Totals returns the counters.
+func (g *Gate) Totals() Totals {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.totals
+}
+
+// Close waits for the admitted queries. None may enter any more.
+func (g *Gate) Close() { g.active.Wait() }
+
+// Ticket is the admission of one query, and belongs to its goroutine. The zero value holds nothing.
+type Ticket struct {
+	gate  *Gate
+	since time.Time // when it began to use its slot
+	away  bool
+}
+
+// Held reports whether the query is admitted.
+func (t *Ticket) Held() bool { return t.gate != nil }
+
+// StepAway frees the slot of a query that is about to wait for other nodes. The query does not take a slot
+// again: merging the responses is short, and must not fail for lack of one.
+func (t *Ticket) StepAway() {
+	if !t.Held() || t.away {
+		return
+	}
+	g := t.gate
+	held := time.Since(t.since)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.away < MaxAway {
+		g.away++
+		t.away = true
+		g.freeSlot(held)
+	}
+}
+
+// Leave ends the query. It is idempotent.
+func (t *Ticket) Leave() {
+	if !t.Held() {
+		return
+	}
+	g := t.gate
+	held := time.Since(t.since)
+	g.mu.Lock()
+	if t.away {
+		g.away--
+	} else {
+		g.freeSlot(held)
+	}
+	g.mu.Unlock()
+	*t = Ticket{}
+	g.active.Done()
+}

@@ -1,0 +1,185 @@
+package gate
+
+import (
+	"context"
+	"math/rand/v2"
+	"os"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+const (
+	queryTime     = time.Millisecond
+	routerTimeout = 250 * time.Millisecond
+)
+
+// node has one core in virtual time, on which other work takes some time after each turn.
+type node struct {
+	*Gate
+	otherWork atomic.Int64 // a time.Duration
+	queries   sync.WaitGroup
+
+	mu                          sync.Mutex
+	longestWait, refusalsWaited time.Duration
+}
+
+func withNode(t *testing.T, test func(*testing.T, *node)) {
+	synctest.Test(t, func(t *testing.T) {
+		n := new(node)
+		n.Gate = New(Config{Slots: 1, Cores: 1, MaxWait: time.Second, GiveWay: func() { time.Sleep(time.Duration(n.otherWork.Load())) }})
+		defer n.Close()
+		test(t, n)
+	})
+}
+
+// play sends queries at an interval, and returns their totals.
+func (n *node) play(queries int, interval, timeout time.Duration) Totals {
+	before := n.Totals()
+	for range queries {
+		n.queries.Go(func() {
+			began := time.Now()
+			ticket, err := n.Enter(context.Background(), timeout)
+			n.mu.Lock()
+			n.longestWait = max(n.longestWait, time.Since(began))
+			if err != nil {
+				n.refusalsWaited += time.Since(began)
+			}
+			n.mu.Unlock()
+			time.Sleep(queryTime)
+			ticket.Leave()
+		})
+		time.Sleep(interval)
+	}
+	n.queries.Wait()
+	after := n.Totals()
+	return Totals{Admitted: after.Admitted - before.Admitted, Refused: after.Refused - before.Refused}
+}
+
+func TestBurstThatCanBeServedInTimeIsNotRefused(t *testing.T) {
+	withNode(t, func(t *testing.T, n *node) {
+		for timeout, burst := range map[time.Duration]int{routerTimeout: 120, 0: 900, time.Minute: 900} {
+			if got := n.play(burst, 0, timeout); got.Refused > 0 {
+				t.Errorf("timeout %v: %+v", timeout, got)
+			}
+		}
+	})
+}
+
+func TestOnlyTheExcessIsRefusedAndAtOnce(t *testing.T) {
+	for _, factor := range []int{2, 5} {
+		withNode(t, func(t *testing.T, n *node) {
+			const capacity = 3000
+			got := n.play(factor*capacity, queryTime/time.Duration(factor), routerTimeout)
+			if got.Admitted < capacity || n.longestWait > routerTimeout/2 {
+				t.Errorf("factor %d: %+v, with waits of up to %v", factor, got, n.longestWait)
+			}
+			if mean := n.refusalsWaited / time.Duration(got.Refused); mean > 5*time.Millisecond {
+				t.Errorf("factor %d: a refusal took %v", factor, mean)
+			}
+			if got := n.play(100, 2*queryTime, routerTimeout); got.Refused > 0 {
+				t.Errorf("after the surge: %+v", got)
+			}
+		})
+	}
+}
+
+func TestQueriesGiveWayButKeepAShare(t *testing.T) {
+	withNode(t, func(t *testing.T, n *node) {
+		const pause = 2 * maxPause
+		n.otherWork.Store(int64(pause))
+		turns := uint64(4000 * queryTime / (pause + queryTime))
+		if got := n.play(4000, queryTime, routerTimeout); got.Admitted < turns || got.Admitted > 2*turns {
+			t.Errorf("%+v in %d turns", got, turns)
+		}
+		n.otherWork.Store(int64(queryTime))
+		time.Sleep(pause)
+		if got := n.play(1000, 3*queryTime/2, routerTimeout); got.Refused > 0 {
+			t.Errorf("the turns have not grown again: %+v", got)
+		}
+	})
+}
+
+func TestSlowPollAloneRefusesNothing(t *testing.T) {
+	withNode(t, func(t *testing.T, n *node) {
+		n.otherWork.Store(int64(time.Second))
+		if got := n.play(20, routerTimeout, routerTimeout); got.Refused > 0 {
+			t.Errorf("%+v", got)
+		}
+	})
+}
+
+// Clients leave at random times, and queries wait for other nodes.
+func TestSlotsAreNeitherExceededNorLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const slots, queries = 3, 2000
+		g := New(Config{Slots: slots, Cores: 1, MaxWait: 20 * queryTime, GiveWay: func() { time.Sleep(queryTime) }})
+		random := rand.New(rand.NewPCG(1, 1))
+		var running atomic.Int32
+		var all sync.WaitGroup
+		for i := range queries {
+			stays := time.Duration(random.IntN(40)) * queryTime
+			all.Go(func() {
+				began := time.Now()
+				ctx, cancel := context.WithTimeout(t.Context(), stays)
+				defer cancel()
+				ticket, err := g.Enter(ctx, 0)
+				defer ticket.Leave()
+				if err != nil {
+					return
+				}
+				if n := running.Add(1); n > slots || stays == 0 || time.Since(began) > stays {
+					t.Errorf("%d queries run, one after %v for a client that stays %v", n, time.Since(began), stays)
+				}
+				time.Sleep(5 * queryTime)
+				running.Add(-1)
+				if i%2 == 0 {
+					ticket.StepAway()
+					time.Sleep(queryTime)
+				}
+			})
+			time.Sleep(time.Duration(random.IntN(2)) * queryTime)
+		}
+		all.Wait()
+		g.Close()
+		got := g.Totals()
+		if got.Admitted+got.Refused+got.Abandoned != queries || min(got.Admitted, got.Refused, got.Abandoned) == 0 {
+			t.Errorf("%+v", got)
+		}
+		if g.running != 0 || g.away != 0 || g.queue.Len() != 0 {
+			t.Errorf("%d run, %d are away and %d wait", g.running, g.away, g.queue.Len())
+		}
+	})
+}
+
+// The gate rests on this behavior of the runtime. With runtime.Gosched alone, the reader hardly ever runs.
+func TestAwaitPollLetsReadersRun(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	defer w.Close()
+	var reads atomic.Int32
+	go func() {
+		for buffer := make([]byte, 256); ; reads.Add(1) {
+			if _, err := r.Read(buffer); err != nil {
+				return
+			}
+		}
+	}()
+	const writes = 200
+	for range writes {
+		if _, err := w.WriteString("x"); err != nil {
+			t.Fatal(err)
+		}
+		AwaitPoll()
+	}
+	if n := reads.Load(); n < writes*3/4 {
+		t.Errorf("the reader ran after %d of %d writes", n, writes)
+	}
+}
