@@ -4,10 +4,15 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
+	"strings"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // partialUpload is a query for an unknown model, of which only the beginning has been sent.
@@ -127,5 +132,43 @@ func TestPartlyReadBodiesAllFinish(t *testing.T) {
 		if code := <-codes; code != bodyWasRead {
 			t.Errorf("status %d", code)
 		}
+	}
+}
+
+// pausedReader lets other uploads advance between its chunks.
+type pausedReader struct{ io.Reader }
+
+func (r pausedReader) Read(p []byte) (int, error) {
+	time.Sleep(100 * time.Microsecond)
+	return r.Reader.Read(p)
+}
+
+// The bodies exceed the places and the share of each kind. Those without a length pass through several kinds.
+func TestRandomUploadsNeverBlockEachOther(t *testing.T) {
+	_, address, _ := run(t, Config{Memory: newBudget(t, 6<<20), MaxLargeBodies: 8, QueueTimeout: deadline})
+	transport := &http.Transport{DisableKeepAlives: true}
+	for seed := range testtier.Long.Size(1, 20) {
+		random := rand.New(rand.NewPCG(uint64(seed), 1))
+		var clients sync.WaitGroup
+		for range 48 {
+			length := freeBytes + random.IntN(largeBody<<random.IntN(4))
+			req, _ := http.NewRequestWithContext(t.Context(), "POST", "http://"+address+"/query", pausedReader{strings.NewReader(paddedQuery(length))})
+			req.Header.Set("Content-Type", "application/json")
+			if random.IntN(2) == 0 {
+				req.ContentLength = int64(length)
+			}
+			clients.Go(func() {
+				res, err := transport.RoundTrip(req)
+				if err != nil {
+					t.Errorf("seed %d: %v", seed, err)
+					return
+				}
+				res.Body.Close()
+				if res.StatusCode != bodyWasRead {
+					t.Errorf("seed %d: status %d for %d bytes, of which %d were declared", seed, res.StatusCode, length, req.ContentLength)
+				}
+			})
+		}
+		clients.Wait()
 	}
 }

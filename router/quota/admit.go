@@ -27,8 +27,12 @@ func (q *Quota) shortfallLocked(g *Grant, need Need) shortfall {
 	if g.arriving != nil {
 		others -= g.bytes
 	}
+	full := max(need.Full, g.bytes+need.Bytes)
+	if need.Next > 0 {
+		full += q.planned
+	}
 	return shortfall{
-		uploads: others + max(need.Full, g.bytes+need.Bytes) - need.Limit,
+		uploads: others + full - need.Limit,
 		total:   q.used + need.Bytes - need.Limit,
 	}
 }
@@ -55,7 +59,7 @@ func (q *Quota) admitLocked() {
 			reserved = max(reserved, w.need.Limit)
 			return false
 		default:
-			q.grantLocked(g, w.need.Bytes)
+			q.grantLocked(g, w.need)
 			w.err = nil
 		}
 		close(w.done)
@@ -90,6 +94,7 @@ func (q *Quota) findSlowLocked(now time.Time) slowUploads {
 		switch due := g.upload.slowAt(); {
 		case due.IsZero():
 		case !due.After(now):
+			q.planLocked(g, 0)
 			slow.grants = append(slow.grants, g)
 			slow.bytes += g.bytes
 		case due.Before(slow.next):

@@ -2,7 +2,9 @@
 //
 //   - A request holds memory for the bytes that have arrived, not for the length that it declares (Capacity).
 //   - An upload may grow only if it could also reach its full size beside the other uploads. The one that grew last
-//     can therefore always finish, and partly read bodies cannot deadlock.
+//     can therefore always finish, and partly read bodies cannot deadlock. Its full size must never rise.
+//   - It also leaves room for the next step of each upload that is being read (Need.Next). Otherwise the beginnings
+//     of many bodies would fill the memory, and they would finish one at a time.
 //   - A slow upload is dropped only if that admits another request. Time in which it waits for memory, and so is not
 //     read, does not count (Upload).
 //   - A request that waits for complete ones keeps its turn. One that waits for uploads, which may take long, lets
@@ -34,6 +36,7 @@ type Quota struct {
 	mu       sync.Mutex
 	used     int64
 	arriving int64       // the part of used that uploads hold
+	planned  int64       // the next steps of the uploads that neither wait nor are slow
 	spare    int64       // the part of used that offers hold
 	uploads  list.List   // of *Grant whose body is incomplete
 	offers   list.List   // of *Grant that others may evict, oldest first
@@ -46,6 +49,7 @@ type Need struct {
 	Bytes int64 // to add to the grant
 	Full  int64 // the most that an upload will hold in the end; 0 = no more than now
 	Limit int64 // for the whole quota; a lower one leaves the rest to other requests
+	Next  int64 // the Bytes of an upload's following Need; 0 = it neither asks for room nor leaves any
 }
 
 // Grant is the memory of one request. It is safe for concurrent use, and must be released in the end. A nil Grant
@@ -56,7 +60,7 @@ type Grant struct {
 	onDrop func()
 
 	// Guarded by quota.mu.
-	bytes           int64
+	bytes, planned  int64
 	arriving, offer *list.Element
 	ended           bool
 }
@@ -101,8 +105,9 @@ func (q *Quota) enter(g *Grant, need Need) (*waiter, error) {
 	if g.ended {
 		return nil, ErrDropped
 	}
+	q.planLocked(g, 0)
 	if len(q.queue) == 0 && q.shortfallLocked(g, need).none() {
-		q.grantLocked(g, need.Bytes)
+		q.grantLocked(g, need)
 		return nil, nil
 	}
 	if !g.upload.pause() {
@@ -128,12 +133,18 @@ func (q *Quota) leave(w *waiter) error {
 	return w.err
 }
 
-func (q *Quota) grantLocked(g *Grant, bytes int64) {
+func (q *Quota) grantLocked(g *Grant, need Need) {
 	if g.upload != nil && g.arriving == nil {
 		g.arriving = q.uploads.PushBack(g)
 	}
 	g.upload.resume()
-	q.addLocked(g, bytes)
+	q.addLocked(g, need.Bytes)
+	q.planLocked(g, need.Next)
+}
+
+func (q *Quota) planLocked(g *Grant, bytes int64) {
+	q.planned += bytes - g.planned
+	g.planned = bytes
 }
 
 func (q *Quota) addLocked(g *Grant, bytes int64) {
@@ -196,6 +207,7 @@ func (q *Quota) completeLocked(g *Grant) {
 		q.uploads.Remove(g.arriving)
 		q.arriving -= g.bytes
 	}
+	q.planLocked(g, 0)
 	g.arriving = nil
 	g.upload = nil
 }

@@ -21,6 +21,8 @@ const (
 	// Larger bodies may fill less of the budget, so that uploads of images cannot starve text.
 	smallBody  = 256 << 10
 	mediumBody = 1 << 20
+	// openingsDivisor gives the size of Memory.openings, which is in addition to the budget.
+	openingsDivisor = 8
 	// bodyWait is how long a request waits for memory.
 	bodyWait = 10 * time.Second
 )
@@ -39,15 +41,20 @@ type Memory struct {
 	limit   int
 	process Process // nil = none
 	quota   quota.Quota
+	// openings holds the first smallBody bytes of the bodies without a declared length. In quota they would have to
+	// count as MaxBody, and wait behind images. A body waits only for quota while it holds this, which excludes deadlocks.
+	openings quota.Quota
 }
 
 // Body is a request body within a Memory. One goroutine appends to it; the
 // other methods are safe for concurrent use. Release it in the end.
 type Body struct {
-	budget *Memory
-	length int // as declared; not positive if unknown
-	upload quota.Upload
-	grant  *quota.Grant
+	budget  *Memory
+	length  int // as declared; not positive if unknown
+	upload  quota.Upload
+	grant   *quota.Grant
+	opening *quota.Grant // nil if the length is declared
+	granted int          // the capacity that grant covers; only for the goroutine that appends
 
 	mu       sync.Mutex // never held during a call of grant, which may call discard
 	data     []byte
@@ -72,12 +79,13 @@ func NewWithin(limit int, process Process) *Memory {
 	m := &Memory{limit: limit, process: process}
 	if process != nil {
 		m.quota.Account = process.Add
+		m.openings.Account = process.Add
 	}
 	return m
 }
 
 // Used returns the reserved bytes.
-func (m *Memory) Used() int { return int(m.quota.Used()) }
+func (m *Memory) Used() int { return int(m.quota.Used() + m.openings.Used()) }
 
 // limitFor returns how much of the budget may be in use after it admits a request of some size.
 func (m *Memory) limitFor(size int) int64 {
@@ -105,12 +113,22 @@ func (m *Memory) NewBody(length int64) (*Body, *apierror.Error) {
 func (m *Memory) newBody(length int) *Body {
 	b := &Body{budget: m, length: length}
 	b.grant = m.quota.NewGrant(&b.upload, b.discard)
+	if length <= 0 {
+		b.opening = m.openings.NewGrant(&b.upload, b.discard)
+	}
 	return b
 }
 
 // Append adds a chunk, and may wait for memory.
 func (b *Body) Append(ctx context.Context, chunk []byte) *apierror.Error {
 	return b.append(ctx, chunk, bodyWait)
+}
+
+// Finish is Append for the last chunk, which may be empty.
+func (b *Body) Finish(ctx context.Context, chunk []byte) *apierror.Error {
+	data, _ := b.content()
+	b.length = len(data) + len(chunk)
+	return b.Append(ctx, chunk)
 }
 
 // TryAppend is Append, but returns ErrOverloaded instead of waiting. The chunk may then be appended again.
@@ -126,10 +144,9 @@ func (b *Body) append(ctx context.Context, chunk []byte, wait time.Duration) *ap
 		return ErrSlowBody
 	case size > MaxBody:
 		return errBodyTooLarge
-	case size > cap(data):
-		capacity, full := b.growth(size)
-		need := quota.Need{Bytes: int64(capacity - cap(data)), Full: int64(full), Limit: b.budget.limitFor(full)}
-		switch err := b.grant.Grow(ctx, need, wait); {
+	case size > cap(data), size == b.length && size > b.granted:
+		capacity, err := b.grow(ctx, size, cap(data), wait)
+		switch {
 		case errors.Is(err, quota.ErrDropped):
 			return ErrSlowBody
 		case err != nil:
@@ -138,7 +155,7 @@ func (b *Body) append(ctx context.Context, chunk []byte, wait time.Duration) *ap
 		data = append(make([]byte, 0, capacity), data...)
 	}
 	data = append(data, chunk...)
-	if size == b.length {
+	if size == b.length && size > 0 {
 		b.Complete()
 	}
 	b.mu.Lock()
@@ -149,19 +166,41 @@ func (b *Body) append(ctx context.Context, chunk []byte, wait time.Duration) *ap
 	return nil
 }
 
-// growth returns the capacity for size bytes, and the length that the body is expected to reach.
+// grow reserves memory for size bytes in place of the present capacity, and returns the new one.
+func (b *Body) grow(ctx context.Context, size, present int, wait time.Duration) (capacity int, err error) {
+	capacity, full := b.growth(size)
+	next, _ := b.growth(min(capacity+1, full))
+	need := quota.Need{Full: int64(full), Next: int64(next - capacity), Limit: b.budget.limitFor(full)}
+	if b.length <= 0 && size <= smallBody {
+		need.Bytes = int64(capacity - present)
+		need.Limit /= openingsDivisor
+		return capacity, b.opening.Grow(ctx, need, wait)
+	}
+	need.Bytes = int64(capacity - b.granted)
+	if err := b.grant.Grow(ctx, need, wait); err != nil {
+		return 0, err
+	}
+	b.granted = capacity
+	b.opening.Release()
+	return capacity, nil
+}
+
+// growth returns the capacity for size bytes, and the most that the body can take of the same quota.
 func (b *Body) growth(size int) (capacity, full int) {
 	switch {
 	case size <= b.length:
 		return int(quota.Capacity(int64(size), int64(b.length))), b.length
-	case size <= smallBody:
+	case size <= smallBody && b.length <= 0:
 		return min(2*size, smallBody), smallBody
 	}
 	return min(2*size, MaxBody), MaxBody
 }
 
 // Complete records that the whole body has arrived.
-func (b *Body) Complete() { b.grant.Complete() }
+func (b *Body) Complete() {
+	b.opening.Complete()
+	b.grant.Complete()
+}
 
 // Charge reserves memory for what routing derives from the body, such as its tokens, until the
 // request is routed. It reports false instead of waiting. A nil Body has no limit.
@@ -208,6 +247,7 @@ func (b *Body) Sent() { b.grant.Offer() }
 // Release frees the body. It may be called more than once.
 func (b *Body) Release() {
 	b.discard()
+	b.opening.Release()
 	b.grant.Release()
 }
 

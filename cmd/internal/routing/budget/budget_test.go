@@ -206,3 +206,18 @@ func TestBodiesDrawOnTheNodeInTheirProcess(t *testing.T) {
 		})
 	}
 }
+
+func TestTextWithoutALengthPassesImages(t *testing.T) {
+	withBudget(t, MinMemory, func(u uploads) {
+		defer u.mustSend(MaxBody, MaxBody-1).Release()
+		began := time.Now()
+		text := u.mustSend(-1, smallBody/2)
+		defer text.Release()
+		if err := text.Finish(u.Context(), nil); err != nil || time.Since(began) > 0 {
+			u.Errorf("%v after %v", err, time.Since(began))
+		}
+		if used := u.memory.Used(); used != MaxBody+smallBody/2 {
+			u.Errorf("%d bytes are reserved", used)
+		}
+	})
+}

@@ -199,7 +199,11 @@ func (x *exchange) requestBody(b *extprocv3.HttpBody) error {
 	if x.phase == forwarded {
 		return x.passOn(requestBodyReply, x.requestMode, b.GetBody(), b.GetEndOfStream())
 	}
-	if refusal := x.request.Body.Append(x.stream.Context(), b.GetBody()); refusal != nil {
+	add := x.request.Body.Append
+	if x.requestMode != duplex || b.GetEndOfStream() {
+		add = x.request.Body.Finish
+	}
+	if refusal := add(x.stream.Context(), b.GetBody()); refusal != nil {
 		return x.refuse(refusal)
 	}
 	switch {

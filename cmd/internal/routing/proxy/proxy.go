@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
 )
@@ -39,7 +41,8 @@ type Proxy struct {
 	log     *slog.Logger
 	core    *routing.Core
 	front   *routing.Front
-	tunnels atomic.Int64 // upgraded connections, which http.Server does not drain
+	windows *semaphore.Weighted // unread bytes of the HTTP/2 uploads that wait for memory
+	tunnels atomic.Int64        // upgraded connections, which http.Server does not drain
 }
 
 // New returns a proxy. It does no I/O.
@@ -52,7 +55,8 @@ func New(cfg Config, log *slog.Logger) (*Proxy, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Proxy{cfg: cfg, log: log, core: core, front: front}, nil
+	windows := semaphore.NewWeighted(int64(cfg.BodyMemory / 2))
+	return &Proxy{cfg: cfg, log: log, core: core, front: front, windows: windows}, nil
 }
 
 // Monitoring returns a handler of /metrics, /health, /ready and /load.

@@ -45,7 +45,7 @@ func (p *Proxy) readBody(w http.ResponseWriter, r *http.Request, body *budget.Bo
 		switch {
 		case errors.Is(err, io.EOF):
 			_ = flow.SetReadDeadline(time.Time{}) // an expired deadline would cancel a long generation
-			return body.Append(r.Context(), buffer[:n])
+			return body.Finish(r.Context(), buffer[:n])
 		case errors.Is(err, os.ErrDeadlineExceeded):
 			return budget.ErrSlowBody
 		case err != nil:
@@ -65,18 +65,17 @@ func (p *Proxy) readBody(w http.ResponseWriter, r *http.Request, body *budget.Bo
 }
 
 // awaitMemory appends a chunk once there is memory for it. Meanwhile an HTTP/2 stream fills its window in this
-// process, which counts like large headers.
+// process.
 func (p *Proxy) awaitMemory(r *http.Request, body *budget.Body, chunk []byte, received int64) *apierror.Error {
 	if r.ProtoMajor == 2 {
 		unread := int64(streamWindow)
 		if r.ContentLength > 0 {
 			unread = min(unread, r.ContentLength-received)
 		}
-		release, refusal := p.front.HoldHeaders(int(unread))
-		if refusal != nil {
+		if !p.windows.TryAcquire(unread) {
 			return budget.ErrOverloaded
 		}
-		defer release()
+		defer p.windows.Release(unread)
 	}
 	return body.Append(r.Context(), chunk)
 }
