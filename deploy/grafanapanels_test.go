@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/tidwall/gjson"
 )
 
 // checkPanelsOfStandaloneNode checks that each panel about nodes has data on a healthy standalone node, or a
@@ -49,6 +51,24 @@ func scrapeStandalone(t *testing.T, program string) []string {
 		}
 		if time.Now().After(deadline) {
 			t.Fatal(problem)
+		}
+	}
+}
+
+// Without a mapping, a tile without data takes the color of its lowest threshold.
+func TestTilesWithoutDataAreNotGreen(t *testing.T) {
+	f, err := load()
+	tiles := gjson.Get(f["grafana.json"], `panels.#(type=="stat")#`).Array()
+	if err != nil || len(tiles) == 0 {
+		t.Fatalf("%d tiles, error %v", len(tiles), err)
+	}
+	for _, tile := range tiles {
+		want := "red"
+		if tile.Get("fieldConfig.defaults.noValue").Exists() { // its component is optional
+			want = "text"
+		}
+		if got := tile.Get(`fieldConfig.defaults.mappings.#(options.match=="null+nan").options.result.color`).Str; got != want {
+			t.Errorf("%s has the color %q without data, want %s", tile.Get("title"), got, want)
 		}
 	}
 }

@@ -40,6 +40,7 @@ paths:
       operationId: queryByHash
       summary: Score a prompt given as block hashes
       parameters:
+        - {name: X-Kvcluster-Whole-Prompt, in: header, description: "See monitoring.md, Matches", schema: {type: string}}
         - {name: X-Kvcluster-Block-Size, in: header, description: "See api.md, Hashes in place of tokens", schema: {type: integer}}
         - {name: X-Kvcluster-Timeout-Ms, in: header, description: "See api.md, Too many queries", schema: {type: integer}}
         - {name: X-Kvcluster-Rank-Table, in: header, description: The rank table that a client of compact scores has, schema: {type: string}}
@@ -965,6 +966,8 @@ components:
         predicted_cached_tokens: {type: integer}
         reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
         reported_cached_tokens: {type: integer}
+        reported_predicted_tokens: {type: integer, description: "Predicted for those responses"}
+        best_cached_tokens: {type: integer, description: "Predicted for each request's best rank"}
         first_token_p50_ms: {type: number, description: Of streamed responses}
         first_token_p90_ms: {type: number}
     RoutingSummary:
@@ -1012,6 +1015,8 @@ components:
         predicted_cached_tokens: {type: integer}
         reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
         reported_cached_tokens: {type: integer}
+        reported_predicted_tokens: {type: integer, description: "Predicted for those responses"}
+        best_cached_tokens: {type: integer, description: "Predicted for each request's best rank"}
         first_token_p50_ms: {type: number, description: Of streamed responses}
         first_token_p90_ms: {type: number}
         clients: {$ref: "#/components/schemas/Clients"}
@@ -1030,6 +1035,8 @@ components:
         models_without_workers: {type: string, maxLength: 256}
         route_without_scores: {type: string, maxLength: 256, description: "A route that an engine has recently refused to tokenize"}
         dynamo_fault: {type: string, maxLength: 4096, description: "What keeps a Dynamo query server from giving scores"}
+        unannounced_hits: {type: integer, description: "Responses with more cached tokens than a complete score of their prompt"}
+        unannounced_tokens: {type: integer, description: "Their excess"}
         history_rewritten: {type: string, maxLength: 256, description: "A model whose chat template has recently changed cached tokens, and at what message"}
     RoutedEngine:
       type: object
@@ -1050,6 +1057,8 @@ components:
         predicted_cached_tokens: {type: integer}
         reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
         reported_cached_tokens: {type: integer}
+        reported_predicted_tokens: {type: integer, description: "Predicted for those responses"}
+        best_cached_tokens: {type: integer, description: "Predicted for each request's best rank"}
         first_token_p50_ms: {type: number, description: Of streamed responses}
         first_token_p90_ms: {type: number}
     Outage:
@@ -1080,6 +1089,8 @@ components:
         predicted_cached_tokens: {type: integer}
         reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
         reported_cached_tokens: {type: integer}
+        reported_predicted_tokens: {type: integer, description: "Predicted for those responses"}
+        best_cached_tokens: {type: integer, description: "Predicted for each request's best rank"}
         first_token_p50_ms: {type: number, description: Of streamed responses}
         first_token_p90_ms: {type: number}
     RouterReport:
@@ -1108,6 +1119,8 @@ components:
         predicted_cached_tokens: {type: integer}
         reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
         reported_cached_tokens: {type: integer}
+        reported_predicted_tokens: {type: integer, description: "Predicted for those responses"}
+        best_cached_tokens: {type: integer, description: "Predicted for each request's best rank"}
         first_tokens: {type: array, maxItems: 32, items: {type: integer}, description: "Streamed responses by time to first token; bucket i ends at 4 * 2^(i/2) ms"}
     Deployment:
       type: object
@@ -1163,6 +1176,8 @@ components:
         predicted_cached_tokens: {type: integer}
         reported_prompt_tokens: {type: integer, description: "Of the responses that stated their cached tokens"}
         reported_cached_tokens: {type: integer}
+        reported_predicted_tokens: {type: integer, description: "Predicted for those responses"}
+        best_cached_tokens: {type: integer, description: "Predicted for each request's best rank"}
         first_tokens: {type: array, maxItems: 32, items: {type: integer}, description: "Streamed responses by time to first token; bucket i ends at 4 * 2^(i/2) ms"}
     Backlog:
       type: object

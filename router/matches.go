@@ -35,3 +35,18 @@ func (r *Router) receiveMatches(body []byte) bool {
 	r.matches.Receive(m.Process, m.Window)
 	return true
 }
+
+// countMatch counts a query as its whole prompt. A beginning that no rank holds in full does not count, because its
+// client then asks about the whole prompt.
+func (c *call) countMatch(blocks, matched uint64) {
+	var whole api.WholePrompt
+	if header := c.r.Header[api.WholePromptHeader]; len(header) > 0 {
+		whole = api.ParseWholePrompt(header[0])
+	}
+	switch {
+	case whole.Blocks == 0:
+		c.router.matches.Count(blocks, matched)
+	case matched == blocks:
+		c.router.matches.Count(max(uint64(whole.Blocks), blocks), max(uint64(whole.Matched), matched))
+	}
+}

@@ -67,7 +67,7 @@ func (c *call) score(g *catalog.Group, q *request.Query) (found *score.Result, e
 		return nil, err
 	}
 	found = c.search.Search(g, q, dialect.Details(c.req.Dialect, q), hints)
-	r.matches.Count(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()))
+	c.countMatch(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()))
 	found.Completeness, err = c.endSearch(found.Hinted, !dialect.Compact(c.req.Dialect, c.r.Header))
 	return found, err
 }

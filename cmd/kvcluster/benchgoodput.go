@@ -15,13 +15,14 @@ import (
 )
 
 type benchGoodputCmd struct {
-	Workloads  []string         `help:"Workloads: ${enum}." enum:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding" default:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding"`
-	Policies   []goodput.Policy `help:"Policies: ${enum}. kvcluster-exact tokenizes every request, at no cost. The rivals are formulas, not programs." enum:"kvcluster,kvcluster-exact,kvcluster-0.3,least-requests,smg,llm-d,dynamo,lmetric" default:"kvcluster,least-requests,smg,llm-d,dynamo,lmetric"`
+	Workloads  []string         `help:"Workloads: ${enum}." enum:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding,silent-chat,silent-coding" default:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding,silent-chat,silent-coding"`
+	Policies   []goodput.Policy `help:"Policies: ${enum}. kvcluster-exact tokenizes every request, at no cost. The rivals are formulas, not programs." enum:"kvcluster,kvcluster-exact,kvcluster-0.3,least-requests,session-affinity,smg,llm-d,dynamo,lmetric" default:"kvcluster,least-requests,session-affinity,smg,llm-d,dynamo,lmetric"`
 	Traces     string           `help:"Directory with conversation_trace.jsonl, synthetic_trace.jsonl and coding_sessions.jsonl. A missing one is generated." default:"." placeholder:"DIR"`
 	Trace      string           `help:"Use this trace (Mooncake JSON lines) instead of --workloads, by default on 16 sparse engines." type:"existingfile" placeholder:"FILE"`
 	Fleet      []string         `help:"Replace each workload's engines; repeat it for several kinds. The targets refer to the first." sep:"none" placeholder:"COUNT:KIND[,SETTING=VALUE...]"`
 	Streamed   float64          `help:"Share of the requests that are streamed, 0 to 1. Routers see no first token of the others." default:"1"`
 	Hybrid     bool             `help:"Give every workload a hybrid model, which resumes only at checkpoints."`
+	HostTokens uint32           `help:"Give every engine a cache of this many tokens in host memory, for which it publishes no events; 0 = the workload's default." default:"0"`
 	Requests   int              `help:"Requests in one simulation; 0 = the workload's default, or the whole --trace." default:"0"`
 	Replicas   []int            `help:"Numbers of router replicas." default:"1,4"`
 	Scales     []float64        `help:"Multiply the engines' times by each of these, and divide their memory by it." default:"1"`
@@ -116,6 +117,7 @@ func (c *benchGoodputCmd) workloads() (workloads []goodput.Workload, err error) 
 			w.Fleet = fleet
 		}
 		w.Hybrid = w.Hybrid || c.Hybrid
+		w.HostTokens = cmp.Or(int(c.HostTokens), w.HostTokens)
 		workloads = append(workloads, w)
 	}
 	return workloads, nil

@@ -30,6 +30,9 @@ class MatchesTest(BrowserTest):
         expect(page.locator("#routing-data")).to_be_hidden()
         self.assertNotRegex(page.locator("main").inner_text(), "proxy|No engines|No traffic|none of the last")
         self.check_layout(page, "matches-dynamo")
+        failing = [{"name": "code", "served_by": "none", "role": "shadow", "failure": "no indexer"}]
+        call(url + "/routing/report", {"name": HTML, "kind": "dynamo", "number": 2, "deployments": failing})
+        expect(answer).to_contain_text("50% matched, but requests fail")
         page.get_by_role("link", name="Overview").click()
         expect(page.locator("#totals")).to_contain_text("Blocks matched")
         self.check_layout(page, "matches-overview")
@@ -47,4 +50,6 @@ class MatchesTest(BrowserTest):
         expect(rows.filter(has_text="chat").locator("td")).to_have_text(["chat", "kvcluster", "alive", "qs-1: serving", "ok"])
         expect(rows.filter(has_text="code").locator("td")).to_have_text(["code", "no indexer", "none", "qs-1: shadow", "requests fail"])
         expect(page.locator("#problems")).to_contain_text(HTML)
+        expect(rows.first).to_contain_text("requests fail")
+        expect(page.locator("#routing > :visible").first).to_have_id("deployments")
         self.check_layout(page, "deployments")

@@ -68,7 +68,25 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 		d.add("history_rewritten", Warning, "the chat template rewrites earlier turns for %s, so engines compute them again; "+
 			"set the template's option that keeps reasoning, or use a template that only appends (see Conversations in docs/proxy.md)", where)
 	}
+	d.unannouncedHits(s)
 	if n := len(models); n > 0 {
 		d.add("model_without_workers", Warning, "no worker serves %s: its requests receive 503; start one, or undo a drain", firstOf(models, n))
+	}
+}
+
+// unannouncedShare of the prompt tokens is more than requests explain that overtake their engine's events.
+const unannouncedShare = 0.1
+
+func (d *diagnosis) unannouncedHits(s *RoutingSummary) {
+	var routers []string
+	for _, r := range s.Routers {
+		share := float64(r.Clients.UnannouncedTokens) / float64(max(r.ReportedPromptTokens, 1))
+		if r.Clients.UnannouncedHits >= minErrors && share >= unannouncedShare {
+			routers = append(routers, fmt.Sprintf("%.0f%% of the prompt tokens at %s", 100*min(share, 1), r.Name))
+		}
+	}
+	if n := len(routers); n > 0 {
+		d.add("unannounced_hits", Warning, "engines hit more than they announce: %s; unless kvcluster workers shows lost events, "+
+			"a host or disk tier probably publishes no KV events; for LMCache, set enable_kv_events: true (see docs/troubleshooting.md)", firstOf(routers, n))
 	}
 }

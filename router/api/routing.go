@@ -65,6 +65,10 @@ type Clients struct {
 	Routed        uint64 `json:"routed,omitempty"`
 	Unscored      uint64 `json:"unscored,omitempty"`
 	RoutingMicros uint64 `json:"routing_micros,omitempty"`
+	// UnannouncedHits counts the responses with more cached tokens than a complete score of their whole
+	// prompt, and UnannouncedTokens the excess.
+	UnannouncedHits   uint64 `json:"unannounced_hits,omitempty"`
+	UnannouncedTokens uint64 `json:"unannounced_tokens,omitempty"`
 	// The last error of each kind: a code of the router, or a status and a worker.
 	LastFailure   string `json:"last_failure,omitempty"`
 	LastRejection string `json:"last_rejection,omitempty"`
@@ -103,10 +107,14 @@ type Traffic struct {
 	// The predicted hit rate is PredictedTokens over PromptTokens. Both count successful requests.
 	PromptTokens    uint64 `json:"prompt_tokens"`
 	PredictedTokens uint64 `json:"predicted_cached_tokens"`
+	// BestTokens over PromptTokens is the best possible hit rate: the prediction for each request's best rank.
+	BestTokens uint64 `json:"best_cached_tokens,omitempty"`
 	// The reported hit rate is ReportedTokens over ReportedPromptTokens. Both count only the
 	// responses in which the engine stated its cached tokens.
 	ReportedPromptTokens uint64 `json:"reported_prompt_tokens"`
 	ReportedTokens       uint64 `json:"reported_cached_tokens"`
+	// ReportedPredictedTokens is the part of PredictedTokens that belongs to those responses.
+	ReportedPredictedTokens uint64 `json:"reported_predicted_tokens,omitempty"`
 
 	// The time to first token of streamed responses, estimated from a histogram; 0 without any.
 	FirstTokenP50Ms float64 `json:"first_token_p50_ms,omitempty"`

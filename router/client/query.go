@@ -32,6 +32,8 @@ type Query struct {
 	ExternalApart bool `json:"-"`
 	// Hashed spares Options.HashBlocks its work if the caller already has the result. It may continue beyond Tokens.
 	Hashed Blocks `json:"-"`
+	// Whole is set if QueryRanks gets only the beginning of a prompt. It keeps the match share true.
+	Whole api.WholePrompt `json:"-"`
 }
 
 // Media is a multimodal item of a prompt: the engine's identifier for it, and its placeholder tokens.

@@ -23,8 +23,12 @@ func (c *Client) QueryRanks(ctx context.Context, q Query) (*api.RankScores, erro
 	if q.ExternalApart {
 		r.accept = api.CompactScoresExternal + ", application/json"
 	}
+	r.header = http.Header{}
 	if known != nil {
-		r.header = http.Header{api.RankTableHeader: {strconv.FormatUint(known.ID, 10)}}
+		r.header[api.RankTableHeader] = []string{strconv.FormatUint(known.ID, 10)}
+	}
+	if q.Whole.Blocks > 0 {
+		r.header[api.WholePromptHeader] = []string{q.Whole.String()}
 	}
 	res, err := c.query(ctx, r)
 	if err != nil {

@@ -158,9 +158,7 @@ func (a *Attempt) End(ending Ending, cause error) {
 	if served && ending == Completed {
 		c.scheduler.Progress(a.booking)
 	}
-	if a.outcome.Counts.ReportedPromptTokens > 0 {
-		a.route.scored.Check(a.predicted, a.scanner.Cached)
-	}
+	a.compareUsage()
 	c.metrics.attempted(a)
 	c.metrics.forgetUnlisted(c.fleet.Load(), a.target.Worker)
 	c.scheduler.End(a.booking, a.outcome)
@@ -241,24 +239,10 @@ func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 	}
 	accepted := status == http.StatusOK || ending == Unobserved
 	if o.Computed && r.Generation && accepted {
-		a.countTokens(o, ending == Completed || a.scanner.Finished)
+		a.countHits(&o.Counts)
+		if ending == Completed || a.scanner.Finished {
+			o.OutputTokens = a.scanner.OutputTokens()
+		}
 	}
 	return o
-}
-
-func (a *Attempt) countTokens(o *scheduler.Outcome, whole bool) {
-	s := &a.scanner
-	prompt := a.route.request.Prompt.Tokens
-	statesCached := &a.target.Engine.StatesCached
-	if whole {
-		o.OutputTokens = s.OutputTokens()
-	}
-	o.Counts.PromptTokens = uint64(prompt)
-	o.Counts.PredictedTokens = uint64(min(max(a.predicted.Expected, 0), prompt))
-	// Some engines omit a count of 0 from the usage. Ignoring those responses would ignore every miss.
-	if s.HasCached || statesCached.Load() && s.Generated > 0 {
-		statesCached.Store(true)
-		o.Counts.ReportedPromptTokens = uint64(prompt)
-		o.Counts.ReportedTokens = uint64(min(s.Cached, prompt))
-	}
 }

@@ -43,6 +43,14 @@ func (c *Core) rewritten(model, message string) {
 	c.clients.rewrittenAt = time.Now()
 }
 
+func (c *Core) unannounced(tokens uint64) {
+	c.metrics.unannounced.Add(float64(tokens))
+	c.clients.mu.Lock()
+	defer c.clients.mu.Unlock()
+	c.clients.UnannouncedHits++
+	c.clients.UnannouncedTokens += tokens
+}
+
 func (c *Core) routed(basis string, delay time.Duration) {
 	c.metrics.decisions.WithLabelValues(basis).Inc()
 	c.metrics.routing.Observe(delay.Seconds())

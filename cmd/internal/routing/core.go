@@ -43,7 +43,7 @@ type Config struct {
 	Static          StaticEngines         // engines that are served even without the index; nil = none
 	Tokenizers      []*url.URL            // servers that tokenize instead of the engines
 	Peers           []peers.Address       // monitoring addresses of the replicas
-	SessionHeader   string                // names a conversation, for requests without scores; "" = none
+	SessionHeader   string                // names a conversation; "" = none
 	IndexTimeout    time.Duration         // per node; a query tries for at most twice as long
 	TokenizeTimeout time.Duration
 	Refresh         time.Duration // between two reads of the worker list
@@ -152,7 +152,10 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		Memory:    cfg.ConversationMemory,
 		Warn:      c.warn,
 		Rewritten: c.rewritten,
+		HasPeers:  len(cfg.Peers) > 0,
+		Announce:  c.peers.Announce,
 	})
+	c.peers.OnTurn = c.scorer.Learn
 	c.scheduler = scheduler.New(scheduler.Config{
 		ProbeInterval: cfg.ProbeInterval,
 		ProbeTimeout:  cfg.ProbeTimeout,

@@ -43,7 +43,11 @@ func startNode(t *testing.T) (address string) {
 // startMambaEngines runs mock engines of model m in real time, and registers them as e1, e2 and so on.
 func startMambaEngines(t *testing.T, index string, n int) {
 	cfg := mockengine.Config{Model: "m", Mamba: true, AnnounceCopies: true, SingleRemovals: true, DecodeRate: 1000, PrefillRate: 100_000}
-	fleet := checked(mockfleet.Start(n, cfg, nil, slog.New(slog.DiscardHandler)))
+	startEngines(t, index, n, cfg, nil)
+}
+
+func startEngines(t *testing.T, index string, n int, cfg mockengine.Config, front mockfleet.Front) {
+	fleet := checked(mockfleet.Start(n, cfg, front, slog.New(slog.DiscardHandler)))
 	var running sync.WaitGroup
 	t.Cleanup(func() {
 		running.Wait()

@@ -23,6 +23,7 @@ type metrics struct {
 	requests, decisions, predicted       *prometheus.CounterVec
 	ejections, refusals, responses       *prometheus.CounterVec
 	prompt, actual, unpredicted, retries prometheus.Counter
+	best, reportedPrompt, unannounced    prometheus.Counter
 	routing, firstToken                  prometheus.Histogram
 }
 
@@ -42,17 +43,20 @@ func newMetrics(c *Core) *metrics {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
 	m := &metrics{
-		registry:    registry,
-		requests:    counters("requests_total", "Attempts by worker and outcome: the status of the response or of an error in its body, error or canceled.", "worker", "status"),
-		decisions:   counters("decisions_total", "Requests by the basis of their routing decision.", "basis"),
-		predicted:   counters("predicted_cached_tokens_total", "Cached tokens predicted for successful requests, by whether the engine reported the actual number.", "reported"),
-		prompt:      counters("prompt_tokens_total", "Prompt tokens of successful requests; estimated where they were not tokenized.").WithLabelValues(),
-		actual:      counters("actual_cached_tokens_total", "Cached tokens that the engines reported.").WithLabelValues(),
-		unpredicted: counters("unpredicted_cached_tokens_total", "The part of the actual cached tokens for which there was no prediction.").WithLabelValues(),
-		retries:     counters("retries_total", "Requests sent to another engine after a connection failure or a refusal.").WithLabelValues(),
-		refusals:    counters("refusals_total", "Requests that ended with an error of the proxy or picker instead of an engine's response.", "reason"),
-		responses:   counters("responses_total", "Requests by what their client received: ok, failed (5xx, 429 or a broken response) or rejected (another 4xx).", "result"),
-		ejections:   counters("ejections_total", "Times that an engine or a rank was taken out of service, by reason.", "reason"),
+		registry:       registry,
+		requests:       counters("requests_total", "Attempts by worker and outcome: the status of the response or of an error in its body, error or canceled.", "worker", "status"),
+		decisions:      counters("decisions_total", "Requests by the basis of their routing decision.", "basis"),
+		predicted:      counters("predicted_cached_tokens_total", "Cached tokens predicted for successful requests, by whether the engine reported the actual number.", "reported"),
+		prompt:         counters("prompt_tokens_total", "Prompt tokens of successful requests; estimated where neither a tokenizer nor the engine counted them.").WithLabelValues(),
+		actual:         counters("actual_cached_tokens_total", "Cached tokens that the engines reported.").WithLabelValues(),
+		unpredicted:    counters("unpredicted_cached_tokens_total", "The part of the actual cached tokens for which there was no prediction.").WithLabelValues(),
+		best:           counters("best_cached_tokens_total", "Cached tokens predicted for successful requests on the rank that held the most.").WithLabelValues(),
+		reportedPrompt: counters("reported_prompt_tokens_total", "Prompt tokens of the requests for which the engine reported its cached tokens.").WithLabelValues(),
+		unannounced:    counters("unannounced_cached_tokens_total", "Cached tokens that the engines reported beyond a complete score of the whole prompt.").WithLabelValues(),
+		retries:        counters("retries_total", "Requests sent to another engine after a connection failure or a refusal.").WithLabelValues(),
+		refusals:       counters("refusals_total", "Requests that ended with an error of the proxy or picker instead of an engine's response.", "reason"),
+		responses:      counters("responses_total", "Requests by what their client received: ok, failed (5xx, 429 or a broken response) or rejected (another 4xx).", "result"),
+		ejections:      counters("ejections_total", "Times that an engine or a rank was taken out of service, by reason.", "reason"),
 		routing: f.NewHistogram(prometheus.HistogramOpts{
 			Name:    "routing_seconds",
 			Help:    "Time to parse, tokenize and score a request.",
@@ -139,14 +143,18 @@ func (c fleetCollector) Collect(out chan<- prometheus.Metric) {
 
 func (m *metrics) attempted(a *Attempt) {
 	m.requests.WithLabelValues(a.target.Worker, a.outcome.Label).Inc()
-	if a.outcome.Label == "200" {
-		m.prompt.Add(float64(a.route.request.Prompt.Tokens))
-		m.actual.Add(float64(a.scanner.Cached))
-		if a.predicted.Expected < 0 {
-			m.unpredicted.Add(float64(a.scanner.Cached))
-		} else {
-			m.predicted.WithLabelValues(strconv.FormatBool(a.scanner.HasCached)).Add(float64(a.predicted.Expected))
-		}
+	c := &a.outcome.Counts
+	if c.PromptTokens == 0 {
+		return
+	}
+	m.prompt.Add(float64(c.PromptTokens))
+	m.best.Add(float64(c.BestTokens))
+	m.reportedPrompt.Add(float64(c.ReportedPromptTokens))
+	m.actual.Add(float64(c.ReportedTokens))
+	if a.predicted.Expected < 0 {
+		m.unpredicted.Add(float64(c.ReportedTokens))
+	} else {
+		m.predicted.WithLabelValues(strconv.FormatBool(c.ReportedPromptTokens > 0)).Add(float64(c.PredictedTokens))
 	}
 }
 

@@ -182,7 +182,7 @@ func rowsThatFit(rows []api.EngineReport) int {
 	// Upper bounds of the JSON.
 	const (
 		headBytes   = 64 << 10 // all but the rows
-		rowBytes    = 320      // a row without texts and buckets
+		rowBytes    = 400      // a row without texts and buckets
 		bucketBytes = 7
 	)
 	left := api.MaxReportBody - headBytes

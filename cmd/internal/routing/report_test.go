@@ -82,6 +82,7 @@ func TestReportsCountEachRequestOnce(t *testing.T) {
 		respond(``).End(Broken, net.ErrClosed)
 		want := api.Counts{
 			Requests: 4, Errors: 1, InFlight: 1, PromptTokens: 150, PredictedTokens: 120, ReportedPromptTokens: 100, ReportedTokens: 32, FirstTokens: []uint32{0, 0, 5},
+			BestTokens: 120, ReportedPredictedTokens: 80,
 		}
 		for range 2 {
 			got := in.after(api.ReportInterval)
@@ -176,6 +177,7 @@ func TestOversizedReportKeepsTheRanksThatAreOut(t *testing.T) {
 	const many = 1 << 30
 	counts := api.Counts{
 		Requests: many, Errors: many, InFlight: many, PromptTokens: many, PredictedTokens: many, ReportedPromptTokens: many, ReportedTokens: many, FirstTokens: []uint32{99999},
+		BestTokens: many, ReportedPredictedTokens: many,
 	}
 	for id, n := range map[string]int{"a": 20000, strings.Repeat("<", api.MaxReportID): 500} {
 		rows := make([]api.EngineReport, n)

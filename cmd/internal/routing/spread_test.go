@@ -17,10 +17,8 @@ func TestGenerationsAboutDifferentImagesSpreadEvenly(t *testing.T) {
 	for _, c := range []struct {
 		hashes bool
 		before string
-		most   int
 	}{
-		{true, "", 2}, {true, greeting, 2}, {false, greeting, 2},
-		{false, "", 5}, // other replicas can find it only by its hash, which has a load bound
+		{true, ""}, {true, greeting}, {false, ""}, {false, greeting},
 	} {
 		runChats(t, func(s *chatSite) {
 			s.imageHashes = c.hashes
@@ -40,7 +38,7 @@ func TestGenerationsAboutDifferentImagesSpreadEvenly(t *testing.T) {
 			for _, e := range s.engines {
 				got = append(got, e.Count(request.ChatPath))
 			}
-			if slices.Max(got) > c.most {
+			if slices.Max(got) > 2 {
 				s.Errorf("%+v: the engines got %v", c, got)
 			}
 		})

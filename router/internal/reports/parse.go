@@ -32,7 +32,9 @@ func Parse(body []byte) (*api.RouterReport, error) {
 }
 
 func checkCounts(c *api.Counts) error {
-	if c.Errors > c.Requests || c.PredictedTokens > c.PromptTokens || c.ReportedTokens > c.ReportedPromptTokens {
+	predicted := max(c.PredictedTokens, c.BestTokens)
+	reported := max(c.ReportedTokens, c.ReportedPredictedTokens)
+	if c.Errors > c.Requests || predicted > c.PromptTokens || reported > c.ReportedPromptTokens {
 		return errors.New("errors exceed requests, or cached tokens exceed prompt tokens")
 	}
 	return nil
@@ -103,6 +105,10 @@ func (p parser) clientsField(c *api.Clients, key []byte) (err error) {
 		c.Unscored, err = p.Uint(maxCount)
 	case "routing_micros":
 		c.RoutingMicros, err = p.Uint(maxCount)
+	case "unannounced_hits":
+		c.UnannouncedHits, err = p.Uint(maxCount)
+	case "unannounced_tokens":
+		c.UnannouncedTokens, err = p.Uint(maxCount)
 	case "last_failure":
 		c.LastFailure, err = p.text(api.MaxReportText)
 	case "last_rejection":
@@ -210,6 +216,10 @@ func (p parser) countsField(c *api.Counts, key []byte) (err error) {
 		c.ReportedPromptTokens, err = p.Uint(maxCount)
 	case "reported_cached_tokens":
 		c.ReportedTokens, err = p.Uint(maxCount)
+	case "best_cached_tokens":
+		c.BestTokens, err = p.Uint(maxCount)
+	case "reported_predicted_tokens":
+		c.ReportedPredictedTokens, err = p.Uint(maxCount)
 	case "first_tokens":
 		c.FirstTokens = make([]uint32, 0, api.FirstTokenBuckets)
 		err = p.Array(func() error {

@@ -10,17 +10,20 @@ import (
 // tally is a sum of api.Counts, without the requests in flight.
 type tally struct {
 	requests, errors, prompt, predicted, reportedPrompt, reported uint64
+	best, reportedPredicted                                       uint64
 	firstTokens                                                   [api.FirstTokenBuckets]uint32
 }
 
 func tallyOf(c *api.Counts) tally {
 	t := tally{
-		requests:       c.Requests,
-		errors:         c.Errors,
-		prompt:         c.PromptTokens,
-		predicted:      c.PredictedTokens,
-		reportedPrompt: c.ReportedPromptTokens,
-		reported:       c.ReportedTokens,
+		requests:          c.Requests,
+		errors:            c.Errors,
+		prompt:            c.PromptTokens,
+		predicted:         c.PredictedTokens,
+		reportedPrompt:    c.ReportedPromptTokens,
+		reported:          c.ReportedTokens,
+		best:              c.BestTokens,
+		reportedPredicted: c.ReportedPredictedTokens,
 	}
 	copy(t.firstTokens[:], c.FirstTokens)
 	return t
@@ -33,6 +36,8 @@ func (t *tally) add(x *tally) {
 	t.predicted += x.predicted
 	t.reportedPrompt += x.reportedPrompt
 	t.reported += x.reported
+	t.best += x.best
+	t.reportedPredicted += x.reportedPredicted
 	for i, n := range &x.firstTokens {
 		t.firstTokens[i] += n
 	}
@@ -40,15 +45,17 @@ func (t *tally) add(x *tally) {
 
 func (t *tally) traffic(inFlight uint64) api.Traffic {
 	return api.Traffic{
-		Requests:             t.requests,
-		Errors:               t.errors,
-		InFlight:             inFlight,
-		PromptTokens:         t.prompt,
-		PredictedTokens:      t.predicted,
-		ReportedPromptTokens: t.reportedPrompt,
-		ReportedTokens:       t.reported,
-		FirstTokenP50Ms:      t.firstTokenMs(0.5),
-		FirstTokenP90Ms:      t.firstTokenMs(0.9),
+		Requests:                t.requests,
+		Errors:                  t.errors,
+		InFlight:                inFlight,
+		PromptTokens:            t.prompt,
+		PredictedTokens:         t.predicted,
+		ReportedPromptTokens:    t.reportedPrompt,
+		ReportedTokens:          t.reported,
+		BestTokens:              t.best,
+		ReportedPredictedTokens: t.reportedPredicted,
+		FirstTokenP50Ms:         t.firstTokenMs(0.5),
+		FirstTokenP90Ms:         t.firstTokenMs(0.9),
 	}
 }
 
@@ -105,6 +112,8 @@ func addClients(to *api.Clients, c api.Clients) {
 	to.Routed += c.Routed
 	to.Unscored += c.Unscored
 	to.RoutingMicros += c.RoutingMicros
+	to.UnannouncedHits += c.UnannouncedHits
+	to.UnannouncedTokens += c.UnannouncedTokens
 	to.LastFailure = cmp.Or(c.LastFailure, to.LastFailure)
 	to.LastRejection = cmp.Or(c.LastRejection, to.LastRejection)
 }

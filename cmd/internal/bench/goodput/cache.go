@@ -168,6 +168,19 @@ func (c *cache) release(path []segment, l lease) {
 	}
 }
 
+// writeThrough stores a whole prompt in a tier that runs no requests, and returns the blocks that it could reuse.
+func (c *cache) writeThrough(path []segment) (hit int32) {
+	if len(path) == 0 {
+		return 0
+	}
+	blocks := path[len(path)-1].to
+	l, _ := c.admit(path, blocks) // it is alone
+	hit = l.shared
+	c.store(path, &l, blocks)
+	c.release(path, l)
+	return hit
+}
+
 func (c *cache) use(id int32) {
 	e := &c.entries[id]
 	if e.users == 0 && e.blocks > 0 {

@@ -23,6 +23,7 @@ const lowestDecade, highestDecade = -1, 2
 
 var colors = map[Policy]string{
 	Kvcluster: "#0969da", Exact: "#0a3069", Previous: "#54aeff", LeastRequests: "#57606a", SMG: "#bc7a2b", LLMD: "#8250df", Dynamo: "#2da44e", LMetric: "#cf222e",
+	Affinity: "#bf3989",
 }
 
 // WriteSVG draws the p90 time to first token against load, with one panel for each workload.

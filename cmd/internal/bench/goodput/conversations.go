@@ -12,13 +12,13 @@ const bytesPerToken = 4
 // conversations models one replica's memory in package scoring, with requests in place of digests.
 type conversations struct {
 	requests []request
-	served   map[int]int  // the engine of each request that has had output
+	served   map[int]int  // the engine of each request that has had output; peers share it
 	prefixes map[int]bool // the requests whose block hashes it holds
 	awaited  map[int]int  // the prefix that a request replaces at its first output
 }
 
-func newConversations(requests []request) *conversations {
-	return &conversations{requests, map[int]int{}, map[int]bool{}, map[int]int{}}
+func newConversations(requests []request, served map[int]int) *conversations {
+	return &conversations{requests, served, map[int]bool{}, map[int]int{}}
 }
 
 // recall returns the engine of the latest earlier turn that it has seen, whether it missed later turns,

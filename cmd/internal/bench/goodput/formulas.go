@@ -15,6 +15,7 @@ const (
 	Exact         Policy = "kvcluster-exact" // it tokenizes every request, at no cost
 	Previous      Policy = "kvcluster-0.3"
 	LeastRequests Policy = "least-requests"
+	Affinity      Policy = "session-affinity" // least requests for a first turn; it knows every session and never moves one
 	SMG           Policy = "smg"
 	LLMD          Policy = "llm-d"
 	Dynamo        Policy = "dynamo"
@@ -34,7 +35,8 @@ type formula struct {
 	ties     *rand.Rand
 
 	ranks  []rankView
-	queued []int32 // by request: its uncached tokens until its first token
+	served map[int]int // the engine of each request
+	queued []int32     // by request: its uncached tokens until its first token
 }
 
 // rankView is what a router knows about an engine from its own requests.
@@ -46,6 +48,7 @@ type rankView struct {
 
 func newFormula(s *simulation, p Policy, ties *rand.Rand) *formula {
 	f := &formula{policy: p, requests: s.requests, token: s.fleet[0].Token, ties: ties, queued: make([]int32, len(s.requests))}
+	f.served = map[int]int{}
 	for range s.fleet {
 		f.ranks = append(f.ranks, rankView{users: make([]int32, s.segments+1)})
 	}
@@ -65,6 +68,9 @@ func (f *formula) route(_ time.Duration, id int, scores []score) int {
 			}
 		}
 	}
+	if f.policy == Affinity {
+		best = f.keepSession(id, best)
+	}
 	v := &f.ranks[best]
 	f.queued[id] = int32(r.input) - scores[best].held
 	v.requests, v.queued, v.active = v.requests+1, v.queued+float64(f.queued[id]), v.activeWith(r)
@@ -72,6 +78,19 @@ func (f *formula) route(_ time.Duration, id int, scores []score) int {
 		v.users[s.id]++
 	}
 	return best
+}
+
+// keepSession returns the engine of the request's session, or the given one for a new session.
+func (f *formula) keepSession(id, engine int) int {
+	previous := id - f.requests[id].back
+	if id > 0 && f.requests[id-1].continued {
+		previous = id - 1
+	}
+	if home, ok := f.served[previous]; ok {
+		engine = home
+	}
+	f.served[id] = engine
+	return engine
 }
 
 func (f *formula) firstToken(_ time.Duration, id, engine int) {

@@ -59,10 +59,11 @@ func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas 
 		requests: s.requests, streamed: s.streamed, previous: p == Previous, balancer: balancer,
 		tickets: make([]ticket, len(s.requests)), candidates: make([]policy.Candidate, engines),
 	}
+	served := map[int]int{}
 	for i := range n {
 		r.all = append(r.all, replica{loads: make([]policy.Load, engines), peers: make([]policy.Work, engines), recent: make([]float64, engines)})
 		if p == Kvcluster {
-			r.all[i].memory = newConversations(s.requests)
+			r.all[i].memory = newConversations(s.requests, served)
 		}
 	}
 	return r
@@ -116,6 +117,7 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 			c.Junction = s.held
 		}
 	}
+	policy.AssumePrevious(p, r.candidates)
 	engine, start := 0, at.Discount(now, p, r.candidates)
 	if r.previous {
 		engine = at.choosePrevious(p.Tokens, r.candidates, start)

@@ -14,6 +14,8 @@ const (
 	indexDelay = 50 * time.Millisecond
 	// warmupDivisor makes the first fifth of the requests warm the caches without being counted.
 	warmupDivisor = 5
+	// hostSaving is the share of its tokens whose prefill a hit in host memory saves. The rest pays for loading it.
+	hostSaving = 0.8
 )
 
 // Targets says when a request is timely. Both limits refer to the fleet's first engine when idle.
@@ -58,11 +60,12 @@ func (o outcome) firstToken(percentile int) float64 {
 // simulation plays a script on a fleet behind a router, in virtual time.
 type simulation struct {
 	*script
-	fleet    []enginemodel.Hardware
-	targets  Targets
-	streamed share
-	hybrid   bool
-	router   router
+	fleet      []enginemodel.Hardware
+	targets    Targets
+	streamed   share
+	hybrid     bool
+	hostTokens int // see Workload.HostTokens
+	router     router
 
 	engines  []*engine
 	flights  []flight
@@ -79,6 +82,7 @@ type engine struct {
 	*enginemodel.Engine
 	s     *simulation
 	cache cache
+	host  *cache // that no score shows; may be nil
 }
 
 // run starts load sessions a second. It stops early once more than giveUp of the requests are late.
@@ -86,6 +90,9 @@ func (s *simulation) run(load, giveUp float64) outcome {
 	s.flights = make([]flight, len(s.requests))
 	for _, h := range s.fleet {
 		e := &engine{s: s, cache: newCache(s.segments, h.KVTokens, s.hybrid)}
+		if s.hostTokens > 0 {
+			e.host = new(newCache(s.segments, s.hostTokens, s.hybrid))
+		}
 		e.Engine = enginemodel.New(h, e)
 		s.engines = append(s.engines, e)
 	}
@@ -155,11 +162,15 @@ func (e *engine) Admit(id int) (cached int, ok bool) {
 	f, r := &e.s.flights[id], &e.s.requests[id]
 	f.lease, ok = e.cache.admit(r.path, int32((r.input+r.output)/blockTokens+1))
 	cached = int(f.lease.shared) * blockTokens
+	loaded := 0
+	if ok && e.host != nil {
+		loaded = max(int(e.host.writeThrough(r.path))*blockTokens-cached, 0)
+	}
 	if ok && f.counted {
 		e.s.outcome.prompt += r.input
-		e.s.outcome.cached += cached
+		e.s.outcome.cached += cached + loaded
 	}
-	return cached, ok
+	return cached + int(hostSaving*float64(loaded)), ok
 }
 
 func (e *engine) Scheduled(id, tokens int) {

@@ -56,6 +56,8 @@ type Workload struct {
 	Streamed  float64 // the share of the requests whose first tokens a router sees
 	Hybrid    bool    // the engines can resume only at checkpoints
 	Generated bool    // it stands in for a public trace that was not found
+	// HostTokens is the size of each engine's cache in host memory, for which it publishes no events.
+	HostTokens int
 
 	guess float64 // where the search for the goodput begins
 	draw  func(*rand.Rand) []request
@@ -96,8 +98,12 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 	if name == "not-streamed" {
 		w.Streamed = 0
 	}
+	if name == "silent-chat" || name == "silent-coding" {
+		sparse.KVTokens = dense.KVTokens
+		w.HostTokens = 10 * sparse.KVTokens
+	}
 	switch name {
-	case "conversation", "not-streamed":
+	case "conversation", "not-streamed", "silent-chat":
 		w.Fleet, w.guess = fleet(16, sparse), 24
 		err = w.readTrace(filepath.Join(dir, "conversation_trace.jsonl"), trace.DefaultGenerate(count(traceRequests)))
 	case "two-speeds":
@@ -121,7 +127,7 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 		w.Fleet, w.guess, w.draw = fleet(8, slots(12)), 5, groups{count(2000), 40, 4200, 200, 1000, 0}.draw
 	case "one-small":
 		w.Fleet, w.guess, w.draw = append(fleet(7, slots(32)), slots(8)), 10, groups{count(2000), 40, 4200, 200, 1000, 0}.draw
-	case "coding":
+	case "coding", "silent-coding":
 		w.Fleet, w.guess = fleet(8, sparse), 0.32
 		err = w.readCoding(filepath.Join(dir, "coding_sessions.jsonl"), count(400*codingTurns)/codingTurns)
 	default:

@@ -34,7 +34,7 @@ func rate(prev, now *Snapshot, get func(*Snapshot) uint64) float64 {
 // Line writes one plain line, for logs and pipes.
 func Line(w io.Writer, prev, now *Snapshot) error {
 	_, err := fmt.Fprintf(w, "%s nodes=%d/%d streams=%d/%d events/s=%s held=%s lag=%s gaps=%d orphans=%d degraded=%d memory=%s%s\n",
-		now.At.Format(time.TimeOnly), now.alive(), len(now.Nodes), now.Streams["active"], len(now.Workers), Count(rate(prev, now, (*Snapshot).events)),
+		now.At.Format(time.TimeOnly), now.alive(), len(now.Nodes), now.Streams["active"], len(now.Workers), Count(totalRates(prev, now).events),
 		Count(float64(now.held())), lag(now.Lag), now.Gaps, now.Orphans, now.Degraded, Size(now.Reserved), now.sharding()+now.matchField()+now.routingFields())
 	return err
 }
@@ -49,8 +49,6 @@ func (s *Snapshot) sharding() string {
 	}
 	return text
 }
-
-func (s *Snapshot) events() uint64 { return s.Events }
 
 // busy returns a lane's total busy time in milliseconds.
 func (s *Snapshot) busy(lane int) uint64 {
@@ -163,7 +161,7 @@ func totalLines(w io.Writer, prev, now *Snapshot) {
 	if slices.ContainsFunc(now.Workers, func(w Worker) bool { return w.State == unknown }) {
 		held = "at least " + held
 	}
-	fmt.Fprintf(w, "  held      %s blocks   events %s/s   lag %s\n", held, Count(rate(prev, now, (*Snapshot).events)), lag(now.Lag))
+	fmt.Fprintf(w, "  held      %s blocks   events %s/s   lag %s\n", held, Count(totalRates(prev, now).events), lag(now.Lag))
 	if m := now.Matches; m != nil {
 		fmt.Fprintf(w, "  matched   %s of queried blocks   last %d s: queries %s\n", percent(m.MatchedBlocks, m.QueriedBlocks), m.WindowSeconds, Count(float64(m.Queries)))
 	}
@@ -195,7 +193,7 @@ func detailLines(w io.Writer, prev, now *Snapshot) {
 		fmt.Fprintf(w, "  raft      map index %d   log lag %d   changes %d   protocol %d\n", c.MapIndex, c.LogLag, c.Changes, protocol)
 		fmt.Fprintf(w, "  sharding  striped partitions %d   owners per query %.1f   %s\n", c.Striped, c.OwnersPerQuery, balanceText(c))
 	}
-	batches := rate(prev, now, func(s *Snapshot) uint64 { return s.Batches })
+	batches := totalRates(prev, now).batches
 	fmt.Fprintf(w, "  ingest    batches %s/s   degraded %d   gaps %d   orphans %d\n", Count(batches), now.Degraded, now.Gaps, now.Orphans)
 	fmt.Fprintf(w, "  tiers     device %s   host %s   disk %s   external %s\n",
 		Count(float64(now.Held[0])), Count(float64(now.Held[1])), Count(float64(now.Held[2])), Count(float64(now.Held[3])))
@@ -219,12 +217,7 @@ func workerTable(w io.Writer, prev, now *Snapshot, top int) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "  WORKER\tRANK\tSTREAM\tHELD\t\tEVENTS/S\tLAG\t")
 	most := max(1, now.Workers[0].Held)
-	before := map[string]Worker{}
-	if prev != nil {
-		for _, o := range prev.Workers {
-			before[o.Instance+"/"+o.Rank] = o
-		}
-	}
+	byStream := streamRates(prev, now)
 	workers := slices.Clone(now.Workers)
 	slices.SortStableFunc(workers, func(a, b Worker) int { return trueFirst(a.State != "active", b.State != "active") })
 	for i, o := range workers {
@@ -236,10 +229,7 @@ func workerTable(w io.Writer, prev, now *Snapshot, top int) error {
 			fmt.Fprintf(t, "  %s\t%s\t%s\t-\t\t-\t-\t%s\n", o.Instance, o.Rank, o.State, o.Remark)
 			continue
 		}
-		perSecond := 0.0
-		if b, ok := before[o.Instance+"/"+o.Rank]; ok && o.Events >= b.Events {
-			perSecond = float64(o.Events-b.Events) / now.At.Sub(prev.At).Seconds()
-		}
+		perSecond := byStream[o.key()].events
 		fmt.Fprintf(t, "  %s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", o.Instance, o.Rank, o.State, Count(float64(o.Held)), bar(float64(o.Held)/float64(most), 16), Count(perSecond), lag(o.Lag), o.Remark)
 	}
 	return t.Flush()

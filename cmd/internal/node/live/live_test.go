@@ -11,9 +11,9 @@ import (
 
 func snapshots() (prev, now *Snapshot) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	prev = &Snapshot{At: at, Ready: true, Events: 1000, Lanes: []api.Lane{{Busy: 60_000}}, Workers: []Worker{{Instance: "7", Rank: "0", Events: 1000}}}
+	prev = &Snapshot{At: at, Ready: true, Lanes: []api.Lane{{Busy: 60_000}}, Workers: []Worker{{Instance: "7", Rank: "0", Events: 1000}}}
 	now = &Snapshot{
-		At: at.Add(2 * time.Second), Ready: true, Cluster: &api.Cluster{Leader: "n1", MapIndex: 9, LeaseHeld: true, Balance: 1.25, Unready: 3}, Nodes: []api.Member{{Name: "n1", Role: "leader", Alive: true, Phase: "active", Partitions: 7, Ready: 6}, {Name: "n2", Role: "voter"}}, Events: 5000, Streams: map[string]int{"active": 1}, Held: [4]uint64{1_500_000, 20, 0, 0},
+		At: at.Add(2 * time.Second), Ready: true, Cluster: &api.Cluster{Leader: "n1", MapIndex: 9, LeaseHeld: true, Balance: 1.25, Unready: 3}, Nodes: []api.Member{{Name: "n1", Role: "leader", Alive: true, Phase: "active", Partitions: 7, Ready: 6}, {Name: "n2", Role: "voter"}}, Streams: map[string]int{"active": 1}, Held: [4]uint64{1_500_000, 20, 0, 0},
 		Distinct: 900_000, Reserved: 64 << 20, Lanes: []api.Lane{{Queued: 3, Busy: 61_000}}, Lag: 1500 * time.Microsecond,
 		Workers: []Worker{{Instance: "7", Rank: "0", State: "active", Held: 1_500_020, Events: 5000, Lag: 1500 * time.Microsecond, Remark: "look at me"}},
 	}
@@ -57,8 +57,26 @@ func TestTable(t *testing.T) {
 // A counter that fell because the node restarted does not yield a negative rate.
 func TestRateAfterRestart(t *testing.T) {
 	prev, now := snapshots()
-	if r := rate(now, &Snapshot{At: now.At.Add(time.Second), Events: prev.Events}, (*Snapshot).events); r != 0 {
+	if r := rate(now, &Snapshot{At: now.At.Add(time.Second), Lanes: prev.Lanes}, func(s *Snapshot) uint64 { return s.busy(0) }); r != 0 {
 		t.Errorf("rate %v", r)
+	}
+}
+
+func TestEventRateWhileStreamsMove(t *testing.T) {
+	prev := &Snapshot{Workers: []Worker{
+		{Instance: "stays", Events: 9000},
+		{Instance: "moves", Node: "n1", Events: 9000},
+		{Instance: "leaves", Events: 90_000},
+		{Instance: "was not reported", State: unknown},
+	}}
+	now := &Snapshot{At: prev.At.Add(time.Second), Workers: []Worker{
+		{Instance: "stays", Events: 9100},
+		{Instance: "moves", Node: "n2", Events: 60},
+		{Instance: "was not reported", Events: 9000},
+	}}
+	var line strings.Builder
+	if err := Line(&line, prev, now); err != nil || !strings.Contains(line.String(), "events/s=160 ") {
+		t.Errorf("%s, error %v", &line, err)
 	}
 }
 

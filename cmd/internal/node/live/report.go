@@ -36,7 +36,7 @@ type Report struct {
 func (s *Snapshot) Report(prev *Snapshot) Report {
 	return Report{
 		Time: s.At, Node: s.Node, Ready: s.Ready, Problems: s.problems(), Frail: s.Frail, Members: len(s.Nodes), Alive: s.alive(), Streams: s.Streams,
-		Events: rate(prev, s, (*Snapshot).events), Batches: rate(prev, s, func(s *Snapshot) uint64 { return s.Batches }),
+		Events: totalRates(prev, s).events, Batches: totalRates(prev, s).batches,
 		Held: s.held(), Lag: s.Lag.Seconds(), Gaps: s.Gaps, Orphans: s.Orphans, Degraded: s.Degraded, IndexSize: s.Reserved, Process: s.Process, Cluster: s.Cluster,
 		Routing: s.Routing, Matches: s.Matches, Deployments: s.Deployments,
 	}

@@ -66,8 +66,12 @@ func routingLines(w io.Writer, r *api.Routing) {
 	t := r.Total
 	fmt.Fprintf(w, "  routing   last %d s: requests %s   errors %s   load %d   ranks out %d of %d\n",
 		r.WindowSeconds, Count(float64(t.Requests)), Count(float64(t.Errors)), t.InFlight, r.RanksOut, r.Ranks)
-	fmt.Fprintf(w, "  hit rate  predicted %s   reported %s   TTFT %s   p90 %s\n",
-		predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms), milliseconds(t.FirstTokenP90Ms))
+	fmt.Fprintf(w, "  hit rate  best %s   predicted %s   reported %s   TTFT %s   p90 %s\n",
+		best(t), predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms), milliseconds(t.FirstTokenP90Ms))
+	if t.ReportedPredictedTokens > 0 && 10*t.ReportedPromptTokens < 9*t.PromptTokens {
+		fmt.Fprintf(w, "            engines report %s of the traffic, for which %s was predicted\n",
+			percent(t.ReportedPromptTokens, t.PromptTokens), percent(t.ReportedPredictedTokens, t.ReportedPromptTokens))
+	}
 	var failed, rejected, routed, unscored, micros float64
 	for _, x := range r.Routers {
 		c := x.Clients
@@ -179,6 +183,13 @@ func queryCells(r api.Router) string {
 
 func trafficCells(t api.Traffic) string {
 	return fmt.Sprintf("%s\t%s\t%d\t%s\t%s\t%s", Count(float64(t.Requests)), Count(float64(t.Errors)), t.InFlight, predicted(t), reported(t), milliseconds(t.FirstTokenP50Ms))
+}
+
+func best(t api.Traffic) string {
+	if t.BestTokens < t.PredictedTokens { // an older router or node leaves it out
+		return "-"
+	}
+	return percent(t.BestTokens, t.PromptTokens)
 }
 
 func predicted(t api.Traffic) string { return percent(t.PredictedTokens, t.PromptTokens) }

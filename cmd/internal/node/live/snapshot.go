@@ -30,9 +30,7 @@ type Snapshot struct {
 	Reserved uint64       // bytes of this node's index and translators
 	Process  *api.Process // nil if the node does not report it
 	Lanes    []api.Lane
-	Events   uint64 // total over the current streams, like Batches, Gaps and Orphans
-	Batches  uint64
-	Gaps     uint64
+	Gaps     uint64 // total over the current streams, like Orphans
 	Orphans  uint64
 	Lag      time.Duration // largest among the streams
 	Workers  []Worker      // by held blocks, most first
@@ -51,7 +49,8 @@ var Tiers = [4]string{"device", "host_pinned", "disk", "external"}
 type Worker struct {
 	Instance, Rank, State string
 	Held                  uint64
-	Events                uint64
+	Node                  string // that ingests it
+	Events, Batches       uint64 // since it came to that node
 	Lag                   time.Duration
 	Remark                string
 }
@@ -93,6 +92,8 @@ func Take(ctx context.Context, c *client.Client) (*Snapshot, error) {
 		for rank, l := range w.Listeners {
 			stats := l.Stats()
 			o := Worker{Instance: client.Printable(string(w.Instance)), Rank: rank, State: StreamState(l), Events: stats.Events, Lag: time.Duration(stats.LagUs) * time.Microsecond}
+			o.Node = l.Reader
+			o.Batches = stats.Batches
 			if remarks := Remarks(l); len(remarks) > 0 {
 				o.Remark = client.Printable(remarks[0])
 			}
@@ -102,8 +103,6 @@ func Take(ctx context.Context, c *client.Client) (*Snapshot, error) {
 					s.Held[i] += stats.Held[t]
 				}
 			}
-			s.Events += stats.Events
-			s.Batches += stats.Batches
 			s.Gaps += stats.Gaps
 			s.Orphans += stats.Orphans
 			s.Lag = max(s.Lag, o.Lag)

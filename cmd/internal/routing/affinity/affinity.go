@@ -27,6 +27,7 @@ func RankID(worker string, rank uint32) uint64 { return xxh3.HashStringSeed(work
 type Choice struct {
 	Key   uint64
 	Known uint64 // the RankID of the only home, in place of Key; 0 = none
+	Even  bool   // lowers the bound to the mean, for a new conversation whose rank will be remembered
 
 	homes             [homes]home // by falling weight
 	offered, requests int
@@ -62,8 +63,12 @@ func weight(key, id uint64) uint64 {
 
 // Best returns the index of the first home within the load bound.
 func (c *Choice) Best() (index int, ok bool) {
+	bound := float64(c.requests) / float64(c.offered)
+	if !c.Even {
+		bound = loadFactor*bound + loadSlack
+	}
 	for _, h := range c.homes {
-		if h.weight != 0 && float64(h.requests) <= loadFactor*float64(c.requests)/float64(c.offered)+loadSlack {
+		if h.weight != 0 && float64(h.requests) <= bound {
 			return h.index, true
 		}
 	}

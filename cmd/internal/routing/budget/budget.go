@@ -25,6 +25,8 @@ const (
 	openingsDivisor = 8
 	// bodyWait is how long a request waits for memory.
 	bodyWait = 10 * time.Second
+	// undeclaredWait is longer, because bodies without a length must leave room for MaxBody, and pass more slowly.
+	undeclaredWait = 30 * time.Second
 )
 
 var (
@@ -121,6 +123,9 @@ func (m *Memory) newBody(length int) *Body {
 
 // Append adds a chunk, and may wait for memory.
 func (b *Body) Append(ctx context.Context, chunk []byte) *apierror.Error {
+	if b.opening != nil {
+		return b.append(ctx, chunk, undeclaredWait)
+	}
 	return b.append(ctx, chunk, bodyWait)
 }
 

@@ -78,3 +78,11 @@ func (s Scores) Of(t *scheduler.Target) api.Tiers {
 	}
 	return s.runs[i].Tiers
 }
+
+// Best returns the longest prefix that any rank holds, in any tier.
+func (s Scores) Best() (tokens int) {
+	for _, run := range s.runs {
+		tokens = max(tokens, int(run.Disk))
+	}
+	return tokens
+}

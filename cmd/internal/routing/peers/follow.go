@@ -105,7 +105,7 @@ func (s *Set) warner(ctx context.Context) func(peer string, err error) {
 		failed := err != nil && !errors.Is(err, errKnown) && ctx.Err() == nil
 		if failed && time.Since(last) > warnInterval {
 			last = time.Now()
-			s.log.Warn("cannot follow a peer; routing without its load; --load-peers must name each replica's --metrics-listen",
+			s.log.Warn("cannot follow a peer; routing without its load; --load-peers must name the --metrics-listen address of each proxy or picker",
 				"peer", peer, "error", err)
 		}
 	}
@@ -150,9 +150,16 @@ func (s *Set) read(stream io.Reader, alive func()) error {
 	counted := map[Rank]policy.Work{}
 	defer s.leave(peer, counted)
 	for {
-		var u update
+		var u struct {
+			update
+			turnLine
+		}
 		if err := next(&u); err != nil {
 			return err
+		}
+		if u.Turn != nil {
+			s.OnTurn(*u.Turn)
+			continue
 		}
 		if min(u.Requests, u.Tokens, u.Queued, u.Context) < 0 || len(counted) > maxRanks {
 			return fmt.Errorf("negative work, or more than %d busy ranks", maxRanks)
@@ -173,7 +180,7 @@ func (s *Set) join(peer hello) error {
 	defer s.mu.Unlock()
 	switch {
 	case peer.Replica == "" || peer.Group != s.self.Group:
-		return fmt.Errorf("not a replica of routing group %q", s.self.Group)
+		return fmt.Errorf("not a proxy or picker of routing group %q", s.self.Group)
 	case peer == s.self || s.followed[peer.Replica]:
 		return errKnown
 	}

@@ -7,9 +7,11 @@
 //
 //	{"replica":"ID","group":"default"}
 //	{"worker":"a","rank":0,"requests":2,"tokens":9000,"queued":8000,"context":12000}   a rank's new totals
+//	{"turn":{"key":7,"rank":9,"tokens":4000}}                                          a conversation's rank
 //	{}                                                                                 heartbeat
 //
 // Requests never wait for a peer. A peer's work counts only while its stream is alive.
+// Versions up to 0.9 read a turn as a heartbeat.
 package peers
 
 import (
@@ -35,6 +37,8 @@ const (
 	batchDelay = time.Millisecond
 	// maxPeers bounds the streams in each direction.
 	maxPeers = 64
+	// maxPendingTurns bounds the turns that wait for a slow reader, which misses further ones.
+	maxPendingTurns = 4096
 )
 
 // Rank identifies an engine rank.
@@ -53,8 +57,22 @@ type update struct {
 	policy.Work
 }
 
+// Turn says which rank has served a request of a conversation.
+type Turn struct {
+	Key    uint64 `json:"key"`    // by which the next turn finds it
+	Rank   uint64 `json:"rank"`   // affinity.RankID
+	Tokens uint32 `json:"tokens"` // of its prompt; 0 = unknown
+}
+
+type turnLine struct {
+	Turn *Turn `json:"turn"`
+}
+
 // Set is one replica's view of itself and its peers. It is safe for concurrent use.
 type Set struct {
+	// OnTurn receives the turns that the peers announce. Set it before Follow.
+	OnTurn func(Turn)
+
 	self hello
 	log  *slog.Logger
 
@@ -69,12 +87,21 @@ type Set struct {
 // subscriber holds what a stream has yet to send. A slow reader gets only the latest totals.
 type subscriber struct {
 	pending map[Rank]policy.Work
+	turns   []Turn
 	wake    chan struct{}
+}
+
+func (sub *subscriber) notify() {
+	select {
+	case sub.wake <- struct{}{}:
+	default:
+	}
 }
 
 // New returns the set of a replica that routes for a group.
 func New(group string, log *slog.Logger) *Set {
 	return &Set{
+		OnTurn:      func(Turn) {},
 		self:        hello{rand.Text(), group},
 		log:         log,
 		own:         map[Rank]policy.Work{},
@@ -103,9 +130,18 @@ func (s *Set) Publish(rank Rank, work policy.Work) {
 	store(s.own, rank, work)
 	for sub := range s.subscribers {
 		sub.pending[rank] = work
-		select {
-		case sub.wake <- struct{}{}:
-		default:
+		sub.notify()
+	}
+}
+
+// Announce tells the present peers about a turn. It does no I/O.
+func (s *Set) Announce(turn Turn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for sub := range s.subscribers {
+		if len(sub.turns) < maxPendingTurns {
+			sub.turns = append(sub.turns, turn)
+			sub.notify()
 		}
 	}
 }
@@ -142,7 +178,7 @@ func (s *Set) Count() int {
 func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	sub := s.subscribe()
 	if sub == nil {
-		http.Error(w, "too many peers follow this replica", http.StatusServiceUnavailable)
+		http.Error(w, "too many peers follow this router", http.StatusServiceUnavailable)
 		return
 	}
 	defer s.unsubscribe(sub)
@@ -152,7 +188,11 @@ func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	beat := time.NewTicker(heartbeat)
 	defer beat.Stop()
 	for lines := []any{s.self}; ; {
-		for rank, work := range s.take(sub) {
+		totals, turns := s.take(sub)
+		for i := range turns {
+			lines = append(lines, turnLine{&turns[i]})
+		}
+		for rank, work := range totals {
 			lines = append(lines, update{rank, work})
 		}
 		_ = flow.SetWriteDeadline(time.Now().Add(silenceTimeout)) // supported by every net/http connection
@@ -194,10 +234,12 @@ func (s *Set) unsubscribe(sub *subscriber) {
 	delete(s.subscribers, sub)
 }
 
-func (s *Set) take(sub *subscriber) map[Rank]policy.Work {
+func (s *Set) take(sub *subscriber) (map[Rank]policy.Work, []Turn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pending := sub.pending
 	sub.pending = map[Rank]policy.Work{}
-	return pending
+	turns := sub.turns
+	sub.turns = nil
+	return pending, turns
 }

@@ -5,6 +5,7 @@ import "time"
 // Booking is a request in flight. End it with exactly one call of Complete, Finish or Refund.
 type Booking struct {
 	Index      int  // of the chosen candidate
+	Credited   int  // leading tokens that recent requests have brought to the rank, if the index lacks some
 	Unscored   bool // as in Prompt; the caller may set it for the chosen rank
 	Buffered   bool // set before FirstToken if that came late, so that only the whole duration is measured
 	hitUnknown bool // like Unscored, but found by the policy
@@ -38,8 +39,8 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 		ahead:    max(k.prefillEnd-now.Seconds(), 0) / token,
 		credited: l.credits.grant(k, p.strides[min(int(c.indexed)/Stride, len(p.strides)):]),
 	}
-	if c.indexed > 0 && p.Home == 0 { // with a Home, the score may be assumed
-		k.reported = true
+	if c.Awaited > 0 {
+		b.Credited = int(c.indexed + c.Awaited)
 	}
 	b.hitUnknown = c.hitUnknown()
 	if p.Streamed {

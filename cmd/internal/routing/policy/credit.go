@@ -45,16 +45,15 @@ func (c *credits) apply(p *Prompt, candidates []Candidate) (longest int) {
 	}
 	for i := range candidates {
 		c := &candidates[i]
-		c.indexed = int32(c.Cached)
+		c.indexed = int32(c.Cached) - c.assumed
 		c.Awaited = 0
 		longest = max(longest, c.Cached, int(c.Junction))
 		if c.Junction > 0 {
 			c.Load.hybrid = true
-			c.Load.reported = true
 		}
 		if marked != nil { // otherwise a cache miss for each candidate is spared
 			c.Awaited = max(c.Load.credited-c.indexed, 0)
-			c.Cached += int(c.Awaited)
+			c.Cached = max(c.Cached, int(c.Load.credited))
 		}
 	}
 	for _, load := range marked {

@@ -8,37 +8,12 @@ package policy
 // there saves. Goodput rises with it, but a hit now must be worth more, even one in host memory.
 const junctionShare = 0.75
 
-// Turn is the previous request of a conversation or session.
-type Turn struct {
-	Rank   uint64 // the Candidate.ID that served it; 0 = none
-	Tokens int    // an estimate of those that both requests begin with
-}
-
 // junctionWork returns the prefill that the candidate's new checkpoint would save a later request.
 func (c *Candidate) junctionWork() float64 { return prefillWork(c.Cached, int(c.Junction)) }
-
-// assumeJunction keeps a conversation on its rank where a low score proves nothing: if the index
-// reports no junctions, or has never reported a block of that rank.
-func assumeJunction(p *Prompt, candidates []Candidate) {
-	if p.Previous.Rank == 0 {
-		return
-	}
-	for i := range candidates {
-		c := &candidates[i]
-		if c.ID != p.Previous.Rank {
-			continue
-		}
-		if p.NoJunctions || c.indexed == 0 && !c.Load.reported {
-			c.Junction = int32(min(p.Previous.Tokens, p.Tokens))
-		}
-		return
-	}
-}
 
 // hitUnknown reports whether the candidate may reuse more or less than its score and its credit.
 // A hybrid engine need not have a checkpoint where a credit ends.
 func (c *Candidate) hitUnknown() bool {
 	awaitsCheckpoint := c.Load.hybrid && c.Awaited > 0
-	junctionAssumed := !c.Load.reported && c.Junction > 0
-	return awaitsCheckpoint || junctionAssumed
+	return awaitsCheckpoint || c.assumed > Stride
 }

@@ -115,26 +115,6 @@ func TestPopularPrefixDoesNotScatterOverALargeFleet(t *testing.T) {
 	}
 }
 
-func TestPreviousTurnCountsOnlyWhereALowScoreProvesNothing(t *testing.T) {
-	for _, c := range []struct {
-		name                         string
-		reported, noJunctions, stays bool
-	}{
-		{name: "evicted", reported: true},
-		{name: "an older index", reported: true, noJunctions: true, stays: true},
-		{name: "a rank without any score", stays: true},
-	} {
-		f := newFleet(2)
-		f.loads[1].reported = c.reported
-		f.loads[1].recent = 5000
-		p := &Prompt{Tokens: 4100, Previous: Turn{Rank: 2, Tokens: 4000}, NoJunctions: c.noJunctions}
-		b := f.Book(0, p, []Candidate{{Load: &f.loads[0], ID: 1}, {Load: &f.loads[1], ID: 2}})
-		if (b.Index == 1) != c.stays || b.share.Tokens != p.Tokens || b.workKnown() != c.reported {
-			t.Errorf("%s: %+v", c.name, b)
-		}
-	}
-}
-
 func TestJunctionsAndTheirCreditsTeachNoWrongSpeed(t *testing.T) {
 	f := newFleet(1)
 	document := f.extend(nil, 8192)

@@ -41,8 +41,7 @@ type Load struct {
 	credited                    int32   // scratch of credits.apply; 0 outside it
 	slots                       slots
 
-	reported bool // the index has reported a junction, or a score for a request that the rank got
-	hybrid   bool // it has reported a junction
+	hybrid bool // the index has reported a junction
 
 	waiting int     // streams of this router without a first token
 	due     float64 // when the next of those tokens is overdue, in seconds

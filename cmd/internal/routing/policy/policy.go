@@ -17,8 +17,9 @@
 // Speeds (speed.go), slots (slots.go) and the output length are learned from responses.
 //
 // A candidate is not charged for tokens that the index reports, for tokens of requests that
-// were just routed to it (credit.go), or for a popular prefix that too few candidates hold
-// (popularity.go). A request without scores goes to its conversation's Home, if it has one.
+// were just routed to it (credit.go), for the previous turn of a conversation that it served
+// (previous.go), or for a popular prefix that too few candidates hold (popularity.go).
+// A request without scores goes to its conversation's Home, if it has one.
 package policy
 
 import (
@@ -60,6 +61,7 @@ type Candidate struct {
 	// Junction is its full-attention prefix, if that is longer than the one that it can reuse; otherwise 0.
 	Junction int32
 
+	assumed int32 // what AssumePrevious added to Cached
 	indexed int32 // Cached as the caller gave it
 }
 
@@ -150,7 +152,7 @@ func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
 	if p.Conversation == 0 && p.Home == 0 {
 		return 0, false
 	}
-	choice := affinity.Choice{Key: p.Conversation, Known: p.Home}
+	choice := affinity.Choice{Key: p.Conversation, Known: p.Home, Even: p.Even}
 	for i := range candidates {
 		choice.Offer(i, candidates[i].ID, int(candidates[i].Load.requests))
 	}
@@ -170,7 +172,7 @@ func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Book
 }
 
 // Discount is the first step of Book. It raises each candidate's Cached by its credits and by
-// popular prefixes, and its Junction by the previous turn. It returns the start for Cheapest.
+// popular prefixes. It returns the start for Cheapest.
 func (l *Ledger) Discount(now time.Duration, p *Prompt, candidates []Candidate) (start uint64) {
 	// Steps of the golden ratio reach every candidate evenly, even if several models take turns.
 	l.turn += 0x9e3779b9
@@ -178,6 +180,5 @@ func (l *Ledger) Discount(now time.Duration, p *Prompt, candidates []Candidate) 
 	l.credits.expire(now)
 	longest := l.credits.apply(p, candidates)
 	l.popularity.apply(p, candidates)
-	assumeJunction(p, candidates)
 	return p.hashBeyond(longest)
 }

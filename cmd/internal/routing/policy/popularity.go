@@ -44,7 +44,7 @@ func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 	t.clock++
 	depth, fork := t.countUses(p, float64(recentWindow*len(candidates)))
 	if depth > 0 {
-		h := holdersOf(depth*Stride, candidates)
+		h := holdersOf(p, depth*Stride, candidates)
 		if branches(p, depth, fork, h.busy) {
 			fork.branches = min(fork.branches+1, minBranches)
 			t.prefixes.Put(p.strides[depth-1], fork)
@@ -90,6 +90,7 @@ func (t *popularity) countUses(p *Prompt, window float64) (depth int, fork prefi
 
 // holders describes the candidates that have the blocks of a prefix.
 type holders struct {
+	prompt  *Prompt
 	tokens  int  // of the prefix
 	ready   int  // those that can reuse it
 	pending int  // those that lack only its checkpoint
@@ -97,11 +98,10 @@ type holders struct {
 	busy    bool // each ready one has a request in flight
 }
 
-// covers allows for the index, which scores whole blocks and never the prompt's last token.
-func (h *holders) covers(score int) bool { return score > h.tokens-Stride }
+func (h *holders) covers(score int) bool { return h.prompt.covers(score, h.tokens) }
 
-func holdersOf(tokens int, candidates []Candidate) holders {
-	h := holders{tokens: tokens, least: tokens + Stride, busy: true}
+func holdersOf(p *Prompt, tokens int, candidates []Candidate) holders {
+	h := holders{prompt: p, tokens: tokens, least: tokens + Stride, busy: true}
 	for i := range candidates {
 		switch c := &candidates[i]; {
 		case h.covers(c.Cached):

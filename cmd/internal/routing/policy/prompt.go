@@ -19,10 +19,12 @@ type Prompt struct {
 	Conversation uint64
 	// Home is the Candidate.ID that is known to have served its conversation; 0 = none.
 	Home uint64
-	// Previous is the turn before a request with scores.
+	// Even is affinity.Choice.Even.
+	Even bool
+	// Previous is the turn before it.
 	Previous Turn
-	// NoJunctions says that the index cannot report any Candidate.Junction.
-	NoJunctions bool
+	// BlockSize is the step of the index's scores, in tokens; 0 = at most Stride.
+	BlockSize int
 	// Unscored says that its cached tokens are unknown, so its prefill shows nothing about speed.
 	Unscored bool
 	// MaxOutput is the request's limit on output tokens; 0 = none.
@@ -48,6 +50,15 @@ func NewPrompt(tokens []uint32, namespace uint64) *Prompt {
 // hashes the n tokens after the first depth strides, and returns 0 unless n is positive.
 func NewHashedPrompt(tokens int, strides []uint64, hashAfter func(depth, n int) uint64) *Prompt {
 	return &Prompt{Tokens: tokens, strides: strides, hashAfter: hashAfter}
+}
+
+// Prefixes returns a hash for each multiple of Stride tokens. All routers compute the same ones.
+func (p *Prompt) Prefixes() []uint64 { return p.strides }
+
+// covers reports whether a score stands for a prefix of some tokens. The index scores whole blocks,
+// and never the prompt's last token.
+func (p *Prompt) covers(score, tokens int) bool {
+	return score > max(tokens-max(Stride, p.BlockSize), 0)
 }
 
 // hashBeyond breaks ties by the first tokens that no candidate holds. Replicas then agree on

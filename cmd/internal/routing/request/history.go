@@ -43,6 +43,7 @@ type Mark struct {
 type History struct {
 	Marks          []Mark // none unless it is a chat, Messages or Responses request
 	Template       uint64 // a digest of the scope, the API and the options of the chat template
+	ReplyEnd       int    // Mark.Bytes of the model's last message
 	Media          bool   // it has an image, a video, audio or a file
 	OpensWithMedia bool   // before the model's first reply
 }
@@ -139,6 +140,9 @@ func (w *historyWriter) message(_, from string) (rest string) {
 	}
 	if reply && w.awaitsReply {
 		w.mark.Replies++
+	}
+	if reply {
+		w.ReplyEnd = w.mark.Bytes
 	}
 	w.awaitsReply = !reply && (w.awaitsReply || role != "system")
 	w.mark.Digest = w.hash.Sum64()

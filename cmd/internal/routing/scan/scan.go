@@ -37,6 +37,9 @@ const (
 	labelCode
 	labelFinish
 	labelCached
+	labelCacheRead
+	labelCacheWritten
+	labelInput
 	labelGenerated
 	labelText
 	labelToolCall
@@ -65,9 +68,17 @@ var responsePaths = jsonscan.NewPaths(map[string]int{
 	"usage.prompt_tokens_details.cached_tokens":         labelCached,
 	"usage.input_tokens_details.cached_tokens":          labelCached,
 	"response.usage.input_tokens_details.cached_tokens": labelCached,
-	"usage.cache_read_input_tokens":                     labelCached,
-	"message.usage.cache_read_input_tokens":             labelCached,
+	"usage.cache_read_input_tokens":                     labelCacheRead,
+	"message.usage.cache_read_input_tokens":             labelCacheRead,
 	"meta_info.cached_tokens":                           labelCached,
+
+	"usage.prompt_tokens":                       labelInput,
+	"usage.input_tokens":                        labelInput,
+	"response.usage.input_tokens":               labelInput,
+	"message.usage.input_tokens":                labelInput,
+	"meta_info.prompt_tokens":                   labelInput,
+	"usage.cache_creation_input_tokens":         labelCacheWritten,
+	"message.usage.cache_creation_input_tokens": labelCacheWritten,
 
 	"usage.completion_tokens":      labelGenerated,
 	"usage.output_tokens":          labelGenerated,
@@ -124,6 +135,10 @@ type Scanner struct {
 	Status  int // of the first error that the body reports; 0 = none
 	Opening Opening
 
+	input int // the last count of prompt tokens
+	// The Messages API counts these apart from its input tokens.
+	cacheRead, cacheWritten int
+
 	text     int // bytes of output
 	toolCall bool
 	framing  framing
@@ -156,6 +171,14 @@ const (
 // the text, which unlike the number of events does not depend on the engine.
 func (s *Scanner) OutputTokens() int {
 	return cmp.Or(s.Generated, (s.text+bytesPerToken-1)/bytesPerToken)
+}
+
+// PromptTokens returns the engine's count of the whole prompt, or 0 if it gave none.
+func (s *Scanner) PromptTokens() int {
+	if s.input+s.cacheWritten == 0 {
+		return 0
+	}
+	return s.input + s.cacheRead + s.cacheWritten
 }
 
 // Buffered reports, at the first output, whether a parser or a gateway has held earlier tokens back.
@@ -269,15 +292,27 @@ func (s *Scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 		}
 	case labelToolCall:
 		s.toolCall = true
+	default:
+		if n, ok := parseCount(text); ok {
+			s.count(label, n)
+		}
+	}
+}
+
+func (s *Scanner) count(label, tokens int) {
+	switch label {
 	case labelGenerated:
-		if n, ok := parseCount(text); ok {
-			s.Generated = n
-		}
+		s.Generated = tokens
+	case labelInput:
+		s.input = tokens
+	case labelCacheWritten:
+		s.cacheWritten = tokens
+	case labelCacheRead:
+		s.cacheRead = tokens
+		fallthrough
 	case labelCached:
-		if n, ok := parseCount(text); ok {
-			s.Cached = n
-			s.HasCached = true
-		}
+		s.Cached = tokens
+		s.HasCached = true
 	}
 }
 

@@ -18,11 +18,9 @@ type Request struct {
 	Targets     []*Target
 	Prompt      *policy.Prompt
 	Credits     func(dst []Credit) []Credit // by Target.Index; nil = unknown
-	Holder      uint64                      // the Target.ID that is assumed to cache Held tokens, whatever its score
-	Held        int
-	Mixed       uint64 // the conversation of a scored request with unindexed targets; otherwise 0
-	Fingerprint uint64 // equal for a client's retries
-	Generation  bool   // it asks for generated tokens
+	Mixed       uint64                      // the conversation of a scored request with unindexed targets; otherwise 0
+	Fingerprint uint64                      // equal for a client's retries
+	Generation  bool                        // it asks for generated tokens
 	Canceled    <-chan struct{}
 }
 
@@ -169,6 +167,8 @@ func (s *Scheduler) End(b *Booking, o *Outcome) {
 		c.Requests++
 		c.Errors += o.Counts.Errors
 		c.PromptTokens += o.Counts.PromptTokens
+		c.BestTokens += o.Counts.BestTokens
+		c.ReportedPredictedTokens += o.Counts.ReportedPredictedTokens
 		c.PredictedTokens += o.Counts.PredictedTokens
 		c.ReportedPromptTokens += o.Counts.ReportedPromptTokens
 		c.ReportedTokens += o.Counts.ReportedTokens

@@ -52,11 +52,7 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 		l.credit = r.Credits(l.credit)
 	}
 	failureRates := l.listHealthiest(r, targets, now)
-	for i := 0; r.Held > 0 && i < len(l.candidates); i++ {
-		if c := &l.candidates[i]; c.ID == r.Holder {
-			c.Cached = max(c.Cached, r.Held)
-		}
-	}
+	policy.AssumePrevious(r.Prompt, l.candidates)
 	if failureRates > 0 {
 		l.limitShares(r, failureRates/float64(len(l.candidates)), now)
 	}

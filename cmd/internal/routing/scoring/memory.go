@@ -6,13 +6,14 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
 const (
-	// maxTurns bounds the requests whose rank is remembered, which take up to 5 MiB.
+	// maxTurns bounds the requests whose rank is remembered, in each of two tables of up to 7 MiB.
 	maxTurns = 1 << 17
 	// prefixOverhead is the memory of a prefix besides its hashes.
 	prefixOverhead = 256
@@ -44,26 +45,35 @@ type memory struct {
 	limit int // bytes of prefixes
 
 	mu       sync.Mutex
-	ranks    *recent.Map[uint64, uint64] // the affinity.RankID that served a turn or a session
+	ranks    *recent.Map[uint64, turn]
 	prefixes map[uint64]*list.Element
 	byUse    list.List // of *prefix, least recently used first
 	used     int
 }
 
-// earlierTurns is what a memory holds of a request's conversation.
-type earlierTurns struct {
-	rank   uint64         // that served the latest known turn; 0 = none
-	unseen bool           // later turns went through other replicas, or were edited
-	prefix *prefix        // the longest; may be nil
-	added  request.Traits // of the messages after it
+// turn is a request that an engine has served.
+type turn struct {
+	rank   uint64 // affinity.RankID; 0 = none
+	tokens int    // of its prompt; 0 = unknown
 }
 
-func (m *memory) recall(h *request.History, session uint64) (r earlierTurns) {
+// earlierTurns is what a memory holds of a request's conversation.
+type earlierTurns struct {
+	turn         // the latest known one
+	bytes    int // of its messages
+	evidence policy.Evidence
+	unseen   bool           // later turns went through other replicas, or were edited
+	prefix   *prefix        // the longest; may be nil
+	added    request.Traits // of the messages after it
+}
+
+func (m *memory) recall(h *request.History) (r earlierTurns) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, mark := range slices.Backward(h.Marks) {
-		if rank, ok := m.ranks.Get(mark.Digest); ok && r.rank == 0 {
-			r.rank = rank
+		if served, ok := m.ranks.Get(mark.Digest); ok && r.rank == 0 {
+			r.turn = served
+			r.bytes = mark.Bytes
 			r.unseen = h.Last().Replies > mark.Replies+1
 		}
 		if e := m.prefixes[mark.Digest]; e != nil && r.prefix == nil {
@@ -76,22 +86,13 @@ func (m *memory) recall(h *request.History, session uint64) (r earlierTurns) {
 			break
 		}
 	}
-	if rank, ok := m.ranks.Get(session); ok && r.rank == 0 {
-		r.rank = rank
-		r.unseen = true
-	}
 	return r
 }
 
-// served records the rank under each key that is not 0.
-func (m *memory) served(rank uint64, keys ...uint64) {
+func (m *memory) served(digest uint64, t turn) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, key := range keys {
-		if key != 0 {
-			m.ranks.Put(key, rank)
-		}
-	}
+	m.ranks.Put(digest, t)
 }
 
 // contradict has the next turn of a prefix tokenized first, which also shows whether it was rewritten.

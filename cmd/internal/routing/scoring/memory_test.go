@@ -23,7 +23,7 @@ func TestMemoryKeepsItsBoundAndTheConversationsInUse(t *testing.T) {
 		for _, e := range m.prefixes {
 			used += e.Value.(*prefix).size()
 		}
-		if got := m.recall(&request.History{Marks: []request.Mark{active.Mark}}, 0); got.prefix != active || used != m.used || used > limit {
+		if got := m.recall(&request.History{Marks: []request.Mark{active.Mark}}); got.prefix != active || used != m.used || used > limit {
 			t.Fatalf("%d bytes, counted as %d; recalled %+v", used, m.used, got)
 		}
 	}

@@ -72,7 +72,9 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 	if len(p.Fleet.Fitting(p.q.Targets, most)) != len(p.Fleet.Fitting(p.q.Targets, known.tokens)) {
 		return false
 	}
-	found := p.query(ctx, client.Query{Hashes: known.hashes})
+	cached := p.estimateWhole()
+	whole := api.WholePrompt{Blocks: uint32(p.out.tokens / known.blockSize), Matched: uint32(cached / known.blockSize)}
+	found := p.query(ctx, client.Query{Hashes: known.hashes, Whole: whole})
 	if found == nil {
 		return true
 	}
@@ -80,7 +82,7 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 		return false
 	}
 	p.use(found, Prefix)
-	p.creditHome(home)
+	p.out.expected = int(whole.Matched) * known.blockSize
 	p.informed = true
 	p.out.prefix = known.Digest
 	checkDue := p.turnChecks.trusted(p.kind())

@@ -1,8 +1,12 @@
 package scoring
 
 import (
+	"cmp"
+
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
 )
 
@@ -14,8 +18,12 @@ type Result struct {
 	prefixOnly bool            // the scores cover only the beginning of the prompt
 	needs      dialect.Dialect // they hold only for engines with these traits
 	native     bool            // the request is for /generate
-	memory     *memory
-	keys       []uint64        // under which its rank is remembered
+	scorer     *Scorer
+	digest     uint64   // under which this router remembers its rank; 0 = none
+	keys       []uint64 // under which all routers do
+	tokens     int      // of the prompt, counted or derived from an earlier turn; 0 = unknown
+	expected   int      // the estimated hit at its home, if it was scored by a prefix
+	reply      reply
 	prefix     uint64          // the digest of the prefix that was scored; 0 = none
 	served     chan<- struct{} // starts a refresh; may be nil
 }
@@ -25,12 +33,17 @@ type Prediction struct {
 	Basis    string
 	Tokens   int  // that the index reports; -1 = unknown
 	Expected int  // Tokens, plus an estimate for the turns after a remembered prefix
+	Best     int  // the highest Expected of any rank; 0 if unknown
+	Prompt   int  // the length of the whole prompt, which is an estimate unless Exact is set
 	Exact    bool // Tokens is a score of the whole prompt
 }
 
 // Predict returns the prediction for a target of q.
 func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target) Prediction {
-	p := Prediction{Basis: r.Basis, Tokens: -1, Expected: -1}
+	p := Prediction{Basis: r.Basis, Tokens: -1, Expected: -1, Prompt: cmp.Or(r.tokens, q.Prompt.Tokens)}
+	p.Best = max(r.Scores.Best(), r.expected)
+	previous := q.Prompt.Previous
+	unchecked := previous.Evidence == policy.Unchecked && previous.Rank == t.ID
 	d := t.Engine.Dialect()
 	rankIgnored := r.native && t.RankHeader != "" && d.Has(dialect.GenerateIgnoresRank)
 	switch {
@@ -39,10 +52,10 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target) Prediction {
 		p.Basis = NoEvents
 	case d.Has(r.needs) && !rankIgnored:
 		p.Tokens = int(r.Scores.Of(t).Disk)
-		p.Exact = !r.prefixOnly && t.ID != q.Holder
+		p.Exact = !r.prefixOnly && !unchecked
 		p.Expected = p.Tokens
-		if r.prefix != 0 && t.ID == q.Holder {
-			p.Expected = max(p.Tokens, q.Held)
+		if unchecked {
+			p.Expected = max(p.Tokens, r.expected)
 		}
 	}
 	return p
@@ -50,18 +63,39 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target) Prediction {
 
 // Served records that the conversation is now cached on t.
 func (r *Result) Served(t *scheduler.Target) {
-	if r.keys != nil {
-		r.memory.served(t.ID, r.keys...)
-	}
+	r.remember(t)
 	select {
 	case r.served <- struct{}{}:
 	default:
 	}
 }
 
+// Measured replaces the estimated length of a prompt that t has served by the engine's count.
+func (r *Result) Measured(t *scheduler.Target, tokens int) {
+	if tokens != r.tokens {
+		r.tokens = tokens
+		r.keys = nil // a later request of the session may have gone elsewhere
+		r.remember(t)
+	}
+}
+
+func (r *Result) remember(t *scheduler.Target) {
+	if r.digest != 0 {
+		r.scorer.memory.served(r.digest, turn{rank: t.ID, tokens: r.tokens})
+	}
+	for _, key := range r.keys {
+		served := peers.Turn{Key: key, Rank: t.ID, Tokens: uint32(r.tokens)}
+		r.scorer.Learn(served)
+		if r.scorer.cfg.HasPeers {
+			r.scorer.cfg.Announce(served)
+		}
+	}
+}
+
 // Check stops trusting a remembered prefix if the engine reports fewer cached tokens than it predicted.
 func (r *Result) Check(p Prediction, cached int) {
+	r.learnReply(cached)
 	if r.prefix != 0 && cached < p.Tokens {
-		r.memory.contradict(r.prefix)
+		r.scorer.memory.contradict(r.prefix)
 	}
 }

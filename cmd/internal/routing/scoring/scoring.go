@@ -7,7 +7,8 @@
 //  3. If that fails or cannot see the whole prompt, the request stays with its conversation: on the
 //     remembered rank, or else on one that all replicas derive from its first messages.
 //
-// With scores, the policy also learns the conversation's rank, in case the index cannot see its hits.
+// With scores, the policy also learns the conversation's rank, because a score is only a lower bound.
+// That rank comes from this router's memory (memory.go), or from a peer (shared.go).
 // A wrong memory costs at most a cache hit, because the request is forwarded unchanged.
 package scoring
 
@@ -17,11 +18,14 @@ import (
 	"context"
 	"errors"
 	"hash/maphash"
+	"sync/atomic"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
@@ -57,6 +61,9 @@ type Config struct {
 	Warn     func(message string, args ...any)
 	// Rewritten is called when a model's chat template has again changed cached tokens at such a message.
 	Rewritten func(model, message string)
+	// Announce passes a turn to the other routers, if HasPeers is set.
+	Announce func(peers.Turn)
+	HasPeers bool
 }
 
 // Scorer is safe for concurrent use.
@@ -65,6 +72,9 @@ type Scorer struct {
 	ctx        context.Context
 	seed       maphash.Seed
 	memory     memory
+	shared     *recent.Shared[uint64, turn] // see shared.go
+	replies    *recent.Shared[uint64, bool] // by History.Template: engines hit the previous reply too
+	hashUntil  atomic.Int64                 // see placeByHash; Unix seconds
 	turnChecks turnChecks
 	refreshes  *budget.Memory // for their bodies and tokens
 }
@@ -75,9 +85,11 @@ func New(ctx context.Context, cfg Config) *Scorer {
 		cfg:        cfg,
 		ctx:        ctx,
 		seed:       maphash.MakeSeed(),
+		shared:     recent.NewShared[uint64, turn](maxTurns),
+		replies:    recent.NewShared[uint64, bool](maxKinds),
 		refreshes:  budget.New(refreshMemory),
 		turnChecks: turnChecks{kinds: recent.New[turnKind, kindChecks](maxKinds)},
-		memory:     memory{limit: cfg.Memory, ranks: recent.New[uint64, uint64](maxTurns), prefixes: map[uint64]*list.Element{}},
+		memory:     memory{limit: cfg.Memory, ranks: recent.New[uint64, turn](maxTurns), prefixes: map[uint64]*list.Element{}},
 	}
 }
 
@@ -123,38 +135,60 @@ func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out 
 	if out.Scores.Known() {
 		q.Credits = out.Scores.Credits
 	}
-	p.setAffinity(unindexed > 0)
-	if p.informed && tokens != nil {
-		// The requests of a session need not be turns of a chat, and may share anything.
-		q.Prompt.Previous = policy.Turn{Rank: p.known.rank, Tokens: cmp.Or(p.previousTokens(), len(tokens))}
+	p.setPrevious(tokens != nil)
+	if p.informed && unindexed > 0 {
+		q.Mixed = p.Fields.Conversation(p.Path, p.Session)
 	}
 }
 
-// setAffinity keeps the request with its conversation where the scores do not show its cache.
-func (p *pass) setAffinity(someUnindexed bool) {
-	switch home := p.home(); {
-	case home != nil && (!p.informed || p.out.Basis == Partial):
-		p.q.Prompt.Home = home.ID
-		p.creditHome(home)
-	case !p.informed:
-		p.q.Prompt.Conversation = p.Fields.Conversation(p.Path, p.Session)
-		if p.out.Basis != TokenizerFailed && p.out.Basis != IndexFailed { // replicas keep agreeing without a memory
-			p.out.keys = nil
+// setPrevious tells the policy where the request's conversation is.
+func (p *pass) setPrevious(tokenized bool) {
+	prompt := p.q.Prompt
+	switch {
+	case p.informed && tokenized:
+		tokens := cmp.Or(p.known.tokens, p.previousTokens(), prompt.Tokens)
+		prompt.Previous = policy.Turn{Rank: p.known.rank, Tokens: tokens, Evidence: p.known.evidence}
+	case p.home() != nil:
+		prompt.Previous = policy.Turn{Rank: p.known.rank, Tokens: p.previousTokens(), Evidence: policy.Unchecked}
+		if !p.informed {
+			prompt.Home = p.known.rank
 		}
-	case someUnindexed:
-		p.q.Mixed = p.Fields.Conversation(p.Path, p.Session)
+	case !p.informed:
+		p.placeByHash()
+	}
+}
+
+// otherRoutersFor is how long a later turn of an unknown conversation suggests routers that are not peers.
+const otherRoutersFor = 10 * time.Minute
+
+// placeByHash places an unknown conversation where any router finds it. The hash spreads unevenly, so one that
+// opens with an image yields to load while no other router seems to depend on it.
+func (p *pass) placeByHash() {
+	prompt := p.q.Prompt
+	prompt.Conversation = p.Fields.Conversation(p.Path, p.Session)
+	if p.out.Basis == TokenizerFailed || p.out.Basis == IndexFailed {
+		return
+	}
+	if p.history.OpensWithMedia {
+		now := time.Now()
+		if p.history.Last().Replies > 0 {
+			p.hashUntil.Store(now.Add(otherRoutersFor).Unix())
+		}
+		prompt.Even = now.Unix() > p.hashUntil.Load()
+	}
+	if !prompt.Even { // routers keep agreeing without a memory
+		p.out.digest = 0
+		p.out.keys = nil
 	}
 }
 
 // read finds the request's earlier turns, and the traits that its tokens depend on.
 func (p *pass) read() {
 	scope := p.Client + "\x00" + p.Model.Base + "\x00" + p.Model.Lora
-	session := uint64(0)
-	if p.Session != "" {
-		session = maphash.String(p.seed, scope+"\x00"+p.Session)
-	}
 	p.history = p.Fields.History(p.Path, p.seed, scope)
-	p.known = p.memory.recall(&p.history, session)
+	p.known = p.memory.recall(&p.history)
+	p.recallFromPeers()
+	p.recallSession()
 	p.Media = p.history.Media
 	if p.Media {
 		p.Needs = dialect.ScoresMedia
@@ -163,8 +197,8 @@ func (p *pass) read() {
 	if p.Fields.Truncation() != 0 {
 		p.Needs |= p.Model.Dialects & dialect.Truncates
 	}
-	p.out.memory = &p.memory
-	p.out.keys = []uint64{p.history.Last().Digest, session}
+	p.out.scorer = p.Scorer
+	p.out.digest = p.history.Last().Digest
 	p.out.needs = p.Needs
 	p.out.native = p.Path == request.GeneratePath
 }
@@ -177,12 +211,6 @@ func (p *pass) home() *scheduler.Target {
 		}
 	}
 	return nil
-}
-
-// creditHome assumes that home caches the conversation's previous request.
-func (p *pass) creditHome(home *scheduler.Target) {
-	p.q.Holder = home.ID
-	p.q.Held = p.previousTokens()
 }
 
 // previousTokens estimates the length of the conversation's previous request. It is 0 for a first turn.
@@ -223,7 +251,13 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 	}
 	p.separateMedia(tokens)
 	p.q.Prompt = policy.NewPrompt(ids, blockhash.NamespaceSeed(p.Model.Base+"\x00"+p.Model.Lora, salt))
-	p.q.Prompt.NoJunctions = found != nil && found.Prefixes == nil
+	p.q.Prompt.BlockSize = p.Model.BlockSize
+	p.out.tokens = len(ids)
+	if p.informed {
+		p.recallPlainPrompt()
+		p.locateReply()
+		p.out.learnReply(p.out.Scores.Best())
+	}
 	return ids
 }
 

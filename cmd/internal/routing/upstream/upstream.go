@@ -43,9 +43,10 @@ type Engine struct {
 	URL          *url.URL
 	Context      context.Context // ends when it leaves the fleet
 	Stop         context.CancelFunc
-	Down         atomic.Bool // its last probe failed, or a connection since
-	Frozen       atomic.Bool // its last probe timed out
-	StatesCached atomic.Bool // a response has stated its cached tokens
+	Down         atomic.Bool   // its last probe failed, or a connection since
+	Frozen       atomic.Bool   // its last probe timed out
+	StatesCached atomic.Bool   // a response has stated its cached tokens
+	EarlyMisses  atomic.Uint64 // prompt tokens of the predicted misses before that
 
 	cfg     *Config
 	cards   atomic.Pointer[[]engineapi.Model]

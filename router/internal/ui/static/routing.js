@@ -139,7 +139,8 @@ function deploymentState(d) {
 
 function showDeployments(deployments) {
   $("#deployments").hidden = deployments.length === 0;
-  update($("#deployments tbody"), deployments.map((d) => el("tr", {},
+  const failingFirst = deployments.toSorted((a, b) => Boolean(b.failure) - Boolean(a.failure));
+  update($("#deployments tbody"), failingFirst.map((d) => el("tr", {},
     cell("", d.name),
     cell("", servedBy[d.served_by] ?? d.served_by),
     cell(fallbackTones[d.fallback] ?? "absent", d.fallback ?? "–"),

@@ -92,13 +92,16 @@ export function cacheAnswer(total) {
     return answer("muted", "Cannot tell", "The index predicts no hits, which is normal without KV events, and engines report no cached tokens.", howToReport);
   }
   const coverage = total.reported_prompt_tokens / total.prompt_tokens;
+  // The prediction for the requests that engines report. Routers up to 0.9 give only that for all.
+  const paired = total.reported_predicted_tokens / total.reported_prompt_tokens || (coverage >= 0.9 ? predicted : undefined);
+  const best = total.best_cached_tokens >= total.predicted_cached_tokens ? ` The best ranks held ${percent(total.best_cached_tokens / total.prompt_tokens)} of all.` : "";
   const figure = `${percent(rate)} ${reported ? "hit rate" : "predicted"}`;
   const source = actual === undefined
-    ? `This is the index's prediction; engines report no cached tokens. ${howToReport}`
+    ? `This is the index's prediction; engines report no cached tokens. ${howToReport}${best}`
     : `Engines found ${percent(actual)} of prompt tokens in their caches${coverage < 0.9 ? `, in the ${percent(coverage)} of traffic for which they report it` : ""}. `
-      + `The index predicted ${percent(predicted ?? 0)}.`;
+      + `The index predicted ${percent(paired ?? predicted ?? 0)}.${best}`;
   if (total.requests < minRequests) return answer("muted", `${figure} so far`, `Only ${plural(total.requests, "request")}.`, source);
-  if (coverage >= 0.9 && predicted - actual > 0.2) {
+  if (total.requests * coverage >= minRequests && paired - actual > 0.2) {
     return answer("warning", `Less than predicted: ${percent(actual)}`, source, "Look for stream warnings under Workers.");
   }
   if (rate >= 0.2) return answer("good", `Yes: ${figure}`, source);
@@ -107,12 +110,13 @@ export function cacheAnswer(total) {
 }
 
 // matchAnswer judges GET /status, for clients that report nothing about their engines.
-export function matchAnswer({ matches, problems }) {
+export function matchAnswer({ matches, problems, deployments }) {
   if (!matches) return answer("muted", "No queries", "No client has asked for the scores of a whole block recently.");
   const share = matches.matched_blocks / matches.queried_blocks;
   const figure = `${percent(share)} matched`;
   const source = `The best worker held ${whole(matches.matched_blocks)} of ${plural(matches.queried_blocks, "queried block")}.`;
   if (problems.some((p) => p.kind === "no_matches")) return answer("warning", "No: nothing matches", source, "The prompt explorer shows why a prompt has no score.");
+  if (deployments?.some((d) => d.failure)) return answer("muted", `${figure}, but requests fail`, source, "Requests that reach no indexer are not counted.");
   if (matches.queries < minRequests) return answer("muted", `${figure} so far`, source);
   if (share >= 0.2) return answer("good", `Yes: ${figure}`, source, "The router may still choose a less busy worker.");
   return answer("muted", `${share >= 0.05 ? "A little" : "Hardly"}: ${figure}`, source, "Prompts share few prefixes, or the caches evict them before their reuse.");

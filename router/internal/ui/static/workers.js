@@ -17,9 +17,11 @@ const table = new Table($("#workers-section"), {
 export function flatten(workers, previous, seconds) {
   const before = new Map(previous.map((r) => [r.key, r]));
   return workers.flatMap((w) => Object.entries(w.listeners).map(([rank, l]) => {
+    const key = JSON.stringify([w.instance_id, rank]);
+    const earlier = before.get(key);
     // A stream's counters restart on another ingest node.
-    const key = JSON.stringify([w.instance_id, rank, l.reader]);
-    const events = Math.max(0, l.events - before.get(key)?.events) || 0;
+    const restarted = earlier && !earlier.unknown && (earlier.node !== (l.reader ?? "") || l.events < earlier.events);
+    const events = (restarted ? l.events : l.events - earlier?.events) || 0;
     const unknown = l.held === undefined; // no ingest node reports the stream
     return {
       unknown, key, rank, id: w.instance_id, multiRank: Object.keys(w.listeners).length > 1, routable: Boolean(l.serving_url),

@@ -1,0 +1,54 @@
+package routing
+
+import (
+	"cmp"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// countHits defines the hit rates, for a generation that an engine has accepted. Reports and metrics
+// only sum its counts. A request without scores counts as a predicted miss.
+func (a *Attempt) countHits(c *api.Counts) {
+	s := &a.scanner
+	prompt := a.predicted.Prompt
+	if !a.predicted.Exact {
+		prompt = cmp.Or(s.PromptTokens(), prompt)
+	}
+	ofPrompt := func(tokens int) uint64 { return uint64(min(max(tokens, 0), prompt)) }
+	c.PromptTokens = uint64(prompt)
+	c.BestTokens = ofPrompt(a.predicted.Best)
+	c.PredictedTokens = ofPrompt(a.predicted.Expected)
+	// Some engines omit a count of 0 from the usage. Only their first hit tells them from those that never report one.
+	engine := a.target.Engine
+	switch {
+	case s.HasCached || engine.StatesCached.Load() && s.Generated > 0:
+		engine.StatesCached.Store(true)
+		c.ReportedPromptTokens = c.PromptTokens + engine.EarlyMisses.Swap(0)
+		c.ReportedPredictedTokens = c.PredictedTokens
+		c.ReportedTokens = ofPrompt(s.Cached)
+	case s.Generated == 0: // no usage
+	case a.predicted.Expected == 0:
+		engine.EarlyMisses.Add(c.PromptTokens)
+	default: // it may not report hits, and may be restarted to do so
+		engine.EarlyMisses.Store(0)
+	}
+}
+
+// compareUsage corrects the conversation's memory by the engine's counts, and records a hit that the index lacked.
+func (a *Attempt) compareUsage() {
+	c := &a.outcome.Counts
+	if c.PromptTokens > 0 && a.scanner.PromptTokens() > 0 {
+		a.route.scored.Measured(a.target, int(c.PromptTokens))
+	}
+	if c.ReportedPromptTokens == 0 {
+		return
+	}
+	a.route.scored.Check(a.predicted, a.scanner.Cached)
+	// The events of a recent request may still have been under way. Its credit is rounded down to a stride.
+	excess := int(c.ReportedTokens) - max(a.predicted.Tokens, a.booking.Credited)
+	if a.predicted.Exact && a.predicted.Basis == scoring.Cache && excess > policy.Stride {
+		a.route.core.unannounced(uint64(excess))
+	}
+}

@@ -1,0 +1,65 @@
+package policy
+
+import (
+	"slices"
+	"testing"
+	"time"
+)
+
+func TestConversationStaysUnlessAnotherRankHoldsMoreOrLoadForbids(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		home, other int // scores
+		queued      int // tokens at home
+		evidence    Evidence
+		stays       bool
+	}{
+		{name: "nothing is announced", stays: true},
+		{name: "only a system prompt is", home: 1024, other: 1024, stays: true},
+		{name: "its system prompt was lost", other: 3584, stays: true},
+		{name: "another rank holds the turn", other: 3984},
+		{name: "a long queue", queued: 30_000},
+		{name: "a session", home: 1024, other: 1024, evidence: SameSession, stays: true},
+		{name: "a session turns to another document", other: 2048, evidence: SameSession},
+	} {
+		f := newFleet(2)
+		if c.queued > 0 {
+			f.Book(0, &Prompt{Tokens: c.queued, Streamed: true}, []Candidate{{Load: &f.loads[1]}})
+		}
+		f.loads[1].recent = 5000
+		p := &Prompt{Tokens: 4100, Previous: Turn{Rank: 2, Tokens: 4000, Evidence: c.evidence}}
+		candidates := []Candidate{{Load: &f.loads[0], ID: 1, Cached: c.other}, {Load: &f.loads[1], ID: 2, Cached: c.home}}
+		AssumePrevious(p, candidates)
+		b := f.Book(0, p, candidates)
+		if stayed := b.Index == 1; stayed != c.stays {
+			t.Errorf("%s: stayed is %v", c.name, stayed)
+		}
+		if c.stays && (b.workKnown() || b.work != prefillWork(c.home, p.Tokens)) {
+			t.Errorf("%s: an assumed hit was booked as a real one: %+v", c.name, b)
+		}
+	}
+}
+
+func TestSharedPrefixSpreadsWhereverItEndsInABlock(t *testing.T) {
+	const block = 528
+	for _, shared := range []int{8500, 8900} {
+		f := newFleet(4)
+		system := f.extend(nil, shared)
+		served := make([]int, 4)
+		for range 32 {
+			p := NewPrompt(f.extend(system, 300), 0)
+			p.BlockSize = block
+			var candidates []Candidate
+			for e, n := range served {
+				candidates = append(candidates, Candidate{Load: &f.loads[e], Cached: min(n, 1) * shared / block * block})
+			}
+			b := f.Book(f.now, p, candidates)
+			f.Finish(f.now, b)
+			f.now += time.Minute
+			served[b.Index]++
+		}
+		if slices.Max(served) > 16 {
+			t.Errorf("%d shared tokens: %v", shared, served)
+		}
+	}
+}

@@ -1,0 +1,54 @@
+package scoring
+
+// Hit rates refer to whole prompts, so a turn that is scored by its prefix needs estimates for the
+// rest. Routing does not use them.
+
+// reply is the place of the model's last reply in a prompt, in tokens. The engine that generated it
+// holds it, unless the template or the client has changed it.
+type reply struct {
+	template uint64 // History.Template
+	from, to int
+	block    int
+}
+
+// estimateWhole sets the length of a prompt with a remembered prefix, and returns the tokens that its home holds.
+func (p *pass) estimateWhole() (cached int) {
+	p.out.tokens = p.q.Prompt.Tokens
+	if p.known.tokens > 0 && p.known.bytes > 0 {
+		p.out.tokens = p.known.tokens * p.history.Last().Bytes / p.known.bytes
+	}
+	p.locateReply()
+	if hit, _ := p.replies.Get(p.history.Template); hit {
+		return p.out.reply.to
+	}
+	return p.out.reply.from
+}
+
+// locateReply divides the tokens after the latest turn of known length by the bytes of their messages.
+func (p *pass) locateReply() {
+	tokens := p.known.tokens
+	bytes := p.known.bytes
+	if tokens == 0 || bytes == 0 {
+		tokens = 0
+		bytes = 0
+	}
+	last := p.history.Last()
+	if last.Replies == 0 || last.Bytes <= bytes {
+		return
+	}
+	position := func(at int) int { return tokens + (p.out.tokens-tokens)*max(at-bytes, 0)/(last.Bytes-bytes) }
+	p.out.reply = reply{
+		template: p.history.Template,
+		from:     position(p.history.Previous().Bytes),
+		to:       position(p.history.ReplyEnd),
+		block:    p.Model.BlockSize,
+	}
+}
+
+// learnReply takes a hit of the whole prompt. One that ends before the reply, or a short reply, shows nothing.
+func (r *Result) learnReply(cached int) {
+	at := r.reply
+	if at.to-at.from > 2*at.block && cached >= at.from-at.block-templateTail {
+		r.scorer.replies.Put(at.template, cached > (at.from+at.to)/2)
+	}
+}
