@@ -133,6 +133,7 @@ func (c *dynamoCmd) Run(a *app, line *kong.Context) (err error) {
 	}
 	options.Timeout = c.IndexTimeout
 	options.Spread = !c.NoSpread
+	options.Zone = c.Zone
 	options.MemberToken = index.MemberToken
 	options.Logger = a.log
 	if runsOwnNode(line) {

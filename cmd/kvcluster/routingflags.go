@@ -46,7 +46,8 @@ func (f engineKeyFlag) engineKey() (string, error) {
 
 // spreadFlag is shared by the commands that query the index for their clients.
 type spreadFlag struct {
-	NoSpread bool `help:"Send queries only to one address of --server, or to the node in this process. Default: spread them over the near ready nodes."`
+	NoSpread bool   `help:"Send queries only to one address of --server, or to the node in this process. Default: spread them over the near ready nodes."`
+	Zone     string `help:"Zone of this router. Queries prefer the nodes with the same --zone, unless those are busy or fail."`
 }
 
 // routingFlags are shared by the proxy and the endpoint picker.
@@ -91,6 +92,7 @@ func (f *routingFlags) routingConfig() (routing.Config, error) {
 	}
 	cfg.Name, cfg.Version = f.RouterName, version
 	cfg.NoSpread = f.NoSpread
+	cfg.Zone = f.Zone
 	if !headerName.MatchString(f.SessionHeader) {
 		return cfg, fmt.Errorf("%w: invalid --session-header %q: expected a header name such as X-Session-Id, or nothing", errUsage, f.SessionHeader)
 	}

@@ -173,6 +173,8 @@ func (s *spreader) adopt(cluster string, listed []api.Member) {
 	}
 	for _, m := range next {
 		m.alive = wanted[m.address].Alive
+		zone := wanted[m.address].Zone
+		m.load.OtherZone = s.opts.Zone != "" && zone != "" && zone != s.opts.Zone
 		m.load.Weight = wanted[m.address].Weight
 		if m.load.Weight <= 0 {
 			m.load.Weight = 1

@@ -29,6 +29,8 @@ type Options struct {
 	// also the queries if no node can be reached and verified. A node's certificate must name its advertised address
 	// or one of the given hosts. Queries still see the client's own Register and Unregister calls.
 	Spread bool
+	// Zone is the client's zone, as in the nodes' --zone. Spread then counts the nodes of other zones as far.
+	Zone string
 	// HashBlocks, if set, lets a query send the hashes of its Tokens while the node does not need those. In blocks of
 	// 16 tokens, that is an eighth of the bytes. Set it to prompthash.Blocks.
 	HashBlocks func(q Query, blockSize int) []uint64

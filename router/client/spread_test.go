@@ -91,7 +91,7 @@ func (f *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 		delete(nodes, "service")
 		var members []api.Member
 		for name, n := range nodes {
-			members = append(members, api.Member{HTTP: name + ":8090", Alive: true, Phase: cmp.Or(n.phase, "active")})
+			members = append(members, api.Member{HTTP: name + ":8090", Zone: "zone-" + name, Alive: true, Phase: cmp.Or(n.phase, "active")})
 		}
 		_ = json.NewEncoder(w).Encode(members)
 	default:

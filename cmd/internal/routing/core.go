@@ -38,6 +38,7 @@ type Config struct {
 	IndexRoots      func() *x509.CertPool // see client.Options.RootCAs
 	MemberToken     func() string         // see client.Options.MemberToken
 	NoSpread        bool                  // queries go only to Index
+	Zone            string                // see client.Options.Zone
 	Group           string                // routing group
 	EngineKey       string                // API key for model lists and probes; "" = none
 	Static          StaticEngines         // engines that are served even without the index; nil = none
@@ -179,6 +180,7 @@ func (c *Core) makeIndexClients() (err error) {
 			TLS:         c.cfg.IndexTLS,
 			RootCAs:     c.cfg.IndexRoots,
 			Spread:      !c.cfg.NoSpread,
+			Zone:        c.cfg.Zone,
 			MemberToken: c.cfg.MemberToken,
 			HashBlocks:  prompthash.Blocks,
 			Logger:      c.log,

@@ -159,3 +159,7 @@ spec:
 {{- end }}
 {{- ceil $seconds | int }}
 {{- end }}
+
+{{- define "kvcluster.zoneEnv" -}}
+- {name: POD_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+{{- end }}

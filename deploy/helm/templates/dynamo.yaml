@@ -107,6 +107,8 @@ spec:
             {{- with ($d.ports).response }}
             - --response-port={{ int . }}
             {{- end }}
+            - --metrics-listen=:9090
+            - --zone=$(POD_ZONE)
             {{- if $d.shadow }}
             - --shadow
             {{- end }}
@@ -118,6 +120,7 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+            {{- include "kvcluster.zoneEnv" $ | nindent 12 }}
             - {name: DYN_TCP_RPC_HOST, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             {{- range $variable, $value := $env }}
             {{- /* YAML reads {A: b,c} as the keys A and c. A key without a value must therefore look like a variable. */}}

@@ -84,7 +84,7 @@ spec:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: KVCLUSTER_MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-            - {name: POD_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+            {{- include "kvcluster.zoneEnv" $ | nindent 12 }}
             {{- if not ($resources.limits).cpu }}
             {{- $request := ($resources.requests).cpu | default 0 | toString }}
             {{- $cores := divf (trimSuffix "m" $request) (ternary 1000 1 (hasSuffix "m" $request)) }}

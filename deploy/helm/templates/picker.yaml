@@ -50,6 +50,7 @@ spec:
             - --listen=:9002
             - --health-listen=:9003
             - --metrics-listen=:9090
+            - --zone=$(POD_ZONE)
             - --load-peers={{ $peers }}.{{ $.Release.Namespace }}.svc:9090
             {{- include "kvcluster.clientArgs" (list $ (include "kvcluster.routerRole" $)) | nindent 12 }}
             {{- if $picker.tlsSecret }}
@@ -59,6 +60,8 @@ spec:
             {{- range $picker.extraArgs }}
             - {{ quote . }}
             {{- end }}
+          env:
+            {{- include "kvcluster.zoneEnv" $ | nindent 12 }}
           ports:
             - {name: grpc, containerPort: 9002}
             - {name: grpc-health, containerPort: 9003}

@@ -27,6 +27,7 @@ spec:
             - proxy
             - --listen=:8080
             - --metrics-listen=:9090
+            - --zone=$(POD_ZONE)
             {{- if ne (toString .Values.proxy.publicMetrics) "false" }}
             - --public-metrics
             {{- end }}
@@ -35,6 +36,8 @@ spec:
             {{- range .Values.proxy.extraArgs }}
             - {{ include "kvcluster.text" . | quote }}
             {{- end }}
+          env:
+            {{- include "kvcluster.zoneEnv" $ | nindent 12 }}
           ports:
             - {name: http, containerPort: 8080}
             - {name: metrics, containerPort: 9090}

@@ -28,6 +28,7 @@ type Config struct {
 	TokenFile string   `json:"tokenFile"`
 	CAFile    string   `json:"caFile"`
 	NoSpread  bool     `json:"noSpread"`
+	Zone      string   `json:"zone"`
 }
 
 // Defaults returns the configuration without a server.
@@ -62,7 +63,7 @@ func (c Config) validate() error {
 
 // connect returns the client of the index. It has no timeout, since every call has a deadline.
 func (c Config) connect(token func() string, log *slog.Logger) (*client.Client, error) {
-	options := client.Options{Token: token, Spread: !c.NoSpread, HashBlocks: prompthash.Blocks, Logger: log}
+	options := client.Options{Token: token, Spread: !c.NoSpread, Zone: c.Zone, HashBlocks: prompthash.Blocks, Logger: log}
 	if c.CAFile != "" {
 		roots, err := readRoots(c.CAFile)
 		if err != nil {

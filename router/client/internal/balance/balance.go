@@ -24,7 +24,8 @@ const (
 
 // Node is the record of one node's queries and probes.
 type Node struct {
-	Weight float64 // above 0
+	Weight    float64 // above 0
+	OtherZone bool    // it is known to be outside the client's zone
 
 	credit    float64          // of the smooth weighted round robin
 	latencies [3]time.Duration // of the latest responses; their minimum ignores a long prompt or a short pause

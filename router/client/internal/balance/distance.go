@@ -15,7 +15,16 @@ const (
 	// maxRestraint is the number of probes in which a far node goes from its full weight to none. Small steps keep
 	// many routers from leaving and returning together, and make a wrong distance harmless for some seconds.
 	maxRestraint = 8
+	// zoneDetour is added to the round trips to another zone, which makes its nodes far however quick the network is.
+	zoneDetour = 2 * nearMargin
 )
+
+func (n *Node) detour() time.Duration {
+	if n.OtherZone {
+		return zoneDetour
+	}
+	return 0
+}
 
 // nearLimit returns the greatest distance that is near, compared with the nodes that count.
 func nearLimit(nodes []*Node, counts func(*Node) bool) time.Duration {
@@ -43,7 +52,11 @@ func (n *Node) weight(near, nearDelay time.Duration, now time.Time) float64 {
 // A far node gains weight if it was quicker than the near nodes, and otherwise loses some.
 // It thus takes queries until the wait at the near nodes is about as long as the way to it.
 func (n *Node) Probed(roundTrip time.Duration, nodes []*Node) {
+	roundTrip += n.detour()
 	if n.distance == 0 {
+		if n.OtherZone { // that is no measurement, so it needs no small steps
+			n.restraint = maxRestraint
+		}
 		n.roundTrips = [probeWindow]time.Duration(slices.Repeat([]time.Duration{roundTrip}, probeWindow))
 	}
 	copy(n.roundTrips[1:], n.roundTrips[:])
@@ -60,6 +73,7 @@ func (n *Node) Probed(roundTrip time.Duration, nodes []*Node) {
 
 // boundDistance corrects the probes by a query that was quicker than all of them.
 func (n *Node) boundDistance(latency time.Duration) {
+	latency += n.detour()
 	if latency < n.distance {
 		n.distance = latency
 		n.roundTrips[1] = latency // the latest probe must stay

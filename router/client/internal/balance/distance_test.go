@@ -245,3 +245,23 @@ func TestTheNextZoneStandsInForAFailedOne(t *testing.T) {
 		}
 	}
 }
+
+func TestToldZoneIsPreferredUntilItIsBusyOrFails(t *testing.T) {
+	for _, gap := range []time.Duration{0, 600 * time.Microsecond} {
+		for _, noise := range []float64{0, 0.25} {
+			w := newWorld("abc", "c", noise)
+			w.gap = func(byte, byte) time.Duration { return gap }
+			w.routers[0].nodes[0].OtherZone = true
+			w.routers[0].nodes[1].OtherZone = true
+			light := w.run(60, 100)
+			busy := w.run(20, 1.5*nodeCapacity)
+			w.servers[2].down = true
+			failed := w.run(20, 100)
+			t.Logf("gap %v, noise %v: %.3f stay; %.3f are late under load, and %.3f after a failure",
+				gap, noise, light.localShare(), busy.lateShare(), failed.lateShare())
+			if light.localShare() < 0.9 || max(busy.lateShare(), failed.lateShare()) > 0.01 {
+				t.Error("want 0.9 in the zone, and at most 0.01 late")
+			}
+		}
+	}
+}
