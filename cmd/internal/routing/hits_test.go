@@ -92,7 +92,7 @@ func TestEveryScreenShowsTheEnginesHitRate(t *testing.T) {
 		t.Fatalf("cannot install promtool; put it on PATH: %v\n%s", err, out)
 	}
 	sideBySide(t, map[string]func(*testing.T){
-		"long questions":  func(t *testing.T) { compareHitRates(t, 5, 1000, "ok") },
+		"long messages":   func(t *testing.T) { compareHitRates(t, 5, 1000, "ok") },
 		"cached replies":  func(t *testing.T) { compareHitRates(t, 10, 50, strings.Repeat("token ", replyTokens)) },
 		"changed replies": func(t *testing.T) { compareHitRates(t, 10, 50, strings.Repeat("other ", replyTokens)) },
 	})
@@ -100,13 +100,13 @@ func TestEveryScreenShowsTheEnginesHitRate(t *testing.T) {
 
 const replyTokens = 200
 
-func compareHitRates(t *testing.T, turns, questionTokens int, reply string) {
+func compareHitRates(t *testing.T, turns, userTokens int, reply string) {
 	var counts engineCounts
 	s := startLiveSite(t, 2, 1, mockengine.Config{}, counts.front)
 	conversations := 2 * len(usageForms)
 	for turn := range turns {
 		for id := range conversations {
-			later := fmt.Sprintf(`,{"role":"assistant","content":%q},{"role":"user","content":%q}`, reply, mockText(id, questionTokens))
+			later := fmt.Sprintf(`,{"role":"assistant","content":%q},{"role":"user","content":%q}`, reply, mockText(id, userTokens))
 			body := fmt.Sprintf(`{"model":"m","max_tokens":%d,"stream":%v,"messages":[{"role":"user","content":%q}%s]}`,
 				replyTokens, strings.HasPrefix(usageForm(id), "data"), mockText(id, 1000), strings.Repeat(later, turn))
 			s.post(request.ChatPath, body, "Conversation", fmt.Sprint(id))
