@@ -107,7 +107,6 @@ spec:
             {{- with ($d.ports).response }}
             - --response-port={{ int . }}
             {{- end }}
-            - --metrics-listen=:9090
             - --zone=$(POD_ZONE)
             {{- if $d.shadow }}
             - --shadow
