@@ -79,8 +79,8 @@ func (c clocked) firstToken(now time.Duration, id, engine int) {
 	c.router.firstToken(c.clock(now, 0), id, engine)
 }
 
-func (c clocked) finish(now time.Duration, id, engine int) {
-	c.router.finish(c.clock(now, 0), id, engine)
+func (c clocked) finish(now time.Duration, id, engine, cached int) {
+	c.router.finish(c.clock(now, 0), id, engine, cached)
 }
 
 func imbalance(byEngine []int) float64 {

@@ -98,7 +98,7 @@ func (f *formula) firstToken(_ time.Duration, id, engine int) {
 	f.queued[id] = 0
 }
 
-func (f *formula) finish(now time.Duration, id, engine int) {
+func (f *formula) finish(now time.Duration, id, engine, _ int) {
 	f.firstToken(now, id, engine)
 	v := &f.ranks[engine]
 	v.requests--

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 func run(t *testing.T, workload string, requests int, streamed float64, cfg Config, edits ...func(*Workload)) Report {
@@ -57,6 +59,17 @@ func TestUnstreamedTrafficMatchesLeastRequests(t *testing.T) {
 			if err := r.Check(); err != nil {
 				t.Errorf("share %g streamed: %v", streamed, err)
 			}
+		}
+	}
+}
+
+func TestSilentHostTierKeepsItsHits(t *testing.T) {
+	testtier.Long.Require(t)
+	cfg := Config{Policies: []Policy{Kvcluster, Exact, Affinity}, Replicas: []int{4}}
+	c := run(t, "silent-coding", 1600, 1, cfg, func(w *Workload) { w.Fleet = w.Fleet[:4] })[0]
+	for _, rival := range []*Result{c.find(Exact, 4), c.find(Affinity, 0)} { // Exact has only the scores
+		if ours := c.find(Kvcluster, 4).goodput(); ours < rival.goodput() {
+			t.Errorf("goodput %.3f, and %.3f with %s", ours, rival.goodput(), rival.Policy)
 		}
 	}
 }

@@ -11,11 +11,11 @@ import (
 const peerDelay = 2 * time.Millisecond
 
 // router sees what a real one does: delayed scores, and the first token (of a stream) and the end
-// of its requests.
+// of its requests, with their usage.
 type router interface {
 	route(now time.Duration, id int, scores []score) (engine int)
 	firstToken(now time.Duration, id, engine int)
-	finish(now time.Duration, id, engine int)
+	finish(now time.Duration, id, engine, cached int)
 }
 
 // replicas runs package policy behind a load balancer that picks replicas at random. As in the
@@ -145,8 +145,9 @@ func (r *replicas) firstToken(now time.Duration, id, engine int) {
 	r.change(now, t.replica, engine, func() { t.replica.FirstToken(now, &t.booking) })
 }
 
-func (r *replicas) finish(now time.Duration, id, engine int) {
+func (r *replicas) finish(now time.Duration, id, engine, cached int) {
 	t := r.output(now, id, engine)
+	t.booking.Reported(cached)
 	r.change(now, t.replica, engine, func() { t.replica.Complete(now, t.booking, r.requests[id].output) })
 }
 

@@ -41,6 +41,7 @@ type score struct {
 type flight struct {
 	arrival, firstToken time.Duration
 	engine              int
+	cached              int // tokens, in any tier
 	counted             bool
 	scores              []score // between the index's response and the decision
 	lease               lease
@@ -166,9 +167,10 @@ func (e *engine) Admit(id int) (cached int, ok bool) {
 	if ok && e.host != nil {
 		loaded = max(int(e.host.writeThrough(r.path))*blockTokens-cached, 0)
 	}
+	f.cached = cached + loaded
 	if ok && f.counted {
 		e.s.outcome.prompt += r.input
-		e.s.outcome.cached += cached + loaded
+		e.s.outcome.cached += f.cached
 	}
 	return cached + int(hostSaving*float64(loaded)), ok
 }
@@ -189,7 +191,7 @@ func (e *engine) Finished(id int, now time.Duration) {
 	s := e.s
 	f, r, h := &s.flights[id], &s.requests[id], &s.fleet[0]
 	e.cache.release(r.path, f.lease)
-	s.router.finish(now, id, f.engine)
+	s.router.finish(now, id, f.engine, f.cached)
 	if r.continued {
 		heap.Push(&s.upcoming, arrival{at: now + s.requests[id+1].think, request: id + 1})
 	}

@@ -9,6 +9,7 @@ type Booking struct {
 	Unscored   bool // as in Prompt; the caller may set it for the chosen rank
 	Buffered   bool // set before FirstToken if that came late, so that only the whole duration is measured
 	hitUnknown bool // like Unscored, but found by the policy
+	proof      int  // see Candidate.proof
 	load       *Load
 	share      Work     // its part of the load
 	recent     float32  // its part of Load.recent
@@ -42,6 +43,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	if c.Awaited > 0 {
 		b.Credited = int(c.indexed + c.Awaited)
 	}
+	b.proof = c.proof(p)
 	b.hitUnknown = c.hitUnknown()
 	if p.Streamed {
 		b.share.Queued = b.share.Tokens

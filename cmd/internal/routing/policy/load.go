@@ -41,7 +41,8 @@ type Load struct {
 	credited                    int32   // scratch of credits.apply; 0 outside it
 	slots                       slots
 
-	hybrid bool // the index has reported a junction
+	hybrid bool    // the index has reported a junction
+	doubt  float32 // the recent share of assumed hits that it reported as misses
 
 	waiting int     // streams of this router without a first token
 	due     float64 // when the next of those tokens is overdue, in seconds

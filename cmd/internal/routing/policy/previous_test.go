@@ -63,3 +63,29 @@ func TestSharedPrefixSpreadsWhereverItEndsInABlock(t *testing.T) {
 		}
 	}
 }
+
+func TestReportedMissesLetLessLoadMoveAConversation(t *testing.T) {
+	f := newFleet(2)
+	stays := func(queued, cached int) bool {
+		if queued > 0 {
+			defer f.Refund(f.Book(0, &Prompt{Tokens: queued, Streamed: true}, []Candidate{{Load: &f.loads[1]}}))
+		}
+		p := &Prompt{Tokens: 8100, Previous: Turn{Rank: 2, Tokens: 8000}}
+		candidates := []Candidate{{Load: &f.loads[0], ID: 1}, {Load: &f.loads[1], ID: 2}}
+		AssumePrevious(p, candidates)
+		b := f.Book(0, p, candidates)
+		b.Reported(cached)
+		f.Refund(b)
+		return b.Index == 1
+	}
+	for _, cached := range []int{8000, 0, 8000} {
+		for range 10 {
+			if !stays(0, cached) {
+				t.Fatalf("with hits of %d tokens, it left an idle rank", cached)
+			}
+		}
+		if got := stays(3000, cached); got != (cached > 0) {
+			t.Errorf("with hits of %d tokens, staying behind a prefill is %v", cached, got)
+		}
+	}
+}

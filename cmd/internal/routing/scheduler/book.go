@@ -157,6 +157,9 @@ func (s *Scheduler) End(b *Booking, o *Outcome) {
 	defer s.mu.Unlock()
 	t := &b.Target
 	k := t.state
+	if o.Counts.ReportedPromptTokens > 0 {
+		b.Reported(int(o.Counts.ReportedTokens))
+	}
 	if o.Computed {
 		s.ledger.Complete(s.syncPeers(), b.Booking, o.OutputTokens)
 	} else {
