@@ -19,7 +19,7 @@ const (
 	queryServerPath = "kvcluster/dynamo/backend"
 )
 
-// FrontendClient fills the fleet up with workers of Dynamo that hold the system prompt, and starts a query server with
+// FrontendClient fills the fleet up with workers of Dynamo that all hold one prompt, and starts a query server with
 // default settings. The client asks that server as a frontend does, so it cannot see marks.
 func (c *Cluster) FrontendClient(workers int) (Client, error) {
 	fleet, err := pacedfleet.Open(c.ctx, pacedfleet.Config{Workers: workers, PageSize: c.PageSize, Host: rig.Hub.IP(), Dynamo: true, Dumps: true})
@@ -29,7 +29,7 @@ func (c *Cluster) FrontendClient(workers int) (Client, error) {
 	for i := range workers {
 		fleet.Announce(i)
 	}
-	hashes := fleet.Hashes(fleet.Mark(0, 1))
+	hashes := fleet.Hashes(fleet.Mark(0, workers))
 	root := filepath.Join("/run", "discovery")
 	if err := fleet.ListSome(root, c.Workers, workers); err != nil { // both fleets count their IDs from 1
 		return nil, err
