@@ -22,8 +22,10 @@ const (
 	// MaxAway bounds the queries that wait for other nodes without a slot. Further ones keep
 	// their slots, so a slow peer cannot make this node hold any number of prompts.
 	MaxAway = 512
-	// assumedTimeout stands for the timeout of a client that states none, in a queue that stands.
-	assumedTimeout = 300 * time.Millisecond
+	// A client that states no timeout may be a batch job that gladly waits. Its queries should wait only for
+	// assumedWait once the queue has lost a query, and until it has lost none for overloadFor.
+	assumedWait = 100 * time.Millisecond
+	overloadFor = time.Second
 )
 
 // Errors of Gate.Enter.
@@ -60,6 +62,7 @@ type Gate struct {
 	queue         list.List // of *waiter; empty unless the gate is closed or all slots are taken
 	standsSince   time.Time // when the queue was last empty
 	dequeued      uint64    // the waiters that have got a slot
+	lastLoss      time.Time // when a query was last refused, or its client left the queue
 	totals        Totals
 }
 
@@ -78,13 +81,11 @@ func New(cfg Config) *Gate { return &Gate{cfg: cfg, turn: maxTurn} }
 // Unless Enter fails, the caller must call Leave on the ticket.
 func (g *Gate) Enter(ctx context.Context, timeout time.Duration) (Ticket, error) {
 	// A client's timeout must also cover the network and the reads at other nodes.
-	usualWait := assumedTimeout / 3
 	maxWait := g.cfg.MaxWait
 	if timeout > 0 {
-		usualWait = timeout / 3
 		maxWait = min(maxWait, timeout/2)
 	}
-	w, err := g.arrive(ctx, min(usualWait, maxWait))
+	w, err := g.arrive(ctx, timeout)
 	if w != nil {
 		err = g.await(ctx, w, maxWait)
 	}
@@ -96,7 +97,7 @@ func (g *Gate) Enter(ctx context.Context, timeout time.Duration) (Ticket, error)
 }
 
 // arrive admits a query, refuses it, or returns its place in the queue.
-func (g *Gate) arrive(ctx context.Context, usualWait time.Duration) (*waiter, error) {
+func (g *Gate) arrive(ctx context.Context, timeout time.Duration) (*waiter, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if ctx.Err() != nil {
@@ -112,15 +113,28 @@ func (g *Gate) arrive(ctx context.Context, usualWait time.Duration) (*waiter, er
 	if g.queue.Len() == 0 {
 		g.standsSince = now
 	}
+	usualWait := g.usualWait(now, timeout)
 	// After a stall of the process, even a short queue has stood for long.
 	stands := g.queue.Len() > g.cfg.Slots && now.Sub(g.standsSince) > usualWait
 	if stands && g.expectedWait(now) > usualWait {
 		g.totals.Refused++
+		g.lastLoss = now
 		return nil, ErrBusy
 	}
 	w := &waiter{arrived: now, dequeued: g.dequeued, admitted: make(chan struct{})}
 	w.element = g.queue.PushBack(w)
 	return w, nil
+}
+
+// usualWait returns how long a query should wait in a queue that stands.
+func (g *Gate) usualWait(now time.Time, timeout time.Duration) time.Duration {
+	switch {
+	case timeout > 0:
+		return min(timeout/3, g.cfg.MaxWait)
+	case now.Sub(g.lastLoss) < overloadFor:
+		return min(assumedWait, g.cfg.MaxWait)
+	}
+	return g.cfg.MaxWait
 }
 
 // expectedWait assumes that queries get slots at the same rate as while the first one has waited.
@@ -149,12 +163,14 @@ func (g *Gate) await(ctx context.Context, w *waiter, maxWait time.Duration) erro
 			g.freeSlot(0)
 		}
 		g.totals.Abandoned++
+		g.lastLoss = time.Now()
 		return ErrCanceled
 	case hasSlot:
 	case g.running+g.queue.Len() < g.cfg.Slots: // only a slow poll has held it, which is no excess of queries
 		g.running++
 	default:
 		g.totals.Refused++
+		g.lastLoss = time.Now()
 		return ErrBusy
 	}
 	g.totals.Admitted++

@@ -87,6 +87,29 @@ func TestOnlyTheExcessIsRefusedAndAtOnce(t *testing.T) {
 	}
 }
 
+func TestClientsWithoutATimeoutAreRefusedOnlyOnceTheyLeave(t *testing.T) {
+	for _, stays := range []time.Duration{time.Minute, routerTimeout} {
+		withNode(t, func(t *testing.T, n *node) {
+			const connections = 400
+			for range connections {
+				n.queries.Go(func() {
+					for range 10 {
+						ctx, cancel := context.WithTimeout(t.Context(), stays)
+						ticket, _ := n.Enter(ctx, 0)
+						time.Sleep(queryTime)
+						ticket.Leave()
+						cancel()
+					}
+				})
+			}
+			n.queries.Wait()
+			if got := n.Totals(); (got.Refused > 0) != (stays == routerTimeout) || got.Abandoned > connections {
+				t.Errorf("clients stay for %v: %+v", stays, got)
+			}
+		})
+	}
+}
+
 func TestQueriesGiveWayButKeepAShare(t *testing.T) {
 	withNode(t, func(t *testing.T, n *node) {
 		const pause = 2 * maxPause
