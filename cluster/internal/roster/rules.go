@@ -165,21 +165,13 @@ func (d *decision) stagnates(member *record) bool {
 	})
 }
 
-// hasRecovered reports whether a member may climb, and has passed the trial or test of its rung.
+// hasRecovered reports whether a member has passed the trial on its rung, and its backoff has ended.
 func (d *decision) hasRecovered(member *record) bool {
 	switch {
-	case !d.mayClimb(member):
+	case !d.keepsUp(member) || member.Phase != state.Active:
 		return false
-	case member.rung == bottom:
-		return !member.awaitsBandwidth()
-	}
-	return member.passedTrial && !d.hasQueuedWork(member)
-}
-
-// mayClimb reports whether an active member keeps up, and its backoff has ended.
-func (r *Roster) mayClimb(member *record) bool {
-	if !r.keepsUp(member) || member.Phase != state.Active {
+	case member.rung > bottom && (!member.passedTrial || d.hasQueuedWork(member)):
 		return false
 	}
-	return !member.descended || !r.within(member.backoff(), member.since)
+	return !member.descended || !d.within(member.backoff(), member.since)
 }
