@@ -88,7 +88,6 @@ type conn struct {
 // newConn adds a descriptor to the loop. It closes fd on failure.
 func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, error) {
 	c := &conn{loop: l, role: r, handler: h, subscription: r.subscription, connecting: connecting, pingPhase: rand.IntN(pingSweeps)}
-	c.opened = time.Now()
 	c.decoder.MaxFrame = maxHandshakeFrame
 	c.lowPriority, c.backlog.pool = r.lowPriority, &l.streamSegments
 	if r.lowPriority {

@@ -22,20 +22,30 @@ type flow struct {
 	pingNumber         uint32 // of the latest Ping; it is the PING's context
 	pingOffset         int64  // the bytes that had arrived when it was sent
 	pingedAt           time.Time
+	reportsPong bool // the handler has asked for that Ping, and not the audit
+	drainedAt time.Time // a Ping has shown that all that was published before this time is delivered
 }
 
 // CanPing implements transport.FlowSocket.
-func (d *dialer) CanPing() bool {
-	return d.conn != nil && d.conn.established && framing.HasHeartbeat(d.conn.greeting)
-}
+func (d *dialer) CanPing() bool { return d.conn != nil && d.conn.canPing() }
+
+func (c *conn) canPing() bool { return c.established && framing.HasHeartbeat(c.greeting) }
 
 // Ping implements transport.FlowSocket.
 func (d *dialer) Ping() {
-	if c := d.conn; d.CanPing() {
-		c.pingNumber++
-		c.awaitsPong, c.pingOffset, c.pingedAt = true, c.received+int64(c.unread()), time.Now()
-		c.sendPing()
+	if d.CanPing() {
+		d.conn.reportsPong = true
+		d.conn.beginPing(time.Now())
 	}
+}
+
+// beginPing replaces an unanswered Ping.
+func (c *conn) beginPing(now time.Time) {
+	c.pingNumber++
+	c.awaitsPong = true
+	c.pingOffset = c.received + int64(c.unread())
+	c.pingedAt = now
+	c.sendPing()
 }
 
 // sendPing repeats the context of an unanswered Ping, because libzmq responds only to the latest PING.
@@ -54,7 +64,14 @@ func (c *conn) pong(context []byte, offset int64) {
 	}
 	c.awaitsPong, c.pausedSweeps = false, 0
 	ahead := offset - c.pingOffset
-	c.subscription.hooks.OnPong(ahead < drainedBytes || c.tcpWindow.inFlight(ahead, time.Since(c.pingedAt)))
+	drained := ahead < drainedBytes || c.tcpWindow.inFlight(ahead, time.Since(c.pingedAt))
+	if drained {
+		c.drainedAt = c.pingedAt
+	}
+	if c.reportsPong {
+		c.reportsPong = false
+		c.subscription.hooks.OnPong(drained)
+	}
 }
 
 // SetIntake implements transport.FlowSocket.

@@ -18,11 +18,10 @@ const (
 	overdueAfter = transport.LateAfter + 2*auditEvery
 
 	// An empty socket does not prove that a late connection has caught up: the publisher may still be
-	// emptying its own queue. The proof is one calm window: a calmWindow with less than calmBytes of input,
-	// or less than floodFactor times the connection's mean. After a window with more input, calmAfterFlood calm
-	// windows are required. A connection that the loop keeps up with for maxSettle has caught up anyway.
+	// emptying its own queue. The proof is one calm window: a calmWindow with less than calmBytes of input.
+	// After a window with more input, it is calmAfterFlood calm windows or a ping, because no rate tells a
+	// fast engine from a backlog. A connection that the loop keeps up with for maxSettle has caught up anyway.
 	calmWindow, calmBytes = 100 * time.Millisecond, 128 << 10
-	floodFactor           = 3
 	calmAfterFlood        = 5
 	maxSettle             = 10 * time.Second
 )
@@ -30,7 +29,6 @@ const (
 // lateness is the part of a connection that tracks the age of its unread input. The loop goroutine owns it.
 type lateness struct {
 	since    time.Time // while the connection is queued: no unread byte arrived before this time
-	opened   time.Time // when the connection was created
 	received int64     // total bytes read from the socket
 
 	late     bool      // the connection is in audit.late
@@ -123,25 +121,22 @@ func (c *conn) caughtUp(now time.Time) bool {
 	if c.keptUp.IsZero() {
 		c.keptUp, c.window = now, now
 	}
+	if c.drainedAt.After(c.keptUp) && now.Sub(c.drainedAt) < transport.LateAfter {
+		return true
+	}
+	if c.calmLeft > 1 && c.canPing() && !c.awaitsPong {
+		c.beginPing(now)
+	}
 	if now.Sub(c.window) < calmWindow {
 		return false
 	}
-	if c.flooded(now) {
+	if c.received-c.before >= calmBytes {
 		c.calmLeft = calmAfterFlood
 	} else if !c.queued || now.Sub(c.since) < 2*auditEvery {
 		c.calmLeft--
 	}
 	c.window, c.before = now, c.received
 	return c.calmLeft == 0 || now.Sub(c.keptUp) >= maxSettle
-}
-
-// flooded reports whether the input of the window that ends now is too much to be calm. All input was published
-// after the connection opened, so no backlog raises its mean above the publisher's.
-func (c *conn) flooded(now time.Time) bool {
-	input := c.received - c.before
-	rate := float64(input) / now.Sub(c.window).Seconds()
-	mean := float64(c.received) / now.Sub(c.opened).Seconds()
-	return input >= calmBytes && rate >= floodFactor*mean
 }
 
 // Unreported implements transport.BacklogLoop.

@@ -1,10 +1,12 @@
 package zmq
 
 import (
+	"encoding/binary"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/internal/framing"
 	"github.com/kvcluster/kvcluster/transport/transporttest"
 )
 
@@ -13,13 +15,15 @@ type audited struct {
 	l    *loop
 	c    *conn
 	late bool
+	// queued makes the publisher respond to pings from behind a full socket buffer.
+	queued bool
 }
 
 func newAudited() *audited {
 	a := &audited{l: &loop{lastPoll: time.Unix(1000, 0)}}
 	a.c = &conn{loop: a.l, role: &role{subscription: &subscription{}}, established: true}
 	a.c.owner = a.c
-	a.c.opened = a.l.lastPoll
+	a.c.fd = -1
 	a.l.OnBacklog(func(b []transport.Backlog) { a.late = len(b) > 0 })
 	return a
 }
@@ -37,12 +41,28 @@ func (a *audited) run(d time.Duration, bytesPerSecond int64, keepsUp bool) (late
 		a.l.auditInput()
 		if a.c.received += bytesPerSecond / int64(time.Second/turn); keepsUp {
 			a.l.ready.take().queued = false
+			a.respondToPing()
 		}
 		if a.late {
 			lateUntil = at
 		}
 	}
 	return lateUntil
+}
+
+// newPingable returns a connection whose publisher has heartbeats.
+func newPingable() *audited {
+	a := newAudited()
+	a.c.greeting = subHandshake[:framing.GreetingSize]
+	return a
+}
+
+func (a *audited) respondToPing() {
+	offset := a.c.pingOffset
+	if a.queued {
+		offset += 64 << 10
+	}
+	a.c.pong(binary.BigEndian.AppendUint32(nil, a.c.pingNumber), offset)
 }
 
 func TestLateConnections(t *testing.T) {
@@ -76,32 +96,47 @@ func TestLateConnections(t *testing.T) {
 	}
 }
 
-func TestFastConnectionIsCurrentAtItsUsualRate(t *testing.T) {
-	for _, usual := range []int64{1 << 20, 2 << 20, 20 << 20} {
-		a := newAudited()
-		a.run(time.Minute, usual, true)
-		if a.run(time.Second, usual, false) == 0 {
-			t.Fatalf("%d MiB/s: a backlog is not reported", usual>>20)
-		}
-		if got := a.run(time.Second, 5*usual, true); got != time.Second {
-			t.Errorf("%d MiB/s: reported for only %v of the publisher's backlog", usual>>20, got)
-		}
-		if got := a.run(time.Minute, 2*usual, true); got > (calmAfterFlood+2)*calmWindow {
-			t.Errorf("%d MiB/s: late for %v after the backlog", usual>>20, got)
+func TestFastConnectionIsLateUntilItsPublisherHasNoQueue(t *testing.T) {
+	histories := []struct{ quiet, busy time.Duration }{{0, 0}, {0, time.Minute}, {30 * time.Minute, 10 * time.Minute}}
+	for _, history := range histories {
+		for _, usual := range []int64{2 << 20, 20 << 20} {
+			for _, percent := range []int64{110, 200, 500} {
+				a := newPingable()
+				a.run(history.quiet, usual/20, true)
+				a.run(history.busy, usual, true)
+				a.queued = true
+				a.run(5*time.Second, 0, false)
+				during := a.run(5*time.Second, usual*percent/100, true)
+				a.queued = false
+				after := a.run(time.Minute, usual, true)
+				if during != 5*time.Second || after > calmWindow {
+					t.Errorf("%d MiB/s after %v quiet and %v busy, drained at %d %%: late for %v of 5s, and %v longer",
+						usual>>20, history.quiet, history.busy, percent, during, after)
+				}
+			}
 		}
 	}
 }
 
-// A node that takes over a stream may fall behind before it has read anything.
-func TestNewFastConnectionIsCurrentAfterItsBacklog(t *testing.T) {
-	const usual = 2 << 20
-	a := newAudited()
-	a.run(3*time.Second, 0, false)
-	if got := a.run(time.Second, 4*usual, true); got != time.Second {
+func TestOldPongEndsNoLateness(t *testing.T) {
+	const rate = 2 << 20
+	a := newPingable()
+	a.run(time.Second, rate, false)
+	a.respondToPing()
+	a.queued = true
+	if got := a.run(time.Second, rate, true); got != time.Second {
 		t.Errorf("reported for only %v of the publisher's backlog", got)
 	}
-	if got := a.run(time.Minute, usual, true); got > (calmAfterFlood+2)*calmWindow {
-		t.Errorf("late for %v after the backlog", got)
+}
+
+// A node that lacks CPU has thousands of late connections, and cannot afford a ping for each.
+func TestSlowConnectionCatchesUpWithoutAPing(t *testing.T) {
+	const rate = 200 << 10
+	a := newPingable()
+	a.run(300*time.Millisecond, rate, false)
+	a.run(time.Second, rate, true)
+	if a.late || a.c.pingNumber != 0 {
+		t.Errorf("late: %v, after %d pings", a.late, a.c.pingNumber)
 	}
 }
 
