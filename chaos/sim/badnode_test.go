@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -103,6 +104,40 @@ func TestSlowNodeIsQuarantinedAndReturnsInSteps(t *testing.T) {
 			}
 		})
 	}
+}
+
+// No other node's network could carry this node's share of the events, so none can measure whether it is repaired.
+func TestLargeNodeReturnsAmongSmallOnes(t *testing.T) {
+	testtier.System.Require(t)
+	t.Parallel()
+	cfg := Config{
+		Seed:       2,
+		Nodes:      5,
+		Engines:    16,
+		Partitions: 8,
+		Replicas:   2,
+		Bandwidth:  25 * engineRate,
+		Weights:    map[string]float64{"n3": 4},
+		StuckAfter: 5 * time.Second,
+	}
+	inWorld(t, cfg, false, func(w *world) {
+		large := w.named("n3")
+		for _, small := range w.which(func(n *node) bool { return n != large }) {
+			small.setBandwidth(62 * engineRate / 10)
+		}
+		quarantine := func() string {
+			m, _ := w.view().Member(large.name)
+			return m.Quarantine.Cause
+		}
+		w.traffic(15 * time.Second)
+		large.setBandwidth(2 * engineRate)
+		w.traffic(30 * time.Second)
+		if cause := quarantine(); cause != "network" {
+			w.fail("the slow node has the quarantine %q", cause)
+		}
+		large.setBandwidth(cfg.Bandwidth)
+		w.within(2*time.Minute, quarantine)
+	})
 }
 
 func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {

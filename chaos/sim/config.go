@@ -17,6 +17,10 @@ type Config struct {
 	Zones string
 	// Machines does the same for their machines. If it is set, each further node has a machine of its own.
 	Machines string
+	// Weights has the --weight of nodes by name. The others have the default.
+	Weights map[string]float64
+	// StuckAfter replaces the short default of that timeout, on which the periods of a quarantine depend.
+	StuckAfter time.Duration
 	// SnapshotEvery is the interval between index snapshots. With 0, nodes write one only at a graceful
 	// shutdown and in a "snapshot" step.
 	SnapshotEvery time.Duration

@@ -154,10 +154,11 @@ func (n *node) start(bootstrap bool) error {
 	logger, loadTime := w.logger(p), n.loadTime
 	trans := w.raft.listen(n.name, n.serverID)
 	talk := w.gossip.begin(gossip.Meta{
-		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Zone: n.zone, Machine: n.machine, Protocol: member.Protocol, HasData: dir.HasData(),
+		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Zone: n.zone, Machine: n.machine,
+		Weight: w.cfg.Weights[n.name], Protocol: member.Protocol, HasData: dir.HasData(),
 	})
 	m, err := member.New(member.Config{
-		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone, Machine: n.machine},
+		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone, Machine: n.machine, Weight: w.cfg.Weights[n.name]},
 		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas,
 		Ingest: ingest.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,
@@ -234,7 +235,7 @@ func (w *world) stuckAfter() time.Duration {
 	if w.neverStuck {
 		return time.Hour
 	}
-	return 1500 * time.Millisecond
+	return cmp.Or(w.cfg.StuckAfter, 1500*time.Millisecond)
 }
 
 // openIndex opens the index that the configuration selects, with its wrappers.
