@@ -252,15 +252,16 @@ func (st *stream) verify(seq, digest uint64) {
 // over empty. The catalog marks its rank as catching up (Filling), and responses are partial, until the owners
 // have everything that the engine can replay. Config.FillPatience limits the wait for an unresponsive engine.
 
-// pollCatchUp proposes Filled once the slot has caught up. late is how overdue this poll is.
-func (sl *slot) pollCatchUp(now time.Time, late time.Duration) {
+// pollCatchUp proposes Filled once the slot has caught up. If excused is set, the time since the previous poll
+// does not count against the engine.
+func (sl *slot) pollCatchUp(now time.Time, excused bool) {
 	f := &sl.report.Failover
 	s := sl.src
 	l := s.loop
 	if sl.Phase.Writes() && !sl.catchUpBy.Set() {
 		sl.catchUpBy = admission.NewDeadline(now, l.cfg.FillPatience)
 	}
-	overdue := sl.catchUpBy.Expired(now, late >= l.cfg.Tick)
+	overdue := sl.catchUpBy.Expired(now, excused)
 	disconnected := sl.stream == nil || sl.stream.Phase == sequence.Idle
 	if sl.Phase == transfer.Unproved && overdue && disconnected {
 		sl.clear(sequence.Failover, "its engine is gone, and its evictions since then are unknown")

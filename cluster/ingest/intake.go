@@ -66,6 +66,7 @@ func (st *stream) DropBacklog(lag time.Duration) {
 	s := st.src
 	s.logWarning("dropping a backlog that this node cannot read; see kvcluster status", "lag", lag.Round(time.Second))
 	subscriber{s}.OnDisconnect()
+	s.outage.Excuse(s.loop.tl.Now())
 	s.closeSocket()
 	s.open()
 }

@@ -70,8 +70,8 @@ func (sl *slot) status(now time.Time) RankStatus {
 		Stuck:          state == Failed || state == Buffering,
 		Connected:      s.connected,
 		Mooncake:       s.mooncake,
-		Opened:         s.opened,
 		LastConnected:  s.lastConn,
+		Outage:         s.outage,
 		Counters:       &s.n,
 		Error:          s.lastError,
 		Note:           s.lastNote,
@@ -183,11 +183,12 @@ func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
 	s := sl.src
 	st := sl.stream
 	conn := diagnose.Connection{
-		Paused:    s.paused,
-		Connected: s.connected,
-		CanReplay: sl.hasReplayEndpoint(),
-		Proved:    st != nil && st.Proved(st.facts()),
-		DeadAfter: s.loop.cfg.DeadAfter,
+		Paused:     s.paused,
+		Connected:  s.connected,
+		CanReplay:  sl.hasReplayEndpoint(),
+		Proved:     st != nil && st.Proved(st.facts()),
+		Overloaded: !s.connected && s.loop.overloaded(),
+		DeadAfter:  s.loop.cfg.DeadAfter,
 	}
 	want, recovered := sl.report.Standing(conn, now)
 	if !recovered {

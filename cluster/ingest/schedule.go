@@ -148,12 +148,12 @@ func (l *loop) startPolling() {
 
 func (l *loop) poll() {
 	now := l.tl.Now()
-	late := now.Sub(l.pollDue)
+	excused := now.Sub(l.pollDue) >= l.cfg.Tick || l.overloaded()
 	for s := range l.watched {
 		again := s.pollHandover(now)
 		for _, sl := range s.slots {
 			if sl.Reg.Filling {
-				sl.pollCatchUp(now, late)
+				sl.pollCatchUp(now, excused)
 			}
 			if sl.currentApplied != nil {
 				sl.tickStanding(now)

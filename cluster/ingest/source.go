@@ -59,6 +59,7 @@ type source struct {
 	accounted  diagnose.SourceCounters // the part of n that is already in Manager.totals
 	lastError  diagnose.Message        // see fail
 	lastNote   diagnose.Message        // the latest event that needs no action
+	outage     diagnose.Outage         // while it is not connected
 	hand       handover                // the handover in progress, if any
 	opened     time.Time               // when the source was created
 	changed    time.Time               // the latest time at which it was found dirty or flowed
@@ -78,6 +79,7 @@ func newSource(l *loop, e *entry, spec catalog.Source) *source {
 		openWait: l.cfg.RetryMin,
 		orphans:  translate.NewRoom(l.cfg.OrphanBytes, l.m.orphans),
 	}
+	s.outage.Excuse(s.opened)
 	s.markDirty()
 	return s
 }
@@ -342,6 +344,9 @@ func (s *source) tick(now time.Time) {
 	}
 	if s.openErr != nil && !s.paused && !now.Before(s.openAt) {
 		s.open()
+	}
+	if !s.connected && s.outage.Tick(now, s.loop.overloaded()) {
+		s.markDirty()
 	}
 	if s.flowed {
 		s.noteFootprint()

@@ -3,6 +3,7 @@ package ingest
 import (
 	"strings"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 )
@@ -57,12 +58,16 @@ func (s *source) noteConnect(connected bool) {
 		st.probeWait = 0 // a batch may precede the new subscription
 	}
 	s.connected = connected
+	s.outage = diagnose.Outage{}
 	s.lastConn = s.loop.tl.Now()
 }
 
 func (s *source) noteDisconnect(connected bool) {
 	s.markDirty()
 	s.n.Disconnects++
+	if s.connected && s.loop.overloaded() {
+		s.outage.Excuse(s.loop.tl.Now())
+	}
 	s.connected = connected
 }
 

@@ -30,17 +30,22 @@ func isShortage(err error) bool {
 	return noDescriptors || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.ENOMEM)
 }
 
+// overloaded reports whether this node reads its sockets late. An engine's silence then proves nothing.
+func (l *loop) overloaded() bool {
+	p := l.cfg.Admission.Pressure()
+	return l.stalled || p.Unread || p.Level >= admission.Full
+}
+
 // excused reports whether the time since the previous tick does not count. That is the case if the loop was stalled,
-// or has yet to read replies. It is also the case if the node is full, or another engine has recently responded slowly,
+// or has yet to read replies. It is also the case if the node is overloaded, or another engine has recently responded slowly,
 // which suggests congestion on a shared path. A new request would only add load.
 func (r *replay) excused(now time.Time) bool {
 	l := r.st.src.loop
 	if r.err != nil || r.stuck {
 		return false
 	}
-	full := l.cfg.Admission.Pressure().Level >= admission.Full
 	othersSlow := l.slow.source != r.st.src.spec.ID && now.Sub(l.slow.at) < 2*l.cfg.ReplayTimeout
-	congested := (full || othersSlow) && r.st.Phase.Replays()
+	congested := (l.overloaded() || othersSlow) && r.st.Phase.Replays()
 	return l.stalled || congested || !r.sock.Idle()
 }
 

@@ -22,8 +22,8 @@ type flow struct {
 	pingNumber         uint32 // of the latest Ping; it is the PING's context
 	pingOffset         int64  // the bytes that had arrived when it was sent
 	pingedAt           time.Time
-	reportsPong bool // the handler has asked for that Ping, and not the audit
-	drainedAt time.Time // a Ping has shown that all that was published before this time is delivered
+	reportsPong        bool      // the handler has asked for that Ping, and not the audit
+	drainedAt          time.Time // a Ping has shown that all that was published before this time is delivered
 }
 
 // CanPing implements transport.FlowSocket.

@@ -21,8 +21,6 @@ const (
 	ReportedFor = losses.ReportedFor
 	// MessageLifetime is how long the status shows any other past event. A lasting fault renews its Message.
 	MessageLifetime = time.Minute
-	// firstConnectGrace is how long the first connection may take before the status reports an error.
-	firstConnectGrace = 5 * time.Second
 )
 
 // Message is a timestamped error or note.
@@ -57,7 +55,8 @@ type Rank struct {
 type Facts struct {
 	Pending, Active, Stuck bool // the rank's state; Stuck = failed or buffering
 	Connected, Mooncake    bool
-	Opened, LastConnected  time.Time
+	LastConnected          time.Time
+	Outage                 Outage
 	Counters               *SourceCounters
 	Error, Note, Oversized Message
 	TopicProblem           string
@@ -76,10 +75,14 @@ type Diagnosis struct {
 func (r *Rank) Diagnose(f *Facts, now time.Time) (d Diagnosis) {
 	d.LastError = cmp.Or(r.Error.Shown(now, f.Stuck), f.Error.Shown(now, f.Stuck))
 	switch endpoint := r.Source.Endpoint; {
-	case d.LastError != "" || !f.Pending || catalog.Binds(endpoint):
+	case !f.Pending || catalog.Binds(endpoint):
+	case f.Outage.Excused() && !f.LastConnected.IsZero():
+		d.LastError = "" // with any error, a pending rank counts as having no publisher
+		d.Notes = append(d.Notes, "reconnecting: its ingest node lost the connection while it was overloaded")
+	case f.Outage.Excused() || d.LastError != "":
 	case !f.LastConnected.IsZero():
 		d.LastError = "the publisher at " + endpoint + " is gone"
-	case now.Sub(f.Opened) > firstConnectGrace:
+	default:
 		d.LastError = "no publisher answers at " + endpoint
 	}
 	if r.Tr != nil {

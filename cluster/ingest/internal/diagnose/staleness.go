@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -18,14 +19,15 @@ const standingGrace = 100 * time.Millisecond
 type Connection struct {
 	Paused, Connected, CanReplay bool
 	Proved                       bool          // see sequence.Stream.Proved
+	Overloaded                   bool          // this node may be the cause of a missing connection
 	DeadAfter                    time.Duration // see ingest.Config
 }
 
 // staleness records how long a rank has not been current.
 type staleness struct {
-	seen           catalog.Standing // the latest result of observedStanding
-	behind         time.Time        // when seen ceased to be Current
-	disconnectedAt time.Time        // when seen became Disconnected
+	seen   catalog.Standing   // the latest result of observedStanding
+	behind time.Time          // when seen ceased to be Current
+	dead   admission.Deadline // runs while seen is Disconnected
 }
 
 // StandingSettled reports whether the catalog has the standing that was last observed.
@@ -79,8 +81,8 @@ func (r *Rank) Standing(c Connection, now time.Time) (standing catalog.Standing,
 	if r.seen == catalog.Current {
 		r.behind = now
 	}
-	if r.seen != catalog.Disconnected {
-		r.disconnectedAt = now
+	if seen == catalog.Disconnected && r.seen != seen {
+		r.dead = admission.NewDeadline(now, c.DeadAfter)
 	}
 	r.seen = seen
 	immediate := seen == catalog.Replaying || seen == catalog.Paused || r.Phase == transfer.Salvaging
@@ -88,7 +90,7 @@ func (r *Rank) Standing(c Connection, now time.Time) (standing catalog.Standing,
 	case seen == catalog.Current && have != catalog.Current:
 		return seen, true
 	case have == catalog.Dead: // it stays Dead until the engine run is proved and the stream has caught up
-	case seen == catalog.Disconnected && c.DeadAfter > 0 && now.Sub(r.disconnectedAt) >= c.DeadAfter:
+	case seen == catalog.Disconnected && c.DeadAfter > 0 && r.dead.Expired(now, c.Overloaded):
 		return catalog.Dead, false
 	case immediate || now.Sub(r.behind) >= standingGrace:
 		return seen, false
