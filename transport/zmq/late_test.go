@@ -24,6 +24,7 @@ func newAudited() *audited {
 	a.c = &conn{loop: a.l, role: &role{subscription: &subscription{}}, established: true}
 	a.c.owner = a.c
 	a.c.fd = -1
+	a.c.greeting = make([]byte, framing.GreetingSize) // without heartbeats
 	a.l.OnBacklog(func(b []transport.Backlog) { a.late = len(b) > 0 })
 	return a
 }
