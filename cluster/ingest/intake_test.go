@@ -31,6 +31,12 @@ func (f *cardFleet) option(_ *Config, d *Deps) {
 }
 
 func (f *cardFleet) start(w *world, engines int) {
+	f.connect(w, engines)
+	f.play(time.Second, 2, func() {})
+}
+
+// connect registers engines that have published nothing.
+func (f *cardFleet) connect(w *world, engines int) {
 	f.w, f.engines = w, nil
 	for i := range engines {
 		p, err := f.card.NewPublisher(transport.PublisherConfig{Endpoint: fmt.Sprintf("tcp://e%d:1", i), Buffer: 1})
@@ -41,7 +47,6 @@ func (f *cardFleet) start(w *world, engines int) {
 		w.registerAs(catalog.Registration{Instance: fmt.Sprint("w", i), Endpoint: p.Endpoint()})
 	}
 	w.settle()
-	f.play(time.Second, 2, func() {})
 }
 
 // play publishes through a card that carries the given multiple of the load, and calls each between batches.
@@ -153,6 +158,36 @@ func TestConstantBacklogStaysMarked(t *testing.T) {
 		f.play(6*time.Second, 0.5, func() {})
 		f.play(20*time.Second, 1, func() { equal(w.t, "cause", f.cause(), Network) })
 	})
+}
+
+// The delay of the first batch on a clock must not pass for that clock's offset.
+func TestBacklogBeforeAnUnknownClockIsMarked(t *testing.T) {
+	for name, begin := range map[string]func(*world, *cardFleet){
+		"first batch": func(w *world, f *cardFleet) { f.connect(w, 1) },
+		"clock step": func(w *world, f *cardFleet) {
+			f.start(w, 1)
+			exact := f.clock
+			f.clock = func() float64 { return exact() - 3600 }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var f cardFleet
+			run(t, []option{f.option}, func(w *world) {
+				begin(w, &f)
+				f.card.SetDelay(f.engines[0].p.Endpoint(), memory.ToIndexer, 8*time.Second)
+				w.m.cfg.Admission.Observe(admission.Sample{Late: true})
+				f.play(2*time.Second, 10, func() {})
+				f.play(20*time.Second, 10, func() {
+					if f.cause() == "" {
+						w.t.Fatal("a stream that is 8 s behind marks no response")
+					}
+				})
+				f.card.SetDelay(f.engines[0].p.Endpoint(), memory.ToIndexer, 0)
+				f.play(20*time.Second, 10, func() {})
+				equal(w.t, "cause afterwards", f.cause(), "")
+			})
+		})
+	}
 }
 
 func TestMarkLastsUntilTheReplicasHaveTheBacklog(t *testing.T) {

@@ -23,7 +23,21 @@ type Meter struct {
 	through time.Duration // all that the publisher sent before this time has been read
 	drained time.Duration // the same, as far as a ping has proved it
 	timed   bool          // the latest batch had a usable timestamp
+	doubted bool          // see Doubt
 }
+
+// Rebases reports whether a batch cannot be compared with earlier ones, because it is the first or the engine's
+// clock has stepped. OnBatch then takes it to be no older than its predecessor was.
+func (m *Meter) Rebases(now, stamp time.Duration) bool {
+	if stamp == 0 || stamp == m.stamp {
+		return false
+	}
+	return m.stamp == 0 || stamp < m.stamp || now-stamp < m.base-MarkFrom
+}
+
+// Doubt keeps timestamps from reducing Lag below MarkFrom until the next OnDrained. A base that comes from a delayed batch
+// hides that much of a backlog.
+func (m *Meter) Doubt() { m.doubted = true }
 
 // OnBatch records a live batch, and reports whether it seems late. stamp is 0 if the batch has none.
 func (m *Meter) OnBatch(now, stamp time.Duration) (late bool) {
@@ -32,13 +46,17 @@ func (m *Meter) OnBatch(now, stamp time.Duration) (late bool) {
 		return false
 	}
 	offset := now - stamp
-	if m.stamp == 0 || stamp < m.stamp || offset < m.base-MarkFrom { // the clock has stepped, and the backlog has not
+	if m.Rebases(now, stamp) {
 		m.base = offset - min(m.age, now-m.through)
+	} else if m.doubted { // a stream keeps its turn only while it is seen to gain
+		m.through = max(m.through, min(m.through+stamp-m.stamp, now-MarkFrom))
 	}
 	m.age = max(0, min(offset-m.base, now-m.drained))
 	m.stamp = stamp
 	m.base = offset - m.age
-	m.through = max(m.through, now-m.age)
+	if !m.doubted {
+		m.through = max(m.through, now-m.age)
+	}
 	return m.age >= CurrentWithin
 }
 
@@ -46,6 +64,7 @@ func (m *Meter) OnBatch(now, stamp time.Duration) (late bool) {
 func (m *Meter) OnDrained(at time.Duration) {
 	m.through = max(m.through, at)
 	m.drained = max(m.drained, at)
+	m.doubted = false
 }
 
 // Drained returns the latest time given to OnDrained.
@@ -55,7 +74,7 @@ func (m *Meter) Drained() time.Duration { return m.drained }
 func (m *Meter) AssumeCurrent(now time.Duration) { m.through = max(m.through, now-CurrentWithin) }
 
 // Timed reports whether the engine's timestamps would reveal a backlog.
-func (m *Meter) Timed() bool { return m.timed }
+func (m *Meter) Timed() bool { return m.timed && !m.doubted }
 
 // Lag bounds the age of the oldest batch that was sent and not read. It grows on an idle stream unless the
 // caller pings it.

@@ -46,6 +46,10 @@ func (l *Loop) NewStream(owner Owner) Stream { return Stream{loop: l, owner: own
 // OnBatch records the arrival of a live batch. stamp is its time in Unix seconds, or 0.
 func (s *Stream) OnBatch(now time.Time, stamp float64) {
 	s.arrived = s.loop.clock(now)
+	if s.meter.Rebases(s.arrived, duration(stamp)) && s.needsPing() {
+		s.meter.Doubt()
+		s.verify(s.arrived)
+	}
 	late := s.meter.OnBatch(s.arrived, duration(stamp))
 	if late && s.watch == nil {
 		s.loop.lateAt = s.arrived
@@ -54,6 +58,15 @@ func (s *Stream) OnBatch(now time.Time, stamp float64) {
 	if s.watch != nil {
 		s.watch.onBatch()
 	}
+}
+
+// needsPing reports whether the latest batch may have waited, and a ping could tell.
+func (s *Stream) needsPing() bool {
+	if s.meter.Lag(s.arrived) < admission.CurrentWithin || s.owner.FlowSocket() == nil {
+		return false
+	}
+	p := s.loop.cfg.Node.Pressure()
+	return s.watch != nil || p.Cause != "" || p.Unread
 }
 
 func duration(seconds float64) time.Duration { return time.Duration(min(seconds, 9e9) * 1e9) }
