@@ -54,7 +54,7 @@ func (a *audited) run(d time.Duration, bytesPerSecond int64, keepsUp bool) (late
 // newPingable returns a connection whose publisher has heartbeats.
 func newPingable() *audited {
 	a := newAudited()
-	a.c.greeting = subHandshake[:framing.GreetingSize]
+	a.c.greeting[11] = 1 // the minor version of ZMTP
 	return a
 }
 
