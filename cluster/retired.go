@@ -36,18 +36,14 @@ func (n *Node) Renew(ctx context.Context, group, slot uint32, incarnation uint64
 		}
 	}
 	v := n.View()
-	for _, src := range v.Catalog.Sources() {
-		a := v.Assignments[src.ID]
-		if src.Group.ID != group || a.Node != n.cfg.Name {
-			continue
-		}
-		for _, r := range src.Ranks {
-			if r.Slot == slot && r.Life == incarnation {
-				n.log.Warn("a slot starts over: no complete replica of its blocks is left", "instance", src.Instance, "rank", r.Rank, "slot", slot, "life", incarnation)
-				_, err := n.propose(ctx, state.Command{Assign: &state.Assign{Source: src.ID, Node: n.cfg.Name, Over: a.Tenure,
-					Lost: catalog.Retired{Group: group, Slot: slot, Life: incarnation}}})
-				return err
-			}
+	src, _ := v.Catalog.SlotSource(group, slot)
+	a := v.Assignments[src.ID]
+	for _, r := range src.Ranks {
+		if a.Node == n.cfg.Name && r.Slot == slot && r.Life == incarnation {
+			n.log.Warn("a slot starts over: no complete replica of its blocks is left", "instance", src.Instance, "rank", r.Rank, "slot", slot, "life", incarnation)
+			lost := catalog.Retired{Group: group, Slot: slot, Life: incarnation}
+			_, err := n.propose(ctx, state.Command{Assign: &state.Assign{Source: src.ID, Node: n.cfg.Name, Over: a.Tenure, Lost: lost}})
+			return err
 		}
 	}
 	return nil // the incarnation has ended, or its stream has moved to another node

@@ -37,7 +37,7 @@ func (f *Fanout) RespondingBoot(peer string) uint64 {
 // is not waiting for adoption on this node.
 func (f *Fanout) Adopt(l copywire.SlotLife, epoch uint64, have map[string][]copywire.Label, at []uint64) error {
 	t := f.table.Load()
-	s := t.slots[keyOf(l.Group, l.Slot)]
+	s := t.slots.get(l.Group, l.Slot)
 	if s == nil || s.name != l || s.epoch != epoch || len(at) != t.partitions {
 		return fmt.Errorf("%w: %v under assignment epoch %d is not this node's", ErrAdopt, l, epoch)
 	}
@@ -119,7 +119,7 @@ func (f *Fanout) closeUnadopted(t *table, s *slot, fenced map[string][]copywire.
 		}
 		if h := contact.Hold(released, f.clock(), int64(f.cfg.Linger)); !pe.self() && h != (transfer.Hold{}) {
 			f.holds.Lock()
-			f.holds.all = append(f.holds.all, hold{h, s, sent})
+			f.keepHold(hold{h, s, sent})
 			f.holds.Unlock()
 		}
 	}
@@ -138,19 +138,41 @@ type hold struct {
 	sent wait  // the session's last message at the adoption; zero = no session
 }
 
-// holding drops the holds that have ended and reports whether any remain.
-func (f *Fanout) holding() bool {
-	f.holds.Lock()
-	defer f.holds.Unlock()
-	left := f.holds.all[:0]
-	for _, h := range f.holds.all {
-		acked := h.sent.s != nil && h.sent.s.acked.Load() >= h.sent.n
-		released := h.Handover && h.slot.released(f.table.Load())
-		if h.Hold = h.Next(acked, released, f.clock(), int64(f.cfg.Linger)); h.Hold != (transfer.Hold{}) {
-			left = append(left, h)
-		}
+// keepHold adds a hold to its list, unless it has ended. The caller holds f.holds.
+func (f *Fanout) keepHold(h hold) {
+	switch {
+	case h.Handover:
+		f.holds.handovers = append(f.holds.handovers, h)
+	case !h.ended():
+		f.holds.leased = append(f.holds.leased, h)
 	}
-	clear(f.holds.all[len(left):]) // lets the garbage collector free their sessions' packing windows
-	f.holds.all = left
-	return len(left) > 0
+}
+
+func (h hold) ended() bool { return h.Hold == transfer.Hold{} }
+
+// advance returns a hold as it is now.
+func (f *Fanout) advance(h hold) hold {
+	acked := h.sent.s != nil && h.sent.s.acked.Load() >= h.sent.n
+	released := h.Handover && h.slot.released(f.table.Load())
+	h.Hold = h.Next(acked, released, f.clock(), int64(f.cfg.Linger))
+	return h
+}
+
+// holding reports whether any hold remains. A failover leaves one for each stream, so it stops at the first lease
+// that still runs. It zeroes what it drops, which frees the sessions' packing windows.
+func (f *Fanout) holding() bool {
+	holds := &f.holds
+	holds.Lock()
+	defer holds.Unlock()
+	handovers := holds.handovers
+	holds.handovers = handovers[:0]
+	for _, h := range handovers {
+		f.keepHold(f.advance(h))
+	}
+	clear(handovers[len(holds.handovers):])
+	for len(holds.leased) > 0 && f.advance(holds.leased[0]).ended() {
+		holds.leased[0] = hold{}
+		holds.leased = holds.leased[1:]
+	}
+	return len(holds.handovers)+len(holds.leased) > 0
 }

@@ -137,7 +137,7 @@ func (c *checkpoints) applied(w *writer) uint64 {
 // node. Call it from the goroutine that writes the frames.
 func (w *writer) Reach(g indexer.GroupID, number indexer.Slot) func() bool {
 	var waits []wait
-	if s := w.f.table.Load().slots[keyOf(g, number)]; s != nil {
+	if s := w.f.table.Load().slots.get(g, number); s != nil {
 		s.mu.Lock()
 		for _, x := range *w.f.peers.counted.Load() {
 			if x == x.peer.cur.Load() && (x.peer.index >= len(s.replicas) || s.replicas[x.peer.index].sess != x || s.replicas[x.peer.index].open.empty()) {

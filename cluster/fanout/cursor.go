@@ -13,7 +13,7 @@ func (f *Fanout) AppendCursor(c copywire.Cursor) {
 // replica of a slot, if only an empty one, so the cursors of many slots must share a message.
 func (f *Fanout) QueueCursor(c copywire.Cursor) {
 	t := f.table.Load()
-	s := t.slots[keyOf(c.Group, c.Slot)]
+	s := t.slots.get(c.Group, c.Slot)
 	if s == nil || s.name != c.SlotLife || s.epoch != c.Tenure {
 		return
 	}

@@ -54,7 +54,8 @@ type Fanout struct {
 	// holds lists the owners that delay all acknowledgements after an adoption.
 	holds struct {
 		sync.Mutex
-		all []hold
+		handovers []hold // their leases have not begun
+		leased    []hold // the others, oldest first
 	}
 	// resyncRequests queues the requests from Refill until Run handles them.
 	resyncRequests struct {
@@ -152,7 +153,7 @@ func (f *Fanout) handleResyncRequests(t *table) {
 	f.resyncRequests.list = nil
 	f.resyncRequests.mu.Unlock()
 	for _, r := range list {
-		s := t.slots[keyOf(r.h.Group, r.h.Slot)]
+		s := t.slots.get(r.h.Group, r.h.Slot)
 		if s == nil || !s.is(r.h) {
 			continue
 		}
@@ -270,7 +271,7 @@ func (f *Fanout) next(needs []resyncNeed) int {
 }
 
 // maxResyncDeferral is how long after its assignment to this node a slot's resyncs may be deferred. They are
-// deferred while the slot is catching up (table.catchingUp), which usually ends soon. The limit exists because
+// deferred while the slot is catching up (slotEntry.catchingUp), which usually ends soon. The limit exists because
 // an engine's replay may take minutes or never end, and layout changes must not wait for it. Resyncs to a peer
 // that appears dead are deferred too, because its session lapses within this time.
 const maxResyncDeferral = 5 * time.Second
@@ -298,7 +299,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 	for i, pe := range all {
 		quarantines[i] = t.quarantine(pe)
 	}
-	for _, s := range t.own {
+	for s := range t.slots.own {
 		s.mu.Lock()
 		if s.gone || s.retired {
 			s.mu.Unlock()
@@ -344,7 +345,7 @@ func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNe
 				missing.andNot(redundant)
 				switch {
 				case c.resync != nil, missing.empty(), c.sess.lapsed.Load():
-				case quarantines[i].Isolated(), s.isNew(now) && (t.catchingUp[s] || f.appearsDead(pe)):
+				case quarantines[i].Isolated(), s.isNew(now) && (t.slots.catchingUp(s) || f.appearsDead(pe)):
 					deferred++
 				case now.Before(c.retryAt):
 					retrying++

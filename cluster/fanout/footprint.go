@@ -9,7 +9,7 @@ import (
 // it. It assumes that the frame has the same partition as the previous one.
 func (w *writer) Footprint(g indexer.GroupID, number indexer.Slot) (f cpucache.Footprint) {
 	t := w.f.table.Load()
-	s := t.slots[keyOf(g, number)]
+	s := t.slots.get(g, number)
 	if s == nil {
 		return f
 	}

@@ -22,7 +22,7 @@ func TestFrameTooLongForTheLink(t *testing.T) {
 		w.begin(state.Move{Partition: 2, To: "c", Drop: "b"})
 		l := w.incarnation("i0")
 		buffering := func() bool {
-			s := fan.table.Load().slots[keyOf(l.Group, l.Slot)]
+			s := fan.table.Load().slots.get(l.Group, l.Slot)
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			c := s.live(fan.peers.get("c"))

@@ -40,7 +40,7 @@ func (s *slot) openEmpty(t *table, pe *peer, now time.Time) (deferred bool) {
 	if !s.fresh || s.gone || s.retired || !pe.up() {
 		return false
 	}
-	if (t.catchingUp[s] || s.isNew(now)) && s.f.appearsDead(pe) {
+	if (t.slots.catchingUp(s) || s.isNew(now)) && s.f.appearsDead(pe) {
 		return true
 	}
 	c, want, some := s.replicasAt(pe), t.want(s, pe), false

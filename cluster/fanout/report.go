@@ -127,7 +127,7 @@ func (f *Fanout) boots(v *state.View, j *state.Job) (boots map[string]uint64, ok
 // openAt reports whether all replicas of this node's slots are open at the job's targets.
 func (f *Fanout) openAt(t *table, j *state.Job) bool {
 	targets := f.targetsOf(t, j)
-	for _, s := range t.own {
+	for s := range t.slots.own {
 		if _, open := s.openAt(targets(s.stripe)); !open {
 			return false
 		}
@@ -152,7 +152,7 @@ func (f *Fanout) kept(t *table, j *state.Job) bool {
 				}
 			}
 		}
-		for _, s := range t.own {
+		for s := range t.slots.own {
 			if m.Stripes().Has(s.stripe) && !s.keptBy(keepers[s.stripe], int(m.Partition)) {
 				return false
 			}

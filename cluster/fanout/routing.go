@@ -143,7 +143,8 @@ func (f *Fanout) expire(now time.Time) (next time.Time) {
 	if len(expired) == 0 {
 		return next
 	}
-	for _, s := range old.slots {
+	for e := range old.slots.all {
+		s := e.slot
 		s.mu.Lock()
 		for r, parts := range expired {
 			if r.stripes.Has(s.stripe) {

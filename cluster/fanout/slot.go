@@ -20,7 +20,6 @@ type slot struct {
 	// Immutable after construction.
 	f      *Fanout
 	name   copywire.SlotLife // group, slot ID and incarnation
-	source uint64            // ID of the stream that feeds the slot
 	epoch  uint64            // the stream's assignment epoch
 	stripe shard.Stripe      // the stream's stripe
 	since  time.Time         // when this node became the slot's writer

@@ -43,7 +43,7 @@ type Stats struct {
 func (f *Fanout) Stats() Stats {
 	t := f.table.Load()
 	st := Stats{
-		Peers: map[string]PeerStats{}, Slots: len(t.own), HeldBytes: f.bufferedBytes.Load(),
+		Peers: map[string]PeerStats{}, Slots: t.slots.live, HeldBytes: f.bufferedBytes.Load(),
 		Strayed: f.count.strayed.Load(), Renewals: f.count.renewals.Load(), Refills: f.count.resyncRequests.Load(),
 		ClosedSources: f.count.closedSources.Load(), Overflows: f.count.overflows.Load(),
 	}
@@ -71,7 +71,7 @@ func (f *Fanout) Stats() Stats {
 		}
 		st.Peers[p.name] = ps
 	}
-	for _, s := range t.own {
+	for s := range t.slots.own {
 		s.mu.Lock()
 		for _, p := range f.peers.all() {
 			want := t.want(s, p)
@@ -95,7 +95,7 @@ func (f *Fanout) Stats() Stats {
 // TakeWritten visits the words of frames that this node's ingest has written since the last
 // call, by partition and stripe. A pair may be visited several times. Resyncs do not count.
 func (f *Fanout) TakeWritten(visit func(partition uint32, stripe shard.Stripe, words uint64)) {
-	for _, s := range f.table.Load().own {
+	for s := range f.table.Load().slots.own {
 		s.mu.Lock()
 		for p, words := range s.written {
 			if words > 0 {
@@ -150,7 +150,7 @@ func (f *Fanout) Progress() (out []Progress) {
 		j := &t.view.Jobs[i]
 		p := Progress{Job: j.ID, Reported: !j.Waiting[f.cfg.Name]}
 		targets := f.targetsOf(t, j)
-		for _, s := range t.own {
+		for s := range t.slots.own {
 			s.mu.Lock()
 			fresh := s.fresh
 			s.mu.Unlock()

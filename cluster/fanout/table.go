@@ -1,7 +1,7 @@
 package fanout
 
 import (
-	"cmp"
+	"iter"
 	"slices"
 	"time"
 
@@ -16,9 +16,8 @@ import (
 type table struct {
 	view         *state.View // nil before the first SetView
 	partitions   int
-	slots        map[uint64]*slot        // by keyOf: all slots that accept frames, including retired ones
-	own          []*slot                 // the slots that are not retired, ordered by stream ID
-	catchingUp   map[*slot]bool          // the slots that are catching up after reassignment
+	slots        slotSet
+	retired      []*slot                 // those of slots whose last frames may still arrive
 	receivers    [][]receiver            // by partition: owners and targets
 	routings     [shard.Stripes]*routing // by stripe
 	everReceived []set                   // by peer index: partitions that the peer has received in any view
@@ -126,7 +125,8 @@ func (f *Fanout) sameSlots(a, b *state.View, changed []uint64) bool {
 		}
 		before, _ := a.Catalog.Source(id)
 		after, _ := b.Catalog.Source(id)
-		if a.Assignments[id] != b.Assignments[id] || !slices.EqualFunc(before.Ranks, after.Ranks, func(x, y catalog.Rank) bool {
+		from, to := a.Assignments[id], b.Assignments[id]
+		if from.Node != to.Node || from.Tenure != to.Tenure || !slices.EqualFunc(before.Ranks, after.Ranks, func(x, y catalog.Rank) bool {
 			return x.Slot == y.Slot && x.Life == y.Life && x.Filling == y.Filling
 		}) {
 			return false
@@ -139,60 +139,79 @@ func (f *Fanout) sameSlots(a, b *state.View, changed []uint64) bool {
 // last frames may still arrive. changed lists the streams that differ from old. It returns the slots that were
 // created and those that were removed.
 func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) {
-	t.slots, t.catchingUp, t.own = make(map[uint64]*slot, len(old.slots)), map[*slot]bool{}, make([]*slot, 0, len(old.own))
-	for _, s := range old.own {
-		if _, differs := slices.BinarySearch(changed, s.source); !differs {
-			t.slots[keyOf(s.name.Group, s.name.Slot)], t.own = s, append(t.own, s)
-			if old.catchingUp[s] {
-				t.catchingUp[s] = true
-			}
+	t.slots = old.slots.successor()
+	t.retired = nil
+	removed := slices.Clone(old.retired)
+	for _, id := range changed {
+		for name := range f.ranksOf(old.view, id) {
+			removed = append(removed, old.slots.get(name.Group, name.Slot))
 		}
+	}
+	for _, s := range removed {
+		t.slots.edit(s.name.Group, s.name.Slot, slotEntry{})
 	}
 	for _, id := range changed {
-		a := t.view.Assignments[id]
-		if a.Node != f.cfg.Name {
-			continue
-		}
-		src, _ := t.view.Catalog.Source(id)
-		for _, r := range src.Ranks {
-			if r.Life == 0 {
-				continue
-			}
-			name := copywire.SlotLife{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
-			key := keyOf(name.Group, name.Slot)
-			s := old.slots[key]
-			if s == nil || s.name != name || s.epoch != a.Tenure {
-				s = &slot{
-					f: f, name: name, source: id, epoch: a.Tenure, stripe: t.view.SourceStripe(src.ID), since: time.Now(), fresh: f.cfg.Fresh(a, r),
-					touched: newSet(t.partitions), position: make([]uint64, t.partitions),
-					written: make([]uint32, t.partitions),
-				}
+		for name, r := range f.ranksOf(t.view, id) {
+			s := old.slots.get(name.Group, name.Slot)
+			if s == nil || s.name != name || s.epoch != t.view.Assignments[id].Tenure {
+				s = f.newSlot(t, id, name, r)
 				fresh = append(fresh, s)
 			}
-			t.slots[key] = s
-			t.own = append(t.own, s)
-			if r.Filling {
-				t.catchingUp[s] = true
+			t.slots.edit(name.Group, name.Slot, slotEntry{slot: s, catchingUp: r.Filling})
+		}
+	}
+	t.keepRetired(old, t.view.ToPurge[f.cfg.Name])
+	gone = slices.DeleteFunc(removed, func(s *slot) bool { return t.slots.get(s.name.Group, s.name.Slot) == s })
+	return fresh, gone
+}
+
+// ranksOf yields the ranks of a source if the view assigns it to this node. v may be nil.
+func (f *Fanout) ranksOf(v *state.View, source uint64) iter.Seq2[copywire.SlotLife, catalog.Rank] {
+	return func(yield func(copywire.SlotLife, catalog.Rank) bool) {
+		if v == nil || v.Assignments[source].Node != f.cfg.Name {
+			return
+		}
+		src, _ := v.Catalog.Source(source)
+		for _, r := range src.Ranks {
+			name := copywire.SlotLife{Group: indexer.GroupID(src.Group.ID), Slot: indexer.Slot(r.Slot), Life: r.Life}
+			if r.Life != 0 && !yield(name, r) {
+				return
 			}
 		}
 	}
-	slices.SortStableFunc(t.own, func(a, b *slot) int { return cmp.Compare(a.source, b.source) })
-	for _, r := range t.view.ToPurge[f.cfg.Name] {
-		key := keyOf(indexer.GroupID(r.Group), indexer.Slot(r.Slot))
-		if s := old.slots[key]; s != nil && s.name.Life == r.Life && t.slots[key] == nil {
-			t.slots[key] = s
-			s.mu.Lock()
-			s.retired = true
-			s.dropPending()
-			s.mu.Unlock()
-		}
+}
+
+func (f *Fanout) newSlot(t *table, source uint64, name copywire.SlotLife, r catalog.Rank) *slot {
+	a := t.view.Assignments[source]
+	return &slot{
+		f:        f,
+		name:     name,
+		epoch:    a.Tenure,
+		stripe:   t.view.SourceStripe(source),
+		since:    time.Now(),
+		fresh:    f.cfg.Fresh(a, r),
+		touched:  newSet(t.partitions),
+		position: make([]uint64, t.partitions),
+		written:  make([]uint32, t.partitions),
 	}
-	for key, s := range old.slots {
-		if t.slots[key] != s {
-			gone = append(gone, s)
+}
+
+// keepRetired adds the slots of old that this node has yet to purge.
+func (t *table) keepRetired(old *table, toPurge []catalog.Retired) {
+	for _, r := range toPurge {
+		group := indexer.GroupID(r.Group)
+		number := indexer.Slot(r.Slot)
+		s := old.slots.get(group, number)
+		if s == nil || s.name.Life != r.Life || t.slots.get(group, number) != nil {
+			continue
 		}
+		t.slots.edit(group, number, slotEntry{slot: s, retired: true})
+		t.retired = append(t.retired, s)
+		s.mu.Lock()
+		s.retired = true
+		s.dropPending()
+		s.mu.Unlock()
 	}
-	return fresh, gone
 }
 
 // ownsAnything reports whether the shard map lists the node as an owner of any partition.

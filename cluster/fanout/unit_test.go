@@ -66,9 +66,9 @@ func TestApplied(t *testing.T) {
 	}
 	// After a failed send, the session's acknowledgements no longer count, including those in flight.
 	p.mu.err["b"] = link.ErrDown
-	p.fan.table.Load().own[0].mu.Lock()
-	p.fan.table.Load().own[0].replicasAt(p.fan.peers.get("b")).open.add(0)
-	p.fan.table.Load().own[0].mu.Unlock()
+	p.fan.table.Load().slots.get(1, 0).mu.Lock()
+	p.fan.table.Load().slots.get(1, 0).replicasAt(p.fan.peers.get("b")).open.add(0)
+	p.fan.table.Load().slots.get(1, 0).mu.Unlock()
 	write(9)
 	p.fan.OnAck(s2, 100)
 	applied(t, w, 8)
@@ -223,7 +223,7 @@ func TestWriteAllocates(t *testing.T) {
 	w := p.fan.NewWriter()
 	f := frame(l, 0, 1)
 	must(t, w.Write(f))
-	p.fan.table.Load().own[0].close(p.fan.peers.self(), allOf(2)) // the reference index allocates
+	p.fan.table.Load().slots.get(1, 0).close(p.fan.peers.self(), allOf(2)) // the reference index allocates
 	p.mu.discard = true
 	n := testing.AllocsPerRun(20_000, func() {
 		if err := w.Write(f); err != nil {
@@ -257,7 +257,7 @@ func BenchmarkWrite(b *testing.B) {
 			w := p.fan.NewWriter()
 			f := frame(l, 0, 1)
 			must(b, w.Write(f))
-			p.fan.table.Load().own[0].close(p.fan.peers.self(), allOf(2))
+			p.fan.table.Load().slots.get(1, 0).close(p.fan.peers.self(), allOf(2))
 			p.mu.discard = true
 			b.ReportAllocs()
 			for b.Loop() {

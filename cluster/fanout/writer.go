@@ -52,7 +52,7 @@ func (w *writer) Write(fr indexer.Frame) error {
 		return fmt.Errorf("write frame: %w: partition %d of %d", indexer.ErrFrame, h.Partition, t.partitions)
 	}
 	w.begun.Add(1)
-	s := t.slots[keyOf(h.Group, h.Slot)]
+	s := t.slots.get(h.Group, h.Slot)
 	if s == nil || s.name.Life != h.Life || s.epoch != h.Tenure {
 		w.f.count.strayed.Add(1)
 		w.written.Add(1)

@@ -133,6 +133,10 @@ func (s *source) flowing(now time.Time) bool {
 // pollEvery is short, because the poll delays the end of partial responses, handovers and unregistrations.
 const pollEvery = 5 * time.Millisecond
 
+// pollsPerInterval limits how many sources and purges a loop polls per pollEvery. Otherwise each stream of a large
+// failover would pay for all that wait with it.
+const pollsPerInterval = 128
+
 // watch polls a source for as long as it has a handover or a slot that waits for the owners.
 func (l *loop) watch(s *source) {
 	l.watched[s] = true
@@ -166,8 +170,9 @@ func (l *loop) poll() {
 	}
 	l.reportPurges()
 	l.pollDue = time.Time{}
-	if len(l.watched)+len(l.purges) > 0 {
-		l.pollDue = now.Add(pollEvery)
-		l.tl.AfterFunc(pollEvery, l.poll)
+	if waiting := len(l.watched) + len(l.purges); waiting > 0 {
+		delay := pollEvery * time.Duration(max(waiting, pollsPerInterval)) / pollsPerInterval
+		l.pollDue = now.Add(delay)
+		l.tl.AfterFunc(delay, l.poll)
 	}
 }

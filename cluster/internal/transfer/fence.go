@@ -1,11 +1,6 @@
 package transfer
 
-import (
-	"slices"
-
-	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/shard/catalog"
-)
+import "github.com/kvcluster/kvcluster/cluster/state"
 
 // Fence is the restriction that one view puts on the writers of an incarnation (rules L3, H3).
 type Fence struct {
@@ -34,13 +29,14 @@ func Released(v *state.View, group, slot uint32, epoch uint64) bool {
 
 // ReleasedBy returns the outgoing node if Released is true, and otherwise "".
 func ReleasedBy(v *state.View, group, slot uint32, epoch uint64) string {
-	for _, id := range v.Handovers() {
-		s, _ := v.Catalog.Source(id)
-		if s.Group.ID == group && slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool {
-			f := FenceOf(v.Assignments[id], r.Life)
-			return r.Slot == slot && f.Epoch == epoch && f.Readable != 0
-		}) {
-			return v.Assignments[id].Handover.From
+	if len(v.Handovers()) == 0 {
+		return ""
+	}
+	s, _ := v.Catalog.SlotSource(group, slot)
+	a := v.Assignments[s.ID]
+	for _, r := range s.Ranks {
+		if f := FenceOf(a, r.Life); r.Slot == slot && f.Epoch == epoch && f.Readable != 0 {
+			return a.Handover.From
 		}
 	}
 	return ""

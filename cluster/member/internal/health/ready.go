@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
@@ -132,11 +133,9 @@ func (c *Checker) incomplete() (reason, detail string) {
 	if !c.deps.Search.Stats().LeaseHeld {
 		return search.NotReadyLease, "no leader has confirmed this node's shard map"
 	}
-	for _, s := range c.deps.Peers.View().Catalog.Sources() {
-		for _, r := range s.Ranks {
-			if r.Filling {
-				return CatchingUp, fmt.Sprintf("instance %s rank %d is catching up after reassignment", s.Instance, r.Rank)
-			}
+	for _, g := range c.deps.Peers.View().Catalog.Groups() {
+		for _, h := range g.Unwhole(catalog.NotYet - 1) {
+			return CatchingUp, fmt.Sprintf("instance %s rank %d is catching up after reassignment", h.Instance, h.Rank)
 		}
 	}
 	if n := c.deps.Search.UnreadableSlots(); n > 0 {
