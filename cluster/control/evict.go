@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
@@ -47,9 +46,7 @@ func (c *Control) isLongDead(m state.Member, p gossip.Peer) bool {
 // that member, or a vote. A member that is gone keeps its vote only if the cluster would otherwise fall to one voter.
 func (c *Control) isIrreplaceable(v *state.View, name string) bool {
 	_, alone := c.soleOwnedPartition(name)
-	return alone || c.votes(name) || slices.ContainsFunc(v.Catalog.Sources(), func(s catalog.Source) bool {
-		return v.Assignments[s.ID].Node == name && catalog.Binds(s.Endpoint)
-	})
+	return alone || c.votes(name) || v.Workload(name).Pushed > 0
 }
 
 // evict removes at most one dead member: one that a new node replaces, that exceeds maxPurgeBacklog, or that

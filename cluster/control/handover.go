@@ -7,7 +7,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 const (
@@ -178,10 +177,9 @@ func (deadlines *handoverDeadlines) overdue(
 // streamsToHandOver counts the sources that a member ingests and that could move, and those
 // whose successor still depends on its replicas.
 func streamsToHandOver(v *state.View, name string) (n int) {
-	for _, s := range v.Catalog.Sources() {
-		a := v.Assignments[s.ID]
-		canMove := a.Node == name && !catalog.Binds(s.Endpoint)
-		if canMove || a.Handover.From == name {
+	n = v.Workload(name).Movable()
+	for _, id := range v.Handovers() {
+		if a := v.Assignments[id]; a.Handover.From == name && a.Node != name {
 			n++
 		}
 	}

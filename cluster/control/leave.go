@@ -105,11 +105,7 @@ func progressOf(v *state.View, name string) (p Progress) {
 			p.Partitions++
 		}
 	}
-	for _, a := range v.Assignments {
-		if a.Node == name {
-			p.Sources++
-		}
-	}
+	p.Sources = v.Workload(name).Sources
 	return p
 }
 

@@ -8,7 +8,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // aborts cancels the jobs that shouldAbort selects. A dead target's new replicas would be out of sync when it
@@ -48,15 +47,7 @@ func (p *planner) mayReturnWithBoundSources(node string) bool {
 	if p.alive(node) || p.is(node, roster.Gone) {
 		return false
 	}
-	for id, a := range p.View.Assignments {
-		if a.Node != node {
-			continue
-		}
-		if s, ok := p.View.Catalog.Source(id); ok && catalog.Binds(s.Endpoint) {
-			return true
-		}
-	}
-	return false
+	return p.View.Workload(node).Pushed > 0
 }
 
 // excuses stops jobs from waiting for a dead node that has no movable sources.

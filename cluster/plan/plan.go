@@ -16,7 +16,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // Health is the leader's assessment of a member's liveness.
@@ -162,7 +161,5 @@ func (p *planner) owns(name string) bool {
 
 // ingestsMovableSource reports whether a member ingests a source that another node could take over.
 func (p *planner) ingestsMovableSource(name string) bool {
-	return slices.ContainsFunc(p.View.Catalog.Sources(), func(s catalog.Source) bool {
-		return p.View.Assignments[s.ID].Node == name && !catalog.Binds(s.Endpoint)
-	})
+	return p.View.Workload(name).Movable() > 0
 }

@@ -155,11 +155,14 @@ func newTally(v *state.View, room *Room) tally {
 			t.move(t.replica(m.Partition, m.Stripes()&^v.Owned(m.Partition, m.To)), m.Drop, m.To)
 		}
 	}
-	for id, a := range v.Assignments {
-		w := t.stream(v.SourceStripe(id))
-		t.move(w, "", a.Node)
-		if a.Handover.Offered() {
-			t.move(w, a.Node, a.Handover.To)
+	for _, m := range v.Members {
+		for stripe, n := range v.Workload(m.Name).ByStripe {
+			t.move(work{streams: float64(n) * t.stream(shard.Stripe(stripe)).streams}, "", m.Name)
+		}
+	}
+	for _, id := range v.Handovers() {
+		if a := v.Assignments[id]; a.Handover.Offered() {
+			t.move(t.stream(v.SourceStripe(id)), a.Node, a.Handover.To)
 		}
 	}
 	return t

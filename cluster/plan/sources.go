@@ -34,8 +34,12 @@ func (p *planner) candidates() (out []shard.Member) {
 // dead node, while that node is a member.
 func (p *planner) assignments() (out []state.Command) {
 	candidates := p.candidates()
+	placed := p.allPlaced()
+	if len(candidates) == 0 || placed && !p.rebalances() {
+		return nil
+	}
 	b := p.newBalance(candidates)
-	if len(candidates) == 0 || p.allPlaced(&b) {
+	if placed && p.balanced(&b) {
 		return nil
 	}
 	awaitsSnapshots := p.awaitsSnapshots()
@@ -93,12 +97,22 @@ func (p *planner) isMember(name string) bool {
 	return ok
 }
 
-// allPlaced reports that assignments has nothing to do, as in most plans. It reads only the
-// assignments, which is far cheaper than listing the sources of a new view.
-func (p *planner) allPlaced(b *balance) bool {
-	if len(p.View.Assignments) != b.sources {
-		return false
+// allPlaced reports whether every source may stay where it is, as in most plans. It does not pass over the sources.
+func (p *planner) allPlaced() bool {
+	placed := 0
+	for _, m := range p.View.Members {
+		if w := p.View.Workload(m.Name); p.Rights[m.Name].Streams > roster.Loses {
+			placed += w.Sources
+		} else {
+			placed += w.Pushed
+		}
 	}
+	return placed == p.View.Catalog.NumSources()
+}
+
+// balanced reports that no source would move for balance. It reads only the assignments, which is far cheaper than
+// listing the sources of a new view.
+func (p *planner) balanced(b *balance) bool {
 	loads := make([]float64, len(b.candidates))
 	for id, a := range p.View.Assignments {
 		i := slices.IndexFunc(b.candidates, func(r shard.Member) bool { return r.Name == a.Node })
@@ -108,7 +122,7 @@ func (p *planner) allPlaced(b *balance) bool {
 		loads[i] += b.weigh(id)
 	}
 	for i, r := range b.candidates {
-		if p.rebalances() && (p.tight(r) || math.Abs(loads[i]-b.share[r.Name]) > p.Streams.tolerance()*b.share[r.Name]) {
+		if p.tight(r) || math.Abs(loads[i]-b.share[r.Name]) > p.Streams.tolerance()*b.share[r.Name] {
 			return false
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/zeebo/xxh3"
+
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -73,18 +75,14 @@ func (p *planner) complete(members []shard.Member) bool {
 
 // ingestNodes returns, for each stripe, the node that ingests the most of its sources.
 func (p *planner) ingestNodes() (nodes [shard.Stripes]string) {
-	var most [shard.Stripes]int
-	sources := map[string]*[shard.Stripes]int{} // by node
-	for _, src := range p.View.Catalog.Sources() {
-		s, node := p.View.SourceStripe(src.ID), p.View.Assignments[src.ID].Node
-		counts := sources[node]
-		if counts == nil {
-			counts = new([shard.Stripes]int)
-			sources[node] = counts
-		}
-		counts[s]++
-		if counts[s] > most[s] {
-			nodes[s], most[s] = node, counts[s]
+	var most [shard.Stripes]int32
+	for _, m := range p.View.Members {
+		for s, n := range p.View.Workload(m.Name).ByStripe {
+			winsTie := n > 0 && n == most[s] && xxh3.HashStringSeed(m.Name, uint64(s)) > xxh3.HashStringSeed(nodes[s], uint64(s))
+			if n > most[s] || winsTie {
+				nodes[s] = m.Name
+				most[s] = n
+			}
 		}
 	}
 	return nodes

@@ -42,8 +42,8 @@ func (s *State) begin(moves []Move) (*Job, error) {
 			j.Boots[m.To] = s.members[m.To].Boot
 		}
 	}
-	for _, a := range s.assignments {
-		j.Waiting[a.Node] = true
+	for node := range s.workloads {
+		j.Waiting[node] = true
 	}
 	s.jobs[j.ID] = j
 	s.settleJobs()
@@ -136,15 +136,18 @@ func (s *State) settleJobs() {
 	if len(s.jobs) == 0 {
 		return
 	}
-	ingestNodes, unassigned := map[string]bool{}, false
-	for _, id := range s.catalog.SourceIDs() {
-		a, ok := s.assignments[id]
-		ingestNodes[a.Node] = true
-		unassigned = unassigned || !ok
+	assigned := len(s.assignments)
+	removed := map[string]int{} // by node; these assignments last until the end of the entry
+	for _, id := range s.removedSources {
+		if a, ok := s.assignments[id]; ok {
+			removed[a.Node]++
+			assigned--
+		}
 	}
+	unassigned := assigned < s.catalog.NumSources()
 	for _, j := range s.jobs { // they touch disjoint stripes: the order does not matter
 		for node := range j.Waiting {
-			if !ingestNodes[node] {
+			if s.workloads[node].Sources == removed[node] {
 				delete(j.Waiting, node)
 			}
 		}
@@ -188,16 +191,10 @@ func (s *State) abortImpossibleJobs(member string) {
 
 // reopenReports makes every job wait for a new report from node, if it ingests any source (rule M3).
 func (s *State) reopenReports(node string) {
-	if len(s.jobs) == 0 {
+	if s.workloads[node].Sources == 0 {
 		return
 	}
-	ingests := false
-	for _, a := range s.assignments {
-		ingests = ingests || a.Node == node
-	}
 	for _, j := range s.jobs {
-		if ingests {
-			j.Waiting[node] = true
-		}
+		j.Waiting[node] = true
 	}
 }

@@ -102,11 +102,11 @@ func Restore(b []byte) (*State, error) {
 	for n, m := range im.Members {
 		s.members[n] = &m
 	}
-	for id, a := range im.Assign {
-		s.setAssignment(id, a)
-	}
 	for id, stripe := range im.Stripes {
 		s.stripes.set(id, stripe)
+	}
+	for id, a := range im.Assign {
+		s.setAssignment(id, a)
 	}
 	for _, id := range s.catalog.SourceIDs() {
 		s.addSource(id, false)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/shard"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // Views share the assignments map with the state, which clones it before its next write. An entry that
@@ -14,7 +15,13 @@ import (
 // setAssignment and dropAssignment are the only writers of s.assignments.
 func (s *State) setAssignment(source uint64, a Assignment) {
 	s.reassigning(source)
+	if old, assigned := s.assignments[source]; assigned {
+		s.countSource(old.Node, source, -1)
+	} else if endpoint, _ := s.catalog.Feeds(source); catalog.Binds(endpoint) {
+		s.pushed[source] = true
+	}
 	s.assignments[source] = a
+	s.countSource(a.Node, source, 1)
 	if a.Handover.ID != 0 {
 		s.handovers[source] = true
 	}
@@ -22,7 +29,9 @@ func (s *State) setAssignment(source uint64, a Assignment) {
 
 func (s *State) dropAssignment(source uint64) {
 	s.reassigning(source)
+	s.countSource(s.assignments[source].Node, source, -1)
 	delete(s.assignments, source)
+	delete(s.pushed, source)
 }
 
 // reassigning prepares a write to a source's assignment. It clones the map if the latest view shares it.
@@ -33,6 +42,7 @@ func (s *State) reassigning(source uint64) {
 	}
 	if len(s.reassigned) == 0 {
 		s.assignments = maps.Clone(s.assignments)
+		s.workloads = maps.Clone(s.workloads)
 	}
 	s.reassigned = append(s.reassigned, source)
 }

@@ -28,9 +28,11 @@ type State struct {
 	owners  [][]Owner          // the shard map: by partition, ordered by name
 	// assignments holds the ingest node of each assigned source. Views share the map: see setAssignment.
 	assignments   map[uint64]Assignment
-	handovers     map[uint64]bool    // sources with a handover in progress
-	stripes       stripeTable        // the stripe of each source
-	stripeSources [shard.Stripes]int // number of sources in each stripe
+	workloads     map[string]Workload // sums of assignments, by node; shared like it, and none is zero
+	pushed        map[uint64]bool     // assigned sources that count in Workload.Pushed
+	handovers     map[uint64]bool     // sources with a handover in progress
+	stripes       stripeTable         // the stripe of each source
+	stripeSources [shard.Stripes]int  // number of sources in each stripe
 	// begun holds the sources that have been assigned at least once, so their slots may have data.
 	begun map[uint64]bool
 	// version holds, for each member, the Raft index of the latest change to its assignments (rule M3).
@@ -137,7 +139,7 @@ func New() *State {
 	return &State{
 		members: map[string]*Member{}, catalog: catalog.New(), assignments: map[uint64]Assignment{}, begun: map[uint64]bool{},
 		version: map[string]uint64{}, jobs: map[uint64]*Job{}, toPurge: map[string][]catalog.Retired{},
-		handovers: map[uint64]bool{},
+		handovers: map[uint64]bool{}, workloads: map[string]Workload{}, pushed: map[uint64]bool{},
 	}
 }
 

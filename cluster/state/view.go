@@ -29,8 +29,9 @@ type View struct {
 	// Protocol is the cluster's protocol version; 0 = Protocol7. See Supports.
 	Protocol int
 
-	stripes   stripeTable // the stripe of each source
-	handovers []uint64    // sources with a handover in progress, in order
+	stripes   stripeTable         // the stripe of each source
+	workloads map[string]Workload // by node
+	handovers []uint64            // sources with a handover in progress, in order
 	// changed are the sources that differ from the view that this one follows.
 	changed     []uint64
 	id, follows *viewID // identify this view and its predecessor; follows is nil if changed is unknown
@@ -88,7 +89,7 @@ func (s *State) View() *View {
 		Index: s.index, Cluster: s.cluster, Catalog: s.catalog.View(), Protocol: s.protocol,
 		Owners: make([][]Owner, len(s.owners)), Assignments: s.assignments, Versions: maps.Clone(s.version),
 		ToPurge: maps.Clone(s.toPurge), Removed: slices.Clone(s.removed), stripes: s.stripes,
-		handovers: slices.Sorted(maps.Keys(s.handovers)),
+		handovers: slices.Sorted(maps.Keys(s.handovers)), workloads: s.workloads,
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.members)) {
 		v.Members = append(v.Members, *s.members[name])

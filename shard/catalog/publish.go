@@ -187,6 +187,9 @@ func (g *group) publish(old *Group, stale []uint32) *Group {
 // SourceIDs returns the IDs of all sources, in no order.
 func (c *Catalog) SourceIDs() []uint64 { return slices.Collect(maps.Keys(c.sources)) }
 
+// NumSources returns the number of sources.
+func (c *Catalog) NumSources() int { return len(c.sources) }
+
 // SourcesOf returns the IDs of a worker's sources, in no order.
 func (c *Catalog) SourcesOf(instance string) []uint64 {
 	if w := c.workers[instance]; w != nil {

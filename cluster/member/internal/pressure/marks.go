@@ -92,14 +92,11 @@ func rolesIn(v *state.View) *roles {
 		owns:     map[string]bool{},
 		isolated: map[string]bool{},
 	}
-	for _, a := range v.Assignments {
-		r.ingests[a.Node] = true
-		if a.Handover.ID != 0 {
-			r.ingests[a.Handover.To] = true
-		}
-		if len(r.ingests) == len(v.Members) { // only members have assignments
-			break
-		}
+	for _, x := range v.Members {
+		r.ingests[x.Name] = v.Workload(x.Name).Sources > 0
+	}
+	for _, id := range v.Handovers() {
+		r.ingests[v.Assignments[id].Handover.To] = true
 	}
 	for _, owners := range v.Owners {
 		for _, o := range owners {
