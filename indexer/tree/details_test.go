@@ -209,7 +209,7 @@ func TestSequenceQueriesFollowAWideFork(t *testing.T) {
 	indexes := 0
 	for _, x := range l.childIndexes.Range {
 		indexes++
-		if n := len(x.(*childIndex).locals); n > 3000 {
+		if n := len(x.(*childIndex).children); n > 3000 {
 			t.Errorf("an index has %d entries for at most 3000 children", n)
 		}
 	}

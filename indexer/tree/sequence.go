@@ -24,7 +24,8 @@ func (r *Reader) AppendPath(dst []uint64, q indexer.SequenceQuery) []uint64 {
 type branching struct {
 	parent ref
 	fork   uint32
-	before uint64 // the sequence hash of the block before the fork
+	first  uint64 // the sequence hash of the parent's first block
+	before uint64 // that of the block before the fork
 	want   uint64 // that of the child's first block
 }
 
@@ -57,7 +58,7 @@ func (r *Reader) appendPath(l *Lane, dst []uint64, q indexer.SequenceQuery) []ui
 			n++
 		}
 		dst = append(dst, content[:n]...)
-		at = branching{parent: child, fork: uint32(n), before: left[n-1]}
+		at = branching{parent: child, fork: uint32(n), first: left[0], before: left[n-1]}
 		left = left[n:]
 	}
 	return dst
@@ -65,8 +66,7 @@ func (r *Reader) appendPath(l *Lane, dst []uint64, q indexer.SequenceQuery) []ui
 
 // sibling is what a sequence query needs to know of a child.
 type sibling struct {
-	fork    uint32
-	local   uint64 // of its first block
+	childKey
 	version uint32
 }
 
@@ -80,7 +80,7 @@ func (r *Reader) eachChild(l *Lane, parent ref, visit func(sibling) bool) bool {
 		if !ok {
 			return false
 		}
-		if len(locals) > 0 && !visit(sibling{fork, locals[0], version}) {
+		if len(locals) > 0 && !visit(sibling{childKey{fork, locals[0]}, version}) {
 			break
 		}
 	}
