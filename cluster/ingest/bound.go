@@ -166,7 +166,7 @@ func (s *source) pushed(in wire.Batch) {
 		st = s.addStream(int64(rank))
 	default:
 		s.n.NoRank++
-		s.fail("rank %d refused: %d ranks already", rank, len(s.streams))
+		s.fail(tooManyRanks, rank, len(s.streams))
 		return
 	}
 	if st.Phase == sequence.Idle { // it is new, or was paused

@@ -263,6 +263,9 @@ func (s *source) position(rank uint32) (int, bool) {
 	return slices.BinarySearchFunc(s.slots, rank, func(sl *slot, rank uint32) int { return cmp.Compare(sl.rank, rank) })
 }
 
+// tooManyRanks is the error for a rank beyond Config.MaxRanks.
+const tooManyRanks = "rank %d refused: %d ranks already, which is the limit of one endpoint and topic; give further ranks another"
+
 // discover proposes a slot for a new rank. It returns nil if the rank's batches must be dropped.
 func (s *source) discover(rank uint32) *slot {
 	switch {
@@ -272,7 +275,7 @@ func (s *source) discover(rank uint32) *slot {
 	case s.removed[rank]:
 		return nil
 	case len(s.slots) >= s.loop.cfg.MaxRanks:
-		s.fail("rank %d refused: %d ranks already", rank, len(s.slots))
+		s.fail(tooManyRanks, rank, len(s.slots))
 		return nil
 	}
 	sl := newSlot(s, rank)

@@ -382,10 +382,21 @@ func (g *group) acquire(h Holder) (uint32, error) {
 		}
 	}
 	if len(g.slots) >= MaxSlots {
-		return 0, fmt.Errorf("%w: group model=%s routing_group=%s has %d slots, %d of them waiting to be purged", ErrExhausted, g.key.Model, g.key.RoutingGroup, len(g.slots), g.retired)
+		return 0, g.exhausted()
 	}
 	g.slots = append(g.slots, slot{holder: h, state: slotLive})
 	return uint32(len(g.slots) - 1), nil
+}
+
+// exhausted explains why the group has no slot for another rank.
+func (g *group) exhausted() error {
+	remedy := "unregister workers that are gone, or register this one in another routing group"
+	if g.retired > 0 {
+		remedy = fmt.Sprintf("%d of them have ended, and count until every node has purged them; "+
+			"try again, and restart or remove any dead node", g.retired)
+	}
+	return fmt.Errorf("%w: model=%s routing_group=%s has reached the limit of %d ranks: %s",
+		ErrExhausted, g.key.Model, g.key.RoutingGroup, MaxSlots, remedy)
 }
 
 func (g *group) retire(s uint32) Retired {

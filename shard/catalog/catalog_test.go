@@ -4,6 +4,7 @@ import (
 	"errors"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -286,8 +287,12 @@ func TestSlotsRunOut(t *testing.T) {
 	for len(g.slots) < MaxSlots {
 		g.slots = append(g.slots, slot{state: slotLive})
 	}
-	if err := c.Register(2, reg("8", 0)); !errors.Is(err, ErrExhausted) {
-		t.Errorf("got %v", err)
+	for retired, remedy := range []string{"another routing group", "remove any dead node"} {
+		g.retired = retired
+		err := c.Register(2, reg("8", 0))
+		if !errors.Is(err, ErrExhausted) || !strings.Contains(err.Error(), "limit of 65536 ranks") || !strings.Contains(err.Error(), remedy) {
+			t.Errorf("with %d retired slots: %v", retired, err)
+		}
 	}
 	if _, ok := c.View().Worker("8"); ok {
 		t.Error("a refused worker is in the view")
