@@ -137,6 +137,12 @@ func TestLargeNodeReturnsAmongSmallOnes(t *testing.T) {
 		}
 		large.setBandwidth(cfg.Bandwidth)
 		w.within(2*time.Minute, quarantine)
+
+		// The final checks expect equal nodes.
+		w.healAll()
+		clear(cfg.Weights)
+		large.kill()
+		w.traffic(time.Second)
 	})
 }
 
