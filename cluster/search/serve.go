@@ -55,6 +55,9 @@ func (s *Search) serveMatch(_ string, request []byte) (response []byte, ok bool)
 	if decodeRequest(request, &x.req) != nil || !x.req.kind.hasScores() || s.deps.View().Index < x.req.index {
 		return nil, false
 	}
+	if x.req.sequence { // the first one below a system prompt indexes all its conversations
+		return nil, false
+	}
 	return s.respond(x), true
 }
 

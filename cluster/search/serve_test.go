@@ -76,3 +76,18 @@ func TestLongReadIsNotHedgedWhileItIsSent(t *testing.T) {
 		return r
 	})
 }
+
+// Such a read may have to index a wide fork first, which would hold up the peer's frames and heartbeats.
+func TestSequenceReadIsNotServedOnTheConnection(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r := newThreeNodeRig(t, nil, mutant{})
+		for _, sequence := range []bool{false, true} {
+			var q readRequest
+			q.setScore(&indexer.Read{Query: r.pathQuery(0), Sequence: sequence})
+			if _, served := r.nodes["a"].s.serveMatch("c", appendRequest(nil, &q)); served == sequence {
+				r.fail("by sequence: %t, served at once: %t", sequence, served)
+			}
+		}
+		return r
+	})
+}
