@@ -2,6 +2,7 @@ package fanout
 
 import (
 	"fmt"
+	"runtime"
 	"testing"
 	"time"
 
@@ -10,7 +11,7 @@ import (
 )
 
 // largeFixture returns one node of an eight-node cluster with 512 partitions, ingesting that many streams.
-func largeFixture(b *testing.B, sources int) *fixture {
+func largeFixture(b testing.TB, sources int) *fixture {
 	p := newEmptyFixture(b, 512, nil)
 	p.mu.discard = true
 	var names []string
@@ -44,6 +45,35 @@ func largeFixture(b *testing.B, sources int) *fixture {
 	}
 	p.fan.SetView(p.state.View())
 	return p
+}
+
+func TestViewCostsOnlyItsChangedSlots(t *testing.T) {
+	bytesOfViews := func(sources int) (bytes uint64) {
+		p := largeFixture(t, sources)
+		for _, s := range p.state.View().Catalog.Sources()[:20] {
+			for _, c := range []state.Command{
+				{Assign: &state.Assign{Source: s.ID, Node: "b"}},
+				{Assign: &state.Assign{Source: s.ID, Node: "a"}},
+				{Filled: &state.Filled{Instance: s.Instance, Life: s.ID}},
+			} {
+				p.index++
+				must(t, p.state.Apply(p.index, c).Err())
+				v := p.state.View()
+				var before, after runtime.MemStats
+				runtime.ReadMemStats(&before)
+				p.fan.SetView(v)
+				runtime.ReadMemStats(&after)
+				bytes += after.TotalAlloc - before.TotalAlloc
+			}
+		}
+		if got := p.fan.Stats().Slots; got != sources {
+			t.Errorf("%d slots, want %d", got, sources)
+		}
+		return bytes
+	}
+	if small, large := bytesOfViews(300), bytesOfViews(3000); 5*large > 6*small {
+		t.Errorf("%d bytes with 300 slots, and %d with 3,000", small, large)
+	}
 }
 
 // BenchmarkScan measures a scan of 2,000 slots. Changes to sessions, views and resyncs each trigger one.

@@ -63,6 +63,8 @@ func TestChangedSourcesAreComplete(t *testing.T) {
 				t.Fatalf("index %d: source %d has changed and is not listed", v.Index, id)
 			}
 		}
+		f.checkWorkloads(last)
+		f.checkWorkloads(v)
 		counts := f.stripeSources
 		for _, s := range v.Catalog.Sources() {
 			counts[v.SourceStripe(s.ID)]--

@@ -1,0 +1,47 @@
+package ingest
+
+import (
+	"math"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+// pollCounter counts the calls of Applied, of which each poll makes one.
+type pollCounter struct {
+	indexer.Writer
+	polls *atomic.Int64
+}
+
+func (c pollCounter) Applied() uint64 {
+	c.polls.Add(1)
+	return c.Writer.Applied()
+}
+
+func TestPollingCostsTheSameHoweverMuchWaits(t *testing.T) {
+	visits := func(waiting int64) (n int64) {
+		var polls atomic.Int64
+		run(t, []option{func(c *Config, d *Deps) {
+			c.Loops = 1
+			inner := d.NewWriter
+			d.NewWriter = func() indexer.Writer { return pollCounter{inner(), &polls} }
+		}}, func(w *world) {
+			l := w.m.loops[0]
+			l.tl.Post(func() {
+				for range waiting {
+					l.purges = append(l.purges, &purge{mark: math.MaxUint64})
+				}
+				l.startPolling()
+			})
+			polls.Store(0)
+			w.wait(time.Second)
+			n = polls.Load() * waiting
+		})
+		return n
+	}
+	if few, many := visits(150), visits(1500); many > 2*few {
+		t.Errorf("%d visits a second while 150 slots wait, and %d while 1,500 do", few, many)
+	}
+}
