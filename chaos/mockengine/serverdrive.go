@@ -90,3 +90,10 @@ func (s *Server) Restart(ctx context.Context) error {
 	s.engine.stopped = false
 	return s.engine.apply(ctx, Fault{Kind: Restart})
 }
+
+// DropBatch loses the next batch for good.
+func (s *Server) DropBatch() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.engine.drop++
+}

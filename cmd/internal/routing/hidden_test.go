@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -125,6 +126,17 @@ func withSilentTier(_ int, engine *mockengine.Server) http.Handler {
 	})
 }
 
+// withLostBatches loses the batch of every fifth prompt.
+func withLostBatches(_ int, engine *mockengine.Server) http.Handler {
+	var prompts atomic.Int64
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if request.HasPrompt(r.URL.Path) && prompts.Add(1)%5 == 0 {
+			engine.DropBatch()
+		}
+		engine.ServeHTTP(w, r)
+	})
+}
+
 // sideBySide runs subtests that mostly sleep, beyond the limit on parallel tests.
 func sideBySide(t *testing.T, tests map[string]func(*testing.T)) {
 	var running sync.WaitGroup
@@ -161,13 +173,9 @@ func TestConversationsStayWhateverHidesTheirBlocks(t *testing.T) {
 		"a silent tier and three proxies": silentTier(3, chatOf(1500)),
 		"a silent tier and plain prompts": silentTier(2, plainTurn),
 		"lost batches": func(t *testing.T) {
-			var cfg mockengine.Config
-			for i := range uint64(40) {
-				cfg.Faults = append(cfg.Faults, mockengine.Fault{Kind: mockengine.Drop, Batch: 4 + 5*i, Worker: -1})
-			}
-			s := startLiveSite(t, 4, 1, cfg, nil)
+			s := startLiveSite(t, 4, 1, mockengine.Config{}, withLostBatches)
 			s.wantChatsToStay(chatOf(1500), 5, 54)
-			routingtest.Await(t, `"streams_with_warnings":4`, s.status)
+			routingtest.Await(t, "events_lost", s.status)
 		},
 		"blocks that exceed the chats": func(t *testing.T) {
 			s := startLiveSite(t, 4, 1, mockengine.Config{BlockSize: 12288, Capacity: 16}, nil)
