@@ -23,8 +23,6 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  ulimits:
-    nofile: 65536
   # This is the node's memory budget.
   mem_limit: 3g
 

@@ -36,7 +36,6 @@ type service struct {
 	ReadOnly    bool     `yaml:"read_only"`
 	CapDrop     []string `yaml:"cap_drop"`
 	Security    []string `yaml:"security_opt"`
-	Ulimits     map[string]int
 	Memory      string `yaml:"mem_limit"`
 }
 

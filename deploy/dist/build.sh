@@ -33,6 +33,7 @@ binary() {
 package() {
 	local from=$1 root=$work/deb-$GOARCH glibc
 	glibc=$(readelf -V "$from/kvcluster" | grep -oE 'GLIBC_[0-9.]+' | cut -d_ -f2 | sort -V | tail -n 1)
+	echo "the $GOARCH binary needs glibc $glibc or newer; build on an older system to lower that"
 	install -D "$from/kvcluster" "$root/usr/bin/kvcluster"
 	install -D -m 0644 LICENSE "$root/usr/share/doc/kvcluster/copyright"
 	cp -r "$from/licenses" "$root/usr/share/doc/kvcluster/"
