@@ -28,7 +28,11 @@ func freeSpace(dir string) (int64, error) {
 	if err := unix.Statfs(dir, &st); err != nil {
 		return 0, err
 	}
-	return int64(min(uint64(st.Bavail)*uint64(st.Bsize), 1<<62)), nil
+	const unlimited = 1 << 62
+	if st.Blocks == 0 { // ramfs, tmpfs without a size, and some FUSE file systems
+		return unlimited, nil
+	}
+	return int64(min(uint64(st.Bavail)*uint64(st.Bsize), unlimited)), nil
 }
 
 // Run polls the free space and restores the ballast, until ctx is done.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"golang.org/x/sys/unix"
 )
@@ -238,12 +239,13 @@ func TestFreeSpaceUnknown(t *testing.T) {
 	}
 }
 
-// tinyDisk mounts a tmpfs of the given size. If the process may not mount, it runs the test again in a user
+// mountDisk mounts a file system in memory. If the process may not mount, it runs the test again in a user
 // namespace, and reports false.
-func tinyDisk(t *testing.T, size string) (dir string, ok bool) {
+func mountDisk(t *testing.T, kind, options string) (dir string, ok bool) {
 	t.Helper()
+	testtier.System.Require(t)
 	dir = t.TempDir()
-	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size="+size); err != nil {
+	if err := unix.Mount(kind, dir, kind, 0, options); err != nil {
 		if os.Getenv("KVCLUSTER_TEST_IN_NAMESPACE") != "" {
 			t.Fatalf("mount in a user namespace: %v", err)
 		}
@@ -262,8 +264,20 @@ func tinyDisk(t *testing.T, size string) (dir string, ok bool) {
 	return dir, true
 }
 
+func TestDiskWithoutASizeIsNotFull(t *testing.T) {
+	for kind, options := range map[string]string{"ramfs": "", "tmpfs": "size=0"} {
+		mount, ok := mountDisk(t, kind, options)
+		if !ok {
+			return
+		}
+		if f := mustOpen(t, Config{Dir: filepath.Join(mount, "data")}); f.LowSpace() {
+			t.Errorf("%s is low on space", kind)
+		}
+	}
+}
+
 func TestRealFullDisk(t *testing.T) {
-	mount, ok := tinyDisk(t, "1m")
+	mount, ok := mountDisk(t, "tmpfs", "size=1m")
 	if !ok {
 		return
 	}
@@ -365,7 +379,10 @@ func TestReadOnlyDir(t *testing.T) {
 			})
 		})
 	}
-	mount, ok := tinyDisk(t, "1m")
+}
+
+func TestReadOnlyMount(t *testing.T) {
+	mount, ok := mountDisk(t, "tmpfs", "size=1m")
 	if !ok {
 		return
 	}

@@ -15,7 +15,7 @@ const loopBufferBytes = 256 << 20
 func applyBudget(cfg *Config, logger *slog.Logger) {
 	resources.SetBudget(cfg.MemoryBudget)
 	if cfg.Cluster != nil && resources.ShareWithFiles(cfg.Cluster.Data) && cfg.MemoryBudget == 0 {
-		logger.Info("the data directory is on tmpfs, so half of the memory is kept for snapshots; --memory-budget overrides that", "budget", resources.Budget())
+		logger.Info("the data directory is on tmpfs or ramfs, so half of the memory is kept for snapshots; --memory-budget overrides that", "budget", resources.Budget())
 	}
 	budget := resources.Budget()
 	if max(cfg.MemoryBudget, cfg.Index.MemoryLimit) > budget {

@@ -61,7 +61,7 @@ func ShareWithFiles(dir string) (inMemory bool) {
 	}
 	processBudget.Lock()
 	defer processBudget.Unlock()
-	processBudget.halved = info.Type == unix.TMPFS_MAGIC
+	processBudget.halved = info.Type == unix.TMPFS_MAGIC || info.Type == unix.RAMFS_MAGIC
 	return processBudget.halved
 }
 
