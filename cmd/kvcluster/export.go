@@ -87,6 +87,7 @@ func (c *importCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("%w: %s: %s", errUsage, c.File, client.Printable(err.Error()))
 	}
+	warnOfPaddedNames(a.stderr, ranks)
 	if c.DryRun {
 		return json.NewEncoder(a.stdout).Encode(ranks)
 	}

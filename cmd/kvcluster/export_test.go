@@ -111,6 +111,20 @@ func TestBadWorkerFiles(t *testing.T) {
 	}
 }
 
+func TestImportWarnsOfPaddedNames(t *testing.T) {
+	cleanEnvironment(t)
+	file := filepath.Join(t.TempDir(), "workers.json")
+	for name, warnings := range map[string]int{`"m"`: 0, `"m m"`: 0, `"m "`: 1, `"\u00a0m"`: 1} {
+		if err := os.WriteFile(file, []byte(strings.ReplaceAll(workerFile, `"m"`, name)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		code, _, errs := kvcluster(t, "import", "--dry-run", file)
+		if code != 0 || strings.Count(errs, "warning: model_name") != warnings {
+			t.Errorf("model %s: exit code %d: %s", name, code, errs)
+		}
+	}
+}
+
 func TestWorkerFileWithWholeFloats(t *testing.T) {
 	plain := strings.Replace(workerFile, `"t"`, `"\"1.0 "`, 1)
 	want, _ := parseWorkerFile([]byte(plain))

@@ -116,6 +116,26 @@ func plainIntegers(entry []byte) []byte {
 	return stringOrZeroFraction.ReplaceAll(entry, []byte("$1$2$3"))
 }
 
+// warnOfPaddedNames reports each name with surrounding white space once. Nodes accept such names, so a refusal
+// would keep an export from being restored.
+func warnOfPaddedNames(w io.Writer, ranks []exportedRank) {
+	type name struct{ field, value string }
+	warned := map[name]bool{}
+	for _, r := range ranks {
+		for _, n := range []name{
+			{"instance_id", string(r.Instance)},
+			{"model_name", r.Model},
+			{"routing_group", r.Group},
+			{"lora_name", r.Lora},
+		} {
+			if trimmed := strings.TrimSpace(n.value); trimmed != n.value && !warned[n] {
+				warned[n] = true
+				fmt.Fprintf(w, "warning: %s %q differs from %q; remove the white space unless it is intended\n", n.field, n.value, trimmed)
+			}
+		}
+	}
+}
+
 // check applies a node's own checks, with trial as the catalog of the earlier entries.
 func (r exportedRank) check(trial *catalog.Catalog, index uint64) error {
 	if r.Instance == "" || r.Model == "" || r.BlockSize == 0 || r.Endpoint == "" {
