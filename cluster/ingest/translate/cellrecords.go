@@ -75,13 +75,44 @@ func (l *ledger) lists(h uint64, e encodedCount) bool {
 
 // dropAttached drops the record of a cell whose count is about to become 0. The caller must call flushRanges
 // afterwards.
-func (t *Translator) dropAttached(c *cell) {
+func (t *Translator) dropAttached(h uint64, c *cell) {
 	if c == nil || c.record == 0 {
 		return
 	}
+	t.ledger.dropped = append(t.ledger.dropped, droppedRecord{h, t.runs.at(c.record / ledgerRun).part})
 	t.dropRecord(c.record/ledgerRun, int(c.record%ledgerRun), t.hybrid.countRecord(c).encode().blocks())
 	t.ledger.attached--
 	c.record = 0
+}
+
+// droppedRecord has the described hash of a record, and its index in partTable.
+type droppedRecord struct {
+	hash uint64
+	part uint16
+}
+
+// recallHomes finds the partition of the unmapped hashes that a group holds, and whose records dropAttached has
+// dropped in this batch. Otherwise their counts would be recorded only if the block was removed before its groups.
+func (t *Translator) recallHomes() {
+	l := t.ledger
+	if !t.recordsUnmapped() || !slices.ContainsFunc(t.hybrid.visited, t.lacksHome) {
+		return
+	}
+	l.recalled = map[uint64]uint16{}
+	for _, r := range l.dropped {
+		if t.lacksHome(node{hash: r.hash}) {
+			l.recalled[r.hash] = r.part
+			l.touch(r.hash)
+		}
+	}
+}
+
+func (t *Translator) lacksHome(n node) bool {
+	if n.id != 0 || t.hybrid.unplaced[n.hash] == 0 {
+		return false
+	}
+	_, ok := t.ledger.home(n.hash)
+	return !ok
 }
 
 func (t *Translator) detachRecord(n node, c *cell) {

@@ -40,6 +40,7 @@ func (t *Translator) refreshCheckpoints() {
 		t.setCheckpoints(n)
 	}
 	t.flushRanges()
+	t.recallHomes()
 	for _, h := range y.unmapped {
 		t.noteUnmapped(h)
 	}
@@ -50,6 +51,8 @@ func (t *Translator) endHybridBatch() {
 	y := t.hybrid
 	if t.ledger != nil {
 		t.storeFresh(t.newCellRecords(y.visited))
+		t.ledger.dropped = reuse(t.ledger.dropped)
+		t.ledger.recalled = nil
 	}
 	y.dirty = reuse(y.dirty)
 	y.visited = reuse(y.visited)
@@ -144,6 +147,9 @@ func (y *hybrid) states(buf []state, l cellList) []state {
 // statesAbove is states for the parent of a mapped node. The root has a whole window of every group.
 func (y *hybrid) statesAbove(buf []state, n node) []state {
 	if parent, ok := y.parent(n); ok {
+		if !y.isTrueParent(parent, n) {
+			return y.states(buf, 0)
+		}
 		return y.states(buf, y.list(parent))
 	}
 	buf = y.states(buf, 0)
@@ -207,8 +213,8 @@ func (t *Translator) setCheckpoints(n node) {
 }
 
 // postpone leaves a change of a node to the next batch if its partition has already applied this one (rule T4), and
-// reports that. An heir can disagree with its predecessor about such a node, because a dump may name another hash
-// as the parent of a loose block.
+// reports that. An heir can disagree with its predecessor about such a node, because it cannot confirm
+// the parent of a loose block.
 func (t *Translator) postpone(n node) bool {
 	y := t.hybrid
 	if t.heir == nil || y.tiers(n)&residentTiers == 0 || !t.blockHasBatch(n.id) {

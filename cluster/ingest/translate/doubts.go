@@ -123,7 +123,10 @@ func (t *Translator) wantedDoubt(dst []newRecord, h uint64, recorded bool) []new
 // noteUnmapped handles a hash that this batch has unmapped, unless it is mapped again. Without an earlier record,
 // its doubt has no partition.
 func (t *Translator) noteUnmapped(h uint64) {
-	if t.hybrid.heldIn(node{hash: h}, indexer.Device) && t.recordsDoubts() && len(t.ledger.records[h]) == 0 {
+	if !t.hybrid.heldIn(node{hash: h}, indexer.Device) || !t.recordsDoubts() {
+		return
+	}
+	if _, hasHome := t.ledger.home(h); !hasHome && len(t.ledger.records[h]) == 0 {
 		t.copies.markUncounted(h)
 	}
 }

@@ -214,7 +214,7 @@ func (t *Translator) changeGroup(id uint16, tier indexer.Tier, engines []uint64,
 		case y.knows(n):
 			count := change(y.count(n, col))
 			if count == 0 {
-				t.dropAttached(y.cells.find(y.list(n), col))
+				t.dropAttached(h, y.cells.find(y.list(n), col))
 			}
 			t.setCount(n, col, count)
 			if tier == indexer.Device && count == maxCopies {

@@ -17,6 +17,9 @@ type ledger struct {
 	count    int                 // number of stored records
 	attached int                 // number of those that are attached
 	dirty    []uint64            // hashes whose records may have to change in this batch; but see newCellRecords
+
+	dropped  []droppedRecord   // the attached records that this batch has dropped
+	recalled map[uint64]uint16 // the result of recallHomes, until the batch has ended
 }
 
 // record is one count that is stored in the index.
@@ -57,7 +60,8 @@ func (l *ledger) home(h uint64) (part uint16, ok bool) {
 			return r.part, true
 		}
 	}
-	return 0, false
+	part, ok = l.recalled[h]
+	return part, ok
 }
 
 // reset forgets all records. The caller must retire their runs and send a clear to the owners.

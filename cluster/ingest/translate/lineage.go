@@ -104,7 +104,10 @@ func (m *blockMap) after(id, live uint32) uint32 {
 }
 
 // fork has the parent of a hash, and its neighbors in the ring of that parent's forks.
-type fork struct{ parent, prev, next uint64 }
+type fork struct {
+	parent, prev, next uint64
+	inherited          bool // a dump has named the parent, which may be another hash at its position
+}
 
 // forkTable holds the forks of a slot: about one for each run.
 type forkTable struct {

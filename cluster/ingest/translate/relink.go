@@ -50,7 +50,20 @@ func (t *Translator) linkStretch(st *indexer.Stretch, parent uint64, last node) 
 		last = node{hash: parent}
 	}
 	y.link(st.Parent.Root, last, blocks)
+	if f, ok := y.forks.byChild[st.Engines[0]]; ok {
+		f.inherited = true
+		y.forks.byChild[st.Engines[0]] = f
+	}
 	return y.nodeAt(blocks[len(blocks)-1].id)
+}
+
+// isTrueParent reports whether the parent to which a mapped node is linked is the one that the engine named.
+// Only the path tags can confirm an inherited link, and those of a loose block never do.
+func (y *hybrid) isTrueParent(parent, n node) bool {
+	if y.blocks.follows(parent.id, n.id) || !y.forks.byChild[n.hash].inherited {
+		return true
+	}
+	return parent.id != 0 && mixTag(y.blocks.tag(parent.id), n.hash) == y.blocks.tag(n.id)
 }
 
 // parentIsAmbiguous reports whether the parent named by the dump is unmapped or has the wrong path tag.

@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/indexer/reference"
+	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
 // Two engine hashes share the first position, and a run is stored below one of them. After a failover, the
@@ -68,6 +69,68 @@ func TestCheckpointBelowSharedPosition(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// A dump names the alias as the child's parent, and no path tag selects the true one. The window holds only the
+// alias and the child, so the engine cannot resume at the child.
+func TestUnconfirmedParentGivesNoCheckpoint(t *testing.T) {
+	const root, alias, parent, sibling, child = 11, 12, 13, 14, 15
+	local := map[uint64]uint64{root: 1, alias: 2, parent: 2, sibling: 3, child: 4}
+	store := func(tr *Translator, below uint64, hashes ...uint64) {
+		s := Store{HasParent: below != 0, Parent: below, Engines: hashes}
+		for _, h := range hashes {
+			s.Content.Locals = append(s.Content.Locals, local[h])
+		}
+		tr.Store(s)
+	}
+	for name, c := range map[string]struct{ run, evicted, restored []uint64 }{
+		"loose child":        {run: []uint64{parent, child}, evicted: []uint64{parent}},
+		"loose alias":        {run: []uint64{parent, sibling}, evicted: []uint64{root}, restored: []uint64{root}},
+		"alias that returns": {run: []uint64{parent, sibling}, evicted: []uint64{alias, parent}, restored: []uint64{root, alias}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x, err := tree.Open(tree.Config{Lanes: 1})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer x.Close()
+			w := x.NewWriter()
+			defer w.Close()
+			cfg := Config{PersistCounts: true, Partition: func(uint64) indexer.PartitionID { return 0 }}
+			groups := []Group{{ID: 1, Window: 2}}
+			old := New(cfg)
+			beginHybrid(old, 1, false, groups)
+			store(old, 0, root, alias)
+			store(old, root, c.run...)
+			store(old, parent, child)
+			old.Remove(indexer.Device, c.evicted)
+			if err := errors.Join(old.End(w.Write), w.Flush(t.Context())); err != nil {
+				t.Fatal(err)
+			}
+			dump := Inherited{Cursor: 1}
+			if err := x.Dump(t.Context(), 0, 0, 0, func(s indexer.Stretch) error {
+				s.Locals = slices.Clone(s.Locals)
+				s.Engines = slices.Clone(s.Engines)
+				dump.Stretches = append(dump.Stretches, s)
+				return nil
+			}); err != nil {
+				t.Fatal(err)
+			}
+			heir := New(cfg)
+			if _, _, err := heir.Inherit([]Inherited{dump}); err != nil {
+				t.Fatal(err)
+			}
+			for who, tr := range map[string]*Translator{"predecessor": old, "heir": heir} {
+				beginHybrid(tr, 2, false, groups)
+				store(tr, 0, c.restored...)
+				tr.StoreGroup(1, indexer.Device, []uint64{alias, child}, CountAlways)
+				endBatch(t, tr)
+				if got := tr.tiersOf(child); got != indexer.Device.Mask() {
+					t.Errorf("the %s gives the child the tiers %04b", who, got)
+				}
+			}
+		})
 	}
 }
 
