@@ -8,33 +8,13 @@ export GOTOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
 BIN       := bin/kvcluster
 VERSION   := $(shell sed -n 's/^var version = "\(.*\)"/\1/p' cmd/kvcluster/version.go)
 LDFLAGS   := -s -w -X main.version=$(VERSION)
-# Packages without goroutines or threads gain nothing from the race detector.
-SEQUENTIAL := cluster/(copywire|ingest/translate|ingest/internal/sequence|internal/transfer|plan|state)|transport/engine(/.*)?|indexer/reference
-# CI runs the race detector on the lock-free read path and the links, and on whole simulated nodes.
-RACE_CORE := indexer/tree|cluster/(owner|search|member/.*)|transport/(link|zmtp)
-RACE_CORE_SCHEDULES := ^Test(Failovers|Handovers|Striping)$$
-RACE_PKGS  = $(shell $(GO) list ./cluster/... ./indexer/... ./transport/... ./router/... | grep -vE '/($(SEQUENTIAL)|$(RACE_CORE)|cluster/fanout)$$')
-# Slow tests of the other packages that never read and write at the same time.
-SEQUENTIAL_TESTS := ^Test(ContractOneLane|FullLane|AgainstModel|MarksOfRuns|ChildrenSpread|FrameQueue)$$|^TestContract/^(random|size|tiers|dump)$$
-SEQUENTIAL_CMD_TESTS := ^Test(HelpOfEveryCommandHasExamplesThatParse|EverySettingIsReadOrNamed)$$
-# Each pattern and package list below is run by one stage and skipped by the others, so that every test runs once.
-MODEL_PKGS := ./chaos/differential ./chaos/protocol
-OTHER_STAGES := /(chaos/(differential|protocol|sim)|suite/e2e|cmd/internal/bench(/.*)?)$$
-SEARCHES  := Test(Random|Explore|Schedules|Stuck|[A-Za-z]*Exhaustive|(Failover|Hub|Machines)Random|AgainstModel|FullLane|ContractOneLane|[A-Za-z]*AtTheExtremes)
-MUTANTS   := Mutant
-PROMISE_MUTANTS := ^TestPromise/^mutant
-# End-to-end tests whose nodes run inside the test process.
-BAD_INPUT := BadRequests|UnknownFields|AbsurdSizes|UnreachableEndpoint|BoundPortInUse|BlockSizeMismatch|PublisherOf|NoiseOn
-QUICK_E2E := ^Test(Promise[1-8]|Contract|ParityMixedFormats|EveryAlert|Metrics|$(BAD_INPUT))
-SHORT_E2E := ^Test(Promise9Maintenance|Cluster(Survives|JointBootstrap|WithoutQuorum|QuarantinesASlowNode)|Snapshot(RestartOfAllNodes|PowerCut)|LossMarksResponses)$$
-UPGRADES  := ^Test((Cluster|Hybrid)RollingUpgrade|(Routers|QueryServers)OfTwoReleases)$$
 # The directories of this module with a test file that matches a pattern.
 tests_with = grep -rlE --include='*_test.go' --exclude-dir=bin --exclude-dir=kvcluster-llmd '$(1)' . | xargs dirname | sort -u
-E2E       := ./cmd/internal/suite/e2e -timeout 30m -skip '$(PROMISE_MUTANTS)'
 # Builds and tests share compiled packages only if they agree on -trimpath. verify runs vet once,
 # instead of go test for each build mode. The binaries that tests build link faster without debug data.
 export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath -vet=off -ldflags=-w
 IN_NAMESPACE = unshare --map-root-user --net sh -c 'PATH=$$PATH:/usr/sbin:/sbin ip link set lo up && exec "$$@"' -
+LONG      := KVCLUSTER_TEST_TIER=long
 SOAK      ?= 5m
 SCHEDULES ?= 20000
 SEED      ?= 1
@@ -45,7 +25,7 @@ WITH_TRACES = $(if $(wildcard $(TRACES)/conversation_trace.jsonl),KVCLUSTER_TEST
 export RAPID_SEED ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help setup build install run test test-long test-unit test-models test-invariants test-mutants test-cluster test-race test-race-cmd test-ui screenshot fuzz smoke conformance test-sim parity soak survive oplist protocol sim bench verify fix clean
+.PHONY: help setup build install run test-ui screenshot fuzz smoke conformance parity soak survive oplist protocol sim bench verify fix clean
 
 # describe prints the targets whose names match the first pattern and not the second.
 describe = awk -F':.*\#\# ' '/^[a-z0-9-]+:.*\#\# / && $$1 ~ /^($(1))$$/ && $$1 !~ /^($(2))$$/ { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -95,58 +75,27 @@ test-kubernetes: build ## the Helm chart and discovery against a real API server
 run: build ## three nodes, mock workers and a proxy with chat traffic; dashboard at http://127.0.0.1:8090/ui (Ctrl-C stops them)
 	@$(BIN) demo
 
-test: setup ## lint, unit, quick end-to-end and smoke tests, with stage times
-	@deploy/stages.sh build --background verify --beside 'test-e2e-quick smoke' test-unit
+# Tests declare their tier in their own source; see docs/testing.md. deploy/make/tiers.mk has the stages.
+.PHONY: test test-system test-long
+test: setup ## go test ./... and the smoke test
+	@deploy/stages.sh build --beside smoke test-quick
 
 # The stages in real time wait much, so those that only compute fill the idle CPU time.
 # overload-short and overflow-short run alone, because their fleets and checks keep to real time.
-.PHONY: test-system
-test-system: setup ## the rest of CI: short simulation, end-to-end, upgrade and fault runs, and the race detector on the core
-	@deploy/stages.sh overload-short overflow-short --background 'test-sim-short test-roster test-race-nodes' chaos-short \
-		--beside test-upgrade test-e2e-short --wait test-race-core
+test-system: setup ## the system tier: clusters, upgrades, the chart, short fault runs and the race detector; ALSO adds targets that only compute
+	@deploy/stages.sh overload-short overflow-short --background 'system-virtual race-nodes' --background '$(ALSO)' chaos-short \
+		--beside system-packages system-e2e --wait race-core
 
-test-long: setup ## what CI omits: whole clusters, older releases, searches, models, benchmarks, browser, race detector, mutants, fuzzing
-	@deploy/stages.sh build --background 'test-searches test-invariants test-sim-long test-models test-llmd test-race-simulated' \
-		--beside 'test-benchmarks test-envoy test-readme test-ui' test-e2e-long test-cluster \
-		--wait test-race-cmd test-race-realtime test-mutants fuzz-short
+test-long: setup ## the long tier: every Go test at full size, mutants, older releases, Envoy, the browser, the race detector and fuzzing
+	@deploy/stages.sh build --background 'long-virtual long-schedules test-invariants lint-llmd race-virtual' \
+		--beside 'test-envoy test-readme test-ui' long-e2e test-cluster \
+		--wait long-packages race-packages fuzz-short
 
-# These stages allocate much and measure no memory, so they collect garbage less often.
-verify test-searches test-roster test-invariants test-models test-sim-short: export GOGC ?= 400
-
-.PHONY: test-e2e-quick test-e2e test-searches test-benchmarks test-explore test-traces test-captures fuzz-short
-# One more package than cores, because several mostly wait for sockets.
-test-unit: setup ## unit, property and compatibility tests
-	$(GO) test -p $$(($$(nproc) + 1)) -timeout 30m -skip '$(MUTANTS)|^$(SEARCHES)' $$($(GO) list ./... | grep -vE '$(OTHER_STAGES)')
-
-test-e2e-quick: setup ## whole nodes: the promises, the HTTP contract and bad input
-	$(GO) test $(E2E) -run '$(QUICK_E2E)'
-
-.PHONY: test-e2e-short test-upgrade test-e2e-long
-test-e2e: test-e2e-short test-upgrade test-e2e-long ## the other end-to-end tests
-
-test-e2e-short: setup ## clusters of processes through kills, restarts, maintenance and a quarantine
-	$(GO) test $(E2E) -run '$(SHORT_E2E)'
-
-test-upgrade: setup ## upgrade and roll back the nodes and routers of the previous release
-	$(GO) test $(E2E) -run '$(UPGRADES)'
-
-test-e2e-long: setup ## further failures, older releases, alerts and parity in every format
-	$(GO) test ./cmd/internal/suite/e2e -timeout 30m -skip '$(QUICK_E2E)|$(SHORT_E2E)|$(UPGRADES)|$(MUTANTS)|$(PROMISE_MUTANTS)'
-
-test-searches: setup ## the packages' random and exhaustive searches for faults
-	$(GO) test -timeout 30m -run '^$(SEARCHES)' -skip $(MUTANTS) $$($(call tests_with,^func $(SEARCHES)) | grep -vE '$(OTHER_STAGES)|/roster$$')
-
-.PHONY: test-roster
-test-roster: setup ## the search through the leader's decisions about slow and failed members
-	$(GO) test -timeout 30m -run '^$(SEARCHES)' -skip $(MUTANTS) ./cluster/internal/roster
-
-test-benchmarks: setup ## the benchmarks' own tests, and each benchmark in its short form
-	$(GO) test -p 1 -timeout 30m -skip $(MUTANTS) ./cmd/internal/bench/...
-
+.PHONY: test-explore test-traces test-captures fuzz-short
 CHECKS ?= 1000
 test-explore: SEED := $(shell date +%s)
 test-explore: setup ## the property tests with CHECKS new cases each; SEED repeats a run
-	RAPID_SEED=$(SEED) KVCLUSTER_SEED=$(SEED) RAPID_CHECKS=$(CHECKS) $(GO) test -count=1 -timeout 2h -skip $(MUTANTS) \
+	$(LONG) RAPID_SEED=$(SEED) KVCLUSTER_SEED=$(SEED) RAPID_CHECKS=$(CHECKS) $(GO) test -count=1 -timeout 2h -skip Mutant \
 		$$($(call tests_with,pgregory.net/rapid|"KVCLUSTER_SEED"))
 
 test-traces: setup ## the published statistics and answers of the public traces in TRACES
@@ -154,49 +103,6 @@ test-traces: setup ## the published statistics and answers of the public traces 
 
 test-captures: setup ## recompute the hashes of two captured vLLM events, vllm-kv-event-*.json in CAPTURES
 	KVCLUSTER_TEST_CAPTURES=$(abspath $(CAPTURES)) $(GO) test -tags ondemand -run Captures ./transport/engine/enginehash
-
-test-models: setup ## random streams against the reference model, and the exhaustive protocol models
-	$(GO) test -timeout 30m -skip $(MUTANTS) $(MODEL_PKGS)
-
-# The tag changes only the tree, so other stages cover the reference index.
-test-invariants: setup ## the index with its internal checks compiled in
-	$(GO) test -short -timeout 30m -tags invariants -skip '$(MUTANTS)|^Test(TranslatorAnd|Soak|OpList)Reference$$' ./indexer/tree ./chaos/differential
-
-test-mutants: setup ## check that the tests detect deliberately broken code
-	$(GO) test -timeout 30m -run '$(MUTANTS)|$(PROMISE_MUTANTS)' ./cmd/internal/suite/e2e $$($(call tests_with,^func Test.*$(MUTANTS)))
-
-test-cluster: setup ## the promise, parity and bad-input tests on three nodes
-	KVCLUSTER_TEST_NODES=3 $(GO) test $(E2E) -run '^Test(Promise|Parity|$(BAD_INPUT))'
-
-.PHONY: test-sim-short test-sim-long
-test-sim: test-sim-short test-sim-long ## clusters in virtual time
-
-test-sim-short: setup ## the scripted scenarios, and a few schedules of each kind of random faults
-	$(GO) test -timeout 30m -skip $(MUTANTS) ./chaos/sim
-
-test-sim-long: setup ## 560 schedules of random faults
-	@deploy/sim.sh 560
-
-.PHONY: test-race-core test-race-nodes test-race-simulated test-race-realtime
-test-race: test-race-core test-race-nodes test-race-simulated test-race-realtime ## the concurrent packages under the race detector
-
-test-race-core: setup
-	$(GO) test -race -short -timeout 30m -skip '$(MUTANTS)|$(SEQUENTIAL_TESTS)' $$($(GO) list ./... | grep -E '/($(RACE_CORE))$$')
-
-test-race-nodes: setup
-	$(GO) test -race -short -timeout 30m -run '$(RACE_CORE_SCHEDULES)' ./chaos/sim
-
-test-race-simulated: setup
-	$(GO) test -race -short -timeout 30m -skip '$(MUTANTS)|$(RACE_CORE_SCHEDULES)' ./chaos/sim
-	$(GO) test -race -short -timeout 30m -skip $(MUTANTS) ./cluster/fanout
-
-test-race-realtime: setup
-	$(GO) test -race -short -timeout 30m -skip '$(MUTANTS)|$(SEQUENTIAL_TESTS)' $(RACE_PKGS)
-
-# The other end-to-end tests start uninstrumented processes, measure time or memory, or repeat these paths. The omitted routing packages are pure.
-test-race-cmd: setup ## the commands and in-process nodes under the race detector
-	$(GO) test -race -short -timeout 30m -skip 'InItsShortForm|$(SEQUENTIAL_CMD_TESTS)' $$($(GO) list ./cmd/... | grep -vE '/(e2e|compat|routing/(affinity|jsonscan|policy))$$')
-	$(GO) test -race $(E2E) -run '^Test(Contract|Promise[16]|BadRequests)'
 
 test-ui: build ## the dashboard in headless Chromium; installs Chromium and Playwright
 	@deploy/setup.sh chromium && deploy/venv.sh bin/.ui playwright==1.66.1
@@ -301,14 +207,14 @@ engines-record: ## record the streams that make test replays from vLLM and SGLan
 	@for engine in $(ENGINES); do chaos/engines/run.sh $(abspath $(ENGINES_ENV)) $$engine $(SCENARIOS) --record chaos/engines/recorded/testdata || exit; done
 
 parity: setup ## the whole conversation trace through real sockets in every format, every answer compared (half an hour)
-	$(WITH_TRACES) $(GO) test ./cmd/internal/suite/e2e -run '^TestParity' -parity.requests=-1 -timeout 3h -v
+	$(WITH_TRACES) $(LONG) $(GO) test ./cmd/internal/suite/e2e -run '^TestParity' -parity.requests=-1 -timeout 3h -v
 
 soak: setup ## check for SOAK that no score is too high under traffic, restarts and loss
-	$(GO) test ./cmd/internal/suite/e2e -run '^TestPromise2NeverMore$$' -soak=$(SOAK) -timeout 24h -v
+	$(LONG) $(GO) test ./cmd/internal/suite/e2e -run '^TestPromise2NeverMore$$' -soak=$(SOAK) -timeout 24h -v
 
 NODES     ?= 5
 survive: setup ## check scores and failover times on NODES nodes during joins, leaves, kills and pauses
-	$(GO) test ./cmd/internal/suite/e2e -run '^TestCluster(Survives|PausedOwner)$$' -survive.nodes=$(NODES) -timeout 1h -v
+	$(LONG) $(GO) test ./cmd/internal/suite/e2e -run '^TestCluster(Survives|PausedOwner)$$' -survive.nodes=$(NODES) -timeout 1h -v
 
 BINARY   ?= $(BIN)
 FAULTS   ?= 0
@@ -346,11 +252,11 @@ chaos-runner: setup
 	@$(GO) build -o bin/chaos ./chaos/run
 
 oplist: setup ## the op lists with known answers through sockets: a node alone, and every node of a cluster of five (half an hour)
-	$(WITH_TRACES) $(GO) test ./cmd/internal/suite/e2e -run '^TestOpList$$' -oplist.full -timeout 2h -v
+	$(WITH_TRACES) $(LONG) $(GO) test ./cmd/internal/suite/e2e -run '^TestOpList$$' -oplist.full -timeout 2h -v
 
 protocol: setup ## the models of the protocol at their larger bounds (minutes, some GB)
 	$(GO) test -tags ondemand ./chaos/protocol -timeout 2h -v -run Deep
-	$(GO) test ./cluster/internal/transfer -deep -timeout 2h -v -run TestExplore
+	$(LONG) $(GO) test ./cluster/internal/transfer -deep -timeout 2h -v -run TestExplore
 
 sim: setup ## clusters in virtual time under random faults, SCHEDULES of them starting at SEED; a failure prints the command that repeats it
 	@deploy/sim.sh $(SCHEDULES) $(SEED)

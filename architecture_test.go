@@ -3,10 +3,12 @@ package kvcluster_test
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -155,14 +157,22 @@ func TestIngestStagesKnowNoSocket(t *testing.T) {
 	}
 }
 
-func packages(t *testing.T) []pkg {
-	t.Helper()
+var listPackages = sync.OnceValues(func() ([]byte, error) {
 	cmd := exec.Command("go", "list", "-json=ImportPath,Imports,Deps,TestImports,XTestImports", "./...")
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("go list: %v\n%s", err, stderr.String())
+		return nil, fmt.Errorf("go list: %w\n%s", err, stderr.String())
+	}
+	return out, nil
+})
+
+func packages(t *testing.T) []pkg {
+	t.Helper()
+	out, err := listPackages()
+	if err != nil {
+		t.Fatal(err)
 	}
 	var pkgs []pkg
 	dec := json.NewDecoder(strings.NewReader(string(out)))

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 func TestAnyFailedStageFailsTheRun(t *testing.T) {
@@ -32,6 +34,7 @@ func TestAnyFailedStageFailsTheRun(t *testing.T) {
 }
 
 func TestStagesReportTheirOwnCPUTime(t *testing.T) {
+	testtier.System.Require(t)
 	script, err := filepath.Abs("deploy/stages.sh")
 	if err != nil {
 		t.Fatal(err)

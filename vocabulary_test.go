@@ -163,6 +163,9 @@ func TestVocabulary(t *testing.T) {
 			t.Error(use)
 		}
 	}
+	if !testing.Verbose() {
+		return
+	}
 	for _, term := range ambiguousTerms {
 		t.Logf("not checked: %s (%d uses); where it applies, write %s", term.pattern, len(term.uses(phrases)), term.instead)
 	}

@@ -16,5 +16,5 @@ if cmp -s "$mapping" "$work/mapping.go"; then
 	exit 1
 fi
 printf '{"Replace": {"%s": "%s"}}' "$mapping" "$work/mapping.go" >"$work/overlay.json"
-CGO_ENABLED=0 GOARCH=arm64 go test -short -timeout 2h -skip Mutant -overlay "$work/overlay.json" \
+KVCLUSTER_TEST_TIER=system CGO_ENABLED=0 GOARCH=arm64 go test -short -timeout 2h -overlay "$work/overlay.json" \
 	-exec "prlimit --as=$((6 << 30)) qemu-aarch64 -p 65536" "$@"

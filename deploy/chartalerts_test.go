@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 type ruleFile struct{ Groups []ruleGroup }
@@ -91,6 +93,7 @@ func installReleases(t *testing.T) (own release, neighbors []release) {
 // TestAlertsUnderTheChart repeats the cases of alerts_test.yml with the chart's labels. Every alert must fire by the
 // same time, only for the release that has the fault, and with the namespace by which an AlertmanagerConfig routes it.
 func TestAlertsUnderTheChart(t *testing.T) {
+	testtier.System.Require(t)
 	own, neighbors := installReleases(t)
 	f, err := load()
 	if err != nil {

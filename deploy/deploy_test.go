@@ -7,10 +7,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // TestFiles checks every deployment file against the binary, and with the standard tools that are installed.
 func TestFiles(t *testing.T) {
+	testtier.System.Require(t)
 	b := build(t)
 	f, err := load()
 	if err != nil {

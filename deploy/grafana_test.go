@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // grafanaQueries returns the PromQL expressions of all panels.
@@ -70,6 +72,7 @@ func checkGrafana(f files, b *binary) (errs []error) {
 
 // TestPromtool checks the scrape configuration, the alert rules and the syntax of the Grafana queries.
 func TestPromtool(t *testing.T) {
+	testtier.System.Require(t)
 	provide(t, "promtool")
 	f, err := load()
 	if err != nil {

@@ -12,6 +12,7 @@ cd "$(dirname "$0")/.."
 mkdir -p chaos-out && work=$(mktemp -d "$PWD/chaos-out/sim-XXXXXX") || exit 1
 trap 'kill $(jobs -p) 2>/dev/null; rm -f "$work/sim.test"; rmdir "$work" 2>/dev/null || echo "simulation: the logs are in $work" >&2' EXIT
 go test -c -o "$work/sim.test" ./chaos/sim || exit 1
+export KVCLUSTER_TEST_TIER=long
 cores=$(nproc)
 each=$(((total + 36 * cores - 1) / (36 * cores) * 12)) # of TestSchedules; the others share twice as many
 echo "simulation: $cores times $((each * 3)) schedules, seeds from $first on"

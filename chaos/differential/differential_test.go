@@ -4,13 +4,14 @@ import (
 	"flag"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
 
 var (
-	seeds     = flag.Int("differential.seeds", 40, "seeds of each mode")
+	seeds     = testtier.Long.SizeFlag("differential.seeds", 2, 40, "seeds of each mode")
 	firstSeed = flag.Int64("differential.first", 1, "first seed")
 )
 
@@ -24,15 +25,12 @@ func references() Setup {
 
 func TestTranslatorAndReference(t *testing.T) { compare(t, references()) }
 
-func compare(t *testing.T, setup Setup) { compareSeeds(t, setup, *firstSeed, *seeds) }
+func compare(t *testing.T, setup Setup) { compareSeeds(t, setup, *firstSeed, seeds()) }
 
 // compareSeeds runs all modes for n seeds. Odd seeds compare after every operation. Even seeds compare at
 // quiet points, with one or four writers. A failure reports its seed and mode; repeat it with
 // go test -differential.first=SEED -differential.seeds=2.
 func compareSeeds(t *testing.T, setup Setup, first int64, n int) {
-	if testing.Short() {
-		n = min(n, 4)
-	}
 	for _, m := range Modes() {
 		t.Run(m.Name, func(t *testing.T) {
 			for seed := first; seed < first+int64(n); seed++ {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -349,6 +350,7 @@ func mustFind(t *testing.T, setup Setup, limit int) {
 }
 
 func TestMutantTranslatorsAreFound(t *testing.T) {
+	testtier.Long.Require(t)
 	for name, proto := range badTranslators {
 		t.Run(name, func(t *testing.T) {
 			setup := references()
@@ -363,6 +365,7 @@ func TestMutantTranslatorsAreFound(t *testing.T) {
 }
 
 func TestMutantIndexesAreFound(t *testing.T) {
+	testtier.Long.Require(t)
 	for name, proto := range badIndexes {
 		t.Run(name, func(t *testing.T) {
 			setup := references()
@@ -379,6 +382,7 @@ func TestMutantIndexesAreFound(t *testing.T) {
 // The soak test detects defects too, including those that are visible only while frames are in flight and
 // those that leave blocks of earlier incarnations behind.
 func TestSoakFindsMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	slow := map[string]badIndex{
 		"drops come a frame late": badIndexes["drops come a frame late"],
 		"a purge does nothing":    badIndexes["a purge does nothing"],

@@ -4,11 +4,16 @@ import (
 	"flag"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 var soakFor = flag.Duration("differential.soak", 2*time.Second, "how long each soak runs")
 
-func TestSoakReference(t *testing.T) { soakAll(t, references()) }
+func TestSoakReference(t *testing.T) {
+	testtier.System.Require(t)
+	soakAll(t, references())
+}
 
 // soakAll runs 4 readers and 8 writers of 8 ranks each, with and without lower tiers. The slot IDs
 // cross 256.

@@ -1,16 +1,16 @@
 package differential
 
 import (
-	"flag"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/contract"
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
-var frameSeeds = flag.Int("differential.frames", 4, "seeds of random frame streams in each mix")
+var frameSeeds = testtier.Long.SizeFlag("differential.frames", 1, 4, "seeds of random frame streams in each mix")
 
 // trees returns the setup with the real translator and a tree index with the given number of lanes.
 func trees(t *testing.T, lanes int) Setup {
@@ -28,17 +28,21 @@ func trees(t *testing.T, lanes int) Setup {
 }
 
 // The two tests split the seeds, because waiting for the lanes after every step is slow.
-func TestTreeOneLane(t *testing.T) { compareSeeds(t, trees(t, 1), *firstSeed, (*seeds+1)/2) }
+func TestTreeOneLane(t *testing.T) { compareSeeds(t, trees(t, 1), *firstSeed, (seeds()+1)/2) }
 func TestTreeFourLanes(t *testing.T) {
-	compareSeeds(t, trees(t, 4), *firstSeed+int64(*seeds+1)/2, (*seeds+1)/2)
+	compareSeeds(t, trees(t, 4), *firstSeed+int64(seeds()+1)/2, (seeds()+1)/2)
 }
-func TestSoakTree(t *testing.T)   { soakAll(t, trees(t, 4)) }
+func TestSoakTree(t *testing.T) {
+	testtier.System.Require(t)
+	soakAll(t, trees(t, 4))
+}
+
 func TestOpListTree(t *testing.T) { checkGeneratedOpList(t, trees(t, 2)) }
 
 // Random frames without a translator cover aliases, forks at any offset, anchors and faults.
 func TestFrameStreamsTree(t *testing.T) {
 	s := trees(t, 2)
-	contract.Differential(t, func(*testing.T) indexer.Index { return s.Open() }, 3000, *frameSeeds, 300)
+	contract.Differential(t, func(*testing.T) indexer.Index { return s.Open() }, 3000, frameSeeds(), 300)
 }
 
 func TestKnownFaultsTree(t *testing.T) {

@@ -1,6 +1,10 @@
 package protocol
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
+)
 
 type abortCase struct {
 	name  string
@@ -19,6 +23,7 @@ func testAbort(t *testing.T, cases []abortCase) {
 }
 
 func TestAbort(t *testing.T) {
+	testtier.Long.Require(t)
 	testAbort(t, []abortCase{
 		{"one batch", Abort{Batches: 1}, nil},
 		{"one batch, held back", Abort{Batches: 1, Hold: true}, nil},
@@ -30,6 +35,7 @@ func TestAbort(t *testing.T) {
 }
 
 func TestAbortMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	testAbort(t, []abortCase{
 		{"an abort closes newer copies", Abort{Batches: 1, Rules: AbortRules{AbortCloses: true}}, []Fault{Parity}},
 		{"a resync does not reset", Abort{Batches: 2, Quiet: true, Rules: AbortRules{NoReset: true}}, []Fault{Parity}},

@@ -1,6 +1,10 @@
 package protocol
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
+)
 
 const limit = 40_000_000
 
@@ -40,6 +44,7 @@ func checkResult(t *testing.T, r Result, err error, want []Fault) {
 }
 
 func TestCopy(t *testing.T) {
+	testtier.Long.Require(t)
 	testCopy(t, []copyCase{
 		{"two batches", Copy{Batches: 2}, nil},
 		{"the target restarts", Copy{Batches: 2, Restart: true}, nil},
@@ -49,6 +54,7 @@ func TestCopy(t *testing.T) {
 }
 
 func TestCopyMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	testCopy(t, []copyCase{
 		{"ready without having caught up", Copy{Batches: 2, Rules: Rules{NoCatchUp: true}}, []Fault{Under}},
 		{"the source is left at the commit", Copy{Batches: 2, Rules: Rules{StopAtCommit: true}}, []Fault{Under}},
@@ -61,6 +67,7 @@ func TestCopyMutants(t *testing.T) {
 }
 
 func TestCopyHeldBack(t *testing.T) {
+	testtier.Long.Require(t)
 	testCopy(t, []copyCase{
 		{"two batches", Copy{Batches: 2, Hold: true, Room: 3}, nil},
 		{"others, room for one", Copy{Batches: 2, Others: true, Hold: true, Room: 1}, nil},
@@ -72,6 +79,7 @@ func TestCopyHeldBack(t *testing.T) {
 }
 
 func TestCopyHeldBackMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	held := func(others bool, capacity uint8, r Rules) Copy {
 		return Copy{Batches: 2, Others: others, Hold: true, Room: capacity, Rules: r}
 	}

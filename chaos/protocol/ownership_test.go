@@ -8,11 +8,13 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/internal/overlay"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // The explorer in package transfer detects the removal of each of its rules. The test is here because only
 // packages under chaos may import overlay.
 func TestOwnershipMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	const stale = "an unmarked read lacks an acknowledged batch"
 	checkExplorer(t, "cluster/internal/transfer/", []explorerMutant{
 		{"refused message leaves the replica in sync", "fence.go", "v == RefusedEpoch &&", "!MUTANT && OLD", "partition", stale},
@@ -44,7 +46,7 @@ func checkExplorer(t *testing.T, pkg string, mutants []explorerMutant) {
 	for _, m := range mutants {
 		t.Run(m.name, func(t *testing.T) {
 			child := exec.CommandContext(t.Context(), explorer, "-test.run=^TestExplore$/^"+m.model+"$")
-			child.Env = append(os.Environ(), variable+"="+m.name)
+			child.Env = append(os.Environ(), variable+"="+m.name, testtier.Variable+"=long")
 			out, err := child.CombinedOutput()
 			if err == nil || !regexp.MustCompile(m.fault).Match(out) {
 				t.Fatalf("the explorer did not report %q: %v\n%s", m.fault, err, out)

@@ -1,9 +1,14 @@
 package protocol
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
+)
 
 // The explorer in package roster detects the removal of each of these conditions (rules R1 to R3).
 func TestRosterMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	const keepsWork = "a slow member keeps its work"
 	checkExplorer(t, "cluster/internal/roster/", []explorerMutant{
 		{"no member yields its place", "quarantine.go", "case !d.keepsUp(holder):", "case MUTANT || !d.keepsUp(holder):", "4", "keeps its work|in place of the worst"},

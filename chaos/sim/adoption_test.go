@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 )
 
@@ -33,6 +34,7 @@ func (w *world) spoilNextPeek() *atomic.Bool {
 // An owner dumps a replica as closed if a late frame of the previous ingest node arrives during the capture.
 // The replica is still intact, so the worker must keep its blocks.
 func TestFailoverSurvivesAReplicaThatClosesDuringItsDump(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 7, Partitions: 8, Replicas: 2, Log: testLog()}, false, func(w *world) {
 		incarnations := func() map[uint64]bool {

@@ -3,10 +3,13 @@ package sim
 import (
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // The limit of the aftermath is at most three times what a cluster needs that never had a fault.
 func TestAftermathWithoutFaults(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	var total Counts
 	for nodes := 1; nodes <= maxNodes; nodes++ {

@@ -16,15 +16,16 @@ import (
 )
 
 func TestBadNodes(t *testing.T) {
-	if total, n := schedules(t, badNodes, *flagSchedules/12); n >= 10 && total.Quarantines == 0 {
+	if total, n := schedules(t, badNodes, flagSchedules()/12); n >= 10 && total.Quarantines == 0 {
 		t.Errorf("no node was quarantined: %+v", total)
 	}
 }
 
-func TestClocks(t *testing.T) { schedules(t, faultyClocks, *flagSchedules/12) }
+func TestClocks(t *testing.T) { schedules(t, faultyClocks, flagSchedules()/12) }
 
 // A node gains 0.6 s at chrony's limit of 83 ms a second, and then a whole second.
 func TestClockCorrectionIsNoPressure(t *testing.T) {
+	testtier.System.Require(t)
 	cfg := Config{Seed: 1, Nodes: 3, Engines: 3, Partitions: 2, Replicas: 2, Bandwidth: 100 * engineRate, Whole: true, Unpressed: true}
 	inWorld(t, cfg, false, func(w *world) {
 		for _, gain := range []time.Duration{600 * time.Millisecond, time.Second} {
@@ -79,6 +80,7 @@ func (w *world) requireUnmarkedBeside(victims ...*node) {
 }
 
 func TestSlowNodeIsQuarantinedAndReturnsInSteps(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for seed, who := range []func(*world) string{follower, leader} {
 		inWorld(t, roomyCluster(uint64(seed)), false, func(w *world) {
@@ -147,6 +149,7 @@ func TestLargeNodeReturnsAmongSmallOnes(t *testing.T) {
 }
 
 func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 4, Partitions: 4, Replicas: 2, Log: testLog()}, false, func(w *world) {
 		w.traffic(3 * time.Second)
@@ -176,6 +179,7 @@ func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
 }
 
 func TestFullClusterQuarantinesNoNode(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	inWorld(t, roomyCluster(1), false, func(w *world) {
 		w.traffic(3 * time.Second)

@@ -4,12 +4,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
-func TestSlowCards(t *testing.T) { schedules(t, slowCards, *flagSchedules/12) }
+func TestSlowCards(t *testing.T) { schedules(t, slowCards, flagSchedules()/12) }
 
 func TestOutgrow(t *testing.T) {
-	total, n := schedules(t, outgrow, *flagSchedules/12)
+	total, n := schedules(t, outgrow, flagSchedules()/12)
 	if n > 0 && total.Takeovers == 0 {
 		t.Errorf("no stream moved: %+v", total)
 	}
@@ -27,6 +29,7 @@ func TestACardThatStaysTooSlowFailsTheCatchUp(t *testing.T) {
 
 // The quorum needs the only node with replicas, so a leader elsewhere would be stalled by that node's card.
 func TestFullNodeLeadsItsOwnRescue(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	cfg := Config{Seed: 1, Nodes: 1, Engines: 8, Partitions: 4, Replicas: 2, Bandwidth: 8 * engineRate * 10 / 13}
 	inWorld(t, cfg, false, func(w *world) {

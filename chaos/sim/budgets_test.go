@@ -3,9 +3,11 @@ package sim
 import (
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
-func TestSmallNodes(t *testing.T) { schedules(t, smallNodes, *flagSchedules/6) }
+func TestSmallNodes(t *testing.T) { schedules(t, smallNodes, flagSchedules()/6) }
 
 // drainBesideSmallNodes returns a schedule in which a node with last replicas stops, and only one of the others has room.
 func drainBesideSmallNodes(seed uint64, _ int) (Config, []Step) {
@@ -26,6 +28,7 @@ func TestDrainOverfillsNoNode(t *testing.T) {
 
 // The caches outgrow unequal budgets while a machine with two nodes dies.
 func TestBudgetsFillUp(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	cfg := Config{Seed: 1, Nodes: 4, Machines: "aabc", Engines: 3, Partitions: 4, Replicas: 2, Tree: true, Lanes: 2, Budgets: []int{30, 90, 50, 70}}
 	counts := mustPass(t, cfg, []Step{

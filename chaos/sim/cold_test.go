@@ -3,11 +3,14 @@ package sim
 import (
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // All nodes are killed or stopped at once and then restart. Incarnations that the snapshots and the engines'
 // replay can prove continue, and a damaged snapshot is rejected.
 func TestAllDown(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	var total Counts
 	for seed := range uint64(4) {
@@ -31,6 +34,7 @@ func TestAllDown(t *testing.T) {
 
 // Under a memory limit, all owners hold the same blocks and no score is too high.
 func TestMemoryLimit(t *testing.T) {
+	testtier.System.Require(t)
 	for seed := range uint64(2) {
 		r := run(t, Config{Seed: seed, Nodes: 3, Engines: 3, Partitions: 4, Replicas: 2, Room: 30}, []Step{
 			{"calm", 0, 0, 3 * time.Second, seed}, {"move", 1, 1, 3 * time.Second, seed}, {"kill", 1, 0, 3 * time.Second, seed},

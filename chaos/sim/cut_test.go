@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/member"
 )
 
@@ -68,6 +69,7 @@ func (w *world) wantIsolation(want string, nodes ...*node) {
 }
 
 func TestCutPairIsBypassed(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name           string
@@ -110,6 +112,7 @@ func TestCutPairIsBypassed(t *testing.T) {
 }
 
 func TestIsolatedNodeReportsIsolation(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for _, c := range []struct {
 		victim int
@@ -138,6 +141,7 @@ func TestIsolatedNodeReportsIsolation(t *testing.T) {
 
 // Two of five nodes reach each other, and neither may defer to the other.
 func TestWithoutAQuorumEveryResponseIsStale(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	withStripedCluster(t, 5, func(w *world, nodes []*node) {
 		for _, n := range nodes[2:] {

@@ -8,11 +8,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // A dead member that is never removed does not slow down Raft commits, however long it stays dead.
 func TestDeadMemberDoesNotSlowCommits(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for _, nodes := range []int{3, 5} {
 		synctest.Test(t, func(t *testing.T) {
@@ -51,6 +53,7 @@ func TestDeadMemberDoesNotSlowCommits(t *testing.T) {
 // An ingest node that is cut off serves its own replicas until its lease ends. Its successor must
 // acknowledge nothing until then, although the link between them times out sooner.
 func TestNoAckWhileFormerIngestNodeMayServe(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for seed := range seeds(60) {
 		r := run(t, Config{Seed: seed, Nodes: 2, Engines: 4, Partitions: 4, Replicas: 2, Slow: true}, []Step{

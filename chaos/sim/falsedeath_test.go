@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -14,6 +15,7 @@ import (
 // Gossip reports both owners of a partition dead, but at least one responds on its link. The
 // failover of the other's stream must keep the incarnation.
 func TestFalseDeathClearsNoWorker(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for name, fail := range map[string]func(*world, *node){
 		"the ingest node is dead":  func(_ *world, n *node) { n.kill() },
@@ -49,6 +51,7 @@ func TestFalseDeathClearsNoWorker(t *testing.T) {
 // A node adopts a stream without an owner that only appears dead, and fails before it has resynced that owner.
 // The owner's replica and cursor are old but valid, so the second failover must keep the incarnation.
 func TestSecondFailoverClearsNoWorker(t *testing.T) {
+	testtier.System.Require(t)
 	for name, fail := range map[string]func(*world, *node){
 		"the ingest node is dead":  func(_ *world, n *node) { n.kill() },
 		"the ingest node is alive": (*world).cutGossip,

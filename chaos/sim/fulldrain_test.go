@@ -5,13 +5,16 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // The nodes are too full to take each other's last replicas, so some partitions outlast the shutdown only in snapshots.
 // A worker that is cleared would regain only what its engine can still replay.
 func TestFullNodesStopOneByOne(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
-	for i := range uint64(max(2, *flagSchedules/6)) {
+	for i := range uint64(max(2, flagSchedules()/6)) {
 		seed := *flagFirst + i
 		cfg := Config{Seed: seed, Nodes: 5, Engines: 10, Partitions: 16, Replicas: 2, Steady: true, Log: testLog()}
 		inWorld(t, cfg, true, func(w *world) {
@@ -23,8 +26,9 @@ func TestFullNodesStopOneByOne(t *testing.T) {
 
 // With seven nodes the quorum outlasts some partitions, so streams still fail over and replicas still move.
 func TestSevenFullNodesStopInAnyOrder(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
-	for i := range uint64(max(2, *flagSchedules/6)) {
+	for i := range uint64(max(2, flagSchedules()/6)) {
 		seed := *flagFirst + i
 		cfg := Config{Seed: seed, Nodes: 7, Engines: 1 + int(seed%3), Partitions: 32, Replicas: 2, Steady: true, Grace: time.Minute, Log: testLog()}
 		inWorld(t, cfg, true, func(w *world) {

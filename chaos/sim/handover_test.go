@@ -5,12 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // The successor of a stream cannot reach the outgoing node, which then loses Raft at some point of
 // the handover. That node serves its old replicas until its lease ends (rule H3).
 func TestHandoverPastAnOwnerThatIsCutOff(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for _, cut := range []time.Duration{2400, 3000} {
 		r := run(t, Config{Seed: 503, Nodes: 4, Engines: 3, Partitions: 4, Replicas: 2}, []Step{
@@ -29,6 +31,7 @@ func TestHandoverPastAnOwnerThatIsCutOff(t *testing.T) {
 
 // A full card stalls the acknowledgements to a node. Its frames still arrive, but their replicas are not current.
 func TestHandoverOutlastsTheSilentLinksOfASlowNode(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 12, Partitions: 12, Replicas: 2, NoReplay: true, Log: testLog()}, false, func(w *world) {
 		w.traffic(grace)

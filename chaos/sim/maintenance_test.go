@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
 )
@@ -46,7 +47,7 @@ func unless(ok bool, problem string) string {
 }
 
 func rollingRestarts(t *testing.T, lateLinks bool, check func(*world)) {
-	for i := range uint64(max(1, *flagSchedules/6)) {
+	for i := range uint64(max(1, flagSchedules()/6)) {
 		seed := *flagFirst + i
 		cfg := Config{Seed: seed, Nodes: 3, Engines: 7, Partitions: 4, Replicas: 2, Relays: seed%2 == 0, LateLinks: lateLinks, Log: testLog()}
 		// In production a node counts as stuck only after 5 s, which is later than any link opens.
@@ -61,6 +62,7 @@ func rollingRestarts(t *testing.T, lateLinks bool, check func(*world)) {
 }
 
 func TestRollingRestartMarksNothing(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	rollingRestarts(t, false, func(w *world) {
 		if n := w.tally.handover.Load(); n > 0 {
@@ -71,6 +73,7 @@ func TestRollingRestartMarksNothing(t *testing.T) {
 
 // Ready nodes may mark a slow handover, and no unmarked response is older than the bound.
 func TestRollingRestartWithLateLinks(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	late := 0
 	rollingRestarts(t, true, func(w *world) {

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/internal/overlay"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // mutantSchedules limits the schedules per mutant. The hardest mutants fail in one schedule of fifty.
@@ -33,6 +34,7 @@ var noAdapters = mutant{name: "noAdapters", edits: []edit{
 const panicInAdapter = `if MUTANT { panic("the simulation uses an adapter") }; OLD`
 
 func TestNoAdapters(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	edited := buildEdited(t, []mutant{noAdapters})
 	if out, err := runEdited(t, edited, noAdapters.name, "-test.run=^Test(Calm|Schedules|SlowCards|DynamoWorkers)$"); err != nil {
@@ -43,6 +45,7 @@ func TestNoAdapters(t *testing.T) {
 // The simulation detects every mutant. The test is excluded from race builds, where it takes ten times as
 // long and covers nothing that other schedules do not.
 func TestMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	if i := slices.IndexFunc(mutants, func(m mutant) bool { return m.name == os.Getenv(mutantVariable) }); i >= 0 {
 		hunt(t, &mutants[i])
 		return
@@ -69,7 +72,7 @@ func TestMutants(t *testing.T) {
 // runEdited runs the edited test binary with one mutant selected.
 func runEdited(t *testing.T, program, mutant string, args ...string) ([]byte, error) {
 	child := exec.CommandContext(t.Context(), program, append(args, "-test.timeout=15m")...)
-	child.Env = append(os.Environ(), mutantVariable+"="+mutant, "GOMAXPROCS=1", "GOGC=400")
+	child.Env = append(os.Environ(), mutantVariable+"="+mutant, testtier.Variable+"=long", "GOMAXPROCS=1", "GOGC=400")
 	return child.CombinedOutput()
 }
 

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -42,6 +43,7 @@ func TestRestoredWorkerReportsNoLoss(t *testing.T) {
 // Each worker has blocks in one partition, and a join has handed most streams over. Only the dead node knew where
 // the workers that it ingested had blocks, so those start over too.
 func TestDeathWithOneReplicaSparesOtherWorkers(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	synctest.Test(t, func(*testing.T) {
 		w := newWorld(Config{Seed: 1, Nodes: 1, Engines: 12, Partitions: 8, Replicas: 1, Grace: 50 * time.Second, Log: testLog()})

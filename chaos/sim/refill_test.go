@@ -4,10 +4,13 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // The next ingest node of a Dynamo worker asks once for the blocks that its predecessor has dropped.
 func TestDroppedBlocksReturn(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for name, end := range map[string]func(*world, *node){
 		"failover": func(_ *world, n *node) { n.kill() },

@@ -3,11 +3,14 @@ package sim
 import (
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // n0 drains, restarts and is removed while the leader introduces its new process. It must take
 // streams again, or the other members can never leave.
 func TestMemberReturnsDuringItsRemoval(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for range 10 { // the seed does not fix the order of the two commands
 		r := run(t, Config{Seed: 76355, Nodes: 3, Engines: 1, Partitions: 4, Replicas: 2, SnapshotEvery: 4 * time.Second, Relays: true}, []Step{

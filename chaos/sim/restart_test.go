@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 )
 
@@ -50,6 +51,7 @@ func (w *world) loseRPC(method string, response bool) (lost func() bool) {
 // A killed node is ready again and takes a stream back without waiting for an RPC's timeout, even if one
 // message is lost. A resync fetches a dump, and a handover peeks.
 func TestRestartWaitsForNoTimeout(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	const readyWithin, streamWithin = 2 * time.Second, 4 * time.Second // streams are rebalanced every 2 s
 	for name, c := range map[string]struct {

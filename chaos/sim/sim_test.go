@@ -9,13 +9,15 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 var (
 	flagSeed      = flag.Uint64("sim.seed", 0, "run the schedule of this seed alone; 0 = many")
 	flagFirst     = flag.Uint64("sim.first", 1, "first seed of many")
 	flagSteps     = flag.Int("sim.steps", 0, "steps of each schedule; 0 = what the seed says")
-	flagSchedules = flag.Int("sim.schedules", 12, "how many schedules; with -short a half")
+	flagSchedules = testtier.System.SizeFlag("sim.schedules", 2, 12, "how many schedules")
 	flagLog       = flag.Bool("sim.log", false, "print what the nodes say")
 	flagShrink    = flag.Int("sim.shrink", 60, "how many runs may be spent on a shorter schedule that fails")
 )
@@ -40,12 +42,9 @@ func mustPass(t *testing.T, cfg Config, steps []Step) Counts {
 	return r.Counts
 }
 
-// seeds returns how many of a scenario's n seeds to run. The race detector's stage, which sets -short, takes a fifth.
+// seeds returns how many of a scenario's n seeds to run.
 func seeds(n uint64) uint64 {
-	if testing.Short() {
-		return max(1, n/5)
-	}
-	return n
+	return uint64(testtier.System.Size(max(1, int(n)/5), int(n)))
 }
 
 // testLog returns the Config.Log that the flags select.
@@ -86,36 +85,36 @@ func TestCalmEngineKinds(t *testing.T) {
 const progressEvery = 500
 
 func TestSchedules(t *testing.T) {
-	total, n := schedules(t, Schedule, *flagSchedules)
+	total, n := schedules(t, Schedule, flagSchedules())
 	if n >= 50 {
 		requireCoverage(t, &total)
 	}
 }
 
 func TestChurn(t *testing.T) {
-	schedules(t, Churn, *flagSchedules/2)
+	schedules(t, Churn, flagSchedules()/2)
 }
 
-func TestMoves(t *testing.T)     { schedules(t, Moves, *flagSchedules/6) }
-func TestRebalance(t *testing.T) { schedules(t, Rebalance, *flagSchedules/12) }
-func TestFailovers(t *testing.T) { schedules(t, Takeovers, *flagSchedules/6) }
+func TestMoves(t *testing.T)     { schedules(t, Moves, flagSchedules()/6) }
+func TestRebalance(t *testing.T) { schedules(t, Rebalance, flagSchedules()/12) }
+func TestFailovers(t *testing.T) { schedules(t, Takeovers, flagSchedules()/6) }
 
-func TestDynamoWorkers(t *testing.T) { schedules(t, DynamoWorkers, *flagSchedules/6) }
+func TestDynamoWorkers(t *testing.T) { schedules(t, DynamoWorkers, flagSchedules()/6) }
 
 func TestHandovers(t *testing.T) {
-	if total, n := schedules(t, Handovers, *flagSchedules/6); n > 1 && total.Takeovers == 0 {
+	if total, n := schedules(t, Handovers, flagSchedules()/6); n > 1 && total.Takeovers == 0 {
 		t.Errorf("no stream moved: %+v", total)
 	}
 }
 
 func TestStriping(t *testing.T) {
-	if total, n := schedules(t, Striping, *flagSchedules/6); n > 1 && total.Striped == 0 {
+	if total, n := schedules(t, Striping, flagSchedules()/6); n > 1 && total.Striped == 0 {
 		t.Errorf("no answer came from a striped partition: %+v", total)
 	}
 }
 
 func TestPauses(t *testing.T) {
-	if total, n := schedules(t, Pauses, *flagSchedules/12); n > 0 && total.Timely == 0 {
+	if total, n := schedules(t, Pauses, flagSchedules()/12); n > 0 && total.Timely == 0 {
 		t.Errorf("nobody could have been late: %+v", total)
 	}
 }
@@ -123,11 +122,10 @@ func TestPauses(t *testing.T) {
 // schedules runs about n schedules, as the flags select, and returns their statistics and number.
 func schedules(t *testing.T, schedule family, n int) (total Counts, _ int) {
 	t.Parallel()
+	n = max(1, n)
 	first := *flagFirst
 	if *flagSeed != 0 {
 		first, n = *flagSeed, 1
-	} else if testing.Short() {
-		n = max(1, n/2)
 	}
 	failed := 0
 	for i := range n {

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // slowDown limits the cards of nodes, and fails unless the others soon respond without marks. It returns how long that took.
@@ -23,6 +25,7 @@ func (w *world) slowDown(victims ...*node) time.Duration {
 }
 
 func TestNodesTurnSlowOneAfterAnother(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	inWorld(t, roomyCluster(1), false, func(w *world) {
 		w.traffic(3 * time.Second)
@@ -35,6 +38,7 @@ func TestNodesTurnSlowOneAfterAnother(t *testing.T) {
 }
 
 func TestNodeFlaps(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	inWorld(t, roomyCluster(2), false, func(w *world) {
 		w.traffic(3 * time.Second)
@@ -47,6 +51,7 @@ func TestNodeFlaps(t *testing.T) {
 }
 
 func TestTwoOfFiveNodesAreSlow(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	cfg := roomyCluster(3)
 	cfg.Nodes, cfg.Engines, cfg.Bandwidth = 5, 15, 12*engineRate

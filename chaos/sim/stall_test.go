@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/member"
 )
@@ -65,6 +66,7 @@ func (w *world) within(limit time.Duration, problem func() string) {
 }
 
 func TestHungNodeLosesItsWorkAndReturns(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for part, hang := range hangs {
 		for seed, who := range []func(*world) string{firstIngestNode, leader} {
@@ -90,6 +92,7 @@ func TestHungNodeLosesItsWorkAndReturns(t *testing.T) {
 
 // No failover helps here, as without a quorum or for a stream that its engine pushes.
 func TestHungNodeCausesNoFrozenResponse(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for part, hang := range hangs {
 		inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 3, Partitions: 4, Replicas: 2, Slow: true}, true, func(w *world) {

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/control"
 )
 
@@ -14,6 +15,7 @@ import (
 // and delays no repair, even when another member dies. Other nodes report it as stuck, and it recovers
 // automatically when the fault ends.
 func TestStuck(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name string

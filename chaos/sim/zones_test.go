@@ -5,11 +5,14 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // Each zone fails in turn, by a crash or a network partition, and returns after the grace period. The others
 // keep a leader and every partition.
 func TestZoneOutages(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	for seed, zones := range []string{"aaabc", "aaabbc"} {
 		inWorld(t, Config{Seed: uint64(seed), Nodes: len(zones), Zones: zones, Engines: 2, Partitions: 4, Replicas: 2}, false, func(w *world) {
@@ -66,6 +69,7 @@ func (w *world) incompleteOutside(zone string) string {
 }
 
 func TestAnyMachineMayDie(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	inWorld(t, Config{Seed: 1, Nodes: 6, Machines: "aabbcc", Engines: 2, Partitions: 12, Replicas: 2}, false, func(w *world) {
 		for _, machine := range []string{"a", "b", "c"} {

@@ -2,6 +2,7 @@
 package testtier
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"os"
@@ -58,6 +59,12 @@ func (tier Tier) Size(few, full int) int {
 		return full
 	}
 	return few
+}
+
+// SizeFlag defines a flag that overrides Size.
+func (tier Tier) SizeFlag(name string, few, full int, usage string) (size func() int) {
+	given := flag.Int(name, 0, fmt.Sprintf("%s (default %d, and %d in the %s tier)", usage, few, full, tier))
+	return func() int { return cmp.Or(*given, tier.Size(few, full)) }
 }
 
 func hasName(pattern, test string) bool {

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -172,10 +173,7 @@ func (s *schedule) leaving() string {
 // Under any schedule the invariants hold throughout (see violatedInvariant). In the end, every live node
 // is a member, every partition has enough ready owners, every stream is assigned, and the voters are right.
 func TestRandomSchedules(t *testing.T) {
-	seeds := 15
-	if testing.Short() {
-		seeds = 5
-	}
+	seeds := testtier.Long.Size(3, 15)
 	first := uint64(1)
 	if v, err := strconv.ParseUint(os.Getenv("KVCLUSTER_SEED"), 10, 64); err == nil {
 		first = v

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -158,10 +159,7 @@ func TestLastReplicaIsNotRemoved(t *testing.T) {
 // Nodes join, stop, die and return, each after the previous one's grace period, and no operator removes any.
 func TestRandomTurnover(t *testing.T) {
 	first, _ := strconv.ParseUint(os.Getenv("KVCLUSTER_SEED"), 10, 64)
-	seeds := uint64(6)
-	if testing.Short() {
-		seeds = 2
-	}
+	seeds := uint64(testtier.Long.Size(2, 6))
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { inWorld(t, func(w *world) { turnOver(w, seed) }) })
 	}

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -115,7 +116,7 @@ func TestSpellingsOfAZoneAreOneZone(t *testing.T) {
 }
 
 func TestRandomZoneSchedulesEndSpread(t *testing.T) {
-	for seed := range uint64(8) {
+	for seed := range uint64(testtier.Long.Size(2, 8)) {
 		rng := rand.New(rand.NewPCG(seed, 2))
 		zones := []byte("abcaab")[:3+rng.IntN(4)]
 		rng.Shuffle(len(zones), func(i, j int) { zones[i], zones[j] = zones[j], zones[i] })

@@ -3,7 +3,6 @@ package copywire_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -11,13 +10,14 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
-var seeds = flag.Int("copywire.seeds", 10, "seeds of random histories that are dumped and rebuilt")
+var seeds = testtier.System.SizeFlag("copywire.seeds", 2, 10, "seeds of random histories that are dumped and rebuilt")
 
 type opener struct {
 	name string
@@ -182,7 +182,7 @@ func TestRebuild(t *testing.T) {
 		for _, to := range openers() {
 			t.Run(from.name+" to "+to.name, func(t *testing.T) {
 				t.Parallel()
-				for seed := range uint64(*seeds) {
+				for seed := range uint64(seeds()) {
 					if rebuildOnce(t, seed, from, to); t.Failed() {
 						t.Fatalf("seed %d", seed)
 					}

@@ -5,12 +5,15 @@ package fanout
 import (
 	"testing"
 	"testing/synctest"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // The random worlds detect each of these disabled rules. The scenario tests cover the remaining mutants.
 // This file is excluded under the race detector, which finds nothing here, takes ten times as long and changes
 // the detection probabilities.
 func TestMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	for name, broken := range map[string]mutant{
 		"no hold-back":                       {noHold: true},
 		"fill without clear":                 {noClear: true},

@@ -11,13 +11,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
 var (
 	seedFlag  = flag.Int64("fanout.seed", -1, "run only this random world")
-	seedsFlag = flag.Int64("fanout.seeds", 4, "how many random worlds")
+	seedsFlag = testtier.Long.SizeFlag("fanout.seeds", 1, 4, "how many random worlds")
 )
 
 // chaos injects random events into a world while frames flow and reads are checked.
@@ -247,10 +248,7 @@ func (x *chaos) move(pick func() string) {
 // was acknowledged. At the end, all replicas equal a reference index that received the same frames.
 func TestRandomWorlds(t *testing.T) {
 	t.Parallel()
-	first, n := int64(1), *seedsFlag
-	if testing.Short() {
-		n = min(n, 2)
-	}
+	first, n := int64(1), int64(seedsFlag())
 	if *seedFlag >= 0 {
 		first, n = *seedFlag, 1
 	}

@@ -8,12 +8,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
 var (
 	seedFlag  = flag.Uint64("seed", 0, "run the random faults with this seed only")
-	seedsFlag = flag.Int("seeds", 60, "how many seeds of random faults to run")
+	seedsFlag = testtier.Long.SizeFlag("seeds", 12, 60, "how many seeds of random faults to run")
 )
 
 // cacheModel is an engine with a model of its cache, which is the test's ground truth.
@@ -250,10 +251,6 @@ func randomFaults(w *world, x *fakeOwners, seed uint64, kind string) {
 	}
 }
 
-// seedCount is lower with -short, which the race detector runs at a tenth of the speed.
 func seedCount() uint64 {
-	if testing.Short() {
-		return uint64(min(*seedsFlag, 12))
-	}
-	return uint64(*seedsFlag)
+	return uint64(seedsFlag())
 }

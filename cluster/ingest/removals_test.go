@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/engines/recorded"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -125,7 +126,11 @@ func TestMergedRemovalsOfRecordedStreams(t *testing.T) {
 
 // The removals are in no order, and repeat hashes or name unknown ones, in every group and tier.
 func TestMergedRemovalsOfRandomStreams(t *testing.T) {
-	for seed := range uint64(90) {
+	seeds := []uint64{1627, 3160} // a group stores a hash again in the batch that removes its block
+	for seed := range uint64(testtier.Long.Size(90, 1500)) {
+		seeds = append(seeds, seed)
+	}
+	for _, seed := range seeds {
 		rng := rand.New(rand.NewPCG(seed, 3))
 		kinds := [][]string{{"full_attention"}, {"sliding_window", "full_attention"}, {"full_attention", "mamba", "sliding_window"}}[seed%3]
 		randomPath := func() string { return modelPaths[rng.IntN(len(modelPaths))][:1+rng.IntN(4)] }

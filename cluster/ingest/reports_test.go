@@ -222,7 +222,7 @@ var modelPaths = []string{"abcd", "abce", "abfg", "ahij", "klmn"}
 func TestRandomReportsAndRepeats(t *testing.T) {
 	full := modelGroup{"full_attention", 0}
 	models := [][]modelGroup{{full}, {{"sliding_window", 2}, full}, {{"mamba", 1}, full}, {full, {"chunked_local_attention", 0}}, {{"sliding_window", 2}}}
-	for seed := range uint64(*seedsFlag) * 2 {
+	for seed := range uint64(seedsFlag()) * 2 {
 		groups, reports, late, failover := models[seed%5], seed/5%3 > 0, seed/15%2 > 0, seed/30%2 > 0
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			c := &copyModel{rnd: rand.New(rand.NewPCG(seed, 1)), groups: groups}

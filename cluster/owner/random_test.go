@@ -3,17 +3,17 @@ package owner
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-var schedules = flag.Int("owner.schedules", 12, "random schedules of two senders, with faults of the network")
+var schedules = testtier.Long.SizeFlag("owner.schedules", 3, 12, "random schedules of two senders, with faults of the network")
 
 // schedule runs random writes and faults on two senders with several slots each. After each step it takes a
 // mark and reads each replica. If the replica is then readable, the content read must be a state that the
@@ -49,7 +49,7 @@ type fenced struct {
 }
 
 func TestRandomSchedules(t *testing.T) {
-	for seed := range uint64(*schedules) {
+	for seed := range uint64(schedules()) {
 		if err := inWorld(t, mutant{}, func(w *world) error { return runSchedule(w, seed) }); err != nil {
 			t.Errorf("seed %d: %v", seed, err)
 		}
@@ -58,6 +58,7 @@ func TestRandomSchedules(t *testing.T) {
 
 // TestRandomMutants checks that the random schedules alone detect these disabled rules.
 func TestRandomMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	for name, m := range map[string]mutant{
 		"ack before apply":              {earlyAck: true},
 		"resume before apply":           {earlyResume: true},

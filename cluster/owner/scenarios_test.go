@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -62,6 +63,7 @@ func TestScenarios(t *testing.T) {
 
 // TestMutants checks that a scenario fails for each disabled rule.
 func TestMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	for name, c := range map[string]struct {
 		m        mutant
 		scenario string

@@ -5,13 +5,14 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // With few partitions and unequal member weights, no placement is even. Planning must still converge.
 func TestPlansConvergeWithUnevenWeights(t *testing.T) {
-	for seed := range uint64(400) {
+	for seed := range uint64(testtier.System.Size(40, 400)) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		partitions, replicas := 4<<rng.IntN(5), 1+rng.IntN(3)
 		w := newWorld(t, uint32(partitions), replicas)

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -47,6 +48,7 @@ func TestFaults(t *testing.T) {
 
 // Each scenario fails when the rule that it depends on is disabled.
 func TestMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	for _, c := range []struct {
 		name, scenario string
 		mutant         mutant

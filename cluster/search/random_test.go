@@ -1,7 +1,6 @@
 package search
 
 import (
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -10,12 +9,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-var randomRuns = flag.Int("search.runs", 12, "random schedules of faults")
+var randomRuns = testtier.Long.SizeFlag("search.runs", 4, 12, "random schedules of faults")
 
 // faultRig is a rig that injects random faults and checks every response. The test goroutine owns its fields.
 type faultRig struct {
@@ -44,10 +44,7 @@ type formerOwner struct {
 // Under any faults, a response that is not stale never credits more than a worker holds. If it is not
 // partial either, it omits nothing.
 func TestRandomFaults(t *testing.T) {
-	runs := *randomRuns
-	if testing.Short() {
-		runs = min(runs, 4)
-	}
+	runs := randomRuns()
 	var sum struct{ current, partial, stale, holders int }
 	for seed := range uint64(runs) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -69,6 +66,7 @@ func TestRandomFaults(t *testing.T) {
 // The checker detects these mutants within 40 schedules. It allows a node TServe to learn of a new
 // incarnation, so mutants that use an old view are left to TestMutants.
 func TestRandomFaultsDetectMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	for name, m := range map[string]mutant{
 		"unreadable": {unreadable: true}, "any owner": {anyOwner: true}, "other boot": {otherBoot: true},
 	} {

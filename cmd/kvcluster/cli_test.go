@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // kvcluster runs a command line in this process and returns its exit code and output.
@@ -61,6 +63,7 @@ func leaves(t *testing.T) (paths [][]string) {
 }
 
 func TestHelpOfEveryCommandHasExamplesThatParse(t *testing.T) {
+	testtier.System.Require(t)
 	cleanEnvironment(t)
 	t.Chdir(t.TempDir())
 	for _, f := range []string{"conversation_trace.jsonl", "prompt.json", "prompt.txt", "node.yaml", "worker7.rec", "kvcluster-old"} {

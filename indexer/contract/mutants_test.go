@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 )
@@ -298,6 +299,7 @@ func walkFromRoot(m *mutant, r indexer.Reader, q indexer.Query, out *indexer.Sco
 // TestMutantsAreFound checks that the random streams detect every mutant. The shrunk stream must be short,
 // valid and printable.
 func TestMutantsAreFound(t *testing.T) {
+	testtier.Long.Require(t)
 	for name, build := range mutants {
 		t.Run(name, func(t *testing.T) {
 			open := func(*testing.T) indexer.Index {
@@ -334,6 +336,7 @@ func TestMutantsAreFound(t *testing.T) {
 
 // TestRaceFindsMutants checks that the race test detects mutants while frames are being applied.
 func TestRaceFindsMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	for _, name := range []string{"one removal in fifty is lost", "equal sizes stand for equal sets", "a row twice", "the last frame is late"} {
 		t.Run(name, func(t *testing.T) {
 			open := func(*testing.T) indexer.Index {

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/contract"
 	"github.com/kvcluster/kvcluster/indexer/tree"
@@ -24,6 +25,12 @@ func extreme(t *testing.T) indexer.Index {
 
 // TestContractAtTheExtremes runs the contract with rings too small for most frames, and with a limbo limit that
 // revokes every pin that delays reclamation.
-func TestContractAtTheExtremes(t *testing.T) { contract.Run(t, extreme) }
+func TestContractAtTheExtremes(t *testing.T) {
+	testtier.System.Require(t)
+	contract.Run(t, extreme)
+}
 
-func TestSoakAtTheExtremes(t *testing.T) { contract.Race(t, extreme, 3*time.Second) }
+func TestSoakAtTheExtremes(t *testing.T) {
+	testtier.System.Require(t)
+	contract.Race(t, extreme, 3*time.Second)
+}

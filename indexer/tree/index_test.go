@@ -1,8 +1,10 @@
 package tree_test
 
 import (
+	"path"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/contract"
 	"github.com/kvcluster/kvcluster/indexer/tree"
@@ -16,10 +18,19 @@ func open(t *testing.T) indexer.Index {
 	return x
 }
 
-func TestContract(t *testing.T) { contract.Run(t, open) }
+func TestContract(t *testing.T) {
+	contract.Run(t, func(t *testing.T) indexer.Index {
+		// chaos/differential runs one seed of the random streams in the quick tier.
+		if group := path.Base(path.Dir(t.Name())); group == "random" || group == "size" {
+			testtier.System.Require(t)
+		}
+		return open(t)
+	})
+}
 
 // With one lane the contract also checks the exact number of distinct blocks.
 func TestContractOneLane(t *testing.T) {
+	testtier.System.Require(t)
 	contract.Run(t, func(t *testing.T) indexer.Index {
 		x, err := tree.Open(tree.Config{Lanes: 1})
 		if err != nil {

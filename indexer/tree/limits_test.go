@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -107,6 +108,7 @@ func TestMemoryLimitWithScatteredBlocks(t *testing.T) {
 
 // A full lane rejects frames that do not fit. It must not panic, and other replicas must stay in sync.
 func TestFullLane(t *testing.T) {
+	testtier.System.Require(t)
 	for _, length := range []int{1, 32, 4096} {
 		l := openTest(t, LaneConfig{Reserve: 64 << 20})
 		small := make([]sender, 50)

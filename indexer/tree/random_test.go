@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -279,7 +280,7 @@ func TestAgainstModel(t *testing.T) {
 		{"many slots, all tiers", 150, 8, 2, true, 2000, 500},
 		{"long runs", 6, 900, 2, true, 60, 20},
 	} {
-		for seed := range uint64(2) {
+		for seed := range uint64(testtier.System.Size(1, 2)) {
 			t.Run(fmt.Sprintf("%s/%d", c.name, seed), func(t *testing.T) {
 				d := newDriver(t, seed, c.slots, c.longest, c.symbols, c.tiers)
 				r := d.l.NewReader()

@@ -11,6 +11,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // equalBatch treats nil and empty slices as equal, and ignores the digests of keys of unknown shape.
@@ -223,7 +225,8 @@ func TestMutations(t *testing.T) {
 	tags := []byte{0x00, 0x7f, 0x80, 0x81, 0x90, 0x91, 0x92, 0xa0, 0xa1, 0xbf, 0xc0, 0xc1, 0xc2, 0xc3, 0xc4, 0xc5, 0xc6, 0xc7, 0xc8, 0xc9, 0xca, 0xcb, 0xcc,
 		0xcd, 0xce, 0xcf, 0xd0, 0xd1, 0xd2, 0xd3, 0xd4, 0xd5, 0xd6, 0xd7, 0xd8, 0xd9, 0xda, 0xdb, 0xdc, 0xdd, 0xde, 0xdf, 0xe0, 0xff}
 	accepted := 0
-	for range 30000 {
+	mutations := testtier.System.Size(5000, 30000)
+	for range mutations {
 		p := append([]byte(nil), all[rng.IntN(len(all))]...)
 		for range 1 + rng.IntN(3) {
 			if len(p) == 0 {
@@ -252,7 +255,7 @@ func TestMutations(t *testing.T) {
 			accepted++
 		}
 	}
-	if accepted < 1500 {
+	if accepted < mutations/20 {
 		t.Errorf("only %d mutations left a usable event: the test does not reach the decoder", accepted)
 	}
 }

@@ -5,10 +5,13 @@ import (
 	"encoding/binary"
 	"math/rand/v2"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // TestFrameQueue compares the queue with a plain list of payloads, which it must not share memory with.
 func TestFrameQueue(t *testing.T) {
+	testtier.System.Require(t)
 	for seed := range uint64(20) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		q := frameQueue{memory: &blocks{}}

@@ -2,7 +2,6 @@ package link
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -10,11 +9,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/memory"
 )
 
-var hubSchedules = flag.Int("link.hubs", 40, "random schedules over the in-memory mesh")
+var hubSchedules = testtier.Long.SizeFlag("link.hubs", 8, 40, "random schedules over the in-memory mesh")
 
 // fleet is a set of test nodes on one in-memory network.
 type fleet struct {
@@ -171,10 +171,7 @@ func runFleet(t testing.TB, seed uint64, broken mutant) *checker {
 }
 
 func TestHubRandom(t *testing.T) {
-	first, n := uint64(1), *hubSchedules
-	if testing.Short() {
-		n = min(n, 8)
-	}
+	first, n := uint64(1), hubSchedules()
 	if *seedFlag != 0 {
 		first, n = *seedFlag, 1
 	}
@@ -198,6 +195,7 @@ func TestHubRandom(t *testing.T) {
 
 // The checker of TestHubRandom detects each disabled rule.
 func TestHubMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	for name, broken := range map[string]mutant{
 		"duplicates are not detected":   {duplicates: true},
 		"acknowledged before applied":   {earlyAck: true},

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // These tests run a link's two state machines over a faulty network, without goroutines. A schedule is a list
@@ -16,8 +18,8 @@ import (
 
 var (
 	seedFlag      = flag.Uint64("link.seed", 0, "run only the schedule of this seed")
-	schedulesFlag = flag.Int("link.schedules", 0, "how many random schedules; 0 = the default")
-	depthFlag     = flag.Int("link.depth", 4, "decisions of an exhaustive schedule")
+	schedulesFlag = testtier.Long.SizeFlag("link.schedules", 300, 2000, "how many random schedules")
+	depthFlag     = testtier.Long.SizeFlag("link.depth", 3, 4, "decisions of an exhaustive schedule")
 )
 
 func machineConfig() Config {
@@ -406,13 +408,7 @@ func runRandom(seed uint64, cfg Config) *world {
 }
 
 func TestMachinesRandom(t *testing.T) {
-	schedules := *schedulesFlag
-	if schedules == 0 {
-		schedules = 2000
-		if testing.Short() {
-			schedules = 300
-		}
-	}
+	schedules := schedulesFlag()
 	first := uint64(1)
 	if *seedFlag != 0 {
 		first, schedules = *seedFlag, 1
@@ -533,10 +529,7 @@ func runExhaustive(cfg Config, depth int, each func(*world) bool) (n int) {
 }
 
 func TestMachinesExhaustive(t *testing.T) {
-	depth := *depthFlag
-	if testing.Short() {
-		depth = min(depth, 3)
-	}
+	depth := depthFlag()
 	n := runExhaustive(machineConfig(), depth, func(w *world) bool {
 		if w.failed != nil {
 			t.Errorf("%v\n%s", w.failed, lines(w.trace))
@@ -548,6 +541,7 @@ func TestMachinesExhaustive(t *testing.T) {
 
 // The random schedules detect each disabled rule.
 func TestMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	for name, broken := range map[string]mutant{
 		"duplicates are not detected":   {duplicates: true},
 		"acknowledged before applied":   {earlyAck: true},

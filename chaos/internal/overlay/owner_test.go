@@ -8,11 +8,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // The simulation needs thousands of schedules to detect the removal of one of these owner rules, so a
 // deterministic test must detect each.
 func TestOwnerMutants(t *testing.T) {
+	testtier.Long.Require(t)
 	const root, variable, dir = "../../..", "KVCLUSTER_OWNER_MUTANT", "cluster/internal/transfer/"
 	mutants := []struct {
 		Edit
@@ -41,7 +44,7 @@ func TestOwnerMutants(t *testing.T) {
 	for _, m := range mutants {
 		for active, want := range map[string]string{"": "--- PASS: ", m.Mutant: "--- FAIL: "} {
 			run := exec.CommandContext(t.Context(), filepath.Join(work, m.pkg+".test"), "-test.v", "-test.run=^"+m.test+"$")
-			run.Env = append(os.Environ(), variable+"="+active)
+			run.Env = append(os.Environ(), variable+"="+active, testtier.Variable+"=long")
 			if out, _ := run.CombinedOutput(); !strings.Contains(string(out), want+m.test+" ") {
 				t.Errorf("mutant %q: want %s%s, got\n%s", active, want, m.test, out)
 			}

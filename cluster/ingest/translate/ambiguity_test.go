@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
@@ -412,6 +413,7 @@ func guardPath(refuse bool) guard {
 
 // Every weaker guard has a stream that makes it overcredit.
 func TestWeakGuardsOvercredit(t *testing.T) {
+	testtier.System.Require(t)
 	for name, g := range map[string]guard{
 		"no check":                    guardFlags(false, false),
 		"flag until removal":          guardFlags(true, false),

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/indexer/reference"
@@ -342,10 +343,8 @@ func failoverSteps() []step {
 // orphans, it may also miss blocks that were orphans at the lowest cursor.
 func TestFailoverExhaustive(t *testing.T) {
 	steps := failoverSteps()
-	length, n := 4, 3
-	if testing.Short() {
-		length, n = 3, 2
-	}
+	length := testtier.Long.Size(3, 4)
+	n := testtier.Long.Size(2, 3)
 	pa, pz := failoverPart(stepLocal('a')), failoverPart(stepLocal('z'))
 	if pa == pz {
 		t.Fatal("both paths lie in one partition")
@@ -413,10 +412,7 @@ func TestFailoverNamesExhaustive(t *testing.T) {
 			steps = append(steps, s)
 		}
 	}
-	length := 4
-	if testing.Short() {
-		length = 3
-	}
+	length := testtier.Long.Size(3, 4)
 	scratch := NewScratch()
 	batches := make([][]step, length)
 	cases, loose := 0, 0
@@ -535,10 +531,7 @@ func randomStream(r *rand.Rand, n int) (batches [][]step) {
 // TestFailoverRandom checks failovers of random streams, at random times and with random cursors, against the
 // model.
 func TestFailoverRandom(t *testing.T) {
-	runs := 3000
-	if testing.Short() {
-		runs = 300
-	}
+	runs := testtier.Long.Size(300, 3000)
 	scratch := NewScratch()
 	exact, loose, dropped, lost := 0, 0, 0, 0
 	for seed := range uint64(runs) {

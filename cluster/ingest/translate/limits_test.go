@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
@@ -403,6 +404,7 @@ func checkRuns(o *owner, f indexer.Frame) error {
 // Shed drops the oldest prompts first, even on its first pass, because new prompts are the most likely to be
 // queried.
 func TestShedOldestFirst(t *testing.T) {
+	testtier.System.Require(t)
 	for _, blocks := range []uint64{5, 50, 200} {
 		o := newOwner()
 		tr := New(Config{Partition: func(uint64) indexer.PartitionID { return 0 }})

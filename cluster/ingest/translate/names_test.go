@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
@@ -186,7 +187,7 @@ func boolInt(b bool) int {
 
 // The translator and the fake owner agree with the model after every short sequence.
 func TestNamesExhaustive(t *testing.T) {
-	depth := map[int]int{1: 4, 2: 3}
+	depth := map[int]int{1: testtier.Long.Size(3, 4), 2: testtier.Long.Size(2, 3)}
 	if *long {
 		depth = map[int]int{1: 5, 2: 4}
 	}

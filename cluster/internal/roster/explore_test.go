@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -106,6 +107,7 @@ func (c *cluster) explore(depth int, events func(*cluster) []event) (sequences i
 
 // TestExplore runs the rules through all short sequences of faults, recoveries and changes of leader.
 func TestExplore(t *testing.T) {
+	testtier.System.Require(t)
 	reached := &coverage{outcomes: map[string]bool{}}
 	omitted := 0 // searches that failed, or that -run did not select
 	search := func(name string, members int, run func(*cluster) int) {

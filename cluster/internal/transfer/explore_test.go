@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/protocol"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -49,6 +50,7 @@ type model struct {
 }
 
 func TestExplore(t *testing.T) {
+	testtier.Long.Require(t)
 	models := []model{
 		{name: "no fault", batches: 2, lagging: 2},
 		{name: "timeout", batches: 2, replay: true, timeout: true, lagging: 1},

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/clusterbench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/cpuprofile"
 )
@@ -24,6 +25,7 @@ func partsSum(s *clusterbench.Size) (sum float64) {
 // TestClusterInItsShortForm measures two node processes on little work. The benchmark verifies blocks
 // and scores itself, so the test checks that the figures are consistent.
 func TestClusterInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	bin := buildCommand(t)
 	r, err := clusterbench.Measure(t.Context(), clusterbench.Config{Command: []string{bin}, Nodes: []int{2}, Repeat: 1, Blocks: 60_000, Workers: 8, Rate: 200_000, Settle: time.Millisecond})
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/churnbench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
@@ -18,6 +19,7 @@ import (
 
 // No peer is installed here, so only kvcluster's arm runs. A wrong response is an error.
 func TestPeerInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	bin := buildCommand(t)
 	for _, row := range peerbench.Rows() {
 		t.Run(row.Name, func(t *testing.T) {
@@ -35,6 +37,7 @@ func TestPeerInItsShortForm(t *testing.T) {
 }
 
 func TestSizeInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	r, err := sizebench.Measure(t.Context(), sizebench.Config{
 		Command: []string{buildCommand(t)}, Blocks: []int{sizebench.MinBlocks}, Repeat: 1, Settle: time.Millisecond, Progress: func(string) {},
@@ -48,6 +51,7 @@ func TestSizeInItsShortForm(t *testing.T) {
 }
 
 func TestChurnInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	r, err := churnbench.Measure(t.Context(), churnbench.Config{Command: []string{buildCommand(t)}, Cores: 8, Operations: 1, Progress: func(string) {}})
 	if err != nil || !(r.Rows[0].Measures[0].Median > 0) {
@@ -56,6 +60,7 @@ func TestChurnInItsShortForm(t *testing.T) {
 }
 
 func TestReleaseInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	bin := []string{buildCommand(t)}
 	c := releasebench.Config{Ours: bin, Baseline: bin, Only: []string{"ingest2000", "ingest-full", "ingest-window-all", "query2000", "page1", "query1"}, Repeat: 1, Quick: true, Progress: func(string) {}}
@@ -76,6 +81,7 @@ func TestReleaseInItsShortForm(t *testing.T) {
 
 // The benchmark checks every response, so this also compares a node with the fleet for every kind and dialect.
 func TestModelsInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	bin := []string{buildCommand(t)}
 	for name, test := range map[string]struct {

@@ -5,11 +5,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/fleetbench"
 )
 
 // TestFleetInItsShortForm runs every phase, each of which checks the cluster's responses.
 func TestFleetInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	bin := buildCommand(t)
 	r, err := fleetbench.Measure(t.Context(), fleetbench.Config{Program: bin, Workers: []int{12}, Repeat: 1, Idle: 300 * time.Millisecond})
@@ -31,6 +33,7 @@ func TestFleetInItsShortForm(t *testing.T) {
 }
 
 func TestArrivalsInTheirShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	r, err := fleetbench.Measure(t.Context(), fleetbench.Config{Program: buildCommand(t), Workers: []int{4}, Arrivals: 2, Repeat: 1, Idle: 500 * time.Millisecond})
 	if err != nil || r.Rows[0].Figures["arrival_cpu_ms"].Median == 0 {

@@ -4,12 +4,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/overflow"
 )
 
 // A fleet of 1.3 times what --memory-limit holds keeps most of its scores, and takes about the memory that it would without
 // the limit. Dynamo's caches arrive as dumps, and vLLM's as events.
 func TestFullIndexStaysUseful(t *testing.T) {
+	testtier.Long.Require(t)
 	for _, format := range overflow.Defaults.Formats {
 		t.Run(format, func(t *testing.T) {
 			t.Parallel()

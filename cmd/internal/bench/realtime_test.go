@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
@@ -14,6 +15,7 @@ import (
 )
 
 func TestRealtimeInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	bin := []string{buildCommand(t)}
 	for row, baseline := range map[string][]string{"one": bin, "page1": nil, "idle": nil, "proxy": nil, "picker": nil} {
@@ -34,6 +36,7 @@ func TestRealtimeInItsShortForm(t *testing.T) {
 }
 
 func TestGrowthInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	r, err := realtimebench.Measure(t.Context(), compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"growth1"}, Repeat: 1, Quick: true})
 	if err != nil {
@@ -47,6 +50,7 @@ func TestGrowthInItsShortForm(t *testing.T) {
 }
 
 func TestPacedClusterInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	b := &compare.Bench{Config: compare.Config{Ours: []string{buildCommand(t)}, Quick: true}, Dir: t.TempDir()}
 	a, err := b.StartPaced(t.Context(), compare.ArmOne, 3, b.Fleet())
@@ -70,6 +74,7 @@ func TestPacedClusterInItsShortForm(t *testing.T) {
 }
 
 func TestServedArmsInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	c := compare.Config{Ours: []string{buildCommand(t)}, Arms: []string{compare.ArmOne, compare.ArmThree, compare.ArmFloor}, Repeat: 1, Quick: true}
 	r, err := c.Measure(t.Context(), "peer", realtimebench.BesideDynamo()[1:2])

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 const (
@@ -64,10 +66,7 @@ func mixedTraffic(random *rand.Rand) (requests []simRequest) {
 }
 
 func TestNeverWorseThanRoundRobin(t *testing.T) {
-	seeds := 18
-	if testing.Short() {
-		seeds = 6
-	}
+	seeds := testtier.System.Size(3, 18)
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { compareWithRoundRobin(t, seed) })

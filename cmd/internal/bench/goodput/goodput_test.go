@@ -36,6 +36,7 @@ func run(t *testing.T, workload string, requests int, streamed float64, cfg Conf
 
 // These are the workloads on which fixed weights lose.
 func TestPolicyMeetsItsTargets(t *testing.T) {
+	testtier.System.Require(t)
 	for _, c := range []struct {
 		workload string
 		requests int
@@ -75,6 +76,7 @@ func TestSilentHostTierKeepsItsHits(t *testing.T) {
 }
 
 func TestReportIsRepeatableAndComplete(t *testing.T) {
+	testtier.System.Require(t)
 	cfg := Config{Policies: []Policy{Kvcluster, SMG, LLMD, Dynamo}, Replicas: []int{2}, Curves: true}
 	twoEngines := func(w *Workload) { w.Fleet = w.Fleet[:2] }
 	r := run(t, "coding", 1600, 1, cfg, twoEngines)

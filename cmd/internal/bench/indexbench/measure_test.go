@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
@@ -20,6 +21,7 @@ import (
 // TestEveryRowInItsShortForm runs each row once on small inputs. Each must report all its figures and
 // pass its own checks.
 func TestEveryRowInItsShortForm(t *testing.T) {
+	testtier.Long.Require(t)
 	r, err := Measure(context.Background(), Config{Repeat: 1, Quick: true, Spawn: inProcess})
 	if err != nil {
 		t.Fatal(err)
@@ -187,6 +189,7 @@ func (s Spawner) spawnFor(t *testing.T, j Job) (Result, error) {
 }
 
 func TestReplayDerivesTheKeepUpPoint(t *testing.T) {
+	testtier.Long.Require(t)
 	window := func(valid, kept, offered, achieved float64) Result {
 		return Result{Figures: map[string]float64{"valid": valid, "kept": kept, "offered": offered, "achieved": achieved}}
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/model"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
@@ -91,6 +92,7 @@ func TestScoresAreThoseOfTheReferenceModel(t *testing.T) {
 }
 
 func TestPlayIsAnOpenLoop(t *testing.T) {
+	testtier.Long.Require(t)
 	synctest.Test(t, func(t *testing.T) {
 		var late []time.Duration
 		others, began := 0, time.Now()

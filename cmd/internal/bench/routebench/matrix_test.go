@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
@@ -22,6 +23,7 @@ func smallConfig() Config {
 
 // Policies that are replayed without HTTP are compared with routers that get text.
 func TestEveryWireGivesTheSameResult(t *testing.T) {
+	testtier.Long.Require(t)
 	var results [text + 1]Result
 	for w := range results {
 		results[w].Policy = RoundRobin
@@ -36,6 +38,7 @@ func TestEveryWireGivesTheSameResult(t *testing.T) {
 }
 
 func TestClientsWaitOnlyForTheirOwnTokenizing(t *testing.T) {
+	testtier.Long.Require(t)
 	tr, turnEnds := asChats(Traffic{Chats: 1, Later: 1, Tokens: 200, TurnTokens: 100}.trace())
 	r := &replayer{cfg: Config{Trace: tr}, wire: text, turnEnds: turnEnds}
 	_, first := r.requestBody(0, 1)
@@ -53,6 +56,7 @@ func TestClientsWaitOnlyForTheirOwnTokenizing(t *testing.T) {
 }
 
 func TestPacedEnginesSendEveryEvent(t *testing.T) {
+	testtier.Long.Require(t)
 	fleet, err := mockfleet.Start(1, mockengine.Config{Model: model}, Traffic{Events: 3}.front, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -69,6 +73,7 @@ func TestPacedEnginesSendEveryEvent(t *testing.T) {
 }
 
 func TestReplayKeepsToItsSpeed(t *testing.T) {
+	testtier.Long.Require(t)
 	result := Result{Policy: RoundRobin}
 	if err := replay(t.Context(), &replayer{cfg: smallConfig(), result: &result, setup: One, wire: text, speed: 50}); err != nil {
 		t.Fatal(err)
@@ -79,6 +84,7 @@ func TestReplayKeepsToItsSpeed(t *testing.T) {
 }
 
 func TestHigherLoadSlowsTheEnginesAndRepeatsArePooled(t *testing.T) {
+	testtier.Long.Require(t)
 	cfg := smallConfig()
 	m := Matrix{Setups: []Setup{One}, Policies: []Policy{TrueCaches}, Speeds: []float64{0}, Repeats: 2, Parallel: 1, Engines: 2, Capacity: 65536, Log: cfg.Log}
 	for _, load := range []float64{0.1, 0.6} {

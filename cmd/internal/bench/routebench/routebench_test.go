@@ -5,12 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
 // The full targets depend on ingest lag and are checked by the command. This test covers
 // what holds on any machine.
 func TestEveryPolicyServesTheWholeTrace(t *testing.T) {
+	testtier.Long.Require(t)
 	g := trace.DefaultGenerate(120)
 	g.MaxTokens = 4000
 	tr, err := trace.Generate(g)

@@ -11,11 +11,13 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/transport/engine"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
 func TestCompatibility(t *testing.T) {
+	testtier.System.Require(t)
 	bin := filepath.Join(t.TempDir(), "kvcluster")
 	command(t, "go", "build", "-o", bin, "../../../kvcluster")
 	flags := flagsOf(t, bin)

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -150,6 +151,7 @@ func TestEveryAlertHasAFault(t *testing.T) {
 
 // Stream faults and node failures with default policies. No counter may decrease meanwhile.
 func TestAlertsAndCountersUnderFaults(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	flags := []string{"--memory-limit", "2M"}
 	c := startCluster(t, 3, flags...)
@@ -247,6 +249,7 @@ func encodeStore(e *manualEngine, prompt []uint32) []encode.Event {
 
 // The alerts that need --on-loss=keep, --stale-reads=refuse or few partitions.
 func TestAlertsWithOtherPolicies(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3, "--on-loss", "keep", "--stale-reads", "refuse", "--partitions", "3")
 	c.awaitFaultTolerant()
@@ -300,6 +303,7 @@ func TestAlertsWithOtherPolicies(t *testing.T) {
 
 // The alerts for faults inside the index, which only in-process nodes can be given.
 func TestAlertsOfTheIndex(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	var corrupt, stall atomic.Bool
 	urls := startNodes(t, 3, func(c *node.Config) {

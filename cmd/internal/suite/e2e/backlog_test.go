@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -26,6 +27,7 @@ func awaitCurrent(t *testing.T, url string, e *manualEngine, prompt []uint32, bl
 // One node applies frames slowly but steadily, so it is behind and not stalled. The last batch
 // stores a prompt that no response credits before.
 func TestBacklogMarksResponses(t *testing.T) {
+	testtier.Long.Require(t)
 	for _, c := range []struct {
 		name    string
 		nodes   int
@@ -111,6 +113,7 @@ func TestBacklogMarksResponses(t *testing.T) {
 
 // An eviction waits behind far more than the sockets hold, so most of the backlog is at the engine.
 func TestBacklogAfterAPause(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, cpuBound)
 	c := startCluster(t, 1)
 	url := c.anyURL()

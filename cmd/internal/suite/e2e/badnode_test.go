@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 	"github.com/kvcluster/kvcluster/cluster/member"
 )
@@ -130,6 +131,7 @@ func closedPort(t *testing.T) string {
 // Operator mistakes are rejected with an explanation and do no harm. Three nodes index a fleet. After each
 // mistake the membership is unchanged, and every response is complete and exact.
 func TestClusterOperatorMistakes(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	x := startTraffic(t, c, requests(60), 60)
@@ -245,6 +247,7 @@ func TestClusterOperatorMistakes(t *testing.T) {
 // A node with a damaged data directory does not start, and its error names the file and the remedy. The other
 // nodes keep serving. After the remedy the node rejoins and owns partitions again.
 func TestClusterDamagedDataDir(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	x := startTraffic(t, c, requests(60), 60)
@@ -339,6 +342,7 @@ func TestClusterDamagedDataDir(t *testing.T) {
 // voters. The last node shuts down on SIGTERM although a request is pending. A node that starts alone reports
 // what it waits for, and also shuts down. Then all nodes return.
 func TestClusterWithoutQuorum(t *testing.T) {
+	testtier.System.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	x := startTraffic(t, c, requests(60), 60)
@@ -435,6 +439,7 @@ func (c *processes) stopNodeWith(name string, s os.Signal, limit time.Duration) 
 
 // A node that is killed at any point of its bootstrap completes the bootstrap after a restart.
 func TestClusterInterruptedBootstrap(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	bin, err := buildOnce()
 	if err != nil {
@@ -456,6 +461,7 @@ func TestClusterInterruptedBootstrap(t *testing.T) {
 // An interrupt at any point of a first join leaves no member behind. A node that is interrupted after it has
 // received its partitions stays a member.
 func TestClusterInterruptedJoin(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 2)
 	for i, after := range []time.Duration{0, 20 * time.Millisecond, 150 * time.Millisecond, time.Second} {
@@ -493,6 +499,7 @@ func TestClusterInterruptedJoin(t *testing.T) {
 // Every command shows a dead member as dead. It cannot leave but can be removed, and a live member can leave.
 // With --json, both commands report their result.
 func TestClusterDeadMember(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	c.kill("n3")

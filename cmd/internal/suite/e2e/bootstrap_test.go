@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -94,6 +95,7 @@ func (c *processes) awaitLog(p *nodeProcess, what string) {
 // bootstrap node then returns with an empty disk and does not create a second cluster, whether or not the
 // others are running.
 func TestClusterJointBootstrap(t *testing.T) {
+	testtier.System.Require(t)
 	overlap(t, mostlyIdle)
 	c := newInitialMembers(t, 3)
 	c.startAll(nil, "n3", "n1", "n2")
@@ -136,6 +138,7 @@ func TestClusterJointBootstrap(t *testing.T) {
 
 // A node may be started with join before its seed listens.
 func TestClusterJoinBeforeTheSeed(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := newInitialMembers(t, 0)
 	seed := closedPort(t)
@@ -154,6 +157,7 @@ func TestClusterJoinBeforeTheSeed(t *testing.T) {
 // The bootstrap node is killed at any point while two nodes form a cluster. After its restart there is exactly
 // one cluster.
 func TestClusterInterruptedJointBootstrap(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	for _, after := range []time.Duration{50 * time.Millisecond, 300 * time.Millisecond, 500 * time.Millisecond, 800 * time.Millisecond} {
 		c := newInitialMembers(t, 2)
@@ -186,6 +190,7 @@ func TestClusterInterruptedJointBootstrap(t *testing.T) {
 // because it has no record of the first. The members of the first cluster continue without it, even if they
 // restart with it as their seed.
 func TestClusterSecondBootstrap(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	cluster, _ := clusterOf(t, c.nodes["n2"].url)

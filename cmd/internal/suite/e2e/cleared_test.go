@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -33,6 +34,7 @@ func lossMarks(t *testing.T, url, model string, prompt []uint32) string {
 
 // A cleared worker scores 0 for the prompt, so only a mark for its whole model can reveal the loss.
 func TestLossMarksResponses(t *testing.T) {
+	testtier.System.Require(t)
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			overlap(t, mostlyIdle)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -24,6 +25,7 @@ func (c *processes) succeeds(args ...string) string {
 // The procedures of docs/operating.md and docs/restoring.md, one after the other on one fleet: a change of the replica
 // count, recovery from the last data directory, and a restore from exported workers.
 func TestDisasterRecovery(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	const engines = 3
 	names := []string{"n1", "n2", "n3"}

@@ -9,11 +9,13 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
 func TestAlertsUnderDynamo(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	check := func(err error) {
 		t.Helper()

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -114,6 +115,7 @@ func diskOf(t *testing.T, url string) (low bool, leader string) {
 // metrics. Once it can write nothing, the other nodes commit without it and respond completely. When space is
 // freed, it recovers without an operator.
 func TestClusterFullDisk(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	withMounts(t, func() {
 		c := &processes{tb: t, dir: t.TempDir(), nodes: map[string]*nodeProcess{}}

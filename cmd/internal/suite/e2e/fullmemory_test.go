@@ -10,11 +10,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // A worker is idle during many rounds of dropping and then stores again. It must survive a rolling restart.
 func TestClusterAtItsLimitKeepsAnIdleWorker(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	const blocks, shared, prompts = 128, 16, 1200
 	flags := []string{"--memory-limit", "2M"}
@@ -61,6 +63,7 @@ func TestClusterAtItsLimitKeepsAnIdleWorker(t *testing.T) {
 }
 
 func TestDropsAreLoggedAndOutlastARollingRestart(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3, smallIndex...)
 	u := unrelatedPrompts{manualEngine: newManualEngine(t, newSockets(t), c.anyURL(), "m", 1, nil)}

@@ -7,10 +7,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // Tests leave no temporary directory behind, even if they end without running their cleanups.
 func TestNothingIsLeftOver(t *testing.T) {
+	testtier.Long.Require(t)
 	const child = "KVCLUSTER_TEST_LEFTOVER"
 	if os.Getenv(child) != "" {
 		dir, err := processTempDir()

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 )
 
@@ -56,6 +57,7 @@ func (f *linkFilter) forward(in net.Conn) {
 
 // n2 cannot connect to the link port of n3. The relay is reported while the network partition lasts.
 func TestClusterLinkCut(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	filter := &linkFilter{peer: "n2"}
 	urls := startNodes(t, 3, func(c *node.Config) {

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -230,6 +231,7 @@ func (c *processes) awaitReady(name string) {
 // Promise 9: a rolling restart that waits only for /ready, a join and a leave cause no failed,
 // marked or wrong response and lose no block. Then all nodes stop together and write snapshots.
 func TestPromise9Maintenance(t *testing.T) {
+	testtier.System.Require(t)
 	// A starved node is a failure, not maintenance, so no other test runs meanwhile and detection is slow.
 	flags := []string{"--drain-delay", "1s", "--stripe-from", "1000", "--detection", "5s", "--dead-worker-after", "300ms"}
 	c := startCluster(t, 3, flags...)

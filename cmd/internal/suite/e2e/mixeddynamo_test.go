@@ -16,6 +16,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/dynamo"
 )
@@ -108,6 +109,7 @@ func (m *mixedDynamo) awaitServers(want string) {
 }
 
 func TestQueryServersOfTwoReleases(t *testing.T) {
+	testtier.System.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 0)
 	current := c.bin

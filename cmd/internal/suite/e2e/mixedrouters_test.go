@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/routerload"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -31,9 +32,13 @@ type mixedRouters struct {
 }
 
 // The routers keep running while the node is upgraded and rolled back.
-func TestRoutersOfTwoReleases(t *testing.T) { testRoutersOfTwoReleases(t, previousRelease) }
+func TestRoutersOfTwoReleases(t *testing.T) {
+	testtier.System.Require(t)
+	testRoutersOfTwoReleases(t, previousRelease)
+}
 
 func TestRoutersOfTwoReleasesFarApart(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	for _, from := range []release{release03, release05, release06, release07, release08} {
 		t.Run(from.commit, func(t *testing.T) { testRoutersOfTwoReleases(t, from) })

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport"
@@ -17,6 +18,7 @@ import (
 // cannot fail proves nothing.
 func mustFail(t *testing.T, broken string, edit func(*node.Config), check func(testing.TB, func(*node.Config))) {
 	t.Run("mutant: "+broken, func(t *testing.T) {
+		testtier.Long.Require(t)
 		a := &failureRecorder{TB: t}
 		done := make(chan struct{})
 		go func() {

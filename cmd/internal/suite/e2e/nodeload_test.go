@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -14,6 +15,7 @@ import (
 
 // One stream keeps its ingest node's loop busy, because each write to the index is slow. Both nodes report that.
 func TestAlertsOfABusyNode(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	const writeTime = 10 * time.Millisecond
 	var slow atomic.Bool

@@ -10,12 +10,14 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
 // A zone is named until a node in a third zone replaces one of its two. The replaced node's series end.
 func TestCriticalZoneAndReplacedNode(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 1, "--zone=a", "--partitions=8")
 	url := c.nodes["n1"].url
@@ -48,6 +50,7 @@ func TestCriticalZoneAndReplacedNode(t *testing.T) {
 
 // Streams beyond the limit on open files wait with the reason, and start when others end.
 func TestMoreWorkersThanDescriptors(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	const limit, workers = 200, 220
 	bin, err := buildOnce()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -26,6 +27,7 @@ var fullLists = flag.Bool("oplist.full", false, "play the whole op lists of the 
 // Each block is one token: its number in the list. The local hashes therefore differ from those in the list,
 // but the same blocks are equal.
 func TestOpList(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	tr, lists := conversations(t, 600), []oplist.Config{{Copies: 2, Workers: 12, Capacity: 500}}
 	if *fullLists {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/driver"
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
@@ -29,6 +30,7 @@ func requests(part int) int {
 // exact parity: for the prompt of every request, /query equals the model that was fed
 // the engines' own log.
 func TestParity(t *testing.T) {
+	testtier.Long.Require(t)
 	for _, format := range mockengine.Formats() {
 		t.Run(string(format), func(t *testing.T) {
 			parity(t, requests(700), mockengine.Config{Workers: 16, Formats: []mockengine.Format{format}, BlockSize: 16, Capacity: 4096})
@@ -45,11 +47,13 @@ func TestParityMixedFormats(t *testing.T) {
 
 // SGLang's default page size: every token is a block.
 func TestParityPageSizeOne(t *testing.T) {
+	testtier.Long.Require(t)
 	parity(t, 60, mockengine.Config{Workers: 4, Formats: []mockengine.Format{mockengine.SGLangMap, mockengine.SGLangArray}, BlockSize: 1, Capacity: 40_000, Hash: mockengine.HashFast})
 }
 
 // Lost batches are recovered by replay, including the last ones of a stream, and nothing is counted twice.
 func TestParityLostBatches(t *testing.T) {
+	testtier.Long.Require(t)
 	var faults []mockengine.Fault
 	for _, at := range []uint64{0, 7, 50, 51, 120, 300} {
 		faults = append(faults, mockengine.Fault{Kind: mockengine.Lose, Count: 3, Batch: at, Worker: -1})
@@ -62,6 +66,7 @@ func TestParityLostBatches(t *testing.T) {
 
 // Some sessions use LoRA adapters and cache salts.
 func TestParityNamespaces(t *testing.T) {
+	testtier.Long.Require(t)
 	parity(t, requests(600), mockengine.Config{
 		Workers: 8, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.VLLMArray}, BlockSize: 16, Capacity: 4096,
 		Driver: driver.Config{LoraShare: 0.4, SaltShare: 0.4},
@@ -70,6 +75,7 @@ func TestParityNamespaces(t *testing.T) {
 
 // A host tier behind the device: scores per tier.
 func TestParityHostTier(t *testing.T) {
+	testtier.Long.Require(t)
 	parity(t, requests(600), mockengine.Config{
 		Workers: 8, Ranks: 2, Formats: []mockengine.Format{mockengine.SGLangMap}, BlockSize: 16, Capacity: 2048, HostCapacity: 8192,
 	})
@@ -77,6 +83,7 @@ func TestParityHostTier(t *testing.T) {
 
 // Engines restart with new sockets, restart in place, and clear their caches.
 func TestParityRestarts(t *testing.T) {
+	testtier.Long.Require(t)
 	parity(t, requests(600), mockengine.Config{
 		Workers: 10, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.SGLangMap, mockengine.TRTLLM}, BlockSize: 16, Capacity: 4096,
 		Faults: []mockengine.Fault{

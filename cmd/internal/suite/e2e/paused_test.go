@@ -9,12 +9,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // An owner that is paused for ten seconds causes no sequence gap in any stream, and catches up afterwards
 // without an operator.
 func TestClusterPausedOwner(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	n := *surviveNodes
 	c := startCluster(t, n)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -15,6 +16,7 @@ import (
 
 // One of three nodes applies a tenth of its frames, and never stalls.
 func TestClusterQuarantinesASlowNode(t *testing.T) {
+	testtier.System.Require(t)
 	overlap(t, mostlyIdle)
 	var slow atomic.Bool
 	urls := startNodes(t, 3, func(c *node.Config) {

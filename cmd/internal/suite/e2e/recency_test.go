@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -58,6 +59,7 @@ func (u *unrelatedPrompts) whole(prompts [][]uint32) (n int) {
 }
 
 func TestQueriedPromptsAreNotDropped(t *testing.T) {
+	testtier.Long.Require(t)
 	for _, nodes := range []int{1, 3} {
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
 			overlap(t, mostlyIdle)
@@ -80,6 +82,7 @@ func TestQueriedPromptsAreNotDropped(t *testing.T) {
 }
 
 func TestOrderOfUseSurvives(t *testing.T) {
+	testtier.Long.Require(t)
 	for change, nodes := range map[string]int{"a restart": 1, "two handovers": 3} {
 		t.Run(change, func(t *testing.T) {
 			overlap(t, mostlyIdle)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport"
@@ -36,6 +37,7 @@ func (l cutOffLoop) Subscribe(cfg transport.SubscribeConfig, h transport.Subscri
 // Only n3 reaches the engines. Streams must move there, heal from queries at other nodes, and
 // be marked at every node when their engine goes.
 func TestClusterStreamsRecover(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	const model = "recovery"
 	nowhere := "ipc://" + t.TempDir() + "/none"

@@ -4,11 +4,14 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // Unregistering a thousand ranks at once, at any nodes, takes few Raft entries and not one per slot and node.
 // The test counts entries, not time.
 func TestClusterForgetsManyWorkers(t *testing.T) {
+	testtier.Long.Require(t)
 	const workers, ranks, most = 100, 10, 60
 	c := startCluster(t, 3)
 	urls := c.urls()
@@ -59,6 +62,7 @@ func (c *processes) awaitStable(number func() float64) float64 {
 // If the leave command is sent to the leaving node itself, leader or not, it follows the progress to the end
 // through the other nodes.
 func TestClusterLeaveSentToLeavingNode(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	leader := c.findMember(func(m memberView) bool { return m.Role == "leader" })

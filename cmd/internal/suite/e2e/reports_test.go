@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -15,6 +16,7 @@ import (
 
 // Each proxy knows one node. Every node lists both, and after a shutdown only the other.
 func TestEveryNodeShowsEveryRouter(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	urls := startNodes(t, 3, func(*node.Config) {})
 	start := func(name, index string) (stop func()) {

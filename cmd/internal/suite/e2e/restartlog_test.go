@@ -6,9 +6,12 @@ import (
 	"regexp"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 func TestOnlyAnUnplannedStopLogsLostContact(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 3)
 	c.awaitFaultTolerant()

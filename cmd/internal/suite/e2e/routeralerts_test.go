@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -91,6 +92,7 @@ func expectAbsence(t *testing.T, url, alert string, kill func()) {
 }
 
 func TestAlertsOfTheRouters(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 0)
 	node := c.start("n1").url

@@ -9,12 +9,14 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/driver"
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 )
 
 // One node ingests five hundred publishers with replay sockets. All streams become active, their blocks are
 // indexed, and no stream needs its own thread.
 func TestFiveHundredPublishers(t *testing.T) {
+	testtier.Long.Require(t)
 	const workers = 500
 	before := threads(t)
 	url := startNode(t, func(c *node.Config) {

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -38,6 +39,7 @@ func (c *processes) storeAndFind(e *manualEngine, stored *[][]uint32) {
 }
 
 func TestClusterKeyRotation(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	dir := t.TempDir()
 	oldKey, newKey := strings.Repeat("0a", 32), strings.Repeat("0b", 32)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -90,6 +91,7 @@ func (c *processes) workerIncarnations(want int) (incarnations map[string]uint64
 // from the index snapshots. Every response is exact, and no worker begins a new incarnation, even if one
 // snapshot is damaged.
 func TestSnapshotRestartOfAllNodes(t *testing.T) {
+	testtier.System.Require(t)
 	overlap(t, mostlyIdle)
 	const workers, buffer = 8, 24
 	c := startCluster(t, 3)
@@ -184,6 +186,7 @@ func TestSnapshotRestartOfAllNodes(t *testing.T) {
 // All nodes lose power while the workers continue. The nodes restore snapshots that are about a second old
 // and replay the later batches. Every response is exact, and no worker begins a new incarnation.
 func TestSnapshotPowerCut(t *testing.T) {
+	testtier.System.Require(t)
 	overlap(t, mostlyIdle)
 	const workers = 8
 	flags := []string{"--snapshot-every", "1s"}
@@ -228,6 +231,7 @@ func TestSnapshotPowerCut(t *testing.T) {
 }
 
 func TestFailingSnapshotsAreAProblem(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	c := startCluster(t, 1)
 	url := c.nodes["n1"].url

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -26,6 +27,7 @@ func lacksProblem(t *testing.T, url, kind, text string) string {
 
 // The index of the ingest node takes no more frames, so its event loop hangs with locks held.
 func TestClusterHungIndex(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	var hung atomic.Value
 	released := make(chan struct{})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -15,6 +16,7 @@ import (
 // Four nodes spread one system prompt without an operator. The leader is killed while the
 // partition widens; then an ingest node, which is also an owner of its stripes.
 func TestStripingSurvivesKills(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	const nodes = 4
 	flags := []string{"--stripe-from", "1000", "--copy-rate", "100K"} // the move lasts long enough to be seen

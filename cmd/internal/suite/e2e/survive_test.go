@@ -19,6 +19,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/driver"
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 var surviveNodes = flag.Int("survive.nodes", 3, "nodes of the cluster in TestClusterSurvives")
@@ -362,6 +363,7 @@ func (w *watcher) pause(what, name string) {
 //
 // After the traffic has ended, every response of every node is exact.
 func TestClusterSurvives(t *testing.T) {
+	testtier.System.Require(t)
 	n := *surviveNodes
 	c := startCluster(t, n)
 	at := newFrontend(t, c.urls())

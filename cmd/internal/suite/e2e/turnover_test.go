@@ -10,12 +10,14 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // Two of five nodes get SIGTERM together. Whether they leave or only stop, no block is lost.
 func TestClusterScaleDown(t *testing.T) {
+	testtier.Long.Require(t)
 	for name, flags := range map[string][]string{"stop": {"--grace=1s", "--remove-after=2s"}, "leave": {"--leave-on-shutdown"}} {
 		t.Run(name, func(t *testing.T) {
 			overlap(t, mostlyIdle)
@@ -58,6 +60,7 @@ func TestClusterScaleDown(t *testing.T) {
 
 // A node of cluster B gets the address of A's dead member while B's seed is down.
 func TestClusterReusedAddress(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	a, b := startCluster(t, 3, "--grace=1s"), startCluster(t, 1)
 	a.start("n4", "--grace=1s")
@@ -121,6 +124,7 @@ func TestClusterReusedAddress(t *testing.T) {
 
 // A client leaks more connections than the node has descriptors, and then a batch is lost.
 func TestLeakedConnectionsLeaveDescriptorsForReplay(t *testing.T) {
+	testtier.Long.Require(t)
 	overlap(t, mostlyIdle)
 	bin, err := buildOnce()
 	if err != nil {

@@ -7,15 +7,20 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-func TestClusterRollingUpgrade(t *testing.T) { testRollingUpgrade(t, previousRelease) }
+func TestClusterRollingUpgrade(t *testing.T) {
+	testtier.System.Require(t)
+	testRollingUpgrade(t, previousRelease)
+}
 
 func TestClusterRollingUpgradeFromOlderReleases(t *testing.T) {
+	testtier.Long.Require(t)
 	t.Parallel()
 	for _, from := range []release{release02, release03, release04, release05, release06, release07, release08} {
 		t.Run(from.commit, func(t *testing.T) { testRollingUpgrade(t, from) })

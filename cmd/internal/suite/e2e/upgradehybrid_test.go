@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -30,6 +31,7 @@ type hybridUpgrade struct {
 
 // Every response that is not marked must be exact: during each restart, in the mixed cluster, and while the protocol rises.
 func TestHybridRollingUpgrade(t *testing.T) {
+	testtier.System.Require(t)
 	overlap(t, mostlyIdle)
 	u := &hybridUpgrade{T: t, processes: startCluster(t, 0), fleets: map[string]*pacedfleet.Fleet{}}
 	striped := []string{"--stripe-from", "100"} // so that queries merge the responses of both releases
