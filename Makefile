@@ -21,8 +21,6 @@ SEED      ?= 1
 FUZZTIME  ?= 3s
 TRACES    ?= traces
 WITH_TRACES = $(if $(wildcard $(TRACES)/conversation_trace.jsonl),KVCLUSTER_TEST_TRACES=$(abspath $(TRACES)))
-# Property tests draw the same cases in every run; test-explore draws new ones.
-export RAPID_SEED ?= 1
 
 .DEFAULT_GOAL := help
 .PHONY: help setup build install run test-ui screenshot fuzz smoke conformance parity soak survive oplist protocol sim bench verify fix clean

@@ -8,7 +8,11 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
+
+func init() { testtier.SeedRapid() }
 
 func nodes(n int) []Member {
 	ms := make([]Member, n)

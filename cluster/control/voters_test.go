@@ -8,8 +8,11 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
+
+func init() { testtier.SeedRapid() }
 
 func TestWantedVoters(t *testing.T) {
 	for members, want := range []int{1, 1, 1, 3, 3, 5, 5, 5, 5} {

@@ -9,7 +9,11 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
+
+func init() { testtier.SeedRapid() }
 
 func someMeta() Meta {
 	return Meta{Name: "node-1", ServerID: "0123456789abcdef0123456789abcdef", ClusterID: "9f1c", Boot: math.MaxUint64, Raft: "10.0.0.1:1",

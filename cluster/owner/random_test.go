@@ -13,7 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-var schedules = testtier.Long.SizeFlag("owner.schedules", 3, 12, "random schedules of two senders, with faults of the network")
+var schedules = testtier.System.SizeFlag("owner.schedules", 3, 12, "random schedules of two senders, with faults of the network")
 
 // schedule runs random writes and faults on two senders with several slots each. After each step it takes a
 // mark and reads each replica. If the replica is then readable, the content read must be a state that the

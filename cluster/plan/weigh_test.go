@@ -6,7 +6,11 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
+
+func init() { testtier.SeedRapid() }
 
 // For any skewed load with 10% noise, new weights are adopted at most four times, and adopting them never
 // worsens the balance.

@@ -9,8 +9,11 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
+
+func init() { testtier.SeedRapid() }
 
 // log applies commands with increasing indices and unique IDs.
 type log struct {

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -18,6 +19,7 @@ const anyNodePort = "--node-listen=127.0.0.1:0"
 
 // The subtests mostly wait, so they share one environment and run in parallel.
 func TestProxyWithEngineURLs(t *testing.T) {
+	testtier.System.Require(t)
 	cleanEnvironment(t)
 	t.Run("no events", testProxyServesEnginesWithoutEvents)
 	t.Run("join", testNodeJoinsAProxyThatThenRestarts)

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
@@ -50,6 +51,7 @@ func newEnginePod(t *testing.T, name, engine string, completed *atomic.Int64) *e
 }
 
 func TestRolloutOfDiscoveredPodsFailsNoRequest(t *testing.T) {
+	testtier.System.Require(t)
 	cleanEnvironment(t)
 	const replicas, clients = 4, 8
 	node, kube := serve(t), newFakeAPIServer(t)

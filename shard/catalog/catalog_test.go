@@ -8,7 +8,11 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
+
+func init() { testtier.SeedRapid() }
 
 func reg(instance string, rank uint32, edit ...func(*Registration)) Registration {
 	r := Registration{

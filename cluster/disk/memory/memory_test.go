@@ -15,9 +15,12 @@ import (
 	"github.com/hashicorp/raft"
 	"pgregory.net/rapid"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/disk"
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 )
+
+func init() { testtier.SeedRapid() }
 
 // dataDir is the interface that a node needs. The real directory and the fake both implement it.
 type dataDir interface {

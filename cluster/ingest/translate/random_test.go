@@ -5,10 +5,13 @@ import (
 	"maps"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"pgregory.net/rapid"
 )
+
+func init() { testtier.SeedRapid() }
 
 // world is a test fixture with a translator, its model, and a fake owner that applies its frames.
 type world struct {

@@ -7,11 +7,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/transport/engine"
 	"pgregory.net/rapid"
 )
+
+func init() { testtier.SeedRapid() }
 
 // TestRoundTrip encodes and decodes random batches. Every field that the format supports must be preserved.
 func TestRoundTrip(t *testing.T) {

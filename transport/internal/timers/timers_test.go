@@ -6,7 +6,11 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
+
+func init() { testtier.SeedRapid() }
 
 // TestAgainstList compares the heap with a simple list under random sequences of Add, Stop and Run. Both must
 // run the same timers in the same order.

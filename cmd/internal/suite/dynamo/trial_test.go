@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -213,6 +214,7 @@ func checkLongPrompt(t *testing.T, root, target string) {
 }
 
 func TestMillionBlocksScore(t *testing.T) {
+	testtier.System.Require(t)
 	t.Parallel()
 	root := t.TempDir()
 	checkLongPrompt(t, root, runQueryServer(t, root, startNode(t, 0), 0).target("dynamo"))
