@@ -5,14 +5,14 @@
 //	score     Scorer.Score     the index's scores for its remembered prefix or its tokens (scoring, tokenizer)
 //	book      Route.Next       the scheduler lists the ranks that health allows, and policy chooses one
 //	exchange  Attempt.Observe  the front end forwards it, and shows the response to package scan
-//	account   Attempt.End      one Outcome feeds health, learning, metrics and reports
+//	account   Attempt.End      one Outcome feeds health, learning, metrics and reports (hits.go)
 //
 // A retry repeats the last three. A failure of the tokenizer or the index only removes the scores:
 // the request is then routed by its conversation, or by load.
 //
 // In the background, the watcher builds a fleet from the index's workers and the engines' model
-// lists (watcher.go, upstream), the scheduler probes engines, replicas share their load (peers), and
-// the reporter sends traffic and health to the index (report.go).
+// lists (watcher.go, upstream), the scheduler probes engines, replicas share their load and conversations
+// (peers), and the reporter sends traffic and health to the index (report.go).
 //
 // # Locking
 //
