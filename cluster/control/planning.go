@@ -43,6 +43,9 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 		return nil
 	}
 
+	if view.Supports(state.Protocol8) {
+		input.FreeHandovers = new(limit - len(view.Handovers()))
+	}
 	cmds = plan.Next(input)
 	if rebalances {
 		moves := slices.ContainsFunc(cmds, func(cmd state.Command) bool { return movesForBalance(view, health, cmd) })

@@ -14,7 +14,6 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 // Fanout is the sending side of replication on one node. Its methods are safe for concurrent use.
@@ -184,8 +183,10 @@ const (
 	maxIdleRescan  = 4 * time.Second
 	// The delay between two scans is at least minScanDelay, and at least scanDelayFactor times the duration
 	// of the last scan. That limits scans to a tenth of a core. One takes 4 ms for 2,000 slots and 8 nodes.
-	minScanDelay    = 2 * time.Millisecond
-	scanDelayFactor = 9
+	// The delay also grows with the slots, so that the streams of a large failover share their scans.
+	minScanDelay     = 2 * time.Millisecond
+	scanDelayFactor  = 9
+	scanDelayPerSlot = 30 * time.Microsecond
 )
 
 // Run resyncs replicas and reports layout changes until ctx is done. It returns after all its goroutines
@@ -202,8 +203,6 @@ func (f *Fanout) Run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	var needs []resyncNeed
-	last := time.Time{}
-	delay := minScanDelay
 	idleDelay := minIdleRescan
 	for {
 		select {
@@ -212,12 +211,6 @@ func (f *Fanout) Run(ctx context.Context) error {
 		default:
 		}
 		now := time.Now()
-		if wait := delay - now.Sub(last); wait > 0 {
-			if transport.Sleep(ctx, wait) != nil {
-				continue
-			}
-			now = time.Now()
-		}
 		next := f.expire(now)
 		t := f.table.Load()
 		f.handleResyncRequests(t)
@@ -232,9 +225,9 @@ func (f *Fanout) Run(ctx context.Context) error {
 		if !next.IsZero() && next.Before(due) {
 			due = next
 		}
-		last = time.Now()
-		delay = max(minScanDelay, scanDelayFactor*last.Sub(now))
-		timer.Reset(max(due.Sub(now), minScanDelay))
+		delay := max(minScanDelay, scanDelayFactor*time.Since(now), time.Duration(t.slots.live)*scanDelayPerSlot)
+		earliest := time.Now().Add(delay)
+		timer.Reset(max(due.Sub(now), delay))
 		// Dispatch resyncs to the workers until the next scan is due.
 		for waiting := true; waiting; {
 			var to chan resyncNeed
@@ -254,7 +247,8 @@ func (f *Fanout) Run(ctx context.Context) error {
 				needs = needs[1:]
 			case <-f.workerIdle:
 			case <-f.wake:
-				waiting = false
+				timer.Reset(time.Until(earliest))
+				waiting = time.Now().Before(earliest)
 				idleDelay = minIdleRescan
 			case <-timer.C:
 				waiting = false

@@ -1,13 +1,16 @@
 package fanout
 
 import (
+	"context"
 	"fmt"
 	"runtime"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // largeFixture returns one node of an eight-node cluster with 512 partitions, ingesting that many streams.
@@ -73,6 +76,31 @@ func TestViewCostsOnlyItsChangedSlots(t *testing.T) {
 	}
 	if small, large := bytesOfViews(300), bytesOfViews(3000); 5*large > 6*small {
 		t.Errorf("%d bytes with 300 slots, and %d with 3,000", small, large)
+	}
+}
+
+// Each adoption of a failover wakes Run.
+func TestWakeUpsShareTheirScans(t *testing.T) {
+	visits := func(sources int) (n int) {
+		synctest.Test(t, func(t *testing.T) {
+			p := largeFixture(t, sources)
+			p.fan.cfg.Alive = func(string) bool { // a scan asks for each new slot
+				n++
+				return true
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+			defer cancel()
+			go func() {
+				for transport.Sleep(ctx, time.Millisecond) == nil {
+					p.fan.wakeUp()
+				}
+			}()
+			_ = p.fan.Run(ctx) // it returns the context's error
+		})
+		return n
+	}
+	if small, large := visits(100), visits(1000); small == 0 || large > 2*small {
+		t.Errorf("%d visits with 100 slots, and %d with 1,000", small, large)
 	}
 }
 

@@ -52,6 +52,9 @@ type Input struct {
 	// MaxRebalanced bounds the sources that one plan reassigns for balance; 0 = none. The caller must pace
 	// them, because a reassignment continues after its entry is applied.
 	MaxRebalanced int
+	// FreeHandovers is how many handovers the caller could begin; nil = any number. The plan may omit further
+	// moves from live members.
+	FreeHandovers *int
 	// Streams is the measured event load.
 	Streams Streams
 	// Room is the members' measured memory; nil = no limits.

@@ -36,3 +36,31 @@ func TestPlanThatMovesNoStreamListsNoSources(t *testing.T) {
 		t.Errorf("%d bytes with 1,000 workers, and %d with 10,000", small, large)
 	}
 }
+
+func TestDrainPlansOnlyTheHandoversThatCanBegin(t *testing.T) {
+	w := newWorld(t, 16, 2)
+	for _, name := range []string{"a", "b", "c"} {
+		w.join(name)
+	}
+	for i := range 300 {
+		w.register(i)
+	}
+	for _, c := range Next(Input{View: w.s.View(), Health: w.health}) {
+		w.must(c)
+	}
+	w.must(state.Command{Drain: &state.Drain{Member: "a", Boot: 1}})
+	w.health["b"] = Dead
+	w.register(300)
+	v := w.s.View()
+	for _, free := range []int{0, 5} {
+		from := map[string]int{}
+		for _, c := range Next(Input{View: v, Health: w.health, FreeHandovers: &free}) {
+			if c.Assign != nil {
+				from[v.Assignments[c.Assign.Source].Node]++
+			}
+		}
+		if from["a"] != free || from["b"] != v.Workload("b").Sources || from[""] != 1 {
+			t.Errorf("with %d free handovers, streams move from %v", free, from)
+		}
+	}
+}

@@ -69,7 +69,14 @@ func (p *planner) assignments() (out []state.Command) {
 	}
 	// The largest go first, so that small ones even out the result.
 	slices.SortStableFunc(unplaced, func(x, y stream) int { return cmp.Compare(y.load, x.load) })
+	handovers := 0
 	for _, s := range unplaced {
+		if p.handoversLimit(p.View.Assignments[s.id].Node) {
+			handovers++
+			if handovers > *p.FreeHandovers {
+				continue
+			}
+		}
 		rights, slack := p.Rights, 1.0
 		if _, moves := p.View.Assignments[s.id]; !moves {
 			rights, slack = nil, newSourceLoad // a new source has nothing to continue
@@ -86,6 +93,12 @@ func (p *planner) assignments() (out []state.Command) {
 	return out
 }
 
+// handoversLimit reports whether Input.FreeHandovers applies to a member's streams. A slow member's may fail over
+// instead. Where memory is scarce, those that wait must still reserve their room.
+func (p *planner) handoversLimit(name string) bool {
+	return p.FreeHandovers != nil && p.memory.room == nil && p.alive(name) && !p.Rights[name].Evacuated()
+}
+
 // canWaitForRoom reports whether a stream should stay on a member rather than make its target drop blocks. That is so
 // if the member keeps running, or if it stops with last replicas, as when the whole cluster is shut down.
 func (p *planner) canWaitForRoom(name string) bool {
@@ -97,11 +110,12 @@ func (p *planner) isMember(name string) bool {
 	return ok
 }
 
-// allPlaced reports whether every source may stay where it is, as in most plans. It does not pass over the sources.
+// allPlaced reports whether every source stays where it is for now, as in most plans. It does not pass over the sources.
 func (p *planner) allPlaced() bool {
 	placed := 0
 	for _, m := range p.View.Members {
-		if w := p.View.Workload(m.Name); p.Rights[m.Name].Streams > roster.Loses {
+		mustWait := p.handoversLimit(m.Name) && *p.FreeHandovers <= 0
+		if w := p.View.Workload(m.Name); p.Rights[m.Name].Streams > roster.Loses || mustWait {
 			placed += w.Sources
 		} else {
 			placed += w.Pushed
