@@ -34,7 +34,7 @@ func (s *State) dropAssignment(source uint64) {
 	delete(s.pushed, source)
 }
 
-// reassigning prepares a write to a source's assignment. It clones the map if the latest view shares it.
+// reassigning prepares a write to a source's assignment. It clones the maps if the latest view shares them.
 func (s *State) reassigning(source uint64) {
 	delete(s.handovers, source)
 	if s.published == nil {

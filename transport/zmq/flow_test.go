@@ -184,3 +184,23 @@ func TestSocketBuffersFollowTheMemoryBudget(t *testing.T) {
 		}
 	}
 }
+
+// The audit's ping works with libzmq, and the handler gets no response that it did not ask for.
+func TestAuditPingsAFloodedConnection(t *testing.T) {
+	r := pongRecorder{transporttest.NewRecorder(), make(chan bool, 100)}
+	l, _, on := subscribed(t, Config{}, r.Recorder)
+	caughtUp := false
+	for deadline := time.Now().Add(time.Minute); !caughtUp && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		on(func() {
+			for c := range l.conns {
+				c.subscription.hooks.PongHandler = r
+				c.calmLeft = calmAfterFlood
+				c.window = time.Now() // no window ends
+				caughtUp = c.caughtUp(c.window)
+			}
+		})
+	}
+	if !caughtUp || len(r.pongs) > 0 {
+		t.Errorf("caught up: %t, and the handler got %d responses", caughtUp, len(r.pongs))
+	}
+}
