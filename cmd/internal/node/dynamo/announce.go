@@ -62,11 +62,13 @@ type announcer struct {
 func (q *QueryServer) announce(ctx context.Context) error {
 	a := &announcer{QueryServer: q, groups: map[string]*standing{}}
 	writing := context.WithoutCancel(ctx) // so that no announcement takes effect after the withdrawal
+	pinged := false
 	for ctx.Err() == nil {
 		began := time.Now()
 		a.resurvey()
-		if fleet := a.fleet.Load(); len(fleet.indexers) > 0 && a.pinger.peers() == nil {
-			a.pinger.round(ctx, fleet, probeEvery) // or else a working fallback would be passed over
+		if fleet := a.fleet.Load(); len(fleet.indexers) > 0 && !pinged {
+			pinged = true
+			a.pinger.begin(ctx, fleet)
 		}
 		_, err := a.step(writing)
 		a.publish(err)
@@ -175,7 +177,7 @@ func (a *announcer) step(ctx context.Context) (settled bool, err error) {
 		switch {
 		case failure == nil:
 			s.succeeded = s.succeeded || current
-			a.noteEvictions(s, now, now.evictedBy(changes))
+			a.noteEvictions(s, now, changes)
 		case !errors.Is(failure, registry.ErrChanged): // another process was faster
 			err = cmp.Or(err, failure)
 		}
@@ -209,8 +211,13 @@ func (a *announcer) isPredecessor(server entry) bool {
 	return server.InstanceID != a.id && server.Note.Name == a.cfg.Name && server.address() == a.cfg.Address.String()
 }
 
-func (a *announcer) noteEvictions(s *standing, now situation, evicted []entry) {
-	for _, e := range evicted {
+func (a *announcer) noteEvictions(s *standing, now situation, changes []change) {
+	for _, c := range changes { // a record that a stop returns as a last resort overrules nothing
+		if heir := (entry{c.key, c.next}); c.next != nil && c.next.Type == registry.Endpoint && now.fails(heir) {
+			delete(s.evictions, heir.process())
+		}
+	}
+	for _, e := range now.evictedBy(changes) {
 		a.faults.note(faultPeer, "requests may have failed until this query server took the records of the indexer at %.80q, which failed its test; see that indexer's log", e.address())
 		s.evictions[e.process()] = eviction{now.health(e), e.Record}
 	}

@@ -67,6 +67,18 @@ func (w *pinger) close() {
 	}
 }
 
+// begin comes before the first plan. That would otherwise pass over a working fallback, or add a record beside that of
+// a crashed predecessor.
+func (w *pinger) begin(ctx context.Context, fleet *fleet) {
+	w.round(ctx, fleet, probeEvery)
+	for _, p := range w.peers() {
+		if p.last == closedPort {
+			w.round(ctx, fleet, probeEvery)
+			return
+		}
+	}
+}
+
 // round pings all indexers at once, and reports whether that may call for a change. Dynamo's indexers get a test query
 // if their last one has failed, or is older than probeAfter.
 func (w *pinger) round(ctx context.Context, fleet *fleet, probeAfter time.Duration) (changed bool) {

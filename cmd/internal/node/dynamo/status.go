@@ -151,7 +151,9 @@ func (a *announcer) failure(now situation) string {
 	known := a.pinger.peers()
 	for _, e := range now.records {
 		p := known[e.process()]
-		mayWork := e.ours() && !now.fails(e) || a.view(now.indexers, e.group()).overruled(e)
+		// Release 0.9 returns records even to a frozen indexer.
+		othersReachIt := p.last != hung && a.view(now.indexers, e.group()).overruled(e)
+		mayWork := othersReachIt || e.ours() && !now.fails(e)
 		if fault := p.fault(e.address()); fault != "" && !mayWork {
 			return fault
 		}

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -130,6 +131,20 @@ func TestStandbyReplacesAFrozenIndexer(t *testing.T) {
 	}
 }
 
+// A query server of release 0.9 returns the record, because the port is open.
+func TestFrozenIndexerThatRegainsItsRecordIsCritical(t *testing.T) {
+	testtier.System.Require(t)
+	d := newTrial(t)
+	f := d.standby()
+	path := mockdynamo.File(d.root, "instances/dynamo/backend/kv_indexer_query/7")
+	must(t, os.Link(path, d.root+"/original"))
+	d.theirs.frozen.Store(true)
+	awaitStatus(t, d.node, problemKinds, "fallback_broken")
+	d.leadsTo(f.target("dynamo"))
+	must(t, os.Rename(d.root+"/original", path))
+	awaitStatus(t, d.node, criticalProblems, "has stopped responding")
+}
+
 func TestFrozenFallbackIsBroken(t *testing.T) {
 	testtier.System.Require(t)
 	d := newTrial(t)
@@ -142,6 +157,18 @@ func TestFrozenFallbackIsBroken(t *testing.T) {
 		t.Errorf("the stop returned %s", err)
 	}
 	d.leadsTo(d.theirs.target) // without a record, requests would fail even after its recovery
+}
+
+func TestStopBesideOnlyASuspectFails(t *testing.T) {
+	testtier.System.Require(t)
+	d := newTrial(t)
+	d.theirs.reject()
+	f := runQueryServer(t, d.root, d.node, time.Second)
+	f.awaitReadiness(http.StatusOK, "serving")
+	if err := fmt.Sprint(f.stop()); !strings.Contains(err, "does not respond") {
+		t.Errorf("the stop returned %s", err)
+	}
+	d.leadsTo(d.theirs.target)
 }
 
 func TestFallbackWithoutResponsesIsUnverified(t *testing.T) {
