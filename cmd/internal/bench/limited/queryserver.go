@@ -52,6 +52,9 @@ func (c *Cluster) FrontendClient(workers int) (Client, error) {
 		}
 		return err
 	})
+	if err == nil {
+		c.counted, err = c.count() // the timeline omits the set-up
+	}
 	return func(ctx context.Context, _ []uint32, _ api.ID) (Reply, error) {
 		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
