@@ -33,16 +33,13 @@ var (
 
 var overloaded = []string{"true"}
 
-// earlierRouterTimeout is the default of the routers before release 1.0, which do not state theirs.
-const earlierRouterTimeout = 250 * time.Millisecond
-
 // admitQuery precedes the parsing of a query, which can cost more than its scores. If it returns nil without a
 // ticket, the caller must use respondWithoutScores.
 func (c *call) admitQuery(format int) error {
 	timeout := c.clientTimeout()
 	earlierRouter := timeout == 0 && format == formatPacked && dialect.Compact(request.Dynamo, c.r.Header)
-	if earlierRouter {
-		timeout = earlierRouterTimeout
+	if earlierRouter { // before release 1.0, they stated no timeout
+		timeout = gate.RouterTimeout
 	}
 	err := c.enterGate(timeout)
 	if err == errTooManyQueries && earlierRouter {

@@ -68,7 +68,12 @@ func (c *call) score(g *catalog.Group, q *request.Query) (found *score.Result, e
 	}
 	found = c.search.Search(g, q, dialect.Details(c.req.Dialect, q), hints)
 	c.countMatch(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()))
-	found.Completeness, err = c.endSearch(found.Hinted, !dialect.Compact(c.req.Dialect, c.r.Header))
+	asText := !dialect.Compact(c.req.Dialect, c.r.Header)
+	found.Completeness, err = c.endSearch(found.Hinted, asText)
+	// Text for all workers of a large fleet costs several times their scores.
+	if err == nil && asText && q.Limits.TopK == 0 && c.ticket.Return(c.r.Context()) != nil {
+		err = errClientLeft
+	}
 	return found, err
 }
 

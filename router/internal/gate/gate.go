@@ -11,6 +11,7 @@
 package gate
 
 import (
+	"cmp"
 	"container/list"
 	"context"
 	"errors"
@@ -22,9 +23,10 @@ const (
 	// MaxAway bounds the queries that wait for other nodes without a slot. Further ones keep
 	// their slots, so a slow peer cannot make this node hold any number of prompts.
 	MaxAway = 512
-	// A client that states no timeout may be a batch job that gladly waits. Its queries should wait only for
-	// assumedWait once the queue has lost a query, and until it has lost none for overloadFor.
-	assumedWait = 100 * time.Millisecond
+	// RouterTimeout is the routers' default.
+	RouterTimeout = 250 * time.Millisecond
+	// A client that states no timeout may be a batch job that gladly waits. RouterTimeout applies to it only
+	// if the queue has lost a query within overloadFor.
 	overloadFor = time.Second
 )
 
@@ -58,8 +60,11 @@ type Gate struct {
 	running, away int
 	turn          time.Duration // per core
 	spent         time.Duration // for which queries have held slots in the current turn
+	afterReturn   time.Duration // moving mean of how long a query that was away holds a slot again
 	givingWay     bool
-	queue         list.List // of *waiter; empty unless the gate is closed or all slots are taken
+	queue         list.List // of *waiter; empty while takesNew holds
+	returning     list.List // the same for Ticket.Return
+	lastWasNew    bool      // the latest waiter to get a slot came from queue
 	standsSince   time.Time // when the queue was last empty
 	dequeued      uint64    // the waiters that have got a slot
 	lastLoss      time.Time // when a query was last refused, or its client left the queue
@@ -68,10 +73,30 @@ type Gate struct {
 
 // waiter is a query in the queue.
 type waiter struct {
+	maxWait  time.Duration
 	arrived  time.Time
 	dequeued uint64        // Gate.dequeued at its arrival
 	element  *list.Element // nil once it is admitted
 	admitted chan struct{}
+}
+
+func (w *waiter) wait(ctx context.Context) {
+	timer := time.NewTimer(w.maxWait)
+	defer timer.Stop()
+	select {
+	case <-w.admitted:
+	case <-ctx.Done():
+	case <-timer.C:
+	}
+}
+
+// endWait takes the waiter out of its queue, unless it has been given a slot. The caller holds Gate.mu.
+func (w *waiter) endWait(queue *list.List) (hasSlot bool) {
+	if w.element == nil {
+		return true
+	}
+	queue.Remove(w.element)
+	return false
 }
 
 // New returns an open gate.
@@ -80,14 +105,9 @@ func New(cfg Config) *Gate { return &Gate{cfg: cfg, turn: maxTurn} }
 // Enter waits until a query may run. timeout is how long its client waits for the response, or 0 if that is unknown.
 // Unless Enter fails, the caller must call Leave on the ticket.
 func (g *Gate) Enter(ctx context.Context, timeout time.Duration) (Ticket, error) {
-	// A client's timeout must also cover the network and the reads at other nodes.
-	maxWait := g.cfg.MaxWait
-	if timeout > 0 {
-		maxWait = min(maxWait, timeout/2)
-	}
 	w, err := g.arrive(ctx, timeout)
 	if w != nil {
-		err = g.await(ctx, w, maxWait)
+		err = g.await(ctx, w)
 	}
 	if err != nil {
 		return Ticket{}, err
@@ -104,7 +124,7 @@ func (g *Gate) arrive(ctx context.Context, timeout time.Duration) (*waiter, erro
 		g.totals.Abandoned++
 		return nil, ErrCanceled
 	}
-	if g.isOpen() {
+	if g.takesNew() {
 		g.running++
 		g.totals.Admitted++
 		return nil, nil
@@ -113,7 +133,7 @@ func (g *Gate) arrive(ctx context.Context, timeout time.Duration) (*waiter, erro
 	if g.queue.Len() == 0 {
 		g.standsSince = now
 	}
-	usualWait := g.usualWait(now, timeout)
+	usualWait, maxWait := g.waits(now, timeout)
 	// After a stall of the process, even a short queue has stood for long.
 	stands := g.queue.Len() > g.cfg.Slots && now.Sub(g.standsSince) > usualWait
 	if stands && g.expectedWait(now) > usualWait {
@@ -121,20 +141,19 @@ func (g *Gate) arrive(ctx context.Context, timeout time.Duration) (*waiter, erro
 		g.lastLoss = now
 		return nil, ErrBusy
 	}
-	w := &waiter{arrived: now, dequeued: g.dequeued, admitted: make(chan struct{})}
+	w := &waiter{maxWait: maxWait, arrived: now, dequeued: g.dequeued, admitted: make(chan struct{})}
 	w.element = g.queue.PushBack(w)
 	return w, nil
 }
 
-// usualWait returns how long a query should wait in a queue that stands.
-func (g *Gate) usualWait(now time.Time, timeout time.Duration) time.Duration {
-	switch {
-	case timeout > 0:
-		return min(timeout/3, g.cfg.MaxWait)
-	case now.Sub(g.lastLoss) < overloadFor:
-		return min(assumedWait, g.cfg.MaxWait)
+// waits returns how long a query should wait in a queue that stands, and how long it may. The rest of its client's
+// timeout is for the network and the reads at other nodes.
+func (g *Gate) waits(now time.Time, timeout time.Duration) (usual, longest time.Duration) {
+	if timeout == 0 && now.Sub(g.lastLoss) >= overloadFor {
+		return g.cfg.MaxWait, g.cfg.MaxWait
 	}
-	return g.cfg.MaxWait
+	timeout = cmp.Or(timeout, RouterTimeout)
+	return min(timeout/3, g.cfg.MaxWait), min(timeout/2, g.cfg.MaxWait)
 }
 
 // expectedWait assumes that queries get slots at the same rate as while the first one has waited.
@@ -143,20 +162,11 @@ func (g *Gate) expectedWait(now time.Time) time.Duration {
 	return now.Sub(first.arrived) / time.Duration(g.dequeued-first.dequeued+1) * time.Duration(g.queue.Len()+1)
 }
 
-func (g *Gate) await(ctx context.Context, w *waiter, maxWait time.Duration) error {
-	timer := time.NewTimer(maxWait)
-	defer timer.Stop()
-	select {
-	case <-w.admitted:
-	case <-ctx.Done():
-	case <-timer.C:
-	}
+func (g *Gate) await(ctx context.Context, w *waiter) error {
+	w.wait(ctx)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	hasSlot := w.element == nil
-	if !hasSlot {
-		g.queue.Remove(w.element)
-	}
+	hasSlot := w.endWait(&g.queue)
 	switch {
 	case ctx.Err() != nil:
 		if hasSlot {
@@ -166,7 +176,7 @@ func (g *Gate) await(ctx context.Context, w *waiter, maxWait time.Duration) erro
 		g.lastLoss = time.Now()
 		return ErrCanceled
 	case hasSlot:
-	case g.running+g.queue.Len() < g.cfg.Slots: // only a slow poll has held it, which is no excess of queries
+	case g.running+g.returning.Len()+g.queue.Len() < g.cfg.Slots: // only a slow poll has held it, which is no excess of queries
 		g.running++
 	default:
 		g.totals.Refused++
@@ -178,6 +188,12 @@ func (g *Gate) await(ctx context.Context, w *waiter, maxWait time.Duration) erro
 }
 
 func (g *Gate) isOpen() bool { return !g.givingWay && g.running < g.cfg.Slots }
+
+// takesNew also requires that the queries that are away can be finished soon. Their first part is often the shorter one.
+func (g *Gate) takesNew() bool {
+	promised := time.Duration(g.away-g.cfg.Slots) * g.afterReturn
+	return g.isOpen() && promised < maxPause*time.Duration(g.cfg.Cores)
+}
 
 // freeSlot ends the turn if it is spent, and otherwise passes the slot on. The caller holds mu.
 func (g *Gate) freeSlot(held time.Duration) {
@@ -201,14 +217,30 @@ func (g *Gate) giveWay() {
 	g.admitWaiters()
 }
 
+// admitWaiters alternates between the queues. Otherwise the queries would travel in a convoy, and all wait for
+// other nodes at the same time.
 func (g *Gate) admitWaiters() {
-	for g.isOpen() && g.queue.Len() > 0 {
-		w := g.queue.Remove(g.queue.Front()).(*waiter)
-		w.element = nil
-		g.dequeued++
-		g.running++
-		close(w.admitted)
+	for g.isOpen() {
+		newWaits := g.queue.Len() > 0 && g.takesNew()
+		switch {
+		case g.returning.Len() > 0 && (g.lastWasNew || !newWaits):
+			g.admitFirst(&g.returning)
+			g.lastWasNew = false
+		case newWaits:
+			g.admitFirst(&g.queue)
+			g.dequeued++
+			g.lastWasNew = true
+		default:
+			return
+		}
 	}
+}
+
+func (g *Gate) admitFirst(queue *list.List) {
+	w := queue.Remove(queue.Front()).(*waiter)
+	w.element = nil
+	g.running++
+	close(w.admitted)
 }
 
 // Totals returns the counters.
@@ -220,48 +252,3 @@ func (g *Gate) Totals() Totals {
 
 // Close waits for the admitted queries. None may enter any more.
 func (g *Gate) Close() { g.active.Wait() }
-
-// Ticket is the admission of one query, and belongs to its goroutine. The zero value holds nothing.
-type Ticket struct {
-	gate  *Gate
-	since time.Time // when it began to use its slot
-	away  bool
-}
-
-// Held reports whether the query is admitted.
-func (t *Ticket) Held() bool { return t.gate != nil }
-
-// StepAway frees the slot of a query that is about to wait for other nodes. The query does not take a slot
-// again: merging the responses is short, and must not fail for lack of one.
-func (t *Ticket) StepAway() {
-	if !t.Held() || t.away {
-		return
-	}
-	g := t.gate
-	held := time.Since(t.since)
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.away < MaxAway {
-		g.away++
-		t.away = true
-		g.freeSlot(held)
-	}
-}
-
-// Leave ends the query. It is idempotent.
-func (t *Ticket) Leave() {
-	if !t.Held() {
-		return
-	}
-	g := t.gate
-	held := time.Since(t.since)
-	g.mu.Lock()
-	if t.away {
-		g.away--
-	} else {
-		g.freeSlot(held)
-	}
-	g.mu.Unlock()
-	*t = Ticket{}
-	g.active.Done()
-}

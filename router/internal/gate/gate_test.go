@@ -12,10 +12,7 @@ import (
 	"time"
 )
 
-const (
-	queryTime     = time.Millisecond
-	routerTimeout = 250 * time.Millisecond
-)
+const queryTime = time.Millisecond
 
 // node has one core in virtual time, on which other work takes some time after each turn.
 type node struct {
@@ -61,7 +58,7 @@ func (n *node) play(queries int, interval, timeout time.Duration) Totals {
 
 func TestBurstThatCanBeServedInTimeIsNotRefused(t *testing.T) {
 	withNode(t, func(t *testing.T, n *node) {
-		for timeout, burst := range map[time.Duration]int{routerTimeout: 120, 0: 900, time.Minute: 900} {
+		for timeout, burst := range map[time.Duration]int{RouterTimeout: 120, 0: 900, time.Minute: 900} {
 			if got := n.play(burst, 0, timeout); got.Refused > 0 {
 				t.Errorf("timeout %v: %+v", timeout, got)
 			}
@@ -73,14 +70,14 @@ func TestOnlyTheExcessIsRefusedAndAtOnce(t *testing.T) {
 	for _, factor := range []int{2, 5} {
 		withNode(t, func(t *testing.T, n *node) {
 			const capacity = 3000
-			got := n.play(factor*capacity, queryTime/time.Duration(factor), routerTimeout)
-			if got.Admitted < capacity || n.longestWait > routerTimeout/2 {
+			got := n.play(factor*capacity, queryTime/time.Duration(factor), RouterTimeout)
+			if got.Admitted < capacity || n.longestWait > RouterTimeout/2 {
 				t.Errorf("factor %d: %+v, with waits of up to %v", factor, got, n.longestWait)
 			}
 			if mean := n.refusalsWaited / time.Duration(got.Refused); mean > 5*time.Millisecond {
 				t.Errorf("factor %d: a refusal took %v", factor, mean)
 			}
-			if got := n.play(100, 2*queryTime, routerTimeout); got.Refused > 0 {
+			if got := n.play(100, 2*queryTime, RouterTimeout); got.Refused > 0 {
 				t.Errorf("after the surge: %+v", got)
 			}
 		})
@@ -88,7 +85,7 @@ func TestOnlyTheExcessIsRefusedAndAtOnce(t *testing.T) {
 }
 
 func TestClientsWithoutATimeoutAreRefusedOnlyOnceTheyLeave(t *testing.T) {
-	for _, stays := range []time.Duration{time.Minute, routerTimeout} {
+	for _, stays := range []time.Duration{time.Minute, RouterTimeout} {
 		withNode(t, func(t *testing.T, n *node) {
 			const connections = 400
 			for range connections {
@@ -103,7 +100,7 @@ func TestClientsWithoutATimeoutAreRefusedOnlyOnceTheyLeave(t *testing.T) {
 				})
 			}
 			n.queries.Wait()
-			if got := n.Totals(); (got.Refused > 0) != (stays == routerTimeout) || got.Abandoned > connections {
+			if got := n.Totals(); (got.Refused > 0) != (stays == RouterTimeout) || got.Abandoned > connections {
 				t.Errorf("clients stay for %v: %+v", stays, got)
 			}
 		})
@@ -115,12 +112,12 @@ func TestQueriesGiveWayButKeepAShare(t *testing.T) {
 		const pause = 2 * maxPause
 		n.otherWork.Store(int64(pause))
 		turns := uint64(4000 * queryTime / (pause + queryTime))
-		if got := n.play(4000, queryTime, routerTimeout); got.Admitted < turns || got.Admitted > 2*turns {
+		if got := n.play(4000, queryTime, RouterTimeout); got.Admitted < turns || got.Admitted > 2*turns {
 			t.Errorf("%+v in %d turns", got, turns)
 		}
 		n.otherWork.Store(int64(queryTime))
 		time.Sleep(pause)
-		if got := n.play(1000, 3*queryTime/2, routerTimeout); got.Refused > 0 {
+		if got := n.play(1000, 3*queryTime/2, RouterTimeout); got.Refused > 0 {
 			t.Errorf("the turns have not grown again: %+v", got)
 		}
 	})
@@ -129,7 +126,55 @@ func TestQueriesGiveWayButKeepAShare(t *testing.T) {
 func TestSlowPollAloneRefusesNothing(t *testing.T) {
 	withNode(t, func(t *testing.T, n *node) {
 		n.otherWork.Store(int64(time.Second))
-		if got := n.play(20, routerTimeout, routerTimeout); got.Refused > 0 {
+		if got := n.play(20, RouterTimeout, RouterTimeout); got.Refused > 0 {
+			t.Errorf("%+v", got)
+		}
+	})
+}
+
+func TestQueriesThatReturnTogetherGiveWay(t *testing.T) {
+	withNode(t, func(t *testing.T, n *node) {
+		const queries = 100
+		var finished, pauses atomic.Int32
+		n.cfg.GiveWay = func() { pauses.Add(1) }
+		for range queries {
+			n.queries.Go(func() {
+				ticket, _ := n.Enter(t.Context(), 0)
+				defer ticket.Leave()
+				ticket.StepAway()
+				time.Sleep(queryTime)
+				if ticket.Return(t.Context()) == nil {
+					time.Sleep(queryTime)
+					finished.Add(1)
+				}
+			})
+		}
+		n.queries.Wait()
+		synctest.Wait()
+		if finished.Load() != queries || pauses.Load() != int32(queries*queryTime/maxTurn) {
+			t.Errorf("%d queries and %d pauses", finished.Load(), pauses.Load())
+		}
+	})
+}
+
+func TestQueriesWhoseWorkComesLastAreFinishedInTime(t *testing.T) {
+	withNode(t, func(t *testing.T, n *node) {
+		for range 6000 {
+			n.queries.Go(func() {
+				began := time.Now()
+				ticket, err := n.Enter(t.Context(), RouterTimeout)
+				defer ticket.Leave()
+				ticket.StepAway()
+				time.Sleep(10 * queryTime)
+				if err == nil && (ticket.Return(t.Context()) != nil || time.Since(began) > RouterTimeout*3/4) {
+					t.Errorf("a query has waited for %v", time.Since(began))
+				}
+				time.Sleep(queryTime)
+			})
+			time.Sleep(queryTime / 3)
+		}
+		n.queries.Wait()
+		if got := n.Totals(); got.Admitted < 2000 {
 			t.Errorf("%+v", got)
 		}
 	})
@@ -163,6 +208,9 @@ func TestSlotsAreNeitherExceededNorLost(t *testing.T) {
 					ticket.StepAway()
 					time.Sleep(queryTime)
 				}
+				if i%4 == 0 && ticket.Return(ctx) != nil && ctx.Err() == nil {
+					t.Error("an admitted query was refused")
+				}
 			})
 			time.Sleep(time.Duration(random.IntN(2)) * queryTime)
 		}
@@ -172,7 +220,7 @@ func TestSlotsAreNeitherExceededNorLost(t *testing.T) {
 		if got.Admitted+got.Refused+got.Abandoned != queries || min(got.Admitted, got.Refused, got.Abandoned) == 0 {
 			t.Errorf("%+v", got)
 		}
-		if g.running != 0 || g.away != 0 || g.queue.Len() != 0 {
+		if g.running != 0 || g.away != 0 || g.queue.Len()+g.returning.Len() != 0 {
 			t.Errorf("%d run, %d are away and %d wait", g.running, g.away, g.queue.Len())
 		}
 	})
@@ -187,22 +235,26 @@ func TestAwaitPollLetsReadersRun(t *testing.T) {
 	}
 	defer r.Close()
 	defer w.Close()
-	var reads atomic.Int32
+	read := make(chan struct{}, 1)
 	go func() {
-		for buffer := make([]byte, 256); ; reads.Add(1) {
+		defer close(read)
+		for buffer := make([]byte, 1); ; read <- struct{}{} {
 			if _, err := r.Read(buffer); err != nil {
 				return
 			}
 		}
 	}()
 	const writes = 200
+	prompt := 0
 	for range writes {
 		if _, err := w.WriteString("x"); err != nil {
 			t.Fatal(err)
 		}
 		AwaitPoll()
+		prompt += len(read)
+		<-read // so that a thread that the kernel stops misses only one write
 	}
-	if n := reads.Load(); n < writes*3/4 {
-		t.Errorf("the reader ran after %d of %d writes", n, writes)
+	if prompt < writes*3/4 {
+		t.Errorf("the reader ran after %d of %d writes", prompt, writes)
 	}
 }
