@@ -18,7 +18,7 @@ func TestRosterMutants(t *testing.T) {
 		{"half may be quarantined", "quarantine.go", "2*n < len(r.records)", "OLD || MUTANT", "4", "no minority|in place of the worst"},
 		{"the others need no room", "quarantine.go", "peers.haveRoom()", "(OLD || MUTANT)", "3", "too few members|in place of the worst"},
 		{"a last replica is not recalled", "rules.go", "return member.rung == bottom", "OLD && !MUTANT", "5", "a last replica is quarantined"},
-		{"a reduced share never grows", "rules.go", "case !d.keepsUp(member)", "OLD || MUTANT && !member.inQuarantine()", "4", "a remedy does not end"},
+		{"a reduced share never grows", "rules.go", "case !d.mayClimb(member)", "OLD || MUTANT && !member.inQuarantine()", "4", "a remedy does not end"},
 		{"the others need no memory", "quarantine.go", "d.fits(member.Name)", "(OLD || MUTANT)", "3-all", "fit nowhere"},
 		{"no member becomes stuck", "rules.go", `return member.Stuck == ""`, "OLD && !MUTANT", "3-all", "is not stuck"},
 		{"a stuck member never passes", "rules.go", "member.checks.passed >= Rounds", "OLD && !MUTANT", "3-all", "stays stuck|does not end"},

@@ -110,7 +110,7 @@ func TestSlowNodeIsQuarantinedAndReturnsInSteps(t *testing.T) {
 
 // No other node's network could carry this node's share of the events, so none can measure whether it is repaired.
 func TestLargeNodeReturnsAmongSmallOnes(t *testing.T) {
-	testtier.System.Require(t)
+	testtier.Long.Require(t)
 	t.Parallel()
 	cfg := Config{
 		Seed:       2,
@@ -138,13 +138,42 @@ func TestLargeNodeReturnsAmongSmallOnes(t *testing.T) {
 			w.fail("the slow node has the quarantine %q", cause)
 		}
 		large.setBandwidth(cfg.Bandwidth)
-		w.within(2*time.Minute, quarantine)
+		w.within(7*time.Minute, quarantine) // the longest backoff, and the climb
 
 		// The final checks expect equal nodes.
 		w.healAll()
 		clear(cfg.Weights)
 		large.kill()
 		w.traffic(time.Second)
+	})
+}
+
+// A trial with streams would mark responses, and the node would fail it.
+func TestNodeGetsNoWorkWhileItsCardIsTooSlow(t *testing.T) {
+	testtier.System.Require(t)
+	t.Parallel()
+	inWorld(t, roomyCluster(2), false, func(w *world) {
+		w.traffic(3 * time.Second)
+		victim := w.named(follower(w))
+		victim.setBandwidth(w.cfg.Bandwidth / 6)
+		w.within(15*time.Second, func() string { return w.workOf(victim) })
+		w.requireUnmarkedBeside(victim)
+		for end := time.Now().Add(20 * w.stuckAfter()); time.Now().Before(end) && !w.failed(); w.traffic(time.Second) {
+			if m, _ := w.view().Member(victim.name); !m.Quarantine.Isolated() || m.Stuck != "" {
+				w.fail("%s has the quarantine %+v, and is stuck because %q", victim.name, m.Quarantine, m.Stuck)
+			}
+		}
+		deficits, err := w.named(leader(w)).member.Control().Deficits(context.Background())
+		if d := deficits[victim.name]; err != nil || d.Cause != "quarantined" || !strings.Contains(d.Reason, "network is still too slow") {
+			w.fail("the leader explains it with %+v, %v", d, err)
+		}
+		w.healAll()
+		w.within(4*w.stuckAfter(), func() string {
+			if m, _ := w.view().Member(victim.name); m.Quarantine.Isolated() {
+				return "it has not begun to return"
+			}
+			return ""
+		})
 	})
 }
 

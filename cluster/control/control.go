@@ -44,7 +44,7 @@ type Control struct {
 	wasLastLeader      bool           // see deposed
 	lastBypass         time.Time      // last leadership transfer by bypassPartition
 	lastAdmissionCheck time.Time      // when this node was last a member with a leader, or last sent methodWhy
-	statusRPCs         sync.WaitGroup // background status RPCs; Run waits for them before returning
+	statusRPCs         sync.WaitGroup // background status RPCs and bandwidth tests; Run waits for them before returning
 	mu                 struct {
 		sync.Mutex
 		rights        map[string]roster.Rights // by member name; each step replaces the map, and none modifies it
@@ -88,6 +88,7 @@ func New(cfg Config, deps Deps) (*Control, error) {
 	deps.Calls.Handle(methodVotes, c.serveVotes)
 	deps.Calls.Handle(methodVoters, c.serveVoters)
 	deps.Calls.Handle(methodDeficits, c.serveDeficits)
+	deps.Calls.Handle(methodPadding, servePadding)
 	deps.Calls.Handle(methodWithdraw, c.serveWithdraw)
 	return c, nil
 }

@@ -77,6 +77,7 @@ func (c *Control) checkMembers(ctx context.Context, peers map[string]gossip.Peer
 		detail := check.begin(time.Now(), c.deps.Log.CommitIndex())
 		c.pollMembers(ctx, peers, detail, check.replies)
 	}
+	c.testBandwidth(ctx, v, rights)
 	for range v.Members { // the next plan should know of all members that failed together
 		changes := c.roster.Decide(func(member string) bool {
 			return plan.StreamsFit(plan.Input{View: v, Rights: rights, Room: c.room(v)}, member)

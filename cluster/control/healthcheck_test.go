@@ -53,11 +53,19 @@ func (r *rounds) rights() map[string]roster.Rights {
 }
 
 // round lets a second pass, and returns the commands that the replies cause.
-func (r *rounds) round(replies []reply) (cmds []state.Command) {
+func (r *rounds) round(replies []reply) []state.Command {
+	r.observe(replies)
+	return r.decide()
+}
+
+func (r *rounds) observe(replies []reply) {
 	r.now = r.now.Add(time.Second)
 	r.rights()
 	r.roster.Observe(roster.Round{Began: r.now, Commit: r.s.Index(), UnderPressure: r.congested, Reports: reportsOf(replies)})
-	for range replies {
+}
+
+func (r *rounds) decide() (cmds []state.Command) {
+	for range r.s.View().Members {
 		for _, c := range r.roster.Decide(func(string) bool { return true }) {
 			r.do(c.Command)
 			cmds = append(cmds, c.Command)

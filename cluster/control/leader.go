@@ -27,6 +27,7 @@ type leaderState struct {
 	introducing   map[string]introduction // failed admissions, by server ID
 	recoveries    []*recovery             // failovers in progress, for logging
 	healthCheck   healthCheck
+	bandwidthTest bandwidthTest
 	deficitsDue   bool // members have reported since publishDeficits
 	handovers     handoverDeadlines
 	leaving       map[string]time.Time // when each member was first seen leaving, by name

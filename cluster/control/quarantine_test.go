@@ -18,6 +18,7 @@ type pace struct {
 	utilization    float64
 	silent, queued bool
 	loading        bool
+	failsTest      bool // of its bandwidth
 }
 
 var (
@@ -29,10 +30,11 @@ var (
 type quarantineRounds struct {
 	*rounds
 	totals map[string]uint64
+	tests  int // of bandwidth
 }
 
 func newQuarantineRounds(t *testing.T, members ...string) *quarantineRounds {
-	r := &quarantineRounds{newRounds(t, members...), map[string]uint64{}}
+	r := &quarantineRounds{rounds: newRounds(t, members...), totals: map[string]uint64{}}
 	r.do(state.Command{RaiseProtocol: new(state.Protocol10), Boots: slices.Repeat([]uint64{1}, len(members))})
 	for _, m := range members[:2] {
 		r.do(state.Command{Begin: &state.Begin{Moves: []state.Move{{To: m}}}})
@@ -58,7 +60,12 @@ func (r *quarantineRounds) run(d time.Duration, paces map[string]pace) (changes 
 			}
 			replies = append(replies, a)
 		}
-		for _, cmd := range r.round(replies) {
+		r.observe(replies)
+		if m, due := r.roster.DueForBandwidthTest(); due {
+			r.tests++
+			r.roster.NoteBandwidth(m, !paces[m.Name].failsTest)
+		}
+		for _, cmd := range r.decide() {
 			c := cmd.Quarantine
 			if c == nil {
 				continue
@@ -123,10 +130,43 @@ func TestLoadingAWarmFleetQuarantinesNoNode(t *testing.T) {
 func TestReturnHasStepsAndABackoff(t *testing.T) {
 	r := newQuarantineRounds(t, "a", "b", "c", "d")
 	slow := map[string]pace{"c": slowCard}
-	r.want("while the card stays slow", r.run(12*time.Minute, slow),
+	r.want("while the card passes its test, but stays slow", r.run(12*time.Minute, slow),
 		"5:c:0", "65:c:1", "76:c:2", "87:c:3", "88:c:0", "328:c:1", "339:c:2", "350:c:3", "351:c:0", "711:c:1")
 	r.want("once it is repaired", r.run(10*time.Minute, nil), "2:c:2", "13:c:3", "24:c:4", "35:c:-")
 	r.want("much later", r.run(70*time.Second, slow), "5:c:0", "65:c:1")
+}
+
+func TestMemberWithoutBandwidthGetsNoWork(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b", "c", "d")
+	slow := map[string]pace{"c": {cause: "network", input: 40, failsTest: true}}
+	r.want("while it fails the test", r.run(5*time.Minute, slow), "5:c:0")
+	if r.tests < 20 || r.tests > 30 || !r.rights()["c"].LacksBandwidth {
+		t.Errorf("after %d tests, its rights are %+v", r.tests, r.rights()["c"])
+	}
+	r.want("once it is repaired", r.run(time.Minute, nil), "7:c:1", "18:c:2", "29:c:3", "40:c:4", "51:c:-")
+	if r.rights()["c"].LacksBandwidth {
+		t.Error("it still lacks bandwidth")
+	}
+	r.want("when it is slow again", r.run(5*time.Minute, slow), "5:c:0")
+}
+
+func TestFailedBandwidthTestsHoldAMemberOnlyForTheLongestBackoff(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b", "c", "d")
+	r.run(10*time.Second, map[string]pace{"c": slowCard})
+	repaired := map[string]pace{"c": {input: 100, failsTest: true}}
+	r.want("behind a slow leader", r.run(7*time.Minute, repaired), "355:c:1", "366:c:2", "377:c:3", "388:c:4", "399:c:-")
+}
+
+func TestBandwidthIsTestedOnlyIfItWasTheCause(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b", "c", "d")
+	r.run(10*time.Second, map[string]pace{"c": {cause: "cpu", input: 40}})
+	r.want("after a lack of CPU", r.run(time.Minute, map[string]pace{"c": {input: 100, failsTest: true}}), "55:c:1")
+}
+
+func TestMemberWithoutBandwidthDelaysNoOtherTest(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b", "c", "d", "e")
+	paces := map[string]pace{"d": {cause: "network", input: 40, failsTest: true}, "e": slowCard}
+	r.want("one passes", r.run(70*time.Second, paces), "5:d:0", "5:e:0", "66:e:1")
 }
 
 func TestQuarantineEndsWhenTheClusterNeedsTheMember(t *testing.T) {

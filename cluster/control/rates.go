@@ -114,6 +114,14 @@ func (m *rateMeter) add(now time.Time, epoch, total uint64) {
 	m.at = now
 }
 
+// total returns the sum of the measured rates.
+func (r *streamRates) total() (sum float64) {
+	for _, rate := range r.rates {
+		sum += rate
+	}
+	return sum
+}
+
 // mean returns the average rate of the sources, or 0 if none was measured. It needs no minRateSpan, so a leader that
 // has just replaced a full one has it after two reports.
 func (r *streamRates) mean() float64 {

@@ -25,6 +25,7 @@ import (
 //	control.votes     identity (msgpack)  -> one byte: 1 if that server is a Raft voter, otherwise 0
 //	control.voters    empty               -> voterList (msgpack); release 0.6 lacks it
 //	control.deficits  empty               -> plan.Deficit by member (msgpack); release 0.7 lacks it
+//	control.padding   any bytes           -> empty; release 0.8 lacks it
 //	control.withdraw  identity (msgpack)  -> one byte if that process was a member and has been
 //	                                         removed; empty if it was not a member
 const (
@@ -35,6 +36,7 @@ const (
 	methodVotes     = "control.votes"
 	methodVoters    = "control.voters"
 	methodDeficits  = "control.deficits"
+	methodPadding   = "control.padding"
 	methodWithdraw  = "control.withdraw"
 )
 

@@ -68,6 +68,9 @@ func passing(cause, format string, args ...any) Deficit {
 
 // explainLimit describes a member whose share the roster has lowered.
 func (p *planner) explainLimit(name string) Deficit {
+	if p.Rights[name].LacksBandwidth {
+		return lasting("quarantined", "its network is still too slow for its share of the events: repair it, or lower its --weight")
+	}
 	const reason = "it could not keep up, so it gets %.0f %% of its streams; the rest returns in steps while it keeps up"
 	percent := 100 * p.Rights[name].Share
 	if p.is(name, roster.Returning|roster.Sidelined|roster.Quarantined) {

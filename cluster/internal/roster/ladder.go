@@ -76,6 +76,7 @@ type ladder struct {
 
 	trial       admission.Deadline // runs while it keeps up at this position
 	passedTrial bool               // that deadline has expired
+	bandwidth   bandwidth
 }
 
 // newLadder returns the ladder of a process that has just started.
@@ -104,6 +105,7 @@ func (l *ladder) moveTo(now time.Time, to position, period time.Duration) {
 	l.position = to
 	l.since = now
 	l.descended = descends
+	l.bandwidth = untested
 	l.resetTrial()
 }
 

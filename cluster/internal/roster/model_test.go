@@ -183,6 +183,9 @@ func (c *cluster) run(seconds, step int) {
 			c.replaceUnfitLeader(rights, reports)
 		}
 		c.leader.Observe(c.poll(reports))
+		if m, due := c.leader.DueForBandwidthTest(); due {
+			c.leader.NoteBandwidth(m, c.node(m.Name).speed >= full)
+		}
 		c.decide()
 		c.checkBacklogs()
 		if step == 1 {

@@ -57,6 +57,8 @@ type Rights struct {
 	Unready int     // how far it is from being able to continue a stream; 0 = ready
 	// Unresponsive is set if it is alive, but its current process is starting or did not respond to the latest health check.
 	Unresponsive bool
+	// LacksBandwidth is set if it stays in quarantine because it failed its latest bandwidth test.
+	LacksBandwidth bool
 }
 
 // Alive reports whether the member takes part in the cluster.

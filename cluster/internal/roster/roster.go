@@ -218,6 +218,7 @@ func (r *Roster) Rights() map[string]Rights {
 			rights.Unready = r.unready(member)
 			rights.Unresponsive = member.unresponsive()
 		}
+		rights.LacksBandwidth = member.bandwidth == insufficient
 		out[member.Name] = rights
 	}
 	return out

@@ -165,13 +165,21 @@ func (d *decision) stagnates(member *record) bool {
 	})
 }
 
-// hasRecovered reports whether a member has passed the trial on its rung, and its backoff has ended.
+// hasRecovered reports whether a member may climb, and has passed the trial or test of its rung.
 func (d *decision) hasRecovered(member *record) bool {
 	switch {
-	case !d.keepsUp(member) || member.Phase != state.Active:
+	case !d.mayClimb(member):
 		return false
-	case member.rung > bottom && (!member.passedTrial || d.hasQueuedWork(member)):
+	case member.rung == bottom: // the test also measures the leader's network, so it may never pass
+		return !member.awaitsBandwidth() || !d.within(maxBackoffPeriods, member.since)
+	}
+	return member.passedTrial && !d.hasQueuedWork(member)
+}
+
+// mayClimb reports whether an active member keeps up, and its backoff has ended.
+func (r *Roster) mayClimb(member *record) bool {
+	if !r.keepsUp(member) || member.Phase != state.Active {
 		return false
 	}
-	return !member.descended || !d.within(member.backoff(), member.since)
+	return !member.descended || !r.within(member.backoff(), member.since)
 }
