@@ -4,6 +4,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -105,9 +106,14 @@ func networkEvents(i int) []event {
 		idle := runs(w) && w.servers[i].standing.choice == registry.Dynamo && !w.servers[i].standing.announced
 		return idle && w.cast().choice == registry.Dynamo && !w.faulty && len(w.fleetOf(w.records).indexers[modelGroup].heldBy(w.servers[i].id)) == 0
 	}
+	// A suspicion rests on a frontend's earlier query, so an isolation between that query and the write goes unnoticed.
+	suspects := func(p peer) bool { return p.health() == suspect }
 	servesInAPair := func(w *world) bool {
+		if !runs(w) || slices.ContainsFunc(slices.Collect(maps.Values(w.servers[i].peers)), suspects) {
+			return false
+		}
 		x := w.fleetOf(w.records).indexers[modelGroup]
-		return runs(w) && len(w.servers) == 2 && len(x.heldBy(1)) > 0 && len(x.heldBy(2)) > 0
+		return len(w.servers) == 2 && len(x.heldBy(1)) > 0 && len(x.heldBy(2)) > 0
 	}
 	events := []event{
 		when(fmt.Sprint("isolate", i), standsBy, func(w *world) { w.servers[i].isolated = true }),

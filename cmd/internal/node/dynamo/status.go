@@ -262,7 +262,7 @@ func (a *announcer) absence(group string, fleet *fleet) string {
 	case !s.loaded:
 		why = fmt.Sprintf("the caches of %d of %d ranks are loaded; if that lasts, see kvcluster workers", (*a.loads.Load())[group].active, fleet.groups[group].ranks)
 	case !s.shadow && a.view(fleet.indexers[group], group).ownHealth() != healthy:
-		why = "it cannot reach the query servers that are; check the network between them"
+		why = "it cannot reach the other indexers; check the network between them"
 	case s.shadow:
 		why = "this is a shadow, and Dynamo's indexer is not announced; start it, or run kvcluster switch --to kvcluster"
 	}

@@ -35,14 +35,17 @@ func (v view) health(e entry) health {
 	return p.health()
 }
 
-// ownHealth lets a query server that may be cut off take no record while another one serves.
+// ownHealth lets a query server that may be cut off take no record while an indexer that it cannot reach has one.
+// The loss of Dynamo's indexer alone does not count, because a switch must be able to replace that.
 func (v view) ownHealth() health {
 	lost := func(e entry) bool {
 		p := v.known[e.process()]
 		return p.verified && p.last == unreachable
 	}
+	lostServer := slices.ContainsFunc(v.servers, lost)
 	mayServe := func(e entry) bool {
-		return e.ours() && v.known[e.process()].last == unreachable && v.health(e) == unverified
+		counts := e.ours() || lostServer
+		return counts && v.known[e.process()].last == unreachable && v.health(e) == unverified
 	}
 	if slices.ContainsFunc(v.records, mayServe) && slices.ContainsFunc(v.all(), lost) {
 		return unverified
