@@ -36,7 +36,7 @@ type service struct {
 	ReadOnly    bool     `yaml:"read_only"`
 	CapDrop     []string `yaml:"cap_drop"`
 	Security    []string `yaml:"security_opt"`
-	Memory      string `yaml:"mem_limit"`
+	Memory      string   `yaml:"mem_limit"`
 }
 
 func (s service) address() string { return s.Networks["kv"].Address }
