@@ -66,6 +66,9 @@ func (p *peak) kill(leader bool, rate float64, good func(limited.Demand) bool) (
 // killAtHalf compares a kill at half of the capacity with one almost without queries.
 func killAtHalf(leader bool) func(*peak) error {
 	return func(p *peak) error {
+		if p.Quick {
+			return p.killOnce(leader)
+		}
 		victim, idle, err := p.kill(leader, idleDemand, normal)
 		if err != nil {
 			return err
@@ -89,6 +92,19 @@ func killAtHalf(leader bool) func(*peak) error {
 	}
 }
 
+// killOnce checks only that the cluster does not collapse. The limits of killAtHalf need a machine of steady speed.
+func (p *peak) killOnce(leader bool) error {
+	const maxOutage, minScored = 20 * time.Second, 0.5
+	if err := p.findCapacity(); err != nil {
+		return err
+	}
+	rate := p.capacity / 2
+	_, o, err := p.kill(leader, rate, normal)
+	p.result.add("recovery", o.ended && o.duration <= maxOutage, "incomplete for %.1f s at %.0f queries/s", o.duration.Seconds(), rate)
+	p.result.checkScored(o, rate, minScored)
+	return err
+}
+
 func (r *result) checkKill(idle, loaded outage, rate float64) {
 	if !idle.ended || !loaded.ended {
 		r.add("recovery", false, "responses are incomplete %d s after a kill", maxRecoverySeconds)
@@ -96,8 +112,12 @@ func (r *result) checkKill(idle, loaded outage, rate float64) {
 	}
 	r.add("recovery", loaded.duration <= maxKillSlowdown*idle.duration, "complete after %.1f s at %.0f queries/s, and after %.1f s without them",
 		loaded.duration.Seconds(), rate, idle.duration.Seconds())
-	scored := 1 - float64(loaded.unscored)/max(1, rate*loaded.duration.Seconds())
-	r.add("scored", scored >= minScoredInKill, "%.1f %% of the queries meanwhile got scores", 100*scored)
+	r.checkScored(loaded, rate, minScoredInKill)
+}
+
+func (r *result) checkScored(o outage, rate, least float64) {
+	scored := 1 - float64(o.unscored)/max(1, rate*o.duration.Seconds())
+	r.add("scored", scored >= least, "%.1f %% of the queries meanwhile got scores", 100*scored)
 }
 
 // markedCost kills two nodes. No failover can then begin, so responses stay stale, and lack stripes and ranks.
