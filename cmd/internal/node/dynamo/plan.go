@@ -79,8 +79,14 @@ func (s situation) plan(self uint64) []change {
 	)
 }
 
-func (s situation) isDead(e entry) bool { return s.health(e) == dead || s.isGone(e) }
-func (s situation) isGone(e entry) bool { return s.health(e) == gone }
+func (s situation) isDead(e entry) bool { return s.health(e) == dead || s.health(e) == gone }
+
+// isGone reports whether no copy of an indexer's record is kept. A query server before release 1.0 takes the copy of a
+// dead indexer for a sign that it is alive, and would return the queries to it.
+func (s situation) isGone(e entry) bool {
+	earlierRelease := func(server entry) bool { return server.Note.Reach == "" }
+	return s.health(e) == gone || s.health(e) == dead && slices.ContainsFunc(s.servers, earlierRelease)
+}
 
 // fails reports whether an indexer's health is a reason to take its records.
 func (s situation) fails(e entry) bool { return s.health(e) != healthy && s.health(e) != unverified }
