@@ -166,7 +166,9 @@ func (m *mixedRouters) sharesLoad(sender string, peers ...string) {
 	defer cancel()
 	ended := make(chan error, 1)
 	go func() {
-		_, err := m.routers[sender].Complete(ctx, routerload.Body(slices.Repeat([]uint32{1}, stalledTokens)))
+		// A stream counts until its first token. Any other prefill is taken to end after a few seconds.
+		fields := routerload.Body(slices.Repeat([]uint32{1}, stalledTokens))[1:]
+		_, err := m.routers[sender].Complete(ctx, append([]byte(`{"stream":true,`), fields...))
 		ended <- err
 	}()
 	var busy int
