@@ -100,10 +100,10 @@ func (r *Router) QueryTotals() (admitted, refused uint64) {
 type gateMetrics struct{ *gate.Gate }
 
 func (g gateMetrics) CollectMetrics(out metric.Sink) {
-	const name = "kvcluster_query_admissions_total"
-	const help = "Queries by result: admitted, refused for lack of CPU or by --max-queries, or abandoned by their client before their turn."
 	t := g.Totals()
-	out.Counter(name, help, t.Admitted, "result", "admitted")
-	out.Counter(name, help, t.Refused, "result", "refused")
-	out.Counter(name, help, t.Abandoned, "result", "abandoned")
+	for result, count := range map[string]uint64{"admitted": t.Admitted, "refused": t.Refused, "abandoned": t.Abandoned} {
+		out.Counter("kvcluster_query_admissions_total",
+			"Queries that were admitted, refused for lack of CPU or by --max-queries, or abandoned by their client before their turn.",
+			count, "result", result)
+	}
 }
