@@ -42,17 +42,18 @@ func (s span) hash(block int) uint64 {
 	return x ^ x>>32
 }
 
-// parent returns the engine hash of the block before the span; 0 = the root.
-func (s span) parent(pageSize int) uint64 {
+// parent returns the engine hash of the block before the span; 0 = the root. A request begins below the first
+// sharedBlocks of the system prompt.
+func (s span) parent(sharedBlocks int) uint64 {
 	switch {
 	case s.from > 0:
 		return s.hash(s.from - 1)
 	case s.below != 0:
 		return s.below
-	case s.start == 0, s.marker != 0, s.hashes != nil:
+	case s.start == 0, s.marker != 0, s.hashes != nil, sharedBlocks == 0:
 		return 0
 	}
-	return span{}.hash(SystemTokens/pageSize - 1)
+	return span{}.hash(sharedBlocks - 1)
 }
 
 // update is the content of a batch: any removals, then one store.

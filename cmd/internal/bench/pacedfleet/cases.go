@@ -51,13 +51,14 @@ func (f *Fleet) NewCases(i int) []Case {
 
 // caseOf returns the first blocks of the request at start.
 func (f *Fleet) caseOf(i, start, blocks int) Case {
-	tokens := slices.Concat(f.tokens[:SystemTokens], f.tokens[start:][:blocks*f.PageSize+f.Lookahead])
-	copy(tokens[SystemTokens:], f.tokens[SystemTokens:][:f.Lookahead])
+	shared := f.SharedTokens()
+	tokens := slices.Concat(f.tokens[:shared], f.tokens[start:][:blocks*f.PageSize+f.Lookahead])
+	copy(tokens[shared:], f.tokens[SystemTokens:][:f.Lookahead])
 	q := client.Query{Model: Model, Tokens: tokens, Lora: f.Adapter}
 	for block := 0; f.Images && block < blocks; block += imageDistance {
 		q.Multimodal = append(q.Multimodal, client.Media{
 			Identifier: imageName(start, block),
-			Offset:     SystemTokens + block*f.PageSize,
+			Offset:     shared + block*f.PageSize,
 			Length:     min(imageBlocks, blocks-block) * f.PageSize,
 		})
 	}
@@ -67,7 +68,7 @@ func (f *Fleet) caseOf(i, start, blocks int) Case {
 
 func (f *Fleet) holding(w *worker, start, blocks int) Holding {
 	var prefixes, scores [indexer.NumTiers]uint64
-	tokens := func(blocks int) uint64 { return uint64(SystemTokens + blocks*f.PageSize) }
+	tokens := func(blocks int) uint64 { return uint64(f.SharedTokens() + blocks*f.PageSize) }
 	for tier := range f.tiers {
 		r := w.tier(tier).find(start)
 		held := min(r.held, blocks)

@@ -25,6 +25,10 @@ type Config struct {
 	Large int
 	// Turns is the requests of one conversation, which ends early if it would outgrow the cache. It excludes probes.
 	Turns int
+	// OwnFirstBlocks begins every request at the root, so that requests spread over all partitions. No other worker
+	// then holds a part of one. Workers still store the system prompt. It excludes Lookahead, and a PageSize below 4,
+	// at which first blocks would repeat.
+	OwnFirstBlocks bool
 	Engine
 	// Host is the IP address of the sockets other than libzmq's; "" = loopback.
 	Host string
@@ -43,6 +47,14 @@ type Config struct {
 	// Dumps has Dynamo's ranks serve their latest 1,024 events and their caches. Without it, an indexer must fetch
 	// a rank's dump before the first event, and a lost message shows in the scores.
 	Dumps bool
+}
+
+// SharedTokens returns the tokens at the start of every request that all workers hold.
+func (c *Config) SharedTokens() int {
+	if c.OwnFirstBlocks {
+		return 0
+	}
+	return SystemTokens
 }
 
 // Engine has the features of the workers' engines, which need vLLM's format. Of the right scores, NewCases takes all

@@ -36,15 +36,15 @@ func (f *Fleet) Conversations(i int) (out []Conversation) {
 	return out
 }
 
-// AppendTokens appends the system prompt and the stored blocks of a conversation.
+// AppendTokens appends the shared tokens and the stored blocks of a conversation.
 func (f *Fleet) AppendTokens(to []uint32, c Conversation) []uint32 {
-	return append(append(to, f.tokens[:SystemTokens]...), f.tokens[c.start:][:c.Stored*f.PageSize]...)
+	return append(append(to, f.tokens[:f.SharedTokens()]...), f.tokens[c.start:][:c.Stored*f.PageSize]...)
 }
 
 // AppendNewestHashes appends the local hashes of the request that worker i is serving.
 func (f *Fleet) AppendNewestHashes(to []uint64, i int) []uint64 {
 	r := f.workers[i].newest()
-	to = blockhash.AppendTokens(to, f.tokens[:SystemTokens], f.PageSize, blockhash.Seed)
+	to = blockhash.AppendTokens(to, f.tokens[:f.SharedTokens()], f.PageSize, blockhash.Seed)
 	return blockhash.AppendTokens(to, f.tokens[r.start:][:r.stored*f.PageSize], f.PageSize, blockhash.Seed)
 }
 

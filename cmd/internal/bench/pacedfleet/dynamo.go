@@ -89,9 +89,13 @@ func (f *Fleet) record(w *worker, u update) (events []update, first uint64) {
 
 // dynamoEncoder has the buffers for encoding one batch at a time.
 type dynamoEncoder struct {
-	pageSize                int
+	pageSize, sharedBlocks  int
 	removed, stored, locals []uint64
 	payload                 []byte
+}
+
+func (f *Fleet) newDynamoEncoder() dynamoEncoder {
+	return dynamoEncoder{pageSize: f.PageSize, sharedBlocks: f.SharedTokens() / f.PageSize}
 }
 
 // expand sets the engine hashes of an update.
@@ -111,7 +115,7 @@ func (e *dynamoEncoder) appendEvent(who mockdynamo.Identity, id uint64, u update
 	e.expand(u)
 	ev := mockdynamo.Event{Kind: engine.Removed, Tier: u.tier, Hashes: e.removed}
 	if len(e.stored) > 0 {
-		parent := u.stored.parent(e.pageSize)
+		parent := u.stored.parent(e.sharedBlocks)
 		ev = mockdynamo.Event{Kind: engine.Stored, Tier: u.tier, HasParent: parent != 0, Parent: parent, Hashes: e.stored, Locals: e.localsOf(u.stored)}
 	}
 	e.payload = who.AppendEvent(e.payload, id, ev)

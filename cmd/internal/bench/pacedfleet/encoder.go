@@ -37,16 +37,17 @@ func BlockBytes(pageSize int) int {
 // It does not use package encode, because copying encoded tokens and removals takes a fraction of the CPU.
 type encoder struct {
 	Engine
-	pageSize    int
-	fullGroupID int
-	removals    []removal // by group
+	pageSize     int
+	sharedBlocks int // see span.parent
+	fullGroupID  int
+	removals     []removal // by group
 }
 
 // removal is the event that evicts one block from the device, without its hash.
 type removal struct{ before, after []byte }
 
 func newEncoder(engine Engine, pageSize int) *encoder {
-	e := &encoder{Engine: engine, pageSize: pageSize}
+	e := &encoder{Engine: engine, pageSize: pageSize, sharedBlocks: SystemTokens / pageSize}
 	if engine.Group.exists() {
 		e.fullGroupID = stateGroupID + 1
 	}
@@ -195,7 +196,7 @@ func (e *encoder) store(b []byte, tier indexer.Tier, group int, s *span) eventWr
 			w.b = appendUint(w.b, s.hash(block))
 		}
 	}
-	w.optional("parent_block_hash", s.parent(e.pageSize))
+	w.optional("parent_block_hash", s.parent(e.sharedBlocks))
 	e.writeTokens(&w, s, features.Lookahead)
 	w.number("block_size", e.pageSize)
 	writeOrigin(&w, tier, features.Adapter)

@@ -18,7 +18,7 @@ func TestLayoutsHaveTheFormOfVLLM(t *testing.T) {
 	store := func(group int64, kind string, window uint32, from int) encode.Event {
 		e := encode.Event{Kind: engine.Stored, Medium: "GPU", Group: group, SpecKind: kind, SlidingWindow: window, BlockSize: BlockSize}
 		e.HasParent = true
-		e.Parent = fresh.parent(BlockSize)
+		e.Parent = fresh.parent(SystemTokens / BlockSize)
 		e.Tokens = pool().tokens[fresh.start:][:fresh.to*BlockSize]
 		for block := from; block < fresh.to; block++ {
 			e.Hashes = append(e.Hashes, fresh.hash(block))

@@ -3,6 +3,7 @@
 // Every worker holds one system prompt. A request stores its prompt below that in one batch, and
 // then one block per decode batch. Each batch first evicts what no longer fits, oldest request
 // first. No two requests share a block, so the right scores follow without a model of the index.
+// With Config.OwnFirstBlocks, a request begins at the root instead.
 // With Config.Turns, several requests in a row form a conversation, which is cached as one long request.
 // Blocks follow from their position in a pool of tokens, so a cache takes memory only for each request.
 //
@@ -71,7 +72,8 @@ func Open(ctx context.Context, c Config) (*Fleet, error) {
 	f := &Fleet{Config: c, random: rand.New(rand.NewPCG(1+c.Seed, 2)), sockets: newSockets(ctx)}
 	f.sockets.host = c.Host
 	f.encoder = newEncoder(c.Engine, c.PageSize)
-	f.dynamoEncoder.pageSize = c.PageSize
+	f.encoder.sharedBlocks = c.SharedTokens() / c.PageSize
+	f.dynamoEncoder = f.newDynamoEncoder()
 	var err error
 	if c.Libzmq != nil {
 		if f.engines, err = openEngines(*c.Libzmq, c.Workers, f.encoder); err != nil {

@@ -4,7 +4,7 @@ package pacedfleet
 // A marker is a prompt of one block, which is cheap to poll for.
 func (f *Fleet) Mark(from, to int) []uint32 {
 	f.marks++
-	start := startOf(f.marks)
+	start := startOf(poolStarts - f.marks) // far from the requests, which may begin at the root too
 	for _, w := range f.workers[from:to] {
 		u := update{stored: span{start: start, to: 1, marker: uint64(f.marks)}}
 		if w.marker.len() > 0 {

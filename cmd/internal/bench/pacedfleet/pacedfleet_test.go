@@ -50,8 +50,13 @@ func (s *modelSubscriber) Write(frames []byte) (int, error) {
 }
 
 func TestScoresAreThoseOfTheReferenceModel(t *testing.T) {
+	t.Run("below the system prompt", func(t *testing.T) { checkScores(t, false) })
+	t.Run("with their own first blocks", func(t *testing.T) { checkScores(t, true) })
+}
+
+func checkScores(t *testing.T, ownFirstBlocks bool) {
 	const workers = 6
-	f, err := Open(t.Context(), Config{Workers: workers, PromptBlocks: 20, Capacity: 100})
+	f, err := Open(t.Context(), Config{Workers: workers, PromptBlocks: 20, Capacity: 100, OwnFirstBlocks: ownFirstBlocks})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +86,10 @@ func TestScoresAreThoseOfTheReferenceModel(t *testing.T) {
 					t.Fatalf("worker %s holds %d tokens of a prompt of worker %s, reported %v", ID(i), got, p.Worker, scores)
 				}
 			}
-			if SystemTokens < p.Cached && p.Cached < len(p.Tokens) {
+			if len(p.Tokens) > 0 && ownFirstBlocks == slices.Equal(p.Tokens[:BlockSize], SystemPrompt()[:BlockSize]) {
+				t.Fatalf("a prompt begins with %v", p.Tokens[:BlockSize])
+			}
+			if p.Shared < p.Cached && p.Cached < len(p.Tokens) {
 				partlyEvicted++
 			}
 		}

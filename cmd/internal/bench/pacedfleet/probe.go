@@ -70,7 +70,7 @@ func (f *Fleet) Probe(i int, since time.Time, back int) (Probe, bool) {
 func (f *Fleet) Compare(p Probe, score int) int {
 	low, high := len(p.Tokens), 0
 	for _, c := range slices.Backward(p.trail.changes) {
-		tokens := min(SystemTokens+c.held*f.PageSize, len(p.Tokens))
+		tokens := min(f.SharedTokens()+c.held*f.PageSize, len(p.Tokens))
 		low, high = min(low, tokens), max(high, tokens)
 		if c.at.Before(p.since) {
 			break
@@ -81,7 +81,7 @@ func (f *Fleet) Compare(p Probe, score int) int {
 		return -1
 	case score > high:
 		return 1
-	case score > SystemTokens:
+	case score > f.SharedTokens():
 		e := p.worker.engine
 		e.mu.Lock()
 		defer e.mu.Unlock()

@@ -6,16 +6,22 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// Prompt is a request with its right scores: Cached at Worker, and SystemTokens at all others.
+// Prompt is a request with its right scores: Cached at Worker, and Shared at all others.
 type Prompt struct {
 	Worker api.ID
 	Tokens []uint32
 	Cached int
+	Shared int
 }
 
 func (f *Fleet) prompt(worker int, r request) Prompt {
-	tokens, pageSize := f.tokens, f.PageSize
-	return Prompt{ID(worker), slices.Concat(tokens[:SystemTokens], tokens[r.start:][:r.stored*pageSize]), SystemTokens + r.held*pageSize}
+	shared := f.SharedTokens()
+	return Prompt{
+		Worker: ID(worker),
+		Tokens: slices.Concat(f.tokens[:shared], f.tokens[r.start:][:r.stored*f.PageSize]),
+		Cached: shared + r.held*f.PageSize,
+		Shared: shared,
+	}
 }
 
 // Newest returns the request that worker i is serving.
@@ -34,13 +40,17 @@ func (f *Fleet) Samples(n int) (out []Prompt) {
 	return out
 }
 
-// Scores returns the matched tokens of all workers.
+// Scores returns the matched tokens of all workers that have any.
 func (p Prompt) Scores(workers int) map[string]int {
 	scores := make(map[string]int, workers)
-	for i := range workers {
-		scores[string(ID(i))] = SystemTokens
+	if p.Shared > 0 {
+		for i := range workers {
+			scores[string(ID(i))] = p.Shared
+		}
 	}
-	scores[string(p.Worker)] = p.Cached
+	if p.Cached > 0 {
+		scores[string(p.Worker)] = p.Cached
+	}
 	return scores
 }
 

@@ -58,7 +58,7 @@ func (f *Fleet) recover(request []byte) mockdynamo.Stream {
 		return literal([]byte(gone))
 	}
 	d := f.workers[q.Worker-1].dynamo
-	r := response{who: d.Identity, dynamoEncoder: dynamoEncoder{pageSize: f.PageSize}}
+	r := response{who: d.Identity, dynamoEncoder: f.newDynamoEncoder()}
 	d.mu.Lock()
 	r.last = d.last
 	switch oldest := d.last + 1 - uint64(len(d.recent)); {
@@ -140,7 +140,7 @@ func (r *response) stream() mockdynamo.Stream {
 			s := r.host[k]
 			s.from = s.to - (ends[k] - at)
 			s.to = s.from + 1
-			_, err = w.Write(event.with(len(r.events)+i, s.parent(r.pageSize), s.hash(s.from), r.localsOf(s)[0]))
+			_, err = w.Write(event.with(len(r.events)+i, s.parent(r.sharedBlocks), s.hash(s.from), r.localsOf(s)[0]))
 		}
 		if err == nil {
 			_, err = w.Write(tail)
