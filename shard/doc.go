@@ -9,5 +9,5 @@
 // The caller requests one step at a time (PlaceConfig.MaxMoves) and must complete each before the next.
 // docs/design/decisions/0016-placement-comes-to-rest.md explains why the steps converge.
 //
-// Spread (spread.go) assigns owners to the stripes of hot partitions; docs/scaling.md explains it.
+// Spread (spread.go) assigns owners to the stripes of hot partitions; docs/design/placement.md explains it.
 package shard
