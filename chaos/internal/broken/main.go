@@ -65,7 +65,7 @@ func run(names []string) error {
 	defer stop()
 	selected := slices.DeleteFunc(slices.Clone(defects), func(d defect) bool { return len(names) > 0 && !slices.Contains(names, string(d.check)) })
 	if len(selected) < len(names) {
-		return fmt.Errorf("unknown or repeated name in %q: docs/chaos.md lists the broken builds", names)
+		return fmt.Errorf("unknown or repeated name in %q: chaos/internal/broken/main.go lists the broken builds", names)
 	}
 	dir, err := os.MkdirTemp("", "kvcluster-broken-")
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/internal/history"
 )
 
-// Check names a requirement; docs/chaos.md describes each.
+// Check names a requirement.
 type Check string
 
 // The checks, and what fails them.

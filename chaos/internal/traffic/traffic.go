@@ -1,5 +1,4 @@
 // Package traffic runs mock engines and clients against a real cluster and records a history.
-// docs/chaos.md describes the workload.
 package traffic
 
 import (

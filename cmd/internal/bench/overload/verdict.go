@@ -8,7 +8,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
 )
 
-// The limits of the checks (docs/chaos.md).
+// The limits of the checks, which the package comment lists.
 const (
 	staleBound                                    = 2 * time.Second
 	staleBoundAfterKill                           = 3250 * time.Millisecond // docs/guarantees.md
