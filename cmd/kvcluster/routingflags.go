@@ -55,7 +55,7 @@ type routingFlags struct {
 	Server          string        `help:"Comma-separated addresses of index nodes. If it is set, engine URLs are registered there and no node is started." default:"http://127.0.0.1:8090" short:"s"`
 	AddressFile     string        `help:"Write the address of --listen here once the port is open." type:"path"`
 	MetricsListen   string        `help:"Serve /metrics, /health, /ready and /load (for --load-peers) at this HTTP address. The proxy's --listen then has no /metrics." placeholder:"ADDRESS"`
-	LoadPeers       string        `help:"Comma-separated --metrics-listen addresses of the replicas, which then count each other's load. A DNS name may stand for several, and for this one." placeholder:"HOST:PORT"`
+	LoadPeers       string        `help:"Comma-separated --metrics-listen addresses of the proxies or pickers, which then count each other's load. A DNS name may stand for several, and for this one." placeholder:"HOST:PORT"`
 	Group           string        `help:"Routing group whose workers receive requests." default:"default" short:"g"`
 	RouterName      string        `help:"Name of this router in status and the dashboard. Default: the host name and the port of --listen." placeholder:"NAME"`
 	TokenizerURL    []string      `help:"Server that tokenizes in place of the engines while it works, such as 'vllm launch render'. Repeatable." name:"tokenizer-url" placeholder:"URL"`

@@ -30,7 +30,7 @@ const (
 	maxWork  = 1 << 24
 )
 
-// errKnown means that an address leads to this replica, or to one that it already follows.
+// errKnown means that an address leads to this router, or to one that it already follows.
 var errKnown = errors.New("known replica")
 
 // Address is a peer, or a DNS name with the addresses of several.
@@ -56,8 +56,8 @@ func ParseAddresses(list string) (addresses []Address, err error) {
 	return addresses, nil
 }
 
-// Follow counts the work of the replicas at the addresses until ctx ends. The addresses may
-// include this replica. A stream outlives its DNS record, since a draining peer still has work.
+// Follow counts the work of the routers at the addresses until ctx ends. The addresses may
+// include this router. A stream outlives its DNS record, since a draining peer still has work.
 func (s *Set) Follow(ctx context.Context, addresses []Address) {
 	transport := &http.Transport{DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: maxLine}
 	var running sync.WaitGroup
