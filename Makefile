@@ -259,9 +259,9 @@ protocol: setup ## the models of the protocol at their larger bounds (minutes, s
 sim: setup ## clusters in virtual time under random faults, SCHEDULES of them starting at SEED; a failure prints the command that repeats it
 	@deploy/sim.sh $(SCHEDULES) $(SEED)
 
-bench: build ## the index on known work: op list, replay windows, shapes; JSON and chart in bench-out/
+bench: build ## the index on known work: op list, replay windows, shapes; INDEX_ARGS selects rows; JSON and chart in bench-out/
 	@mkdir -p bench-out
-	$(BIN) bench index --traces $(TRACES) --out bench-out
+	$(BIN) bench index --traces $(TRACES) --out bench-out $(INDEX_ARGS)
 
 .PHONY: bench-cluster
 CLUSTER = $(BIN) bench cluster --no-apart --no-parts --trace $(TRACES)/conversation_trace.jsonl
@@ -314,8 +314,8 @@ bench-models: build ## CPU of a query and of an event for each kind of model and
 bench-churn: build ## peak memory of a node with GOMAXPROCS=192 whose index stays empty (1 minute)
 	$(BIN) bench churn
 
-bench-size: build ## failover time, restart time and peak memory with 10 and 100 million held blocks (8 GiB, 8 minutes)
-	$(BIN) bench size
+bench-size: build ## failover time, restart time and peak memory with 10 and 100 million held blocks (8 GiB, 8 minutes); SIZE_ARGS adds flags
+	$(BIN) bench size $(SIZE_ARGS)
 
 verify: setup ## gofmt, vet, staticcheck, go.mod, apidiff, ruff and mypy
 	@deploy/verify.sh

@@ -23,7 +23,7 @@ type fleetLoadFlags struct {
 
 type benchRealtimeCmd struct {
 	Baseline string   `help:"Another kvcluster binary to compare with in interleaved runs." type:"existingfile" placeholder:"FILE"`
-	Only     []string `help:"Rows to measure: one, eight, page1, idle, proxy, picker, growthN. Default: all but the last."`
+	Only     []string `help:"Rows to measure: one, eight, page1, idle, proxy, picker, growthN, reference16, reference1. Default: the first six."`
 	Repeat   int      `help:"Runs of each binary." default:"5" short:"n"`
 	fleetLoadFlags
 	Quick bool   `help:"Small inputs, to check that it runs."`
@@ -41,6 +41,9 @@ Rows:
   idle           CPU of a proxy without requests
   proxy, picker  CPU per request of the router and its node, with 16 workers and with all
   growthN        CPU of 400 workers at --rate 0.5, and of twice their load, on N = 1, 3, 8 or 16 nodes
+  reference16    cores of "kvcluster dynamo" for NVIDIA's reference load: 3.49 M block operations and
+                 1,944 queries per second, or the largest part of it that this machine keeps up with
+  reference1     the same at page size 1: 22 M operations and 780 queries. Both ignore --rate and --queries.
 
 Examples:
   kvcluster bench realtime --only one --repeat 1

@@ -3,6 +3,7 @@ package bench_test
 import (
 	"encoding/json"
 	"errors"
+	"math"
 	"slices"
 	"testing"
 
@@ -45,6 +46,25 @@ func TestGrowthInItsShortForm(t *testing.T) {
 	for _, key := range []string{"cores", "busiest", "doubled", "lag50"} {
 		if got := r.Rows[0].Figures["kvcluster."+key].Median; got <= 0 {
 			t.Errorf("%s is %v", key, got)
+		}
+	}
+}
+
+func TestReferenceLoadsInTheirShortForm(t *testing.T) {
+	testtier.Long.Require(t)
+	t.Parallel()
+	c := compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"reference16", "reference1"}, Repeat: 1, Quick: true}
+	r, err := realtimebench.Measure(t.Context(), c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, queries := range []float64{1944, 780} {
+		figure := func(key string) float64 { return r.Rows[i].Figures["kvcluster."+key].Median }
+		if want := queries * figure("share") / 100; math.Abs(figure("queries")-want) > want/20 {
+			t.Errorf("%s: %v queries per second, want %v", r.Rows[i].Name, figure("queries"), want)
+		}
+		if figure("lag50") <= 0 || figure("mixed") <= 0 || figure("whole") < figure("mixed") {
+			t.Errorf("%s: %v", r.Rows[i].Name, r.Rows[i].Figures)
 		}
 	}
 }

@@ -16,6 +16,9 @@
 // In the growth rows, nodes have default settings and take the queries in turn, so a baseline whose routers do not
 // spread them gets the same load. The CPU per further request is what twice the events and queries add.
 //
+// The reference rows play the loads at which NVIDIA has measured Dynamo's indexer, in the same way as the served rows. They
+// lower the rates of events and queries alike until the node and the fleet keep up, and report that part of the load.
+//
 // In the routing rows, every worker has its own HTTP address, responds at once and publishes nothing. A fresh
 // router with one core gets completions of 2,048 tokens, one at a time, and its idle CPU is subtracted.
 package realtimebench

@@ -189,8 +189,8 @@ func (r *IngestRun) ingest(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		workers, ended := min(compare.PacedGroup, r.Fleet.Workers), time.Now() // enough to reach every ingest node
-		err = r.AwaitMarker(ctx, r.Fleet.Mark(0, workers), workers)
+		ended := time.Now()
+		err = r.awaitLastBatch(ctx)
 		backlog = time.Since(ended)
 		return err
 	})
@@ -205,6 +205,12 @@ func (r *IngestRun) ingest(ctx context.Context) error {
 	r.Figures["rss"], r.Figures["block"] = r.RSS("VmRSS")/(1<<20), (r.RSS("RssAnon")-r.EmptyRSS)/float64(r.Fleet.Held())
 	r.Figures["late99"], r.Figures["backlog"] = percentileMs(late, 99), milliseconds(backlog)
 	return nil
+}
+
+// awaitLastBatch waits until the index shows a marker that follows the batches so far.
+func (r *IngestRun) awaitLastBatch(ctx context.Context) error {
+	workers := min(compare.PacedGroup, r.Fleet.Workers) // enough to reach every ingest node
+	return r.AwaitMarker(ctx, r.Fleet.Mark(0, workers), workers)
 }
 
 // asker queries the prompts being served.
@@ -237,6 +243,13 @@ func (a *asker) task(ctx context.Context, r *IngestRun) pacedfleet.Task {
 	}}
 }
 
+// report sets the figures of the queries, which must have ended.
+func (a *asker) report(figures map[string]float64) {
+	figures["failed"] = 100 * float64(a.sent-a.complete) / float64(a.sent)
+	figures["query50"] = percentileMs(a.latencies, 50)
+	figures["query99"] = percentileMs(a.latencies, 99)
+}
+
 // queries takes the CPU that the queries add to the ingest window as theirs.
 func (r *IngestRun) queries(ctx context.Context) error {
 	var a asker
@@ -245,8 +258,7 @@ func (r *IngestRun) queries(ctx context.Context) error {
 		return err
 	}
 	r.Figures["mixed"], r.Figures["query"] = cores, 1e3*(cores-r.Figures["cores"])/r.QueryRate
-	r.Figures["failed"] = 100 * float64(a.sent-a.complete) / float64(a.sent)
-	r.Figures["query50"], r.Figures["query99"] = percentileMs(a.latencies, 50), percentileMs(a.latencies, 99)
+	a.report(r.Figures)
 	return nil
 }
 

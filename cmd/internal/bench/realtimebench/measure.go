@@ -75,7 +75,7 @@ func Measure(ctx context.Context, c compare.Config) (*report.Report, error) {
 	}
 	rows := Rows(other)
 	if len(c.Only) > 0 {
-		rows = append(rows, growthRows(other)...)
+		rows = slices.Concat(rows, growthRows(other), referenceRows(other))
 	}
 	if err := bench.CheckRowNames(c.Only, rows, func(r compare.Row) string { return r.Name }); err != nil {
 		return nil, err
