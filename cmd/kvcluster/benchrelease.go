@@ -38,6 +38,24 @@ whole prompts with top_k 8 over 256 connections.
 
 The row models is two tables: the CPU of a query and of a block operation for each kind of model
 and each dialect, on nodes with default settings, and its ratio to that of a plain model.
+With --baseline, every line also has that binary.
+
+Kinds:
+  full                     a plain model
+  window, window-all       a window of 128 tokens; a window that retains every block
+  mamba                    Mamba layers
+  tiers, window-host       host and disk tiers; a window with a host tier
+  chunks                   offloading in chunks of four blocks
+  images                   an image every 4,096 tokens
+  lookahead, adapter       a look-ahead of three tokens; a LoRA adapter
+
+Dialects:
+  top, json, prefixes      Dynamo's JSON with top_k 8, for all workers, and with prefixes
+  compact                  a packed request and compact scores
+  compact-prefixes         the same with prefixes, as the proxy and the picker ask
+  hashes, sequence         local and sequence hashes, with top_k 8
+  mooncake*                Mooncake's three dialects
+  events                   requests of 100 workers without pauses, per full-attention block operation
 
 Examples:
   kvcluster bench release --baseline ./kvcluster-old --trace conversation_trace.jsonl
