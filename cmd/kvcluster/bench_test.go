@@ -32,6 +32,7 @@ func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {
 		{"bench realtime --rate NaN", "requests per second"},
 		{"bench realtime --queries=-1", "queries per second"},
 		{"bench realtime --window=-1s", "window"},
+		{"bench realtime --only one,page1 --own-first-blocks", "row page1"},
 		{"bench", "oplist"},
 	} {
 		var out, errs strings.Builder

@@ -26,8 +26,9 @@ type benchRealtimeCmd struct {
 	Only     []string `help:"Rows to measure: one, eight, page1, idle, proxy, picker, growthN, reference16, reference1. Default: the first six."`
 	Repeat   int      `help:"Runs of each binary." default:"5" short:"n"`
 	fleetLoadFlags
-	Quick bool   `help:"Small inputs, to check that it runs."`
-	Out   string `help:"Write realtime.json and the chart realtime.svg into this directory." type:"path" placeholder:"DIR"`
+	OwnFirstBlocks bool   `help:"Begin every prompt with its own block, instead of one system prompt. For the rows one, eight and growthN."`
+	Quick          bool   `help:"Small inputs, to check that it runs."`
+	Out            string `help:"Write realtime.json and the chart realtime.svg into this directory." type:"path" placeholder:"DIR"`
 }
 
 // Help explains the rows.
@@ -47,12 +48,14 @@ Rows:
 
 Examples:
   kvcluster bench realtime --only one --repeat 1
+  kvcluster bench realtime --only growth1,growth8 --own-first-blocks
   kvcluster bench realtime --baseline ./kvcluster-old --out bench-out`
 }
 
 // Run measures and prints.
 func (c *benchRealtimeCmd) Run(a *app) error {
 	cfg := compare.Config{Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, FleetLoad: compare.FleetLoad(c.fleetLoadFlags)}
+	cfg.OwnFirstBlocks = c.OwnFirstBlocks
 	if c.Baseline != "" {
 		cfg.Baseline = []string{c.Baseline}
 	}

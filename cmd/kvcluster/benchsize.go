@@ -11,9 +11,10 @@ import (
 )
 
 type benchSizeCmd struct {
-	Blocks []int `help:"Numbers of held blocks, ascending. 100 million take about 8 GiB." default:"10000000,100000000"`
-	Repeat int   `help:"Repetitions, with fresh processes." default:"3" short:"n"`
-	JSON   bool  `help:"Print all runs as JSON." name:"json"`
+	Blocks         []int `help:"Numbers of held blocks, ascending. 100 million take about 8 GiB." default:"10000000,100000000"`
+	Repeat         int   `help:"Repetitions, with fresh processes." default:"3" short:"n"`
+	OwnFirstBlocks bool  `help:"Begin every prompt with its own block, instead of one system prompt."`
+	JSON           bool  `help:"Print all runs as JSON." name:"json"`
 }
 
 // Help explains the figures.
@@ -32,7 +33,14 @@ func (c *benchSizeCmd) Run(a *app) error {
 		return fmt.Errorf("find this program: %w", err)
 	}
 	progress, stop := benchProgress(a.stderr)
-	r, err := sizebench.Measure(a.ctx, sizebench.Config{Command: []string{self}, Blocks: c.Blocks, Repeat: c.Repeat, Settle: 14 * time.Second, Progress: progress})
+	r, err := sizebench.Measure(a.ctx, sizebench.Config{
+		Command:        []string{self},
+		Blocks:         c.Blocks,
+		Repeat:         c.Repeat,
+		Settle:         14 * time.Second,
+		Progress:       progress,
+		OwnFirstBlocks: c.OwnFirstBlocks,
+	})
 	stop()
 	switch {
 	case errors.Is(err, bench.ErrJob):

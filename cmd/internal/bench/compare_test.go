@@ -39,14 +39,17 @@ func TestPeerInItsShortForm(t *testing.T) {
 func TestSizeInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	r, err := sizebench.Measure(t.Context(), sizebench.Config{
+	c := sizebench.Config{
 		Command: []string{buildCommand(t)}, Blocks: []int{sizebench.MinBlocks}, Repeat: 1, Settle: time.Millisecond, Progress: func(string) {},
-	})
-	if err != nil {
-		t.Fatal(err)
 	}
-	if measures := r.Rows[0].Measures; len(measures) != 3 || slices.ContainsFunc(measures, func(m report.MeasureReport) bool { return !(m.Median > 0) }) {
-		t.Errorf("measures: %+v", measures)
+	for _, c.OwnFirstBlocks = range []bool{false, true} {
+		r, err := sizebench.Measure(t.Context(), c)
+		if err != nil {
+			t.Fatalf("own first blocks %t: %v", c.OwnFirstBlocks, err)
+		}
+		if measures := r.Rows[0].Measures; len(measures) != 3 || slices.ContainsFunc(measures, func(m report.MeasureReport) bool { return !(m.Median > 0) }) {
+			t.Errorf("own first blocks %t: measures %+v", c.OwnFirstBlocks, measures)
+		}
 	}
 }
 

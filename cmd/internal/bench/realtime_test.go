@@ -39,13 +39,16 @@ func TestRealtimeInItsShortForm(t *testing.T) {
 func TestGrowthInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	r, err := realtimebench.Measure(t.Context(), compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"growth1"}, Repeat: 1, Quick: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, key := range []string{"cores", "busiest", "doubled", "lag50"} {
-		if got := r.Rows[0].Figures["kvcluster."+key].Median; got <= 0 {
-			t.Errorf("%s is %v", key, got)
+	c := compare.Config{Ours: []string{buildCommand(t)}, Only: []string{"growth1"}, Repeat: 1, Quick: true}
+	for _, c.OwnFirstBlocks = range []bool{false, true} {
+		r, err := realtimebench.Measure(t.Context(), c)
+		if err != nil {
+			t.Fatalf("own first blocks %t: %v", c.OwnFirstBlocks, err)
+		}
+		for _, key := range []string{"cores", "busiest", "doubled", "lag50"} {
+			if got := r.Rows[0].Figures["kvcluster."+key].Median; got <= 0 {
+				t.Errorf("own first blocks %t: %s is %v", c.OwnFirstBlocks, key, got)
+			}
 		}
 	}
 }

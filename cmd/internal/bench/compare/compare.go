@@ -24,6 +24,8 @@ type Config struct {
 	Quick    bool // small inputs and short waits
 	Progress func(string)
 	FleetLoad
+	// OwnFirstBlocks begins every prompt of the real-time fleet with its own block, instead of one system prompt.
+	OwnFirstBlocks bool
 }
 
 // Row is one comparison. Its last arm is the peer. Prepare builds the inputs and returns the

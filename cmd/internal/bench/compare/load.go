@@ -41,7 +41,12 @@ func (l FleetLoad) Validate() error {
 
 // Fleet returns the fleet of the ingest rows. Prompts have the reference fleet's mean length.
 func (b *Bench) Fleet() pacedfleet.Config {
-	return pacedfleet.Config{Workers: cmp.Or(b.Workers, b.Size(referenceWorkers, 24)), PromptBlocks: b.Size(850, 64), Capacity: b.Size(8192, 256)}
+	return pacedfleet.Config{
+		Workers:        cmp.Or(b.Workers, b.Size(referenceWorkers, 24)),
+		PromptBlocks:   b.Size(850, 64),
+		Capacity:       b.Size(8192, 256),
+		OwnFirstBlocks: b.OwnFirstBlocks,
+	}
 }
 
 // WindowLength returns the duration of one measurement.

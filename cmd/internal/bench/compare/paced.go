@@ -286,6 +286,9 @@ func (a *PacedArm) Verify(ctx context.Context) error {
 		}
 	}
 	for i, p := range a.Fleet.Samples(PacedSamples) {
+		if len(p.Tokens) == 0 { // the worker has evicted no whole request, and no system prompt precedes it
+			continue
+		}
 		// The marker is in another partition, whose owners may be ahead.
 		if err := a.await(ctx, func() error { return a.Check(ctx, i, p) }); err != nil {
 			return fmt.Errorf("a prompt of worker %s: %w", p.Worker, err)

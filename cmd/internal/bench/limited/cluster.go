@@ -39,8 +39,9 @@ type Config struct {
 	Proxy bool // enables Load.Requests
 
 	Workers, PageSize int
-	PromptTokens      int // the mean; 0 = defaultPromptTokens
-	Decodes           int // batches of one block after each prompt
+	PromptTokens      int  // the mean; 0 = defaultPromptTokens
+	Decodes           int  // batches of one block after each prompt
+	OwnFirstBlocks    bool // prompts do not begin with the system prompt
 	Replay            bool
 	Seed              uint64
 }

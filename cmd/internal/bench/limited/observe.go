@@ -116,7 +116,7 @@ func (c *Cluster) Leader() int {
 }
 
 // Settled returns nil if every running node is ready and owns replicas, and no replica is moving. Once the fleet plays,
-// the one partition that holds its blocks must also be striped.
+// a system prompt's partition, which holds all its blocks, must also be striped.
 func (c *Cluster) Settled() error {
 	running := c.running()
 	if ready := c.ready(); len(ready) < len(running) {
@@ -126,7 +126,8 @@ func (c *Cluster) Settled() error {
 	if what := rig.Unbalanced(shards, len(running), replicas); err == nil && what != "" {
 		return errors.New(what)
 	}
-	if err == nil && c.traffic != nil && len(running) > replicas && !slices.ContainsFunc(shards.Partitions, api.Partition.Striped) {
+	needsStripes := c.traffic != nil && !c.OwnFirstBlocks && len(running) > replicas
+	if err == nil && needsStripes && !slices.ContainsFunc(shards.Partitions, api.Partition.Striped) {
 		return errors.New("the system prompt's partition is not striped yet")
 	}
 	return err

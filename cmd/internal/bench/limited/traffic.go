@@ -65,6 +65,7 @@ func (c *Cluster) startTraffic() error {
 		Workers: c.Workers, PageSize: c.PageSize, PromptBlocks: c.promptTokens() / c.PageSize,
 		Capacity: minCacheTokens * c.promptTokens() / defaultPromptTokens / c.PageSize,
 		Batches:  1 + c.Decodes, Seed: c.Seed, Serve: c.Proxy, Libzmq: &pacedfleet.Libzmq{Host: rig.Hub.IP(), Replay: c.Replay},
+		OwnFirstBlocks: c.OwnFirstBlocks,
 	})
 	if err != nil {
 		return err

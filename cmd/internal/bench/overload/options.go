@@ -14,7 +14,11 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
 )
 
-const maxWorkers = 4000
+const (
+	maxWorkers = 4000
+	// minOwnPageSize is the smallest page at which the first blocks of different prompts differ.
+	minOwnPageSize = 4
+)
 
 // options are the flags of both commands.
 type options struct {
@@ -30,6 +34,7 @@ func newOptions(command, out string, parallel int) *options {
 	o.StringVar(&o.config.Dir, "out", out, "directory in which each invocation creates its own directory")
 	o.IntVar(&o.config.PageSize, "page-size", 16, "tokens per block")
 	o.IntVar(&o.config.Decodes, "decodes", 6, "batches of one block that follow each prompt")
+	o.BoolVar(&o.config.OwnFirstBlocks, "own-first-blocks", false, "begin every prompt with its own block, instead of one system prompt")
 	o.Uint64Var(&o.config.Seed, "seed", 1, "selects the prompts; each repetition adds 1")
 	o.IntVar(&o.parallel, "parallel", parallel, "clusters that run at the same time")
 	o.BoolVar(&o.verbose, "timeline", false, "print the timelines, which is the default for a single run")
@@ -45,6 +50,9 @@ func (o *options) prepare(invalid ...error) error {
 	c := &o.config
 	if o.NArg() > 0 {
 		invalid = append(invalid, fmt.Errorf("unexpected argument %q: separate the values of a flag with commas", o.Arg(0)))
+	}
+	if c.OwnFirstBlocks && c.PageSize < minOwnPageSize {
+		invalid = append(invalid, fmt.Errorf("invalid -page-size %d: -own-first-blocks needs at least %d", c.PageSize, minOwnPageSize))
 	}
 	_, err := choices("page-size", strconv.Itoa(c.PageSize), []string{"1", "2", "4", "8", "16", "32", "64", "128", "256"})
 	if err := errors.Join(append(invalid, err, within("decodes", c.Decodes, 0, 100), within("parallel", o.parallel, 1, 32))...); err != nil {

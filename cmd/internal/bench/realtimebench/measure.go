@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
@@ -80,7 +81,21 @@ func Measure(ctx context.Context, c compare.Config) (*report.Report, error) {
 	if err := bench.CheckRowNames(c.Only, rows, func(r compare.Row) string { return r.Name }); err != nil {
 		return nil, err
 	}
-	return c.Measure(ctx, "realtime", slices.DeleteFunc(rows, func(r compare.Row) bool { return len(c.Only) > 0 && !slices.Contains(c.Only, r.Name) }))
+	rows = slices.DeleteFunc(rows, func(r compare.Row) bool { return len(c.Only) > 0 && !slices.Contains(c.Only, r.Name) })
+	if c.OwnFirstBlocks {
+		for i, r := range rows {
+			if !allowsOwnFirstBlocks(r.Name) {
+				return nil, fmt.Errorf("%w: row %s has no prompts with their own first blocks; select one, eight or growthN with --only", bench.ErrJob, r.Name)
+			}
+			rows[i].Title += ", prompts with their own first blocks"
+		}
+	}
+	return c.Measure(ctx, "realtime", rows)
+}
+
+// allowsOwnFirstBlocks excludes the rows whose first blocks would repeat, and those that need a score for every worker.
+func allowsOwnFirstBlocks(row string) bool {
+	return row == "one" || row == "eight" || strings.HasPrefix(row, "growth")
 }
 
 // eachArm returns a repetition that measures the arms sequentially.

@@ -23,6 +23,8 @@ type Config struct {
 	Repeat   int
 	Settle   time.Duration // how long the shard map must be stable before the node is killed
 	Progress func(string)
+	// OwnFirstBlocks begins every prompt with its own block, so that prompts spread over all partitions.
+	OwnFirstBlocks bool
 }
 
 const (
@@ -31,6 +33,8 @@ const (
 	sizeRun = 500
 	// MinBlocks is the smallest size: one prompt per worker.
 	MinBlocks = sizeWorkers * sizeRun
+	// checkedPrompts is enough for some to be in the partitions or stripes of every node.
+	checkedPrompts = 16
 	// sizeLimit bounds each wait for recovery.
 	sizeLimit = 10 * time.Minute
 )
@@ -53,6 +57,10 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 	}
 	defer os.RemoveAll(dir)
 	result := &report.Report{Name: "size", Time: time.Now().UTC().Truncate(time.Second), Host: report.ThisHost(), Generated: true, Repeat: c.Repeat}
+	inputs := fmt.Sprintf("3 nodes, 2 replicas, %d workers", sizeWorkers)
+	if c.OwnFirstBlocks {
+		inputs += ", prompts with their own first blocks"
+	}
 	rows := make([]report.Series, len(c.Blocks))
 	for i, blocks := range c.Blocks {
 		row := report.Row{Name: fmt.Sprint(blocks), Title: "held blocks", Measures: slices.Clone(sizeMeasures)}
@@ -61,7 +69,7 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 				row.Measures = append(row.Measures, report.Measure{Key: m.Key + ".growth", Title: m.Key + ": growth over that of the data", Unit: "x", AtLeast: 1})
 			}
 		}
-		rows[i] = report.Series{Row: row, Inputs: fmt.Sprintf("3 nodes, 2 replicas, %d workers", sizeWorkers), Repeat: c.Repeat, Figures: map[string][]float64{}}
+		rows[i] = report.Series{Row: row, Inputs: inputs, Repeat: c.Repeat, Figures: map[string][]float64{}}
 	}
 	for rep := range c.Repeat {
 		for i, blocks := range c.Blocks {
@@ -83,11 +91,12 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 	return result, nil
 }
 
-// sizeCluster is a loaded cluster, and a prompt that only its first worker holds.
+// sizeCluster is a loaded cluster, and some of its oldest prompts, each of which only one worker holds.
 type sizeCluster struct {
 	*compare.Arm
-	prompt []uint32
-	held   int
+	ownFirstBlocks bool
+	prompts        [][]uint32
+	held           int
 }
 
 func (c *Config) measure(ctx context.Context, dir string, blocks int) (map[string]float64, error) {
@@ -100,7 +109,7 @@ func (c *Config) measure(ctx context.Context, dir string, blocks int) (map[strin
 		return nil, err
 	}
 	defer a.Stop()
-	s := &sizeCluster{Arm: a}
+	s := &sizeCluster{Arm: a, ownFirstBlocks: c.OwnFirstBlocks}
 	if err := s.load(ctx, blocks, c.Settle); err != nil {
 		return nil, fmt.Errorf("fill: %w", err)
 	}
@@ -128,7 +137,7 @@ func (c *Config) measure(ctx context.Context, dir string, blocks int) (map[strin
 	return map[string]float64{"failover": failover.Seconds(), "restart": time.Since(began).Seconds(), "rss": max(peak, a.PeakRSS())}, nil
 }
 
-// load stores random prompts below one first block, in rounds that bound the engines' queues.
+// load stores random prompts, in rounds that bound the engines' queues.
 func (s *sizeCluster) load(ctx context.Context, blocks int, settle time.Duration) error {
 	const roundsPerWait = 20
 	r, system := rand.New(rand.NewPCG(1, 2)), []uint32{1 << 29}
@@ -138,13 +147,18 @@ func (s *sizeCluster) load(ctx context.Context, blocks int, settle time.Duration
 		}
 	}
 	s.held = sizeWorkers
+	parent := []uint64{uint64(system[0])}
+	if s.ownFirstBlocks {
+		system, parent = nil, nil
+	}
 	for round := range blocks / (sizeWorkers * sizeRun) {
 		for w := range sizeWorkers {
 			hashes, tokens := workload.RandomBlocks(r, sizeRun, 1)
-			if tokens[0] = uint32(round*sizeWorkers + w); s.prompt == nil {
-				s.prompt = slices.Concat(system, tokens)
+			tokens[0] = uint32(round*sizeWorkers + w)
+			if len(s.prompts) < checkedPrompts {
+				s.prompts = append(s.prompts, slices.Concat(system, tokens))
 			}
-			if err := s.Send(w, workload.StoredEvent(hashes, []uint64{uint64(system[0])}, tokens)); err != nil {
+			if err := s.Send(w, workload.StoredEvent(hashes, parent, tokens)); err != nil {
 				return err
 			}
 			s.held += sizeRun
@@ -158,7 +172,7 @@ func (s *sizeCluster) load(ctx context.Context, blocks int, settle time.Duration
 	return errors.Join(s.awaitComplete(ctx), harness.Settled(ctx, s.Nodes, 2, settle), s.awaitReplicas(ctx))
 }
 
-// awaitComplete waits until every node credits an old prompt, and all workers for a block
+// awaitComplete waits until every node credits the old prompts, and all workers for a block
 // that they publish now.
 func (s *sizeCluster) awaitComplete(ctx context.Context) error {
 	marker := s.NewMarker()
@@ -169,15 +183,26 @@ func (s *sizeCluster) awaitComplete(ctx context.Context) error {
 	}
 	s.held += sizeWorkers
 	return bench.Await(ctx, sizeLimit, func() error {
-		for i, n := range s.Nodes {
-			fresh, freshErr := s.Holders(ctx, i, marker)
-			old, err := s.Holders(ctx, i, s.prompt)
-			if err := errors.Join(n.Alive(), freshErr, err); err != nil || fresh != sizeWorkers || old != 1 {
-				return errors.Join(err, fmt.Errorf("%w: %s credits %d workers for the new block and %d for the old prompt", bench.ErrCluster, n.Name, fresh, old))
+		for node := range s.Nodes {
+			if err := s.checkHolders(ctx, node, marker, sizeWorkers); err != nil {
+				return fmt.Errorf("the new block: %w", err)
+			}
+			for _, prompt := range s.prompts {
+				if err := s.checkHolders(ctx, node, prompt, 1); err != nil {
+					return fmt.Errorf("an old prompt: %w", err)
+				}
 			}
 		}
 		return nil
 	})
+}
+
+func (s *sizeCluster) checkHolders(ctx context.Context, node int, tokens []uint32, want int) error {
+	got, err := s.Holders(ctx, node, tokens)
+	if err == nil && got != want {
+		err = fmt.Errorf("%w: %s credits %d workers, expected %d", bench.ErrCluster, s.Nodes[node].Name, got, want)
+	}
+	return errors.Join(s.Nodes[node].Alive(), err)
 }
 
 // awaitReplicas waits until the nodes hold at least two replicas of every block. A former owner
