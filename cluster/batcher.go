@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -12,11 +11,10 @@ import (
 
 // batcher combines concurrent commands into log entries. Commands that are submitted while an entry is
 // being committed go into the next one. Removing a thousand workers or failing over a hundred streams
-// therefore costs only a few entries and views. In a small fleet, a single command is proposed without delay.
+// therefore costs only a few entries and views. A single command is proposed without delay.
 type batcher struct {
 	propose func(ctx context.Context, c state.Command) (state.Result, error) // immutable
 	run     func(fn func(ctx context.Context))                               // starts fn on a goroutine that ends with the node; immutable
-	sources atomic.Int64                                                     // of the cluster
 	mu      struct {
 		sync.Mutex
 		waiting []pendingCommand // commands not yet proposed, in order
@@ -46,13 +44,6 @@ const (
 	burstDelay = 25 * time.Millisecond
 )
 
-// gatherDelay is how long an entry waits for further commands. Every node copies all assignments for an entry that
-// changes one, so a larger fleet must put more commands into each.
-func (b *batcher) gatherDelay() time.Duration {
-	const perThousand = 3 * time.Millisecond
-	return min(time.Duration(b.sources.Load()/1000)*perThousand, burstDelay)
-}
-
 // submit proposes a command, possibly in a batch, and waits for the outcome. If ctx ends first, the command
 // may still be applied.
 func (b *batcher) submit(ctx context.Context, c state.Command) (state.Result, error) {
@@ -76,7 +67,6 @@ func (b *batcher) submit(ctx context.Context, c state.Command) (state.Result, er
 // flush proposes the waiting commands until none is left.
 func (b *batcher) flush(ctx context.Context) {
 	for {
-		time.Sleep(b.gatherDelay())
 		b.mu.Lock()
 		n := min(len(b.mu.waiting), maxBatchCommands)
 		all := b.mu.waiting[:n:n]
@@ -88,7 +78,7 @@ func (b *batcher) flush(ctx context.Context) {
 		}
 		b.proposeBatch(ctx, all)
 		if n >= burstSize {
-			time.Sleep(burstDelay - b.gatherDelay())
+			time.Sleep(burstDelay)
 		}
 	}
 }

@@ -111,31 +111,3 @@ func TestBurstOverTime(t *testing.T) {
 		}
 	})
 }
-
-func TestLargeFleetSharesEntries(t *testing.T) {
-	for sources, want := range map[int64]int{100: 8, 10_000: 1} {
-		synctest.Test(t, func(t *testing.T) {
-			var all sync.WaitGroup
-			entries := 0
-			var b batcher
-			b.sources.Store(sources)
-			b.run = func(fn func(context.Context)) { all.Go(func() { fn(t.Context()) }) }
-			b.propose = func(_ context.Context, c state.Command) (state.Result, error) {
-				entries++
-				return state.Result{Parts: make([]state.Result, len(c.Batch))}, nil
-			}
-			for range 8 {
-				all.Go(func() {
-					if _, err := b.submit(t.Context(), state.Command{}); err != nil {
-						t.Error(err)
-					}
-				})
-				time.Sleep(time.Millisecond)
-			}
-			all.Wait()
-			if entries != want {
-				t.Errorf("%d entries with %d sources, want %d", entries, sources, want)
-			}
-		})
-	}
-}

@@ -167,7 +167,6 @@ func New(cfg Config, deps Deps) (*Node, error) {
 // onView is called by the log with every new view.
 func (n *Node) onView(v *state.View) {
 	n.view.Store(v)
-	n.batcher.sources.Store(int64(len(v.Assignments)))
 	n.following.Lock()
 	if n.ingest != nil {
 		n.follow(v)

@@ -37,7 +37,7 @@ func (n *Node) Renew(ctx context.Context, group, slot uint32, incarnation uint64
 	}
 	v := n.View()
 	src, _ := v.Catalog.SlotSource(group, slot)
-	a := v.Assignments[src.ID]
+	a := v.Assignment(src.ID)
 	for _, r := range src.Ranks {
 		if a.Node == n.cfg.Name && r.Slot == slot && r.Life == incarnation {
 			n.log.Warn("a slot starts over: no complete replica of its blocks is left", "instance", src.Instance, "rank", r.Rank, "slot", slot, "life", incarnation)

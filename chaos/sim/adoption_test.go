@@ -40,7 +40,7 @@ func TestFailoverSurvivesAReplicaThatClosesDuringItsDump(t *testing.T) {
 		incarnations := func() map[uint64]bool {
 			all := map[uint64]bool{}
 			v := w.view()
-			for id := range v.Assignments {
+			for id := range v.AllAssignments() {
 				source, _ := v.Catalog.Source(id)
 				for _, rank := range source.Ranks {
 					all[rank.Life] = true

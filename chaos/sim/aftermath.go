@@ -175,18 +175,18 @@ func (w *world) shareProblem(n *node) string {
 		return n.name + " is not a member"
 	}
 	v := w.view()
-	share := len(v.Assignments) / len(v.Members)
+	share := v.NumAssignments() / len(v.Members)
 	if w.cfg.Bandwidth > 0 { // these streams are balanced by their measured rates, which differ
 		share = (share + 1) / 2
 	}
 	streams := 0
-	for _, a := range v.Assignments {
+	for _, a := range v.AllAssignments() {
 		if a.Node == n.name && a.Handover.ID == 0 {
 			streams++
 		}
 	}
 	if streams < share {
-		return fmt.Sprintf("%s has %d of %d streams, and its share is %d", n.name, streams, len(v.Assignments), share)
+		return fmt.Sprintf("%s has %d of %d streams, and its share is %d", n.name, streams, v.NumAssignments(), share)
 	}
 	return w.layoutProblem(v)
 }

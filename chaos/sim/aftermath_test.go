@@ -46,7 +46,7 @@ func TestJoinAfterANodeCouldNotReachTheEngines(t *testing.T) {
 		victim := w.nodes[1]
 		w.cutEngines(&Step{A: 1})
 		w.traffic(4 * time.Second)
-		for _, a := range w.view().Assignments {
+		for _, a := range w.view().AllAssignments() {
 			if a.Node == victim.name {
 				w.fail("%s keeps a stream that it cannot reach", victim.name)
 			}

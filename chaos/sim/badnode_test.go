@@ -48,7 +48,7 @@ func follower(w *world) string {
 // workOf returns what a node still has that a quarantine takes, or "".
 func (w *world) workOf(victim *node) string {
 	v := w.view()
-	for _, a := range v.Assignments {
+	for _, a := range v.AllAssignments() {
 		if a.Node == victim.name {
 			return victim.name + " has streams"
 		}

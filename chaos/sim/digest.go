@@ -2,6 +2,7 @@ package sim
 
 import (
 	"hash/maphash"
+	"maps"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
@@ -14,7 +15,7 @@ func (l *ledger) digest(v *state.View) uint64 {
 	for _, owners := range v.Owners {
 		list(&d, owners)
 	}
-	table(&d, v.Assignments)
+	table(&d, maps.Collect(v.AllAssignments()))
 	table(&d, v.Versions)
 	for _, j := range v.Jobs {
 		one(&d, j.ID)

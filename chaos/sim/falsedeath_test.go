@@ -111,7 +111,7 @@ func TestFailoverIgnoresAFormerOwnersCursor(t *testing.T) {
 func (w *world) wantFailedOver(before catalog.Source, from *node) {
 	v := w.view()
 	after, _ := v.Catalog.Source(before.ID)
-	if r, to := after.Ranks[0], v.Assignments[before.ID].Node; to == from.name || r.Filling || r.Life != before.Ranks[0].Life {
+	if r, to := after.Ranks[0], v.Assignment(before.ID).Node; to == from.name || r.Filling || r.Life != before.Ranks[0].Life {
 		w.fail("%s had incarnation %d; now %s has %d, catching up: %t%s", from.name, before.Ranks[0].Life, to, r.Life, r.Filling,
 			w.reasonOf(to, &engine{id: before.Instance}))
 	}
@@ -148,9 +148,9 @@ func TestOutdatedNodeDoesNotRenewAStream(t *testing.T) {
 	withStripedCluster(t, 3, func(w *world, nodes []*node) {
 		v := w.view()
 		sources := v.Catalog.Sources()
-		s := sources[slices.IndexFunc(sources, func(s catalog.Source) bool { return v.Assignments[s.ID].Node != nodes[0].name })]
-		old := w.named(v.Assignments[s.ID].Node)
-		assignment := func() state.Assignment { return nodes[0].member.Control().View().Assignments[s.ID] }
+		s := sources[slices.IndexFunc(sources, func(s catalog.Source) bool { return v.Assignment(s.ID).Node != nodes[0].name })]
+		old := w.named(v.Assignment(s.ID).Node)
+		assignment := func() state.Assignment { return nodes[0].member.Control().View().Assignment(s.ID) }
 		w.net.isolate(old.name, planeRaft)
 		w.changed()
 		w.traffic(4 * tServe)
@@ -179,7 +179,7 @@ func streamAndOwners(w *world) (_ catalog.Source, ingest, other *node) {
 	v, lead := w.view(), leader(w)
 	for _, s := range v.Catalog.Sources() {
 		for _, owners := range v.Owners {
-			i := slices.IndexFunc(owners, func(o state.Owner) bool { return o.Name == v.Assignments[s.ID].Node })
+			i := slices.IndexFunc(owners, func(o state.Owner) bool { return o.Name == v.Assignment(s.ID).Node })
 			if len(owners) == 2 && i >= 0 && owners[0].Name != lead && owners[1].Name != lead {
 				return s, w.named(owners[i].Name), w.named(owners[1-i].Name)
 			}

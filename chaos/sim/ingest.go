@@ -16,7 +16,7 @@ import (
 func (w *world) ingestNodeOf(v *state.View, e *engine) (name string, handed time.Time) {
 	for _, s := range v.Catalog.Sources() {
 		if s.Instance == e.id {
-			return v.Assignments[s.ID].Node, w.handed[s.ID]
+			return v.Assignment(s.ID).Node, w.handed[s.ID]
 		}
 	}
 	return "", time.Time{}
@@ -90,7 +90,7 @@ func (w *world) late(v *state.View, e *engine) string {
 // owner has yet to confirm (rule H2). checkMarks requires a mark meanwhile.
 func (w *world) handoverWaits(v *state.View, e *engine) bool {
 	for _, id := range v.Handovers() {
-		if s, _ := v.Catalog.Source(id); s.Instance == e.id && v.Assignments[id].Handover.Step == state.HandoverSubscribed {
+		if s, _ := v.Catalog.Source(id); s.Instance == e.id && v.Assignment(id).Handover.Step == state.HandoverSubscribed {
 			return slices.ContainsFunc(w.nodes, func(n *node) bool { return !n.undisturbed() })
 		}
 	}

@@ -17,8 +17,8 @@ func TestFormerOwnerFreesItsReplicas(t *testing.T) {
 	inWorld(t, Config{Seed: 4, Nodes: 4, Engines: 4, Partitions: 2, Replicas: 2, Slow: true, Pinned: true}, false, func(w *world) {
 		// The leader must survive: its successor would undo the move for balance.
 		v, sources := w.view(), w.view().Catalog.Sources()
-		source := sources[slices.IndexFunc(sources, func(s catalog.Source) bool { return v.Assignments[s.ID].Node != leader(w) })]
-		ingest := w.named(v.Assignments[source.ID].Node)
+		source := sources[slices.IndexFunc(sources, func(s catalog.Source) bool { return v.Assignment(s.ID).Node != leader(w) })]
+		ingest := w.named(v.Assignment(source.ID).Node)
 		l, _ := incarnationIn(v, source.Instance)
 		var former *node
 		var move state.Move

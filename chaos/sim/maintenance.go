@@ -33,7 +33,7 @@ func (p *pauses) note(v *state.View) {
 	p.since = map[pausedStream]time.Time{}
 	for _, id := range v.Handovers() {
 		s, _ := v.Catalog.Source(id)
-		h := v.Assignments[id].Handover
+		h := v.Assignment(id).Handover
 		if h.Step == state.HandoverOffer || s.Ranks[0].Standing != catalog.Current { // the worker may not be credited
 			continue
 		}

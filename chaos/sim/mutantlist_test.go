@@ -136,7 +136,7 @@ var mutants = []mutant{
 	{name: "plan.everythingFits", in: drainBesideSmallNodes, wantFailure: "rule R4", edits: []edit{
 		{"cluster/plan/room.go", "t.excess(member, w, limit) == 0", "OLD || MUTANT"}}},
 	{name: "plan.rerouteHolds", in: starvedCluster, wantFailure: "its share is", edits: []edit{
-		{"cluster/plan/rebalance.go", "rebalances() bool {", "OLD for _, a := range p.View.Assignments { if MUTANT && a.Rerouted { return false } };"}}},
+		{"cluster/plan/rebalance.go", "rebalances() bool {", "OLD for _, a := range p.View.AllAssignments() { if MUTANT && a.Rerouted { return false } };"}}},
 }
 
 // Every test that MUTANTS.md names exists in the given package, and the file lists every mutant of the

@@ -167,7 +167,7 @@ func (n *node) start(bootstrap bool) error {
 		},
 		Deadline: deadline, TServe: tServe, LinkTimeout: linkTimeout, Heartbeat: heartbeat, Grace: w.unlessPinned(cmp.Or(w.cfg.Grace, grace)), Settle: w.unlessPinned(settle),
 		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
-		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: true, Logger: logger, Broken: w.cfg.Broken,
+		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: true, SharedViews: true, Logger: logger, Broken: w.cfg.Broken,
 	}, member.Deps{
 		Links: clockedMesh{w.net.mem, &n.clock}, Network: &p.network, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {

@@ -52,7 +52,7 @@ func checkStreamRecovery(t *testing.T, seed uint64, nodes int, most time.Duratio
 	w.awaitAll(5*time.Second, func() string {
 		v := w.view()
 		for _, n := range w.nodes {
-			if n.name == v.Assignments[v.Catalog.Sources()[0].ID].Node {
+			if n.name == v.Assignment(v.Catalog.Sources()[0].ID).Node {
 				victim = n
 				return ""
 			}
@@ -69,7 +69,7 @@ func checkStreamRecovery(t *testing.T, seed uint64, nodes int, most time.Duratio
 	left := func() string {
 		v := w.view()
 		for _, s := range v.Catalog.Sources() {
-			if v.Assignments[s.ID].Node == victim.name {
+			if v.Assignment(s.ID).Node == victim.name {
 				return "a source is still read by who goes"
 			}
 			if s.Ranks[0].Filling {

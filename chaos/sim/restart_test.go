@@ -78,7 +78,7 @@ func TestRestartWaitsForNoTimeout(t *testing.T) {
 				w.restart(n)
 				w.within(readyWithin, func() string { return unless(n.ready(), n.name+" is not ready") })
 				w.within(streamWithin, func() string {
-					for _, a := range w.view().Assignments {
+					for _, a := range w.view().AllAssignments() {
 						if a.Node == n.name && a.Handover.ID == 0 {
 							return ""
 						}

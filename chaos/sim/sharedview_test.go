@@ -19,7 +19,7 @@ func TestFailoverSharesAViewWithANewIncarnation(t *testing.T) {
 		v := w.view()
 		source := v.Catalog.Sources()[0]
 		for _, s := range v.Catalog.Sources() {
-			if v.Assignments[s.ID].Node == leader.name {
+			if v.Assignment(s.ID).Node == leader.name {
 				source = s
 			}
 		}
@@ -44,7 +44,7 @@ func TestFailoverSharesAViewWithANewIncarnation(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			s, _ := now.Catalog.Source(source.ID)
-			switch moved := now.Assignments[s.ID].Tenure != v.Assignments[s.ID].Tenure; {
+			switch moved := now.Assignment(s.ID).Tenure != v.Assignment(s.ID).Tenure; {
 			case moved:
 				incarnations = append(incarnations, s.Ranks[0].Life)
 			case s.Ranks[0].Life != source.Ranks[0].Life:

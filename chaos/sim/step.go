@@ -379,8 +379,8 @@ func (w *world) handOver(s *Step) {
 	}
 	sources := v.Catalog.Sources()
 	src, to := sources[s.B%len(sources)], v.Members[w.rng.IntN(len(v.Members))].Name
-	offer := state.AdvanceHandover{Source: src.ID, Tenure: v.Assignments[src.ID].Tenure, Step: state.HandoverOffer, To: to}
-	if from := v.Assignments[src.ID].Node; s.A%2 == 0 && from != to {
+	offer := state.AdvanceHandover{Source: src.ID, Tenure: v.Assignment(src.ID).Tenure, Step: state.HandoverOffer, To: to}
+	if from := v.Assignment(src.ID).Node; s.A%2 == 0 && from != to {
 		w.logf("the links between %s and %s are cut", from, to)
 		w.net.setCut(from, to, planeLinks)
 		w.net.setCut(to, from, planeLinks)
@@ -411,7 +411,7 @@ func (w *world) restartBeforeRelease(e *engine, source uint64, successor string)
 	const pause = 400 * time.Millisecond
 	for range 20 {
 		w.tick(2 * time.Millisecond)
-		if n := w.named(successor); n != nil && n.member.Node().View().Assignments[source].Handover.Offered() {
+		if n := w.named(successor); n != nil && n.member.Node().View().Assignment(source).Handover.Offered() {
 			w.logf("%s is paused for %v, and engine %s restarts", successor, pause, e.id)
 			w.net.pause(successor, time.Now().Add(pause))
 			w.changed()

@@ -38,7 +38,7 @@ func TestStuck(t *testing.T) {
 // firstIngestNode returns the ingest node of the first stream.
 func firstIngestNode(w *world) string {
 	v := w.view()
-	return v.Assignments[v.Catalog.Sources()[0].ID].Node
+	return v.Assignment(v.Catalog.Sources()[0].ID).Node
 }
 
 // leader returns the name of the Raft leader, or "" if there is none.
@@ -69,7 +69,7 @@ func stuck(t *testing.T, seed uint64, do func(*world, *Step), from func(*world) 
 func (w *world) usesStuck(victim *node) string {
 	v := w.view()
 	for _, s := range v.Catalog.Sources() {
-		if at := v.Assignments[s.ID].Node; at == victim.name || s.Ranks[0].Filling {
+		if at := v.Assignment(s.ID).Node; at == victim.name || s.Ranks[0].Filling {
 			return fmt.Sprintf("source %d is read by %s, filling: %t", s.ID, at, s.Ranks[0].Filling)
 		}
 	}

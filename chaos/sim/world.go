@@ -155,7 +155,7 @@ func (w *world) observe() {
 			w.counts.Jobs++
 		}
 	}
-	for id, a := range v.Assignments {
+	for id, a := range v.AllAssignments() {
 		if old, ok := w.epochs[id]; ok && old != a.Tenure {
 			w.counts.Takeovers++
 			w.handed[id] = now

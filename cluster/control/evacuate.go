@@ -24,7 +24,7 @@ type evacuation struct {
 
 // failsOver reports whether a source is on a slow member, and its engine can replay what that member has not read.
 func (e evacuation) failsOver(source uint64) bool {
-	if !e.rights[e.view.Assignments[source].Node].Evacuated() {
+	if !e.rights[e.view.Assignment(source).Node].Evacuated() {
 		return false
 	}
 	s, _ := e.view.Catalog.Source(source)
@@ -34,7 +34,7 @@ func (e evacuation) failsOver(source uint64) bool {
 // withdrawOffers ends the handovers that a failover replaces.
 func (e evacuation) withdrawOffers() (out []state.Command) {
 	for _, source := range e.view.Handovers() {
-		if a := e.view.Assignments[source]; a.Handover.Offered() && e.failsOver(source) {
+		if a := e.view.Assignment(source); a.Handover.Offered() && e.failsOver(source) {
 			out = append(out, advanceHandover(e.view, source, state.HandoverCancel))
 		}
 	}
@@ -51,7 +51,7 @@ func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command
 	hasQuickMoves := map[string]bool{}
 	for _, cmd := range cmds {
 		if a := cmd.Assign; a != nil && (e.failsOver(a.Source) || e.rates.movable[a.Source]) {
-			hasQuickMoves[e.view.Assignments[a.Source].Node] = true
+			hasQuickMoves[e.view.Assignment(a.Source).Node] = true
 		}
 	}
 	for _, cmd := range cmds {
@@ -60,7 +60,7 @@ func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command
 			rest = append(rest, cmd)
 			continue
 		}
-		switch from := e.view.Assignments[a.Source].Node; {
+		switch from := e.view.Assignment(a.Source).Node; {
 		case e.failsOver(a.Source):
 			budget[a.Node]--
 			if budget[a.Node] >= 0 {
@@ -79,14 +79,14 @@ func (e evacuation) budgets() map[string]int {
 	replaying := map[string]int{}
 	out := map[string]int{}
 	for _, s := range e.view.Catalog.Sources() {
-		node := e.view.Assignments[s.ID].Node
+		node := e.view.Assignment(s.ID).Node
 		streams[node]++
 		if slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.Filling }) {
 			replaying[node]++
 		}
 	}
 	for _, m := range e.view.Members {
-		share := int(e.rights[m.Name].Share * float64(len(e.view.Assignments)/len(e.view.Members)))
+		share := int(e.rights[m.Name].Share * float64(e.view.NumAssignments()/len(e.view.Members)))
 		out[m.Name] = max(minReplays, max(streams[m.Name], share)/replayShare) - replaying[m.Name]
 	}
 	return out

@@ -25,7 +25,7 @@ func handoverLimit(v *state.View, loads *plan.Loads) int {
 	if loads == nil {
 		return maxHandovers
 	}
-	blocksPerSource := loads.Total() / float64(max(1, len(v.Assignments)))
+	blocksPerSource := loads.Total() / float64(max(1, v.NumAssignments()))
 	return min(max(2, int(handoverBlocks/max(1, blocksPerSource))), maxHandovers)
 }
 
@@ -47,7 +47,7 @@ func movesForBalance(v *state.View, health map[string]plan.Health, cmd state.Com
 	if cmd.Assign == nil {
 		return false
 	}
-	from, ok := v.Member(v.Assignments[cmd.Assign.Source].Node)
+	from, ok := v.Member(v.Assignment(cmd.Assign.Source).Node)
 	return ok && from.TakesStreams() && isAlive(health, from.Name)
 }
 
@@ -63,7 +63,8 @@ func offerInstead(v *state.View, health map[string]plan.Health, limit int, cmds 
 			out = append(out, cmd)
 			continue
 		}
-		a, assigned := v.Assignments[cmd.Assign.Source]
+		a := v.Assignment(cmd.Assign.Source)
+		assigned := a.Node != ""
 		switch {
 		case !assigned || !isAlive(health, a.Node):
 			out = append(out, cmd)
@@ -114,7 +115,7 @@ func (p handoverProgress) queue() (handoverQueue, uint64) {
 func (deadlines handoverDeadlines) served(v *state.View) map[handoverQueue]uint64 {
 	out := map[handoverQueue]uint64{}
 	for source, p := range deadlines {
-		a := v.Assignments[source]
+		a := v.Assignment(source)
 		finished := p.Released() && a.Tenure == p.epoch && a.Handover.ID != p.ID
 		released := p.Offered() && a.Handover.ID == p.ID && a.Handover.Released()
 		if finished || released {
@@ -143,7 +144,7 @@ func (deadlines *handoverDeadlines) overdue(
 	seen := handoverDeadlines{}
 	served := deadlines.served(v)
 	for _, source := range v.Handovers() {
-		a := v.Assignments[source]
+		a := v.Assignment(source)
 		h := a.Handover
 		if !isAlive(health, a.Node) {
 			continue
@@ -179,7 +180,7 @@ func (deadlines *handoverDeadlines) overdue(
 func streamsToHandOver(v *state.View, name string) (n int) {
 	n = v.Workload(name).Movable()
 	for _, id := range v.Handovers() {
-		if a := v.Assignments[id]; a.Handover.From == name && a.Node != name {
+		if a := v.Assignment(id); a.Handover.From == name && a.Node != name {
 			n++
 		}
 	}
@@ -188,6 +189,6 @@ func streamsToHandOver(v *state.View, name string) (n int) {
 
 // advanceHandover returns the command that applies a step to a source's current handover.
 func advanceHandover(v *state.View, source uint64, step state.HandoverStep) state.Command {
-	a := v.Assignments[source]
+	a := v.Assignment(source)
 	return state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: a.Tenure, ID: a.Handover.ID, Step: step}}
 }

@@ -22,7 +22,7 @@ func unresponsiveOwner(v *state.View, rights map[string]roster.Rights) string {
 // they would count towards the limit of handovers, and so keep streams from other members.
 func withdrawUnreachable(v *state.View, unreachable map[string]map[uint64]bool) (out []state.Command) {
 	for _, source := range v.Handovers() {
-		h := v.Assignments[source].Handover
+		h := v.Assignment(source).Handover
 		from, _ := v.Member(h.From)
 		if h.Step == state.HandoverOffer && from.TakesStreams() && unreachable[h.To][source] {
 			out = append(out, advanceHandover(v, source, state.HandoverCancel))

@@ -83,7 +83,7 @@ func (p *pacing) followMembers(now time.Time, v *state.View, rights map[string]r
 		process := identity{m.ServerID, m.Boot}
 		shares[process] = granted.Share
 		isNew := p.shares != nil && p.shares[process] == 0
-		if isNew && len(v.Assignments) > 0 && progressOf(v, m.Name).Partitions == 0 {
+		if isNew && v.NumAssignments() > 0 && progressOf(v, m.Name).Partitions == 0 {
 			p.joining = true
 		}
 	}
@@ -149,6 +149,7 @@ func (p *pacing) streams(now time.Time) plan.Streams {
 	awaitsStreams := p.joining && now.Sub(p.lastChange()) < changeWindow
 	s := plan.Streams{
 		Rates:       p.rates.rates,
+		Totals:      p.rates.totals,
 		Movable:     p.rates.movable,
 		Unreachable: p.unreachable,
 		Balancing:   p.balancing,

@@ -84,7 +84,7 @@ func (c *Control) endHandovers(now time.Time, e evacuation, health map[string]pl
 	cmds := c.leader.handovers.overdue(now, e.view, health, c.deps.Pressure.Slow)
 	for _, cmd := range cmds {
 		if h := cmd.Handover; h.Step == state.HandoverCancel {
-			c.holdAfterCancel(now, h.Source, e.view.Assignments[h.Source].Handover, e.rights)
+			c.holdAfterCancel(now, h.Source, e.view.Assignment(h.Source).Handover, e.rights)
 		}
 	}
 	return cmds

@@ -19,7 +19,7 @@ const (
 	// streams in one disk write.
 	maxBatchCommands = 1024
 	// planDelayPerSource, times the number of sources, is the delay after a plan that assigns some.
-	// Such a plan and its entry take time linear in the size of the fleet.
+	// Such a plan may pass over the fleet, and a burst of registrations shares the next one.
 	planDelayPerSource = 5 * time.Microsecond
 )
 

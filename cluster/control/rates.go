@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
@@ -46,9 +47,10 @@ func (s SourceIntake) movable() bool { return !s.Fixed && !s.Waiting }
 // streamRates measures the event rate of each source, across its ingest nodes.
 type streamRates struct {
 	meters   map[uint64]*rateMeter
-	rates    map[uint64]float64 // see plan.Streams
-	movable  map[uint64]bool    // see plan.Streams
-	noReplay map[uint64]bool    // see SourceIntake
+	rates    map[uint64]float64        // see plan.Streams
+	totals   map[string]plan.RateTotal // see plan.Streams
+	movable  map[uint64]bool           // see plan.Streams
+	noReplay map[uint64]bool           // see SourceIntake
 }
 
 // rateMeter has decaying sums of the intervals between two reports in which a source was current.
@@ -71,7 +73,7 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 	}
 	for _, reply := range replies {
 		for _, s := range reply.status.Intake.Sources {
-			assigned := v.Assignments[s.ID]
+			assigned := v.Assignment(s.ID)
 			if assigned.Node != reply.member.Name {
 				continue
 			}
@@ -92,8 +94,13 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 			}
 		}
 	}
+	r.totals = map[string]plan.RateTotal{}
 	for id := range r.meters {
-		if _, ok := v.Assignments[id]; !ok {
+		node := v.Assignment(id).Node
+		if rate, measured := r.rates[id]; measured && node != "" {
+			r.totals[node] = r.totals[node].Add(rate)
+		}
+		if node == "" {
 			delete(r.meters, id)
 			delete(r.rates, id)
 			delete(r.movable, id)

@@ -30,7 +30,7 @@ func (c *Control) noteFailovers(v *state.View, health map[string]plan.Health, cm
 		if cmd.Assign == nil {
 			continue
 		}
-		from := v.Assignments[cmd.Assign.Source].Node
+		from := v.Assignment(cmd.Assign.Source).Node
 		since := c.roster.AbsentSince(from)
 		if since.IsZero() || health[from] == plan.Alive {
 			continue

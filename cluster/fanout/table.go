@@ -120,12 +120,12 @@ func equalLayouts(a, b *state.View) bool {
 // sameSlots reports whether slotsOf would return the slots of view a again for view b.
 func (f *Fanout) sameSlots(a, b *state.View, changed []uint64) bool {
 	for _, id := range changed {
-		if a.Assignments[id].Node != f.cfg.Name && b.Assignments[id].Node != f.cfg.Name {
+		if a.Assignment(id).Node != f.cfg.Name && b.Assignment(id).Node != f.cfg.Name {
 			continue
 		}
 		before, _ := a.Catalog.Source(id)
 		after, _ := b.Catalog.Source(id)
-		from, to := a.Assignments[id], b.Assignments[id]
+		from, to := a.Assignment(id), b.Assignment(id)
 		if from.Node != to.Node || from.Tenure != to.Tenure || !slices.EqualFunc(before.Ranks, after.Ranks, func(x, y catalog.Rank) bool {
 			return x.Slot == y.Slot && x.Life == y.Life && x.Filling == y.Filling
 		}) {
@@ -153,7 +153,7 @@ func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) 
 	for _, id := range changed {
 		for name, r := range f.ranksOf(t.view, id) {
 			s := old.slots.get(name.Group, name.Slot)
-			if s == nil || s.name != name || s.epoch != t.view.Assignments[id].Tenure {
+			if s == nil || s.name != name || s.epoch != t.view.Assignment(id).Tenure {
 				s = f.newSlot(t, id, name, r)
 				fresh = append(fresh, s)
 			}
@@ -168,7 +168,7 @@ func (f *Fanout) slotsOf(t, old *table, changed []uint64) (fresh, gone []*slot) 
 // ranksOf yields the ranks of a source if the view assigns it to this node. v may be nil.
 func (f *Fanout) ranksOf(v *state.View, source uint64) iter.Seq2[copywire.SlotLife, catalog.Rank] {
 	return func(yield func(copywire.SlotLife, catalog.Rank) bool) {
-		if v == nil || v.Assignments[source].Node != f.cfg.Name {
+		if v == nil || v.Assignment(source).Node != f.cfg.Name {
 			return
 		}
 		src, _ := v.Catalog.Source(source)
@@ -182,7 +182,7 @@ func (f *Fanout) ranksOf(v *state.View, source uint64) iter.Seq2[copywire.SlotLi
 }
 
 func (f *Fanout) newSlot(t *table, source uint64, name copywire.SlotLife, r catalog.Rank) *slot {
-	a := t.view.Assignments[source]
+	a := t.view.Assignment(source)
 	return &slot{
 		f:        f,
 		name:     name,

@@ -14,7 +14,7 @@ func (m *Manager) Follow(v, since *state.View, node string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.reconcile(v.Catalog, v.ChangedSources(since), func(id uint64) (Handover, bool) {
-		a := v.Assignments[id]
+		a := v.Assignment(id)
 		spec, ok := v.Catalog.Source(id)
 		return Handover{a.Handover, spec, a.Tenure, a.Handover.To == node}, ok && a.Node == node
 	})

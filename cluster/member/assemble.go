@@ -203,7 +203,7 @@ func (m *Member) startLinks(g *tasks.Group) error {
 }
 
 func (m *Member) openLog(g *tasks.Group) (err error) {
-	cfg := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, Logger: m.peerLog.Logger()}
+	cfg := raftlog.Config{ServerID: m.cfg.Self.ServerID, Heartbeat: m.cfg.Heartbeat, SharedViews: m.cfg.SharedViews, Logger: m.peerLog.Logger()}
 	if err := m.cfg.breakRules("raftlog", cfg.Break); err != nil {
 		return err
 	}

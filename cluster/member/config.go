@@ -55,7 +55,9 @@ type Config struct {
 	SnapshotEvery time.Duration
 	// Bounded is set if the index has a memory limit, or Ingest has a budget. The node then asks ingest nodes to drop blocks (rule N8).
 	Bounded bool
-	Logger  *slog.Logger // nil = discard
+	// SharedViews is raftlog.Config.SharedViews.
+	SharedViews bool
+	Logger      *slog.Logger // nil = discard
 
 	// Broken lists safety rules to disable, for mutation tests of the simulation. Each entry is "link.",
 	// "owner.", "fanout.", "raftlog." or "search." followed by the name of a mutant in that package.

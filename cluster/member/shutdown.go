@@ -55,9 +55,15 @@ func (m *Member) drain() {
 // drainProgress returns a function that reports whether a stream has left this node, or blocks are leaving it.
 func (m *Member) drainProgress() func(since time.Time) bool {
 	remaining := func() (streams int, moving bool) {
-		for _, a := range m.control.View().Assignments {
-			if a.Node == m.cfg.Self.Name || a.Handover.From == m.cfg.Self.Name {
+		v := m.control.View()
+		self := m.cfg.Self.Name
+		streams = v.Workload(self).Sources
+		for _, id := range v.Handovers() {
+			a := v.Assignment(id)
+			if a.Node != self && a.Handover.From == self {
 				streams++
+			}
+			if a.Node == self || a.Handover.From == self {
 				moving = moving || a.Handover.Released() && m.pressure.Adopting(a.Node)
 			}
 		}

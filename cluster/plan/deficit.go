@@ -32,9 +32,9 @@ func Deficits(in Input) map[string]Deficit {
 			staying = append(staying, shard.Member{Name: m.Name, Weight: m.Weight})
 		}
 	}
-	b := p.newBalance(staying)
-	for id, a := range in.View.Assignments {
-		b.load[a.Node] += b.weigh(id)
+	b := p.newBalance(staying, in.Streams.measured())
+	for id, a := range in.View.AllAssignments() {
+		b.load[a.Node] += b.scale.load(id)
 	}
 
 	out := make(map[string]Deficit, len(staying))
@@ -106,8 +106,9 @@ func (p *planner) explainStreams(b *balance, name string) Deficit {
 func (p *planner) explainSources(b *balance, name string) Deficit {
 	var unreachable, fixed, tooLarge int
 	for _, src := range p.View.Catalog.Sources() {
-		a, assigned := p.View.Assignments[src.ID]
-		s := stream{src.ID, p.View.SourceStripe(src.ID), b.weigh(src.ID)}
+		a := p.View.Assignment(src.ID)
+		assigned := a.Node != ""
+		s := p.stream(b, src.ID)
 		switch {
 		case b.unreachable[name][s.id]:
 			unreachable++

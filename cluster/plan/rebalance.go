@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"slices"
+	"sort"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -17,15 +18,15 @@ const (
 	// minGain is the part of a source's load by which its move must lower the higher of the two members' loads.
 	// Every move therefore makes the cluster more even, and rebalancing ends.
 	minGain = 0.25
-	// idleRate is an event rate per member, in bytes per second, that is shared equally by all sources. A quiet
-	// cluster, whose rates are noise, is thus balanced by count.
-	idleRate = 64 << 10
 )
 
 // Streams is what the leader has measured of the event streams. The zero value balances by count.
 type Streams struct {
 	// Rates has the event bytes per second by source. A missing source counts as an average one.
 	Rates map[uint64]float64
+	// Totals sums Rates by ingest node, as of the latest measurement. If it is nil, a plan that places new sources
+	// passes over all others.
+	Totals map[string]RateTotal
 	// Movable says whether a source can be handed over now. A missing source moves only if it has a replay endpoint.
 	Movable map[uint64]bool
 	// Unreachable has, by member, the sources whose engines it cannot connect to.
@@ -57,21 +58,6 @@ func (s *Streams) tolerance() float64 {
 	return looseTolerance
 }
 
-// weigher returns a function for a source's load. The loads of all sources add up to their number.
-func (s *Streams) weigher(sources, members int) func(source uint64) float64 {
-	var sum int64 // exact, so that the order of the map does not matter
-	for _, rate := range s.Rates {
-		sum += int64(rate)
-	}
-	mean, idle := float64(sum)/float64(max(1, len(s.Rates))), idleRate*float64(max(1, members))/float64(max(1, sources))
-	return func(source uint64) float64 {
-		if rate, ok := s.Rates[source]; ok {
-			return (rate + idle) / (mean + idle)
-		}
-		return 1
-	}
-}
-
 // rebalances reports whether this plan may move sources for balance.
 func (p *planner) rebalances() bool {
 	return p.MaxRebalanced > 0 && (p.Streams.Behind || len(p.View.Jobs) == 0 && !p.Hold)
@@ -86,13 +72,12 @@ func (p *planner) rebalance(b *balance, movable map[string][]stream) (out []stat
 	if out = p.vacateStreams(b.candidates, movable); len(out) > 0 {
 		return out
 	}
+	donors := donors{movable: movable, sorted: map[string]*donor{}}
 	for len(out) < p.MaxRebalanced {
-		from, to, i := p.nextMove(b, movable)
-		if i < 0 {
+		s, from, to := p.nextMove(b, donors)
+		if from == "" {
 			break
 		}
-		s := movable[from][i]
-		movable[from] = slices.Delete(movable[from], i, i+1)
 		b.add(s, from, -1)
 		b.add(s, to, 1)
 		p.memory.move(p.memory.stream(s.stripe), from, to)
@@ -102,8 +87,8 @@ func (p *planner) rebalance(b *balance, movable map[string][]stream) (out []stat
 	return out
 }
 
-// nextMove returns the index in movable[from] of the next source to move, or -1.
-func (p *planner) nextMove(b *balance, movable map[string][]stream) (from, to string, index int) {
+// nextMove takes the next source to move from its donor. from is "" if there is none.
+func (p *planner) nextMove(b *balance, donors donors) (s stream, from, to string) {
 	members := slices.SortedStableFunc(slices.Values(b.candidates), func(x, y shard.Member) int {
 		return cmp.Compare(b.fullness(x.Name), b.fullness(y.Name))
 	})
@@ -121,12 +106,12 @@ func (p *planner) nextMove(b *balance, movable map[string][]stream) (from, to st
 			if b.fullness(m.Name) <= 1+tolerance && b.fullness(to) >= 1-tolerance {
 				break
 			}
-			if index := b.choose(movable[m.Name], m.Name, to); index >= 0 {
-				return m.Name, to, index
+			if s, ok := b.choose(donors.of(m.Name), m.Name, to); ok {
+				return s, m.Name, to
 			}
 		}
 	}
-	return "", "", -1
+	return stream{}, "", ""
 }
 
 // hasRoomForStream reports whether a member has the memory to take an average source for balance.
@@ -134,34 +119,84 @@ func (p *planner) hasRoomForStream(name string) bool {
 	return p.memory.fits(name, p.memory.meanStream(p.View.Catalog.NumSources()), balanceFill)
 }
 
-// choose returns the index of the best source to move, or -1 if no move would help. It prefers one that fits
+// donor has a member's movable sources by stripe, the largest first.
+type donor [shard.Stripes][]stream
+
+// donors sorts a member's movable sources on first use, so that no move passes over them.
+type donors struct {
+	movable map[string][]stream
+	sorted  map[string]*donor
+}
+
+func (d donors) of(member string) *donor {
+	if d.sorted[member] == nil {
+		byStripe := new(donor)
+		for _, s := range d.movable[member] {
+			byStripe[s.stripe] = append(byStripe[s.stripe], s)
+		}
+		for _, sources := range byStripe {
+			slices.SortStableFunc(sources, func(x, y stream) int { return cmp.Compare(y.load, x.load) })
+		}
+		d.sorted[member] = byStripe
+	}
+	return d.sorted[member]
+}
+
+// choose takes the best source to move from a donor, unless no move would help. It prefers one that fits
 // into the target's share, and then keeps each stripe's sources together and with an owner of the stripe.
-func (b *balance) choose(sources []stream, from, to string) int {
-	var affinity [shard.Stripes][3]float64 // the lowest wins
-	for s := range shard.AllStripes.All() {
-		at := b.byStripe[s]
-		affinity[s] = [3]float64{b.owns(from, s) - b.owns(to, s), -at[to], b.stripeSources[s] - at[from]}
-	}
-	toLoad, toShare := b.load[to], b.share[to]
-	best, bestRank := -1, [5]float64{}
-	for i, s := range sources {
-		if b.unreachable[to][s.id] {
+func (b *balance) choose(d *donor, from, to string) (best stream, ok bool) {
+	var bestRank []float64 // the lowest wins
+	bestIndex := 0
+	for stripe := range shard.AllStripes.All() {
+		i := b.bestOfStripe(d[stripe], from, to)
+		if i < 0 || !b.memory.fits(to, b.memory.stream(stripe), balanceFill) {
 			continue
 		}
-		after := (toLoad + s.load) / toShare
-		if !b.evensOut(s, from, to) || !b.memory.fits(to, b.memory.stream(s.stripe), balanceFill) {
-			continue
+		s := d[stripe][i]
+		at := b.byStripe[stripe]
+		rank := []float64{
+			max(b.fullnessWith(to, s), 1+tightTolerance),
+			b.owns(from, stripe) - b.owns(to, stripe),
+			-at[to],
+			b.stripeSources[stripe] - at[from],
+			-s.load,
+			float64(s.id),
 		}
-		a := affinity[s.stripe]
-		rank := [5]float64{max(after, 1+tightTolerance), a[0], a[1], a[2], -s.load}
-		if best < 0 || slices.Compare(rank[:], bestRank[:]) < 0 {
-			best, bestRank = i, rank
+		if bestRank == nil || slices.Compare(rank, bestRank) < 0 {
+			best = s
+			bestRank = rank
+			bestIndex = i
 		}
 	}
-	return best
+	if bestRank == nil {
+		return stream{}, false
+	}
+	d[best.stripe] = slices.Delete(d[best.stripe], bestIndex, bestIndex+1)
+	return best, true
+}
+
+// bestOfStripe returns the index of the largest source that fits into the target's share, or else of the smallest.
+// It returns -1 if no move would help. sources are sorted, the largest first.
+func (b *balance) bestOfStripe(sources []stream, from, to string) int {
+	reachable := func(s stream) bool { return !b.unreachable[to][s.id] }
+	for len(sources) > 0 && !reachable(sources[len(sources)-1]) {
+		sources = sources[:len(sources)-1]
+	}
+	if len(sources) == 0 || !b.evensOut(sources[len(sources)-1], from, to) {
+		return -1
+	}
+	limit := max(b.fullnessWith(to, sources[len(sources)-1]), 1+tightTolerance)
+	first := sort.Search(len(sources), func(i int) bool {
+		return b.fullnessWith(to, sources[i]) <= limit && b.evensOut(sources[i], from, to)
+	})
+	return first + slices.IndexFunc(sources[first:], reachable)
+}
+
+func (b *balance) fullnessWith(name string, s stream) float64 {
+	return (b.load[name] + s.load) / b.share[name]
 }
 
 // evensOut reports whether moving a source would lower the higher of two members' loads by minGain.
 func (b *balance) evensOut(s stream, from, to string) bool {
-	return (b.load[to]+s.load)/b.share[to] <= (b.load[from]-minGain*s.load)/b.share[from]
+	return b.fullnessWith(to, s) <= (b.load[from]-minGain*s.load)/b.share[from]
 }

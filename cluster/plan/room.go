@@ -54,8 +54,10 @@ type measured struct {
 func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string]Memory, before *Room) *Room {
 	r := &Room{view: v, held: NewLoads(len(v.Owners), held, nil, stripeFrom), members: map[string]measured{}}
 	var sources [shard.Stripes]float64
-	for id := range v.Assignments {
-		sources[v.SourceStripe(id)]++
+	for _, m := range v.Members {
+		for s, n := range v.Workload(m.Name).ByStripe {
+			sources[s] += float64(n)
+		}
 	}
 	for _, stripes := range held {
 		for s, blocks := range stripes {
@@ -66,8 +68,10 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 		r.stream[s] = math.Ceil(r.stream[s] / max(1, sources[s])) // whole numbers add up alike in any order
 	}
 	streams := map[string]float64{}
-	for id, a := range v.Assignments {
-		streams[a.Node] += r.stream[v.SourceStripe(id)]
+	for _, m := range v.Members {
+		for s, n := range v.Workload(m.Name).ByStripe {
+			streams[m.Name] += float64(n) * r.stream[s]
+		}
 	}
 	var bytes, blocks work
 	for _, m := range v.Members {
@@ -105,7 +109,7 @@ func (r *Room) Fill() (most float64) {
 
 // Binds reports whether the measurement can affect a plan. r may be nil.
 func (r *Room) Binds(v *state.View) bool {
-	return r != nil && len(v.Assignments) > 0 && (r.scarce() || slices.ContainsFunc(v.Members, func(m state.Member) bool { return !r.Knows(m.Name) }))
+	return r != nil && v.NumAssignments() > 0 && (r.scarce() || slices.ContainsFunc(v.Members, func(m state.Member) bool { return !r.Knows(m.Name) }))
 }
 
 // scarce reports whether some member could not do all the work.
@@ -161,7 +165,7 @@ func newTally(v *state.View, room *Room) tally {
 		}
 	}
 	for _, id := range v.Handovers() {
-		if a := v.Assignments[id]; a.Handover.Offered() {
+		if a := v.Assignment(id); a.Handover.Offered() {
 			t.move(t.stream(v.SourceStripe(id)), a.Node, a.Handover.To)
 		}
 	}

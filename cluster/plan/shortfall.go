@@ -55,7 +55,7 @@ func (p *planner) homeless(lost string) (missing work) {
 		return to
 	}
 	for _, s := range p.View.Catalog.Sources() {
-		a := p.View.Assignments[s.ID]
+		a := p.View.Assignment(s.ID)
 		if !a.Handover.Offered() && (a.Node == lost || p.Rights[a.Node].Streams == roster.Loses) {
 			place(t.stream(p.View.SourceStripe(s.ID)), streamFill, nil)
 		}

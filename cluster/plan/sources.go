@@ -5,8 +5,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/zeebo/xxh3"
-
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard"
@@ -32,22 +30,29 @@ func (p *planner) candidates() (out []shard.Member) {
 //
 // Other sources move only for balance. A source whose engines connect to its ingest node stays there, even on a
 // dead node, while that node is a member.
-func (p *planner) assignments() (out []state.Command) {
+func (p *planner) assignments() []state.Command {
 	candidates := p.candidates()
-	placed := p.allPlaced()
-	if len(candidates) == 0 || placed && !p.rebalances() {
+	if len(candidates) == 0 {
 		return nil
 	}
-	b := p.newBalance(candidates)
-	if placed && p.balanced(&b) {
+	stay := p.assignedStay()
+	if unassigned := p.View.Unassigned(); stay && len(unassigned) > 0 {
+		return p.placeNew(candidates, unassigned)
+	}
+	if stay && !p.rebalances() {
+		return nil
+	}
+	b := p.newBalance(candidates, p.Streams.measured())
+	if stay && p.balanced(&b) {
 		return nil
 	}
 	awaitsSnapshots := p.awaitsSnapshots()
 	var unplaced []stream
 	movable := map[string][]stream{}
 	for _, src := range p.View.Catalog.Sources() {
-		s := stream{src.ID, p.View.SourceStripe(src.ID), b.weigh(src.ID)}
-		a, assigned := p.View.Assignments[s.id]
+		s := p.stream(&b, src.ID)
+		a := p.View.Assignment(s.id)
+		assigned := a.Node != ""
 		switch {
 		case assigned && catalog.Binds(src.Endpoint) && p.isMember(a.Node):
 			b.add(s, a.Node, 1)
@@ -67,22 +72,61 @@ func (p *planner) assignments() (out []state.Command) {
 	if len(unplaced) == 0 && p.rebalances() {
 		return p.rebalance(&b, movable)
 	}
+	return p.placeAll(&b, unplaced)
+}
+
+// placeNew assigns sources that have no ingest node, while all others stay. It reads the members' totals, so a
+// registration costs the same in any fleet.
+func (p *planner) placeNew(candidates []shard.Member, ids []uint64) []state.Command {
+	totals := p.Streams.totalsByMember(p.View)
+	var all RateTotal
+	for _, t := range totals {
+		all = all.Plus(t)
+	}
+	b := p.newBalance(candidates, all)
+	for _, m := range candidates {
+		w := p.View.Workload(m.Name)
+		for stripe, sources := range w.ByStripe {
+			b.add(stream{stripe: shard.Stripe(stripe)}, m.Name, float64(sources))
+		}
+		b.load[m.Name] = b.scale.loadOf(totals[m.Name], w.Sources)
+	}
+	for _, id := range p.View.Handovers() {
+		if a := p.View.Assignment(id); a.Handover.Offered() && p.alive(a.Node) {
+			s := p.stream(&b, id)
+			b.add(s, a.Node, -1)
+			b.add(s, a.Handover.To, 1)
+		}
+	}
+	unplaced := make([]stream, len(ids))
+	for i, id := range ids {
+		unplaced[i] = p.stream(&b, id)
+	}
+	return p.placeAll(&b, unplaced)
+}
+
+func (p *planner) stream(b *balance, source uint64) stream {
+	return stream{source, p.View.SourceStripe(source), b.scale.load(source)}
+}
+
+// placeAll chooses the ingest nodes of sources that have none, or must leave theirs.
+func (p *planner) placeAll(b *balance, unplaced []stream) (out []state.Command) {
 	// The largest go first, so that small ones even out the result.
 	slices.SortStableFunc(unplaced, func(x, y stream) int { return cmp.Compare(y.load, x.load) })
 	handovers := 0
 	for _, s := range unplaced {
-		if p.handoversLimit(p.View.Assignments[s.id].Node) {
+		if p.handoversLimit(p.View.Assignment(s.id).Node) {
 			handovers++
 			if handovers > *p.FreeHandovers {
 				continue
 			}
 		}
 		rights, slack := p.Rights, 1.0
-		if _, moves := p.View.Assignments[s.id]; !moves {
+		if p.View.Assignment(s.id).Node == "" {
 			rights, slack = nil, newSourceLoad // a new source has nothing to continue
 		}
 		to := b.place(s, rights, slack)
-		from, size := p.View.Assignments[s.id].Node, p.memory.stream(s.stripe)
+		from, size := p.View.Assignment(s.id).Node, p.memory.stream(s.stripe)
 		if !p.memory.fits(to, size, streamFill) && p.canWaitForRoom(from) {
 			continue
 		}
@@ -110,8 +154,8 @@ func (p *planner) isMember(name string) bool {
 	return ok
 }
 
-// allPlaced reports whether every source stays where it is for now, as in most plans. It does not pass over the sources.
-func (p *planner) allPlaced() bool {
+// assignedStay reports whether every assigned source stays where it is for now, as in most plans. It does not pass over the sources.
+func (p *planner) assignedStay() bool {
 	placed := 0
 	for _, m := range p.View.Members {
 		mustWait := p.handoversLimit(m.Name) && *p.FreeHandovers <= 0
@@ -121,19 +165,19 @@ func (p *planner) allPlaced() bool {
 			placed += w.Pushed
 		}
 	}
-	return placed == p.View.Catalog.NumSources()
+	return placed == p.View.NumAssignments()
 }
 
 // balanced reports that no source would move for balance. It reads only the assignments, which is far cheaper than
 // listing the sources of a new view.
 func (p *planner) balanced(b *balance) bool {
 	loads := make([]float64, len(b.candidates))
-	for id, a := range p.View.Assignments {
+	for id, a := range p.View.AllAssignments() {
 		i := slices.IndexFunc(b.candidates, func(r shard.Member) bool { return r.Name == a.Node })
 		if i < 0 || a.Handover.ID != 0 {
 			return false
 		}
-		loads[i] += b.weigh(id)
+		loads[i] += b.scale.load(id)
 	}
 	for i, r := range b.candidates {
 		if p.tight(r) || math.Abs(loads[i]-b.share[r.Name]) > p.Streams.tolerance()*b.share[r.Name] {
@@ -141,113 +185,4 @@ func (p *planner) balanced(b *balance) bool {
 		}
 	}
 	return true
-}
-
-// stream is a source with its load, which is 1 for an average source.
-type stream struct {
-	id     uint64
-	stripe shard.Stripe
-	load   float64
-}
-
-// balance sums the event load per candidate during one plan.
-type balance struct {
-	candidates    []shard.Member // members that may receive sources
-	sources       int            // number of sources in the cluster
-	memory        tally
-	unreachable   map[string]map[uint64]bool // see Streams
-	weigh         func(source uint64) float64
-	load, share   map[string]float64                // by node
-	owned         map[string]shard.StripeSet        // by node: its stripes of the heaviest partition, if that is striped
-	byStripe      [shard.Stripes]map[string]float64 // number of sources, by stripe and node
-	stripeSources [shard.Stripes]float64            // the same, summed over the nodes
-}
-
-func (b *balance) add(s stream, node string, n float64) {
-	if b.byStripe[s.stripe] == nil {
-		b.byStripe[s.stripe] = map[string]float64{}
-	}
-	b.load[node] += n * s.load
-	b.byStripe[s.stripe][node] += n
-	b.stripeSources[s.stripe] += n
-}
-
-func (p *planner) newBalance(candidates []shard.Member) balance {
-	b := balance{
-		candidates: candidates, memory: p.memory, sources: p.View.Catalog.NumSources(), unreachable: p.Streams.Unreachable,
-		load: map[string]float64{}, share: map[string]float64{}, owned: map[string]shard.StripeSet{},
-	}
-	b.weigh = p.Streams.weigher(b.sources, len(candidates))
-	total := 0.0
-	for _, r := range candidates {
-		b.share[r.Name] = weightOf(r)
-		total += b.share[r.Name]
-	}
-	for _, r := range candidates {
-		b.share[r.Name] = float64(b.sources) * b.share[r.Name] / total
-	}
-	if p.Loads == nil {
-		return b
-	}
-	if heaviest := uint32(slices.Index(p.Loads.partitions, slices.Max(p.Loads.partitions))); p.View.Striped(heaviest) {
-		for _, r := range candidates {
-			b.owned[r.Name] = p.View.Owned(heaviest, r.Name)
-		}
-	}
-	return b
-}
-
-// fullness returns a candidate's load over its share.
-func (b *balance) fullness(name string) float64 { return b.load[name] / b.share[name] }
-
-// owns returns 1 if a candidate owns a stripe, and otherwise 0.
-func (b *balance) owns(name string, s shard.Stripe) float64 {
-	return float64((b.owned[name] & s.Set()).Len())
-}
-
-// reachRisk ranks how likely a candidate is to fail to connect to a source's engine; 0 = no failure is known.
-func (b *balance) reachRisk(name string, source uint64) float64 {
-	switch unreachable := b.unreachable[name]; {
-	case unreachable[source]:
-		return 2
-	case 2*len(unreachable) > b.sources: // it may not have tried this engine yet
-		return 1
-	}
-	return 0
-}
-
-// place chooses the ingest node for a source. It prefers, in order: a node that reaches the engine,
-// the lowest Rights.Unready, room in memory, the least excess
-// over slack times the share, the most sources of the same stripe, an owner of that stripe, the lowest load, and
-// the highest rendezvous score. An ingest node that also owns the stripe saves a network hop.
-func (b *balance) place(s stream, rights map[string]roster.Rights, slack float64) string {
-	rank := func(r shard.Member) []float64 { // the lowest wins
-		load, share := b.load[r.Name], b.share[r.Name]
-		over := max(0, load+s.load-math.Ceil(slack*share))
-		overfull := b.memory.excess(r.Name, b.memory.stream(s.stripe), balanceFill)
-		return []float64{
-			b.reachRisk(r.Name, s.id),
-			float64(rights[r.Name].Unready),
-			overfull,
-			over,
-			-b.byStripe[s.stripe][r.Name],
-			-b.owns(r.Name, s.stripe),
-			(load + 0.5) / share,
-			-score(r, s.id),
-		}
-	}
-	return slices.MinFunc(b.candidates, func(x, y shard.Member) int { return slices.Compare(rank(x), rank(y)) }).Name
-}
-
-// score is the weighted rendezvous score of a member for a source.
-func score(m shard.Member, source uint64) float64 {
-	u := (float64(xxh3.HashStringSeed(m.Name, source)>>11) + 0.5) / (1 << 53)
-	return -weightOf(m) / math.Log(u)
-}
-
-func weightOf(m shard.Member) float64 {
-	if m.Weight <= 0 {
-		return 1
-	}
-	return m.Weight
 }

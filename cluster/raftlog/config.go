@@ -49,7 +49,9 @@ type Config struct {
 	SnapshotEvery, KeepLogs uint64
 	// ApplyTimeout bounds the enqueueing of one command. Default 5 s.
 	ApplyTimeout time.Duration
-	Logger       *slog.Logger
+	// SharedViews publishes state.State.SharedView, which a large fleet needs. View.Assignments is then nil.
+	SharedViews bool
+	Logger      *slog.Logger
 
 	broken mutant // for simulations
 }

@@ -57,6 +57,9 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	l := &Log{cfg: cfg, log: cfg.Logger.With("component", "raft"), trans: transport, fwd: fwd, barrierTerm: make(chan uint64, 1), entries: entries, stable: disk, disk: disk, candidacy: candidacy, acks: new(acks)}
 	l.barrierTerm <- 0
 	l.fsm = newFSM(l.log)
+	if cfg.SharedViews {
+		l.fsm.viewOf = (*state.State).SharedView
+	}
 	l.fsm.subscribe(func(*state.View) { l.applied.Notify() })
 	rc := raft.DefaultConfig()
 	rc.LocalID = raft.ServerID(cfg.ServerID)

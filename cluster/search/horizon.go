@@ -20,7 +20,7 @@ func (h horizon) next(v *state.View) horizon {
 		return horizon{v, v.Index, v.Index}
 	}
 	for _, id := range v.ChangedSources(last) {
-		if a := v.Assignments[id]; a.Handover.Released() {
+		if a := v.Assignment(id); a.Handover.Released() {
 			h.slots = max(h.slots, a.Handover.FromTenure)
 		} else {
 			h.slots = max(h.slots, a.Tenure)

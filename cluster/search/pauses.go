@@ -49,7 +49,7 @@ func (s *Search) timePauses(v *state.View) {
 	now := time.Now()
 	next := map[pauseKey]pause{}
 	for _, id := range v.Handovers() {
-		if h := v.Assignments[id].Handover; h.Step != state.HandoverOffer {
+		if h := v.Assignment(id).Handover; h.Step != state.HandoverOffer {
 			key := pauseKey{id, h.ID}
 			p, known := before[key]
 			if !known {

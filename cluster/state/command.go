@@ -375,7 +375,7 @@ func (s *State) register(c Registration) error {
 	if source == s.index {
 		s.addSource(source, c.EvenStripes)
 	}
-	if a, ok := s.assignments[source]; ok {
+	if a, ok := s.assignments.get(source); ok {
 		s.version[a.Node] = s.index
 		s.reopenReports(a.Node)
 	} else if s.members[c.Node] != nil {

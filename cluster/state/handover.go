@@ -2,6 +2,8 @@ package state
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -108,7 +110,7 @@ func (s *State) drain(c Drain) error {
 }
 
 func (s *State) advanceHandover(c AdvanceHandover) error {
-	a, ok := s.assignments[c.Source]
+	a, ok := s.assignments.get(c.Source)
 	h := a.Handover
 	if !ok || a.Tenure != c.Tenure || h.ID != c.ID {
 		return nil
@@ -143,8 +145,8 @@ func (s *State) advanceHandover(c AdvanceHandover) error {
 
 // cancelOffersTo withdraws the offers to a member whose process will not take them.
 func (s *State) cancelOffersTo(name string) {
-	for id, a := range s.assignments {
-		if a.Handover.Offered() && a.Handover.To == name {
+	for _, id := range slices.Collect(maps.Keys(s.handovers)) {
+		if a, _ := s.assignments.get(id); a.Handover.Offered() && a.Handover.To == name {
 			a.Handover = Handover{}
 			s.setAssignment(id, a)
 		}

@@ -136,10 +136,10 @@ func (s *State) settleJobs() {
 	if len(s.jobs) == 0 {
 		return
 	}
-	assigned := len(s.assignments)
+	assigned := s.assignments.size
 	removed := map[string]int{} // by node; these assignments last until the end of the entry
 	for _, id := range s.removedSources {
-		if a, ok := s.assignments[id]; ok {
+		if a, ok := s.assignments.get(id); ok {
 			removed[a.Node]++
 			assigned--
 		}

@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -59,7 +60,7 @@ func formatOf(c catalog.Image) int {
 func (s *State) Snapshot() ([]byte, error) {
 	im := image{
 		Index: s.index, Cluster: s.cluster, Members: map[string]Member{}, Catalog: s.catalog.Image(), Protocol: s.protocol,
-		Owners: s.owners, Assign: s.assignments, Stripes: s.stripes.all(), Begun: s.begun, Version: s.version, Jobs: s.View().Jobs, Removed: s.removed, Done: s.results,
+		Owners: s.owners, Assign: maps.Collect(s.assignments.all), Stripes: maps.Collect(s.stripes.all), Begun: s.begun, Version: s.version, Jobs: s.SharedView().Jobs, Removed: s.removed, Done: s.results,
 	}
 	im.Format = formatOf(im.Catalog)
 	for n, m := range s.members {
@@ -105,11 +106,11 @@ func Restore(b []byte) (*State, error) {
 	for id, stripe := range im.Stripes {
 		s.stripes.set(id, stripe)
 	}
-	for id, a := range im.Assign {
-		s.setAssignment(id, a)
-	}
 	for _, id := range s.catalog.SourceIDs() {
 		s.addSource(id, false)
+	}
+	for id, a := range im.Assign {
+		s.setAssignment(id, a)
 	}
 	if im.Begun != nil {
 		s.begun = im.Begun

@@ -41,6 +41,7 @@ func TestChangedSourcesAreComplete(t *testing.T) {
 	f, r := newFleet(t), rand.New(rand.NewPCG(1, 1))
 	last := f.View()
 	assignments := maps.Clone(last.Assignments)
+	lastShared := f.SharedView()
 	for range 3000 {
 		i, node := r.IntN(40), string(rune('a'+r.IntN(3)))
 		f.Apply(f.Index()+1, []Command{ // some are refused
@@ -48,12 +49,13 @@ func TestChangedSourcesAreComplete(t *testing.T) {
 			{Unregister: &Unregister{catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}}},
 			{Assign: &Assign{Source: f.catalog.SourceOf(fmt.Sprint(i), 0), Node: node}},
 			{Introduce: &Member{Name: node, ServerID: node, Boot: f.Index()}},
-		}[r.IntN(4)])
+			{Remove: &node},
+		}[r.IntN(5)])
 		if r.IntN(2) == 0 {
 			continue
 		}
 		v := f.View()
-		if !maps.Equal(last.Assignments, assignments) {
+		if !maps.Equal(last.Assignments, assignments) || !maps.Equal(maps.Collect(lastShared.AllAssignments()), assignments) {
 			t.Fatalf("index %d: an earlier view has changed", v.Index)
 		}
 		for _, id := range v.ChangedSources(new(View{Catalog: last.Catalog})) { // all of both
@@ -65,6 +67,7 @@ func TestChangedSourcesAreComplete(t *testing.T) {
 		}
 		f.checkWorkloads(last)
 		f.checkWorkloads(v)
+		f.checkSharedView(v)
 		counts := f.stripeSources
 		for _, s := range v.Catalog.Sources() {
 			counts[v.SourceStripe(s.ID)]--
@@ -73,6 +76,26 @@ func TestChangedSourcesAreComplete(t *testing.T) {
 			t.Fatalf("index %d: the sources per stripe are off by %v", v.Index, counts)
 		}
 		last, assignments = v, maps.Clone(v.Assignments)
+		lastShared = f.SharedView()
+	}
+}
+
+// checkSharedView compares the shared view with the map of v, which is of the same index.
+func (f fleet) checkSharedView(v *View) {
+	f.tb.Helper()
+	shared := f.SharedView()
+	var unassigned []uint64
+	for _, s := range v.Catalog.Sources() {
+		a, assigned := v.Assignments[s.ID]
+		if shared.Assignment(s.ID) != a {
+			f.tb.Fatalf("index %d: source %d has %+v, want %+v", v.Index, s.ID, shared.Assignment(s.ID), a)
+		}
+		if !assigned {
+			unassigned = append(unassigned, s.ID)
+		}
+	}
+	if shared.Assignments != nil || shared.NumAssignments() != len(v.Assignments) || !slices.Equal(shared.Unassigned(), unassigned) {
+		f.tb.Fatalf("index %d: %d assigned and %v not, want %d and %v", v.Index, shared.NumAssignments(), shared.Unassigned(), len(v.Assignments), unassigned)
 	}
 }
 
@@ -87,7 +110,7 @@ func BenchmarkRegister(b *testing.B) {
 					var assign []Command
 					for i := range workers {
 						if f.must(fleetWorker(i)); views {
-							f.View()
+							f.SharedView()
 						}
 						assign = append(assign, Command{Assign: &Assign{Source: f.Index(), Node: "a"}})
 						if !views || len(assign) == workers/100 { // the leader's batches grow with the fleet

@@ -27,13 +27,13 @@ type Reroute struct {
 }
 
 func (s *State) reroute(c Reroute) error {
-	if old, ok := s.assignments[c.Source]; !ok || old.Tenure != c.Tenure {
+	if old, ok := s.assignments.get(c.Source); !ok || old.Tenure != c.Tenure {
 		return nil
 	}
 	if err := s.assignSource(Assign{Source: c.Source, Node: c.Node}); err != nil {
 		return err
 	}
-	a := s.assignments[c.Source]
+	a, _ := s.assignments.get(c.Source)
 	a.Rerouted = true
 	s.setAssignment(c.Source, a)
 	return nil

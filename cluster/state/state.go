@@ -21,14 +21,14 @@ var (
 // State is the replicated state. It is not safe for concurrent use: all fields belong to the goroutine that
 // applies the log. Other goroutines read an immutable View.
 type State struct {
-	index   uint64             // Raft index of the latest applied entry
-	cluster Founding           // zero until the cluster is bootstrapped
-	members map[string]*Member // by name
-	catalog *catalog.Catalog   // groups, workers, slots and sources
-	owners  [][]Owner          // the shard map: by partition, ordered by name
-	// assignments holds the ingest node of each assigned source. Views share the map: see setAssignment.
-	assignments   map[uint64]Assignment
-	workloads     map[string]Workload // sums of assignments, by node; shared like it, and none is zero
+	index         uint64             // Raft index of the latest applied entry
+	cluster       Founding           // zero until the cluster is bootstrapped
+	members       map[string]*Member // by name
+	catalog       *catalog.Catalog   // groups, workers, slots and sources
+	owners        [][]Owner          // the shard map: by partition, ordered by name
+	assignments   assignmentTable
+	unassigned    map[uint64]bool     // sources without an assignment
+	workloads     map[string]Workload // sums of assignments, by node; views share the map, and no sum is zero
 	pushed        map[uint64]bool     // assigned sources that count in Workload.Pushed
 	handovers     map[uint64]bool     // sources with a handover in progress
 	stripes       stripeTable         // the stripe of each source
@@ -41,7 +41,8 @@ type State struct {
 	toPurge map[string][]catalog.Retired // by member: the retired slots that it has yet to purge
 	removed []Removal                    // processes of removed members, oldest first
 	results resultCache                  // results of recent commands, by command ID
-	view    *View                        // cached result of View; nil after a change
+	view    *View                        // cached result of SharedView; nil after a change
+	listed  *View                        // the latest result of View
 	// sourcesMoved is set if the current entry has reassigned or removed sources. Apply then updates the
 	// assignments and jobs once, at the end of the entry.
 	sourcesMoved bool
@@ -137,9 +138,9 @@ type Assignment struct {
 // New returns the state before the first entry.
 func New() *State {
 	return &State{
-		members: map[string]*Member{}, catalog: catalog.New(), assignments: map[uint64]Assignment{}, begun: map[uint64]bool{},
+		members: map[string]*Member{}, catalog: catalog.New(), begun: map[uint64]bool{},
 		version: map[string]uint64{}, jobs: map[uint64]*Job{}, toPurge: map[string][]catalog.Retired{},
-		handovers: map[uint64]bool{}, workloads: map[string]Workload{}, pushed: map[uint64]bool{},
+		handovers: map[uint64]bool{}, workloads: map[string]Workload{}, pushed: map[uint64]bool{}, unassigned: map[uint64]bool{},
 	}
 }
 
@@ -218,7 +219,7 @@ func (s *State) introduce(m Member) error {
 // rebooted gives the sources of a restarted node new assignment epochs (rule T1) and aborts the jobs that
 // depended on the old process. The node keeps its partitions, but is not ready until a job has resynced it.
 func (s *State) rebooted(name string) {
-	for id, a := range s.assignments {
+	for id, a := range s.assignments.all {
 		if a.Node == name {
 			s.setAssignment(id, Assignment{Node: name, Tenure: s.index})
 			s.version[name] = s.index
@@ -293,7 +294,7 @@ func (s *State) remove(name string, boots []uint64) error {
 		s.owners[p] = slices.DeleteFunc(s.owners[p], func(o Owner) bool { return o.Name == name })
 	}
 	s.abortImpossibleJobs(name)
-	for id, a := range s.assignments {
+	for id, a := range s.assignments.all {
 		if a.Node == name {
 			s.dropAssignment(id)
 		}
@@ -320,7 +321,8 @@ func (s *State) setStuck(c Stuck) error {
 // isCurrentEpoch reports whether epoch is the current assignment epoch of the rank's source. It fences
 // commands from former ingest nodes. Epoch 0 always passes.
 func (s *State) isCurrentEpoch(epoch uint64, instance string, rank uint32) bool {
-	return epoch == 0 || s.assignments[s.catalog.SourceOf(instance, rank)].Tenure == epoch
+	a, _ := s.assignments.get(s.catalog.SourceOf(instance, rank))
+	return epoch == 0 || a.Tenure == epoch
 }
 
 // assignSource assigns a source to an ingest node. Any assignment but the first is a failover: its epoch is
@@ -334,7 +336,7 @@ func (s *State) assignSource(a Assign) error {
 	if len(incarnations) == 0 {
 		return fmt.Errorf("%w: source %d", ErrUnknown, source)
 	}
-	old, assigned := s.assignments[source]
+	old, assigned := s.assignments.get(source)
 	if assigned && old.Node == node && (a.Over == 0 || a.Over != old.Tenure) {
 		return nil
 	}

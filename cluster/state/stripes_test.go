@@ -88,7 +88,7 @@ func TestSourcesSpreadEvenlyOverStripes(t *testing.T) {
 	for _, src := range s.View().Catalog.Sources() {
 		sources[s.View().SourceStripe(src.ID)]++
 	}
-	if slices.Min(sources[:]) != 2 || len(s.View().stripes.all()) != 2*shard.Stripes {
+	if slices.Min(sources[:]) != 2 || s.View().stripes.size != 2*shard.Stripes {
 		t.Errorf("sources by stripe: %v", sources)
 	}
 }
@@ -109,7 +109,7 @@ func TestImageOfFormat2(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, want := restored.View(), s.View()
-		if !slices.Equal(got.Owners[0], want.Owners[0]) || !maps.Equal(got.stripes.all(), want.stripes.all()) || !slices.Equal(got.Jobs[0].Moves, want.Jobs[0].Moves) ||
+		if !slices.Equal(got.Owners[0], want.Owners[0]) || !maps.Equal(maps.Collect(got.stripes.all), maps.Collect(want.stripes.all)) || !slices.Equal(got.Jobs[0].Moves, want.Jobs[0].Moves) ||
 			!slices.Equal(got.SlotStripes()[1], []shard.StripeSet{1, 2, shard.HashStripe(9).Set()}) {
 			t.Errorf("restored %+v, want %+v", got, want)
 		}

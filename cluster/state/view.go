@@ -17,7 +17,8 @@ type View struct {
 	Members []Member // ordered by name
 	// Owners is the shard map: the owners of each partition, ordered by name.
 	Owners [][]Owner
-	// Assignments holds the ingest node of each assigned source, by source ID.
+	// Assignments holds the ingest node of each assigned source, by source ID. It is nil in a result of
+	// State.SharedView. The methods Assignment, NumAssignments and AllAssignments work on any view.
 	Assignments map[uint64]Assignment
 	// Versions holds, for each member, the Raft index of the latest change to its assignments.
 	Versions map[string]uint64
@@ -29,9 +30,11 @@ type View struct {
 	// Protocol is the cluster's protocol version; 0 = Protocol7. See Supports.
 	Protocol int
 
-	stripes   stripeTable         // the stripe of each source
-	workloads map[string]Workload // by node
-	handovers []uint64            // sources with a handover in progress, in order
+	assignments assignmentTable
+	unassigned  []uint64            // in order
+	stripes     stripeTable         // the stripe of each source
+	workloads   map[string]Workload // by node
+	handovers   []uint64            // sources with a handover in progress, in order
 	// changed are the sources that differ from the view that this one follows.
 	changed     []uint64
 	id, follows *viewID // identify this view and its predecessor; follows is nil if changed is unknown
@@ -80,16 +83,36 @@ func (v *View) Receivers(partition uint32) []string {
 	return out
 }
 
-// View returns the current view. It returns the same pointer until the next Apply.
+// View returns the current view. It returns the same pointer until the next Apply. After a change of
+// assignments, it takes time linear in the fleet.
 func (s *State) View() *View {
+	shared := s.SharedView()
+	last := s.listed
+	if last != nil && last.id == shared.id {
+		return last
+	}
+	v := *shared
+	if last != nil && last.assignments == v.assignments {
+		v.Assignments = last.Assignments
+	} else {
+		v.Assignments = make(map[uint64]Assignment, v.assignments.size)
+		maps.Insert(v.Assignments, v.assignments.all)
+	}
+	s.listed = &v
+	return s.listed
+}
+
+// SharedView is View without the map View.Assignments. It costs only what has changed since the previous view.
+func (s *State) SharedView() *View {
 	if s.view != nil {
 		return s.view
 	}
 	v := &View{
 		Index: s.index, Cluster: s.cluster, Catalog: s.catalog.View(), Protocol: s.protocol,
-		Owners: make([][]Owner, len(s.owners)), Assignments: s.assignments, Versions: maps.Clone(s.version),
+		Owners: make([][]Owner, len(s.owners)), Versions: maps.Clone(s.version),
 		ToPurge: maps.Clone(s.toPurge), Removed: slices.Clone(s.removed), stripes: s.stripes,
 		handovers: slices.Sorted(maps.Keys(s.handovers)), workloads: s.workloads,
+		assignments: s.assignments, unassigned: slices.Sorted(maps.Keys(s.unassigned)),
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.members)) {
 		v.Members = append(v.Members, *s.members[name])

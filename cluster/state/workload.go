@@ -29,7 +29,7 @@ func (v *View) Workload(node string) Workload {
 		return v.workloads[node]
 	}
 	var w Workload
-	for id, a := range v.Assignments {
+	for id, a := range v.AllAssignments() {
 		if a.Node == node {
 			w.add(1, v.SourceStripe(id), v.isPushed(id))
 		}

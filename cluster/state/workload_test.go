@@ -75,3 +75,30 @@ func TestReassignmentDuringAMoveListsNoSources(t *testing.T) {
 		t.Errorf("%d bytes with 1,000 workers, and %d with 10,000", small, large)
 	}
 }
+
+func TestViewOfOneChangeCostsTheSameInAnyFleet(t *testing.T) {
+	bytesOfViews := func(workers int) uint64 {
+		f := newFleet(t)
+		last := f.assignAll(workers, "a")
+		f.SharedView()
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		for i := range 100 {
+			source := last - uint64(i)
+			for _, c := range []Command{
+				{Handover: &AdvanceHandover{Source: source, Tenure: source, Step: HandoverOffer, To: "b"}},
+				{Assign: &Assign{Source: source, Node: "c"}},
+				fleetWorker(workers + i),
+				{Unregister: &Unregister{catalog.Unregistration{Instance: fmt.Sprint(i), Model: "m"}}},
+			} {
+				f.must(c)
+				f.SharedView()
+			}
+		}
+		runtime.ReadMemStats(&after)
+		return after.TotalAlloc - before.TotalAlloc
+	}
+	if small, large := bytesOfViews(1000), bytesOfViews(10_000); large > small*3/2 {
+		t.Errorf("%d bytes with 1,000 workers, and %d with 10,000", small, large)
+	}
+}

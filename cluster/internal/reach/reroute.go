@@ -81,7 +81,7 @@ func (m *Monitor) overloadExplains(o *outage) bool {
 
 // reroute moves those of the sources that a peer reaches and this node does not.
 func (m *Monitor) reroute(ctx context.Context, ids []uint64, outages map[uint64]*outage) {
-	assignments := m.deps.Log.View().Assignments
+	view := m.deps.Log.View()
 	reachedBy := m.askPeers(ctx, ids)
 	ids = slices.DeleteFunc(ids, func(id uint64) bool { return len(reachedBy[id]) == 0 })
 	reachedHere := m.probe(ctx, ids) // an engine may have just started
@@ -95,7 +95,7 @@ func (m *Monitor) reroute(ctx context.Context, ids []uint64, outages map[uint64]
 
 	var batch []state.Command
 	for i, id := range ids {
-		a := assignments[id]
+		a := view.Assignment(id)
 		if a.Node != m.deps.Self {
 			continue // it is only offered to this node, and the leader withdraws the offer
 		}

@@ -33,7 +33,7 @@ func ReleasedBy(v *state.View, group, slot uint32, epoch uint64) string {
 		return ""
 	}
 	s, _ := v.Catalog.SlotSource(group, slot)
-	a := v.Assignments[s.ID]
+	a := v.Assignment(s.ID)
 	for _, r := range s.Ranks {
 		if f := FenceOf(a, r.Life); r.Slot == slot && f.Epoch == epoch && f.Readable != 0 {
 			return a.Handover.From

@@ -27,18 +27,14 @@ type joinProgress struct {
 
 func (b *clusterBackend) joinProgress(ctx context.Context) joinProgress {
 	v := b.node.View()
-	p := joinProgress{allStreams: len(v.Assignments), deficit: b.ownDeficit(ctx)}
+	p := joinProgress{allStreams: v.NumAssignments(), deficit: b.ownDeficit(ctx)}
 	for _, m := range b.m.Control().Members() {
 		if m.Self {
 			p.streams, p.partitions = m.Sources, m.Ready
 			p.departing = m.Draining || m.Phase == state.Leaving
 		}
 	}
-	for _, a := range v.Assignments {
-		if a.Handover.Offered() || a.Handover.Released() {
-			p.movingStreams++
-		}
-	}
+	p.movingStreams = len(v.Handovers())
 	for _, j := range v.Jobs {
 		p.movingReplicas += len(j.Moves)
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/snapshot"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/logflood"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router"
@@ -150,9 +151,9 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	}
 	m, err := member.New(member.Config{
 		Self: self, ClusterID: id, Found: bootstrap, Partitions: cfg.Partitions, Replicas: c.Replicas, MaxProtocol: c.MaxProtocol,
-		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logger,
+		Ingest: cfg.Ingest, StaleReads: staleReads, Deadline: c.QueryDeadline, TServe: c.TServe, LinkTimeout: c.LinkTimeout, Heartbeat: c.Heartbeat, Grace: c.Grace, Logger: logflood.Limit(logger),
 		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay, RemoveAfter: c.RemoveAfter,
-		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: true,
+		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: true, SharedViews: true,
 	}, member.Deps{
 		Links: translatedNetwork{zmtp.Network{Security: c.security()}, "tcp://" + bound.Link}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: dataDir.LowSpace,
 		Snapshots: snapshotDir{snapshot.Dir(dataDir.Dir()), dataDir},

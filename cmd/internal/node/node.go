@@ -10,6 +10,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/logflood"
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/transport"
@@ -34,7 +35,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		}
 	}
 	applyBudget(&cfg, logger)
-	cfg.ZMQ.Logger = logger
+	cfg.ZMQ.Logger = logflood.Limit(logger)
 	sockets, err := zmq.New(cfg.ZMQ)
 	if err != nil {
 		return err
@@ -59,7 +60,8 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	n, err := cluster.New(cluster.Config{Name: cfg.Name, Ingest: cfg.Ingest}, cluster.Deps{Log: solo, Index: idx, Network: net, Logger: logger})
+	solo.ShareViews()
+	n, err := cluster.New(cluster.Config{Name: cfg.Name, Ingest: cfg.Ingest}, cluster.Deps{Log: solo, Index: idx, Network: net, Logger: logflood.Limit(logger)})
 	if err != nil {
 		return err
 	}

@@ -45,6 +45,8 @@ type streamControl struct {
 const (
 	// streamsCacheTTL is how long the streams of other nodes are cached.
 	streamsCacheTTL = 250 * time.Millisecond
+	// degradedAgePerSource lets one count use the streams that were fetched for the rest of a large fleet's status.
+	degradedAgePerSource = 200 * time.Microsecond
 	// streamsTimeout bounds the wait for another node.
 	streamsTimeout = time.Second
 )
@@ -85,11 +87,10 @@ func (s *streams) control(ctx context.Context, instance string, rank uint32, pau
 	c := streamControl{instance, rank, pause}
 	ingestNode := s.name
 	v := s.m.Node().View()
-	for _, src := range v.Catalog.Sources() {
-		for _, r := range src.Ranks {
-			if src.Instance == instance && r.Rank == rank {
-				ingestNode = v.Assignments[src.ID].Node
-			}
+	w, _ := v.Catalog.Worker(instance)
+	for _, r := range w.Ranks {
+		if src, ok := v.Catalog.SlotSource(w.Group.ID, r.Slot); ok && r.Rank == rank {
+			ingestNode = v.Assignment(src.ID).Node
 		}
 	}
 	if ingestNode == s.name {
@@ -105,11 +106,14 @@ func (s *streams) control(ctx context.Context, instance string, rank uint32, pau
 
 // all returns the streams of every node. Local ones are never cached: they feed counters, and
 // a slow refresh could replace newer values with older ones.
-func (s *streams) all() []router.StreamStatus { return slices.Concat(s.remote(), s.local()) }
+func (s *streams) all() []router.StreamStatus {
+	return slices.Concat(s.remote(streamsCacheTTL), s.local())
+}
 
 // degraded counts the ranks in all that lost events and kept their blocks.
 func (s *streams) degraded() (n int) {
-	remote := s.remote()
+	sources := s.m.Node().View().Catalog.NumSources()
+	remote := s.remote(max(streamsCacheTTL, time.Duration(sources)*degradedAgePerSource))
 	for i := range remote {
 		if remote[i].Degraded != "" {
 			n++
@@ -127,9 +131,9 @@ func (s *streams) degraded() (n int) {
 
 // remote asks the other ingest nodes; the result must not be modified. The ranks of a node
 // that does not respond in time are missing, and are shown as pending.
-func (s *streams) remote() []router.StreamStatus {
+func (s *streams) remote(maxAge time.Duration) []router.StreamStatus {
 	s.mu.Lock()
-	if time.Since(s.mu.at) < streamsCacheTTL {
+	if time.Since(s.mu.at) < maxAge {
 		defer s.mu.Unlock()
 		return s.mu.last
 	}
@@ -144,13 +148,14 @@ func (s *streams) remote() []router.StreamStatus {
 }
 
 // ingestPeers returns the other live ingest nodes.
-func (s *streams) ingestPeers() []string {
-	ingestPeers := map[string]bool{}
-	for _, a := range s.m.Node().View().Assignments {
-		ingestPeers[a.Node] = true
+func (s *streams) ingestPeers() (names []string) {
+	v := s.m.Node().View()
+	for _, m := range v.Members {
+		if m.Name != s.name && v.Workload(m.Name).Sources > 0 && s.m.Alive(m.Name) {
+			names = append(names, m.Name)
+		}
 	}
-	delete(ingestPeers, s.name)
-	return slices.DeleteFunc(slices.Collect(maps.Keys(ingestPeers)), func(name string) bool { return !s.m.Alive(name) })
+	return names
 }
 
 // streamPosition is how far a rank with a replay endpoint has been read.

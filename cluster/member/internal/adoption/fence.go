@@ -42,7 +42,7 @@ func (f *Fences) follow(v *state.View) {
 	for _, id := range v.ChangedSources(f.previous) {
 		source, _ := v.Catalog.Source(id)
 		for _, rank := range source.Ranks {
-			fence := transfer.FenceOf(v.Assignments[id], rank.Life)
+			fence := transfer.FenceOf(v.Assignment(id), rank.Life)
 			slot := copywire.SlotLife{Group: indexer.GroupID(source.Group.ID), Slot: indexer.Slot(rank.Slot), Life: fence.Life}
 			f.owner.SetFence(slot, fence.Epoch, fence.Readable)
 		}

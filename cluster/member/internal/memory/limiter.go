@@ -106,8 +106,12 @@ func (l *Limiter) dropExcess(ctx context.Context, e budget.Excess) {
 func (l *Limiter) feeders(v *state.View, translators bool) map[string]partitionSet {
 	self := l.peers.Self()
 	stripes := map[string]shard.StripeSet{}
-	for source, a := range v.Assignments {
-		stripes[a.Node] |= v.SourceStripe(source).Set()
+	for _, m := range v.Members {
+		for stripe, sources := range v.Workload(m.Name).ByStripe {
+			if sources > 0 {
+				stripes[m.Name] |= shard.Stripe(stripe).Set()
+			}
+		}
 	}
 	out := map[string]partitionSet{}
 	for name := range stripes {

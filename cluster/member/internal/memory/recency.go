@@ -64,7 +64,7 @@ func (u *Uses) Run(ctx context.Context) error {
 func (u *Uses) send(use indexer.Use) {
 	v := u.peers.View()
 	source, _ := v.Catalog.SlotSource(uint32(use.Group), uint32(use.Slot))
-	switch node := v.Assignments[source.ID].Node; {
+	switch node := v.Assignment(source.ID).Node; {
 	case node == u.peers.Self():
 		u.ingest.NoteUse(use)
 	case u.peers.Alive(node) && v.Supports(state.Protocol12):

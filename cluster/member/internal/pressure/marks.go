@@ -96,7 +96,7 @@ func rolesIn(v *state.View) *roles {
 		r.ingests[x.Name] = v.Workload(x.Name).Sources > 0
 	}
 	for _, id := range v.Handovers() {
-		r.ingests[v.Assignments[id].Handover.To] = true
+		r.ingests[v.Assignment(id).Handover.To] = true
 	}
 	for _, owners := range v.Owners {
 		for _, o := range owners {
@@ -136,7 +136,7 @@ func (r *roles) delays(b cluster.Backlog, instance string) bool {
 	w, _ := r.view.Catalog.Worker(instance)
 	return slices.ContainsFunc(w.Ranks, func(rank catalog.Rank) bool {
 		s, _ := r.view.Catalog.SlotSource(w.Group.ID, rank.Slot)
-		a := r.view.Assignments[s.ID]
+		a := r.view.Assignment(s.ID)
 		return a.Node == b.Node || a.Handover.To == b.Node
 	})
 }

@@ -73,5 +73,5 @@ func (p viewPlacement) Slot(g indexer.GroupID, s indexer.Slot, incarnation uint6
 		return 0, 0, false
 	}
 	h, _ := src.Group.Holder(uint32(s))
-	return p.view.SourceStripe(src.ID), p.view.Assignments[src.ID].Tenure, h.Life == incarnation
+	return p.view.SourceStripe(src.ID), p.view.Assignment(src.ID).Tenure, h.Life == incarnation
 }
