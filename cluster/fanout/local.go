@@ -9,44 +9,41 @@ import (
 	"github.com/kvcluster/kvcluster/transport"
 )
 
-// capturedReplica is a local replica whose Stretches are still to be taken.
-type capturedReplica struct {
-	copywire.Copy
-	content indexer.Captured // nil unless Open
+// capturedReplicas are a resync's local replicas, in the order of resync.list. Their Stretches are still to be taken.
+type capturedReplicas struct {
+	copies  []copywire.Copy
+	content indexer.Captured
 }
 
-// dumpLocal dumps this node's replicas. Each is captured between two frames of the slot, and the
-// partition's later frames are buffered for the target.
-func (rs *resync) dumpLocal(ctx context.Context) (out []copywire.Copy, err error) {
-	for _, p := range rs.list {
-		c, err := rs.captureOne(ctx, p)
-		if err == nil && c.Open {
-			c.Stretches, err = rs.take(ctx, c.content)
-		}
-		if err != nil {
-			return nil, err
-		}
-		out = append(out, c.Copy)
-	}
-	return out, nil
-}
-
-func (rs *resync) take(ctx context.Context, c indexer.Captured) ([]indexer.Stretch, error) {
-	defer c.Close()
-	if err := rs.awaitMemory(ctx, c.Blocks()); err != nil {
+// dumpLocal dumps this node's replicas. They are captured between two frames of the slot, and the later
+// frames are buffered for the target.
+func (rs *resync) dumpLocal(ctx context.Context) ([]copywire.Copy, error) {
+	c, err := rs.capture(ctx)
+	if err != nil {
 		return nil, err
 	}
-	return c.Take(ctx, 0)
+	defer c.content.Close()
+	if err := rs.awaitMemory(ctx, c.content.Blocks()); err != nil {
+		return nil, err
+	}
+	for i := range c.copies {
+		if c.copies[i].Open {
+			if c.copies[i].Stretches, err = c.content.Take(ctx, i); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return c.copies, nil
 }
 
-// maxUnlockedAttempts is how often captureOne and finishLocal wait for the index without the slot's lock and
+// maxUnlockedAttempts is how often capture and finishLocal wait for the index without the slot's lock and
 // retry because new frames arrived. The next attempt keeps the lock, which pauses the stream.
 const maxUnlockedAttempts = 20
 
-func (rs *resync) captureOne(ctx context.Context, p indexer.PartitionID) (capturedReplica, error) {
+func (rs *resync) capture(ctx context.Context) (capturedReplicas, error) {
 	s := rs.s
 	for try := 0; ; try++ {
-		// The index must have applied all frames so far, and no frame may be written until the replica is
+		// The index must have applied all frames so far, and no frame may be written until the replicas are
 		// captured. Only the last attempt blocks the stream while it waits for the index.
 		s.mu.Lock()
 		w := s.local
@@ -65,7 +62,7 @@ func (rs *resync) captureOne(ctx context.Context, p indexer.PartitionID) (captur
 			if try >= maxUnlockedAttempts {
 				s.mu.Unlock()
 			}
-			return capturedReplica{}, err
+			return capturedReplicas{}, err
 		}
 		if try < maxUnlockedAttempts {
 			s.mu.Lock()
@@ -74,37 +71,35 @@ func (rs *resync) captureOne(ctx context.Context, p indexer.PartitionID) (captur
 				continue
 			}
 		}
-		c, err := rs.captureNow(ctx, p)
+		c, err := rs.captureNow(ctx)
 		s.mu.Unlock()
 		return c, err
 	}
 }
 
-// captureNow captures one local replica and starts buffering the target's frames. The result is not Open if the
+// captureNow captures the local replicas and starts buffering the target's frames. A copy is not Open if its
 // replica is out of sync. The caller holds the slot's lock.
-func (rs *resync) captureNow(ctx context.Context, p indexer.PartitionID) (capturedReplica, error) {
+func (rs *resync) captureNow(ctx context.Context) (c capturedReplicas, err error) {
 	s := rs.s
 	if err := rs.abortErr(); err != nil {
-		return capturedReplica{}, err
+		return c, err
 	}
-	c := capturedReplica{Copy: copywire.Copy{Partition: p, Tenure: s.epoch, Sequence: s.position[p]}}
-	if self := s.live(rs.at); self == nil || !self.open.has(int(p)) {
-		return c, nil
-	}
-	content, err := s.f.index.Capture(ctx, s.name.Group, s.name.Slot, []indexer.PartitionID{p})
+	c.content, err = s.f.index.Capture(ctx, s.name.Group, s.name.Slot, rs.list)
 	if err != nil {
 		return c, err
 	}
-	// A replica that a fault took out of sync is empty, and its dump must not pass for its content. All frames
-	// are applied, so the Owner knows of any fault. The header repeats the last frame's position, so NoteLocal
-	// records nothing new.
-	if !s.f.owner.NoteLocal(s.header(p, s.position[p])) {
-		content.Close()
-		return c, nil
+	self := s.live(rs.at)
+	c.copies = make([]copywire.Copy, len(rs.list))
+	for i, p := range rs.list {
+		// A replica that a fault took out of sync is empty, and its dump must not pass for its content. All frames
+		// are applied, so the Owner knows of any fault. The header repeats the last frame's position, so NoteLocal
+		// records nothing new.
+		open := self != nil && self.open.has(int(p)) && s.f.owner.NoteLocal(s.header(p, s.position[p]))
+		c.copies[i] = copywire.Copy{Partition: p, Open: open, Tenure: s.epoch, Sequence: s.position[p]}
+		if open {
+			s.replicas[rs.target.index].buffering.add(int(p))
+		}
 	}
-	c.Open = true
-	c.content = content
-	s.replicas[rs.target.index].buffering.add(int(p))
 	return c, nil
 }
 
