@@ -31,7 +31,7 @@ func (o *Owner) Unreadable(dst []indexer.Slot, since, index uint64, g indexer.Gr
 	// carrier under it.
 	check := readCheck{o: o, carriers: *o.carriers.Load(), since: since, index: index}
 	check.known[localCarrier] = 2
-	var slots []*slot
+	var slots []*slotChunk
 	var chunks []*[chunkSlots]record
 	if gr := at(&o.table.groups, int(g)); gr != nil && !o.suspended.Load() && o.resumedAt.Load() <= since {
 		if c := at(&gr.columns, int(p)); c != nil {
@@ -39,13 +39,17 @@ func (o *Owner) Unreadable(dst []indexer.Slot, since, index uint64, g indexer.Gr
 		}
 	}
 	for s, incarnation := range incarnations {
-		if int(s) >= len(slots) || int(s/chunkSlots) >= len(chunks) || slots[s] == nil || chunks[s/chunkSlots] == nil || slots[s].incarnation.Load() != incarnation {
+		k, i := int(s/chunkSlots), s%chunkSlots
+		if k >= len(slots) || k >= len(chunks) || slots[k] == nil || chunks[k] == nil || slots[k].heads[i].incarnation.Load() != incarnation {
 			dst = append(dst, s)
 			continue
 		}
-		sl, r := slots[s], &chunks[s/chunkSlots][s%chunkSlots]
+		r := &chunks[k][i]
 		st, epoch := r.state.Load(), r.epoch.Load()
-		if usual := epoch == sl.epoch.Load() && epoch <= index && versionOf(st) <= since && check.knownCurrent(st); !usual && !check.readable(sl, r) {
+		if epoch == slots[k].heads[i].epoch.Load() && epoch <= index && versionOf(st) <= since && check.knownCurrent(st) {
+			continue
+		}
+		if sl := slots[k].slots[i].Load(); sl == nil || !check.readable(sl, r) {
 			dst = append(dst, s)
 		}
 	}

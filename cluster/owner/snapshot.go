@@ -29,11 +29,8 @@ func (o *Owner) Lives(yield func(copywire.SlotLife) bool) {
 		if g == nil {
 			continue
 		}
-		for s, sl := range elements(&g.slots) {
-			if sl == nil {
-				continue
-			}
-			if incarnation := sl.incarnation.Load(); incarnation != 0 && !yield(copywire.SlotLife{Group: g.id, Slot: indexer.Slot(s), Life: incarnation}) {
+		for sl := range g.allSlots {
+			if incarnation := sl.incarnation.Load(); incarnation != 0 && !yield(copywire.SlotLife{Group: g.id, Slot: sl.number, Life: incarnation}) {
 				return
 			}
 		}

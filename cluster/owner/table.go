@@ -3,7 +3,6 @@ package owner
 import (
 	"cmp"
 	"iter"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -31,12 +30,36 @@ type table struct {
 
 // group holds the slots and records of one index group. Its slices are replaced under table.mu.
 type group struct {
-	id      indexer.GroupID           // immutable
-	slots   atomic.Pointer[[]*slot]   // by slot ID
+	id      indexer.GroupID // immutable
+	slots   atomic.Pointer[[]*slotChunk]
 	columns atomic.Pointer[[]*column] // by partition; nil where no replica has existed
-	// spare is preallocated memory for new slots, guarded by table.mu. Every query reads all slots, so they
-	// are kept contiguous.
-	spare []slot
+}
+
+// slotChunk holds chunkSlots consecutive slots. Every query reads the heads of all slots, so they are adjacent.
+type slotChunk struct {
+	heads [chunkSlots]head
+	slots [chunkSlots]atomic.Pointer[slot] // nil = the slot does not exist; set under table.mu
+}
+
+// head is the part of a slot that a query checks.
+type head struct{ incarnation, epoch atomic.Uint64 }
+
+func (g *group) slot(s indexer.Slot) *slot {
+	if k := at(&g.slots, int(s/chunkSlots)); k != nil {
+		return k.slots[s%chunkSlots].Load()
+	}
+	return nil
+}
+
+// allSlots yields the slots that exist, in order.
+func (g *group) allSlots(yield func(*slot) bool) {
+	for _, k := range elements(&g.slots) {
+		for i := 0; k != nil && i < chunkSlots; i++ {
+			if sl := k.slots[i].Load(); sl != nil && !yield(sl) {
+				return
+			}
+		}
+	}
 }
 
 // column holds the records of one partition, by slot. chunks is replaced under table.mu.
@@ -48,8 +71,9 @@ type column struct {
 type slot struct {
 	// incarnation, epoch, retired and fence form a transfer.Gate. They are read without locks. After
 	// startup, only become changes them, under mu.
-	incarnation, epoch, retired atomic.Uint64
-	fence                       atomic.Pointer[transfer.Fence]
+	*head
+	retired atomic.Uint64
+	fence   atomic.Pointer[transfer.Fence]
 
 	quiescedEpoch atomic.Uint64 // an epoch whose predecessors have no frame in flight to the index
 	reportedEpoch atomic.Uint64 // the latest epoch to which this process has reported its positions (Adopt)
@@ -150,7 +174,7 @@ func (t *table) find(g indexer.GroupID, p indexer.PartitionID, s indexer.Slot) (
 // lookup returns a slot, or nil if it does not exist.
 func (t *table) lookup(g indexer.GroupID, s indexer.Slot) *slot {
 	if gr := at(&t.groups, int(g)); gr != nil {
-		return at(&gr.slots, int(s))
+		return gr.slot(s)
 	}
 	return nil
 }
@@ -181,15 +205,14 @@ func (t *table) slot(g indexer.GroupID, s indexer.Slot) *slot {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	gr := ensure(&t.groups, int(g), func() *group { return &group{id: g} })
-	return ensure(&gr.slots, int(s), func() *slot {
-		if len(gr.spare) == 0 {
-			gr.spare = make([]slot, min(1+int(s), chunkSlots))
-		}
-		sl := &gr.spare[0]
-		sl.group, sl.number, gr.spare = gr, s, gr.spare[1:]
+	k := ensure(&gr.slots, int(s/chunkSlots), func() *slotChunk { return new(slotChunk) })
+	sl := k.slots[s%chunkSlots].Load()
+	if sl == nil {
+		sl = &slot{head: &k.heads[s%chunkSlots], number: s, group: gr}
 		sl.retired.Store(t.initialRetired.Load())
-		return sl
-	})
+		k.slots[s%chunkSlots].Store(sl)
+	}
+	return sl
 }
 
 // ensureRecord returns a replica's record and creates it if necessary. p and s must be in bounds.
@@ -207,18 +230,18 @@ func (t *table) ensureRecord(g *group, p indexer.PartitionID, s indexer.Slot) *r
 // drop frees a group's records if none of its slots has an incarnation; the records are all zero then. The
 // slots remain, so retired incarnations are still refused. A group that is registered again gets a new ID.
 func (t *table) drop(g *group) {
-	if slices.ContainsFunc(elements(&g.slots), func(sl *slot) bool { return sl != nil && sl.incarnation.Load() != 0 }) {
-		return
+	for sl := range g.allSlots {
+		if sl.incarnation.Load() != 0 {
+			return
+		}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, sl := range elements(&g.slots) {
-		if sl != nil {
-			sl.mu.Lock() // prevents a new incarnation, whose records would be lost
-			defer sl.mu.Unlock()
-			if sl.incarnation.Load() != 0 {
-				return
-			}
+	for sl := range g.allSlots {
+		sl.mu.Lock() // prevents a new incarnation, whose records would be lost
+		defer sl.mu.Unlock()
+		if sl.incarnation.Load() != 0 {
+			return
 		}
 	}
 	g.columns.Store(nil)

@@ -22,7 +22,7 @@ func (o *Owner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID
 	for s, incarnation := range incarnations {
 		var sl *slot
 		if gr != nil && !o.suspended.Load() {
-			sl = at(&gr.slots, int(s))
+			sl = gr.slot(s)
 		}
 		if sl == nil || sl.incarnation.Load() != incarnation {
 			dst = append(dst, s)
