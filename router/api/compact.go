@@ -59,6 +59,11 @@ func NewRankTable(ranks []RankID) *RankTable {
 }
 
 func appendRanks(b []byte, ranks []RankID) []byte {
+	size := 0
+	for _, r := range ranks {
+		size += len(r.Instance) + 2 // and more for a long ID or a high rank
+	}
+	b = slices.Grow(b, size)
 	for _, r := range ranks {
 		b = append(binary.AppendUvarint(b, uint64(len(r.Instance))), r.Instance...)
 		b = binary.AppendUvarint(b, uint64(r.Rank))
@@ -148,14 +153,18 @@ func (v *varints) next(limit uint64) uint64 {
 	return n
 }
 
+// ranks decodes a table. Its IDs share one string, because a table follows each change of a large fleet.
 func (v *varints) ranks(n uint64) (ranks []RankID) {
+	const minBytes = 2 // of a rank
+	ranks = slices.Grow(ranks, int(min(n, uint64(len(v.rest)/minBytes))))
+	text := string(v.rest)
 	for ; n > 0 && !v.bad; n-- {
 		length := v.next(math.MaxInt32)
 		if length > uint64(len(v.rest)) {
 			v.bad = true
 			break
 		}
-		instance := ID(v.rest[:length])
+		instance := ID(text[len(text)-len(v.rest):][:length])
 		v.rest = v.rest[length:]
 		ranks = append(ranks, RankID{instance, uint32(v.next(math.MaxUint32))})
 	}

@@ -36,9 +36,8 @@ func (n *Names) roster(v *catalog.View, g *catalog.Group) *Roster {
 	var r *Roster
 	last := n.latest(g)
 	if last != nil {
-		r = last.derive(v, g)
-	}
-	if r == nil {
+		r = n.derive(last, v, g)
+	} else {
 		r = n.newRoster(v, g)
 		n.dropRemovedRosters(v)
 	}

@@ -2,6 +2,7 @@ package score
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -76,5 +77,61 @@ func TestPruneKeepsNewerIncarnations(t *testing.T) {
 	n.Prune(c.View())
 	if got := count(); got != 1 {
 		t.Errorf("%d incarnations after one was unregistered, want 1", got)
+	}
+}
+
+func TestDerivedRosterEqualsANewOne(t *testing.T) {
+	c := testCatalog{Catalog: catalog.New()}
+	random := rand.New(rand.NewPCG(1, 1))
+	var n Names
+	views := []*catalog.View{c.register(t, "stays", 0)}
+	for range 2000 {
+		instance := fmt.Sprint(random.IntN(150))
+		if w, _ := c.View().Worker(instance); random.IntN(3) > 0 {
+			c.register(t, instance, uint32(len(w.Ranks)))
+		} else {
+			c.index++
+			retired, _ := c.Unregister(c.index, catalog.Unregistration{Instance: instance, Model: "m"}) // it may be unknown
+			for _, slot := range retired {
+				c.Purged(c.index, slot)
+			}
+		}
+		views = append(views, c.View())
+		if random.IntN(3) == 0 {
+			continue
+		}
+		v := views[len(views)-1-random.IntN(min(len(views), 3))] // a slow query has an older one
+		got := n.roster(v, v.Groups()[0])
+		want := new(Names).newRoster(v, v.Groups()[0])
+		describe := func(r *Roster) string { return fmt.Sprint(r.Workers, r.Ranks, r.places, r.settled, r.Table()) }
+		if describe(got) != describe(want) {
+			t.Fatalf("index %d:\n%s, want\n%s", v.Index, describe(got), describe(want))
+		}
+		p := Place(random.IntN(len(got.Ranks)))
+		got.noteMatch(got.holders[p].slot, p)
+		if !got.holders[p].usage.matched.Load() {
+			t.Fatalf("index %d: a match is lost, because an earlier holder of the slot had one", v.Index)
+		}
+	}
+}
+
+func TestNewWorkerCostsARosterNoLookupOfOthers(t *testing.T) {
+	c := testCatalog{Catalog: catalog.New()}
+	var n Names
+	for i := range 5000 {
+		c.register(t, fmt.Sprint(i), 0)
+	}
+	first := n.roster(c.View(), c.View().Groups()[0])
+	n.incarnations.Clear()
+	v := c.register(t, "2500a", 0)
+	if next := n.roster(v, v.Groups()[0]); len(next.Ranks) != len(first.Ranks)+1 {
+		t.Fatalf("%d ranks", len(next.Ranks))
+	}
+	lookups := 0
+	for range n.incarnations.Range {
+		lookups++
+	}
+	if lookups != 1 {
+		t.Errorf("%d incarnations were looked up", lookups)
 	}
 }

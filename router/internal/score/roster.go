@@ -1,6 +1,7 @@
 package score
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"sync"
@@ -46,11 +47,11 @@ type Roster struct {
 	// Table returns the ranks by place.
 	Table func() *api.RankTable
 
-	index   uint64         // of the catalog
-	places  []Place        // by slot
-	holders []holder       // by place
-	matched []atomic.Bool  // by place: usage.matched is known to be set
-	queries *atomic.Uint64 // the group's queries without top_k or candidates
+	index   uint64          // of the catalog
+	places  []Place         // by slot
+	holders []holder        // by place
+	matched []atomic.Uint64 // a bit for each slot: usage.matched is known to be set
+	queries *atomic.Uint64  // the group's queries without top_k or candidates
 
 	// These follow the standings of the ranks.
 	settled    []uint64       // by place: the lowest pin at which the rank is credited without a mark, or a value below
@@ -65,70 +66,153 @@ const (
 	alwaysMarked
 )
 
-// newRoster passes over all workers of the view. If that lacks the group, the roster is empty.
-func (n *Names) newRoster(v *catalog.View, g *catalog.Group) *Roster {
-	slots := int(g.NumSlots())
-	r := &Roster{
+// emptyRoster returns a roster with room for all ranks of a group. The caller adds the workers in order, and calls finish.
+func (n *Names) emptyRoster(v *catalog.View, g *catalog.Group, workers int) *Roster {
+	slots := g.NumSlots()
+	return &Roster{
 		Group:   g,
+		Workers: make([]Worker, 0, workers),
 		Ranks:   make([]Rank, 0, slots),
 		index:   v.Index,
 		places:  slices.Repeat([]Place{nowhere}, slots),
 		holders: make([]holder, 0, slots),
+		matched: make([]atomic.Uint64, (slots+63)/64),
 		settled: make([]uint64, 0, slots),
 		queries: n.queriesOf(g.ID),
 	}
-	var keys []byte // adjacent, because responses copy them in order
-	for _, w := range v.Workers() {
-		if w.Group.ID != g.ID {
-			continue
-		}
-		start := len(keys)
-		keys = append(wire.AppendString(keys, w.Instance), ':')
-		first := Place(len(r.Ranks))
-		r.Workers = append(r.Workers, Worker{w.Instance, slices.Clip(keys[start:]), first, first + Place(len(w.Ranks))})
-		for i := range w.Ranks {
-			rank := &w.Ranks[i]
-			r.addRank(rank, n.usageOf(rank.Life))
-		}
-	}
-	r.matched = make([]atomic.Bool, len(r.Ranks))
+}
+
+func (r *Roster) finish() {
 	r.Table = sync.OnceValue(r.newTable)
 	r.listExceptions()
+}
+
+// newRoster passes over all workers of the view. If that lacks the group, the roster is empty.
+func (n *Names) newRoster(v *catalog.View, g *catalog.Group) *Roster {
+	r := n.emptyRoster(v, g, 0)
+	var keys []byte
+	for _, w := range v.Workers() {
+		if w.Group.ID == g.ID {
+			keys = n.addWorker(r, w, keys)
+		}
+	}
+	r.finish()
 	return r
 }
 
-// addRank appends a rank of the last worker.
-func (r *Roster) addRank(rank *catalog.Rank, u *usage) {
-	r.places[rank.Slot] = Place(len(r.Ranks))
-	r.Ranks = append(r.Ranks, Rank{Number: rank.Rank, worker: int32(len(r.Workers) - 1)})
-	r.holders = append(r.holders, holder{slot: indexer.Slot(rank.Slot), usage: u})
-	r.settled = append(r.settled, settledAt(r.Group, rank))
+// addWorker appends a worker to a roster, and its key to keys. Those are adjacent, because responses copy them in order.
+func (n *Names) addWorker(r *Roster, w catalog.Worker, keys []byte) []byte {
+	start := len(keys)
+	keys = append(wire.AppendString(keys, w.Instance), ':')
+	first := Place(len(r.Ranks))
+	for i := range w.Ranks {
+		rank := &w.Ranks[i]
+		r.places[rank.Slot] = Place(len(r.Ranks))
+		r.Ranks = append(r.Ranks, Rank{Number: rank.Rank, worker: int32(len(r.Workers))})
+		r.holders = append(r.holders, holder{slot: indexer.Slot(rank.Slot), usage: n.usageOf(rank.Life)})
+		r.settled = append(r.settled, settledAt(r.Group, rank))
+	}
+	r.Workers = append(r.Workers, Worker{w.Instance, slices.Clip(keys[start:]), first, Place(len(r.Ranks))})
+	return keys
 }
 
-// derive returns the roster of the group in another view, or nil if that has other incarnations. A failover makes
-// hundreds of views, in which only the standings change.
-func (r *Roster) derive(v *catalog.View, g *catalog.Group) *Roster {
+// copyWorkers appends old.Workers[first:end] with their ranks.
+func (r *Roster) copyWorkers(old *Roster, first, end int) {
+	if first == end {
+		return
+	}
+	from, to := old.Workers[first].First, old.Workers[end-1].End
+	placeShift := Place(len(r.Ranks)) - from
+	workerShift := len(r.Workers) - first
+	r.Workers = append(r.Workers, old.Workers[first:end]...)
+	r.Ranks = append(r.Ranks, old.Ranks[from:to]...)
+	r.holders = append(r.holders, old.holders[from:to]...)
+	r.settled = append(r.settled, old.settled[from:to]...)
+	for i := first + workerShift; i < len(r.Workers); i++ {
+		r.Workers[i].First += placeShift
+		r.Workers[i].End += placeShift
+	}
+	for p := from + placeShift; int(p) < len(r.Ranks); p++ {
+		r.Ranks[p].worker += int32(workerShift)
+		r.places[r.holders[p].slot] = p
+	}
+}
+
+// derive returns the roster of the group in another view. It looks up only the workers that have changed.
+func (n *Names) derive(old *Roster, v *catalog.View, g *catalog.Group) *Roster {
+	changed := slices.Collect(g.ChangedSlots(old.Group))
+	if slices.ContainsFunc(changed, func(slot uint32) bool { return lifeOf(g, slot) != lifeOf(old.Group, slot) }) {
+		return n.withWorkers(old, v, g, changed)
+	}
+	return old.withStandings(v, g, changed)
+}
+
+func lifeOf(g *catalog.Group, slot uint32) uint64 {
+	h, _ := g.Holder(slot)
+	return h.Life
+}
+
+// withWorkers replaces the workers that have or had one of the changed slots, and copies the others.
+func (n *Names) withWorkers(old *Roster, v *catalog.View, g *catalog.Group, changed []uint32) *Roster {
+	var instances []string
+	for _, slot := range changed {
+		for _, rank := range [...]*catalog.Rank{old.Group.Rank(slot), g.Rank(slot)} {
+			if rank != nil {
+				instances = append(instances, rank.Instance)
+			}
+		}
+	}
+	slices.Sort(instances)
+	instances = slices.Compact(instances)
+
+	r := n.emptyRoster(v, g, len(old.Workers)+len(instances))
+	var keys []byte
+	next := 0 // in old.Workers
+	for _, instance := range instances {
+		at, found := slices.BinarySearchFunc(old.Workers, instance, func(w Worker, name string) int { return cmp.Compare(w.Instance, name) })
+		r.copyWorkers(old, next, at)
+		next = at
+		if found {
+			next++
+		}
+		if w, ok := v.Worker(instance); ok && w.Group.ID == g.ID {
+			keys = n.addWorker(r, w, keys)
+		}
+	}
+	r.copyWorkers(old, next, len(old.Workers))
+	for i := range min(len(r.matched), len(old.matched)) {
+		r.matched[i].Store(old.matched[i].Load())
+	}
+	for _, slot := range changed {
+		if ended := lifeOf(old.Group, slot); ended != lifeOf(g, slot) && v.Index > old.index {
+			n.incarnations.Delete(ended) // otherwise only a scrape would, see Prune
+		}
+		if int(slot) < len(r.places) {
+			r.matched[slot/64].And(^(uint64(1) << (slot % 64)))
+		}
+	}
+	r.finish()
+	return r
+}
+
+// withStandings shares all but the standings. A failover makes hundreds of views, in which nothing else changes.
+func (r *Roster) withStandings(v *catalog.View, g *catalog.Group, changed []uint32) *Roster {
 	next := *r
 	next.Group = g
 	next.index = v.Index
-	changed := false
-	for slot := range g.ChangedSlots(r.Group) {
-		now := g.Rank(slot)
-		before := r.Group.Rank(slot)
-		if now == nil || before == nil || now.Life != before.Life {
-			return nil
-		}
-		settled := settledAt(g, now)
+	cloned := false
+	for _, slot := range changed {
+		settled := settledAt(g, g.Rank(slot))
 		if settled == r.settled[r.places[slot]] {
 			continue
 		}
-		if !changed {
+		if !cloned {
 			next.settled = slices.Clone(r.settled)
-			changed = true
+			cloned = true
 		}
 		next.settled[r.places[slot]] = settled
 	}
-	if changed {
+	if cloned {
 		next.listExceptions()
 	}
 	return &next
@@ -173,10 +257,11 @@ func (r *Roster) workerAt(p Place) *Worker { return &r.Workers[r.Ranks[p].worker
 
 // noteMatch records that a query found a block of a rank. Under a shared prefix every query does
 // so for every rank, and following each pointer would cost a cache miss.
-func (r *Roster) noteMatch(p Place) {
-	if !r.matched[p].Load() {
+func (r *Roster) noteMatch(slot indexer.Slot, p Place) {
+	word, bit := &r.matched[slot/64], uint64(1)<<(slot%64)
+	if word.Load()&bit == 0 {
 		r.holders[p].usage.matched.Store(true)
-		r.matched[p].Store(true)
+		word.Or(bit)
 	}
 }
 

@@ -157,7 +157,7 @@ func (s *Searcher) credit(slot indexer.Slot, d *Depths, pin uint64, before *cata
 	if roster.settled[p] > pin && !s.creditUnsettled(p, pin, before) {
 		return nowhere
 	}
-	roster.noteMatch(p)
+	roster.noteMatch(slot, p)
 	s.found.raise(p, d)
 	return p
 }
