@@ -166,12 +166,15 @@ paths:
         - {name: view, in: query, description: "routing leaves out counters and warnings, and adds an ETag", schema: {type: string, enum: [routing]}}
         - {name: unless_digest, in: query, description: "With view=routing, the status is 304 if all registrations have this digest (Go: catalog.View.Digest), in lower-case hexadecimal", schema: {type: string}}
         - {name: If-None-Match, in: header, schema: {type: string}}
+        - {name: X-Kvcluster-Known-Workers, in: header, description: "With view=routing, asks for WorkerChanges. The value is the digests of the caller's list, or none.", schema: {type: string}}
       responses:
         "304":
           description: The routing view is unchanged
         "200":
           description: The workers. A node that starts without a quorum lists those in its own log and sets X-Kvcluster-Unconfirmed.
-          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Worker"}}}}
+          content:
+            application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Worker"}}}
+            application/vnd.kvcluster.workers+json: {schema: {$ref: "#/components/schemas/WorkerChanges"}}
         default: {$ref: "#/components/responses/Error"}
   /health:
     get:
@@ -1199,6 +1202,12 @@ components:
         block: {type: integer}
         reason: {type: string, description: Of the first cause}
         causes: {type: array, items: {$ref: "#/components/schemas/Cause"}, description: Most certain first}
+    WorkerChanges:
+      type: object
+      required: [digests, workers]
+      properties:
+        digests: {type: string, description: "Base64 of 256 digests of four bytes. A worker's bucket is the CRC-32 of its ID, modulo 256."}
+        workers: {type: array, description: "They replace all workers of the buckets whose digests differ from the request's.", items: {$ref: "#/components/schemas/Worker"}}
     Worker:
       type: object
       required: [instance_id, source, status, model_name, routing_group, block_size, endpoints, listeners]

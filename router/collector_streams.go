@@ -1,6 +1,7 @@
 package router
 
 import (
+	"context"
 	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -45,11 +46,12 @@ var (
 // collectStreams emits the gauges over all streams. Unless Config.NoStreamMetrics is set, it also emits the metrics of
 // each stream that this node ingests. Other streams are exported by their own ingest nodes.
 func (r *Router) collectStreams(e metrics.Emitter, self string) {
-	streams := r.streamsByRank()
+	survey, _ := r.survey(context.Background()) // it waits for one survey at most
+	streams := survey.streams
 	states := map[StreamState]float64{}
 	warned := map[string]float64{}
 	degraded := 0.0
-	for _, w := range r.cluster.View().Workers() {
+	for _, w := range survey.view.Workers() {
 		for _, rank := range w.Ranks {
 			states[streams.state(w.Instance, rank.Rank)]++
 			s := streams.of(w.Instance, rank.Rank)

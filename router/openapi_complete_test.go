@@ -39,7 +39,7 @@ func TestOpenAPIListsEveryResponseField(t *testing.T) {
 	for name, value := range map[string]any{
 		"Status": api.Status{}, "Starting": api.Starting{}, "Readiness": api.Readiness{}, "Worker": api.Worker{}, "Member": api.Member{},
 		"Shards": api.Shards{}, "Snapshot": api.Snapshot{}, "Explanation": api.Explanation{}, "Scores": scores{}, "Drain": api.Drain{},
-		"Routing": api.Routing{}, "RouterReport": api.RouterReport{},
+		"Routing": api.Routing{}, "RouterReport": api.RouterReport{}, "WorkerChanges": api.WorkerChanges{},
 	} {
 		compareWithSchema(t, name, reflect.TypeOf(value), specOf(t).Components.Schemas[name].Value)
 	}

@@ -12,16 +12,26 @@ import (
 )
 
 // respond sends a value of package api as JSON.
-func (c *call) respond(status int, v any) error {
-	buf := bytes.NewBuffer(c.out[:0])
+func (c *call) respond(status int, v any) error { return c.respondAs("application/json", status, v) }
+
+func (c *call) respondAs(contentType string, status int, v any) error {
+	body, err := appendJSON(c.out[:0], v)
+	if err != nil {
+		return err
+	}
+	c.out = body
+	c.send(status, contentType, body)
+	return nil
+}
+
+func appendJSON(dst []byte, v any) ([]byte, error) {
+	buf := bytes.NewBuffer(dst)
 	enc := json.NewEncoder(buf)
 	enc.SetEscapeHTML(false)
 	if err := enc.Encode(v); err != nil {
-		return fmt.Errorf("encode response: %w", err)
+		return nil, fmt.Errorf("encode response: %w", err)
 	}
-	c.out = bytes.TrimSuffix(buf.Bytes(), []byte("\n"))
-	c.json(status, c.out)
-	return nil
+	return bytes.TrimSuffix(buf.Bytes(), []byte("\n")), nil
 }
 
 // listOrEmpty and countsOrEmpty keep nil from being encoded as null.

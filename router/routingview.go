@@ -4,21 +4,26 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"iter"
 	"net/http"
 	"net/url"
 	"strconv"
 	"sync"
 	"time"
 
+	"github.com/zeebo/xxh3"
+
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // Collecting the streams' states costs time per rank, on every node, so they are reused for
-// longer in a larger fleet. A credited stream that fails changes the catalog, which ends the reuse.
+// longer in a larger fleet. A credited stream that fails changes the catalog, which ends the reuse
+// once the collection has the least age. Otherwise a rollout would cause one for every poll of every router.
 const (
-	stateAgePerRank = 5 * time.Millisecond
-	maxStateAge     = 10 * time.Second
+	minStateAgePerRank = 200 * time.Microsecond
+	stateAgePerRank    = 5 * time.Millisecond
+	maxStateAge        = 10 * time.Second
 )
 
 type streamHealth struct {
@@ -30,6 +35,7 @@ type streamHealth struct {
 type streamHealthCache struct {
 	mu      sync.Mutex // guards the fields below
 	index   uint64     // catalog index of the cached collection
+	minAge  time.Time  // until which a change of the catalog is ignored
 	expires time.Time
 	streams map[streamKey]streamHealth // replaced as a whole, never modified
 }
@@ -37,7 +43,7 @@ type streamHealthCache struct {
 func (h *streamHealthCache) get(cluster Cluster, view *catalog.View) map[streamKey]streamHealth {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.index >= view.Index && time.Now().Before(h.expires) {
+	if now := time.Now(); now.Before(h.minAge) || h.index >= view.Index && now.Before(h.expires) {
 		return h.streams
 	}
 	all := cluster.Streams()
@@ -58,6 +64,7 @@ func (h *streamHealthCache) get(cluster Cluster, view *catalog.View) map[streamK
 	}
 	h.index = view.Index
 	h.expires = time.Now().Add(age)
+	h.minAge = time.Now().Add(min(time.Duration(len(all))*minStateAgePerRank, age))
 	return h.streams
 }
 
@@ -72,34 +79,93 @@ func (c *call) routingView(params url.Values) error {
 	streams := c.router.streamHealth.get(c.router.cluster, view)
 	tag := c.routingTag(view, streams, params)
 	c.w.Header().Set("ETag", tag)
+	c.w.Header().Add("Vary", api.KnownWorkersHeader)
 	if c.r.Header.Get("If-None-Match") == tag {
 		c.empty(http.StatusNotModified)
 		return nil
 	}
-	workers := c.router.describeCatalog(view, nil)
-	for i, w := range view.Workers() {
-		var states []StreamState
-		for _, rank := range w.Ranks {
-			l := workers[i].Listeners[rankKey(rank.Rank)]
-			if s, ok := streams[streamKey{w.Instance, rank.Rank}]; ok {
-				l.Status = string(s.state)
-				l.LastError = s.fault
-			}
-			workers[i].Listeners[rankKey(rank.Rank)] = l
-			states = append(states, StreamState(l.Status))
-		}
-		workers[i].Status = string(aggregate(states))
+	if text := c.r.Header.Get(api.KnownWorkersHeader); text != "" {
+		return c.workerChanges(view, streams, params, api.ParseWorkerDigests(text))
 	}
-	return c.respond(http.StatusOK, filterWorkers(workers, params))
+	workers := []api.Worker{}
+	for w := range selectedWorkers(view, params) {
+		workers = append(workers, c.router.describeForRouting(w, streams))
+	}
+	return c.respond(http.StatusOK, workers)
+}
+
+// workerChanges responds with the workers that a caller lacks. known may be nil.
+func (c *call) workerChanges(view *catalog.View, streams map[streamKey]streamHealth, params url.Values, known *api.WorkerDigests) error {
+	var digests api.WorkerDigests
+	for w := range selectedWorkers(view, params) {
+		digests.Add(api.ID(w.Instance), routingDigest(w, streams))
+	}
+	changes := api.WorkerChanges{Digests: digests.String(), Workers: []api.Worker{}}
+	for w := range selectedWorkers(view, params) {
+		if known == nil || digests.Differ(known, api.ID(w.Instance)) {
+			changes.Workers = append(changes.Workers, c.router.describeForRouting(w, streams))
+		}
+	}
+	return c.respondAs(api.WorkerChangesType, http.StatusOK, changes)
+}
+
+func selectedWorkers(view *catalog.View, params url.Values) iter.Seq[catalog.Worker] {
+	return func(yield func(catalog.Worker) bool) {
+		wanted := map[*catalog.Group]bool{}
+		for _, g := range view.Groups() {
+			if selected(params, g.Key.Model, g.Key.RoutingGroup) {
+				wanted[g] = true
+			}
+		}
+		if len(wanted) == 0 { // as for the stand-ins of most fleets
+			return
+		}
+		for _, w := range view.Workers() {
+			if wanted[w.Group] && !yield(w) {
+				return
+			}
+		}
+	}
+}
+
+func (r *Router) describeForRouting(w catalog.Worker, streams map[streamKey]streamHealth) api.Worker {
+	worker := r.describeWorker(w, nil)
+	var states []StreamState
+	for _, rank := range w.Ranks {
+		l := worker.Listeners[rankKey(rank.Rank)]
+		if s, ok := streams[streamKey{w.Instance, rank.Rank}]; ok {
+			l.Status = string(s.state)
+			l.LastError = s.fault
+		}
+		worker.Listeners[rankKey(rank.Rank)] = l
+		states = append(states, StreamState(l.Status))
+	}
+	worker.Status = string(aggregate(states))
+	return worker
+}
+
+// routingDigest hashes all that describeForRouting reads.
+func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 {
+	h := uint64(w.Drainers)
+	for i := range w.Ranks {
+		r := &w.Ranks[i]
+		health := streams[streamKey{w.Instance, r.Rank}]
+		h += r.Digest()
+		for _, text := range [...]string{
+			r.Topic, r.Lora, r.Salt, r.EngineType, r.ServingURL, r.HashSeed, r.HashStrategy, r.HashAlgorithm,
+			strconv.FormatBool(r.CountCopies), strconv.FormatBool(r.NoFullReports), strconv.FormatBool(r.Discovered),
+			string(health.state), health.fault,
+		} {
+			h = xxh3.HashStringSeed(text, h)
+		}
+	}
+	return uint32(h)
 }
 
 // routingTag hashes what routers act on, so all nodes agree on it.
 func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth, params url.Values) string {
 	b := c.out[:0]
-	for _, w := range view.Workers() {
-		if !selected(params, w.Group.Key.Model, w.Group.Key.RoutingGroup) {
-			continue
-		}
+	for w := range selectedWorkers(view, params) {
 		for i := range w.Ranks {
 			r := &w.Ranks[i]
 			b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Rank)), uint64(w.Drainers))

@@ -41,7 +41,11 @@ func (c *call) status() error {
 		return err
 	}
 	r := c.router
-	workers := r.describeWorkers()
+	survey, err := r.survey(c.r.Context())
+	if err != nil {
+		return err
+	}
+	workers := survey.workers()
 	node := r.cluster.Status()
 	out := api.Status{
 		Readiness:     readiness(r.cluster.Ready()),

@@ -29,7 +29,18 @@ func (c *call) workers() error {
 	if routing {
 		return c.routingView(params)
 	}
-	return c.respond(http.StatusOK, filterWorkers(c.router.describeWorkers(), params))
+	survey, err := c.router.survey(c.r.Context())
+	if err != nil {
+		return err
+	}
+	if params.Has("model_name") || params.Has("routing_group") {
+		return c.respond(http.StatusOK, filterWorkers(slices.Clone(survey.workers()), params))
+	}
+	body, err := survey.listing()
+	if err == nil {
+		c.json(http.StatusOK, body)
+	}
+	return err
 }
 
 func filterWorkers(workers []api.Worker, params url.Values) []api.Worker {
@@ -41,36 +52,35 @@ func selected(params url.Values, model, group string) bool {
 	return keep("model_name", model) && keep("routing_group", group)
 }
 
-func (r *Router) describeWorkers() []api.Worker {
-	streams := r.streamsByRank()
-	return r.describeCatalog(r.cluster.View(), streams)
-}
-
 func (r *Router) describeCatalog(view *catalog.View, streams rankStreams) []api.Worker {
 	workers := view.Workers()
-	out := make([]api.Worker, 0, len(workers))
-	for _, w := range workers {
-		worker := api.Worker{
-			Instance:  api.ID(w.Instance),
-			Source:    "zmq",
-			Model:     w.Group.Key.Model,
-			Group:     w.Group.Key.RoutingGroup,
-			BlockSize: w.Group.BlockSize,
-			Endpoints: map[string]string{},
-			Listeners: map[string]api.Listener{},
-			Draining:  w.Drainers != 0,
-			DrainedBy: drainerNames(w.Drainers),
-		}
-		var states []StreamState
-		for _, rank := range w.Ranks {
-			states = append(states, streams.state(w.Instance, rank.Rank))
-			worker.Endpoints[rankKey(rank.Rank)] = rank.Endpoint
-			worker.Listeners[rankKey(rank.Rank)] = r.describeListener(w, rank, streams.of(w.Instance, rank.Rank))
-		}
-		worker.Status = string(aggregate(states))
-		out = append(out, worker)
+	out := make([]api.Worker, len(workers))
+	for i, w := range workers {
+		out[i] = r.describeWorker(w, streams)
 	}
 	return out
+}
+
+func (r *Router) describeWorker(w catalog.Worker, streams rankStreams) api.Worker {
+	worker := api.Worker{
+		Instance:  api.ID(w.Instance),
+		Source:    "zmq",
+		Model:     w.Group.Key.Model,
+		Group:     w.Group.Key.RoutingGroup,
+		BlockSize: w.Group.BlockSize,
+		Endpoints: map[string]string{},
+		Listeners: map[string]api.Listener{},
+		Draining:  w.Drainers != 0,
+		DrainedBy: drainerNames(w.Drainers),
+	}
+	var states []StreamState
+	for _, rank := range w.Ranks {
+		states = append(states, streams.state(w.Instance, rank.Rank))
+		worker.Endpoints[rankKey(rank.Rank)] = rank.Endpoint
+		worker.Listeners[rankKey(rank.Rank)] = r.describeListener(w, rank, streams.of(w.Instance, rank.Rank))
+	}
+	worker.Status = string(aggregate(states))
+	return worker
 }
 
 // describeListener describes one rank; s is nil while no ingest node reports it.

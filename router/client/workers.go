@@ -1,11 +1,13 @@
 package client
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -18,10 +20,13 @@ func (c *Client) Workers(ctx context.Context) ([]api.Worker, error) {
 	return workers, err
 }
 
-// WorkerList is a version of a routing group's workers, as in api.RoutingView.
+// WorkerList is a version of a routing group's workers, as in api.RoutingView. Versions share the maps of unchanged
+// workers.
 type WorkerList struct {
 	Workers []api.Worker
-	tag     string // "" from an older node
+	tag     string             // "" from an older node
+	digests *api.WorkerDigests // nil from an older node
+	own     []api.Worker       // the basis of the next version, because a caller may sort or filter Workers
 }
 
 // RoutingWorkers lists the workers of a routing group for a caller that polls. It returns last
@@ -43,21 +48,59 @@ func (c *Client) AllRoutingWorkersUnless(ctx context.Context, last *WorkerList, 
 
 func (c *Client) pollWorkers(ctx context.Context, params url.Values, last *WorkerList) (*WorkerList, error) {
 	r := call{method: http.MethodGet, path: "/workers?" + params.Encode(), readOnly: true}
-	if last != nil && last.tag != "" {
-		r.header = http.Header{"If-None-Match": {last.tag}}
+	r.header = http.Header{api.KnownWorkersHeader: {"none"}}
+	conditional := last != nil && last.tag != ""
+	if conditional {
+		r.header.Set("If-None-Match", last.tag)
+	}
+	if last != nil && last.digests != nil {
+		r.header.Set(api.KnownWorkersHeader, last.digests.String())
 	}
 	var res response
 	if err := c.do(ctx, r, &res); err != nil {
 		return nil, err
 	}
-	if res.status == http.StatusNotModified && (r.header != nil || params.Has("unless_digest")) {
+	if res.status == http.StatusNotModified && (conditional || params.Has("unless_digest")) {
 		return last, nil
 	}
 	list := &WorkerList{tag: res.header.Get("ETag")}
-	if err := decode("/workers", res.body, &list.Workers); err != nil {
+	// The body shows its form, because a gateway may change the media type.
+	if !bytes.HasPrefix(res.body, []byte("{")) {
+		if err := decode("/workers", res.body, &list.Workers); err != nil {
+			return nil, err
+		}
+		return list, nil
+	}
+	var changes api.WorkerChanges
+	if err := decode("/workers", res.body, &changes); err != nil {
 		return nil, err
 	}
+	list.digests = api.ParseWorkerDigests(changes.Digests)
+	if list.digests == nil {
+		return nil, errors.New("decode the response of /workers: invalid digests; check that the address belongs to a kvcluster node")
+	}
+	list.own = list.merge(last, changes.Workers)
+	list.Workers = slices.Clone(list.own)
 	return list, nil
+}
+
+// merge returns the changed workers together with those of last whose buckets have not changed. last may be nil.
+func (l *WorkerList) merge(last *WorkerList, changed []api.Worker) []api.Worker {
+	if last == nil || last.digests == nil {
+		return changed
+	}
+	all := make([]api.Worker, 0, len(last.own)+len(changed))
+	for _, w := range last.own {
+		if l.digests.Differ(last.digests, w.Instance) {
+			continue
+		}
+		for len(changed) > 0 && changed[0].Instance < w.Instance {
+			all = append(all, changed[0])
+			changed = changed[1:]
+		}
+		all = append(all, w)
+	}
+	return append(all, changed...)
 }
 
 // Registration describes one rank of a worker.
