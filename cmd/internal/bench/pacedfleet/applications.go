@@ -33,7 +33,7 @@ func (f *Fleet) Converse(a Application, tokens int) []uint32 {
 }
 
 func (f *Fleet) newSpan(tokens int) span {
-	f.requests++
+	f.requests += f.Parts
 	return span{start: startOf(f.requests), to: tokens / f.PageSize}
 }
 

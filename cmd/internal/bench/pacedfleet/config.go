@@ -40,6 +40,10 @@ type Config struct {
 	Batches int
 	// Seed selects the lengths of the prompts and the order of the workers.
 	Seed uint64
+	// Parts is the number of fleets that play for one cluster, and Part is this one's, from 0. They share no request.
+	Part, Parts int
+	// Replay gives every worker a replay endpoint without libzmq, and enables probes. It excludes Libzmq and Dynamo.
+	Replay bool
 	// Libzmq publishes as an engine does, so a slow subscriber does not slow the fleet. It also enables probes.
 	Libzmq *Libzmq
 	// Dynamo publishes in the format of Dynamo's event plane. It excludes Libzmq.

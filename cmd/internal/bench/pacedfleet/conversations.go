@@ -66,10 +66,10 @@ func (f *Fleet) TrimReplay(i, n int) {
 		defer d.mu.Unlock()
 		d.recent = slices.Clone(d.recent[max(0, len(d.recent)-n):])
 	}
-	if e := f.workers[i].engine; e != nil {
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		e.kept.trim(n)
+	if h := f.workers[i].history; h != nil {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.kept.trim(n)
 	}
 }
 

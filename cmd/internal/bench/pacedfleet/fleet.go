@@ -50,7 +50,8 @@ type Fleet struct {
 type worker struct {
 	publisher  *publisher     // nil with Config.Libzmq
 	engine     *engineSockets // nil without it
-	trails     []*trail       // of some evicted requests, then of cached; empty without Config.Libzmq
+	history    *history       // nil without Config.Libzmq or Config.Replay
+	trails     []*trail       // of some evicted requests, then of cached; empty without history
 	dynamo     *dynamoRank    // nil without Config.Dynamo
 	servingURL string
 	sequence   uint64
@@ -69,7 +70,8 @@ type worker struct {
 // Open opens the sockets. They close with Close, and all but libzmq's also when ctx ends.
 func Open(ctx context.Context, c Config) (*Fleet, error) {
 	c.PageSize, c.Batches = cmp.Or(c.PageSize, BlockSize), cmp.Or(c.Batches, RequestBatches)
-	f := &Fleet{Config: c, random: rand.New(rand.NewPCG(1+c.Seed, 2)), sockets: newSockets(ctx)}
+	c.Parts = max(1, c.Parts)
+	f := &Fleet{Config: c, requests: c.Part, random: rand.New(rand.NewPCG(1+c.Seed, 2)), sockets: newSockets(ctx)}
 	f.sockets.host = c.Host
 	f.encoder = newEncoder(c.Engine, c.PageSize)
 	f.encoder.sharedBlocks = c.SharedTokens() / c.PageSize
@@ -89,8 +91,12 @@ func Open(ctx context.Context, c Config) (*Fleet, error) {
 		}
 		if f.engines != nil {
 			w.engine = f.engines.all[i]
+			w.history = &w.engine.history
 		} else {
 			w.publisher, err = f.sockets.publisher()
+		}
+		if err == nil && c.Replay {
+			w.history, err = f.sockets.replayer(f.encoder)
 		}
 		if err == nil && c.Serve {
 			w.servingURL, err = f.sockets.engine()
@@ -132,9 +138,12 @@ func (f *Fleet) Registration(i int) client.Registration {
 	w := f.workers[i]
 	r := api.Registration{ServingURL: w.servingURL}
 	if w.engine != nil {
-		r.Endpoint, r.Replay = w.engine.endpoint, w.engine.replayEndpoint
+		r.Endpoint = w.engine.endpoint
 	} else {
 		r.Endpoint = w.publisher.endpoint
+	}
+	if w.history != nil {
+		r.Replay = w.history.endpoint
 	}
 	if w.dynamo != nil {
 		r = w.dynamo.Registration(r.Endpoint, f.recovery)

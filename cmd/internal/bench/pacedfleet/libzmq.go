@@ -24,24 +24,6 @@ type Libzmq struct {
 	Replay bool   // gives every worker a replay endpoint
 }
 
-// Replays counts what the replay endpoints have served. The bytes omit the first batch of each
-// replay, which a node requests only to recognize the engine.
-type Replays struct {
-	Requests, Bytes int
-	// MissedBytes counts each replayed batch once, and not at all if a probe had shown it applied.
-	MissedBytes int
-}
-
-// Replays returns the totals since Open. It needs Config.Libzmq.
-func (f *Fleet) Replays() (sum Replays) {
-	for _, e := range f.engines.all {
-		e.mu.Lock()
-		sum = Replays{sum.Requests + e.served.Requests, sum.Bytes + e.served.Bytes, sum.MissedBytes + e.served.MissedBytes}
-		e.mu.Unlock()
-	}
-	return sum
-}
-
 // engines owns the libzmq sockets of a fleet. One goroutine serves all replays.
 type engines struct {
 	encoder *encoder
@@ -52,23 +34,12 @@ type engines struct {
 	serving sync.WaitGroup
 }
 
-// engineSockets are the sockets and the replay buffer of one worker.
+// engineSockets are the libzmq sockets of one worker.
 type engineSockets struct {
-	events                   *zmq4.Socket
-	endpoint, replayEndpoint string
-	subscribed               bool
-
-	mu      sync.Mutex
-	kept    replayLog
-	applied uint64 // a probe has shown the batches below this sequence number
-	served  Replays
-}
-
-// replayedBatch is what a replay needs to encode a batch again.
-type replayedBatch struct {
-	update
-	time     time.Time
-	sequence uint64
+	events     *zmq4.Socket
+	endpoint   string
+	subscribed bool
+	history    history
 }
 
 func openEngines(c Libzmq, workers int, encoder *encoder) (_ *engines, err error) {
@@ -83,7 +54,7 @@ func openEngines(c Libzmq, workers int, encoder *encoder) (_ *engines, err error
 		e.events, e.endpoint, err = s.bind(zmq4.XPUB, c.Host, publishHighWater)
 		if err == nil && c.Replay {
 			var router *zmq4.Socket
-			router, e.replayEndpoint, err = s.bind(zmq4.ROUTER, c.Host, replayHighWater)
+			router, e.history.endpoint, err = s.bind(zmq4.ROUTER, c.Host, replayHighWater)
 			routers[router] = e
 		}
 	}
@@ -135,7 +106,7 @@ func (s *engines) serveReplays(routers map[*zmq4.Socket]*engineSockets) {
 			if err != nil || len(request) != 3 || len(request[2]) != 8 {
 				continue
 			}
-			for _, b := range routers[r.Socket].replay(binary.BigEndian.Uint64(request[2])) {
+			for _, b := range routers[r.Socket].history.replay(binary.BigEndian.Uint64(request[2])) {
 				payload = s.encoder.appendBatch(payload[:0], &b.update, b.time)
 				send(r.Socket, b.sequence, payload, request[0], nil)
 			}
@@ -150,34 +121,6 @@ func send(socket *zmq4.Socket, sequence uint64, payload []byte, envelope ...[]by
 		_, _ = socket.SendBytes(frame, zmq4.SNDMORE)
 	}
 	_, _ = socket.SendBytes(payload, 0)
-}
-
-// replay counts a request and returns its batches.
-func (e *engineSockets) replay(from uint64) (out []replayedBatch) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.served.Requests++
-	e.kept.from(from, func(b *keptBatch, u update) {
-		if len(out) > 0 {
-			e.served.Bytes += b.size
-			if !b.replayed && b.sequence >= e.applied {
-				e.served.MissedBytes += b.size
-			}
-			b.replayed = true
-		}
-		out = append(out, replayedBatch{u, time.UnixMicro(b.micros), b.sequence})
-	})
-	return out
-}
-
-func (e *engineSockets) publish(sequence uint64, u update, now time.Time, payload []byte) {
-	if e.replayEndpoint != "" {
-		e.mu.Lock()
-		e.kept.add(sequence, &u, now, len(payload))
-		e.kept.trim(replayBuffer)
-		e.mu.Unlock()
-	}
-	send(e.events, sequence, payload)
 }
 
 func (e *engineSockets) hasSubscriber() bool {

@@ -47,8 +47,16 @@ func replayInto(t *testing.T, f *Fleet) *model.Model[int] {
 }
 
 func TestProbesAgreeWithAReplay(t *testing.T) {
-	for _, page := range []int{1, 16} {
-		f, err := Open(t.Context(), Config{Workers: 1, PromptBlocks: 20, Capacity: 100, PageSize: page, Batches: 3, Libzmq: &Libzmq{Host: "127.0.0.1", Replay: true}})
+	libzmq := &Libzmq{Host: "127.0.0.1", Replay: true}
+	for _, c := range []Config{
+		{PageSize: 1, Libzmq: libzmq},
+		{PageSize: 16, Libzmq: libzmq},
+		{PageSize: 16, Replay: true},
+		{PageSize: 16, Replay: true, OwnFirstBlocks: true},
+	} {
+		page := c.PageSize
+		c.Workers, c.PromptBlocks, c.Capacity, c.Batches = 1, 20, 100, 3
+		f, err := Open(t.Context(), c)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -142,3 +142,22 @@ func FuzzPublisher(f *testing.F) {
 		}
 	})
 }
+
+func TestPartsShareNoRequest(t *testing.T) {
+	const parts, requests = 3, 100
+	starts := map[int]bool{}
+	for part := range parts {
+		f, err := Open(t.Context(), Config{Workers: 1, PromptBlocks: 20, Capacity: 100, Part: part, Parts: parts})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range requests {
+			f.Prefill(0)
+			starts[f.workers[0].newest().start] = true
+		}
+		f.Close()
+	}
+	if len(starts) != parts*requests {
+		t.Errorf("%d different requests, want %d", len(starts), parts*requests)
+	}
+}

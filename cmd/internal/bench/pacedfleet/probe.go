@@ -82,10 +82,10 @@ func (f *Fleet) Compare(p Probe, score int) int {
 	case score > high:
 		return 1
 	case score > f.SharedTokens():
-		e := p.worker.engine
-		e.mu.Lock()
-		defer e.mu.Unlock()
-		e.applied = max(e.applied, p.trail.changes[0].sequence+1)
+		h := p.worker.history
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.applied = max(h.applied, p.trail.changes[0].sequence+1)
 	}
 	return 0
 }

@@ -33,17 +33,30 @@ func (f *Fleet) publishBatch(w *worker, u update) int {
 	at := now()
 	if w.engine != nil {
 		f.frames = f.encoder.appendBatch(f.frames[:0], &u, at)
-		w.engine.publish(w.sequence, u, at, f.frames)
+		w.history.keep(w.sequence, &u, at, len(f.frames))
+		send(w.engine.events, w.sequence, f.frames)
 		return len(f.frames)
 	}
-	// A ZMTP message has an empty topic, the sequence number and the payload.
-	f.frames = append(f.frames[:0], flagMore, 0, flagMore, 8)
-	f.frames = binary.BigEndian.AppendUint64(f.frames, w.sequence)
-	f.frames = append(f.frames, flagLong, 0, 0, 0, 0, 0, 0, 0, 0)
-	head := len(f.frames)
-	f.frames = f.encoder.appendBatch(f.frames, &u, at)
-	size := len(f.frames) - head
-	binary.BigEndian.PutUint64(f.frames[head-8:], uint64(size))
+	var size int
+	f.frames, size = f.encoder.appendMessage(f.frames[:0], w.sequence, &u, at)
+	w.history.keep(w.sequence, &u, at, size)
 	w.publisher.write(f.frames)
 	return size
+}
+
+// appendMessage appends a batch as a ZMTP message. size is that of the payload.
+func (e *encoder) appendMessage(b []byte, sequence uint64, u *update, at time.Time) (_ []byte, size int) {
+	b = appendMessageHead(b, sequence)
+	head := len(b)
+	b = e.appendBatch(b, u, at)
+	size = len(b) - head
+	binary.BigEndian.PutUint64(b[head-8:], uint64(size))
+	return b, size
+}
+
+// appendMessageHead appends an empty topic, the sequence number, and the header of an empty payload.
+func appendMessageHead(b []byte, sequence uint64) []byte {
+	b = append(b, flagMore, 0, flagMore, 8)
+	b = binary.BigEndian.AppendUint64(b, sequence)
+	return append(b, flagLong, 0, 0, 0, 0, 0, 0, 0, 0)
 }

@@ -2,6 +2,7 @@ package pacedfleet
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"io"
@@ -18,8 +19,11 @@ const flagMore, flagLong, flagCommand = 1, 2, 4
 
 const greetingSize = 64
 
-// handshake announces ZMTP 3.1, as an engine's libzmq does, so that subscribers send heartbeats.
-var handshake = "\xff\x00\x00\x00\x00\x00\x00\x00\x01\x7f\x03\x01NULL" + strings.Repeat("\x00", 48) + "\x04\x19\x05READY\x0bSocket-Type\x00\x00\x00\x03PUB"
+// greeting announces ZMTP 3.1, as an engine's libzmq does, so that subscribers send heartbeats.
+var greeting = "\xff\x00\x00\x00\x00\x00\x00\x00\x01\x7f\x03\x01NULL" + strings.Repeat("\x00", 48)
+
+// handshake is that of a PUB socket.
+var handshake = greeting + "\x04\x19\x05READY\x0bSocket-Type\x00\x00\x00\x03PUB"
 
 // sockets owns the listeners and connections of a fleet, which end with ctx.
 type sockets struct {
@@ -84,8 +88,14 @@ type publisher struct {
 	conns []io.Writer // replaced, never modified
 }
 
-func (s *sockets) publisher() (*publisher, error) {
-	p := &publisher{}
+func (s *sockets) publisher() (p *publisher, err error) {
+	p = &publisher{}
+	p.endpoint, err = s.bind(p.serve)
+	return p, err
+}
+
+// bind returns a new endpoint, and calls serve for each of its connections.
+func (s *sockets) bind(serve func(io.Reader, io.Writer)) (endpoint string, err error) {
 	address, err := s.listen(func(l net.Listener) {
 		for {
 			c, err := l.Accept()
@@ -97,12 +107,11 @@ func (s *sockets) publisher() (*publisher, error) {
 			s.running.Go(func() {
 				defer c.Close()
 				defer context.AfterFunc(s.ctx, func() { c.Close() })()
-				p.serve(c, c)
+				serve(c, c)
 			})
 		}
 	})
-	p.endpoint = "tcp://" + address
-	return p, err
+	return "tcp://" + address, err
 }
 
 func (p *publisher) subscribers() []io.Writer {
@@ -126,9 +135,19 @@ func (p *publisher) write(frames []byte) {
 	}
 }
 
-// serve handles subscriptions and heartbeats until the connection ends. Writes to w must be atomic.
+// serve handles subscriptions until the connection ends. Writes to w must be atomic.
 func (p *publisher) serve(from io.Reader, w io.Writer) {
 	defer p.setSubscribed(w, false)
+	serveFrames(from, w, handshake, func(_ byte, body []byte) error {
+		if bytes.HasPrefix(body, []byte("\x01")) || bytes.HasPrefix(body, []byte("\x09SUBSCRIBE")) { // of ZMTP 3.0 and 3.1
+			p.setSubscribed(w, true)
+		}
+		return nil
+	})
+}
+
+// serveFrames sends a handshake, responds to heartbeats, and passes all other frames to handle, until an error.
+func serveFrames(from io.Reader, w io.Writer, handshake string, handle func(flags byte, body []byte) error) {
 	r := bufio.NewReaderSize(from, 256)
 	_, err := io.WriteString(w, handshake)
 	if err == nil {
@@ -136,7 +155,7 @@ func (p *publisher) serve(from io.Reader, w io.Writer) {
 	}
 	var frame [2 + 255]byte
 	for err == nil {
-		if _, err = io.ReadFull(r, frame[:2]); err != nil || frame[0]&flagLong != 0 { // a subscriber's frames are short
+		if _, err = io.ReadFull(r, frame[:2]); err != nil || frame[0]&flagLong != 0 { // a node's frames are short
 			return
 		}
 		body := frame[2:][:frame[1]]
@@ -144,11 +163,10 @@ func (p *publisher) serve(from io.Reader, w io.Writer) {
 			return
 		}
 		const ping, ttlSize = "\x04PING", 2
-		switch text := string(body); {
-		case strings.HasPrefix(text, ping) && len(text) >= len(ping)+ttlSize:
+		if text := string(body); strings.HasPrefix(text, ping) && len(text) >= len(ping)+ttlSize {
 			_, err = w.Write(append([]byte{flagCommand, frame[1] - ttlSize}, "\x04PONG"+text[len(ping)+ttlSize:]...))
-		case strings.HasPrefix(text, "\x01") || strings.HasPrefix(text, "\x09SUBSCRIBE"): // of ZMTP 3.0 and 3.1
-			p.setSubscribed(w, true)
+		} else {
+			err = handle(frame[0], body)
 		}
 	}
 }

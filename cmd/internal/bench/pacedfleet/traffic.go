@@ -51,19 +51,19 @@ func (f *Fleet) decode(w *worker, phase int) int {
 
 // begin adds an empty request to the worker's caches.
 func (f *Fleet) begin(w *worker) {
-	f.requests++
+	f.requests += f.Parts
 	switch {
 	case f.Turns > 0:
 		for w.hasFirstToken(f.tokens, startOf(f.requests)) || w.host.hasFirstToken(f.tokens, startOf(f.requests)) {
-			f.requests++
+			f.requests += f.Parts
 		}
 		w.turns = f.Turns
 		if len(w.cached) == 0 { // so that the workers' conversations end at different times
 			w.turns -= f.random.IntN(f.Turns)
 		}
-	case w.engine != nil:
+	case w.history != nil:
 		for w.sharesFirstToken(startOf(f.requests)) {
-			f.requests++
+			f.requests += f.Parts
 		}
 		w.beginTrail(startOf(f.requests))
 	}
