@@ -273,7 +273,7 @@ bench-cluster: build ## capacity, balance and fan-out of 1 to 8 nodes on the pub
 	$(CLUSTER) --nodes 1 --repeat 1 --blocks 3000000 --capacity 4096 --lanes 4
 
 .PHONY: bench-peer bench-dynamo dynamo bench-chain chain-index bench-churn bench-size bench-fleet
-bench-fleet: build ## registration, idle CPU, scrapes and failover with 200 and 2,000 workers, beside the binary BASELINE if set; FLEET_ARGS adds flags
+bench-fleet: build ## registration, idle CPU, scrapes and failover with 200 and 2,000 workers, beside the binary BASELINE if set; FLEET_ARGS='--workers 1000,10000 --phases all' adds join, stop, rollout, churn, proxy, tools and memory
 	$(BIN) bench fleet $(addprefix --baseline ,$(BASELINE)) $(FLEET_ARGS)
 
 CHAIN := bin/.chain/release/chain-oplist

@@ -33,11 +33,10 @@ const (
 	serverIdleCPU    = "query_server_idle_cpu_ms_per_s"
 )
 
-var arrivalFigures = []string{arrivalCPU, serverArrivalCPU, fleetIdleCPU, serverIdleCPU}
-
 // arrivals adds workers to Dynamo's file discovery one at a time. The fleet has its nominal size halfway through.
 // Each window with arrivals lies between two without, whose CPU is subtracted.
-func (r *fleetRun) arrivals(ctx context.Context, dir string) error {
+func (r *fleetRun) arrivals(ctx context.Context) error {
+	dir := r.cluster.launcher.Dir
 	first, root := max(1, r.workers-r.cfg.Arrivals/2), filepath.Join(dir, "discovery")
 	fleet, err := pacedfleet.Open(ctx, pacedfleet.Config{Workers: first + r.cfg.Arrivals, Dynamo: true, Dumps: true})
 	if err != nil {
@@ -51,11 +50,13 @@ func (r *fleetRun) arrivals(ctx context.Context, dir string) error {
 	if err := fleet.ListSome(root, 0, first); err != nil {
 		return err
 	}
-	target, err := r.startQueryServer(dir, root)
+	server, target, err := r.startQueryServer(dir, root)
 	if err != nil {
 		return err
 	}
-	if err := r.awaitActive(ctx, first); err != nil {
+	defer server.Stop()
+	processes := append(r.cluster.nodes(), server)
+	if err := r.awaitActive(ctx, server, first); err != nil {
 		return err
 	}
 	if err := transport.Sleep(ctx, r.cfg.Quiet); err != nil {
@@ -85,17 +86,18 @@ func (r *fleetRun) arrivals(ctx context.Context, dir string) error {
 	perWindow := max(1, int(r.cfg.Idle*3/4/arrivalPause)) // the rest is for the work that follows later
 	without, with := func() error { return window(0) }, func() error { return window(perWindow) }
 	var idle, steady, busy usage
-	err = errors.Join(idle.add(r.nodes, func() error { return transport.Sleep(ctx, r.cfg.Idle) }), steady.add(r.nodes, without))
+	err = errors.Join(idle.add(processes, func() error { return transport.Sleep(ctx, r.cfg.Idle) }), steady.add(processes, without))
 	for err == nil && next < fleet.Workers {
-		err = errors.Join(busy.add(r.nodes, with), steady.add(r.nodes, without))
+		err = errors.Join(busy.add(processes, with), steady.add(processes, without))
 	}
 	if err != nil {
 		return err
 	}
-	r.figures[fleetIdleCPU], r.figures[serverIdleCPU] = idle.all/idle.seconds, idle.server/idle.seconds
-	r.figures[arrivalCPU] = (busy.all - steady.all*busy.seconds/steady.seconds) / float64(r.cfg.Arrivals)
-	r.figures[serverArrivalCPU] = (busy.server - steady.server*busy.seconds/steady.seconds) / float64(r.cfg.Arrivals)
-	return r.awaitActive(ctx, fleet.Workers)
+	r.set(arrivalCPU, (busy.all-steady.all*busy.seconds/steady.seconds)/float64(r.cfg.Arrivals))
+	r.set(serverArrivalCPU, (busy.server-steady.server*busy.seconds/steady.seconds)/float64(r.cfg.Arrivals))
+	r.set(fleetIdleCPU, idle.all/idle.seconds)
+	r.set(serverIdleCPU, idle.server/idle.seconds)
+	return r.awaitActive(ctx, server, fleet.Workers)
 }
 
 // usage sums wall time, and CPU in milliseconds.
@@ -110,31 +112,24 @@ func (u *usage) add(processes []*harness.Node, fn func() error) error {
 	return nil
 }
 
-// startQueryServer appends kvcluster dynamo to r.nodes, and returns the target for queries.
-func (r *fleetRun) startQueryServer(dir, root string) (string, error) {
+// startQueryServer starts kvcluster dynamo, and returns the target for queries.
+func (r *fleetRun) startQueryServer(dir, root string) (_ *harness.Node, target string, _ error) {
 	at, err := rig.FreeAddresses(1)
 	if err != nil {
-		return "", err
+		return nil, "", err
 	}
 	host, port, _ := strings.Cut(at[0], ":")
-	var urls []string
-	for _, n := range r.nodes {
-		urls = append(urls, n.URL)
-	}
 	l := rig.Launcher{Command: []string{r.program}, Dir: dir, Env: []string{"DYN_DISCOVERY_BACKEND=file", "DYN_FILE_KV=" + root, "DYN_TCP_RPC_HOST=" + host, "DYN_TCP_RPC_PORT=" + port}}
-	p, err := l.Run("query-server", "dynamo", "--server", strings.Join(urls, ","), "--drain", "0s")
-	if err == nil {
-		r.nodes = append(r.nodes, &harness.Node{Process: p})
-	}
-	return at[0] + "/kvcluster/dynamo/backend", err
+	p, err := l.Run("query-server", "dynamo", "--server", r.cluster.servers(), "--drain", "0s")
+	return &harness.Node{Process: p}, at[0] + "/kvcluster/dynamo/backend", err
 }
 
-func (r *fleetRun) awaitActive(ctx context.Context, want int) error {
+func (r *fleetRun) awaitActive(ctx context.Context, server *harness.Node, want int) error {
 	return bench.Await(ctx, fleetTimeout, func() error {
-		if err := errors.Join(r.nodes[fleetNodes].Alive(), transport.Sleep(ctx, time.Duration(want)*time.Millisecond)); err != nil {
+		if err := errors.Join(server.Alive(), transport.Sleep(ctx, time.Duration(want)*time.Millisecond)); err != nil {
 			return bench.Final(err)
 		}
-		workers, err := r.nodes[0].HTTP.Workers(ctx)
+		workers, err := r.cluster.nodes()[0].HTTP.Workers(ctx)
 		active := len(slices.DeleteFunc(workers, func(w api.Worker) bool { return w.Status != "active" }))
 		if err == nil && active != want {
 			err = fmt.Errorf("%w: %d of %d workers are active", bench.ErrCluster, active, want)

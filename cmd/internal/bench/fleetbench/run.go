@@ -1,262 +1,173 @@
 package fleetbench
 
 import (
-	"bytes"
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
+	"strconv"
+	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
-	"github.com/kvcluster/kvcluster/chaos/rig"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/client"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
-const (
-	fleetNodes, fleetReplicas = 3, 2
-	fleetClients              = 8 // that register and unregister at the same time
-	fleetTimeout              = 5 * time.Minute
-	fleetScrapes              = 3
-	// scrapePause outlasts a node's cache of other nodes' streams.
-	scrapePause = 300 * time.Millisecond
-)
+// fleetTimeout limits each request to a node or a generator.
+const fleetTimeout = 5 * time.Minute
 
-// fleetRun takes one cluster through all phases.
+// arm is what a row of the report measures.
+type arm struct {
+	program  string
+	baseline bool
+	workers  int
+	prompts  string
+}
+
+func (a arm) String() string {
+	s := strconv.Itoa(a.workers)
+	if a.prompts == OwnPrompts {
+		s += ", own first blocks"
+	}
+	if a.baseline {
+		s += ", baseline"
+	}
+	return s
+}
+
+// figure is one measured value.
+type figure struct {
+	name  string
+	value float64
+}
+
+// fleetRun takes fresh clusters through the selected phases.
 type fleetRun struct {
-	cfg     *Config
-	program string
-	engines *fleetEngines
-	workers int
+	arm
+	cfg  *Config
+	keep string // this run's directory within Config.Keep, or ""
 
-	nodes   []*harness.Node // the live ones
-	figures map[string]float64
+	figures []figure
+	blamed  []string
+
+	phase       string // the current one
+	cluster     *cluster
+	engines     *engines
+	queries     *queries
+	blames      *blames
+	stopQueries func()
+	oldest      group // the tenth of the fleet that is replaced
+	down        int   // the node that has ended
+	loading     bool  // the whole fleet registers at once, so nodes may rightly be behind
+	// steadyCores and ingestNodes describe the last rest.
+	steadyCores float64
+	ingestNodes map[api.ID]string
 }
 
 func (r *fleetRun) measure(ctx context.Context) error {
+	if r.cfg.Arrivals > 0 {
+		return r.withCluster(ctx, []phase{{name: "arrivals", run: (*fleetRun).arrivals}})
+	}
+	if r.cfg.selects(memoryPhase.name) {
+		if err := r.withCluster(ctx, []phase{memoryPhase}); err != nil {
+			return err
+		}
+	}
+	return r.withCluster(ctx, r.cfg.plan())
+}
+
+// withCluster runs phases on a new cluster.
+func (r *fleetRun) withCluster(ctx context.Context, plan []phase) (err error) {
+	if len(plan) == 0 {
+		return nil
+	}
+	r.phase = plan[0].name
+	r.progress("starting the nodes")
 	dir, err := os.MkdirTemp("", "kvcluster-fleet-")
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
-	defer func() { rig.StopAll(r.nodes) }()
-	if err := r.start(ctx, dir); err != nil {
+	defer func() { err = errors.Join(err, r.keepLogs(dir), os.RemoveAll(dir)) }()
+	if r.cluster, err = newCluster(r.program, dir); err != nil {
 		return err
 	}
-	r.figures = map[string]float64{}
-	if r.cfg.Arrivals > 0 {
-		return r.arrivals(ctx, dir)
+	defer r.cluster.close()
+	if err := r.cluster.start(ctx); err != nil {
+		return err
 	}
-	for _, phase := range []struct {
-		name string
-		run  func(context.Context) error
-	}{
-		{"register", r.register}, {"idle", r.idle}, {"metrics", r.scrape}, {"dump", r.dump}, {"unregister", r.unregister}, {"failover", r.failover},
-	} {
-		if r.cfg.Progress != nil {
-			r.cfg.Progress(fmt.Sprintf("%s, %d workers: %s", filepath.Base(r.program), r.workers, phase.name))
-		}
-		if err := phase.run(ctx); err != nil {
-			return fmt.Errorf("%s: %w", phase.name, err)
+	config := pacedfleet.Config{Replay: true, OwnFirstBlocks: r.prompts == OwnPrompts, Serve: r.cfg.selects("proxy")}
+	r.engines = &engines{program: r.cfg.Program, dir: dir, config: config}
+	defer r.engines.closeAll()
+	router, err := newRouterClient(r.cluster.servers())
+	if err != nil {
+		return err
+	}
+	defer router.Close()
+	ctx, fail := context.WithCancelCause(ctx)
+	r.queries = &queries{client: router, engines: r.engines, system: pacedfleet.SystemPrompt(), fail: fail}
+	r.blames = newBlames()
+	r.steadyCores = 0
+	r.ingestNodes = nil
+	r.stopQueries = func() {}
+	defer func() {
+		fail(nil)
+		r.stopQueries()
+	}()
+	for _, p := range plan {
+		if err := r.runPhase(ctx, p); err != nil {
+			return fmt.Errorf("%s: %w", p.name, err)
 		}
 	}
 	return nil
 }
 
-// start runs the nodes with default settings.
-func (r *fleetRun) start(ctx context.Context, dir string) error {
-	l := &rig.Launcher{Command: []string{r.program}, Dir: dir}
-	for i := range fleetNodes {
-		b, err := harness.StartNode(ctx, l, i, fleetTimeout)
-		if err != nil {
-			return err
-		}
-		r.nodes = append(r.nodes, b)
+func (r *fleetRun) runPhase(ctx context.Context, p phase) error {
+	r.phase = p.name
+	r.progress("in progress")
+	first := len(r.figures)
+	err := p.run(r, ctx)
+	summary := fmt.Sprintf("%v workers: %s:", r.arm, p.name)
+	for _, f := range r.figures[first:] {
+		summary += fmt.Sprintf(" %s=%.4g", strings.TrimPrefix(f.name, p.name+"_"), f.value)
 	}
-	return harness.Settled(ctx, r.nodes, fleetReplicas, time.Second)
+	for _, text := range r.blames.take() {
+		r.blamed = append(r.blamed, p.name+": "+text)
+		summary += "\n  " + text
+	}
+	if r.cfg.Finished != nil {
+		r.cfg.Finished(summary)
+	}
+	return cmp.Or(context.Cause(ctx), err) // a wrong score cancels ctx
+}
+
+func (r *fleetRun) progress(state string) {
+	if r.cfg.Progress != nil {
+		r.cfg.Progress(fmt.Sprintf("%s, %d workers: %s: %s", filepath.Base(r.program), r.workers, r.phase, state))
+	}
+}
+
+func (r *fleetRun) startQueries(ctx context.Context) {
+	r.stopQueries = r.queries.start(ctx, r.cfg.QueryRate)
+}
+
+func (r *fleetRun) set(name string, value float64) {
+	r.figures = append(r.figures, figure{name, value})
+}
+
+// setOwn sets a figure whose name begins with that of the phase.
+func (r *fleetRun) setOwn(suffix string, value float64) { r.set(r.phase+"_"+suffix, value) }
+
+func (r *fleetRun) setMarks(outcomes []outcome) {
+	r.setOwn("queries", float64(len(outcomes)))
+	r.setOwn(unmarkedPercent, 100*(1-markedShare(outcomes)))
 }
 
 // timed returns the wall and CPU seconds of fn.
 func (r *fleetRun) timed(fn func() error) (wall, cpu float64, err error) {
-	used, err := harness.UsageOf(r.nodes, fn)
-	return used.Wall.Seconds(), used.CPU.Seconds(), err
-}
-
-// each calls fn for n workers, spread over clients and nodes.
-func (r *fleetRun) each(n int, fn func(c *client.Client, worker int) error) error {
-	var g errgroup.Group
-	g.SetLimit(fleetClients)
-	for i := range n {
-		g.Go(func() error { return fn(r.nodes[i%len(r.nodes)].HTTP, i) })
-	}
-	return g.Wait()
-}
-
-// awaitHolders waits until every node credits exactly n workers with the whole prompt, in a
-// complete response.
-func (r *fleetRun) awaitHolders(ctx context.Context, prompt []uint32, n int) error {
-	deadline := time.Now().Add(fleetTimeout)
-	for _, b := range r.nodes {
-		for {
-			holders := 0
-			scores, err := b.HTTP.Query(ctx, client.Query{Model: workload.Model, Tokens: prompt})
-			if err == nil {
-				for _, s := range scores.Instances {
-					if s.Longest == uint64(len(prompt)) {
-						holders++
-					}
-				}
-				if holders == n && scores.Complete() {
-					break
-				}
-				err = fmt.Errorf("%w: %s credits %d of %d workers; missing: %q", bench.ErrCluster, b.Name, holders, n, scores.Missing)
-			}
-			if time.Now().After(deadline) {
-				return err
-			}
-			if err := b.Alive(); err != nil {
-				return err
-			}
-			// A response grows with the fleet, so polling slows down to keep its cost constant.
-			if err := transport.Sleep(ctx, 20*time.Millisecond+time.Duration(n)*50*time.Microsecond); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// register lasts until every worker's history has been replayed.
-func (r *fleetRun) register(ctx context.Context) (err error) {
-	r.figures[fleetRegister], r.figures[fleetRegisterCPU], err = r.timed(func() error { return r.registerFirst(ctx, r.workers) })
-	return err
-}
-
-// registerFirst registers the first n workers, and waits for the whole fleet.
-func (r *fleetRun) registerFirst(ctx context.Context, n int) error {
-	err := r.each(n, func(c *client.Client, i int) error {
-		p := r.engines.Publishers[i]
-		return c.Post(ctx, "/register", map[string]any{
-			"instance_id": i, "model_name": workload.Model, "block_size": fleetBlockSize,
-			"endpoint": p.Endpoint(), "replay_endpoint": p.ReplayEndpoint(),
-		}, nil)
-	})
-	if err != nil {
-		return err
-	}
-	return r.awaitHolders(ctx, r.engines.prompt, r.workers)
-}
-
-func (r *fleetRun) idle(ctx context.Context) error {
-	prompt, err := r.engines.mark(r.workers)
-	if err != nil {
-		return err
-	}
-	if err := r.awaitHolders(ctx, prompt, r.workers); err != nil {
-		return err
-	}
-	if err := transport.Sleep(ctx, r.cfg.Quiet); err != nil {
-		return err
-	}
-	wall, cpu, err := r.timed(func() error { return transport.Sleep(ctx, r.cfg.Idle) })
-	if err != nil {
-		return err
-	}
-	r.figures[fleetIdleCPU] = 1000 * cpu / wall
-	for _, b := range r.nodes {
-		files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", b.PID()))
-		if err != nil {
-			return err
-		}
-		r.figures[fleetFiles] += float64(len(files))
-		r.figures[fleetRSS] += b.Memory("VmRSS") / (1 << 20)
-	}
-	return nil
-}
-
-// scrape gets /metrics with gzip, as Prometheus does.
-func (r *fleetRun) scrape(ctx context.Context) error {
-	for i := range fleetScrapes {
-		var body []byte
-		_, cpu, err := r.timed(func() error { return r.nodes[i%len(r.nodes)].HTTP.Get(ctx, "/metrics", nil, &body) })
-		if err != nil {
-			return err
-		}
-		r.figures[fleetMetricsCPU] += 1000 * cpu / fleetScrapes
-		if err := transport.Sleep(ctx, scrapePause); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (r *fleetRun) dump(ctx context.Context) (err error) {
-	var body []byte
-	if _, r.figures[fleetDumpCPU], err = r.timed(func() error { return r.nodes[0].HTTP.Get(ctx, "/dump", nil, &body) }); err != nil {
-		return err
-	}
-	want := 0
-	for _, batches := range r.engines.next[:r.workers] {
-		want += 2*fleetBlocks + int(batches) - 2 // every batch after the first two is a mark
-	}
-	if got := bytes.Count(body, []byte(`"block_hash"`)); got != want {
-		return fmt.Errorf("%w: the dump has %d blocks, expected %d", bench.ErrWrongAnswers, got, want)
-	}
-	return nil
-}
-
-// failover kills an owner of the shared prompt, and lasts until a block that every engine
-// stores afterwards is credited.
-func (r *fleetRun) failover(ctx context.Context) (err error) {
-	var shards api.Shards
-	if err := r.nodes[0].HTTP.Get(ctx, "/shards", nil, &shards); err != nil {
-		return err
-	}
-	victim := len(r.nodes) - 1
-	for _, p := range shards.Partitions {
-		if p.Blocks > 0 && len(p.Owners) > 0 {
-			victim = slices.IndexFunc(r.nodes, func(b *harness.Node) bool { return b.Name == p.Owners[len(p.Owners)-1].Name })
-		}
-	}
-	dead := r.nodes[victim]
-	r.nodes = slices.Delete(r.nodes, victim, victim+1)
-	defer dead.Stop()
-	r.figures[fleetFailover], r.figures[fleetFailoverCPU], err = r.timed(func() error {
-		if !dead.Kill() {
-			return dead.Alive()
-		}
-		prompt, err := r.engines.mark(r.workers)
-		if err != nil {
-			return err
-		}
-		return r.awaitHolders(ctx, prompt, r.workers)
-	})
-	return err
-}
-
-// unregister removes as many workers as the smallest fleet has, and then registers them again.
-func (r *fleetRun) unregister(ctx context.Context) (err error) {
-	n := r.cfg.Workers[0]
-	r.figures[fleetUnregister], r.figures[fleetUnregisterCPU], err = r.timed(func() error {
-		return r.each(n, func(c *client.Client, i int) error {
-			return c.Post(ctx, "/unregister", map[string]any{"instance_id": i, "model_name": workload.Model}, nil)
-		})
-	})
-	if err == nil && n < r.workers { // without workers, the model is unknown
-		err = r.awaitHolders(ctx, r.engines.prompt, r.workers-n)
-	}
-	if err != nil {
-		return err
-	}
-	if err := r.registerFirst(ctx, n); err != nil {
-		return err
-	}
-	return harness.Settled(ctx, r.nodes, fleetReplicas, time.Second)
+	began := r.cluster.read()
+	err = fn()
+	wall, cpu = r.cluster.read().since(began)
+	return wall, cpu, err
 }
