@@ -32,7 +32,7 @@
 // failover_s lasts from the kill to the last marked response, after which all are complete for a second.
 //
 // A healthy node is blamed if /members shows it dead, stuck or quarantined, if a marked response names it as behind, or
-// if a problem in /status names it at rest (blame.go). Nodes may be behind while the whole fleet registers.
+// if a problem in /status names it at rest (blame.go). While the whole fleet registers, only /members counts.
 // The run continues after a blame, and fails at its end. The baseline's blames are only reported.
 //
 // # Costs of single calls

@@ -42,7 +42,7 @@ func Measure(ctx context.Context, c Config) (*Report, error) {
 			return nil, fmt.Errorf("%s with %d workers: %w", run.program, run.workers, err)
 		}
 		if len(run.blamed) > 0 && !run.baseline {
-			blamed = append(blamed, fmt.Errorf("%w with %v workers:\n%s", ErrBlamed, run.arm, strings.Join(run.blamed, "\n")))
+			blamed = append(blamed, fmt.Errorf("%w (workers: %v):\n%s", ErrBlamed, run.arm, strings.Join(run.blamed, "\n")))
 		}
 	}
 	return newReport(runs), errors.Join(blamed...)

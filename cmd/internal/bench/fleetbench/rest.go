@@ -137,7 +137,9 @@ func (r *fleetRun) checkStatus(ctx context.Context) string {
 		if !s.Ready || s.Cluster == nil {
 			return n.Name + " is not ready: " + s.WaitingFor
 		}
-		r.blames.checkProblems(s.Problems, healthy)
+		if !r.loading {
+			r.blames.checkProblems(s.Problems, healthy)
+		}
 		if s.Cluster.Changes > 0 || s.Cluster.Unreadable > 0 {
 			return fmt.Sprintf("%s has %d shard map changes and %d ranks out of sync", n.Name, s.Cluster.Changes, s.Cluster.Unreadable)
 		}

@@ -60,7 +60,7 @@ type fleetRun struct {
 	stopQueries func()
 	oldest      group // the tenth of the fleet that is replaced
 	down        int   // the node that has ended
-	loading     bool  // the whole fleet registers at once, so nodes may rightly be behind
+	loading     bool  // the whole fleet registers at once, so nodes may rightly be behind or nearly full
 	// steadyCores and ingestNodes describe the last rest.
 	steadyCores float64
 	ingestNodes map[api.ID]string
@@ -128,7 +128,7 @@ func (r *fleetRun) runPhase(ctx context.Context, p phase) error {
 	r.progress("in progress")
 	first := len(r.figures)
 	err := p.run(r, ctx)
-	summary := fmt.Sprintf("%v workers: %s:", r.arm, p.name)
+	summary := fmt.Sprintf("workers %v: %s:", r.arm, p.name)
 	for _, f := range r.figures[first:] {
 		summary += fmt.Sprintf(" %s=%.4g", strings.TrimPrefix(f.name, p.name+"_"), f.value)
 	}
