@@ -28,6 +28,7 @@ class Run:
         self.first = 0  # batches that left the replay buffer before the first check
         self.history: list[tuple[list[bytes], Check]] = []  # each check with the batches published before it
         self.scores: dict[int, list[tuple[int, Check]]] = defaultdict(list)  # by cluster size
+        self.prefixes: dict[int, list[tuple[int, int]]] = defaultdict(list)  # full-attention prefixes and their truths, likewise
 
     def advance(self) -> bool:
         check = next(self.steps, None)
@@ -42,15 +43,27 @@ class Run:
         self.history.append(([entry[-1] for entry in fresh], check))
         return True
 
+    def ask(self, cluster: Cluster) -> None:
+        check = self.history[-1][1]
+        score, prefix = cluster.scores(self.name, check)
+        self.scores[cluster.size].append((score, check))
+        if check.full_attention is not None:
+            self.prefixes[cluster.size].append((prefix, check.full_attention))
+
     def report(self) -> bool:
         passed = True
         for size, scores in self.scores.items():
-            exact = sum(score == check.truth for score, check in scores)
-            high = sum(score > check.truth for score, check in scores)
-            ok = exact >= self.scenario.exact * len(scores) and high == 0
-            print(f"{'ok  ' if ok else 'FAIL'} {self.name:26} nodes={size} exact={exact} high={high} low={len(scores) - exact - high}")
-            passed &= ok
+            passed &= self.compare("scores", size, [(score, check.truth) for score, check in scores])
+        for size, prefixes in self.prefixes.items():
+            passed &= self.compare("prefixes", size, prefixes)
         return passed
+
+    def compare(self, what: str, size: int, pairs: list[tuple[int, int]]) -> bool:
+        exact = sum(got == truth for got, truth in pairs)
+        high = sum(got > truth for got, truth in pairs)
+        ok = exact >= self.scenario.exact * len(pairs) and high == 0
+        print(f"{'ok  ' if ok else 'FAIL'} {self.name:26} {what:8} nodes={size} exact={exact} high={high} low={len(pairs) - exact - high}")
+        return ok
 
     def save(self, directory: Path) -> None:
         """Write the format that package recorded reads."""
@@ -58,6 +71,9 @@ class Run:
             {"batches": [b.hex() for b in batches], "tier": c.tier, "truth": c.truth, **c.query(), "token_ids": ranges(c.prompt.tokens)}
             for batches, c in self.history
         ]
+        for step, (_, check) in zip(steps, self.history, strict=True):
+            if check.full_attention is not None:
+                step["full_attention"] = check.full_attention
         if self.first:
             steps[0]["missed"] = self.first
         if self.scenario.no_full_reports:
@@ -91,8 +107,7 @@ def play(runs: list[Run], clusters: list[Cluster]) -> None:
                 cluster.kill_busiest()
             cluster.catch_up({run.name: run.sequence for run in registered})
             for run in registered:
-                check = run.history[-1][1]
-                run.scores[cluster.size].append((cluster.score(run.name, check), check))
+                run.ask(cluster)
         step += 1
 
 
@@ -100,7 +115,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("engine", choices=("vllm", "sglang"))
     parser.add_argument("scenarios", nargs="*", help="default: all")
-    parser.add_argument("--port", type=int, default=16100, help="first of 150 loopback ports")
+    parser.add_argument("--port", type=int, default=16100, help="first of 200 loopback ports")
     parser.add_argument("--seed", type=int, default=Chats.seed, help="of the chats")
     mode = parser.add_mutually_exclusive_group(required=True)
     mode.add_argument("--binary", type=Path, help="kvcluster binary to check")

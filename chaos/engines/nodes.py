@@ -70,12 +70,16 @@ class Cluster:
 
         wait_for(f"batches {sequences}", applied)
 
-    def score(self, name: str, check: Check) -> int:
+    def scores(self, name: str, check: Check) -> tuple[int, int]:
+        """Return the score in the check's tier, and the full-attention prefix."""
+
         def unmarked() -> Any:
-            response = self.call("/query", {"model_name": name, **check.query()})
+            response = self.call("/query", {"model_name": name, "prefixes": check.full_attention is not None, **check.query()})
             return not (response.get("partial") or response.get("stale")) and response
 
-        return int(wait_for(f"a complete response for {name}", unmarked)["instances"].get(name, {}).get(check.tier, 0))
+        worker = wait_for(f"a complete response for {name}", unmarked)["instances"].get(name, {})
+        prefixes = worker.get("prefixes", {}).get("0", {})
+        return worker.get(check.tier, 0), prefixes.get("full_attention", 0)
 
     def kill_busiest(self) -> None:
         """Send SIGKILL to the node that ingests the most streams."""

@@ -28,6 +28,7 @@ class Check:
     prompt: Prompt
     truth: int = 0
     tier: str = "gpu"
+    full_attention: int | None = None  # leading tokens that a hybrid model's full-attention group holds on the device
 
     def query(self) -> dict[str, Any]:
         p = self.prompt

@@ -15,6 +15,7 @@ from vllm.config import KVEventsConfig, KVTransferConfig
 from vllm.engine.arg_utils import EngineArgs
 from vllm.lora.request import LoRARequest
 from vllm.multimodal.inputs import MultiModalFeatureSpec, PlaceholderRange
+from vllm.v1.core.kv_cache_utils import resolve_block_hashes
 from vllm.v1.engine.core import EngineCore
 from vllm.v1.executor.uniproc_executor import UniProcExecutor
 from vllm.v1.request import Request
@@ -62,9 +63,24 @@ class Engine:
         raise TimeoutError(f"requests did not finish in {MAX_STEPS} steps")
 
     def check(self, p: Prompt) -> Check:
-        truth = self.cache.get_computed_blocks(self.request(replace(p, full_report=False, logprobs=None)))[1]
+        request = self.request(replace(p, full_report=False, logprobs=None))
+        truth = self.cache.get_computed_blocks(request)[1]
         # vLLM always recomputes the last token. With look-ahead that token is part of a block hash.
-        return Check(p if self.lookahead else replace(p, tokens=p.tokens[:-1]), truth)
+        query = p if self.lookahead else replace(p, tokens=p.tokens[:-1])
+        return Check(query, truth, full_attention=self.full_attention(request))
+
+    def full_attention(self, request: Any) -> int | None:
+        """Return the leading tokens in the full-attention group, or None unless it is the only one of a hybrid model."""
+        kinds = [kind for kind, _ in self.cache.kv_cache_event_metadata]
+        if len(kinds) == 1 or kinds.count("full_attention") != 1:
+            return None
+        group = kinds.index("full_attention")
+        size = self.cache.coordinator.single_type_managers[group].block_size
+        pool = self.cache.block_pool
+        hashes = resolve_block_hashes(request.block_hashes, pool.hash_block_size, size)
+        blocks = min(len(hashes), (request.num_tokens - 1) // size)
+        held = itertools.takewhile(lambda i: pool.get_cached_block(hashes[i], [group]), range(blocks))
+        return size * len(list(held))
 
 
 Steps = Callable[[Engine], Iterator[Check]]
@@ -174,6 +190,26 @@ def long_branch(engine: Engine) -> Iterator[Check]:
     yield engine.check(Prompt(span(1, 800) + span(5000, 200)))
 
 
+def lost_window(full_report: bool) -> Steps:
+    """A short prefix loses its window. A plain model then loads it, and one with a drafter hits it."""
+
+    def steps(engine: Engine) -> Iterator[Check]:
+        def evict(blocks: set[int]) -> None:
+            engine.cache.evict_blocks(blocks)
+            engine.run(Prompt([9000], output=1))  # only a step publishes
+
+        short = Prompt(span(1, 33), output=1)
+        engine.run(short)
+        hashes = engine.request(short).block_hashes
+        window, full = ({engine.cache.block_pool.get_cached_block(h, [group])[0].block_id for h in hashes} for group in (0, 1))
+        evict(window)
+        engine.run(Prompt(span(1, 32) + span(5000, 200), output=1, full_report=full_report))
+        evict(full)
+        yield engine.check(short)
+
+    return steps
+
+
 def salted_offload(engine: Engine) -> Iterator[Check]:
     for length, reset in (129, False), (513, False), (513, True):
         if reset:
@@ -196,6 +232,7 @@ PLAIN, REPORT = Prompt(), Prompt(full_report=True)
 SALTS = (PLAIN, Prompt(salt="s"))
 IMAGES = (Prompt(image=("ab" * 32, 96, 64)), Prompt(image=("cat.png", 100, 64)))
 WINDOW = {"layers": "swa:128,full", "blocks": 800}
+SHORT_WINDOW = {"layers": "swa:72,full", "blocks": 300}
 MAMBA = {"layers": "mamba,full", "blocks": 600}
 DEEPSEEK = {"layers": "full@256,swa:128@64,swa:8@4,swa:128@8", "blocks": 500, "max_num_batched_tokens": 512}
 GEMMA = {"layers": "swa:128@16,full@64", "blocks": 300}
@@ -253,6 +290,10 @@ SCENARIOS = {
     "offload-described": Scenario(offload(kinds=SALTS), host(self_describing_kv_events=True)),
     "offload-chunks": Scenario(offload(kinds=SALTS, edit=0.2), host(block_size=64, self_describing_kv_events=True)),
     "offload-window": Scenario(offload(), host() | {"layers": "swa:128,full", "blocks": 300}),
+    "offload-short-window": Scenario(offload(), host() | SHORT_WINDOW),
+    # These compare the device's scores. A load of a prefix that fits into the window looks like a report.
+    "loads": Scenario(chat(again=0.1, edit=0.2, kinds=(REPORT, PLAIN)), host() | SHORT_WINDOW, recorded=False),
+    "loads-no-reports": Scenario(chat(system=40, edit=0.2, rewind=0.15), host() | SHORT_WINDOW, no_full_reports=True, recorded=False),
     "offload-mamba": Scenario(offload(edit=0.2), host(block_size=64, self_describing_kv_events=True) | MAMBA | {"blocks": 300}),
     "offload-report": Scenario(offload(again=0.1, kinds=(REPORT, PLAIN)), host(), recorded=False),
     "mtp": Scenario(chat(100, system=192, edit=0.2), {"lookahead": 3}),
@@ -265,6 +306,8 @@ SCENARIOS = {
     "min-window": Scenario(branch, WINDOW),
     "min-drafter": Scenario(long_branch, WINDOW | {"layers": "dflash:128,full"}, exact=0.5),
     "min-not-drafter": Scenario(long_branch, WINDOW),
+    "min-short-load": Scenario(lost_window(full_report=False), host() | WINDOW, no_full_reports=True),
+    "min-short-report": Scenario(lost_window(full_report=True), host() | WINDOW | {"layers": "dflash:128,full"}),
     "min-mamba": Scenario(branch, MAMBA),
     "min-window-only": Scenario(branch, {"layers": "swa:1024"}),
     "min-eagle": Scenario(branch, {"lookahead": 1}),

@@ -28,6 +28,9 @@ type Step struct {
 	Multimodal []Item    `json:"multimodal"`
 	Tier       string    `json:"tier"`  // the field of a /query response to compare: "gpu" or "cpu"
 	Truth      int       `json:"truth"` // tokens
+	// FullAttention is the number of leading tokens that a hybrid model's full-attention group holds on the device.
+	// It is nil for other models, and in older recordings.
+	FullAttention *int `json:"full_attention"`
 
 	// Only the first step has these.
 	Missed        uint64 `json:"missed"`          // batches published before the recording

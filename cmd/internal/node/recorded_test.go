@@ -20,6 +20,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/tree"
 	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/memory"
@@ -112,15 +113,28 @@ func (r *engineRig) score(s recorded.Step) int {
 	var response struct {
 		Instances map[string]struct{ GPU, CPU int }
 	}
-	r.post("/query", map[string]any{"model_name": "m", "token_ids": s.Tokens, "cache_salt": s.Salt, "lora_name": s.Lora, "multimodal": s.Multimodal}, &response)
+	r.post("/query", queryOf(s), &response)
 	if s.Tier == "cpu" {
 		return response.Instances["w"].CPU
 	}
 	return response.Instances["w"].GPU
 }
 
+func (r *engineRig) fullAttention(s recorded.Step) int {
+	r.t.Helper()
+	var response struct{ Instances map[string]api.Score }
+	request := queryOf(s)
+	request["prefixes"] = true
+	r.post("/query", request, &response)
+	return int(response.Instances["w"].Prefixes["0"].FullAttention)
+}
+
+func queryOf(s recorded.Step) map[string]any {
+	return map[string]any{"model_name": "m", "token_ids": s.Tokens, "cache_salt": s.Salt, "lora_name": s.Lora, "multimodal": s.Multimodal}
+}
+
 // With default settings, /query gives the hit lengths that vLLM and SGLang reported: never
-// more, and exactly for at least 99 % of the requests.
+// more, and exactly for at least 99 % of the requests. Recorded full-attention prefixes are all exact.
 func TestRecordedStreams(t *testing.T) {
 	for _, name := range recorded.Names() {
 		t.Run(name, func(t *testing.T) {
@@ -142,6 +156,12 @@ func TestRecordedStreams(t *testing.T) {
 					} else if got < step.Truth {
 						low = append(low, fmt.Sprintf("request %d: %d of %d", i, got, step.Truth))
 					}
+					if step.FullAttention == nil {
+						continue
+					}
+					if got := r.fullAttention(step); got != *step.FullAttention {
+						r.t.Errorf("request %d: full-attention prefix %d, the engine holds %d", i, got, *step.FullAttention)
+					}
 				}
 				allowed := len(steps) / 100
 				if name == "vllm-min-drafter" { // see TestDrafterIsPublishedLikeAWindow
@@ -155,25 +175,37 @@ func TestRecordedStreams(t *testing.T) {
 	}
 }
 
-// No index can be exact for both a DFlash drafter's window and a plain one: their events are equal, and their hits are not.
-func TestDrafterIsPublishedLikeAWindow(t *testing.T) {
-	load := func(name string) (steps []recorded.Step, hit int) {
+// wantEqualEvents checks that two recordings have the same events and queries, and that their last hits are as given.
+func wantEqualEvents(t *testing.T, names [2]string, hits [2]int) {
+	t.Helper()
+	var recordings [2][]recorded.Step
+	for i, name := range names {
 		steps, err := recorded.Load(name)
 		if err != nil {
 			t.Fatal(err)
+		}
+		if hit := steps[len(steps)-1].Truth; hit != hits[i] {
+			t.Errorf("%s: a hit of %d tokens, want %d", name, hit, hits[i])
 		}
 		for _, step := range steps {
 			for _, payload := range step.Batches {
 				clear(payload[2:10]) // the time, a float64 after the array's header and its own
 			}
+			recordings[i] = append(recordings[i], recorded.Step{Batches: step.Batches, Tokens: step.Tokens})
 		}
-		last := &steps[len(steps)-1]
-		hit, last.Truth = last.Truth, 0
-		return steps, hit
 	}
-	drafter, drafterHit := load("vllm-min-drafter")
-	window, windowHit := load("vllm-min-not-drafter")
-	if same := reflect.DeepEqual(drafter, window); !same || drafterHit != 800 || windowHit != 0 {
-		t.Errorf("equal events: %v, hits %d and %d; want true, 800 and 0", same, drafterHit, windowHit)
+	if !reflect.DeepEqual(recordings[0], recordings[1]) {
+		t.Errorf("%s and %s have different events or queries", names[0], names[1])
 	}
+}
+
+// No index can be exact for both a DFlash drafter's window and a plain one: their events are equal, and their hits are not.
+func TestDrafterIsPublishedLikeAWindow(t *testing.T) {
+	wantEqualEvents(t, [2]string{"vllm-min-drafter", "vllm-min-not-drafter"}, [2]int{800, 0})
+}
+
+// The load of a prefix that fits into the window stores second copies, and a drafter's report does not. Only
+// no_full_reports tells them apart.
+func TestShortLoadIsPublishedLikeADraftersReport(t *testing.T) {
+	wantEqualEvents(t, [2]string{"vllm-min-short-load", "vllm-min-short-report"}, [2]int{32, 0})
 }

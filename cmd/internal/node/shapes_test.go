@@ -229,6 +229,30 @@ func TestEventShapes(t *testing.T) {
 				r.want(plain, 64, 64, 64)
 			}
 		},
+		"a load that retains none, part or all of its window": func(r *engineRig) {
+			window := inGroup(1, "sliding_window", 33)
+			for _, windowFirst := range []bool{true, false} {
+				for retained := range 3 {
+					load := []encode.Event{blocks("GPU", 1, 6), blocks("GPU", 5, 6, window, sized(16, []uint64{5, 6}[:retained]...))}
+					if windowFirst {
+						slices.Reverse(load)
+					}
+					r.send(clearAll, blocks("GPU", 1, 4), blocks("GPU", 1, 4, window, sized(16, 3, 4)))
+					r.send(append(load, blocks("GPU", 7, 7))...)
+					r.send(evict("GPU", 1, 4))
+					checkpoint := 16 * (4 + retained)
+					r.want(plain, checkpoint, checkpoint, checkpoint)
+				}
+			}
+		},
+		"a load that fits into the window, of blocks that the device lacked": func(r *engineRig) {
+			window := inGroup(1, "sliding_window", 65)
+			r.send(blocks("GPU", 1, 2), blocks("GPU", 1, 2, window), blocks("CPU", 1, 2, hashOnly), blocks("CPU", 1, 2, window, hashOnly))
+			r.send(evict("GPU", 1, 2, window), evict("GPU", 2, 2))
+			r.send(blocks("GPU", 1, 2), blocks("GPU", 1, 2, window), blocks("GPU", 3, 3), blocks("GPU", 3, 3, window))
+			r.send(evict("GPU", 1, 1))
+			r.want(plain, 48, 48, 48)
+		},
 		"chunked local attention": func(r *engineRig) {
 			local := inGroup(1, "chunked_local_attention", 0)
 			r.send(blocks("GPU", 1, 4), blocks("GPU", 1, 4, local))

@@ -2,10 +2,10 @@ package interpret
 
 import "github.com/kvcluster/kvcluster/transport/engine"
 
-// A root store whose window was gone, followed by its continuation, has two explanations. Either one request has
-// recomputed the prefix and a second has hit it, or the window is a DFlash drafter's, which a long continuation
-// does not need, and the store is a full report. Ingest assumes the second, which can only lower scores. Only the
-// first leaves a copy for the engine to evict, so that eviction ends the assumption.
+// A root store whose window was gone, followed by its continuation, has two explanations. Either the engine has
+// loaded or recomputed the prefix, and a request has then hit it. Or the window is a DFlash drafter's, which a long
+// continuation does not need, and the store is a full report. Ingest assumes the second, which can only lower scores.
+// Only the first leaves a copy for the engine to evict, so that eviction ends the assumption.
 
 // maxWitnesses limits drafterSigns.witnesses. With more signs than that, the assumption lasts for the incarnation.
 const maxWitnesses = 256

@@ -168,7 +168,7 @@ func (sl *Slot) AppendWarnings(causes []string) []string {
 	}
 	if sl.groups.drafter.windowOptional() {
 		causes = append(causes, "score can be too low: "+
-			"recomputed short prompts cannot be told from full reports of an engine with a DFlash drafter; "+
+			"recomputed or loaded short prompts cannot be told from full reports of an engine with a DFlash drafter; "+
 			"register with no_full_reports if no client asks for reports")
 	}
 	if sl.Heal.Unplaced() {

@@ -86,30 +86,31 @@ func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	if n < len(events) && sl.endsLoad(&events[n], events[:n], last) {
 		return n, false
 	}
-	// A request's new blocks follow its report. This identifies a report even if it names blocks that were missed.
 	next := slices.IndexFunc(events[n:], func(ev engine.Event) bool { return deviceStore(&ev) && !sl.partial(&ev) })
 	continued := next >= 0 && events[n+next].HasParent && events[n+next].Parent == last
 	lacking, recomputed := sl.lackingBlock(events[:n], last)
-	if recomputed && continued {
-		sl.groups.drafter.add(lacking)
-	}
-	if recomputed && !sl.groups.drafter.windowOptional() {
+	if recomputed && !continued && !sl.groups.drafter.windowOptional() {
 		return n, false
 	}
+	// A request's new blocks follow its report. This identifies a report even if it names blocks that were missed.
+	// They also follow the load of a prefix that fits into the windows, whose blocks a lower tier has kept mapped.
+	identified := continued && sl.Tr.Lookup(last) != translate.HashHeld
 	// A hybrid slot must mark every uncounted store, because it then lacks the blocks before the last window.
 	store := sl.describe(root, translate.CountNever)
-	missed := sl.MissedStores() || continued && sl.groups.hybrid
-	return n, sl.Tr.StoreMayBeReport(store, missed) || continued
+	missed := sl.MissedStores() || identified && sl.groups.hybrid
+	report = sl.Tr.StoreMayBeReport(store, missed) || identified
+	if report && recomputed && continued {
+		sl.groups.drafter.add(lacking)
+	}
+	return n, report
 }
 
 // endsLoad reports whether ev shows that the root stores, which end in the hash last, are a load from a lower tier.
-// A load stores the whole prefix again, and for a window or Mamba group at most the state at the prefix's end.
-// A report would list that group from the root too.
+// A load stores the whole prefix again, but the store of a window or Mamba group begins at the last window. A report
+// would list that group from the root too. The store's hashes say nothing, because it names only the blocks that
+// the group retains: all, none, or those before a checkpoint inside the window.
 func (sl *Slot) endsLoad(ev *engine.Event, roots []engine.Event, last uint64) bool {
-	if !deviceStore(ev) || !ev.HasParent {
-		return false
-	}
-	if len(ev.Hashes) > 0 && ev.Hashes[len(ev.Hashes)-1] != last {
+	if !deviceStore(ev) || !ev.HasParent || ev.Parent == last {
 		return false
 	}
 	return sl.stateGroup(ev) && !slices.ContainsFunc(roots, func(root engine.Event) bool { return root.Group == ev.Group })
