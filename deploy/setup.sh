@@ -39,6 +39,12 @@ if [ "${1:-}" = machine ]; then
 	command -v python3 >/dev/null || missing+=(python3)
 	command -v ps >/dev/null || missing+=(procps)
 fi
+if [ "${1:-}" = buildah ] || [ "${1:-}" = stand-ins ]; then
+	command -v buildah >/dev/null || missing+=(buildah ca-certificates uidmap)
+fi
+if [ "${1:-}" = stand-ins ]; then
+	PATH=$PATH:/usr/sbin:/sbin command -v debootstrap >/dev/null || missing+=(debootstrap)
+fi
 if [ "${1:-}" = sockets ]; then
 	command -v qemu-system-x86_64 >/dev/null || missing+=(qemu-system-x86)
 	command -v busybox >/dev/null || missing+=(busybox-static)

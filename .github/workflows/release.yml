@@ -39,9 +39,7 @@ jobs:
       - name: Build and check the archives and packages
         run: make dist
       - name: Build the image, and run the smoke test in it
-        run: |
-          docker build -f deploy/Dockerfile -t "$IMAGE" .
-          docker run --rm --init --network none --entrypoint bash -v "$PWD/deploy/smoke.sh:/smoke.sh:ro" "$IMAGE" /smoke.sh /usr/local/bin/kvcluster
+        run: make test-image IMAGE="$IMAGE"
       - name: Package the chart
         run: deploy/helm.sh && bin/helm package deploy/helm --destination bin/chart
       - name: Publish

@@ -7,10 +7,15 @@
 #	repo    the Debian packages that the Dockerfile installs
 #	tools   Kubernetes, etcd, Helm and CoreDNS
 #
-# usage: deploy/machine/fetch.sh DIRECTORY
+# The Go modules of this checkout are always brought up to date, in modules.
+#
+# usage: deploy/machine/fetch.sh DIRECTORY [PART...]    parts in the order above; the default is all
 set -euo pipefail
-mkdir -p "${1:?usage: fetch.sh DIRECTORY}"
+checkout=$(realpath "$(dirname "$0")/../..")
+mkdir -p "${1:?usage: fetch.sh DIRECTORY [PART...]}"
 cd "$1"
+shift
+[ $# -gt 0 ] || set -- base node golang repo tools
 export PATH=$PATH:/usr/sbin:/sbin DEBIAN_FRONTEND=noninteractive
 
 # Package scripts see no process of the host, and their mounts end with them.
@@ -58,10 +63,15 @@ tools() {
 		kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd kubernetes-helm coredns
 }
 
-for part in base node golang repo tools; do
+for part in "$@"; do
 	[ -e $part.done ] && continue
 	echo "fetching $part"
 	rm -rf --one-file-system $part
 	$part $part
 	touch $part.done
 done
+
+modules=$PWD/modules
+cd "$checkout"
+GOPROXY=file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY) GOMODCACHE=$modules GOTOOLCHAIN=local \
+	"$(go env GOROOT)/bin/go" mod download -modcacherw

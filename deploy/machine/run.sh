@@ -10,8 +10,6 @@ cd "$(dirname "$0")/../.."
 deploy/setup.sh machine
 downloads=$PWD/bin/.machine
 deploy/machine/fetch.sh "$downloads"
-GOPROXY=file://$(go env GOMODCACHE)/cache/download,$(go env GOPROXY) GOMODCACHE=$downloads/modules GOTOOLCHAIN=local \
-	"$(go env GOROOT)/bin/go" mod download -modcacherw
 
 work=$(mktemp -d -p "${TMPDIR:-/var/tmp}" kvcluster-machine-XXXXXX)
 trap 'rm -rf --one-file-system "$work"' EXIT
