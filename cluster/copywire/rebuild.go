@@ -23,12 +23,18 @@ const minFrameWords = 64
 //
 // Rebuild returns the error from emit, or one that wraps ErrMessage if the stretches are not a valid dump.
 func Rebuild(b *indexer.FrameBuilder, h indexer.Header, stretches []indexer.Stretch, maxWords int, emit func(first, last bool, f indexer.Frame) error) error {
-	r := rebuilder{
-		b: b, h: h, max: min(maxWords, indexer.MaxFrameWords), emit: emit, first: true,
-		index: newPathIndex(), engines: map[uint64]uint64{},
+	maxWords = min(maxWords, indexer.MaxFrameWords)
+	if maxWords < minFrameWords {
+		return fmt.Errorf("%w: frames of %d words, want %d", ErrMessage, maxWords, minFrameWords)
 	}
-	if r.max < minFrameWords {
-		return fmt.Errorf("%w: frames of %d words, want %d", ErrMessage, r.max, minFrameWords)
+	if len(stretches) == 0 { // as in most partitions below one system prompt
+		b.Reset(h)
+		b.Clear(indexer.AllTiers)
+		return emit(true, true, b.Frame())
+	}
+	r := rebuilder{
+		b: b, h: h, max: maxWords, emit: emit, first: true,
+		index: newPathIndex(), engines: map[uint64]uint64{},
 	}
 	if err := r.collect(stretches); err != nil {
 		return err

@@ -86,7 +86,7 @@ func (f *Fanout) Adopt(l copywire.SlotLife, epoch uint64, have map[string][]copy
 	copy(s.position, at)
 	s.fresh = true
 	f.closeUnadopted(t, s, have)
-	f.wakeUp()
+	f.wakeFor(s)
 	return nil
 }
 

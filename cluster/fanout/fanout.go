@@ -5,14 +5,12 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
-	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -25,7 +23,7 @@ import (
 //	packing.mu          held while the link numbers a frame
 //
 // checkpoints.mu is taken before holds. The following are leaves: peers.mu, holds, resyncRequests.mu,
-// writers.mu, localResyncs.mu, pacer.mu and gate.mu.
+// writers.mu, localResyncs.mu, suspects.mu, pacer.mu and gate.mu.
 type Fanout struct {
 	cfg        Config                // immutable
 	index      indexer.CompleteIndex // immutable
@@ -71,6 +69,8 @@ type Fanout struct {
 		mu  sync.Mutex
 		all map[uint64]*resync // by keyOf
 	}
+	// suspects has the slots that the next scan must visit. It has its own lock.
+	suspects suspects
 	// reports tracks the layout changes that wait for this node. It has its own lock.
 	reports reports
 	// count holds the counters of Stats.
@@ -113,7 +113,19 @@ func New(cfg Config) (*Fanout, error) {
 // a wait that other nodes rely on nor extend it.
 func (f *Fanout) clock() int64 { return int64(time.Since(f.began)) }
 
+// wakeUp asks for a scan of all slots.
 func (f *Fanout) wakeUp() {
+	f.suspects.all.Store(true)
+	f.signalRun()
+}
+
+// wakeFor asks for a scan of one slot.
+func (f *Fanout) wakeFor(s *slot) {
+	f.suspects.add(s)
+	f.signalRun()
+}
+
+func (f *Fanout) signalRun() {
 	select {
 	case f.wake <- struct{}{}:
 	default:
@@ -127,7 +139,7 @@ func (f *Fanout) Refill(peer string, h indexer.Header) {
 	f.resyncRequests.list = append(f.resyncRequests.list, resyncRequest{peer, h})
 	f.resyncRequests.mu.Unlock()
 	f.count.resyncRequests.Add(1)
-	f.wakeUp()
+	f.signalRun()
 }
 
 // ServeRefill handles the RPC copywire.MethodRefill, with which an owner requests a resync.
@@ -165,202 +177,6 @@ func (f *Fanout) handleResyncRequests(t *table) {
 		s.touched.add(int(r.h.Partition))
 		s.cancel(pe, one) // the owner may have discarded what a running resync has sent
 		s.mu.Unlock()
+		f.suspects.add(s)
 	}
-}
-
-// resyncNeed names a slot and a peer that needs a resync of it, or local replicas that must be freed.
-type resyncNeed struct {
-	s  *slot
-	to *peer
-}
-
-const (
-	// rescanInterval is how often Run scans without a wake-up, to start retries that are due. While no replica
-	// is missing and no layout change runs, the interval starts at minIdleRescan and doubles up to
-	// maxIdleRescan. A wake-up resets it.
-	rescanInterval = 200 * time.Millisecond
-	minIdleRescan  = time.Second
-	maxIdleRescan  = 4 * time.Second
-	// The delay between two scans is at least minScanDelay, and at least scanDelayFactor times the duration
-	// of the last scan. That limits scans to a tenth of a core. One takes 4 ms for 2,000 slots and 8 nodes.
-	// The delay also grows with the slots, so that the streams of a large failover share their scans.
-	minScanDelay     = 2 * time.Millisecond
-	scanDelayFactor  = 9
-	scanDelayPerSlot = 30 * time.Microsecond
-)
-
-// Run resyncs replicas and reports layout changes until ctx is done. It returns after all its goroutines
-// have exited.
-func (f *Fanout) Run(ctx context.Context) error {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	work := make(chan resyncNeed)
-	for range f.cfg.Workers {
-		wg.Go(func() { f.worker(ctx, work) })
-	}
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	var needs []resyncNeed
-	idleDelay := minIdleRescan
-	for {
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("fan-out %s: %w", f.cfg.Name, ctx.Err())
-		default:
-		}
-		now := time.Now()
-		next := f.expire(now)
-		t := f.table.Load()
-		f.handleResyncRequests(t)
-		var idle bool
-		needs, idle = f.scan(t, now, needs[:0])
-		f.report(ctx, &wg, t, now)
-		due := now.Add(rescanInterval)
-		if idle && (t.view == nil || len(t.view.Jobs) == 0) {
-			due = now.Add(idleDelay)
-			idleDelay = min(2*idleDelay, maxIdleRescan)
-		}
-		if !next.IsZero() && next.Before(due) {
-			due = next
-		}
-		delay := max(minScanDelay, scanDelayFactor*time.Since(now), time.Duration(t.slots.live)*scanDelayPerSlot)
-		earliest := time.Now().Add(delay)
-		timer.Reset(max(due.Sub(now), delay))
-		// Dispatch resyncs to the workers until the next scan is due.
-		for waiting := true; waiting; {
-			var to chan resyncNeed
-			var next resyncNeed
-			f.backlog.Store(int64(len(needs)))
-			i := f.next(needs)
-			if i >= 0 {
-				to = work
-				next = needs[i]
-			}
-			select {
-			case <-ctx.Done():
-				waiting = false
-			case to <- next:
-				next.to.activeResyncs.Add(1)
-				needs[i] = needs[0]
-				needs = needs[1:]
-			case <-f.workerIdle:
-			case <-f.wake:
-				timer.Reset(time.Until(earliest))
-				waiting = time.Now().Before(earliest)
-				idleDelay = minIdleRescan
-			case <-timer.C:
-				waiting = false
-			}
-		}
-	}
-}
-
-// next returns the index of the next resync to dispatch, or -1 if none may start. A stalled target must not
-// occupy all workers, so one worker is left for other targets if there are several workers.
-func (f *Fanout) next(needs []resyncNeed) int {
-	most := int64(max(1, f.cfg.Workers-1))
-	return slices.IndexFunc(needs, func(n resyncNeed) bool { return n.to.activeResyncs.Load() < most })
-}
-
-// maxResyncDeferral is how long after its assignment to this node a slot's resyncs may be deferred. They are
-// deferred while the slot is catching up (slotEntry.catchingUp), which usually ends soon. The limit exists because
-// an engine's replay may take minutes or never end, and layout changes must not wait for it. Resyncs to a peer
-// that appears dead are deferred too, because its session lapses within this time.
-const maxResyncDeferral = 5 * time.Second
-
-// isNew reports whether this node became the slot's writer less than maxResyncDeferral ago.
-func (s *slot) isNew(now time.Time) bool { return now.Sub(s.since) < maxResyncDeferral }
-
-func (f *Fanout) appearsDead(pe *peer) bool { return !pe.self() && !f.cfg.Alive(pe.name) }
-
-// scan checks every replica of this node's slots. It opens empty replicas, frees unrouted ones, and appends
-// the resyncs that can start to needs. It calls Config.Renew for slots with lost content once a receiver of that
-// content is reachable. idle is true if no replica is missing or waits to be freed locally.
-func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) (_ []resyncNeed, idle bool) {
-	if t.view == nil {
-		return needs, true
-	}
-	idle = true
-	deferred := 0
-	retrying := 0
-	missing := newSet(t.partitions)
-	covered := newSet(t.partitions)
-	wanted := newSet(t.partitions) // missing on a reachable receiver
-	all := f.peers.all()
-	quarantines := make([]state.Quarantine, len(all))
-	for i, pe := range all {
-		quarantines[i] = t.quarantine(pe)
-	}
-	for s := range t.slots.own {
-		s.mu.Lock()
-		if s.gone || s.retired {
-			s.mu.Unlock()
-			continue
-		}
-		clear(covered)
-		if s.pend.parts != nil {
-			covered.or(s.pend.parts)
-		}
-		clear(wanted)
-		for i, pe := range all {
-			want := t.want(s, pe)
-			if !want.empty() && s.openEmpty(t, pe, now) {
-				idle = false
-			}
-			if pe.index < len(s.replicas) {
-				if rs := s.replicas[pe.index].resync; rs != nil && rs.complete {
-					covered.or(rs.parts)
-				}
-			}
-			stale := s.freeUnrouted(t, pe)
-			c := s.live(pe)
-			if c == nil {
-				continue
-			}
-			redundant := t.none
-			if !quarantines[i].IsZero() {
-				redundant = s.redundant(t, pe)
-				s.close(pe, redundant)
-			}
-			covered.or(c.open)
-			idle = idle && !stale
-			if stale && !now.Before(c.retryAt) {
-				needs = append(needs, resyncNeed{s, pe})
-				continue
-			}
-			copy(missing, want)
-			missing.and(s.touched)
-			missing.andNot(c.open)
-			if !missing.empty() {
-				idle = false
-				wanted.or(missing)
-				missing.andNot(redundant)
-				switch {
-				case c.resync != nil, missing.empty(), c.sess.lapsed.Load():
-				case quarantines[i].Isolated(), s.isNew(now) && (t.slots.catchingUp(s) || f.appearsDead(pe)):
-					deferred++
-				case now.Before(c.retryAt):
-					retrying++
-				default:
-					needs = append(needs, resyncNeed{s, pe})
-				}
-			}
-		}
-		copy(missing, s.touched)
-		missing.andNot(covered)
-		s.pendBlank(missing)
-		idle = idle && missing.empty()
-		if missing.meets(wanted) && !now.Before(s.renewAt) {
-			s.renewAt = now.Add(f.cfg.RenewEvery)
-			f.count.renewals.Add(1)
-			f.log.Warn("no replica of a slot's blocks is left; starting a new incarnation", "slot", s.name, "partitions", missing.count())
-			f.cfg.Renew(s.name.Group, s.name.Slot, s.name.Life)
-		}
-		s.mu.Unlock()
-	}
-	f.gate.hold(waitDeferred, deferred)
-	f.gate.hold(waitRetry, retrying)
-	return needs, idle
 }

@@ -128,6 +128,6 @@ func (rs *resync) done(err error) {
 		}
 	}
 	if f.backlog.Load() == 0 || err != nil {
-		f.wakeUp()
+		f.wakeFor(s)
 	}
 }

@@ -157,5 +157,6 @@ func (f *Fanout) expire(now time.Time) (next time.Time) {
 	t := *old
 	f.route(&t)
 	f.table.Store(&t)
+	f.suspects.all.Store(true)
 	return next
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"runtime"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -120,4 +121,34 @@ func BenchmarkSetView(b *testing.B) {
 	for b.Loop() {
 		p.do(state.Command{Introduce: &state.Member{Name: "a", ServerID: "a", Boot: 1}})
 	}
+}
+
+// scan visits all slots.
+func (f *Fanout) scan(t *table, now time.Time, needs []resyncNeed) ([]resyncNeed, bool) {
+	return f.scanSlots(t, t.slots.own, now, needs)
+}
+
+func TestMovedStreamsCostNoScanOfTheOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const sources = 3000
+		p := largeFixture(t, sources)
+		var visits atomic.Int64
+		p.fan.cfg.Alive = func(string) bool { // a scan asks for each new slot and peer
+			visits.Add(1)
+			return true
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go p.fan.Run(ctx)
+		synctest.Wait()
+		perScan := visits.Swap(0)
+		for _, s := range p.state.View().Catalog.Sources()[:20] {
+			p.do(state.Command{Assign: &state.Assign{Source: s.ID, Node: "b"}})
+			p.do(state.Command{Assign: &state.Assign{Source: s.ID, Node: "a"}})
+			time.Sleep(30 * time.Millisecond)
+		}
+		if n := visits.Load(); perScan < sources || n > perScan/10 {
+			t.Errorf("%d visits for 20 moves, and %d for a scan", n, perScan)
+		}
+	})
 }

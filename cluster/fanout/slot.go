@@ -24,6 +24,8 @@ type slot struct {
 	stripe shard.Stripe      // the stream's stripe
 	since  time.Time         // when this node became the slot's writer
 
+	suspect bool // it is listed in Fanout.suspects, whose lock guards this
+
 	mu      sync.Mutex // guards all fields below
 	gone    bool       // this node no longer writes the slot
 	retired bool       // Raft has ended the incarnation, but its last frames may still arrive
@@ -181,7 +183,7 @@ func (s *slot) write(w *writer, t *table, h indexer.Header, fr indexer.Frame) (e
 func (s *slot) writeLocal(w *writer, c *replicas, h indexer.Header, fr indexer.Frame) error {
 	if !s.f.owner.NoteLocal(h) && !s.f.cfg.broken.sendClosed {
 		c.open.del(int(h.Partition)) // the Owner has taken the replica out of sync
-		s.f.wakeUp()
+		s.f.wakeFor(s)
 		return nil
 	}
 	if s.local != w {
@@ -214,7 +216,7 @@ func (s *slot) sendFrame(w *writer, pe *peer, c *replicas, p int, fr indexer.Fra
 	one := newSet(64 * len(s.touched))
 	one.add(p)
 	s.close(pe, one)
-	s.f.wakeUp()
+	s.f.wakeFor(s)
 }
 
 // storedBlocks counts the blocks in a frame's store operations.

@@ -108,7 +108,16 @@ func (f *Fanout) SetView(v *state.View) {
 		}
 		s.mu.Unlock()
 	}
-	f.wakeUp()
+	if !sameLayout {
+		f.wakeUp()
+		return
+	}
+	for _, id := range changed {
+		for name := range f.ranksOf(v, id) {
+			f.suspects.add(t.slots.get(name.Group, name.Slot))
+		}
+	}
+	f.signalRun()
 }
 
 // equalLayouts reports whether two views have the same members and receivers.
