@@ -63,8 +63,8 @@ type Manager struct {
 		standby    map[uint64]*entry    // sources that a handover offers to this node, by ID
 		// owned has the incarnations that this manager may have written and has not yet reported as purged.
 		owned map[catalog.Retired]*ownedIncarnation
-		// left marks the owned incarnations whose source was closed here, or reopened under another epoch.
-		left map[catalog.Retired]bool
+		// left has, by worker, the owned incarnations whose source was closed here, or reopened under another epoch.
+		left map[string][]catalog.Retired
 	}
 
 	heirs heirs // synchronizes itself
@@ -120,7 +120,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	m.mu.byInstance = map[string][]*entry{}
 	m.mu.bound = map[string]*boundUse{}
 	m.mu.owned = map[catalog.Retired]*ownedIncarnation{}
-	m.mu.left = map[catalog.Retired]bool{}
+	m.mu.left = map[string][]catalog.Retired{}
 	m.mu.load = make([]int, cfg.Loops)
 	for i := range cfg.Loops {
 		tl, err := m.network.NewLoop(fmt.Sprintf("ingest-%d", i))
@@ -247,8 +247,9 @@ func (m *Manager) own(e *entry, had []catalog.Rank) {
 		if r.Life >= e.epoch || m.deps.Takeover != nil {
 			k := incarnationOf(e.spec, r)
 			old := m.mu.owned[k]
-			m.mu.owned[k] = &ownedIncarnation{loop: e.loop, reassigned: old != nil && (m.mu.left[k] || old.reassigned)}
-			delete(m.mu.left, k)
+			hasLeft := slices.Contains(m.mu.left[e.spec.Instance], k)
+			m.mu.owned[k] = &ownedIncarnation{loop: e.loop, reassigned: old != nil && (hasLeft || old.reassigned)}
+			m.forgetLeft(e.spec.Instance, func(r catalog.Retired) bool { return r == k })
 		}
 	}
 }
@@ -256,23 +257,31 @@ func (m *Manager) own(e *entry, had []catalog.Rank) {
 // leave records that the entry's source has stopped writing its incarnations. The caller holds m.mu.
 func (m *Manager) leave(e *entry) {
 	for _, r := range e.spec.Ranks {
-		if k := incarnationOf(e.spec, r); m.mu.owned[k] != nil {
-			m.mu.left[k] = true
+		if k := incarnationOf(e.spec, r); m.mu.owned[k] != nil && !slices.Contains(m.mu.left[e.spec.Instance], k) {
+			m.mu.left[e.spec.Instance] = append(m.mu.left[e.spec.Instance], k)
 		}
 	}
 }
 
-// retireLeft queues the purge reports of incarnations that ended after their source had left. The caller
+func (m *Manager) forgetLeft(instance string, forget func(catalog.Retired) bool) {
+	if rest := slices.DeleteFunc(m.mu.left[instance], forget); len(rest) > 0 {
+		m.mu.left[instance] = rest
+	} else {
+		delete(m.mu.left, instance)
+	}
+}
+
+// retireLeft queues the purge reports of a worker's incarnations that ended after their source had left. The caller
 // holds m.mu.
-func (m *Manager) retireLeft(view *catalog.View) {
-	for r := range m.mu.left {
-		if l := m.mu.owned[r]; l == nil {
-			delete(m.mu.left, r)
-		} else if !isLive(view, r) {
-			delete(m.mu.left, r)
+func (m *Manager) retireLeft(instance string) {
+	m.forgetLeft(instance, func(r catalog.Retired) bool {
+		l := m.mu.owned[r]
+		ended := l != nil && !isLive(m.mu.view, r)
+		if ended {
 			l.loop.tl.Post(func() { l.loop.retire(r) })
 		}
-	}
+		return l == nil || ended
+	})
 }
 
 // Reports returns whether this manager will report a retired slot through Log.Purged. That is the case if it

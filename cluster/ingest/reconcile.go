@@ -13,11 +13,20 @@ import (
 func (m *Manager) Follow(v, since *state.View, node string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.reconcile(v.Catalog, v.ChangedSources(since), func(id uint64) (Handover, bool) {
+	before := m.mu.view
+	changed := v.ChangedSources(since)
+	m.reconcile(v.Catalog, changed, func(id uint64) (Handover, bool) {
 		a := v.Assignment(id)
 		spec, ok := v.Catalog.Source(id)
 		return Handover{a.Handover, spec, a.Tenure, a.Handover.To == node}, ok && a.Node == node
 	})
+	for _, id := range changed {
+		spec, exists := v.Catalog.Source(id)
+		if !exists && before != nil {
+			spec, _ = before.Source(id)
+		}
+		m.retireLeft(spec.Instance)
+	}
 }
 
 // Reconcile is Follow for a caller without a state view. It runs all sources of a catalog view, with the
@@ -64,6 +73,9 @@ func (m *Manager) reconcileCatalog(view *catalog.View, ids []uint64, mine func(i
 		}
 		return h, ok
 	})
+	for instance := range m.mu.left {
+		m.retireLeft(instance)
+	}
 }
 
 // reconcile applies a view to the sources listed in ids. assigned returns a source with its epoch and its
@@ -104,7 +116,6 @@ func (m *Manager) reconcile(view *catalog.View, ids []uint64, assigned func(id u
 			m.drop(view, id, e)
 		}
 	}
-	m.retireLeft(view)
 }
 
 // reconcileStandby subscribes to a source that is offered to this node, until the offer ends.
