@@ -17,6 +17,13 @@ import (
 // silentAfter is the silence after which a stream may be stalled and not idle. It is pinged if the node may be congested.
 const silentAfter = 6 * admission.StepEvery
 
+// Such pings are at least pingSpacing apart on average. Thousands at once would make the loop late, which would seem
+// to confirm the congestion and bring more of them. A stall ends with at most maxPingBurst of unused time.
+const (
+	pingSpacing  = time.Millisecond
+	maxPingBurst = silentAfter
+)
+
 // Config connects a Loop to its event loop.
 type Config struct {
 	Transport transport.CompleteLoop
@@ -42,6 +49,9 @@ type Loop struct {
 	caughtUp int                 // see admission.Load
 	sampled  bool                // a stream without timestamps was pinged in this tick
 	lateAt   time.Duration       // when a current stream last had a batch that seemed late
+
+	silent    int           // streams without a recent batch, at the latest verifySilent
+	pingsUsed time.Duration // the time up to which its pings have used their spacing
 }
 
 // NewLoop returns a Loop without late streams.
@@ -75,10 +85,20 @@ func (l *Loop) suspectsLoss(now time.Duration, p admission.Pressure) bool {
 	return now-l.lateAt < admission.MarkFrom && p.Cause == "" && !p.Unread
 }
 
+// verifySilent pings the silent streams. If they are too many, each waits longer, so that all have their turn.
 func (l *Loop) verifySilent(now time.Duration) {
+	due := max(silentAfter, time.Duration(l.silent)*pingSpacing)
+	l.pingsUsed = max(l.pingsUsed, now-maxPingBurst)
+	l.silent = 0
 	for s := range l.cfg.Streams {
-		if s.meter.Lag(now) >= silentAfter {
+		if now-s.arrived >= silentAfter {
+			l.silent++
+		}
+		if s.watch == nil && s.meter.Lag(now) >= due && l.pingsUsed < now {
 			s.verify(now)
+			if s.watch != nil { // it can be pinged
+				l.pingsUsed += pingSpacing
+			}
 		}
 	}
 }
