@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -227,7 +228,12 @@ func (l *loop) end() {
 	l.ended()
 }
 
-// runPosts runs the functions posted so far. Functions that they post wait for the next call.
+// maxPostsTime is how long posted functions may keep a loop from its sockets. A failover posts one for each stream, and
+// the handshakes that follow take longer than the posts, so this is a small part of turnTime.
+const maxPostsTime = turnTime / 8
+
+// runPosts runs the functions posted so far. Those that exceed maxPostsTime, and those that they post, wait for the
+// next call.
 func (l *loop) runPosts() {
 	l.mu.Lock()
 	l.running, l.mu.posts = l.mu.posts, l.running[:0]
@@ -236,11 +242,30 @@ func (l *loop) runPosts() {
 	default:
 	}
 	l.mu.Unlock()
+	var began time.Time
 	for i, fn := range l.running {
+		switch {
+		case i == 1: // most calls have at most one, and need no clock
+			began = time.Now()
+		case i > 1 && !l.closing && time.Since(began) > maxPostsTime:
+			l.postpone(l.running[i:])
+			return
+		}
 		l.running[i] = nil
 		fn()
 		l.count.tasks.Add(1)
 	}
+}
+
+// postpone moves functions back to the front of the queue.
+func (l *loop) postpone(fns []func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.mu.posts) == 0 {
+		l.posted <- struct{}{}
+	}
+	l.mu.posts = slices.Insert(l.mu.posts, 0, fns...)
+	clear(fns)
 }
 
 // add counts a socket against Config.MaxSockets and registers it to be closed when the loop ends.

@@ -73,7 +73,7 @@ func (n *Node) BeginAdoption(ctx context.Context) error {
 // consecutive one. A large one ends that.
 const (
 	smallAdoption     = 2048 // blocks
-	maxSmallAdoptions = 64
+	maxSmallAdoptions = 16
 )
 
 // EndAdoption admits the next adoptions. blocks is the size of the one that has ended, or negative if it failed.
