@@ -51,6 +51,8 @@ type Spread struct {
 	Ready    func() bool         // see ingest.Deps.Ready
 	// AwaitsOwners is ingest.Deps.AwaitsOwners.
 	AwaitsOwners func() bool
+	// Urgent is ingest.Deps.Urgent.
+	Urgent func(member string) bool
 	// Succession is ingest.Deps.Succession.
 	Succession ingest.Succession
 	// OwnersUsage is ingest.Deps.OwnersUsage.
@@ -150,6 +152,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	if deps.Spread != nil {
 		in.Takeover, in.Cursor, in.Ready = deps.Spread.Takeover, deps.Spread.Cursor, deps.Spread.Ready
 		in.AwaitsOwners = deps.Spread.AwaitsOwners
+		in.Urgent = deps.Spread.Urgent
 		in.OwnersUsage = deps.Spread.OwnersUsage
 		in.Succession = deps.Spread.Succession
 	}

@@ -10,10 +10,14 @@ import (
 )
 
 const (
-	// maxHandovers bounds concurrent handovers, because each pauses its stream for a moment.
-	maxHandovers = 32
-	// balanceHandovers replaces it for moves that only balance, so that their pauses mark no response.
+	// maxHandovers bounds concurrent handovers, because the successor buffers each stream meanwhile. balanceHandovers
+	// replaces it for moves that only balance.
+	maxHandovers     = 32
 	balanceHandovers = 12
+	// Both grow in proportion to a fleet above fleetUnit. A move then takes as many plans and entries as in a small one.
+	// Above maxFleetUnits, an offer could time out while it waits for its successor.
+	fleetUnit     = 1000
+	maxFleetUnits = 16
 	// handoverBlocks bounds their blocks, so that none times out in the successor's queue.
 	handoverBlocks = 2_000_000
 	// handoverTimeout is how long a handover may make no progress before it is cancelled or becomes a failover.
@@ -22,11 +26,25 @@ const (
 
 // handoverLimit returns how many handovers may run at once. loads may be nil.
 func handoverLimit(v *state.View, loads *plan.Loads) int {
+	limit := forFleet(v, maxHandovers)
 	if loads == nil {
-		return maxHandovers
+		return limit
 	}
 	blocksPerSource := loads.Total() / float64(max(1, v.NumAssignments()))
-	return min(max(2, int(handoverBlocks/max(1, blocksPerSource))), maxHandovers)
+	return min(max(2, int(handoverBlocks/max(1, blocksPerSource))), limit)
+}
+
+func forFleet(v *state.View, handovers int) int {
+	return handovers * min(max(v.NumAssignments(), fleetUnit), maxFleetUnits*fleetUnit) / fleetUnit
+}
+
+// freeHandovers returns how many more may begin under a limit that has grown from base. A plan that moves streams
+// passes over the fleet, so it waits until half of the growth is free.
+func freeHandovers(limit, base, running int) int {
+	if free := limit - running; free > 0 && 2*free >= limit-base {
+		return free
+	}
+	return 0
 }
 
 // reliefLimit replaces handoverLimit while a member is behind. Its streams should all leave while they are still

@@ -92,3 +92,21 @@ func TestReliefIsBoundedByTheSuccessorsBuffers(t *testing.T) {
 		}
 	}
 }
+
+func TestLargeFleetMovesInLargeBatches(t *testing.T) {
+	for sources, want := range map[int]int{100: balanceHandovers, 10_000: 10 * balanceHandovers, 60_000: maxFleetUnits * balanceHandovers} {
+		v := &state.View{Assignments: map[uint64]state.Assignment{}}
+		for id := range uint64(sources) {
+			v.Assignments[id] = state.Assignment{}
+		}
+		var p pacing
+		if limit, free, forBalance := p.handoverBudget(plan.Input{View: v}); forBalance != want || free != limit || limit < want {
+			t.Errorf("%d sources: %d of %d may begin, and %d for balance; want %d", sources, free, limit, forBalance, want)
+		}
+	}
+	for _, c := range []struct{ limit, running, want int }{{12, 11, 1}, {120, 66, 54}, {120, 67, 0}, {12, 20, 0}} {
+		if got := freeHandovers(c.limit, balanceHandovers, c.running); got != c.want {
+			t.Errorf("%d of %d run, and %d may begin; want %d", c.running, c.limit, got, c.want)
+		}
+	}
+}

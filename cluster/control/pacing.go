@@ -201,13 +201,14 @@ func (p *pacing) updateJoining(settling bool) {
 	}
 }
 
-// handoverBudget returns how many handovers may run at once, and how many more may begin for balance.
-func (p *pacing) handoverBudget(in plan.Input) (limit, freeForBalance int) {
+// handoverBudget returns how many handovers may run at once, and how many more may begin: at all, and for balance.
+func (p *pacing) handoverBudget(in plan.Input) (limit, free, freeForBalance int) {
 	limit = handoverLimit(in.View, in.Loads)
 	running := len(in.View.Handovers())
 	if in.Streams.Behind {
-		limit = reliefLimit(limit, p.receivers, p.rates.mean())
-		return limit, limit - running
+		limit = max(limit, reliefLimit(min(limit, maxHandovers), p.receivers, p.rates.mean()))
+		return limit, limit - running, limit - running
 	}
-	return limit, min(limit, balanceHandovers) - running
+	forBalance := min(limit, forFleet(in.View, balanceHandovers))
+	return limit, freeHandovers(limit, maxHandovers, running), freeHandovers(forBalance, balanceHandovers, running)
 }

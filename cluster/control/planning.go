@@ -32,7 +32,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 
 	input := c.plannerInput(now, view, rights)
 	c.publishDeficits(now, input)
-	limit, freeForBalance := pacing.handoverBudget(input)
+	limit, free, freeForBalance := pacing.handoverBudget(input)
 	rebalances := freeForBalance > 0 && pacing.due(now, input.Streams) && unresponsiveOwner(view, rights) == ""
 	if now.Before(c.leader.nextPlanAt) {
 		return nil
@@ -44,7 +44,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 	}
 
 	if view.Supports(state.Protocol8) {
-		input.FreeHandovers = new(limit - len(view.Handovers()))
+		input.FreeHandovers = &free
 	}
 	cmds = plan.Next(input)
 	if rebalances {

@@ -115,6 +115,9 @@ type Deps struct {
 	// AwaitsOwners, if set, reports whether Takeover is waiting for owners that have shut down. Config.AdoptTimeout
 	// does not apply meanwhile, so Takeover must bound that wait. It is called on a loop and must not block.
 	AwaitsOwners func() bool
+	// Urgent, if set, reports whether a member's streams should leave it even if their pauses mark responses. It is called
+	// on a loop and must not block.
+	Urgent func(member string) bool
 	// Succession, if set, lets such slots keep their order of use.
 	Succession Succession
 	// Cursor, if set, receives each slot's progress, normally at most once per Config.CursorEvery. It is

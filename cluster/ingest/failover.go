@@ -111,6 +111,7 @@ func (sl *slot) adopt(h *heir) {
 	default:
 		// During a handover the replicas count in scores even while they are unproved.
 		sl.Used = handover && !empty
+		s.loop.rounds.noteAdoption(h.kept)
 		sl.report.Failover.Owners = s.loop.tl.Now()
 		s.resumeStreams()
 	}

@@ -41,6 +41,7 @@ type handover struct {
 
 // handoverPhaseData is reset at every phase change.
 type handoverPhaseData struct {
+	turn       turn           // Standby: see handoverRounds
 	checkDue   bool           // Offering: the replay endpoint has yet to be checked for the orphans
 	wasQuiet   bool           // Offering: the stream was idle at the previous poll
 	subscribed time.Time      // Offering: when a poll first saw that the successor has subscribed
@@ -141,7 +142,6 @@ func (s *source) progress(now time.Time) transfer.Progress {
 		Connected:   s.connected,
 		Settled:     min(now.Sub(s.opened), now.Sub(s.lastConn)) >= subscribeSettle,
 		Quiet:       wasQuiet && h.wasQuiet,
-		Ready:       h.phase == transfer.Standby && (ready == nil || ready()),
 		Live:        st.liveForHandover(),
 		Waiting:     st.Phase == sequence.Waiting || st.heldBySlot(),
 		Applied:     !slices.ContainsFunc(h.applied, func(applied func() bool) bool { return !applied() }),
@@ -161,6 +161,9 @@ func (s *source) progress(now time.Time) transfer.Progress {
 	}
 	if st.held.len() > 0 {
 		x.First = state.Position{Set: true, Sequence: st.held.front().Seq}
+	}
+	if h.phase == transfer.Standby && x.Subscribed() {
+		x.Ready = s.mayPause() && (ready == nil || ready())
 	}
 	for _, sl := range s.slots {
 		x.Busy = x.Busy || !sl.Phase.Writes() || sl.Reg.Filling

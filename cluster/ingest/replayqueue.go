@@ -36,7 +36,7 @@ const (
 	maxTurns = 128
 )
 
-// turn is a replay's state in the admission queue.
+// turn is the state of a replay or a handover in its queue.
 type turn uint8
 
 const (

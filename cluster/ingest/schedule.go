@@ -153,6 +153,7 @@ func (l *loop) startPolling() {
 func (l *loop) poll() {
 	now := l.tl.Now()
 	excused := now.Sub(l.pollDue) >= l.cfg.Tick || l.overloaded()
+	l.rounds.advance(now)
 	for s := range l.watched {
 		again := s.pollHandover(now)
 		for _, sl := range s.slots {

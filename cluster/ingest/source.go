@@ -114,6 +114,7 @@ func (s *source) open() {
 // their next ingest node. The manager reports the purges (see retireLeft).
 func (s *source) close(ended func(catalog.Rank) bool) {
 	delete(s.loop.watched, s)
+	s.hand.turn = noTurn
 	s.closeSocket()
 	for _, st := range s.streams {
 		st.stop()

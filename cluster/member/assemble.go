@@ -359,6 +359,7 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 			Succession:   memory.NewSuccession(m.peers, &m.orders),
 			Ready:        m.adopter.Ready,
 			AwaitsOwners: m.adopter.AwaitsOwners,
+			Urgent:       m.pressure.Struggles,
 			OwnersUsage:  owners.Usage,
 			Sync:         m.syncLog,
 			Quiet:        m.depart,

@@ -85,7 +85,7 @@ type Progress struct {
 	Connected bool // to the engine
 	Settled   bool // the latest attempt to subscribe has had time to reach the engine
 	Quiet     bool // no batch is in flight
-	Ready     bool // the node can reach the owners
+	Ready     bool // the node can reach the owners, and has the capacity for the stream
 	Live      bool // the stream applies batches as they come, and none is buffered
 	Waiting   bool // the stream waits for a slot or for the released batch
 	Busy      bool // a slot queues its batches or is catching up
@@ -108,7 +108,7 @@ type Action struct {
 
 // Poll returns the next action in a handover (rules H1, H2, H4).
 func (p SourcePhase) Poll(h state.Handover, x Progress) Action {
-	subscribed := x.First.Set || x.Connected && x.Settled
+	subscribed := x.Subscribed()
 	switch {
 	case p == Offering && x.overlapped(h) && !x.Continuable, p.Successor() && x.Stranded:
 		return Action{Step: state.HandoverForce}
@@ -127,6 +127,9 @@ func (p SourcePhase) Poll(h state.Handover, x Progress) Action {
 	}
 	return Action{}
 }
+
+// Subscribed reports whether the successor receives the engine's batches.
+func (x Progress) Subscribed() bool { return x.First.Set || x.Connected && x.Settled }
 
 // overlapped reports whether the successor has the outgoing node's last batch, or the stream is idle.
 func (x Progress) overlapped(h state.Handover) bool {

@@ -34,6 +34,13 @@ func (m *Monitor) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
 	return dst[:first+len(kept)]
 }
 
+// Struggles reports whether another member is behind, overloaded or quarantined.
+func (m *Monitor) Struggles(name string) bool {
+	member, _ := m.deps.Peers.View().Member(name)
+	latest := m.notices.of(name)
+	return !member.Quarantine.IsZero() || len(latest.Backlogs) > 0 || latest.Overloaded
+}
+
 // AppendCleared appends the recently cleared ranks of this node and of the other members.
 func (m *Monitor) AppendCleared(dst []ingest.Cleared) []ingest.Cleared {
 	dst = m.node().Ingest().AppendCleared(dst)
