@@ -46,7 +46,7 @@ var (
 // collectStreams emits the gauges over all streams. Unless Config.NoStreamMetrics is set, it also emits the metrics of
 // each stream that this node ingests. Other streams are exported by their own ingest nodes.
 func (r *Router) collectStreams(e metrics.Emitter, self string) {
-	survey, _ := r.survey(context.Background()) // it waits for one survey at most
+	survey, _ := r.summaries.survey(context.Background(), r) // it waits for one survey at most
 	streams := survey.streams
 	states := map[StreamState]float64{}
 	warned := map[string]float64{}

@@ -65,19 +65,27 @@ func TestPollsOfALargeFleetShareASurvey(t *testing.T) {
 			polls.Go(func() { get(path, "") })
 		}
 		polls.Wait()
-		if n := c.surveys.Load(); n != 1 {
-			t.Errorf("%d surveys for simultaneous polls", n)
-		}
+		const rest = 2 * surveyRestPerThousand
 		began := time.Now()
-		c.add(t, "latest")
-		if !strings.Contains(get("/workers", ""), `"latest"`) || time.Since(began) != 2*surveyRestPerThousand {
-			t.Errorf("after %v: the list must wait for the next survey, and have the latest worker", time.Since(began))
+		want := func(what string, surveys int64, after time.Duration) {
+			t.Helper()
+			if n := c.surveys.Load(); n != surveys || time.Since(began) != after {
+				t.Fatalf("%s: %d surveys after %v, want %d after %v", what, n, time.Since(began), surveys, after)
+			}
 		}
-		time.Sleep(2 * surveyRestPerThousand)
+		want("simultaneous polls", 2, 0)
+		time.Sleep(rest / 2)
 		get("/status", "")
-		if n := c.surveys.Load(); n != 3 {
-			t.Errorf("%d surveys, want a third once the second has expired", n)
+		want("a summary uses the latest survey", 2, rest/2)
+		get("/workers", "")
+		want("a list waits for the next one", 3, rest)
+		get("/status", "")
+		want("an expired one is replaced", 4, rest)
+		c.add(t, "latest")
+		if !strings.Contains(get("/status", ""), `"active":2001`) {
+			t.Error("the status lacks the latest worker")
 		}
+		want("so is one that lacks a worker", 5, 2*rest)
 	})
 }
 

@@ -42,7 +42,8 @@ type Router struct {
 	running sync.WaitGroup // requests in progress, and the goroutines of Serve
 
 	streamHealth streamHealthCache
-	surveyor     surveyor
+	summaries    *surveyor // for /status and /metrics
+	listings     *surveyor // for /workers
 	activity     activity.History
 	matches      activity.Matches
 	process      uint64 // random; tells this node's matches from those of the others
@@ -67,14 +68,15 @@ type route struct {
 func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 	cfg.applyDefaults()
 	r := &Router{
-		cfg:      cfg,
-		cluster:  completeCluster(cluster),
-		log:      logger,
-		routes:   map[string]*route{},
-		gate:     newGate(cfg),
-		started:  time.Now(),
-		surveyor: surveyor{turn: make(chan struct{}, 1)},
-		process:  rand.Uint64(),
+		cfg:       cfg,
+		cluster:   completeCluster(cluster),
+		log:       logger,
+		routes:    map[string]*route{},
+		gate:      newGate(cfg),
+		started:   time.Now(),
+		summaries: newSurveyor(false),
+		listings:  newSurveyor(true),
+		process:   rand.Uint64(),
 	}
 	r.pool = score.NewPool(score.Config{
 		Node:        r.cluster,

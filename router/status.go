@@ -41,7 +41,7 @@ func (c *call) status() error {
 		return err
 	}
 	r := c.router
-	survey, err := r.survey(c.r.Context())
+	survey, err := r.summaries.survey(c.r.Context(), r)
 	if err != nil {
 		return err
 	}

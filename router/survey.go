@@ -20,20 +20,23 @@ type survey struct {
 	workers func() []api.Worker
 	listing func() ([]byte, error) // the workers as JSON
 
-	expires time.Time
+	made, expires time.Time
 }
 
 // surveyor shares surveys among requests. A survey costs time per rank on every node.
 type surveyor struct {
-	turn chan struct{} // capacity 1; its holder may use last
-	last *survey       // nil once it has expired
+	// fresh keeps a survey from requests that arrive after it was made, because their clients derive rates from the
+	// time of the response.
+	fresh bool
+	turn  chan struct{} // capacity 1; its holder may use last
+	last  *survey       // nil soon after it has expired
 }
 
-// survey returns a recent survey that has all registrations so far. It waits for the previous one to expire if that
-// lacks some.
-func (r *Router) survey(ctx context.Context) (*survey, error) {
+func newSurveyor(fresh bool) *surveyor { return &surveyor{fresh: fresh, turn: make(chan struct{}, 1)} }
+
+// survey returns a recent survey that has all registrations so far. If the latest will not do, it waits until that expires.
+func (s *surveyor) survey(ctx context.Context, r *Router) (*survey, error) {
 	arrived, index := time.Now(), r.cluster.View().Index
-	s := &r.surveyor
 	select {
 	case s.turn <- struct{}{}:
 		defer func() { <-s.turn }()
@@ -41,7 +44,8 @@ func (r *Router) survey(ctx context.Context) (*survey, error) {
 		return nil, ctx.Err()
 	}
 	if last := s.last; last != nil {
-		if last.view.Index >= index && arrived.Before(last.expires) {
+		current := !arrived.After(last.made) || !s.fresh && arrived.Before(last.expires)
+		if current && last.view.Index >= index {
 			return last, nil
 		}
 		select {
@@ -74,6 +78,7 @@ func (r *Router) newSurvey() *survey {
 	s.streams = byRank(all, s.view)
 	s.workers = sync.OnceValue(func() []api.Worker { return r.describeCatalog(s.view, s.streams) })
 	s.listing = sync.OnceValues(func() ([]byte, error) { return appendJSON(nil, s.workers()) })
-	s.expires = time.Now().Add(time.Duration(len(all)/1000) * surveyRestPerThousand)
+	s.made = time.Now()
+	s.expires = s.made.Add(time.Duration(len(all)/1000) * surveyRestPerThousand)
 	return s
 }

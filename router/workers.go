@@ -29,7 +29,7 @@ func (c *call) workers() error {
 	if routing {
 		return c.routingView(params)
 	}
-	survey, err := c.router.survey(c.r.Context())
+	survey, err := c.router.listings.survey(c.r.Context(), c.router)
 	if err != nil {
 		return err
 	}

@@ -141,13 +141,13 @@ func (r *Roster) copyWorkers(old *Roster, first, end int) {
 // derive returns the roster of the group in another view. It looks up only the workers that have changed.
 func (n *Names) derive(old *Roster, v *catalog.View, g *catalog.Group) *Roster {
 	changed := slices.Collect(g.ChangedSlots(old.Group))
-	if slices.ContainsFunc(changed, func(slot uint32) bool { return lifeOf(g, slot) != lifeOf(old.Group, slot) }) {
+	if slices.ContainsFunc(changed, func(slot uint32) bool { return incarnationOf(g, slot) != incarnationOf(old.Group, slot) }) {
 		return n.withWorkers(old, v, g, changed)
 	}
 	return old.withStandings(v, g, changed)
 }
 
-func lifeOf(g *catalog.Group, slot uint32) uint64 {
+func incarnationOf(g *catalog.Group, slot uint32) uint64 {
 	h, _ := g.Holder(slot)
 	return h.Life
 }
@@ -184,7 +184,7 @@ func (n *Names) withWorkers(old *Roster, v *catalog.View, g *catalog.Group, chan
 		r.matched[i].Store(old.matched[i].Load())
 	}
 	for _, slot := range changed {
-		if ended := lifeOf(old.Group, slot); ended != lifeOf(g, slot) && v.Index > old.index {
+		if ended := incarnationOf(old.Group, slot); ended != incarnationOf(g, slot) && v.Index > old.index {
 			n.incarnations.Delete(ended) // otherwise only a scrape would, see Prune
 		}
 		if int(slot) < len(r.places) {
