@@ -35,7 +35,9 @@ func (u usage) heap() uint64 { return u.needed + max(u.needed/2, minHeadroom) }
 // the index grows outside the heap and a pod can be resized. GOMEMLIMIT takes precedence.
 func LimitHeap(ctx context.Context) {
 	var past pastBurst
+	var garbage garbageLimit
 	for {
+		garbage.adjust()
 		budget, u := measure()
 		if past.shouldCollect(budget, u, Temporary.takeRecentPeak()) {
 			debug.FreeOSMemory()
@@ -46,6 +48,31 @@ func LimitHeap(ctx context.Context) {
 		case <-time.After(transport.UntilNextRound(time.Now(), time.Second)):
 		}
 	}
+}
+
+// ampleGarbage makes collections rare at any rate of allocation. A heap may always double.
+const ampleGarbage = 128 << 20
+
+// garbageLimit lowers the process's GC percentage while the live heap is large. That percentage suits a small heap, but
+// thousands of workers would then take five times their memory. GOGC takes precedence.
+type garbageLimit struct{ configured, current int }
+
+func (g *garbageLimit) adjust() {
+	samples := []metrics.Sample{{Name: "/gc/gogc:percent"}, {Name: "/gc/heap/live:bytes"}}
+	metrics.Read(samples)
+	if percent := int(samples[0].Value.Uint64()); percent != g.current {
+		g.configured = percent
+		g.current = percent
+	}
+	if want := gcPercentFor(g.configured, samples[1].Value.Uint64()); want != g.current && os.Getenv("GOGC") == "" {
+		g.current = want
+		debug.SetGCPercent(want)
+	}
+}
+
+// gcPercentFor changes in whole hundreds, because each change stops the world.
+func gcPercentFor(configured int, live uint64) int {
+	return min(configured, 100*int(max(1, ampleGarbage/max(1, live))))
 }
 
 // pastBurst notices the pooled buffers of requests that have ended. Only collections free those, but they count as

@@ -55,3 +55,15 @@ func TestMemoryOfABurstReturns(t *testing.T) {
 		}
 	})
 }
+
+func TestLargeHeapGetsLessGarbage(t *testing.T) {
+	for _, c := range []struct {
+		configured int
+		liveMiB    uint64
+		want       int
+	}{{400, 0, 400}, {400, 32, 400}, {400, 50, 200}, {400, 1000, 100}, {100, 1, 100}, {-1, 1000, -1}} {
+		if got := gcPercentFor(c.configured, c.liveMiB<<20); got != c.want {
+			t.Errorf("%d %% with %d MiB: %d %%, want %d", c.configured, c.liveMiB, got, c.want)
+		}
+	}
+}
