@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // pollCounter counts the calls of Applied, of which each poll makes one.
@@ -43,5 +44,25 @@ func TestPollingCostsTheSameHoweverMuchWaits(t *testing.T) {
 	}
 	if few, many := visits(150), visits(1500); many > 2*few {
 		t.Errorf("%d visits a second while 150 slots wait, and %d while 1,500 do", few, many)
+	}
+}
+
+func TestIdleSourcesShareFewTicksAndNoTickHasThousands(t *testing.T) {
+	const tick = 200 * time.Millisecond
+	now := time.Unix(1e9, 12345)
+	for sources, want := range map[int]int{100: 1, 5000: quietTicks} {
+		l := &loop{cfg: &Config{Tick: tick}, sources: map[uint64]*source{}}
+		for id := range uint64(sources) {
+			l.sources[3*id] = &source{loop: l, spec: catalog.Source{ID: 3 * id}}
+		}
+		visits := map[time.Duration]int{}
+		for _, s := range l.sources {
+			visits[s.nextIdleVisit(now).Sub(now)]++
+		}
+		for after, n := range visits {
+			if len(visits) != want || after > quietTicks*tick || n > 2*max(idlePerTick, sources/quietTicks) {
+				t.Fatalf("%d sources take %d ticks, and %d are due after %v", sources, len(visits), n, after)
+			}
+		}
 	}
 }

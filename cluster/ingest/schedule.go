@@ -20,6 +20,8 @@ const (
 	// flowingPerTick is roughly how many flowing sources a tick visits. It is exceeded if a source would
 	// otherwise be visited less than once per Config.CursorEvery.
 	flowingPerTick = 48
+	// idlePerTick is the same for idle sources, which are visited every quietTicks.
+	idlePerTick = 128
 )
 
 // schedule orders the visits of a loop's sources by tick number.
@@ -83,8 +85,11 @@ func (s *source) markFlow() {
 // spreadTick returns one of the next flowTicks ticks, chosen by a hash of the source ID. Sources that become
 // active together are thus visited in different ticks and do not stall the loop.
 func (s *source) spreadTick() int64 {
-	return s.loop.schedule.current + 1 + int64(s.spec.ID*0x9e3779b97f4a7c15>>33)%s.loop.flowTicks()
+	return s.loop.schedule.current + 1 + s.spread(s.loop.flowTicks())
 }
+
+// spread returns a number below n that depends only on the source's ID.
+func (s *source) spread(n int64) int64 { return int64(s.spec.ID*0x9e3779b97f4a7c15>>33) % n }
 
 // plan schedules the source's next visit. wasDirty is true if markDirty caused the current visit.
 func (s *source) plan(now time.Time, wasDirty bool) {
@@ -94,8 +99,7 @@ func (s *source) plan(now time.Time, wasDirty bool) {
 		l.schedule.add(s, 0)
 		return
 	}
-	// Idle sources are visited in the same tick, so that their cursors share network packets.
-	until := now.Add(transport.UntilTogether(now, quietTicks*l.cfg.Tick))
+	until := s.nextIdleVisit(now)
 	if s.flowing(now) {
 		until = now.Add(time.Duration(l.flowTicks()) * l.cfg.Tick)
 		if wasDirty || l.flowTicks() == 1 {
@@ -108,6 +112,15 @@ func (s *source) plan(now time.Time, wasDirty bool) {
 		}
 	}
 	l.schedule.add(s, int64((until.Sub(l.schedule.start)+l.cfg.Tick-1)/l.cfg.Tick))
+}
+
+// nextIdleVisit returns the time of an idle source's next visit. Such sources share a tick, so that their cursors share
+// network packets. Thousands in one tick would stall the loop, so they then take several.
+func (s *source) nextIdleVisit(now time.Time) time.Time {
+	l := s.loop
+	ticks := min(1+len(l.sources)/idlePerTick, quietTicks)
+	offset := time.Duration(s.spread(int64(ticks))) * l.cfg.Tick
+	return now.Add(transport.UntilTogether(now.Add(-offset), quietTicks*l.cfg.Tick))
 }
 
 // steady reports whether the source has no pending timeout or proposal, apart from probes and checks.

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/transport"
@@ -188,4 +189,39 @@ func TestBusyPeerGetsFewerPings(t *testing.T) {
 		}
 		t.Error("no connection")
 	})
+}
+
+func TestSweepOfManyConnectionsIsSpreadOverItsInterval(t *testing.T) {
+	for conns, most := range map[int]int{smallSweep: smallSweep, 1600: 1600 / sweepParts} {
+		synctest.Test(t, func(t *testing.T) {
+			network, err := New(Config{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer network.Close()
+			l := &loop{net: network, conns: map[*conn]struct{}{}}
+			for i := range conns {
+				c := &conn{loop: l, sweepPart: i % sweepParts}
+				c.fd = -1
+				l.conns[c] = struct{}{}
+			}
+			l.sweepAll()
+			swept := 0
+			for range sweepParts {
+				l.timers.Run(time.Now())
+				ages := 0
+				for c := range l.conns {
+					ages += c.age
+				}
+				if ages-swept > most {
+					t.Errorf("%d of %d connections at once", ages-swept, conns)
+				}
+				swept = ages
+				time.Sleep(sweepEvery / sweepParts)
+			}
+			if swept != conns {
+				t.Errorf("%d sweeps of %d connections", swept, conns)
+			}
+		})
+	}
 }

@@ -79,6 +79,7 @@ type conn struct {
 	// since a PING was due; it is 0 while no response is awaited.
 	age, unanswered int
 	pingPhase       int  // random offset that spreads the PINGs of connections over pingSweeps
+	sweepPart       int  // random; see sweepParts
 	pinged          bool // the peer has sent a PING since our last one was due
 	pings           bool // the peer has ever sent a PING
 	delivered       bool // a message has arrived since our last PING was due
@@ -88,6 +89,7 @@ type conn struct {
 // newConn adds a descriptor to the loop. It closes fd on failure.
 func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, error) {
 	c := &conn{loop: l, role: r, handler: h, subscription: r.subscription, connecting: connecting, pingPhase: rand.IntN(pingSweeps)}
+	c.sweepPart = rand.IntN(sweepParts)
 	c.decoder.MaxFrame = maxHandshakeFrame
 	c.lowPriority, c.backlog.pool = r.lowPriority, &l.streamSegments
 	if r.lowPriority {

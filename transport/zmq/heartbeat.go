@@ -14,6 +14,10 @@ import (
 const (
 	// sweepEvery is the interval of conn.sweep.
 	sweepEvery = time.Second
+	// A loop with more than smallSweep connections divides each sweep into sweepParts, which it spreads over the
+	// interval. The pings of thousands at once would make it late.
+	smallSweep = 256
+	sweepParts = 16
 
 	pingSweeps      = int(heartbeatInterval / sweepEvery)
 	timeoutSweeps   = int(heartbeatTimeout / sweepEvery)
@@ -84,6 +88,29 @@ func (c *conn) sweep() {
 	}
 }
 
+// sweepAll sweeps each connection now, or in its part of the interval.
+func (l *loop) sweepAll() {
+	if len(l.conns) <= smallSweep {
+		for c := range l.conns {
+			c.sweep()
+		}
+		return
+	}
+	var parts [sweepParts][]*conn
+	for c := range l.conns {
+		parts[c.sweepPart] = append(parts[c.sweepPart], c)
+	}
+	for i, part := range parts {
+		l.AfterFunc(time.Duration(i)*sweepEvery/sweepParts, func() {
+			for _, c := range part {
+				if !c.closed {
+					c.sweep()
+				}
+			}
+		})
+	}
+}
+
 // scheduleSweep keeps one timer running for all connections of the loop.
 func (l *loop) scheduleSweep() {
 	if l.sweeping {
@@ -91,9 +118,7 @@ func (l *loop) scheduleSweep() {
 	}
 	l.sweeping = true
 	l.AfterFunc(transport.UntilNextRound(time.Now(), sweepEvery), func() {
-		for c := range l.conns {
-			c.sweep()
-		}
+		l.sweepAll()
 		l.streamSegments.trim()
 		l.replaySegments.trim()
 		if l.sweeping = false; len(l.conns) > 0 {
