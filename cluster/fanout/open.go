@@ -68,10 +68,9 @@ func (s *slot) openEmpty(t *table, pe *peer, now time.Time) (deferred bool) {
 	return false
 }
 
-// freeUnrouted instructs pe to free its replicas of partitions that it no longer receives. Local replicas must
-// be freed by a worker, so for this node it only reports whether there are any. For other peers it returns
-// false. The caller holds s.mu.
-func (s *slot) freeUnrouted(t *table, pe *peer) bool {
+// hasUnrouted reports whether pe may have content of partitions that it no longer receives, and could free it now.
+// The caller holds s.mu.
+func (s *slot) hasUnrouted(t *table, pe *peer) bool {
 	if !pe.up() || pe.index >= len(s.replicas) {
 		return false
 	}
@@ -84,19 +83,22 @@ func (s *slot) freeUnrouted(t *table, pe *peer) bool {
 		c.had[i] &= routed[i] | s.touched[i]
 		some = some || c.had[i]&^routed[i] != 0
 	}
-	if !some || pe.self() {
-		return some
-	}
+	return some
+}
+
+// freeUnrouted instructs a remote peer to free that content. Local replicas must be freed by a worker. The caller
+// holds s.mu.
+func (s *slot) freeUnrouted(t *table, pe *peer) {
+	c := &s.replicas[pe.index]
 	parts := c.had.clone()
-	parts.andNot(routed)
+	parts.andNot(t.routed(s, pe))
 	if !s.clearAndClose(c, parts) || !s.f.sendControl(c.sess, copywire.AppendClose(nil, s.name, s.epoch, parts.list())) {
-		return false
+		return
 	}
 	c.open.andNot(parts)
 	c.had.andNot(parts)
 	c.freed.or(parts)
 	c.freedBy = c.sess.last.Load()
-	return false
 }
 
 // clearAndClose empties a peer's replicas and takes them out of sync, regardless of which node wrote them.

@@ -96,7 +96,7 @@ func (s *slot) beginResync(t *table, pe *peer, now time.Time) *resync {
 		return nil
 	}
 	rs := &resync{f: s.f, s: s, target: pe, sess: c.sess, parts: newSet(t.partitions), ended: make(chan struct{})}
-	if pe.self() && s.freeUnrouted(t, pe) {
+	if pe.self() && s.hasUnrouted(t, pe) {
 		rs.from = freeOnly
 		rs.parts.or(c.had)
 		rs.parts.andNot(t.routed(s, pe))

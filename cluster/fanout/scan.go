@@ -31,6 +31,9 @@ const (
 	minScanDelay     = 2 * time.Millisecond
 	scanDelayFactor  = 9
 	scanDelayPerSlot = 30 * time.Microsecond
+	// maxFreesPerScan spreads the end of a large move. Each slot's instruction has a message for each partition, which
+	// delay the peer's frames.
+	maxFreesPerScan = 128
 	// fullScanPerSlot is the time, for each slot, during which scans may visit only the suspects. Some causes of a
 	// missing replica, such as a failed send, name no slot.
 	fullScanPerSlot = 300 * time.Microsecond
@@ -166,6 +169,7 @@ func (f *Fanout) scanSlots(t *table, slots iter.Seq[*slot], now time.Time, needs
 	idle = true
 	deferred := 0
 	retrying := 0
+	frees := 0
 	missing := newSet(t.partitions)
 	covered := newSet(t.partitions)
 	wanted := newSet(t.partitions) // missing on a reachable receiver
@@ -196,7 +200,15 @@ func (f *Fanout) scanSlots(t *table, slots iter.Seq[*slot], now time.Time, needs
 					covered.or(rs.parts)
 				}
 			}
-			stale := s.freeUnrouted(t, pe)
+			stale := s.hasUnrouted(t, pe)
+			if stale && !pe.self() {
+				if frees++; frees <= maxFreesPerScan {
+					s.freeUnrouted(t, pe)
+				} else {
+					settled = false
+				}
+				stale = false
+			}
 			c := s.live(pe)
 			if c == nil {
 				continue

@@ -183,8 +183,12 @@ func (o *Owner) openRecord(r *record, carrier uint32, epoch uint64) bool {
 
 // close closes those of the given replicas that carrier writes.
 func (o *Owner) close(l copywire.SlotLife, epoch uint64, partitions []indexer.PartitionID, carrier uint32) {
+	var sl *slot
 	for _, p := range partitions {
-		if sl, _ := o.admit(transfer.MessageSequel, header(l, epoch, p), carrier); sl != nil {
+		if sl == nil { // a refusal concerns each replica, and an admission the whole slot
+			sl, _ = o.admit(transfer.MessageSequel, header(l, epoch, p), carrier)
+		}
+		if sl != nil {
 			sl.group.record(p, l.Slot).close(carrier, false)
 		}
 	}

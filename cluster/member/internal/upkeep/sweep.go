@@ -40,7 +40,7 @@ func (s Sweeper) Run(ctx context.Context) error {
 		if current == swept {
 			continue
 		}
-		if err := s.Owner.Sweep(ctx, viewPlacement{v, s.Peers.Self()}, s.confirmedPlacement); err != nil {
+		if err := s.Owner.Sweep(ctx, newPlacement(v, s.Peers.Self()), s.confirmedPlacement); err != nil {
 			s.Log.Debug("leftover replicas are not freed yet", "error", err)
 			continue
 		}
@@ -54,13 +54,30 @@ func (s Sweeper) confirmedPlacement(ctx context.Context) (owner.Placement, error
 	ctx, cancel := context.WithTimeout(ctx, sweepEvery)
 	defer cancel()
 	err := s.Sync(ctx)
-	return viewPlacement{s.Raft.View(), s.Peers.Self()}, err
+	return newPlacement(s.Raft.View(), s.Peers.Self()), err
 }
 
-// viewPlacement implements owner.Placement for one node.
+// viewPlacement implements owner.Placement for one node. It belongs to one goroutine.
 type viewPlacement struct {
 	view *state.View
 	node string
+	// slots saves the lookups in the catalog, because a sweep asks once for each partition of a slot.
+	slots map[slotKey]placedSlot
+}
+
+type slotKey struct {
+	group indexer.GroupID
+	slot  indexer.Slot
+}
+
+// placedSlot describes a slot. Its incarnation is 0 if the slot is not live.
+type placedSlot struct {
+	stripe             shard.Stripe
+	epoch, incarnation uint64
+}
+
+func newPlacement(v *state.View, node string) viewPlacement {
+	return viewPlacement{v, node, map[slotKey]placedSlot{}}
 }
 
 func (p viewPlacement) Received(partition indexer.PartitionID) shard.StripeSet {
@@ -68,10 +85,13 @@ func (p viewPlacement) Received(partition indexer.PartitionID) shard.StripeSet {
 }
 
 func (p viewPlacement) Slot(g indexer.GroupID, s indexer.Slot, incarnation uint64) (stripe shard.Stripe, epoch uint64, ok bool) {
-	src, ok := p.view.Catalog.SlotSource(uint32(g), uint32(s))
-	if !ok {
-		return 0, 0, false
+	placed, known := p.slots[slotKey{g, s}]
+	if !known {
+		if src, live := p.view.Catalog.SlotSource(uint32(g), uint32(s)); live {
+			h, _ := src.Group.Holder(uint32(s))
+			placed = placedSlot{p.view.SourceStripe(src.ID), p.view.Assignment(src.ID).Tenure, h.Life}
+		}
+		p.slots[slotKey{g, s}] = placed
 	}
-	h, _ := src.Group.Holder(uint32(s))
-	return p.view.SourceStripe(src.ID), p.view.Assignment(src.ID).Tenure, h.Life == incarnation
+	return placed.stripe, placed.epoch, incarnation != 0 && placed.incarnation == incarnation
 }
