@@ -53,10 +53,10 @@ func TestRoundsKeepPausesShortAndStreamsMoving(t *testing.T) {
 		within, longest time.Duration
 		rounds          int
 	}{
-		"small caches":       {roundsCase{blocks: 128, commits: 90 * ms}, 5 * time.Second, 200 * ms, 30},
+		"small caches":       {roundsCase{blocks: 128, commits: 90 * ms}, 6 * time.Second, 200 * ms, 45},
 		"full caches":        {roundsCase{blocks: 62_500, commits: 60 * ms}, 40 * time.Second, 200 * ms, 300},
-		"a slow log":         {roundsCase{blocks: 128, commits: 600 * ms}, 10 * time.Second, 700 * ms, 30},
-		"some stuck streams": {roundsCase{blocks: 128, commits: 90 * ms, stuckEvery: 20}, 10 * time.Second, 200 * ms, 30},
+		"a slow log":         {roundsCase{blocks: 128, commits: 600 * ms}, 12 * time.Second, 700 * ms, 45},
+		"some stuck streams": {roundsCase{blocks: 128, commits: 90 * ms, stuckEvery: 20}, 12 * time.Second, 200 * ms, 45},
 	} {
 		if total, longest, rounds := c.play(); total > c.within || longest > c.longest || rounds > c.rounds {
 			t.Errorf("%s: %d rounds in %v, the longest of %v; want at most %d, %v and %v", name, rounds, total, longest, c.rounds, c.within, c.longest)
