@@ -55,7 +55,7 @@ func TestRoundsKeepPausesShortAndStreamsMoving(t *testing.T) {
 	}{
 		"small caches":       {roundsCase{blocks: 128, commits: 90 * ms}, 6 * time.Second, 200 * ms, 45},
 		"full caches":        {roundsCase{blocks: 62_500, commits: 60 * ms}, 40 * time.Second, 200 * ms, 300},
-		"a slow log":         {roundsCase{blocks: 128, commits: 600 * ms}, 12 * time.Second, 700 * ms, 45},
+		"a slow log":         {roundsCase{blocks: 128, commits: 600 * ms}, 12 * time.Second, 700 * ms, 50},
 		"some stuck streams": {roundsCase{blocks: 128, commits: 90 * ms, stuckEvery: 20}, 12 * time.Second, 200 * ms, 45},
 	} {
 		if total, longest, rounds := c.play(); total > c.within || longest > c.longest || rounds > c.rounds {

@@ -85,14 +85,15 @@ func (s *source) markFlow() {
 // spreadTick returns one of the next flowTicks ticks, chosen by a hash of the source ID. Sources that become
 // active together are thus visited in different ticks and do not stall the loop.
 func (s *source) spreadTick() int64 {
-	return s.loop.schedule.current + 1 + s.spread(s.loop.flowTicks())
+	next, n := s.loop.schedule.current+1, s.loop.flowTicks()
+	return next + (s.spread(n)+n-next%n)%n
 }
 
 // spread returns a number below n that depends only on the source's ID.
 func (s *source) spread(n int64) int64 { return int64(s.spec.ID*0x9e3779b97f4a7c15>>33) % n }
 
-// plan schedules the source's next visit. wasDirty is true if markDirty caused the current visit.
-func (s *source) plan(now time.Time, wasDirty bool) {
+// plan schedules the source's next visit.
+func (s *source) plan(now time.Time) {
 	l := s.loop
 	s.dueTick = 0
 	if s.dirty || !s.steady() {
@@ -102,9 +103,7 @@ func (s *source) plan(now time.Time, wasDirty bool) {
 	until := s.nextIdleVisit(now)
 	if s.flowing(now) {
 		until = now.Add(time.Duration(l.flowTicks()) * l.cfg.Tick)
-		if wasDirty || l.flowTicks() == 1 {
-			l.schedule.add(s, s.spreadTick())
-		}
+		l.schedule.add(s, s.spreadTick())
 	}
 	for _, st := range s.streams {
 		if due := st.due(now); !due.IsZero() && due.Before(until) {

@@ -338,7 +338,7 @@ func (s *source) resume() {
 
 // tick drives the timeouts of the source, its streams and its slots, and schedules the next visit.
 func (s *source) tick(now time.Time) {
-	defer s.plan(now, s.dirty)
+	defer s.plan(now)
 	if s.hand.phase == transfer.Frozen { // a frozen source writes nothing, but must still report a lost connection
 		s.streams[0].updateStanding()
 		return
