@@ -19,8 +19,6 @@ type Node struct {
 
 	mu       sync.Mutex
 	adopting int
-	// smallRun counts the latest adoptions that were all small, up to the limit that they allow.
-	smallRun int
 	waiting  []chan struct{} // adoptions, oldest first; closing one admits it
 }
 
@@ -69,35 +67,16 @@ func (n *Node) BeginAdoption(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// A small adoption spends its time in round trips, so a clear node runs more of them at once: one more for each
-// consecutive one. A large one ends that.
-const (
-	smallAdoption     = 2048 // blocks
-	maxSmallAdoptions = 16
-)
-
-// EndAdoption admits the next adoptions. blocks is the size of the one that has ended, or negative if it failed.
-func (n *Node) EndAdoption(blocks int) {
+// EndAdoption admits the next adoptions.
+func (n *Node) EndAdoption() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.adopting--
-	if blocks < 0 || blocks > smallAdoption {
-		n.smallRun = 0
-	} else {
-		n.smallRun = min(n.smallRun+1, maxSmallAdoptions)
-	}
-	if n.adopting == 0 && len(n.waiting) == 0 { // the caches may have grown by the next failover
-		n.smallRun = 0
-	}
 	n.admitLocked()
 }
 
 func (n *Node) admitLocked() {
-	level := n.Pressure().Level
-	limit := level.Limits()[Adoption]
-	if level == Clear {
-		limit = max(limit, n.smallRun)
-	}
+	limit := n.Pressure().Level.Limits()[Adoption]
 	for len(n.waiting) > 0 && n.adopting < limit {
 		close(n.waiting[0])
 		n.waiting = n.waiting[1:]

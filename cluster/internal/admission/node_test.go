@@ -51,41 +51,9 @@ func TestPermitsFollowTheLevel(t *testing.T) {
 		}
 		want(2, 0)
 		time.Sleep(levelFor)
-		n.EndAdoption(1 << 20)
+		n.EndAdoption()
 		want(5, 0)
 		cancel()
 		want(5, 3)
-	})
-}
-
-func TestSmallAdoptionsRunMoreAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var n Node
-		var running atomic.Int64
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		for range 1000 {
-			go func() {
-				if n.BeginAdoption(ctx) == nil {
-					running.Add(1)
-				}
-			}()
-		}
-		end := func(adoptions, blocks int, want int64) {
-			t.Helper()
-			for range adoptions {
-				synctest.Wait()
-				running.Add(-1)
-				n.EndAdoption(blocks)
-			}
-			if synctest.Wait(); running.Load() != want {
-				t.Fatalf("%d run after %d of %d blocks, want %d", running.Load(), adoptions, blocks, want)
-			}
-		}
-		end(100, smallAdoption+1, 4)
-		end(100, smallAdoption, maxSmallAdoptions)
-		end(100, -1, 4)
-		n.Observe(Sample{Streams: Full})
-		end(100, 0, 2)
 	})
 }

@@ -167,27 +167,16 @@ func (a *Adopter) attempt(ctx context.Context, j *job) error {
 	if err := a.deps.Admission.BeginAdoption(ctx); err != nil {
 		return err
 	}
-	blocks := -1
-	defer func() { a.deps.Admission.EndAdoption(blocks) }()
+	defer a.deps.Admission.EndAdoption()
 	j.deadline = j.deadline.Add(time.Since(queued))
 
 	buffer := a.deps.Admission.Buffers.Open(buffers.Adoption)
 	defer buffer.Release()
 	inheritance, err := a.adopt(ctx, j, buffer)
 	if err == nil {
-		blocks = blocksOf(inheritance)
 		j.done(inheritance, nil)
 	}
 	return err
-}
-
-func blocksOf(in ingest.Inheritance) (blocks int) {
-	for _, part := range in.Parts {
-		for i := range part.Stretches {
-			blocks += len(part.Stretches[i].Locals)
-		}
-	}
-	return blocks
 }
 
 func (a *Adopter) adopt(ctx context.Context, j *job, buffer *buffers.Buffer) (in ingest.Inheritance, err error) {
