@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"io"
 	"math"
+	"runtime"
 )
 
 var routerHandshake = greeting + "\x04\x1c\x05READY\x0bSocket-Type\x00\x00\x00\x06ROUTER"
@@ -36,6 +37,9 @@ func writeReplay(w io.Writer, e *encoder, batches []replayedBatch) error {
 				return err
 			}
 			b = b[:0]
+			// Engines share no CPU. Many replays with whole time slices would delay the pongs of all other workers,
+			// which a node cannot tell from a full network.
+			runtime.Gosched()
 		}
 	}
 	_, err := w.Write(appendMessageHead(append(b, flagMore, 0), math.MaxUint64))
