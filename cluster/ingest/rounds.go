@@ -11,10 +11,10 @@ import (
 // Simultaneous ones wait for each other's adoptions. A successor therefore subscribes to all offered streams, but takes
 // them over in rounds, while the others stay current on the outgoing node. The streams of a round share their Raft entries.
 const (
-	// roundBlocks is what a loop adopts in about 70 ms. The fixed cost of a stream, with its replay and Raft commands,
+	// roundBlocks is what a loop adopts in 50 to 80 ms. The fixed cost of a stream, with its replay and Raft commands,
 	// counts as streamBlocks.
-	roundBlocks  = 240_000
-	streamBlocks = 16_000
+	roundBlocks  = 180_000
+	streamBlocks = 11_500
 	minRound     = 2
 	// longestRound ends a round that waits for an engine or a slow Raft log. Its responses are marked by then.
 	longestRound = 250 * time.Millisecond
