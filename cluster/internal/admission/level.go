@@ -69,3 +69,12 @@ func (l Level) Limits() [numWork]int {
 		Starved: {CatchUp: 0, Replay: 1, Adoption: 1},
 	}[l]
 }
+
+// limitsUpTo is the number of streams up to which a node has the plain Limits.
+const limitsUpTo = 500
+
+// LimitFor returns the limit for CatchUp or Replay on a node with that many streams. Even a short backlog keeps its turn
+// for a step or a round trip, so with a fixed limit thousands would wait for minutes.
+func (l Level) LimitFor(w Work, streams int) int {
+	return l.Limits()[w] * max(streams, limitsUpTo) / limitsUpTo
+}

@@ -19,6 +19,7 @@ type Node struct {
 
 	mu       sync.Mutex
 	adopting int
+	burst    burst
 	waiting  []chan struct{} // adoptions, oldest first; closing one admits it
 }
 
@@ -50,6 +51,7 @@ func (n *Node) BeginAdoption(ctx context.Context) error {
 	admitted := make(chan struct{})
 	n.mu.Lock()
 	n.waiting = append(n.waiting, admitted)
+	n.burst.begun++
 	n.admitLocked()
 	n.mu.Unlock()
 	select {
@@ -67,16 +69,51 @@ func (n *Node) BeginAdoption(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// EndAdoption admits the next adoptions.
-func (n *Node) EndAdoption() {
+// burst describes the adoptions since the queue was last empty.
+//
+// A small adoption mostly waits for round trips, so a fixed limit would make a failover's duration grow with the fleet,
+// however many cores are idle. A higher limit for every failover would take more CPU from queries than it needs to.
+type burst struct {
+	begun    int
+	measured bool // the latest one that ended has succeeded
+	largest  int  // blocks of those that have ended; a decaying maximum
+}
+
+const (
+	// burstRounds is how many adoptions of a burst may wait for each that runs.
+	burstRounds = 80
+	// burstBlocks and maxAdoptions bound the work in progress, which queries and heartbeats must share the CPU with.
+	burstBlocks  = 250_000
+	maxAdoptions = 32
+)
+
+// limit returns how many adoptions a node that is not full may run, if that is more than its level allows.
+func (b burst) limit() int {
+	if !b.measured {
+		return 0
+	}
+	return min(b.begun/burstRounds, burstBlocks/max(b.largest, 1), maxAdoptions)
+}
+
+// EndAdoption admits the next adoptions. blocks is the size of the one that has ended, or negative if it failed.
+func (n *Node) EndAdoption(blocks int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.adopting--
+	n.burst.measured = blocks >= 0
+	n.burst.largest = max(blocks, n.burst.largest-n.burst.largest/maxAdoptions)
+	if n.adopting == 0 && len(n.waiting) == 0 {
+		n.burst = burst{}
+	}
 	n.admitLocked()
 }
 
 func (n *Node) admitLocked() {
-	limit := n.Pressure().Level.Limits()[Adoption]
+	level := n.Pressure().Level
+	limit := level.Limits()[Adoption]
+	if level < Full {
+		limit = max(limit, n.burst.limit())
+	}
 	for len(n.waiting) > 0 && n.adopting < limit {
 		close(n.waiting[0])
 		n.waiting = n.waiting[1:]

@@ -51,9 +51,57 @@ func TestPermitsFollowTheLevel(t *testing.T) {
 		}
 		want(2, 0)
 		time.Sleep(levelFor)
-		n.EndAdoption()
+		n.EndAdoption(1 << 20)
 		want(5, 0)
 		cancel()
 		want(5, 3)
 	})
+}
+
+func TestAdoptionsGrowWithTheirBurst(t *testing.T) {
+	for name, c := range map[string]struct {
+		burst, blocks int
+		level         Level
+		want          int64
+	}{
+		"a small fleet":   {burst: 300, blocks: 128, want: 4},
+		"a large fleet":   {burst: 1600, blocks: 128, want: 20},
+		"a huge fleet":    {burst: 10_000, blocks: 128, want: maxAdoptions},
+		"medium caches":   {burst: 1600, blocks: 25_000, want: 10},
+		"full caches":     {burst: 1600, blocks: 62_500, want: 4},
+		"failed attempts": {burst: 1600, blocks: -1, want: 4},
+		"a full node":     {burst: 1600, blocks: 128, level: Full, want: 2},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var n Node
+			var running atomic.Int64
+			begin := func(adoptions int) {
+				for range adoptions {
+					go func() {
+						if n.BeginAdoption(t.Context()) == nil {
+							running.Add(1)
+						}
+					}()
+				}
+				synctest.Wait()
+			}
+			end := func(adoptions int) {
+				for range adoptions {
+					running.Add(-1)
+					n.EndAdoption(c.blocks)
+					synctest.Wait()
+				}
+			}
+			n.Observe(Sample{Streams: c.level})
+			begin(c.burst)
+			if end(100); running.Load() != c.want {
+				t.Errorf("%s: %d adoptions run, want %d", name, running.Load(), c.want)
+			}
+			end(c.burst - 100)
+			begin(100)
+			if end(10); running.Load() > 4 {
+				t.Errorf("%s: %d adoptions run in the next, small burst", name, running.Load())
+			}
+		})
+	}
 }

@@ -58,7 +58,7 @@ func (f *fleet) run(d time.Duration, capacity float64) (current float64) {
 				marked++
 			}
 		}
-		f.load.Turns = f.load.Level.Limits()[CatchUp]
+		f.load.Turns = f.load.Level.LimitFor(CatchUp, len(f.streams))
 		f.load.Level = f.queue.Step(f.now, watched, f.load).Streams
 		current = min(current, 1-marked/float64(len(f.streams)))
 	}
@@ -66,7 +66,7 @@ func (f *fleet) run(d time.Duration, capacity float64) (current float64) {
 }
 
 func TestFullNodeKeepsMostStreamsCurrentAndRecovers(t *testing.T) {
-	for _, n := range []int{8, 64, 500} {
+	for _, n := range []int{8, 64, 500, 2500} {
 		for _, congested := range []bool{false, true} {
 			f := newFleet(n, congested)
 			f.run(10*time.Second, 1/1.3)
@@ -78,6 +78,20 @@ func TestFullNodeKeepsMostStreamsCurrentAndRecovers(t *testing.T) {
 				t.Errorf("%d streams, congested %v: %.2f are current at level %v with spare capacity", n, congested, got, f.load.Level)
 			}
 		}
+	}
+}
+
+func TestRecoveryFromCongestionDoesNotGrowWithTheFleet(t *testing.T) {
+	recovery := func(streams int) (took time.Duration) {
+		f := newFleet(streams, true)
+		f.run(3*time.Second, 0)
+		for f.run(StepEvery, 10) < 1 && took < MaxDebt {
+			took += StepEvery
+		}
+		return took
+	}
+	if small, large := recovery(500), recovery(5000); small == 0 || large > small*5/4 {
+		t.Errorf("5,000 streams are current after %v, and 500 after %v", large, small)
 	}
 }
 

@@ -63,7 +63,8 @@ func (l *Loop) clock(now time.Time) time.Duration { return now.Sub(l.origin) }
 
 // Limit returns this loop's part of the node's limit for a kind of work.
 func (l *Loop) Limit(w admission.Work) int {
-	return (l.cfg.Node.Pressure().Level.Limits()[w] + l.cfg.Loops - 1) / l.cfg.Loops
+	limit := l.cfg.Node.Pressure().Level.LimitFor(w, l.cfg.Sources()*l.cfg.Loops)
+	return (limit + l.cfg.Loops - 1) / l.cfg.Loops
 }
 
 // Tick adapts the loop to the node's congestion.

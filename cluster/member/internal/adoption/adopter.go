@@ -167,16 +167,27 @@ func (a *Adopter) attempt(ctx context.Context, j *job) error {
 	if err := a.deps.Admission.BeginAdoption(ctx); err != nil {
 		return err
 	}
-	defer a.deps.Admission.EndAdoption()
+	blocks := -1
+	defer func() { a.deps.Admission.EndAdoption(blocks) }()
 	j.deadline = j.deadline.Add(time.Since(queued))
 
 	buffer := a.deps.Admission.Buffers.Open(buffers.Adoption)
 	defer buffer.Release()
 	inheritance, err := a.adopt(ctx, j, buffer)
 	if err == nil {
+		blocks = blocksOf(inheritance)
 		j.done(inheritance, nil)
 	}
 	return err
+}
+
+func blocksOf(in ingest.Inheritance) (blocks int) {
+	for _, part := range in.Parts {
+		for i := range part.Stretches {
+			blocks += len(part.Stretches[i].Locals)
+		}
+	}
+	return blocks
 }
 
 func (a *Adopter) adopt(ctx context.Context, j *job, buffer *buffers.Buffer) (in ingest.Inheritance, err error) {
