@@ -59,7 +59,7 @@ type routingFlags struct {
 	Group           string        `help:"Routing group whose workers receive requests." default:"default" short:"g"`
 	RouterName      string        `help:"Name of this router in status and the dashboard. Default: the host name and the port of --listen." placeholder:"NAME"`
 	TokenizerURL    []string      `help:"Server that tokenizes in place of the engines while it works, such as 'vllm launch render'. Repeatable." name:"tokenizer-url" placeholder:"URL"`
-	SessionHeader   string        `help:"Request header that names a conversation, which keeps its engine when there are no cache scores. Without it, the leading messages do. Default: X-Session-Id." default:"X-Session-Id" placeholder:"NAME"`
+	SessionHeader   string        `help:"Request header that names a conversation, so that it stays with its engine. Without it, the messages identify a conversation. Default: X-Session-Id." default:"X-Session-Id" placeholder:"NAME"`
 	IndexTimeout    time.Duration `help:"Query the next node after this time. After twice this time, route without scores." default:"250ms"`
 	TokenizeTimeout time.Duration `help:"Route without scores if tokenization takes longer." default:"2s"`
 	Refresh         time.Duration `help:"Interval between reads of the worker list." default:"2s"`

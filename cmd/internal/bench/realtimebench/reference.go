@@ -33,7 +33,7 @@ var referenceLoads = []referenceLoad{
 }
 
 // referenceShares are the parts of a load that are tried, until the machine can both play and index one.
-var referenceShares = []float64{1, 0.75, 0.5, 0.33, 0.25, 0.1}
+var referenceShares = []float64{1, 0.5, 0.33, 0.25, 0.2, 0.15, 0.1}
 
 var referenceFigures = []figure{
 	{key: "share", title: "part of the load that was played", unit: "%"},
