@@ -5,6 +5,7 @@ import (
 	"io"
 	"math"
 	"runtime"
+	"sync"
 )
 
 var routerHandshake = greeting + "\x04\x1c\x05READY\x0bSocket-Type\x00\x00\x00\x06ROUTER"
@@ -37,11 +38,19 @@ func writeReplay(w io.Writer, e *encoder, batches []replayedBatch) error {
 				return err
 			}
 			b = b[:0]
-			// Engines share no CPU. Many replays with whole time slices would delay the pongs of all other workers,
-			// which a node cannot tell from a full network.
-			runtime.Gosched()
+			awaitTurn()
 		}
 	}
 	_, err := w.Write(appendMessageHead(append(b, flagMore, 0), math.MaxUint64))
 	return err
+}
+
+// replayTurns has all replays but one wait outside the scheduler's queue. Real engines share no CPU. Here, a long queue
+// would delay the pongs of all other workers, which a node cannot tell from a full network.
+var replayTurns sync.Mutex
+
+func awaitTurn() {
+	replayTurns.Lock()
+	defer replayTurns.Unlock()
+	runtime.Gosched()
 }
