@@ -44,7 +44,7 @@ and runs the selected phases in this order. Events and checked queries run meanw
   kill, return    a node is killed, and starts again
   join        a fourth node joins
   stop, restart   a node gets SIGTERM, and starts again
-  replace     new engines replace a tenth of the fleet
+  replace     new engines replace a tenth of the fleet, at most 20 a second
 
 CPU is the sum over the nodes. The exit code is 1 after a wrong response, if the cluster
 does not come to rest, or if it blames a healthy node. The mock engines run in processes

@@ -5,18 +5,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
 	fleetClients = 8 // that register and unregister at the same time
 	// waveBlocks bounds the blocks that the nodes replay at once. Small caches all fit in one wave.
 	waveBlocks = 4 << 20
+	// rolloutStep is the least time in which each client replaces one engine. Without it, the clients would fill the machine.
+	rolloutStep = 400 * time.Millisecond
 )
 
 // register lasts until every worker's history has been replayed.
@@ -74,7 +78,9 @@ func (r *fleetRun) replace(ctx context.Context) error {
 	r.engines.expect(old, changing)
 	_, err = r.change(ctx, func(acting context.Context) error {
 		err := r.admit(acting, fresh, func(ctx context.Context, worker int) error {
-			return errors.Join(r.registerOne(ctx, worker), r.unregisterOne(ctx, old.from+worker-fresh.from))
+			next := time.Now().Add(rolloutStep)
+			err := errors.Join(r.registerOne(ctx, worker), r.unregisterOne(ctx, old.from+worker-fresh.from))
+			return cmp.Or(err, transport.Sleep(ctx, time.Until(next)))
 		})
 		r.engines.expect(old, absent)
 		// No query may be left that still needs their generator.
