@@ -8,6 +8,8 @@ import (
 const (
 	// deadPings is the number of pings in a row after which an indexer has stopped responding.
 	deadPings = 2
+	// noticePings are enough for every other query server to notice a death too.
+	noticePings = 4 * deadPings
 	// gonePings take a minute or more, which outlasts a lease.
 	gonePings = int(time.Minute / pingEvery)
 )
@@ -61,6 +63,8 @@ func (p peer) observe(result outcome, err error, queried bool) peer {
 func (p peer) silent() bool { return p.missed >= deadPings }
 
 func (p peer) newlySuspected() bool { return p.health() == suspect && p.suspected <= deadPings }
+
+func (p peer) newlyDead() bool { return p.health() == dead && p.missed <= noticePings }
 
 func (p peer) health() health {
 	switch {

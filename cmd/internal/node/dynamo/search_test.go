@@ -353,3 +353,31 @@ func expand(t *testing.T, level []*world, events []event, seen map[string]bool) 
 	}
 	return next
 }
+
+// Two query servers that both yield to the other would leave all queries with a dead indexer.
+func TestRecordThatReturnsRightAfterADeathIsTakenAgain(t *testing.T) {
+	for pings, wantTaken := range map[int]bool{1: true, noticePings + 1: false} {
+		w := &world{moves: true, records: discovery{}}
+		w.startIndexer(false)
+		announced := maps.Clone(w.records)
+		w.startServer(false)
+		w.servers[0].loaded = true
+		for range 4 {
+			w.round()
+		}
+		w.indexers[0].running = false
+		for range pings + 1 {
+			w.round()
+		}
+		if !w.works() {
+			t.Fatalf("the dead indexer keeps a record: %s", describeRecords(w.records))
+		}
+		for key, r := range announced {
+			w.write(key, new(*r))
+		}
+		w.round()
+		if w.works() != wantTaken {
+			t.Errorf("the record returned after %d pings; taken again: %v, want %v", pings, w.works(), wantTaken)
+		}
+	}
+}

@@ -53,10 +53,12 @@ func (v view) ownHealth() health {
 	return healthy
 }
 
-// overruled reports whether records that this query server took have returned. Another process then knows better.
+// overruled reports whether records that this query server took have returned. Another process then knows better,
+// unless it has not yet noticed a death.
 func (v view) overruled(e entry) bool {
 	taken, ok := v.evictions[e.process()]
-	if !ok || taken.reason != v.known[e.process()].health() || v.lists(taken.last) {
+	p := v.known[e.process()]
+	if !ok || taken.reason != p.health() || p.newlyDead() || v.lists(taken.last) {
 		return false
 	}
 	return v.hasRecord(e) || taken.last.Endpoint == registry.PresenceEndpoint
