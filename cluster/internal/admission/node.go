@@ -80,11 +80,13 @@ type burst struct {
 }
 
 const (
-	// burstRounds is how many adoptions of a burst may wait for each that runs.
+	// For every burstRounds adoptions of a burst, one may run.
 	burstRounds = 80
 	// burstBlocks and maxAdoptions bound the work in progress, which queries and heartbeats must share the CPU with.
 	burstBlocks  = 250_000
 	maxAdoptions = 32
+	// largestDecay is the number of adoptions after which a large one counts about a third.
+	largestDecay = 32
 )
 
 // limit returns how many adoptions a node that is not full may run, if that is more than its level allows.
@@ -101,7 +103,7 @@ func (n *Node) EndAdoption(blocks int) {
 	defer n.mu.Unlock()
 	n.adopting--
 	n.burst.measured = blocks >= 0
-	n.burst.largest = max(blocks, n.burst.largest-n.burst.largest/maxAdoptions)
+	n.burst.largest = max(blocks, n.burst.largest-n.burst.largest/largestDecay)
 	if n.adopting == 0 && len(n.waiting) == 0 {
 		n.burst = burst{}
 	}
