@@ -18,7 +18,7 @@ const (
 	peakProbeRate    = 10
 	// idleDemand is the rate of queries that only observe the cluster, and lightDemand one that any machine serves.
 	idleDemand  = 40
-	lightDemand = 600
+	lightDemand = 300
 	// minComplete is the share of complete responses in normal operation. It defines the capacity.
 	minComplete = 0.99
 )

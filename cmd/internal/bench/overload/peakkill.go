@@ -154,14 +154,14 @@ func markedCost(p *peak) error {
 
 // costOfQuery returns the nodes' CPU seconds for one query, from alternating windows with and without queries.
 func (p *peak) costOfQuery(connect newClient) (_ float64, _ limited.Demand, err error) {
-	const rounds, seconds = 3, 3
+	const rounds, seconds, queries = 3, 3, 600 // queries per second
 	if p.client, err = connect(p.Cluster); err != nil {
 		return 0, limited.Demand{}, err
 	}
 	var cores [2]float64
 	var all limited.Timeline
 	for range rounds {
-		for i, rate := range [...]float64{lightDemand, 0} {
+		for i, rate := range [...]float64{queries, 0} {
 			p.demand(rate, staleBoundAfterKill)
 			phase, err := p.runFor(1 + seconds)
 			if err != nil {
@@ -171,5 +171,5 @@ func (p *peak) costOfQuery(connect newClient) (_ float64, _ limited.Demand, err 
 			all = append(all, phase[1:]...)
 		}
 	}
-	return (cores[0] - cores[1]) / lightDemand, all.Demand(), nil
+	return (cores[0] - cores[1]) / queries, all.Demand(), nil
 }

@@ -15,8 +15,10 @@ const (
 	// The shares of the capacity that the routers' client and other clients must get as complete responses.
 	minGoodput, minPlainGoodput = 0.7, 0.4
 	maxCalmDown                 = 5 * time.Second
-	// routerDemand is the rate of requests through a real router, which needs much of the load's core.
-	routerDemand = 450
+	// A real router shares a core with its clients and the engines. It gets at most maxRouterDemand requests
+	// per second, and only as many as leave that core some headroom.
+	maxRouterDemand = 450
+	maxLoadCores    = 0.8
 )
 
 // surge sends a multiple of the capacity, and then half of it.
@@ -108,18 +110,33 @@ func killInSurge(p *peak) error {
 
 // slowNodes limits the nodes to the CPU that a third of a router's load takes, and then sends all of it.
 func slowNodes(p *peak) error {
-	p.demand(routerDemand/3, staleBound)
-	before, err := p.runFor(steadySeconds)
+	const firstRate = maxRouterDemand / 3
+	first, err := p.steadyAt(firstRate)
 	if err != nil {
 		return err
 	}
-	p.LimitCPU(before[1:].Mean(nodeCores) / float64(p.Hosts))
-	phase, err := p.exceed(routerDemand)
+	loadCores := first.Mean(func(s limited.Sample) float64 { return s.FleetCores })
+	rate := min(maxRouterDemand, firstRate*maxLoadCores/loadCores)
+	before, err := p.steadyAt(rate / 3)
+	if err != nil {
+		return err
+	}
+	p.LimitCPU(before.Mean(nodeCores) / float64(p.Hosts))
+	phase, err := p.exceed(rate)
 	if err == nil {
 		p.result.checkRequests(phase.Demand())
 	}
 	p.demand(idleDemand, staleBound)
 	return err
+}
+
+// steadyAt returns the samples at a rate of queries, without the second in which the rate changes.
+func (p *peak) steadyAt(rate float64) (limited.Timeline, error) {
+	p.demand(rate, staleBound)
+	if err := p.Run(1); err != nil {
+		return nil, err
+	}
+	return p.runFor(steadySeconds - 1)
 }
 
 func (r *result) checkRequests(d limited.Demand) {
