@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
@@ -20,6 +21,7 @@ type counters struct {
 	published pacedfleet.Totals
 	replays   pacedfleet.Replays
 	nodes     []nodeCounters
+	stolen    float64 // CPU seconds of the whole machine
 }
 
 type nodeCounters struct {
@@ -41,7 +43,19 @@ func (c *Cluster) count() (counters, error) {
 		now.cpu += cpu
 		errs = errors.Join(errs, err)
 	}
-	return now, errs
+	var err error
+	now.stolen, err = stolenSeconds()
+	return now, errors.Join(errs, err)
+}
+
+// stolenSeconds returns the CPU time that a hypervisor has withheld from this machine.
+func stolenSeconds() (float64, error) {
+	fs, err := procfs.NewDefaultFS()
+	if err != nil {
+		return 0, err
+	}
+	stat, err := fs.Stat()
+	return stat.CPUTotal.Steal, err
 }
 
 func (n *node) count(to *nodeCounters) (err error) {
@@ -90,6 +104,7 @@ func (c *Cluster) sample(before, now counters) Sample {
 	s := Sample{
 		Event: strings.Join(c.events, "; "), Mbit: mbit(now.published.Bytes - before.published.Bytes), Replays: now.replays,
 		Operations: float64(now.published.Operations-before.published.Operations) / seconds, FleetCores: (now.cpu - before.cpu).Seconds() / seconds,
+		StolenCores: (now.stolen - before.stolen) / seconds,
 	}
 	if len(c.Timeline) > 0 {
 		s.From = c.Timeline.Last().To

@@ -42,6 +42,7 @@ type Sample struct {
 	Mbit, Operations float64            // published per second
 	Replays          pacedfleet.Replays // since the start
 	FleetCores       float64            // includes the proxy
+	StolenCores      float64            // that the hypervisor withheld from the machine
 	Stall            time.Duration      // the longest time that the fleet was late
 	Nodes            []NodeSample
 }

@@ -90,6 +90,8 @@ func (r *result) checkTimeline(row row, losses, blocks int) {
 	r.add("memory", peak <= float64(baseMiB+blocks*blockBytes>>20), "at most %.0f MiB per node, for %.1f million blocks", peak, float64(blocks)/1e6)
 	r.add("machine", r.Timeline.Pace() >= minPace, "%.0f %% of the load was published, with %.2f cores for %.0f s; the longest stall took %d ms, and stalls excuse marks in %d s",
 		100*r.Timeline.Pace(), r.Timeline.Mean(allCores), r.Timeline.Seconds(), r.Timeline.LongestStall().Milliseconds(), excused)
+	stolen := r.Timeline.Mean(func(s limited.Sample) float64 { return s.StolenCores })
+	r.add("steal", true, "the hypervisor withheld %.2f cores", stolen)
 }
 
 // checkQuarantines requires a quarantine of the impaired nodes, and of no other. A node that leaves, or that counts
