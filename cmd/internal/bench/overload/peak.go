@@ -62,6 +62,15 @@ func (p *peak) runFor(seconds int) (limited.Timeline, error) {
 	return p.Timeline[from:], err
 }
 
+// steadyAt returns the samples at a rate of queries, after the second in which the rate changes.
+func (p *peak) steadyAt(rate float64, bound time.Duration, seconds int) (limited.Timeline, error) {
+	p.demand(rate, bound)
+	if err := p.Run(1); err != nil {
+		return nil, err
+	}
+	return p.runFor(seconds)
+}
+
 func normal(d limited.Demand) bool { return d.Share(d.Complete) >= minComplete }
 
 // settle waits, almost without queries, until responses are complete and nothing moves.

@@ -154,22 +154,22 @@ func markedCost(p *peak) error {
 
 // costOfQuery returns the nodes' CPU seconds for one query, from alternating windows with and without queries.
 func (p *peak) costOfQuery(connect newClient) (_ float64, _ limited.Demand, err error) {
-	const rounds, seconds, queries = 3, 3, 600 // queries per second
+	const rounds, seconds = 3, 3
+	const queriesPerSecond = 600
 	if p.client, err = connect(p.Cluster); err != nil {
 		return 0, limited.Demand{}, err
 	}
 	var cores [2]float64
 	var all limited.Timeline
 	for range rounds {
-		for i, rate := range [...]float64{queries, 0} {
-			p.demand(rate, staleBoundAfterKill)
-			phase, err := p.runFor(1 + seconds)
+		for i, rate := range [...]float64{queriesPerSecond, 0} {
+			phase, err := p.steadyAt(rate, staleBoundAfterKill, seconds)
 			if err != nil {
 				return 0, limited.Demand{}, err
 			}
-			cores[i] += phase[1:].Mean(nodeCores) / rounds
-			all = append(all, phase[1:]...)
+			cores[i] += phase.Mean(nodeCores) / rounds
+			all = append(all, phase...)
 		}
 	}
-	return (cores[0] - cores[1]) / queries, all.Demand(), nil
+	return (cores[0] - cores[1]) / queriesPerSecond, all.Demand(), nil
 }

@@ -111,13 +111,13 @@ func killInSurge(p *peak) error {
 // slowNodes limits the nodes to the CPU that a third of a router's load takes, and then sends all of it.
 func slowNodes(p *peak) error {
 	const firstRate = maxRouterDemand / 3
-	first, err := p.steadyAt(firstRate)
+	first, err := p.steadyAt(firstRate, staleBound, steadySeconds-1)
 	if err != nil {
 		return err
 	}
 	loadCores := first.Mean(func(s limited.Sample) float64 { return s.FleetCores })
 	rate := min(maxRouterDemand, firstRate*maxLoadCores/loadCores)
-	before, err := p.steadyAt(rate / 3)
+	before, err := p.steadyAt(rate/3, staleBound, steadySeconds-1)
 	if err != nil {
 		return err
 	}
@@ -128,15 +128,6 @@ func slowNodes(p *peak) error {
 	}
 	p.demand(idleDemand, staleBound)
 	return err
-}
-
-// steadyAt returns the samples at a rate of queries, without the second in which the rate changes.
-func (p *peak) steadyAt(rate float64) (limited.Timeline, error) {
-	p.demand(rate, staleBound)
-	if err := p.Run(1); err != nil {
-		return nil, err
-	}
-	return p.runFor(steadySeconds - 1)
 }
 
 func (r *result) checkRequests(d limited.Demand) {
