@@ -2,6 +2,7 @@ package router
 
 import (
 	"bytes"
+	"net"
 	"net/http"
 	"runtime"
 	"strconv"
@@ -11,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/dialect"
 	"github.com/kvcluster/kvcluster/router/internal/gate"
+	"github.com/kvcluster/kvcluster/router/internal/intake"
 	"github.com/kvcluster/kvcluster/router/internal/request"
 	"github.com/kvcluster/kvcluster/router/internal/score"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -21,6 +23,17 @@ func newGate(cfg Config) *gate.Gate {
 		Slots:   cfg.MaxConcurrentQueries,
 		MaxWait: cfg.QueueTimeout,
 		Cores:   runtime.GOMAXPROCS(0),
+		GiveWay: gate.AwaitPoll,
+	})
+}
+
+// connectionsPerTurn is per core. Their first requests take about as long as one turn of the gate.
+const connectionsPerTurn = 16
+
+func withIntake(l net.Listener, cfg Config) net.Listener {
+	return intake.New(l, intake.Config{
+		PerTurn: connectionsPerTurn * runtime.GOMAXPROCS(0),
+		MaxWait: cfg.ReadHeaderTimeout,
 		GiveWay: gate.AwaitPoll,
 	})
 }

@@ -2,7 +2,9 @@ package limited
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"syscall"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
@@ -19,6 +21,20 @@ func (c *Cluster) LimitCardOf(i int, mbit float64) error {
 // LimitCPUOf holds node i to a share of one core; 0 = unlimited.
 func (c *Cluster) LimitCPUOf(i int, share float64) {
 	c.throttle(c.nodes[i], share, (*rig.Process).Starve)
+}
+
+// Freeze stops all nodes for a time, as a stall of their machine does.
+func (c *Cluster) Freeze(d time.Duration) error {
+	err := c.signalAll(syscall.SIGSTOP)
+	time.Sleep(d)
+	return errors.Join(err, c.signalAll(syscall.SIGCONT))
+}
+
+func (c *Cluster) signalAll(s syscall.Signal) (err error) {
+	for _, n := range c.running() {
+		err = errors.Join(err, n.process.Signal(s))
+	}
+	return err
 }
 
 // HangDisk keeps the writes of node i from returning. It needs Config.Disks.

@@ -15,6 +15,8 @@ const (
 	// The shares of the capacity that the routers' client and other clients must get as complete responses.
 	minGoodput, minPlainGoodput = 0.7, 0.4
 	maxCalmDown                 = 5 * time.Second
+	// surgeStall makes all queries in flight time out. It is too short for an election.
+	surgeStall = limited.RouterTimeout + 50*time.Millisecond
 	// A real router shares a core with its clients and the engines. It gets at most maxRouterDemand requests
 	// per second, and only as many as leave that core some headroom.
 	maxRouterDemand = 450
@@ -33,7 +35,7 @@ func surge(minShare float64) func(*peak) error {
 		}
 		stopProfile := p.profileFirst()
 		stopWatching := p.WatchStatus()
-		phase, err := p.exceed(p.Surge * p.capacity)
+		phase, err := p.exceed(p.Surge*p.capacity, surgeStall)
 		p.demand(p.capacity/2, staleBound)
 		if err != nil {
 			return err
@@ -47,15 +49,23 @@ func surge(minShare float64) func(*peak) error {
 	}
 }
 
-// exceed plays a surge, and checks that the load has kept its pace.
-func (p *peak) exceed(rate float64) (limited.Timeline, error) {
+// exceed plays a surge, and checks that the load has kept its pace. The nodes stall after its first second.
+func (p *peak) exceed(rate float64, stall time.Duration) (limited.Timeline, error) {
 	seconds := surgeSeconds
 	if p.Quick {
 		seconds = quickSurgeSeconds
 	}
 	p.Note("surge of %.0f queries/s", rate)
 	p.demand(rate, staleBound)
-	phase, err := p.runFor(seconds)
+	from := len(p.Timeline)
+	err := p.Run(1)
+	if err == nil && stall > 0 {
+		err = p.Freeze(stall)
+	}
+	if err == nil {
+		err = p.Run(seconds - 1)
+	}
+	phase := p.Timeline[from:]
 	if err == nil {
 		sent := float64(phase.Demand().Total()) / phase.Seconds()
 		p.result.add("load", sent >= minPace*rate, "%.0f of %.0f queries/s were made", sent, rate)
@@ -122,7 +132,7 @@ func slowNodes(p *peak) error {
 		return err
 	}
 	p.LimitCPU(before.Mean(nodeCores) / float64(p.Hosts))
-	phase, err := p.exceed(rate)
+	phase, err := p.exceed(rate, 0)
 	if err == nil {
 		p.result.checkRequests(phase.Demand())
 	}
