@@ -2,7 +2,6 @@ package limited
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"syscall"
 	"time"
@@ -23,18 +22,14 @@ func (c *Cluster) LimitCPUOf(i int, share float64) {
 	c.throttle(c.nodes[i], share, (*rig.Process).Starve)
 }
 
-// Freeze stops all nodes for a time, as a stall of their machine does.
-func (c *Cluster) Freeze(d time.Duration) error {
-	err := c.signalAll(syscall.SIGSTOP)
-	time.Sleep(d)
-	return errors.Join(err, c.signalAll(syscall.SIGCONT))
-}
-
-func (c *Cluster) signalAll(s syscall.Signal) (err error) {
-	for _, n := range c.running() {
-		err = errors.Join(err, n.process.Signal(s))
+// Freeze stops node i for a time, as a stall of its machine does.
+func (c *Cluster) Freeze(i int, d time.Duration) error {
+	process := c.nodes[i].process
+	if err := process.Signal(syscall.SIGSTOP); err != nil {
+		return err
 	}
-	return err
+	time.Sleep(d)
+	return process.Signal(syscall.SIGCONT)
 }
 
 // HangDisk keeps the writes of node i from returning. It needs Config.Disks.

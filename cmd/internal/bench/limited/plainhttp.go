@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -81,12 +82,21 @@ func (n *plainNode) take(deadline time.Time) (*plainConn, error) {
 		return conn, nil
 	}
 	n.mu.Unlock()
-	conn, err := (&net.Dialer{Deadline: deadline}).Dial("tcp", n.address)
+	conn, err := (&net.Dialer{Deadline: deadline, Control: resetOnClose}).Dial("tcp", n.address)
 	if err != nil {
 		return nil, err
 	}
-	_ = conn.(*net.TCPConn).SetLinger(0) // one host stands for many, and TIME_WAIT would use up its ports
 	return &plainConn{conn, bufio.NewReader(conn)}, nil
+}
+
+// resetOnClose avoids TIME_WAIT, which would use up the ports of this one host that stands for many. It precedes
+// the dial, because one that times out also closes its connection.
+func resetOnClose(_, _ string, socket syscall.RawConn) error {
+	var err error
+	controlErr := socket.Control(func(fd uintptr) {
+		err = syscall.SetsockoptLinger(int(fd), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1})
+	})
+	return errors.Join(controlErr, err)
 }
 
 func (n *plainNode) put(conn *plainConn) {

@@ -15,8 +15,8 @@ const (
 	// The shares of the capacity that the routers' client and other clients must get as complete responses.
 	minGoodput, minPlainGoodput = 0.7, 0.4
 	maxCalmDown                 = 5 * time.Second
-	// surgeStall makes all queries in flight time out. It is too short for an election.
-	surgeStall = limited.RouterTimeout + 50*time.Millisecond
+	// surgeStall makes the queries at a follower time out, so that plain clients reconnect. It is too short for an election.
+	surgeStall = 2 * limited.RouterTimeout
 	// A real router shares a core with its clients and the engines. It gets at most maxRouterDemand requests
 	// per second, and only as many as leave that core some headroom.
 	maxRouterDemand = 450
@@ -24,7 +24,7 @@ const (
 )
 
 // surge sends a multiple of the capacity, and then half of it.
-func surge(minShare float64) func(*peak) error {
+func surge(minShare float64, stall time.Duration) func(*peak) error {
 	return func(p *peak) error {
 		if err := p.findCapacity(); err != nil {
 			return err
@@ -35,7 +35,7 @@ func surge(minShare float64) func(*peak) error {
 		}
 		stopProfile := p.profileFirst()
 		stopWatching := p.WatchStatus()
-		phase, err := p.exceed(p.Surge*p.capacity, surgeStall)
+		phase, err := p.exceed(p.Surge*p.capacity, stall)
 		p.demand(p.capacity/2, staleBound)
 		if err != nil {
 			return err
@@ -49,7 +49,7 @@ func surge(minShare float64) func(*peak) error {
 	}
 }
 
-// exceed plays a surge, and checks that the load has kept its pace. The nodes stall after its first second.
+// exceed plays a surge, and checks that the load has kept its pace. A follower stalls after its first second.
 func (p *peak) exceed(rate float64, stall time.Duration) (limited.Timeline, error) {
 	seconds := surgeSeconds
 	if p.Quick {
@@ -60,7 +60,7 @@ func (p *peak) exceed(rate float64, stall time.Duration) (limited.Timeline, erro
 	from := len(p.Timeline)
 	err := p.Run(1)
 	if err == nil && stall > 0 {
-		err = p.Freeze(stall)
+		err = p.Freeze((p.Leader()+1)%p.Hosts, stall)
 	}
 	if err == nil {
 		err = p.Run(seconds - 1)
