@@ -15,16 +15,14 @@ const (
 	// The shares of the capacity that the routers' client and other clients must get as complete responses.
 	minGoodput, minPlainGoodput = 0.7, 0.4
 	maxCalmDown                 = 5 * time.Second
-	// surgeStall makes the queries at a follower time out, so that plain clients reconnect. It is too short for an election.
-	surgeStall = 2 * limited.RouterTimeout
 	// A real router shares a core with its clients and the engines. It gets at most maxRouterDemand requests
 	// per second, and only as many as leave that core some headroom.
 	maxRouterDemand = 450
 	maxLoadCores    = 0.8
 )
 
-// surge sends a multiple of the capacity, and then half of it.
-func surge(minShare float64, stall time.Duration) func(*peak) error {
+// surge sends a multiple of the capacity, and then half of it. During the preludes, it checks for elections alone.
+func surge(minShare float64, preludes ...func(*peak) error) func(*peak) error {
 	return func(p *peak) error {
 		if err := p.findCapacity(); err != nil {
 			return err
@@ -33,9 +31,14 @@ func surge(minShare float64, stall time.Duration) func(*peak) error {
 		if err != nil {
 			return err
 		}
+		for _, play := range preludes {
+			if err := play(p); err != nil {
+				return err
+			}
+		}
 		stopProfile := p.profileFirst()
 		stopWatching := p.WatchStatus()
-		phase, err := p.exceed(p.Surge*p.capacity, stall)
+		phase, err := p.exceed(p.Surge * p.capacity)
 		p.demand(p.capacity/2, staleBound)
 		if err != nil {
 			return err
@@ -49,23 +52,31 @@ func surge(minShare float64, stall time.Duration) func(*peak) error {
 	}
 }
 
-// exceed plays a surge, and checks that the load has kept its pace. A follower stalls after its first second.
-func (p *peak) exceed(rate float64, stall time.Duration) (limited.Timeline, error) {
+// stallFollower makes the queries of a surge time out, so that plain clients reconnect. It then allows for maxCalmDown,
+// in which the follower may pause streams to catch up.
+func stallFollower(p *peak) error {
+	const stall = 2 * limited.RouterTimeout // too short for an election
+	p.demand(p.Surge*p.capacity, staleBound)
+	if err := p.Run(1); err != nil {
+		return err
+	}
+	follower := (p.Leader() + 1) % p.Hosts
+	p.Note("stall of %s in a surge", nodeName(follower))
+	if err := p.Freeze(follower, stall); err != nil {
+		return err
+	}
+	return p.Run(int(maxCalmDown / time.Second))
+}
+
+// exceed plays a surge, and checks that the load has kept its pace.
+func (p *peak) exceed(rate float64) (limited.Timeline, error) {
 	seconds := surgeSeconds
 	if p.Quick {
 		seconds = quickSurgeSeconds
 	}
 	p.Note("surge of %.0f queries/s", rate)
 	p.demand(rate, staleBound)
-	from := len(p.Timeline)
-	err := p.Run(1)
-	if err == nil && stall > 0 {
-		err = p.Freeze((p.Leader()+1)%p.Hosts, stall)
-	}
-	if err == nil {
-		err = p.Run(seconds - 1)
-	}
-	phase := p.Timeline[from:]
+	phase, err := p.runFor(seconds)
 	if err == nil {
 		sent := float64(phase.Demand().Total()) / phase.Seconds()
 		p.result.add("load", sent >= minPace*rate, "%.0f of %.0f queries/s were made", sent, rate)
@@ -132,7 +143,7 @@ func slowNodes(p *peak) error {
 		return err
 	}
 	p.LimitCPU(before.Mean(nodeCores) / float64(p.Hosts))
-	phase, err := p.exceed(rate, 0)
+	phase, err := p.exceed(rate)
 	if err == nil {
 		p.result.checkRequests(phase.Demand())
 	}
