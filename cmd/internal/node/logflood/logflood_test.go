@@ -3,31 +3,53 @@ package logflood
 import (
 	"log/slog"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
+// output has a lock, because the limiter's timer also writes to it.
+type output struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (o *output) Write(p []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.Write(p)
+}
+
+// take returns what has been written since its last call.
+func (o *output) take() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	defer o.text.Reset()
+	return o.text.String()
+}
+
 func TestFloodIsCountedAndOtherMessagesPass(t *testing.T) {
 	for level, want := range map[slog.Level]int{slog.LevelInfo: maxLines, slog.LevelDebug: 10_000} {
 		synctest.Test(t, func(t *testing.T) {
-			var out strings.Builder
+			var out output
 			log := Limit(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: level})))
 			for i := range 10_000 {
 				log.With("instance", i).Warn("flood")
 			}
 			log.Warn("rare")
-			if got := strings.Count(out.String(), "msg=flood"); got != want || !strings.Contains(out.String(), "msg=rare") {
+			text := out.take()
+			if got := strings.Count(text, "msg=flood"); got != want || !strings.Contains(text, "msg=rare") {
 				t.Fatalf("%v: %d lines of the flood, want %d and the rare one", level, got, want)
 			}
-			out.Reset()
 			time.Sleep(period)
 			synctest.Wait()
-			if counted := strings.Contains(out.String(), "message=flood lines=9900"); counted != (level == slog.LevelInfo) {
-				t.Errorf("%v: after the period: %q", level, out.String())
+			text = out.take()
+			if counted := strings.Contains(text, "message=flood lines=9900"); counted != (level == slog.LevelInfo) {
+				t.Errorf("%v: after the period: %q", level, text)
 			}
 			log.Warn("flood")
-			if !strings.Contains(out.String(), "msg=flood") {
+			if !strings.Contains(out.take(), "msg=flood") {
 				t.Errorf("%v: the next period omits the message", level)
 			}
 		})
