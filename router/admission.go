@@ -10,9 +10,9 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/internal/connqueue"
 	"github.com/kvcluster/kvcluster/router/internal/dialect"
 	"github.com/kvcluster/kvcluster/router/internal/gate"
-	"github.com/kvcluster/kvcluster/router/internal/intake"
 	"github.com/kvcluster/kvcluster/router/internal/request"
 	"github.com/kvcluster/kvcluster/router/internal/score"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -30,8 +30,8 @@ func newGate(cfg Config) *gate.Gate {
 // connectionsPerTurn is per core. Their first requests take about as long as one turn of the gate.
 const connectionsPerTurn = 16
 
-func withIntake(l net.Listener, cfg Config) net.Listener {
-	return intake.New(l, intake.Config{
+func withConnectionQueue(l net.Listener, cfg Config) net.Listener {
+	return connqueue.New(l, connqueue.Config{
 		PerTurn: connectionsPerTurn * runtime.GOMAXPROCS(0),
 		MaxWait: cfg.ReadHeaderTimeout,
 		GiveWay: gate.AwaitPoll,

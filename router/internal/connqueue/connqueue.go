@@ -1,10 +1,10 @@
-// Package intake orders the new connections of an HTTP server, so that a storm of them ends.
+// Package connqueue orders the new connections of an HTTP server, so that a storm of them ends.
 //
 // Clients close a connection after a timeout, and open another. After one stall of a full node, all of them do.
 // If the server takes these connections as they come, their goroutines fill the scheduler, and each request is as late
 // as the one that it repeats. The server therefore gets a few at a time, the newest first. Those clients are served
 // in time and keep their connections, so the storm subsides.
-package intake
+package connqueue
 
 import (
 	"net"
