@@ -13,6 +13,8 @@ const (
 	transit = 250 * time.Millisecond
 	// healing bounds the time from a request until a cleared worker is credited with its prompt.
 	healing = 5 * time.Second
+	// resolving bounds the time from a query until the hashes of its tokens are known to every healing stream.
+	resolving = time.Second
 	// RecoveryLimit bounds the time from the end of a fault until the cluster has recovered.
 	RecoveryLimit = 60 * time.Second
 	// ReturnLimit replaces it after a quarantine.

@@ -21,7 +21,8 @@ const (
 	// TooLow: an unmarked score lacks a block held throughout that period. Exempt are cleared workers and
 	// dropped blocks until they heal, and zero scores of prompts first stored during the fault.
 	TooLow Check = "too-low"
-	// NotHealed: a cleared worker lacks a block 5 s after a request proved it.
+	// NotHealed: a cleared worker lacks a block 5 s after a request proved it, and 1 s after a query contained
+	// that request's prompt.
 	NotHealed Check = "not-healed"
 	// SilentLoss: a clear is not reported as events_lost, or dropped blocks as memory_limit.
 	SilentLoss Check = "silent-loss"

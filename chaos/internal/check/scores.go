@@ -135,15 +135,29 @@ func (j *checker) copied(worker int, r *history.Response) bool {
 	return j.h.Workers[worker].Duplicates && slices.ContainsFunc(j.h.Prompts, func(p []int) bool { return p[len(p)-1] == block })
 }
 
-// mustHaveHealed reports whether a request after the fault proved the missing block long enough ago.
+// mustHaveHealed reports whether a request after the fault proved the missing block long enough ago. The proof
+// is a hash, which may mean nothing to the nodes until a query contains the request's prompt.
 func (j *checker) mustHaveHealed(l loss, r *history.Response) bool {
 	from := min(l.fault.End+staleness[l.fault.Effect], l.fault.Settled)
 	if l.fault.Effect == history.MemoryFull { // RefillLimit applies until then
 		from = l.fault.Settled
 	}
 	return !j.copied(l.worker, r) && slices.ContainsFunc(j.truth.between(l.worker, from, before(j.h, r.Sent, healing)), func(b history.Batch) bool {
-		return b.Served != history.NoPrompt && j.truth.shares(b.Served, r.Prompt, r.Scores[l.worker])
+		proves := b.Served != history.NoPrompt && j.truth.shares(b.Served, r.Prompt, r.Scores[l.worker])
+		return proves && j.queried(b.Served, from, before(j.h, r.Sent, resolving))
 	})
+}
+
+// queried reports whether a query that contains the whole prompt got its response in a period.
+func (j *checker) queried(prompt int, from, to time.Duration) bool {
+	last := len(j.h.Prompts[prompt]) - 1
+	all := j.h.Responses
+	for i := sort.Search(len(all), func(i int) bool { return all[i].Done >= from }); i < len(all) && all[i].Done <= to; i++ {
+		if q := &all[i]; q.Error == "" && j.truth.shares(q.Prompt, prompt, last) {
+			return true
+		}
+	}
+	return false
 }
 
 // lostEarlier reports whether the reported loss of an earlier fault explains a low score. A later fault that may
