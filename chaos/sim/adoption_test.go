@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // spoilNextPeek makes an owner respond to the next peek that its replicas are closed, by changing the incarnation
@@ -59,5 +60,23 @@ func TestFailoverSurvivesAReplicaThatClosesDuringItsDump(t *testing.T) {
 		if after := incarnations(); !maps.Equal(before, after) {
 			w.fail("a slot started over: the incarnations were %v, and are %v", before, after)
 		}
+	})
+}
+
+// A new process waits for all owners, even a dead one. That delays a failover to it, but the worker keeps its blocks.
+func TestFailoverToANodeThatHasJustStarted(t *testing.T) {
+	t.Parallel()
+	inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 1, Partitions: 4, Replicas: 2, Pinned: true, Log: testLog()}, false, func(w *world) {
+		victim := w.which(func(n *node) bool { return n.name != leader(w) })[0]
+		before := w.view().Catalog.Sources()[0]
+		w.commit(state.Command{Assign: &state.Assign{Source: before.ID, Node: victim.name}})
+		w.place(0, victim, w.named(leader(w)))
+		w.traffic(3 * tServe)
+		joiner := w.addNode(false)
+		w.traffic(200 * time.Millisecond)
+		victim.kill()
+		w.proposeAtLeader(state.Command{Assign: &state.Assign{Source: before.ID, Node: joiner.name}})
+		w.traffic(6 * time.Second)
+		w.wantFailedOver(before, victim)
 	})
 }

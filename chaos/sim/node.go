@@ -221,12 +221,13 @@ func (w *world) delayLinks(n *node, rng *rand.Rand) {
 	}
 }
 
-// adoptTimeout is scaled like the other timeouts, unless the grace period is as long as in production.
+// adoptTimeout is scaled like the other timeouts, unless the grace period is as long as in production. It must
+// outlast the 4 s for which a new process waits for a dead owner, because that wait is not scaled.
 func (w *world) adoptTimeout() time.Duration {
 	if w.cfg.Grace != 0 {
 		return 0
 	}
-	return 3 * time.Second
+	return 5 * time.Second
 }
 
 // stuckAfter returns the stuck timeout, scaled like the other timeouts. A bad network may make a member seem
