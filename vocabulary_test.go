@@ -15,6 +15,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 // term is a pattern of lower-case words, and what to write in their place.
@@ -139,6 +141,7 @@ func (t term) uses(phrases []phrase) (out []string) {
 
 // Comments, messages and names use the terms of ARCHITECTURE.md. Run with -v to list the ambiguous words.
 func TestVocabulary(t *testing.T) {
+	testtier.System.Require(t)
 	var phrases []phrase
 	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
 		if path == "bin" { // holds third-party tools

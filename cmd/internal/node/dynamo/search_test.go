@@ -10,11 +10,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
 )
 
 var (
-	searchDepth = flag.Int("depth", 2, "the number of events whose orders TestEveryOrder searches")
+	searchDepth = testtier.System.SizeFlag("depth", 1, 2, "the number of events whose orders TestEveryOrder searches")
 	histories   = flag.Uint64("histories", 50, "the number of seeds of TestLongHistories")
 )
 
@@ -301,7 +302,7 @@ func TestEveryOrder(t *testing.T) {
 		level := setUps(moves, events)
 		seen := map[string]bool{}
 		states := 0
-		for range *searchDepth {
+		for range searchDepth() {
 			level = expand(t, level, events, seen)
 			states += len(level)
 		}

@@ -39,6 +39,7 @@ func TestParity(t *testing.T) {
 }
 
 func TestParityMixedFormats(t *testing.T) {
+	testtier.System.Require(t)
 	parity(t, requests(800), mockengine.Config{
 		Workers: 12, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.SGLangMap, mockengine.VLLMArray, mockengine.SGLangArray, mockengine.TRTLLM},
 		BlockSize: 16, Capacity: 4096, Driver: driver.Config{Policy: driver.Random},

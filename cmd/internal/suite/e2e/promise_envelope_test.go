@@ -15,6 +15,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/envelope"
 	"github.com/kvcluster/kvcluster/chaos/model"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
@@ -26,6 +27,7 @@ var soakTime = flag.Duration("soak", 4*time.Second, "how long promise 2 is watch
 // clear, lose batches, restart and register again while queries run. Every score must lie between what its
 // worker held throughout the query and what it held at some moment of the query.
 func TestPromise2NeverMore(t *testing.T) {
+	testtier.System.Require(t)
 	neverMore(t, nil)
 	mustFail(t, "removals are applied late", breakIndex(brokenIndex{write: lateDrops(12)}), neverMore)
 	mustFail(t, "a score never falls", breakIndex(brokenIndex{match: neverFalling()}), neverMore)

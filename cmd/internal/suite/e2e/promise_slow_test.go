@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/transport"
@@ -40,6 +41,7 @@ const minSamples = 5
 // Promise 8: a slow component delays no other. A healthy stream's events and queries stay fast beside stalled
 // streams, hung replay endpoints, unresolvable names, a flood, and clients that send slowly or never read.
 func TestPromise8NothingWaits(t *testing.T) {
+	testtier.System.Require(t)
 	var measuring atomic.Bool
 	check := func(tb testing.TB, edit func(*node.Config)) { nothingWaits(tb, edit, &measuring) }
 	stall := func() {
