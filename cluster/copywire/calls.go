@@ -116,8 +116,8 @@ func DecodeAdoptRequest(b []byte) (AdoptRequest, error) {
 // Label is the applied position of a replica: the assignment epoch (Tenure) and sequence of its last frame.
 type Label struct {
 	Partition indexer.PartitionID
-	// Current is true if the replica has every acknowledged batch. Otherwise it is complete only up to
-	// this position, and its ingest node may have continued without it.
+	// Current is true if the replica has every batch that was acknowledged in its epoch. Otherwise it is complete
+	// only up to this position, and its ingest node may have continued without it.
 	Current  bool
 	Tenure   uint64
 	Sequence uint64

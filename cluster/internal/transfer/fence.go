@@ -24,22 +24,22 @@ func FenceOf(a state.Assignment, incarnation uint64) Fence {
 
 // Released reports whether a view keeps older replicas of a slot readable under an epoch.
 func Released(v *state.View, group, slot uint32, epoch uint64) bool {
-	return ReleasedBy(v, group, slot, epoch) != ""
+	return ReleaseOf(v, group, slot, epoch).Released()
 }
 
-// ReleasedBy returns the outgoing node if Released is true, and otherwise "".
-func ReleasedBy(v *state.View, group, slot uint32, epoch uint64) string {
+// ReleaseOf returns the slot's handover if Released is true, and otherwise the zero value.
+func ReleaseOf(v *state.View, group, slot uint32, epoch uint64) state.Handover {
 	if len(v.Handovers()) == 0 {
-		return ""
+		return state.Handover{}
 	}
 	s, _ := v.Catalog.SlotSource(group, slot)
 	a := v.Assignment(s.ID)
 	for _, r := range s.Ranks {
 		if f := FenceOf(a, r.Life); r.Slot == slot && f.Epoch == epoch && f.Readable != 0 {
-			return a.Handover.From
+			return a.Handover
 		}
 	}
-	return ""
+	return state.Handover{}
 }
 
 // Gate is an owner's record of which ingest node may write one slot. The owner drops the slot's replicas whenever

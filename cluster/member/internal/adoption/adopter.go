@@ -247,7 +247,7 @@ func (a *Adopter) reachable(name string) bool {
 // releasedBySlowNode reports whether a slot comes from a live node whose load may silence its links. The replicas are
 // not current meanwhile, but they are again once the links resume.
 func (a *Adopter) releasedBySlowNode(v *state.View, j *job) bool {
-	from, ok := v.Member(transfer.ReleasedBy(v, uint32(j.slot.Group), uint32(j.slot.Slot), j.epoch))
+	from, ok := v.Member(transfer.ReleaseOf(v, uint32(j.slot.Group), uint32(j.slot.Slot), j.epoch).From)
 	if !ok || !a.deps.Peers.Alive(from.Name) {
 		return false
 	}

@@ -78,7 +78,7 @@ func (a *Adopter) fence(ctx context.Context, j *job, stripe shard.StripeSet) (ma
 	ctx, cancel := context.WithDeadline(ctx, j.deadline)
 	defer cancel()
 	v := a.deps.Peers.View()
-	handover := transfer.Released(v, uint32(j.slot.Group), uint32(j.slot.Slot), j.epoch)
+	handover := transfer.ReleaseOf(v, uint32(j.slot.Group), uint32(j.slot.Slot), j.epoch)
 	var names []string
 	for _, m := range v.Members {
 		mayRespond := a.deps.Peers.Alive(m.Name) && !m.Quarantine.Isolated()
@@ -88,7 +88,7 @@ func (a *Adopter) fence(ctx context.Context, j *job, stripe shard.StripeSet) (ma
 	}
 	var refused atomic.Pointer[error]
 	reports := peers.AskAll(names, func(name string) (ownerReport, error) {
-		response, err := a.fenceAt(ctx, name, j, handover)
+		response, err := a.fenceAt(ctx, name, j, handover.Released())
 		switch {
 		case err == nil:
 			return reportOf(v, name, stripe, response, handover), nil
@@ -143,11 +143,12 @@ func (a *Adopter) awaitFailure(ctx context.Context, name string, live func(name 
 }
 
 // reportOf keeps the part of a member's response that an adoption may use.
-func reportOf(v *state.View, name string, stripe shard.StripeSet, response copywire.Labels, handover bool) ownerReport {
-	r := ownerReport{final: handover, cursor: response.Cursor, replicas: response.Copies}
-	if handover {
+func reportOf(v *state.View, name string, stripe shard.StripeSet, response copywire.Labels, handover state.Handover) ownerReport {
+	r := ownerReport{final: handover.Released(), cursor: response.Cursor, replicas: response.Copies}
+	if handover.Released() {
 		// A handover is not marked in responses, so it may adopt only replicas that have all that the outgoing node wrote.
-		r.replicas = slices.DeleteFunc(r.replicas, func(x copywire.Label) bool { return !x.Current })
+		// One of an earlier epoch may look current, because an isolated owner is not told to close its replicas.
+		r.replicas = slices.DeleteFunc(r.replicas, func(x copywire.Label) bool { return !x.Current || x.Tenure < handover.FromTenure })
 		if len(r.replicas) == 0 {
 			r.cursor = copywire.Cursor{}
 		}

@@ -1,0 +1,33 @@
+package adoption
+
+import (
+	"testing"
+
+	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard"
+)
+
+// A failover is marked until its replay ends, so it may continue from any intact replica. A handover may not.
+func TestHandoverAdoptsOnlyReplicasOfTheOutgoingNode(t *testing.T) {
+	const earlier, outgoing, successor = 10, 20, 30
+	v := &state.View{Owners: [][]state.Owner{{{Name: "a"}}}}
+	released := state.Handover{Step: state.HandoverRelease, FromTenure: outgoing}
+	for name, c := range map[string]struct {
+		handover state.Handover
+		replica  copywire.Label
+		usable   bool
+	}{
+		"in sync":                        {released, copywire.Label{Current: true, Tenure: outgoing}, true},
+		"carried by an earlier attempt":  {released, copywire.Label{Current: true, Tenure: successor}, true},
+		"out of sync":                    {released, copywire.Label{Tenure: outgoing}, false},
+		"left open in an earlier epoch":  {released, copywire.Label{Current: true, Tenure: earlier}, false},
+		"failover from an older replica": {state.Handover{}, copywire.Label{Tenure: earlier}, true},
+	} {
+		response := copywire.Labels{Cursor: copywire.Cursor{Sequence: 8}, Copies: []copywire.Label{c.replica}}
+		r := reportOf(v, "a", shard.AllStripes, response, c.handover)
+		if (len(r.replicas) == 1) != c.usable || (r.cursor == response.Cursor) != c.usable {
+			t.Errorf("%s: report %+v; want usable: %t", name, r, c.usable)
+		}
+	}
+}
