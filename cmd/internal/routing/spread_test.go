@@ -1,10 +1,11 @@
 package routing_test
 
 import (
+	"context"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
@@ -23,16 +24,18 @@ func TestGenerationsAboutDifferentImagesSpreadEvenly(t *testing.T) {
 		runChats(t, func(s *chatSite) {
 			s.imageHashes = c.hashes
 			for _, e := range s.engines {
-				e.Handle(request.ChatPath, func(w http.ResponseWriter, r *http.Request) {
-					fmt.Fprint(w, "data: {\"choices\":[]}\n\n")
-					w.(http.Flusher).Flush()
-					routingtest.Stall(w, r)
-				})
+				// A token would teach the router a speed, and so make the spread depend on the test's timing.
+				e.Handle(request.ChatPath, routingtest.Stall)
 			}
 			s.start(1)
+			var requests sync.WaitGroup
+			defer requests.Wait()
+			ctx, cancel := context.WithCancel(s.Context())
+			defer cancel()
 			for i := range 8 {
 				body := fmt.Sprintf(`{"model":"m","stream":true,"messages":[%s{"role":"user","content":[{"type":"image_url","image_url":{"url":"img%d"}},{"type":"text","text":"%s"}]}]}`, c.before, i, strings.Repeat("w7 ", 1000))
-				defer s.open(s.url+request.ChatPath, body).Body.Close()
+				requests.Go(func() { _, _, _ = routingtest.Send(ctx, s.url, "POST "+request.ChatPath, body) })
+				routingtest.Await(s.T, fmt.Sprint(i+1), func() string { return fmt.Sprint(s.count(request.ChatPath)) })
 			}
 			var got []int
 			for _, e := range s.engines {
