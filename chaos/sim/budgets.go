@@ -3,8 +3,10 @@ package sim
 import (
 	"cmp"
 	"math/rand/v2"
+	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -61,9 +63,18 @@ func (e *engine) steady() {
 }
 
 // checkRoom fails a schedule with Config.Steady if a node has exceeded its budget. A new incarnation excuses that,
-// because its cache grows again, perhaps after the leader has placed its replicas.
+// because its cache grows again, perhaps after the leader has placed its replicas. So does a move that could not wait.
 func (w *world) checkRoom() {
-	if excess := w.memoryLimit.exceeded.Load(); excess != nil && w.cfg.Steady && w.counts.Lives == 0 {
+	if excess := w.memoryLimit.exceeded.Load(); excess != nil && w.cfg.Steady && w.counts.Lives == 0 && !w.movedOwnerless {
 		w.fail("a move has overfilled its target (rule R4): %s", *excess)
+	}
+}
+
+// noteOwnerless records whether a new job places a partition whose owners are all down. The leader expects it to be
+// empty, but an owner may yet return with a snapshot.
+func (w *world) noteOwnerless(v *state.View, j state.Job) {
+	for _, m := range j.Moves {
+		running := slices.ContainsFunc(v.Owners[m.Partition], func(o state.Owner) bool { return w.named(o.Name) != nil })
+		w.movedOwnerless = w.movedOwnerless || m.To != "" && !running
 	}
 }

@@ -51,7 +51,8 @@
 //     no frame from an ingest node whose successor has written, and it rejects none (watched.go).
 //     A writer's mark passes only when its frames are applied.
 //   - Timeliness: if pauses are the only faults, all other owners have a batch within 150 ms (ingest.go),
-//     unless its stream is being handed over. If replicas only move, no response is partial.
+//     unless its stream is being handed over, or its ingest node reports congestion while most of its peers are
+//     paused. If replicas only move, no response is partial.
 //   - Maintenance: a node marks its responses once it has seen a handover pause a stream for 250 ms.
 //     In a rolling restart no unmarked response is older, and a ready node has no other mark (maintenance.go).
 //   - Incarnations: each one that ends has a cause; see below.

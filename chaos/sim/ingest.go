@@ -70,7 +70,7 @@ func (w *world) late(v *state.View, e *engine) string {
 	if worker, ok := v.Catalog.Worker(e.id); ok && worker.Ranks[0].Filling {
 		return "" // a failover needs owners and a leader
 	}
-	if w.handoverWaits(v, e) {
+	if w.handoverWaits(v, e) || w.blamesItsNetwork(w.named(name)) {
 		return ""
 	}
 	for p, marker := range e.mark.markers {
@@ -95,6 +95,16 @@ func (w *world) handoverWaits(v *state.View, e *engine) bool {
 		}
 	}
 	return false
+}
+
+// blamesItsNetwork reports whether a node may pause its streams because most of its peers were paused. A simulated pause
+// delays messages, and the same delay on most links is the sign of a node's own full network.
+func (w *world) blamesItsNetwork(n *node) bool {
+	peers := w.which(func(other *node) bool { return other != n && other.up() })
+	paused := w.which(func(other *node) bool {
+		return slices.Contains(peers, other) && w.net.pauseLeft(other.name) >= -recovers
+	})
+	return 2*len(paused) > len(peers) && n.member.Congested()
 }
 
 // undisturbed reports whether n is non-nil and neither it nor its index has stalled recently.

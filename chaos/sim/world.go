@@ -39,6 +39,7 @@ type world struct {
 	names            int    // number of node names issued
 	ledger           *ledger
 	lastJob          uint64               // the latest layout change observed
+	movedOwnerless   bool                 // see noteOwnerless
 	epochs           map[uint64]uint64    // the last observed assignment epoch, by source
 	handed           map[uint64]time.Time // by source, when it was last seen moving to its current ingest node
 	impaired         map[string]time.Time // by node, when a fault last affected it
@@ -153,6 +154,7 @@ func (w *world) observe() {
 		if j.ID > w.lastJob {
 			w.lastJob = j.ID
 			w.counts.Jobs++
+			w.noteOwnerless(v, j)
 		}
 	}
 	for id, a := range v.AllAssignments() {
