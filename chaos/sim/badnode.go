@@ -102,6 +102,8 @@ func (w *world) nodeClock(s *Step) {
 		for _, other := range w.nodes {
 			other.clock.change(0, 0)
 		}
+		// Let the round trips that a slew has caused end. A node cannot tell a step during one from a delay.
+		w.traffic(500 * time.Millisecond)
 		step, slew := time.Duration(s.B%2)*300*time.Millisecond, slews[s.B%3]
 		w.logf("the clock of %s steps by %v and slews by %v", n.name, step, slew)
 		n.clock.change(step, slew)
