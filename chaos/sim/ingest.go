@@ -101,10 +101,13 @@ func (w *world) handoverWaits(v *state.View, e *engine) bool {
 // delays messages, and the same delay on most links is the sign of a node's own full network.
 func (w *world) blamesItsNetwork(n *node) bool {
 	peers := w.which(func(other *node) bool { return other != n && other.up() })
-	paused := w.which(func(other *node) bool {
-		return slices.Contains(peers, other) && w.net.pauseLeft(other.name) >= -recovers
-	})
-	return 2*len(paused) > len(peers) && n.member.Congested()
+	paused := 0
+	for _, peer := range peers {
+		if w.net.pauseLeft(peer.name) >= -recovers {
+			paused++
+		}
+	}
+	return 2*paused > len(peers) && n.member.Congested()
 }
 
 // undisturbed reports whether n is non-nil and neither it nor its index has stalled recently.

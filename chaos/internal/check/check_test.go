@@ -91,8 +91,11 @@ func evict(h *history.History, second int) {
 	}
 }
 
-// serveSteady gives noReplay its only request for steady, at 19 s.
-func serveSteady(h *history.History) { h.Batches[2*19+noReplay].Served = steady }
+// unhealed gives noReplay its only request for steady at 19 s, and scores it too low at 24 s.
+func unhealed(h *history.History) {
+	h.Batches[2*19+noReplay].Served = steady
+	respond(h, 24*sec, steady, 3, 2)
+}
 
 // lossless turns the fault into one that clears no worker.
 func lossless(h *history.History, effect history.Effect) {
@@ -173,27 +176,11 @@ func TestChecks(t *testing.T) {
 		{"uncredited stream that is behind", passes, func(h H) { respond(h, 20*sec, late, 0, 0); lossless(h, history.NodeExit) }},
 		{"uncredited after recovery", TooLow, func(h H) { respond(h, 26*sec, late, 0, 0); lossless(h, history.NodeExit) }},
 		{"not healed by a request", NotHealed, func(h H) { respond(h, 24*sec, steady, 3, 0) }},
-		{"request whose prompt was never queried", passes, func(h H) { serveSteady(h); respond(h, 24*sec, steady, 3, 2) }},
-		{"request whose prompt was just queried", passes, func(h H) {
-			serveSteady(h)
-			respond(h, 23100*ms, steady, 3, 2)
-			respond(h, 24*sec, steady, 3, 2)
-		}},
-		{"not healed by a request and a later query", NotHealed, func(h H) {
-			serveSteady(h)
-			respond(h, 22900*ms, steady, 3, 2)
-			respond(h, 24*sec, steady, 3, 2)
-		}},
-		{"not healed by a request and an earlier query", NotHealed, func(h H) {
-			serveSteady(h)
-			respond(h, 18100*ms, steady, 3, 2)
-			respond(h, 24*sec, steady, 3, 2)
-		}},
-		{"request whose prompt was in a failed query", passes, func(h H) {
-			serveSteady(h)
-			respond(h, 20*sec, steady).Error = "refused"
-			respond(h, 24*sec, steady, 3, 2)
-		}},
+		{"request whose prompt was never queried", passes, func(h H) { unhealed(h) }},
+		{"request whose prompt was just queried", passes, func(h H) { unhealed(h); respond(h, 23100*ms, steady, 3, 2) }},
+		{"not healed by a request and a later query", NotHealed, func(h H) { unhealed(h); respond(h, 22900*ms, steady, 3, 2) }},
+		{"not healed by a request and an earlier query", NotHealed, func(h H) { unhealed(h); respond(h, 18100*ms, steady, 3, 2) }},
+		{"request whose prompt was in a failed query", passes, func(h H) { unhealed(h); respond(h, 20*sec, steady).Error = "refused" }},
 		{"loss missing from responses", SilentLoss, func(h H) { h.Responses[18].Cleared = nil; respond(h, 16*sec, steady, 3, 0) }},
 		{"loss missing from /workers", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Listings[1].Cleared = nil }},
 		{"loss missing from /status", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Statuses[1].Problems = nil }},
