@@ -150,9 +150,10 @@ func sendAll(t *testing.T, send uploader, uploads []upload) {
 	}
 }
 
+// One HTTP/2 connection carries 250 uploads at once.
 func TestBurstsOfUploadsAllPass(t *testing.T) {
 	testtier.System.Require(t)
-	for _, c := range []struct{ clients, size, rate int }{{200, 400 << 10, 640 << 10}, {32, 8 << 20, 4 << 20}} {
+	for _, c := range []struct{ clients, size, rate int }{{250, 400 << 10, 640 << 10}, {32, 8 << 20, 4 << 20}} {
 		for _, declared := range []bool{true, false} {
 			t.Run(fmt.Sprint(c.clients, " declared ", declared), func(t *testing.T) {
 				var uploads []upload

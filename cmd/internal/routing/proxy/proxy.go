@@ -55,7 +55,7 @@ func New(cfg Config, log *slog.Logger) (*Proxy, error) {
 	if err != nil {
 		return nil, err
 	}
-	windows := semaphore.NewWeighted(int64(cfg.BodyMemory / 2))
+	windows := semaphore.NewWeighted(waitingWindows(cfg.BodyMemory))
 	return &Proxy{cfg: cfg, log: log, core: core, front: front, windows: windows}, nil
 }
 

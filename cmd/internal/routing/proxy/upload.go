@@ -17,17 +17,25 @@ const (
 	bodyIdleTimeout = 10 * time.Second
 )
 
-// streamWindow bounds the unread bytes of one HTTP/2 stream.
-const streamWindow = 256 << 10
+const (
+	// maxStreams limits the requests on one HTTP/2 connection. It is the default of net/http.
+	maxStreams = 250
+	// streamWindow bounds the unread bytes of one HTTP/2 stream.
+	streamWindow = 256 << 10
+	// connectionWindow holds the windows of all streams. With less, the unread bytes of the streams that wait for
+	// memory would stop those whose memory they wait for.
+	connectionWindow = maxStreams * streamWindow
+)
 
-// http2Config gives a connection the windows of all its streams. With less, the unread bytes of the streams that wait
-// for memory would stop those whose memory they wait for.
+// waitingWindows bounds the unread bytes of the HTTP/2 uploads that wait for memory. A connection may fill all the
+// streams that it was offered.
+func waitingWindows(bodyMemory int) int64 { return int64(max(bodyMemory/2, connectionWindow)) }
+
 func http2Config() *http.HTTP2Config {
-	const maxStreams = 250 // the default of net/http
 	return &http.HTTP2Config{
 		MaxConcurrentStreams:          maxStreams,
 		MaxReceiveBufferPerStream:     streamWindow,
-		MaxReceiveBufferPerConnection: maxStreams * streamWindow,
+		MaxReceiveBufferPerConnection: connectionWindow,
 		MaxReadFrameSize:              16 << 10,
 	}
 }
