@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
+	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/member"
 )
@@ -119,6 +120,22 @@ func TestHungNodeCausesNoFrozenResponse(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A hung node's own replicas of its streams are read as soon as it resumes. A notice sent then would be too late.
+func TestHungNodeAnnouncesItsBacklogUntilItResumes(t *testing.T) {
+	inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 3, Partitions: 4, Replicas: 2, Slow: true}, true, func(w *world) {
+		victim := w.named(firstIngestNode(w))
+		hangs["event loop"](victim)
+		resumes := time.Now().Add(hangFor)
+		for w.traffic(noticed); time.Now().Before(resumes) && !w.failed(); w.traffic(500 * time.Millisecond) {
+			for _, n := range w.up() {
+				if !slices.ContainsFunc(n.member.AppendBacklogs(nil), func(b cluster.Backlog) bool { return b.Node == victim.name }) {
+					w.fail("%s knows no backlog of %s, %v before it resumes", n.name, victim.name, time.Until(resumes))
+				}
+			}
+		}
+	})
 }
 
 // Every step of the lane and the loops takes 1.8 s, and work never runs out.

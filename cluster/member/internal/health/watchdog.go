@@ -20,8 +20,7 @@ import (
 // unreadable, its link sessions are suspended, and it abstains from elections. The zero value reports no stall.
 // It is safe for concurrent use.
 type Watchdog struct {
-	since atomic.Pointer[time.Time] // nil unless stalled; set before the node is suspended
-	part  atomic.Pointer[string]    // set afterwards
+	part atomic.Pointer[string] // see Stalled
 }
 
 // Watched lists what a Watchdog polls and suspends. All fields are required.
@@ -40,14 +39,6 @@ func (w *Watchdog) Stalled() string {
 		return *part
 	}
 	return ""
-}
-
-// StalledSince returns when the current stall was detected, or the zero time.
-func (w *Watchdog) StalledSince() time.Time {
-	if since := w.since.Load(); since != nil {
-		return *since
-	}
-	return time.Time{}
 }
 
 // Run polls the lanes and loops until ctx is done.
@@ -71,11 +62,6 @@ func (w *Watchdog) Run(ctx context.Context, node Watched) error {
 
 func (w *Watchdog) setStalled(node Watched, part string) {
 	stalled := part != ""
-	if stalled {
-		w.since.CompareAndSwap(nil, new(time.Now()))
-	} else {
-		w.since.Store(nil)
-	}
 	node.Owner.Suspend(stalled)
 	node.Hub.Suspend(stalled) // other owners stop trusting this node's streams, and stop waiting for it
 	node.Raft.SetUnfit(stalled)

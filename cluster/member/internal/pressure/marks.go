@@ -51,12 +51,10 @@ func (m *Monitor) AppendCleared(dst []ingest.Cleared) []ingest.Cleared {
 }
 
 func (m *Monitor) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []cluster.Backlog {
-	// A stalled node's replicas are out of service at once, and its streams when their sessions lapse.
-	switch since := m.deps.Watchdog.StalledSince(); {
-	case since.IsZero():
+	// A stalled node's replicas are out of service. Its streams stay announced: the replicas that they feed are read
+	// again as soon as the stall ends, sooner than a new notice could arrive.
+	if m.deps.Watchdog.Stalled() == "" {
 		dst = m.appendReplicaBacklogs(dst)
-	case now.Sub(since) > noticeTTL:
-		return dst
 	}
 	return m.node().AppendBacklogs(dst, now)
 }
