@@ -70,11 +70,11 @@ func (w *world) checkRoom() {
 	}
 }
 
-// noteOwnerless records whether a new job places a partition whose owners are all down. The leader expects it to be
-// empty, but an owner may yet return with a snapshot.
+// noteOwnerless records whether a new job places a partition whose owners are all down or paused. The leader
+// expects it to be empty, but an owner may yet resume, or return with a snapshot.
 func (w *world) noteOwnerless(v *state.View, j state.Job) {
 	for _, m := range j.Moves {
-		running := slices.ContainsFunc(v.Owners[m.Partition], func(o state.Owner) bool { return w.named(o.Name) != nil })
+		running := slices.ContainsFunc(v.Owners[m.Partition], func(o state.Owner) bool { return w.named(o.Name).undisturbed() })
 		w.movedOwnerless = w.movedOwnerless || m.To != "" && !running
 	}
 }
