@@ -1,8 +1,11 @@
 package fanout
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -204,13 +207,13 @@ func (f *feed) settle(ctx context.Context) {
 }
 
 func (f *feed) batch() {
-	var all []copywire.SlotLife
-	for l := range f.incarnations {
-		all = append(all, l)
-	}
-	if len(all) == 0 {
+	if len(f.incarnations) == 0 {
 		return
 	}
+	// The order of a map would defeat the seed.
+	all := slices.SortedFunc(maps.Keys(f.incarnations), func(a, b copywire.SlotLife) int {
+		return cmp.Or(cmp.Compare(a.Slot, b.Slot), cmp.Compare(a.Life, b.Life))
+	})
 	h := f.incarnations[all[f.rng.IntN(len(all))]]
 	for range 1 + f.rng.IntN(3) {
 		p := indexer.PartitionID(f.rng.IntN(int(f.n.w.partitions)))

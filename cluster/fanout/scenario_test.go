@@ -469,7 +469,11 @@ func newOwner(t *testing.T, broken mutant) *world {
 	stop := w.startReadLoops()
 	for p := range w.partitions {
 		w.begin(state.Move{Partition: p, To: "c", Drop: "b"})
-		time.Sleep(2 * time.Second)
+		// The target is ahead of the ingest node only briefly, and the random reads can miss that.
+		for i := range 2000 {
+			w.node("c").read(p, allPrompts[i%len(allPrompts)])
+			time.Sleep(time.Millisecond)
+		}
 	}
 	stop()
 	w.net.SetMeshFault("a", "c", nil)
