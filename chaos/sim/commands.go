@@ -65,10 +65,13 @@ func entries(log raft.LogStore) (out []entry, err error) {
 }
 
 // record replays the final log on a new state machine, and checks all recorded commands and shard maps
-// against the result.
+// against the result. It stops at the last entry known to be committed, because a new leader may replace later ones.
 func (l *ledger) record(log []entry) string {
-	s, outcomes := state.New(), map[[16]byte]state.Result{}
+	s, outcomes, committed := state.New(), map[[16]byte]state.Result{}, l.committed()
 	for _, e := range log {
+		if e.index > committed {
+			break
+		}
 		r := s.Apply(e.index, e.Command)
 		if _, again := outcomes[e.ID]; !again {
 			outcomes[e.ID] = r

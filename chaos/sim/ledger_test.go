@@ -64,7 +64,13 @@ func TestLedger(t *testing.T) {
 			l.responded(l.submitted("a", [16]byte{2}), refused)
 			l.submitted("a", [16]byte{3}) // without a response, in the log
 			l.submitted("a", [16]byte{9}) // without a response, not in the log
-			return l.record(log)
+			return l.read("a", 0, 8) + l.record(log)
+		}},
+		{"an entry that was never committed", "", func(l *ledger) string {
+			l.responded(l.submitted("a", [16]byte{2}), refused)
+			problem := l.record(log)
+			time.Sleep(time.Second)
+			return problem + l.checkMapAge("b", 6, 0) + l.read("b", l.committed(), 6)
 		}},
 		{"a command that was lost", "is not in the log", func(l *ledger) string {
 			l.responded(l.submitted("a", [16]byte{9}), refused)
@@ -81,7 +87,7 @@ func TestLedger(t *testing.T) {
 		}},
 		{"a command that came twice", "", func(l *ledger) string {
 			l.responded(l.submitted("a", [16]byte{2}), refused)
-			return l.record(append(log, entry{9, abort(2)}))
+			return l.read("a", 0, 9) + l.record(append(log, entry{9, abort(2)}))
 		}},
 		{"a map that the log does not give", "another one at the log", func(l *ledger) string {
 			l.checkMap("a", mapAt(6, "x"))
