@@ -129,13 +129,32 @@ func TestHungNodeAnnouncesItsBacklogUntilItResumes(t *testing.T) {
 		hangs["event loop"](victim)
 		resumes := time.Now().Add(hangFor)
 		for w.traffic(noticed); time.Now().Before(resumes) && !w.failed(); w.traffic(500 * time.Millisecond) {
-			for _, n := range w.up() {
-				if !slices.ContainsFunc(n.member.AppendBacklogs(nil), func(b cluster.Backlog) bool { return b.Node == victim.name }) {
-					w.fail("%s knows no backlog of %s, %v before it resumes", n.name, victim.name, time.Until(resumes))
-				}
-			}
+			w.requireBacklogOf(victim)
 		}
 	})
+}
+
+// A node that no longer hears an ingest node cannot know that its backlog has ended.
+func TestBacklogOutlastsASilentLink(t *testing.T) {
+	inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 3, Partitions: 4, Replicas: 2, Slow: true}, true, func(w *world) {
+		victim := w.named(firstIngestNode(w))
+		hangs["event loop"](victim)
+		w.traffic(noticed)
+		for _, n := range w.up() {
+			w.net.setCut(victim.name, n.name, planeLinks)
+		}
+		w.changed()
+		w.traffic(hangFor / 2)
+		w.requireBacklogOf(victim)
+	})
+}
+
+func (w *world) requireBacklogOf(victim *node) {
+	for _, n := range w.up() {
+		if !slices.ContainsFunc(n.member.AppendBacklogs(nil), func(b cluster.Backlog) bool { return b.Node == victim.name }) {
+			w.fail("%s knows no backlog of %s", n.name, victim.name)
+		}
+	}
 }
 
 // Every step of the lane and the loops takes 1.8 s, and work never runs out.

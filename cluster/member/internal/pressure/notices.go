@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
+	"github.com/kvcluster/kvcluster/transport/link"
 )
 
 // A node that is behind, or has cleared ranks after a loss, notifies all members, so that each marks its
@@ -22,8 +23,8 @@ const (
 	noticeEvery  = 100 * time.Millisecond
 	// renewEvery is the interval of notices that change no mark.
 	renewEvery = 500 * time.Millisecond
-	// noticeTTL is how long a notice stays valid unless it is replaced. By then, the replicas that an
-	// unresponsive node feeds are no longer read.
+	// noticeTTL is how long a notice stays valid unless it is replaced or prolonged. It ends the marks if the notice
+	// that withdrew them was lost.
 	noticeTTL = peers.NotifyTimeout
 )
 
@@ -37,8 +38,14 @@ type notice struct {
 	Adopting   bool // see State.Adopting
 
 	// The receiver sets these. They are not encoded.
-	peer     string
-	received time.Time
+	peer      string
+	received  time.Time
+	prolonged time.Time // see notices.prolong
+}
+
+// marksAt reports whether the notice still marks responses.
+func (x *notice) marksAt(now time.Time) bool {
+	return now.Sub(x.received) <= noticeTTL || now.Sub(x.prolonged) <= noticeTTL
 }
 
 func (x *notice) empty() bool {
@@ -70,7 +77,30 @@ func (n *notices) add(peer string, x notice) {
 		n.latest = map[string]notice{}
 	}
 	n.latest[peer] = x
-	maps.DeleteFunc(n.latest, func(_ string, o notice) bool { return x.received.Sub(o.received) > noticeTTL })
+	maps.DeleteFunc(n.latest, func(_ string, o notice) bool { return !o.marksAt(x.received) })
+	n.publishLocked()
+}
+
+// prolong keeps the backlogs of ingest nodes whose links are silent or late. The lack of a renewal then proves
+// nothing, and owners with better links may still serve the late streams.
+func (n *notices) prolong(fromIngestNodes []link.Transit, now time.Time) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	changed := false
+	for _, t := range fromIngestNodes {
+		x := n.latest[t.Peer]
+		if slow := t.Silent || t.SinceLate < renewEvery; slow && len(x.Backlogs) > 0 && x.marksAt(now) {
+			x.prolonged = now
+			n.latest[t.Peer] = x
+			changed = true
+		}
+	}
+	if changed {
+		n.publishLocked()
+	}
+}
+
+func (n *notices) publishLocked() {
 	var active []notice
 	for _, o := range n.latest {
 		if len(o.Backlogs)+len(o.Cleared) > 0 {
@@ -115,7 +145,7 @@ func (n *notices) anyOverloaded() bool {
 func (n *notices) valid(yield func(*notice) bool) {
 	if active := n.active.Load(); active != nil {
 		for i := range *active {
-			if x := &(*active)[i]; time.Since(x.received) <= noticeTTL && !yield(x) {
+			if x := &(*active)[i]; x.marksAt(time.Now()) && !yield(x) {
 				return
 			}
 		}

@@ -35,6 +35,7 @@ func (m *Monitor) sample(overdue time.Duration) {
 
 	fromIngestNodes := slices.DeleteFunc(transits, func(x link.Transit) bool { return !r.ingests[x.Peer] })
 	m.transitLag.Store(int64(replicaLag(fromIngestNodes, m.Congested())))
+	m.notices.prolong(fromIngestNodes, time.Now())
 }
 
 // timerLate is a delay that a timer does not have in a process with spare CPU.

@@ -1,0 +1,52 @@
+package pressure
+
+import (
+	"math"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/transport/link"
+)
+
+func TestBacklogLapsesOnlyIfARenewalCouldHaveArrived(t *testing.T) {
+	timely := []link.Transit{{Peer: "a", SinceLate: math.MaxInt64}}
+	silent := []link.Transit{{Peer: "a", SinceLate: math.MaxInt64, Silent: true}}
+	late := []link.Transit{{Peer: "a", SinceLate: noticeEvery}}
+	for name, c := range map[string]struct {
+		phases [][]link.Transit // each lasts longer than noticeTTL
+		marks  bool
+	}{
+		"timely":                 {[][]link.Transit{timely}, false},
+		"silent":                 {[][]link.Transit{silent, silent}, true},
+		"late":                   {[][]link.Transit{late, silent, late}, true},
+		"timely again":           {[][]link.Transit{late, timely}, false},
+		"silent after the lapse": {[][]link.Transit{timely, silent}, false},
+		"its streams have moved": {[][]link.Transit{silent, nil}, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var n notices
+			n.add("a", notice{Number: 1, Backlogs: []cluster.Backlog{{Node: "a"}}, received: time.Now()})
+			for _, transits := range c.phases {
+				for range noticeTTL/noticeEvery + 1 {
+					time.Sleep(noticeEvery)
+					n.prolong(transits, time.Now())
+				}
+			}
+			marks := func() bool { return len(slices.Collect(n.valid)) > 0 }
+			if marks() != c.marks {
+				t.Errorf("%s: the notice marks responses: %t", name, marks())
+			}
+			n.add("b", notice{Number: 1, received: time.Now()})
+			if marks() != c.marks {
+				t.Errorf("%s: another node's notice changed that", name)
+			}
+			n.add("a", notice{Number: 2, received: time.Now()})
+			if marks() {
+				t.Errorf("%s: the backlog cannot be withdrawn", name)
+			}
+		})
+	}
+}
