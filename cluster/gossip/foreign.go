@@ -24,6 +24,7 @@ const (
 // noteForeignNode records a foreign node after a greeting in either direction, and logs it if it is new.
 // Nodes that are known only through gossip are not recorded, because they may be dead.
 func (g *Gossip) noteForeignNode(m Meta) {
+	g.table.dropForeign(nodeName(m))
 	if !g.table.recordForeign(m, foreignNodeRounds*g.cfg.Rejoin) {
 		return
 	}

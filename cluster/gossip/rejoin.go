@@ -37,14 +37,17 @@ func (g *Gossip) rejoin(ctx context.Context) {
 	}
 }
 
-// tryLost tries to join the seeds and a random sample of dead nodes. It skips the addresses of live peers.
+// tryLost tries to join the seeds and a random sample of dead nodes. It skips the addresses of live peers, unless
+// they have yet to choose a cluster: gossip may never report that they chose another one.
 func (g *Gossip) tryLost(ctx context.Context) {
+	hasCluster := g.Cluster() != ""
 	alive := map[string]bool{}
 	var lost []string
 	for _, p := range g.table.peers() {
-		if p.Alive {
+		switch {
+		case p.Alive && (p.ClusterID != "" || !hasCluster):
 			alive[p.Address] = true
-		} else if g.Cluster() != "" { // only a seed may decide this node's cluster
+		case !p.Alive && hasCluster: // only a seed may decide this node's cluster
 			lost = append(lost, p.Address)
 		}
 	}

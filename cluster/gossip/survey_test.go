@@ -115,3 +115,25 @@ func TestAPeerThatJoinsAnotherClusterIsDropped(t *testing.T) {
 		}
 	})
 }
+
+// Gossip may never tell a member that the node on its dead peer's address has chosen another cluster.
+func TestAnUndecidedPeerDoesNotHideAReusedAddress(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.cluster(2)
+		w.kill("n2")
+		member := w.nodes["n1"]
+		w.await("n2 is dead", 10*time.Second, func() bool { return member.alive() == 1 })
+		cfg := w.config(3)
+		cfg.Meta.ClusterID = ""
+		undecided := w.startConfig(cfg, addrOf(2))
+		list, _ := member.running()
+		if _, err := list.Join([]string{addrOf(2)}); err != nil {
+			t.Fatal(err)
+		}
+		w.await("it is a peer", 10*time.Second, func() bool { return member.alive() == 2 })
+		meta := undecided.Meta()
+		meta.ClusterID = "c2"
+		undecided.table.setMeta(meta, "c2") // without an announcement
+		w.await("it is foreign", 10*time.Second, func() bool { return len(member.Strangers()) == 1 && member.alive() == 1 })
+	})
+}
