@@ -12,24 +12,54 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
-// spoilNextPeek makes an owner respond to the next peek that its replicas are closed, by changing the incarnation
-// in the request. The result is set once that has happened. Package link documents the offsets.
-func (w *world) spoilNextPeek() *atomic.Bool {
+// onNextPeek calls f with the receiver and the body of the next peek. The result is set once that has happened.
+// Package link documents the offsets.
+func (w *world) onNextPeek(f func(owner string, body []byte)) *atomic.Bool {
 	const kindAt, request, methodAt = 3, 7, 33
-	const incarnationAt = methodAt + len(copywire.MethodPeek) + 8
-	spoiled := new(atomic.Bool)
+	seen := new(atomic.Bool)
 	for _, from := range w.nodeNames() {
 		for _, to := range w.nodeNames() {
 			w.net.mem.SetMeshFault(from, to, func(m []byte) []time.Duration {
 				isPeek := m[kindAt] == request && bytes.HasPrefix(m[methodAt:], []byte(copywire.MethodPeek))
-				if isPeek && spoiled.CompareAndSwap(false, true) {
-					m[incarnationAt]++
+				if isPeek && seen.CompareAndSwap(false, true) {
+					f(to, m[methodAt+len(copywire.MethodPeek):])
 				}
 				return w.net.onLink(pair{from, to})
 			})
 		}
 	}
-	return spoiled
+	return seen
+}
+
+// spoilNextPeek makes an owner respond to the next peek that its replicas are closed, by changing the incarnation
+// in the request.
+func (w *world) spoilNextPeek() *atomic.Bool {
+	const incarnationAt = 8
+	return w.onNextPeek(func(_ string, body []byte) { body[incarnationAt]++ })
+}
+
+// An owner dies while the new ingest node fetches its replicas. Other owners have them too, so the worker must keep its blocks.
+func TestFailoverSurvivesTheSourceOfItsDump(t *testing.T) {
+	t.Parallel()
+	inWorld(t, Config{Seed: 1, Nodes: 5, Engines: 1, Partitions: 5, Replicas: 3, Log: testLog()}, false, func(w *world) {
+		w.traffic(5 * time.Second) // a new process would wait for all owners
+		w.setDistance(farDelay)
+		incarnations := w.counts.Lives
+		source := make(chan string, 1)
+		w.onNextPeek(func(owner string, _ []byte) { source <- owner })
+		w.named(firstIngestNode(w)).kill()
+		for end := time.Now().Add(detect + 5*time.Second); len(source) == 0; w.tick(farDelay / 2) {
+			if time.Now().After(end) {
+				w.fail("no replica was dumped")
+				return
+			}
+		}
+		w.named(<-source).kill()
+		w.traffic(w.adoptTimeout() + 2*time.Second)
+		if w.counts.Lives != incarnations {
+			w.fail("the worker was cleared")
+		}
+	})
 }
 
 // An owner dumps a replica as closed if a late frame of the previous ingest node arrives during the capture.

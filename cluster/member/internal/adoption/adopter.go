@@ -262,10 +262,7 @@ func (a *Adopter) dump(ctx context.Context, slot copywire.SlotLife, chosen []cho
 	}
 	out := make([]translate.Inherited, len(chosen))
 	for name, partitions := range byNode {
-		call := buffer.Fetching(a.deps.Peers.Caller(name), func(ctx context.Context, blocks int) error {
-			return buffer.Grow(ctx, blocks*(buffers.Dumped+buffers.Translated))
-		})
-		dumps, err := copywire.Peek(ctx, call, copywire.PeekRequest{SlotLife: slot, Partitions: partitions}, peers.MaxDump)
+		dumps, err := a.dumpAt(ctx, name, copywire.PeekRequest{SlotLife: slot, Partitions: partitions}, buffer)
 		if err != nil {
 			return nil, fmt.Errorf("dump at %s: %w", name, err)
 		}
@@ -286,6 +283,30 @@ func (a *Adopter) dump(ctx context.Context, slot copywire.SlotLife, chosen []cho
 		}
 	}
 	return out, nil
+}
+
+// dumpAt fetches replicas from one owner. An RPC to a dead node lasts until its deadline, so dumpAt returns errAbsent
+// once the owner is unreachable, and the next attempt chooses another. A slow owner is awaited.
+func (a *Adopter) dumpAt(ctx context.Context, name string, req copywire.PeekRequest, buffer *buffers.Buffer) ([]copywire.Copy, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	if name != a.self {
+		a.deps.Background.Go(func(context.Context) {
+			for transport.Sleep(ctx, pollInterval) == nil {
+				if !a.reachable(name) && !a.deps.Pressure.Slow(name) {
+					cancel(errAbsent)
+				}
+			}
+		})
+	}
+	call := buffer.Fetching(a.deps.Peers.Caller(name), func(ctx context.Context, blocks int) error {
+		return buffer.Grow(ctx, blocks*(buffers.Dumped+buffers.Translated))
+	})
+	dumps, err := copywire.Peek(ctx, call, req, peers.MaxDump)
+	if err != nil && errors.Is(context.Cause(ctx), errAbsent) {
+		return nil, errAbsent
+	}
+	return dumps, err
 }
 
 // awaitSessions waits for link sessions to those of the nodes that are available. A process that has just
