@@ -220,8 +220,9 @@ func (c *Control) expectsElection() bool { return c.deposed() || !c.leaderLoss.s
 func (c *Control) shouldNotLead() bool {
 	unfit := c.roster.ShouldNotLead(roster.Report{Cause: c.deps.Pressure.Behind()})
 	c.resigned.Store(c.roster.Resigned())
-	// A deposed leader often has the longest log. Under pressure it would win each election, and lose its quorum again.
-	if c.deposed() && c.deps.Pressure.UnderPressure() {
+	// A deposed leader often has the longest log. If it is slow, it would win each election, and lose its quorum again.
+	// It need not know that it is slow: a node without streams measures no pressure.
+	if c.deposed() {
 		q := c.Quorum()
 		unfit = unfit || q.Alive > q.Needed
 	}

@@ -144,11 +144,11 @@ func TestCongestedLeaderResignsWithoutResponses(t *testing.T) {
 	})
 }
 
-// A leader that loses its quorum under pressure leaves the next election to the others, if they are a quorum.
+// A leader that loses its quorum leaves the next election to the others, if they are a quorum.
 func TestDeposedLeaderYields(t *testing.T) {
 	for name, c := range map[string]struct{ congested, needed, yields bool }{
 		"under pressure":      {congested: true, yields: true},
-		"healthy":             {},
+		"without pressure":    {yields: true},
 		"needed for a quorum": {congested: true, needed: true},
 	} {
 		t.Run(name, func(t *testing.T) {
