@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"sync/atomic"
@@ -40,6 +41,8 @@ func LimitHeap(ctx context.Context) {
 		garbage.adjust()
 		budget, u := measure()
 		if past.shouldCollect(budget, u, Temporary.takeRecentPeak()) {
+			// A sync.Pool keeps its buffers through one collection, after which the estimate may be too low for a second.
+			runtime.GC()
 			debug.FreeOSMemory()
 		}
 		select {

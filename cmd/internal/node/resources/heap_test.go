@@ -37,7 +37,7 @@ func TestMemoryOfABurstReturns(t *testing.T) {
 		}
 		runtime.GC()
 		time.Sleep(3 * time.Second)
-		for _, b := range buffers {
+		for _, b := range buffers[queries/3:] { // the others are plain garbage
 			pool.Put(b)
 		}
 		clear(buffers)
