@@ -26,8 +26,9 @@ const (
 // peak is a trial in which queries for all workers fill the core that three nodes share.
 type peak struct {
 	*trial
-	client   limited.Client
-	capacity float64 // queries per second
+	client limited.Client
+	// Queries per second. A surge is a multiple of bestRate, so that it exceeds the nodes in their best second too.
+	capacity, bestRate float64
 }
 
 type newClient func(*limited.Cluster) (limited.Client, error)
@@ -93,36 +94,4 @@ func (p *peak) settle() error {
 		}
 	}
 	return fmt.Errorf("the cluster is not at rest after %d s: %w", p.Timeout, state)
-}
-
-// findCapacity raises the rate until one fails three times, so that a stall of the machine does not end the search.
-func (p *peak) findCapacity() error {
-	const maxSteps, attempts = 60, 3
-	seconds := 2
-	if p.Quick {
-		seconds = 1
-	}
-	p.Note("search for the capacity")
-	rate := float64(lightDemand)
-	failures := 0
-	for step := 0; step < maxSteps && failures < attempts; step++ {
-		p.demand(rate, staleBound)
-		phase, err := p.runFor(seconds)
-		if err != nil {
-			return err
-		}
-		// Queries that are still in a growing queue have not been served at this rate.
-		if d := phase.Demand(); !normal(d) || float64(d.Total()) < minPace*rate*phase.Seconds() {
-			failures++
-			continue
-		}
-		failures = 0
-		p.capacity = rate
-		rate *= min(max(1/phase.Mean(nodeCores), 1.08), 2)
-	}
-	p.result.add("capacity", p.capacity > 0, "%.0f queries/s", p.capacity)
-	if p.capacity == 0 {
-		return errNoRecovery
-	}
-	return p.settle()
 }

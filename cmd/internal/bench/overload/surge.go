@@ -38,7 +38,7 @@ func surge(minShare float64, preludes ...func(*peak) error) func(*peak) error {
 		}
 		stopProfile := p.profileFirst()
 		stopWatching := p.WatchStatus()
-		phase, err := p.exceed(p.Surge * p.capacity)
+		phase, err := p.exceed(p.Surge * p.bestRate)
 		p.demand(p.capacity/2, staleBound)
 		if err != nil {
 			return err
@@ -56,7 +56,7 @@ func surge(minShare float64, preludes ...func(*peak) error) func(*peak) error {
 // in which the follower may pause streams to catch up.
 func stallFollower(p *peak) error {
 	const stall = 2 * limited.RouterTimeout // too short for an election
-	p.demand(p.Surge*p.capacity, staleBound)
+	p.demand(p.Surge*p.bestRate, staleBound)
 	if err := p.Run(1); err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func killInSurge(p *peak) error {
 	if err := p.findCapacity(); err != nil {
 		return err
 	}
-	rate := p.Surge * p.capacity
+	rate := p.Surge * p.bestRate
 	p.Note("surge of %.0f queries/s", rate)
 	p.demand(rate, staleBound)
 	if err := p.Run(steadySeconds); err != nil {
