@@ -60,6 +60,7 @@ type Candidate struct {
 	Awaited int32  // the part of Cached that its requests in flight are still to deliver; set by Discount
 	// Junction is its full-attention prefix, if that is longer than the one that it can reuse; otherwise 0.
 	Junction int32
+	Adapter  AdapterState // of the request's adapter
 
 	assumed int32 // what AssumePrevious added to Cached
 	indexed int32 // Cached as the caller gave it

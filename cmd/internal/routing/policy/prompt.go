@@ -27,8 +27,14 @@ type Prompt struct {
 	BlockSize int
 	// Unscored says that its cached tokens are unknown, so its prefill shows nothing about speed.
 	Unscored bool
-	// MaxOutput is the request's limit on output tokens; 0 = none.
+	// MaxOutput is the request's limit on the output tokens of each sample; 0 = none.
 	MaxOutput int
+	// Samples is the number of sequences that the engine generates after one prefill; 0 = one.
+	Samples int
+	// SkipsCache says that the engine computes the whole prompt, whatever it holds. It still stores it.
+	SkipsCache bool
+	// Adapter identifies its LoRA adapter; 0 = none.
+	Adapter uint64
 
 	strides   []uint64                  // element i names the first (i+1) × Stride tokens
 	hashAfter func(depth, n int) uint64 // nil once counted in the popularity, which a retry must not raise
