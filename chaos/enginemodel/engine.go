@@ -4,7 +4,7 @@
 // The engine batches continuously. Each forward pass generates 1 + Drafts tokens for every decoding
 // request, and spends the rest of its token budget on prefills in order of arrival (chunked
 // prefill). A request waits for a slot and for the memory of its prompt and whole output, so
-// none is preempted.
+// none is preempted. As in vLLM, later requests pass one that waits for an adapter slot.
 //
 // The package reads no clock. Consecutive passes that only decode are one event, so the cost of
 // a request does not grow with its output.
@@ -36,6 +36,7 @@ type Host interface {
 
 type request struct {
 	id, prompt, output int
+	adapter            int // 0 = none
 	computed           int // prompt tokens, including those of the pass under way
 	lastPass           int // the value of Engine.passes at its last token
 }
@@ -45,6 +46,7 @@ type Engine struct {
 	hardware Hardware
 	host     Host
 	noise    rand.PCG
+	adapters Adapters
 
 	waiting    []request
 	prefilling []request // in order of arrival
@@ -60,7 +62,7 @@ type Engine struct {
 
 // New returns an idle engine. The hardware must be valid.
 func New(hardware Hardware, host Host) *Engine {
-	return &Engine{hardware: hardware, host: host, next: Never}
+	return &Engine{hardware: hardware, host: host, next: Never, adapters: Adapters{Slots: hardware.AdapterSlots}}
 }
 
 // Next returns when Advance has work next, or Never.
@@ -73,7 +75,12 @@ func (e *Engine) Requests() (running, waiting int) {
 
 // Submit queues a request. now must lie between the last Advance and Next.
 func (e *Engine) Submit(now time.Duration, id, promptTokens, outputTokens int) {
-	e.waiting = append(e.waiting, request{id: id, prompt: max(promptTokens, 1), output: max(outputTokens, 1)})
+	e.SubmitWithAdapter(now, id, promptTokens, outputTokens, 0)
+}
+
+// SubmitWithAdapter is Submit for a request that needs a LoRA adapter, unless that is 0.
+func (e *Engine) SubmitWithAdapter(now time.Duration, id, promptTokens, outputTokens, adapter int) {
+	e.waiting = append(e.waiting, request{id: id, prompt: max(promptTokens, 1), output: max(outputTokens, 1), adapter: adapter})
 	if e.planned == 0 {
 		e.next = now
 		return
@@ -134,6 +141,7 @@ func (e *Engine) complete(now time.Duration) {
 	for n := len(e.decoding); n > 0 && e.decoding[n-1].lastPass == e.passes; n-- {
 		r := e.decoding[n-1]
 		e.decoding, e.context = e.decoding[:n-1], e.context-r.prompt-1-e.decodePasses(r)*(1+e.hardware.Drafts)
+		e.adapters.Release(r.adapter)
 		e.host.Finished(r.id, now)
 	}
 }
@@ -165,16 +173,27 @@ func (e *Engine) plan(now time.Duration) {
 	e.next = e.endOf(e.planned)
 }
 
-// admit starts the first waiting request, if a slot and memory are free.
+// admit starts the first waiting request that can have its adapter, if a slot and memory are free.
 func (e *Engine) admit() bool {
-	if running, waiting := e.Requests(); waiting == 0 || running >= e.hardware.Slots {
+	if running, _ := e.Requests(); running >= e.hardware.Slots {
 		return false
 	}
-	r := e.waiting[0]
-	cached, ok := e.host.Admit(r.id)
-	if ok {
-		r.computed = min(cached, r.prompt-1) // the last token is always computed
-		e.waiting, e.prefilling = e.waiting[1:], append(e.prefilling, r)
+	i := slices.IndexFunc(e.waiting, func(r request) bool { return !e.adapters.Blocked(r.adapter) })
+	if i < 0 {
+		return false
 	}
-	return ok
+	r := e.waiting[i]
+	cached, ok := e.host.Admit(r.id)
+	if !ok {
+		return false
+	}
+	if !e.adapters.Loaded(r.adapter) {
+		e.first += e.hardware.AdapterLoad
+	}
+	e.adapters.Use(r.adapter)
+	r.computed = min(cached, r.prompt-1) // the last token is always computed
+	e.prefilling = append(e.prefilling, r)
+	copy(e.waiting[1:], e.waiting[:i])
+	e.waiting = e.waiting[1:]
+	return true
 }

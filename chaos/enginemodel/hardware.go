@@ -18,6 +18,8 @@ type Hardware struct {
 	KVTokens             int     // size of the KV cache, which the Host enforces
 	Drafts               int     // speculative decoding: further tokens that a pass verifies and accepts for each request
 	Noise                float64 // standard deviation of the logarithm of a batch's duration
+	AdapterSlots         int     // LoRA adapters that it keeps loaded; 0 = any number
+	AdapterLoad          float64 // seconds that loading an adapter adds to a pass
 }
 
 // Dense estimates a dense model of 32 billion parameters on two H100 GPUs.
@@ -33,6 +35,7 @@ func Sparse() Hardware {
 // Slower multiplies the times by a factor, and divides the memory by it.
 func (h Hardware) Slower(factor float64) Hardware {
 	h.Pass, h.Token, h.Context = h.Pass*factor, h.Token*factor, h.Context*factor
+	h.AdapterLoad *= factor
 	h.KVTokens = int(float64(h.KVTokens) / factor)
 	return h
 }
@@ -53,8 +56,10 @@ func (h Hardware) Decode(requests, context int) float64 {
 
 // Validate returns an error for constants with which an engine cannot run.
 func (h Hardware) Validate() error {
-	if sum := h.Pass + h.Token + h.Context + h.Attention + h.Noise; math.IsNaN(sum) || math.IsInf(sum, 0) || min(h.Pass, h.Token, h.Context, h.Attention, h.Noise, float64(h.Drafts)) < 0 {
-		return fmt.Errorf("invalid hardware %+v: times, Noise and Drafts must be finite and not negative", h)
+	for _, x := range []float64{h.Pass, h.Token, h.Context, h.Attention, h.AdapterLoad, h.Noise, float64(h.Drafts), float64(h.AdapterSlots)} {
+		if !(x >= 0) || math.IsInf(x, 0) {
+			return fmt.Errorf("invalid hardware %+v: times, Noise, Drafts and AdapterSlots must be finite and not negative", h)
+		}
 	}
 	if min(h.BatchTokens, h.Slots, h.KVTokens) < 1 {
 		return fmt.Errorf("invalid hardware %+v: BatchTokens, Slots and KVTokens must be at least 1", h)

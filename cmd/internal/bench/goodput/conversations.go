@@ -12,12 +12,20 @@ const bytesPerToken = 4
 // conversations models one replica's memory in package scoring, with requests in place of digests.
 type conversations struct {
 	requests []request
-	served   map[int]int  // the engine of each request that has had output; peers share it
+	served   served
 	prefixes map[int]bool // the requests whose block hashes it holds
 	awaited  map[int]int  // the prefix that a request replaces at its first output
 }
 
-func newConversations(requests []request, served map[int]int) *conversations {
+// served holds the engines of the requests that have had output. Peers share it.
+type served struct {
+	turns    map[int]int
+	sessions map[uint64]int
+}
+
+func newServed() served { return served{map[int]int{}, map[uint64]int{}} }
+
+func newConversations(requests []request, served served) *conversations {
 	return &conversations{requests, served, map[int]bool{}, map[int]int{}}
 }
 
@@ -28,7 +36,7 @@ func (c *conversations) recall(id int) (home int, unseen bool, known int) {
 	known = -1
 	for turn := id; c.requests[turn].back > 0 && (home < 0 || known < 0); {
 		turn -= c.requests[turn].back
-		if engine, ok := c.served[turn]; ok && home < 0 {
+		if engine, ok := c.served.turns[turn]; ok && home < 0 {
 			home = engine
 			unseen = turn != id-c.requests[id].back
 		}
@@ -42,6 +50,9 @@ func (c *conversations) recall(id int) (home int, unseen bool, known int) {
 // previous returns the turn before a request, if its engine is remembered.
 func (c *conversations) previous(id int) policy.Turn {
 	home, _, _ := c.recall(id)
+	if last, ok := c.served.sessions[c.requests[id].sessionID]; ok && home < 0 {
+		return policy.Turn{Rank: rankID(c.served.turns[last]), Tokens: c.requests[last].input, Evidence: policy.SameSession}
+	}
 	if home < 0 {
 		return policy.Turn{}
 	}
@@ -92,7 +103,10 @@ func (c *conversations) replace(old, id int) {
 
 // output records that an engine has begun to respond.
 func (c *conversations) output(id, engine int) {
-	c.served[id] = engine
+	c.served.turns[id] = engine
+	if s := c.requests[id].sessionID; s != 0 {
+		c.served.sessions[s] = id
+	}
 	if old, ok := c.awaited[id]; ok {
 		delete(c.awaited, id)
 		c.replace(old, id)

@@ -10,7 +10,7 @@ func TestModelledMemoryScoresOnlyWhatTheRouterKnows(t *testing.T) {
 	for i, input := range []int{2049, 2305, 3073, 3329, 3585, 3841, 4097} {
 		turns = append(turns, request{input: input, blocks: extend(nil, input, constant(1)), back: min(i, 1)})
 	}
-	c := newConversations(turns, map[int]int{})
+	c := newConversations(turns, newServed())
 	for _, step := range []struct {
 		name        string
 		turn        int

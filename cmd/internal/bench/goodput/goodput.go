@@ -178,6 +178,7 @@ func (b *bench) point(r Result, seeds int, load float64) Point {
 
 func (b *bench) simulate(r Result, seed int, load, giveUp float64) outcome {
 	s := &simulation{script: b.scripts[seed], targets: b.Targets, streamed: share(b.workload.Streamed), hybrid: b.workload.Hybrid}
+	s.hidesHits = b.workload.HidesHits
 	s.hostTokens = int(float64(b.workload.HostTokens) / b.scale)
 	for _, h := range b.workload.Fleet {
 		s.fleet = append(s.fleet, h.Slower(b.scale))

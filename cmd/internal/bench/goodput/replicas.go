@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/enginemodel"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 )
 
@@ -21,10 +22,12 @@ type router interface {
 // replicas runs package policy behind a load balancer that picks replicas at random. As in the
 // routing core, a replica reads its peers' updates just before its own events.
 type replicas struct {
-	requests []request
-	streamed share
-	previous bool // decide by the cost function of version 0.3
-	balancer *rand.Rand
+	requests  []request
+	streamed  share
+	previous  bool // decide by the cost function of version 0.3
+	balancer  *rand.Rand
+	hidesHits bool
+	adapters  []enginemodel.Adapters // by engine, as the bookings of all replicas suggest
 
 	all        []replica
 	tickets    []ticket // by request
@@ -59,7 +62,11 @@ func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas 
 		requests: s.requests, streamed: s.streamed, previous: p == Previous, balancer: balancer,
 		tickets: make([]ticket, len(s.requests)), candidates: make([]policy.Candidate, engines),
 	}
-	served := map[int]int{}
+	r.hidesHits = s.hidesHits
+	for _, h := range s.fleet {
+		r.adapters = append(r.adapters, enginemodel.Adapters{Slots: h.AdapterSlots})
+	}
+	served := newServed()
 	for i := range n {
 		r.all = append(r.all, replica{loads: make([]policy.Load, engines), peers: make([]policy.Work, engines), recent: make([]float64, engines)})
 		if p == Kvcluster {
@@ -109,12 +116,21 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 	} else if at.memory != nil {
 		p.Previous = at.memory.previous(id)
 	}
+	request := &r.requests[id]
 	p.Streamed = r.streamed.has(id)
+	p.Samples = request.samples
+	p.SkipsCache = request.skipsCache
+	p.Adapter = uint64(request.adapter)
 	for i, s := range scores {
 		c := &r.candidates[i]
 		*c = policy.Candidate{Load: &at.loads[i], Cached: int(s.reusable), ID: rankID(i)}
 		if s.held > s.reusable && !r.previous {
 			c.Junction = s.held
+		}
+		if r.adapters[i].Blocked(request.adapter) {
+			c.Adapter = policy.AdapterBlocked
+		} else if !r.adapters[i].Loaded(request.adapter) {
+			c.Adapter = policy.AdapterAbsent
 		}
 	}
 	policy.AssumePrevious(p, r.candidates)
@@ -125,6 +141,7 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 		engine = at.Cheapest(now, p, r.candidates, start)
 	}
 	r.change(now, at, engine, func() { r.tickets[id] = ticket{at, at.Assign(now, p, r.candidates, engine)} })
+	r.adapters[engine].Use(request.adapter)
 	return engine
 }
 
@@ -147,8 +164,12 @@ func (r *replicas) firstToken(now time.Duration, id, engine int) {
 
 func (r *replicas) finish(now time.Duration, id, engine, cached int) {
 	t := r.output(now, id, engine)
-	t.booking.Reported(cached)
-	r.change(now, t.replica, engine, func() { t.replica.Complete(now, t.booking, r.requests[id].output) })
+	request := &r.requests[id]
+	r.adapters[engine].Release(request.adapter)
+	if !r.hidesHits {
+		t.booking.Reported(cached)
+	}
+	r.change(now, t.replica, engine, func() { t.replica.Complete(now, t.booking, request.output*request.sequences()) })
 }
 
 // choosePrevious is the decision of version 0.3, whose cost is in tokens and has fixed weights.

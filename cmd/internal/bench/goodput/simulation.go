@@ -16,6 +16,8 @@ const (
 	warmupDivisor = 5
 	// hostSaving is the share of its tokens whose prefill a hit in host memory saves. The rest pays for loading it.
 	hostSaving = 0.8
+	// An engine runs each sample as a request of its own, with the ID request × maxSamples + sample.
+	maxSamples = 8
 )
 
 // Targets says when a request is timely. Both limits refer to the fleet's first engine when idle.
@@ -44,7 +46,8 @@ type flight struct {
 	cached              int // tokens, in any tier
 	counted             bool
 	scores              []score // between the index's response and the decision
-	lease               lease
+	leases              []lease // by sample
+	started, finished   int     // samples
 }
 
 // outcome summarizes the counted requests of a simulation.
@@ -66,6 +69,7 @@ type simulation struct {
 	streamed   share
 	hybrid     bool
 	hostTokens int // see Workload.HostTokens
+	hidesHits  bool
 	router     router
 
 	engines  []*engine
@@ -129,6 +133,9 @@ func (s *simulation) run(load, giveUp float64) outcome {
 			a := heap.Pop(&s.upcoming).(arrival)
 			s.score(now, a.request)
 			if a.nextSession > 0 {
+				for _, id := range s.sessions[a.nextSession-1].forks {
+					heap.Push(&s.upcoming, arrival{at: now + s.requests[id].think, request: id})
+				}
 				start(a.nextSession)
 			}
 		}
@@ -156,41 +163,69 @@ func (s *simulation) route(now time.Duration) {
 	f, r := &s.flights[id], &s.requests[id]
 	f.engine, f.counted = s.router.route(now, id, f.scores), s.routed >= len(s.requests)/warmupDivisor
 	s.scored, s.spare, s.routed = s.scored[1:], append(s.spare, f.scores), s.routed+1
-	s.engines[f.engine].Submit(now, id, r.input, r.output)
+	f.leases = make([]lease, r.sequences())
+	for sample := range f.leases {
+		s.engines[f.engine].SubmitWithAdapter(now, id*maxSamples+sample, r.input, r.output, r.adapter)
+	}
+}
+
+// sequence returns the request and the memory of an engine's ID.
+func (s *simulation) sequence(id int) (*request, *flight, *lease) {
+	f := &s.flights[id/maxSamples]
+	return &s.requests[id/maxSamples], f, &f.leases[id%maxSamples]
 }
 
 func (e *engine) Admit(id int) (cached int, ok bool) {
-	f, r := &e.s.flights[id], &e.s.requests[id]
-	f.lease, ok = e.cache.admit(r.path, int32((r.input+r.output)/blockTokens+1))
-	cached = int(f.lease.shared) * blockTokens
+	r, f, l := e.s.sequence(id)
+	*l, ok = e.cache.admit(r.path, int32((r.input+r.output)/blockTokens+1))
+	if !ok {
+		return 0, false
+	}
+	cached = int(l.shared) * blockTokens
 	loaded := 0
-	if ok && e.host != nil {
+	if e.host != nil {
 		loaded = max(int(e.host.writeThrough(r.path))*blockTokens-cached, 0)
 	}
-	f.cached = cached + loaded
-	if ok && f.counted {
-		e.s.outcome.prompt += r.input
-		e.s.outcome.cached += f.cached
+	if r.skipsCache {
+		cached = 0
+		loaded = 0
 	}
-	return cached + int(hostSaving*float64(loaded)), ok
+	if id%maxSamples == 0 {
+		f.cached = cached + loaded
+	}
+	return cached + int(hostSaving*float64(loaded)), true
 }
 
 func (e *engine) Scheduled(id, tokens int) {
-	r := &e.s.requests[id]
-	e.cache.store(r.path, &e.s.flights[id].lease, int32(min(tokens/blockTokens, len(r.blocks))))
+	r, _, l := e.s.sequence(id)
+	e.cache.store(r.path, l, int32(min(tokens/blockTokens, len(r.blocks))))
 }
 
-func (e *engine) FirstToken(id int, now time.Duration) {
+func (e *engine) FirstToken(sequence int, now time.Duration) {
 	s := e.s
-	if s.flights[id].firstToken = now; s.streamed.has(id) {
-		s.router.firstToken(now, id, s.flights[id].engine)
+	id := sequence / maxSamples
+	f := &s.flights[id]
+	f.started++
+	if f.started > 1 {
+		return
+	}
+	f.firstToken = now
+	if s.streamed.has(id) {
+		s.router.firstToken(now, id, f.engine)
 	}
 }
 
-func (e *engine) Finished(id int, now time.Duration) {
-	s := e.s
+func (e *engine) Finished(sequence int, now time.Duration) {
+	r, f, l := e.s.sequence(sequence)
+	e.cache.release(r.path, *l)
+	f.finished++
+	if f.finished == r.sequences() {
+		e.s.finish(now, sequence/maxSamples)
+	}
+}
+
+func (s *simulation) finish(now time.Duration, id int) {
 	f, r, h := &s.flights[id], &s.requests[id], &s.fleet[0]
-	e.cache.release(r.path, f.lease)
 	s.router.finish(now, id, f.engine, f.cached)
 	if r.continued {
 		heap.Push(&s.upcoming, arrival{at: now + s.requests[id+1].think, request: id + 1})
@@ -198,6 +233,8 @@ func (e *engine) Finished(id int, now time.Duration) {
 	if !f.counted {
 		return
 	}
+	s.outcome.prompt += r.input
+	s.outcome.cached += f.cached
 	wait, slack := f.firstToken-f.arrival, s.targets.FirstToken
 	s.outcome.firstTokens = append(s.outcome.firstTokens, wait)
 	if wait > slack+seconds(h.Prefill(0, r.input)) || now-f.firstToken > slack/2+seconds(s.targets.Pace*h.Decode(1, r.input)*float64(r.output)) {

@@ -33,12 +33,20 @@ type request struct {
 	path          []segment
 	back          int           // the distance to the request that it extends; 0 = none
 	continued     bool          // the next request is its session's next turn
-	think         time.Duration // after the previous turn's response
+	think         time.Duration // after the previous turn's response, or after its session's start
+	forked        bool          // it is the first turn of a further conversation of the same session
+	sessionID     uint64        // that its client sends; 0 = none
+	samples       int           // 0 = one
+	adapter       int           // 0 = none
+	skipsCache    bool
 }
+
+func (r *request) sequences() int { return max(r.samples, 1) }
 
 type session struct {
 	at    float64 // seconds, at a load of one session a second
 	first int     // request
+	forks []int   // the first requests of its further conversations
 }
 
 // script is a workload drawn with one seed. Simulations only read it.
@@ -58,6 +66,7 @@ type Workload struct {
 	Generated bool    // it stands in for a public trace that was not found
 	// HostTokens is the size of each engine's cache in host memory, for which it publishes no events.
 	HostTokens int
+	HidesHits  bool // responses do not state their cached tokens
 
 	guess float64 // where the search for the goodput begins
 	draw  func(*rand.Rand) []request
@@ -68,9 +77,13 @@ func (w *Workload) script(seed uint64) *script {
 	s, at := &script{requests: w.draw(random)}, 0.0
 	s.segments = segmentize(s.requests)
 	for i := range s.requests {
-		if i == 0 || !s.requests[i-1].continued {
+		switch {
+		case s.requests[i].forked:
+			last := &s.sessions[len(s.sessions)-1]
+			last.forks = append(last.forks, i)
+		case i == 0 || !s.requests[i-1].continued:
 			at += random.ExpFloat64()
-			s.sessions = append(s.sessions, session{at, i})
+			s.sessions = append(s.sessions, session{at: at, first: i})
 		}
 	}
 	return s
