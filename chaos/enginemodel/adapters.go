@@ -17,14 +17,15 @@ func (a *Adapters) find(id int) int {
 	return slices.IndexFunc(a.loaded, func(x adapter) bool { return x.id == id })
 }
 
-func (a *Adapters) full() bool { return a.Slots > 0 && len(a.loaded) >= a.Slots }
+// Full reports whether loading an adapter displaces another.
+func (a *Adapters) Full() bool { return a.Slots > 0 && len(a.loaded) >= a.Slots }
 
 // Loaded reports whether an adapter can be used without loading it.
 func (a *Adapters) Loaded(id int) bool { return id == 0 || a.find(id) >= 0 }
 
 // Blocked reports whether other adapters are in use in all slots.
 func (a *Adapters) Blocked(id int) bool {
-	return !a.Loaded(id) && a.full() && !slices.ContainsFunc(a.loaded, adapter.idle)
+	return !a.Loaded(id) && a.Full() && !slices.ContainsFunc(a.loaded, adapter.idle)
 }
 
 // Use adds a user of an adapter. A blocked one exceeds the slots until another is released.

@@ -68,7 +68,7 @@ type routingFlags struct {
 	BodyMemory      string        `help:"Memory for request bodies. A request that gets none within 10 s receives 503." default:"96M"`
 	Drain           time.Duration `help:"Time for requests in flight to finish at shutdown." default:"30s"`
 
-	ConversationMemory string `help:"Memory for the block hashes of conversations, whose later turns then wait for no tokenizer. 0 = tokenize every request." default:"32M"`
+	ConversationMemory string `help:"Memory for the block hashes of conversations, whose later turns then wait for no tokenizer. As much again, and at least 16M, remembers their ranks. 0 = tokenize every request." default:"32M"`
 
 	AllowSidecarHeaders bool `help:"Forward the headers that name a prefill engine or another address to llm-d's sidecar, and serve SGLang's decode engines. Only for trusted clients."`
 	spreadFlag

@@ -20,7 +20,7 @@ type conversations struct {
 // served holds the engines of the requests that have had output. Peers share it.
 type served struct {
 	turns    map[int]int
-	sessions map[uint64]int
+	sessions map[uint64]int // the last request with each ID
 }
 
 func newServed() served { return served{map[int]int{}, map[uint64]int{}} }
@@ -51,7 +51,11 @@ func (c *conversations) recall(id int) (home int, unseen bool, known int) {
 func (c *conversations) previous(id int) policy.Turn {
 	home, _, _ := c.recall(id)
 	if last, ok := c.served.sessions[c.requests[id].sessionID]; ok && home < 0 {
-		return policy.Turn{Rank: rankID(c.served.turns[last]), Tokens: c.requests[last].input, Evidence: policy.SameSession}
+		for _, tokens := range scoring.SessionPrefixes(c.requests[last].input) {
+			if tokens <= int(c.shared(last, id)) {
+				return policy.Turn{Rank: rankID(c.served.turns[last]), Tokens: tokens}
+			}
+		}
 	}
 	if home < 0 {
 		return policy.Turn{}

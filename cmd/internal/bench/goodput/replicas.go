@@ -127,11 +127,7 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 		if s.held > s.reusable && !r.previous {
 			c.Junction = s.held
 		}
-		if r.adapters[i].Blocked(request.adapter) {
-			c.Adapter = policy.AdapterBlocked
-		} else if !r.adapters[i].Loaded(request.adapter) {
-			c.Adapter = policy.AdapterAbsent
-		}
+		c.Adapter = adapterState(&r.adapters[i], request.adapter)
 	}
 	policy.AssumePrevious(p, r.candidates)
 	engine, start := 0, at.Discount(now, p, r.candidates)
@@ -143,6 +139,18 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 	r.change(now, at, engine, func() { r.tickets[id] = ticket{at, at.Assign(now, p, r.candidates, engine)} })
 	r.adapters[engine].Use(request.adapter)
 	return engine
+}
+
+func adapterState(a *enginemodel.Adapters, adapter int) policy.AdapterState {
+	switch {
+	case a.Loaded(adapter):
+		return policy.AdapterReady
+	case a.Blocked(adapter):
+		return policy.AdapterBlocked
+	case a.Full():
+		return policy.AdapterEvicts
+	}
+	return policy.AdapterAbsent
 }
 
 func rankID(engine int) uint64 { return uint64(engine) + 1 }

@@ -8,7 +8,9 @@ type Booking struct {
 	Credited   int  // leading tokens that recent requests have brought to the rank, if the index lacks some
 	Unscored   bool // as in Prompt; the caller may set it for the chosen rank
 	Buffered   bool // set before FirstToken if that came late, so that only the whole duration is measured
-	hitUnknown bool // like Unscored, but found by the policy
+	uncertain  bool // like Unscored, but found by the policy: its hit is unknown, or it loads an adapter
+	blocked    bool // it waits for an adapter slot, so its delay shows neither speed nor slots
+	prompt     int  // tokens
 	proof      int  // see Candidate.proof
 	load       *Load
 	share      Work     // its part of the load
@@ -33,7 +35,9 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	b := Booking{
 		Index:    i,
 		load:     k,
-		share:    Work{Requests: 1, Tokens: max(p.Tokens-c.Cached, 0), Context: p.Tokens},
+		share:    Work{Requests: p.sequences(), Tokens: max(p.Tokens-c.Cached, 0), Context: p.context()},
+		prompt:   p.Tokens,
+		blocked:  c.Adapter == AdapterBlocked,
 		waiting:  p.Streamed,
 		Unscored: p.Unscored,
 		work:     prefillWork(int(c.indexed+c.Awaited), p.Tokens),
@@ -44,7 +48,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 		b.Credited = int(c.indexed + c.Awaited)
 	}
 	b.proof = c.proof(p)
-	b.hitUnknown = c.hitUnknown()
+	b.uncertain = c.hitUnknown() || c.Adapter != AdapterReady
 	if p.Streamed {
 		b.share.Queued = b.share.Tokens
 	} else {
@@ -60,9 +64,9 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 		}
 		k.waiting++
 	}
-	k.arrivals++
+	k.arrivals += b.share.Requests
 	perRequest := requestShare * l.charged.add(float64(b.share.Tokens), outputMemory) * idleRecentWeight / l.recentWeight()
-	b.recent = float32(b.share.Tokens+1) + float32(perRequest) // a fully cached request still breaks ties
+	b.recent = float32(b.share.Tokens+1) + float32(perRequest)*float32(b.share.Requests) // a fully cached request still breaks ties
 	k.recent += b.recent
 	b.arrivals = k.arrivals
 	b.workMark = k.work
@@ -91,7 +95,7 @@ func (l *Ledger) expectFirstToken(now time.Duration, k *Load) {
 }
 
 // workKnown reports whether its prefill can show the rank's speed.
-func (b *Booking) workKnown() bool { return !b.Unscored && !b.hitUnknown }
+func (b *Booking) workKnown() bool { return !b.Unscored && !b.uncertain }
 
 // later returns the prefill work that reached the rank after the request.
 func (b *Booking) later() float64 { return max(b.load.work-b.workMark, 0) }
@@ -111,7 +115,7 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 	if b.Buffered {
 		return
 	}
-	waited := l.waitedForSlot(now, b)
+	waited := b.blocked || l.waitedForSlot(now, b)
 	if !waited && b.workKnown() {
 		l.learn(k, now-b.since, b.ahead+b.work, firstTokenPasses*(1+b.context/contextPerPass))
 	}
@@ -121,11 +125,11 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 }
 
 // Complete ends a request whose whole response has arrived, and learns from its duration.
-// outputTokens is 0 if the response did not tell.
+// outputTokens is the sum over its samples, or 0 if the response did not tell.
 func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
-	if outputTokens > 0 {
-		l.learnFromDuration(now, &b, outputTokens)
-		l.output.add(min(float64(outputTokens), 16*l.meanOutput()), outputMemory)
+	if perSample := outputTokens / b.share.Requests; perSample > 0 {
+		l.learnFromDuration(now, &b, perSample)
+		l.output.add(min(float64(perSample), 16*l.meanOutput()), outputMemory)
 	}
 	l.Finish(now, b)
 }
@@ -171,7 +175,7 @@ func (l *Ledger) Refund(b Booking) {
 	k := b.load
 	token, _ := l.seconds(k)
 	k.prefillEnd -= token * b.work
-	k.arrivals--
+	k.arrivals -= b.share.Requests
 	k.work -= b.work
 	k.recent = max(k.recent-b.recent, 0)
 	b.release()

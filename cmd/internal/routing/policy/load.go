@@ -15,10 +15,10 @@ const (
 
 // Work is the part of a Load that routers share.
 type Work struct {
-	Requests int `json:"requests"`
-	Tokens   int `json:"tokens"`  // prompt tokens that they were charged for
-	Queued   int `json:"queued"`  // the part of Tokens whose prefill is known to be unfinished
-	Context  int `json:"context"` // all their prompt tokens; routers before 0.4 leave it out
+	Requests int `json:"requests"` // each sample counts as one
+	Tokens   int `json:"tokens"`   // prompt tokens that they were charged for
+	Queued   int `json:"queued"`   // the part of Tokens whose prefill is known to be unfinished
+	Context  int `json:"context"`  // all their prompt tokens; routers before 0.4 leave it out
 }
 
 // Plus returns w + x.
@@ -42,7 +42,7 @@ type Load struct {
 	slots                       slots
 
 	hybrid bool    // the index has reported a junction
-	doubt  float32 // the recent share of assumed hits that it reported as misses
+	held   average // the share of its recent assumed hits that its responses confirmed
 
 	waiting int     // streams of this router without a first token
 	due     float64 // when the next of those tokens is overdue, in seconds
@@ -102,7 +102,7 @@ func (l *Ledger) SetPeers(now time.Duration, k *Load, peers Work) {
 		tokens = change.Queued
 	}
 	if tokens > 0 {
-		end := max(change.Context, tokens)
+		end := max(change.Context/max(change.Requests, 1), tokens)
 		l.enqueue(now, k, prefillWork(end-tokens, end))
 	}
 	if change.Requests < 0 {

@@ -2,12 +2,12 @@
 // no I/O, reads no clock and takes no locks: the caller serializes all calls on a Ledger.
 //
 // The cheapest candidate wins (Ledger.Cheapest). Its cost is the delay, in seconds, that the
-// request suffers there and causes to the rank's n requests in flight:
+// request suffers there and causes to the rank's n requests in flight. Each sample counts as one:
 //
-//	waitWeight × (the prefills ahead of it + its wait for a slot)
-//	+ its prefill × (prefillWeight + stallWeight × n)
+//	waitWeight × (the prefills ahead of it + its wait for a slot, or for an adapter slot)
+//	+ (its prefill + the loading of its adapter) × (prefillWeight + stallWeight × n)
 //	- the prefill up to a checkpoint that it creates × prefillWeight × junctionShare (junction.go)
-//	+ output tokens × (a pass + n × its addition to a pass)
+//	+ output tokens × (a pass for each sample + n × their addition to a pass)
 //	+ a weight that grows with the fleet's load × the rank's recent work
 //
 // The prefills ahead of it weigh more, up to prefillWeight, while requests mostly find their rank idle.
@@ -19,6 +19,7 @@
 // A candidate is not charged for tokens that the index reports, for tokens of requests that
 // were just routed to it (credit.go), for the previous turn of a conversation that it served
 // (previous.go), or for a popular prefix that too few candidates hold (popularity.go).
+// Nor is it charged for loading a popular adapter (adapter.go).
 // A request without scores goes to its conversation's Home, if it has one.
 package policy
 
@@ -70,6 +71,7 @@ type Candidate struct {
 type Ledger struct {
 	credits    credits
 	popularity popularity
+	adapters   adapters
 	fleet      speed    // of a rank without history
 	overhead   estimate // a factor on timingNoise
 	misses     misses
@@ -89,9 +91,14 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 	fleetToken = max(fleetToken, minTokenShare*fleetPass)
 	seconds := now.Seconds()
 	output := l.meanOutput()
-	length := float64(p.Tokens) / contextPerPass
+	length := float64(p.context()) / contextPerPass
+	samples := float64(p.sequences())
 	if p.MaxOutput > 0 {
 		output = min(output, float64(p.MaxOutput))
+	}
+	loadWork := float64(adapterWork)
+	if p.spreadsAdapter {
+		loadWork = 0
 	}
 	recentWeight := l.recentWeight()
 	usual := max(l.batch, assumedSlots)
@@ -112,7 +119,7 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		n := float64(k.requests)
 		token := fleetToken * float64(1+k.slowerPrefill)
 		emptyPass := fleetPass * float64(1+k.slowerDecode)
-		cost := token * (work*(prefillWeight+stallWeight*n) + recentWeight*float64(k.recent))
+		cost := token * ((work+loadWork*c.Adapter.loads())*(prefillWeight+stallWeight*n) + recentWeight*float64(k.recent))
 		if c.Junction > 0 {
 			cost -= token * c.junctionWork() * prefillWeight * junctionShare
 		}
@@ -127,12 +134,15 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		}
 		cost += idleWeight * min(wait, max(k.prefillEnd-seconds, unfinished)) // an overdue token may be noise
 		if k.slots.confidence > 0 {
-			wait += k.slots.wait(n, l.meanOutput()*pass)
+			wait += k.slots.wait(n+samples, l.meanOutput()*pass)
 		}
-		if n+1 > usual {
-			wait += k.slots.unproven(usual).wait(n, l.meanOutput()*pass)
+		if n+samples > usual {
+			wait += k.slots.unproven(usual).wait(n+samples, l.meanOutput()*pass)
 		}
-		cost += waitWeight*wait + output*(pass+n*(emptyPass*length+token))
+		if c.Adapter == AdapterBlocked {
+			wait += l.meanOutput() * pass
+		}
+		cost += waitWeight*wait + output*(samples*pass+n*(emptyPass*length+samples*token))
 		winsTie := cost == lowest && best < first && first <= i
 		if cost < lowest || winsTie {
 			best = i
@@ -148,9 +158,10 @@ func (l *Ledger) recentWeight() float64 {
 }
 
 // Home returns the index of the candidate to which the prompt's conversation belongs. It reports
-// false without a conversation, and if its homes are beyond the load bound.
+// false without a conversation, if the request reads no cache, and
+// if its homes are beyond the load bound.
 func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
-	if p.Conversation == 0 && p.Home == 0 {
+	if p.SkipsCache || p.Conversation == 0 && p.Home == 0 {
 		return 0, false
 	}
 	choice := affinity.Choice{Key: p.Conversation, Known: p.Home, Even: p.Even}
@@ -173,12 +184,22 @@ func (l *Ledger) Book(now time.Duration, p *Prompt, candidates []Candidate) Book
 }
 
 // Discount is the first step of Book. It raises each candidate's Cached by its credits and by
-// popular prefixes. It returns the start for Cheapest.
+// popular prefixes, or clears it for a request that reads no cache. It returns the start for Cheapest.
 func (l *Ledger) Discount(now time.Duration, p *Prompt, candidates []Candidate) (start uint64) {
 	// Steps of the golden ratio reach every candidate evenly, even if several models take turns.
 	l.turn += 0x9e3779b9
 	candidates[uint64(l.turn)*uint64(len(candidates))>>32].Load.age(l.misses.noise.value)
 	l.credits.expire(now)
+	if !p.counted {
+		p.spreadsAdapter = l.adapters.count(p, candidates)
+		p.counted = true
+	}
+	if p.SkipsCache {
+		for i, c := range candidates {
+			candidates[i] = Candidate{Load: c.Load, ID: c.ID, Adapter: c.Adapter}
+		}
+		return p.hashBeyond(0)
+	}
 	longest := l.credits.apply(p, candidates)
 	l.popularity.apply(p, candidates)
 	return p.hashBeyond(longest)

@@ -2,33 +2,33 @@ package policy
 
 // A score is a lower bound: engines keep blocks in tiers that publish no events, events get lost,
 // and a hit can end inside a block. So the rank that served a conversation's previous request is
-// assumed to hold it still, unless the index shows that request on another rank. The more often
-// the rank reports that it did not, the less load it takes to move a conversation.
+// assumed to hold what the index does not show of it. But a low score may also be a plain eviction,
+// and only the rank's responses tell the two apart. The assumption is worth what they have confirmed.
 
 const (
-	// assumedShare values a token that the index does not report like one in host memory.
-	assumedShare = 0.8
-	// minAssumedShare keeps conversations on an idle rank, whose responses can then restore the share.
+	// maxAssumedShare values a token that the index does not report like one in host memory. It
+	// never reaches a known one.
+	maxAssumedShare = 0.8
+	// minAssumedShare keeps conversations on an idle rank, whose responses can then raise the share.
+	// It also outweighs a few blocks that another rank happens to hold.
 	minAssumedShare = 0.1
-	// doubtMemory is the number of responses that Load.doubt averages over.
-	doubtMemory = 4
+	// heldMemory is the number of responses that Load.held averages over.
+	heldMemory = 4
 )
 
-// Turn is the previous request of a conversation or session.
+// Turn is an earlier request that the prompt is known to begin like.
 type Turn struct {
 	Rank     uint64 // the Candidate.ID that served it; 0 = none
 	Tokens   int    // that both requests begin with
 	Evidence Evidence
 }
 
-// Evidence says how well a Turn is known to be cached.
+// Evidence says what the index has shown of a Turn.
 type Evidence int
 
 const (
-	// Scored means that the request extends the turn, and that the index was asked about all of it.
+	// Scored means that the index was asked about all of the turn.
 	Scored Evidence = iota
-	// SameSession means that the requests may share nothing, so any higher score outweighs the turn.
-	SameSession
 	// Unchecked means that no score covers the turn, or speaks against it. It counts in full.
 	Unchecked
 )
@@ -40,12 +40,12 @@ func AssumePrevious(p *Prompt, candidates []Candidate) {
 		return
 	}
 	var home *Candidate
-	elsewhere := 0
+	best := 0
 	for i := range candidates {
-		if c := &candidates[i]; c.ID == turn.Rank {
+		c := &candidates[i]
+		best = max(best, c.Cached)
+		if c.ID == turn.Rank {
 			home = c
-		} else {
-			elsewhere = max(elsewhere, c.Cached)
 		}
 	}
 	tokens := min(turn.Tokens, p.Tokens)
@@ -53,15 +53,21 @@ func AssumePrevious(p *Prompt, candidates []Candidate) {
 	case home == nil:
 	case turn.Evidence == Unchecked:
 		home.Cached = max(home.Cached, tokens)
-	case p.covers(int(home.Junction), tokens): // the index sees the blocks, and that they lack a checkpoint
-	case elsewhere > home.Cached && (turn.Evidence == SameSession || p.covers(elsewhere, tokens)):
 	default:
-		share := max(assumedShare*float64(1-home.Load.doubt), minAssumedShare)
-		// What other ranks hold counts in full, so that a lost system prompt does not drive the conversation away.
-		assumed := elsewhere + int(share*float64(tokens-elsewhere))
-		home.assumed = int32(max(assumed-home.Cached, 0))
+		// Up to a junction the index sees the blocks, and that they lack a checkpoint.
+		unseen := max(tokens-max(home.Cached, int(home.Junction)), 0)
+		home.assumed = int32(home.Load.assumedShare(best > home.Cached) * float64(unseen))
 		home.Cached += int(home.assumed)
 	}
+}
+
+// assumedShare returns the value of a token that the rank is assumed to hold. Before its first
+// report, it gets the benefit of the doubt only where no other rank has a higher score.
+func (k *Load) assumedShare(outscored bool) float64 {
+	if k.held.samples == 0 && !outscored {
+		return maxAssumedShare
+	}
+	return max(maxAssumedShare*k.held.value, minAssumedShare)
 }
 
 // Reported takes the engine's count of the request's cached tokens.
@@ -69,17 +75,20 @@ func (b *Booking) Reported(cached int) {
 	if b.proof == 0 {
 		return
 	}
-	missed := float32(0)
-	if cached < b.proof {
-		missed = 1
+	confirmed := 0.0
+	if cached >= b.proof {
+		confirmed = 1
 	}
-	b.load.doubt += (missed - b.load.doubt) / doubtMemory
+	b.load.held.add(confirmed, heldMemory)
 }
 
-// proof returns the cached tokens that would confirm the candidate's assumed hit, or 0 if a miss would show nothing.
+// proof returns the cached tokens that would confirm the candidate's assumed hit, or 0 if the count
+// would show nothing. Some engines count the samples' reuse of their own prompt.
 func (c *Candidate) proof(p *Prompt) int {
-	if c.assumed-c.Awaited <= Stride || p.Previous.Evidence != Scored {
+	known := int(c.indexed + c.Awaited)
+	tokens := min(p.Previous.Tokens, p.Tokens)
+	if c.assumed == 0 || p.covers(known, tokens) || tokens <= max(Stride, p.BlockSize) || p.sequences() > 1 {
 		return 0
 	}
-	return (int(c.indexed+c.Awaited) + min(p.Previous.Tokens, p.Tokens)) / 2
+	return (known + tokens) / 2
 }

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -9,25 +10,34 @@ import (
 func TestConversationStaysUnlessAnotherRankHoldsMoreOrLoadForbids(t *testing.T) {
 	for _, c := range []struct {
 		name        string
-		home, other int // scores
-		queued      int // tokens at home
-		evidence    Evidence
+		home, other int   // scores
+		queued      int   // tokens at home
+		reports     []int // cached tokens of earlier turns that had no score
 		stays       bool
 	}{
 		{name: "nothing is announced", stays: true},
 		{name: "only a system prompt is", home: 1024, other: 1024, stays: true},
-		{name: "its system prompt was lost", other: 3584, stays: true},
+		{name: "another rank holds a few blocks more", home: 1024, other: 1200, stays: true},
+		{name: "another rank holds its document", other: 2048},
+		{name: "it has shown a silent tier", other: 2048, reports: []int{4000}, stays: true},
+		{name: "it has shown evictions", other: 2048, reports: []int{0, 4000, 0}},
+		{name: "a silent tier is worth less than the device", other: 3584, reports: []int{4000}},
 		{name: "another rank holds the turn", other: 3984},
 		{name: "a long queue", queued: 30_000},
-		{name: "a session", home: 1024, other: 1024, evidence: SameSession, stays: true},
-		{name: "a session turns to another document", other: 2048, evidence: SameSession},
 	} {
 		f := newFleet(2)
 		if c.queued > 0 {
 			f.Book(0, &Prompt{Tokens: c.queued, Streamed: true}, []Candidate{{Load: &f.loads[1]}})
 		}
 		f.loads[1].recent = 5000
-		p := &Prompt{Tokens: 4100, Previous: Turn{Rank: 2, Tokens: 4000, Evidence: c.evidence}}
+		p := &Prompt{Tokens: 4100, Previous: Turn{Rank: 2, Tokens: 4000}}
+		for _, cached := range c.reports {
+			home := []Candidate{{Load: &f.loads[1], ID: 2}}
+			AssumePrevious(p, home)
+			b := f.Book(0, p, home)
+			b.Reported(cached)
+			f.Refund(b)
+		}
 		candidates := []Candidate{{Load: &f.loads[0], ID: 1, Cached: c.other}, {Load: &f.loads[1], ID: 2, Cached: c.home}}
 		AssumePrevious(p, candidates)
 		b := f.Book(0, p, candidates)
@@ -36,6 +46,25 @@ func TestConversationStaysUnlessAnotherRankHoldsMoreOrLoadForbids(t *testing.T) 
 		}
 		if c.stays && (b.workKnown() || b.work != prefillWork(c.home, p.Tokens)) {
 			t.Errorf("%s: an assumed hit was booked as a real one: %+v", c.name, b)
+		}
+	}
+}
+
+func TestAssumedHitStaysBelowAKnownOne(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	for range 10_000 {
+		var home Load
+		for range random.IntN(3) {
+			home.held.add(float64(random.IntN(2)), heldMemory)
+		}
+		tokens := 1 + random.IntN(50_000)
+		scored := random.IntN(tokens)
+		known := scored + 1 + random.IntN(tokens-scored)
+		candidates := []Candidate{{Load: &home, ID: 1, Cached: scored}, {Load: &Load{}, ID: 2, Cached: known}}
+		AssumePrevious(&Prompt{Tokens: tokens + 100, Previous: Turn{Rank: 1, Tokens: tokens}}, candidates)
+		unconfirmed := home.held.value == 0 && known-scored > tokens/10
+		if (unconfirmed || known == tokens) && candidates[0].Cached >= known {
+			t.Fatalf("%d of %d tokens count as %d, beside %d; reports %+v", scored, tokens, candidates[0].Cached, known, home.held)
 		}
 	}
 }

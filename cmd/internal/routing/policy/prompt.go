@@ -8,6 +8,8 @@ const (
 	// templateTail is how many final tokens of a chat prompt may differ in the next turn's
 	// history, because templates render the generation prompt differently there.
 	templateTail = 8
+	// maxSamples bounds the load of one request, which its engine may yet refuse.
+	maxSamples = 128
 )
 
 // Prompt identifies a prompt's prefixes without keeping its tokens.
@@ -29,12 +31,17 @@ type Prompt struct {
 	Unscored bool
 	// MaxOutput is the request's limit on the output tokens of each sample; 0 = none.
 	MaxOutput int
-	// Samples is the number of sequences that the engine generates after one prefill; 0 = one.
+	// Samples is the number of sequences that the engine generates in all; 0 = one.
 	Samples int
+	// Batch is the number of prompts among which Tokens and Samples are divided; 0 = one.
+	Batch int
 	// SkipsCache says that the engine computes the whole prompt, whatever it holds. It still stores it.
 	SkipsCache bool
 	// Adapter identifies its LoRA adapter; 0 = none.
 	Adapter uint64
+
+	counted        bool // in the uses of its adapter, which a retry must not raise
+	spreadsAdapter bool // it is not charged for loading its adapter
 
 	strides   []uint64                  // element i names the first (i+1) × Stride tokens
 	hashAfter func(depth, n int) uint64 // nil once counted in the popularity, which a retry must not raise
@@ -60,6 +67,11 @@ func NewHashedPrompt(tokens int, strides []uint64, hashAfter func(depth, n int) 
 
 // Prefixes returns a hash for each multiple of Stride tokens. All routers compute the same ones.
 func (p *Prompt) Prefixes() []uint64 { return p.strides }
+
+func (p *Prompt) sequences() int { return min(max(p.Samples, 1), maxSamples) }
+
+// context returns the prompt tokens that all its sequences read in each pass.
+func (p *Prompt) context() int { return p.Tokens * max(p.sequences()/max(p.Batch, 1), 1) }
 
 // covers reports whether a score stands for a prefix of some tokens. The index scores whole blocks,
 // and never the prompt's last token.

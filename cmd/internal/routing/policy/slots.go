@@ -47,9 +47,9 @@ type slots struct {
 	peak       float32 // the most requests that ran at once; each implausible wait lowers it
 }
 
-// wait returns the expected seconds until a slot is free, if requests last for duration seconds.
+// wait returns the expected seconds until the last of some requests has a slot, if each lasts for duration seconds.
 func (s slots) wait(requests, duration float64) float64 {
-	excess := requests + 1 - float64(s.limit)
+	excess := requests - float64(s.limit)
 	if excess <= 0 {
 		return 0
 	}
@@ -112,7 +112,7 @@ func (l *Ledger) waitedForSlot(now time.Duration, b *Booking) bool {
 	k := b.load
 	token, pass := l.seconds(k)
 	running := max(float64(k.Total().Requests-(k.arrivals-b.arrivals)), 1)
-	own := token*prefillWork(0, b.share.Context) + firstTokenPasses*pass*(1+b.context/contextPerPass)
+	own := token*prefillWork(0, b.prompt) + firstTokenPasses*pass*(1+b.context/contextPerPass)
 	late := (now - b.since).Seconds() > lateFactor*(own+token*b.ahead)+lateSeconds
 	freed := running < b.requests && (now-k.lastFinish).Seconds() < lateFactor*own+lateSeconds
 	waited := late && freed

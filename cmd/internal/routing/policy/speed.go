@@ -171,7 +171,7 @@ func (k *Load) ageSpeed(noise float64) {
 func (k *Load) Forget() {
 	k.speed = speed{}
 	k.slots = slots{}
-	k.doubt = 0
+	k.held = average{}
 	k.slowerPrefill = 0
 	k.slowerDecode = 0
 }

@@ -2,19 +2,21 @@ package scoring
 
 import (
 	"container/list"
+	"math/bits"
 	"slices"
 	"sync"
 	"sync/atomic"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/recent"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
 const (
-	// maxTurns bounds the requests whose rank is remembered, in each of two tables of up to 7 MiB.
-	maxTurns = 1 << 17
+	// minTurnMemory is the least memory for the ranks of turns.
+	minTurnMemory = 16 << 20
+	// turnSlot bounds the bytes of a slot in a map of turns.
+	turnSlot = 32
 	// prefixOverhead is the memory of a prefix besides its hashes.
 	prefixOverhead = 256
 )
@@ -45,10 +47,17 @@ type memory struct {
 	limit int // bytes of prefixes
 
 	mu       sync.Mutex
-	ranks    *recent.Map[uint64, turn]
+	ranks    *recent.Map[uint64, turn] // by digest, or by a key of shared.go
 	prefixes map[uint64]*list.Element
 	byUse    list.List // of *prefix, least recently used first
 	used     int
+}
+
+// maxTurns returns the number of turns that fit into some bytes. The
+// slots of a map double when 7/8 of them are full, so the limit stays below that step.
+func maxTurns(bytes int) int {
+	slots := 1 << (bits.Len(uint(max(bytes, minTurnMemory)/turnSlot)) - 1)
+	return slots / 5 * 4
 }
 
 // turn is a request that an engine has served.
@@ -59,12 +68,12 @@ type turn struct {
 
 // earlierTurns is what a memory holds of a request's conversation.
 type earlierTurns struct {
-	turn         // the latest known one
-	bytes    int // of its messages
-	evidence policy.Evidence
-	unseen   bool           // later turns went through other replicas, or were edited
-	prefix   *prefix        // the longest; may be nil
-	added    request.Traits // of the messages after it
+	turn                       // the latest known one
+	bytes       int            // of its messages
+	sessionOnly bool           // only a session ID links the turn to the request, which proves no shared token
+	unseen      bool           // later turns went through other replicas, or were edited
+	prefix      *prefix        // the longest; may be nil
+	added       request.Traits // of the messages after it
 }
 
 func (m *memory) recall(h *request.History) (r earlierTurns) {
@@ -89,10 +98,16 @@ func (m *memory) recall(h *request.History) (r earlierTurns) {
 	return r
 }
 
-func (m *memory) served(digest uint64, t turn) {
+func (m *memory) served(key uint64, t turn) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.ranks.Put(digest, t)
+	m.ranks.Put(key, t)
+}
+
+func (m *memory) turn(key uint64) (turn, bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.ranks.Get(key)
 }
 
 // contradict has the next turn of a prefix tokenized first, which also shows whether it was rewritten.

@@ -57,7 +57,7 @@ func Estimate(bytes int) int { return min(bytes/4, 1<<16) }
 type Config struct {
 	Query    func(context.Context, client.Query) (*api.RankScores, error)
 	Tokenize func(context.Context, tokenizer.Job) (engineapi.Tokens, error)
-	Memory   int // bytes for block hashes; 0 = every request is tokenized
+	Memory   int // bytes for block hashes, and as many for the ranks of turns; 0 = every request is tokenized
 	Warn     func(message string, args ...any)
 	// Rewritten is called when a model's chat template has again changed cached tokens at such a message.
 	Rewritten func(model, message string)
@@ -72,7 +72,6 @@ type Scorer struct {
 	ctx        context.Context
 	seed       maphash.Seed
 	memory     memory
-	shared     *recent.Shared[uint64, turn] // see shared.go
 	replies    *recent.Shared[uint64, bool] // by History.Template: engines hit the previous reply too
 	hashUntil  atomic.Int64                 // see placeByHash; Unix seconds
 	turnChecks turnChecks
@@ -85,11 +84,10 @@ func New(ctx context.Context, cfg Config) *Scorer {
 		cfg:        cfg,
 		ctx:        ctx,
 		seed:       maphash.MakeSeed(),
-		shared:     recent.NewShared[uint64, turn](maxTurns),
 		replies:    recent.NewShared[uint64, bool](maxKinds),
 		refreshes:  budget.New(refreshMemory),
 		turnChecks: turnChecks{kinds: recent.New[turnKind, kindChecks](maxKinds)},
-		memory:     memory{limit: cfg.Memory, ranks: recent.New[uint64, turn](maxTurns), prefixes: map[uint64]*list.Element{}},
+		memory:     memory{limit: cfg.Memory, ranks: recent.New[uint64, turn](maxTurns(cfg.Memory)), prefixes: map[uint64]*list.Element{}},
 	}
 }
 
@@ -144,11 +142,15 @@ func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out 
 // setPrevious tells the policy where the request's conversation is.
 func (p *pass) setPrevious(tokenized bool) {
 	prompt := p.q.Prompt
+	home := p.home()
 	switch {
-	case p.informed && tokenized:
-		tokens := cmp.Or(p.known.tokens, p.previousTokens(), prompt.Tokens)
-		prompt.Previous = policy.Turn{Rank: p.known.rank, Tokens: tokens, Evidence: p.known.evidence}
-	case p.home() != nil:
+	case tokenized && (p.informed || p.outscored(home)):
+		if !p.known.sessionOnly {
+			prompt.Previous = policy.Turn{Rank: p.known.rank, Tokens: cmp.Or(p.known.tokens, p.previousTokens(), prompt.Tokens)}
+		}
+	case home != nil && p.known.sessionOnly && !p.informed:
+		prompt.Home = p.known.rank
+	case home != nil:
 		prompt.Previous = policy.Turn{Rank: p.known.rank, Tokens: p.previousTokens(), Evidence: policy.Unchecked}
 		if !p.informed {
 			prompt.Home = p.known.rank
@@ -156,6 +158,14 @@ func (p *pass) setPrevious(tokenized bool) {
 	case !p.informed:
 		p.placeByHash()
 	}
+}
+
+// outscored reports whether scores that end at an image show that another rank holds more than home.
+func (p *pass) outscored(home *scheduler.Target) bool {
+	if home == nil || home.Unindexed || p.out.Basis != Prefix {
+		return false
+	}
+	return p.out.Scores.Best() > int(p.out.Scores.Of(home).Disk)
 }
 
 // otherRoutersFor is how long a later turn of an unknown conversation suggests routers that are not peers.
@@ -254,7 +264,7 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 	p.q.Prompt.BlockSize = p.Model.BlockSize
 	p.out.tokens = len(ids)
 	if p.informed {
-		p.recallPlainPrompt()
+		p.recallByTokens(ids)
 		p.locateReply()
 		p.out.learnReply(p.out.Scores.Best())
 	}

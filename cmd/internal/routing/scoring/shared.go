@@ -7,13 +7,16 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
 
 // The digests of messages are private to one router. The keys in this file are equal at all routers,
 // so that peers can exchange them. They leave out the client's credentials, and select only a rank.
 
 // Learn remembers a turn under a shared key.
-func (s *Scorer) Learn(t peers.Turn) { s.shared.Put(t.Key, turn{rank: t.Rank, tokens: int(t.Tokens)}) }
+func (s *Scorer) Learn(t peers.Turn) {
+	s.memory.served(t.Key, turn{rank: t.Rank, tokens: int(t.Tokens)})
+}
 
 func (p *pass) sharedKey(conversation uint64) uint64 {
 	return xxh3.HashStringSeed(p.Model.Base+"\x00"+p.Model.Lora, conversation)
@@ -25,13 +28,16 @@ func (p *pass) recallFromPeers() {
 	if !p.cfg.HasPeers || last.Bytes == 0 {
 		return
 	}
-	opening := p.Fields.Conversation(p.Path, p.Session)
+	opening := p.Fields.Conversation(p.Path, "")
+	if p.Session != "" { // it separates equal openings, but many chats may share it
+		opening += p.Fields.Conversation(p.Path, p.Session)
+	}
 	p.out.keys = append(p.out.keys, p.sharedKey(opening+uint64(last.Bytes)))
 	previous := p.history.Previous()
 	if previous.Bytes <= p.known.bytes {
 		return
 	}
-	if served, ok := p.shared.Get(p.sharedKey(opening + uint64(previous.Bytes))); ok {
+	if served, ok := p.memory.turn(p.sharedKey(opening + uint64(previous.Bytes))); ok {
 		p.known.turn = served
 		p.known.bytes = previous.Bytes
 		p.known.unseen = false
@@ -45,10 +51,44 @@ func (p *pass) recallSession() {
 	}
 	key := p.sharedKey(p.Fields.Conversation(p.Path, p.Session))
 	p.out.keys = append(p.out.keys, key)
-	if served, ok := p.shared.Get(key); ok && p.known.rank == 0 {
+	if served, ok := p.memory.turn(key); ok && p.known.rank == 0 {
 		p.known.turn = served
-		p.known.evidence = policy.SameSession
+		p.known.sessionOnly = true
 		p.known.unseen = true
+	}
+}
+
+// recallByTokens finds the earlier turns that the messages do not show.
+func (p *pass) recallByTokens(tokens []uint32) {
+	p.compareWithSession(tokens)
+	p.recallPlainPrompt()
+}
+
+// SessionPrefixes returns the lengths at which a prompt is compared with its session's next one, longest first.
+func SessionPrefixes(tokens int) [2]int { return [2]int{tokens - tokens/8, tokens / 2} }
+
+// compareWithSession finds out how much the prompt shares with its session's previous one. That may
+// be most of it, if the client edits its last message, or nothing, if subagents or users share the ID.
+func (p *pass) compareWithSession(tokens []uint32) {
+	if p.Session == "" || p.known.rank != 0 && !p.known.sessionOnly {
+		return
+	}
+	seed := blockhash.NamespaceSeed(p.Session, p.Fields.Text("cache_salt"))
+	key := func(n int) uint64 { return p.sharedKey(blockhash.AppendTokens(nil, tokens[:n], n, seed)[0]) }
+	for _, n := range SessionPrefixes(len(tokens)) {
+		if n > 0 {
+			p.out.keys = append(p.out.keys, key(n))
+		}
+	}
+	for _, n := range SessionPrefixes(p.known.tokens) {
+		if n == 0 || n > len(tokens) {
+			continue
+		}
+		if served, ok := p.memory.turn(key(n)); ok {
+			p.known.turn = turn{rank: served.rank, tokens: n}
+			p.known.sessionOnly = false
+			return
+		}
 	}
 }
 
@@ -61,9 +101,9 @@ func (p *pass) recallPlainPrompt() {
 	}
 	p.out.keys = append(p.out.keys, prefixes[kept-1])
 	for i, key := range slices.Backward(prefixes) {
-		if served, ok := p.shared.Get(key); ok {
+		if served, ok := p.memory.turn(key); ok {
 			p.known.turn = turn{rank: served.rank, tokens: (i + 1) * policy.Stride}
-			p.known.evidence = policy.Scored
+			p.known.sessionOnly = false
 			return
 		}
 	}

@@ -1,0 +1,116 @@
+package routing_test
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+)
+
+// ownWords returns n tokens of a chatSite.
+func ownWords(id, n int) string { return strings.Repeat(fmt.Sprintf("w%d ", id+1), n) }
+
+// chatBody returns a chat whose messages alternate between the user and the model.
+func chatBody(system string, messages ...string) string {
+	body := fmt.Sprintf(`{"model":"m","messages":[{"role":"system","content":%q}`, system)
+	for i, text := range messages {
+		body += fmt.Sprintf(`,{"role":%q,"content":%q}`, []string{"user", "assistant"}[i%2], text)
+	}
+	return body + "]}"
+}
+
+// chatWorker sends a chat and returns its worker.
+func (s *chatSite) chatWorker(body string, header ...string) string {
+	s.Helper()
+	res, text := s.post(request.ChatPath, body, header...)
+	if res.StatusCode != http.StatusOK {
+		s.Fatal(text)
+	}
+	return res.Header.Get(workerHeader)
+}
+
+// evictAll empties the caches that the index sees, and waits for the router's credits to end.
+func (s *chatSite) evictAll() {
+	s.locked(func() {
+		for _, cache := range s.caches {
+			clear(cache)
+		}
+	})
+	time.Sleep(creditPause)
+}
+
+func TestSubagentsWithOneSessionIDSpread(t *testing.T) {
+	runChats(t, func(s *chatSite) {
+		s.start(1)
+		served := map[string]int{}
+		for task := range 24 {
+			worker := s.chatWorker(chatBody("", ownWords(task, 4096)), "X-Session-Id", "s")
+			served[worker]++
+			if served[worker] > 9 {
+				s.Fatalf("after %d tasks: %v", task+1, served)
+			}
+		}
+	})
+}
+
+func TestEvictedChatGoesToTheHolderOfItsDocument(t *testing.T) {
+	t.Parallel()
+	runChats(t, func(s *chatSite) {
+		s.start(1)
+		// The second has as much history as document, and the third an image that hides its history from the index.
+		questions := []string{ownWords(100, 300), ownWords(101, 5000), "IMAGE"}
+		body := func(i int, later ...string) string {
+			text := chatBody(ownWords(i, 5000), append([]string{questions[i]}, later...)...)
+			return strings.Replace(text, `"IMAGE"`, `[{"type":"image_url","image_url":"img1"}]`, 1)
+		}
+		var homes []int
+		for i := range questions {
+			homes = append(homes, int(s.chatWorker(body(i))[1]-'0'))
+		}
+		s.evictAll()
+		for i, home := range homes {
+			holder := (home + 1) % len(s.engines)
+			s.hold(holder, ownWords(i, 5000))
+			if got := s.chatWorker(body(i, "w0", "w1")); got != fmt.Sprint("e", holder) {
+				s.Errorf("chat %d went from e%d to %s, although e%d holds its document", i, home, got, holder)
+			}
+		}
+	})
+}
+
+// hold caches a text on an engine.
+func (s *chatSite) hold(engine int, text string) {
+	chain := chainOf(tokensOf(httptest.NewRequest(http.MethodPost, "/", strings.NewReader(text))))
+	s.locked(func() {
+		for _, hash := range chain {
+			s.caches[engine][hash] = true
+		}
+	})
+}
+
+// No request's messages begin with those of another, so only the session ID leads to the earlier one.
+func TestSessionStaysWithTheTokensThatItSharesOnASilentTier(t *testing.T) {
+	t.Parallel()
+	runChats(t, func(s *chatSite) {
+		s.start(1)
+		ask := func(session, question int) string {
+			own := []int{100, 1500}[session%2]
+			return s.chatWorker(chatBody(ownWords(session, 2000), ownWords(question, own)), "X-Session-Id", fmt.Sprint(session))
+		}
+		var homes [8]string
+		for session := range homes {
+			homes[session] = ask(session, 100)
+		}
+		s.evictAll()
+		for session, home := range slices.Backward(homes[:]) {
+			if got := ask(session, 101); got != home {
+				s.Errorf("session %d moved from %s to %s", session, home, got)
+			}
+		}
+	})
+}
