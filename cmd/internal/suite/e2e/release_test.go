@@ -25,7 +25,8 @@ var (
 	release06       = release{"6b2f82d", state.Protocol10}
 	release07       = release{"0c1ff02", state.Protocol11}
 	release08       = release{"0dc8868", state.Protocol12}
-	previousRelease = release{"24649df", state.Protocol13}
+	release09       = release{"24649df", state.Protocol13}
+	previousRelease = release{"2c2689a", state.Protocol13}
 
 	oldBinary = flag.String("old-binary", "", "binary of the previous release; default: built from the Git history")
 	// building keeps parallel tests from building one release twice.
