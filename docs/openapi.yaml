@@ -669,7 +669,8 @@ components:
       properties:
         resident_bytes: {type: integer, description: Includes the index}
         memory_limit_bytes: {type: integer, description: "Of the container or service; absent if there is none"}
-        cpus: {type: integer, description: GOMAXPROCS}
+        cpus: {type: integer, description: "GOMAXPROCS, as configured"}
+        thread_limit: {type: integer, description: "The lower GOMAXPROCS while threads wait for cores; absent if there is none"}
         pinned_cpus: {type: array, items: {type: integer}, description: "The core of each lane; absent if lanes are not pinned"}
         loops: {type: integer, description: The number of ingest loops}
         numa_node: {type: integer, description: "The NUMA node to which --numa-node binds the process; absent if it is not bound"}

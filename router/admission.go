@@ -10,6 +10,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/internal/connlimit"
 	"github.com/kvcluster/kvcluster/router/internal/connqueue"
 	"github.com/kvcluster/kvcluster/router/internal/dialect"
 	"github.com/kvcluster/kvcluster/router/internal/gate"
@@ -22,19 +23,22 @@ func newGate(cfg Config) *gate.Gate {
 	return gate.New(gate.Config{
 		Slots:   cfg.MaxConcurrentQueries,
 		MaxWait: cfg.QueueTimeout,
-		Cores:   runtime.GOMAXPROCS(0),
+		Cores:   threads,
 		GiveWay: gate.AwaitPoll,
 	})
 }
 
+// threads changes when the container is resized, and when the node adapts to the CPU that it gets.
+func threads() int { return runtime.GOMAXPROCS(0) }
+
 // connectionsPerTurn is per core. Their first requests take about as long as one turn of the gate.
 const connectionsPerTurn = 16
 
-func withConnectionQueue(l net.Listener, cfg Config) net.Listener {
+func withConnectionQueue(l net.Listener) net.Listener {
 	return connqueue.New(l, connqueue.Config{
-		PerTurn: connectionsPerTurn * runtime.GOMAXPROCS(0),
-		MaxWait: cfg.ReadHeaderTimeout,
+		PerTurn: func() int { return connectionsPerTurn * threads() },
 		GiveWay: gate.AwaitPoll,
+		HasLeft: connlimit.HasLeft,
 	})
 }
 
@@ -43,6 +47,9 @@ var (
 	errTooManyQueries = &apiError{status: http.StatusServiceUnavailable, text: gate.ErrBusy.Error()}
 	errClientLeft     = &apiError{status: http.StatusServiceUnavailable, text: gate.ErrCanceled.Error()}
 )
+
+// envoyRateLimited keeps Envoy from repeating a refused query, even with a policy to retry on 503.
+const envoyRateLimited = "X-Envoy-Ratelimited"
 
 var overloaded = []string{"true"}
 
@@ -70,7 +77,11 @@ func (c *call) enterGate(timeout time.Duration) (err error) {
 	if c.ticket.Held() {
 		return nil
 	}
-	c.ticket, err = c.router.gate.Enter(c.r.Context(), timeout)
+	size := 0
+	if c.body != nil {
+		size = len(c.body.raw)
+	}
+	c.ticket, err = c.router.gate.Enter(c.r.Context(), timeout, size)
 	switch err {
 	case nil:
 		return nil
@@ -78,6 +89,7 @@ func (c *call) enterGate(timeout time.Duration) (err error) {
 		return errClientLeft
 	}
 	c.w.Header()[api.OverloadedHeader] = overloaded
+	c.w.Header()[envoyRateLimited] = overloaded
 	return errTooManyQueries
 }
 

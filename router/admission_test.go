@@ -20,7 +20,7 @@ var oneSlot = Config{MaxConcurrentQueries: 1, QueueTimeout: time.Millisecond}
 
 // fillGate takes the only slot.
 func (f *fixture) fillGate(t *testing.T) (leave func()) {
-	ticket, err := f.router.gate.Enter(t.Context(), 0)
+	ticket, err := f.router.gate.Enter(t.Context(), 0, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -32,7 +32,7 @@ func TestRefusalPrecedesParsing(t *testing.T) {
 	defer f.fillGate(t)()
 	for body, hasReason := range map[string]bool{`{"model_name":"m", no JSON`: false, `{"model":"m", no JSON`: true} {
 		got := f.post("/query", body)
-		if got.status != 503 || got.header.Get(api.OverloadedHeader) == "" || strings.Contains(got.body, `"reason"`) != hasReason {
+		if got.status != 503 || got.header.Get(api.OverloadedHeader) == "" || got.header.Get("x-envoy-ratelimited") == "" || strings.Contains(got.body, `"reason"`) != hasReason {
 			t.Errorf("%s: %+v", body, got)
 		}
 	}

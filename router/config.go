@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"runtime"
 	"strings"
 	"time"
 )
@@ -33,7 +32,7 @@ type Config struct {
 	ClusterID string
 	// MaxConcurrentQueries bounds the queries that run at the same time. Further ones wait up to QueueTimeout
 	// and then get 503, or get it at once if the node cannot serve them in time (docs/design/pressure.md).
-	// Up to 512 queries that wait for other nodes do not count. Defaults 4 x GOMAXPROCS, 1 s.
+	// Up to 512 queries that wait for other nodes do not count. Defaults 4 x the current GOMAXPROCS, 1 s.
 	MaxConcurrentQueries int
 	QueueTimeout         time.Duration
 	// MaxLargeBodies bounds the bodies above 256 KiB that are in memory at the same time. Each takes at most about
@@ -96,9 +95,6 @@ func (c *Config) applyDefaults() {
 	}
 	if c.TraceIDHeader == "" {
 		c.TraceIDHeader = "x-trace-id"
-	}
-	if c.MaxConcurrentQueries == 0 {
-		c.MaxConcurrentQueries = 4 * runtime.GOMAXPROCS(0)
 	}
 	if c.MaxLargeBodies == 0 {
 		c.MaxLargeBodies = 64

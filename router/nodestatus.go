@@ -17,6 +17,8 @@ type NodeStatus struct {
 	// Resident is the memory of the whole process in bytes, and MemoryLimit its cgroup's limit.
 	// Each is 0 if unknown.
 	Resident, MemoryLimit uint64
+	// CPUs is the configured GOMAXPROCS, which the node may lower for a time. 0 = the current one.
+	CPUs int
 
 	Events EventCounts
 	Lag    indexer.Histogram // from a batch's engine timestamp until it is applied

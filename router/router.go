@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"log/slog"
 	"math/rand/v2"
 	"net/http"
@@ -82,7 +83,7 @@ func New(cfg Config, cluster Cluster, logger *slog.Logger) *Router {
 		Node:        r.cluster,
 		Names:       &r.names,
 		NewReader:   func() score.Reader { return indexReader{completeSearcher(cluster.NewSearcher())} },
-		Concurrency: cfg.MaxConcurrentQueries,
+		Concurrency: cmp.Or(cfg.MaxConcurrentQueries, gate.SlotsPerCore*threads()),
 	})
 	r.memory.init(cfg.Memory)
 	r.reports = reports.New(r.cluster.CutOff)

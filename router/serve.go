@@ -58,7 +58,7 @@ func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *s
 		main = connlimit.New(main, cfg.MaxConnections, logger)
 		s.servers[0].ConnState = connlimit.Track
 	}
-	main = withConnectionQueue(main, cfg)
+	main = withConnectionQueue(main)
 	if cfg.Access.TLS != nil {
 		main = tls.NewListener(main, cfg.Access.TLS)
 	}

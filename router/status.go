@@ -2,7 +2,6 @@ package router
 
 import (
 	"net/http"
-	"runtime"
 	"slices"
 	"time"
 
@@ -105,7 +104,12 @@ func describeIndex(node *NodeStatus) api.Index {
 }
 
 func describeProcess(node *NodeStatus) *api.Process {
-	out := &api.Process{Resident: node.Resident, MemoryLimit: node.MemoryLimit, CPUs: runtime.GOMAXPROCS(0), Placement: node.Placement}
+	out := &api.Process{Resident: node.Resident, MemoryLimit: node.MemoryLimit, Placement: node.Placement}
+	current := threads()
+	out.CPUs = max(node.CPUs, current)
+	if current < out.CPUs {
+		out.ThreadLimit = current
+	}
 	for _, l := range node.Index.Lanes {
 		if l.CPU >= 0 {
 			out.PinnedCPUs = append(out.PinnedCPUs, l.CPU)

@@ -78,7 +78,8 @@ type WorkerGate struct {
 type Process struct {
 	Resident    uint64 `json:"resident_bytes,omitempty"`     // includes the index; 0 if unknown
 	MemoryLimit uint64 `json:"memory_limit_bytes,omitempty"` // of the container or service; 0 if none
-	CPUs        int    `json:"cpus"`                         // GOMAXPROCS
+	CPUs        int    `json:"cpus"`                         // GOMAXPROCS, as configured
+	ThreadLimit int    `json:"thread_limit,omitempty"`       // the lower GOMAXPROCS while threads wait for cores; 0 if none
 	PinnedCPUs  []int  `json:"pinned_cpus,omitempty"`        // the core of each lane, if lanes are pinned
 	Placement
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/nodeload"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/threads"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -228,6 +229,7 @@ func (b *backend) status(index indexer.Stats) router.NodeStatus {
 		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: index, Placement: b.cfg.placement(),
 		Events: router.EventCounts{Applied: map[router.EventResult]uint64{}}, Lag: b.node.Ingest().Lag().Histogram,
 		CannotLose: cannotLoseOnlyNode, Resident: resources.Resident(), MemoryLimit: resources.MemoryLimit(),
+		CPUs: threads.Configured(),
 	}
 	out.Translators, _ = b.node.Ingest().Memory()
 	kinds := map[engine.Kind]string{engine.Stored: "stored", engine.Removed: "removed", engine.Cleared: "cleared"}

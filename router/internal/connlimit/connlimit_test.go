@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"time"
 )
 
 func TestIdleConnectionsMakeWay(t *testing.T) {
@@ -49,5 +50,37 @@ func TestIdleConnectionsMakeWay(t *testing.T) {
 	close(release)
 	if err := <-slow; err != nil {
 		t.Errorf("the request that was running: %v", err)
+	}
+}
+
+func TestHasLeftSeesPastAnUnreadRequest(t *testing.T) {
+	for _, limited := range []bool{false, true} {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if limited {
+			l = New(l, 8, slog.New(slog.DiscardHandler))
+		}
+		defer l.Close()
+		client, err := net.Dial("tcp", l.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, writeErr := client.Write([]byte("GET /ready HTTP/1.1\r\n"))
+		accepted, err := l.Accept()
+		if err != nil || writeErr != nil {
+			t.Fatal(err, writeErr)
+		}
+		defer accepted.Close()
+		if HasLeft(accepted) {
+			t.Error("a client that waits has left")
+		}
+		client.Close()
+		for deadline := time.Now().Add(time.Minute); !HasLeft(accepted); time.Sleep(time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatal("a client that has closed its connection is still there")
+			}
+		}
 	}
 }

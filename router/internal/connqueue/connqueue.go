@@ -4,20 +4,20 @@
 // If the server takes these connections as they come, their goroutines fill the scheduler, and each request is as late
 // as the one that it repeats. The server therefore gets a few at a time, the newest first. Those clients are served
 // in time and keep their connections, so the storm subsides.
+//
+// Each turn begins with the oldest client that is still there. A probe, which outwaits the storm's clients, is thus served.
 package connqueue
 
 import (
 	"net"
 	"sync"
-	"time"
 )
 
 // Config is the configuration of a listener.
 type Config struct {
-	PerTurn int           // the connections that Accept returns between two calls of GiveWay
-	MaxWait time.Duration // a connection that newer ones have passed for this long is closed
-	// GiveWay returns once the process's other work has had its turn.
-	GiveWay func()
+	PerTurn func() int          // the connections that Accept returns between two calls of GiveWay
+	GiveWay func()              // returns once the process's other work has had its turn
+	HasLeft func(net.Conn) bool // reports whether the client has closed a connection
 }
 
 type listener struct {
@@ -31,12 +31,7 @@ type listener struct {
 	collecting sync.WaitGroup
 
 	mu      sync.Mutex
-	waiting []arrival // the oldest first
-}
-
-type arrival struct {
-	conn net.Conn
-	at   time.Time
+	waiting []net.Conn // the oldest first
 }
 
 // New takes all connections from l as they arrive. Only one goroutine may call Accept, and the caller must call Close.
@@ -63,42 +58,46 @@ func (l *listener) collect() {
 }
 
 func (l *listener) add(conn net.Conn) {
-	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.waiting = append(l.waiting, arrival{conn, now})
-	for now.Sub(l.waiting[0].at) > l.cfg.MaxWait {
-		l.waiting[0].conn.Close()
-		l.waiting[0] = arrival{}
-		l.waiting = l.waiting[1:]
-	}
+	l.waiting = append(l.waiting, conn)
 	select {
 	case l.arrived <- struct{}{}:
 	default:
 	}
 }
 
-// takeNewest returns nil if no connection waits.
-func (l *listener) takeNewest() net.Conn {
+// take returns the oldest or the newest connection, or nil, and how many others wait.
+func (l *listener) take(oldest bool) (conn net.Conn, others int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	last := len(l.waiting) - 1
-	if last < 0 {
-		return nil
+	switch {
+	case last < 0:
+	case oldest:
+		conn, l.waiting[0] = l.waiting[0], nil
+		l.waiting = l.waiting[1:]
+	default:
+		conn, l.waiting[last] = l.waiting[last], nil
+		l.waiting = l.waiting[:last]
 	}
-	conn := l.waiting[last].conn
-	l.waiting[last] = arrival{}
-	l.waiting = l.waiting[:last]
-	return conn
+	return conn, len(l.waiting)
 }
 
 func (l *listener) Accept() (net.Conn, error) {
-	if l.inTurn == l.cfg.PerTurn {
+	perTurn := l.cfg.PerTurn()
+	if l.inTurn >= perTurn {
 		l.cfg.GiveWay()
 		l.inTurn = 0
 	}
 	for {
-		if conn := l.takeNewest(); conn != nil {
+		conn, others := l.take(l.inTurn == 0)
+		// Only in a storm, because a client that has closed just its sending side looks the same.
+		if others >= perTurn && l.cfg.HasLeft(conn) {
+			conn.Close()
+			continue
+		}
+		if conn != nil {
 			l.inTurn++
 			return conn, nil
 		}
@@ -117,7 +116,7 @@ func (l *listener) Close() error {
 	l.closing.Do(func() { close(l.closed) })
 	err := l.Listener.Close()
 	l.collecting.Wait()
-	for conn := l.takeNewest(); conn != nil; conn = l.takeNewest() {
+	for conn, _ := l.take(true); conn != nil; conn, _ = l.take(true) {
 		conn.Close()
 	}
 	return err

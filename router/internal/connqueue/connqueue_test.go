@@ -20,6 +20,7 @@ type numbered struct {
 	net.Conn
 	number int
 	closed bool
+	leaves time.Time // zero = never
 }
 
 func (c *numbered) Close() error {
@@ -48,7 +49,11 @@ func (p port) connect(number int) *numbered {
 
 func listen(giveWay func()) (port, net.Listener) {
 	p := port{results: make(chan func() (net.Conn, error))}
-	return p, New(p, Config{PerTurn: 2, MaxWait: time.Second, GiveWay: giveWay})
+	hasLeft := func(c net.Conn) bool {
+		leaves := c.(*numbered).leaves
+		return !leaves.IsZero() && time.Now().After(leaves)
+	}
+	return p, New(p, Config{PerTurn: func() int { return 3 }, GiveWay: giveWay, HasLeft: hasLeft})
 }
 
 func accept(t *testing.T, l net.Listener) int {
@@ -66,33 +71,55 @@ func TestNewestConnectionsComeFirstWithPauses(t *testing.T) {
 		var order []int
 		p, l := listen(func() { order = append(order, pause) })
 		defer l.Close()
-		for _, arrivals := range [][]int{{1, 2, 3, 4}, nil, {5}, nil, nil} {
+		for _, arrivals := range [][]int{{1, 2, 3, 4, 5, 6}, nil, {7}, nil, nil, nil, nil} {
 			for _, number := range arrivals {
 				p.connect(number)
 			}
 			number := accept(t, l)
 			order = append(order, number)
 		}
-		if want := []int{4, 3, pause, 5, 2, pause, 1}; !slices.Equal(order, want) {
+		if want := []int{1, 6, 7, pause, 2, 5, 4, pause, 3}; !slices.Equal(order, want) {
 			t.Errorf("the order is %v, want %v", order, want)
 		}
 	})
 }
 
-func TestNoConnectionWaitsWithoutBound(t *testing.T) {
+// Ten times as many clients connect as the server takes, and each leaves after 250 ms.
+func TestProbeOutwaitsAStorm(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout, probe = 250 * time.Millisecond, -1
+		p, l := listen(func() {})
+		defer l.Close()
+		var storm []*numbered
+		var probed time.Time
+		for i := range 2000 {
+			time.Sleep(time.Millisecond)
+			storm = append(storm, p.connect(i))
+			storm[i].leaves = time.Now().Add(timeout)
+			if i == 1000 {
+				p.connect(probe)
+				probed = time.Now()
+			}
+			if i%10 != 0 {
+				continue
+			}
+			switch number := accept(t, l); {
+			case number == probe && time.Since(probed) < 2*timeout && storm[503].closed:
+				return
+			case number == probe || storm[number].closed || time.Now().After(storm[number].leaves):
+				t.Fatalf("connection %d was served after %d ms", number, i)
+			}
+		}
+		t.Error("the probe was never served")
+	})
+}
+
+func TestCloseEndsTheConnectionsThatWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, l := listen(func() {})
-		passed := p.connect(1)
-		time.Sleep(time.Second)
+		served := p.connect(1)
+		served.leaves = time.Now().Add(-time.Second) // without a storm, it may only have finished sending
 		waiting := p.connect(2)
-		if passed.closed {
-			t.Error("a connection was closed within its time")
-		}
-		time.Sleep(time.Millisecond)
-		served := p.connect(3)
-		if !passed.closed || waiting.closed {
-			t.Errorf("closed after the first one's time: the first %v, the second %v", passed.closed, waiting.closed)
-		}
 		accept(t, l)
 		l.Close()
 		if !waiting.closed || served.closed {

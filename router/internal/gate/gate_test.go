@@ -14,6 +14,8 @@ import (
 
 const queryTime = time.Millisecond
 
+func oneCore() int { return 1 }
+
 // node has one core in virtual time, on which other work takes some time after each turn.
 type node struct {
 	*Gate
@@ -27,7 +29,7 @@ type node struct {
 func withNode(t *testing.T, test func(*testing.T, *node)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := new(node)
-		n.Gate = New(Config{Slots: 1, Cores: 1, MaxWait: time.Second, GiveWay: func() { time.Sleep(time.Duration(n.otherWork.Load())) }})
+		n.Gate = New(Config{Slots: 1, Cores: oneCore, MaxWait: time.Second, GiveWay: func() { time.Sleep(time.Duration(n.otherWork.Load())) }})
 		defer n.Close()
 		test(t, n)
 	})
@@ -39,7 +41,7 @@ func (n *node) play(queries int, interval, timeout time.Duration) Totals {
 	for range queries {
 		n.queries.Go(func() {
 			began := time.Now()
-			ticket, err := n.Enter(context.Background(), timeout)
+			ticket, err := n.Enter(context.Background(), timeout, 0)
 			n.mu.Lock()
 			n.longestWait = max(n.longestWait, time.Since(began))
 			if err != nil {
@@ -92,7 +94,7 @@ func TestClientsWithoutATimeoutAreRefusedOnlyOnceTheyLeave(t *testing.T) {
 				n.queries.Go(func() {
 					for range 10 {
 						ctx, cancel := context.WithTimeout(t.Context(), stays)
-						ticket, _ := n.Enter(ctx, 0)
+						ticket, _ := n.Enter(ctx, 0, 0)
 						time.Sleep(queryTime)
 						ticket.Leave()
 						cancel()
@@ -139,7 +141,7 @@ func TestQueriesThatReturnTogetherGiveWay(t *testing.T) {
 		n.cfg.GiveWay = func() { pauses.Add(1) }
 		for range queries {
 			n.queries.Go(func() {
-				ticket, _ := n.Enter(t.Context(), 0)
+				ticket, _ := n.Enter(t.Context(), 0, 0)
 				defer ticket.Leave()
 				ticket.StepAway()
 				time.Sleep(queryTime)
@@ -162,7 +164,7 @@ func TestQueriesWhoseWorkComesLastAreFinishedInTime(t *testing.T) {
 		for range 6000 {
 			n.queries.Go(func() {
 				began := time.Now()
-				ticket, err := n.Enter(t.Context(), RouterTimeout)
+				ticket, err := n.Enter(t.Context(), RouterTimeout, 0)
 				defer ticket.Leave()
 				ticket.StepAway()
 				time.Sleep(10 * queryTime)
@@ -184,7 +186,7 @@ func TestQueriesWhoseWorkComesLastAreFinishedInTime(t *testing.T) {
 func TestSlotsAreNeitherExceededNorLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const slots, queries = 3, 2000
-		g := New(Config{Slots: slots, Cores: 1, MaxWait: 20 * queryTime, GiveWay: func() { time.Sleep(queryTime) }})
+		g := New(Config{Slots: slots, Cores: oneCore, MaxWait: 20 * queryTime, GiveWay: func() { time.Sleep(queryTime) }})
 		random := rand.New(rand.NewPCG(1, 1))
 		var running atomic.Int32
 		var all sync.WaitGroup
@@ -194,7 +196,7 @@ func TestSlotsAreNeitherExceededNorLost(t *testing.T) {
 				began := time.Now()
 				ctx, cancel := context.WithTimeout(t.Context(), stays)
 				defer cancel()
-				ticket, err := g.Enter(ctx, 0)
+				ticket, err := g.Enter(ctx, 0, 0)
 				defer ticket.Leave()
 				if err != nil {
 					return
@@ -220,8 +222,8 @@ func TestSlotsAreNeitherExceededNorLost(t *testing.T) {
 		if got.Admitted+got.Refused+got.Abandoned != queries || min(got.Admitted, got.Refused, got.Abandoned) == 0 {
 			t.Errorf("%+v", got)
 		}
-		if g.running != 0 || g.away != 0 || g.queue.Len()+g.returning.Len() != 0 {
-			t.Errorf("%d run, %d are away and %d wait", g.running, g.away, g.queue.Len())
+		if g.running != 0 || g.away != 0 || g.queues.next() != nil || g.returning.Len() != 0 {
+			t.Errorf("%d run, %d are away, or some wait", g.running, g.away)
 		}
 	})
 }

@@ -8,7 +8,9 @@ import (
 // Ticket is the admission of one query, and belongs to its goroutine. The zero value holds nothing.
 type Ticket struct {
 	gate           *Gate
-	since          time.Time // when it began to use its slot
+	queue          *queue        // nil if it has not waited
+	since          time.Time     // when it began to use its slot
+	used, prepaid  time.Duration // in slots before since; of that, what the turn was charged on admission
 	away, returned bool
 }
 
@@ -27,8 +29,13 @@ func (t *Ticket) StepAway() {
 	if g.away < MaxAway {
 		g.away++
 		t.away = true
-		g.freeSlot(held)
+		t.freeSlot(held)
 	}
+}
+
+func (t *Ticket) freeSlot(held time.Duration) {
+	t.used += held
+	t.gate.freeSlot(min(held, max(0, t.used-t.prepaid)))
 }
 
 // Return takes a slot again. The responses of other nodes arrive in bursts, so any long work
@@ -44,10 +51,7 @@ func (t *Ticket) Return(ctx context.Context) error {
 	if !g.isOpen() {
 		w := &waiter{maxWait: g.cfg.MaxWait, admitted: make(chan struct{})}
 		w.element = g.returning.PushBack(w)
-		g.mu.Unlock()
-		w.wait(ctx)
-		g.mu.Lock()
-		hasSlot = w.endWait(&g.returning)
+		hasSlot = w.wait(ctx, &g.mu, &g.returning)
 	}
 	if !hasSlot {
 		g.running++
@@ -57,7 +61,6 @@ func (t *Ticket) Return(ctx context.Context) error {
 	t.returned = true
 	t.since = time.Now()
 	if ctx.Err() != nil {
-		g.lastLoss = t.since
 		return ErrCanceled
 	}
 	return nil
@@ -71,7 +74,7 @@ func (t *Ticket) Leave() {
 	g := t.gate
 	held := time.Since(t.since)
 	g.mu.Lock()
-	const samples = 32 // of the moving mean
+	const samples = 32 // of the moving means
 	switch {
 	case t.away:
 		g.afterReturn -= g.afterReturn / samples
@@ -79,9 +82,12 @@ func (t *Ticket) Leave() {
 		g.admitWaiters()
 	case t.returned:
 		g.afterReturn += (held - g.afterReturn) / samples
-		g.freeSlot(held)
+		fallthrough
 	default:
-		g.freeSlot(held)
+		t.freeSlot(held)
+	}
+	if t.queue != nil { // a query that was stalled counts as no longer than a pause
+		t.queue.cost += (min(t.used, maxPause) - t.queue.cost) / (samples / 4)
 	}
 	g.mu.Unlock()
 	*t = Ticket{}

@@ -42,7 +42,7 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	command := slices.Concat([]string{"env", fmt.Sprint("GOMAXPROCS=", c.Cores)}, c.Command)
+	command := slices.Concat([]string{"env", fmt.Sprint("GOMAXPROCS=", c.Cores), "KVCLUSTER_FIXED_THREADS=true"}, c.Command)
 	a, err := (&compare.Bench{Config: compare.Config{Ours: command}, Dir: dir}).Start(ctx, compare.ArmOne, workload.BlankTape(churnWorkers, 1))
 	if err != nil {
 		return nil, err

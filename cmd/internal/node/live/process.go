@@ -26,6 +26,9 @@ func processText(p *api.Process) string {
 	if p.NUMANode != nil {
 		cpus += fmt.Sprint(" on NUMA node ", *p.NUMANode)
 	}
+	if p.ThreadLimit > 0 {
+		cpus += fmt.Sprintf(" (using %d: the host is busy, or a quota applies)", p.ThreadLimit)
+	}
 	if p.Loops > 0 {
 		cpus += fmt.Sprint("   loops ", p.Loops)
 	}

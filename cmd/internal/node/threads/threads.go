@@ -1,0 +1,124 @@
+// Package threads fits GOMAXPROCS to the CPU that the process gets.
+//
+// Under a quota or beside busy neighbors, surplus threads wait in the kernel. It knows no priorities among them, so
+// events and heartbeats wait as long as queries do, and the query gate sees idle threads and admits everything.
+// Threads that look for work also use up the little CPU. With fewer threads, the work waits in Go's scheduler again.
+//
+// The evidence is the kernel's count of the time that the threads waited for a core. Without it, nothing changes.
+// A limit leaves twice the CPU that the process used, so a needless one costs little. It lapses by itself, and only
+// a measurement with more threads renews it.
+package threads
+
+import (
+	"context"
+	"log/slog"
+	"math"
+	"os"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	sampleInterval = 250 * time.Millisecond
+	// holdSamples is how long a limit lasts before more threads are tried.
+	holdSamples = 16
+	// minWaiting is above the wake-up delays of a process that has the machine to itself.
+	minWaiting = 0.25
+)
+
+// sample has the mean numbers of threads in one interval.
+type sample struct {
+	running float64
+	waiting float64 // for a core
+}
+
+// limiter is the pure rule.
+type limiter struct {
+	hold int // the samples until the next trial
+}
+
+// next returns the number of threads for the next interval. The caller bounds it by the configured number.
+func (l *limiter) next(threads int, s sample) int {
+	enough := max(1, int(math.Round(2*s.running)))
+	switch {
+	case l.hold > 1: // fewer threads may get less CPU, which must not lower the limit again
+		l.hold--
+		return max(threads, enough)
+	case l.hold == 0 && s.waiting > max(s.running, minWaiting):
+		l.hold = holdSamples
+		return min(threads, enough)
+	default:
+		l.hold = 0
+		return 2 * threads
+	}
+}
+
+// configured is GOMAXPROCS before the current limit, or 0 without one.
+var configured atomic.Int64
+
+// Configured returns GOMAXPROCS as the environment or the container's limit sets it.
+func Configured() int {
+	return max(int(configured.Load()), runtime.GOMAXPROCS(0))
+}
+
+// adapting keeps several nodes in one process from undoing each other's limits.
+var adapting sync.Mutex
+
+// Adapt runs until ctx ends. Call it after everything has been sized by GOMAXPROCS.
+func Adapt(ctx context.Context, log *slog.Logger) {
+	if !adapting.TryLock() {
+		return
+	}
+	defer adapting.Unlock()
+	defer lift()
+	var rule limiter
+	var before usage
+	var report sync.Once
+	for tick := time.Tick(sampleInterval); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick:
+		}
+		if Configured() == 1 {
+			continue
+		}
+		now, err := readUsage()
+		if err != nil {
+			lift()
+			report.Do(func() {
+				log.Info("the number of threads cannot follow the CPU that this node gets", "error", err)
+			})
+			continue // it may only lack file descriptors
+		}
+		if s, ok := now.since(before); ok {
+			set(rule.next(runtime.GOMAXPROCS(0), s))
+		}
+		before = now
+	}
+}
+
+func set(threads int) {
+	most := Configured()
+	if threads >= most {
+		lift()
+		return
+	}
+	configured.Store(int64(most))
+	runtime.GOMAXPROCS(threads)
+}
+
+// lift ends a limit. Unless the environment has set their number, the threads then follow the container's limit again.
+func lift() {
+	most := int(configured.Load())
+	switch {
+	case most == 0:
+	case os.Getenv("GOMAXPROCS") == "":
+		runtime.SetDefaultGOMAXPROCS()
+	default:
+		runtime.GOMAXPROCS(most)
+	}
+	configured.Store(0)
+}

@@ -1,0 +1,136 @@
+package threads
+
+import (
+	"context"
+	"log/slog"
+	"runtime"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+)
+
+// kernel returns the cores that a process gets with some runnable threads.
+type kernel func(runnable float64) float64
+
+func quota(cores float64) kernel { return func(n float64) float64 { return min(n, cores) } }
+
+// perThread has no cgroups, so a process gets more CPU with more threads.
+func perThread(share float64) kernel { return func(n float64) float64 { return n * share } }
+
+// process has a number of threads, and work for some cores.
+type process struct {
+	limiter
+	threads, most int
+}
+
+func newProcess(most int) *process { return &process{threads: most, most: most} }
+
+// run returns the numbers of threads in each interval, and the mean of the cores that the process got.
+func (p *process) run(d time.Duration, demand float64, gets kernel) (threads []int, cores float64) {
+	for range d / sampleInterval {
+		runnable := float64(p.threads)
+		running := gets(runnable)
+		if running > demand {
+			runnable *= demand / running
+			running = demand
+		}
+		if gets(demand) == demand {
+			runnable = running
+		}
+		cores += running
+		p.threads = min(p.next(p.threads, sample{running: running, waiting: runnable - running}), p.most)
+		threads = append(threads, p.threads)
+	}
+	return threads, cores / float64(len(threads))
+}
+
+func median(threads []int) int { return slices.Sorted(slices.Values(threads))[len(threads)/2] }
+
+func TestThreadsFollowTheCPUThatTheProcessGets(t *testing.T) {
+	for _, c := range []struct {
+		name       string
+		most, want int
+		demand     float64
+		gets       kernel
+	}{
+		{"idle", 64, 64, 0.01, quota(64)},
+		{"saturated, with a core for each thread", 64, 64, 100, quota(64)},
+		{"a little work on a busy host", 4, 4, 0.05, perThread(0.3)},
+		{"a third of a core", 4, 1, 100, quota(0.33)},
+		{"a quota of a quarter", 2, 1, 100, quota(0.25)},
+		{"the chart's request on a full host", 4, 2, 100, quota(1)},
+		{"twice a large request", 32, 32, 100, quota(16)},
+		{"no limit on a full host", 192, 8, 100, quota(4)},
+	} {
+		threads, cores := newProcess(c.most).run(time.Minute, c.demand, c.gets)
+		if median(threads) != c.want || slices.Min(threads) != c.want {
+			t.Errorf("%s: %v, want %d threads", c.name, threads, c.want)
+		}
+		if want := min(c.demand, c.gets(float64(c.most))); cores < 0.99*want {
+			t.Errorf("%s: %.2f cores, want %.2f", c.name, cores, want)
+		}
+	}
+}
+
+func TestLimitEndsWithItsCause(t *testing.T) {
+	for _, c := range []struct {
+		demand float64
+		within time.Duration
+	}{{100, 2 * time.Second}, {0.01, 6 * time.Second}} {
+		for offset := range time.Duration(2 * holdSamples) {
+			p := newProcess(64)
+			p.run(time.Minute+offset*sampleInterval, 100, quota(0.25))
+			if threads, _ := p.run(c.within, c.demand, quota(64)); p.threads != 64 {
+				t.Errorf("demand %v: %v", c.demand, threads)
+			}
+		}
+	}
+}
+
+func TestLimitDoesNotFeedOnItself(t *testing.T) {
+	for _, share := range []float64{0.3, 0.4, 0.5, 0.9} {
+		threads, _ := newProcess(64).run(10*time.Minute, 100, perThread(share))
+		if want := min(int(2*share*64), 64); slices.Min(threads) < want {
+			t.Errorf("each thread gets %v cores: down to %d threads, want %d", share, slices.Min(threads), want)
+		}
+	}
+}
+
+func TestExitedThreadGivesNoSample(t *testing.T) {
+	before := usage{at: time.Now(), ran: time.Hour, waited: time.Hour}
+	if s, ok := (usage{at: before.at.Add(time.Second), ran: time.Minute, waited: 2 * time.Hour}).since(before); ok {
+		t.Errorf("%+v", s)
+	}
+}
+
+// The rule rests on the kernel's statistics, and on the runtime's following a change.
+func TestRealThreadsWaitAndAreLimited(t *testing.T) {
+	most := 16 * runtime.NumCPU()
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(most))
+	t.Setenv("GOMAXPROCS", "set")
+	await := func(what string, holds func(threads int) bool) {
+		for deadline := time.Now().Add(time.Minute); !holds(runtime.GOMAXPROCS(0)); time.Sleep(10 * time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatalf("%s: %d of %d threads", what, runtime.GOMAXPROCS(0), most)
+			}
+		}
+	}
+	var all sync.WaitGroup
+	defer all.Wait()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	all.Go(func() { Adapt(ctx, slog.New(slog.DiscardHandler)) })
+	for range most - 1 {
+		all.Go(func() {
+			for ctx.Err() == nil {
+			}
+		})
+	}
+	await("under load", func(threads int) bool { return threads < most/2 })
+	if got := Configured(); got != most {
+		t.Errorf("%d threads are configured, want %d", got, most)
+	}
+	stop()
+	await("at the end", func(threads int) bool { return threads == most })
+}

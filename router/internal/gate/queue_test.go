@@ -1,0 +1,162 @@
+package gate
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// client sends queries whose time is proportional to their size.
+type client struct {
+	timeout time.Duration
+	size    int
+
+	sent, served atomic.Int64
+}
+
+func (c *client) String() string {
+	return fmt.Sprintf("{timeout %v, %d bytes: %d of %d served}", c.timeout, c.size, c.served.Load(), c.sent.Load())
+}
+
+func (c *client) cost() time.Duration { return queryTime/2 + time.Duration(c.size)*10 }
+
+// machine has cores in virtual time, which the slots outnumber.
+type machine struct {
+	*Gate
+	cores chan struct{}
+}
+
+func newMachine(cores int) *machine {
+	m := &machine{cores: make(chan struct{}, cores)}
+	m.Gate = New(Config{
+		MaxWait: time.Second,
+		Cores:   func() int { return cores },
+		GiveWay: func() { m.compute(queryTime / 10) },
+	})
+	return m
+}
+
+func (m *machine) compute(d time.Duration) {
+	m.cores <- struct{}{}
+	time.Sleep(d)
+	<-m.cores
+}
+
+func (m *machine) query(c *client) {
+	began := time.Now()
+	c.sent.Add(1)
+	ticket, err := m.Enter(context.Background(), c.timeout, c.size)
+	if err != nil {
+		return
+	}
+	m.cores <- struct{}{}
+	ticket.since = time.Now() // a real goroutine needs a core to return from Enter
+	time.Sleep(c.cost())
+	ticket.Leave()
+	<-m.cores
+	if c.timeout == 0 || time.Since(began) < c.timeout {
+		c.served.Add(1)
+	}
+}
+
+// A modest client needs a fifth of the machine, and a greedy one repeats its queries on many connections.
+func TestNoClientStarvesAnother(t *testing.T) {
+	timeouts := []time.Duration{0, 100 * time.Millisecond, RouterTimeout, 490 * time.Millisecond, 500 * time.Millisecond, 30 * time.Second}
+	sizes := []int{200, 10 << 10, 100 << 10, 1 << 20}
+	for seed := range uint64(12) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		draw := func() *client {
+			return &client{timeout: timeouts[random.IntN(len(timeouts))], size: sizes[random.IntN(len(sizes))]}
+		}
+		modest, greedy := draw(), draw()
+		for greedy.size == modest.size && (greedy.timeout/RouterTimeout == modest.timeout/RouterTimeout) {
+			greedy = draw()
+		}
+		cores := 1 + 3*random.IntN(2)
+		synctest.Test(t, func(t *testing.T) {
+			m := newMachine(cores)
+			defer m.Close()
+			var clients sync.WaitGroup
+			end := time.Now().Add(2 * time.Second)
+			for range 100 * cores {
+				clients.Go(func() {
+					for ; time.Now().Before(end); time.Sleep(20 * queryTime) {
+						m.query(greedy)
+					}
+				})
+			}
+			for ; time.Now().Before(end); time.Sleep(5 * modest.cost() / time.Duration(cores)) {
+				clients.Go(func() { m.query(modest) })
+			}
+			clients.Wait()
+			greedyShare := float64(greedy.served.Load()) * greedy.cost().Seconds() / 2 / float64(cores)
+			if modest.served.Load() < modest.sent.Load()*9/10 || greedyShare < 0.5 {
+				t.Errorf("seed %d, %d cores: modest %v, greedy %v", seed, cores, modest, greedy)
+			}
+		})
+	}
+}
+
+// Patient clients wait 0.3 s each, and state no timeout. Others of that kind leave.
+func TestRefusalsEndWithTheDepartures(t *testing.T) {
+	for departures, lasting := range map[int]time.Duration{1: 0, 1000: maxImpatience + time.Second} {
+		withNode(t, func(t *testing.T, n *node) {
+			end := time.Now().Add(lasting + 4*time.Second)
+			for range 300 {
+				n.queries.Go(func() {
+					for ; time.Now().Before(end); time.Sleep(50 * queryTime) {
+						if ticket, err := n.Enter(t.Context(), 0, 0); err == nil {
+							time.Sleep(queryTime)
+							ticket.Leave()
+						}
+					}
+				})
+			}
+			time.Sleep(time.Second)
+			for range departures {
+				n.queries.Go(func() {
+					ctx, cancel := context.WithTimeout(t.Context(), 10*queryTime)
+					defer cancel()
+					ticket, _ := n.Enter(ctx, 0, 0)
+					ticket.Leave()
+				})
+			}
+			time.Sleep(lasting)
+			refused := n.Totals().Refused
+			n.queries.Wait()
+			if got := n.Totals(); got.Refused > refused || (refused > 0) != (lasting > 0) || got.Abandoned == 0 {
+				t.Errorf("%d departures: %d refused in %v, and at the end %+v", departures, refused, lasting, got)
+			}
+		})
+	}
+}
+
+func TestSlotsFollowAResize(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var cores int
+		g := New(Config{MaxWait: time.Second, Cores: func() int { return cores }, GiveWay: func() {}})
+		defer g.Close()
+		for _, cores = range []int{2, 16, 1} {
+			var tickets []Ticket
+			for {
+				ticket, err := g.Enter(t.Context(), 0, 0)
+				if err != nil {
+					break
+				}
+				tickets = append(tickets, ticket)
+			}
+			if len(tickets) != SlotsPerCore*cores {
+				t.Errorf("%d slots on %d cores", len(tickets), cores)
+			}
+			for i := range tickets {
+				tickets[i].Leave()
+			}
+			synctest.Wait()
+		}
+	})
+}
