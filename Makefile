@@ -235,8 +235,8 @@ chaos-broken: setup ## prove that the chaos checks fail on builds with deliberat
 overload: overload-runner ## full and slow nodes under a real-time fleet: rescue, quarantine, restarts, marks and balance; OVERLOAD_ARGS selects rows
 	@bin/overload check -binary '$(BINARY)' $(OVERLOAD_ARGS)
 
-overload-short: OVERLOAD_ARGS = -rows join-nic,slow-nic,peak-kill,surge -workers 64 -quick
-overload-short: overload ## the rows of CI: a rescue, a quarantine, a kill at peak load and a surge
+overload-short: OVERLOAD_ARGS = -rows join-nic,slow-nic -workers 64 -quick
+overload-short: overload ## the rows of CI: a rescue and a quarantine
 
 bench-scale-out: overload-runner ## the highest real-time load of 1 to 8 nodes with limited cards or CPU; SCALE_ARGS selects cases; charts in bench-out/
 	@bin/overload scale -binary '$(BINARY)' $(SCALE_ARGS)

@@ -34,6 +34,9 @@ type Config struct {
 	Hosts       int
 	CardMbit    float64 // of every host, in each direction; 0 = unlimited
 
+	Threads int            // GOMAXPROCS with Apart; 0 = 1
+	Cgroups []rig.CPUQuota // one for each host, or none
+
 	Apart bool // the nodes share one core, and everything else the others
 	Disks bool // enables HangDisk
 	Proxy bool // enables Load.Requests
@@ -136,7 +139,10 @@ func (c *Cluster) Start(i int) error {
 	l := rig.Launcher{Command: n.host.Command(c.Binary).Args, Dir: c.Dir, Env: []string{"GOMAXPROCS=2"}}
 	if c.Apart {
 		l.Command = slices.Concat(c.onNodeCore, l.Command)
-		l.Env = nil
+		l.Env = []string{fmt.Sprint("GOMAXPROCS=", max(1, c.Threads))}
+	}
+	if len(c.Cgroups) > 0 {
+		l.Command = c.Cgroups[i].Command(l.Command...)
 	}
 	if others := c.running(); len(others) > 0 {
 		l.Seed = others[0].host.IP()

@@ -24,6 +24,9 @@ func check(ctx context.Context, args []string) error {
 	o.Float64Var(&spec.Mbit, "mbit", spec.Mbit, "event load in Mbit/s, from which the limits follow")
 	o.Float64Var(&spec.CPU, "cpu", 0, "share of a core in the CPU rows; 0 = find the share that the load exceeds 1.3 times")
 	o.Float64Var(&spec.Surge, "surge", spec.Surge, "queries of a surge, as a multiple of the capacity")
+	o.Float64Var(&spec.Capacity, "capacity", 0, "queries per second that the rows at peak load take as the capacity; 0 = search for it")
+	o.Float64Var(&spec.Quota, "quota", 0, "each node's CPU quota in cores, which needs root; 0 = none")
+	o.IntVar(&o.config.Threads, "threads", 1, "GOMAXPROCS of the nodes in the rows at peak load")
 	o.IntVar(&spec.Timeout, "timeout", spec.Timeout, "seconds to wait for each recovery")
 	o.IntVar(&spec.Hold, "hold", spec.Hold, "seconds of overload in the row stay")
 	o.IntVar(&spec.Watch, "watch", spec.Watch, "seconds for which a slow node stays slow after the recovery")
@@ -34,7 +37,7 @@ func check(ctx context.Context, args []string) error {
 	names, rowsErr := choices("rows", *rowList, known)
 	sizes, sizesErr := numbers("workers", *workerList, 10, maxWorkers)
 	err := o.prepare(rowsErr, sizesErr, within("repeat", *repeat, 1, 100), within("mbit", spec.Mbit, 1, 10_000), within("cpu", spec.CPU, 0, 2),
-		within("surge", spec.Surge, 1, 20),
+		within("surge", spec.Surge, 1, 20), within("capacity", spec.Capacity, 0, 1e6), within("quota", spec.Quota, 0, 64), within("threads", o.config.Threads, 1, 1024),
 		within("timeout", spec.Timeout, 20, 3600), within("hold", spec.Hold, 20, 3600), within("watch", spec.Watch, 1, 3600), within("profile", spec.Profile, 0, 600))
 	if err != nil {
 		return err
@@ -44,7 +47,7 @@ func check(ctx context.Context, args []string) error {
 	// The sizes alternate, so that the largest fleets seldom run at the same time.
 	var together, alone []job
 	for n := range uint64(*repeat) {
-		for _, spec.Row = range names {
+		for _, spec.Row = range withReference(names) {
 			fleets := sizes
 			if workers := rows[spec.Row].peakWorkers; workers > 0 {
 				fleets = []int{workers}
@@ -77,7 +80,7 @@ func summarize(results []result) error {
 			line, failed = "FAIL "+strings.Join(checks, ", "), failed+1
 		}
 		for _, f := range r.Findings {
-			if slices.Contains([]string{"recovery", "exact", "rest", "current", "unmarked", "return", "clocks", "spread", "scored", "goodput", "cost", "requests"}, f.Check) {
+			if slices.Contains([]string{"recovery", "exact", "rest", "current", "unmarked", "return", "clocks", "spread", "scored", "goodput", "threads", "probes", "cost", "requests"}, f.Check) {
 				line += "; " + f.Text
 			}
 		}

@@ -29,9 +29,11 @@ type job struct {
 type result struct {
 	Name     string
 	Findings []finding
-	Capacity *capacity `json:",omitempty"`
+	Capacity *capacity    `json:",omitempty"`
+	Surge    *surgeResult `json:",omitempty"`
 	Timeline limited.Timeline
 
+	critical int // statuses during a surge
 	impaired []int
 	leaves   bool         // the impaired node
 	halted   map[int]bool // nodes whose process or disk the row holds up, and that may therefore count as dead
@@ -74,6 +76,9 @@ func (o *options) runJobs(ctx context.Context, jobs []job, parallel int) []resul
 	for i, j := range jobs {
 		j.Dir, j.Verbose = filepath.Join(j.Dir, j.Name), o.verbose
 		group.Go(func() error {
+			if j.Trial != nil && rows[j.Trial.Row].threads > 0 { // these run one at a time
+				j.Trial.Reference = latestReference(jobs[:i], results)
+			}
 			r := &results[i]
 			r.Name = j.Name
 			if err := j.runInHub(ctx, r); err != nil {
@@ -92,6 +97,14 @@ func (o *options) runJobs(ctx context.Context, jobs []job, parallel int) []resul
 func (j job) runInHub(ctx context.Context, r *result) error {
 	if err := ctx.Err(); err != nil {
 		return err
+	}
+	for j.Trial != nil && j.Trial.Quota > 0 && len(j.Cgroups) < rows[j.Trial.Row].hosts {
+		cgroup, err := rig.NewCPUQuota(j.Trial.Quota)
+		if err != nil {
+			return err
+		}
+		defer cgroup.Remove()
+		j.Cgroups = append(j.Cgroups, cgroup)
 	}
 	path := filepath.Join(j.Dir, "job.json")
 	if err := errors.Join(os.Mkdir(j.Dir, 0o755), writeJSON(path, j)); err != nil {

@@ -27,8 +27,6 @@ const (
 type peak struct {
 	*trial
 	client limited.Client
-	// Queries per second. A surge is a multiple of bestRate, so that it exceeds the nodes in their best second too.
-	capacity, bestRate float64
 }
 
 type newClient func(*limited.Cluster) (limited.Client, error)

@@ -32,12 +32,12 @@ func TestPeakChecksRejectTheirDefects(t *testing.T) {
 		check func(*result)
 	}{
 		{"", func(r *result) {
-			r.checkKill(lasting(2, marked), lasting(6, limited.Demand{Marked: 910, Failed: 90}), 1000)
+			r.checkKill(lasting(2, marked), lasting(6, limited.Demand{Marked: 910, Failed: 90}), 1000, minScoredInKill)
 		}},
-		{"recovery", func(r *result) { r.checkKill(lasting(2, marked), lasting(7, marked), 1000) }},
-		{"recovery", func(r *result) { r.checkKill(lasting(9, marked), lasting(16, marked), 1000) }},
+		{"recovery", func(r *result) { r.checkKill(lasting(2, marked), lasting(7, marked), 1000, minScoredInKill) }},
+		{"recovery", func(r *result) { r.checkKill(lasting(9, marked), lasting(16, marked), 1000, minScoredInKill) }},
 		{"scored", func(r *result) {
-			r.checkKill(lasting(2, marked), lasting(3, limited.Demand{Marked: 890, Unscored: 110}), 1000)
+			r.checkKill(lasting(2, marked), lasting(3, limited.Demand{Marked: 890, Unscored: 110}), 1000, minScoredInKill)
 		}},
 		{"", func(r *result) { r.checkSurge(troubled(5, marked), 1000, minGoodput, lasting(5, marked)) }},
 		{"goodput,recovery", func(r *result) { r.checkSurge(troubled(7, marked), 1000, minGoodput, lasting(6, limited.Demand{})) }},

@@ -1,16 +1,17 @@
 package main
 
 import (
+	"errors"
 	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
 )
 
-// The limits of a kill at half of the capacity.
+// The limits of a kill under load.
 const (
-	maxKillSlowdown = 3 // over a kill without queries
-	minScoredInKill = 0.9
+	maxKillSlowdown = 3   // over a kill without queries
+	minScoredInKill = 0.9 // at a quarter of the capacity
 	maxMarkedCost   = 1.5 // CPU of a marked query over a complete one
 )
 
@@ -63,61 +64,46 @@ func (p *peak) kill(leader bool, rate float64, good func(limited.Demand) bool) (
 	return victim, o, err
 }
 
-// killAtHalf compares a kill at half of the capacity with one almost without queries.
-func killAtHalf(leader bool) func(*peak) error {
+// killUnderLoad compares kills at a quarter and at half of the capacity with one almost without queries.
+func killUnderLoad(leader bool) func(*peak) error {
 	return func(p *peak) error {
-		if p.Quick {
-			return p.killOnce(leader)
-		}
 		victim, idle, err := p.kill(leader, idleDemand, normal)
 		if err != nil {
 			return err
 		}
-		if err := p.Start(victim); err != nil {
-			return err
+		// At half, the failover and the queries together need more than the nodes' one core.
+		for _, step := range []struct{ part, minScored float64 }{{0.25, minScoredInKill}, {0.5, 0}} {
+			if err := p.Start(victim); err != nil {
+				return err
+			}
+			if err := p.settle(); err != nil {
+				return err
+			}
+			if err := p.findCapacity(); err != nil {
+				return err
+			}
+			rate := step.part * p.Capacity
+			stopProfile := p.profileFirst()
+			var loaded outage
+			victim, loaded, err = p.kill(leader, rate, normal)
+			if err := errors.Join(err, stopProfile()); err != nil {
+				return err
+			}
+			p.result.checkKill(idle, loaded, rate, step.minScored)
 		}
-		if err := p.settle(); err != nil {
-			return err
-		}
-		if err := p.findCapacity(); err != nil {
-			return err
-		}
-		stopProfile := p.profileFirst()
-		_, loaded, err := p.kill(leader, p.capacity/2, normal)
-		if err != nil {
-			return err
-		}
-		p.result.checkKill(idle, loaded, p.capacity/2)
-		return stopProfile()
+		return nil
 	}
 }
 
-// killOnce checks only that the cluster does not collapse. The limits of killAtHalf need a machine of steady speed.
-func (p *peak) killOnce(leader bool) error {
-	const maxOutage, minScored = 20 * time.Second, 0.5
-	if err := p.findCapacity(); err != nil {
-		return err
-	}
-	rate := p.capacity / 2
-	_, o, err := p.kill(leader, rate, normal)
-	p.result.add("recovery", o.ended && o.duration <= maxOutage, "incomplete for %.1f s at %.0f queries/s", o.duration.Seconds(), rate)
-	p.result.checkScored(o, rate, minScored)
-	return err
-}
-
-func (r *result) checkKill(idle, loaded outage, rate float64) {
+func (r *result) checkKill(idle, loaded outage, rate, minScored float64) {
 	if !idle.ended || !loaded.ended {
 		r.add("recovery", false, "responses are incomplete %d s after a kill", maxRecoverySeconds)
 		return
 	}
 	r.add("recovery", loaded.duration <= maxKillSlowdown*idle.duration, "complete after %.1f s at %.0f queries/s, and after %.1f s without them",
 		loaded.duration.Seconds(), rate, idle.duration.Seconds())
-	r.checkScored(loaded, rate, minScoredInKill)
-}
-
-func (r *result) checkScored(o outage, rate, least float64) {
-	scored := 1 - float64(o.unscored)/max(1, rate*o.duration.Seconds())
-	r.add("scored", scored >= least, "%.1f %% of the queries meanwhile got scores", 100*scored)
+	scored := 1 - float64(loaded.unscored)/max(1, rate*loaded.duration.Seconds())
+	r.add("scored", scored >= minScored, "%.1f %% of the queries meanwhile got scores", 100*scored)
 }
 
 // markedCost kills two nodes. No failover can then begin, so responses stay stale, and lack stripes and ranks.

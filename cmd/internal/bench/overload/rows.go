@@ -29,6 +29,7 @@ type row struct {
 	mayClear        bool
 	alone           bool // it needs most of two cores, or its limits follow from the machine's speed
 	peakWorkers     int  // if not 0, the row has the workload of peak.go, and this is the size of its fleet
+	threads         int  // if not 0, the nodes have so many, and the row is compared with referenceRow
 	slow, hangsDisk bool // one node is impaired
 }
 
@@ -56,10 +57,14 @@ var rows = map[string]row{
 	"clocks":            {play: faultyClocks, first: 4, hosts: 4},
 	"all-full":          {play: allFull, first: 4, hosts: 4, card: tightCard, replay: true, mayClear: true},
 
-	"peak-kill":        peakRow((*limited.Cluster).RoutersClient, killAtHalf(false)),
-	"peak-kill-leader": peakRow((*limited.Cluster).RoutersClient, killAtHalf(true)),
+	"peak-kill":        peakRow((*limited.Cluster).RoutersClient, killUnderLoad(false)),
+	"peak-kill-leader": peakRow((*limited.Cluster).RoutersClient, killUnderLoad(true)),
 	"marked-cost":      peakRow((*limited.Cluster).RoutersClient, markedCost),
 	"surge":            peakRow((*limited.Cluster).RoutersClient, surge(minGoodput)),
+	"surge-threads-4":  threadsRow(4, 0.7, 0.02),
+	"surge-threads-64": threadsRow(64, 0.4, 1),
+	"surge-patient":    peakRow((*limited.Cluster).RoutersClient, besidePatientClients),
+	"surge-probes":     peakRow((*limited.Cluster).JSONClient, probeInSurge),
 	"surge-retries":    peakRow((*limited.Cluster).RetryingClient, surge(minPlainGoodput)),
 	"surge-json":       peakRow((*limited.Cluster).JSONClient, surge(minPlainGoodput)),
 	"surge-stall":      peakRow((*limited.Cluster).RetryingClient, surge(minPlainGoodput, stallFollower)),

@@ -11,7 +11,7 @@ import (
 
 // The limits of a surge.
 const (
-	surgeSeconds, quickSurgeSeconds = 60, 10
+	surgeSeconds, quickSurgeSeconds = 60, 20
 	// The shares of the capacity that the routers' client and other clients must get as complete responses.
 	minGoodput, minPlainGoodput = 0.7, 0.4
 	maxCalmDown                 = 5 * time.Second
@@ -38,13 +38,14 @@ func surge(minShare float64, preludes ...func(*peak) error) func(*peak) error {
 		}
 		stopProfile := p.profileFirst()
 		stopWatching := p.WatchStatus()
-		phase, err := p.exceed(p.Surge * p.bestRate)
-		p.demand(p.capacity/2, staleBound)
+		phase, err := p.exceed(p.Surge * p.Capacity)
+		p.demand(p.Capacity/2, staleBound)
 		if err != nil {
 			return err
 		}
 		calm, err := p.awaitGood("end of the surge", normal)
-		p.result.checkSurge(phase, p.capacity, minShare, calm)
+		p.result.checkSurge(phase, p.Capacity, minShare, calm)
+		p.result.Surge = &surgeResult{Capacity: p.Capacity, Seconds: phase.Seconds(), Demand: phase.Demand()}
 		p.result.checkStatuses(stopWatching())
 		term, termErr := p.Term()
 		p.result.add("elections", term == termBefore, "the Raft term went from %d to %d", termBefore, term)
@@ -56,7 +57,7 @@ func surge(minShare float64, preludes ...func(*peak) error) func(*peak) error {
 // in which the follower may pause streams to catch up.
 func stallFollower(p *peak) error {
 	const stall = 2 * limited.RouterTimeout // too short for an election
-	p.demand(p.Surge*p.bestRate, staleBound)
+	p.demand(p.Surge*p.Capacity, staleBound)
 	if err := p.Run(1); err != nil {
 		return err
 	}
@@ -96,6 +97,9 @@ func (r *result) checkSurge(phase limited.Timeline, capacity, minShare float64, 
 func (r *result) checkStatuses(statuses []api.Status) {
 	var paused, named, blamedNetwork int
 	for _, s := range statuses {
+		if slices.ContainsFunc(s.Problems, func(p api.Problem) bool { return p.Severity == api.Critical }) {
+			r.critical++
+		}
 		for _, b := range s.Backlogs {
 			paused = max(paused, b.Paused)
 			if b.Cause == "network" {
@@ -115,14 +119,14 @@ func killInSurge(p *peak) error {
 	if err := p.findCapacity(); err != nil {
 		return err
 	}
-	rate := p.Surge * p.bestRate
+	rate := p.Surge * p.Capacity
 	p.Note("surge of %.0f queries/s", rate)
 	p.demand(rate, staleBound)
 	if err := p.Run(steadySeconds); err != nil {
 		return err
 	}
 	// No response is complete while a failover lasts.
-	served := func(d limited.Demand) bool { return float64(d.Complete) >= minPlainGoodput*p.capacity }
+	served := func(d limited.Demand) bool { return float64(d.Complete) >= minPlainGoodput*p.Capacity }
 	_, o, err := p.kill(p.Seed%2 == 1, rate, served)
 	p.result.add("recovery", o.ended, "the failover lasted for %.0f s of the surge", o.duration.Seconds())
 	p.demand(idleDemand, staleBoundAfterKill)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +29,8 @@ const (
 type trialSpec struct {
 	Row                           string
 	Mbit, CPU, Surge              float64
+	Quota, Capacity               float64
+	Reference                     *surgeResult `json:",omitempty"` // of the preceding referenceRow
 	Timeout, Hold, Watch, Profile int
 	Skew, Quick                   bool
 }
@@ -53,6 +56,7 @@ func (s trialSpec) run(ctx context.Context, cfg limited.Config, out io.Writer, r
 	cfg.Proxy = row.proxy
 	if row.peakWorkers > 0 {
 		cfg.Apart = true
+		cfg.Threads = cmp.Or(row.threads, cfg.Threads)
 		cfg.PromptTokens = peakPromptTokens
 		cfg.Decodes = 0
 	}
