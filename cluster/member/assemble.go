@@ -237,6 +237,7 @@ func (m *Member) makeControl() (err error) {
 		Watchdog:    &m.watchdog,
 		Utilization: m.utilization.read,
 	})
+	m.pressure.ServeLatestNotice()
 	m.gossip.Vouch(m.pressure.Vouch)
 	m.adopter = adoption.New(adoption.Deps{
 		Peers:      m.peers,

@@ -144,7 +144,11 @@ func (m *Member) Run(ctx context.Context, serve func(ctx context.Context) error)
 		return err
 	}
 	m.startMonitors(g)
-	g.Run("serve", serve)
+	m.waiting.Store(&Waiting{Reason: "starting", For: "the other members to report their backlogs"})
+	g.Run("serve", func(ctx context.Context) error {
+		m.pressure.LearnBacklogs(ctx)
+		return serve(ctx)
+	})
 
 	g.OnStop("leadership", m.transferLeadership)
 	<-g.Context().Done()

@@ -48,7 +48,8 @@ type Monitor struct {
 	streams     atomic.Pointer[streams] // nil before Attach
 	transitLag  atomic.Int64            // a time.Duration; see replicaLag
 	latestRoles atomic.Pointer[roles]
-	timers      lateTimers // belongs to Run
+	sent        atomic.Pointer[[]byte] // the latest notice, encoded; nil before the first
+	timers      lateTimers             // belongs to Run
 }
 
 // streams holds the components that exist only once this process is a member.
@@ -152,6 +153,7 @@ func (m *Monitor) broadcast(x notice) error {
 	if err != nil {
 		return fmt.Errorf("encode backlog notice: %w", err)
 	}
+	m.sent.Store(&req)
 	for _, peer := range m.deps.Peers.Others() {
 		m.deps.Peers.Notify(peer.Name, methodBehind, req) // the next notice replaces one that is lost
 	}
