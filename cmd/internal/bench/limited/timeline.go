@@ -25,6 +25,7 @@ type Scores struct {
 	Slowest time.Duration // round trip of a probe
 	Cleared int           // the most workers that a response reported as events_lost
 	Example string        `json:",omitempty"` // of a probe that was not exact and unmarked
+	Traces  string        `json:",omitempty"` // of wrong unmarked scores; each begins a new line
 }
 
 // Total returns the number of probes and requests.
@@ -70,7 +71,7 @@ func heading(nodes int) string {
 		4*nodes, "Mbit/s in", 4*nodes, "CPU %", 4*nodes, "streams")
 }
 
-// String returns a line of the printed timeline.
+// String returns a line of the printed timeline, and any traces.
 func (s Sample) String() string {
 	var in, cpu, streams, notes string
 	for i, n := range s.Nodes {
@@ -90,8 +91,8 @@ func (s Sample) String() string {
 	if s.Cleared > 0 {
 		notes += fmt.Sprintf("%d cleared; ", s.Cleared)
 	}
-	return fmt.Sprintf("%4.0f %4.0f |%s |%s |%s | %3d %3d %3d %3d %3d | %4d %3.0f %3d  %s%.120s", s.To, s.Mbit, in, cpu, streams,
-		s.Routed+s.Exact, s.ExactMarked, s.WrongMarked, s.WrongUnmarked, s.Failed, s.Replays.Bytes/1e6, 100*s.FleetCores, s.Stall.Milliseconds(), notes, s.Example)
+	return fmt.Sprintf("%4.0f %4.0f |%s |%s |%s | %3d %3d %3d %3d %3d | %4d %3.0f %3d  %s%.120s%s", s.To, s.Mbit, in, cpu, streams,
+		s.Routed+s.Exact, s.ExactMarked, s.WrongMarked, s.WrongUnmarked, s.Failed, s.Replays.Bytes/1e6, 100*s.FleetCores, s.Stall.Milliseconds(), notes, s.Example, s.Traces)
 }
 
 // Timeline is a series of consecutive samples.

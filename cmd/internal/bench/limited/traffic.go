@@ -24,6 +24,8 @@ const (
 	cacheSeconds   = 10
 	// paceInterval separates two bursts of what has become due. Each burst wakes every node.
 	paceInterval = 10 * time.Millisecond
+	// maxTraces bounds the wrong scores that a sample describes, because the fleet waits meanwhile.
+	maxTraces = 8
 )
 
 // Load is what the fleet and the clients send.
@@ -209,9 +211,17 @@ func (c *Cluster) probe(n *node, worker int, p pacedfleet.Probe, latest, unrestr
 		t.scores.Failed++
 		t.scores.explain("%s: %v", n.name, err)
 	} else {
-		order := t.fleet.Compare(p, int(response.Instances[string(id)].GPU))
+		score := int(response.Instances[string(id)].GPU)
+		order := t.fleet.Compare(p, score)
 		exact = order == 0
+		wrongBefore := t.scores.WrongUnmarked
 		t.scores.add(n.name, string(id), response, order)
+		if t.scores.WrongUnmarked > wrongBefore {
+			t.scores.trace(func() string {
+				return fmt.Sprintf("%s was asked at %s, and scored %d for worker %s after %v; %s",
+					n.name, began.UTC().Format(pacedfleet.TimeLayout), score, id, took.Round(time.Millisecond), t.fleet.Describe(p))
+			})
+		}
 	}
 	if unrestricted {
 		if t.scores.Unrestricted++; exact && response.Complete() {
@@ -243,6 +253,13 @@ func (s *Scores) add(node, worker string, r *api.Scores, order int) {
 	default:
 		s.explain("%s: worker %s scores %d unmarked, too %s", node, worker, r.Instances[worker].GPU, map[int]string{-1: "low", 1: "high"}[order])
 		s.WrongUnmarked++
+	}
+}
+
+// trace describes the wrong unmarked score that was just counted, unless the sample has enough of them.
+func (s *Scores) trace(describe func() string) {
+	if s.WrongUnmarked <= maxTraces {
+		s.Traces += "\n     WRONG: " + describe()
 	}
 }
 

@@ -65,12 +65,17 @@ func (f *Fleet) Probe(i int, since time.Time, back int) (Probe, bool) {
 	return Probe{f.prompt(i, request{start: t.start, stored: t.stored}).Tokens, w, t, since}, true
 }
 
+// tokensAfter returns the probe's right score after a change.
+func (f *Fleet) tokensAfter(p Probe, c change) int {
+	return min(f.SharedTokens()+c.held*f.PageSize, len(p.Tokens))
+}
+
 // Compare returns 0 if the worker held that many tokens of the probe at some time between the probe's since and now.
 // It returns -1 if the score is lower, and 1 if it is higher.
 func (f *Fleet) Compare(p Probe, score int) int {
 	low, high := len(p.Tokens), 0
 	for _, c := range slices.Backward(p.trail.changes) {
-		tokens := min(f.SharedTokens()+c.held*f.PageSize, len(p.Tokens))
+		tokens := f.tokensAfter(p, c)
 		low, high = min(low, tokens), max(high, tokens)
 		if c.at.Before(p.since) {
 			break
