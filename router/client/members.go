@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -110,6 +111,7 @@ func (s *spreader) list() {
 	case err == nil && cluster != "":
 		s.failedLists = streak{}
 		s.adopt(cluster, listed)
+		s.checkZone(listed)
 		s.refresh(time.Now())
 	case err == nil && len(listed) > 1:
 		s.listFailed(errAnonymous)
@@ -171,16 +173,41 @@ func (s *spreader) adopt(cluster string, listed []api.Member) {
 			next = append(next, &member{address: address, cluster: []string{cluster}, routes: s.routesTo(address)})
 		}
 	}
+	own := canonicalZone(s.opts.Zone)
 	for _, m := range next {
 		m.alive = wanted[m.address].Alive
-		zone := wanted[m.address].Zone
-		m.load.OtherZone = s.opts.Zone != "" && zone != "" && zone != s.opts.Zone
+		zone := canonicalZone(wanted[m.address].Zone)
+		m.load.OtherZone = own != "" && zone != "" && zone != own
 		m.load.Weight = wanted[m.address].Weight
 		if m.load.Weight <= 0 {
 			m.load.Weight = 1
 		}
 	}
 	s.members = next
+}
+
+// canonicalZone compares names as the cluster's placement does.
+func canonicalZone(name string) string {
+	return strings.ToLower(strings.TrimSpace(strings.ToValidUTF8(name, "?")))
+}
+
+// checkZone warns once if no member is in the client's zone. A dead member counts, so an outage is not
+// taken for a wrong name. The caller holds mu.
+func (s *spreader) checkZone(listed []api.Member) {
+	var zones []string
+	for _, l := range listed {
+		if zone := canonicalZone(l.Zone); zone != "" {
+			zones = append(zones, zone)
+		}
+	}
+	own := canonicalZone(s.opts.Zone)
+	missing := own != "" && !slices.Contains(zones, own)
+	if missing && !s.zoneMissing {
+		slices.Sort(zones)
+		s.given.identity.log.Warn("no index node is in this process's zone, so its queries prefer none; give it and its nearest nodes the same --zone",
+			"zone", s.opts.Zone, "node_zones", slices.Compact(zones))
+	}
+	s.zoneMissing = missing
 }
 
 func isHostPort(address string) bool {

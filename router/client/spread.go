@@ -29,6 +29,7 @@ type spreader struct {
 	members     []*member
 	listing     periodic
 	failedLists streak
+	zoneMissing bool // the last list had no member in Options.Zone
 
 	// Buffers of readyExcept.
 	ready []*member
