@@ -21,13 +21,20 @@ const (
 	// Larger bodies may fill less of the budget, so that uploads of images cannot starve text.
 	smallBody  = 256 << 10
 	mediumBody = 1 << 20
-	// openingsDivisor gives the size of Memory.openings, which is in addition to the budget.
-	openingsDivisor = 8
 	// bodyWait is how long a request waits for memory.
 	bodyWait = 10 * time.Second
 	// undeclaredWait is longer, because bodies without a length must leave room for MaxBody, and pass more slowly.
-	undeclaredWait = 30 * time.Second
+	undeclaredWait = time.Minute
 )
+
+// openingSteps are the allowances for the beginning of a body without a declared length, in addition to the budget.
+// In the budget it would have to count as MaxBody, and wait behind images. An image that waits for a later allowance
+// keeps its beginning, so each step holds a queue of them: 384 and 144 with the default budget. A body waits only for
+// a later allowance than the one that it holds, which excludes deadlocks.
+var openingSteps = [...]struct {
+	size    int
+	eighths int64 // of the budget
+}{{32 << 10, 1}, {smallBody, 3}}
 
 var (
 	errBodyTooLarge = apierror.New(http.StatusRequestEntityTooLarge, "body_too_large", "the request body exceeds %d MiB", MaxBody>>20)
@@ -40,23 +47,21 @@ var (
 
 // Memory bounds the bytes of all bodies, and of what routing derives from them.
 type Memory struct {
-	limit   int
-	process Process // nil = none
-	quota   quota.Quota
-	// openings holds the first smallBody bytes of the bodies without a declared length. In quota they would have to
-	// count as MaxBody, and wait behind images. A body waits only for quota while it holds this, which excludes deadlocks.
-	openings quota.Quota
+	limit    int
+	process  Process // nil = none
+	quota    quota.Quota
+	openings [len(openingSteps)]quota.Quota
 }
 
 // Body is a request body within a Memory. One goroutine appends to it; the
 // other methods are safe for concurrent use. Release it in the end.
 type Body struct {
-	budget  *Memory
-	length  int // as declared; not positive if unknown
-	upload  quota.Upload
-	grant   *quota.Grant
-	opening *quota.Grant // nil if the length is declared
-	granted int          // the capacity that grant covers; only for the goroutine that appends
+	budget   *Memory
+	length   int // as declared; not positive if unknown
+	upload   quota.Upload
+	grant    *quota.Grant
+	openings [len(openingSteps)]*quota.Grant // nil unless a client sends it without a length
+	holder   *quota.Grant                    // the one that covers the capacity of data; only for the goroutine that appends
 
 	mu       sync.Mutex // never held during a call of grant, which may call discard
 	data     []byte
@@ -81,13 +86,21 @@ func NewWithin(limit int, process Process) *Memory {
 	m := &Memory{limit: limit, process: process}
 	if process != nil {
 		m.quota.Account = process.Add
-		m.openings.Account = process.Add
+		for i := range m.openings {
+			m.openings[i].Account = process.Add
+		}
 	}
 	return m
 }
 
 // Used returns the reserved bytes.
-func (m *Memory) Used() int { return int(m.quota.Used() + m.openings.Used()) }
+func (m *Memory) Used() int {
+	used := m.quota.Used()
+	for i := range m.openings {
+		used += m.openings[i].Used()
+	}
+	return int(used)
+}
 
 // limitFor returns how much of the budget may be in use after it admits a request of some size.
 func (m *Memory) limitFor(size int) int64 {
@@ -109,21 +122,25 @@ func (m *Memory) NewBody(length int64) (*Body, *apierror.Error) {
 	if length > MaxBody {
 		return nil, errBodyTooLarge
 	}
-	return m.newBody(int(length)), nil
+	b := m.newBody(int(length))
+	if length <= 0 {
+		for i := range b.openings {
+			b.openings[i] = m.openings[i].NewGrant(&b.upload, b.discard)
+		}
+	}
+	return b, nil
 }
 
+// newBody returns a body without openings. Without a length it must not wait for memory, since its full size may rise.
 func (m *Memory) newBody(length int) *Body {
 	b := &Body{budget: m, length: length}
 	b.grant = m.quota.NewGrant(&b.upload, b.discard)
-	if length <= 0 {
-		b.opening = m.openings.NewGrant(&b.upload, b.discard)
-	}
 	return b
 }
 
 // Append adds a chunk, and may wait for memory.
 func (b *Body) Append(ctx context.Context, chunk []byte) *apierror.Error {
-	if b.opening != nil {
+	if b.openings[0] != nil {
 		return b.append(ctx, chunk, undeclaredWait)
 	}
 	return b.append(ctx, chunk, bodyWait)
@@ -149,7 +166,7 @@ func (b *Body) append(ctx context.Context, chunk []byte, wait time.Duration) *ap
 		return ErrSlowBody
 	case size > MaxBody:
 		return errBodyTooLarge
-	case size > cap(data), size == b.length && size > b.granted:
+	case size > cap(data), size == b.length && size > 0 && b.holder != b.grant:
 		capacity, err := b.grow(ctx, size, cap(data), wait)
 		switch {
 		case errors.Is(err, quota.ErrDropped):
@@ -176,34 +193,55 @@ func (b *Body) grow(ctx context.Context, size, present int, wait time.Duration) 
 	capacity, full := b.growth(size)
 	next, _ := b.growth(min(capacity+1, full))
 	need := quota.Need{Full: int64(full), Next: int64(next - capacity), Limit: b.budget.limitFor(full)}
-	if b.length <= 0 && size <= smallBody {
-		need.Bytes = int64(capacity - present)
-		need.Limit /= openingsDivisor
-		return capacity, b.opening.Grow(ctx, need, wait)
+	grant := b.grant
+	if step, ok := b.openingStep(size); ok && b.openings[step] != nil {
+		grant = b.openings[step]
+		need.Limit = need.Limit * openingSteps[step].eighths / 8
 	}
-	need.Bytes = int64(capacity - b.granted)
-	if err := b.grant.Grow(ctx, need, wait); err != nil {
+	need.Bytes = int64(capacity)
+	if grant == b.holder {
+		need.Bytes -= int64(present)
+	} else if b.length <= 0 && full == MaxBody {
+		// It leaves room for those ahead of it to grow. Otherwise beginnings fill the budget, and finish one at a time.
+		need.Full += (need.Limit - MaxBody) / 4
+	}
+	if err := grant.Grow(ctx, need, wait); err != nil {
 		return 0, err
 	}
-	b.granted = capacity
-	b.opening.Release()
+	if grant != b.holder {
+		b.holder.Release()
+		b.holder = grant
+	}
 	return capacity, nil
+}
+
+// openingStep returns the first of openingSteps that holds size bytes of a body without a length.
+func (b *Body) openingStep(size int) (step int, ok bool) {
+	for i, s := range openingSteps {
+		if b.length <= 0 && size <= s.size {
+			return i, true
+		}
+	}
+	return 0, false
 }
 
 // growth returns the capacity for size bytes, and the most that the body can take of the same quota.
 func (b *Body) growth(size int) (capacity, full int) {
-	switch {
-	case size <= b.length:
+	if size <= b.length {
 		return int(quota.Capacity(int64(size), int64(b.length))), b.length
-	case size <= smallBody && b.length <= 0:
-		return min(2*size, smallBody), smallBody
 	}
-	return min(2*size, MaxBody), MaxBody
+	full = MaxBody
+	if step, ok := b.openingStep(size); ok {
+		full = openingSteps[step].size
+	}
+	return min(2*size, full), full
 }
 
 // Complete records that the whole body has arrived.
 func (b *Body) Complete() {
-	b.opening.Complete()
+	for _, opening := range b.openings {
+		opening.Complete()
+	}
 	b.grant.Complete()
 }
 
@@ -252,7 +290,9 @@ func (b *Body) Sent() { b.grant.Offer() }
 // Release frees the body. It may be called more than once.
 func (b *Body) Release() {
 	b.discard()
-	b.opening.Release()
+	for _, opening := range b.openings {
+		opening.Release()
+	}
 	b.grant.Release()
 }
 

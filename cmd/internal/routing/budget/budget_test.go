@@ -221,3 +221,66 @@ func TestTextWithoutALengthPassesImages(t *testing.T) {
 		}
 	})
 }
+
+// stream sends a body without a length in chunks of 32 KiB at most, and returns how long that took.
+func (u uploads) stream(size int, pause time.Duration) (time.Duration, *apierror.Error) {
+	began := time.Now()
+	b, _ := u.memory.NewBody(-1)
+	defer b.Release()
+	chunk := min(size/2, 32<<10)
+	for sent := 0; sent < size; sent += chunk {
+		if err := b.Append(u.Context(), zeros[:chunk]); err != nil {
+			return time.Since(began), err
+		}
+		time.Sleep(pause)
+	}
+	err := b.Finish(u.Context(), nil)
+	return time.Since(began), err
+}
+
+// The images arrive at 1 MiB/s, so most of them wait for memory.
+func TestTextPassesAQueueOfImagesWithoutLengths(t *testing.T) {
+	prompt := `{"prompt":"` + strings.Repeat("x", smallBody/2) + `"}`
+	var compressed bytes.Buffer
+	w := gzip.NewWriter(&compressed)
+	_, _ = io.WriteString(w, prompt) // a buffer does not fail
+	_ = w.Close()
+	for _, c := range []struct{ images, text int }{{100, 20 << 10}, {100, smallBody}, {400, 20 << 10}} {
+		withBudget(t, 96<<20, func(u uploads) {
+			var images sync.WaitGroup
+			defer images.Wait()
+			for range c.images {
+				images.Go(func() { _, _ = u.stream(4<<20, time.Second/32) }) // some are refused
+			}
+			for range 3 {
+				time.Sleep(time.Second)
+				if waited, err := u.stream(c.text, 0); err != nil || waited > 0 {
+					u.Errorf("%+v: %v after %v", c, err, waited)
+				}
+				view, _ := decodedView(u.Context(), u.memory, "gzip", compressed.Bytes())
+				if view == nil {
+					u.Errorf("%+v: a compressed text has no view", c)
+					continue
+				}
+				if got, _ := view.Bytes(); string(got) != prompt {
+					u.Errorf("%+v: a compressed text is routed as %.40s", c, got)
+				}
+				view.Release()
+			}
+		})
+	}
+}
+
+func TestQueueOfImagesWithoutLengthsKeepsMoving(t *testing.T) {
+	withBudget(t, 96<<20, func(u uploads) {
+		var images sync.WaitGroup
+		for range 200 {
+			images.Go(func() {
+				if took, err := u.stream(1<<20, time.Second/32); err != nil || took > 15*time.Second {
+					u.Errorf("%v after %v", err, took)
+				}
+			})
+		}
+		images.Wait()
+	})
+}
