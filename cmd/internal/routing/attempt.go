@@ -11,7 +11,6 @@ import (
 	"strconv"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/health"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
@@ -23,6 +22,7 @@ type Attempt struct {
 	route     *Route
 	booking   *scheduler.Booking
 	target    *scheduler.Target
+	scored    *scoring.Result // under the target's model
 	predicted scoring.Prediction
 	status    int // 0 until the engine responds
 	scanner   scan.Scanner
@@ -100,11 +100,12 @@ func (a *Attempt) Observe(chunk []byte) {
 		return
 	}
 	r := a.route
-	wantedID := a.scanner.WantID
+	idBefore := a.scanner.ID
+	usageBefore := usageOf(&a.scanner)
 	eventsBefore := a.scanner.Events
 	a.scanner.Write(chunk)
-	if wantedID && !a.scanner.WantID {
-		r.core.responses.Put(maphash.String(r.core.seed, a.scanner.ID), a.target.Key)
+	if id, usage := a.scanner.ID, usageOf(&a.scanner); id != "" && (id != idBefore || usage != usageBefore) {
+		r.core.responses.Put(maphash.String(r.core.seed, id), storedResponse{a.target.Key, usage})
 	}
 	if a.scanner.Events == eventsBefore {
 		return
@@ -117,12 +118,12 @@ func (a *Attempt) Observe(chunk []byte) {
 
 func (a *Attempt) recordFirstOutput() {
 	r := a.route
-	r.scored.Served(a.target)
+	a.scored.Served(a.target)
 	if !r.stream {
 		return
 	}
 	// Only a retry needs these.
-	r.scored.Scores = fleet.Scores{}
+	r.scored.DropScores()
 	r.request.Credits = nil
 	r.request.Targets = nil
 
@@ -241,7 +242,7 @@ func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
 	if o.Computed && r.Generation && accepted {
 		a.countHits(&o.Counts)
 		if ending == Completed || a.scanner.Finished {
-			o.OutputTokens = a.scanner.OutputTokens()
+			o.OutputTokens = a.route.work.Output(a.scanner.OutputTokens())
 		}
 	}
 	return o

@@ -106,9 +106,9 @@ type Core struct {
 	clients   clients
 	ejected   signal
 
-	responses   *recent.Shared[uint64, scheduler.Key] // the rank that stores a response, by the hash of its ID
-	lookups     chan struct{}                         // bounds the searches for the others
-	servedNames *recent.Shared[uint64, struct{}]      // hashes of unlisted names that an engine has served
+	responses   *recent.Shared[uint64, storedResponse] // by the hash of its ID
+	lookups     chan struct{}                          // bounds the searches for the others
+	servedNames *recent.Shared[uint64, struct{}]       // hashes of unlisted names that an engine has served
 }
 
 // New returns a core. It does no I/O.
@@ -120,7 +120,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		bodies:      budget.NewWithin(cfg.BodyMemory, cfg.ProcessMemory),
 		peers:       peers.New(cfg.Group, log),
 		ejected:     make(signal, 1),
-		responses:   recent.NewShared[uint64, scheduler.Key](maxResponseOwners),
+		responses:   recent.NewShared[uint64, storedResponse](maxResponseOwners),
 		lookups:     make(chan struct{}, maxLookups),
 		servedNames: recent.NewShared[uint64, struct{}](maxServedNames),
 		transport:   upstream.NewTransport(),
@@ -138,6 +138,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		Warn:          c.warn,
 		RenderRefused: c.renderRefused,
 		Relisted:      c.watcher.modelsChanged,
+		AdaptersUsed:  func(e *upstream.Engine, names []string) { c.scheduler.EngineUsedAdapters(e, names) },
 		ClientsPair:   cfg.AllowSidecarHeaders,
 	}
 	c.newEngine = func(u *url.URL) *upstream.Engine { return upstream.New(c.ctx, u, engines) }
@@ -169,6 +170,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 			c.ejected.send()
 		},
 	})
+	c.peers.OnAdapter = c.scheduler.PeerUsedAdapter
 	return c, nil
 }
 

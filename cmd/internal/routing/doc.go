@@ -1,7 +1,7 @@
 // Package routing assigns inference requests to engine ranks. The proxy and the Envoy endpoint
 // picker are its front ends. A request passes through five stages, one way:
 //
-//	parse     Call.Route       its route and key (call.go), body (budget), fields (request) and ranks (fleet)
+//	parse     Call.Route       its route and key (call.go), body (budget), fields and work (request) and ranks (fleet)
 //	score     Scorer.Score     the index's scores for its remembered prefix or its tokens (scoring, tokenizer)
 //	book      Route.Next       the scheduler lists the ranks that health allows, and policy chooses one
 //	exchange  Attempt.Observe  the front end forwards it, and shows the response to package scan
@@ -11,8 +11,8 @@
 // the request is then routed by its conversation, or by load.
 //
 // In the background, the watcher builds a fleet from the index's workers and the engines' model
-// lists (watcher.go, upstream), the scheduler probes engines, replicas share their load and conversations
-// (peers), and the reporter sends traffic and health to the index (report.go).
+// lists (watcher.go, upstream), the scheduler probes engines, replicas share their load, conversations
+// and adapters (peers), and the reporter sends traffic and health to the index (report.go).
 //
 // # Locking
 //

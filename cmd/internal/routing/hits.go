@@ -9,7 +9,7 @@ import (
 )
 
 // countHits defines the hit rates, for a generation that an engine has accepted. Reports and metrics
-// only sum its counts. A request without scores counts as a predicted miss.
+// only sum its counts. A request without a prediction counts as a predicted miss.
 func (a *Attempt) countHits(c *api.Counts) {
 	s := &a.scanner
 	prompt := a.predicted.Prompt
@@ -23,11 +23,15 @@ func (a *Attempt) countHits(c *api.Counts) {
 	// Some engines omit a count of 0 from the usage. Only their first hit tells them from those that never report one.
 	engine := a.target.Engine
 	switch {
+	case !a.route.work.ReportsItsHit():
 	case s.HasCached || engine.StatesCached.Load() && s.Generated > 0:
 		engine.StatesCached.Store(true)
 		c.ReportedPromptTokens = c.PromptTokens + engine.EarlyMisses.Swap(0)
 		c.ReportedPredictedTokens = c.PredictedTokens
 		c.ReportedTokens = ofPrompt(s.Cached)
+		if a.predicted.Tokens < 0 { // without a score, the hit is all that shows what was possible
+			c.BestTokens = max(c.BestTokens, c.ReportedTokens)
+		}
 	case s.Generated == 0: // no usage
 	case a.predicted.Expected == 0:
 		engine.EarlyMisses.Add(c.PromptTokens)
@@ -40,12 +44,12 @@ func (a *Attempt) countHits(c *api.Counts) {
 func (a *Attempt) compareUsage() {
 	c := &a.outcome.Counts
 	if c.PromptTokens > 0 && a.scanner.PromptTokens() > 0 {
-		a.route.scored.Measured(a.target, int(c.PromptTokens))
+		a.scored.Measured(a.target, int(c.PromptTokens))
 	}
 	if c.ReportedPromptTokens == 0 {
 		return
 	}
-	a.route.scored.Check(a.predicted, a.scanner.Cached)
+	a.scored.Check(a.predicted, a.scanner.Cached)
 	// The events of a recent request may still have been under way. Its credit is rounded down to a stride.
 	excess := int(c.ReportedTokens) - max(a.predicted.Tokens, a.booking.Credited)
 	if a.predicted.Exact && a.predicted.Basis == scoring.Cache && excess > policy.Stride {

@@ -9,7 +9,9 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 )
 
@@ -17,35 +19,52 @@ const (
 	maxResponseOwners = 1 << 17
 	// maxLookups bounds the concurrent calls that search the engines for stored responses.
 	maxLookups = 64
+	// maxUsage is beyond any context, and keeps a wrong count from overflowing a rank's load.
+	maxUsage = 1 << 24
 )
+
+// storedResponse is a response that an engine keeps for later requests.
+type storedResponse struct {
+	rank  scheduler.Key
+	usage scoring.Usage
+}
+
+func usageOf(s *scan.Scanner) scoring.Usage {
+	return scoring.Usage{Prompt: int32(min(s.PromptTokens(), maxUsage)), Output: int32(min(s.Generated, maxUsage))}
+}
 
 // responseOwner returns the target that can continue a stored response, or nil. A response
 // that passed through another replica, or before a restart, is looked up at the engines.
-func (c *Core) responseOwner(ctx context.Context, id string, targets []*scheduler.Target, authorization string) *scheduler.Target {
+func (c *Core) responseOwner(ctx context.Context, id string, targets []*scheduler.Target, authorization string) (*scheduler.Target, scoring.Usage) {
 	if !request.ValidResponseID(id) {
-		return nil
+		return nil, scoring.Usage{}
 	}
 	digest := maphash.String(c.seed, id)
-	if key, ok := c.responses.Get(digest); ok {
-		if i := slices.IndexFunc(targets, func(t *scheduler.Target) bool { return t.Key == key }); i >= 0 {
-			return targets[i]
+	if stored, ok := c.responses.Get(digest); ok {
+		if i := slices.IndexFunc(targets, func(t *scheduler.Target) bool { return t.Key == stored.rank }); i >= 0 {
+			return targets[i], stored.usage
 		}
 	}
-	e := c.findResponse(ctx, id, targets, authorization)
-	if e == nil {
-		return nil
+	found := c.findResponse(ctx, id, targets, authorization)
+	if found.engine == nil {
+		return nil, scoring.Usage{}
 	}
-	ranks := scheduler.Filter(targets, func(t *scheduler.Target) bool { return t.Engine == e })
+	ranks := scheduler.Filter(targets, func(t *scheduler.Target) bool { return t.Engine == found.engine })
 	owner := ranks[digest%uint64(len(ranks))] // the engine does not tell which rank computed it
-	c.responses.Put(digest, owner.Key)
-	return owner
+	c.responses.Put(digest, storedResponse{owner.Key, found.usage})
+	return owner, found.usage
 }
 
-// findResponse asks the targets' engines for a stored response. It returns one that has it, or nil.
-func (c *Core) findResponse(ctx context.Context, id string, targets []*scheduler.Target, authorization string) *upstream.Engine {
+type foundResponse struct {
+	engine *upstream.Engine // nil = none has it
+	usage  scoring.Usage
+}
+
+// findResponse asks the targets' engines for a stored response.
+func (c *Core) findResponse(ctx context.Context, id string, targets []*scheduler.Target, authorization string) foundResponse {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.TokenizeTimeout)
 	defer cancel()
-	found := make(chan *upstream.Engine, len(targets))
+	found := make(chan foundResponse, len(targets))
 	asked := map[*upstream.Engine]bool{}
 	var lookups sync.WaitGroup
 	for _, t := range targets {
@@ -58,9 +77,11 @@ func (c *Core) findResponse(ctx context.Context, id string, targets []*scheduler
 		case c.lookups <- struct{}{}:
 			lookups.Go(func() {
 				defer func() { <-c.lookups }()
-				err := t.Engine.API(authorization).Check(ctx, request.ResponsesPath+"/"+id, nil)
+				text, err := t.Engine.API(authorization).Fetch(ctx, request.ResponsesPath+"/"+id, nil)
 				if err == nil {
-					found <- t.Engine
+					var s scan.Scanner
+					s.Write(text)
+					found <- foundResponse{t.Engine, usageOf(&s)}
 				}
 				if err == nil || engineapi.StatusOf(err) == http.StatusUnauthorized {
 					cancel()
@@ -70,7 +91,7 @@ func (c *Core) findResponse(ctx context.Context, id string, targets []*scheduler
 	}
 	lookups.Wait()
 	if len(found) == 0 {
-		return nil
+		return foundResponse{}
 	}
 	return <-found
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/adapters"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
@@ -55,6 +56,7 @@ type Route struct {
 	core     *Core
 	request  scheduler.Request
 	path     string // of its API; "" = it has no prompt
+	work     request.Work
 	scored   scoring.Result
 	unlisted uint64 // the hash of a model name that no engine lists; 0 = it is listed
 	adapter  bool   // it names a LoRA adapter
@@ -66,7 +68,8 @@ type Route struct {
 // parsed is what the first stage passes to the second. It shares the body's memory.
 type parsed struct {
 	scoring.Input
-	responseID string // of a stored response that the request needs
+	responseID string        // of a stored response that the request needs
+	stored     scoring.Usage // of that response
 }
 
 // Route parses and scores a request. The first Next on the result succeeds.
@@ -80,13 +83,17 @@ func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 		}
 		return nil, refusal
 	}
-	if p.Fields != nil && p.responseID == "" && r.request.Generation {
+	switch {
+	case p.Fields == nil || !r.request.Generation:
+	case p.responseID == "":
 		c.scorer.Score(ctx, p.Input, &r.request, &r.scored)
+	default:
+		c.scorer.Continue(p.Input, p.stored, &r.request, &r.scored)
 	}
 	if ctx.Err() != nil {
 		return nil, apierror.Canceled
 	}
-	r.request.Prompt.Streamed = r.stream && !req.ResponseHidden
+	r.describeWork(p)
 	r.request.Canceled = ctx.Done()
 	c.routed(r.scored.Basis, time.Since(began))
 	return r, nil
@@ -108,6 +115,8 @@ func (r *Route) parse(req Request) *parsed {
 		p.responseID = p.Fields.Text("previous_response_id")
 	}
 	r.path = p.Path
+	p.Work = p.Fields.Work(p.Path)
+	r.work = p.Work
 	r.stream = p.Fields["stream"].Bool()
 	r.request = scheduler.Request{
 		Generation:  p.Path != "",
@@ -115,6 +124,19 @@ func (r *Route) parse(req Request) *parsed {
 		Prompt:      &policy.Prompt{Tokens: scoring.Estimate(len(body))},
 	}
 	return p
+}
+
+// describeWork tells the policy what the engine will do besides the prefill.
+func (r *Route) describeWork(p *parsed) {
+	prompt := r.request.Prompt
+	prompt.Streamed = r.stream && !r.hidden
+	if r.request.Generation {
+		prompt.MaxOutput = p.Fields.OutputTokens()
+		prompt.Samples = r.work.Samples
+		prompt.Batch = r.work.Batch
+		prompt.Adapter = adapters.Key(p.Model.Lora)
+		r.request.Unlisted = p.Model.Unlisted
+	}
 }
 
 // findTargets sets the ranks that can serve the request, whatever their health.
@@ -136,7 +158,8 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 		targets = scheduler.Filter(holders, func(t *scheduler.Target) bool { return !t.Draining })
 	}
 	// Only its own engine has a stored response, so health and draining do not apply.
-	if owner := r.core.responseOwner(ctx, p.responseID, holders, req.Authorization); owner != nil {
+	if owner, usage := r.core.responseOwner(ctx, p.responseID, holders, req.Authorization); owner != nil {
+		p.stored = usage
 		targets = []*scheduler.Target{owner}
 		r.scored.Basis = scoring.StoredResponse
 	}
@@ -209,17 +232,19 @@ func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 	}
 	b := r.core.scheduler.Book(&r.request, targets, confirm)
 	t := &b.Target
+	scored := r.scored.Of(t)
 	a := &Attempt{
 		route:     r,
 		booking:   b,
 		target:    t,
-		predicted: r.scored.Predict(&r.request, t),
+		scored:    scored,
+		predicted: scored.Predict(&r.request, t),
 		scanner:   scan.Scanner{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
 	}
 	b.Unscored = !a.predicted.Exact
 	r.tried = append(r.tried, t.Engine)
 	if r.hidden {
-		r.scored.Served(t)
+		scored.Served(t)
 	}
 	return a
 }

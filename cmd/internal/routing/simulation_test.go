@@ -80,6 +80,8 @@ type simulation struct {
 	query   http.HandlerFunc // replaces the scores of the ranks' caches; may be nil
 	report  http.HandlerFunc // receives the reports; may be nil
 	log     slog.Handler     // may be nil
+
+	transport http.RoundTripper // replaces the engines' own responses; may be nil
 }
 
 func (s *simulation) addEngine(ranks int) *simEngine {
@@ -127,7 +129,7 @@ func (s *simulation) start() {
 	if err != nil {
 		s.Fatal(err)
 	}
-	core.transport.RegisterProtocol("http", s)
+	core.transport.RegisterProtocol("http", cmp.Or[http.RoundTripper](s.transport, s))
 	s.core = core
 	s.began = time.Now()
 	stop := core.Start()

@@ -3,6 +3,7 @@ package budget
 import (
 	"bytes"
 	"compress/gzip"
+	"context"
 	"io"
 	"math/rand/v2"
 	"strings"
@@ -223,18 +224,18 @@ func TestTextWithoutALengthPassesImages(t *testing.T) {
 }
 
 // stream sends a body without a length in chunks of 32 KiB at most, and returns how long that took.
-func (u uploads) stream(size int, pause time.Duration) (time.Duration, *apierror.Error) {
+func (u uploads) stream(ctx context.Context, size int, pause time.Duration) (time.Duration, *apierror.Error) {
 	began := time.Now()
 	b, _ := u.memory.NewBody(-1)
 	defer b.Release()
 	chunk := min(size/2, 32<<10)
-	for sent := 0; sent < size; sent += chunk {
-		if err := b.Append(u.Context(), zeros[:chunk]); err != nil {
+	for sent := 0; sent < size && ctx.Err() == nil; sent += chunk {
+		if err := b.Append(ctx, zeros[:chunk]); err != nil {
 			return time.Since(began), err
 		}
 		time.Sleep(pause)
 	}
-	err := b.Finish(u.Context(), nil)
+	err := b.Finish(ctx, nil)
 	return time.Since(began), err
 }
 
@@ -249,12 +250,14 @@ func TestTextPassesAQueueOfImagesWithoutLengths(t *testing.T) {
 		withBudget(t, 96<<20, func(u uploads) {
 			var images sync.WaitGroup
 			defer images.Wait()
+			ctx, cancel := context.WithCancel(u.Context())
+			defer cancel()
 			for range c.images {
-				images.Go(func() { _, _ = u.stream(4<<20, time.Second/32) }) // some are refused
+				images.Go(func() { _, _ = u.stream(ctx, 4<<20, time.Second/32) })
 			}
 			for range 3 {
 				time.Sleep(time.Second)
-				if waited, err := u.stream(c.text, 0); err != nil || waited > 0 {
+				if waited, err := u.stream(ctx, c.text, 0); err != nil || waited > 0 {
 					u.Errorf("%+v: %v after %v", c, err, waited)
 				}
 				view, _ := decodedView(u.Context(), u.memory, "gzip", compressed.Bytes())
@@ -276,7 +279,7 @@ func TestQueueOfImagesWithoutLengthsKeepsMoving(t *testing.T) {
 		var images sync.WaitGroup
 		for range 200 {
 			images.Go(func() {
-				if took, err := u.stream(1<<20, time.Second/32); err != nil || took > 15*time.Second {
+				if took, err := u.stream(u.Context(), 1<<20, time.Second/32); err != nil || took > 15*time.Second {
 					u.Errorf("%v after %v", err, took)
 				}
 			})

@@ -2,6 +2,11 @@
 // engine's traits, never its kind.
 package dialect
 
+import (
+	"strconv"
+	"strings"
+)
+
 // Dialect is a set of traits.
 type Dialect uint16
 
@@ -16,14 +21,16 @@ const (
 	StartsAfterPrefill                         // the event message_start follows the prefill
 	SlowHealth                                 // its /health waits for a generated token, and passes while generation is paused
 	FailsWithoutGeneration                     // a server that does not generate responds to a completion with 500
-	EventsMayOmitAdapters                      // its older versions name no adapter in their events
+	EventsMayOmitAdapters                      // its versions before 1.0 may name no adapter in their events
 	GenerateIgnoresRank                        // its /generate does not read the rank header
-	ReportsRole                                // its /server_info says whether it runs only prefill or only decode
+	ReportsRole                                // its /server_info says whether it runs only prefill or only decode, and its adapter slots
+	PromptLogprobs                             // prompt_logprobs and echo make it compute the whole prompt
+	AdapterMetric                              // its /metrics names the adapters that it has used, and its slots for them
 )
 
 // The dialects. An unknown engine is read as vLLM, but may still refuse after message_start.
 const (
-	Unknown = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools
+	Unknown = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools | PromptLogprobs | AdapterMetric
 	VLLM    = Unknown | StartsAfterPrefill
 	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole
 )
@@ -37,6 +44,15 @@ func Of(owner string) Dialect {
 		return SGLang
 	}
 	return Unknown
+}
+
+// Outgrown returns the traits that a version of SGLang no longer has. An unknown version has them all.
+func Outgrown(version string) Dialect {
+	major, _, _ := strings.Cut(version, ".")
+	if n, err := strconv.Atoi(major); err == nil && n >= 1 {
+		return EventsMayOmitAdapters
+	}
+	return 0
 }
 
 // Has reports whether d has all the traits.

@@ -115,13 +115,22 @@ func (e Engine) Models(ctx context.Context) ([]Model, error) {
 	return list.Data, err
 }
 
-// Role returns the disaggregation mode of an SGLang server: "prefill", "decode", or "null" for none.
-func (e Engine) Role(ctx context.Context) (string, error) {
+// Settings is what routing needs of an SGLang server's settings.
+type Settings struct {
+	Role         string `json:"disaggregation_mode"` // "prefill", "decode", or "null" for none
+	Version      string `json:"version"`
+	AdapterSlots int    `json:"max_device_loras"` // 0 = unknown
+}
+
+// Settings reads /server_info.
+func (e Engine) Settings(ctx context.Context) (Settings, error) {
 	var info struct {
-		Mode string `json:"disaggregation_mode"`
+		Settings
+		OldSlots int `json:"max_loras_per_batch"` // the name in earlier versions
 	}
 	err := e.call(ctx, "/server_info", nil, &info)
-	return info.Mode, err
+	info.AdapterSlots = max(info.AdapterSlots, info.OldSlots, 0)
+	return info.Settings, err
 }
 
 // Check sends a GET, or a POST if there is a body, and returns nil for status 200.

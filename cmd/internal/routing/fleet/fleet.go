@@ -26,9 +26,15 @@ type Fleet struct {
 	Prefill       int // workers that are labeled as prefill engines, and get whole requests
 
 	engines         map[string]*upstream.Engine // by URL
-	targets         map[scheduler.Key]*scheduler.Target
+	targets         map[rankOfModel]*scheduler.Target
 	shortestContext int
 	numberings      sync.Map // a cache: model to *numbering
+}
+
+// rankOfModel is a rank in the index, where the workers of two models may have one ID.
+type rankOfModel struct {
+	model string
+	scheduler.Key
 }
 
 // Next builds the fleet for a worker list. Engines carry over from f. Current is false if
@@ -37,7 +43,7 @@ func (f *Fleet) Next(workers []api.Worker, group string, current bool, newEngine
 	next := &Fleet{
 		Workers:         map[string]bool{},
 		engines:         map[string]*upstream.Engine{},
-		targets:         map[scheduler.Key]*scheduler.Target{},
+		targets:         map[rankOfModel]*scheduler.Target{},
 		shortestContext: math.MaxInt,
 	}
 	var targets []scheduler.Target // one array, because every decision passes over it
@@ -66,7 +72,7 @@ func (f *Fleet) Next(workers []api.Worker, group string, current bool, newEngine
 func (f *Fleet) add(t *scheduler.Target) {
 	t.Index = int32(len(f.All))
 	f.All = append(f.All, t)
-	f.targets[t.Key] = t
+	f.targets[rankOfModel{t.Model, t.Key}] = t
 	f.Workers[t.Worker] = true
 	f.shortestContext = min(f.shortestContext, t.MaxTokens)
 	if t.Unindexed {

@@ -25,44 +25,11 @@ const (
 	missedFor = 5 * time.Minute
 )
 
-// Model is what a request's names select: one cache namespace, and the ranks that serve it.
-type Model struct {
-	Base, Lora string // Base is "" if it is unknown; the request is then not scored
-	Targets    []*scheduler.Target
-	Serving    []*scheduler.Target // the targets that are not draining
-	Context    int                 // the longest context of the targets; 0 = unknown
-	Unlisted   bool                // no engine lists it, but one may have loaded it since, or load it now
-	Dialects   dialect.Dialect     // the traits that any of its engines has
-	BlockSize  int                 // in the index; 0 = unknown
-	card       engineapi.Model
-}
-
-func (m *Model) add(t *scheduler.Target) {
-	m.Targets = append(m.Targets, t)
-	m.Context = max(m.Context, t.Engine.BaseModel().MaxTokens)
-	m.Dialects |= t.Engine.Dialect()
-	m.BlockSize = max(m.BlockSize, t.BlockSize)
-	if !t.Draining {
-		m.Serving = append(m.Serving, t)
-	}
-}
-
-// withUnlisted returns the same ranks for an adapter that none of them lists.
-func (m Model) withUnlisted(adapter string) Model {
-	m.Lora = adapter
-	m.Unlisted = true
-	if m.Base == "" || len(adapter) > maxAdapterName {
-		m.Base = ""
-		m.Lora = ""
-	}
-	return m
-}
-
 // family is the ranks of one base model, by the way in which their engines read names.
 type family struct {
 	all, sglang, others Model
-	adapters            map[string]*Model // of the SGLang ranks
-	identified          bool              // an engine has listed its models, so its kind is known
+	adapters            map[string]meanings // of the SGLang ranks
+	identified          bool                // an engine has listed its models, so its kind is known
 }
 
 // Catalog resolves the names in a request as the engines will.
@@ -73,7 +40,7 @@ type family struct {
 //	"lora_path": ADAPTER  the base model                  the adapter
 //	another "model"       404, or it loads that adapter   the base model
 type Catalog struct {
-	listed   map[string]*Model
+	listed   map[string]meanings
 	families map[string]*family
 	only     *family // nil unless there is exactly one
 	All      Model
@@ -85,9 +52,14 @@ type Catalog struct {
 
 // newCatalog keeps the order of the targets. Old is the catalog that it replaces, or nil.
 func newCatalog(targets []*scheduler.Target, old *Catalog) *Catalog {
-	c := &Catalog{listed: map[string]*Model{}, families: map[string]*family{}, retired: map[string]*atomic.Pointer[time.Time]{}}
+	c := &Catalog{listed: map[string]meanings{}, families: map[string]*family{}, retired: map[string]*atomic.Pointer[time.Time]{}}
 	for _, t := range targets {
 		c.add(t)
+	}
+	for name, all := range c.listed {
+		if len(all) > 1 {
+			c.listed[name] = all.withoutRepeatedRanks()
+		}
 	}
 	if len(c.families) == 1 {
 		c.only = c.families[targets[0].Model]
@@ -102,7 +74,7 @@ func (c *Catalog) add(t *scheduler.Target) {
 	f := c.families[t.Model]
 	if f == nil {
 		empty := Model{Base: t.Model}
-		f = &family{all: empty, sglang: empty, others: empty, adapters: map[string]*Model{}}
+		f = &family{all: empty, sglang: empty, others: empty, adapters: map[string]meanings{}}
 		c.families[t.Model] = f
 	}
 	cards := t.Engine.Models()
@@ -116,7 +88,6 @@ func (c *Catalog) add(t *scheduler.Target) {
 		f.others.add(t)
 		c.others.add(t)
 	}
-	offer(c.listed, t.Model, "", engineapi.Model{}, t)
 	for _, card := range cards {
 		switch {
 		case card.Parent == "":
@@ -128,29 +99,19 @@ func (c *Catalog) add(t *scheduler.Target) {
 			offer(c.listed, card.ID, card.ID, card, t)
 		}
 	}
+	offer(c.listed, t.Model, "", engineapi.Model{}, t)
 }
 
-// offer lets t serve a name. If two base models use one name, the first keeps it.
-func offer(models map[string]*Model, name, lora string, card engineapi.Model, t *scheduler.Target) {
-	m := models[name]
-	if m == nil {
-		m = &Model{Base: t.Model, Lora: lora}
-		models[name] = m
-	}
-	if m.Base != t.Model || m.Lora != lora {
-		return
-	}
-	if m.card.JSON == nil {
-		m.card = card
-	}
-	if len(m.Targets) == 0 || m.Targets[len(m.Targets)-1] != t {
-		m.add(t)
+// offer lets t serve a name, unless it already does.
+func offer(names map[string]meanings, name, lora string, card engineapi.Model, t *scheduler.Target) {
+	if !slices.ContainsFunc(names[name], func(m *Model) bool { return m.Targets[len(m.Targets)-1] == t }) {
+		names[name] = names[name].with(lora, card, t)
 	}
 }
 
 func (c *Catalog) retire(old *Catalog) {
-	for name, m := range old.listed {
-		if m.Lora == "" && c.listed[name] == nil {
+	for name, all := range old.listed {
+		if all.hasBaseModel() && c.listed[name] == nil {
 			c.retired[name] = new(atomic.Pointer[time.Time])
 			c.Miss(name)
 		}
@@ -193,10 +154,13 @@ func (c *Catalog) Names() []string { return slices.Sorted(maps.Keys(c.listed)) }
 
 // Card returns the entry of /v1/models for one of the names, or nil for another name.
 func (c *Catalog) Card(name string) json.RawMessage {
-	m := c.listed[name]
-	if m == nil {
+	all := c.listed[name]
+	if all == nil {
 		return nil
 	}
+	// An entry of an engine that takes requests describes best what a client gets.
+	described := func(m *Model) bool { return len(m.Serving) > 0 && m.card.JSON != nil }
+	m := all[max(slices.IndexFunc(all, described), 0)]
 	if m.card.ID == name {
 		return m.card.JSON
 	}
@@ -211,59 +175,94 @@ func (c *Catalog) Card(name string) json.RawMessage {
 
 // Resolve returns what a request selects. It reports false if no engine could serve it.
 func (c *Catalog) Resolve(path string, f request.Fields) (Model, bool) {
-	name := f.Text("model")
-	loraPath := f.LoraPath(path)
-	m, ok := c.resolveName(name)
+	found, ok := c.resolveName(f.Text("model"))
 	if !ok {
-		return m, false
+		return found[0], false
 	}
-	if path == request.GeneratePath && m.Base != "" { // it reads no model name
-		m = c.families[m.Base].native()
-	}
-	if m.Base != "" && m.Lora == "" && loraPath != "" {
-		if adapter, selected := c.families[m.Base].adapter(loraPath); selected {
-			return adapter, true
+	loraPath := f.LoraPath(path)
+	var parts, adapters []Model
+	for _, m := range found {
+		if path == request.GeneratePath && m.Base != "" { // it reads no model name
+			m = c.families[m.Base].native()
+		}
+		if m.Base != "" && m.Lora == "" && loraPath != "" {
+			adapters = c.families[m.Base].appendAdapter(adapters, loraPath)
+		}
+		if path == request.ResponsesPath && m.Lora != "" && m.Dialects.Has(dialect.ColonAdapters) { // it applies no adapter there
+			m.Lora = ""
+		}
+		if path != request.GeneratePath || !slices.ContainsFunc(parts, func(part Model) bool { return part.Base == m.Base }) {
+			parts = append(parts, m)
 		}
 	}
-	if path == request.ResponsesPath && m.Lora != "" && m.Dialects.Has(dialect.ColonAdapters) { // it applies no adapter there
-		m.Lora = ""
+	if adapters != nil {
+		return union(preferListed(adapters)), true
 	}
-	return m, true
+	if path == request.GeneratePath {
+		parts = prefer(parts, func(m Model) bool { return m.Dialects.Has(dialect.ColonAdapters) })
+	}
+	return union(parts), true
 }
 
-func (c *Catalog) resolveName(name string) (Model, bool) {
-	if m := c.listed[name]; m != nil {
-		return *m, true
+// prefer returns the models that pass, or all if none does.
+func prefer(models []Model, passes func(Model) bool) []Model {
+	if !slices.ContainsFunc(models, passes) {
+		return models
 	}
-	f, base, adapter := c.split(name)
-	switch {
-	case f == nil:
-	case name == "":
-		return f.all, true
-	case adapter != "" && c.retired[base] == nil:
-		if m, selected := f.adapter(adapter); selected {
-			return m, true
+	return slices.DeleteFunc(models, func(m Model) bool { return !passes(m) })
+}
+
+func preferListed(models []Model) []Model {
+	return prefer(models, func(m Model) bool { return !m.Unlisted })
+}
+
+// resolveName returns at least one model.
+func (c *Catalog) resolveName(name string) (found []Model, ok bool) {
+	for _, m := range c.listed[name] {
+		found = append(found, *m)
+	}
+	if found != nil {
+		return found, true
+	}
+	families, base, adapter := c.split(name)
+	for _, f := range families {
+		switch {
+		case name == "":
+			found = append(found, f.all)
+		case adapter != "" && c.retired[base] == nil:
+			found = f.appendAdapter(found, adapter)
+		case len(f.sglang.Targets) == 0 || c.retired[base] != nil:
+		case len(f.others.Targets) == 0 || name == sglangDefault || f.adapters[name] != nil:
+			found = append(found, f.sglang)
 		}
-	case len(f.sglang.Targets) == 0 || c.retired[base] != nil:
-	case len(f.others.Targets) == 0 || name == sglangDefault || f.adapters[name] != nil:
-		return f.sglang, true
+	}
+	if found != nil {
+		return preferListed(found), true
 	}
 	others := c.others
 	if c.only != nil {
 		others = c.only.others
 	}
-	return others.withUnlisted(name), name != "" && len(others.Targets) > 0
+	return []Model{others.withUnlisted(name)}, name != "" && len(others.Targets) > 0
 }
 
 // split reads a name as SGLang does. A base model's own name may contain colons.
-func (c *Catalog) split(name string) (f *family, base, adapter string) {
+func (c *Catalog) split(name string) (families []*family, base, adapter string) {
 	if i := strings.LastIndexByte(name, ':'); i >= 0 {
-		if m := c.listed[name[:i]]; m != nil && m.Lora == "" {
-			return c.families[m.Base], name[:i], strings.TrimSpace(name[i+1:])
+		for _, m := range c.listed[name[:i]] {
+			if m.Lora == "" {
+				families = append(families, c.families[m.Base])
+			}
+		}
+		if families != nil {
+			return families, name[:i], strings.TrimSpace(name[i+1:])
 		}
 	}
+	if c.only != nil {
+		families = []*family{c.only}
+	}
 	base, adapter, _ = strings.Cut(name, ":")
-	return c.only, base, strings.TrimSpace(adapter)
+	return families, base, strings.TrimSpace(adapter)
 }
 
 // native returns the ranks that understand SGLang's own routes.
@@ -274,10 +273,13 @@ func (f *family) native() Model {
 	return f.sglang
 }
 
-// adapter resolves an adapter in SGLang's syntax. It reports false if no engine reads that.
-func (f *family) adapter(name string) (Model, bool) {
-	if m := f.adapters[name]; m != nil {
-		return *m, true
+// appendAdapter resolves an adapter in SGLang's syntax. It appends nothing if no engine reads that.
+func (f *family) appendAdapter(found []Model, name string) []Model {
+	switch {
+	case f.adapters[name] != nil:
+		return append(found, *f.adapters[name][0])
+	case len(f.sglang.Targets) > 0 || !f.identified:
+		return append(found, f.native().withUnlisted(name))
 	}
-	return f.native().withUnlisted(name), len(f.sglang.Targets) > 0 || !f.identified
+	return found
 }

@@ -81,3 +81,59 @@ func TestResolve(t *testing.T) {
 		t.Errorf("the adapter is listed as %s", got)
 	}
 }
+
+// A worker is "ENGINE MODEL KIND ADAPTER...". Each engine also serves the name prod.
+func TestNamesOfSeveralModels(t *testing.T) {
+	catalog := func(workers ...string) *Catalog {
+		var targets []*scheduler.Target
+		engines := map[string]*upstream.Engine{}
+		for i, worker := range workers {
+			worker, draining := strings.CutSuffix(worker, " drains")
+			words := strings.Fields(worker)
+			if engines[words[0]] == nil {
+				cards := []engineapi.Model{{ID: words[1], Owner: words[2]}, {ID: "prod"}}
+				for _, name := range words[3:] {
+					cards = append(cards, engineapi.Model{ID: name, Parent: words[1]})
+				}
+				engines[words[0]] = new(upstream.Engine)
+				engines[words[0]].SetModels(cards)
+			}
+			targets = append(targets, &scheduler.Target{Key: scheduler.Key{Worker: fmt.Sprint(i)}, Model: words[1], Engine: engines[words[0]], Draining: draining})
+		}
+		return newCatalog(targets, nil)
+	}
+	vllm := catalog("x blue vllm a", "y green vllm a blue")
+	sglang := catalog("x blue sglang a b", "y green sglang a", "z red vllm")
+	for _, c := range []struct {
+		catalog             *Catalog
+		path, members, want string
+	}{
+		{vllm, request.ChatPath, `"model":"prod"`, "blue/0 green/1"},
+		{vllm, request.ChatPath, `"model":"a"`, "blue/a0 green/a1"},
+		{vllm, request.ChatPath, `"model":"blue"`, "blue/0 green/blue1"},
+		{sglang, request.ChatPath, `"model":"prod"`, "blue/0 green/1 red/2"},
+		{sglang, request.ChatPath, `"model":"prod:a"`, "blue/a0 green/a1"},
+		{sglang, request.ChatPath, `"model":"prod:b"`, "blue/b0"},
+		{sglang, request.ChatPath, `"model":"prod:c"`, "blue/c0 green/c1"},
+		{sglang, request.ChatPath, `"model":"prod","lora_path":"a"`, "blue/a0 green/a1"},
+		{sglang, request.GeneratePath, `"model":"prod"`, "blue/0 green/1"},
+		{catalog("x blue vllm", "x green vllm"), request.ChatPath, `"model":"prod"`, "blue/0"},
+		{catalog("x blue vllm drains", "x green vllm"), request.ChatPath, `"model":"prod"`, "green/1"},
+	} {
+		fields, _ := request.Parse([]byte("{" + c.members + "}"))
+		m, _ := c.catalog.Resolve(c.path, fields)
+		parts := m.Parts
+		if parts == nil {
+			parts = []Model{m}
+		}
+		var got []string
+		for _, part := range parts {
+			for _, t := range part.Serving {
+				got = append(got, part.Base+"/"+part.Lora+t.Worker)
+			}
+		}
+		if strings.Join(got, " ") != c.want || len(m.Serving) != len(got) {
+			t.Errorf("%s %s: got %q of %d ranks, want %q", c.path, c.members, got, len(m.Serving), c.want)
+		}
+	}
+}

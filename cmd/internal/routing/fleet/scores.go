@@ -30,7 +30,7 @@ func (f *Fleet) Scores(model string, found *api.RankScores) Scores {
 	}
 	n := &numbering{table, slices.Repeat([]int32{-1}, len(table.Ranks)), slices.Repeat([]int32{-1}, len(f.All))}
 	for number, id := range table.Ranks {
-		if t := f.targets[scheduler.Key{Worker: string(id.Instance), Rank: id.Rank}]; t != nil {
+		if t := f.targets[rankOfModel{model, scheduler.Key{Worker: string(id.Instance), Rank: id.Rank}}]; t != nil {
 			n.index[number] = t.Index
 			n.number[t.Index] = int32(number)
 		}

@@ -152,13 +152,17 @@ func (s *Set) read(stream io.Reader, alive func()) error {
 	for {
 		var u struct {
 			update
-			turnLine
+			news
 		}
 		if err := next(&u); err != nil {
 			return err
 		}
 		if u.Turn != nil {
 			s.OnTurn(*u.Turn)
+			continue
+		}
+		if u.Adapter != nil {
+			s.OnAdapter(*u.Adapter)
 			continue
 		}
 		if min(u.Requests, u.Tokens, u.Queued, u.Context) < 0 || len(counted) > maxRanks {

@@ -8,10 +8,11 @@
 //	{"replica":"ID","group":"default"}
 //	{"worker":"a","rank":0,"requests":2,"tokens":9000,"queued":8000,"context":12000}   a rank's new totals
 //	{"turn":{"key":7,"rank":9,"tokens":4000}}                                          a conversation's rank
+//	{"adapter":{"worker":"a","rank":0,"key":5}}                                        a rank's use of an adapter
 //	{}                                                                                 heartbeat
 //
 // Requests never wait for a peer. A peer's work counts only while its stream is alive.
-// Versions up to 0.9 read a turn as a heartbeat.
+// Versions up to 0.9 read a turn as a heartbeat, and those up to 1.0 an adapter.
 package peers
 
 import (
@@ -37,8 +38,8 @@ const (
 	batchDelay = time.Millisecond
 	// maxPeers bounds the streams in each direction.
 	maxPeers = 64
-	// maxPendingTurns bounds the turns that wait for a slow reader, which misses further ones.
-	maxPendingTurns = 4096
+	// maxPendingNews bounds the turns and adapters that wait for a slow reader, which misses further ones.
+	maxPendingNews = 4096
 )
 
 // Rank identifies an engine rank.
@@ -64,14 +65,23 @@ type Turn struct {
 	Tokens uint32 `json:"tokens"` // of its prompt; 0 = unknown
 }
 
-type turnLine struct {
-	Turn *Turn `json:"turn"`
+// AdapterUse says that a rank has got or finished a request for a LoRA adapter.
+type AdapterUse struct {
+	Rank
+	Key uint64 `json:"key"` // adapters.Key
+}
+
+// news is a line that is no total. One of its fields is set.
+type news struct {
+	Turn    *Turn       `json:"turn,omitempty"`
+	Adapter *AdapterUse `json:"adapter,omitempty"`
 }
 
 // Set is one replica's view of itself and its peers. It is safe for concurrent use.
 type Set struct {
-	// OnTurn receives the turns that the peers announce. Set it before Follow.
-	OnTurn func(Turn)
+	// OnTurn and OnAdapter receive what the peers announce. Set them before Follow.
+	OnTurn    func(Turn)
+	OnAdapter func(AdapterUse)
 
 	self hello
 	log  *slog.Logger
@@ -87,7 +97,7 @@ type Set struct {
 // subscriber holds what a stream has yet to send. A slow reader gets only the latest totals.
 type subscriber struct {
 	pending map[Rank]policy.Work
-	turns   []Turn
+	news    []news
 	wake    chan struct{}
 }
 
@@ -102,6 +112,7 @@ func (sub *subscriber) notify() {
 func New(group string, log *slog.Logger) *Set {
 	return &Set{
 		OnTurn:      func(Turn) {},
+		OnAdapter:   func(AdapterUse) {},
 		self:        hello{rand.Text(), group},
 		log:         log,
 		own:         map[Rank]policy.Work{},
@@ -135,12 +146,17 @@ func (s *Set) Publish(rank Rank, work policy.Work) {
 }
 
 // Announce tells the present peers about a turn. It does no I/O.
-func (s *Set) Announce(turn Turn) {
+func (s *Set) Announce(turn Turn) { s.announce(news{Turn: &turn}) }
+
+// AnnounceAdapter is Announce for the use of an adapter.
+func (s *Set) AnnounceAdapter(use AdapterUse) { s.announce(news{Adapter: &use}) }
+
+func (s *Set) announce(line news) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for sub := range s.subscribers {
-		if len(sub.turns) < maxPendingTurns {
-			sub.turns = append(sub.turns, turn)
+		if len(sub.news) < maxPendingNews {
+			sub.news = append(sub.news, line)
 			sub.notify()
 		}
 	}
@@ -188,9 +204,9 @@ func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	beat := time.NewTicker(heartbeat)
 	defer beat.Stop()
 	for lines := []any{s.self}; ; {
-		totals, turns := s.take(sub)
-		for i := range turns {
-			lines = append(lines, turnLine{&turns[i]})
+		totals, announced := s.take(sub)
+		for _, line := range announced {
+			lines = append(lines, line)
 		}
 		for rank, work := range totals {
 			lines = append(lines, update{rank, work})
@@ -234,12 +250,12 @@ func (s *Set) unsubscribe(sub *subscriber) {
 	delete(s.subscribers, sub)
 }
 
-func (s *Set) take(sub *subscriber) (map[Rank]policy.Work, []Turn) {
+func (s *Set) take(sub *subscriber) (map[Rank]policy.Work, []news) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pending := sub.pending
 	sub.pending = map[Rank]policy.Work{}
-	turns := sub.turns
-	sub.turns = nil
-	return pending, turns
+	announced := sub.news
+	sub.news = nil
+	return pending, announced
 }

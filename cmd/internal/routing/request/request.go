@@ -146,12 +146,13 @@ func tokenIDs(array string, reserve func(bytes int) bool) ([]uint32, error) {
 	return tokens, nil
 }
 
-// OutputTokens returns the request's limit on its output, or 0.
+// OutputTokens returns the request's limit on the output of each sample, or 0. A limit of 0, as in a
+// request that only scores its prompt, still takes one pass.
 func (f Fields) OutputTokens() int {
-	limits := []gjson.Result{f["max_completion_tokens"], f["max_tokens"], f["max_output_tokens"], f["sampling_params"].Get("max_new_tokens")}
-	for _, limit := range limits {
-		if limit.Type == gjson.Number {
-			return int(min(max(limit.Num, 0), math.MaxInt32/2))
+	native := ofFirstPrompt(f["sampling_params"]).Get("max_new_tokens")
+	for _, limit := range []gjson.Result{f["max_completion_tokens"], f["max_tokens"], f["max_output_tokens"], native} {
+		if limit.Type == gjson.Number && limit.Num >= 0 {
+			return int(min(max(limit.Num, 1), math.MaxInt32/2))
 		}
 	}
 	return 0
@@ -195,11 +196,7 @@ func (f Fields) LoraPath(path string) string {
 	if path == MessagesPath || path == ResponsesPath {
 		return ""
 	}
-	value := f["lora_path"]
-	if value.IsArray() { // one for each prompt of a batch
-		value = value.Get("0")
-	}
-	return strings.Clone(value.Str)
+	return strings.Clone(ofFirstPrompt(f["lora_path"]).Str)
 }
 
 // Classify returns the API of a path, or the ID of the stored response that it addresses. It

@@ -21,6 +21,7 @@ type Request struct {
 	Mixed       uint64                      // the conversation of a scored request with unindexed targets; otherwise 0
 	Fingerprint uint64                      // equal for a client's retries
 	Generation  bool                        // it asks for generated tokens
+	Unlisted    bool                        // no engine lists its adapter, which may be a mistyped name
 	Canceled    <-chan struct{}
 }
 
@@ -80,10 +81,15 @@ func (s *Scheduler) Book(r *Request, targets []*Target, confirm bool) *Booking {
 		}
 		s.apply(&b.Target, health.Booked, 0, nil)
 		s.count(b, 1)
+		s.beginAdapter(b)
 		mayChooseAgain := confirm && len(targets) != 1 && choices <= maxChoices
 		if !mayChooseAgain || s.confirm(b) {
+			if r.Prompt.Adapter != 0 && !r.Unlisted {
+				s.announceAdapter(b)
+			}
 			return b
 		}
+		s.endAdapter(b, false)
 		s.ledger.Refund(b.Booking)
 		s.count(b, -1)
 	}
@@ -166,6 +172,7 @@ func (s *Scheduler) End(b *Booking, o *Outcome) {
 		s.ledger.Refund(b.Booking)
 	}
 	s.count(b, -1)
+	s.endAdapter(b, o.Computed)
 	for _, c := range []*api.Counts{&s.traffic, &k.traffic} {
 		c.Requests++
 		c.Errors += o.Counts.Errors

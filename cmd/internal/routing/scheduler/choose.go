@@ -52,6 +52,11 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 		l.credit = r.Credits(l.credit)
 	}
 	failureRates := l.listHealthiest(r, targets, now)
+	if key := r.Prompt.Adapter; key != 0 {
+		for i, t := range l.targets {
+			l.candidates[i].Adapter = t.state.adapters.State(key, t.Engine.AdapterSlots())
+		}
+	}
 	policy.AssumePrevious(r.Prompt, l.candidates)
 	if failureRates > 0 {
 		l.limitShares(r, failureRates/float64(len(l.candidates)), now)

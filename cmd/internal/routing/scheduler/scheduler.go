@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/adapters"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/health"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
@@ -71,6 +72,7 @@ type rank struct {
 	cause                     error         // of its last failure
 	generationFailed, testing bool
 	traffic                   api.Counts // since the last report
+	adapters                  adapters.Set
 }
 
 // server is the probing schedule of an engine.
@@ -175,6 +177,7 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 		k.health = health.Rank{}
 		k.generationFailed = false
 		k.load.Forget()
+		k.adapters.Forget()
 	}
 	s.logListing(was, t)
 }

@@ -18,10 +18,15 @@ func (p *pass) estimateWhole() (cached int) {
 		p.out.tokens = p.known.tokens * p.history.Last().Bytes / p.known.bytes
 	}
 	p.locateReply()
-	if hit, _ := p.replies.Get(p.history.Template); hit {
-		return p.out.reply.to
+	return p.cachedUpTo(p.out.reply)
+}
+
+// cachedUpTo returns the end of the previous prompt, or of the reply if engines have hit those of its template.
+func (s *Scorer) cachedUpTo(at reply) int {
+	if hit, _ := s.replies.Get(at.template); hit {
+		return at.to
 	}
-	return p.out.reply.from
+	return at.from
 }
 
 // locateReply divides the tokens after the latest turn of known length by the bytes of their messages.

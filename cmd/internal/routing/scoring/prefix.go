@@ -57,7 +57,7 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 	known := p.known.prefix
 	last := p.history.Last()
 	home := p.home()
-	if known == nil || home == nil || !p.remembers() {
+	if known == nil || home == nil || !p.remembers() || p.readable == 0 {
 		return false
 	}
 	if known.Digest == last.Digest || known.blockSize != p.Model.BlockSize {

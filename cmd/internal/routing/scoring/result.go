@@ -7,6 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
 )
 
@@ -22,10 +23,15 @@ type Result struct {
 	digest     uint64   // under which this router remembers its rank; 0 = none
 	keys       []uint64 // under which all routers do
 	tokens     int      // of the prompt, counted or derived from an earlier turn; 0 = unknown
-	expected   int      // the estimated hit at its home, if it was scored by a prefix
+	expected   int      // the estimated hit at its home, if it was scored by a prefix or continues a stored response
 	reply      reply
 	prefix     uint64          // the digest of the prefix that was scored; 0 = none
 	served     chan<- struct{} // starts a refresh; may be nil
+	work       request.Work
+
+	// If several models serve the name, the request's own result has only Basis and parts.
+	parts      []part
+	bestOfName int // in each part: the highest best of all
 }
 
 // Prediction is what a request will find on one rank.
@@ -41,12 +47,18 @@ type Prediction struct {
 // Predict returns the prediction for a target of q.
 func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target) Prediction {
 	p := Prediction{Basis: r.Basis, Tokens: -1, Expected: -1, Prompt: cmp.Or(r.tokens, q.Prompt.Tokens)}
-	p.Best = max(r.Scores.Best(), r.expected)
+	p.Best = max(r.best(), r.bestOfName)
 	previous := q.Prompt.Previous
 	unchecked := previous.Evidence == policy.Unchecked && previous.Rank == t.ID
 	d := t.Engine.Dialect()
 	rankIgnored := r.native && t.RankHeader != "" && d.Has(dialect.GenerateIgnoresRank)
 	switch {
+	case r.Basis == SkipsCache && r.work.Readable(d) == 0:
+		p.Tokens = 0
+		p.Expected = 0
+		p.Exact = true
+	case r.Basis == StoredResponse && r.tokens > 0:
+		p.Expected = r.expected
 	case !r.Scores.Known():
 	case t.Unindexed:
 		p.Basis = NoEvents
@@ -59,6 +71,17 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target) Prediction {
 		}
 	}
 	return p
+}
+
+func (r *Result) best() int { return max(r.Scores.Best(), r.expected) }
+
+// DropScores frees what only a further attempt needs.
+func (r *Result) DropScores() {
+	r.Scores = fleet.Scores{}
+	for _, p := range r.parts {
+		p.DropScores()
+	}
+	r.parts = nil
 }
 
 // Served records that the conversation is now cached on t.

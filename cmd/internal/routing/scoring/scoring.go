@@ -9,6 +9,7 @@
 //
 // With scores, the policy also learns the conversation's rank, because a score is only a lower bound.
 // That rank comes from this router's memory (memory.go), or from a peer (shared.go).
+// A name that several models serve takes these ways once for each model (parts.go).
 // A wrong memory costs at most a cache hit, because the request is forwarded unchanged.
 package scoring
 
@@ -47,6 +48,7 @@ const (
 	NoPrompt        = "no_prompt"
 	NoEvents        = "no_events"
 	StoredResponse  = "stored_response"
+	SkipsCache      = "skips_cache" // the engine computes the whole prompt, so the index was not asked
 )
 
 // Estimate returns the tokens of a text that was not tokenized. The cap keeps an upload from
@@ -95,6 +97,7 @@ func New(ctx context.Context, cfg Config) *Scorer {
 type Input struct {
 	tokenizer.Job
 	Fleet   *fleet.Fleet
+	Work    request.Work
 	Session string
 	Client  string // its credentials, which separate its conversations from those of other clients
 }
@@ -107,36 +110,71 @@ type pass struct {
 	q        *scheduler.Request
 	history  request.History
 	known    earlierTurns
-	informed bool // the scores show where the prompt is cached
+	informed bool     // the scores show where the prompt is cached
+	readable int      // the most tokens that an engine takes from its cache
+	ids      []uint32 // the prompt's tokens; nil = it was not tokenized
 }
 
 // Score completes q, drops the targets that cannot hold the prompt, and sets out. The request's ctx must end eventually.
 func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out *Result) {
-	p := &pass{Scorer: s, Input: in, out: out, q: q}
-	unindexed := 0
-	p.read()
-	if in.Fleet.Unindexed > 0 {
-		unindexed = len(scheduler.Filter(q.Targets, func(t *scheduler.Target) bool { return t.Unindexed }))
+	unindexed := in.unindexed(q.Targets)
+	var p *pass
+	if in.Model.Parts != nil {
+		p = s.scoreParts(ctx, in, q, out)
+	} else {
+		p = s.newPass(in, q, out)
+		if p.scorable() && !p.byPrefix(ctx) {
+			p.ids = p.byTokens(ctx)
+		}
+		q.Targets = in.Fleet.Fitting(q.Targets, p.contextNeeded())
+		p.complete()
 	}
-	var tokens []uint32
-	if unindexed == len(q.Targets) {
-		out.Basis = NoEvents
-	} else if in.Model.Base != "" && !p.byPrefix(ctx) {
-		tokens = p.byTokens(ctx)
-	}
-	prompt, output := in.Fields.ContextNeeded(tokens)
-	if tokens == nil {
-		prompt = q.Prompt.Tokens
-	}
-	q.Targets = in.Fleet.Fitting(q.Targets, prompt+max(output, 1))
-	q.Prompt.MaxOutput = output
-	if out.Scores.Known() {
-		q.Credits = out.Scores.Credits
-	}
-	p.setPrevious(tokens != nil)
 	if p.informed && unindexed > 0 {
 		q.Mixed = p.Fields.Conversation(p.Path, p.Session)
 	}
+}
+
+func (in *Input) unindexed(targets []*scheduler.Target) int {
+	if in.Fleet.Unindexed == 0 {
+		return 0
+	}
+	return len(scheduler.Filter(targets, func(t *scheduler.Target) bool { return t.Unindexed }))
+}
+
+func (s *Scorer) newPass(in Input, q *scheduler.Request, out *Result) *pass {
+	p := &pass{Scorer: s, Input: in, out: out, q: q, readable: in.Work.Readable(in.Model.Dialects)}
+	p.read()
+	out.work = in.Work
+	if in.unindexed(q.Targets) == len(q.Targets) {
+		out.Basis = NoEvents
+	}
+	return p
+}
+
+// scorable reports whether the index can know the prompt.
+func (p *pass) scorable() bool { return p.out.Basis != NoEvents && p.Model.Base != "" }
+
+// contextNeeded returns the tokens that a rank's context must hold.
+func (p *pass) contextNeeded() int {
+	prompt, output := p.Fields.ContextNeeded(p.ids)
+	if p.ids == nil {
+		prompt = p.q.Prompt.Tokens
+	}
+	return prompt + max(output, 1)
+}
+
+// complete tells the policy what the pass has found.
+func (p *pass) complete() {
+	prompt := p.q.Prompt
+	if p.readable == 0 {
+		prompt.SkipsCache = true
+		return
+	}
+	if p.out.Scores.Known() {
+		p.q.Credits = p.out.Scores.Credits
+	}
+	p.setPrevious(p.ids != nil)
+	prompt.Previous.Tokens = min(prompt.Previous.Tokens, p.readable)
 }
 
 // setPrevious tells the policy where the request's conversation is.
@@ -242,22 +280,10 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 	hashed := p.remember(tokens)
 	salt := p.Fields.Text("cache_salt")
 	ids := tokens.IDs
-	found := p.query(ctx, client.Query{
-		Lora:       p.Model.Lora,
-		Salt:       salt,
-		Tokens:     ids[:len(ids)-1], // engines always compute the last token
-		Multimodal: tokens.Media,
-		Hashed:     hashed,
-		Prefixes:   true,
-	})
-	if found != nil {
-		p.use(found, Cache)
-		unnamed := p.Model.Lora != "" && p.Model.Dialects.Has(dialect.EventsMayOmitAdapters)
-		p.informed = len(found.Runs) > 0 || !found.Partial && !unnamed
-	}
-	if found != nil && p.hasUnlocatedMedia(tokens) { // the scores end at the first image
-		p.use(found, Prefix)
-		p.informed = p.informed && !p.history.OpensWithMedia && p.known.rank == 0
+	if p.readable == 0 {
+		p.out.Basis = SkipsCache
+	} else {
+		p.queryTokens(ctx, tokens, hashed, salt)
 	}
 	p.separateMedia(tokens)
 	p.q.Prompt = policy.NewPrompt(ids, blockhash.NamespaceSeed(p.Model.Base+"\x00"+p.Model.Lora, salt))
@@ -269,6 +295,32 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 		p.out.learnReply(p.out.Scores.Best())
 	}
 	return ids
+}
+
+// queryTokens scores the part of a prompt that an engine may take from its cache.
+func (p *pass) queryTokens(ctx context.Context, tokens engineapi.Tokens, hashed client.Blocks, salt string) {
+	q := client.Query{
+		Lora:       p.Model.Lora,
+		Salt:       salt,
+		Tokens:     tokens.IDs[:len(tokens.IDs)-1], // engines always compute the last token
+		Multimodal: tokens.Media,
+		Hashed:     hashed,
+		Prefixes:   true,
+	}
+	if p.readable < len(q.Tokens) { // only /generate has such a limit, and it has neither hashes nor media
+		q.Tokens = q.Tokens[:p.readable]
+	}
+	found := p.query(ctx, q)
+	if found == nil {
+		return
+	}
+	p.use(found, Cache)
+	unnamed := p.Model.Lora != "" && p.Model.Dialects.Has(dialect.EventsMayOmitAdapters)
+	p.informed = len(found.Runs) > 0 || !found.Partial && !unnamed
+	if p.hasUnlocatedMedia(tokens) { // the scores end at the first image
+		p.use(found, Prefix)
+		p.informed = p.informed && !p.history.OpensWithMedia && p.known.rank == 0
+	}
 }
 
 // hasUnlocatedMedia reports whether the prompt has media whose positions the tokenizer did not give.

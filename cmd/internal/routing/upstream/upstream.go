@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"net/http"
 	"net/http/httptrace"
 	"net/netip"
@@ -35,6 +36,7 @@ type Config struct {
 	Warn          func(message string, args ...any)
 	RenderRefused func(path string, engine *url.URL) // optional
 	Relisted      func(e *Engine, first bool)        // its model list or its role has changed
+	AdaptersUsed  func(e *Engine, names []string)    // lately, by any client; the latest is last
 	ClientsPair   bool                               // clients may name a prefill engine to a sidecar
 }
 
@@ -61,6 +63,8 @@ type Engine struct {
 	// For dialect.ReportsRole. /server_info waits for the engine's scheduler, so it is not polled.
 	outForRole atomic.Pointer[string]
 	roleKnown  atomic.Bool
+	outgrown   atomic.Uint32 // the traits that its version no longer has
+	adapters   adapterFacts
 }
 
 // New returns an engine. It does no I/O.
@@ -113,7 +117,9 @@ func (e *Engine) BaseModel() engineapi.Model {
 }
 
 // Dialect returns the engine's traits.
-func (e *Engine) Dialect() dialect.Dialect { return dialect.Of(e.BaseModel().Owner) }
+func (e *Engine) Dialect() dialect.Dialect {
+	return dialect.Of(e.BaseModel().Owner) &^ dialect.Dialect(e.outgrown.Load())
+}
 
 // Relist runs List in the background, unless it already does.
 func (e *Engine) Relist() {
@@ -125,7 +131,7 @@ func (e *Engine) Relist() {
 	}
 }
 
-// List reads the model list, and the role unless it is known.
+// List reads the model list, and the role and the use of adapters unless they are known.
 func (e *Engine) List() {
 	ctx, cancel := context.WithTimeout(e.Context, 2*e.cfg.ProbeTimeout)
 	defer cancel()
@@ -142,6 +148,7 @@ func (e *Engine) List() {
 		e.cfg.Relisted(e, len(before) == 0)
 	}
 	e.readRole(ctx)
+	e.readAdapters(ctx)
 }
 
 // routedAlike reports whether two entries of a model list agree in the fields that decide routing.
@@ -176,16 +183,25 @@ func (e *Engine) readRole(ctx context.Context) {
 		if e.roleKnown.Load() {
 			return
 		}
-		role, err := e.API(e.cfg.Authorization).Role(ctx)
+		settings, err := e.API(e.cfg.Authorization).Settings(ctx)
 		if Unhealthy(err) {
 			return
 		}
-		out = roles.Out(role, e.cfg.ClientsPair)
+		e.adopt(settings)
+		out = roles.Out(settings.Role, e.cfg.ClientsPair)
 		e.roleKnown.Store(out == "")
 	}
 	before := e.outForRole.Swap(&out)
 	if out != *cmp.Or(before, new(string)) {
 		e.cfg.Relisted(e, false)
+	}
+}
+
+func (e *Engine) adopt(settings engineapi.Settings) {
+	e.adapters.slots.Store(int32(min(settings.AdapterSlots, math.MaxInt32)))
+	outgrown := uint32(dialect.Outgrown(settings.Version))
+	if before := e.outgrown.Swap(outgrown); before != outgrown {
+		e.cfg.Relisted(e, before == 0)
 	}
 }
 

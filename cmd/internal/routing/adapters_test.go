@@ -1,0 +1,213 @@
+package routing_test
+
+import (
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
+)
+
+// adapterFleet is four engines that list 16 adapters, and have slots for four.
+type adapterFleet struct {
+	kind    string // vllm, sglang, or silent for a vLLM without metrics
+	engines [4]*routingtest.Adapters
+	served  [4]atomic.Int64
+}
+
+func newAdapterFleet(kind string) *adapterFleet {
+	f := &adapterFleet{kind: kind}
+	for i := range f.engines {
+		f.engines[i] = routingtest.NewAdapters(16, 4)
+	}
+	return f
+}
+
+func (f *adapterFleet) handler(engine int, generate func()) http.HandlerFunc {
+	slots := f.engines[engine]
+	return func(w http.ResponseWriter, r *http.Request) {
+		switch path := r.URL.Path; {
+		case path == routing.ModelsPath:
+			fmt.Fprint(w, slots.Models(strings.Replace(f.kind, "silent", "vllm", 1)))
+		case path == "/metrics" && f.kind == "vllm":
+			fmt.Fprint(w, slots.Metrics())
+		case path == "/server_info" && f.kind == "sglang":
+			fmt.Fprintf(w, `{"version":"1.0.1","disaggregation_mode":"null","max_device_loras":%d}`, slots.Slots)
+		case path == request.CompletionsPath:
+			name := strings.TrimPrefix(gjson.GetBytes(checked(io.ReadAll(r.Body)), "model").Str, "m:")
+			if !strings.HasPrefix(name, "a") {
+				http.NotFound(w, r)
+				return
+			}
+			f.served[engine].Add(1)
+			slots.Run(name, generate)
+			fmt.Fprint(w, `{"usage":{"prompt_tokens":512,"completion_tokens":100}}`)
+		case path != "/health" && path != "/ready":
+			http.NotFound(w, r)
+		}
+	}
+}
+
+// body returns a prompt that shares nothing with those of other numbers.
+func (f *adapterFleet) body(adapter, number int) string {
+	prefix := map[string]string{"sglang": "m:"}[f.kind]
+	return fmt.Sprintf(`{"model":"%sa%d","prompt":[%d%s]}`, prefix, adapter, number, strings.Repeat(",1", 511))
+}
+
+func (f *adapterFleet) loads() (n int) {
+	for _, e := range f.engines {
+		n += e.Loads()
+	}
+	return n
+}
+
+func runAdapters(t *testing.T, kind string, run func(*scenario, *adapterFleet)) {
+	runScenario(t, func(s *scenario) {
+		f := newAdapterFleet(kind)
+		s.engines = append(s.engines, routingtest.NewEngine(s.T))
+		for i, e := range s.engines {
+			e.Handle("*", f.handler(i, func() {}))
+		}
+		run(s, f)
+	})
+}
+
+func TestRequestsGoWhereTheirAdapterIsLoaded(t *testing.T) {
+	runAdapters(t, "vllm", func(s *scenario, f *adapterFleet) {
+		s.start(1)
+		random := rand.New(rand.NewPCG(1, 2))
+		for i := range 320 {
+			s.complete(f.body(random.IntN(16), i))
+		}
+		if s.Log("loads:", f.loads()); f.loads() > 80 {
+			s.Error("too many loads")
+		}
+	})
+}
+
+// Other clients have loaded the adapters, and the first ones that they used are evicted.
+func TestNewRouterFindsLoadedAdapters(t *testing.T) {
+	runAdapters(t, "vllm", func(s *scenario, f *adapterFleet) {
+		for i := range 32 {
+			f.engines[(i+i/16)%4].Run(fmt.Sprint("a", i%16), func() {})
+		}
+		s.start(1)
+		for _, e := range s.engines { // a request for an unlisted name waits for the lists and metrics
+			routingtest.Await(s.T, "true", func() string {
+				s.complete(`{"model":"unlisted"}`)
+				return fmt.Sprint(e.Count("/metrics") > 0 && e.Count(routing.ModelsPath) > 1)
+			})
+		}
+		before := f.loads()
+		for i := range 16 {
+			s.complete(f.body(i, i))
+		}
+		if loads := f.loads() - before; loads > 2 {
+			s.Errorf("%d loads", loads)
+		}
+	})
+}
+
+// SGLang does not say which adapters it has used.
+func TestPeersShareTheirUseOfAdapters(t *testing.T) {
+	runAdapters(t, "sglang", func(s *scenario, f *adapterFleet) {
+		s.start(1)
+		first := s.frontEnd
+		s.start(1, func(cfg *routing.Config) {
+			cfg.Peers = checked(peers.ParseAddresses(strings.TrimPrefix(first.monitoring, "http://")))
+		})
+		s.await("peers 1\n")
+		for i := range 16 {
+			first.post(request.CompletionsPath, f.body(i, i))
+		}
+		before := f.loads()
+		for i := range 16 {
+			s.complete(f.body(i*7%16, 100+i))
+		}
+		if loads := f.loads() - before; loads > 4 {
+			s.Errorf("%d loads", loads)
+		}
+	})
+}
+
+// inMemory serves engines by their host names.
+type inMemory map[string]http.Handler
+
+func (hosts inMemory) RoundTrip(r *http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	hosts[r.URL.Host].ServeHTTP(w, r)
+	return w.Result(), nil
+}
+
+// play sends 320 requests from some clients in virtual time. A generation takes one to three seconds.
+func (f *adapterFleet) play(t *testing.T, clients int, adapter func(*rand.Rand) int) {
+	hosts := inMemory{}
+	for i := range f.engines {
+		var generations atomic.Int64
+		hosts[fmt.Sprint("e", i)] = f.handler(i, func() { time.Sleep(time.Second + time.Duration(generations.Add(773)%2000)*time.Millisecond) })
+	}
+	core := routing.StartInMemory(t, len(hosts), hosts)
+	var running sync.WaitGroup
+	for client := range clients {
+		running.Go(func() {
+			random := rand.New(rand.NewPCG(uint64(client), 4))
+			time.Sleep(time.Duration(client) * time.Millisecond)
+			for i := client; i < 320; i += clients {
+				text := f.body(adapter(random), i)
+				body, _ := core.NewBody(int64(len(text)))
+				_ = body.Append(t.Context(), []byte(text)) // routing would fail
+				route, refusal := core.Route(t.Context(), routing.Request{Path: request.CompletionsPath, Body: body})
+				body.Release()
+				if refusal != nil {
+					t.Errorf("%s", refusal.Body)
+					return
+				}
+				a := route.Next()
+				res := checked(hosts.RoundTrip(httptest.NewRequest("POST", a.URL().String()+request.CompletionsPath, strings.NewReader(text))))
+				a.Responded(res.StatusCode)
+				a.Observe(checked(io.ReadAll(res.Body)))
+				a.End(routing.Completed, nil)
+			}
+		})
+	}
+	running.Wait()
+}
+
+func TestAdaptersStayLoadedUnderLoad(t *testing.T) {
+	for _, kind := range []string{"vllm", "sglang", "silent"} {
+		for _, clients := range []int{1, 16, 48} {
+			synctest.Test(t, func(t *testing.T) {
+				f := newAdapterFleet(kind)
+				f.play(t, clients, func(r *rand.Rand) int { return r.IntN(16) })
+				if t.Logf("%s, %d clients: %d loads", kind, clients, f.loads()); f.loads() > 80 {
+					t.Fail()
+				}
+			})
+		}
+	}
+}
+
+func TestPopularAdapterSpreads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newAdapterFleet("vllm")
+		f.play(t, 32, func(*rand.Rand) int { return 0 })
+		for i := range f.served {
+			if n := f.served[i].Load(); n < 320/8 {
+				t.Errorf("engine %d has served %d of 320 requests", i, n)
+			}
+		}
+	})
+}
