@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import demo_sglang
+import demo_vllm
 import openai
 from nodes import HTTP, wait_for
 from scenario import events_config
@@ -60,6 +61,7 @@ def run(stack: ExitStack, engine: str, binary: Path, model: str, directory: Path
     for port in PORT + 20, PORT + 24:
         if engine == "vllm":
             command = vllm_command(model, port, json.loads((Path(__file__).parents[2] / "deploy/engines/vllm-free-ports.json").read_text()))
+            command = demo_vllm.with_adapters(command, model, directory)
         else:
             events = events_config(engine, port, endpoint=f"tcp://*:{port + 1}", replay_endpoint=f"tcp://*:{port + 2}")
             command = demo_sglang.command(model, port, events, demo_sglang.write_adapter(model, directory / "adapter") if engines else None)
@@ -97,6 +99,9 @@ def run(stack: ExitStack, engine: str, binary: Path, model: str, directory: Path
         demo_sglang.check_affinity(f"http://{proxy}", model, inventory)
         demo_sglang.check_adapter(f"http://{proxy}", model, inventory)
         demo_sglang.check_refusals(f"http://{proxy}", model)
+    else:
+        demo_vllm.check_work(f"http://{proxy}", model, inventory)
+        demo_vllm.check_adapters(f"http://{proxy}", sorted(directory.glob("vllm*.log")))
 
 
 def main() -> None:
