@@ -60,7 +60,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		add("silent", "nothing arrived for %s", round(s.LastEvent))
 	}
 	if s.joining {
-		if took := time.Since(r.names.FirstSeen(rank.Life)); took > slowJoin {
+		if took := time.Since(r.names.FirstSeen(w.Group.ID, &rank)); took > slowJoin {
 			add("slow_replay", "%s, which has taken %s so far: check the replay endpoint %s", score.JoiningText, round(took), rank.ReplayEndpoint)
 		}
 	}
@@ -85,7 +85,7 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 		add("orphans", "no score: the pool announces %d hashes without tokens: %s", s.Unresolved, s.Unhealed)
 	}
 	if held > 0 && !s.joining {
-		if n := r.names.MissedQueries(w.Group.ID, rank.Life); n >= queriesBeforeNeverMatched {
+		if n := r.names.MissedQueries(w.Group.ID, &rank); n >= queriesBeforeNeverMatched {
 			add("never_matched", "%d blocks held and none of %d queries matched one: other tokens, LoRA or salt than the queries have?", held, n)
 		}
 	}

@@ -1,6 +1,7 @@
 package score
 
 import (
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,8 +12,9 @@ import (
 
 // usage records whether queries match one incarnation. It feeds the never_matched and slow_replay warnings.
 type usage struct {
-	seen    time.Time   // when the router first saw the incarnation; immutable
-	matched atomic.Bool // a query has matched one of its blocks
+	incarnation uint64      // immutable
+	seen        time.Time   // when the router first saw the incarnation; immutable
+	matched     atomic.Bool // a query has matched one of its blocks
 	// holding is 1 + the group's query count when the incarnation was first seen to hold blocks, or 0 before.
 	holding atomic.Uint64
 }
@@ -20,29 +22,49 @@ type usage struct {
 // Names caches each group's newest roster that a query has used, and keeps the usage counters, which
 // outlive views. It is safe for concurrent use.
 type Names struct {
-	building     sync.Mutex // so that concurrent queries build a roster once
-	rosters      sync.Map   // group ID to *Roster
-	incarnations sync.Map   // incarnation to *usage
-	queries      sync.Map   // group ID to *atomic.Uint64
+	building sync.Mutex // so that concurrent queries build a roster once
+	groups   sync.Map   // group ID to *groupNames
+}
+
+// groupNames is all that Names keeps of one group.
+type groupNames struct {
+	existedAt uint64                 // a catalog index that has the group; immutable
+	roster    atomic.Pointer[Roster] // nil before the first query
+	queries   atomic.Uint64          // those without top_k or candidates
+
+	mu sync.Mutex
+	// usages has each slot's latest incarnation. The number of an incarnation is no key, because the ranks that
+	// restart in one Raft batch share it.
+	usages map[uint32]*usage
+}
+
+// group returns the entry of a group that exists at a catalog index.
+func (n *Names) group(id uint32, index uint64) *groupNames {
+	g, ok := n.groups.Load(id)
+	if !ok {
+		g, _ = n.groups.LoadOrStore(id, &groupNames{existedAt: index, usages: map[uint32]*usage{}})
+	}
+	return g.(*groupNames)
 }
 
 // roster returns the roster of a group of a view.
 func (n *Names) roster(v *catalog.View, g *catalog.Group) *Roster {
-	if last := n.latest(g); last != nil && last.Group == g {
+	latest := &n.group(g.ID, v.Index).roster
+	if last := latest.Load(); last != nil && last.Group == g {
 		return last
 	}
 	n.building.Lock()
 	defer n.building.Unlock()
 	var r *Roster
-	last := n.latest(g)
+	last := latest.Load()
 	if last != nil {
 		r = n.derive(last, v, g)
 	} else {
 		r = n.newRoster(v, g)
-		n.dropRemovedRosters(v)
+		n.dropRemovedGroups(v)
 	}
 	if last == nil || last.index <= v.Index { // otherwise a slow query has an old view
-		n.rosters.Store(g.ID, r)
+		latest.Store(r)
 	}
 	return r
 }
@@ -52,42 +74,31 @@ func (n *Names) Table(v *catalog.View, g *catalog.Group) *api.RankTable {
 	return n.roster(v, g).Table()
 }
 
-func (n *Names) latest(g *catalog.Group) *Roster {
-	if r, ok := n.rosters.Load(g.ID); ok {
-		return r.(*Roster)
+func (n *Names) usageOf(group uint32, rank *catalog.Rank) *usage {
+	g := n.group(group, rank.Life)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	latest := g.usages[rank.Slot]
+	if latest != nil && latest.incarnation == rank.Life {
+		return latest
 	}
-	return nil
-}
-
-func (n *Names) dropRemovedRosters(v *catalog.View) {
-	for id := range n.rosters.Range {
-		if _, ok := v.GroupByID(id.(uint32)); !ok {
-			n.rosters.Delete(id)
-		}
+	u := &usage{incarnation: rank.Life, seen: time.Now()}
+	if latest == nil || latest.incarnation < rank.Life { // otherwise the caller has an old view
+		g.usages[rank.Slot] = u
 	}
+	return u
 }
 
-func (n *Names) queriesOf(group uint32) *atomic.Uint64 {
-	count, _ := n.queries.LoadOrStore(group, new(atomic.Uint64))
-	return count.(*atomic.Uint64)
+// FirstSeen returns when the router first saw a rank's incarnation.
+func (n *Names) FirstSeen(group uint32, rank *catalog.Rank) time.Time {
+	return n.usageOf(group, rank).seen
 }
 
-func (n *Names) usageOf(incarnation uint64) *usage {
-	u, ok := n.incarnations.Load(incarnation)
-	if !ok {
-		u, _ = n.incarnations.LoadOrStore(incarnation, &usage{seen: time.Now()})
-	}
-	return u.(*usage)
-}
-
-// FirstSeen returns when the router first saw an incarnation.
-func (n *Names) FirstSeen(incarnation uint64) time.Time { return n.usageOf(incarnation).seen }
-
-// MissedQueries returns the number of queries on the group since the incarnation was first seen to hold blocks,
+// MissedQueries returns the number of queries on the group since a rank's incarnation was first seen to hold blocks,
 // or 0 if any query has matched it. Call it only while the incarnation holds blocks.
-func (n *Names) MissedQueries(group uint32, incarnation uint64) uint64 {
-	u := n.usageOf(incarnation)
-	queries := n.queriesOf(group).Load()
+func (n *Names) MissedQueries(group uint32, rank *catalog.Rank) uint64 {
+	u := n.usageOf(group, rank)
+	queries := n.group(group, rank.Life).queries.Load()
 	u.holding.CompareAndSwap(0, queries+1)
 	if u.matched.Load() {
 		return 0
@@ -95,29 +106,27 @@ func (n *Names) MissedQueries(group uint32, incarnation uint64) uint64 {
 	return queries + 1 - u.holding.Load()
 }
 
-// Prune drops the counters of incarnations and groups that are no longer in the view. It keeps those that are
+// Prune drops the incarnations and groups that are no longer in the view. It keeps those that are
 // newer than the view, because queries with a newer view already update them.
 func (n *Names) Prune(v *catalog.View) {
-	incarnations := map[uint64]bool{}
-	for _, w := range v.Workers() {
-		for _, r := range w.Ranks {
-			incarnations[r.Life] = true
-		}
-	}
-	n.incarnations.Range(func(incarnation, _ any) bool {
-		if l := incarnation.(uint64); l <= v.Index && !incarnations[l] {
-			n.incarnations.Delete(incarnation)
-		}
-		return true
-	})
-	var newest uint32
+	n.dropRemovedGroups(v)
 	for _, g := range v.Groups() {
-		newest = max(newest, g.ID)
+		n.group(g.ID, v.Index).dropEnded(g, v.Index)
 	}
-	n.queries.Range(func(id, _ any) bool {
-		if _, ok := v.GroupByID(id.(uint32)); !ok && id.(uint32) < newest {
-			n.queries.Delete(id)
+}
+
+func (n *Names) dropRemovedGroups(v *catalog.View) {
+	for id, g := range n.groups.Range {
+		if _, ok := v.GroupByID(id.(uint32)); !ok && g.(*groupNames).existedAt <= v.Index {
+			n.groups.Delete(id)
 		}
-		return true
+	}
+}
+
+func (g *groupNames) dropEnded(current *catalog.Group, index uint64) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	maps.DeleteFunc(g.usages, func(slot uint32, u *usage) bool {
+		return u.incarnation <= index && u.incarnation != incarnationOf(current, slot)
 	})
 }

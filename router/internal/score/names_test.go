@@ -61,21 +61,15 @@ func TestPruneKeepsNewerIncarnations(t *testing.T) {
 	newer := c.register(t, "2", 0)
 	var n Names
 	n.roster(newer, newer.Groups()[0])
-	count := func() (incarnations int) {
-		for range n.incarnations.Range {
-			incarnations++
-		}
-		return incarnations
-	}
 	n.Prune(old)
-	if got := count(); got != 2 {
+	if got := n.countUsages(); got != 2 {
 		t.Errorf("%d incarnations after pruning with an old view, want 2", got)
 	}
 	if _, err := c.Unregister(c.index+1, catalog.Unregistration{Instance: "2", Model: "m"}); err != nil {
 		t.Fatal(err)
 	}
 	n.Prune(c.View())
-	if got := count(); got != 1 {
+	if got := n.countUsages(); got != 1 {
 		t.Errorf("%d incarnations after one was unregistered, want 1", got)
 	}
 }
@@ -122,16 +116,89 @@ func TestNewWorkerCostsARosterNoLookupOfOthers(t *testing.T) {
 		c.register(t, fmt.Sprint(i), 0)
 	}
 	first := n.roster(c.View(), c.View().Groups()[0])
-	n.incarnations.Clear()
+	clear(n.group(first.Group.ID, 0).usages)
 	v := c.register(t, "2500a", 0)
 	if next := n.roster(v, v.Groups()[0]); len(next.Ranks) != len(first.Ranks)+1 {
 		t.Fatalf("%d ranks", len(next.Ranks))
 	}
-	lookups := 0
-	for range n.incarnations.Range {
-		lookups++
-	}
-	if lookups != 1 {
+	if lookups := n.countUsages(); lookups != 1 {
 		t.Errorf("%d incarnations were looked up", lookups)
 	}
+}
+
+// restartTogether gives workers of one rank new incarnations in one Raft batch, so that those share their number.
+func (c *testCatalog) restartTogether(t *testing.T, instances ...string) {
+	v := c.View()
+	c.index++
+	for _, instance := range instances {
+		w, _ := v.Worker(instance)
+		if _, err := c.NewLife(c.index, instance, 0, w.Ranks[0].Life); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func (c *testCatalog) unregister(t *testing.T, instance, model string) {
+	c.index++
+	if _, err := c.Unregister(c.index, catalog.Unregistration{Instance: instance, Model: model}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestRanksThatRestartTogetherHaveTheirOwnUsage(t *testing.T) {
+	c := testCatalog{Catalog: catalog.New()}
+	for _, instance := range []string{"a", "b", "c"} {
+		c.register(t, instance, 0)
+	}
+	c.restartTogether(t, "a", "b", "c")
+	var n Names
+	missed := func(instance string) uint64 {
+		w, _ := c.View().Worker(instance)
+		return n.MissedQueries(w.Group.ID, &w.Ranks[0])
+	}
+	matchA := func() {
+		r := n.roster(c.View(), c.View().Groups()[0])
+		r.queries.Add(1)
+		r.noteMatch(r.holders[0].slot, 0)
+	}
+	missed("c")
+	matchA()
+	if got := missed("c"); got != 1 {
+		t.Errorf("c has missed %d queries, want 1", got)
+	}
+	c.unregister(t, "b", "m")
+	matchA()
+	missed("a")
+	matchA()
+	if a, c := missed("a"), missed("c"); a != 0 || c != 3 {
+		t.Errorf("after b has left, a has missed %d queries and c %d, want 0 and 3", a, c)
+	}
+}
+
+// Without scrapes, nothing calls Prune.
+func TestNamesDoNotGrowWithPastModels(t *testing.T) {
+	c := testCatalog{Catalog: catalog.New()}
+	var n Names
+	for i := range 100 {
+		c.index++
+		r := catalog.Registration{Instance: "w", Group: catalog.GroupKey{Model: fmt.Sprint("m", i)}, BlockSize: 4, Endpoint: "tcp://h:1"}
+		if err := c.Register(c.index, r); err != nil {
+			t.Fatal(err)
+		}
+		n.roster(c.View(), c.View().Groups()[0])
+		c.unregister(t, "w", r.Group.Model)
+	}
+	if got := n.countUsages(); got != 1 {
+		t.Errorf("%d usages remain, want only the latest", got)
+	}
+	if n.Prune(c.View()); n.countUsages() != 0 {
+		t.Error("the latest model remains after Prune")
+	}
+}
+
+func (n *Names) countUsages() (count int) {
+	for _, g := range n.groups.Range {
+		count += len(g.(*groupNames).usages)
+	}
+	return count
 }

@@ -78,7 +78,7 @@ func (n *Names) emptyRoster(v *catalog.View, g *catalog.Group, workers int) *Ros
 		holders: make([]holder, 0, slots),
 		matched: make([]atomic.Uint64, (slots+63)/64),
 		settled: make([]uint64, 0, slots),
-		queries: n.queriesOf(g.ID),
+		queries: &n.group(g.ID, v.Index).queries,
 	}
 }
 
@@ -109,7 +109,7 @@ func (n *Names) addWorker(r *Roster, w catalog.Worker, keys []byte) []byte {
 		rank := &w.Ranks[i]
 		r.places[rank.Slot] = Place(len(r.Ranks))
 		r.Ranks = append(r.Ranks, Rank{Number: rank.Rank, worker: int32(len(r.Workers))})
-		r.holders = append(r.holders, holder{slot: indexer.Slot(rank.Slot), usage: n.usageOf(rank.Life)})
+		r.holders = append(r.holders, holder{slot: indexer.Slot(rank.Slot), usage: n.usageOf(r.Group.ID, rank)})
 		r.settled = append(r.settled, settledAt(r.Group, rank))
 	}
 	r.Workers = append(r.Workers, Worker{w.Instance, slices.Clip(keys[start:]), first, Place(len(r.Ranks))})
@@ -184,9 +184,6 @@ func (n *Names) withWorkers(old *Roster, v *catalog.View, g *catalog.Group, chan
 		r.matched[i].Store(old.matched[i].Load())
 	}
 	for _, slot := range changed {
-		if ended := incarnationOf(old.Group, slot); ended != incarnationOf(g, slot) && v.Index > old.index {
-			n.incarnations.Delete(ended) // otherwise only a scrape would, see Prune
-		}
 		if int(slot) < len(r.places) {
 			r.matched[slot/64].And(^(uint64(1) << (slot % 64)))
 		}
