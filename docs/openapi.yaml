@@ -163,6 +163,8 @@ paths:
       parameters:
         - {name: model_name, in: query, schema: {type: string}}
         - {name: routing_group, in: query, schema: {type: string}}
+        - {name: instance_id, in: query, schema: {type: string}}
+        - {name: streams, in: query, description: "false lists only the registrations, with every stream as pending, and takes precedence over view", schema: {type: boolean, default: true}}
         - {name: view, in: query, description: "routing leaves out counters and warnings, and adds an ETag", schema: {type: string, enum: [routing]}}
         - {name: unless_digest, in: query, description: "With view=routing, the status is 304 if all registrations have this digest (Go: catalog.View.Digest), in lower-case hexadecimal", schema: {type: string}}
         - {name: If-None-Match, in: header, schema: {type: string}}

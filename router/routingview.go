@@ -120,6 +120,12 @@ func selectedWorkers(view *catalog.View, params url.Values) iter.Seq[catalog.Wor
 		if len(wanted) == 0 { // as for the stand-ins of most fleets
 			return
 		}
+		if params.Has("instance_id") {
+			if w, ok := view.Worker(params.Get("instance_id")); ok && wanted[w.Group] {
+				yield(w)
+			}
+			return
+		}
 		for _, w := range view.Workers() {
 			if wanted[w.Group] && !yield(w) {
 				return

@@ -20,7 +20,7 @@ func serveStoredWorkers(w http.ResponseWriter, r *http.Request, stored func() *c
 		return false
 	}
 	var noStreams Router // only a stream's warnings need its configuration
-	out := filterWorkers(noStreams.describeCatalog(view, nil), r.URL.Query())
+	out := noStreams.describeRegistrations(view, r.URL.Query())
 	w.Header().Set(unconfirmedHeader, "true")
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(out) // fails only if the client has gone

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
@@ -26,6 +27,13 @@ func (c *call) workers() error {
 	if err != nil {
 		return err
 	}
+	withStreams, err := wantsStreams(params)
+	if err != nil {
+		return err
+	}
+	if !withStreams {
+		return c.respond(http.StatusOK, c.router.describeRegistrations(c.router.cluster.View(), params))
+	}
 	if routing {
 		return c.routingView(params)
 	}
@@ -33,7 +41,7 @@ func (c *call) workers() error {
 	if err != nil {
 		return err
 	}
-	if params.Has("model_name") || params.Has("routing_group") {
+	if params.Has("model_name") || params.Has("routing_group") || params.Has("instance_id") {
 		return c.respond(http.StatusOK, filterWorkers(slices.Clone(survey.workers()), params))
 	}
 	body, err := survey.listing()
@@ -43,13 +51,44 @@ func (c *call) workers() error {
 	return err
 }
 
+// wantsStreams returns whether a request for the worker list needs the streams' states, which all nodes must supply.
+func wantsStreams(params url.Values) (bool, error) {
+	switch text := params.Get("streams"); text {
+	case "", "true":
+		return true, nil
+	case "false":
+		return false, nil
+	default:
+		return false, &apiError{
+			status: http.StatusBadRequest,
+			text:   fmt.Sprintf("invalid streams %.80q: expected true or false", text),
+			field:  "streams",
+		}
+	}
+}
+
+// describeRegistrations lists the selected workers from the catalog alone.
+func (r *Router) describeRegistrations(view *catalog.View, params url.Values) []api.Worker {
+	workers := []api.Worker{}
+	for w := range selectedWorkers(view, params) {
+		workers = append(workers, r.describeWorker(w, nil))
+	}
+	return workers
+}
+
 func filterWorkers(workers []api.Worker, params url.Values) []api.Worker {
-	return slices.DeleteFunc(workers, func(w api.Worker) bool { return !selected(params, w.Model, w.Group) })
+	return slices.DeleteFunc(workers, func(w api.Worker) bool {
+		return !selected(params, w.Model, w.Group) || !admits(params, "instance_id", string(w.Instance))
+	})
 }
 
 func selected(params url.Values, model, group string) bool {
-	keep := func(name, value string) bool { return !params.Has(name) || params.Get(name) == value }
-	return keep("model_name", model) && keep("routing_group", group)
+	return admits(params, "model_name", model) && admits(params, "routing_group", group)
+}
+
+// admits reports whether a filter is absent or has the value.
+func admits(params url.Values, filter, value string) bool {
+	return !params.Has(filter) || params.Get(filter) == value
 }
 
 func (r *Router) describeCatalog(view *catalog.View, streams rankStreams) []api.Worker {

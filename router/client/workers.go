@@ -125,17 +125,31 @@ func (c *Client) Register(ctx context.Context, r Registration) (created bool, er
 	if !errors.As(err, &refused) || refused.Status != http.StatusConflict {
 		return err == nil, err
 	}
-	if r.Group == "" {
-		r.Group = "default"
-	}
-	workers, _ := c.Workers(ctx) // without the list, the conflict stands
-	for _, w := range workers {
-		l, ok := w.Listeners[strconv.FormatUint(uint64(r.Rank), 10)]
-		if ok && r == (Registration{w.Instance, w.Model, w.Group, w.BlockSize, r.Rank, l.Registration}) {
-			return false, nil
-		}
+	if c.isRegistered(ctx, r) {
+		return false, nil
 	}
 	return false, err
+}
+
+// isRegistered reports whether a node confirms an identical registration.
+func (c *Client) isRegistered(ctx context.Context, r Registration) bool {
+	r.Group = cmp.Or(r.Group, "default")
+	// Nodes up to version 1.0 ignore instance_id and streams. The other parameters get their cheapest list.
+	params := url.Values{
+		"instance_id":   {string(r.Instance)},
+		"streams":       {"false"},
+		"view":          {api.RoutingView},
+		"model_name":    {r.Model},
+		"routing_group": {r.Group},
+	}
+	var workers []api.Worker
+	if c.do(ctx, call{method: http.MethodGet, path: "/workers?" + params.Encode(), readOnly: true}, &workers) != nil {
+		return false
+	}
+	return slices.ContainsFunc(workers, func(w api.Worker) bool {
+		l, ok := w.Listeners[strconv.FormatUint(uint64(r.Rank), 10)]
+		return ok && r == Registration{w.Instance, w.Model, w.Group, w.BlockSize, r.Rank, l.Registration}
+	})
 }
 
 // Unregister removes all ranks of a worker. It returns once no query sees the worker's blocks.
