@@ -73,10 +73,11 @@ func (m *Monitor) appendReplicaBacklogs(dst []cluster.Backlog) []cluster.Backlog
 
 // roles is what the members do in one view, by name. It is immutable.
 type roles struct {
-	view     *state.View
-	ingests  map[string]bool // has a stream, or is offered one
-	owns     map[string]bool // has a replica, or is the target of a move
-	isolated map[string]bool // by a quarantine
+	view       *state.View
+	ingests    map[string]bool // has a stream, or is offered one
+	onlyPushed map[string]bool // has streams, none of which can move
+	owns       map[string]bool // has a replica, or is the target of a move
+	isolated   map[string]bool // by a quarantine
 }
 
 // roles returns those of the current view.
@@ -92,13 +93,16 @@ func (m *Monitor) roles() *roles {
 
 func rolesIn(v *state.View) *roles {
 	r := &roles{
-		view:     v,
-		ingests:  map[string]bool{},
-		owns:     map[string]bool{},
-		isolated: map[string]bool{},
+		view:       v,
+		ingests:    map[string]bool{},
+		onlyPushed: map[string]bool{},
+		owns:       map[string]bool{},
+		isolated:   map[string]bool{},
 	}
 	for _, x := range v.Members {
-		r.ingests[x.Name] = v.Workload(x.Name).Sources > 0
+		w := v.Workload(x.Name)
+		r.ingests[x.Name] = w.Sources > 0
+		r.onlyPushed[x.Name] = w.Sources > 0 && w.Movable() == 0
 	}
 	for _, id := range v.Handovers() {
 		r.ingests[v.Assignment(id).Handover.To] = true

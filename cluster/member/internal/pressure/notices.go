@@ -89,13 +89,29 @@ func (n *notices) prolong(fromIngestNodes []link.Transit, now time.Time) {
 	changed := false
 	for _, t := range fromIngestNodes {
 		x := n.latest[t.Peer]
-		if slow := t.Silent || t.SinceLate < renewEvery; slow && len(x.Backlogs) > 0 && x.marksAt(now) {
+		if slowLink(t) && len(x.Backlogs) > 0 && x.marksAt(now) {
 			x.prolonged = now
 			n.latest[t.Peer] = x
 			changed = true
 		}
 	}
 	if changed {
+		n.publishLocked()
+	}
+}
+
+// slowLink reports whether a renewal may be missing because of the link.
+func slowLink(t link.Transit) bool { return t.Silent || t.SinceLate < renewEvery }
+
+// forget drops the expired notices, except that a peer behind a slow link keeps its last known cause.
+func (n *notices) forget(transits []link.Transit, now time.Time) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	before := len(n.latest)
+	maps.DeleteFunc(n.latest, func(peer string, x notice) bool {
+		return !x.marksAt(now) && !slices.ContainsFunc(transits, func(t link.Transit) bool { return t.Peer == peer && slowLink(t) })
+	})
+	if len(n.latest) < before {
 		n.publishLocked()
 	}
 }

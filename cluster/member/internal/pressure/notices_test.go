@@ -50,3 +50,24 @@ func TestBacklogLapsesOnlyIfARenewalCouldHaveArrived(t *testing.T) {
 		})
 	}
 }
+
+func TestCauseEndsWithItsNotice(t *testing.T) {
+	for name, c := range map[string]struct {
+		transits []link.Transit
+		want     string
+	}{
+		"timely":  {[]link.Transit{{Peer: "a", SinceLate: math.MaxInt64}}, ""},
+		"removed": {nil, ""},
+		"late":    {[]link.Transit{{Peer: "a"}}, "cpu"},
+	} {
+		var n notices
+		now := time.Now()
+		n.add("a", notice{Number: 1, Backlogs: []cluster.Backlog{{Node: "a", Cause: "cpu"}}, received: now})
+		if n.forget(c.transits, now.Add(noticeTTL)); n.cause("a") != "cpu" {
+			t.Errorf("%s: a valid notice is forgotten", name)
+		}
+		if n.forget(c.transits, now.Add(2*noticeTTL)); n.cause("a") != c.want {
+			t.Errorf("%s: the cause is %q, want %q", name, n.cause("a"), c.want)
+		}
+	}
+}

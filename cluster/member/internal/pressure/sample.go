@@ -16,6 +16,7 @@ func (m *Monitor) sample(overdue time.Duration) {
 	hub := m.deps.Hub
 	r := m.roles()
 	transits := hub.AppendTransits(make([]link.Transit, 0, 16))
+	m.notices.forget(transits, time.Now())
 	// An isolated peer is known to be slow, and says nothing about this node.
 	transits = slices.DeleteFunc(transits, func(x link.Transit) bool { return r.isolated[x.Peer] && !r.ingests[x.Peer] })
 	_, linkDelay := link.Delays(transits)
@@ -33,9 +34,18 @@ func (m *Monitor) sample(overdue time.Duration) {
 	}
 	m.own.Observe(s)
 
-	fromIngestNodes := slices.DeleteFunc(transits, func(x link.Transit) bool { return !r.ingests[x.Peer] })
+	fromIngestNodes := slices.DeleteFunc(transits, func(x link.Transit) bool { return !m.feedsReplicas(x, r) })
 	m.transitLag.Store(int64(replicaLag(fromIngestNodes, m.Congested())))
 	m.notices.prolong(fromIngestNodes, time.Now())
+}
+
+// feedsReplicas reports whether a peer may have frames or a backlog that this node has not heard of. A dead peer's
+// streams count until they have failed over. Pushed ones never do, and the end of their sessions marks them.
+func (m *Monitor) feedsReplicas(x link.Transit, r *roles) bool {
+	if x.Silent && r.onlyPushed[x.Peer] && !m.deps.Peers.Alive(x.Peer) {
+		return false
+	}
+	return r.ingests[x.Peer]
 }
 
 // timerLate is a delay that a timer does not have in a process with spare CPU.
