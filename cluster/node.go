@@ -60,6 +60,8 @@ type Spread struct {
 	// Quiet, if set, is called at shutdown, after ingest has written its last frame and while Fanout and
 	// Owner still run.
 	Quiet func()
+	// ForgetGroup, if set, is called after the purge of each slot whose group has left the catalog.
+	ForgetGroup func(indexer.GroupID)
 	// Sync, if set, returns once this node has applied all that Raft had committed at the call.
 	Sync func(ctx context.Context) error
 }
@@ -274,6 +276,9 @@ func (n *Node) endSlot(ctx context.Context, r catalog.Retired) error {
 	n.deps.Spread.Owner.Retire(r, func(err error) { done <- err })
 	select {
 	case err := <-done:
+		if _, live := n.View().Catalog.GroupByID(r.Group); !live && n.deps.Spread.ForgetGroup != nil {
+			n.deps.Spread.ForgetGroup(indexer.GroupID(r.Group))
+		}
 		return err
 	case <-ctx.Done():
 		return ctx.Err()

@@ -9,7 +9,7 @@ import (
 
 const (
 	// windowBytes is the approximate memory budget for the packing windows of all outgoing sessions. A new
-	// session gets this amount divided by the current number of peers. Incoming sessions use as much again.
+	// session gets this amount divided by the current number of other members. Incoming sessions use as much again.
 	windowBytes = 4 << 20
 	// keepBytes is the largest packing buffer that a writer retains. It fits a prompt of 16,000 new blocks.
 	keepBytes = 256 << 10

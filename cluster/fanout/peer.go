@@ -139,7 +139,7 @@ func (f *Fanout) OnPeer(id link.Session, up bool) {
 	p := ps.getLocked(id.Peer)
 	if up {
 		s := &session{id: id, peer: p}
-		s.packer = copywire.NewPacker(windowBytes / (len(ps.all()) - 1))
+		s.packer = copywire.NewPacker(windowBytes / f.otherMembers())
 		all := append(slices.Clip(*ps.counted.Load()), s)
 		ps.counted.Store(&all)
 		p.cur.Store(s)
@@ -155,6 +155,14 @@ func (f *Fanout) OnPeer(id link.Session, up bool) {
 	}
 	ps.mu.Unlock()
 	f.wakeUp()
+}
+
+// otherMembers counts the peers that share the packing windows, and is at least 1. Removed members get no part.
+func (f *Fanout) otherMembers() int {
+	if v := f.table.Load().view; v != nil {
+		return max(1, len(v.Members)-1)
+	}
+	return max(1, len(f.peers.all())-1)
 }
 
 // OnAck implements link.Handler. It records that the peer has applied all messages up to n.

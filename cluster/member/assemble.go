@@ -364,6 +364,7 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 			OwnersUsage:  owners.Usage,
 			Sync:         m.syncLog,
 			Quiet:        m.depart,
+			ForgetGroup:  m.owner.ForgetGroup,
 			Cursor:       func(c ingest.Cursor) { m.fanout.QueueCursor(wireCursor(c)) },
 		},
 	})

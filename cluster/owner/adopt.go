@@ -145,8 +145,10 @@ func (o *Owner) retire(ctx context.Context, all []retirement) {
 		r.done(failed)
 	}
 	for _, r := range all {
-		if g := at(&o.table.groups, int(r.slot.Group)); g != nil {
-			o.table.drop(g)
-		}
+		o.table.drop(at(&o.table.groups, int(r.slot.Group)))
 	}
 }
+
+// ForgetGroup frees the slots of a group that has left the catalog, and refuses all its further messages. It does
+// nothing until Retire has ended the group's last incarnation on this node.
+func (o *Owner) ForgetGroup(g indexer.GroupID) { o.table.remove(at(&o.table.groups, int(g))) }

@@ -21,7 +21,7 @@ import (
 //
 //	mu        sessions, and work that Run has not started; taken before dumps.mu
 //	dumps.mu  retained dumps
-//	table.mu  growth of the table; taken before slot.mu (table.drop)
+//	table.mu  growth of the table; taken before slot.mu (table.ifVacant)
 //	slot.mu   a slot's gate and cursor
 //
 // queue.mu, faults.mu and the lock inside applyBarrier are taken alone. No lock is held while waiting or

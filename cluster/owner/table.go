@@ -3,6 +3,8 @@ package owner
 import (
 	"cmp"
 	"iter"
+	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -34,6 +36,9 @@ type group struct {
 	slots   atomic.Pointer[[]*slotChunk]
 	columns atomic.Pointer[[]*column] // by partition; nil where no replica has existed
 }
+
+// removedGroup stands for every group that has left the catalog. It never has a slot.
+var removedGroup = new(group)
 
 // slotChunk holds chunkSlots consecutive slots. Every query reads the heads of all slots, so they are adjacent.
 type slotChunk struct {
@@ -197,7 +202,8 @@ func (c *column) record(s indexer.Slot) *record {
 
 func inBounds(g indexer.GroupID, s indexer.Slot) bool { return g < maxGroups && s < maxSlots }
 
-// slot returns a slot and creates it if necessary. g and s must be in bounds.
+// slot returns a slot and creates it if necessary. g and s must be in bounds. For a removed group, the slot is
+// not part of the table, and refuses every incarnation.
 func (t *table) slot(g indexer.GroupID, s indexer.Slot) *slot {
 	if sl := t.lookup(g, s); sl != nil {
 		return sl
@@ -205,6 +211,11 @@ func (t *table) slot(g indexer.GroupID, s indexer.Slot) *slot {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	gr := ensure(&t.groups, int(g), func() *group { return &group{id: g} })
+	if gr == removedGroup {
+		sl := &slot{head: new(head), number: s, group: &group{id: g}}
+		sl.retired.Store(math.MaxUint64)
+		return sl
+	}
 	k := ensure(&gr.slots, int(s/chunkSlots), func() *slotChunk { return new(slotChunk) })
 	sl := k.slots[s%chunkSlots].Load()
 	if sl == nil {
@@ -228,8 +239,29 @@ func (t *table) ensureRecord(g *group, p indexer.PartitionID, s indexer.Slot) *r
 }
 
 // drop frees a group's records if none of its slots has an incarnation; the records are all zero then. The
-// slots remain, so retired incarnations are still refused. A group that is registered again gets a new ID.
+// slots remain, so retired incarnations are still refused.
 func (t *table) drop(g *group) {
+	t.ifVacant(g, func() { g.columns.Store(nil) })
+}
+
+// remove frees a group that has left the catalog, if none of its slots has an incarnation. A group that is registered
+// again gets a new ID.
+func (t *table) remove(g *group) {
+	t.ifVacant(g, func() {
+		for sl := range g.allSlots {
+			sl.retired.Store(math.MaxUint64) // for a caller that has already found the slot
+		}
+		groups := slices.Clone(elements(&t.groups))
+		groups[g.id] = removedGroup
+		t.groups.Store(&groups)
+	})
+}
+
+// ifVacant calls change if no slot of a group has an incarnation. None can get one meanwhile.
+func (t *table) ifVacant(g *group, change func()) {
+	if g == nil || g == removedGroup {
+		return
+	}
 	for sl := range g.allSlots {
 		if sl.incarnation.Load() != 0 {
 			return
@@ -238,13 +270,13 @@ func (t *table) drop(g *group) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for sl := range g.allSlots {
-		sl.mu.Lock() // prevents a new incarnation, whose records would be lost
+		sl.mu.Lock()
 		defer sl.mu.Unlock()
 		if sl.incarnation.Load() != 0 {
 			return
 		}
 	}
-	g.columns.Store(nil)
+	change()
 }
 
 // ofSlot yields the records of a slot by partition.

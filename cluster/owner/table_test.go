@@ -62,3 +62,30 @@ func TestRecordsAreFreedWithTheirGroup(t *testing.T) {
 	}
 	t.Logf("dropped at once after %d of %d lives", dropped, incarnations)
 }
+
+// A late message may come from an ingest node that has not seen its model leave.
+func TestRemovedGroupRefusesEveryIncarnation(t *testing.T) {
+	var tab table
+	begins := func(sl *slot, incarnation uint64) bool {
+		return incarnation == sl.update(func(g transfer.Gate) transfer.Gate {
+			g, _ = g.Admit(transfer.MessageClaim, incarnation, 1)
+			return g
+		}).Life
+	}
+	last := tab.slot(7, 3)
+	begins(last, 5)
+	if tab.remove(last.group); tab.lookup(7, 3) != last {
+		t.Fatal("the group is removed before its last incarnation has ended")
+	}
+	last.update(func(g transfer.Gate) transfer.Gate { return g.Retire(5) })
+	tab.remove(last.group)
+	if begins(last, 6) || begins(tab.slot(7, 3), 5) || begins(tab.slot(7, 4), 6) {
+		t.Error("an incarnation begins in a removed group")
+	}
+	if tab.lookup(7, 3) != nil || tab.lookup(7, 4) != nil {
+		t.Error("a removed group has a slot")
+	}
+	if !begins(tab.slot(6, 0), 2) || !begins(tab.slot(8, 0), 7) {
+		t.Error("another group is refused")
+	}
+}

@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"maps"
 	"sync"
 	"sync/atomic"
 
@@ -36,6 +37,12 @@ func (a *acks) record(id raft.ServerID, got ack) {
 		a.mu.latest[id] = got
 		a.changed.Notify()
 	}
+}
+
+func (a *acks) forget(removed func(raft.ServerID) bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	maps.DeleteFunc(a.mu.latest, func(id raft.ServerID, _ ack) bool { return removed(id) })
 }
 
 // quorumAfter reports whether a quorum of voters has accepted term in response to a later request than the given one.

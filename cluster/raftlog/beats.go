@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,23 +18,42 @@ type beats struct {
 	every   time.Duration // the longest interval that Raft itself chooses; immutable
 	urgent  atomic.Int32  // proofs that wait for heartbeats
 	hurried watch.Watch
-	sent    sync.Map // the time of the latest heartbeat, by raft.ServerID
+
+	mu   sync.Mutex
+	sent map[raft.ServerID]time.Time // of the latest heartbeat; guarded by mu
 }
 
 // await delays a heartbeat, unless that would notably lengthen the longest interval.
 func (b *beats) await(id raft.ServerID) {
-	defer func() { b.sent.Store(id, time.Now()) }()
+	defer b.noteSent(id)
 	hurried := b.hurried.Next()
-	last, known := b.sent.Load(id)
+	b.mu.Lock()
+	last, known := b.sent[id]
+	b.mu.Unlock()
 	if !known || b.every == 0 || b.urgent.Load() > 0 {
 		return
 	}
-	if wait := transport.UntilTogether(time.Now(), b.every); time.Since(last.(time.Time))+wait <= b.every+b.every/10 {
+	if wait := transport.UntilTogether(time.Now(), b.every); time.Since(last)+wait <= b.every+b.every/10 {
 		select {
 		case <-time.After(wait):
 		case <-hurried:
 		}
 	}
+}
+
+func (b *beats) noteSent(id raft.ServerID) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.sent == nil {
+		b.sent = map[raft.ServerID]time.Time{}
+	}
+	b.sent[id] = time.Now()
+}
+
+func (b *beats) forget(removed func(raft.ServerID) bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	maps.DeleteFunc(b.sent, func(id raft.ServerID, _ time.Time) bool { return removed(id) })
 }
 
 // hurry ends all delays until done is called.

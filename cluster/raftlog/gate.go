@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -99,6 +100,14 @@ func (p *replicationGate) record(id raft.ServerID, heartbeat bool, err error) {
 	case !heartbeat:
 		p.mu.unreachable[id] = true
 	}
+}
+
+// forget drops the records of the servers that have left Raft's configuration.
+func (p *replicationGate) forget(removed func(raft.ServerID) bool) {
+	p.beats.forget(removed)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	maps.DeleteFunc(p.mu.unreachable, func(id raft.ServerID, _ bool) bool { return removed(id) })
 }
 
 // isHeartbeat recognizes a heartbeat as Raft's own transport does: it has no entries or log positions.

@@ -78,6 +78,7 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	}
 	l.raft = r
 	gate.raft.Store(r)
+	l.Subscribe(func(*state.View) { l.forgetRemovedServers(gate) })
 	r.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
 		if _, ok := o.Data.(raft.LeaderObservation); ok {
 			l.leader.Notify()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -188,4 +189,14 @@ func (l *Log) change(verb string, id raft.ServerID, submit func() raft.Future) e
 		return fmt.Errorf("%s raft server %s: %w", verb, id, err)
 	}
 	return nil
+}
+
+// forgetRemovedServers drops what this server has recorded as a leader about those that have left the configuration.
+func (l *Log) forgetRemovedServers(gate *replicationGate) {
+	servers := l.raft.GetConfiguration().Configuration().Servers // does not block
+	removed := func(id raft.ServerID) bool {
+		return !slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id })
+	}
+	gate.forget(removed)
+	l.acks.forget(removed)
 }

@@ -36,6 +36,8 @@ func (p pause) slow(now time.Time, g indexer.GroupID) bool {
 // NoteView follows the log. It must be given every view, from one goroutine at a time.
 func (s *Search) NoteView(v *state.View) {
 	s.timePauses(v)
+	s.dropRemovedPeers(v)
+	s.tables.dropRemovedGroups(v)
 	s.horizon.Store(new(s.horizon.Load().next(v)))
 }
 

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 const (
@@ -44,6 +46,14 @@ func (s *Search) peer(name string) *peer {
 	}
 	p, _ := s.peers.LoadOrStore(name, &peer{name: name})
 	return p.(*peer)
+}
+
+func (s *Search) dropRemovedPeers(v *state.View) {
+	for name := range s.peers.Range {
+		if _, member := v.Member(name.(string)); !member {
+			s.peers.Delete(name)
+		}
+	}
 }
 
 // note records an RPC's latency. For a cancelled RPC, took is the time until cancellation.

@@ -61,8 +61,6 @@ func (c *slotTables) of(v *state.View, id indexer.GroupID) *slotTable {
 	last := &groupSlots{slotTable: &noSlots, group: new(catalog.Group)}
 	if known, ok := c.latest.Load(g.ID); ok {
 		last = known.(*groupSlots)
-	} else {
-		c.dropRemovedGroups(v)
 	}
 	t := last.derive(v, g)
 	if v.Catalog.Index >= last.index {
@@ -72,8 +70,8 @@ func (c *slotTables) of(v *state.View, id indexer.GroupID) *slotTable {
 }
 
 func (c *slotTables) dropRemovedGroups(v *state.View) {
-	for id := range c.latest.Range {
-		if _, ok := v.Catalog.GroupByID(id.(uint32)); !ok {
+	for id, last := range c.latest.Range {
+		if _, ok := v.Catalog.GroupByID(id.(uint32)); !ok && last.(*groupSlots).index <= v.Catalog.Index {
 			c.latest.Delete(id)
 		}
 	}
