@@ -158,9 +158,8 @@ func TestChangeWaitsForFailover(t *testing.T) {
 	done(true)
 }
 
-// An adopted slot is resynced only after it has caught up, or after maxResyncDeferral. One target is usually
-// the failed ingest node, and a replica opened there would delay catching up until its session lapses.
-func TestResyncWaitsForCatchUp(t *testing.T) {
+// An adopted slot gets its missing replicas while it is still catching up.
+func TestResyncDoesNotWaitForCatchUp(t *testing.T) {
 	p := newFixture(t, nil)
 	l, epoch := p.failOver()
 	b, c := sessionTo("b", 1), sessionTo("c", 2)
@@ -169,29 +168,13 @@ func TestResyncWaitsForCatchUp(t *testing.T) {
 	must(t, p.fan.Adopt(l, epoch, map[string][]copywire.Label{
 		"c": {{Partition: 0, Tenure: l.Life, Sequence: 7}, {Partition: 1, Tenure: l.Life, Sequence: 9}},
 	}, []uint64{7, 9}))
-	lacking := func(after time.Duration) (names []string) {
-		needs, idle := p.fan.scan(p.fan.table.Load(), time.Now().Add(after), nil)
-		if idle {
-			t.Error("nothing is missing")
-		}
-		for _, n := range needs {
-			names = append(names, n.to.name)
-		}
-		slices.Sort(names)
-		return names
+	needs, idle := p.fan.scan(p.fan.table.Load(), time.Now(), nil)
+	var targets []string
+	for _, n := range needs {
+		targets = append(targets, n.to.name)
 	}
-	if got := lacking(0); len(got) != 0 {
-		t.Errorf("copied to %v before it is whole", got)
-	}
-	if n := p.fan.gate.causes[waitDeferred].count; n != 2 {
-		t.Errorf("the gate knows of %d deferred resyncs, want 2", n)
-	}
-	if got := lacking(maxResyncDeferral); !slices.Equal(got, []string{"a", "b"}) {
-		t.Errorf("copied to %v when that takes long", got)
-	}
-	p.do(state.Command{Filled: &state.Filled{Instance: "i0", Life: l.Life}})
-	if got := lacking(0); !slices.Equal(got, []string{"a", "b"}) {
-		t.Errorf("copied to %v when it is whole", got)
+	if slices.Sort(targets); idle || !slices.Equal(targets, []string{"a", "b"}) {
+		t.Errorf("resyncs go to %v; idle: %t", targets, idle)
 	}
 }
 
@@ -212,10 +195,13 @@ func TestFailoverSendsNothingToTheDead(t *testing.T) {
 	if !p.fan.holding() {
 		t.Error("acknowledgements do not wait for b's lease")
 	}
-	for after, want := range map[time.Duration]bool{0: false, maxResyncDeferral: true} {
+	for after, want := range map[time.Duration]bool{0: false, deadPeerWait: true} {
 		needs, _ := p.fan.scan(p.fan.table.Load(), time.Now().Add(after), nil)
 		if got := slices.ContainsFunc(needs, func(n resyncNeed) bool { return n.to.name == "b" }); got != want {
 			t.Errorf("resync to b after %v: %v, want %v", after, got, want)
+		}
+		if deferred := p.fan.gate.causes[waitDeferred].count; (deferred == 0) != want {
+			t.Errorf("after %v, the gate knows of %d deferred resyncs", after, deferred)
 		}
 	}
 }
@@ -278,7 +264,7 @@ func TestNewSlotDoesNotWaitForTheDead(t *testing.T) {
 				t.Errorf("the slot waits for b, which is dead and got %v", p.kinds(b))
 			}
 			// A session that outlasts the deferral shows that gossip is wrong about b.
-			p.fan.scan(p.fan.table.Load(), time.Now().Add(maxResyncDeferral), nil)
+			p.fan.scan(p.fan.table.Load(), time.Now().Add(deadPeerWait), nil)
 			if got := p.kinds(b); !slices.Equal(got, []string{"open"}) {
 				t.Errorf("after the deferral, b got %v", got)
 			}

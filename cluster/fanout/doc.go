@@ -38,9 +38,9 @@
 //     serves a replica that lacks an acknowledged frame.
 //   - Quarantine. The replicas of an isolated member are closed if another member has them, and are not resynced.
 //   - Adoption. After a failover or handover, Adopt keeps the replicas that are at the adopted position.
-//     It clears and closes the others before anything can be acknowledged without them. Their resync waits
-//     until the slot has caught up (state.Filled), or for maxResyncDeferral, because one of them is usually
-//     on the failed node. An incarnation from an earlier epoch is left alone until it is adopted.
+//     It clears and closes the others before anything can be acknowledged without them. Their resync skips
+//     a node that appears dead for deadPeerWait, because one of them is usually on the failed node.
+//     An incarnation from an earlier epoch is left alone until it is adopted.
 //   - Lingering. A replaced owner keeps receiving frames for Config.Linger, because other nodes may still
 //     query it (M5). It is then instructed to free the replicas, as is any node that may hold content of a
 //     partition that it does not receive. The instruction is the first message of a resync, which clears the

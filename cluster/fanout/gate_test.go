@@ -53,10 +53,6 @@ func TestEachThrottleCountsUnderItsCause(t *testing.T) {
 			rs.f.pacer.rate = 1
 			return rs.awaitPace(ctx, 100)
 		},
-		"cpu": func(ctx context.Context, rs *resync) error {
-			rs.f.pacer.rested = time.Now().Add(time.Hour)
-			return rs.awaitPace(ctx, 100)
-		},
 		"network": func(ctx context.Context, rs *resync) error {
 			rs.sess.resyncs.OnSend(0, 1, 2*admission.MinWindow)
 			return rs.awaitWindow(ctx, admission.MinWindow)

@@ -55,12 +55,11 @@ func (rs *resync) awaitApplied(ctx context.Context, w *workerState) error {
 // awaitPace blocks until the given bytes of a dump may be sent.
 func (rs *resync) awaitPace(ctx context.Context, bytes int) error {
 	f := rs.f
-	if delay := f.pacer.reserve(time.Now(), bytes); delay > 0 {
-		if err := f.gate.wait(waitCopyRate, func() error { return transport.Sleep(ctx, delay) }); err != nil {
-			return err
-		}
+	delay := f.pacer.reserve(time.Now(), bytes)
+	if delay <= 0 {
+		return ctx.Err()
 	}
-	return f.gate.wait(waitCPU, func() error { return f.pacer.yield(ctx, bytes) })
+	return f.gate.wait(waitCopyRate, func() error { return transport.Sleep(ctx, delay) })
 }
 
 // ackTimeout is how long a resync with a full window waits for an acknowledgement before it fails.

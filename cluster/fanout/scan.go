@@ -121,14 +121,12 @@ func (f *Fanout) next(needs []resyncNeed) int {
 	return slices.IndexFunc(needs, func(n resyncNeed) bool { return n.to.activeResyncs.Load() < most })
 }
 
-// maxResyncDeferral is how long after its assignment to this node a slot's resyncs may be deferred. They are
-// deferred while the slot is catching up (slotEntry.catchingUp), which usually ends soon. The limit exists because
-// an engine's replay may take minutes or never end, and layout changes must not wait for it. Resyncs to a peer
-// that appears dead are deferred too, because its session lapses within this time.
-const maxResyncDeferral = 5 * time.Second
+// deadPeerWait is how long after its assignment to this node a slot opens no replica on a peer that appears dead. The
+// rank would stay marked until that peer's session lapses. A session that lasts longer shows that gossip is wrong.
+const deadPeerWait = 5 * time.Second
 
-// isNew reports whether this node became the slot's writer less than maxResyncDeferral ago.
-func (s *slot) isNew(now time.Time) bool { return now.Sub(s.since) < maxResyncDeferral }
+// isNew reports whether this node became the slot's writer less than deadPeerWait ago.
+func (s *slot) isNew(now time.Time) bool { return now.Sub(s.since) < deadPeerWait }
 
 func (f *Fanout) appearsDead(pe *peer) bool { return !pe.self() && !f.cfg.Alive(pe.name) }
 
@@ -233,7 +231,7 @@ func (f *Fanout) scanSlots(t *table, slots iter.Seq[*slot], now time.Time, needs
 				missing.andNot(redundant)
 				switch {
 				case c.resync != nil, missing.empty(), c.sess.lapsed.Load():
-				case quarantines[i].Isolated(), s.isNew(now) && (t.slots.catchingUp(s) || f.appearsDead(pe)):
+				case quarantines[i].Isolated(), s.isNew(now) && f.appearsDead(pe):
 					deferred++
 				case now.Before(c.retryAt):
 					retrying++
