@@ -38,6 +38,7 @@ type Manager struct {
 	bigrams sync.Map          // set of the indexer.GroupID values for which Bigram is true
 	memory  *translate.Memory // allocator of all translators
 	orphans *translate.Room   // enforces Config.AllOrphanBytes
+	replays replayTurns       // has its own lock
 	dumps   dump.Pool         // has its own lock
 	totals  diagnose.Totals   // has its own lock
 	losses  losses.Table      // has its own lock
@@ -115,6 +116,10 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	}
 	m.usage.Store(&budget.Usage{})
 	m.dumps.Usage = m.Usage
+	m.dumps.Loops = cfg.Loops
+	m.replays.allowance = m.replayAllowance
+	m.replays.size = initialResponseSize
+	cfg.Admission.SetLoops(cfg.Loops)
 	m.mu.entries = map[uint64]*entry{}
 	m.mu.standby = map[uint64]*entry{}
 	m.mu.byInstance = map[string][]*entry{}
@@ -148,7 +153,7 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 		bound:   map[string]*bound{},
 		buffers: bufferLimit{max: cfg.LoopBufferBytes},
 		shared:  translate.NewScratch(),
-		replays: replayQueue{size: initialResponseSize},
+		replays: replayQueue{node: &m.replays, post: tl.Post},
 	}
 	l.out = write.Output{Emit: l.emit, CursorEvery: cfg.CursorEvery, Log: l.log}
 	l.out.NotesGaps = func() bool { return deps.supports(state.Protocol11) }
@@ -163,7 +168,6 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 	l.schedule.sources = map[int64][]*source{}
 	l.cleared.ranks = map[*source]int{}
 	l.intake = l.newIntake()
-	l.replays.admitted = l.admittedReplays
 	l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
 	l.dynamo.Loop = tl
 	l.dynamo.Caller = cfg.DynamoCaller
@@ -387,6 +391,16 @@ func sameSource(a, b catalog.Source) bool {
 func (m *Manager) setBigram(g indexer.GroupID) {
 	if _, known := m.bigrams.LoadOrStore(g, struct{}{}); !known && m.deps.Bigram != nil {
 		m.deps.Bigram(g)
+	}
+}
+
+// forgetGroup drops the record of a group if the view no longer has it. g may be nil.
+func (m *Manager) forgetGroup(v *catalog.View, g *catalog.Group) {
+	if g == nil {
+		return
+	}
+	if _, live := v.GroupByID(g.ID); !live {
+		m.bigrams.Delete(indexer.GroupID(g.ID))
 	}
 }
 

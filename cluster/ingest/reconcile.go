@@ -24,6 +24,7 @@ func (m *Manager) Follow(v, since *state.View, node string) {
 		spec, exists := v.Catalog.Source(id)
 		if !exists && before != nil {
 			spec, _ = before.Source(id)
+			m.forgetGroup(v.Catalog, spec.Group)
 		}
 		m.retireLeft(spec.Instance)
 	}

@@ -4,9 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
-	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 )
 
 // replayQueue is a loop's admission queue for full replays, which request an engine's whole buffer. A node that starts
@@ -14,12 +12,12 @@ import (
 // that are not read in time, so all responses must fit into the sockets' read-ahead budget. The number of
 // concurrent full replays is therefore turnBytes divided by the largest recent response.
 //
-// Replays from the cursor wait only while the node is behind.
+// Replays from the cursor wait only while the node is behind, because they are then long too.
 type replayQueue struct {
-	admitted func() int // the limit that the node's load and memory allow
-	running  int        // replays that have a turn
-	size     int64      // estimated bytes per response: a decaying maximum
-	waiting  []*replay  // next one first; may contain abandoned replays
+	node    *replayTurns      // each turn is also one of the node's
+	post    func(func()) bool // to the loop
+	running int               // replays that have a turn
+	waiting []*replay         // next one first; may contain abandoned replays
 }
 
 // maxTurn limits the duration of a turn, so that an endless response cannot block the other replays.
@@ -28,10 +26,7 @@ const maxTurn = 15 * time.Second
 const (
 	// turnBytes is the memory budget for all concurrent full replays of a loop.
 	turnBytes = 256 << 20
-	// initialResponseSize is the assumed size of a response until one is measured: vLLM's 10,000 buffered
-	// batches, of 3 KiB each.
-	initialResponseSize = 32 << 20
-	minTurns            = 4
+	minTurns  = 4
 	// maxTurns limits concurrency while responses are small, because the next one may be large.
 	maxTurns = 128
 )
@@ -48,16 +43,7 @@ const (
 
 // limit returns how many full replays may run concurrently.
 func (t *replayQueue) limit() int {
-	return int(min(max(turnBytes/max(t.size, 1), minTurns), maxTurns))
-}
-
-// admittedReplays returns this loop's part of the full replays that the node has the capacity and the memory for.
-func (l *loop) admittedReplays() int {
-	n := l.intake.Limit(admission.Replay)
-	if u := l.m.Usage(); u.Budget > 0 {
-		n = min(n, max(1, int(int64(dump.Allowance(u))/max(l.replays.size, 1))/l.cfg.Loops))
-	}
-	return n
+	return int(min(max(turnBytes/max(t.node.responseSize(), 1), minTurns), maxTurns))
 }
 
 // wait queues a replay. Its request is sent when it gets a turn, which may be immediately.
@@ -78,22 +64,47 @@ func (t *replayQueue) release(r *replay) {
 	if had {
 		t.running--
 		if r.bytes > 0 || r.ended {
-			t.size = max(r.bytes, t.size-t.size/8)
+			t.node.measure(r.bytes)
 		}
+		t.node.release()
 		t.next()
 	}
 }
 
 func (t *replayQueue) next() {
-	for len(t.waiting) > 0 && t.running < min(t.limit(), t.admitted()) {
-		r := t.waiting[0]
-		t.waiting[0] = nil
-		t.waiting = t.waiting[1:]
-		if r.turn != waitsForTurn {
-			continue
-		}
-		t.running++
-		r.turn = hasTurn
-		r.sendRequest()
+	for t.wantsTurn() && t.node.take(t) {
+		t.start()
 	}
+}
+
+// onTurn receives a turn that the loop has waited for.
+func (t *replayQueue) onTurn() {
+	if !t.wantsTurn() {
+		t.node.release()
+		return
+	}
+	t.start()
+	t.next()
+}
+
+// wantsTurn drops the abandoned replays at the head of the queue, and reports whether the loop can start another.
+func (t *replayQueue) wantsTurn() bool {
+	for len(t.waiting) > 0 && t.waiting[0].turn != waitsForTurn {
+		t.pop()
+	}
+	return len(t.waiting) > 0 && t.running < t.limit()
+}
+
+func (t *replayQueue) pop() *replay {
+	r := t.waiting[0]
+	t.waiting[0] = nil
+	t.waiting = t.waiting[1:]
+	return r
+}
+
+func (t *replayQueue) start() {
+	r := t.pop()
+	t.running++
+	r.turn = hasTurn
+	r.sendRequest()
 }

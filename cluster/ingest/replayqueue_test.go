@@ -91,9 +91,10 @@ func TestSilentEnginesHaveNoTurn(t *testing.T) {
 
 // The limit of concurrent full replays follows the size of the largest recent response.
 func TestTurnsFollowTheResponseSize(t *testing.T) {
-	ts := replayQueue{size: initialResponseSize}
+	ts := replayQueue{node: &replayTurns{size: initialResponseSize}}
 	end := func(bytes int64) {
 		ts.running++
+		ts.node.running++
 		ts.release(&replay{turn: hasTurn, bytes: bytes})
 	}
 	for range 100 {

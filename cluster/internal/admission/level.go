@@ -5,18 +5,16 @@
 //	Meter      how far one stream is behind its engine
 //	Queue      which of a loop's late streams are read
 //	History    the node's Pressure, from the samples of its loops, links and disk
-//	Level      how much recovery work may run under that pressure
+//	Level      how many streams may catch up under that pressure
+//	Turns      which loops of a node they are on
 //	Deadline   a timeout that pressure extends, within a bound
 //	Node       the history that all components of a node share, and the queue of adoptions
 //
-// Only Node has a lock or a clock. In Meter and Queue, a time is the duration since an origin that the caller chooses.
-// docs/design/pressure.md describes the behavior, and tests keep its tables equal to History.Step and Level.Limits.
+// Only Node has a clock. In Meter and Queue, a time is the duration since an origin that the caller chooses.
+// docs/design/pressure.md describes the behavior, and tests keep its tables equal to History.Step and CatchUpLimit.
 package admission
 
-import (
-	"math"
-	"time"
-)
+import "time"
 
 // Level is how loaded a node is.
 type Level uint8
@@ -45,36 +43,26 @@ func linkLevel(delay time.Duration) Level {
 	return Clear
 }
 
-// Work is a kind of recovery work.
-type Work uint8
+// SmallNode is the number of loops up to which a node has the plain limits on recovery. Beyond it, those that
+// protect the CPU grow in proportion.
+const SmallNode = 4
 
-// The kinds of work.
-const (
-	CatchUp  Work = iota // reading the backlog of a late stream
-	Replay               // a replay that a stream waits for
-	Adoption             // fetching a slot from its owners
-	numWork
-)
-
-// Unlimited means that only the component's own bound applies.
-const Unlimited = math.MaxInt32
-
-// Limits returns how many of each kind of work may run at once. A transfer always gets
-// at least one, so that a node that stays full still makes progress.
-func (l Level) Limits() [numWork]int {
-	return [...][numWork]int{
-		Clear:   {CatchUp: 4, Replay: Unlimited, Adoption: 4},
-		Behind:  {CatchUp: 4, Replay: 4, Adoption: 4},
-		Full:    {CatchUp: 1, Replay: 2, Adoption: 2},
-		Starved: {CatchUp: 0, Replay: 1, Adoption: 1},
-	}[l]
-}
-
-// limitsUpTo is the number of streams up to which a node has the plain Limits.
+// limitsUpTo is the number of streams up to which a node has the plain limit for catching up.
 const limitsUpTo = 500
 
-// LimitFor returns the limit for CatchUp or Replay on a node with that many streams. Even a short backlog keeps its turn
-// for a step or a round trip, so with a fixed limit thousands would wait for minutes.
-func (l Level) LimitFor(w Work, streams int) int {
-	return l.Limits()[w] * max(streams, limitsUpTo) / limitsUpTo
+// turns returns the plain limit for catching up.
+func (l Level) turns() int { return [...]int{Clear: 4, Behind: 4, Full: 1, Starved: 0}[l] }
+
+// CatchUpLimit returns how many streams of a node may catch up at once. Even a short backlog keeps its turn for a step
+// or a round trip, so with a fixed limit thousands would wait for minutes. Further loops add CPU, but no bandwidth.
+func (p Pressure) CatchUpLimit(streams, loops int) int {
+	plain := p.Level.turns()
+	limit := min(plain*max(streams, limitsUpTo)/limitsUpTo, mostTurns(streams))
+	if p.Cause != Network {
+		limit = max(limit, plain*loops/SmallNode)
+	}
+	return limit
 }
+
+// mostTurns leaves most of a node's or a loop's capacity to its current streams.
+func mostTurns(streams int) int { return max(1, streams/8) }

@@ -14,13 +14,34 @@ import (
 // concurrent use.
 type Node struct {
 	Buffers buffers.Pool // the memory of transfers
+	Turns   Turns        // of the streams that catch up
+	Streams atomic.Int64 // the sum over all loops, each of which keeps its part current
 
 	history atomic.Pointer[History] // nil until the first evidence; replaced under mu
 
 	mu       sync.Mutex
+	loops    int
+	origin   time.Time
 	adopting int
 	burst    burst
 	waiting  []chan struct{} // adoptions, oldest first; closing one admits it
+}
+
+// SetLoops sets the size of the node, which the limit on adoptions follows.
+func (n *Node) SetLoops(loops int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.loops = loops
+}
+
+// Origin returns the origin of time for all loops. It is in the past, because the time 0 means "never".
+func (n *Node) Origin() time.Time {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.origin.IsZero() {
+		n.origin = time.Now().Add(-time.Hour)
+	}
+	return n.origin
 }
 
 // Observe records a sample.
@@ -45,8 +66,8 @@ func (n *Node) Pressure() Pressure {
 	return Pressure{}
 }
 
-// BeginAdoption waits until the level admits a further adoption, in order of arrival. Unless it fails, the caller must
-// call EndAdoption. An adoption that was admitted finishes at any level.
+// BeginAdoption waits until a further adoption may run, in order of arrival. Unless it fails, the caller must
+// call EndAdoption.
 func (n *Node) BeginAdoption(ctx context.Context) error {
 	admitted := make(chan struct{})
 	n.mu.Lock()
@@ -74,9 +95,9 @@ func (n *Node) BeginAdoption(ctx context.Context) error {
 // A small adoption mostly waits for round trips, so a fixed limit would make a failover's duration grow with the fleet,
 // however many cores are idle. A higher limit for every failover would take more CPU from queries than it needs to.
 type burst struct {
-	begun    int
-	measured bool // the latest one that ended has succeeded
-	largest  int  // blocks of those that have ended; a decaying maximum
+	begun     int
+	succeeded int // since the latest failure
+	largest   int // blocks of those that have ended; a decaying maximum
 }
 
 const (
@@ -89,12 +110,22 @@ const (
 	largestDecay = 32
 )
 
-// limit returns how many adoptions a node that is not full may run, if that is more than its level allows.
-func (b burst) limit() int {
-	if !b.measured {
-		return 0
+// limit returns how many adoptions a node that is not full may run.
+//
+// Large adoptions need CPU, so each loop may have one. That part grows by one with each success and ends with a failure,
+// because threads need not be cores, and the owners refuse dumps that they have no memory for. It must fit into the
+// memory, because a dump expires at its owner while its adoption waits.
+func (b burst) limit(loops int, memory *buffers.Pool) int {
+	if b.succeeded == 0 {
+		return SmallNode
 	}
-	return min(b.begun/burstRounds, burstBlocks/max(b.largest, 1), maxAdoptions)
+	large := min(SmallNode+b.succeeded, loops)
+	if large > SmallNode {
+		each := int64(max(b.largest, 1) * (buffers.Dumped + buffers.Translated))
+		large = int(min(int64(large), memory.Total()/each))
+	}
+	small := min(b.begun/burstRounds, burstBlocks/max(b.largest, 1), maxAdoptions)
+	return max(SmallNode, large, small)
 }
 
 // EndAdoption admits the next adoptions. blocks is the size of the one that has ended, or negative if it failed.
@@ -102,7 +133,10 @@ func (n *Node) EndAdoption(blocks int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.adopting--
-	n.burst.measured = blocks >= 0
+	n.burst.succeeded++
+	if blocks < 0 {
+		n.burst.succeeded = 0
+	}
 	n.burst.largest = max(blocks, n.burst.largest-n.burst.largest/largestDecay)
 	if n.adopting == 0 && len(n.waiting) == 0 {
 		n.burst = burst{}
@@ -111,10 +145,9 @@ func (n *Node) EndAdoption(blocks int) {
 }
 
 func (n *Node) admitLocked() {
-	level := n.Pressure().Level
-	limit := level.Limits()[Adoption]
-	if level < Full {
-		limit = max(limit, n.burst.limit())
+	limit := SmallNode
+	if n.Pressure().Level < Full {
+		limit = n.burst.limit(n.loops, &n.Buffers)
 	}
 	for len(n.waiting) > 0 && n.adopting < limit {
 		close(n.waiting[0])

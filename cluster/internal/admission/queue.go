@@ -64,11 +64,12 @@ type Queue struct {
 
 // Load describes the loop around the streams of a step.
 type Load struct {
-	Streams   int   // all of them, including the current ones
-	Level     Level // of the node
-	Turns     int   // the loop's part of the node's limit for CatchUp
-	CaughtUp  int   // streams that have finished catching up since the previous step
-	Congested bool  // the network is the bottleneck, and not the CPU
+	Streams   int    // all of them, including the current ones
+	Level     Level  // of the node
+	Turns     int    // the node's limit for catching up
+	Shared    *Turns // divides that limit among the loops; nil = this is the only one
+	CaughtUp  int    // streams that have finished catching up since the previous step
+	Congested bool   // the network is the bottleneck, and not the CPU
 }
 
 // Step updates the states, and returns what the loop observes. It reorders streams.
@@ -97,15 +98,15 @@ func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Sample {
 	level, late := q.pauseLate(now, elapsed, streams, load)
 	// Short turns end between two steps, so their number grows for as long as they do. Under congestion such
 	// a turn has only emptied its socket, which shows no spare bandwidth.
-	turns := min(load.Turns, max(1, load.Streams/8))
-	if turns > 0 && !load.Congested {
+	turns := q.takeTurns(now, streams, load)
+	if load.Turns > 0 && !load.Congested {
 		turns += 2 * load.CaughtUp
 	}
 	for _, s := range streams {
 		switch {
 		case s.State == Admitted:
 			continue
-		case !s.Urgent && (turns <= 0 || s.FailsOver && s.Lag < awaitFailover):
+		case !s.Urgent && (turns <= 0 || s.awaitsFailover()):
 			s.State = Paused
 			level = max(level, Behind)
 			continue
@@ -118,6 +119,23 @@ func (q *Queue) Step(now time.Duration, streams []*Stream, load Load) Sample {
 	}
 	return Sample{Streams: level, Late: late, Repaying: repaying >= max(1, fullShare*float64(load.Streams))}
 }
+
+// takeTurns returns the loop's part of the node's limit. streams is in order.
+func (q *Queue) takeTurns(now time.Duration, streams []*Stream, load Load) int {
+	most := min(load.Turns, mostTurns(load.Streams))
+	if load.Shared == nil {
+		return most
+	}
+	var claims []claim
+	for _, s := range streams {
+		if len(claims) < most && s.State != Admitted && (s.Urgent || !s.awaitsFailover()) {
+			claims = append(claims, claim{priority: s.priority(), since: now - s.Lag})
+		}
+	}
+	return load.Shared.take(q, now, claims, load.Turns)
+}
+
+func (s *Stream) awaitsFailover() bool { return s.FailsOver && s.Lag < awaitFailover }
 
 // Spare returns how many current streams a starved node pauses after this step, to make room for its links. It
 // keeps a quarter of them, because only a current stream can be handed over.

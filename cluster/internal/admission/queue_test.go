@@ -58,7 +58,7 @@ func (f *fleet) run(d time.Duration, capacity float64) (current float64) {
 				marked++
 			}
 		}
-		f.load.Turns = f.load.Level.LimitFor(CatchUp, len(f.streams))
+		f.load.Turns = Pressure{Level: f.load.Level}.CatchUpLimit(len(f.streams), 1)
 		f.load.Level = f.queue.Step(f.now, watched, f.load).Streams
 		current = min(current, 1-marked/float64(len(f.streams)))
 	}

@@ -81,13 +81,14 @@ func (p *Pool) AdvancedSince(k Kind, t time.Time) bool {
 
 // Available returns the bytes that are free and not promised to a buffer.
 func (p *Pool) Available() int64 {
-	free := p.free()
+	free := p.Total()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return free - p.held
 }
 
-func (p *Pool) free() int64 {
+// Total returns the bytes that all buffers may take.
+func (p *Pool) Total() int64 {
 	if p.Free == nil {
 		return math.MaxInt64
 	}
@@ -114,7 +115,7 @@ func (b *Buffer) Grow(ctx context.Context, n int) error {
 
 func (b *Buffer) grow(n int64, queue bool) bool {
 	p := b.pool
-	free := b.pool.free()
+	free := p.Total()
 	if !queue {
 		free = min(free/4, maxOptional)
 	}

@@ -6,11 +6,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 )
 
 const (
-	// maxShared limits Allowance. More would not load a node any faster.
+	// maxShared limits Allowance up to admission.SmallNode loops. More would not load such a node any faster.
 	maxShared = 256 << 20
 	pollEvery = 10 * time.Millisecond
 )
@@ -23,7 +24,10 @@ func free(u budget.Usage) uint64 {
 }
 
 // Allowance returns the bytes that concurrent dumps, or concurrent full replays, may take. One may always run.
-func Allowance(u budget.Usage) uint64 { return min(max(free(u)/8, u.Budget/64), maxShared) }
+func Allowance(u budget.Usage, loops int) uint64 {
+	most := maxShared / admission.SmallNode * uint64(max(loops, admission.SmallNode))
+	return min(max(free(u)/8, u.Budget/64), most)
+}
 
 // largest returns the bytes that a single cache may take. Its blocks need as much again in the index. A full node
 // has only the margin of its budget.
@@ -32,6 +36,7 @@ func largest(u budget.Usage) uint64 { return max(free(u)/2, u.Budget-u.Usable())
 // Pool admits the caches of a node. It is safe for concurrent use.
 type Pool struct {
 	Usage func() budget.Usage
+	Loops int // of the node
 
 	mu            sync.Mutex // guards the fields below
 	shared, large uint64     // bytes of the open caches; see reserve
@@ -43,7 +48,7 @@ func (p *Pool) Open(ctx context.Context, expected uint64) (*Cache, error) {
 	for {
 		u := p.Usage()
 		limit := largest(u) / BlockBytes
-		if release := p.reserve(min(expected, limit)*BlockBytes, Allowance(u)); release != nil {
+		if release := p.reserve(min(expected, limit)*BlockBytes, Allowance(u, p.Loops)); release != nil {
 			context.AfterFunc(ctx, release)
 			return NewCache(expected, limit), nil
 		}

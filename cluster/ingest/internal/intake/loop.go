@@ -28,7 +28,7 @@ const (
 type Config struct {
 	Transport transport.CompleteLoop
 	Node      *admission.Node
-	Loops     int               // the node's event loops, which share its limits
+	Loops     int               // the node's event loops
 	Streams   iter.Seq[*Stream] // all that the loop ingests
 	Sources   func() int        // counts their sources
 	// Frames returns how many frames the loop has written, and how many of them all replicas have applied.
@@ -46,6 +46,7 @@ type Loop struct {
 	late     []Late              // as last published
 	queued   []*admission.Stream // reused argument of Queue.Step
 	stepping bool                // a step is scheduled
+	counted  int                 // see countStreams
 	caughtUp int                 // see admission.Load
 	sampled  bool                // a stream without timestamps was pinged in this tick
 	lateAt   time.Duration       // when a current stream last had a batch that seemed late
@@ -56,15 +57,16 @@ type Loop struct {
 
 // NewLoop returns a Loop without late streams.
 func NewLoop(cfg Config) *Loop {
-	return &Loop{cfg: cfg, origin: time.Now().Add(-time.Hour)} // the time 0 means "never"
+	return &Loop{cfg: cfg, origin: cfg.Node.Origin()}
 }
 
 func (l *Loop) clock(now time.Time) time.Duration { return now.Sub(l.origin) }
 
-// Limit returns this loop's part of the node's limit for a kind of work.
-func (l *Loop) Limit(w admission.Work) int {
-	limit := l.cfg.Node.Pressure().Level.LimitFor(w, l.cfg.Sources()*l.cfg.Loops)
-	return (limit + l.cfg.Loops - 1) / l.cfg.Loops
+// countStreams updates this loop's part of the node's streams, and returns their sum.
+func (l *Loop) countStreams() int {
+	before := l.counted
+	l.counted = l.cfg.Sources()
+	return int(l.cfg.Node.Streams.Add(int64(l.counted - before)))
 }
 
 // Tick adapts the loop to the node's congestion.
@@ -73,6 +75,7 @@ func (l *Loop) Tick(now time.Time) {
 	p := l.cfg.Node.Pressure()
 	congested := p.Cause == admission.Network
 	l.sampled = false
+	l.countStreams()
 	l.cfg.Transport.SetCongested(congested)
 	l.scheduleStep()
 	if congested || l.suspectsLoss(at, p) {
@@ -133,7 +136,8 @@ func (l *Loop) step() {
 	sample := l.queue.Step(at, l.queued, admission.Load{
 		Streams:   l.cfg.Sources(),
 		Level:     p.Level,
-		Turns:     l.Limit(admission.CatchUp),
+		Turns:     p.CatchUpLimit(l.countStreams(), l.cfg.Loops),
+		Shared:    &node.Turns,
 		CaughtUp:  l.caughtUp,
 		Congested: p.Cause == admission.Network,
 	})

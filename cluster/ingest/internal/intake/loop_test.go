@@ -39,7 +39,7 @@ func TestCongestionPingsIdleStreamsAtABoundedRate(t *testing.T) {
 			var node admission.Node
 			streams := make([]*Stream, count)
 			engines := make([]idleEngine, count)
-			l := NewLoop(Config{Transport: idleLoop{}, Node: &node, Loops: 1, Streams: slices.Values(streams)})
+			l := NewLoop(Config{Transport: idleLoop{}, Node: &node, Loops: 1, Streams: slices.Values(streams), Sources: func() int { return count }})
 			for i := range streams {
 				streams[i] = new(l.NewStream(&engines[i]))
 			}
