@@ -156,10 +156,14 @@ func (a *response) joining(l incarnation) bool {
 // errUnknownGroup: no worker of the group is registered.
 var errUnknownGroup = errors.New("no such model")
 
-// ask runs one query on a node.
-func (p *process) ask(ctx context.Context, q *prompt) (a response, err error) {
+// ask runs one query for the engines' model on a node.
+func (p *process) ask(ctx context.Context, q *prompt) (response, error) {
+	return p.askModel(ctx, groupKey, q)
+}
+
+func (p *process) askModel(ctx context.Context, model catalog.GroupKey, q *prompt) (a response, err error) {
 	a.before = p.member.Node().View().Catalog
-	group, ok := a.before.Group(groupKey)
+	group, ok := a.before.Group(model)
 	if !ok {
 		return a, errUnknownGroup
 	}

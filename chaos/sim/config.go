@@ -46,6 +46,8 @@ type Config struct {
 	Hybrid bool
 	// Dynamo makes the last engine a Dynamo worker (dynamo.go).
 	Dynamo bool
+	// Guests lets workers of further models come and go, most of which push their events (guests.go).
+	Guests bool
 	// NoReplay registers the engines without their replay endpoints. The checks then tolerate no clear.
 	NoReplay bool
 	// Relays lets nodes forward link messages. Without them a cut pair stays cut, which reaches more of the repair code.

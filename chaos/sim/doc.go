@@ -35,6 +35,9 @@
 // One kind of engine holds duplicate copies of a block (duplicates.go). In some schedules engines
 // offload to the host and the disk (offload.go), and one has a sliding window (hybrid.go).
 //
+// In half of the schedules of Schedule and Churn, workers of further models come and go, and most of them push
+// their events (guests.go). Such a schedule ends with the loss of a node that has a pushed stream.
+//
 // # Concurrency
 //
 // One goroutine, the driver, runs the steps, publishes for the engines and inspects the nodes. It inspects
@@ -67,6 +70,8 @@
 //   - Room: while the caches keep their size, no node exceeds its budget (rule R4; budgets.go).
 //   - Aftermath: once the cluster has converged and rested, the leader changes and a node joins. That node, and a
 //     leader that has restarted, have their share of the streams and replicas within 3 s (aftermath.go).
+//   - Remains: at the end, no mark, refusal or warning is left, and no table of a node names a member, worker or
+//     model that is gone (remains.go). keptOnPurpose lists the exceptions.
 //   - Catch-up: once limited cards suffice, every stream becomes current and responses unmarked, while the
 //     engines keep publishing (bandwidth.go).
 //   - Pressure: only a minority is quarantined, and every member returns. Clocks and distance cause no backlog.

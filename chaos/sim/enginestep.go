@@ -94,6 +94,7 @@ func (w *world) traffic(d time.Duration) {
 				w.batch(e)
 			}
 		}
+		w.guestTraffic()
 		if up := w.up(); len(up) > 0 {
 			for range 1 + w.rng.IntN(2) {
 				w.query(up[w.rng.IntN(len(up))], w.rng.IntN(numPrompts), time.Duration(w.rng.Int64N(int64(4*time.Millisecond))))

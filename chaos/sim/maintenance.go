@@ -37,6 +37,9 @@ func (p *pauses) note(v *state.View) {
 		if h.Step == state.HandoverOffer || s.Ranks[0].Standing != catalog.Current { // the worker may not be credited
 			continue
 		}
+		if s.Group.Key != groupKey { // a guest's pause marks only its own model
+			continue
+		}
 		key := pausedStream{s.Instance, h.ID}
 		if p.since[key] = before[key]; before[key].IsZero() {
 			p.since[key] = time.Now()

@@ -47,6 +47,13 @@ func onSlowTree(seed uint64, steps int) (Config, []Step) {
 	return cfg, list
 }
 
+// withGuests is Churn with further models and pushed streams in every schedule.
+func withGuests(seed uint64, steps int) (Config, []Step) {
+	cfg, list := Churn(seed, steps)
+	cfg.Guests = true
+	return cfg, list
+}
+
 // replayAll makes a new ingest node translate batches again that the partitions have already applied.
 var replayAll = edit{"cluster/ingest/translate/inherit.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
 
@@ -137,6 +144,10 @@ var mutants = []mutant{
 		{"cluster/plan/room.go", "t.excess(member, w, limit) == 0", "OLD || MUTANT"}}},
 	{name: "plan.rerouteHolds", in: starvedCluster, wantFailure: "its share is", edits: []edit{
 		{"cluster/plan/rebalance.go", "rebalances() bool {", "OLD for _, a := range p.View.AllAssignments() { if MUTANT && a.Rerouted { return false } };"}}},
+	{name: "member.deadStaysBehind", in: withGuests, wantFailure: "has the backlog", edits: []edit{
+		{"cluster/member/internal/pressure/sample.go", "x.Silent && r.onlyPushed[x.Peer]", "!MUTANT && OLD"}}},
+	{name: "search.keepsPeers", in: withGuests, wantFailure: "search.Search.peers", edits: []edit{
+		{"cluster/search/pauses.go", "s.dropRemovedPeers(v)", "if !MUTANT { OLD }"}}},
 }
 
 // Every test that MUTANTS.md names exists in the given package, and the file lists every mutant of the

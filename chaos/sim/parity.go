@@ -80,6 +80,9 @@ func (w *world) awaitParity() {
 	problem := w.awaitAll(quietFor, func() string {
 		w.revive()
 		w.enrol()
+		if problem := w.dismissGuests(); problem != "" {
+			return problem
+		}
 		if problem := w.convergenceProblem(); problem != "" {
 			return problem
 		}

@@ -12,6 +12,7 @@ type Counts struct {
 	Believed, Timely       int            // states acknowledged on the ingest node's report; timeliness checks of owners
 	Lives                  int            // incarnations that replaced an earlier one
 	LateLinks, Quarantines int
+	Pushers, LostForGood   int   // guests that pushed their events; nodes that never returned to one
 	Asked, None            int64 // queries; those without a response
 	Partial, Stale         int64
 	PartialLate            int64                    // partial responses to queries that began after every engine's first acknowledgement
@@ -48,6 +49,8 @@ func (c *Counts) Add(o Counts) {
 	c.Lives += o.Lives
 	c.LateLinks += o.LateLinks
 	c.Quarantines += o.Quarantines
+	c.Pushers += o.Pushers
+	c.LostForGood += o.LostForGood
 	c.Jobs += o.Jobs
 	c.Takeovers += o.Takeovers
 	c.Survived += o.Survived
@@ -108,6 +111,9 @@ func Run(cfg Config, steps []Step) Report {
 	}
 	if !w.failed() {
 		w.checkAftermath()
+	}
+	if !w.failed() {
+		w.checkRemains()
 	}
 	for _, n := range w.up() {
 		w.counts.addResyncWaits(n.member.Fanout().ResyncWaits())

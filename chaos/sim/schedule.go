@@ -25,6 +25,7 @@ func Schedule(seed uint64, steps int) (Config, []Step) {
 	if !cfg.Holes && rng.IntN(4) == 0 {
 		cfg.Budgets = cfg.unequalBudgets(rng)
 	}
+	cfg.Guests = hasGuests(seed) && !cfg.Holes && !cfg.limitsMemory()
 	weights := make([]int, len(kinds))
 	for i, k := range kinds {
 		if k.gentle || !cfg.Holes {
@@ -36,6 +37,9 @@ func Schedule(seed uint64, steps int) (Config, []Step) {
 	}
 	return cfg.withEngineKinds().withHardware(), draw(rng, weights, steps)
 }
+
+// hasGuests selects half of the seeds, independently of the other choices.
+func hasGuests(seed uint64) bool { return seed%13%2 == 1 }
 
 // withEngineKinds gives two of five seeds offloading engines, and one of those a hybrid engine.
 // Two of seven get relays, and five of eleven late links.
@@ -56,6 +60,7 @@ func DynamoWorkers(seed uint64, steps int) (Config, []Step) {
 func Churn(seed uint64, steps int) (Config, []Step) {
 	rng := rand.New(rand.NewPCG(seed, 4))
 	cfg := Config{Seed: seed, Nodes: 2 + rng.IntN(4), Engines: 1, Partitions: 4, Replicas: 2, Slow: seed%2 == 0, Relays: seed%7 >= 5, LateLinks: seed%11 >= 6, SnapshotEvery: snapshotEvery(rng)}
+	cfg.Guests = hasGuests(seed)
 	return cfg.withHardware(), mix{
 		"join": 8, "leave": 8, "kill": 6, "kill machine": 2, "stop": 4, "kill all": 1, "stop all": 1, "return": 12, "replace": 6, "pause": 4, "cut one way": 3, "cut": 3, "cut raft": 4, "split": 3,
 		"block port": 3, "full disk": 2, "heal": 6, "weather": 2, "move": 2, "widen": 2, "slow disk": 2, "calm": 2,

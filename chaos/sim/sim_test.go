@@ -160,6 +160,7 @@ func requireCoverage(t *testing.T, c *Counts) {
 		"hybrid scores with a lower bound": c.Resumed / 50, "hybrid scores that end at a checkpoint": c.Cut / 20,
 		"commands without an answer": int64(c.Undecided) / 5, "reads of the log": int64(c.Reads) / 200, "old maps that were vouched for": int64(c.Vouched) / 20,
 		"schedules with holes": int64(c.KeptHoles), "resyncs that waited for a dump": int64(c.ResyncWaits["source"]), "deferred resyncs": int64(c.ResyncWaits["deferred"]),
+		"pushing guests": int64(c.Pushers) / 10, "nodes that were lost for good": int64(c.LostForGood) / 3,
 		"acknowledgements that were taken at their word": int64(c.Believed),
 		"links that opened late":                         int64(c.LateLinks) / 10, "partial answers": c.Partial / 100, "stale answers": c.Stale / 20,
 	} {

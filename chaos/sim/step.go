@@ -85,6 +85,7 @@ var kinds = []struct {
 // do executes a step.
 func (w *world) do(s *Step) {
 	w.rng = rand.New(rand.NewPCG(s.Seed, 3))
+	w.changeGuests()
 	for _, k := range kinds {
 		if k.name == s.Kind {
 			w.counts.Steps[s.Kind]++

@@ -32,6 +32,7 @@ type world struct {
 	rng              *rand.Rand // of the current step
 	nodes            []*node    // in order of creation
 	engines          []*engine
+	guests           guests
 	prompts          []*prompt
 	group            uint32 // ID of the engines' group; changes if all engines are unregistered at once
 	servers          int    // number of server IDs issued
@@ -70,6 +71,7 @@ func newWorld(cfg Config) *world {
 	w := &world{cfg: cfg, layout: shard.Layout{Partitions: cfg.Partitions}, began: time.Now(), ledger: newLedger(), net: newNetwork(cfg.Seed, cfg.Relays), epochs: map[uint64]uint64{}, handed: map[uint64]time.Time{}, impaired: map[string]time.Time{}}
 	w.raft, w.gossip = newRaftNet(w.net), newFakeGossip(w.net)
 	w.rng = rand.New(rand.NewPCG(cfg.Seed, 1))
+	w.guests.rng = rand.New(rand.NewPCG(cfg.Seed, 26))
 	w.prompts = prompts()
 	return w
 }
@@ -332,6 +334,7 @@ func (w *world) end() {
 	for _, e := range w.engines {
 		e.check("close", e.pub.Close())
 	}
+	w.closeGuests()
 	time.Sleep(10 * time.Second) // lets Raft's remaining timers expire
 }
 
