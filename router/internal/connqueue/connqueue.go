@@ -9,8 +9,8 @@
 package connqueue
 
 import (
+	"errors"
 	"net"
-	"sync"
 )
 
 // Config is the configuration of a listener.
@@ -20,68 +20,40 @@ type Config struct {
 	HasLeft func(net.Conn) bool // reports whether the client has closed a connection
 }
 
+// maxArrivals is as long as the kernel's queue usually is. Accept empties the channel at each call.
+const maxArrivals = 4096
+
 type listener struct {
 	net.Listener
-	cfg        Config
-	inTurn     int // belongs to the caller of Accept
-	arrived    chan struct{}
-	failed     chan error
-	closed     chan struct{}
-	closing    sync.Once
-	collecting sync.WaitGroup
+	cfg      Config
+	arrivals chan net.Conn // closed with the listener
+	failed   chan error
 
-	mu      sync.Mutex
+	// These belong to the caller of Accept.
+	inTurn  int
 	waiting []net.Conn // the oldest first
 }
 
-// New takes all connections from l as they arrive. Only one goroutine may call Accept, and the caller must call Close.
+// New takes all connections from l as they arrive. One goroutine must call Accept until l is closed, as http.Server does.
 func New(l net.Listener, cfg Config) net.Listener {
-	in := &listener{Listener: l, cfg: cfg, arrived: make(chan struct{}, 1), failed: make(chan error), closed: make(chan struct{})}
-	in.collecting.Go(in.collect)
+	in := &listener{Listener: l, cfg: cfg, arrivals: make(chan net.Conn, maxArrivals), failed: make(chan error, 1)}
+	go in.collect()
 	return in
 }
 
 // collect empties the kernel's queue, which is first in, first out.
 func (l *listener) collect() {
+	defer close(l.arrivals)
 	for {
-		conn, err := l.Listener.Accept()
-		if err == nil {
-			l.add(conn)
-			continue
-		}
-		select {
-		case l.failed <- err: // the server decides whether to go on
-		case <-l.closed:
+		switch conn, err := l.Listener.Accept(); {
+		case err == nil:
+			l.arrivals <- conn
+		case errors.Is(err, net.ErrClosed):
 			return
+		default:
+			l.failed <- err // the server decides whether to go on
 		}
 	}
-}
-
-func (l *listener) add(conn net.Conn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.waiting = append(l.waiting, conn)
-	select {
-	case l.arrived <- struct{}{}:
-	default:
-	}
-}
-
-// take returns the oldest or the newest connection, or nil, and how many others wait.
-func (l *listener) take(oldest bool) (conn net.Conn, others int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	last := len(l.waiting) - 1
-	switch {
-	case last < 0:
-	case oldest:
-		conn, l.waiting[0] = l.waiting[0], nil
-		l.waiting = l.waiting[1:]
-	default:
-		conn, l.waiting[last] = l.waiting[last], nil
-		l.waiting = l.waiting[:last]
-	}
-	return conn, len(l.waiting)
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -91,33 +63,33 @@ func (l *listener) Accept() (net.Conn, error) {
 		l.inTurn = 0
 	}
 	for {
-		conn, others := l.take(l.inTurn == 0)
-		// Only in a storm, because a client that has closed just its sending side looks the same.
-		if others >= perTurn && l.cfg.HasLeft(conn) {
-			conn.Close()
-			continue
+		for len(l.waiting) == 0 || len(l.arrivals) > 0 {
+			select {
+			case conn, open := <-l.arrivals:
+				if !open {
+					return nil, net.ErrClosed
+				}
+				l.waiting = append(l.waiting, conn)
+			case err := <-l.failed:
+				return nil, err
+			}
 		}
-		if conn != nil {
+		conn := l.take()
+		// Only in a storm, because a client that has closed just its sending side looks the same.
+		if len(l.waiting) < perTurn || !l.cfg.HasLeft(conn) {
 			l.inTurn++
 			return conn, nil
 		}
-		select {
-		case <-l.arrived:
-		case err := <-l.failed:
-			return nil, err
-		case <-l.closed:
-			return nil, net.ErrClosed
-		}
+		conn.Close()
 	}
 }
 
-// Close also closes the connections that wait.
-func (l *listener) Close() error {
-	l.closing.Do(func() { close(l.closed) })
-	err := l.Listener.Close()
-	l.collecting.Wait()
-	for conn, _ := l.take(true); conn != nil; conn, _ = l.take(true) {
-		conn.Close()
+func (l *listener) take() (conn net.Conn) {
+	if l.inTurn == 0 {
+		conn, l.waiting = l.waiting[0], l.waiting[1:]
+		return conn
 	}
-	return err
+	last := len(l.waiting) - 1
+	conn, l.waiting = l.waiting[last], l.waiting[:last]
+	return conn
 }

@@ -114,7 +114,7 @@ func TestProbeOutwaitsAStorm(t *testing.T) {
 	})
 }
 
-func TestCloseEndsTheConnectionsThatWait(t *testing.T) {
+func TestServerGetsEveryConnectionThatPrecededClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, l := listen(func() {})
 		served := p.connect(1)
@@ -122,7 +122,7 @@ func TestCloseEndsTheConnectionsThatWait(t *testing.T) {
 		waiting := p.connect(2)
 		accept(t, l)
 		l.Close()
-		if !waiting.closed || served.closed {
+		if accept(t, l) != waiting.number || waiting.closed || served.closed {
 			t.Errorf("closed with the listener: the one that waits %v, the server's %v", waiting.closed, served.closed)
 		}
 		if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {

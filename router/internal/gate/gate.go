@@ -9,7 +9,6 @@ package gate
 
 import (
 	"cmp"
-	"container/list"
 	"context"
 	"errors"
 	"sync"
@@ -56,16 +55,17 @@ type Gate struct {
 	running, away int
 	turn          time.Duration // per core
 	spent         time.Duration // of the current turn
-	afterReturn   time.Duration // moving mean of how long a query that was away holds a slot again
 	givingWay     bool
-	queues        queues    // all empty while takesNew holds
-	returning     list.List // of the waiters in Ticket.Return
-	lastWasNew    bool      // the latest waiter to get a slot came from queues
+	queues        queues // all empty while takesNew holds
+	returning     *queue // the one of Ticket.Return
 	totals        Totals
 }
 
 // New returns an open gate.
-func New(cfg Config) *Gate { return &Gate{cfg: cfg, turn: maxTurn} }
+func New(cfg Config) *Gate {
+	returning := &queue{sizeClass: -1}
+	return &Gate{cfg: cfg, turn: maxTurn, returning: returning, queues: queues{all: []*queue{returning}}}
+}
 
 // Enter waits until a query with a body of size bytes may run. timeout is how long its client waits for the response,
 // or 0 if that is unknown. Unless Enter fails, the caller must call Leave on the ticket.
@@ -101,11 +101,11 @@ func (g *Gate) Enter(ctx context.Context, timeout time.Duration, size int) (t Ti
 
 // await gets a slot through a queue, and returns the part of the turn that the query has been charged.
 func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration) (prepaid time.Duration, _ error) {
-	w := q.join(timeout, g.cfg.MaxWait, g.slots)
-	if w == nil {
+	maxWait, ok := q.accepts(timeout, g.cfg.MaxWait, g.slots)
+	if !ok {
 		return 0, ErrBusy
 	}
-	hasSlot := w.wait(ctx, &g.mu, &q.List)
+	prepaid, hasSlot := q.wait(ctx, &g.mu, maxWait)
 	switch {
 	case ctx.Err() != nil:
 		if hasSlot {
@@ -119,14 +119,14 @@ func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration) (prep
 	default:
 		return 0, ErrBusy
 	}
-	return w.prepaid, nil
+	return prepaid, nil
 }
 
 func (g *Gate) isOpen() bool { return !g.givingWay && g.running < g.slots }
 
 // takesNew also requires that the queries that are away can be finished soon. Their first part is often the shorter one.
 func (g *Gate) takesNew() bool {
-	promised := time.Duration(g.away-g.slots) * g.afterReturn
+	promised := time.Duration(g.away-g.slots) * g.returning.cost
 	return g.isOpen() && promised < maxPause*time.Duration(g.cores)
 }
 
@@ -157,24 +157,19 @@ func (g *Gate) giveWay() {
 	g.admitWaiters()
 }
 
-// admitWaiters alternates between new and returning queries. Otherwise they would travel in a convoy, and all wait for
-// other nodes at the same time. A new one pays in advance, so that long ones do not overrun the turn in every slot.
+// admitWaiters charges the turn in advance, so that long queries do not overrun it in every slot.
 func (g *Gate) admitWaiters() {
 	for g.isOpen() {
-		q := g.queues.next()
-		newWaits := q != nil && g.takesNew()
-		switch {
-		case g.returning.Len() > 0 && (g.lastWasNew || !newWaits):
-			admitFirst(&g.returning)
-			g.lastWasNew = false
-		case newWaits:
-			g.queues.serve(q)
-			g.spend(q.cost)
-			g.lastWasNew = true
-		default:
+		q := g.returning
+		if g.takesNew() {
+			q = g.queues.next()
+		}
+		if q.Len() == 0 {
 			return
 		}
 		g.running++
+		g.queues.serve(q)
+		g.spend(q.cost)
 	}
 }
 

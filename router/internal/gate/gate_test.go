@@ -222,7 +222,7 @@ func TestSlotsAreNeitherExceededNorLost(t *testing.T) {
 		if got.Admitted+got.Refused+got.Abandoned != queries || min(got.Admitted, got.Refused, got.Abandoned) == 0 {
 			t.Errorf("%+v", got)
 		}
-		if g.running != 0 || g.away != 0 || g.queues.next() != nil || g.returning.Len() != 0 {
+		if g.running != 0 || g.away != 0 || g.queues.next().Len() != 0 {
 			t.Errorf("%d run, %d are away, or some wait", g.running, g.away)
 		}
 	})

@@ -31,7 +31,7 @@ type queue struct {
 	timeout   time.Duration // of its most hurried clients; 0 = they state none
 	sizeClass int
 
-	cost           time.Duration // moving mean of a query's time in slots
+	cost           time.Duration // moving mean of the time for which a query holds its slot
 	due            time.Duration // the sum of the costs so far; the lowest is served next
 	standsSince    time.Time     // when it was last empty
 	dequeued       uint64        // the waiters that have got a slot
@@ -47,19 +47,19 @@ func (s *queues) of(timeout time.Duration, size int) *queue {
 	sizeClass := bits.Len(uint(size/sizeUnit)) / 2
 	for _, q := range s.all {
 		if q.timeout == timeout && q.sizeClass == sizeClass {
-			q.due = max(q.due, s.clock) // an idle queue saves up no share
 			return q
 		}
 	}
-	q := &queue{timeout: timeout, sizeClass: sizeClass, due: s.clock}
+	q := &queue{timeout: timeout, sizeClass: sizeClass}
 	s.all = append(s.all, q)
 	return q
 }
 
-// next returns nil if no query waits.
-func (s *queues) next() (next *queue) {
+// next returns an empty queue if no query waits.
+func (s *queues) next() *queue {
+	next := s.all[0]
 	for _, q := range s.all {
-		if q.Len() > 0 && (next == nil || q.due < next.due) {
+		if q.Len() > 0 && (next.Len() == 0 || q.due < next.due) {
 			next = q
 		}
 	}
@@ -67,15 +67,18 @@ func (s *queues) next() (next *queue) {
 }
 
 func (s *queues) serve(q *queue) {
-	s.clock = q.due
-	q.due += q.cost
+	s.clock = max(s.clock, q.due) // an idle queue saves up no share
+	q.due = s.clock + q.cost
 	q.dequeued++
-	admitFirst(&q.List).prepaid = q.cost
+	w := q.Remove(q.Front()).(*waiter)
+	w.hasSlot = true
+	w.prepaid = q.cost
+	close(w.admitted)
 }
 
-// join takes any burst. Once the queue has stood for longer than a query should wait, it returns nil for one that
+// accepts takes any burst. Once the queue has stood for longer than a query should wait, it refuses one that
 // would wait longer than that. The rest of a client's timeout is for the network and the reads at other nodes.
-func (q *queue) join(timeout, maxWait time.Duration, slots int) *waiter {
+func (q *queue) accepts(timeout, maxWait time.Duration, slots int) (_ time.Duration, ok bool) {
 	now := time.Now()
 	usualWait := maxWait
 	if timeout > 0 {
@@ -85,17 +88,9 @@ func (q *queue) join(timeout, maxWait time.Duration, slots int) *waiter {
 		usualWait = min(RouterTimeout/3, maxWait)
 		maxWait = min(RouterTimeout/2, maxWait)
 	}
-	if q.Len() == 0 {
-		q.standsSince = now
-	}
 	// After a stall of the process, even a short queue has stood for long.
 	stands := q.Len() > slots && now.Sub(q.standsSince) > usualWait
-	if stands && q.expectedWait(now) > usualWait {
-		return nil
-	}
-	w := &waiter{maxWait: maxWait, arrived: now, dequeued: q.dequeued, admitted: make(chan struct{})}
-	w.element = q.PushBack(w)
-	return w
+	return maxWait, !stands || q.expectedWait(now) <= usualWait
 }
 
 // expectedWait assumes that queries get slots at the same rate as while the first one has waited.
@@ -110,36 +105,36 @@ func (q *queue) clientLeft() {
 	q.impatientUntil = now.Add(min(left+impatiencePerDeparture, maxImpatience))
 }
 
-// waiter is a query that waits for a slot.
-type waiter struct {
-	maxWait  time.Duration
-	arrived  time.Time
-	dequeued uint64        // queue.dequeued at its arrival
-	element  *list.Element // nil once it is admitted
-	prepaid  time.Duration
-	admitted chan struct{}
+// learn counts a query that was stalled as no longer than a pause.
+func (q *queue) learn(held time.Duration) {
+	const samples = 16
+	q.cost += (min(held, maxPause) - q.cost) / samples
 }
 
-// wait releases mu meanwhile, and then takes the waiter out of its list.
-func (w *waiter) wait(ctx context.Context, mu *sync.Mutex, in *list.List) (hasSlot bool) {
+type waiter struct {
+	arrived  time.Time
+	dequeued uint64 // queue.dequeued at its arrival
+	admitted chan struct{}
+	hasSlot  bool
+	prepaid  time.Duration
+}
+
+// wait releases mu meanwhile.
+func (q *queue) wait(ctx context.Context, mu *sync.Mutex, maxWait time.Duration) (prepaid time.Duration, hasSlot bool) {
+	w := &waiter{arrived: time.Now(), dequeued: q.dequeued, admitted: make(chan struct{})}
+	if q.Len() == 0 {
+		q.standsSince = w.arrived
+	}
+	place := q.PushBack(w)
 	mu.Unlock()
-	timer := time.NewTimer(w.maxWait)
+	timer := time.NewTimer(maxWait)
+	defer timer.Stop()
 	select {
 	case <-w.admitted:
 	case <-ctx.Done():
 	case <-timer.C:
 	}
-	timer.Stop()
 	mu.Lock()
-	if w.element != nil {
-		in.Remove(w.element)
-	}
-	return w.element == nil
-}
-
-func admitFirst(waiters *list.List) *waiter {
-	w := waiters.Remove(waiters.Front()).(*waiter)
-	w.element = nil
-	close(w.admitted)
-	return w
+	q.Remove(place) // unless serve has done so
+	return w.prepaid, w.hasSlot
 }

@@ -7,11 +7,11 @@ import (
 
 // Ticket is the admission of one query, and belongs to its goroutine. The zero value holds nothing.
 type Ticket struct {
-	gate           *Gate
-	queue          *queue        // nil if it has not waited
-	since          time.Time     // when it began to use its slot
-	used, prepaid  time.Duration // in slots before since; of that, what the turn was charged on admission
-	away, returned bool
+	gate    *Gate
+	queue   *queue        // through which it got its slot, or nil
+	since   time.Time     // when it began to use its slot
+	prepaid time.Duration // what the turn was charged then
+	away    bool
 }
 
 // Held reports whether the query is admitted.
@@ -34,8 +34,10 @@ func (t *Ticket) StepAway() {
 }
 
 func (t *Ticket) freeSlot(held time.Duration) {
-	t.used += held
-	t.gate.freeSlot(min(held, max(0, t.used-t.prepaid)))
+	if t.queue != nil {
+		t.queue.learn(held)
+	}
+	t.gate.freeSlot(max(0, held-t.prepaid))
 }
 
 // Return takes a slot again. The responses of other nodes arrive in bursts, so any long work
@@ -47,18 +49,15 @@ func (t *Ticket) Return(ctx context.Context) error {
 	g := t.gate
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	*t = Ticket{gate: g, queue: g.returning}
 	hasSlot := false
 	if !g.isOpen() {
-		w := &waiter{maxWait: g.cfg.MaxWait, admitted: make(chan struct{})}
-		w.element = g.returning.PushBack(w)
-		hasSlot = w.wait(ctx, &g.mu, &g.returning)
+		t.prepaid, hasSlot = g.returning.wait(ctx, &g.mu, g.cfg.MaxWait)
 	}
 	if !hasSlot {
 		g.running++
 	}
 	g.away--
-	t.away = false
-	t.returned = true
 	t.since = time.Now()
 	if ctx.Err() != nil {
 		return ErrCanceled
@@ -74,20 +73,12 @@ func (t *Ticket) Leave() {
 	g := t.gate
 	held := time.Since(t.since)
 	g.mu.Lock()
-	const samples = 32 // of the moving means
-	switch {
-	case t.away:
-		g.afterReturn -= g.afterReturn / samples
+	if t.away {
+		g.returning.learn(0)
 		g.away--
 		g.admitWaiters()
-	case t.returned:
-		g.afterReturn += (held - g.afterReturn) / samples
-		fallthrough
-	default:
+	} else {
 		t.freeSlot(held)
-	}
-	if t.queue != nil { // a query that was stalled counts as no longer than a pause
-		t.queue.cost += (min(t.used, maxPause) - t.queue.cost) / (samples / 4)
 	}
 	g.mu.Unlock()
 	*t = Ticket{}
