@@ -56,6 +56,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	}
 	k.unstreamed += b.unstreamed
 	l.batch += (float64(k.requests) - l.batch) / fleetMemory
+	l.samples.add(float64(b.share.Requests), fleetMemory)
 	k.add(b.share)
 	l.enqueue(now, k, b.work)
 	if b.waiting {
@@ -129,7 +130,10 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
 	if perSample := outputTokens / b.share.Requests; perSample > 0 {
 		l.learnFromDuration(now, &b, perSample)
-		l.output.add(min(float64(perSample), 16*l.meanOutput()), outputMemory)
+		length := min(float64(perSample), 16*l.meanOutput())
+		for range b.share.Requests {
+			l.output.add(length, outputMemory)
+		}
 	}
 	l.Finish(now, b)
 }

@@ -76,7 +76,8 @@ type Ledger struct {
 	overhead   estimate // a factor on timingNoise
 	misses     misses
 	charged    average // prompt tokens of a request
-	output     average // tokens of a response
+	output     average // tokens of a sample
+	samples    average // of a request
 	batch      float64 // running mean of the requests in flight that a request finds on its rank
 	turn       uint32  // selects the candidate to age, as a fraction of 1<<32
 }
@@ -153,7 +154,8 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 }
 
 func (l *Ledger) recentWeight() float64 {
-	busy := min(l.batch/busyBatch, 1)
+	requests := l.batch / max(l.samples.value, 1) // samples bring no further prefills
+	busy := min(requests/busyBatch, 1)
 	return idleRecentWeight + busyRecentWeight*busy*busy
 }
 
