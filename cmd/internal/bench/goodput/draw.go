@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// drawnRequests lets one simulation take about 50 ms of CPU.
+	// drawnRequests keeps a comparison of four policies to about a second of CPU.
 	drawnRequests = 2000
 	// burstTokens bounds what a session's subagents bring each engine, so that an idle fleet meets the targets.
 	burstTokens = 24_000

@@ -4,6 +4,37 @@
 //
 // kvcluster runs as the real package policy (replicas.go) with a model of its conversation memory
 // (conversations.go), and its rivals as their published formulas (formulas.go).
+//
+// # Workloads
+//
+// Sessions arrive as a Poisson process, and the first fifth of the requests only warms the caches.
+// LoadWorkload defines the fixed workloads, each on 8 or 16 engines:
+//
+//   - conversation and synthetic replay the traces of Mooncake's FAST'25 release. not-streamed and
+//     two-speeds vary conversation.
+//   - coding replays coding_sessions.jsonl, which is reduced from the traces of callanjfox/kv-cache-tester.
+//   - shared-prefix and documents have long generated prefixes.
+//   - few-slots limits the batch size of all engines, and one-small especially that of one.
+//   - hybrid asks 1 to 11 questions about each document, on engines that resume only at checkpoints.
+//     The rivals see the full-attention prefixes. Checkpoints take no memory; without eviction, the
+//     hits equal those of a recording of vLLM.
+//   - silent-chat and silent-coding run conversation and coding with 400,000 tokens on each device,
+//     and ten times as many in a host tier that publishes no events. A hit there saves the prefill
+//     of 80 % of its tokens.
+//
+// A missing trace is replaced by a generated one, with other results. A dense engine caches 400,000
+// tokens. A sparse one caches 1,500,000 and is faster. These constants are estimates.
+//
+// DrawWorkload draws 3 to 8 engines and a mix of clients from a seed (draw.go), so that a rule is
+// also tested on traffic that its author did not choose.
+//
+// # What the model leaves out
+//
+// All policies get scores that are 50 ms old, and tokenize at no cost. The rivals always run as one
+// router that sees all load. Session affinity sends a new session to the engine with the fewest
+// requests, and never moves it. kvcluster is told nothing about the engines but their adapter slots.
+// It is flattered by timing without noise, and by a cost formula shaped like the engine model, which
+// has no preemption. In the fixed workloads, every response states its cached tokens.
 package goodput
 
 import (

@@ -100,7 +100,9 @@ func (r *replicas) change(now time.Duration, at *replica, engine int, f func()) 
 }
 
 func (r *replicas) route(now time.Duration, id int, scores []score) int {
-	at, blocks := &r.all[r.balancer.IntN(len(r.all))], r.requests[id].blocks
+	at := &r.all[r.balancer.IntN(len(r.all))]
+	request := &r.requests[id]
+	blocks := request.blocks
 	r.receive(now, at)
 	p := policy.NewHashedPrompt(r.requests[id].input, blocks, func(depth, n int) uint64 {
 		switch {
@@ -116,7 +118,6 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 	} else if at.memory != nil {
 		p.Previous = at.memory.previous(id)
 	}
-	request := &r.requests[id]
 	p.Streamed = r.streamed.has(id)
 	p.Samples = request.samples
 	p.SkipsCache = request.skipsCache
