@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
@@ -176,9 +177,10 @@ func (w *world) entriesOfTheGone(n *node) (found []string) {
 	for _, left := range w.which(func(n *node) bool { return n.left }) {
 		former = append(former, left.name)
 	}
-	if len(former) == 0 && w.guests.added == 0 {
+	if !canSearchMemory || len(former)+w.guests.added == 0 {
 		return nil
 	}
+	synctest.Wait() // for the goroutines that the other checks have woken
 	isGone := func(text string) bool {
 		name, _, _ := strings.Cut(strings.TrimPrefix(text, "link-"), "-") // also its link address and server ID
 		return strings.HasPrefix(text, guestPrefix) || slices.Contains(former, name)

@@ -50,6 +50,9 @@ func TestSilentNodeKeepsItsBacklog(t *testing.T) {
 
 // Tables with numbers as keys name no model, so this test counts their entries.
 func TestPastModelsLeaveNoEntries(t *testing.T) {
+	if !canSearchMemory {
+		t.Skip("the search takes no locks, which the race detector would report")
+	}
 	const models = 40
 	inWorld(t, Config{Seed: 1, Nodes: 2, Engines: 1, Partitions: 4, Replicas: 2}, false, func(w *world) {
 		comeAndGo := func() (entries []map[string]int) {
