@@ -2,9 +2,11 @@ package goodput
 
 import (
 	"log/slog"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/enginemodel"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
@@ -47,12 +49,26 @@ func compare(t *testing.T, seed uint64, arrivals ...uint64) float64 {
 	return ratio
 }
 
-// Many users share a session ID in the first, and evicted chats share documents in the second.
-func TestAssumptionsDoNoHarm(t *testing.T) {
-	for _, seed := range []uint64{12, 66} {
-		if ratio := overRivals(t, seed); ratio < minGoodputRatio {
-			t.Errorf("seed %d: goodput is %.3f times the best rival's", seed, ratio)
-		}
+// The seed draws many users under one session ID, on engines with a silent tier.
+func TestSharedSessionIDCostsNoGoodput(t *testing.T) {
+	if ratio := overRivals(t, 12); ratio < minGoodputRatio {
+		t.Errorf("goodput is %.3f times the best rival's", ratio)
+	}
+}
+
+// The caches turn over between two turns. The computed tokens show a loss that the noise of goodput hides.
+func TestEvictedChatsReuseTheirDocumentsElsewhere(t *testing.T) {
+	h := enginemodel.Dense()
+	h.KVTokens = 150_000
+	w := Workload{Fleet: slices.Repeat([]enginemodel.Hardware{h}, 4), Streamed: 1}
+	w.setMix([]traffic{{weight: 1, prefixes: 40, shared: 20_000, opening: 300, growth: 100, output: 60, turns: 6, think: 40_000}})
+	b := bench{Config: Config{Seeds: []uint64{1}}, workload: w, scripts: []*script{w.script(1)}, scale: 1}
+	computed := func(p Policy) float64 {
+		o := b.simulate(Result{Policy: p, Replicas: 1}, 0, 0.5, 1)
+		return float64(o.prompt - o.cached)
+	}
+	if ratio := computed(Kvcluster) / computed(Exact); ratio > 1.1 {
+		t.Errorf("assumed hits make engines compute %.3f times as many tokens", ratio)
 	}
 }
 

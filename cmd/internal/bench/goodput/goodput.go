@@ -34,7 +34,8 @@
 // router that sees all load. Session affinity sends a new session to the engine with the fewest
 // requests, and never moves it. kvcluster is told nothing about the engines but their adapter slots.
 // It is flattered by timing without noise, and by a cost formula shaped like the engine model, which
-// has no preemption. In the fixed workloads, every response states its cached tokens.
+// has no preemption. In the fixed workloads, every response states its cached tokens. Without that,
+// evicted conversations stay on busy ranks.
 package goodput
 
 import (
