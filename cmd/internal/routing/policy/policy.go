@@ -160,8 +160,8 @@ func (l *Ledger) recentWeight() float64 {
 }
 
 // Home returns the index of the candidate to which the prompt's conversation belongs. It reports
-// false without a conversation, if the request reads no cache, and
-// if its homes are beyond the load bound.
+// false without a conversation, if the request reads no cache, and if its homes are beyond the
+// load bound.
 func Home(p *Prompt, candidates []Candidate) (index int, ok bool) {
 	if p.SkipsCache || p.Conversation == 0 && p.Home == 0 {
 		return 0, false
