@@ -130,6 +130,15 @@ groups:
           summary: "{{ $value | humanizePercentage }} of Dynamo's queries get no response"
           description: "Each one fails a request with HTTP 500. kvcluster status gives the last error. Check --allow-frontends and the network to the frontends."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterdynamoqueriesfail
+      - alert: KVClusterDynamoFrontendFails
+        # It reads Dynamo's own metric. No other shows a frontend that cannot reach an indexer, so each is evaluated alone.
+        expr: (sum by (job, namespace, service, instance) (increase(dynamo_frontend_requests_total{status="error", error_type="internal"}[2m])) > 5) / sum by (job, namespace, service, instance) (increase(dynamo_frontend_requests_total[2m])) > 0.05
+        for: 3m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests of Dynamo's frontend {{ $labels.instance }} fail"
+          description: "Its log gives the error. If that names an indexer, open its address to this frontend. kvcluster status cannot see this fault."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterdynamofrontendfails
       - alert: KVClusterDynamoWithoutScores
         expr: (sum by (job, namespace, service) (increase(kvcluster_dynamo_queries_unscored_total[2m])) > 5) / sum by (job, namespace, service) (increase(kvcluster_dynamo_queries_total[2m])) > 0.1
         for: 5m
@@ -455,3 +464,11 @@ groups:
           summary: "engines find only {{ $value | humanizePercentage }} of the cached tokens that the index predicts"
           description: "The index credits blocks that the engines lack. Check kvcluster workers for stream warnings, and that each serving URL belongs to the engine that publishes the worker's events."
           runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterpredictedhitsmissing
+      - alert: KVClusterDynamoUnconfirmed
+        expr: max by (job, namespace, service, deployment) (kvcluster_deployment_unconfirmed) > 0
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "a query server of the Dynamo deployment {{ $labels.deployment }} serves no frontend"
+          description: "Either the deployment has no traffic, or its frontends cannot reach that query server. kvcluster status names it."
+          runbook_url: https://github.com/kvcluster/kvcluster/blob/main/docs/runbook.md#kvclusterdynamounconfirmed

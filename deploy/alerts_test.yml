@@ -86,6 +86,30 @@ tests:
         eval_time: 7m
         exp_samples:
           - {labels: 'ALERTS{alertname="KVClusterDeploymentFails", alertstate="firing", severity="page", job="kvcluster", deployment="shop"}', value: 1}
+  - name: KVClusterDynamoUnconfirmed
+    interval: 30s
+    input_series:
+      - {series: 'kvcluster_deployment_unconfirmed{deployment="shop", instance="n1", job="kvcluster"}', values: 0x10 1x80}
+      - {series: 'kvcluster_deployment_unconfirmed{deployment="mail", instance="n1", job="kvcluster"}', values: 0x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterDynamoUnconfirmed", alertstate="firing"}', eval_time: 10m}
+      - expr: 'ALERTS{alertname="KVClusterDynamoUnconfirmed", alertstate="firing"}'
+        eval_time: 11m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterDynamoUnconfirmed", alertstate="firing", severity="warn", job="kvcluster", deployment="shop"}', value: 1}
+  - name: KVClusterDynamoFrontendFails for one of two frontends, and not for bad requests
+    interval: 30s
+    input_series:
+      - {series: 'dynamo_frontend_requests_total{status="success", error_type="", instance="f1", job="frontends"}', values: 0+50x90}
+      - {series: 'dynamo_frontend_requests_total{status="error", error_type="internal", instance="f1", job="frontends"}', values: _x11 50+50x80}
+      - {series: 'dynamo_frontend_requests_total{status="success", error_type="", instance="f2", job="frontends"}', values: 0+5000x90}
+      - {series: 'dynamo_frontend_requests_total{status="error", error_type="validation", instance="f2", job="frontends"}', values: 0+5000x90}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="KVClusterDynamoFrontendFails", alertstate="firing"}', eval_time: 8m}
+      - expr: 'ALERTS{alertname="KVClusterDynamoFrontendFails", alertstate="firing"}'
+        eval_time: 10m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="KVClusterDynamoFrontendFails", alertstate="firing", severity="page", job="frontends", instance="f1"}', value: 1}
   - name: KVClusterNoLeader
     interval: 30s
     input_series:

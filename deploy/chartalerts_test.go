@@ -125,7 +125,7 @@ func TestAlertsUnderTheChart(t *testing.T) {
 	}
 	for _, group := range rules.Groups {
 		for _, rule := range group.Rules {
-			if !fired[rule.Alert] {
+			if !fired[rule.Alert] && !strings.Contains(rule.Expr, frontendMetric) { // the chart has no frontend
 				t.Errorf("alerts_test.yml needs a case in which %s fires for the job kvcluster or routers", rule.Alert)
 			}
 		}

@@ -151,6 +151,9 @@ var (
 	mentioning = regexp.MustCompile(`kvcluster ([a-z]+)|--([a-z-]+)`)
 )
 
+// frontendMetric is exported by Dynamo's frontend. TestRealFrontendErrorsPage checks its rule against that.
+const frontendMetric = "dynamo_frontend_requests_total"
+
 func checkAlerts(f files, b *binary) (errs []error) {
 	var a ruleFile
 	if err := fromYAML(f["alerts.yml"], &a); err != nil {
@@ -170,7 +173,7 @@ func checkAlerts(f files, b *binary) (errs []error) {
 				fail("severity %q", s)
 			}
 			for _, m := range selector.FindAllStringSubmatch(r.Expr, -1) {
-				if !b.hasSample(m[1], strings.Join(requiredLabels(m[2]), ",")) {
+				if m[1] != frontendMetric && !b.hasSample(m[1], strings.Join(requiredLabels(m[2]), ",")) {
 					fail("nothing exports %s", m[0])
 				}
 			}

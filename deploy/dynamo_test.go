@@ -3,12 +3,14 @@
 package deploy
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/tidwall/gjson"
 
@@ -27,7 +29,8 @@ const (
 // dynamoSite has the chart's query servers beside one pod with a mock worker and a mock of Dynamo's indexer.
 type dynamoSite struct {
 	*fakeKubelet
-	uid string // of that pod
+	uid      string // of that pod
+	frontend dynamo.Caller
 }
 
 // TestKubernetesDynamo rolls and evicts the query servers in each role, with the chart's probes, budget and Role.
@@ -38,6 +41,7 @@ func TestKubernetesDynamo(t *testing.T) {
 		hosts:        *kubernetesHosts,
 		running:      map[string]*runningPod{},
 	}}
+	defer s.frontend.Close()
 	s.prepare()
 	s.startDynamo()
 	const theirs, ours = "kvcluster 0, Dynamo 1", "kvcluster 2, Dynamo 0"
@@ -135,8 +139,8 @@ func (s *dynamoSite) publishReadiness() (uids map[string]string) {
 	return uids
 }
 
-// records counts those that a frontend would query.
-func (s *dynamoSite) records(ready map[string]string) string {
+// queryRecords sends a query to each query server that a frontend would, and counts the records.
+func (s *dynamoSite) queryRecords(ready map[string]string) string {
 	var list json.RawMessage
 	s.api("GET", dynamoResources, nil, &list)
 	var ours, theirs int
@@ -147,16 +151,23 @@ func (s *dynamoSite) records(ready map[string]string) string {
 			theirs++
 		default:
 			ours++
+			s.query(item.Get(`spec.data.endpoints.@values.#(endpoint=="` + dynamo.QueryEndpoint + `").transport.tcp`).Str)
 		}
 	}
 	return fmt.Sprintf("kvcluster %d, Dynamo %d", ours, theirs)
+}
+
+func (s *dynamoSite) query(target string) {
+	ctx, cancel := context.WithTimeout(s.Context(), time.Second)
+	defer cancel()
+	_, _ = mockdynamo.Ask(ctx, &s.frontend, target, "tiny", nil) // the pod may stop first
 }
 
 // awaitServers waits for n ready query servers, of which none is old.
 func (s *dynamoSite) awaitServers(what string, n int, old map[string]*runningPod, want string) {
 	s.Helper()
 	s.await(what, func() error {
-		got := s.records(s.publishReadiness())
+		got := s.queryRecords(s.publishReadiness())
 		for name, p := range s.servers() {
 			if old[name] != nil || !p.ready {
 				return fmt.Errorf("%s is old or unready", name)

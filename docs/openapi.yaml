@@ -1140,7 +1140,7 @@ components:
         fallback_fault: {type: string, maxLength: 4096}
         failure: {type: string, maxLength: 4096, description: "Why some or all of its requests fail, with the remedy"}
         unverified: {type: string, maxLength: 4096, description: "An indexer that gets queries and cannot be tested, with the remedy"}
-        unconfirmed: {type: string, maxLength: 4096, description: "A query server that a switch has chosen and that has served no frontend yet, with the remedy"}
+        unconfirmed: {type: string, maxLength: 4096, description: "A query server that has served no frontend since it was announced, or is locked out, with the remedy"}
         query_servers: {type: array, items: {$ref: "#/components/schemas/QueryServer"}, description: "Those that are reporting"}
     QueryServer:
       type: object
@@ -1149,6 +1149,7 @@ components:
         name: {type: string}
         role: {type: string, maxLength: 256, description: "serving, standby, shadow or waiting"}
         started_as_shadow: {type: boolean}
+        last_served_age_ms: {type: integer, minimum: 0, description: "The time since it last served one of the deployment's frontends, as of its latest report. Absent if it has served none, and before release 1.1."}
     DeploymentReport:
       type: object
       description: A deployment in which a query server has found workers
@@ -1161,9 +1162,10 @@ components:
         fallback_fault: {type: string, maxLength: 4096}
         failure: {type: string, maxLength: 4096, description: "Why some or all of its requests fail, with the remedy"}
         unverified: {type: string, maxLength: 4096, description: "An indexer that gets queries and cannot be tested, with the remedy"}
-        unconfirmed: {type: string, maxLength: 4096, description: "A query server that a switch has chosen and that has served no frontend yet, with the remedy"}
+        unconfirmed: {type: string, maxLength: 4096, description: "A query server that has served no frontend since it was announced, or is locked out, with the remedy"}
         role: {type: string, maxLength: 256, description: "serving, standby, shadow or waiting"}
         started_as_shadow: {type: boolean}
+        last_served_age_ms: {type: integer, minimum: 0, description: "The time since it last served one of the deployment's frontends, as of its latest report. Absent if it has served none, and before release 1.1."}
         dependent: {type: boolean, description: "Its requests fail unless a query server runs"}
     EngineReport:
       type: object

@@ -74,12 +74,20 @@ func (who Identity) AppendEvent(b []byte, id uint64, ev Event) []byte {
 
 // Message returns the frames of a message with n encoded events.
 func (who Identity) Message(sequence uint64, at time.Time, n int, events []byte) [][]byte {
-	list := msgp.AppendArrayHeader(nil, uint32(n))
+	return who.envelope("kv-events", sequence, at, msgp.AppendArrayHeader(nil, uint32(n)), events)
+}
+
+// Envelope returns the frames of a message of any topic.
+func (who Identity) Envelope(topic string, sequence uint64, at time.Time, payload []byte) [][]byte {
+	return who.envelope(topic, sequence, at, nil, payload)
+}
+
+func (who Identity) envelope(topic string, sequence uint64, at time.Time, list, events []byte) [][]byte {
 	b := msgp.AppendUint64(begin(append(make([]byte, 0, len(events)+128), 1, 0, 0, 0, 0), 5, "publisher_id"), who.Publisher)
-	b = text(number(number(b, "sequence", sequence), "published_at", uint64(at.UnixMilli())), "topic", "kv-events")
+	b = text(number(number(b, "sequence", sequence), "published_at", uint64(at.UnixMilli())), "topic", topic)
 	b = append(append(msgp.AppendBytesHeader(msgp.AppendString(b, "payload"), uint32(len(list)+len(events))), list...), events...)
 	binary.BigEndian.PutUint32(b[1:], uint32(len(b)-5))
-	return [][]byte{[]byte("kv-events"), binary.BigEndian.AppendUint64(nil, who.Publisher), binary.BigEndian.AppendUint64(nil, sequence), b}
+	return [][]byte{[]byte(topic), binary.BigEndian.AppendUint64(nil, who.Publisher), binary.BigEndian.AppendUint64(nil, sequence), b}
 }
 
 // AppendRecovered appends a recovery response with n encoded events: a dump, or the events up to last.

@@ -47,7 +47,7 @@ class MatchesTest(BrowserTest):
         ]
         call(url + "/routing/report", {"name": "qs-1", "kind": "dynamo", "number": 1, "deployments": deployments})
         rows = page.locator("#deployments tbody tr")
-        expect(rows.filter(has_text="chat").locator("td")).to_have_text(["chat", "kvcluster", "alive", "qs-1: serving", "ok"])
+        expect(rows.filter(has_text="chat").locator("td")).to_have_text(["chat", "kvcluster", "alive", "qs-1: serving", "no known fault"])
         expect(rows.filter(has_text="code").locator("td")).to_have_text(["code", "no indexer", "none", "qs-1: shadow", "requests fail"])
         expect(page.locator("#problems")).to_contain_text(HTML)
         expect(rows.first).to_contain_text("requests fail")

@@ -37,7 +37,7 @@ type DeploymentState struct {
 	Failure string `json:"failure,omitempty"`
 	// Unverified names an indexer that gets queries and that a query server cannot test, with the remedy.
 	Unverified string `json:"unverified,omitempty"`
-	// Unconfirmed names a query server that a switch has chosen and that has served no frontend yet, with the remedy.
+	// Unconfirmed names a query server that has served no frontend since it was announced, or is locked out, with the remedy.
 	Unconfirmed string `json:"unconfirmed,omitempty"`
 }
 
@@ -45,6 +45,9 @@ type DeploymentState struct {
 type DeploymentRole struct {
 	Role            string `json:"role,omitempty"` // serving, standby, shadow or waiting; empty before release 0.9
 	StartedAsShadow bool   `json:"started_as_shadow,omitempty"`
+	// LastServedAgeMs is the time since it last served one of the deployment's frontends, as of its latest report.
+	// It is nil if it has served none, and before release 1.1.
+	LastServedAgeMs *uint64 `json:"last_served_age_ms,omitempty"`
 }
 
 // DeploymentReport is one deployment in the RouterReport of a query server.
@@ -94,7 +97,7 @@ func (d *diagnosis) deployments(s *Status) {
 			d.add("indexer_unverified", Warning, "deployment %.80q has an unverified fallback: %s", x.Name, x.FallbackFault)
 		}
 		if x.Unconfirmed != "" {
-			d.add("switch_unconfirmed", Warning, "the switch of deployment %.80q is unconfirmed: %s", x.Name, x.Unconfirmed)
+			d.add("switch_unconfirmed", Warning, "deployment %.80q has an unconfirmed query server: %s", x.Name, x.Unconfirmed)
 		}
 	}
 	if s.QueryServersMissing && len(s.Deployments) == 0 { // the status of release 0.8

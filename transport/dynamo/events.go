@@ -36,15 +36,30 @@ type Events struct {
 func (e *Events) Len() int { return e.n }
 
 // ParseMessage reads the frames [topic][publisher][sequence][1, length, envelope].
-func ParseMessage(frames [][]byte) (m Message, err error) {
+func ParseMessage(frames [][]byte) (Message, error) {
+	m, events, err := parseEnvelope(frames)
+	if err != nil {
+		return m, err
+	}
+	payload := reader{rest: events}
+	if payload.is(msgp.MapType) {
+		return m, malformed("the payload is a single event, as before Dynamo 1.4; upgrade the worker")
+	}
+	m.Events.n = payload.array()
+	m.Events.rest = payload.rest
+	return m, payload.err
+}
+
+// parseEnvelope reads what the messages of all topics have in common.
+func parseEnvelope(frames [][]byte) (m Message, payload []byte, err error) {
 	if len(frames) != 4 {
-		return m, malformed("a message has %d frames, expected 4", len(frames))
+		return m, nil, malformed("a message has %d frames, expected 4", len(frames))
 	}
 	f := frames[3]
 	if len(f) < 5 || f[0] != 1 || int64(binary.BigEndian.Uint32(f[1:])) != int64(len(f)-5) {
-		return m, malformed("the last frame is not an envelope of version 1")
+		return m, nil, malformed("the last frame is not an envelope of version 1")
 	}
-	r, payload := reader{rest: f[5:]}, reader{}
+	r := reader{rest: f[5:]}
 	for key := range r.fields {
 		switch string(key) {
 		case "publisher_id":
@@ -52,20 +67,12 @@ func ParseMessage(frames [][]byte) (m Message, err error) {
 		case "published_at":
 			m.Time = float64(r.uint()) / 1000
 		case "payload":
-			payload.rest = r.bytes()
+			payload = r.bytes()
 		default:
 			r.skip()
 		}
 	}
-	if r.err != nil {
-		return m, r.err
-	}
-	if payload.is(msgp.MapType) {
-		return m, malformed("the payload is a single event, as before Dynamo 1.4; upgrade the worker")
-	}
-	m.Events.n = payload.array()
-	m.Events.rest = payload.rest
-	return m, payload.err
+	return m, payload, r.err
 }
 
 // Decoder turns events into batches. Its results are valid until Reset, Decode or Rest. The zero value is ready.

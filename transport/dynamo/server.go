@@ -43,6 +43,8 @@ type Server struct {
 	OnError func(error)
 	// OnResponse, if set, is told of every request whose response was sent. It must not keep the request's body.
 	OnResponse func(Request)
+	// OnPing, if set, returns the reply to Inquire.
+	OnPing func(topic string) string
 
 	memory  *semaphore.Weighted
 	buffers sync.Pool // *callBuffers
@@ -112,7 +114,7 @@ func (s *Server) read(ctx context.Context, conn net.Conn, running *workers) erro
 		}
 		b.message = message
 		if len(message) == 0 { // see Ping
-			if err := acknowledge(conn, ""); err != nil {
+			if err := acknowledge(conn, s.replyToPing(string(path))); err != nil {
 				return err
 			}
 			continue
@@ -146,22 +148,42 @@ func (s *Server) read(ctx context.Context, conn net.Conn, running *workers) erro
 	}
 }
 
-// Ping checks that a Server at address reads requests. It sends an empty frame, which only this package's
+// Ping checks that a Server at address reads requests. It sends a frame without a message, which only this package's
 // servers acknowledge.
 func Ping(ctx context.Context, address string) error {
+	_, err := Inquire(ctx, address, "")
+	return err
+}
+
+// maxPingReply limits the result of Inquire, in bytes.
+const maxPingReply = 1 << 20
+
+// Inquire is a Ping with a short topic. It returns the result of the server's OnPing, which is empty if there is none.
+// The reply comes on the same connection, so the caller needs no open port.
+func Inquire(ctx context.Context, address, topic string) ([]byte, error) {
 	conn, err := dial(ctx, address)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	if _, err := conn.Write(make([]byte, 2+2+4)); err != nil {
-		return err
+	frame := append(binary.BigEndian.AppendUint16(nil, uint16(len(topic))), topic...)
+	if _, err := conn.Write(append(frame, make([]byte, 2+4)...)); err != nil {
+		return nil, err
 	}
-	if _, err := readSized(nil, conn, 4, 0); err != nil {
-		return fmt.Errorf("%w: %w", ErrNoAcknowledgement, err)
+	reply, err := readSized(nil, conn, 4, maxPingReply)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrNoAcknowledgement, err)
 	}
-	return nil
+	return reply, nil
+}
+
+// replyToPing returns nothing without a topic, because release 1.0 takes any text for a failure.
+func (s *Server) replyToPing(topic string) string {
+	if topic == "" || s.OnPing == nil {
+		return ""
+	}
+	return s.OnPing(topic)
 }
 
 func acknowledge(conn net.Conn, refusal string) error {

@@ -84,6 +84,8 @@ metadata:
   labels: {{ $labels }}
 spec:
   replicas: {{ $d.replicas }}
+  # A new pod that gets no queries turns unready within this time, which stops the rollout.
+  minReadySeconds: 15
   strategy: {rollingUpdate: {maxUnavailable: 0}}
   selector: {matchLabels: {{ $labels }}}
   template:

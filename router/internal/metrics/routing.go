@@ -9,6 +9,7 @@ import (
 var (
 	descNoQueryServer = Desc("kvcluster_query_servers_missing", "1 when a Dynamo deployment's workers are alive, and all query servers that served it have stopped.")
 	descFailing       = Desc("kvcluster_deployment_failing", "1 when some or all requests of a Dynamo deployment fail for lack of a working indexer.", "deployment")
+	descUnconfirmed   = Desc("kvcluster_deployment_unconfirmed", "1 when a query server of a Dynamo deployment has served no frontend since it was announced, or is locked out.", "deployment")
 
 	descRouters  = Desc("kvcluster_routers", "Proxies, endpoint pickers and query servers that report to the cluster, or have stopped without a shutdown.", "state")
 	descRanksOut = Desc("kvcluster_routed_ranks_out", "Ranks that are out of service at one router or more, not counting drained ranks.")
@@ -26,6 +27,7 @@ func (e Emitter) routing(s *api.RoutingSummary, deployments []api.Deployment) {
 	e.Gauge(descNoQueryServer, Bool(slices.ContainsFunc(deployments, api.Deployment.Abandoned)))
 	for _, d := range deployments {
 		e.Gauge(descFailing, Bool(d.Failure != ""), d.Name)
+		e.Gauge(descUnconfirmed, Bool(d.Unconfirmed != ""), d.Name)
 	}
 	e.Gauge(descRanksOut, float64(s.RanksOut))
 }

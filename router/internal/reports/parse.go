@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/wire"
@@ -186,6 +187,9 @@ func (p parser) deployment(r *api.RouterReport) error {
 			d.Role, err = p.text(api.MaxReportText)
 		case "started_as_shadow":
 			d.StartedAsShadow, err = p.Bool()
+		case "last_served_age_ms":
+			d.LastServedAgeMs = new(uint64)
+			*d.LastServedAgeMs, err = p.Uint(math.MaxInt64 / uint64(time.Millisecond))
 		case "dependent":
 			d.Dependent, err = p.Bool()
 		default:

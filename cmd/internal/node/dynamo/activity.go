@@ -3,81 +3,83 @@ package dynamo
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/transport"
+	plane "github.com/kvcluster/kvcluster/transport/dynamo"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
-// maxChannels bounds the subscriptions for one deployment.
-const maxChannels = 256
+const (
+	watchFor    = time.Minute // once the traffic is wanted
+	maxChannels = 256         // subscriptions for one routing group
+)
 
-// activity tells which deployments have traffic. Frontends are not in discovery, so it listens to the workers.
-type activity struct {
-	deployments map[string]*overheard
-	stop        func()
+// watchTraffic counts the polls in which the workers of each routing group have had traffic. The nodes' counts of KV
+// events show that. Cached prompts cause no such event, so a change in a worker's load counts too. It runs only on
+// demand, because a poll costs the nodes time for each rank.
+func (q *QueryServer) watchTraffic(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-q.trafficWanted:
+		}
+		period, cancel := context.WithTimeout(ctx, watchFor)
+		var busy sync.Map // the groups that have shown traffic since the last poll
+		var listening sync.WaitGroup
+		listening.Go(func() { _ = q.listenToLoads(period, &busy) }) // the nodes' counts remain
+		var streams map[uint64]api.Stream
+		every(period, max(time.Second, time.Duration(q.fleet.Load().numRanks())*time.Millisecond/4), func() {
+			streams = q.pollStreams(period, streams, &busy)
+			for group := range busy.Range {
+				busy.Delete(group)
+				q.traffic.of(group.(string)).Add(1)
+			}
+		})
+		listening.Wait()
+		cancel()
+	}
 }
 
-// overheard is the subscriber of one deployment's channels.
-type overheard struct {
-	channels int
-	busy     atomic.Bool
-}
-
-func (o *overheard) OnMessage([][]byte) { o.busy.Store(true) }
-func (*overheard) OnConnect()           {}
-func (*overheard) OnDisconnect()        {}
-
-func watchActivity(ctx context.Context, channels []*registry.Record, serves func(namespace string) bool) (activity, error) {
-	network, err := zmq.New(zmq.Config{})
-	if err != nil {
-		return activity{}, err
-	}
-	loop, err := network.NewLoop("activity")
-	if err != nil {
-		network.Close()
-		return activity{}, err
-	}
-	a := activity{deployments: map[string]*overheard{}}
-	for _, channel := range channels {
-		if namespace := channel.Scope.Endpoint.Namespace; namespace != "" && serves(namespace) {
-			a.subscribe(loop, api.DeploymentOf(namespace), channel.Transport.Config.Endpoint)
+// pollStreams returns the streams by publisher. A heartbeat adds no event, and a dump does not advance the sequence.
+func (q *QueryServer) pollStreams(ctx context.Context, last map[uint64]api.Stream, busy *sync.Map) map[uint64]api.Stream {
+	workers, _ := q.cfg.Control.Workers(ctx) // unreachable nodes are a fault of the registrations
+	streams := map[uint64]api.Stream{}
+	for _, w := range workers {
+		for _, l := range w.Listeners {
+			if l.DynamoPublisher == 0 || l.Stats().Sequence == nil {
+				continue
+			}
+			if before, known := last[l.DynamoPublisher]; known && *l.Sequence > *before.Sequence && l.Events > before.Events {
+				busy.Store(w.Group, true)
+			}
+			streams[l.DynamoPublisher] = *l.Stream
 		}
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	running.Go(func() { _ = loop.Run(ctx) }) // after a failure the deployments seem idle, and the switch says so
-	a.stop = func() {
-		cancel()
-		running.Wait()
-		network.Close()
-	}
-	return a, nil
+	return streams
 }
 
-func (a activity) subscribe(loop transport.Loop, deployment, endpoint string) {
-	o := a.deployments[deployment]
-	if o == nil {
-		o = new(overheard)
-		a.deployments[deployment] = o
+func (q *QueryServer) listenToLoads(ctx context.Context, busy *sync.Map) error {
+	network, err := zmq.New(zmq.Config{})
+	if err != nil {
+		return err
 	}
-	if o.channels < maxChannels {
-		o.channels++
-		loop.Post(func() { _, _ = loop.Subscribe(transport.SubscribeConfig{Endpoint: endpoint}, o) }) // the other channels may suffice
+	defer network.Close()
+	loop, err := network.NewLoop("activity")
+	if err != nil {
+		return err
 	}
-}
-
-func (a activity) busy(deployment string) bool {
-	o := a.deployments[deployment]
-	return o != nil && o.busy.Load()
-}
-
-// await returns once a deployment has shown traffic, or at the deadline.
-func (a activity) await(ctx context.Context, deployment string, deadline time.Time) {
-	for !a.busy(deployment) && ctx.Err() == nil && time.Now().Before(deadline) {
-		time.Sleep(surveyEvery)
+	subscriptions := map[string]int{}
+	for _, channel := range q.table.Channels() {
+		group := channel.Scope.Endpoint.Namespace + "/" + channel.Scope.Endpoint.Component
+		if channel.Topic != plane.Topic && q.fleet.Load().groups[group].queried() && subscriptions[group] < maxChannels {
+			subscriptions[group]++
+			watcher := &plane.LoadWatcher{OnChange: func() { busy.Store(group, true) }}
+			config := transport.SubscribeConfig{Endpoint: channel.Transport.Config.Endpoint}
+			loop.Post(func() { _, _ = loop.Subscribe(config, watcher) }) // the other channels may suffice
+		}
 	}
+	return loop.Run(ctx)
 }

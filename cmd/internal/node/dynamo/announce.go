@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"strings"
 	"time"
 
@@ -22,35 +21,6 @@ const (
 	keepGroups = 10 * time.Minute
 )
 
-// standing is this query server's part in one routing group.
-type standing struct {
-	seen         time.Time // when the group last had workers
-	conflict     string
-	conflictSeen time.Time
-	state        registry.State // Stopping if it must hold no record
-	shadow       bool           // it waits for a switch, or did until it began to stop
-	announced    bool           // it holds a record
-	loaded       bool           // the nodes have had the group's caches
-	choice       registry.Side  // the last that was stored, which is kept if discovery loses its data
-	succeeded    bool           // the presence records of its predecessors are removed
-	reach        registry.Reach
-	writer       registry.Writer      // the only way in which it changes the records of others
-	evictions    map[process]eviction // of the indexers that have not responded since
-}
-
-// runningState returns the state of a query server that does not stop.
-func (s *standing) runningState() registry.State {
-	switch {
-	case s.shadow && s.loaded:
-		return registry.ShadowLoaded
-	case s.shadow:
-		return registry.ShadowLoading
-	case s.loaded:
-		return registry.Loaded
-	}
-	return registry.Loading
-}
-
 // announcer brings discovery to the state that elect.go calls for. It belongs to one goroutine.
 type announcer struct {
 	*QueryServer
@@ -62,15 +32,13 @@ type announcer struct {
 func (q *QueryServer) announce(ctx context.Context) error {
 	a := &announcer{QueryServer: q, groups: map[string]*standing{}}
 	writing := context.WithoutCancel(ctx) // so that no announcement takes effect after the withdrawal
-	pinged := false
 	for ctx.Err() == nil {
 		began := time.Now()
 		a.resurvey()
-		if fleet := a.fleet.Load(); len(fleet.indexers) > 0 && !pinged {
-			pinged = true
-			a.pinger.begin(ctx, fleet)
+		if len(a.pinger.peers()) == 0 { // the first plan would pass over a working fallback
+			a.pinger.round(ctx, a.fleet.Load(), probeEvery)
 		}
-		_, err := a.step(writing)
+		_, err := a.step(writing, time.Now())
 		a.publish(err)
 		earliest := time.Now().Add(surveyEvery)
 		select {
@@ -93,28 +61,39 @@ func (a *announcer) resurvey() {
 
 // situation returns what this query server knows about a group in which it has a standing.
 func (a *announcer) situation(fleet *fleet, group string) situation {
-	return situation{indexers: fleet.indexers[group], choice: a.groups[group].choice, health: a.view(fleet.indexers[group], group).health, moves: a.backend.Moves()}
-}
-
-func (a *announcer) view(x indexers, group string) view {
-	return view{indexers: x, self: a.pinger.self, known: a.pinger.peers(), evictions: a.groups[group].evictions, moves: a.backend.Moves()}
+	s := a.groups[group]
+	x := fleet.indexers[group]
+	known := a.pinger.peers()
+	return situation{
+		indexers:  x,
+		choice:    s.choice,
+		moves:     a.backend.Moves(),
+		self:      a.id,
+		stopping:  s.state == registry.Stopping,
+		bystander: !s.announced || s.recalled || s.state == registry.LockedOut,
+		health: func(e entry) health {
+			if e.address() == a.pinger.address {
+				return healthy
+			}
+			return s.health(x, e, known[e.process()])
+		},
+	}
 }
 
 // observe updates the standings.
 func (a *announcer) observe(fleet *fleet, now time.Time) {
 	for group := range fleet.groups {
-		a.groups[group] = cmp.Or(a.groups[group], &standing{evictions: map[process]eviction{}})
+		a.groups[group] = cmp.Or(a.groups[group], &standing{reach: registry.Unconfirmed, evictions: map[process]*registry.Record{}})
 		a.groups[group].seen = now
 	}
-	known := a.pinger.peers()
 	for group, s := range a.groups {
 		x := fleet.indexers[group]
-		maps.DeleteFunc(s.evictions, func(who process, _ eviction) bool { return known[who].missed == 0 })
 		abandoned := now.Sub(s.seen) > keepGroups
 		if x.conflict != "" || now.Sub(s.conflictSeen) > keepGroups {
 			s.conflict = x.conflict
 			s.conflictSeen = now
 		}
+		a.weighQueries(fleet, group, now)
 		a.adoptChoice(group, fleet.choice(group))
 		s.loaded = s.loaded || (*a.loads.Load())[group].complete
 		s.state = s.runningState()
@@ -123,26 +102,21 @@ func (a *announcer) observe(fleet *fleet, now time.Time) {
 		}
 		announced := len(x.heldBy(a.id)) > 0
 		if !a.backend.Moves() {
-			announced = s.conflict == "" && a.situation(fleet, group).announces(a.id)
+			announced = s.conflict == "" && a.situation(fleet, group).announces()
 		}
 		if announced != s.announced {
 			a.log.Info("the announcement for a Dynamo component has changed", "routing_group", group, "announced", announced)
 		}
 		s.announced = announced
-		s.reach = a.arrivals.reach(group, announced)
-		s.writer = a.writerFor(s)
+		s.recalled = s.recalled && announced
+		if !announced {
+			s.reach = registry.Unconfirmed
+		}
 		if abandoned && !announced {
 			delete(a.groups, group)
+			a.arrivals.Delete(group)
 		}
 	}
-}
-
-// writerFor gives a shadow no access to discovery, except while it returns the queries that a switch gave it.
-func (a *announcer) writerFor(s *standing) registry.Writer {
-	if s.shadow && !s.announced {
-		return readOnly{}
-	}
-	return a.backend
 }
 
 func (a *announcer) adoptChoice(group string, stored registry.Side) {
@@ -151,28 +125,32 @@ func (a *announcer) adoptChoice(group string, stored registry.Side) {
 		a.log.Warn("this query server serves a deployment although it was started with --shadow, because the last switch chose kvcluster. "+
 			"Requests fail if it is killed. To end the trial, run kvcluster switch --to dynamo", "routing_group", group)
 	}
-	s.choice = cmp.Or(stored, s.choice)
+	if stored != "" && stored != s.choice {
+		s.choice = stored
+		s.recalled = stored == registry.Dynamo
+		s.lockOut = lockOut{}
+	}
 	s.shadow = a.cfg.Shadow && s.choice != registry.KVCluster
 }
 
 // step writes this query server's own records, and makes the changes that are due. They come back through the table, and
 // cause the next step. It reports whether discovery was already in order.
-func (a *announcer) step(ctx context.Context) (settled bool, err error) {
+func (a *announcer) step(ctx context.Context, at time.Time) (settled bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
 	fleet := a.fleet.Load()
-	a.observe(fleet, time.Now())
+	a.observe(fleet, at)
 	if err := a.announceOwn(ctx, fleet); err != nil {
 		return false, err
 	}
 	settled = true
 	for group, s := range a.groups {
-		now := a.situation(fleet, group)
-		changes, current := a.changes(fleet, group, now)
-		failure := apply(ctx, s.writer, changes)
-		if errors.Is(failure, errReadOnly) {
+		if s.shadow && !s.announced { // it only returns the records that a switch gave it
 			continue
 		}
+		now := a.situation(fleet, group)
+		changes, current := a.changes(fleet, group, now)
+		failure := apply(ctx, a.backend, changes)
 		settled = settled && current && len(changes) == 0
 		switch {
 		case failure == nil:
@@ -200,7 +178,8 @@ func (a *announcer) changes(fleet *fleet, group string, now situation) (_ []chan
 	if predecessors := filter(now.servers, a.isPredecessor); !s.succeeded && len(predecessors) > 0 {
 		return removals(predecessors), true
 	}
-	changes := now.plan(a.id)
+	changes := s.plan(now)
+	a.arrivals.of(group).awaited.Store(s.claiming || s.reach != registry.Confirmed)
 	if s.choice != "" && fleet.choice(group) == "" {
 		changes = append(changes, choiceChange(fleet, group, s.choice))
 	}
@@ -212,14 +191,12 @@ func (a *announcer) isPredecessor(server entry) bool {
 }
 
 func (a *announcer) noteEvictions(s *standing, now situation, changes []change) {
-	for _, c := range changes { // a record that a stop returns as a last resort overrules nothing
-		if heir := (entry{c.key, c.next}); c.next != nil && c.next.Type == registry.Endpoint && now.fails(heir) {
-			delete(s.evictions, heir.process())
+	for _, c := range changes {
+		if e := (entry{c.key, c.old}); c.old != nil && c.old.Type == registry.Endpoint && now.fails(e) {
+			a.faults.note(faultPeer, "requests may have failed until this query server took the records of the indexer at %.80q, which failed its test or got no queries; see that indexer's log", e.address())
+			s.evictions[e.process()] = e.Record
+			delete(s.droughts, e.process())
 		}
-	}
-	for _, e := range now.evictedBy(changes) {
-		a.faults.note(faultPeer, "requests may have failed until this query server took the records of the indexer at %.80q, which failed its test; see that indexer's log", e.address())
-		s.evictions[e.process()] = eviction{now.health(e), e.Record}
 	}
 }
 
@@ -241,6 +218,10 @@ func (a *announcer) announceOwn(ctx context.Context, fleet *fleet) error {
 	err := a.backend.Announce(ctx, a.table, own, held)
 	if errors.Is(err, registry.ErrLeaseLost) {
 		a.faults.note(faultLease, "%v; requests may have failed until the records were restored", err)
+		for _, s := range a.groups {
+			s.lockOut = lockOut{} // no other indexer has taken them
+			s.elected = false
+		}
 		return a.backend.Announce(ctx, a.table, own, held)
 	}
 	return err

@@ -2,39 +2,67 @@ package dynamo
 
 import (
 	"bytes"
+	"context"
+	"encoding/json"
 	"strings"
 	"sync"
 	"sync/atomic"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
 	plane "github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
-// arrivals knows in which routing groups a frontend has been served. It is safe for concurrent use.
-type arrivals struct {
-	served sync.Map // routing group to *atomic.Bool, while this query server holds a record there
+// The topics of a ping. A query server replies with its totals.
+const topicServed, topicTraffic = "served", "traffic"
+
+// totals has a count for each routing group.
+type totals map[string]uint64
+
+// tallies maps each routing group to its *tally.
+type tallies struct{ sync.Map }
+
+type tally struct {
+	atomic.Uint64
+	awaited atomic.Bool // the announcer waits for a rise
 }
 
-// reach reports whether a frontend has been served since the query server last got a record in a group.
-func (a *arrivals) reach(group string, announced bool) registry.Reach {
-	if !announced {
-		a.served.Delete(group)
-		return registry.Unconfirmed
-	}
-	if served, _ := a.served.LoadOrStore(group, new(atomic.Bool)); served.(*atomic.Bool).Load() {
-		return registry.Confirmed
-	}
-	return registry.Unconfirmed
+func (t *tallies) of(group string) *tally {
+	found, _ := t.LoadOrStore(group, new(tally))
+	return found.(*tally)
 }
 
 // noteResponse is called once a response is on its way, so the network works in both directions.
 func (q *QueryServer) noteResponse(r plane.Request) {
-	served, announced := q.arrivals.served.Load(strings.TrimPrefix(r.Path, pathPrefix))
-	if !announced || bytes.HasSuffix(r.Body, []byte(testMark)) {
+	served, known := q.arrivals.Load(strings.TrimPrefix(r.Path, pathPrefix))
+	if !known || bytes.HasSuffix(r.Body, []byte(testMark)) {
 		return
 	}
-	q.pinger.queried.Store(true)
-	if !served.(*atomic.Bool).Swap(true) {
+	served.(*tally).Add(1)
+	if served.(*tally).awaited.Swap(false) {
 		q.observed.raise()
 	}
+}
+
+func (q *QueryServer) replyToPing(topic string) string {
+	source := &q.arrivals
+	if topic == topicTraffic {
+		q.trafficWanted.raise()
+		source = &q.traffic
+	}
+	counts := totals{}
+	for group, count := range source.Range {
+		counts[group.(string)] = count.(*tally).Load()
+	}
+	reply, _ := json.Marshal(counts) // has only strings and integers
+	return string(reply)
+}
+
+// inquire pings a query server. Release 1.0 replies with no totals.
+func inquire(ctx context.Context, address, topic string) (counts totals, err error) {
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
+	defer cancel()
+	reply, err := plane.Inquire(ctx, address, topic)
+	if len(reply) > 0 {
+		err = json.Unmarshal(reply, &counts)
+	}
+	return counts, err
 }

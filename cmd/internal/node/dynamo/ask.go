@@ -69,9 +69,6 @@ func ask(ctx context.Context, caller *plane.Caller, indexer entry, model string,
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return scores{}, fmt.Errorf("the indexer at %.80q %w", address, errEnded)
 	}
-	if errors.Is(err, plane.ErrNoAcknowledgement) {
-		return scores{}, fmt.Errorf("cannot query the indexer at %.80q: %w", address, err)
-	}
 	type hit struct {
 		Rank   scoredRank
 		Blocks uint32

@@ -115,6 +115,9 @@ func (x indexers) usableServers(probed probes, evenLoading bool) ([]entry, error
 	case len(loading) > 0:
 		return nil, errors.New("kvcluster has not loaded the workers' caches yet; see kvcluster status")
 	}
+	if len(x.serversIn(registry.LockedOut)) > 0 {
+		return nil, errors.New("the frontends have not reached the query server; see kvcluster status, and restart it")
+	}
 	return nil, cmp.Or(probed.failures(filter(x.servers, probed.mayServe)),
 		errors.New("no query server of release 0.7 or later runs; start kvcluster dynamo --shadow with the same environment"))
 }

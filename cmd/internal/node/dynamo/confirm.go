@@ -14,22 +14,29 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// observeTraffic comes before the move, because a bad switch ends the workers' traffic. It does not delay a switch
-// that may be a repair.
-func (w *switcher) observeTraffic(ctx context.Context, p verdict) (activity, error) {
-	traffic, err := watchActivity(ctx, w.table.Channels(), w.Serves)
-	if err != nil {
-		return traffic, fmt.Errorf("cannot listen for the workers' traffic: %w", err)
-	}
+// observeTraffic returns the deployments that have traffic, as the query servers count it. It comes before the move,
+// because a bad switch ends the workers' traffic. It does not delay a switch that may be a repair.
+func (w *switcher) observeTraffic(ctx context.Context, p verdict) (busy map[string]bool) {
+	busy = map[string]bool{}
+	fleet := w.surveyor.next(w.table.Take())
+	first := map[string]totals{} // by address
 	// Traffic that shows in half the time will hardly pause for all of it.
 	deadline := time.Now().Add(w.ConfirmTimeout / 2)
-	fleet := w.surveyor.next(w.table.Take())
-	for group, probed := range p.probes {
-		if slices.ContainsFunc(fleet.indexers[group].records, probed.mayServe) {
-			traffic.await(ctx, api.DeploymentOf(group), deadline)
+	for waiting := true; waiting && ctx.Err() == nil && time.Now().Before(deadline); time.Sleep(surveyEvery) {
+		waiting = false
+		for group, probed := range p.probes {
+			name := api.DeploymentOf(group)
+			for _, server := range filter(fleet.indexers[group].servers, probed.serves) {
+				now, _ := inquire(ctx, server.address(), topicTraffic) // without a count, the switch stays unconfirmed
+				if first[server.address()] == nil {
+					first[server.address()] = now
+				}
+				busy[name] = busy[name] || now[group] > first[server.address()][group]
+			}
+			waiting = waiting || !busy[name] && slices.ContainsFunc(fleet.indexers[group].records, probed.mayServe)
 		}
 	}
-	return traffic, nil
+	return busy
 }
 
 // only returns the part of a verdict that concerns one deployment.
@@ -47,13 +54,13 @@ func (p verdict) deployments() (names []string) {
 	return slices.Compact(names)
 }
 
-// addresses lists the query servers with a record in the verdict's groups that report a given reach. Sidecars and
-// components share an address, which one query confirms.
+// addresses lists the query servers of the verdict's groups that report a given reach, and have a record or are
+// locked out. Sidecars and components share an address, which one query confirms.
 func (p verdict) addresses(fleet *fleet, reach registry.Reach) string {
 	reaches := map[string]registry.Reach{}
 	for group := range p.probes {
 		x := fleet.indexers[group]
-		for _, server := range filter(x.servers, x.hasRecord) {
+		for _, server := range slices.Concat(filter(x.servers, x.hasRecord), x.serversIn(registry.LockedOut)) {
 			if reaches[server.address()] != registry.Confirmed {
 				reaches[server.address()] = server.Note.Reach
 			}
@@ -65,12 +72,12 @@ func (p verdict) addresses(fleet *fleet, reach registry.Reach) string {
 
 // confirm waits until the frontends have reached each query server, and switches back the deployments with traffic
 // in which they do not. It reports whether all are confirmed.
-func (w *switcher) confirm(ctx context.Context, p verdict, traffic activity) (confirmed bool, err error) {
+func (w *switcher) confirm(ctx context.Context, p verdict, busy map[string]bool) (confirmed bool, err error) {
 	confirmed = true
 	deadline := time.Now().Add(w.ConfirmTimeout)
 	for _, name := range p.deployments() {
 		part := p.only(name)
-		expected := traffic.busy(name) && w.ConfirmTimeout > 0
+		expected := busy[name] && w.ConfirmTimeout > 0
 		if expected {
 			w.awaitQueries(ctx, part, deadline)
 		}

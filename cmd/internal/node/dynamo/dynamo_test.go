@@ -137,20 +137,20 @@ func TestUnknownRankIsRemovedOnlyAfterANewerList(t *testing.T) {
 }
 
 func TestHealthFollowsTheEvidence(t *testing.T) {
-	// U is a ping after a frontend's query.
-	ping := map[rune]outcome{'.': untested, '+': answered, 'm': refusedModel, 'x': exited, 'h': hung, 'c': closedPort, 'u': unreachable, 'U': unreachable}
+	// A response, the refusal of a model, the end of a connection, a port that was never open, and any other failure.
+	ping := map[rune]health{'+': healthy, 'm': broken, 'x': dead, 'c': suspect, 'u': unverified}
 	for want, histories := range map[health]string{
-		healthy:    "+ +.. +h+h+ cc+ +xx+ m+",
-		unverified: "... +h c hhhh UUUU +uuuu +Uuu ccu",
-		suspect:    "+hh cc +uU +uUuu +hhuu",
-		broken:     "m +m.",
-		dead:       ".x +x +hhx",
+		healthy:    "+ +u+u+ cc+ +xx+ m+",
+		unverified: "+u c uuuu ccu",
+		suspect:    "+uu cc",
+		broken:     "m +m",
+		dead:       "x +x +uux",
 		gone:       strings.Repeat("x", gonePings),
 	} {
 		for pings := range strings.FieldsSeq(histories) {
 			var p peer
 			for _, result := range pings {
-				p = p.observe(ping[result], nil, result == 'U')
+				p = p.observe(ping[result], nil)
 			}
 			if p.health() != want {
 				t.Errorf("%s: got health %d, want %d", pings, p.health(), want)

@@ -20,14 +20,21 @@ const (
 	gone   // it has been dead for so long that its fallback record is deleted
 )
 
-// situation is all that decides who serves one routing group. Its methods are pure, so every query server and the
-// switch command come to the same result.
+// situation is all that decides who serves one routing group. Its methods are pure.
 type situation struct {
 	indexers
 	choice registry.Side // "" before the first switch
 	health func(entry) health
-	moves  bool // see registry.Backend
-	forced bool // a switch prefers query servers that are still loading to Dynamo's indexer
+	moves  bool   // see registry.Backend
+	forced bool   // a switch prefers query servers that are still loading to Dynamo's indexer
+	self   uint64 // the query server that acts; 0 = a switch
+
+	stopping bool
+	// bystander is set if self holds no record, or must give its own up. It cannot tell whether it is itself the one
+	// that is cut off, so it takes every indexer that has a record for a working one.
+	bystander bool
+	// queried is set if self has just served a frontend. Without that, it takes no record from another indexer.
+	queried bool
 }
 
 // chosen returns the side of the last switch. Release 0.7 stored no choice, and only marked the records.
@@ -39,13 +46,12 @@ func (s situation) chosen() registry.Side {
 }
 
 // preferences returns the indexers in tiers, best first. A query server that is loading has a tier, because low scores
-// are better than errors. A shadow has one only while it still holds a record.
+// are better than errors. A shadow has none.
 func (s situation) preferences() [][]entry {
 	loaded := s.serversIn(registry.Loaded)
 	loading := s.serversIn(registry.Loading)
 	announced := filter(s.records, entry.theirs)
 	theirs := distinct(slices.Concat(announced, s.displaced()))
-	holdingShadows := filter(s.serversIn(registry.ShadowLoaded, registry.ShadowLoading), s.hasRecord)
 	switch s.chosen() {
 	case registry.KVCluster:
 		loaded = s.serversIn(registry.Loaded, registry.ShadowLoaded)
@@ -55,59 +61,45 @@ func (s situation) preferences() [][]entry {
 		}
 		return [][]entry{loaded, theirs, loading}
 	case registry.Dynamo:
-		return [][]entry{theirs, loaded, loading, holdingShadows}
+		return [][]entry{theirs, loaded, loading}
 	}
 	sharing := distinct(slices.Concat(
 		filter(announced, func(e entry) bool { return !e.Note.Spare }),
 		filter(s.displaced(), func(e entry) bool { return e.Note.Shared }),
 	))
-	return [][]entry{slices.Concat(loaded, sharing), theirs, loading, holdingShadows}
+	return [][]entry{slices.Concat(loaded, sharing), theirs, loading}
 }
 
 // elect returns the indexers that should receive the queries: the working ones of the best tier that has any.
 func (s situation) elect() []entry {
 	works := func(e entry) bool {
-		return s.health(e) == healthy || s.health(e) == unverified && s.hasRecord(e)
+		return s.health(e) == healthy || s.hasRecord(e) && (s.bystander || s.health(e) == unverified)
 	}
-	// A doubtful heir is better than no record at all, because the doubt may be due to a firewall.
-	lastResort := len(s.serversIn(registry.Stopping)) > 0
-	inherits := func(h health) func(entry) bool {
-		return func(e entry) bool {
-			canGetRecord := e.ours() || s.hasFallback(e) || s.hasRecord(e)
-			return lastResort && s.health(e) == h && canGetRecord
-		}
+	// At a stop, a doubtful heir is better than no record at all, because the doubt may be due to a firewall.
+	inherits := func(e entry) bool {
+		canGetRecord := e.ours() || s.hasFallback(e) || s.hasRecord(e)
+		return s.stopping && canGetRecord && !s.isDead(e)
 	}
 	tiers := s.preferences()
-	for _, eligible := range []func(entry) bool{works, inherits(unverified), inherits(suspect), inherits(broken)} {
-		for _, tier := range tiers {
-			if elected := filter(tier, eligible); len(elected) > 0 {
-				return elected
-			}
+	for _, tier := range tiers {
+		if elected := filter(tier, works); len(elected) > 0 {
+			return elected
 		}
 	}
-	return nil
-}
-
-// reachable returns the situation without the query servers that cannot be given a record. Where records do not move,
-// each announces its own, which counts once its pod is ready.
-func (s situation) reachable() situation {
-	if !s.moves {
-		s.servers = filter(s.servers, func(e entry) bool { return s.hasRecord(e) || e.Note.State == registry.Stopping })
+	if heirs := filter(slices.Concat(tiers...), inherits); len(heirs) > 0 {
+		return []entry{slices.MinFunc(heirs, func(a, b entry) int { return int(s.health(a) - s.health(b)) })}
 	}
-	return s
+	// A query server that is locked out is better than none.
+	return filter(s.serversIn(registry.LockedOut), func(e entry) bool { return len(s.records) == 0 || inherits(e) })
 }
 
-// announces reports whether a query server should announce its record, where records do not move. It keeps the
+// announces reports whether the query server should announce its record, where records do not move. It keeps the
 // record until the frontends have another.
-func (s situation) announces(id uint64) bool {
-	self, present := s.server(id)
-	if !present {
-		return false
+func (s situation) announces() bool {
+	self, present := s.server(s.self)
+	if !present || includes(s.elect(), self) {
+		return present
 	}
-	if includes(s.elect(), self) {
-		return true
-	}
-	acting := s.reachable().elect()
-	awaited := len(acting) > 0 && !slices.ContainsFunc(acting, s.hasRecord)
-	return s.hasRecord(self) && (includes(acting, self) || awaited)
+	p := s.planner()
+	return s.hasRecord(self) && !p.abandons() && (p.isElected(self) || !slices.ContainsFunc(p.heirs, s.hasRecord))
 }

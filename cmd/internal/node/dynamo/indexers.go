@@ -121,6 +121,11 @@ func (x indexers) all() []entry {
 func (x indexers) hasRecord(e entry) bool   { return includes(x.records, e) }
 func (x indexers) hasFallback(e entry) bool { return includes(x.fallbacks, e) }
 
+// leadingTo returns the records of the same process as e.
+func (x indexers) leadingTo(e entry) []entry {
+	return filter(x.records, func(other entry) bool { return other.process() == e.process() })
+}
+
 // heldBy returns the records of a query server.
 func (x indexers) heldBy(id uint64) []entry {
 	return filter(x.records, func(e entry) bool { return e.Note.Holder == id })
@@ -178,7 +183,10 @@ func (x indexers) unrestored() []entry {
 	})
 }
 
-// lists reports whether one version of an endpoint or presence record is current.
-func (x indexers) lists(r *registry.Record) bool {
-	return slices.ContainsFunc(slices.Concat(x.records, x.servers), func(e entry) bool { return e.Record == r })
+// reach returns what the query server behind a record says about itself, or "".
+func (x indexers) reach(e entry) registry.Reach {
+	if server, present := x.server(e.Note.Holder); present {
+		return server.Note.Reach
+	}
+	return ""
 }

@@ -15,6 +15,7 @@ const leaveRemedy = "start kvcluster dynamo, or run kvcluster switch --to dynamo
 // leave steps on until discovery has been in order for the drain time, because a query server that stops at the same
 // time may hand its records here. It returns an error if the traffic could not be handed over.
 func (a *announcer) leave(ctx context.Context) error {
+	a.awaitSuccessors(ctx)
 	began := time.Now()
 	a.stopping = true
 	a.publishStop()
@@ -24,17 +25,18 @@ func (a *announcer) leave(ctx context.Context) error {
 	}
 	served := map[string]bool{}
 	a.noteServed(served)
-	a.pinger.round(ctx, a.fleet.Load(), 0)
+	for range deadPings { // so that no record goes to an indexer that has just failed
+		a.pinger.round(ctx, a.fleet.Load(), 0)
+	}
 	var failure error
 	for unsettled := began; ; time.Sleep(surveyEvery) {
 		a.resurvey()
-		settled, err := a.step(ctx)
+		settled, err := a.step(ctx, time.Now())
 		holds := a.noteServed(served)
 		a.publishStop()
 		limit := writeTimeout
 		if len(served) > 0 {
 			limit = a.cfg.HandOverTimeout
-			settled = settled && !a.pinger.peers().undecided()
 		}
 		previous := failure
 		failure = nil
@@ -57,6 +59,18 @@ func (a *announcer) leave(ctx context.Context) error {
 	return a.outcome(served, failure)
 }
 
+// awaitSuccessors delays a stop while this query server is queried, and another with a record is not yet known to be.
+// Afterwards it could no longer take that record.
+func (a *announcer) awaitSuccessors(ctx context.Context) {
+	undecided := func(s *standing) bool { return s.undecided && time.Since(s.lastServed) < starveAfter }
+	for began := time.Now(); len(a.groups) > 0 && time.Since(began) < 2*starveAfter; time.Sleep(surveyEvery) {
+		a.resurvey()
+		if _, err := a.step(ctx, time.Now()); err != nil || !slices.ContainsFunc(slices.Collect(maps.Values(a.groups)), undecided) {
+			return
+		}
+	}
+}
+
 // noteServed adds the groups in which this query server holds a record, and reports whether there is any.
 func (a *announcer) noteServed(served map[string]bool) (holds bool) {
 	for group, s := range a.groups {
@@ -72,22 +86,21 @@ func (a *announcer) noteServed(served map[string]bool) (holds bool) {
 // the last query server is the end of the deployment, and no error.
 func (a *announcer) outcome(served map[string]bool, failure error) (err error) {
 	fleet := a.fleet.Load()
+	suspected := func(e entry) bool { return e.theirs() && a.pinger.peers()[e.process()].health() == suspect }
 	for _, group := range slices.Sorted(maps.Keys(served)) {
 		if a.groups[group] == nil { // it has had no workers for long
 			continue
 		}
 		x := a.situation(fleet, group)
-		cause := cmp.Or(a.failure(x), a.firstDoubt(filter(x.records, x.fails)))
+		cause := cmp.Or(a.failure(x, false), a.firstDoubt(filter(x.records, suspected)))
 		switch {
 		case !fleet.groups[group].queried():
 		case failure != nil && (a.groups[group].announced || cause != ""):
 			err = errors.Join(err, fmt.Errorf("cannot hand over the queries of %.80q, so its requests fail: %v; %s", group, failure, leaveRemedy))
 		case cause != "" && (a.cfg.Shadow || slices.ContainsFunc(x.fallbacks, not(x.isDead))):
-			err = errors.Join(err, fmt.Errorf("cannot return the queries of %.80q, so its requests fail: %s; %s", group, cause, leaveRemedy))
-		case cause != "":
-			a.log.Warn("the requests of a Dynamo component fail from now on: "+cause+"; "+leaveRemedy, "routing_group", group)
-		case a.firstDoubt(x.records) != "":
-			a.log.Warn("the queries of a Dynamo component go to an unverified indexer: "+a.firstDoubt(x.records), "routing_group", group)
+			err = errors.Join(err, fmt.Errorf("cannot return the queries of %.80q to a working indexer: %s; %s", group, cause, leaveRemedy))
+		case cause != "" || a.firstDoubt(x.records) != "":
+			a.log.Warn("the requests of a Dynamo component may fail from now on: "+cmp.Or(cause, a.firstDoubt(x.records))+"; "+leaveRemedy, "routing_group", group)
 		}
 	}
 	return err

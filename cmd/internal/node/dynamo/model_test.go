@@ -10,117 +10,117 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
 	plane "github.com/kvcluster/kvcluster/transport/dynamo"
 )
 
-// The model runs the production announcer and switch against a discovery in memory. One tick is a round of pings and a step.
+// The model runs the production announcer and switch against a discovery in memory. A round takes one second: the
+// frontends query, and then each query server pings and steps.
 
-const modelGroup = "ns/backend"
+const shop, mail = "shop/backend", "mail/backend"
+
+var modelGroups = []string{shop, mail}
+
+// frontends maps each frontend to its deployment.
+var frontends = map[string]string{"f0": shop, "f1": shop, "f2": mail}
 
 type discovery = map[registry.Key]*registry.Record
 
-// modelServer is one run of a query server.
-type modelServer struct {
-	id                                uint64
-	shadow, loaded, stopping, running bool
-	ready                             bool // its pod is; only where records do not move
-	standing                          standing
-	peers                             peers
-	frozen                            bool
-	isolated                          bool            // it reaches only discovery, and nothing reaches it
-	cuts                              map[string]cut  // by the address that it cannot reach; the other direction works
-	connected                         map[string]bool // the addresses to which it has an idle connection
-}
-
-// cut is what a firewall does to connections.
-type cut string
+// symptom is what a sender sees of a failed path.
+type symptom string
 
 const (
-	refusing cut = "refuse"
-	losing   cut = "lose"
+	refusal symptom = "refusal" // of new connections
+	reset   symptom = "reset"   // of open connections too
+	silence symptom = "silence"
+	swallow symptom = "swallow" // the connection is accepted, and no response comes
 )
 
-func (s *modelServer) address() string { return fmt.Sprint("10.0.0.1:", s.id) }
+var symptoms = []symptom{refusal, reset, silence, swallow}
 
-func (s *modelServer) process() process { return process{address: s.address(), id: s.id} }
+// path leads from one host to another.
+type path struct{ from, to string }
 
-// hasWitness reports whether discovery lists another indexer that the query server has reached. Without one it
-// cannot notice its isolation.
-func (s *modelServer) hasWitness() bool {
-	for who, p := range s.peers {
-		if p.verified && who != s.process() {
-			return true
-		}
-	}
-	return false
+// modelProcess is one run of a query server or of Dynamo's indexer.
+type modelProcess struct {
+	id              uint64
+	host, address   string
+	running, frozen bool
+
+	group   string // of Dynamo's indexer
+	refuses bool
+
+	shadow, loaded, stopping bool
+	ready                    bool // its pod is; only where records do not move
+	standings                map[string]*standing
+	peers                    peers
+	connected                map[string]bool // the addresses to which it has an idle connection
+	served                   totals
+	queriedAt                map[string]time.Time // by group
 }
 
-// modelIndexer is one run of Dynamo's indexer.
-type modelIndexer struct {
-	id                       uint64
-	running, refuses, frozen bool
-}
-
-func (x modelIndexer) address() string { return fmt.Sprint("10.0.0.2:", x.id) }
-func (x modelIndexer) target() string  { return fmt.Sprintf("%s/%x/query", x.address(), x.id) }
+func (p *modelProcess) target() string { return fmt.Sprintf("%s/%x/query", p.address, p.id) }
 
 type world struct {
-	moves      bool
-	records    discovery // its records are immutable
-	lagging    discovery // the records before the last event
-	down       bool      // discovery is
-	servers    []modelServer
-	indexers   []modelIndexer
-	faulty     bool  // something has crashed or broken, so requests may have failed
-	firewalled bool  // there has been a cut
-	switched   bool  // a switch to kvcluster has begun
-	harm       error // of a query server's write
-	writes     int
-	history    string
+	moves    bool
+	records  discovery // its records are immutable
+	lagging  discovery // the records before the last event
+	down     bool      // discovery is
+	servers  []modelProcess
+	indexers []modelProcess
+	paths    map[path]symptom // those that have failed
+	idle     map[string]bool  // by frontend
+	traffic  totals           // the rounds in which the workers have had requests
+	now      time.Time
+	faulty   bool  // a process or a path has failed, so requests may have
+	switched bool  // a switch to kvcluster has begun
+	harm     error // of a query server's write
+	writes   int
+	history  string
+}
+
+func newWorld(moves bool) *world {
+	return &world{moves: moves, records: discovery{}, paths: map[path]symptom{}, idle: map[string]bool{}, traffic: totals{}, now: time.Unix(1e9, 0)}
 }
 
 func (w *world) clone() *world {
 	next := *w
 	next.records = maps.Clone(w.records)
+	next.paths = maps.Clone(w.paths)
+	next.idle = maps.Clone(w.idle)
+	next.traffic = maps.Clone(w.traffic)
+	next.indexers = slices.Clone(w.indexers)
 	next.servers = slices.Clone(w.servers)
 	for i := range next.servers {
 		s := &next.servers[i]
-		s.cuts = maps.Clone(s.cuts)
-		s.standing.evictions = maps.Clone(s.standing.evictions)
+		s.served = maps.Clone(s.served)
+		s.queriedAt = maps.Clone(s.queriedAt)
+		s.standings = maps.Clone(s.standings)
+		for group, old := range s.standings {
+			s.standings[group] = new(*old)
+			s.standings[group].evictions = maps.Clone(old.evictions)
+		}
 	}
-	next.indexers = slices.Clone(w.indexers)
 	return &next
 }
 
 func describeRecords(records discovery) string {
 	var lines []string
 	for key, r := range records {
-		lines = append(lines, fmt.Sprint(key.Name, r.Transport.TCP, r.Note))
+		lines = append(lines, fmt.Sprintln(key.Name, r.Transport.TCP, r.Note.State, r.Note.Reach, r.Note.Side, r.Note.Spare))
 	}
 	slices.Sort(lines)
-	return fmt.Sprint(lines)
-}
-
-// fingerprint is equal for worlds that have the same future, apart from lagging ticks.
-func (w *world) fingerprint() string {
-	lines := []string{describeRecords(w.records)}
-	for _, s := range w.servers {
-		lines = append(lines, fmt.Sprint(s.id, s.shadow, s.loaded, s.stopping, s.running, s.ready, s.standing.choice, s.standing.announced))
-		lines = append(lines, fmt.Sprint(s.id, s.frozen, s.isolated, s.cuts, s.connected))
-		for who, p := range s.peers {
-			lines = append(lines, fmt.Sprint(s.id, who, min(p.missed, deadPings), min(p.suspected, deadPings+1), p.verified, p.last, s.standing.evictions[who].reason))
-		}
-	}
-	slices.Sort(lines)
-	return fmt.Sprint(w.down, w.faulty, w.switched, w.firewalled, w.indexers, lines)
+	return strings.Join(lines, "")
 }
 
 // fleetOf returns what the frontends and the query servers see.
 func (w *world) fleetOf(records discovery) *fleet {
 	f := newFleet()
-	f.groups[modelGroup] = component{ranks: 1, prefilling: 1}
+	for _, group := range modelGroups {
+		f.groups[group] = component{ranks: 1, prefilling: 1}
+	}
 	for _, key := range slices.SortedFunc(maps.Keys(records), func(a, b registry.Key) int { return strings.Compare(a.Name, b.Name) }) {
 		switch r := records[key]; {
 		case r.Type == registry.Choice:
@@ -132,68 +132,93 @@ func (w *world) fleetOf(records discovery) *fleet {
 	return f
 }
 
-var errLost = errors.New("the packets are lost")
+func (w *world) indexersOf(group string) indexers { return w.fleetOf(w.records).indexers[group] }
 
-// query returns the result of a frontend's query to the process behind a record.
-func (w *world) query(e entry) error {
+// behind returns the process that a record leads to.
+func (w *world) behind(e entry) *modelProcess {
 	if e.ours() {
-		switch s := w.servers[e.process().id-1]; {
-		case !s.running:
-			return errEnded
-		case s.isolated:
-			return errLost
-		case s.frozen:
-			return plane.ErrNoAcknowledgement
-		}
-		return nil
+		return &w.servers[e.process().id-1]
 	}
-	for _, x := range w.indexers {
-		switch {
-		case x.target() != e.Transport.TCP || !x.running:
-		case x.frozen:
-			return plane.ErrNoAcknowledgement
-		case x.refuses:
-			return errRefused
-		default:
-			return nil
-		}
-	}
-	return errEnded
+	return &w.indexers[slices.IndexFunc(w.indexers, func(x modelProcess) bool { return x.address == e.address() })]
 }
 
-// ping returns what a query server finds behind a record, and whether it gets a connection.
-func (w *world) ping(s *modelServer, e entry) (_ outcome, connects bool) {
-	err := w.query(e)
-	firewall := s.cuts[e.address()]
-	refused := firewall == refusing || errors.Is(err, errEnded)
+var errLost = errors.New("no response")
+
+// query returns the result of a query from a host. The response needs a connection of its own.
+func (w *world) query(from string, e entry) error {
+	switch p := w.behind(e); {
+	case w.paths[path{from, p.host}] == refusal, w.paths[path{from, p.host}] == reset, !p.running:
+		return errEnded
+	case w.paths[path{from, p.host}] != "", w.paths[path{p.host, from}] != "", p.frozen:
+		return errLost
+	case p.refuses:
+		return errRefused
+	}
+	return nil
+}
+
+// ping adds what a query server finds behind a record, and reports whether it gets a connection.
+func (w *world) ping(s *modelProcess, e entry) (_ peer, connects bool) {
+	last := s.peers[e.process()]
+	p := w.behind(e)
+	way := w.paths[path{s.host, p.host}]
+	ended := way == reset || way == "" && !p.running
 	switch {
-	case e.address() == s.address():
-		return answered, true
-	case s.isolated, firewall == losing, errors.Is(err, errLost):
-		return unreachable, false
-	case refused && !s.connected[e.address()]:
-		return closedPort, false
-	case firewall == refusing:
-		return unreachable, false
-	case refused:
-		return exited, false
+	case (ended || way == refusal) && !s.connected[p.address]:
+		return last.observe(suspect, errEnded), false
+	case ended:
+		return last.observe(dead, errEnded), false
+	case way != "" || p.frozen, e.theirs() && w.paths[path{p.host, s.host}] != "":
+		return last.observe(unverified, errLost), way == "" || way == swallow
+	case p.refuses:
+		return last.observe(broken, errRefused), true
 	}
-	var r pingResult
-	r.set(err)
-	return r.outcome, true
+	last.served = maps.Clone(p.served)
+	return last.observe(healthy, nil), true
 }
 
-// works reports whether all requests succeed.
-func (w *world) works() bool {
-	records := w.fleetOf(w.records).indexers[modelGroup].records
-	return len(records) > 0 && !slices.ContainsFunc(records, func(e entry) bool { return w.query(e) != nil })
+// succeeding returns the frontends whose requests all succeed.
+func (w *world) succeeding() (names []string) {
+	fleet := w.fleetOf(w.records)
+	for name, group := range frontends {
+		records := fleet.indexers[group].records
+		if len(records) > 0 && !slices.ContainsFunc(records, func(e entry) bool { return w.query(name, e) != nil }) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// sendQueries lets each busy frontend query every record, several times.
+func (w *world) sendQueries() {
+	fleet := w.fleetOf(w.records)
+	busy := map[string]bool{}
+	for name, group := range frontends {
+		for _, e := range fleet.indexers[group].records {
+			p := w.behind(e)
+			err := w.query(name, e)
+			busy[group] = busy[group] || !w.idle[name] && err == nil
+			// A query server cannot tell a response that is swallowed from one that arrives.
+			swallowed := errors.Is(err, errLost) && !p.frozen && w.paths[path{name, p.host}] == "" && w.paths[path{p.host, name}] == swallow
+			if e.ours() && !w.idle[name] && (err == nil || swallowed) {
+				p.served[group] += starveQueries
+				p.queriedAt[group] = w.now
+			}
+		}
+	}
+	for group := range busy {
+		if busy[group] {
+			w.traffic[group]++
+		}
+	}
 }
 
 // modelBackend is the discovery of a world, for one step of one process.
 type modelBackend struct {
 	registry.Backend
 	*world
-	id     uint64
+	server *modelProcess // nil = a switch
+	seen   discovery
 	budget int // changes before the process is interrupted; negative = no limit
 }
 
@@ -210,7 +235,7 @@ func (b *modelBackend) Announce(_ context.Context, _ *registry.Table, own []*reg
 		wanted[registry.KeyOf(r)] = r
 	}
 	for key, r := range b.records {
-		announced := r.InstanceID == b.id && (r.Endpoint == registry.PresenceEndpoint || !b.moves)
+		announced := r.InstanceID == b.server.id && (r.Endpoint == registry.PresenceEndpoint || !b.moves)
 		if announced && wanted[key] == nil {
 			b.write(key, nil)
 		}
@@ -233,33 +258,51 @@ func (b *modelBackend) Replace(_ context.Context, key registry.Key, old, next *r
 		next = next.LeadingTo(next.Target(), registry.Note{})
 	}
 	b.budget--
-	if b.id != 0 && b.servers[b.id-1].shadow && !b.switched {
+	if b.server != nil && b.server.shadow && !b.switched {
 		b.harm = errors.New("a shadow changes a record")
 	}
 	b.write(key, next)
 	return nil
 }
 
-// write checks each single write for harm. Switches and stops are asked for, so checkStep covers those.
+// write checks the property at each single write: if a frontend's requests succeed, no write that was not asked for
+// makes them fail. Switches and stops are asked for, so checkStep covers those.
 func (b *modelBackend) write(key registry.Key, next *registry.Record) {
-	old := b.records[key]
-	r := cmp.Or(old, next)
-	isQueried := r != nil && r.Type == registry.Endpoint && r.Endpoint == plane.QueryEndpoint
-	asked := b.id == 0 || slices.ContainsFunc(b.servers, func(s modelServer) bool { return s.stopping })
-	if asked || !isQueried {
+	old := entry{key, b.records[key]}
+	r := entry{key, cmp.Or(old.Record, next)}
+	if r.Record == nil || b.server == nil || r.Type != registry.Endpoint || r.Endpoint != plane.QueryEndpoint {
 		b.world.write(key, next)
 		return
 	}
-	s := &b.servers[b.id-1]
-	worked := b.works()
+	s := b.server
+	before := b.indexersOf(r.group())
+	seen := b.fleetOf(b.seen)
+	succeeded := b.succeeding()
 	b.world.write(key, next)
+
+	// These are the exceptions of the manual. checkRepair bounds the first.
+	announces := next != nil && next.Note.Holder == s.id && len(seen.indexers[r.group()].heldBy(s.id)) == 0
+	restores := next != nil && (entry{key, next}).original()
+	takes := old.Record != nil && old.Note.Holder != s.id
+	standsBy := seen.choice(r.group()) == registry.Dynamo && slices.ContainsFunc(seen.indexers[r.group()].records, entry.theirs)
+	stillSucceeding := b.succeeding()
+	fails := slices.ContainsFunc(succeeded, func(name string) bool { return !slices.Contains(stillSucceeding, name) })
+	lagged := !slices.EqualFunc(before.records, seen.indexers[r.group()].records, func(a, b entry) bool { return a.Record == b.Record })
 	switch {
-	case b.moves && next == nil && b.query(entry{key, old}) == nil:
-		b.harm = errors.New("a query server cancels the open queries of a working indexer")
-	case s.standing.shadow && next == nil: // the switch back has asked it to withdraw
-	case s.isolated && !s.hasWitness():
-	case worked && !b.works():
+	case announces && standsBy && (b.moves || !s.standings[r.group()].recalled):
+		b.harm = errors.New("a standby announces itself beside Dynamo's indexer")
+	case announces && takes && len(seen.indexers[r.group()].leadingTo(old)) == 1:
+		b.harm = errors.New("a query server announces itself with the only record of another")
+	case announces, restores:
+	case takes && b.now.Sub(s.queriedAt[r.group()]) > time.Second:
+		b.harm = errors.New("a query server takes a record although no frontend of that deployment queries it")
+	case b.moves && takes && next == nil && b.query(s.host, old) == nil:
+		b.harm = errors.New("a query server cancels the open queries of an indexer that responds to it")
+	case s.stopping, s.standings[r.group()].shadow, s.standings[r.group()].recalled:
+	case fails && !lagged:
 		b.harm = errors.New("a query server makes requests fail")
+	case len(b.indexersOf(r.group()).records) == 0 && len(before.records) > 0 && !lagged:
+		b.harm = errors.New("a query server removes the last record")
 	}
 }
 
@@ -274,39 +317,49 @@ func (w *world) write(key registry.Key, r *registry.Record) {
 var silentLog = slog.New(slog.DiscardHandler)
 
 // tick lets a query server ping, and step on the given records.
-func (w *world) tick(s *modelServer, seen discovery, budget int) {
+func (w *world) tick(s *modelProcess, seen discovery, budget int) {
 	fleet := w.fleetOf(seen)
 	known := peers{}
 	connected := map[string]bool{}
-	queried := !s.isolated && len(w.fleetOf(w.records).indexers[modelGroup].heldBy(s.id)) > 0
-	for _, e := range fleet.indexers[modelGroup].all() {
-		result, connects := w.ping(s, e)
-		known[e.process()] = s.peers[e.process()].observe(result, nil, queried)
-		connected[e.address()] = connects || s.connected[e.address()]
+	for _, e := range distinct(slices.Concat(fleet.indexers[shop].all(), fleet.indexers[mail].all())) {
+		if e.address() != s.address {
+			p, connects := w.ping(s, e)
+			known[e.process()] = p
+			connected[e.address()] = connects || s.connected[e.address()]
+		}
 	}
 	s.connected = connected
 	s.peers = known
-	q := &QueryServer{log: silentLog, id: s.id, backend: &modelBackend{world: w, id: s.id, budget: budget}}
-	q.cfg = Config{Name: s.address(), Address: netip.MustParseAddrPort(s.address()), Shadow: s.shadow}
+	q := &QueryServer{log: silentLog, id: s.id, backend: &modelBackend{world: w, server: s, seen: seen, budget: budget}}
+	q.cfg = Config{Name: s.host, Address: netip.MustParseAddrPort(s.address), Shadow: s.shadow}
 	q.faults.log = silentLog
-	q.pinger.self = s.process()
+	q.pinger.address = s.address
 	q.pinger.known.Store(&known)
 	q.fleet.Store(fleet)
-	q.loads.Store(&map[string]load{modelGroup: {complete: s.loaded}})
-	s.ready = s.ready || s.standing.announced
-	a := announcer{QueryServer: q, groups: map[string]*standing{modelGroup: &s.standing}, stopping: s.stopping}
-	settled, _ := a.step(context.Background())
+	q.loads.Store(&map[string]load{shop: {complete: s.loaded}, mail: {complete: s.loaded}})
+	holds := false
+	for _, group := range modelGroups {
+		q.arrivals.of(group).Store(s.served[group])
+		q.traffic.of(group).Store(w.traffic[group])
+	}
+	a := announcer{QueryServer: q, groups: s.standings, stopping: s.stopping}
+	settled, _ := a.step(context.Background(), w.now)
+	for _, standing := range s.standings {
+		holds = holds || standing.announced
+	}
+	s.ready = s.ready || holds
 	// A real stop also waits for the drain time, in which its table catches up.
-	current := maps.Equal(seen, w.records)
-	if s.stopping && settled && current && !w.down && !s.standing.announced && !s.peers.undecided() {
+	if s.stopping && settled && maps.Equal(seen, w.records) && !w.down && !holds {
 		_ = q.backend.Announce(context.Background(), nil, nil, nil) // discovery is up
 		s.running = false
 	}
 }
 
-// round lets each query server tick, and reports whether any has written.
+// round reports whether a query server has written.
 func (w *world) round() bool {
 	before := w.writes
+	w.now = w.now.Add(time.Second)
+	w.sendQueries()
 	for i := range w.servers {
 		if w.servers[i].running && !w.servers[i].frozen {
 			w.tick(&w.servers[i], maps.Clone(w.records), -1)
@@ -316,16 +369,26 @@ func (w *world) round() bool {
 }
 
 func (w *world) startServer(shadow bool) {
-	s := modelServer{id: uint64(1 + len(w.servers)), shadow: shadow, running: true, cuts: map[string]cut{}}
-	s.standing.evictions = map[process]eviction{}
-	w.servers = append(w.servers, s)
+	n := len(w.servers)
+	w.servers = append(w.servers, modelProcess{
+		id:        uint64(n + 1),
+		host:      fmt.Sprint("s", n),
+		address:   fmt.Sprint("10.0.0.1:", n+1),
+		running:   true,
+		shadow:    shadow,
+		standings: map[string]*standing{},
+		served:    totals{},
+		queriedAt: map[string]time.Time{},
+	})
 }
 
-func (w *world) startIndexer(refuses bool) {
-	x := modelIndexer{id: uint64(100 + len(w.indexers)), running: true, refuses: refuses}
+func (w *world) startIndexer(group string, refuses bool) {
+	n := len(w.indexers)
+	x := modelProcess{id: uint64(100 + n), host: fmt.Sprint("d", n), address: fmt.Sprint("10.0.0.2:", n+1), group: group, running: true, refuses: refuses}
 	w.indexers = append(w.indexers, x)
 	w.faulty = w.faulty || refuses
-	r := &registry.Record{Type: registry.Endpoint, Namespace: "ns", Component: "backend", Endpoint: plane.QueryEndpoint, InstanceID: x.id}
+	namespace, component, _ := strings.Cut(group, "/")
+	r := &registry.Record{Type: registry.Endpoint, Namespace: namespace, Component: component, Endpoint: plane.QueryEndpoint, InstanceID: x.id}
 	r.Transport.TCP = x.target()
 	w.write(registry.KeyOf(r), r)
 }
@@ -333,18 +396,18 @@ func (w *world) startIndexer(refuses bool) {
 // expire removes the records of ended processes, as their leases or pods do.
 func (w *world) expire() {
 	for key, r := range w.records {
-		if r.Type != registry.Choice && errors.Is(w.query(entry{key, r}), errEnded) {
+		if r.Type != registry.Choice && !w.behind(entry{key, r}).running {
 			w.write(key, nil)
 		}
 	}
 }
 
-// runSwitch makes at most budget changes in each of some steps, if the checks pass.
+// runSwitch makes at most budget changes to the shop in each of some steps, if the checks pass. It reaches all hosts.
 func (w *world) runSwitch(back bool, steps, budget int) bool {
-	x := w.fleetOf(w.records).indexers[modelGroup]
+	x := w.indexersOf(shop)
 	probed := probes{}
 	for _, e := range x.all() {
-		probed[e.Transport.TCP] = w.query(e)
+		probed[e.Transport.TCP] = w.query("switch", e)
 	}
 	_, err := x.usableServers(probed, false)
 	if back {
@@ -356,7 +419,7 @@ func (w *world) runSwitch(back bool, steps, budget int) bool {
 	w.switched = w.switched || !back
 	s := switcher{Switch: Switch{Back: back}, backend: &modelBackend{world: w, budget: budget}}
 	for range steps {
-		_, _ = s.step(context.Background(), w.fleetOf(w.records), verdict{probes: map[string]probes{modelGroup: probed}}) // it may be interrupted
+		_, _ = s.step(context.Background(), w.fleetOf(w.records), verdict{probes: map[string]probes{shop: probed}}) // it may be interrupted
 	}
 	return true
 }

@@ -2,7 +2,6 @@ package dynamo
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
@@ -21,15 +20,6 @@ type change struct {
 
 func removal(e entry) change { return change{key: e.key, old: e.Record} }
 
-// readOnly is the writer of a shadow. It has no access to discovery.
-type readOnly struct{}
-
-var errReadOnly = errors.New("a shadow changes no record")
-
-func (readOnly) Replace(context.Context, registry.Key, *registry.Record, *registry.Record) error {
-	return errReadOnly
-}
-
 // apply stops at the first failure, because each change relies on the earlier ones.
 func apply(ctx context.Context, writer registry.Writer, changes []change) error {
 	for _, c := range changes {
@@ -44,22 +34,41 @@ func apply(ctx context.Context, writer registry.Writer, changes []change) error 
 type planner struct {
 	situation
 	elected []entry
-	// heirs are the elected that get the records of all others.
-	heirs []entry
-	held  map[process]int // the records of each elected indexer, once the changes so far are made
+	heirs   []entry         // the elected to which this process may hand its own records, or a switch any
+	held    map[process]int // the records of each elected indexer, once the changes so far are made
+	// takers are the elected that get the records of other indexers. A query server takes them only for itself.
+	takers []entry
 }
 
-// plan returns the changes that leave records only with the elected indexers, and one at least with each. self is the
-// query server that will make them, or 0. Every prefix of a plan is safe, so several processes may work on it at once.
-func (s situation) plan(self uint64) []change {
-	p := planner{situation: s, elected: s.reachable().elect(), held: map[process]int{}}
-	p.heirs = filter(p.elected, func(e entry) bool { return s.health(e) == healthy })
-	if len(p.heirs) == 0 {
-		p.heirs = p.elected
+func (s situation) planner() *planner {
+	p := &planner{situation: s, held: map[process]int{}}
+	if !s.moves { // a query server cannot be given a record; its own counts once its pod is ready
+		s.servers = filter(s.servers, s.hasRecord)
 	}
+	p.elected = s.elect()
 	for _, e := range filter(s.records, p.isElected) {
 		p.held[e.process()]++
 	}
+	// Unless it must give them up, a query server keeps its records until another has shown that frontends reach it.
+	urgent := s.self == 0 || s.stopping || s.bystander
+	p.heirs = filter(p.elected, func(e entry) bool {
+		return s.health(e) == healthy && (urgent || e.theirs() || e.Note.Reach != registry.Unconfirmed)
+	})
+	if len(p.heirs) == 0 && urgent {
+		p.heirs = p.elected
+	}
+	if s.self == 0 {
+		p.takers = p.heirs
+	} else if self, present := s.server(s.self); present && s.queried && p.held[self.process()] > 0 {
+		p.takers = []entry{self}
+	}
+	return p
+}
+
+// plan returns the changes towards records only with the elected indexers, and one at least with each. Every prefix of
+// a plan is safe, so several processes may work on it at once.
+func (s situation) plan() []change {
+	p := s.planner()
 	restorations := p.restore()
 	var moves []change
 	for _, e := range s.records {
@@ -68,15 +77,7 @@ func (s situation) plan(self uint64) []change {
 			moves = append(moves, p.dismiss(e)...)
 		}
 	}
-	// A dead query server's presence goes last. Its records would look orphaned meanwhile, and be kept for good.
-	return slices.Concat(
-		removals(filter(s.fallbacks, s.isGone)),
-		p.storeFallbacks(),
-		restorations,
-		p.acquire(self),
-		moves,
-		removals(filter(s.servers, s.isDead)),
-	)
+	return slices.Concat(removals(filter(s.fallbacks, s.isGone)), p.storeFallbacks(), restorations, p.acquire(), moves)
 }
 
 func (s situation) isDead(e entry) bool { return s.health(e) == dead || s.health(e) == gone }
@@ -85,13 +86,17 @@ func (s situation) isDead(e entry) bool { return s.health(e) == dead || s.health
 // dead indexer for a sign that it is alive, and would return the queries to it.
 func (s situation) isGone(e entry) bool {
 	earlierRelease := func(server entry) bool { return server.Note.Reach == "" }
-	return s.health(e) == gone || s.health(e) == dead && slices.ContainsFunc(s.servers, earlierRelease)
+	expires := e.Target().Lease != 0
+	return s.health(e) == gone && !expires || s.isDead(e) && slices.ContainsFunc(s.servers, earlierRelease)
 }
 
 // fails reports whether an indexer's health is a reason to take its records.
 func (s situation) fails(e entry) bool { return s.health(e) != healthy && s.health(e) != unverified }
 
 func (p *planner) isElected(e entry) bool { return includes(p.elected, e) }
+
+// abandons reports whether the query server stops without an heir. No other removes its last record.
+func (p *planner) abandons() bool { return p.stopping && len(p.elected) == 0 }
 
 func removals(entries []entry) (changes []change) {
 	for _, e := range entries {
@@ -102,7 +107,7 @@ func removals(entries []entry) (changes []change) {
 
 // storeFallbacks copies the record of each indexer of Dynamo that is about to lose it, because Dynamo writes it only once.
 func (p *planner) storeFallbacks() (changes []change) {
-	if len(p.elected) == 0 {
+	if len(p.takers) == 0 {
 		return nil
 	}
 	theirs := filter(p.records, entry.theirs)
@@ -128,10 +133,8 @@ func (p *planner) restore() (changes []change) {
 			note = registry.Note{}
 		}
 		key, record := e.Restored(e.key, note)
-		if named(filter(p.records, p.isDead), key) == nil { // otherwise that record is removed first
-			changes = append(changes, change{key, named(p.records, key), record})
-			p.held[e.process()]++
-		}
+		changes = append(changes, change{key, named(p.records, key), record})
+		p.held[e.process()]++
 	}
 	return changes
 }
@@ -148,28 +151,24 @@ func (p *planner) noteForTheirs() registry.Note {
 // open queries. A dead indexer's record is therefore removed, and that of one that may be alive is redirected.
 func (p *planner) dismiss(e entry) []change {
 	remove := []change{removal(e)}
+	own := p.self != 0 && e.Note.Holder == p.self
+	heirs := p.takers
+	if own {
+		heirs = p.heirs
+	}
+	// Without moves, and in release 0.6, each query server manages its own record.
+	selfManaged := e.ours() && (!p.moves || e.Note.Holder == 0)
 	switch {
-	case e.theirs() && len(p.elected) == 0:
+	case selfManaged && !p.fails(e):
 		return nil
-	case p.isDead(e):
+	case own && p.abandons():
 		return remove
-	case p.health(e) == suspect && !slices.ContainsFunc(p.elected, not(p.fails)):
+	case len(heirs) == 0, !p.moves && len(p.held) == 0:
 		return nil
-	case e.ours() && e.Note.Holder == 0: // release 0.6 manages its own, and restores it
-		if p.health(e) == suspect {
-			return remove
-		}
-		return nil
-	case !p.moves:
-		withdrawsItself := e.ours() && !p.fails(e)
-		if withdrawsItself || len(p.held) == 0 {
-			return nil
-		}
-		return remove
-	case len(p.heirs) == 0:
+	case p.isDead(e), selfManaged, !p.moves:
 		return remove
 	}
-	heir := slices.MinFunc(p.heirs, func(a, b entry) int { return p.held[a.process()] - p.held[b.process()] })
+	heir := slices.MinFunc(heirs, func(a, b entry) int { return p.held[a.process()] - p.held[b.process()] })
 	if e.theirs() && p.health(e) != suspect && p.held[heir.process()] >= maxHeld {
 		return remove
 	}
@@ -180,16 +179,20 @@ func (p *planner) dismiss(e entry) []change {
 	return []change{{e.key, e.Record, e.handedTo(heir)}}
 }
 
-// acquire lets an elected query server take a record that another indexer can spare, or else create its first.
-// Restarts therefore add no records, and the servers' numbers of records differ by one at most.
-func (p *planner) acquire(id uint64) []change {
-	self, present := p.server(id)
+// acquire announces an elected query server. It reuses a record that leads to its address, or that another indexer can
+// spare, so restarts add no records. Once it is queried, the servers' numbers of records differ by one at most.
+func (p *planner) acquire() []change {
+	self, present := p.server(p.self)
 	if !present || !p.moves || !p.isElected(self) {
 		return nil
 	}
 	own := p.held[self.process()]
-	for _, e := range filter(p.records, p.isElected) {
-		if e.Note.Spare || e.ours() && len(p.heldBy(e.Note.Holder)) > own+1 {
+	for _, e := range p.records {
+		inherited := e.address() == self.address() && !p.isElected(e)
+		movable := e.Note.Holder != 0 || e.Note.Spare && !e.original()
+		surplus := movable && len(p.leadingTo(e)) > own+1
+		balances := p.queried && p.isElected(e) && (surplus || movable && e.theirs())
+		if own == 0 && (inherited || surplus) || balances {
 			return []change{{e.key, e.Record, e.handedTo(self)}}
 		}
 	}
@@ -198,7 +201,7 @@ func (p *planner) acquire(id uint64) []change {
 	}
 	first := self.handedTo(self)
 	first.Endpoint = plane.QueryEndpoint
-	first.InstanceID = p.unusedID(id)
+	first.InstanceID = p.unusedID(p.self)
 	return []change{{key: registry.KeyOf(first), next: first}}
 }
 
@@ -206,15 +209,4 @@ func choiceChange(fleet *fleet, group string, side registry.Side) change {
 	deployment := api.DeploymentOf(group)
 	key, choice := registry.NewChoice(deployment, side)
 	return change{key, fleet.choices[deployment], choice}
-}
-
-// evictedBy returns the indexers that lose their records in a plan because they do not work.
-func (s situation) evictedBy(changes []change) (evicted []entry) {
-	for _, c := range changes {
-		e := entry{c.key, c.old}
-		if c.old != nil && c.old.Type == registry.Endpoint && s.fails(e) {
-			evicted = append(evicted, e)
-		}
-	}
-	return evicted
 }

@@ -133,6 +133,9 @@ func (r *reporter) deployments() []api.DeploymentReport {
 		if d.Role == string(serving) {
 			d.Failure = cmp.Or(d.Failure, r.failing.Load().cause)
 		}
+		if at, served := r.status.Load().lastServed[d.Name]; served {
+			d.LastServedAgeMs = new(uint64(time.Since(at).Milliseconds()))
+		}
 		d.Name = clip(cmp.Or(d.Name, "-"), api.MaxReportText)
 		d.Failure = clip(d.Failure, api.MaxReportID)
 		d.Unverified = clip(d.Unverified, api.MaxReportID)

@@ -15,12 +15,17 @@ import (
 )
 
 var (
-	searchDepth = testtier.System.SizeFlag("depth", 1, 2, "the number of events whose orders TestEveryOrder searches")
-	histories   = flag.Uint64("histories", 50, "the number of seeds of TestLongHistories")
+	searchDepth = testtier.Long.SizeFlag("depth", 1, 2, "the number of events whose orders TestEveryOrder searches")
+	histories   = testtier.System.SizeFlag("histories", 3, 30, "the number of seeds of TestLongHistories")
+	firstSeed   = flag.Uint64("first-seed", 0, "of TestLongHistories")
 )
 
-// repairRounds bounds the rounds of pings until failures end. They take 1.5 s, or 2.5 s if the first two time out.
-const repairRounds = deadPings + 4
+const (
+	// settleRounds are enough for a query server to announce itself, be queried, and take a record.
+	settleRounds = 8
+	// repairRounds also cover two lock-outs, and one beside Dynamo's indexer.
+	repairRounds = starveQueries + 3*settleRounds
+)
 
 // event is one thing that can happen in a world. It reports false if it cannot happen now.
 type event struct {
@@ -40,127 +45,112 @@ func when(name string, possible func(*world) bool, happen func(*world)) event {
 }
 
 func (w *world) settle() {
-	for range repairRounds {
+	for range settleRounds {
 		w.round()
 	}
 }
 
-func allEvents() []event {
+func processEvents() []event {
 	always := func(*world) bool { return true }
 	up := func(w *world) bool { return !w.down }
 	hasRoom := func(w *world) bool { return len(w.servers) < 4 }
 	events := []event{
+		when("round", always, func(w *world) { w.round() }),
 		when("settle", always, (*world).settle),
+		when("retry", always, func(w *world) { w.now = w.now.Add(retryEvery) }),
 		when("start", hasRoom, func(w *world) { w.startServer(false) }),
 		when("shadow", hasRoom, func(w *world) { w.startServer(true) }),
-		when("dynamo", up, func(w *world) { w.startIndexer(false) }),
-		when("dynamo-refusing", up, func(w *world) { w.startIndexer(true) }),
+		when("dynamo", up, func(w *world) { w.startIndexer(shop, false) }),
+		when("dynamo-mail", up, func(w *world) { w.startIndexer(mail, false) }),
+		when("dynamo-refusing", up, func(w *world) { w.startIndexer(shop, true) }),
 		when("outage", always, func(w *world) { w.down = !w.down }),
-		when("heal", (*world).disturbed, (*world).heal),
+		when("heal", always, (*world).heal),
 		when("expire", up, (*world).expire),
 	}
-	// A switch to an isolated query server fails requests until it is undone, which the model leaves out.
-	maySwitch := func(w *world) bool { return !w.down && !w.hasIsolated() }
 	for _, side := range []string{"over", "back"} {
 		events = append(events,
-			event{side, func(w *world) bool { return maySwitch(w) && w.runSwitch(side == "back", 4, -1) }},
-			event{side + "-interrupted", func(w *world) bool { return maySwitch(w) && w.runSwitch(side == "back", 1, 1) }})
+			event{side, func(w *world) bool { return !w.down && w.runSwitch(side == "back", 4, -1) }},
+			event{side + "-interrupted", func(w *world) bool { return !w.down && w.runSwitch(side == "back", 1, 1) }})
 	}
-	for i := range 3 {
-		runs := func(w *world) bool { return i < len(w.indexers) && w.indexers[i].running }
-		events = append(events, when(fmt.Sprint("kill-dynamo", i), runs, func(w *world) {
-			w.indexers[i].running = false
-			w.faulty = true
-		}))
-		events = append(events, when(fmt.Sprint("freeze-dynamo", i), runs, func(w *world) {
-			w.indexers[i].frozen = true
-			w.faulty = true
-		}))
+	for _, name := range slices.Sorted(maps.Keys(frontends)) {
+		events = append(events, when("pause-"+name, always, func(w *world) { w.idle[name] = !w.idle[name] }))
 	}
-	for i := range 4 {
-		runs := func(w *world) bool { return i < len(w.servers) && w.servers[i].running && !w.servers[i].frozen }
-		add := func(name string, happen func(*world, *modelServer)) {
-			events = append(events, when(fmt.Sprint(name, i), runs, func(w *world) { happen(w, &w.servers[i]) }))
+	for _, host := range modelHosts {
+		add := func(name string, happen func(*world, *modelProcess)) {
+			runs := func(w *world) bool { return w.at(host) != nil && w.at(host).running && !w.at(host).frozen }
+			events = append(events, when(name+"-"+host, runs, func(w *world) { happen(w, w.at(host)) }))
 		}
-		add("load", func(_ *world, s *modelServer) { s.loaded = true })
-		add("stop", func(_ *world, s *modelServer) { s.stopping = true })
-		add("tick", func(w *world, s *modelServer) { w.tick(s, w.clone().records, -1) })
-		add("one-change", func(w *world, s *modelServer) { w.tick(s, w.clone().records, 1) })
-		add("lagging-tick", func(w *world, s *modelServer) { w.tick(s, w.lagging, -1) })
-		add("crash", func(w *world, s *modelServer) {
-			s.running = false
+		add("crash", func(w *world, p *modelProcess) {
+			p.running = false
 			w.faulty = true
 		})
-		add("freeze", func(w *world, s *modelServer) {
-			s.frozen = true
+		add("freeze", func(w *world, p *modelProcess) {
+			p.frozen = true
 			w.faulty = true
 		})
-		events = append(events, networkEvents(i)...)
-	}
-	return events
-}
-
-// networkEvents returns the faults of one query server's network. Only the isolation of one that serves fails a request.
-func networkEvents(i int) []event {
-	runs := func(w *world) bool { return i < len(w.servers) && w.servers[i].running }
-	standsBy := func(w *world) bool {
-		idle := runs(w) && w.servers[i].standing.choice == registry.Dynamo && !w.servers[i].standing.announced
-		return idle && w.cast().choice == registry.Dynamo && !w.faulty && len(w.fleetOf(w.records).indexers[modelGroup].heldBy(w.servers[i].id)) == 0
-	}
-	// A suspicion rests on a frontend's earlier query, so an isolation between that query and the write goes unnoticed.
-	suspects := func(p peer) bool { return p.health() == suspect }
-	servesInAPair := func(w *world) bool {
-		if !runs(w) || slices.ContainsFunc(slices.Collect(maps.Values(w.servers[i].peers)), suspects) {
-			return false
-		}
-		x := w.fleetOf(w.records).indexers[modelGroup]
-		return len(w.servers) == 2 && len(x.heldBy(1)) > 0 && len(x.heldBy(2)) > 0
-	}
-	events := []event{
-		when(fmt.Sprint("isolate", i), standsBy, func(w *world) { w.servers[i].isolated = true }),
-		when(fmt.Sprint("isolate-serving", i), servesInAPair, func(w *world) {
-			w.servers[i].isolated = true
-			w.faulty = true
-		}),
-	}
-	for _, kind := range []cut{refusing, losing} {
-		for j := range 2 {
-			hasServer := func(w *world) bool { return runs(w) && j != i && j < len(w.servers) }
-			hasIndexer := func(w *world) bool { return runs(w) && j < len(w.indexers) }
-			events = append(events,
-				when(fmt.Sprintf("%s%d-%d", kind, i, j), hasServer, func(w *world) { w.cutOff(i, w.servers[j].address(), kind) }),
-				when(fmt.Sprintf("%s%d-dynamo%d", kind, i, j), hasIndexer, func(w *world) { w.cutOff(i, w.indexers[j].address(), kind) }))
+		if host[0] == 's' {
+			add("load", func(_ *world, s *modelProcess) { s.loaded = true })
+			add("stop", func(_ *world, s *modelProcess) { s.stopping = true })
+			add("tick", func(w *world, s *modelProcess) { w.tick(s, maps.Clone(w.records), -1) })
+			add("one-change", func(w *world, s *modelProcess) { w.tick(s, maps.Clone(w.records), 1) })
+			add("lagging-tick", func(w *world, s *modelProcess) { w.tick(s, w.lagging, -1) })
 		}
 	}
 	return events
 }
 
-func (w *world) cutOff(server int, address string, kind cut) {
-	w.servers[server].cuts[address] = kind
-	w.firewalled = true
+// modelHosts are those of the query servers and of Dynamo's indexers.
+var modelHosts = []string{"s0", "s1", "s2", "s3", "d0", "d1", "d2"}
+
+// at returns nil if no process has started on a host.
+func (w *world) at(host string) *modelProcess {
+	for _, processes := range [][]modelProcess{w.servers, w.indexers} {
+		if i := slices.IndexFunc(processes, func(p modelProcess) bool { return p.host == host }); i >= 0 {
+			return &processes[i]
+		}
+	}
+	return nil
 }
 
-// heal ends all cuts and freezes.
+// networkEvents lets each directed path fail with each symptom, alone or with all others of a query server.
+func networkEvents() (events []event) {
+	hosts := slices.Concat(modelHosts, slices.Sorted(maps.Keys(frontends)))
+	fail := func(name string, how symptom, paths ...path) {
+		exists := func(w *world, host string) bool { return host[0] == 'f' || w.at(host) != nil }
+		possible := func(w *world) bool { return exists(w, paths[0].from) && exists(w, paths[0].to) }
+		events = append(events, when(fmt.Sprint(name, ":", how), possible, func(w *world) {
+			for _, p := range paths {
+				w.paths[p] = how
+			}
+			w.faulty = true
+		}))
+	}
+	for _, how := range symptoms {
+		for _, from := range hosts {
+			all := []path{{"f0", from}}
+			for _, to := range hosts {
+				if from != to && (from[0] != to[0] || from[0] == 's') {
+					fail(from+">"+to, how, path{from, to})
+					all = append(all, path{from, to}, path{to, from})
+				}
+			}
+			if from[0] == 's' {
+				fail("isolate-"+from, how, all...)
+				fail("shop>"+from, how, path{"f0", from}, path{"f1", from})
+			}
+		}
+	}
+	return events
+}
+
+// heal ends all failures of paths, and all freezes.
 func (w *world) heal() {
-	for i := range w.servers {
-		s := &w.servers[i]
-		clear(s.cuts)
-		s.isolated = false
-		s.frozen = false
+	clear(w.paths)
+	for _, processes := range [][]modelProcess{w.servers, w.indexers} {
+		for i := range processes {
+			processes[i].frozen = false
+		}
 	}
-	for i := range w.indexers {
-		w.indexers[i].frozen = false
-	}
-}
-
-func (w *world) hasIsolated() bool {
-	return slices.ContainsFunc(w.servers, func(s modelServer) bool { return s.isolated })
-}
-
-// disturbed reports whether there is anything to heal.
-func (w *world) disturbed() bool {
-	return slices.ContainsFunc(w.servers, func(s modelServer) bool { return s.frozen || s.isolated || len(s.cuts) > 0 }) ||
-		slices.ContainsFunc(w.indexers, func(x modelIndexer) bool { return x.frozen })
 }
 
 // after returns nil if the event cannot happen.
@@ -171,65 +161,120 @@ func (w *world) after(e event) *world {
 	}
 	next.history += " " + e.name
 	next.lagging = w.records
-	if slices.Contains([]string{"settle", "expire", "over", "back"}, e.name) { // these take seconds
-		next.lagging = next.clone().records
+	if slices.Contains([]string{"settle", "retry", "expire", "over", "back"}, e.name) { // these take seconds
+		next.lagging = maps.Clone(next.records)
 	}
 	return next
 }
 
-// cast says which processes run and stay.
+// cast says which processes run and stay in a deployment.
 type cast struct {
-	choice                  registry.Side
-	server, loaded          bool // of kvcluster, without the shadows
-	handsOver               bool // a query server that is no shadow stops
-	workingIndexer, stopper bool
+	choice         registry.Side
+	server, loaded bool // of kvcluster, without the shadows
+	workingIndexer bool
 }
 
-func (w *world) cast() (c cast) {
-	c.choice = w.fleetOf(w.records).choice(modelGroup)
+func (w *world) cast(group string) (c cast) {
+	c.choice = w.fleetOf(w.records).choice(group)
 	for _, s := range w.servers {
-		switch {
-		case !s.running:
-		case s.stopping:
-			c.stopper = true
-			c.handsOver = c.handsOver || !s.shadow || c.choice == registry.KVCluster
-		case s.shadow && c.choice != registry.KVCluster:
-		default:
+		if s.running && !s.stopping && (!s.shadow || c.choice == registry.KVCluster) {
 			c.server = true
 			c.loaded = c.loaded || s.loaded
 		}
 	}
-	c.workingIndexer = slices.ContainsFunc(w.indexers, func(x modelIndexer) bool { return x.running && !x.refuses })
+	c.workingIndexer = slices.ContainsFunc(w.indexers, func(x modelProcess) bool { return x.group == group && x.running && !x.refuses })
 	return c
 }
 
-// checkRepair requires that failures end, that the choice holds, and that writes and stops end, once nothing more happens.
+// rests reports whether the writes end.
+func (w *world) rests() bool {
+	quiet := 0
+	for range 2 * repairRounds {
+		quiet++
+		traffic := maps.Clone(w.traffic)
+		if w.round() {
+			quiet = 0
+		}
+		waits := slices.ContainsFunc(w.servers, func(s modelProcess) bool {
+			return s.running && !s.frozen && slices.ContainsFunc(modelGroups, func(group string) bool {
+				d, watches := s.standings[group].droughts[process{}]
+				return watches && !d.starved && w.traffic[group] > traffic[group]
+			})
+		})
+		if quiet >= settleRounds-2 && !waits {
+			return true
+		}
+	}
+	return false
+}
+
+// checkBound requires that an indexer loses its records if a query server that the frontends query can tell that they
+// do not reach it. So does a query server that they have never reached, beside Dynamo's working indexer.
+func (w *world) checkBound(group string) error {
+	x := w.indexersOf(group)
+	queried := func(e entry) bool { return e.ours() && w.behind(e).queriedAt[group].Equal(w.now) }
+	reached := func(e entry) bool {
+		return slices.ContainsFunc(slices.Collect(maps.Keys(frontends)), func(f string) bool { return frontends[f] == group && w.query(f, e) == nil })
+	}
+	for _, e := range filter(x.records, entry.ours) {
+		p := w.behind(e)
+		fresh := x.reach(e) == registry.Unconfirmed
+		for _, other := range x.records {
+			witness := w.behind(other)
+			tells := queried(other) && !witness.stopping && witness.standings[group].elected && (fresh || witness.peers[e.process()].responds())
+			traffic := other.theirs() && reached(other) && fresh && p.running && !p.frozen && p.standings[group].state != registry.Stopping
+			if !queried(e) && (tells || traffic) {
+				return fmt.Errorf("%s keeps a record in %s beside %s, although it gets no queries", p.host, group, witness.host)
+			}
+		}
+	}
+	return nil
+}
+
+// checkRepair requires that writes end under any fault. Once all faults have ended, requests must succeed and the choice must hold.
 func (w *world) checkRepair() error {
 	w = w.clone()
 	w.down = false
-	if w.disturbed() {
-		w.settle()
-		if !w.comesToRest() && !w.cast().stopper { // a real stop has a time limit
-			return errors.New("the query servers keep undoing each other's changes")
-		}
+	clear(w.idle)
+	if !w.rests() {
+		return errors.New("the query servers keep undoing each other's changes")
+	}
+	if err := errors.Join(w.harm, w.checkBound(shop), w.checkBound(mail)); err != nil {
+		return fmt.Errorf("%w:\n%s", err, describeRecords(w.records))
+	}
+	if w.faulty {
 		w.heal()
-	}
-	if w.firewalled { // which can hide the end of a process
 		w.expire()
+		w.round()
+		w.now = w.now.Add(retryEvery)
+		if !w.rests() {
+			return errors.New("the writes do not end")
+		}
+		w.expire()
+		w.round()
 	}
-	c := w.cast()
-	w.settle()
-	x := w.fleetOf(w.records).indexers[modelGroup]
+	if err := errors.Join(w.harm, w.checkOutcome(shop), w.checkOutcome(mail)); err != nil {
+		return fmt.Errorf("%w:\n%s", err, describeRecords(w.records))
+	}
+	return nil
+}
+
+func (w *world) checkOutcome(group string) error {
+	c := w.cast(group)
+	x := w.indexersOf(group)
 	ours := len(filter(x.records, entry.ours))
-	owed := func(e entry) bool { return e.theirs() && w.query(e) == nil && !x.hasRecord(e) }
-	heldByShadow := func(e entry) bool { return e.ours() && w.query(e) == nil && w.servers[e.Note.Holder-1].standing.shadow }
+	fails := func(e entry) bool { return w.query("f0", e) != nil }
+	owed := func(e entry) bool { return e.theirs() && !fails(e) && !x.hasRecord(e) }
+	heldByShadow := func(e entry) bool { return e.ours() && w.behind(e).standings[group].shadow }
 	switch {
-	case w.harm != nil:
-		return w.harm
-	case (c.server || c.workingIndexer) && slices.ContainsFunc(x.records, heldByShadow):
+	case slices.ContainsFunc(w.servers, func(s modelProcess) bool { return s.running && s.stopping }):
+		return errors.New("a stop does not end")
+	case c.workingIndexer && slices.ContainsFunc(x.records, heldByShadow):
 		return errors.New("a shadow gets queries")
-	case !c.server && !c.handsOver: // a shadow repairs nothing
-	case (c.server || c.workingIndexer) && !w.works():
+	case !c.server: // a shadow repairs nothing
+	case len(x.records) == 0:
+		return errors.New("no indexer is announced")
+	case slices.ContainsFunc(x.records, fails) && c.loaded && c.choice != registry.Dynamo: // nor does a standby
 		return errors.New("requests keep failing")
 	case c.choice == registry.KVCluster && c.loaded && ours < len(x.records):
 		return errors.New("the switch to kvcluster does not hold")
@@ -238,21 +283,7 @@ func (w *world) checkRepair() error {
 	case c.choice != registry.KVCluster && slices.ContainsFunc(x.all(), owed):
 		return errors.New("a working indexer of Dynamo does not get its record back")
 	}
-	for range repairRounds {
-		if wrote := w.round(); !wrote && !w.cast().stopper {
-			return nil
-		}
-	}
-	return errors.New("the writes or a stop do not end")
-}
-
-func (w *world) comesToRest() bool {
-	for range repairRounds {
-		if !w.round() {
-			return true
-		}
-	}
-	return false
+	return nil
 }
 
 // checkStep requires that nothing fails without a fault, and that no way back is lost.
@@ -260,125 +291,162 @@ func checkStep(before, w *world) error {
 	if w.harm != nil {
 		return w.harm
 	}
-	c := w.cast()
-	if hasHeir := c.loaded || c.workingIndexer; !w.faulty && hasHeir && before.works() && !w.works() {
-		return errors.New("requests fail without a fault")
+	for _, name := range before.succeeding() {
+		c := w.cast(frontends[name])
+		if hasHeir := c.loaded || c.workingIndexer; !w.faulty && hasHeir && !slices.Contains(w.succeeding(), name) {
+			return errors.New("requests fail without a fault")
+		}
 	}
-	known := w.fleetOf(w.records).indexers[modelGroup].all()
 	for _, x := range w.indexers {
-		if x.running && !x.refuses && !slices.ContainsFunc(known, func(e entry) bool { return e.Transport.TCP == x.target() }) {
+		if x.running && !x.refuses && !slices.ContainsFunc(w.indexersOf(x.group).all(), func(e entry) bool { return e.address() == x.address }) {
 			return errors.New("a working indexer of Dynamo is forgotten")
 		}
 	}
 	return nil
 }
 
-// setUps returns the worlds that the manual describes.
-func setUps(moves bool, events []event) (worlds []*world) {
+var allEvents = slices.Concat(processEvents(), networkEvents())
+
+// play returns the world after some events.
+func play(t *testing.T, moves bool, history string) *world {
+	w := newWorld(moves)
+	for name := range strings.FieldsSeq(history) {
+		next := w.after(allEvents[slices.IndexFunc(allEvents, func(e event) bool { return e.name == name })])
+		if err := checkStep(w, next); err != nil {
+			t.Fatalf("records move: %t; after%s: %v", moves, next.history, err)
+		}
+		w = next
+	}
+	return w
+}
+
+// setUps returns the worlds that the manual describes. Unless a history says otherwise, the query servers serve the mail.
+func setUps(t *testing.T, moves bool) (worlds []*world) {
 	for _, history := range []string{
 		"",
-		"dynamo shadow load0 settle",
-		"dynamo start load0 settle",
-		"dynamo shadow load0 settle over settle",
-		"dynamo shadow start load0 load1 settle over settle",
-		"dynamo shadow start load0 load1 settle over settle back settle",
-		"start start load0 load1 settle",
-		"dynamo dynamo shadow load0 settle",
-		"dynamo start load0 settle freeze-dynamo0 settle",
-		"start start load0 load1 settle refuse0-1 refuse1-0",
+		"dynamo dynamo-mail shadow load-s0 settle",
+		"dynamo start load-s0 settle",
+		"dynamo start load-s0 settle back settle",
+		"dynamo dynamo-mail shadow load-s0 settle over settle",
+		"dynamo shadow start load-s0 load-s1 settle over settle",
+		"dynamo start start load-s0 load-s1 settle over settle back settle",
+		"start start load-s0 load-s1 settle",
+		"dynamo start load-s0 settle freeze-d0 settle",
 	} {
-		w := &world{moves: moves, records: discovery{}}
-		for name := range strings.FieldsSeq(history) {
-			w = w.after(events[slices.IndexFunc(events, func(e event) bool { return e.name == name })])
-		}
-		worlds = append(worlds, w)
+		worlds = append(worlds, play(t, moves, history))
 	}
 	return worlds
 }
 
+// expand checks the world that an event leads to. It returns nil if the event cannot happen.
+func expand(t *testing.T, before *world, e event) *world {
+	w := before.after(e)
+	if w == nil {
+		return nil
+	}
+	err := checkStep(before, w)
+	if err == nil {
+		err = w.checkRepair()
+	}
+	if err != nil {
+		t.Fatalf("records move: %t; after%s: %v", w.moves, w.history, err)
+	}
+	return w
+}
+
 func TestEveryOrder(t *testing.T) {
-	events := allEvents()
-	for _, moves := range []bool{true, false} {
-		level := setUps(moves, events)
-		seen := map[string]bool{}
-		states := 0
-		for range searchDepth() {
-			level = expand(t, level, events, seen)
-			states += len(level)
+	testtier.System.Require(t)
+	var search func(w *world, depth int) (states int)
+	search = func(w *world, depth int) (states int) {
+		if w == nil || depth == 0 {
+			return 0
 		}
-		t.Logf("records move: %t; %d states", moves, states)
+		for _, e := range allEvents {
+			if next := expand(t, w, e); next != nil {
+				states += 1 + search(next, depth-1)
+			}
+		}
+		return states
+	}
+	for _, moves := range []bool{true, false} {
+		for _, w := range setUps(t, moves) {
+			t.Logf("records move: %t; %d states after%s", moves, search(w, searchDepth()), w.history)
+		}
 	}
 }
 
 func TestLongHistories(t *testing.T) {
-	events := allEvents()
-	starts := slices.Concat(setUps(true, events), setUps(false, events))
-	for seed := range *histories {
-		rnd := rand.New(rand.NewPCG(seed, 0))
+	kinds := [][]event{processEvents(), processEvents(), processEvents()[:2], networkEvents()}
+	starts := slices.Concat(setUps(t, true), setUps(t, false))
+	for seed := range uint64(histories()) {
+		rnd := rand.New(rand.NewPCG(*firstSeed+seed, 0))
 		w := starts[rnd.IntN(len(starts))]
-		for length := 0; length < 20; {
-			chosen := events[rnd.IntN(len(events)):][:1]
-			if next := expand(t, []*world{w}, chosen, map[string]bool{}); len(next) > 0 {
-				w = next[0]
-				length++
+		for range 20 {
+			events := kinds[rnd.IntN(len(kinds))]
+			var next *world
+			for next == nil { // some event of each kind is possible
+				next = expand(t, w, events[rnd.IntN(len(events))])
+				events = slices.Concat(events, kinds[2][:1])
+			}
+			w = next
+		}
+	}
+}
+
+// holders lists the hosts that the shop's records lead to.
+func (w *world) holders() string {
+	var hosts []string
+	for _, e := range distinct(w.indexersOf(shop).records) {
+		hosts = append(hosts, w.behind(e).host)
+	}
+	slices.Sort(hosts)
+	return strings.Join(hosts, " ")
+}
+
+func TestWhoHoldsTheRecords(t *testing.T) {
+	const standby = "dynamo start load-s0 settle back settle "
+	const pair = "dynamo start start load-s0 load-s1 settle over settle "
+	const lockedOut = "dynamo start load-s0 settle over settle start shop>s1:refusal load-s1 settle settle "
+	for history, want := range map[string]string{
+		standby + "isolate-s0:swallow settle":                              "d0",
+		standby + "s0>d0:reset settle":                                     "d0", // although the mail's frontend queries it
+		standby + "crash-d0 settle":                                        "d0",
+		standby + "crash-d0 expire settle":                                 "s0",
+		pair + "crash-s0 round round":                                      "s1",
+		pair + "pause-f0 pause-f1 crash-s0 settle":                         "s0 s1",
+		pair + "isolate-s0:swallow settle":                                 "s1",
+		pair + "isolate-s0:reset settle heal settle":                       "s0 s1",
+		pair + "freeze-s0 settle heal settle":                              "s0 s1",
+		pair + "shop>s0:silence settle settle":                             "s1",
+		pair + "s0>s1:refusal settle":                                      "s0 s1",
+		pair + "f0>s0:refusal settle settle":                               "s0 s1", // only that frontend's errors show it
+		lockedOut:                                                          "s0",
+		lockedOut + "stop-s0 settle":                                       "d0",
+		lockedOut + "crash-d0 expire stop-s0 settle":                       "s1",
+		lockedOut + "heal settle":                                          "s0",
+		lockedOut + "heal retry settle":                                    "s0 s1",
+		lockedOut + "retry settle settle":                                  "s0",
+		"dynamo start shop>s0:refusal load-s0 settle settle settle settle": "d0",
+	} {
+		for _, moves := range []bool{true, false} {
+			if got := play(t, moves, history).holders(); got != want {
+				t.Errorf("records move: %t; after %s: they lead to %q, want %q", moves, history, got, want)
 			}
 		}
 	}
 }
 
-// repaired marks a checked fingerprint. The repair does not depend on the lagging records.
-const repaired = "repaired"
-
-// expand checks and returns the new worlds that one event leads to.
-func expand(t *testing.T, level []*world, events []event, seen map[string]bool) (next []*world) {
-	for _, before := range level {
-		for _, e := range events {
-			w := before.after(e)
-			if w == nil {
-				continue
-			}
-			err := checkStep(before, w)
-			present := w.fingerprint()
-			if id := present + describeRecords(w.lagging); !seen[id] {
-				seen[id] = true
-				next = append(next, w)
-			}
-			if err == nil && !seen[present+repaired] {
-				seen[present+repaired] = true
-				err = w.checkRepair()
-			}
-			if err != nil {
-				t.Fatalf("records move: %t; after%s: %v", w.moves, w.history, err)
-			}
-		}
-	}
-	return next
-}
-
-// Two query servers that both yield to the other would leave all queries with a dead indexer.
+// Two query servers that both yield to the other would leave queries with a dead indexer.
 func TestRecordThatReturnsRightAfterADeathIsTakenAgain(t *testing.T) {
-	for pings, wantTaken := range map[int]bool{1: true, noticePings + 1: false} {
-		w := &world{moves: true, records: discovery{}}
-		w.startIndexer(false)
-		announced := maps.Clone(w.records)
-		w.startServer(false)
-		w.servers[0].loaded = true
-		for range 4 {
-			w.round()
-		}
-		w.indexers[0].running = false
-		for range pings + 1 {
-			w.round()
-		}
-		if !w.works() {
-			t.Fatalf("the dead indexer keeps a record: %s", describeRecords(w.records))
-		}
+	for pings, want := range map[int]string{2: "s0", noticePings + 1: "d0 s0"} {
+		announced := play(t, true, "dynamo").records
+		w := play(t, true, "dynamo start load-s0 settle crash-d0"+strings.Repeat(" round", pings))
 		for key, r := range announced {
 			w.write(key, new(*r))
 		}
-		w.round()
-		if w.works() != wantTaken {
-			t.Errorf("the record returned after %d pings; taken again: %v, want %v", pings, w.works(), wantTaken)
+		w.settle()
+		if got := w.holders(); got != want {
+			t.Errorf("the record returned after %d pings; the records lead to %q, want %q", pings, got, want)
 		}
 	}
 }

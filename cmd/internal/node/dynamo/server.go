@@ -10,11 +10,14 @@
 //
 // Who should serve a component is a pure function of the stored choice, the query servers' states and the indexers'
 // health (elect.go). Another lists the changes that lead there (plan.go). Every query server makes them whenever
-// discovery or a ping (ping.go, peers.go) brings news (announce.go). A stop is only a change of state (leave.go), and a switch
-// only one of the choice (switch.go), which a frontend's query confirms (confirm.go).
+// discovery or a ping (ping.go, peers.go) brings news (announce.go). A ping does not test the frontends' path, so only
+// their queries (arrivals.go) let a query server take a record, or show that it is locked out (standing.go).
+// A stop is only a change of state (leave.go), and a switch only one of the choice (switch.go). A frontend's query
+// confirms a switch (confirm.go), if the workers have traffic (activity.go).
 // Whatever lowers scores is a fault, which is logged and shown by status (report.go).
 //
-// Registering, announcing, pinging and reporting each have one goroutine. They share the immutable fleet and atomic counters.
+// Registering, announcing, pinging, watching the traffic and reporting each have one goroutine. They share the immutable
+// fleet and atomic counters.
 package dynamo
 
 import (
@@ -62,12 +65,14 @@ type QueryServer struct {
 	backend registry.Backend
 	table   *registry.Table
 
-	surveyor *surveyor // belongs to the announcer
-	pinger   pinger
-	arrivals arrivals
-	surveyed signal // the fleet has changed
-	observed signal // the loads or an indexer's health have changed
-	assessed signal // the state of a deployment has changed
+	surveyor      *surveyor // belongs to the announcer
+	pinger        pinger
+	arrivals      tallies // of the frontends' queries that were served
+	traffic       tallies // see watchTraffic
+	trafficWanted signal
+	surveyed      signal // the fleet has changed
+	observed      signal // the loads or an indexer's health have changed
+	assessed      signal // the state of a deployment has changed
 
 	fleet      atomic.Pointer[fleet]
 	blockSizes atomic.Pointer[map[indexGroup]uint32] // as registered
@@ -87,10 +92,11 @@ func New(cfg Config, backend registry.Backend, log *slog.Logger) *QueryServer {
 	q.faults.log = log
 	q.scores.New = func() any { return new(queryMemory) }
 	q.surveyor = newSurveyor(surveyParts, cfg.Serves)
-	q.pinger.self = process{address: cfg.Address.String(), id: q.id}
+	q.pinger.address = cfg.Address.String()
+	q.trafficWanted = make(signal, 1)
 	q.pinger.mayReach = cfg.MayRespond
 	q.pinger.caller.Port = cfg.ResponsePort
-	q.pinger.ports = map[string]*port{}
+	q.pinger.known.Store(new(peers))
 	q.surveyed = make(signal, 1)
 	q.observed = make(signal, 1)
 	q.assessed = make(signal, 1)
@@ -107,7 +113,7 @@ func New(cfg Config, backend registry.Backend, log *slog.Logger) *QueryServer {
 func (q *QueryServer) Run(ctx context.Context, l net.Listener) error {
 	defer q.pinger.close()
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
-	server := &plane.Server{Handle: q.query, OnResponse: q.noteResponse, MayRespond: q.admit, OnError: func(err error) {
+	server := &plane.Server{Handle: q.query, OnResponse: q.noteResponse, OnPing: q.replyToPing, MayRespond: q.admit, OnError: func(err error) {
 		q.faults.note(faultRequest, "%v", err)
 		q.counts.lastFailure.Store(&err)
 		q.counts.failed.Add(1)
@@ -119,6 +125,7 @@ func (q *QueryServer) Run(ctx context.Context, l net.Listener) error {
 	running.Go(func() { q.report(serving) })
 	running.Go(func() { q.register(ctx) })
 	running.Go(func() { q.watchPeers(serving) })
+	running.Go(func() { q.watchTraffic(ctx) })
 	err := q.announce(ctx)
 	stopServing()
 	running.Wait()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo/registry"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -29,6 +30,7 @@ type status struct {
 	unready     string // why /ready fails; "" = it succeeds
 	unserved    int    // components without a working indexer for some of their queries
 	deployments []api.DeploymentReport
+	lastServed  map[string]time.Time // by deployment; a change causes no report
 }
 
 func (s *standing) role(now situation) role {
@@ -54,8 +56,9 @@ func first[T comparable](ranking []T, a, b T) T {
 
 // assess returns the status that follows from the standings, and the first reason for an absence.
 func (a *announcer) assess(fleet *fleet) (now status, absence string) {
-	now = status{role: waiting}
+	now = status{role: waiting, lastServed: map[string]time.Time{}}
 	deployments := map[string]api.DeploymentReport{}
+	reached := map[string]bool{}
 	for _, group := range slices.Sorted(maps.Keys(fleet.groups)) {
 		if !fleet.groups[group].queried() || a.groups[group] == nil {
 			continue
@@ -69,10 +72,18 @@ func (a *announcer) assess(fleet *fleet) (now status, absence string) {
 			d = combine(other, d)
 		}
 		deployments[d.Name] = d
+		reached[d.Name] = reached[d.Name] || a.groups[group].reach == registry.Confirmed
+		if at := a.groups[group].lastServed; at.After(now.lastServed[d.Name]) {
+			now.lastServed[d.Name] = at
+		}
 		absence = cmp.Or(absence, a.absence(group, fleet))
 	}
 	for _, name := range slices.Sorted(maps.Keys(deployments)) {
-		now.deployments = append(now.deployments, deployments[name])
+		d := deployments[name]
+		if reached[name] { // the components share their frontends
+			d.Unconfirmed = ""
+		}
+		now.deployments = append(now.deployments, d)
 	}
 	return now, absence
 }
@@ -95,27 +106,28 @@ func (a *announcer) describe(fleet *fleet, group string) api.DeploymentReport {
 		d.ServedBy = servedByEither(d.ServedBy, side)
 	}
 	d.Fallback, d.FallbackFault = a.fallback(now)
-	if cause := a.failure(now); cause != "" {
-		d.Failure = cause + "; " + s.remedy(now)
+	if cause := a.failure(now, s.shadow); cause != "" {
+		d.Failure = cause + "; a shadow or a standby repairs nothing, so run kvcluster switch to a working indexer if that lasts"
 	}
-	d.Unverified = a.firstDoubt(now.records)
-	if s.announced && s.reach != registry.Confirmed && s.choice == registry.KVCluster {
-		d.Unconfirmed = fmt.Sprintf("the query server at %s has served no frontend yet; send a request, and if that fails, "+
-			"open that address to the frontends or run kvcluster switch --to dynamo", a.cfg.Address)
+	if doubt := a.firstDoubt(now.records); doubt != "" {
+		d.Unverified = doubt + ". If requests fail, run kvcluster switch to a working indexer"
 	}
+	d.Unconfirmed = a.unconfirmed(s)
 	d.Dependent = slices.ContainsFunc(now.records, entry.ours) || d.Failure != "" && !s.shadow && s.conflict == ""
 	return d
 }
 
-// remedy says how to end the failures that this query server does not repair.
-func (s *standing) remedy(now situation) string {
+// unconfirmed says why the frontends may be unable to reach this query server, or returns "".
+func (a *announcer) unconfirmed(s *standing) string {
 	switch {
-	case s.shadow:
-		return "a shadow repairs nothing, so run kvcluster switch with a working indexer"
-	case s.role(now) == standby:
-		return "if the frontends cannot reach it either, run kvcluster switch --to kvcluster"
+	case s.state == registry.LockedOut:
+		return fmt.Sprintf("the query server at %s has lost its queries to other indexers; open that address to the frontends and "+
+			"the other query servers, and restart it or wait up to %.0f minutes", a.cfg.Address, retryEvery.Minutes())
+	case s.announced && s.reach == registry.Unconfirmed:
+		return fmt.Sprintf("the query server at %s has served no frontend yet; send a request, and if that fails, "+
+			"open that address to the frontends or run kvcluster switch --to dynamo", a.cfg.Address)
 	}
-	return "the query server's log says why it cannot take over"
+	return ""
 }
 
 func servedByEither(a, b string) string {
@@ -136,35 +148,33 @@ func combine(a, b api.DeploymentReport) api.DeploymentReport {
 	a.FallbackFault = cmp.Or(a.FallbackFault, b.FallbackFault)
 	a.Failure = cmp.Or(a.Failure, b.Failure)
 	a.Unverified = cmp.Or(a.Unverified, b.Unverified)
-	if b.Unconfirmed == "" { // the components share their frontends
-		a.Unconfirmed = ""
-	}
+	a.Unconfirmed = cmp.Or(a.Unconfirmed, b.Unconfirmed)
 	a.Dependent = a.Dependent || b.Dependent
 	return a
 }
 
-// failure says why some of a group's queries fail, or returns "".
-func (a *announcer) failure(now situation) string {
+// failure says why some of a group's queries fail, or returns "". A shadow pages for nothing that its own network can cause.
+func (a *announcer) failure(now situation, shadow bool) string {
 	if len(now.records) == 0 && now.conflict == "" {
 		return "no indexer is announced"
 	}
-	known := a.pinger.peers()
 	for _, e := range now.records {
-		p := known[e.process()]
-		// Release 0.9 returns records even to a frozen indexer.
-		othersReachIt := p.last != hung && a.view(now.indexers, e.group()).overruled(e)
-		mayWork := othersReachIt || e.ours() && !now.fails(e)
-		if fault := p.fault(e.address()); fault != "" && !mayWork {
-			return fault
+		switch p := a.pinger.peers()[e.process()]; {
+		case p.last == broken:
+			return a.doubt(e)
+		case now.isDead(e) && !shadow:
+			return fmt.Sprintf("the indexer at %.80q has ended, and refuses connections", e.address())
 		}
 	}
 	return ""
 }
 
-// doubt says why this query server cannot tell whether an indexer works, or returns "".
+// doubt says why an indexer fails the tests of this query server, or returns "".
 func (a *announcer) doubt(e entry) string {
 	switch p := a.pinger.peers()[e.process()]; {
-	case !a.pinger.mayPing(e):
+	case p.last == broken:
+		return fmt.Sprintf("%v; restart it while no adapter is loaded", p.err)
+	case !a.pinger.mayPing(e) && e.address() != a.pinger.address:
 		return fmt.Sprintf("%s may not test the indexer at %.80q; add it to --allow-frontends", a.cfg.Name, e.address())
 	case p.silent():
 		return fmt.Sprintf("the indexer at %.80q does not respond to %s (%v); if it runs, open its port to that query server, and --response-port to it", e.address(), a.cfg.Name, p.err)
@@ -184,18 +194,15 @@ func (a *announcer) fallback(now situation) (state, fault string) {
 	if !slices.ContainsFunc(now.records, entry.ours) {
 		return api.FallbackNone, ""
 	}
-	known := a.pinger.peers()
 	state = api.FallbackNone
 	for _, e := range filter(now.all(), entry.theirs) {
-		p := known[e.process()]
-		cause := p.fault(e.address())
-		switch {
+		switch p := a.pinger.peers()[e.process()]; {
 		case p.health() == healthy:
 			return api.FallbackAlive, ""
 		case !now.hasFallback(e) || now.isDead(e):
-		case cause != "":
+		case p.last == broken, p.lost():
 			state = api.FallbackBroken
-			fault = cause
+			fault = a.doubt(e)
 		case a.doubt(e) != "":
 			state = api.FallbackUnverified
 			fault = a.doubt(e)
@@ -261,8 +268,8 @@ func (a *announcer) absence(group string, fleet *fleet) string {
 		why = s.conflict + ", and then restart kvcluster dynamo; or exclude that namespace with DYN_NAMESPACE"
 	case !s.loaded:
 		why = fmt.Sprintf("the caches of %d of %d ranks are loaded; if that lasts, see kvcluster workers", (*a.loads.Load())[group].active, fleet.groups[group].ranks)
-	case !s.shadow && a.view(fleet.indexers[group], group).ownHealth() != healthy:
-		why = "it cannot reach the other indexers; check the network between them"
+	case s.state == registry.LockedOut:
+		why = a.unconfirmed(s)
 	case s.shadow:
 		why = "this is a shadow, and Dynamo's indexer is not announced; start it, or run kvcluster switch --to kvcluster"
 	}

@@ -86,15 +86,11 @@ func (s Switch) Run(ctx context.Context, backend registry.Backend) error {
 var errIncomplete = errors.New("the switch is incomplete, so keep both indexers running and repeat it")
 
 func (w *switcher) switchOver(ctx context.Context, p verdict) error {
-	traffic, err := w.observeTraffic(ctx, p)
-	if err != nil {
-		return fmt.Errorf("nothing was switched: %w", err)
-	}
-	defer traffic.stop()
+	busy := w.observeTraffic(ctx, p)
 	if err := w.move(ctx, p); err != nil {
 		return fmt.Errorf("%w: %w", errIncomplete, err)
 	}
-	confirmed, err := w.confirm(ctx, p, traffic)
+	confirmed, err := w.confirm(ctx, p, busy)
 	switch {
 	case err != nil:
 		return err
@@ -161,7 +157,7 @@ func (s situation) switched() bool {
 // switchPlan adds to a plan the marks that query servers of release 0.8 follow, and the removal of needless fallbacks.
 func (s situation) switchPlan() (changes []change) {
 	back := s.choice == registry.Dynamo
-	if changes := s.plan(0); len(changes) > 0 {
+	if changes := s.plan(); len(changes) > 0 {
 		return changes
 	}
 	for _, e := range filter(s.records, entry.theirs) {

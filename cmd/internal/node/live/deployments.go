@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -14,6 +15,9 @@ import (
 
 // maxDeployments keeps the table on one screen.
 const maxDeployments = 4
+
+// maxAges keeps a row on one line.
+const maxAges = 4
 
 // deploymentTable says who serves each of Dynamo's deployments, failing ones first.
 func deploymentTable(w io.Writer, deployments []api.Deployment, limit int) error {
@@ -23,9 +27,9 @@ func deploymentTable(w io.Writer, deployments []api.Deployment, limit int) error
 	deployments = slices.Clone(deployments)
 	slices.SortStableFunc(deployments, func(a, b api.Deployment) int { return trueFirst(a.Failure != "", b.Failure != "") })
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprint(t, "\n  DEPLOYMENT\tSERVED BY\tFALLBACK\tQUERY SERVERS\tSTATE\n")
+	fmt.Fprint(t, "\n  DEPLOYMENT\tSERVED BY\tFALLBACK\tQUERY SERVERS\tLAST SERVED\tSTATE\n")
 	for _, d := range deployments[:min(len(deployments), limit)] {
-		state := "ok"
+		state := "no known fault"
 		switch {
 		case d.Failure != "":
 			state = "FAILING"
@@ -36,12 +40,28 @@ func deploymentTable(w io.Writer, deployments []api.Deployment, limit int) error
 		case d.ServedBy == api.ServedByUnknown:
 			state = "-"
 		}
-		fmt.Fprintf(t, "  %s\t%s\t%s\t%s\t%s\n", shortName(d.Name), shortName(d.ServedBy), shortName(cmp.Or(d.Fallback, "-")), roleCounts(d.QueryServers), state)
+		fmt.Fprintf(t, "  %s\t%s\t%s\t%s\t%s\t%s\n", shortName(d.Name), shortName(d.ServedBy), shortName(cmp.Or(d.Fallback, "-")), roleCounts(d.QueryServers), lastServed(d.QueryServers), state)
 	}
 	if omitted := len(deployments) - limit; omitted > 0 {
 		fmt.Fprintf(t, "  and %d more: kvcluster status --details\n", omitted)
 	}
 	return t.Flush()
+}
+
+// lastServed says for each query server when it last served a frontend.
+func lastServed(servers []api.QueryServer) string {
+	var ages []string
+	for _, s := range servers[:min(len(servers), maxAges)] {
+		age := "-"
+		if s.LastServedAgeMs != nil {
+			age = fmt.Sprint((time.Duration(*s.LastServedAgeMs) * time.Millisecond).Truncate(time.Second), " ago")
+		}
+		ages = append(ages, age)
+	}
+	if len(servers) > maxAges {
+		ages = append(ages, "...")
+	}
+	return cmp.Or(strings.Join(ages, ", "), "-")
 }
 
 func roleCounts(servers []api.QueryServer) string {

@@ -40,6 +40,7 @@ func TestChoiceHoldsWhenTheFallbackRestarts(t *testing.T) {
 	d := newTrial(t)
 	f := d.shadow()
 	d.switchOver()
+	runFrontend(t, d.root)
 	d.theirs.Close()
 	d.theirs = newIndexerWithID(t, d.root, 8)
 	d.leadsTo(f.target("dynamo"), f.target("dynamo"))
@@ -52,19 +53,29 @@ func TestStartAfterTheDeathOfTheirIndexer(t *testing.T) {
 	d := newTrial(t)
 	d.theirs.Close()
 	f := runQueryServer(t, d.root, d.node, 0)
-	d.leadsTo(f.target("dynamo"))
+	d.leadsTo(d.theirs.target, f.target("dynamo"))
+	runFrontend(t, d.root)
+	d.leadsTo(f.target("dynamo"), f.target("dynamo"))
 }
 
-func TestStandbyReplacesAnIndexerThatRefusesTheModel(t *testing.T) {
+func TestStandbyReportsAnIndexerThatRefusesTheModel(t *testing.T) {
+	d := newTrial(t)
+	d.standby()
+	d.theirs.blocks.Store(-1)
+	awaitStatus(t, d.node, criticalProblems, "does not serve the model")
+	d.leadsTo(d.theirs.target)
+}
+
+func TestQueriedServerReplacesAnIndexerThatRefusesTheModel(t *testing.T) {
 	d := newTrial(t)
 	f := runQueryServer(t, d.root, d.node, 0)
 	d.leadsTo(d.theirs.target, f.target("dynamo"))
-	checkSwitch(t, d.root, dynamo.Switch{Back: true, Wait: time.Minute}, "Dynamo's indexer receives all queries.")
+	runFrontend(t, d.root)
 	d.theirs.blocks.Store(-1)
 	d.leadsTo(f.target("dynamo"), f.target("dynamo"))
 	awaitStatus(t, d.node, "problems", "does not serve the model")
 	d.theirs.blocks.Store(5)
-	d.leadsTo(d.theirs.target, d.theirs.target)
+	d.leadsTo(d.theirs.target, f.target("dynamo"))
 }
 
 func TestShadowReportsACrash(t *testing.T) {
@@ -73,7 +84,7 @@ func TestShadowReportsACrash(t *testing.T) {
 	d.leadsTo(d.theirs.target, f.target("dynamo"))
 	d.shadow()
 	f.crash()
-	awaitStatus(t, d.node, criticalProblems, "a shadow repairs nothing")
+	awaitStatus(t, d.node, problemKinds, "indexer_unverified")
 	d.leadsTo(d.theirs.target, f.target("dynamo"))
 }
 
@@ -146,7 +157,7 @@ func TestStatusShowsWhoServes(t *testing.T) {
 	f.awaitReadiness(http.StatusOK, "shadow")
 	must(t, expect("critical problems", fetchStatus(t, d.node).Get(criticalProblems).Raw, "[]"))
 	d.theirs.Close()
-	awaitStatus(t, d.node, criticalProblems, "refuses connections")
+	awaitStatus(t, d.node, problemKinds, "indexer_unverified")
 }
 
 func TestEachDeploymentHasItsOwnHealth(t *testing.T) {

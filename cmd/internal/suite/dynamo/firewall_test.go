@@ -1,45 +1,20 @@
 package dynamo
 
 import (
-	"context"
 	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
-	"os"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo"
 )
 
 const problemKinds = "problems.#.kind"
-
-// repeat calls fn until the test ends.
-func (d trial) repeat(fn func()) {
-	var running sync.WaitGroup
-	running.Go(func() {
-		for d.Context().Err() == nil {
-			fn()
-			time.Sleep(50 * time.Millisecond)
-		}
-	})
-	d.Cleanup(running.Wait)
-}
-
-// keepQuerying stands for a frontend that reaches a query server.
-func (d trial) keepQuerying(f mockQueryServer) {
-	d.repeat(func() {
-		ctx, cancel := context.WithTimeout(d.Context(), time.Second)
-		defer cancel()
-		_, _ = mockdynamo.Ask(ctx, &caller, f.target("dynamo"), model, nil) // the query server may stop first
-	})
-}
 
 // awaitPings returns once the only query server has tested an indexer several times.
 func (p *mockPort) awaitPings() {
@@ -95,7 +70,7 @@ func TestRejectedQueryServerRemovesNoRecord(t *testing.T) {
 	b := runQueryServer(t, d.root, d.node, 0)
 	d.leadsTo(d.theirs.target, a.target("dynamo"), b.target("dynamo"))
 	b.listener.awaitPings()
-	d.keepQuerying(a)
+	runFrontend(t, d.root)
 	b.backend.down.Store(true) // so that it cannot hide a removal
 	d.rejectBriefly(b.listener)
 	b.backend.down.Store(false)
@@ -108,7 +83,7 @@ func TestTakenRecordReturnsAfterOurRestart(t *testing.T) {
 	f := runQueryServer(t, d.root, d.node, 0)
 	d.leadsTo(d.theirs.target, f.target("dynamo"))
 	d.theirs.awaitPings()
-	d.keepQuerying(f)
+	runFrontend(t, d.root)
 	d.theirs.reject()
 	d.leadsTo(f.target("dynamo"), f.target("dynamo"))
 	f.crash()
@@ -119,30 +94,28 @@ func TestTakenRecordReturnsAfterOurRestart(t *testing.T) {
 	d.leadsTo(d.theirs.target, f.target("dynamo"))
 }
 
-func TestStandbyReplacesAFrozenIndexer(t *testing.T) {
+func TestQueriedServerReplacesAFrozenIndexer(t *testing.T) {
 	testtier.System.Require(t)
 	d := newTrial(t)
-	f := d.standby()
+	f := runQueryServer(t, d.root, d.node, 0)
+	runFrontend(t, d.root)
 	for range 2 {
+		d.leadsTo(d.theirs.target, f.target("dynamo"))
+		d.theirs.awaitPings()
 		d.theirs.frozen.Store(true)
-		d.leadsTo(f.target("dynamo"))
+		d.leadsTo(f.target("dynamo"), f.target("dynamo"))
 		d.theirs.frozen.Store(false)
-		d.leadsTo(d.theirs.target)
 	}
 }
 
-// A query server of release 0.9 returns the record, because the port is open.
-func TestFrozenIndexerThatRegainsItsRecordIsCritical(t *testing.T) {
+func TestStandbyWaitsForTheEndOfAFrozenIndexer(t *testing.T) {
 	testtier.System.Require(t)
 	d := newTrial(t)
 	f := d.standby()
-	path := mockdynamo.File(d.root, "instances/dynamo/backend/kv_indexer_query/7")
-	must(t, os.Link(path, d.root+"/original"))
 	d.theirs.frozen.Store(true)
-	awaitStatus(t, d.node, problemKinds, "fallback_broken")
+	d.keepsRecords(d.theirs.target)
+	d.lose("instances")
 	d.leadsTo(f.target("dynamo"))
-	must(t, os.Rename(d.root+"/original", path))
-	awaitStatus(t, d.node, criticalProblems, "has stopped responding")
 }
 
 func TestFrozenFallbackIsBroken(t *testing.T) {
@@ -153,7 +126,7 @@ func TestFrozenFallbackIsBroken(t *testing.T) {
 	awaitStatus(t, d.node, "deployments.0.fallback", "alive")
 	d.theirs.frozen.Store(true)
 	awaitStatus(t, d.node, problemKinds, "fallback_broken")
-	if err := fmt.Sprint(f.stop()); !strings.Contains(err, "has stopped responding") {
+	if err := fmt.Sprint(f.stop()); !strings.Contains(err, "does not respond") {
 		t.Errorf("the stop returned %s", err)
 	}
 	d.leadsTo(d.theirs.target) // without a record, requests would fail even after its recovery
@@ -164,11 +137,12 @@ func TestStopBesideOnlyASuspectFails(t *testing.T) {
 	d := newTrial(t)
 	d.theirs.reject()
 	f := runQueryServer(t, d.root, d.node, time.Second)
-	f.awaitReadiness(http.StatusOK, "serving")
+	runFrontend(t, d.root)
+	d.leadsTo(f.target("dynamo"), f.target("dynamo"))
 	if err := fmt.Sprint(f.stop()); !strings.Contains(err, "does not respond") {
 		t.Errorf("the stop returned %s", err)
 	}
-	d.leadsTo(d.theirs.target)
+	d.leadsTo(d.theirs.target, d.theirs.target)
 }
 
 func TestFallbackWithoutResponsesIsUnverified(t *testing.T) {
@@ -202,11 +176,11 @@ func TestSwitchWithoutQueriesIsUndone(t *testing.T) {
 	testtier.System.Require(t)
 	d := newTrial(t)
 	f := d.shadow()
-	d.repeat(func() { d.worker.publish(store(1, 0, 5)) })
+	repeat(t, func() { d.worker.publish(store(1, 0, 5)) })
 	checkSwitch(t, d.root, dynamo.Switch{Wait: time.Minute, ConfirmTimeout: 4 * time.Second}, "no frontend was served at "+f.listener.Addr().String(), "was undone")
 	d.leadsTo(d.theirs.target)
 	f.awaitReadiness(http.StatusOK, "shadow")
-	d.keepQuerying(f)
+	runFrontend(t, d.root)
 	checkSwitch(t, d.root, dynamo.Switch{Wait: time.Minute, ConfirmTimeout: time.Minute}, "or keep it as the fallback")
 }
 

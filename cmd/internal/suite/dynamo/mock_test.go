@@ -11,15 +11,11 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/tidwall/gjson"
 
 	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo"
@@ -209,19 +205,6 @@ func (f mockQueryServer) await(namespace, model string, prompt uint64, want mock
 	})
 }
 
-func awaitAnnounced(t *testing.T, root string, want ...string) {
-	t.Helper()
-	await(t, "the indexers are announced", func() error {
-		var got []string
-		paths, _ := filepath.Glob(root + "/v1/instances/*kv%5Findexer%5Fquery*")
-		for _, path := range paths {
-			record, _ := os.ReadFile(path)
-			got = append(got, gjson.GetBytes(record, "transport.tcp").Str)
-		}
-		return expect("records", fmt.Sprint(slices.Sorted(slices.Values(got))), fmt.Sprint(slices.Sorted(slices.Values(want))))
-	})
-}
-
 func TestNoLossIsPermanent(t *testing.T) {
 	t.Parallel()
 	root, server := t.TempDir(), startNode(t, 0.2)
@@ -312,6 +295,7 @@ func TestNoQueryFails(t *testing.T) {
 		"type": "Endpoint", "namespace": "dynamo", "component": "backend", "endpoint": plane.QueryEndpoint, "instance_id": 1,
 		"transport": map[string]any{"tcp": gone.Addr().String() + "/kvcluster/dynamo/backend"},
 	}}))
+	runFrontend(t, root)
 	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"))
 
 	must(t, os.Rename(root+"/v1/instances", root+"/expired"))

@@ -15,6 +15,7 @@ type mockPort struct {
 	t        *testing.T
 	accepted atomic.Int32
 	frozen   atomic.Bool // only the kernel accepts connections
+	denied   atomic.Bool // a sidecar accepts connections, and closes them
 
 	mu     sync.Mutex // guards the fields below
 	conns  []net.Conn
@@ -46,7 +47,7 @@ func (p *mockPort) Accept() (net.Conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.conns = append(p.conns, conn)
-	if p.closed {
+	if p.closed || p.denied.Load() {
 		conn.Close()
 	}
 	return conn, nil

@@ -133,6 +133,10 @@ func (d *deployment) expectation() (works bool, servedBy string) {
 	leadsElsewhere := func(record string) bool { return !strings.Contains(record, d.theirsTarget) }
 	records := d.stored("v1/instances/" + d.name + "/backend/kv_indexer_query/")
 	intact := len(records) > 0 && !slices.ContainsFunc(records, leadsElsewhere) // a shadow repairs nothing
+	leadsToTheirs := func(record string) bool { return !strings.Contains(record, "/kvcluster/") }
+	if d.choice == "dynamo" && slices.ContainsFunc(records, leadsToTheirs) { // nor does a standby
+		active = false
+	}
 	theirs := len(d.servers) > 0 && (active || intact) && d.theirsWorks()
 	if d.choice == "kvcluster" && active || d.choice == "dynamo" && theirs {
 		servedBy = d.choice

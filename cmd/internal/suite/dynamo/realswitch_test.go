@@ -161,23 +161,28 @@ func TestRealSwitchWithoutEtcd(t *testing.T) {
 	}
 }
 
-// Both indexers keep running through the switches. Dynamo's is then stopped although it has all the traffic.
+// Both indexers keep running through the switches. Dynamo's is then killed although it has all the traffic, and leaves discovery.
 func TestRealStandby(t *testing.T) {
 	for _, backend := range []string{"etcd", "kubernetes"} {
 		t.Run(backend, func(t *testing.T) {
 			s := newSite(t, backend, 16)
 			s.mocker("worker0", 1, "")
-			theirs := s.startTheirs("theirs")
-			s.startFrontend()
 			s.startQueryServer("ours", "")
+			s.startFrontend()
+			const lease = 10 * time.Second
+			s.env = append(s.env, fmt.Sprint("ETCD_LEASE_TTL=", lease.Seconds()))
+			theirs := s.startTheirs("theirs")
 			s.checkRepeats()
 			s.switchTo("dynamo")
 			s.switchTo("kvcluster")
 			s.switchTo("dynamo")
-			failed, last := s.during(func() { theirs.Kill() })
-			if t.Logf("%d requests failed, the last after %v", failed, last); last > 3*time.Second {
-				t.Error("that is more than 3 s")
-			}
+			s.recoversWithin(lease+repairBound, "the death of Dynamo's indexer", func() {
+				theirs.Kill()
+				if s.setReady != nil {
+					must(t, s.setReady("theirs", false))
+				}
+				time.Sleep(lease)
+			})
 			s.checkRepeats()
 		})
 	}

@@ -176,6 +176,9 @@ func TestStopsAndSwitchesRemoveNoRecord(t *testing.T) {
 	theirs.accepted.Store(0)
 	await(t, "the query server watches it", func() error { return expect("pinged", theirs.accepted.Load() > 1, true) })
 	theirs.Close()
+	awaitStatus(t, server, criticalProblems, "refuses connections")
+	leadTo(theirs.target, theirs.target)
+	must(t, os.Rename(root+"/v1/instances", root+"/expired"))
 	awaitAnnounced(t, root, b.target("dynamo"))
 }
 
@@ -189,7 +192,8 @@ func TestNoSwitchToAnIndexerThatLacksAModel(t *testing.T) {
 	f := runQueryServer(t, root, server, 0)
 	f.awaitReadiness(http.StatusOK, "")
 	checkSwitch(t, root, dynamo.Switch{Back: true, Force: true, Wait: time.Hour}, `does not serve the model "tiny"`)
-	awaitAnnounced(t, root, f.target("dynamo"))
+	runFrontend(t, root)
+	awaitAnnounced(t, root, f.target("dynamo"), f.target("dynamo"))
 	checkSwitch(t, root, dynamo.Switch{Wait: time.Minute}, "You can stop Dynamo's indexer")
 }
 

@@ -134,6 +134,7 @@ func awaitProblem(t *testing.T, url, kind string) {
 
 func TestEveryAlertHasAFault(t *testing.T) {
 	sources, _ := filepath.Glob("*_test.go")
+	sources = append(sources, "../dynamo/realalert_test.go") // that fault needs Dynamo's frontend
 	var text []byte
 	for _, source := range sources {
 		raw, err := os.ReadFile(source)

@@ -72,8 +72,10 @@ func TestAlertsUnderDynamo(t *testing.T) {
 	shadow.Stop()
 	expectAlerts(t, []string{node}, "KVClusterNoQueryServer")
 
+	unconfirmed := expectAlerts(t, []string{node}, "KVClusterDynamoUnconfirmed")
 	server := startServer("--allow-frontends", "127.0.0.99")
 	check(server.AwaitHTTP(t.Context(), monitoring+"/ready"))
+	unconfirmed()
 	expectAlerts(t, []string{monitoring}, "KVClusterDynamoUnserved")
 	expectRouterAlert(t, monitoring, "KVClusterDynamoQueriesFail", ratio)(ask)
 	await(t, time.Minute, func() string {

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -73,6 +74,49 @@ func (m *mixedDynamo) startServer(name, binary string, flags ...string) *rig.Pro
 	return p
 }
 
+// records maps the file of each record to its content.
+func (m *mixedDynamo) records() map[string]gjson.Result {
+	records := map[string]gjson.Result{}
+	paths, _ := filepath.Glob(m.discovery + "/v1/instances/*kv%5Findexer%5Fquery*")
+	for _, path := range paths {
+		if record, err := os.ReadFile(path); err == nil { // it may just have been removed
+			records[path] = gjson.ParseBytes(record)
+		}
+	}
+	return records
+}
+
+func (m *mixedDynamo) nameOf(record gjson.Result) string {
+	address, _, _ := strings.Cut(record.Get("transport.tcp").Str, "/")
+	return m.names[address]
+}
+
+// expire removes the records of an indexer that has ended.
+func (m *mixedDynamo) expire(name string) {
+	for path, record := range m.records() {
+		if m.nameOf(record) == name {
+			_ = os.Remove(path) // an older query server may be faster
+		}
+	}
+}
+
+// startFrontend queries all records in turn.
+func (m *mixedDynamo) startFrontend() {
+	var running sync.WaitGroup
+	m.Cleanup(running.Wait)
+	running.Go(func() {
+		var caller dynamo.Caller
+		defer caller.Close()
+		for ; m.Context().Err() == nil; time.Sleep(50 * time.Millisecond) {
+			for _, record := range m.records() {
+				ctx, cancel := context.WithTimeout(m.Context(), time.Second)
+				_, _ = mockdynamo.Ask(ctx, &caller, record.Get("transport.tcp").Str, "m", nil) // some indexers are stopped
+				cancel()
+			}
+		}
+	})
+}
+
 func (m *mixedDynamo) switchTo(side, binary string) {
 	m.Helper()
 	cmd := exec.CommandContext(m.Context(), binary, "switch", "--to", side, "--force", "--drain", "1s")
@@ -88,13 +132,10 @@ func (m *mixedDynamo) awaitServers(want string) {
 	var last string
 	changed := time.Now()
 	await(m.T, time.Minute, func() string {
-		var names, records []string
-		paths, _ := filepath.Glob(m.discovery + "/v1/instances/*kv%5Findexer%5Fquery*")
-		for _, path := range paths {
-			record, _ := os.ReadFile(path) // it may just have been removed
-			address, _, _ := strings.Cut(gjson.GetBytes(record, "transport.tcp").Str, "/")
-			names = append(names, m.names[address])
-			records = append(records, string(record))
+		var names []string
+		records := m.records()
+		for _, record := range records {
+			names = append(names, m.nameOf(record))
 		}
 		if now := fmt.Sprint(records); now != last {
 			last = now
@@ -118,6 +159,7 @@ func TestQueryServersOfTwoReleases(t *testing.T) {
 	m.env = []string{"DYN_DISCOVERY_BACKEND=file", "DYN_FILE_KV=" + m.discovery, "DYN_TCP_RPC_HOST=127.0.0.1"}
 	m.startWorker()
 	stopTheirs := m.startTheirs(1)
+	m.startFrontend()
 
 	oldServer := m.startServer("old", old, "--shadow")
 	m.switchTo("kvcluster", old)
@@ -133,6 +175,7 @@ func TestQueryServersOfTwoReleases(t *testing.T) {
 	m.switchTo("dynamo", current)
 	m.awaitServers("theirs1")
 	stopTheirs()
+	m.expire("theirs1")
 	m.awaitServers("new old")
 	stopTheirs = m.startTheirs(2)
 	m.awaitServers("theirs2")

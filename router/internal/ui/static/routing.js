@@ -126,15 +126,16 @@ const stateCell = (r) => (r.vanished ? cell("critical", `vanished ${duration(Mat
 const servedBy = { kvcluster: "kvcluster", dynamo: "Dynamo's indexer", both: "kvcluster and Dynamo's indexer", none: "no indexer" };
 const fallbackTones = { alive: "good", broken: "warning", unverified: "warning" };
 
-function roleText({ name, role = "before 0.9", started_as_shadow: asShadow }) {
-  return `${name}: ${role}${asShadow && role === "serving" ? " (started with --shadow)" : ""}`;
+function roleText({ name, role = "before 0.9", started_as_shadow: asShadow, last_served_age_ms: age }) {
+  const served = age === undefined ? "" : `, last served a frontend ${Math.floor(age / 1000)} s ago`;
+  return `${name}: ${role}${asShadow && role === "serving" ? " (started with --shadow)" : ""}${served}`;
 }
 
 function deploymentState(d) {
   if (d.failure) return cell("state critical", "requests fail");
   if (d.unconfirmed) return cell("state warning", "unconfirmed");
   if (d.unverified) return cell("state warning", "unverified");
-  return d.served_by === "unknown" ? cell("absent", "–") : cell("state good", "ok");
+  return d.served_by === "unknown" ? cell("absent", "–") : cell("", "no known fault");
 }
 
 function showDeployments(deployments) {

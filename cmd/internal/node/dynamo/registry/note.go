@@ -11,6 +11,8 @@ const (
 	Loading  State = "loading"  // its nodes lack some of the workers' caches
 	Loaded   State = "loaded"   // it can take records
 	Stopping State = "stopping" // it gives up its records
+	// LockedOut has got no queries while other indexers did. Release 1.0 does not know this state, so it hands it no record.
+	LockedOut State = "locked_out"
 
 	// A shadow gets records only after a switch. Release 0.7 does not know these states, so it hands it none.
 	ShadowLoading State = "shadow_loading"

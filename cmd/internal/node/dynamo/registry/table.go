@@ -120,7 +120,7 @@ func (t *Table) Take() (Snapshot, map[Key]Change) {
 	return t.now, changes
 }
 
-// Channels returns the channels on which workers publish only while they have requests, in no order.
+// Channels returns the channels on which workers publish their events and their load, in no order.
 func (t *Table) Channels() (channels []*Record) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
