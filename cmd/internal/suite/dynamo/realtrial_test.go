@@ -25,7 +25,7 @@ const (
 func (s *site) awaitTraffic(want string, flags ...string) {
 	s.Helper()
 	await(s.T, want, func() error {
-		_, _ = s.complete([]uint32{10}) // a query server takes a record only after a query
+		_, _ = s.complete(s.prompt(1)) // a query server takes a record only after a query
 		out, err := s.runSwitch(append(flags, "--dry-run")...)
 		must(s.T, err)
 		if !strings.Contains(out, want+"\n") {
