@@ -190,9 +190,10 @@ func (a *announcer) isPredecessor(server entry) bool {
 	return server.InstanceID != a.id && server.Note.Name == a.cfg.Name && server.address() == a.cfg.Address.String()
 }
 
+// noteEvictions skips the record with which this server announces itself, because the others of its holder remain.
 func (a *announcer) noteEvictions(s *standing, now situation, changes []change) {
 	for _, c := range changes {
-		if e := (entry{c.key, c.old}); c.old != nil && c.old.Type == registry.Endpoint && now.fails(e) {
+		if e := (entry{c.key, c.old}); s.announced && c.old != nil && c.old.Type == registry.Endpoint && now.fails(e) {
 			a.faults.note(faultPeer, "requests may have failed until this query server took the records of the indexer at %.80q, which failed its test or got no queries; see that indexer's log", e.address())
 			s.evictions[e.process()] = e.Record
 			delete(s.droughts, e.process())

@@ -72,6 +72,12 @@ func (s situation) preferences() [][]entry {
 
 // elect returns the indexers that should receive the queries: the working ones of the best tier that has any.
 func (s situation) elect() []entry {
+	// After a crash of all query servers, a new one does not wait for the caches. If the others only seem dead, they lock it out.
+	mayServe := func(e entry) bool { return e.theirs() || !s.fails(e) }
+	crashed := len(s.records) > 0 && !slices.ContainsFunc(s.records, mayServe)
+	if self, present := s.server(s.self); crashed && present && self.Note.State == registry.Loading {
+		return []entry{self}
+	}
 	works := func(e entry) bool {
 		return s.health(e) == healthy || s.hasRecord(e) && (s.bystander || s.health(e) == unverified)
 	}

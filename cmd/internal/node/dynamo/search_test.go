@@ -423,6 +423,7 @@ func TestWhoHoldsTheRecords(t *testing.T) {
 		lockedOut:                                                          "s0",
 		lockedOut + "stop-s0 settle":                                       "d0",
 		lockedOut + "crash-d0 expire stop-s0 settle":                       "s1",
+		pair + "crash-s0 crash-s1 start settle":                            "s2",
 		lockedOut + "heal settle":                                          "s0",
 		lockedOut + "heal retry settle":                                    "s0 s1",
 		lockedOut + "retry settle settle":                                  "s0",
