@@ -121,6 +121,9 @@ func (r *Router) QueryTotals() (admitted, refused uint64) {
 	return t.Admitted, t.Refused
 }
 
+// QueryTime returns the total duration of the queries since New. Its rate is the mean number of queries in progress.
+func (r *Router) QueryTime() time.Duration { return time.Duration(r.queryTime.Load()) }
+
 // gateMetrics implements metric.Source.
 type gateMetrics struct{ *gate.Gate }
 

@@ -143,6 +143,9 @@ func (c *call) releaseLimits() {
 // account records the finished request in the metrics and the access log.
 func (c *call) account(start time.Time) {
 	took := time.Since(start)
+	if c.route.query {
+		c.router.queryTime.Add(int64(took))
+	}
 	if !c.route.uncounted {
 		c.route.stats.Observe(c.r.Method, c.code, took)
 	}

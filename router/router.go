@@ -42,6 +42,7 @@ type Router struct {
 	started time.Time
 	running sync.WaitGroup // requests in progress, and the goroutines of Serve
 
+	queryTime    atomic.Int64 // see QueryTime
 	streamHealth streamHealthCache
 	summaries    *surveyor // for /status and /metrics
 	listings     *surveyor // for /workers

@@ -11,12 +11,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/node/threads"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -33,7 +31,7 @@ type serveCmd struct {
 
 	Name         string        `help:"Name of this node, unique in the cluster; empty = the host name." default:"" group:"node"`
 	PerSocket    bool          `help:"Let the nodes of one host share their settings. With --numa-node N, the name ends in -N, the data is in DATA/socket-N, and every port is 10 x N higher." group:"node"`
-	FixedThreads bool          `help:"Keep all threads (GOMAXPROCS) while they wait for a core. By default, a node under a CPU quota or beside busy neighbors then uses fewer." group:"node"`
+	FixedThreads bool          `help:"Keep all threads (GOMAXPROCS) while they wait for a core. By default, a node uses fewer while queries pile up under a CPU quota or beside busy neighbors." group:"node"`
 	Workers      []string      `help:"Workers to register at the start: id[:rank]=address, comma separated." placeholder:"ID=ADDRESS" group:"node"`
 	Replays      []string      `help:"Replay endpoints of --workers: id[:rank]=address, comma separated." name:"replay-endpoints" placeholder:"ID=ADDRESS" group:"node"`
 	ModelName    string        `help:"Model of --workers." default:"default" group:"node"`
@@ -102,14 +100,8 @@ func (c *serveCmd) serve(a *app, join string) error {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	defer files.watch(a.log)()
-	serving, stopAdapting := context.WithCancel(context.Background())
-	var adapting sync.WaitGroup
-	defer adapting.Wait()
-	defer stopAdapting()
+	cfg.AdaptThreads = !c.FixedThreads
 	cfg.Router.OnListen = func(addr net.Addr) {
-		if !c.FixedThreads {
-			adapting.Go(func() { threads.Adapt(serving, a.log) })
-		}
 		a.log.Info("serving", "listen", addr.String(), "node", cfg.Name, "version", version)
 		c.writeAddress(addr, a.log)
 	}

@@ -52,6 +52,8 @@ type Config struct {
 	Workers []catalog.Registration
 	// MinWorkers is the number of workers that must be registered before the node is ready.
 	MinWorkers int
+	// AdaptThreads lets the node lower the GOMAXPROCS of its process; see package threads.
+	AdaptThreads bool
 	// DynamoRecoveryPort is where Dynamo's workers send recovered events; 0 = chosen automatically.
 	DynamoRecoveryPort uint16
 	// OnMemberPort, if set, is called once a member's HTTP port is open. Router.OnListen follows when the

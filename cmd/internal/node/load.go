@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"log/slog"
 	"math"
 	"os"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/nodeload"
 	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/threads"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -40,6 +42,20 @@ func (b *backend) measureLoad(ctx context.Context, resyncWaits func() map[string
 			c.ResyncWaits = resyncWaits()
 		}
 		return c
+	})
+}
+
+// adaptThreads spares a node with pinned lanes, because one that waits for its core could hold the only thread.
+func (b *backend) adaptThreads(ctx context.Context, log *slog.Logger) {
+	pinned := b.cfg.Index.CPUs != "" || b.cfg.Index.NUMANode >= 0
+	if !b.cfg.AdaptThreads || pinned {
+		return
+	}
+	threads.Adapt(ctx, log, func() time.Duration {
+		if r := b.router.Load(); r != nil {
+			return r.QueryTime()
+		}
+		return 0
 	})
 }
 

@@ -12,8 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/kvcluster/kvcluster/indexer/rawconn"
 )
 
@@ -59,21 +57,6 @@ func Track(c net.Conn, state http.ConnState) {
 	default:
 		c.idleSince.Store(0)
 	}
-}
-
-// HasLeft reports whether the client has closed a TCP connection, even if its request is still unread.
-func HasLeft(c net.Conn) (left bool) {
-	if limited, ok := c.(*conn); ok {
-		c = limited.TCPConn
-	}
-	socket, err := c.(*net.TCPConn).SyscallConn()
-	if err == nil {
-		err = socket.Control(func(fd uintptr) {
-			events, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
-			left = events > 0
-		})
-	}
-	return left || err != nil // we have closed it
 }
 
 func (c *conn) Close() error {

@@ -54,12 +54,12 @@ func TestIdleConnectionsMakeWay(t *testing.T) {
 }
 
 func TestHasLeftSeesPastAnUnreadRequest(t *testing.T) {
-	for _, limited := range []bool{false, true} {
+	for request, wantLeft := range map[string]bool{"POST /query HTTP/1.1": true, "\x16\x03": true, "": true, "POST /register HTTP/1.1": false} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		if limited {
+		if request != "" {
 			l = New(l, 8, slog.New(slog.DiscardHandler))
 		}
 		defer l.Close()
@@ -67,7 +67,7 @@ func TestHasLeftSeesPastAnUnreadRequest(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, writeErr := client.Write([]byte("GET /ready HTTP/1.1\r\n"))
+		_, writeErr := client.Write([]byte(request))
 		accepted, err := l.Accept()
 		if err != nil || writeErr != nil {
 			t.Fatal(err, writeErr)
@@ -77,9 +77,12 @@ func TestHasLeftSeesPastAnUnreadRequest(t *testing.T) {
 			t.Error("a client that waits has left")
 		}
 		client.Close()
-		for deadline := time.Now().Add(time.Minute); !HasLeft(accepted); time.Sleep(time.Millisecond) {
+		if !wantLeft {
+			time.Sleep(10 * time.Millisecond)
+		}
+		for deadline := time.Now().Add(time.Minute); HasLeft(accepted) != wantLeft; time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) {
-				t.Fatal("a client that has closed its connection is still there")
+				t.Fatalf("%q: want %t after the client has closed its connection", request, wantLeft)
 			}
 		}
 	}

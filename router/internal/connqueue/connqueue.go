@@ -17,7 +17,7 @@ import (
 type Config struct {
 	PerTurn func() int          // the connections that Accept returns between two calls of GiveWay
 	GiveWay func()              // returns once the process's other work has had its turn
-	HasLeft func(net.Conn) bool // reports whether the client has closed a connection
+	HasLeft func(net.Conn) bool // reports whether a connection's client no longer needs it
 }
 
 // maxArrivals is as long as the kernel's queue usually is. Accept empties the channel at each call.
@@ -36,7 +36,7 @@ type listener struct {
 
 // New takes all connections from l as they arrive. One goroutine must call Accept until l is closed, as http.Server does.
 func New(l net.Listener, cfg Config) net.Listener {
-	in := &listener{Listener: l, cfg: cfg, arrivals: make(chan net.Conn, maxArrivals), failed: make(chan error, 1)}
+	in := &listener{Listener: l, cfg: cfg, arrivals: make(chan net.Conn, maxArrivals), failed: make(chan error)}
 	go in.collect()
 	return in
 }
@@ -75,8 +75,7 @@ func (l *listener) Accept() (net.Conn, error) {
 			}
 		}
 		conn := l.take()
-		// Only in a storm, because a client that has closed just its sending side looks the same.
-		if len(l.waiting) < perTurn || !l.cfg.HasLeft(conn) {
+		if len(l.waiting) < perTurn || !l.cfg.HasLeft(conn) { // only a storm is worth the check
 			l.inTurn++
 			return conn, nil
 		}

@@ -63,7 +63,7 @@ type Gate struct {
 
 // New returns an open gate.
 func New(cfg Config) *Gate {
-	returning := &queue{sizeClass: -1}
+	returning := &queue{timeout: -1}
 	return &Gate{cfg: cfg, turn: maxTurn, returning: returning, queues: queues{all: []*queue{returning}}}
 }
 
@@ -95,23 +95,27 @@ func (g *Gate) Enter(ctx context.Context, timeout time.Duration, size int) (t Ti
 	g.totals.Admitted++
 	g.active.Add(1)
 	t.gate = g
+	t.timeout = timeout
 	t.since = time.Now()
 	return t, nil
 }
 
 // await gets a slot through a queue, and returns the part of the turn that the query has been charged.
 func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration) (prepaid time.Duration, _ error) {
-	maxWait, ok := q.accepts(timeout, g.cfg.MaxWait, g.slots)
-	if !ok {
+	assumed := cmp.Or(timeout, 3*g.cfg.MaxWait)
+	if timeout == 0 && time.Now().Before(g.queues.impatientUntil) {
+		assumed = RouterTimeout
+	}
+	if !q.accepts(assumed, g.cfg.MaxWait, g.slots) {
 		return 0, ErrBusy
 	}
-	prepaid, hasSlot := q.wait(ctx, &g.mu, maxWait)
+	prepaid, hasSlot := q.wait(ctx, &g.mu, min(assumed/2, g.cfg.MaxWait))
 	switch {
 	case ctx.Err() != nil:
 		if hasSlot {
 			g.freeSlot(0)
 		}
-		q.clientLeft()
+		g.queues.clientLeft(timeout)
 		return 0, ErrCanceled
 	case hasSlot:
 	case g.running+g.returning.Len()+q.Len() < g.slots: // only a slow poll has held it, which is no excess of queries

@@ -13,29 +13,30 @@ const (
 	sizeUnit = 4 << 10
 	// A client that states no timeout may be a batch job that gladly waits. RouterTimeout applies to such clients only
 	// for a time that their departures have earned, so a refusal never renews it. A few departures earn nothing.
-	impatiencePerDeparture = 50 * time.Millisecond
+	impatiencePerDeparture = RouterTimeout
 	ignoredDepartures      = 4
 	maxImpatience          = 10 * time.Second
 )
 
-// queues keeps queries of different timeouts and sizes apart, and gives each queue an equal share of the time in slots.
-// In one queue, patient clients would fill every place that hurried ones may take, and long queries most of the time.
+// queues keeps queries of different timeouts and sizes apart. Each class of timeout gets an equal share of the time in
+// slots, and its sizes divide that. In one queue, patient clients would fill every place that hurried ones may take.
 type queues struct {
-	all   []*queue
-	clock time.Duration // the queue.due of the latest admission
+	all            []*queue
+	clock          time.Duration // the queue.due of the latest admission
+	impatientUntil time.Time
 }
 
 // queue is first in, first out.
 type queue struct {
 	list.List               // of *waiter
-	timeout   time.Duration // of its most hurried clients; 0 = they state none
+	timeout   time.Duration // rounded down; 0 = its clients state none
 	sizeClass int
 
-	cost           time.Duration // moving mean of the time for which a query holds its slot
-	due            time.Duration // the sum of the costs so far; the lowest is served next
-	standsSince    time.Time     // when it was last empty
-	dequeued       uint64        // the waiters that have got a slot
-	impatientUntil time.Time
+	cost        time.Duration // moving mean of the time for which a query holds its slot
+	due         time.Duration // the sum of the costs so far; the lowest is served next
+	dequeued    uint64        // the waiters that have got a slot
+	standsSince time.Time     // when it was last empty
+	shortest    time.Duration // the lowest timeout since then, whose clients must find a place too
 }
 
 // of returns a query's queue. Timeouts are rounded down to RouterTimeout times a power of two.
@@ -68,7 +69,12 @@ func (s *queues) next() *queue {
 
 func (s *queues) serve(q *queue) {
 	s.clock = max(s.clock, q.due) // an idle queue saves up no share
-	q.due = s.clock + q.cost
+	q.due = s.clock
+	for _, other := range s.all {
+		if other.timeout == q.timeout && other.Len() > 0 {
+			q.due += q.cost
+		}
+	}
 	q.dequeued++
 	w := q.Remove(q.Front()).(*waiter)
 	w.hasSlot = true
@@ -78,19 +84,15 @@ func (s *queues) serve(q *queue) {
 
 // accepts takes any burst. Once the queue has stood for longer than a query should wait, it refuses one that
 // would wait longer than that. The rest of a client's timeout is for the network and the reads at other nodes.
-func (q *queue) accepts(timeout, maxWait time.Duration, slots int) (_ time.Duration, ok bool) {
+func (q *queue) accepts(timeout, maxWait time.Duration, slots int) bool {
 	now := time.Now()
-	usualWait := maxWait
-	if timeout > 0 {
-		usualWait = min(q.timeout/3, maxWait)
-		maxWait = min(timeout/2, maxWait)
-	} else if now.Before(q.impatientUntil) {
-		usualWait = min(RouterTimeout/3, maxWait)
-		maxWait = min(RouterTimeout/2, maxWait)
+	if q.Len() == 0 || q.timeout == 0 || timeout < q.shortest { // an assumed timeout must not last
+		q.shortest = timeout
 	}
+	usualWait := min(q.shortest/3, maxWait)
 	// After a stall of the process, even a short queue has stood for long.
 	stands := q.Len() > slots && now.Sub(q.standsSince) > usualWait
-	return maxWait, !stands || q.expectedWait(now) <= usualWait
+	return !stands || q.expectedWait(now) <= usualWait
 }
 
 // expectedWait assumes that queries get slots at the same rate as while the first one has waited.
@@ -99,16 +101,18 @@ func (q *queue) expectedWait(now time.Time) time.Duration {
 	return now.Sub(first.arrived) / time.Duration(q.dequeued-first.dequeued+1) * time.Duration(q.Len()+1)
 }
 
-func (q *queue) clientLeft() {
-	now := time.Now()
-	left := max(q.impatientUntil.Sub(now), -ignoredDepartures*impatiencePerDeparture)
-	q.impatientUntil = now.Add(min(left+impatiencePerDeparture, maxImpatience))
+func (s *queues) clientLeft(timeout time.Duration) {
+	if timeout == 0 {
+		now := time.Now()
+		left := max(s.impatientUntil.Sub(now), -ignoredDepartures*impatiencePerDeparture)
+		s.impatientUntil = now.Add(min(left+impatiencePerDeparture, maxImpatience))
+	}
 }
 
-// learn counts a query that was stalled as no longer than a pause.
+// learn bounds a sample, because the query may have been stalled.
 func (q *queue) learn(held time.Duration) {
 	const samples = 16
-	q.cost += (min(held, maxPause) - q.cost) / samples
+	q.cost += (min(held, maxPause+4*q.cost) - q.cost) / samples
 }
 
 type waiter struct {

@@ -160,3 +160,72 @@ func TestSlotsFollowAResize(t *testing.T) {
 		}
 	})
 }
+
+func TestJobWithManySizesGetsOneShare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMachine(1)
+		defer m.Close()
+		var clients sync.WaitGroup
+		end := time.Now().Add(3 * time.Second)
+		for i := range 60 {
+			job := &client{timeout: 30 * time.Second, size: 1 << (10 + 2*(i%6))}
+			clients.Go(func() {
+				for ; time.Now().Before(end); time.Sleep(queryTime) {
+					m.query(job)
+				}
+			})
+		}
+		router := &client{timeout: RouterTimeout, size: 200}
+		for ; time.Now().Before(end); time.Sleep(4 * router.cost()) {
+			clients.Go(func() { m.query(router) })
+		}
+		clients.Wait()
+		if router.served.Load() < router.sent.Load()*99/100 {
+			t.Error(router)
+		}
+	})
+}
+
+// Twice the capacity arrives for three tenths of the timeout.
+func TestShortSurgeIsServedWithAnyTimeout(t *testing.T) {
+	withNode(t, func(t *testing.T, n *node) {
+		for _, timeout := range []time.Duration{99 * queryTime, 249 * queryTime, RouterTimeout, 900 * queryTime} {
+			if got := n.play(int(timeout*6/10/queryTime), queryTime/2, timeout); got.Refused > 0 {
+				t.Errorf("timeout %v: %+v", timeout, got)
+			}
+		}
+	})
+}
+
+// The clients leave after RouterTimeout, their sizes differ, and half of the work follows Return.
+func TestClientsWithoutATimeoutRarelyWaitInVain(t *testing.T) {
+	for _, cost := range []time.Duration{queryTime, 5 * queryTime} {
+		withNode(t, func(t *testing.T, n *node) {
+			var late atomic.Int64
+			queries := int64(16 * time.Second / cost)
+			for i := range queries {
+				n.queries.Go(func() {
+					ctx, cancel := context.WithTimeout(t.Context(), RouterTimeout)
+					defer cancel()
+					ticket, err := n.Enter(ctx, 0, sizeUnit<<(2*(i%4)))
+					if err == nil {
+						time.Sleep(cost / 2)
+						ticket.StepAway()
+						if ticket.Return(ctx) == nil {
+							time.Sleep(cost / 2)
+						}
+						ticket.Leave()
+					}
+					if ctx.Err() != nil {
+						late.Add(1)
+					}
+				})
+				time.Sleep(cost / 2)
+			}
+			n.queries.Wait()
+			if late.Load() > queries/20 {
+				t.Errorf("queries of %v: %d of %d timed out", cost, late.Load(), queries)
+			}
+		})
+	}
+}

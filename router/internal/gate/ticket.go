@@ -8,6 +8,7 @@ import (
 // Ticket is the admission of one query, and belongs to its goroutine. The zero value holds nothing.
 type Ticket struct {
 	gate    *Gate
+	timeout time.Duration // as stated
 	queue   *queue        // through which it got its slot, or nil
 	since   time.Time     // when it began to use its slot
 	prepaid time.Duration // what the turn was charged then
@@ -49,7 +50,7 @@ func (t *Ticket) Return(ctx context.Context) error {
 	g := t.gate
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	*t = Ticket{gate: g, queue: g.returning}
+	*t = Ticket{gate: g, timeout: t.timeout, queue: g.returning}
 	hasSlot := false
 	if !g.isOpen() {
 		t.prepaid, hasSlot = g.returning.wait(ctx, &g.mu, g.cfg.MaxWait)
@@ -60,6 +61,7 @@ func (t *Ticket) Return(ctx context.Context) error {
 	g.away--
 	t.since = time.Now()
 	if ctx.Err() != nil {
+		g.queues.clientLeft(t.timeout)
 		return ErrCanceled
 	}
 	return nil

@@ -4,9 +4,9 @@
 // events and heartbeats wait as long as queries do, and the query gate sees idle threads and admits everything.
 // Threads that look for work also use up the little CPU. With fewer threads, the work waits in Go's scheduler again.
 //
-// The evidence is the kernel's count of the time that the threads waited for a core. Without it, nothing changes.
-// A limit leaves twice the CPU that the process used, so a needless one costs little. It lapses by itself, and only
-// a measurement with more threads renews it.
+// The evidence is that queries pile up, while the kernel counts long waits of the threads for a core. A node that is
+// busy with other work keeps its threads, because it may get more CPU with them. A limit leaves about twice the
+// CPU that the process used. It lapses by itself, and only a measurement with more threads renews it.
 package threads
 
 import (
@@ -26,12 +26,15 @@ const (
 	holdSamples = 16
 	// minWaiting is above the wake-up delays of a process that has the machine to itself.
 	minWaiting = 0.25
+	// minQueries in progress are more than one core admits.
+	minQueries = 4
 )
 
-// sample has the mean numbers of threads in one interval.
+// sample has the mean numbers of threads and queries in one interval.
 type sample struct {
 	running float64
 	waiting float64 // for a core
+	queries float64 // in progress
 }
 
 // limiter is the pure rule.
@@ -46,7 +49,7 @@ func (l *limiter) next(threads int, s sample) int {
 	case l.hold > 1: // fewer threads may get less CPU, which must not lower the limit again
 		l.hold--
 		return max(threads, enough)
-	case l.hold == 0 && s.waiting > max(s.running, minWaiting):
+	case l.hold == 0 && s.queries > minQueries && s.waiting > max(s.running, minWaiting):
 		l.hold = holdSamples
 		return min(threads, enough)
 	default:
@@ -66,8 +69,8 @@ func Configured() int {
 // adapting keeps several nodes in one process from undoing each other's limits.
 var adapting sync.Mutex
 
-// Adapt runs until ctx ends. Call it after everything has been sized by GOMAXPROCS.
-func Adapt(ctx context.Context, log *slog.Logger) {
+// Adapt runs until ctx ends. queryTime returns the total duration of all queries so far.
+func Adapt(ctx context.Context, log *slog.Logger, queryTime func() time.Duration) {
 	if !adapting.TryLock() {
 		return
 	}
@@ -82,15 +85,21 @@ func Adapt(ctx context.Context, log *slog.Logger) {
 			return
 		case <-tick:
 		}
-		if Configured() == 1 {
+		queried := queryTime()
+		calm := queried-before.queried <= minQueries*sampleInterval && configured.Load() == 0
+		if calm || Configured() == 1 { // reading all threads' times would double an idle node's CPU
+			rule = limiter{}
+			before = usage{queried: queried}
 			continue
 		}
 		now, err := readUsage()
+		now.queried = queried
 		if err != nil {
 			lift()
 			report.Do(func() {
 				log.Info("the number of threads cannot follow the CPU that this node gets", "error", err)
 			})
+			before = usage{queried: queried}
 			continue // it may only lack file descriptors
 		}
 		if s, ok := now.since(before); ok {

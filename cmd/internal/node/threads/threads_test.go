@@ -22,9 +22,10 @@ func perThread(share float64) kernel { return func(n float64) float64 { return n
 type process struct {
 	limiter
 	threads, most int
+	queries       float64
 }
 
-func newProcess(most int) *process { return &process{threads: most, most: most} }
+func newProcess(most int) *process { return &process{threads: most, most: most, queries: 50} }
 
 // run returns the numbers of threads in each interval, and the mean of the cores that the process got.
 func (p *process) run(d time.Duration, demand float64, gets kernel) (threads []int, cores float64) {
@@ -39,7 +40,7 @@ func (p *process) run(d time.Duration, demand float64, gets kernel) (threads []i
 			runnable = running
 		}
 		cores += running
-		p.threads = min(p.next(p.threads, sample{running: running, waiting: runnable - running}), p.most)
+		p.threads = min(p.next(p.threads, sample{running: running, waiting: runnable - running, queries: p.queries}), p.most)
 		threads = append(threads, p.threads)
 	}
 	return threads, cores / float64(len(threads))
@@ -97,6 +98,16 @@ func TestLimitDoesNotFeedOnItself(t *testing.T) {
 	}
 }
 
+func TestOtherWorkKeepsItsThreads(t *testing.T) {
+	p := newProcess(4)
+	p.run(time.Minute, 100, perThread(0.1))
+	p.queries = 1
+	p.run(6*time.Second, 100, perThread(0.1))
+	if threads, _ := p.run(time.Minute, 100, perThread(0.1)); slices.Min(threads) != 4 {
+		t.Errorf("%v", threads)
+	}
+}
+
 func TestExitedThreadGivesNoSample(t *testing.T) {
 	before := usage{at: time.Now(), ran: time.Hour, waited: time.Hour}
 	if s, ok := (usage{at: before.at.Add(time.Second), ran: time.Minute, waited: 2 * time.Hour}).since(before); ok {
@@ -120,7 +131,9 @@ func TestRealThreadsWaitAndAreLimited(t *testing.T) {
 	defer all.Wait()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	all.Go(func() { Adapt(ctx, slog.New(slog.DiscardHandler)) })
+	began := time.Now()
+	queryTime := func() time.Duration { return 50 * time.Since(began) }
+	all.Go(func() { Adapt(ctx, slog.New(slog.DiscardHandler), queryTime) })
 	for range most - 1 {
 		all.Go(func() {
 			for ctx.Err() == nil {

@@ -16,6 +16,7 @@ const taskDirectory = "/proc/self/task"
 type usage struct {
 	at          time.Time
 	ran, waited time.Duration
+	queried     time.Duration
 }
 
 // since fails for the first reading, and if a thread has exited and taken its times along.
@@ -24,6 +25,7 @@ func (u usage) since(before usage) (_ sample, ok bool) {
 	s := sample{
 		running: float64(u.ran-before.ran) / elapsed,
 		waiting: float64(u.waited-before.waited) / elapsed,
+		queries: float64(u.queried-before.queried) / elapsed,
 	}
 	return s, !before.at.IsZero() && s.running >= 0 && s.waiting >= 0
 }
