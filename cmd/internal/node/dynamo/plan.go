@@ -189,7 +189,7 @@ func (p *planner) acquire() []change {
 	own := p.held[self.process()]
 	for _, e := range p.records {
 		inherited := e.address() == self.address() && !p.isElected(e)
-		movable := e.Note.Holder != 0 || e.Note.Spare && !e.original()
+		movable := e.Note.Holder != 0 || e.theirs() && !e.original()
 		surplus := movable && len(p.leadingTo(e)) > own+1
 		balances := p.queried && p.isElected(e) && (surplus || movable && e.theirs())
 		if own == 0 && (inherited || surplus) || balances {
