@@ -3,6 +3,7 @@ package pressure
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -10,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// methodLatestNotice has no request. It returns the node's latest notice, or nothing if it has sent none.
+// methodLatestNotice has no request. It returns the node's latest notice, or nothing if it has nothing to announce.
 // Release 1.0 and earlier respond with link.ErrMethod.
 const methodLatestNotice = "ingest.notice"
 
@@ -40,7 +41,7 @@ func (m *Monitor) LearnBacklogs(ctx context.Context) {
 }
 
 func (m *Monitor) learnFrom(ctx context.Context, peer string) {
-	unknown := func() bool { return m.deps.Peers.Alive(peer) && m.notices.of(peer).received.IsZero() }
+	unknown := func() bool { return m.mayRespond(peer) && m.notices.of(peer).received.IsZero() }
 	// The timeout starts short and doubles, because responses are lost until the peer has a link to this process.
 	for timeout := noticeEvery; ctx.Err() == nil && unknown(); timeout *= 2 {
 		retryAt := time.Now().Add(timeout)
@@ -53,6 +54,13 @@ func (m *Monitor) learnFrom(ctx context.Context, peer string) {
 		}
 		_ = transport.Sleep(ctx, time.Until(retryAt))
 	}
+}
+
+// mayRespond reports whether a peer is alive in gossip, or sends. An overloaded one misses its probes, and this node
+// vouches for it only once it has its notice.
+func (m *Monitor) mayRespond(peer string) bool {
+	sends := func(x link.Transit) bool { return x.Peer == peer && !x.Silent }
+	return m.deps.Peers.Alive(peer) || slices.ContainsFunc(m.deps.Hub.AppendTransits(nil), sends)
 }
 
 func (m *Monitor) fetchNotice(ctx context.Context, peer string, deadline time.Time) error {

@@ -48,7 +48,7 @@ type Monitor struct {
 	streams     atomic.Pointer[streams] // nil before Attach
 	transitLag  atomic.Int64            // a time.Duration; see replicaLag
 	latestRoles atomic.Pointer[roles]
-	sent        atomic.Pointer[[]byte] // the latest notice, encoded; nil before the first
+	sent        atomic.Pointer[[]byte] // the latest notice, encoded; nil once it no longer holds
 	timers      lateTimers             // belongs to Run
 }
 
@@ -100,12 +100,7 @@ func (m *Monitor) readsLate() bool {
 func (m *Monitor) Run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	var (
-		previous  notice // of the previous sample
-		sendsLeft int    // because of the latest change
-		sent      uint64
-		sentAt    time.Time
-	)
+	var announced announcements
 	for {
 		wait := transport.UntilTogether(time.Now(), noticeEvery)
 		due := time.Now().Add(wait)
@@ -119,23 +114,38 @@ func (m *Monitor) Run(ctx context.Context) error {
 		m.sample(time.Since(due))
 
 		now := time.Now()
-		current := m.ownNotice(now)
-		if !current.sameMarks(&previous) {
-			sendsLeft = 1 + noticeRepeats
-		}
-		previous = current
-		renewalDue := !current.empty() && now.Sub(sentAt) >= renewEvery
-		if sendsLeft == 0 && !renewalDue {
-			continue
-		}
-		sendsLeft = max(sendsLeft-1, 0)
-		sentAt = now
-		sent++
-		current.Number = sent
-		if err := m.broadcast(current); err != nil {
+		if err := m.announce(&announced, m.ownNotice(now), now); err != nil {
 			return err
 		}
 	}
+}
+
+// announcements is what Run has sent so far.
+type announcements struct {
+	previous  notice // of the previous sample
+	sendsLeft int    // because of the latest change
+	sent      uint64
+	sentAt    time.Time
+}
+
+// announce broadcasts the notice of a sample, if it changes a mark or a renewal is due.
+func (m *Monitor) announce(a *announcements, current notice, now time.Time) error {
+	if !current.sameMarks(&a.previous) {
+		a.sendsLeft = 1 + noticeRepeats
+	}
+	a.previous = current
+	if current.empty() {
+		m.sent.Store(nil) // no broadcast withdraws Overloaded or Adopting
+	}
+	renewalDue := !current.empty() && now.Sub(a.sentAt) >= renewEvery
+	if a.sendsLeft == 0 && !renewalDue {
+		return nil
+	}
+	a.sendsLeft = max(a.sendsLeft-1, 0)
+	a.sentAt = now
+	a.sent++
+	current.Number = a.sent
+	return m.broadcast(current)
 }
 
 func (m *Monitor) ownNotice(now time.Time) notice {
