@@ -69,6 +69,12 @@ func TestMutants(t *testing.T) {
 	}
 }
 
+// Only the long tier builds the mutants, so a change to the code would otherwise break an edit unnoticed.
+func TestEditsMatchTheSource(t *testing.T) {
+	writeOverlay(t, mutants)
+	writeOverlay(t, []mutant{noAdapters})
+}
+
 // runEdited runs the edited test binary with one mutant selected.
 func runEdited(t *testing.T, program, mutant string, args ...string) ([]byte, error) {
 	child := exec.CommandContext(t.Context(), program, append(args, "-test.timeout=15m")...)
@@ -104,20 +110,25 @@ func hunt(t *testing.T, m *mutant) {
 	}
 }
 
-// buildEdited builds this test binary with the edits of some mutants as a build overlay, and returns its path.
-func buildEdited(t *testing.T, mutants []mutant) string {
+// writeOverlay applies the edits of some mutants to copies of the source, and returns the argument for -overlay.
+func writeOverlay(t *testing.T, mutants []mutant) string {
 	var edits []overlay.Edit
 	for _, m := range mutants {
 		for _, e := range m.edits {
 			edits = append(edits, overlay.Edit{Mutant: m.name, File: e.file, Old: e.old, New: e.new})
 		}
 	}
-	dir := t.TempDir()
-	list, err := overlay.Write(dir, "../..", mutantVariable, edits)
+	list, err := overlay.Write(t.TempDir(), "../..", mutantVariable, edits)
 	if err != nil {
 		t.Fatal(err)
 	}
-	program := filepath.Join(dir, "edited.test")
+	return list
+}
+
+// buildEdited builds this test binary with the edits of some mutants as a build overlay, and returns its path.
+func buildEdited(t *testing.T, mutants []mutant) string {
+	list := writeOverlay(t, mutants)
+	program := filepath.Join(t.TempDir(), "edited.test")
 	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", program, ".").CombinedOutput(); err != nil {
 		t.Fatalf("build with edits: %v\n%s", err, out)
 	}
