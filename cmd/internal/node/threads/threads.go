@@ -4,8 +4,8 @@
 // events and heartbeats wait as long as queries do, and the query gate sees idle threads and admits everything.
 // Threads that look for work also use up the little CPU. With fewer threads, the work waits in Go's scheduler again.
 //
-// The evidence is that queries pile up, while the kernel counts long waits of the threads for a core. A node that is
-// busy with other work keeps its threads, because it may get more CPU with them. A limit leaves about twice the
+// The evidence is that the kernel counts long waits of the threads for a core, while the node serves queries. One that is
+// busy with other work alone keeps its threads, because it may get more CPU with them. A limit leaves about twice the
 // CPU that the process used. It lapses by itself, and only a measurement with more threads renews it.
 package threads
 
@@ -23,11 +23,10 @@ import (
 const (
 	sampleInterval = 250 * time.Millisecond
 	// holdSamples is how long a limit lasts before more threads are tried.
-	holdSamples = 16
-	// minWaiting is above the wake-up delays of a process that has the machine to itself.
-	minWaiting = 0.25
-	// minQueries in progress are more than one core admits.
-	minQueries = 4
+	holdSamples = 40
+	// notable is the least mean number of waiting threads, and of queries in progress. It is above the wake-up delays
+	// of a process that has the machine to itself.
+	notable = 0.25
 )
 
 // sample has the mean numbers of threads and queries in one interval.
@@ -49,7 +48,7 @@ func (l *limiter) next(threads int, s sample) int {
 	case l.hold > 1: // fewer threads may get less CPU, which must not lower the limit again
 		l.hold--
 		return max(threads, enough)
-	case l.hold == 0 && s.queries > minQueries && s.waiting > max(s.running, minWaiting):
+	case l.hold == 0 && s.queries > notable && s.waiting > max(s.running, notable):
 		l.hold = holdSamples
 		return min(threads, enough)
 	default:
@@ -86,8 +85,8 @@ func Adapt(ctx context.Context, log *slog.Logger, queryTime func() time.Duration
 		case <-tick:
 		}
 		queried := queryTime()
-		calm := queried-before.queried <= minQueries*sampleInterval && configured.Load() == 0
-		if calm || Configured() == 1 { // reading all threads' times would double an idle node's CPU
+		idle := queried == before.queried && configured.Load() == 0
+		if idle || Configured() == 1 { // reading all threads' times would double an idle node's CPU
 			rule = limiter{}
 			before = usage{queried: queried}
 			continue

@@ -78,7 +78,7 @@ func TestLimitEndsWithItsCause(t *testing.T) {
 	for _, c := range []struct {
 		demand float64
 		within time.Duration
-	}{{100, 2 * time.Second}, {0.01, 6 * time.Second}} {
+	}{{100, 2 * time.Second}, {0.01, 12 * time.Second}} {
 		for offset := range time.Duration(2 * holdSamples) {
 			p := newProcess(64)
 			p.run(time.Minute+offset*sampleInterval, 100, quota(0.25))
@@ -101,8 +101,8 @@ func TestLimitDoesNotFeedOnItself(t *testing.T) {
 func TestOtherWorkKeepsItsThreads(t *testing.T) {
 	p := newProcess(4)
 	p.run(time.Minute, 100, perThread(0.1))
-	p.queries = 1
-	p.run(6*time.Second, 100, perThread(0.1))
+	p.queries = 0.1
+	p.run(12*time.Second, 100, perThread(0.1))
 	if threads, _ := p.run(time.Minute, 100, perThread(0.1)); slices.Min(threads) != 4 {
 		t.Errorf("%v", threads)
 	}
