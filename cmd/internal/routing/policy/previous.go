@@ -56,13 +56,14 @@ func AssumePrevious(p *Prompt, candidates []Candidate) {
 	default:
 		// Up to a junction the index sees the blocks, and that they lack a checkpoint.
 		unseen := max(tokens-max(home.Cached, int(home.Junction)), 0)
-		home.assumed = int32(home.Load.assumedShare(best > home.Cached) * float64(unseen))
+		outscored := float64(best-home.Cached) > minAssumedShare*float64(unseen)
+		home.assumed = int32(home.Load.assumedShare(outscored) * float64(unseen))
 		home.Cached += int(home.assumed)
 	}
 }
 
 // assumedShare returns the value of a token that the rank is assumed to hold. Before its first
-// report, it gets the benefit of the doubt only where no other rank has a higher score.
+// report, it gets the benefit of the doubt only where no other rank has a clearly higher score.
 func (k *Load) assumedShare(outscored bool) float64 {
 	if k.held.samples == 0 && !outscored {
 		return maxAssumedShare

@@ -18,6 +18,8 @@ func TestConversationStaysUnlessAnotherRankHoldsMoreOrLoadForbids(t *testing.T) 
 		{name: "nothing is announced", stays: true},
 		{name: "only a system prompt is", home: 1024, other: 1024, stays: true},
 		{name: "another rank holds a few blocks more", home: 1024, other: 1200, stays: true},
+		{name: "a short queue", home: 1024, other: 1024, queued: 1500, stays: true},
+		{name: "a short queue, and one block more elsewhere", home: 1024, other: 1040, queued: 1500, stays: true},
 		{name: "another rank holds its document", other: 2048},
 		{name: "it has shown a silent tier", other: 2048, reports: []int{4000}, stays: true},
 		{name: "it has shown evictions", other: 2048, reports: []int{0, 4000, 0}},
