@@ -114,3 +114,26 @@ func TestSessionStaysWithTheTokensThatItSharesOnASilentTier(t *testing.T) {
 		}
 	})
 }
+
+// The second turn is recognized by its messages, and the third only by its session.
+func TestSessionReturnsToItsDocumentAfterAFollowUp(t *testing.T) {
+	t.Parallel()
+	runChats(t, func(s *chatSite) {
+		s.start(1)
+		ask := func(session, question int, later ...string) string {
+			messages := append([]string{ownWords(session, 2000) + ownWords(question, 100)}, later...)
+			return s.chatWorker(chatBody("", messages...), "X-Session-Id", fmt.Sprint(session))
+		}
+		var homes [8]string
+		for session := range homes {
+			homes[session] = ask(session, 100)
+			ask(session, 100, "w0", ownWords(101, 100))
+		}
+		s.evictAll()
+		for session, home := range slices.Backward(homes[:]) {
+			if got := ask(session, 102); got != home {
+				s.Errorf("session %d moved from %s to %s", session, home, got)
+			}
+		}
+	})
+}

@@ -20,7 +20,7 @@ type conversations struct {
 // served holds the engines of the requests that have had output. Peers share it.
 type served struct {
 	turns    map[int]int
-	sessions map[uint64]int // the last request with each ID
+	sessions map[uint64]int // the last request with each ID that extends no earlier one
 }
 
 func newServed() served { return served{map[int]int{}, map[uint64]int{}} }
@@ -108,7 +108,7 @@ func (c *conversations) replace(old, id int) {
 // output records that an engine has begun to respond.
 func (c *conversations) output(id, engine int) {
 	c.served.turns[id] = engine
-	if s := c.requests[id].sessionID; s != 0 {
+	if s := c.requests[id].sessionID; s != 0 && c.requests[id].back == 0 {
 		c.served.sessions[s] = id
 	}
 	if old, ok := c.awaited[id]; ok {

@@ -28,16 +28,21 @@ func (p *pass) recallFromPeers() {
 	if !p.cfg.HasPeers || last.Bytes == 0 {
 		return
 	}
-	opening := p.Fields.Conversation(p.Path, "")
+	var session uint64
 	if p.Session != "" { // it separates equal openings, but many chats may share it
-		opening += p.Fields.Conversation(p.Path, p.Session)
+		session = p.Fields.Conversation(p.Path, p.Session)
 	}
+	opening := p.Fields.Conversation(p.Path, "") + session
 	p.out.keys = append(p.out.keys, p.sharedKey(opening+uint64(last.Bytes)))
 	previous := p.history.Previous()
 	if previous.Bytes <= p.known.bytes {
 		return
 	}
-	if served, ok := p.memory.turn(p.sharedKey(opening + uint64(previous.Bytes))); ok {
+	served, ok := p.memory.turn(p.sharedKey(opening + uint64(previous.Bytes)))
+	if !ok && session != 0 { // release 1.0 leaves the opening out of such a key
+		served, ok = p.memory.turn(p.sharedKey(session + uint64(previous.Bytes)))
+	}
+	if ok {
 		p.known.turn = served
 		p.known.bytes = previous.Bytes
 		p.known.unseen = false
@@ -75,12 +80,16 @@ func (p *pass) compareWithSession(tokens []uint32) {
 	}
 	seed := blockhash.NamespaceSeed(p.Session, p.Fields.Text("cache_salt"))
 	key := func(n int) uint64 { return p.sharedKey(blockhash.AppendTokens(nil, tokens[:n], n, seed)[0]) }
+	// Follow-ups leave no prefixes, so the length is that of the last prompt that got here.
+	lengthKey := p.sharedKey(seed)
+	last, _ := p.memory.turn(lengthKey)
+	p.out.keys = append(p.out.keys, lengthKey)
 	for _, n := range SessionPrefixes(len(tokens)) {
 		if n > 0 {
 			p.out.keys = append(p.out.keys, key(n))
 		}
 	}
-	for _, n := range SessionPrefixes(p.known.tokens) {
+	for _, n := range SessionPrefixes(last.tokens) {
 		if n == 0 || n > len(tokens) {
 			continue
 		}
