@@ -1,6 +1,8 @@
 package goodput
 
 import (
+	"cmp"
+	"errors"
 	"log/slog"
 	"slices"
 	"testing"
@@ -12,46 +14,40 @@ import (
 
 // overRivals returns kvcluster's goodput on a drawn workload over the best of least requests,
 // session affinity and its own policy without assumptions. Odd seeds run three routers.
-// One sequence of arrivals can be off by 15 %, so a low ratio is replaced by that of three.
-func overRivals(t *testing.T, seed uint64) float64 {
-	t.Helper()
-	if ratio := compare(t, seed, 1); ratio >= 0.97 {
-		return ratio
-	}
-	return compare(t, seed, 1, 2, 3)
-}
-
-func compare(t *testing.T, seed uint64, arrivals ...uint64) float64 {
+// One sequence of arrivals can be off by 15 %, so every goodput is the mean of three.
+// It reports false if no load overloads the fleet.
+func overRivals(t *testing.T, seed uint64) (ratio float64, ok bool) {
 	t.Helper()
 	report, err := Run(t.Context(), Config{
 		Workloads: []Workload{DrawWorkload(seed)},
 		Policies:  []Policy{Kvcluster, Exact, Affinity, LeastRequests},
 		Replicas:  []int{1 + 2*int(seed%2)},
 		Scales:    []float64{1},
-		Seeds:     arrivals,
+		Seeds:     []uint64{1, 2, 3},
 		Targets:   Targets{time.Second, 4},
 		Parallel:  1,
 		Log:       slog.New(slog.DiscardHandler),
 	})
+	if errors.Is(err, errTooLight) {
+		t.Log(err)
+		return 0, false
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
 	results := report[0].Results
-	best := 0.0
-	for _, rival := range results[1:] {
-		best = max(best, rival.goodput())
-	}
-	if best == 0 {
+	best := slices.MaxFunc(results[1:], func(a, b Result) int { return cmp.Compare(a.goodput(), b.goodput()) })
+	if best.goodput() == 0 {
 		t.Fatalf("%s: no rival meets the targets at any load", report[0].Workload)
 	}
-	ratio := results[0].goodput() / best
-	t.Logf("%.3f with %s", ratio, report[0].Workload)
-	return ratio
+	ratio = results[0].goodput() / best.goodput()
+	t.Logf("%.4f of %s with %s", ratio, best.Policy, report[0].Workload)
+	return ratio, true
 }
 
 // The seed draws many users under one session ID, on engines with a silent tier.
 func TestSharedSessionIDCostsNoGoodput(t *testing.T) {
-	if ratio := overRivals(t, 12); ratio < minGoodputRatio {
+	if ratio, _ := overRivals(t, 12); ratio < minGoodputRatio {
 		t.Errorf("goodput is %.3f times the best rival's", ratio)
 	}
 }
@@ -72,14 +68,21 @@ func TestEvictedChatsReuseTheirDocumentsElsewhere(t *testing.T) {
 	}
 }
 
-// The policy was tuned on seeds below 1,000.
+// The policy was not tuned on these seeds.
 func TestDrawnWorkloads(t *testing.T) {
-	const floor = 0.85
+	const firstSeed, floor = 730_001, 0.85
 	workloads := testtier.Long.Size(1, 100)
+	measured := 0
 	behind := 0
-	for i := range workloads {
-		seed := 1001 + uint64(i)
-		ratio := overRivals(t, seed)
+	for seed := uint64(firstSeed); measured < workloads; seed++ {
+		if seed == firstSeed+2*uint64(workloads) {
+			t.Fatal("most workloads are too light for their fleet")
+		}
+		ratio, ok := overRivals(t, seed)
+		if !ok {
+			continue
+		}
+		measured++
 		if ratio < minGoodputRatio {
 			behind++
 		}

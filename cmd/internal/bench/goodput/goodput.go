@@ -40,6 +40,7 @@ package goodput
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math"
@@ -60,6 +61,8 @@ const (
 	// lightLoad is a share of the previous version's goodput.
 	lightLoad = 0.2
 )
+
+var errTooLight = errors.New("meets the targets even if all requests arrive at once")
 
 // curveLoads are the chart's loads, as shares of the best goodput.
 var curveLoads = []float64{0.2, 0.4, 0.6, 0.75, 0.9, 1, 1.1}
@@ -167,7 +170,7 @@ func (b *bench) measure(withLatency bool) (Case, error) {
 					return b.simulate(r, seed, load, hopeless).timely
 				})
 				if step == maxSteps {
-					return c, fmt.Errorf("workload %s has no goodput: %s meets the targets even if all requests arrive at once; give more requests or a smaller --fleet", c.Workload, p)
+					return c, fmt.Errorf("workload %s has no goodput: %s %w; give more requests or a smaller --fleet", c.Workload, p, errTooLight)
 				}
 			}
 			c.Results = append(c.Results, r)
