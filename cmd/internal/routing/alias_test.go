@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/tidwall/gjson"
 
@@ -22,7 +23,7 @@ type upgrade struct {
 	workers []api.Worker
 }
 
-func startUpgrade(s *scenario, contexts ...int) *upgrade {
+func startUpgrade(s *scenario, contexts [2]int, options ...func(*routing.Config)) *upgrade {
 	u := &upgrade{scenario: s}
 	for len(s.engines) < 4 {
 		s.engines = append(s.engines, routingtest.NewEngine(s.T))
@@ -35,7 +36,11 @@ func startUpgrade(s *scenario, contexts ...int) *upgrade {
 		u.workers = append(u.workers, w)
 	}
 	s.index.List(u.workers...)
-	s.frontEnd = s.launch(s.T, routingtest.Config(s.index))
+	cfg := routingtest.Config(s.index)
+	for _, option := range options {
+		option(&cfg)
+	}
+	s.frontEnd = s.launch(s.T, cfg)
 	s.await("ranks 4\n")
 	s.await("engines_without_models 0\n")
 	return u
@@ -53,7 +58,7 @@ func (u *upgrade) reached(name string, tokens int) string {
 
 func TestNameReachesTheEnginesOfAllItsModels(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		u := startUpgrade(s, 1000, 2000)
+		u := startUpgrade(s, [2]int{1000, 2000})
 		want := func(name string, tokens int, workers string) {
 			s.Helper()
 			if got := u.reached(name, tokens); got != "map["+workers+"]" {
@@ -79,7 +84,7 @@ func TestNameReachesTheEnginesOfAllItsModels(t *testing.T) {
 // The models have different tokenizers, and the index knows the prompt only in green's tokens.
 func TestEachEngineIsScoredUnderItsOwnModel(t *testing.T) {
 	runScenario(t, func(s *scenario) {
-		startUpgrade(s, 9000, 9000)
+		startUpgrade(s, [2]int{9000, 9000})
 		for i, e := range s.engines {
 			e.Reply("/tokenize", fmt.Sprintf(`{"tokens":[%d%s]}`, i/2, strings.Repeat(",5", 1000*(1+i/2))))
 		}
@@ -110,7 +115,8 @@ func TestEachEngineIsScoredUnderItsOwnModel(t *testing.T) {
 
 func TestConversationsUnderASharedNameStayAndWaitForNoTokenizer(t *testing.T) {
 	runChats(t, func(s *chatSite) {
-		startUpgrade(s.scenario, 9000, 9000)
+		s.models = []string{"blue", "blue", "green", "green"}
+		startUpgrade(s.scenario, [2]int{9000, 9000})
 		used := map[string]bool{}
 		for id := range 12 {
 			c := &chat{id: id, tokens: 999, model: "prod"}
@@ -123,6 +129,34 @@ func TestConversationsUnderASharedNameStayAndWaitForNoTokenizer(t *testing.T) {
 		}
 		if blue, green := used["e0"] || used["e1"], used["e2"] || used["e3"]; !blue || !green {
 			s.Errorf("only %v were used", used)
+		}
+	})
+}
+
+// The index still has blue's blocks, so a conversation's remembered prefix keeps pointing there.
+func TestConversationThatMovesToAnotherModelStaysThere(t *testing.T) {
+	runChats(t, func(s *chatSite) {
+		s.models = []string{"blue", "blue", "green", "green"}
+		startUpgrade(s.scenario, [2]int{9000, 9000}, func(c *routing.Config) { c.ProbeInterval = 20 * time.Millisecond })
+		var chats []*chat
+		for id := range 8 {
+			c := &chat{id: id, tokens: 999, model: "prod"}
+			for range 3 {
+				c.ask(s.frontEnd)
+			}
+			chats = append(chats, c)
+		}
+		for i, e := range s.engines[:2] {
+			e.Fail("/health", http.StatusServiceUnavailable)
+			s.await(fmt.Sprintf(`rank_out{rank="0",reason="probe",worker="e%d"}`, i))
+		}
+		for _, c := range chats {
+			c.ask(s.frontEnd)
+			for range 3 {
+				if stayed := c.ask(s.frontEnd); !stayed || c.predicted < 900 {
+					s.Errorf("stayed %v: %+v", stayed, c)
+				}
+			}
 		}
 	})
 }

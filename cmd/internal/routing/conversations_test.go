@@ -35,6 +35,7 @@ type chatSite struct {
 	imageHashes bool               // the render routes give them
 	latestOnly  bool               // as on a hybrid model, a prefix is reusable only at the end of the last request
 	reportsNone bool               // usage contradicts the index
+	models      []string           // of each engine; nil = the index ignores a query's model
 }
 
 func tokensOf(r *http.Request) (q client.Query) {
@@ -79,6 +80,9 @@ func (s *chatSite) query(w http.ResponseWriter, r *http.Request) {
 	scores := map[string]api.Score{}
 	chain := chainOf(q)
 	for i := range s.caches {
+		if s.models != nil && s.models[i] != q.Model {
+			continue
+		}
 		if n := uint64(s.cached(i, chain)); n > 0 {
 			scores[fmt.Sprint("e", i)] = api.Score{GPU: n, CPU: n, Disk: n, DP: map[string]uint64{"0": n}}
 		}

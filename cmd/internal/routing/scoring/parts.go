@@ -41,8 +41,15 @@ func (s *Scorer) scoreParts(ctx context.Context, in Input, q *scheduler.Request,
 	lead := passes[0]
 	out.Basis = lead.out.Basis
 	best := 0
+	// If the lead knows where the conversation is, no pass may place it by its hash. That pass would not
+	// remember a turn that moves to its model.
+	located := lead.informed || lead.home() != nil
 	for _, p := range passes {
-		p.complete()
+		if p == lead || !located {
+			p.complete()
+		} else {
+			p.setCredits()
+		}
 		best = max(best, p.out.best())
 		out.parts = append(out.parts, part{p.out, p.q.Targets})
 	}

@@ -170,11 +170,15 @@ func (p *pass) complete() {
 		prompt.SkipsCache = true
 		return
 	}
+	p.setCredits()
+	p.setPrevious(p.ids != nil)
+	prompt.Previous.Tokens = min(prompt.Previous.Tokens, p.readable)
+}
+
+func (p *pass) setCredits() {
 	if p.out.Scores.Known() {
 		p.q.Credits = p.out.Scores.Credits
 	}
-	p.setPrevious(p.ids != nil)
-	prompt.Previous.Tokens = min(prompt.Previous.Tokens, p.readable)
 }
 
 // setPrevious tells the policy where the request's conversation is.
