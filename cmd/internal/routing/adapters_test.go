@@ -100,23 +100,19 @@ func TestRequestsGoWhereTheirAdapterIsLoaded(t *testing.T) {
 
 // Other clients have loaded the adapters, and the first ones that they used are evicted.
 func TestNewRouterFindsLoadedAdapters(t *testing.T) {
-	runAdapters(t, "vllm", func(s *scenario, f *adapterFleet) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newAdapterFleet("vllm")
 		for i := range 32 {
 			f.engines[(i+i/16)%4].Run(fmt.Sprint("a", i%16), func() {})
 		}
-		s.start(1)
-		for _, e := range s.engines { // a request for an unlisted name waits for the lists and metrics
-			routingtest.Await(s.T, "true", func() string {
-				s.complete(`{"model":"unlisted"}`)
-				return fmt.Sprint(e.Count("/metrics") > 0 && e.Count(routing.ModelsPath) > 1)
-			})
-		}
 		before := f.loads()
-		for i := range 16 {
-			s.complete(f.body(i, i))
-		}
+		next := 0
+		f.play(t, 1, func(*rand.Rand) int {
+			next++
+			return next % 16
+		})
 		if loads := f.loads() - before; loads > 2 {
-			s.Errorf("%d loads", loads)
+			t.Errorf("%d loads", loads)
 		}
 	})
 }
@@ -152,6 +148,18 @@ func (hosts inMemory) RoundTrip(r *http.Request) (*http.Response, error) {
 	return w.Result(), nil
 }
 
+// routeInMemory returns nil, and fails the test, if the completion is refused.
+func routeInMemory(t *testing.T, core *routing.Core, text string) *routing.Route {
+	body, _ := core.NewBody(int64(len(text)))
+	defer body.Release()
+	_ = body.Append(t.Context(), []byte(text)) // routing would fail
+	route, refusal := core.Route(t.Context(), routing.Request{Path: request.CompletionsPath, Body: body})
+	if refusal != nil {
+		t.Errorf("%s", refusal.Body)
+	}
+	return route
+}
+
 // play sends 320 requests from some clients in virtual time. A generation takes one to three seconds.
 func (f *adapterFleet) play(t *testing.T, clients int, adapter func(*rand.Rand) int) {
 	hosts := inMemory{}
@@ -160,6 +168,7 @@ func (f *adapterFleet) play(t *testing.T, clients int, adapter func(*rand.Rand) 
 		hosts[fmt.Sprint("e", i)] = f.handler(i, func() { time.Sleep(time.Second + time.Duration(generations.Add(773)%2000)*time.Millisecond) })
 	}
 	core := routing.StartInMemory(t, len(hosts), hosts)
+	synctest.Wait() // for the engines' metrics
 	var running sync.WaitGroup
 	for client := range clients {
 		running.Go(func() {
@@ -167,12 +176,8 @@ func (f *adapterFleet) play(t *testing.T, clients int, adapter func(*rand.Rand) 
 			time.Sleep(time.Duration(client) * time.Millisecond)
 			for i := client; i < 320; i += clients {
 				text := f.body(adapter(random), i)
-				body, _ := core.NewBody(int64(len(text)))
-				_ = body.Append(t.Context(), []byte(text)) // routing would fail
-				route, refusal := core.Route(t.Context(), routing.Request{Path: request.CompletionsPath, Body: body})
-				body.Release()
-				if refusal != nil {
-					t.Errorf("%s", refusal.Body)
+				route := routeInMemory(t, core, text)
+				if route == nil {
 					return
 				}
 				a := route.Next()
@@ -207,6 +212,34 @@ func TestPopularAdapterSpreads(t *testing.T) {
 		for i := range f.served {
 			if n := f.served[i].Load(); n < 320/8 {
 				t.Errorf("engine %d has served %d of 320 requests", i, n)
+			}
+		}
+	})
+}
+
+// A request for an unlisted name waits for the model lists.
+func TestNewAdapterWaitsForNoMetrics(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newAdapterFleet("vllm")
+		var listed atomic.Int64
+		listed.Store(1)
+		core := routing.StartInMemory(t, 1, inMemory{"e0": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch r.URL.Path {
+			case "/metrics":
+				routingtest.Stall(w, r)
+			case routing.ModelsPath:
+				fmt.Fprint(w, routingtest.NewAdapters(int(listed.Load()), 4).Models("vllm"))
+			}
+		})})
+		for adapter := range 4 {
+			time.Sleep(6 * time.Second)
+			listed.Store(int64(adapter + 1))
+			began := time.Now()
+			if route := routeInMemory(t, core, f.body(adapter, 0)); route != nil {
+				route.Next().End(routing.Completed, nil)
+			}
+			if waited := time.Since(began); waited > 0 {
+				t.Errorf("adapter %d has waited %v", adapter, waited)
 			}
 		}
 	})

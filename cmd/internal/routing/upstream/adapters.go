@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
 )
 
-// minMetricsGap separates two reads of an engine's metrics. Requests for unlisted names can make List run much more often.
+// minMetricsGap separates two reads of an engine's metrics. Responses with 404 can make Relist run much more often.
 const minMetricsGap = 5 * time.Second
 
 // adapterFacts is what an engine has said about its adapters.
@@ -25,12 +25,12 @@ type adapterFacts struct {
 // AdapterSlots returns the number of adapters that each rank can hold, or 0 if it is unknown.
 func (e *Engine) AdapterSlots() int { return int(e.adapters.slots.Load()) }
 
-// NoteAdapterRequest makes a later List read the engine's use of adapters again.
+// NoteAdapterRequest makes a later Relist read the engine's use of adapters again.
 func (e *Engine) NoteAdapterRequest() { e.adapters.upToDate.Store(false) }
 
 // readAdapters reports the adapters that the engine has used since the last read, for any client.
 // A failure leaves the router with what it knows of its own requests.
-func (e *Engine) readAdapters(ctx context.Context) {
+func (e *Engine) readAdapters() {
 	facts := &e.adapters
 	listed := map[string]bool{}
 	for _, m := range e.Models() {
@@ -48,6 +48,8 @@ func (e *Engine) readAdapters(ctx context.Context) {
 		return
 	}
 	facts.read.Store(new(time.Now()))
+	ctx, cancel := context.WithTimeout(e.Context, 2*e.cfg.ProbeTimeout)
+	defer cancel()
 	use, err := e.API(e.cfg.Authorization).AdapterUse(ctx, listed)
 	if err != nil {
 		return

@@ -121,17 +121,19 @@ func (e *Engine) Dialect() dialect.Dialect {
 	return dialect.Of(e.BaseModel().Owner) &^ dialect.Dialect(e.outgrown.Load())
 }
 
-// Relist runs List in the background, unless it already does.
+// Relist runs List in the background, unless it already does, and then reads the use of adapters.
+// Requests wait for List, so slow metrics must not hold it up.
 func (e *Engine) Relist() {
 	if e.listing.CompareAndSwap(false, true) {
 		go func() {
-			defer e.listing.Store(false)
 			e.List()
+			e.listing.Store(false)
+			e.readAdapters()
 		}()
 	}
 }
 
-// List reads the model list, and the role and the use of adapters unless they are known.
+// List reads the model list, and the role unless it is known.
 func (e *Engine) List() {
 	ctx, cancel := context.WithTimeout(e.Context, 2*e.cfg.ProbeTimeout)
 	defer cancel()
@@ -148,7 +150,6 @@ func (e *Engine) List() {
 		e.cfg.Relisted(e, len(before) == 0)
 	}
 	e.readRole(ctx)
-	e.readAdapters(ctx)
 }
 
 // routedAlike reports whether two entries of a model list agree in the fields that decide routing.
