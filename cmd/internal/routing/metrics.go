@@ -77,6 +77,7 @@ func (m *metrics) initLabels() {
 	bases := []string{
 		scoring.Cache, scoring.Prefix, scoring.Partial, scoring.Stale,
 		scoring.IndexFailed, scoring.TokenizerFailed, scoring.NoPrompt, scoring.StoredResponse,
+		scoring.NoEvents, scoring.SkipsCache,
 	}
 	for _, basis := range bases {
 		m.decisions.WithLabelValues(basis)

@@ -204,3 +204,12 @@ func TestBestHitRateIsNotBelowTheHitsOfUnscoredRequests(t *testing.T) {
 		}
 	})
 }
+
+// Prometheus's increase misses the first request of a series that did not start at 0.
+func TestBasesWithoutAQueryStartAtZero(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.start(1)
+		s.await(`decisions_total{basis="skips_cache"} 0`)
+		s.await(`decisions_total{basis="no_events"} 0`)
+	})
+}
