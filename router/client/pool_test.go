@@ -30,6 +30,14 @@ func (f *firewall) Accept() (net.Conn, error) {
 
 func (f *firewall) forget() { f.upTo.Store(f.accepted.Load()) }
 
+// timeoutAfterForget lets the first call on a forgotten connection fail soon. Later ones must succeed on a busy machine too.
+func timeoutAfterForget(call int) time.Duration {
+	if call == 0 {
+		return time.Second
+	}
+	return 10 * time.Second
+}
+
 type trackedConn struct {
 	net.Conn
 	firewall *firewall
@@ -103,7 +111,7 @@ func TestADeadConnectionCondemnsItsPool(t *testing.T) {
 
 			f.forget()
 			for i := range 3 {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				ctx, cancel := context.WithTimeout(t.Context(), timeoutAfterForget(i))
 				err := query(ctx)
 				cancel()
 				if (err == nil) != (i > 0) {
@@ -136,7 +144,7 @@ func TestWorkerListOutlivesAGatewaysConnection(t *testing.T) {
 
 	f.forget()
 	for i := range 2 {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), timeoutAfterForget(i))
 		_, err := c.RoutingWorkers(ctx, "", nil)
 		cancel()
 		if (err == nil) != (i > 0) {

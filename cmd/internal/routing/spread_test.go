@@ -25,6 +25,7 @@ func TestGenerationsAboutDifferentImagesSpreadEvenly(t *testing.T) {
 			s.imageHashes = c.hashes
 			for _, e := range s.engines {
 				// A token would teach the router a speed, and so make the spread depend on the test's timing.
+				// So would a stream, whose first token becomes overdue.
 				e.Handle(request.ChatPath, routingtest.Stall)
 			}
 			s.start(1)
@@ -33,7 +34,7 @@ func TestGenerationsAboutDifferentImagesSpreadEvenly(t *testing.T) {
 			ctx, cancel := context.WithCancel(s.Context())
 			defer cancel()
 			for i := range 8 {
-				body := fmt.Sprintf(`{"model":"m","stream":true,"messages":[%s{"role":"user","content":[{"type":"image_url","image_url":{"url":"img%d"}},{"type":"text","text":"%s"}]}]}`, c.before, i, strings.Repeat("w7 ", 1000))
+				body := fmt.Sprintf(`{"model":"m","messages":[%s{"role":"user","content":[{"type":"image_url","image_url":{"url":"img%d"}},{"type":"text","text":"%s"}]}]}`, c.before, i, strings.Repeat("w7 ", 1000))
 				requests.Go(func() { _, _, _ = routingtest.Send(ctx, s.url, "POST "+request.ChatPath, body) })
 				routingtest.Await(s.T, fmt.Sprint(i+1), func() string { return fmt.Sprint(s.count(request.ChatPath)) })
 			}
