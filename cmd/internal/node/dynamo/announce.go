@@ -212,8 +212,12 @@ func (a *announcer) announceOwn(ctx context.Context, fleet *fleet) error {
 		if s.announced && !a.backend.Moves() {
 			own = append(own, a.record(group, plane.QueryEndpoint, registry.Note{Holder: a.id}))
 		}
-		for _, e := range fleet.indexers[group].heldBy(a.id) {
-			held = append(held, e.key)
+		for _, e := range fleet.indexers[group].records {
+			// Dynamo's indexer renews only the file that it has created, and an expiry fails the record's open queries.
+			redirected := e.theirs() && !e.original() && a.pinger.peers()[e.process()].health() == healthy
+			if e.Note.Holder == a.id || redirected {
+				held = append(held, e.key)
+			}
 		}
 	}
 	err := a.backend.Announce(ctx, a.table, own, held)

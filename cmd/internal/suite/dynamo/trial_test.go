@@ -129,6 +129,32 @@ func TestWayBackOutlivesTheQueryServers(t *testing.T) {
 	must(t, expect(fmt.Sprint("only the choice remains of ", stored), len(stored), 1))
 }
 
+// Dynamo's indexer renews only its own file, and the expiry of another would fail the queries that are open on it.
+func TestRedirectedFileIsRenewed(t *testing.T) {
+	testtier.System.Require(t)
+	d := newTrial(t)
+	f := runQueryServer(t, d.root, d.node, 0)
+	d.leadsTo(d.theirs.target, f.target("dynamo"))
+	checkSwitch(t, d.root, dynamo.Switch{Back: true, Wait: time.Minute}, "Dynamo's indexer receives all queries.")
+	d.leadsTo(d.theirs.target, d.theirs.target)
+	paths, _ := filepath.Glob(d.root + "/v1/instances/*kv%5Findexer%5Fquery*")
+	renewedSince := func(since time.Time) (renewed int) {
+		for _, path := range paths {
+			if info, err := os.Stat(path); err == nil && info.ModTime().After(since) {
+				renewed++
+			}
+		}
+		return renewed
+	}
+	since := time.Now().Add(2 * time.Second)
+	await(t, "one file is renewed", func() error { return expect("files", renewedSince(since), 1) })
+	d.theirs.Close()
+	awaitStatus(t, d.node, criticalProblems, "has ended")
+	since = time.Now()
+	time.Sleep(2 * time.Second)
+	must(t, expect("renewed files of an ended indexer", renewedSince(since), 0))
+}
+
 func TestRestartAtTheSameAddressAdoptsTheRecord(t *testing.T) {
 	d := newTrial(t)
 	f := d.shadow()

@@ -29,7 +29,7 @@ type Backend interface {
 	// Follow lists all records into t, and then applies changes until ctx ends or it fails.
 	Follow(ctx context.Context, t *Table) error
 	// Announce makes endpoints the only records that this process has announced. It restores those that were removed.
-	// If it is called at least every second, it keeps them from expiring, and also the held ones, which have moved here.
+	// If it is called at least every second, it keeps them from expiring, and also the held ones, which have moved.
 	Announce(ctx context.Context, t *Table, endpoints []*Record, held []Key) error
 	Writer
 	// Moves reports whether a record can pass from one process to another.
