@@ -84,7 +84,7 @@ metadata:
   labels: {{ $labels }}
 spec:
   replicas: {{ $d.replicas }}
-  # A new pod that gets no queries turns unready within this time, which stops the rollout.
+  # A new pod that gets no queries turns unready within this time if requests are frequent, which stops the rollout.
   minReadySeconds: 15
   strategy: {rollingUpdate: {maxUnavailable: 0}}
   selector: {matchLabels: {{ $labels }}}

@@ -15,6 +15,7 @@ const leaveRemedy = "start kvcluster dynamo, or run kvcluster switch --to dynamo
 // leave steps on until discovery has been in order for the drain time, because a query server that stops at the same
 // time may hand its records here. It returns an error if the traffic could not be handed over.
 func (a *announcer) leave(ctx context.Context) error {
+	deadline := time.Now().Add(a.cfg.HandOverTimeout)
 	a.awaitSuccessors(ctx)
 	began := time.Now()
 	a.stopping = true
@@ -36,7 +37,7 @@ func (a *announcer) leave(ctx context.Context) error {
 		a.publishStop()
 		limit := writeTimeout
 		if len(served) > 0 {
-			limit = a.cfg.HandOverTimeout
+			limit = deadline.Sub(began)
 		}
 		previous := failure
 		failure = nil
@@ -45,7 +46,7 @@ func (a *announcer) leave(ctx context.Context) error {
 			failure = cmp.Or(err, a.table.Snapshot().Err, errors.New("the records have not settled"))
 		}
 		if err != nil && len(served) > 0 && fmt.Sprint(previous) != err.Error() {
-			a.log.Warn("cannot hand over the traffic yet, so this query server keeps serving", "error", err, "limit", limit)
+			a.log.Warn("cannot hand over the traffic yet, so this query server keeps serving", "error", err, "limit", a.cfg.HandOverTimeout)
 		}
 		if failure == nil && time.Since(unsettled) >= a.cfg.Drain || time.Since(began) >= limit+a.cfg.Drain {
 			break
@@ -59,11 +60,11 @@ func (a *announcer) leave(ctx context.Context) error {
 	return a.outcome(served, failure)
 }
 
-// awaitSuccessors delays a stop while this query server is queried, and another with a record is not yet known to be.
-// Afterwards it could no longer take that record.
+// awaitSuccessors delays a stop while this query server is queried, and another is not yet known to be queried or
+// locked out. Afterwards it could no longer take that one's record. Half of the time is left for the hand-over.
 func (a *announcer) awaitSuccessors(ctx context.Context) {
 	undecided := func(s *standing) bool { return s.undecided && time.Since(s.lastServed) < starveAfter }
-	for began := time.Now(); len(a.groups) > 0 && time.Since(began) < 2*starveAfter; time.Sleep(surveyEvery) {
+	for began := time.Now(); len(a.groups) > 0 && time.Since(began) < a.cfg.HandOverTimeout/2; time.Sleep(surveyEvery) {
 		a.resurvey()
 		if _, err := a.step(ctx, time.Now()); err != nil || !slices.ContainsFunc(slices.Collect(maps.Values(a.groups)), undecided) {
 			return

@@ -437,6 +437,34 @@ func TestWhoHoldsTheRecords(t *testing.T) {
 	}
 }
 
+// The stop comes before enough queries have shown a lock-out.
+func TestStopPrefersTheFallbackToAnUnqueriedSuccessor(t *testing.T) {
+	const successor = "dynamo start load-s0 settle over settle start shop>s1:refusal load-s1 round round round stop-s0 round round"
+	for history, want := range map[string]string{
+		successor:                           "d0 s1",
+		successor + " heal settle":          "s1",
+		successor + " settle settle settle": "d0",
+	} {
+		if got := play(t, true, history).holders(); got != want {
+			t.Errorf("after %s: the records lead to %q, want %q", history, got, want)
+		}
+	}
+}
+
+// A long response keeps the workers busy, and causes no query.
+func TestTrafficWithoutQueriesLocksNoServerOut(t *testing.T) {
+	for _, moves := range []bool{true, false} {
+		w := play(t, moves, "start load-s0 settle pause-f0 pause-f1 start load-s1 settle")
+		for range repairRounds {
+			w.traffic[shop]++
+			w.round()
+		}
+		if state := w.at("s1").standings[shop].state; state != registry.Loaded {
+			t.Errorf("records move: %t; the new query server is %s", moves, state)
+		}
+	}
+}
+
 // Two query servers that both yield to the other would leave queries with a dead indexer.
 func TestRecordThatReturnsRightAfterADeathIsTakenAgain(t *testing.T) {
 	for pings, want := range map[int]string{2: "s0", noticePings + 1: "d0 s0"} {

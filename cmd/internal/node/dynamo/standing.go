@@ -36,7 +36,7 @@ type standing struct {
 	lastServed time.Time
 	queried    bool // some have come since the step before
 	reach      registry.Reach
-	undecided  bool // it may soon have to take a record, because that is wanted or its holder is unconfirmed
+	undecided  bool // it wants to take a record, or another query server is unconfirmed although it has or should get one
 	claiming   bool // its last plan would have taken a record, if it had been queried
 	lockOut    lockOut
 	droughts   map[process]drought          // of the query servers that have records; the zero key is this one
@@ -55,6 +55,7 @@ type drought struct {
 	own, others uint64    // the counts at its beginning
 	due         time.Time // zero until the others have got enough
 	starved     bool
+	passedOver  bool // it is unconfirmed, and the others have got some
 }
 
 // runningState returns the state of a query server that does not stop.
@@ -73,13 +74,15 @@ func (s *standing) runningState() registry.State {
 }
 
 // health returns that of another indexer. If a record that this server took has returned, another process reaches
-// that indexer and knows better, unless it has not yet noticed a death.
+// that indexer and knows better, unless it has not yet noticed a death. A stop cannot wait for proof of a lock-out,
+// so it prefers any working indexer to one that the frontends have passed over.
 func (s *standing) health(x indexers, e entry, p peer) health {
 	taken := s.evictions[e.process()]
 	lagging := slices.ContainsFunc(x.leadingTo(e), func(r entry) bool { return r.Record == taken })
 	justDied := p.last == dead && p.missed <= noticePings
+	d := s.droughts[e.process()]
 	switch {
-	case s.droughts[e.process()].starved && p.last != dead:
+	case (d.starved || d.passedOver && s.state == registry.Stopping) && p.last != dead:
 		return suspect
 	case taken != nil && x.hasRecord(e) && !lagging && !justDied:
 		return unverified
@@ -91,7 +94,8 @@ func (s *standing) health(x indexers, e entry, p peer) health {
 // this server is still on the frontends' side of a network partition.
 func (s *standing) plan(now situation) []change {
 	self, _ := now.server(now.self)
-	s.elected = includes(now.elect(), self)
+	elected := now.elect()
+	s.elected = includes(elected, self)
 	unproven := now.plan()
 	now.queried = true
 	proven := now.plan()
@@ -100,7 +104,10 @@ func (s *standing) plan(now situation) []change {
 		return proven
 	}
 	s.claiming = len(proven) > len(unproven)
-	s.undecided = s.claiming || s.announced && slices.ContainsFunc(now.records, func(e entry) bool { return now.reach(e) == registry.Unconfirmed })
+	awaited := func(server entry) bool {
+		return server.Note.Reach == registry.Unconfirmed && (now.hasRecord(server) || includes(elected, server))
+	}
+	s.undecided = s.claiming || s.announced && slices.ContainsFunc(now.servers, awaited)
 	return unproven
 }
 
@@ -120,14 +127,14 @@ func (a *announcer) weighQueries(fleet *fleet, group string, now time.Time) {
 	a.decideLockOut(s, fleet.indexers[group], now)
 }
 
-// followDroughts compares each other query server with this one. Dynamo's indexer does not tell its count, so until
-// this one is confirmed, it compares itself with the seconds in which the workers have had traffic.
+// followDroughts compares each other query server with this one. Dynamo's indexer and release 1.0 do not tell their
+// counts, so until this one is confirmed, it compares itself with the seconds in which the workers have had traffic.
 func (a *announcer) followDroughts(fleet *fleet, group string, now time.Time) {
 	s := a.groups[group]
 	x := fleet.indexers[group]
 	last := s.droughts
 	s.droughts = map[process]drought{}
-	follow := func(who process, own, others uint64, records int) {
+	follow := func(who process, reach registry.Reach, own, others uint64, records int) {
 		d, ongoing := last[who]
 		if !ongoing || own != d.own {
 			d = drought{own: own, others: others}
@@ -136,6 +143,7 @@ func (a *announcer) followDroughts(fleet *fleet, group string, now time.Time) {
 			d.due = now.Add(starveAfter)
 		}
 		d.starved = !d.due.IsZero() && !now.Before(d.due)
+		d.passedOver = reach == registry.Unconfirmed && others > d.others
 		s.droughts[who] = d
 	}
 	held := len(x.heldBy(a.id))
@@ -145,12 +153,12 @@ func (a *announcer) followDroughts(fleet *fleet, group string, now time.Time) {
 	for _, e := range filter(distinct(x.records), func(e entry) bool { return e.address() != a.pinger.address }) {
 		p := a.pinger.peers()[e.process()]
 		if p.responds() && p.served != nil || x.reach(e) == registry.Unconfirmed {
-			follow(e.process(), p.served[group], s.served, held)
+			follow(e.process(), x.reach(e), p.served[group], s.served, held)
 		}
-		mayGetQueries := e.theirs() || x.reach(e) == registry.Confirmed
+		mayGetQueries := e.theirs() || x.reach(e) == registry.Confirmed && p.served == nil
 		if mayGetQueries && s.reach != registry.Confirmed && fleet.groups[group].queried() {
 			a.trafficWanted.raise()
-			follow(process{}, s.served, a.traffic.of(group).Load(), 1)
+			follow(process{}, s.reach, s.served, a.traffic.of(group).Load(), 1)
 		}
 	}
 }
@@ -161,7 +169,9 @@ func (a *announcer) decideLockOut(s *standing, x indexers, now time.Time) {
 	others := filter(x.records, func(e entry) bool { return e.Note.Holder != a.id })
 	holds := len(others) < len(x.records)
 	lost := s.elected && !s.heldSince.IsZero() && !holds
-	taken := lost && slices.ContainsFunc(others, func(e entry) bool { return x.reach(e) == registry.Confirmed })
+	taken := lost && slices.ContainsFunc(x.servers, func(e entry) bool {
+		return e.Note.Reach == registry.Confirmed && e.Note.State != registry.Stopping && x.hasRecord(e)
+	})
 	sidecar := slices.ContainsFunc(others, func(e entry) bool { return e.address() == a.pinger.address })
 	switch {
 	case taken && !sidecar:

@@ -59,6 +59,7 @@ func TestStandbyIgnoresTheQueriesOfAnotherDeployment(t *testing.T) {
 	f := d.standby()
 	newWorker(t, d.root, "other", mockdynamo.Identity{Worker: 2, Publisher: 12})
 	d.leadsTo(d.theirs.target, f.target("other"))
+	awaitStatus(t, d.node, `deployments.#(name=="other").served_by`, "kvcluster") // it had no indexer at first
 	runFrontend(t, d.root)
 	d.theirs.reject()
 	d.keepsRecords(d.theirs.target, f.target("other"))
@@ -102,13 +103,30 @@ func TestLockedOutServerLosesItsRecord(t *testing.T) {
 func TestStopPassesOverALockedOutSuccessor(t *testing.T) {
 	testtier.System.Require(t)
 	d := newTrial(t)
-	old := d.shadow()
+	old := runQueryServerAt(t, "127.0.0.1:0", d.root, d.node, dynamo.Config{Shadow: true, HandOverTimeout: 2 * time.Minute})
 	frontend := runFrontend(t, d.root)
 	d.switchOver()
 	f := d.lockedOutServer(frontend)
 	awaitStatus(t, d.node, "deployments.0.unconfirmed", f.listener.Addr().String())
 	must(t, old.stop())
 	d.leadsTo(d.theirs.target, d.theirs.target)
+}
+
+func TestStopAtALowRateReturnsToTheFallback(t *testing.T) {
+	testtier.System.Require(t)
+	d := newTrial(t)
+	old := d.shadow()
+	d.switchOver()
+	f := runQueryServer(t, d.root, d.node, 0)
+	d.leadsTo(old.target("dynamo"), f.target("dynamo"))
+	for range 5 {
+		ask(t, old.target("dynamo"), model, nil)
+		time.Sleep(time.Second)
+	}
+	must(t, old.stop())
+	d.leadsTo(d.theirs.target, f.target("dynamo"))
+	runFrontend(t, d.root)
+	d.leadsTo(f.target("dynamo"), f.target("dynamo"))
 }
 
 func TestServerThatIsLockedOutLaterLosesItsRecord(t *testing.T) {
