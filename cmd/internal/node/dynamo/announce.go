@@ -70,6 +70,7 @@ func (a *announcer) situation(fleet *fleet, group string) situation {
 		moves:     a.backend.Moves(),
 		self:      a.id,
 		stopping:  s.state == registry.Stopping,
+		switching: s.switching,
 		bystander: !s.announced || s.recalled || s.state == registry.LockedOut,
 		health: func(e entry) health {
 			if e.address() == a.pinger.address {
@@ -94,7 +95,7 @@ func (a *announcer) observe(fleet *fleet, now time.Time) {
 			s.conflictSeen = now
 		}
 		a.weighQueries(fleet, group, now)
-		a.adoptChoice(group, fleet.choice(group))
+		a.adoptChoice(group, fleet.choice(group), now)
 		s.loaded = s.loaded || (*a.loads.Load())[group].complete
 		s.state = s.runningState()
 		if a.stopping || abandoned || s.conflict != "" {
@@ -119,7 +120,7 @@ func (a *announcer) observe(fleet *fleet, now time.Time) {
 	}
 }
 
-func (a *announcer) adoptChoice(group string, stored registry.Side) {
+func (a *announcer) adoptChoice(group string, stored registry.Side, now time.Time) {
 	s := a.groups[group]
 	if a.cfg.Shadow && stored == registry.KVCluster && s.choice != stored {
 		a.log.Warn("this query server serves a deployment although it was started with --shadow, because the last switch chose kvcluster. "+
@@ -129,7 +130,11 @@ func (a *announcer) adoptChoice(group string, stored registry.Side) {
 		s.choice = stored
 		s.recalled = stored == registry.Dynamo
 		s.lockOut = lockOut{}
+		if s.state != "" { // otherwise the choice is older than this standing
+			s.switchedAt = now
+		}
 	}
+	s.switching = s.choice == registry.KVCluster && now.Sub(s.switchedAt) < writeTimeout
 	s.shadow = a.cfg.Shadow && s.choice != registry.KVCluster
 }
 

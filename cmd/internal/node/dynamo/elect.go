@@ -29,7 +29,8 @@ type situation struct {
 	forced bool   // a switch prefers query servers that are still loading to Dynamo's indexer
 	self   uint64 // the query server that acts; 0 = a switch
 
-	stopping bool
+	stopping  bool
+	switching bool // a switch has just stored its choice, and will move the records next
 	// bystander is set if self holds no record, or must give its own up. It cannot tell whether it is itself the one
 	// that is cut off, so it takes every indexer that has a record for a working one.
 	bystander bool
@@ -73,9 +74,12 @@ func (s situation) preferences() [][]entry {
 // elect returns the indexers that should receive the queries: the working ones of the best tier that has any.
 func (s situation) elect() []entry {
 	// After a crash of all query servers, a new one does not wait for the caches. If the others only seem dead, they lock it out.
-	mayServe := func(e entry) bool { return e.theirs() || !s.fails(e) }
-	crashed := len(s.records) > 0 && !slices.ContainsFunc(s.records, mayServe)
-	if self, present := s.server(s.self); crashed && present && self.Note.State == registry.Loading {
+	self, present := s.server(s.self)
+	mayServe := func(e entry) bool {
+		ofPredecessor := e.address() == self.address() && e.Note.Holder != 0 && !includes(s.servers, e)
+		return e.theirs() || !s.fails(e) && !ofPredecessor
+	}
+	if present && self.Note.State == registry.Loading && len(s.records) > 0 && !slices.ContainsFunc(s.records, mayServe) {
 		return []entry{self}
 	}
 	works := func(e entry) bool {

@@ -196,7 +196,8 @@ func (p *planner) acquire() []change {
 			return []change{{e.key, e.Record, e.handedTo(self)}}
 		}
 	}
-	if own > 0 {
+	handedOneSoon := p.switching && len(p.records) > 0 && !slices.ContainsFunc(p.records, entry.ours)
+	if own > 0 || handedOneSoon {
 		return nil
 	}
 	first := self.handedTo(self)

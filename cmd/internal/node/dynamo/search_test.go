@@ -465,6 +465,24 @@ func TestTrafficWithoutQueriesLocksNoServerOut(t *testing.T) {
 	}
 }
 
+// An added record can only end by a removal, which fails its open queries.
+func TestSlowSwitchAddsNoRecord(t *testing.T) {
+	w := play(t, true, "dynamo shadow load-s0 settle over-interrupted round round over settle")
+	if records := w.indexersOf(shop).records; len(records) != 1 || w.holders() != "s0" {
+		t.Errorf("the records are:\n%s", describeRecords(w.records))
+	}
+}
+
+func TestLoadingServerAdoptsTheRecordAtItsAddress(t *testing.T) {
+	w := play(t, true, "dynamo dynamo-mail shadow load-s0 settle over settle crash-s0 shadow")
+	w.at("s1").address = w.at("s0").address
+	w.at("s1").host = "s0"
+	w.settle()
+	if records := w.indexersOf(shop).records; len(records) != 1 || records[0].Note.Holder != w.servers[1].id {
+		t.Errorf("the records are:\n%s", describeRecords(w.records))
+	}
+}
+
 // Two query servers that both yield to the other would leave queries with a dead indexer.
 func TestRecordThatReturnsRightAfterADeathIsTakenAgain(t *testing.T) {
 	for pings, want := range map[int]string{2: "s0", noticePings + 1: "d0 s0"} {

@@ -27,6 +27,8 @@ type standing struct {
 	announced    bool           // it holds a record, or has asked for one where records do not move
 	loaded       bool           // the nodes have had the group's caches
 	choice       registry.Side  // the last that was stored, which is kept if discovery loses its data
+	switchedAt   time.Time      // when it saw the choice change
+	switching    bool           // see situation
 	recalled     bool           // a switch to Dynamo's indexer has found it announced, and it still is
 	succeeded    bool           // the presence records of its predecessors are removed
 	elected      bool           // its last plan has left it its records
