@@ -219,10 +219,11 @@ func TestUnknownEventIsAProblem(t *testing.T) {
 	d := newTrial(t)
 	runQueryServer(t, d.root, d.node, 0).awaitReadiness(http.StatusOK, "")
 	index := connect(t, d.node)
-	frames := d.worker.Record(mockdynamo.Event{Kind: engine.Cleared})
-	frames[3] = bytes.Replace(frames[3], []byte("cleared"), []byte("flushed"), 1)
-	must(t, d.worker.socket.SendRaw(frames...))
 	await(t, "status has the problem", func() error {
+		// An event that precedes the subscription is recovered with its original kind.
+		frames := d.worker.Record(mockdynamo.Event{Kind: engine.Cleared})
+		frames[3] = bytes.Replace(frames[3], []byte("cleared"), []byte("flushed"), 1)
+		must(t, d.worker.socket.SendRaw(frames...))
 		var status api.Status
 		must(t, index.Get(t.Context(), "/status", nil, &status))
 		return expect(fmt.Sprint(status.Problems), slices.ContainsFunc(status.Problems, func(p api.Problem) bool { return p.Kind == "unknown_events" }), true)
