@@ -12,6 +12,7 @@ type Booking struct {
 	blocked    bool // it waits for an adapter slot, so its delay shows neither speed nor slots
 	prompt     int  // tokens
 	proof      int  // see Candidate.proof
+	samples    int  // that it asks for; share.Requests is bounded
 	load       *Load
 	share      Work     // its part of the load
 	recent     float32  // its part of Load.recent
@@ -37,6 +38,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 		load:     k,
 		share:    Work{Requests: p.sequences(), Tokens: max(p.Tokens-c.Cached, 0), Context: p.context()},
 		prompt:   p.Tokens,
+		samples:  max(p.Samples, 1),
 		blocked:  c.Adapter == AdapterBlocked,
 		waiting:  p.Streamed,
 		Unscored: p.Unscored,
@@ -128,7 +130,11 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 // Complete ends a request whose whole response has arrived, and learns from its duration.
 // outputTokens is the sum over its samples, or 0 if the response did not tell.
 func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
-	if perSample := outputTokens / b.share.Requests; perSample > 0 {
+	samples := b.samples
+	if outputTokens < samples { // the engine has generated fewer
+		samples = b.share.Requests
+	}
+	if perSample := outputTokens / samples; perSample > 0 {
 		l.learnFromDuration(now, &b, perSample)
 		length := min(float64(perSample), 16*l.meanOutput())
 		for range b.share.Requests {

@@ -30,6 +30,16 @@ func TestEachSampleIsBookedAsARequest(t *testing.T) {
 	}
 }
 
+func TestMeanOutputIsPerSampleBeyondTheBookedSamples(t *testing.T) {
+	const samples = 4 * maxSamples
+	f := newFleet(1)
+	b := f.Book(0, &Prompt{Tokens: 100, Samples: samples}, f.candidates(nil))
+	f.Complete(time.Second, b, 50*samples)
+	if got := f.meanOutput(); got != 50 {
+		t.Errorf("the mean output is %g, want 50", got)
+	}
+}
+
 func TestRequestsAvoidARankWithManySamples(t *testing.T) {
 	f := newFleet(2)
 	busy := f.Book(0, &Prompt{Tokens: 100, Samples: 16}, f.candidates(nil)).Index
