@@ -172,8 +172,7 @@ func (g *Gate) admitWaiters() {
 			return
 		}
 		g.running++
-		g.queues.serve(q)
-		g.spend(q.cost)
+		g.spend(g.queues.serve(q))
 	}
 }
 

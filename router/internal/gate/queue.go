@@ -67,7 +67,8 @@ func (s *queues) next() *queue {
 	return next
 }
 
-func (s *queues) serve(q *queue) {
+// serve returns what the query pays of the turn in advance. Short ones pay afterwards, so even the shortest turn fills all slots.
+func (s *queues) serve(q *queue) (prepaid time.Duration) {
 	s.clock = max(s.clock, q.due) // an idle queue saves up no share
 	q.due = s.clock
 	for _, other := range s.all {
@@ -78,8 +79,9 @@ func (s *queues) serve(q *queue) {
 	q.dequeued++
 	w := q.Remove(q.Front()).(*waiter)
 	w.hasSlot = true
-	w.prepaid = q.cost
+	w.prepaid = max(0, q.cost-maxTurn/SlotsPerCore)
 	close(w.admitted)
+	return w.prepaid
 }
 
 // accepts takes any burst. Once the queue has stood for longer than a query should wait, it refuses one that
