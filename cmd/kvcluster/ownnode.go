@@ -133,6 +133,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 		return nil, nil, fmt.Errorf("%w: %w", errUsage, err)
 	}
 	opened, serving := make(chan net.Addr, 2), make(chan struct{})
+	cfg.AdaptThreads = false // the router needs the same threads
 	cfg.Router.OnHandler = onHandler
 	cfg.OnMemberPort = func(at net.Addr) { opened <- at }
 	cfg.Router.OnListen = func(at net.Addr) {

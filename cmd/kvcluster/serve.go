@@ -100,7 +100,6 @@ func (c *serveCmd) serve(a *app, join string) error {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	defer files.watch(a.log)()
-	cfg.AdaptThreads = !c.FixedThreads
 	cfg.Router.OnListen = func(addr net.Addr) {
 		a.log.Info("serving", "listen", addr.String(), "node", cfg.Name, "version", version)
 		c.writeAddress(addr, a.log)
@@ -141,6 +140,7 @@ func (c *serveCmd) securedConfig(join string, files *secrets, log *slog.Logger, 
 func (c *serveCmd) config(join string) (node.Config, error) {
 	cfg := node.Defaults()
 	cfg.Version, cfg.Partitions, cfg.MinWorkers = version, c.Partitions, c.MinWorkers
+	cfg.AdaptThreads = !c.FixedThreads
 	if cfg.Name = c.Name; cfg.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {
