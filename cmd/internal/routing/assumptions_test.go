@@ -63,13 +63,13 @@ func TestEvictedChatGoesToTheHolderOfItsDocument(t *testing.T) {
 	runChats(t, func(s *chatSite) {
 		s.start(1)
 		// The second has as much history as document, and the third an image that hides its history from the index.
-		questions := []string{ownWords(100, 300), ownWords(101, 5000), "IMAGE"}
+		tasks := []string{ownWords(100, 300), ownWords(101, 5000), "IMAGE"}
 		body := func(i int, later ...string) string {
-			text := chatBody(ownWords(i, 5000), append([]string{questions[i]}, later...)...)
+			text := chatBody(ownWords(i, 5000), append([]string{tasks[i]}, later...)...)
 			return strings.Replace(text, `"IMAGE"`, `[{"type":"image_url","image_url":"img1"}]`, 1)
 		}
 		var homes []int
-		for i := range questions {
+		for i := range tasks {
 			homes = append(homes, int(s.chatWorker(body(i))[1]-'0'))
 		}
 		s.evictAll()
@@ -98,9 +98,9 @@ func TestSessionStaysWithTheTokensThatItSharesOnASilentTier(t *testing.T) {
 	t.Parallel()
 	runChats(t, func(s *chatSite) {
 		s.start(1)
-		ask := func(session, question int) string {
+		ask := func(session, task int) string {
 			own := []int{100, 1500}[session%2]
-			return s.chatWorker(chatBody(ownWords(session, 2000), ownWords(question, own)), "X-Session-Id", fmt.Sprint(session))
+			return s.chatWorker(chatBody(ownWords(session, 2000), ownWords(task, own)), "X-Session-Id", fmt.Sprint(session))
 		}
 		var homes [8]string
 		for session := range homes {
@@ -120,8 +120,8 @@ func TestSessionReturnsToItsDocumentAfterAFollowUp(t *testing.T) {
 	t.Parallel()
 	runChats(t, func(s *chatSite) {
 		s.start(1)
-		ask := func(session, question int, later ...string) string {
-			messages := append([]string{ownWords(session, 2000) + ownWords(question, 100)}, later...)
+		ask := func(session, task int, later ...string) string {
+			messages := append([]string{ownWords(session, 2000) + ownWords(task, 100)}, later...)
 			return s.chatWorker(chatBody("", messages...), "X-Session-Id", fmt.Sprint(session))
 		}
 		var homes [8]string

@@ -55,7 +55,7 @@ type traffic struct {
 	output   int
 	turns    int  // of a conversation, at most
 	think    int  // milliseconds between turns
-	separate bool // a later turn replaces the question after the opening, instead of extending the history
+	separate bool // a later turn replaces the task after the opening, instead of extending the history
 	forks    int  // further conversations of a session, at most
 	ids      sessionIDs
 

@@ -15,7 +15,7 @@
 //   - coding replays coding_sessions.jsonl, which is reduced from the traces of callanjfox/kv-cache-tester.
 //   - shared-prefix and documents have long generated prefixes.
 //   - few-slots limits the batch size of all engines, and one-small especially that of one.
-//   - hybrid asks 1 to 11 questions about each document, on engines that resume only at checkpoints.
+//   - hybrid sends 1 to 11 requests about each document, on engines that resume only at checkpoints.
 //     The rivals see the full-attention prefixes. Checkpoints take no memory; without eviction, the
 //     hits equal those of a recording of vLLM.
 //   - silent-chat and silent-coding run conversation and coding with 400,000 tokens on each device,
