@@ -165,7 +165,7 @@ func (s *Set) read(stream io.Reader, alive func()) error {
 			s.OnAdapter(*u.Adapter)
 			continue
 		}
-		if min(u.Requests, u.Tokens, u.Queued, u.Context) < 0 || len(counted) > maxRanks {
+		if min(u.Requests, u.Tokens, u.Queued, u.Context, u.Further) < 0 || len(counted) > maxRanks {
 			return fmt.Errorf("negative work, or more than %d busy ranks", maxRanks)
 		}
 		s.mu.Lock()
@@ -174,6 +174,7 @@ func (s *Set) read(stream io.Reader, alive func()) error {
 			Tokens:   min(u.Tokens, maxWork),
 			Queued:   min(u.Queued, maxWork),
 			Context:  min(u.Context, maxWork),
+			Further:  min(u.Further, u.Requests, maxWork),
 		})
 		s.mu.Unlock()
 	}

@@ -54,7 +54,7 @@ func TestEachOtherReplicaCountsOnceWhileItLives(t *testing.T) {
 		addresses = append(addresses, Address{"127.0.0.1", port})
 	}
 	early := Rank{"early", 1}
-	work := policy.Work{Requests: 1, Tokens: 20, Queued: 10}
+	work := policy.Work{Requests: 4, Tokens: 20, Queued: 10, Further: 3}
 	for _, s := range sets {
 		s.Publish(early, work)
 	}

@@ -49,6 +49,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	if c.Awaited > 0 {
 		b.Credited = int(c.indexed + c.Awaited)
 	}
+	b.share.Further = b.share.Requests - 1
 	b.proof = c.proof(p)
 	b.uncertain = c.hitUnknown() || c.Adapter != AdapterReady
 	if p.Streamed {
@@ -119,8 +120,13 @@ func (l *Ledger) FirstToken(now time.Duration, b *Booking) {
 		return
 	}
 	waited := b.blocked || l.waitedForSlot(now, b)
-	if !waited && b.workKnown() {
-		l.learn(k, now-b.since, b.ahead+b.work, firstTokenPasses*(1+b.context/contextPerPass))
+	passes := firstTokenPasses * (1 + b.context/contextPerPass)
+	switch {
+	case waited:
+	case b.workKnown():
+		l.learn(k, now-b.since, b.ahead+b.work, passes)
+	default:
+		l.timeAssumedHit(b, now-b.since, b.ahead+b.work, passes)
 	}
 	k.prefillEnd = now.Seconds() + token*b.later() // engines prefill in order of arrival
 	b.decoding = true
@@ -144,8 +150,8 @@ func (l *Ledger) Complete(now time.Duration, b Booking, outputTokens int) {
 	l.Finish(now, b)
 }
 
-// learnFromDuration takes a speed sample from the last phase of a request, unless its work is
-// unknown or it waited for a slot.
+// learnFromDuration takes a speed sample from the last phase of a request, unless it waited for a
+// slot. If its work is unknown, the duration can only show an assumed hit.
 func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens int) {
 	k := b.load
 	token, _ := l.seconds(k)
@@ -160,11 +166,14 @@ func (l *Ledger) learnFromDuration(now time.Duration, b *Booking, outputTokens i
 	context := (b.context + float64(k.context)) / 2
 	work += passes * requests
 	passes *= 1 + context/contextPerPass
-	if passes > 0 {
-		usable := b.decoding || b.workKnown() && !l.endedLate(now, b, work, passes)
-		if usable {
-			l.learn(k, now-b.since, work, passes)
-		}
+	switch {
+	case passes <= 0:
+	case b.decoding:
+		l.learn(k, now-b.since, work, passes)
+	case !b.workKnown():
+		l.timeAssumedHit(b, now-b.since, work, passes)
+	case !l.endedLate(now, b, work, passes):
+		l.learn(k, now-b.since, work, passes)
 	}
 }
 

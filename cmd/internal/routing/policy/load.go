@@ -19,15 +19,19 @@ type Work struct {
 	Tokens   int `json:"tokens"`   // prompt tokens that they were charged for
 	Queued   int `json:"queued"`   // the part of Tokens whose prefill is known to be unfinished
 	Context  int `json:"context"`  // all their prompt tokens; routers before 0.4 leave it out
+	// Further is the part of Requests that are not the first sample of their request.
+	Further int `json:"further,omitempty"`
 }
 
 // Plus returns w + x.
 func (w Work) Plus(x Work) Work {
-	return Work{w.Requests + x.Requests, w.Tokens + x.Tokens, w.Queued + x.Queued, w.Context + x.Context}
+	return Work{w.Requests + x.Requests, w.Tokens + x.Tokens, w.Queued + x.Queued, w.Context + x.Context, w.Further + x.Further}
 }
 
 // Minus returns w - x.
-func (w Work) Minus(x Work) Work { return w.Plus(Work{-x.Requests, -x.Tokens, -x.Queued, -x.Context}) }
+func (w Work) Minus(x Work) Work {
+	return w.Plus(Work{-x.Requests, -x.Tokens, -x.Queued, -x.Context, -x.Further})
+}
 
 // Load is the work on one engine rank, and what its responses have shown. The zero value is idle
 // and as fast as the fleet.
@@ -35,6 +39,7 @@ type Load struct {
 	// Every decision reads the fields up to slots, so they are small and adjacent.
 	prefillEnd                  float64 // when its prefills are expected to be over, in seconds
 	requests, context, queued   float32 // of own and peers
+	responses                   float32 // requests, with all samples of one counted once
 	unstreamed                  int32   // charged tokens of own requests that show no first token
 	recent                      float32 // work of this router in tokens, decaying
 	slowerPrefill, slowerDecode float32 // than the fleet; 1 = it takes twice as long
@@ -43,6 +48,7 @@ type Load struct {
 
 	hybrid bool    // the index has reported a junction
 	held   average // the share of its recent assumed hits that its responses confirmed
+	early  average // the share of its recent assumed hits that responded too early for a miss
 
 	waiting int     // streams of this router without a first token
 	due     float64 // when the next of those tokens is overdue, in seconds
@@ -68,6 +74,7 @@ func (k *Load) add(w Work) {
 	k.own = k.own.Plus(w)
 	t := k.Total()
 	k.requests = float32(t.Requests)
+	k.responses = float32(t.Requests - t.Further)
 	k.context = float32(t.Context)
 	k.queued = float32(t.Queued)
 	if t.Requests == 0 {

@@ -2,7 +2,7 @@
 // no I/O, reads no clock and takes no locks: the caller serializes all calls on a Ledger.
 //
 // The cheapest candidate wins (Ledger.Cheapest). Its cost is the delay, in seconds, that the
-// request suffers there and causes to the rank's n requests in flight. Each sample counts as one:
+// request suffers there and causes to the rank's n requests in flight:
 //
 //	waitWeight × (the prefills ahead of it + its wait for a slot, or for an adapter slot)
 //	+ (its prefill + the loading of its adapter) × (prefillWeight + stallWeight × n)
@@ -10,6 +10,8 @@
 //	+ output tokens × (a pass for each sample + n × their addition to a pass)
 //	+ a weight that grows with the fleet's load × the rank's recent work
 //
+// Each sample takes a slot and lengthens a pass, but n counts a request once. Otherwise long prompts
+// would avoid the ranks with many samples, and stall each other on the rest.
 // The prefills ahead of it weigh more, up to prefillWeight, while requests mostly find their rank idle.
 // The last term spreads new conversations while the fleet is idle, and predicts the next turns
 // while it is busy. It alone leaves out the work of other routers, so that those which decide at
@@ -117,7 +119,8 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 			work = prefillWork(c.Cached, p.Tokens)
 		}
 		k := c.Load
-		n := float64(k.requests)
+		n := float64(k.responses)
+		sequences := float64(k.requests)
 		token := fleetToken * float64(1+k.slowerPrefill)
 		emptyPass := fleetPass * float64(1+k.slowerDecode)
 		cost := token * ((work+loadWork*c.Adapter.loads())*(prefillWeight+stallWeight*n) + recentWeight*float64(k.recent))
@@ -127,7 +130,7 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		if cost+output*emptyPass > lowest { // the other terms can only add to it
 			continue
 		}
-		pass := emptyPass*(1+float64(k.context)*(1.0/contextPerPass)) + token*n
+		pass := emptyPass*(1+float64(k.context)*(1.0/contextPerPass)) + token*sequences
 		unfinished := token * (queuedLeft*float64(k.queued) + unstreamedLeft*float64(k.unstreamed))
 		wait := max(k.backlog(seconds, token), idle*unfinished)
 		if c.Awaited > 0 { // waiting for a prefix that the request needs anyway costs nothing
@@ -135,10 +138,10 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		}
 		cost += idleWeight * min(wait, max(k.prefillEnd-seconds, unfinished)) // an overdue token may be noise
 		if k.slots.confidence > 0 {
-			wait += k.slots.wait(n+samples, l.meanOutput()*pass)
+			wait += k.slots.wait(sequences+samples, l.meanOutput()*pass)
 		}
-		if n+samples > usual {
-			wait += k.slots.unproven(usual).wait(n+samples, l.meanOutput()*pass)
+		if sequences+samples > usual {
+			wait += k.slots.unproven(usual).wait(sequences+samples, l.meanOutput()*pass)
 		}
 		if c.Adapter == AdapterBlocked {
 			wait += l.meanOutput() * pass

@@ -1,9 +1,12 @@
 package policy
 
+import "time"
+
 // A score is a lower bound: engines keep blocks in tiers that publish no events, events get lost,
 // and a hit can end inside a block. So the rank that served a conversation's previous request is
 // assumed to hold what the index does not show of it. But a low score may also be a plain eviction,
-// and only the rank's responses tell the two apart. The assumption is worth what they have confirmed.
+// and only the rank's responses tell the two apart. The assumption is worth what they have confirmed:
+// by their count of cached tokens, or without one by arriving too early for a miss.
 
 const (
 	// maxAssumedShare values a token that the index does not report like one in host memory. It
@@ -14,6 +17,10 @@ const (
 	minAssumedShare = 0.1
 	// heldMemory is the number of responses that Load.held averages over.
 	heldMemory = 4
+	// A rank has shown hidden hits if minEarlyShare of its last earlyMemory assumed ones were early.
+	// In the goodput model, over 70 % are with a silent tier, and under 5 % without one.
+	minEarlyShare = 0.3
+	earlyMemory   = 16
 )
 
 // Turn is an earlier request that the prompt is known to begin like.
@@ -63,17 +70,19 @@ func AssumePrevious(p *Prompt, candidates []Candidate) {
 }
 
 // assumedShare returns the value of a token that the rank is assumed to hold. Before its first
-// report, it gets the benefit of the doubt only where no other rank has a clearly higher score.
+// report, it gets the benefit of the doubt. Against a clearly higher score, that takes early responses.
+// Late ones never end the benefit elsewhere, because much besides a miss can delay a response.
 func (k *Load) assumedShare(outscored bool) float64 {
-	if k.held.samples == 0 && !outscored {
+	if k.held.samples == 0 && (!outscored || k.early.value >= minEarlyShare) {
 		return maxAssumedShare
 	}
 	return max(maxAssumedShare*k.held.value, minAssumedShare)
 }
 
-// Reported takes the engine's count of the request's cached tokens.
+// Reported takes the engine's count of the request's cached tokens. Some engines count the samples'
+// reuse of their own prompt, so a count for several shows nothing.
 func (b *Booking) Reported(cached int) {
-	if b.proof == 0 {
+	if b.proof == 0 || b.samples > 1 {
 		return
 	}
 	confirmed := 0.0
@@ -83,12 +92,33 @@ func (b *Booking) Reported(cached int) {
 	b.load.held.add(confirmed, heldMemory)
 }
 
-// proof returns the cached tokens that would confirm the candidate's assumed hit, or 0 if the count
-// would show nothing. Some engines count the samples' reuse of their own prompt.
+// timeAssumedHit records whether a response came as early as a hit up to its proof allows. Work and
+// passes are as in learn, for a miss. A saving within the usual error of a prediction shows nothing.
+func (l *Ledger) timeAssumedHit(b *Booking, elapsed time.Duration, work, passes float64) {
+	speedKnown := l.fleet.prefill.evidence >= 1
+	if b.proof == 0 || b.Unscored || !speedKnown {
+		return
+	}
+	token, pass := l.seconds(b.load)
+	overhead := l.overheadSeconds()
+	miss := token*work + pass*passes + overhead
+	saving := token * (b.work - prefillWork(b.proof, b.prompt))
+	if saving < overhead+l.misses.noise.value*miss {
+		return
+	}
+	early := 0.0
+	if elapsed.Seconds()+timingNoise < miss-saving {
+		early = 1
+	}
+	b.load.early.add(early, earlyMemory)
+}
+
+// proof returns the cached tokens that would confirm the candidate's assumed hit, or 0 if a response
+// would show nothing.
 func (c *Candidate) proof(p *Prompt) int {
 	known := int(c.indexed + c.Awaited)
 	tokens := min(p.Previous.Tokens, p.Tokens)
-	if c.assumed == 0 || p.covers(known, tokens) || tokens <= max(Stride, p.BlockSize) || p.sequences() > 1 {
+	if c.assumed == 0 || p.covers(known, tokens) || tokens <= max(Stride, p.BlockSize) {
 		return 0
 	}
 	return (known + tokens) / 2

@@ -52,6 +52,58 @@ func TestConversationStaysUnlessAnotherRankHoldsMoreOrLoadForbids(t *testing.T) 
 	}
 }
 
+// serveTimed sends a prompt to the last rank, which computes some of its tokens at the initial speed.
+func (f *fleet) serveTimed(p Prompt, computed int) *Booking {
+	home := []Candidate{{Load: &f.loads[len(f.loads)-1], ID: uint64(len(f.loads))}}
+	AssumePrevious(&p, home)
+	b := f.Book(f.now, &p, home)
+	seconds := initialToken*prefillWork(p.Tokens-computed, p.Tokens) + firstTokenPasses*initialPass
+	f.now += time.Duration(seconds * float64(time.Second))
+	if p.Streamed {
+		f.FirstToken(f.now, &b)
+	}
+	f.Complete(f.now, b, 1)
+	f.now += time.Minute
+	return &b
+}
+
+func TestEarlyResponsesKeepAConversationFromAHigherScore(t *testing.T) {
+	const hit, miss = 2000, 10_100 // computed tokens
+	for _, c := range []struct {
+		name       string
+		learned    int // requests that show the speed
+		computed   []int
+		statedMiss bool
+		stays      bool
+	}{
+		{name: "hits", learned: 8, computed: []int{hit, hit}, stays: true},
+		{name: "hits, most of them delayed", learned: 8, computed: []int{hit, miss, miss}, stays: true},
+		{name: "misses", learned: 8, computed: []int{miss, miss}},
+		{name: "one early miss", learned: 8, computed: []int{miss, miss, miss, hit}},
+		{name: "a tier that is gone", learned: 8, computed: append([]int{hit, hit}, slices.Repeat([]int{miss}, 8)...)},
+		{name: "an engine that may just be fast", computed: []int{hit, hit}},
+		{name: "a stated miss", learned: 8, computed: []int{hit, hit}, statedMiss: true},
+	} {
+		for _, streamed := range []bool{true, false} {
+			f := newFleet(2)
+			for range c.learned {
+				f.serveTimed(Prompt{Tokens: miss, Streamed: streamed}, miss)
+			}
+			p := Prompt{Tokens: miss, Streamed: streamed, Previous: Turn{Rank: 2, Tokens: 10_000}}
+			for _, computed := range c.computed {
+				if b := f.serveTimed(p, computed); c.statedMiss {
+					b.Reported(0)
+				}
+			}
+			candidates := []Candidate{{Load: &f.loads[0], ID: 1, Cached: 4096}, {Load: &f.loads[1], ID: 2}}
+			AssumePrevious(&p, candidates)
+			if stayed := f.Book(f.now, &p, candidates).Index == 1; stayed != c.stays {
+				t.Errorf("%s, streamed %v: stayed is %v", c.name, streamed, stayed)
+			}
+		}
+	}
+}
+
 func TestAssumedHitStaysBelowAKnownOne(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 10_000 {

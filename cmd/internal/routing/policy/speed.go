@@ -120,12 +120,15 @@ func (l *Ledger) seconds(k *Load) (token, pass float64) {
 	return token * math.Exp(k.speed.prefill.log), pass * math.Exp(k.speed.decode.log)
 }
 
+// overheadSeconds returns the part of every response's delay that is not the engine's work.
+func (l *Ledger) overheadSeconds() float64 { return timingNoise * math.Exp(l.overhead.log) }
+
 // learn takes the sample elapsed = token × work + pass × passes. It corrects the fleet's speed and
 // the rank's own factors. A first token mostly corrects token and
 // the rest of a stream mostly pass; a response that is not streamed corrects both.
 func (l *Ledger) learn(k *Load, elapsed time.Duration, work, passes float64) {
 	token, pass := l.seconds(k)
-	overhead := timingNoise * math.Exp(l.overhead.log)
+	overhead := l.overheadSeconds()
 	predicted := token*work + pass*passes + overhead
 	prefill := token * work / predicted
 	decode := pass * passes / predicted
@@ -172,6 +175,7 @@ func (k *Load) Forget() {
 	k.speed = speed{}
 	k.slots = slots{}
 	k.held = average{}
+	k.early = average{}
 	k.slowerPrefill = 0
 	k.slowerDecode = 0
 }

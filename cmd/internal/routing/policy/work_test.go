@@ -13,9 +13,9 @@ func TestEachSampleIsBookedAsARequest(t *testing.T) {
 		prompt Prompt
 		want   Work
 	}{
-		{Prompt{Tokens: 100, Samples: 8}, Work{Requests: 8, Tokens: 100, Context: 800}},
-		{Prompt{Tokens: 100, Samples: 8, Batch: 4}, Work{Requests: 8, Tokens: 100, Context: 200}},
-		{Prompt{Tokens: 100, Samples: 1 << 60}, Work{Requests: maxSamples, Tokens: 100, Context: 100 * maxSamples}},
+		{Prompt{Tokens: 100, Samples: 8}, Work{Requests: 8, Tokens: 100, Context: 800, Further: 7}},
+		{Prompt{Tokens: 100, Samples: 8, Batch: 4}, Work{Requests: 8, Tokens: 100, Context: 200, Further: 7}},
+		{Prompt{Tokens: 100, Samples: 1 << 60}, Work{Requests: maxSamples, Tokens: 100, Context: 100 * maxSamples, Further: maxSamples - 1}},
 		{Prompt{Tokens: 100, Samples: -1, Batch: -1}, Work{Requests: 1, Tokens: 100, Context: 100}},
 	} {
 		f := newFleet(1)
@@ -47,6 +47,15 @@ func TestRequestsAvoidARankWithManySamples(t *testing.T) {
 		if f.Book(0, &Prompt{Tokens: 100}, f.candidates(nil)).Index == busy {
 			t.Fatalf("request %d joined 16 samples", i)
 		}
+	}
+}
+
+func TestLongPromptStallsAsFewRequestsAsItCan(t *testing.T) {
+	f := newFleet(2)
+	f.SetPeers(0, &f.loads[0], Work{Requests: 6})
+	f.SetPeers(0, &f.loads[1], Work{Requests: 8, Further: 7})
+	if f.Book(0, &Prompt{Tokens: 20_000, MaxOutput: 10}, f.candidates(nil)).Index != 1 {
+		t.Error("it stalls six requests, and not one with eight samples")
 	}
 }
 
