@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// drawnRequests keeps a comparison of four policies to about a second of CPU.
-	drawnRequests = 2000
+	// A drawn workload has the requests that it needs to reach a steady load, within these bounds.
+	// The lower one keeps a comparison of four policies to about a second of CPU.
+	minDrawnRequests, maxDrawnRequests = 2000, 12_000
 	// burstTokens bounds what a session's subagents bring each engine, so that an idle fleet meets the targets.
 	burstTokens = 24_000
 	// forkInterval separates the subagents of a session.
@@ -74,6 +75,7 @@ var kinds = []struct {
 		t.shared = d.between(6000, 20000)
 		t.opening = d.between(100, 2000)
 		t.growth = d.between(100, 600)
+		t.think *= 4 // reading takes long enough for a cache to turn over
 	}},
 	{"questions", func(t *traffic, d dice, _ int) {
 		t.opening = d.between(4000, 16000)
@@ -170,10 +172,11 @@ func (w *Workload) setMix(mix []traffic) {
 	for _, t := range mix {
 		weights += t.weight
 	}
+	requests := minDrawnRequests
 	w.draw = func(random *rand.Rand) []request {
 		var sessions [][]request
 		for kind, t := range mix {
-			for left := drawnRequests * t.weight / weights; left > 0; {
+			for left := requests * t.weight / weights; left > 0; {
 				session := t.session(dice{random}, uint64(kind)+1)
 				sessions = append(sessions, session)
 				left -= len(session)
@@ -182,19 +185,36 @@ func (w *Workload) setMix(mix []traffic) {
 		random.Shuffle(len(sessions), func(i, j int) { sessions[i], sessions[j] = sessions[j], sessions[i] })
 		return slices.Concat(sessions...)
 	}
-	w.guess = w.estimateCapacity()
+	sample := w.script(0)
+	w.guess = estimateCapacity(w.Fleet, sample)
+	requests = min(max(sample.steadyRequests(2*w.guess), minDrawnRequests), maxDrawnRequests)
+}
+
+// steadyRequests returns the length of a script whose warm-up, at a load, lasts as long as a request's
+// mean time since its session began. In a shorter one, most sessions start before the later turns of the
+// first ones arrive. The fleet then never gets the whole load, and the goodput can be three times too high.
+func (s *script) steadyRequests(load float64) int {
+	var age, ages time.Duration
+	for i, r := range s.requests {
+		if i > 0 && s.requests[i-1].continued {
+			age += r.think
+		} else {
+			age = 0
+		}
+		ages += age
+	}
+	return int(warmupDivisor * load * ages.Seconds() / float64(len(s.sessions)))
 }
 
 // estimateCapacity returns the sessions a second that half of the fleet's time would compute.
-func (w *Workload) estimateCapacity() float64 {
-	s := w.script(0)
-	h := w.Fleet[0]
+func estimateCapacity(fleet []enginemodel.Hardware, s *script) float64 {
+	h := fleet[0]
 	busy := 0.0
 	for _, r := range s.requests {
 		decode := h.Decode(1, r.input) - h.Pass
 		busy += h.Prefill(r.input/2, r.input) + decode*float64(r.output*r.sequences())
 	}
-	return float64(len(w.Fleet)*len(s.sessions)) / busy / 2
+	return float64(len(fleet)*len(s.sessions)) / busy / 2
 }
 
 // session returns the turns of each of a session's conversations. Different kinds share nothing.

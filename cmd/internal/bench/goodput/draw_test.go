@@ -52,25 +52,58 @@ func TestSharedSessionIDCostsNoGoodput(t *testing.T) {
 	}
 }
 
-// The caches turn over between two turns. The computed tokens show a loss that the noise of goodput hides.
-func TestEvictedChatsReuseTheirDocumentsElsewhere(t *testing.T) {
+// computed returns the prompt tokens that the engines compute behind one router. It shows a loss
+// that the noise of goodput hides.
+func computed(w Workload, p Policy, load float64) float64 {
+	b := bench{Config: Config{Seeds: []uint64{1}}, workload: w, scripts: []*script{w.script(1)}, scale: 1}
+	o := b.simulate(Result{Policy: p, Replicas: 1}, 0, load, 1)
+	return float64(o.prompt - o.cached)
+}
+
+func TestAssumedHitsAddNoWorkOnDrawnWorkloads(t *testing.T) {
+	for seed := uint64(1); seed <= 8; seed++ {
+		w := DrawWorkload(seed)
+		if ratio := computed(w, Kvcluster, w.guess) / computed(w, Exact, w.guess); ratio > 1.05 {
+			t.Errorf("%s: assumed hits make engines compute %.3f times as many tokens", w.Name, ratio)
+		}
+	}
+}
+
+// evictedChats returns chats about shared documents, on caches that turn over between two turns.
+func evictedChats(document, opening int) Workload {
 	h := enginemodel.Dense()
 	h.KVTokens = 150_000
 	w := Workload{Fleet: slices.Repeat([]enginemodel.Hardware{h}, 4), Streamed: 1}
-	w.setMix([]traffic{{weight: 1, prefixes: 40, shared: 20_000, opening: 300, growth: 100, output: 60, turns: 6, think: 40_000}})
-	b := bench{Config: Config{Seeds: []uint64{1}}, workload: w, scripts: []*script{w.script(1)}, scale: 1}
-	computed := func(p Policy) float64 {
-		o := b.simulate(Result{Policy: p, Replicas: 1}, 0, 0.5, 1)
-		return float64(o.prompt - o.cached)
-	}
-	if ratio := computed(Kvcluster) / computed(Exact); ratio > 1.1 {
+	w.setMix([]traffic{{weight: 1, prefixes: 40, shared: document, opening: opening, growth: 100, output: 60, turns: 6, think: 40_000}})
+	return w
+}
+
+func TestEvictedChatsReuseTheirDocumentsElsewhere(t *testing.T) {
+	w := evictedChats(20_000, 300)
+	if ratio := computed(w, Kvcluster, 0.5) / computed(w, Exact, 0.5); ratio > 1.1 {
 		t.Errorf("assumed hits make engines compute %.3f times as many tokens", ratio)
+	}
+}
+
+// Another rank often announces a chat's document. Only a silent tier makes it right to stay.
+func TestChatsFindTheirHitsAlthoughEnginesStateNone(t *testing.T) {
+	stated := evictedChats(8000, 8000)
+	for _, stated.HostTokens = range []int{0, 1_500_000} {
+		for _, stated.Streamed = range []float64{0, 1} {
+			hidden := stated
+			hidden.HidesHits = true
+			ratio := computed(hidden, Kvcluster, 0.5) / computed(stated, Kvcluster, 0.5)
+			t.Logf("host tier of %d tokens, share %g streamed: %.3f times as many computed tokens", stated.HostTokens, stated.Streamed, ratio)
+			if ratio > 1.03 {
+				t.Fail()
+			}
+		}
 	}
 }
 
 // The policy was not tuned on these seeds.
 func TestDrawnWorkloads(t *testing.T) {
-	const firstSeed, floor = 730_001, 0.85
+	const firstSeed, floor = 910_001, 0.85
 	workloads := testtier.Long.Size(1, 100)
 	measured := 0
 	behind := 0

@@ -26,7 +26,8 @@
 // tokens. A sparse one caches 1,500,000 and is faster. These constants are estimates.
 //
 // DrawWorkload draws 3 to 8 engines and a mix of clients from a seed (draw.go), so that a rule is
-// also tested on traffic that its author did not choose.
+// also tested on traffic that its author did not choose. It has 2,000 to 12,000 requests, so that
+// new sessions still arrive during the later turns of earlier ones.
 //
 // # What the model leaves out
 //
