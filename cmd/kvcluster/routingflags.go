@@ -101,6 +101,7 @@ func (f *routingFlags) routingConfig() (routing.Config, error) {
 		return cfg, fmt.Errorf("%w: invalid --body-memory %q: expected a size of at least %dM", errUsage, f.BodyMemory, routing.MinBodyMemory>>20)
 	}
 	cfg.BodyMemory = int(min(memory, math.MaxInt/2))
+	cfg.OnLongQueue = paceCollector
 	memory, err = parseSize(f.ConversationMemory)
 	if err != nil {
 		return cfg, fmt.Errorf("%w: invalid --conversation-memory %q: expected a size such as 32M, or 0", errUsage, f.ConversationMemory)
@@ -131,12 +132,22 @@ func (f *routingFlags) routingConfig() (routing.Config, error) {
 // does not collect garbage after every few long prompts.
 const ballastBytes = 16 << 20
 
-// start opens --metrics-listen and writes --address-file. Call stop when serving has ended.
-func (f *routingFlags) start(l net.Listener, monitoring http.Handler) (stop func(), err error) {
-	// Request bodies are on the heap, so the node's setting would hold five times their size.
-	if os.Getenv("GOGC") == "" {
+// paceCollector sets a router's GC percentage, unless GOGC does. Request bodies are on the heap, so the
+// node's setting would hold five times their size. A long queue of uploads adds half of --body-memory,
+// and less garbage makes up for that. Bodies have no pointers, so the further collections are cheap.
+func paceCollector(longQueue bool) {
+	switch {
+	case os.Getenv("GOGC") != "":
+	case longQueue:
+		debug.SetGCPercent(25)
+	default:
 		debug.SetGCPercent(100)
 	}
+}
+
+// start opens --metrics-listen and writes --address-file. Call stop when serving has ended.
+func (f *routingFlags) start(l net.Listener, monitoring http.Handler) (stop func(), err error) {
+	paceCollector(false)
 	server := &http.Server{Handler: monitoring, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
 	if f.MetricsListen != "" {
 		metrics, err := listenTCP("--metrics-listen", f.MetricsListen)

@@ -53,6 +53,8 @@ type Config struct {
 	BodyMemory      int // bytes of request bodies held at once; at least MinBodyMemory
 	// ProcessMemory is set if a node shares the process.
 	ProcessMemory budget.Process
+	// OnLongQueue is budget.Memory.OnLongQueue.
+	OnLongQueue func(long bool)
 	// ConversationMemory is the bytes for the block hashes of conversations; 0 = tokenize every request.
 	ConversationMemory int
 	// AllowSidecarHeaders lets clients name the prefill engine to a sidecar.
@@ -125,6 +127,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		servedNames: recent.NewShared[uint64, struct{}](maxServedNames),
 		transport:   upstream.NewTransport(),
 	}
+	c.bodies.OnLongQueue = cfg.OnLongQueue
 	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1)}
 	c.watcher.nextSweep.Store(new(make(chan struct{})))
 	if err := c.makeIndexClients(); err != nil {

@@ -47,10 +47,17 @@ var (
 
 // Memory bounds the bytes of all bodies, and of what routing derives from them.
 type Memory struct {
+	// OnLongQueue, if set before the first use, is told when the beginnings of uploads without a length
+	// pile up, and when they have drained. It must not call the Memory.
+	OnLongQueue func(long bool)
+
 	limit    int
 	process  Process // nil = none
 	quota    quota.Quota
 	openings [len(openingSteps)]quota.Quota
+	// Guarded by the lock of the last opening step.
+	queued    int64
+	longQueue bool
 }
 
 // Body is a request body within a Memory. One goroutine appends to it; the
@@ -70,7 +77,7 @@ type Body struct {
 }
 
 // New returns a budget of limit bytes.
-func New(limit int) *Memory { return &Memory{limit: limit} }
+func New(limit int) *Memory { return NewWithin(limit, nil) }
 
 // Process is the memory for requests in a process that also runs a node; see router.MemoryBudget.
 type Process interface {
@@ -90,7 +97,25 @@ func NewWithin(limit int, process Process) *Memory {
 			m.openings[i].Account = process.Add
 		}
 	}
+	m.openings[len(m.openings)-1].Account = m.countQueued
 	return m
+}
+
+// countQueued follows the last opening step. A long queue begins at an eighth of the budget, and ends at half of that.
+func (m *Memory) countQueued(bytes int64) {
+	if m.process != nil {
+		m.process.Add(bytes)
+	}
+	m.queued += bytes
+	threshold := int64(m.limit / 8)
+	if m.longQueue {
+		threshold /= 2
+	}
+	long := m.queued > threshold
+	if long != m.longQueue && m.OnLongQueue != nil {
+		m.OnLongQueue(long)
+	}
+	m.longQueue = long
 }
 
 // Used returns the reserved bytes.

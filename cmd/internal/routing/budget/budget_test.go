@@ -6,6 +6,7 @@ import (
 	"context"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -276,6 +277,8 @@ func TestTextPassesAQueueOfImagesWithoutLengths(t *testing.T) {
 
 func TestQueueOfImagesWithoutLengthsKeepsMoving(t *testing.T) {
 	withBudget(t, 96<<20, func(u uploads) {
+		var queue []bool
+		u.memory.OnLongQueue = func(long bool) { queue = append(queue, long) }
 		var images sync.WaitGroup
 		for range 200 {
 			images.Go(func() {
@@ -285,5 +288,8 @@ func TestQueueOfImagesWithoutLengthsKeepsMoving(t *testing.T) {
 			})
 		}
 		images.Wait()
+		if !slices.Equal(queue, []bool{true, false}) {
+			u.Errorf("the queue was reported as %v", queue)
+		}
 	})
 }

@@ -25,6 +25,9 @@ func Send(ctx context.Context, base, line, body string, pairs ...string) (*http.
 	for i := 0; i < len(pairs); i += 2 {
 		req.Header.Set(pairs[i], pairs[i+1])
 	}
+	if req.Header.Get("Transfer-Encoding") == "chunked" {
+		req.ContentLength = -1
+	}
 	res, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
 	if err != nil {
 		return nil, "", err

@@ -107,3 +107,18 @@ func TestMemoryStaysBoundedAndOthersAreServed(t *testing.T) {
 		})
 	}
 }
+
+// The beginnings of these uploads fill an allowance beyond --body-memory, which must not raise the peak.
+func TestQueueOfUploadsWithoutALengthAddsNoMemory(t *testing.T) {
+	const limit = 320 // MiB; release 1.0, whose allowance is a quarter as large, takes up to 300
+	body := `{"model":"m","prompt":[1],"user":"` + strings.Repeat("x", 1<<20) + `"}`
+	for _, command := range []string{"proxy", "picker"} {
+		t.Run(command, func(t *testing.T) {
+			f := startFrontEnd(t, command, nil)
+			f.flood("uploads without a length", 500, body, "Transfer-Encoding", "chunked")
+			if peak := f.peakMiB(); peak > limit {
+				t.Errorf("the peak RSS is %d MiB, want at most %d", peak, limit)
+			}
+		})
+	}
+}
