@@ -30,6 +30,8 @@ const (
 	hugeBody = 1 << 20
 	// bodyFactor estimates the memory of a request from its body, until that is parsed.
 	bodyFactor = 3
+	// wholeShare is in quarters.
+	wholeShare = 4
 	// aloneShares is how many shares a request may take while it is alone in its kind.
 	aloneShares = 4
 	// The memory per block of a query (its hash, and a message to another node), an explanation and a dump.
@@ -79,6 +81,7 @@ type requestMemory struct {
 	budget   MemoryBudget // nil = no limit
 	quotas   [memoryKinds]quota.Quota
 	refused  [memoryKinds]atomic.Uint64
+	outgrown quota.Quota            // bodies without a length that wait for a later kind
 	large    quota.Quota            // counts large bodies instead of bytes
 	bodies   [sizeClasses]sync.Pool // *bodyMemory
 	tokens   [sizeClasses]sync.Pool // *tokenMemory
@@ -91,6 +94,7 @@ func (m *requestMemory) init(budget MemoryBudget) {
 		for kind := range m.quotas {
 			m.quotas[kind].Account = budget.Add
 		}
+		m.outgrown.Account = budget.Add
 	}
 	for class := range sizeClass(sizeClasses) {
 		// The spare byte lets a read find the end of a body that fills its class.
@@ -116,15 +120,16 @@ func (m *requestMemory) CollectMetrics(out metric.Sink) {
 
 var errNoMemory = errors.New("the node has too little free memory for a request of this size; try another node, or raise its memory budget")
 
-// grow adds bytes to a grant of some kind, which will hold at most full bytes.
-func (c *call) grow(grant *quota.Grant, kind int, bytes, full int64, timeout time.Duration) error {
+// grow adds bytes to a grant of some kind, which will hold at most full bytes. It may fill a number of quarters of
+// the kind's share.
+func (c *call) grow(grant *quota.Grant, kind int, bytes, full, quarters int64, timeout time.Duration) error {
 	m := &c.router.memory
 	if m.budget == nil {
 		return nil
 	}
 	err := errNoMemory
 	if share := m.budget.Share(); full/aloneShares <= share {
-		err = grant.Grow(c.r.Context(), quota.Need{Bytes: bytes, Full: full, Limit: max(share, full)}, timeout)
+		err = grant.Grow(c.r.Context(), quota.Need{Bytes: bytes, Full: full, Limit: max(share*quarters/wholeShare, full)}, timeout)
 	}
 	if err != nil && !errors.Is(err, quota.ErrDropped) {
 		m.refused[kind].Add(1)
@@ -133,10 +138,18 @@ func (c *call) grow(grant *quota.Grant, kind int, bytes, full int64, timeout tim
 }
 
 // refusalOf returns the response to an error of grow.
-func refusalOf(err error) *apiError {
-	text := err.Error()
+func (c *call) refusalOf(err error) *apiError {
 	if errors.Is(err, quota.ErrBusy) {
-		text = "other requests of this size use the memory for requests; try again, or raise the node's memory budget"
+		return c.refuseAsBusy("other requests of this size use the memory for requests; try again, or raise the node's memory budget")
+	}
+	return &apiError{status: http.StatusServiceUnavailable, text: err.Error()}
+}
+
+// refuseAsBusy returns the response to a request whose memory others use. Queries load all nodes alike, so Envoy is
+// told not to repeat one. It has no api.OverloadedHeader, which would make clients hold back small queries too.
+func (c *call) refuseAsBusy(text string) *apiError {
+	if c.route.query {
+		c.w.Header()[envoyRateLimited] = overloaded
 	}
 	return &apiError{status: http.StatusServiceUnavailable, text: text}
 }
@@ -147,8 +160,8 @@ func (c *call) admit(grant **quota.Grant, kind int, bytes int64, timeout time.Du
 		return nil
 	}
 	next := c.router.memory.quotas[kind].NewGrant(nil, nil)
-	if err := c.grow(next, kind, bytes, bytes, timeout); err != nil {
-		return refusalOf(err)
+	if err := c.grow(next, kind, bytes, bytes, wholeShare, timeout); err != nil {
+		return c.refusalOf(err)
 	}
 	(*grant).Release()
 	*grant = next

@@ -5,9 +5,12 @@ import (
 	"net/http/httptest"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 type fixedBudget struct{ share, used atomic.Int64 }
@@ -70,6 +73,34 @@ func TestSmallQueriesPassRefusedLargeOnes(t *testing.T) {
 	}
 	f.mustPost("/query", huge, 200)
 	f.mustPost("/query", huge[1:], 422)
+}
+
+func TestEnvoyMayRepeatOnlyAQueryThatIsTooLargeForThisNode(t *testing.T) {
+	const length = 2 * largeBody
+	for name, c := range map[string]struct {
+		share  int64
+		places int
+		busy   bool
+	}{
+		"memory in use":     {bodyFactor * hugeBody, 2, true},
+		"no place":          {1 << 30, 1, true},
+		"too little memory": {largeBody, 2, false},
+	} {
+		f := setup(t, Config{Memory: newBudget(t, c.share), MaxLargeBodies: c.places, QueueTimeout: time.Millisecond})
+		stalled, sender := io.Pipe()
+		var first sync.WaitGroup
+		first.Go(func() { record(f.router, "POST", "/query", stalled) })
+		if _, err := io.WriteString(sender, paddedQuery(length)); err != nil {
+			t.Fatal(err)
+		}
+		w := record(f.router, "POST", "/query", strings.NewReader(paddedQuery(hugeBody)))
+		sender.Close()
+		first.Wait()
+		final := w.Header().Get("x-envoy-ratelimited") != ""
+		if w.Code != 503 || final != c.busy || w.Header().Get(api.OverloadedHeader) != "" {
+			t.Errorf("%s: %d %v", name, w.Code, w.Header())
+		}
+	}
 }
 
 func TestBodiesAtTheLimitsOfSizeClasses(t *testing.T) {

@@ -2,7 +2,6 @@ package router
 
 import (
 	"errors"
-	"net/http"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/quota"
@@ -16,6 +15,7 @@ type upload struct {
 	progress quota.Upload
 	final    sizeClass // the class that the body is expected to reach; 0 before the first admission
 	deadline time.Time // for reading the body; waits for memory postpone it
+	arrived  bool      // the whole body
 }
 
 func newUpload(c *call) *upload {
@@ -52,6 +52,7 @@ func (u *upload) enter(final sizeClass, bytes int64) error {
 	c := u.c
 	memory := &u.c.router.memory
 	u.final = final
+	u.stepAside()
 	if c.large == nil && final.bytes() > largeBody {
 		c.large = memory.large.NewGrant(&u.progress, u.interrupt)
 		place := quota.Need{Bytes: 1, Limit: int64(c.router.cfg.MaxLargeBodies)}
@@ -59,7 +60,7 @@ func (u *upload) enter(final sizeClass, bytes int64) error {
 		case errors.Is(err, quota.ErrDropped):
 			return errSlowBody
 		case err != nil:
-			return c.reject(&apiError{status: http.StatusServiceUnavailable, text: "too many large requests at the same time, try again"})
+			return c.reject(c.refuseAsBusy("too many large requests at the same time, try again"))
 		}
 	}
 	if memory.budget == nil {
@@ -75,22 +76,49 @@ func (u *upload) enter(final sizeClass, bytes int64) error {
 	return nil
 }
 
+// stepAside moves a body that has outgrown its kind to a share of its own, so that it keeps no smaller body waiting
+// while it waits itself. If that share is full, the body stays.
+func (u *upload) stepAside() {
+	c := u.c
+	held := c.input.Bytes()
+	if held == 0 {
+		return
+	}
+	memory := &c.router.memory
+	aside := memory.outgrown.NewGrant(nil, nil)
+	if aside.Grow(c.r.Context(), quota.Need{Bytes: held, Limit: memory.budget.Share()}, 0) != nil {
+		aside.Release()
+		return
+	}
+	c.input.Release()
+	c.input = aside
+}
+
 // reserve adds memory to a grant of the upload.
 func (u *upload) reserve(grant *quota.Grant, bytes int64) error {
 	c := u.c
-	err := c.grow(grant, u.final.kind(), bytes, bodyFactor*u.final.bytes(), c.router.cfg.QueueTimeout)
+	quarters := int64(wholeShare)
+	if u.mayOutgrow() {
+		quarters-- // those that have to stay leave room for the bodies that are known to fit
+	}
+	err := c.grow(grant, u.final.kind(), bytes, bodyFactor*u.final.bytes(), quarters, c.router.cfg.QueueTimeout)
 	switch {
 	case errors.Is(err, quota.ErrDropped):
 		return errSlowBody
 	case err != nil:
-		return c.reject(refusalOf(err))
+		return c.reject(c.refusalOf(err))
 	}
 	return nil
+}
+
+func (u *upload) mayOutgrow() bool {
+	return u.c.r.ContentLength < 0 && !u.arrived && u.final.kind() != hugeBodies
 }
 
 // complete waits for the memory to parse the whole body.
 func (u *upload) complete() error {
 	c := u.c
+	u.arrived = true
 	if err := u.reserve(c.input, (bodyFactor-1)*c.class.bytes()); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -132,6 +133,38 @@ func TestPartlyReadBodiesAllFinish(t *testing.T) {
 		if code := <-codes; code != bodyWasRead {
 			t.Errorf("status %d", code)
 		}
+	}
+}
+
+// One stalled body has the only place. The large ones without a length wait for it, each with its first 256 KiB.
+func TestSmallQueriesPassLargeOnesWithoutALength(t *testing.T) {
+	const perShare = 16
+	for _, c := range []struct {
+		waiting  int
+		declared bool
+	}{{perShare + perShare/2, false}, {4 * perShare, true}} {
+		synctest.Test(t, func(t *testing.T) {
+			f := setup(t, Config{Memory: newBudget(t, perShare*largeBody), MaxLargeBodies: 1})
+			var clients sync.WaitGroup
+			defer clients.Wait()
+			large := paddedQuery(2 * largeBody)
+			stalled, sender := io.Pipe()
+			defer sender.Close()
+			clients.Go(func() { record(f.router, "POST", "/query", io.MultiReader(strings.NewReader(large), stalled)) })
+			for range c.waiting {
+				synctest.Wait()
+				clients.Go(func() { record(f.router, "POST", "/query", io.MultiReader(strings.NewReader(large))) })
+			}
+			synctest.Wait()
+			var small io.Reader = strings.NewReader(paddedQuery(200_000))
+			if !c.declared {
+				small = io.MultiReader(small)
+			}
+			began := time.Now()
+			if code := record(f.router, "POST", "/query", small).Code; code != bodyWasRead || time.Since(began) > 0 {
+				t.Errorf("%+v: status %d after %v", c, code, time.Since(began))
+			}
+		})
 	}
 }
 
