@@ -69,61 +69,54 @@ func New(cfg Config) *Gate {
 
 // Enter waits until a query with a body of size bytes may run. timeout is how long its client waits for the response,
 // or 0 if that is unknown. Unless Enter fails, the caller must call Leave on the ticket.
-func (g *Gate) Enter(ctx context.Context, timeout time.Duration, size int) (t Ticket, err error) {
+func (g *Gate) Enter(ctx context.Context, timeout time.Duration, size int) (Ticket, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.cores = g.cfg.Cores()
 	g.slots = cmp.Or(g.cfg.Slots, SlotsPerCore*g.cores)
 	g.admitWaiters() // there may be more slots now
-	switch {
-	case ctx.Err() != nil:
-		err = ErrCanceled
-	case g.takesNew():
-		g.running++
-	default:
-		t.queue = g.queues.of(min(timeout, 4*g.cfg.MaxWait), size)
-		t.prepaid, err = g.await(ctx, t.queue, timeout)
-	}
-	switch err {
-	case ErrCanceled:
+	q := g.queues.of(min(timeout, 4*g.cfg.MaxWait), size)
+	if ctx.Err() != nil {
 		g.totals.Abandoned++
-		return Ticket{}, err
-	case ErrBusy:
-		g.totals.Refused++
+		return Ticket{}, ErrCanceled
+	}
+	if g.takesNew() {
+		g.takeSlot(q)
+	} else if err := g.await(ctx, q, timeout); err != nil {
 		return Ticket{}, err
 	}
 	g.totals.Admitted++
 	g.active.Add(1)
-	t.gate = g
-	t.timeout = timeout
-	t.since = time.Now()
-	return t, nil
+	return Ticket{gate: g, timeout: timeout, queue: q, since: time.Now()}, nil
 }
 
-// await gets a slot through a queue, and returns the part of the turn that the query has been charged.
-func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration) (prepaid time.Duration, _ error) {
+// await gets a slot through a queue, and counts a failure.
+func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration) error {
 	assumed := cmp.Or(timeout, 3*g.cfg.MaxWait)
 	if timeout == 0 && time.Now().Before(g.queues.impatientUntil) {
 		assumed = RouterTimeout
 	}
 	if !q.accepts(assumed, g.cfg.MaxWait, g.slots) {
-		return 0, ErrBusy
+		g.totals.Refused++
+		return ErrBusy
 	}
-	prepaid, hasSlot := q.wait(ctx, &g.mu, min(assumed/2, g.cfg.MaxWait))
+	hasSlot := q.wait(ctx, &g.mu, min(assumed/2, g.cfg.MaxWait))
 	switch {
 	case ctx.Err() != nil:
 		if hasSlot {
-			g.freeSlot(0)
+			g.freeSlot(q, 0)
 		}
 		g.queues.clientLeft(timeout)
-		return 0, ErrCanceled
+		g.totals.Abandoned++
+		return ErrCanceled
 	case hasSlot:
 	case g.running+g.returning.Len()+q.Len() < g.slots: // only a slow poll has held it, which is no excess of queries
-		g.running++
+		g.takeSlot(q)
 	default:
-		return 0, ErrBusy
+		g.totals.Refused++
+		return ErrBusy
 	}
-	return prepaid, nil
+	return nil
 }
 
 func (g *Gate) isOpen() bool { return !g.givingWay && g.running < g.slots }
@@ -134,10 +127,17 @@ func (g *Gate) takesNew() bool {
 	return g.isOpen() && promised < maxPause*time.Duration(g.cores)
 }
 
-// freeSlot passes a slot on, unless the turn ends. The caller holds mu.
-func (g *Gate) freeSlot(unpaid time.Duration) {
+// takeSlot charges the turn in advance, so that long queries do not overrun it in every slot. The caller holds mu.
+func (g *Gate) takeSlot(q *queue) {
+	g.running++
+	g.spend(q.advance())
+}
+
+// freeSlot charges the rest, and passes the slot on unless the turn ends.
+func (g *Gate) freeSlot(q *queue, held time.Duration) {
 	g.running--
-	g.spend(unpaid)
+	g.spend(max(0, held-q.advance()))
+	q.learn(held)
 	g.admitWaiters()
 }
 
@@ -161,7 +161,6 @@ func (g *Gate) giveWay() {
 	g.admitWaiters()
 }
 
-// admitWaiters charges the turn in advance, so that long queries do not overrun it in every slot.
 func (g *Gate) admitWaiters() {
 	for g.isOpen() {
 		q := g.returning
@@ -171,8 +170,8 @@ func (g *Gate) admitWaiters() {
 		if q.Len() == 0 {
 			return
 		}
-		g.running++
-		g.spend(g.queues.serve(q))
+		g.queues.serve(q)
+		g.takeSlot(q)
 	}
 }
 

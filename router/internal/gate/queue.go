@@ -67,8 +67,8 @@ func (s *queues) next() *queue {
 	return next
 }
 
-// serve returns what the query pays of the turn in advance. Short ones pay afterwards, so even the shortest turn fills all slots.
-func (s *queues) serve(q *queue) (prepaid time.Duration) {
+// serve wakes the first waiter of a queue, and counts its cost against the queue's share.
+func (s *queues) serve(q *queue) {
 	s.clock = max(s.clock, q.due) // an idle queue saves up no share
 	q.due = s.clock
 	for _, other := range s.all {
@@ -79,10 +79,11 @@ func (s *queues) serve(q *queue) (prepaid time.Duration) {
 	q.dequeued++
 	w := q.Remove(q.Front()).(*waiter)
 	w.hasSlot = true
-	w.prepaid = max(0, q.cost-maxTurn/SlotsPerCore)
 	close(w.admitted)
-	return w.prepaid
 }
+
+// advance is what a query pays of the turn before it runs. Short ones pay afterwards, so even the shortest turn fills all slots.
+func (q *queue) advance() time.Duration { return max(0, q.cost-maxTurn/SlotsPerCore) }
 
 // accepts takes any burst. Once the queue has stood for longer than a query should wait, it refuses one that
 // would wait longer than that. The rest of a client's timeout is for the network and the reads at other nodes.
@@ -122,11 +123,10 @@ type waiter struct {
 	dequeued uint64 // queue.dequeued at its arrival
 	admitted chan struct{}
 	hasSlot  bool
-	prepaid  time.Duration
 }
 
 // wait releases mu meanwhile.
-func (q *queue) wait(ctx context.Context, mu *sync.Mutex, maxWait time.Duration) (prepaid time.Duration, hasSlot bool) {
+func (q *queue) wait(ctx context.Context, mu *sync.Mutex, maxWait time.Duration) (hasSlot bool) {
 	w := &waiter{arrived: time.Now(), dequeued: q.dequeued, admitted: make(chan struct{})}
 	if q.Len() == 0 {
 		q.standsSince = w.arrived
@@ -142,5 +142,5 @@ func (q *queue) wait(ctx context.Context, mu *sync.Mutex, maxWait time.Duration)
 	}
 	mu.Lock()
 	q.Remove(place) // unless serve has done so
-	return w.prepaid, w.hasSlot
+	return w.hasSlot
 }

@@ -9,9 +9,8 @@ import (
 type Ticket struct {
 	gate    *Gate
 	timeout time.Duration // as stated
-	queue   *queue        // through which it got its slot, or nil
+	queue   *queue        // of its class, or Gate.returning
 	since   time.Time     // when it began to use its slot
-	prepaid time.Duration // what the turn was charged then
 	away    bool
 }
 
@@ -30,15 +29,8 @@ func (t *Ticket) StepAway() {
 	if g.away < MaxAway {
 		g.away++
 		t.away = true
-		t.freeSlot(held)
+		g.freeSlot(t.queue, held)
 	}
-}
-
-func (t *Ticket) freeSlot(held time.Duration) {
-	if t.queue != nil {
-		t.queue.learn(held)
-	}
-	t.gate.freeSlot(max(0, held-t.prepaid))
 }
 
 // Return takes a slot again. The responses of other nodes arrive in bursts, so any long work
@@ -50,16 +42,12 @@ func (t *Ticket) Return(ctx context.Context) error {
 	g := t.gate
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	*t = Ticket{gate: g, timeout: t.timeout, queue: g.returning}
-	hasSlot := false
-	if !g.isOpen() {
-		t.prepaid, hasSlot = g.returning.wait(ctx, &g.mu, g.cfg.MaxWait)
-	}
+	hasSlot := !g.isOpen() && g.returning.wait(ctx, &g.mu, g.cfg.MaxWait)
 	if !hasSlot {
-		g.running++
+		g.takeSlot(g.returning)
 	}
 	g.away--
-	t.since = time.Now()
+	*t = Ticket{gate: g, timeout: t.timeout, queue: g.returning, since: time.Now()}
 	if ctx.Err() != nil {
 		g.queues.clientLeft(t.timeout)
 		return ErrCanceled
@@ -80,7 +68,7 @@ func (t *Ticket) Leave() {
 		g.away--
 		g.admitWaiters()
 	} else {
-		t.freeSlot(held)
+		g.freeSlot(t.queue, held)
 	}
 	g.mu.Unlock()
 	*t = Ticket{}
