@@ -61,6 +61,7 @@
 // A lapsed session can resume. a echoes a new stamp only after OnLapse(false) has returned. b becomes current
 // again once it has delivered all frames that a had accepted when it sent that echo. b then has every frame
 // that was acknowledged without it, provided that the application keeps sending to a lapsed session.
+// After Hub.Suspend, however short, b becomes current in the same way, because it has dropped frames.
 //
 // # Flow control
 //

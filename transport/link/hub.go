@@ -48,7 +48,7 @@ type Hub struct {
 
 	mesh atomic.Pointer[transport.BatchingMesh] // nil before Listen and after Run; replaced under mu
 
-	suspended atomic.Bool // see Suspend
+	receivesSince atomic.Int64 // clock: when the latest suspension ended; farFuture during one
 
 	attempts atomic.Uint64 // numbers the attempts to open a session, across all peers
 	memory   blocks        // pool for retained frames
@@ -445,5 +445,10 @@ func (h *Hub) Current(s Session) bool {
 		return false
 	}
 	l := p.live.Load()
-	return l != nil && l.session == s && h.now() <= clock(l.until.Load())
+	if l == nil || l.session != s {
+		return false
+	}
+	until := clock(l.until.Load())
+	echo := until - h.cfg.Timeout
+	return h.now() <= until && echo >= clock(h.receivesSince.Load())
 }

@@ -315,6 +315,44 @@ func TestPausedReceiver(t *testing.T) {
 	})
 }
 
+// A node that resumes within the timeout must not serve replicas that lack the frames of its suspension.
+func TestSuspendedReceiverIsCurrentOnlyWithTheDroppedFrames(t *testing.T) {
+	for _, suspension := range []time.Duration{30 * time.Millisecond, 600 * time.Millisecond, 2 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFleet(t, 1, "a", "b")
+			f.startAll()
+			defer f.stopAll()
+			a, b := f.nodes[0], f.nodes[1]
+			s := a.session("b", Session{})
+			time.Sleep(time.Second)
+			incoming := s
+			incoming.Peer = "a"
+			if b.Suspend(false); !b.Current(incoming) {
+				t.Fatal("the session is not current before the suspension")
+			}
+			b.Suspend(true)
+			const frames = 10 // more than one window
+			for range frames {
+				if err := a.send(s, 500); err != nil {
+					t.Fatal(err)
+				}
+			}
+			time.Sleep(suspension)
+			b.Suspend(false)
+			resumed := time.Now()
+			for !b.Current(incoming) && time.Since(resumed) < time.Second {
+				time.Sleep(time.Millisecond)
+			}
+			if got := b.PeerStats()["a"].FramesIn; got != frames || !b.Current(incoming) {
+				t.Errorf("%v after a suspension of %v: %d of %d frames; current: %t", time.Since(resumed), suspension, got, frames, b.Current(incoming))
+			}
+			if bad := f.chk.failures(); bad != nil {
+				t.Error(lines(bad))
+			}
+		})
+	}
+}
+
 // If a receiver applies nothing, the sender ends the session at either retention limit and opens a new one.
 func TestRetention(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

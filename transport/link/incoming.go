@@ -38,6 +38,7 @@ type incoming struct {
 	requestedAt clock  // when it was requested
 
 	echo          clock  // newest of this node's stamps that came back; the sender was alive after it
+	oldestEcho    clock  // an earlier echo precedes messages that this node has dropped
 	silent        bool   // the echo has expired, and the session has not resumed
 	resumeAt      uint64 // while silent: the frame whose delivery resumes the session
 	resumeAtKnown bool   // resumeAt is set
@@ -116,9 +117,9 @@ func (in *incoming) same(s Session) bool {
 	return s == in.session
 }
 
-// stale reports whether the newest echoed stamp is older than Config.Timeout.
+// stale reports whether the newest echoed stamp is older than Config.Timeout, or than dropped messages.
 func (in *incoming) stale(now clock) bool {
-	return now-in.echo > in.cfg.Timeout
+	return now-in.echo > in.cfg.Timeout || in.echo < in.oldestEcho
 }
 
 // currentUntil returns when the session stops being current unless a newer echo arrives. It returns 0 if there

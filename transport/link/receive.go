@@ -181,6 +181,7 @@ func (h *Hub) onData(p *peer, now clock, m data) {
 	if s := p.ended.Load(); s != nil && p.in.session == *s {
 		p.in.gone()
 	}
+	p.in.oldestEcho = clock(h.receivesSince.Load())
 	from, to := p.in.onData(now, m, p.tx)
 	p.noteBacklog(m.session, m.last, now)
 	p.publish()
