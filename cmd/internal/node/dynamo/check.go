@@ -172,7 +172,7 @@ func (w *switcher) printTraffic(p verdict) {
 func (x indexers) traffic(probed probes, choice registry.Side) string {
 	all := len(x.records)
 	ours := len(filter(x.records, entry.ours))
-	arriving := slices.ContainsFunc(x.serversIn(registry.Loading, registry.Loaded), probed.serves) && situation{indexers: x, choice: choice}.chosen() != registry.Dynamo
+	arriving := slices.ContainsFunc(x.serversIn(registry.Loading, registry.Loaded), probed.serves) && choice != registry.Dynamo
 	var text string
 	switch {
 	case all == 0:

@@ -39,19 +39,16 @@ func (w *switcher) observeTraffic(ctx context.Context, p verdict) (busy map[stri
 	return busy
 }
 
-// only returns the part of a verdict that concerns one deployment.
-func (p verdict) only(deployment string) verdict {
-	part := verdict{probes: maps.Clone(p.probes)}
-	maps.DeleteFunc(part.probes, func(group string, _ probes) bool { return api.DeploymentOf(group) != deployment })
-	return part
-}
-
-func (p verdict) deployments() (names []string) {
-	for group := range p.probes {
-		names = append(names, api.DeploymentOf(group))
+func (p verdict) byDeployment() map[string]verdict {
+	parts := map[string]verdict{}
+	for group, probed := range p.probes {
+		name := api.DeploymentOf(group)
+		if parts[name].probes == nil {
+			parts[name] = verdict{probes: map[string]probes{}}
+		}
+		parts[name].probes[group] = probed
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return parts
 }
 
 // addresses lists the query servers of the verdict's groups that report a given reach, and have a record or are
@@ -75,8 +72,9 @@ func (p verdict) addresses(fleet *fleet, reach registry.Reach) string {
 func (w *switcher) confirm(ctx context.Context, p verdict, busy map[string]bool) (confirmed bool, err error) {
 	confirmed = true
 	deadline := time.Now().Add(w.ConfirmTimeout)
-	for _, name := range p.deployments() {
-		part := p.only(name)
+	parts := p.byDeployment()
+	for _, name := range slices.Sorted(maps.Keys(parts)) {
+		part := parts[name]
 		expected := busy[name] && w.ConfirmTimeout > 0
 		if expected {
 			w.awaitQueries(ctx, part, deadline)

@@ -38,22 +38,13 @@ type situation struct {
 	queried bool
 }
 
-// chosen returns the side of the last switch. Release 0.7 stored no choice, and only marked the records.
-func (s situation) chosen() registry.Side {
-	if s.choice == "" && s.switchedBack() {
-		return registry.Dynamo
-	}
-	return s.choice
-}
-
 // preferences returns the indexers in tiers, best first. A query server that is loading has a tier, because low scores
 // are better than errors. A shadow has none.
 func (s situation) preferences() [][]entry {
 	loaded := s.serversIn(registry.Loaded)
 	loading := s.serversIn(registry.Loading)
-	announced := filter(s.records, entry.theirs)
-	theirs := distinct(slices.Concat(announced, s.displaced()))
-	switch s.chosen() {
+	theirs := distinct(slices.Concat(filter(s.records, entry.theirs), s.displaced()))
+	switch s.choice {
 	case registry.KVCluster:
 		loaded = s.serversIn(registry.Loaded, registry.ShadowLoaded)
 		loading = s.serversIn(registry.Loading, registry.ShadowLoading)
@@ -64,11 +55,7 @@ func (s situation) preferences() [][]entry {
 	case registry.Dynamo:
 		return [][]entry{theirs, loaded, loading}
 	}
-	sharing := distinct(slices.Concat(
-		filter(announced, func(e entry) bool { return !e.Note.Spare }),
-		filter(s.displaced(), func(e entry) bool { return e.Note.Shared }),
-	))
-	return [][]entry{slices.Concat(loaded, sharing), theirs, loading}
+	return [][]entry{slices.Concat(loaded, theirs), loading}
 }
 
 // elect returns the indexers that should receive the queries: the working ones of the best tier that has any.

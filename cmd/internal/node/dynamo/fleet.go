@@ -186,10 +186,13 @@ func (f *fleet) fault(format string, args ...any) {
 	f.unsupported = firstText(f.unsupported, fmt.Sprintf(format, args...))
 }
 
-// choice returns the side that a group's deployment was last switched to, or "".
+// choice returns the side that a group's deployment was last switched to, or "". Release 0.7 only marked the records.
 func (f *fleet) choice(group string) registry.Side {
 	if r := f.choices[api.DeploymentOf(group)]; r != nil {
 		return r.Note.Side
+	}
+	if slices.ContainsFunc(f.indexers[group].records, func(e entry) bool { return e.Note.Chosen }) {
+		return registry.Dynamo
 	}
 	return ""
 }

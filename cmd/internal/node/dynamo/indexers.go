@@ -142,11 +142,6 @@ func (x indexers) serversIn(states ...registry.State) []entry {
 	return filter(x.servers, func(e entry) bool { return slices.Contains(states, e.Note.State) })
 }
 
-// switchedBack reports whether a record bears the mark of a switch to Dynamo's indexer.
-func (x indexers) switchedBack() bool {
-	return slices.ContainsFunc(x.records, func(e entry) bool { return e.Note.Chosen })
-}
-
 // unusedID returns the first instance ID from id on that no record has.
 func (x indexers) unusedID(id uint64) uint64 {
 	for slices.ContainsFunc(x.records, func(e entry) bool { return e.InstanceID == id }) {

@@ -116,7 +116,7 @@ func (p *planner) storeFallbacks() (changes []change) {
 			continue
 		}
 		key, fallback := registry.NewFallback(e.key, e.Record)
-		fallback.Note.Shared = p.chosen() == "" && !e.Note.Spare
+		fallback.Note.Shared = p.choice == ""
 		// The place of a redirected record belongs to the indexer that created it.
 		if old := named(filter(p.fallbacks, not(p.isGone)), key); old == nil || e.original() || !p.moves {
 			changes = append(changes, change{key, old, fallback})
@@ -128,23 +128,11 @@ func (p *planner) storeFallbacks() (changes []change) {
 // restore gives each elected indexer of Dynamo its own record back.
 func (p *planner) restore() (changes []change) {
 	for _, e := range filter(p.unrestored(), p.isElected) {
-		note := p.noteForTheirs()
-		if e.Note.Shared && p.chosen() == "" {
-			note = registry.Note{}
-		}
-		key, record := e.Restored(e.key, note)
+		key, record := e.Restored(e.key, registry.Note{Spare: p.choice != ""})
 		changes = append(changes, change{key, named(p.records, key), record})
 		p.held[e.process()]++
 	}
 	return changes
-}
-
-// noteForTheirs tells the query servers of release 0.8 whether they may take a record of Dynamo's indexer.
-func (p *planner) noteForTheirs() registry.Note {
-	if p.chosen() == registry.Dynamo {
-		return registry.Note{Chosen: true}
-	}
-	return registry.Note{Spare: true}
 }
 
 // dismiss takes a record from an indexer that is not elected. Only a removal makes the frontends cancel the record's
@@ -174,7 +162,7 @@ func (p *planner) dismiss(e entry) []change {
 	}
 	p.held[heir.process()]++
 	if heir.theirs() {
-		return []change{{e.key, e.Record, e.LeadingTo(heir.Target(), p.noteForTheirs())}}
+		return []change{{e.key, e.Record, e.LeadingTo(heir.Target(), registry.Note{Spare: true})}}
 	}
 	return []change{{e.key, e.Record, e.handedTo(heir)}}
 }

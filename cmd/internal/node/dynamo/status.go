@@ -40,7 +40,7 @@ func (s *standing) role(now situation) role {
 		return serving
 	case s.state == registry.ShadowLoaded && besideTheirs:
 		return shadow
-	case s.state == registry.Loaded && besideTheirs && now.chosen() == registry.Dynamo:
+	case s.state == registry.Loaded && besideTheirs && now.choice == registry.Dynamo:
 		return standby
 	}
 	return waiting
@@ -94,7 +94,7 @@ func (a *announcer) describe(fleet *fleet, group string) api.DeploymentReport {
 	now := a.situation(fleet, group)
 	var d api.DeploymentReport
 	d.Name = api.DeploymentOf(group)
-	d.Choice = string(now.chosen())
+	d.Choice = string(now.choice)
 	d.Role = string(s.role(now))
 	d.StartedAsShadow = a.cfg.Shadow
 	d.ServedBy = api.ServedByNone

@@ -73,22 +73,20 @@ func (s Switch) Run(ctx context.Context, backend registry.Backend) error {
 		fmt.Fprintln(s.Out, "The checks have passed. Nothing was switched.")
 		return nil
 	}
-	if !s.Back {
-		return w.switchOver(ctx, p)
-	}
-	if err := w.move(ctx, p); err != nil {
-		return fmt.Errorf("%w: %w", errIncomplete, err)
-	}
-	fmt.Fprintln(s.Out, "Dynamo's indexer receives all queries. You can stop kvcluster dynamo.")
-	return nil
+	return w.execute(ctx, p)
 }
 
-var errIncomplete = errors.New("the switch is incomplete, so keep both indexers running and repeat it")
-
-func (w *switcher) switchOver(ctx context.Context, p verdict) error {
-	busy := w.observeTraffic(ctx, p)
+func (w *switcher) execute(ctx context.Context, p verdict) error {
+	var busy map[string]bool
+	if !w.Back {
+		busy = w.observeTraffic(ctx, p)
+	}
 	if err := w.move(ctx, p); err != nil {
-		return fmt.Errorf("%w: %w", errIncomplete, err)
+		return fmt.Errorf("the switch is incomplete, so keep both indexers running and repeat it: %w", err)
+	}
+	if w.Back {
+		fmt.Fprintln(w.Out, "Dynamo's indexer receives all queries. You can stop kvcluster dynamo.")
+		return nil
 	}
 	confirmed, err := w.confirm(ctx, p, busy)
 	switch {
@@ -122,7 +120,7 @@ func (w *switcher) move(ctx context.Context, p verdict) error {
 }
 
 // step makes the changes that are due, and reports whether none remains. The query servers would follow the choice by
-// themselves, but they may have crashed or be of release 0.8.
+// themselves, but they may have crashed.
 func (w *switcher) step(ctx context.Context, fleet *fleet, p verdict) (settled bool, err error) {
 	settled = true
 	for group, probed := range p.probes {
@@ -154,22 +152,13 @@ func (s situation) switched() bool {
 	return len(s.records) > 0 && !slices.ContainsFunc(s.records, other)
 }
 
-// switchPlan adds to a plan the marks that query servers of release 0.8 follow, and the removal of needless fallbacks.
-func (s situation) switchPlan() (changes []change) {
-	back := s.choice == registry.Dynamo
-	if changes := s.plan(); len(changes) > 0 {
+// switchPlan ends a switch to Dynamo's indexer with the removal of the needless fallbacks.
+func (s situation) switchPlan() []change {
+	if changes := s.plan(); len(changes) > 0 || s.choice != registry.Dynamo || !s.switched() {
 		return changes
 	}
-	for _, e := range filter(s.records, entry.theirs) {
-		if e.Note.Chosen != back {
-			changes = append(changes, change{e.key, e.Record, e.LeadingTo(e.Target(), registry.Note{Chosen: back})})
-		}
-	}
-	if back && s.switched() {
-		unrestored := s.unrestored() // they may only be unreachable from here
-		changes = append(changes, removals(filter(s.fallbacks, func(e entry) bool { return !includes(unrestored, e) }))...)
-	}
-	return changes
+	unrestored := s.unrestored() // they may only be unreachable from here
+	return removals(filter(s.fallbacks, func(e entry) bool { return !includes(unrestored, e) }))
 }
 
 func (s Switch) side() registry.Side {

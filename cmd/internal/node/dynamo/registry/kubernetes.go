@@ -18,7 +18,7 @@ import (
 // Dynamo's watchers select by this label alone.
 const discoveryLabel = "nvidia.com/dynamo-discovery-enabled=true"
 
-// chosenAnnotation holds Note.Chosen. A field inside the record would outlast it, and make the resource invalid.
+// chosenAnnotation holds Note.Chosen, because a record of Dynamo can have no note here.
 const chosenAnnotation = "kvcluster-chosen"
 
 var (

@@ -55,14 +55,6 @@ func (k *kubernetes) Replace(ctx context.Context, key Key, old, next *Record) er
 	if next.Type == Choice {
 		return k.storeChoice(ctx, key, next)
 	}
-	annotations := object{chosenAnnotation: nil}
-	if next.Note.Chosen {
-		annotations[chosenAnnotation] = "true"
-	}
-	err := k.merge(ctx, key.Resource, object{"metadata": object{"annotations": annotations}})
-	if err != nil || old != nil {
-		return err
-	}
 	return k.restore(ctx, key, next.LeadingTo(next.Target(), Note{}))
 }
 

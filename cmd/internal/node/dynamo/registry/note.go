@@ -40,12 +40,12 @@ type Note struct {
 	Origin Target `json:"origin,omitzero"`  // the indexer of Dynamo that the record last led to
 
 	// In a record that leads to Dynamo's indexer:
-	Spare  bool `json:"spare,omitempty"`  // a query server left it there, and any may take it back
-	Chosen bool `json:"chosen,omitempty"` // the switch command chose this indexer, so query servers stay away
+	Spare  bool `json:"spare,omitempty"`  // a query server left it there, and one of release 1.0 may take it back
+	Chosen bool `json:"chosen,omitempty"` // a switch of release 1.0 or earlier chose this indexer
 
 	// In a Fallback:
 	Owner  Owner `json:"owner,omitempty"`  // of the file that it was copied from
-	Shared bool  `json:"shared,omitempty"` // it was copied before any switch, so its indexer is owed its share
+	Shared bool  `json:"shared,omitempty"` // it was copied before any switch, so release 1.0 owes its indexer a share
 
 	Side Side `json:"side,omitempty"` // of a Choice
 }

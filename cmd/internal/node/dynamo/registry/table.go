@@ -20,7 +20,7 @@ var ErrChanged = errors.New("the record has changed meanwhile")
 type Writer interface {
 	// Replace changes any process's record from old to next, where nil means none. It returns ErrChanged if the record
 	// is no longer old. Unless records move, it makes no such check, and an Endpoint can only be removed,
-	// restored from its Fallback, or have its Note.Chosen changed.
+	// or restored from its Fallback.
 	Replace(ctx context.Context, key Key, old, next *Record) error
 }
 
