@@ -114,12 +114,11 @@ func (x indexers) usableServers(probed probes, evenLoading bool) ([]entry, error
 		return loading, nil
 	case len(loading) > 0:
 		return nil, errors.New("kvcluster has not loaded the workers' caches yet; see kvcluster status")
-	}
-	if len(x.serversIn(registry.LockedOut)) > 0 {
+	case len(x.serversIn(registry.LockedOut)) > 0:
 		return nil, errors.New("the frontends have not reached the query server; see kvcluster status, and restart it")
 	}
 	return nil, cmp.Or(probed.failures(filter(x.servers, probed.mayServe)),
-		errors.New("no query server of release 0.7 or later runs; start kvcluster dynamo --shadow with the same environment"))
+		errors.New("no query server runs; start kvcluster dynamo --shadow with the same environment"))
 }
 
 // usableTheirs returns Dynamo's working indexers, and why they cannot take the queries. One that lost its record in
@@ -129,8 +128,6 @@ func (x indexers) usableTheirs(probed probes) ([]entry, error) {
 	all := distinct(slices.Concat(announced, x.displaced()))
 	usable := filter(all, probed.serves)
 	switch failure := probed.failures(announced); {
-	case slices.ContainsFunc(x.heldBy(0), entry.ours):
-		return usable, errors.New("a query server of release 0.6 runs; upgrade or stop it")
 	case errors.Is(failure, errRefused):
 		return usable, fmt.Errorf("%w. Its share of the requests fails: run kvcluster switch --to kvcluster, and restart it while no adapter is loaded", failure)
 	case len(usable) > 0:

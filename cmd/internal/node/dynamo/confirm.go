@@ -15,14 +15,14 @@ import (
 )
 
 // observeTraffic returns the deployments that have traffic, as the query servers count it. It comes before the move,
-// because a bad switch ends the workers' traffic. It does not delay a switch that may be a repair.
+// because a bad switch ends the workers' traffic. It delays no switch back, and none that may be a repair.
 func (w *switcher) observeTraffic(ctx context.Context, p verdict) (busy map[string]bool) {
 	busy = map[string]bool{}
 	fleet := w.surveyor.next(w.table.Take())
 	first := map[string]totals{} // by address
 	// Traffic that shows in half the time will hardly pause for all of it.
 	deadline := time.Now().Add(w.ConfirmTimeout / 2)
-	for waiting := true; waiting && ctx.Err() == nil && time.Now().Before(deadline); time.Sleep(surveyEvery) {
+	for waiting := !w.Back; waiting && ctx.Err() == nil && time.Now().Before(deadline); time.Sleep(surveyEvery) {
 		waiting = false
 		for group, probed := range p.probes {
 			name := api.DeploymentOf(group)
@@ -71,44 +71,33 @@ func (p verdict) addresses(fleet *fleet, reach registry.Reach) string {
 // in which they do not. It reports whether all are confirmed.
 func (w *switcher) confirm(ctx context.Context, p verdict, busy map[string]bool) (confirmed bool, err error) {
 	confirmed = true
-	deadline := time.Now().Add(w.ConfirmTimeout)
+	waiting, cancel := context.WithTimeout(ctx, w.ConfirmTimeout)
+	defer cancel()
 	parts := p.byDeployment()
 	for _, name := range slices.Sorted(maps.Keys(parts)) {
 		part := parts[name]
-		expected := busy[name] && w.ConfirmTimeout > 0
-		if expected {
-			w.awaitQueries(ctx, part, deadline)
+		fleet := w.surveyor.next(w.table.Take())
+		for busy[name] && waiting.Err() == nil && part.addresses(fleet, registry.Unconfirmed) != "" {
+			time.Sleep(surveyEvery)
+			fleet = w.surveyor.next(w.table.Take())
 		}
 		if ctx.Err() != nil {
 			return false, errors.Join(err, errors.New("interrupted before the switch was confirmed; see kvcluster status, and run kvcluster switch --to dynamo if requests fail"))
 		}
-		fleet := w.surveyor.next(w.table.Take())
 		unreached := part.addresses(fleet, registry.Unconfirmed)
-		older := part.addresses(fleet, "")
 		reached := part.addresses(fleet, registry.Confirmed)
-		if reached == "" || unreached != "" || older != "" {
+		if reached == "" || unreached != "" {
 			confirmed = false
 		}
 		switch {
-		case unreached != "" && expected:
+		case unreached != "" && busy[name]:
 			err = errors.Join(err, fmt.Errorf("deployment %.80q has traffic, but no frontend was served at %s. Open that address to the frontends, "+
 				"allow connections back to them (also in --allow-frontends), or raise --confirm-timeout if requests are rare. %s", name, unreached, w.undo(ctx, fleet, part)))
 		case unreached != "":
 			fmt.Fprintf(w.Out, "The switch of %.80q is unconfirmed, because no frontend has queried %s yet. Send some requests, and see kvcluster status.\n", name, unreached)
-		case older != "":
-			fmt.Fprintf(w.Out, "The switch of %.80q is unconfirmed, because %s runs release 0.9 or earlier. Check that requests succeed.\n", name, older)
 		}
 	}
 	return confirmed, err
-}
-
-func (w *switcher) awaitQueries(ctx context.Context, p verdict, deadline time.Time) {
-	for ctx.Err() == nil && time.Now().Before(deadline) {
-		if p.addresses(w.surveyor.next(w.table.Take()), registry.Unconfirmed) == "" {
-			return
-		}
-		time.Sleep(surveyEvery)
-	}
 }
 
 // undo switches a deployment back, and describes the result.

@@ -73,10 +73,8 @@ func (s situation) elect() []entry {
 		return s.health(e) == healthy || s.hasRecord(e) && (s.bystander || s.health(e) == unverified)
 	}
 	// At a stop, a doubtful heir is better than no record at all, because the doubt may be due to a firewall.
-	inherits := func(e entry) bool {
-		canGetRecord := e.ours() || s.hasFallback(e) || s.hasRecord(e)
-		return s.stopping && canGetRecord && !s.isDead(e)
-	}
+	// A mere origin has no key, and may have ended long ago.
+	inherits := func(e entry) bool { return s.stopping && !s.isDead(e) && e.key.Name != "" }
 	tiers := s.preferences()
 	for _, tier := range tiers {
 		if elected := filter(tier, works); len(elected) > 0 {

@@ -42,7 +42,7 @@ func (e entry) original() bool {
 // process identifies one run of an indexer. The address alone would not, because sidecars and restarts share one.
 type process struct {
 	address string
-	id      uint64 // of a query server; 0 in release 0.6
+	id      uint64 // of a query server
 	path    string // of an indexer of Dynamo
 }
 
@@ -75,11 +75,7 @@ func distinct(entries []entry) (first []entry) {
 
 // handedTo returns the record as it is once it leads to a query server.
 func (e entry) handedTo(server entry) *registry.Record {
-	note := registry.Note{Holder: server.InstanceID, Origin: e.Note.Origin}
-	if e.theirs() {
-		note.Origin = e.Target()
-	}
-	return e.LeadingTo(server.Target(), note)
+	return e.LeadingTo(server.Target(), registry.Note{Holder: server.InstanceID, Origin: e.Note.Origin})
 }
 
 func filter(entries []entry, keep func(entry) bool) (kept []entry) {

@@ -18,8 +18,6 @@ type change struct {
 	old, next *registry.Record
 }
 
-func removal(e entry) change { return change{key: e.key, old: e.Record} }
-
 // apply stops at the first failure, because each change relies on the earlier ones.
 func apply(ctx context.Context, writer registry.Writer, changes []change) error {
 	for _, c := range changes {
@@ -82,13 +80,8 @@ func (s situation) plan() []change {
 
 func (s situation) isDead(e entry) bool { return s.health(e) == dead || s.health(e) == gone }
 
-// isGone reports whether no copy of an indexer's record is kept. A query server before release 1.0 takes the copy of a
-// dead indexer for a sign that it is alive, and would return the queries to it.
-func (s situation) isGone(e entry) bool {
-	earlierRelease := func(server entry) bool { return server.Note.Reach == "" }
-	expires := e.Target().Lease != 0
-	return s.health(e) == gone && !expires || s.isDead(e) && slices.ContainsFunc(s.servers, earlierRelease)
-}
+// isGone reports whether the copy of an indexer's record must be deleted. One with a lease expires.
+func (s situation) isGone(e entry) bool { return s.health(e) == gone && e.Target().Lease == 0 }
 
 // fails reports whether an indexer's health is a reason to take its records.
 func (s situation) fails(e entry) bool { return s.health(e) != healthy && s.health(e) != unverified }
@@ -100,7 +93,7 @@ func (p *planner) abandons() bool { return p.stopping && len(p.elected) == 0 }
 
 func removals(entries []entry) (changes []change) {
 	for _, e := range entries {
-		changes = append(changes, removal(e))
+		changes = append(changes, change{key: e.key, old: e.Record})
 	}
 	return changes
 }
@@ -138,22 +131,20 @@ func (p *planner) restore() (changes []change) {
 // dismiss takes a record from an indexer that is not elected. Only a removal makes the frontends cancel the record's
 // open queries. A dead indexer's record is therefore removed, and that of one that may be alive is redirected.
 func (p *planner) dismiss(e entry) []change {
-	remove := []change{removal(e)}
+	remove := removals([]entry{e})
 	own := p.self != 0 && e.Note.Holder == p.self
 	heirs := p.takers
 	if own {
 		heirs = p.heirs
 	}
-	// Without moves, and in release 0.6, each query server manages its own record.
-	selfManaged := e.ours() && (!p.moves || e.Note.Holder == 0)
 	switch {
-	case selfManaged && !p.fails(e):
+	case !p.moves && e.ours() && !p.fails(e): // it withdraws the record itself
 		return nil
 	case own && p.abandons():
 		return remove
 	case len(heirs) == 0, !p.moves && len(p.held) == 0:
 		return nil
-	case p.isDead(e), selfManaged, !p.moves:
+	case p.isDead(e), !p.moves:
 		return remove
 	}
 	heir := slices.MinFunc(heirs, func(a, b entry) int { return p.held[a.process()] - p.held[b.process()] })
@@ -177,7 +168,7 @@ func (p *planner) acquire() []change {
 	own := p.held[self.process()]
 	for _, e := range p.records {
 		inherited := e.address() == self.address() && !p.isElected(e)
-		movable := e.Note.Holder != 0 || e.theirs() && !e.original()
+		movable := !e.original()
 		surplus := movable && len(p.leadingTo(e)) > own+1
 		balances := p.queried && p.isElected(e) && (surplus || movable && e.theirs())
 		if own == 0 && (inherited || surplus) || balances {

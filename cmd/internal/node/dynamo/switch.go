@@ -77,10 +77,7 @@ func (s Switch) Run(ctx context.Context, backend registry.Backend) error {
 }
 
 func (w *switcher) execute(ctx context.Context, p verdict) error {
-	var busy map[string]bool
-	if !w.Back {
-		busy = w.observeTraffic(ctx, p)
-	}
+	busy := w.observeTraffic(ctx, p)
 	if err := w.move(ctx, p); err != nil {
 		return fmt.Errorf("the switch is incomplete, so keep both indexers running and repeat it: %w", err)
 	}

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -287,7 +288,7 @@ func TestNoQueryFails(t *testing.T) {
 	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"))
 	a.await("dynamo", model, 1, nil)
 
-	// The record of a dead query server of release 0.6, which has no presence record, is removed.
+	// The record of a dead query server is taken even if its presence record is gone.
 	gone, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	gone.Close()
@@ -296,7 +297,10 @@ func TestNoQueryFails(t *testing.T) {
 		"transport": map[string]any{"tcp": gone.Addr().String() + "/kvcluster/dynamo/backend"},
 	}}))
 	runFrontend(t, root)
-	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"))
+	living := slices.Sorted(slices.Values([]string{a.target("dynamo"), b.target("dynamo")}))
+	await(t, "only the living have records", func() error {
+		return expect("indexers", fmt.Sprint(slices.Compact(announced(root))), fmt.Sprint(living))
+	})
 
 	must(t, os.Rename(root+"/v1/instances", root+"/expired"))
 	awaitAnnounced(t, root, a.target("dynamo"), b.target("dynamo"))

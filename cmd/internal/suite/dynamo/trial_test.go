@@ -140,7 +140,8 @@ func TestRedirectedFileIsRenewed(t *testing.T) {
 	paths, _ := filepath.Glob(d.root + "/v1/instances/*kv%5Findexer%5Fquery*")
 	renewedSince := func(since time.Time) (renewed int) {
 		for _, path := range paths {
-			if info, err := os.Stat(path); err == nil && info.ModTime().After(since) {
+			info, err := os.Stat(path) // the mock dates its own file ahead
+			if err == nil && info.ModTime().After(since) && info.ModTime().Before(time.Now()) {
 				renewed++
 			}
 		}

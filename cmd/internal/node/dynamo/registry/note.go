@@ -14,12 +14,12 @@ const (
 	// LockedOut has got no queries while other indexers did. Release 1.0 does not know this state, so it hands it no record.
 	LockedOut State = "locked_out"
 
-	// A shadow gets records only after a switch. Release 0.7 does not know these states, so it hands it none.
+	// A shadow gets records only after a switch.
 	ShadowLoading State = "shadow_loading"
 	ShadowLoaded  State = "shadow_loaded"
 )
 
-// Reach says whether frontends have reached a query server. Release 0.9 and earlier do not tell.
+// Reach says whether frontends have reached a query server.
 type Reach string
 
 // The values of Reach.
@@ -28,7 +28,7 @@ const (
 	Confirmed   Reach = "confirmed" // it has served a frontend since it last got a record
 )
 
-// Note is what kvcluster adds to an Endpoint record. Dynamo and release 0.6 ignore it, and write none.
+// Note is what kvcluster adds to an Endpoint record. Dynamo ignores it, and writes none.
 type Note struct {
 	// In a presence record:
 	State State  `json:"state,omitempty"`
@@ -41,7 +41,7 @@ type Note struct {
 
 	// In a record that leads to Dynamo's indexer:
 	Spare  bool `json:"spare,omitempty"`  // a query server left it there, and one of release 1.0 may take it back
-	Chosen bool `json:"chosen,omitempty"` // a switch of release 1.0 or earlier chose this indexer
+	Chosen bool `json:"chosen,omitempty"` // a switch chose this indexer; written until release 1.0
 
 	// In a Fallback:
 	Owner  Owner `json:"owner,omitempty"`  // of the file that it was copied from
