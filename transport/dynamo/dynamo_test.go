@@ -341,7 +341,7 @@ func FuzzMessage(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, envelope []byte) {
 		last := append(binary.BigEndian.AppendUint32([]byte{1}, uint32(len(envelope))), envelope...)
-		watcher := LoadWatcher{OnChange: func() { t.Fatal("a repeated message counts as a change") }}
+		watcher := LoadWatcher{OnChange: func(bool) { t.Fatal("a repeated message counts as a change") }}
 		watcher.OnMessage([][]byte{nil, nil, nil, last})
 		watcher.OnMessage([][]byte{nil, nil, nil, last})
 		if m, err := ParseMessage([][]byte{nil, nil, nil, last}); err == nil {

@@ -20,6 +20,7 @@ const (
 // events show that. Cached prompts cause no such event, so a change in a worker's load counts too. It runs only on
 // demand, because a poll costs the nodes time for each rank.
 func (q *QueryServer) watchTraffic(ctx context.Context) {
+	var ended sync.Map // for each group that reports its load, whether a request has ended since the last poll
 	for {
 		select {
 		case <-ctx.Done():
@@ -29,13 +30,17 @@ func (q *QueryServer) watchTraffic(ctx context.Context) {
 		period, cancel := context.WithTimeout(ctx, watchFor)
 		var busy sync.Map // the groups that have shown traffic since the last poll
 		var listening sync.WaitGroup
-		listening.Go(func() { _ = q.listenToLoads(period, &busy) }) // the nodes' counts remain
+		listening.Go(func() { _ = q.listenToLoads(period, &busy, &ended) }) // the nodes' counts remain
 		var streams map[uint64]api.Stream
 		every(period, max(time.Second, time.Duration(q.fleet.Load().numRanks())*time.Millisecond/4), func() {
 			streams = q.pollStreams(period, streams, &busy)
 			for group := range busy.Range {
 				busy.Delete(group)
 				q.traffic.of(group.(string)).Add(1)
+				// A long response causes no query. Only the loads tell it from many requests.
+				if _, reports := ended.Load(group); !reports || ended.CompareAndSwap(group, true, false) {
+					q.finished.of(group.(string)).Add(1)
+				}
 			}
 		})
 		listening.Wait()
@@ -61,7 +66,7 @@ func (q *QueryServer) pollStreams(ctx context.Context, last map[uint64]api.Strea
 	return streams
 }
 
-func (q *QueryServer) listenToLoads(ctx context.Context, busy *sync.Map) error {
+func (q *QueryServer) listenToLoads(ctx context.Context, busy, ended *sync.Map) error {
 	network, err := zmq.New(zmq.Config{})
 	if err != nil {
 		return err
@@ -76,7 +81,11 @@ func (q *QueryServer) listenToLoads(ctx context.Context, busy *sync.Map) error {
 		group := channel.Scope.Endpoint.Namespace + "/" + channel.Scope.Endpoint.Component
 		if channel.Topic != plane.Topic && q.fleet.Load().groups[group].queried() && subscriptions[group] < maxChannels {
 			subscriptions[group]++
-			watcher := &plane.LoadWatcher{OnChange: func() { busy.Store(group, true) }}
+			watcher := &plane.LoadWatcher{OnChange: func(finished bool) {
+				ended.LoadOrStore(group, false)
+				ended.CompareAndSwap(group, false, finished)
+				busy.Store(group, true)
+			}}
 			config := transport.SubscribeConfig{Endpoint: channel.Transport.Config.Endpoint}
 			loop.Post(func() { _, _ = loop.Subscribe(config, watcher) }) // the other channels may suffice
 		}

@@ -340,7 +340,7 @@ func (w *world) tick(s *modelProcess, seen discovery, budget int) {
 	holds := false
 	for _, group := range modelGroups {
 		q.arrivals.of(group).Store(s.served[group])
-		q.traffic.of(group).Store(w.traffic[group])
+		q.finished.of(group).Store(w.traffic[group])
 	}
 	a := announcer{QueryServer: q, groups: s.standings, stopping: s.stopping}
 	settled, _ := a.step(context.Background(), w.now)

@@ -201,7 +201,7 @@ func (w *world) rests() bool {
 				return watches && !d.starved && w.traffic[group] > traffic[group]
 			})
 		})
-		if quiet >= settleRounds-2 && !waits {
+		if quiet >= settleRounds && !waits {
 			return true
 		}
 	}
@@ -441,9 +441,9 @@ func TestWhoHoldsTheRecords(t *testing.T) {
 func TestStopPrefersTheFallbackToAnUnqueriedSuccessor(t *testing.T) {
 	const successor = "dynamo start load-s0 settle over settle start shop>s1:refusal load-s1 round round round stop-s0 round round"
 	for history, want := range map[string]string{
-		successor:                           "d0 s1",
-		successor + " heal settle":          "s1",
-		successor + " settle settle settle": "d0",
+		successor:                  "d0 s1",
+		successor + " heal settle": "s1",
+		successor + " settle settle settle settle": "d0",
 	} {
 		if got := play(t, true, history).holders(); got != want {
 			t.Errorf("after %s: the records lead to %q, want %q", history, got, want)
@@ -451,7 +451,7 @@ func TestStopPrefersTheFallbackToAnUnqueriedSuccessor(t *testing.T) {
 	}
 }
 
-// A long response keeps the workers busy, and causes no query.
+// Requests can end long after their queries.
 func TestTrafficWithoutQueriesLocksNoServerOut(t *testing.T) {
 	for _, moves := range []bool{true, false} {
 		w := play(t, moves, "start load-s0 settle pause-f0 pause-f1 start load-s1 settle")

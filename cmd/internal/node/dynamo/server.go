@@ -69,6 +69,7 @@ type QueryServer struct {
 	pinger        pinger
 	arrivals      tallies // of the frontends' queries that were served
 	traffic       tallies // see watchTraffic
+	finished      tallies // the part of traffic in which a request has ended
 	trafficWanted signal
 	surveyed      signal // the fleet has changed
 	observed      signal // the loads or an indexer's health have changed

@@ -10,7 +10,8 @@ import (
 
 const (
 	// Frontends query the records in turn. An indexer is starved if it has got no query while another got starveQueries
-	// for each of its records, and none in the starveAfter that follows. That covers the lag of discovery and of pings.
+	// for each of its records. Those count from starveAfter after it got a record, which the frontends see later than we do.
+	// The verdict waits as long again, because the counts come with the pings.
 	starveQueries = 20
 	starveAfter   = 3 * time.Second
 	// retryEvery is how long a query server that is locked out stays away.
@@ -55,6 +56,7 @@ type lockOut struct {
 // drought follows an indexer while its count of queries does not rise.
 type drought struct {
 	own, others uint64    // the counts at its beginning
+	countsFrom  time.Time // before that, the frontends may not know its record
 	due         time.Time // zero until the others have got enough
 	starved     bool
 	passedOver  bool // it is unconfirmed, and the others have got some
@@ -130,7 +132,7 @@ func (a *announcer) weighQueries(fleet *fleet, group string, now time.Time) {
 }
 
 // followDroughts compares each other query server with this one. Dynamo's indexer and release 1.0 do not tell their
-// counts, so until this one is confirmed, it compares itself with the seconds in which the workers have had traffic.
+// counts, so until this one is confirmed, it compares itself with the seconds in which a worker has finished a request.
 func (a *announcer) followDroughts(fleet *fleet, group string, now time.Time) {
 	s := a.groups[group]
 	x := fleet.indexers[group]
@@ -138,14 +140,19 @@ func (a *announcer) followDroughts(fleet *fleet, group string, now time.Time) {
 	s.droughts = map[process]drought{}
 	follow := func(who process, reach registry.Reach, own, others uint64, records int) {
 		d, ongoing := last[who]
-		if !ongoing || own != d.own {
+		if !ongoing {
+			d = drought{own: own, others: others, countsFrom: now.Add(starveAfter)}
+		} else if own != d.own {
 			d = drought{own: own, others: others}
+		}
+		d.passedOver = reach == registry.Unconfirmed && (d.passedOver || others > d.others)
+		if now.Before(d.countsFrom) {
+			d.others = others
 		}
 		if d.due.IsZero() && others-d.others >= starveQueries*uint64(records) {
 			d.due = now.Add(starveAfter)
 		}
 		d.starved = !d.due.IsZero() && !now.Before(d.due)
-		d.passedOver = reach == registry.Unconfirmed && others > d.others
 		s.droughts[who] = d
 	}
 	held := len(x.heldBy(a.id))
@@ -160,7 +167,7 @@ func (a *announcer) followDroughts(fleet *fleet, group string, now time.Time) {
 		mayGetQueries := e.theirs() || x.reach(e) == registry.Confirmed && p.served == nil
 		if mayGetQueries && s.reach != registry.Confirmed && fleet.groups[group].queried() {
 			a.trafficWanted.raise()
-			follow(process{}, s.reach, s.served, a.traffic.of(group).Load(), 1)
+			follow(process{}, s.reach, s.served, a.finished.of(group).Load(), 1)
 		}
 	}
 }
@@ -177,7 +184,7 @@ func (a *announcer) decideLockOut(s *standing, x indexers, now time.Time) {
 	sidecar := slices.ContainsFunc(others, func(e entry) bool { return e.address() == a.pinger.address })
 	switch {
 	case taken && !sidecar:
-		s.lockOut = lockOut{until: now.Add(retryEvery), brief: s.reach == registry.Confirmed || now.Sub(s.heldSince) < starveAfter/2}
+		s.lockOut = lockOut{until: now.Add(retryEvery), brief: s.reach == registry.Confirmed || now.Sub(s.heldSince) < starveAfter}
 		s.reach = registry.Unconfirmed
 	case s.queried, sidecar, now.After(s.lockOut.until) && s.lockOut != lockOut{}:
 		s.lockOut = lockOut{}

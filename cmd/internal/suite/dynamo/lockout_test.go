@@ -204,26 +204,62 @@ func TestSwitchThatHearsNoWorkerIsUndone(t *testing.T) {
 	d.leadsTo(d.theirs.target)
 }
 
-func TestHeartbeatsAreNoTraffic(t *testing.T) {
-	testtier.System.Require(t)
-	d := newTrial(t)
-	loads := newWorker(t, t.TempDir(), "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 12})
+// loadReporter returns a function that publishes the blocks that a rank of the worker uses.
+func (d trial) loadReporter() func(rank, used uint64) {
+	loads := newWorker(d.T, d.TempDir(), "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 12})
 	const key = "event_channels/namespace/dynamo/component/backend/endpoint/generate/topic/"
 	channel := loads.listing.Records()[key+"kv-events/c"]
 	channel["topic"] = "kv_metrics"
-	must(t, mockdynamo.Write(d.root, map[string]map[string]any{key + "kv_metrics/c": channel}))
-	var busy atomic.Bool
-	var sequence, used uint64
-	repeat(t, func() {
+	must(d.T, mockdynamo.Write(d.root, map[string]map[string]any{key + "kv_metrics/c": channel}))
+	var sequence uint64
+	return func(rank, used uint64) {
 		sequence++
-		if busy.Load() {
-			used++
-		}
 		load, _ := msgpack.Marshal(struct {
 			Rank uint64 `msgpack:"dp_rank"`
 			Used uint64 `msgpack:"kv_used_blocks"`
-		}{sequence % 2, used})
-		must(t, loads.socket.SendRaw(loads.Envelope("kv_metrics", sequence, time.Now(), load)...))
+		}{rank, used})
+		must(d.T, loads.socket.SendRaw(loads.Envelope("kv_metrics", sequence, time.Now(), load)...))
+	}
+}
+
+// No frontend queries the query server here. That shows a lock-out only once requests come and go.
+func TestLongResponseLocksNoServerOut(t *testing.T) {
+	testtier.System.Require(t)
+	d := newTrial(t)
+	report := d.loadReporter()
+	var short atomic.Bool
+	var used uint64
+	repeat(t, func() {
+		used++
+		if short.Load() {
+			used %= 5
+		}
+		report(0, used)
+		d.worker.publish(store(1, 0, 5))
+	})
+	f := runQueryServer(t, d.root, d.node, 0)
+	d.leadsTo(d.theirs.target, f.target("dynamo"))
+	records := fmt.Sprint(announced(d.root))
+	for range 35 {
+		time.Sleep(time.Second)
+		must(t, expect("records", fmt.Sprint(announced(d.root)), records))
+	}
+	short.Store(true)
+	f.awaitReadiness(http.StatusServiceUnavailable, lockedOut)
+}
+
+func TestHeartbeatsAreNoTraffic(t *testing.T) {
+	testtier.System.Require(t)
+	d := newTrial(t)
+	report := d.loadReporter()
+	var busy atomic.Bool
+	var rank, used uint64
+	repeat(t, func() {
+		rank = 1 - rank
+		if busy.Load() {
+			used++
+		}
+		report(rank, used)
 		d.worker.publish()
 	})
 	d.shadow()
