@@ -96,14 +96,22 @@ func (a *announcer) observe(fleet *fleet, now time.Time) {
 		}
 		a.weighQueries(fleet, group, now)
 		a.adoptChoice(group, fleet.choice(group), now)
-		s.loaded = s.loaded || (*a.loads.Load())[group].complete
+		load := (*a.loads.Load())[group]
+		s.loaded = s.loaded || load.complete
 		s.state = s.runningState()
 		if a.stopping || abandoned || s.conflict != "" {
 			s.state = registry.Stopping
 		}
+		if s.elected {
+			s.electedAt = now
+		}
 		announced := len(x.heldBy(a.id)) > 0
+		self, present := x.server(a.id)
+		// It may lag behind a loaded peer by only one poll. Where records do not move, yielding fails the open queries.
+		mayYield := a.backend.Moves() && load.measured.After(s.electedAt) || now.Sub(s.electedAt) >= faultAfter
+		s.finishing = announced && present && self.Note.State == registry.Loading && (s.loaded || !mayYield)
 		if !a.backend.Moves() {
-			announced = s.conflict == "" && a.situation(fleet, group).announces()
+			announced = s.finishing || s.conflict == "" && a.situation(fleet, group).announces()
 		}
 		if announced != s.announced {
 			a.log.Info("the announcement for a Dynamo component has changed", "routing_group", group, "announced", announced)

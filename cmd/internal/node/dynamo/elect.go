@@ -48,7 +48,7 @@ func (s situation) preferences() [][]entry {
 	case registry.KVCluster:
 		loaded = s.serversIn(registry.Loaded, registry.ShadowLoaded)
 		loading = s.serversIn(registry.Loading, registry.ShadowLoading)
-		if s.forced || slices.ContainsFunc(loading, s.hasRecord) {
+		if s.forced || slices.ContainsFunc(s.records, func(e entry) bool { return e.Note.Forced && includes(loading, e) }) {
 			return [][]entry{loaded, loading, theirs}
 		}
 		return [][]entry{loaded, theirs, loading}
@@ -58,16 +58,28 @@ func (s situation) preferences() [][]entry {
 	return [][]entry{slices.Concat(loaded, theirs), loading}
 }
 
+// rescuers returns who serves if this query server is loading, and no other can take the records of a failed indexer.
+// It needs queries for that, and yields to Dynamo's indexer afterwards. If a query server only seems dead, that locks it out.
+func (s situation) rescuers() []entry {
+	self, present := s.server(s.self)
+	standsBy := s.choice == registry.Dynamo && slices.ContainsFunc(s.records, entry.theirs)
+	if !present || self.Note.State != registry.Loading || standsBy {
+		return nil
+	}
+	loading := filter(s.serversIn(registry.Loading), func(e entry) bool { return s.health(e) == healthy })
+	others := filter(s.records, func(e entry) bool { return !includes(loading, e) })
+	ofPredecessor := func(e entry) bool { return e.address() == self.address() && !includes(s.servers, e) }
+	working := filter(others, func(e entry) bool { return !s.fails(e) && !ofPredecessor(e) })
+	if len(working) == len(others) || slices.ContainsFunc(working, entry.ours) {
+		return nil
+	}
+	return slices.Concat(loading, distinct(working))
+}
+
 // elect returns the indexers that should receive the queries: the working ones of the best tier that has any.
 func (s situation) elect() []entry {
-	// After a crash of all query servers, a new one does not wait for the caches. If the others only seem dead, they lock it out.
-	self, present := s.server(s.self)
-	mayServe := func(e entry) bool {
-		ofPredecessor := e.address() == self.address() && e.Note.Holder != 0 && !includes(s.servers, e)
-		return e.theirs() || !s.fails(e) && !ofPredecessor
-	}
-	if present && self.Note.State == registry.Loading && len(s.records) > 0 && !slices.ContainsFunc(s.records, mayServe) {
-		return []entry{self}
+	if rescuers := s.rescuers(); len(rescuers) > 0 {
+		return rescuers
 	}
 	works := func(e entry) bool {
 		return s.health(e) == healthy || s.hasRecord(e) && (s.bystander || s.health(e) == unverified)

@@ -19,10 +19,12 @@ const (
 type load struct {
 	active   int       // the most ranks that were current at once
 	advanced time.Time // when active last rose
-	complete bool      // it never ends: a new worker's cache is empty
+	measured time.Time
+	complete bool // it never ends: a new worker's cache is empty
 }
 
 func (l load) next(active, ranks int, now time.Time) load {
+	l.measured = now
 	if active > l.active {
 		l.active, l.advanced = active, now
 	}
@@ -69,7 +71,7 @@ func (r *registrar) measureLoads(ctx context.Context, fleet *fleet) error {
 		}
 	}
 	for name, group := range fleet.groups {
-		loads[name] = (*r.loads.Load())[name].next(active[name], group.ranks, time.Now())
+		loads[name] = (*r.loads.Load())[name].next(active[name], group.ranks, r.measured)
 	}
 	r.loads.Store(&loads)
 	r.observed.raise()

@@ -72,9 +72,10 @@ type world struct {
 	indexers []modelProcess
 	paths    map[path]symptom // those that have failed
 	idle     map[string]bool  // by frontend
-	traffic  totals           // the rounds in which the workers have had requests
+	traffic  totals           // the rounds in which the workers have finished requests
 	now      time.Time
 	faulty   bool  // a process or a path has failed, so requests may have
+	forces   bool  // switches have --force
 	switched bool  // a switch to kvcluster has begun
 	harm     error // of a query server's write
 	writes   int
@@ -336,7 +337,8 @@ func (w *world) tick(s *modelProcess, seen discovery, budget int) {
 	q.pinger.address = s.address
 	q.pinger.known.Store(&known)
 	q.fleet.Store(fleet)
-	q.loads.Store(&map[string]load{shop: {complete: s.loaded}, mail: {complete: s.loaded}})
+	polled := load{complete: s.loaded, measured: w.now.Add(-time.Second / 2)}
+	q.loads.Store(&map[string]load{shop: polled, mail: polled})
 	holds := false
 	for _, group := range modelGroups {
 		q.arrivals.of(group).Store(s.served[group])
@@ -409,7 +411,7 @@ func (w *world) runSwitch(back bool, steps, budget int) bool {
 	for _, e := range x.all() {
 		probed[e.Transport.TCP] = w.query("switch", e)
 	}
-	_, err := x.usableServers(probed, false)
+	_, err := x.usableServers(probed, w.forces)
 	if back {
 		_, err = x.usableTheirs(probed)
 	}
@@ -417,7 +419,7 @@ func (w *world) runSwitch(back bool, steps, budget int) bool {
 		return false
 	}
 	w.switched = w.switched || !back
-	s := switcher{Switch: Switch{Back: back}, backend: &modelBackend{world: w, budget: budget}}
+	s := switcher{Switch: Switch{Back: back, Force: w.forces}, backend: &modelBackend{world: w, budget: budget}}
 	for range steps {
 		_, _ = s.step(context.Background(), w.fleetOf(w.records), verdict{probes: map[string]probes{shop: probed}}) // it may be interrupted
 	}

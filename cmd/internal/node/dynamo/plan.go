@@ -155,7 +155,9 @@ func (p *planner) dismiss(e entry) []change {
 	if heir.theirs() {
 		return []change{{e.key, e.Record, e.LeadingTo(heir.Target(), registry.Note{Spare: true})}}
 	}
-	return []change{{e.key, e.Record, e.handedTo(heir)}}
+	next := e.handedTo(heir)
+	next.Note.Forced = p.forced
+	return []change{{e.key, e.Record, next}}
 }
 
 // acquire announces an elected query server. It reuses a record that leads to its address, or that another indexer can

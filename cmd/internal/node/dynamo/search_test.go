@@ -64,6 +64,7 @@ func processEvents() []event {
 		when("dynamo-mail", up, func(w *world) { w.startIndexer(mail, false) }),
 		when("dynamo-refusing", up, func(w *world) { w.startIndexer(shop, true) }),
 		when("outage", always, func(w *world) { w.down = !w.down }),
+		when("force", always, func(w *world) { w.forces = !w.forces }),
 		when("heal", always, (*world).heal),
 		when("expire", up, (*world).expire),
 	}
@@ -406,6 +407,8 @@ func (w *world) holders() string {
 func TestWhoHoldsTheRecords(t *testing.T) {
 	const standby = "dynamo start load-s0 settle back settle "
 	const pair = "dynamo start start load-s0 load-s1 settle over settle "
+	const crashed = pair + "crash-s0 crash-s1 "
+	const sharing = "dynamo start load-s0 settle "
 	const lockedOut = "dynamo start load-s0 settle over settle start shop>s1:refusal load-s1 settle settle "
 	for history, want := range map[string]string{
 		standby + "isolate-s0:swallow settle":                              "d0",
@@ -423,7 +426,13 @@ func TestWhoHoldsTheRecords(t *testing.T) {
 		lockedOut:                                                          "s0",
 		lockedOut + "stop-s0 settle":                                       "d0",
 		lockedOut + "crash-d0 expire stop-s0 settle":                       "s1",
-		pair + "crash-s0 crash-s1 start settle":                            "s2",
+		crashed + "start settle settle":                                    "d0",
+		crashed + "start start settle settle":                              "d0",
+		crashed + "start settle load-s2 settle":                            "s2",
+		crashed + "crash-d0 start settle":                                  "s2",
+		"dynamo crash-d0 start settle":                                     "s0",
+		"dynamo back crash-d0 start settle":                                "d0",
+		sharing + "crash-s0 start settle settle":                           "d0",
 		lockedOut + "heal settle":                                          "s0",
 		lockedOut + "heal retry settle":                                    "s0 s1",
 		lockedOut + "retry settle settle":                                  "s0",
@@ -473,13 +482,113 @@ func TestSlowSwitchAddsNoRecord(t *testing.T) {
 	}
 }
 
+// A new process counts as loading until its first poll of the nodes, even if they have the caches.
 func TestLoadingServerAdoptsTheRecordAtItsAddress(t *testing.T) {
 	w := play(t, true, "dynamo dynamo-mail shadow load-s0 settle over settle crash-s0 shadow")
 	w.at("s1").address = w.at("s0").address
 	w.at("s1").host = "s0"
+	adopted := func() bool {
+		records := w.indexersOf(shop).records
+		return len(records) == 1 && records[0].Note.Holder == w.servers[1].id
+	}
+	for i := 0; i < settleRounds && !adopted(); i++ {
+		w.round()
+	}
+	w.round()
+	w.servers[1].loaded = true
 	w.settle()
-	if records := w.indexersOf(shop).records; len(records) != 1 || records[0].Note.Holder != w.servers[1].id {
+	if !adopted() {
 		t.Errorf("the records are:\n%s", describeRecords(w.records))
+	}
+}
+
+// In Kubernetes, a withdrawal fails the open queries.
+func TestLoadingServerOutlastsTheLagOfItsPolls(t *testing.T) {
+	const outrun = "start start settle load-s0 round "
+	for history, want := range map[string]string{
+		outrun:                   "s0 s1",
+		outrun + "load-s1 round": "s0 s1",
+		outrun + "round round":   "s0 s1",
+		outrun + "settle":        "s0",
+	} {
+		if got := play(t, false, history).holders(); got != want {
+			t.Errorf("after %s: the records lead to %q, want %q", history, got, want)
+		}
+	}
+}
+
+func TestFallbackServesWithinSecondsOfAStartAfterACrash(t *testing.T) {
+	w := play(t, true, "dynamo start load-s0 settle over settle crash-s0 start round round round round round round round")
+	if got := w.holders(); got != "d0" {
+		t.Errorf("the records lead to %q", got)
+	}
+}
+
+func TestForcedSwitchHoldsWhileTheServerLoads(t *testing.T) {
+	const forced = "dynamo shadow settle force over settle "
+	for history, want := range map[string]string{
+		forced:                           "s0",
+		forced + "start settle":          "s0 s1",
+		forced + "crash-s0 start settle": "d0",
+	} {
+		if got := play(t, true, history).holders(); got != want {
+			t.Errorf("after %s: the records lead to %q, want %q", history, got, want)
+		}
+	}
+}
+
+// Release 0.7 stored neither a choice nor a fallback, and left only notes in the records.
+func TestSwitchesOfRelease07StillHold(t *testing.T) {
+	w := play(t, true, "dynamo")
+	theirs := w.indexersOf(shop).records[0]
+	w.write(theirs.key, theirs.LeadingTo(theirs.Target(), registry.Note{Chosen: true}))
+	w.startServer(false)
+	w.at("s0").loaded = true
+	w.settle()
+	if got := w.holders(); got != "d0" {
+		t.Errorf("after a switch back, the records lead to %q", got)
+	}
+
+	w = play(t, true, "dynamo start load-s0 settle start load-s1 settle")
+	server, _ := w.indexersOf(shop).server(w.at("s0").id)
+	w.write(theirs.key, theirs.LeadingTo(server.Target(), registry.Note{Holder: server.InstanceID, Origin: theirs.Target()}))
+	for _, host := range []string{"s0", "s1"} {
+		w.settle()
+		w.at(host).stopping = true
+	}
+	w.settle()
+	if got := w.holders(); got != "d0" {
+		t.Errorf("after a switch and the last stop, the records lead to %q", got)
+	}
+}
+
+// The frontends see a new record later than the query servers do.
+func TestBurstBeforeARecordIsKnownLocksNoServerOut(t *testing.T) {
+	for _, moves := range []bool{true, false} {
+		w := play(t, moves, "start load-s0 settle pause-f0 pause-f1 start load-s1 round round round")
+		if got := w.holders(); got != "s0 s1" {
+			t.Fatalf("records move: %t; before the burst, they lead to %q", moves, got)
+		}
+		w.at("s0").served[shop] += starveQueries
+		w.settle()
+		w.at("s0").served[shop]++ // the new server's turn would come next
+		w.settle()
+		if got := w.holders(); got != "s0 s1" {
+			t.Errorf("records move: %t; after the burst, they lead to %q", moves, got)
+		}
+	}
+}
+
+// A restarted query server must add a record to get queries, unless a switch gives it one.
+func TestRestartsAddOneRecordAtMost(t *testing.T) {
+	const serving = "dynamo shadow load-s0 settle over settle "
+	for history, want := range map[string]int{
+		serving + "stop-s0 settle shadow load-s1 settle stop-s1 settle shadow load-s2 settle": 2,
+		serving + "back settle stop-s0 settle shadow load-s1 settle over settle":              1,
+	} {
+		if w := play(t, true, history); len(w.indexersOf(shop).records) != want || strings.Contains(w.holders(), "d0") {
+			t.Errorf("after %s, want %d records of a query server:\n%s", history, want, describeRecords(w.records))
+		}
 	}
 }
 

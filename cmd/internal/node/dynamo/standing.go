@@ -33,6 +33,8 @@ type standing struct {
 	recalled     bool           // a switch to Dynamo's indexer has found it announced, and it still is
 	succeeded    bool           // the presence records of its predecessors are removed
 	elected      bool           // its last plan has left it its records
+	electedAt    time.Time      // the last step that has found elected set
+	finishing    bool           // it is loading, and keeps its records for a moment although it is not elected
 	heldSince    time.Time      // zero while discovery shows no record of it
 
 	served     uint64 // the frontends' queries until the current step
@@ -100,6 +102,9 @@ func (s *standing) plan(now situation) []change {
 	self, _ := now.server(now.self)
 	elected := now.elect()
 	s.elected = includes(elected, self)
+	if s.finishing && !s.elected {
+		return nil
+	}
 	unproven := now.plan()
 	now.queried = true
 	proven := now.plan()
