@@ -30,8 +30,6 @@ const (
 	hugeBody = 1 << 20
 	// bodyFactor estimates the memory of a request from its body, until that is parsed.
 	bodyFactor = 3
-	// wholeShare is in quarters.
-	wholeShare = 4
 	// aloneShares is how many shares a request may take while it is alone in its kind.
 	aloneShares = 4
 	// The memory per block of a query (its hash, and a message to another node), an explanation and a dump.
@@ -120,16 +118,20 @@ func (m *requestMemory) CollectMetrics(out metric.Sink) {
 
 var errNoMemory = errors.New("the node has too little free memory for a request of this size; try another node, or raise its memory budget")
 
-// grow adds bytes to a grant of some kind, which will hold at most full bytes. It may fill a number of quarters of
-// the kind's share.
-func (c *call) grow(grant *quota.Grant, kind int, bytes, full, quarters int64, timeout time.Duration) error {
+// grow adds bytes to a grant of some kind, which will hold at most full bytes. Bodies that may outgrow their
+// kind, and then wait in it, leave a quarter to the others.
+func (c *call) grow(grant *quota.Grant, kind int, bytes, full int64, mayOutgrow bool, timeout time.Duration) error {
 	m := &c.router.memory
 	if m.budget == nil {
 		return nil
 	}
 	err := errNoMemory
 	if share := m.budget.Share(); full/aloneShares <= share {
-		err = grant.Grow(c.r.Context(), quota.Need{Bytes: bytes, Full: full, Limit: max(share*quarters/wholeShare, full)}, timeout)
+		need := quota.Need{Bytes: bytes, Full: full, Limit: max(share, full)}
+		if mayOutgrow {
+			need.Cap = max(share/4*3, full)
+		}
+		err = grant.Grow(c.r.Context(), need, timeout)
 	}
 	if err != nil && !errors.Is(err, quota.ErrDropped) {
 		m.refused[kind].Add(1)
@@ -160,7 +162,7 @@ func (c *call) admit(grant **quota.Grant, kind int, bytes int64, timeout time.Du
 		return nil
 	}
 	next := c.router.memory.quotas[kind].NewGrant(nil, nil)
-	if err := c.grow(next, kind, bytes, bytes, wholeShare, timeout); err != nil {
+	if err := c.grow(next, kind, bytes, bytes, false, timeout); err != nil {
 		return c.refusalOf(err)
 	}
 	(*grant).Release()

@@ -97,11 +97,7 @@ func (u *upload) stepAside() {
 // reserve adds memory to a grant of the upload.
 func (u *upload) reserve(grant *quota.Grant, bytes int64) error {
 	c := u.c
-	quarters := int64(wholeShare)
-	if u.mayOutgrow() {
-		quarters-- // those that have to stay leave room for the bodies that are known to fit
-	}
-	err := c.grow(grant, u.final.kind(), bytes, bodyFactor*u.final.bytes(), quarters, c.router.cfg.QueueTimeout)
+	err := c.grow(grant, u.final.kind(), bytes, bodyFactor*u.final.bytes(), u.mayOutgrow(), c.router.cfg.QueueTimeout)
 	switch {
 	case errors.Is(err, quota.ErrDropped):
 		return errSlowBody

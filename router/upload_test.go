@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
@@ -163,6 +164,46 @@ func TestSmallQueriesPassLargeOnesWithoutALength(t *testing.T) {
 			began := time.Now()
 			if code := record(f.router, "POST", "/query", small).Code; code != bodyWasRead || time.Since(began) > 0 {
 				t.Errorf("%+v: status %d after %v", c, code, time.Since(began))
+			}
+		})
+	}
+}
+
+// pacedReader delivers 8 MiB a second.
+type pacedReader struct{ io.Reader }
+
+func (r pacedReader) Read(p []byte) (int, error) {
+	time.Sleep(2 * time.Millisecond)
+	return r.Reader.Read(p[:min(len(p), 16<<10)])
+}
+
+// The clients that declare a length keep the memory of their kind full for longer than a query may wait.
+func TestQueryWithoutALengthKeepsItsTurn(t *testing.T) {
+	for length, declaring := range map[int]int{200_000: 24, 600_000: 8} {
+		synctest.Test(t, func(t *testing.T) {
+			f := setup(t, Config{Memory: newBudget(t, 16*largeBody)})
+			query := paddedQuery(length)
+			end := time.Now().Add(2 * f.router.cfg.QueueTimeout)
+			var clients sync.WaitGroup
+			defer clients.Wait()
+			for range declaring {
+				time.Sleep(3100 * time.Microsecond)
+				clients.Go(func() {
+					for time.Now().Before(end) {
+						req := httptest.NewRequest("POST", "/query", pacedReader{strings.NewReader(query)})
+						req.ContentLength = int64(length)
+						req.Header.Set("Content-Type", "application/json")
+						w := httptest.NewRecorder()
+						f.router.Handler().ServeHTTP(w, req)
+						if w.Code != bodyWasRead {
+							t.Errorf("%d declared bytes: status %d", length, w.Code)
+							return
+						}
+					}
+				})
+			}
+			if code := record(f.router, "POST", "/query", pacedReader{strings.NewReader(query)}).Code; code != bodyWasRead {
+				t.Errorf("%d bytes: status %d", length, code)
 			}
 		})
 	}

@@ -14,13 +14,14 @@ type waiter struct {
 	err   error         // ErrBusy until then; guarded by Quota.mu
 }
 
-// shortfall is what other requests must release before a need is met, in bytes. It is met if neither is positive.
+// shortfall is what other requests must release before a need is met, in bytes. It is met if none is positive.
 type shortfall struct {
 	uploads int64 // so that the request could reach its full size
+	capped  int64 // the same, within its Need.Cap
 	total   int64 // so that it fits now
 }
 
-func (s shortfall) none() bool { return s.uploads <= 0 && s.total <= 0 }
+func (s shortfall) none() bool { return s.uploads <= 0 && s.capped <= 0 && s.total <= 0 }
 
 func (q *Quota) shortfallLocked(g *Grant, need Need) shortfall {
 	others := q.arriving
@@ -31,10 +32,17 @@ func (q *Quota) shortfallLocked(g *Grant, need Need) shortfall {
 	if need.Next > 0 {
 		full += q.planned
 	}
-	return shortfall{
+	short := shortfall{
 		uploads: others + full - need.Limit,
 		total:   q.used + need.Bytes - need.Limit,
 	}
+	if need.Cap > 0 {
+		short.capped = q.capped + full - need.Cap
+		if g.capped {
+			short.capped -= g.bytes
+		}
+	}
+	return short
 }
 
 // admitLocked serves the waiters that fit, or that fit without offers and slow uploads.
@@ -53,7 +61,7 @@ func (q *Quota) admitLocked() {
 			w.err = ErrDropped
 		case g.bytes == 0 && w.need.Limit <= reserved: // a holder always passes, since the waiter may need its memory
 			return false
-		case short.uploads > slow.bytes:
+		case short.uploads > slow.bytes || short.capped > slow.capped:
 			return false
 		case short.total > slow.bytes+q.spare || !q.reclaimLocked(w, &slow, now):
 			reserved = max(reserved, w.need.Limit)
@@ -84,7 +92,27 @@ func (q *Quota) admit() {
 type slowUploads struct {
 	grants []*Grant // the largest first
 	bytes  int64
+	capped int64     // the part of bytes that counts against a Need.Cap
 	next   time.Time // no other upload becomes slow before then
+}
+
+func (s *slowUploads) count(g *Grant, bytes int64) {
+	s.bytes += bytes
+	if g.capped {
+		s.capped += bytes
+	}
+}
+
+// take removes the largest upload that lessens a shortfall, or returns nil.
+func (s *slowUploads) take(short shortfall) *Grant {
+	i := slices.IndexFunc(s.grants, func(g *Grant) bool { return g.capped || short.capped <= 0 })
+	if i < 0 {
+		return nil
+	}
+	g := s.grants[i]
+	s.grants = slices.Delete(s.grants, i, i+1)
+	s.count(g, -g.bytes)
+	return g
 }
 
 func (q *Quota) findSlowLocked(now time.Time) slowUploads {
@@ -96,7 +124,7 @@ func (q *Quota) findSlowLocked(now time.Time) slowUploads {
 		case !due.After(now):
 			q.planLocked(g, 0)
 			slow.grants = append(slow.grants, g)
-			slow.bytes += g.bytes
+			slow.count(g, g.bytes)
 		case due.Before(slow.next):
 			slow.next = due
 		}
@@ -111,17 +139,16 @@ func (q *Quota) reclaimLocked(w *waiter, slow *slowUploads, now time.Time) bool 
 		switch short := q.shortfallLocked(w.grant, w.need); {
 		case short.none():
 			return true
-		case short.uploads <= 0 && q.offers.Len() > 0:
+		case max(short.uploads, short.capped) <= 0 && q.offers.Len() > 0:
 			q.dropLocked(q.offers.Front().Value.(*Grant))
-		case len(slow.grants) > 0:
-			g := slow.grants[0]
-			slow.grants = slow.grants[1:]
-			slow.bytes -= g.bytes
+		default:
+			g := slow.take(short)
+			if g == nil {
+				return false
+			}
 			if g.upload.dropIfSlow(now) {
 				q.dropLocked(g)
 			}
-		default:
-			return false
 		}
 	}
 	return false

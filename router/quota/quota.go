@@ -36,6 +36,7 @@ type Quota struct {
 	mu       sync.Mutex
 	used     int64
 	arriving int64       // the part of used that uploads hold
+	capped   int64       // the part of arriving whose uploads have a Need.Cap
 	planned  int64       // the next steps of the uploads that neither wait nor are slow
 	spare    int64       // the part of used that offers hold
 	uploads  list.List   // of *Grant whose body is incomplete
@@ -50,6 +51,9 @@ type Need struct {
 	Full  int64 // the most that an upload will hold in the end; 0 = no more than now
 	Limit int64 // for the whole quota; a lower one leaves the rest to other requests
 	Next  int64 // the Bytes of an upload's following Need; 0 = it neither asks for room nor leaves any
+	// Cap is a second limit, which counts only the uploads whose first Need had one; 0 = none. Unlike a lower Limit, it
+	// leaves room for other requests without letting them go first.
+	Cap int64
 }
 
 // Grant is the memory of one request. It is safe for concurrent use, and must be released in the end. A nil Grant
@@ -62,7 +66,7 @@ type Grant struct {
 	// Guarded by quota.mu.
 	bytes, planned  int64
 	arriving, offer *list.Element
-	ended           bool
+	capped, ended   bool
 }
 
 // NewGrant returns an empty grant. upload is nil unless the request is still arriving. onDrop, if set, is called
@@ -136,6 +140,7 @@ func (q *Quota) leave(w *waiter) error {
 func (q *Quota) grantLocked(g *Grant, need Need) {
 	if g.upload != nil && g.arriving == nil {
 		g.arriving = q.uploads.PushBack(g)
+		g.capped = need.Cap > 0
 	}
 	g.upload.resume()
 	q.addLocked(g, need.Bytes)
@@ -152,6 +157,9 @@ func (q *Quota) addLocked(g *Grant, bytes int64) {
 	q.used += bytes
 	if g.arriving != nil {
 		q.arriving += bytes
+	}
+	if g.capped {
+		q.capped += bytes
 	}
 	if g.offer != nil {
 		q.spare += bytes
@@ -207,7 +215,11 @@ func (q *Quota) completeLocked(g *Grant) {
 		q.uploads.Remove(g.arriving)
 		q.arriving -= g.bytes
 	}
+	if g.capped {
+		q.capped -= g.bytes
+	}
 	q.planLocked(g, 0)
+	g.capped = false
 	g.arriving = nil
 	g.upload = nil
 }

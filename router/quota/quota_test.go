@@ -27,7 +27,7 @@ func inBubble(t *testing.T, test func(f *fixture)) {
 			}
 		}
 		test(f)
-		if used != 0 || f.used != 0 || f.arriving != 0 || f.spare != 0 || f.uploads.Len()+f.offers.Len()+len(f.queue) != 0 {
+		if used != 0 || f.used != 0 || f.arriving != 0 || f.capped != 0 || f.spare != 0 || f.uploads.Len()+f.offers.Len()+len(f.queue) != 0 {
 			t.Errorf("%d bytes stay in use, %d of them arriving, and %d requests wait", used, f.arriving, len(f.queue))
 		}
 	})
@@ -66,6 +66,27 @@ func TestSlowUploadIsDroppedOnlyIfThatAdmitsAnother(t *testing.T) {
 			if err != c.want || large.Arrived(0) != c.largeKept || !small.Arrived(0) {
 				f.Errorf("%d bytes: %v; the uploads are kept: %v and %v", c.bytes, err, large.Arrived(0), small.Arrived(0))
 			}
+		}
+	})
+}
+
+func TestCapCountsAndDropsOnlyCappedUploads(t *testing.T) {
+	inBubble(t, func(f *fixture) {
+		var plain, first, second Upload
+		holder := f.NewGrant(&first, nil)
+		defer holder.Release()
+		waiter := f.NewGrant(&second, nil)
+		defer waiter.Release()
+		need := Need{Bytes: 200, Limit: limit, Cap: 300}
+		defer f.hold(&plain, 500, 500).Release()
+		if err := holder.Grow(f.Context(), need, 0); err != nil {
+			f.Errorf("beside an upload without a cap: %v", err)
+		}
+		if err := waiter.Grow(f.Context(), need, Slack/2); err != ErrBusy {
+			f.Errorf("beyond the cap: %v", err)
+		}
+		if err := waiter.Grow(f.Context(), need, Slack); err != nil || first.Arrived(0) || !plain.Arrived(0) {
+			f.Errorf("beside slow uploads: %v; the capped one is kept: %v, the other: %v", err, first.Arrived(0), plain.Arrived(0))
 		}
 	})
 }
