@@ -52,6 +52,13 @@ func TestSharedSessionIDCostsNoGoodput(t *testing.T) {
 	}
 }
 
+// The seed draws engines that each have a slot for every adapter.
+func TestAdaptersThatFitEverywhereCostNoGoodput(t *testing.T) {
+	if ratio, _ := overRivals(t, 5_270_074); ratio < minGoodputRatio {
+		t.Errorf("goodput is %.3f times the best rival's", ratio)
+	}
+}
+
 // computed returns the prompt tokens that the engines compute behind one router. It shows a loss
 // that the noise of goodput hides.
 func computed(w Workload, p Policy, load float64) float64 {

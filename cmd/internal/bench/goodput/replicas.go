@@ -151,7 +151,7 @@ func adapterState(a *enginemodel.Adapters, adapter int) policy.AdapterState {
 	case a.Full():
 		return policy.AdapterEvicts
 	}
-	return policy.AdapterAbsent
+	return policy.AdapterFits
 }
 
 func rankID(engine int) uint64 { return uint64(engine) + 1 }

@@ -67,6 +67,8 @@ func (s *Set) State(key uint64, slots int) policy.AdapterState {
 		return policy.AdapterBlocked
 	case len(s.entries) >= capacity:
 		return policy.AdapterEvicts
+	case slots > 0:
+		return policy.AdapterFits
 	}
 	return policy.AdapterAbsent
 }

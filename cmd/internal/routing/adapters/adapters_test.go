@@ -19,7 +19,7 @@ func TestSetFollowsAnEngine(t *testing.T) {
 		for step := range 300 {
 			key := 1 + random.Uint64N(8)
 			idle := slices.IndexFunc(loaded, func(key uint64) bool { return !busy(key) })
-			want := policy.AdapterAbsent
+			want := policy.AdapterFits
 			if slices.Contains(loaded, key) {
 				want = policy.AdapterReady
 			} else if len(loaded) == slots && idle < 0 {
@@ -52,6 +52,14 @@ func TestSetFollowsAnEngine(t *testing.T) {
 				set.Begin(key)
 			}
 		}
+	}
+}
+
+func TestFreeSlotIsKnownOnlyFromTheEngine(t *testing.T) {
+	var set Set
+	set.Use(1)
+	if got := set.State(2, 0); got != policy.AdapterAbsent {
+		t.Errorf("without a number of slots, another adapter is in state %d", got)
 	}
 }
 

@@ -22,7 +22,9 @@ type AdapterState uint8
 const (
 	// AdapterReady means that it has the adapter loaded, that the request needs none, or that nothing is known.
 	AdapterReady AdapterState = iota
-	// AdapterAbsent means that it must load the adapter.
+	// AdapterFits means that it must load the adapter, and is known to have a free slot.
+	AdapterFits
+	// AdapterAbsent means that it must load the adapter, and may have a free slot.
 	AdapterAbsent
 	// AdapterEvicts means that it must also unload another, which a later request may need.
 	AdapterEvicts
@@ -30,8 +32,20 @@ const (
 	AdapterBlocked
 )
 
-// loads returns the number of loads that the request is expected to cause.
-func (s AdapterState) loads() float64 { return float64(min(s, AdapterEvicts)) }
+// loadCosts is what a request is charged for loading its adapter, in tokens of prefill, by AdapterState.
+type loadCosts [AdapterBlocked + 1]float64
+
+// newLoadCosts returns the costs for an adapter with some recent uses. A load into a free slot displaces
+// nothing and serves all later requests, so they share it. Otherwise ranks that could hold every adapter
+// would stay divided by adapter, however unequal their work.
+func newLoadCosts(uses float64) loadCosts {
+	return loadCosts{
+		AdapterFits:    adapterWork / uses,
+		AdapterAbsent:  adapterWork,
+		AdapterEvicts:  2 * adapterWork,
+		AdapterBlocked: 2 * adapterWork,
+	}
+}
 
 // adapters finds the adapters that too few candidates have loaded. As with a popular prefix,
 // charging the load in every decision would keep all their traffic on the first holder.
@@ -46,14 +60,14 @@ type adapterUses struct {
 	seen  uint32
 }
 
-// count records a request. It reports whether its adapter deserves one more holder: its share of the
-// requests exceeds its holders' share of the fleet.
-func (a *adapters) count(p *Prompt, candidates []Candidate) (spreads bool) {
+// count records a request, and returns its costs. There are none if its adapter deserves one more holder:
+// its share of the requests exceeds its holders' share of the fleet.
+func (a *adapters) count(p *Prompt, candidates []Candidate) loadCosts {
 	window := float64(recentWindow * len(candidates))
 	a.clock++
 	a.all = a.all*(1-1/window) + 1
 	if p.Adapter == 0 {
-		return false
+		return loadCosts{}
 	}
 	if a.uses == nil {
 		a.uses = recent.New[uint64, adapterUses](maxAdapters)
@@ -68,5 +82,8 @@ func (a *adapters) count(p *Prompt, candidates []Candidate) (spreads bool) {
 		}
 	}
 	deserved := uses / a.all * float64(len(candidates))
-	return holders > 0 && uses > usesPerHolder*holders && deserved > holders+spareShare
+	if holders > 0 && uses > usesPerHolder*holders && deserved > holders+spareShare {
+		return loadCosts{}
+	}
+	return newLoadCosts(uses)
 }

@@ -99,10 +99,6 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 	if p.MaxOutput > 0 {
 		output = min(output, float64(p.MaxOutput))
 	}
-	loadWork := float64(adapterWork)
-	if p.spreadsAdapter {
-		loadWork = 0
-	}
 	recentWeight := l.recentWeight()
 	usual := max(l.batch, assumedSlots)
 	// An idle fleet has capacity to spare, so a prefill ahead of the request then weighs as much as its own.
@@ -123,7 +119,7 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		sequences := float64(k.requests)
 		token := fleetToken * float64(1+k.slowerPrefill)
 		emptyPass := fleetPass * float64(1+k.slowerDecode)
-		cost := token * ((work+loadWork*c.Adapter.loads())*(prefillWeight+stallWeight*n) + recentWeight*float64(k.recent))
+		cost := token * ((work+p.loadCosts[c.Adapter])*(prefillWeight+stallWeight*n) + recentWeight*float64(k.recent))
 		if c.Junction > 0 {
 			cost -= token * c.junctionWork() * prefillWeight * junctionShare
 		}
@@ -196,7 +192,7 @@ func (l *Ledger) Discount(now time.Duration, p *Prompt, candidates []Candidate) 
 	candidates[uint64(l.turn)*uint64(len(candidates))>>32].Load.age(l.misses.noise.value)
 	l.credits.expire(now)
 	if !p.counted {
-		p.spreadsAdapter = l.adapters.count(p, candidates)
+		p.loadCosts = l.adapters.count(p, candidates)
 		p.counted = true
 	}
 	if p.SkipsCache {

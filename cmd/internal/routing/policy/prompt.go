@@ -40,8 +40,8 @@ type Prompt struct {
 	// Adapter identifies its LoRA adapter; 0 = none.
 	Adapter uint64
 
-	counted        bool // in the uses of its adapter, which a retry must not raise
-	spreadsAdapter bool // it is not charged for loading its adapter
+	counted   bool // in the uses of its adapter, which a retry must not raise
+	loadCosts loadCosts
 
 	strides   []uint64                  // element i names the first (i+1) × Stride tokens
 	hashAfter func(depth, n int) uint64 // nil once counted in the popularity, which a retry must not raise

@@ -98,7 +98,7 @@ func serveAdapters(slots, inFlight int, adapter func(*fleet) int) (loads int, se
 			case held[i].Full():
 				candidates[i].Adapter = AdapterEvicts
 			default:
-				candidates[i].Adapter = AdapterAbsent
+				candidates[i].Adapter = AdapterFits
 			}
 		}
 		p := NewPrompt(f.extend(nil, 500), 0)
@@ -135,7 +135,7 @@ func TestAdaptersStayLoadedAndAPopularOneSpreads(t *testing.T) {
 }
 
 func TestLoadingAnAdapterShowsNoSpeed(t *testing.T) {
-	for _, state := range []AdapterState{AdapterAbsent, AdapterEvicts, AdapterBlocked} {
+	for _, state := range []AdapterState{AdapterFits, AdapterAbsent, AdapterEvicts, AdapterBlocked} {
 		f := newFleet(1)
 		b := f.Book(0, &Prompt{Tokens: 1000, Streamed: true, Adapter: 1}, []Candidate{{Load: &f.loads[0], Adapter: state}})
 		f.FirstToken(5*time.Second, &b)
