@@ -9,8 +9,9 @@ import (
 )
 
 const (
-	// In the row spread, queries cost the nodes more than the events do.
-	spreadRequests  = 2    // per second, for each Mbit/s of the trial's load
+	// In the row spread, the requests rise in steps until they cost the nodes more than the events do.
+	spreadRequests  = 2 // per second and step, for each Mbit/s of the trial's load
+	maxSpreadSteps  = 4
 	spreadEventPart = 0.05 // of the trial's load
 	maxBusiest      = 1.25 // times the nodes' mean CPU
 	// Longer prompts add little work for the nodes, but the clients and the proxy would fill two cores during the join.
@@ -35,14 +36,18 @@ func spread(t *trial) error {
 	}
 	without := t.Timeline[from+1:].Mean(nodeCores) // the first second still has the earlier load
 
-	load.Requests, load.MaxRequestTokens = spreadRequests*t.Mbit, spreadTokens
-	t.SetLoad(load)
-	from = t.Note("queries")
-	if err := t.Run(quietSeconds); err != nil {
-		return err
+	load.MaxRequestTokens = spreadTokens
+	var with float64
+	for step := 1.0; step <= maxSpreadSteps && with <= 2*without; step++ {
+		load.Requests = step * spreadRequests * t.Mbit
+		t.SetLoad(load)
+		from = t.Note("%.0f requests/s", load.Requests)
+		if err := t.Run(quietSeconds); err != nil {
+			return err
+		}
+		with = t.Timeline[from:].Mean(nodeCores)
 	}
-	with := t.Timeline[from:].Mean(nodeCores)
-	t.result.add("load", with > 2*without, "three nodes need %.2f cores with the queries, and %.2f without", with, without)
+	t.result.add("load", with > 2*without, "three nodes need %.2f cores with %.0f requests/s, and %.2f without", with, load.Requests, without)
 	t.result.checkSpread(t.Timeline[from:], 3)
 
 	if err := t.joinFourth(); err != nil {
