@@ -114,13 +114,23 @@ func TestBadWorkerFiles(t *testing.T) {
 func TestImportWarnsOfPaddedNames(t *testing.T) {
 	cleanEnvironment(t)
 	file := filepath.Join(t.TempDir(), "workers.json")
-	for name, warnings := range map[string]int{`"m"`: 0, `"m m"`: 0, `"m "`: 1, `"\u00a0m"`: 1} {
-		if err := os.WriteFile(file, []byte(strings.ReplaceAll(workerFile, `"m"`, name)), 0o600); err != nil {
+	for _, c := range []struct{ value, typed, warnedField string }{
+		{`"m"`, `"m"`, ""},
+		{`"m"`, `"m m"`, ""},
+		{`"m"`, `"mö"`, ""},
+		{`"m"`, `"m "`, "model_name"},
+		{`"m"`, `"\u00a0m"`, "model_name"},
+		{`"m"`, `"m\u00a0m"`, "model_name"},
+		{`"m"`, `"m\u200bm"`, "model_name"},
+		{`"t"`, `" t"`, "topic"},
+		{`"s"`, `"s\ufeff"`, "cache_salt"},
+	} {
+		if err := os.WriteFile(file, []byte(strings.ReplaceAll(workerFile, c.value, c.typed)), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		code, _, errs := kvcluster(t, "import", "--dry-run", file)
-		if code != 0 || strings.Count(errs, "warning: model_name") != warnings {
-			t.Errorf("model %s: exit code %d: %s", name, code, errs)
+		if code != 0 || strings.Count(errs, "warning: "+c.warnedField) != min(len(c.warnedField), 1) {
+			t.Errorf("%s: exit code %d: %s", c.typed, code, errs)
 		}
 	}
 }

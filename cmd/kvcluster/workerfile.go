@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -116,8 +117,8 @@ func plainIntegers(entry []byte) []byte {
 	return stringOrZeroFraction.ReplaceAll(entry, []byte("$1$2$3"))
 }
 
-// warnOfPaddedNames reports each name with surrounding white space once. Nodes accept such names, so a refusal
-// would keep an export from being restored.
+// warnOfPaddedNames reports each name with surrounding white space or invisible characters once. Nodes accept such
+// names, so a refusal would keep an export from being restored.
 func warnOfPaddedNames(w io.Writer, ranks []exportedRank) {
 	type name struct{ field, value string }
 	warned := map[name]bool{}
@@ -127,13 +128,28 @@ func warnOfPaddedNames(w io.Writer, ranks []exportedRank) {
 			{"model_name", r.Model},
 			{"routing_group", r.Group},
 			{"lora_name", r.Lora},
+			{"topic", r.Topic},
+			{"cache_salt", r.Salt},
 		} {
-			if trimmed := strings.TrimSpace(n.value); trimmed != n.value && !warned[n] {
+			if shown := visibleText(n.value); shown != n.value && !warned[n] {
 				warned[n] = true
-				fmt.Fprintf(w, "warning: %s %q differs from %q; remove the white space unless it is intended\n", n.field, n.value, trimmed)
+				fmt.Fprintf(w, "warning: %s %q differs from %q; remove the invisible characters unless they are intended\n", n.field, n.value, shown)
 			}
 		}
 	}
+}
+
+// visibleText returns a name as a reader would type it.
+func visibleText(name string) string {
+	return strings.TrimSpace(strings.Map(func(r rune) rune {
+		switch {
+		case unicode.IsSpace(r):
+			return ' '
+		case !unicode.IsGraphic(r):
+			return -1
+		}
+		return r
+	}, name))
 }
 
 // check applies a node's own checks, with trial as the catalog of the earlier entries.
