@@ -4,9 +4,13 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
 var comments = regexp.MustCompile(`(?m)^ *#.*|/\*.*\*/`)
@@ -43,5 +47,22 @@ func checkChartFlags(t *testing.T, b *binary) {
 				}
 			}
 		}
+	}
+}
+
+func TestReleasedChartNamesItsImage(t *testing.T) {
+	testtier.System.Require(t)
+	const image = "registry.example:5000/team/kvcluster:1.10"
+	dir := t.TempDir()
+	if out, err := exec.Command("dist/chart.sh", image, dir).CombinedOutput(); err != nil {
+		t.Fatalf("chart.sh: %v\n%s", err, out)
+	}
+	packages, _ := filepath.Glob(filepath.Join(dir, "kvcluster-*.tgz"))
+	if len(packages) != 1 {
+		t.Fatalf("chart.sh wrote %v, want one package", packages)
+	}
+	out, err := exec.Command("../bin/helm", "template", "kvcluster", packages[0]).CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "image: "+strconv.Quote(image)) {
+		t.Errorf("the package does not name %s: %v\n%s", image, err, out)
 	}
 }

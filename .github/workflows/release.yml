@@ -14,7 +14,7 @@ jobs:
 
   publish:
     needs: test
-    runs-on: ubuntu-22.04 # so that the binaries need no glibc after 2.35
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     permissions:
       contents: write
@@ -36,12 +36,15 @@ jobs:
           fi
           echo "VERSION=$version" >>"$GITHUB_ENV"
           echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}:$version" >>"$GITHUB_ENV"
-      - name: Build and check the archives and packages
-        run: make dist
       - name: Build the image, and run the smoke test in it
         run: make test-image IMAGE="$IMAGE"
       - name: Package the chart
-        run: deploy/helm.sh && bin/helm package deploy/helm --destination bin/chart
+        run: deploy/dist/chart.sh "$IMAGE" bin/chart
+      # Debian 12 sets the oldest glibc that the binaries accept. This step leaves files of root, so it is the last to write.
+      - name: Build and check the archives and packages
+        run: |
+          docker run --rm --volume "$PWD:/src" --workdir /src "golang:$(sed -n 's/^toolchain go//p' go.mod)-bookworm" \
+            sh -c 'git config --global safe.directory /src && make dist MAX_GLIBC=2.35'
       - name: Publish
         env:
           GH_TOKEN: ${{ github.token }}

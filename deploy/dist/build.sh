@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds an archive and a Debian package per architecture, and SHA256SUMS, in bin/dist.
-# The binary needs only glibc.
+# The binary needs only glibc. If MAX_GLIBC is set, the build fails if it needs a newer version.
 #
 # usage: build.sh VERSION ARCH...
 set -euo pipefail
@@ -34,6 +34,10 @@ package() {
 	local from=$1 root=$work/deb-$GOARCH glibc
 	glibc=$(readelf -V "$from/kvcluster" | grep -oE 'GLIBC_[0-9.]+' | cut -d_ -f2 | sort -V | tail -n 1)
 	echo "the $GOARCH binary needs glibc $glibc or newer; build on an older system to lower that"
+	if ! dpkg --compare-versions "$glibc" le "${MAX_GLIBC:-$glibc}"; then
+		echo "glibc $glibc is newer than MAX_GLIBC=$MAX_GLIBC" >&2
+		exit 1
+	fi
 	install -D "$from/kvcluster" "$root/usr/bin/kvcluster"
 	install -D -m 0644 LICENSE "$root/usr/share/doc/kvcluster/copyright"
 	cp -r "$from/licenses" "$root/usr/share/doc/kvcluster/"
