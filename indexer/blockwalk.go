@@ -78,5 +78,7 @@ func explainHybrid(slot Slot, states []BlockState, out *Result) {
 	if out.Details&OwnPrefixes != 0 {
 		end = max(end, heldUntil(states, 0, Host))
 	}
-	out.noteEnd(slot, end, uint32(len(states)))
+	if int(end) == len(states) {
+		out.Open = append(out.Open, slot)
+	}
 }

@@ -2,8 +2,9 @@
 // change an index (frames), the queries that it serves, and the contract that implementations must meet.
 //
 // On the write path, a FrameBuilder packs operations into a Frame and a Writer applies it. On the read
-// path, a Reader matches a Query and produces Scores, which a Selector can narrow. Index.Dump exports one
-// replica, the data of one slot in one partition, for resyncs, failovers and snapshots.
+// path, a Reader matches a Query and produces Scores, which a Selector can narrow. Nodes read Sets
+// instead, in which slots with equal scores share rows. Index.Dump exports one replica, the data of one
+// slot in one partition, for resyncs, failovers and snapshots.
 //
 // The contents of an index are a pure function of its frames. This package knows nothing about the
 // network, engine formats or placement, and imports no kvcluster package except its own sub-packages.

@@ -10,22 +10,27 @@ type DeviceMatcher interface {
 // PrefixReader reads the prefixes of many slots and reuses its memory. The zero value is ready to use.
 // It is not safe for concurrent use.
 type PrefixReader struct {
-	result   Result
+	reader   rowReader
+	sets     Sets
 	prefixes bySlot[Prefix]
 }
 
 // Append appends ReadPrefix of every row. It walks the path once for all of them.
 func (x *PrefixReader) Append(dst []Prefix, r Reader, q Query, rows []Row) []Prefix {
 	defer x.prefixes.reset()
-	CompleteReaderOf(r).MatchDetails(q, MixedPrefixes, &x.result)
-	for _, row := range x.result.Rows {
-		*x.prefixes.at(row.Slot) = Prefix{Length: row.Depth, Device: row.Depth}
+	x.reader.adapt(r).MatchSets(q, MixedPrefixes, &x.sets)
+	for _, row := range x.sets.Scores {
+		for slot := range row.Slots {
+			*x.prefixes.at(slot) = Prefix{Length: row.Depth[Device], Device: row.Depth[Device]}
+		}
 	}
 	if q.Anchor == HybridAnchor {
-		Traits{}.applyToHybrid(&x.result)
+		Traits{}.applyToHybrid(&x.sets)
 	}
-	for _, row := range x.result.Mixed {
-		*x.prefixes.at(row.Slot) = row.Prefix
+	for _, row := range x.sets.Mixed {
+		for slot := range row.Slots {
+			*x.prefixes.at(slot) = PrefixOf(row.Depth)
+		}
 	}
 	for _, row := range rows {
 		dst = append(dst, *x.prefixes.at(row.Slot))

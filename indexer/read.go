@@ -101,7 +101,7 @@ func keepRows[T any](rows []T, keep func(*T) bool) []T {
 
 func (r *Result) empty() bool { return len(r.Rows)+len(r.Tiers)+len(r.Own)+len(r.Open) == 0 }
 
-// CompleteReader has every method that a node calls on a reader of its index. See CompleteReaderOf.
+// CompleteReader is a Reader that also supplies details. See CompleteReaderOf, and SetReader.
 type CompleteReader interface {
 	Reader
 	// MatchDetails is Match with the wanted tables of a Result, for one tree and without traits. It costs the

@@ -1,17 +1,28 @@
 package indexer
 
-// Scorer computes the Result of a Read from a group's trees, and reuses its memory. The zero value is ready to use.
+// Scorer computes the result of a Read from a group's trees, and reuses its memory. The zero value is ready to use.
 // It is not safe for concurrent use.
 type Scorer struct {
 	path     []uint64 // local hashes of a sequence
-	plain    Result
+	plain    Sets
 	selector Selector
 	device   bySlot[uint32] // device scores
+	mixed    Table
 	union    union
+
+	// Only Score uses these.
+	reader rowReader
+	sets   Sets
 }
 
-// Score replaces out by the result of q.
+// Score is ScoreSets with a row for each slot.
 func (x *Scorer) Score(r CompleteReader, q *Read, out *Result) {
+	x.ScoreSets(x.reader.adapt(r), q, &x.sets)
+	x.sets.Expand(out)
+}
+
+// ScoreSets replaces out by the result of q.
+func (x *Scorer) ScoreSets(r SetReader, q *Read, out *Sets) {
 	plain := out
 	if q.Traits.Hybrid { // the hybrid tree usually has all the rows, so they are not copied
 		plain = &x.plain
@@ -23,18 +34,18 @@ func (x *Scorer) Score(r CompleteReader, q *Read, out *Result) {
 		q.Traits.applyToHybrid(out)
 		x.union.add(out, plain)
 	}
-	x.selector.ApplyToResult(&q.Selection, out)
+	x.selector.ApplyToSets(&q.Selection, out)
 }
 
 // match reads one of the group's trees.
-func (x *Scorer) match(r CompleteReader, q *Read, anchor uint64, out *Result) {
+func (x *Scorer) match(r SetReader, q *Read, anchor uint64, out *Sets) {
 	path := q.Query
 	path.Anchor = anchor
 	if q.Sequence {
 		x.path = r.AppendPath(x.path[:0], SequenceQuery{Group: q.Group, Partition: q.Partition, Anchor: anchor, Sequence: q.Locals})
 		path.Locals = x.path
 	}
-	r.MatchDetails(path, q.Details, out)
+	r.MatchSets(path, q.Details, out)
 	if len(path.Locals) < len(q.Locals) { // the tree has no further block
 		out.Open = out.Open[:0]
 	}
@@ -77,66 +88,72 @@ func (t Traits) loadable(device, end uint32) uint32 {
 }
 
 // applyToPlain limits the lower tiers to what engines load. blocks is the length of the path.
-func (x *Scorer) applyToPlain(t Traits, r *Result, blocks uint32) {
-	for i := range r.Own {
-		row := &r.Own[i]
-		r.noteEnd(row.Slot, max(row.Depth[Host], row.Depth[Disk], row.Depth[External]), blocks)
+func (x *Scorer) applyToPlain(t Traits, s *Sets, blocks uint32) {
+	for i := range s.Own {
+		row := &s.Own[i]
+		s.noteEnd(row, max(row.Depth[Host], row.Depth[Disk], row.Depth[External]), blocks)
 		for tier := Host; t.Chunk > 1 && tier < NumTiers; tier++ {
 			row.Depth[tier] = t.roundDown(row.Depth[tier])
 		}
 	}
-	for i := range r.Mixed {
-		r.noteEnd(r.Mixed[i].Slot, r.Mixed[i].Length, blocks)
+	for i := range s.Mixed {
+		s.noteEnd(&s.Mixed[i], PrefixOf(s.Mixed[i].Depth).Length, blocks)
 	}
-	if len(r.Mixed) > 0 && max(t.Chunk, t.MinLoad) > 1 {
-		x.applyToMixed(t, r)
+	if len(s.Mixed) > 0 && max(t.Chunk, t.MinLoad) > 1 {
+		x.applyToMixed(t, s)
 	}
 	if t.Chunk > 1 {
-		r.Tiers = keepRows(r.Tiers, func(row *TierRow) bool {
-			r.noteEnd(row.Slot, row.Depth[NumTiers-1], blocks)
-			t.limitToChunks(&row.Depth)
-			return row.Depth[NumTiers-1] > row.Depth[Device]
+		s.Scores = keepRows(s.Scores, func(row *SetRow) bool {
+			if row.HasLowerTiers() {
+				s.noteEnd(row, row.Depth[NumTiers-1], blocks)
+				t.limitToChunks(&row.Depth)
+			}
+			return row.Depth[NumTiers-1] > 0
 		})
 	}
 }
 
-func (x *Scorer) applyToMixed(t Traits, r *Result) {
+// applyToMixed works slot by slot, because the slots of a row may differ in their device scores.
+func (x *Scorer) applyToMixed(t Traits, s *Sets) {
 	defer x.device.reset()
-	for _, row := range r.Rows {
-		*x.device.at(row.Slot) = row.Depth
+	for i := range s.Scores {
+		for slot := range s.Scores[i].Slots {
+			*x.device.at(slot) = s.Scores[i].Depth[Device]
+		}
 	}
-	for i := range r.Mixed {
-		p := &r.Mixed[i]
-		p.Length = min(p.Length, t.loadable(*x.device.at(p.Slot), t.roundDown(p.Length)))
-		p.Device = min(p.Device, p.Length)
-		p.Host = min(p.Host, p.Length)
-		p.Lower = min(p.Lower, p.Length)
+	x.mixed = append(x.mixed[:0], s.Mixed...)
+	s.Mixed = s.Mixed[:0]
+	for i := range x.mixed {
+		p := PrefixOf(x.mixed[i].Depth)
+		whole := t.roundDown(p.Length)
+		for slot := range x.mixed[i].Slots {
+			length := min(p.Length, t.loadable(*x.device.at(slot), whole))
+			s.Mixed.Add(slot, length, min(p.Device, length), min(p.Host, length), min(p.Lower, length))
+		}
 	}
 }
 
 // applyToHybrid drops the host hits that are too short to load, and derives Mixed from the others.
-func (t Traits) applyToHybrid(r *Result) {
+func (t Traits) applyToHybrid(s *Sets) {
 	if t.MinLoad > 1 {
-		r.Tiers = keepRows(r.Tiers, func(row *TierRow) bool {
-			return t.loadable(row.Depth[Device], row.Depth[Host]) > row.Depth[Device]
+		s.Scores = keepRows(s.Scores, func(row *SetRow) bool {
+			row.Depth = t.Resumed(Prefix{Length: row.Depth[Host], Device: row.Depth[Device]})
+			return row.Depth[Host] > 0
 		})
 	}
-	if r.Details&MixedPrefixes == 0 {
+	if s.Details&MixedPrefixes == 0 {
 		return
 	}
-	for _, row := range r.Tiers {
-		r.Mixed = append(r.Mixed, PrefixRow{row.Slot, resumedPrefix(row.Depth)})
+	for i := range s.Scores {
+		if row := &s.Scores[i]; row.HasLowerTiers() {
+			s.Mixed.AddWord(row.Word, row.Bits, row.Depth[Host], row.Depth[Device], row.Depth[Host]-row.Depth[Device], 0)
+		}
 	}
 }
 
-// resumedPrefix is the inverse of Traits.Resumed.
-func resumedPrefix(depth [NumTiers]uint32) Prefix {
-	return Prefix{Length: depth[Host], Device: depth[Device], Host: depth[Host] - depth[Device]}
-}
-
-// noteEnd lists a slot in Open if its prefix is the whole path.
-func (r *Result) noteEnd(slot Slot, prefix, blocks uint32) {
+// noteEnd lists a row's slots in Open if their prefix is the whole path.
+func (s *Sets) noteEnd(row *SetRow, prefix, blocks uint32) {
 	if prefix == blocks {
-		r.Open = append(r.Open, slot)
+		s.Open.AddWord(row.Word, row.Bits, 0, 0, 0, 0)
 	}
 }

@@ -1,6 +1,10 @@
 package indexer
 
-import "slices"
+import (
+	"cmp"
+	"math/bits"
+	"slices"
+)
 
 // Selection limits the scores of a query. The zero value keeps every slot.
 type Selection struct {
@@ -14,115 +18,167 @@ type Selection struct {
 	Except []Slot
 }
 
+// The low bits of a key break ties. They are a bijection of the slots below numTies, because tieFactor is odd.
+const (
+	numTies    = 1 << 16
+	tieFactor  = 40503
+	tieInverse = 30599 // tieFactor * tieInverse = 1, modulo numTies
+)
+
 // Key orders scores for TopK: higher is better. Slots below 65,536 never share a key.
 func (s *Selection) Key(slot Slot, device, longest uint32) uint64 {
-	const maxDepth = 1<<24 - 1
-	tie := (uint16(slot) ^ s.Seed) * 40503 // odd, so the mapping is a bijection
-	return uint64(min(longest, maxDepth))<<40 | uint64(min(device, maxDepth))<<16 | uint64(tie)
+	return scoreKey(device, longest)*numTies | s.tie(slot)
 }
+
+func scoreKey(device, longest uint32) uint64 {
+	const maxDepth = 1<<24 - 1
+	return uint64(min(longest, maxDepth))<<24 | uint64(min(device, maxDepth))
+}
+
+func (r *SetRow) scoreKey() uint64 { return scoreKey(r.Depth[Device], r.Depth[NumTiers-1]) }
+
+func (s *Selection) tie(slot Slot) uint64 { return uint64((uint16(slot) ^ s.Seed) * tieFactor) }
 
 // Selector applies selections and reuses its memory. The zero value is ready to use. It is not safe for
 // concurrent use.
 type Selector struct {
-	marks []bool   // by slot; all false between calls
-	keys  []uint64 // for TopK: one for each slot in slots
-	slots []Slot
-	heap  []uint64 // a copy of keys for KthLargest
+	set, tied SlotSet
+	keys      []uint64
+	better    []scoreCount
+	sets      Sets // only for results in rows
 }
 
-// Apply removes the slots that sel does not keep.
-func (x *Selector) Apply(sel *Selection, s *Scores) {
-	if len(sel.Slots) > 0 {
-		x.markAll(sel.Slots)
-		x.drop(s, false)
-	}
-	if len(sel.Except) > 0 {
-		x.markAll(sel.Except)
-		x.drop(s, true)
-	}
-	if sel.TopK == 0 || len(s.Rows)+len(s.Tiers) <= sel.TopK {
-		return
-	}
-	// A slot's tier row supersedes its device row.
-	x.keys = x.keys[:0]
-	x.slots = x.slots[:0]
-	for i := range s.Tiers {
-		r := &s.Tiers[i]
-		x.mark(r.Slot)
-		x.keys = append(x.keys, sel.Key(r.Slot, r.Depth[Device], r.Depth[NumTiers-1]))
-		x.slots = append(x.slots, r.Slot)
-	}
-	for _, r := range s.Rows {
-		if !x.marked(r.Slot) {
-			x.keys = append(x.keys, sel.Key(r.Slot, r.Depth, r.Depth))
-			x.slots = append(x.slots, r.Slot)
-		}
-	}
-	clear(x.marks)
-	x.heap = append(x.heap[:0], x.keys...)
-	least := KthLargest(x.heap, sel.TopK)
-	for i, key := range x.keys {
-		if key >= least {
-			x.mark(x.slots[i])
-		}
-	}
-	x.drop(s, false)
+// scoreCount is a number of slots with one scoreKey.
+type scoreCount struct {
+	key   uint64
+	slots int
 }
 
-// ApplyToResult is Apply for all tables of a Result. TopK does not affect Open, because a longer path could
+// ApplyToSets removes the slots that sel does not keep. TopK does not affect Open, because a longer path could
 // change the order.
-func (x *Selector) ApplyToResult(sel *Selection, r *Result) {
-	x.Apply(sel, &r.Scores)
-	if len(r.Own)+len(r.Mixed)+len(r.Open) == 0 {
-		return
-	}
-	details := Result{Own: r.Own, Mixed: r.Mixed, Open: r.Open}
+func (x *Selector) ApplyToSets(sel *Selection, s *Sets) {
 	if len(sel.Slots) > 0 {
-		x.markAll(sel.Slots)
-		details.Keep(x.marked)
-		clear(x.marks)
+		s.Keep(x.setOf(sel.Slots))
 	}
 	if len(sel.Except) > 0 {
-		x.markAll(sel.Except)
-		details.Keep(func(slot Slot) bool { return !x.marked(slot) })
-		clear(x.marks)
+		s.Remove(x.setOf(sel.Except))
 	}
-	r.Open = details.Open
-	details.Open = nil
-	if sel.TopK > 0 {
-		for _, row := range r.Rows {
-			x.mark(row.Slot)
-		}
-		for _, row := range r.Tiers {
-			x.mark(row.Slot)
-		}
-		details.Keep(x.marked)
-		clear(x.marks)
+	if sel.TopK == 0 {
+		return
 	}
-	r.Own = details.Own
-	r.Mixed = details.Mixed
+	if s.Scores.Len() > sel.TopK {
+		s.Scores.Keep(x.best(sel, s.Scores))
+	}
+	if len(s.Own)+len(s.Mixed) > 0 {
+		scored := x.slotsOf(s.Scores)
+		s.Own.Keep(scored)
+		s.Mixed.Keep(scored)
+	}
 }
 
-func (x *Selector) markAll(slots []Slot) {
+// Apply is ApplyToSets for rows. It keeps their order.
+func (x *Selector) Apply(sel *Selection, s *Scores) {
+	r := Result{Scores: *s}
+	x.ApplyToResult(sel, &r)
+	*s = r.Scores
+}
+
+// ApplyToResult is Apply for all tables of a Result.
+func (x *Selector) ApplyToResult(sel *Selection, r *Result) {
+	if sel.TopK+len(sel.Slots)+len(sel.Except) == 0 {
+		return
+	}
+	x.sets.Collect(r, &x.set)
+	x.ApplyToSets(sel, &x.sets)
+	kept := x.slotsOf(x.sets.Scores)
+	r.Rows = keepRows(r.Rows, func(row *Row) bool { return kept.Has(row.Slot) })
+	r.Tiers = keepRows(r.Tiers, func(row *TierRow) bool { return kept.Has(row.Slot) })
+	kept = x.slotsOf(x.sets.Own)
+	r.Own = keepRows(r.Own, func(row *TierRow) bool { return kept.Has(row.Slot) })
+	kept = x.slotsOf(x.sets.Mixed)
+	r.Mixed = keepRows(r.Mixed, func(row *PrefixRow) bool { return kept.Has(row.Slot) })
+	kept = x.slotsOf(x.sets.Open)
+	r.Open = keepRows(r.Open, func(slot *Slot) bool { return kept.Has(*slot) })
+}
+
+// setOf, slotsOf and best return x.set.
+func (x *Selector) setOf(slots []Slot) SlotSet {
+	x.set.Reset()
 	for _, slot := range slots {
-		x.mark(slot)
+		x.set.Add(slot)
 	}
+	return x.set
 }
 
-func (x *Selector) mark(slot Slot) {
-	if n := int(slot) + 1 - len(x.marks); n > 0 {
-		x.marks = append(x.marks, make([]bool, n)...)
-	}
-	x.marks[slot] = true
+func (x *Selector) slotsOf(t Table) SlotSet {
+	x.set.Reset()
+	t.AddSlotsTo(&x.set)
+	return x.set
 }
 
-func (x *Selector) marked(slot Slot) bool { return int(slot) < len(x.marks) && x.marks[slot] }
+// best returns the sel.TopK slots with the highest keys. The table must have more.
+func (x *Selector) best(sel *Selection, scores Table) SlotSet {
+	last := x.lastScore(scores, sel.TopK)
+	x.set.Reset()
+	x.tied.Reset()
+	for i := range scores {
+		switch row := &scores[i]; cmp.Compare(row.scoreKey(), last) {
+		case 1:
+			x.set.AddWord(row.Word, row.Bits)
+		case 0:
+			x.tied.AddWord(row.Word, row.Bits)
+		}
+	}
+	x.breakTie(sel, sel.TopK-x.set.Len())
+	return x.set
+}
 
-// drop removes the marked or the unmarked slots, and clears the marks.
-func (x *Selector) drop(s *Scores, marked bool) {
-	s.Rows = keepRows(s.Rows, func(r *Row) bool { return x.marked(r.Slot) != marked })
-	s.Tiers = keepRows(s.Tiers, func(r *TierRow) bool { return x.marked(r.Slot) != marked })
-	clear(x.marks)
+// lastScore returns the scoreKey of the k-th best slot.
+func (x *Selector) lastScore(scores Table, k int) uint64 {
+	x.keys = x.keys[:0]
+	for i := range scores {
+		x.keys = append(x.keys, scores[i].scoreKey())
+	}
+	// Each row has a slot, so this is a lower bound, and at most k rows exceed it.
+	bound := KthLargest(x.keys, k)
+	x.better = x.better[:0]
+	for i := range scores {
+		if key := scores[i].scoreKey(); key > bound {
+			x.better = append(x.better, scoreCount{key, bits.OnesCount64(scores[i].Bits)})
+		}
+	}
+	slices.SortFunc(x.better, func(a, b scoreCount) int { return cmp.Compare(b.key, a.key) })
+	for _, score := range x.better {
+		k -= score.slots
+		if k <= 0 {
+			return score.key
+		}
+	}
+	return bound
+}
+
+// breakTie adds the n slots of x.tied with the highest ties to x.set.
+func (x *Selector) breakTie(sel *Selection, n int) {
+	// Trying the ties from the top finds one of the slots in numTies/tied steps, and listing them takes tied steps.
+	if tied := x.tied.Len(); n*numTies < tied*tied && 64*len(x.tied) <= numTies {
+		for tie := numTies - 1; n > 0 && tie >= 0; tie-- {
+			if slot := Slot(uint16(tie)*tieInverse ^ sel.Seed); x.tied.Has(slot) {
+				x.set.Add(slot)
+				n--
+			}
+		}
+		return
+	}
+	x.keys = x.keys[:0]
+	for slot := range x.tied.All {
+		x.keys = append(x.keys, sel.tie(slot))
+	}
+	least := KthLargest(x.keys, n)
+	for slot := range x.tied.All {
+		if sel.tie(slot) >= least {
+			x.set.Add(slot)
+		}
+	}
 }
 
 // KthLargest returns the k-th largest key for k ≥ 1, or 0 if there are at most k keys. It

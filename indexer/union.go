@@ -43,43 +43,71 @@ func raise(depth *[NumTiers]uint32, to [NumTiers]uint32) {
 }
 
 // union merges the results of a group's two trees. A slot that is in both gets the larger of each figure.
-type union struct{ bySlot[slotResult] }
-
-// add merges other into r.
-func (u *union) add(r, other *Result) {
-	if other.empty() {
-		return
-	}
-	defer u.reset()
-	u.collect(r)
-	u.collect(other)
-	r.Open = append(r.Open, other.Open...)
-	r.Rows = r.Rows[:0]
-	r.Tiers = r.Tiers[:0]
-	r.Own = r.Own[:0]
-	r.Mixed = r.Mixed[:0]
-	for i, slot := range u.slots {
-		r.put(slot, &u.values[i])
-	}
+type union struct {
+	bySlot[slotResult]
+	both, inPlain SlotSet
+	rows          Result // of the slots in both
+	sets          Sets   // the same
 }
 
-// collect raises each slot's figures to those in r.
-func (u *union) collect(r *Result) {
-	for _, row := range r.Rows {
-		s := u.at(row.Slot)
-		raise(&s.score, [NumTiers]uint32{row.Depth, row.Depth, row.Depth, row.Depth})
-		s.own[Device] = max(s.own[Device], row.Depth)
-		s.mixed.Raise(Prefix{Length: row.Depth, Device: row.Depth})
+// add merges plain into s, and overwrites plain.
+func (u *union) add(s, plain *Sets) {
+	if len(plain.Scores)+len(plain.Own)+len(plain.Open) == 0 {
+		return
 	}
-	for _, row := range r.Tiers {
-		raise(&u.at(row.Slot).score, row.Depth)
+	s.listSlots(&u.both)
+	plain.listSlots(&u.inPlain)
+	u.both.Keep(u.inPlain)
+	if !u.both.Empty() {
+		u.take(s)
+		u.take(plain)
+		u.putAll(s)
 	}
-	for _, row := range r.Own {
-		raise(&u.at(row.Slot).own, row.Depth)
+	plain.Own = keepRows(plain.Own, func(row *SetRow) bool { // rounding to chunks may have left nothing
+		return max(row.Depth[Host], row.Depth[Disk], row.Depth[External]) > 0
+	})
+	s.Append(plain)
+}
+
+// listSlots replaces set by the slots that have figures.
+func (s *Sets) listSlots(set *SlotSet) {
+	set.Reset()
+	s.Scores.AddSlotsTo(set)
+	s.Own.AddSlotsTo(set)
+	s.Mixed.AddSlotsTo(set)
+}
+
+// take moves the figures of the slots in u.both out of s.
+func (u *union) take(s *Sets) {
+	u.takeTable(&s.Scores, func(r *slotResult, score [NumTiers]uint32) {
+		raise(&r.score, score)
+		r.own[Device] = max(r.own[Device], score[Device])
+		r.mixed.Raise(Prefix{Length: score[Device], Device: score[Device]})
+	})
+	u.takeTable(&s.Own, func(r *slotResult, own [NumTiers]uint32) { raise(&r.own, own) })
+	u.takeTable(&s.Mixed, func(r *slotResult, mixed [NumTiers]uint32) { r.mixed.Raise(PrefixOf(mixed)) })
+}
+
+func (u *union) takeTable(t *Table, merge func(*slotResult, [NumTiers]uint32)) {
+	for _, row := range *t {
+		row.Bits &= u.both.Word(row.Word)
+		for slot := range row.Slots {
+			merge(u.at(slot), row.Depth)
+		}
 	}
-	for _, row := range r.Mixed {
-		u.at(row.Slot).mixed.Raise(row.Prefix)
+	t.Remove(u.both)
+}
+
+// putAll moves the merged figures into s.
+func (u *union) putAll(s *Sets) {
+	defer u.reset()
+	u.rows.Reset()
+	u.rows.Details = s.Details
+	for i, slot := range u.slots {
+		u.rows.put(slot, &u.values[i])
 	}
+	u.sets.Collect(&u.rows, &u.inPlain)
+	s.Append(&u.sets)
 }
 
 // put appends a slot's rows to the tables that r has.

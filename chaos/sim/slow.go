@@ -82,24 +82,24 @@ func (x *slow) NewWriter() indexer.Writer {
 
 // NewReader implements indexer.Index.
 func (x *slow) NewReader() indexer.Reader {
-	return slowReader{x.CompleteIndex.NewReader().(indexer.CompleteReader), x}
+	return slowReader{indexer.SetReaderOf(x.CompleteIndex.NewReader()), x}
 }
 
 type slowReader struct {
-	indexer.CompleteReader
+	indexer.SetReader
 	x *slow
 }
 
-// MatchDetails implements indexer.CompleteReader.
-func (r slowReader) MatchDetails(q indexer.Query, want indexer.Details, out *indexer.Result) {
+// MatchSets implements indexer.SetReader.
+func (r slowReader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
 	time.Sleep(r.x.latency())
-	r.CompleteReader.MatchDetails(q, want, out)
+	r.SetReader.MatchSets(q, want, out)
 	time.Sleep(r.x.latency())
 }
 
 // Match implements indexer.Reader.
 func (r slowReader) Match(q indexer.Query, out *indexer.Scores) {
 	time.Sleep(r.x.latency())
-	r.CompleteReader.Match(q, out)
+	r.SetReader.Match(q, out)
 	time.Sleep(r.x.latency())
 }

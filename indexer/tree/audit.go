@@ -10,7 +10,7 @@ import (
 // Builds with the `invariants` tag also call it after frames.
 func (l *Lane) audit() error {
 	a := auditor{Lane: l, want: map[coverKey][]uint16{}, columns: map[ref]uint32{}, known: map[ref]bool{}}
-	for _, step := range []func() error{a.table, a.names, a.coverages, a.totals} {
+	for _, step := range []func() error{a.table, a.names, a.coverages, a.sharedRecords, a.totals} {
 		if err := step(); err != nil {
 			return err
 		}
@@ -299,6 +299,30 @@ func (a *auditor) compare(c ref, h *header, side *sideRecord, got map[coverKey][
 		return fmt.Errorf("chain %d has nothing left", c)
 	}
 	a.distinct += uint64(covered)
+	return nil
+}
+
+// sharedRecords checks that the lane counts the rows of every tier record that has several.
+func (a *auditor) sharedRecords() error {
+	rows := map[ref]uint32{}
+	for _, c := range a.chains {
+		for _, e := range a.tierRows(a.arena.header(c)) {
+			if lo(e) != 0 {
+				rows[ref(e)]++
+			}
+		}
+	}
+	for hash, s := range a.shared {
+		if spans := a.spansOf(s.record); s.rows == 0 || rows[s.record] != s.rows || a.recordHash(&spans) != hash {
+			return fmt.Errorf("tier record %d has %d rows, counts %d", s.record, rows[s.record], s.rows)
+		}
+		delete(rows, s.record)
+	}
+	for record, n := range rows {
+		if n > 1 {
+			return fmt.Errorf("tier record %d has %d rows, and no count", record, n)
+		}
+	}
 	return nil
 }
 

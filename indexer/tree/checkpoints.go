@@ -31,21 +31,23 @@ func (h *hostRun) advance(blocks, checkpoints spanList, p hop) {
 
 // walkCheckpoints replaces the device rows of a walk below indexer.HybridAnchor by what each slot can resume
 // (indexer.Resumable). blocks is the length of the query. It returns false if the pin is revoked.
-func (r *Reader) walkCheckpoints(l *Lane, blocks uint32, out *indexer.Result) bool {
+func (r *Reader) walkCheckpoints(l *Lane, blocks uint32, out *indexer.Sets) bool {
 	w := &r.resumers
 	defer w.reset()
-	for _, row := range out.Rows {
-		if w.find(uint32(row.Slot)) == nil { // see walkTiers
-			w.add(uint32(row.Slot)).held = row.Depth
+	for i := range out.Scores {
+		for slot := range out.Scores[i].Slots {
+			if w.find(uint32(slot)) == nil { // see walkTiers
+				w.add(uint32(slot)).held = out.Scores[i].Depth[indexer.Device]
+			}
 		}
 	}
 	anyHost, ok := r.findDeviceCheckpoints(l)
 	if !ok || anyHost && !r.findHostCheckpoints(l, out.Details&indexer.OwnPrefixes != 0) {
 		return false
 	}
-	out.Rows = out.Rows[:0]
+	out.Scores = out.Scores[:0]
 	for i := range w.entries {
-		w.entries[i].state.report(indexer.Slot(w.entries[i].slot), blocks, out)
+		w.entries[i].state.report(&r.crowd, w.entries[i].slot, blocks, out)
 	}
 	return true
 }
@@ -53,8 +55,8 @@ func (r *Reader) walkCheckpoints(l *Lane, blocks uint32, out *indexer.Result) bo
 // findDeviceCheckpoints also reports whether a slot may continue in host memory. That needs a second pass, because
 // it begins at the last device checkpoint.
 func (r *Reader) findDeviceCheckpoints(l *Lane) (anyHost, ok bool) {
-	for _, p := range r.hops {
-		rows, _ := r.tierRows(l, l.arena.header(p.chain))
+	for i, p := range r.hops {
+		rows := r.pathRows(l, i)
 		for j := range rows {
 			e := load(&rows[j])
 			if lo(e) == 0 {
@@ -85,8 +87,8 @@ func (r *Reader) findDeviceCheckpoints(l *Lane) (anyHost, ok bool) {
 }
 
 func (r *Reader) findHostCheckpoints(l *Lane, own bool) (ok bool) {
-	for _, p := range r.hops {
-		rows, _ := r.tierRows(l, l.arena.header(p.chain))
+	for i, p := range r.hops {
+		rows := r.pathRows(l, i)
 		for j := range rows {
 			e := load(&rows[j])
 			if lo(e) == 0 {
@@ -116,18 +118,15 @@ func (r *Reader) findHostCheckpoints(l *Lane, own bool) (ok bool) {
 	return r.ok()
 }
 
-// report appends a slot's rows.
-func (k *resumer) report(slot indexer.Slot, blocks uint32, out *indexer.Result) {
-	if k.device > 0 {
-		out.Rows = append(out.Rows, indexer.Row{Slot: slot, Depth: k.device})
-	}
-	if end := k.continued.checkpoint; end > 0 {
-		addRow(&out.Tiers, uint32(slot), k.device, end, end, end)
+// report adds a slot's rows.
+func (k *resumer) report(c *crowd, slot, blocks uint32, out *indexer.Sets) {
+	if end := max(k.device, k.continued.checkpoint); end > 0 {
+		c.report(&out.Scores, slot, k.device, end, end, end)
 	}
 	if out.Details&indexer.OwnPrefixes != 0 && (k.held > k.device || k.own.checkpoint > 0) {
-		addRow(&out.Own, uint32(slot), k.held, k.own.checkpoint, 0, 0)
+		c.report(&out.Own, slot, k.held, k.own.checkpoint, 0, 0)
 	}
 	if max(k.held, k.continued.end, k.own.end) == blocks {
-		out.Open = append(out.Open, slot)
+		c.report(&out.Open, slot, 0, 0, 0, 0)
 	}
 }

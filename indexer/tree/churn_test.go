@@ -136,10 +136,10 @@ func TestTailTrimmedDuringQuery(t *testing.T) {
 			b.drop(0, churnHead, churnLen-churnHead)
 		}
 		b.store(0, churnHead, indexer.Parent{}, c.other[churnHead:])
-		var out indexer.Scores
+		var out indexer.Table
 		left, active, ok := r.enterChain(c.l, c.l.arena.header(chain), 0, uint32(n), &out)
-		if !ok || left != churnHead || !active || r.active[0] != 2 || len(out.Rows) != steady+1 {
-			t.Errorf("%d blocks are left, %b hold them, %d hold less", left, r.active[0], len(out.Rows))
+		if !ok || left != churnHead || !active || r.active[0] != 2 || out.Len() != steady+1 {
+			t.Errorf("%d blocks are left, %b hold them, %d hold less", left, r.active[0], out.Len())
 		}
 		r.leave()
 		// Once the reader has unpinned, the chain grows in place again.

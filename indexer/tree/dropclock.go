@@ -1,7 +1,6 @@
 package tree
 
 import (
-	"slices"
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -53,7 +52,7 @@ func chainBit(chain ref) uint64 {
 
 // validate reports whether the walk's result was true at one instant. from is the drop clock at the start of the
 // walk.
-func (r *Reader) validate(l *Lane, from uint64, out *indexer.Result) bool {
+func (r *Reader) validate(l *Lane, from uint64, out *indexer.Sets) bool {
 	d := &l.drops
 	first, end := from/2, d.now.Load()/2
 	if first == end {
@@ -72,12 +71,13 @@ func (r *Reader) validate(l *Lane, from uint64, out *indexer.Result) bool {
 }
 
 // containsSlot reports whether out has a row for the slot, modulo dropSlots.
-func containsSlot(out *indexer.Result, slot uint64) bool {
-	for i := range out.Rows {
-		if uint64(out.Rows[i].Slot)%dropSlots == slot {
-			return true
+func containsSlot(out *indexer.Sets, slot uint64) bool {
+	for _, table := range [...]indexer.Table{out.Scores, out.Own} {
+		for i := range table {
+			if uint64(table[i].Word)%(dropSlots/64) == slot/64 && table[i].Bits>>(slot%64)&1 != 0 {
+				return true
+			}
 		}
 	}
-	isSlot := func(row indexer.TierRow) bool { return uint64(row.Slot)%dropSlots == slot }
-	return slices.ContainsFunc(out.Tiers, isSlot) || slices.ContainsFunc(out.Own, isSlot)
+	return false
 }

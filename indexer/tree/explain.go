@@ -137,6 +137,9 @@ func (r *Reader) explainChain(l *Lane, c ref, s uint32, out []indexer.BlockState
 	if int(s/64) < len(r.next) && r.next[s/64]>>(s%64)&1 != 0 {
 		set(0, n, indexer.Device)
 	}
+	if r.short.Has(indexer.Slot(s)) {
+		set(0, r.shortCut, indexer.Device)
+	}
 	for _, e := range r.part {
 		if hi(e) == s {
 			set(0, lo(e), indexer.Device)

@@ -61,6 +61,7 @@ type Lane struct {
 	treeList  []*tree                  // the same trees by number; nil = unused number
 	freeTrees []uint32                 // unused numbers
 	lastTree  *tree                    // caches the last result of treeOf
+	shared    map[uint64]sharedRecord  // tier records, by recordHash
 	frames    uint64                   // frames applied
 	faults    uint64                   // frames rejected
 	replicas  uint64                   // replicas with at least one live run
@@ -123,6 +124,7 @@ func openLane(cfg LaneConfig, id int, pins *pinSet) (*Lane, error) {
 		cfg.EvictionLog = defaultEvictionLog
 	}
 	l := &Lane{cfg: cfg, id: uint64(id), pins: pins, seed: rand.Uint64(), trees: map[treeKey]*tree{}}
+	l.shared = map[uint64]sharedRecord{}
 	if err := l.arena.open(cfg.Reserve); err != nil {
 		return nil, fmt.Errorf("open lane %d: %w", id, err)
 	}

@@ -8,7 +8,7 @@ import (
 
 // Coverage in the lower tiers is stored separately from the device tier, and takes no memory until it is used.
 // The chain's header refers to a rowList whose values are refs of tier records. A published record is
-// immutable:
+// immutable, and rows may share it (tierrecords.go):
 //
 //	0  number of host spans (16) | disk spans (16) | external spans (16) | 0 (16)
 //	1  the spans of the three tiers, each tier sorted, 4 bytes per span
@@ -87,16 +87,14 @@ func (l *Lane) putTiers(h *header, row int, s uint32) {
 	if row >= 0 {
 		old = ref(l.rowList(list).rows()[row])
 	}
-	n := uint32(len(spans[indexer.Host]) + len(spans[indexer.Disk]) + len(spans[indexer.External]))
+	shares := l.sharesRecords(list)
+	anySpans := len(spans[indexer.Host])+len(spans[indexer.Disk])+len(spans[indexer.External]) > 0
 	next := list
 	switch {
-	case n > 0:
-		r := l.arena.alloc(tierUnits(n), forTiers)
-		*l.arena.word(r, 0) = uint64(len(spans[indexer.Host])) | uint64(len(spans[indexer.Disk]))<<16 | uint64(len(spans[indexer.External]))<<32
-		for t := indexer.Host; t < indexer.NumTiers; t++ {
-			copy(l.tierSpans(r, t), spans[t])
-		}
-		next = l.setRow(list, row, s, uint32(r), forTiers)
+	case anySpans && shares:
+		next = l.setRow(list, row, s, uint32(l.sharedTierRecord(spans)), forTiers)
+	case anySpans:
+		next = l.setRow(list, row, s, uint32(l.newTierRecord(spans)), forTiers)
 	case row >= 0:
 		next = l.deleteRow(list, row, forTiers)
 	}
@@ -104,6 +102,6 @@ func (l *Lane) putTiers(h *header, row int, s uint32) {
 		store(&h[hContent], pack(uint32(h.content()), uint32(next)))
 	}
 	if old != 0 {
-		l.retire(old, tierUnits(spanCount(*l.arena.word(old, 0))), forTiers)
+		l.releaseTierRecord(old, shares)
 	}
 }

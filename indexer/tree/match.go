@@ -1,8 +1,6 @@
 package tree
 
 import (
-	"math/bits"
-	"slices"
 	"unsafe"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -15,13 +13,18 @@ const maxAttempts = 8
 
 // Match implements indexer.Reader. Below indexer.HybridAnchor, it takes checkpoints for tiers.
 func (r *Reader) Match(q indexer.Query, out *indexer.Scores) {
-	result := indexer.Result{Scores: *out}
-	r.match(q, walkPlan{}, &result)
-	*out = result.Scores
+	r.match(q, walkPlan{}, &r.sets)
+	r.sets.Scores.ExpandScores(out)
 }
 
 // MatchDetails implements indexer.CompleteReader.
 func (r *Reader) MatchDetails(q indexer.Query, want indexer.Details, out *indexer.Result) {
+	r.MatchSets(q, want, &r.sets)
+	r.sets.Expand(out)
+}
+
+// MatchSets implements indexer.SetReader.
+func (r *Reader) MatchSets(q indexer.Query, want indexer.Details, out *indexer.Sets) {
 	r.match(q, walkPlan{checkpoints: q.Anchor == indexer.HybridAnchor, details: want}, out)
 }
 
@@ -31,20 +34,20 @@ type walkPlan struct {
 	details     indexer.Details
 }
 
-func (r *Reader) match(q indexer.Query, plan walkPlan, out *indexer.Result) {
+func (r *Reader) match(q indexer.Query, plan walkPlan, out *indexer.Sets) {
 	r.matchLane(r.lanes[0], q, plan, out)
 	for _, l := range r.lanes[1:] { // a slot's replica is in one lane, so rows are disjoint
 		r.matchLane(l, q, plan, &r.result)
 		out.Append(&r.result)
 	}
 	if r.uses != nil && r.uses.wanted.Load() {
-		r.offerSample(q, &out.Scores)
+		r.offerSample(q, out.Scores)
 	}
 }
 
 // matchLane replaces out by the result from one lane. A revoked pin always forces another walk, even after
 // maxAttempts.
-func (r *Reader) matchLane(l *Lane, q indexer.Query, plan walkPlan, out *indexer.Result) {
+func (r *Reader) matchLane(l *Lane, q indexer.Query, plan walkPlan, out *indexer.Sets) {
 	for attempt := 1; ; attempt++ {
 		out.Reset()
 		out.Details = plan.details
@@ -64,35 +67,37 @@ func (r *Reader) matchLane(l *Lane, q indexer.Query, plan walkPlan, out *indexer
 }
 
 // walk appends the result of one attempt to out. It returns false if the pin is revoked.
-func (r *Reader) walk(l *Lane, q indexer.Query, plan walkPlan, out *indexer.Result) bool {
+func (r *Reader) walk(l *Lane, q indexer.Query, plan walkPlan, out *indexer.Sets) bool {
 	lower, ok := r.walkDevice(l, q, &out.Scores)
 	r.sawLower = r.sawLower || lower
+	r.crowd.found = false
 	switch {
 	case !ok:
 		return false
 	case plan.checkpoints:
-		return r.walkCheckpoints(l, uint32(len(q.Locals)), out)
+		return r.findCrowd(l, &out.Scores) && r.walkCheckpoints(l, uint32(len(q.Locals)), out)
 	case !lower:
 		return true
+	case plan.details&indexer.MixedPrefixes != 0: // the slots of a crowd may differ in their islands
+		return r.walkTiers(l, out) && r.walkMixed(l, out)
 	}
-	return r.walkTiers(l, out) && (plan.details&indexer.MixedPrefixes == 0 || r.walkMixed(l, out))
+	return r.findCrowd(l, &out.Scores) && r.walkTiers(l, out)
 }
 
 // dedupeRows keeps the first row of each slot. A walk that fails validation may have seen a slot twice, if the
 // slot dropped and stored blocks meanwhile. Any of its rows meets the contract: each block in it was held at
 // some time during the walk, and it includes every block that was held throughout.
-func (r *Reader) dedupeRows(out *indexer.Scores) {
-	clear(r.next)
-	rows := out.Rows[:0]
-	for _, row := range out.Rows {
-		w, b := uint32(row.Slot)/64, uint64(1)<<(row.Slot%64)
-		r.widen(w + 1)
-		if r.next[w]&b == 0 {
-			r.next[w] |= b
+func (r *Reader) dedupeRows(out *indexer.Table) {
+	var seen indexer.SlotSet = r.next[:0]
+	rows := (*out)[:0]
+	for _, row := range *out {
+		row.Bits &^= seen.Word(row.Word)
+		if row.Bits != 0 {
+			seen.AddWord(row.Word, row.Bits)
 			rows = append(rows, row)
 		}
 	}
-	out.Rows = rows
+	*out = rows
 }
 
 // walkDevice follows the query down the tree, appends the device scores to out, and leaves the path in r.hops. lower
@@ -101,7 +106,7 @@ func (r *Reader) dedupeRows(out *indexer.Scores) {
 // Even without validation, the result is correct for each individual claim. The positions that matched the
 // query keep their blocks while the reader is pinned, because a trimmed chain grows only afterwards (see
 // trim). Coverage that exists throughout the walk is always found (see coverBlock).
-func (r *Reader) walkDevice(l *Lane, q indexer.Query, out *indexer.Scores) (lower, ok bool) {
+func (r *Reader) walkDevice(l *Lane, q indexer.Query, out *indexer.Table) (lower, ok bool) {
 	r.hops = r.hops[:0]
 	r.active = r.active[:0]
 	c, ok := r.root(l, q.Group, q.Partition, q.Anchor)
@@ -138,67 +143,71 @@ func (r *Reader) walkDevice(l *Lane, q indexer.Query, out *indexer.Scores) (lowe
 			hash = l.childHash(c, fork, locals[0])
 		}
 	}
-	for w, set := range r.active {
-		out.Rows = appendRows(out.Rows, w, set, base)
-	}
+	out.AddSet(r.active, base, base, base, base)
 	return lower, true
-}
-
-// appendRows appends a row with the given depth for each slot in one word of a slot bitmap.
-func appendRows(rows []indexer.Row, word int, set uint64, depth uint32) []indexer.Row {
-	had, n := len(rows), bits.OnesCount64(set)
-	rows = slices.Grow(rows, n)[:had+n]
-	added := rows[had:]
-	for i := range added {
-		added[i] = indexer.Row{Slot: indexer.Slot(word*64 + bits.TrailingZeros64(set)), Depth: depth}
-		set &= set - 1
-	}
-	return rows
 }
 
 // enterChain advances the walk through the first extent blocks of a chain, which begins at depth base. Active
 // slots that hold all of them stay active, and the others get their final score. n is extent, or less if the
 // tail was trimmed concurrently. left reports whether any slot is still active, and ok is false if the pin is
 // revoked.
-func (r *Reader) enterChain(l *Lane, h *header, base, extent uint32, out *indexer.Scores) (n uint32, left, ok bool) {
+func (r *Reader) enterChain(l *Lane, h *header, base, extent uint32, out *indexer.Table) (n uint32, left, ok bool) {
 	first := base == 0
 	if n, ok = r.coverage(l, h, extent, first); !ok {
 		return 0, false, false
 	}
-	any := uint64(0)
 	if first {
-		r.active, r.next = r.next, r.active[:0]
-		r.widen(uint32(len(r.active)))
-		for _, e := range r.part {
-			if s := hi(e); int(s/64) >= len(r.active) || r.active[s/64]>>(s%64)&1 == 0 {
-				out.Rows = append(out.Rows, indexer.Row{Slot: indexer.Slot(s), Depth: lo(e)})
-			}
-		}
-		for _, w := range r.active {
-			any |= w
-		}
-		return n, any != 0, true
+		return n, r.enterFirstChain(out), true
 	}
 	for _, e := range r.part {
 		w, b := hi(e)/64, uint64(1)<<(hi(e)%64)
 		if int(w) < len(r.active) && r.active[w]&^r.next[w]&b != 0 {
 			r.active[w] &^= b
-			out.Rows = append(out.Rows, indexer.Row{Slot: indexer.Slot(hi(e)), Depth: base + lo(e)})
+			depth := base + lo(e)
+			out.Add(indexer.Slot(hi(e)), depth, depth, depth, depth)
 		}
 	}
+	if len(r.short) > 0 {
+		r.short.Keep(r.active)
+		r.reportShort(r.next, base, out)
+		indexer.SlotSet(r.active).Remove(r.short)
+	}
+	any := uint64(0)
 	for w, set := range r.active {
-		if set == 0 {
-			continue
-		}
 		stay := set & r.next[w]
-		out.Rows = appendRows(out.Rows, w, set&^stay, base)
-		r.active[w] = stay
+		if stay != set {
+			out.AddWord(uint32(w), set&^stay, base, base, base, base)
+			r.active[w] = stay
+		}
 		any |= stay
 	}
 	return n, any != 0, true
 }
 
-// coverage sets r.next to the slots that hold the first extent blocks of a chain, and r.part to the cuts of
+// enterFirstChain makes the slots in r.next active, and reports whether there are any.
+func (r *Reader) enterFirstChain(out *indexer.Table) (left bool) {
+	r.active, r.next = r.next, r.active[:0]
+	r.widen(uint32(len(r.active)))
+	active := indexer.SlotSet(r.active)
+	for _, e := range r.part {
+		if slot := indexer.Slot(hi(e)); !active.Has(slot) {
+			out.Add(slot, lo(e), lo(e), lo(e), lo(e))
+		}
+	}
+	if len(r.short) > 0 {
+		r.reportShort(active, 0, out)
+	}
+	return !active.Empty()
+}
+
+// reportShort gives their final score to the slots in r.short, and removes those that also hold the whole extent.
+func (r *Reader) reportShort(whole indexer.SlotSet, base uint32, out *indexer.Table) {
+	r.short.Remove(whole)
+	depth := base + r.shortCut
+	out.AddSet(r.short, depth, depth, depth, depth)
+}
+
+// coverage sets r.next to the slots that hold the first extent blocks of a chain, and r.part and r.short to the
 // slots that hold fewer. If the tail was trimmed concurrently, it uses the shorter length and returns it as n;
 // no slot held more at that moment. first must be true for the first chain of a walk, which determines the
 // width of the bitmap. ok is false if the pin is revoked.
@@ -209,6 +218,7 @@ func (r *Reader) coverage(l *Lane, h *header, extent uint32, first bool) (n uint
 		}
 		clear(r.next)
 		r.part = r.part[:0]
+		r.short.Reset()
 		c := lo(load(&h[hCoverage]))
 		if !r.ok() {
 			return 0, false
@@ -250,8 +260,21 @@ func (r *Reader) coverBlock(l *Lane, h *header, c ref, extent uint32, first bool
 		return false
 	}
 	cuts := unsafe.Slice((*uint64)(unsafe.Add(unsafe.Pointer(b), uintptr(coverHead+words)*8)), lo(size))
+	if len(cuts) >= minCrowd {
+		cuts = r.takeShort(cuts, extent)
+	}
 	r.cuts(cuts, extent, first)
 	return true
+}
+
+// takeShort moves the slots with the usual cut to r.short if it ends within the extent, and returns the other cuts.
+func (r *Reader) takeShort(cuts []uint64, extent uint32) []uint64 {
+	r.shortCut = usualValue(cuts)
+	if r.shortCut == 0 || r.shortCut >= extent {
+		return cuts
+	}
+	r.otherCuts = r.splitRows(cuts, r.shortCut, &r.short, r.otherCuts[:0])
+	return r.otherCuts
 }
 
 // cuts adds each slot in a list of cuts to r.next if it holds the extent, and otherwise to r.part.

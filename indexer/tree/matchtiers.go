@@ -2,8 +2,7 @@ package tree
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// The passes in this file, checkpoints.go and mixed.go run once for every holder of a path. They write fields in
-// place, because copying a struct right after it was built stalls the CPU.
+// The passes in this file, checkpoints.go and mixed.go run once for every holder of a path that is not in its crowd.
 
 // walker is one slot's progress through the lower tiers. Each slot only moves forward on the path, so the walk
 // visits the chains once, in order, and each tier row advances one slot.
@@ -14,34 +13,37 @@ type walker struct {
 	own   [indexer.NumTiers]uint32 // each lower tier's own prefix so far, if wanted
 }
 
-// walkTiers continues each slot's match in the lower tiers from its device depth, and appends to out.Tiers and, if
-// wanted, to out.Own. A slot without a device score starts at the root. It returns false if the pin is revoked.
-func (r *Reader) walkTiers(l *Lane, out *indexer.Result) bool {
+// walkTiers continues each slot's match in the lower tiers from its device depth. It replaces out.Scores and, if
+// wanted, appends to out.Own. A slot without a device score starts at the root. It returns false if the pin is revoked.
+func (r *Reader) walkTiers(l *Lane, out *indexer.Sets) bool {
 	w := &r.tiers
 	defer w.reset()
-	for _, row := range out.Rows {
-		// A slot has two rows only if it changed during the walk, which validation detects later.
-		if w.find(uint32(row.Slot)) == nil {
-			k := w.add(uint32(row.Slot))
-			k.depth[indexer.Device] = row.Depth
-			k.pos = row.Depth
+	for i := range out.Scores {
+		row := &out.Scores[i]
+		for slot := range row.Slots {
+			// A slot has two rows only if it changed during the walk, which validation detects later.
+			if w.find(uint32(slot)) == nil {
+				k := w.add(uint32(slot))
+				k.depth[indexer.Device] = row.Depth[indexer.Device]
+				k.pos = row.Depth[indexer.Device]
+			}
 		}
 	}
 	wantOwn := out.Details&indexer.OwnPrefixes != 0
-	for _, p := range r.hops {
-		if !r.advanceTiers(l, p, wantOwn) {
+	for i, p := range r.hops {
+		if !r.advanceTiers(l, p, r.pathRows(l, i), wantOwn) {
 			return false
 		}
 	}
+	out.Scores = out.Scores[:0]
 	for i := range w.entries {
-		w.entries[i].state.report(w.entries[i].slot, out)
+		w.entries[i].state.report(&r.crowd, w.entries[i].slot, out)
 	}
 	return true
 }
 
 // advanceTiers moves the slots that have a tier row through one chain.
-func (r *Reader) advanceTiers(l *Lane, p hop, wantOwn bool) (ok bool) {
-	rows, _ := r.tierRows(l, l.arena.header(p.chain))
+func (r *Reader) advanceTiers(l *Lane, p hop, rows []uint64, wantOwn bool) (ok bool) {
 	for j := range rows {
 		e := load(&rows[j])
 		if lo(e) == 0 {
@@ -104,24 +106,14 @@ func (k *walker) advanceOwn(record tierRecord, p hop) {
 	}
 }
 
-// report appends a slot's rows, unless its device score implies them.
-func (k *walker) report(slot uint32, out *indexer.Result) {
+// report adds a slot's score, and its own prefixes unless its device score implies them.
+func (k *walker) report(c *crowd, slot uint32, out *indexer.Sets) {
 	device := k.depth[indexer.Device]
-	if k.pos > device {
+	if k.pos > 0 {
 		k.enter(indexer.NumTiers)
-		addRow(&out.Tiers, slot, device, k.depth[indexer.Host], k.depth[indexer.Disk], k.pos)
+		c.report(&out.Scores, slot, device, k.depth[indexer.Host], k.depth[indexer.Disk], k.pos)
 	}
 	if k.own[indexer.Host]|k.own[indexer.Disk]|k.own[indexer.External] != 0 {
-		addRow(&out.Own, slot, device, k.own[indexer.Host], k.own[indexer.Disk], k.own[indexer.External])
+		c.report(&out.Own, slot, device, k.own[indexer.Host], k.own[indexer.Disk], k.own[indexer.External])
 	}
-}
-
-func addRow(rows *[]indexer.TierRow, slot, device, host, disk, external uint32) {
-	*rows = append(*rows, indexer.TierRow{})
-	row := &(*rows)[len(*rows)-1]
-	row.Slot = indexer.Slot(slot)
-	row.Depth[indexer.Device] = device
-	row.Depth[indexer.Host] = host
-	row.Depth[indexer.Disk] = disk
-	row.Depth[indexer.External] = external
 }

@@ -2,7 +2,7 @@ package tree
 
 import "github.com/kvcluster/kvcluster/indexer"
 
-// mixedPrefix is one plain slot's progress toward its row in Result.Mixed.
+// mixedPrefix is one plain slot's progress toward its row in Sets.Mixed.
 type mixedPrefix struct {
 	indexer.Prefix
 	score uint32 // on the device
@@ -15,17 +15,12 @@ type mixedPrefix struct {
 
 // walkMixed appends to out.Mixed, after a walk that met lower tiers. Each chain costs its rows
 // and the slots that hold the whole path before it. It returns false if the pin is revoked.
-func (r *Reader) walkMixed(l *Lane, out *indexer.Result) bool {
+func (r *Reader) walkMixed(l *Lane, out *indexer.Sets) bool {
 	w := &r.mixed
 	defer w.reset()
-	for _, row := range out.Rows {
-		if w.find(uint32(row.Slot)) == nil { // see walkTiers
-			w.add(uint32(row.Slot)).score = row.Depth
-		}
-	}
-	for _, row := range out.Tiers {
-		if w.find(uint32(row.Slot)) == nil {
-			w.add(uint32(row.Slot))
+	for i := range out.Scores {
+		for slot := range out.Scores[i].Slots { // walkTiers has left one row for each
+			w.add(uint32(slot)).score = out.Scores[i].Depth[indexer.Device]
 		}
 	}
 	r.going = r.going[:0]
@@ -53,8 +48,10 @@ func (r *Reader) advanceMixed(l *Lane, p hop) (ok bool) {
 	for _, i := range r.going {
 		slot := r.mixed.entries[i].slot
 		k := &r.mixed.entries[i].state
-		if int(slot/64) < len(r.next) && r.next[slot/64]>>(slot%64)&1 != 0 {
+		if indexer.SlotSet(r.next).Has(indexer.Slot(slot)) {
 			k.cut = whole
+		} else if r.short.Has(indexer.Slot(slot)) {
+			k.cut = r.shortCut
 		}
 		if !r.advanceOneMixed(l, k, p) {
 			return false
@@ -67,7 +64,8 @@ func (r *Reader) advanceMixed(l *Lane, p hop) (ok bool) {
 	return true
 }
 
-// loadCoverage notes each slot's rows and cut in a chain. The slots in r.next hold its first whole blocks.
+// loadCoverage notes each slot's rows and cut in a chain, apart from r.short. The slots in r.next hold its first whole
+// blocks.
 func (r *Reader) loadCoverage(l *Lane, p hop) (whole uint32, ok bool) {
 	h := l.arena.header(p.chain)
 	// Islands come before cuts, because a store may turn an island into part of the cut.
@@ -140,12 +138,9 @@ func coveredByAny(from, limit uint32, lists ...spanList) uint32 {
 }
 
 // report appends a slot's row, unless its device score implies it.
-func (k *mixedPrefix) report(slot indexer.Slot, out *indexer.Result) {
+func (k *mixedPrefix) report(slot indexer.Slot, out *indexer.Sets) {
 	if k.Length == k.score && k.Device == k.score && k.Host+k.Lower == 0 {
 		return
 	}
-	out.Mixed = append(out.Mixed, indexer.PrefixRow{})
-	row := &out.Mixed[len(out.Mixed)-1]
-	row.Slot = slot
-	row.Prefix = k.Prefix
+	out.Mixed.Add(slot, k.Length, k.Device, k.Host, k.Lower)
 }

@@ -18,9 +18,15 @@ type Reader struct {
 	hops   []hop    // the chains on the path so far
 	active []uint64 // bit per slot: holds the whole path so far
 	next   []uint64 // bit per slot: holds the extent of the current chain
-	part   []uint64 // cuts that end within the extent of the current chain
+	part   []uint64 // cuts that end within the extent of the current chain, apart from those in short
+
+	// Most holders of a system prompt have the same cut in the chain in which it ends.
+	short     indexer.SlotSet // slots whose cut is shortCut, which ends within the extent
+	shortCut  uint32
+	otherCuts []uint64
 
 	// State of the passes that follow the device walk.
+	crowd    crowd
 	tiers    slotTable[walker]
 	resumers slotTable[resumer]
 	mixed    slotTable[mixedPrefix]
@@ -29,8 +35,10 @@ type Reader struct {
 
 	sawLower bool // a walk met a chain with lower-tier coverage
 
+	sets indexer.Sets // a result before it is expanded to rows
+
 	// Results from one lane, before they are merged with the others.
-	result indexer.Result
+	result indexer.Sets
 	states []indexer.BlockState
 	path   []uint64
 }
@@ -47,7 +55,7 @@ func (p hop) end() uint32 { return p.base + p.extent }
 // contains reports whether the block after a prefix of the given length is in this chain.
 func (p hop) contains(depth uint32) bool { return depth-p.base < p.extent }
 
-var _ indexer.CompleteReader = (*Reader)(nil)
+var _ indexer.SetReader = (*Reader)(nil)
 
 // NewReader returns a Reader for only this lane.
 func (l *Lane) NewReader() *Reader { return newReader([]*Lane{l}, l.pins) }

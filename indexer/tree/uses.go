@@ -3,6 +3,7 @@ package tree
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -51,7 +52,7 @@ func (x *Index) NextUses(ctx context.Context) ([]indexer.Use, error) {
 }
 
 // offerSample passes a match to NextUses, unless it is empty or another Reader was first.
-func (r *Reader) offerSample(q indexer.Query, scores *indexer.Scores) {
+func (r *Reader) offerSample(q indexer.Query, scores indexer.Table) {
 	slots, depth := bestSlots(scores)
 	if depth == 0 || !r.uses.wanted.CompareAndSwap(true, false) {
 		return
@@ -75,20 +76,14 @@ func (r *Reader) offerSample(q indexer.Query, scores *indexer.Scores) {
 }
 
 // bestSlots returns the slots with the longest match over all tiers, and its length.
-func bestSlots(scores *indexer.Scores) (slots []indexer.Slot, longest uint32) {
-	consider := func(slot indexer.Slot, depth uint32) {
-		if depth > longest {
-			slots, longest = slots[:0], depth
-		}
-		if depth == longest {
-			slots = append(slots, slot)
-		}
+func bestSlots(scores indexer.Table) (slots []indexer.Slot, longest uint32) {
+	for i := range scores {
+		longest = max(longest, scores[i].Depth[indexer.NumTiers-1])
 	}
-	for _, row := range scores.Rows {
-		consider(row.Slot, row.Depth)
-	}
-	for _, row := range scores.Tiers {
-		consider(row.Slot, row.Depth[indexer.NumTiers-1])
+	for i := range scores {
+		if scores[i].Depth[indexer.NumTiers-1] == longest {
+			slots = slices.AppendSeq(slots, scores[i].Slots)
+		}
 	}
 	return slots, longest
 }

@@ -14,8 +14,13 @@ import (
 func TestDedupeRows(t *testing.T) {
 	r := openTest(t, LaneConfig{}).NewReader()
 	defer r.Close()
-	out := indexer.Scores{Rows: []indexer.Row{{Slot: 7, Depth: 3}, {Slot: 3000, Depth: 9}, {Slot: 7, Depth: 5}, {Slot: 8, Depth: 5}, {Slot: 3000, Depth: 9}}}
-	r.dedupeRows(&out)
+	var table indexer.Table
+	for _, row := range []indexer.Row{{Slot: 7, Depth: 3}, {Slot: 3000, Depth: 9}, {Slot: 7, Depth: 5}, {Slot: 8, Depth: 5}, {Slot: 3000, Depth: 9}} {
+		table.Add(row.Slot, row.Depth, row.Depth, row.Depth, row.Depth)
+	}
+	r.dedupeRows(&table)
+	var out indexer.Scores
+	table.ExpandScores(&out)
 	if want := []indexer.Row{{Slot: 7, Depth: 3}, {Slot: 3000, Depth: 9}, {Slot: 8, Depth: 5}}; !slices.Equal(out.Rows, want) {
 		t.Errorf("rows %v, want %v", out.Rows, want)
 	}
@@ -35,7 +40,7 @@ func TestWalkValidation(t *testing.T) {
 	b.store(1, 0, indexer.Parent{}, elsewhere)
 	r := l.NewReader()
 	defer r.Close()
-	var out indexer.Result
+	var out indexer.Sets
 	for _, c := range []struct {
 		name            string
 		before, between func()
@@ -59,12 +64,12 @@ func TestWalkValidation(t *testing.T) {
 			c.before()
 		}
 		r.enter(l)
-		out.Rows = out.Rows[:0]
+		out.Reset()
 		from := l.drops.now.Load()
 		r.walk(l, indexer.Query{Locals: path}, walkPlan{}, &out)
 		c.between()
-		if got := r.validate(l, from, &out); got != c.proved || len(out.Rows) != 2 {
-			t.Errorf("%s: proved %v, want %v; %d rows", c.name, got, c.proved, len(out.Rows))
+		if got := r.validate(l, from, &out); got != c.proved || out.Scores.Len() != 2 {
+			t.Errorf("%s: proved %v, want %v; %d rows", c.name, got, c.proved, out.Scores.Len())
 		}
 		r.leave()
 	}
@@ -98,19 +103,19 @@ func TestNoScoreForBlocksNeverHeldTogether(t *testing.T) {
 	defer stop.Store(true)
 	r := l.NewReader()
 	defer r.Close()
-	var out indexer.Result
+	var out indexer.Sets
 	seen := map[uint32]int{}
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
 		r.enter(l)
-		out.Rows = out.Rows[:0]
+		out.Reset()
 		from := l.drops.now.Load()
 		proved := r.walk(l, indexer.Query{Locals: path}, walkPlan{}, &out) && r.validate(l, from, &out)
 		if !r.leave() || !proved {
 			continue // Match would retry
 		}
-		for _, row := range out.Rows {
-			if row.Slot == 0 {
-				seen[row.Depth]++
+		for _, row := range out.Scores {
+			if row.Word == 0 && row.Bits&1 != 0 {
+				seen[row.Depth[indexer.Device]]++
 			}
 		}
 	}
