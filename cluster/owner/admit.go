@@ -27,21 +27,21 @@ func (sl *slot) become(next transfer.Gate) {
 	}
 	sl.retired.Store(next.Retired)
 	if next.Life != old.Life {
-		sl.incarnation.Store(0)
+		sl.incarnation.Store(sl, 0)
 		for _, r := range sl.group.ofSlot(sl.number) {
-			r.state.Store(0)
-			r.epoch.Store(0)
+			r.state.Store(sl, 0)
+			r.epoch.Store(sl, 0)
 			r.sequence.Store(0)
 		}
 		sl.mu.cursor = copywire.Cursor{}
 	}
-	sl.epoch.Store(next.Epoch)
+	sl.epoch.Store(sl, next.Epoch)
 	if next.Life != old.Life || old.Epoch == 0 {
 		sl.quiescedEpoch.Store(next.Epoch)
 	} else if next.Epoch != old.Epoch {
 		sl.mayHaveKept.Store(true)
 	}
-	sl.incarnation.Store(next.Life)
+	sl.incarnation.Store(sl, next.Life)
 }
 
 // current reports whether admit would accept h without changing the gate. It is the inlined fast path for
@@ -83,7 +83,7 @@ func (o *Owner) admitLocked(sl *slot, kind transfer.MessageKind, h indexer.Heade
 	o.count.ignored[ignoredFor[v]].Add(1)
 	// Local replicas stay open: this node releases a stream only after it has applied its own writes.
 	r := sl.group.record(h.Partition, h.Slot)
-	if carrier != localCarrier && phase(r.load()) >= resynced && v.Outdates(r.epoch.Load(), h.Tenure) && r.close(carrier, true) {
+	if carrier != localCarrier && phase(r.load()) >= resynced && v.Outdates(r.epoch.Load(), h.Tenure) && r.close(sl, carrier, true) {
 		sl.mayHaveKept.Store(true)
 	}
 	return v

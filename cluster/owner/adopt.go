@@ -56,7 +56,7 @@ func (o *Owner) Labels(l copywire.SlotLife) copywire.Labels {
 	if sl == nil || sl.incarnation.Load() != l.Life {
 		return out
 	}
-	check := readCheck{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: ^uint64(0)}
+	check := o.newReadCheck(^uint64(0), ^uint64(0))
 	out.Copies = slices.Grow(out.Copies, len(elements(&sl.group.columns)))
 	for p, r := range sl.group.ofSlot(l.Slot) {
 		if s := r.state.Load(); intact(s) {

@@ -16,7 +16,7 @@ func (w *sessionWorker) frame(ctx context.Context, m *copywire.Message) error {
 	h := m.Frame.Header()
 	sl, r := w.o.table.find(h.Group, h.Partition, h.Slot)
 	if r == nil || !sl.current(&h) {
-		if sl, err := w.admit(ctx, transfer.MessageFrame, h, w.id); sl == nil {
+		if admitted, err := w.admit(ctx, transfer.MessageFrame, h, w.id); admitted == nil {
 			return err
 		}
 	}
@@ -25,21 +25,19 @@ func (w *sessionWorker) frame(ctx context.Context, m *copywire.Message) error {
 		w.o.count.ignored[ignoredClosed].Add(1)
 		return nil
 	}
-	r.markWritten(s)
-	if r.epoch.Load() != h.Tenure {
-		r.epoch.Store(h.Tenure)
-	}
+	r.markWritten(sl, s)
+	r.epoch.Store(sl, h.Tenure)
 	r.sequence.Store(h.Sequence)
 	w.o.count.frames.Add(1)
-	return w.write(r, h, m.Frame)
+	return w.write(sl, r, h, m.Frame)
 }
 
 // write passes a frame to the index. A malformed frame closes only its replica. Other errors are returned
 // and end the session.
-func (w *sessionWorker) write(r *record, h indexer.Header, f indexer.Frame) error {
+func (w *sessionWorker) write(sl *slot, r *record, h indexer.Header, f indexer.Frame) error {
 	err := w.writer.Write(f)
 	if errors.Is(err, indexer.ErrFrame) {
-		w.o.fault(r, h, err)
+		w.o.fault(sl, r, h, err)
 		return nil
 	}
 	return err
@@ -93,17 +91,17 @@ func (w *sessionWorker) resync(ctx context.Context, m *copywire.Message) error {
 		w.o.count.ignored[ignoredClosed].Add(1)
 		return nil
 	}
-	if err := w.write(r, h, m.Frame); err != nil || !m.Last {
+	if err := w.write(sl, r, h, m.Frame); err != nil || !m.Last {
 		return err
 	}
 	sl.dropOlderCursor(h.Tenure)
 	r.sequence.Store(h.Sequence)
 	if w.o.cfg.broken.openFaulty {
-		r.state.Store(makeState(resynced, w.id, 0) | written)
-	} else if !r.state.CompareAndSwap(s, makeState(resynced, w.id, 0)|written) {
+		r.state.Store(sl, makeState(resynced, w.id, 0)|written)
+	} else if !r.state.CompareAndSwap(sl, s, makeState(resynced, w.id, 0)|written) {
 		return nil // a fault has closed the replica meanwhile
 	}
-	w.resynced = append(w.resynced, r)
+	w.resynced = append(w.resynced, replica{sl, r})
 	w.o.count.resyncs.Add(1)
 	return nil
 }
@@ -120,12 +118,12 @@ func (w *sessionWorker) claimForResync(ctx context.Context, h indexer.Header) (b
 	if s := r.state.Load(); phase(s) != closed && carrierOf(s) != w.id {
 		// Another carrier still holds the replica, and admit has waited only for older epochs. A writer in
 		// the same epoch exists only if this node took the stream over from itself.
-		r.close(carrierOf(s), false)
+		r.close(sl, carrierOf(s), false)
 		if sl, err := w.awaitTurn(ctx, h, w.id); sl == nil {
 			return false, err
 		}
 	}
-	for !w.o.beginResync(r, w.id, h.Tenure) {
+	for !w.o.beginResync(sl, r, w.id, h.Tenure) {
 		if err := w.o.sweeping.await(ctx); err != nil {
 			return false, err
 		}
@@ -135,16 +133,16 @@ func (w *sessionWorker) claimForResync(ctx context.Context, h indexer.Header) (b
 
 // openFresh handles an Open message. The replicas of a new incarnation are empty, and therefore in sync.
 func (w *sessionWorker) openFresh(ctx context.Context, m *copywire.Message) error {
-	g, h, err := w.claim(ctx, m)
-	if g == nil {
+	sl, h, err := w.claim(ctx, m)
+	if sl == nil {
 		return err
 	}
 	for _, h.Partition = range m.Partitions {
 		if h.Partition >= maxPartitions {
 			return fmt.Errorf("%w: open of %v, partition %d", copywire.ErrMessage, m.SlotLife, h.Partition)
 		}
-		r := w.o.table.ensureRecord(g, h.Partition, m.Slot)
-		if !w.o.openRecord(r, w.id, m.Tenure) {
+		r := w.o.table.ensureRecord(sl.group, h.Partition, m.Slot)
+		if !w.o.openRecord(sl, r, w.id, m.Tenure) {
 			// The sender does not know that the replica has had content, so request a resync.
 			w.o.count.ignored[ignoredReopen].Add(1)
 			w.o.report(h, w.carrier, "opened as new, but it has had content")
@@ -153,32 +151,29 @@ func (w *sessionWorker) openFresh(ctx context.Context, m *copywire.Message) erro
 	return nil
 }
 
-// claim admits a message that may begin an incarnation or raise the epoch, and returns the slot's group.
-// A nil group means that the message must not be applied.
-func (w *sessionWorker) claim(ctx context.Context, m *copywire.Message) (*group, indexer.Header, error) {
+// claim admits a message that may begin an incarnation or raise the epoch, and returns its slot.
+// A nil slot means that the message must not be applied.
+func (w *sessionWorker) claim(ctx context.Context, m *copywire.Message) (*slot, indexer.Header, error) {
 	h := header(m.SlotLife, m.Tenure, 0)
 	if !inBounds(m.Group, m.Slot) {
 		return nil, h, fmt.Errorf("%w: %v of %v", copywire.ErrMessage, m.Kind, m.SlotLife)
 	}
 	sl, err := w.admit(ctx, transfer.MessageClaim, h, noCarrier)
-	if sl == nil {
-		return nil, h, err
-	}
-	return sl.group, h, nil
+	return sl, h, err
 }
 
 // openRecord opens a replica that has never had content, and reports success. It closes any other replica.
-func (o *Owner) openRecord(r *record, carrier uint32, epoch uint64) bool {
+func (o *Owner) openRecord(sl *slot, r *record, carrier uint32, epoch uint64) bool {
 	s := r.state.Load()
 	if s&written != 0 && !o.cfg.broken.reopen {
 		if s != freeing {
-			r.state.CompareAndSwap(s, written)
+			r.state.CompareAndSwap(sl, s, written)
 		}
 		return false
 	}
-	r.epoch.Store(epoch)
+	r.epoch.Store(sl, epoch)
 	r.sequence.Store(0)
-	return r.state.CompareAndSwap(s, makeState(open, carrier, o.version.Add(1)))
+	return r.state.CompareAndSwap(sl, s, makeState(open, carrier, o.version.Add(1)))
 }
 
 // close closes those of the given replicas that carrier writes.
@@ -189,7 +184,7 @@ func (o *Owner) close(l copywire.SlotLife, epoch uint64, partitions []indexer.Pa
 			sl, _ = o.admit(transfer.MessageSequel, header(l, epoch, p), carrier)
 		}
 		if sl != nil {
-			sl.group.record(p, l.Slot).close(carrier, false)
+			sl.group.record(p, l.Slot).close(sl, carrier, false)
 		}
 	}
 }
@@ -209,7 +204,7 @@ func (o *Owner) noteCursor(c copywire.Cursor) bool {
 	if o.admitLocked(sl, transfer.MessageSequel, header(c.SlotLife, c.Tenure, 0), noCarrier) == transfer.Admitted {
 		if old := sl.mu.cursor; (old.Life != c.Life || c.Sequence > old.Sequence) && sl.mayHaveKept.Swap(false) && !o.cfg.broken.cursorForKept {
 			for _, r := range sl.group.ofSlot(c.Slot) {
-				r.abandon(c.Tenure)
+				r.abandon(sl, c.Tenure)
 			}
 		}
 		sl.mu.cursor = c

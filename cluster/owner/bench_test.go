@@ -145,19 +145,14 @@ func BenchmarkUnreadable(b *testing.B) {
 		o.OnFrame(s, uint64(i)+1, p)
 	}
 	w.batch(context.Background(), w.queue.take(nil))
-	incarnations := func(yield func(indexer.Slot, uint64) bool) {
-		for s := range indexer.Slot(2000) {
-			if !yield(s, 1) {
-				return
-			}
-		}
-	}
-	var dst []indexer.Slot
+	x := newSummarized(2000)
+	var dst indexer.SlotSet
 	b.ReportAllocs()
 	for b.Loop() {
-		if dst = o.Unreadable(dst[:0], o.Mark(), 1<<40, 1, 2, incarnations); len(dst) != 0 {
-			b.Fatalf("%d unreadable", len(dst))
-		}
+		o.UnreadableOf(&dst, o.Mark(), 1<<40, 1, 2, x.slots, x.incarnations)
+	}
+	if !dst.Empty() {
+		b.Fatalf("%d unreadable", dst.Len())
 	}
 }
 

@@ -59,6 +59,9 @@
 //     reports replicas that opened, or whose carrier resumed, after the mark, because the query may have read
 //     them while they were incomplete.
 //
+// A query checks 64 replicas at once by their summary (summary.go), which queries derive and share. Every word that a
+// summary depends on has the type watched, whose writes invalidate the summaries of those 64 slots.
+//
 // # Memory
 //
 //	groups[group] -> slots[slot]          incarnation, last retired one, highest epoch, fence, cursor

@@ -36,13 +36,13 @@ type fault struct {
 // OnFault is the index's fault handler. It closes the replica whose frame the index rejected, and does not
 // block.
 func (o *Owner) OnFault(h indexer.Header, err error) {
-	if _, r := o.table.find(h.Group, h.Partition, h.Slot); r != nil {
-		o.fault(r, h, err)
+	if sl, r := o.table.find(h.Group, h.Partition, h.Slot); r != nil {
+		o.fault(sl, r, h, err)
 	}
 }
 
 // fault closes a replica whose frame was rejected, and queues a report to its ingest node.
-func (o *Owner) fault(r *record, h indexer.Header, err error) {
+func (o *Owner) fault(sl *slot, r *record, h indexer.Header, err error) {
 	o.count.faults.Add(1)
 	if o.cfg.broken.openFaulty {
 		return
@@ -52,7 +52,7 @@ func (o *Owner) fault(r *record, h indexer.Header, err error) {
 		if phase(s) == closed {
 			return
 		}
-		if !r.state.CompareAndSwap(s, written) {
+		if !r.state.CompareAndSwap(sl, s, written) {
 			continue
 		}
 		var c *carrier

@@ -15,35 +15,35 @@ import (
 // incarnation, or whose epoch is fenced, are not opened. NoteLocal then returns false for them.
 func (o *Owner) OpenLocal(l copywire.SlotLife, epoch uint64, partitions []indexer.PartitionID) {
 	for _, p := range partitions {
-		if r := o.local(l, epoch, p); r != nil && !o.openRecord(r, localCarrier, epoch) {
+		if sl, r := o.local(l, epoch, p); r != nil && !o.openRecord(sl, r, localCarrier, epoch) {
 			o.count.ignored[ignoredReopen].Add(1)
 		}
 	}
 }
 
-// local admits a claim by this node and returns the replica's record, or nil if the claim is refused.
-func (o *Owner) local(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) *record {
+// local admits a claim by this node and returns the replica's slot and record, or nil if the claim is refused.
+func (o *Owner) local(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) (*slot, *record) {
 	if !inBounds(l.Group, l.Slot) || p >= maxPartitions {
 		o.count.ignored[ignoredMalformed].Add(1)
-		return nil
+		return nil, nil
 	}
 	if sl, _ := o.admit(transfer.MessageClaim, header(l, epoch, p), localCarrier); sl != nil {
-		return o.table.ensureRecord(sl.group, p, l.Slot)
+		return sl, o.table.ensureRecord(sl.group, p, l.Slot)
 	}
-	return nil
+	return nil, nil
 }
 
 // BeginLocal begins the resync of a local replica, which is out of sync until EndLocal. It reports whether
 // the resync may proceed.
 func (o *Owner) BeginLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionID) bool {
-	r := o.local(l, epoch, p)
-	return r != nil && o.beginResync(r, localCarrier, epoch)
+	sl, r := o.local(l, epoch, p)
+	return r != nil && o.beginResync(sl, r, localCarrier, epoch)
 }
 
 // EndLocal opens a local replica at sequence, after the index has applied its whole resync. It reports false
 // if the replica stays closed, because the index rejected a frame or another carrier has taken it over.
 func (o *Owner) EndLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionID, sequence uint64) bool {
-	r := o.local(l, epoch, p)
+	sl, r := o.local(l, epoch, p)
 	if r == nil {
 		return false
 	}
@@ -51,14 +51,14 @@ func (o *Owner) EndLocal(l copywire.SlotLife, epoch uint64, p indexer.PartitionI
 	if phase(s) != resyncing || carrierOf(s) != localCarrier {
 		return false
 	}
-	o.table.slot(l.Group, l.Slot).dropOlderCursor(epoch)
-	r.epoch.Store(epoch)
+	sl.dropOlderCursor(epoch)
+	r.epoch.Store(sl, epoch)
 	r.sequence.Store(sequence)
-	if !r.state.CompareAndSwap(s, makeState(resynced, localCarrier, 0)|written) {
+	if !r.state.CompareAndSwap(sl, s, makeState(resynced, localCarrier, 0)|written) {
 		return false
 	}
 	o.count.resyncs.Add(1)
-	return o.open(r, localCarrier)
+	return o.open(sl, r, localCarrier)
 }
 
 // CloseLocal closes replicas that this node writes.
@@ -90,7 +90,7 @@ func (o *Owner) NoteLocal(h indexer.Header) bool {
 		return false
 	}
 	if s&written == 0 {
-		r.markWritten(s)
+		r.markWritten(sl, s)
 	}
 	r.sequence.Store(h.Sequence)
 	return true

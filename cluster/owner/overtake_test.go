@@ -52,8 +52,8 @@ func TestResyncWaitsForOlderFrames(t *testing.T) {
 				}
 				c := w.start("c")
 				w.stallFrames(a, s)
-				if _, r := w.owner.table.find(s.Group, 0, s.Slot); shut {
-					r.close(carrierOf(r.state.Load()), false)
+				if sl, r := w.owner.table.find(s.Group, 0, s.Slot); shut {
+					r.close(sl, carrierOf(r.state.Load()), false)
 				}
 				announce(w, s)
 				next := c.failOver(s, epoch)

@@ -27,33 +27,29 @@ func (o *Owner) Suspend(on bool) {
 //   - its epoch is above index, so the shard map does not show that reassignment yet; or
 //   - its ingest node may have acknowledged batches without this node.
 func (o *Owner) Unreadable(dst []indexer.Slot, since, index uint64, g indexer.GroupID, p indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
-	// Load the carriers before the records. If an ID is reused meanwhile, this list still has the superseded
-	// carrier under it.
-	check := readCheck{o: o, carriers: *o.carriers.Load(), since: since, index: index}
-	check.known[localCarrier] = 2
-	var slots []*slotChunk
+	check := o.newReadCheck(since, index)
+	c, slots := o.readableColumn(since, g, p)
 	var chunks []*[chunkSlots]record
-	if gr := at(&o.table.groups, int(g)); gr != nil && !o.suspended.Load() && o.resumedAt.Load() <= since {
-		if c := at(&gr.columns, int(p)); c != nil {
-			chunks, slots = elements(&c.chunks), elements(&gr.slots)
-		}
+	if c != nil {
+		chunks = elements(&c.chunks)
 	}
 	for s, incarnation := range incarnations {
-		k, i := int(s/chunkSlots), s%chunkSlots
-		if k >= len(slots) || k >= len(chunks) || slots[k] == nil || chunks[k] == nil || slots[k].heads[i].incarnation.Load() != incarnation {
-			dst = append(dst, s)
-			continue
-		}
-		r := &chunks[k][i]
-		st, epoch := r.state.Load(), r.epoch.Load()
-		if epoch == slots[k].heads[i].epoch.Load() && epoch <= index && versionOf(st) <= since && check.knownCurrent(st) {
-			continue
-		}
-		if sl := slots[k].slots[i].Load(); sl == nil || !check.readable(sl, r) {
+		k := int(s / chunkSlots)
+		exists := k < min(len(slots), len(chunks)) && slots[k] != nil && chunks[k] != nil
+		if !exists || !check.readableAt(slots[k], chunks[k], int(s%chunkSlots), incarnation) {
 			dst = append(dst, s)
 		}
 	}
 	return dst
+}
+
+// readableColumn returns a partition's records and their slots, or nil if no replica of it can be read.
+func (o *Owner) readableColumn(since uint64, g indexer.GroupID, p indexer.PartitionID) (*column, []*slotChunk) {
+	gr := at(&o.table.groups, int(g))
+	if gr == nil || o.suspended.Load() || o.resumedAt.Load() > since {
+		return nil, nil
+	}
+	return at(&gr.columns, int(p)), elements(&gr.slots)
 }
 
 // readCheck decides which replicas are readable for one query, and caches whether each session has been
@@ -63,7 +59,29 @@ type readCheck struct {
 	carriers []*carrier // snapshot of Owner.carriers
 	since    uint64     // the query's mark
 	index    uint64     // the query's map index
-	known    [64]uint8  // by carrier ID: 0 = not checked, 1 = not current, 2 = current
+	checked  uint64     // a bit for each carrier ID below 64 that has been checked
+	currents uint64     // those of them that are current
+}
+
+// newReadCheck must precede the loads of the records. If a carrier ID is reused meanwhile, the check still has the
+// superseded carrier under it.
+func (o *Owner) newReadCheck(since, index uint64) readCheck {
+	const local = 1 << localCarrier
+	return readCheck{o: o, carriers: *o.carriers.Load(), since: since, index: index, checked: local, currents: local}
+}
+
+// readableAt checks the replica of an incarnation at index i of its chunks.
+func (n *readCheck) readableAt(slots *slotChunk, records *[chunkSlots]record, i int, incarnation uint64) bool {
+	if slots.heads[i].incarnation.Load() != incarnation {
+		return false
+	}
+	r := &records[i]
+	st, epoch := r.state.Load(), r.epoch.Load()
+	if epoch == slots.heads[i].epoch.Load() && epoch <= n.index && versionOf(st) <= n.since && n.knownCurrent(st) {
+		return true
+	}
+	sl := slots.slots[i].Load()
+	return sl != nil && n.readable(sl, r)
 }
 
 func (n *readCheck) readable(sl *slot, r *record) bool {
@@ -81,21 +99,16 @@ func (n *readCheck) readable(sl *slot, r *record) bool {
 }
 
 func (n *readCheck) current(id uint32) bool {
-	switch {
-	case id == localCarrier:
-		return true
-	case int(id) >= len(n.carriers) || n.carriers[id] == nil:
+	bit := uint64(1) << id // 0 from 64 on, so that those IDs are not cached
+	if n.checked&bit != 0 {
+		return n.currents&bit != 0
+	}
+	n.checked |= bit
+	if int(id) >= len(n.carriers) || n.carriers[id] == nil || !n.o.current(n.carriers[id], n.since) {
 		return false
-	case int(id) >= len(n.known):
-		return n.o.current(n.carriers[id], n.since)
 	}
-	if n.known[id] == 0 {
-		n.known[id] = 1
-		if n.o.current(n.carriers[id], n.since) {
-			n.known[id] = 2
-		}
-	}
-	return n.known[id] == 2
+	n.currents |= bit
+	return true
 }
 
 // current reports whether a session's sender has acknowledged nothing without this node between the mark

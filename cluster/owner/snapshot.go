@@ -166,13 +166,13 @@ func (o *Owner) Keep(l copywire.SlotLife, positions []copywire.Label, empty map[
 			continue
 		}
 		r := o.table.ensureRecord(sl.group, x.Partition, l.Slot)
-		r.epoch.Store(x.Tenure)
+		r.epoch.Store(sl, x.Tenure)
 		r.sequence.Store(x.Sequence)
 		s := state(closed | kept)
 		if !empty[x.Partition] {
 			s |= written
 		}
-		r.state.Store(s)
+		r.state.Store(sl, s)
 	}
 	sl.mayHaveKept.Store(true)
 	sl.mu.Lock()

@@ -56,7 +56,7 @@ func (o *Owner) Sweep(ctx context.Context, local Placement, confirm func(context
 	closedState := makeState(closed, 0, o.version.Add(1)) | written
 	slots := map[copywire.SlotLife]bool{}
 	found = slices.DeleteFunc(found, func(x leftover) bool {
-		if !x.unwanted(current, current.Received(x.partition)) || !x.record.state.CompareAndSwap(x.state, closedState) {
+		if !x.unwanted(current, current.Received(x.partition)) || !x.record.state.CompareAndSwap(x.slot, x.state, closedState) {
 			return true
 		}
 		slots[x.SlotLife] = true
@@ -118,7 +118,7 @@ func (o *Owner) free(batch []leftover, closedState state) error {
 	var b indexer.FrameBuilder
 	var err error
 	for _, x := range batch {
-		if err == nil && x.record.state.CompareAndSwap(closedState, freeing) {
+		if err == nil && x.record.state.CompareAndSwap(x.slot, closedState, freeing) {
 			b.Reset(indexer.Header{Group: x.Group, Partition: x.partition, Slot: x.Slot, Life: x.Life, Tenure: x.slot.epoch.Load()})
 			b.Clear(indexer.AllTiers)
 			err = w.Write(b.Frame())
@@ -126,7 +126,7 @@ func (o *Owner) free(batch []leftover, closedState state) error {
 	}
 	w.Close() // waits until the clears are applied
 	for _, x := range batch {
-		if x.record.state.CompareAndSwap(freeing, freed) {
+		if x.record.state.CompareAndSwap(x.slot, freeing, freed) {
 			o.count.swept.Add(1)
 		}
 	}
@@ -134,14 +134,14 @@ func (o *Owner) free(batch []leftover, closedState state) error {
 }
 
 // beginResync assigns the replica to a carrier that is about to resync it. It fails if the replica is freeing.
-func (o *Owner) beginResync(r *record, carrier uint32, epoch uint64) bool {
+func (o *Owner) beginResync(sl *slot, r *record, carrier uint32, epoch uint64) bool {
 	for {
 		s := r.state.Load()
 		if s == freeing {
 			return false
 		}
-		if r.state.CompareAndSwap(s, makeState(resyncing, carrier, 0)|written) {
-			r.epoch.Store(epoch)
+		if r.state.CompareAndSwap(sl, s, makeState(resyncing, carrier, 0)|written) {
+			r.epoch.Store(sl, epoch)
 			o.count.changes.Add(1)
 			return true
 		}

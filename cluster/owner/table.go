@@ -40,14 +40,15 @@ type group struct {
 // removedGroup stands for every group that has left the catalog. It never has a slot.
 var removedGroup = new(group)
 
-// slotChunk holds chunkSlots consecutive slots. Every query reads the heads of all slots, so they are adjacent.
+// slotChunk holds chunkSlots consecutive slots. A summary reads the heads of all slots, so they are adjacent.
 type slotChunk struct {
-	heads [chunkSlots]head
-	slots [chunkSlots]atomic.Pointer[slot] // nil = the slot does not exist; set under table.mu
+	changes changeCount
+	heads   [chunkSlots]head
+	slots   [chunkSlots]atomic.Pointer[slot] // nil = the slot does not exist; set under table.mu
 }
 
 // head is the part of a slot that a query checks.
-type head struct{ incarnation, epoch atomic.Uint64 }
+type head struct{ incarnation, epoch watched }
 
 func (g *group) slot(s indexer.Slot) *slot {
 	if k := at(&g.slots, int(s/chunkSlots)); k != nil {
@@ -69,7 +70,8 @@ func (g *group) allSlots(yield func(*slot) bool) {
 
 // column holds the records of one partition, by slot. chunks is replaced under table.mu.
 type column struct {
-	chunks atomic.Pointer[[]*[chunkSlots]record]
+	chunks    atomic.Pointer[[]*[chunkSlots]record]
+	summaries atomic.Pointer[[]summary] // by chunk; immutable, and replaced by queries
 }
 
 // slot is the state that all replicas of one slot share.
@@ -84,6 +86,7 @@ type slot struct {
 	reportedEpoch atomic.Uint64 // the latest epoch to which this process has reported its positions (Adopt)
 	mayHaveKept   atomic.Bool   // some intact replica may not be the current ingest node's; see abandon
 	number        indexer.Slot  // immutable
+	changes       *changeCount  // of its chunk; immutable
 	group         *group        // immutable
 	// mu serializes changes of the gate and guards cursor.
 	mu struct {
@@ -95,8 +98,8 @@ type slot struct {
 // record is the state of one replica. Its carrier writes epoch and sequence, which form the applied position.
 // Faults, fences and Sweep also change state, so transitions use compare-and-swap.
 type record struct {
-	state    atomic.Uint64
-	epoch    atomic.Uint64
+	state    watched
+	epoch    watched
 	sequence atomic.Uint64
 }
 
@@ -212,14 +215,14 @@ func (t *table) slot(g indexer.GroupID, s indexer.Slot) *slot {
 	defer t.mu.Unlock()
 	gr := ensure(&t.groups, int(g), func() *group { return &group{id: g} })
 	if gr == removedGroup {
-		sl := &slot{head: new(head), number: s, group: &group{id: g}}
+		sl := &slot{head: new(head), changes: new(changeCount), number: s, group: &group{id: g}}
 		sl.retired.Store(math.MaxUint64)
 		return sl
 	}
 	k := ensure(&gr.slots, int(s/chunkSlots), func() *slotChunk { return new(slotChunk) })
 	sl := k.slots[s%chunkSlots].Load()
 	if sl == nil {
-		sl = &slot{head: &k.heads[s%chunkSlots], number: s, group: gr}
+		sl = &slot{head: &k.heads[s%chunkSlots], changes: &k.changes, number: s, group: gr}
 		sl.retired.Store(t.initialRetired.Load())
 		k.slots[s%chunkSlots].Store(sl)
 	}
@@ -349,7 +352,7 @@ func (r *record) load() state {
 
 // close closes the replica if carrier writes it. With keep, an open replica stays intact for another
 // carrier. close reports whether the replica was kept.
-func (r *record) close(carrier uint32, keep bool) bool {
+func (r *record) close(sl *slot, carrier uint32, keep bool) bool {
 	for {
 		s := r.load()
 		if phase(s) == closed || carrierOf(s) != carrier {
@@ -359,7 +362,7 @@ func (r *record) close(carrier uint32, keep bool) bool {
 		if keep && phase(s) == open {
 			next |= kept
 		}
-		if r.state.CompareAndSwap(s, next) {
+		if r.state.CompareAndSwap(sl, s, next) {
 			return next&kept != 0
 		}
 	}
@@ -367,10 +370,10 @@ func (r *record) close(carrier uint32, keep bool) bool {
 
 // abandon marks an intact replica as no longer intact if the ingest node of epoch does not write it. That is
 // the case if it is kept, or open under an earlier epoch, whose session may have ended unnoticed.
-func (r *record) abandon(epoch uint64) {
+func (r *record) abandon(sl *slot, epoch uint64) {
 	for {
 		s := r.state.Load()
-		if !intact(s) || s&kept == 0 && r.epoch.Load() >= epoch || r.state.CompareAndSwap(s, s&written) {
+		if !intact(s) || s&kept == 0 && r.epoch.Load() >= epoch || r.state.CompareAndSwap(sl, s, s&written) {
 			return
 		}
 	}
@@ -380,8 +383,8 @@ func (r *record) abandon(epoch uint64) {
 func intact(s state) bool { return phase(s) == open || s&kept != 0 }
 
 // markWritten sets the written bit unless the replica is closed. s is its previously loaded state.
-func (r *record) markWritten(s state) {
-	for phase(s) != closed && s&written == 0 && !r.state.CompareAndSwap(s, s|written) {
+func (r *record) markWritten(sl *slot, s state) {
+	for phase(s) != closed && s&written == 0 && !r.state.CompareAndSwap(sl, s, s|written) {
 		s = r.state.Load()
 	}
 }

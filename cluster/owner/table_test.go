@@ -40,7 +40,7 @@ func TestRecordsAreFreedWithTheirGroup(t *testing.T) {
 			t.Fatalf("life %d does not begin", incarnation)
 		}
 		r := tab.ensureRecord(g, 5, 3)
-		r.state.Store(makeState(open, localCarrier, incarnation))
+		r.state.Store(sl, makeState(open, localCarrier, incarnation))
 		if _, found := tab.find(7, 5, 3); found != r {
 			t.Fatalf("the record of life %d is lost", incarnation)
 		}

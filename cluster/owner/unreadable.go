@@ -33,8 +33,7 @@ func (o *Owner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID
 	if len(candidates) == 0 {
 		return dst
 	}
-	check := readCheck{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: index}
-	check.known[localCarrier] = 2
+	check := o.newReadCheck(^uint64(0), index)
 	for _, p := range partitions {
 		c, left := at(&gr.columns, int(p)), candidates[:0]
 		for _, x := range candidates {
@@ -56,6 +55,5 @@ func (o *Owner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID
 // knownCurrent reports whether a replica is open and its carrier is cached as current. Unlike
 // current, it is inlined.
 func (n *readCheck) knownCurrent(s state) bool {
-	id := carrierOf(s)
-	return phase(s) == open && int(id) < len(n.known) && n.known[id] == 2
+	return phase(s) == open && n.currents>>carrierOf(s)&1 != 0
 }

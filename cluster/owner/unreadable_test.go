@@ -32,15 +32,15 @@ func TestUnreadableInAgreesWithUnreadable(t *testing.T) {
 		for s := range indexer.Slot(100) {
 			sl := o.table.slot(0, s)
 			incarnations[s] = 1
-			sl.incarnation.Store(rarely(1, 3))
-			sl.epoch.Store(5 + r.Uint64N(2))
+			sl.incarnation.Store(sl, rarely(1, 3))
+			sl.epoch.Store(sl, 5+r.Uint64N(2))
 			if r.IntN(4) == 0 {
 				sl.fence.Store(&transfer.Fence{Life: 1, Epoch: sl.epoch.Load(), Readable: 4})
 			}
 			for p := range indexer.PartitionID(4) {
 				rec := o.table.ensureRecord(sl.group, p, s)
-				rec.epoch.Store(rarely(sl.epoch.Load(), 7))
-				rec.state.Store(makeState(rarely(open, 4), uint32(rarely(1+r.Uint64N(2), 5)), 0))
+				rec.epoch.Store(sl, rarely(sl.epoch.Load(), 7))
+				rec.state.Store(sl, makeState(rarely(open, 4), uint32(rarely(1+r.Uint64N(2), 5)), 0))
 			}
 		}
 		index, group := 5+r.Uint64N(2), indexer.GroupID(rarely(0, 2))

@@ -33,10 +33,16 @@ type sessionWorker struct {
 	handled  uint64                 // number of the last payload that was handled
 	acked    uint64                 // number of the last payload that was acknowledged
 	bytes    int                    // payload bytes since the last checkpoint
-	resynced []*record              // replicas whose resync is written but not yet applied
+	resynced []replica              // replicas whose resync is written but not yet applied
 	silence  uint64                 // the silence to end at the next checkpoint; 0 = none
 	dumping  sync.WaitGroup         // the goroutines that encode large dumps
 	stopped  bool                   // the session failed, so a handled message may not have been applied
+}
+
+// replica is a record and its slot.
+type replica struct {
+	slot   *slot
+	record *record
 }
 
 func newWorker(o *Owner, id uint32, previous *sessionWorker) *sessionWorker {
@@ -94,8 +100,11 @@ func (w *sessionWorker) end() {
 		return
 	}
 	for k, r := range w.o.table.all() {
-		if r.close(w.id, !w.stopped) {
-			w.o.table.slot(k.group, k.slot).mayHaveKept.Store(true)
+		if carrierOf(r.load()) != w.id {
+			continue
+		}
+		if sl := w.o.table.slot(k.group, k.slot); r.close(sl, w.id, !w.stopped) {
+			sl.mayHaveKept.Store(true)
 		}
 	}
 	w.o.count.changes.Add(1)
@@ -166,19 +175,19 @@ func (w *sessionWorker) checkpoint(ctx context.Context) bool {
 // already closed them.
 func (w *sessionWorker) openResynced() {
 	for _, r := range w.resynced {
-		w.o.open(r, w.id)
+		w.o.open(r.slot, r.record, w.id)
 	}
 	w.resynced = w.resynced[:0]
 }
 
 // open opens a resynced replica unless it was closed meanwhile, and reports success.
-func (o *Owner) open(r *record, carrier uint32) bool {
+func (o *Owner) open(sl *slot, r *record, carrier uint32) bool {
 	for {
 		s := r.state.Load()
 		if phase(s) != resynced || carrierOf(s) != carrier {
 			return false
 		}
-		if r.state.CompareAndSwap(s, makeState(open, carrier, o.version.Add(1))|s&written) {
+		if r.state.CompareAndSwap(sl, s, makeState(open, carrier, o.version.Add(1))|s&written) {
 			return true
 		}
 	}

@@ -371,8 +371,22 @@ func (w *world) have(s *stream, p indexer.PartitionID) string {
 
 // readable reports whether a query with the mark since may use the replica.
 func (w *world) readable(s *stream, p indexer.PartitionID, since uint64) bool {
-	out := w.owner.Unreadable(nil, since, ^uint64(0), s.Group, p, func(yield func(indexer.Slot, uint64) bool) { yield(s.Slot, s.Life) })
-	return len(out) == 0
+	var wanted, unreadable indexer.SlotSet
+	wanted.Add(s.Slot)
+	list := make([]*Incarnations, len(wanted))
+	list[len(list)-1] = onlyIncarnation(s.Slot, s.Life)
+	w.owner.UnreadableOf(&unreadable, since, ^uint64(0), s.Group, p, wanted, list)
+	return unreadable.Empty()
+}
+
+var knownIncarnations sync.Map // Incarnations to a pointer to them
+
+// onlyIncarnation returns the same pointer for the same arguments, so that the checks of a test reuse summaries.
+func onlyIncarnation(slot indexer.Slot, incarnation uint64) *Incarnations {
+	var word Incarnations
+	word[slot%chunkSlots] = incarnation
+	known, _ := knownIncarnations.LoadOrStore(word, &word)
+	return known.(*Incarnations)
 }
 
 // wantReadable checks that a replica is readable and has the expected content.
