@@ -59,11 +59,9 @@ var replayAll = edit{"cluster/ingest/translate/inherit.go", "t.heir != nil && t.
 
 // trustUnowned skips the check of replicas (rule Q5) in stripes that a node does not own. That
 // check would otherwise hide a wrong ownership behind partial responses.
-var trustUnowned = edit{"cluster/search/search.go", "scratch.incarnations)\n", `OLD
+var trustUnowned = edit{"cluster/search/search.go", "scratch.creditable, slots.incarnations)\n", `OLD
 	if owned := before.view.Owned(uint32(q.query.Partition), s.cfg.Name); MUTANT {
-		all := a.unreadable
-		a.unreadable = all[:0]
-		for _, slot := range all { if before.stripeOf(q.query.Group, slot)&owned != 0 { a.unreadable = append(a.unreadable, slot) } }
+		a.unreadable.Keep(slots.slotsIn(owned))
 	}
 `}
 
@@ -127,7 +125,7 @@ var mutants = []mutant{
 	{name: "index.byPosition", in: Moves, edits: []edit{
 		{"indexer/reference/dump.go", "Tiers: r.tiers[from],", "Tiers: map[bool]indexer.TierMask{false: r.tiers[from], true: r.nodes[from].tiers(k.slot)}[MUTANT && to == from+1],"}}},
 	{name: "index.equalSizes", in: onTree, wantFailure: wrongScore, edits: []edit{{"indexer/tree/match.go", "stay := set & r.next[w]",
-		"OLD; if MUTANT && bits.OnesCount64(set) == bits.OnesCount64(r.next[w]) { stay = set }"}}},
+		"OLD; if MUTANT && (indexer.SlotSet{set}).Len() == (indexer.SlotSet{r.next[w]}).Len() { stay = set }"}}},
 	{name: "index.gatherPanics", in: Schedule, wantPanic: "Gather was called", edits: []edit{
 		{"indexer/tree/writer.go", "w.gathers = true", `OLD; if MUTANT { panic("Gather was called") }`}}},
 	{name: "index.firstLanePassed", in: onSlowTree, wantFailure: "has passed", edits: []edit{

@@ -4,10 +4,23 @@ import (
 	"iter"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
+	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-func adaptOwner(o Owner) completeOwner { return adapt.Or[completeOwner](o, olderOwner{o}) }
+func adaptOwner(o Owner) completeOwner {
+	return adapt.Or[completeOwner](o, &adaptedOwner{
+		Owner:            o,
+		partitionChecker: adapt.Or[partitionChecker](o, olderOwner{o}),
+		setChecker:       olderOwner{o},
+	})
+}
+
+type adaptedOwner struct {
+	Owner
+	partitionChecker
+	setChecker
+}
 
 type olderOwner struct{ Owner }
 
@@ -17,4 +30,11 @@ func (o olderOwner) UnreadableIn(dst []indexer.Slot, index uint64, g indexer.Gro
 		dst = o.Unreadable(dst, o.Mark(), index, g, p, incarnations)
 	}
 	return dst
+}
+
+func (o olderOwner) UnreadableOf(dst *indexer.SlotSet, since, index uint64, g indexer.GroupID, p indexer.PartitionID,
+	wanted indexer.SlotSet, incarnations []*owner.Incarnations) {
+	for _, slot := range o.Unreadable(nil, since, index, g, p, eachIncarnation(wanted, incarnations)) {
+		dst.Add(slot)
+	}
 }

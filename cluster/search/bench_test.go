@@ -19,9 +19,18 @@ import (
 // allReadable is an Owner whose replicas are all readable.
 type allReadable struct{}
 
+var _ completeOwner = allReadable{}
+
 func (allReadable) Mark() uint64 { return 0 }
 func (allReadable) Unreadable(dst []indexer.Slot, _, _ uint64, _ indexer.GroupID, _ indexer.PartitionID, _ iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
 	return dst
+}
+
+func (allReadable) UnreadableIn(dst []indexer.Slot, _ uint64, _ indexer.GroupID, _ []indexer.PartitionID, _ iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
+	return dst
+}
+
+func (allReadable) UnreadableOf(*indexer.SlotSet, uint64, uint64, indexer.GroupID, indexer.PartitionID, indexer.SlotSet, []*owner.Incarnations) {
 }
 
 // pair returns searchers on a node that owns everything and on one that owns nothing. RPCs between them

@@ -105,7 +105,7 @@ func (l *shortfall) addSlots(x *Searcher, v *state.View) {
 	if !ok {
 		return // the group has no ranks left
 	}
-	for _, slot := range x.unread.list {
+	for slot := range x.unread.All {
 		h, live := g.Holder(uint32(slot))
 		if !live || h.Life > x.pin || h.Whole > x.pin {
 			continue // the slot is retired or reused, or addCatchingUp records it
@@ -119,7 +119,7 @@ func (l *shortfall) addSlots(x *Searcher, v *state.View) {
 // addCatchingUp records the slots that were catching up after reassignment at the pin, or have been
 // reassigned since, and adds them to out. The caller must not credit them, because their replicas may
 // lack acknowledged stores and removals.
-func (l *shortfall) addCatchingUp(x *Searcher, v *state.View, out *slotSet) {
+func (l *shortfall) addCatchingUp(x *Searcher, v *state.View, out *indexer.SlotSet) {
 	g, ok := v.Catalog.GroupByID(uint32(x.req.query.Group))
 	if !ok {
 		return
@@ -128,7 +128,7 @@ func (l *shortfall) addCatchingUp(x *Searcher, v *state.View, out *slotSet) {
 		if !x.req.concerns(indexer.Slot(slot)) {
 			continue
 		}
-		out.add(indexer.Slot(slot))
+		out.Add(indexer.Slot(slot))
 		if l.full() {
 			l.moreRanks++
 		} else {

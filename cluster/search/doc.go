@@ -52,8 +52,14 @@
 // The two ends of a remote read wait only for the log entries that can change its result (horizon).
 // The steps of a handover are not among them, so either end may be alone in marking a slow one.
 //
-// Owners do not filter rows by their live slots. Slots that are not live in the later view are not
-// credited anyway, and a filter would have to visit every row.
+// An owner of all stripes does not filter scores by its live slots. Slots that are not live in the
+// later view are not credited anyway.
+//
+// # Sets
+//
+// Scores stay an indexer.Sets from the trees to the caller, and the wire has the most common score as
+// a bitmap. Stripes, unreadable slots and ranks that are catching up are masks. Those that follow
+// from the view are derived once for each change (slots.go), and the owner keeps its own.
 //
 // # Lease
 //

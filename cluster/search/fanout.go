@@ -344,7 +344,7 @@ func (f *remoteRead) take(r reply) {
 		return
 	}
 	a := &x.remote
-	if err := decodeResponse(r.body, &x.req, a, &x.seen); err != nil {
+	if err := decodeResponse(r.body, &x.req, a); err != nil {
 		s.count.bad.Add(1)
 		f.fail(c, err)
 		return
@@ -365,7 +365,7 @@ func (f *remoteRead) take(r reply) {
 	if refused := c.stripes & a.except; refused != 0 {
 		f.replan(c, refused, a)
 	}
-	deep := c.head > 0 && (a.open || reaches(&a.scores.Scores, c.head))
+	deep := c.head > 0 && (a.open || reaches(a.scores.Scores, c.head))
 	if c.head > 0 && f.busy {
 		s.heads.note(x.req.query.Partition, deep)
 	}
@@ -403,9 +403,8 @@ func (f *remoteRead) accept(c *call, a *readResponse) {
 }
 
 // reaches reports whether any slot holds depth blocks, in any tier.
-func reaches(s *indexer.Scores, depth uint32) bool {
-	return slices.ContainsFunc(s.Rows, func(r indexer.Row) bool { return r.Depth >= depth }) ||
-		slices.ContainsFunc(s.Tiers, func(r indexer.TierRow) bool { return r.Depth[indexer.NumTiers-1] >= depth })
+func reaches(scores indexer.Table, depth uint32) bool {
+	return slices.ContainsFunc(scores, func(r indexer.SetRow) bool { return r.Depth[indexer.NumTiers-1] >= depth })
 }
 
 // replan records that an owner has rejected stripes. If the owner has a later shard map, this node

@@ -57,5 +57,5 @@ func (f *remoteRead) likelyDeep(stripes shard.StripeSet) bool {
 	n := len(f.x.req.query.Locals)
 	lastOwner := stripes == f.x.pending
 	fewHeadsLong := n > headHashes && n <= 4*headHashes
-	return lastOwner && fewHeadsLong && !reaches(&f.x.local.scores.Scores, headHashes)
+	return lastOwner && fewHeadsLong && !reaches(f.x.local.scores.Scores, headHashes)
 }

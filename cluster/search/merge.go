@@ -33,7 +33,7 @@ func (x *Searcher) merge(owner string, a *readResponse) {
 		x.local, *a = *a, x.local
 		a = &x.local
 	}
-	if first && len(a.unreadable) == 0 {
+	if first && a.unreadable.Empty() {
 		return
 	}
 	plan := x.s.plan()
@@ -45,68 +45,60 @@ func (x *Searcher) merge(owner string, a *readResponse) {
 // that no earlier response has served. If first is set, the response is x.local itself.
 func (x *Searcher) mergeSlots(plan *plan, a *readResponse, fresh shard.StripeSet, first bool) {
 	served := ^a.except
-	var bySlot []shard.StripeSet
-	if served != shard.AllStripes || fresh != 0 && fresh != served {
-		bySlot = plan.slots(x.req.query.Group).stripes
-	}
-	in := func(stripes shard.StripeSet, slot indexer.Slot) bool {
-		return stripes == shard.AllStripes || int(slot) < len(bySlot) && bySlot[slot]&stripes != 0
-	}
-	x.next.reset()
-	for _, slot := range a.unreadable {
-		if !x.req.concerns(slot) {
-			continue
-		}
-		if x.unread.has(slot) || fresh == served || in(fresh, slot) {
-			x.next.add(slot)
-		}
+	slots := plan.slots(x.req.query.Group)
+
+	// The response is asked for the slots of its fresh stripes, and for the unread ones of all its stripes.
+	x.supplied.Set(x.unread)
+	x.supplied.AddSet(slots.slotsIn(fresh))
+	x.next.Set(a.unreadable)
+	x.req.keepConcerned(x.next)
+	if fresh != served {
+		x.next.Keep(x.supplied)
 	}
 	if fresh != 0 {
-		x.s.count.unreadable.Add(uint64(len(x.next.list)))
+		x.s.count.unreadable.Add(uint64(x.next.Len()))
 	}
-	if first {
-		x.leaveOut(a, &x.next)
+	x.supplied.Remove(x.next)
+	if served == shard.AllStripes {
+		x.unread.Reset()
 	} else {
-		x.add(a, func(slot indexer.Slot) bool {
-			if x.next.has(slot) {
-				return false
-			}
-			return in(fresh, slot) || (x.unread.has(slot) && in(served, slot))
-		})
+		x.supplied.Keep(slots.slotsIn(served))
+		x.unread.Remove(slots.slotsIn(served))
 	}
-	for _, slot := range x.unread.list {
-		if !in(served, slot) {
-			x.next.add(slot)
-		}
+	x.unread.AddSet(x.next)
+
+	if first {
+		x.leaveOut(a, x.next)
+	} else {
+		x.add(a, x.supplied)
 	}
-	x.unread, x.next = x.next, x.unread
 }
 
 // stripesOfUnread returns the stripes to request again for the slots in x.unread.
 func (x *Searcher) stripesOfUnread(plan *plan) (stripes shard.StripeSet) {
-	if len(x.unread.list) == 0 {
+	if x.unread.Empty() {
 		return 0
 	}
 	if !plan.segment(x.req.query.Partition).striped {
 		return shard.AllStripes
 	}
 	slots := plan.slots(x.req.query.Group)
-	for _, slot := range x.unread.list {
+	for slot := range x.unread.All {
 		stripes |= slots.stripeOf(slot)
 	}
 	return stripes
 }
 
-// add merges a later response's results for the slots that supplies accepts.
-func (x *Searcher) add(a *readResponse, supplies func(indexer.Slot) bool) {
+// add merges a later response's results for the slots that it supplies.
+func (x *Searcher) add(a *readResponse, supplied indexer.SlotSet) {
 	to := &x.local
 	switch x.req.kind {
 	case kindMatch, kindScore:
-		a.scores.Keep(supplies)
+		a.scores.Keep(supplied)
 		to.scores.Append(&a.scores)
 	case kindExplain:
 		to.states = append(to.states, make([]indexer.BlockState, len(a.states)-len(to.states))...)
-		own := supplies(x.req.slot)
+		own := supplied.Has(x.req.slot)
 		for i, state := range a.states {
 			known := to.states[i].Known || state.Known
 			if own {
@@ -121,7 +113,7 @@ func (x *Searcher) add(a *readResponse, supplies func(indexer.Slot) bool) {
 		}
 	case kindPrefix:
 		for i, row := range x.req.rows {
-			if supplies(row.Slot) {
+			if supplied.Has(row.Slot) {
 				to.prefixes[i] = a.prefixes[i]
 			}
 		}
@@ -129,56 +121,52 @@ func (x *Searcher) add(a *readResponse, supplies func(indexer.Slot) bool) {
 }
 
 // leaveOut removes the results for slots from a response. The read must concern all of those slots.
-func (x *Searcher) leaveOut(a *readResponse, slots *slotSet) {
-	if len(slots.list) == 0 {
+func (x *Searcher) leaveOut(a *readResponse, slots indexer.SlotSet) {
+	if slots.Empty() {
 		return
 	}
-	if x.req.kind == kindExplain {
+	switch x.req.kind {
+	case kindMatch, kindScore:
+		a.scores.Remove(slots)
+	case kindExplain:
 		a.states = a.states[:0]
-		return
+	case kindPrefix:
+		a.clearPrefixes(&x.req, slots.Has)
 	}
-	keep := func(s indexer.Slot) bool { return !slots.has(s) }
-	a.restrict(&x.req, keepRows(a.scores.Rows, keep), keep)
 }
 
-// restrictToStripes removes the results for the slots whose stripe in bySlot the response does not cover.
-func (a *readResponse) restrictToStripes(q *readRequest, bySlot []shard.StripeSet) {
-	served := ^a.except
-	keep := func(s indexer.Slot) bool { return int(s) < len(bySlot) && bySlot[s]&served != 0 }
-	a.restrict(q, keepRows(a.scores.Rows, keep), keep)
-}
-
-// keepRows filters rows in place. There is one for each worker that holds a shared prompt, so it is kept small enough
-// for the compiler to inline it together with keep.
-func keepRows(rows []indexer.Row, keep func(indexer.Slot) bool) []indexer.Row {
-	n := 0
-	for _, row := range rows {
-		rows[n] = row
-		if keep(row.Slot) {
-			n++
-		}
-	}
-	return rows[:n]
-}
-
-// restrict removes the results for slots that keep rejects. rows is the result of keepRows.
-func (a *readResponse) restrict(q *readRequest, rows []indexer.Row, keep func(indexer.Slot) bool) {
+// keep removes the results for the slots that are not in a set.
+func (a *readResponse) keep(q *readRequest, slots indexer.SlotSet) {
 	switch q.kind {
 	case kindMatch, kindScore:
-		a.scores.Rows = nil
-		a.scores.Keep(keep)
-		a.scores.Rows = rows
+		a.scores.Keep(slots)
 	case kindExplain:
-		if !keep(q.slot) {
+		if !slots.Has(q.slot) {
 			for i, state := range a.states {
 				a.states[i] = indexer.BlockState{Known: state.Known}
 			}
 		}
 	case kindPrefix:
-		for i := range a.prefixes {
-			if !keep(q.rows[i].Slot) {
-				a.prefixes[i] = indexer.Prefix{}
-			}
+		a.clearPrefixes(q, func(slot indexer.Slot) bool { return !slots.Has(slot) })
+	}
+}
+
+func (a *readResponse) clearPrefixes(q *readRequest, unwanted func(indexer.Slot) bool) {
+	for i := range a.prefixes {
+		if unwanted(q.rows[i].Slot) {
+			a.prefixes[i] = indexer.Prefix{}
+		}
+	}
+}
+
+// keepConcerned removes the slots that a read does not involve.
+func (q *readRequest) keepConcerned(slots indexer.SlotSet) {
+	if q.kind.hasScores() {
+		return
+	}
+	for slot := range slots.All {
+		if !q.concerns(slot) {
+			slots.Delete(slot)
 		}
 	}
 }

@@ -1,14 +1,12 @@
 package search
 
 import (
-	"encoding/binary"
 	"fmt"
 	"math"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 type status uint8
@@ -35,14 +33,14 @@ type readResponse struct {
 	age     time.Duration   // upper bound on the age of the owner's shard map; milliseconds on the wire
 	index   uint64          // map index of the view that the owner read under, or of an equivalent one; see horizon
 	except  shard.StripeSet // stripes that the response does not cover
-	// unreadable lists the live slots for which the owner has no readable replica. The requester must
+	// unreadable has the live slots for which the owner has no readable replica. The requester must
 	// discard the results for them.
-	unreadable []indexer.Slot
+	unreadable indexer.SlotSet
 
-	scores   indexer.Result       // kindScore, and its Scores for kindMatch
+	scores   indexer.Sets         // kindScore, and its Scores for kindMatch
 	open     bool                 // decoded responses: the owner's scores.Open was not empty
-	slots    []indexer.Slot       // scratch space for encoding and decoding
-	table    []indexer.TierRow    // likewise
+	slots    indexer.SlotSet      // scratch space for encoding and decoding
+	table    indexer.Table        // likewise
 	states   []indexer.BlockState // kindExplain: one for each block
 	path     []uint64             // kindPath
 	prefixes []indexer.Prefix     // kindPrefix: one for each row
@@ -68,7 +66,7 @@ func appendResponse(b []byte, k kind, a *readResponse) []byte {
 	b = appendSet(appendWords(b, uint64(a.except)), a.unreadable)
 	switch k {
 	case kindMatch:
-		return appendScores(b, &a.scores.Scores)
+		return appendMatch(b, a)
 	case kindScore:
 		return appendResult(b, a)
 	case kindExplain:
@@ -97,60 +95,9 @@ func appendResponse(b []byte, k kind, a *readResponse) []byte {
 	return b
 }
 
-// appendScores encodes the rows that have the most common depth as a slot set, and the others as a list.
-func appendScores(b []byte, s *indexer.Scores) []byte {
-	common := commonDepth(s.Rows)
-	shared := 0
-	top := indexer.Slot(0)
-	for _, r := range s.Rows {
-		if r.Depth == common {
-			shared++
-			top = max(top, r.Slot)
-		}
-	}
-	b = appendWords(b, uint64(common)|uint64(len(s.Rows)-shared)<<32, uint64(len(s.Tiers)))
-	b, width := appendSetHead(b, shared, top)
-	at := len(b)
-	b = appendZeros(b, 8*width)
-	for _, r := range s.Rows {
-		if r.Depth == common && width > 0 {
-			setBit(b[at:], r.Slot)
-		} else if r.Depth == common {
-			b = binary.LittleEndian.AppendUint32(b, uint32(r.Slot))
-		}
-	}
-	b = appendZeros(b, -(len(b)-at)&7)
-	for _, r := range s.Rows {
-		if r.Depth != common {
-			b = appendWords(b, uint64(r.Slot)|uint64(r.Depth)<<32)
-		}
-	}
-	for _, t := range s.Tiers {
-		b = appendWords(b, uint64(t.Slot)|uint64(t.Depth[0])<<32, uint64(t.Depth[1])|uint64(t.Depth[2])<<32, uint64(t.Depth[3]))
-	}
-	return b
-}
-
-// commonDepth returns the majority depth (Boyer-Moore vote), or an arbitrary row's if there is no majority.
-func commonDepth(rows []indexer.Row) (d uint32) {
-	votes := 0
-	for _, r := range rows {
-		switch {
-		case votes == 0:
-			d = r.Depth
-			votes = 1
-		case r.Depth == d:
-			votes++
-		default:
-			votes--
-		}
-	}
-	return d
-}
-
-// decodeResponse decodes the response to q into a, reusing a's slices. seen is scratch space.
+// decodeResponse decodes the response to q into a, reusing a's slices.
 // It fails if the response is malformed or inconsistent with q.
-func decodeResponse(b []byte, q *readRequest, a *readResponse, seen *bitSet) error {
+func decodeResponse(b []byte, q *readRequest, a *readResponse) error {
 	r := decoder{b: b}
 	head := r.word()
 	a.status = status(head >> 16)
@@ -167,7 +114,7 @@ func decodeResponse(b []byte, q *readRequest, a *readResponse, seen *bitSet) err
 		return fmt.Errorf("%w: response header %#x for a request of kind %d", errWire, head, q.kind)
 	}
 	if a.status == statusOK {
-		r.body(q, a, seen)
+		r.body(q, a)
 	}
 	if r.bad || len(r.b) != 0 {
 		return fmt.Errorf("%w: response of %d bytes for a request of kind %d", errWire, len(b), q.kind)
@@ -176,16 +123,15 @@ func decodeResponse(b []byte, q *readRequest, a *readResponse, seen *bitSet) err
 }
 
 // body decodes what follows the map index.
-func (r *decoder) body(q *readRequest, a *readResponse, seen *bitSet) {
+func (r *decoder) body(q *readRequest, a *readResponse) {
 	a.except = shard.StripeSet(r.word())
 	r.bad = r.bad || a.except == shard.AllStripes
-	seen.reset()
-	a.unreadable = r.set(a.unreadable, seen)
+	r.set(&a.unreadable)
 	switch q.kind {
 	case kindMatch:
-		r.scores(q, a, seen)
+		r.match(q, a)
 	case kindScore:
-		r.result(q, a, seen)
+		r.result(q, a)
 	case kindExplain:
 		r.states(q, a)
 	case kindPath:
@@ -220,57 +166,6 @@ func (r *decoder) prefixes(q *readRequest, a *readResponse) {
 			r.bad = true
 		}
 		a.prefixes = append(a.prefixes, p)
-	}
-}
-
-// scores decodes match rows. It rejects duplicate slots and depths beyond the length of the query.
-func (r *decoder) scores(q *readRequest, a *readResponse, seen *bitSet) {
-	head := r.word()
-	tiers := r.word()
-	common := uint32(head)
-	others := head >> 32
-	deepest := uint32(len(q.query.Locals))
-	seen.reset()
-	a.slots = r.set(a.slots[:0], seen)
-	if len(a.slots) > 0 && (common == 0 || common > deepest) {
-		r.bad = true
-	}
-	for _, s := range a.slots {
-		a.scores.Rows = append(a.scores.Rows, indexer.Row{Slot: s, Depth: common})
-	}
-	for body := r.take(others); len(body) > 0; body = body[8:] {
-		w := word(body, 0)
-		d := uint32(w >> 32)
-		if d == 0 || d > deepest || !seen.add(uint32(w)) {
-			r.bad = true
-			return
-		}
-		a.scores.Rows = append(a.scores.Rows, indexer.Row{Slot: indexer.Slot(uint32(w)), Depth: d})
-	}
-	r.tierRows(tiers, deepest, a, seen)
-}
-
-// tierRows decodes n rows. It rejects duplicate slots, and depths that decrease or exceed deepest.
-func (r *decoder) tierRows(n uint64, deepest uint32, a *readResponse, seen *bitSet) {
-	if n > catalog.MaxSlots {
-		r.bad = true
-		return
-	}
-	seen.reset()
-	for body := r.take(3 * n); len(body) > 0; body = body[24:] {
-		x := word(body, 0)
-		y := word(body, 1)
-		z := word(body, 2)
-		t := indexer.TierRow{Slot: indexer.Slot(uint32(x)), Depth: [indexer.NumTiers]uint32{uint32(x >> 32), uint32(y), uint32(y >> 32), uint32(z)}}
-		for i := 1; i < len(t.Depth); i++ {
-			r.bad = r.bad || t.Depth[i] < t.Depth[i-1]
-		}
-		inRange := z>>32 == 0 && t.Depth[len(t.Depth)-1] <= deepest
-		if r.bad || !inRange || !seen.add(uint32(t.Slot)) {
-			r.bad = true
-			return
-		}
-		a.scores.Tiers = append(a.scores.Tiers, t)
 	}
 }
 

@@ -7,9 +7,20 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Score replaces each result in out by that of the read at the same index, with its selection applied. The owners
-// compute the final scores, and all reads share one round. Pin then returns the lowest of their map indexes.
+// Score is ScoreSets with a row for each slot.
 func (x *Searcher) Score(reads []indexer.Read, out []indexer.Result) {
+	for len(x.sets) < len(reads) {
+		x.sets = append(x.sets, indexer.Sets{})
+	}
+	x.ScoreSets(reads, x.sets)
+	for i := range reads {
+		x.sets[i].Expand(&out[i])
+	}
+}
+
+// ScoreSets replaces each result in out by that of the read at the same index, with its selection applied. The owners
+// compute the final scores, and all reads share one round. Pin then returns the lowest of their map indexes.
+func (x *Searcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
 	x.lowestPin = math.MaxUint64
 	if x.s.deps.View().Supports(state.Protocol13) {
 		x.scoreTogether(reads, out)
@@ -22,7 +33,7 @@ func (x *Searcher) Score(reads []indexer.Read, out []indexer.Result) {
 }
 
 // scoreTogether sends the RPCs of all reads before it waits for any.
-func (x *Searcher) scoreTogether(reads []indexer.Read, out []indexer.Result) {
+func (x *Searcher) scoreTogether(reads []indexer.Read, out []indexer.Sets) {
 	if len(reads) == 0 {
 		return
 	}
@@ -33,17 +44,15 @@ func (x *Searcher) scoreTogether(reads []indexer.Read, out []indexer.Result) {
 		return
 	}
 	x.req.setScore(&reads[0])
-	x.local.scores = out[0]
 	x.start()
 	if len(reads) > 1 {
 		x.companion().scoreTogether(reads[1:], out[1:])
 	}
 	x.finish()
-	out[0] = x.local.scores
+	out[0], x.local.scores = x.local.scores, out[0]
 	out[0].Details = reads[0].Details
-	x.local.scores = indexer.Result{}
 	x.req.selection = indexer.Selection{}
-	x.scratch.selector.ApplyToResult(&reads[0].Selection, &out[0])
+	x.scratch.selector.ApplyToSets(&reads[0].Selection, &out[0])
 }
 
 // companion returns the Searcher for a further read in the same round. It shares the request and the local reader.
@@ -55,12 +64,15 @@ func (x *Searcher) companion() *Searcher {
 }
 
 // scoreInRounds uses only the reads that owners before protocol 13 serve.
-func (x *Searcher) scoreInRounds(q *indexer.Read, out *indexer.Result) {
+func (x *Searcher) scoreInRounds(q *indexer.Read, out *indexer.Sets) {
 	ownersCanSelect := q.Traits == indexer.Traits{} && q.Details&indexer.MixedPrefixes == 0
 	if ownersCanSelect {
 		x.req.selection = sendable(&q.Selection)
 	}
-	x.scratch.rounds.Score(indexer.InRounds(x), q, out)
+	if x.inRounds == nil {
+		x.inRounds = indexer.SetReaderOf(indexer.InRounds(x))
+	}
+	x.scratch.rounds.ScoreSets(x.inRounds, q, out)
 	x.req.selection = indexer.Selection{}
 }
 
@@ -74,6 +86,6 @@ func (q *readRequest) setScore(r *indexer.Read) {
 }
 
 // score serves a kindScore request from the local trees, without its selection.
-func (s *scratch) score(r indexer.CompleteReader, q *readRequest, out *indexer.Result) {
-	s.scorer.Score(r, &indexer.Read{Query: q.query, Sequence: q.sequence, Traits: q.traits, Details: q.details}, out)
+func (s *scratch) score(r indexer.SetReader, q *readRequest, out *indexer.Sets) {
+	s.scorer.ScoreSets(r, &indexer.Read{Query: q.query, Sequence: q.sequence, Traits: q.traits, Details: q.details}, out)
 }

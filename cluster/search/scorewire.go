@@ -2,6 +2,7 @@ package search
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -34,39 +35,76 @@ func (q *readRequest) decodeScore(flags uint16) bool {
 	return flags>>detailsShift <= uint16(indexer.AllDetails)
 }
 
-// cells are the four figures of a row in the tables Tiers, Own and Mixed.
+// cells are the four figures of a row of an indexer.Table.
 type cells = [indexer.NumTiers]uint32
+
+// appendMatch encodes the response to a kindMatch request.
+func appendMatch(b []byte, a *readResponse) []byte {
+	b = appendDeviceScores(b, a, a.lowerTiers().Len())
+	for _, row := range a.lowerTiers() {
+		d := &row.Depth
+		for slot := range row.Slots {
+			b = appendWords(b, uint64(slot)|uint64(d[0])<<32, uint64(d[1])|uint64(d[2])<<32, uint64(d[3]))
+		}
+	}
+	return b
+}
 
 // appendResult encodes the response to a kindScore request.
 func appendResult(b []byte, a *readResponse) []byte {
-	b = appendScores(b, &indexer.Scores{Rows: a.scores.Rows})
-	b = appendTable(b, a.scores.Tiers, &a.slots)
+	b = appendDeviceScores(b, a, 0)
+	b = appendTable(b, a.lowerTiers(), &a.slots)
 	b = appendTable(b, a.scores.Own, &a.slots)
-	a.table = a.table[:0]
-	for _, row := range a.scores.Mixed {
-		a.table = append(a.table, indexer.TierRow{Slot: row.Slot, Depth: cells{row.Length, row.Device, row.Host, row.Lower}})
-	}
-	return appendTable(b, a.table, &a.slots)
+	return appendTable(b, a.scores.Mixed, &a.slots)
 }
 
-// appendTable encodes the rows that have the most common figures as a slot set, and the others as a list. Under
-// one system prompt, most workers have equal rows. shared is scratch space.
-func appendTable(b []byte, rows []indexer.TierRow, shared *[]indexer.Slot) []byte {
-	b = appendWords(b, uint64(len(rows)))
-	if len(rows) == 0 {
-		return b
-	}
-	common := commonCells(rows)
-	*shared = (*shared)[:0]
-	for i := range rows {
-		if rows[i].Depth == common {
-			*shared = append(*shared, rows[i].Slot)
+// lowerTiers returns, in a.table, the scores that lower tiers extend.
+func (a *readResponse) lowerTiers() indexer.Table {
+	a.table = a.table[:0]
+	for i := range a.scores.Scores {
+		if row := &a.scores.Scores[i]; row.HasLowerTiers() {
+			a.table = append(a.table, *row)
 		}
 	}
+	return a.table
+}
+
+// appendDeviceScores encodes the slots that have the most common device score as a set, and the others as a list.
+func appendDeviceScores(b []byte, a *readResponse, tierRows int) []byte {
+	a.table = a.table[:0]
+	for i := range a.scores.Scores {
+		if row := &a.scores.Scores[i]; row.Depth[indexer.Device] > 0 {
+			a.table.AddWord(row.Word, row.Bits, row.Depth[indexer.Device], 0, 0, 0)
+		}
+	}
+	common := a.table.Common(&a.slots)[indexer.Device]
+	others := a.table.Len() - a.slots.Len()
+	b = appendWords(b, uint64(common)|uint64(others)<<32, uint64(tierRows))
+	b = slices.Grow(appendSet(b, a.slots), 8*others)
+	for i := range a.table {
+		if depth := a.table[i].Depth[indexer.Device]; depth != common {
+			for slot := range a.table[i].Slots {
+				b = binary.LittleEndian.AppendUint64(b, uint64(slot)|uint64(depth)<<32)
+			}
+		}
+	}
+	return b
+}
+
+// appendTable encodes the slots that have the most common figures as a set, and the others as a list. shared is
+// scratch space.
+func appendTable(b []byte, t indexer.Table, shared *indexer.SlotSet) []byte {
+	b = appendWords(b, uint64(t.Len()))
+	if len(t) == 0 {
+		return b
+	}
+	common := t.Common(shared)
 	b = appendSet(appendCells(b, common), *shared)
-	for i := range rows {
-		if rows[i].Depth != common {
-			b = appendCells(appendWords(b, uint64(rows[i].Slot)), rows[i].Depth)
+	for i := range t {
+		if t[i].Depth != common {
+			for slot := range t[i].Slots {
+				b = appendCells(appendWords(b, uint64(slot)), t[i].Depth)
+			}
 		}
 	}
 	return b
@@ -79,64 +117,95 @@ func appendCells(b []byte, c cells) []byte {
 	return b
 }
 
-// commonCells is commonDepth for a table.
-func commonCells(rows []indexer.TierRow) (common cells) {
-	votes := 0
-	for i := range rows {
-		switch {
-		case votes == 0:
-			common = rows[i].Depth
-			votes = 1
-		case rows[i].Depth == common:
-			votes++
-		default:
-			votes--
-		}
+// match decodes the response to a kindMatch request.
+func (r *decoder) match(q *readRequest, a *readResponse) {
+	blocks := uint32(len(q.query.Locals))
+	tierRows := r.deviceScores(blocks, a)
+	if tierRows > catalog.MaxSlots {
+		r.bad = true
+		return
 	}
-	return common
+	a.slots.Reset()
+	a.table = a.table[:0]
+	for body := r.take(3 * tierRows); len(body) > 0 && !r.bad; body = body[24:] {
+		x := word(body, 0)
+		y := word(body, 1)
+		z := word(body, 2)
+		d := cells{uint32(x >> 32), uint32(y), uint32(y >> 32), uint32(z)}
+		r.bad = z>>32 != 0 || !isTierWalk(d, blocks)
+		r.addNew(&a.slots, uint64(uint32(x)))
+		a.table.Add(indexer.Slot(x), d[0], d[1], d[2], d[3])
+	}
+	a.takeLowerTiers()
 }
 
 // result decodes the response to a kindScore request. No figure may exceed the length of the query.
-func (r *decoder) result(q *readRequest, a *readResponse, seen *bitSet) {
-	r.scores(q, a, seen)
-	r.bad = r.bad || len(a.scores.Tiers) > 0
+func (r *decoder) result(q *readRequest, a *readResponse) {
 	blocks := uint32(len(q.query.Locals))
-	a.scores.Tiers = r.table(a.scores.Tiers[:0], &a.slots, seen, func(c cells) bool {
-		cumulative := c[0] <= c[1] && c[1] <= c[2] && c[2] <= c[3]
-		return cumulative && c[3] <= blocks
-	})
-	a.scores.Own = r.table(a.scores.Own, &a.slots, seen, func(c cells) bool { return max(c[0], c[1], c[2], c[3]) <= blocks })
-	a.table = r.table(a.table[:0], &a.slots, seen, func(c cells) bool { return max(c[1], c[2], c[3]) <= c[0] && c[0] <= blocks })
-	for _, row := range a.table {
-		p := indexer.Prefix{Length: row.Depth[0], Device: row.Depth[1], Host: row.Depth[2], Lower: row.Depth[3]}
-		a.scores.Mixed = append(a.scores.Mixed, indexer.PrefixRow{Slot: row.Slot, Prefix: p})
+	if tierRows := r.deviceScores(blocks, a); tierRows > 0 {
+		r.bad = true
+	}
+	r.table(&a.table, &a.slots, func(c cells) bool { return isTierWalk(c, blocks) })
+	a.takeLowerTiers()
+	r.table(&a.scores.Own, &a.slots, func(c cells) bool { return max(c[0], c[1], c[2], c[3]) <= blocks })
+	r.table(&a.scores.Mixed, &a.slots, func(c cells) bool { return max(c[1], c[2], c[3]) <= c[0] && c[0] <= blocks })
+}
+
+func isTierWalk(c cells, blocks uint32) bool {
+	cumulative := c[0] <= c[1] && c[1] <= c[2] && c[2] <= c[3]
+	return cumulative && 0 < c[3] && c[3] <= blocks
+}
+
+// takeLowerTiers replaces the device scores of the slots in a.slots by their rows in a.table.
+func (a *readResponse) takeLowerTiers() {
+	if len(a.table) > 0 {
+		a.scores.Scores.Remove(a.slots)
+		a.scores.Scores = append(a.scores.Scores, a.table...)
 	}
 }
 
-// table decodes what appendTable wrote. It rejects duplicate slots and invalid figures.
-func (r *decoder) table(dst []indexer.TierRow, shared *[]indexer.Slot, seen *bitSet, valid func(cells) bool) []indexer.TierRow {
-	n := r.word()
-	if n == 0 {
-		return dst
-	}
-	seen.reset()
-	common := r.cells()
-	*shared = r.set((*shared)[:0], seen)
-	if n > catalog.MaxSlots || uint64(len(*shared)) > n || !valid(common) {
+// deviceScores decodes what appendDeviceScores wrote. It rejects duplicate slots and depths beyond the query.
+func (r *decoder) deviceScores(blocks uint32, a *readResponse) (tierRows uint64) {
+	head := r.word()
+	tierRows = r.word()
+	common := uint32(head)
+	r.set(&a.slots)
+	if !a.slots.Empty() && (common == 0 || common > blocks) {
 		r.bad = true
 	}
-	for _, slot := range *shared {
-		dst = append(dst, indexer.TierRow{Slot: slot, Depth: common})
+	a.scores.Scores.AddSet(a.slots, common, common, common, common)
+	for body := r.take(head >> 32); len(body) > 0 && !r.bad; body = body[8:] {
+		w := word(body, 0)
+		d := uint32(w >> 32)
+		r.bad = d == 0 || d > blocks
+		r.addNew(&a.slots, uint64(uint32(w)))
+		a.scores.Scores.Add(indexer.Slot(w), d, d, d, d)
 	}
-	for i := uint64(len(*shared)); i < n && !r.bad; i++ {
+	return tierRows
+}
+
+// table replaces dst by what appendTable wrote, and slots by its slots. It rejects duplicate slots and invalid figures.
+func (r *decoder) table(dst *indexer.Table, slots *indexer.SlotSet, valid func(cells) bool) {
+	*dst = (*dst)[:0]
+	slots.Reset()
+	n := r.word()
+	if n == 0 {
+		return
+	}
+	c := r.cells()
+	r.set(slots)
+	shared := uint64(slots.Len())
+	if n > catalog.MaxSlots || shared > n || !valid(c) {
+		r.bad = true
+	}
+	dst.AddSet(*slots, c[0], c[1], c[2], c[3])
+	for i := shared; i < n && !r.bad; i++ {
 		slot := r.word()
-		row := indexer.TierRow{Slot: indexer.Slot(slot), Depth: r.cells()}
-		if slot >= catalog.MaxSlots || !seen.add(uint32(slot)) || !valid(row.Depth) {
-			r.bad = true
-		}
-		dst = append(dst, row)
+		c = r.cells()
+		r.bad = r.bad || !valid(c)
+		r.addNew(slots, slot)
+		dst.Add(indexer.Slot(slot), c[0], c[1], c[2], c[3])
 	}
-	return dst
 }
 
 func (r *decoder) cells() cells {

@@ -139,7 +139,7 @@ func (s *Search) catchUp(ctx context.Context, index uint64) error {
 
 // read serves q from the local trees, and validates the response after reading them. It retries a read
 // that raced with a handover.
-func (s *Search) read(r indexer.CompleteReader, scratch *scratch, q *readRequest, a *readResponse) {
+func (s *Search) read(r indexer.SetReader, scratch *scratch, q *readRequest, a *readResponse) {
 	for range maxReads {
 		if raced := s.readOnce(r, scratch, q, a); !raced {
 			return
@@ -152,10 +152,10 @@ const maxReads = 3
 
 // readOnce makes one attempt. It reports whether slots were unreadable while the shard map changed or a
 // replica came in sync, as happens in a handover. The response is valid either way.
-func (s *Search) readOnce(r indexer.CompleteReader, scratch *scratch, q *readRequest, a *readResponse) (raced bool) {
+func (s *Search) readOnce(r indexer.SetReader, scratch *scratch, q *readRequest, a *readResponse) (raced bool) {
 	before := s.plan()
 	a.index = before.view.Index
-	a.unreadable = a.unreadable[:0]
+	a.unreadable.Reset()
 	a.current = false
 	a.age = 0
 	a.except = q.except
@@ -169,11 +169,10 @@ func (s *Search) readOnce(r indexer.CompleteReader, scratch *scratch, q *readReq
 		mark = s.owner.Mark()
 	}
 	slots := before.slots(q.query.Group)
+	scratch.creditable.Set(slots.slotsIn(^a.except))
+	scratch.creditable.Remove(slots.catchingUp)
 	if !s.cfg.broken.unreadable {
-		scratch.table = slots
-		scratch.stripes = slots.creditable
-		scratch.except = a.except
-		a.unreadable = s.owner.Unreadable(a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.incarnations)
+		s.owner.UnreadableOf(&a.unreadable, mark, a.index, q.query.Group, q.query.Partition, scratch.creditable, slots.incarnations)
 	}
 	if after := s.plan(); after != before {
 		except := a.except
@@ -186,8 +185,8 @@ func (s *Search) readOnce(r indexer.CompleteReader, scratch *scratch, q *readReq
 		}
 	}
 	// The trees may hold other stripes and unchecked slots, in any state.
-	if a.except != 0 || slots.catchingUp > 0 {
-		a.restrictToStripes(q, slots.creditable)
+	if a.except != 0 || !slots.catchingUp.Empty() {
+		a.keep(q, scratch.creditable)
 	}
 	if q.kind.hasScores() {
 		scratch.selectRows(&q.selection, a)
@@ -200,7 +199,7 @@ func (s *Search) readOnce(r indexer.CompleteReader, scratch *scratch, q *readReq
 	if !a.current {
 		a.age = s.lease.age(a.index)
 	}
-	return len(a.unreadable) > 0 && (s.owner.Mark() != mark || s.plan() != before)
+	return !a.unreadable.Empty() && (s.owner.Mark() != mark || s.plan() != before)
 }
 
 // owns narrows a response to the stripes that this process may serve (rule Q4), sets its status, and
@@ -221,30 +220,21 @@ func (s *Search) owns(p *plan, id indexer.PartitionID, a *readResponse) bool {
 
 // scratch holds reusable state for read, so that reads do not allocate. One goroutine uses it at a time.
 type scratch struct {
-	prefixes indexer.PrefixReader
-	selector indexer.Selector
-	scorer   indexer.Scorer // reads the local trees
-	rounds   indexer.Scorer // reads the cluster below protocol 13
-	// incarnations is yieldIncarnations, bound once. It yields the slots of table that have an entry in stripes,
-	// apart from those in except.
-	table        *slotTable
-	stripes      []shard.StripeSet
-	except       shard.StripeSet
-	incarnations func(yield func(indexer.Slot, uint64) bool)
-}
-
-func newScratch() *scratch {
-	s := &scratch{}
-	s.incarnations = s.yieldIncarnations
-	return s
+	prefixes   indexer.PrefixReader
+	selector   indexer.Selector
+	scorer     indexer.Scorer  // reads the local trees
+	rounds     indexer.Scorer  // reads the cluster below protocol 13
+	creditable indexer.SlotSet // the slots that a response may credit
+	rows       indexer.Result  // of kindMatch
+	set        indexer.SlotSet
 }
 
 // readTrees fills a response with what the local trees hold.
-func (s *scratch) readTrees(r indexer.CompleteReader, q *readRequest, a *readResponse) {
+func (s *scratch) readTrees(r indexer.SetReader, q *readRequest, a *readResponse) {
 	switch q.kind {
 	case kindMatch:
-		a.scores.Reset()
-		r.Match(q.query, &a.scores.Scores)
+		r.Match(q.query, &s.rows.Scores)
+		a.scores.Collect(&s.rows, &s.set)
 	case kindScore:
 		s.score(r, q, &a.scores)
 	case kindExplain:
@@ -259,15 +249,5 @@ func (s *scratch) readTrees(r indexer.CompleteReader, q *readRequest, a *readRes
 		})
 	case kindPrefix:
 		a.prefixes = s.prefixes.Append(a.prefixes[:0], r, q.query, q.rows)
-	}
-}
-
-func (s *scratch) yieldIncarnations(yield func(indexer.Slot, uint64) bool) {
-	incarnations := s.table.incarnations
-	served := ^s.except
-	for slot, stripe := range s.stripes {
-		if stripe&served != 0 && !yield(indexer.Slot(slot), incarnations[slot]) {
-			return
-		}
 	}
 }

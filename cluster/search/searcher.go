@@ -18,24 +18,26 @@ import (
 //	Completeness
 type Searcher struct {
 	*request
-	s       *Search
-	reader  indexer.CompleteReader // reads the local trees
-	scratch *scratch
-	local   readResponse // the merged result
-	remote  readResponse // the latest response that is to be merged into local
-	further *Searcher    // see companion; may be nil
+	s        *Search
+	reader   indexer.SetReader // reads the local trees
+	inRounds indexer.SetReader // reads the cluster below protocol 13; may be nil
+	scratch  *scratch
+	local    readResponse // the merged result
+	remote   readResponse // the latest response that is to be merged into local
+	further  *Searcher    // see companion; may be nil
 
 	// State of the current read.
 	req           readRequest
 	pending       shard.StripeSet // stripes without a response
 	readLocally   shard.StripeSet // stripes that the local trees have served
 	pin           uint64          // lowest map index among the first responses for each stripe
-	unread        slotSet         // slots in served stripes that no owner has been able to read
+	unread        indexer.SlotSet // slots in served stripes that no owner has been able to read
 	unreadStripes shard.StripeSet // stripes to request again for those slots
 	paused        bool            // a slow handover has marked it
 	owners        int             // local reads and RPCs so far
-	next          slotSet         // scratch space
-	seen          bitSet          // scratch space for decoding
+	next          indexer.SlotSet // scratch space
+	supplied      indexer.SlotSet // likewise
+	sets          []indexer.Sets  // the results of Score, before they are expanded
 	calls         []call          // reused as remoteRead.calls
 	encoded       []byte          // reused buffer for the encoded request
 	replies       chan reply      // reused; set to nil if a cancelled RPC may still send to it
@@ -57,7 +59,7 @@ type request struct {
 
 // NewSearcher returns a Searcher, which the caller must close.
 func (s *Search) NewSearcher() *Searcher {
-	return &Searcher{request: new(request), s: s, reader: adapt.Reader(s.index.NewReader()), scratch: newScratch()}
+	return &Searcher{request: new(request), s: s, reader: adapt.Reader(s.index.NewReader()), scratch: new(scratch)}
 }
 
 // Close releases the Searcher's index reader.
@@ -87,10 +89,8 @@ func (x *Searcher) Pin() uint64 { return x.pin }
 func (x *Searcher) Match(q indexer.Query, out *indexer.Scores) {
 	x.req.kind = kindMatch
 	x.req.query = q
-	x.local.scores.Scores = *out
 	x.execute()
-	*out = x.local.scores.Scores
-	x.local.scores.Scores = indexer.Scores{}
+	x.local.scores.Scores.ExpandScores(out)
 }
 
 // Explain implements indexer.Reader for the whole cluster.
@@ -151,7 +151,7 @@ func (x *Searcher) start() {
 	x.pin = 0
 	x.owners = 0
 	x.failures = x.failures[:0]
-	x.unread.reset()
+	x.unread.Reset()
 	x.local.empty()
 	x.req.index = 0
 	x.readLocal()
@@ -167,9 +167,9 @@ func (x *Searcher) finish() {
 	}
 	x.mostOwners = max(x.mostOwners, x.owners)
 	x.lowestPin = min(x.lowestPin, x.pin)
-	x.next.reset()
+	x.next.Reset()
 	x.shortfall.addCatchingUp(x, x.s.deps.View(), &x.next)
-	x.leaveOut(&x.local, &x.next)
+	x.leaveOut(&x.local, x.next)
 }
 
 // readLocal reads the wanted stripes of which this node is a ready owner. This node's view is at or
@@ -198,5 +198,5 @@ func (a *readResponse) empty() {
 	a.states = a.states[:0]
 	a.path = a.path[:0]
 	a.prefixes = a.prefixes[:0]
-	a.unreadable = a.unreadable[:0]
+	a.unreadable.Reset()
 }

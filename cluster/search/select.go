@@ -35,8 +35,8 @@ func (s *scratch) selectRows(sel *indexer.Selection, a *readResponse) {
 	if sel.TopK == 0 && len(sel.Slots) == 0 {
 		return
 	}
-	s.selector.ApplyToResult(&indexer.Selection{Except: a.unreadable}, &a.scores)
-	s.selector.ApplyToResult(sel, &a.scores)
+	a.scores.Remove(a.unreadable)
+	s.selector.ApplyToSets(sel, &a.scores)
 }
 
 func selectionRows(sel *indexer.Selection) []indexer.Row {

@@ -18,7 +18,7 @@ const (
 
 // server holds the reusable state for one incoming RPC. The handler owns it until release.
 type server struct {
-	reader  indexer.CompleteReader
+	reader  indexer.SetReader
 	scratch *scratch
 	req     readRequest
 	resp    readResponse
@@ -71,7 +71,7 @@ func (s *Search) respond(x *server) []byte {
 	} else if x.resp.except == x.req.except { // otherwise the requester needs the shard map too
 		x.resp.index = s.horizonAt(x.resp.index).slots
 	}
-	estimate := 64 + 16*len(x.resp.prefixes) + 8*len(x.resp.path) + len(x.resp.states) + 2*len(x.resp.scores.Rows)
+	estimate := 128 + 16*len(x.resp.prefixes) + 8*len(x.resp.path) + len(x.resp.states) + 8*len(x.resp.scores.Scores)
 	return appendResponse(make([]byte, 0, estimate), x.req.kind, &x.resp)
 }
 
@@ -80,12 +80,11 @@ func (s *Search) server() *server {
 	case x := <-s.servers:
 		return x
 	default:
-		return &server{reader: adapt.Reader(s.index.NewReader()), scratch: newScratch()}
+		return &server{reader: adapt.Reader(s.index.NewReader()), scratch: new(scratch)}
 	}
 }
 
 func (s *Search) release(x *server) {
-	x.scratch.table = nil
 	select {
 	case s.servers <- x:
 	default:

@@ -1,30 +1,62 @@
 package search
 
 import (
+	"maps"
+	"slices"
 	"sync"
+	"sync/atomic"
 
+	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// slotTable has what reads need of a group's slots. Every read passes over it, and the catalog would cost a cache
-// miss for each slot. It is immutable, and successive tables share what has not changed.
+// slotTable has what reads need of a group's slots, mostly as sets. It is immutable, and successive tables share what
+// has not changed.
 type slotTable struct {
-	incarnations []uint64          // by slot; 0 = not live
-	stripes      []shard.StripeSet // by slot: its one stripe, or none if it is not live
-	// creditable is stripes without the slots that are catching up after reassignment. Every requester leaves those
-	// out and marks them (addCatchingUp), so an owner need not check or send them.
-	creditable []shard.StripeSet
-	catchingUp int             // the number of those slots
+	incarnations []*owner.Incarnations // by slot/64 and slot%64; 0 = not live
+	stripes      []shard.StripeSet     // by slot: its one stripe, or none if it is not live
+	byStripes    *stripeSlots          // derived from stripes
+	// catchingUp has the slots that are catching up after reassignment. Every requester leaves those out and marks
+	// them (addCatchingUp), so an owner need not check or send them.
+	catchingUp indexer.SlotSet
 	occupied   shard.StripeSet // the stripes that have a live slot
 	// workers returns the list of each stripe's workers, as Completeness.Missing has it.
 	workers func() *[shard.Stripes]string
 }
 
 // noSlots is the table of an unknown group.
-var noSlots slotTable
+var noSlots = slotTable{byStripes: new(stripeSlots)}
+
+// stripeSlots caches the results of slotTable.slotsIn. Its map is immutable, and racing additions may be lost.
+type stripeSlots = atomic.Pointer[map[shard.StripeSet]indexer.SlotSet]
+
+// maxStripeSets bounds a stripeSlots. Reads need about one set for each owner of a striped partition.
+const maxStripeSets = 256
+
+// slotsIn returns the live slots of some stripes. The caller must not modify them.
+func (t *slotTable) slotsIn(stripes shard.StripeSet) indexer.SlotSet {
+	known := t.byStripes.Load()
+	if known != nil {
+		if slots, ok := (*known)[stripes]; ok {
+			return slots
+		}
+	}
+	slots := make(indexer.SlotSet, len(t.incarnations))
+	for slot, stripe := range t.stripes {
+		if stripe&stripes != 0 {
+			slots[slot/64] |= 1 << (slot % 64)
+		}
+	}
+	next := map[shard.StripeSet]indexer.SlotSet{stripes: slots}
+	if known != nil && len(*known) < maxStripeSets {
+		maps.Copy(next, *known)
+	}
+	t.byStripes.Store(&next)
+	return slots
+}
 
 // stripeOf returns a set that contains only the slot's stripe, or the empty set if the slot is not live.
 func (t *slotTable) stripeOf(slot indexer.Slot) shard.StripeSet {
@@ -81,32 +113,30 @@ func (c *slotTables) dropRemovedGroups(v *state.View) {
 func (last *groupSlots) derive(v *state.View, g *catalog.Group) *slotTable {
 	t := *last.slotTable
 	slots := max(g.NumSlots(), len(t.stripes))
-	t.creditable = resized(t.creditable, slots)
+	t.catchingUp = slices.Clone(t.catchingUp)
 	newIncarnations := false
 	for slot := range g.ChangedSlots(last.group) {
 		now, _ := g.Holder(slot)
 		before, _ := last.group.Holder(slot)
 		stripe := v.SlotStripe(g.ID, slot)
-		t.creditable[slot] = stripe
 		if now.Whole == catalog.NotYet {
-			t.creditable[slot] = 0
-			t.catchingUp++
-		}
-		if before.Whole == catalog.NotYet {
-			t.catchingUp--
+			t.catchingUp.Add(indexer.Slot(slot))
+		} else {
+			t.catchingUp.Delete(indexer.Slot(slot))
 		}
 		if now.Life == before.Life && stripe == t.stripeOf(indexer.Slot(slot)) {
 			continue
 		}
 		if !newIncarnations {
-			t.incarnations = resized(t.incarnations, slots)
+			t.incarnations = resized(t.incarnations, (slots+63)/64)
 			t.stripes = resized(t.stripes, slots)
 			newIncarnations = true
 		}
-		t.incarnations[slot] = now.Life
+		t.setIncarnation(slot, now.Life, last.incarnations)
 		t.stripes[slot] = stripe
 	}
 	if newIncarnations {
+		t.byStripes = new(stripeSlots)
 		t.occupied = 0
 		for _, stripe := range t.stripes {
 			t.occupied |= stripe
@@ -114,6 +144,19 @@ func (last *groupSlots) derive(v *state.View, g *catalog.Group) *slotTable {
 		t.workers = sync.OnceValue(func() *[shard.Stripes]string { return listWorkers(g, t.stripes) })
 	}
 	return &t
+}
+
+// setIncarnation copies the 64 incarnations of a slot first if they are still shared with the previous table. The
+// owner recognizes by their address that they have not changed.
+func (t *slotTable) setIncarnation(slot uint32, incarnation uint64, previous []*owner.Incarnations) {
+	k := int(slot / 64)
+	switch {
+	case t.incarnations[k] == nil:
+		t.incarnations[k] = new(owner.Incarnations)
+	case k < len(previous) && t.incarnations[k] == previous[k]:
+		t.incarnations[k] = new(*previous[k])
+	}
+	t.incarnations[k][slot%64] = incarnation
 }
 
 // resized returns a copy of s with n elements.

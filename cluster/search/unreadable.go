@@ -11,7 +11,6 @@ import (
 // UnreadableSlots counts the live slots that a read on this node would report as out of sync
 // in some partition that the node serves (rule Q5). It visits every replica on the node.
 func (s *Search) UnreadableSlots() (n int) {
-	scan := newScratch()
 	plan := s.plan()
 	view := plan.view
 	byStripes := map[shard.StripeSet][]indexer.PartitionID{}
@@ -22,28 +21,46 @@ func (s *Search) UnreadableSlots() (n int) {
 	}
 	for _, g := range view.Catalog.Groups() {
 		group := indexer.GroupID(g.ID)
-		scan.table = plan.slots(group)
-		scan.stripes = scan.table.stripes
-		unreadable := make([]bool, g.NumSlots())
+		table := plan.slots(group)
+		var unreadable indexer.SlotSet
 		for stripes, partitions := range byStripes {
-			scan.except = ^stripes
-			for _, slot := range s.owner.UnreadableIn(nil, view.Index, group, partitions, scan.incarnations) {
-				if !unreadable[slot] {
-					unreadable[slot] = true
-					n++
-				}
+			incarnations := eachIncarnation(table.slotsIn(stripes), table.incarnations)
+			for _, slot := range s.owner.UnreadableIn(nil, view.Index, group, partitions, incarnations) {
+				unreadable.Add(slot)
+			}
+		}
+		n += unreadable.Len()
+	}
+	return n
+}
+
+func eachIncarnation(slots indexer.SlotSet, incarnations []*owner.Incarnations) iter.Seq2[indexer.Slot, uint64] {
+	return func(yield func(indexer.Slot, uint64) bool) {
+		for slot := range slots.All {
+			if !yield(slot, incarnations[slot/64][slot%64]) {
+				return
 			}
 		}
 	}
-	return n
 }
 
 // completeOwner has every method that a Search calls on its Owner.
 type completeOwner interface {
 	Owner
+	partitionChecker
+	setChecker
+}
+
+type partitionChecker interface {
 	// UnreadableIn checks many partitions at once. It may return a slot several times.
 	UnreadableIn(dst []indexer.Slot, index uint64, g indexer.GroupID, partitions []indexer.PartitionID,
 		incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot
+}
+
+type setChecker interface {
+	// UnreadableOf is Unreadable for a set of slots.
+	UnreadableOf(dst *indexer.SlotSet, since, index uint64, g indexer.GroupID, p indexer.PartitionID,
+		wanted indexer.SlotSet, incarnations []*owner.Incarnations)
 }
 
 var _ completeOwner = (*owner.Owner)(nil)

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"math/bits"
 	"slices"
 	"unsafe"
 
@@ -61,7 +60,7 @@ const (
 	numKinds    = iota + 1
 )
 
-// hasScores reports whether the read returns a row for every holder of the path.
+// hasScores reports whether the read returns a score for every holder of the path.
 func (k kind) hasScores() bool { return k == kindMatch || k == kindScore }
 
 // readRequest is one read of one partition.
@@ -232,122 +231,53 @@ func (r *decoder) take(n uint64) []byte {
 	return b
 }
 
-// appendSetHead appends the header for a set of n slots, of which top is the highest. It selects the
-// shorter encoding and returns the bitmap's width in words, or 0 for a list.
-func appendSetHead(b []byte, n int, top indexer.Slot) (_ []byte, width int) {
-	width = int(top)/64 + 1
-	if n == 0 || (n+1)/2 < width {
-		width = 0
+// appendSet appends a set of slots in the shorter of its encodings.
+func appendSet(b []byte, slots indexer.SlotSet) []byte {
+	for len(slots) > 0 && slots[len(slots)-1] == 0 {
+		slots = slots[:len(slots)-1]
 	}
-	return appendWords(b, uint64(n)|uint64(width)<<32), width
-}
-
-// appendSet appends a set of slots.
-func appendSet(b []byte, slots []indexer.Slot) []byte {
-	var top indexer.Slot
-	for _, s := range slots {
-		top = max(top, s)
+	n := slots.Len()
+	if (n+1)/2 >= len(slots) {
+		return append(appendWords(b, uint64(n)|uint64(len(slots))<<32), bytesOf(slots)...)
 	}
-	b, width := appendSetHead(b, len(slots), top)
-	at := len(b)
-	if width > 0 {
-		b = appendZeros(b, 8*width)
-		for _, s := range slots {
-			setBit(b[at:], s)
-		}
-		return b
+	b = appendWords(b, uint64(n))
+	for slot := range slots.All {
+		b = binary.LittleEndian.AppendUint32(b, uint32(slot))
 	}
-	for _, s := range slots {
-		b = binary.LittleEndian.AppendUint32(b, uint32(s))
+	if n%2 != 0 {
+		b = binary.LittleEndian.AppendUint32(b, 0)
 	}
-	return appendZeros(b, -(len(b)-at)&7)
-}
-
-func appendZeros(b []byte, n int) []byte {
-	b = slices.Grow(b, n)
-	b = b[:len(b)+n]
-	clear(b[len(b)-n:])
 	return b
 }
 
-// setBit sets bit s of little-endian words.
-func setBit(b []byte, s indexer.Slot) { b[s/8] |= 1 << (s % 8) }
-
-// set decodes a slot set and adds it to dst and seen. A slot that is already in seen sets bad.
-func (r *decoder) set(dst []indexer.Slot, seen *bitSet) []indexer.Slot {
+// set replaces dst by a decoded slot set. A slot that is listed twice sets bad.
+func (r *decoder) set(dst *indexer.SlotSet) {
+	dst.Reset()
 	head := r.word()
 	n := uint64(uint32(head))
 	width := head >> 32
 	if n > catalog.MaxSlots || width > catalog.MaxSlots/64 {
 		r.bad = true
-		return dst
+		return
 	}
 	if width == 0 {
 		body := r.take((n + 1) / 2)
 		for i := 0; body != nil && i < int(n); i++ {
-			s := binary.LittleEndian.Uint32(body[4*i:])
-			if !seen.add(s) {
-				r.bad = true
-				return dst
-			}
-			dst = append(dst, indexer.Slot(s))
+			r.addNew(dst, uint64(binary.LittleEndian.Uint32(body[4*i:])))
 		}
-		return dst
+		return
 	}
-	before := len(dst)
 	body := r.take(width)
-	for i := range len(body) / 8 {
-		w := word(body, i)
-		r.bad = r.bad || seen[i]&w != 0
-		seen[i] |= w
-		for ; w != 0; w &= w - 1 {
-			dst = append(dst, indexer.Slot(64*i+bits.TrailingZeros64(w)))
-		}
-	}
-	r.bad = r.bad || uint64(len(dst)-before) != n
-	return dst
+	*dst = slices.Grow(*dst, len(body)/8)[:len(body)/8]
+	copy(bytesOf(*dst), body)
+	r.bad = r.bad || uint64(dst.Len()) != n
 }
 
-// bitSet has one bit for each possible slot.
-type bitSet [catalog.MaxSlots / 64]uint64
-
-func (s *bitSet) reset() { clear(s[:]) }
-
-// add inserts x. It returns false if x is out of range or already present.
-func (s *bitSet) add(x uint32) bool {
-	if x >= catalog.MaxSlots || s[x/64]&(1<<(x%64)) != 0 {
-		return false
+// addNew adds a slot to a set. It sets bad instead if the slot is out of range or already present.
+func (r *decoder) addNew(set *indexer.SlotSet, slot uint64) {
+	if slot >= catalog.MaxSlots || set.Has(indexer.Slot(slot)) {
+		r.bad = true
+		return
 	}
-	s[x/64] |= 1 << (x % 64)
-	return true
-}
-
-// slotSet is a set of slots that resets in time proportional to its size.
-type slotSet struct {
-	words []uint64       // membership bitmap
-	list  []indexer.Slot // members in insertion order
-}
-
-func (s *slotSet) reset() {
-	for _, x := range s.list {
-		s.words[x/64] = 0
-	}
-	s.list = s.list[:0]
-}
-
-func (s *slotSet) has(x indexer.Slot) bool {
-	return int(x/64) < len(s.words) && s.words[x/64]&(1<<(x%64)) != 0
-}
-
-// add reports whether x is new.
-func (s *slotSet) add(x indexer.Slot) bool {
-	if s.has(x) {
-		return false
-	}
-	for int(x/64) >= len(s.words) {
-		s.words = append(s.words, 0)
-	}
-	s.words[x/64] |= 1 << (x % 64)
-	s.list = append(s.list, x)
-	return true
+	set.Add(indexer.Slot(slot))
 }

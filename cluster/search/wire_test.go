@@ -45,8 +45,9 @@ func randomRequest(rng *rand.Rand) *readRequest {
 	return q
 }
 
-func randomResponse(rng *rand.Rand, q *readRequest) *readResponse {
-	a := &readResponse{status: status(1 + rng.IntN(numStatus-1)), current: rng.IntN(2) == 0, index: rng.Uint64(), age: time.Duration(rng.Uint32()) * time.Millisecond}
+func randomResponse(rng *rand.Rand, q *readRequest) *rowResponse {
+	a := new(rowResponse)
+	a.readResponse = readResponse{status: status(1 + rng.IntN(numStatus-1)), current: rng.IntN(2) == 0, index: rng.Uint64(), age: time.Duration(rng.Uint32()) * time.Millisecond}
 	if a.status != statusOK {
 		return a
 	}
@@ -75,15 +76,19 @@ func randomResponse(rng *rand.Rand, q *readRequest) *readResponse {
 			if rng.IntN(4) == 0 {
 				d = depth()
 			}
-			a.scores.Rows = append(a.scores.Rows, indexer.Row{Slot: s, Depth: d})
-		}
-		for _, s := range slots(8) {
-			t := indexer.TierRow{Slot: s}
-			for i := range t.Depth {
-				t.Depth[i] = depth()
+			t := indexer.TierRow{Slot: s, Depth: cells{d, d, deepest, deepest}}
+			if rng.IntN(8) == 0 {
+				t.Depth = cells{depth() - 1, depth(), depth(), depth()}
+				slices.Sort(t.Depth[:])
+			} else if d != common {
+				t.Depth = cells{d, d, d, d}
 			}
-			slices.Sort(t.Depth[:])
-			a.scores.Tiers = append(a.scores.Tiers, t)
+			if t.Depth[indexer.Device] > 0 {
+				a.scores.Rows = append(a.scores.Rows, indexer.Row{Slot: s, Depth: t.Depth[indexer.Device]})
+			}
+			if t.Depth[indexer.External] > t.Depth[indexer.Device] {
+				a.scores.Tiers = append(a.scores.Tiers, t)
+			}
 		}
 		if q.kind == kindMatch {
 			break
@@ -113,7 +118,8 @@ func randomResponse(rng *rand.Rand, q *readRequest) *readResponse {
 }
 
 var wireOptions = cmp.Options{
-	cmp.AllowUnexported(readRequest{}, readResponse{}), cmpopts.IgnoreFields(readResponse{}, "slots", "table", "open"), cmpopts.EquateEmpty(),
+	cmp.AllowUnexported(readRequest{}, readResponse{}, rowResponse{}), cmpopts.EquateEmpty(),
+	cmpopts.IgnoreFields(readResponse{}, "slots", "table", "open", "scores", "unreadable"),
 	cmpopts.SortSlices(func(a, b indexer.Row) bool { return a.Slot < b.Slot }),
 	cmpopts.SortSlices(func(a, b indexer.TierRow) bool { return a.Slot < b.Slot }),
 	cmpopts.SortSlices(func(a, b indexer.PrefixRow) bool { return a.Slot < b.Slot }),
@@ -124,7 +130,6 @@ func TestWireRoundTrip(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	var q readRequest
 	var a readResponse
-	var seen bitSet
 	for range 600 {
 		wantQ := randomRequest(rng)
 		raw := appendRequest(nil, wantQ)
@@ -139,22 +144,23 @@ func TestWireRoundTrip(t *testing.T) {
 			t.Fatal(d)
 		}
 		wantA := randomResponse(rng, wantQ)
-		raw = appendResponse(nil, q.kind, wantA)
-		if len(raw)%8 != 0 {
-			t.Fatalf("answer of %d bytes", len(raw))
-		}
-		if err := decodeResponse(raw, &q, &a, &seen); err != nil {
-			t.Fatalf("%+v: %v", wantA, err)
-		}
-		if d := cmp.Diff(wantA, &a, wireOptions); d != "" {
-			t.Fatal(d)
+		for _, raw = range [][]byte{wantA.encode(q.kind), appendResponse(nil, q.kind, wantA.inSets())} {
+			if len(raw)%8 != 0 {
+				t.Fatalf("answer of %d bytes", len(raw))
+			}
+			if err := decodeResponse(raw, &q, &a); err != nil {
+				t.Fatalf("%+v: %v", wantA, err)
+			}
+			if d := cmp.Diff(wantA, a.inRows(), wireOptions); d != "" {
+				t.Fatal(d)
+			}
 		}
 		// Truncated messages and trailing bytes are rejected.
 		cut := raw[:8*rng.IntN(len(raw)/8)]
-		if wantA.status == statusOK && decodeResponse(cut, &q, &a, &seen) == nil {
+		if wantA.status == statusOK && decodeResponse(cut, &q, &a) == nil {
 			t.Fatalf("an answer cut from %d to %d bytes passes", len(raw), len(cut))
 		}
-		if decodeResponse(append(raw, 0, 0, 0, 0, 0, 0, 0, 0), &q, &a, &seen) == nil {
+		if decodeResponse(append(raw, 0, 0, 0, 0, 0, 0, 0, 0), &q, &a) == nil {
 			t.Fatal("an answer with something behind it passes")
 		}
 	}
@@ -162,15 +168,15 @@ func TestWireRoundTrip(t *testing.T) {
 
 // Two thousand slots with the same depth take one bit each.
 func TestWireSize(t *testing.T) {
-	a := &readResponse{status: statusOK}
+	a := &rowResponse{readResponse: readResponse{status: statusOK}}
 	for s := range 2000 {
 		a.scores.Rows = append(a.scores.Rows, indexer.Row{Slot: indexer.Slot(s), Depth: 40})
 	}
-	if n := len(appendResponse(nil, kindMatch, a)); n > 320 {
+	if n := len(appendResponse(nil, kindMatch, a.inSets())); n > 320 {
 		t.Errorf("%d bytes", n)
 	}
 	a.scores.Rows[7].Depth = 3
-	if n := len(appendResponse(nil, kindMatch, a)); n > 330 {
+	if n := len(appendResponse(nil, kindMatch, a.inSets())); n > 330 {
 		t.Errorf("with one other depth: %d bytes", n)
 	}
 	for s := range indexer.Slot(2000) {
@@ -178,7 +184,7 @@ func TestWireSize(t *testing.T) {
 		a.scores.Own = append(a.scores.Own, indexer.TierRow{Slot: s, Depth: cells{40, 50}})
 		a.scores.Mixed = append(a.scores.Mixed, indexer.PrefixRow{Slot: s, Prefix: indexer.Prefix{Length: 50, Device: 40, Host: 50}})
 	}
-	if n := len(appendResponse(nil, kindScore, a)); n > 4*320 {
+	if n := len(appendResponse(nil, kindScore, a.inSets())); n > 4*320 {
 		t.Errorf("with all tables: %d bytes", n)
 	}
 }
@@ -186,23 +192,24 @@ func TestWireSize(t *testing.T) {
 // The decoder rejects values that no correct node sends.
 func TestWireRefuses(t *testing.T) {
 	q := &readRequest{kind: kindMatch, query: indexer.Query{Locals: []uint64{1, 2, 3}}}
-	row := func(slot, depth uint32) readResponse {
-		return readResponse{status: statusOK, scores: indexer.Result{Scores: indexer.Scores{Rows: []indexer.Row{{Slot: indexer.Slot(slot), Depth: depth}}}}}
+	ok := readResponse{status: statusOK}
+	row := func(slot, depth uint32) rowResponse {
+		return rowResponse{readResponse: ok, scores: indexer.Result{Scores: indexer.Scores{Rows: []indexer.Row{{Slot: indexer.Slot(slot), Depth: depth}}}}}
 	}
-	tier := func(d ...uint32) readResponse {
-		return readResponse{status: statusOK, scores: indexer.Result{Scores: indexer.Scores{Tiers: []indexer.TierRow{{Depth: [4]uint32(d)}}}}}
+	tier := func(d ...uint32) rowResponse {
+		return rowResponse{readResponse: ok, scores: indexer.Result{Scores: indexer.Scores{Tiers: []indexer.TierRow{{Depth: [4]uint32(d)}}}}}
 	}
-	for name, a := range map[string]readResponse{
+	for name, a := range map[string]rowResponse{
 		"depth 0": row(1, 0), "too deep": row(1, 4), "slot": row(1<<16, 1),
-		"slot twice":          {status: statusOK, scores: indexer.Result{Scores: indexer.Scores{Rows: []indexer.Row{{Slot: 1, Depth: 2}, {Slot: 1, Depth: 3}}}}},
-		"same slot and depth": {status: statusOK, scores: indexer.Result{Scores: indexer.Scores{Rows: []indexer.Row{{Slot: 900, Depth: 2}, {Slot: 900, Depth: 2}}}}},
+		"slot twice":          {readResponse: ok, scores: indexer.Result{Scores: indexer.Scores{Rows: []indexer.Row{{Slot: 1, Depth: 2}, {Slot: 1, Depth: 3}}}}},
+		"same slot and depth": {readResponse: ok, scores: indexer.Result{Scores: indexer.Scores{Rows: []indexer.Row{{Slot: 900, Depth: 2}, {Slot: 900, Depth: 2}}}}},
 		"tiers fall":          tier(1, 3, 2, 3), "tiers too deep": tier(1, 1, 1, 4),
-		"unreadable twice": {status: statusOK, unreadable: []indexer.Slot{900, 900}},
-		"status":           {status: numStatus},
+		"unreadable twice": {readResponse: ok, unreadable: []indexer.Slot{900, 900}},
+		"status":           {readResponse: readResponse{status: numStatus}},
 		"no status":        {},
 	} {
 		var got readResponse
-		if err := decodeResponse(appendResponse(nil, kindMatch, &a), q, &got, &bitSet{}); err == nil {
+		if err := decodeResponse(a.encode(kindMatch), q, &got); err == nil {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
@@ -213,16 +220,16 @@ func TestWireRefuses(t *testing.T) {
 		"own twice":      {Own: []indexer.TierRow{{Slot: 1, Depth: cells{1}}, {Slot: 1, Depth: cells{2}}}},
 		"mixed too many": {Mixed: []indexer.PrefixRow{{Prefix: indexer.Prefix{Length: 1, Host: 2}}}},
 	} {
-		if err := decodeResponse(appendResponse(nil, kindScore, &readResponse{status: statusOK, scores: result}), score, &readResponse{}, &bitSet{}); err == nil {
+		if err := decodeResponse((&rowResponse{readResponse: ok, scores: result}).encode(kindScore), score, &readResponse{}); err == nil {
 			t.Errorf("score with %s", name)
 		}
 	}
-	if err := decodeResponse(appendResponse(nil, kindPath, &readResponse{status: statusOK, path: []uint64{1, 2, 3, 4}}), &readRequest{kind: kindPath, query: q.query}, &readResponse{}, &bitSet{}); err == nil {
+	if err := decodeResponse(appendResponse(nil, kindPath, &readResponse{status: statusOK, path: []uint64{1, 2, 3, 4}}), &readRequest{kind: kindPath, query: q.query}, &readResponse{}); err == nil {
 		t.Error("a path longer than the sequence")
 	}
 	prefix := &readRequest{kind: kindPrefix, query: q.query, rows: []indexer.Row{{Slot: 1}}}
 	for _, p := range [][]indexer.Prefix{nil, {{Length: 4}}, {{Length: 1, Host: 2}}, {{}, {}}} {
-		if err := decodeResponse(appendResponse(nil, kindPrefix, &readResponse{status: statusOK, prefixes: p}), prefix, &readResponse{}, &bitSet{}); err == nil {
+		if err := decodeResponse(appendResponse(nil, kindPrefix, &readResponse{status: statusOK, prefixes: p}), prefix, &readResponse{}); err == nil {
 			t.Errorf("prefixes %v", p)
 		}
 	}
@@ -252,48 +259,24 @@ func FuzzResponse(f *testing.F) {
 	rng := rand.New(rand.NewPCG(5, 6))
 	for range 40 {
 		q := randomRequest(rng)
-		f.Add(appendResponse(nil, q.kind, randomResponse(rng, q)), byte(q.kind), uint16(len(q.query.Locals)), uint16(len(q.rows)))
+		f.Add(randomResponse(rng, q).encode(q.kind), byte(q.kind), uint16(len(q.query.Locals)), uint16(len(q.rows)))
 	}
 	f.Fuzz(func(t *testing.T, raw []byte, k byte, blocks, rows uint16) {
 		q := &readRequest{kind: kind(k), query: indexer.Query{Locals: make([]uint64, blocks)}, rows: make([]indexer.Row, rows)}
 		var a, again readResponse
-		if err := decodeResponse(raw, q, &a, &bitSet{}); err != nil {
+		if err := decodeResponse(raw, q, &a); err != nil {
 			return
 		}
-		for _, r := range a.scores.Rows {
+		for _, r := range a.inRows().scores.Rows {
 			if r.Depth == 0 || r.Depth > uint32(blocks) {
 				t.Fatalf("row %+v of %d blocks", r, blocks)
 			}
 		}
-		if err := decodeResponse(appendResponse(nil, q.kind, &a), q, &again, &bitSet{}); err != nil {
+		if err := decodeResponse(appendResponse(nil, q.kind, &a), q, &again); err != nil {
 			t.Fatalf("%+v: %v", a, err)
 		}
-		if d := cmp.Diff(&a, &again, wireOptions); d != "" {
+		if d := cmp.Diff(a.inRows(), again.inRows(), wireOptions); d != "" {
 			t.Fatal(d)
 		}
 	})
-}
-
-func TestSlotSet(t *testing.T) {
-	rng := rand.New(rand.NewPCG(7, 8))
-	var s slotSet
-	for range 200 {
-		s.reset()
-		want := map[indexer.Slot]bool{}
-		for range rng.IntN(100) {
-			x := indexer.Slot(rng.IntN(2000))
-			if s.add(x) == want[x] {
-				t.Fatalf("add %d", x)
-			}
-			want[x] = true
-		}
-		if len(s.list) != len(want) {
-			t.Fatalf("%d of %d", len(s.list), len(want))
-		}
-		for x := range indexer.Slot(2100) {
-			if s.has(x) != want[x] {
-				t.Fatalf("has %d", x)
-			}
-		}
-	}
 }

@@ -2,12 +2,12 @@ package search
 
 import (
 	"context"
-	"iter"
 	"reflect"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/owner"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -15,13 +15,12 @@ import (
 // thirdUnreadable is an owner that has lost the ingest node of every third slot.
 type thirdUnreadable struct{ completeOwner }
 
-func (thirdUnreadable) Unreadable(dst []indexer.Slot, _, _ uint64, _ indexer.GroupID, _ indexer.PartitionID, slots iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
-	for slot := range slots {
+func (thirdUnreadable) UnreadableOf(dst *indexer.SlotSet, _, _ uint64, _ indexer.GroupID, _ indexer.PartitionID, wanted indexer.SlotSet, _ []*owner.Incarnations) {
+	for slot := range wanted.All {
 		if slot%3 == 0 {
-			dst = append(dst, slot)
+			dst.Add(slot)
 		}
 	}
-	return dst
 }
 
 func failOverThird(v *state.View) (commands []state.Command) {
@@ -88,6 +87,20 @@ func TestMarksAllocateNothingPerWorker(t *testing.T) {
 	}
 }
 
+// The workers have two scores. Each takes a row for 64 of them, also after an RPC.
+func TestReadsKeepSets(t *testing.T) {
+	const workers = 2000
+	local, remote, q := pair(t, workers, 8)
+	for _, x := range []*Searcher{local.withReplicas(t, q.Partition, workers), remote} {
+		out := make([]indexer.Sets, 1)
+		x.Begin(t.Context())
+		x.ScoreSets([]indexer.Read{{Query: q}}, out)
+		if scores := out[0].Scores; scores.Len() != workers || len(scores) > 3*(workers/64+1) {
+			t.Errorf("%s: %d slots in %d rows", x.s.cfg.Name, scores.Len(), len(scores))
+		}
+	}
+}
+
 func TestRankThatCatchesUpCausesNoRPC(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		r, _ := striped(t)
@@ -122,7 +135,7 @@ func TestSlotTableFollowsTheCatalog(t *testing.T) {
 		for _, v := range slices.Concat(views, views) { // the second time as a slow query with an old view
 			got, want := tables.of(v, 1), new(slotTables).of(v, 1)
 			contents := func(x *slotTable) []any {
-				return []any{resized(x.incarnations, 8), resized(x.stripes, 8), resized(x.creditable, 8), x.catchingUp, x.occupied, x.workers()}
+				return []any{x.incarnations, resized(x.stripes, 8), x.slotsIn(oddStripes), slices.Collect(x.catchingUp.All), x.occupied, x.workers()}
 			}
 			if !reflect.DeepEqual(contents(got), contents(want)) {
 				t.Errorf("index %d: %+v, want %+v", v.Index, got, want)

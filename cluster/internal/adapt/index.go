@@ -90,7 +90,7 @@ func (e equalStripes) ReplicaBlocks(ctx context.Context) ([]indexer.ReplicaSize,
 }
 
 // Reader completes a reader of an index.
-func Reader(r indexer.Reader) indexer.CompleteReader { return indexer.CompleteReaderOf(r) }
+func Reader(r indexer.Reader) indexer.SetReader { return indexer.SetReaderOf(r) }
 
 // Writer completes a writer of an index.
 func Writer(w indexer.Writer) indexer.CompleteWriter {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,25 +17,33 @@ import (
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
-// hybridWorkers is the size of each fleet. One half of it is queried while the other publishes.
-const hybridWorkers = 6
+const (
+	// hybridWorkers is the size of each fleet. One half of it is queried while the other publishes. Each owner has
+	// enough of them to treat those with equal scores as a set.
+	hybridWorkers = 70
+	// departedWorkers leave each fleet after it has registered in random order, so its slots have gaps.
+	departedWorkers = 20
+)
 
 var errMarked = errors.New("no complete response")
 
-// hybridUpgrade is a cluster with one fleet for each hybrid layout.
+// hybridUpgrade is a cluster with one fleet for each hybrid layout, and a plain one.
 type hybridUpgrade struct {
 	*testing.T
 	*processes
 	fleets  map[string]*pacedfleet.Fleet // by model
 	cases   [2][]pacedfleet.Case         // by half of the workers
 	clients atomic.Pointer[map[string]*client.Client]
+	random  *rand.Rand // used by one goroutine at a time
 }
 
-// Every response that is not marked must be exact: during each restart, in the mixed cluster, and while the protocol rises.
+// Every response that is not marked must be exact: during each restart, in the mixed cluster, in its failover,
+// and while the protocol rises.
 func TestHybridRollingUpgrade(t *testing.T) {
 	testtier.System.Require(t)
 	overlap(t, mostlyIdle)
 	u := &hybridUpgrade{T: t, processes: startCluster(t, 0), fleets: map[string]*pacedfleet.Fleet{}}
+	u.random = rand.New(rand.NewPCG(1, 2))
 	striped := []string{"--stripe-from", "100"} // so that queries merge the responses of both releases
 	for _, name := range []string{"n1", "n2", "n3"} {
 		if err := u.startRelease(t, previousRelease, name, striped...); err != nil {
@@ -44,6 +54,7 @@ func TestHybridRollingUpgrade(t *testing.T) {
 	u.connect()
 	u.register("window", pacedfleet.Window)
 	u.register("mamba", pacedfleet.Mamba)
+	u.register("plain", pacedfleet.StateGroup{})
 	u.converse(0)
 	u.converse(1)
 	u.requireCheckpointsAndHostHits()
@@ -55,7 +66,13 @@ func TestHybridRollingUpgrade(t *testing.T) {
 			protocol = member.MaxProtocol
 		}
 		u.underTraffic(i%2, func() {
-			u.terminate(name)
+			if name == "n2" { // one node of each release remains
+				u.kill(name)
+				u.connect()
+				u.awaitFailover(i % 2)
+			} else {
+				u.terminate(name)
+			}
 			u.start(name, striped...)
 			u.connect()
 			u.awaitBalanced(3)
@@ -82,7 +99,7 @@ func (u *hybridUpgrade) connect() {
 // register adds a fleet with a host tier, and fills its caches.
 func (u *hybridUpgrade) register(model string, group pacedfleet.StateGroup) {
 	f, err := pacedfleet.Open(u.Context(), pacedfleet.Config{
-		Workers:      hybridWorkers,
+		Workers:      hybridWorkers + departedWorkers,
 		PromptBlocks: 20,
 		Turns:        3,
 		Batches:      3,
@@ -96,11 +113,12 @@ func (u *hybridUpgrade) register(model string, group pacedfleet.StateGroup) {
 	}
 	u.Cleanup(f.Close)
 	u.fleets[model] = f
-	for i := range f.Workers {
+	index := (*u.clients.Load())["n1"]
+	for _, i := range u.random.Perm(f.Workers) {
 		r := f.Registration(i)
 		r.Model = model
 		r.Instance = api.ID(model) + r.Instance
-		if _, err := (*u.clients.Load())["n1"].Register(u.Context(), r); err != nil {
+		if _, err := index.Register(u.Context(), r); err != nil {
 			u.Fatal(err)
 		}
 		await(u.T, time.Minute, func() string {
@@ -113,13 +131,18 @@ func (u *hybridUpgrade) register(model string, group pacedfleet.StateGroup) {
 			f.Complete(i)
 		}
 	}
+	for i := hybridWorkers; i < f.Workers; i++ {
+		if err := index.Unregister(u.Context(), api.ID(model)+pacedfleet.ID(i), model); err != nil {
+			u.Fatal(err)
+		}
+	}
 }
 
 // converse has one half of the workers serve new conversations, which replace their cases.
 func (u *hybridUpgrade) converse(half int) {
 	u.cases[half] = nil
 	for model, f := range u.fleets {
-		for i := half; i < f.Workers; i += 2 {
+		for i := half; i < hybridWorkers; i += 2 {
 			for _, c := range f.NewCases(i) {
 				c.Query.Model = model
 				u.cases[half] = append(u.cases[half], c)
@@ -139,17 +162,39 @@ func (u *hybridUpgrade) requireCheckpointsAndHostHits() {
 	}
 }
 
-// check compares all scores, and the prefixes if the node returns them or must.
-func (u *hybridUpgrade) check(index *client.Client, c *pacedfleet.Case, needsPrefixes bool) error {
+// drawQuery asks for all workers, the best ones, or random candidates.
+func (u *hybridUpgrade) drawQuery(c *pacedfleet.Case) client.Query {
 	q := c.Query
 	q.Prefixes = true
+	switch u.random.IntN(3) {
+	case 0:
+		q.TopK = 1 + u.random.IntN(hybridWorkers)
+	case 1:
+		for _, i := range u.random.Perm(hybridWorkers)[:1+u.random.IntN(hybridWorkers)] {
+			q.Candidates = append(q.Candidates, api.ID(q.Model)+pacedfleet.ID(i))
+		}
+	}
+	return q
+}
+
+// check compares the scores of a random query, and the prefixes if the node returns them or must.
+func (u *hybridUpgrade) check(index *client.Client, c *pacedfleet.Case, needsPrefixes bool) error {
+	q := u.drawQuery(c)
 	scores, err := index.Query(u.Context(), q)
 	if err != nil || !scores.Complete() {
 		return fmt.Errorf("%w: %+v, %v", errMarked, scores, err)
 	}
+	if want := min(q.TopK, c.Holders(hybridWorkers, false)); q.TopK > 0 && len(scores.Instances) != want {
+		return fmt.Errorf("%s lists %d workers for top_k %d, want %d", q.Model, len(scores.Instances), q.TopK, want)
+	}
 	for i := range hybridWorkers {
 		id := pacedfleet.ID(i)
-		score, want := scores.Instances[q.Model+string(id)], c.Of(id)
+		score, listed := scores.Instances[q.Model+string(id)]
+		want := c.Of(id)
+		lostTie := q.TopK > 0 && !listed && want.Tiers == c.Others.Tiers
+		if lostTie || q.Candidates != nil && !slices.Contains(q.Candidates, api.ID(q.Model)+id) {
+			want = pacedfleet.Holding{}
+		}
 		if score.Prefixes == nil && !needsPrefixes {
 			want.Prefixes = api.Prefixes{}
 		}
@@ -171,6 +216,21 @@ func (u *hybridUpgrade) awaitExact(needsPrefixes bool) {
 					if err := u.check(index, &cases[i], needsPrefixes); err != nil {
 						return fmt.Sprintf("%s: %v", name, err)
 					}
+				}
+			}
+		}
+		return ""
+	})
+}
+
+// awaitFailover waits until every running node has a complete response for each case of one half.
+func (u *hybridUpgrade) awaitFailover(half int) {
+	u.Helper()
+	await(u.T, time.Minute, func() string {
+		for name, index := range *u.clients.Load() {
+			for _, c := range u.cases[half] {
+				if scores, err := index.Query(u.Context(), c.Query); err != nil || !scores.Complete() {
+					return fmt.Sprintf("%s: %+v, %v", name, scores, err)
 				}
 			}
 		}
