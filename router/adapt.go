@@ -74,6 +74,27 @@ type (
 	}
 )
 
+// setSearcher returns s, or a wrapper that supplies ScoreSets by Score.
+func setSearcher(s Searcher) SetSearcher {
+	return or[SetSearcher](s, &rowSearcher{CompleteSearcher: completeSearcher(s)})
+}
+
+type rowSearcher struct {
+	CompleteSearcher
+	rows    []indexer.Result
+	scratch indexer.SlotSet
+}
+
+func (s *rowSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
+	for len(s.rows) < len(reads) {
+		s.rows = append(s.rows, indexer.Result{})
+	}
+	s.Score(reads, s.rows[:len(reads)])
+	for i := range reads {
+		out[i].Collect(&s.rows[i], &s.scratch)
+	}
+}
+
 // completeSearcher returns s, or a wrapper that keeps its optional methods and supplies the others.
 func completeSearcher(s Searcher) CompleteSearcher {
 	if complete, ok := s.(CompleteSearcher); ok {

@@ -87,7 +87,14 @@ const (
 // router responds with 503.
 var ErrUnavailable = errors.New("unavailable")
 
-// CompleteSearcher has every method that the router calls on a Searcher. The router supplies those that one lacks.
+// SetSearcher has every method that the router calls on a Searcher. The router supplies those that one lacks.
+type SetSearcher interface {
+	CompleteSearcher
+	// ScoreSets is Score without a row for each slot.
+	ScoreSets(reads []indexer.Read, out []indexer.Sets)
+}
+
+// CompleteSearcher is a Searcher that computes final scores. See SetSearcher.
 type CompleteSearcher interface {
 	Searcher
 	// Score replaces out[i] by the final scores of reads[i], in one round. Pin then covers all of them.

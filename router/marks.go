@@ -40,7 +40,7 @@ func delays(b *Backlog, group uint32, l *request.Limits) bool {
 }
 
 // indexReader implements score.Reader.
-type indexReader struct{ CompleteSearcher }
+type indexReader struct{ SetSearcher }
 
 func (r indexReader) Marks() (score.Marks, error) {
 	m, err := r.Completeness()

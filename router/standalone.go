@@ -36,14 +36,14 @@ func (Standalone) CutOff() bool { return false }
 // NewLocalSearcher returns the Searcher of a standalone node. It reads the local trees without RPCs, and its
 // results are always complete. mapIndex returns the shard map index of the node's view.
 func NewLocalSearcher(r indexer.Reader, mapIndex func() uint64) Searcher {
-	return &localSearcher{CompleteReader: indexer.CompleteReaderOf(r), mapIndex: mapIndex}
+	return &localSearcher{SetReader: indexer.SetReaderOf(r), mapIndex: mapIndex}
 }
 
-var _ CompleteSearcher = (*localSearcher)(nil)
+var _ SetSearcher = (*localSearcher)(nil)
 
 // localSearcher is used by one goroutine at a time.
 type localSearcher struct {
-	indexer.CompleteReader
+	indexer.SetReader
 	mapIndex func() uint64
 	pin      uint64 // mapIndex before the latest read
 	scorer   indexer.Scorer
@@ -60,26 +60,33 @@ func (s *localSearcher) Pin() uint64 { return s.pin }
 
 func (*localSearcher) Completeness() (Completeness, error) { return Completeness{}, nil }
 
-// Score takes the pin before it reads the trees, like the other reads, because the rows of a slot that is reused
+// ScoreSets takes the pin before it reads the trees, like the other reads, because the rows of a slot that is reused
 // during the read may belong to the next incarnation.
+func (s *localSearcher) ScoreSets(reads []indexer.Read, out []indexer.Sets) {
+	s.pin = s.mapIndex()
+	for i := range reads {
+		s.scorer.ScoreSets(s.SetReader, &reads[i], &out[i])
+	}
+}
+
 func (s *localSearcher) Score(reads []indexer.Read, out []indexer.Result) {
 	s.pin = s.mapIndex()
 	for i := range reads {
-		s.scorer.Score(s.CompleteReader, &reads[i], &out[i])
+		s.scorer.Score(s.SetReader, &reads[i], &out[i])
 	}
 }
 
 func (s *localSearcher) Match(q indexer.Query, out *indexer.Scores) {
 	s.pin = s.mapIndex()
-	s.CompleteReader.Match(q, out)
+	s.SetReader.Match(q, out)
 }
 
 func (s *localSearcher) Explain(q indexer.Query, slot indexer.Slot, dst []indexer.BlockState) []indexer.BlockState {
 	s.pin = s.mapIndex()
-	return s.CompleteReader.Explain(q, slot, dst)
+	return s.SetReader.Explain(q, slot, dst)
 }
 
 func (s *localSearcher) Prefixes(q indexer.Query, rows []indexer.Row, dst []indexer.Prefix) []indexer.Prefix {
 	s.pin = s.mapIndex()
-	return s.prefixes.Append(dst, s.CompleteReader, q, rows)
+	return s.prefixes.Append(dst, s.SetReader, q, rows)
 }

@@ -23,8 +23,8 @@ import (
 )
 
 var (
-	_ router.CompleteCluster  = (*clusterBackend)(nil)
-	_ router.CompleteSearcher = clusterSearcher{}
+	_ router.CompleteCluster = (*clusterBackend)(nil)
+	_ router.SetSearcher     = clusterSearcher{}
 )
 
 // clusterBackend implements the router's interfaces for a cluster member. The embedded backend serves local

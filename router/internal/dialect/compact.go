@@ -40,18 +40,19 @@ func (w *Writer) findRuns(found *score.Result) {
 	runs := w.runs[:0]
 	withPrefixes := hasPrefixes(found)
 	var last *score.Depths
-	for p, d := range found.All {
+	for p, end := range found.Stretches {
+		d := found.Score(p)
 		n := len(runs) - 1
 		sameScore := n >= 0 && runs[n].End == int(p) && *d == *last
 		if sameScore && (!withPrefixes || found.SameOwn(p, p-1)) {
-			runs[n].End++
+			runs[n].End = int(end)
 			continue
 		}
 		last = d
 		gpu := found.Tokens(d[indexer.Device])
 		cpu := max(gpu, found.Tokens(d[indexer.Host]))
 		disk := max(cpu, found.Tokens(d.Longest()))
-		runs = append(runs, api.Run{First: int(p), End: int(p) + 1, Tiers: api.Tiers{GPU: gpu, CPU: cpu, Disk: disk}})
+		runs = append(runs, api.Run{First: int(p), End: int(end), Tiers: api.Tiers{GPU: gpu, CPU: cpu, Disk: disk}})
 	}
 	w.runs = runs
 }

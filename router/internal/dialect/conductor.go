@@ -15,8 +15,11 @@ func appendConductor(b []byte, l *request.Limits, found *score.Result) []byte {
 		workers++
 	}
 	b = AppendConductorHead(b, &found.Completeness, workers)
+	entries := repeater{found: found, format: func(b []byte, found *score.Result, w *score.Worker) []byte {
+		return conductorWorker{found, w, listsMisses(l)}.pack(b)
+	}}
 	for w := range listed(l, found) {
-		b = conductorWorker{found, w, listsMisses(l)}.pack(b)
+		b = entries.append(packString(b, w.Instance), w)
 	}
 	return b
 }
@@ -82,7 +85,7 @@ func packPerTier(b []byte, found *score.Result, p indexer.Prefix) []byte {
 	return packUint(packKey(b, "DISK"), found.Tokens(p.Lower))
 }
 
-// conductorWorker is one entry of "instances".
+// conductorWorker is one value of "instances".
 type conductorWorker struct {
 	found *score.Result
 	*score.Worker
@@ -106,7 +109,7 @@ func (w conductorWorker) pack(b []byte) []byte {
 		best = cumulative{max(best.device, c.device), max(best.local, c.local), max(best.shared, c.shared), max(best.disk, c.disk)}
 		ranks++
 	}
-	b = packMapHead(packString(b, w.Instance), 4+cumulativeFields+perTierFields+ranks)
+	b = packMapHead(b, 4+cumulativeFields+perTierFields+ranks)
 	b = packUint(packKey(b, "longest_matched"), found.Tokens(best.disk))
 	b = packCumulative(b, found, best)
 	b = packMapHead(packKey(b, "dp"), ranks)

@@ -9,12 +9,20 @@ import (
 // appendDynamo appends the score response of Dynamo's indexer. All numbers are tokens.
 func appendDynamo(b []byte, found *score.Result) []byte {
 	b = append(b, `{"scores":{`...)
+	entries := repeater{found: found, format: appendDeviceScores}
 	for w := range found.Holders {
-		b = appendDeviceScores(b, found, w)
+		start := len(b)
+		b = append(wire.Comma(b), w.Key...)
+		named := len(b)
+		b = entries.append(b, w)
+		if len(b) == named {
+			b = b[:start]
+		}
 	}
 	b = append(b, `},"frequencies":[],"instances":{`...)
+	entries = repeater{found: found, format: appendDynamoInstance}
 	for w := range found.Holders {
-		b = appendDynamoInstance(b, found, w)
+		b = entries.append(append(wire.Comma(b), w.Key...), w)
 	}
 	b = append(b, '}')
 	if lost := found.Completeness.EventsLost; lost.Ranks > 0 {
@@ -28,10 +36,10 @@ func appendDynamo(b []byte, found *score.Result) []byte {
 	return append(appendCompleteness(b, &found.Completeness), '}')
 }
 
-// appendDeviceScores appends a worker's entry in "scores", unless it has no device score.
+// appendDeviceScores appends a worker's value in "scores", or nothing if it has no device score.
 func appendDeviceScores(b []byte, found *score.Result, w *score.Worker) []byte {
 	start := len(b)
-	b = append(append(wire.Comma(b), w.Key...), '{')
+	b = append(b, '{')
 	empty := len(b)
 	for p := w.First; p < w.End; p++ {
 		if device := found.Score(p)[indexer.Device]; device > 0 {
@@ -54,7 +62,6 @@ func appendDynamoInstance(b []byte, found *score.Result, w *score.Worker) []byte
 		host = max(host, d[indexer.Host])
 		longest = max(longest, d.Longest())
 	}
-	b = append(wire.Comma(b), w.Key...)
 	b = append(b, `{"longest_matched":`...)
 	start := len(b)
 	b = wire.AppendUint(b, found.Tokens(longest))

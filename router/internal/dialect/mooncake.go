@@ -12,8 +12,10 @@ import (
 // appendMooncakeDraft appends a response in Mooncake's first draft, which lists only the workers with a hit.
 func appendMooncakeDraft(b []byte, found *score.Result) []byte {
 	b = append(b, `{"data":{`...)
+	entries := repeater{found: found, format: appendHits}
 	for w := range found.Holders {
-		b = append(appendHits(b, found, w), '}')
+		b = append(wire.Comma(b), w.Key...)
+		b = append(entries.append(b, w), '}')
 	}
 	b = append(b, '}')
 	return append(appendCompleteness(b, &found.Completeness), '}')
@@ -29,13 +31,15 @@ func appendMooncakeJSON(b []byte, tenant string, l *request.Limits, found *score
 	end := endOfWorker(&marks)
 	repeats := max(1, maxRepeatedMarks/len(end))
 	b = append(wire.AppendKey(append(b, '{'), tenant), '{')
+	entries := repeater{found: found, format: appendHits}
 	for w := range listed(l, found) {
 		if repeats == 0 {
 			marks.Missing = nil
 			end = endOfWorker(&marks)
 		}
 		repeats--
-		b = append(appendHits(b, found, w), end...)
+		b = append(wire.Comma(b), w.Key...)
+		b = append(entries.append(b, w), end...)
 	}
 	return append(b, '}', '}')
 }
@@ -72,10 +76,9 @@ func totalHits(found *score.Result, w *score.Worker) (total indexer.Prefix) {
 	return total
 }
 
-// appendHits appends a worker's entry without its closing brace.
+// appendHits appends a worker's value without its closing brace.
 func appendHits(b []byte, found *score.Result, w *score.Worker) []byte {
 	total := totalHits(found, w)
-	b = append(wire.Comma(b), w.Key...)
 	b = appendNumber(b, `{"longest_matched":`, found.Tokens(total.Length))
 	b = appendNumber(b, `,"GPU":`, found.Tokens(total.Device))
 	b = append(b, `,"DP":{`...)

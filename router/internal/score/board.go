@@ -21,33 +21,33 @@ func (d *Depths) Raise(o *Depths) {
 	}
 }
 
-// Board collects the results of a query's ranks, indexed by place, so that responses are written in order without
-// sorting. A rank is on the board if it has a score, or a prefix that the query asked for.
-type Board struct {
-	marks []uint64 // bit p is set if place p is on the board
-	score []Depths // by place; valid only where the mark is set, so it is never cleared
-	best  uint32   // the longest score that any place has had
+// figures are the results of one rank. See indexer.Result.
+type figures struct {
+	score, own Depths
+	mixed      indexer.Prefix
+}
 
-	// By place, and empty unless the query asked for them. See indexer.Result.
-	own   []Depths
-	mixed []indexer.Prefix
+// Board collects the results of a query's ranks, indexed by place, so that responses are written in order without
+// sorting. A rank is on the board if it has a score, or a prefix that the query asked for. It has the common figures
+// unless it is set apart, so ranks with equal results cost a bit each.
+type Board struct {
+	marks  []uint64 // bit p is set if place p is on the board
+	apart  []uint64 // a subset of marks
+	common figures
+	others []figures
+	index  []int32 // by place, into others; valid only where the place is apart, so it is never cleared
+	best   uint32  // the longest score that any place has had
 }
 
 // reset empties the board and sizes it for n places.
-func (b *Board) reset(n int, details indexer.Details) {
+func (b *Board) reset(n int) {
 	b.marks = zeros(b.marks, (n+63)/64)
-	if len(b.score) < n {
-		b.score = zeros(b.score, n)
+	b.apart = zeros(b.apart, (n+63)/64)
+	if len(b.index) < n {
+		b.index = zeros(b.index, n)
 	}
+	b.others = b.others[:0]
 	b.best = 0
-	b.own = b.own[:0]
-	if details&indexer.OwnPrefixes != 0 {
-		b.own = zeros(b.own, n)
-	}
-	b.mixed = b.mixed[:0]
-	if details&indexer.MixedPrefixes != 0 {
-		b.mixed = zeros(b.mixed, n)
-	}
 }
 
 // zeros returns n zero values in the memory of s.
@@ -57,54 +57,82 @@ func zeros[T any](s []T, n int) []T {
 	return s
 }
 
+// setCommon sets the figures of the places that markAll and flip put on the board. They must precede all other changes.
+func (b *Board) setCommon(f *figures) {
+	b.common = *f
+	b.best = f.score.Longest()
+}
+
+func (b *Board) markAll(n int) {
+	for i := range b.marks {
+		b.marks[i] = 1<<min(n-64*i, 64) - 1
+	}
+}
+
+func (b *Board) flip(p Place) { b.marks[p>>6] ^= 1 << (p & 63) }
+
+// setApart puts a place on the board, and returns figures that only it has. They are valid until the next call.
+func (b *Board) setApart(p Place) *figures {
+	if !b.isApart(p) {
+		b.others = append(b.others, *b.figuresOf(p))
+		b.index[p] = int32(len(b.others) - 1)
+		b.marks[p>>6] |= 1 << (p & 63)
+		b.apart[p>>6] |= 1 << (p & 63)
+	}
+	return &b.others[b.index[p]]
+}
+
 // raise puts a place on the board. If it already has a score, it keeps the maximum of each tier.
 func (b *Board) raise(p Place, d *Depths) {
 	b.best = max(b.best, d.Longest())
-	if b.Has(p) {
-		b.score[p].Raise(d)
-		return
-	}
-	b.marks[p>>6] |= 1 << (p & 63)
-	b.score[p] = *d
+	b.setApart(p).score.Raise(d)
 }
 
 // remove takes a place off the board. It may be called while All yields.
-func (b *Board) remove(p Place) { b.marks[p>>6] &^= 1 << (p & 63) }
+func (b *Board) remove(p Place) {
+	b.marks[p>>6] &^= 1 << (p & 63)
+	b.apart[p>>6] &^= 1 << (p & 63)
+}
 
 // Has reports whether a place is on the board.
 func (b *Board) Has(p Place) bool { return b.marks[p>>6]&(1<<(p&63)) != 0 }
 
-var noScore Depths
+func (b *Board) isApart(p Place) bool { return b.apart[p>>6]&(1<<(p&63)) != 0 }
+
+var noFigures figures
+
+func (b *Board) figuresOf(p Place) *figures {
+	switch {
+	case b.isApart(p):
+		return &b.others[b.index[p]]
+	case b.Has(p):
+		return &b.common
+	}
+	return &noFigures
+}
 
 // Score returns the score of a place, or zeros. The caller must not change it.
-func (b *Board) Score(p Place) *Depths {
-	if b.Has(p) {
-		return &b.score[p]
-	}
-	return &noScore
-}
+func (b *Board) Score(p Place) *Depths { return &b.figuresOf(p).score }
 
 // Best returns the longest score in blocks, regardless of top_k.
 func (b *Board) Best() uint32 { return b.best }
 
 // Own returns each tier's own prefix for a place on the board. It requires indexer.OwnPrefixes.
 func (b *Board) Own(p Place) Depths {
-	own := b.own[p]
-	own[indexer.Device] = max(own[indexer.Device], b.score[p][indexer.Device])
+	f := b.figuresOf(p)
+	own := f.own
+	own[indexer.Device] = max(own[indexer.Device], f.score[indexer.Device])
 	return own
 }
 
 // SameOwn reports whether two places with equal scores have equal results of Own.
-func (b *Board) SameOwn(p, q Place) bool { return b.own[p] == b.own[q] }
+func (b *Board) SameOwn(p, q Place) bool { return b.figuresOf(p).own == b.figuresOf(q).own }
 
 // Mixed returns the longest prefix of a place in any mix of tiers, or zeros. It requires indexer.MixedPrefixes.
 func (b *Board) Mixed(p Place) indexer.Prefix {
-	if !b.Has(p) {
-		return indexer.Prefix{}
-	}
-	device := b.score[p][indexer.Device]
-	mixed := &b.mixed[p]
-	return indexer.Prefix{Length: max(mixed.Length, device), Device: max(mixed.Device, device), Host: mixed.Host, Lower: mixed.Lower}
+	f := b.figuresOf(p)
+	device := f.score[indexer.Device]
+	return indexer.Prefix{Length: max(f.mixed.Length, device), Device: max(f.mixed.Device, device), Host: f.mixed.Host, Lower: f.mixed.Lower}
 }
 
 // All yields the places on the board with their scores, in order.
@@ -112,9 +140,24 @@ func (b *Board) All(yield func(Place, *Depths) bool) {
 	for w, word := range b.marks {
 		for ; word != 0; word &= word - 1 {
 			p := Place(w<<6 + bits.TrailingZeros64(word))
-			if !yield(p, &b.score[p]) {
+			if !yield(p, b.Score(p)) {
 				return
 			}
+		}
+	}
+}
+
+// Stretches yields the places on the board in order, as ranges with equal figures. Neighboring ranges may be equal too.
+func (b *Board) Stretches(yield func(first, end Place) bool) {
+	for w, word := range b.marks {
+		common := word &^ b.apart[w]
+		for word != 0 {
+			start := bits.TrailingZeros64(word)
+			end := start + max(1, bits.TrailingZeros64(^(common>>start)))
+			if !yield(Place(w<<6+start), Place(w<<6+end)) {
+				return
+			}
+			word &^= 1<<end - 1
 		}
 	}
 }

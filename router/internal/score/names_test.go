@@ -97,12 +97,12 @@ func TestDerivedRosterEqualsANewOne(t *testing.T) {
 		v := views[len(views)-1-random.IntN(min(len(views), 3))] // a slow query has an older one
 		got := n.roster(v, v.Groups()[0])
 		want := new(Names).newRoster(v, v.Groups()[0])
-		describe := func(r *Roster) string { return fmt.Sprint(r.Workers, r.Ranks, r.places, r.settled, r.Table()) }
+		describe := func(r *Roster) string { return fmt.Sprint(r.Workers, r.Ranks, r.places, r.settled, r.words, r.Table()) }
 		if describe(got) != describe(want) {
 			t.Fatalf("index %d:\n%s, want\n%s", v.Index, describe(got), describe(want))
 		}
 		p := Place(random.IntN(len(got.Ranks)))
-		got.noteMatch(got.holders[p].slot, p)
+		got.noteMatches(int(got.holders[p].slot/64), 1<<(got.holders[p].slot%64))
 		if !got.holders[p].usage.matched.Load() {
 			t.Fatalf("index %d: a match is lost, because an earlier holder of the slot had one", v.Index)
 		}
@@ -159,7 +159,7 @@ func TestRanksThatRestartTogetherHaveTheirOwnUsage(t *testing.T) {
 	matchA := func() {
 		r := n.roster(c.View(), c.View().Groups()[0])
 		r.queries.Add(1)
-		r.noteMatch(r.holders[0].slot, 0)
+		r.noteMatches(0, 1<<r.holders[0].slot)
 	}
 	missed("c")
 	matchA()

@@ -3,6 +3,7 @@ package score
 import (
 	"cmp"
 	"math"
+	"math/bits"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -55,6 +56,7 @@ type Roster struct {
 
 	// These follow the standings of the ranks.
 	settled    []uint64       // by place: the lowest pin at which the rank is credited without a mark, or a value below
+	words      []slotWord     // by slot/64
 	uncredited []indexer.Slot // dead or joining
 	unindexed  []Place        // see catalog.Unindexed; at most one more than a response lists
 }
@@ -65,6 +67,55 @@ const (
 	neverIndexed
 	alwaysMarked
 )
+
+// slotWord has a bit for each of 64 slots, so that a query can credit them together.
+type slotWord struct {
+	live     uint64 // the slot has a place
+	credited uint64 // its rank is neither dead nor joining
+	marked   uint64 // crediting it marks the response
+	newest   uint64 // the last index at which one of the credited ranks began or changed its standing
+}
+
+// creditedAt returns slots that are credited at a pin. If one has changed since, all are left to Searcher.credit.
+func (w slotWord) creditedAt(pin uint64) uint64 {
+	if w.newest > pin {
+		return 0
+	}
+	return w.credited
+}
+
+// describeWord derives a slotWord from places and settled.
+func (r *Roster) describeWord(i int) (w slotWord) {
+	for bit, p := range r.places[64*i : min(64*i+64, len(r.places))] {
+		if p == nowhere {
+			continue
+		}
+		w.live |= 1 << bit
+		if r.settled[p] == neverCredited {
+			continue
+		}
+		rank := r.rankAt(p)
+		w.credited |= 1 << bit
+		w.newest = max(w.newest, rank.Life, rank.StandingSince)
+		if rank.Standing != catalog.Current {
+			w.marked |= 1 << bit
+		}
+	}
+	return w
+}
+
+// deriveWords sets words from those of another roster, and the slots that differ in ascending order.
+func (r *Roster) deriveWords(old []slotWord, changed []uint32) {
+	r.words = make([]slotWord, (len(r.places)+63)/64)
+	copy(r.words, old)
+	done := -1
+	for _, slot := range changed {
+		if i := int(slot / 64); i != done && i < len(r.words) {
+			r.words[i] = r.describeWord(i)
+			done = i
+		}
+	}
+}
 
 // emptyRoster returns a roster with room for all ranks of a group. The caller adds the workers in order, and calls finish.
 func (n *Names) emptyRoster(v *catalog.View, g *catalog.Group, workers int) *Roster {
@@ -95,6 +146,9 @@ func (n *Names) newRoster(v *catalog.View, g *catalog.Group) *Roster {
 		if w.Group.ID == g.ID {
 			keys = n.addWorker(r, w, keys)
 		}
+	}
+	for i := range (len(r.places) + 63) / 64 {
+		r.words = append(r.words, r.describeWord(i))
 	}
 	r.finish()
 	return r
@@ -188,6 +242,7 @@ func (n *Names) withWorkers(old *Roster, v *catalog.View, g *catalog.Group, chan
 			r.matched[slot/64].And(^(uint64(1) << (slot % 64)))
 		}
 	}
+	r.deriveWords(old.words, changed)
 	r.finish()
 	return r
 }
@@ -212,6 +267,7 @@ func (r *Roster) withStandings(v *catalog.View, g *catalog.Group, changed []uint
 	if cloned {
 		next.listExceptions()
 	}
+	next.deriveWords(r.words, changed)
 	return &next
 }
 
@@ -252,13 +308,12 @@ func (r *Roster) placeOf(slot indexer.Slot) Place {
 
 func (r *Roster) workerAt(p Place) *Worker { return &r.Workers[r.Ranks[p].worker] }
 
-// noteMatch records that a query found a block of a rank. Under a shared prefix every query does
+// noteMatches records that a query found blocks of some of the slots from 64*i on. Under a shared prefix every query does
 // so for every rank, and following each pointer would cost a cache miss.
-func (r *Roster) noteMatch(slot indexer.Slot, p Place) {
-	word, bit := &r.matched[slot/64], uint64(1)<<(slot%64)
-	if word.Load()&bit == 0 {
-		r.holders[p].usage.matched.Store(true)
-		word.Or(bit)
+func (r *Roster) noteMatches(i int, slots uint64) {
+	for fresh := slots &^ r.matched[i].Load(); fresh != 0; fresh &= fresh - 1 {
+		r.holders[r.places[64*i+bits.TrailingZeros64(fresh)]].usage.matched.Store(true)
+		r.matched[i].Or(fresh & -fresh)
 	}
 }
 

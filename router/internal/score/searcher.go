@@ -22,10 +22,10 @@ type Node interface {
 	Bigram(group uint32) bool
 }
 
-// Reader is the part of router.CompleteSearcher that searches and explanations use.
+// Reader is the part of router.SetSearcher that searches and explanations use.
 type Reader interface {
 	Begin(ctx context.Context)
-	Score(reads []indexer.Read, out []indexer.Result)
+	ScoreSets(reads []indexer.Read, out []indexer.Sets)
 	Pin() uint64
 	ReadFrom(node string) bool
 	Marks() (Marks, error) // Completeness
@@ -66,7 +66,10 @@ type Searcher struct {
 	locals    []uint64          // backs the prompt's paths
 	selection indexer.Selection // top_k and candidates, as slots
 	reads     [maxPaths]indexer.Read
-	results   [maxPaths]indexer.Result
+	results   [maxPaths]indexer.Sets
+	common    indexer.SlotSet // see findCommon
+	alike     indexer.SlotSet // scratch
+	table     indexer.Table   // scratch
 	found     Result
 	behind    behind   // reasons to mark the response partial
 	keys      []uint64 // scratch for sequence hashes and selection keys
