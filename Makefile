@@ -312,6 +312,10 @@ bench-release: build ## ingest CPU, query CPU and query latency beside the binar
 bench-models: build ## CPU of a query and of an event for each kind of model and dialect, beside the binary BASELINE if set; MODELS_ARGS selects lines
 	$(BIN) bench release --repeat 3 --only models $(if $(BASELINE),--only ingest-full --only ingest-window-all --baseline $(BASELINE)) $(MODELS_ARGS)
 
+.PHONY: bench-queries
+bench-queries: build ## CPU of a query with 120, 2,000 and 6,000 workers, beside the binary BASELINE if set; QUERIES_ARGS selects lines
+	$(BIN) bench release --only queries $(addprefix --baseline ,$(BASELINE)) $(QUERIES_ARGS)
+
 bench-churn: build ## peak memory of a node with GOMAXPROCS=192 whose index stays empty (1 minute)
 	$(BIN) bench churn
 

@@ -82,6 +82,26 @@ func TestReleaseInItsShortForm(t *testing.T) {
 	}
 }
 
+// The benchmark checks every response, so this also compares a cluster with fleets whose slots are scattered.
+func TestQueriesInTheirShortForm(t *testing.T) {
+	testtier.Long.Require(t)
+	t.Parallel()
+	bin := []string{buildCommand(t)}
+	models := releasebench.Models{Workers: []int{5, 70}}
+	c := releasebench.Config{Ours: bin, Baseline: bin, Only: []string{"queries"}, Models: models, Repeat: 1, Quick: true}
+	r, err := releasebench.Measure(t.Context(), c)
+	const kinds, dialects, lengths = 4, 2, 2
+	if lines := kinds * dialects * lengths * len(models.Workers); err != nil || len(r.Rows) != lines {
+		t.Fatalf("expected %d lines in %+v: %v", lines, r, err)
+	}
+	last := r.Rows[len(r.Rows)-1]
+	for _, key := range []string{"cpu", "rate", "growth", "baseline.ratio"} {
+		if !(last.Figures[key].Median > 0) {
+			t.Errorf("%s has no %s: %+v", last.Name, key, last)
+		}
+	}
+}
+
 // The benchmark checks every response, so this also compares a node with the fleet for every kind and dialect.
 func TestModelsInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)

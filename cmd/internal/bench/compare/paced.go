@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"slices"
 
@@ -80,10 +81,22 @@ func (b *Bench) startPaced(ctx context.Context, arm string, fleet pacedfleet.Con
 	}
 	a.EmptyRSS = a.RSS("RssAnon")
 	b.Stage(arm + ": register")
-	if err := a.eachGroup(ctx, a.register); err != nil {
+	err = a.eachGroup(ctx, func(ctx context.Context, from, to int) error {
+		var group []int
+		for i := from; i < to; i++ {
+			group = append(group, i)
+		}
+		return a.register(ctx, group)
+	})
+	if err != nil {
 		return nil, err
 	}
 	b.Stage(arm + ": fill")
+	return a, a.fill(ctx)
+}
+
+// fill publishes prompts until the workers' caches are full.
+func (a *PacedArm) fill(ctx context.Context) (err error) {
 	for full := false; !full && err == nil; {
 		full = true
 		err = a.eachGroup(ctx, func(_ context.Context, from, to int) error {
@@ -96,7 +109,31 @@ func (b *Bench) startPaced(ctx context.Context, arm string, fleet pacedfleet.Con
 			return nil
 		})
 	}
-	return a, err
+	return err
+}
+
+// ReplaceHalf replaces a random half of the workers, which scatters their slots.
+func (a *PacedArm) ReplaceHalf(ctx context.Context) error {
+	chosen := rand.New(rand.NewPCG(1, 2)).Perm(a.Fleet.Workers)[:a.Fleet.Workers/2]
+	for group := range slices.Chunk(chosen, PacedGroup) {
+		var g errgroup.Group
+		for _, i := range group {
+			g.Go(func() error {
+				return a.Nodes[0].HTTP.Post(ctx, "/unregister", map[string]any{"instance_id": pacedfleet.ID(i), "model_name": pacedfleet.Model}, nil)
+			})
+		}
+		err := g.Wait()
+		for _, i := range group {
+			err = errors.Join(err, a.Fleet.Replace(i))
+		}
+		if err == nil {
+			err = a.register(ctx, group)
+		}
+		if err != nil {
+			return fmt.Errorf("replace workers: %w", err)
+		}
+	}
+	return a.fill(ctx)
 }
 
 func (a *PacedArm) processes() []*harness.Node { return slices.Concat(a.Nodes, a.beside) }
@@ -137,18 +174,21 @@ func (a *PacedArm) eachGroup(ctx context.Context, publish func(ctx context.Conte
 }
 
 // register registers workers, each of which then stores its first prompt.
-func (a *PacedArm) register(ctx context.Context, from, to int) error {
+func (a *PacedArm) register(ctx context.Context, workers []int) error {
 	var g errgroup.Group
 	g.SetLimit(PacedGroup / 2)
-	for i := from; i < to && a.served == nil; i++ { // a served indexer finds them itself
+	for _, i := range workers {
+		if a.served != nil { // it finds them itself
+			break
+		}
 		g.Go(func() error { // a busy machine can delay the commit beyond its deadline
 			return a.await(ctx, func() error { return a.Nodes[0].HTTP.Post(ctx, "/register", a.Fleet.Registration(i), nil) })
 		})
 	}
 	if err := g.Wait(); err != nil {
-		return fmt.Errorf("register workers %d to %d: %w", from+1, to, errors.Join(err, a.Alive()))
+		return fmt.Errorf("register %d workers from %s on: %w", len(workers), pacedfleet.ID(workers[0]), errors.Join(err, a.Alive()))
 	}
-	for i := from; i < to; i++ {
+	for _, i := range workers {
 		err := a.await(ctx, func() error {
 			if a.Indexes() && !a.Fleet.Subscribed(i) {
 				return fmt.Errorf("%w: worker %s has no subscriber", bench.ErrCluster, pacedfleet.ID(i))

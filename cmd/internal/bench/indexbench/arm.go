@@ -21,6 +21,7 @@ type indexArm struct {
 	memory  *translate.Memory
 	workers []*translate.Translator
 	seqs    []uint64
+	sets    indexer.Sets
 	scores  indexer.Scores
 	apply   func(indexer.Frame) error
 	err     error
@@ -57,11 +58,16 @@ func partitionOf(first uint64) indexer.PartitionID {
 
 func (a *indexArm) fail(err error) { a.err = errors.Join(a.err, err) }
 
-func (a *indexArm) query(locals []uint64) []indexer.Row {
+func (a *indexArm) query(locals []uint64) {
 	if len(locals) == 0 {
-		return nil
+		a.sets.Reset()
+		return
 	}
-	a.reader.Match(queryOf(locals), &a.scores)
+	a.reader.MatchSets(queryOf(locals), 0, &a.sets)
+}
+
+func (a *indexArm) rows() []indexer.Row {
+	a.sets.Scores.ExpandScores(&a.scores)
 	return a.scores.Rows
 }
 

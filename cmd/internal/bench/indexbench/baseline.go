@@ -18,7 +18,7 @@ type baseline struct {
 	sets  []uint64 // words for each node
 	free  []uint32 // nodes without a holder
 	live  []uint64
-	rows  []indexer.Row
+	found []indexer.Row
 }
 
 func newBaseline(workers int) *baseline {
@@ -35,8 +35,8 @@ func (b *baseline) set(node uint32) []uint64 { return b.sets[int(node)*b.words:]
 // rootPath is the hash of the empty path.
 const rootPath = 0x6b76636c7573
 
-func (b *baseline) query(locals []uint64) []indexer.Row {
-	b.rows = b.rows[:0]
+func (b *baseline) query(locals []uint64) {
+	b.found = b.found[:0]
 	for i := range b.live {
 		b.live[i] = ^uint64(0)
 	}
@@ -55,14 +55,15 @@ func (b *baseline) query(locals []uint64) []indexer.Row {
 			any |= now
 		}
 		if any == 0 {
-			return b.rows
+			return
 		}
 	}
 	for w := range b.live {
 		b.drop(w, b.live[w], len(locals))
 	}
-	return b.rows
 }
+
+func (b *baseline) rows() []indexer.Row { return b.found }
 
 // drop scores the workers that hold exactly depth blocks.
 func (b *baseline) drop(word int, set uint64, depth int) {
@@ -70,7 +71,7 @@ func (b *baseline) drop(word int, set uint64, depth int) {
 		return
 	}
 	for ; set != 0; set &= set - 1 {
-		b.rows = append(b.rows, indexer.Row{Slot: indexer.Slot(64*word + bits.TrailingZeros64(set)), Depth: uint32(depth)})
+		b.found = append(b.found, indexer.Row{Slot: indexer.Slot(64*word + bits.TrailingZeros64(set)), Depth: uint32(depth)})
 	}
 }
 

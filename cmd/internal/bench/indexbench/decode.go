@@ -125,7 +125,8 @@ func decodeOnce(b *bencher, rounds int, step bool) error {
 		for i := range decodePrompt + rounds {
 			locals = append(locals, decodeLocal(w, w, i))
 		}
-		rows := a.query(locals)
+		a.query(locals)
+		rows := a.rows()
 		if len(rows) != 1 || rows[0] != (indexer.Row{Slot: indexer.Slot(w), Depth: uint32(len(locals))}) {
 			return fmt.Errorf("%w: a sequence of worker %d scores %v", bench.ErrWrongAnswers, w, rows)
 		}

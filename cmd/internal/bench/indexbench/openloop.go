@@ -346,7 +346,8 @@ func (p *replay) checkScores() error {
 	queries := shuffledQueries(p.tape)
 	for _, q := range queries[:min(checkedQueries, len(queries))] {
 		reader.Match(queryOf(q), &scores)
-		got, want := bySlot(scores.Rows), bySlot(a.query(q))
+		a.query(q)
+		got, want := bySlot(scores.Rows), bySlot(a.rows())
 		if !slices.Equal(got, want) {
 			return errors.Join(fmt.Errorf("%w: a replayed index answers with %d workers, one that got the events in turn with %d", bench.ErrWrongAnswers, len(got), len(want)), a.close())
 		}

@@ -193,7 +193,8 @@ func TestBaselineScores(t *testing.T) {
 	b.store(1, true, 99, []uint64{10}, []uint64{7}) // unknown parent: nothing
 	rows := func(locals ...uint64) map[uint32]uint32 {
 		out := map[uint32]uint32{}
-		for _, r := range b.query(locals) {
+		b.query(locals)
+		for _, r := range b.rows() {
 			out[uint32(r.Slot)] = r.Depth
 		}
 		return out

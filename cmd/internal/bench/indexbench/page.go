@@ -268,8 +268,9 @@ func (s *pageStream) check(b *bencher, a *indexArm, t *trace.Trace) error {
 			continue
 		}
 		at := meter.Ticks()
-		rows := a.query(locals)
+		a.query(locals)
 		samples = append(samples, meter.Since(at))
+		rows := a.rows()
 		depth := map[indexer.Slot]uint32{}
 		for w, c := range s.caches {
 			for _, id := range ids {

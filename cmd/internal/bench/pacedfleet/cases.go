@@ -30,6 +30,18 @@ func (c *Case) Of(worker api.ID) Holding {
 	return c.Others
 }
 
+// Holders returns the number of workers that have a score, or a prefix if those count.
+func (c *Case) Holders(workers int, prefixes bool) (n int) {
+	holds := func(h Holding) bool { return h.Disk > 0 || prefixes && h.Prefixes != api.Prefixes{} }
+	if holds(c.Own) {
+		n++
+	}
+	if holds(c.Others) {
+		n += workers - 1
+	}
+	return n
+}
+
 // NewCases has worker i serve a conversation of Turns prompts of the mean length, which its cache must hold.
 // It returns three prompts, whose lengths are therefore the same for every Engine: that conversation, three quarters
 // of it, which end between two checkpoints, and the oldest one of the largest tier, which is being evicted.
@@ -47,6 +59,26 @@ func (f *Fleet) NewCases(i int) []Case {
 	}
 	start, blocks := w.newest().start, w.newest().stored
 	return []Case{f.caseOf(i, start, blocks), f.caseOf(i, start, blocks*3/4), f.caseOf(i, oldest.start, blocks)}
+}
+
+// NewCaseOf is NewCases for one prompt of a given length, a multiple of the block size. It is a part of the system
+// prompt, or that and the conversation, which is cut or continued.
+func (f *Fleet) NewCaseOf(i, tokens int) Case {
+	f.NewCases(i)
+	if shared := f.SharedTokens(); tokens >= shared {
+		return f.caseOf(i, f.workers[i].newest().start, (tokens-shared)/f.PageSize)
+	}
+	c := f.caseOf(i, 0, 0)
+	c.Query.Tokens = c.Query.Tokens[:tokens+f.Lookahead]
+	score := uint64(tokens)
+	if f.Group.exists() && f.Group.Interval == 0 { // the only checkpoint is at the end of the system prompt
+		score = 0
+	}
+	h := &c.Others
+	h.Tiers = api.Tiers{GPU: score, CPU: score, Disk: score}
+	h.Prefixes = api.Prefixes{FullAttention: uint64(tokens), CPU: min(h.Prefixes.CPU, score), Disk: min(h.Prefixes.Disk, score)}
+	c.Own = c.Others
+	return c
 }
 
 // caseOf returns the first blocks of the request at start.

@@ -130,6 +130,15 @@ func (f *Fleet) Close() {
 	}
 }
 
+// Replace gives worker i a new endpoint and empty caches. It supports no Config with other sockets than publishers.
+func (f *Fleet) Replace(i int) error {
+	publisher, err := f.sockets.publisher()
+	if err == nil {
+		f.workers[i] = &worker{publisher: publisher, phase: f.workers[i].phase, scale: f.workers[i].scale}
+	}
+	return err
+}
+
 // ID returns the instance ID of worker i.
 func ID(i int) api.ID { return api.ID(strconv.Itoa(i + 1)) }
 

@@ -198,6 +198,9 @@ func parseMooncake(body []byte, dialect mooncakeDialect) (holdings, error) {
 
 // check compares a response with what the fleet's workers hold.
 func (d *dialect) check(found holdings, c *pacedfleet.Case, workers int) error {
+	if d.mooncake != mooncakeJSON && d.mooncake != mooncakeMsgpack { // which also list the workers without a hit
+		workers = c.Holders(workers, d.prefixes)
+	}
 	if d.topK {
 		workers = min(workers, workload.TopK)
 	}

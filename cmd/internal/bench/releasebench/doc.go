@@ -17,4 +17,7 @@
 // A query is compared with the plain query that has the same form of request and lists as many workers. Dialects
 // that list all workers differ in their bytes per worker. For those, the plain cost is scaled to the same bytes,
 // along the line through the plain queries with and without top_k.
+//
+// The row queries (queries.go) loads fleets in the same way, and compares each size with the smallest. Its default
+// client is that of the routers, with eight queries at a time (router.go).
 package releasebench

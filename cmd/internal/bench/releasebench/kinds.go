@@ -11,7 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 )
 
-// Models selects the lines of modelsRow. Zero values select the defaults.
+// Models selects the lines of modelsRow or queriesRow. Zero values select the defaults.
 type Models struct {
 	Kinds    []string
 	Dialects []string // and events
@@ -37,6 +37,8 @@ type kind struct {
 	name       string
 	engine     pacedfleet.Engine
 	host, disk bool
+	// replaced fleets had half of their workers replaced at random.
+	replaced, ownFirstBlocks bool
 	// allDialects is set for the plain kind and for those with the most to report.
 	allDialects bool
 }
@@ -54,16 +56,19 @@ var kinds = []kind{
 	{name: "adapter", engine: pacedfleet.Engine{Adapter: "support-agent"}},
 }
 
-func (m *Models) validate() error {
-	names := []string{events}
+func (m *Models) validate(forQueries bool) error {
+	knownKinds, names, workers := kinds, []string{events}, maxWorkers
+	if forQueries {
+		knownKinds, names, workers = queriesKinds, []string{routerClient}, maxQueriesWorkers
+	}
 	for _, d := range dialects {
 		names = append(names, d.name)
 	}
 	return errors.Join(
-		bench.CheckRowNames(m.Kinds, kinds, func(k kind) string { return k.name }),
+		bench.CheckRowNames(m.Kinds, knownKinds, func(k kind) string { return k.name }),
 		bench.CheckRowNames(m.Dialects, names, func(name string) string { return name }),
 		checkRange("nodes", 1, maxNodes, m.Nodes...),
-		checkRange("workers", sampledWorkers, maxWorkers, m.Workers...),
+		checkRange("workers", sampledWorkers, workers, m.Workers...),
 		checkRange("blocks of capacity", minCapacity, maxCapacity, cmp.Or(m.Capacity, minCapacity)),
 		checkRange("as the window", 0, time.Hour, m.Window),
 	)
@@ -112,6 +117,7 @@ func (m *Models) selects(k kind, name string) bool {
 // fleet returns small caches, so that many fleets load in minutes. One worker has large ones, for long prompts.
 func (m *Models) fleet(k kind, workers int) pacedfleet.Config {
 	c := pacedfleet.Config{Workers: workers, Large: 1, PromptBlocks: 96, Turns: 3, Batches: 5, Capacity: m.Capacity, Engine: k.engine}
+	c.OwnFirstBlocks = k.ownFirstBlocks
 	half := m.Capacity / 2 / chunkBlocks * chunkBlocks
 	if k.host {
 		c.HostCapacity = 3 * half

@@ -155,12 +155,16 @@ func (l *loaded) runEvents(ctx context.Context) (run, error) {
 	return run{cpu: cpu / time.Duration(operations)}, err
 }
 
-// prepareQueries has the sampled workers serve new conversations.
-func (l *loaded) prepareQueries(ctx context.Context) error {
+// prepareQueries has the sampled workers serve new conversations. tokens is the length of all prompts; 0 = various.
+func (l *loaded) prepareQueries(ctx context.Context, tokens int) error {
 	l.cases = nil
 	for k := range sampledWorkers {
 		i := k * l.Fleet.Workers / sampledWorkers
-		l.cases = append(l.cases, l.Fleet.NewCases(i)...)
+		if tokens == 0 {
+			l.cases = append(l.cases, l.Fleet.NewCases(i)...)
+		} else {
+			l.cases = append(l.cases, l.Fleet.NewCaseOf(i, tokens))
+		}
 		if err := l.AwaitMarker(ctx, l.Fleet.Mark(i, i+1), 1); err != nil {
 			return err
 		}

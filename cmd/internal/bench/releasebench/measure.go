@@ -18,9 +18,9 @@ import (
 
 // Config configures Measure.
 type Config struct {
-	Ours, Baseline []string // start the two programs: the words before "serve"; only modelsRow needs no Baseline
+	Ours, Baseline []string // start the two programs: the words before "serve"; only modelsRow and queriesRow need no Baseline
 	Trace          string   // empty = generated
-	Only           []string // names of rows; empty = all but modelsRow
+	Only           []string // names of rows; empty = all but those two
 	Models
 	Repeat   int
 	Quick    bool // small inputs and short waits
@@ -95,10 +95,15 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 		s.Inputs = b.Inputs
 		result.Rows = append(result.Rows, s.Report())
 	}
+	b.Repeat = c.Repeat
+	b.Progress = c.Progress
 	if slices.Contains(c.Only, modelsRow) {
-		b.Repeat = c.Repeat
-		b.Progress = c.Progress
 		rows, err := measureModels(ctx, &b.Bench, c.Models)
+		result.Rows = append(result.Rows, rows...)
+		failed = append(failed, err)
+	}
+	if slices.Contains(c.Only, queriesRow) {
+		rows, err := measureQueries(ctx, &b.Bench, c.Models)
 		result.Rows = append(result.Rows, rows...)
 		failed = append(failed, err)
 	}
@@ -106,14 +111,21 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 }
 
 func (c *Config) validate(rows []releaseRow) error {
-	rows = append(slices.Clip(rows), releaseRow{Row: report.Row{Name: modelsRow}})
+	rows = append(slices.Clip(rows), releaseRow{Row: report.Row{Name: modelsRow}}, releaseRow{Row: report.Row{Name: queriesRow}})
 	if err := bench.CheckRowNames(c.Only, rows, func(r releaseRow) string { return r.Name }); err != nil {
 		return err
 	}
-	if c.Baseline == nil && !slices.Equal(c.Only, []string{modelsRow}) {
-		return fmt.Errorf("%w: only the row %s runs without a baseline; name another kvcluster binary with --baseline", bench.ErrJob, modelsRow)
+	needsBaseline := func(row string) bool { return row != modelsRow && row != queriesRow }
+	if c.Baseline == nil && (len(c.Only) == 0 || slices.ContainsFunc(c.Only, needsBaseline)) {
+		return fmt.Errorf("%w: only the rows %s and %s run without a baseline; name another kvcluster binary with --baseline", bench.ErrJob, modelsRow, queriesRow)
 	}
-	return c.Models.validate()
+	if !slices.Contains(c.Only, queriesRow) {
+		return c.Models.validate(false)
+	}
+	if slices.Contains(c.Only, modelsRow) {
+		return errors.Join(c.Models.validate(true), c.Models.validate(false))
+	}
+	return c.Models.validate(true)
 }
 
 // interleave measures all arms in every repetition, and adds their ratios to the baseline.

@@ -124,7 +124,7 @@ func (m *modelsBench) measureSubject(ctx context.Context, s subject, reference *
 	}
 	for _, l := range clusters {
 		if err == nil {
-			err = l.prepareQueries(ctx)
+			err = l.prepareQueries(ctx, 0)
 		}
 	}
 	if err == nil {
