@@ -110,7 +110,7 @@ func TestChatsFindTheirHitsAlthoughEnginesStateNone(t *testing.T) {
 
 // The policy was not tuned on these seeds.
 func TestDrawnWorkloads(t *testing.T) {
-	const firstSeed, floor = 910_001, 0.85
+	const firstSeed, floor = 45_066_001, 0.85
 	workloads := testtier.Long.Size(1, 100)
 	measured := 0
 	behind := 0
