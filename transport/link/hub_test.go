@@ -353,6 +353,51 @@ func TestSuspendedReceiverIsCurrentOnlyWithTheDroppedFrames(t *testing.T) {
 	}
 }
 
+// Suspensions repeat while the sender is idle, sends or restarts. Each ends without a lasting effect.
+func TestSessionIsCurrentSoonAfterAnySuspensions(t *testing.T) {
+	for seed := range uint64(20) {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFleet(t, seed, "a", "b")
+			f.startAll()
+			defer f.stopAll()
+			b := f.nodes[1]
+			pause := func() { time.Sleep(time.Duration(f.intN(3)*f.intN(700)) * time.Millisecond) }
+			for round := range 10 {
+				s := f.nodes[0].session("b", Session{})
+				restarted := false
+				for range 1 + f.intN(3) {
+					pause()
+					b.Suspend(true)
+					switch f.intN(4) {
+					case 0:
+						f.nodes[0].stop()
+						f.start(0)
+						restarted = true
+					case 1:
+						if err := f.nodes[0].send(s, 500); err != nil && !restarted {
+							t.Fatal(err)
+						}
+					}
+					pause()
+					b.Suspend(false)
+				}
+				within := 3 * b.cfg.Idle // a stamp, and its echo
+				if restarted {
+					within += openBackoff * b.cfg.Heartbeat
+				}
+				time.Sleep(within)
+				latest := f.nodes[0].session("b", Session{})
+				if !f.nodes[0].quiet(b) || !restarted && latest != s {
+					t.Fatalf("seed %d, round %d: session %v is not current, or has replaced %v", seed, round, latest, s)
+				}
+			}
+			if bad := f.chk.failures(); bad != nil {
+				t.Errorf("seed %d:\n%s", seed, lines(bad))
+			}
+		})
+	}
+}
+
 // If a receiver applies nothing, the sender ends the session at either retention limit and opens a new one.
 func TestRetention(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

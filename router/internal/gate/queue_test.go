@@ -229,3 +229,35 @@ func TestClientsWithoutATimeoutRarelyWaitInVain(t *testing.T) {
 		})
 	}
 }
+
+// Clients of random timeouts and sizes arrive at random, and together need a third of the machine.
+func TestSpareCPURefusesNothing(t *testing.T) {
+	timeouts := []time.Duration{0, RouterTimeout, time.Second, 30 * time.Second}
+	sizes := []int{200, 10 << 10, 100 << 10, 1 << 20}
+	for seed := range uint64(12) {
+		random := rand.New(rand.NewPCG(seed, 1))
+		cores := 1 << random.IntN(4)
+		kinds := 1 + random.IntN(6)
+		synctest.Test(t, func(t *testing.T) {
+			m := newMachine(cores)
+			defer m.Close()
+			var clients sync.WaitGroup
+			end := time.Now().Add(3 * time.Second)
+			for range kinds {
+				c := &client{timeout: timeouts[random.IntN(len(timeouts))], size: sizes[random.IntN(len(sizes))]}
+				arrivals := rand.New(rand.NewPCG(seed, random.Uint64()))
+				meanGap := float64(3*c.cost()) * float64(kinds) / float64(cores)
+				clients.Go(func() {
+					for time.Now().Before(end) {
+						clients.Go(func() { m.query(c) })
+						time.Sleep(time.Duration(arrivals.ExpFloat64() * meanGap))
+					}
+				})
+			}
+			clients.Wait()
+			if got := m.Totals(); got.Refused > 0 || got.Admitted == 0 {
+				t.Errorf("seed %d, %d cores: %+v", seed, cores, got)
+			}
+		})
+	}
+}
