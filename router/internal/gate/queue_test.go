@@ -261,3 +261,40 @@ func TestSpareCPURefusesNothing(t *testing.T) {
 		})
 	}
 }
+
+// Long queries in every slot would hold up the node's other work for several turns. Short ones must fill the slots.
+func TestOnlyLongQueriesPayTheirTurnInAdvance(t *testing.T) {
+	for cost, want := range map[time.Duration]int{queryTime / 2: SlotsPerCore, 2 * maxTurn: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			// The slow polls leave only the shortest turn.
+			g := New(Config{MaxWait: time.Second, Cores: oneCore, GiveWay: func() { time.Sleep(2 * maxPause) }})
+			defer g.Close()
+			var clients sync.WaitGroup
+			learned := time.Now().Add(5 * time.Second)
+			for range 2 * SlotsPerCore {
+				clients.Go(func() {
+					for time.Since(learned) < time.Second {
+						ticket, err := g.Enter(t.Context(), 0, 0)
+						if err != nil {
+							t.Error(err)
+							return
+						}
+						time.Sleep(cost)
+						ticket.Leave()
+					}
+				})
+			}
+			time.Sleep(time.Until(learned))
+			most := 0
+			for ; time.Since(learned) < time.Second; time.Sleep(cost / 2) {
+				g.mu.Lock()
+				most = max(most, g.running)
+				g.mu.Unlock()
+			}
+			clients.Wait()
+			if most != want {
+				t.Errorf("%d queries of %v ran at once, want %d", most, cost, want)
+			}
+		})
+	}
+}
