@@ -21,6 +21,10 @@ import (
 // remainsFor is how long anything may remain. It covers the cause of a pressure, which is kept for 10 s.
 const remainsFor = 30 * time.Second
 
+// lastReplicaFor is how long the cause of a mark lasts if a dead node has a last replica. Ingest nodes give it up with
+// their session, which ends link.Config.RetentionAge after a frame. At the latest, the resync after the grace sends one.
+const lastReplicaFor = grace + 30*time.Second
+
 // checkRemains ends a schedule.
 func (w *world) checkRemains() {
 	if w.cfg.Guests {
@@ -71,6 +75,9 @@ func (w *world) loseNodeWithPushedStream() {
 	w.logf("%s is killed for good", victim.name)
 	victim.kill()
 	w.traffic(time.Second)
+	if w.cfg.Replicas == 1 {
+		w.tick(lastReplicaFor)
+	}
 	w.requireNothing(func(n *node) []string { return append(n.backlogs(), n.markedResponses()...) })
 
 	w.require(quietFor, func() string { return w.removeForGood(victim) })

@@ -48,6 +48,21 @@ func TestSilentNodeKeepsItsBacklog(t *testing.T) {
 	})
 }
 
+// Without a second replica, the marks end although the engines are idle and the node stays a member.
+func TestMarksEndAfterTheLossOfALastReplica(t *testing.T) {
+	inWorld(t, Config{Seed: 1, Nodes: 4, Engines: 2, Partitions: 8, Replicas: 1, Slow: true}, false, func(w *world) {
+		w.traffic(3 * time.Second)
+		w.tick(10 * time.Second)
+		w.which(func(n *node) bool { return w.view().Workload(n.name).Movable() == 0 })[0].kill()
+		w.tick(grace)
+		if len(w.up()[0].markedResponses()) == 0 {
+			w.fail("the dead node had no last replica")
+		}
+		w.tick(lastReplicaFor - grace)
+		w.requireNothing((*node).markedResponses)
+	})
+}
+
 // Tables with numbers as keys name no model, so this test counts their entries.
 func TestPastModelsLeaveNoEntries(t *testing.T) {
 	if !canSearchMemory {
