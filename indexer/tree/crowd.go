@@ -162,18 +162,19 @@ func (r *Reader) splitRows(rows []uint64, usual uint32, holders *indexer.SlotSet
 	return others
 }
 
-// markEqual is the call-free fast path of splitRows. It returns the rows from the first that has another value, or
-// whose slot does not fit in set.
+// markEqual is the call-free fast path of splitRows. It skips free entries, and returns the rows from the first that has
+// another value or whose slot does not fit in set.
 //
 //go:noinline
 func markEqual(set, rows []uint64, value uint32) []uint64 {
 	for i := range rows {
 		e := load(&rows[i])
-		w := int(hi(e) / 64)
-		if lo(e) != value || w >= len(set) {
+		live := liveMask(e)
+		slot := hi(e) & live
+		if lo(e) != value&live || uint(slot/64) >= uint(len(set)) {
 			return rows[i:]
 		}
-		set[w] |= 1 << (hi(e) % 64)
+		set[slot/64] |= uint64(live&1) << (slot % 64)
 	}
 	return nil
 }

@@ -308,17 +308,19 @@ func (r *Reader) cuts(cuts []uint64, extent uint32, first bool) {
 func markHolders(set, cuts []uint64, extent uint32) []uint64 {
 	for i := range cuts {
 		e := load(&cuts[i])
-		if lo(e) == 0 {
-			continue
-		}
-		w := int(hi(e) / 64)
-		if lo(e) < extent || w >= len(set) {
+		live := liveMask(e)
+		slot := hi(e) & live
+		if lo(e) < extent&live || uint(slot/64) >= uint(len(set)) {
 			return cuts[i:]
 		}
-		set[w] |= 1 << (hi(e) % 64)
+		set[slot/64] |= uint64(live&1) << (slot % 64)
 	}
 	return nil
 }
+
+// liveMask returns 0 for a free cut or row, and otherwise all ones. Moves and churn leave free entries at random places,
+// where a branch would be mispredicted.
+func liveMask(e uint64) uint32 { return uint32(-int64(lo(e)) >> 63) }
 
 // widen extends r.next with zeros to at least the given number of words. A walk uses only as many words as the
 // highest slot in its first chain needs.
