@@ -65,18 +65,26 @@ func (r *Report) printTables(w io.Writer) error {
 	return nil
 }
 
-// printTable gives a column to each measure of the row that has the most.
+// printTable gives a column to each measure, in the order of the row that has the most.
 func printTable(w io.Writer, rows []RowReport) error {
 	widest := slices.MaxFunc(rows, func(a, b RowReport) int { return len(a.Measures) - len(b.Measures) })
+	columns := slices.Clone(widest.Measures)
+	for _, row := range rows {
+		for _, m := range row.Measures {
+			if !slices.ContainsFunc(columns, func(c MeasureReport) bool { return c.Key == m.Key }) {
+				columns = append(columns, m)
+			}
+		}
+	}
 	fmt.Fprintf(w, "\n%s\n  %s; median (low..high) of %d runs\n", widest.Table, widest.Inputs, widest.Repeat)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprint(t, strings.Repeat("\t", strings.Count(widest.Title, "\t")))
-	for _, column := range widest.Measures {
+	for _, column := range columns {
 		fmt.Fprintf(t, "\t%s", strings.TrimSuffix(column.Title+", "+column.Unit, ", "))
 	}
 	for _, row := range rows {
 		fmt.Fprint(t, "\n  ", row.Title)
-		for _, column := range widest.Measures {
+		for _, column := range columns {
 			fmt.Fprint(t, "\t", row.cell(column.Key))
 		}
 	}
