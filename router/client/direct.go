@@ -76,6 +76,8 @@ func (d *direct) send(ctx context.Context, timeout time.Duration, r *call, heade
 			return response{}, err
 		}
 		c = &directConn{Conn: rawconn.New(conn.(*net.TCPConn))}
+		// A normal close keeps the port for a minute. The timeouts of one surge could use up all ports.
+		_ = c.SetLinger(0)
 		c.in = bufio.NewReader(&c.limited)
 	}
 	_ = c.SetDeadline(deadline) // a closed connection fails below

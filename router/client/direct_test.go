@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -92,6 +93,30 @@ func TestDirectQueryEndsWithItsTimeoutOrContext(t *testing.T) {
 	time.AfterFunc(20*time.Millisecond, cancel)
 	if err := packingClient(t, hung, Options{})(ctx); err != context.Canceled {
 		t.Errorf("a cancelled query: %v", err)
+	}
+}
+
+// A reset leaves no socket in TIME_WAIT.
+func TestDirectQueryThatTimesOutResetsItsConnection(t *testing.T) {
+	ended := make(chan error, 1)
+	hung := node(t, func(w http.ResponseWriter, _ *http.Request) {
+		conn, _, err := http.NewResponseController(w).Hijack()
+		if err == nil {
+			defer conn.Close()
+			_, err = io.Copy(io.Discard, conn)
+		}
+		ended <- err
+	})
+	if err := packingClient(t, hung, Options{Timeout: time.Second})(t.Context()); err == nil {
+		t.Fatal("the query got a response")
+	}
+	select {
+	case err := <-ended:
+		if !errors.Is(err, syscall.ECONNRESET) {
+			t.Errorf("the connection ended with %v, want a reset", err)
+		}
+	case <-time.After(time.Minute):
+		t.Fatal("the connection is still open")
 	}
 }
 
