@@ -67,7 +67,7 @@ func (o *Owner) Stats() Stats {
 	s.Sessions = len(o.mu.peers)
 	o.mu.Unlock()
 	s.DumpsKept = o.dumps.len()
-	check := readCheck{o: o, carriers: *o.carriers.Load(), since: ^uint64(0), index: ^uint64(0)}
+	check := o.newReadCheck(^uint64(0), ^uint64(0))
 	for _, chunk := range o.table.chunks(func(indexer.PartitionID) bool { return true }) {
 		for i := range chunk {
 			switch st := chunk[i].state.Load(); phase(st) {
