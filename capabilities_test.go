@@ -19,7 +19,7 @@ var checkedTrees = []string{"cluster/", "router/", "transport/"}
 var foreignConcreteTypes = []string{"time.Time", "raft.LeaderObservation", "hclog.Format", "http.HandlerFunc", "json.RawMessage"}
 
 // adaptingCalls are the functions that ask a value for optional methods.
-var adaptingCalls = []string{"adapt.Or", "indexer.Capture", "indexer.Occupied"}
+var adaptingCalls = []string{"adapt.Or", "indexer.Capture", "indexer.InheritsSets", "indexer.Occupied"}
 
 // An assertion to an interface lets a wrapper or a fake select a fallback, so tests would skip the production path.
 // Add the method to the complete interface instead, and a substitute to its adapter.

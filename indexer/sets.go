@@ -2,6 +2,7 @@ package indexer
 
 import (
 	"math/bits"
+	"reflect"
 	"slices"
 )
 
@@ -150,6 +151,14 @@ type SetReader interface {
 // SetReaderOf returns r, or a wrapper that supplies MatchSets by MatchDetails.
 func SetReaderOf(r Reader) SetReader { return new(rowReader).adapt(r) }
 
+// InheritsSets reports whether v gets its methods for sets by embedding a concrete type, such as *tree.Reader. It may
+// then override only the methods for rows, so a node must call those. Such concrete types have a method Self that
+// returns the receiver. To be read in sets, a wrapper overrides Self too, or embeds an interface instead.
+func InheritsSets(v any) bool {
+	embedded, ok := v.(interface{ Self() any })
+	return ok && reflect.TypeOf(embedded.Self()) != reflect.TypeOf(v)
+}
+
 type rowReader struct {
 	CompleteReader
 	rows    Result
@@ -158,7 +167,7 @@ type rowReader struct {
 
 // adapt is SetReaderOf with x as the wrapper.
 func (x *rowReader) adapt(r Reader) SetReader {
-	if complete, ok := r.(SetReader); ok {
+	if complete, ok := r.(SetReader); ok && !InheritsSets(r) {
 		return complete
 	}
 	x.CompleteReader = CompleteReaderOf(r)

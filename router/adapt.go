@@ -76,7 +76,10 @@ type (
 
 // setSearcher returns s, or a wrapper that supplies ScoreSets by Score.
 func setSearcher(s Searcher) SetSearcher {
-	return or[SetSearcher](s, &rowSearcher{CompleteSearcher: completeSearcher(s)})
+	if own, ok := s.(SetSearcher); ok && !indexer.InheritsSets(s) {
+		return own
+	}
+	return &rowSearcher{CompleteSearcher: completeSearcher(s)}
 }
 
 type rowSearcher struct {

@@ -9,11 +9,14 @@ import (
 )
 
 func adaptOwner(o Owner) completeOwner {
-	return adapt.Or[completeOwner](o, &adaptedOwner{
+	if complete, ok := o.(completeOwner); ok && !indexer.InheritsSets(o) {
+		return complete
+	}
+	return &adaptedOwner{
 		Owner:            o,
 		partitionChecker: adapt.Or[partitionChecker](o, olderOwner{o}),
 		setChecker:       olderOwner{o},
-	})
+	}
 }
 
 type adaptedOwner struct {
