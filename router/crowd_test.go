@@ -224,3 +224,30 @@ func TestStepsOfAQueryFollowItsDistinctScores(t *testing.T) {
 		t.Errorf("most ranks had a score in only %d fleets", crowds)
 	}
 }
+
+// A model with several system prompts has no prompt that most of its workers hold.
+func TestAMinorityOfEqualHoldersIsCreditedTogether(t *testing.T) {
+	const workers = 300
+	for _, kind := range fleetKinds {
+		f := newFleet(t, kind, workers)
+		for slot := range indexer.Slot(workers) {
+			if slot%4 != 0 { // the others have equal blocks
+				f.clear(t, slot)
+			}
+		}
+		pool := f.router(t).pool
+		s := pool.Acquire(nil)
+		q := request.Query{Prompt: request.Prompt{Kind: request.LocalHashes, Hashes: f.locals}}
+		found := s.Search(f.view.Groups()[0], &q, indexer.AllDetails, nil)
+		together := 0
+		for w := range found.Holders {
+			if found.Alike(w, w) {
+				together++
+			}
+		}
+		pool.Release(s)
+		if together != workers/4 {
+			t.Errorf("%s: %d of %d holders were credited together", kind.name, together, workers/4)
+		}
+	}
+}

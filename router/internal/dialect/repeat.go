@@ -13,6 +13,9 @@ type repeater struct {
 }
 
 func (r *repeater) append(b []byte, w *score.Worker) []byte {
+	if !r.found.MayRepeat(w) {
+		return r.format(b, r.found, w)
+	}
 	if r.like != nil && r.found.Alike(w, r.like) {
 		return append(b, r.text...)
 	}

@@ -73,19 +73,34 @@ func (b *Board) flip(p Place) { b.marks[p>>6] ^= 1 << (p & 63) }
 
 // setApart puts a place on the board, and returns figures that only it has. They are valid until the next call.
 func (b *Board) setApart(p Place) *figures {
-	if !b.isApart(p) {
-		b.others = append(b.others, *b.figuresOf(p))
-		b.index[p] = int32(len(b.others) - 1)
-		b.marks[p>>6] |= 1 << (p & 63)
-		b.apart[p>>6] |= 1 << (p & 63)
+	switch {
+	case b.isApart(p):
+		return &b.others[b.index[p]]
+	case b.Has(p):
+		f := b.addApart(p)
+		*f = b.common
+		return f
 	}
-	return &b.others[b.index[p]]
+	return b.addApart(p)
+}
+
+// addApart gives zero figures to a place that is not apart.
+func (b *Board) addApart(p Place) *figures {
+	b.index[p] = int32(len(b.others))
+	b.others = append(b.others, figures{})
+	b.marks[p>>6] |= 1 << (p & 63)
+	b.apart[p>>6] |= 1 << (p & 63)
+	return &b.others[len(b.others)-1]
 }
 
 // raise puts a place on the board. If it already has a score, it keeps the maximum of each tier.
 func (b *Board) raise(p Place, d *Depths) {
 	b.best = max(b.best, d.Longest())
-	b.setApart(p).score.Raise(d)
+	if b.Has(p) {
+		b.setApart(p).score.Raise(d)
+	} else {
+		b.addApart(p).score = *d
+	}
 }
 
 // remove takes a place off the board. It may be called while All yields.

@@ -35,11 +35,17 @@ func (s *Searcher) collect(results []indexer.Sets, before *catalog.View) {
 }
 
 // findCommon sets s.common to many slots that are credited at the pin and agree in all tables, and returns their
-// figures. ok is false if most slots have none.
+// figures. ok is false if it finds none.
 func (s *Searcher) findCommon(results []indexer.Sets, pin uint64) (shared figures, ok bool) {
+	// Only the holders vote. They are a minority if the model serves several system prompts.
+	s.alike.Reset()
+	for i := range results {
+		results[i].Scores.AddSlotsTo(&s.alike)
+		results[i].Own.AddSlotsTo(&s.alike)
+	}
 	s.common.Reset()
-	for _, word := range s.found.Roster.words {
-		s.common = append(s.common, word.creditedAt(pin))
+	for i, word := range s.found.Roster.words {
+		s.common = append(s.common, word.creditedAt(pin)&s.alike.Word(uint32(i)))
 	}
 	for i := range results {
 		score, scored := s.narrowCommon(results[i].Scores)
@@ -101,19 +107,43 @@ func (s *Searcher) creditCommon(shared *figures) {
 
 // creditEach puts the slots of one path on the board one by one.
 func (s *Searcher) creditEach(r *indexer.Sets, pin uint64, before *catalog.View) {
+	places := s.found.Roster.places
+	s.keepCredited(&r.Scores, pin, before)
 	for i := range r.Scores {
 		for slot := range r.Scores[i].Slots {
-			if p := s.credit(slot, pin, before); p != nowhere {
-				s.found.raise(p, (*Depths)(&r.Scores[i].Depth))
-			}
+			s.found.raise(places[slot], (*Depths)(&r.Scores[i].Depth))
 		}
 	}
+	s.keepCredited(&r.Own, pin, before)
 	for i := range r.Own {
 		for slot := range r.Own[i].Slots {
-			if p := s.credit(slot, pin, before); p != nowhere {
-				s.found.setApart(p).own.Raise((*Depths)(&r.Own[i].Depth))
+			s.found.setApart(places[slot]).own.Raise((*Depths)(&r.Own[i].Depth))
+		}
+	}
+}
+
+// keepCredited keeps the slots of a table whose ranks held them at the pin and are credited.
+func (s *Searcher) keepCredited(t *indexer.Table, pin uint64, before *catalog.View) {
+	roster := s.found.Roster
+	s.alike.Reset()
+	t.AddSlotsTo(&s.alike)
+	credited := s.alike[:min(len(s.alike), len(roster.words))]
+	complete := len(credited) == len(s.alike)
+	for i, listed := range credited {
+		word := roster.words[i]
+		kept := listed & word.live
+		for unsure := kept &^ (word.creditedAt(pin) &^ word.marked); unsure != 0; unsure &= unsure - 1 {
+			p := roster.places[64*i+bits.TrailingZeros64(unsure)]
+			if roster.settled[p] > pin && !s.creditUnsettled(p, pin, before) {
+				kept &^= unsure & -unsure
 			}
 		}
+		roster.noteMatches(i, kept)
+		credited[i] = kept
+		complete = complete && kept == listed
+	}
+	if !complete {
+		t.Keep(credited)
 	}
 }
 
@@ -126,20 +156,6 @@ func (r *Result) raiseMixed(mixed indexer.Table) {
 			}
 		}
 	}
-}
-
-// credit returns the place of the rank that held a slot at the pin, or nowhere if it is not credited.
-func (s *Searcher) credit(slot indexer.Slot, pin uint64, before *catalog.View) Place {
-	roster := s.found.Roster
-	p := roster.placeOf(slot)
-	if p == nowhere {
-		return nowhere
-	}
-	if roster.settled[p] > pin && !s.creditUnsettled(p, pin, before) {
-		return nowhere
-	}
-	roster.noteMatches(int(slot/64), 1<<(slot%64))
-	return p
 }
 
 // creditUnsettled reports whether a rank that is not settled at the pin counts, and notes it as behind if so.

@@ -76,7 +76,7 @@ type slotWord struct {
 	newest   uint64 // the last index at which one of the credited ranks began or changed its standing
 }
 
-// creditedAt returns slots that are credited at a pin. If one has changed since, all are left to Searcher.credit.
+// creditedAt returns slots that are credited at a pin. If one has changed since, all are checked one by one.
 func (w slotWord) creditedAt(pin uint64) uint64 {
 	if w.newest > pin {
 		return 0

@@ -28,16 +28,20 @@ func (r *Result) Tokens(blocks uint32) uint64 {
 // Holders yields the workers that have a rank on the board, in order.
 func (r *Result) Holders(yield func(*Worker) bool) {
 	next := Place(0)
-	for first, end := range r.Stretches {
-		for p := max(first, next); p < end; p = next {
-			w := r.Roster.workerAt(p)
-			next = w.End
-			if !yield(w) {
-				return
-			}
+	for p := range indexer.SlotSet(r.marks).All {
+		if Place(p) < next {
+			continue
+		}
+		w := r.Roster.workerAt(Place(p))
+		next = w.End
+		if !yield(w) {
+			return
 		}
 	}
 }
+
+// MayRepeat is false for most workers that are not Alike any other. Unlike that, it is inlined.
+func (r *Result) MayRepeat(w *Worker) bool { return !r.isApart(w.First) }
 
 // Alike reports whether two workers have the same rank numbers, and each rank has the common figures in both or is on
 // the board in neither. b must be alike itself.
