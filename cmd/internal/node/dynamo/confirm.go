@@ -86,9 +86,7 @@ func (w *switcher) confirm(ctx context.Context, p verdict, busy map[string]bool)
 		}
 		unreached := part.addresses(fleet, registry.Unconfirmed)
 		reached := part.addresses(fleet, registry.Confirmed)
-		if reached == "" || unreached != "" {
-			confirmed = false
-		}
+		confirmed = confirmed && reached != "" && unreached == ""
 		switch {
 		case unreached != "" && busy[name]:
 			err = errors.Join(err, fmt.Errorf("deployment %.80q has traffic, but no frontend was served at %s. Open that address to the frontends, "+

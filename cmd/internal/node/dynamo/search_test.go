@@ -517,6 +517,20 @@ func TestLoadingServerOutlastsTheLagOfItsPolls(t *testing.T) {
 	}
 }
 
+// The new query server takes its peer for dead, until that one takes its record.
+func TestLoadingServerWaitsBesideAPeerThatItCannotReach(t *testing.T) {
+	const cutOff = "dynamo start load-s0 settle start s1>s0:refusal settle "
+	for history, want := range map[string]string{
+		cutOff:                           "d0 s0",
+		cutOff + "load-s1 settle settle": "d0 s0 s1",
+	} {
+		w := play(t, true, history)
+		if !w.rests() || w.holders() != want {
+			t.Errorf("after %s: the records lead to %q, want them to stay with %q", history, w.holders(), want)
+		}
+	}
+}
+
 func TestFallbackServesWithinSecondsOfAStartAfterACrash(t *testing.T) {
 	w := play(t, true, "dynamo start load-s0 settle over settle crash-s0 start round round round round round round round")
 	if got := w.holders(); got != "d0" {

@@ -196,7 +196,10 @@ func (a *announcer) decideLockOut(s *standing, x indexers, now time.Time) {
 	case s.droughts[process{}].starved:
 		s.lockOut = lockOut{until: now.Add(retryEvery)}
 	}
-	if s.lockOut.brief && !slices.ContainsFunc(others, func(e entry) bool { return a.pinger.peers()[e.process()].lost() }) {
+	known := a.pinger.peers()
+	// While it loads, it would return at once to replace an indexer that it has never reached.
+	unreached := func(e entry) bool { return known[e.process()].lost() || !s.loaded && known[e.process()].silent() }
+	if s.lockOut.brief && !slices.ContainsFunc(others, unreached) {
 		s.lockOut = lockOut{}
 	}
 	if !holds {
