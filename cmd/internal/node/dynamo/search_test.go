@@ -421,6 +421,7 @@ func TestWhoHoldsTheRecords(t *testing.T) {
 		pair + "isolate-s0:reset settle heal settle":                       "s0 s1",
 		pair + "freeze-s0 settle heal settle":                              "s0 s1",
 		pair + "shop>s0:silence settle settle":                             "s1",
+		pair + "shop>s0:refusal s1>s0:reset settle settle settle":          "s1",
 		pair + "s0>s1:refusal settle":                                      "s0 s1",
 		pair + "f0>s0:refusal settle settle":                               "s0 s1", // only that frontend's errors show it
 		lockedOut:                                                          "s0",

@@ -90,7 +90,7 @@ func (s *standing) health(x indexers, e entry, p peer) health {
 	switch {
 	case (d.starved || d.passedOver && s.state == registry.Stopping) && p.last != dead:
 		return suspect
-	case taken != nil && x.hasRecord(e) && !lagging && !justDied:
+	case taken != nil && x.hasRecord(e) && !lagging && !justDied && !d.starved:
 		return unverified
 	}
 	return p.health()
