@@ -58,13 +58,13 @@ type Gate struct {
 	givingWay     bool
 	queues        queues // all empty while takesNew holds
 	returning     *queue // the one of Ticket.Return
+	lastWasNew    bool   // the latest waiter to get a slot was not returning
 	totals        Totals
 }
 
 // New returns an open gate.
 func New(cfg Config) *Gate {
-	returning := &queue{timeout: -1}
-	return &Gate{cfg: cfg, turn: maxTurn, returning: returning, queues: queues{all: []*queue{returning}}}
+	return &Gate{cfg: cfg, turn: maxTurn, returning: new(queue)}
 }
 
 // Enter waits until a query with a body of size bytes may run. timeout is how long its client waits for the response,
@@ -161,16 +161,22 @@ func (g *Gate) giveWay() {
 	g.admitWaiters()
 }
 
+// admitWaiters alternates between new and returning queries. With a share of the time instead, the returning ones
+// would pile up whenever their part is the longer one, and wait for a second time.
 func (g *Gate) admitWaiters() {
 	for g.isOpen() {
-		q := g.returning
-		if g.takesNew() {
-			q = g.queues.next()
-		}
-		if q.Len() == 0 {
+		q := g.queues.next()
+		newWaits := q != nil && g.takesNew()
+		switch {
+		case g.returning.Len() > 0 && (g.lastWasNew || !newWaits):
+			q = g.returning
+		case newWaits:
+			g.queues.charge(q)
+		default:
 			return
 		}
-		g.queues.serve(q)
+		g.lastWasNew = q != g.returning
+		q.wakeFirst()
 		g.takeSlot(q)
 	}
 }

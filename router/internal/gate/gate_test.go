@@ -182,6 +182,37 @@ func TestQueriesWhoseWorkComesLastAreFinishedInTime(t *testing.T) {
 	})
 }
 
+// As on a real node, the pauses take most of the time, and a query's last part is longer than its first.
+func TestReturningQueriesDoNotPileUp(t *testing.T) {
+	withNode(t, func(t *testing.T, n *node) {
+		n.otherWork.Store(int64(maxPause * 3 / 4))
+		var returned, waited atomic.Int64
+		for range 10_000 {
+			n.queries.Go(func() {
+				ticket, err := n.Enter(t.Context(), RouterTimeout, 0)
+				if err != nil {
+					return
+				}
+				defer ticket.Leave()
+				time.Sleep(queryTime / 20)
+				ticket.StepAway()
+				time.Sleep(queryTime)
+				began := time.Now()
+				if ticket.Return(t.Context()) == nil {
+					returned.Add(1)
+					waited.Add(int64(time.Since(began)))
+				}
+				time.Sleep(queryTime / 8)
+			})
+			time.Sleep(queryTime / 3)
+		}
+		n.queries.Wait()
+		if mean := time.Duration(waited.Load() / max(1, returned.Load())); returned.Load() < 3000 || mean > maxPause {
+			t.Errorf("%d queries returned, and waited %v on average", returned.Load(), mean)
+		}
+	})
+}
+
 // Clients leave at random times, and queries wait for other nodes.
 func TestSlotsAreNeitherExceededNorLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -222,7 +253,7 @@ func TestSlotsAreNeitherExceededNorLost(t *testing.T) {
 		if got.Admitted+got.Refused+got.Abandoned != queries || min(got.Admitted, got.Refused, got.Abandoned) == 0 {
 			t.Errorf("%+v", got)
 		}
-		if g.running != 0 || g.away != 0 || g.queues.next().Len() != 0 {
+		if g.running != 0 || g.away != 0 || g.queues.next() != nil || g.returning.Len() != 0 {
 			t.Errorf("%d run, %d are away, or some wait", g.running, g.away)
 		}
 	})

@@ -56,19 +56,18 @@ func (s *queues) of(timeout time.Duration, size int) *queue {
 	return q
 }
 
-// next returns an empty queue if no query waits.
-func (s *queues) next() *queue {
-	next := s.all[0]
+// next returns nil if no query waits.
+func (s *queues) next() (next *queue) {
 	for _, q := range s.all {
-		if q.Len() > 0 && (next.Len() == 0 || q.due < next.due) {
+		if q.Len() > 0 && (next == nil || q.due < next.due) {
 			next = q
 		}
 	}
 	return next
 }
 
-// serve wakes the first waiter of a queue, and counts its cost against the queue's share.
-func (s *queues) serve(q *queue) {
+// charge counts the cost of a queue's first waiter against its share.
+func (s *queues) charge(q *queue) {
 	s.clock = max(s.clock, q.due) // an idle queue saves up no share
 	q.due = s.clock
 	for _, other := range s.all {
@@ -76,6 +75,9 @@ func (s *queues) serve(q *queue) {
 			q.due += q.cost
 		}
 	}
+}
+
+func (q *queue) wakeFirst() {
 	q.dequeued++
 	w := q.Remove(q.Front()).(*waiter)
 	w.hasSlot = true
