@@ -129,8 +129,14 @@ func (w *window) full(now time.Time) bool {
 	return w.fullLocked(now)
 }
 
+// fullLocked prolongs a limit that withholds queries beyond the idle connections. If it ended, all the excess
+// would open new ones at once.
 func (w *window) fullLocked(now time.Time) bool {
-	return w.inFlight >= int(w.limit) && now.Before(w.until)
+	full := w.inFlight >= int(w.limit) && now.Before(w.until)
+	if full && w.inFlight >= maxIdle {
+		w.until = now.Add(windowFor)
+	}
+	return full
 }
 
 // refusing reports whether the node has recently refused a query.

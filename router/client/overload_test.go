@@ -153,3 +153,46 @@ func TestFullNodesGetLittleMoreThanTheyServe(t *testing.T) {
 		}
 	})
 }
+
+// After one refusal, a client wants more queries in flight than its window allows.
+func TestOnlyALargeWindowLastsWhileItWithholds(t *testing.T) {
+	for inFlight, lasts := range map[int]bool{maxIdle - 1: false, maxIdle: true} {
+		synctest.Test(t, func(t *testing.T) {
+			var w window
+			for range inFlight + 1 {
+				w.enter()
+			}
+			w.leave(ErrOverloaded)
+			for range 10 {
+				time.Sleep(windowFor / 2)
+				w.full(time.Now())
+			}
+			if got := w.full(time.Now()); got != lasts {
+				t.Errorf("%d in flight: limited = %v after %v", inFlight, got, 5*windowFor)
+			}
+			time.Sleep(windowFor)
+			if !w.enter() {
+				t.Errorf("%d in flight: the limit has outlived the excess", inFlight)
+			}
+		})
+	}
+}
+
+func TestSuccessesOpenALargeWindow(t *testing.T) {
+	const wanted = 4 * maxIdle
+	var w window
+	for range maxIdle + 1 {
+		w.enter()
+	}
+	w.leave(ErrOverloaded)
+	for range 16 { // round trips
+		for range w.inFlight {
+			w.leave(nil)
+		}
+		for w.inFlight < wanted && w.enter() {
+		}
+	}
+	if w.inFlight < wanted {
+		t.Errorf("%d of %d queries are in flight", w.inFlight, wanted)
+	}
+}
