@@ -87,7 +87,7 @@ func (g *Gate) Enter(ctx context.Context, timeout time.Duration, size int) (Tick
 	}
 	g.totals.Admitted++
 	g.active.Add(1)
-	return Ticket{gate: g, timeout: timeout, queue: q, since: time.Now()}, nil
+	return Ticket{gate: g, timeout: timeout, class: q, queue: q, since: time.Now()}, nil
 }
 
 // await gets a slot through a queue, and counts a failure.
@@ -137,7 +137,7 @@ func (g *Gate) takeSlot(q *queue) {
 func (g *Gate) freeSlot(q *queue, held time.Duration) {
 	g.running--
 	g.spend(max(0, held-q.advance()))
-	q.learn(held)
+	learn(&q.cost, held)
 	g.admitWaiters()
 }
 

@@ -33,6 +33,7 @@ type queue struct {
 	sizeClass int
 
 	cost        time.Duration // moving mean of the time for which a query holds its slot
+	laterCost   time.Duration // the same after Ticket.Return
 	due         time.Duration // the sum of the costs so far; the lowest is served next
 	dequeued    uint64        // the waiters that have got a slot
 	standsSince time.Time     // when it was last empty
@@ -66,13 +67,13 @@ func (s *queues) next() (next *queue) {
 	return next
 }
 
-// charge counts the cost of a queue's first waiter against its share.
+// charge counts both parts of a queue's first waiter against its share.
 func (s *queues) charge(q *queue) {
 	s.clock = max(s.clock, q.due) // an idle queue saves up no share
 	q.due = s.clock
 	for _, other := range s.all {
 		if other.timeout == q.timeout && other.Len() > 0 {
-			q.due += q.cost
+			q.due += q.cost + q.laterCost
 		}
 	}
 }
@@ -114,10 +115,10 @@ func (s *queues) clientLeft(timeout time.Duration) {
 	}
 }
 
-// learn bounds a sample, because the query may have been stalled.
-func (q *queue) learn(held time.Duration) {
+// learn updates a moving mean. It bounds the sample, because the query may have been stalled.
+func learn(mean *time.Duration, held time.Duration) {
 	const samples = 16
-	q.cost += (min(held, maxPause+4*q.cost) - q.cost) / samples
+	*mean += (min(held, maxPause+4*(*mean)) - *mean) / samples
 }
 
 type waiter struct {
@@ -143,6 +144,6 @@ func (q *queue) wait(ctx context.Context, mu *sync.Mutex, maxWait time.Duration)
 	case <-timer.C:
 	}
 	mu.Lock()
-	q.Remove(place) // unless serve has done so
+	q.Remove(place) // unless wakeFirst has done so
 	return w.hasSlot
 }

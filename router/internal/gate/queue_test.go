@@ -102,6 +102,63 @@ func TestNoClientStarvesAnother(t *testing.T) {
 	}
 }
 
+// queryInParts reads at other nodes between its parts. Without a later part, it does not return.
+func (m *machine) queryInParts(c *client, first, later time.Duration) {
+	began := time.Now()
+	c.sent.Add(1)
+	ticket, err := m.Enter(context.Background(), c.timeout, c.size)
+	if err != nil {
+		return
+	}
+	defer ticket.Leave()
+	compute := func(d time.Duration) {
+		m.cores <- struct{}{}
+		ticket.since = time.Now() // as in query
+		time.Sleep(d)
+		<-m.cores
+	}
+	compute(first)
+	ticket.StepAway()
+	time.Sleep(queryTime)
+	if later > 0 && ticket.Return(context.Background()) == nil {
+		compute(later)
+	}
+	if time.Since(began) < c.timeout {
+		c.served.Add(1)
+	}
+}
+
+// Routers need a quarter of the machine. The other client lists a large fleet as text.
+func TestWorkAfterAReturnCountsAgainstItsClient(t *testing.T) {
+	const first, later, duration = queryTime / 5, 2 * queryTime, 2 * time.Second
+	for _, cores := range []int{1, 4} {
+		for _, connections := range []int{16, 200} {
+			synctest.Test(t, func(t *testing.T) {
+				m := newMachine(cores)
+				defer m.Close()
+				routers, patient := &client{timeout: RouterTimeout}, &client{timeout: 30 * time.Second}
+				var clients sync.WaitGroup
+				end := time.Now().Add(duration)
+				for range connections * cores {
+					clients.Go(func() {
+						for ; time.Now().Before(end); time.Sleep(queryTime) {
+							m.queryInParts(patient, first, later)
+						}
+					})
+				}
+				for ; time.Now().Before(end); time.Sleep(4 * first / time.Duration(cores)) {
+					clients.Go(func() { m.queryInParts(routers, first, 0) })
+				}
+				clients.Wait()
+				patientShare := float64(patient.served.Load()) * (first + later).Seconds() / duration.Seconds() / float64(cores)
+				if routers.served.Load() < routers.sent.Load()*9/10 || patientShare < 0.5 {
+					t.Errorf("%d cores, %d connections each: routers %v, patient %v", cores, connections, routers, patient)
+				}
+			})
+		}
+	}
+}
+
 // Patient clients wait 0.3 s each, and state no timeout. Others of that kind leave.
 func TestRefusalsEndWithTheDepartures(t *testing.T) {
 	for departures, lasting := range map[int]time.Duration{1: 0, 1000: maxImpatience + time.Second} {

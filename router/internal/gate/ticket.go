@@ -9,7 +9,8 @@ import (
 type Ticket struct {
 	gate    *Gate
 	timeout time.Duration // as stated
-	queue   *queue        // of its class, or Gate.returning
+	class   *queue        // through which it entered
+	queue   *queue        // class, or Gate.returning
 	since   time.Time     // when it began to use its slot
 	away    bool
 }
@@ -47,7 +48,7 @@ func (t *Ticket) Return(ctx context.Context) error {
 		g.takeSlot(g.returning)
 	}
 	g.away--
-	*t = Ticket{gate: g, timeout: t.timeout, queue: g.returning, since: time.Now()}
+	*t = Ticket{gate: g, timeout: t.timeout, class: t.class, queue: g.returning, since: time.Now()}
 	if ctx.Err() != nil {
 		g.queues.clientLeft(t.timeout)
 		return ErrCanceled
@@ -62,9 +63,14 @@ func (t *Ticket) Leave() {
 	}
 	g := t.gate
 	held := time.Since(t.since)
+	var later time.Duration
+	if t.queue == g.returning && !t.away {
+		later = held
+	}
 	g.mu.Lock()
+	learn(&t.class.laterCost, later)
 	if t.away {
-		g.returning.learn(0)
+		learn(&g.returning.cost, 0)
 		g.away--
 		g.admitWaiters()
 	} else {
