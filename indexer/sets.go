@@ -152,11 +152,11 @@ type SetReader interface {
 func SetReaderOf(r Reader) SetReader { return new(rowReader).adapt(r) }
 
 // InheritsSets reports whether v gets its methods for sets by embedding a concrete type, such as *tree.Reader. It may
-// then override only the methods for rows, so a node must call those. Such concrete types have a method Self that
-// returns the receiver. To be read in sets, a wrapper overrides Self too, or embeds an interface instead.
+// then override only the methods for rows, so a node must call those. Such concrete types have a method
+// SetsReceiver that returns the receiver. To be read in sets, a wrapper overrides that too, or embeds an interface instead.
 func InheritsSets(v any) bool {
-	embedded, ok := v.(interface{ Self() any })
-	return ok && reflect.TypeOf(embedded.Self()) != reflect.TypeOf(v)
+	embedded, ok := v.(interface{ SetsReceiver() any })
+	return ok && reflect.TypeOf(embedded.SetsReceiver()) != reflect.TypeOf(v)
 }
 
 type rowReader struct {

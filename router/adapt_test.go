@@ -67,7 +67,7 @@ func (r withoutSlot0) MatchDetails(q indexer.Query, want indexer.Details, out *i
 // concreteSearcher stands for search.Searcher.
 type concreteSearcher struct{ SetSearcher }
 
-func (s *concreteSearcher) Self() any { return s }
+func (s *concreteSearcher) SetsReceiver() any { return s }
 
 type searcherWithoutSlot0 struct{ *concreteSearcher }
 

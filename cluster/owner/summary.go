@@ -77,8 +77,8 @@ func (o *Owner) UnreadableOf(dst *indexer.SlotSet, since, index uint64, g indexe
 	summaries.publish()
 }
 
-// Self returns o. See indexer.InheritsSets.
-func (o *Owner) Self() any { return o }
+// SetsReceiver returns o. See indexer.InheritsSets.
+func (o *Owner) SetsReceiver() any { return o }
 
 // unreadableOf checks some slots of a chunk one by one.
 func (n *readCheck) unreadableOf(word uint64, slots *slotChunk, records *[chunkSlots]record, incarnations *Incarnations) (unreadable uint64) {

@@ -10,7 +10,10 @@ import (
 )
 
 // oddUnreadable overrides the method for rows, as a wrapper from before the sets does.
-type oddUnreadable struct{ *owner.Owner }
+type oddUnreadable struct {
+	*owner.Owner
+	Self string // a usual name in a cluster, which must hide nothing that a node relies on
+}
 
 func (oddUnreadable) Unreadable(dst []indexer.Slot, _, _ uint64, _ indexer.GroupID, _ indexer.PartitionID, incarnations iter.Seq2[indexer.Slot, uint64]) []indexer.Slot {
 	for slot := range incarnations {
@@ -27,7 +30,7 @@ func TestAWrapperOfTheOwnerKeepsItsOverride(t *testing.T) {
 		t.Error("the owner itself is adapted")
 	}
 	var got indexer.SlotSet
-	adaptOwner(oddUnreadable{concrete}).UnreadableOf(&got, 0, 0, 0, 0, indexer.SlotSet{0b1111, 0b11}, []*owner.Incarnations{{}, {}})
+	adaptOwner(oddUnreadable{Owner: concrete}).UnreadableOf(&got, 0, 0, 0, 0, indexer.SlotSet{0b1111, 0b11}, []*owner.Incarnations{{}, {}})
 	if want := (indexer.SlotSet{0b1010, 0b10}); !slices.Equal(got, want) {
 		t.Errorf("unreadable: %b, want %b", got, want)
 	}

@@ -62,8 +62,8 @@ func (s *Search) NewSearcher() *Searcher {
 	return &Searcher{request: new(request), s: s, reader: adapt.Reader(s.index.NewReader()), scratch: new(scratch)}
 }
 
-// Self returns x. See indexer.InheritsSets.
-func (x *Searcher) Self() any { return x }
+// SetsReceiver returns x. See indexer.InheritsSets.
+func (x *Searcher) SetsReceiver() any { return x }
 
 // Close releases the Searcher's index reader.
 func (x *Searcher) Close() { x.reader.Close() }

@@ -57,8 +57,8 @@ func (p hop) contains(depth uint32) bool { return depth-p.base < p.extent }
 
 var _ indexer.SetReader = (*Reader)(nil)
 
-// Self returns r. See indexer.InheritsSets.
-func (r *Reader) Self() any { return r }
+// SetsReceiver returns r. See indexer.InheritsSets.
+func (r *Reader) SetsReceiver() any { return r }
 
 // NewReader returns a Reader for only this lane.
 func (l *Lane) NewReader() *Reader { return newReader([]*Lane{l}, l.pins) }

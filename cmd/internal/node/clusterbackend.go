@@ -56,8 +56,8 @@ func (b *clusterBackend) NewSearcher() router.Searcher {
 
 type clusterSearcher struct{ *search.Searcher }
 
-// Self has the router read sets. See indexer.InheritsSets.
-func (s clusterSearcher) Self() any { return s }
+// SetsReceiver has the router read sets. See indexer.InheritsSets.
+func (s clusterSearcher) SetsReceiver() any { return s }
 
 // Completeness implements router.Searcher.
 func (s clusterSearcher) Completeness() (router.Completeness, error) {
