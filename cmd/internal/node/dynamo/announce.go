@@ -64,10 +64,14 @@ func (a *announcer) situation(fleet *fleet, group string) situation {
 	s := a.groups[group]
 	x := fleet.indexers[group]
 	known := a.pinger.peers()
+	forced := func(e entry) bool {
+		return !e.Note.Interim && includes(x.serversIn(registry.Loading, registry.ShadowLoading), e)
+	}
 	return situation{
 		indexers:  x,
 		choice:    s.choice,
 		moves:     a.backend.Moves(),
+		forced:    len(filter(x.records, forced)) > 0,
 		self:      a.id,
 		stopping:  s.state == registry.Stopping,
 		switching: s.switching,
@@ -223,7 +227,7 @@ func (a *announcer) announceOwn(ctx context.Context, fleet *fleet) error {
 			own = append(own, a.record(group, registry.PresenceEndpoint, registry.Note{State: s.state, Name: a.cfg.Name, Reach: s.reach}))
 		}
 		if s.announced && !a.backend.Moves() {
-			own = append(own, a.record(group, plane.QueryEndpoint, registry.Note{Holder: a.id}))
+			own = append(own, a.record(group, plane.QueryEndpoint, registry.Note{Holder: a.id, Interim: true}))
 		}
 		for _, e := range fleet.indexers[group].records {
 			// Dynamo's indexer renews only the file that it has created, and an expiry fails the record's open queries.

@@ -26,7 +26,7 @@ type situation struct {
 	choice registry.Side // "" before the first switch
 	health func(entry) health
 	moves  bool   // see registry.Backend
-	forced bool   // a switch prefers query servers that are still loading to Dynamo's indexer
+	forced bool   // query servers that are still loading come before Dynamo's indexer; their records pass that on
 	self   uint64 // the query server that acts; 0 = a switch
 
 	stopping  bool
@@ -48,7 +48,7 @@ func (s situation) preferences() [][]entry {
 	case registry.KVCluster:
 		loaded = s.serversIn(registry.Loaded, registry.ShadowLoaded)
 		loading = s.serversIn(registry.Loading, registry.ShadowLoading)
-		if s.forced || slices.ContainsFunc(s.records, func(e entry) bool { return e.Note.Forced && includes(loading, e) }) {
+		if s.forced {
 			return [][]entry{loaded, loading, theirs}
 		}
 		return [][]entry{loaded, theirs, loading}

@@ -74,8 +74,8 @@ func distinct(entries []entry) (first []entry) {
 }
 
 // handedTo returns the record as it is once it leads to a query server.
-func (e entry) handedTo(server entry) *registry.Record {
-	return e.LeadingTo(server.Target(), registry.Note{Holder: server.InstanceID, Origin: e.Note.Origin})
+func (e entry) handedTo(server entry, forced bool) *registry.Record {
+	return e.LeadingTo(server.Target(), registry.Note{Holder: server.InstanceID, Interim: !forced, Origin: e.Note.Origin})
 }
 
 func filter(entries []entry, keep func(entry) bool) (kept []entry) {

@@ -155,9 +155,7 @@ func (p *planner) dismiss(e entry) []change {
 	if heir.theirs() {
 		return []change{{e.key, e.Record, e.LeadingTo(heir.Target(), registry.Note{Spare: true})}}
 	}
-	next := e.handedTo(heir)
-	next.Note.Forced = p.forced
-	return []change{{e.key, e.Record, next}}
+	return []change{{e.key, e.Record, e.handedTo(heir, p.forced)}}
 }
 
 // acquire announces an elected query server. It reuses a record that leads to its address, or that another indexer can
@@ -174,14 +172,14 @@ func (p *planner) acquire() []change {
 		surplus := movable && len(p.leadingTo(e)) > own+1
 		balances := p.queried && p.isElected(e) && (surplus || movable && e.theirs())
 		if own == 0 && (inherited || surplus) || balances {
-			return []change{{e.key, e.Record, e.handedTo(self)}}
+			return []change{{e.key, e.Record, e.handedTo(self, p.forced)}}
 		}
 	}
 	handedOneSoon := p.switching && len(p.records) > 0 && !slices.ContainsFunc(p.records, entry.ours)
 	if own > 0 || handedOneSoon {
 		return nil
 	}
-	first := self.handedTo(self)
+	first := self.handedTo(self, p.forced)
 	first.Endpoint = plane.QueryEndpoint
 	first.InstanceID = p.unusedID(p.self)
 	return []change{{key: registry.KeyOf(first), next: first}}

@@ -542,9 +542,11 @@ func TestFallbackServesWithinSecondsOfAStartAfterACrash(t *testing.T) {
 func TestForcedSwitchHoldsWhileTheServerLoads(t *testing.T) {
 	const forced = "dynamo shadow settle force over settle "
 	for history, want := range map[string]string{
-		forced:                           "s0",
-		forced + "start settle":          "s0 s1",
-		forced + "crash-s0 start settle": "d0",
+		forced:                                          "s0",
+		forced + "start settle":                         "s0 s1",
+		forced + "start settle stop-s0 settle":          "s1",
+		forced + "crash-s0 start settle":                "s1",
+		forced + "load-s0 settle crash-s0 start settle": "d0",
 	} {
 		if got := play(t, true, history).holders(); got != want {
 			t.Errorf("after %s: the records lead to %q, want %q", history, got, want)

@@ -117,9 +117,9 @@ func (m *mixedDynamo) startFrontend() {
 	})
 }
 
-func (m *mixedDynamo) switchTo(side, binary string) {
+func (m *mixedDynamo) switchTo(side, binary string, flags ...string) {
 	m.Helper()
-	cmd := exec.CommandContext(m.Context(), binary, "switch", "--to", side, "--force", "--drain", "1s")
+	cmd := exec.CommandContext(m.Context(), binary, append([]string{"switch", "--to", side, "--force", "--drain", "1s"}, flags...)...)
 	cmd.Env = slices.Concat(os.Environ(), m.env)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		m.Fatalf("switch --to %s: %v\n%s", side, err, out)
@@ -189,4 +189,27 @@ func TestQueryServersOfTwoReleases(t *testing.T) {
 	m.awaitServers("old")
 	oldServer.Stop()
 	m.awaitServers("theirs3")
+}
+
+// Without nodes, the query servers never finish loading.
+func TestForcedSwitchOutlastsAnUpgrade(t *testing.T) {
+	testtier.System.Require(t)
+	overlap(t, mostlyIdle)
+	c := startCluster(t, 0)
+	old := cmp.Or(previousRelease.binary(t), c.bin)
+	noNode, err := rig.FreeAddresses(1)
+	m := &mixedDynamo{T: t, dir: c.dir, node: noNode[0], discovery: t.TempDir(), names: map[string]string{}}
+	m.must(err)
+	m.env = []string{"DYN_DISCOVERY_BACKEND=file", "DYN_FILE_KV=" + m.discovery, "DYN_TCP_RPC_HOST=127.0.0.1"}
+	m.startWorker()
+	m.startTheirs(1)
+	m.startFrontend()
+
+	oldServer := m.startServer("old", old, "--shadow")
+	m.switchTo("kvcluster", old, "--wait", "5s")
+	m.awaitServers("old")
+	m.startServer("new", c.bin)
+	m.awaitServers("new old")
+	oldServer.Stop()
+	m.awaitServers("new")
 }

@@ -36,9 +36,9 @@ type Note struct {
 	Reach Reach  `json:"reach,omitempty"`
 
 	// In a record that leads to a query server:
-	Holder uint64 `json:"holder,omitempty"` // the instance ID of its presence record
-	Forced bool   `json:"forced,omitempty"` // a switch has moved it there even if that query server is loading
-	Origin Target `json:"origin,omitzero"`  // the indexer of Dynamo that it led to; written until release 1.0
+	Holder  uint64 `json:"holder,omitempty"`  // the instance ID of its presence record
+	Interim bool   `json:"interim,omitempty"` // that query server yields to the fallback while it loads; no forced switch and no release 1.0 writes it
+	Origin  Target `json:"origin,omitzero"`   // the indexer of Dynamo that it led to; written until release 1.0
 
 	// In a record that leads to Dynamo's indexer:
 	Spare  bool `json:"spare,omitempty"`  // a query server left it there, and one of release 1.0 may take it back
