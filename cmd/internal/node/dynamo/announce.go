@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -64,15 +65,14 @@ func (a *announcer) situation(fleet *fleet, group string) situation {
 	s := a.groups[group]
 	x := fleet.indexers[group]
 	known := a.pinger.peers()
-	forced := func(e entry) bool {
-		return !e.Note.Interim && includes(x.serversIn(registry.Loading, registry.ShadowLoading), e)
-	}
+	loading := x.serversIn(registry.Loading, registry.ShadowLoading)
 	return situation{
 		indexers:  x,
 		choice:    s.choice,
 		moves:     a.backend.Moves(),
-		forced:    len(filter(x.records, forced)) > 0,
+		forced:    slices.ContainsFunc(x.records, func(e entry) bool { return !e.Note.Interim && includes(loading, e) }),
 		self:      a.id,
+		blind:     (*a.loads.Load())[group].active == 0,
 		stopping:  s.state == registry.Stopping,
 		switching: s.switching,
 		bystander: !s.announced || s.recalled || s.state == registry.LockedOut,

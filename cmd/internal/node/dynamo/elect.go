@@ -29,6 +29,7 @@ type situation struct {
 	forced bool   // query servers that are still loading come before Dynamo's indexer; their records pass that on
 	self   uint64 // the query server that acts; 0 = a switch
 
+	blind     bool // the nodes have had no rank's cache, so no traffic would show self a lock-out
 	stopping  bool
 	switching bool // a switch has just stored its choice, and will move the records next
 	// bystander is set if self holds no record, or must give its own up. It cannot tell whether it is itself the one
@@ -69,7 +70,8 @@ func (s situation) rescuers() []entry {
 	loading := filter(s.serversIn(registry.Loading), func(e entry) bool { return s.health(e) == healthy })
 	others := filter(s.records, func(e entry) bool { return !includes(loading, e) })
 	ofPredecessor := func(e entry) bool { return e.address() == self.address() && !includes(s.servers, e) }
-	working := filter(others, func(e entry) bool { return !s.fails(e) && !ofPredecessor(e) })
+	mayServe := func(e entry) bool { return !s.fails(e) || s.blind && e.theirs() && s.health(e) == suspect }
+	working := filter(others, func(e entry) bool { return mayServe(e) && !ofPredecessor(e) })
 	if len(working) == len(others) || slices.ContainsFunc(working, entry.ours) {
 		return nil
 	}

@@ -87,10 +87,6 @@ func filter(entries []entry, keep func(entry) bool) (kept []entry) {
 	return kept
 }
 
-func not(test func(entry) bool) func(entry) bool {
-	return func(e entry) bool { return !test(e) }
-}
-
 // named returns the record under a key's name, or nil.
 func named(entries []entry, key registry.Key) *registry.Record {
 	if i := slices.IndexFunc(entries, func(e entry) bool { return e.key.Name == key.Name }); i >= 0 {

@@ -98,7 +98,7 @@ func (a *announcer) outcome(served map[string]bool, failure error) (err error) {
 		case !fleet.groups[group].queried():
 		case failure != nil && (a.groups[group].announced || cause != ""):
 			err = errors.Join(err, fmt.Errorf("cannot hand over the queries of %.80q, so its requests fail: %v; %s", group, failure, leaveRemedy))
-		case cause != "" && (a.cfg.Shadow || slices.ContainsFunc(x.fallbacks, not(x.isDead))):
+		case cause != "" && (a.cfg.Shadow || slices.ContainsFunc(x.fallbacks, func(e entry) bool { return !x.isDead(e) })):
 			err = errors.Join(err, fmt.Errorf("cannot return the queries of %.80q to a working indexer: %s; %s", group, cause, leaveRemedy))
 		case cause != "" || a.firstDoubt(x.records) != "":
 			a.log.Warn("the requests of a Dynamo component may fail from now on: "+cmp.Or(cause, a.firstDoubt(x.records))+"; "+leaveRemedy, "routing_group", group)

@@ -54,6 +54,7 @@ type modelProcess struct {
 
 	shadow, loaded, stopping bool
 	ready                    bool // its pod is; only where records do not move
+	blind                    bool // its nodes do not reach the workers
 	standings                map[string]*standing
 	peers                    peers
 	connected                map[string]bool // the addresses to which it has an idle connection
@@ -337,12 +338,17 @@ func (w *world) tick(s *modelProcess, seen discovery, budget int) {
 	q.pinger.address = s.address
 	q.pinger.known.Store(&known)
 	q.fleet.Store(fleet)
-	polled := load{complete: s.loaded, measured: w.now.Add(-time.Second / 2)}
+	polled := load{active: 1, complete: s.loaded, measured: w.now.Add(-time.Second / 2)}
+	traffic := w.traffic
+	if s.blind {
+		polled.active = 0
+		traffic = nil
+	}
 	q.loads.Store(&map[string]load{shop: polled, mail: polled})
 	holds := false
 	for _, group := range modelGroups {
 		q.arrivals.of(group).Store(s.served[group])
-		q.finished.of(group).Store(w.traffic[group])
+		q.finished.of(group).Store(traffic[group])
 	}
 	a := announcer{QueryServer: q, groups: s.standings, stopping: s.stopping}
 	settled, _ := a.step(context.Background(), w.now)

@@ -111,7 +111,7 @@ func (p *planner) storeFallbacks() (changes []change) {
 		key, fallback := registry.NewFallback(e.key, e.Record)
 		fallback.Note.Shared = p.choice == ""
 		// The place of a redirected record belongs to the indexer that created it.
-		if old := named(filter(p.fallbacks, not(p.isGone)), key); old == nil || e.original() || !p.moves {
+		if old := named(filter(p.fallbacks, func(f entry) bool { return !p.isGone(f) }), key); old == nil || e.original() || !p.moves {
 			changes = append(changes, change{key, old, fallback})
 		}
 	}

@@ -532,6 +532,22 @@ func TestLoadingServerWaitsBesideAPeerThatItCannotReach(t *testing.T) {
 	}
 }
 
+// Without the workers' traffic, nothing would end its lock-out beside Dynamo's indexer.
+func TestServerThatReachesNoWorkerStaysAway(t *testing.T) {
+	for _, moves := range []bool{true, false} {
+		for _, history := range []string{"dynamo start isolate-s0:refusal", "dynamo start s0>d0:refusal"} {
+			w := play(t, moves, history)
+			w.at("s0").blind = true
+			for range repairRounds {
+				w.round()
+			}
+			if got := w.holders(); got != "d0" {
+				t.Errorf("records move: %t; after %s: they lead to %q", moves, history, got)
+			}
+		}
+	}
+}
+
 func TestFallbackServesWithinSecondsOfAStartAfterACrash(t *testing.T) {
 	w := play(t, true, "dynamo start load-s0 settle over settle crash-s0 start round round round round round round round")
 	if got := w.holders(); got != "d0" {
