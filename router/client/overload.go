@@ -27,6 +27,11 @@ const (
 	// windowFor is how long a node's refusal limits the queries in flight to it, and minWindow the lowest limit.
 	windowFor = time.Second
 	minWindow = 8
+	// maxWindowFor bounds a prolonged limit. In this time, the successes of a full node refill a queue of 250 ms, so
+	// it refuses again.
+	maxWindowFor = 3 * time.Second
+	// minGrowth is the factor by which a limit must grow within windowFor to be prolonged. It takes two round trips.
+	minGrowth = 1 + 2.0/successesPerFailure
 )
 
 // retryBudget keeps a client from multiplying the load of nodes that are all slow. Only a retry that fails costs
@@ -85,6 +90,8 @@ type window struct {
 	limit     float64
 	until     time.Time // when the limit ends
 	timeouts  int       // in a row
+	shrunkTo  float64   // the limit at shrunkAt
+	shrunkAt  time.Time
 	refusedAt time.Time
 }
 
@@ -120,7 +127,9 @@ func (w *window) leave(err error) {
 
 func (w *window) shrink() {
 	w.limit = float64(max(w.inFlight, minWindow))
-	w.until = time.Now().Add(windowFor)
+	w.shrunkTo = w.limit
+	w.shrunkAt = time.Now()
+	w.until = w.shrunkAt.Add(windowFor)
 }
 
 func (w *window) full(now time.Time) bool {
@@ -130,11 +139,11 @@ func (w *window) full(now time.Time) bool {
 }
 
 // fullLocked prolongs a limit that withholds queries beyond the idle connections. If it ended, all the excess
-// would open new ones at once.
+// would open new ones at once. A limit that grows slowly must end, because it would starve a node that has recovered.
 func (w *window) fullLocked(now time.Time) bool {
 	full := w.inFlight >= int(w.limit) && now.Before(w.until)
-	if full && w.inFlight >= maxIdle {
-		w.until = now.Add(windowFor)
+	if full && w.inFlight >= maxIdle && w.limit >= minGrowth*w.shrunkTo {
+		w.until = w.shrunkAt.Add(min(now.Sub(w.shrunkAt)+windowFor, maxWindowFor))
 	}
 	return full
 }

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"net/http"
@@ -154,28 +155,66 @@ func TestFullNodesGetLittleMoreThanTheyServe(t *testing.T) {
 	})
 }
 
-// After one refusal, a client wants more queries in flight than its window allows.
-func TestOnlyALargeWindowLastsWhileItWithholds(t *testing.T) {
-	for inFlight, lasts := range map[int]bool{maxIdle - 1: false, maxIdle: true} {
+// After one refusal, a client always wants more queries in flight than its window allows.
+func TestOnlyALargeAndGrowingWindowIsProlonged(t *testing.T) {
+	const step = 50 * time.Millisecond
+	for name, c := range map[string]struct {
+		inFlight  int
+		roundTrip time.Duration
+		result    error
+		lasts     time.Duration
+	}{
+		"large":    {maxIdle, routerTimeout, nil, 3 * time.Second},
+		"small":    {maxIdle / 2, routerTimeout, nil, time.Second},
+		"slow":     {maxIdle, 600 * time.Millisecond, nil, time.Second},
+		"hung":     {maxIdle, time.Hour, nil, time.Second},
+		"canceled": {maxIdle, routerTimeout, context.Canceled, time.Second},
+		"failing":  {maxIdle, routerTimeout, ErrNotFound, time.Second},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			var w window
-			for range inFlight + 1 {
+			for range c.inFlight + 1 {
 				w.enter()
 			}
 			w.leave(ErrOverloaded)
-			for range 10 {
-				time.Sleep(windowFor / 2)
-				w.full(time.Now())
+			var lasted time.Duration
+			for lasted < 5*time.Second && w.full(time.Now()) {
+				time.Sleep(step)
+				lasted += step
+				if lasted%c.roundTrip != 0 {
+					continue
+				}
+				for range w.inFlight {
+					w.leave(c.result)
+				}
+				for w.inFlight < int(w.limit) && w.enter() {
+				}
 			}
-			if got := w.full(time.Now()); got != lasts {
-				t.Errorf("%d in flight: limited = %v after %v", inFlight, got, 5*windowFor)
-			}
-			time.Sleep(windowFor)
-			if !w.enter() {
-				t.Errorf("%d in flight: the limit has outlived the excess", inFlight)
+			if lasted != c.lasts {
+				t.Errorf("%s: the limit lasted %v, want %v", name, lasted, c.lasts)
 			}
 		})
 	}
+}
+
+func TestProlongedWindowEndsAfterTheExcess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var w window
+		for range maxIdle + 1 {
+			w.enter()
+		}
+		w.leave(ErrOverloaded)
+		time.Sleep(windowFor / 2)
+		for range 3 * maxIdle {
+			w.leave(nil)
+			for w.enter() {
+			}
+		}
+		time.Sleep(windowFor)
+		if !w.enter() {
+			t.Error("the limit has outlived the excess")
+		}
+	})
 }
 
 func TestSuccessesOpenALargeWindow(t *testing.T) {
