@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/http/httptest"
+	"slices"
 	"strconv"
 	"testing"
 
@@ -29,6 +30,7 @@ type fleetKind struct {
 	lookahead bool
 	images    bool
 	lora      string
+	scattered bool // workers hold prefixes of 190 lengths, so that hardly any are in a set
 }
 
 var fleetKinds = []fleetKind{
@@ -130,6 +132,9 @@ func (f *fleet) makePrompt() {
 // deviceBlocks returns the blocks of the prompt that a slot has on the device.
 func deviceBlocks(slot indexer.Slot) int { return 64 + 32*int(slot%4) }
 
+// scatteredBlocks is the same for a scattered fleet.
+func scatteredBlocks(slot indexer.Slot) int { return 20 + int(uint32(slot)*2654435761>>8)%190 }
+
 // hostBlocks is the same for host memory.
 func hostBlocks(slot indexer.Slot) int { return deviceBlocks(slot) + 40 }
 
@@ -146,6 +151,9 @@ func (f *fleet) frame(group uint32, slot indexer.Slot) indexer.Frame {
 		root.Anchor = indexer.HybridAnchor
 	}
 	tier, n := indexer.Device, deviceBlocks(slot)
+	if f.kind.scattered {
+		n = scatteredBlocks(slot)
+	}
 	if f.kind.host {
 		tier, n = indexer.Host, hostBlocks(slot)
 	}
@@ -211,7 +219,7 @@ func (o *once) response(t testing.TB) []byte {
 
 // BenchmarkFleet measures the router and the index, without a network, for 2,000 workers that share a prefix.
 func BenchmarkFleet(b *testing.B) {
-	for _, kind := range fleetKinds {
+	for _, kind := range append(slices.Clip(fleetKinds), fleetKind{name: "scattered", scattered: true}) {
 		b.Run(kind.name, func(b *testing.B) {
 			f := newFleet(b, kind, 2000)
 			r := f.router(b)
