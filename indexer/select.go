@@ -67,7 +67,8 @@ func (x *Selector) ApplyToSets(sel *Selection, s *Sets) {
 		return
 	}
 	if s.Scores.Len() > sel.TopK {
-		s.Scores.Keep(x.best(sel, s.Scores))
+		bound := x.dropHopeless(&s.Scores, sel.TopK)
+		s.Scores.Keep(x.best(sel, s.Scores, bound))
 	}
 	if len(s.Own)+len(s.Mixed) > 0 {
 		scored := x.slotsOf(s.Scores)
@@ -116,9 +117,23 @@ func (x *Selector) slotsOf(t Table) SlotSet {
 	return x.set
 }
 
-// best returns the sel.TopK slots with the highest keys. The table must have more.
-func (x *Selector) best(sel *Selection, scores Table) SlotSet {
-	last := x.lastScore(scores, sel.TopK)
+// dropHopeless removes the rows below the k-th best row, and returns its scoreKey. Each row has a slot, so the k best
+// slots remain, and at most k rows exceed the bound.
+func (x *Selector) dropHopeless(scores *Table, k int) (bound uint64) {
+	rows := *scores
+	keys := slices.Grow(x.keys[:0], len(rows))[:len(rows)]
+	for i := range rows {
+		keys[i] = rows[i].scoreKey()
+	}
+	x.keys = keys
+	bound = KthLargest(keys, k)
+	*scores = keepRows(rows, func(row *SetRow) bool { return row.scoreKey() >= bound })
+	return bound
+}
+
+// best returns the sel.TopK slots with the highest keys. scores and bound are the results of dropHopeless.
+func (x *Selector) best(sel *Selection, scores Table, bound uint64) SlotSet {
+	last := x.lastScore(scores, sel.TopK, bound)
 	x.set.Reset()
 	x.tied.Reset()
 	for i := range scores {
@@ -134,13 +149,7 @@ func (x *Selector) best(sel *Selection, scores Table) SlotSet {
 }
 
 // lastScore returns the scoreKey of the k-th best slot.
-func (x *Selector) lastScore(scores Table, k int) uint64 {
-	x.keys = x.keys[:0]
-	for i := range scores {
-		x.keys = append(x.keys, scores[i].scoreKey())
-	}
-	// Each row has a slot, so this is a lower bound, and at most k rows exceed it.
-	bound := KthLargest(x.keys, k)
+func (x *Selector) lastScore(scores Table, k int, bound uint64) uint64 {
 	x.better = x.better[:0]
 	for i := range scores {
 		if key := scores[i].scoreKey(); key > bound {

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"slices"
 	"unsafe"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -159,14 +160,15 @@ func (r *Reader) enterChain(l *Lane, h *header, base, extent uint32, out *indexe
 	if first {
 		return n, r.enterFirstChain(out), true
 	}
+	ended := r.part[:0]
 	for _, e := range r.part {
 		w, b := hi(e)/64, uint64(1)<<(hi(e)%64)
 		if int(w) < len(r.active) && r.active[w]&^r.next[w]&b != 0 {
 			r.active[w] &^= b
-			depth := base + lo(e)
-			out.Add(indexer.Slot(hi(e)), depth, depth, depth, depth)
+			ended = append(ended, e)
 		}
 	}
+	reportCuts(ended, base, out)
 	if len(r.short) > 0 {
 		r.short.Keep(r.active)
 		r.reportShort(r.next, base, out)
@@ -189,15 +191,41 @@ func (r *Reader) enterFirstChain(out *indexer.Table) (left bool) {
 	r.active, r.next = r.next, r.active[:0]
 	r.widen(uint32(len(r.active)))
 	active := indexer.SlotSet(r.active)
+	ended := r.part[:0]
 	for _, e := range r.part {
-		if slot := indexer.Slot(hi(e)); !active.Has(slot) {
-			out.Add(slot, lo(e), lo(e), lo(e), lo(e))
+		if !active.Has(indexer.Slot(hi(e))) {
+			ended = append(ended, e)
 		}
 	}
+	reportCuts(ended, 0, out)
 	if len(r.short) > 0 {
 		r.reportShort(active, 0, out)
 	}
 	return !active.Empty()
+}
+
+// reportCuts gives their final score to the slots of some cuts of a chain that begins at depth base. Equal neighbors
+// share a row, as with Table.Add, which is too slow for a call per slot.
+func reportCuts(cuts []uint64, base uint32, out *indexer.Table) {
+	n := len(*out)
+	rows := slices.Grow(*out, len(cuts))[:n+len(cuts)]
+	var last uint64 // no cut has the length 0
+	for _, e := range cuts {
+		bit := uint64(1) << (hi(e) % 64)
+		key := pack(lo(e), hi(e)/64)
+		if key == last {
+			rows[n-1].Bits |= bit
+			continue
+		}
+		last = key
+		row := &rows[n]
+		row.Bits = bit
+		row.Word = hi(e) / 64
+		depth := base + lo(e)
+		row.Depth[0], row.Depth[1], row.Depth[2], row.Depth[3] = depth, depth, depth, depth
+		n++
+	}
+	*out = rows[:n]
 }
 
 // reportShort gives their final score to the slots in r.short, and removes those that also hold the whole extent.

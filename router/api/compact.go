@@ -116,10 +116,13 @@ func (s *RankScores) AppendCompact(b []byte, known uint64) []byte {
 		b = appendRanks(b, s.Table.Ranks)
 	}
 	end := 0
-	for i, r := range s.Runs {
-		for _, n := range [...]uint64{uint64(r.First - end), uint64(r.End - r.First), r.GPU, r.CPU - r.GPU, r.Disk - r.CPU} {
-			b = binary.AppendUvarint(b, n)
-		}
+	for i := range s.Runs {
+		r := &s.Runs[i]
+		b = binary.AppendUvarint(b, uint64(r.First-end))
+		b = binary.AppendUvarint(b, uint64(r.End-r.First))
+		b = binary.AppendUvarint(b, r.GPU)
+		b = binary.AppendUvarint(b, r.CPU-r.GPU)
+		b = binary.AppendUvarint(b, r.Disk-r.CPU)
 		if s.External != nil {
 			b = binary.AppendUvarint(b, s.External[i])
 		}

@@ -39,6 +39,7 @@ func AppendRanks(b []byte, header http.Header, scores *api.RankScores) []byte {
 func (w *Writer) findRuns(found *score.Result) {
 	runs := w.runs[:0]
 	withPrefixes := hasPrefixes(found)
+	blockSize := found.Tokens(1)
 	var last *score.Depths
 	for p, end := range found.Stretches {
 		d := found.Score(p)
@@ -49,10 +50,14 @@ func (w *Writer) findRuns(found *score.Result) {
 			continue
 		}
 		last = d
-		gpu := found.Tokens(d[indexer.Device])
-		cpu := max(gpu, found.Tokens(d[indexer.Host]))
-		disk := max(cpu, found.Tokens(d.Longest()))
-		runs = append(runs, api.Run{First: int(p), End: int(end), Tiers: api.Tiers{GPU: gpu, CPU: cpu, Disk: disk}})
+		// The fields are written in place, because copying a struct right after it was built stalls the CPU.
+		runs = append(runs, api.Run{})
+		run := &runs[n+1]
+		run.First = int(p)
+		run.End = int(end)
+		run.GPU = uint64(d[indexer.Device]) * blockSize
+		run.CPU = max(run.GPU, uint64(d[indexer.Host])*blockSize)
+		run.Disk = max(run.CPU, uint64(d.Longest())*blockSize)
 	}
 	w.runs = runs
 }

@@ -93,6 +93,24 @@ func (b *Board) addApart(p Place) *figures {
 	return &b.others[len(b.others)-1]
 }
 
+// raiseAll is raise for the slots of a table. places is indexed by slot.
+func (b *Board) raiseAll(scores indexer.Table, places []Place) {
+	best := b.best
+	for i := range scores {
+		row := &scores[i]
+		d := (*Depths)(&row.Depth)
+		best = max(best, d.Longest())
+		for set := row.Bits; set != 0; set &= set - 1 {
+			if p := places[64*int(row.Word)+bits.TrailingZeros64(set)]; b.Has(p) {
+				b.setApart(p).score.Raise(d)
+			} else {
+				b.addApart(p).score = *d
+			}
+		}
+	}
+	b.best = best
+}
+
 // raise puts a place on the board. If it already has a score, it keeps the maximum of each tier.
 func (b *Board) raise(p Place, d *Depths) {
 	b.best = max(b.best, d.Longest())
@@ -168,11 +186,16 @@ func (b *Board) Stretches(yield func(first, end Place) bool) {
 		common := word &^ b.apart[w]
 		for word != 0 {
 			start := bits.TrailingZeros64(word)
-			end := start + max(1, bits.TrailingZeros64(^(common>>start)))
+			end := start + 1
+			if common&word&-word == 0 {
+				word &= word - 1
+			} else {
+				end = start + bits.TrailingZeros64(^(common >> start))
+				word &^= 1<<end - 1
+			}
 			if !yield(Place(w<<6+start), Place(w<<6+end)) {
 				return
 			}
-			word &^= 1<<end - 1
 		}
 	}
 }

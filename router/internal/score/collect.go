@@ -37,6 +37,9 @@ func (s *Searcher) collect(results []indexer.Sets, before *catalog.View) {
 // findCommon sets s.common to many slots that are credited at the pin and agree in all tables, and returns their
 // figures. ok is false if it finds none.
 func (s *Searcher) findCommon(results []indexer.Sets, pin uint64) (shared figures, ok bool) {
+	if !rowsAreShared(results) {
+		return shared, false
+	}
 	// Only the holders vote. They are a minority if the model serves several system prompts.
 	s.alike.Reset()
 	for i := range results {
@@ -57,6 +60,17 @@ func (s *Searcher) findCommon(results []indexer.Sets, pin uint64) (shared figure
 		ok = ok || scored || owns
 	}
 	return shared, ok && !s.common.Empty()
+}
+
+// rowsAreShared reports whether the rows are at most three quarters of the slots. With more, few slots have equal
+// figures, and the vote would cost more than it saves. The answer affects only the cost of a query.
+func rowsAreShared(results []indexer.Sets) bool {
+	rows, slots := 0, 0
+	for i := range results {
+		rows += len(results[i].Scores) + len(results[i].Own)
+		slots += results[i].Scores.Len() + results[i].Own.Len()
+	}
+	return 4*rows <= 3*slots
 }
 
 // narrowCommon keeps the slots of s.common that have the most common figures in a table. If more of them are not in the
@@ -109,11 +123,7 @@ func (s *Searcher) creditCommon(shared *figures) {
 func (s *Searcher) creditEach(r *indexer.Sets, pin uint64, before *catalog.View) {
 	places := s.found.Roster.places
 	s.keepCredited(&r.Scores, pin, before)
-	for i := range r.Scores {
-		for slot := range r.Scores[i].Slots {
-			s.found.raise(places[slot], (*Depths)(&r.Scores[i].Depth))
-		}
-	}
+	s.found.raiseAll(r.Scores, places)
 	s.keepCredited(&r.Own, pin, before)
 	for i := range r.Own {
 		for slot := range r.Own[i].Slots {

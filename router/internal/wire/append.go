@@ -83,8 +83,23 @@ func Comma(b []byte) []byte {
 // AppendKey appends a JSON key with its colon, after a comma if one is due.
 func AppendKey(b []byte, key string) []byte { return append(AppendString(Comma(b), key), ':') }
 
-// AppendUint appends a JSON number.
-func AppendUint(b []byte, v uint64) []byte { return strconv.AppendUint(b, v, 10) }
+// AppendUint appends a JSON number. Ranks and most scores are short, and strconv would copy their digits from a buffer.
+func AppendUint(b []byte, v uint64) []byte {
+	digit := func(power uint32) byte { return '0' + byte(uint32(v)/power%10) }
+	switch {
+	case v < 10:
+		return append(b, '0'+byte(v))
+	case v < 100:
+		return append(b, digit(10), digit(1))
+	case v < 1000:
+		return append(b, digit(100), digit(10), digit(1))
+	case v < 10_000:
+		return append(b, digit(1000), digit(100), digit(10), digit(1))
+	case v < 100_000:
+		return append(b, digit(10_000), digit(1000), digit(100), digit(10), digit(1))
+	}
+	return strconv.AppendUint(b, v, 10)
+}
 
 // AppendUintField appends a key and a number.
 func AppendUintField(b []byte, key string, v uint64) []byte {
