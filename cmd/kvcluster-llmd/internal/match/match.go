@@ -4,7 +4,6 @@ package match
 
 import (
 	"context"
-	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -58,8 +57,16 @@ func (m Match) Weighted() int {
 
 // Tiers returns each tier's own prefix under llm-d's tier names.
 func (m Match) Tiers() map[string]int {
-	tiers := map[string]int{"gpu": m.GPU, "cpu": m.Host, "storage": m.Storage, "speculative": m.Credited}
-	maps.DeleteFunc(tiers, func(_ string, blocks int) bool { return blocks == 0 })
+	tiers := map[string]int{}
+	add := func(name string, blocks int) {
+		if blocks != 0 {
+			tiers[name] = blocks
+		}
+	}
+	add("gpu", m.GPU)
+	add("cpu", m.Host)
+	add("storage", m.Storage)
+	add("speculative", m.Credited)
 	return tiers
 }
 
