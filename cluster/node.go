@@ -312,6 +312,11 @@ func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
 			return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
 		}
 	}
+	if r.HasPoolFields() {
+		if err := n.View().RequireProtocol(state.Protocol14, "a registration with pool, pool_url, pool_model or pool_parts"); err != nil {
+			return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
+		}
+	}
 	ingestNode := n.cfg.Name
 	if n.deps.Spread != nil && !catalog.Binds(r.Endpoint) {
 		ingestNode = ""

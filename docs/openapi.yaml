@@ -502,6 +502,10 @@ components:
         dynamo_publisher_id: {type: integer, description: "Marks a rank on Dynamo's event plane; set by kvcluster dynamo. 409 before protocol 10."}
         dynamo_recovery_path: {type: string, description: "Path of that rank's recovery endpoint at replay_endpoint"}
         serving_url: {type: string, nullable: true, description: Base URL of the engine's OpenAI API}
+        pool: {allOf: [{$ref: "#/components/schemas/ID"}], nullable: true, description: "The pool that this engine uses, or none. Like the pool_ fields, 409 before protocol 14."}
+        pool_url: {type: string, nullable: true, description: "HTTP address of a Mooncake master, from which its keys are reloaded. Each pool_ field marks the worker as a pool."}
+        pool_model: {type: string, nullable: true, description: "The model's name in the pool's keys, with the engine's prefix or tag"}
+        pool_parts: {type: integer, minimum: 0, maximum: 1024, nullable: true, description: "Objects that an engine needs to load one block from the pool; 0 = learned"}
     Unregistration:
       type: object
       description: dp_rank applies only together with routing_group.
@@ -710,6 +714,10 @@ components:
         no_full_reports: {type: boolean}
         dynamo_publisher_id: {type: integer}
         dynamo_recovery_path: {type: string}
+        pool: {$ref: "#/components/schemas/ID"}
+        pool_url: {type: string}
+        pool_model: {type: string}
+        pool_parts: {type: integer}
         serving_url: {type: string, description: "Base URL of the engine's OpenAI-compatible API"}
         status: {type: string, description: "pending, catching_up, active, paused or failed"}
         reader: {type: string, description: The ingest node}
@@ -733,7 +741,7 @@ components:
         recently_shed: {type: boolean, description: Blocks were dropped for a memory limit in the last ten minutes}
         degraded: {type: string}
         discovered: {type: boolean}
-        type: {type: string, description: "The engine type in Mooncake's dialect; otherwise prefill or decode, which discovery takes from pod labels"}
+        type: {type: string, description: "Mooncake for a pool; the engine type in Mooncake's dialect; otherwise prefill or decode, which discovery takes from pod labels"}
         hash_profile:
           type: object
           properties:
@@ -919,7 +927,7 @@ components:
         unreachable: {type: array, items: {type: string}, description: "Members, with their addresses"}
         node: {type: string}
         version: {type: string}
-        features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports, dynamo_publisher_id"}
+        features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports, dynamo_publisher_id, pools (pool and the pool_ fields)"}
         cannot_lose: {type: string, description: A node failure that the cluster would not tolerate; empty if there is none}
         uptime_seconds: {type: integer}
         worker_gate: {$ref: "#/components/schemas/WorkerGate"}

@@ -78,6 +78,9 @@ func (l *AllowList) check(r *catalog.Registration) error {
 	if u, err := url.Parse(r.ServingURL); r.ServingURL != "" && (err != nil || !l.allowsHost(u.Hostname())) {
 		return refuse("serving_url", r.ServingURL)
 	}
+	if u, err := url.Parse(r.PoolURL); r.PoolURL != "" && (err != nil || !l.allowsHost(u.Hostname())) {
+		return refuse("pool_url", r.PoolURL)
+	}
 	return nil
 }
 

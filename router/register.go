@@ -63,9 +63,13 @@ func (r *Router) repeats(reg catalog.Registration, err error) bool {
 }
 
 // checkService rejects an endpoint and topic that another instance uses, as Mooncake's msgpack conductor does.
+// A pool is registered once for each index group that shares it.
 func (r *Router) checkService(reg *catalog.Registration) error {
 	for _, s := range r.cluster.View().Sources() {
 		if s.Endpoint == reg.Endpoint && s.Instance != reg.Instance && s.Topic == reg.Topic {
+			if reg.IsPool() && s.Ranks[0].IsPool() && (s.Group.Key != reg.Group || s.Ranks[0].PoolModel != reg.PoolModel) {
+				continue
+			}
 			return &apiError{
 				status: http.StatusConflict,
 				text:   fmt.Sprintf("endpoint %s already belongs to instance %s", reg.Endpoint, s.Instance),

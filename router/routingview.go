@@ -160,6 +160,7 @@ func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 
 		for _, text := range [...]string{
 			r.Topic, r.Lora, r.Salt, r.EngineType, r.ServingURL, r.HashSeed, r.HashStrategy, r.HashAlgorithm,
 			strconv.FormatBool(r.CountCopies), strconv.FormatBool(r.NoFullReports), strconv.FormatBool(r.Discovered),
+			r.Pool, r.PoolURL, r.PoolModel, strconv.FormatUint(uint64(r.PoolParts), 10),
 			string(health.state), health.fault,
 		} {
 			h = xxh3.HashStringSeed(text, h)
@@ -181,6 +182,9 @@ func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth
 			fault := streams[streamKey{w.Instance, r.Rank}].fault
 			for _, text := range [...]string{w.Instance, w.Group.Key.Model, w.Group.Key.RoutingGroup, r.ServingURL, r.EngineType, fault} {
 				b = append(binary.AppendUvarint(b, uint64(len(text))), text...)
+			}
+			if r.Pool != "" { // without it, nodes of release 1.0 have the same tag
+				b = append(binary.AppendUvarint(b, uint64(len(r.Pool))), r.Pool...)
 			}
 		}
 	}

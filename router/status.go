@@ -68,6 +68,9 @@ func (c *call) status() error {
 	if out.Cluster == nil || out.Cluster.Protocol >= 10 {
 		out.Features = append(out.Features, api.FeatureDynamo)
 	}
+	if out.Cluster == nil || out.Cluster.Protocol >= 14 {
+		out.Features = append(out.Features, api.FeaturePools)
+	}
 	out.Deployments = r.describeDeployments()
 	out.QueryServersMissing = slices.ContainsFunc(out.Deployments, api.Deployment.Abandoned)
 	if withActivity {

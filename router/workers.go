@@ -140,6 +140,10 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 			NoFullReports:      rank.NoFullReports,
 			DynamoPublisher:    rank.DynamoPublisher,
 			DynamoRecoveryPath: rank.DynamoRecoveryPath,
+			Pool:               api.ID(rank.Pool),
+			PoolURL:            rank.PoolURL,
+			PoolModel:          rank.PoolModel,
+			PoolParts:          rank.PoolParts,
 		},
 	}
 	if s == nil {

@@ -364,6 +364,9 @@ func (s *State) apply(c Command, r *Result) error {
 
 func (s *State) register(c Registration) error {
 	c.NoFullReports = c.NoFullReports && s.supports(Protocol9) // older members ignore it
+	if !s.supports(Protocol14) {
+		c.Registration = c.WithoutPoolFields()
+	}
 	if err := s.catalog.Register(s.index, c.Registration); err != nil {
 		return err
 	}

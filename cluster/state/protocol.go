@@ -28,8 +28,10 @@ const (
 	Protocol12 = 12
 	// Protocol13 adds the read that returns final scores, with traits and prefixes.
 	Protocol13 = 13
+	// Protocol14 adds the fields of a registration that describe or name a pool.
+	Protocol14 = 14
 	// LatestProtocol is the highest version that this build can apply.
-	LatestProtocol = Protocol13
+	LatestProtocol = Protocol14
 )
 
 // Supports reports whether every member, present or future, supports a protocol version.

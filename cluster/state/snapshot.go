@@ -39,11 +39,15 @@ type purgeImage struct {
 // imageFormat changes when an older version could misread an image. Format 2 adds stripes;
 // an image of format 1 reads as one without any. Format 3 adds drained workers and NoFullReports.
 // Format 4 adds quarantined members and Dynamo's workers, and format 5 the members' fields of Protocol11.
-const imageFormat = 5
+// Format 6 adds the fields of pools.
+const imageFormat = 6
 
 // formatOf returns the oldest format that can hold a catalog, because a leader sends its image to
 // older members during an upgrade.
 func formatOf(c catalog.Image) int {
+	if c.HasPoolFields() {
+		return 6
+	}
 	if c.HasDynamoWorkers() {
 		return 4
 	}
@@ -67,7 +71,7 @@ func (s *State) Snapshot() ([]byte, error) {
 		im.Members[n] = *m
 		switch {
 		case m.Machine != "" || m.Reduced > 0 || m.LeavesAtShutdown:
-			im.Format = 5
+			im.Format = max(im.Format, 5)
 		case !m.Quarantine.IsZero():
 			im.Format = max(im.Format, 4)
 		}

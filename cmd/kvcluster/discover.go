@@ -24,8 +24,11 @@ func (c *registerCmd) registrations(a *app) ([]client.Registration, error) {
 	r := client.Registration{Instance: api.ID(c.Instance), Model: c.Model, Group: c.Group, BlockSize: c.BlockSize, Rank: c.Rank, Registration: api.Registration{
 		Endpoint: c.Endpoint, Replay: c.Replay, Topic: c.Topic, Lora: c.Lora, Salt: c.Salt, CountCopies: c.CountCopies, ServingURL: c.ServingURL,
 		NoFullReports: c.NoFullReports,
+		Pool:          api.ID(c.Pool), PoolURL: c.PoolURL, PoolModel: c.PoolModel, PoolParts: c.PoolParts,
 	}}
 	switch {
+	case (c.Mooncake || r.DescribesPool()) && (isHTTP(c.Endpoint) || c.Endpoint == ""):
+		return nil, fmt.Errorf("%w: a pool needs a worker ID and its master's event endpoint, tcp://host:port; give the HTTP address as --pool-url", errUsage)
 	case isHTTP(c.Endpoint):
 		return c.discover(a, r, c.Endpoint)
 	case c.Endpoint == "" && isHTTP(c.Instance):

@@ -16,8 +16,9 @@ import (
 // workerFile has every field of both dialects, as export writes them.
 const workerFile = `[
 {"instance_id":7,"model_name":"m","routing_group":"eu","block_size":16,"dp_rank":1,"endpoint":"ipc:///nonexistent/a","replay_endpoint":"ipc:///nonexistent/b",
- "topic":"t","lora_name":"l","cache_salt":"s","count_copies":true,"no_full_reports":true,"serving_url":"http://127.0.0.1:1"},
+ "topic":"t","lora_name":"l","cache_salt":"s","count_copies":true,"no_full_reports":true,"pool":12,"serving_url":"http://127.0.0.1:1"},
 {"instance_id":"pool","model_name":"m","routing_group":"tenant","block_size":32,"dp_rank":0,"endpoint":"ipc:///nonexistent/c","cache_salt":"x","type":"Mooncake",
+ "pool_url":"http://127.0.0.1:1","pool_model":"tag_m","pool_parts":4,
  "hash_profile":{"strategy":"vllm_v1","algorithm":"sha256","python_hash_seed":"00","index_projection":"low64_be"}}]`
 
 func TestExportRestoresEveryField(t *testing.T) {
@@ -45,7 +46,7 @@ func TestExportRestoresEveryField(t *testing.T) {
 			t.Errorf("exit code %d: %s", code, output)
 		}
 	}
-	changed := strings.NewReplacer(`"topic":"t"`, `"topic":"u"`, `"pool"`, `"other"`).Replace(workerFile)
+	changed := strings.NewReplacer(`"topic":"t"`, `"topic":"u"`, `:"pool"`, `:"other"`).Replace(workerFile)
 	if code, output := importText(changed); code != exitFailed || !strings.Contains(output, "worker 7 rank 1") || !strings.Contains(output, "imported 1 ranks") {
 		t.Errorf("a conflict must be named and not stop the rest; exit code %d: %s", code, output)
 	}

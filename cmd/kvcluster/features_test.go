@@ -12,8 +12,16 @@ import (
 	"testing"
 )
 
-// An older node would ignore no_full_reports. Commands refuse it, and discovery adds it after the upgrade.
 func TestNoFullReportsBeforeAndAfterAnUpgrade(t *testing.T) {
+	testOptionAcrossAnUpgrade(t, "no-full-reports", "true", `"no_full_reports": true`, "0.3")
+}
+
+func TestPoolBeforeAndAfterAnUpgrade(t *testing.T) {
+	testOptionAcrossAnUpgrade(t, "pool", "shared", `"pool": "shared"`, "1.1")
+}
+
+// An older node would ignore the option. Commands refuse it, and discovery adds it after the upgrade.
+func testOptionAcrossAnUpgrade(t *testing.T, option, value, field, since string) {
 	cleanEnvironment(t)
 	node, kube := serve(t), newFakeAPIServer(t)
 	target, err := url.Parse(node)
@@ -31,29 +39,29 @@ func TestNoFullReportsBeforeAndAfterAnUpgrade(t *testing.T) {
 	}))
 	t.Cleanup(old.Close)
 	file := filepath.Join(t.TempDir(), "workers.json")
-	if err := os.WriteFile(file, []byte(`[{"instance_id":8,"model_name":"m","block_size":16,"endpoint":"ipc:///nonexistent/b","no_full_reports":true}]`), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(`[{"instance_id":8,"model_name":"m","block_size":16,"endpoint":"ipc:///nonexistent/b",`+field+`}]`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	commands := [][]string{
-		{"register", "7", "ipc:///nonexistent/a", "-m", "m", "-b", "16", "--no-full-reports", "-s", old.URL},
+		{"register", "7", "ipc:///nonexistent/a", "-m", "m", "-b", "16", "--" + option + "=" + value, "-s", old.URL},
 		{"import", file, "-s", old.URL},
 	}
 	for _, args := range commands {
-		if code, _, errs := kvcluster(t, args...); code != exitFailed || !strings.Contains(errs, "requires version 0.3") {
+		if code, _, errs := kvcluster(t, args...); code != exitFailed || !strings.Contains(errs, "requires version "+since) {
 			t.Errorf("%s: exit code %d: %s", args[0], code, errs)
 		}
 	}
 	awaitOptions := func(want int) {
 		t.Helper()
 		awaitTrue(t, func() string {
-			if text := ok(t, "export", "-s", node); strings.Count(text, `"no_full_reports": true`) != want {
+			if text := ok(t, "export", "-s", node); strings.Count(text, field) != want {
 				return text
 			}
 			return ""
 		})
 	}
-	kube.apply("ADDED", fakePod{namespace: "a", name: "e", uid: "1", ip: "127.0.0.11", annotations: map[string]string{"kvcluster/no-full-reports": "true"}})
-	awaitLog(t, kube.discover(t, old.URL, append(staticEngines, "--resync", "1h")...), "requires version 0.3")
+	kube.apply("ADDED", fakePod{namespace: "a", name: "e", uid: "1", ip: "127.0.0.11", annotations: map[string]string{"kvcluster/" + option: value}})
+	awaitLog(t, kube.discover(t, old.URL, append(staticEngines, "--resync", "1h")...), "requires version "+since)
 	awaitRanks(t, node, "k8s/a/e/1 0 m 16 tcp://127.0.0.11:1")
 	awaitOptions(0)
 
@@ -62,4 +70,28 @@ func TestNoFullReportsBeforeAndAfterAnUpgrade(t *testing.T) {
 		ok(t, args...)
 	}
 	awaitOptions(3)
+}
+
+func TestRegisterPool(t *testing.T) {
+	cleanEnvironment(t)
+	node := serve(t)
+	register := func(args ...string) []string {
+		return append([]string{"register", "-m", "m", "-b", "16", "-s", node}, args...)
+	}
+	for _, want := range []string{"registered", "already registered"} {
+		for _, args := range [][]string{
+			register("plain", "ipc:///nonexistent/a", "--mooncake"),
+			register("described", "ipc:///nonexistent/a", "--pool-model", "tag_m", "--pool-parts", "4"),
+		} {
+			if text := ok(t, args...); !strings.HasPrefix(text, want) {
+				t.Errorf("%v: %s", args, text)
+			}
+		}
+	}
+	if text := ok(t, "export", "-s", node); strings.Count(text, `"type": "Mooncake"`) != 2 || !strings.Contains(text, `"pool_parts": 4`) {
+		t.Errorf("exported %s", text)
+	}
+	if code, _, errs := kvcluster(t, register("p", "http://127.0.0.1:1", "--mooncake")...); code != exitUsage || !strings.Contains(errs, "--pool-url") {
+		t.Errorf("exit code %d: %s", code, errs)
+	}
 }

@@ -29,6 +29,11 @@ type registerCmd struct {
 	Salt          string   `help:"Cache salt of events that carry none."`
 	CountCopies   bool     `help:"Count physical copies: a block stored twice must be removed twice."`
 	NoFullReports bool     `help:"No request to this vLLM sets kv_cache_report_mode=full. Makes scores exact when prompts repeat with prompt_logprobs."`
+	Pool          string   `help:"Worker ID of the Mooncake pool that this engine uses, or none." placeholder:"ID"`
+	Mooncake      bool     `help:"The endpoint is a Mooncake master's. --pool-url, --pool-model and --pool-parts imply it."`
+	PoolURL       string   `help:"The master's HTTP address (its metrics port), from which its keys are reloaded." name:"pool-url" placeholder:"URL"`
+	PoolModel     string   `help:"The model's name in the pool's keys, with the engine's prefix or tag. Default: learned." placeholder:"NAME"`
+	PoolParts     uint32   `help:"Objects that an engine needs to load one block from the pool. Default: learned." placeholder:"N"`
 	JSON          bool     `help:"Print the response as JSON." name:"json"`
 	enginePortFlags
 	engineKeyFlag
@@ -52,7 +57,8 @@ Examples:
   kvcluster register 7 http://10.0.0.7:8000 --group eu
   kvcluster register 7 tcp://10.0.0.7:5557 --replay tcp://10.0.0.7:6557 --model llama-3 --block-size 16
   kvcluster register 7 tcp://10.0.0.7:5558 --rank 1 -m llama-3 -b 16 --replay tcp://10.0.0.7:6558
-  kvcluster register pod-a 'tcp://*:5557' --topic kv@pod-a@llama-3 -m llama-3 -b 16`
+  kvcluster register pod-a 'tcp://*:5557' --topic kv@pod-a@llama-3 -m llama-3 -b 16
+  kvcluster register pool tcp://10.0.0.5:5557 --pool-url http://10.0.0.5:9003 -m llama-3 -b 16`
 }
 
 // Run registers the given rank, or every rank that the engine reports.
@@ -129,9 +135,13 @@ func (c *registerCmd) registerEngine(a *app, cl *client.Client) error {
 }
 
 func (c *registerCmd) register(a *app, cl *client.Client, r client.Registration) error {
+	register := cl.Register
+	if c.Mooncake {
+		register = cl.RegisterPool
+	}
 	var created bool
 	err := whenStarted(a, c.Timeout, func() (err error) {
-		created, err = cl.Register(a.ctx, r)
+		created, err = register(a.ctx, r)
 		return err
 	})
 	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Status == http.StatusConflict {

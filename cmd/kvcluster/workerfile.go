@@ -77,6 +77,9 @@ func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 		}
 		for _, r := range ranks {
 			r.Group = cmp.Or(r.Group, "default")
+			if r.DescribesPool() {
+				r.Type = cmp.Or(r.Type, api.TypePool)
+			}
 			key := rankKey{r.Instance, r.Rank}
 			if earlier, again := seen[key]; again && earlier == r {
 				continue

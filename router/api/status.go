@@ -23,6 +23,9 @@ const FeatureNoFullReports = "no_full_reports"
 // FeatureDynamo in Status.Features means that all nodes can read the workers of Registration.DynamoPublisher.
 const FeatureDynamo = "dynamo_publisher_id"
 
+// FeaturePools in Status.Features means that all nodes apply Registration.Pool, PoolURL, PoolModel and PoolParts.
+const FeaturePools = "pools"
+
 // Status is the response of GET /status. Index and Queries describe the responding node;
 // the worker and stream counts cover the whole cluster.
 type Status struct {

@@ -27,7 +27,7 @@ func (id *ID) UnmarshalJSON(raw []byte) error {
 
 // RoutingView is the value of the view parameter of GET /workers that leaves out the streams'
 // counters and warnings. The response has an ETag, which changes with a worker's model, ranks,
-// serving URLs, drain and stream errors. Older nodes ignore the parameter.
+// serving URLs, pool, drain and stream errors. Older nodes ignore the parameter.
 const RoutingView = "routing"
 
 // Worker is one element of the response of GET /workers. The maps are keyed by rank.
@@ -61,6 +61,14 @@ type Registration struct {
 	// recovery endpoint. It needs FeatureDynamo.
 	DynamoPublisher    uint64 `json:"dynamo_publisher_id,omitempty"`
 	DynamoRecoveryPath string `json:"dynamo_recovery_path,omitempty"`
+	// Pool is the worker ID of the pool that an engine uses, or NoPool. It needs FeaturePools, as do the fields below.
+	Pool ID `json:"pool,omitempty"`
+	// PoolURL is the HTTP address of a pool's master, from which its keys are reloaded.
+	PoolURL string `json:"pool_url,omitempty"`
+	// PoolModel is the model's name in the pool's keys, with the engine's prefix or tag.
+	PoolModel string `json:"pool_model,omitempty"`
+	// PoolParts is the number of objects that an engine needs to load one block from the pool.
+	PoolParts uint32 `json:"pool_parts,omitempty"`
 }
 
 // Listener describes one rank of a worker.

@@ -26,8 +26,11 @@ func (c *Client) RequireFeature(ctx context.Context, feature string) error {
 	}
 	if !slices.Contains(status.Features, feature) {
 		since := "0.3"
-		if feature == api.FeatureDynamo {
+		switch feature {
+		case api.FeatureDynamo:
 			since = "0.6"
+		case api.FeaturePools:
+			feature, since = "a registration with pool, pool_url, pool_model or pool_parts", "1.1"
 		}
 		return fmt.Errorf("%s is %w: it requires version %s or later on all nodes; upgrade them or omit it", feature, ErrUnsupported, since)
 	}
@@ -42,6 +45,9 @@ func (c *Client) RequireFeaturesOf(ctx context.Context, r api.Registration) (err
 	}
 	if err == nil && r.DynamoPublisher != 0 {
 		err = c.RequireFeature(ctx, api.FeatureDynamo)
+	}
+	if err == nil && (r.Pool != "" || r.DescribesPool()) {
+		err = c.RequireFeature(ctx, api.FeaturePools)
 	}
 	return err
 }

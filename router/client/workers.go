@@ -115,24 +115,37 @@ type Registration struct {
 
 // Register adds one rank. It is idempotent: created is false if an identical registration
 // exists. A different registration of the same rank is an *Error with status 409.
-// With NoFullReports or DynamoPublisher, an older cluster gives ErrUnsupported and registers nothing.
+// With a field that needs a feature, an older cluster gives ErrUnsupported and registers nothing.
 func (c *Client) Register(ctx context.Context, r Registration) (created bool, err error) {
+	return c.register(ctx, r, "")
+}
+
+// RegisterPool is Register for a Mooncake master.
+func (c *Client) RegisterPool(ctx context.Context, r Registration) (created bool, err error) {
+	return c.register(ctx, r, api.TypePool)
+}
+
+func (c *Client) register(ctx context.Context, r Registration, engineType string) (created bool, err error) {
 	if err := c.RequireFeaturesOf(ctx, r.Registration); err != nil {
 		return false, err
 	}
-	err = c.Post(ctx, "/register", r, nil)
+	body := struct {
+		Registration
+		Type string `json:"type,omitempty"`
+	}{r, engineType}
+	err = c.Post(ctx, "/register", body, nil)
 	var refused *Error
 	if !errors.As(err, &refused) || refused.Status != http.StatusConflict {
 		return err == nil, err
 	}
-	if c.isRegistered(ctx, r) {
+	if c.isRegistered(ctx, r, engineType == api.TypePool) {
 		return false, nil
 	}
 	return false, err
 }
 
 // isRegistered reports whether a node confirms an identical registration.
-func (c *Client) isRegistered(ctx context.Context, r Registration) bool {
+func (c *Client) isRegistered(ctx context.Context, r Registration, asPool bool) bool {
 	r.Group = cmp.Or(r.Group, "default")
 	// Nodes up to version 1.0 ignore instance_id and streams. The other parameters get their cheapest list.
 	params := url.Values{
@@ -148,6 +161,7 @@ func (c *Client) isRegistered(ctx context.Context, r Registration) bool {
 	}
 	return slices.ContainsFunc(workers, func(w api.Worker) bool {
 		l, ok := w.Listeners[strconv.FormatUint(uint64(r.Rank), 10)]
+		ok = ok && (!asPool || w.IsPool())
 		return ok && r == Registration{w.Instance, w.Model, w.Group, w.BlockSize, r.Rank, l.Registration}
 	})
 }

@@ -41,6 +41,12 @@ type Registration struct {
 	// rank. ReplayEndpoint and DynamoRecoveryPath then locate its recovery endpoint. They need protocol 10.
 	DynamoPublisher    uint64 `msgpack:",omitempty"`
 	DynamoRecoveryPath string `msgpack:",omitempty"`
+	// Pool is the instance of the pool that an engine uses, NoPool, or "" if that is not stated.
+	// It needs protocol 14, as do the three fields that describe a pool.
+	Pool      string `msgpack:",omitempty"`
+	PoolURL   string `msgpack:",omitempty"` // the master's HTTP address; "" = its keys cannot be reloaded
+	PoolModel string `msgpack:",omitempty"` // the model's name in the keys; "" = learned
+	PoolParts uint32 `msgpack:",omitempty"` // objects per block; 0 = learned
 }
 
 // Group is one index group in a View. It is immutable.

@@ -34,6 +34,10 @@ const (
 	fNoFullReports
 	fDynamoPublisher
 	fDynamoRecoveryPath
+	fPool
+	fPoolURL
+	fPoolModel
+	fPoolParts
 	fMultimodal
 	fTopK
 	fCandidates
@@ -48,6 +52,7 @@ var fieldNames = [numFields]string{
 	"token_ids", "block_hashes", "seq_hashes", "block_hash", "url", "cache_group", "hash_profile", "topic", "count_copies",
 	"serving_url", "no_full_reports",
 	"dynamo_publisher_id", "dynamo_recovery_path",
+	"pool", "pool_url", "pool_model", "pool_parts",
 	"multimodal",
 	"top_k", "candidates",
 	"by",
@@ -88,6 +93,7 @@ type Body struct {
 
 var (
 	modelFields = set(fModelName, fModelname, fModel)
+	poolFields  = set(fPool, fPoolURL, fPoolModel, fPoolParts)
 	// optionFields shape the response to a query.
 	optionFields = set(fTopK, fCandidates, fPrefixes)
 )
@@ -97,9 +103,9 @@ var (
 	RegisterBody = Body{
 		accept: modelFields | set(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
 			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports,
-			fDynamoPublisher, fDynamoRecoveryPath),
+			fDynamoPublisher, fDynamoRecoveryPath) | poolFields,
 		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile,
-			fTopic, fCountCopies, fServingURL, fNoFullReports),
+			fTopic, fCountCopies, fServingURL, fNoFullReports) | poolFields,
 		mooncake: set(fType, fCacheGroup, fHashProfile),
 	}
 	UnregisterBody = Body{

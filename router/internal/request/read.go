@@ -111,6 +111,14 @@ func (q *Request) read(f field, v wire.Value) (err error) {
 		q.dynamoPublisher, err = v.Uint(math.MaxUint64)
 	case fDynamoRecoveryPath:
 		q.dynamoRecoveryPath, err = v.String()
+	case fPool:
+		q.pool, err = v.ID()
+	case fPoolURL:
+		q.poolURL, err = v.String()
+	case fPoolModel:
+		q.poolModel, err = v.String()
+	case fPoolParts:
+		q.poolParts, err = uint32Value(v)
 	case fCountCopies:
 		q.countCopies, err = v.Bool()
 	}
@@ -161,6 +169,14 @@ func (q *Request) unset(f field) {
 		q.topic = ""
 	case fNoFullReports:
 		q.noReports = false
+	case fPool:
+		q.pool = ""
+	case fPoolURL:
+		q.poolURL = ""
+	case fPoolModel:
+		q.poolModel = ""
+	case fPoolParts:
+		q.poolParts = 0
 	case fCountCopies:
 		q.countCopies = false
 	}

@@ -48,6 +48,7 @@ func checkNames(r *catalog.Registration) error {
 		{"serving_url", r.ServingURL}, {"hash_profile.python_hash_seed", r.HashSeed},
 		{"hash_profile.strategy", r.HashStrategy}, {"hash_profile.algorithm", r.HashAlgorithm},
 		{"dynamo_recovery_path", r.DynamoRecoveryPath},
+		{"pool", r.Pool}, {"pool_url", r.PoolURL}, {"pool_model", r.PoolModel},
 	} {
 		if len(x.text) > MaxName {
 			return invalid(x.field, "%s has %d bytes, at most %d", x.field, len(x.text), MaxName)
@@ -64,6 +65,11 @@ func (q *Request) checkRegistration() error {
 	if q.servingURL != "" {
 		if _, err := api.ParseServingURL(q.servingURL); err != nil {
 			return invalid("serving_url", "%v", err)
+		}
+	}
+	if q.poolURL != "" {
+		if _, err := api.ParseServingURL(q.poolURL); err != nil {
+			return invalid("pool_url", "invalid pool_url: expected the master's HTTP address without credentials, such as http://host:9003")
 		}
 	}
 	if !q.Dialect.Mooncake() {
@@ -97,6 +103,13 @@ func (q *Request) registration() catalog.Registration {
 		NoFullReports:      q.noReports,
 		DynamoPublisher:    q.dynamoPublisher,
 		DynamoRecoveryPath: q.dynamoRecoveryPath,
+		Pool:               q.pool,
+		PoolURL:            q.poolURL,
+		PoolModel:          q.poolModel,
+		PoolParts:          q.poolParts,
+	}
+	if reg.EngineType == "" && reg.DescribesPool() {
+		reg.EngineType = catalog.PoolType
 	}
 	if q.profile != nil {
 		q.profile.store(&reg)

@@ -56,6 +56,11 @@ type Request struct {
 	dynamoPublisher    uint64
 	dynamoRecoveryPath string
 
+	pool      string
+	poolURL   string
+	poolModel string
+	poolParts uint32
+
 	spans      []blockhash.Span
 	topK       uint32
 	candidates []string

@@ -145,6 +145,7 @@ func (d *Discoverer) server(ctx context.Context, p target, httpPort uint32) (ser
 	}
 	r := client.Registration{Instance: p.workerID(httpPort), Group: s.group, Model: cmp.Or(s.model, reported.Model), BlockSize: cmp.Or(s.blockSize, reported.BlockSize)}
 	r.NoFullReports = s.noFullReports
+	r.Pool = api.ID(s.pool)
 	if httpPort != 0 {
 		r.ServingURL = at("http", httpPort).String()
 	}

@@ -39,35 +39,49 @@ func (d *Discoverer) reconcile(ctx context.Context) error {
 }
 
 func (d *Discoverer) updateRegistrations(ctx context.Context, workers []api.Worker) error {
-	// An older cluster gets the workers without the option. The error makes reconcile retry, so
+	// An older cluster gets the workers without the options that it lacks. The error makes reconcile retry, so
 	// they are registered again after the upgrade.
+	var lacking []string
 	var unsupported error
-	if d.wantsNoFullReports() {
-		unsupported = d.index.RequireFeature(ctx, api.FeatureNoFullReports)
-		if unsupported != nil && !errors.Is(unsupported, client.ErrUnsupported) {
-			return fmt.Errorf("check for %s: %w", noFullReports, unsupported)
+	for _, feature := range d.wantedFeatures() {
+		switch err := d.index.RequireFeature(ctx, feature); {
+		case errors.Is(err, client.ErrUnsupported):
+			lacking = append(lacking, feature)
+			unsupported = errors.Join(unsupported, err)
+		case err != nil:
+			return fmt.Errorf("check for %s: %w", feature, err)
 		}
 	}
-	removals, additions := d.plan(workers, unsupported != nil)
+	removals, additions := d.plan(workers, lacking)
 	return errors.Join(unsupported, d.applyPlan(ctx, removals, additions))
 }
 
-func (d *Discoverer) wantsNoFullReports() bool {
+// wantedFeatures returns the features of the cluster that the pods' settings need.
+func (d *Discoverer) wantedFeatures() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	wanted := map[string]bool{}
 	for _, e := range d.engines {
 		if e.settings.noFullReports {
-			return true
+			wanted[api.FeatureNoFullReports] = true
+		}
+		if e.settings.pool != "" {
+			wanted[api.FeaturePools] = true
 		}
 	}
-	return false
+	return slices.Sorted(maps.Keys(wanted))
 }
 
-// wanted returns the ranks to register. An old cluster does not know NoFullReports.
-func (s server) wanted(oldCluster bool) []client.Registration {
+// wanted returns the ranks to register, without the fields of the features that the cluster lacks.
+func (s server) wanted(lacking []string) []client.Registration {
 	ranks := slices.Clone(s.ranks)
 	for i := range ranks {
-		ranks[i].NoFullReports = ranks[i].NoFullReports && !oldCluster
+		if slices.Contains(lacking, api.FeatureNoFullReports) {
+			ranks[i].NoFullReports = false
+		}
+		if slices.Contains(lacking, api.FeaturePools) {
+			ranks[i].Pool = ""
+		}
 	}
 	return ranks
 }
@@ -124,7 +138,7 @@ func (d *Discoverer) register(ctx context.Context, r client.Registration, role s
 	return nil
 }
 
-func (d *Discoverer) plan(workers []api.Worker, oldCluster bool) (removals []removal, additions []addition) {
+func (d *Discoverer) plan(workers []api.Worker, lacking []string) (removals []removal, additions []addition) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	type group struct{ model, name string }
@@ -134,7 +148,7 @@ func (d *Discoverer) plan(workers []api.Worker, oldCluster bool) (removals []rem
 			if w.IsStandIn() != standIns {
 				continue
 			}
-			if reason := d.obsoleteLocked(w, kept, oldCluster); reason != "" {
+			if reason := d.obsoleteLocked(w, kept, lacking); reason != "" {
 				removals = append(removals, removal{w, reason})
 			} else {
 				kept[w.Instance], blockSizes[group{w.Model, w.Group}] = w, w.BlockSize
@@ -145,7 +159,7 @@ func (d *Discoverer) plan(workers []api.Worker, oldCluster bool) (removals []rem
 		for _, s := range d.engines[id].servers {
 			w, registered := kept[s.base.Instance]
 			standIn, hasStandIn := kept[s.base.Instance+standInSuffix]
-			s.ranks = missing(w, s.wanted(oldCluster))
+			s.ranks = missing(w, s.wanted(lacking))
 			g := group{s.base.Model, s.base.Group}
 			switch size := cmp.Or(blockSizes[g], s.base.BlockSize); {
 			case registered && len(s.ranks) == 0:
@@ -164,7 +178,7 @@ func (d *Discoverer) plan(workers []api.Worker, oldCluster bool) (removals []rem
 }
 
 // obsoleteLocked returns the reason to unregister a worker, or "" to keep it.
-func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, oldCluster bool) string {
+func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, lacking []string) string {
 	namespace, owned := d.namespaceOf(w.Instance)
 	if d.cfg.Namespaces[0] == AllNamespaces {
 		namespace = AllNamespaces
@@ -183,7 +197,7 @@ func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, ol
 		return "its pod has a new IP"
 	case w.IsStandIn():
 		return e.obsoleteStandIn(w, kept)
-	case e.servers != nil && !slices.ContainsFunc(e.servers, func(s server) bool { return s.keeps(w, oldCluster) }):
+	case e.servers != nil && !slices.ContainsFunc(e.servers, func(s server) bool { return s.keeps(w, lacking) }):
 		return "its settings changed"
 	case e.servers != nil && e.prefill() != (w.Role() == api.RolePrefill): // a decode label is not worth the worker's blocks
 		return "its role changed"
@@ -192,11 +206,11 @@ func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, ol
 }
 
 // keeps reports whether w is the server's worker. Events that seem unusable may be a failed request.
-func (s server) keeps(w api.Worker, oldCluster bool) bool {
+func (s server) keeps(w api.Worker, lacking []string) bool {
 	if s.unindexable != "" {
 		return w.Instance == s.base.Instance && w.Model == s.base.Model && w.Group == s.base.Group
 	}
-	return matches(w, s.wanted(oldCluster))
+	return matches(w, s.wanted(lacking))
 }
 
 func registeredAt(w api.Worker, ip string) bool {
