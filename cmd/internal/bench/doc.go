@@ -6,7 +6,7 @@
 // Command overload is `make overload` and `make bench-scale-out`, and package overflow is `make overflow`.
 // The other packages support them, and import only those listed below them:
 //
-//	limited     nodes with limited network cards or CPU under a paced fleet
+//	driver      clusters, fleets, checked queries and timelines of faults
 //	compare     interleaved runs of kvcluster beside another program
 //	harness     node processes: start, wait, query, and read their CPU and memory
 //	workload    recorded engine batches, and queries with their expected scores

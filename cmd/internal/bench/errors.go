@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -12,7 +13,7 @@ import (
 var ErrCluster = errors.New("cluster benchmark")
 
 // ErrJob reports an unknown benchmark or an invalid setting. Commands treat it as a usage error.
-var ErrJob = errors.New("unknown benchmark")
+var ErrJob = errors.New("invalid setting")
 
 // ErrWrongAnswers reports that the index under test differs from the reference model. The run's
 // figures are discarded.
@@ -31,3 +32,35 @@ func CheckRowNames[R any](only []string, rows []R, nameOf func(R) string) error 
 	}
 	return nil
 }
+
+// Within returns an error that wraps ErrJob if a value of a setting is out of its range.
+func Within[T cmp.Ordered](setting string, low, high T, values ...T) error {
+	for _, v := range values {
+		if !(low <= v && v <= high) { // also NaN
+			return fmt.Errorf("%w: %s is %v, expected %v to %v", ErrJob, setting, v, low, high)
+		}
+	}
+	return nil
+}
+
+// Among returns an error that wraps ErrJob if a name is not a known one.
+func Among(what string, known []string, names ...string) error {
+	for _, name := range names {
+		if !slices.Contains(known, name) {
+			return fmt.Errorf("%w: unknown %s %q, expected one of %s", ErrJob, what, name, strings.Join(known, ", "))
+		}
+	}
+	return nil
+}
+
+// Map returns the results of a function for all elements.
+func Map[E, R any](elements []E, of func(E) R) []R {
+	results := make([]R, len(elements))
+	for i, e := range elements {
+		results[i] = of(e)
+	}
+	return results
+}
+
+// Selects reports whether a list of names, of which an empty one means all, includes a name.
+func Selects(only []string, name string) bool { return len(only) == 0 || slices.Contains(only, name) }

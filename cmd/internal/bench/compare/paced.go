@@ -341,7 +341,7 @@ func (a *PacedArm) Verify(ctx context.Context) error {
 func (a *PacedArm) Check(ctx context.Context, node int, p pacedfleet.Prompt) error {
 	if a.served != nil {
 		got, err := a.served.scores(ctx, p.Tokens)
-		if err == nil && !maps.Equal(got, p.Scores(a.Fleet.Workers)) {
+		if err == nil && !maps.Equal(got, a.Fleet.Scores(p)) {
 			err = fmt.Errorf("%w: %d workers have a score, and its own is %d, expected %d", bench.ErrWrongAnswers, len(got), got[string(p.Worker)], p.Cached)
 		}
 		return err
@@ -350,7 +350,7 @@ func (a *PacedArm) Check(ctx context.Context, node int, p pacedfleet.Prompt) err
 	if err := a.Nodes[node%len(a.Nodes)].HTTP.Post(ctx, "/query", client.Query{Model: workload.Model, Tokens: p.Tokens}, &response); err != nil {
 		return err
 	}
-	_, err := (&workload.Query{Want: p.Scores(a.Fleet.Workers)}).Check(response.Instances)
+	_, err := (&workload.Query{Want: a.Fleet.Scores(p)}).Check(response.Instances)
 	return err
 }
 

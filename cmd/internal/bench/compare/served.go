@@ -33,7 +33,7 @@ type servedIndexer struct {
 // launchServed starts Dynamo's served indexer, or kvcluster dynamo with its own node or three others, for a fleet in Dynamo's format.
 func (a *PacedArm) launchServed(ctx context.Context, b *Bench) error {
 	root := filepath.Join(a.Dir, "discovery")
-	if err := a.Fleet.List(root); err != nil {
+	if err := a.Fleet.ListSome(root, 0, a.Fleet.Workers); err != nil {
 		return err
 	}
 	at, err := rig.FreeAddresses(1)

@@ -38,7 +38,7 @@ const (
 func (r *fleetRun) arrivals(ctx context.Context) error {
 	dir := r.cluster.launcher.Dir
 	first, root := max(1, r.workers-r.cfg.Arrivals/2), filepath.Join(dir, "discovery")
-	fleet, err := pacedfleet.Open(ctx, pacedfleet.Config{Workers: first + r.cfg.Arrivals, Dynamo: true, Dumps: true})
+	fleet, err := pacedfleet.Open(ctx, pacedfleet.Config{Workers: first + r.cfg.Arrivals, Dynamo: true})
 	if err != nil {
 		return err
 	}

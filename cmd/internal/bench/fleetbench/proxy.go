@@ -22,7 +22,7 @@ const (
 
 // proxy measures the CPU of a request in the proxy and in the nodes.
 func (r *fleetRun) proxy(ctx context.Context) error {
-	router, err := routerload.Start(ctx, r.cluster.launcher, routerload.Proxy, r.cluster.servers(), "")
+	router, err := routerload.Start(ctx, r.cluster.launcher, routerload.Proxy, r.cluster.servers(), "", routerload.LongTimeouts...)
 	if err != nil {
 		return err
 	}

@@ -71,3 +71,9 @@ func ThreadCPUOf(f func()) time.Duration {
 
 // Since returns the ticks elapsed since t, saturated to 32 bits.
 func Since(t uint64) uint32 { return uint32(min(Ticks()-t, 1<<32-1)) }
+
+// PercentileMs returns a percentile of durations in milliseconds. It sorts them.
+func PercentileMs(samples []time.Duration, p float64) float64 {
+	slices.Sort(samples)
+	return Percentile(samples, p).Seconds() * 1e3
+}

@@ -74,3 +74,9 @@ func ProcField(file, name string) string {
 	}
 	return ""
 }
+
+// ProcBytes is ProcField for a size in kB. It returns 0 if there is none.
+func ProcBytes(file, name string) float64 {
+	kb, _ := strconv.ParseFloat(strings.TrimSuffix(ProcField(file, name), " kB"), 64)
+	return kb * 1024
+}

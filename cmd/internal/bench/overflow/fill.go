@@ -34,11 +34,11 @@ func (t *trial) shape(blocks int) pacedfleet.Config {
 	conversation := t.Tokens / t.PageSize
 	c := pacedfleet.Config{
 		Workers: max(minWorkers, min(t.MaxWorkers, blocks/(deviceConversations*conversation))), PageSize: t.PageSize, PromptBlocks: conversation / turns,
-		Turns: turns, Batches: batchesPerTurn, Seed: t.Seed, Dynamo: t.dynamo, Dumps: t.dynamo,
+		Turns: turns, Batches: batchesPerTurn, Seed: t.Seed, Dynamo: t.dynamo,
 	}
 	c.Capacity = blocks / c.Workers
 	if !t.dynamo {
-		c.Libzmq = &pacedfleet.Libzmq{Host: "127.0.0.1", Replay: true}
+		c.Libzmq, c.Replay = true, true
 	}
 	return c
 }

@@ -8,30 +8,76 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
-
-	"golang.org/x/sync/errgroup"
+	"slices"
+	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+)
+
+const (
+	promptTokens = 13_600 // the mean
+	// A worker's cache holds cacheSeconds of the highest load so far, and at least minCacheTokens. Other prompts scale that.
+	minCacheTokens, cacheSeconds = 131_072, 10
 )
 
 // job is the work of one hub process: a trial or a search on one cluster.
 type job struct {
-	limited.Config
-	Name    string
-	Verbose bool
-	Trial   *trialSpec  `json:",omitempty"`
-	Search  *searchSpec `json:",omitempty"`
+	Name, Binary, Dir string
+	NodeFlags         []string
+	Limits            driver.Limits
+	Fleet             pacedfleet.Config
+	Decodes           int // batches of one block after each prompt
+	Verbose           bool
+	Trial             *trialSpec  `json:",omitempty"`
+	Search            *searchSpec `json:",omitempty"`
+}
+
+// repetition returns the job with its nth seed.
+func (j job) repetition(name string, n uint64) job {
+	j.Fleet.Seed += n
+	j.Name = fmt.Sprintf("%s-seed%d", name, j.Fleet.Seed)
+	return j
+}
+
+// open starts the first nodes and the fleet, whose prompts have a mean length. The load is then zero.
+func (j *job) open(s *bench.Scenario, nodes, tokens int, out io.Writer) *driver.Traffic {
+	c := driver.Start(s, driver.Config{
+		Command: []string{j.Binary}, Dir: j.Dir, Flags: j.NodeFlags, Limits: &j.Limits, Watch: true,
+		Timeout: 2 * time.Minute, RequestTimeout: driver.ProbeTimeout,
+	}, nodes)
+	fleet := j.Fleet
+	fleet.PromptBlocks = tokens / fleet.PageSize
+	fleet.Capacity = minCacheTokens * tokens / promptTokens / fleet.PageSize
+	fleet.Batches = 1 + j.Decodes
+	fleet.Libzmq, fleet.Host = true, rig.Hub.IP()
+	t := c.OpenFleet(fleet).Play(out)
+	t.CacheSeconds = cacheSeconds
+	if fleet.Serve {
+		t.StartProxy()
+	}
+	return t
+}
+
+// finish saves the views of the nodes, and returns how often they cleared a worker for lost events.
+func finish(t *driver.Traffic) (losses int) {
+	t.LimitCPU(0)
+	for _, n := range slices.DeleteFunc(t.Nodes(), (*driver.Node).Leaving) {
+		losses += t.SaveView(n)
+	}
+	return losses
 }
 
 // result is what a job leaves in its directory.
 type result struct {
-	Name     string
-	Findings []finding
+	Name string
+	report.Findings
 	Capacity *capacity    `json:",omitempty"`
 	Surge    *surgeResult `json:",omitempty"`
-	Timeline limited.Timeline
+	Timeline driver.Timeline
 
 	critical int // statuses during a surge
 	impaired []int
@@ -39,127 +85,74 @@ type result struct {
 	halted   map[int]bool // nodes whose process or disk the row holds up, and that may therefore count as dead
 }
 
-// finding is a figure, and whether it fails its check.
-type finding struct {
-	Check, Text string
-	Failed      bool
-}
+func (r *result) String() string { return fmt.Sprintf("\n%s\n%s", r.Name, r.Lines()) }
 
-func (r *result) add(check string, ok bool, format string, args ...any) {
-	r.Findings = append(r.Findings, finding{check, fmt.Sprintf(format, args...), !ok})
-}
-
-// failures returns the names of the failed checks.
-func (r *result) failures() (checks []string) {
-	for _, f := range r.Findings {
-		if f.Failed {
-			checks = append(checks, f.Check)
-		}
+// try makes the failure of some steps a finding.
+func (r *result) try(steps func()) {
+	if err := bench.Try(steps); err != nil && !errors.Is(err, errNoRecovery) {
+		r.Add("run", false, "%v", err)
 	}
-	return checks
-}
-
-func (r *result) String() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "\n%s\n", r.Name)
-	for _, f := range r.Findings {
-		fmt.Fprintf(&b, "  %-4s %-9s %s\n", map[bool]string{true: "FAIL"}[f.Failed], f.Check, f.Text)
-	}
-	return b.String()
 }
 
 // runJobs runs each job in its own namespaces, and prints its findings when it ends.
-func (o *options) runJobs(ctx context.Context, jobs []job, parallel int) []result {
+func runJobs(s *bench.Scenario, jobs []job, parallel int, verbose bool) []result {
 	results := make([]result, len(jobs))
-	var group errgroup.Group
-	group.SetLimit(parallel)
-	for i, j := range jobs {
-		j.Dir, j.Verbose = filepath.Join(j.Dir, j.Name), o.verbose
-		group.Go(func() error {
-			if j.Trial != nil && rows[j.Trial.Row].threads > 0 { // these run one at a time
-				j.Trial.Reference = latestReference(jobs[:i], results)
-			}
-			r := &results[i]
-			r.Name = j.Name
-			if err := j.runInHub(ctx, r); err != nil {
-				r.add("run", false, "%v", err)
-			}
-			if ctx.Err() == nil {
-				fmt.Print(r)
-			}
-			return nil
-		})
-	}
-	_ = group.Wait() // errors are findings
+	s.Each(len(jobs), parallel, func(i int) {
+		j, r := jobs[i], &results[i]
+		j.Dir, j.Verbose = filepath.Join(j.Dir, j.Name), j.Verbose || verbose
+		if j.Trial != nil && rows[j.Trial.Row].threads > 0 { // these run one at a time
+			j.Trial.Reference = latestReference(jobs[:i], results)
+		}
+		r.Name = j.Name
+		r.try(func() { j.runInHub(s, r) })
+		if s.Err() == nil {
+			fmt.Print(r)
+		}
+	})
 	return results
 }
 
-func (j job) runInHub(ctx context.Context, r *result) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	for j.Trial != nil && j.Trial.Quota > 0 && len(j.Cgroups) < rows[j.Trial.Row].hosts {
-		cgroup, err := rig.NewCPUQuota(j.Trial.Quota)
-		if err != nil {
-			return err
-		}
+func (j job) runInHub(ctx context.Context, r *result) {
+	for j.Trial != nil && j.Trial.Quota > 0 && len(j.Limits.Cgroups) < rows[j.Trial.Row].hosts {
+		cgroup := bench.Must(rig.NewCPUQuota(j.Trial.Quota))
 		defer cgroup.Remove()
-		j.Cgroups = append(j.Cgroups, cgroup)
+		j.Limits.Cgroups = append(j.Limits.Cgroups, cgroup)
 	}
-	path := filepath.Join(j.Dir, "job.json")
-	if err := errors.Join(os.Mkdir(j.Dir, 0o755), writeJSON(path, j)); err != nil {
-		return err
-	}
-	if err := rig.RunHub(ctx, path); err != nil {
-		return err
-	}
-	return readJSON(filepath.Join(j.Dir, "result.json"), r)
+	bench.Check(os.Mkdir(j.Dir, 0o755))
+	write(j.Dir, "job.json", bench.Must(json.Marshal(j)))
+	bench.Check(rig.RunHub(ctx, filepath.Join(j.Dir, "job.json")))
+	readJSON(filepath.Join(j.Dir, "result.json"), r)
 }
 
 // serveJob is the main function of a hub.
 func serveJob(ctx context.Context, path string) error {
-	var j job
-	if err := readJSON(path, &j); err != nil {
-		return err
-	}
-	file, err := os.Create(filepath.Join(j.Dir, "timeline.txt"))
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	out := io.Writer(file)
-	if j.Verbose {
-		out = io.MultiWriter(file, os.Stdout)
-	}
-	r := &result{Name: j.Name}
-	if j.Trial != nil {
-		err = j.Trial.run(ctx, j.Config, out, r)
-	} else {
-		err = j.Search.run(ctx, j.Config, out, r)
-	}
-	if len(r.Timeline) == 0 {
-		return err
-	}
-	if err != nil {
-		r.add("run", false, "%v", err)
-	}
-	fmt.Fprint(file, r)
-	return errors.Join(writeJSON(filepath.Join(j.Dir, "result.json"), r),
-		os.WriteFile(filepath.Join(j.Dir, "timeline.svg"), timelineChart(j.Name, r.Timeline), 0o644))
+	return bench.Run(ctx, func(s *bench.Scenario) {
+		var j job
+		readJSON(path, &j)
+		file := bench.Must(os.Create(filepath.Join(j.Dir, "timeline.txt")))
+		defer file.Close()
+		out := io.Writer(file)
+		if j.Verbose {
+			out = io.MultiWriter(file, os.Stdout)
+		}
+		r := &result{Name: j.Name}
+		if j.Trial != nil {
+			j.runTrial(s, out, r)
+		} else {
+			j.runSearch(s, out, r)
+		}
+		fmt.Fprint(file, r)
+		write(j.Dir, "result.json", bench.Must(json.Marshal(r)))
+		if len(r.Timeline) > 0 {
+			write(j.Dir, "timeline.svg", r.Timeline.Chart(j.Name))
+		}
+	})
 }
 
-func writeJSON(path string, value any) error {
-	raw, err := json.Marshal(value)
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(path, raw, 0o644)
+func write(dir, name string, content []byte) {
+	bench.Check(os.WriteFile(filepath.Join(dir, name), content, 0o644))
 }
 
-func readJSON(path string, value any) error {
-	raw, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(raw, value)
+func readJSON(path string, value any) {
+	bench.Check(json.Unmarshal(bench.Must(os.ReadFile(path)), value))
 }

@@ -4,14 +4,14 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"os"
-	"path/filepath"
+	"maps"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 )
 
 const (
@@ -23,83 +23,123 @@ const (
 // options are the flags of both commands.
 type options struct {
 	*flag.FlagSet
-	config   limited.Config
+	job      job // with the settings that all jobs share
 	parallel int
-	verbose  bool
 }
 
 func newOptions(command, out string, parallel int) *options {
 	o := &options{FlagSet: flag.NewFlagSet(command, flag.ExitOnError)}
-	o.StringVar(&o.config.Binary, "binary", "bin/kvcluster", "the kvcluster program to run")
-	o.StringVar(&o.config.Dir, "out", out, "directory in which each invocation creates its own directory")
-	o.IntVar(&o.config.PageSize, "page-size", 16, "tokens per block")
-	o.IntVar(&o.config.Decodes, "decodes", 6, "batches of one block that follow each prompt")
-	o.BoolVar(&o.config.OwnFirstBlocks, "own-first-blocks", false, "begin every prompt with its own block, instead of one system prompt")
-	o.Uint64Var(&o.config.Seed, "seed", 1, "selects the prompts; each repetition adds 1")
+	o.StringVar(&o.job.Binary, "binary", "bin/kvcluster", "the kvcluster program to run")
+	o.StringVar(&o.job.Dir, "out", out, "directory in which each invocation creates its own directory")
+	o.IntVar(&o.job.Fleet.PageSize, "page-size", 16, "tokens per block")
+	o.IntVar(&o.job.Decodes, "decodes", 6, "batches of one block that follow each prompt")
+	o.BoolVar(&o.job.Fleet.OwnFirstBlocks, "own-first-blocks", false, "begin every prompt with its own block, instead of one system prompt")
+	o.Uint64Var(&o.job.Fleet.Seed, "seed", 1, "selects the prompts; each repetition adds 1")
 	o.IntVar(&o.parallel, "parallel", parallel, "clusters that run at the same time")
-	o.BoolVar(&o.verbose, "timeline", false, "print the timelines, which is the default for a single run")
+	o.BoolVar(&o.job.Verbose, "timeline", false, "print the timelines, which is the default for a single run")
 	o.Func("node-flags", "further flags for every node, separated by spaces", func(s string) error {
-		o.config.NodeFlags = strings.Fields(s)
+		o.job.NodeFlags = strings.Fields(s)
 		return nil
 	})
 	return o
 }
 
-// prepare validates the flags and creates the output directory. Nodes use a copy of the binary there, which no rebuild can replace.
-func (o *options) prepare(invalid ...error) error {
-	c := &o.config
-	if o.NArg() > 0 {
-		invalid = append(invalid, fmt.Errorf("unexpected argument %q: separate the values of a flag with commas", o.Arg(0)))
-	}
-	if c.OwnFirstBlocks && c.PageSize < minOwnPageSize {
-		invalid = append(invalid, fmt.Errorf("invalid -page-size %d: -own-first-blocks needs at least %d", c.PageSize, minOwnPageSize))
-	}
-	_, err := choices("page-size", strconv.Itoa(c.PageSize), []string{"1", "2", "4", "8", "16", "32", "64", "128", "256"})
-	if err := errors.Join(append(invalid, err, within("decodes", c.Decodes, 0, 100), within("parallel", o.parallel, 1, 32))...); err != nil {
-		return err
-	}
-	program, err := os.ReadFile(c.Binary)
-	if err != nil {
-		return fmt.Errorf("read the kvcluster binary (make build writes it): %w", err)
-	}
-	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
-		return err
-	}
-	if c.Dir, err = os.MkdirTemp(c.Dir, o.Name()+time.Now().Format("-20060102-150405-")); err != nil {
-		return err
-	}
-	fmt.Println("timelines, charts and node logs:", c.Dir)
-	c.Binary = filepath.Join(c.Dir, "kvcluster")
-	return os.WriteFile(c.Binary, program, 0o755)
-}
-
-func within[T int | float64](name string, value, low, high T) error {
-	if value >= low && value <= high {
-		return nil
-	}
-	return fmt.Errorf("invalid -%s %v: expected %v to %v", name, value, low, high)
+// prepare validates the flags and creates the output directory.
+func (o *options) prepare(s *bench.Scenario, invalid ...error) {
+	j, page := &o.job, o.job.Fleet.PageSize
+	bench.Require(o.NArg() == 0, bench.ErrJob, "unexpected argument %q: separate the values of a flag with commas", o.Arg(0))
+	bench.Require(!j.Fleet.OwnFirstBlocks || page >= minOwnPageSize, bench.ErrJob, "-page-size is %d, but -own-first-blocks needs at least %d", page, minOwnPageSize)
+	choices("-page-size", strconv.Itoa(page), strings.Fields("1 2 4 8 16 32 64 128 256"))
+	bench.Check(errors.Join(append(invalid, bench.Within("-decodes", 0, 100, j.Decodes), bench.Within("-parallel", 1, 32, o.parallel))...))
+	j.Binary, j.Dir = driver.CopyBinary(s, j.Binary, j.Dir, o.Name())
+	fmt.Println("timelines, charts and node logs:", j.Dir)
 }
 
 // numbers parses a comma-separated list, and sorts it.
-func numbers(name, list string, low, high int) (out []int, err error) {
+func numbers(name, list string, low, high int) (out []int) {
 	for text := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(text)
-		if err != nil || n < low || n > high || slices.Contains(out, n) {
-			return nil, fmt.Errorf("invalid -%s %q: expected different numbers from %d to %d, separated by commas", name, list, low, high)
-		}
+		ok := err == nil && low <= n && n <= high && !slices.Contains(out, n)
+		bench.Require(ok, bench.ErrJob, "%s is %q, expected different numbers from %d to %d, separated by commas", name, list, low, high)
 		out = append(out, n)
 	}
 	slices.Sort(out)
-	return out, nil
+	return out
 }
 
 // choices parses a comma-separated list.
-func choices(name, list string, known []string) (out []string, err error) {
+func choices(name, list string, known []string) (out []string) {
 	for text := range strings.SplitSeq(list, ",") {
-		if !slices.Contains(known, text) || slices.Contains(out, text) {
-			return nil, fmt.Errorf("unknown or repeated -%s %q: choose from %s", name, text, strings.Join(known, ", "))
-		}
+		bench.Check(bench.Among(name, known, text))
+		bench.Require(!slices.Contains(out, text), bench.ErrJob, "%s has %q twice", name, text)
 		out = append(out, text)
 	}
-	return out, nil
+	return out
+}
+
+// check runs the selected rows and fails if any finding does.
+func check(s *bench.Scenario, args []string) {
+	const maxDefaultParallel = 4 // bounds the memory of the clusters on a machine with many cores
+	o := newOptions("check", "chaos-out", min(runtime.NumCPU(), maxDefaultParallel))
+	spec := defaultTrial
+	known := slices.Sorted(maps.Keys(rows))
+	rowList := o.String("rows", strings.Join(known, ","), "situations to run")
+	workerList := o.String("workers", "64,500", "sizes of the fleet, except in the rows at peak load")
+	repeat := o.Int("repeat", 1, "runs of each row and size")
+	o.Float64Var(&spec.Mbit, "mbit", spec.Mbit, "event load in Mbit/s, from which the limits follow")
+	o.Float64Var(&spec.CPU, "cpu", 0, "share of a core in the CPU rows; 0 = find the share that the load exceeds 1.3 times")
+	o.Float64Var(&spec.Surge, "surge", spec.Surge, "queries of a surge, as a multiple of the capacity")
+	o.Float64Var(&spec.Capacity, "capacity", 0, "queries per second that the rows at peak load take as the capacity; 0 = search for it")
+	o.Float64Var(&spec.Quota, "quota", 0, "each node's CPU quota in cores, which needs root; 0 = none")
+	o.IntVar(&o.job.Limits.Threads, "threads", 1, "GOMAXPROCS of the nodes in the rows at peak load")
+	o.IntVar(&spec.TimeoutSeconds, "timeout", spec.TimeoutSeconds, "seconds to wait for each recovery")
+	o.IntVar(&spec.Hold, "hold", spec.Hold, "seconds of overload in the row stay")
+	o.IntVar(&spec.WatchSeconds, "watch", spec.WatchSeconds, "seconds for which a slow node stays slow after the recovery")
+	o.IntVar(&spec.Profile, "profile", 0, "seconds of each CPU profile of a node that is being rescued; 0 = none")
+	o.BoolVar(&spec.Skew, "skew", false, "a tenth of the workers send half of the events in every row")
+	o.BoolVar(&spec.Quick, "quick", false, "stop once scores are steady, without waiting for moves to end or checking the balance, or for a slow node's return")
+	_ = o.Parse(args) // exits on an error
+	names, sizes := choices("-rows", *rowList, known), numbers("-workers", *workerList, 10, maxWorkers)
+	o.prepare(s, bench.Within("-repeat", 1, 100, *repeat), bench.Within("-mbit", 1, 10_000, spec.Mbit), bench.Within("-cpu", 0, 2, spec.CPU),
+		bench.Within("-surge", 1, 20, spec.Surge), bench.Within("-capacity", 0, 1e6, spec.Capacity), bench.Within("-quota", 0, 64, spec.Quota),
+		bench.Within("-threads", 1, 1024, o.job.Limits.Threads), bench.Within("-timeout", 20, 3600, spec.TimeoutSeconds), bench.Within("-hold", 20, 3600, spec.Hold),
+		bench.Within("-watch", 1, 3600, spec.WatchSeconds), bench.Within("-profile", 0, 600, spec.Profile))
+
+	// The sizes alternate, so that the largest fleets seldom run at the same time.
+	alone := map[bool][]job{}
+	for n := range uint64(*repeat) {
+		for _, spec.Row = range withReference(names) {
+			row, fleets := rows[spec.Row], sizes
+			if row.peakWorkers > 0 {
+				fleets = []int{row.peakWorkers}
+			}
+			for _, workers := range slices.Backward(fleets) {
+				j := o.job.repetition(fmt.Sprint(spec.Row, "-", workers), n)
+				j.Trial, j.Fleet.Workers = new(spec), workers
+				alone[row.alone] = append(alone[row.alone], j)
+			}
+		}
+	}
+	verbose := len(alone[true])+len(alone[false]) == 1
+	summarize(append(runJobs(s, alone[true], 1, verbose), runJobs(s, alone[false], o.parallel, verbose)...))
+}
+
+// summarize prints one line per run.
+func summarize(results []result) {
+	slices.SortFunc(results, func(a, b result) int { return strings.Compare(a.Name, b.Name) })
+	failed := 0
+	fmt.Println()
+	for _, r := range results {
+		line := "pass"
+		if checks := r.Failures(); checks != "" {
+			line, failed = "FAIL "+checks, failed+1
+		}
+		for _, f := range r.Findings {
+			if slices.Contains([]string{"recovery", "exact", "rest", "current", "unmarked", "return", "clocks", "spread", "scored", "goodput", "threads", "probes", "cost", "requests"}, f.Check) {
+				line += "; " + f.Text
+			}
+		}
+		fmt.Printf("%-28s %s\n", r.Name, line)
+	}
+	bench.Require(failed == 0, bench.ErrCluster, "%d of %d runs failed; see their timeline.txt and node logs", failed, len(results))
 }

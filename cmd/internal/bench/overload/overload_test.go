@@ -7,12 +7,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 )
 
-func cleanTimeline() (t limited.Timeline) {
+func cleanTimeline() (t driver.Timeline) {
 	for i := range 80 {
-		t = append(t, limited.Sample{From: float64(i), To: float64(i + 1), Scores: limited.Scores{Exact: 40}, Mbit: 100, IntendedMbit: 100, Nodes: make([]limited.NodeSample, 2)})
+		t = append(t, driver.Sample{From: float64(i), To: float64(i + 1), Scores: driver.Scores{Exact: 40}, Mbit: 100, IntendedMbit: 100, Nodes: make([]driver.NodeSample, 2)})
 	}
 	return t
 }
@@ -21,26 +21,26 @@ func TestEachCheckRejectsItsDefect(t *testing.T) {
 	const stall = 60 * time.Millisecond
 	for i, c := range []struct {
 		want   string
-		change func(limited.Timeline)
+		change func(driver.Timeline)
 	}{
-		{"", func(t limited.Timeline) { t[59].WrongMarked = 40 }},
-		{"", func(t limited.Timeline) { t[70].ExactMarked, t[70].Stall = 2, stall }},
-		{"recovery", func(t limited.Timeline) { t[70].ExactMarked, t[70].Stall = 20, stall }},
-		{"recovery", func(t limited.Timeline) { t[60].ExactMarked = 1 }},
-		{"recovery", func(t limited.Timeline) { t[79].Exact = 0 }},
-		{"marks", func(t limited.Timeline) { t[3].WrongUnmarked, t[3].Stall = 1, stall }},
-		{"cleared", func(t limited.Timeline) { t[3].Cleared = 1 }},
-		{"deaths", func(t limited.Timeline) { t[3].Nodes[1].Accused = true }},
-		{"quarantine", func(t limited.Timeline) { t[3].Nodes[1].Quarantined = true }},
-		{"replays", func(t limited.Timeline) { t[79].Replays.Bytes, t[79].Replays.MissedBytes = 20, 10 }},
-		{"memory", func(t limited.Timeline) { t[3].Nodes[1].PeakMiB = 800 }},
-		{"machine", func(t limited.Timeline) { t[3].IntendedMbit = 1000 }},
+		{"", func(t driver.Timeline) { t[59].WrongMarked = 40 }},
+		{"", func(t driver.Timeline) { t[70].ExactMarked, t[70].Stall = 2, stall }},
+		{"recovery", func(t driver.Timeline) { t[70].ExactMarked, t[70].Stall = 20, stall }},
+		{"recovery", func(t driver.Timeline) { t[60].ExactMarked = 1 }},
+		{"recovery", func(t driver.Timeline) { t[79].Exact = 0 }},
+		{"marks", func(t driver.Timeline) { t[3].WrongUnmarked, t[3].Stall = 1, stall }},
+		{"cleared", func(t driver.Timeline) { t[3].Cleared = 1 }},
+		{"deaths", func(t driver.Timeline) { t[3].Nodes[1].Accused = true }},
+		{"quarantine", func(t driver.Timeline) { t[3].Nodes[1].Quarantined = true }},
+		{"replays", func(t driver.Timeline) { t[79].Replays.Bytes, t[79].Replays.MissedBytes = 20, 10 }},
+		{"memory", func(t driver.Timeline) { t[3].Nodes[1].PeakMiB = 800 }},
+		{"machine", func(t driver.Timeline) { t[3].IntendedMbit = 1000 }},
 	} {
 		r := result{Timeline: cleanTimeline()}
 		c.change(r.Timeline)
 		r.checkRecovery(rows["join-nic"], "join", r.Timeline)
 		r.checkTimeline(rows["join-nic"], 0, 1e6)
-		if got := strings.Join(r.failures(), ","); got != c.want {
+		if got := strings.ReplaceAll(r.Failures(), " ", ""); got != c.want {
 			t.Errorf("case %d should fail %q:%v", i, c.want, &r)
 		}
 	}
@@ -51,14 +51,14 @@ func TestRestChecksRejectTheirDefects(t *testing.T) {
 		marked, at, movesUntil int
 		want                   string
 	}{{40, 59, 180, ""}, {40, 60, 10, ""}, {200, 60, 10, "exact"}, {200, 59, 181, "rest"}} {
-		var phase limited.Timeline
+		var phase driver.Timeline
 		for i := range 190 {
-			phase = append(phase, limited.Sample{From: float64(i), To: float64(i + 1), Scores: limited.Scores{Exact: 40}})
+			phase = append(phase, driver.Sample{From: float64(i), To: float64(i + 1), Scores: driver.Scores{Exact: 40}})
 		}
 		phase[c.at].ExactMarked = c.marked
 		var r result
 		r.checkRest("join", phase, phase[:c.movesUntil])
-		if got := strings.Join(r.failures(), ","); got != c.want {
+		if got := strings.ReplaceAll(r.Failures(), " ", ""); got != c.want {
 			t.Errorf("%+v:%v", c, &r)
 		}
 	}
@@ -91,19 +91,8 @@ func TestBalanceFollowsEventsNotStreams(t *testing.T) {
 	}
 }
 
-func TestSearchReportsOnlyALoadThatHeldForTheWindow(t *testing.T) {
-	for _, limit := range []float64{0, 30, 100, 777} {
-		got, err := highestLoad(100, 10, func(load float64, seconds int) (bool, error) {
-			return load <= limit || seconds < 10 && load <= 1.15*limit, nil
-		})
-		if (err != nil) != (limit == 0) || got > limit || got < limit/fineStep {
-			t.Errorf("limit %v: found %v, %v", limit, got, err)
-		}
-	}
-}
-
 func TestChartsAreWellFormed(t *testing.T) {
-	for _, chart := range [][]byte{timelineChart(`<"a">`, cleanTimeline()), scaleChart([][]capacity{{{Limit: "<", Nodes: 1, Mbit: 30}, {Nodes: 8, Mbit: 170}}})} {
+	for _, chart := range [][]byte{cleanTimeline().Chart(`<"a">`), scaleChart([][]capacity{{{Limit: "<", Nodes: 1, Mbit: 30}, {Nodes: 8, Mbit: 170}}})} {
 		if err := xml.Unmarshal(chart, new(struct{})); err != nil || bytes.Contains(chart, []byte("NaN")) {
 			t.Errorf("%v:\n%s", err, chart)
 		}
@@ -123,7 +112,7 @@ func TestOnlyTheImpairedNodeMustBeQuarantined(t *testing.T) {
 	for i, quarantined := range []map[int]bool{{1: true}, {}, {0: true}, {0: true, 1: true}} {
 		r := result{Timeline: cleanTimeline(), impaired: []int{1}}
 		r.checkQuarantines(quarantined)
-		if passed := len(r.failures()) == 0; passed != (i == 0) {
+		if passed := r.Failures() == ""; passed != (i == 0) {
 			t.Errorf("with %v:%v", quarantined, &r)
 		}
 	}
@@ -136,12 +125,12 @@ func TestSpreadRejectsABusyNodeAndAFailedQuery(t *testing.T) {
 		want   string
 	}{{1.6, 0, ""}, {1.7, 0, "spread"}, {1, 1, "queries"}} {
 		phase := cleanTimeline()[:1]
-		phase[0].Nodes = []limited.NodeSample{{Cores: 1}, {Cores: c.cores}}
+		phase[0].Nodes = []driver.NodeSample{{Cores: 1}, {Cores: c.cores}}
 		phase[0].Failed = c.failed
 		var r result
 		r.checkSpread(phase, 2)
 		r.checkNoFailure(phase)
-		if got := strings.Join(r.failures(), ","); got != c.want {
+		if got := strings.ReplaceAll(r.Failures(), " ", ""); got != c.want {
 			t.Errorf("%+v:%v", c, &r)
 		}
 	}

@@ -3,7 +3,8 @@ package main
 import (
 	"slices"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 )
 
@@ -21,7 +22,7 @@ const (
 
 // row is a situation to check.
 type row struct {
-	play            func(*trial) error
+	play            func(*trial)
 	first, hosts    int     // nodes at the start, and at the end
 	card            float64 // per Mbit/s of events; 0 = unlimited
 	replay          bool
@@ -57,92 +58,68 @@ var rows = map[string]row{
 	"clocks":            {play: faultyClocks, first: 4, hosts: 4},
 	"all-full":          {play: allFull, first: 4, hosts: 4, card: tightCard, replay: true, mayClear: true},
 
-	"peak-kill":        peakRow((*limited.Cluster).RoutersClient, killUnderLoad(false)),
-	"peak-kill-leader": peakRow((*limited.Cluster).RoutersClient, killUnderLoad(true)),
-	"marked-cost":      peakRow((*limited.Cluster).RoutersClient, markedCost),
-	"surge":            peakRow((*limited.Cluster).RoutersClient, surge(minGoodput)),
+	"peak-kill":        peakRow(routersClient, killUnderLoad(false)),
+	"peak-kill-leader": peakRow(routersClient, killUnderLoad(true)),
+	"marked-cost":      peakRow(routersClient, markedCost),
+	"surge":            peakRow(routersClient, surge(minGoodput)),
 	"surge-threads-4":  threadsRow(4, 0.7, 0.02),
 	"surge-threads-64": threadsRow(64, 0.4, 1),
-	"surge-patient":    peakRow((*limited.Cluster).RoutersClient, besidePatientClients),
-	"surge-probes":     peakRow((*limited.Cluster).JSONClient, probeInSurge),
-	"surge-retries":    peakRow((*limited.Cluster).RetryingClient, surge(minPlainGoodput)),
-	"surge-json":       peakRow((*limited.Cluster).JSONClient, surge(minPlainGoodput)),
-	"surge-stall":      peakRow((*limited.Cluster).RetryingClient, surge(minPlainGoodput, stallFollower)),
-	"surge-kill":       peakRow((*limited.Cluster).RoutersClient, killInSurge),
+	"surge-patient":    peakRow(routersClient, besidePatientClients),
+	"surge-probes":     peakRow(jsonClient, probeInSurge),
+	"surge-retries":    peakRow(retryingClient, surge(minPlainGoodput)),
+	"surge-json":       peakRow(jsonClient, surge(minPlainGoodput)),
+	"surge-stall":      peakRow(retryingClient, surge(minPlainGoodput, stallFollower)),
+	"surge-kill":       peakRow(routersClient, killInSurge),
 	"surge-proxy":      slowNodesBehindProxy(),
 	"surge-dynamo":     slowNodesBehindQueryServer(),
 }
 
-func slowRow(play func(*trial) error) row {
+func slowRow(play func(*trial)) row {
 	return row{play: play, first: 4, hosts: 4, card: roomyCard, replay: true, slow: true}
 }
 
 // restart starts the fleet with a prompt of every worker at once, kills a node and starts it again.
 // The node is the leader if the seed is even.
-func restart(t *trial) error {
-	t.WithFleet(func(f *pacedfleet.Fleet) {
-		for i := range f.Workers {
-			f.Prefill(i)
-		}
-	})
+func restart(t *trial) {
+	t.prefill()
 	t.load(1, staleBound)
-	if err := t.recover("cold start", !t.Quick); err != nil {
-		return err
-	}
+	t.recover("cold start", !t.Quick)
 
-	victim := (t.Leader() + 2*int(t.Seed%2)) % t.Hosts
+	victim := (t.Leader() + 2*int(t.Shape.Seed%2)) % t.row.hosts
 	t.load(1, staleBoundAfterKill)
 	t.Kill(victim)
-	if err := t.recover("kill of "+nodeName(victim), false); err != nil {
-		return err
-	}
+	t.recover("kill of "+driver.NodeName(victim), false)
 	t.load(1, staleBound)
-	if err := t.Start(victim); err != nil {
-		return err
-	}
-	err := t.recover("its return", !t.Quick)
-	_, mbit := t.Timeline.Tail(steadySeconds).Busiest(cardUse)
-	t.result.add("load", true, "at the end, the busiest card carries %.0f %% of %.0f Mbit/s", 100*mbit/t.CardMbit, t.CardMbit)
-	return err
+	t.BeginNode(victim)
+	t.recover("its return", !t.Quick)
+	_, mbit := t.Timeline.Tail(steadySeconds).Busiest(driver.NodeSample.Card)
+	t.result.Add("load", true, "at the end, the busiest card carries %.0f %% of %.0f Mbit/s", 100*mbit/t.Limits.CardMbit, t.Limits.CardMbit)
 }
 
 // stay leaves one node overloaded.
-func stay(t *trial) error {
+func stay(t *trial) {
 	const onset = 10 // seconds in which a backlog builds up
-	if err := t.exceedCard(onset); err != nil {
-		return err
-	}
+	t.exceedCard(onset)
 	t.TakeCurrent()
-	err := t.Run(t.Hold - onset)
+	t.Run(t.Hold - onset)
 	share := t.TakeCurrent()
-	t.result.add("current", share >= minCurrent, "%.0f %% of the workers stayed current", 100*share)
-	return err
+	t.result.Add("current", share >= minCurrent, "%.0f %% of the workers stayed current", 100*share)
 }
 
 // rebalance makes workers of one ingest node busy, which a balance by count does not notice.
-func rebalance(t *trial) error {
-	if err := t.skew(); err != nil {
-		return err
-	}
+func rebalance(t *trial) {
+	t.skew()
 	t.load(0.5, staleBound)
-	return t.recover("skewed load", true)
+	t.recover("skewed load", true)
 }
 
 // skew has a tenth of the workers send half of the events. They are on as few nodes as possible.
-func (t *trial) skew() error {
-	streams, err := t.Streams()
-	workers := make([]int, t.Workers)
-	for i := range workers {
-		workers[i] = i
-	}
+func (t *trial) skew() {
+	streams, workers := bench.Must(t.Streams()), driver.Range(0, t.Shape.Workers)
 	slices.SortStableFunc(workers, func(a, b int) int { return streams.Nodes[a] - streams.Nodes[b] })
-	busy := t.Workers / 10
+	busy := len(workers) / 10
 	for _, i := range workers[:busy] {
-		t.weights[i] = (t.Workers - 1) / busy // the other workers over busy, rounded up
+		t.weights[i] = (len(workers) - 1) / busy // the other workers over busy, rounded up
 	}
 	t.WithFleet(func(f *pacedfleet.Fleet) { f.SetWeights(t.weights) })
-	return err
 }
-
-func cardUse(n limited.NodeSample) float64 { return max(n.MbitIn, n.MbitOut) }
-func cpuUse(n limited.NodeSample) float64  { return n.Cores }

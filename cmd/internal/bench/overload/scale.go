@@ -2,17 +2,45 @@ package main
 
 import (
 	"cmp"
-	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
-	"os"
+	"math"
 	"path/filepath"
 	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
+const (
+	// searchBound is short, so that a backlog of a twentieth of the load shows within the default window.
+	searchBound   = 500 * time.Millisecond
+	probesPerNode = 4  // per second
+	calmTimeout   = 90 // seconds
+)
+
+// searchSpec describes the search for one cluster's capacity. The flags of scale describe the fields.
+type searchSpec struct {
+	CPU, OperationsPerQuery, From float64
+	Window, Profile               int
+}
+
+// capacity is the highest load that a cluster sustained, and what that took.
+type capacity struct {
+	Limit                               string
+	Nodes                               int
+	Mbit, Operations, Queries           float64 // per second
+	BusiestMbit, BusiestCores, AllCores float64
+	LowestMbit, HighestMbit             float64 // of all runs, if this is their median
+}
+
 // scale measures the capacity of clusters of several sizes, and records a rescue.
-func scale(ctx context.Context, args []string) error {
+func scale(s *bench.Scenario, args []string) {
 	o := newOptions("scale", "bench-out", 1)
 	var spec searchSpec
 	limitList := o.String("limits", "nic,cpu", "what limits the nodes")
@@ -21,54 +49,114 @@ func scale(ctx context.Context, args []string) error {
 	cpu := o.Float64("cpu", 0.1, "each node's share of a core, with the limit cpu")
 	repeat := o.Int("repeat", 1, "interleaved runs of each case; the table and the chart have the median")
 	withRescue := o.Bool("rescue", true, "also draw three nodes joining one whose card is full")
-	o.IntVar(&o.config.Workers, "workers", 128, "size of the fleet")
-	o.BoolVar(&o.config.Replay, "replay", true, "give the workers replay endpoints")
+	o.IntVar(&o.job.Fleet.Workers, "workers", 128, "size of the fleet")
+	o.BoolVar(&o.job.Fleet.Replay, "replay", true, "give the workers replay endpoints")
 	o.Float64Var(&spec.OperationsPerQuery, "operations-per-query", 1800, "block operations for each request through the proxy")
 	o.Float64Var(&spec.From, "from", 0, "first load in Mbit/s; 0 = estimate it")
 	o.IntVar(&spec.Window, "window", 10, "seconds for which the reported load must hold")
 	o.IntVar(&spec.Profile, "profile", 0, "seconds for which to profile the busiest node at that load, into busiest.pprof")
 	_ = o.Parse(args) // exits on an error
-	limits, limitsErr := choices("limits", *limitList, []string{"nic", "cpu"})
-	sizes, sizesErr := numbers("nodes", *nodeList, 1, 32)
-	err := o.prepare(limitsErr, sizesErr, within("card", *card, 1, 10_000), within("cpu", *cpu, 0.01, 2), within("workers", o.config.Workers, 10, maxWorkers),
-		within("repeat", *repeat, 1, 100),
-		within("operations-per-query", spec.OperationsPerQuery, 100, 1e9), within("from", spec.From, 0, 100_000), within("window", spec.Window, stepSeconds, 600), within("profile", spec.Profile, 0, 600))
-	if err != nil {
-		return err
-	}
-	defer os.Remove(o.config.Binary)
+	limits, sizes := choices("-limits", *limitList, []string{"nic", "cpu"}), numbers("-nodes", *nodeList, 1, 32)
+	o.prepare(s, bench.Within("-card", 1, 10_000, *card), bench.Within("-cpu", 0.01, 2, *cpu), bench.Within("-workers", 10, maxWorkers, o.job.Fleet.Workers),
+		bench.Within("-repeat", 1, 100, *repeat), bench.Within("-operations-per-query", 100, 1e9, spec.OperationsPerQuery), bench.Within("-from", 0, 100_000, spec.From),
+		bench.Within("-window", driver.StepSeconds, 600, spec.Window), bench.Within("-profile", 0, 600, spec.Profile))
 
 	var jobs []job
-	for _, limit := range limits {
-		for _, nodes := range sizes {
-			j := job{Config: o.config, Name: fmt.Sprint(limit, "-", nodes), Search: new(spec)}
-			j.Hosts = nodes
-			if limit == "nic" {
-				j.CardMbit = *card
-			} else {
-				j.Search.CPU = *cpu
+	for n := range uint64(*repeat) {
+		for _, limit := range limits {
+			for _, nodes := range sizes {
+				j := o.job.repetition(fmt.Sprint(limit, "-", nodes), n)
+				j.Search, j.Limits.Hosts = new(spec), nodes
+				if limit == "nic" {
+					j.Limits.CardMbit = *card
+				} else {
+					j.Search.CPU = *cpu
+				}
+				jobs = append(jobs, j)
 			}
-			jobs = append(jobs, j)
 		}
 	}
-	jobs = repeated(jobs, *repeat)
 	if *withRescue {
-		jobs = append(jobs, job{Config: o.config, Name: "rescue", Trial: &defaultTrial})
+		rescue := o.job
+		rescue.Name, rescue.Trial = "rescue", &defaultTrial
+		jobs = append(jobs, rescue)
 	}
-	o.verbose = o.verbose || len(jobs) == 1
-	return reportScale(o.config.Dir, o.runJobs(ctx, jobs, o.parallel))
+	reportScale(o.job.Dir, runJobs(s, jobs, o.parallel, len(jobs) == 1))
 }
 
-// repeated returns all jobs once for each of n consecutive seeds.
-func repeated(jobs []job, n int) (all []job) {
-	for run := range uint64(n) {
-		for _, j := range jobs {
-			j.Seed += run
-			j.Name = fmt.Sprintf("%s-seed%d", j.Name, j.Seed)
-			all = append(all, j)
-		}
+// search is a running search.
+type search struct {
+	searchSpec
+	*driver.Traffic
+	held driver.Timeline // of the last load that held
+}
+
+func (j *job) runSearch(scenario *bench.Scenario, out io.Writer, r *result) {
+	j.Fleet.Serve = true
+	s := &search{searchSpec: *j.Search, Traffic: j.open(scenario, j.Limits.Hosts, promptTokens, out)}
+	r.try(func() { s.measure(r) })
+	r.Timeline = s.Timeline
+	r.try(func() { finish(s.Traffic) })
+}
+
+func (s *search) measure(r *result) {
+	const mbitPerCore = 1000 // only a starting point
+	nodes := s.Limits.Hosts
+	single := 0.45 * cmp.Or(s.Limits.CardMbit, s.CPU*mbitPerCore)
+	load := cmp.Or(s.From, single*math.Pow(float64(nodes), 0.7))
+	// Two nodes receive every block until the system prompt's partition is striped, so the warm-up begins with
+	// the load of a single node.
+	for _, warm := range []float64{0.7 * min(single, load), 0.7 * load} {
+		s.load(warm)
+		s.Run(warmSeconds + nodes)
+		s.calm(warm)
 	}
-	return all
+	s.LimitCPU(s.CPU)
+	load, err := driver.HighestLoad(load, s.Window, s.holds)
+	bench.Require(err == nil, bench.ErrCluster, "%w Mbit/s; use an idle machine, or set -from", err)
+	x := &capacity{
+		Limit: fmt.Sprintf("a card of %g Mbit/s", s.Limits.CardMbit), Nodes: nodes, AllCores: allCores(s.held), Mbit: s.held.Mbit(),
+		Operations: s.held.Mean(func(s driver.Sample) float64 { return s.Operations }),
+		Queries:    float64(s.held.Scores().Routed) / s.held.Seconds(),
+	}
+	if s.CPU > 0 {
+		x.Limit = fmt.Sprintf("%g cores", s.CPU)
+	}
+	var busiest int
+	_, x.BusiestMbit = s.held.Busiest(driver.NodeSample.Card)
+	busiest, x.BusiestCores = s.held.Busiest(driver.NodeSample.CPU)
+	r.Capacity = x
+	r.Add("capacity", true, "%.0f Mbit/s, found in %.0f s; the longest stall of the machine took %d ms", x.Mbit, s.Timeline.Seconds(), s.Timeline.LongestStall().Milliseconds())
+	if s.Profile > 0 {
+		s.Note("profile of %s at %.0f Mbit/s", driver.NodeName(busiest), load)
+		defer s.Go(func() { bench.Must(s.Node(busiest).WriteProfile(s, s.Profile, filepath.Join(s.Dir, "busiest.pprof"))) })()
+		s.Run(s.Profile)
+	}
+}
+
+func (s *search) load(mbit float64) {
+	operations := 2 * s.Shape.RequestRate(mbit) * float64(s.Shape.PromptBlocks) // once the caches are full
+	s.SetLoad(driver.Load{Mbit: mbit, Probes: float64(probesPerNode * s.Limits.Hosts), Requests: operations / s.OperationsPerQuery, Bound: searchBound})
+}
+
+// holds reports whether all scores are exact and unmarked at a load. If not, it lets the cluster recover.
+func (s *search) holds(mbit float64, seconds int) bool {
+	s.load(mbit)
+	s.Note("%.0f", mbit)
+	if phase, ok := s.Holds(seconds); ok {
+		s.held = phase
+		return true
+	}
+	s.LimitCPU(0)
+	s.calm(mbit / 2)
+	s.LimitCPU(s.CPU)
+	return false
+}
+
+// calm plays a load until scores are exact and no replica moves.
+func (s *search) calm(mbit float64) {
+	s.load(mbit)
+	s.RunToRest(calmTimeout, func(phase driver.Timeline) bool { return phase.Last().Clean() && !s.Timeline.Tail(2).StreamsMoved() })
 }
 
 // medians returns one series for each limit, with the median run of each size. Of two middle runs it takes the lower.
@@ -97,31 +185,57 @@ func medians(runs []capacity) (series [][]capacity) {
 }
 
 // reportScale prints the capacities and writes the charts.
-func reportScale(dir string, results []result) (errs error) {
+func reportScale(dir string, results []result) {
 	var runs []capacity
+	var errs error
 	for _, r := range results {
-		if failed := r.failures(); len(failed) > 0 {
-			errs = errors.Join(errs, fmt.Errorf("%s failed %v; see %s", r.Name, failed, filepath.Join(dir, r.Name)))
+		if failed := r.Failures(); failed != "" {
+			errs = errors.Join(errs, fmt.Errorf("%s failed %s; see %s", r.Name, failed, filepath.Join(dir, r.Name)))
 		}
 		switch {
 		case r.Name == "rescue" && len(r.Timeline) > 0:
-			chart := timelineChart("Three nodes join a node whose network card is full", r.Timeline)
-			errs = errors.Join(errs, os.WriteFile(filepath.Join(dir, "rescue.svg"), chart, 0o644))
+			write(dir, "rescue.svg", r.Timeline.Chart("Three nodes join a node whose network card is full"))
 		case r.Capacity != nil:
 			runs = append(runs, *r.Capacity)
 		}
 	}
-	series := medians(runs)
-	if len(series) == 0 {
-		return errs
+	if series := medians(runs); len(series) > 0 {
+		fmt.Println("\n| Each node has | Nodes | Events, Mbit/s | Factor | M operations/s | Queries/s | Busiest card, Mbit/s | Busiest node, cores | Cores with fleet and proxy |")
+		fmt.Println("| --- | --- | --- | --- | --- | --- | --- | --- | --- |")
+		for _, s := range series {
+			for _, c := range s {
+				fmt.Printf("| %s | %d | %.0f (%.0f to %.0f) | %.1f | %.2f | %.0f | %.0f | %.3f | %.2f |\n",
+					c.Limit, c.Nodes, c.Mbit, c.LowestMbit, c.HighestMbit, c.Mbit/s[0].Mbit, c.Operations/1e6, c.Queries, c.BusiestMbit, c.BusiestCores, c.AllCores)
+			}
+		}
+		write(dir, "scale-out.json", bench.Must(json.Marshal(series)))
+		write(dir, "scale-out.svg", scaleChart(series))
 	}
-	fmt.Println("\n| Each node has | Nodes | Events, Mbit/s | Factor | M operations/s | Queries/s | Busiest card, Mbit/s | Busiest node, cores | Cores with fleet and proxy |")
-	fmt.Println("| --- | --- | --- | --- | --- | --- | --- | --- | --- |")
-	for _, s := range series {
-		for _, c := range s {
-			fmt.Printf("| %s | %d | %.0f (%.0f to %.0f) | %.1f | %.2f | %.0f | %.0f | %.3f | %.2f |\n",
-				c.Limit, c.Nodes, c.Mbit, c.LowestMbit, c.HighestMbit, c.Mbit/s[0].Mbit, c.Operations/1e6, c.Queries, c.BusiestMbit, c.BusiestCores, c.AllCores)
+	bench.Check(errs)
+}
+
+// scaleChart draws one panel of capacities for each limit.
+func scaleChart(series [][]capacity) []byte {
+	// Geometry, in pixels.
+	const chartWidth, chartLeft, plotWidth = 860, 56, 780
+	const top, height = 90, 220
+	var c report.Canvas
+	c.Legend(c.Legend(16, 48, report.Blue, "measured, in Mbit/s of events"), 48, report.Grey, "proportional to the nodes")
+	for i, s := range series {
+		span := float64(plotWidth+chartLeft) / float64(len(series))
+		left, column := chartLeft+float64(i)*span, (span-chartLeft)/float64(len(s))
+		perNode, highest := s[0].Mbit/float64(s[0].Nodes), 0.0
+		for _, x := range s {
+			highest = max(highest, x.Mbit, perNode*float64(x.Nodes))
+		}
+		y := c.Panel("Nodes with "+s[0].Limit+" each", left, top, span-chartLeft, height, highest)
+		for k, x := range s {
+			middle, linear := left+column*(float64(k)+0.5), y(perNode*float64(x.Nodes))
+			c.Box(middle-0.4*column, linear, 0.8*column, y(0)-linear, report.Grey)
+			c.Box(middle-0.4*column, y(x.Mbit), 0.8*column, y(0)-y(x.Mbit), report.Blue)
+			c.Label(middle, y(x.Mbit)-5, "mid", fmt.Sprintf("%.1f×", x.Mbit/s[0].Mbit))
+			c.Label(middle, y(0)+18, "mid", fmt.Sprint(x.Nodes))
 		}
 	}
-	return errors.Join(errs, writeJSON(filepath.Join(dir, "scale-out.json"), series), os.WriteFile(filepath.Join(dir, "scale-out.svg"), scaleChart(series), 0o644))
+	return c.Titled("Highest real-time load with exact and unmarked scores", chartWidth, top+height+32)
 }

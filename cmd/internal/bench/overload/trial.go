@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -11,9 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/limited"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 )
 
@@ -27,20 +25,20 @@ const (
 
 // trialSpec selects a row. The flags of check describe the fields.
 type trialSpec struct {
-	Row                           string
-	Mbit, CPU, Surge              float64
-	Quota, Capacity               float64
-	Reference                     *surgeResult `json:",omitempty"` // of the preceding referenceRow
-	Timeout, Hold, Watch, Profile int
-	Skew, Quick                   bool
+	Row                                         string
+	Mbit, CPU, Surge                            float64
+	Quota, Capacity                             float64
+	Reference                                   *surgeResult `json:",omitempty"` // of the preceding referenceRow
+	TimeoutSeconds, Hold, WatchSeconds, Profile int
+	Skew, Quick                                 bool
 }
 
-var defaultTrial = trialSpec{Row: "join-nic", Mbit: 125, Surge: 2, Timeout: 120, Hold: 40, Watch: 300}
+var defaultTrial = trialSpec{Row: "join-nic", Mbit: 125, Surge: 2, TimeoutSeconds: 120, Hold: 40, WatchSeconds: 300}
 
 // trial is one run of a row.
 type trial struct {
 	trialSpec
-	*limited.Cluster
+	*driver.Traffic
 	row           row
 	result        *result
 	weights       []int  // each worker's part of the events
@@ -50,57 +48,51 @@ type trial struct {
 // errNoRecovery ends a trial whose findings already say so.
 var errNoRecovery = errors.New("no recovery")
 
-func (s trialSpec) run(ctx context.Context, cfg limited.Config, out io.Writer, r *result) error {
-	row := rows[s.Row]
-	cfg.Hosts, cfg.CardMbit, cfg.Replay, cfg.Disks = row.hosts, row.card*s.Mbit, row.replay, row.hangsDisk
-	cfg.Proxy = row.proxy
+func (j *job) runTrial(s *bench.Scenario, out io.Writer, r *result) {
+	row, tokens := rows[j.Trial.Row], promptTokens
+	j.Limits.Hosts, j.Limits.CardMbit, j.Limits.Disks = row.hosts, row.card*j.Trial.Mbit, row.hangsDisk
+	j.Fleet.Replay, j.Fleet.Serve = row.replay, row.proxy
 	if row.peakWorkers > 0 {
-		cfg.Apart = true
-		cfg.Threads = cmp.Or(row.threads, cfg.Threads)
-		cfg.PromptTokens = peakPromptTokens
-		cfg.Decodes = 0
+		j.Limits.Apart = true
+		j.Limits.Threads = cmp.Or(row.threads, j.Limits.Threads)
+		j.Decodes = 0
+		tokens = peakPromptTokens
 	}
-	c, err := limited.Open(ctx, cfg, row.first, out)
-	if err != nil {
-		return err
+	t := &trial{trialSpec: *j.Trial, Traffic: j.open(s, row.first, tokens, out), row: row, result: r, weights: slices.Repeat([]int{1}, j.Fleet.Workers)}
+	if t.Skew {
+		t.skew()
 	}
-	t := &trial{trialSpec: s, Cluster: c, row: row, result: r, weights: slices.Repeat([]int{1}, cfg.Workers)}
-	if s.Skew {
-		if err := t.skew(); err != nil {
-			return err
+	r.try(func() { row.play(t) })
+	if r.Timeline = t.Timeline; len(r.Timeline) > 0 {
+		var blocks, losses int
+		t.WithFleet(func(f *pacedfleet.Fleet) { blocks = f.Held() })
+		r.try(func() { losses = finish(t.Traffic) })
+		r.checkTimeline(row, losses, blocks)
+	}
+}
+
+// prefill has every worker start a request at once.
+func (t *trial) prefill() {
+	t.WithFleet(func(f *pacedfleet.Fleet) {
+		for i := range f.Workers {
+			f.Prefill(i)
 		}
-	}
-	err = row.play(t)
-	if errors.Is(err, errNoRecovery) {
-		err = nil
-	}
-	r.Timeline = c.Timeline
-	if len(r.Timeline) == 0 {
-		return err
-	}
-	var blocks int
-	c.WithFleet(func(f *pacedfleet.Fleet) { blocks = f.Held() })
-	losses, finishErr := c.Finish()
-	r.checkTimeline(row, losses, blocks)
-	return errors.Join(err, finishErr)
+	})
 }
 
 // load plays a part of the trial's load.
 func (t *trial) load(part float64, bound time.Duration) {
-	t.SetLoad(limited.Load{Mbit: part * t.Mbit, Queries: probeRate, Bound: bound, Unrestricted: true})
+	t.SetLoad(driver.Load{Mbit: part * t.Mbit, Probes: probeRate, Bound: bound, Unrestricted: true})
 }
 
 // recover waits until the scores are steady after an event. With settle it also waits until all moves have ended
 // and the load is balanced. A relapse until then counts towards the time of the recovery.
-func (t *trial) recover(event string, settle bool) error {
+func (t *trial) recover(event string, settle bool) {
 	from := t.Note("%s", event)
-	if err := t.Run(quietSeconds); err != nil {
-		return err
-	}
-	for {
+	for t.Run(quietSeconds); ; t.Run(2) {
 		phase := t.Timeline[from:]
 		_, clean := phase.Recovery()
-		steady, expired := clean >= steadySeconds, phase.Seconds() >= float64(t.Timeout)
+		steady, expired := clean >= steadySeconds, phase.Seconds() >= float64(t.TimeoutSeconds)
 		state, balanced := "", true
 		if settle && (steady || expired) {
 			state, balanced = t.balance()
@@ -108,32 +100,35 @@ func (t *trial) recover(event string, settle bool) error {
 		if steady && balanced || expired {
 			t.result.checkRecovery(t.row, event, phase)
 			if settle {
-				t.result.add("balance", balanced, "after %.0f s: %s", phase.Seconds(), state)
+				t.result.Add("balance", balanced, "after %.0f s: %s", phase.Seconds(), state)
 			}
-			if !steady {
-				return errNoRecovery
-			}
-			return nil
-		}
-		if err := t.Run(2); err != nil {
-			return err
+			bench.Require(steady, errNoRecovery, "%s", event)
+			return
 		}
 	}
 }
 
-// profileFirst writes consecutive CPU profiles of the first node, if the flag is set, until stop is called.
-func (t *trial) profileFirst() (stop func() error) {
-	var stopped atomic.Bool
-	var profiles errgroup.Group
-	profiles.Go(func() (err error) {
-		for from := 0; t.Profile > 0 && err == nil && !stopped.Load(); from += t.Profile {
-			err = t.WriteProfile(0, t.Profile, filepath.Join(t.Dir, fmt.Sprintf("n1-%ds.pprof", from)))
-		}
-		return err
+// comeToRest plays a part of the load until the scores are steady and the replicas are in place.
+func (t *trial) comeToRest(part float64) {
+	t.load(part, staleBound)
+	t.RunToRest(t.TimeoutSeconds, func(phase driver.Timeline) bool {
+		_, clean := phase.Recovery()
+		return clean >= steadySeconds
 	})
-	return func() error {
+}
+
+// profileFirst writes consecutive CPU profiles of the first node, if the flag is set, until stop is called.
+func (t *trial) profileFirst() (stop func()) {
+	var stopped atomic.Bool
+	n := t.Pick(0)
+	wait := t.Go(func() {
+		for from := 0; t.Profile > 0 && !stopped.Load(); from += t.Profile {
+			bench.Must(n.WriteProfile(t, t.Profile, filepath.Join(t.Dir, fmt.Sprintf("%s-%ds.pprof", n.Name, from))))
+		}
+	})
+	return func() {
 		stopped.Store(true)
-		return profiles.Wait()
+		wait()
 	}
 }
 
@@ -149,8 +144,6 @@ func (t *trial) balance() (string, bool) {
 	if err != nil {
 		return err.Error(), false
 	}
-	loads, even := eventLoads(streams.Nodes, t.weights, t.Running())
+	loads, even := eventLoads(streams.Nodes, t.weights, len(t.Nodes()))
 	return fmt.Sprintf("at rest, with event loads of %.2f times the share", loads), even
 }
-
-func nodeName(i int) string { return fmt.Sprint("n", i+1) }

@@ -86,7 +86,8 @@ func (f *Fleet) caseOf(i, start, blocks int) Case {
 	shared := f.SharedTokens()
 	tokens := slices.Concat(f.tokens[:shared], f.tokens[start:][:blocks*f.PageSize+f.Lookahead])
 	copy(tokens[shared:], f.tokens[SystemTokens:][:f.Lookahead])
-	q := client.Query{Model: Model, Tokens: tokens, Lora: f.Adapter}
+	q := f.Query(tokens)
+	q.Lora = f.Adapter
 	for block := 0; f.Images && block < blocks; block += imageDistance {
 		q.Multimodal = append(q.Multimodal, client.Media{
 			Identifier: imageName(start, block),
@@ -95,7 +96,7 @@ func (f *Fleet) caseOf(i, start, blocks int) Case {
 		})
 	}
 	w := f.workers[i]
-	return Case{Query: q, Worker: ID(i), Own: f.holding(w, start, blocks), Others: f.holding(w, start, 0)}
+	return Case{Query: q, Worker: f.ID(i), Own: f.holding(w, start, blocks), Others: f.holding(w, start, 0)}
 }
 
 func (f *Fleet) holding(w *worker, start, blocks int) Holding {

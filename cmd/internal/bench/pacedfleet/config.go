@@ -1,5 +1,14 @@
 package pacedfleet
 
+import (
+	"strconv"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
 // The shape of the traffic.
 const (
 	Model        = "bench"
@@ -30,8 +39,11 @@ type Config struct {
 	// at which first blocks would repeat.
 	OwnFirstBlocks bool
 	Engine
-	// Host is the IP address of the sockets other than libzmq's; "" = loopback.
-	Host string
+	// Model and RoutingGroup are those of all workers; "" = Model, and the default group. IDPrefix precedes the numbers
+	// of their IDs. The engines' HTTP API and Dynamo's format know only the defaults.
+	Model, RoutingGroup, IDPrefix string
+	// Host is the IP address that the sockets bind; "" = loopback. Advertise, if set, replaces it in registrations.
+	Host, Advertise string
 	// Serve gives every worker an HTTP API that responds at once.
 	Serve bool
 	// PageSize is the tokens of a block. It divides SystemTokens; 0 = BlockSize.
@@ -42,15 +54,13 @@ type Config struct {
 	Seed uint64
 	// Parts is the number of fleets that play for one cluster, and Part is this one's, from 0. They share no request.
 	Part, Parts int
-	// Replay gives every worker a replay endpoint without libzmq, and enables probes. It excludes Libzmq and Dynamo.
+	// Replay gives every worker a replay endpoint, and enables probes. It excludes Dynamo.
 	Replay bool
-	// Libzmq publishes as an engine does, so a slow subscriber does not slow the fleet. It also enables probes.
-	Libzmq *Libzmq
-	// Dynamo publishes in the format of Dynamo's event plane. It excludes Libzmq.
+	// Libzmq publishes with vLLM's sockets and high-water marks, so a slow subscriber does not slow the fleet. It also enables probes.
+	Libzmq bool
+	// Dynamo publishes in the format of Dynamo's event plane. Its ranks serve their latest 1,024 events and their caches.
+	// It excludes Libzmq.
 	Dynamo bool
-	// Dumps has Dynamo's ranks serve their latest 1,024 events and their caches. Without it, an indexer must fetch
-	// a rank's dump before the first event, and a lost message shows in the scores.
-	Dumps bool
 }
 
 // SharedTokens returns the tokens at the start of every request that all workers hold.
@@ -60,6 +70,43 @@ func (c *Config) SharedTokens() int {
 	}
 	return SystemTokens
 }
+
+// ID returns the instance ID of worker i.
+func (c *Config) ID(i int) api.ID { return api.ID(c.IDPrefix) + ID(i) }
+
+// WorkerOf is the inverse of ID.
+func (c *Config) WorkerOf(id api.ID) (i int, ok bool) {
+	number, err := strconv.Atoi(strings.TrimPrefix(string(id), c.IDPrefix))
+	return number - 1, err == nil && 1 <= number && number <= c.Workers
+}
+
+// Query asks for the scores of all workers.
+func (c *Config) Query(tokens []uint32) client.Query {
+	return client.Query{Model: c.Model, Group: c.RoutingGroup, Tokens: tokens}
+}
+
+// QueryFor asks for the score of worker i, by hashes if those are shorter.
+func (c *Config) QueryFor(i int, tokens []uint32) client.Query {
+	q := c.Query(tokens)
+	q.Candidates = []api.ID{c.ID(i)}
+	if c.PageSize > 2 {
+		q.Tokens, q.Hashes = nil, c.Hashes(tokens)
+	}
+	return q
+}
+
+// Hashes returns the local hashes of a prompt.
+func (c *Config) Hashes(tokens []uint32) []uint64 {
+	return blockhash.Content{Tokens: tokens, BlockSize: c.PageSize, Window: c.PageSize}.AppendLocals(nil, blockhash.Seed)
+}
+
+// RequestRate estimates the requests per second that cause a load, in Mbit/s of events.
+func (c *Config) RequestRate(mbit float64) float64 {
+	return mbit * 1e6 / 8 / float64(c.PromptBlocks*BlockBytes(c.PageSize))
+}
+
+// MbitOf is the inverse of RequestRate.
+func (c *Config) MbitOf(requests float64) float64 { return requests / c.RequestRate(1) }
 
 // Engine has the features of the workers' engines, which need vLLM's format. Of the right scores, NewCases takes all
 // of them into account, and Conversations the Group.

@@ -48,7 +48,7 @@ func (f *Fleet) AppendNewestHashes(to []uint64, i int) []uint64 {
 	return blockhash.AppendTokens(to, f.tokens[r.start:][:r.stored*f.PageSize], f.PageSize, blockhash.Seed)
 }
 
-// Warm fills the caches of worker i without publishing, so that only a dump has its blocks. It needs Config.Dumps.
+// Warm fills the caches of worker i without publishing, so that only a dump has its blocks. It needs Config.Dynamo.
 func (f *Fleet) Warm(i int) {
 	f.warming = true
 	for !f.Full(i) {

@@ -105,7 +105,7 @@ func (m mirror) recover(t *testing.T, f *Fleet, start uint64) (variant string, l
 
 func TestDumpAndLaterEventsGiveTheCaches(t *testing.T) {
 	for _, pageSize := range []int{1, 16} {
-		f, m := openConversations(t, Config{PageSize: pageSize, Dynamo: true, Dumps: true}), mirror{{}, {}}
+		f, m := openConversations(t, Config{PageSize: pageSize, Dynamo: true}), mirror{{}, {}}
 		f.Warm(0)
 		variant, last, early := m.recover(t, f, 1)
 		if variant != "TreeDump" || early[0] > 0 || early[1] < f.HostCapacity/3 {

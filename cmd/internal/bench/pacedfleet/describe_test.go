@@ -11,7 +11,7 @@ import (
 )
 
 func TestDescriptionNamesBatchesAndSubscribers(t *testing.T) {
-	f, err := Open(t.Context(), Config{Workers: 2, PromptBlocks: 20, Capacity: 100, Libzmq: &Libzmq{Host: "127.0.0.1"}})
+	f, err := Open(t.Context(), Config{Workers: 2, PromptBlocks: 20, Capacity: 100, Libzmq: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,19 +32,11 @@ type dynamoRank struct {
 	mu     sync.Mutex               // guards the fields below
 	last   uint64                   // the latest event ID
 	recent []update                 // the events up to last, each a removal or a store; elements never change
-	held   [indexer.Host + 1][]span // by tier, as of last, the system prompt first; only with Config.Dumps
+	held   [indexer.Host + 1][]span // by tier, as of last, the system prompt first
 	dumps  int
 }
 
-// Hashes returns the local hashes of a prompt.
-func (f *Fleet) Hashes(tokens []uint32) []uint64 {
-	return blockhash.Content{Tokens: tokens, BlockSize: f.PageSize, Window: f.PageSize}.AppendLocals(nil, blockhash.Seed)
-}
-
-// List announces the workers in Dynamo's file discovery.
-func (f *Fleet) List(root string) error { return f.ListSome(root, 0, f.Workers) }
-
-// ListSome is List for workers from to to-1.
+// ListSome announces the workers from to to-1 in Dynamo's file discovery.
 func (f *Fleet) ListSome(root string, from, to int) error {
 	for _, w := range f.workers[from:to] {
 		l := mockdynamo.Listing{Identity: w.dynamo.Identity, Namespace: "dynamo", Model: Model, BlockSize: f.PageSize, Endpoint: w.publisher.endpoint, Recovery: f.recovery}
@@ -63,19 +55,17 @@ func (d *dynamoRank) dumpCount() int {
 
 // record numbers the events of a batch and keeps what recovery needs. It returns the events and the first ID.
 func (f *Fleet) record(w *worker, u update) (events []update, first uint64) {
-	d, keep := w.dynamo, 1
+	d := w.dynamo
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if f.Dumps {
-		held := append(d.held[u.tier][:0], f.system())
-		if u.tier == indexer.Device && w.marker.len() > 0 {
-			held = append(held, w.marker)
-		}
-		if u.tier == indexer.Device {
-			held = append(held, w.pinned...)
-		}
-		d.held[u.tier], keep = w.tier(u.tier).appendSpans(held), dynamoBuffer
+	held := append(d.held[u.tier][:0], f.system())
+	if u.tier == indexer.Device && w.marker.len() > 0 {
+		held = append(held, w.marker)
 	}
+	if u.tier == indexer.Device {
+		held = append(held, w.pinned...)
+	}
+	d.held[u.tier] = w.tier(u.tier).appendSpans(held)
 	before := len(d.recent)
 	if len(u.removed) > 0 {
 		d.recent = append(d.recent, update{tier: u.tier, removed: u.removed})
@@ -83,7 +73,7 @@ func (f *Fleet) record(w *worker, u update) (events []update, first uint64) {
 	d.recent = append(d.recent, update{tier: u.tier, stored: u.stored})
 	events, first = d.recent[before:], d.last+1
 	d.last += uint64(len(events))
-	d.recent = d.recent[max(0, len(d.recent)-keep):]
+	d.recent = d.recent[max(0, len(d.recent)-dynamoBuffer):]
 	return events, first
 }
 

@@ -19,7 +19,9 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
@@ -70,6 +72,7 @@ type worker struct {
 // Open opens the sockets. They close with Close, and all but libzmq's also when ctx ends.
 func Open(ctx context.Context, c Config) (*Fleet, error) {
 	c.PageSize, c.Batches = cmp.Or(c.PageSize, BlockSize), cmp.Or(c.Batches, RequestBatches)
+	c.Model, c.Host = cmp.Or(c.Model, Model), cmp.Or(c.Host, "127.0.0.1")
 	c.Parts = max(1, c.Parts)
 	f := &Fleet{Config: c, requests: c.Part, random: rand.New(rand.NewPCG(1+c.Seed, 2)), sockets: newSockets(ctx)}
 	f.sockets.host = c.Host
@@ -77,10 +80,10 @@ func Open(ctx context.Context, c Config) (*Fleet, error) {
 	f.encoder.sharedBlocks = c.SharedTokens() / c.PageSize
 	f.dynamoEncoder = f.newDynamoEncoder()
 	var err error
-	if c.Libzmq != nil {
-		if f.engines, err = openEngines(*c.Libzmq, c.Workers, f.encoder); err != nil {
+	if c.Libzmq {
+		if f.engines, err = openEngines(&c, f.encoder); err != nil {
 			f.Close()
-			return nil, fmt.Errorf("open the sockets of %d workers on %s: %w; check the address and ulimit -n", c.Workers, c.Libzmq.Host, err)
+			return nil, fmt.Errorf("open the sockets of %d workers on %s: %w; check the address and ulimit -n", c.Workers, c.Host, err)
 		}
 	}
 	f.order = f.random.Perm(c.Workers)
@@ -95,7 +98,7 @@ func Open(ctx context.Context, c Config) (*Fleet, error) {
 		} else {
 			w.publisher, err = f.sockets.publisher()
 		}
-		if err == nil && c.Replay {
+		if err == nil && c.Replay && !c.Libzmq {
 			w.history, err = f.sockets.replayer(f.encoder)
 		}
 		if err == nil && c.Serve {
@@ -103,7 +106,7 @@ func Open(ctx context.Context, c Config) (*Fleet, error) {
 		}
 		if err != nil {
 			f.Close()
-			return nil, fmt.Errorf("open the sockets of worker %d of %d: %w; check ulimit -n", i+1, c.Workers, err)
+			return nil, fmt.Errorf("open the sockets of worker %d of %d on %s: %w; check the address and ulimit -n", i+1, c.Workers, c.Host, err)
 		}
 		if c.Dynamo {
 			w.dynamo = &dynamoRank{Identity: mockdynamo.Identity{Worker: uint64(i + 1), Publisher: 1<<52 + uint64(i)}}
@@ -115,7 +118,8 @@ func Open(ctx context.Context, c Config) (*Fleet, error) {
 		return f, nil
 	}
 	f.tokens = wideTokens()
-	if err := f.serveRecovery(); err != nil {
+	f.recovery, err = f.sockets.listen(func(l net.Listener) { mockdynamo.ServeStreams(f.sockets.ctx, l, f.recover) })
+	if err != nil {
 		f.Close()
 		return nil, err
 	}
@@ -139,7 +143,7 @@ func (f *Fleet) Replace(i int) error {
 	return err
 }
 
-// ID returns the instance ID of worker i.
+// ID returns the instance ID of worker i in a fleet without Config.IDPrefix.
 func ID(i int) api.ID { return api.ID(strconv.Itoa(i + 1)) }
 
 // Registration describes worker i. Without a replay endpoint, a lost batch shows in the scores.
@@ -158,7 +162,11 @@ func (f *Fleet) Registration(i int) client.Registration {
 		r = w.dynamo.Registration(r.Endpoint, f.recovery)
 		r.ServingURL = w.servingURL
 	}
-	return client.Registration{Instance: ID(i), Model: Model, BlockSize: uint32(f.PageSize), Registration: r}
+	if f.Advertise != "" {
+		advertised := strings.NewReplacer("//"+net.JoinHostPort(f.Host, ""), "//"+net.JoinHostPort(f.Advertise, ""))
+		r.Endpoint, r.Replay = advertised.Replace(r.Endpoint), advertised.Replace(r.Replay)
+	}
+	return client.Registration{Instance: f.ID(i), Model: f.Model, Group: f.RoutingGroup, BlockSize: uint32(f.PageSize), Registration: r}
 }
 
 // Subscribed reports whether worker i has a subscriber.

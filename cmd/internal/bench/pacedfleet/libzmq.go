@@ -18,12 +18,6 @@ const (
 	replayHighWater  = 2 * (replayBuffer + 1)
 )
 
-// Libzmq configures publishers with vLLM's sockets, high-water marks and replay buffer.
-type Libzmq struct {
-	Host   string // the IP address to bind
-	Replay bool   // gives every worker a replay endpoint
-}
-
 // engines owns the libzmq sockets of a fleet. One goroutine serves all replays.
 type engines struct {
 	encoder *encoder
@@ -42,13 +36,13 @@ type engineSockets struct {
 	history    history
 }
 
-func openEngines(c Libzmq, workers int, encoder *encoder) (_ *engines, err error) {
+func openEngines(c *Config, encoder *encoder) (_ *engines, err error) {
 	s, routers := &engines{encoder: encoder}, map[*zmq4.Socket]*engineSockets{}
 	if s.context, err = zmq4.NewContext(); err != nil {
 		return nil, err
 	}
-	err = s.context.SetMaxSockets(2 * workers)
-	for err == nil && len(s.all) < workers {
+	err = s.context.SetMaxSockets(2 * c.Workers)
+	for err == nil && len(s.all) < c.Workers {
 		e := &engineSockets{}
 		s.all = append(s.all, e)
 		e.events, e.endpoint, err = s.bind(zmq4.XPUB, c.Host, publishHighWater)

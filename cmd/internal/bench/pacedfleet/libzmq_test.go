@@ -47,10 +47,9 @@ func replayInto(t *testing.T, f *Fleet) *model.Model[int] {
 }
 
 func TestProbesAgreeWithAReplay(t *testing.T) {
-	libzmq := &Libzmq{Host: "127.0.0.1", Replay: true}
 	for _, c := range []Config{
-		{PageSize: 1, Libzmq: libzmq},
-		{PageSize: 16, Libzmq: libzmq},
+		{PageSize: 1, Libzmq: true, Replay: true},
+		{PageSize: 16, Libzmq: true, Replay: true},
 		{PageSize: 16, Replay: true},
 		{PageSize: 16, Replay: true, OwnFirstBlocks: true},
 	} {

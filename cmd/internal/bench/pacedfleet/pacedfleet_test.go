@@ -80,7 +80,7 @@ func checkScores(t *testing.T, ownFirstBlocks bool) {
 			t.Fatalf("published %d operations and %d held blocks, reported %d and %d", published, held, want, f.Held())
 		}
 		for _, p := range f.Samples(18) {
-			scores, hashes := p.Scores(workers), model.LocalHashes(p.Tokens, BlockSize, "", "")
+			scores, hashes := f.Scores(p), model.LocalHashes(p.Tokens, BlockSize, "", "")
 			for i := range workers {
 				if got := cache.Held(i, hashes) * BlockSize; got != scores[string(ID(i))] {
 					t.Fatalf("worker %s holds %d tokens of a prompt of worker %s, reported %v", ID(i), got, p.Worker, scores)

@@ -17,7 +17,7 @@ type Prompt struct {
 func (f *Fleet) prompt(worker int, r request) Prompt {
 	shared := f.SharedTokens()
 	return Prompt{
-		Worker: ID(worker),
+		Worker: f.ID(worker),
 		Tokens: slices.Concat(f.tokens[:shared], f.tokens[r.start:][:r.stored*f.PageSize]),
 		Cached: shared + r.held*f.PageSize,
 		Shared: shared,
@@ -40,19 +40,17 @@ func (f *Fleet) Samples(n int) (out []Prompt) {
 	return out
 }
 
+// SystemPrompt returns the tokens that Announce stores.
+func SystemPrompt() []uint32 { return slices.Clone(pool().tokens[:SystemTokens]) }
+
 // Scores returns the matched tokens of all workers that have any.
-func (p Prompt) Scores(workers int) map[string]int {
-	scores := make(map[string]int, workers)
-	if p.Shared > 0 {
-		for i := range workers {
-			scores[string(ID(i))] = p.Shared
-		}
+func (c *Config) Scores(p Prompt) map[string]int {
+	scores := make(map[string]int, c.Workers)
+	for i := 0; i < c.Workers && p.Shared > 0; i++ {
+		scores[string(c.ID(i))] = p.Shared
 	}
 	if p.Cached > 0 {
 		scores[string(p.Worker)] = p.Cached
 	}
 	return scores
 }
-
-// SystemPrompt returns the tokens that Announce stores.
-func SystemPrompt() []uint32 { return slices.Clone(pool().tokens[:SystemTokens]) }

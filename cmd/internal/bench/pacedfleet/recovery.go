@@ -7,7 +7,6 @@ import (
 	"io"
 	"math"
 	"math/bits"
-	"net"
 	"slices"
 
 	"github.com/tinylib/msgp/msgp"
@@ -15,7 +14,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/transport/dynamo"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
@@ -27,24 +25,6 @@ func (f *Fleet) DumpsServed() (n int) {
 		}
 	}
 	return n
-}
-
-func (f *Fleet) serveRecovery() (err error) {
-	s := f.sockets
-	if f.Dumps {
-		f.recovery, err = s.listen(func(l net.Listener) { mockdynamo.ServeStreams(s.ctx, l, f.recover) })
-		return err
-	}
-	var stop func()
-	f.recovery, stop, err = mockdynamo.Serve("127.0.0.1", func(dst []byte, r dynamo.Request) []byte {
-		b := bytes.NewBuffer(dst)
-		_ = f.recover(r.Body).Write(b) // a buffer does not fail
-		return b.Bytes()
-	})
-	if err == nil {
-		s.running.Go(func() { <-s.ctx.Done(); stop() })
-	}
-	return err
 }
 
 const gone = "\x81\xa5Error\xa4gone"
@@ -64,19 +44,16 @@ func (f *Fleet) recover(request []byte) mockdynamo.Stream {
 	switch oldest := d.last + 1 - uint64(len(d.recent)); {
 	case oldest <= q.Start && q.Start <= d.last:
 		r.first, r.events = q.Start, d.recent[q.Start-oldest:]
-	case d.last == 0 || f.Dumps && q.Start < oldest:
+	case d.last == 0 || q.Start < oldest:
 		d.dumps++
 		r.setDump(d.held[indexer.Device], d.held[indexer.Host])
 	}
 	d.mu.Unlock()
-	switch {
-	case r.dump || r.events != nil:
+	if r.dump || r.events != nil {
 		return r.stream()
-	case f.Dumps:
-		b := msgp.AppendUint64([]byte("\x81\xa6TooNew\x83\xafrequested_start"), q.Start)
-		return literal(msgp.AppendUint64(append(b, "\xadrequested_end\xc0\xb0newest_available"...), r.last))
 	}
-	return literal([]byte(gone))
+	b := msgp.AppendUint64([]byte("\x81\xa6TooNew\x83\xafrequested_start"), q.Start)
+	return literal(msgp.AppendUint64(append(b, "\xadrequested_end\xc0\xb0newest_available"...), r.last))
 }
 
 func literal(b []byte) mockdynamo.Stream {

@@ -3,12 +3,12 @@ package pacedfleet
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"io"
 	"net"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -29,7 +29,7 @@ var handshake = greeting + "\x04\x19\x05READY\x0bSocket-Type\x00\x00\x00\x03PUB"
 type sockets struct {
 	ctx     context.Context
 	cancel  func()
-	host    string // see Config.Host
+	host    string
 	running sync.WaitGroup
 	http    *http.Server
 }
@@ -47,13 +47,13 @@ func (s *sockets) close() {
 }
 
 func (s *sockets) listen(serve func(net.Listener)) (address string, err error) {
-	l, err := (&net.ListenConfig{KeepAlive: -1}).Listen(s.ctx, "tcp", cmp.Or(s.host, "127.0.0.1")+":0")
+	l, err := (&net.ListenConfig{KeepAlive: -1}).Listen(s.ctx, "tcp", net.JoinHostPort(s.host, "0"))
 	if err != nil {
 		return "", err
 	}
 	context.AfterFunc(s.ctx, func() { l.Close() })
 	s.running.Go(func() { serve(l) })
-	return l.Addr().String(), nil
+	return net.JoinHostPort(s.host, strconv.Itoa(l.Addr().(*net.TCPAddr).Port)), nil // Addr turns 0.0.0.0 into ::
 }
 
 // engine starts an HTTP API and returns its URL.

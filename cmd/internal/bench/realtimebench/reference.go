@@ -63,7 +63,6 @@ func referenceRows(other string) (rows []compare.Row) {
 func (l referenceLoad) fleet(b *compare.Bench) pacedfleet.Config {
 	fleet := b.Fleet()
 	fleet.Dynamo = true
-	fleet.Dumps = true
 	fleet.PageSize = l.pageSize
 	fleet.Batches = l.batches
 	if !b.Quick {

@@ -91,7 +91,7 @@ type routerRun struct {
 
 // withRouter calls fn with a fresh router, and checks that the requests have followed the caches.
 func (a *routedArm) withRouter(ctx context.Context, kind routerload.Kind, fn func(*routerRun) error) error {
-	router, err := routerload.Start(ctx, a.launcher, kind, a.Nodes[0].URL, "")
+	router, err := routerload.Start(ctx, a.launcher, kind, a.Nodes[0].URL, "", routerload.LongTimeouts...)
 	if err != nil {
 		return err
 	}

@@ -71,7 +71,7 @@ func servedRow(name, title string, pageSize int) compare.Row {
 
 func servedRepetition(b *compare.Bench, pageSize int) compare.Repetition {
 	fleet := b.Fleet()
-	fleet.Dynamo, fleet.Dumps, fleet.Turns, fleet.Workers = true, true, servedTurns, max(2, min(fleet.Workers, servedWorkers))
+	fleet.Dynamo, fleet.Turns, fleet.Workers = true, servedTurns, max(2, min(fleet.Workers, servedWorkers))
 	fleet.Capacity = b.Size(servedCapacity, fleet.Capacity)
 	fleet = withPageSize(fleet, pageSize)
 	requests := b.RequestRate(fleet)

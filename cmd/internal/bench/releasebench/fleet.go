@@ -66,7 +66,7 @@ func saturatedFleet(requests int) prepareArm {
 func fleetQueries(b *releaseBench, a *compare.PacedArm) func(context.Context) (float64, error) {
 	t := &queryTarget{nodes: a.Nodes}
 	for _, p := range a.Fleet.Samples(b.Size(1000, 30)) {
-		t.queries = append(t.queries, workload.Query{Tokens: p.Tokens, Want: p.Scores(a.Fleet.Workers)})
+		t.queries = append(t.queries, workload.Query{Tokens: p.Tokens, Want: a.Fleet.Scores(p)})
 	}
 	b.Inputs = fmt.Sprintf("%d workers, %d prompts with top_k %d, all checked", a.Fleet.Workers, len(t.queries), workload.TopK)
 	return func(ctx context.Context) (float64, error) { return queryCPU(ctx, t) }

@@ -54,3 +54,19 @@ func SpreadOf[T any](runs []T, figure func(*T) float64) Spread {
 	}
 	return NewSpread(out)
 }
+
+// Sum adds up values.
+func Sum[T int | float64](values []T) (sum T) {
+	for _, v := range values {
+		sum += v
+	}
+	return sum
+}
+
+// MostOverMean is 1 when all values are equal, and 0 when all are 0.
+func MostOverMean[T int | float64](values []T) float64 {
+	if Sum(values) == 0 {
+		return 0
+	}
+	return float64(slices.Max(values)) * float64(len(values)) / float64(Sum(values))
+}

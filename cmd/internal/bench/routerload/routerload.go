@@ -20,6 +20,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 )
 
 // Kind is the command that starts a router.
@@ -43,15 +44,12 @@ type Router struct {
 	picker *grpc.ClientConn // nil for a proxy
 }
 
-// Start is StartWithDefaults with long timeouts. On a busy machine, the default ones would skip the work that is to
-// be observed.
-func Start(ctx context.Context, l *rig.Launcher, kind Kind, nodes, metrics string, flags ...string) (*Router, error) {
-	return StartWithDefaults(ctx, l, kind, nodes, metrics, append([]string{"--index-timeout", "10s", "--probe-timeout", "10s"}, flags...)...)
-}
+// LongTimeouts are flags for a busy machine, on which the default ones would skip the work that is to be observed.
+var LongTimeouts = []string{"--index-timeout", "10s", "--probe-timeout", "10s"}
 
-// StartWithDefaults starts a router for the index nodes and waits until it is ready. An empty metrics
+// Start starts a router for the index nodes and waits until it is ready. An empty metrics
 // address selects a free one.
-func StartWithDefaults(ctx context.Context, l *rig.Launcher, kind Kind, nodes, metrics string, flags ...string) (*Router, error) {
+func Start(ctx context.Context, l *rig.Launcher, kind Kind, nodes, metrics string, flags ...string) (*Router, error) {
 	at, err := rig.FreeAddresses(2)
 	if err != nil {
 		return nil, err
@@ -91,6 +89,9 @@ type Decision struct {
 	Worker, Basis string
 	Predicted     int // cached tokens
 }
+
+// Marked reports whether the router's scores were partial or stale.
+func (d Decision) Marked() bool { return d.Basis == scoring.Partial || d.Basis == scoring.Stale }
 
 // Body returns the completion request for a prompt.
 func Body(tokens []uint32) []byte {

@@ -114,3 +114,35 @@ func (q *Query) CheckBest(instances map[string]api.Score, k int) error {
 	}
 	return nil
 }
+
+// Response holds the fields of a query response that benchmarks check. Its scores are decoded on demand.
+type Response struct {
+	Instances      json.RawMessage
+	Partial, Stale bool
+	Missing        []string
+}
+
+// Matched returns the matched tokens by worker.
+func (r *Response) Matched() (map[string]int, error) {
+	var scores map[string]struct {
+		Matched int `json:"longest_matched"`
+	}
+	err := json.Unmarshal(r.Instances, &scores)
+	matched := make(map[string]int, len(scores))
+	for worker, score := range scores {
+		matched[worker] = score.Matched
+	}
+	return matched, err
+}
+
+// Compare returns an error unless both have the same matched tokens for every worker.
+func Compare(got, want map[string]int) error {
+	for _, workers := range []map[string]int{got, want} {
+		for worker := range workers {
+			if got[worker] != want[worker] {
+				return fmt.Errorf("%w: worker %s scores %d, expected %d", bench.ErrWrongAnswers, worker, got[worker], want[worker])
+			}
+		}
+	}
+	return nil
+}

@@ -70,6 +70,7 @@ func testRoutersOfTwoReleases(t *testing.T, from release) {
 	for release, bin := range map[string]string{"old": old, "new": current} {
 		for _, kind := range []routerload.Kind{routerload.Proxy, routerload.Picker} {
 			r, err := routerload.Start(t.Context(), &rig.Launcher{Command: []string{bin}, Dir: c.dir}, kind, node, metrics[len(m.routers)],
+				"--index-timeout", "10s", "--probe-timeout", "10s", // a busy machine must not skip the query
 				"--refresh", "100ms", "--load-peers", strings.Join(metrics, ","))
 			m.must(err)
 			defer r.Close()

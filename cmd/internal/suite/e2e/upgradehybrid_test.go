@@ -106,7 +106,8 @@ func (u *hybridUpgrade) register(model string, group pacedfleet.StateGroup) {
 		Capacity:     100,
 		HostCapacity: 250,
 		Engine:       pacedfleet.Engine{Group: group},
-		Libzmq:       &pacedfleet.Libzmq{Host: "127.0.0.1", Replay: true},
+		Libzmq:       true,
+		Replay:       true,
 	})
 	if err != nil {
 		u.Fatal(err)

@@ -1,6 +1,8 @@
-package limited
+package driver
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -24,8 +26,8 @@ func TestOnlyAMarkExplainsAWrongScore(t *testing.T) {
 		{lost("8"), -1, Scores{WrongUnmarked: 1, Cleared: 1}},
 	} {
 		var got Scores
-		got.add("n1", "7", &c.response, c.order)
-		got.Example = ""
+		got.add("n1", "7", &c.response, c.order, func() string { return "" })
+		got.Example, got.Traces = "", ""
 		if got != c.want {
 			t.Errorf("%+v: got %+v", c, got)
 		}
@@ -39,5 +41,16 @@ func TestAReturningNodeIsAccusedOnlyAfterItWasSeenAlive(t *testing.T) {
 		if o.accused != (i == 2) {
 			t.Errorf("after %+v: accused is %v", m, o.accused)
 		}
+	}
+}
+
+func TestTimelineKeepsTheTracesOfWrongScores(t *testing.T) {
+	var s Sample
+	long := strings.Repeat("batch ", 100)
+	for i := range maxTraces + 1 {
+		s.add("n1", "7", &api.Scores{}, -1, func() string { return fmt.Sprint(long, i) })
+	}
+	if got := strings.Count(s.String(), long); got != maxTraces {
+		t.Errorf("%d traces, want %d:\n%s", got, maxTraces, s)
 	}
 }

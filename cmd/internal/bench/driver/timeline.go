@@ -1,11 +1,15 @@
-package limited
+package driver
 
 import (
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // longStall is half of the default query deadline.
@@ -33,6 +37,58 @@ func (s Scores) Total() int {
 	return s.Routed + s.Exact + s.ExactMarked + s.WrongMarked + s.WrongUnmarked + s.Failed
 }
 
+// add counts a response. order is the result of pacedfleet.Fleet.Compare, and trace describes a wrong unmarked score.
+func (s *Scores) add(node, worker string, r *api.Scores, order int, trace func() string) {
+	lost := r.EventsLost
+	s.Cleared = max(s.Cleared, lost.Ranks)
+	switch {
+	case !r.Complete():
+		if order == 0 {
+			s.ExactMarked++
+		} else {
+			s.WrongMarked++
+		}
+		s.explain("%s: %s", node, append(r.Missing, "stale")[0])
+	case order == 0:
+		s.Exact++
+	case order < 0 && (lost.Ranks > len(lost.Instances) || slices.Contains(lost.Instances, worker)):
+		s.WrongMarked++
+		s.explain("%s: events_lost", node)
+	default:
+		s.explain("%s: worker %s scores %d unmarked, too %s", node, worker, r.Instances[worker].GPU, map[int]string{-1: "low", 1: "high"}[order])
+		s.WrongUnmarked++
+		if s.WrongUnmarked <= maxTraces {
+			s.Traces += "\n     WRONG: " + trace()
+		}
+	}
+}
+
+// explain keeps the first wrong unmarked score, or else the latest mark or error.
+func (s *Scores) explain(format string, args ...any) {
+	if s.WrongUnmarked == 0 {
+		s.Example = client.Printable(fmt.Sprintf(format, args...))
+	}
+}
+
+// Demand counts the queries of Load.Demand by their result.
+type Demand struct {
+	Complete, Marked int
+	Unscored         int // the client got a response without scores
+	Failed           int
+	Late             int // of all, those that took RouterTimeout or more
+	// LastIncomplete is when the latest query ended that was not complete.
+	LastIncomplete time.Time `json:",omitzero"`
+}
+
+// Total returns the number of queries.
+func (d Demand) Total() int { return d.Complete + d.Marked + d.Unscored + d.Failed }
+
+// Share returns a count over the total.
+func (d Demand) Share(count int) float64 { return float64(count) / float64(max(1, d.Total())) }
+
+// Normal reports whether 99 % of the responses were complete, which defines a cluster's capacity.
+func (d Demand) Normal() bool { return d.Share(d.Complete) >= 0.99 }
+
 // Sample describes about one second. Its scores are those of the probes that ended in it.
 type Sample struct {
 	From, To float64 // seconds since the start
@@ -50,7 +106,10 @@ type Sample struct {
 
 // NodeSample describes one node during a Sample.
 type NodeSample struct {
+	Name string
+	// The traffic needs Config.Limits, and the others a local process. A given node reports its Load instead.
 	MbitIn, MbitOut, Cores, PeakMiB float64
+	Load                            *api.NodeLoad `json:",omitempty"`
 	Streams                         int
 	Quarantined                     bool // or it is returning
 	Accused                         bool // it was running, and a node reported it as dead or stuck
@@ -74,15 +133,15 @@ func heading(nodes int) string {
 // String returns a line of the printed timeline, and any traces.
 func (s Sample) String() string {
 	var in, cpu, streams, notes string
-	for i, n := range s.Nodes {
+	for _, n := range s.Nodes {
 		in += fmt.Sprintf("%4.0f", n.MbitIn)
 		cpu += fmt.Sprintf("%4.0f", 100*n.Cores)
 		streams += fmt.Sprintf("%4d", n.Streams)
 		if n.Quarantined {
-			notes += fmt.Sprintf("n%d quarantined; ", i+1)
+			notes += client.Printable(n.Name) + " quarantined; "
 		}
 		if n.Accused {
-			notes += fmt.Sprintf("n%d DECLARED DEAD; ", i+1)
+			notes += client.Printable(n.Name) + " DECLARED DEAD; "
 		}
 	}
 	if d := s.Demand; d.Total() > 0 {
@@ -146,7 +205,7 @@ func (t Timeline) Recovery() (seconds float64, clean int) {
 
 // Pace returns the published load over the intended one. It is below 1 if the machine is too slow for the fleet.
 func (t Timeline) Pace() float64 {
-	return t.Mean(func(s Sample) float64 { return s.Mbit }) / t.Mean(func(s Sample) float64 { return s.IntendedMbit })
+	return t.Mbit() / t.Mean(func(s Sample) float64 { return s.IntendedMbit })
 }
 
 // LongestStall returns the longest time that the fleet was late.
@@ -163,3 +222,51 @@ func (t Timeline) StreamsMoved() bool {
 		return !slices.EqualFunc(s.Nodes, t[0].Nodes, func(a, b NodeSample) bool { return a.Streams == b.Streams })
 	})
 }
+
+// Demand returns the sum over the samples.
+func (t Timeline) Demand() (sum Demand) {
+	for _, s := range t {
+		sum.Complete += s.Demand.Complete
+		sum.Marked += s.Demand.Marked
+		sum.Unscored += s.Demand.Unscored
+		sum.Failed += s.Demand.Failed
+		sum.Late += s.Demand.Late
+	}
+	return sum
+}
+
+// Scores returns the sum of the counts over the samples.
+func (t Timeline) Scores() (sum Scores) {
+	for _, s := range t {
+		sum.Exact += s.Exact
+		sum.ExactMarked += s.ExactMarked
+		sum.WrongMarked += s.WrongMarked
+		sum.WrongUnmarked += s.WrongUnmarked
+		sum.Failed += s.Failed
+		sum.Routed += s.Routed
+		sum.Unrestricted += s.Unrestricted
+		sum.UnrestrictedExact += s.UnrestrictedExact
+		sum.Cleared = max(sum.Cleared, s.Cleared)
+	}
+	return sum
+}
+
+// Unexcused returns the samples whose marks no stall of the machine explains.
+func (t Timeline) Unexcused() Timeline { return slices.DeleteFunc(slices.Clone(t), Sample.Excused) }
+
+// Mbit returns the mean of the published events.
+func (t Timeline) Mbit() float64 { return t.Mean(func(s Sample) float64 { return s.Mbit }) }
+
+// FleetCores returns the mean CPU of the generator.
+func (t Timeline) FleetCores() float64 { return t.Mean(func(s Sample) float64 { return s.FleetCores }) }
+
+// NodeCores returns the mean CPU of all local nodes together.
+func (t Timeline) NodeCores() float64 {
+	return t.Mean(func(s Sample) float64 { return report.Sum(bench.Map(s.Nodes, NodeSample.CPU)) })
+}
+
+// CPU returns the cores that a local node has used.
+func (n NodeSample) CPU() float64 { return n.Cores }
+
+// Card returns the busier direction of a limited node's card, in Mbit/s.
+func (n NodeSample) Card() float64 { return max(n.MbitIn, n.MbitOut) }
