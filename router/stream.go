@@ -95,6 +95,8 @@ type StreamStatus struct {
 	ReplaySilent, Oversized string
 	// UnknownEvents and Gapped do the same for skipped events, and for missing ones that only a dump can replace.
 	UnknownEvents, Gapped string
+	// Unusable does the same if most of the recent stores of a tier could not be indexed.
+	Unusable string
 	// Notes are recent events that need no action, such as a completed failover.
 	Notes []string
 

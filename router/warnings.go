@@ -16,7 +16,8 @@ type warning struct{ kind, text string }
 // warningKinds lists the values of the "kind" label of kvcluster_stream_warnings.
 var warningKinds = []string{
 	"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint",
-	"memory_limit", "slow_replay", "replay_silent", "oversized_batch", "unknown_events", "awaits_dump", "stream",
+	"memory_limit", "slow_replay", "replay_silent", "oversized_batch", "unknown_events", "awaits_dump",
+	"unusable_stores", "stream",
 }
 
 // orphansAfter is how long a stream is ingested before orphan blocks cause a warning. Healing needs a few
@@ -108,6 +109,8 @@ func (s *StreamStatus) kindOf(text string) string {
 		return "replay_silent"
 	case s.UnknownEvents:
 		return "unknown_events"
+	case s.Unusable:
+		return "unusable_stores"
 	case s.Gapped:
 		return "awaits_dump"
 	case s.Oversized:

@@ -9,8 +9,8 @@
 //	receive    subscriber.go  internal/wire       The source's kind splits a message into numbered batches.
 //	sequence   stream.go      internal/sequence   A batch is applied, dropped, or buffered while a replay fetches
 //	                                              earlier ones. It is decoded and goes to the slot of its rank.
-//	interpret  slot.go        internal/interpret  Cache groups, hybrids, offloads and reports become plain stores
-//	                                              and removals. A slot without an incarnation queues the batch.
+//	interpret  slot.go        internal/interpret  Cache groups, hybrids, offloads, chunks and reports become plain
+//	                                              stores and removals. A slot without an incarnation queues the batch.
 //	translate                 translate           Engine hashes become runs and positions.
 //	write                     internal/write      The frames go to the loop's writer, and cursors to the owners.
 //

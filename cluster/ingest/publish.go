@@ -100,6 +100,7 @@ func (sl *slot) status(now time.Time) RankStatus {
 		Unresolved:      sl.heal.Unresolved(),
 		Unhealed:        d.Unhealed,
 		UnknownEvents:   d.UnknownEvents,
+		Unusable:        d.Unusable,
 		Gapped:          d.Gapped,
 		Lacking:         r.Lacking,
 		HasSequence:     sl.HasSeq && !sl.Loading(),

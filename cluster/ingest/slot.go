@@ -165,6 +165,9 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 	now := l.tl.Now()
 	sl.Advance(seq)
 	sl.countBatch(b.Skipped, now)
+	if b.LostStores != [indexer.NumTiers]uint32{} {
+		sl.events.NoteSkipped(b, now)
+	}
 	if len(b.Events) > 0 {
 		sl.report.LastEvent = now
 		before := l.w.Written()

@@ -99,6 +99,8 @@ type RankStatus struct {
 	ReplaySilent, Oversized string
 	// UnknownEvents and Gapped do the same for skipped events, and for missing ones that only a dump can replace.
 	UnknownEvents, Gapped string
+	// Unusable does the same if most of the recent stores of a tier could not be indexed.
+	Unusable string
 	// Unresolved counts the Mooncake pool hashes whose tokens are unknown. Unhealed explains why they, or the
 	// translator's orphans, are unresolved, and suggests a remedy.
 	Unresolved uint64

@@ -181,6 +181,7 @@ var workerChecks = []struct {
 	{"replay_silent", Warning, "with a silent replay endpoint: lost events cannot be recovered; check the replay port", warns("replay_silent")},
 	{"awaits_dump", Warning, "missing events until a dump arrives: scores may be too high or too low; if this lasts, check the recovery ports", warns("awaits_dump")},
 	{"unknown_events", Warning, "with events of an unknown kind: scores may be too high or too low; upgrade kvcluster", warns("unknown_events")},
+	{"unusable_stores", Warning, "with stores that cannot be indexed: scores are too low", warns("unusable_stores")},
 	{"orphans", Critical, "missing the start of cached prompts: scores are too low", warns("orphans")},
 	{"refused", Critical, "not indexed: the engine's hashes do not identify prefixes", warns("refused")},
 	{"block_size", Critical, "not indexed: the registered block size is wrong; register again", func(l Listener) bool { return l.Stats().Mismatches > 0 && l.Held.Total() == 0 }},

@@ -363,6 +363,9 @@ func (d *Decoder) event(b []byte, i int) (int, error) {
 		if reason == SkipMalformed && f.tag != tagStored || reason == SkipMedium && f.tag == tagTierCleared && !f.hasMedium {
 			d.batch.LostRemovals++
 		}
+		if f.tag == tagStored && f.locality != localityElsewhere {
+			d.batch.LostStores[lostTier(ev, &f)]++
+		}
 		d.hashes.rollback(hashes)
 		d.tokens.rollback(tokens)
 		d.extra = d.extra[:extra]

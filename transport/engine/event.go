@@ -29,6 +29,9 @@ type Batch struct {
 	// LostRemovals counts the skipped events that may have removed blocks: malformed removals and clears,
 	// and events without a type. Losing one can leave a score too high, which a skipped store cannot.
 	LostRemovals uint32
+	// LostStores counts, by tier, the skipped stores of blocks that the worker may be able to load. An unknown
+	// medium counts as indexer.External.
+	LostStores [indexer.NumTiers]uint32
 }
 
 // Event is one store, removal or clear.
@@ -73,6 +76,9 @@ type Event struct {
 	Placeholder bool
 	// Sparse means that Hashes names only some of the blocks in Tokens, or none. See DecoderConfig.KeepSparse.
 	Sparse bool
+	// Continued marks a chunk of LMCache that also listed the first token of the next chunk, whose store follows.
+	// Tokens omits that token.
+	Continued bool
 
 	LoraName string // "" = none; interned, so events do not allocate
 	// LoraID is the engine's number for the adapter, 0 = none. If it is set and LoraName is empty (vLLM

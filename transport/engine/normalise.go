@@ -81,6 +81,9 @@ func (d *Decoder) finishStore(b []byte, ev *Event, f *fields) (SkipReason, bool)
 	case tokens == 0 && f.blockSize == 0:
 		ev.Placeholder = true
 	case fits:
+	case blocks == 1 && tokens > 1 && tokens-1 == f.blockSize && plainHostStore(ev, f):
+		ev.Continued = true
+		ev.Tokens = ev.Tokens[:f.blockSize:f.blockSize]
 	case tokens == 0 && ev.Tier != indexer.Device:
 		ev.Placeholder = true // vLLM's simple offload sends a block size without tokens
 	case ev.Recurrent && d.cfg.KeepSparse && ev.Tier == indexer.Device && !ev.Bigram && f.lookaheadAt == 0 && !f.inMiddle:
@@ -103,4 +106,19 @@ func (d *Decoder) finishStore(b []byte, ev *Event, f *fields) (SkipReason, bool)
 	}
 	ev.Keyless = ev.Tier != indexer.Device && ev.Group >= 0 && !ev.Placeholder && !f.hasExtra
 	return 0, true
+}
+
+// plainHostStore reports whether a store has the form that LMCache gives it. In an engine's process, LMCache lists
+// one token too many for each chunk but the last of a call.
+func plainHostStore(ev *Event, f *fields) bool {
+	lookahead := ev.Bigram || f.lookaheadAt != 0
+	return ev.Tier == indexer.Host && ev.Group < 0 && ev.SpecKind == SpecUnknown && !lookahead
+}
+
+// lostTier returns the index of a skipped store in Batch.LostStores.
+func lostTier(ev *Event, f *fields) indexer.Tier {
+	if f.hasMedium && !f.mediumKnown {
+		return indexer.External
+	}
+	return ev.Tier
 }

@@ -183,6 +183,9 @@ func reference(payload []byte) (*Batch, error) {
 		if v.lost {
 			b.LostRemovals++
 		}
+		if v.lostStore != nil {
+			b.LostStores[*v.lostStore]++
+		}
 	}
 	return b, nil
 }
@@ -238,6 +241,8 @@ type verdict struct {
 	use    bool
 	reason SkipReason
 	lost   bool // may have been a removal
+
+	lostStore *indexer.Tier
 }
 
 // referenceEvent converts an event of either form to named fields and normalises them.
@@ -314,7 +319,15 @@ func referenceNormalise(named table) verdict {
 	}
 	refuse := func(r SkipReason) verdict {
 		lost := r == SkipMalformed && typ != "BlockStored" || r == SkipMedium && typ == "TierBlocksCleared" && medium == ""
-		return verdict{reason: r, lost: lost}
+		v := verdict{reason: r, lost: lost}
+		if typ == "BlockStored" && (place == "" || strings.EqualFold(place, "local")) {
+			tier, ok := tiers[strings.ToUpper(medium)]
+			if !ok {
+				tier = indexer.External
+			}
+			v.lostStore = &tier
+		}
+		return v
 	}
 	for _, p := range named {
 		v := p.value
@@ -362,7 +375,7 @@ func referenceNormalise(named table) verdict {
 			ev.LoraID = int64(u)
 		case "medium":
 			text(v, &medium)
-			if medium == "" {
+			if v == "" {
 				medium = "?"
 			}
 		case "lora_name":
@@ -494,6 +507,9 @@ func referenceNormalise(named table) verdict {
 	case units == 0 && size == 0:
 		ev.Placeholder = true
 	case empty || count():
+	case len(ev.Hashes) == 1 && size > 0 && uint64(units-1) == size && units > 0 &&
+		tier == indexer.Host && ev.Group < 0 && ev.SpecKind == SpecUnknown && !ev.Bigram && lookahead == nil:
+		ev.Continued, ev.Tokens = true, ev.Tokens[:size]
 	case units == 0 && tier != indexer.Device:
 		ev.Placeholder = true
 	case ev.SpecKind == SpecOther:

@@ -40,6 +40,7 @@ func with(ev encode.Event, change func(*encode.Event)) encode.Event {
 
 func TestSkippedEvents(t *testing.T) {
 	removal := encode.Event{Kind: engine.Removed, Hashes: []uint64{1}, Medium: "GPU"}
+	asChunk := func(e *encode.Event) { e.Medium, e.Group, e.SpecKind = "cpu", -1, "" }
 	const hashes, tokens, size = "\xacblock_hashes", "\xa9token_ids", "\xaablock_size"
 	for _, c := range []struct {
 		name   string
@@ -48,7 +49,10 @@ func TestSkippedEvents(t *testing.T) {
 		lost   uint32
 	}{
 		{"good store", store(2, 8, 4), engine.NumSkipReasons, 0},
-		{"one token too many (LMCache)", store(1, 5, 4), engine.SkipTokenCount, 0},
+		{"one token too many on the device", store(1, 5, 4), engine.SkipTokenCount, 0},
+		{"one token too many in an LMCache chunk", with(store(1, 5, 4), asChunk), engine.NumSkipReasons, 0},
+		{"two tokens too many in a chunk", with(store(1, 6, 4), asChunk), engine.SkipTokenCount, 0},
+		{"one token too many for two chunks", with(store(2, 9, 4), asChunk), engine.SkipTokenCount, 0},
 		{"one token too few", store(2, 7, 4), engine.SkipTokenCount, 0},
 		{"tokens without a block size", store(2, 8, 0), engine.SkipTokenCount, 0},
 		{"hashes without tokens but with a size", store(2, 0, 4), engine.SkipTokenCount, 0},

@@ -1,5 +1,5 @@
-// Package recorded provides event streams recorded from vLLM and SGLang, with the hit
-// length that the engine reported for each request. `make engines-record` regenerates them.
+// Package recorded provides event streams recorded from vLLM, SGLang and LMCache, with the hit
+// length that the engine reported for each request. `make engines-record engines-tiers-record` regenerates them.
 package recorded
 
 import (

@@ -2,7 +2,10 @@ package translate
 
 import (
 	"cmp"
+	"math/bits"
 	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // maxOrderedRuns bounds the result of OrderOfUse to 512 KiB.
@@ -47,4 +50,34 @@ func (t *Translator) InheritOrderOfUse(order []uint64) {
 // lastingName identifies a run as its owners do: by partition and run number.
 func (t *Translator) lastingName(rec *runRecord) uint64 {
 	return uint64(t.parts.list[rec.part].id)<<32 | uint64(rec.wire)
+}
+
+// RecentlyUsed returns at most limit hashes that a tier holds and keep accepts, the most recently used last. A block
+// also counts as used with the runs that branch off it. It visits every block of the tier.
+func (t *Translator) RecentlyUsed(tier indexer.Tier, limit int, keep func(engine uint64) bool) []uint64 {
+	used := map[uint64]uint64{}
+	t.blocks.eachHeld(tier, int(t.stats.Held[tier]), func(u, set uint32) {
+		for ; set != 0; set &= set - 1 {
+			id := u<<2 | uint32(bits.TrailingZeros32(set))
+			if h := t.blocks.key(id); keep(h) {
+				used[h] = t.runOf(id).used
+			}
+		}
+	})
+	t.runs.each(func(_ uint32, rec *runRecord) {
+		if own, ok := used[rec.parent]; ok && rec.hasParent {
+			used[rec.parent] = max(own, rec.used)
+		}
+	})
+	type use struct{ at, hash uint64 }
+	uses := make([]use, 0, len(used))
+	for h, at := range used {
+		uses = append(uses, use{at, h})
+	}
+	slices.SortFunc(uses, func(a, b use) int { return cmp.Or(cmp.Compare(a.at, b.at), cmp.Compare(a.hash, b.hash)) })
+	var hashes []uint64
+	for _, u := range uses[max(0, len(uses)-limit):] {
+		hashes = append(hashes, u.hash)
+	}
+	return hashes
 }

@@ -179,7 +179,7 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 		Rejected: map[string]uint64{}, RejectedBlocks: map[string]uint64{},
 		Healed: r.Counters.Healed, Unresolved: r.Unresolved, Unhealed: r.Unhealed, CanReplay: r.CanReplay, ReplayDepth: r.ReplayDepth,
 		SinceCleared: age(now, r.LastCleared), SinceShed: age(now, r.LastShed), ReplaySilent: r.ReplaySilent, Oversized: r.Oversized,
-		UnknownEvents: r.UnknownEvents, Gapped: r.Gapped, Lacking: r.Lacking,
+		UnknownEvents: r.UnknownEvents, Gapped: r.Gapped, Unusable: r.Unusable, Lacking: r.Lacking,
 	}
 	if out.LastError == "" {
 		out.LastError = s.LastError
@@ -207,6 +207,11 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 	for reason, n := range r.Counters.Skipped {
 		if n > 0 {
 			out.Rejected[engine.SkipReason(reason).String()] += uint64(n)
+		}
+	}
+	for reason, n := range map[string]uint64{"unplaced_chunk": r.Counters.UnplacedChunks, "partial_chunk": r.Counters.PartialChunks} {
+		if n > 0 {
+			out.Rejected[reason] = n
 		}
 	}
 	for reason, n := range map[string]uint64{

@@ -10,4 +10,6 @@
 //	SGLang  digest(i) = SHA-256(digest(i-1), tokens as u32 little-endian); the first
 //	        page has no prior digest, or uses SaltDigest; on the wire the FIRST 8 bytes,
 //	        big-endian, as int64 (here bit-cast to u64).
+//	LMCache hash(i) = the first 8 bytes of H((hash(i-1), (tokens), ())), where H is a
+//	        ChunkAlgorithm.
 package enginehash

@@ -66,7 +66,7 @@ type Facts struct {
 // Diagnosis has the derived fields of ingest.RankStatus.
 type Diagnosis struct {
 	LastError, ReplaySilent, Oversized, Unhealed string
-	UnknownEvents, Gapped                        string
+	UnknownEvents, Gapped, Unusable              string
 	Warnings, Notes                              []string
 	Translator                                   translate.Stats
 }

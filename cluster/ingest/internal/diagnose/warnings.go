@@ -30,11 +30,7 @@ func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 		warn(d.Oversized)
 	}
 	d.Warnings = r.Events.AppendWarnings(d.Warnings)
-	if t := &d.Translator; t.Mapped+t.Orphans+r.Events.Heal.Unresolved() == 0 && r.N.Stored+r.N.Healed+r.N.Inherited == 0 {
-		if cause := r.whyNothingStored(f); cause != "" {
-			warn("no score: " + cause)
-		}
-	}
+	r.addUnusable(d, f, now)
 	if !f.Connected && !f.LastConnected.IsZero() && f.Pending {
 		warn(r.connectionLost(now))
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
+	"github.com/kvcluster/kvcluster/transport/engine/enginehash"
 )
 
 // Scratch holds buffers that the slots of a loop reuse from batch to batch.
@@ -25,6 +26,7 @@ type Scratch struct {
 	items   []blockhash.Item // result of extraKeys
 	names   []uint64         // engine hashes of blocks, derived from offload chunks; see chunkName
 	waiting []waitingStore   // see Apply
+	chunk   enginehash.Chunk // see parentSearch
 	found   Findings
 }
 
@@ -51,8 +53,12 @@ type Slot struct {
 	Scratch *Scratch
 	// WrongSize is the latest block size in an event that differs from the group's; 0 = none.
 	WrongSize  uint32
-	storedZero bool        // an event has stored the hash 0; see findRoots
-	groups     groupFilter // of the incarnation
+	storedZero bool // an event has stored the hash 0; see findRoots
+	zeroIsRoot bool // a device store has had the parent 0; likewise
+	// These belong to the incarnation.
+	groups groupFilter
+	chunks chunkState
+	usage  usage
 }
 
 // batchState is the state that the events of one batch share.
@@ -127,12 +133,14 @@ func (sl *Slot) applyWaiting(b *batchState) {
 }
 
 // findRoots treats a parent hash of 0 as the root, which is how llm-d-inference-sim encodes it. It stops
-// doing so once the stream has stored a block with that hash.
+// doing so once the stream has stored a block with that hash. LMCache means an unnamed parent; see placeChunk.
 func (sl *Slot) findRoots(events []engine.Event) {
 	for i := 0; i < len(events) && !sl.storedZero; i++ {
 		ev := &events[i]
 		if ev.HasParent && ev.Parent == 0 {
-			ev.HasParent = sl.Tr.Lookup(0) != translate.HashUnknown // inherited or healed
+			stored := sl.Tr.Lookup(0) != translate.HashUnknown // inherited or healed
+			sl.zeroIsRoot = sl.zeroIsRoot || !stored && deviceStore(ev)
+			ev.HasParent = stored || chunkForm(ev) && !sl.zeroIsRoot
 		}
 		sl.storedZero = ev.Kind == engine.Stored && slices.Contains(ev.Hashes, 0)
 	}
@@ -169,6 +177,11 @@ func (sl *Slot) counting(ev *engine.Event, b *batchState) translate.Counting {
 }
 
 func (sl *Slot) store(ev *engine.Event, b *batchState) {
+	chunk := chunkForm(ev)
+	if chunk && sl.partialChunk(ev) {
+		sl.N.PartialChunks++
+		return
+	}
 	v := sl.groups.store(ev, sl.Source.Group.BlockSize)
 	if v == disproved {
 		// The indexed group is not prefix-indexable after all, so its blocks are invalid.
@@ -187,9 +200,19 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 		sl.WrongSize = ev.BlockSize
 		sl.N.WrongSizeBlocks += uint64(len(ev.Hashes))
 		sl.N.Events[engine.Stored][write.WrongBlockSize]++
+		sl.usage.drop(ev.Tier, 1, WrongSize, b.now)
+		return
+	}
+	placed := named
+	if chunk {
+		placed = sl.placeChunk(ev)
+	}
+	if placed == unplaced {
+		sl.dropChunk(ev, b.now)
 		return
 	}
 	st := sl.describe(ev, sl.counting(ev, b))
+	st.Placeholder = st.Placeholder || placed == repeated
 	if blocks := chunkBlocks(ev, sl.Source.Group.BlockSize); blocks > 0 {
 		sl.splitChunks(&st, blocks)
 		sl.reportTraits(catalog.Traits{Chunk: uint32(blocks)})
@@ -199,6 +222,15 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 	out := sl.Tr.Store(st)
 	if out.Trimmed > 0 && out.Stored+out.Claimed+out.Orphaned == 0 {
 		sl.N.DuplicateStores++
+	}
+	cause := sl.whyUnusable(ev, len(st.Engines), &out)
+	if chunk {
+		sl.noteChunk(ev, cause)
+	}
+	if cause == Usable {
+		sl.usage.use(ev.Tier, b.now)
+	} else {
+		sl.usage.drop(ev.Tier, 1, cause, b.now)
 	}
 	sl.count(engine.Stored, out)
 }

@@ -37,8 +37,11 @@ type groupFilter struct {
 // indexes reports whether a group has been chosen as the indexed one.
 func (g *groupFilter) indexes(group int64) bool { return g.has && group == g.chosen }
 
-// Restart forgets the cache groups for another incarnation. group is its indexed one, or -1 if none was chosen.
+// Restart forgets what the events have shown, for another incarnation. group is its indexed cache group, or -1 if
+// none was chosen.
 func (sl *Slot) Restart(group int64) {
+	sl.chunks = chunkState{}
+	sl.usage = usage{}
 	sl.groups = groupFilter{}
 	if group >= 0 {
 		sl.groups = groupFilter{has: true, chosen: group, kinds: map[int64]bool{group: true}}

@@ -12,6 +12,12 @@ import (
 // maxChunk limits the number of blocks in an offload chunk.
 const maxChunk = 1 << 14
 
+// The product of these is 1, modulo 2^64.
+const (
+	chunkFactor  = 0xd6e8feb86659fd93
+	chunkInverse = 0xcfee444d8b59a89b
+)
+
 // chunkBlocks returns the number of registered blocks that each hash of a store covers, if the store has
 // chunks larger than a block, as LMCache's do. Otherwise it returns 0.
 func chunkBlocks(ev *engine.Event, blockSize uint32) int {
@@ -28,8 +34,11 @@ func chunkBlocks(ev *engine.Event, blockSize uint32) int {
 // chunkName derives an engine hash for the block at distance fromEnd from a chunk's end. The last block also
 // gets a derived hash, because the chunk's hash may equal the engine's own hash of that block.
 func chunkName(chunk uint64, fromEnd int) uint64 {
-	return (bits.RotateLeft64(chunk, 29) + uint64(fromEnd) + 1) * 0xd6e8feb86659fd93
+	return (bits.RotateLeft64(chunk, 29) + uint64(fromEnd) + 1) * chunkFactor
 }
+
+// chunkOf is the inverse of chunkName for a chunk's last block.
+func chunkOf(name uint64) uint64 { return bits.RotateLeft64(name*chunkInverse-1, -29) }
 
 // splitChunks rewrites a store of chunks as a store of blocks.
 func (sl *Slot) splitChunks(st *translate.Store, blocks int) {

@@ -28,6 +28,7 @@ func Adapt(tr translate.Interface) Translator {
 		restorer:     or[restorer](tr, missing),
 		retainer:     or[retainer](tr, missing),
 		useTracker:   or[useTracker](tr, missing),
+		lister:       or[lister](tr, missing),
 		prefetcher:   or[prefetcher](tr, missing),
 		closer:       or[closer](tr, missing),
 		limits:       Limits{NoGroups: !tracksGroups, NoHealing: !heals},
@@ -48,6 +49,7 @@ type olderTranslator struct {
 	restorer
 	retainer
 	useTracker
+	lister
 	prefetcher
 	closer
 	limits Limits
@@ -88,6 +90,8 @@ func (substitute) OrderOfUse() []uint64                        { return nil }
 func (substitute) InheritOrderOfUse([]uint64)                  {}
 func (substitute) Prefetch(int)                                {}
 func (substitute) Close()                                      {}
+
+func (substitute) RecentlyUsed(indexer.Tier, int, func(uint64) bool) []uint64 { return nil }
 
 // InheritedPosition is never reached, so that only the translator itself ends its replay.
 func (substitute) InheritedPosition() uint64 { return math.MaxUint64 }

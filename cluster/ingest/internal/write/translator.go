@@ -14,6 +14,7 @@ type Translator interface {
 	restorer
 	retainer
 	useTracker
+	lister
 	prefetcher
 	closer
 }
@@ -64,6 +65,11 @@ type useTracker interface {
 	NoteUse(engine uint64)
 	OrderOfUse() []uint64
 	InheritOrderOfUse(order []uint64)
+}
+
+// lister names the blocks that may be the parent of an LMCache chunk.
+type lister interface {
+	RecentlyUsed(tier indexer.Tier, limit int, keep func(engine uint64) bool) []uint64
 }
 
 type prefetcher interface{ Prefetch(stage int) }
