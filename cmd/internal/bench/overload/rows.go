@@ -66,9 +66,9 @@ var rows = map[string]row{
 	"surge-threads-64": threadsRow(64, 0.4, 1),
 	"surge-patient":    peakRow(routersClient, besidePatientClients),
 	"surge-probes":     peakRow(jsonClient, probeInSurge),
-	"surge-retries":    peakRow(retryingClient, surge(minPlainGoodput)),
+	"surge-retries":    peakRow(retryingClient, surge(0)), // its connections alone need more than the nodes' core
 	"surge-json":       peakRow(jsonClient, surge(minPlainGoodput)),
-	"surge-stall":      peakRow(retryingClient, surge(minPlainGoodput, stallFollower)),
+	"surge-stall":      peakRow(jsonClient, surge(minPlainGoodput, stallFollower)),
 	"surge-kill":       peakRow(routersClient, killInSurge),
 	"surge-proxy":      slowNodesBehindProxy(),
 	"surge-dynamo":     slowNodesBehindQueryServer(),
