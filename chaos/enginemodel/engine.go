@@ -5,6 +5,7 @@
 // request, and spends the rest of its token budget on prefills in order of arrival (chunked
 // prefill). A request waits for a slot and for the memory of its prompt and whole output, so
 // none is preempted. As in vLLM, later requests pass one that waits for an adapter slot.
+// A request that loads from a pool keeps its slot and memory meanwhile, and delays only later loads.
 //
 // The package reads no clock. Consecutive passes that only decode are one event, so the cost of
 // a request does not grow with its output.
@@ -34,6 +35,19 @@ type Host interface {
 	Finished(id int, now time.Duration)
 }
 
+// PoolHost is a Host whose engine loads from a pool.
+type PoolHost interface {
+	Host
+	// Pooled follows a successful Admit. It returns how many of the cached tokens must be loaded first.
+	Pooled(id int) (tokens int)
+}
+
+// load is an admitted request that waits for its pool.
+type load struct {
+	request
+	ends time.Duration
+}
+
 type request struct {
 	id, prompt, output int
 	adapter            int // 0 = none
@@ -49,6 +63,7 @@ type Engine struct {
 	adapters Adapters
 
 	waiting    []request
+	loading    []load    // in order of arrival, one at a time
 	prefilling []request // in order of arrival
 	decoding   []request // by falling lastPass
 	context    int       // prompt and generated tokens of decoding
@@ -70,7 +85,7 @@ func (e *Engine) Next() time.Duration { return e.next }
 
 // Requests returns the number of admitted requests, and of those that wait.
 func (e *Engine) Requests() (running, waiting int) {
-	return len(e.prefilling) + len(e.decoding), len(e.waiting)
+	return len(e.loading) + len(e.prefilling) + len(e.decoding), len(e.waiting)
 }
 
 // Submit queues a request. now must lie between the last Advance and Next.
@@ -149,7 +164,11 @@ func (e *Engine) complete(now time.Duration) {
 func (e *Engine) plan(now time.Duration) {
 	h, decoding := &e.hardware, len(e.decoding)
 	e.began, e.first, e.growth = now, h.Decode(decoding, e.context), h.Context*float64(decoding*(1+h.Drafts))
-	for i, budget := 0, h.BatchTokens-decoding*(1+h.Drafts); budget > 0 && (i < len(e.prefilling) || e.admit()); i++ {
+	for len(e.loading) > 0 && e.loading[0].ends <= now {
+		e.prefilling = append(e.prefilling, e.loading[0].request)
+		e.loading = e.loading[1:]
+	}
+	for i, budget := 0, h.BatchTokens-decoding*(1+h.Drafts); budget > 0 && e.admitUpTo(i); i++ {
 		r := &e.prefilling[i]
 		chunk := min(r.prompt-r.computed, budget)
 		e.first += h.Prefill(r.computed, r.computed+chunk)
@@ -166,11 +185,28 @@ func (e *Engine) plan(now time.Duration) {
 		e.planned = 1
 	case decoding > 0:
 		e.planned = e.decoding[decoding-1].lastPass - e.passes
+		if len(e.loading) > 0 {
+			e.planned = min(e.passesBy(e.loading[0].ends)+1, e.planned)
+		}
+	case len(e.loading) > 0:
+		e.planned = 0
+		e.next = e.loading[0].ends
+		return
 	default:
 		e.planned, e.next = 0, Never
 		return
 	}
 	e.next = e.endOf(e.planned)
+}
+
+// admitUpTo admits requests until prefilling has an element i, and reports whether it has.
+func (e *Engine) admitUpTo(i int) bool {
+	for i >= len(e.prefilling) {
+		if !e.admit() {
+			return false
+		}
+	}
+	return true
 }
 
 // admit starts the first waiting request that can have its adapter, if a slot and memory are free.
@@ -192,8 +228,25 @@ func (e *Engine) admit() bool {
 	}
 	e.adapters.Use(r.adapter)
 	r.computed = min(cached, r.prompt-1) // the last token is always computed
-	e.prefilling = append(e.prefilling, r)
+	e.start(r)
 	copy(e.waiting[1:], e.waiting[:i])
 	e.waiting = e.waiting[1:]
 	return true
+}
+
+// start queues an admitted request for its load, or without one for its prefill.
+func (e *Engine) start(r request) {
+	var duration time.Duration
+	if host, ok := e.host.(PoolHost); ok {
+		duration = time.Duration(e.hardware.PoolLoad * float64(host.Pooled(r.id)) * float64(time.Second))
+	}
+	if duration == 0 {
+		e.prefilling = append(e.prefilling, r)
+		return
+	}
+	begins := e.began
+	if n := len(e.loading); n > 0 {
+		begins = e.loading[n-1].ends
+	}
+	e.loading = append(e.loading, load{r, begins + duration})
 }
