@@ -2,6 +2,7 @@ package match
 
 import (
 	"cmp"
+	"slices"
 	"sort"
 	"strconv"
 	"sync"
@@ -20,7 +21,8 @@ type server struct {
 	blockSize int
 	draining  bool
 	ranks     []uint32
-	hybrid    atomic.Bool // the index has reported blocks without a checkpoint
+	pool      []api.RankID // the ranks of the pool that its registration names
+	hybrid    atomic.Bool  // the index has reported blocks without a checkpoint
 }
 
 // fleet is an immutable view of the registered workers.
@@ -31,8 +33,10 @@ type fleet struct {
 
 func newFleet(workers []api.Worker, group string) *fleet {
 	f := &fleet{servers: map[Address]*server{}}
+	group = cmp.Or(group, "default")
+	pools := poolRanks(workers, group)
 	for _, w := range workers {
-		if w.Group != cmp.Or(group, "default") || w.BlockSize == 0 { // older nodes list all groups
+		if w.Group != group || w.BlockSize == 0 { // older nodes list all groups
 			continue
 		}
 		for key, l := range w.Listeners {
@@ -49,6 +53,7 @@ func newFleet(workers []api.Worker, group string) *fleet {
 			// A new pod can get the address of one that is still registered, and drained.
 			if s == nil || s.draining && !w.Draining {
 				s = &server{worker: w.Instance, model: w.Model, blockSize: int(w.BlockSize), draining: w.Draining}
+				s.pool = pools[workerOfModel{w.Model, w.Pool()}]
 				f.servers[at] = s
 			}
 			if s.worker == w.Instance && s.model == w.Model {
@@ -57,6 +62,41 @@ func newFleet(workers []api.Worker, group string) *fleet {
 		}
 	}
 	return f
+}
+
+// workerOfModel is a worker in the index, where the workers of two models may have one ID.
+type workerOfModel struct {
+	model string
+	id    api.ID
+}
+
+// poolRanks returns the ranks of each pool. The plugin sees no hits that could refute a guess, and a wrong
+// one would skip remote prefills. So only the engines that name a pool get its credit.
+func poolRanks(workers []api.Worker, group string) map[workerOfModel][]api.RankID {
+	pools := map[workerOfModel][]api.RankID{}
+	for _, w := range workers {
+		if w.Group != group || !w.IsPool() || w.Instance == api.NoPool {
+			continue
+		}
+		pool := workerOfModel{w.Model, w.Instance}
+		for key := range w.Listeners {
+			if rank, err := strconv.ParseUint(key, 10, 32); err == nil {
+				pools[pool] = append(pools[pool], api.RankID{Instance: w.Instance, Rank: uint32(rank)})
+			}
+		}
+	}
+	return pools
+}
+
+// unnamedPool returns a pool that no engine of its model names or declines, or "".
+func unnamedPool(workers []api.Worker) api.ID {
+	for _, pool := range workers {
+		states := func(w api.Worker) bool { return w.Model == pool.Model && w.Pool() != "" }
+		if pool.IsPool() && !slices.ContainsFunc(workers, states) {
+			return pool.Instance
+		}
+	}
+	return ""
 }
 
 // numbering inverts a rank table. It is immutable.
@@ -85,12 +125,20 @@ func (f *fleet) scores(model string, found *api.RankScores) scores {
 }
 
 // addTo adds a server's blocks to m. llm-d cannot choose among the ranks behind one address, so
-// their mean is what a request can expect.
+// their mean is what a request can expect. Each continues in the pool where its own cache ends.
 func (s scores) addTo(m *Match, of *server) {
 	var sum api.Tiers
 	var junction, host, storage uint64
+	var pool api.Tiers
+	for _, id := range of.pool {
+		held, _ := s.rank(id)
+		pool.CPU = max(pool.CPU, held.CPU)
+		pool.Disk = max(pool.Disk, held.Disk)
+	}
 	for _, rank := range of.ranks {
 		tiers, own := s.rank(api.RankID{Instance: of.worker, Rank: rank})
+		tiers.CPU = max(tiers.CPU, pool.CPU)
+		tiers.Disk = max(tiers.Disk, pool.Disk)
 		sum.GPU += tiers.GPU
 		sum.CPU += tiers.CPU
 		sum.Disk += tiers.Disk
@@ -108,6 +156,7 @@ func (s scores) addTo(m *Match, of *server) {
 	m.Pending += blocks(junction) - blocks(sum.Disk)
 	m.Host += blocks(host)
 	m.Storage += blocks(storage)
+	m.Pool += int(pool.Disk) / of.blockSize
 }
 
 // rank returns what one rank holds. Without prefixes, a lower tier shows only where it extends the match.

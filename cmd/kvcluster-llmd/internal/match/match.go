@@ -41,8 +41,9 @@ type Prompt struct {
 type Match struct {
 	BlockSize      int
 	Total          int // at least 1, because llm-d divides by it
-	GPU, CPU, Disk int // what it can reuse; cumulative, as the index reports them
+	GPU, CPU, Disk int // what it can reuse; cumulative, and with its pool
 	Host, Storage  int // each lower tier's own prefix
+	Pool           int // its pool's prefix
 	Credited       int // just routed to the endpoint by this picker
 	// Pending blocks follow Disk on a hybrid model, and lack a checkpoint. The request cannot reuse
 	// them, but leaves a checkpoint for later ones.
@@ -66,6 +67,7 @@ func (m Match) Tiers() map[string]int {
 	add("gpu", m.GPU)
 	add("cpu", m.Host)
 	add("storage", m.Storage)
+	add("pool", m.Pool) // not "cpu", from which llm-d would let other engines pull
 	add("speculative", m.Credited)
 	return tiers
 }

@@ -69,3 +69,21 @@ func TestPrefixScorerLetsPromptsMeetWithoutPredictingAHit(t *testing.T) {
 		t.Errorf("without a checkpoint: %+v", m)
 	}
 }
+
+func TestPooledBlocksAreCachedButNoSourceOfAPull(t *testing.T) {
+	r, endpoints, _ := produce(t, api.RankScores{Runs: []api.Run{{First: 3, End: 4, Tiers: api.Tiers{CPU: 16, Disk: 16}}}})
+	for i, want := range []int{8, 0} {
+		value, _ := endpoints[i].Get(prefix.PrefixCacheMatchInfoDataKey.WithNonEmptyProducerName("index"))
+		if m := value.(*prefix.PrefixCacheMatchInfo); m.CachedBlockCount() != want || m.MatchBlocks() != want*8/10 {
+			t.Errorf("endpoint %d: %+v, want %d cached blocks", i, m, want)
+		}
+	}
+	source := p2psource.New("source", p2psource.Config{PrefixMatchInfoProducerName: "index"})
+	if err := source.Produce(t.Context(), r, endpoints); err != nil {
+		t.Fatal(err)
+	}
+	chosen := &scheduling.SchedulingResult{PrimaryProfileName: "decode", ProfileResults: map[string]*scheduling.ProfileRunResult{"decode": {TargetEndpoints: endpoints[2:]}}}
+	if err := source.PreRequest(t.Context(), r, chosen); err != nil || r.Headers[routing.KVCacheSourceHeader] != "" {
+		t.Errorf("error %v, headers %v", err, r.Headers)
+	}
+}

@@ -27,7 +27,7 @@ func start(t *testing.T, parameters string, queries chan<- client.Query) (*Produ
 	return startWith(t, parameters, queries, api.RankScores{Runs: []api.Run{{End: 1, Tiers: api.Tiers{GPU: 2, CPU: 4, Disk: 4}}}})
 }
 
-// startWith gives every query the same scores.
+// startWith gives every query the same scores. The fourth is that of a pool, which the first worker uses.
 func startWith(t *testing.T, parameters string, queries chan<- client.Query, scores api.RankScores) (*Producer, plugin.Handle, error) {
 	var workers []api.Worker
 	for i := range 3 {
@@ -35,7 +35,9 @@ func startWith(t *testing.T, parameters string, queries chan<- client.Query, sco
 			"0": {Registration: api.Registration{ServingURL: fmt.Sprint("http://10.0.0.1:800", i)}},
 		}})
 	}
-	scores.Table = api.NewRankTable([]api.RankID{{Instance: "w0"}, {Instance: "w1"}, {Instance: "w2"}})
+	workers[0].Listeners["0"] = api.Listener{Registration: api.Registration{ServingURL: "http://10.0.0.1:8000", Pool: "pool"}}
+	workers = append(workers, api.Worker{Instance: "pool", Model: "m", Group: "default", BlockSize: 2, Listeners: map[string]api.Listener{"0": {Type: api.TypePool}}})
+	scores.Table = api.NewRankTable([]api.RankID{{Instance: "w0"}, {Instance: "w1"}, {Instance: "w2"}, {Instance: "pool"}})
 	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var q client.Query
 		if json.NewDecoder(r.Body).Decode(&q) != nil {

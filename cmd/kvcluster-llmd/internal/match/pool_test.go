@@ -1,0 +1,63 @@
+package match
+
+import (
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// nodeWithPools has the pools p and q, with 8 and 10 blocks. The engines at a and b hold 2 and 9.
+func nodeWithPools(atA, atB api.ID) *node {
+	n := &node{workers: []api.Worker{worker("x", "m", "http://10.0.0.1:8000"), worker("y", "m", "http://10.0.0.1:8001"), worker("p", "m", ""), worker("q", "m", "")}}
+	for i, w := range n.workers {
+		l := w.Listeners["0"]
+		if i < 2 {
+			l.Pool = []api.ID{atA, atB}[i]
+		} else {
+			l.Type = api.TypePool
+		}
+		w.Listeners["0"] = l
+	}
+	n.scores.Table = api.NewRankTable([]api.RankID{{Instance: "p"}, {Instance: "q"}, {Instance: "x"}, {Instance: "y"}})
+	for i, tiers := range []api.Tiers{{CPU: 32, Disk: 32}, {CPU: 20, Disk: 40}, {GPU: 8, CPU: 8, Disk: 8}, {GPU: 36, CPU: 36, Disk: 36}} {
+		n.scores.Runs = append(n.scores.Runs, api.Run{First: i, End: i + 1, Tiers: tiers})
+	}
+	return n
+}
+
+func TestEnginesContinueInThePoolThatTheyName(t *testing.T) {
+	f := open(t, serve(t, nodeWithPools("p", "q")))
+	result := f.match(request(50), a, b)
+	want := []Match{{BlockSize: 4, Total: 12, GPU: 2, CPU: 8, Disk: 8, Pool: 8}, {BlockSize: 4, Total: 12, GPU: 9, CPU: 9, Disk: 10, Pool: 10}}
+	if !slices.Equal(result.Matches, want) {
+		t.Fatalf("got %+v, want %+v", result.Matches, want)
+	}
+	if m := want[0]; m.Weighted() != 2+4 || !maps.Equal(m.Tiers(), map[string]int{"gpu": 2, "pool": 8}) {
+		t.Errorf("weighted %d, tiers %v", m.Weighted(), m.Tiers())
+	}
+	f.Routed(result, a)
+	f.expect("cached_tokens_total", "", 32)
+}
+
+func TestPoolIsNotPresumed(t *testing.T) {
+	for _, c := range []struct {
+		name          string
+		stated, warns api.ID
+		model         string
+	}{
+		{"no engine names it", "", "p", "m"},
+		{"the engine declines", api.NoPool, "", "m"},
+		{"its pool is gone", "gone", "", "m"},
+		{"its pool is another model's", "p", "p", "other"},
+	} {
+		n := nodeWithPools(c.stated, "")
+		n.workers = n.workers[:3]
+		n.workers[2].Model = c.model
+		got := open(t, serve(t, n)).match(request(50), a).Matches[0]
+		if got != (Match{BlockSize: 4, Total: 12, GPU: 2, CPU: 2, Disk: 2}) || unnamedPool(n.workers) != c.warns {
+			t.Errorf("%s: %+v, and a warning about %q", c.name, got, unnamedPool(n.workers))
+		}
+	}
+}
