@@ -125,6 +125,7 @@ func (a *Attempt) recordFirstOutput() {
 	// Only a retry needs these.
 	r.scored.DropScores()
 	r.request.Credits = nil
+	r.request.PoolCredits = nil
 	r.request.Targets = nil
 
 	a.booking.Buffered = a.scanner.Buffered()

@@ -40,6 +40,16 @@ func (a *Attempt) countHits(c *api.Counts) {
 	}
 }
 
+// expectPool lets the response show whether its rank loads from its pool. A marked score may be too high
+// or too low, so the response to it shows nothing.
+func (a *Attempt) expectPool() {
+	p := &a.predicted
+	if p.Pooled > 0 {
+		marked := p.Basis == scoring.Partial || p.Basis == scoring.Stale
+		a.booking.ExpectPool(a.route.request.Prompt, p.Own, p.Pooled, !marked)
+	}
+}
+
 // compareUsage corrects the conversation's memory by the engine's counts, and records a hit that the index lacked.
 func (a *Attempt) compareUsage() {
 	c := &a.outcome.Counts
@@ -51,7 +61,7 @@ func (a *Attempt) compareUsage() {
 	}
 	a.scored.Check(a.predicted, a.scanner.Cached)
 	// The events of a recent request may still have been under way. Its credit is rounded down to a stride.
-	excess := int(c.ReportedTokens) - max(a.predicted.Tokens, a.booking.Credited)
+	excess := int(c.ReportedTokens) - max(a.predicted.Tokens, a.predicted.Pooled, a.booking.Credited)
 	if a.predicted.Exact && a.predicted.Basis == scoring.Cache && excess > policy.Stride {
 		a.route.core.unannounced(uint64(excess))
 	}

@@ -238,10 +238,11 @@ func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 		booking:   b,
 		target:    t,
 		scored:    scored,
-		predicted: scored.Predict(&r.request, t),
+		predicted: scored.Predict(&r.request, t, b.LoadsFromPool),
 		scanner:   scan.Scanner{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
 	}
 	b.Unscored = !a.predicted.Exact
+	a.expectPool()
 	r.tried = append(r.tried, t.Engine)
 	if r.hidden {
 		scored.Served(t)

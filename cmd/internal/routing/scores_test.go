@@ -127,6 +127,34 @@ func randomTable(random *rand.Rand, ranks []*simRank) *api.RankTable {
 	return api.NewRankTable(ids)
 }
 
+// BenchmarkDecisionWithPool is BenchmarkDecision with a pool that holds more of the prompt than the ranks.
+func BenchmarkDecisionWithPool(b *testing.B) {
+	const ranks = 2000
+	c := coreWithRanks(b, ranks)
+	pool := api.Worker{Instance: "pool", Model: "m", Group: "default", Listeners: map[string]api.Listener{"0": {Type: api.TypePool}}}
+	c.watcher.workers = append(c.watcher.workers, pool)
+	c.watcher.outdated.Store(true)
+	c.watcher.rebuild()
+	var ids []api.RankID
+	for _, w := range c.watcher.workers {
+		ids = append(ids, api.RankID{Instance: w.Instance})
+	}
+	response := &api.RankScores{Table: api.NewRankTable(ids), Runs: []api.Run{
+		{End: ranks, Tiers: api.Tiers{GPU: 1024, CPU: 1024, Disk: 1024}},
+		{First: ranks, End: ranks + 1, Tiers: api.Tiers{CPU: 2032, Disk: 2032}},
+	}}
+	f := c.fleet.Load()
+	tokens := make([]uint32, 2048)
+	b.ReportAllocs()
+	for b.Loop() {
+		tokens[1024]++
+		found := f.Scores("m", response)
+		q := scheduler.Request{Credits: found.Credits, PoolCredits: found.PoolCredits, Prompt: policy.NewPrompt(tokens, 0)}
+		r := Route{core: c, scored: scoring.Result{Scores: found}, request: q}
+		c.scheduler.End(r.book(f.All, false).booking, &scheduler.Outcome{})
+	}
+}
+
 // BenchmarkDecision measures the core's work for a scored request whose prefix every rank holds.
 func BenchmarkDecision(b *testing.B) {
 	for _, ranks := range []int{16, 2000, 10000} {

@@ -134,6 +134,9 @@ func (w *watcher) rebuild() {
 	if f.Prefill > 0 && old.Prefill == 0 {
 		c.log.Warn("prefill workers get whole requests, and transfer no KV: "+api.DisaggregationAdvice, "workers", f.Prefill)
 	}
+	if f.PoolUnknown > 0 && old.PoolUnknown == 0 {
+		c.log.Warn("a model has several pools, so its engines get credit for none; name each engine's pool with: kvcluster register --pool", "ranks", f.PoolUnknown)
+	}
 }
 
 // awaitSweep waits until model lists have been read again.

@@ -24,9 +24,12 @@ type Fleet struct {
 	WithoutModels int // engines whose model list is not known
 	Unindexed     int // targets
 	Prefill       int // workers that are labeled as prefill engines, and get whole requests
+	PoolUnknown   int // targets whose model has several pools, of which no worker names one
 
 	engines         map[string]*upstream.Engine // by URL
 	targets         map[rankOfModel]*scheduler.Target
+	pools           map[string][]api.ID // by model
+	poolOf          []int32             // by Target.Index: the position of its pool in pools, if it has one
 	shortestContext int
 	numberings      sync.Map // a cache: model to *numbering
 }
@@ -44,6 +47,7 @@ func (f *Fleet) Next(workers []api.Worker, group string, current bool, newEngine
 		Workers:         map[string]bool{},
 		engines:         map[string]*upstream.Engine{},
 		targets:         map[rankOfModel]*scheduler.Target{},
+		pools:           map[string][]api.ID{},
 		shortestContext: math.MaxInt,
 	}
 	var targets []scheduler.Target // one array, because every decision passes over it
@@ -53,11 +57,17 @@ func (f *Fleet) Next(workers []api.Worker, group string, current bool, newEngine
 			if len(ranks) > 0 && !ranks[0].Draining && w.Role() == api.RolePrefill {
 				next.Prefill++
 			}
+			if len(ranks) == 0 && w.IsPool() {
+				next.pools[w.Model] = append(next.pools[w.Model], w.Instance)
+			}
 			targets = append(targets, ranks...)
 		}
 	}
 	for i := range targets {
 		next.add(&targets[i])
+	}
+	if len(next.pools) > 0 {
+		next.assignPools(workers, group)
 	}
 	next.Catalog = newCatalog(next.All, f.Catalog)
 	// If most streams are dead, the fault is likely on the index's side of the network.

@@ -15,20 +15,38 @@ const (
 	diskCredit = 0.3
 )
 
+// Value returns the tokens that the policy does not charge for.
+func Value(t api.Tiers) int32 {
+	return int32(min(float64(t.GPU)+hostCredit*float64(t.CPU-t.GPU)+diskCredit*float64(t.Disk-t.CPU), math.MaxInt32))
+}
+
 // numbering translates between the index's rank table and a fleet. It is immutable.
 type numbering struct {
 	table  *api.RankTable
 	index  []int32 // by number in the table: Target.Index, or -1
 	number []int32 // by Target.Index: the number in the table, or -1
+	pools  []numberedPool
+	poolOf []int32 // see Fleet
 }
 
 // Scores translates a response of the index. The numbering is computed once for each table of a model.
 func (f *Fleet) Scores(model string, found *api.RankScores) Scores {
-	table := found.Table
+	s := Scores{numbering: f.numbering(model, found.Table), runs: found.Runs, prefixes: found.Prefixes}
+	s.pooled = s.readPools()
+	return s
+}
+
+func (f *Fleet) numbering(model string, table *api.RankTable) *numbering {
 	if last, ok := f.numberings.Load(model); ok && last.(*numbering).table == table {
-		return Scores{last.(*numbering), found.Runs, found.Prefixes}
+		return last.(*numbering)
 	}
-	n := &numbering{table, slices.Repeat([]int32{-1}, len(table.Ranks)), slices.Repeat([]int32{-1}, len(f.All))}
+	n := &numbering{
+		table:  table,
+		index:  slices.Repeat([]int32{-1}, len(table.Ranks)),
+		number: slices.Repeat([]int32{-1}, len(f.All)),
+		pools:  f.numberPools(model, table),
+		poolOf: f.poolOf,
+	}
 	for number, id := range table.Ranks {
 		if t := f.targets[rankOfModel{model, scheduler.Key{Worker: string(id.Instance), Rank: id.Rank}}]; t != nil {
 			n.index[number] = t.Index
@@ -36,7 +54,7 @@ func (f *Fleet) Scores(model string, found *api.RankScores) Scores {
 		}
 	}
 	f.numberings.Store(model, n)
-	return Scores{n, found.Runs, found.Prefixes}
+	return n
 }
 
 // Scores is the index's response for a fleet. The zero value stands for no response.
@@ -44,6 +62,7 @@ type Scores struct {
 	*numbering
 	runs     []api.Run
 	prefixes []api.Prefixes // of each run; may be nil
+	pooled   []api.Tiers    // of each pool; see readPools
 }
 
 // Known reports whether the index responded.
@@ -52,11 +71,10 @@ func (s Scores) Known() bool { return s.numbering != nil }
 // Credits returns the value of each rank's cached tokens to the policy, by Target.Index. It
 // reuses the memory of dst.
 func (s Scores) Credits(dst []scheduler.Credit) []scheduler.Credit {
-	dst = slices.Grow(dst[:0], len(s.number))[:len(s.number)]
-	clear(dst)
+	dst = s.noCredits(dst)
 	for n, run := range s.runs {
 		var credit scheduler.Credit
-		credit.Cached = int32(min(float64(run.GPU)+hostCredit*float64(run.CPU-run.GPU)+diskCredit*float64(run.Disk-run.CPU), math.MaxInt32))
+		credit.Cached = Value(run.Tiers)
 		if s.prefixes != nil && s.prefixes[n].FullAttention > run.Disk {
 			credit.Junction = int32(min(s.prefixes[n].FullAttention, math.MaxInt32))
 		}
@@ -69,9 +87,16 @@ func (s Scores) Credits(dst []scheduler.Credit) []scheduler.Credit {
 	return dst
 }
 
-// Of returns what t holds.
-func (s Scores) Of(t *scheduler.Target) api.Tiers {
-	number := int(s.number[t.Index])
+func (s Scores) noCredits(dst []scheduler.Credit) []scheduler.Credit {
+	dst = slices.Grow(dst[:0], len(s.number))[:len(s.number)]
+	clear(dst)
+	return dst
+}
+
+// Of returns what t holds, without its pool.
+func (s Scores) Of(t *scheduler.Target) api.Tiers { return s.at(int(s.number[t.Index])) }
+
+func (s Scores) at(number int) api.Tiers {
 	i := sort.Search(len(s.runs), func(i int) bool { return s.runs[i].End > number })
 	if i == len(s.runs) || s.runs[i].First > number {
 		return api.Tiers{}
@@ -79,10 +104,31 @@ func (s Scores) Of(t *scheduler.Target) api.Tiers {
 	return s.runs[i].Tiers
 }
 
-// Best returns the longest prefix that any rank holds, in any tier.
-func (s Scores) Best() (tokens int) {
-	for _, run := range s.runs {
-		tokens = max(tokens, int(run.Disk))
+// Best returns the longest prefix that any rank holds, in any tier or in its pool.
+func (s Scores) Best() int {
+	tokens := s.BestOwn()
+	for _, held := range s.pooled {
+		tokens = max(tokens, int(held.Disk))
 	}
 	return tokens
+}
+
+// BestOwn is Best without the pools.
+func (s Scores) BestOwn() (tokens int) {
+	for _, run := range s.runs {
+		if int(run.Disk) > tokens && s.engines(run) > 0 {
+			tokens = int(run.Disk)
+		}
+	}
+	return tokens
+}
+
+// Holders returns how many of the listed ranks hold a number of tokens, without their pools.
+func (s Scores) Holders(tokens int) (ranks int) {
+	for _, run := range s.runs {
+		if int(run.Disk) >= tokens {
+			ranks += s.engines(run)
+		}
+	}
+	return ranks
 }

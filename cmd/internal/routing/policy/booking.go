@@ -19,6 +19,9 @@ type Booking struct {
 	unstreamed int32    // its part of Load.unstreamed
 	credited   []uint64 // strides
 
+	LoadsFromPool bool // the rank is believed to, if it has a pool
+	poolTest      poolTest
+
 	waiting, decoding bool    // a stream before and after its first token
 	work, ahead       float64 // its prefill, and the backlog that it found; see prefillWork
 	arrivals          int     // Load.arrivals, including it
@@ -42,7 +45,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 		blocked:  c.Adapter == AdapterBlocked,
 		waiting:  p.Streamed,
 		Unscored: p.Unscored,
-		work:     prefillWork(int(c.indexed+c.Awaited), p.Tokens),
+		work:     prefillWork(int(c.indexed+max(c.Awaited, c.pooled)), p.Tokens),
 		ahead:    max(k.prefillEnd-now.Seconds(), 0) / token,
 		credited: l.credits.grant(k, p.strides[min(int(c.indexed)/Stride, len(p.strides)):]),
 	}
@@ -51,6 +54,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	}
 	b.share.Further = b.share.Requests - 1
 	b.proof = c.proof(p)
+	b.notePool(p, c)
 	b.uncertain = c.hitUnknown() || c.Adapter != AdapterReady
 	if p.Streamed {
 		b.share.Queued = b.share.Tokens
@@ -185,6 +189,7 @@ func (l *Ledger) Finish(now time.Duration, b Booking) {
 		k.prefillEnd = min(k.prefillEnd, now.Seconds()+token*b.later())
 	}
 	k.lastFinish = now
+	b.finishPoolTest()
 	b.release()
 	l.credits.revokeAt(now+eventDelay, k, b.credited)
 }

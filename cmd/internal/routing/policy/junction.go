@@ -15,5 +15,5 @@ func (c *Candidate) junctionWork() float64 { return prefillWork(c.Cached, int(c.
 // A hybrid engine need not have a checkpoint where a credit ends.
 func (c *Candidate) hitUnknown() bool {
 	awaitsCheckpoint := c.Load.hybrid && c.Awaited > 0
-	return awaitsCheckpoint || c.assumed > Stride
+	return awaitsCheckpoint || c.assumed > c.pooled+Stride || c.poolHitUnknown()
 }

@@ -49,6 +49,7 @@ type Load struct {
 	hybrid bool    // the index has reported a junction
 	held   average // the share of its recent assumed hits that its responses confirmed
 	early  average // the share of its recent assumed hits that responded too early for a miss
+	pool   poolUse
 
 	waiting int     // streams of this router without a first token
 	due     float64 // when the next of those tokens is overdue, in seconds

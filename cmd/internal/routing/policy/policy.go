@@ -4,7 +4,7 @@
 // The cheapest candidate wins (Ledger.Cheapest). Its cost is the delay, in seconds, that the
 // request suffers there and causes to the rank's n requests in flight:
 //
-//	waitWeight × (the prefills ahead of it + its wait for a slot, or for an adapter slot)
+//	waitWeight × (the prefills ahead of it + its wait for a slot, an adapter slot or a load from its pool)
 //	+ (its prefill + the loading of its adapter) × (prefillWeight + stallWeight × n)
 //	- the prefill up to a checkpoint that it creates × prefillWeight × junctionShare (junction.go)
 //	+ output tokens × (a pass for each sample + n × their addition to a pass)
@@ -21,7 +21,7 @@
 // A candidate is not charged for tokens that the index reports, for tokens of requests that
 // were just routed to it (credit.go), for the previous turn of a conversation that it served
 // (previous.go), or for a popular prefix that too few candidates hold (popularity.go).
-// Nor is it charged for loading a popular adapter (adapter.go).
+// Nor is it charged for loading a popular adapter (adapter.go), or in full for tokens in its pool (pool.go).
 // A request without scores goes to its conversation's Home, if it has one.
 package policy
 
@@ -66,6 +66,7 @@ type Candidate struct {
 	Adapter  AdapterState // of the request's adapter
 
 	assumed int32 // what AssumePrevious added to Cached
+	pooled  int32 // what CreditPools added, in place of assumed
 	indexed int32 // Cached as the caller gave it
 }
 
@@ -141,6 +142,9 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		}
 		if c.Adapter == AdapterBlocked {
 			wait += l.meanOutput() * pass
+		}
+		if p.spill.share > 0 {
+			wait += p.spill.wait(k, token, l.meanOutput()*emptyPass)
 		}
 		cost += waitWeight*wait + output*(samples*pass+n*(emptyPass*length+samples*token))
 		winsTie := cost == lowest && best < first && first <= i

@@ -82,7 +82,11 @@ func (k *Load) assumedShare(outscored bool) float64 {
 // Reported takes the engine's count of the request's cached tokens. Some engines count the samples'
 // reuse of their own prompt, so a count for several shows nothing.
 func (b *Booking) Reported(cached int) {
-	if b.proof == 0 || b.samples > 1 {
+	if b.samples > 1 {
+		return
+	}
+	b.reportPool(cached)
+	if b.proof == 0 {
 		return
 	}
 	confirmed := 0.0

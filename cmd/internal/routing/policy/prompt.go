@@ -42,6 +42,7 @@ type Prompt struct {
 
 	counted   bool // in the uses of its adapter, which a retry must not raise
 	loadCosts loadCosts
+	spill     spill
 
 	strides   []uint64                  // element i names the first (i+1) × Stride tokens
 	hashAfter func(depth, n int) uint64 // nil once counted in the popularity, which a retry must not raise

@@ -176,6 +176,7 @@ func (k *Load) Forget() {
 	k.slots = slots{}
 	k.held = average{}
 	k.early = average{}
+	k.SetPool(k.pool.presumed)
 	k.slowerPrefill = 0
 	k.slowerDecode = 0
 }

@@ -18,6 +18,7 @@ type Request struct {
 	Targets     []*Target
 	Prompt      *policy.Prompt
 	Credits     func(dst []Credit) []Credit // by Target.Index; nil = unknown
+	PoolCredits func(dst []Credit) []Credit // the same together with each rank's pool; nil = no pool holds the prompt
 	Mixed       uint64                      // the conversation of a scored request with unindexed targets; otherwise 0
 	Fingerprint uint64                      // equal for a client's retries
 	Generation  bool                        // it asks for generated tokens

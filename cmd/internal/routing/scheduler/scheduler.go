@@ -30,6 +30,16 @@ const keepUnlisted = time.Minute
 // Key identifies a rank.
 type Key = peers.Rank
 
+// PoolUse says why a rank is taken to use a pool.
+type PoolUse uint8
+
+// The uses of a pool.
+const (
+	NoPool       PoolUse = iota
+	PoolNamed            // its registration names the pool
+	PoolPresumed         // it is its model's only one
+)
+
 // Target is one rank of a worker in one fleet. It is immutable after Attach. The fields that every
 // decision reads come first.
 type Target struct {
@@ -38,6 +48,7 @@ type Target struct {
 	Index     int32  // in its fleet
 	Draining  bool   // it gets no new requests: it is drained, or RoleOut is set
 	Unindexed bool   // it has no scores
+	Pool      PoolUse
 	StreamErr string // why its event stream is dead; "" = it is not
 	MaxTokens int    // its context length; math.MaxInt if unknown
 	Engine    *upstream.Engine
@@ -178,6 +189,9 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 		k.generationFailed = false
 		k.load.Forget()
 		k.adapters.Forget()
+	}
+	if was.Pool != t.Pool {
+		k.load.SetPool(t.Pool == PoolPresumed)
 	}
 	s.logListing(was, t)
 }

@@ -58,7 +58,8 @@ func (s *Scorer) scoreParts(ctx context.Context, in Input, q *scheduler.Request,
 	}
 	*q = *lead.q
 	q.Targets = targets
-	q.Credits = mergedCredits(passes)
+	q.Credits = mergedCredits(passes, func(own *scheduler.Request) credits { return own.Credits })
+	q.PoolCredits = mergedCredits(passes, func(own *scheduler.Request) credits { return own.PoolCredits })
 	return lead
 }
 
@@ -128,15 +129,18 @@ func fitting(passes []*pass) (targets []*scheduler.Target) {
 	return targets
 }
 
+type credits = func(dst []scheduler.Credit) []scheduler.Credit
+
 // mergedCredits gives each rank the share of the lead's prompt that it holds of its own model's.
-func mergedCredits(passes []*pass) func([]scheduler.Credit) []scheduler.Credit {
+func mergedCredits(passes []*pass, creditsOf func(*scheduler.Request) credits) credits {
 	lead := passes[0]
 	var merged, own []scheduler.Credit
 	for _, p := range passes {
-		if p.q.Credits == nil {
+		read := creditsOf(p.q)
+		if read == nil {
 			continue
 		}
-		own = p.q.Credits(own)
+		own = read(own)
 		if merged == nil {
 			merged = make([]scheduler.Credit, len(own))
 		}

@@ -83,6 +83,8 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 	}
 	p.use(found, Prefix)
 	p.out.expected = int(whole.Matched) * known.blockSize
+	previousPrompt := p.out.reply.from / known.blockSize * known.blockSize // engines seldom store a reply in the pool
+	p.out.estimated = p.out.Scores.Beyond(len(known.hashes)*known.blockSize, previousPrompt)
 	p.informed = true
 	p.out.prefix = known.Digest
 	checkDue := p.turnChecks.trusted(p.kind())
@@ -95,14 +97,9 @@ func (p *pass) byPrefix(ctx context.Context) bool {
 // confirmsHome reports whether the scores of the remembered prefix show that the conversation is still at home.
 func (p *pass) confirmsHome(found *api.RankScores, home *scheduler.Target) bool {
 	whole := len(p.known.prefix.hashes) * p.known.prefix.blockSize
-	holders := 0
-	for _, run := range found.Runs {
-		if int(run.Disk) >= whole {
-			holders += run.End - run.First
-		}
-	}
-	evicted := p.Fleet.Scores(p.Model.Base, found).Of(home).GPU < uint64(whole)
-	mayHaveMoved := p.known.unseen && holders > 1
+	scores := p.Fleet.Scores(p.Model.Base, found)
+	evicted := scores.Of(home).GPU < uint64(whole)
+	mayHaveMoved := p.known.unseen && scores.Holders(whole) > 1
 	return !evicted && !mayHaveMoved
 }
 

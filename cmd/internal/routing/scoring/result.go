@@ -16,6 +16,7 @@ type Result struct {
 	Basis  string
 	Scores fleet.Scores
 
+	estimated  fleet.Scores    // Scores, with what the pools are assumed to hold beyond a remembered prefix
 	prefixOnly bool            // the scores cover only the beginning of the prompt
 	needs      dialect.Dialect // they hold only for engines with these traits
 	native     bool            // the request is for /generate
@@ -36,16 +37,17 @@ type Result struct {
 
 // Prediction is what a request will find on one rank.
 type Prediction struct {
-	Basis    string
-	Tokens   int  // that the index reports; -1 = unknown
-	Expected int  // Tokens, plus an estimate for the turns after a remembered prefix
-	Best     int  // the highest Expected of any rank; 0 if unknown
-	Prompt   int  // the length of the whole prompt, which is an estimate unless Exact is set
-	Exact    bool // Tokens is a score of the whole prompt
+	Basis       string
+	Tokens      int  // that the index reports: Own, or Pooled if that is longer and the rank loads it; -1 = unknown
+	Own, Pooled int  // in the rank's own cache, and in its pool
+	Expected    int  // Tokens, plus an estimate for the turns after a remembered prefix
+	Best        int  // the highest Expected of any rank; 0 if unknown
+	Prompt      int  // the length of the whole prompt, which is an estimate unless Exact is set
+	Exact       bool // Tokens is a score of the whole prompt
 }
 
-// Predict returns the prediction for a target of q.
-func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target) Prediction {
+// Predict returns the prediction for a target of q, given whether it is believed to load from its pool.
+func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPool bool) Prediction {
 	p := Prediction{Basis: r.Basis, Tokens: -1, Expected: -1, Prompt: cmp.Or(r.tokens, q.Prompt.Tokens)}
 	p.Best = max(r.best(), r.bestOfName)
 	previous := q.Prompt.Previous
@@ -63,11 +65,17 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target) Prediction {
 	case t.Unindexed:
 		p.Basis = NoEvents
 	case d.Has(r.needs) && !rankIgnored:
-		p.Tokens = int(r.Scores.Of(t).Disk)
+		p.Own = int(r.Scores.Of(t).Disk)
+		p.Pooled = r.Scores.InPool(t)
+		p.Tokens = p.Own
+		p.Expected = p.Own
 		p.Exact = !r.prefixOnly && !unchecked
-		p.Expected = p.Tokens
+		if loadsFromPool {
+			p.Tokens = max(p.Own, p.Pooled)
+			p.Expected = max(p.Own, r.estimated.InPool(t))
+		}
 		if unchecked {
-			p.Expected = max(p.Tokens, r.expected)
+			p.Expected = max(p.Expected, r.expected)
 		}
 	}
 	return p
@@ -78,6 +86,7 @@ func (r *Result) best() int { return max(r.Scores.Best(), r.expected) }
 // DropScores frees what only a further attempt needs.
 func (r *Result) DropScores() {
 	r.Scores = fleet.Scores{}
+	r.estimated = fleet.Scores{}
 	for _, p := range r.parts {
 		p.DropScores()
 	}
@@ -117,7 +126,9 @@ func (r *Result) remember(t *scheduler.Target) {
 
 // Check stops trusting a remembered prefix if the engine reports fewer cached tokens than it predicted.
 func (r *Result) Check(p Prediction, cached int) {
-	r.learnReply(cached)
+	if p.Pooled <= p.Own { // a pool may lack a reply that its engine holds
+		r.learnReply(cached)
+	}
 	if r.prefix != 0 && cached < p.Tokens {
 		r.scorer.memory.contradict(r.prefix)
 	}

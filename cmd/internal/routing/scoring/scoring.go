@@ -179,6 +179,9 @@ func (p *pass) setCredits() {
 	if p.out.Scores.Known() {
 		p.q.Credits = p.out.Scores.Credits
 	}
+	if p.out.estimated.Pooled() {
+		p.q.PoolCredits = p.out.estimated.PoolCredits
+	}
 }
 
 // setPrevious tells the policy where the request's conversation is.
@@ -207,7 +210,7 @@ func (p *pass) outscored(home *scheduler.Target) bool {
 	if home == nil || home.Unindexed || p.out.Basis != Prefix {
 		return false
 	}
-	return p.out.Scores.Best() > int(p.out.Scores.Of(home).Disk)
+	return p.out.Scores.BestOwn() > int(p.out.Scores.Of(home).Disk)
 }
 
 // otherRoutersFor is how long a later turn of an unknown conversation suggests routers that are not peers.
@@ -296,7 +299,7 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 	if p.informed {
 		p.recallByTokens(ids)
 		p.locateReply()
-		p.out.learnReply(p.out.Scores.Best())
+		p.out.learnReply(p.out.Scores.BestOwn())
 	}
 	return ids
 }
@@ -320,7 +323,7 @@ func (p *pass) queryTokens(ctx context.Context, tokens engineapi.Tokens, hashed 
 	}
 	p.use(found, Cache)
 	unnamed := p.Model.Lora != "" && p.Model.Dialects.Has(dialect.EventsMayOmitAdapters)
-	p.informed = len(found.Runs) > 0 || !found.Partial && !unnamed
+	p.informed = p.out.Scores.Holders(0) > 0 || !found.Partial && !unnamed
 	if p.hasUnlocatedMedia(tokens) { // the scores end at the first image
 		p.use(found, Prefix)
 		p.informed = p.informed && !p.history.OpensWithMedia && p.known.rank == 0
@@ -364,6 +367,7 @@ func (p *pass) query(ctx context.Context, q client.Query) *api.RankScores {
 
 func (p *pass) use(found *api.RankScores, basis string) {
 	p.out.Scores = p.Fleet.Scores(p.Model.Base, found)
+	p.out.estimated = p.out.Scores
 	p.out.Basis = basis
 	p.out.prefixOnly = basis == Prefix
 	if found.Partial {

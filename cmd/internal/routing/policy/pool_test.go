@@ -1,0 +1,77 @@
+package policy
+
+import "testing"
+
+const turnTokens = 40_000
+
+// bookTurn books the next turn of a conversation of the last rank, whose device holds onDevice of its tokens.
+// The pool holds all of them.
+func (f *fleet) bookTurn(onDevice int) Booking {
+	home := len(f.loads) - 1
+	p := &Prompt{Tokens: turnTokens + 100, Previous: Turn{Rank: uint64(home + 1), Tokens: turnTokens}}
+	var candidates []Candidate
+	for i := range f.loads {
+		candidates = append(candidates, Candidate{Load: &f.loads[i], ID: uint64(i + 1)})
+	}
+	own := make([]int, len(candidates))
+	own[home] = onDevice
+	candidates[home].Cached = onDevice
+	AssumePrevious(p, candidates)
+	CreditPools(p, candidates, func(i int) int { return own[i] + (turnTokens-own[i])*8/10 })
+	b := f.Book(f.now, p, candidates)
+	b.ExpectPool(p, own[b.Index], turnTokens, true)
+	return b
+}
+
+func TestConversationLeavesForThePoolOnlyIfThatPays(t *testing.T) {
+	for _, c := range []struct {
+		name             string
+		onDevice, queued int // at home
+		refuted, stays   bool
+	}{
+		{name: "idle", onDevice: turnTokens, stays: true},
+		{name: "a short queue", onDevice: turnTokens, queued: 8000, stays: true},
+		{name: "a long queue", onDevice: turnTokens, queued: 25_000},
+		{name: "a long queue, and the other rank does not load", onDevice: turnTokens, queued: 25_000, refuted: true, stays: true},
+		{name: "evicted, and a short queue", queued: 500},
+		{name: "evicted, and the other rank does not load", queued: 500, refuted: true, stays: true},
+	} {
+		f := newFleet(2)
+		if c.refuted {
+			f.loads[0].pool.loaded.add(0, poolMemory)
+		}
+		if c.queued > 0 {
+			f.Book(0, &Prompt{Tokens: c.queued, Streamed: true}, []Candidate{{Load: &f.loads[1]}})
+		}
+		if stayed := f.bookTurn(c.onDevice).Index == 1; stayed != c.stays {
+			t.Errorf("%s: stayed is %v", c.name, stayed)
+		}
+	}
+}
+
+// A host tier without events gives a conversation's own rank the same hits as the pool.
+func TestHitsAtHomeDoNotRestoreThePoolsCredit(t *testing.T) {
+	f := newFleet(1)
+	var b Booking
+	for turn := range 20 {
+		b = f.bookTurn(0)
+		b.Reported(min(turn, 1) * turnTokens)
+		f.Finish(f.now, b)
+	}
+	if share := f.loads[0].pool.share(); share != 0 || !b.LoadsFromPool {
+		t.Errorf("the share is %g, and a hit at home is predicted: %v", share, b.LoadsFromPool)
+	}
+	f.loads[0].Forget()
+	if share := f.loads[0].pool.share(); share != 1 {
+		t.Errorf("a new engine has the share %g", share)
+	}
+}
+
+func TestHitsInThePoolShowNoSilentTier(t *testing.T) {
+	f := newFleet(1)
+	b := f.bookTurn(0)
+	b.Reported(turnTokens)
+	if held := f.loads[0].held; held.samples != 0 || !b.workKnown() {
+		t.Errorf("held %+v, booking %+v", held, b)
+	}
+}
