@@ -15,14 +15,15 @@ import (
 )
 
 type benchGoodputCmd struct {
-	Workloads  []string         `help:"Workloads: ${enum}." enum:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding,silent-chat,silent-coding" default:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding,silent-chat,silent-coding"`
-	Policies   []goodput.Policy `help:"Policies: ${enum}. kvcluster-exact tokenizes every request, at no cost. The rivals are formulas, not programs." enum:"kvcluster,kvcluster-exact,kvcluster-0.3,least-requests,session-affinity,smg,llm-d,dynamo,lmetric" default:"kvcluster,least-requests,session-affinity,smg,llm-d,dynamo,lmetric"`
+	Workloads  []string         `help:"Workloads: ${enum}." enum:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding,silent-chat,silent-coding,pool-chat,pool-coding" default:"conversation,not-streamed,two-speeds,synthetic,shared-prefix,documents,hybrid,few-slots,one-small,coding,silent-chat,silent-coding,pool-chat,pool-coding"`
+	Policies   []goodput.Policy `help:"Policies: ${enum}. kvcluster-exact tokenizes every request, at no cost. kvcluster-no-pool gives no credit for a pool. The rivals are formulas, not programs." enum:"kvcluster,kvcluster-exact,kvcluster-no-pool,kvcluster-0.3,least-requests,session-affinity,smg,llm-d,dynamo,lmetric" default:"kvcluster,least-requests,session-affinity,smg,llm-d,dynamo,lmetric"`
 	Traces     string           `help:"Directory with conversation_trace.jsonl, synthetic_trace.jsonl and coding_sessions.jsonl. A missing one is generated." default:"." placeholder:"DIR"`
 	Trace      string           `help:"Use this trace (Mooncake JSON lines) instead of --workloads, by default on 16 sparse engines." type:"existingfile" placeholder:"FILE"`
 	Fleet      []string         `help:"Replace each workload's engines; repeat it for several kinds. The targets refer to the first." sep:"none" placeholder:"COUNT:KIND[,SETTING=VALUE...]"`
 	Streamed   float64          `help:"Share of the requests that are streamed, 0 to 1. Routers see no first token of the others." default:"1"`
 	Hybrid     bool             `help:"Give every workload a hybrid model, which resumes only at checkpoints."`
 	HostTokens uint32           `help:"Give every engine a cache of this many tokens in host memory, for which it publishes no events; 0 = the workload's default." default:"0"`
+	PoolTokens uint32           `help:"Let the engines share a pool of this many tokens; 0 = the workload's default." default:"0"`
 	Requests   int              `help:"Requests in one simulation; 0 = the workload's default, or the whole --trace." default:"0"`
 	Replicas   []int            `help:"Numbers of router replicas." default:"1,4"`
 	Scales     []float64        `help:"Multiply the engines' times by each of these, and divide their memory by it." default:"1"`
@@ -37,12 +38,13 @@ type benchGoodputCmd struct {
 func (benchGoodputCmd) Help() string {
 	return `Simulates engines that slow down with load, in virtual time, and searches each policy's goodput: the
 highest load at which 90% of the requests meet both latency targets. Fails if kvcluster's goodput is more
-than 5% below a rival's or 2% below kvcluster-exact's, or if its time to first token misses a target
-against kvcluster-0.3.
+than 5% below a rival's or 2% below kvcluster-exact's or kvcluster-no-pool's, or if its time to first
+token misses a target against kvcluster-0.3.
 
 KIND in --fleet is dense or sparse. The settings are prefill (tokens a second), decode (passes a second
 when idle), context (tokens of KV cache read a second), memory (tokens), slots, batch (tokens a pass),
-drafts (further tokens a pass, by speculation) and noise (relative deviation of the times, 0 to 1).
+load (tokens a second from a pool; 0 = it only writes to it), drafts (further tokens a pass, by
+speculation) and noise (relative deviation of the times, 0 to 1).
 
 Examples:
   kvcluster bench goodput --traces traces --out bench-out
@@ -118,6 +120,7 @@ func (c *benchGoodputCmd) workloads() (workloads []goodput.Workload, err error) 
 		}
 		w.Hybrid = w.Hybrid || c.Hybrid
 		w.HostTokens = cmp.Or(int(c.HostTokens), w.HostTokens)
+		w.PoolTokens = cmp.Or(int(c.PoolTokens), w.PoolTokens)
 		workloads = append(workloads, w)
 	}
 	return workloads, nil

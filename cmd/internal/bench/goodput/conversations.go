@@ -83,7 +83,10 @@ func (c *conversations) score(id int, scores []score) bool {
 		return false
 	}
 	for i, s := range scores {
-		scores[i] = score{reusable: min(s.reusable, whole)}
+		scores[i] = score{reusable: min(s.reusable, whole), pooled: min(s.pooled, whole)}
+		if s.pooled >= whole {
+			scores[i].pooled = max(whole, int32(c.requests[id-r.back].input))
+		}
 	}
 	scores[home].reusable = max(whole, int32(c.requests[id-r.back].input))
 	if float64(c.requests[known].input) < scoring.RefreshBelow*float64(r.input) {

@@ -48,12 +48,17 @@ func withSetting(h enginemodel.Hardware, setting string) (enginemodel.Hardware, 
 		h.Slots = int(value)
 	case "batch":
 		h.BatchTokens, low = int(value), 128
+	case "load":
+		h.PoolLoad, low = 0, 0
+		if value != 0 {
+			h.PoolLoad, low = 1/value, 100
+		}
 	case "drafts":
 		h.Drafts, low, high = int(value), 0, 16
 	case "noise":
 		h.Noise, low, high = value, 0, 1
 	default:
-		return h, fmt.Errorf("unknown setting %q: expected prefill, decode, context, memory, slots, batch, drafts or noise", name)
+		return h, fmt.Errorf("unknown setting %q: expected prefill, decode, context, memory, slots, batch, load, drafts or noise", name)
 	}
 	if err != nil || !(value >= low && value <= high) {
 		return h, fmt.Errorf("%s is %q: expected a number from %g to %g", name, text, low, high)

@@ -9,10 +9,11 @@ import (
 // Policy is a way to choose the engine.
 type Policy string
 
-// The policies. All but the first two are formulas with default settings, not the programs themselves.
+// The policies. All but the first four are formulas with default settings, not the programs themselves.
 const (
 	Kvcluster     Policy = "kvcluster"
-	Exact         Policy = "kvcluster-exact" // it tokenizes every request, at no cost
+	Exact         Policy = "kvcluster-exact"   // it tokenizes every request, at no cost
+	NoPool        Policy = "kvcluster-no-pool" // it gives no credit for a pool
 	Previous      Policy = "kvcluster-0.3"
 	LeastRequests Policy = "least-requests"
 	Affinity      Policy = "session-affinity" // least requests for a first turn; it knows every session and never moves one
@@ -24,7 +25,9 @@ const (
 
 // replicated reports whether the policy is simulated replica by replica. The others always run as
 // one router that sees all load, which is the best that their replicas could do.
-func (p Policy) replicated() bool { return p == Kvcluster || p == Exact || p == Previous }
+func (p Policy) replicated() bool {
+	return p == Kvcluster || p == Exact || p == NoPool || p == Previous
+}
 
 // formula routes to the lowest of a published cost, and breaks ties at random. Every formula gets
 // the index's full-attention prefixes, which flatters the routers that have no index.

@@ -21,6 +21,9 @@
 //   - silent-chat and silent-coding run conversation and coding with 400,000 tokens on each device,
 //     and ten times as many in a host tier that publishes no events. A hit there saves the prefill
 //     of 80 % of its tokens.
+//   - pool-chat and pool-coding have the same devices, and a pool of 32,000,000 tokens in place of the
+//     host tiers. All engines write to it, and kvcluster presumes that all load from it. The rivals
+//     do not see its score.
 //
 // A missing trace is replaced by a generated one, with other results. A dense engine caches 400,000
 // tokens. A sparse one caches 1,500,000 and is faster. These constants are estimates.
@@ -216,6 +219,9 @@ func (b *bench) simulate(r Result, seed int, load, giveUp float64) outcome {
 	s := &simulation{script: b.scripts[seed], targets: b.Targets, streamed: share(b.workload.Streamed), hybrid: b.workload.Hybrid}
 	s.hidesHits = b.workload.HidesHits
 	s.hostTokens = int(float64(b.workload.HostTokens) / b.scale)
+	if tokens := b.workload.PoolTokens; tokens > 0 {
+		s.pool = new(newCache(s.segments, int(float64(tokens)/b.scale), s.hybrid))
+	}
 	for _, h := range b.workload.Fleet {
 		s.fleet = append(s.fleet, h.Slower(b.scale))
 	}

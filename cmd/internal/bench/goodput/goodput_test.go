@@ -75,6 +75,22 @@ func TestSilentHostTierKeepsItsHits(t *testing.T) {
 	}
 }
 
+// Engines that do not load are presumed to, like the others.
+func TestPoolCreditPaysAndAWrongOneDoesNoHarm(t *testing.T) {
+	testtier.System.Require(t)
+	for loading, gain := range map[int]float64{4: 1.02, 0: minVariantRatio} {
+		c := run(t, "pool-coding", 3000, 1, Config{Policies: []Policy{Kvcluster, NoPool}, Replicas: []int{1}}, func(w *Workload) {
+			w.Fleet = w.Fleet[:4]
+			for i := loading; i < len(w.Fleet); i++ {
+				w.Fleet[i].PoolLoad = 0
+			}
+		})[0]
+		if ours, without := c.find(Kvcluster, 1).goodput(), c.find(NoPool, 1).goodput(); ours < gain*without {
+			t.Errorf("%d engines load: goodput %.3f, and %.3f without the credit", loading, ours, without)
+		}
+	}
+}
+
 func TestReportIsRepeatableAndComplete(t *testing.T) {
 	testtier.System.Require(t)
 	cfg := Config{Policies: []Policy{Kvcluster, SMG, LLMD, Dynamo}, Replicas: []int{2}, Curves: true}
@@ -153,7 +169,7 @@ func TestParseFleet(t *testing.T) {
 	if err != nil || len(fleet) != 3 || fleet[2].Token != 0.001 || fleet[2].Pass != 0.02 || fleet[2].Slots != 8 || fleet[2].KVTokens != 5000 {
 		t.Errorf("%+v, error %v", fleet, err)
 	}
-	for _, text := range []string{"", "dense", "0:dense", "2001:dense", "1:big", "1:dense,", "1:dense,slots=0", "1:dense,decode=NaN", "1:dense,color=1"} {
+	for _, text := range []string{"", "dense", "0:dense", "2001:dense", "1:big", "1:dense,", "1:dense,slots=0", "1:dense,decode=NaN", "1:dense,color=1", "1:dense,load=-1", "1:dense,load=NaN"} {
 		if _, err := ParseFleet([]string{text}); err == nil {
 			t.Errorf("%q was accepted", text)
 		}

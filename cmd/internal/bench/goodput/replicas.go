@@ -5,7 +5,9 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/enginemodel"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // peerDelay is how long a replica's load takes to reach the others: one batch and the network.
@@ -25,6 +27,7 @@ type replicas struct {
 	requests  []request
 	streamed  share
 	previous  bool // decide by the cost function of version 0.3
+	usesPool  bool
 	balancer  *rand.Rand
 	hidesHits bool
 	adapters  []enginemodel.Adapters // by engine, as the bookings of all replicas suggest
@@ -63,13 +66,17 @@ func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas 
 		tickets: make([]ticket, len(s.requests)), candidates: make([]policy.Candidate, engines),
 	}
 	r.hidesHits = s.hidesHits
+	r.usesPool = s.pool != nil && (p == Kvcluster || p == Exact)
 	for _, h := range s.fleet {
 		r.adapters = append(r.adapters, enginemodel.Adapters{Slots: h.AdapterSlots})
 	}
 	served := newServed()
 	for i := range n {
 		r.all = append(r.all, replica{loads: make([]policy.Load, engines), peers: make([]policy.Work, engines), recent: make([]float64, engines)})
-		if p == Kvcluster {
+		for engine := range engines {
+			r.all[i].loads[engine].SetPool(true)
+		}
+		if p == Kvcluster || p == NoPool {
 			r.all[i].memory = newConversations(s.requests, served)
 		}
 	}
@@ -131,6 +138,12 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 		c.Adapter = adapterState(&r.adapters[i], request.adapter)
 	}
 	policy.AssumePrevious(p, r.candidates)
+	if r.usesPool && !p.SkipsCache {
+		policy.CreditPools(p, r.candidates, func(i int) int {
+			together := uint64(max(scores[i].reusable, scores[i].pooled))
+			return int(fleet.Value(api.Tiers{GPU: uint64(scores[i].reusable), CPU: together, Disk: together}))
+		})
+	}
 	engine, start := 0, at.Discount(now, p, r.candidates)
 	if r.previous {
 		engine = at.choosePrevious(p.Tokens, r.candidates, start)
@@ -138,6 +151,9 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 		engine = at.Cheapest(now, p, r.candidates, start)
 	}
 	r.change(now, at, engine, func() { r.tickets[id] = ticket{at, at.Assign(now, p, r.candidates, engine)} })
+	if r.usesPool && !p.SkipsCache {
+		r.tickets[id].booking.ExpectPool(p, int(scores[engine].reusable), int(scores[engine].pooled), true)
+	}
 	r.adapters[engine].Use(request.adapter)
 	return engine
 }

@@ -14,7 +14,7 @@ import (
 // The targets of a Report.
 const (
 	minGoodputRatio = 0.95 // kvcluster's over the best rival's
-	minExactRatio   = 0.98 // over that with exact scores
+	minVariantRatio = 0.98 // over that with exact scores, and that without the credit for a pool
 	maxLightRatio   = 1.05 // its median time to first token at light load over the previous version's
 	// maxTailRatio bounds the same ratio of the p99 at the previous version's goodput, on tailWorkload.
 	maxTailRatio, tailWorkload = 1.0 / 3, "one-small"
@@ -85,8 +85,10 @@ func (r Report) Check() error {
 				missed("goodput is %.2f times that of %s", ratio, best)
 			}
 			ours, previous := c.find(Kvcluster, n), c.find(Previous, n)
-			if exact := c.find(Exact, n); ours != nil && exact != nil && ours.goodput() < minExactRatio*exact.goodput() {
-				missed("goodput is %.3f times that of %s", ours.goodput()/exact.goodput(), Exact)
+			for _, p := range []Policy{Exact, NoPool} {
+				if variant := c.find(p, n); ours != nil && variant != nil && ours.goodput() < minVariantRatio*variant.goodput() {
+					missed("goodput is %.3f times that of %s", ours.goodput()/variant.goodput(), p)
+				}
 			}
 			if ours == nil || ours.Light == nil {
 				continue

@@ -37,6 +37,7 @@ func (s share) has(id int) bool { return math.Mod(float64(id)*math.Phi, 1) < flo
 type score struct {
 	reusable int32
 	held     int32 // the full-attention prefix
+	pooled   int32 // the pool's prefix
 }
 
 // flight is the state of a request in one simulation.
@@ -44,6 +45,7 @@ type flight struct {
 	arrival, firstToken time.Duration
 	engine              int
 	cached              int // tokens, in any tier
+	pooled              int // tokens that its last admitted sample loads from the pool
 	counted             bool
 	scores              []score // between the index's response and the decision
 	leases              []lease // by sample
@@ -70,6 +72,7 @@ type simulation struct {
 	hybrid     bool
 	hostTokens int // see Workload.HostTokens
 	hidesHits  bool
+	pool       *cache // that all engines write to; may be nil
 	router     router
 
 	engines  []*engine
@@ -88,13 +91,14 @@ type engine struct {
 	s     *simulation
 	cache cache
 	host  *cache // that no score shows; may be nil
+	loads bool   // from the pool
 }
 
 // run starts load sessions a second. It stops early once more than giveUp of the requests are late.
 func (s *simulation) run(load, giveUp float64) outcome {
 	s.flights = make([]flight, len(s.requests))
 	for _, h := range s.fleet {
-		e := &engine{s: s, cache: newCache(s.segments, h.KVTokens, s.hybrid)}
+		e := &engine{s: s, cache: newCache(s.segments, h.KVTokens, s.hybrid), loads: h.PoolLoad > 0}
 		if s.hostTokens > 0 {
 			e.host = new(newCache(s.segments, s.hostTokens, s.hybrid))
 		}
@@ -151,11 +155,21 @@ func (s *simulation) score(now time.Duration, id int) {
 	if n := len(s.spare); n > 0 {
 		f.scores, s.spare = s.spare[n-1][:0], s.spare[:n-1]
 	}
+	pooled := s.inPool(&s.requests[id])
 	for _, e := range s.engines {
 		hit, blocks := e.cache.match(s.requests[id].path)
-		f.scores = append(f.scores, score{hit * blockTokens, blocks * blockTokens})
+		f.scores = append(f.scores, score{hit * blockTokens, blocks * blockTokens, pooled})
 	}
 	f.arrival, s.scored = now+indexDelay, append(s.scored, id)
+}
+
+// inPool returns the leading tokens of a request that the pool holds.
+func (s *simulation) inPool(r *request) int32 {
+	if s.pool == nil {
+		return 0
+	}
+	hit, _ := s.pool.match(r.path)
+	return hit * blockTokens
 }
 
 func (s *simulation) route(now time.Duration) {
@@ -190,11 +204,18 @@ func (e *engine) Admit(id int) (cached int, ok bool) {
 		cached = 0
 		loaded = 0
 	}
+	f.pooled = 0
+	if e.loads && !r.skipsCache {
+		f.pooled = max(int(e.s.inPool(r))-cached-loaded, 0)
+	}
+	cached += f.pooled
 	if id%maxSamples == 0 {
 		f.cached = cached + loaded
 	}
 	return cached + int(hostSaving*float64(loaded)), true
 }
+
+func (e *engine) Pooled(id int) int { return e.s.flights[id/maxSamples].pooled }
 
 func (e *engine) Scheduled(id, tokens int) {
 	r, _, l := e.s.sequence(id)
@@ -210,6 +231,9 @@ func (e *engine) FirstToken(sequence int, now time.Duration) {
 		return
 	}
 	f.firstToken = now
+	if s.pool != nil {
+		s.pool.writeThrough(s.requests[id].path)
+	}
 	if s.streamed.has(id) {
 		s.router.firstToken(now, id, f.engine)
 	}

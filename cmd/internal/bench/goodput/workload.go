@@ -66,6 +66,7 @@ type Workload struct {
 	Generated bool    // it stands in for a public trace that was not found
 	// HostTokens is the size of each engine's cache in host memory, for which it publishes no events.
 	HostTokens int
+	PoolTokens int  // the size of a pool that the engines share; 0 = none
 	HidesHits  bool // responses do not state their cached tokens
 
 	guess float64 // where the search for the goodput begins
@@ -115,8 +116,12 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 		sparse.KVTokens = dense.KVTokens
 		w.HostTokens = 10 * sparse.KVTokens
 	}
+	if name == "pool-chat" || name == "pool-coding" {
+		sparse.KVTokens = dense.KVTokens
+		w.PoolTokens = 80 * sparse.KVTokens
+	}
 	switch name {
-	case "conversation", "not-streamed", "silent-chat":
+	case "conversation", "not-streamed", "silent-chat", "pool-chat":
 		w.Fleet, w.guess = fleet(16, sparse), 24
 		err = w.readTrace(filepath.Join(dir, "conversation_trace.jsonl"), trace.DefaultGenerate(count(traceRequests)))
 	case "two-speeds":
@@ -140,7 +145,7 @@ func LoadWorkload(name, dir string, requests int) (w Workload, err error) {
 		w.Fleet, w.guess, w.draw = fleet(8, slots(12)), 5, groups{count(2000), 40, 4200, 200, 1000, 0}.draw
 	case "one-small":
 		w.Fleet, w.guess, w.draw = append(fleet(7, slots(32)), slots(8)), 10, groups{count(2000), 40, 4200, 200, 1000, 0}.draw
-	case "coding", "silent-coding":
+	case "coding", "silent-coding", "pool-coding":
 		w.Fleet, w.guess = fleet(8, sparse), 0.32
 		err = w.readCoding(filepath.Join(dir, "coding_sessions.jsonl"), count(400*codingTurns)/codingTurns)
 	default:
