@@ -83,7 +83,7 @@ func (e endpoints) add(s catalog.Source) {
 
 // conflict returns a warning about an earlier source that shares an endpoint with s, or "".
 func (e endpoints) conflict(s catalog.Source) string {
-	if other := e.publishers[publisher{s.Endpoint, s.Topic}]; other != "" && other != s.Instance {
+	if other := e.publishers[publisher{s.Endpoint, s.Topic}]; other != "" && other != s.Instance && !s.Ranks[0].IsPool() { // models share a pool
 		return fmt.Sprintf("worker %s is registered at the same endpoint: both get the same engine's blocks", other)
 	}
 	if other, ok := e.replays[s.ReplayEndpoint]; ok && other.Instance != s.Instance && other.Endpoint != s.Endpoint {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dynamokind"
@@ -99,6 +100,8 @@ type Config struct {
 
 	// DynamoCaller recovers events from Dynamo's workers. It is normally a *dynamo.Caller; nil = none.
 	DynamoCaller dynamokind.Caller
+	// PoolTransport reaches the HTTP addresses of Mooncake masters; nil = direct connections.
+	PoolTransport http.RoundTripper
 
 	// Admission is shared with the node's other components. The default is one for this Manager alone.
 	Admission *admission.Node

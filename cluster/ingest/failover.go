@@ -53,7 +53,7 @@ func (sl *slot) inherit(r catalog.Rank) {
 	switch {
 	case l.m.deps.Takeover == nil:
 		sl.startOver("")
-	case !sl.hasReplayEndpoint() && !s.hand.phase.Successor():
+	case !sl.hasReplayEndpoint() && sl.reloader() == nil && !s.hand.phase.Successor():
 		sl.startOver("no replay endpoint")
 	default:
 		sl.adoption.deadline = admission.NewDeadline(now, l.cfg.AdoptTimeout)
@@ -111,6 +111,9 @@ func (sl *slot) adopt(h *heir) {
 	default:
 		// During a handover the replicas count in scores even while they are unproved.
 		sl.Used = handover && !empty
+		if sl.reloader() != nil && sl.Phase == transfer.Unproved {
+			sl.continuePool()
+		}
 		s.loop.rounds.noteAdoption(h.kept)
 		sl.report.Failover.Owners = s.loop.tl.Now()
 		s.resumeStreams()
@@ -297,6 +300,8 @@ func (sl *slot) appliedBarrier() func() bool {
 // not making progress after Config.FillPatience.
 func (sl *slot) historyReplayed(overdue bool) bool {
 	switch st := sl.stream; {
+	case sl.Reloading && sl.Used && sl.Reg.Standing.Follows(): // one mark must begin before the other ends
+		return false
 	case !sl.hasReplayEndpoint():
 		return true
 	case st != nil && st.Phase.Replays() && st.rep.load != nil:

@@ -72,6 +72,8 @@ func (sl *slot) clear(cause sequence.Cause, why string) {
 	now := sl.src.loop.tl.Now()
 	held := sl.Used && sl.Phase.Writes() || sl.Phase == transfer.Unproved
 	switch {
+	case sl.reloader().keepBlocks():
+		return
 	case cause.Loss() && sl.src.loop.cfg.OnLoss == KeepOnLoss:
 		sl.heal.DropProofs()
 		if sl.Degrade(why) {
@@ -190,6 +192,7 @@ func (sl *slot) proposeIncarnation() {
 func (sl *slot) leave(ended bool) {
 	sl.become(transfer.Left)
 	sl.queue.clear()
+	sl.closePool()
 	if ended {
 		sl.Wipe()
 	}

@@ -169,7 +169,7 @@ func (r *replay) loadPiece(now time.Time) (steps int) {
 		sl.N.Dropped += uint64(out.Dropped)
 	}
 	unused := d.cache.Next(piece, pieceSteps-steps, st.src.spec.Group.BlockSize)
-	sl.announce(sl.events.Apply(piece.Events, false, now), now)
+	sl.announce(sl.events.Apply(piece.Events, now), now)
 	if unused == 0 {
 		sl.ContinueLoad()
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dump"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/pool"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
@@ -40,6 +41,7 @@ type Manager struct {
 	orphans *translate.Room   // enforces Config.AllOrphanBytes
 	replays replayTurns       // has its own lock
 	dumps   dump.Pool         // has its own lock
+	pools   pool.Room         // synchronizes itself
 	totals  diagnose.Totals   // has its own lock
 	losses  losses.Table      // has its own lock
 	healer  *heal.Healer      // has its own lock
@@ -104,6 +106,9 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 		return nil, errors.New("ingest: Deps needs Network, Log and NewWriter")
 	}
 	deps.applyDefaults()
+	if cfg.PoolTransport == nil {
+		cfg.PoolTransport = pool.NewTransport()
+	}
 	m := &Manager{
 		cfg:           cfg,
 		deps:          deps,
@@ -116,6 +121,7 @@ func New(cfg Config, deps Deps) (*Manager, error) {
 	}
 	m.usage.Store(&budget.Usage{})
 	m.dumps.Usage = m.Usage
+	m.pools.Limit = m.poolLimit
 	m.dumps.Loops = cfg.Loops
 	m.replays.allowance = m.replayAllowance
 	m.replays.size = initialResponseSize
@@ -215,6 +221,7 @@ func (m *Manager) closeLoop(l *loop) {
 	for _, s := range l.sources {
 		m.deps.Succession.Put(s.ordersOfUse()...)
 		for _, sl := range s.slots {
+			sl.closePool()
 			sl.SetTranslator(nil)
 		}
 		for _, st := range s.streams {
@@ -234,11 +241,13 @@ func (m *Manager) Heal(ctx context.Context, deps HealDeps) {
 		}
 		return out
 	}
-	m.healer.Run(ctx, heal.Deps{Prompts: prompts, DumpSlot: deps.DumpSlot, View: func() *catalog.View {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		return m.mu.view
-	}})
+	m.healer.Run(ctx, heal.Deps{Prompts: prompts, DumpSlot: deps.DumpSlot, View: m.view})
+}
+
+func (m *Manager) view() *catalog.View {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.mu.view
 }
 
 // own records the incarnations that the entry's source may write from now on. It skips those in had, the

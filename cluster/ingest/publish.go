@@ -69,7 +69,7 @@ func (sl *slot) status(now time.Time) RankStatus {
 		Active:         state == Active,
 		Stuck:          state == Failed || state == Buffering,
 		Connected:      s.connected,
-		Mooncake:       s.mooncake,
+		Mooncake:       sl.pool != nil,
 		LastConnected:  s.lastConn,
 		Outage:         s.outage,
 		Counters:       &s.n,
@@ -84,7 +84,7 @@ func (sl *slot) status(now time.Time) RankStatus {
 		depth = st.depth
 	}
 	d := r.Diagnose(&f, now)
-	return RankStatus{
+	status := RankStatus{
 		Rank:            sl.rank,
 		Slot:            indexer.Slot(sl.Reg.Slot),
 		Life:            sl.Reg.Life,
@@ -119,6 +119,10 @@ func (sl *slot) status(now time.Time) RankStatus {
 		Counters:        RankCounters(sl.N),
 		Translator:      d.Translator,
 	}
+	if sl.pool != nil {
+		sl.describePool(&status, now)
+	}
+	return status
 }
 
 // account adds the source's counter increments since the last call to the totals, and shares its ranks' losses

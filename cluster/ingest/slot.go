@@ -29,6 +29,7 @@ type slot struct {
 	write.Slot
 	events    interpret.Slot
 	heal      heal.Slot
+	pool      *poolState         // nil unless the publisher is a Mooncake master
 	adoption  adoption           // reset at every phase change
 	footprint cpucache.Footprint // see noteFootprint
 	report    diagnose.Rank      // Prefetch omits most of it and all later fields, which an in-order batch does not use
@@ -72,6 +73,12 @@ func (sl *slot) setIncarnation(r catalog.Rank, own bool) {
 	sl.events.Restart(-1)
 	sl.report.Error = diagnose.Message{}
 	sl.report.Failover.Kept = nil
+	switch {
+	case sl.pool != nil:
+		sl.restartPool()
+	case r.IsPool():
+		sl.openPool()
+	}
 }
 
 func (sl *slot) openTranslator() {
@@ -146,6 +153,9 @@ func (sl *slot) tick(now time.Time) {
 		sl.src.markFlow()
 	}
 	sl.heal.Tick(now)
+	if sl.pool != nil {
+		sl.tickPool(now)
+	}
 	if sl.heal.Restored() {
 		sl.src.markDirty()
 	}
@@ -168,12 +178,13 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 	if b.LostStores != [indexer.NumTiers]uint32{} {
 		sl.events.NoteSkipped(b, now)
 	}
+	if r := sl.reloader(); r != nil {
+		r.noteBatch(seq)
+	}
 	if len(b.Events) > 0 {
 		sl.report.LastEvent = now
 		before := l.w.Written()
-		sl.Begin()
-		sl.announce(sl.events.Apply(b.Events, sl.src.mooncake, now), now)
-		sl.End()
+		sl.applyEvents(b, now)
 		if from := sl.lagFrom(b, now); !from.IsZero() {
 			sl.report.Lag = max(0, now.Sub(from))
 			if l.w.Written() != before {
@@ -185,6 +196,24 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 		sl.N.LostRemoval += uint64(b.LostRemovals)
 		sl.Missed = true
 		sl.clear(sequence.Unreadable, fmt.Sprintf("batch %d has %d unreadable events that may be removals", seq, b.LostRemovals))
+	}
+}
+
+func (sl *slot) applyEvents(b *engine.Batch, now time.Time) {
+	if sl.pool == nil && !isPooled(b) {
+		sl.Begin()
+		sl.announce(sl.events.Apply(b.Events, now), now)
+		sl.End()
+		return
+	}
+	if sl.pool == nil {
+		sl.openPool()
+	}
+	sl.Begin()
+	sl.applyToPool(b, now)
+	sl.End()
+	if sl.pool.inv.Changed() && !sl.pool.scheduled { // a new part or name can disprove claims
+		sl.workOnPool()
 	}
 }
 

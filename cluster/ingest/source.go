@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
@@ -146,7 +145,7 @@ func (s *source) update(spec catalog.Source, foreign []uint32) {
 	s.markDirty()
 	s.spec = spec
 	s.foreign = foreign
-	s.mooncake = len(spec.Ranks) > 0 && strings.EqualFold(spec.Ranks[0].EngineType, "mooncake")
+	s.mooncake = len(spec.Ranks) > 0 && spec.Ranks[0].IsPool()
 	have := map[uint32]bool{}
 	for _, r := range spec.Ranks {
 		have[r.Rank] = true

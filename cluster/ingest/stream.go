@@ -352,6 +352,8 @@ func (st *stream) rebase(step sequence.Step) {
 		defer s.open()
 	}
 	switch {
+	case st.hasSlot(func(sl *slot) bool { return sl.reloader().responds() }):
+		s.lastNote = s.message("%s; the pool's keys are reloaded", why)
 	case cause.Loss():
 		s.n.Losses++
 		s.fail("%s", why)

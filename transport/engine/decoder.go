@@ -58,12 +58,14 @@ type Decoder struct {
 	batch Batch         // the result of the latest Decode
 
 	// Arenas that the events of the batch point into.
-	events   []Event
-	hashes   arena[uint64]
-	tokens   arena[uint32]
-	extra    []ExtraKey
-	series   series // the open series of removals
-	released int    // bytes released to the garbage collector since the last Rest
+	events     []Event
+	hashes     arena[uint64]
+	tokens     arena[uint32]
+	extra      []ExtraKey
+	objects    []Object
+	objectKeys arena[byte]
+	series     series // the open series of removals
+	released   int    // bytes released to the garbage collector since the last Rest
 	// announce, if set, is called for events before their batch is fully decoded; see Announce.
 	announce func(hasParent bool, parent uint64, hashes []uint64)
 
@@ -85,6 +87,7 @@ func NewDecoder(cfg DecoderConfig) *Decoder {
 	cfg.Retain = orDefault(cfg.Retain, 4<<20)
 	d := &Decoder{cfg: cfg}
 	d.hashes.max, d.tokens.max = cfg.MaxHashes, cfg.MaxTokens
+	d.objectKeys.max = cfg.MaxPayload
 	d.names.max = (cfg.MaxStrings + 1) / 2
 	d.other.max = d.names.max
 	d.keys.max = 2 * int(numFields)
@@ -140,13 +143,17 @@ func (d *Decoder) reset() {
 	d.events, d.extra = d.events[:0], d.extra[:0]
 	d.hashes.reset()
 	d.tokens.reset()
+	d.objects = d.objects[:0]
+	d.objectKeys.reset()
 }
 
 // shrink releases the arenas if a large batch has grown them beyond cfg.Retain.
 func (d *Decoder) shrink() {
 	const event, extra = int(unsafe.Sizeof(Event{})), int(unsafe.Sizeof(ExtraKey{}))
 	n := cap(d.events)*event + cap(d.hashes.list)*8 + cap(d.tokens.list)*4 + cap(d.extra)*extra + d.series.bytes()
+	n += cap(d.objects)*int(unsafe.Sizeof(Object{})) + cap(d.objectKeys.list)
 	if n > d.cfg.Retain {
+		d.objects, d.objectKeys.list = nil, nil
 		d.series = series{}
 		d.events, d.hashes.list, d.tokens.list, d.extra = nil, nil, nil, nil
 		d.released += n
@@ -372,6 +379,9 @@ func (d *Decoder) event(b []byte, i int) (int, error) {
 		return next, nil
 	}
 	d.events = d.events[:len(d.events)+1]
+	if len(f.objectKey) > 0 || ev.Backend != "" {
+		d.addObject(b, &f)
+	}
 	if d.cfg.MergeRemovals && (ev.Kind == Removed || d.series.n > 0) {
 		added, err := d.addToSeries(b, i, next, f.hashesAt)
 		if added || err != nil {

@@ -30,6 +30,7 @@ const (
 	fieldObjectKey
 	fieldBaseIndex
 	fieldBackend
+	fieldTenant
 
 	numFields
 )
@@ -84,6 +85,8 @@ func parseField(key []byte) field {
 		return fieldBaseIndex
 	case "backend_id":
 		return fieldBackend
+	case "tenant_id":
+		return fieldTenant
 	}
 	return fieldUnknown
 }
@@ -106,6 +109,8 @@ type fields struct {
 	seqHashes []uint64 // used when there are no block_hashes
 	hasSeq    bool     // seq_hashes is present
 	objectKey []byte   // Mooncake's object_key; aliases the payload
+	tenantAt  int      // offset of tenant_id, or 0
+	guessed   bool     // the hash is from objectKey
 
 	hasExtra bool // extra_keys is a list
 	// Offsets of the per-block lists, or 0 if a list is absent or has only nils.
@@ -217,6 +222,9 @@ func (d *Decoder) field(b []byte, i int, id field, ev *Event, f *fields) (next i
 		if text, next, ok = readStr(b, i); ok {
 			ev.Backend = d.names.get(text)
 		}
+	case fieldTenant:
+		f.tenantAt = i
+		return skip(b, i)
 	default:
 		return skip(b, i)
 	}

@@ -64,8 +64,23 @@ func (d *Decoder) pooledHashes(ev *Event, f *fields) bool {
 	if ev.Hashes, ok = d.hashes.reserve(1); ok {
 		d.hashes.commit(1)
 		ev.Hashes[0] = h
+		f.guessed = true
 	}
 	return ok
+}
+
+// addObject describes the batch's latest event in Batch.Objects.
+func (d *Decoder) addObject(b []byte, f *fields) {
+	o := Object{Event: len(d.events) - 1, Hashed: !f.guessed}
+	if key, ok := d.objectKeys.reserve(len(f.objectKey)); ok { // always, because the keys are part of the payload
+		d.objectKeys.commit(copy(key, f.objectKey))
+		o.Key = key
+	}
+	if tenant, _, ok := readStr(b, f.tenantAt); ok && f.tenantAt != 0 {
+		o.Tenant = d.names.get(tenant)
+	}
+	d.objects = append(d.objects, o)
+	d.batch.Objects = d.objects
 }
 
 func (d *Decoder) finishStore(b []byte, ev *Event, f *fields) (SkipReason, bool) {

@@ -176,6 +176,9 @@ func reference(payload []byte) (*Batch, error) {
 	for _, e := range list {
 		v := referenceEvent(e)
 		if v.use {
+			if v.object.Event = len(b.Events); len(v.object.Key) > 0 || v.event.Backend != "" {
+				b.Objects = append(b.Objects, v.object)
+			}
 			b.Events = append(b.Events, v.event)
 			continue
 		}
@@ -243,6 +246,7 @@ type verdict struct {
 	lost   bool // may have been a removal
 
 	lostStore *indexer.Tier
+	object    Object
 }
 
 // referenceEvent converts an event of either form to named fields and normalises them.
@@ -295,7 +299,9 @@ func referenceEvent(e any) verdict {
 	return referenceNormalise(named)
 }
 
-func referenceNormalise(named table) verdict {
+func referenceNormalise(named table) (result verdict) {
+	object := Object{Hashed: true}
+	defer func() { result.object = object }()
 	ev := Event{Group: -1}
 	var typ, eventType, medium, objectKey, place string
 	var hashes, seq []uint64
@@ -434,6 +440,9 @@ func referenceNormalise(named table) verdict {
 			text(v, &ev.Session)
 		case "object_key":
 			text(v, &objectKey)
+			object.Key = []byte(objectKey)
+		case "tenant_id":
+			object.Tenant, _ = v.(string)
 		case "base_block_idx":
 			u, _, ok := integer(v)
 			check(ok)
@@ -484,6 +493,7 @@ func referenceNormalise(named table) verdict {
 		ev.Hashes = seq
 	case err == nil:
 		ev.Hashes = []uint64{keyed}
+		object.Hashed = false
 	case hasSeq:
 		ev.Hashes = seq
 	case hasHashes:

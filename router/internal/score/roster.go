@@ -58,13 +58,15 @@ type Roster struct {
 	settled    []uint64       // by place: the lowest pin at which the rank is credited without a mark, or a value below
 	words      []slotWord     // by slot/64
 	uncredited []indexer.Slot // dead or joining
-	unindexed  []Place        // see catalog.Unindexed; at most one more than a response lists
+	// missing has the ranks that every response names, at most one more than it lists.
+	missing []Place
 }
 
 // Values of Roster.settled that no pin reaches.
 const (
 	neverCredited uint64 = math.MaxUint64 - iota // the rank is dead or joining
-	neverIndexed
+	neverIndexed                                 // see catalog.Unindexed
+	reloading                                    // a pool, which may lack any block
 	alwaysMarked
 )
 
@@ -279,20 +281,22 @@ func settledAt(g *catalog.Group, rank *catalog.Rank) uint64 {
 		return neverCredited
 	case rank.Standing == catalog.Unindexed:
 		return neverIndexed
+	case rank.Standing == catalog.Gap && rank.PoolURL != "":
+		return reloading
 	}
 	return alwaysMarked
 }
 
-// listExceptions sets uncredited and unindexed.
+// listExceptions sets uncredited and missing.
 func (r *Roster) listExceptions() {
 	r.uncredited = nil
-	r.unindexed = nil
+	r.missing = nil
 	for p, settled := range r.settled {
 		if settled == neverCredited {
 			r.uncredited = append(r.uncredited, r.holders[p].slot)
 		}
-		if settled == neverIndexed && len(r.unindexed) <= maxBehind {
-			r.unindexed = append(r.unindexed, Place(p))
+		if (settled == neverIndexed || settled == reloading) && len(r.missing) <= maxBehind {
+			r.missing = append(r.missing, Place(p))
 		}
 	}
 }

@@ -79,7 +79,7 @@ func (s *Searcher) Search(g *catalog.Group, q *request.Query, want indexer.Detai
 		found.Roster.queries.Add(1)
 	}
 	s.collect(results, before)
-	for _, p := range found.Roster.unindexed { // never credited, although they may hold the prompt
+	for _, p := range found.Roster.missing { // they may hold the prompt, whatever their scores
 		s.noteBehindAt(p)
 	}
 	if hints != nil {

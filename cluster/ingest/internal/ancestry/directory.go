@@ -138,10 +138,14 @@ func (d *Directory) Has(k Key) bool {
 func (d *Directory) Resolve(k Key, c *Chain) bool {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
+	return c.resolve(k, d.get)
+}
+
+func (c *Chain) resolve(k Key, get func(Key) (block, bool)) bool {
 	c.Engines = c.Engines[:0]
 	c.Locals = c.Locals[:0]
 	for len(c.Engines) < maxDepth {
-		b, ok := d.get(k)
+		b, ok := get(k)
 		if len(c.Engines) == 0 {
 			c.Salt = b.salt
 			c.Scheme = b.scheme

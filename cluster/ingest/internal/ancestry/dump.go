@@ -15,6 +15,7 @@ var errDumpFull = errors.New("enough blocks read")
 type Dump struct {
 	Group          indexer.GroupID
 	RegisteredSalt uint64 // of the slot's worker, as blockhash.Namespace returns it
+	Leaves         []Key  // see FindLeaves
 
 	blocks map[Key]dumped
 	limit  int // of blocks
@@ -57,9 +58,7 @@ func (u *Dump) Visit(s indexer.Stretch) error {
 	return nil
 }
 
-// LearnDump adds the chains that end in a wanted hash. It then adds the prefixes that several prompts share,
-// followed by the other chains, until those fill a quarter of a generation. It consumes the dump.
-func (d *Directory) LearnDump(u *Dump, wanted []Key) {
+func (u *Dump) countChildren() {
 	for k, b := range u.blocks {
 		k.Hash = b.parent
 		if parent, ok := u.blocks[k]; ok && !b.root && parent.children < 2 {
@@ -67,6 +66,30 @@ func (d *Directory) LearnDump(u *Dump, wanted []Key) {
 			u.blocks[k] = parent
 		}
 	}
+}
+
+// FindLeaves sets Leaves to the blocks without children. It follows the last Visit.
+func (u *Dump) FindLeaves() {
+	u.countChildren()
+	for k, b := range u.blocks {
+		if b.children == 0 {
+			u.Leaves = append(u.Leaves, k)
+		}
+	}
+}
+
+// Resolve is Directory.Resolve for the blocks of the dump.
+func (u *Dump) Resolve(k Key, c *Chain) bool {
+	return c.resolve(k, func(k Key) (block, bool) {
+		b, ok := u.blocks[k]
+		return b.block, ok
+	})
+}
+
+// LearnDump adds the chains that end in a wanted hash. It then adds the prefixes that several prompts share,
+// followed by the other chains, until those fill a quarter of a generation. It consumes the dump.
+func (d *Directory) LearnDump(u *Dump, wanted []Key) {
+	u.countChildren()
 	for _, k := range wanted {
 		d.learnChain(u, k)
 	}

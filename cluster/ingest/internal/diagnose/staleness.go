@@ -43,6 +43,10 @@ func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok boo
 		return catalog.Gap, true
 	case r.Phase.Writes() && r.liveWithGap():
 		return catalog.Gap, true
+	case r.Phase.Writes() && r.Reloading && c.Connected && !c.Paused:
+		return catalog.Gap, true
+	case r.Phase.Writes() && r.Reloading && r.Used && !c.Paused: // also while it catches up after a failover
+		return catalog.Disconnected, true
 	case !r.Phase.Writes() || r.Reg.Filling: // nothing is credited
 		return 0, false
 	case !r.Used && unfed && !mayReplayUnmarked:
@@ -85,7 +89,7 @@ func (r *Rank) Standing(c Connection, now time.Time) (standing catalog.Standing,
 		r.dead = admission.NewDeadline(now, c.DeadAfter)
 	}
 	r.seen = seen
-	immediate := seen == catalog.Replaying || seen == catalog.Paused || r.Phase == transfer.Salvaging
+	immediate := seen == catalog.Replaying || seen == catalog.Paused || r.Phase == transfer.Salvaging || r.Reloading
 	switch {
 	case seen == catalog.Current && have != catalog.Current:
 		return seen, true

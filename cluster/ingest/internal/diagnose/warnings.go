@@ -94,8 +94,6 @@ func (r *Rank) whyNothingStored(f *Facts) string {
 		return "all stores belong to cache groups that cannot be indexed"
 	case stores[write.Applied] > 0 && r.N.Unknown > 0 && !r.Events.Heal.Active():
 		return `its stores have hashes and no tokens; register a Mooncake master with type "Mooncake", and otherwise the engine's own publisher`
-	case stores[write.Applied] > 0 && r.N.Unknown+r.N.Uncredited == 0 && f.Mooncake:
-		return "its stores name no block hash; object keys must be numbers or end in @ and a hexadecimal digest"
 	case most > 0:
 		return skipCauses[engine.SkipReason(slices.Index(r.N.Skipped[:], most))]
 	case r.N.Batches > 0:

@@ -38,6 +38,7 @@ type Loop struct {
 	Healer *Healer
 	Seed   string         // PYTHONHASHSEED of the workers that are registered without one
 	chain  ancestry.Chain // buffer for the chain that is being healed
+	hash   [1]uint64      // buffer for a pooled block
 }
 
 // Slot is the healing state of one incarnation.
@@ -62,8 +63,8 @@ type Slot struct {
 	pool     pooled           // used only for a Mooncake pool
 }
 
-// Active reports whether the slot is healing, and so needs every Tick.
-func (sl *Slot) Active() bool { return !sl.until.IsZero() }
+// Active reports whether the slot is healing, and so needs every Tick. A pool always is.
+func (sl *Slot) Active() bool { return !sl.until.IsZero() || sl.pool.Inventory != nil }
 
 // Restored reports whether healing may have claimed blocks since the previous call.
 func (sl *Slot) Restored() bool {
@@ -99,11 +100,8 @@ func (sl *Slot) Start(now time.Time) {
 // some, and it did not know some.
 type Effect struct{ Stored, Orphaned, Unknown bool }
 
-// Observe updates healing after an event was translated. pool is true if the engine is a Mooncake master.
-func (sl *Slot) Observe(ev *engine.Event, effect Effect, pool bool, now time.Time) {
-	if pool || ev.Backend != "" {
-		sl.poolEvent(ev, now)
-	}
+// Observe updates healing after an event was translated.
+func (sl *Slot) Observe(ev *engine.Event, effect Effect, now time.Time) {
 	if effect.Stored && ev.Kind == engine.Stored {
 		sl.debt -= min(sl.debt, uint64(len(ev.Hashes)))
 	}
@@ -259,7 +257,7 @@ func (sl *Slot) Tick(now time.Time) {
 	if !sl.Active() {
 		return
 	}
-	if now.After(sl.until) && len(sl.pool.unresolved) == 0 {
+	if now.After(sl.until) && sl.pool.Inventory == nil {
 		sl.until = time.Time{}
 		sl.proofs = nil
 		sl.removals = nil
@@ -268,9 +266,6 @@ func (sl *Slot) Tick(now time.Time) {
 	sl.requestChains(now)
 	if !sl.mayRestore(now) {
 		return
-	}
-	if !sl.full(now) { // a pool's hashes are no sign of use
-		sl.tickPool()
 	}
 	version := l.Healer.chains.Version()
 	if version == sl.version || sl.Exhausted() {
@@ -312,9 +307,14 @@ func (sl *Slot) requestChains(now time.Time) {
 		slot:        sl.Reg.Slot,
 		schemes:     cmp.Or(sl.scheme, ancestry.AllSchemes),
 		profile:     sl.hashProfile(),
-		wanted:      sl.wantedByPool(),
 	}
-	if !sl.Bigram {
+	if sl.pool.Inventory != nil {
+		r.schemes = sl.poolSchemes()
+	}
+	if sl.needsSurvey() {
+		r.survey = sl.pool.survey
+	}
+	if !sl.Bigram && (sl.pool.Inventory == nil || !sl.Source.Group.Bigram) {
 		r.schemes &^= ancestry.SGLangBigram
 	}
 	for _, p := range sl.proofs {
@@ -330,7 +330,7 @@ func (sl *Slot) Unhealed(now time.Time) string {
 		resend = "clear the engine's prefix cache"
 	}
 	remedy := ", or " + resend
-	pooled := len(sl.pool.unresolved) > 0
+	pooled := sl.Unresolved() > 0
 	if pooled {
 		remedy = ""
 	}

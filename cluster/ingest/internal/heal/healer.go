@@ -48,13 +48,13 @@ type Deps struct {
 	View     func() *catalog.View
 }
 
-// Healer populates the directory of chains for healing slots. It runs in the three goroutines of
+// Healer populates the directory of chains for healing slots. It runs in the four goroutines of
 // Run, outside the loops. mu guards the fields inside it; the others are safe for concurrent use.
 type Healer struct {
 	chains  ancestry.Directory // written by the healer, read by the loops
 	running atomic.Bool        // Run is running
 	salvage chan dumpRequest   // from the loops to Run
-	wake    [2]chan struct{}   // signal a new request to hashPrompts and to dumpPeers
+	wake    [3]chan struct{}   // signal a new request to hashPrompts, dumpPeers and surveyEngines
 
 	mu struct {
 		sync.Mutex
@@ -71,6 +71,7 @@ type chainRequest struct {
 	profile     ancestry.Profile // parameters for hashing prompts as the engine does
 	schemes     ancestry.Schemes // hash schemes to try
 	wanted      []ancestry.Key   // last blocks of the missing chains
+	survey      *survey          // set if the requester is a pool that needs one
 }
 
 // dumpRequest is a request to read the chains of a slot.
@@ -84,7 +85,10 @@ type dumpRequest struct {
 
 // NewHealer returns a Healer that ignores all requests until it runs.
 func NewHealer() *Healer {
-	h := &Healer{salvage: make(chan dumpRequest, 64), wake: [2]chan struct{}{make(chan struct{}, 1), make(chan struct{}, 1)}}
+	h := &Healer{salvage: make(chan dumpRequest, 64)}
+	for i := range h.wake {
+		h.wake[i] = make(chan struct{}, 1)
+	}
 	h.mu.requests = map[*write.Slot]chainRequest{}
 	h.mu.prompts = map[indexer.GroupID]uint64{}
 	return h
@@ -160,6 +164,7 @@ func (h *Healer) Run(ctx context.Context, deps Deps) {
 	defer wg.Wait()
 	wg.Go(func() { h.hashPrompts(ctx, deps) })
 	wg.Go(func() { h.dumpPeers(ctx, deps) })
+	wg.Go(func() { h.surveyEngines(ctx, deps) })
 	for {
 		select {
 		case <-ctx.Done():

@@ -1,162 +1,287 @@
 package heal
 
 import (
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/pool"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
-	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// A Mooncake master announces the hashes in its storage pool without tokens or parents. Its slot keeps each hash
-// until the ancestry.Directory knows its chain, and then claims the block if all its ancestors are in the pool.
+// A Mooncake master announces hashes without tokens or parents. The pool.Inventory knows which of them are loadable.
+// The slot claims such a block once its chain is known, from a prompt or from a survey, and all its ancestors are
+// loadable too. The claim lasts until the block leaves the pool, whether or not an engine still holds it.
 
 const (
-	// maxUnresolved limits the hashes that a slot keeps. At the limit, a new hash evicts an arbitrary one.
-	maxUnresolved = 1 << 20
-	// maxCandidates bounds the hashes that wait for the next tick.
-	maxCandidates = 1 << 14
-	// poolSample is the number of unresolved hashes that are retried, or requested, per tick.
-	poolSample = 256
-	// poolSteps bounds the chain blocks that one slot visits per tick.
-	poolSteps = 1 << 16
+	// maxCandidates bounds the hashes that wait for ClaimPooled. Beyond it, a review of the inventory finds them.
+	maxCandidates = 1 << 16
+	// maxBlocked bounds pooled.blocked.
+	maxBlocked = 1 << 14
 )
 
-// pooled is the Mooncake pool state of one incarnation.
+// pooled is the pool state of one incarnation.
 type pooled struct {
-	unresolved map[uint64]indexer.TierMask // announced hashes that are not claimed yet, with their tiers
-	candidates []uint64                    // hashes added since the last tickPool, newest last
-	tips       uint64                      // cursor for Directory.Tips
-	version    uint64                      // the directory's version at the latest sample
+	*pool.Inventory          // nil unless the slot is a pool
+	candidates      []uint64 // loadable hashes that are not claimed, newest last
+	tips            []uint64 // the last hashes of prompts, newest last
+	tipCursor       uint64   // for Directory.Tips
+	// blocked maps the first block of a chain that the pool lacks to the chain's last one. A prompt's query precedes
+	// the stores of its blocks, and those arrive in any order.
+	blocked map[uint64]uint64
+	survey  *survey
+	dump    *ancestry.Dump // of the survey; nil = none
+	leaves  []ancestry.Key // of dump, which have yet to be claimed
 }
 
-// poolEvent updates the unresolved hashes after an event of a Mooncake master was translated.
-func (sl *Slot) poolEvent(ev *engine.Event, now time.Time) {
+// SetPool makes the incarnation a pool's. wake may be called from any goroutine, when ClaimPooled has work.
+func (sl *Slot) SetPool(inv *pool.Inventory, wake func()) {
+	sl.pool = pooled{Inventory: inv, survey: newSurvey(wake), blocked: map[uint64]uint64{}}
+}
+
+func (sl *Slot) poolScope() (scope ancestry.Scope, lora uint64) {
+	lora, _ = blockhash.Namespace(sl.Reg.Lora, "")
+	return sl.scope(lora), lora
+}
+
+// poolSchemes returns the schemes that may have made the hashes in the pool's keys.
+func (sl *Slot) poolSchemes() (schemes ancestry.Schemes) {
+	families := sl.pool.Families()
+	for family, possible := range map[pool.Family]ancestry.Schemes{
+		pool.Plain:  ancestry.AllSchemes,
+		pool.VLLM:   ancestry.VLLMSchemes,
+		pool.SGLang: ancestry.SGLang | ancestry.SGLangBigram,
+	} {
+		switch {
+		case families&family == 0:
+		case sl.scheme&possible != 0:
+			schemes |= sl.scheme & possible
+		default:
+			schemes |= possible
+		}
+	}
+	if families == 0 { // the first prompts precede the first keys
+		return ancestry.AllSchemes
+	}
+	return schemes
+}
+
+// SyncPooled gives a block the tiers from which it is loadable. It drops only those in mayLack, because the inventory
+// need not know an inherited block. The caller must have begun a translator batch.
+func (sl *Slot) SyncPooled(hash uint64, tiers, mayLack indexer.TierMask) {
 	p := &sl.pool
-	switch {
-	case ev.Kind == engine.Cleared:
-		for h := range p.unresolved {
-			p.drop(h, ev.Tier)
+	if sl.Tr.Lookup(hash) == translate.HashUnknown {
+		if tiers != 0 {
+			p.survey.wanted.Store(true)
+			p.propose(hash)
 		}
-	case ev.Kind == engine.Removed:
-		for _, h := range ev.Hashes {
-			p.drop(h, ev.Tier)
-		}
-	case ev.Placeholder:
-		for _, h := range ev.Hashes {
-			if sl.Tr.Lookup(h) == translate.HashUnknown {
-				p.add(h, ev.Tier)
-			}
-		}
-		sl.Start(now)
-	}
-}
-
-func (p *pooled) add(h uint64, tier indexer.Tier) {
-	if p.unresolved == nil {
-		p.unresolved = map[uint64]indexer.TierMask{}
-	}
-	if len(p.unresolved) >= maxUnresolved {
-		for other := range p.unresolved {
-			delete(p.unresolved, other)
-			break
-		}
-	}
-	p.unresolved[h] |= tier.Mask()
-	if len(p.candidates) < maxCandidates {
-		p.candidates = append(p.candidates, h)
-	}
-}
-
-func (p *pooled) drop(h uint64, tier indexer.Tier) {
-	if left := p.unresolved[h] &^ tier.Mask(); left != 0 {
-		p.unresolved[h] = left
-	} else {
-		delete(p.unresolved, h)
-	}
-}
-
-// sample returns up to poolSample unresolved hashes. Random map iteration varies them between calls.
-func (p *pooled) sample() (dst []uint64) {
-	for h := range p.unresolved {
-		if len(dst) == poolSample {
-			break
-		}
-		dst = append(dst, h)
-	}
-	return dst
-}
-
-func (sl *Slot) wantedByPool() (wanted []ancestry.Key) {
-	lora, _ := blockhash.Namespace(sl.Reg.Lora, "")
-	for _, h := range sl.pool.sample() {
-		wanted = append(wanted, ancestry.Key{Scope: sl.scope(lora), Hash: h})
-	}
-	return wanted
-}
-
-// tickPool claims the unresolved hashes whose chains have become known.
-func (sl *Slot) tickPool() {
-	p := &sl.pool
-	l := sl.Loop
-	if len(p.unresolved) == 0 {
 		return
 	}
-	chains := &l.Healer.chains
-	lora, _ := blockhash.Namespace(sl.Reg.Lora, "")
-	scope := sl.scope(lora)
-	var sample, tips []uint64
-	if version := chains.Version(); version != p.version || len(p.unresolved) > poolSample {
-		p.version = version
-		sample = p.sample()
+	sl.retier(hash, tiers, mayLack)
+}
+
+func (p *pooled) propose(hash uint64) {
+	if len(p.candidates) < maxCandidates {
+		p.candidates = append(p.candidates, hash)
+	} else if !p.Reviewing() {
+		p.BeginReview()
 	}
-	tips, p.tips = chains.Tips(nil, scope, p.tips)
-	take := func(h uint64) indexer.TierMask {
-		tiers := p.unresolved[h]
-		delete(p.unresolved, h)
-		return tiers
-	}
-	steps := 0
-	open := false
-	try := func(h uint64) {
-		known := chains.Resolve(ancestry.Key{Scope: scope, Hash: h}, &l.chain)
-		steps += len(l.chain.Engines)
-		if !known || !sl.poolGains(l.chain.Engines) {
-			return
-		}
-		if !open {
-			open = true
-			sl.BeginSynthetic()
-		}
-		sl.restoreChain(lora, take)
-	}
-	for i := len(tips) - 1; i >= 0 && steps < poolSteps/2; i-- {
-		try(tips[i])
-	}
-	for _, hashes := range [][]uint64{p.candidates, sample} {
-		for i := len(hashes) - 1; i >= 0 && steps < poolSteps; i-- {
-			if p.unresolved[hashes[i]] != 0 {
-				try(hashes[i])
-			}
+}
+
+// retier adds tiers before it drops others, so that the block stays mapped.
+func (sl *Slot) retier(hash uint64, tiers, mayLack indexer.TierMask) {
+	one := sl.Loop.hash[:]
+	one[0] = hash
+	for tier := range indexer.Tier(indexer.NumTiers) {
+		if tiers.Has(tier) {
+			out := sl.Tr.Store(translate.Store{Tier: tier, Engines: one, Placeholder: true, Count: translate.CountNever})
+			sl.N.Claimed += uint64(out.Claimed)
 		}
 	}
-	p.candidates = p.candidates[:0]
-	if open {
+	for tier := range indexer.Tier(indexer.NumTiers) {
+		if (mayLack &^ tiers).Has(tier) {
+			sl.N.Dropped += uint64(sl.Tr.Remove(tier, one).Dropped)
+		}
+	}
+}
+
+// ReviewPooled compares about limit blocks of the inventory with the claims. The caller must have begun a translator batch.
+func (sl *Slot) ReviewPooled(limit int) {
+	p := &sl.pool
+	scope, _ := sl.poolScope()
+	chains := &sl.Loop.Healer.chains
+	mayLack := indexer.TierMask(0)
+	if p.Changed() {
+		mayLack = indexer.AllTiers.Mask()
+	}
+	p.Review(func(hash uint64, tiers indexer.TierMask) bool {
+		switch {
+		case sl.Tr.Lookup(hash) != translate.HashUnknown:
+			sl.retier(hash, tiers, mayLack)
+		case tiers != 0 && len(p.candidates) < 2*maxCandidates && chains.Has(ancestry.Key{Scope: scope, Hash: hash}):
+			p.candidates = append(p.candidates, hash)
+		}
+		limit--
+		return limit > 0
+	})
+	sl.restored = true
+}
+
+// MayClaimPooled reports whether ClaimPooled can add blocks now. A pool's hashes are no sign of use, so a full node adds none.
+func (sl *Slot) MayClaimPooled(now time.Time) bool { return sl.mayRestore(now) && !sl.full(now) }
+
+// ClaimPooled claims loadable blocks whose chains are known, and visits about limit blocks. It reports whether it has
+// more to do. Unless claim is true, it only takes a survey's evidence for the model's name.
+func (sl *Slot) ClaimPooled(limit int, claim bool) (more bool) {
+	p := &sl.pool
+	c := poolClaim{Slot: sl, steps: limit}
+	c.scope, c.lora = sl.poolScope()
+	if claim {
+		p.tips, p.tipCursor = sl.Loop.Healer.chains.Tips(p.tips, c.scope, p.tipCursor)
+		p.tips = p.tips[max(0, len(p.tips)-maxBlocked):]
+		c.claimAnnounced()
+		c.claimPrompts()
+	}
+	c.claimSurveyed(claim)
+	if c.open {
 		sl.Flush()
 	}
+	return c.steps <= 0
 }
 
-// poolGains reports whether restoring the chain would claim anything: its first unclaimed block is in the pool.
-func (sl *Slot) poolGains(chain []uint64) bool {
-	for _, h := range chain {
-		if sl.Tr.Lookup(h) != translate.HashHeld {
-			return sl.pool.unresolved[h] != 0
+// poolClaim is the state of one call of ClaimPooled.
+type poolClaim struct {
+	*Slot
+	scope ancestry.Scope
+	lora  uint64
+	steps int  // that are left
+	open  bool // a translator batch has begun
+}
+
+func pop[T any](list *[]T) T {
+	last := (*list)[len(*list)-1]
+	*list = (*list)[:len(*list)-1]
+	return last
+}
+
+// resolve puts the chain that ends in a hash into Loop.chain.
+func (c *poolClaim) resolve(hash uint64) bool {
+	l := c.Loop
+	known := l.Healer.chains.Resolve(ancestry.Key{Scope: c.scope, Hash: hash}, &l.chain)
+	c.steps -= 1 + len(l.chain.Engines)
+	return known
+}
+
+// claimAnnounced begins with the newest hashes, whose chains have the others.
+func (c *poolClaim) claimAnnounced() {
+	p := &c.pool
+	var tried []uint64 // of Loop.chain, the part that could not be claimed
+	for len(p.candidates) > 0 && c.steps > 0 {
+		hash := pop(&p.candidates)
+		c.steps--
+		if c.Tr.Lookup(hash) == translate.HashHeld || slices.Contains(tried, hash) {
+			continue
+		}
+		tried = nil
+		tip, awaited := p.blocked[hash]
+		delete(p.blocked, hash)
+		if awaited && c.resolve(tip) || c.resolve(hash) {
+			tried = c.claimChain()
 		}
 	}
-	return false
 }
 
-// Unresolved returns the number of pooled hashes whose tokens are unknown.
-func (sl *Slot) Unresolved() uint64 { return uint64(len(sl.pool.unresolved)) }
+func (c *poolClaim) claimPrompts() {
+	for p := &c.pool; len(p.tips) > 0 && c.steps > 0; {
+		if c.resolve(pop(&p.tips)) {
+			c.claimChain()
+		}
+	}
+}
+
+func (c *poolClaim) claimSurveyed(claim bool) {
+	p := &c.pool
+	if p.dump == nil {
+		if p.dump = p.survey.take(); p.dump == nil {
+			return
+		}
+		p.leaves = p.dump.Leaves
+	}
+	healed := c.N.Healed
+	for chain := &c.Loop.chain; len(p.leaves) > 0 && c.steps > 0; {
+		leaf := pop(&p.leaves)
+		known := leaf.Scope == c.scope && p.dump.Resolve(leaf, chain)
+		c.steps--
+		if known {
+			c.steps -= len(chain.Engines)
+			p.Witness(chain.Engines)
+		}
+		if known && claim {
+			c.claimChain()
+		}
+	}
+	if c.N.Healed > healed {
+		p.survey.gained.Store(true)
+	}
+	if len(p.leaves) == 0 {
+		p.dump = nil
+		p.leaves = nil
+		p.survey.release()
+	}
+}
+
+// claimChain claims the loadable prefix of Loop.chain, and returns the remainder.
+func (c *poolClaim) claimChain() (left []uint64) {
+	p := &c.pool
+	left = c.unclaimed(c.Loop.chain.Engines)
+	if len(left) > 0 && p.Tiers(left[0]) != 0 {
+		if !c.open {
+			c.open = true
+			c.Used = true
+			c.BeginSynthetic()
+		}
+		c.restoreChain(c.lora, p.Tiers)
+		left = c.unclaimed(left)
+	}
+	if len(left) > 0 {
+		if len(p.blocked) == maxBlocked {
+			clear(p.blocked)
+		}
+		p.blocked[left[0]] = left[len(left)-1]
+	}
+	return left
+}
+
+// unclaimed returns a chain from its first block that is not claimed.
+func (c *poolClaim) unclaimed(chain []uint64) []uint64 {
+	for len(chain) > 0 && c.Tr.Lookup(chain[0]) == translate.HashHeld {
+		chain = chain[1:]
+	}
+	return chain
+}
+
+// Unresolved returns the number of loadable blocks that are not claimed.
+func (sl *Slot) Unresolved() uint64 {
+	if sl.pool.Inventory == nil || sl.Tr == nil {
+		return 0
+	}
+	loadable := sl.pool.Loadable()
+	return loadable - min(loadable, sl.Tr.Stats().Mapped)
+}
+
+// BeginSurvey has the healer read all engines of the group without its usual delays.
+func (sl *Slot) BeginSurvey(now time.Time) {
+	if sl.needsSurvey() && sl.Loop.Healer.running.Load() {
+		sl.pool.survey.hurry()
+		sl.requestChains(now)
+	}
+}
+
+// Surveying reports whether the round of BeginSurvey is still in progress.
+func (sl *Slot) Surveying() bool { return sl.needsSurvey() && sl.pool.survey.hurried() }
+
+func (sl *Slot) needsSurvey() bool {
+	return sl.pool.Inventory != nil && !sl.Limits.NoHealing && (sl.pool.Undecided() || sl.Unresolved() > 0)
+}

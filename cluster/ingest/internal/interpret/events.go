@@ -64,20 +64,19 @@ type Slot struct {
 // batchState is the state that the events of one batch share.
 type batchState struct {
 	now      time.Time
-	pool     bool                        // the engine is a Mooncake master
 	report   bool                        // the current event may be part of a full report (reports.go)
 	offloads map[uint64]indexer.TierMask // see findOffloads
 	early    map[uint64]bool             // see claimOffloads
 }
 
-// Apply translates the events of a batch, between the slot's Begin and End. pool is true if the engine is a
-// Mooncake master. The result is valid until the next call with the same Scratch.
-func (sl *Slot) Apply(events []engine.Event, pool bool, now time.Time) *Findings {
+// Apply translates the events of a batch, between the slot's Begin and End.
+// The result is valid until the next call with the same Scratch.
+func (sl *Slot) Apply(events []engine.Event, now time.Time) *Findings {
 	sl.Scratch.found = Findings{}
 	sl.findRoots(events)
 	sl.findGroups(events)
 	n := &sl.N
-	b := batchState{now: now, pool: pool, offloads: sl.findOffloads(events)}
+	b := batchState{now: now, offloads: sl.findOffloads(events)}
 	roots := 0 // root stores that b.report still applies to
 	for i := range events {
 		ev := &events[i]
@@ -111,7 +110,7 @@ func (sl *Slot) Apply(events []engine.Event, pool bool, now time.Time) *Findings
 			Orphaned: n.Orphaned > orphaned,
 			Unknown:  n.Unknown > unknown,
 		}
-		sl.Heal.Observe(ev, effect, pool, now)
+		sl.Heal.Observe(ev, effect, now)
 		sl.applyWaiting(&b)
 	}
 	sl.applyWaiting(&b)
@@ -126,7 +125,7 @@ func (sl *Slot) applyWaiting(b *batchState) {
 	sc := sl.Scratch
 	for i, w := range sc.waiting {
 		sl.stateEvent(w.event, w.count, b.now)
-		sl.Heal.Observe(w.event, heal.Effect{}, b.pool, b.now)
+		sl.Heal.Observe(w.event, heal.Effect{}, b.now)
 		sc.waiting[i].event = nil // it would keep the batch in memory
 	}
 	sc.waiting = sc.waiting[:0]

@@ -64,9 +64,10 @@ func (s *Slot) active() bool { return s.Tr != nil && s.Phase == transfer.Active 
 
 func (s *Slot) gapped() bool { return s.Stream != nil && s.Stream.Gapped }
 
-// Continuable reports whether a successor can rebuild the slot's state from its replicas.
+// Continuable reports whether a successor can rebuild the slot's state from its replicas, and continue its stream
+// without marks. A renumbered slot fails over instead.
 func (s *Slot) Continuable(group int64) bool {
-	return s.Tr != nil && s.note(group, s.Tr.Sound()) != unsound
+	return s.Tr != nil && !s.numbering.own && s.note(group, s.Tr.Sound()) != unsound
 }
 
 // sentCursor records which Cursor of an incarnation was last sent to the owners.
@@ -108,6 +109,13 @@ func (s *Slot) FinalCursor(now time.Time, group int64, replaysOrphans bool) {
 func (s *Slot) sendCursor(now time.Time, group int64) {
 	st := s.Stream
 	if s.Out.Cursor == nil || !s.active() || s.Inheriting() {
+		return
+	}
+	if s.numbering.own {
+		if s.Seq+1 != s.sent.next || now.Sub(s.sent.at) >= resendIntervals*s.Out.CursorEvery {
+			s.sent.at = now
+			s.sendOwnCursor(group)
+		}
 		return
 	}
 	hasOwnCursor := st != nil && st.Cursor.Set && !st.Cursor.Inherited

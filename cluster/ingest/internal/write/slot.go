@@ -38,14 +38,16 @@ type Slot struct {
 	Phase  transfer.SlotPhase // changed only by ingest's slot.become
 	Incarnation
 
-	N        Counters
-	Dumps    bool      // see wire.Kind
-	HasSeq   bool      // Seq is set
-	Missed   bool      // batches were lost to this slot alone, or possibly before its failover
-	Seq      uint64    // the latest batch
-	since    uint64    // synthetic batches since that batch
-	shedSeen uint64    // N.Shed at the latest Flush
-	ShedAt   time.Time // when a memory limit last dropped blocks
+	N         Counters
+	Dumps     bool   // see wire.Kind
+	HasSeq    bool   // Seq is set
+	Missed    bool   // batches were lost to this slot alone, or possibly before its failover
+	Reloading bool   // a pool's claims are being compared with its keys, or will be
+	Seq       uint64 // the latest batch
+	numbering numbering
+	since     uint64    // synthetic batches since that batch
+	shedSeen  uint64    // N.Shed at the latest Flush
+	ShedAt    time.Time // when a memory limit last dropped blocks
 }
 
 // Incarnation is the part of a Slot that is replaced when it begins or inherits an incarnation.
@@ -73,6 +75,13 @@ func (s *Slot) SetTranslator(tr Translator) {
 
 // Advance makes seq the slot's latest batch.
 func (s *Slot) Advance(seq uint64) {
+	if s.numbering.own {
+		seq = s.numbering.next(seq, s.Seq)
+	}
+	s.advance(seq)
+}
+
+func (s *Slot) advance(seq uint64) {
 	s.HasSeq = true
 	s.Seq = seq
 	s.since = 0

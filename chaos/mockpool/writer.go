@@ -1,0 +1,55 @@
+package mockpool
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/transport/engine/enginehash"
+)
+
+// Writer names the objects of an engine as vLLM 0.36 or SGLang 1.0.1 does.
+type Writer struct {
+	Model     string // as in the keys
+	Ranks     int    // tensor-parallel
+	BlockSize int
+	SGLang    bool
+}
+
+// Blocks returns the keys of each complete block of a prompt, by rank.
+func (w Writer) Blocks(tokens []uint32) (blocks [][]string) {
+	var vllm enginehash.Pickled
+	var sglang enginehash.SGLang
+	var prior *enginehash.Digest
+	digest := vllm.Root(enginehash.DefaultSeed)
+	for at := 0; at+w.BlockSize <= len(tokens); at += w.BlockSize {
+		block := tokens[at : at+w.BlockSize]
+		if w.SGLang {
+			digest = sglang.Page(prior, block)
+			prior = new(digest)
+		} else {
+			digest = vllm.Block(&digest, block, "")
+		}
+		var keys []string
+		for rank := range w.Ranks {
+			if w.SGLang {
+				keys = append(keys, fmt.Sprintf("%s_%x_%d_k", w.Model, digest, rank), fmt.Sprintf("%s_%x_%d_v", w.Model, digest, rank))
+			} else {
+				keys = append(keys, fmt.Sprintf("%s@tp_rank:%d@pcp0@dcp0@layers:0-1@group:0@%x", w.Model, rank, digest))
+			}
+		}
+		blocks = append(blocks, keys)
+	}
+	return blocks
+}
+
+// Keys returns all keys of a prompt.
+func (w Writer) Keys(tokens []uint32) []string { return slices.Concat(w.Blocks(tokens)...) }
+
+// Lookup returns the leading blocks of a prompt that the engine could load.
+func (w Writer) Lookup(m *Master, tokens []uint32) int {
+	blocks := w.Blocks(tokens)
+	if missing := slices.IndexFunc(blocks, func(keys []string) bool { return !m.Has(keys...) }); missing >= 0 {
+		return missing
+	}
+	return len(blocks)
+}

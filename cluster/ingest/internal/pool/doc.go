@@ -1,0 +1,16 @@
+// Package pool tracks the objects of a Mooncake pool, and decides which blocks an engine could load from it.
+//
+// An object's key has a block's engine hash, the model's name, and a part: the rank, layers and cache group whose
+// data it holds. A block is loadable if the pool has every part that an engine needs, under this model's name.
+//
+//	key.go        the forms of vLLM's and SGLang's keys
+//	names.go      which name is this model's
+//	parts.go      which parts a block needs
+//	table.go      a row of bits for each hash
+//	inventory.go  the master's events
+//	listing.go    its list of keys, merged with the events that arrive meanwhile
+//	master.go     its HTTP API
+//
+// The inventory serves no query. Package heal claims its loadable blocks in the index once their tokens are known.
+// One goroutine uses an Inventory.
+package pool
