@@ -12,6 +12,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
@@ -25,10 +26,15 @@ const (
 	registrations = 16 // at a time
 )
 
+// ErrWorkersLeft means that a fleet could not remove its workers from a given cluster.
+var ErrWorkersLeft = errors.New("workers may still be registered")
+
 // Fleet is a paced fleet, and the cluster that reads it. One goroutine publishes, while any number may query.
 type Fleet struct {
 	*pacedfleet.Fleet
 	Cluster *Cluster
+	// AfterGroup, if set, is a step that Load and Fill take after each group of workers has published.
+	AfterGroup func()
 
 	registered []atomic.Bool // or an attempt may have succeeded
 }
@@ -57,31 +63,40 @@ func (f *Fleet) Register(workers []int) {
 	c := f.Cluster
 	c.Each(len(workers), registrations, func(k int) {
 		r, turn := f.Registration(workers[k]), -1
-		f.registered[workers[k]].Store(true)
+		registered := &f.registered[workers[k]]
 		c.Await("the registration of worker "+string(r.Instance), func() error {
 			turn++
 			// An interrupted request could take effect after the worker's removal.
-			return retriable(c.Pick(turn).HTTP.Post(context.WithoutCancel(c), "/register", r, nil))
+			err := c.Pick(turn).HTTP.Post(context.WithoutCancel(c), "/register", r, nil)
+			if !isFinal(err) {
+				registered.Store(true)
+			}
+			return retriable(err)
 		})
 	})
 }
 
+// isFinal reports whether a node has refused a request, and would do so again.
+func isFinal(err error) bool {
+	var refusal *client.Error
+	return errors.As(err, &refusal) && slices.Contains([]int{http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden}, refusal.Status)
+}
+
 // retriable fails the step if repeating a request cannot help.
 func retriable(err error) error {
-	var refusal *client.Error
-	if errors.As(err, &refusal) && slices.Contains([]int{http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden}, refusal.Status) {
+	if isFinal(err) {
 		bench.Check(err)
 	}
 	return err
 }
 
-// unregister tries the nodes in turn, and takes a worker that is not registered as removed.
-func (f *Fleet) unregister(s *bench.Scenario, workers []int) {
+// Unregister removes workers as a step of s. It tries the nodes in turn, and takes a worker that is not registered as removed.
+func (c *Cluster) Unregister(s *bench.Scenario, model string, workers []api.ID) {
 	s.Each(len(workers), registrations, func(k int) {
 		turn := -1
-		bench.Check(s.Poll(f.Cluster.Timeout, func() error {
+		bench.Check(s.Poll(c.Timeout, func() error {
 			turn++
-			err := f.Cluster.Pick(turn).HTTP.Unregister(s, f.ID(workers[k]), f.Model)
+			err := c.Pick(turn).HTTP.Unregister(s, workers[k], model)
 			if errors.Is(err, client.ErrNotFound) {
 				return nil
 			}
@@ -92,8 +107,8 @@ func (f *Fleet) unregister(s *bench.Scenario, workers []int) {
 
 func (f *Fleet) remove() {
 	workers := slices.DeleteFunc(Range(0, f.Workers), func(i int) bool { return !f.registered[i].Load() })
-	err := bench.Run(context.WithoutCancel(f.Cluster), func(s *bench.Scenario) { f.unregister(s, workers) })
-	bench.Require(err == nil, bench.ErrCluster, "workers of the model %q may be left; remove them with kvcluster unregister: %w", f.Model, err)
+	err := bench.Run(context.WithoutCancel(f.Cluster), func(s *bench.Scenario) { f.Cluster.Unregister(s, f.Model, bench.Map(workers, f.ID)) })
+	bench.Require(err == nil, ErrWorkersLeft, "model %s: %w", f.Model, err)
 }
 
 // Subscribe registers workers, unless a query server finds them itself, and calls first for each once it has a subscriber.
@@ -137,7 +152,7 @@ func (f *Fleet) Fill() {
 // ReplaceHalf replaces a random half of the workers, which scatters their slots.
 func (f *Fleet) ReplaceHalf() {
 	for group := range slices.Chunk(rand.New(rand.NewPCG(1, 2)).Perm(f.Workers)[:f.Workers/2], Group) {
-		f.unregister(f.Cluster.Scenario, group)
+		f.Cluster.Unregister(f.Cluster.Scenario, f.Model, bench.Map(group, f.ID))
 		for _, i := range group {
 			bench.Check(f.Replace(i))
 		}
@@ -154,6 +169,9 @@ func (f *Fleet) eachGroup(publish func(workers []int)) {
 		await := f.MarkGroup(from, from+Group)
 		awaitPrevious()
 		awaitPrevious = await
+		if f.AfterGroup != nil {
+			f.AfterGroup()
+		}
 	}
 	awaitPrevious()
 }
@@ -162,6 +180,9 @@ func (f *Fleet) eachGroup(publish func(workers []int)) {
 func (f *Fleet) MarkGroup(from, to int) (await func()) {
 	to = min(to, f.Workers)
 	marker := f.Query(f.Mark(from, to))
+	if f.PageSize == 1 && f.Cluster.given { // in a long fill, another group's marker can have the same token
+		marker.Candidates = bench.Map(Range(from, to), f.ID)
+	}
 	return func() { f.Cluster.AwaitHolders(marker, to-from) }
 }
 

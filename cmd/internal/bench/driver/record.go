@@ -152,6 +152,7 @@ func (t *Traffic) sample(before, now counters) Sample {
 	s.To = s.From + seconds
 	s.Mbit = mbit(now.published.Bytes - before.published.Bytes)
 	s.Operations = float64(now.published.Operations-before.published.Operations) / seconds
+	s.Batches = now.published.Batches - before.published.Batches
 	s.Replays = now.replays
 	s.FleetCores = (now.cpu - before.cpu).Seconds() / seconds
 	s.StolenCores = (now.stolen - before.stolen) / seconds

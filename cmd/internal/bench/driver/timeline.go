@@ -97,6 +97,7 @@ type Sample struct {
 	Demand           Demand `json:",omitzero"`
 	IntendedMbit     float64
 	Mbit, Operations float64            // published per second
+	Batches          int                // published in the sample
 	Replays          pacedfleet.Replays // since the start
 	FleetCores       float64            // includes the proxy
 	StolenCores      float64            // that the hypervisor withheld from the machine

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -37,6 +39,8 @@ const (
 // Load is what the fleet and the clients send. Rates are per second.
 type Load struct {
 	Mbit float64 // of event payloads
+	// Prompts are requests that the engines serve, with their decode batches. They come on top of Mbit.
+	Prompts float64
 	// Probes ask the ready nodes for one worker's latest, older or evicted request.
 	Probes float64
 	// Unrestricted has every fifth probe ask for all workers.
@@ -130,7 +134,7 @@ func (t *Traffic) TakeCurrent() float64 {
 
 // play is an open loop: a delay postpones batches and queries, but drops none.
 func (t *Traffic) play(s *bench.Scenario) {
-	var bytesDue, probesDue, requestsDue, demandDue float64
+	var bytesDue, batchesDue, probesDue, requestsDue, demandDue float64
 	for last := time.Now(); s.Err() == nil; time.Sleep(time.Until(last.Add(paceInterval))) {
 		ready := t.ready()
 		t.mu.Lock()
@@ -142,6 +146,10 @@ func (t *Traffic) play(s *bench.Scenario) {
 			before := t.fleet.Published().Bytes
 			t.fleet.Step()
 			bytesDue -= float64(t.fleet.Published().Bytes - before)
+		}
+		batchesDue += t.load.Prompts * float64(t.Shape.Batches) * elapsed.Seconds()
+		for ; batchesDue >= 1 && time.Since(last) < time.Second; batchesDue-- {
+			t.fleet.Step()
 		}
 		for probesDue += t.load.Probes * elapsed.Seconds(); probesDue >= 1 && len(ready) > 0; probesDue-- {
 			t.beginProbe(ready[t.random.IntN(len(ready))])
@@ -317,6 +325,14 @@ func (t *Traffic) RoutersClient() Client {
 func PlaceOf(scores *api.RankScores, worker api.ID) int {
 	place, _ := slices.BinarySearchFunc(scores.Table.Ranks, worker, func(rank api.RankID, id api.ID) int { return cmp.Compare(rank.Instance, id) })
 	return place
+}
+
+// ScoreIn returns one worker's score in a JSON response. Decoding all of it would cost the load more than the query costs the nodes.
+func ScoreIn(response []byte, worker api.ID) int {
+	_, rest, _ := bytes.Cut(response, []byte(`"`+worker+`":{"0":`))
+	digits, _, _ := bytes.Cut(rest, []byte("}"))
+	score, _ := strconv.Atoi(string(digits)) // a worker that is not listed scores 0
+	return score
 }
 
 // ReplyOf returns what a response says of one worker.

@@ -68,10 +68,7 @@ func jsonClient(t *driver.Traffic) driver.Client {
 		body = append(body[:len(body)-1], "]}"...)
 		err = nodes.query("Content-Type: application/json\r\n", body, func(h http.Header, response []byte) error {
 			reply = driver.Reply{Scored: true, Marked: h.Get("X-Kvcluster-Partial")+h.Get("X-Kvcluster-Stale") != ""}
-			// Decoding all of it would cost the load more than the query costs the nodes.
-			_, rest, _ := bytes.Cut(response, []byte(`"`+worker+`":{"0":`))
-			digits, _, _ := bytes.Cut(rest, []byte("}"))
-			reply.Score, _ = strconv.Atoi(string(digits)) // a worker that is not listed scores 0
+			reply.Score = driver.ScoreIn(response, worker)
 			return nil
 		})
 		return reply, err

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"math"
+	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -68,7 +70,8 @@ func (s *engines) bind(kind zmq4.Type, host string, highWater int) (*zmq4.Socket
 		return nil, "", err
 	}
 	s.sockets = append(s.sockets, socket)
-	if err := errors.Join(socket.SetLinger(0), socket.SetSndhwm(highWater), socket.Bind("tcp://"+host+":*")); err != nil {
+	err = errors.Join(socket.SetLinger(0), socket.SetSndhwm(highWater), socket.SetIpv6(strings.Contains(host, ":")))
+	if err := errors.Join(err, socket.Bind("tcp://"+net.JoinHostPort(host, "*"))); err != nil {
 		return nil, "", err
 	}
 	endpoint, err := socket.GetLastEndpoint()
