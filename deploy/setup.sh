@@ -33,6 +33,11 @@ fi
 if [ "${1:-}" = kubernetes ] || [ "${1:-}" = namespaces ] || [ "${1:-}" = chaos ] || [ "${1:-}" = readme ]; then
 	PATH=$PATH:/usr/sbin:/sbin command -v ip >/dev/null || missing+=(iproute2)
 fi
+if [ "${1:-}" = mooncake ]; then
+	for library in libibverbs.so.1:libibverbs1 libmlx5.so.1:ibverbs-providers libnuma.so.1:libnuma1 libcurl.so.4:libcurl4; do
+		PATH=$PATH:/usr/sbin:/sbin ldconfig -p | grep -F "${library%:*}" >/dev/null || missing+=("${library#*:}")
+	done
+fi
 if [ "${1:-}" = machine ]; then
 	PATH=$PATH:/usr/sbin:/sbin command -v debootstrap >/dev/null || missing+=(debootstrap)
 	command -v nsenter >/dev/null || missing+=(util-linux)

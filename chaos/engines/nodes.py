@@ -81,6 +81,16 @@ class Cluster:
         prefixes = worker.get("prefixes", {}).get("0", {})
         return worker.get(check.tier, 0), prefixes.get("full_attention", 0)
 
+    def restart(self, stack: ExitStack, log: Path) -> None:
+        """Stop the only node, which writes a snapshot, and start it again."""
+        ((port, node),) = self.nodes.items()
+        node.terminate()
+        node.wait(TIMEOUT)
+        with log.open("w") as out:
+            self.nodes[port] = stack.enter_context(subprocess.Popen(node.args, stdout=out, stderr=out))
+        stack.callback(self.nodes[port].kill)
+        wait_for("the node to start", lambda: HTTP.open(f"http://127.0.0.1:{port}/ready", timeout=10).close() is None)
+
     def kill_busiest(self) -> None:
         """Send SIGKILL to the node that ingests the most streams."""
         wait_for("full replication", lambda: not self.call("/status").get("cannot_lose"))

@@ -17,7 +17,8 @@ class NoModelPlatform(Platform):
 
     @classmethod
     def check_and_update_config(cls, config: VllmConfig) -> None:
-        config.parallel_config.worker_cls = "nomodel.worker.Worker"
+        if config.parallel_config.worker_cls == "auto":
+            config.parallel_config.worker_cls = "nomodel.worker.Worker"
 
     import_kernels = classmethod(lambda cls: None)
     update_block_size_for_backend = classmethod(lambda cls, config: None)

@@ -62,14 +62,19 @@ class Worker(WorkerBase):
             text += more
             sampled.append(more)
         self.output = ModelRunnerOutput(req_ids=list(step.num_scheduled_tokens), sampled_token_ids=sampled)
-        if jobs := step.kv_connector_metadata:  # the OffloadingConnector's copies are done at once
-            from vllm.distributed.kv_transfer.kv_connector.v1.offloading.common import (
-                OffloadingWorkerMetadata,
-            )
-            self.output.kv_connector_output = KVConnectorOutput(
-                finished_recving={job.req_id for job in jobs.load_jobs.values() if not job.sync},
-                kv_connector_worker_meta=OffloadingWorkerMetadata(completed_jobs=dict.fromkeys([*jobs.load_jobs, *jobs.store_jobs], 1)))
+        if step.kv_connector_metadata is not None:
+            self.output.kv_connector_output = self.transfer(step)
         return None if sampled else self.output
+
+    def transfer(self, step: Any) -> KVConnectorOutput:
+        """The OffloadingConnector's copies are done at once."""
+        from vllm.distributed.kv_transfer.kv_connector.v1.offloading.common import (
+            OffloadingWorkerMetadata,
+        )
+        jobs = step.kv_connector_metadata
+        return KVConnectorOutput(
+            finished_recving={job.req_id for job in jobs.load_jobs.values() if not job.sync},
+            kv_connector_worker_meta=OffloadingWorkerMetadata(completed_jobs=dict.fromkeys([*jobs.load_jobs, *jobs.store_jobs], 1)))
 
     def sample_tokens(self, grammar: Any) -> Any:
         return self.output

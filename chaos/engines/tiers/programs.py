@@ -1,0 +1,80 @@
+"""Mooncake's master and LMCache's server."""
+
+import importlib.util
+import json
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import servers
+import zmq
+from nodes import HTTP
+
+
+class Master:
+    """Mooncake's master on three ports, from port upwards, and a subscriber to its events."""
+
+    def __init__(self, stack: ExitStack, directory: Path, port: int) -> None:
+        self.stack, self.directory, self.port = stack, directory, port
+        self.events = f"tcp://127.0.0.1:{port + 1}"
+        self.url = f"http://127.0.0.1:{port + 2}"
+        self.starts = 0
+        self.socket = stack.enter_context(stack.enter_context(zmq.Context()).socket(zmq.SUB))
+        self.socket.setsockopt(zmq.RCVHWM, 0)
+        self.socket.subscribe(b"")
+        self.socket.connect(self.events)
+        self.start()
+
+    def start(self) -> None:
+        package = importlib.util.find_spec("mooncake")
+        assert package and package.origin
+        command = [
+            str(Path(package.origin).with_name("mooncake_master")),
+            f"--rpc_port={self.port}",
+            f"--metrics_port={self.port + 2}",
+            "--enable_kv_events",
+            f"--kv_events_bind_endpoint={self.events}",
+            "--kv_events_backend_id=pool",
+            "--eviction_high_watermark_ratio=0.006",  # a segment has at least 16 MiB, and objects are small
+            "--default_kv_lease_ttl=50ms",  # every lookup takes a lease, which prevents eviction
+        ]
+        self.starts += 1
+        self.process = servers.start(self.stack, self.directory / f"master-{self.starts}.log", command)
+        servers.await_http(self.process, f"{self.url}/kv_events/status")
+
+    def restart(self) -> None:
+        servers.kill(self.process)
+        self.start()
+
+    def client(self, segment_bytes: int) -> dict[str, Any]:
+        """Return the settings of a client that gives the pool this much memory."""
+        return {
+            "metadata_server": "P2PHANDSHAKE",
+            "master_server_address": f"127.0.0.1:{self.port}",
+            "protocol": "tcp",
+            "device_name": "",
+            "global_segment_size": segment_bytes,
+            "local_buffer_size": 1 << 24,
+        }
+
+    def get(self, path: str) -> str:
+        with HTTP.open(self.url + path, timeout=30) as response:
+            return str(response.read().decode())
+
+    def published(self) -> tuple[int, list[bytes]]:
+        """Return the latest sequence number, or -1, and the batches since the last call."""
+        batches = []
+        while self.socket.poll(20):
+            batches.append(self.socket.recv_multipart()[-1])
+        return json.loads(self.get("/kv_events/status"))["published_batches"] or -1, batches
+
+
+def start_lmcache(stack: ExitStack, directory: Path, port: int, gigabytes: float) -> None:
+    """Start LMCache's server on three ports, from port upwards."""
+    command = [
+        *(sys.executable, "-c", "from lmcache.cli.main import main; main()", "server"),
+        *("--host=127.0.0.1", f"--port={port}", "--http-host=127.0.0.1", f"--http-port={port + 1}", f"--prometheus-port={port + 2}"),
+        *(f"--l1-size-gb={gigabytes}", "--no-l1-use-lazy", "--eviction-policy=LRU", "--supported-transfer-mode=lmcache_driven"),
+    ]
+    servers.await_http(servers.start(stack, directory / "server.log", command), f"http://127.0.0.1:{port + 1}/healthcheck")
