@@ -1,5 +1,5 @@
-// Package recorded provides event streams recorded from vLLM, SGLang and LMCache, with the hit
-// length that the engine reported for each request. `make engines-record engines-tiers-record` regenerates them.
+// Package recorded provides event streams recorded from vLLM, SGLang, LMCache and Mooncake, with the
+// hit length that the engine reported for each request. `make engines-record engines-tiers-record` regenerates them.
 package recorded
 
 import (
@@ -16,7 +16,7 @@ const BlockSize = 16
 
 const suffix = ".json.gz"
 
-//go:embed testdata/*.json.gz
+//go:embed testdata/*.json.gz testdata/pools/*.json.gz
 var files embed.FS
 
 // Step is one request: the batches published before it, its prompt and its hit length.
@@ -73,27 +73,36 @@ func (t *Tokens) UnmarshalJSON(text []byte) error {
 func Names() (names []string) {
 	entries, _ := files.ReadDir("testdata") // embedded, so it exists
 	for _, e := range entries {
-		names = append(names, strings.TrimSuffix(e.Name(), suffix))
+		if !e.IsDir() {
+			names = append(names, strings.TrimSuffix(e.Name(), suffix))
+		}
 	}
 	return names
 }
 
 // Load reads a recording.
 func Load(name string) (steps []Step, err error) {
-	f, err := files.Open("testdata/" + name + suffix)
-	if err != nil {
+	if err := read(name, &steps); err != nil {
 		return nil, err
-	}
-	defer f.Close()
-	r, err := gzip.NewReader(f)
-	if err == nil {
-		err = json.NewDecoder(r).Decode(&steps)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read recording %s: %w", name, err)
 	}
 	if len(steps) > 0 && steps[0].BlockSize == 0 {
 		steps[0].BlockSize = BlockSize
 	}
 	return steps, nil
+}
+
+func read(name string, content any) error {
+	f, err := files.Open("testdata/" + name + suffix)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	r, err := gzip.NewReader(f)
+	if err == nil {
+		err = json.NewDecoder(r).Decode(content)
+	}
+	if err != nil {
+		return fmt.Errorf("read recording %s: %w", name, err)
+	}
+	return nil
 }

@@ -15,8 +15,8 @@ from nodes import HTTP
 class Master:
     """Mooncake's master on three ports, from port upwards, and a subscriber to its events."""
 
-    def __init__(self, stack: ExitStack, directory: Path, port: int) -> None:
-        self.stack, self.directory, self.port = stack, directory, port
+    def __init__(self, stack: ExitStack, directory: Path, port: int, watermark: float) -> None:
+        self.stack, self.directory, self.port, self.watermark = stack, directory, port, watermark
         self.events = f"tcp://127.0.0.1:{port + 1}"
         self.url = f"http://127.0.0.1:{port + 2}"
         self.starts = 0
@@ -36,7 +36,7 @@ class Master:
             "--enable_kv_events",
             f"--kv_events_bind_endpoint={self.events}",
             "--kv_events_backend_id=pool",
-            "--eviction_high_watermark_ratio=0.006",  # a segment has at least 16 MiB, and objects are small
+            f"--eviction_high_watermark_ratio={self.watermark}",
             "--default_kv_lease_ttl=50ms",  # every lookup takes a lease, which prevents eviction
         ]
         self.starts += 1

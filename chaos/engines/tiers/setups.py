@@ -28,7 +28,7 @@ class Engine:
     port: int
     remote: Remote
     pool: dict[str, Any] | None = None  # further fields of its pool's registration
-    evicts: bool = True  # its tier is smaller than the conversations
+    evicts: bool = True  # its tier loses some prompts
     announces_removals: bool = True
     batches: int = 0  # published so far
 
@@ -90,9 +90,10 @@ def lmcache_server(setup: Setup) -> None:
     setup.add("vllm_engine.LMCacheClient", "lmcache-server-ranks", 2, server=PROGRAM_PORT)
 
 
-def mooncake(setup: Setup) -> None:
+def mooncake(setup: Setup, watermark: float = 0.9) -> None:
+    """A client removes objects, which the master announces."""
     setup.block = setup.unit = BLOCK
-    master = setup.master = Master(setup.stack, setup.directory, PROGRAM_PORT)
+    master = setup.master = Master(setup.stack, setup.directory, PROGRAM_PORT, watermark)
 
     def add(kind: str, model: str, ranks: int, parts: int, segment: int) -> None:
         engine = setup.add(f"{kind}.MooncakeEngine", model, ranks, client=master.client(segment))
@@ -103,4 +104,16 @@ def mooncake(setup: Setup) -> None:
     add("sglang_engine", "sglang-two", 2, parts=4, segment=2 * SEGMENT_BYTES)  # it divides the memory among its ranks
 
 
-SETUPS: dict[str, Callable[[Setup], None]] = {"lmcache-process": lmcache_process, "lmcache-server": lmcache_server, "mooncake": mooncake}
+def mooncake_full(setup: Setup) -> None:
+    """The master also evicts objects, which version 0.3.14 does not announce."""
+    mooncake(setup, watermark=0.012)  # objects are small
+    for engine in setup.engines:
+        engine.announces_removals = False
+
+
+SETUPS: dict[str, Callable[[Setup], None]] = {
+    "lmcache-process": lmcache_process,
+    "lmcache-server": lmcache_server,
+    "mooncake": mooncake,
+    "mooncake-full": mooncake_full,
+}

@@ -69,6 +69,10 @@ class MooncakeEngine:
             store.batch_set_v1(keys, torch.arange(len(keys) * BLOCK))
         return output
 
+    def remove(self, key: str) -> None:
+        """Remove any model's object from the pool."""
+        self.stores[0].store.remove(key, True)
+
     def flush(self) -> None:
         self.device.publish()
 

@@ -55,8 +55,13 @@ class Workload:
 
     def serve(self, tokens: list[int]) -> None:
         engine = self.draw.choice(self.setup.engines)
-        self.chats.answered(engine.remote.call("serve", Prompt(tokens, output=20)))
-        self.stored_by(engine).add(tokens)
+        output = engine.remote.call("serve", Prompt(tokens, output=20))
+        self.chats.answered(output)
+        self.stored_by(engine).add(tokens + output if engine.model.startswith("sglang") else tokens)  # vLLM's connectors omit the output
+        if self.setup.master and self.draw.random() < 0.3:
+            keys = sorted(self.setup.master.get("/get_all_keys").split())
+            for key in self.draw.sample(keys, min(len(keys), 8)):
+                self.setup.engines[-1].remote.call("remove", key)
 
     def stored_by(self, engine: Engine) -> Prefixes:
         return self.stored.setdefault(engine.model, Prefixes(self.setup.unit))
@@ -97,7 +102,8 @@ class Workload:
             (directory / f"{name}.json.gz").write_bytes(gzip.compress(json.dumps(content).encode(), mtime=0))
 
         if self.setup.master:
-            write("pools/mooncake", {"pools": [engine.pool for engine in self.setup.engines], "steps": self.steps})
+            if self.setup.engines[0].announces_removals:
+                write("pools/mooncake", {"pools": [engine.pool for engine in self.setup.engines], "steps": self.steps})
             return
         for engine in self.setup.engines:
             if engine.announces_removals or not engine.evicts:
