@@ -31,6 +31,7 @@ type Master struct {
 	silent   bool
 	broken   bool
 	lists    int
+	evicted  int
 }
 
 // Put stores objects in memory, in the segment "first".
@@ -103,6 +104,16 @@ func (m *Master) Unmount(segment string) {
 	m.locked(func() { maps.DeleteFunc(m.segments, func(_, in string) bool { return in == segment }) })
 }
 
+// Evict removes objects, and publishes nothing.
+func (m *Master) Evict(keys ...string) {
+	m.locked(func() {
+		for _, key := range keys {
+			delete(m.segments, key)
+		}
+		m.evicted += len(keys)
+	})
+}
+
 // Break makes the HTTP API fail, or work again.
 func (m *Master) Break(broken bool) { m.locked(func() { m.broken = broken }) }
 
@@ -131,6 +142,8 @@ func (m *Master) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		case path == "/get_all_segments":
 			lines = slices.Compact(slices.Sorted(maps.Values(m.segments)))
 			lines = append(lines, "first")
+		case path == "/metrics":
+			lines = []string{"# TYPE master_evicted_key_count counter", fmt.Sprint("master_evicted_key_count ", m.evicted)}
 		case path == "/get_all_keys":
 			m.lists++
 			lines = slices.Collect(maps.Keys(m.segments))

@@ -18,7 +18,7 @@ import (
 const (
 	// checkEvery is the interval at which the master is asked for its pool.State.
 	checkEvery = 2 * time.Second
-	// The list is also read, unmarked, after refreshEvery. That takes at most 1/refreshDuty of the time.
+	// The list is also read, unmarked, after refreshEvery or an eviction. That takes at most 1/refreshDuty of the time.
 	refreshEvery = 5 * time.Minute
 	refreshDuty  = 100
 	// After maxReloadFailures the pool is treated as one without an address, until a further attempt succeeds.
@@ -64,6 +64,7 @@ type reload struct {
 	err      error
 	notUntil time.Time // the earliest next request for the list
 	refresh  time.Time // when the list is read without a cause
+	rested   time.Time // the earliest refresh
 	check    time.Time // when the state is next requested
 
 	state    pool.State // the latest
@@ -232,6 +233,9 @@ func (r *reload) onState(state pool.State, err error) {
 		s.lastNote = s.message("batch %d has not arrived; the pool's keys are reloaded", expected)
 		r.keepBlocks()
 	}
+	if state.Evicted != r.state.Evicted {
+		r.refresh = r.rested
+	}
 	r.state = state
 	r.messages = s.n.Messages
 }
@@ -274,6 +278,7 @@ func (r *reload) onList(state pool.State, err error, repairs bool) {
 		r.listedAt = state.Published
 		r.checkFirst()
 		r.notUntil = now.Add(max(minReloadDelay, now.Sub(r.requested)))
+		r.rested = now.Add(refreshDuty * now.Sub(r.requested))
 		r.refresh = now.Add(max(refreshEvery, refreshDuty*now.Sub(r.requested)))
 		sl.workOnPool()
 		return

@@ -56,6 +56,21 @@ func TestPoolIsReloadedAfterALateStart(t *testing.T) {
 	})
 }
 
+func TestPoolIsRefreshedAfterAnEviction(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		writer := vllmWriter("Llama-3-8B", 2)
+		w.registerPool(reloaded)
+		w.master.Put(writer.Keys(tokens("abcd"))...)
+		w.wantPooled("stored", "abcd", 4)
+		w.master.Evict(writer.Blocks(tokens("abcd"))[2][1])
+		w.wait(2 * checkEvery)
+		equal(t, "after the eviction", w.tier("abcd", indexer.Host), 2)
+		w.wait(time.Minute)
+		equal(t, "lists", w.master.Lists(), 2)
+		w.wantWarning("")
+	})
+}
+
 // Blocks that no engine holds and no query repeats keep their scores, because the slot keeps its claims.
 func TestPoolIsReloadedAfterLosses(t *testing.T) {
 	writer := vllmWriter("m", 2)

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -49,6 +50,9 @@ type State struct {
 	Published uint64 // batches, including those that it dropped
 	// Segments has the memory that clients have given. The objects in a segment vanish with it, without events.
 	Segments map[string]bool
+	// Evicted counts the objects that the master has evicted, which version 0.3.14 does without events. It is 0 if
+	// the master has no such metric.
+	Evicted uint64
 }
 
 // LostSegment reports whether a segment of an earlier state is gone.
@@ -128,6 +132,11 @@ func (m Master) State(ctx context.Context) (State, error) {
 	s := State{Published: status.Published + status.Dropped, Segments: map[string]bool{}}
 	for name := range strings.FieldsSeq(string(text)) {
 		s.Segments[name] = true
+	}
+	if text, err = m.getAll(ctx, "/metrics"); err == nil {
+		_, value, _ := bytes.Cut(text, []byte("\nmaster_evicted_key_count "))
+		value, _, _ = bytes.Cut(value, []byte("\n"))
+		s.Evicted, _ = strconv.ParseUint(string(value), 10, 64)
 	}
 	return s, nil
 }
