@@ -41,10 +41,11 @@ func (m *Manager) poolLimit() int64 {
 func (sl *slot) openPool() {
 	l := sl.src.loop
 	sl.pool = &poolState{inv: pool.NewInventory(pool.Config{
-		Model:   sl.Reg.Group.Model,
-		KeyName: sl.Reg.PoolModel,
-		Parts:   int(sl.Reg.PoolParts),
-		Room:    &l.m.pools,
+		Model:     sl.Reg.Group.Model,
+		KeyName:   sl.Reg.PoolModel,
+		Parts:     int(sl.Reg.PoolParts),
+		Room:      &l.m.pools,
+		Displaces: sl.Reg.PoolURL == "",
 	})}
 	if sl.Reg.PoolURL != "" {
 		sl.pool.reload = &reload{sl: sl, master: pool.Master{URL: sl.Reg.PoolURL, Transport: l.cfg.PoolTransport}}
@@ -177,10 +178,11 @@ func (sl *slot) changeObject(ev *engine.Event, o pool.Object, now time.Time) {
 		sl.heal.SyncPooled(o.Hash, c.After, sl.removedTiers(c, ev.Tier))
 	case ev.Kind == engine.Stored:
 		c, ok := inv.Store(o, ev.Tier)
-		if !ok {
+		if !ok || c.Displaced {
 			inv.NoteRefused(now)
 			sl.N.Uncredited++
-		} else if c.After != c.Before {
+		}
+		if c.After != c.Before {
 			sl.heal.SyncPooled(o.Hash, c.After, c.Before)
 		}
 	}

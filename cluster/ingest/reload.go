@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
 // A pool whose master has a registered address keeps its claims across gaps, restarts of the master and failovers, because
@@ -18,9 +19,12 @@ import (
 const (
 	// checkEvery is the interval at which the master is asked for its pool.State.
 	checkEvery = 2 * time.Second
-	// The list is also read, unmarked, after refreshEvery or an eviction. That takes at most 1/refreshDuty of the time.
+	// The list is also read, unmarked, after refreshEvery. That takes at most 1/refreshDuty of the time.
 	refreshEvery = 5 * time.Minute
 	refreshDuty  = 100
+	// After evictions without events it is read at once, for at most 1/evictionDuty of the time. A full pool evicts all
+	// the time, so those reloads are not marked either.
+	evictionDuty = 10
 	// After maxReloadFailures the pool is treated as one without an address, until a further attempt succeeds.
 	maxReloadFailures = 5
 	// The delay between attempts doubles from minReloadDelay to maxReloadDelay.
@@ -64,13 +68,14 @@ type reload struct {
 	err      error
 	notUntil time.Time // the earliest next request for the list
 	refresh  time.Time // when the list is read without a cause
-	rested   time.Time // the earliest refresh
 	check    time.Time // when the state is next requested
 
-	state    pool.State // the latest
-	listedAt uint64     // State.Published before the latest list
-	messages uint64     // of the source when state arrived
-	// The batches from first to last have arrived without a gap. first is 0 once it has been compared with listedAt.
+	state    pool.State    // the latest
+	listed   pool.State    // the one before the latest list
+	removals uint64        // events, at that time
+	took     time.Duration // by that list
+	messages uint64        // of the source when state arrived
+	// The batches from first to last have arrived without a gap. first is 0 once it has been compared with the list.
 	first, last uint64
 }
 
@@ -88,7 +93,7 @@ func (r *reload) checkFirst() {
 	if r.first == 0 || r.due || r.stage == reloadListing {
 		return
 	}
-	if r.first > r.listedAt+1 {
+	if r.first > r.listed.Published+1 {
 		r.sl.src.n.Gaps++
 		r.keepBlocks()
 	}
@@ -215,7 +220,8 @@ func (r *reload) onLoop(ctx context.Context, f func()) {
 	}
 }
 
-// onState looks for the losses that no later batch reveals: a segment's objects, and the last batches before a silence.
+// onState looks for the losses that no later batch reveals: a segment's objects, the last batches before a silence,
+// and evictions.
 func (r *reload) onState(state pool.State, err error) {
 	s := r.sl.src
 	r.err = err
@@ -228,16 +234,22 @@ func (r *reload) onState(state pool.State, err error) {
 	case state.LostSegment(r.state):
 		s.lastNote = s.message("a client's segment has left the pool; its keys are reloaded")
 		r.keepBlocks()
-	case silent && expected > r.listedAt && expected > r.sl.stream.Cursor.Seq:
+	case silent && expected > r.listed.Published && expected > r.sl.stream.Cursor.Seq:
 		s.n.Gaps++
 		s.lastNote = s.message("batch %d has not arrived; the pool's keys are reloaded", expected)
 		r.keepBlocks()
-	}
-	if state.Evicted != r.state.Evicted {
-		r.refresh = r.rested
+	case state.Evicted > r.listed.Evicted+r.removalEvents()-r.removals:
+		r.refresh = r.requested.Add(evictionDuty * r.took)
 	}
 	r.state = state
 	r.messages = s.n.Messages
+}
+
+func (r *reload) removalEvents() (n uint64) {
+	for _, events := range r.sl.N.Events[engine.Removed] {
+		n += events
+	}
+	return n
 }
 
 // list requests the master's keys. Each piece is applied before the next is read.
@@ -247,6 +259,7 @@ func (r *reload) list(now time.Time) {
 	r.marked = repairs && r.responds()
 	r.due = false
 	r.requested = now
+	r.removals = r.removalEvents()
 	r.enter(reloadListing)
 	sl.pool.inv.BeginListing(repairs)
 	r.send(func(ctx context.Context) func() {
@@ -275,11 +288,11 @@ func (r *reload) onList(state pool.State, err error, repairs bool) {
 	if err == nil {
 		r.failures = 0
 		r.state = state
-		r.listedAt = state.Published
+		r.listed = state
 		r.checkFirst()
-		r.notUntil = now.Add(max(minReloadDelay, now.Sub(r.requested)))
-		r.rested = now.Add(refreshDuty * now.Sub(r.requested))
-		r.refresh = now.Add(max(refreshEvery, refreshDuty*now.Sub(r.requested)))
+		r.took = now.Sub(r.requested)
+		r.notUntil = now.Add(max(minReloadDelay, r.took))
+		r.refresh = now.Add(max(refreshEvery, refreshDuty*r.took))
 		sl.workOnPool()
 		return
 	}

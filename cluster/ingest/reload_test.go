@@ -137,6 +137,47 @@ func TestPoolIsReloadedAfterLosses(t *testing.T) {
 	}
 }
 
+// A full pool evicts all the time, so that marks no response. Evictions that have events need no list.
+func TestEvictionsAreNotMarked(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		writer := vllmWriter("m", 2)
+		w.registerPool(reloaded)
+		w.master.Put(writer.Keys(tokens("abcd"))...)
+		w.wantPooled("stored", "abcd", 4)
+		release := w.holdLists()
+		w.master.Evict(writer.Blocks(tokens("abcd"))[2][1])
+		w.wait(2 * checkEvery)
+		equal(t, "standing", w.standing(), catalog.Current)
+		release()
+		equal(t, "score", w.tier("abcd", indexer.Host), 2)
+
+		w.master.Evict(writer.Blocks(tokens("abcd"))[3]...)
+		w.master.Remove(writer.Blocks(tokens("abcd"))[3]...) // as a master would that announces them
+		w.wait(time.Minute)
+		equal(t, "lists", w.master.Lists(), 2)
+	})
+}
+
+// Nothing removes the evicted objects of a pool without an address, so they must not keep new ones out.
+func TestFullPoolWithoutAnAddressTakesNewBlocks(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		const limit = 100 << 10
+		w.m.usage.Store(&budget.Usage{Budget: poolShare * limit})
+		w.registerPool(catalog.Registration{})
+		var keys []string
+		for i := range 20_000 {
+			keys = append(keys, fmt.Sprint(i))
+		}
+		w.master.Put(keys...)
+		w.master.Put(vllmWriter("m", 1).Keys(tokens("a"))...)
+		w.wantPooled("the newest", "a", 1)
+		w.wantWarning("memory budget")
+		if r := w.rank("w1", 0); w.m.pools.Used() > limit || r.Unresolved+r.Counters.Uncredited != 20_000 {
+			t.Errorf("%d bytes; %d blocks are kept and %d counted as lost", w.m.pools.Used(), r.Unresolved, r.Counters.Uncredited)
+		}
+	})
+}
+
 // Without the list, a loss clears the pool as if it had no address. Marks and warnings end.
 func TestPoolWhoseMasterDoesNotAnswer(t *testing.T) {
 	runPool(t, func(w *poolWorld) {

@@ -63,7 +63,10 @@ type block struct {
 }
 
 // table keeps the most recently added blocks, in two generations. Directory.mu guards it.
-type table[V any] struct{ young, old map[uint64]V }
+type table[V any] struct {
+	young, old  map[uint64]V
+	generations uint64 // that have begun
+}
 
 func (t *table[V]) get(k Key) (V, bool) {
 	b, ok := t.young[k.folded()]
@@ -75,6 +78,7 @@ func (t *table[V]) get(k Key) (V, bool) {
 
 func (t *table[V]) put(k Key, b V, generation int) {
 	if t.young == nil || len(t.young) >= generation {
+		t.generations++
 		t.old = t.young
 		t.young = map[uint64]V{}
 	}
@@ -89,6 +93,7 @@ type Directory struct {
 	// hashes computed with the wrong scheme cannot evict blocks that an engine announced.
 	computed, announced table[block]
 	digests             table[enginehash.Digest] // of the computed blocks that may be continued
+	resumePoints        table[resumePoint]       // by the sequence hash of a prefix
 	version             uint64                   // incremented for each added chain
 	tips                [keptTips]Key            // ring buffer with the last block of each recently hashed prompt
 	tipCount            uint64                   // number of tips ever added
@@ -113,9 +118,10 @@ func (d *Directory) Version() uint64 {
 func (d *Directory) Reset() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.computed = table[block]{}
+	d.computed = table[block]{generations: d.computed.generations + 2} // a prompt may be in progress
 	d.announced = table[block]{}
 	d.digests = table[enginehash.Digest]{}
+	d.resumePoints = table[resumePoint]{}
 }
 
 func (d *Directory) get(k Key) (block, bool) {

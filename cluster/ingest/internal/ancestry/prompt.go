@@ -53,8 +53,12 @@ func (d *Directory) LearnPrompt(p Profile, schemes Schemes, tokens []uint32, lor
 			content.Window++
 		}
 		c.Locals = content.AppendLocals(c.Locals[:0], seed)
-		digests := p.hash(&c, nil, tokens, salt)
-		d.addComputed(NewScope(p.Group, loraHash, registered), nil, &c, digests)
+		scope := NewScope(p.Group, loraHash, registered)
+		if c.Scheme&resumable != 0 && !p.Continued {
+			hashed += d.learnResumed(p, scope, &c, tokens, salt)
+			continue
+		}
+		d.addComputed(scope, nil, &c, p.hash(&c, nil, tokens, salt))
 		hashed += len(c.Engines)
 	}
 	return hashed
@@ -69,7 +73,7 @@ func (d *Directory) LearnContinuation(p Profile, parent uint64, tokens []uint32)
 	above, computed := d.computed.get(k)
 	digest, kept := d.digests.get(k)
 	d.mu.RUnlock()
-	if !computed || !kept {
+	if !computed || !kept || above.scheme&VLLMSchemes == 0 {
 		return
 	}
 	content := blockhash.Content{Tokens: tokens, BlockSize: p.BlockSize, Window: p.BlockSize}
@@ -77,33 +81,34 @@ func (d *Directory) LearnContinuation(p Profile, parent uint64, tokens []uint32)
 	d.addComputed(k.Scope, &parent, &c, p.hash(&c, &digest, tokens, ""))
 }
 
-// hash sets c.Engines by c.Scheme, and returns the digests if the chain may be continued. Only the schemes of
-// vLLM take a parent.
+// hash sets c.Engines by c.Scheme, and returns the digests. Only the resumable schemes take a parent, and have digests.
 func (p Profile) hash(c *Chain, parent *enginehash.Digest, tokens []uint32, salt string) (digests []enginehash.Digest) {
 	c.Engines = c.Engines[:0]
 	switch c.Scheme {
 	case Sequence:
 		c.Engines = blockhash.AppendSequence(c.Engines, c.Locals)
 	case SGLang, SGLangBigram:
-		var prior *enginehash.Digest
+		prior := parent
 		if salt != "" {
 			digest := enginehash.SaltDigest(salt)
 			prior = &digest
 		}
-		s := enginehash.SGLang{Bigram: c.Scheme == SGLangBigram}
+		if c.Scheme == SGLang {
+			return p.hashSGLang(c, prior, tokens)
+		}
+		s := enginehash.SGLang{Bigram: true}
 		c.Engines, _ = s.Append(c.Engines, prior, tokens, p.BlockSize)
 	default:
 		digest, next := p.vllm(c.Scheme)
 		if parent != nil {
 			digest = *parent
 		}
+		digests = make([]enginehash.Digest, 0, len(c.Locals))
 		for i := range c.Locals {
 			digest = next(&digest, tokens[i*p.BlockSize:][:p.BlockSize], salt)
 			salt = ""
 			c.Engines = append(c.Engines, enginehash.FoldVLLM(digest))
-			if p.Continued {
-				digests = append(digests, digest)
-			}
+			digests = append(digests, digest)
 		}
 	}
 	return digests

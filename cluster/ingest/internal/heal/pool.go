@@ -235,7 +235,11 @@ func (c *poolClaim) claimSurveyed(claim bool) {
 // claimChain claims the loadable prefix of Loop.chain, and returns the remainder.
 func (c *poolClaim) claimChain() (left []uint64) {
 	p := &c.pool
-	left = c.unclaimed(c.Loop.chain.Engines)
+	chain := &c.Loop.chain
+	left = c.unclaimed(chain.Engines)
+	if len(left) < len(chain.Engines) { // a survey has claimed them, and does not show the scheme
+		c.scheme |= chain.Scheme
+	}
 	if len(left) > 0 && p.Tiers(left[0]) != 0 {
 		if !c.open {
 			c.open = true

@@ -13,6 +13,9 @@ type Config struct {
 	KeyName string // the model's name in the keys; "" = learned
 	Parts   int    // of a block; 0 = learned
 	Room    *Room
+	// Displaces lets a new block take the row of an arbitrary one when the Room is full. Without a listing, evicted
+	// objects may never be removed.
+	Displaces bool
 }
 
 // Inventory has the objects of one model in a pool.
@@ -89,7 +92,10 @@ func (inv *Inventory) tiersOf(r row) (tiers indexer.TierMask) {
 }
 
 // Change has the tiers from which a block was loadable before an event, and those after it.
-type Change struct{ Before, After indexer.TierMask }
+type Change struct {
+	Before, After indexer.TierMask
+	Displaced     bool // another block was forgotten for it
+}
 
 func (s *shard) count(c Change) Change {
 	switch {
@@ -118,6 +124,11 @@ func (inv *Inventory) Store(o Object, tier indexer.Tier) (Change, bool) {
 	number, key := inv.table.locate(o.Hash)
 	s := &inv.table.shards[number]
 	r := inv.table.writable(s, key, inv.columns.width())
+	displaced := r == nil && inv.cfg.Displaces && s.used > 0 && s.width == inv.columns.width()
+	if displaced {
+		inv.forgetNeighbor(s, key)
+		r = inv.table.writable(s, key, s.width)
+	}
 	if r == nil {
 		return Change{}, false
 	}
@@ -126,7 +137,21 @@ func (inv *Inventory) Store(o Object, tier indexer.Tier) (Change, bool) {
 	if inv.listing.covers(number) {
 		r.set(p.confirmed)
 	}
-	return s.count(Change{before, inv.tiersOf(r)}), true
+	return s.count(Change{before, inv.tiersOf(r), displaced}), true
+}
+
+// forgetNeighbor erases the row that is nearest to a key's place.
+func (inv *Inventory) forgetNeighbor(s *shard, key uint64) {
+	slot := s.home(key)
+	for s.keys[slot] == 0 {
+		slot = s.next(slot)
+	}
+	r := s.row(slot)
+	s.count(Change{Before: inv.tiersOf(r)})
+	for _, p := range inv.parts {
+		p.drop(r, indexer.AllTiers.Mask())
+	}
+	inv.table.remove(s, s.keys[slot])
 }
 
 // Remove removes a Tracked object from a tier.
@@ -146,7 +171,7 @@ func (inv *Inventory) Remove(o Object, tier indexer.Tier) Change {
 		tier = indexer.AllTiers
 	}
 	p.drop(r, tier.Mask())
-	c := s.count(Change{before, inv.tiersOf(r)})
+	c := s.count(Change{Before: before, After: inv.tiersOf(r)})
 	if r.empty() {
 		inv.table.erase(s, key)
 	}

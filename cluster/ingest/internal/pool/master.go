@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
 	"strconv"
@@ -48,11 +49,9 @@ type Master struct {
 // State is what shows losses that the master's events do not.
 type State struct {
 	Published uint64 // batches, including those that it dropped
+	Evicted   uint64 // objects. Release 0.3.14 publishes no event for them.
 	// Segments has the memory that clients have given. The objects in a segment vanish with it, without events.
 	Segments map[string]bool
-	// Evicted counts the objects that the master has evicted, which version 0.3.14 does without events. It is 0 if
-	// the master has no such metric.
-	Evicted uint64
 }
 
 // LostSegment reports whether a segment of an earlier state is gone.
@@ -133,12 +132,22 @@ func (m Master) State(ctx context.Context) (State, error) {
 	for name := range strings.FieldsSeq(string(text)) {
 		s.Segments[name] = true
 	}
-	if text, err = m.getAll(ctx, "/metrics"); err == nil {
-		_, value, _ := bytes.Cut(text, []byte("\nmaster_evicted_key_count "))
-		value, _, _ = bytes.Cut(value, []byte("\n"))
-		s.Evicted, _ = strconv.ParseUint(string(value), 10, 64)
+	if text, err = m.getAll(ctx, "/metrics"); err == nil { // otherwise only the routine refresh finds evictions
+		s.Evicted = counter(string(text), "master_evicted_key_count")
 	}
 	return s, nil
+}
+
+// counter returns the value of a metric without labels, or 0.
+func counter(metrics, name string) uint64 {
+	for line := range strings.Lines(metrics) {
+		if text, ok := strings.CutPrefix(line, name+" "); ok {
+			if value, err := strconv.ParseFloat(strings.TrimSpace(text), 64); err == nil && value > 0 && value < math.MaxInt64 {
+				return uint64(value)
+			}
+		}
+	}
+	return 0
 }
 
 // List passes the master's keys to apply, in pieces of whole lines. A piece is valid until apply returns.

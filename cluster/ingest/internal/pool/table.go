@@ -169,8 +169,16 @@ func (t *table) account(bytes int64) {
 	t.room.used.Add(bytes)
 }
 
-// erase removes a key whose row is empty, and moves later keys into the gap.
+// erase is remove, and shrinks the shard if it is mostly empty.
 func (t *table) erase(s *shard, key uint64) {
+	t.remove(s, key)
+	if 2*slotsFor(s.used) < len(s.keys) {
+		t.rebuild(s, slotsFor(s.used), s.width)
+	}
+}
+
+// remove removes a key whose row is empty, and moves later keys into the gap.
+func (t *table) remove(s *shard, key uint64) {
 	gap := s.probe(key)
 	n := len(s.keys)
 	for slot := s.next(gap); s.keys[slot] != 0; slot = s.next(slot) {
@@ -183,9 +191,6 @@ func (t *table) erase(s *shard, key uint64) {
 	s.keys[gap] = 0
 	clear(s.row(gap))
 	s.used--
-	if 2*slotsFor(s.used) < n {
-		t.rebuild(s, slotsFor(s.used), s.width)
-	}
 }
 
 // edit calls change for each row of a shard, and removes those that it leaves empty.

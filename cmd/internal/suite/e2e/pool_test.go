@@ -22,13 +22,13 @@ import (
 // mockMaster is a mockpool.Master on loopback.
 type mockMaster struct {
 	mockpool.Master
-	t         *testing.T
+	t         testing.TB
 	sockets   transport.Network
 	publisher transport.Publisher
 	url       string
 }
 
-func newMockMaster(t *testing.T) *mockMaster {
+func newMockMaster(t testing.TB) *mockMaster {
 	m := &mockMaster{t: t, sockets: newSockets(t)}
 	m.open("tcp://127.0.0.1:*")
 	t.Cleanup(func() { _ = m.publisher.Close() })
@@ -169,7 +169,7 @@ func TestPoolOutlivesFaults(t *testing.T) {
 		m.Put(w.Keys(prompts[i])...)
 	}
 	held, quiet := prompts[:40], prompts[40:]
-	holdPrompts(t, m.sockets, c.anyURL(), w.Model, held)
+	holdPrompts(t, c.anyURL(), w, "engine", len(held), func(i int) []uint32 { return held[i] })
 	firstQueriesAreExact := func(fault string, prompts [][]uint32) {
 		t.Helper()
 		for i, prompt := range prompts {
@@ -247,27 +247,29 @@ func TestPoolOutlivesFaults(t *testing.T) {
 	}
 }
 
-// holdPrompts registers an engine that has computed the prompts, with vLLM's default hashes.
-func holdPrompts(t *testing.T, sockets transport.Network, url, model string, prompts [][]uint32) {
-	publisher, err := sockets.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", ReplayEndpoint: "tcp://127.0.0.1:*"})
+// holdPrompts registers an engine that has computed some prompts, with vLLM's default hashes.
+func holdPrompts(t testing.TB, url string, w mockpool.Writer, instance string, prompts int, prompt func(int) []uint32) {
+	publisher, err := newSockets(t).NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*", ReplayEndpoint: "tcp://127.0.0.1:*"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = publisher.Close() })
-	for i, prompt := range prompts {
-		hashes := enginehash.AppendPickled(nil, enginehash.DefaultSeed, "", prompt, blockTokens)
-		event := encode.Event{Kind: engine.Stored, Group: -1, Hashes: hashes, Tokens: prompt, BlockSize: blockTokens}
-		payload := encode.Append(nil, encode.VLLMMap, &encode.Batch{Time: 1, Events: []encode.Event{event}})
-		if err := publisher.Record("", uint64(i), payload); err != nil {
+	call(t, "POST", url+"/register", map[string]any{
+		"instance_id": instance, "model_name": w.Model, "block_size": w.BlockSize,
+		"endpoint": publisher.Endpoint(), "replay_endpoint": publisher.ReplayEndpoint(),
+	}, nil)
+	for i := range prompts {
+		tokens := prompt(i)
+		hashes := enginehash.AppendPickled(nil, enginehash.DefaultSeed, "", tokens, w.BlockSize)
+		event := encode.Event{Kind: engine.Stored, Group: -1, Hashes: hashes, Tokens: tokens, BlockSize: uint32(w.BlockSize)}
+		batch := encode.Batch{Time: float64(time.Now().UnixNano()) / 1e9, Events: []encode.Event{event}}
+		if err := publisher.Publish("", uint64(i), encode.Append(nil, encode.VLLMMap, &batch)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	call(t, "POST", url+"/register", map[string]any{
-		"instance_id": "engine", "model_name": model, "block_size": blockTokens,
-		"endpoint": publisher.Endpoint(), "replay_endpoint": publisher.ReplayEndpoint(),
-	}, nil)
-	await(t, 30*time.Second, func() string {
-		if r, err := tryQuery(url, model, prompts[len(prompts)-1]); err != nil || r.Instances["engine"].GPU < len(prompts[0]) {
+	last := prompt(prompts - 1)
+	await(t, time.Minute, func() string {
+		if r, err := tryQuery(url, w.Model, last); err != nil || r.Instances[instance].GPU < len(last) {
 			return fmt.Sprintf("the engine's blocks are missing: %+v, %v", r, err)
 		}
 		return ""
