@@ -12,6 +12,7 @@ import (
 
 // The tests that need the kvcluster binary are all in this package, so that it is built once.
 func TestMain(m *testing.M) {
+	rig.ServeHub(serveLoadTest)
 	rig.ClearSettings()
 	var err error
 	if commandDir, err = os.MkdirTemp("", "kvcluster-bench-test-"); err != nil {

@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 var nodeColors = []string{report.Blue, "#bc7a2b", "#8250df", "#1b7c83", "#bf3989", "#57606a", "#54aeff", "#4d2d00"}
@@ -64,7 +65,7 @@ func (t Timeline) Chart(title string) []byte {
 		at := float64(legendLeft)
 		for i := range t[0].Nodes {
 			color := nodeColors[i%len(nodeColors)]
-			at = c.Legend(at, top-12, color, t[0].Nodes[i].Name)
+			at = c.Legend(at, top-12, color, client.Printable(t[0].Nodes[i].Name))
 			fmt.Fprintf(&c, "<polyline fill=\"none\" stroke=%q stroke-width=\"1.8\" points=\"", color)
 			for _, s := range t {
 				fmt.Fprintf(&c, "%.0f,%.0f ", x((s.From+s.To)/2), y(value(s.Nodes[i])))

@@ -67,7 +67,7 @@ func (f *Fleet) Register(workers []int) {
 		c.Await("the registration of worker "+string(r.Instance), func() error {
 			turn++
 			// An interrupted request could take effect after the worker's removal.
-			err := c.Pick(turn).HTTP.Post(context.WithoutCancel(c), "/register", r, nil)
+			_, err := c.Pick(turn).HTTP.Register(context.WithoutCancel(c), r)
 			if !isFinal(err) {
 				registered.Store(true)
 			}

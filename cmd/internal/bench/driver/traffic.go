@@ -148,6 +148,9 @@ func (t *Traffic) play(s *bench.Scenario) {
 			bytesDue -= float64(t.fleet.Published().Bytes - before)
 		}
 		batchesDue += t.load.Prompts * float64(t.Shape.Batches) * elapsed.Seconds()
+		if t.load.Prompts == 0 { // a pause drops what a slow generator still owes
+			batchesDue = 0
+		}
 		for ; batchesDue >= 1 && time.Since(last) < time.Second; batchesDue-- {
 			t.fleet.Step()
 		}

@@ -1,0 +1,58 @@
+package loadbench
+
+import "github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
+
+// minFactor ends a search on a cluster that serves almost nothing.
+const minFactor = 1.0 / 8
+
+// search sets Steps, Held and Limit. play plays a multiple of the given load.
+func (r *Result) search(play func(factor float64, seconds int) *Step) {
+	once := func(factor float64, seconds int) bool {
+		step := play(factor, seconds)
+		r.Steps = append(r.Steps, step)
+		if step.Limit == nil {
+			r.Held = step
+		}
+		return step.Limit == nil
+	}
+	window, ceiling := int(r.Config.Window.Seconds()), r.Config.MaxFactor
+	if r.Config.Raise == raiseNone {
+		once(1, window)
+		r.Limit = r.Steps[0].Limit
+		return
+	}
+	holds := func(factor float64, seconds int) bool {
+		if factor < minFactor || factor > ceiling {
+			return false
+		}
+		// A second attempt keeps one stall of a machine from ending the search.
+		return once(factor, seconds) || once(factor, seconds)
+	}
+
+	// The load doubles first, because the given one can be far below the capacity.
+	factor := 1.0
+	for factor < ceiling && holds(factor, driver.StepSeconds) {
+		factor = min(2*factor, ceiling)
+	}
+	if factor < ceiling || !holds(ceiling, window) {
+		if _, err := driver.HighestLoad(0.75*factor, window, holds); err != nil {
+			r.Held = nil
+		}
+	}
+	r.Limit = r.limitAboveHeld()
+}
+
+// limitAboveHeld returns the limit of the lowest load that failed above the one that held.
+func (r *Result) limitAboveHeld() *Limit {
+	var lowest *Step
+	for _, s := range r.Steps {
+		above := r.Held == nil || s.Factor > r.Held.Factor
+		if s.Limit != nil && above && (lowest == nil || s.Factor <= lowest.Factor) {
+			lowest = s
+		}
+	}
+	if lowest == nil {
+		return &Limit{Kind: limitCeiling, Text: "no limit was met up to --max-factor"}
+	}
+	return lowest.Limit
+}

@@ -1,0 +1,135 @@
+package loadbench
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+const (
+	// staleBound is the age up to which a score is right. It allows for the exit of a node (docs/guarantees.md).
+	staleBound = 3250 * time.Millisecond
+	probeRate  = 10
+)
+
+type run struct {
+	*bench.Scenario
+	*Result
+	log     io.Writer
+	cluster *driver.Cluster
+	traffic *driver.Traffic
+	client  driver.Client
+}
+
+// Measure plays the load, and logs each step. It also returns the result so far with an error, which includes that
+// the given load did not hold. The workers are then unregistered, unless the error is driver.ErrWorkersLeft.
+func Measure(ctx context.Context, cfg Config, log io.Writer) (*Result, error) {
+	result := &Result{Name: namePrefix + strings.ToLower(rand.Text()[:8]), Time: time.Now().UTC().Truncate(time.Second), Host: report.ThisHost(), Config: cfg}
+	return result, bench.Run(ctx, func(s *bench.Scenario) {
+		r := &run{Scenario: s, Result: result, log: log}
+		r.Stage("connecting to %s", cfg.Servers)
+		r.cluster = driver.Connect(s, cfg.Servers, cfg.Options)
+		r.Nodes, r.Version = r.cluster.Names(), r.cluster.Pick(0).Status().Version
+		r.admit()
+		r.traffic = r.openFleet().Play(io.Discard)
+		r.client = r.newClient()
+		defer func() { r.timeline = r.traffic.Timeline }()
+
+		r.rest()
+		r.countOtherRuns()
+		r.search(r.play)
+		r.traffic.SetLoad(driver.Load{})
+		r.countOtherRuns()
+		if r.Held == nil || r.Held.Factor < 1 {
+			bench.Check(errors.New("the load that held is below the given one"))
+		}
+	})
+}
+
+func (r *run) setLoad(load Load, ask driver.Client) {
+	r.traffic.SetLoad(driver.Load{Prompts: load.Requests, Demand: load.Queries, Client: ask, Probes: probeRate, Bound: staleBound})
+}
+
+// play ends a step as soon as more queries have failed than the whole of it allows.
+func (r *run) play(factor float64, seconds int) *Step {
+	if len(r.Steps) > 0 && r.Steps[len(r.Steps)-1].Limit != nil {
+		r.rest()
+	}
+	step := &Step{Factor: factor, Load: r.Config.loadAt(factor)}
+	var latencies driver.QueryLog
+	r.setLoad(step.Load, func(ctx context.Context, tokens []uint32, worker api.ID) (driver.Reply, error) {
+		began := time.Now()
+		defer func() { latencies.Add(time.Since(began), true) }()
+		return r.client(ctx, tokens, worker)
+	})
+	r.traffic.Run(1) // the rates change in this second
+
+	began, threads := time.Now(), threadTimes()
+	allowed := 0.01 * step.Queries * float64(seconds)
+	phase, _ := r.traffic.Until(seconds, func(phase driver.Timeline) bool {
+		r.Stage("playing %v: %.0f of %d s", step.Load, phase.Seconds(), seconds)
+		for _, n := range phase.Last().Nodes {
+			r.checkMemory(n.Name, n.Load, r.blocks)
+		}
+		d := phase.Demand()
+		return float64(d.Total()-d.Complete) > allowed
+	})
+	outcomes := latencies.Since(began)
+	step.P50Ms, step.P99Ms = outcomes.LatencyMs(50), outcomes.LatencyMs(99)
+	step.describe(phase)
+
+	generator := r.generatorLimit(step, phase, busiestThread(threads, threadTimes())/phase.Seconds())
+	switch served := phase.Served(step.Queries); {
+	case generator != nil && (generator.behind || !served):
+		step.Limit = generator
+	case !served:
+		r.setLoad(Load{Queries: MinQueries}, r.client) // so that a node can report its status
+		step.Limit = r.clusterLimit(phase)
+	}
+	r.checkScores(generator)
+	fmt.Fprintln(r.log, step)
+	return step
+}
+
+func (r *run) blocks() (held int) {
+	r.traffic.WithFleet(func(f *pacedfleet.Fleet) { held = f.Held() })
+	return held
+}
+
+// checkScores ends the run at a wrong score without a mark.
+func (r *run) checkScores(generator *Limit) {
+	all := r.traffic.Timeline
+	r.Checked, r.Wrong = all.Scores().Exact+all.Demand().Complete, all.Scores().WrongUnmarked
+	first := slices.IndexFunc(all, func(s driver.Sample) bool { return s.WrongUnmarked > 0 })
+	if first < 0 {
+		return
+	}
+	r.Held = nil
+	doubt := ""
+	if generator != nil {
+		doubt = "; events may have waited in the generator: " + generator.Text
+	}
+	bench.Check(fmt.Errorf("%w: a score was not true within the last %v: %s%s%s", bench.ErrWrongAnswers, staleBound, all[first].Example, doubt, all[first].Traces))
+}
+
+// rest waits without events until responses are complete, and no replica moves.
+func (r *run) rest() {
+	const seconds = 2
+	r.Stage("waiting for the cluster to come to rest")
+	r.setLoad(Load{Queries: MinQueries}, r.client)
+	r.traffic.RunToRest(int(driver.DrainTimeout.Seconds()), func(phase driver.Timeline) bool {
+		r.checkScores(nil)
+		return len(phase) >= seconds && phase.Tail(seconds).Served(MinQueries)
+	})
+}
