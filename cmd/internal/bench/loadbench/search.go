@@ -25,8 +25,10 @@ func (r *Result) search(play func(factor float64, seconds int) *Step) {
 		if factor < minFactor || factor > ceiling {
 			return false
 		}
-		// A second attempt keeps one stall of a machine from ending the search.
-		return once(factor, seconds) || once(factor, seconds)
+		if once(factor, seconds) {
+			return true
+		}
+		return once(factor, seconds) // one stall of a machine must not end the search
 	}
 
 	// The load doubles first, because the given one can be far below the capacity.
