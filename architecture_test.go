@@ -121,6 +121,21 @@ func TestCommandGroupsImportOneWay(t *testing.T) {
 	}
 }
 
+// benchSupport lists the packages that the benchmarks share. Each may import only those before it.
+var benchSupport = []string{"meter", "report", "cpuprofile", "mockfleet", "pacedfleet", "routerload", "workload", "driver", "compare"}
+
+func TestBenchSupportImportsOneWay(t *testing.T) {
+	const bench = module + "cmd/internal/bench/"
+	for _, p := range packages(t) {
+		from := slices.Index(benchSupport, strings.TrimPrefix(p.ImportPath, bench))
+		for _, imp := range p.Imports {
+			if name, inside := strings.CutPrefix(imp, bench); from >= 0 && inside && !slices.Contains(benchSupport[:from], name) {
+				t.Errorf("%s imports %s: imports point one way (see cmd/internal/bench/doc.go)", p.ImportPath, imp)
+			}
+		}
+	}
+}
+
 // The proxy and the picker are clients of the index. They may use router/api, router/client and
 // router/tokenjson.
 func TestRoutingDoesNotDependOnTheHTTPServer(t *testing.T) {

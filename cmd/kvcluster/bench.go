@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/indexbench"
 )
 
@@ -67,22 +69,31 @@ func (c *benchOplistCmd) Run(a *app) error {
 	if c.Trace == "" {
 		fmt.Fprintln(a.stderr, "no --trace given: the list is generated, and is not the published one")
 	}
-	now, stop := benchProgress(a.stderr)
-	defer stop()
-	r, err := indexbench.MeasureOplist(a.ctx, indexbench.OplistConfig{
-		List: cfg, Trace: c.Trace, Repeat: c.Repeat, NoBaseline: c.NoBaseline, CPUProfile: c.CPUProfile,
-		Spawn: indexbench.Self("bench", "child"), Progress: now,
+	r, err := measure(a, indexbench.MeasureOplist, indexbench.OplistConfig{
+		List: cfg, Trace: c.Trace, Repeat: c.Repeat, NoBaseline: c.NoBaseline, CPUProfile: c.CPUProfile, Spawn: indexbench.Self("bench", "child"),
 	})
-	if errors.Is(err, trace.ErrRange) {
-		return fmt.Errorf("%w: %w", errUsage, err)
-	}
 	if err != nil {
 		return err
 	}
-	if c.JSON {
-		return writeJSON(a.stdout, r)
+	return printResult(a, &r, c.JSON)
+}
+
+// measure runs a benchmark, and shows its progress.
+func measure[Config, Result any](a *app, benchmark func(context.Context, Config) (Result, error), config Config) (Result, error) {
+	now, stop := benchProgress(a.stderr)
+	defer stop()
+	result, err := benchmark(bench.WithProgress(a.ctx, now), config)
+	if errors.Is(err, bench.ErrJob) || errors.Is(err, trace.ErrRange) {
+		err = fmt.Errorf("%w: %w", errUsage, err)
 	}
-	return r.Print(a.stdout)
+	return result, err
+}
+
+func printResult(a *app, result interface{ Print(io.Writer) error }, asJSON bool) error {
+	if asJSON {
+		return writeJSON(a.stdout, result)
+	}
+	return result.Print(a.stdout)
 }
 
 type benchChildCmd struct{}

@@ -1,11 +1,9 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"os"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/churnbench"
 )
 
@@ -30,13 +28,8 @@ func (c *benchChurnCmd) Run(a *app) (err error) {
 			return fmt.Errorf("find this program: %w", err)
 		}
 	}
-	progress, stop := benchProgress(a.stderr)
-	r, err := churnbench.Measure(a.ctx, churnbench.Config{Command: []string{c.Binary}, Cores: c.Cores, Operations: c.Operations, Progress: progress})
-	stop()
-	switch {
-	case errors.Is(err, bench.ErrJob):
-		return fmt.Errorf("%w: %w", errUsage, err)
-	case err != nil:
+	r, err := measure(a, churnbench.Measure, churnbench.Config{Command: []string{c.Binary}, Cores: c.Cores, Operations: c.Operations})
+	if err != nil {
 		return err
 	}
 	return r.Print(a.stdout)

@@ -1,12 +1,9 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"os"
 
-	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/clusterbench"
 )
 
@@ -61,18 +58,9 @@ func (c *benchClusterCmd) Run(a *app) error {
 			return fmt.Errorf("%w: --cpuprofile: %w", errUsage, err)
 		}
 	}
-	var stop func()
-	cfg.Progress, stop = benchProgress(a.stderr)
-	r, err := clusterbench.Measure(a.ctx, cfg)
-	stop()
-	if errors.Is(err, bench.ErrJob) || errors.Is(err, trace.ErrRange) {
-		return fmt.Errorf("%w: %w", errUsage, err)
-	}
+	r, err := measure(a, clusterbench.Measure, cfg)
 	if err != nil {
 		return err
 	}
-	if c.JSON {
-		return writeJSON(a.stdout, r)
-	}
-	return r.Print(a.stdout)
+	return printResult(a, r, c.JSON)
 }

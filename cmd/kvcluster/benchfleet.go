@@ -81,20 +81,11 @@ func (c *benchFleetCmd) Run(a *app) error {
 		Keep:        c.Keep,
 		Finished:    func(summary string) { fmt.Fprintln(a.stderr, summary) },
 	}
-	if err := cfg.Validate(); err != nil {
-		return fmt.Errorf("%w: %w", errUsage, err)
-	}
-	var stop func()
-	cfg.Progress, stop = benchProgress(a.stderr)
-	r, err := fleetbench.Measure(a.ctx, cfg)
-	stop()
-	switch {
-	case r == nil:
+	r, err := measure(a, fleetbench.Measure, cfg)
+	if r == nil {
 		return err
-	case c.JSON:
-		return errors.Join(err, writeJSON(a.stdout, r))
 	}
-	return errors.Join(err, r.Print(a.stdout))
+	return errors.Join(err, printResult(a, r, c.JSON))
 }
 
 type benchGeneratorCmd struct{}

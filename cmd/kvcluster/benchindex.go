@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
-	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/indexbench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
@@ -63,15 +61,9 @@ func (c *benchIndexCmd) Run(a *app) error {
 			return fmt.Errorf("%w: --out: %w", errUsage, err)
 		}
 	}
-	now, stop := benchProgress(a.stderr)
-	r, err := indexbench.Measure(a.ctx, indexbench.Config{
-		Only: c.Only, Trace: file, Repeat: c.Repeat, Quick: c.Quick, ProfileDir: c.CPUProfile,
-		Spawn: indexbench.Self("bench", "child"), Progress: now,
+	r, err := measure(a, indexbench.Measure, indexbench.Config{
+		Only: c.Only, Trace: file, Repeat: c.Repeat, Quick: c.Quick, ProfileDir: c.CPUProfile, Spawn: indexbench.Self("bench", "child"),
 	})
-	stop()
-	if errors.Is(err, bench.ErrJob) || errors.Is(err, trace.ErrRange) {
-		return fmt.Errorf("%w: %w", errUsage, err)
-	}
 	if err != nil {
 		return err
 	}
@@ -80,11 +72,7 @@ func (c *benchIndexCmd) Run(a *app) error {
 			return err
 		}
 	}
-	if c.JSON {
-		err = writeJSON(a.stdout, r)
-	} else {
-		err = r.Print(a.stdout)
-	}
+	err = printResult(a, r, c.JSON)
 	if err == nil && c.Strict {
 		return r.CheckTargets()
 	}

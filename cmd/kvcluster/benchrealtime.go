@@ -7,7 +7,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/realtimebench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
@@ -63,27 +62,19 @@ func (c *benchRealtimeCmd) Run(a *app) error {
 }
 
 // runComparison measures this program, and prints the rows that succeeded.
-func runComparison(a *app, measure func(context.Context, compare.Config) (*report.Report, error), cfg compare.Config, out string) error {
+func runComparison(a *app, benchmark func(context.Context, compare.Config) (*report.Report, error), cfg compare.Config, out string) error {
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
-	}
-	if cfg.Repeat < 1 {
-		return fmt.Errorf("%w: --repeat %d, want at least 1", errUsage, cfg.Repeat)
 	}
 	if out != "" {
 		if err := os.MkdirAll(out, 0o755); err != nil {
 			return fmt.Errorf("%w: --out: %w", errUsage, err)
 		}
 	}
-	progress, stop := benchProgress(a.stderr)
-	cfg.Ours, cfg.Progress = []string{self}, progress
-	r, err := measure(a.ctx, cfg)
-	stop()
-	switch {
-	case errors.Is(err, bench.ErrJob):
-		return fmt.Errorf("%w: %w", errUsage, err)
-	case r == nil || len(r.Rows) == 0:
+	cfg.Ours = []string{self}
+	r, err := measure(a, benchmark, cfg)
+	if r == nil || len(r.Rows) == 0 {
 		return err
 	}
 	if err = errors.Join(err, r.Print(a.stdout)); out != "" {

@@ -6,7 +6,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/releasebench"
 )
 
@@ -74,26 +74,13 @@ func (c *benchReleaseCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
-	if c.Repeat < 1 {
-		return fmt.Errorf("%w: --repeat %d, want at least 1", errUsage, c.Repeat)
-	}
-	var baseline []string
+	cfg := compare.Config{Ours: []string{self}, Trace: c.Trace, Only: c.Only, Repeat: c.Repeat, Quick: c.Quick}
 	if c.Baseline != "" {
-		baseline = []string{c.Baseline}
+		cfg.Baseline = []string{c.Baseline}
 	}
-	progress, stop := benchProgress(a.stderr)
-	r, err := releasebench.Measure(a.ctx, releasebench.Config{
-		Ours: []string{self}, Baseline: baseline, Trace: c.Trace, Only: c.Only, Repeat: c.Repeat, Quick: c.Quick, Progress: progress,
-		Models: releasebench.Models(c.modelFlags),
-	})
-	stop()
-	switch {
-	case errors.Is(err, bench.ErrJob):
-		return fmt.Errorf("%w: %w", errUsage, err)
-	case r == nil:
+	r, err := measure(a, releasebench.Measure, releasebench.Config{Config: cfg, Models: releasebench.Models(c.modelFlags)})
+	if r == nil || errors.Is(err, errUsage) {
 		return err
-	case c.JSON:
-		return errors.Join(err, writeJSON(a.stdout, r))
 	}
-	return errors.Join(err, r.Print(a.stdout))
+	return errors.Join(err, printResult(a, r, c.JSON))
 }

@@ -1,12 +1,10 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/sizebench"
 )
 
@@ -32,23 +30,15 @@ func (c *benchSizeCmd) Run(a *app) error {
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
-	progress, stop := benchProgress(a.stderr)
-	r, err := sizebench.Measure(a.ctx, sizebench.Config{
+	r, err := measure(a, sizebench.Measure, sizebench.Config{
 		Command:        []string{self},
 		Blocks:         c.Blocks,
 		Repeat:         c.Repeat,
 		Settle:         14 * time.Second,
-		Progress:       progress,
 		OwnFirstBlocks: c.OwnFirstBlocks,
 	})
-	stop()
-	switch {
-	case errors.Is(err, bench.ErrJob):
-		return fmt.Errorf("%w: %w", errUsage, err)
-	case err != nil:
+	if err != nil {
 		return err
-	case c.JSON:
-		return writeJSON(a.stdout, r)
 	}
-	return r.Print(a.stdout)
+	return printResult(a, r, c.JSON)
 }

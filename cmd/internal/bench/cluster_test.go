@@ -39,30 +39,30 @@ func TestClusterInItsShortForm(t *testing.T) {
 	}
 	for _, s := range r.Sizes {
 		f := func(key string) float64 { return s.Figures[key].Median }
-		if !(f(clusterbench.FigureWrite) > 0 && f(clusterbench.FigureQuery) > 0 && f(clusterbench.FigureSeconds) > 0) {
+		if !(f("cpu.write") > 0 && f("cpu.query") > 0 && f("seconds") > 0) {
 			t.Errorf("%d nodes: %v", s.Nodes, s.Figures)
 		}
-		queries := f(clusterbench.FigureQuery) * float64(r.Queries) / float64(r.Stored+r.Removed)
-		if math.Abs(f(clusterbench.FigureTotal)-f(clusterbench.FigureWrite)-queries) > 0.01*f(clusterbench.FigureTotal) {
-			t.Errorf("%d nodes: %g s in all, %g of writes and %g of queries", s.Nodes, f(clusterbench.FigureTotal), f(clusterbench.FigureWrite), queries)
+		queries := f("cpu.query") * float64(r.Queries) / float64(r.Stored+r.Removed)
+		if math.Abs(f("cpu.total")-f("cpu.write")-queries) > 0.01*f("cpu.total") {
+			t.Errorf("%d nodes: %g s in all, %g of writes and %g of queries", s.Nodes, f("cpu.total"), f("cpu.write"), queries)
 		}
-		if sum := partsSum(&s); s.Samples > 0 && math.Abs(sum-f(clusterbench.FigureTotal)) > 1e-6 {
-			t.Errorf("%d nodes: the parts come to %g s of %g: %v", s.Nodes, sum, f(clusterbench.FigureTotal), s.Parts)
+		if sum := partsSum(&s); s.Samples > 0 && math.Abs(sum-f("cpu.total")) > 1e-6 {
+			t.Errorf("%d nodes: the parts come to %g s of %g: %v", s.Nodes, sum, f("cpu.total"), s.Parts)
 		}
-		if most := f(clusterbench.FigureHeldMost); most < 1 || most > float64(s.Nodes) {
+		if most := f("balance.held"); most < 1 || most > float64(s.Nodes) {
 			t.Errorf("%d nodes: balance %g", s.Nodes, most)
 		}
 	}
 	two := r.Sizes[0].Figures
 	// Each node reads about half of the engines and owns about half of the partitions.
-	if x := two[clusterbench.FigureForwarded].Median; x < 0.1 || x > 0.9 {
+	if x := two["wire.forwarded"].Median; x < 0.1 || x > 0.9 {
 		t.Errorf("%g of the stored blocks went to the other node, want about a half", x)
 	}
 	// A stored block is two hashes on the wire, unless its session has carried it before. The other
 	// bytes are headers and removals.
-	hashes := 16 * (1 - two[clusterbench.FigureKnown].Median/100)
-	if x := two[clusterbench.FigureFrame].Median; x < hashes || x > 64 || two[clusterbench.FigureLink].Median < x {
-		t.Errorf("%g bytes of frames and %g of links for a stored block", x, two[clusterbench.FigureLink].Median)
+	hashes := 16 * (1 - two["wire.known"].Median/100)
+	if x := two["wire.frame"].Median; x < hashes || x > 64 || two["wire.link"].Median < x {
+		t.Errorf("%g bytes of frames and %g of links for a stored block", x, two["wire.link"].Median)
 	}
 	checkClusterOutput(t, r)
 }
@@ -83,7 +83,7 @@ func checkClusterOutput(t *testing.T, r *clusterbench.Report) {
 		t.Fatal(err)
 	}
 	var back clusterbench.Report
-	if err := json.Unmarshal(raw, &back); err != nil || back.Sizes[0].Figures[clusterbench.FigureTotal].Median != r.Sizes[0].Figures[clusterbench.FigureTotal].Median {
+	if err := json.Unmarshal(raw, &back); err != nil || back.Sizes[0].Figures["cpu.total"].Median != r.Sizes[0].Figures["cpu.total"].Median {
 		t.Errorf("JSON does not come back: %v", err)
 	}
 }

@@ -24,11 +24,9 @@ func TestPeerInItsShortForm(t *testing.T) {
 	for _, row := range peerbench.Rows() {
 		t.Run(row.Name, func(t *testing.T) {
 			t.Parallel()
-			repetition, err := row.Prepare(t.Context(), &compare.Bench{Config: compare.Config{Ours: []string{bin}, Quick: true}, Dir: t.TempDir()})
-			if err != nil {
-				t.Fatal(err)
-			}
-			figures, err := repetition(t.Context(), []string{compare.ArmOne})
+			figures, err := bench.Result(t.Context(), func(s *bench.Scenario) report.Figures {
+				return row.Prepare(&compare.Bench{Scenario: s, Config: &compare.Config{Ours: []string{bin}, Quick: true}})(s, []string{compare.ArmOne})
+			})
 			if key := row.Measures[0].Key; err != nil || !(figures[key] > 0) {
 				t.Errorf("no %s in %v: %v", key, figures, err)
 			}
@@ -40,7 +38,7 @@ func TestSizeInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
 	c := sizebench.Config{
-		Command: []string{buildCommand(t)}, Blocks: []int{sizebench.MinBlocks}, Repeat: 1, Settle: time.Millisecond, Progress: func(string) {},
+		Command: []string{buildCommand(t)}, Blocks: []int{sizebench.MinBlocks}, Repeat: 1, Settle: time.Millisecond,
 	}
 	for _, c.OwnFirstBlocks = range []bool{false, true} {
 		r, err := sizebench.Measure(t.Context(), c)
@@ -56,7 +54,7 @@ func TestSizeInItsShortForm(t *testing.T) {
 func TestChurnInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	r, err := churnbench.Measure(t.Context(), churnbench.Config{Command: []string{buildCommand(t)}, Cores: 8, Operations: 1, Progress: func(string) {}})
+	r, err := churnbench.Measure(t.Context(), churnbench.Config{Command: []string{buildCommand(t)}, Cores: 8, Operations: 1})
 	if err != nil || !(r.Rows[0].Measures[0].Median > 0) {
 		t.Errorf("report %+v, error %v", r, err)
 	}
@@ -66,7 +64,7 @@ func TestReleaseInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
 	bin := []string{buildCommand(t)}
-	c := releasebench.Config{Ours: bin, Baseline: bin, Only: []string{"ingest2000", "ingest-full", "ingest-window-all", "query2000", "page1", "query1"}, Repeat: 1, Quick: true, Progress: func(string) {}}
+	c := releasebench.Config{Config: compare.Config{Ours: bin, Baseline: bin, Only: []string{"ingest2000", "ingest-full", "ingest-window-all", "query2000", "page1", "query1"}, Repeat: 1, Quick: true}}
 	r, err := releasebench.Measure(t.Context(), c)
 	if err != nil {
 		t.Fatal(err)
@@ -88,7 +86,7 @@ func TestQueriesInTheirShortForm(t *testing.T) {
 	t.Parallel()
 	bin := []string{buildCommand(t)}
 	models := releasebench.Models{Workers: []int{5, 70}}
-	c := releasebench.Config{Ours: bin, Baseline: bin, Only: []string{"queries"}, Models: models, Repeat: 1, Quick: true}
+	c := releasebench.Config{Config: compare.Config{Ours: bin, Baseline: bin, Only: []string{"queries"}, Repeat: 1, Quick: true}, Models: models}
 	r, err := releasebench.Measure(t.Context(), c)
 	const kinds, dialects, lengths = 4, 2, 2
 	if lines := kinds * dialects * lengths * len(models.Workers); err != nil || len(r.Rows) != lines {
@@ -121,7 +119,7 @@ func TestModelsInItsShortForm(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := releasebench.Config{Ours: bin, Baseline: test.baseline, Only: []string{"models"}, Models: test.models, Repeat: 1, Quick: true}
+			c := releasebench.Config{Config: compare.Config{Ours: bin, Baseline: test.baseline, Only: []string{"models"}, Repeat: 1, Quick: true}, Models: test.models}
 			r, err := releasebench.Measure(t.Context(), c)
 			if err != nil || len(r.Rows) != test.lines {
 				t.Fatalf("expected %d lines in %+v: %v", test.lines, r, err)

@@ -1,14 +1,13 @@
-// Package bench has the errors and polling helpers that the benchmarks share. Its tests are those that
-// need the kvcluster binary.
+// Package bench has the Scenario in which every benchmark runs, and the errors that they share. Its tests are
+// those that need the kvcluster binary.
 //
 // Each package whose name ends in "bench" implements the `kvcluster bench` command of that name;
 // indexbench also implements `bench oplist`, and routebench `bench routing`, `bench routers` and `bench streams`.
 // Command overload is `make overload` and `make bench-scale-out`, and package overflow is `make overflow`.
 // The other packages support them, and import only those listed below them:
 //
-//	driver      clusters, fleets, checked queries and timelines of faults
 //	compare     interleaved runs of kvcluster beside another program
-//	harness     node processes: start, wait, query, and read their CPU and memory
+//	driver      clusters, fleets, checked queries, waits for rest and timelines of faults
 //	workload    recorded engine batches, and queries with their expected scores
 //	routerload  a proxy or picker process, and requests through it
 //	pacedfleet  thousands of engines that generate events in real time

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 )
@@ -18,20 +19,6 @@ var ErrJob = errors.New("invalid setting")
 // ErrWrongAnswers reports that the index under test differs from the reference model. The run's
 // figures are discarded.
 var ErrWrongAnswers = errors.New("wrong answers")
-
-// CheckRowNames returns an error that wraps ErrJob if only names an unknown row.
-func CheckRowNames[R any](only []string, rows []R, nameOf func(R) string) error {
-	var names []string
-	for _, row := range rows {
-		names = append(names, nameOf(row))
-	}
-	for _, name := range only {
-		if !slices.Contains(names, name) {
-			return fmt.Errorf("%w: unknown row %q; the rows are %s", ErrJob, name, strings.Join(names, ", "))
-		}
-	}
-	return nil
-}
 
 // Within returns an error that wraps ErrJob if a value of a setting is out of its range.
 func Within[T cmp.Ordered](setting string, low, high T, values ...T) error {
@@ -64,3 +51,14 @@ func Map[E, R any](elements []E, of func(E) R) []R {
 
 // Selects reports whether a list of names, of which an empty one means all, includes a name.
 func Selects(only []string, name string) bool { return len(only) == 0 || slices.Contains(only, name) }
+
+// OnlyLoopback refuses a machine on which another project's program could reach a network, or be reached from one.
+func OnlyLoopback(programs, target string) error {
+	interfaces, err := net.Interfaces()
+	for _, i := range interfaces {
+		if i.Flags&net.FlagUp != 0 && i.Flags&net.FlagLoopback == 0 {
+			return fmt.Errorf("%w: %s would use the interface %s; use `make %s`, which creates a network namespace", ErrJob, programs, i.Name, target)
+		}
+	}
+	return err
+}

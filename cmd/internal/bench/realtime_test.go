@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
@@ -75,24 +76,23 @@ func TestReferenceLoadsInTheirShortForm(t *testing.T) {
 func TestPacedClusterInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	b := &compare.Bench{Config: compare.Config{Ours: []string{buildCommand(t)}, Quick: true}, Dir: t.TempDir()}
-	a, err := b.StartPaced(t.Context(), compare.ArmOne, 3, b.Fleet())
+	c := compare.Config{Ours: []string{buildCommand(t)}, Quick: true}
+	err := bench.Run(t.Context(), func(s *bench.Scenario) {
+		r := realtimebench.NewRun(c.StartPaced(s, compare.ArmOne, c.Pinned(compare.ArmOne), 3, c.Fleet()), 40, 20, 500*time.Millisecond)
+		r.Measure(false)
+		r.Verify()
+		if f := r.Figures; !(0 < f["busiest"] && f["busiest"] < f["cores"] && 0 < f["lag50"] && f["lag50"] <= f["lag99"]) {
+			t.Errorf("figures: %v", f)
+		}
+
+		wrong := r.Newest(0)
+		wrong.Cached -= pacedfleet.BlockSize
+		if err := r.Check(0, wrong); !errors.Is(err, bench.ErrWrongAnswers) {
+			t.Errorf("a score that is one block off: %v", err)
+		}
+	})
 	if err != nil {
 		t.Fatal(err)
-	}
-	defer a.Close()
-	r := realtimebench.IngestRun{PacedArm: a, BatchRate: 1000, QueryRate: 20, Window: b.WindowLength(), Figures: map[string]float64{}}
-	if err := errors.Join(r.Measure(t.Context(), false), a.Verify(t.Context())); err != nil {
-		t.Fatal(err)
-	}
-	if f := r.Figures; !(0 < f["busiest"] && f["busiest"] < f["cores"] && 0 < f["lag50"] && f["lag50"] <= f["lag99"]) {
-		t.Errorf("figures: %v", f)
-	}
-
-	wrong := a.Fleet.Newest(0)
-	wrong.Cached -= pacedfleet.BlockSize
-	if err := a.Check(t.Context(), 0, wrong); !errors.Is(err, bench.ErrWrongAnswers) {
-		t.Errorf("a score that is one block off: %v", err)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestServedArmsInItsShortForm(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
 	c := compare.Config{Ours: []string{buildCommand(t)}, Arms: []string{compare.ArmOne, compare.ArmThree, compare.ArmFloor}, Repeat: 1, Quick: true}
-	r, err := c.Measure(t.Context(), "peer", realtimebench.BesideDynamo()[1:2])
+	r, err := c.Run(t.Context(), "peer", func(b *compare.Bench) { b.Measure(realtimebench.BesideDynamo()[1:2]) })
 	if err != nil {
 		t.Fatal(err)
 	}

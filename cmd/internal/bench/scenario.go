@@ -72,7 +72,9 @@ func Try(steps func()) (err error) {
 func Run(ctx context.Context, play func(*Scenario)) error {
 	s := newScenario(ctx)
 	err := Try(func() { play(s) })
-	err = cmp.Or(context.Cause(s), err) // after Fail, steps report only the cancellation
+	if cause := context.Cause(s); cause != nil && !errors.Is(err, cause) { // after Fail, steps report only the cancellation
+		err = cause
+	}
 	return errors.Join(err, s.close())
 }
 
@@ -100,9 +102,10 @@ func (s *Scenario) close() (errs error) {
 	return errs
 }
 
-// Part plays a nested scenario, whose error begins with its name.
+// Part plays a nested scenario, whose error and stages begin with its name.
 func (s *Scenario) Part(name string, play func(*Scenario)) {
-	if err := Run(s, play); err != nil {
+	s.Stage("%s", name)
+	if err := Run(WithProgress(s, func(stage string) { s.Stage("%s: %s", name, stage) }), play); err != nil {
 		Check(fmt.Errorf("%s: %w", name, err))
 	}
 }

@@ -1,18 +1,34 @@
+// Package clusterbench measures how CPU, traffic and balance change with the number of nodes. One
+// repetition has these steps:
+//
+//  1. Start the nodes, and wait until all partitions have owners.
+//  2. Play the first half of the tape as a warm-up, and wait for a stable shard map.
+//  3. Play the second half, and measure until the nodes hold what the engines hold.
+//  4. Measure queries for the trace's prompts, and check them against the reference model.
+//
+// A node has one core, lane and ingest loop, and every cluster gets the same recorded bytes at full speed.
+// Snapshots are off, because a short phase would contain a whole one or none. Failure detection is 10 s and the
+// query deadline 5 s, and a partial response is retried.
+//
+// One more run of each size is profiled, to divide the CPU time by component.
 package clusterbench
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"math"
 	"runtime/debug"
 	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/cpuprofile"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+	"github.com/kvcluster/kvcluster/indexer"
 )
 
 // Config configures Measure.
@@ -45,7 +61,6 @@ type Config struct {
 	// one per node.
 	NoParts    bool
 	ProfileDir string
-	Progress   func(string)
 }
 
 // SetDefaults replaces zero values with the defaults.
@@ -63,44 +78,22 @@ func (c *Config) SetDefaults() {
 	}
 }
 
-// Validate reports the first unusable value.
+// Validate reports the unusable values.
 func (c *Config) Validate() error {
-	for _, n := range c.Nodes {
-		if n < 1 || n > 64 {
-			return fmt.Errorf("%w: %d nodes, want 1 to 64", bench.ErrJob, n)
-		}
-	}
-	switch {
-	case c.Replicas < 1 || c.Replicas > 7:
-		return fmt.Errorf("%w: %d replicas, want 1 to 7", bench.ErrJob, c.Replicas)
-	case c.Repeat < 1:
-		return fmt.Errorf("%w: %d repetitions, want at least 1", bench.ErrJob, c.Repeat)
-	case c.Blocks < 1 || c.Blocks > 1e8:
-		return fmt.Errorf("%w: %d blocks, want 1 to 100 million", bench.ErrJob, c.Blocks)
-	case c.Workers < 1 || c.Workers > 4096:
-		return fmt.Errorf("%w: %d workers, want 1 to 4096", bench.ErrJob, c.Workers)
-	case c.BlockSize < 1 || c.BlockSize > 512:
-		return fmt.Errorf("%w: block size %d, want 1 to 512", bench.ErrJob, c.BlockSize)
-	case c.Capacity < 1 || c.Lanes < 1:
-		return fmt.Errorf("%w: cache of %d blocks and %d lanes, want at least 1 of each", bench.ErrJob, c.Capacity, c.Lanes)
-	case slices.ContainsFunc(c.Prompts, func(share int) bool { return share < 1 || share > 100 }):
-		return fmt.Errorf("%w: shares of system prompts %v, want 1 to 100 each", bench.ErrJob, c.Prompts)
-	case c.ChangePrompts && len(c.Prompts) == 0:
+	if c.ChangePrompts && len(c.Prompts) == 0 {
 		return fmt.Errorf("%w: --change-prompts needs --prompts", bench.ErrJob)
-	case !(c.Rate >= 0):
-		return fmt.Errorf("%w: rate %g, want at least 0", bench.ErrJob, c.Rate)
 	}
-	return nil
+	return errors.Join(
+		bench.Within("--nodes", 1, 64, c.Nodes...), bench.Within("--replicas", 1, 7, c.Replicas), bench.Within("the number of repetitions", 1, math.MaxInt32, c.Repeat),
+		bench.Within("--blocks", 1, 1e8, c.Blocks), bench.Within("--workers", 1, 4096, c.Workers), bench.Within("--block-size", 1, 512, c.BlockSize),
+		bench.Within("--capacity", 1, math.MaxInt32, c.Capacity), bench.Within("--lanes", 1, math.MaxInt32, c.Lanes),
+		bench.Within("a share of --prompts", 1, 100, c.Prompts...), bench.Within("--max-block-rate", 0, math.Inf(1), c.Rate),
+	)
 }
 
 // Workload returns the configuration of the recorded work.
 func (c *Config) Workload() workload.Config {
 	return workload.Config{Trace: c.Trace, Blocks: c.Blocks, Workers: c.Workers, BlockSize: c.BlockSize, Capacity: c.Capacity, Prompts: c.Prompts, ChangePrompts: c.ChangePrompts}
-}
-
-// NodeOptions returns the configuration of the nodes.
-func (c *Config) NodeOptions() harness.Options {
-	return harness.Options{Command: c.Command, Replicas: c.Replicas, Lanes: c.Lanes}
 }
 
 // Report is the result of Measure.
@@ -130,169 +123,110 @@ type Report struct {
 	Sizes   []Size     `json:"sizes"`
 }
 
-// Size has the figures of one number of nodes; their names are the Figure
-// constants.
+// Size has the figures of one number of nodes; figureRows lists most of them.
 type Size struct {
 	Nodes   int                      `json:"nodes"`
 	Figures map[string]report.Spread `json:"figures"`
 	// Ratios are the medians over those of the first size in the report.
 	Ratios map[string]float64 `json:"ratios"`
 	// Parts has CPU seconds per million blocks by component: the write phase, divided in the
-	// proportions of the profile, and the queries. They add up to the median of FigureTotal.
+	// proportions of the profile, and the queries. They add up to the median of cpu.total.
 	Parts map[string]float64 `json:"parts,omitempty"`
 	// Samples of the profiled pass: 10 ms of CPU each.
 	Samples int64    `json:"samples,omitempty"`
 	Notes   []string `json:"notes,omitempty"`
 }
 
-// Figures of one cluster size, summed over its nodes.
-const (
-	FigureTotal     = "cpu.total"        // CPU seconds per million blocks stored or removed, including queries
-	FigureWrite     = "cpu.write"        // the same for the write phase alone, which ends when all replicas have applied it
-	FigureWriteNet  = "cpu.write.net"    // FigureWrite minus the idle cluster's CPU in the same time
-	FigureApart     = "cpu.apart"        // FigureWrite of as many standalone nodes, which divide the engines among them
-	FigureOverApart = "cpu.over.apart"   // the overhead of clustering: FigureWrite over FigureApart
-	FigureQuery     = "cpu.query"        // CPU microseconds of a query
-	FigureIdle      = "cpu.idle"         // CPU milliseconds per second between the warm-up and the write phase
-	FigureFrame     = "wire.frame"       // frame bytes per stored block sent to another node
-	FigureLink      = "wire.link"        // link payload bytes per such block, including control messages
-	FigureWire      = "wire.all"         // all link bytes per such block, including headers, acknowledgements and heartbeats
-	FigureKnown     = "wire.known"       // percentage of those blocks sent by reference, because the session had carried them before
-	FigureForwarded = "wire.forwarded"   // stored blocks sent to other nodes, for each stored block
-	FigureCPUMost   = "balance.cpu"      // CPU of the busiest node over the mean, write phase
-	FigureHeldMost  = "balance.held"     // held blocks of the fullest node over the mean
-	FigureSeconds   = "seconds"          // of the write phase, wall time
-	FigureAgain     = "queries.again"    // queries retried after a partial response
-	FigureStale     = "queries.stale"    // responses marked stale
-	FigureGaps      = "streams.gaps"     // gaps that replay closed
-	FigureFrames    = "frames.forwarded" // frames sent to other nodes
-)
-
-// Figures of the busiest node. Capacity is the CPU of a single node over that of the busiest.
-const (
-	FigureBusiestWrite  = "busiest.write" // CPU seconds for a million blocks of the whole cluster
-	FigureBusiestMixed  = "busiest.mixed" // the same with one query per blocksPerQuery blocks
-	FigureBusiestBytes  = "busiest.bytes" // event and replica bytes received per block of the whole cluster
-	FigureCapacityWrite = "capacity.write"
-	FigureCapacityMixed = "capacity.mixed"
-	FigureBytesShare    = "received.share" // FigureBusiestBytes over that of a single node
-	FigureOwners        = "queries.owners" // owners read per query, excluding hedges
-	FigureHedges        = "queries.hedges" // per query
-	FigureLaneFrames    = "lanes.frames"   // of the busiest lane over the mean of its node
-	FigureLaneTime      = "lanes.time"     // the same for busy time
-)
-
 // Measure measures clusters of node processes on loopback. It interleaves the sizes, with fresh
 // processes and the same work in every repetition. A lost block, or a response that differs from the
 // reference model, is an error.
-func Measure(ctx context.Context, c Config) (*Report, error) {
+func Measure(ctx context.Context, c Config) (*Report, error) { return bench.Result(ctx, c.measure) }
+
+func (c *Config) measure(s *bench.Scenario) *Report {
 	c.SetDefaults()
-	if err := c.Validate(); err != nil {
-		return nil, err
-	}
-	work, err := workload.New(ctx, c.Workload())
-	if err != nil {
-		return nil, err
-	}
+	bench.Check(c.Validate())
+	work := bench.Must(workload.New(s, c.Workload()))
 	debug.FreeOSMemory() // the recording's garbage must not be collected beside a measurement
+	stats := work.Engines.Stats
 	r := &Report{
 		Time: time.Now().UTC().Truncate(time.Second), Host: report.ThisHost(), Trace: c.Trace, Generated: c.Trace == "",
 		Workers: c.Workers, Replicas: c.Replicas, BlockSize: c.BlockSize, Rate: c.Rate, Repeat: c.Repeat,
 		Requests: len(work.Trace.Requests), Queries: len(work.Queries),
+		Batches: stats.Batches, Stored: stats.Stored.Blocks, Removed: stats.Removed.Blocks, Held: stats.Held[indexer.Device],
+		Sizes: make([]Size, len(c.Nodes)),
 	}
 	r.FirstIDs, r.LargestIDs = work.FirstIDs()
-	runs := make([]map[string][]float64, len(c.Nodes))
-	notes := make([][]string, len(c.Nodes))
-	for i := range runs {
-		runs[i] = map[string][]float64{}
-	}
-	for rep, i := range compare.Interleave(c.Repeat, len(c.Nodes)) {
-		c.progress("%d nodes: repetition %d of %d", c.Nodes[i], rep+1, c.Repeat)
-		run, err := measureRun(ctx, &c, work, c.Nodes[i], false, 0)
-		if err == nil {
-			err = r.agree(run)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("%d nodes, repetition %d: %w", c.Nodes[i], rep+1, err)
-		}
-		if run.retries > 0 {
-			notes[i] = append(notes[i], fmt.Sprintf("repetition %d retried %d partial responses; the first lacked %s", rep+1, run.retries, run.missing))
-		}
-		figures := run.figures()
-		if n := c.Nodes[i]; n > 1 && !c.NoApart {
-			c.progress("%d standalone nodes: repetition %d of %d", n, rep+1, c.Repeat)
-			apart, err := measureRun(ctx, &c, work, n, true, 0)
-			if err != nil {
-				return nil, fmt.Errorf("%d standalone nodes, repetition %d: %w", n, rep+1, err)
+	measure := func(name string, run clusterRun) *clusterRun {
+		s.Part(fmt.Sprint(run.nodes, name), func(s *bench.Scenario) {
+			run.measure(s, c, work)
+			if !run.standalone {
+				bench.Check(r.agree(run.digest))
 			}
-			figures[FigureApart] = apart.figures()[FigureWrite]
-			figures[FigureOverApart] = figures[FigureWrite] / figures[FigureApart]
-		}
-		for k, v := range figures {
-			runs[i][k] = append(runs[i][k], v)
-		}
+		})
+		return &run
 	}
-	addCapacities(c.Nodes, runs)
+	series := make([]report.Series, len(c.Nodes))
+	for rep, i := range bench.Interleave(c.Repeat, driver.Range(0, len(c.Nodes))) {
+		n, name := c.Nodes[i], fmt.Sprintf(" nodes, repetition %d of %d", rep+1, c.Repeat)
+		run := measure(name, clusterRun{nodes: n})
+		if len(run.retried) > 0 {
+			r.Sizes[i].Notes = append(r.Sizes[i].Notes, fmt.Sprintf("repetition %d retried %d partial responses; the first lacked %s", rep+1, len(run.retried), run.retried[0]))
+		}
+		if f := run.figures; n > 1 && !c.NoApart {
+			f["cpu.apart"] = measure(" standalone"+name, clusterRun{nodes: n, standalone: true}).figures["cpu.write"]
+			f["cpu.over.apart"] = f["cpu.write"] / f["cpu.apart"]
+		}
+		series[i].Add(run.figures)
+	}
 	for i, n := range c.Nodes {
-		s := Size{Nodes: n, Figures: map[string]report.Spread{}, Ratios: map[string]float64{}, Notes: notes[i]}
-		for k, v := range runs[i] {
-			s.Figures[k] = report.NewSpread(v)
-			if first := report.NewSpread(runs[0][k]).Median; first > 0 {
-				s.Ratios[k] = s.Figures[k].Median / first
+		if one := slices.Index(c.Nodes, 1); one >= 0 {
+			addCapacities(&series[i], series[one].Figures)
+		}
+		size := &r.Sizes[i]
+		size.Nodes, size.Figures, size.Ratios = n, series[i].Spreads(), map[string]float64{}
+		for key, spread := range size.Figures {
+			if first := r.Sizes[0].Figures[key].Median; first > 0 {
+				size.Ratios[key] = spread.Median / first
 			}
 		}
 		if !c.NoParts {
-			c.progress("%d nodes: profile", n)
-			run, err := measureRun(ctx, &c, work, n, false, time.Duration(0.9*s.Figures[FigureSeconds].Median*float64(time.Second)))
-			if err == nil {
-				err = r.agree(run)
-			}
-			if err != nil {
-				return nil, fmt.Errorf("%d nodes, profile: %w", n, err)
-			}
-			s.divide(run)
+			size.divide(measure(" nodes, profile", clusterRun{nodes: n, profileSeconds: int(math.Ceil(0.9 * size.Figures["seconds"].Median))}).samples)
 		}
-		r.Sizes = append(r.Sizes, s)
 	}
-	return r, nil
+	return r
 }
 
-func (c *Config) progress(format string, args ...any) {
-	if c.Progress != nil {
-		c.Progress(fmt.Sprintf(format, args...))
+// addCapacities compares each repetition with the same repetition on one node.
+func addCapacities(s *report.Series, single map[string][]float64) {
+	for rep := range s.Repeat {
+		over := func(key string) float64 { return s.Figures[key][rep] / single[key][rep] }
+		s.AddRuns("capacity.write", 1/over("busiest.write"))
+		s.AddRuns("capacity.mixed", 1/over("busiest.mixed"))
+		s.AddRuns("received.share", over("busiest.bytes"))
 	}
 }
 
-// agree records the totals and the score digest of the first run, and compares later runs with them.
-func (r *Report) agree(run *clusterRun) error {
-	if r.Batches == 0 {
-		r.Batches, r.Stored, r.Removed, r.Held, r.Answers = run.batches, run.stored, run.removed, run.held, report.Hex(run.digest)
-	}
-	switch {
-	case run.stored != r.Stored || run.removed != r.Removed || run.held != r.Held:
-		return fmt.Errorf("%w: engines stored %d, removed %d and hold %d blocks, but %d, %d and %d in the first repetition", bench.ErrCluster, run.stored, run.removed, run.held, r.Stored, r.Removed, r.Held)
-	case report.Hex(run.digest) != r.Answers:
-		return fmt.Errorf("%w: the answers to the queries are %#x, those of the first repetition %#x", bench.ErrWrongAnswers, run.digest, uint64(r.Answers))
+// agree records the score digest of the first run, and compares later runs with it.
+func (r *Report) agree(digest uint64) error {
+	r.Answers = cmp.Or(r.Answers, report.Hex(digest))
+	if report.Hex(digest) != r.Answers {
+		return fmt.Errorf("%w: the answers to the queries are %#x, those of the first repetition %#x", bench.ErrWrongAnswers, digest, uint64(r.Answers))
 	}
 	return nil
 }
 
-// divide sets Parts. The proportions come from the profiled run, and the CPU time from the other runs.
-func (s *Size) divide(run *clusterRun) {
-	write, total := s.Figures[FigureWrite].Median, s.Figures[FigureTotal].Median
+// divide sets Parts. The proportions come from the samples of the profiled run, and the CPU time from the other runs.
+func (s *Size) divide(samples map[string]int64) {
+	write, total := s.Figures["cpu.write"].Median, s.Figures["cpu.total"].Median
 	// Medians of different figures need not come from one run.
 	s.Parts = map[string]float64{cpuprofile.PartQuery: total - min(total, write)}
-	var sum int64
-	for _, n := range run.samples {
-		sum += n
+	for _, n := range samples {
+		s.Samples += n
 	}
-	s.Samples = sum
 	for _, part := range cpuprofile.PartNames() {
-		if n := run.samples[part]; sum > 0 {
-			s.Parts[part] += min(write, total) * float64(n) / float64(sum)
-		}
+		s.Parts[part] += min(write, total) * float64(samples[part]) / float64(max(1, s.Samples))
 	}
-	if sum < 100 {
-		s.Notes = append(s.Notes, fmt.Sprintf("%d samples are too few to tell the parts apart: give more --blocks", sum))
+	if s.Samples < 100 {
+		s.Notes = append(s.Notes, fmt.Sprintf("%d samples are too few to tell the parts apart: give more --blocks", s.Samples))
 	}
 }

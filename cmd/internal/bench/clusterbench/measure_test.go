@@ -5,28 +5,16 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 func TestClusterRunsMustAgree(t *testing.T) {
 	var r Report
-	first := clusterRun{batches: 3, stored: 10, removed: 4, held: 6, digest: 77}
-	if err := r.agree(&first); err != nil {
+	if err := errors.Join(r.agree(77), r.agree(77)); err != nil {
 		t.Fatal(err)
 	}
-	same := first
-	same.batches++ // engines may batch events differently
-	if err := r.agree(&same); err != nil {
-		t.Error(err)
-	}
-	other := first
-	other.digest++
-	if err := r.agree(&other); !errors.Is(err, bench.ErrWrongAnswers) {
+	if err := r.agree(78); !errors.Is(err, bench.ErrWrongAnswers) {
 		t.Errorf("other answers: %v", err)
-	}
-	less := first
-	less.held--
-	if err := r.agree(&less); !errors.Is(err, bench.ErrCluster) {
-		t.Errorf("a block less: %v", err)
 	}
 }
 
@@ -43,7 +31,7 @@ func TestMostOverMean(t *testing.T) {
 		v    []float64
 		want float64
 	}{{[]float64{2, 2, 2}, 1}, {[]float64{4, 0}, 2}, {[]float64{0, 0}, 0}, {nil, 0}, {[]float64{3, 1, 2}, 1.5}} {
-		if got := mostOverMean(c.v); got != c.want {
+		if got := report.MostOverMean(c.v); got != c.want {
 			t.Errorf("%v: %g, want %g", c.v, got, c.want)
 		}
 	}

@@ -3,40 +3,45 @@ package clusterbench
 import (
 	"fmt"
 	"io"
+	"slices"
 	"text/tabwriter"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/cpuprofile"
 )
 
-// figureRows are the lines of the printed table.
+// withRatio has the figures that are printed with their ratio to the first size.
+var withRatio = []string{"cpu.total", "cpu.write", "cpu.write.net", "cpu.query", "cpu.idle"}
+
+// figureRows are the lines of the printed table. CPU is the sum over the nodes, and a million blocks are stored or
+// removed in the whole cluster. The write phase ends when all replicas have applied it.
 var figureRows = []struct{ key, title, unit, format string }{
-	{FigureCapacityWrite, "write capacity: CPU of one node over the busiest", "", "%.2f"},
-	{FigureCapacityMixed, "capacity with a query per 1,800 blocks", "", "%.2f"},
-	{FigureBytesShare, "bytes received, busiest node over one node", "", "%.3f"},
-	{FigureOwners, "owners asked per query", "", "%.2f"},
-	{FigureHedges, "  further owners asked as hedges", "", "%.2f"},
-	{FigureBusiestWrite, "busiest node: CPU for a million blocks", "s", "%.3f"},
-	{FigureBusiestBytes, "busiest node: bytes received per block", "B", "%.1f"},
-	{FigureTotal, "CPU for a million blocks, queries included", "s", "%.3f"},
-	{FigureWrite, "  written and applied everywhere", "s", "%.3f"},
-	{FigureWriteNet, "  the same without what an idle cluster uses", "s", "%.3f"},
-	{FigureApart, "  written by as many standalone nodes", "s", "%.3f"},
-	{FigureOverApart, "  the cluster over those standalone nodes", "", "%.2f"},
-	{FigureQuery, "CPU of a query", "us", "%.0f"},
-	{FigureIdle, "idle: CPU a second, all nodes", "ms", "%.1f"},
-	{FigureForwarded, "stored blocks that go to another node", "of 1", "%.2f"},
-	{FigureFrame, "bytes of frames for each of them", "B", "%.1f"},
-	{FigureLink, "payload bytes of links, resyncs and control included", "B", "%.1f"},
-	{FigureWire, "all bytes of links, their headers included", "B", "%.2f"},
-	{FigureKnown, "blocks of them that were named, not sent", "%", "%.1f"},
-	{FigureCPUMost, "balance: CPU, largest over mean", "", "%.2f"},
-	{FigureHeldMost, "balance: held blocks, largest over mean", "", "%.2f"},
-	{FigureLaneFrames, "balance: frames, busiest lane over mean", "", "%.2f"},
-	{FigureLaneTime, "balance: time, busiest lane over mean", "", "%.2f"},
-	{FigureSeconds, "write phase, wall time", "s", "%.1f"},
-	{FigureGaps, "gaps closed by replay", "", "%.0f"},
-	{FigureAgain, "queries retried after a partial response", "", "%.0f"},
-	{FigureStale, "responses marked stale", "", "%.0f"},
+	{"capacity.write", "write capacity: CPU of one node over the busiest", "", "%.2f"},
+	{"capacity.mixed", "capacity with a query per 1,800 blocks", "", "%.2f"},
+	{"received.share", "bytes received, busiest node over one node", "", "%.3f"},
+	{"queries.owners", "owners asked per query", "", "%.2f"},
+	{"queries.hedges", "  further owners asked as hedges", "", "%.2f"},
+	{"busiest.write", "busiest node: CPU for a million blocks", "s", "%.3f"},
+	{"busiest.bytes", "busiest node: bytes received per block", "B", "%.1f"},
+	{"cpu.total", "CPU for a million blocks, queries included", "s", "%.3f"},
+	{"cpu.write", "  written and applied everywhere", "s", "%.3f"},
+	{"cpu.write.net", "  the same without what an idle cluster uses", "s", "%.3f"},
+	{"cpu.apart", "  written by as many standalone nodes", "s", "%.3f"},
+	{"cpu.over.apart", "  the cluster over those standalone nodes", "", "%.2f"},
+	{"cpu.query", "CPU of a query", "us", "%.0f"},
+	{"cpu.idle", "idle: CPU a second, all nodes", "ms", "%.1f"},
+	{"wire.forwarded", "stored blocks that go to another node", "of 1", "%.2f"},
+	{"wire.frame", "bytes of frames for each of them", "B", "%.1f"},
+	{"wire.link", "payload bytes of links, resyncs and control included", "B", "%.1f"},
+	{"wire.all", "all bytes of links, their headers included", "B", "%.2f"},
+	{"wire.known", "blocks of them that were named, not sent", "%", "%.1f"}, // their session had carried them before
+	{"balance.cpu", "balance: CPU, largest over mean", "", "%.2f"},
+	{"balance.held", "balance: held blocks, largest over mean", "", "%.2f"},
+	{"lanes.frames", "balance: frames, busiest lane over mean", "", "%.2f"},
+	{"lanes.time", "balance: time, busiest lane over mean", "", "%.2f"},
+	{"seconds", "write phase, wall time", "s", "%.1f"},
+	{"streams.gaps", "gaps closed by replay", "", "%.0f"},
+	{"queries.again", "queries retried after a partial response", "", "%.0f"},
+	{"queries.stale", "responses marked stale", "", "%.0f"},
 }
 
 // Print writes the report as a table.
@@ -71,7 +76,7 @@ func (r *Report) Print(w io.Writer) error {
 				continue
 			}
 			fmt.Fprint(t, "\t", s.Text(row.format))
-			if ratio := r.Sizes[i].Ratios[row.key]; i > 0 && ratio > 0 && isCPU(row.key) {
+			if ratio := r.Sizes[i].Ratios[row.key]; i > 0 && ratio > 0 && slices.Contains(withRatio, row.key) {
 				fmt.Fprintf(t, " x%.2f", ratio)
 			}
 		}
@@ -99,13 +104,4 @@ func (r *Report) Print(w io.Writer) error {
 		}
 	}
 	return nil
-}
-
-// isCPU reports whether a figure is printed with its ratio to the first size.
-func isCPU(key string) bool {
-	switch key {
-	case FigureTotal, FigureWrite, FigureWriteNet, FigureQuery, FigureIdle:
-		return true
-	}
-	return false
 }

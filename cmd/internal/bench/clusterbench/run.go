@@ -1,22 +1,17 @@
 package clusterbench
 
 import (
-	"cmp"
-	"context"
-	"errors"
 	"fmt"
-	"math"
-	"os"
 	"path/filepath"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/cpuprofile"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 const (
@@ -25,247 +20,187 @@ const (
 	// queryRounds is how often each query is measured. Each round sends it to the next node, so
 	// that 1, 2, 4 or 8 nodes all get the same mix of long and short prompts.
 	queryRounds = 8
+	// blocksPerQuery is the mix of busiest.mixed: the blocks that a fleet writes per query at block size 16.
+	blocksPerQuery = 1800
 )
 
-// clusterRun is one repetition of one size.
+// clusterRun is one repetition of one size, on fresh nodes.
 type clusterRun struct {
-	nodes                          int
-	apart                          bool   // the nodes are standalone
-	batches, stored, removed, held uint64 // of the engines
-	writtenStored, written         uint64 // blocks of the write phase: stored, and stored plus removed
-	digest                         uint64
-	queries, retries, stale        int
-	missing                        string          // what a partial response lacked
-	idle                           time.Duration   // CPU of all nodes in idleWindow
-	each                           []time.Duration // write phase: from the end of the warm-up until all is applied
-	write                          time.Duration   // sum
-	wall                           time.Duration   // of the write phase
-	query                          time.Duration   // CPU of the query phase
-	heldBy                         []float64       // blocks in each index
-	wire                           traffic
-	gaps                           float64
-	queryEach                      []time.Duration
-	began, ended                   []harness.Counters // before the write phase, and after the queries
-	samples                        map[string]int64
+	nodes          int
+	standalone     bool // the nodes divide the engines among them, and get no queries
+	profileSeconds int  // of the write phase; 0 = none
+
+	figures report.Figures
+	digest  uint64
+	retried []string         // what the partial responses lacked
+	samples map[string]int64 // of the profiles, by part
+
+	*driver.Recording
+	written float64      // blocks stored or removed in the write phase
+	write   driver.Usage // from the end of the warm-up until all is applied
 }
 
-// measureRun runs one repetition on n fresh nodes. If profile is positive, it also profiles that
-// much of the write phase.
-func measureRun(ctx context.Context, c *Config, w *workload.Work, n int, apart bool, profile time.Duration) (run *clusterRun, err error) {
-	dir, err := os.MkdirTemp("", "kvcluster-bench-")
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", bench.ErrCluster, err)
+func (r *clusterRun) measure(s *bench.Scenario, c *Config, w *workload.Work) {
+	settings := driver.Pinned(c.Command, c.Replicas, c.Lanes)
+	settings.Standalone = r.standalone
+	r.Recording = driver.Start(s, settings, r.nodes).OpenTape(w.Engines)
+	r.figures = report.Figures{}
+	r.AwaitActive()
+	r.Play(c.Rate, r.Tape.Batches[:r.Tape.Warm])
+	r.AwaitRead()
+	r.settle(c)
+	before := bench.Map(r.Nodes(), countersOf)
+	r.measureWrites(c)
+	if !r.standalone {
+		r.setBusiest(before, r.measureQueries(w.Queries))
 	}
-	defer os.RemoveAll(dir)
-	nodes, err := harness.StartCluster(ctx, c.NodeOptions(), dir, n, apart, profile > 0)
-	defer func() { rig.StopAll(nodes) }()
-	if err != nil {
-		return nil, err
-	}
-	engines, err := w.Engines.Open()
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, engines.Close()) }()
-	if err := harness.Subscribe(ctx, nodes, engines, apart); err != nil {
-		return nil, err
-	}
-	run = &clusterRun{nodes: n, apart: apart}
-	if err := run.play(ctx, c, nodes, engines, profile); err != nil {
-		return nil, err
-	}
-	if apart {
-		return run, nil
-	}
-	return run, run.measureQueries(ctx, w, nodes)
 }
 
-// play publishes the warm-up and then the measured batches. It records CPU and traffic until all
-// replicas have applied them.
-func (r *clusterRun) play(ctx context.Context, c *Config, nodes []*harness.Node, engines *workload.Sockets, profile time.Duration) (err error) {
-	settle := func() error {
-		if r.apart || len(nodes) <= c.Replicas { // every node owns everything
-			return nil
-		}
-		return harness.Settled(ctx, nodes, c.Replicas, c.Settle)
+func (r *clusterRun) settle(c *Config) {
+	if !r.standalone && r.nodes > c.Replicas { // else every node owns everything
+		r.AwaitRest(c.Settle)
 	}
-	warm, measured := engines.Tape.Batches[:engines.Tape.Warm], engines.Tape.Batches[engines.Tape.Warm:]
-	if err := engines.Play(ctx, c.Rate, warm); err != nil {
-		return err
+}
+
+// measureWrites publishes the batches after the warm-up. It records CPU and traffic until all replicas have applied them.
+func (r *clusterRun) measureWrites(c *Config) {
+	f, batches, held := r.figures, r.Tape.Batches[r.Tape.Warm:], int(r.Tape.Stats.Held[indexer.Device])
+	var stored float64
+	for _, b := range batches {
+		stored += float64(b.Stored)
+		r.written += float64(b.Stored + b.Removed)
 	}
-	if err := harness.AwaitRead(ctx, nodes, engines.Tape.Engines, warm); err != nil {
-		return err
-	}
-	if err := settle(); err != nil {
-		return err
-	}
-	if r.began, err = harness.CountersOf(ctx, nodes); err != nil {
-		return err
-	}
-	idle, err := harness.UsageOf(nodes, func() error { return transport.Sleep(ctx, idleWindow) })
-	if err != nil {
-		return err
-	}
-	r.idle = idle.CPU
-	wireBefore, err := trafficOf(ctx, nodes)
-	if err != nil {
-		return err
-	}
-	for i := range measured {
-		r.writtenStored += measured[i].Stored
-		r.written += measured[i].Stored + measured[i].Removed
-	}
-	s := &engines.Tape.Stats
-	r.batches, r.stored, r.removed, r.held = s.Batches, s.Stored.Blocks, s.Removed.Blocks, s.Held[indexer.Device]
-	want := float64(r.held)
-	if !r.apart {
-		want *= float64(min(c.Replicas, len(nodes)))
-	}
-	var profiled func() error
-	write, err := harness.UsageOf(nodes, func() error { // excludes the cost of the scrapes
-		profiled = r.profile(ctx, nodes, profile, c.ProfileDir)
-		if err := engines.Play(ctx, c.Rate, measured); err != nil {
-			return err
-		}
+	idle := r.Idle(idleWindow).CPU / idleWindow.Seconds()
+	before := driver.Scrape(r.Nodes()...)
+	awaitProfiles := r.Go(func() { r.profile(c.ProfileDir) })
+	var heldBy []float64
+	r.write = r.Measure(func() { // excludes the cost of the scrapes
+		r.Play(c.Rate, batches)
 		// Full caches hold the same number of blocks throughout, so the count alone does not show the end.
-		if err := awaitQuiet(ctx, nodes); err != nil {
-			return err
-		}
-		return bench.Await(ctx, harness.DrainTimeout, func() error { return r.applied(ctx, nodes, want) })
+		r.AwaitQuiet(0.25, 100*time.Millisecond, driver.DrainTimeout/4)
+		heldBy = r.AwaitHeld(driver.DrainTimeout, held, false)
 	})
-	if err != nil {
-		return err
-	}
-	r.wall, r.each, r.write = write.Wall, write.Each, write.CPU
-	wireAfter, err := trafficOf(ctx, nodes)
-	if err != nil {
-		return err
-	}
-	r.wire = wireAfter.since(wireBefore)
-	if err := profiled(); err != nil {
-		return err
-	}
+	r.setTraffic(before, driver.Scrape(r.Nodes()...), stored)
+	awaitProfiles()
 	if c.ChangePrompts { // measure the balance after the cluster has adapted
-		if err := settle(); err != nil {
-			return err
-		}
-		if err := bench.Await(ctx, harness.DrainTimeout, func() error { return r.applied(ctx, nodes, want) }); err != nil {
-			return err
-		}
+		r.settle(c)
+		heldBy = r.AwaitHeld(driver.DrainTimeout, held, false)
 	}
-	if err := harness.AwaitRead(ctx, nodes, engines.Tape.Engines, engines.Tape.Batches); err != nil {
-		return err
-	}
-	return bench.Await(ctx, harness.DrainTimeout, func() error { return r.checkStreams(ctx, nodes) })
+	r.AwaitRead()
+	r.checkStreams()
+	f["cpu.write"] = r.write.CPU / r.written * 1e6
+	f["cpu.write.net"] = max(0, r.write.CPU-idle*r.write.Wall) / r.written * 1e6
+	f["cpu.idle"] = idle * 1e3
+	f["balance.cpu"] = report.MostOverMean(r.write.Each)
+	f["balance.held"] = report.MostOverMean(heldBy)
+	f["seconds"] = r.write.Wall
 }
 
-// awaitQuiet waits until the nodes together use less than a quarter of a core. Unlike a request,
-// reading their clocks costs them nothing. It gives up silently, since they may never be quiet.
-func awaitQuiet(ctx context.Context, nodes []*harness.Node) error {
-	const interval = 100 * time.Millisecond
-	for range harness.DrainTimeout / 4 / interval {
-		used, err := harness.UsageOf(nodes, func() error { return transport.Sleep(ctx, interval) })
-		if err != nil || used.CPU < interval/4 {
-			return err
+// setTraffic sets the figures of what the nodes sent to each other for some stored blocks.
+func (r *clusterRun) setTraffic(before, after driver.Metrics, stored float64) {
+	grown := func(name, label string) float64 { return after.Sum(name, label) - before.Sum(name, label) }
+	f, blocks := r.figures, grown("forwarded_blocks_total", "")
+	perBlock := func(name, label string) float64 {
+		if blocks == 0 {
+			return 0
 		}
+		return grown(name, label) / blocks
 	}
-	return nil
+	f["wire.frame"] = perBlock("forwarded_bytes_total", "")
+	f["wire.link"] = perBlock("link_bytes_total", `direction="out"`)
+	f["wire.all"] = perBlock("link_wire_bytes_total", `what="sessions"`) // without RPCs
+	f["wire.known"] = 100 * perBlock("forwarded_known_blocks_total", "")
+	f["wire.forwarded"] = blocks / max(1, stored)
+	f["frames.forwarded"] = grown("forwarded_frames_total", "")
 }
 
-func (r *clusterRun) applied(ctx context.Context, nodes []*harness.Node, want float64) (err error) {
-	r.heldBy, err = harness.CheckHeld(ctx, nodes, want)
-	return err
-}
-
-// profile starts profiling all nodes. The returned function waits for the profiles and sets r.samples.
-func (r *clusterRun) profile(ctx context.Context, nodes []*harness.Node, d time.Duration, dir string) (wait func() error) {
-	if d == 0 {
-		return func() error { return nil }
+// profile sets r.samples, and writes the profiles to a directory unless that is "".
+func (r *clusterRun) profile(dir string) {
+	if r.profileSeconds == 0 {
+		return
 	}
-	type one struct {
-		parts map[string]int64
-		err   error
-	}
-	all := make(chan one, len(nodes))
-	for _, b := range nodes {
-		go func() {
-			raw, err := cpuprofile.Fetch(ctx, b.Pprof, int(math.Ceil(d.Seconds())))
-			if err == nil && dir != "" {
-				err = os.WriteFile(filepath.Join(dir, fmt.Sprintf("%d-nodes-%s.pprof", len(nodes), b.Name)), raw, 0o644)
-			}
-			var parts map[string]int64
-			if err == nil {
-				parts, err = cpuprofile.CountParts(raw)
-			}
-			all <- one{parts, err}
-		}()
-	}
-	return func() error {
-		r.samples = map[string]int64{}
-		var errs []error
-		for range nodes {
-			o := <-all
-			errs = append(errs, o.err)
-			for k, v := range o.parts {
-				r.samples[k] += v
-			}
+	parts := make([]map[string]int64, r.nodes)
+	r.Each(r.nodes, r.nodes, func(i int) {
+		file := ""
+		if dir != "" {
+			file = filepath.Join(dir, fmt.Sprintf("%d-nodes-%s.pprof", r.nodes, driver.NodeName(i)))
 		}
-		return errors.Join(errs...)
+		parts[i] = bench.Must(cpuprofile.CountParts(bench.Must(r.Node(i).WriteProfile(r, r.profileSeconds, file))))
+	})
+	r.samples = map[string]int64{}
+	for _, ofNode := range parts {
+		for part, n := range ofNode {
+			r.samples[part] += n
+		}
 	}
 }
 
 // checkStreams counts the gaps, and fails if events were lost or rejected.
-func (r *clusterRun) checkStreams(ctx context.Context, nodes []*harness.Node) error {
-	sums := map[string]float64{}
-	for _, b := range nodes {
-		if err := b.Metrics(ctx, func(name, _ string, v float64) { sums[name] += v }); err != nil {
-			return err
-		}
-	}
-	r.gaps = sums["kvcluster_ingest_gaps_total"]
+func (r *clusterRun) checkStreams() {
+	m := driver.Scrape(r.Nodes()...)
+	r.figures["streams.gaps"] = m.Sum("ingest_gaps_total", "")
 	for _, lost := range []string{
-		"kvcluster_ingest_rank_losses_total", "kvcluster_stream_losses_total",
-		"kvcluster_stream_rejected_events_total", "kvcluster_stream_rejected_blocks_total",
-		"kvcluster_stream_orphan_blocks_lost_total", "kvcluster_degraded_streams", "kvcluster_index_faults_total",
+		"ingest_rank_losses_total", "stream_losses_total", "stream_rejected_events_total", "stream_rejected_blocks_total",
+		"stream_orphan_blocks_lost_total", "degraded_streams", "index_faults_total",
 	} {
-		if sums[lost] > 0 {
-			return bench.Final(fmt.Errorf("%w: %s is %g", bench.ErrCluster, lost, sums[lost]))
-		}
+		bench.Require(m.Sum(lost, "") == 0, bench.ErrCluster, "kvcluster_%s is %g", lost, m.Sum(lost, ""))
 	}
-	return nil
 }
 
 // measureQueries measures the CPU of the queries. It excludes a first round, which opens connections
-// and touches new memory in each node.
-func (r *clusterRun) measureQueries(ctx context.Context, w *workload.Work, nodes []*harness.Node) error {
-	warm, err := r.queryRound(ctx, w, nodes, 0)
-	if err != nil {
-		return err
+// and touches new memory in each node. It returns each node's CPU seconds per query.
+func (r *clusterRun) measureQueries(queries []workload.Query) []float64 {
+	f := r.figures
+	ask := func(round int) uint64 {
+		result := r.QueryAll(queries, round)
+		r.retried = append(r.retried, result.Retried...)
+		f["queries.stale"] += float64(result.Stale)
+		return result.Digest
 	}
-	used, err := harness.UsageOf(nodes, func() (err error) {
+	r.digest = ask(0)
+	used := r.Measure(func() {
 		for round := range queryRounds {
-			if r.digest, err = r.queryRound(ctx, w, nodes, round); err != nil {
-				return err
-			}
-			if r.digest != warm {
-				return fmt.Errorf("%w: the same queries had other answers", bench.ErrCluster)
-			}
+			bench.Require(ask(round) == r.digest, bench.ErrCluster, "the same queries had other answers")
 		}
-		return nil
 	})
-	if err != nil {
-		return err
-	}
-	r.queryEach, r.query, r.queries = used.Each, used.CPU/queryRounds, len(w.Queries)
-	r.ended, err = harness.CountersOf(ctx, nodes)
-	return err
+	m, sent := driver.Scrape(r.Nodes()...), float64(queryRounds*len(queries))
+	f["cpu.query"] = used.CPU / sent * 1e6
+	// Query CPU is divided by all blocks, including those of the warm-up.
+	f["cpu.total"] = f["cpu.write"] + used.CPU/queryRounds/float64(r.Tape.Stats.Stored.Blocks+r.Tape.Stats.Removed.Blocks)*1e6
+	f["queries.again"] = float64(len(r.retried))
+	f["queries.owners"] = m.OwnersPerQuery()
+	f["queries.hedges"] = m.Hedges() / max(1, m.Sum("query_owners_count", ""))
+	return bench.Map(used.Each, func(cpu float64) float64 { return cpu / sent })
 }
 
-// queryRound runs one round of queries, counts its retries and stale responses, and returns its digest.
-func (r *clusterRun) queryRound(ctx context.Context, w *workload.Work, nodes []*harness.Node, round int) (uint64, error) {
-	q, err := harness.QueryAll(ctx, w, nodes, round)
-	r.retries += q.Retries
-	r.stale += q.Stale
-	r.missing = cmp.Or(r.missing, q.Missing)
-	return q.Digest, err
+// counters are cumulative counts of one node.
+type counters struct {
+	received float64 // bytes of events and of replication
+	lanes    []api.Lane
+}
+
+func countersOf(n *driver.Node) counters {
+	m := driver.Scrape(n)
+	return counters{m.Sum("ingest_bytes_total", "") + m.Sum("link_bytes_total", `direction="in"`), n.Status().Index.Lanes}
+}
+
+// setBusiest sets the figures of the busiest node, from the counters before the write phase.
+func (r *clusterRun) setBusiest(before []counters, perQuery []float64) {
+	for i, end := range bench.Map(r.Nodes(), countersOf) {
+		var frames, busy []float64
+		for l, lane := range end.lanes {
+			frames = append(frames, float64(lane.Frames-before[i].lanes[l].Frames))
+			busy = append(busy, float64(lane.Busy-before[i].lanes[l].Busy))
+		}
+		write := r.write.Each[i] / r.written * 1e6
+		for key, v := range (report.Figures{
+			"busiest.write": write,
+			"busiest.mixed": write + perQuery[i]*1e6/blocksPerQuery,
+			"busiest.bytes": (end.received - before[i].received) / r.written,
+			"lanes.frames":  report.MostOverMean(frames),
+			"lanes.time":    report.MostOverMean(busy),
+		}) {
+			r.figures[key] = max(r.figures[key], v)
+		}
+	}
 }

@@ -1,13 +1,20 @@
+// Package compare measures rows in interleaved repetitions: kvcluster alone, or beside another program. Each of those
+// is an arm, which arms.go starts through the driver.
 package compare
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"os"
+	"maps"
+	"math"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
@@ -22,32 +29,63 @@ type Config struct {
 	Arms     []string // names of arms in the served rows; empty = all that can run
 	Repeat   int
 	Quick    bool // small inputs and short waits
-	Progress func(string)
 	FleetLoad
-	// OwnFirstBlocks begins every prompt of the real-time fleet with its own block, instead of one system prompt.
+	// OwnFirstBlocks begins every prompt with its own block, instead of one system prompt.
 	OwnFirstBlocks bool
 }
 
-// Row is one comparison. Its last arm is the peer. Prepare builds the inputs and returns the
-// function that runs one repetition.
+// FleetLoad sizes the rows that play a fleet in real time. Zero values select the defaults.
+type FleetLoad struct {
+	Workers int
+	Rate    float64       // requests per second of one worker
+	Queries float64       // per second
+	Window  time.Duration // of one measurement
+}
+
+// Size returns full, or quick in the short form.
+func (c *Config) Size(full, quick int) int {
+	if c.Quick {
+		return quick
+	}
+	return full
+}
+
+// Fleet returns the fleet of the ingest rows. It has the reference fleet's workers and mean length of a prompt.
+func (c *Config) Fleet() pacedfleet.Config {
+	return pacedfleet.Config{
+		Workers:        cmp.Or(c.Workers, c.Size(2000, 24)),
+		PromptBlocks:   c.Size(850, 64),
+		Capacity:       c.Size(8192, 256),
+		OwnFirstBlocks: c.OwnFirstBlocks,
+	}
+}
+
+// Row is one comparison. Prepare builds the inputs, and what the repetitions share.
 type Row struct {
 	report.Row
-	Prepare func(context.Context, *Bench) (Repetition, error)
+	Arms []string
+	// Peer, if set, is the arm over whose figures those of the others get ratios, named "ARM.KEY.ratio".
+	Peer    string
+	Prepare func(*Bench) Repetition
 }
 
 // Repetition measures the arms in the given order. It returns figures named "ARM.KEY".
-type Repetition func(ctx context.Context, arms []string) (map[string]float64, error)
+type Repetition func(s *bench.Scenario, arms []string) report.Figures
 
-// Names of the arms. ArmOne and ArmThree are this program on one and on three nodes.
-const (
-	ArmOne          = "kvcluster"
-	ArmThree        = "kvcluster3"
-	ArmRelease      = "baseline"
-	ArmReleaseThree = "baseline3"
-	ArmFloor        = "floor"
-	ArmDynamo       = "dynamo"
-	ArmChain        = "chain"
-)
+// EachArm returns a repetition that measures one arm after another, each in a scenario of its own.
+func EachArm(measure func(s *bench.Scenario, arm string) report.Figures) Repetition {
+	return func(s *bench.Scenario, arms []string) report.Figures {
+		all := report.Figures{}
+		for _, arm := range arms {
+			s.Part(arm, func(s *bench.Scenario) {
+				for key, v := range measure(s, arm) {
+					all[arm+"."+key] = v
+				}
+			})
+		}
+		return all
+	}
+}
 
 // Measures returns three measures: a figure of an arm, that of the peer, and their ratio, which has
 // the target.
@@ -59,92 +97,74 @@ func Measures(arm, peer, key, title, unit string, higherIsBetter bool, must, aim
 	}
 }
 
-// Bench is the state that the rows of a comparison share. Rows run one at a time.
+// Bench is the scenario of one row, or of the whole comparison. Rows run one at a time.
 type Bench struct {
-	Config
-	Dir    string
-	Inputs string // of the row that was prepared last
-	// AfterRow stops what the repetitions of the current row share.
-	AfterRow []func()
-	doing    string // the row and repetition, for progress
+	*bench.Scenario
+	*Config
+	Report *report.Report
+	Inputs string // of the row
+	failed *error
 }
 
-// Stage reports progress within a repetition.
-func (b *Bench) Stage(name string) {
-	if b.Progress != nil {
-		b.Progress(b.doing + name)
-	}
-}
-
-// Size returns full, or quick in the short form.
-func (b *Bench) Size(full, quick int) int {
-	if b.Quick {
-		return quick
-	}
-	return full
-}
-
-// Measure runs the rows and returns a report of the given name. If rows fail, the report has the others.
-func (c Config) Measure(ctx context.Context, name string, rows []Row) (*report.Report, error) {
-	if err := c.Validate(); err != nil {
-		return nil, err
-	}
-	dir, err := os.MkdirTemp("", "kvcluster-"+name+"-")
+// Run returns a report of the given name, with the rows that measure has added. If some fail, it has the others.
+func (c Config) Run(ctx context.Context, name string, measure func(*Bench)) (*report.Report, error) {
+	err := errors.Join(bench.Within("--repeat", 1, math.MaxInt32, c.Repeat), bench.Within("the number of workers", 0, 10_000, c.Workers),
+		bench.Within("requests per second and worker", 0, 100, c.Rate), bench.Within("queries per second", 0, 100_000, c.Queries),
+		bench.Within("the window", 0, 24*time.Hour, c.Window))
 	if err != nil {
 		return nil, err
 	}
-	defer os.RemoveAll(dir)
-	b := &Bench{Config: c, Dir: dir}
-	result := &report.Report{Name: name, Time: time.Now().UTC().Truncate(time.Second), Host: report.ThisHost(), Trace: c.Trace, Generated: c.Trace == "", Quick: c.Quick, Repeat: c.Repeat}
-	var failed []error
+	result := report.New(name, c.Trace, c.Quick, c.Repeat)
+	var failed error
+	err = bench.Run(ctx, func(s *bench.Scenario) { measure(&Bench{Scenario: s, Config: &c, Report: result, failed: &failed}) })
+	return result, errors.Join(failed, err)
+}
+
+// Attempt plays a part whose failure does not end the comparison.
+func (b *Bench) Attempt(name string, play func(*Bench)) {
+	bench.Check(b.Err())
+	b.Failed(bench.Try(func() {
+		b.Part(name, func(s *bench.Scenario) {
+			part := *b
+			part.Scenario = s
+			play(&part)
+		})
+	}))
+}
+
+// Failed makes the comparison fail at its end, unless err is nil.
+func (b *Bench) Failed(err error) { *b.failed = errors.Join(*b.failed, err) }
+
+// Names returns the names of rows.
+func Names(rows []Row) []string { return bench.Map(rows, func(r Row) string { return r.Name }) }
+
+// Measure adds the rows that Config.Only selects. Every repetition starts with the next arm.
+func (b *Bench) Measure(rows []Row) {
 	for _, row := range rows {
-		if ctx.Err() != nil {
-			break
-		}
-		if r, err := b.measureRow(ctx, row); err != nil {
-			failed = append(failed, fmt.Errorf("%s: %w", row.Name, err))
-		} else {
-			result.Rows = append(result.Rows, r)
+		if bench.Selects(b.Only, row.Name) {
+			b.Attempt(row.Name, row.measure)
 		}
 	}
-	return result, errors.Join(append(failed, ctx.Err())...)
 }
 
-// measureRow measures all arms in every repetition, each time starting with the next.
-func (b *Bench) measureRow(ctx context.Context, row Row) (report.RowReport, error) {
-	defer b.endRow()
-	b.doing = row.Name + ": "
-	b.Stage("inputs")
-	repetition, err := row.Prepare(ctx, b)
-	if err != nil {
-		return report.RowReport{}, err
+func (row Row) measure(b *Bench) {
+	repetition, series := row.Prepare(b), report.Series{Row: row.Row}
+	for i := range b.Repeat {
+		first := i % len(row.Arms)
+		b.Part(fmt.Sprintf("repetition %d of %d", i+1, b.Repeat), func(s *bench.Scenario) {
+			series.Add(withRatios(repetition(s, slices.Concat(row.Arms[first:], row.Arms[:first])), row.Peer))
+		})
 	}
-	s := report.Series{Row: row.Row, Repeat: b.Repeat, Figures: map[string][]float64{}}
-	for rep := range b.Repeat {
-		b.doing = fmt.Sprintf("%s: repetition %d of %d ", row.Name, rep+1, b.Repeat)
-		b.Stage("")
-		first := rep % len(row.Arms)
-		figures, err := repetition(ctx, slices.Concat(row.Arms[first:], row.Arms[:first]))
-		if err != nil {
-			return report.RowReport{}, fmt.Errorf("repetition %d: %w", rep+1, err)
+	series.Inputs = b.Inputs
+	b.Report.Add(series)
+}
+
+// withRatios adds the ratios of one repetition's figures to the peer's.
+func withRatios(figures report.Figures, peer string) report.Figures {
+	for name, v := range maps.Clone(figures) {
+		if arm, key, _ := strings.Cut(name, "."); arm != peer && figures[peer+"."+key] != 0 {
+			figures[name+".ratio"] = v / figures[peer+"."+key]
 		}
-		s.AddCompared(figures)
 	}
-	s.Inputs = b.Inputs
-	return s.Report(), nil
-}
-
-func (b *Bench) endRow() {
-	for _, stop := range b.AfterRow {
-		stop()
-	}
-	b.AfterRow = nil
-}
-
-// Command returns the words that start an arm's kvcluster.
-func (b *Bench) Command(arm string) []string {
-	if arm == ArmRelease || arm == ArmReleaseThree {
-		return b.Baseline
-	}
-	return b.Ours
+	return figures
 }

@@ -1,10 +1,8 @@
+// Package cpuprofile attributes the samples of a node's CPU profile to its components (parts).
 package cpuprofile
 
 import (
-	"context"
 	"fmt"
-	"io"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -77,27 +75,6 @@ func partOf(stack []string) string {
 		return "" // threads that Go did not create
 	}
 	return partRuntime
-}
-
-// Fetch takes a CPU profile from the pprof listener at address.
-func Fetch(ctx context.Context, address string, seconds int) ([]byte, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", address, seconds), nil)
-	if err != nil {
-		return nil, err
-	}
-	res, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return nil, fmt.Errorf("profile: %w", err)
-	}
-	defer res.Body.Close()
-	raw, err := io.ReadAll(res.Body)
-	if err != nil {
-		return nil, fmt.Errorf("profile: %w", err)
-	}
-	if res.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("profile: %s: %s", res.Status, raw)
-	}
-	return raw, nil
 }
 
 // CountParts counts the samples of a profile by part.

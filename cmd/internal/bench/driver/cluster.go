@@ -264,9 +264,8 @@ func (c *Cluster) Kill(i int) {
 	}
 }
 
-// Terminate sends SIGTERM to node i, and waits for its clean exit.
-func (c *Cluster) Terminate(i int) {
-	n := c.Retire(i)
+// Terminate sends SIGTERM to a retired node, and waits for its clean exit.
+func (c *Cluster) Terminate(n *Node) {
 	defer context.AfterFunc(c, func() { n.Kill() })()
 	if err := errors.Join(n.Signal(syscall.SIGTERM), n.Wait(c.Timeout)); err != nil {
 		bench.Check(fmt.Errorf("stop %s: %w", n.Name, err))

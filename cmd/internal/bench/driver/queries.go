@@ -75,6 +75,25 @@ func (c *Cluster) AwaitHolders(marker client.Query, workers int) {
 	c.Await("the workers' last block", func() error { return c.CheckHolders(0, marker, workers) })
 }
 
+// Lag polls the node in turn for one worker's marker. The lag includes the query that first shows it. A pause
+// between the polls grows with the lag, so that they cannot overload an index that is behind.
+func (c *Cluster) Lag(turn int, marker client.Query, published time.Time, pause time.Duration) time.Duration {
+	for {
+		n, err := c.Holders(turn, marker)
+		lag := time.Since(published)
+		if n == 1 {
+			return lag
+		}
+		c.CheckRunning()
+		bench.Require(lag < ReadyTimeout, bench.ErrWrongAnswers, "a block is not visible after %v; the last query's error is %v", lag, err)
+		if pause == 0 { // nothing else loads the index, so no query may fail
+			bench.Check(err)
+			continue
+		}
+		c.Sleep(pause + lag/8)
+	}
+}
+
 // Outcome is that of one query.
 type Outcome struct {
 	Done     time.Time

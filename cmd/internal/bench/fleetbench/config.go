@@ -2,10 +2,13 @@ package fleetbench
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"math"
 	"slices"
-	"strings"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 )
 
 const (
@@ -23,7 +26,7 @@ type Config struct {
 	Baseline string // another one to interleave with; "" = none
 	Workers  []int  // fleet sizes, ascending
 	Repeat   int
-	// Phases selects from PhaseNames, or is "all". They run in a fixed order. nil = defaultPhases.
+	// Phases selects from memoryPhase and phases, or is "all". They run in a fixed order. nil = defaultPhases.
 	Phases []string
 	// Arrivals, if not 0, replaces the usual phases: that many workers arrive through kvcluster dynamo.
 	Arrivals int
@@ -42,7 +45,6 @@ type Config struct {
 	// Keep is a directory for the logs and CPU profiles of the nodes; "" = none.
 	Keep string
 
-	Progress func(string) // gets what is being measured; nil = none
 	Finished func(string) // gets the figures of each phase at its end; nil = none
 }
 
@@ -52,53 +54,81 @@ const (
 	OwnPrompts    = "own"    // each has its own first block
 )
 
-// Validate reports the first unusable value.
+// Validate reports the unusable values.
 func (c *Config) Validate() error {
 	switch {
-	case len(c.Workers) == 0 || c.Workers[0] < 1 || !slices.IsSorted(c.Workers):
-		return fmt.Errorf("workers %v: expected positive fleet sizes in ascending order", c.Workers)
-	case slices.Max(c.Workers) > maxWorkers:
-		return fmt.Errorf("workers %v: expected at most %d", c.Workers, maxWorkers)
-	case c.Repeat < 1:
-		return fmt.Errorf("%d repetitions: expected at least 1", c.Repeat)
-	case c.Arrivals < 0:
-		return fmt.Errorf("%d arrivals: expected 0 or more", c.Arrivals)
-	case c.Quiet < 0 || c.Idle <= 0:
-		return fmt.Errorf("quiet time %v and idle time %v: expected positive durations", c.Quiet, c.Idle)
-	case c.Window <= 0 || c.Timeout <= 0:
-		return fmt.Errorf("window %v and timeout %v: expected positive durations", c.Window, c.Timeout)
+	case len(c.Workers) == 0 || !slices.IsSorted(c.Workers):
+		return fmt.Errorf("%w: workers %v: expected fleet sizes in ascending order", bench.ErrJob, c.Workers)
+	case c.Quiet < 0 || min(c.Idle, c.Window, c.Timeout) <= 0:
+		return fmt.Errorf("%w: quiet time %v, idle time %v, window %v and timeout %v: expected positive durations", bench.ErrJob, c.Quiet, c.Idle, c.Window, c.Timeout)
 	case !(c.EventRate > 0 && c.QueryRate > 0):
-		return fmt.Errorf("event rate %v and query rate %v: expected positive rates", c.EventRate, c.QueryRate)
-	case c.cacheBlocks() < smallCache || c.cacheBlocks() > largestCache:
-		return fmt.Errorf("%d cache blocks: expected %d to %d", c.CacheBlocks, smallCache, largestCache)
+		return fmt.Errorf("%w: event rate %v and query rate %v: expected positive rates", bench.ErrJob, c.EventRate, c.QueryRate)
 	}
-	return cmp.Or(
-		checkNames("phase", c.Phases, append(PhaseNames(), allPhases)),
-		checkNames("kind of prompt", c.Prompts, []string{SharedPrompts, OwnPrompts}),
+	return errors.Join(
+		bench.Within("--workers", 1, maxWorkers, c.Workers...),
+		bench.Within("--repeat", 1, math.MaxInt32, c.Repeat),
+		bench.Within("--arrivals", 0, math.MaxInt32, c.Arrivals),
+		bench.Within("--cache-blocks", smallCache, largestCache, c.cacheBlocks()),
+		bench.Among("phase", append(bench.Map(phases, func(p phase) string { return p.name }), memoryPhase.name, allPhases), c.Phases...),
+		bench.Among("kind of prompt", []string{SharedPrompts, OwnPrompts}, c.Prompts...),
 	)
 }
 
-func checkNames(what string, names, known []string) error {
-	for _, name := range names {
-		if !slices.Contains(known, name) {
-			return fmt.Errorf("unknown %s %q: expected one of %s", what, name, strings.Join(known, ", "))
-		}
-	}
-	return nil
-}
-
 func (c *Config) cacheBlocks() int { return cmp.Or(c.CacheBlocks, smallCache) }
-
-func (c *Config) prompts() []string {
-	if len(c.Prompts) == 0 {
-		return []string{SharedPrompts}
-	}
-	return c.Prompts
-}
 
 func (c *Config) selects(phase string) bool {
 	if len(c.Phases) == 0 {
 		return slices.Contains(defaultPhases, phase)
 	}
 	return slices.Contains(c.Phases, phase) || slices.Contains(c.Phases, allPhases)
+}
+
+// phase is one step of a run.
+type phase struct {
+	name string
+	run  func(*fleetRun)
+	// undoes names the phase whose node this one starts again.
+	undoes string
+}
+
+// memoryPhase has a cluster of its own, because no cache may ever have held a block.
+var memoryPhase = phase{name: "memory", run: (*fleetRun).memory}
+
+// phases share one cluster, in this order.
+var phases = []phase{
+	{name: "register", run: (*fleetRun).register},
+	{name: "idle", run: (*fleetRun).idle},
+	{name: "metrics", run: (*fleetRun).scrape},
+	{name: "dump", run: (*fleetRun).dump},
+	{name: "tools", run: (*fleetRun).tools},
+	{name: "add", run: (*fleetRun).add},
+	{name: "churn", run: (*fleetRun).churn},
+	{name: "proxy", run: (*fleetRun).proxy},
+	{name: "unregister", run: (*fleetRun).unregister},
+	{name: "kill", run: (*fleetRun).kill},
+	{name: "return", run: (*fleetRun).restart, undoes: "kill"},
+	{name: "join", run: (*fleetRun).join},
+	{name: "stop", run: (*fleetRun).stop},
+	{name: "restart", run: (*fleetRun).restart, undoes: "stop"},
+	{name: "replace", run: (*fleetRun).replace},
+}
+
+// plan returns the selected phases of the shared cluster, with those that they need. A node that has ended
+// starts again before any other phase.
+func (c *Config) plan() (plan []phase) {
+	selected := func(p phase) bool { return c.selects(p.name) }
+	for i, p := range phases {
+		later := phases[i+1:]
+		needed := selected(p)
+		switch {
+		case i == 0 || p.undoes != "" && c.selects(p.undoes):
+			needed = needed || slices.ContainsFunc(later, selected)
+		case len(later) > 0 && later[0].undoes == p.name:
+			needed = needed || selected(later[0])
+		}
+		if needed {
+			plan = append(plan, p)
+		}
+	}
+	return plan
 }

@@ -1,14 +1,14 @@
 // Package fleetbench measures the management of thousands of workers on three nodes with default settings, or the
-// arrival of Dynamo's workers (arrival.go). phases.go lists the phases in their order.
+// arrival of Dynamo's workers (arrival.go). config.go lists the phases in their order.
 //
 // # Load
 //
-// The engines are those of pacedfleet, with replay. They run in child processes of up to 2,500 (generator.go), because
+// The engines are those of pacedfleet, with replay. They run in child processes of up to 2,500 (engines.go), because
 // of the limit on open files. Their caches are full before they register, so the nodes read them by replay.
 //
 // Queries run in an open loop through the routers' client. Each asks for a recent or an evicted request of a random
 // worker. An unmarked response must give that worker a score that was true within the staleness bound, and every other
-// worker exactly the shared tokens (check.go). A wrong one ends the run. A failed query counts as marked.
+// worker exactly the shared tokens (queries.go). A wrong one ends the run. A failed query counts as marked.
 // Only the phases idle, metrics and dump pause events and queries.
 //
 // # Changes of the cluster
@@ -18,7 +18,7 @@
 // The cluster is at rest once, for Config.Window, no stream or replica has moved and at most a tenth of the responses
 // were marked. An uneven cluster must stay so for 15 s, because its leader may still act. Then every node's /status must
 // show only active streams, and no rank out of sync. At last, one query for each worker must get a complete and exact
-// response (verify.go).
+// response.
 //
 // Each of these phases has the following figures, after its name:
 //
@@ -32,13 +32,13 @@
 // failover_s lasts from the kill to the last marked response, after which all are complete for a second.
 //
 // A healthy node is blamed if /members shows it dead, stuck or quarantined, if a marked response names it as behind, or
-// if a problem in /status names it at rest (blame.go). While the whole fleet registers, only /members counts.
+// if a problem in /status names it at rest (watch.go). While the whole fleet registers, only /members counts.
 // The run continues after a blame, and fails at its end. The baseline's blames are only reported.
 //
 // # Costs of single calls
 //
 // The phases add, churn and proxy alternate between loads in time slices of a fifth of Config.Window, and subtract the
-// CPU of the load without the measured calls (alternate.go). Work that follows a call by more than a slice is missed.
+// CPU of the load without the measured calls (calls.go). Work that follows a call by more than a slice is missed.
 // The ratio of the phase churn depends on its query rate, because the queries between two changes share the cost of one.
 // The difference is small beside the steady CPU of a large fleet, so it needs an idle machine, or a longer window.
 //

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/rpc"
 	"os"
@@ -12,8 +13,10 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/client"
 )
@@ -32,48 +35,36 @@ type generator struct {
 	rpc *rpc.Client
 }
 
-func startGenerator(program, log string) (*generator, error) {
-	pair, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
+func (e *engines) startGenerator(log string) *generator {
+	pair := bench.Must(syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0))
 	ours, theirs := os.NewFile(uintptr(pair[0]), "generator"), os.NewFile(uintptr(pair[1]), "benchmark")
 	defer ours.Close()
 	defer theirs.Close()
-	conn, err := net.FileConn(ours)
-	if err != nil {
-		return nil, err
-	}
-	cmd := exec.Command(program, "bench", "generator")
+	g := &generator{rpc: rpc.NewClient(bench.Must(net.FileConn(ours)))}
+	e.Cleanup(func() { _ = g.rpc.Close() }) // fails only if it is closed already
+	cmd := exec.Command(e.program, "bench", "generator")
 	cmd.Stdin = theirs
 	cmd.Env = append(os.Environ(), "GOMAXPROCS=1") // idle threads would spin after each wake-up
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	p, err := rig.Start(cmd, log)
-	if err != nil {
-		return nil, errors.Join(err, conn.Close())
-	}
-	return &generator{Process: p, rpc: rpc.NewClient(conn)}, nil
+	g.Process = bench.Must(rig.Start(cmd, filepath.Join(e.dir, log)))
+	e.Cleanup(func() { g.Kill() })
+	return g
 }
 
 // call calls a method of Generator.
-func call[Reply any](ctx context.Context, g *generator, method string, args any) (none Reply, _ error) {
+func call[Reply any](ctx context.Context, g *generator, method string, args any) Reply {
 	ctx, cancel := context.WithTimeout(ctx, fleetTimeout)
 	defer cancel()
 	reply := new(Reply)
+	var err error
 	select {
 	case done := <-g.rpc.Go("Generator."+method, args, reply, make(chan *rpc.Call, 1)).Done:
-		if done.Error != nil {
-			return none, errors.Join(fmt.Errorf("mock engines: %s: %w", method, done.Error), g.Failure())
-		}
-		return *reply, nil
+		err = done.Error
 	case <-ctx.Done():
-		return none, fmt.Errorf("mock engines: %s: %w", method, ctx.Err())
+		err = ctx.Err()
 	}
-}
-
-func (g *generator) close() {
-	g.Kill()
-	_ = g.rpc.Close() // fails only if it is closed already
+	bench.Require(err == nil, bench.ErrCluster, "mock engines: %s: %w", method, errors.Join(err, g.Failure()))
+	return *reply
 }
 
 // engine is one worker.
@@ -99,6 +90,7 @@ const (
 
 // engines are the mock engines of one run. They are numbered in the order of opening.
 type engines struct {
+	*bench.Scenario
 	program, dir string
 	config       pacedfleet.Config // of all generators
 	generators   []*generator      // closed ones too; only the current phase uses them
@@ -109,39 +101,26 @@ type engines struct {
 }
 
 // open starts n engines with full caches of that many blocks. With 0 blocks, they have published nothing.
-func (e *engines) open(ctx context.Context, n, blocks int, rate float64) (group, error) {
+func (e *engines) open(n, blocks int, rate float64) group {
 	first := len(e.snapshot())
 	for left := n; left > 0; left -= generatorWorkers {
 		c := e.config
 		c.Workers = min(left, generatorWorkers)
 		c.Capacity = blocks
 		c.PromptBlocks = min(blocks/4, maxPromptBlocks)
-		if err := e.addGenerator(ctx, c, rate); err != nil {
-			return group{}, err
-		}
+		c.Part, c.Parts = len(e.generators), maxGenerators
+		bench.Require(c.Part < maxGenerators, bench.ErrCluster, "the run needs more than %d generators; lower --workers or --window", maxGenerators)
+		c.Seed = uint64(c.Part)
+		c.Host = fmt.Sprint("127.0.1.", c.Part+1) // one address has too few ports
+		g := e.startGenerator(fmt.Sprintf("generator%d.log", c.Part+1))
+		e.generators = append(e.generators, g)
+		e.add(g, call[[]client.Registration](e, g, "Open", c))
+		call[int](e, g, "SetRate", rate)
 	}
-	return group{first, first + n}, nil
+	return group{first, first + n}
 }
 
-func (e *engines) addGenerator(ctx context.Context, c pacedfleet.Config, rate float64) error {
-	c.Part, c.Parts = len(e.generators), maxGenerators
-	if c.Part == maxGenerators {
-		return fmt.Errorf("the run needs more than %d generators; lower --workers or --window", maxGenerators)
-	}
-	c.Seed = uint64(c.Part)
-	c.Host = fmt.Sprint("127.0.1.", c.Part+1) // one address has too few ports
-	g, err := startGenerator(e.program, filepath.Join(e.dir, fmt.Sprintf("generator%d.log", c.Part+1)))
-	if err != nil {
-		return err
-	}
-	e.generators = append(e.generators, g)
-	registrations, err := call[[]client.Registration](ctx, g, "Open", c)
-	if err != nil {
-		return err
-	}
-	if _, err := call[int](ctx, g, "SetRate", rate); err != nil {
-		return err
-	}
+func (e *engines) add(g *generator, registrations []client.Registration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for i, r := range registrations {
@@ -149,7 +128,6 @@ func (e *engines) addGenerator(ctx context.Context, c pacedfleet.Config, rate fl
 		e.all = append(e.all, engine{generator: g, index: i, registration: r})
 	}
 	e.presences = slices.Concat(e.presences, make([]presence, len(registrations)))
-	return nil
 }
 
 func (e *engines) engine(worker int) engine {
@@ -175,29 +153,132 @@ func (e *engines) expect(g group, p presence) {
 }
 
 // setRate sets the event rate of all running engines, and returns the blocks that they hold.
-func (e *engines) setRate(ctx context.Context, rate float64) (held int, err error) {
+func (e *engines) setRate(rate float64) (held int) {
 	for _, g := range e.generators {
-		if !g.Running() {
-			continue
+		if g.Running() {
+			held += call[int](e, g, "SetRate", rate)
 		}
-		blocks, err := call[int](ctx, g, "SetRate", rate)
-		if err != nil {
-			return 0, err
-		}
-		held += blocks
 	}
-	return held, nil
+	return held
 }
 
-// close ends the engines of a group that open returned.
+// close ends the engines of a group that open returned. They must not be registered.
 func (e *engines) close(g group) {
+	e.expect(g, absent)
 	for worker := g.from; worker < g.to; worker += generatorWorkers {
-		e.engine(worker).generator.close()
+		e.engine(worker).generator.Kill()
 	}
 }
 
-func (e *engines) closeAll() {
-	for _, g := range e.generators {
-		g.close()
+// eventTick is the time between two bursts of a generator. Waking up costs more than publishing.
+const eventTick = 20 * time.Millisecond
+
+// ServeGenerator plays engines for the benchmark at the other end of conn, until conn or ctx ends.
+func ServeGenerator(ctx context.Context, conn io.ReadWriteCloser) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	server := rpc.NewServer()
+	if err := server.Register(&Generator{ctx: ctx, probes: map[int]pacedfleet.Probe{}}); err != nil {
+		return err
 	}
+	go func() {
+		server.ServeConn(conn)
+		cancel()
+	}()
+	<-ctx.Done()
+	return nil
+}
+
+// Generator is the RPC service of a process that plays engines. Open must be the first call.
+type Generator struct {
+	ctx context.Context
+
+	mu        sync.Mutex // guards the fields below
+	fleet     *pacedfleet.Fleet
+	filled    time.Time
+	rate      float64 // batches per worker and second
+	probes    map[int]pacedfleet.Probe
+	lastProbe int
+}
+
+// Open opens the engines and fills their caches. They publish nothing more until SetRate.
+func (g *Generator) Open(c pacedfleet.Config, registrations *[]client.Registration) (err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.fleet, err = pacedfleet.Open(g.ctx, c); err != nil {
+		return err
+	}
+	for i := range c.Workers {
+		for !g.fleet.Full(i) {
+			g.fleet.Prefill(i)
+		}
+		*registrations = append(*registrations, g.fleet.Registration(i))
+	}
+	g.filled = time.Now()
+	go g.play()
+	return nil
+}
+
+func (g *Generator) play() {
+	ticker := time.NewTicker(eventTick)
+	defer ticker.Stop()
+	due := 0.0
+	for last := time.Now(); g.ctx.Err() == nil; {
+		now := <-ticker.C
+		g.mu.Lock()
+		due += g.rate * float64(g.fleet.Workers) * now.Sub(last).Seconds()
+		for ; due >= 1; due-- {
+			g.fleet.Step()
+		}
+		g.mu.Unlock()
+		last = now
+	}
+}
+
+// SetRate sets the batches per worker and second, and returns the blocks that all workers hold.
+func (g *Generator) SetRate(rate float64, held *int) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.rate = rate
+	*held = g.fleet.Held()
+	return nil
+}
+
+// ProbeRequest has the arguments of pacedfleet.Fleet.Probe.
+type ProbeRequest struct{ Worker, Back int }
+
+// Probe is a prompt of one worker. Compare releases it.
+type Probe struct {
+	ID     int
+	Tokens []uint32
+}
+
+// Probe returns a prompt that the worker stored at least stalenessBound ago, or before its registration.
+func (g *Generator) Probe(r ProbeRequest, out *Probe) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	since := time.Now().Add(-stalenessBound)
+	if since.Before(g.filled) {
+		since = g.filled
+	}
+	p, ok := g.fleet.Probe(r.Worker, since, r.Back)
+	if !ok {
+		return errors.New("a worker has replaced its whole cache within the staleness bound; lower --event-rate")
+	}
+	g.lastProbe++
+	g.probes[g.lastProbe] = p
+	*out = Probe{ID: g.lastProbe, Tokens: p.Tokens}
+	return nil
+}
+
+// Score is what a response credited to the worker of a probe.
+type Score struct{ Probe, Tokens int }
+
+// Compare is pacedfleet.Fleet.Compare.
+func (g *Generator) Compare(s Score, order *int) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	*order = g.fleet.Compare(g.probes[s.Probe], s.Tokens)
+	delete(g.probes, s.Probe)
+	return nil
 }

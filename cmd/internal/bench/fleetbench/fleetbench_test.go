@@ -6,9 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
@@ -59,14 +58,14 @@ func TestWrongScoresOfOtherWorkersAreFound(t *testing.T) {
 func TestFailoverEndsAtTheFirstPauseAfterReassignment(t *testing.T) {
 	began := time.Now()
 	at := func(ms int) time.Time { return began.Add(time.Duration(ms) * time.Millisecond) }
-	outcomes := []outcome{{done: at(10)}, {done: at(1700)}, {done: at(2400)}, {done: at(2900), complete: true}, {done: at(6000)}}
+	outcomes := driver.Outcomes{{Done: at(10)}, {Done: at(1700)}, {Done: at(2400)}, {Done: at(2900), Complete: true}, {Done: at(6000)}}
 	if got := lastMark(outcomes, began, at(2000)); !got.Equal(at(2400)) {
 		t.Errorf("the failover took %v", got.Sub(began))
 	}
 }
 
 func TestOnlyHealthyNodesAreBlamed(t *testing.T) {
-	healthy := []*harness.Node{{Process: &rig.Process{Name: "n1"}}}
+	healthy := []*driver.Node{{Name: "n1"}}
 	b := newBlames()
 	see := func(alive bool, since uint64) int {
 		b.checkMembers(healthy[0], []api.Member{{Name: "n1", Phase: "active", Alive: alive, Since: since}, {Name: "n2"}}, healthy)

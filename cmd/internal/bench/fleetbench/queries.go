@@ -1,19 +1,19 @@
 package fleetbench
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
 	"slices"
-	"sync"
+	"strconv"
 	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/client/prompthash"
 )
@@ -23,135 +23,194 @@ const (
 	queryTimeout = time.Second
 	// recentRequests is how many of a worker's requests are queried, among them evicted ones.
 	recentRequests = 8
+	// stalenessBound is the age that docs/guarantees.md allows an unmarked score while node processes exit.
+	stalenessBound = 3250 * time.Millisecond
+	noWorker       = -1
 )
 
-// errIncomplete means that a query failed, or that its response was marked.
-var errIncomplete = fmt.Errorf("%w: no complete response", bench.ErrCluster)
+// prompt is a query with what is needed to check its response.
+type prompt struct {
+	Probe
+	worker int // that holds more than the shared tokens, or noWorker
+	shared int // tokens that all workers hold
+	// presences are those from before the query.
+	presences []presence
+}
 
-// outcome is that of one query.
-type outcome struct {
-	done     time.Time
-	latency  time.Duration
-	complete bool
+// numbering has the worker of each rank in a table.
+type numbering struct {
+	table   *api.RankTable
+	workers []int
+}
+
+func numberingOf(table *api.RankTable) *numbering {
+	n := &numbering{table: table, workers: make([]int, len(table.Ranks))}
+	for i, rank := range table.Ranks {
+		id, err := strconv.Atoi(string(rank.Instance))
+		if err != nil || id < 1 {
+			bench.Check(fmt.Errorf("%w: a response lists worker %q, which was never registered", bench.ErrWrongAnswers, rank.Instance))
+		}
+		n.workers[i] = id - 1
+	}
+	return n
+}
+
+// presenceOf combines a worker's presence before a query with that after it.
+func (p *prompt) presenceOf(worker int, after []presence) presence {
+	switch {
+	case worker >= len(after):
+		return absent
+	case worker >= len(p.presences) || p.presences[worker] != after[worker]:
+		return changing
+	}
+	return after[worker]
+}
+
+// checkOthers checks the scores of all workers but the prompt's own, whose score it returns.
+func (p *prompt) checkOthers(runs []api.Run, workers []int, after []presence) (own int, err error) {
+	credited := make([]bool, len(after))
+	for _, run := range runs {
+		score := int(run.GPU)
+		for _, worker := range workers[run.First:run.End] {
+			presence := p.presenceOf(worker, after)
+			switch {
+			case score == 0:
+				continue
+			case presence == absent:
+				return 0, wrongScore(worker, score, "is not registered")
+			case worker == p.worker:
+				own = score
+			case score > p.shared, score < p.shared && presence == registered:
+				return 0, wrongScore(worker, score, fmt.Sprint("holds ", p.shared))
+			}
+			credited[worker] = true
+		}
+	}
+	for worker, ok := range credited {
+		if !ok && p.shared > 0 && p.presenceOf(worker, after) == registered {
+			return 0, wrongScore(worker, 0, fmt.Sprint("holds at least ", p.shared))
+		}
+	}
+	return own, nil
+}
+
+func wrongScore(worker, score int, truth string) error {
+	return fmt.Errorf("%w: an unmarked response credits worker %d with %d tokens, but it %s", bench.ErrWrongAnswers, worker+1, score, truth)
+}
+
+// probe returns a prompt of a worker; see pacedfleet.Fleet.Probe. It must be passed to compare.
+func (e *engines) probe(worker, back int) *prompt {
+	p, engine := &prompt{worker: worker, shared: e.config.SharedTokens(), presences: e.snapshot()}, e.engine(worker)
+	p.Probe = call[Probe](e, engine.generator, "Probe", ProbeRequest{Worker: engine.index, Back: back})
+	return p
+}
+
+// compare releases a probe. It returns an error unless the worker held that many tokens within stalenessBound.
+func (e *engines) compare(p *prompt, score int) error {
+	switch order := call[int](e, e.engine(p.worker).generator, "Compare", Score{Probe: p.ID, Tokens: score}); {
+	case order < 0:
+		return wrongScore(p.worker, score, fmt.Sprint("has held more for ", stalenessBound))
+	case order > 0:
+		return wrongScore(p.worker, score, fmt.Sprint("has held fewer for ", stalenessBound))
+	}
+	return nil
 }
 
 // queries sends queries as a router does, and checks their responses.
 type queries struct {
-	client  *client.Client
-	engines *engines
+	driver.QueryLog // of sendRandom
+	client          *client.Client
+	engines         *engines
 	// system is the system prompt, of which every worker holds systemHeld tokens.
 	system     []uint32
 	systemHeld int
-	fail       func(error) // ends the run
 	numbering  atomic.Pointer[numbering]
-
-	mu       sync.Mutex
-	outcomes []outcome // of play, by their end
 }
 
-func newRouterClient(servers string) (*client.Client, error) {
-	return client.NewWithOptions(servers, client.Options{Timeout: queryTimeout, Spread: true, HashBlocks: prompthash.Blocks})
-}
-
-func (q *queries) systemPrompt() *prompt {
+// promptOf returns a request of a worker, or the system prompt for noWorker.
+func (q *queries) promptOf(worker, back int) *prompt {
+	if worker != noWorker {
+		return q.engines.probe(worker, back)
+	}
 	return &prompt{Probe: Probe{Tokens: q.system}, worker: noWorker, shared: q.systemHeld, presences: q.engines.snapshot()}
 }
 
-// send sends a prompt and checks an unmarked response. Any error but errIncomplete must end the run.
-func (q *queries) send(ctx context.Context, c *client.Client, p *prompt) (time.Duration, error) {
+// send sends a prompt, and fails if an unmarked response is wrong. Its error wraps driver.ErrIncomplete.
+func (q *queries) send(c *client.Client, p *prompt) (time.Duration, error) {
 	began := time.Now()
-	scores, err := c.QueryRanks(ctx, client.Query{Model: pacedfleet.Model, Tokens: p.Tokens})
+	scores, err := c.QueryRanks(q.engines, client.Query{Model: pacedfleet.Model, Tokens: p.Tokens})
 	latency, after := time.Since(began), q.engines.snapshot()
 	own := 0
 	switch {
 	case err != nil:
-		err = fmt.Errorf("%w: %w", errIncomplete, err)
+		err = fmt.Errorf("%w: %w", driver.ErrIncomplete, err)
 	case scores.Partial || scores.Stale:
-		err = fmt.Errorf("%w: it is marked", errIncomplete)
+		err = fmt.Errorf("%w: it is marked", driver.ErrIncomplete)
 	default:
 		n := q.numbering.Load()
 		if n == nil || n.table != scores.Table {
-			if n, err = numberingOf(scores.Table); err != nil {
-				return latency, err
-			}
+			n = numberingOf(scores.Table)
 			q.numbering.Store(n)
 		}
-		own, err = p.checkOthers(scores.Runs, n.workers, after)
+		own = bench.Must(p.checkOthers(scores.Runs, n.workers, after))
 	}
-	if p.worker == noWorker {
-		return latency, err
+	if p.worker != noWorker {
+		if wrong := q.engines.compare(p, own); err == nil && p.presenceOf(p.worker, after) == registered {
+			bench.Check(wrong)
+		}
 	}
-	wrong, compareErr := q.engines.compare(ctx, p, own)
-	if p.presenceOf(p.worker, after) != registered {
-		wrong = nil
-	}
-	return latency, cmp.Or(compareErr, err, wrong)
+	return latency, err
 }
 
-// randomPrompt returns a request of a registered worker, or else the system prompt.
-func (q *queries) randomPrompt(ctx context.Context) (*prompt, error) {
-	presences := q.engines.snapshot()
-	if q.systemHeld == 0 || !slices.Contains(presences, registered) {
-		return q.systemPrompt(), nil
+// sendRandom asks for a request of a registered worker, or else for the system prompt.
+func (q *queries) sendRandom(int) {
+	presences, worker := q.engines.snapshot(), noWorker
+	if q.systemHeld > 0 && slices.Contains(presences, registered) {
+		for worker == noWorker || presences[worker] != registered {
+			worker = rand.IntN(len(presences))
+		}
 	}
-	worker := rand.IntN(len(presences))
-	for presences[worker] != registered {
-		worker = rand.IntN(len(presences))
-	}
-	return q.engines.probe(ctx, worker, rand.IntN(recentRequests))
-}
-
-func (q *queries) sendRandom(ctx context.Context) {
-	var latency time.Duration
-	p, err := q.randomPrompt(ctx)
-	if err == nil {
-		latency, err = q.send(ctx, q.client, p)
-	}
-	switch {
-	case errors.Is(err, client.ErrNotFound) && !slices.Contains(p.presences, registered): // the model is unknown
-	case err == nil || errors.Is(err, errIncomplete):
-		q.mu.Lock()
-		defer q.mu.Unlock()
-		q.outcomes = append(q.outcomes, outcome{done: time.Now(), latency: latency, complete: err == nil})
-	default:
-		q.fail(err)
+	p := q.promptOf(worker, rand.IntN(recentRequests))
+	latency, err := q.send(q.client, p)
+	if unknownModel := errors.Is(err, client.ErrNotFound) && !slices.Contains(p.presences, registered); !unknownModel {
+		q.Add(latency, err == nil)
 	}
 }
 
 // start sends queries in an open loop. stop waits for their responses.
-func (q *queries) start(ctx context.Context, rate float64) (stop func()) {
-	return startLoop(ctx, rate, func(int) { q.sendRandom(ctx) })
+func (q *queries) start(rate float64) (stop func()) {
+	return q.engines.Background(func(s *bench.Scenario) {
+		playTasks(s, q.engines.Scenario, math.MaxInt64, 1, &task{rate: rate, do: q.sendRandom})
+	})
 }
 
-// startLoop calls fn at a rate, each time in a new goroutine. stop waits for all calls.
-func startLoop(ctx context.Context, rate float64, fn func(n int)) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	task := pacedfleet.Task{PerSecond: rate, Do: func(n int, _ time.Duration) { running.Go(func() { fn(n) }) }}
-	running.Go(func() { _ = pacedfleet.Play(ctx, math.MaxInt64, task) }) // ends with ctx
-	return func() {
-		cancel()
-		running.Wait()
+// sendUntilComplete checks the latest request of a worker, or the system prompt for noWorker.
+func (r *fleetRun) sendUntilComplete(c *client.Client, worker int) {
+	r.UntilComplete(func(int) error {
+		_, err := r.queries.send(c, r.queries.promptOf(worker, 0))
+		return err
+	})
+}
+
+// verify requires exact scores for the system prompt at every node, and for the latest request of every worker.
+func (r *fleetRun) verify() {
+	const verifyClients = 2 // so that the check does not overload the nodes
+	r.Stage("%s: checking all workers", r.phase)
+	presences := r.engines.snapshot()
+	for worker, p := range presences {
+		_, listed := r.ingestNodes[pacedfleet.ID(worker)]
+		bench.Require(p == changing || listed == (p == registered), bench.ErrWrongAnswers, "worker %d is in /workers: %v, expected the opposite", worker+1, listed)
 	}
-}
-
-// between returns the outcomes of the queries that ended in an interval.
-func (q *queries) between(from, to time.Time) []outcome {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	byEnd := func(o outcome, t time.Time) int { return o.done.Compare(t) }
-	first, _ := slices.BinarySearchFunc(q.outcomes, from, byEnd)
-	end, _ := slices.BinarySearchFunc(q.outcomes, to, byEnd)
-	return q.outcomes[first:end:end]
-}
-
-// markedShare returns the share of the queries that failed or got a marked response.
-func markedShare(outcomes []outcome) float64 {
-	marked := 0
-	for _, o := range outcomes {
-		if !o.complete {
-			marked++
+	var clients []*client.Client
+	for _, n := range r.Nodes() {
+		c := bench.Must(client.NewWithOptions(n.URL, client.Options{Timeout: pollTimeout, HashBlocks: prompthash.Blocks}))
+		defer c.Close()
+		clients = append(clients, c)
+		r.sendUntilComplete(c, noWorker)
+	}
+	r.Each(len(presences), verifyClients, func(worker int) {
+		if presences[worker] == registered && r.queries.systemHeld > 0 {
+			r.sendUntilComplete(clients[worker%len(clients)], worker)
 		}
-	}
-	return float64(marked) / float64(max(1, len(outcomes)))
+	})
 }

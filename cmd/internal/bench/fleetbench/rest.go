@@ -2,20 +2,29 @@ package fleetbench
 
 import (
 	"cmp"
-	"context"
-	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 // unevenWindow replaces Config.Window while the cluster is uneven. The leader acts after about 10 s of imbalance.
 const unevenWindow = 15 * time.Second
+
+// reading is the nodes' CPU time at one moment.
+type reading struct {
+	at  time.Time
+	cpu time.Duration
+}
+
+func (r *fleetRun) read() reading { return reading{at: time.Now(), cpu: r.CPUTime()} }
+
+func (r reading) since(earlier reading) driver.Usage {
+	return driver.Usage{Wall: r.at.Sub(earlier.at).Seconds(), CPU: (r.cpu - earlier.cpu).Seconds()}
+}
 
 // course is what happened from the start of a change until the cluster came to rest.
 type course struct {
@@ -27,67 +36,49 @@ type course struct {
 }
 
 // change runs act, waits until the cluster is at rest, checks it, and records the phase's figures.
-func (r *fleetRun) change(ctx context.Context, act func(context.Context) error) (*course, error) {
-	stopProfiles := r.startProfiles(ctx)
-	c, err := r.follow(ctx, act)
-	if err := errors.Join(err, stopProfiles()); err != nil {
-		return nil, err
-	}
-	moved, err := r.countMoves(ctx)
-	if err != nil {
-		return nil, err
-	}
+func (r *fleetRun) change(act func()) *course {
+	stopProfiles := r.startProfiles()
+	c := r.follow(act)
+	stopProfiles()
+	moved := r.countMoves()
 	began, rest, end := c.readings[0], c.readings[c.rest], c.readings[len(c.readings)-1]
-	wall, cpu := rest.since(began)
-	restWall, restCPU := end.since(rest)
+	used, steady := rest.since(began), end.since(rest).Cores()
 	// The lower figure has less of the work that follows a change.
-	cpu -= wall * min(r.steadyCores, restCPU/restWall)
-	r.steadyCores = restCPU / restWall
-	r.setOwn("rest_s", wall)
+	cpu := used.CPU - used.Wall*min(r.steadyCores, steady)
+	r.steadyCores = steady
+	r.setOwn("rest_s", used.Wall)
 	r.setOwn("net_cpu_s", cpu)
-	r.setOwn("steady_cores", r.steadyCores)
+	r.setOwn("steady_cores", steady)
 	r.setOwn("moved_streams", float64(moved))
 	if moved > 0 {
 		r.setOwn(cpuPerStream, 1000*cpu/float64(moved))
 	}
-	r.setMarks(r.queries.between(began.at, rest.at))
-	return c, r.verify(ctx)
+	r.setMarks(r.queries.Between(began.at, rest.at))
+	r.verify()
+	return c
 }
 
 // settle is change for the clean-up of a phase, which gives no figures.
-func (r *fleetRun) settle(ctx context.Context, act func(context.Context) error) error {
-	if _, err := r.follow(ctx, act); err != nil {
-		return err
-	}
-	if _, err := r.countMoves(ctx); err != nil {
-		return err
-	}
-	return r.verify(ctx)
+func (r *fleetRun) settle(act func()) {
+	r.follow(act)
+	r.countMoves()
+	r.verify()
 }
 
 // follow watches the cluster while act runs, and then until it is at rest.
-func (r *fleetRun) follow(ctx context.Context, act func(context.Context) error) (*course, error) {
-	c := &course{readings: []reading{r.cluster.read()}}
-	acted := make(chan struct{})
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error {
-		defer close(acted)
-		return act(ctx)
+func (r *fleetRun) follow(act func()) *course {
+	c, w := &course{readings: []reading{r.read()}}, &watch{fleetRun: r, lastPoll: time.Now()}
+	var acted atomic.Bool
+	r.Go(func() {
+		act()
+		acted.Store(true)
 	})
-	g.Go(func() error { return r.awaitRest(ctx, c, acted) })
-	return c, g.Wait()
-}
-
-func (r *fleetRun) awaitRest(ctx context.Context, c *course, acted <-chan struct{}) error {
-	w := &watch{fleetRun: r, lastPoll: time.Now()}
-	deadline := time.Now().Add(r.cfg.Timeout)
-	for {
-		if err := errors.Join(transport.Sleep(ctx, min(pollInterval, r.cfg.Window)), r.cluster.failure()); err != nil {
-			return err
-		}
-		acting := !isClosed(acted)
-		activity := w.poll(ctx)
-		now := r.cluster.read()
+	for deadline := time.Now().Add(r.cfg.Timeout); ; {
+		r.Sleep(min(pollInterval, r.cfg.Window))
+		r.CheckRunning()
+		acting := !acted.Load()
+		activity := w.poll()
+		now := r.read()
 		c.readings = append(c.readings, now)
 		if w.stranded() || c.reassigned.IsZero() {
 			c.reassigned = now.at
@@ -101,14 +92,14 @@ func (r *fleetRun) awaitRest(ctx context.Context, c *course, acted <-chan struct
 			window = max(window, unevenWindow)
 		}
 		if activity == "" && c.rest > 0 && now.at.Sub(c.readings[c.rest].at) >= window {
-			if activity = r.checkStatus(ctx); activity == "" {
-				return nil
+			if activity = r.checkStatus(); activity == "" {
+				return c
 			}
 		}
-		r.progress(cmp.Or(activity, "quiet"))
+		r.Stage("%s: %s", r.phase, cmp.Or(activity, "quiet"))
 		switch {
 		case activity != "" && now.at.After(deadline):
-			return fmt.Errorf("%w: not at rest after %v: %s", bench.ErrCluster, r.cfg.Timeout, activity)
+			bench.Check(fmt.Errorf("%w: not at rest after %v: %s", bench.ErrCluster, r.cfg.Timeout, activity))
 		case activity != "":
 			c.rest = 0
 		case c.rest == 0:
@@ -117,21 +108,12 @@ func (r *fleetRun) awaitRest(ctx context.Context, c *course, acted <-chan struct
 	}
 }
 
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
-}
-
 // checkStatus describes what /status shows to be in progress; "" = nothing. The route costs too much for polling.
-func (r *fleetRun) checkStatus(ctx context.Context) string {
-	healthy := r.cluster.nodes()
+func (r *fleetRun) checkStatus() string {
+	healthy := r.Nodes()
 	for _, n := range healthy {
-		var s api.Status
-		if err := n.HTTP.Get(ctx, "/status", nil, &s); err != nil {
+		s, err := driver.Get[api.Status](r, n, "status")
+		if err != nil {
 			return err.Error()
 		}
 		if !s.Ready || s.Cluster == nil {
@@ -153,11 +135,8 @@ func (r *fleetRun) checkStatus(ctx context.Context) string {
 }
 
 // countMoves returns the streams that have another ingest node than at the last call.
-func (r *fleetRun) countMoves(ctx context.Context) (moved int, err error) {
-	workers, err := r.cluster.nodes()[0].HTTP.Workers(ctx)
-	if err != nil {
-		return 0, err
-	}
+func (r *fleetRun) countMoves() (moved int) {
+	workers := bench.Must(r.Pick(0).HTTP.Workers(r))
 	before := r.ingestNodes
 	r.ingestNodes = make(map[api.ID]string, len(workers))
 	for _, w := range workers {
@@ -167,5 +146,5 @@ func (r *fleetRun) countMoves(ctx context.Context) (moved int, err error) {
 			moved++
 		}
 	}
-	return moved, nil
+	return moved
 }

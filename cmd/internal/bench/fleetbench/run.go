@@ -3,20 +3,29 @@ package fleetbench
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// fleetTimeout limits each request to a node or a generator.
-const fleetTimeout = 5 * time.Minute
+const (
+	fleetNodes = 3 // without the node that joins
+	// fleetTimeout limits each request to a node or a generator.
+	fleetTimeout = 5 * time.Minute
+)
+
+// ErrBlamed reports that the measured program has blamed a healthy node. Measure returns the report with it.
+var ErrBlamed = fmt.Errorf("%w: a healthy node was blamed", bench.ErrCluster)
 
 // arm is what a row of the report measures.
 type arm struct {
@@ -43,6 +52,53 @@ type figure struct {
 	value float64
 }
 
+// Measure runs every size with fresh processes, in interleaved repetitions.
+func Measure(ctx context.Context, c Config) (*Report, error) {
+	if len(c.Prompts) == 0 {
+		c.Prompts = []string{SharedPrompts}
+	}
+	return bench.Result(ctx, func(s *bench.Scenario) *Report {
+		bench.Check(c.Validate())
+		var arms []arm
+		for _, workers := range c.Workers {
+			for _, prompts := range c.Prompts { // the programs of one size run back to back
+				arms = append(arms, arm{program: c.Program, workers: workers, prompts: prompts})
+				if c.Baseline != "" {
+					arms = append(arms, arm{program: c.Baseline, baseline: true, workers: workers, prompts: prompts})
+				}
+			}
+		}
+		runs := make([][]*fleetRun, len(arms))
+		for repetition, i := range bench.Interleave(c.Repeat, driver.Range(0, len(arms))) {
+			r := &fleetRun{arm: arms[i], cfg: &c, keep: keepDirectory(c.Keep, arms[i], repetition+1)}
+			runs[i] = append(runs[i], r)
+			s.Part(fmt.Sprintf("%s with %d workers", filepath.Base(r.program), r.workers), r.measure)
+			if len(r.blamed) > 0 && !r.baseline { // the other runs go on
+				s.Cleanup(func() {
+					bench.Check(fmt.Errorf("%w (workers: %v):\n%s", ErrBlamed, r.arm, strings.Join(r.blamed, "\n")))
+				})
+			}
+		}
+		return newReport(runs)
+	})
+}
+
+// keepDirectory creates a new directory for one run, if root is set.
+func keepDirectory(root string, a arm, repetition int) string {
+	if root == "" {
+		return ""
+	}
+	dir := filepath.Join(root, fmt.Sprintf("%d-%s-%d", a.workers, a.prompts, repetition))
+	if a.baseline {
+		dir += "-baseline"
+	}
+	bench.Check(os.MkdirAll(root, 0o755))
+	if err := os.Mkdir(dir, 0o755); err != nil { // profiles of two runs must not mix
+		bench.Check(fmt.Errorf("%w; give --keep a new directory", err))
+	}
+	return dir
+}
+
 // fleetRun takes fresh clusters through the selected phases.
 type fleetRun struct {
 	arm
@@ -52,8 +108,8 @@ type fleetRun struct {
 	figures []figure
 	blamed  []string
 
-	phase       string // the current one
-	cluster     *cluster
+	phase string // the current one
+	*driver.Cluster
 	engines     *engines
 	queries     *queries
 	blames      *blames
@@ -66,68 +122,45 @@ type fleetRun struct {
 	ingestNodes map[api.ID]string
 }
 
-func (r *fleetRun) measure(ctx context.Context) error {
+func (r *fleetRun) measure(s *bench.Scenario) {
 	if r.cfg.Arrivals > 0 {
-		return r.withCluster(ctx, []phase{{name: "arrivals", run: (*fleetRun).arrivals}})
+		r.withCluster(s, phase{name: "arrivals", run: (*fleetRun).arrivals})
+		return
 	}
 	if r.cfg.selects(memoryPhase.name) {
-		if err := r.withCluster(ctx, []phase{memoryPhase}); err != nil {
-			return err
-		}
+		r.withCluster(s, memoryPhase)
 	}
-	return r.withCluster(ctx, r.cfg.plan())
+	if plan := r.cfg.plan(); len(plan) > 0 {
+		r.withCluster(s, plan...)
+	}
 }
 
 // withCluster runs phases on a new cluster.
-func (r *fleetRun) withCluster(ctx context.Context, plan []phase) (err error) {
-	if len(plan) == 0 {
-		return nil
-	}
-	r.phase = plan[0].name
-	r.progress("starting the nodes")
-	dir, err := os.MkdirTemp("", "kvcluster-fleet-")
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, r.keepLogs(dir), os.RemoveAll(dir)) }()
-	if r.cluster, err = newCluster(r.program, dir); err != nil {
-		return err
-	}
-	defer r.cluster.close()
-	if err := r.cluster.start(ctx); err != nil {
-		return err
-	}
-	config := pacedfleet.Config{Replay: true, OwnFirstBlocks: r.prompts == OwnPrompts, Serve: r.cfg.selects("proxy")}
-	r.engines = &engines{program: r.cfg.Program, dir: dir, config: config}
-	defer r.engines.closeAll()
-	router, err := newRouterClient(r.cluster.servers())
-	if err != nil {
-		return err
-	}
-	defer router.Close()
-	ctx, fail := context.WithCancelCause(ctx)
-	r.queries = &queries{client: router, engines: r.engines, system: pacedfleet.SystemPrompt(), fail: fail}
-	r.blames = newBlames()
-	r.steadyCores = 0
-	r.ingestNodes = nil
-	r.stopQueries = func() {}
-	defer func() {
-		fail(nil)
-		r.stopQueries()
-	}()
-	for _, p := range plan {
-		if err := r.runPhase(ctx, p); err != nil {
-			return fmt.Errorf("%s: %w", p.name, err)
+func (r *fleetRun) withCluster(s *bench.Scenario, plan ...phase) {
+	bench.Check(bench.Run(s, func(s *bench.Scenario) {
+		s.Stage("starting the nodes")
+		dir := s.TempDir()
+		s.Cleanup(func() { r.keepLogs(dir) })
+		r.Cluster = driver.Start(s, driver.Config{Command: []string{r.program}, Dir: dir, Timeout: r.cfg.Timeout, RequestTimeout: fleetTimeout}, fleetNodes)
+		r.AwaitRest(time.Second)
+		config := pacedfleet.Config{Replay: true, OwnFirstBlocks: r.prompts == OwnPrompts, Serve: r.cfg.selects("proxy")}
+		r.engines = &engines{Scenario: s, program: r.cfg.Program, dir: dir, config: config}
+		r.queries = &queries{client: r.RouterClient(queryTimeout), engines: r.engines, system: pacedfleet.SystemPrompt()}
+		r.blames = newBlames()
+		r.steadyCores = 0
+		r.ingestNodes = nil
+		r.stopQueries = func() {}
+		for _, p := range plan {
+			r.runPhase(p)
 		}
-	}
-	return nil
+	}))
 }
 
-func (r *fleetRun) runPhase(ctx context.Context, p phase) error {
+func (r *fleetRun) runPhase(p phase) {
 	r.phase = p.name
-	r.progress("in progress")
+	r.Stage("%s", p.name)
 	first := len(r.figures)
-	err := p.run(r, ctx)
+	err := bench.Try(func() { p.run(r) })
 	summary := fmt.Sprintf("workers %v: %s:", r.arm, p.name)
 	for _, f := range r.figures[first:] {
 		summary += fmt.Sprintf(" %s=%.4g", strings.TrimPrefix(f.name, p.name+"_"), f.value)
@@ -139,17 +172,15 @@ func (r *fleetRun) runPhase(ctx context.Context, p phase) error {
 	if r.cfg.Finished != nil {
 		r.cfg.Finished(summary)
 	}
-	return cmp.Or(context.Cause(ctx), err) // a wrong score cancels ctx
-}
-
-func (r *fleetRun) progress(state string) {
-	if r.cfg.Progress != nil {
-		r.cfg.Progress(fmt.Sprintf("%s, %d workers: %s: %s", filepath.Base(r.program), r.workers, r.phase, state))
+	if err := cmp.Or(context.Cause(r), err); err != nil { // a wrong score cancels the scenario
+		bench.Check(fmt.Errorf("%s: %w", p.name, err))
 	}
 }
 
-func (r *fleetRun) startQueries(ctx context.Context) {
-	r.stopQueries = r.queries.start(ctx, r.cfg.QueryRate)
+// setQueries replaces the running queries with a multiple of Config.QueryRate.
+func (r *fleetRun) setQueries(factor float64) {
+	r.stopQueries()
+	r.stopQueries = r.queries.start(factor * r.cfg.QueryRate)
 }
 
 func (r *fleetRun) set(name string, value float64) {
@@ -159,15 +190,41 @@ func (r *fleetRun) set(name string, value float64) {
 // setOwn sets a figure whose name begins with that of the phase.
 func (r *fleetRun) setOwn(suffix string, value float64) { r.set(r.phase+"_"+suffix, value) }
 
-func (r *fleetRun) setMarks(outcomes []outcome) {
+func (r *fleetRun) setMarks(outcomes driver.Outcomes) {
 	r.setOwn("queries", float64(len(outcomes)))
-	r.setOwn(unmarkedPercent, 100*(1-markedShare(outcomes)))
+	r.setOwn("unmarked_percent", 100*(1-outcomes.MarkedShare()))
 }
 
-// timed returns the wall and CPU seconds of fn.
-func (r *fleetRun) timed(fn func() error) (wall, cpu float64, err error) {
-	began := r.cluster.read()
-	err = fn()
-	wall, cpu = r.cluster.read().since(began)
-	return wall, cpu, err
+// startProfiles saves CPU profiles of the running nodes until stop. A profile's length is fixed in advance, so each
+// node gets a series. The one that stop interrupts is shorter than the rest at the end of a phase.
+func (r *fleetRun) startProfiles() (stop func()) {
+	if r.keep == "" {
+		return func() {}
+	}
+	route, prefix := fmt.Sprint("profile?seconds=", math.Ceil(r.cfg.Window.Seconds()/2)), filepath.Join(r.keep, r.phase)
+	return r.Background(func(s *bench.Scenario) {
+		s.Each(fleetNodes+1, fleetNodes+1, func(i int) {
+			for part := 1; ; s.Sleep(pollInterval / 50) {
+				running := slices.DeleteFunc(r.Started(), func(n *driver.Node) bool { return n.Name != driver.NodeName(i) || !n.Running() })
+				for _, n := range running {
+					if profile, err := n.Profile(s, route); err == nil { // else the node has ended, or does not listen yet
+						bench.Check(os.WriteFile(fmt.Sprintf("%s-%s-%02d.pprof", prefix, n.Name, part), profile, 0o644))
+						part++
+					}
+				}
+			}
+		})
+	})
+}
+
+// keepLogs appends the logs of a cluster's directory to those of the run.
+func (r *fleetRun) keepLogs(dir string) {
+	if r.keep == "" {
+		return
+	}
+	for _, log := range bench.Must(filepath.Glob(filepath.Join(dir, "*.log"))) {
+		kept := filepath.Join(r.keep, filepath.Base(log))
+		earlier, _ := os.ReadFile(kept) // only after the phase memory
+		bench.Check(os.WriteFile(kept, append(earlier, bench.Must(os.ReadFile(log))...), 0o644))
+	}
 }

@@ -4,12 +4,17 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
+	"unicode"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 const (
@@ -37,12 +42,12 @@ type watch struct {
 }
 
 // poll asks the next node, and describes what still changes; "" = nothing.
-func (w *watch) poll(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
+func (w *watch) poll() string {
+	ctx, cancel := context.WithTimeout(w, pollTimeout)
 	defer cancel()
-	healthy, now := w.cluster.nodes(), time.Now()
+	healthy, now := w.Nodes(), time.Now()
 	observer := healthy[w.polls%len(healthy)]
-	marked := markedShare(w.queries.between(w.lastPoll, now))
+	marked := w.queries.Between(w.lastPoll, now).MarkedShare()
 	w.lastPoll = now
 	w.polls++
 	if marked > 0 && !w.loading {
@@ -55,13 +60,13 @@ func (w *watch) poll(ctx context.Context) string {
 	return cmp.Or(activity...)
 }
 
-func (w *watch) pollMembers(ctx context.Context, observer *harness.Node) string {
-	var members []api.Member
-	if err := observer.HTTP.Get(ctx, "/members", nil, &members); err != nil {
+func (w *watch) pollMembers(ctx context.Context, observer *driver.Node) string {
+	members, err := driver.Get[[]api.Member](ctx, observer, "members")
+	if err != nil {
 		return err.Error()
 	}
 	w.members = members
-	w.blames.checkMembers(observer, members, w.cluster.nodes())
+	w.blames.checkMembers(observer, members, w.Nodes())
 	before := w.streams
 	w.streams = ""
 	for _, m := range members {
@@ -69,7 +74,7 @@ func (w *watch) pollMembers(ctx context.Context, observer *harness.Node) string 
 	}
 	live := w.liveMembers()
 	switch {
-	case len(live) < len(w.cluster.nodes()):
+	case len(live) < len(w.Nodes()):
 		return observer.Name + " does not see all nodes as active"
 	case w.stranded():
 		return "a node that has ended has streams:" + w.streams
@@ -79,12 +84,12 @@ func (w *watch) pollMembers(ctx context.Context, observer *harness.Node) string 
 	return ""
 }
 
-func (w *watch) pollShards(ctx context.Context, healthy []*harness.Node) string {
+func (w *watch) pollShards(ctx context.Context, healthy []*driver.Node) string {
 	if w.polls%shardsPolls != 1 && w.layout != "" {
 		return w.unsettled
 	}
-	var shards api.Shards
-	if err := healthy[0].HTTP.Get(ctx, "/shards", nil, &shards); err != nil {
+	shards, err := driver.Get[api.Shards](ctx, healthy[0], "shards")
+	if err != nil {
 		return err.Error()
 	}
 	before := w.layout
@@ -94,7 +99,7 @@ func (w *watch) pollShards(ctx context.Context, healthy []*harness.Node) string 
 	case len(shards.Changes) > 0:
 		w.unsettled = fmt.Sprintf("%d shard map changes are in progress", len(shards.Changes))
 	case len(healthy) >= len(w.members): // the replicas of a dead node are rebuilt only after --grace
-		w.unsettled = rig.Unbalanced(shards, len(healthy), fleetReplicas)
+		w.unsettled = rig.Unbalanced(shards, len(healthy), w.Replicas)
 	}
 	if before != "" && w.layout != before {
 		return "replicas move"
@@ -112,8 +117,14 @@ func layoutOf(shards api.Shards) string {
 	return string(b)
 }
 
-func (w *watch) isHealthy(m api.Member) bool {
-	return slices.ContainsFunc(w.cluster.nodes(), func(n *harness.Node) bool { return n.Name == m.Name })
+func (w *watch) isHealthy(m api.Member) bool { return nodeNamed(w.Nodes(), m.Name) != nil }
+
+// nodeNamed returns the node with the given name, or nil.
+func nodeNamed(nodes []*driver.Node, name string) *driver.Node {
+	if i := slices.IndexFunc(nodes, func(n *driver.Node) bool { return n.Name == name }); i >= 0 {
+		return nodes[i]
+	}
+	return nil
 }
 
 // liveMembers returns the healthy nodes that the cluster has admitted and takes for alive.
@@ -141,4 +152,79 @@ func (w *watch) even() bool {
 	}
 	movesReplicas := len(blocks) == len(w.members) && slices.Max(blocks) >= stripeFrom
 	return !movesReplicas || slices.Max(blocks) <= evenRatio*slices.Min(blocks)
+}
+
+// blames collects what the cluster has said against healthy nodes.
+type blames struct {
+	// aliveFor has api.Member.Since once an observer has seen a process alive. A starting node may count as dead before.
+	aliveFor map[observation]uint64
+	found    map[string]string // the first text for each node and kind
+}
+
+type observation struct{ observer, subject *driver.Node }
+
+func newBlames() *blames {
+	return &blames{aliveFor: map[observation]uint64{}, found: map[string]string{}}
+}
+
+func (b *blames) add(node, kind, text string) {
+	if key := node + " " + kind; b.found[key] == "" {
+		b.found[key] = fmt.Sprintf("%s is blamed as %s: %s", node, kind, text)
+	}
+}
+
+// take returns the blames since the last call.
+func (b *blames) take() []string {
+	defer clear(b.found)
+	return slices.Sorted(maps.Values(b.found))
+}
+
+// checkMembers notes the healthy nodes that an observer takes for dead, stuck or quarantined.
+func (b *blames) checkMembers(observer *driver.Node, members []api.Member, healthy []*driver.Node) {
+	for _, m := range members {
+		key := observation{observer, nodeNamed(healthy, m.Name)}
+		if key.subject == nil {
+			continue
+		}
+		before, seen := b.aliveFor[key]
+		switch {
+		case m.Quarantine.Cause != "":
+			b.add(m.Name, "quarantined", m.Reason)
+		case seen && m.Phase == "stuck":
+			b.add(m.Name, "stuck", m.Reason)
+		case seen && (!m.Alive || m.Since < before): // Since also shows a death between two polls
+			b.add(m.Name, "dead", "in /members of "+observer.Name)
+		}
+		if m.Alive && m.Phase == "active" {
+			b.aliveFor[key] = m.Since
+		}
+	}
+}
+
+// checkMarks asks why responses are marked, which compact scores do not say.
+func (b *blames) checkMarks(ctx context.Context, observer *driver.Node, prompt []uint32, healthy []*driver.Node) {
+	scores, err := observer.HTTP.Query(ctx, client.Query{Model: pacedfleet.Model, Tokens: prompt, TopK: 1})
+	if err != nil { // the running queries count failures
+		return
+	}
+	for _, missing := range scores.Missing {
+		if api.IsBacklog(missing) {
+			b.addIfNamed("behind", missing, healthy)
+		}
+	}
+}
+
+func (b *blames) checkProblems(problems []api.Problem, healthy []*driver.Node) {
+	for _, p := range problems {
+		b.addIfNamed(p.Kind, p.Text, healthy)
+	}
+}
+
+func (b *blames) addIfNamed(kind, text string, healthy []*driver.Node) {
+	words := strings.FieldsFunc(text, func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) })
+	for _, n := range healthy {
+		if slices.Contains(words, n.Name) {
+			b.add(n.Name, kind, text)
+		}
+	}
 }

@@ -1,10 +1,9 @@
 package indexbench
 
 import (
-	"fmt"
+	"context"
 	"runtime/debug"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
@@ -39,6 +38,7 @@ const (
 	nodeGC    = 400     // the command's default for GOGC
 	bigBlocks = 100_000 // of one slot
 	bigChain  = 128
+	bigChains = (bigBlocks + bigChain - 1) / bigChain
 )
 
 // bigTree has slots of bigBlocks blocks each, in chains of bigChain blocks. Each pair of adjacent
@@ -61,71 +61,46 @@ func (b *bigChainBuffer) of(slot, c int) (locals, engines []uint64) {
 	return b.locals[:n], b.engines[:n]
 }
 
-func newBigTree(b *bencher, slots int) (*bigTree, error) {
-	a, err := newIndexArm(slots)
-	if err != nil {
-		return nil, err
-	}
-	cpu := meter.ProcessCPU()
-	var buf bigChainBuffer
-	for s := range slots {
-		for c := range (bigBlocks + bigChain - 1) / bigChain {
-			l, e := buf.of(s, c)
-			a.store(uint32(s), false, 0, l, e)
-		}
-		if b.ctx.Err() != nil {
-			return nil, b.ctx.Err()
-		}
-	}
-	b.set("build", float64(slots*bigBlocks)/(meter.ProcessCPU()-cpu).Seconds())
-	if held, distinct := a.counts(); held != uint64(slots*bigBlocks) || distinct != held/2 {
-		return nil, fmt.Errorf("%w: %d held, %d distinct", bench.ErrWrongAnswers, held, distinct)
-	}
-	return &bigTree{a, slots}, nil
-}
-
-func runBig(b *bencher) error {
+func runBig(b *bencher) {
+	before := meter.TakeMemory()
 	slots := b.choose(500, 20)
-	before, err := meter.TakeMemory()
-	if err != nil {
-		return err
+	t := &bigTree{newIndexArm(slots), slots}
+	var buf bigChainBuffer
+	b.set("build", float64(slots*bigBlocks)/cpuOf(func() {
+		for s := range slots {
+			for c := range bigChains {
+				l, e := buf.of(s, c)
+				t.arm.store(uint32(s), false, 0, l, e)
+			}
+			bench.Check(b.Err())
+		}
+	}))
+	held, distinct := t.arm.counts()
+	if held != uint64(slots*bigBlocks) || distinct != held/2 {
+		wrong("%d held, %d distinct", held, distinct)
 	}
-	t, err := newBigTree(b, slots)
-	if err != nil {
-		return err
-	}
-	after, err := meter.TakeMemory()
-	if err != nil {
-		return err
-	}
-	held, _ := t.arm.counts()
+	grown := before.Growth()
 	b.inputs("%d slots x %d blocks = %.1f M held, %.1f M distinct; the cleared slots hold like the others, two by two", slots, bigBlocks, float64(held)/1e6, float64(held)/2e6)
-	b.set("live", float64(int64(t.arm.mappedBytes())+after.Heap-before.Heap)/float64(held))
+	b.set("live", livePerBlock(t.arm, grown))
+	b.set("heap", grown.Heap)
 	cycle := meter.GCCycle()
 	b.set("gc.cycle", cycle.Seconds()*1e3)
-	if err := t.clears(b); err != nil {
-		return err
-	}
-	b.set("heap", float64(after.Heap-before.Heap))
+	t.clears(b)
 	for _, load := range []struct {
 		key     string
 		garbage int // bytes for each CPU second
 		percent int // GOGC
 	}{{"gc", 100e6, nodeGC}, {"gc.100", 100e6, 100}, {"gc.none", 0, nodeGC}, {"gc.much", 800e6, nodeGC}} {
 		old := debug.SetGCPercent(load.percent)
-		share, err := t.collections(b, load.garbage)
+		b.set(load.key, 100*t.collections(b, load.garbage)*cycle.Seconds())
 		debug.SetGCPercent(old)
-		if err != nil {
-			return err
-		}
-		b.set(load.key, 100*share*cycle.Seconds())
 	}
-	return t.arm.close()
+	t.arm.close()
 }
 
 // clears measures clearing whole slots. It builds their frames itself, because a translator extends
 // runs and so would not produce one-block runs.
-func (t *bigTree) clears(b *bencher) error {
+func (t *bigTree) clears(b *bencher) {
 	rounds := b.choose(6, 2)
 	for _, shape := range []struct {
 		key   string
@@ -138,122 +113,76 @@ func (t *bigTree) clears(b *bencher) error {
 				t.populate(bigStart+s, shape.size, shape.apart)
 			}
 			for s := range 2 {
-				cpu := meter.ThreadCPUOf(func() { t.clear(bigStart + s) })
+				cpu := meter.ThreadCPUOf(func() { t.arm.lane.clearSlot(bigStart+s, t.arm.lane.Apply) })
 				took = append(took, cpu.Seconds()*1e3)
 			}
 		}
-		b.set(shape.key, report.NewSpread(took).Median)
+		b.set(shape.key, report.Median(took))
 		b.set(shape.key+".max", slices.Max(took))
 	}
 	if held, _ := t.arm.counts(); held != uint64(t.slots*bigBlocks) {
-		return fmt.Errorf("%w: %d held after clears", bench.ErrWrongAnswers, held)
+		wrong("%d held after clears", held)
 	}
-	return b.ctx.Err()
 }
 
-// populate stores a slot's blocks in runs of size blocks. Each run is a child of the previous one,
+// populate stores a cleared slot's blocks in runs of size blocks. Each run is a child of the previous one,
 // unless apart is set.
 func (t *bigTree) populate(slot, size int, apart bool) {
-	var fb indexer.FrameBuilder
 	var buf bigChainBuffer
-	runs := map[indexer.PartitionID]indexer.Run{}
-	for c := range (bigBlocks + bigChain - 1) / bigChain {
+	lane := t.arm.lane
+	clear(lane.runs)
+	for c := range bigChains {
 		locals, engines := buf.of(slot, c)
-		part := partitionOf(locals[0])
-		fb.Reset(indexer.Header{Partition: part, Slot: indexer.Slot(slot), Life: 1, Tenure: 1})
-		parent := indexer.Parent{}
+		part, parent := partitionOf(locals[0]), indexer.Parent{}
+		lane.beginFrame(slot, part)
 		for i := 0; i < len(locals); i += size {
 			n := min(size, len(locals)-i)
-			run := runs[part]
-			runs[part]++
-			lo, en := fb.Store(indexer.Device, run, 0, parent, n)
-			copy(lo, locals[i:])
-			copy(en, engines[i:])
-			if !apart {
+			if run := lane.addRun(slot, part, parent, locals[i:i+n], engines[i:]); !apart {
 				parent = indexer.Parent{Kind: indexer.ParentName, Run: run, Pos: uint32(n - 1)}
 			}
 		}
-		t.arm.lane.Apply(fb.Frame())
-	}
-}
-
-// clear clears a slot in every partition, as its translator does: a frame for each.
-func (t *bigTree) clear(slot int) {
-	var fb indexer.FrameBuilder
-	for p := range indexer.PartitionID(256) {
-		fb.Reset(indexer.Header{Partition: p, Slot: indexer.Slot(slot), Life: 1, Tenure: 1})
-		fb.Clear(indexer.AllTiers)
-		t.arm.lane.Apply(fb.Frame())
+		lane.Apply(lane.frame.Frame())
 	}
 }
 
 // collections keeps the tree under full load while another goroutine allocates garbage bytes per
 // CPU-second. It returns the garbage collections per CPU-second.
-func (t *bigTree) collections(b *bencher, garbage int) (float64, error) {
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	wg.Add(2)
-	go func() {
-		defer wg.Done()
-		makeGarbage(garbage, stop)
-	}()
-	go func() {
-		defer wg.Done()
-		t.queryLoop(stop)
-	}()
+func (t *bigTree) collections(b *bencher, garbage int) float64 {
+	stopGarbage := b.Background(func(s *bench.Scenario) { makeGarbage(s, garbage) })
+	stopQueries := b.Background(t.queryLoop)
 	total := time.Duration(b.choose(2000, 200)) * time.Millisecond
 	cpu, gc := meter.ProcessCPU(), meter.GCCycles()
-	var err error
 	var buf bigChainBuffer
 	for s := 0; meter.ProcessCPU()-cpu < total; s = (s + 1) % t.slots {
-		// Remove and store every block of the slot.
-		for c := range (bigBlocks + bigChain - 1) / bigChain {
+		for c := range bigChains {
 			locals, engines := buf.of(s, c)
 			t.arm.remove(uint32(s), engines)
 			t.arm.store(uint32(s), false, 0, locals, engines)
 		}
-		if err = b.ctx.Err(); err != nil {
-			break
-		}
 	}
-	close(stop)
-	wg.Wait()
-	return float64(meter.GCCycles()-gc) / (meter.ProcessCPU() - cpu).Seconds(), err
+	stopGarbage()
+	stopQueries()
+	return float64(meter.GCCycles()-gc) / (meter.ProcessCPU() - cpu).Seconds()
 }
 
-// queryLoop runs queries until stop is closed.
-func (t *bigTree) queryLoop(stop <-chan struct{}) {
+func (t *bigTree) queryLoop(s *bench.Scenario) {
 	reader := t.arm.lane.NewReader()
 	defer reader.Close()
 	var scores indexer.Scores
 	var buf bigChainBuffer
-	for i := 0; ; i++ {
-		select {
-		case <-stop:
-			return
-		default:
-		}
+	for i := 0; s.Err() == nil; i++ {
 		locals, _ := buf.of(i%t.slots, i%700)
 		reader.Match(queryOf(locals), &scores)
 	}
 }
 
 // makeGarbage allocates rate bytes per CPU-second of the process, in pieces the size of a request.
-func makeGarbage(rate int, stop <-chan struct{}) {
+func makeGarbage(ctx context.Context, rate int) {
 	const piece = 4096
 	var kept [256][]byte // stands for requests in flight
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	from, made := meter.ProcessCPU(), 0
-	for i := 0; ; {
-		select {
-		case <-stop:
-			return
-		case <-tick.C:
-		}
+	for from, made := meter.ProcessCPU(), 0; ctx.Err() == nil; time.Sleep(time.Millisecond) {
 		for due := int((meter.ProcessCPU() - from).Seconds() * float64(rate)); made < due; made += piece {
-			kept[i%len(kept)] = make([]byte, piece)
-			i++
+			kept[made/piece%len(kept)] = make([]byte, piece)
 		}
 	}
 }

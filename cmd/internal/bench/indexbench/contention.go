@@ -2,15 +2,10 @@ package indexbench
 
 import (
 	"fmt"
-	"math/rand/v2"
-	"runtime"
 	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/meter"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
-	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 
 func contentionRow() Row {
@@ -47,189 +42,163 @@ const (
 //
 // The control repeats this while the thread writes to another tree of the same size. Its slowdown
 // comes from hardware that the cores share, and not from contention within a tree.
-func runContention(b *bencher) error {
-	tape, err := OpenTape(b.job.Tape)
-	if err != nil {
-		return err
-	}
-	log, marks, err := recordFrames(tape)
-	if err != nil {
-		return err
-	}
+func runContention(b *bencher) {
+	tape := b.tape()
+	log, marks := recordFrames(tape)
 	half := tape.Len() / 2
-	lane, err := loadedLane(log, marks[half])
-	if err != nil {
-		return err
-	}
-	other, err := loadedLane(log, marks[half])
-	if err != nil {
-		return err
-	}
-	var ends []int
+	lane, other := log.applyTo(openLane(), marks[half]), log.applyTo(openLane(), marks[half])
+	ends := []int{marks[half]}
 	for w := range contentionWindows {
 		ends = append(ends, marks[half+(w+1)*half/contentionWindows-1])
 	}
 	b.inputs("op list from op %d on in %d windows; its queries in random order; lane and reader on a core each where there are two", half, contentionWindows)
 	var same, foreign contention
-	err = b.withQuerier(lane, shuffledQueries(tape), func(a *querier) {
-		same.measure(a, newFeeder(lane.Lane, log, marks[half]), ends)
-		foreign.measure(a, newFeeder(other.Lane, log, marks[half]), ends)
+	b.withQueries(lane, tape.shuffledPrompts(), func(sample sampler) {
+		same.measure(b, sample, lane, log, ends)
+		foreign.measure(b, sample, other, log, ends)
 	})
-	if err != nil {
-		return err
-	}
 	if n := min(len(same.busy), len(foreign.busy)); n < contentionMinSamples && !b.job.Quick {
 		b.result.Invalid = fmt.Sprintf("the lane was at work during %d queries only", n)
 	}
 	b.set("overlap", float64(len(same.busy))/float64(max(same.queries, 1)))
-	b.latencies("idle", same.idle)
-	b.latencies("busy", same.busy)
-	b.latencies("control.idle", foreign.idle)
-	b.latencies("control.busy", foreign.busy)
-	b.ratios("")
-	b.ratios("control.")
-	if err := lane.end(); err != nil {
-		return err
-	}
-	return other.end()
+	same.report(b, "")
+	foreign.report(b, "control.")
+	lane.end()
+	other.end()
 }
 
-// loadedLane returns a lane that has applied the first frames of a log.
-func loadedLane(log *frameLog, frames int) (*laneUnderTest, error) {
-	lane, err := openLane()
-	if err != nil {
-		return nil, err
-	}
-	for i := range frames {
-		lane.Apply(log.frame(i))
-	}
-	return lane, nil
-}
+// sampler appends the latencies of the next n queries, in ticks.
+type sampler func(samples []uint32, n int) []uint32
 
-// withQuerier calls measure under the profiler, with a querier that is pinned to the second core.
-func (b *bencher) withQuerier(lane *laneUnderTest, queries [][]uint64, measure func(*querier)) error {
-	done := make(chan error, 1)
-	go func() {
-		runtime.LockOSThread() // pinned: ends with the goroutine
-		meter.PinThread(1)
-		a := &querier{queries: queries, reader: lane.NewReader()}
+// withQueries calls measure under the profiler, on the second core. Its sampler cycles through the prompts.
+func (b *bencher) withQueries(lane *laneUnderTest, prompts [][]uint64, measure func(sampler)) {
+	b.pinned(1, func() {
+		a, next := querier{reader: lane.NewReader()}, 0
 		defer a.reader.Close()
-		done <- b.profiled(func() error {
-			measure(a)
-			return b.ctx.Err()
+		b.profiled(func() {
+			measure(func(samples []uint32, n int) []uint32 {
+				a.samples = samples
+				for range n {
+					a.match(prompts[next])
+					next = (next + 1) % len(prompts)
+				}
+				return a.samples
+			})
 		})
-	}()
-	return <-done
+	})()
 }
 
-// ratios sets the query latency with a busy lane over that with an idle lane.
-func (b *bencher) ratios(prefix string) {
-	f := b.result.Figures
-	for _, p := range []string{"p50", "p99"} {
-		b.set(prefix+p+".ratio", f[prefix+"busy."+p]/f[prefix+"idle."+p])
-	}
-}
-
-// contention holds the query latencies, in ticks, measured beside one feeder.
+// contention holds the query latencies, in ticks, measured beside one lane.
 type contention struct {
 	idle, busy []uint32
-	queries    int  // queries run while the feeder had frames to apply
+	queries    int  // queries run while the lane had frames to apply
 	always     bool // keep samples without visible progress, because a frame outlasts a batch of queries
 }
 
-// measure runs the feeder through the windows. Window i ends before frame ends[i].
-func (c *contention) measure(a *querier, f *feeder, ends []int) {
-	defer f.stop()
+// measure has a thread on the first core apply the frames of a log, in the windows from ends[i-1] to ends[i].
+func (c *contention) measure(b *bencher, sample sampler, lane *laneUnderTest, log *frameLog, ends []int) {
+	var applied atomic.Int64 // the next frame
+	applied.Store(int64(ends[0]))
+	windows := make(chan int)
+	defer b.pinned(0, func() {
+		for to := range windows {
+			for at := int(applied.Load()); at < to; at++ {
+				lane.Apply(log.frame(at))
+				applied.Store(int64(at + 1))
+			}
+		}
+	})()
+	defer close(windows)
 	n := 1000
-	for _, to := range ends {
-		c.idle = a.sample(c.idle, n/2)
-		f.start(to)
+	for _, to := range ends[1:] {
+		c.idle = sample(c.idle, n/2)
+		windows <- to
 		before := len(c.busy)
-		for !f.idle.Load() {
+		for at := applied.Load(); at < int64(to); at = applied.Load() {
 			// Discard the batch if the lane made no progress: it was waiting for its core, so the tree
 			// was idle.
-			at, kept := f.applied.Load(), len(c.busy)
-			c.busy = a.sample(c.busy, contentionBatch)
+			kept := len(c.busy)
+			c.busy = sample(c.busy, contentionBatch)
 			c.queries += contentionBatch
-			if f.applied.Load() == at && !c.always {
+			if applied.Load() == at && !c.always {
 				c.busy = c.busy[:kept]
 			}
 		}
 		n = len(c.busy) - before
-		c.idle = a.sample(c.idle, (n+1)/2)
+		c.idle = sample(c.idle, (n+1)/2)
 	}
 }
 
-// shuffledQueries returns all queries of a tape in random order.
-func shuffledQueries(tape *Tape) [][]uint64 {
-	var out [][]uint64
-	var op oplist.Op
-	for i := range tape.Len() {
-		if tape.At(i, &op); op.Kind == oplist.Query && len(op.Contents) > 0 {
-			out = append(out, op.Contents)
+func (c *contention) report(b *bencher, prefix string) {
+	b.latencies(prefix+"idle", c.idle)
+	b.latencies(prefix+"busy", c.busy)
+	b.ratios(prefix, "busy", "idle")
+}
+
+func clearingRow() Row {
+	return Row{
+		Name: "clearing", Title: "lookups while workers that hold the same prompts are cleared, over the same lookups while the lane is idle", run: runClearing,
+		Measures: []report.Measure{
+			{Key: "p99.ratio", Title: "lookup p99, clearing over idle", Unit: "x"},
+			{Key: "p50.ratio", Title: "lookup p50, clearing over idle", Unit: "x"},
+			{Key: "idle.p50", Title: "idle p50", Unit: "ns"},
+			{Key: "idle.p99", Title: "idle p99", Unit: "ns"},
+			{Key: "busy.p50", Title: "clearing p50", Unit: "ns"},
+			{Key: "busy.p99", Title: "clearing p99", Unit: "ns"},
+		},
+	}
+}
+
+const (
+	clearingWindows = 16
+	clearingSlots   = 4 // in each window
+	clearingBlocks  = 100_000
+)
+
+// runClearing stores the queried prompts in additional slots. It then clears those slots on one core
+// while another core runs queries.
+func runClearing(b *bencher) {
+	tape := b.tape()
+	log, marks := recordFrames(tape)
+	lane := log.applyTo(openLane(), marks[tape.Len()/2])
+	before, queries, blocks := lane.held(), tape.shuffledPrompts(), b.choose(clearingBlocks, clearingBlocks/20)
+	populateSlots(lane, tape.Workers(), queries, blocks)
+	clears, ends := &frameLog{}, []int{0}
+	for window := range clearingWindows {
+		for slot := range clearingSlots {
+			lane.clearSlot(tape.Workers()+window*clearingSlots+slot, clears.add)
+		}
+		ends = append(ends, clears.len())
+	}
+	b.inputs("half of the op list, and %d workers with %d blocks of its prompts, cleared %d at a time; its queries in random order; lane and reader on a core each where there are two", clearingWindows*clearingSlots, blocks, clearingSlots)
+	c := contention{always: true}
+	b.withQueries(lane, queries, func(sample sampler) { c.measure(b, sample, lane, clears, ends) })
+	if held := lane.held(); held != before {
+		wrong("%d blocks held after the clears, %d before", held, before)
+	}
+	c.report(b, "")
+	lane.end()
+}
+
+// populateSlots stores prompts from queries until each slot, starting at first, holds at least the
+// given number of blocks.
+func populateSlots(lane *laneUnderTest, first int, queries [][]uint64, blocks int) {
+	a := newIndexArm(first + clearingWindows*clearingSlots)
+	a.sendTo(lane.Apply)
+	next := 0
+	var keys []uint64
+	for s := range clearingWindows * clearingSlots {
+		for full := lane.held() + uint64(blocks); lane.held() < full; next++ {
+			path := queries[next%len(queries)]
+			keys = keys[:0]
+			for i, local := range path {
+				if i > 0 {
+					local ^= keys[i-1]
+				}
+				keys = append(keys, oplist.Mix(local))
+			}
+			a.store(uint32(first+s), false, 0, path, keys)
 		}
 	}
-	rand.New(rand.NewPCG(42, 1)).Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
-	return out
-}
-
-// querier cycles through a list of queries.
-type querier struct {
-	reader  *tree.Reader
-	queries [][]uint64
-	next    int
-	scores  indexer.Scores
-}
-
-// sample appends the latencies of the next n queries, in ticks.
-func (a *querier) sample(samples []uint32, n int) []uint32 {
-	for range n {
-		q := queryOf(a.queries[a.next])
-		a.next = (a.next + 1) % len(a.queries)
-		t := meter.Ticks()
-		a.reader.Match(q, &a.scores)
-		samples = append(samples, meter.Since(t))
-	}
-	return samples
-}
-
-// feeder applies the frames of a log on its own thread.
-type feeder struct {
-	idle    atomic.Bool
-	applied atomic.Uint64 // frames
-	to      chan int
-	ended   chan struct{}
-}
-
-// newFeeder starts the thread; the next frame is number at.
-func newFeeder(lane *tree.Lane, log *frameLog, at int) *feeder {
-	f := &feeder{to: make(chan int), ended: make(chan struct{})}
-	f.idle.Store(true)
-	go f.run(lane, log, at)
-	return f
-}
-
-// start applies the frames before number to in the background. The feeder then sets idle.
-func (f *feeder) start(to int) {
-	f.idle.Store(false)
-	f.to <- to
-}
-
-// stop ends the thread.
-func (f *feeder) stop() {
-	close(f.to)
-	<-f.ended
-}
-
-func (f *feeder) run(lane *tree.Lane, log *frameLog, at int) {
-	defer close(f.ended)
-	runtime.LockOSThread() // pinned: ends with the goroutine
-	meter.PinThread(0)
-	for to := range f.to {
-		for ; at < to; at++ {
-			lane.Apply(log.frame(at))
-			f.applied.Store(uint64(at))
-		}
-		f.idle.Store(true)
-	}
+	a.release()
 }

@@ -1,8 +1,6 @@
 package indexbench
 
 import (
-	"fmt"
-
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
@@ -30,106 +28,67 @@ const (
 )
 
 // runDecode appends one block to every sequence per round.
-func runDecode(b *bencher) error {
+func runDecode(b *bencher) {
 	rounds := b.choose(200, 50)
 	b.inputs("%d workers x %d sequences, prompts of %d blocks, %d rounds of one block each", decodeWorkers, decodeSequences, decodePrompt, rounds)
-	for _, step := range []bool{false, true} {
-		if err := decodeOnce(b, rounds, step); err != nil {
-			return err
-		}
-	}
-	return nil
+	decodeOnce(b, "single", rounds, 1)
+	decodeOnce(b, "step", rounds, decodeSequences)
 }
 
 func decodeLocal(worker, seq, pos int) uint64 {
 	return oplist.Mix(uint64(worker)<<40 ^ uint64(seq)<<24 ^ uint64(pos) ^ 7<<56)
 }
 
-func decodeOnce(b *bencher, rounds int, step bool) error {
-	a, err := newIndexArm(decodeWorkers)
-	if err != nil {
-		return err
+// decodeSequence returns the local hashes of a sequence's first blocks.
+func decodeSequence(worker, seq, blocks int) (locals []uint64) {
+	for pos := range blocks {
+		locals = append(locals, decodeLocal(worker, seq, pos))
 	}
-	before, err := meter.TakeMemory()
-	if err != nil {
-		return err
-	}
-	var locals, keys []uint64
+	return locals
+}
+
+// decodeOnce sets the rate of stores for batches of that many events.
+func decodeOnce(b *bencher, key string, rounds, events int) {
+	a := newIndexArm(decodeWorkers)
+	before := meter.TakeMemory()
 	for w := range decodeWorkers {
 		for s := range decodeSequences {
-			locals, keys = locals[:0], keys[:0]
-			for i := range decodePrompt {
-				locals = append(locals, decodeLocal(w, s, i))
-				keys = append(keys, oplist.Mix(locals[i]))
-			}
-			a.store(uint32(w), false, 0, locals, keys)
+			locals := decodeSequence(w, s, decodePrompt)
+			a.store(uint32(w), false, 0, locals, bench.Map(locals, oplist.Mix))
 		}
 	}
-	key := "single"
-	if step {
-		key = "step"
+	var local, engine [1]uint64
+	batch := func(w, from, pos int) {
+		t := a.begin(uint32(w))
+		for s := from; s < from+events; s++ {
+			local[0] = decodeLocal(w, s, pos)
+			engine[0] = oplist.Mix(local[0])
+			bench.Check(t.Store(translate.Store{
+				Tier: indexer.Device, HasParent: true, Parent: oplist.Mix(decodeLocal(w, s, pos-1)), Engines: engine[:],
+				Content: blockhash.Content{Locals: local[:]},
+			}).Err)
+		}
+		a.end(t, translate.Outcome{})
 	}
-	err = b.profiled(func() error {
-		cpu := meter.ProcessCPU()
-		var local, engine [1]uint64
+	b.set(key, float64(rounds*decodeWorkers*decodeSequences)/b.profiled(func() {
 		for r := range rounds {
-			pos := decodePrompt + r
 			for w := range decodeWorkers {
-				var t *translate.Translator
-				if step {
-					t = a.begin(uint32(w))
+				for from := 0; from < decodeSequences; from += events {
+					batch(w, from, decodePrompt+r)
 				}
-				for s := range decodeSequences {
-					local[0] = decodeLocal(w, s, pos)
-					engine[0] = oplist.Mix(local[0])
-					parent := oplist.Mix(decodeLocal(w, s, pos-1))
-					if !step {
-						a.store(uint32(w), true, parent, local[:], engine[:])
-						continue
-					}
-					o := t.Store(translate.Store{
-						Tier: indexer.Device, HasParent: true, Parent: parent, Engines: engine[:],
-						Content: blockhash.Content{Locals: local[:]},
-					})
-					if o.Err != nil {
-						return o.Err
-					}
-				}
-				if step {
-					a.end(t, translate.Outcome{})
-				}
-			}
-			if b.ctx.Err() != nil {
-				return b.ctx.Err()
 			}
 		}
-		b.set(key, float64(rounds*decodeWorkers*decodeSequences)/(meter.ProcessCPU()-cpu).Seconds())
-		return nil
-	})
-	if err != nil {
-		return err
-	}
+	}))
 	want := uint64(decodeWorkers * decodeSequences * (decodePrompt + rounds))
-	held, distinct := a.counts()
-	if held != want || distinct != want {
-		return fmt.Errorf("%w: %d held, %d distinct, want %d", bench.ErrWrongAnswers, held, distinct, want)
+	if held, distinct := a.counts(); held != want || distinct != want {
+		wrong("%d held, %d distinct, want %d", held, distinct, want)
 	}
-	after, err := meter.TakeMemory()
-	if err != nil {
-		return err
-	}
-	b.set("live", float64(int64(a.mappedBytes())+after.Heap-before.Heap)/float64(held))
-	// Verify one complete sequence per worker.
-	for w := range decodeWorkers {
-		locals = locals[:0]
-		for i := range decodePrompt + rounds {
-			locals = append(locals, decodeLocal(w, w, i))
-		}
-		a.query(locals)
-		rows := a.rows()
-		if len(rows) != 1 || rows[0] != (indexer.Row{Slot: indexer.Slot(w), Depth: uint32(len(locals))}) {
-			return fmt.Errorf("%w: a sequence of worker %d scores %v", bench.ErrWrongAnswers, w, rows)
+	b.set("live", livePerBlock(a, before.Growth()))
+	for w := range decodeWorkers { // one complete sequence of each
+		a.query(decodeSequence(w, w, decodePrompt+rounds))
+		if rows := a.rows(); len(rows) != 1 || rows[0] != (indexer.Row{Slot: indexer.Slot(w), Depth: uint32(decodePrompt + rounds)}) {
+			wrong("a sequence of worker %d scores %v", w, rows)
 		}
 	}
-	return a.close()
+	a.close()
 }

@@ -12,5 +12,5 @@
 // Memory is reported per held block and excludes the workload, both as the live bytes that the
 // components account for and as the growth of the resident set.
 //
-// Each Row is in the file of its name. To add one, write that file and list the row in Rows.
+// To add a row, write a function that returns its Row, and list it in Rows.
 package indexbench

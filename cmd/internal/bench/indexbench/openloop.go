@@ -3,8 +3,6 @@ package indexbench
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"runtime"
 	"slices"
 	"sync/atomic"
@@ -67,7 +65,7 @@ func newHistogram() *hdrhistogram.Histogram { return hdrhistogram.New(1, int64(1
 
 // newReplay makes the schedule and opens the index. Each worker's operations are
 // shifted to 0 and stretched so that the last lands at the end of the window.
-func newReplay(tape *Tape, window int64, clock meter.TickClock) (*replay, error) {
+func newReplay(tape *Tape, window int64, clock meter.TickClock) *replay {
 	p := &replay{
 		tape: tape, clock: clock, window: window,
 		lag: newHistogram(), service: newHistogram(), query: newHistogram(),
@@ -75,20 +73,15 @@ func newReplay(tape *Tape, window int64, clock meter.TickClock) (*replay, error)
 	}
 	p.makeSchedule()
 	p.accepted = make([]uint64, len(p.schedule))
-	var err error
-	if p.arm, err = newIndexArm(tape.Workers()); err != nil {
-		return nil, err
-	}
+	p.arm = newIndexArm(tape.Workers())
 	cfg := tree.Config{Lanes: max(1, runtime.NumCPU()-2)}
 	if cpus := meter.AllowedCPUs(); len(cpus) > 1 {
 		// One lane shares the core of the ingest thread where there are only two.
 		cfg.CPUs = cpus[min(1, len(cpus)-2) : len(cpus)-1]
 		cfg.Lanes = len(cfg.CPUs)
 	}
-	if p.index, err = tree.Open(cfg); err != nil {
-		return nil, err
-	}
-	return p, nil
+	p.index = bench.Must(tree.Open(cfg))
+	return p
 }
 
 func (p *replay) makeSchedule() {
@@ -97,15 +90,11 @@ func (p *replay) makeSchedule() {
 	for w := range spans {
 		spans[w].first = ^uint64(0)
 	}
-	var op oplist.Op
-	for i := range p.tape.Len() {
-		p.tape.At(i, &op)
+	for op := range p.tape.all {
 		s, at := &spans[op.Worker], p.tape.times[op.Request]
 		s.first, s.last = min(s.first, at), max(s.last, at)
 	}
-	p.schedule = make([]scheduled, p.tape.Len())
-	for i := range p.tape.Len() {
-		p.tape.At(i, &op)
+	for op := range p.tape.all {
 		s := spans[op.Worker]
 		deadline := float64(p.window)
 		if s.last > s.first {
@@ -115,21 +104,12 @@ func (p *replay) makeSchedule() {
 		if !query {
 			p.events++
 		}
-		p.schedule[i] = scheduled{int64(deadline), uint32(i), query}
+		p.schedule = append(p.schedule, scheduled{int64(deadline), uint32(len(p.schedule)), query})
 	}
 	// Queries before writes at equal deadlines, then by worker; the sort is stable, so
 	// a worker's own order stays.
 	slices.SortStableFunc(p.schedule, func(a, b scheduled) int {
-		if c := cmp.Compare(a.deadline, b.deadline); c != 0 {
-			return c
-		}
-		if a.query != b.query {
-			if a.query {
-				return -1
-			}
-			return 1
-		}
-		return cmp.Compare(p.worker(a), p.worker(b))
+		return cmp.Or(cmp.Compare(a.deadline, b.deadline), cmp.Compare(number(b.query), number(a.query)), cmp.Compare(p.worker(a), p.worker(b)))
 	})
 }
 
@@ -143,31 +123,31 @@ func (p *replay) ns(a, b uint64) int64 {
 	return int64(float64(b-a) * p.clock.NsPerTick)
 }
 
+// number returns 1 for true.
+func number(v bool) float64 {
+	if v {
+		return 1
+	}
+	return 0
+}
+
+// tickOf returns the deadline of an entry of the schedule.
+func (p *replay) tickOf(entry int) uint64 {
+	return p.origin + uint64(float64(p.schedule[entry].deadline)/p.clock.NsPerTick)
+}
+
 // run plays the schedule and returns when the last event is applied.
-func (p *replay) run(ctx context.Context) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
+func (p *replay) run(b *bencher) {
 	cpu := meter.ProcessCPU()
 	p.origin = meter.Ticks() + uint64(2e6/p.clock.NsPerTick) // 2 ms for both threads to start
-	done := make(chan error, 2)
-	for _, f := range []func(context.Context) error{p.ingest, p.issue} {
-		go func() {
-			runtime.LockOSThread() // pinned: ends with the goroutine
-			err := f(ctx)
-			if err != nil {
-				cancel(err)
-			}
-			done <- err
-		}()
-	}
-	err := errors.Join(<-done, <-done)
+	awaitIngest := b.pinned(0, func() { p.ingest(b) })
+	b.pinned(runtime.NumCPU()-1, func() { p.issue(b) })()
+	awaitIngest()
 	p.processed = meter.ProcessCPU() - cpu
-	return err
 }
 
 // issue walks the schedule.
-func (p *replay) issue(ctx context.Context) error {
-	meter.PinThread(runtime.NumCPU() - 1)
+func (p *replay) issue(ctx context.Context) {
 	reader := p.index.NewReader()
 	defer reader.Close()
 	cpu := meter.ThreadCPU()
@@ -175,7 +155,7 @@ func (p *replay) issue(ctx context.Context) error {
 	var op oplist.Op
 	for i := range p.schedule {
 		s := &p.schedule[i]
-		deadline := p.origin + uint64(float64(s.deadline)/p.clock.NsPerTick)
+		deadline := p.tickOf(i)
 		now := p.awaitTick(deadline)
 		_ = p.lag.RecordValue(p.ns(deadline, now)) // within range by construction
 		if s.query {
@@ -189,14 +169,13 @@ func (p *replay) issue(ctx context.Context) error {
 			p.accepted[i] = now
 		}
 		p.issued.Store(uint64(i + 1))
-		if i&1023 == 0 && ctx.Err() != nil {
-			return context.Cause(ctx)
+		if i&1023 == 0 {
+			bench.Check(ctx.Err())
 		}
 	}
 	p.issueEnd = meter.Ticks()
 	p.depthAtStop = len(p.schedule) - int(p.handled.Load())
 	p.issuerCPU = meter.ThreadCPU() - cpu
-	return nil
 }
 
 // awaitTick sleeps until shortly before the deadline and then spins. It returns the current tick.
@@ -220,8 +199,7 @@ type flight struct {
 }
 
 // ingest translates events as they are issued, and records when the lane has applied them.
-func (p *replay) ingest(ctx context.Context) error {
-	meter.PinThread(0)
+func (p *replay) ingest(ctx context.Context) {
 	writer := p.index.NewWriter()
 	defer writer.Close()
 	p.arm.apply = writer.Write
@@ -238,8 +216,7 @@ func (p *replay) ingest(ctx context.Context) error {
 		}
 		now := meter.Ticks()
 		for _, f := range flights[:n] {
-			deadline := p.origin + uint64(float64(p.schedule[f.entry].deadline)/p.clock.NsPerTick)
-			_ = p.update.RecordValue(p.ns(deadline, now)) // within range by construction
+			_ = p.update.RecordValue(p.ns(p.tickOf(f.entry), now)) // within range by construction
 			_ = p.apply.RecordValue(p.ns(p.accepted[f.entry], now))
 		}
 		flights = flights[:copy(flights, flights[n:])]
@@ -247,19 +224,13 @@ func (p *replay) ingest(ctx context.Context) error {
 	for i := 0; i < len(p.schedule) || len(flights) > 0; {
 		if i == int(p.issued.Load()) {
 			settle()
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
-			}
+			bench.Check(ctx.Err())
 			p.sleepUntilNext(i, len(flights) > 0)
 			continue
 		}
 		if s := p.schedule[i]; !s.query {
 			p.tape.At(int(s.op), &op)
-			if op.Kind == oplist.Stored {
-				p.arm.store(op.Worker, op.HasParent, op.Parent, op.Contents, op.Keys)
-			} else {
-				p.arm.remove(op.Worker, op.Keys)
-			}
+			p.arm.play(&op)
 			flights = append(flights, flight{i, writer.Written()})
 			if len(flights)%16 == 0 {
 				settle()
@@ -269,7 +240,6 @@ func (p *replay) ingest(ctx context.Context) error {
 		p.handled.Store(uint64(i))
 	}
 	p.drained = meter.Ticks()
-	return p.arm.err
 }
 
 // sleepUntilNext sleeps until entry i is due, or only briefly while events are in flight. It never
@@ -277,8 +247,7 @@ func (p *replay) ingest(ctx context.Context) error {
 func (p *replay) sleepUntilNext(i int, watching bool) {
 	delay := int64(20_000)
 	if i < len(p.schedule) && !watching {
-		deadline := p.origin + uint64(float64(p.schedule[i].deadline)/p.clock.NsPerTick)
-		delay = max(delay, min(p.ns(meter.Ticks(), deadline), int64(10*time.Millisecond)))
+		delay = max(delay, min(p.ns(meter.Ticks(), p.tickOf(i)), int64(10*time.Millisecond)))
 	}
 	meter.Nap(time.Duration(delay))
 }
@@ -294,15 +263,9 @@ func (p *replay) report(b *bencher) {
 	// Latencies count only if no backlog remained at the end. The number of updates in flight does not
 	// show a backlog, because all workers' last updates are due at once.
 	headline := valid && float64(total) <= 1.001*float64(p.window) && float64(total-issueTime) <= 0.001*float64(p.window)
-	flag := func(v bool) float64 {
-		if v {
-			return 1
-		}
-		return 0
-	}
-	b.set("valid", flag(valid))
-	b.set("kept", flag(kept))
-	b.set("headline", flag(headline))
+	b.set("valid", number(valid))
+	b.set("kept", number(kept))
+	b.set("headline", number(headline))
 	b.set("offered", ops/float64(p.window)*1e9)
 	b.set("issued", ops/float64(issueTime)*1e9)
 	b.set("achieved", ops/float64(total)*1e9)
@@ -321,56 +284,35 @@ func (p *replay) report(b *bencher) {
 	b.set("cpu", float64(p.processed-p.issuerCPU+queryTime)/ops)
 }
 
-// checkedQueries is the number of queries that are verified after a replay.
-const checkedQueries = 2000
-
-// checkScores compares query results with those of an index that applied the same events sequentially.
-func (p *replay) checkScores() error {
-	a, err := newIndexArm(p.tape.Workers())
-	if err != nil {
-		return err
+// check compares query results with those of an index that applied the same events sequentially, and closes both.
+// Everything that was issued must be in the index.
+func (p *replay) check() {
+	const checkedQueries = 2000
+	a := newIndexArm(p.tape.Workers())
+	for op := range p.tape.all {
+		a.play(op)
 	}
-	var op oplist.Op
-	for i := range p.tape.Len() {
-		p.tape.At(i, &op)
-		switch op.Kind {
-		case oplist.Stored:
-			a.store(op.Worker, op.HasParent, op.Parent, op.Contents, op.Keys)
-		case oplist.Removed:
-			a.remove(op.Worker, op.Keys)
-		}
-	}
-	reader := p.index.NewReader()
-	defer reader.Close()
+	reader, queries := p.index.NewReader(), p.tape.shuffledPrompts()
 	var scores indexer.Scores
-	queries := shuffledQueries(p.tape)
 	for _, q := range queries[:min(checkedQueries, len(queries))] {
-		reader.Match(queryOf(q), &scores)
 		a.query(q)
-		got, want := bySlot(scores.Rows), bySlot(a.rows())
-		if !slices.Equal(got, want) {
-			return errors.Join(fmt.Errorf("%w: a replayed index answers with %d workers, one that got the events in turn with %d", bench.ErrWrongAnswers, len(got), len(want)), a.close())
+		reader.Match(queryOf(q), &scores)
+		if got, want := bySlot(scores.Rows), bySlot(a.rows()); !slices.Equal(got, want) {
+			wrong("a replayed index answers with %d workers, one that got the events in turn with %d", len(got), len(want))
 		}
 	}
-	return a.close()
+	reader.Close()
+	a.close()
+	s := p.index.Stats()
+	p.tape.checkHeld(s.Held[indexer.Device], s.Faults)
+	if int(p.update.TotalCount()) != p.events || int(p.service.TotalCount()) != p.tape.Queries() {
+		wrong("%d of %d updates were seen applied, and %d of %d queries", p.update.TotalCount(), p.events, p.service.TotalCount(), p.tape.Queries())
+	}
+	p.arm.release()
+	bench.Check(p.index.Close())
 }
 
 func bySlot(rows []indexer.Row) []indexer.Row {
 	slices.SortFunc(rows, func(a, b indexer.Row) int { return cmp.Compare(a.Slot, b.Slot) })
 	return rows
-}
-
-// close checks that everything issued is in the index, and closes it.
-func (p *replay) close() error {
-	s := p.index.Stats()
-	want := uint64(len(p.tape.keys) - len(p.tape.evicted))
-	var err error
-	if s.Held[indexer.Device] != want || s.Faults != 0 || int(p.update.TotalCount()) != p.events || int(p.service.TotalCount()) != p.tape.Queries() {
-		err = fmt.Errorf("%w: %d blocks held, want %d; %d faults; %d of %d updates seen applied", bench.ErrWrongAnswers, s.Held[indexer.Device], want, s.Faults, p.update.TotalCount(), p.events)
-	}
-	for _, t := range p.arm.workers {
-		t.Close()
-	}
-	p.arm.reader.Close()
-	return errors.Join(err, p.arm.lane.Close(), p.index.Close())
 }

@@ -24,11 +24,11 @@ type arm interface {
 	// ahead prefetches for the next event.
 	ahead(worker uint32, hasParent bool, parent uint64, keys []uint64)
 	counts() (held, distinct uint64)
-	mappedBytes() uint64 // in use outside the Go heap
+	mappedBytes() float64 // in use outside the Go heap
 	parts() map[string]uint64
 	// trim does a node's idle-time maintenance. It counts toward the CPU time.
 	trim()
-	close() error
+	close()
 }
 
 // Run is the outcome of one pass over an op list in one process.
@@ -68,14 +68,12 @@ const (
 )
 
 // newArm returns an empty index of one of the two kinds.
-func newArm(name string, workers int) (arm, error) {
-	switch name {
-	case ArmKVCluster:
-		return newIndexArm(workers)
-	case ArmBaseline:
-		return newBaseline(workers), nil
+func newArm(name string, workers int) arm {
+	bench.Check(bench.Among("arm", []string{ArmKVCluster, ArmBaseline}, name))
+	if name == ArmBaseline {
+		return newBaseline(workers)
 	}
-	return nil, fmt.Errorf("unknown arm %q: %s or %s", name, ArmKVCluster, ArmBaseline)
+	return newIndexArm(workers)
 }
 
 // profilePasses is the number of passes in a profile, because one pass yields only a few dozen
@@ -83,27 +81,17 @@ func newArm(name string, workers int) (arm, error) {
 const profilePasses = 8
 
 // runOplist applies the job's tape once. The parent process verifies the result with Run.Check.
-func runOplist(b *bencher) error {
-	tape, err := OpenTape(b.job.Tape)
-	if err != nil {
-		return err
-	}
-	passes := 1
+func runOplist(b *bencher) {
+	tape, passes := b.tape(), 1
 	if b.job.CPUProfile != "" {
 		passes = profilePasses
 	}
 	var r Run
-	err = b.profiled(func() error {
+	b.profiled(func() {
 		for range passes {
-			if r, err = passOplist(b, tape); err != nil {
-				return err
-			}
+			r = passOplist(b, tape)
 		}
-		return nil
 	})
-	if err != nil {
-		return err
-	}
 	b.result.Run = &r
 	b.inputs("%d ops, %d block ops, %d workers", tape.Len(), tape.BlockOps(), tape.Workers())
 	b.set("rate", r.PerCPU)
@@ -111,19 +99,12 @@ func runOplist(b *bencher) error {
 	b.set("query.p99", r.QueryNs.P99)
 	b.set("live", r.BytesHeld.Live)
 	b.set("rss", r.BytesHeld.RSS)
-	return nil
 }
 
-func passOplist(b *bencher, tape *Tape) (Run, error) {
+func passOplist(b *bencher, tape *Tape) Run {
 	samples := make([]uint32, 0, tape.Queries())
-	before, err := meter.TakeMemory()
-	if err != nil {
-		return Run{}, err
-	}
-	a, err := newArm(b.job.Arm, tape.Workers())
-	if err != nil {
-		return Run{}, err
-	}
+	before := meter.TakeMemory()
+	a := newArm(b.job.Arm, tape.Workers())
 	var ans oplist.Answers
 	cpu := meter.ProcessCPU()
 	var op oplist.Op
@@ -144,37 +125,24 @@ func passOplist(b *bencher, tape *Tape) (Run, error) {
 			prefetchNext(a, tape, i+1)
 			a.remove(op.Worker, op.Keys)
 		}
-		if i&4095 == 0 && b.ctx.Err() != nil {
-			return Run{}, b.ctx.Err()
-		}
 	}
 	a.trim()
 	seconds := (meter.ProcessCPU() - cpu).Seconds()
-	after, err := meter.TakeMemory()
-	if err != nil {
-		return Run{}, err
-	}
+	grown := before.Growth()
 	held, distinct := a.counts()
 	p := b.clock.Percentiles(samples, 50, 99)
 	r := Run{
 		Arm: b.job.Arm, Rows: ans.Rows, DepthSum: ans.DepthSum, RowHash: report.Hex(ans.Hash), Held: held, Distinct: distinct,
 		BlockOps: tape.BlockOps(), CPU: seconds, PerCPU: float64(tape.BlockOps()) / seconds,
-		QueryNs: Percentiles{p[0], p[1]},
-		BytesHeld: Bytes{
-			Live: float64(int64(a.mappedBytes())+after.Heap-before.Heap) / float64(held),
-			RSS:  float64(after.Resident-before.Resident) / float64(held),
-		},
+		QueryNs:   Percentiles{p[0], p[1]},
+		BytesHeld: Bytes{Live: livePerBlock(a, grown), RSS: grown.Resident / float64(held)},
+		Parts:     map[string]float64{},
 	}
 	for name, n := range a.parts() {
-		if r.Parts == nil {
-			r.Parts = map[string]float64{}
-		}
 		r.Parts[name] = float64(n) / float64(held)
 	}
-	if err := a.close(); err != nil {
-		return r, fmt.Errorf("%s: %w", b.job.Arm, err)
-	}
-	return r, nil
+	a.close()
+	return r
 }
 
 // prefetchNext prefetches the first event at or after operation i.

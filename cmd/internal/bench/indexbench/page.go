@@ -9,6 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/meter"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 )
@@ -193,22 +194,12 @@ func (c *pageCache) evict() uint32 {
 	return id
 }
 
-func runPage(b *bencher) error {
-	t, err := loadTrace(b.job.Trace, b.choose(1500, 150))
-	if err != nil {
-		return err
-	}
+func runPage(b *bencher) {
+	t := bench.Must(workload.LoadTrace(b.job.Trace, b.choose(1500, 150)))
 	s := newPageStream(t)
-	before, err := meter.TakeMemory()
-	if err != nil {
-		return err
-	}
-	a, err := newIndexArm(pageWorkers)
-	if err != nil {
-		return err
-	}
-	err = b.profiled(func() error {
-		cpu := meter.ProcessCPU()
+	before := meter.TakeMemory()
+	a := newIndexArm(pageWorkers)
+	seconds := b.profiled(func() {
 		for i := range s.events {
 			e := &s.events[i]
 			tr := a.begin(e.worker)
@@ -221,37 +212,25 @@ func runPage(b *bencher) error {
 				Content: blockhash.Content{Tokens: s.tokens[e.from:e.to], BlockSize: 1, Window: 1},
 			}))
 		}
-		seconds := (meter.ProcessCPU() - cpu).Seconds()
-		b.set("rate", float64(len(s.keys))/seconds)
-		b.set("cpu", seconds*1e6/float64(len(s.keys))*1e3)
-		return b.ctx.Err()
 	})
-	if err != nil {
-		return err
-	}
-	after, err := meter.TakeMemory()
-	if err != nil {
-		return err
-	}
-	held, _ := a.counts()
-	b.set("live", float64(int64(a.mappedBytes())+after.Heap-before.Heap)/float64(held))
+	b.set("rate", float64(len(s.keys))/seconds)
+	b.set("cpu", seconds*1e6/float64(len(s.keys))*1e3)
+	b.set("live", livePerBlock(a, before.Growth()))
 	b.set("pages", float64(s.prompts)/float64(max(s.stores, 1)))
 	b.inputs("%d requests, %d engines with %d pages each: %d events, %d pages stored and removed, %d held; %s",
-		len(t.Requests), pageWorkers, pageCapacity, len(s.events), len(s.keys), held, s.cadence(len(t.Requests)))
-	if err := s.check(b, a, t); err != nil {
-		return err
-	}
-	return a.close()
+		len(t.Requests), pageWorkers, pageCapacity, len(s.events), len(s.keys), a.lane.held(), s.cadence(len(t.Requests)))
+	s.check(b, a, t)
+	a.close()
 }
 
 // check queries the last prompts and compares every score with the modeled caches.
-func (s *pageStream) check(b *bencher, a *indexArm, t *trace.Trace) error {
+func (s *pageStream) check(b *bencher, a *indexArm, t *trace.Trace) {
 	want := uint64(0)
 	for _, c := range s.caches {
 		want += uint64(c.pages)
 	}
 	if held, _ := a.counts(); held != want {
-		return fmt.Errorf("%w: %d pages held, want %d", bench.ErrWrongAnswers, held, want)
+		wrong("%d pages held, want %d", held, want)
 	}
 	var samples []uint32
 	var tokens []uint32
@@ -284,16 +263,15 @@ func (s *pageStream) check(b *bencher, a *indexArm, t *trace.Trace) error {
 		// high.
 		for _, r := range rows {
 			if d, ok := depth[r.Slot]; r.Depth < d || r.Depth > d+3 || !ok && r.Depth > 3 {
-				return fmt.Errorf("%w: request %d: slot %d scores %d, its cache has %d", bench.ErrWrongAnswers, i, r.Slot, r.Depth, d)
+				wrong("request %d: slot %d scores %d, its cache has %d", i, r.Slot, r.Depth, d)
 			}
 			delete(depth, r.Slot)
 		}
 		for slot, d := range depth {
 			if d > 0 {
-				return fmt.Errorf("%w: request %d: slot %d scores nothing, its cache has %d", bench.ErrWrongAnswers, i, slot, d)
+				wrong("request %d: slot %d scores nothing, its cache has %d", i, slot, d)
 			}
 		}
 	}
 	b.latencies("query", samples)
-	return nil
 }

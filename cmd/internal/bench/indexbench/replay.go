@@ -1,8 +1,6 @@
 package indexbench
 
 import (
-	"fmt"
-	"runtime"
 	"runtime/debug"
 	"slices"
 	"strconv"
@@ -71,28 +69,14 @@ func deriveReplay(arms map[string]Result) map[string]float64 {
 	return out
 }
 
-func runReplay(b *bencher) error {
+func runReplay(b *bencher) {
 	window, err := strconv.Atoi(b.job.Arm)
-	if err != nil || window < 1 {
-		return fmt.Errorf("%w: window %q ms", bench.ErrJob, b.job.Arm)
-	}
-	tape, err := OpenTape(b.job.Tape)
-	if err != nil {
-		return err
-	}
-	p, err := newReplay(tape, int64(window)*1e6, b.clock)
-	if err != nil {
-		return err
-	}
-	runtime.GC()
+	bench.Require(err == nil && window > 0, bench.ErrJob, "window %q ms", b.job.Arm)
+	tape := b.tape()
+	p := newReplay(tape, int64(window)*1e6, b.clock)
 	debug.FreeOSMemory()
-	if err := b.profiled(func() error { return p.run(b.ctx) }); err != nil {
-		return err
-	}
+	b.profiled(func() { p.run(b) })
 	b.inputs("op list by the arrivals of its trace, each worker's timeline stretched over the window; %d queries, %d events, %d block ops", tape.Queries(), p.events, tape.BlockOps())
 	p.report(b)
-	if err := p.checkScores(); err != nil {
-		return err
-	}
-	return p.close()
+	p.check()
 }

@@ -1,10 +1,17 @@
 package indexbench
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
+	"io"
 	"os"
+	"os/exec"
+	"runtime"
 	"runtime/pprof"
+	"slices"
+	"strings"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/meter"
@@ -19,10 +26,29 @@ type Row struct {
 	// short form.
 	Arms, QuickArms []string
 	Measures        []report.Measure
-	run             func(*bencher) error
+	run             func(*bencher)
 	// derive computes the figures of one repetition from the results of all arms. If it is nil, the
 	// first arm's figures are used.
-	derive func(arms map[string]Result) map[string]float64
+	derive func(arms map[string]Result) report.Figures
+}
+
+// Rows returns all rows, in the order in which they are shown.
+func Rows() []Row {
+	return []Row{
+		oplistRow(), laneRow(), contentionRow(), holesRow(), decodeRow(), pageRow(),
+		bigRow(), clearingRow(), stalledRow(), shallowRow(), wideRow(), lanesRow(), replayRow(),
+	}
+}
+
+// Job is one repetition of one arm of a row. Its JSON form is the input of a child process.
+type Job struct {
+	Row   string `json:"row"`
+	Arm   string `json:"arm,omitempty"`   // one of Row.Arms
+	Tape  string `json:"tape,omitempty"`  // file of the op list
+	Trace string `json:"trace,omitempty"` // file of requests; empty = generated
+	Quick bool   `json:"quick,omitempty"` // the short form
+	// CPUProfile, if set, is the file for a profile of the measured part.
+	CPUProfile string `json:"cpu_profile,omitempty"`
 }
 
 // Result is the outcome of a Job. Its JSON form is the output of a child process.
@@ -39,15 +65,26 @@ type Result struct {
 // bencher gives a row its job and clock, and collects its Result. Only one goroutine uses it at a
 // time.
 type bencher struct {
-	ctx          context.Context
+	*bench.Scenario
 	job          Job
 	clock        meter.TickClock
 	result       Result
 	profileTaken bool // the profile has been written
 }
 
-func newBencher(ctx context.Context, j Job) *bencher {
-	return &bencher{ctx: ctx, job: j, clock: meter.NewTickClock(), result: Result{Figures: map[string]float64{}}}
+// RunJob runs a job in this process.
+func RunJob(ctx context.Context, j Job) (Result, error) {
+	return bench.Result(ctx, func(s *bench.Scenario) Result {
+		b := &bencher{Scenario: s, job: j, clock: meter.NewTickClock(), result: Result{Figures: report.Figures{}}}
+		bench.Must(selectRows([]string{j.Row}))[0].run(b)
+		return b.result
+	})
+}
+
+// selectRows returns the named rows, or all rows if only is empty.
+func selectRows(only []string) ([]Row, error) {
+	err := bench.Among("row", bench.Map(Rows(), func(r Row) string { return r.Name }), only...)
+	return slices.DeleteFunc(Rows(), func(r Row) bool { return !bench.Selects(only, r.Name) }), err
 }
 
 func (b *bencher) inputs(format string, args ...any) { b.result.Inputs = fmt.Sprintf(format, args...) }
@@ -61,6 +98,13 @@ func (b *bencher) latencies(key string, samples []uint32) {
 	b.set(key+".p99", p[1])
 }
 
+// ratios sets prefix+"p50.ratio" and prefix+"p99.ratio" to one key's latencies over another's.
+func (b *bencher) ratios(prefix, key, over string) {
+	for _, p := range []string{"p50", "p99"} {
+		b.set(prefix+p+".ratio", b.result.Figures[prefix+key+"."+p]/b.result.Figures[prefix+over+"."+p])
+	}
+}
+
 // choose returns short if the job is quick, and full otherwise.
 func (b *bencher) choose(full, short int) int {
 	if b.job.Quick {
@@ -69,43 +113,78 @@ func (b *bencher) choose(full, short int) int {
 	return full
 }
 
-// profiled runs f, under the CPU profiler if the job requests a profile. Only the first call is
-// profiled.
-func (b *bencher) profiled(f func() error) (err error) {
-	if b.job.CPUProfile == "" || b.profileTaken {
-		return f()
+// tape maps the job's op list.
+func (b *bencher) tape() *Tape { return bench.Must(OpenTape(b.job.Tape)) }
+
+// wrong fails the row.
+func wrong(format string, args ...any) { bench.Require(false, bench.ErrWrongAnswers, format, args...) }
+
+// cpuOf returns the process's CPU seconds during some steps.
+func cpuOf(steps func()) float64 {
+	from := meter.ProcessCPU()
+	steps()
+	return (meter.ProcessCPU() - from).Seconds()
+}
+
+// profiled is cpuOf, under the CPU profiler if the job requests a profile. Only the first call is profiled.
+func (b *bencher) profiled(steps func()) float64 {
+	if b.job.CPUProfile != "" && !b.profileTaken {
+		b.profileTaken = true
+		file := bench.Must(os.Create(b.job.CPUProfile))
+		b.Cleanup(func() { bench.Check(file.Close()) })
+		bench.Check(pprof.StartCPUProfile(file))
+		defer pprof.StopCPUProfile()
 	}
-	b.profileTaken = true
-	w, err := os.Create(b.job.CPUProfile)
+	return cpuOf(steps)
+}
+
+// pinned takes steps on a thread of its own, on the nth allowed core.
+func (b *bencher) pinned(core int, steps func()) (wait func()) {
+	return b.Go(func() {
+		runtime.LockOSThread() // the thread ends with the goroutine
+		meter.PinThread(core)
+		steps()
+	})
+}
+
+// Spawner runs a job in a new process and returns its Result as JSON.
+type Spawner func(ctx context.Context, j Job) ([]byte, error)
+
+// Self returns a Spawner that starts this program again with args; the program must then call ServeJob.
+func Self(args ...string) Spawner { return Command(append([]string{"/proc/self/exe"}, args...)...) }
+
+// Command returns a Spawner that runs a program with the job on its standard input.
+func Command(words ...string) Spawner {
+	return func(ctx context.Context, j Job) ([]byte, error) {
+		in, _ := json.Marshal(j) // strings and flags
+		cmd := exec.CommandContext(ctx, words[0], words[1:]...)
+		var out, errs bytes.Buffer
+		cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(in), &out, &errs
+		if err := cmd.Run(); err != nil {
+			return nil, fmt.Errorf("%s %s: %w: %s", j.Row, j.Arm, err, strings.TrimSpace(errs.String()))
+		}
+		return out.Bytes(), nil
+	}
+}
+
+// ServeJob is the child process's side of a Spawner: it reads a Job from r and writes the Result to w.
+func ServeJob(ctx context.Context, r io.Reader, w io.Writer) error {
+	return bench.Try(func() {
+		var j Job
+		bench.Check(json.NewDecoder(r).Decode(&j))
+		bench.Check(json.NewEncoder(w).Encode(bench.Must(RunJob(ctx, j))))
+	})
+}
+
+// Do runs a job and decodes its result.
+func (s Spawner) Do(ctx context.Context, j Job) (Result, error) {
+	var r Result
+	raw, err := s(ctx, j)
 	if err != nil {
-		return fmt.Errorf("cpu profile: %w", err)
+		return r, err
 	}
-	defer func() {
-		if cerr := w.Close(); err == nil && cerr != nil {
-			err = fmt.Errorf("cpu profile: %w", cerr)
-		}
-	}()
-	if err := pprof.StartCPUProfile(w); err != nil {
-		return fmt.Errorf("cpu profile: %w", err)
+	if err := json.Unmarshal(raw, &r); err != nil {
+		return r, fmt.Errorf("%s %s: result %q: %w", j.Row, j.Arm, raw, err)
 	}
-	defer pprof.StopCPUProfile()
-	return f()
-}
-
-// Rows returns all rows, in the order in which they are shown.
-func Rows() []Row {
-	return []Row{
-		oplistRow(), laneRow(), contentionRow(), holesRow(), decodeRow(), pageRow(),
-		bigRow(), clearingRow(), stalledRow(), shallowRow(), wideRow(), lanesRow(), replayRow(),
-	}
-}
-
-// findRow returns the row of a name.
-func findRow(name string) (Row, error) {
-	for _, r := range Rows() {
-		if r.Name == name {
-			return r, nil
-		}
-	}
-	return Row{}, fmt.Errorf("%w: row %q", bench.ErrJob, name)
+	return r, nil
 }

@@ -33,93 +33,66 @@ const stalledRivals = 3
 // runStalled runs a tree reader at idle priority on a core that the lane and spinning threads keep
 // busy. The reader stalls, nearly always inside a query, and its pinned epoch delays reclamation. By
 // default a lane limits such memory (limbo) to 64 MiB.
-func runStalled(b *bencher) error {
+func runStalled(b *bencher) {
+	const slots, chains = 16, 64
 	// A thread that waits for its core still occupies a P of the Go scheduler.
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(stalledRivals + 4))
-	lane, err := openLane()
-	if err != nil {
-		return err
-	}
-	const slots, chains = 16, 64
-	var fb indexer.FrameBuilder
+	lane, span := openLane(), time.Duration(b.choose(2000, 200))*time.Millisecond
 	for s := range slots {
-		lane.churn(&fb, s, chains, 0)
+		lane.churn(s, chains, 0)
 	}
 	// A long, fully held prompt keeps the reader inside a query almost all the time.
 	locals, engines := chainHashes(9, 0, indexer.MaxRunLength)
-	fb.Reset(indexer.Header{Slot: slots, Life: 1, Tenure: 1})
-	lo, en := fb.Store(indexer.Device, 0, 0, indexer.Parent{}, len(locals))
-	copy(lo, locals)
-	copy(en, engines)
-	lane.Apply(fb.Frame())
-	q := indexer.Query{Locals: locals}
+	lane.beginFrame(slots, 0)
+	lane.addRun(slots, 0, indexer.Parent{}, locals, engines)
+	lane.Apply(lane.frame.Frame())
 	var stop atomic.Bool
-	longest := make(chan uint64, 1)
+	defer stop.Store(true)
+	var longest uint64
 	started := make(chan struct{})
-	go func() {
-		runtime.LockOSThread() // ends with the goroutine
-		meter.PinThread(0)
+	awaitReader := b.pinned(0, func() {
 		_ = unix.SchedSetAttr(0, &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_IDLE}, 0)
 		reader := lane.NewReader()
 		defer reader.Close()
 		var scores indexer.Scores
-		worst := uint64(0)
 		for i := 0; !stop.Load(); i++ {
 			if i == 10 {
 				close(started)
 			}
 			t := meter.Ticks()
-			reader.Match(q, &scores)
-			worst = max(worst, meter.Ticks()-t)
+			reader.Match(indexer.Query{Locals: locals}, &scores)
+			longest = max(longest, meter.Ticks()-t)
 		}
-		longest <- worst
-	}()
+	})
 	<-started
-	ended := make(chan error, 1)
 	for range stalledRivals {
-		go func() {
-			runtime.LockOSThread() // ends with the goroutine
-			meter.PinThread(0)
+		b.pinned(0, func() {
 			for !stop.Load() {
 			}
-		}()
+		})
 	}
-	go func() {
-		runtime.LockOSThread()
-		meter.PinThread(0)
-		ended <- b.profiled(func() error { return stall(b, lane, &fb, slots, chains) })
-	}()
-	err = <-ended
+	b.pinned(0, func() { b.profiled(func() { stall(b, lane, span, slots, chains) }) })()
 	stop.Store(true)
-	stalled := time.Duration(float64(<-longest) * b.clock.NsPerTick)
+	awaitReader()
+	stalled := time.Duration(float64(longest) * b.clock.NsPerTick)
 	b.set("stall", stalled.Seconds()*1e3)
-	if err != nil {
-		return err
-	}
-	if span := b.stallSpan(); stalled < span/4 {
+	if stalled < span/4 {
 		b.result.Invalid = fmt.Sprintf("the reader stalled for %v only, of %v", stalled, span)
 	}
 	// Light work lets the lane reclaim memory, as it does when idle.
 	for i := range 10_000 {
-		lane.churn(&fb, i%slots, 1, i)
+		lane.churn(i%slots, 1, i)
 	}
 	b.set("after", float64(lane.Stats().Limbo))
-	return lane.end()
-}
-
-func (b *bencher) stallSpan() time.Duration {
-	return time.Duration(b.choose(2000, 200)) * time.Millisecond
+	lane.end()
 }
 
 // stall churns the lane and records the peak memory that awaits reclamation.
-func stall(b *bencher, lane *laneUnderTest, fb *indexer.FrameBuilder, slots, chains int) error {
-	span := b.stallSpan()
+func stall(b *bencher, lane *laneUnderTest, span time.Duration, slots, chains int) {
 	before := lane.Stats().Reserved
 	limbo, reserved, churned := uint64(0), uint64(0), 0
-	from := time.Now()
-	i := 1
-	for ; time.Since(from) < span; i++ {
-		lane.churn(fb, i%slots, chains, i/slots)
+	for i, from := 1, time.Now(); time.Since(from) < span; i++ {
+		lane.churn(i%slots, chains, i/slots)
 		churned += chains * churnBlocks
 		now := lane.Stats()
 		limbo, reserved = max(limbo, now.Limbo), max(reserved, now.Reserved)
@@ -128,20 +101,19 @@ func stall(b *bencher, lane *laneUnderTest, fb *indexer.FrameBuilder, slots, cha
 	b.set("reserved", float64(reserved)-float64(before))
 	b.set("churn", float64(churned))
 	b.inputs("lane, reader and %d threads that spin on one core, the reader at idle priority; %d slots replace their content of %d blocks over and over for %v", stalledRivals, slots, chains*churnBlocks, span)
-	return b.ctx.Err()
 }
 
 const churnBlocks = 256
 
 // churn replaces a slot's chains with others, which retires their storage.
-func (l *laneUnderTest) churn(fb *indexer.FrameBuilder, slot, chains, version int) {
+func (l *laneUnderTest) churn(slot, chains, version int) {
 	for c := range chains {
-		fb.Reset(indexer.Header{Slot: indexer.Slot(slot), Life: 1, Tenure: 1})
+		l.beginFrame(slot, 0)
 		if c == 0 {
-			fb.Clear(indexer.AllTiers)
+			l.frame.Clear(indexer.AllTiers)
 		}
-		locals, engines := fb.Store(indexer.Device, indexer.Run(c), 0, indexer.Parent{}, churnBlocks)
+		locals, engines := l.frame.Store(indexer.Device, indexer.Run(c), 0, indexer.Parent{}, churnBlocks)
 		writeChain(uint64(1024+slot)<<8|uint64(version&255), c, locals, engines)
-		l.Apply(fb.Frame())
+		l.Apply(l.frame.Frame())
 	}
 }

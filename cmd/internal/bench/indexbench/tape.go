@@ -3,6 +3,7 @@ package indexbench
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"unsafe"
 
@@ -106,10 +107,7 @@ func parseTape(words []uint64) (*Tape, error) {
 // WriteFile writes the tape to a new file.
 func (t *Tape) WriteFile(path string) error {
 	raw := unsafe.Slice((*byte)(unsafe.Pointer(&t.words[0])), 8*len(t.words))
-	if err := os.WriteFile(path, raw, 0o600); err != nil {
-		return fmt.Errorf("write op list tape: %w", err)
-	}
-	return nil
+	return os.WriteFile(path, raw, 0o600)
 }
 
 // OpenTape maps a tape and populates its pages, so that no page fault occurs during a measurement. The
@@ -117,12 +115,12 @@ func (t *Tape) WriteFile(path string) error {
 func OpenTape(path string) (*Tape, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("open op list tape: %w", err)
+		return nil, err
 	}
 	defer f.Close()
 	info, err := f.Stat()
 	if err != nil {
-		return nil, fmt.Errorf("open op list tape: %w", err)
+		return nil, err
 	}
 	size := int(info.Size())
 	if size < 8*tapeHeader || size%8 != 0 {
@@ -164,5 +162,41 @@ func (t *Tape) At(i int, o *oplist.Op) {
 		o.Contents, o.Keys = t.contents[at:at+n:at+n], t.keys[keyAt:keyAt+n:keyAt+n]
 	case oplist.Removed:
 		o.Contents, o.Keys = nil, t.evicted[at:at+n:at+n]
+	}
+}
+
+// all yields the operations, each of which is valid until the next.
+func (t *Tape) all(yield func(*oplist.Op) bool) {
+	var op oplist.Op
+	for i := range t.Len() {
+		if t.At(i, &op); !yield(&op) {
+			return
+		}
+	}
+}
+
+// prompts returns the queries that are not empty.
+func (t *Tape) prompts() (prompts [][]uint64) {
+	for op := range t.all {
+		if op.Kind == oplist.Query && len(op.Contents) > 0 {
+			prompts = append(prompts, op.Contents)
+		}
+	}
+	return prompts
+}
+
+func (t *Tape) shuffledPrompts() [][]uint64 {
+	out := t.prompts()
+	rand.New(rand.NewPCG(42, 1)).Shuffle(len(out), func(i, j int) { out[i], out[j] = out[j], out[i] })
+	return out
+}
+
+// written returns the number of blocks that are stored or removed.
+func (t *Tape) written() int { return len(t.keys) + len(t.evicted) }
+
+// checkHeld checks an index that has applied the whole tape.
+func (t *Tape) checkHeld(held, faults uint64) {
+	if want := uint64(len(t.keys) - len(t.evicted)); held != want || faults != 0 {
+		wrong("%d blocks held, want %d; %d faults", held, want, faults)
 	}
 }

@@ -1,9 +1,6 @@
 package meter
 
 import (
-	"bufio"
-	"bytes"
-	"fmt"
 	"os"
 	"runtime"
 	"runtime/debug"
@@ -13,31 +10,25 @@ import (
 	"time"
 )
 
-// memory is the process's memory use at one moment, in bytes.
-type memory struct {
-	Resident int64 // anonymous resident memory, which excludes mapped files
-	Heap     int64 // live on the Go heap
+// Memory is the process's memory use, or its growth, in bytes.
+type Memory struct {
+	Resident float64 // anonymous resident memory, which excludes mapped files
+	Heap     float64 // live on the Go heap
 }
 
 // TakeMemory measures memory after a garbage collection and after returning free pages to the kernel.
-func TakeMemory() (memory, error) {
+func TakeMemory() Memory {
 	runtime.GC()
 	debug.FreeOSMemory()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	raw, err := os.ReadFile("/proc/self/smaps_rollup")
-	if err != nil {
-		return memory{}, fmt.Errorf("resident memory: %w", err)
-	}
-	sc := bufio.NewScanner(bytes.NewReader(raw))
-	for sc.Scan() {
-		f := bytes.Fields(sc.Bytes())
-		if len(f) >= 2 && string(f[0]) == "Anonymous:" {
-			kb, err := strconv.ParseInt(string(f[1]), 10, 64)
-			return memory{Resident: kb << 10, Heap: int64(m.HeapAlloc)}, err
-		}
-	}
-	return memory{}, fmt.Errorf("resident memory: no line for anonymous memory in smaps_rollup")
+	return Memory{Resident: ProcBytes("/proc/self/smaps_rollup", "Anonymous"), Heap: float64(m.HeapAlloc)}
+}
+
+// Growth returns the change since m was taken.
+func (m Memory) Growth() Memory {
+	now := TakeMemory()
+	return Memory{now.Resident - m.Resident, now.Heap - m.Heap}
 }
 
 // GCCycle returns the process CPU time of one full garbage collection. Nothing else may run in the
@@ -62,13 +53,9 @@ func GCCycles() uint64 {
 
 // ProcField returns the value of a "name: value" line of a /proc file, or "" if there is none.
 func ProcField(file, name string) string {
-	raw, err := os.ReadFile(file)
-	if err != nil {
-		return ""
-	}
-	sc := bufio.NewScanner(bytes.NewReader(raw))
-	for sc.Scan() {
-		if k, v, ok := strings.Cut(sc.Text(), ":"); ok && strings.TrimSpace(k) == name {
+	raw, _ := os.ReadFile(file)
+	for line := range strings.Lines(string(raw)) {
+		if k, v, ok := strings.Cut(line, ":"); ok && strings.TrimSpace(k) == name {
 			return strings.TrimSpace(v)
 		}
 	}

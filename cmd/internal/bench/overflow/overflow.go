@@ -39,8 +39,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -70,22 +70,16 @@ type Config struct {
 var Defaults = Config{Formats: []string{"vllm", "dynamo"}, MaxWorkers: 300, PageSize: 16, Tokens: 100_000, Duration: 5 * time.Minute, Turnover: 0.5, Timeout: 10 * time.Minute, Seed: 1}
 
 func (c Config) validate() error {
-	errs := bench.CheckRowNames(c.Rows, rows, func(r row) string { return r.name })
-	require := func(ok bool, name string, value any, want string) {
-		if !ok {
-			errs = errors.Join(errs, fmt.Errorf("invalid %s %v: expected %s", name, value, want))
-		}
-	}
-	for _, format := range c.Formats {
-		require(slices.Contains(Defaults.Formats, format), "format", format, "vllm or dynamo")
-	}
-	require(c.PageSize > 0 && 64%c.PageSize == 0, "page size", c.PageSize, "a power of two up to 64")
-	require(c.Tokens >= 2000 && c.Tokens <= 140_000, "conversation length", c.Tokens, "2000 to 140000 tokens")
-	require(c.Duration > 2*staleBound, "duration", c.Duration, fmt.Sprint("more than ", 2*staleBound))
-	require(c.Turnover > 0 && c.Turnover <= 100, "turnover", c.Turnover, "more than 0, and at most 100")
-	require(c.MaxWorkers >= minWorkers, "number of workers", c.MaxWorkers, fmt.Sprint("at least ", minWorkers))
-	require(c.Timeout > 0, "timeout", c.Timeout, "more than 0")
-	return errs
+	return errors.Join(
+		bench.Among("row", bench.Map(rows, func(r row) string { return r.name }), c.Rows...),
+		bench.Among("format", Defaults.Formats, c.Formats...),
+		bench.Among("page size", strings.Fields("1 2 4 8 16 32 64"), fmt.Sprint(c.PageSize)),
+		bench.Within("-tokens", 2000, 140_000, c.Tokens),
+		bench.Within("-duration", 2*staleBound+time.Millisecond, 1000*time.Hour, c.Duration),
+		bench.Within("-turnover", 1e-6, 100, c.Turnover),
+		bench.Within("-max-workers", minWorkers, math.MaxInt32, c.MaxWorkers),
+		bench.Within("-timeout", time.Millisecond, 1000*time.Hour, c.Timeout),
+	)
 }
 
 // Check runs the rows one after another, and prints their progress and findings. It fails if a finding does.
@@ -97,8 +91,7 @@ func Check(ctx context.Context, c Config, out io.Writer) error {
 	for _, format := range c.Formats {
 		fit := &capacity{blocks: c.Fits}
 		for _, row := range rows {
-			selected := len(c.Rows) == 0 || slices.Contains(c.Rows, row.name)
-			if !selected || cmp.Or(row.format, format) != format {
+			if !bench.Selects(c.Rows, row.name) || cmp.Or(row.format, format) != format {
 				continue
 			}
 			t := &trial{Config: c, out: out, name: fmt.Sprintf("%s-%s-%d", row.name, format, c.PageSize), dynamo: format == "dynamo", fit: fit}
@@ -112,16 +105,16 @@ func Check(ctx context.Context, c Config, out io.Writer) error {
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
-			summary = append(append(summary, t.name), t.findings...)
-			if len(t.failed) > 0 {
-				failed = append(failed, fmt.Sprintf("%s (%s)", t.name, strings.Join(t.failed, ", ")))
+			summary = append(summary, t.name+"\n"+t.findings.Lines())
+			if checks := t.findings.Failures(); checks != "" {
+				failed = append(failed, fmt.Sprintf("%s (%s)", t.name, checks))
 			}
 		}
 	}
 	if len(summary) == 0 {
 		return fmt.Errorf("the rows %q do not exist in the formats %q: omit -formats", c.Rows, c.Formats)
 	}
-	fmt.Fprintf(out, "\n%s\n", strings.Join(summary, "\n"))
+	fmt.Fprintf(out, "\n%s", strings.Join(summary, ""))
 	if len(failed) > 0 {
 		return fmt.Errorf("failed: %s; the logs are in %s", strings.Join(failed, ", "), c.Dir)
 	}

@@ -30,9 +30,9 @@ func TestCompareChecksBothTiers(t *testing.T) {
 func TestBadSettingsAreNamed(t *testing.T) {
 	for want, edit := range map[string]func(*Config){
 		"unknown row":       func(c *Config) { c.Rows = []string{"under"} },
-		"invalid format":    func(c *Config) { c.Formats = []string{"json"} },
-		"invalid page size": func(c *Config) { c.PageSize = 0 },
-		"invalid duration":  func(c *Config) { c.Duration = 0 },
+		"unknown format":    func(c *Config) { c.Formats = []string{"json"} },
+		"unknown page size": func(c *Config) { c.PageSize = 0 },
+		"-duration is":      func(c *Config) { c.Duration = 0 },
 		"omit -formats":     func(c *Config) { c.Rows, c.Formats = []string{"host"}, []string{"vllm"} },
 	} {
 		c := Defaults

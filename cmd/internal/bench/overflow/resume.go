@@ -1,13 +1,13 @@
 package overflow
 
 import (
-	"cmp"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
-	"github.com/kvcluster/kvcluster/router/client"
 )
 
 const (
@@ -20,35 +20,28 @@ const (
 )
 
 // scoreOf asks by tokens, as a router does, because healing needs them.
-func (t *trial) scoreOf(worker int, tokens []uint32) (int, error) {
-	r, err := t.serving()[0].HTTP.Query(t.ctx, client.Query{Model: pacedfleet.Model, Tokens: tokens})
-	if err != nil {
-		return 0, err
-	}
-	return int(r.Instances[string(pacedfleet.ID(worker))].GPU), nil
+func (t *trial) scoreOf(worker int, tokens []uint32) int {
+	return int(bench.Must(t.first().HTTP.Query(t, t.fleet.Query(tokens))).Instances[string(pacedfleet.ID(worker))].GPU)
 }
 
 // pauseApplications returns applications whose system prompts the full node has dropped.
-func (t *trial) pauseApplications() (apps []pacedfleet.Application, err error) {
+func (t *trial) pauseApplications() (apps []pacedfleet.Application) {
 	for i := range applications {
 		apps = append(apps, t.fleet.NewApplication(i%t.fleet.Workers))
 	}
-	return apps, t.await("the node to drop the system prompts", func() error {
+	t.cluster.Await("the node to drop the system prompts", func() error {
 		for range turns {
 			for i := range t.fleet.Workers {
 				t.fleet.Prefill(i)
 			}
-			if err := t.drain(); err != nil {
-				return err
-			}
+			t.drain()
 		}
-		for _, a := range apps {
-			if score, err := t.scoreOf(a.Worker, t.fleet.SystemPromptOf(a)); err != nil || score > 0 {
-				return cmp.Or(err, errors.New("one still scores"))
-			}
+		if slices.ContainsFunc(apps, func(a pacedfleet.Application) bool { return t.scoreOf(a.Worker, t.fleet.SystemPromptOf(a)) > 0 }) {
+			return errors.New("one still scores")
 		}
 		return nil
 	})
+	return apps
 }
 
 // resumption has the conversations since the applications resumed.
@@ -67,7 +60,7 @@ type resumedConversation struct {
 }
 
 // step begins the conversations that are due, and checks each a second later.
-func (r *resumption) step(t *trial) error {
+func (r *resumption) step(t *trial) {
 	now := time.Since(r.began)
 	for ; r.started < int(now/conversationEvery); r.started++ {
 		a := r.apps[r.started%len(r.apps)]
@@ -75,51 +68,29 @@ func (r *resumption) step(t *trial) error {
 	}
 	for ; len(r.unchecked) > 0 && now-r.unchecked[0].at > time.Second; r.unchecked = r.unchecked[1:] {
 		c := r.unchecked[0]
-		score, err := t.scoreOf(c.worker, c.tokens)
-		if err != nil {
-			return err
-		}
-		held, v := pacedfleet.Conversation{Held: len(c.tokens)}, verdict{low: score < len(c.tokens)}
+		held, v := pacedfleet.Conversation{Held: len(c.tokens)}, verdict{low: t.scoreOf(c.worker, c.tokens) < len(c.tokens)}
 		if c.at > lateAfter {
 			r.late.add(held, v)
 		} else if c.at > soonAfter {
 			r.soon.add(held, v)
 		}
 	}
-	return nil
 }
 
-func (t *trial) resume() error {
-	if err := t.measureFit(); err != nil {
-		return err
-	}
-	if err := t.load(1, int(slightOverflow*float64(t.fit.blocks))); err != nil {
-		return err
-	}
-	apps, err := t.pauseApplications()
-	if err != nil {
-		return err
-	}
-	r := resumption{apps: apps, began: time.Now()}
-	var stepErr error
-	_, err = t.play(t.overflowTraffic(), func() bool {
-		stepErr = r.step(t)
-		return stepErr != nil || time.Since(r.began) > lateAfter*3/2
+func (t *trial) resume() {
+	t.loadTimesFit(1, slightOverflow)
+	r := resumption{apps: t.pauseApplications(), began: time.Now()}
+	t.play(t.overflowTraffic(), func() bool {
+		r.step(t)
+		return time.Since(r.began) > lateAfter*3/2
 	})
 	t.note("soon", "%.1f %% of the %d conversations from %v to %v were exact", r.soon.exactPercent(), r.soon.asked, soonAfter, lateAfter)
 	t.find("resumed", r.late.exactPercent() >= minExactPercent, "%.1f %% of the %d later ones were exact", r.late.exactPercent(), r.late.asked)
-	return errors.Join(err, stepErr, t.findAdvice())
-}
-
-// findAdvice checks that a node that drops blocks says how much memory the fleet needs.
-func (t *trial) findAdvice() error {
-	s, err := t.serving()[0].status(t.ctx)
-	var text string
-	for _, p := range s.Problems {
+	var advice string // a node that drops blocks must say how much memory the fleet needs
+	for _, p := range t.first().Status().Problems {
 		if p.Kind == "memory_limit" {
-			text = p.Text
+			advice = p.Text
 		}
 	}
-	t.find("advice", strings.Contains(text, "the fleet needs"), "%q", text)
-	return err
+	t.find("advice", strings.Contains(advice, "the fleet needs"), "%q", advice)
 }

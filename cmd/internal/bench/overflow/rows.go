@@ -1,14 +1,18 @@
 package overflow
 
 import (
-	"cmp"
-	"errors"
-	"fmt"
+	"encoding/json"
 	"io"
+	"slices"
 	"time"
 
+	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
-	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // The limits of the checks that the package comment lists.
@@ -30,7 +34,7 @@ const (
 
 type row struct {
 	name           string
-	run            func(*trial) error
+	run            func(*trial)
 	budget, blocks int    // the defaults
 	format         string // the only one; "" = both
 }
@@ -40,20 +44,20 @@ var rows = []row{
 	{name: "over4", run: (*trial).farOver, budget: 1024 * mib},
 	{name: "host", run: (*trial).host, budget: 2048 * mib, blocks: hostRanks * 3e6, format: "dynamo"},
 	{name: "raise", run: (*trial).raise, budget: 1024 * mib, format: "dynamo"},
-	{name: "density", run: func(t *trial) error { return t.density(true) }, blocks: 130e6},
-	{name: "density-dumps", run: func(t *trial) error { return t.density(false) }, blocks: 130e6, format: "dynamo"},
-	{name: "window", run: func(t *trial) error { return t.hybridDensity(windowTokens, t.Tokens/turns) }, blocks: 20e6, format: "vllm"},
-	{name: "window-all", run: func(t *trial) error { return t.hybridDensity(windowTokens, t.PageSize) }, blocks: 20e6, format: "vllm"},
-	{name: "mamba", run: func(t *trial) error { return t.hybridDensity(t.PageSize, t.Tokens/turns) }, blocks: 20e6, format: "vllm"},
-	{name: "queries", run: func(t *trial) error { return t.longQueries(1, 0.72) }, budget: 1024 * mib, format: "vllm"},
-	{name: "queries-full", run: func(t *trial) error { return t.longQueries(1, 0.93) }, budget: 1024 * mib, format: "vllm"},
-	{name: "queries3", run: func(t *trial) error { return t.longQueries(3, 0.6) }, budget: 1024 * mib, format: "vllm"},
+	{name: "density", run: func(t *trial) { t.density(true) }, blocks: 130e6},
+	{name: "density-dumps", run: func(t *trial) { t.density(false) }, blocks: 130e6, format: "dynamo"},
+	{name: "window", run: func(t *trial) { t.hybridDensity(windowTokens, t.Tokens/turns) }, blocks: 20e6, format: "vllm"},
+	{name: "window-all", run: func(t *trial) { t.hybridDensity(windowTokens, t.PageSize) }, blocks: 20e6, format: "vllm"},
+	{name: "mamba", run: func(t *trial) { t.hybridDensity(t.PageSize, t.Tokens/turns) }, blocks: 20e6, format: "vllm"},
+	{name: "queries", run: func(t *trial) { t.longQueries(1, 0.72) }, budget: 1024 * mib, format: "vllm"},
+	{name: "queries-full", run: func(t *trial) { t.longQueries(1, 0.93) }, budget: 1024 * mib, format: "vllm"},
+	{name: "queries3", run: func(t *trial) { t.longQueries(3, 0.6) }, budget: 1024 * mib, format: "vllm"},
 	{name: "resume", run: (*trial).resume, budget: 1024 * mib},
 	{name: "repair", run: (*trial).repair, budget: 1024 * mib},
 	{name: "join", run: (*trial).join, budget: 1024 * mib, format: "dynamo"},
 	{name: "restart", run: (*trial).restart, blocks: 65e6},
-	{name: "sized", run: func(t *trial) error { return t.sized(4, 0) }, blocks: 45e6},
-	{name: "sized-host", run: func(t *trial) error { return t.sized(3, 4) }, blocks: 20e6},
+	{name: "sized", run: func(t *trial) { t.sized(4, 0) }, blocks: 45e6},
+	{name: "sized-host", run: func(t *trial) { t.sized(3, 4) }, blocks: 20e6},
 }
 
 // overflowTraffic counts a conversation as new until half of what fits was stored after it, because a full node
@@ -66,22 +70,13 @@ func (t *trial) overflowTraffic() traffic {
 }
 
 // overflow plays a fleet of a multiple of what fits for d.
-func (t *trial) overflow(multiple float64, d time.Duration) (during, end scores, err error) {
-	if err = t.measureFit(); err == nil {
-		err = t.load(1, int(multiple*float64(t.fit.blocks)))
-	}
-	if err != nil {
-		return during, end, err
-	}
+func (t *trial) overflow(multiple float64, d time.Duration) (during, end scores) {
+	t.loadTimesFit(1, multiple)
 	began, l := time.Now(), t.overflowTraffic()
-	if during, err = t.play(l, after(d)); err != nil {
-		return during, end, err
-	}
-	if end, err = t.audit(l.newSince(began)); err != nil {
-		return during, end, err
-	}
+	during = t.play(l, after(d))
+	end = t.audit(l.newSince(began))
 	t.find("overflow", end.all.low > 0, "%d of %d conversations lack blocks after %v with %.0f new blocks a second", end.all.low, end.all.asked, d, l.blocks)
-	return during, end, nil
+	return during, end
 }
 
 const (
@@ -89,198 +84,159 @@ const (
 	newText    = "%.1f %% of %d were exact during the run, and %.1f %% of %d at its end"
 )
 
-func (t *trial) over() error {
-	during, end, err := t.overflow(slightOverflow, t.Duration)
-	if err != nil {
-		return err
-	}
+func (t *trial) over() {
+	during, end := t.overflow(slightOverflow, t.Duration)
 	a, b := during.all.scoredPercent(), end.all.scoredPercent()
 	t.find("scored", min(a, b) >= minScoredPercent, scoredText, a, b)
 	a, b = during.fresh.exactPercent(), end.fresh.exactPercent()
 	// The samples of a short run may miss the new conversations. The audit asks for all of them.
 	t.find("new", (a >= minExactPercent || during.fresh.asked == 0) && b >= minExactPercent, newText, a, during.fresh.asked, b, end.fresh.asked)
 	if t.Budget == 0 {
-		return t.findGrowth()
+		t.findGrowth()
 	}
-	return nil
 }
 
 // findGrowth compares the node's peak RSS with that of a node that loads the same fleet without --memory-limit.
-func (t *trial) findGrowth() error {
+func (t *trial) findGrowth() {
 	free := t.beside("unlimited")
 	free.IndexLimit, free.out = 0, io.Discard
-	if err := free.run(t.ctx, func(free *trial) error { return free.load(1, t.fleet.Held()) }); err != nil {
-		return fmt.Errorf("load the fleet without a limit: %w", err)
-	}
-	with, without := t.serving()[0].Memory("VmHWM"), free.all[0].peak
-	t.find("growth", with <= maxGrowth*without, "peak RSS %.0f MiB, and %.0f MiB without the limit", with/mib, without/mib)
-	return nil
+	t.Part("load the fleet without a limit", func(s *bench.Scenario) {
+		bench.Check(free.run(s, func(free *trial) { free.load(1, free.shape(t.fleet.Held())) }))
+	})
+	with := t.cluster.PeakRSS()
+	t.find("growth", with <= maxGrowth*free.peak, "peak RSS %.0f MiB, and %.0f MiB without the limit", with/mib, free.peak/mib)
 }
 
-func (t *trial) farOver() error {
-	during, end, err := t.overflow(largeOverflow, t.Duration)
-	if err != nil {
-		return err
-	}
+func (t *trial) farOver() {
+	during, end := t.overflow(largeOverflow, t.Duration)
 	t.note("scored", scoredText, during.all.scoredPercent(), end.all.scoredPercent())
 	t.note("new", newText, during.fresh.exactPercent(), during.fresh.asked, end.fresh.exactPercent(), end.fresh.asked)
-	return nil
 }
 
-func (t *trial) raise() error {
-	if t.IndexLimit > 0 {
-		return errors.New("a running node cannot raise --memory-limit: use -budget for this row")
-	}
-	_, s, err := t.overflow(slightOverflow, min(t.Duration, 30*time.Second))
-	if err != nil {
-		return err
-	}
-	t.findPeak(t.serving()[0].Memory("VmHWM"))
-	if err := t.setBudget(t.Budget * 3 / 2); err != nil {
-		return err
-	}
+func (t *trial) raise() {
+	bench.Require(t.IndexLimit == 0, bench.ErrJob, "a running node cannot raise --memory-limit: use -budget for this row")
+	_, s := t.overflow(slightOverflow, min(t.Duration, 30*time.Second))
+	t.findPeak(t.cluster.PeakRSS())
+	t.setBudget(t.Budget * 3 / 2)
 	t.logf("the budget is now %d MiB", t.Budget/mib)
 	began := time.Now()
 	for s.all.low > 0 && time.Since(began) < maxRefill {
-		if s, err = t.play(t.overflowTraffic(), after(5*time.Second)); err == nil && s.all.low == 0 {
-			s, err = t.audit(began)
-		}
-		if err != nil {
-			return err
+		if s = t.play(t.overflowTraffic(), after(5*time.Second)); s.all.low == 0 {
+			s = t.audit(began)
 		}
 	}
 	took := time.Since(began)
 	t.find("refill", s.all.low == 0 && took <= maxRefill, "%d of %d conversations are low %.0f s after the budget was raised", s.all.low, s.all.asked, took.Seconds())
-	return nil
-}
-
-// findExact checks every conversation.
-func (t *trial) findExact() error {
-	s, err := t.audit(time.Time{})
-	if err == nil {
-		t.find("exact", s.all.exactPercent() == 100, "%d of %d conversations", s.all.asked-s.all.low, s.all.asked)
-	}
-	return err
 }
 
 // host loads the large ranks while worker 0 publishes markers.
-func (t *trial) host() error {
+func (t *trial) host() {
 	c := t.shape(t.Blocks)
 	c.Workers, c.HostCapacity = 1+hostRanks, t.Blocks/hostRanks
 	c.Capacity = min(c.Capacity, c.HostCapacity/3)
-	if err := t.open(1, c); err != nil {
-		return err
-	}
-	if err := t.subscribe(1); err != nil {
-		return err
-	}
+	t.open(1, c)
+	t.fleet.Subscribe([]int{0}, t.fleet.Announce)
 	t.fleet.Prefill(0)
 	for i := range hostRanks {
 		t.fleet.Warm(1 + i)
 	}
-	if _, err := t.markerDelay(); err != nil {
-		return err
-	}
-	began, registered := time.Now(), make(chan error, 1)
-	go func() { registered <- t.register(1, c.Workers) }()
-	longest, markers, err := t.markUntilRead()
+	t.markerDelay()
+	began, awaitRegistered := time.Now(), t.Go(func() { t.fleet.Register(driver.Range(1, c.Workers)) })
+	longest, markers := t.markUntilRead()
 	t.find("wait", longest <= maxStreamWait, "another stream's %d events showed within %.3f s", markers, longest.Seconds())
-	if err := cmp.Or(<-registered, err); err != nil {
-		return err
-	}
+	awaitRegistered()
 	t.note("fleet", "%d ranks with %d host blocks each, loaded in %.0f s", hostRanks, c.HostCapacity, time.Since(began).Seconds())
 	for i := range c.Workers { // the streams must go on from their dumps
 		t.fleet.Prefill(i)
 	}
-	return t.findExact()
+	t.findExact()
 }
 
 // markUntilRead publishes markers until the node has read all other streams, and returns the longest delay.
-func (t *trial) markUntilRead() (longest time.Duration, markers int, err error) {
+func (t *trial) markUntilRead() (longest time.Duration, markers int) {
 	for expired, read := after(t.Timeout), false; !read; {
 		began := time.Now()
 		unread := t.allRead()
-		if unread != nil && expired() {
-			return longest, markers, fmt.Errorf("wait %v for the dumps: %w", t.Timeout, unread)
-		}
+		bench.Require(unread == nil || !expired(), bench.ErrCluster, "waited %v for the dumps: %w", t.Timeout, unread)
 		longest, read = max(longest, time.Since(began)), unread == nil // a stall may begin during this request
 		for done := after(time.Second); !done(); time.Sleep(10 * time.Millisecond) {
-			delay, err := t.markerDelay()
-			longest, markers = max(longest, delay), markers+1
-			if err != nil {
-				return longest, markers, err
-			}
+			longest, markers = max(longest, t.markerDelay()), markers+1
 		}
 	}
-	return longest, markers, nil
+	return longest, markers
 }
 
 // markerDelay returns the time from a store of worker 0 to its score.
-func (t *trial) markerDelay() (time.Duration, error) {
-	tokens := t.fleet.Mark(0, 1)
-	for began := time.Now(); time.Since(began) < t.Timeout; time.Sleep(2 * time.Millisecond) {
-		if r, err := t.query(0, tokens); err != nil || r.Instances[string(pacedfleet.ID(0))].GPU > 0 {
-			return time.Since(began), err
-		}
+func (t *trial) markerDelay() time.Duration {
+	tokens, began := t.fleet.Mark(0, 1), time.Now()
+	for ; t.query(0, tokens).Instances[string(pacedfleet.ID(0))].GPU == 0; time.Sleep(2 * time.Millisecond) {
+		bench.Require(time.Since(began) < t.Timeout, bench.ErrCluster, "a block of worker %s has no score after %v", pacedfleet.ID(0), t.Timeout)
 	}
-	return t.Timeout, fmt.Errorf("a block of worker %s has no score after %v", pacedfleet.ID(0), t.Timeout)
+	return time.Since(began)
 }
 
-func (t *trial) density(fromEvents bool) error {
+func (t *trial) density(fromEvents bool) {
 	t.FromEvents = fromEvents
-	return t.findDensity(t.shape(t.Blocks), maxBlockBytes)
+	t.findDensity(t.shape(t.Blocks), maxBlockBytes)
 }
 
 // hybridDensity takes the window and the distance of checkpoints in tokens.
-func (t *trial) hybridDensity(window, interval int) error {
+func (t *trial) hybridDensity(window, interval int) {
 	fleet := t.shape(t.Blocks)
 	fleet.Group = pacedfleet.StateGroup{Window: window / t.PageSize, Interval: interval / t.PageSize}
 	if interval <= window {
-		return t.findDensity(fleet, maxRetainedBlockBytes)
+		t.findDensity(fleet, maxRetainedBlockBytes)
+	} else {
+		t.findDensity(fleet, maxHybridBlockBytes)
 	}
-	return t.findDensity(fleet, maxHybridBlockBytes)
 }
 
-func (t *trial) findDensity(fleet pacedfleet.Config, maxBytes float64) error {
+func (t *trial) findDensity(fleet pacedfleet.Config, maxBytes float64) {
 	const rest = 15 * time.Second // in which the node can return the memory of loading
-	if err := t.loadFleet(1, fleet); err != nil {
-		return err
-	}
-	cpu, err := t.serving()[0].CPU()
-	t.note("load", "%.1f CPU seconds", cpu.Seconds())
-	if err := errors.Join(err, t.findExact(), transport.Sleep(t.ctx, rest)); err != nil {
-		return err
-	}
-	n, blocks := t.serving()[0], float64(t.fleet.Held())
-	each := n.Memory("VmRSS") / blocks
-	t.find("density", each <= maxBytes, "%.1f B of RSS per block after a rest of %v, and %.1f B at the peak", each, rest, n.Memory("VmHWM")/blocks)
-	return nil
+	t.load(1, fleet)
+	t.note("load", "%.1f CPU seconds", t.cluster.CPUTime().Seconds())
+	t.findExact()
+	t.Sleep(rest)
+	blocks := float64(t.fleet.Held())
+	each := t.cluster.Memory("VmRSS") / blocks
+	t.find("density", each <= maxBytes, "%.1f B of RSS per block after a rest of %v, and %.1f B at the peak", each, rest, t.cluster.PeakRSS()/blocks)
 }
 
-func (t *trial) restart() error {
+// longQueries loads a share of what fits in one node, and floods the first node with each kind of large request.
+func (t *trial) longQueries(nodes int, share float64) {
 	const (
-		rest          = 15 * time.Second // in which streams return to the last node
-		cacheLifetime = 30 * time.Minute // so that most prompts stay old
+		longClients, longTokens = 64, 1_000_000
+		smallTokens             = 8192 // enough to need admission
+		minSmallPercent         = 99
+		pause                   = 10 * time.Millisecond
 	)
-	t.NodeFlags = append([]string{"--query-deadline=100ms"}, t.NodeFlags...) // the default, so that a waiting read scores low
-	if err := t.load(3, t.Blocks); err != nil {
-		return err
+	t.loadTimesFit(nodes, share)
+	long, small := append(t.queryCalls(longTokens), driver.Call{Path: "/dump"}), t.queryCalls(smallTokens)[0]
+	first, before := t.cluster.Nodes()[:1], t.first().Memory("VmRSS")
+	for i, name := range []string{"json", "msgpack", "packed", "hashes", "dump"} {
+		stopLong, stopSmall := t.cluster.Flood(first, longClients, long[i], pause, 0), t.cluster.Flood(first, 1, small, pause, 0)
+		t.Sleep(t.Duration / 5)
+		ofSmall, ofLong := stopSmall(), stopLong()
+		t.find(name, ofLong.Served > 0 && ofLong.Failed == 0, "%d served, %d refused, %d failed", ofLong.Served, ofLong.Refused, ofLong.Failed)
+		t.find("small", ofSmall.Served > 0 && 100*ofSmall.Served >= minSmallPercent*ofSmall.Total(), "%d of %d served meanwhile", ofSmall.Served, ofSmall.Total())
 	}
-	if err := errors.Join(t.awaitBalance(), t.findExact()); err != nil {
-		return err
+	t.Sleep(5 * time.Second)
+	t.findExact()
+	t.note("pools", "RSS %.0f MiB before the requests, and %.0f MiB afterwards", before/mib, t.first().Memory("VmRSS")/mib)
+	dropped := t.dropped()
+	t.find("dropped", dropped == 0, "%.0f blocks", dropped)
+}
+
+// queryCalls returns a query as JSON, as MessagePack, packed, and by hashes.
+func (t *trial) queryCalls(length int) []driver.Call {
+	const maxJSONHashes = 350_000 // within the limit of a body
+	held := t.fleet.Newest(0).Tokens
+	tokens := slices.Repeat(held, length/len(held)+1)[:length]
+	hashes := t.fleet.Hashes(tokens[:min(length, maxJSONHashes*t.PageSize)])
+	return []driver.Call{
+		driver.Post("/query", "application/json", bench.Must(json.Marshal(t.fleet.Query(tokens)))),
+		driver.Post("/query", "application/msgpack", bench.Must(msgpack.Marshal(map[string]any{"model": pacedfleet.Model, "block_size": t.PageSize, "token_ids": tokens}))),
+		driver.Post("/query", api.PackedQuery, driver.Packed(map[string]any{"model_name": pacedfleet.Model}, tokens)),
+		driver.Post("/query_by_hash", "application/json", bench.Must(json.Marshal(client.Query{Model: pacedfleet.Model, Hashes: hashes}))),
 	}
-	restarted := make(chan error, 1)
-	go func() {
-		restarted <- errors.Join(transport.Sleep(t.ctx, staleBound), t.restartAll(), transport.Sleep(t.ctx, rest))
-	}()
-	began := time.Now()
-	s, err := t.play(traffic{blocks: float64(t.Blocks) / cacheLifetime.Seconds(), queries: 100, oldPrompts: true}, func() bool { return len(restarted) > 0 })
-	if err != nil {
-		t.abort(err)
-	}
-	if err := cmp.Or(err, <-restarted); err != nil {
-		return err
-	}
-	t.find("old", s.all.exactPercent() == 100, "%d of %d old prompts scored low in %.0f s, %d of them marked", s.all.low, s.all.asked, time.Since(began).Seconds(), s.all.lowMarked)
-	return t.findExact()
 }

@@ -5,10 +5,9 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/router/client"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -59,82 +58,76 @@ func (s tally) exactPercent() float64  { return 100 * float64(s.asked-s.low) / f
 // scores has the tallies of all conversations, and of the new ones.
 type scores struct{ all, fresh tally }
 
-func (s *scores) add(c pacedfleet.Conversation, v verdict, newSince time.Time) {
-	s.all.add(c, v)
-	if c.Begun.After(newSince) {
-		s.fresh.add(c, v)
-	}
-}
-
 // query asks the next node for one worker's score.
-func (t *trial) query(worker int, tokens []uint32) (*api.Scores, error) {
-	q := client.Query{Model: pacedfleet.Model, Tokens: tokens, Candidates: []api.ID{pacedfleet.ID(worker)}}
-	if t.PageSize > 2 { // hashes are shorter
-		q.Tokens, q.Hashes = nil, t.fleet.Hashes(tokens)
-	}
+func (t *trial) query(worker int, tokens []uint32) *api.Scores {
 	t.queries++
-	nodes := t.serving()
-	return nodes[t.queries%len(nodes)].HTTP.Query(t.ctx, q)
+	return bench.Must(t.cluster.Pick(t.queries).HTTP.Query(t, t.fleet.QueryFor(worker, tokens)))
 }
 
 // ask checks the score of a conversation. The fleet pauses meanwhile. A high score may be due to an eviction
 // in transit, so it ends the run once it is unmarked after staleBound. With awaitMark, ask also waits while a low
 // score is marked, which tells lag from loss.
-func (t *trial) ask(c pacedfleet.Conversation, awaitMark bool) (verdict, error) {
+func (t *trial) ask(c pacedfleet.Conversation, awaitMark bool) verdict {
 	t.checked++
 	t.tokens = t.fleet.AppendTokens(t.tokens[:0], c)
 	for began := time.Now(); ; time.Sleep(50 * time.Millisecond) {
 		waited := time.Since(began)
-		r, err := t.query(c.Worker, t.tokens)
-		if err != nil {
-			return verdict{}, err
-		}
-		v := compare(c, r, t.PageSize)
-		switch lagging := awaitMark && v.low && v.marked; {
-		case !v.high && !lagging:
+		v := compare(c, t.query(c.Worker, t.tokens), t.PageSize)
+		if lagging := awaitMark && v.low && v.marked; !v.high && !lagging {
 			t.longestLag = max(t.longestLag, waited)
 			if v.marked {
 				t.marked++
 			}
-			return v, nil
-		case !v.marked && waited > staleBound:
-			return v, fmt.Errorf("a score is too high: %s", v.text)
-		case waited > t.Timeout:
-			return v, fmt.Errorf("a score is still wrong and marked after %v: %s", t.Timeout, v.text)
+			return v
 		}
+		bench.Require(v.marked || waited <= staleBound, bench.ErrWrongAnswers, "a score is too high: %s", v.text)
+		bench.Require(waited <= t.Timeout, bench.ErrCluster, "a score is still wrong and marked after %v: %s", t.Timeout, v.text)
 		t.beat()
 	}
 }
 
 // audit asks for every conversation, once the nodes have read all events.
-func (t *trial) audit(newSince time.Time) (s scores, err error) {
-	if err := t.drain(); err != nil {
-		return s, err
-	}
-	if err := transport.Sleep(t.ctx, time.Second); err != nil { // other lanes may trail the marker's
-		return s, err
-	}
+func (t *trial) audit(newSince time.Time) (s scores) {
+	t.drain()
+	t.Sleep(time.Second) // other lanes may trail the marker's
 	for i := range t.fleet.Workers {
 		for _, c := range t.fleet.Conversations(i) {
-			v, err := t.ask(c, c.Begun.After(newSince))
-			if err != nil {
-				return s, err
-			}
-			if v.low && c.Begun.After(newSince) {
-				t.example(c, v)
-			}
-			s.add(c, v, newSince)
+			t.check(&s, c, newSince, false)
 		}
 	}
 	t.logf("audit: %.1f %% of the blocks score; %d of %d conversations are low", s.all.scoredPercent(), s.all.low, s.all.asked)
-	return s, nil
+	return s
 }
 
-// example prints an unexpected low score.
-func (t *trial) example(c pacedfleet.Conversation, v verdict) {
-	t.examples++
-	if t.examples <= maxExamples {
+// check adds the verdict on a conversation. It prints a low score of a new one, or with mustScore of any.
+func (t *trial) check(s *scores, c pacedfleet.Conversation, newSince time.Time, mustScore bool) {
+	isNew := c.Begun.After(newSince)
+	v := t.ask(c, isNew)
+	s.all.add(c, v)
+	if isNew {
+		s.fresh.add(c, v)
+	}
+	if v.low && (isNew || mustScore) && t.examples < maxExamples {
+		t.examples++
 		t.logf("low, %.0f s after its last turn: %.400s", time.Since(c.Grown).Seconds(), v.text)
+	}
+}
+
+// findExact checks every conversation.
+func (t *trial) findExact() {
+	s := t.audit(time.Time{})
+	t.find("exact", s.all.exactPercent() == 100, "%d of %d conversations", s.all.asked-s.all.low, s.all.asked)
+}
+
+// findExactWithin checks that an audit which begins within a limit finds every conversation exact.
+func (t *trial) findExactWithin(event string, at time.Time, limit time.Duration) {
+	for {
+		t.drain()
+		took := time.Since(at) + time.Second // for which audit waits
+		if s := t.audit(at); s.all.low == 0 || took > limit {
+			t.find(event, s.all.low == 0 && took <= limit, "%d of %d conversations are low after %.0f s", s.all.low, s.all.asked, took.Seconds())
+			return
+		}
 	}
 }
 
@@ -153,12 +146,13 @@ func (l traffic) newSince(began time.Time) time.Time {
 }
 
 // play publishes turns and asks for random conversations, until done reports true.
-func (t *trial) play(l traffic, done func() bool) (s scores, err error) {
+func (t *trial) play(l traffic, done func() bool) (s scores) {
 	f, began, random := t.fleet, time.Now(), rand.New(rand.NewPCG(t.Seed, uint64(t.queries)))
 	batchRate := l.blocks / float64(f.PromptBlocks+batchesPerTurn) * batchesPerTurn
 	tick := time.NewTicker(time.Duration(float64(time.Second) / l.queries))
 	defer tick.Stop()
-	for batches, printed := 0, began; !done() && t.ctx.Err() == nil; <-tick.C {
+	for batches, printed := 0, began; !done(); <-tick.C {
+		bench.Check(t.Err())
 		all := f.Conversations(random.IntN(f.Workers))
 		c, storedBefore := all[random.IntN(len(all))], time.Now().Add(-staleBound)
 		if l.oldPrompts {
@@ -167,15 +161,7 @@ func (t *trial) play(l traffic, done func() bool) (s scores, err error) {
 		}
 		// ask would pause the queries for an eviction in transit, and miss the low scores of a handover.
 		if evicting := l.oldPrompts && c.Held < c.Stored; c.Grown.Before(storedBefore) && !evicting {
-			isNew := c.Begun.After(l.newSince(began))
-			v, err := t.ask(c, isNew)
-			if err != nil {
-				return s, err
-			}
-			if v.low && (isNew || l.oldPrompts) {
-				t.example(c, v)
-			}
-			s.add(c, v, l.newSince(began))
+			t.check(&s, c, l.newSince(began), l.oldPrompts)
 		}
 		for due := int(time.Since(began).Seconds() * batchRate); batches < due; batches++ {
 			f.Step()
@@ -185,7 +171,7 @@ func (t *trial) play(l traffic, done func() bool) (s scores, err error) {
 			t.logf("so far %.1f %% of the blocks score; %d of %d prompts are low, and %d of %d new ones", s.all.scoredPercent(), s.all.low, s.all.asked, s.fresh.low, s.fresh.asked)
 		}
 	}
-	return s, t.ctx.Err()
+	return s
 }
 
 // after returns a function that reports whether d has passed.

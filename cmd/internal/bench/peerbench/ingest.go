@@ -1,7 +1,6 @@
 package peerbench
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"runtime/debug"
@@ -9,40 +8,35 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
-	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
 // peerQueries is roughly the number of queries that are verified after each ingest run.
 const peerQueries = 300
 
-func prepareBlock16(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
+func prepareBlock16(b *compare.Bench) compare.Repetition {
 	return Prefill(b, 16, b.Size(3000, 30), 65_536, time.Duration(b.Size(30, 1))*time.Second)
 }
 
-func preparePage1(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
+func preparePage1(b *compare.Bench) compare.Repetition {
 	return Prefill(b, 1, b.Size(350, 10), 131_072, 0)
 }
 
 // Prefill gives the first requests of the trace to random workers, one batch each. Token ids are
 // random, because the mock engines' ids all have one width, which flatters a decoder.
-func Prefill(b *compare.Bench, blockSize, requests, capacity int, idle time.Duration) (compare.Repetition, error) {
+func Prefill(b *compare.Bench, blockSize, requests, capacity int, idle time.Duration) compare.Repetition {
 	const workers = 16
-	t, err := trace.Generate(trace.DefaultGenerate(requests))
-	if b.Trace != "" {
-		t, err = trace.ReadFile(b.Trace)
-	}
-	if err != nil {
-		return nil, err
-	}
+	t := bench.Must(workload.LoadTrace(b.Trace, requests))
 	r, tape, events := rand.New(rand.NewPCG(1, 2)), workload.BlankTape(workers, blockSize), make(workload.Events, workers)
 	var caches [workers]pieceCache
 	var sent [workers]uint64
 	var prompts [][]uint32
-	for i := range min(requests, len(t.Requests)) {
+	for i := range t.Requests {
 		pieces, tokens := promptPieces(t, i, blockSize)
 		w := r.IntN(workers)
 		cached, evicted := caches[w].admit(pieces, capacity)
@@ -55,13 +49,12 @@ func Prefill(b *compare.Bench, blockSize, requests, capacity int, idle time.Dura
 			prompts = append(prompts, tokens)
 		}
 	}
-	queries, err := events.Queries(prompts, tape.Engines)
-	return ingestTape(b, &workload.Work{Engines: tape, Queries: queries}, 0, idle), err
+	return ingestTape(b, tape, bench.Must(events.Queries(prompts, tape.Engines)), 0, idle)
 }
 
 // prepareDecode makes the steps of 64 workers. In each, four of 16 sequences grow by a block, and
 // a full cache evicts four blocks of finished sequences, tail first.
-func prepareDecode(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
+func prepareDecode(b *compare.Bench) compare.Repetition {
 	const workers, running, perStep, length, capacity, batchRate = 64, 16, 4, 8, 256, 2000
 	type sequence struct {
 		hashes []uint64
@@ -97,56 +90,82 @@ func prepareDecode(_ context.Context, b *compare.Bench) (compare.Repetition, err
 			tape.Add(events, w, uint64(step), batch)
 		}
 	}
-	queries, err := events.Queries(prompts, tape.Engines)
 	perBatch := float64(tape.Operations()) / float64(len(tape.Batches))
-	return ingestTape(b, &workload.Work{Engines: tape, Queries: queries}, batchRate*perBatch, 0), err
+	return ingestTape(b, tape, bench.Must(events.Queries(prompts, tape.Engines)), batchRate*perBatch, 0)
 }
 
 // ingestTape plays a tape to each arm. If idle is positive, it measures memory that long after the
 // last arm.
-func ingestTape(b *compare.Bench, work *workload.Work, rate float64, idle time.Duration) compare.Repetition {
+func ingestTape(b *compare.Bench, tape *workload.Tape, queries []workload.Query, rate float64, idle time.Duration) compare.Repetition {
 	debug.FreeOSMemory() // the inputs' garbage must not be collected beside a measurement
-	tape, held := work.Engines, 0.0
+	held := 0.0
 	for _, batch := range tape.Batches {
 		held += float64(batch.Stored) - float64(batch.Removed)
 	}
 	b.Inputs = fmt.Sprintf("%d workers, %d batches, %d block operations, %.0f held, %d answers checked",
-		len(tape.Engines), len(tape.Batches), tape.Operations(), held, len(work.Queries))
-	return func(ctx context.Context, names []string) (map[string]float64, error) {
-		figures, arms, empty := map[string]float64{}, map[string]*compare.Arm{}, map[string]float64{}
+		len(tape.Engines), len(tape.Batches), tape.Operations(), held, len(queries))
+	return func(s *bench.Scenario, names []string) report.Figures {
+		figures, arms, empty := report.Figures{}, map[string]*driver.Recording{}, map[string]float64{}
 		for _, name := range names {
-			a, err := b.Start(ctx, name, tape)
-			if err != nil {
-				return nil, err
-			}
-			defer a.Stop()
-			if empty[name], err = a.AnonymousRSS(); err != nil {
-				return nil, err
-			}
-			used, err := a.CPUOf(func() error { return a.Play(ctx, rate) })
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", name, err)
-			}
-			arms[name], figures[name+".rate"] = a, float64(tape.Operations())/used.Seconds()/1e6
+			a := b.StartTape(s, name, tape)
+			arms[name], empty[name] = a, a.Memory("RssAnon")
+			used := a.Measure(func() {
+				a.Play(rate, tape.Batches)
+				a.CatchUp()
+			})
+			figures[name+".rate"] = float64(tape.Operations()) / used.CPU / 1e6
 		}
-		if err := transport.Sleep(ctx, idle); err != nil {
-			return nil, err
-		}
+		s.Sleep(idle)
 		for name, a := range arms {
-			full, err := a.AnonymousRSS()
 			if idle > 0 {
-				figures[name+".rss"] = (full - empty[name]) / held
+				figures[name+".rss"] = (a.Memory("RssAnon") - empty[name]) / held
 			}
-			if err == nil {
-				_, err = harness.QueryAll(ctx, work, a.Nodes, 0)
-			}
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", name, err)
-			}
+			s.Part(name, func(*bench.Scenario) { a.QueryAll(queries, 0) })
 		}
-		return figures, nil
+		return figures
 	}
 }
 
 // peerBlockSize is the block size of all rows but page1.
 const peerBlockSize = 16
+
+// promptPieces returns the engine hashes for each id of a request, and the tokens of its whole blocks.
+func promptPieces(t *trace.Trace, request, blockSize int) (pieces [][]uint64, tokens []uint32) {
+	left, path := t.PromptTokens(request), uint64(0)
+	for _, id := range t.Requests[request].IDs {
+		blocks := min(left, t.TokensPerID) / blockSize
+		if blocks == 0 {
+			break
+		}
+		hashes, text := workload.RandomBlocks(rand.New(rand.NewPCG(path+uint64(id), uint64(blocks))), blocks, blockSize)
+		text[0] = uint32(hashes[0] >> 40) // at page size 1, sibling pieces must not begin alike
+		pieces, tokens = append(pieces, hashes), append(tokens, text...)
+		left, path = left-t.TokensPerID, hashes[0]
+	}
+	return pieces, tokens
+}
+
+// pieceCache is a worker's cache, least recently used piece first.
+type pieceCache struct {
+	pieces [][]uint64
+	blocks int
+}
+
+// admit caches a prompt. It returns how many of its pieces were already cached, and the evicted
+// blocks, tail first.
+func (c *pieceCache) admit(prompt [][]uint64, capacity int) (cached int, evicted []uint64) {
+	for _, piece := range prompt {
+		if at := slices.IndexFunc(c.pieces, func(p []uint64) bool { return p[0] == piece[0] }); at >= 0 {
+			c.pieces = slices.Delete(c.pieces, at, at+1)
+			cached++
+		} else {
+			c.blocks += len(piece)
+		}
+	}
+	for ; c.blocks > capacity && len(c.pieces) > 0; c.pieces = c.pieces[1:] {
+		c.blocks -= len(c.pieces[0])
+		evicted = workload.AppendReversed(evicted, c.pieces[0])
+	}
+	c.pieces = workload.AppendReversed(c.pieces, prompt)
+	return cached, evicted
+}

@@ -2,14 +2,14 @@ package realtimebench
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 // The growth rows play a tenth of the reference fleet's load, so that two cores carry twice as much on 16 nodes.
@@ -29,79 +29,44 @@ var growthFigures = []figure{
 }
 
 // growthRows measure what one load, and further load, cost on clusters of several sizes.
-func growthRows(other string) (rows []compare.Row) {
-	for _, nodes := range []int{1, 3, 8, 16} {
-		prepare := func(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
-			return eachArm(func(ctx context.Context, arm string) (map[string]float64, error) {
-				return measureGrowth(ctx, b, arm, nodes)
-			}), nil
+func growthRows(other string) []compare.Row {
+	return bench.Map([]int{1, 3, 8, 16}, func(nodes int) compare.Row {
+		prepare := func(b *compare.Bench) compare.Repetition {
+			return compare.EachArm(func(s *bench.Scenario, arm string) report.Figures { return measureGrowth(s, b, arm, nodes) })
 		}
-		rows = append(rows, fleetRow(fmt.Sprint("growth", nodes), fmt.Sprint("the cost of load on a cluster of ", nodes), other, prepare, growthFigures...))
-	}
-	return rows
+		return fleetRow(fmt.Sprint("growth", nodes), fmt.Sprint("the cost of load on a cluster of ", nodes), other, prepare, growthFigures...)
+	})
 }
 
-func measureGrowth(ctx context.Context, b *compare.Bench, arm string, nodes int) (map[string]float64, error) {
+func measureGrowth(s *bench.Scenario, b *compare.Bench, arm string, nodes int) report.Figures {
 	fleet := b.Fleet()
 	fleet.Workers = cmp.Or(b.Workers, min(fleet.Workers, growthWorkers))
 	requests := cmp.Or(b.Rate, growthRate) * float64(fleet.Workers)
-	a, err := b.StartPacedWithDefaults(ctx, arm, nodes, fleet)
-	if err != nil {
-		return nil, err
-	}
-	defer a.Close()
-	r := IngestRun{
-		PacedArm:  a,
-		BatchRate: requests * pacedfleet.RequestBatches,
-		QueryRate: cmp.Or(b.Queries, requests),
-		Window:    b.WindowLength(),
-		Figures:   map[string]float64{},
-	}
-	b.Stage(arm + ": measure")
-	if err := r.whileSettled(ctx, !b.Quick, r.furtherLoad); err != nil {
-		return nil, err
-	}
-	if err := r.lag(ctx); err != nil {
-		return nil, err
-	}
+	r := NewRun(b.StartPaced(s, arm, b.Defaults(arm), nodes, fleet), requests, cmp.Or(b.Queries, requests), windowOf(b))
+	r.whileSettled(!b.Quick, r.furtherLoad)
+	r.lag()
 	b.Inputs = fmt.Sprintf("%d workers; per second %.0f requests, %.2f M block operations and %.0f queries; windows of %v",
-		fleet.Workers, requests, r.operationRate/1e6, r.QueryRate, r.Window)
-	b.Stage(arm + ": verify")
-	return r.Figures, a.Verify(ctx)
+		fleet.Workers, requests, r.operationRate/1e6, r.queryRate, r.window)
+	r.Verify()
+	return r.Figures
 }
 
 // furtherLoad plays twice the load between two half windows of the load, so that a drift of the machine cancels.
-func (r *IngestRun) furtherLoad(ctx context.Context) error {
-	single := make([]float64, len(r.Nodes))
-	var cores [3]float64 // by factor
-	var a asker
-	operations := r.Fleet.Published().Operations
+func (r *Run) furtherLoad() {
+	var used [3]driver.Usage // by factor
+	var sent, complete int
+	r.operationRate = 0
 	for _, factor := range []int{1, 2, 2, 1} {
-		scaled := *r
-		scaled.BatchRate *= float64(factor)
-		scaled.QueryRate *= float64(factor)
-		used, err := harness.UsageOf(r.Nodes, func() error {
-			err := pacedfleet.Play(ctx, r.Window/2, scaled.batches(), a.task(ctx, &scaled))
-			return cmp.Or(a.Wait(), err)
-		})
-		if err != nil {
-			return err
-		}
-		cores[factor] += used.CPU.Seconds() / r.Window.Seconds() // not the wall time, so that falling behind saves nothing
-		if factor == 1 {
-			for i, cpu := range used.Each {
-				single[i] += cpu.Seconds() / r.Window.Seconds()
-			}
-		}
+		p := r.play(load{length: r.window / 2, events: float64(factor), queries: float64(factor)})
+		used[factor].Add(p.Usage)
+		sent, complete = sent+p.sent, complete+p.queries.Complete()
+		r.operationRate += p.operations / 6
 	}
-	if a.complete == 0 {
-		return fmt.Errorf("%w: none of %d queries got complete scores", bench.ErrCluster, a.sent)
-	}
-	r.operationRate = float64(r.Fleet.Published().Operations-operations) / 3 / r.Window.Seconds()
-	r.Figures["cores"] = cores[1]
-	r.Figures["busiest"] = slices.Max(single)
-	r.Figures["doubled"] = cores[2]
-	r.Figures["further"] = 1e3 * (cores[2] - cores[1]) * pacedfleet.RequestBatches / r.BatchRate
-	r.Figures["failed"] = 100 * float64(a.sent-a.complete) / float64(a.sent)
-	return nil
+	bench.Require(complete > 0, bench.ErrCluster, "none of %d queries got complete scores", sent)
+	f, window := r.Figures, r.window.Seconds() // not the wall time, so that falling behind saves nothing
+	f["cores"] = used[1].CPU / window
+	f["busiest"] = slices.Max(used[1].Each) / window
+	f["doubled"] = used[2].CPU / window
+	f["further"] = 1e3 * (f["doubled"] - f["cores"]) * pacedfleet.RequestBatches / r.batchRate
+	f["failed"] = 100 * float64(sent-complete) / float64(sent)
 }

@@ -1,17 +1,52 @@
+// Package realtimebench plays a large fleet in real time. It measures the CPU, memory, lag and query
+// latency of nodes, and the CPU of the proxy and the picker.
+//
+// The loop is open: the generator sends what is due every millisecond, and reports its own CPU and lateness.
+// Every run has fresh nodes and full caches, and eight nodes are measured once they are balanced.
+//
+//  1. The first window has only events. It gives the memory, and the ingest CPU until the nodes have caught up.
+//     RSS per held block is the growth of anonymous resident memory, so it includes both replicas.
+//  2. The second window adds whole-prompt queries with top_k 8. The CPU that they add is the CPU per query.
+//  3. The third adds 23 one-block markers per second. A marker's lag ends with the first response that shows it.
+//  4. The number of held blocks, and all scores of 60 cached, partly evicted and evicted prompts, must be exact.
+//
+// In the served rows, all processes have default settings, and queries go through Dynamo's request plane and list every
+// worker. A cluster's CPU and memory include its query server.
+//
+// In the growth rows, nodes have default settings and take the queries in turn, so a baseline whose routers do not
+// spread them gets the same load. The CPU per further request is what twice the events and queries add.
+//
+// The reference rows play the loads at which NVIDIA has measured Dynamo's indexer, in the same way as the served rows. They
+// lower the rates of events and queries alike until the node and the fleet keep up, and report that part of the load.
+//
+// In the routing rows, every worker has its own HTTP address, responds at once and publishes nothing. A fresh
+// router with one core gets completions of 2,048 tokens, one at a time, and its idle CPU is subtracted.
 package realtimebench
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/routerload"
 )
+
+// The default load is a quarter of the reference fleet's, which two cores can both play and index.
+const defaultRate = 0.25
+
+func windowOf(b *compare.Bench) time.Duration {
+	return cmp.Or(b.Window, 5*time.Second/time.Duration(b.Size(1, 10)))
+}
 
 // figure is a measure that each arm has. Its targets apply to the ratio of the arms.
 type figure struct {
@@ -21,8 +56,8 @@ type figure struct {
 }
 
 // fleetRow returns a row of kvcluster beside another arm, or alone if that is "".
-func fleetRow(name, title, other string, prepare func(context.Context, *compare.Bench) (compare.Repetition, error), figures ...figure) compare.Row {
-	row := report.Row{Name: name, Title: title, Arms: []string{compare.ArmOne}}
+func fleetRow(name, title, other string, prepare func(*compare.Bench) compare.Repetition, figures ...figure) compare.Row {
+	row := compare.Row{Row: report.Row{Name: name, Title: title}, Arms: []string{compare.ArmOne}, Peer: other, Prepare: prepare}
 	if other != "" {
 		row.Arms = append(row.Arms, other)
 	}
@@ -39,7 +74,7 @@ func fleetRow(name, title, other string, prepare func(context.Context, *compare.
 		}
 		row.Measures = append(row.Measures, measures...)
 	}
-	return compare.Row{Row: row, Prepare: prepare}
+	return row
 }
 
 // Rows returns the default rows of kvcluster beside the arm other, or alone if that is "".
@@ -78,39 +113,82 @@ func Measure(ctx context.Context, c compare.Config) (*report.Report, error) {
 	if len(c.Only) > 0 {
 		rows = slices.Concat(rows, growthRows(other), referenceRows(other))
 	}
-	if err := bench.CheckRowNames(c.Only, rows, func(r compare.Row) string { return r.Name }); err != nil {
-		return nil, err
-	}
-	rows = slices.DeleteFunc(rows, func(r compare.Row) bool { return len(c.Only) > 0 && !slices.Contains(c.Only, r.Name) })
-	if c.OwnFirstBlocks {
+	return c.Run(ctx, "realtime", func(b *compare.Bench) {
+		bench.Check(bench.Among("row", compare.Names(rows), c.Only...))
 		for i, r := range rows {
-			if !allowsOwnFirstBlocks(r.Name) {
-				return nil, fmt.Errorf("%w: row %s has no prompts with their own first blocks; select one, eight or growthN with --only", bench.ErrJob, r.Name)
-			}
-			rows[i].Title += ", prompts with their own first blocks"
-		}
-	}
-	return c.Measure(ctx, "realtime", rows)
-}
-
-// allowsOwnFirstBlocks excludes the rows whose first blocks would repeat, and those that need a score for every worker.
-func allowsOwnFirstBlocks(row string) bool {
-	return row == "one" || row == "eight" || strings.HasPrefix(row, "growth")
-}
-
-// eachArm returns a repetition that measures the arms sequentially.
-func eachArm(measure func(ctx context.Context, arm string) (map[string]float64, error)) compare.Repetition {
-	return func(ctx context.Context, arms []string) (map[string]float64, error) {
-		all := map[string]float64{}
-		for _, arm := range arms {
-			figures, err := measure(ctx, arm)
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", arm, err)
-			}
-			for key, v := range figures {
-				all[arm+"."+key] = v
+			if c.OwnFirstBlocks && bench.Selects(c.Only, r.Name) {
+				// In the other rows, first blocks would repeat, or every worker needs a score.
+				allowed := r.Name == "one" || r.Name == "eight" || strings.HasPrefix(r.Name, "growth")
+				bench.Require(allowed, bench.ErrJob, "row %s has no prompts with their own first blocks; select one, eight or growthN with --only", r.Name)
+				rows[i].Title += ", prompts with their own first blocks"
 			}
 		}
-		return all, nil
+		b.Measure(rows)
+	})
+}
+
+func ingestFigures(must, aim, noise float64) []figure {
+	return []figure{
+		{key: "cores", title: "cores, ingest", unit: "cores", must: must, aim: aim},
+		{key: "operation", title: "CPU per block operation", unit: "ns", noRatio: true},
+		{key: "backlog", title: "time to catch up after ingest", unit: "ms", must: 250, noRatio: true},
+		{key: "mixed", title: "cores with queries", unit: "cores"},
+		{key: "rss", title: "RSS", unit: "MiB"},
+		{key: "block", title: "RSS per held block", unit: "B", must: noise},
+		{key: "lag50", title: "publish to visible p50", unit: "ms"},
+		{key: "lag99", title: "publish to visible p99", unit: "ms", must: noise},
+		{key: "query50", title: "query p50", unit: "ms"},
+		{key: "query99", title: "query p99", unit: "ms"},
+		{key: "failed", title: "failed or marked queries", unit: "%", noRatio: true},
+		{key: "generator", title: "generator's CPU, ingest", unit: "cores", noRatio: true},
+		{key: "late99", title: "generator's lateness p99, ingest", unit: "ms", noRatio: true},
 	}
+}
+
+// pacedIngest gives every request of the fleet one query by default.
+func pacedIngest(nodes, pageSize int) func(*compare.Bench) compare.Repetition {
+	return func(b *compare.Bench) compare.Repetition {
+		return pacedRepetition(b, nodes, withPageSize(b.Fleet(), pageSize), defaultRate, 0)
+	}
+}
+
+// withPageSize keeps the fleet's number of blocks. Smaller pages multiply those of a worker, so there are fewer workers.
+func withPageSize(fleet pacedfleet.Config, pageSize int) pacedfleet.Config {
+	if split := pacedfleet.BlockSize / pageSize; split > 1 {
+		fleet.Workers, fleet.PromptBlocks, fleet.Capacity = max(2, fleet.Workers/split), fleet.PromptBlocks*split, fleet.Capacity*split
+	}
+	fleet.PageSize = pageSize
+	return fleet
+}
+
+// prepareBesideDynamo plays as many workers as Dynamo has descriptors for.
+func prepareBesideDynamo(b *compare.Bench) compare.Repetition {
+	const (
+		// Dynamo has no top_k, so each of its responses lists every worker. At the fleet's query
+		// rate, that alone would take more than a core.
+		dynamoQueryRate = 20
+		// dynamoFiles is the descriptors that Dynamo needs for a worker without a replay endpoint.
+		dynamoFiles, spareFiles = 11, 1000
+	)
+	var files unix.Rlimit
+	bench.Check(unix.Getrlimit(unix.RLIMIT_NOFILE, &files))
+	fleet := b.Fleet()
+	if b.Workers == 0 {
+		fleet.Workers = min(fleet.Workers, max(1, (int(min(files.Max, 1<<20))-spareFiles)/dynamoFiles))
+	}
+	return pacedRepetition(b, 1, fleet, defaultRate, dynamoQueryRate)
+}
+
+// pacedRepetition measures each arm with fresh processes and a fresh fleet. The rates are the defaults of a worker's
+// requests, and of all queries; 0 = one for each request.
+func pacedRepetition(b *compare.Bench, nodes int, fleet pacedfleet.Config, rate, queryRate float64) compare.Repetition {
+	return compare.EachArm(func(s *bench.Scenario, arm string) report.Figures {
+		requests := cmp.Or(b.Rate, rate) * float64(fleet.Workers)
+		r := NewRun(b.StartPaced(s, arm, b.Pinned(arm), nodes, fleet), requests, cmp.Or(b.Queries, queryRate, requests), windowOf(b))
+		r.Measure(!b.Quick)
+		b.Inputs = fmt.Sprintf("%d workers, %.1f M blocks; per second %.0f batches, %.2f M block operations and %.0f queries; windows of %v; %d prompts checked",
+			fleet.Workers, float64(r.Held())/1e6, r.batchRate, r.operationRate/1e6, r.queryRate, r.window, driver.Samples)
+		r.Verify()
+		return r.Figures
+	})
 }

@@ -1,16 +1,14 @@
 package realtimebench
 
 import (
-	"cmp"
-	"context"
 	"fmt"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/meter"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 // A node keeps up if it has applied a window's events maxBacklog after its end, and shows 99 % of the markers within maxLag.
@@ -73,84 +71,41 @@ func (l referenceLoad) fleet(b *compare.Bench) pacedfleet.Config {
 	return fleet
 }
 
-func (l referenceLoad) prepare(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
-	fleet := l.fleet(b)
+func (l referenceLoad) prepare(b *compare.Bench) compare.Repetition {
 	first := map[string]int{} // by arm: a repetition begins with the share that the last one ended with
-	return eachArm(func(ctx context.Context, arm string) (map[string]float64, error) {
-		a, err := b.StartPacedWithDefaults(ctx, arm, 1, fleet)
-		if err != nil {
-			return nil, err
-		}
-		defer a.Close()
-		b.Inputs = fmt.Sprintf("%d workers, %.1f M blocks; windows of %v; %d prompts checked",
-			fleet.Workers, float64(a.Fleet.Held())/1e6, b.WindowLength(), compare.PacedSamples)
-		for ; first[arm] < len(referenceShares); first[arm]++ {
+	return compare.EachArm(func(s *bench.Scenario, arm string) report.Figures {
+		a := b.StartPaced(s, arm, b.Defaults(arm), 1, l.fleet(b))
+		b.Inputs = fmt.Sprintf("%d workers, %.1f M blocks; windows of %v; %d prompts checked", a.Workers, float64(a.Held())/1e6, windowOf(b), driver.Samples)
+		for ; ; first[arm]++ {
+			bench.Require(first[arm] < len(referenceShares), bench.ErrCluster, "the node kept up with no part of the load; use an idle machine")
 			share := referenceShares[first[arm]]
-			b.Stage(fmt.Sprintf("%s: measure %.0f %% of the load", arm, 100*share))
-			r := IngestRun{
-				PacedArm:  a,
-				BatchRate: share * l.queries * float64(l.batches),
-				QueryRate: share * l.queries,
-				Window:    b.WindowLength(),
-				Figures:   map[string]float64{"share": 100 * share},
-			}
-			keptUp, err := r.keepsUp(ctx)
-			if err != nil {
-				return nil, err
-			}
-			if keptUp {
+			r := NewRun(a, share*l.queries, share*l.queries, windowOf(b))
+			s.Stage("measure %.0f %% of the load", 100*share)
+			if r.keepsUp() {
+				r.Figures["share"] = 100 * share
 				r.Figures["whole"] = r.Figures["mixed"] / share
-				b.Stage(arm + ": verify")
-				return r.Figures, a.Verify(ctx)
+				r.Verify()
+				return r.Figures
 			}
 		}
-		return nil, fmt.Errorf("%w: the node kept up with no part of the load; use an idle machine", bench.ErrCluster)
-	}), nil
+	})
 }
 
 // keepsUp plays a window of events and queries. Unless the node or the fleet falls behind, it plays another with markers.
-func (r *IngestRun) keepsUp(ctx context.Context) (bool, error) {
-	if _, err := r.warmUp(ctx, false); err != nil {
-		return false, err
+func (r *Run) keepsUp() bool {
+	r.warmUp(false)
+	r.CatchUp()
+	f, p := r.Figures, r.play(load{length: r.window, events: 1, queries: 1, catchUp: true})
+	f["operations"] = p.operations / 1e6
+	f["queries"] = float64(p.sent) / r.window.Seconds()
+	f["mixed"] = p.cores
+	f["generator"] = p.generator
+	f["rss"] = r.Cluster.Memory("VmRSS") / (1 << 20)
+	f["backlog"] = milliseconds(p.overrun + p.backlog)
+	r.setQueryFigures(p)
+	if f["backlog"] > milliseconds(maxBacklog) || f["failed"] > maxFailedPercent {
+		return false
 	}
-	if err := r.CatchUp(ctx); err != nil {
-		return false, err
-	}
-	if err := r.eventsAndQueries(ctx); err != nil {
-		return false, err
-	}
-	if r.Figures["backlog"] > milliseconds(maxBacklog) || r.Figures["failed"] > maxFailedPercent {
-		return false, nil
-	}
-	err := r.lag(ctx)
-	return r.Figures["lag99"] <= milliseconds(maxLag), err
-}
-
-// eventsAndQueries counts the CPU until the index has caught up. Its backlog includes the fleet's own delay.
-func (r *IngestRun) eventsAndQueries(ctx context.Context) error {
-	var a asker
-	var backlog time.Duration
-	operations := r.Fleet.Published().Operations
-	own := meter.ProcessCPU()
-	used, err := harness.UsageOf(r.Nodes, func() error {
-		began := time.Now()
-		err := pacedfleet.Play(ctx, r.Window, r.batches(), a.task(ctx, r))
-		if err == nil {
-			err = r.awaitLastBatch(ctx)
-		}
-		backlog = time.Since(began) - r.Window
-		return cmp.Or(a.Wait(), err)
-	})
-	if err != nil {
-		return err
-	}
-	window := r.Window.Seconds()
-	r.Figures["operations"] = float64(r.Fleet.Published().Operations-operations) / window / 1e6
-	r.Figures["queries"] = float64(a.sent) / window
-	r.Figures["mixed"] = used.CPU.Seconds() / window
-	r.Figures["generator"] = (meter.ProcessCPU() - own).Seconds() / window
-	r.Figures["rss"] = r.RSS("VmRSS") / (1 << 20)
-	r.Figures["backlog"] = milliseconds(backlog)
-	a.report(r.Figures)
-	return nil
+	r.lag()
+	return f["lag99"] <= milliseconds(maxLag)
 }

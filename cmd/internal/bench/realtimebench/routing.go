@@ -1,22 +1,20 @@
 package realtimebench
 
 import (
-	"context"
-	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
-	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/routerload"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -35,128 +33,96 @@ var requestFigures = []figure{
 	{key: "rate", title: "large fleet, requests per CPU-second of the router", unit: "1/s", noRatio: true},
 }
 
-// routedArm is a node, and a fleet that serves requests but publishes no events. It outlives its
-// routers.
+// routedArm is a node, and a fleet that serves requests but publishes no events. It outlives its routers.
 type routedArm struct {
-	*compare.PacedArm
-	launcher *rig.Launcher
-	prompts  []pacedfleet.Prompt
-	bodies   [][]byte
-	next     int
+	*driver.Cluster
+	prompts []pacedfleet.Prompt
+	bodies  [][]byte
+	next    int
 }
 
-// startRouted starts a node of each program, which lasts until the end of the row.
-func startRouted(ctx context.Context, b *compare.Bench, workers int) (map[string]*routedArm, error) {
+// startRouted starts a node of each program, which lasts until the end of the row. Its different prompts reach all
+// workers in random order. A router may have to probe an engine that it has not used lately, and that must count.
+func startRouted(b *compare.Bench, workers int) map[string]*routedArm {
 	arms := map[string]*routedArm{}
 	for _, arm := range []string{compare.ArmOne, compare.ArmRelease} {
 		if b.Command(arm) == nil {
 			continue
 		}
-		paced, err := b.StartPaced(ctx, arm, 1, pacedfleet.Config{Workers: workers, PromptBlocks: 128, Capacity: 288, Serve: true})
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", arm, err)
+		fleet := b.StartPaced(b.Scenario, arm, b.Pinned(arm), 1, pacedfleet.Config{Workers: workers, PromptBlocks: 128, Capacity: 288, Serve: true})
+		a, random := &routedArm{Cluster: fleet.Cluster}, rand.New(rand.NewPCG(7, 8))
+		for _, i := range random.Perm(b.Fleet().Workers) {
+			p := fleet.Newest(i % workers)
+			p.Cached = min(p.Cached, routedTokens-newTokens)
+			_, tail := workload.RandomBlocks(random, 1, routedTokens-p.Cached)
+			a.bodies = append(a.bodies, routerload.Body(append(p.Tokens[:p.Cached], tail...)))
+			p.Tokens = nil
+			a.prompts = append(a.prompts, p)
 		}
-		b.AfterRow = append(b.AfterRow, paced.Close)
-		a := &routedArm{PacedArm: paced, launcher: &rig.Launcher{Command: slices.Concat(harness.LowPriority, b.Command(arm)), Dir: paced.Dir, Env: []string{"GOMAXPROCS=1"}}}
-		a.makePrompts(b.Fleet().Workers)
 		arms[arm] = a
 	}
-	return arms, nil
-}
-
-// makePrompts makes n different prompts that reach all workers in random order. A router may have
-// to probe an engine that it has not used lately, and that must count.
-func (a *routedArm) makePrompts(n int) {
-	random := rand.New(rand.NewPCG(7, 8))
-	for _, i := range random.Perm(n) {
-		p := a.Fleet.Newest(i % a.Fleet.Workers)
-		p.Cached = min(p.Cached, routedTokens-newTokens)
-		_, tail := workload.RandomBlocks(random, 1, routedTokens-p.Cached)
-		a.bodies = append(a.bodies, routerload.Body(append(p.Tokens[:p.Cached], tail...)))
-		p.Tokens = nil
-		a.prompts = append(a.prompts, p)
-	}
+	return arms
 }
 
 // routerRun is one router process and the requests that it has routed.
 type routerRun struct {
 	*routedArm
 	router *routerload.Router
-	// both has the router and the node, for their CPU.
-	both compare.PacedArm
 	// firstHit records, by worker, whether the first request for its prompt went there. Later ones
 	// need not, because routers spread a popular prefix.
 	firstHit map[api.ID]bool
 }
 
-// withRouter calls fn with a fresh router, and checks that the requests have followed the caches.
-func (a *routedArm) withRouter(ctx context.Context, kind routerload.Kind, fn func(*routerRun) error) error {
-	router, err := routerload.Start(ctx, a.launcher, kind, a.Nodes[0].URL, "", routerload.LongTimeouts...)
-	if err != nil {
-		return err
-	}
-	defer router.Close()
-	r := &routerRun{routedArm: a, router: router, firstHit: map[api.ID]bool{}}
-	r.both.Nodes = []*harness.Node{{Process: router.Process}, a.Nodes[0]}
-	if err := fn(r); err != nil {
-		return err
-	}
-	hits := 0
-	for _, hit := range r.firstHit {
-		if hit {
-			hits++
-		}
-	}
-	if 2*hits <= len(r.firstHit) { // load may outweigh the cache
-		return fmt.Errorf("%w: only %d of %d prompts went to the worker that holds them", bench.ErrWrongAnswers, hits, len(r.firstHit))
-	}
-	return nil
+// withRouter calls use with a fresh router, and checks that the requests have followed the caches.
+func (a *routedArm) withRouter(kind routerload.Kind, use func(*routerRun)) {
+	a.Part(string(kind), func(s *bench.Scenario) {
+		r := &routerRun{routedArm: a, router: a.StartRouter(s, kind, a.Servers(), routerload.LongTimeouts...), firstHit: map[api.ID]bool{}}
+		use(r)
+		prompts := len(r.firstHit)
+		maps.DeleteFunc(r.firstHit, func(_ api.ID, hit bool) bool { return !hit })
+		// Load may outweigh the cache.
+		bench.Require(2*len(r.firstHit) > prompts, bench.ErrWrongAnswers, "only %d of %d prompts went to the worker that holds them", len(r.firstHit), prompts)
+	})
+}
+
+// cores returns those of the router and of the node during some steps.
+func (r *routerRun) cores(steps func()) (router, node float64) {
+	used := driver.UsageOf([]*driver.Node{{Process: r.router.Process}, r.Pick(0)}, steps)
+	return used.Each[0] / used.Wall, used.Each[1] / used.Wall
 }
 
 // send sends one request at a time for the duration d. Each must be routed by scores, which a busy node may mark.
-func (r *routerRun) send(ctx context.Context, d time.Duration) (requests int, err error) {
+func (r *routerRun) send(d time.Duration) (requests int) {
 	for began := time.Now(); requests < minRequests || time.Since(began) < d; requests++ {
 		r.next = (r.next + 1) % len(r.prompts)
-		p := r.prompts[r.next]
-		got, err := r.router.Complete(ctx, r.bodies[r.next])
-		if err != nil {
-			return 0, err
-		}
+		p, got := r.prompts[r.next], bench.Must(r.router.Complete(r, r.bodies[r.next]))
 		hit, least := got.Worker == string(p.Worker), pacedfleet.SystemTokens
 		if hit {
 			least = p.Cached
 		}
-		if marked := got.Basis == "partial" || got.Basis == "stale"; !marked && (got.Basis != "cache" || got.Predicted < least) {
-			return 0, fmt.Errorf("%w: routed as %+v, but worker %s holds %d tokens", bench.ErrWrongAnswers, got, p.Worker, p.Cached)
-		}
+		right := got.Marked() || got.Basis == scoring.Cache && got.Predicted >= least
+		bench.Require(right, bench.ErrWrongAnswers, "routed as %+v, but worker %s holds %d tokens", got, p.Worker, p.Cached)
 		if _, seen := r.firstHit[p.Worker]; !seen {
 			r.firstHit[p.Worker] = hit
 		}
 	}
-	return requests, nil
+	return requests
 }
 
 // prepareIdleProxy measures a fresh proxy once it has met all engines.
-func prepareIdleProxy(ctx context.Context, b *compare.Bench) (compare.Repetition, error) {
-	workers, warmUp, window := b.Fleet().Workers, b.WindowLength(), 2*b.WindowLength()
-	arms, err := startRouted(ctx, b, workers)
+func prepareIdleProxy(b *compare.Bench) compare.Repetition {
+	workers, warmUp, window := b.Fleet().Workers, windowOf(b), 2*windowOf(b)
+	arms := startRouted(b, workers)
 	b.Inputs = fmt.Sprintf("%d workers; a window of %v, %v after the proxy is ready", workers, window, warmUp)
-	return eachArm(func(ctx context.Context, arm string) (figures map[string]float64, err error) {
-		b.Stage(arm)
-		err = arms[arm].withRouter(ctx, routerload.Proxy, func(r *routerRun) error {
-			if err := transport.Sleep(ctx, warmUp); err != nil {
-				return err
-			}
-			cores, _, err := r.both.CoresOf(func() error { return transport.Sleep(ctx, window) })
-			if err != nil {
-				return err
-			}
-			figures = map[string]float64{"cores": cores[0]}
-			_, err = r.send(ctx, 0)
-			return err
+	return compare.EachArm(func(s *bench.Scenario, arm string) report.Figures {
+		var cores float64
+		arms[arm].withRouter(routerload.Proxy, func(r *routerRun) {
+			s.Sleep(warmUp)
+			cores, _ = r.cores(func() { s.Sleep(window) })
+			r.send(0)
 		})
-		return figures, err
-	}), err
+		return report.Figures{"cores": cores}
+	})
 }
 
 // requestCost is CPU in milliseconds per request.
@@ -167,49 +133,32 @@ type requestCost struct {
 
 // cost measures a fresh router under requests for the duration d. The warm-up before and the idle
 // measurement after it each last for idle.
-func (a *routedArm) cost(ctx context.Context, kind routerload.Kind, d, idle time.Duration) (c requestCost, err error) {
-	err = a.withRouter(ctx, kind, func(r *routerRun) error {
-		if _, err := r.send(ctx, idle); err != nil {
-			return err
-		}
+func (a *routedArm) cost(kind routerload.Kind, d, idle time.Duration) (c requestCost) {
+	a.withRouter(kind, func(r *routerRun) {
+		r.send(idle)
 		requests, began := 0, time.Now()
-		busy, _, err := r.both.CoresOf(func() (err error) {
-			requests, err = r.send(ctx, d)
-			return err
-		})
-		if err != nil {
-			return err
-		}
+		router, node := r.cores(func() { requests = r.send(d) })
 		each := milliseconds(time.Since(began)) / float64(requests)
-		quiet, _, err := r.both.CoresOf(func() error { return transport.Sleep(ctx, idle) })
-		if err == nil {
-			c = requestCost{(busy[0] - quiet[0]) * each, (busy[1] - quiet[1]) * each, busy[0] * each}
-		}
-		return err
+		idleRouter, idleNode := r.cores(func() { r.Sleep(idle) })
+		c = requestCost{(router - idleRouter) * each, (node - idleNode) * each, router * each}
 	})
-	return c, err
+	return c
 }
 
 // routedRequests measures the same router in front of a small and a large fleet.
-func routedRequests(kind routerload.Kind) func(context.Context, *compare.Bench) (compare.Repetition, error) {
-	return func(ctx context.Context, b *compare.Bench) (compare.Repetition, error) {
+func routedRequests(kind routerload.Kind) func(*compare.Bench) compare.Repetition {
+	return func(b *compare.Bench) compare.Repetition {
 		// By default this is the period of the routers' probes and polls.
-		workers, window := b.Fleet().Workers, b.WindowLength()*2/5
-		small, err := startRouted(ctx, b, smallFleet)
-		if err != nil {
-			return nil, err
-		}
-		large, err := startRouted(ctx, b, workers)
+		workers, window := b.Fleet().Workers, windowOf(b)*2/5
+		small, large := startRouted(b, smallFleet), startRouted(b, workers)
 		b.Inputs = fmt.Sprintf("%d and %d workers; prompts of %d tokens, one at a time for %v, all checked; idle CPU subtracted",
 			smallFleet, workers, routedTokens, window)
-		return eachArm(func(ctx context.Context, arm string) (map[string]float64, error) {
-			b.Stage(arm)
-			few, fewErr := small[arm].cost(ctx, kind, window, window/4)
-			many, manyErr := large[arm].cost(ctx, kind, window, window)
-			return map[string]float64{
+		return compare.EachArm(func(_ *bench.Scenario, arm string) report.Figures {
+			few, many := small[arm].cost(kind, window, window/4), large[arm].cost(kind, window, window)
+			return report.Figures{
 				"small": few.router + few.node, "large": many.router + many.node, "node": many.node,
 				"growth": (many.router + many.node) / (few.router + few.node), "rate": 1e3 / many.grossRouter,
-			}, errors.Join(fewErr, manyErr)
-		}), err
+			}
+		})
 	}
 }

@@ -1,10 +1,9 @@
 package realtimebench
 
 import (
-	"cmp"
-	"context"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
@@ -46,7 +45,12 @@ var servedTargets = map[string][2]float64{
 
 // servedRow compares one process and a cluster with Dynamo's served indexer and the floor.
 func servedRow(name, title string, pageSize int) compare.Row {
-	row := report.Row{Name: name, Title: title, Arms: []string{compare.ArmOne, compare.ArmRelease, compare.ArmThree, compare.ArmReleaseThree, compare.ArmFloor, compare.ArmDynamo}}
+	row := compare.Row{
+		Row:     report.Row{Name: name, Title: title},
+		Arms:    []string{compare.ArmOne, compare.ArmRelease, compare.ArmThree, compare.ArmReleaseThree, compare.ArmFloor, compare.ArmDynamo},
+		Peer:    compare.ArmDynamo,
+		Prepare: func(b *compare.Bench) compare.Repetition { return servedRepetition(b, pageSize) },
+	}
 	for _, f := range servedFigures {
 		for _, arm := range row.Arms {
 			m := report.Measure{Key: arm + "." + f.key, Title: f.title + ", " + arm, Unit: f.unit}
@@ -64,25 +68,20 @@ func servedRow(name, title string, pageSize int) compare.Row {
 			}
 		}
 	}
-	return compare.Row{Row: row, Prepare: func(_ context.Context, b *compare.Bench) (compare.Repetition, error) {
-		return servedRepetition(b, pageSize), nil
-	}}
+	return row
 }
 
 func servedRepetition(b *compare.Bench, pageSize int) compare.Repetition {
 	fleet := b.Fleet()
 	fleet.Dynamo, fleet.Turns, fleet.Workers = true, servedTurns, max(2, min(fleet.Workers, servedWorkers))
 	fleet.Capacity = b.Size(servedCapacity, fleet.Capacity)
-	fleet = withPageSize(fleet, pageSize)
-	requests := b.RequestRate(fleet)
+	rate := defaultRate
 	if pageSize == 1 {
-		requests = cmp.Or(b.Rate, pageOneRate) * float64(fleet.Workers)
+		rate = pageOneRate
 	}
-	measure := pacedRepetition(b, 1, fleet, requests, cmp.Or(b.Queries, requests))
-	return func(ctx context.Context, arms []string) (map[string]float64, error) {
-		figures, err := measure(ctx, slices.DeleteFunc(arms, func(arm string) bool {
-			return b.Command(arm) == nil || len(b.Arms) > 0 && !slices.Contains(b.Arms, arm)
-		}))
+	measure := pacedRepetition(b, 1, withPageSize(fleet, pageSize), rate, 0)
+	return func(s *bench.Scenario, arms []string) report.Figures {
+		figures := measure(s, slices.DeleteFunc(arms, func(arm string) bool { return b.Command(arm) == nil || !bench.Selects(b.Arms, arm) }))
 		for _, p := range servedPairings {
 			for _, f := range servedFigures {
 				if v, ok := figures[p.arm+"."+f.key]; ok && p.over != compare.ArmDynamo && figures[p.over+"."+f.key] > 0 {
@@ -90,6 +89,6 @@ func servedRepetition(b *compare.Bench, pageSize int) compare.Repetition {
 				}
 			}
 		}
-		return figures, err
+		return figures
 	}
 }

@@ -2,13 +2,13 @@ package releasebench
 
 import (
 	"bytes"
-	"encoding/binary"
 	"encoding/json"
 	"fmt"
 
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/workload"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
@@ -52,18 +52,12 @@ var dialects = []dialect{
 	{name: "mooncake-msgpack", plain: allJSON, mooncake: mooncakeMsgpack},
 }
 
-// request is an encoded query.
-type request struct {
-	path, contentType string
-	body              []byte
-}
-
-func (d *dialect) request(c *pacedfleet.Case, engine pacedfleet.Engine) (request, error) {
+// call returns the encoded query of a case.
+func (d *dialect) call(c *pacedfleet.Case, engine pacedfleet.Engine) driver.Call {
 	fields := d.scope()
 	if d.hashField != "" {
 		fields[d.hashField] = d.hashes(c, engine)
-		body, err := json.Marshal(fields)
-		return request{"/query_by_hash", jsonType, body}, err
+		return driver.Post("/query_by_hash", jsonType, bench.Must(json.Marshal(fields)))
 	}
 	if c.Query.Lora != "" {
 		fields["lora_name"] = c.Query.Lora
@@ -72,7 +66,9 @@ func (d *dialect) request(c *pacedfleet.Case, engine pacedfleet.Engine) (request
 		fields["multimodal"] = c.Query.Multimodal
 	}
 	if d.compact {
-		return packed(fields, c.Query.Tokens)
+		call := driver.Post("/query", api.PackedQuery, driver.Packed(fields, c.Query.Tokens))
+		call.Header.Set("Accept", api.CompactScores)
+		return call
 	}
 	fields["token_ids"] = c.Query.Tokens
 	if d.mooncake == mooncakeMsgpack {
@@ -80,11 +76,10 @@ func (d *dialect) request(c *pacedfleet.Case, engine pacedfleet.Engine) (request
 		encoder := msgpack.NewEncoder(&body)
 		encoder.SetCustomStructTag("json")
 		encoder.UseCompactInts(true)
-		err := encoder.Encode(fields)
-		return request{"/query", msgpackType, body.Bytes()}, err
+		bench.Check(encoder.Encode(fields))
+		return driver.Post("/query", msgpackType, body.Bytes())
 	}
-	body, err := json.Marshal(fields)
-	return request{"/query", jsonType, body}, err
+	return driver.Post("/query", jsonType, bench.Must(json.Marshal(fields)))
 }
 
 // scope returns the fields of a request that do not depend on the prompt.
@@ -103,15 +98,6 @@ func (d *dialect) scope() map[string]any {
 		fields["prefixes"] = true
 	}
 	return fields
-}
-
-func packed(fields map[string]any, tokens []uint32) (request, error) {
-	head, err := json.Marshal(fields)
-	body := append(binary.LittleEndian.AppendUint32(nil, uint32(len(head))), head...)
-	for _, token := range tokens {
-		body = binary.LittleEndian.AppendUint32(body, token)
-	}
-	return request{"/query", api.PackedQuery, body}, err
 }
 
 func (d *dialect) hashes(c *pacedfleet.Case, engine pacedfleet.Engine) []uint64 {
@@ -173,22 +159,15 @@ func parseMooncake(body []byte, dialect mooncakeDialect) (holdings, error) {
 		GPU     uint64
 	}
 	var response struct {
-		Data, Default instances
+		Data, Default instances // the latter is the tenant
 		Instances     instances `msgpack:"instances"`
 	}
-	var listed instances
-	var err error
-	switch dialect {
-	case mooncakeDraft:
-		err = json.Unmarshal(body, &response)
-		listed = response.Data
-	case mooncakeJSON:
-		err = json.Unmarshal(body, &response)
-		listed = response.Default // the tenant
-	case mooncakeMsgpack:
-		err = msgpack.Unmarshal(body, &response)
-		listed = response.Instances
+	unmarshal := json.Unmarshal
+	if dialect == mooncakeMsgpack {
+		unmarshal = msgpack.Unmarshal
 	}
+	err := unmarshal(body, &response)
+	listed := map[mooncakeDialect]instances{mooncakeDraft: response.Data, mooncakeJSON: response.Default, mooncakeMsgpack: response.Instances}[dialect]
 	found := holdings{}
 	for id, s := range listed {
 		found[api.ID(id)] = pacedfleet.Holding{Tiers: api.Tiers{GPU: s.GPU, Disk: s.Longest}}

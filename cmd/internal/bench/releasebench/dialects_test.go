@@ -2,10 +2,12 @@ package releasebench
 
 import (
 	"errors"
+	"math"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -33,21 +35,21 @@ func TestWrongResponsesAreRejected(t *testing.T) {
 
 func TestThePlainCostIsScaledToTheResponse(t *testing.T) {
 	plain := map[string]*arm{
-		top:     {runs: []run{{cpu: 100 * time.Microsecond, bytes: 1000}}},
-		allJSON: {runs: []run{{cpu: 200 * time.Microsecond, bytes: 101_000}}},
+		top:     {runs: []run{{cpu: 125, bytes: 1000}}},
+		allJSON: {runs: []run{{cpu: 250, bytes: 101_000}}},
 	}
 	ours := []run{{bytes: 301_000}}
-	if got := plainRuns(plain, allJSON, ours)[0].cpu; got != 400*time.Microsecond {
+	if got := plainRuns(plain, allJSON, ours)[0].cpu; math.Abs(got-500) > 1e-9 {
 		t.Errorf("all workers: %v", got)
 	}
-	if got := plainRuns(plain, top, ours)[0].cpu; got != 100*time.Microsecond {
+	if got := plainRuns(plain, top, ours)[0].cpu; got != 125 {
 		t.Errorf("top_k: %v", got)
 	}
 }
 
 func TestInvalidSelectionsAreRefused(t *testing.T) {
 	for _, c := range []Config{
-		{Only: []string{"query1"}},
+		{Config: compare.Config{Only: []string{"query1"}}},
 		{Models: Models{Kinds: []string{"plain"}}},
 		{Models: Models{Dialects: []string{"xml"}}},
 		{Models: Models{Nodes: []int{0}}},
@@ -55,6 +57,7 @@ func TestInvalidSelectionsAreRefused(t *testing.T) {
 		{Models: Models{Capacity: 100}},
 		{Models: Models{Window: -time.Second}},
 	} {
+		c.Repeat = 1
 		if c.Only == nil {
 			c.Only = []string{modelsRow}
 		}

@@ -3,7 +3,6 @@ package releasebench
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -57,31 +56,21 @@ var kinds = []kind{
 }
 
 func (m *Models) validate(forQueries bool) error {
-	knownKinds, names, workers := kinds, []string{events}, maxWorkers
+	knownKinds, extra, workers := kinds, events, maxWorkers
 	if forQueries {
-		knownKinds, names, workers = queriesKinds, []string{routerClient}, maxQueriesWorkers
-	}
-	for _, d := range dialects {
-		names = append(names, d.name)
+		knownKinds, extra, workers = queriesKinds, routerClient, maxQueriesWorkers
 	}
 	return errors.Join(
-		bench.CheckRowNames(m.Kinds, knownKinds, func(k kind) string { return k.name }),
-		bench.CheckRowNames(m.Dialects, names, func(name string) string { return name }),
-		checkRange("nodes", 1, maxNodes, m.Nodes...),
-		checkRange("workers", sampledWorkers, workers, m.Workers...),
-		checkRange("blocks of capacity", minCapacity, maxCapacity, cmp.Or(m.Capacity, minCapacity)),
-		checkRange("as the window", 0, time.Hour, m.Window),
+		bench.Among("kind", bench.Map(knownKinds, func(k kind) string { return k.name }), m.Kinds...),
+		bench.Among("dialect", append(dialectNames(), extra), m.Dialects...),
+		bench.Within("--nodes", 1, maxNodes, m.Nodes...),
+		bench.Within("--workers", sampledWorkers, workers, m.Workers...),
+		bench.Within("--capacity", minCapacity, maxCapacity, cmp.Or(m.Capacity, minCapacity)),
+		bench.Within("--window", 0, time.Hour, m.Window),
 	)
 }
 
-func checkRange[T int | time.Duration](what string, low, high T, values ...T) error {
-	for _, v := range values {
-		if v < low || v > high {
-			return fmt.Errorf("%w: %v %s, expected %v to %v", bench.ErrJob, v, what, low, high)
-		}
-	}
-	return nil
-}
+func dialectNames() []string { return bench.Map(dialects, func(d dialect) string { return d.name }) }
 
 func (m *Models) setDefaults(quick bool) {
 	m.Nodes = sortedOr(m.Nodes, 1, 3)
@@ -102,7 +91,7 @@ func sortedOr(values []int, defaults ...int) []int {
 }
 
 func (m *Models) kinds() []kind {
-	return slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool { return len(m.Kinds) > 0 && !slices.Contains(m.Kinds, k.name) })
+	return slices.DeleteFunc(slices.Clone(kinds), func(k kind) bool { return !bench.Selects(m.Kinds, k.name) })
 }
 
 // selects reports whether a kind has a line for a dialect, or for events.

@@ -2,20 +2,21 @@ package releasebench
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/harness"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 	"github.com/kvcluster/kvcluster/router/api"
-	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 const (
@@ -26,189 +27,210 @@ const (
 	// A cluster that holds stripedBlocks, twice the default of --stripe-from, is measured once no node has
 	// more than maxImbalance times the mean. Before that, fewer queries need an RPC.
 	stripedBlocks, maxImbalance = 100_000, 1.25
+	// routerClient is selected like a dialect.
+	routerClient = "router"
+	// routerQueries are in progress at once. Busy nodes wake less often per query, so a fleet's size shows more.
+	routerQueries = 8
 )
 
 // loaded is a cluster with default settings, whose workers have full caches.
 type loaded struct {
-	*compare.PacedArm
+	*compare.Paced
+	end       func()
 	http      http.Client
 	idleCores float64
 	cases     []pacedfleet.Case
 	table     *api.RankTable
-	nextGroup int     // the first worker of the next run of events
-	total     reading // at the latest scrape
+	nextGroup int // the first worker of the next run of events
 }
-
-// reading has the index reads of all nodes, and those that were RPCs. It omits hedges.
-type reading struct{ reads, rpcs float64 }
 
 // run has the figures of one measurement, per query or block operation.
 type run struct {
-	cpu time.Duration
-	reading
-	bytes   float64
-	partial float64 // percent
+	cpu         float64 // seconds
+	reads, rpcs float64 // of all nodes, without hedges
+	bytes       float64
+	partial     float64 // percent
 }
 
-func load(ctx context.Context, b *compare.Bench, arm string, nodes int, fleet pacedfleet.Config) (*loaded, error) {
-	a, err := b.StartPacedWithDefaults(ctx, arm, nodes, fleet)
+// subject is a kind and a size, loaded into each binary.
+type subject struct {
+	kind
+	size
+	ours, baseline *loaded // nil if it has failed, or there is none
+	wantsBaseline  bool
+}
+
+// load loads subjects at the same time. They last as long as b's scenario, or until their end.
+func (m *Models) load(b *compare.Bench, subjects ...*subject) {
+	b.Stage("load")
+	errs := make([]error, 2*len(subjects))
+	b.Each(len(errs), len(errs), func(i int) {
+		s := subjects[i/2]
+		if i%2 == 0 {
+			s.ours, errs[i] = m.loadArm(b, s, compare.ArmOne)
+		} else if s.wantsBaseline {
+			s.baseline, errs[i] = m.loadArm(b, s, compare.ArmRelease)
+		}
+	})
+	b.Failed(errors.Join(errs...))
+}
+
+func (m *Models) loadArm(b *compare.Bench, s *subject, arm string) (l *loaded, err error) {
+	scope, end := b.Scope()
+	err = bench.Try(func() {
+		l = &loaded{Paced: b.StartPaced(scope, arm, b.Defaults(arm), s.nodes, m.fleet(s.kind, s.workers)), end: end}
+		l.http = http.Client{Transport: &http.Transport{}, Timeout: time.Minute}
+		scope.Cleanup(l.http.CloseIdleConnections)
+		l.settle()
+		if s.replaced {
+			l.ReplaceHalf()
+		}
+	})
 	if err != nil {
-		return nil, err
-	}
-	l := &loaded{PacedArm: a, http: http.Client{Transport: &http.Transport{}, Timeout: time.Minute}}
-	if err := bench.Await(ctx, harness.DrainTimeout, func() error { return l.settled(ctx) }); err != nil {
-		l.close()
-		return nil, err
+		end()
+		return nil, fmt.Errorf("load %s, %v, %s: %w", s.name, s.size, arm, err)
 	}
 	return l, nil
 }
 
-func (l *loaded) close() {
-	if l != nil {
-		l.http.CloseIdleConnections()
-		l.Close()
+// present returns the clusters that are not nil.
+func present(clusters ...*loaded) []*loaded {
+	return slices.DeleteFunc(clusters, func(l *loaded) bool { return l == nil })
+}
+
+func (s *subject) end() {
+	for _, l := range present(s.ours, s.baseline) {
+		l.end()
 	}
 }
 
-// settled returns nil if the nodes hold the fleet's blocks in equal shares.
-func (l *loaded) settled(ctx context.Context) error {
-	replicas := min(compare.PacedReplicas, len(l.Nodes))
-	if err := l.Alive(); err != nil {
-		return bench.Final(err)
-	}
-	each, sum, err := l.HeldBlocks(ctx)
-	switch {
-	case err != nil:
-		return err
-	case sum < uint64(replicas*l.Fleet.Held()):
-		return fmt.Errorf("%w: the nodes hold %d blocks, expected %d replicas of %d", bench.ErrWrongAnswers, sum, replicas, l.Fleet.Held())
-	case l.Fleet.Held() >= stripedBlocks && float64(slices.Max(each)) > maxImbalance*float64(sum)/float64(len(each)):
-		return fmt.Errorf("%w: the nodes hold %v blocks", bench.ErrCluster, each)
-	}
-	return harness.Balanced(ctx, l.Nodes, replicas)
+// settle waits until the nodes hold the fleet's blocks in equal shares.
+func (l *loaded) settle() {
+	c := l.Cluster
+	c.AwaitFor(driver.DrainTimeout, "an even cluster", func() error {
+		c.AwaitHeld(driver.DrainTimeout, l.Held(), true)
+		if l.Held() >= stripedBlocks {
+			return c.Even(maxImbalance)
+		}
+		return c.Balanced()
+	})
 }
 
 // measureIdle sets the idle CPU of clusters to its median in a few short windows.
-func measureIdle(ctx context.Context, window time.Duration, clusters ...*loaded) error {
+func measureIdle(s *bench.Scenario, window time.Duration, clusters []*loaded) {
 	const windows, maxWindow = 3, 100 * time.Millisecond
-	var nodes []*harness.Node
-	for _, l := range clusters {
-		nodes = append(nodes, l.Nodes...)
-	}
-	cores := make([][]float64, len(clusters))
-	for range windows {
-		used, err := harness.UsageOf(nodes, func() error { return transport.Sleep(ctx, min(window, maxWindow)) })
-		if err != nil {
-			return err
+	s.Each(len(clusters), len(clusters), func(i int) {
+		var cores []float64
+		for range windows {
+			cores = append(cores, clusters[i].Cluster.Idle(min(window, maxWindow)).Cores())
 		}
-		for i, l := range clusters {
-			var cpu time.Duration
-			for _, each := range used.Each[:len(l.Nodes)] {
-				cpu += each
-			}
-			cores[i] = append(cores[i], cpu.Seconds()/used.Wall.Seconds())
-			used.Each = used.Each[len(l.Nodes):]
-		}
-	}
-	for i, l := range clusters {
-		l.idleCores = slices.Sorted(slices.Values(cores[i]))[windows/2]
-	}
-	return nil
+		clusters[i].idleCores = report.Median(cores)
+	})
 }
 
-// busyCPU returns the CPU that work adds to that of the idle nodes.
-func (l *loaded) busyCPU(work func() error) (time.Duration, error) {
-	used, err := harness.UsageOf(l.Nodes, work)
-	idle := time.Duration(l.idleCores * float64(used.Wall))
-	return used.CPU - min(idle, used.CPU/2), err // a burst in the idle windows must not make work look free
+// busyCPU returns the CPU seconds that work adds to those of the idle nodes.
+func (l *loaded) busyCPU(work func()) float64 {
+	used := l.Cluster.Measure(work)
+	return used.CPU - min(l.idleCores*used.Wall, used.CPU/2) // a burst in the idle windows must not make work look free
 }
 
 // awaitQuiet waits until the nodes have finished what no response has waited for.
-func (l *loaded) awaitQuiet(ctx context.Context) error {
-	const window, maxWindows, busyCores = 20 * time.Millisecond, 250, 0.2
-	for range maxWindows {
-		_, cores, err := l.CoresOf(func() error { return transport.Sleep(ctx, window) })
-		if err != nil || cores < l.idleCores+busyCores {
-			return err
-		}
-	}
-	return nil
+func (l *loaded) awaitQuiet() {
+	l.Cluster.AwaitQuiet(l.idleCores+0.2, 20*time.Millisecond, 5*time.Second)
 }
 
 // runEvents has the next group of workers serve requests without pauses.
-func (l *loaded) runEvents(ctx context.Context) (run, error) {
+func (l *loaded) runEvents() run {
 	from := l.nextGroup
-	to := min(from+compare.PacedGroup, l.Fleet.Workers)
-	l.nextGroup = to % l.Fleet.Workers
+	to := min(from+driver.Group, l.Workers)
+	l.nextGroup = to % l.Workers
 	operations := 0
-	cpu, err := l.busyCPU(func() error {
+	cpu := l.busyCPU(func() {
 		for range eventRequests {
 			for i := from; i < to; i++ {
-				operations += l.Fleet.Complete(i)
+				operations += l.Complete(i)
 			}
 		}
-		if err := l.AwaitMarker(ctx, l.Fleet.Mark(from, to), to-from); err != nil {
-			return err
-		}
-		return l.awaitQuiet(ctx) // for the other replica
+		l.MarkGroup(from, to)()
+		l.awaitQuiet() // for the other replica
 	})
-	return run{cpu: cpu / time.Duration(operations)}, err
+	return run{cpu: cpu / float64(operations)}
 }
 
-// prepareQueries has the sampled workers serve new conversations. tokens is the length of all prompts; 0 = various.
-func (l *loaded) prepareQueries(ctx context.Context, tokens int) error {
-	l.cases = nil
-	for k := range sampledWorkers {
-		i := k * l.Fleet.Workers / sampledWorkers
-		if tokens == 0 {
-			l.cases = append(l.cases, l.Fleet.NewCases(i)...)
-		} else {
-			l.cases = append(l.cases, l.Fleet.NewCaseOf(i, tokens))
+// prepareQueries has the sampled workers of clusters serve new conversations. tokens is the length of all prompts; 0 = various.
+func (m *Models) prepareQueries(s *bench.Scenario, clusters []*loaded, tokens int) {
+	for _, l := range clusters {
+		l.cases = nil
+		for k := range sampledWorkers {
+			i := k * l.Workers / sampledWorkers
+			if tokens == 0 {
+				l.cases = append(l.cases, l.NewCases(i)...)
+			} else {
+				l.cases = append(l.cases, l.NewCaseOf(i, tokens))
+			}
+			l.MarkGroup(i, i+1)()
 		}
-		if err := l.AwaitMarker(ctx, l.Fleet.Mark(i, i+1), 1); err != nil {
-			return err
+		l.settle()
+	}
+	measureIdle(s, m.Window, clusters) // it also lets all replicas apply the new conversations
+}
+
+// arm is what one cluster does for one line, and its runs.
+type arm struct {
+	measure func() run
+	runs    []run
+	err     error // ends the runs
+}
+
+// interleave measures all arms in every repetition.
+func interleave(repetitions int, arms []*arm) {
+	for _, a := range bench.Interleave(repetitions, arms) {
+		if a.err == nil {
+			a.err = bench.Try(func() { a.runs = append(a.runs, a.measure()) })
 		}
 	}
-	if err := bench.Await(ctx, harness.DrainTimeout, func() error { return l.settled(ctx) }); err != nil {
-		return err
-	}
-	_, err := l.newReads(ctx)
-	return err
 }
 
-// newReads returns the reads since the last call.
-func (l *loaded) newReads(ctx context.Context) (reading, error) {
-	counters, err := harness.CountersOf(ctx, l.Nodes)
-	before := l.total
-	l.total = reading{}
-	for _, c := range counters {
-		l.total.reads += c.LocalReads + c.RemoteReads - c.Hedges
-		l.total.rpcs += c.RemoteReads - c.Hedges
-	}
-	return reading{l.total.reads - before.reads, l.total.rpcs - before.rpcs}, err
+// queryArm warms a cluster up for a dialect, or for the routers' client. Each run takes at least a window of the nodes' CPU,
+// so that a busy machine does not shorten it. Unless mayBePartial is set, the arm fails without a complete response.
+func (l *loaded) queryArm(name string, window time.Duration, mayBePartial bool) *arm {
+	const warmUpShare = 4
+	a := new(arm)
+	a.err = bench.Try(func() {
+		if name == routerClient {
+			index := l.Cluster.RouterClient(time.Minute)
+			a.measure = func() run { return l.runAsRouter(index, window) }
+			a.measure() // the client learns the nodes, the block size and the rank table
+			return
+		}
+		q := &querier{loaded: l, dialect: &dialects[slices.Index(dialectNames(), name)], checked: make([][]byte, len(l.cases))}
+		q.calls = bench.Map(l.cases, func(c pacedfleet.Case) driver.Call { return q.dialect.call(&c, l.Engine) })
+		// Only the warm-up counts the reads, because the garbage of a scrape would be collected during the next run.
+		before := driver.Scrape(l.Cluster.Nodes()...)
+		q.run(window / warmUpShare)
+		after, warmUp := driver.Scrape(l.Cluster.Nodes()...), float64(q.sent)
+		reads := func(label string) float64 {
+			return (after.Sum("reads_total", label) - after.Hedges() - before.Sum("reads_total", label) + before.Hedges()) / warmUp
+		}
+		a.measure = func() run {
+			r := q.run(window)
+			r.reads, r.rpcs = reads(""), reads(`where="remote"`)
+			anyChecked := slices.ContainsFunc(q.checked, func(body []byte) bool { return body != nil })
+			bench.Require(mayBePartial || anyChecked, bench.ErrCluster, "all %d responses were partial", q.sent)
+			return r
+		}
+	})
+	return a
 }
 
-// querier sends a cluster's cases in one dialect.
+// querier sends a cluster's cases in one dialect, one at a time.
 type querier struct {
 	*loaded
-	dialect  *dialect
-	requests []request
-	sent     int
-	perQuery reading
+	dialect *dialect
+	calls   []driver.Call
+	sent    int
 	// checked has the last right response to each case. An equal one needs no decoding.
 	checked [][]byte
-}
-
-func (l *loaded) querier(d *dialect) (*querier, error) {
-	q := &querier{loaded: l, dialect: d, checked: make([][]byte, len(l.cases))}
-	for i := range l.cases {
-		r, err := d.request(&l.cases[i], l.Fleet.Engine)
-		if err != nil {
-			return nil, err
-		}
-		q.requests = append(q.requests, r)
-	}
-	return q, nil
 }
 
 // response is that to the case with the index of.
@@ -218,116 +240,92 @@ type response struct {
 	partial bool
 }
 
-// sendPasses sends all cases until the nodes have used that much CPU, so that a busy machine does not shorten the run.
+// run sends all cases until the nodes have used that much CPU, and then checks the responses that are not partial.
 // If queries are so slow that one pass takes much more, the next run continues it.
-func (q *querier) sendPasses(ctx context.Context, least time.Duration) (responses []response, err error) {
-	const slowPass = 200 * time.Millisecond
-	var used time.Duration
-	for used < least+slowPass && (used < least || len(responses)%len(q.cases) != 0) {
-		one, err := harness.UsageOf(q.Nodes, func() error {
-			next, err := q.send(ctx)
-			responses = append(responses, next)
-			return err
-		})
-		if err != nil {
-			return nil, err
-		}
-		used += one.CPU
-	}
-	return responses, nil
-}
-
-// warmUp makes a run whose CPU does not count. Only it counts the reads, because the garbage of a scrape
-// would be collected during the next run.
-func (q *querier) warmUp(ctx context.Context, least time.Duration) error {
-	_, runErr := q.run(ctx, least)
-	sum, err := q.newReads(ctx)
-	q.perQuery = reading{sum.reads / float64(q.sent), sum.rpcs / float64(q.sent)}
-	return errors.Join(runErr, err)
-}
-
-// run measures sendPasses, and checks the responses.
-func (q *querier) run(ctx context.Context, least time.Duration) (r run, err error) {
+func (q *querier) run(least time.Duration) (r run) {
+	const slowPass = 0.2 // seconds
 	var responses []response
-	partial := 0
-	r.cpu, err = q.busyCPU(func() (err error) {
-		responses, err = q.sendPasses(ctx, least)
-		for _, response := range responses {
-			if response.partial {
-				partial++
-			}
+	cpu := q.busyCPU(func() {
+		for left := least.Seconds(); left > 0 || left > -slowPass && len(responses)%len(q.cases) != 0; {
+			left -= q.Cluster.Measure(func() { responses = append(responses, q.send()) }).CPU
 		}
-		if err != nil || partial == 0 {
-			return err
+		if slices.ContainsFunc(responses, func(r response) bool { return r.partial }) {
+			q.awaitQuiet() // an owner completes a read that has timed out
 		}
-		return q.awaitQuiet(ctx) // an owner completes a read that has timed out
 	})
-	if err != nil {
-		return r, err
-	}
 	n := float64(len(responses))
-	r.cpu /= time.Duration(len(responses))
-	r.reading = q.perQuery
-	r.partial = 100 * float64(partial) / n
+	r.cpu = cpu / n
 	for _, response := range responses {
 		r.bytes += float64(len(response.body)) / n
-		if err := q.check(response); err != nil {
-			return r, err
+		if response.partial {
+			r.partial += 100 / n
+		} else if !bytes.Equal(response.body, q.checked[response.of]) {
+			found, err := q.dialect.parse(response.body, &q.table)
+			bench.Require(err == nil, bench.ErrWrongAnswers, "%w", err)
+			bench.Check(q.dialect.check(found, &q.cases[response.of], q.Workers))
+			q.checked[response.of] = response.body
 		}
 	}
-	return r, nil
+	return r
 }
 
-func (q *querier) send(ctx context.Context) (response, error) {
+func (q *querier) send() response {
 	of, pass := q.sent%len(q.cases), q.sent/len(q.cases)
 	q.sent++
-	r := q.requests[of]
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, q.Nodes[(of+pass)%len(q.Nodes)].URL+r.path, bytes.NewReader(r.body))
-	if err != nil {
-		return response{}, err
+	if q.dialect.compact && q.table != nil {
+		q.calls[of].Header.Set(api.RankTableHeader, strconv.FormatUint(q.table.ID, 10))
 	}
-	req.Header.Set("Content-Type", r.contentType)
-	if q.dialect.compact {
-		req.Header.Set("Accept", api.CompactScores)
-		if q.table != nil {
-			req.Header.Set(api.RankTableHeader, strconv.FormatUint(q.table.ID, 10))
-		}
-	}
-	res, err := q.http.Do(req)
-	if err != nil {
-		return response{}, err
-	}
-	defer res.Body.Close()
 	body := bytes.NewBuffer(make([]byte, 0, len(q.checked[of])+bytes.MinRead))
-	if _, err := body.ReadFrom(res.Body); err != nil {
-		return response{}, err
-	}
-	if res.StatusCode != http.StatusOK {
-		return response{}, fmt.Errorf("%w: a query got status %d: %.200q", bench.ErrCluster, res.StatusCode, body)
-	}
+	res := bench.Must(q.calls[of].Send(q.Cluster, &q.http, q.Cluster.Pick(of+pass).URL, body))
+	bench.Require(res.StatusCode == http.StatusOK, bench.ErrCluster, "a query got status %d: %.200q", res.StatusCode, body)
 	got := response{of: of, body: body.Bytes(), partial: res.Header.Get("X-Kvcluster-Partial") != ""}
 	if bytes.Equal(got.body, q.checked[of]) {
 		got.body = q.checked[of] // a long run must not keep every copy
 	}
-	return got, nil
+	return got
 }
 
-func (q *querier) check(r response) error {
-	if r.partial || bytes.Equal(r.body, q.checked[r.of]) {
-		return nil
+// runAsRouter sends the cases as the proxy and the picker do, until the nodes have used that much CPU. It checks every
+// response that is not partial. A refusal, which a busy machine may cause, counts as a partial response.
+func (l *loaded) runAsRouter(index *client.Client, least time.Duration) run {
+	const round = 50 * routerQueries
+	var sent float64
+	var partial atomic.Int64
+	send := func(i int) {
+		c := &l.cases[i%len(l.cases)]
+		query := c.Query
+		query.Prefixes = true
+		scores, err := index.QueryRanks(l.Cluster, query)
+		if errors.Is(err, client.ErrOverloaded) || err == nil && scores.Partial {
+			partial.Add(1)
+			return
+		}
+		checkRuns(bench.Must(scores, err), c, l.Workers)
 	}
-	found, err := q.dialect.parse(r.body, &q.table)
-	if err != nil {
-		return fmt.Errorf("%w: %w", bench.ErrWrongAnswers, err)
-	}
-	if err := q.dialect.check(found, &q.cases[r.of], q.Fleet.Workers); err != nil {
-		return err
-	}
-	q.checked[r.of] = r.body
-	return nil
+	cpu := l.busyCPU(func() {
+		for left := least.Seconds(); left > 0; sent += round {
+			left -= l.Cluster.Measure(func() { l.Cluster.Each(round, routerQueries, send) }).CPU
+		}
+	})
+	bench.Require(float64(partial.Load()) < sent, bench.ErrCluster, "all %.0f responses were partial", sent)
+	return run{cpu: cpu / sent, partial: 100 * float64(partial.Load()) / sent}
 }
 
-// hasChecked reports whether any response was complete and right.
-func (q *querier) hasChecked() bool {
-	return slices.ContainsFunc(q.checked, func(body []byte) bool { return body != nil })
+// checkRuns compares a response with what the fleet's workers hold, at the cost of its runs.
+func checkRuns(scores *api.RankScores, c *pacedfleet.Case, workers int) {
+	own, listed := driver.PlaceOf(scores, c.Worker), 0
+	for i, run := range scores.Runs {
+		got := pacedfleet.Holding{Tiers: run.Tiers}
+		if scores.Prefixes != nil {
+			got.Prefixes = scores.Prefixes[i]
+		}
+		hasOwn := run.First <= own && own < run.End
+		hasOthers := !hasOwn || run.End-run.First > 1
+		if hasOwn && got != c.Own || hasOthers && got != c.Others {
+			bench.Check(fmt.Errorf("%w: ranks %d to %d have %+v, expected %+v at %d and otherwise %+v", bench.ErrWrongAnswers, run.First, run.End-1, got, c.Own, own, c.Others))
+		}
+		listed += run.End - run.First
+	}
+	want := c.Holders(workers, true)
+	bench.Require(listed == want, bench.ErrWrongAnswers, "%d workers have a score, expected %d", listed, want)
 }

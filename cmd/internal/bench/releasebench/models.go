@@ -1,220 +1,110 @@
 package releasebench
 
 import (
-	"context"
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
-	"time"
-
-	"golang.org/x/sync/errgroup"
+	"strings"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 // Small fleets of several kinds load together, because a cluster waits about 10 s before it stripes.
 const maxLoadedKinds, maxLoadedWorkers = 5, 2000
 
-// modelsBench measures modelsRow.
-type modelsBench struct {
-	*compare.Bench
-	models Models
-	lines  []line
-}
-
 // size is that of a cluster and its fleet.
 type size struct{ nodes, workers int }
 
 func (s size) String() string { return fmt.Sprintf("%d workers on %d nodes", s.workers, s.nodes) }
 
-// subject is a kind, loaded into each binary.
-type subject struct {
-	kind
+// line has the runs of one kind, dialect and size. Runs with the same index belong to one repetition.
+type line struct {
+	kind, dialect string
 	size
-	ours, baseline *loaded // the latter may be nil
+	plain, ours []run
+	baseline    *arm // nil = none
 }
 
-// measureModels returns the lines of the tables. If some fail, it returns the others.
-func measureModels(ctx context.Context, b *compare.Bench, models Models) ([]report.RowReport, error) {
-	models.setDefaults(b.Quick)
-	m := &modelsBench{Bench: b, models: models}
-	var failed error
-	for _, nodes := range models.Nodes {
-		for _, workers := range models.Workers {
-			if ctx.Err() == nil {
-				failed = errors.Join(failed, m.measureSize(ctx, size{nodes, workers}))
-			}
+// modelsBench measures modelsRow.
+type modelsBench struct {
+	Models
+	lines []line
+}
+
+// measureModels adds the lines of queries, and then those of events. If some fail, it adds the others.
+func measureModels(b *compare.Bench, models Models) {
+	m := &modelsBench{Models: models}
+	m.setDefaults(b.Quick)
+	defer m.addTables(b)
+	for _, nodes := range m.Nodes {
+		for _, workers := range m.Workers {
+			at := size{nodes, workers}
+			b.Attempt(at.String(), func(b *compare.Bench) { m.measureSize(b, at) })
 		}
 	}
-	return m.tables(), failed
 }
 
-func (m *modelsBench) measureSize(ctx context.Context, at size) (failed error) {
-	var reference *loaded
-	defer func() { reference.close() }()
-	for group := range slices.Chunk(m.models.kinds(), max(1, min(maxLoadedKinds, maxLoadedWorkers/at.workers))) {
-		var loading errgroup.Group
-		start := func(into **loaded, arm string, k kind) {
-			loading.Go(func() (err error) {
-				quiet := *m.Bench // concurrent loads would overwrite each other's progress
-				quiet.Progress = nil
-				*into, err = load(ctx, &quiet, arm, at.nodes, m.models.fleet(k, at.workers))
-				if err != nil {
-					return fmt.Errorf("load %s, %v, %s: %w", k.name, at, arm, err)
-				}
-				return nil
-			})
+func (m *modelsBench) measureSize(b *compare.Bench, at size) {
+	reference := &subject{kind: kinds[0], size: at}
+	unloaded := []*subject{reference}
+	for group := range slices.Chunk(m.kinds(), max(1, min(maxLoadedKinds, maxLoadedWorkers/at.workers))) {
+		subjects := bench.Map(group, func(k kind) *subject { return &subject{kind: k, size: at, wantsBaseline: b.Baseline != nil} })
+		m.load(b, append(unloaded, subjects...)...)
+		unloaded = nil
+		if reference.ours == nil {
+			return
 		}
-		m.Stage(fmt.Sprintf("%s, %v: load", group[0].name, at))
-		if reference == nil {
-			start(&reference, compare.ArmOne, kinds[0])
-		}
-		subjects := make([]subject, len(group))
-		for i, k := range group {
-			subjects[i] = subject{kind: k, size: at}
-			start(&subjects[i].ours, compare.ArmOne, k)
-			if m.Baseline != nil {
-				start(&subjects[i].baseline, compare.ArmRelease, k)
-			}
-		}
-		failed = errors.Join(failed, loading.Wait())
 		for _, s := range subjects {
-			if reference != nil && s.ours != nil && ctx.Err() == nil {
-				failed = errors.Join(failed, m.measureSubject(ctx, s, reference))
+			if s.ours != nil {
+				b.Attempt(s.name, func(b *compare.Bench) { m.measureSubject(b, s, reference.ours) })
 			}
-			s.ours.close()
-			s.baseline.close()
-		}
-		if reference == nil || ctx.Err() != nil {
-			break
-		}
-	}
-	return failed
-}
-
-// arm is what one cluster does for one line, and its runs.
-type arm struct {
-	measure func() (run, error)
-	runs    []run
-	err     error // ends the runs
-}
-
-// interleave measures all arms in every repetition.
-func (m *modelsBench) interleave(arms []*arm) {
-	for _, i := range compare.Interleave(m.Repeat, len(arms)) {
-		if a := arms[i]; a.err == nil {
-			var r run
-			r, a.err = a.measure()
-			a.runs = append(a.runs, r)
+			s.end()
 		}
 	}
 }
 
-func (m *modelsBench) measureSubject(ctx context.Context, s subject, reference *loaded) error {
-	m.Stage(fmt.Sprintf("%s, %v: measure", s.name, s.size))
-	clusters := []*loaded{reference, s.ours}
-	if s.baseline != nil {
-		clusters = append(clusters, s.baseline)
+func (m *modelsBench) measureSubject(b *compare.Bench, s *subject, reference *loaded) {
+	clusters := present(reference, s.ours, s.baseline)
+	measureIdle(b.Scenario, m.Window, clusters)
+	if m.selects(s.kind, events) {
+		arms := bench.Map(clusters, func(l *loaded) *arm { return &arm{measure: l.runEvents} })
+		interleave(b.Repeat, arms)
+		bench.Check(errors.Join(arms[0].err, arms[1].err))
+		m.lines = append(m.lines, line{kind: s.name, dialect: events, size: s.size, plain: arms[0].runs, ours: arms[1].runs, baseline: append(arms, nil)[2]})
 	}
-	err := measureIdle(ctx, m.models.Window, clusters...)
-	if err == nil && m.models.selects(s.kind, events) {
-		err = m.measureEvents(ctx, s, clusters)
-	}
-	for _, l := range clusters {
-		if err == nil {
-			err = l.prepareQueries(ctx, 0)
-		}
-	}
-	if err == nil {
-		err = measureIdle(ctx, m.models.Window, clusters...) // it also lets all replicas apply the new conversations
-	}
-	if err == nil {
-		err = m.measureQueries(ctx, s, reference)
-	}
-	if err != nil {
-		return fmt.Errorf("%s, %v: %w", s.name, s.size, err)
-	}
-	return nil
-}
-
-// measureEvents takes the clusters of the reference, this binary and any baseline.
-func (m *modelsBench) measureEvents(ctx context.Context, s subject, clusters []*loaded) error {
-	var arms []*arm
-	for _, l := range clusters {
-		arms = append(arms, &arm{measure: func() (run, error) { return l.runEvents(ctx) }})
-	}
-	m.interleave(arms)
-	if err := errors.Join(arms[0].err, arms[1].err); err != nil {
-		return fmt.Errorf("%s: %w", events, err)
-	}
-	l := line{kind: s.name, dialect: events, size: s.size, plain: arms[0].runs, ours: arms[1].runs}
-	if s.baseline != nil {
-		l.baseline = arms[2]
-	}
-	m.lines = append(m.lines, l)
-	return nil
-}
-
-func (m *modelsBench) measureQueries(ctx context.Context, s subject, reference *loaded) (failed error) {
+	m.prepareQueries(b.Scenario, clusters, 0)
 	var all []*arm
-	add := func(l *loaded, name string) *arm {
-		all = append(all, m.queryArm(ctx, l, name, l == s.baseline))
-		return all[len(all)-1]
-	}
 	plain, ours, baseline := map[string]*arm{}, map[string]*arm{}, map[string]*arm{}
-	selected := slices.DeleteFunc(slices.Clone(dialects), func(d dialect) bool { return !m.models.selects(s.kind, d.name) })
-	for _, d := range selected {
-		if d.plain == allJSON && plain[top] == nil { // for plainRuns
-			plain[top] = add(reference, top)
-		}
-		if plain[d.plain] == nil {
-			plain[d.plain] = add(reference, d.plain)
-		}
-		ours[d.name] = add(s.ours, d.name)
-		if s.baseline != nil {
-			baseline[d.name] = add(s.baseline, d.name)
+	add := func(to map[string]*arm, l *loaded, name string) {
+		if l != nil && to[name] == nil {
+			to[name] = l.queryArm(name, m.Window, l == s.baseline)
+			all = append(all, to[name])
 		}
 	}
-	m.interleave(all)
+	selected := slices.DeleteFunc(slices.Clone(dialects), func(d dialect) bool { return !m.selects(s.kind, d.name) })
+	for _, d := range selected {
+		if d.plain == allJSON {
+			add(plain, reference, top) // for plainRuns
+		}
+		add(plain, reference, d.plain)
+		add(ours, s.ours, d.name)
+		add(baseline, s.baseline, d.name)
+	}
+	interleave(b.Repeat, all)
 	for name, a := range plain {
-		if a.err != nil {
-			return fmt.Errorf("the reference, %s: %w", name, a.err)
-		}
+		bench.Require(a.err == nil, bench.ErrCluster, "the reference, %s: %w", name, a.err)
 	}
 	for _, d := range selected {
-		a := ours[d.name]
-		if a.err != nil {
-			failed = errors.Join(failed, fmt.Errorf("%s: %w", d.name, a.err))
-			continue
+		if a := ours[d.name]; a.err != nil {
+			b.Failed(fmt.Errorf("%s, %v: %s: %w", s.name, s.size, d.name, a.err))
+		} else {
+			m.lines = append(m.lines, line{s.name, d.name, s.size, plainRuns(plain, d.plain, a.runs), a.runs, baseline[d.name]})
 		}
-		m.lines = append(m.lines, line{
-			kind:     s.name,
-			dialect:  d.name,
-			size:     s.size,
-			plain:    plainRuns(plain, d.plain, a.runs),
-			ours:     a.runs,
-			baseline: baseline[d.name],
-		})
 	}
-	return failed
-}
-
-// queryArm warms a cluster up for a dialect. Unless mayBePartial is set, the arm fails without a complete response.
-func (m *modelsBench) queryArm(ctx context.Context, l *loaded, name string, mayBePartial bool) *arm {
-	const warmUpShare = 4
-	q, err := l.querier(&dialects[slices.IndexFunc(dialects, func(d dialect) bool { return d.name == name })])
-	if err == nil {
-		err = q.warmUp(ctx, m.models.Window/warmUpShare)
-	}
-	return &arm{err: err, measure: func() (run, error) {
-		r, err := q.run(ctx, m.models.Window)
-		if err == nil && !mayBePartial && !q.hasChecked() {
-			err = fmt.Errorf("%w: all %d responses were partial", bench.ErrCluster, q.sent)
-		}
-		return r, err
-	}}
 }
 
 // plainRuns returns the reference's runs in a dialect, with the CPU for responses of the size of ours.
@@ -226,9 +116,78 @@ func plainRuns(plain map[string]*arm, name string, ours []run) []run {
 	for i, all := range runs {
 		few := plain[top].runs[i]
 		if all.cpu > few.cpu && all.bytes > few.bytes {
-			perByte := float64(all.cpu-few.cpu) / (all.bytes - few.bytes)
-			runs[i].cpu += time.Duration(perByte * (ours[i].bytes - all.bytes))
+			perByte := (all.cpu - few.cpu) / (all.bytes - few.bytes)
+			runs[i].cpu += perByte * (ours[i].bytes - all.bytes)
 		}
 	}
 	return runs
+}
+
+func (m *modelsBench) addTables(b *compare.Bench) {
+	kindOrder := func(l line) int { return slices.IndexFunc(kinds, func(k kind) bool { return k.name == l.kind }) }
+	dialectOrder := func(l line) int { return slices.Index(dialectNames(), l.dialect) }
+	slices.SortStableFunc(m.lines, func(a, b line) int { return cmp.Or(kindOrder(a)-kindOrder(b), dialectOrder(a)-dialectOrder(b)) })
+	for _, ofEvents := range []bool{false, true} {
+		for _, l := range m.lines {
+			if (l.dialect == events) == ofEvents {
+				b.Report.Add(m.row(l))
+			}
+		}
+	}
+}
+
+// tableLine returns a row whose name and title have the given cells.
+func tableLine(table, inputs string, repeat int, cells ...any) report.Series {
+	texts := bench.Map(cells, func(cell any) string { return fmt.Sprint(cell) })
+	return report.Series{Row: report.Row{Name: strings.Join(texts, "/"), Title: strings.Join(texts, "\t"), Table: table}, Inputs: inputs, Repeat: repeat}
+}
+
+// cpuOver returns the ratio of the CPU in each repetition.
+func cpuOver(runs, others []run) []float64 {
+	return bench.Map(driver.Range(0, len(runs)), func(i int) float64 { return runs[i].cpu / max(1e-9, others[i].cpu) })
+}
+
+func (m *modelsBench) row(l line) report.Series {
+	per, unit, scale := "query", "us", 1e6
+	overPlain := report.Measure{Key: "plain.ratio", Title: "over plain", AtLeast: 2, Aim: 1.3}
+	if l.dialect == events {
+		per, unit, scale = "block operation", "ns", 1e9
+		overPlain.AtLeast, overPlain.Aim = 0, 0
+	}
+	inputs := fmt.Sprintf("kind, dialect, nodes and workers; %d device blocks per worker", m.Capacity)
+	s := tableLine("models: CPU of all nodes per "+per, inputs, len(l.ours), l.kind, l.dialect, l.nodes, l.workers)
+	addCPU := func(key, title string, runs []run) {
+		s.AddMeasure(report.Measure{Key: key, Title: title, Unit: unit}, bench.Map(runs, func(r run) float64 { return r.cpu * scale }))
+	}
+	addReads := func(key, title string, runs []run) {
+		if l.dialect != events {
+			s.AddMeasure(report.Measure{Key: key + "reads", Title: title + "reads", MedianOnly: true}, bench.Map(runs, func(r run) float64 { return r.reads }))
+			s.AddMeasure(report.Measure{Key: key + "rpcs", Title: "RPCs", MedianOnly: true}, bench.Map(runs, func(r run) float64 { return r.rpcs }))
+			s.AddMeasure(report.Measure{Key: key + "partial", Title: "partial", Unit: "%"}, bench.Map(runs, func(r run) float64 { return r.partial }))
+		}
+	}
+
+	addCPU("cpu", "CPU", l.ours)
+	s.AddMeasure(overPlain, cpuOver(l.ours, l.plain))
+	if l.dialect != events {
+		s.AddMeasure(report.Measure{Key: "bytes", Title: "response", Unit: "kB", Scale: 1000, MedianOnly: true}, bench.Map(l.ours, func(r run) float64 { return r.bytes }))
+	}
+	for _, small := range m.lines {
+		if small.kind == l.kind && small.dialect == l.dialect && small.size == (size{l.nodes, m.Workers[0]}) && small.size != l.size {
+			growth := report.Measure{Key: "growth", Title: fmt.Sprintf("over %d workers", small.workers), AtLeast: float64(l.workers) / float64(small.workers), MedianOnly: true}
+			s.AddMeasure(growth, cpuOver(l.ours, small.ours))
+		}
+	}
+	addReads("", "", l.ours)
+	addReads("plain.", "plain: ", l.plain)
+	switch {
+	case l.baseline == nil:
+	case l.baseline.err != nil:
+		s.Invalid = []string{fmt.Sprint("the baseline: ", l.baseline.err)}
+	default:
+		s.AddMeasure(report.Measure{Key: "baseline.ratio", Title: "over baseline"}, cpuOver(l.ours, l.baseline.runs))
+		addCPU("baseline.cpu", "baseline: CPU", l.baseline.runs)
+		addReads("baseline.", "", l.baseline.runs)
+	}
+	return s
 }

@@ -26,17 +26,11 @@ func ThisHost() Host {
 	h := Host{Cores: runtime.NumCPU(), Go: runtime.Version() + " " + runtime.GOARCH}
 	h.CPU = meter.ProcField("/proc/cpuinfo", "model name")
 	h.MHz, _ = strconv.ParseFloat(meter.ProcField("/proc/cpuinfo", "cpu MHz"), 64)
-	if f := strings.Fields(meter.ProcField("/proc/meminfo", "MemTotal")); len(f) > 0 {
-		kb, _ := strconv.ParseInt(f[0], 10, 64)
-		h.Memory = kb << 10
-	}
-	if raw, err := os.ReadFile("/proc/sys/kernel/osrelease"); err == nil {
-		h.Kernel = strings.TrimSpace(string(raw))
-	}
-	if raw, err := os.ReadFile("/proc/loadavg"); err == nil {
-		first, _, _ := strings.Cut(string(raw), " ")
-		h.Load, _ = strconv.ParseFloat(first, 64)
-	}
+	h.Memory = int64(meter.ProcBytes("/proc/meminfo", "MemTotal"))
+	kernel, _ := os.ReadFile("/proc/sys/kernel/osrelease")
+	h.Kernel = strings.TrimSpace(string(kernel))
+	load, _ := os.ReadFile("/proc/loadavg")
+	_, _ = fmt.Sscan(string(load), &h.Load)
 	return h
 }
 

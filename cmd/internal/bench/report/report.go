@@ -20,6 +20,14 @@ type Report struct {
 	Rows      []RowReport `json:"rows"`
 }
 
+// New returns a report without rows. trace is "" for a generated one.
+func New(name, trace string, quick bool, repeat int) *Report {
+	return &Report{Name: name, Time: time.Now().UTC().Truncate(time.Second), Host: ThisHost(), Trace: trace, Generated: trace == "", Quick: quick, Repeat: repeat}
+}
+
+// Add adds a finished row.
+func (r *Report) Add(s Series) { r.Rows = append(r.Rows, s.Report()) }
+
 // RowReport has the figures of one row.
 type RowReport struct {
 	Name     string          `json:"name"`

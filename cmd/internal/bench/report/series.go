@@ -1,50 +1,60 @@
 package report
 
-import (
-	"maps"
-	"slices"
-	"strings"
-)
-
 // Row describes one row of a report.
 type Row struct {
 	Name, Title string
-	Arms        []string // the programs or variants that the row compares
 	Measures    []Measure
 	// Table names a table, in which the row is printed as one line. Its rows are adjacent, and tabs divide their titles into cells.
 	Table string
 }
 
-// Peer returns the last arm, with which the others are compared.
-func (r *Row) Peer() string { return r.Arms[len(r.Arms)-1] }
-
 // Series collects the repetitions of one row.
 type Series struct {
-	Row     Row
+	Row
 	Inputs  string
 	Repeat  int
 	Invalid []string
 	Figures map[string][]float64
 }
 
-// AddCompared adds the figures of one repetition, and their ratios to the peer's in that repetition.
-func (s *Series) AddCompared(figures map[string]float64) {
-	peer := s.Row.Peer()
-	for name, v := range figures {
-		s.Figures[name] = append(s.Figures[name], v)
-		if arm, key, _ := strings.Cut(name, "."); arm != peer && figures[peer+"."+key] != 0 {
-			s.Figures[name+".ratio"] = append(s.Figures[name+".ratio"], v/figures[peer+"."+key])
-		}
+// Figures are the results of one repetition, by key.
+type Figures = map[string]float64
+
+// Add adds a repetition.
+func (s *Series) Add(figures Figures) {
+	s.Repeat++
+	for key, v := range figures {
+		s.AddRuns(key, v)
 	}
+}
+
+// AddRuns adds values of one figure.
+func (s *Series) AddRuns(key string, runs ...float64) {
+	if s.Figures == nil {
+		s.Figures = map[string][]float64{}
+	}
+	s.Figures[key] = append(s.Figures[key], runs...)
+}
+
+// AddMeasure adds a measure with all its runs.
+func (s *Series) AddMeasure(m Measure, runs []float64) {
+	s.Measures = append(s.Measures, m)
+	s.AddRuns(m.Key, runs...)
+}
+
+// Spreads summarizes each figure.
+func (s *Series) Spreads() map[string]Spread {
+	spreads := map[string]Spread{}
+	for key, runs := range s.Figures {
+		spreads[key] = NewSpread(runs)
+	}
+	return spreads
 }
 
 // Report summarizes the repetitions and gives each measure its verdict.
 func (s *Series) Report() RowReport {
-	r := RowReport{Name: s.Row.Name, Title: s.Row.Title, Table: s.Row.Table, Inputs: s.Inputs, Repeat: s.Repeat, Invalid: s.Invalid, Figures: map[string]Spread{}}
-	for _, k := range slices.Sorted(maps.Keys(s.Figures)) {
-		r.Figures[k] = NewSpread(s.Figures[k])
-	}
-	for _, m := range s.Row.Measures {
+	r := RowReport{Name: s.Name, Title: s.Title, Table: s.Table, Inputs: s.Inputs, Repeat: s.Repeat, Invalid: s.Invalid, Figures: s.Spreads()}
+	for _, m := range s.Measures {
 		if runs := s.Figures[m.Key]; len(runs) > 0 {
 			sp := NewSpread(runs)
 			r.Measures = append(r.Measures, MeasureReport{Measure: m, Spread: sp, Verdict: m.Verdict(sp.Median)})

@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"strconv"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 )
 
 // Hex is a 64-bit number that JSON shows as "0x" and 16 digits.
@@ -46,17 +48,16 @@ func (s Spread) Text(verb string) string {
 	return fmt.Sprintf(verb+" ("+verb+".."+verb+")", s.Median, s.Min, s.Max)
 }
 
+// Median returns the median of some values.
+func Median(values []float64) float64 { return NewSpread(values).Median }
+
 // SpreadOf summarizes the value that figure extracts from each run.
-func SpreadOf[T any](runs []T, figure func(*T) float64) Spread {
-	out := make([]float64, len(runs))
-	for i := range runs {
-		out[i] = figure(&runs[i])
-	}
-	return NewSpread(out)
+func SpreadOf[T any](runs []T, figure func(T) float64) Spread {
+	return NewSpread(bench.Map(runs, figure))
 }
 
 // Sum adds up values.
-func Sum[T int | float64](values []T) (sum T) {
+func Sum[T int | uint64 | float64](values []T) (sum T) {
 	for _, v := range values {
 		sum += v
 	}
@@ -64,7 +65,7 @@ func Sum[T int | float64](values []T) (sum T) {
 }
 
 // MostOverMean is 1 when all values are equal, and 0 when all are 0.
-func MostOverMean[T int | float64](values []T) float64 {
+func MostOverMean[T int | uint64 | float64](values []T) float64 {
 	if Sum(values) == 0 {
 		return 0
 	}

@@ -8,6 +8,8 @@ import (
 	"math"
 	"slices"
 	"text/tabwriter"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 // The targets of a Comparison.
@@ -89,7 +91,7 @@ func (c Comparison) Print(w io.Writer) error {
 				unscored = fmt.Sprint(x.Fallbacks)
 			}
 			fmt.Fprintf(t, "%s\t%.1f%%\t%.2f\t%.2f\t%s\t%s\t%.0f ms\t%s\t%.1f ms\t%s\t%s\t%s\t%s\n", x.Policy, x.reusePercent(),
-				imbalance(x.Requests), imbalance(x.Computed), x.firstTokenSpread(50), x.firstTokenSpread(90), x.firstTokenMs(99), routing,
+				report.MostOverMean(x.Requests), report.MostOverMean(x.Computed), x.firstTokenSpread(50), x.firstTokenSpread(90), x.firstTokenMs(99), routing,
 				x.Decoding.Seconds()*1000/float64(max(x.Output, 1)), ratio, cpu, speed, unscored)
 		}
 		fmt.Fprintln(t)

@@ -2,17 +2,20 @@ package routebench
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
-	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/cmd/internal/suite/envoy"
 )
 
 // settleTime lets new routers subscribe, replay events and join their mesh while the trace is paused.
@@ -37,6 +40,7 @@ type generation struct {
 
 // deployment runs the replicas of one router as processes, behind a round-robin load balancer.
 type deployment struct {
+	*bench.Scenario
 	Programs
 	policy   Policy
 	replicas int
@@ -51,55 +55,111 @@ type deployment struct {
 	peers    []string    // metrics addresses of the old and new replicas
 	spent    time.Duration
 	stopping sync.WaitGroup
+	finished bool
+	outer    context.Context // ends only with an interrupt
 }
 
-func (d *deployment) start(ctx context.Context) (err error) {
-	if d.dir, err = os.MkdirTemp("", "kvcluster-routers-"); err != nil {
-		return err
+// deploy starts the routers and their index. They stop with the scenario, which keeps their logs unless finish was called.
+func deploy(outer context.Context, s *bench.Scenario, programs Programs, policy Policy, replicas int, fleet *mockfleet.Fleet) *deployment {
+	d := &deployment{Scenario: s, outer: outer, Programs: programs, policy: policy, replicas: replicas, fleet: fleet}
+	d.dir = bench.Must(os.MkdirTemp("", "kvcluster-routers-"))
+	s.Cleanup(d.close)
+	if policy.ours() {
+		address := driver.FreeAddress()
+		d.index.urls = []string{"http://" + address}
+		d.run(&d.index, d.index.urls[0]+"/ready", d.Kvcluster, "serve", "--listen", address)
+		d.await(&d.index)
+		bench.Check(fleet.Register(s, d.index.urls[0], "engine"))
 	}
-	if d.policy.ours() {
-		if err := d.startIndex(ctx); err != nil {
-			return err
-		}
-	}
-	if err := d.replace(ctx); err != nil {
-		return err
-	}
-	d.index.startup, err = d.index.cpu()
-	return err
+	d.replace()
+	d.index.skipCPU()
+	return d
 }
 
 // replace starts new replicas, as a rollout does. The old ones finish their requests.
-func (d *deployment) replace(ctx context.Context) (err error) {
-	g := &generation{}
-	d.current, d.replaced = g, d.current
-	if err := d.startReplicas(ctx, g); err != nil {
-		return err
-	}
-	transport.Sleep(ctx, settleTime)
-	if g.startup, err = g.cpu(); err != nil {
-		return err
-	}
-	return d.retire()
+func (d *deployment) replace() {
+	d.current, d.replaced = &generation{}, d.current
+	d.startReplicas(d.current)
+	d.Sleep(settleTime)
+	d.current.skipCPU()
+	d.retire()
 }
 
-func (d *deployment) run(g *generation, ready string, command ...string) error {
-	d.started++
-	name := fmt.Sprint(filepath.Base(command[0]), "-", d.started)
-	p, err := (&rig.Launcher{Command: command, Dir: d.dir}).Run(name)
-	if err == nil {
-		g.processes, g.ready = append(g.processes, p), append(g.ready, ready)
+func (d *deployment) startReplicas(g *generation) {
+	var pickers []envoy.Picker
+	free := bench.Must(rig.FreeAddresses(3 * d.replicas))
+	for at := range slices.Chunk(free, 3) {
+		d.peers = append(d.peers, at[1])
 	}
-	return err
-}
-
-func (g *generation) await(ctx context.Context) error {
-	for i, url := range g.ready {
-		if err := g.processes[i].AwaitHTTP(ctx, url); err != nil {
-			return err
+	for at := range slices.Chunk(free, 3) {
+		command, ready := d.command(at)
+		d.run(g, ready, slices.Concat(command, d.Flags[d.policy])...)
+		g.urls, pickers = append(g.urls, "http://"+at[0]), append(pickers, envoy.Picker{Address: at[0], Health: at[2]})
+		if d.policy == SMG && d.meshSeed == "" { // the others join it
+			d.meshSeed = at[2]
+			d.await(g)
 		}
 	}
-	return nil
+	d.await(g)
+	if d.policy == Envoy {
+		gateway := bench.Must(envoy.Start(d, envoy.Options{Binary: d.Envoy, Config: d.EnvoyConfig, Dir: d.dir, Pickers: pickers}))
+		g.urls, g.processes = []string{gateway.URL}, append(g.processes, gateway.Process)
+	}
+}
+
+func port(address string) string { return address[strings.LastIndex(address, ":")+1:] }
+
+// command returns the command line of one replica, which serves on at[0] and has its metrics
+// on at[1]. smg's manual advises a low threshold for bursts. Its event-driven mode needs gRPC engines.
+// SMGSticky has no mesh: the load balancer keeps each session on one replica.
+func (d *deployment) command(at []string) (command []string, ready string) {
+	listen, url := at[0], "http://"+at[0]
+	switch d.policy {
+	case Proxy, Envoy:
+		command = []string{d.Kvcluster, "proxy"}
+		if d.policy == Envoy {
+			command = []string{d.Kvcluster, "picker", "--health-listen", at[2]}
+		}
+		return append(command, "--server", d.index.urls[0], "--listen", listen, "--metrics-listen", at[1], "--load-peers", strings.Join(d.peers, ",")), "http://" + at[1] + "/ready"
+	case SMG, SMGSticky:
+		command = []string{
+			filepath.Join(d.Rivals, "smg"), "launch", "--policy", "cache_aware", "--disable-tokenizer-autoload", "--log-level", "warn",
+			"--load-monitor-interval", "1", "--balance-abs-threshold", "4",
+		}
+		if d.policy == SMG && d.replicas > 1 {
+			command = append(command, "--enable-mesh", "--mesh-host", "127.0.0.1", "--mesh-port", port(at[2]))
+			if d.meshSeed != "" {
+				command = append(command, "--mesh-peer-urls", d.meshSeed)
+			}
+		}
+	case VLLMCache:
+		command = []string{filepath.Join(d.Rivals, "vllm-router"), "--policy", "cache_aware", "--log-level", "error"}
+	case VLLMKV:
+		command = []string{
+			filepath.Join(d.Rivals, "vllm-router"), "--policy", "kv_aware", "--log-level", "error",
+			"--kv-event-model", model, "--kv-event-block-size", strconv.Itoa(blockSize),
+		}
+		for i, engine := range d.fleet.Engines {
+			at, worker := engine.Endpoint(), d.fleet.URLs[i]
+			command = append(command, "--kv-event-source", worker+"="+at.Publish, "--kv-event-replay-source", worker+"="+at.Replay)
+		}
+	}
+	return slices.Concat(command, []string{
+		"--host", "127.0.0.1", "--port", port(at[0]), "--prometheus-host", "127.0.0.1", "--prometheus-port", port(at[1]), "--worker-urls",
+	}, d.fleet.URLs), url + "/readiness"
+}
+
+func (d *deployment) run(g *generation, ready string, command ...string) {
+	d.started++
+	l := rig.Launcher{Command: command, Dir: d.dir}
+	g.processes = append(g.processes, bench.Must(l.Run(fmt.Sprint(filepath.Base(command[0]), "-", d.started))))
+	g.ready = append(g.ready, ready)
+}
+
+func (d *deployment) await(g *generation) {
+	for i, url := range g.ready {
+		bench.Check(g.processes[i].AwaitHTTP(d, url))
+	}
 }
 
 // route returns the replica for the nth request.
@@ -111,43 +171,33 @@ func (d *deployment) route(n int, session uint32) (url string, via *generation) 
 	return d.current.urls[n%len(d.current.urls)], d.current
 }
 
-func (d *deployment) finished(via *generation) error {
-	via.open--
-	return d.retire()
-}
-
-func (d *deployment) retire() error {
-	old := d.replaced
-	if old == nil || old.open > 0 {
-		return nil
+// retire stops the replaced replicas after their last request.
+func (d *deployment) retire() {
+	if old := d.replaced; old != nil && old.open == 0 {
+		d.spent, d.replaced = d.spent+old.cpu(), nil
+		d.stopping.Go(func() { rig.StopAll(old.processes) })
 	}
-	used, err := old.cpu()
-	d.spent, d.replaced = d.spent+used, nil
-	d.stopping.Go(func() { rig.StopAll(old.processes) })
-	return err
 }
 
-func (g *generation) cpu() (time.Duration, error) {
+func (g *generation) cpu() time.Duration {
 	sum := -g.startup
 	for _, p := range g.processes {
-		used, err := p.CPU()
-		if err != nil {
-			return 0, err
-		}
-		sum += used
+		sum += bench.Must(p.CPU())
 	}
-	return sum, nil
+	return sum
 }
 
-// cpu returns the CPU time of all routers and their index, without start-up.
-func (d *deployment) cpu() (time.Duration, error) {
-	routers, err := d.current.cpu()
-	index, indexErr := d.index.cpu()
-	return d.spent + routers + index, errors.Join(err, indexErr)
+// skipCPU counts the CPU time so far as start-up.
+func (g *generation) skipCPU() { g.startup += g.cpu() }
+
+// finish returns the CPU time of all routers and of their index, without start-up.
+func (d *deployment) finish() (routers, index time.Duration) {
+	routers, index = d.spent+d.current.cpu(), d.index.cpu()
+	d.finished = true
+	return routers, index
 }
 
-// close stops all processes. It keeps their logs if the replay failed.
-func (d *deployment) close(failure error) error {
+func (d *deployment) close() {
 	all := slices.Clone(d.index.processes)
 	for _, g := range []*generation{d.current, d.replaced} {
 		if g != nil {
@@ -156,8 +206,6 @@ func (d *deployment) close(failure error) error {
 	}
 	rig.StopAll(all)
 	d.stopping.Wait()
-	if failure != nil && !errors.Is(failure, context.Canceled) {
-		return fmt.Errorf("%w; logs are in %s", failure, d.dir)
-	}
-	return errors.Join(failure, os.RemoveAll(d.dir))
+	bench.Require(d.finished || d.outer.Err() != nil, bench.ErrCluster, "the routers' logs are in %s", d.dir)
+	bench.Check(os.RemoveAll(d.dir))
 }

@@ -5,10 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"slices"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 )
 
 // Setup is the number of router replicas and what happens to them.
@@ -65,7 +66,7 @@ func (r Row) group() string {
 // that succeeded, and the errors of the others.
 func Compare(ctx context.Context, m Matrix) (Comparison, error) {
 	if slices.ContainsFunc(m.Policies, Policy.rival) {
-		if err := onlyLoopback(); err != nil {
+		if err := bench.OnlyLoopback("the other routers", "bench-routers"); err != nil {
 			return nil, err
 		}
 	}
@@ -129,15 +130,4 @@ func (m Matrix) rows() (rows []Row) {
 		}
 	}
 	return rows
-}
-
-// onlyLoopback keeps third-party routers away from any network.
-func onlyLoopback() error {
-	interfaces, err := net.Interfaces()
-	for _, i := range interfaces {
-		if i.Flags&net.FlagUp != 0 && i.Flags&net.FlagLoopback == 0 {
-			return fmt.Errorf("the other routers could reach the network through %s; use `make bench-routers`, which creates a network namespace", i.Name)
-		}
-	}
-	return err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"slices"
@@ -13,10 +14,11 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/enginemodel"
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
-	"github.com/kvcluster/kvcluster/transport"
 )
 
 const (
@@ -49,6 +51,7 @@ type flight struct {
 // one request at a time, and moves the engines' clocks only when the routers have passed on
 // every chunk that is due, so that each router sees the load of the trace.
 type replayer struct {
+	*bench.Scenario
 	cfg    Config
 	result *Result
 	setup  Setup
@@ -75,31 +78,29 @@ type replayer struct {
 	due     int        // chunks that the engines have produced and the client has not received
 }
 
-func replay(ctx context.Context, r *replayer) (err error) {
+func replay(ctx context.Context, r *replayer) error {
+	return bench.Run(ctx, func(s *bench.Scenario) {
+		r.Scenario = s
+		r.start(ctx)
+		r.play()
+	})
+}
+
+func (r *replayer) start(outer context.Context) {
 	if r.wire != tokenIDs {
 		r.cfg.Trace, r.turnEnds = asChats(r.cfg.Trace)
 	}
 	cfg, n := r.cfg, len(r.cfg.Trace.Requests)
 	r.http = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 256, IdleConnTimeout: 30 * time.Second, DisableCompression: true}}
-	defer r.http.CloseIdleConnections()
+	r.Cleanup(r.http.CloseIdleConnections)
 	r.arrivals, r.chunks, r.flights = make(chan arrival, n), make(chan chunk, 2*n), make([][]flight, cfg.Engines)
 	r.result.Requests, r.result.Computed = make([]int, cfg.Engines), make([]int, cfg.Engines)
 
 	index := ""
 	if r.result.Policy == Proxy && r.tools == nil {
-		var stop func() error
-		if index, stop, err = startNode(ctx, cfg); err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, stop()) }()
+		index = r.startNode()
 	}
-	engines := mockengine.Config{Model: model, BlockSize: blockSize, Capacity: cfg.Capacity, Hash: mockengine.HashFast, Buffer: replayBuffer, NoReplay: r.wire == direct}
-	engines.Hardware = hardware
-	r.fleet, err = mockfleet.Start(cfg.Engines, engines, r.observe, cfg.Log)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, r.fleet.Close()) }()
+	r.fleet = startEngines(r.Scenario, cfg.Engines, mockengine.Config{Capacity: cfg.Capacity, NoReplay: r.wire == direct}, r.observe, cfg.Log)
 	for i, engine := range r.fleet.Engines {
 		engine.OnProgress = func(p mockengine.Progress) { r.record(i, p) }
 	}
@@ -108,25 +109,22 @@ func replay(ctx context.Context, r *replayer) (err error) {
 	case r.result.Policy.inProcess():
 		r.deciders = newDeciders(r.result.Policy, r.setup.replicas(), r.fleet.Engines)
 	case r.tools == nil:
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return err
-		}
+		l := bench.Must(net.Listen("tcp", "127.0.0.1:0"))
 		r.routers = &deployment{current: &generation{urls: []string{"http://" + l.Addr().String()}}}
-		if err := r.fleet.Proxy(ctx, proxy.Defaults(index), "engine", l); err != nil {
-			return err
-		}
+		bench.Check(r.fleet.Proxy(r, proxy.Defaults(index), "engine", l))
 	default:
-		r.routers = &deployment{Programs: *r.tools, policy: r.result.Policy, replicas: r.setup.replicas(), fleet: r.fleet}
-		defer func() { err = r.routers.close(err) }()
-		if err := r.routers.start(ctx); err != nil {
-			return err
-		}
+		r.routers = deploy(outer, r.Scenario, *r.tools, r.result.Policy, r.setup.replicas(), r.fleet)
 	}
-	defer r.sending.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	return r.play(ctx)
+	r.Cleanup(r.sending.Wait)
+}
+
+// startEngines starts engines that last as long as the scenario, and adds the common settings to theirs.
+func startEngines(s *bench.Scenario, n int, cfg mockengine.Config, front mockfleet.Front, log *slog.Logger) *mockfleet.Fleet {
+	cfg.Model, cfg.BlockSize, cfg.Hash = model, blockSize, mockengine.HashFast
+	cfg.Buffer, cfg.Hardware = replayBuffer, hardware
+	fleet := bench.Must(mockfleet.Start(n, cfg, front, log))
+	s.Cleanup(func() { bench.Check(fleet.Close()) })
+	return fleet
 }
 
 // observe shows the replayer what reaches an engine.
@@ -135,66 +133,59 @@ func (r *replayer) observe(i int, engine *mockengine.Server) http.Handler {
 	return mockfleet.AnswerRankTests(r.tokenizing.watch(engine))
 }
 
-func startNode(ctx context.Context, cfg Config) (address string, stop func() error, err error) {
+// startNode starts a node in this process, and returns its address.
+func (r *replayer) startNode() string {
 	c, listening, ended := node.Defaults(), make(chan string, 1), make(chan error, 1)
 	c.Name, c.Router.Address = "bench", "127.0.0.1:0"
 	c.Router.OnListen = func(a net.Addr) { listening <- a.String() }
-	ctx, cancel := context.WithCancel(ctx)
-	go func() { ended <- node.Run(ctx, c, cfg.Log) }()
-	select {
-	case address = <-listening:
-		return address, func() error { cancel(); return <-ended }, nil
-	case err := <-ended:
-		defer cancel()
-		return "", nil, cmp.Or(err, ctx.Err())
-	}
+	ctx, stop := context.WithCancel(context.WithoutCancel(r)) // it outlasts the proxy
+	go func() {
+		ended <- node.Run(ctx, c, r.cfg.Log)
+		close(listening)
+	}()
+	r.Cleanup(func() {
+		stop()
+		bench.Check(<-ended)
+	})
+	address, ok := <-listening
+	bench.Require(ok, bench.ErrCluster, "the node did not start")
+	return address
 }
 
-func (r *replayer) play(ctx context.Context) (err error) {
+func (r *replayer) play() {
 	requests := r.cfg.Trace.Requests
-	order := make([]int, len(requests))
-	for i := range order {
-		order[i] = i
-	}
+	order := driver.Range(0, len(requests))
 	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(requests[a].Time, requests[b].Time) })
 	first, began := requests[order[0]].Time, time.Now()
 	stepped := began
 	for _, i := range order {
 		if r.setup == Restart && r.sent == len(order)/2 {
 			paused := time.Now()
-			if err := r.restart(ctx); err != nil {
-				return fmt.Errorf("restart: %w", err)
-			}
+			r.restart()
 			began = began.Add(time.Since(paused))
 		}
 		for r.now < requests[i].Time {
 			to := min(requests[i].Time, r.stepEnd())
 			// Lost time is not made up, since that would exceed the speed.
 			if r.speed > 0 && r.wire != direct && r.sent > 0 {
-				transport.Sleep(ctx, time.Duration(float64(to-r.now)/r.speed)-time.Since(stepped))
+				r.Sleep(time.Duration(float64(to-r.now)/r.speed) - time.Since(stepped))
 			}
 			stepped = time.Now()
-			if err := r.advance(ctx, to); err != nil {
-				return err
-			}
+			r.advance(to)
 		}
-		if err := r.send(ctx, i); err != nil {
-			return fmt.Errorf("request %d: %w", i, err)
-		}
+		r.send(i)
 	}
 	r.result.Speed = (r.now - first).Seconds() / time.Since(began).Seconds()
 	for r.open > 0 {
-		if err := r.advance(ctx, r.now+tick); err != nil {
-			return err
-		}
+		r.advance(r.now + tick)
 	}
 	slices.Sort(r.result.Delivery)
 	slices.Sort(r.result.FirstToken)
 	slices.Sort(r.result.Routing)
 	if r.routers != nil {
-		r.result.CPU, err = r.routers.cpu()
+		routers, index := r.routers.finish()
+		r.result.CPU = routers + index
 	}
-	return err
 }
 
 // stepEnd returns the end of the next step, unless a request arrives first. Routers learn from
@@ -210,33 +201,29 @@ func (r *replayer) stepEnd() time.Duration {
 	return max(end, r.now+minStep)
 }
 
-func (r *replayer) restart(ctx context.Context) error {
+func (r *replayer) restart() {
 	if r.routers != nil {
-		return r.routers.replace(ctx)
+		r.routers.replace()
+	} else {
+		r.deciders = newDeciders(r.result.Policy, len(r.deciders), r.fleet.Engines)
 	}
-	r.deciders = newDeciders(r.result.Policy, len(r.deciders), r.fleet.Engines)
-	return nil
 }
 
 // advance moves every engine's clock and waits for the resulting chunks.
-func (r *replayer) advance(ctx context.Context, to time.Duration) error {
+func (r *replayer) advance(to time.Duration) {
 	r.now = to
 	for _, engine := range r.fleet.Engines {
-		if _, err := engine.Advance(to); err != nil {
-			return err
-		}
+		bench.Must(engine.Advance(to))
 	}
 	for ; r.due > 0; r.due-- {
 		select {
 		case c := <-r.chunks:
-			if err := r.received(c); err != nil {
-				return fmt.Errorf("request %d: %w", c.request, err)
-			}
+			r.received(c)
 		case <-time.After(stallTimeout):
-			return fmt.Errorf("%d response chunks did not arrive in %v", r.due, stallTimeout)
+			bench.Check(fmt.Errorf("%d response chunks did not arrive in %v", r.due, stallTimeout))
 		}
 	}
-	return ctx.Err()
+	bench.Check(r.Err())
 }
 
 // record takes the measurements from the engine, where they are the same for every router.
@@ -260,22 +247,23 @@ func (r *replayer) record(engine int, p mockengine.Progress) {
 	out.Computed[engine] += f.prompt - p.Cached
 }
 
-func (r *replayer) received(c chunk) error {
-	if c.err != nil || !c.last {
-		return c.err
+func (r *replayer) received(c chunk) {
+	bench.Require(c.err == nil, bench.ErrCluster, "request %d: %w", c.request, c.err)
+	if !c.last {
+		return
 	}
 	r.result.Predicted += c.predicted
 	if r.result.Policy.ours() && c.basis != "cache" && c.basis != "prefix" {
 		r.result.Fallbacks++
 	}
 	if c.via != nil {
-		return r.routers.finished(c.via)
+		c.via.open--
+		r.routers.retire()
 	}
-	return nil
 }
 
 // send returns when the request is queued at an engine.
-func (r *replayer) send(ctx context.Context, i int) (err error) {
+func (r *replayer) send(i int) {
 	tr := r.cfg.Trace
 	output := max(int(tr.Requests[i].Output), 1)
 	f := flight{prompt: tr.PromptTokens(i), output: output, delay: tokenizeTime(tr.PromptTokens(i))}
@@ -283,7 +271,7 @@ func (r *replayer) send(ctx context.Context, i int) (err error) {
 	if r.routers != nil {
 		url, via := r.routers.route(r.sent, tr.Requests[i].Session)
 		var routing time.Duration
-		engine, routing, err = r.deliver(ctx, url, chunk{request: i, via: via}, output)
+		engine, routing = r.deliver(url, chunk{request: i, via: via}, output)
 		if r.tokenizing.awaited() {
 			routing += tokenizeTime(f.prompt)
 		}
@@ -292,34 +280,34 @@ func (r *replayer) send(ctx context.Context, i int) (err error) {
 		tokens := tr.AppendTokens(make([]uint32, 0, f.prompt+output), i)
 		engine, f.progress = r.deciders[r.sent%len(r.deciders)](r.now, tokens, output)
 		if r.wire == direct {
-			err = r.fleet.Engines[engine].Submit(tokens, output)
+			bench.Check(r.fleet.Engines[engine].Submit(tokens, output))
 		} else {
-			_, _, err = r.deliver(ctx, r.fleet.URLs[engine], chunk{request: i}, output)
+			r.deliver(r.fleet.URLs[engine], chunk{request: i}, output)
 		}
 	}
 	r.flights[engine] = append(r.flights[engine], f)
 	r.sent++
 	r.open++
-	return err
 }
 
 // deliver posts a request and returns the engine at which it arrived, and how long that took.
-func (r *replayer) deliver(ctx context.Context, url string, c chunk, output int) (engine int, took time.Duration, err error) {
+func (r *replayer) deliver(url string, c chunk, output int) (engine int, took time.Duration) {
 	path, body := r.requestBody(c.request, output)
 	r.tokenizing.expect(body)
 	sent := time.Now()
 	r.sending.Go(func() {
-		c.err = r.stream(ctx, url+path, body, &c)
+		c.err = r.stream(r, url+path, body, &c)
 		c.last = true
 		r.chunks <- c
 	})
 	select {
 	case a := <-r.arrivals:
 		r.result.Delivery = append(r.result.Delivery, a.at.Sub(sent))
-		return a.engine, a.at.Sub(sent), nil
+		return a.engine, a.at.Sub(sent)
 	case failed := <-r.chunks: // the clocks are paused, so no chunk is due
-		return 0, 0, cmp.Or(failed.err, errors.New("unexpected response"))
+		bench.Check(fmt.Errorf("request %d: %w", c.request, cmp.Or(failed.err, errors.New("unexpected response"))))
 	case <-time.After(stallTimeout):
-		return 0, 0, fmt.Errorf("reached no engine in %v", stallTimeout)
+		bench.Check(fmt.Errorf("request %d reached no engine in %v", c.request, stallTimeout))
 	}
+	return 0, 0
 }

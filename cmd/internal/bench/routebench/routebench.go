@@ -23,6 +23,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 // Policy is a way to choose the engine.
@@ -114,20 +116,8 @@ func (r Result) firstTokenSpread(percentile int) string {
 	if len(r.Repeats) < 2 {
 		return text
 	}
-	var each []float64
-	for _, repeat := range r.Repeats {
-		each = append(each, repeat.firstTokenMs(percentile))
-	}
+	each := bench.Map(r.Repeats, func(repeat Result) float64 { return repeat.firstTokenMs(percentile) })
 	return fmt.Sprintf("%s (%.0f to %.0f)", text, slices.Min(each), slices.Max(each))
-}
-
-// imbalance returns the maximum over the mean.
-func imbalance(byEngine []int) float64 {
-	sum := 0
-	for _, n := range byEngine {
-		sum += n
-	}
-	return float64(slices.Max(byEngine)*len(byEngine)) / float64(max(sum, 1))
 }
 
 func percentileMs(sorted []time.Duration, percentile int) float64 {
@@ -143,7 +133,7 @@ func (r Report) Check() (err error) {
 	if float64(r.Proxy.Reused) < MinReuse*float64(r.TrueCaches.Reused) {
 		err = fmt.Errorf("the proxy reused %d tokens, below %.0f%% of the %d with true caches", r.Proxy.Reused, 100*MinReuse, r.TrueCaches.Reused)
 	}
-	if worst := max(imbalance(r.Proxy.Requests), imbalance(r.Proxy.Computed)); worst > MaxImbalance {
+	if worst := max(report.MostOverMean(r.Proxy.Requests), report.MostOverMean(r.Proxy.Computed)); worst > MaxImbalance {
 		err = errors.Join(err, fmt.Errorf("the proxy's busiest engine has %.2f times the mean load, above %.2f", worst, MaxImbalance))
 	}
 	return err
@@ -155,7 +145,7 @@ func (r Report) Print(w io.Writer) error {
 	fmt.Fprintln(t, "POLICY\tREUSED TOKENS\tOF PROMPTS\tBUSIEST/MEAN: REQUESTS\tCOMPUTED TOKENS\tDELIVERY P50\tP99")
 	for _, x := range []Result{r.RoundRobin, r.Proxy, r.TrueCaches} {
 		fmt.Fprintf(t, "%s\t%d\t%.1f%%\t%.2f\t%.2f\t%.2f ms\t%.2f ms\n", x.Policy, x.Reused, x.reusePercent(),
-			imbalance(x.Requests), imbalance(x.Computed), x.deliveryMs(50), x.deliveryMs(99))
+			report.MostOverMean(x.Requests), report.MostOverMean(x.Computed), x.deliveryMs(50), x.deliveryMs(99))
 	}
 	if err := t.Flush(); err != nil {
 		return err

@@ -17,8 +17,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
-	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 const (
@@ -70,73 +70,54 @@ type Streams struct {
 
 // Run prints each router's CPU per request, as the median and range of interleaved repeats.
 func (s Streams) Run(ctx context.Context, w io.Writer) error {
-	if slices.ContainsFunc(s.Policies, Policy.rival) {
-		if err := onlyLoopback(); err != nil {
-			return err
+	return bench.Run(ctx, func(all *bench.Scenario) {
+		if slices.ContainsFunc(s.Policies, Policy.rival) {
+			bench.Check(bench.OnlyLoopback("smg", "bench-streams"))
 		}
-	}
-	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "REQUEST\tROUTER\tCPU/REQUEST\tRANGE\tINDEX NODE, BESIDES")
-	for _, t := range s.Traffic {
-		routers, nodes := map[Policy][]time.Duration{}, map[Policy][]time.Duration{}
-		for n := range s.Repeats * len(s.Policies) {
-			p := s.Policies[n%len(s.Policies)]
-			s.Log.Info("measuring", "request", t.Name, "router", p)
-			router, node, err := s.measure(ctx, t, p)
-			if err != nil {
-				return fmt.Errorf("%s, %s: %w", t.Name, p, err)
+		table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+		fmt.Fprintln(table, "REQUEST\tROUTER\tCPU/REQUEST\tRANGE\tINDEX NODE, BESIDES")
+		for _, t := range s.Traffic {
+			var routers, nodes report.Series
+			for _, p := range bench.Interleave(s.Repeats, s.Policies) {
+				s.Log.Info("measuring", "request", t.Name, "router", p)
+				all.Part(fmt.Sprintf("%s, %s", t.Name, p), func(one *bench.Scenario) {
+					router, node := s.measure(ctx, one, t, p)
+					routers.AddRuns(string(p), router)
+					nodes.AddRuns(string(p), node)
+				})
 			}
-			routers[p], nodes[p] = append(routers[p], router), append(nodes[p], node)
+			for _, p := range s.Policies {
+				router := routers.Spreads()[string(p)]
+				fmt.Fprintf(table, "%s\t%s\t%.1f ms\t%.1f to %.1f\t%.1f ms\n", t.Name, p, router.Median, router.Min, router.Max, report.Median(nodes.Figures[string(p)]))
+			}
 		}
-		for _, p := range s.Policies {
-			router, node := slices.Sorted(slices.Values(routers[p])), slices.Sorted(slices.Values(nodes[p]))
-			fmt.Fprintf(table, "%s\t%s\t%.1f ms\t%.1f to %.1f\t%.1f ms\n", t.Name, p, percentileMs(router, 50), percentileMs(router, 0), percentileMs(router, 100), percentileMs(node, 50))
-		}
-	}
-	return table.Flush()
+		bench.Check(table.Flush())
+	})
 }
 
-// measure returns the CPU per request of a new router, and of its index node.
-func (s Streams) measure(ctx context.Context, t Traffic, p Policy) (router, node time.Duration, err error) {
-	cfg := mockengine.Config{Model: model, BlockSize: blockSize, Capacity: 1 << 16, Hash: mockengine.HashFast, Buffer: replayBuffer, Hardware: hardware}
-	fleet, err := mockfleet.Start(streamEngines, cfg, t.front, s.Log)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer func() { err = errors.Join(err, fleet.Close()) }()
-	d := &deployment{Programs: s.Programs, policy: p, replicas: 1, fleet: fleet}
-	defer func() { err = d.close(err) }()
-	if err := d.start(ctx); err != nil {
-		return 0, 0, err
-	}
+// measure returns the CPU milliseconds per request of a new router, and of its index node.
+func (s Streams) measure(outer context.Context, run *bench.Scenario, t Traffic, p Policy) (router, node float64) {
+	d := deploy(outer, run, s.Programs, p, 1, startEngines(run, streamEngines, mockengine.Config{Capacity: 1 << 16}, t.front, s.Log))
 	tr, turnEnds := asChats(t.trace())
 	client := &replayer{cfg: Config{Trace: tr}, wire: text, turnEnds: turnEnds, chunks: make(chan chunk, len(tr.Requests))}
 	client.http = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: t.Chats, DisableCompression: true}, Timeout: 2 * stallTimeout}
 	defer client.http.CloseIdleConnections()
 	for turn := range t.Later + 1 {
 		if turn == 1 { // the first turns count as start-up
-			for _, g := range []*generation{d.current, &d.index} {
-				used, err := g.cpu()
-				if err != nil {
-					return 0, 0, err
-				}
-				g.startup += used
-			}
+			d.current.skipCPU()
+			d.index.skipCPU()
 		}
 		var sending errgroup.Group
 		for chat := range t.Chats {
 			path, body := client.requestBody(turn*t.Chats+chat, 2)
-			sending.Go(func() error { return client.stream(ctx, d.current.urls[0]+path, body, &chunk{}) })
-			transport.Sleep(ctx, t.Gap)
+			sending.Go(func() error { return client.stream(run, d.current.urls[0]+path, body, &chunk{}) })
+			run.Sleep(t.Gap)
 		}
-		if err := sending.Wait(); err != nil {
-			return 0, 0, err
-		}
+		bench.Check(sending.Wait())
 	}
-	router, routerErr := d.current.cpu()
-	node, nodeErr := d.index.cpu()
-	requests := time.Duration(t.Chats * max(t.Later, 1))
-	return router / requests, node / requests, errors.Join(routerErr, nodeErr)
+	routers, index := d.finish()
+	requests := float64(t.Chats * max(t.Later, 1))
+	return 1e3 * routers.Seconds() / requests, 1e3 * index.Seconds() / requests
 }
 
 // front makes an engine finish each request on arrival, and lengthens its streams.

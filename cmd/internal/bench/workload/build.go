@@ -25,7 +25,7 @@ func BlankTape(workers, blockSize int) *Tape {
 
 // Add appends a batch to the tape, and its events to those of the reference model.
 func (t *Tape) Add(events Events, worker int, seq uint64, batch []encode.Event) {
-	taped := Batch{Engine: worker, Seq: seq, payload: VllmBatch(batch...)}
+	taped := Batch{Engine: worker, Seq: seq, Payload: VllmBatch(batch...)}
 	for _, e := range batch {
 		m := model.Event{Kind: model.Removed, Engines: e.Hashes, HasParent: e.HasParent, Parent: e.Parent, Tokens: e.Tokens, BlockSize: int(e.BlockSize)}
 		if e.Kind == engine.Stored {

@@ -1,4 +1,4 @@
 // Package workload builds the input of benchmarks on node processes: a Tape of engine batches, and
 // queries whose expected scores come from the reference model (chaos/model). A finished Tape is
-// read-only, and several clusters may receive it at once, each through its own Sockets.
+// read-only, and several clusters may receive it at once.
 package workload

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -76,26 +77,13 @@ func (m Events) Queries(prompts [][]uint32, engines []Engine) ([]Query, error) {
 	return out, group.Wait()
 }
 
-// Check compares the instances of a response with the model and returns a digest of their scores.
-func (q *Query) Check(instances json.RawMessage) (digest uint64, err error) {
-	var got map[string]struct {
-		Matched int `json:"longest_matched"`
+// Check compares a response with the model and returns a digest of its scores.
+func (q *Query) Check(r Response) (digest uint64, err error) {
+	got, err := r.Matched()
+	for instance, matched := range got {
+		digest += xxh3.HashStringSeed(instance, uint64(matched))
 	}
-	if err := json.Unmarshal(instances, &got); err != nil {
-		return 0, err
-	}
-	for instance := range q.Want {
-		if _, ok := got[instance]; !ok {
-			return 0, fmt.Errorf("%w: instance %s is missing", bench.ErrWrongAnswers, instance)
-		}
-	}
-	for instance, score := range got {
-		if score.Matched != q.Want[instance] {
-			return 0, fmt.Errorf("%w: instance %s scores %d, the model says %d", bench.ErrWrongAnswers, instance, score.Matched, q.Want[instance])
-		}
-		digest += xxh3.HashStringSeed(instance, uint64(score.Matched))
-	}
-	return digest, nil
+	return digest, cmp.Or(err, Compare(got, q.Want))
 }
 
 // CheckBest compares a response that is limited to k workers with the model. Ties may go either way.

@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,8 +37,8 @@ type Engine struct {
 type Batch struct {
 	Engine  int
 	Seq     uint64
-	topic   string
-	payload []byte
+	Topic   string
+	Payload []byte
 	// part is the fraction of its engine's batches that precede this one.
 	part float64
 	// Blocks that the batch stores and removes.
@@ -46,7 +47,7 @@ type Batch struct {
 
 // count sets the batch's block counts.
 func (b *Batch) count(d *engine.Decoder) error {
-	batch, err := d.Decode(b.payload)
+	batch, err := d.Decode(b.Payload)
 	if err != nil {
 		return fmt.Errorf("what an engine recorded: %w", err)
 	}
@@ -93,15 +94,7 @@ func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mo
 		t.Batches = append(t.Batches, p.batches...)
 	}
 	// Interleave the engines so that all finish at about the same time.
-	slices.SortStableFunc(t.Batches, func(a, b Batch) int {
-		switch {
-		case a.part < b.part:
-			return -1
-		case a.part > b.part:
-			return 1
-		}
-		return 0
-	})
+	slices.SortStableFunc(t.Batches, func(a, b Batch) int { return cmp.Compare(a.part, b.part) })
 	for t.Warm < len(t.Batches) && t.Batches[t.Warm].part < warmUpShare {
 		t.Warm++
 	}
@@ -130,7 +123,7 @@ type tapePublisher struct {
 }
 
 func (p *tapePublisher) Publish(topic string, seq uint64, payload []byte) error {
-	p.batches = append(p.batches, Batch{Engine: p.engine, Seq: seq, topic: topic, payload: slices.Clone(payload)})
+	p.batches = append(p.batches, Batch{Engine: p.engine, Seq: seq, Topic: topic, Payload: slices.Clone(payload)})
 	return nil
 }
 

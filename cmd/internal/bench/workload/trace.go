@@ -9,8 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
-// loadTrace returns the requests: those of a file, or generated ones with many first blocks.
-func loadTrace(c Config) (t *trace.Trace, err error) {
+// traceOf returns the requests: those of a file, or generated ones with many first blocks.
+func traceOf(c Config) (t *trace.Trace, err error) {
 	if c.Trace != "" {
 		t, err = trace.ReadFile(c.Trace)
 	} else {
@@ -87,3 +87,16 @@ func setPrompts(t *trace.Trace, shares []int, change bool) {
 // changeAt is the percentage of requests after which Config.ChangePrompts takes effect. That is after
 // the warm-up, so the cluster has adapted to the first prompts.
 const changeAt = 100 * warmUpShare
+
+// LoadTrace reads the first requests of a trace file. If path is empty, it generates a trace shaped
+// like the public one.
+func LoadTrace(path string, requests int) (*trace.Trace, error) {
+	if path == "" {
+		return trace.Generate(trace.DefaultGenerate(requests))
+	}
+	t, err := trace.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	return t.Head(requests), nil
+}

@@ -38,7 +38,7 @@ type Work struct {
 
 // New records what mock engines publish for a trace, and computes the expected scores.
 func New(ctx context.Context, c Config) (*Work, error) {
-	t, err := loadTrace(c)
+	t, err := traceOf(c)
 	if err != nil {
 		return nil, err
 	}

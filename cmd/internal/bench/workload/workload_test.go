@@ -15,7 +15,7 @@ func TestQueryCheck(t *testing.T) {
 		`{"1":{"longest_matched":32},"2":{"longest_matched":0}}`: true, `{"1":{"longest_matched":16}}`: false,
 		`{"1":{"longest_matched":32},"2":{"longest_matched":16}}`: false, `{}`: false,
 	} {
-		if _, err := q.Check([]byte(response)); errors.Is(err, bench.ErrWrongAnswers) == right {
+		if _, err := q.Check(Response{Instances: []byte(response)}); errors.Is(err, bench.ErrWrongAnswers) == right {
 			t.Errorf("%s: %v", response, err)
 		}
 	}
@@ -23,7 +23,7 @@ func TestQueryCheck(t *testing.T) {
 
 func TestClusterTraceHasTheGivenPrompts(t *testing.T) {
 	c := Config{Blocks: 2_000_000, BlockSize: 16, Prompts: []int{75, 25}, ChangePrompts: true}
-	requests, err := loadTrace(c)
+	requests, err := traceOf(c)
 	if err != nil {
 		t.Fatal(err)
 	}

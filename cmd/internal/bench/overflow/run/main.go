@@ -8,13 +8,13 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/overflow"
 )
 
@@ -67,27 +67,13 @@ func size(to *int, unit float64) func(string) error {
 }
 
 func run(c overflow.Config) error {
-	if flag.NArg() > 0 {
-		return fmt.Errorf("unexpected argument %q: separate the values of a flag with commas", flag.Arg(0))
-	}
-	program, err := os.ReadFile(c.Binary)
-	if err != nil {
-		return fmt.Errorf("read the kvcluster binary (make build writes it): %w", err)
-	}
-	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
-		return err
-	}
-	if c.Dir, err = os.MkdirTemp(c.Dir, time.Now().Format("overflow-20060102-150405-")); err != nil {
-		return err
-	}
-	fmt.Println("node logs:", c.Dir)
-	c.Binary = filepath.Join(c.Dir, "kvcluster") // a copy, which no rebuild can replace
-	if err := os.WriteFile(c.Binary, program, 0o755); err != nil {
-		return err
-	}
-	defer os.Remove(c.Binary)
 	rig.ClearSettings()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	return overflow.Check(ctx, c, os.Stdout)
+	return bench.Run(ctx, func(s *bench.Scenario) {
+		bench.Require(flag.NArg() == 0, bench.ErrJob, "unexpected argument %q: separate the values of a flag with commas", flag.Arg(0))
+		c.Binary, c.Dir = driver.CopyBinary(s, c.Binary, c.Dir, "overflow")
+		fmt.Println("node logs:", c.Dir)
+		bench.Check(overflow.Check(s, c, os.Stdout))
+	})
 }
