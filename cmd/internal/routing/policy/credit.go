@@ -45,7 +45,7 @@ func (c *credits) apply(p *Prompt, candidates []Candidate) (longest int) {
 	}
 	for i := range candidates {
 		c := &candidates[i]
-		c.indexed = int32(c.Cached) - max(c.assumed, c.pooled)
+		c.indexed = int32(c.Cached) - c.assumed
 		c.Awaited = 0
 		longest = max(longest, c.Cached, int(c.Junction))
 		if c.Junction > 0 {

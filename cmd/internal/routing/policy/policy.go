@@ -65,8 +65,8 @@ type Candidate struct {
 	Junction int32
 	Adapter  AdapterState // of the request's adapter
 
-	assumed int32 // what AssumePrevious added to Cached
-	pooled  int32 // what CreditPools added, in place of assumed
+	assumed int32 // what AssumePrevious or CreditPools added to Cached
+	pooled  int32 // the part of assumed that its pool holds
 	indexed int32 // Cached as the caller gave it
 }
 
@@ -106,6 +106,11 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 	idle := max(1-l.batch, 0)
 	idleWeight := (prefillWeight - waitWeight) * idle
 	queuedLeft, unstreamedLeft := l.unfinishedShares()
+	// One comparison spares most candidates both rare waits.
+	waitsFrom := AdapterBlocked
+	if p.spill.share > 0 {
+		waitsFrom = AdapterReady
+	}
 	// Most candidates have the same score, so its work is kept.
 	cached := -1
 	work := 0.0
@@ -140,11 +145,13 @@ func (l *Ledger) Cheapest(now time.Duration, p *Prompt, candidates []Candidate, 
 		if sequences+samples > usual {
 			wait += k.slots.unproven(usual).wait(sequences+samples, l.meanOutput()*pass)
 		}
-		if c.Adapter == AdapterBlocked {
-			wait += l.meanOutput() * pass
-		}
-		if p.spill.share > 0 {
-			wait += p.spill.wait(k, token, l.meanOutput()*emptyPass)
+		if c.Adapter >= waitsFrom {
+			if c.Adapter == AdapterBlocked {
+				wait += l.meanOutput() * pass
+			}
+			if p.spill.share > 0 {
+				wait += p.spill.wait(k, token, l.meanOutput()*emptyPass)
+			}
 		}
 		cost += waitWeight*wait + output*(samples*pass+n*(emptyPass*length+samples*token))
 		winsTie := cost == lowest && best < first && first <= i

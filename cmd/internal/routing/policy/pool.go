@@ -46,7 +46,8 @@ func CreditPools(p *Prompt, candidates []Candidate, together func(i int) int) {
 		c := &candidates[i]
 		own := c.Cached - int(c.assumed)
 		c.pooled = int32(c.Load.pool.share() * float64(max(together(i)-own, 0)))
-		c.Cached = own + int(max(c.assumed, c.pooled))
+		c.assumed = max(c.assumed, c.pooled)
+		c.Cached = own + int(c.assumed)
 		bestOwn = max(bestOwn, own)
 		best = max(best, own+int(c.pooled))
 		context += float64(c.Load.context)

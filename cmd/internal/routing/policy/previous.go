@@ -122,7 +122,8 @@ func (l *Ledger) timeAssumedHit(b *Booking, elapsed time.Duration, work, passes 
 func (c *Candidate) proof(p *Prompt) int {
 	known := int(c.indexed + c.Awaited)
 	tokens := min(p.Previous.Tokens, p.Tokens)
-	if c.assumed == 0 || p.covers(known, tokens) || tokens <= max(Stride, p.BlockSize) {
+	assumesTurn := c.assumed > 0 && c.ID == p.Previous.Rank
+	if !assumesTurn || p.covers(known, tokens) || tokens <= max(Stride, p.BlockSize) {
 		return 0
 	}
 	return (known + tokens) / 2
