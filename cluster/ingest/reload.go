@@ -270,6 +270,7 @@ func (r *reload) list(now time.Time) {
 					r.marked = repairs
 					sl.N.Uncredited += uint64(sl.pool.inv.List(lines, sl.src.loop.tl.Now()))
 					sl.markPool()
+					sl.src.markFlow() // the budget reads the inventory's size from the status
 				})
 			})
 		}

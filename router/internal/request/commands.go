@@ -61,7 +61,8 @@ func (q *Request) PeerURL() (string, error) { return q.url, q.require(fURL) }
 func (q *Request) AppendWorker(args []any) []any {
 	for _, f := range []struct{ key, text string }{
 		{"instance", q.Instance}, {"model", q.Model()}, {"group", q.routingGroup}, {"tenant", q.tenant},
-		{"endpoint", q.endpoint}, {"replay_endpoint", q.replay}, {"serving_url", q.servingURL}, {"by", q.by},
+		{"endpoint", q.endpoint}, {"replay_endpoint", q.replay}, {"serving_url", q.servingURL}, {"pool_url", q.poolURL},
+		{"by", q.by},
 	} {
 		if f.text != "" {
 			args = append(args, f.key, f.text[:min(len(f.text), MaxName)])

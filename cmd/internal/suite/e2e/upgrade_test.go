@@ -70,6 +70,12 @@ func testRollingUpgrade(t *testing.T, from release) {
 			t.Fatalf("a drain at %s in a mixed cluster: %v", name, err)
 		}
 	}
+	if from.protocol < state.Protocol14 {
+		pool := map[string]any{"instance_id": "pool", "model_name": "m", "block_size": 4, "endpoint": "ipc:///nonexistent/pool", "pool_parts": 2}
+		if status, text := call(t, "POST", c.nodes["n1"].url+"/register", pool, nil); status != 409 || !strings.Contains(text, "requires protocol 14") {
+			t.Fatalf("a pool's fields in a mixed cluster: %d %s", status, text)
+		}
+	}
 	c.terminate("n2")
 	if err := startOld("n2"); err != nil {
 		t.Fatalf("rollback before the raise: %v", err)
