@@ -47,7 +47,7 @@ func (r *run) openFleet() *driver.Fleet {
 		if registered += driver.Group; registered < c.Workers {
 			r.Stage("registering workers: %d of %d", registered, c.Workers)
 		} else {
-			r.Stage("filling the caches: %d of %d blocks", f.Held(), c.Workers*(f.Capacity+pacedfleet.SystemTokens/c.BlockSize))
+			r.Stage("filling the caches: %d %%", min(100, 100*f.Held()/(c.Workers*(f.Capacity+pacedfleet.SystemTokens/c.BlockSize))))
 		}
 		members, _ := driver.Get[[]api.Member](r, r.cluster.Pick(0), "members") // the next group asks again
 		for _, m := range members {

@@ -71,12 +71,11 @@ func (r *run) clusterLimit(phase driver.Timeline) *Limit {
 func describeQueries(phase driver.Timeline) *Limit {
 	d := phase.Demand()
 	l := &Limit{Kind: limitQueries, Text: "the nodes served the queries more slowly than they arrived"}
-	switch unscored := d.Unscored + d.Failed; {
-	case d.Marked > unscored:
-		l.Kind = limitMarks
-		l.Text = fmt.Sprintf("%.1f %% of the responses were partial or stale, as when nodes fall behind the events", 100*d.Share(d.Marked))
+	switch marked := d.Marked + d.Unscored; { // a response without any score is partial too
+	case marked > d.Failed:
+		return &Limit{Kind: limitMarks, Text: fmt.Sprintf("%.1f %% of the responses were partial or stale", 100*d.Share(marked))}
 	case !d.Normal():
-		l.Text = fmt.Sprintf("%.1f %% of the queries were refused, failed or timed out", 100*d.Share(unscored))
+		l.Text = fmt.Sprintf("%.1f %% of the queries were refused, failed or timed out", 100*d.Share(d.Failed))
 	}
 	if i := slices.IndexFunc(phase, func(s driver.Sample) bool { return s.Example != "" }); i >= 0 {
 		l.Text += " (" + phase[i].Example + ")"

@@ -81,6 +81,18 @@ func TestGeneratorIsBlamedOnlyWithEvidence(t *testing.T) {
 	}
 }
 
+func TestLimitNamesTheCommonestSymptom(t *testing.T) {
+	for demand, want := range map[driver.Demand]string{
+		{Complete: 90, Marked: 2, Failed: 8}:   limitQueries,
+		{Complete: 90, Marked: 8, Failed: 2}:   limitMarks,
+		{Complete: 90, Unscored: 8, Failed: 2}: limitMarks,
+	} {
+		if l := describeQueries(driver.Timeline{{Demand: demand}}); l.Kind != want || !strings.HasPrefix(l.Text, "8.0 %") {
+			t.Errorf("%+v: the limit is %+v, want %s", demand, l, want)
+		}
+	}
+}
+
 func TestOnlyALostConnectionMakesAWorkerAbandoned(t *testing.T) {
 	for _, c := range []struct {
 		status, lastError string

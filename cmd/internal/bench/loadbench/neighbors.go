@@ -91,7 +91,9 @@ func (r *run) admit() {
 
 // countOtherRuns notes runs that share the cluster, and therefore its capacity.
 func (r *run) countOtherRuns() {
-	runs := listNeighbors(r.cluster).runs
-	delete(runs, r.Name)
-	r.OtherRuns = max(r.OtherRuns, len(runs))
+	_ = bench.Try(func() { // the loss of that node must not void a result
+		runs := listNeighbors(r.cluster).runs
+		delete(runs, r.Name)
+		r.OtherRuns = max(r.OtherRuns, len(runs))
+	})
 }

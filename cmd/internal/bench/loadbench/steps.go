@@ -52,7 +52,7 @@ func Measure(ctx context.Context, cfg Config, log io.Writer) (*Result, error) {
 		r.traffic.SetLoad(driver.Load{})
 		r.countOtherRuns()
 		if r.Held == nil || r.Held.Factor < 1 {
-			bench.Check(errors.New("the load that held is below the given one"))
+			bench.Check(errors.New("the result is below the given load"))
 		}
 	})
 }
