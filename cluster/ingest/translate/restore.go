@@ -21,8 +21,15 @@ func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask)
 		return out
 	}
 	space := namespaceKey{c.Lora, c.Salt}
+	asked := make([]indexer.TierMask, 0, len(c.Engines))
+	provedAt := func(i int) indexer.TierMask { // it calls proved once for each block, in order
+		if i == len(asked) {
+			asked = append(asked, proved(c.Engines[i]))
+		}
+		return asked[i]
+	}
 	for i, h := range c.Engines {
-		tiers := proved(h)
+		tiers := provedAt(i)
 		id := t.blocks.find(h)
 		if id != 0 && tiers != 0 && t.isLoose(h) { // a loose block cannot be a parent, so map it again
 			tiers |= t.dropLoose(h, id).tiers
@@ -34,7 +41,14 @@ func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask)
 			if tiers == 0 || t.pool.has(h) || looseParent {
 				break
 			}
-			t.restoreBlock(&c, i, lowest(tiers), &out)
+			end := i + 1
+			for t.fastPathAllowed() && end < min(len(c.Engines), i+indexer.MaxRunLength) {
+				if t.blocks.find(c.Engines[end]) != 0 || !provedAt(end).Has(lowest(tiers)) {
+					break
+				}
+				end++
+			}
+			t.restoreBlocks(&c, i, end, lowest(tiers), &out)
 			id = t.blocks.find(h)
 		}
 		if id == 0 || t.namespaces.list[t.runOf(id).ns].namespaceKey != space {
@@ -50,8 +64,9 @@ func (t *Translator) Restore(c Chain, proved func(hash uint64) indexer.TierMask)
 	return out
 }
 
-// restoreBlock maps block i, whose parent is mapped.
-func (t *Translator) restoreBlock(c *Chain, i int, tier indexer.Tier, out *Outcome) {
+// restoreBlocks maps block i, whose parent is mapped, and if possible those up to end. An owner needs several times
+// the memory for a chain that grows by single blocks.
+func (t *Translator) restoreBlocks(c *Chain, i, end int, tier indexer.Tier, out *Outcome) {
 	at := place{kind: atRoot, ns: t.namespaces.hold(t.namespaces.internKey(namespaceKey{c.Lora, c.Salt}))}
 	defer t.namespaces.release(at.ns)
 	if i > 0 {
@@ -59,8 +74,20 @@ func (t *Translator) restoreBlock(c *Chain, i int, tier indexer.Tier, out *Outco
 		at.id = t.blocks.find(c.Engines[i-1])
 	}
 	t.scratch.fresh = t.scratch.fresh[:0]
-	t.storeStretch(at, tier, c.Engines[i:i+1], blockhash.Content{Locals: c.Locals}, i, false)
-	out.Stored++
-	t.lacking.subtract(tier, 1)
+	content := blockhash.Content{Locals: c.Locals}
+	stretch := c.Engines[i:end]
+	stored := false
+	if n := len(stretch); n > 1 {
+		t.blocks.reserve(n)
+		t.blocks.reserveUnits(n/4 + 2)
+		t.blocks.locate(stretch, t.scratch.probes(n))
+		_, stored = t.storeStretch(at, tier, stretch, content, i, true)
+	}
+	if !stored {
+		stretch = stretch[:1]
+		t.storeStretch(at, tier, stretch, content, i, false)
+	}
+	out.Stored += len(stretch)
+	t.lacking.subtract(tier, len(stretch))
 	t.attach(out)
 }
