@@ -42,7 +42,7 @@ type Inventory struct {
 	problems problems
 }
 
-// NewInventory returns an empty inventory. Clear returns its memory to the Room.
+// NewInventory returns an empty inventory. Only Clear frees its memory.
 func NewInventory(cfg Config) *Inventory {
 	return &Inventory{cfg: cfg, table: newTable(cfg.Room), stems: map[string]parsedStem{}, reviewed: numShards}
 }

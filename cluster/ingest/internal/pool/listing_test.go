@@ -126,3 +126,23 @@ func TestFullInventoryResurrectsNothing(t *testing.T) {
 		t.Errorf("%d refused, tiers %v", refused, inv.Tiers(7))
 	}
 }
+
+func TestLargeShardGrowsAndShrinks(t *testing.T) {
+	const rows = 100_000
+	inv := newInventory(Config{Model: "m"})
+	hash := func(i uint64) uint64 { return inv.table.hashAt(3, i*mixer) }
+	for i := range uint64(rows) {
+		inv.Store(inv.Bare("", hash(i)), indexer.Host)
+	}
+	if s := &inv.table.shards[3]; s.used != rows || s.mapped == nil {
+		t.Fatalf("%d rows, %d bytes mapped", s.used, len(s.mapped))
+	}
+	for i := range uint64(rows) {
+		if c := inv.Remove(inv.Bare("", hash(i)), indexer.Host); c.Before == 0 {
+			t.Fatalf("row %d was lost", i)
+		}
+	}
+	if inv.Bytes() != 0 {
+		t.Errorf("%d bytes are left", inv.Bytes())
+	}
+}

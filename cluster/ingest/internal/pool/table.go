@@ -29,7 +29,7 @@ type Room struct {
 // Used returns the bytes of all inventories.
 func (r *Room) Used() int64 { return r.used.Load() }
 
-// row has the bits of one hash. Bits beyond its length are 0.
+// row has the bits of one hash. Bits beyond its length are 0. It is valid until its shard gains or loses a row.
 type row []byte
 
 func (r row) has(column int) bool { return column>>3 < len(r) && r[column>>3]>>(column&7)&1 != 0 }
@@ -61,9 +61,10 @@ type table struct {
 type shard struct {
 	keys     []uint64 // the mixed hash without the shard's number, and a low bit of 1; 0 = free
 	rows     []byte
-	width    int // of a row, in bytes
-	used     int // slots
-	loadable int // rows; see Inventory.Loadable
+	mapped   []byte // has keys and rows; nil = they are on the heap
+	width    int    // of a row, in bytes
+	used     int    // slots
+	loadable int    // rows; see Inventory.Loadable
 }
 
 func newTable(room *Room) *table { return &table{room: room, seed: rand.Uint64()} }
@@ -152,7 +153,8 @@ func size(slots, width int) int64 { return int64(slots) * int64(8+width) }
 // rebuild moves the rows that are not empty to new memory.
 func (t *table) rebuild(s *shard, slots, width int) {
 	old := *s
-	*s = shard{keys: make([]uint64, slots), rows: make([]byte, slots*width), width: width, loadable: old.loadable}
+	*s = shard{width: width, loadable: old.loadable}
+	s.allocate(slots)
 	for from, key := range old.keys {
 		if r := old.row(from); key != 0 && !r.empty() {
 			to := s.probe(key)
@@ -162,6 +164,7 @@ func (t *table) rebuild(s *shard, slots, width int) {
 		}
 	}
 	t.account(size(slots, width) - size(len(old.keys), old.width))
+	old.free()
 }
 
 func (t *table) account(bytes int64) {
@@ -210,6 +213,8 @@ func (t *table) edit(s *shard, change func(row)) {
 }
 
 func (t *table) reset() {
-	clear(t.shards[:])
+	for i := range t.shards {
+		t.shards[i].free()
+	}
 	t.account(-t.bytes)
 }
