@@ -1,6 +1,7 @@
 package clusterbench
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -46,12 +47,8 @@ var figureRows = []struct{ key, title, unit, format string }{
 
 // Print writes the report as a table.
 func (r *Report) Print(w io.Writer) error {
-	source := r.Trace
-	if r.Generated {
-		source = "generated"
-	}
 	fmt.Fprintln(w, r.Host)
-	fmt.Fprintf(w, "trace %s: %d requests, %d first ids, the most frequent with %d requests\n", source, r.Requests, r.FirstIDs, r.LargestIDs)
+	fmt.Fprintf(w, "trace %s: %d requests, %d first ids, the most frequent with %d requests\n", cmp.Or(r.Trace, "generated"), r.Requests, r.FirstIDs, r.LargestIDs)
 	rate := "read as fast as nodes can"
 	if r.Rate > 0 {
 		rate = fmt.Sprintf("at most %.0f blocks a second", r.Rate)

@@ -27,6 +27,8 @@ const (
 	RouterTimeout = 250 * time.Millisecond
 	// ProbeTimeout limits a probe, and a request through a router.
 	ProbeTimeout = 3 * time.Second
+	// StaleBound is the age that docs/guarantees.md allows an unmarked score while node processes exit.
+	StaleBound = 3250 * time.Millisecond
 
 	// paceInterval separates two bursts of what has become due. Each burst wakes every node.
 	paceInterval = 10 * time.Millisecond

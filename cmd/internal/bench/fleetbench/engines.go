@@ -17,6 +17,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/client"
 )
@@ -253,11 +254,11 @@ type Probe struct {
 	Tokens []uint32
 }
 
-// Probe returns a prompt that the worker stored at least stalenessBound ago, or before its registration.
+// Probe returns a prompt that the worker stored at least driver.StaleBound ago, or before its registration.
 func (g *Generator) Probe(r ProbeRequest, out *Probe) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	since := time.Now().Add(-stalenessBound)
+	since := time.Now().Add(-driver.StaleBound)
 	if since.Before(g.filled) {
 		since = g.filled
 	}

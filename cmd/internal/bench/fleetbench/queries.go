@@ -23,8 +23,6 @@ const (
 	queryTimeout = time.Second
 	// recentRequests is how many of a worker's requests are queried, among them evicted ones.
 	recentRequests = 8
-	// stalenessBound is the age that docs/guarantees.md allows an unmarked score while node processes exit.
-	stalenessBound = 3250 * time.Millisecond
 	noWorker       = -1
 )
 
@@ -105,13 +103,13 @@ func (e *engines) probe(worker, back int) *prompt {
 	return p
 }
 
-// compare releases a probe. It returns an error unless the worker held that many tokens within stalenessBound.
+// compare releases a probe. It returns an error unless the worker held that many tokens within driver.StaleBound.
 func (e *engines) compare(p *prompt, score int) error {
 	switch order := call[int](e, e.engine(p.worker).generator, "Compare", Score{Probe: p.ID, Tokens: score}); {
 	case order < 0:
-		return wrongScore(p.worker, score, fmt.Sprint("has held more for ", stalenessBound))
+		return wrongScore(p.worker, score, fmt.Sprint("has held more for ", driver.StaleBound))
 	case order > 0:
-		return wrongScore(p.worker, score, fmt.Sprint("has held fewer for ", stalenessBound))
+		return wrongScore(p.worker, score, fmt.Sprint("has held fewer for ", driver.StaleBound))
 	}
 	return nil
 }

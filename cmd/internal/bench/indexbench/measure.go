@@ -230,10 +230,7 @@ func summarize(runs []Run) OplistArm {
 
 // Print writes the report as a table: medians, lowest and highest run.
 func (r *OplistReport) Print(w io.Writer) error {
-	source := r.Trace
-	if r.Generated {
-		source = "generated trace"
-	}
+	source := cmp.Or(r.Trace, "generated trace")
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(t, "op list\t%s  D=%d W=%d CAP=%d  checksum %#016x  %d block ops, %d held, %d distinct\n", source, r.D, r.W, r.Cap, uint64(r.Checksum), r.BlockOps, r.Held, r.Distinct)
 	fmt.Fprintf(t, "answers\t%d rows, depth sum %d, row hash %#016x: all as expected\n", r.Rows, r.DepthSum, uint64(r.RowHash))

@@ -2,6 +2,7 @@ package indexbench
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/chaos/trace"
@@ -57,11 +58,9 @@ type pageStream struct {
 	caches  []*pageCache
 }
 
-// pageCache models one engine's cache as an LRU list of trace IDs.
+// pageCache models one engine's cache.
 type pageCache struct {
-	at    map[uint32]int
-	order []uint32 // ID+1, least recently used first; 0 = a vacated entry
-	first int
+	ids   []uint32 // of the trace, least recently used first
 	pages int
 }
 
@@ -71,7 +70,7 @@ func outputID(i int) uint32 { return 1<<31 | uint32(i) }
 func newPageStream(t *trace.Trace) *pageStream {
 	s := &pageStream{sizes: map[uint32]int{}}
 	for range pageWorkers {
-		s.caches = append(s.caches, &pageCache{at: map[uint32]int{}})
+		s.caches = append(s.caches, new(pageCache))
 	}
 	for i := range t.Requests {
 		left := t.PromptTokens(i)
@@ -163,8 +162,8 @@ func (s *pageStream) request(ids []uint32, worker uint32, i int) {
 	for j := len(ids) - 1; j >= 0; j-- {
 		c.touch(ids[j])
 	}
-	for c.pages > pageCapacity {
-		id := c.evict()
+	for ; c.pages > pageCapacity; c.ids = c.ids[1:] {
+		id := c.ids[0]
 		at := len(s.keys)
 		s.append(id, 0, s.sizes[id])
 		s.events = append(s.events, pageEvent{worker: worker, removed: true, from: at, to: len(s.keys)})
@@ -172,26 +171,11 @@ func (s *pageStream) request(ids []uint32, worker uint32, i int) {
 	}
 }
 
-func (c *pageCache) holds(id uint32) bool { _, ok := c.at[id]; return ok }
+func (c *pageCache) holds(id uint32) bool { return slices.Contains(c.ids, id) }
 
 // touch makes an id the most recent one.
 func (c *pageCache) touch(id uint32) {
-	if at, ok := c.at[id]; ok {
-		c.order[at] = 0
-	}
-	c.at[id] = len(c.order)
-	c.order = append(c.order, id+1)
-}
-
-// evict removes and returns the least recently used ID.
-func (c *pageCache) evict() uint32 {
-	for c.order[c.first] == 0 {
-		c.first++
-	}
-	id := c.order[c.first] - 1
-	c.order[c.first] = 0
-	delete(c.at, id)
-	return id
+	c.ids = append(slices.DeleteFunc(c.ids, func(other uint32) bool { return other == id }), id)
 }
 
 func runPage(b *bencher) {
@@ -225,25 +209,19 @@ func runPage(b *bencher) {
 
 // check queries the last prompts and compares every score with the modeled caches.
 func (s *pageStream) check(b *bencher, a *indexArm, t *trace.Trace) {
-	want := uint64(0)
-	for _, c := range s.caches {
-		want += uint64(c.pages)
-	}
+	want := report.Sum(bench.Map(s.caches, func(c *pageCache) uint64 { return uint64(c.pages) }))
 	if held, _ := a.counts(); held != want {
 		wrong("%d pages held, want %d", held, want)
 	}
 	var samples []uint32
-	var tokens []uint32
 	var locals []uint64
 	for i := max(0, len(t.Requests)-400); i < len(t.Requests); i++ {
 		ids := t.Requests[i].IDs
-		tokens = tokens[:0]
+		var prompt pageStream
 		for _, id := range ids {
-			for j := range s.sizes[id] {
-				tokens = append(tokens, uint32(pageOf(id, j)%128_000))
-			}
+			prompt.append(id, 0, s.sizes[id])
 		}
-		if locals = blockhash.AppendTokens(locals[:0], tokens, 1, blockhash.Seed); len(locals) == 0 {
+		if locals = blockhash.AppendTokens(locals[:0], prompt.tokens, 1, blockhash.Seed); len(locals) == 0 {
 			continue
 		}
 		at := meter.Ticks()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
 	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 )
 
 // Tape is an op list stored as flat words. All repetitions map one file, because building the list
@@ -54,10 +55,6 @@ func NewTape(l *oplist.List, tr *trace.Trace) *Tape {
 	keys = make([]uint64, 0, t.StoredBlocks)
 	evicted = make([]uint64, 0, t.RemovedBlocks)
 	for o := range l.All {
-		parent := uint64(0)
-		if o.HasParent {
-			parent = 1
-		}
 		at, keyAt := len(contents), len(keys)
 		switch o.Kind {
 		case oplist.Query:
@@ -69,7 +66,7 @@ func NewTape(l *oplist.List, tr *trace.Trace) *Tape {
 			at = len(evicted)
 			evicted = append(evicted, o.Keys...)
 		}
-		ops = append(ops, uint64(o.Kind)|parent<<8|uint64(o.Worker)<<32, uint64(o.Request)|uint64(o.Blocks())<<32,
+		ops = append(ops, uint64(o.Kind)|uint64(number(o.HasParent))<<8|uint64(o.Worker)<<32, uint64(o.Request)|uint64(o.Blocks())<<32,
 			uint64(at)|uint64(keyAt)<<32, o.Parent)
 	}
 	words := append(make([]uint64, 0, tapeHeader+len(ops)+len(contents)+len(keys)+len(evicted)+t.Queries),
@@ -78,11 +75,7 @@ func NewTape(l *oplist.List, tr *trace.Trace) *Tape {
 	for i := range t.Queries {
 		words = append(words, uint64(tr.Requests[i/l.Config().Copies].Time))
 	}
-	tape, err := parseTape(words)
-	if err != nil {
-		panic(err) // the words were built above
-	}
-	return tape
+	return bench.Must(parseTape(words))
 }
 
 func parseTape(words []uint64) (*Tape, error) {

@@ -87,7 +87,7 @@ func (t *trial) restart() {
 	t.findExact()
 	var restarted atomic.Bool
 	t.Go(func() {
-		t.Sleep(staleBound)
+		t.Sleep(driver.StaleBound)
 		for i := range 3 {
 			n := t.cluster.Retire(i)
 			t.save(n)

@@ -165,7 +165,7 @@ func (t *trial) fillToLimit() {
 func (t *trial) approachLimit() int {
 	const steps, pause = 12, 500 * time.Millisecond
 	held, step := make([]int, steps), t.fleet.Published().Bytes/100
-	t.Sleep(staleBound)
+	t.Sleep(driver.StaleBound)
 	for i := range held {
 		held[i] = int(t.cluster.Held()[0])
 		t.fillSome(step)

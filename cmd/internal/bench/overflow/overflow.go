@@ -45,6 +45,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 )
 
 // Config selects and sizes the runs. Sizes of 0 select the row's default.
@@ -75,7 +76,7 @@ func (c Config) validate() error {
 		bench.Among("format", Defaults.Formats, c.Formats...),
 		bench.Among("page size", strings.Fields("1 2 4 8 16 32 64"), fmt.Sprint(c.PageSize)),
 		bench.Within("-tokens", 2000, 140_000, c.Tokens),
-		bench.Within("-duration", 2*staleBound+time.Millisecond, 1000*time.Hour, c.Duration),
+		bench.Within("-duration", 2*driver.StaleBound+time.Millisecond, 1000*time.Hour, c.Duration),
 		bench.Within("-turnover", 1e-6, 100, c.Turnover),
 		bench.Within("-max-workers", minWorkers, math.MaxInt32, c.MaxWorkers),
 		bench.Within("-timeout", time.Millisecond, 1000*time.Hour, c.Timeout),

@@ -6,16 +6,13 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-const (
-	// staleBound is the age after which an event must show in unmarked scores (docs/guarantees.md).
-	staleBound = 3250 * time.Millisecond
-	// maxExamples limits the wrong scores that a trial prints.
-	maxExamples = 12
-)
+// maxExamples limits the wrong scores that a trial prints.
+const maxExamples = 12
 
 // verdict is the result for one score.
 type verdict struct {
@@ -65,7 +62,7 @@ func (t *trial) query(worker int, tokens []uint32) *api.Scores {
 }
 
 // ask checks the score of a conversation. The fleet pauses meanwhile. A high score may be due to an eviction
-// in transit, so it ends the run once it is unmarked after staleBound. With awaitMark, ask also waits while a low
+// in transit, so it ends the run once it is unmarked after driver.StaleBound. With awaitMark, ask also waits while a low
 // score is marked, which tells lag from loss.
 func (t *trial) ask(c pacedfleet.Conversation, awaitMark bool) verdict {
 	t.checked++
@@ -80,7 +77,7 @@ func (t *trial) ask(c pacedfleet.Conversation, awaitMark bool) verdict {
 			}
 			return v
 		}
-		bench.Require(v.marked || waited <= staleBound, bench.ErrWrongAnswers, "a score is too high: %s", v.text)
+		bench.Require(v.marked || waited <= driver.StaleBound, bench.ErrWrongAnswers, "a score is too high: %s", v.text)
 		bench.Require(waited <= t.Timeout, bench.ErrCluster, "a score is still wrong and marked after %v: %s", t.Timeout, v.text)
 		t.beat()
 	}
@@ -154,7 +151,7 @@ func (t *trial) play(l traffic, done func() bool) (s scores) {
 	for batches, printed := 0, began; !done(); <-tick.C {
 		bench.Check(t.Err())
 		all := f.Conversations(random.IntN(f.Workers))
-		c, storedBefore := all[random.IntN(len(all))], time.Now().Add(-staleBound)
+		c, storedBefore := all[random.IntN(len(all))], time.Now().Add(-driver.StaleBound)
 		if l.oldPrompts {
 			c.Stored, c.Held, c.Device = min(c.Stored, oldPromptBlocks), min(c.Held, oldPromptBlocks), min(c.Device, oldPromptBlocks)
 			storedBefore = began

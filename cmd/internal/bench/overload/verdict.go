@@ -11,7 +11,7 @@ import (
 // The limits of the checks, which the package comment lists.
 const (
 	staleBound                                    = 2 * time.Second
-	staleBoundAfterKill                           = 3250 * time.Millisecond // docs/guarantees.md
+	staleBoundAfterKill                           = driver.StaleBound
 	maxRecoverySeconds                            = 60
 	maxSlowSeconds, maxReturnSeconds, minUnmarked = 30, 600, 0.99 // with one slow node
 	maxHandoverSeconds                            = 70            // from a slow node, for streams without replay

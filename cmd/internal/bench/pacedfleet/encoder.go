@@ -6,6 +6,8 @@ import (
 	"math"
 	"time"
 
+	"github.com/tinylib/msgp/msgp"
+
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
@@ -84,7 +86,7 @@ func (l *eventList) add(w eventWriter) {
 // appendBatch appends the payload of an update.
 func (e *encoder) appendBatch(b []byte, u *update, now time.Time) []byte {
 	const float64Code, list32Code, rank = 0xcb, 0xdd, 0
-	b = append(appendList(b, 3), float64Code)
+	b = append(msgp.AppendArrayHeader(b, 3), float64Code)
 	b = binary.BigEndian.AppendUint64(b, math.Float64bits(float64(now.UnixMicro())/1e6))
 	events := eventList{b: append(b, list32Code, 0, 0, 0, 0)}
 	head := len(events.b)
@@ -111,7 +113,7 @@ func (e *encoder) removeSingly(events *eventList, u *update) {
 	for s, block := range u.removedBlocks {
 		for group, r := range e.removals {
 			if e.holds(group, s, block) {
-				events.b = append(appendUint(append(events.b, r.before...), s.hash(block)), r.after...)
+				events.b = append(msgp.AppendUint64(append(events.b, r.before...), s.hash(block)), r.after...)
 				events.count++
 			}
 		}
@@ -133,7 +135,7 @@ func (e *encoder) removeTogether(events *eventList, u *update) {
 		w.list("block_hashes", blocks)
 		for s, block := range u.removedBlocks {
 			if e.holds(group, s, block) {
-				w.b = appendUint(w.b, s.hash(block))
+				w.b = msgp.AppendUint64(w.b, s.hash(block))
 			}
 		}
 		w.text("medium", media[u.tier])
@@ -157,7 +159,7 @@ func (e *encoder) offloadHashes(events *eventList, u *update, group int) {
 		}
 		w := beginEvent(events.b, "BlockStored")
 		w.list("block_hashes", 1)
-		w.b = appendUint(w.b, s.hash(block))
+		w.b = msgp.AppendUint64(w.b, s.hash(block))
 		w.optional("parent_block_hash", 0)
 		w.list("token_ids", 0)
 		w.number("block_size", 0)
@@ -193,7 +195,7 @@ func (e *encoder) store(b []byte, tier indexer.Tier, group int, s *span) eventWr
 	w.list("block_hashes", named)
 	for block := s.from; block < s.to; block++ {
 		if e.holds(group, s, block) {
-			w.b = appendUint(w.b, s.hash(block))
+			w.b = msgp.AppendUint64(w.b, s.hash(block))
 		}
 	}
 	w.optional("parent_block_hash", s.parent(e.sharedBlocks))
@@ -212,7 +214,7 @@ func (e *encoder) store(b []byte, tier indexer.Tier, group int, s *span) eventWr
 	if n := features.Lookahead; n > 0 {
 		w.list("lookahead_token_ids", s.len())
 		for end := s.from + 1; end <= s.to; end++ {
-			w.b = pool().appendTokens(appendList(w.b, n), s.start+end*e.pageSize, n)
+			w.b = pool().appendTokens(msgp.AppendArrayHeader(w.b, uint32(n)), s.start+end*e.pageSize, n)
 		}
 	}
 	return w
@@ -253,7 +255,7 @@ func (e *encoder) appendExtraKeys(b []byte, features *Engine, s *span, block int
 	}
 	if inside := block % imageDistance; features.Images && s.start != 0 && inside < imageBlocks {
 		b[head]++
-		b = appendText(appendList(b, 2), imageName(s.start, block-inside))
+		b = appendText(msgp.AppendArrayHeader(b, 2), imageName(s.start, block-inside))
 		b = binary.BigEndian.AppendUint32(append(b, int32Code), uint32(int32(-inside*e.pageSize)))
 	}
 	if b[head] == emptyList {

@@ -3,6 +3,8 @@ package pacedfleet
 import (
 	"math/rand/v2"
 	"sync"
+
+	"github.com/tinylib/msgp/msgp"
 )
 
 const (
@@ -25,7 +27,7 @@ var pool = sync.OnceValue(func() *tokenPool {
 	random := rand.New(rand.NewPCG(3, 4))
 	for i := range p.tokens {
 		t := random.Uint32N(vocabulary)
-		p.encoded = appendUint(p.encoded, uint64(t))
+		p.encoded = msgp.AppendUint64(p.encoded, uint64(t))
 		p.tokens[i] = t
 		p.offsets[i+1] = uint32(len(p.encoded))
 	}

@@ -1,6 +1,7 @@
 package report
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -10,12 +11,8 @@ import (
 
 // Print writes all rows as tables of the median, the lowest and the highest run.
 func (r *Report) Print(w io.Writer) error {
-	source := r.Trace
-	if r.Generated {
-		source = "generated"
-	}
 	fmt.Fprintln(w, r.Host)
-	if fmt.Fprintf(w, "trace %s", source); r.List != "" {
+	if fmt.Fprintf(w, "trace %s", cmp.Or(r.Trace, "generated")); r.List != "" {
 		fmt.Fprintf(w, "; op list %s, checksum %#016x", r.List, uint64(r.Checksum))
 	}
 	fmt.Fprintln(w)

@@ -74,6 +74,7 @@ func StoredEvent(hashes, parents []uint64, tokens []uint32) encode.Event {
 	return e
 }
 
+// VllmBatch encodes events as one batch of vLLM.
 func VllmBatch(events ...encode.Event) []byte {
 	return encode.Append(nil, encode.VLLMMap, &encode.Batch{Events: events})
 }
