@@ -36,7 +36,7 @@ func startSingle(b *testing.B) (*nodeProcess, *client.Client) {
 	}
 	c := &processes{tb: b, dir: b.TempDir(), bin: bin, nodes: map[string]*nodeProcess{}}
 	b.Cleanup(c.stop)
-	p := c.start("n1")
+	p := c.start("n1", "--snapshot-every", "24h") // a snapshot takes memory and CPU, at a time that differs between the sides
 	c.awaitReady("n1")
 	cl, err := client.New(p.url, time.Minute)
 	if err != nil {
