@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -117,6 +118,7 @@ func (f *Fake) Address() string { return f.Listener.Addr().String() }
 
 // List makes a fake index list workers.
 func (f *Fake) List(workers ...api.Worker) {
+	workers = slices.Clone(workers) // the caller may change them for its next list
 	f.Handle("/workers", func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(workers) })
 }
 
