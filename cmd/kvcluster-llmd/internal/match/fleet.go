@@ -79,8 +79,10 @@ func poolRanks(workers []api.Worker, group string) map[workerOfModel][]api.RankI
 			continue
 		}
 		pool := workerOfModel{w.Model, w.Instance}
-		for key := range w.Listeners {
-			if rank, err := strconv.ParseUint(key, 10, 32); err == nil {
+		for key, l := range w.Listeners {
+			// The index keeps the score of an unreachable master for a while.
+			dead := (l.Status == "pending" || l.Status == "failed") && l.LastError != ""
+			if rank, err := strconv.ParseUint(key, 10, 32); err == nil && !dead {
 				pools[pool] = append(pools[pool], api.RankID{Instance: w.Instance, Rank: uint32(rank)})
 			}
 		}

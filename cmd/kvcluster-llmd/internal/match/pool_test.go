@@ -61,3 +61,13 @@ func TestPoolIsNotPresumed(t *testing.T) {
 		}
 	}
 }
+
+// The index keeps the score of a dead master for a while, and a credit would skip remote prefills.
+func TestPoolGivesNoCreditWhileItsMasterIsDead(t *testing.T) {
+	n := nodeWithPools("p", "q")
+	n.workers[2].Listeners["0"] = api.Listener{Status: "pending", LastError: "connection refused", Type: api.TypePool}
+	got := open(t, serve(t, n)).match(request(50), a, b).Matches
+	if got[0] != (Match{BlockSize: 4, Total: 12, GPU: 2, CPU: 2, Disk: 2}) || got[1].Pool != 10 {
+		t.Errorf("got %+v", got)
+	}
+}
