@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scoring"
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -41,12 +42,12 @@ func (a *Attempt) countHits(c *api.Counts) {
 }
 
 // expectPool lets the response show whether its rank loads from its pool. A marked score may be too high
-// or too low, so the response to it shows nothing.
+// or too low, so the response to it shows nothing. Nor does a response without a prediction.
 func (a *Attempt) expectPool() {
 	p := &a.predicted
 	if p.Pooled > 0 {
 		marked := p.Basis == scoring.Partial || p.Basis == scoring.Stale
-		a.booking.ExpectPool(a.route.request.Prompt, p.Own, p.Pooled, !marked)
+		a.booking.ExpectPool(a.route.request.Prompt, p.Own, p.Pooled, !marked && p.Tokens >= 0)
 	}
 }
 
@@ -60,6 +61,10 @@ func (a *Attempt) compareUsage() {
 		return
 	}
 	a.scored.Check(a.predicted, a.scanner.Cached)
+	// A pool scores too low until its hashes are resolved, so it may explain any hit.
+	if a.target.Pool != scheduler.NoPool && a.booking.PoolTrusted {
+		return
+	}
 	// The events of a recent request may still have been under way. Its credit is rounded down to a stride.
 	excess := int(c.ReportedTokens) - max(a.predicted.Tokens, a.predicted.Pooled, a.booking.Credited)
 	if a.predicted.Exact && a.predicted.Basis == scoring.Cache && excess > policy.Stride {

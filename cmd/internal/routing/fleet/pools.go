@@ -18,10 +18,15 @@ type workerOfModel struct {
 
 // assignPools gives each indexed target the pool that its registration names. If a model has one pool,
 // and none of its workers names any, all those that state nothing are presumed to use it.
+// A pool whose master is unreachable has no users, although the index keeps its score for a while.
 func (f *Fleet) assignPools(workers []api.Worker, group string) {
 	stated := map[workerOfModel]api.ID{}
 	named := map[string]bool{} // by model
+	dead := map[workerOfModel]bool{}
 	for _, w := range workers {
+		if w.Group == group && w.IsPool() && hasStreamFault(w) {
+			dead[workerOfModel{w.Model, w.Instance}] = true
+		}
 		if pool := w.Pool(); pool != "" && w.Group == group {
 			stated[workerOfModel{w.Model, w.Instance}] = pool
 			named[w.Model] = named[w.Model] || pool != api.NoPool
@@ -31,18 +36,33 @@ func (f *Fleet) assignPools(workers []api.Worker, group string) {
 	for _, t := range f.All {
 		pools := f.pools[t.Model]
 		pool := stated[workerOfModel{t.Model, api.ID(t.Worker)}]
-		switch i := slices.Index(pools, pool); {
+		use := scheduler.NoPool
+		switch {
 		case t.Unindexed || pool == api.NoPool:
-		case i >= 0:
-			t.Pool = scheduler.PoolNamed
-			f.poolOf[t.Index] = int32(i)
+		case slices.Contains(pools, pool):
+			use = scheduler.PoolNamed
 		case named[t.Model]:
 		case len(pools) == 1:
-			t.Pool = scheduler.PoolPresumed
+			use = scheduler.PoolPresumed
+			pool = pools[0]
 		case len(pools) > 1:
 			f.PoolUnknown++
 		}
+		if use != scheduler.NoPool && !dead[workerOfModel{t.Model, pool}] {
+			t.Pool = use
+			t.PoolID = pool
+			f.poolOf[t.Index] = int32(slices.Index(pools, pool))
+		}
 	}
+}
+
+func hasStreamFault(w api.Worker) bool {
+	for _, l := range w.Listeners {
+		if StreamFault(l) != "" {
+			return true
+		}
+	}
+	return false
 }
 
 // numberedPool is one of a model's pools in a rank table.

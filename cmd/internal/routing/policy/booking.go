@@ -20,6 +20,7 @@ type Booking struct {
 	credited   []uint64 // strides
 
 	LoadsFromPool bool // the rank is believed to, if it has a pool
+	PoolTrusted   bool // its registration or its responses support that belief
 	poolTest      poolTest
 
 	waiting, decoding bool    // a stream before and after its first token

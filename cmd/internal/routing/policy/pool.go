@@ -34,6 +34,9 @@ func (u *poolUse) share() float64 {
 	return 1
 }
 
+// guessed reports whether neither the registration nor a response has said that the rank uses the pool.
+func (u *poolUse) guessed() bool { return u.presumed && u.loaded.samples == 0 }
+
 // SetPool forgets the rank's use of an earlier pool. Presumed says that its registration names none.
 func (k *Load) SetPool(presumed bool) { k.pool = poolUse{presumed: presumed} }
 
@@ -75,7 +78,8 @@ func (s spill) wait(k *Load, token, duration float64) float64 {
 
 // poolHitUnknown reports whether the candidate has a credit that its responses have not always confirmed.
 func (c *Candidate) poolHitUnknown() bool {
-	return c.pooled > Stride && c.Load.pool.share() < reliableShare
+	use := &c.Load.pool
+	return c.pooled > Stride && (use.guessed() || use.share() < reliableShare)
 }
 
 // notePool records what is believed about the chosen candidate. For a prediction on a conversation's
@@ -83,6 +87,7 @@ func (c *Candidate) poolHitUnknown() bool {
 func (b *Booking) notePool(p *Prompt, c *Candidate) {
 	t := &b.poolTest
 	t.credited = c.Load.pool.share() >= 0.5
+	b.PoolTrusted = t.credited && !c.Load.pool.guessed()
 	t.home = c.ID == p.Previous.Rank || c.ID == p.Home
 	b.LoadsFromPool = t.credited || t.home && c.Load.held.value >= 0.5
 }

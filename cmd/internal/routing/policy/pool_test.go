@@ -1,6 +1,9 @@
 package policy
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
 
 const turnTokens = 40_000
 
@@ -73,5 +76,20 @@ func TestHitsInThePoolShowNoSilentTier(t *testing.T) {
 	b.Reported(turnTokens)
 	if held := f.loads[0].held; held.samples != 0 || !b.workKnown() {
 		t.Errorf("held %+v, booking %+v", held, b)
+	}
+}
+
+// The first token of a stream arrives before the usage that can refute the presumption.
+func TestMissInAPresumedPoolDoesNotMakeTheEngineSlow(t *testing.T) {
+	f := newFleet(1)
+	f.loads[0].SetPool(true)
+	p := &Prompt{Tokens: turnTokens, Streamed: true}
+	candidates := []Candidate{{Load: &f.loads[0]}}
+	CreditPools(p, candidates, func(int) int { return turnTokens * 8 / 10 })
+	b := f.Book(0, p, candidates)
+	before, _ := f.seconds(&f.loads[0])
+	f.FirstToken(time.Duration(before*prefillWork(0, turnTokens)*float64(time.Second)), &b)
+	if after, _ := f.seconds(&f.loads[0]); after != before {
+		t.Errorf("a token is believed to take %.2f times as long", after/before)
 	}
 }

@@ -58,6 +58,7 @@ type Target struct {
 	Model, RankKey string
 	RankHeader     string // "" if the engine serves only this rank
 	RoleOut        string // see upstream.Engine.OutForRole
+	PoolID         api.ID // "" unless Pool is set
 	server         *server
 }
 
@@ -190,7 +191,7 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 		k.load.Forget()
 		k.adapters.Forget()
 	}
-	if was.Pool != t.Pool {
+	if was.Pool != t.Pool || was.PoolID != t.PoolID {
 		k.load.SetPool(t.Pool == PoolPresumed)
 	}
 	s.logListing(was, t)

@@ -64,7 +64,9 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPoo
 	case !r.Scores.Known():
 	case t.Unindexed:
 		p.Basis = NoEvents
-	case d.Has(r.needs) && !rankIgnored:
+	case !d.Has(r.needs) || rankIgnored:
+		p.Pooled = r.Scores.InPool(t)
+	default:
 		p.Own = int(r.Scores.Of(t).Disk)
 		p.Pooled = r.Scores.InPool(t)
 		p.Tokens = p.Own
