@@ -22,8 +22,8 @@
 //     and ten times as many in a host tier that publishes no events. A hit there saves the prefill
 //     of 80 % of its tokens.
 //   - pool-chat and pool-coding have the same devices, and a pool of 32,000,000 tokens in place of the
-//     host tiers. All engines write to it, and kvcluster presumes that all load from it. The rivals
-//     do not see its score.
+//     host tiers. All engines write to it, and kvcluster presumes that all load from it. Its score
+//     is exact, and each engine has its own link to it. The rivals do not see that score, although Dynamo can.
 //
 // A missing trace is replaced by a generated one, with other results. A dense engine caches 400,000
 // tokens. A sparse one caches 1,500,000 and is faster. These constants are estimates.
