@@ -20,6 +20,8 @@ func TestPoolRegistration(t *testing.T) {
 		`"instance_id":"uses","dp_rank":2,"pool":8}`:                    409,
 		`"instance_id":1,"pool_url":"h:2"}`:                             400,
 		`"instance_id":1,"pool_url":"http://user:secret@h:2"}`:          400,
+		`"instance_id":1,"pool_url":"http://h:2/any/path?"}`:            400,
+		`"instance_id":1,"pool_url":"http://h:2/any/path#"}`:            400,
 		`"instance_id":1,"pool_parts":1025}`:                            400,
 		`"instance_id":1,"pool_parts":2,"type":"vLLM"}`:                 400,
 		`"instance_id":1,"pool_parts":2,"pool":7}`:                      400,

@@ -68,8 +68,9 @@ func (q *Request) checkRegistration() error {
 		}
 	}
 	if q.poolURL != "" {
-		if _, err := api.ParseServingURL(q.poolURL); err != nil {
-			return invalid("pool_url", "invalid pool_url: expected the master's HTTP address without credentials, such as http://host:9003")
+		// Even an empty query or fragment would swallow the path that a node appends.
+		if _, err := api.ParseServingURL(q.poolURL); err != nil || strings.ContainsAny(q.poolURL, "?#") {
+			return invalid("pool_url", "invalid pool_url: expected the master's HTTP address without credentials or a query, such as http://host:9003")
 		}
 	}
 	if !q.Dialect.Mooncake() {
