@@ -18,6 +18,7 @@ import (
 type poolWorld struct {
 	*world
 	master *mockpool.Master
+	lists  stallingLists
 	socket *mockEngine
 	query  func(Prompt)
 }
@@ -26,7 +27,8 @@ func runPool(t *testing.T, test func(w *poolWorld)) {
 	t.Helper()
 	p := &poolWorld{master: &mockpool.Master{}}
 	runHealing(t, []option{func(c *Config, d *Deps) {
-		c.PoolTransport = p.master
+		p.lists.RoundTripper = p.master
+		c.PoolTransport = &p.lists
 		d.SetStanding = func(instance string, rank uint32, incarnation, _ uint64, s catalog.Standing, done func(error)) {
 			p.command(func(at uint64) error { return p.catalog.SetStanding(at, instance, rank, incarnation, s) }, done)
 		}

@@ -71,8 +71,8 @@ type reload struct {
 	check    time.Time // when the state is next requested
 
 	state    pool.State    // the latest
-	listed   pool.State    // the one before the latest list
 	removals uint64        // events, at that time
+	listed   pool.State    // the one before the latest list
 	took     time.Duration // by that list
 	messages uint64        // of the source when state arrived
 	// The batches from first to last have arrived without a gap. first is 0 once it has been compared with the list.
@@ -238,10 +238,11 @@ func (r *reload) onState(state pool.State, err error) {
 		s.n.Gaps++
 		s.lastNote = s.message("batch %d has not arrived; the pool's keys are reloaded", expected)
 		r.keepBlocks()
-	case state.Evicted > r.listed.Evicted+r.removalEvents()-r.removals:
+	case state.Evicted > r.state.Evicted+r.removalEvents()-r.removals:
 		r.refresh = r.requested.Add(evictionDuty * r.took)
 	}
 	r.state = state
+	r.removals = r.removalEvents()
 	r.messages = s.n.Messages
 }
 
@@ -267,7 +268,6 @@ func (r *reload) list(now time.Time) {
 		if err == nil {
 			err = r.master.List(ctx, func(lines []byte) {
 				r.onLoop(ctx, func() {
-					r.marked = repairs
 					sl.N.Uncredited += uint64(sl.pool.inv.List(lines, sl.src.loop.tl.Now()))
 					sl.markPool()
 					sl.src.markFlow() // the budget reads the inventory's size from the status
@@ -288,6 +288,7 @@ func (r *reload) onList(state pool.State, err error, repairs bool) {
 	r.endListing(err == nil)
 	if err == nil {
 		r.failures = 0
+		r.marked = repairs
 		r.state = state
 		r.listed = state
 		r.checkFirst()
@@ -299,8 +300,12 @@ func (r *reload) onList(state pool.State, err error, repairs bool) {
 	}
 	s.logWarning("reloading the pool's keys failed", "error", err)
 	r.due = r.due || repairs
-	r.notUntil = now.Add(min(minReloadDelay<<min(r.failures, maxReloadFailures), maxReloadDelay))
+	delay := min(minReloadDelay<<min(r.failures, maxReloadFailures), maxReloadDelay)
 	r.failures++
+	if !r.responds() { // no mark waits for the next attempt, and the master may still be building this list
+		delay = max(delay, min(evictionDuty*now.Sub(r.requested), refreshEvery))
+	}
+	r.notUntil = now.Add(delay)
 	if !r.responds() && r.stale {
 		r.stale = false
 		sl.Missed = true

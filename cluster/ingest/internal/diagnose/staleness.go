@@ -38,6 +38,8 @@ func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok boo
 	st := r.Stream
 	unfed := !c.Connected || st == nil
 	mayReplayUnmarked := r.Reg.Standing == catalog.Current && c.CanReplay
+	// A pool's Gap marks every response, so it must end with the connection even if the slot is empty.
+	markedPool := r.Reg.PoolURL != "" && !r.Reg.Standing.Follows()
 	switch {
 	case r.Phase == transfer.Salvaging && !r.Reg.Filling:
 		return catalog.Gap, true
@@ -49,7 +51,7 @@ func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok boo
 		return catalog.Disconnected, true
 	case !r.Phase.Writes() || r.Reg.Filling: // nothing is credited
 		return 0, false
-	case !r.Used && unfed && !mayReplayUnmarked:
+	case !r.Used && unfed && !mayReplayUnmarked && !markedPool:
 		return 0, false // the slot is empty, and no replay of old batches can begin unmarked
 	case c.Paused:
 		return catalog.Paused, true
