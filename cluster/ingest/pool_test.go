@@ -148,6 +148,30 @@ func TestPoolLearnsTheModelsName(t *testing.T) {
 			w.wantWarning("")
 		})
 	})
+	t.Run("engines that are registered later check a guess", func(t *testing.T) {
+		runPool(t, func(w *poolWorld) {
+			w.registerPool(catalog.Registration{})
+			w.master.Put(theirs.Keys(tokens("xy"))...)
+			w.wantPooled("guessed", "xy", 2)
+			w.register("w2", w.engine("e2", false))
+			w.wait(time.Second)
+			w.wantPooled("with an engine", "xy", 0)
+		})
+	})
+	t.Run("a second name is checked too", func(t *testing.T) {
+		runPool(t, func(w *poolWorld) {
+			e := w.engine("e2", false)
+			w.register("w2", e)
+			w.registerPool(catalog.Registration{})
+			e.publish(batch(deviceStore("abcd")))
+			w.master.Put(theirs.Keys(tokens("abcd"))...)
+			w.wait(5 * time.Minute)
+			w.wantPooled("guessed from a common prompt", "abcd", 4)
+			w.master.Put(ours.Keys(tokens("ab"))...)
+			w.wait(3 * time.Second)
+			w.wantPooled("two names", "abcd", 0)
+		})
+	})
 	t.Run("a wrong guess ends", func(t *testing.T) {
 		runPool(t, func(w *poolWorld) {
 			w.registerPool(catalog.Registration{})
@@ -226,6 +250,22 @@ func TestPoolWarnsOfUnknownKeys(t *testing.T) {
 		w.master.Put(key)
 		w.wait(diagnose.ReportedFor + 5*time.Second)
 		w.wantWarning("")
+	})
+}
+
+func TestWrongPoolModelIsReportedAfterAClear(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		w.registerPool(catalog.Registration{PoolModel: "typo"})
+		for range 2 {
+			w.master.Put(vllmWriter("m", 1).Keys(tokens("a"))...)
+			w.wait(5 * time.Second)
+			w.wantWarning("only other models")
+			w.socket.disconnect()
+			w.master.FailOver()
+			w.socket.connect()
+			w.master.Put("sglang_mooncake_store_warmup_key")
+			w.wait(time.Minute)
+		}
 	})
 }
 

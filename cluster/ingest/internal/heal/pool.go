@@ -287,5 +287,8 @@ func (sl *Slot) BeginSurvey(now time.Time) {
 func (sl *Slot) Surveying() bool { return sl.needsSurvey() && sl.pool.survey.hurried() }
 
 func (sl *Slot) needsSurvey() bool {
-	return sl.pool.Inventory != nil && !sl.Limits.NoHealing && (sl.pool.Undecided() || sl.Unresolved() > 0)
+	if sl.pool.Inventory == nil || sl.Limits.NoHealing {
+		return false
+	}
+	return sl.pool.Undecided() || sl.pool.Contested() || sl.Unresolved() > 0
 }

@@ -34,6 +34,7 @@ type Inventory struct {
 
 	// decide sets these.
 	chosen, undecided []*name
+	rivals            []*name   // of the sets with several candidates
 	counted           [][]*part // a block is loadable if it has all the parts of one element
 	changed           bool      // counted has changed since the latest complete Review
 
@@ -198,6 +199,7 @@ func (inv *Inventory) Clear(tier indexer.Tier) {
 			clear(p.objects[:])
 		}
 		inv.problems.clear()
+		clear(inv.stems) // so that other models' names are noted again
 		return
 	}
 	for i := 0; inTier > 0 && i < numShards; i++ {

@@ -118,10 +118,10 @@ func (inv *Inventory) candidates() map[Family][]*name {
 
 // choose returns the name of a set that counts, or nil.
 func (inv *Inventory) choose(set []*name) *name {
-	if len(set) == 1 && (set[0].spelled || !inv.fleet.HasEngines || slices.Contains(inv.chosen, set[0])) {
+	if len(set) == 1 && (set[0].spelled || !inv.fleet.HasEngines) {
 		return set[0]
 	}
-	set = slices.DeleteFunc(slices.Clone(set), func(n *name) bool { return !n.witnessed })
+	set = slices.DeleteFunc(slices.Clone(set), unwitnessed)
 	if len(set) == 1 {
 		return set[0]
 	}
@@ -137,8 +137,12 @@ func (inv *Inventory) decide() {
 	}
 	var chosen []*name
 	inv.undecided = nil
+	inv.rivals = nil
 	sets := inv.candidates()
 	for _, family := range slices.Sorted(maps.Keys(sets)) {
+		if len(sets[family]) > 1 {
+			inv.rivals = append(inv.rivals, sets[family]...)
+		}
 		if n := inv.choose(sets[family]); n != nil {
 			chosen = append(chosen, n)
 		} else {
@@ -171,9 +175,12 @@ func (inv *Inventory) Follow(f Fleet) {
 }
 
 // Undecided reports whether some objects wait for the evidence of Witness.
-func (inv *Inventory) Undecided() bool {
-	return slices.ContainsFunc(inv.undecided, func(n *name) bool { return !n.witnessed })
-}
+func (inv *Inventory) Undecided() bool { return slices.ContainsFunc(inv.undecided, unwitnessed) }
+
+// Contested reports whether Witness could still disprove the choice among several names.
+func (inv *Inventory) Contested() bool { return slices.ContainsFunc(inv.rivals, unwitnessed) }
+
+func unwitnessed(n *name) bool { return !n.witnessed }
 
 // Witness records that an engine of the index group holds these blocks.
 func (inv *Inventory) Witness(hashes []uint64) {
