@@ -159,6 +159,9 @@ func (sl *slot) tick(now time.Time) {
 	if sl.heal.Restored() {
 		sl.src.markDirty()
 	}
+	if !sl.src.hand.phase.Buffers() && sl.Expire() {
+		sl.src.markDirty()
+	}
 	sl.tickStanding(now)
 	if sl.Phase.Proposes() {
 		sl.proposeIncarnation()

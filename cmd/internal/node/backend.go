@@ -216,7 +216,7 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 	}
 	for reason, n := range map[string]uint64{
 		ingest.OtherGroup.String(): r.Counters.OtherGroupBlocks, ingest.WrongBlockSize.String(): r.Counters.WrongSizeBlocks,
-		"uncredited": r.Counters.Uncredited, router.RejectedShed: r.Counters.Shed,
+		"uncredited": r.Counters.Uncredited, "expired": r.Counters.Expired, router.RejectedShed: r.Counters.Shed,
 	} {
 		if n > 0 {
 			out.RejectedBlocks[reason] = n

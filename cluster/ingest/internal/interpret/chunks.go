@@ -19,6 +19,9 @@ type chunkState struct {
 	cause   DropCause // why the chunk with the hash dropped was not indexed, while its call continues
 	dropped uint64
 	search  *parentSearch // nil until a chunk has lacked its parent
+
+	inProcess bool // a chunk has had a token too many or an unnamed parent, which no other publisher sends
+	removes   bool // the engine has announced a removal from host memory
 }
 
 // placement is the result of placeChunk.
@@ -36,6 +39,24 @@ func chunkForm(ev *engine.Event) bool {
 		return false
 	}
 	return len(ev.Hashes) == 1 && len(ev.Tokens) > 0 && len(ev.Tokens) == int(ev.BlockSize)
+}
+
+// unnamedParent reports whether a store of chunkForm continues a prompt without naming the previous chunk.
+func (sl *Slot) unnamedParent(ev *engine.Event) bool {
+	return ev.HasParent && ev.Parent == 0 && !sl.storedZero
+}
+
+// notePublisher records whether a store of chunkForm shows LMCache in the engine's process.
+func (sl *Slot) notePublisher(ev *engine.Event) {
+	c := &sl.chunks
+	c.inProcess = c.inProcess || ev.Continued || sl.unnamedParent(ev)
+	sl.Expires = c.inProcess && !c.removes
+}
+
+// noteHostRemoval records that the engine announces its evictions from host memory.
+func (sl *Slot) noteHostRemoval() {
+	sl.chunks.removes = true
+	sl.Expires = false
 }
 
 // partialChunk reports whether a store is the end of a prompt, which LMCache keeps with save_unfull_chunk. Only an
@@ -61,9 +82,8 @@ func (sl *Slot) placeChunk(ev *engine.Event) placement {
 		}
 		return sl.Tr.Lookup(h) != translate.HashUnknown
 	}
-	unnamed := ev.HasParent && ev.Parent == 0 && !sl.storedZero
 	switch {
-	case !follows && (!unnamed || known(0)):
+	case !follows && (!sl.unnamedParent(ev) || known(0)):
 		return named
 	case known(ev.Hashes[0]):
 		return repeated

@@ -177,6 +177,9 @@ func (sl *Slot) counting(ev *engine.Event, b *batchState) translate.Counting {
 
 func (sl *Slot) store(ev *engine.Event, b *batchState) {
 	chunk := chunkForm(ev)
+	if chunk {
+		sl.notePublisher(ev)
+	}
 	if chunk && sl.partialChunk(ev) {
 		sl.N.PartialChunks++
 		return

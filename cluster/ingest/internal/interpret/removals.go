@@ -22,6 +22,9 @@ func (sl *Slot) orderRemovals(first, second *engine.Event) {
 
 // remove translates a removal that belongs to no tracked group besides the indexed one.
 func (sl *Slot) remove(ev *engine.Event, b *batchState) {
+	if ev.Tier == indexer.Host {
+		sl.noteHostRemoval()
+	}
 	switch {
 	case !sl.groups.remove(ev):
 		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))

@@ -29,6 +29,7 @@ func Adapt(tr translate.Interface) Translator {
 		retainer:     or[retainer](tr, missing),
 		useTracker:   or[useTracker](tr, missing),
 		lister:       or[lister](tr, missing),
+		expirer:      or[expirer](tr, missing),
 		prefetcher:   or[prefetcher](tr, missing),
 		closer:       or[closer](tr, missing),
 		limits:       Limits{NoGroups: !tracksGroups, NoHealing: !heals},
@@ -50,6 +51,7 @@ type olderTranslator struct {
 	retainer
 	useTracker
 	lister
+	expirer
 	prefetcher
 	closer
 	limits Limits
@@ -92,6 +94,10 @@ func (substitute) Prefetch(int)                                {}
 func (substitute) Close()                                      {}
 
 func (substitute) RecentlyUsed(indexer.Tier, int, func(uint64) bool) []uint64 { return nil }
+
+func (substitute) Expire(indexer.Tier, int, func(indexer.PartitionID) bool) translate.Outcome {
+	return translate.Outcome{}
+}
 
 // InheritedPosition is never reached, so that only the translator itself ends its replay.
 func (substitute) InheritedPosition() uint64 { return math.MaxUint64 }

@@ -28,6 +28,7 @@ type Counters struct {
 	OtherGroupBlocks, WrongSizeBlocks                     uint64 // blocks of events with the Result OtherGroup or WrongBlockSize
 	UnknownLower                                          uint64 // the subset of Unknown in tiers below the device
 	UnplacedChunks, PartialChunks                         uint64 // stores of LMCache that lack their parent, or end inside a chunk
+	Expired                                               uint64 // blocks; see Slot.Expire
 	DuplicateStores                                       uint64 // events that changed nothing
 
 	Inherited, InheritedLoose uint64 // adopted blocks, and the subset of them below a removed block

@@ -58,6 +58,7 @@ type Incarnation struct {
 	Exact    bool       // it was inherited from a complete slot
 	Emptied  bool       // the engine cleared its device after the missed batches
 	Lacks    bool       // a memory limit has dropped blocks that a dump would restore
+	Expires  bool       // the engine announces no removals from host memory; see Expire
 	Degraded string     // why the blocks may differ from the engine's; "" = not degraded
 	Acked    Acknowledged
 	sent     sentCursor

@@ -15,6 +15,7 @@ type Translator interface {
 	retainer
 	useTracker
 	lister
+	expirer
 	prefetcher
 	closer
 }
@@ -70,6 +71,11 @@ type useTracker interface {
 // lister names the blocks that may be the parent of an LMCache chunk.
 type lister interface {
 	RecentlyUsed(tier indexer.Tier, limit int, keep func(engine uint64) bool) []uint64
+}
+
+// expirer removes blocks whose removals the engine never announces.
+type expirer interface {
+	Expire(tier indexer.Tier, n int, in func(indexer.PartitionID) bool) translate.Outcome
 }
 
 type prefetcher interface{ Prefetch(stage int) }
