@@ -91,3 +91,29 @@ func TestLMCacheChunksOfOneBlock(t *testing.T) {
 		})
 	}
 }
+
+// Only LMCache in an engine's process stores partial chunks.
+func TestSmallerChunksOfOtherPublishersCount(t *testing.T) {
+	runEngineRig(t, func(r *engineRig) {
+		chunk := func(ev *encode.Event) {
+			ev.Group = -1
+			ev.Hashes = ev.Hashes[len(ev.Hashes)-1:]
+			ev.BlockSize = uint32(len(ev.Tokens))
+		}
+		r.send(prompt("CPU", 0, chunk, func(ev *encode.Event) { ev.Tokens, ev.BlockSize = make([]uint32, 64), 64 }))
+		for i := 1; i <= 8; i++ {
+			r.send(blocks("CPU", i, i, chunk))
+		}
+		r.want(recorded.Step{Tokens: firstTokens(128)}, 0, 128, 128)
+	})
+}
+
+func TestLMCachePartialChunkDoesNotCount(t *testing.T) {
+	runEngineRig(t, func(r *engineRig) {
+		call := lmcacheCall(chunkHashes["builtin"], 0, 2)
+		call[1].BlockSize = 48
+		call[1].Tokens = call[1].Tokens[:48]
+		r.send(call...)
+		r.want(recorded.Step{Tokens: firstTokens(512)}, 0, 256, 256)
+	})
+}

@@ -15,7 +15,7 @@ import (
 
 // chunkState is what a slot knows about its engine's chunks.
 type chunkState struct {
-	size    uint32    // tokens of the largest chunk
+	size    uint32    // tokens of a whole chunk: the largest one since the latest that was continued
 	cause   DropCause // why the chunk with the hash dropped was not indexed, while its call continues
 	dropped uint64
 	search  *parentSearch // nil until a chunk has lacked its parent
@@ -62,7 +62,8 @@ func (sl *Slot) noteHostRemoval() {
 // partialChunk reports whether a store is the end of a prompt, which LMCache keeps with save_unfull_chunk. Only an
 // equal prompt can load it, so it is not indexed.
 func (sl *Slot) partialChunk(ev *engine.Event) bool {
-	return ev.BlockSize < sl.chunks.size && sl.Tr.Lookup(ev.Hashes[0]) == translate.HashUnknown
+	smaller := ev.BlockSize < sl.chunks.size && !ev.Continued
+	return smaller && sl.chunks.inProcess && sl.Tr.Lookup(ev.Hashes[0]) == translate.HashUnknown
 }
 
 // placeChunk gives a store of chunkForm its true parent.
@@ -75,6 +76,9 @@ func (sl *Slot) placeChunk(ev *engine.Event) placement {
 	split := chunkBlocks(ev, sl.Source.Group.BlockSize) > 0
 	if split {
 		c.size = max(c.size, ev.BlockSize)
+	}
+	if ev.Continued {
+		c.size = ev.BlockSize
 	}
 	known := func(h uint64) bool {
 		if split {
