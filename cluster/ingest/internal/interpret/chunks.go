@@ -138,6 +138,7 @@ func (sl *Slot) noteChunk(ev *engine.Event, cause DropCause) {
 		c.dropped = ev.Hashes[0]
 	}
 	if c.search != nil {
+		c.search.learn(ev, &sl.Scratch.chunk)
 		c.search.add(ev.Hashes[0], ev.Continued)
 	}
 }

@@ -49,6 +49,23 @@ func (s *parentSearch) add(hash uint64, continued bool) {
 	*list = append(*list, hash)
 }
 
+// learn takes the algorithm from a chunk that names its parent. Searches reveal it only if they succeed, and until
+// then each one spends all its trials.
+func (s *parentSearch) learn(ev *engine.Event, chunk *enginehash.Chunk) {
+	if s.algorithm != 0 || !ev.HasParent {
+		return
+	}
+	reproduces := func(algorithm enginehash.ChunkAlgorithm) bool {
+		chunk.Reset(algorithm, ev.Tokens)
+		return chunk.Below(ev.Parent) == ev.Hashes[0]
+	}
+	if reproduces(enginehash.ChunkBuiltin) {
+		*s = parentSearch{algorithm: enginehash.ChunkBuiltin}
+	} else if i := slices.IndexFunc(digestAlgorithms[:], reproduces); i >= 0 {
+		s.algorithm = digestAlgorithms[i]
+	}
+}
+
 // find returns the parent of a chunk, if known accepts it. held lists the slot's chunks, and is called once.
 func (s *parentSearch) find(ev *engine.Event, chunk *enginehash.Chunk, known func(uint64) bool, held func(limit int) []uint64) (uint64, bool) {
 	if s.algorithm == 0 || s.algorithm == enginehash.ChunkBuiltin {

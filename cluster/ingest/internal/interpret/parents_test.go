@@ -84,3 +84,37 @@ func BenchmarkParentSearch(b *testing.B) {
 		})
 	}
 }
+
+// After a late join, every conversation can lack its parent, so that no search ever reveals the algorithm.
+func TestNamedParentRevealsTheAlgorithm(t *testing.T) {
+	for _, algorithm := range append(digestAlgorithms[:], enginehash.ChunkBuiltin) {
+		r := newSearchRig(maxCandidates)
+		r.finds(algorithm, maxCandidates+1)
+		r.learn(&engine.Event{Hashes: []uint64{1}, HasParent: true, Parent: 2, Tokens: r.tokens}, &r.chunk)
+		if r.algorithm != 0 {
+			t.Errorf("a foreign hash has revealed the algorithm %d", r.algorithm)
+		}
+		r.chunk.Reset(algorithm, r.tokens)
+		r.learn(&engine.Event{Hashes: []uint64{r.chunk.Below(2)}, HasParent: true, Parent: 2, Tokens: r.tokens}, &r.chunk)
+		if r.algorithm != algorithm || !r.finds(algorithm, 3) {
+			t.Errorf("the algorithm is %d, want %d and a parent", r.algorithm, algorithm)
+		}
+	}
+}
+
+// BenchmarkMissedParent continues a prompt whose chunks were missed, with two chunks of the default algorithm.
+func BenchmarkMissedParent(b *testing.B) {
+	for _, learns := range []bool{false, true} {
+		b.Run(fmt.Sprint("learns=", learns), func(b *testing.B) {
+			r := newSearchRig(maxCandidates)
+			r.chunk.Reset(enginehash.ChunkBuiltin, r.tokens)
+			second := engine.Event{Hashes: []uint64{r.chunk.Below(2)}, HasParent: true, Parent: 2, Tokens: r.tokens}
+			for b.Loop() {
+				r.finds(enginehash.ChunkBuiltin, maxCandidates+1)
+				if learns {
+					r.learn(&second, &r.chunk)
+				}
+			}
+		})
+	}
+}
