@@ -63,6 +63,11 @@ func TestUnusableStoresAreReportedWhileTheyLast(t *testing.T) {
 		{"backend", "DISK", "unknown storage backend", func(ev *encode.Event) { ev.Ownership = "other" }},
 		{"chunk size", "CPU", "block size", func(ev *encode.Event) { ev.Tokens, ev.BlockSize = firstTokens(40), 40 }},
 		{"parent", "cpu", "beginning was not indexed", func(ev *encode.Event) { ev.HasParent, ev.Group = true, -1 }},
+		{"a chunk's named parent", "cpu", "beginning was not indexed", func(ev *encode.Event) {
+			ev.HasParent, ev.Parent, ev.Group = true, 7, -1
+			ev.Tokens, ev.BlockSize = firstTokens(32), 32
+		}},
+		{"unknown hashes", "CPU", "no tokens", hashOnly},
 		{"salt", "CPU", "cache salt", func(ev *encode.Event) { ev.Tokens = firstTokens(16) }},
 	} {
 		for _, end := range []string{"usable stores", "a usable store after a pause", "silence"} {
@@ -101,6 +106,29 @@ func TestStreamWithoutAUsableStoreIsReported(t *testing.T) {
 		r.wantUnusable("no score: its stores have hashes and no tokens")
 		r.send(prompt("GPU", 0))
 		r.wantUnusable("")
+	})
+}
+
+// The warning about orphans needs more of them than the rank holds blocks, and their pool is smaller than this cache.
+func TestOrphansOfALargeCacheAreReported(t *testing.T) {
+	const size = 1 << 12
+	runEngineRig(t, func(r *engineRig) {
+		store := func(number int, orphan bool) {
+			ev := blocks("GPU", 1, size)
+			ev.Tokens[0] = uint32(number)
+			for i := range ev.Hashes {
+				ev.Hashes[i] += uint64(number * 2 * size)
+			}
+			ev.HasParent, ev.Parent = orphan, 7
+			r.send(ev)
+		}
+		for i := 1; i <= 20; i++ {
+			store(i, false)
+		}
+		for i := 21; i <= 80; i++ {
+			store(i, true)
+		}
+		r.wantUnusable("stores to the device were not indexed")
 	})
 }
 

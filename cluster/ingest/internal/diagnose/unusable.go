@@ -22,6 +22,7 @@ var dropCauses = map[interpret.DropCause]string{
 		"such prompts are scored on the device only",
 	interpret.UnknownParent: "they continue prompts whose beginning was not indexed; " +
 		"if its announcement was missed, restart the engine and the cache that holds them",
+	interpret.UnknownHashes: "they have no tokens, and the device does not hold their hashes; make the connector publish tokens",
 }
 
 var tierNames = [indexer.NumTiers]string{
@@ -46,13 +47,21 @@ func (r *Rank) addUnusable(d *Diagnosis, f *Facts, now time.Time) {
 	}
 	for tier := range indexer.Tier(indexer.NumTiers) {
 		drops, percent, ok := r.Events.MostlyDropped(tier)
-		reported := empty && drops.Cause == interpret.WrongSize // as a wrong registration
-		if ok && !reported && now.Sub(drops.At) < ReportedFor {
-			d.Unusable = fmt.Sprintf("score too low: %d %% of the recent stores to %s were not indexed: %s",
-				percent, tierNames[tier], dropCauses[drops.Cause])
-			d.Warnings = append(d.Warnings, d.Unusable)
-			return
+		if !ok || now.Sub(drops.At) >= ReportedFor {
+			continue
 		}
+		cause := dropCauses[drops.Cause]
+		switch orphaned := drops.Cause == interpret.UnknownParent; {
+		case empty && drops.Cause == interpret.WrongSize: // reported as a wrong registration
+			continue
+		case orphaned && now.Sub(r.ShedAt) < ReportedFor: // reported as a memory limit
+			continue
+		case orphaned && tier == indexer.Device && d.Unhealed != "":
+			cause = "they continue prompts whose beginning was not indexed: " + d.Unhealed
+		}
+		d.Unusable = fmt.Sprintf("score too low: %d %% of the recent stores to %s were not indexed: %s", percent, tierNames[tier], cause)
+		d.Warnings = append(d.Warnings, d.Unusable)
+		return
 	}
 }
 

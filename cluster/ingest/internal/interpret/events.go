@@ -229,6 +229,10 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 	if chunk {
 		sl.noteChunk(ev, cause)
 	}
+	split := len(st.Engines) > len(ev.Hashes)
+	if split && out.Orphaned > 0 && !sl.Inheriting() { // healing never finds a chunk
+		cause = UnknownParent
+	}
 	if cause == Usable {
 		sl.usage.use(ev.Tier, b.now)
 	} else {

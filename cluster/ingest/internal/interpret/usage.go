@@ -23,6 +23,7 @@ const (
 	Contradiction
 	UnknownNamespace // a lower tier omits the salt or adapter that the device has named
 	UnknownParent
+	UnknownHashes // a lower tier sends no tokens, and the device has not stored its hashes
 )
 
 const (
@@ -36,7 +37,7 @@ const (
 
 // usage counts the recent stores of each tier, because a connector's stores can all be unusable while the device's
 // outnumber them. Stores that the index does not need, such as those of other cache groups, are not counted.
-// Orphans count as usable while they can wait.
+// Orphans count as usable while they can wait for healing.
 type usage struct {
 	stores [indexer.NumTiers]uint32
 	drops  *[indexer.NumTiers]Drops // nil until the first one
@@ -117,8 +118,10 @@ func (sl *Slot) NoteSkipped(b *engine.Batch, now time.Time) {
 func (sl *Slot) whyUnusable(ev *engine.Event, blocks int, out *translate.Outcome) DropCause {
 	lower := ev.Tier != indexer.Device
 	switch {
-	case lower && out.Orphaned > 0 && out.OrphansLost > 0: // healing finds only the parents of device blocks
+	case out.Orphaned > 0 && out.OrphansLost > 0:
 		return UnknownParent
+	case lower && blocks > 0 && out.Unknown == blocks && sl.knowsAllHashes():
+		return UnknownHashes
 	case out.Err == nil && 2*out.Uncredited <= blocks:
 		return Usable
 	case errors.Is(out.Err, translate.ErrRefused): // the status reports that already
@@ -129,4 +132,10 @@ func (sl *Slot) whyUnusable(ev *engine.Event, blocks int, out *translate.Outcome
 		return UnknownNamespace
 	}
 	return Contradiction
+}
+
+// knowsAllHashes reports whether the slot has blocks, and no loss or late join can explain an unknown hash.
+func (sl *Slot) knowsAllHashes() bool {
+	recovering := !sl.Complete() || sl.Heal.Active() || sl.Inheriting()
+	return !recovering && sl.Tr.Stats().Mapped > 0
 }
