@@ -228,7 +228,7 @@ func (t *Traffic) beginQuery() {
 		return
 	}
 	worker := t.random.IntN(t.Shape.Workers)
-	if p, ok := t.fleet.Probe(worker, time.Now().Add(-t.load.Bound), 0); ok {
+	if p, ok := t.fleet.Latest(worker, time.Now().Add(-t.load.Bound)); ok {
 		t.demandInFlight++
 		go t.query(t.load.Client, t.Shape.ID(worker), p)
 	}

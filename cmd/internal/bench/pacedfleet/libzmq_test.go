@@ -89,3 +89,24 @@ func TestProbesAgreeWithAReplay(t *testing.T) {
 		}
 	}
 }
+
+func TestLatestOutlastsTheTurnoverOfACache(t *testing.T) {
+	f, err := Open(t.Context(), Config{Workers: 1, PromptBlocks: 20, Capacity: 100, Batches: 1, Replay: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	since := time.Now().Add(-time.Second)
+	for range 100 {
+		f.Step()
+	}
+	p, ok := f.Latest(0, since)
+	if !ok {
+		t.Fatal("no request to ask for")
+	}
+	for score, want := range map[int]int{0: -1, SystemTokens: 0, len(p.Tokens): 0, len(p.Tokens) + 1: 1} {
+		if got := f.Compare(p, score); got != want {
+			t.Errorf("a score of %d compares as %d, want %d", score, got, want)
+		}
+	}
+}

@@ -65,6 +65,16 @@ func (f *Fleet) Probe(i int, since time.Time, back int) (Probe, bool) {
 	return Probe{f.prompt(i, request{start: t.start, stored: t.stored}).Tokens, w, t, since}, true
 }
 
+// Latest is Probe with back = 0. If the cache has turned over since, it returns the newest request instead.
+func (f *Fleet) Latest(i int, since time.Time) (Probe, bool) {
+	p, ok := f.Probe(i, since, 0)
+	if w := f.workers[i]; !ok && len(w.trails) > len(w.cached) {
+		p, ok = f.Probe(i, time.Now().Add(time.Nanosecond), 0)
+		p.since = since
+	}
+	return p, ok
+}
+
 // tokensAfter returns the probe's right score after a change.
 func (f *Fleet) tokensAfter(p Probe, c change) int {
 	return min(f.SharedTokens()+c.held*f.PageSize, len(p.Tokens))
@@ -74,6 +84,9 @@ func (f *Fleet) tokensAfter(p Probe, c change) int {
 // It returns -1 if the score is lower, and 1 if it is higher.
 func (f *Fleet) Compare(p Probe, score int) int {
 	low, high := len(p.Tokens), 0
+	if !p.trail.changes[0].at.Before(p.since) { // the request may not have arrived
+		low = f.SharedTokens()
+	}
 	for _, c := range slices.Backward(p.trail.changes) {
 		tokens := f.tokensAfter(p, c)
 		low, high = min(low, tokens), max(high, tokens)
