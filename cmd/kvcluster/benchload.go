@@ -8,9 +8,12 @@ import (
 	"net"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
@@ -49,7 +52,7 @@ highest that held and the limit that was met, and unregisters the workers. A loa
 
 The nodes must be able to connect to this machine. A token needs the register role.
 Every address in --server must respond. The clients tokens and hashes query only those.
-The exit code is 1 if the given load did not hold, or after a wrong score.
+The exit code is 1 if the given load did not hold, after a wrong score, or if memory ran low.
 
 Examples:
   kvcluster bench load --server 10.0.0.1
@@ -89,6 +92,9 @@ func (c *benchLoadCmd) config() (loadbench.Config, error) {
 	}
 	if _, _, err := net.SplitHostPort(c.Advertise); err == nil {
 		return cfg, fmt.Errorf("%w: --advertise is %q, expected a host without a scheme or a port", errUsage, c.Advertise)
+	}
+	if err := unix.Access(filepath.Dir(c.Chart), unix.W_OK); c.Chart != "" && err != nil {
+		return cfg, fmt.Errorf("%w: --chart is %q, expected a file in a writable directory: %w", errUsage, c.Chart, err)
 	}
 	_, err := c.client() // checks the connection flags
 	if err == nil {

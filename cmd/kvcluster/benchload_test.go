@@ -1,11 +1,19 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -41,6 +49,7 @@ func TestBenchLoadChecksItsFlagsBeforeItConnects(t *testing.T) {
 		"--window 10ms":                     "--window",
 		"--timeout 0s":                      "--timeout",
 		"--bind-host eth0":                  "expected an IP address",
+		"--chart /missing/chart.svg":        "--chart",
 		"--advertise 127.0.0.1:5557":        "without a scheme or a port",
 	} {
 		if code, _, errs := kvcluster(t, smallLoad(t, node, flags)...); code != exitUsage || !strings.Contains(errs, says) {
@@ -108,5 +117,87 @@ func TestBenchLoadStopsBeforeANodeDropsBlocks(t *testing.T) {
 	c, _ := (&serverFlags{Server: node, Timeout: time.Minute}).client()
 	if err := c.Get(t.Context(), "/metrics", nil, &metrics); err != nil || !strings.Contains(string(metrics), "\nkvcluster_ingest_shed_blocks_total 0\n") {
 		t.Errorf("the node has dropped blocks, or: %v\n%s", err, out)
+	}
+}
+
+// tampered returns the address of a proxy to a node, which passes the body of each response through change.
+func tampered(t *testing.T, node string, change func(path string, body []byte) []byte) string {
+	proxy := httptest.NewServer(&httputil.ReverseProxy{
+		Rewrite: func(r *httputil.ProxyRequest) {
+			r.SetURL(&url.URL{Scheme: "http", Host: strings.TrimPrefix(node, "http://")})
+			r.Out.Header.Del("Accept-Encoding")
+		},
+		ModifyResponse: func(r *http.Response) error {
+			defer r.Body.Close()
+			body, err := io.ReadAll(r.Body)
+			r.Body = io.NopCloser(bytes.NewReader(change(r.Request.URL.Path, body)))
+			r.Header.Del("Content-Length")
+			return err
+		},
+	})
+	t.Cleanup(proxy.Close)
+	return proxy.URL
+}
+
+const oneShortStep = "--raise none --window 1s --client hashes --json"
+
+func TestBenchLoadFindsAWrongScore(t *testing.T) {
+	t.Parallel()
+	node := serve(t)
+	proxy := tampered(t, node, func(path string, body []byte) []byte {
+		if path != "/query_by_hash" {
+			return body
+		}
+		return bytes.ReplaceAll(body, []byte(`{"0":`), []byte(`{"0":1`))
+	})
+	code, _, errs := kvcluster(t, smallLoad(t, proxy, oneShortStep)...)
+	if code != exitFailed || !strings.Contains(errs, "a score was not true") || len(workersAt(t, node)) > 0 {
+		t.Errorf("exit code %d\n%s", code, errs)
+	}
+}
+
+func TestBenchLoadDoesNotHoldIfEventsStayUnread(t *testing.T) {
+	t.Parallel()
+	var playing atomic.Bool
+	markerScore := regexp.MustCompile(`:16([,}])`)
+	proxy := tampered(t, serve(t), func(path string, body []byte) []byte {
+		playing.CompareAndSwap(false, path == "/query_by_hash")
+		if path != "/query" || !playing.Load() {
+			return body
+		}
+		return markerScore.ReplaceAll(body, []byte(":0$1"))
+	})
+	code, out, errs := kvcluster(t, smallLoad(t, proxy, oneShortStep)...)
+	if r := parsed[loadbench.Result](t, out); code != exitFailed || r.Held != nil || r.Limit == nil {
+		t.Errorf("exit code %d\n%s%s", code, out, errs)
+	}
+}
+
+func TestBenchLoadAddsNothingToAFullNodeAndPrintsNoPassword(t *testing.T) {
+	t.Parallel()
+	proxy := tampered(t, serve(t), func(path string, body []byte) []byte {
+		if path == "/register" {
+			t.Error("a worker was registered")
+		}
+		return regexp.MustCompile(`"memory_needed_bytes"`).ReplaceAll(body, []byte(`"memory_fill":0.99,$0`))
+	})
+	code, out, errs := kvcluster(t, smallLoad(t, strings.Replace(proxy, "//", "//user:secret@", 1), oneShortStep)...)
+	if code != exitFailed || !strings.Contains(out, "99 % full") || strings.Contains(out+errs, "secret") {
+		t.Errorf("exit code %d\n%s%s", code, out, errs)
+	}
+}
+
+func TestBenchLoadStopsWhenOtherWorkersAppear(t *testing.T) {
+	t.Parallel()
+	var playing atomic.Bool
+	proxy := tampered(t, serve(t), func(path string, body []byte) []byte {
+		playing.CompareAndSwap(false, path == "/query_by_hash")
+		if path != "/workers" || !playing.Load() {
+			return body
+		}
+		return []byte(`[{"instance_id":"1","model_name":"llama"}]`)
+	})
+	if code, _, errs := kvcluster(t, smallLoad(t, proxy, oneShortStep)...); code != exitFailed || !strings.Contains(errs, "llama") {
+		t.Errorf("exit code %d\n%s", code, errs)
 	}
 }

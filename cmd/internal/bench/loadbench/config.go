@@ -16,7 +16,7 @@ import (
 
 // Config describes a run. The flags of the command explain its fields.
 type Config struct {
-	Servers   string         `json:"servers"`
+	Servers   string         `json:"-"` // an address may contain a password
 	Options   client.Options `json:"-"` // its Timeout also limits the wait for the first subscriber
 	BindHost  string         `json:"-"`
 	Advertise string         `json:"-"`

@@ -38,6 +38,13 @@ func (r *run) openFleet() *driver.Fleet {
 		Libzmq:         true, // its sockets outlast an interrupt, so the nodes see no worker die
 		Replay:         true,
 	})
+	checkNodes := func() {
+		members, _ := driver.Get[[]api.Member](r, r.cluster.Pick(0), "members") // the next group asks again
+		for _, m := range members {
+			r.checkMemory(m.Name, m.Load, f.Held)
+		}
+	}
+	checkNodes()
 	r.Cleanup(func() { r.Stage("removing the workers; a second interrupt would leave them registered") })
 	r.checkReachable(f)
 
@@ -49,10 +56,7 @@ func (r *run) openFleet() *driver.Fleet {
 		} else {
 			r.Stage("filling the caches: %d %%", min(100, 100*f.Held()/(c.Workers*(f.Capacity+pacedfleet.SystemTokens/c.BlockSize))))
 		}
-		members, _ := driver.Get[[]api.Member](r, r.cluster.Pick(0), "members") // the next group asks again
-		for _, m := range members {
-			r.checkMemory(m.Name, m.Load, f.Held)
-		}
+		checkNodes()
 	}
 	f.Load()
 	return f

@@ -29,6 +29,7 @@ type Limit struct {
 const (
 	limitQueries   = "queries"
 	limitMarks     = "marks"
+	limitEvents    = "events"
 	limitMemory    = "memory"
 	limitGenerator = "generator"
 	limitCeiling   = "ceiling"

@@ -82,18 +82,23 @@ func Clean(s *bench.Scenario, cfg Config, out io.Writer) {
 // admit refuses a cluster that is in use, and removes what killed runs have left.
 func (r *run) admit() {
 	n := listNeighbors(r.cluster)
-	if r.OtherWorkers = len(n.others); r.OtherWorkers > 0 && !r.Config.Force {
-		bench.Check(fmt.Errorf("the cluster has %d other workers, for example of the model %s; their queries would lose scores "+
-			"while this load fills the nodes; use an idle cluster, or add --force", r.OtherWorkers, client.Printable(n.others[0].Model)))
-	}
+	r.refuseOthers(n.others)
 	n.removeAbandoned(r.cluster, r.log)
 }
 
-// countOtherRuns notes runs that share the cluster, and therefore its capacity.
-func (r *run) countOtherRuns() {
-	_ = bench.Try(func() { // the loss of that node must not void a result
-		runs := listNeighbors(r.cluster).runs
-		delete(runs, r.Name)
-		r.OtherRuns = max(r.OtherRuns, len(runs))
-	})
+func (r *run) refuseOthers(others []api.Worker) {
+	if len(others) > 0 && !r.Config.Force {
+		bench.Check(fmt.Errorf("the cluster has %d other workers, for example of the model %s; their queries would lose scores "+
+			"while this load fills the nodes; use an idle cluster, or add --force", len(others), client.Printable(others[0].Model)))
+	}
+}
+
+// countNeighbors notes who shares the cluster, and therefore its capacity. It returns the workers of no run.
+func (r *run) countNeighbors() []api.Worker {
+	var n neighbors
+	_ = bench.Try(func() { n = listNeighbors(r.cluster) }) // the loss of that node must not void a result
+	delete(n.runs, r.Name)
+	r.OtherRuns = max(r.OtherRuns, len(n.runs))
+	r.OtherWorkers = max(r.OtherWorkers, len(n.others))
+	return n.others
 }

@@ -1,11 +1,13 @@
 package loadbench
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
+	mathrand "math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -15,13 +17,10 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/pacedfleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
-const (
-	// staleBound is the age up to which a score is right. It allows for the exit of a node (docs/guarantees.md).
-	staleBound = 3250 * time.Millisecond
-	probeRate  = 10
-)
+const probeRate = 10
 
 type run struct {
 	*bench.Scenario
@@ -38,7 +37,7 @@ func Measure(ctx context.Context, cfg Config, log io.Writer) (*Result, error) {
 	result := &Result{Name: namePrefix + strings.ToLower(rand.Text()[:8]), Time: time.Now().UTC().Truncate(time.Second), Host: report.ThisHost(), Config: cfg}
 	return result, bench.Run(ctx, func(s *bench.Scenario) {
 		r := &run{Scenario: s, Result: result, log: log}
-		r.Stage("connecting to %s", cfg.Servers)
+		r.Stage("connecting to the nodes")
 		r.cluster = driver.Connect(s, cfg.Servers, cfg.Options)
 		r.Nodes, r.Version = r.cluster.Names(), r.cluster.Pick(0).Status().Version
 		r.admit()
@@ -47,10 +46,9 @@ func Measure(ctx context.Context, cfg Config, log io.Writer) (*Result, error) {
 		defer func() { r.timeline = r.traffic.Timeline }()
 
 		r.rest()
-		r.countOtherRuns()
 		r.search(r.play)
 		r.traffic.SetLoad(driver.Load{})
-		r.countOtherRuns()
+		r.countNeighbors()
 		if r.Held == nil || r.Held.Factor < 1 {
 			bench.Check(errors.New("the result is below the given load"))
 		}
@@ -58,7 +56,7 @@ func Measure(ctx context.Context, cfg Config, log io.Writer) (*Result, error) {
 }
 
 func (r *run) setLoad(load Load, ask driver.Client) {
-	r.traffic.SetLoad(driver.Load{Prompts: load.Requests, Demand: load.Queries, Client: ask, Probes: probeRate, Bound: staleBound})
+	r.traffic.SetLoad(driver.Load{Prompts: load.Requests, Demand: load.Queries, Client: ask, Probes: probeRate, Bound: driver.StaleBound})
 }
 
 // play ends a step as soon as more queries have failed than the whole of it allows.
@@ -66,6 +64,7 @@ func (r *run) play(factor float64, seconds int) *Step {
 	if len(r.Steps) > 0 && r.Steps[len(r.Steps)-1].Limit != nil {
 		r.rest()
 	}
+	r.refuseOthers(r.countNeighbors())
 	step := &Step{Factor: factor, Load: r.Config.loadAt(factor)}
 	var latencies driver.QueryLog
 	r.setLoad(step.Load, func(ctx context.Context, tokens []uint32, worker api.ID) (driver.Reply, error) {
@@ -96,10 +95,20 @@ func (r *run) play(factor float64, seconds int) *Step {
 	case !served:
 		r.setLoad(Load{Queries: MinQueries}, r.client) // so that a node can report its status
 		step.Limit = r.clusterLimit(phase)
+	case !r.eventsArrive():
+		step.Limit = cmp.Or(generator, &Limit{Kind: limitEvents, Text: fmt.Sprintf("new blocks did not show in the scores within %v", driver.StaleBound)})
 	}
 	r.checkScores(generator)
 	fmt.Fprintln(r.log, step)
 	return step
+}
+
+// eventsArrive reports whether the nodes have kept up with every worker. The scores cannot show that while a cache
+// turns over within the stale bound, because every prompt may then be cached or not.
+func (r *run) eventsArrive() bool {
+	var marker client.Query
+	r.traffic.WithFleet(func(f *pacedfleet.Fleet) { marker = f.Query(f.Mark(0, f.Workers)) })
+	return r.Poll(driver.StaleBound, func() error { return r.cluster.CheckHolders(mathrand.Int(), marker, r.Config.Workers) }) == nil
 }
 
 func (r *run) blocks() (held int) {
@@ -120,7 +129,7 @@ func (r *run) checkScores(generator *Limit) {
 	if generator != nil {
 		doubt = "; events may have waited in the generator: " + generator.Text
 	}
-	bench.Check(fmt.Errorf("%w: a score was not true within the last %v: %s%s%s", bench.ErrWrongAnswers, staleBound, all[first].Example, doubt, all[first].Traces))
+	bench.Check(fmt.Errorf("%w: a score was not true within the last %v: %s%s%s", bench.ErrWrongAnswers, driver.StaleBound, all[first].Example, doubt, all[first].Traces))
 }
 
 // rest waits without events until responses are complete, and no replica moves.
