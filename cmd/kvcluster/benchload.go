@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/signal"
 	"path/filepath"
-	"sync"
 	"syscall"
 	"time"
 
@@ -114,9 +112,8 @@ func (c *benchLoadCmd) Run(a *app) error {
 	if c.Clean {
 		return bench.Run(a.ctx, func(s *bench.Scenario) { loadbench.Clean(s, cfg, a.stdout) })
 	}
-	log := &syncWriter{w: a.stderr}
-	show, stop := benchProgress(log)
-	r, err := loadbench.Measure(bench.WithProgress(a.ctx, show), cfg, log)
+	show, stop := benchProgress(a.stderr)
+	r, err := loadbench.Measure(bench.WithProgress(a.ctx, show), cfg, a.stderr)
 	stop()
 	if errors.Is(err, driver.ErrWorkersLeft) { // main does not print the error of an interrupted benchmark
 		fmt.Fprintf(a.stderr, "The workers of %s may still be registered. Remove them with: kvcluster bench load --clean\n", r.Name)
@@ -148,16 +145,4 @@ func (c *benchLoadCmd) writeChart(a *app, r *loadbench.Result) error {
 	}
 	fmt.Fprintln(a.stderr, "chart:", file)
 	return nil
-}
-
-// syncWriter lets the progress and the steps share a writer.
-type syncWriter struct {
-	mu sync.Mutex
-	w  io.Writer
-}
-
-func (s *syncWriter) Write(p []byte) (int, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.w.Write(p)
 }

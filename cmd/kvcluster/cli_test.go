@@ -19,7 +19,7 @@ import (
 // kvcluster runs a command line in this process and returns its exit code and output.
 func kvcluster(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
-	var out, errs bytes.Buffer
+	var out, errs lockedBuffer
 	code = run(t.Context(), args, &out, &errs)
 	return code, out.String(), errs.String()
 }

@@ -72,7 +72,7 @@ func Clean(s *bench.Scenario, cfg Config, out io.Writer) {
 	c := driver.Connect(s, cfg.Servers, cfg.Options)
 	alive := listNeighbors(c).removeAbandoned(c, out)
 	for _, name := range alive {
-		fmt.Fprintf(out, "kept the run %s, which the nodes still count as connected\n", client.Printable(name))
+		fmt.Fprintf(out, "kept the run %s, which the nodes still count as connected; if it was just killed, try again in some seconds\n", client.Printable(name))
 	}
 	if len(alive) == 0 {
 		fmt.Fprintln(out, "the cluster has no workers of bench load")
