@@ -105,6 +105,24 @@ func isPooled(b *engine.Batch) bool {
 	return slices.ContainsFunc(b.Objects, func(o engine.Object) bool { return b.Events[o.Event].Backend != "" })
 }
 
+// withoutPooled omits the stores with which an engine announces its writes to the pool that it names. No removal ever
+// follows them, and routers credit the pool's own score.
+func (sl *slot) withoutPooled(b *engine.Batch) []engine.Event {
+	if len(b.Objects) == 0 || sl.Reg.Pool == "" || sl.Reg.Pool == catalog.NoPool {
+		return b.Events
+	}
+	var own []engine.Event
+	from := 0
+	for _, o := range b.Objects {
+		if o.Written {
+			own = append(own, b.Events[from:o.Event]...)
+			from = o.Event + 1
+			sl.N.Skipped[engine.SkipNotLocal]++
+		}
+	}
+	return append(own, b.Events[from:]...)
+}
+
 // applyToPool applies the events of a pool's batch. Those that are no pooled objects take the path of an engine's.
 func (sl *slot) applyToPool(b *engine.Batch, now time.Time) {
 	objects := b.Objects

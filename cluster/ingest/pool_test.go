@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport/engine"
 	"github.com/kvcluster/kvcluster/transport/engine/encode"
 	"github.com/kvcluster/kvcluster/transport/engine/enginehash"
 )
@@ -298,4 +300,39 @@ func TestPoolTiers(t *testing.T) {
 			equal(t, "down to disk", w.tier("a", indexer.Disk), step.disk)
 		}
 	})
+}
+
+// vLLM's connector announces each block that it writes to the pool as the engine's own, and never its eviction.
+func TestEngineThatNamesItsPoolIsNotCreditedWithPooledBlocks(t *testing.T) {
+	for _, c := range []struct {
+		pool, medium string
+		group        int64
+		want         int
+	}{
+		{"pool", "cpu", 0, 0},
+		{"pool", "CPU", 0, 1},  // vLLM's own offloading
+		{"pool", "cpu", -1, 1}, // LMCache
+		{catalog.NoPool, "cpu", 0, 1},
+		{"", "cpu", 0, 1},
+	} {
+		runPool(t, func(w *poolWorld) {
+			e := w.engine("e1", false)
+			w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, Pool: c.pool})
+			w.settle()
+			device := store("", "a")
+			device.Group = c.group
+			host := device
+			host.Medium = c.medium
+			e.publish(batch(device, host))
+			what := fmt.Sprintf("%+v", c)
+			equal(t, what+": device", w.tier("a", indexer.Device), 1)
+			evicted := remove("a")
+			evicted.Group = c.group
+			e.publish(batch(evicted))
+			equal(t, what+": host", w.tier("a", indexer.Host), c.want)
+			w.wait(5 * time.Second)
+			w.wantWarning("")
+			equal(t, what+": skipped", w.rank("w1", 0).Counters.Skipped[engine.SkipNotLocal], uint64(1-c.want))
+		})
+	}
 }

@@ -205,7 +205,7 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 func (sl *slot) applyEvents(b *engine.Batch, now time.Time) {
 	if sl.pool == nil && !isPooled(b) {
 		sl.Begin()
-		sl.announce(sl.events.Apply(b.Events, now), now)
+		sl.announce(sl.events.Apply(sl.withoutPooled(b), now), now)
 		sl.End()
 		return
 	}

@@ -379,8 +379,9 @@ func (d *Decoder) event(b []byte, i int) (int, error) {
 		return next, nil
 	}
 	d.events = d.events[:len(d.events)+1]
-	if len(f.objectKey) > 0 || ev.Backend != "" {
-		d.addObject(b, &f)
+	written := f.lowerCPU && ev.Kind == Stored && ev.Group >= 0
+	if written || len(f.objectKey) > 0 || ev.Backend != "" {
+		d.addObject(b, &f, written)
 	}
 	if d.cfg.MergeRemovals && (ev.Kind == Removed || d.series.n > 0) {
 		added, err := d.addToSeries(b, i, next, f.hashesAt)

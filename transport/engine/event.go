@@ -32,16 +32,19 @@ type Batch struct {
 	// LostStores counts, by tier, the skipped stores of blocks that the worker may be able to load. An unknown
 	// medium counts as indexer.External.
 	LostStores [indexer.NumTiers]uint32
-	// Objects describes the events that have one of Mooncake's object keys or a Backend, in their order.
+	// Objects describes the events that have one of Mooncake's object keys or a Backend, or are Written, in their order.
 	Objects []Object
 }
 
-// Object is what an event of a Mooncake master says about the pooled object, besides the block's hash.
+// Object is what an event says about a pooled object, besides the block's hash.
 type Object struct {
 	Event  int    // index in Batch.Events
 	Key    []byte // empty if the master does not send keys
 	Tenant string
 	Hashed bool // the event has its own hashes; otherwise Event.Hashes are a guess from the key
+	// Written marks an engine's store in the form of vLLM's MooncakeStoreConnector: with a cache group, and the medium
+	// "cpu" in lower case. vLLM's own host tiers write "CPU", and LMCache names no group.
+	Written bool
 }
 
 // Event is one store, removal or clear.

@@ -100,6 +100,7 @@ type fields struct {
 
 	hasMedium   bool // the event has a medium
 	mediumKnown bool // ParseMedium recognized it
+	lowerCPU    bool // it is "cpu"; see Object.Written
 	foreign     bool // ownership names an unknown backend
 	inMiddle    bool // base_block_idx is not 0, so the blocks are not at the root even without a parent
 	locality    locality
@@ -165,6 +166,7 @@ func (d *Decoder) field(b []byte, i int, id field, ev *Event, f *fields) (next i
 	case fieldMedium:
 		if text, next, ok = readStr(b, i); ok {
 			f.hasMedium = true
+			f.lowerCPU = string(text) == "cpu"
 			ev.Tier, f.mediumKnown = ParseMedium(text)
 		}
 	case fieldLora:

@@ -70,8 +70,8 @@ func (d *Decoder) pooledHashes(ev *Event, f *fields) bool {
 }
 
 // addObject describes the batch's latest event in Batch.Objects.
-func (d *Decoder) addObject(b []byte, f *fields) {
-	o := Object{Event: len(d.events) - 1, Hashed: !f.guessed}
+func (d *Decoder) addObject(b []byte, f *fields, written bool) {
+	o := Object{Event: len(d.events) - 1, Hashed: !f.guessed, Written: written}
 	if key, ok := d.objectKeys.reserve(len(f.objectKey)); ok { // always, because the keys are part of the payload
 		d.objectKeys.commit(copy(key, f.objectKey))
 		o.Key = key

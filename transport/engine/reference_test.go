@@ -176,7 +176,7 @@ func reference(payload []byte) (*Batch, error) {
 	for _, e := range list {
 		v := referenceEvent(e)
 		if v.use {
-			if v.object.Event = len(b.Events); len(v.object.Key) > 0 || v.event.Backend != "" {
+			if v.object.Event = len(b.Events); v.object.Written || len(v.object.Key) > 0 || v.event.Backend != "" {
 				b.Objects = append(b.Objects, v.object)
 			}
 			b.Events = append(b.Events, v.event)
@@ -532,6 +532,7 @@ func referenceNormalise(named table) (result verdict) {
 		ev.Placeholder, ev.Tokens, ev.Bigram, ev.BlockSize = true, nil, false, 0
 	}
 	ev.Keyless = tier != indexer.Device && ev.Group >= 0 && !ev.Placeholder && !hasExtra
+	object.Written = medium == "cpu" && ev.Group >= 0
 	if lookahead != nil && ev.Tokens != nil {
 		last, ok := lookahead[len(lookahead)-1].([]any)
 		if !ok || len(last) > 64 || len(lookahead) != len(ev.Hashes) || ev.Bigram {
