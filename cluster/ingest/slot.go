@@ -106,6 +106,7 @@ func (sl *slot) translatorConfig() translate.Config {
 		CountCopies:     r.CountCopies,
 		PersistCounts:   true,
 		TrustDevice:     true,
+		RetainLoose:     r.PoolURL != "",
 		PersistDoubts:   func() bool { return l.m.deps.supports(state.Protocol10) },
 		PersistUnmapped: func() bool { return l.m.deps.supports(state.Protocol13) },
 		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks,

@@ -20,7 +20,8 @@ func (t *Translator) BeginRetain() (left int) {
 }
 
 // Retain visits about limit blocks, and drops each from the tiers that keep does not return. It drops loose blocks
-// without asking. It returns the argument for the next call, which is 0 at the end, and the number of blocks visited.
+// without asking, unless Config.RetainLoose is set. It returns the argument for the next call, which is 0 at the end,
+// and the number of blocks visited.
 //
 // Blocks may be dropped between two calls, but not stored. The scan runs downward, as compact moves units, so
 // it misses none.
@@ -34,11 +35,14 @@ func (t *Translator) Retain(left, limit int, keep func(engine uint64, held index
 			for live := m.liveBits(u); live != 0; live &= live - 1 {
 				id := u<<2 | uint32(bits.TrailingZeros32(live))
 				h := m.key(id)
-				gone := m.tiers(id)
-				if t.isLoose(h) {
+				held := m.tiers(id)
+				gone := held
+				loose := t.isLoose(h)
+				if !loose || t.cfg.RetainLoose {
+					gone &^= keep(h, held)
+				}
+				if loose && gone == held {
 					delete(t.loose, h)
-				} else {
-					gone &^= keep(h, gone)
 				}
 				if gone != 0 {
 					out.Dropped += t.dropTiers(u, 1<<(id&3), gone, true)

@@ -32,6 +32,8 @@ type Config struct {
 	// TrustDevice lets device stores determine the position of a hash when lower-tier stores disagree.
 	// Otherwise any disagreement taints the hashes (rule N2).
 	TrustDevice bool
+	// RetainLoose makes Retain treat loose blocks like others. It is for a list of hashes, which cannot store them again.
+	RetainLoose bool
 	// MaxOrphanBlocks limits the number of blocks that wait for an unknown parent. The default is 65,536.
 	MaxOrphanBlocks int
 	// OrphanRoom is the memory budget for those blocks, and may be shared. The default (nil) is a private

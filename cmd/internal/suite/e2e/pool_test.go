@@ -184,6 +184,13 @@ func TestPoolOutlivesFaults(t *testing.T) {
 	firstQueriesAreExact("late start", held)
 	m.awaitLookup(t, c.anyURL(), w, prompts...)
 
+	// A new ingest node inherits the blocks after one that was stored again as loose ones.
+	again := quiet[len(quiet)-1]
+	for _, change := range []func(...string){m.Remove, m.Put} {
+		change(w.Blocks(again)[12]...)
+		m.awaitLookup(t, c.anyURL(), w, again)
+	}
+
 	traffic := &poolTraffic{want: make([]atomic.Int64, len(held))}
 	for i := range held {
 		traffic.want[i].Store(24)
@@ -241,6 +248,10 @@ func TestPoolOutlivesFaults(t *testing.T) {
 		}
 		traffic.want[changed].Store(20)
 	}
+	m.Remove(w.Blocks(again)[18]...)
+	m.awaitLookup(t, c.anyURL(), w, again)
+	m.Put(w.Blocks(again)[18]...)
+	m.awaitLookup(t, c.anyURL(), w, again)
 	summary := fmt.Sprintf("%d exact, %d too low, %d too high, %d marked or failed", traffic.exact.Load(), traffic.low.Load(), traffic.high.Load(), traffic.marked.Load())
 	if t.Log(summary); traffic.low.Load()+traffic.high.Load() > 0 || traffic.exact.Load() == 0 {
 		t.Error("unmarked scores during the faults: " + summary)
