@@ -85,6 +85,7 @@ func TestImportDrainsExistingRank(t *testing.T) {
 }
 
 func TestBadWorkerFiles(t *testing.T) {
+	const poolFields = `"pool_url":"http://127.0.0.1:1","pool_model":"tag_m","pool_parts":4,` // each implies the type
 	edit := func(old, new string) string { return strings.Replace(workerFile, old, new, 1) }
 	for text, want := range map[string]string{
 		"":                                      "empty or truncated",
@@ -99,12 +100,12 @@ func TestBadWorkerFiles(t *testing.T) {
 		edit("ipc:///nonexistent/c", "nowhere"): "entry 2",
 		edit("http://", ""):                     "entry 1: invalid serving URL",
 		edit(`"tenant"`, `"eu"`):                "entry 2: block_size mismatch",
-		edit(`"pool"`, "7"):                     "entry 2: instance 7 is already registered",
+		edit(`:"pool"`, ":7"):                   "entry 2: instance 7 is already registered",
 		edit("Mooncake", "other"):               "entry 2: unsupported type",
 		edit("sha256", "md5"):                   "entry 2: unsupported algorithm",
 		edit(":32", ":32.5"):                    "entry 2: block_size",
-		edit(`"type":"Mooncake",`, ""):          "requires type",
-		strings.Replace(edit(`"pool"`, `"7"`), `"dp_rank":0`, `"dp_rank":1`, 1): "listed twice",
+		edit(`"type":"Mooncake",`+"\n "+poolFields, ""):                           "requires type",
+		strings.Replace(edit(`:"pool"`, `:"7"`), `"dp_rank":0`, `"dp_rank":1`, 1): "listed twice",
 	} {
 		if _, err := parseWorkerFile([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s\ngot %v, want %q", text, err, want)

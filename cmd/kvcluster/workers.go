@@ -168,7 +168,7 @@ func (c *workersCmd) printWorkers(a *app, ws []api.Worker, routed routedWorkers)
 			} else if out := routed[keyOf(&w)][rank].Out; out != "" && out != api.OutDraining {
 				remarks = append([]string{"out of service (" + out + ")"}, remarks...)
 			}
-			if l.Replay == "" {
+			if l.Replay == "" && l.PoolURL == "" { // a pool's reload takes the place of a replay
 				remarks = append(remarks, "no replay endpoint")
 			}
 			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n", client.Printable(string(w.Instance)), rank, live.StreamState(l),
