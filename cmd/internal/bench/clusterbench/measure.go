@@ -112,8 +112,8 @@ type Report struct {
 	Requests   int `json:"requests"`
 	FirstIDs   int `json:"first_ids"`
 	LargestIDs int `json:"requests_of_largest_first_id"`
-	// The engines' totals, the number of queries and a digest of their scores. Block counts and the
-	// digest are equal in all repetitions.
+	// The engines' totals, the number of queries and a digest of their scores. Every repetition plays the
+	// same tape, and must end with these held blocks and this digest.
 	Batches uint64     `json:"batches"`
 	Stored  uint64     `json:"stored_blocks"`
 	Removed uint64     `json:"removed_blocks"`

@@ -174,13 +174,15 @@ func (c *Cluster) launch(i int) *Node {
 	default:
 		l.Seed = bench.Must(rig.GossipAddress(filepath.Join(c.Dir, others[0].Name)))
 	}
-	started := bench.Must(l.Begin(NodeName(i), append(flags, c.Flags...)...))
-	n := c.adopt(started.Process, at[0])
+	n := c.newNode(NodeName(i), at[0])
 	n.Index = i
 	n.pprof = bench.Must(client.NewWithOptions(at[1], client.Options{Transport: inside}))
 	if c.Limits != nil { // the timeline must not wait for a throttled process
 		n.control = bench.Must(client.NewWithOptions(at[0], client.Options{Transport: inside, Timeout: observeTimeout}))
-	} else {
+	}
+	started := bench.Must(l.Begin(n.Name, append(flags, c.Flags...)...))
+	c.adopt(n, started.Process)
+	if c.Limits == nil {
 		bench.Check(started.AwaitListener(c))
 	}
 	return n
@@ -199,15 +201,20 @@ func (c *Cluster) addressesOf(i int) []string {
 	return c.addresses[i]
 }
 
-// adopt makes a process end with the scenario. address is that of its HTTP API.
-func (c *Cluster) adopt(p *rig.Process, address string) *Node {
-	n := &Node{Process: p, Name: p.Name, URL: "http://" + address, ctx: c, unwatch: func() {}, unthrottle: func() {}}
+// newNode returns a node without a process. address is that of its HTTP API.
+func (c *Cluster) newNode(name, address string) *Node {
+	n := &Node{Name: name, URL: "http://" + address, ctx: c, unwatch: func() {}, unthrottle: func() {}}
 	n.HTTP = bench.Must(client.New(n.URL, c.RequestTimeout))
 	n.control = n.HTTP
+	return n
+}
+
+// adopt makes a node's process end with the scenario. The node must be complete, because other goroutines then see it.
+func (c *Cluster) adopt(n *Node, p *rig.Process) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	n.Process = p
 	c.all = append(c.all, n)
-	return n
 }
 
 func (c *Cluster) serve(n *Node) *Node {
@@ -234,7 +241,8 @@ func (c *Cluster) awaitReady(n *Node) {
 // the place of one.
 func (c *Cluster) RunProgram(name, address string, command []string, env ...string) *Node {
 	l := rig.Launcher{Command: command, Dir: c.Dir, Env: env}
-	n := c.adopt(bench.Must(l.Run(name)), address)
+	n := c.newNode(name, address)
+	c.adopt(n, bench.Must(l.Run(name)))
 	if len(c.Nodes()) == 0 {
 		return c.serve(n)
 	}

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -50,9 +51,18 @@ func TestAwaitReadAcrossAHandover(t *testing.T) {
 	withMockNode(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, <-responses) }, func(c *Cluster) {
 		unread := map[api.ID]uint64{"1": 5, "2": 0}
 		for i := range 3 {
-			if err := c.CheckRead(unread, 2); (err == nil) != (i == 2) {
+			if err := c.CheckRead(unread, func(api.ID) bool { return true }); (err == nil) != (i == 2) {
 				t.Errorf("response %d: %v", i+1, err)
 			}
+		}
+	})
+}
+
+func TestAnUnknownWorkerFailsTheCheckOfStreams(t *testing.T) {
+	withMockNode(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `[{"instance_id":7}]`) }, func(c *Cluster) {
+		err := bench.Try(func() { _ = c.CheckRead(nil, func(id api.ID) bool { return id == "1" }) })
+		if !errors.Is(err, bench.ErrWrongAnswers) {
+			t.Errorf("got %v", err)
 		}
 	})
 }

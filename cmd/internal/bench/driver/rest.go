@@ -154,15 +154,16 @@ func (c *Cluster) AwaitQuiet(cores float64, window, limit time.Duration) {
 
 // CheckRead removes the workers from unread whose stream has reached that sequence number, and returns an error while
 // some are left. A stream's counters would not do, because they restart when it moves to another node.
-func (c *Cluster) CheckRead(unread map[api.ID]uint64, workers int) error {
+// It fails if a node lists a worker that does not exist.
+func (c *Cluster) CheckRead(unread map[api.ID]uint64, exists func(api.ID) bool) error {
 	type worker struct { // a part of api.Worker, which is slow to decode
 		Instance  api.ID `json:"instance_id"`
 		Listeners map[string]struct{ Sequence *uint64 }
 	}
 	for _, n := range c.Nodes() {
 		listed, err := Get[[]worker](c, n, "workers")
-		bench.Require(len(listed) <= workers, bench.ErrWrongAnswers, "/workers lists %d workers, but only %d exist", len(listed), workers)
 		for _, w := range listed {
+			bench.Require(exists(w.Instance), bench.ErrWrongAnswers, "/workers lists %q, which was never registered", w.Instance)
 			if got := w.Listeners["0"].Sequence; got != nil && *got == unread[w.Instance] {
 				delete(unread, w.Instance)
 			}

@@ -78,13 +78,16 @@ func (r *Recording) Play(rate float64, batches []workload.Batch) {
 
 // AwaitRead waits until each stream has reached the latest batch of its engine.
 func (r *Recording) AwaitRead() {
-	unread := map[api.ID]uint64{}
+	unread, known := map[api.ID]uint64{}, map[api.ID]bool{}
 	for i, next := range r.next {
+		id := api.ID(fmt.Sprint(r.Tape.Engines[i].Instance))
+		known[id] = true
 		if next > 0 {
-			unread[api.ID(fmt.Sprint(r.Tape.Engines[i].Instance))] = next - 1
+			unread[id] = next - 1
 		}
 	}
-	r.AwaitFor(DrainTimeout, "the nodes to read all batches", func() error { return r.CheckRead(unread, len(r.next)) })
+	exists := func(id api.ID) bool { return known[id] }
+	r.AwaitFor(DrainTimeout, "the nodes to read all batches", func() error { return r.CheckRead(unread, exists) })
 }
 
 // Send publishes an event as a worker's next batch.

@@ -44,7 +44,10 @@ func (t *trial) allRead() error {
 			unread[pacedfleet.ID(i)] = sequence
 		}
 	}
-	return t.cluster.CheckRead(unread, t.fleet.Workers)
+	return t.cluster.CheckRead(unread, func(id api.ID) bool {
+		_, exists := t.fleet.WorkerOf(id)
+		return exists
+	})
 }
 
 // drain has all workers store a marker, and waits until each has scored for it.

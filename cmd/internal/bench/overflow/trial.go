@@ -61,7 +61,13 @@ func (t *trial) run(ctx context.Context, row func(*trial)) error {
 		t.Scenario = s
 		bench.Check(os.MkdirAll(t.Dir, 0o755))
 		began := time.Now()
-		row(t)
+		err := bench.Try(func() { row(t) })
+		if err != nil && t.cluster != nil {
+			for _, n := range t.cluster.Nodes() {
+				_ = bench.Try(func() { t.cluster.SaveView(n) }) // it helps to find the cause, which may be this node
+			}
+		}
+		bench.Check(err)
 		for _, n := range t.cluster.Nodes() {
 			t.save(n)
 		}

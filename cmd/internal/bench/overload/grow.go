@@ -73,8 +73,8 @@ func (t *trial) withLargeCaches(change func()) {
 	t.load(1, staleBound)
 	t.recover("full caches", true)
 	from := len(t.Timeline)
+	defer func() { t.result.checkNoFailure(t.Timeline[from:]) }() // also without a recovery
 	change()
-	t.result.checkNoFailure(t.Timeline[from:])
 }
 
 func (t *trial) joinFourth() {

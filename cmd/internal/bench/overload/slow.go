@@ -133,9 +133,10 @@ func slowLeave(t *trial) {
 // awaitShare waits until a node has returned from its quarantine.
 func (t *trial) awaitShare(node int) {
 	t.Note("the impairment ends")
-	state := "it is quarantined"
+	var state string
 	phase, back := t.Until(maxReturnSeconds, func(phase driver.Timeline) (back bool) {
-		if len(phase)%2 == 0 && !phase.Last().Nodes[node].Quarantined {
+		state = "it is quarantined"
+		if !phase.Last().Nodes[node].Quarantined {
 			state, back = t.balance()
 		}
 		return back
