@@ -34,7 +34,8 @@
 //
 // # Rest
 //
-// Cluster.AwaitRest waits until the shard map is balanced and stable. Traffic.RunToRest does so while the timeline goes on.
+// Cluster.AwaitRestBy is the one wait for rest. AwaitRest uses it for a balanced and stable shard map, and Traffic.RunToRest
+// for steady scores while the timeline goes on.
 // Every wait has a limit, and fails at once if a process has exited.
 //
 // # Faults

@@ -93,15 +93,19 @@ func (t *Traffic) Until(limit int, done func(phase Timeline) bool) (phase Timeli
 
 // RunToRest adds samples until steady reports true for them and the cluster has settled. It fails after limit seconds.
 func (t *Traffic) RunToRest(limit int, steady func(phase Timeline) bool) {
-	state := errors.New("responses are incomplete, or streams move")
-	_, ok := t.Until(limit, func(phase Timeline) bool {
-		if !steady(phase) {
-			return false
-		}
-		state = t.Settled()
-		return state == nil
+	from := len(t.Timeline)
+	t.AwaitRestBy(Rest{
+		Limit: time.Duration(limit) * time.Second,
+		Activity: func() error {
+			t.Run(1)
+			if !steady(t.Timeline[from:]) {
+				return errors.New("responses are incomplete, or streams move")
+			}
+			return nil
+		},
+		Quiet:   func() time.Duration { return 0 }, // steady covers several samples
+		Confirm: t.Settled,
 	})
-	bench.Require(ok, bench.ErrCluster, "not at rest after %d s: %w", limit, state)
 }
 
 func (t *Traffic) allReady() error {

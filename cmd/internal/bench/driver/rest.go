@@ -83,15 +83,53 @@ func (c *Cluster) Copies() int {
 	return min(c.Replicas, len(c.Nodes()))
 }
 
+// Rest describes when a cluster is at rest. Its errors say what still changes.
+type Rest struct {
+	Interval, Limit time.Duration
+	// Activity is polled, and must return nil for the time that Quiet returns.
+	Activity func() error
+	Quiet    func() time.Duration
+	// Confirm must then return nil too. It may cost too much for polling.
+	Confirm func() error
+}
+
+// AwaitRestBy waits until the cluster is at rest, and returns how many polls have shown that.
+func (c *Cluster) AwaitRestBy(rest Rest) (polls int) {
+	var quietSince time.Time
+	for deadline := time.Now().Add(rest.Limit); ; c.Sleep(rest.Interval) {
+		c.CheckRunning()
+		activity, now := rest.Activity(), time.Now()
+		if polls == 0 {
+			quietSince = now
+		}
+		polls++
+		if activity == nil && now.Sub(quietSince) >= rest.Quiet() {
+			if activity = rest.Confirm(); activity == nil {
+				return polls
+			}
+		}
+		if activity != nil {
+			bench.Require(now.Before(deadline), bench.ErrCluster, "not at rest after %v: %w", rest.Limit, activity)
+			polls = 0
+		}
+	}
+}
+
 // AwaitRest waits until the cluster is balanced, and its shard map has not changed for a time.
 func (c *Cluster) AwaitRest(quiet time.Duration) {
-	c.AwaitFor(DrainTimeout, "the cluster to come to rest", func() error {
-		before := c.MapIndex()
-		c.Sleep(quiet)
-		if err := c.Balanced(); err != nil || c.MapIndex() == before {
-			return err
-		}
-		return errors.New("the shard map still changes")
+	index := c.MapIndex()
+	c.AwaitRestBy(Rest{
+		Interval: min(max(quiet, paceInterval), time.Second),
+		Limit:    DrainTimeout,
+		Activity: func() error {
+			before := index
+			if index = c.MapIndex(); index != before {
+				return errors.New("the shard map still changes")
+			}
+			return nil
+		},
+		Quiet:   func() time.Duration { return quiet },
+		Confirm: c.Balanced,
 	})
 }
 

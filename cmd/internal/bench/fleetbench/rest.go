@@ -11,9 +11,6 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// unevenWindow replaces Config.Window while the cluster is uneven. The leader acts after about 10 s of imbalance.
-const unevenWindow = 15 * time.Second
-
 // reading is the nodes' CPU time at one moment.
 type reading struct {
 	at  time.Time
@@ -73,65 +70,49 @@ func (r *fleetRun) follow(act func()) *course {
 		act()
 		acted.Store(true)
 	})
-	for deadline := time.Now().Add(r.cfg.Timeout); ; {
-		r.Sleep(min(pollInterval, r.cfg.Window))
-		r.CheckRunning()
-		acting := !acted.Load()
-		activity := w.poll()
-		now := r.read()
+	poll := func() error {
+		activity, now := w.poll(), r.read()
 		c.readings = append(c.readings, now)
 		if w.stranded() || c.reassigned.IsZero() {
 			c.reassigned = now.at
 		}
-		if acting { // act bounds its own waits
-			deadline = now.at.Add(r.cfg.Timeout)
-			activity = cmp.Or(activity, "in progress")
-		}
-		window := r.cfg.Window
-		if !w.even() {
-			window = max(window, unevenWindow)
-		}
-		if activity == "" && c.rest > 0 && now.at.Sub(c.readings[c.rest].at) >= window {
-			if activity = r.checkStatus(); activity == "" {
-				return c
-			}
-		}
-		r.Stage("%s: %s", r.phase, cmp.Or(activity, "quiet"))
-		switch {
-		case activity != "" && now.at.After(deadline):
-			bench.Check(fmt.Errorf("%w: not at rest after %v: %s", bench.ErrCluster, r.cfg.Timeout, activity))
-		case activity != "":
-			c.rest = 0
-		case c.rest == 0:
-			c.rest = len(c.readings) - 1
-		}
+		r.Stage("%s: %v", r.phase, cmp.Or[any](activity, "quiet"))
+		return activity
 	}
+	interval := min(pollInterval, r.cfg.Window)
+	for r.Sleep(interval); !acted.Load(); r.Sleep(interval) { // act bounds its own waits
+		r.CheckRunning()
+		_ = poll() // for the readings and the blames
+	}
+	polls := r.AwaitRestBy(driver.Rest{Interval: interval, Limit: r.cfg.Timeout, Activity: poll, Quiet: w.window, Confirm: r.checkStatus})
+	c.rest = len(c.readings) - polls
+	return c
 }
 
-// checkStatus describes what /status shows to be in progress; "" = nothing. The route costs too much for polling.
-func (r *fleetRun) checkStatus() string {
+// checkStatus describes what /status shows to be in progress. The route costs too much for polling.
+func (r *fleetRun) checkStatus() error {
 	healthy := r.Nodes()
 	for _, n := range healthy {
 		s, err := driver.Get[api.Status](r, n, "status")
 		if err != nil {
-			return err.Error()
+			return err
 		}
 		if !s.Ready || s.Cluster == nil {
-			return n.Name + " is not ready: " + s.WaitingFor
+			return fmt.Errorf("%s is not ready: %s", n.Name, s.WaitingFor)
 		}
 		if !r.loading {
 			r.blames.checkProblems(s.Problems, healthy)
 		}
 		if s.Cluster.Changes > 0 || s.Cluster.Unreadable > 0 {
-			return fmt.Sprintf("%s has %d shard map changes and %d ranks out of sync", n.Name, s.Cluster.Changes, s.Cluster.Unreadable)
+			return fmt.Errorf("%s has %d shard map changes and %d ranks out of sync", n.Name, s.Cluster.Changes, s.Cluster.Unreadable)
 		}
 		for state, ranks := range s.Listeners {
 			if state != "active" && ranks > 0 {
-				return fmt.Sprintf("%s sees the streams %v", n.Name, s.Listeners)
+				return fmt.Errorf("%s sees the streams %v", n.Name, s.Listeners)
 			}
 		}
 	}
-	return ""
+	return nil
 }
 
 // countMoves returns the streams that have another ingest node than at the last call.

@@ -3,6 +3,7 @@ package fleetbench
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -38,11 +39,11 @@ type watch struct {
 	members  []api.Member
 	// streams and layout describe the assignments and the shard map, as last seen.
 	streams, layout string
-	unsettled       string // how that shard map differs from a settled one
+	unsettled       error // how that shard map differs from a settled one
 }
 
-// poll asks the next node, and describes what still changes; "" = nothing.
-func (w *watch) poll() string {
+// poll asks the next node, and describes what still changes.
+func (w *watch) poll() error {
 	ctx, cancel := context.WithTimeout(w, pollTimeout)
 	defer cancel()
 	healthy, now := w.Nodes(), time.Now()
@@ -53,17 +54,17 @@ func (w *watch) poll() string {
 	if marked > 0 && !w.loading {
 		w.blames.checkMarks(ctx, observer, w.queries.system, healthy)
 	}
-	activity := []string{w.pollMembers(ctx, observer), w.pollShards(ctx, healthy)}
+	activity := []error{w.pollMembers(ctx, observer), w.pollShards(ctx, healthy)}
 	if marked > toleratedMarks {
-		activity = append(activity, fmt.Sprintf("%.0f %% of the responses are marked", 100*marked))
+		activity = append(activity, fmt.Errorf("%.0f %% of the responses are marked", 100*marked))
 	}
 	return cmp.Or(activity...)
 }
 
-func (w *watch) pollMembers(ctx context.Context, observer *driver.Node) string {
+func (w *watch) pollMembers(ctx context.Context, observer *driver.Node) error {
 	members, err := driver.Get[[]api.Member](ctx, observer, "members")
 	if err != nil {
-		return err.Error()
+		return err
 	}
 	w.members = members
 	w.blames.checkMembers(observer, members, w.Nodes())
@@ -75,34 +76,36 @@ func (w *watch) pollMembers(ctx context.Context, observer *driver.Node) string {
 	live := w.liveMembers()
 	switch {
 	case len(live) < len(w.Nodes()):
-		return observer.Name + " does not see all nodes as active"
+		return fmt.Errorf("%s does not see all nodes as active", observer.Name)
 	case w.stranded():
-		return "a node that has ended has streams:" + w.streams
+		return errors.New("a node that has ended has streams:" + w.streams)
 	case before != "" && w.streams != before:
-		return "streams move:" + w.streams
+		return errors.New("streams move:" + w.streams)
 	}
-	return ""
+	return nil
 }
 
-func (w *watch) pollShards(ctx context.Context, healthy []*driver.Node) string {
+func (w *watch) pollShards(ctx context.Context, healthy []*driver.Node) error {
 	if w.polls%shardsPolls != 1 && w.layout != "" {
 		return w.unsettled
 	}
 	shards, err := driver.Get[api.Shards](ctx, healthy[0], "shards")
 	if err != nil {
-		return err.Error()
+		return err
 	}
 	before := w.layout
 	w.layout = layoutOf(shards)
-	w.unsettled = ""
+	w.unsettled = nil
 	switch {
 	case len(shards.Changes) > 0:
-		w.unsettled = fmt.Sprintf("%d shard map changes are in progress", len(shards.Changes))
+		w.unsettled = fmt.Errorf("%d shard map changes are in progress", len(shards.Changes))
 	case len(healthy) >= len(w.members): // the replicas of a dead node are rebuilt only after --grace
-		w.unsettled = rig.Unbalanced(shards, len(healthy), w.Replicas)
+		if what := rig.Unbalanced(shards, len(healthy), w.Replicas); what != "" {
+			w.unsettled = errors.New(what)
+		}
 	}
 	if before != "" && w.layout != before {
-		return "replicas move"
+		return errors.New("replicas move")
 	}
 	return w.unsettled
 }
@@ -137,6 +140,15 @@ func (w *watch) liveMembers() []api.Member {
 // stranded reports whether a node that has ended still has streams.
 func (w *watch) stranded() bool {
 	return slices.ContainsFunc(w.members, func(m api.Member) bool { return m.Sources > 0 && !w.isHealthy(m) })
+}
+
+// window returns how long nothing must change.
+func (w *watch) window() time.Duration {
+	const unevenWindow = 15 * time.Second // the leader acts after about 10 s of imbalance
+	if w.even() {
+		return w.cfg.Window
+	}
+	return max(w.cfg.Window, unevenWindow)
 }
 
 // even reports whether the leader has no reason to move streams or replicas.
