@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"os"
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/routebench"
@@ -32,6 +33,9 @@ func (c *benchRoutingCmd) Run(a *app) (err error) {
 		return fmt.Errorf("%w: --engines must be 1 to 256, --capacity at least 1 and --requests at least 0", errUsage)
 	}
 	cfg := routebench.Config{Engines: c.Engines, Capacity: c.Capacity, Log: a.log}
+	if cfg.Kvcluster, err = os.Executable(); err != nil {
+		return fmt.Errorf("find my own program: %w", err)
+	}
 	if c.Trace != "" {
 		cfg.Trace, err = trace.ReadFile(c.Trace)
 	} else {

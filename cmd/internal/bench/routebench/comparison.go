@@ -9,6 +9,7 @@ import (
 	"slices"
 	"text/tabwriter"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/meter"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
@@ -85,7 +86,7 @@ func (c Comparison) Print(w io.Writer) error {
 				cpu, speed = fmt.Sprintf("%.2f ms", x.CPU.Seconds()*1000/float64(len(x.FirstToken))), fmt.Sprintf("%.1fx", x.Speed)
 			}
 			if len(x.Routing) > 0 {
-				routing = fmt.Sprintf("%.0f ms", percentileMs(x.Routing, 50))
+				routing = fmt.Sprintf("%.0f ms", meter.PercentileMs(x.Routing, 50))
 			}
 			if x.Policy.ours() {
 				unscored = fmt.Sprint(x.Fallbacks)

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
@@ -38,38 +37,40 @@ type generation struct {
 	open      int           // requests in flight
 }
 
-// deployment runs the replicas of one router as processes, behind a round-robin load balancer.
+// deployment runs the replicas of one router as processes, behind a round-robin load balancer. Its cluster is the
+// index node of our routers, and is empty for the others.
 type deployment struct {
-	*bench.Scenario
+	*driver.Cluster
 	Programs
 	policy   Policy
 	replicas int
 	fleet    *mockfleet.Fleet
 
-	dir      string // for logs
-	started  int    // processes so far
+	routers  []*rig.Process // all so far
 	index    generation
 	current  *generation
 	replaced *generation // until its last request ends
 	meshSeed string      // address of a running smg
 	peers    []string    // metrics addresses of the old and new replicas
 	spent    time.Duration
-	stopping sync.WaitGroup
 	finished bool
-	outer    context.Context // ends only with an interrupt
 }
 
-// deploy starts the routers and their index. They stop with the scenario, which keeps their logs unless finish was called.
+// deploy starts the routers and their index. They stop with the scenario, which keeps their logs unless finish was called
+// or an interrupt has ended outer.
 func deploy(outer context.Context, s *bench.Scenario, programs Programs, policy Policy, replicas int, fleet *mockfleet.Fleet) *deployment {
-	d := &deployment{Scenario: s, outer: outer, Programs: programs, policy: policy, replicas: replicas, fleet: fleet}
-	d.dir = bench.Must(os.MkdirTemp("", "kvcluster-routers-"))
-	s.Cleanup(d.close)
+	d := &deployment{Programs: programs, policy: policy, replicas: replicas, fleet: fleet}
+	dir := bench.Must(os.MkdirTemp("", "kvcluster-routers-"))
+	s.Cleanup(func() {
+		bench.Require(d.finished || outer.Err() != nil, bench.ErrCluster, "the routers' logs are in %s", dir)
+		bench.Check(os.RemoveAll(dir))
+	})
+	// The rivals write no snapshots either.
+	d.Cluster = driver.Start(s, driver.Config{Command: []string{d.Kvcluster}, Dir: dir, Flags: []string{"--snapshot-every", "0"}}, 0)
+	s.Cleanup(func() { rig.StopAll(d.routers) })
 	if policy.ours() {
-		address := driver.FreeAddress()
-		d.index.urls = []string{"http://" + address}
-		d.run(&d.index, d.index.urls[0]+"/ready", d.Kvcluster, "serve", "--listen", address)
-		d.await(&d.index)
-		bench.Check(fleet.Register(s, d.index.urls[0], "engine"))
+		d.index.processes = []*rig.Process{d.StartNode(0).Process}
+		bench.Check(fleet.Register(s, d.Servers(), "engine"))
 	}
 	d.replace()
 	d.index.skipCPU()
@@ -93,7 +94,9 @@ func (d *deployment) startReplicas(g *generation) {
 	}
 	for at := range slices.Chunk(free, 3) {
 		command, ready := d.command(at)
-		d.run(g, ready, slices.Concat(command, d.Flags[d.policy])...)
+		l := rig.Launcher{Command: slices.Concat(command, d.Programs.Flags[d.policy]), Dir: d.Dir}
+		d.add(g, bench.Must(l.Run(fmt.Sprint(filepath.Base(command[0]), "-", len(d.routers)+1))))
+		g.ready = append(g.ready, ready)
 		g.urls, pickers = append(g.urls, "http://"+at[0]), append(pickers, envoy.Picker{Address: at[0], Health: at[2]})
 		if d.policy == SMG && d.meshSeed == "" { // the others join it
 			d.meshSeed = at[2]
@@ -102,8 +105,9 @@ func (d *deployment) startReplicas(g *generation) {
 	}
 	d.await(g)
 	if d.policy == Envoy {
-		gateway := bench.Must(envoy.Start(d, envoy.Options{Binary: d.Envoy, Config: d.EnvoyConfig, Dir: d.dir, Pickers: pickers}))
-		g.urls, g.processes = []string{gateway.URL}, append(g.processes, gateway.Process)
+		gateway := bench.Must(envoy.Start(d, envoy.Options{Binary: d.Envoy, Config: d.EnvoyConfig, Dir: d.Dir, Pickers: pickers}))
+		g.urls = []string{gateway.URL}
+		d.add(g, gateway.Process)
 	}
 }
 
@@ -120,7 +124,7 @@ func (d *deployment) command(at []string) (command []string, ready string) {
 		if d.policy == Envoy {
 			command = []string{d.Kvcluster, "picker", "--health-listen", at[2]}
 		}
-		return append(command, "--server", d.index.urls[0], "--listen", listen, "--metrics-listen", at[1], "--load-peers", strings.Join(d.peers, ",")), "http://" + at[1] + "/ready"
+		return append(command, "--server", d.Servers(), "--listen", listen, "--metrics-listen", at[1], "--load-peers", strings.Join(d.peers, ",")), "http://" + at[1] + "/ready"
 	case SMG, SMGSticky:
 		command = []string{
 			filepath.Join(d.Rivals, "smg"), "launch", "--policy", "cache_aware", "--disable-tokenizer-autoload", "--log-level", "warn",
@@ -149,11 +153,9 @@ func (d *deployment) command(at []string) (command []string, ready string) {
 	}, d.fleet.URLs), url + "/readiness"
 }
 
-func (d *deployment) run(g *generation, ready string, command ...string) {
-	d.started++
-	l := rig.Launcher{Command: command, Dir: d.dir}
-	g.processes = append(g.processes, bench.Must(l.Run(fmt.Sprint(filepath.Base(command[0]), "-", d.started))))
-	g.ready = append(g.ready, ready)
+func (d *deployment) add(g *generation, router *rig.Process) {
+	g.processes = append(g.processes, router)
+	d.routers = append(d.routers, router)
 }
 
 func (d *deployment) await(g *generation) {
@@ -175,7 +177,7 @@ func (d *deployment) route(n int, session uint32) (url string, via *generation) 
 func (d *deployment) retire() {
 	if old := d.replaced; old != nil && old.open == 0 {
 		d.spent, d.replaced = d.spent+old.cpu(), nil
-		d.stopping.Go(func() { rig.StopAll(old.processes) })
+		d.Go(func() { rig.StopAll(old.processes) })
 	}
 }
 
@@ -195,17 +197,4 @@ func (d *deployment) finish() (routers, index time.Duration) {
 	routers, index = d.spent+d.current.cpu(), d.index.cpu()
 	d.finished = true
 	return routers, index
-}
-
-func (d *deployment) close() {
-	all := slices.Clone(d.index.processes)
-	for _, g := range []*generation{d.current, d.replaced} {
-		if g != nil {
-			all = append(all, g.processes...)
-		}
-	}
-	rig.StopAll(all)
-	d.stopping.Wait()
-	bench.Require(d.finished || d.outer.Err() != nil, bench.ErrCluster, "the routers' logs are in %s", d.dir)
-	bench.Check(os.RemoveAll(d.dir))
 }

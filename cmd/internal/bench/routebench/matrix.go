@@ -1,13 +1,13 @@
 package routebench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
-
-	"golang.org/x/sync/errgroup"
+	"sync"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 )
@@ -71,49 +71,41 @@ func Compare(ctx context.Context, m Matrix) (Comparison, error) {
 		}
 	}
 	rows := m.rows()
-	results, errs := make([][]Result, len(rows)), make([]error, m.Repeats*len(rows))
-	var replays errgroup.Group
-	replays.SetLimit(m.Parallel)
-	for n := range errs { // the repeats are interleaved, so that a slow spell of the machine affects every router
-		i, repeat := n%len(rows), n/len(rows)
-		row := rows[i]
-		if repeat == 0 {
-			results[i] = slices.Repeat([]Result{row.Result}, m.Repeats)
-		}
-		w := m.Workloads[slices.IndexFunc(m.Workloads, func(w Workload) bool { return w.Name == row.Workload })]
-		r := &replayer{cfg: Config{w.Trace, m.Engines, m.Capacity, m.Log}, result: &results[i][repeat], setup: row.Setup, speed: row.MaxSpeed, tools: &m.Programs}
-		if !row.Policy.inProcess() {
-			r.wire = text
-		}
-		replays.Go(func() error {
-			if errs[n] = ctx.Err(); errs[n] != nil {
-				return nil
+	var mu sync.Mutex
+	var failed error
+	succeeded, replays := make([][]Result, len(rows)), m.Repeats*len(rows)
+	interrupted := bench.Run(ctx, func(s *bench.Scenario) {
+		s.Each(replays, m.Parallel, func(n int) { // the repeats are interleaved, so that a slow spell of the machine affects every router
+			i := n % len(rows)
+			row := rows[i]
+			m.Log.Info("replaying", "case", row.group(), "router", row.Policy, "number", n+1, "of", replays)
+			err := replay(s, m.replayer(&row))
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				failed = errors.Join(failed, fmt.Errorf("%s, %s: %w", row.group(), row.Policy, err))
+			} else {
+				succeeded[i] = append(succeeded[i], row.Result)
 			}
-			m.Log.Info("replaying", "case", row.group(), "router", row.Policy, "number", n+1, "of", len(errs))
-			if err := replay(ctx, r); err != nil {
-				errs[n] = fmt.Errorf("%s, %s: %w", row.group(), row.Policy, err)
-			}
-			return nil
 		})
-	}
-	_ = replays.Wait() // errs has the errors
+	})
 	var done Comparison
 	for i, row := range rows {
-		var succeeded []Result
-		for repeat, result := range results[i] {
-			if errs[repeat*len(rows)+i] == nil {
-				succeeded = append(succeeded, result)
-			}
-		}
-		if succeeded != nil {
-			row.Result = pool(succeeded)
+		if succeeded[i] != nil {
+			row.Result = pool(succeeded[i])
 			done = append(done, row)
 		}
 	}
-	if ctx.Err() != nil {
-		return done, ctx.Err()
+	return done, cmp.Or(interrupted, failed)
+}
+
+func (m Matrix) replayer(row *Row) *replayer {
+	w := m.Workloads[slices.IndexFunc(m.Workloads, func(w Workload) bool { return w.Name == row.Workload })]
+	r := &replayer{cfg: Config{m.Programs, w.Trace, m.Engines, m.Capacity, m.Log}, result: &row.Result, setup: row.Setup, speed: row.MaxSpeed}
+	if !row.Policy.inProcess() {
+		r.wire = text
 	}
-	return done, errors.Join(errs...)
+	return r
 }
 
 func (m Matrix) rows() (rows []Row) {

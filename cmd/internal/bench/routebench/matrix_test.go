@@ -30,6 +30,7 @@ func TestEveryWireGivesTheSameResult(t *testing.T) {
 		if err := replay(t.Context(), &replayer{cfg: smallConfig(), result: &results[w], setup: Restart, wire: wire(w)}); err != nil {
 			t.Fatal(err)
 		}
+		slices.Sort(results[w].FirstToken)
 		got, want := results[w], results[direct]
 		if got.Reused == 0 || got.Reused != want.Reused || !slices.Equal(got.FirstToken, want.FirstToken) {
 			t.Errorf("wire %d reused %d tokens with first tokens at %v; direct %d at %v", w, got.Reused, got.FirstToken, want.Reused, want.FirstToken)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/http"
 	"slices"
 	"sync"
@@ -17,8 +16,6 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
 )
 
 const (
@@ -56,8 +53,7 @@ type replayer struct {
 	result *Result
 	setup  Setup
 	wire   wire
-	speed  float64   // upper bound; 0 = none
-	tools  *Programs // nil runs the proxy and its node in this process
+	speed  float64 // upper bound; 0 = none
 
 	turnEnds map[uint32]bool // see asChats
 
@@ -96,24 +92,15 @@ func (r *replayer) start(outer context.Context) {
 	r.arrivals, r.chunks, r.flights = make(chan arrival, n), make(chan chunk, 2*n), make([][]flight, cfg.Engines)
 	r.result.Requests, r.result.Computed = make([]int, cfg.Engines), make([]int, cfg.Engines)
 
-	index := ""
-	if r.result.Policy == Proxy && r.tools == nil {
-		index = r.startNode()
-	}
 	r.fleet = startEngines(r.Scenario, cfg.Engines, mockengine.Config{Capacity: cfg.Capacity, NoReplay: r.wire == direct}, r.observe, cfg.Log)
 	for i, engine := range r.fleet.Engines {
 		engine.OnProgress = func(p mockengine.Progress) { r.record(i, p) }
 	}
 
-	switch {
-	case r.result.Policy.inProcess():
+	if r.result.Policy.inProcess() {
 		r.deciders = newDeciders(r.result.Policy, r.setup.replicas(), r.fleet.Engines)
-	case r.tools == nil:
-		l := bench.Must(net.Listen("tcp", "127.0.0.1:0"))
-		r.routers = &deployment{current: &generation{urls: []string{"http://" + l.Addr().String()}}}
-		bench.Check(r.fleet.Proxy(r, proxy.Defaults(index), "engine", l))
-	default:
-		r.routers = deploy(outer, r.Scenario, *r.tools, r.result.Policy, r.setup.replicas(), r.fleet)
+	} else {
+		r.routers = deploy(outer, r.Scenario, cfg.Programs, r.result.Policy, r.setup.replicas(), r.fleet)
 	}
 	r.Cleanup(r.sending.Wait)
 }
@@ -131,25 +118,6 @@ func startEngines(s *bench.Scenario, n int, cfg mockengine.Config, front mockfle
 func (r *replayer) observe(i int, engine *mockengine.Server) http.Handler {
 	engine.OnRequest = func(at time.Time) { r.arrivals <- arrival{i, at} }
 	return mockfleet.AnswerRankTests(r.tokenizing.watch(engine))
-}
-
-// startNode starts a node in this process, and returns its address.
-func (r *replayer) startNode() string {
-	c, listening, ended := node.Defaults(), make(chan string, 1), make(chan error, 1)
-	c.Name, c.Router.Address = "bench", "127.0.0.1:0"
-	c.Router.OnListen = func(a net.Addr) { listening <- a.String() }
-	ctx, stop := context.WithCancel(context.WithoutCancel(r)) // it outlasts the proxy
-	go func() {
-		ended <- node.Run(ctx, c, r.cfg.Log)
-		close(listening)
-	}()
-	r.Cleanup(func() {
-		stop()
-		bench.Check(<-ended)
-	})
-	address, ok := <-listening
-	bench.Require(ok, bench.ErrCluster, "the node did not start")
-	return address
 }
 
 func (r *replayer) play() {
@@ -179,9 +147,6 @@ func (r *replayer) play() {
 	for r.open > 0 {
 		r.advance(r.now + tick)
 	}
-	slices.Sort(r.result.Delivery)
-	slices.Sort(r.result.FirstToken)
-	slices.Sort(r.result.Routing)
 	if r.routers != nil {
 		routers, index := r.routers.finish()
 		r.result.CPU = routers + index

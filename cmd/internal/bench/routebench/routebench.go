@@ -24,6 +24,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench/meter"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
@@ -50,6 +51,7 @@ const (
 
 // Config describes a benchmark.
 type Config struct {
+	Programs
 	Trace    *trace.Trace
 	Engines  int
 	Capacity int // blocks per engine
@@ -61,9 +63,9 @@ type Result struct {
 	Policy                    Policy
 	Prompt, Reused, Predicted int             // tokens
 	Requests, Computed        []int           // by engine; Computed counts uncached prompt tokens
-	Delivery                  []time.Duration // from sending a request to its arrival at the engine; sorted
-	FirstToken                []time.Duration // at the client: Routing, the engine's own tokenizing, and engine time; sorted
-	Routing                   []time.Duration // Delivery through a router, plus the modelled tokenizing that it waited for; sorted
+	Delivery                  []time.Duration // from sending a request to its arrival at the engine
+	FirstToken                []time.Duration // at the client: Routing, the engine's own tokenizing, and engine time
+	Routing                   []time.Duration // Delivery through a router, plus the modelled tokenizing that it waited for
 	Decoding                  time.Duration   // from first to last token, summed over the requests
 	Output                    int             // tokens after the first
 	Repeats                   []Result        // of a Matrix, whose samples this result pools
@@ -104,14 +106,11 @@ func pool(repeats []Result) Result {
 			sum.Computed[e] += computed[e]
 		}
 	}
-	slices.Sort(sum.FirstToken)
-	slices.Sort(sum.Delivery)
-	slices.Sort(sum.Routing)
 	return sum
 }
 
 // firstTokenSpread formats a percentile, with its range over the repeats.
-func (r Result) firstTokenSpread(percentile int) string {
+func (r Result) firstTokenSpread(percentile float64) string {
 	text := fmt.Sprintf("%.0f ms", r.firstTokenMs(percentile))
 	if len(r.Repeats) < 2 {
 		return text
@@ -120,13 +119,13 @@ func (r Result) firstTokenSpread(percentile int) string {
 	return fmt.Sprintf("%s (%.0f to %.0f)", text, slices.Min(each), slices.Max(each))
 }
 
-func percentileMs(sorted []time.Duration, percentile int) float64 {
-	return sorted[(len(sorted)-1)*percentile/100].Seconds() * 1000
+func (r Result) deliveryMs(percentile float64) float64 {
+	return meter.PercentileMs(r.Delivery, percentile)
 }
-
-func (r Result) deliveryMs(percentile int) float64   { return percentileMs(r.Delivery, percentile) }
-func (r Result) firstTokenMs(percentile int) float64 { return percentileMs(r.FirstToken, percentile) }
-func (r Result) reusePercent() float64               { return 100 * float64(r.Reused) / float64(max(r.Prompt, 1)) }
+func (r Result) firstTokenMs(percentile float64) float64 {
+	return meter.PercentileMs(r.FirstToken, percentile)
+}
+func (r Result) reusePercent() float64 { return 100 * float64(r.Reused) / float64(max(r.Prompt, 1)) }
 
 // Check returns an error for each target that the proxy missed.
 func (r Report) Check() (err error) {
