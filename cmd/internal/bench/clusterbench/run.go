@@ -1,7 +1,9 @@
 package clusterbench
 
 import (
+	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -121,11 +123,13 @@ func (r *clusterRun) profile(dir string) {
 	}
 	parts := make([]map[string]int64, r.nodes)
 	r.Each(r.nodes, r.nodes, func(i int) {
-		file := ""
+		ctx, cancel := context.WithTimeout(r, time.Duration(r.profileSeconds)*time.Second+driver.ReadyTimeout)
+		defer cancel()
+		profile := bench.Must(r.Node(i).Profile(ctx, fmt.Sprint("profile?seconds=", r.profileSeconds)))
 		if dir != "" {
-			file = filepath.Join(dir, fmt.Sprintf("%d-nodes-%s.pprof", r.nodes, driver.NodeName(i)))
+			bench.Check(os.WriteFile(filepath.Join(dir, fmt.Sprintf("%d-nodes-%s.pprof", r.nodes, driver.NodeName(i))), profile, 0o644))
 		}
-		parts[i] = bench.Must(cpuprofile.CountParts(bench.Must(r.Node(i).WriteProfile(r, r.profileSeconds, file))))
+		parts[i] = bench.Must(cpuprofile.CountParts(profile))
 	})
 	r.samples = map[string]int64{}
 	for _, ofNode := range parts {

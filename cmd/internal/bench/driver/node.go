@@ -48,17 +48,6 @@ func (n *Node) Profile(ctx context.Context, route string) (profile []byte, err e
 	return profile, err
 }
 
-// WriteProfile takes a CPU profile, and writes it to a file unless that is "".
-func (n *Node) WriteProfile(ctx context.Context, seconds int, file string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(seconds)*time.Second+ReadyTimeout)
-	defer cancel()
-	profile, err := n.Profile(ctx, fmt.Sprint("profile?seconds=", seconds))
-	if err == nil && file != "" {
-		err = os.WriteFile(file, profile, 0o644)
-	}
-	return profile, err
-}
-
 // Memory returns a field of the process's status in bytes, or 0 if it has ended.
 func (n *Node) Memory(field string) float64 {
 	return meter.ProcBytes(fmt.Sprintf("/proc/%d/status", n.PID()), field)

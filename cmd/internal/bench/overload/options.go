@@ -95,15 +95,13 @@ func check(s *bench.Scenario, args []string) {
 	o.IntVar(&spec.TimeoutSeconds, "timeout", spec.TimeoutSeconds, "seconds to wait for each recovery")
 	o.IntVar(&spec.Hold, "hold", spec.Hold, "seconds of overload in the row stay")
 	o.IntVar(&spec.WatchSeconds, "watch", spec.WatchSeconds, "seconds for which a slow node stays slow after the recovery")
-	o.IntVar(&spec.Profile, "profile", 0, "seconds of each CPU profile of a node that is being rescued; 0 = none")
-	o.BoolVar(&spec.Skew, "skew", false, "a tenth of the workers send half of the events in every row")
 	o.BoolVar(&spec.Quick, "quick", false, "stop once scores are steady, without waiting for moves to end or checking the balance, or for a slow node's return")
 	_ = o.Parse(args) // exits on an error
 	names, sizes := choices("-rows", *rowList, known), numbers("-workers", *workerList, 10, maxWorkers)
 	o.prepare(s, bench.Within("-repeat", 1, 100, *repeat), bench.Within("-mbit", 1, 10_000, spec.Mbit), bench.Within("-cpu", 0, 2, spec.CPU),
 		bench.Within("-surge", 1, 20, spec.Surge), bench.Within("-capacity", 0, 1e6, spec.Capacity), bench.Within("-quota", 0, 64, spec.Quota),
 		bench.Within("-threads", 1, 1024, o.job.Limits.Threads), bench.Within("-timeout", 20, 3600, spec.TimeoutSeconds), bench.Within("-hold", 20, 3600, spec.Hold),
-		bench.Within("-watch", 1, 3600, spec.WatchSeconds), bench.Within("-profile", 0, 600, spec.Profile))
+		bench.Within("-watch", 1, 3600, spec.WatchSeconds))
 
 	// The sizes alternate, so that the largest fleets seldom run at the same time.
 	alone := map[bool][]job{}

@@ -134,10 +134,8 @@ func killUnderLoad(leader bool) func(*peak) {
 			p.settle()
 			p.findCapacity()
 			rate := step.part * p.Capacity
-			stopProfile := p.profileFirst()
 			var loaded outage
 			victim, loaded = p.kill(leader, rate, driver.Demand.Normal)
-			stopProfile()
 			p.result.checkKill(idle, loaded, rate, step.minScored)
 		}
 	}

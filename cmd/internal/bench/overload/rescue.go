@@ -19,14 +19,14 @@ const (
 // rescueNIC lets three nodes join one whose NIC is full.
 func rescueNIC(t *trial) {
 	t.exceedCard(overloadSeconds)
-	defer t.joinThree()()
+	t.joinThree()
 	t.recover("three nodes join", !t.Quick)
 }
 
 // rescueCPU lets three nodes join one whose CPU is full. It watches them for maxRestSeconds, and then for quietSeconds.
 func rescueCPU(t *trial) {
 	t.exceedCPU(overloadSeconds)
-	defer t.joinThree()()
+	t.joinThree()
 	t.Note("three nodes join")
 	var moving driver.Timeline
 	phase, _ := t.Until(maxRestSeconds+quietSeconds, func(phase driver.Timeline) bool {
@@ -38,11 +38,10 @@ func rescueCPU(t *trial) {
 	t.result.checkRest("three nodes join", phase, moving)
 }
 
-func (t *trial) joinThree() (stopProfiles func()) {
+func (t *trial) joinThree() {
 	for node := 1; node <= 3; node++ {
 		t.BeginNode(node)
 	}
-	return t.profileFirst()
 }
 
 // checkRest checks the phase after an event. moving is its part until the last move.

@@ -107,14 +107,8 @@ func stay(t *trial) {
 }
 
 // rebalance makes workers of one ingest node busy, which a balance by count does not notice.
+// A tenth of the workers, on as few nodes as possible, send half of the events.
 func rebalance(t *trial) {
-	t.skew()
-	t.load(0.5, staleBound)
-	t.recover("skewed load", true)
-}
-
-// skew has a tenth of the workers send half of the events. They are on as few nodes as possible.
-func (t *trial) skew() {
 	streams, workers := bench.Must(t.Streams()), driver.Range(0, t.Shape.Workers)
 	slices.SortStableFunc(workers, func(a, b int) int { return streams.Nodes[a] - streams.Nodes[b] })
 	busy := len(workers) / 10
@@ -122,4 +116,6 @@ func (t *trial) skew() {
 		t.weights[i] = (len(workers) - 1) / busy // the other workers over busy, rounded up
 	}
 	t.WithFleet(func(f *pacedfleet.Fleet) { f.SetWeights(t.weights) })
+	t.load(0.5, staleBound)
+	t.recover("skewed load", true)
 }

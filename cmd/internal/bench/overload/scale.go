@@ -27,7 +27,7 @@ const (
 // searchSpec describes the search for one cluster's capacity. The flags of scale describe the fields.
 type searchSpec struct {
 	CPU, OperationsPerQuery, From float64
-	Window, Profile               int
+	Window                        int
 }
 
 // capacity is the highest load that a cluster sustained, and what that took.
@@ -54,12 +54,11 @@ func scale(s *bench.Scenario, args []string) {
 	o.Float64Var(&spec.OperationsPerQuery, "operations-per-query", 1800, "block operations for each request through the proxy")
 	o.Float64Var(&spec.From, "from", 0, "first load in Mbit/s; 0 = estimate it")
 	o.IntVar(&spec.Window, "window", 10, "seconds for which the reported load must hold")
-	o.IntVar(&spec.Profile, "profile", 0, "seconds for which to profile the busiest node at that load, into busiest.pprof")
 	_ = o.Parse(args) // exits on an error
 	limits, sizes := choices("-limits", *limitList, []string{"nic", "cpu"}), numbers("-nodes", *nodeList, 1, 32)
 	o.prepare(s, bench.Within("-card", 1, 10_000, *card), bench.Within("-cpu", 0.01, 2, *cpu), bench.Within("-workers", 10, maxWorkers, o.job.Fleet.Workers),
 		bench.Within("-repeat", 1, 100, *repeat), bench.Within("-operations-per-query", 100, 1e9, spec.OperationsPerQuery), bench.Within("-from", 0, 100_000, spec.From),
-		bench.Within("-window", driver.StepSeconds, 600, spec.Window), bench.Within("-profile", 0, 600, spec.Profile))
+		bench.Within("-window", driver.StepSeconds, 600, spec.Window))
 
 	var jobs []job
 	for n := range uint64(*repeat) {
@@ -112,7 +111,7 @@ func (s *search) measure(r *result) {
 		s.calm(warm)
 	}
 	s.LimitCPU(s.CPU)
-	load, err := driver.HighestLoad(load, s.Window, s.holds)
+	_, err := driver.HighestLoad(load, s.Window, s.holds)
 	bench.Require(err == nil, bench.ErrCluster, "%w Mbit/s; use an idle machine, or set -from", err)
 	x := &capacity{
 		Limit: fmt.Sprintf("a card of %g Mbit/s", s.Limits.CardMbit), Nodes: nodes, AllCores: allCores(s.held), Mbit: s.held.Mbit(),
@@ -122,16 +121,10 @@ func (s *search) measure(r *result) {
 	if s.CPU > 0 {
 		x.Limit = fmt.Sprintf("%g cores", s.CPU)
 	}
-	var busiest int
 	_, x.BusiestMbit = s.held.Busiest(driver.NodeSample.Card)
-	busiest, x.BusiestCores = s.held.Busiest(driver.NodeSample.CPU)
+	_, x.BusiestCores = s.held.Busiest(driver.NodeSample.CPU)
 	r.Capacity = x
 	r.Add("capacity", true, "%.0f Mbit/s, found in %.0f s; the longest stall of the machine took %d ms", x.Mbit, s.Timeline.Seconds(), s.Timeline.LongestStall().Milliseconds())
-	if s.Profile > 0 {
-		s.Note("profile of %s at %.0f Mbit/s", driver.NodeName(busiest), load)
-		defer s.Go(func() { bench.Must(s.Node(busiest).WriteProfile(s, s.Profile, filepath.Join(s.Dir, "busiest.pprof"))) })()
-		s.Run(s.Profile)
-	}
 }
 
 func (s *search) load(mbit float64) {

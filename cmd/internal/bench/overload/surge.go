@@ -41,7 +41,6 @@ func surge(minShare float64, preludes ...func(*peak)) func(*peak) {
 		for _, play := range preludes {
 			play(p)
 		}
-		defer p.profileFirst()()
 		stopWatching := p.WatchStatus()
 		phase := p.exceed(p.Surge * p.Capacity)
 		p.demand(p.Capacity/2, staleBound)
@@ -154,7 +153,6 @@ func besidePatientClients(p *peak) {
 	const timeout = 30 * time.Second
 	p.findCapacity()
 	p.Note("%d patient clients", patientClients)
-	defer p.profileFirst()()
 	_, tokens := workload.RandomBlocks(rand.New(rand.NewPCG(p.Shape.Seed, 1)), 1, patientTokens)
 	call := driver.Post("/query", "application/json", bench.Must(json.Marshal(p.Shape.Query(tokens))))
 	call.Header.Set(api.TimeoutHeader, fmt.Sprint(timeout.Milliseconds()))
@@ -173,7 +171,6 @@ func probeInSurge(p *peak) {
 		loop := bench.Must((&rig.Launcher{Command: p.OnNodeCore("sh", "-c", "while :; do :; done"), Dir: p.Dir}).Run("busy-loop"))
 		defer loop.Kill()
 	}
-	defer p.profileFirst()()
 	checks := bench.Map(p.Nodes(), p.startProbes)
 	p.exceed(p.Surge * p.Capacity)
 	for _, check := range checks {

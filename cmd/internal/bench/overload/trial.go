@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path/filepath"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
@@ -25,12 +23,12 @@ const (
 
 // trialSpec selects a row. The flags of check describe the fields.
 type trialSpec struct {
-	Row                                         string
-	Mbit, CPU, Surge                            float64
-	Quota, Capacity                             float64
-	Reference                                   *surgeResult `json:",omitempty"` // of the preceding referenceRow
-	TimeoutSeconds, Hold, WatchSeconds, Profile int
-	Skew, Quick                                 bool
+	Row                                string
+	Mbit, CPU, Surge                   float64
+	Quota, Capacity                    float64
+	Reference                          *surgeResult `json:",omitempty"` // of the preceding referenceRow
+	TimeoutSeconds, Hold, WatchSeconds int
+	Quick                              bool
 }
 
 var defaultTrial = trialSpec{Row: "join-nic", Mbit: 125, Surge: 2, TimeoutSeconds: 120, Hold: 40, WatchSeconds: 300}
@@ -59,9 +57,6 @@ func (j *job) runTrial(s *bench.Scenario, out io.Writer, r *result) {
 		tokens = peakPromptTokens
 	}
 	t := &trial{trialSpec: *j.Trial, Traffic: j.open(s, row.first, tokens, out), row: row, result: r, weights: slices.Repeat([]int{1}, j.Fleet.Workers)}
-	if t.Skew {
-		t.skew()
-	}
 	r.try(func() { row.play(t) })
 	if r.Timeline = t.Timeline; len(r.Timeline) > 0 {
 		var blocks, losses int
@@ -115,21 +110,6 @@ func (t *trial) comeToRest(part float64) {
 		_, clean := phase.Recovery()
 		return clean >= steadySeconds
 	})
-}
-
-// profileFirst writes consecutive CPU profiles of the first node, if the flag is set, until stop is called.
-func (t *trial) profileFirst() (stop func()) {
-	var stopped atomic.Bool
-	n := t.Pick(0)
-	wait := t.Go(func() {
-		for from := 0; t.Profile > 0 && !stopped.Load(); from += t.Profile {
-			bench.Must(n.WriteProfile(t, t.Profile, filepath.Join(t.Dir, fmt.Sprintf("%s-%ds.pprof", n.Name, from))))
-		}
-	})
-	return func() {
-		stopped.Store(true)
-		wait()
-	}
 }
 
 // balance describes the nodes' event loads, and reports whether they are even and at rest.
