@@ -145,7 +145,7 @@ func Measure(ctx context.Context, c Config) (*Report, error) { return bench.Resu
 func (c *Config) measure(s *bench.Scenario) *Report {
 	c.SetDefaults()
 	bench.Check(c.Validate())
-	work := bench.Must(workload.New(s, c.Workload()))
+	work := workload.New(s, c.Workload())
 	debug.FreeOSMemory() // the recording's garbage must not be collected beside a measurement
 	stats := work.Engines.Stats
 	r := &Report{

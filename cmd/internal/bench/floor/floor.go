@@ -7,8 +7,7 @@ import (
 	"log/slog"
 	"net"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/dynamo"
 	"github.com/kvcluster/kvcluster/transport/zmq"
@@ -16,38 +15,23 @@ import (
 
 // Serve runs until ctx ends. It listens on address once it is connected to all endpoints.
 func Serve(ctx context.Context, address string, endpoints []string) error {
-	network, err := zmq.New(zmq.Config{})
-	if err != nil {
-		return err
-	}
-	defer network.Close()
-	loop, err := network.NewLoop("floor")
-	if err != nil {
-		return err
-	}
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return loop.Run(ctx) })
-	g.Go(func() error {
+	return bench.Run(ctx, func(s *bench.Scenario) {
+		network := bench.Must(zmq.New(zmq.Config{}))
+		s.Cleanup(func() { bench.Check(network.Close()) })
+		loop := bench.Must(network.NewLoop("floor"))
+		s.Go(func() { bench.Check(loop.Run(s)) })
 		var scores dynamo.Scores
 		for i, endpoint := range endpoints {
-			if err := subscribe(ctx, loop, endpoint); err != nil {
-				return err
-			}
+			bench.Check(subscribe(s, loop, endpoint))
 			scores.Add([]dynamo.Rank{dynamo.NewRank(uint64(i+1), 0)}, [4]uint32{1})
-		}
-		l, err := net.Listen("tcp", address)
-		if err != nil {
-			return err
 		}
 		response := scores.Append(nil)
 		server := dynamo.Server{
 			Handle:  func(dst []byte, _ dynamo.Request) []byte { return append(dst, response...) },
 			OnError: func(err error) { slog.Warn("query failed", "error", err) },
 		}
-		server.Serve(ctx, l)
-		return nil
+		server.Serve(s, bench.Must(net.Listen("tcp", address)))
 	})
-	return g.Wait()
 }
 
 func subscribe(ctx context.Context, loop transport.Loop, endpoint string) error {

@@ -129,7 +129,7 @@ func WriteTape(s *bench.Scenario, file string, requests int, cfg oplist.Config) 
 	if file == "" {
 		all = publicRequests
 	}
-	t := bench.Must(workload.LoadTrace(file, cmp.Or(requests, all)))
+	t := workload.LoadTrace(file, cmp.Or(requests, all))
 	l := bench.Must(oplist.Build(t, cfg))
 	var known oplist.Known
 	if filepath.Base(file) == oplist.Conversation && len(t.Requests) == publicRequests {

@@ -152,10 +152,7 @@ func TestTapeRoundTrip(t *testing.T) {
 	if err := NewTape(l, tr).WriteFile(path); err != nil {
 		t.Fatal(err)
 	}
-	tape, err := OpenTape(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	tape := OpenTape(path)
 	if tape.Len() != l.Len() || tape.BlockOps() != l.Totals().BlockOps() || tape.Workers() != 70 || tape.Queries() != l.Totals().Queries {
 		t.Fatalf("%d ops, %d block ops, %d workers, %d queries", tape.Len(), tape.BlockOps(), tape.Workers(), tape.Queries())
 	}
@@ -180,7 +177,7 @@ func TestTapeRoundTrip(t *testing.T) {
 		if err := os.WriteFile(path, bad, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := OpenTape(path); !errors.Is(err, ErrTape) {
+		if err := bench.Try(func() { OpenTape(path) }); !errors.Is(err, ErrTape) {
 			t.Errorf("%s: error %v, want ErrTape", name, err)
 		}
 	}

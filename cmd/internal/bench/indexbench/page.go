@@ -1,7 +1,6 @@
 package indexbench
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/chaos/oplist"
@@ -53,7 +52,6 @@ type pageStream struct {
 	events  []pageEvent
 	stores  int // events that store prompts
 	prompts int // pages in them
-	output  int // tokens
 	sizes   map[uint32]int
 	caches  []*pageCache
 }
@@ -80,35 +78,11 @@ func newPageStream(t *trace.Trace) *pageStream {
 			left -= n
 		}
 		s.sizes[outputID(i)] = int(t.Requests[i].Output)
-		s.output += int(t.Requests[i].Output)
 	}
 	for i := range t.Requests {
 		s.request(t.Requests[i].IDs, uint32(i%pageWorkers), i)
 	}
 	return s
-}
-
-// cadence describes the size and frequency of the events. It uses the size classes of other generators
-// of SGLang's cadence, so that they can be compared.
-func (s *pageStream) cadence(requests int) string {
-	bounds := []int{1, 8, 64, 1024, 8192}
-	var sizes [2][6]int // by removed, by class
-	stored, events := 0, 0
-	for _, e := range s.events {
-		kind, class := 0, 0
-		if e.removed {
-			kind = 1
-		} else {
-			stored += e.to - e.from
-			events++
-		}
-		for class < len(bounds) && e.to-e.from > bounds[class] {
-			class++
-		}
-		sizes[kind][class]++
-	}
-	return fmt.Sprintf("events of 1, 2-8, 9-64, 65-1024, 1025-8192 and more pages: %v stored, %v removed; %.1f store events and %.0f stored pages a request, %.3f store events an output token",
-		sizes[0], sizes[1], float64(events)/float64(requests), float64(stored)/float64(requests), float64(events)/float64(max(s.output, 1)))
 }
 
 func pageOf(id uint32, j int) uint64 { return oplist.Mix(uint64(id)<<16 | uint64(j)) }
@@ -179,7 +153,7 @@ func (c *pageCache) touch(id uint32) {
 }
 
 func runPage(b *bencher) {
-	t := bench.Must(workload.LoadTrace(b.job.Trace, b.choose(1500, 150)))
+	t := workload.LoadTrace(b.job.Trace, b.choose(1500, 150))
 	s := newPageStream(t)
 	before := meter.TakeMemory()
 	a := newIndexArm(pageWorkers)
@@ -201,8 +175,8 @@ func runPage(b *bencher) {
 	b.set("cpu", seconds*1e6/float64(len(s.keys))*1e3)
 	b.set("live", livePerBlock(a, before.Growth()))
 	b.set("pages", float64(s.prompts)/float64(max(s.stores, 1)))
-	b.inputs("%d requests, %d engines with %d pages each: %d events, %d pages stored and removed, %d held; %s",
-		len(t.Requests), pageWorkers, pageCapacity, len(s.events), len(s.keys), a.lane.held(), s.cadence(len(t.Requests)))
+	b.inputs("%d requests, %d engines with %d pages each: %d events, %d pages stored and removed, %d held",
+		len(t.Requests), pageWorkers, pageCapacity, len(s.events), len(s.keys), a.lane.held())
 	s.check(b, a, t)
 	a.close()
 }

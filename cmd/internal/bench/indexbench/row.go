@@ -114,7 +114,7 @@ func (b *bencher) choose(full, short int) int {
 }
 
 // tape maps the job's op list.
-func (b *bencher) tape() *Tape { return bench.Must(OpenTape(b.job.Tape)) }
+func (b *bencher) tape() *Tape { return OpenTape(b.job.Tape) }
 
 // wrong fails the row.
 func wrong(format string, args ...any) { bench.Require(false, bench.ErrWrongAnswers, format, args...) }

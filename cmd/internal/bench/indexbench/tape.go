@@ -2,7 +2,6 @@ package indexbench
 
 import (
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"os"
 	"unsafe"
@@ -75,13 +74,11 @@ func NewTape(l *oplist.List, tr *trace.Trace) *Tape {
 	for i := range t.Queries {
 		words = append(words, uint64(tr.Requests[i/l.Config().Copies].Time))
 	}
-	return bench.Must(parseTape(words))
+	return parseTape(words)
 }
 
-func parseTape(words []uint64) (*Tape, error) {
-	if len(words) < tapeHeader || words[0] != tapeMagic {
-		return nil, ErrTape
-	}
+func parseTape(words []uint64) *Tape {
+	bench.Require(len(words) >= tapeHeader && words[0] == tapeMagic, ErrTape, "it has no header")
 	at := uint64(tapeHeader)
 	take := func(n uint64) []uint64 {
 		if n > uint64(len(words))-at {
@@ -91,10 +88,8 @@ func parseTape(words []uint64) (*Tape, error) {
 		return words[at-n : at : at]
 	}
 	t := &Tape{words: words, ops: take(words[1] * tapeOp), contents: take(words[2]), keys: take(words[3]), evicted: take(words[4]), times: take(words[6]), workers: int(words[5])}
-	if at != uint64(len(words)) {
-		return nil, fmt.Errorf("%w: %d words, its header says %d", ErrTape, len(words), at)
-	}
-	return t, nil
+	bench.Require(at == uint64(len(words)), ErrTape, "%d words, its header says %d", len(words), at)
+	return t
 }
 
 // WriteFile writes the tape to a new file.
@@ -105,29 +100,13 @@ func (t *Tape) WriteFile(path string) error {
 
 // OpenTape maps a tape and populates its pages, so that no page fault occurs during a measurement. The
 // mapping lasts until the process exits.
-func OpenTape(path string) (*Tape, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
+func OpenTape(path string) *Tape {
+	f := bench.Must(os.Open(path))
 	defer f.Close()
-	info, err := f.Stat()
-	if err != nil {
-		return nil, err
-	}
-	size := int(info.Size())
-	if size < 8*tapeHeader || size%8 != 0 {
-		return nil, fmt.Errorf("open op list tape %s: %w", path, ErrTape)
-	}
-	raw, err := unix.Mmap(int(f.Fd()), 0, size, unix.PROT_READ, unix.MAP_SHARED|unix.MAP_POPULATE)
-	if err != nil {
-		return nil, fmt.Errorf("map op list tape %s: %w", path, err)
-	}
-	t, err := parseTape(unsafe.Slice((*uint64)(unsafe.Pointer(&raw[0])), size/8))
-	if err != nil {
-		return nil, fmt.Errorf("open op list tape %s: %w", path, err)
-	}
-	return t, nil
+	size := int(bench.Must(f.Stat()).Size())
+	bench.Require(size >= 8*tapeHeader && size%8 == 0, ErrTape, "%s has %d bytes", path, size)
+	raw := bench.Must(unix.Mmap(int(f.Fd()), 0, size, unix.PROT_READ, unix.MAP_SHARED|unix.MAP_POPULATE))
+	return parseTape(unsafe.Slice((*uint64)(unsafe.Pointer(&raw[0])), size/8))
 }
 
 // Len returns the number of operations.

@@ -31,7 +31,7 @@ func preparePage1(b *compare.Bench) compare.Repetition {
 // random, because the mock engines' ids all have one width, which flatters a decoder.
 func Prefill(b *compare.Bench, blockSize, requests, capacity int, idle time.Duration) compare.Repetition {
 	const workers = 16
-	t := bench.Must(workload.LoadTrace(b.Trace, requests))
+	t := workload.LoadTrace(b.Trace, requests)
 	r, tape, events := rand.New(rand.NewPCG(1, 2)), workload.BlankTape(workers, blockSize), make(workload.Events, workers)
 	var caches [workers]pieceCache
 	var sent [workers]uint64
@@ -49,7 +49,7 @@ func Prefill(b *compare.Bench, blockSize, requests, capacity int, idle time.Dura
 			prompts = append(prompts, tokens)
 		}
 	}
-	return ingestTape(b, tape, bench.Must(events.Queries(prompts, tape.Engines)), 0, idle)
+	return ingestTape(b, tape, events.Queries(prompts, tape.Engines), 0, idle)
 }
 
 // prepareDecode makes the steps of 64 workers. In each, four of 16 sequences grow by a block, and
@@ -91,7 +91,7 @@ func prepareDecode(b *compare.Bench) compare.Repetition {
 		}
 	}
 	perBatch := float64(tape.Operations()) / float64(len(tape.Batches))
-	return ingestTape(b, tape, bench.Must(events.Queries(prompts, tape.Engines)), batchRate*perBatch, 0)
+	return ingestTape(b, tape, events.Queries(prompts, tape.Engines), batchRate*perBatch, 0)
 }
 
 // ingestTape plays a tape to each arm. If idle is positive, it measures memory that long after the

@@ -37,7 +37,7 @@ func prepareHashes(b *compare.Bench) compare.Repetition {
 		}
 		tape.Add(events, w, 0, []encode.Event{workload.StoredEvent(hashes[:n], nil, tokens[:n*peerBlockSize])})
 	}
-	query := bench.Must(events.Queries([][]uint32{tokens}, tape.Engines))[0]
+	query := events.Queries([][]uint32{tokens}, tape.Engines)[0]
 	signed := bench.Map(model.LocalHashes(tokens, peerBlockSize, "", ""), func(h uint64) int64 { return int64(h) }) // as Dynamo's clients send them
 	body := json.RawMessage(bench.Must(json.Marshal(map[string]any{"model_name": workload.Model, "block_hashes": signed})))
 	queries := clients * b.Size(400, 5)

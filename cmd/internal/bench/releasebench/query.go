@@ -40,7 +40,7 @@ func queryCost(work *workload.Work, nodes int, measure func(queryTarget) float64
 		c := clusterbench.Config{Trace: b.Trace, Workers: b.Size(192, 12), Blocks: b.Size(4_000_000, 20_000), Settle: time.Duration(b.Size(0, 1))}
 		c.SetDefaults()
 		if work.Engines == nil {
-			*work = *bench.Must(workload.New(b, c.Workload()))
+			*work = *workload.New(b, c.Workload())
 		}
 		bodies := bench.Map(work.Queries, func(q workload.Query) json.RawMessage {
 			return append(fmt.Appendf(nil, `{"top_k":%d,`, workload.TopK), q.Body[1:]...)

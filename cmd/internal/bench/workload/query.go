@@ -45,14 +45,11 @@ type Query struct {
 
 // Queries returns the queries for prompts. Engines are modelled a few at a time, because the model
 // takes hundreds of bytes for every block that it has seen.
-func (m Events) Queries(prompts [][]uint32, engines []Engine) ([]Query, error) {
+func (m Events) Queries(prompts [][]uint32, engines []Engine) []Query {
 	blockSize := engines[0].BlockSize
 	out, locals := make([]Query, len(prompts)), make([][]uint64, len(prompts))
 	for i, tokens := range prompts {
-		body, err := json.Marshal(map[string]any{"model_name": Model, "token_ids": tokens})
-		if err != nil {
-			return nil, err
-		}
+		body := bench.Must(json.Marshal(map[string]any{"model_name": Model, "token_ids": tokens}))
 		out[i], locals[i] = Query{tokens, body, map[string]int{}}, model.LocalHashes(tokens, blockSize, "", "")
 	}
 	var mu sync.Mutex
@@ -74,7 +71,8 @@ func (m Events) Queries(prompts [][]uint32, engines []Engine) ([]Query, error) {
 			return nil
 		})
 	}
-	return out, group.Wait()
+	bench.Check(group.Wait())
+	return out
 }
 
 // Check compares a response with the model and returns a digest of its scores.

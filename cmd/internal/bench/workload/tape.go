@@ -46,11 +46,8 @@ type Batch struct {
 }
 
 // count sets the batch's block counts.
-func (b *Batch) count(d *engine.Decoder) error {
-	batch, err := d.Decode(b.Payload)
-	if err != nil {
-		return fmt.Errorf("what an engine recorded: %w", err)
-	}
+func (b *Batch) count(d *engine.Decoder) {
+	batch := bench.Must(d.Decode(b.Payload))
 	for i := range batch.Events {
 		switch e := &batch.Events[i]; e.Kind {
 		case engine.Stored:
@@ -59,27 +56,19 @@ func (b *Batch) count(d *engine.Decoder) error {
 			b.Removed += uint64(len(e.Hashes))
 		}
 	}
-	return nil
 }
 
 // recordEngines runs mock engines on the trace and records their batches.
-func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mockengine.Sink) (*Tape, error) {
-	f, err := mockengine.New(mockengine.Config{
+func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mockengine.Sink) *Tape {
+	f := bench.Must(mockengine.New(mockengine.Config{
 		Workers: c.Workers, Formats: []mockengine.Format{mockengine.VLLMMap, mockengine.VLLMArray, mockengine.SGLangMap, mockengine.SGLangArray},
 		Trace: requests, Sink: sink, BlockSize: c.BlockSize, Capacity: c.Capacity, Hash: mockengine.HashFast,
 		MaxBatchRate: 1e9, Model: Model,
 		SingleRemovals: c.BlockSize > 1, // see Evictions
-	})
-	if err != nil {
-		return nil, err
-	}
+	}))
 	net := &tapeNetwork{}
-	if err := f.Open(net); err != nil {
-		return nil, err
-	}
-	if err := f.Run(ctx); err != nil || ctx.Err() != nil {
-		return nil, errors.Join(err, ctx.Err())
-	}
+	bench.Check(f.Open(net))
+	bench.Check(errors.Join(f.Run(ctx), ctx.Err()))
 	t := &Tape{Stats: f.Stats()}
 	decoder := engine.NewDecoder(engine.DecoderConfig{})
 	for i, e := range f.Endpoints() {
@@ -87,9 +76,7 @@ func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mo
 		t.Engines = append(t.Engines, Engine{e, p.cfg})
 		for k := range p.batches {
 			p.batches[k].part = float64(k) / float64(len(p.batches))
-			if err := p.batches[k].count(decoder); err != nil {
-				return nil, err
-			}
+			p.batches[k].count(decoder)
 		}
 		t.Batches = append(t.Batches, p.batches...)
 	}
@@ -98,7 +85,7 @@ func recordEngines(ctx context.Context, c Config, requests *trace.Trace, sink mo
 	for t.Warm < len(t.Batches) && t.Batches[t.Warm].part < warmUpShare {
 		t.Warm++
 	}
-	return t, nil
+	return t
 }
 
 // tapeNetwork creates publishers that record instead of sending. It has no lock, because engines are

@@ -1,47 +1,40 @@
 package workload
 
 import (
-	"fmt"
 	"math"
 	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 )
 
 // traceOf returns the requests: those of a file, or generated ones with many first blocks.
-func traceOf(c Config) (t *trace.Trace, err error) {
+func traceOf(c Config) (t *trace.Trace) {
 	if c.Trace != "" {
-		t, err = trace.ReadFile(c.Trace)
+		t = bench.Must(trace.ReadFile(c.Trace))
 	} else {
 		// A generated request adds about 300 blocks of 16 tokens. fitTrace drops the excess.
 		g := trace.DefaultGenerate(c.Blocks/1600*c.BlockSize + 100)
 		g.Common, g.SystemPrompts, g.SystemSkew = 0, 1000, 0.5
 		g.SystemTokens = trace.LogNormal{Median: 1500, Sigma: 0.5}
-		t, err = trace.Generate(g)
+		t = bench.Must(trace.Generate(g))
 	}
-	if err != nil {
-		return nil, err
-	}
-	if t, err = fitTrace(t, c.Blocks*c.BlockSize/t.TokensPerID); err != nil {
-		return nil, err
-	}
+	t = fitTrace(t, c.Blocks*c.BlockSize/t.TokensPerID)
 	if len(c.Prompts) > 0 {
 		setPrompts(t, c.Prompts, c.ChangePrompts)
 	}
-	return t, nil
+	return t
 }
 
 // fitTrace returns a new trace with about the given number of distinct IDs. It repeats a short trace,
 // with new conversations below the same first IDs.
-func fitTrace(t *trace.Trace, ids int) (*trace.Trace, error) {
+func fitTrace(t *trace.Trace, ids int) *trace.Trace {
 	out, seen := &trace.Trace{TokensPerID: t.TokensPerID}, map[uint32]bool{}
 	top, _ := t.MaxID()
 	span, sessions := t.Span(), t.Sessions()
 	for lap := uint64(0); ; lap++ {
-		if (lap+1)*(uint64(top)+1) > math.MaxInt32 && lap > 0 {
-			return nil, fmt.Errorf("%w: the trace's ids are too large to repeat it; lower --blocks", trace.ErrRange)
-		}
+		bench.Require(lap == 0 || (lap+1)*(uint64(top)+1) <= math.MaxInt32, trace.ErrRange, "the trace's ids are too large to repeat it; lower --blocks")
 		before := len(seen)
 		for _, r := range t.Requests {
 			r.IDs = slices.Clone(r.IDs)
@@ -54,11 +47,11 @@ func fitTrace(t *trace.Trace, ids int) (*trace.Trace, error) {
 			r.Time += time.Duration(lap) * span
 			r.Session += uint32(int(lap) * sessions)
 			if out.Requests = append(out.Requests, r); len(seen) >= ids {
-				return out, nil
+				return out
 			}
 		}
 		if len(seen) == before {
-			return out, nil
+			return out
 		}
 	}
 }
@@ -90,13 +83,9 @@ const changeAt = 100 * warmUpShare
 
 // LoadTrace reads the first requests of a trace file. If path is empty, it generates a trace shaped
 // like the public one.
-func LoadTrace(path string, requests int) (*trace.Trace, error) {
+func LoadTrace(path string, requests int) *trace.Trace {
 	if path == "" {
-		return trace.Generate(trace.DefaultGenerate(requests))
+		return bench.Must(trace.Generate(trace.DefaultGenerate(requests)))
 	}
-	t, err := trace.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-	return t.Head(requests), nil
+	return bench.Must(trace.ReadFile(path)).Head(requests)
 }

@@ -37,23 +37,15 @@ type Work struct {
 }
 
 // New records what mock engines publish for a trace, and computes the expected scores.
-func New(ctx context.Context, c Config) (*Work, error) {
-	t, err := traceOf(c)
-	if err != nil {
-		return nil, err
-	}
-	w := &Work{Trace: t}
-	events := make(Events, c.Workers)
-	if w.Engines, err = recordEngines(ctx, c, t, events); err != nil {
-		return nil, err
-	}
+func New(ctx context.Context, c Config) *Work {
+	t, events := traceOf(c), make(Events, c.Workers)
+	tape := recordEngines(ctx, c, t, events)
 	step := max(1, (len(t.Requests)+maxQueries-1)/maxQueries)
 	var prompts [][]uint32
 	for i := 0; i < len(t.Requests); i += step {
 		prompts = append(prompts, t.AppendTokens(nil, i))
 	}
-	w.Queries, err = events.Queries(prompts, w.Engines.Engines)
-	return w, err
+	return &Work{Trace: t, Queries: events.Queries(prompts, tape.Engines), Engines: tape}
 }
 
 // FirstIDs returns the number of distinct first IDs, and the number of requests with the most frequent

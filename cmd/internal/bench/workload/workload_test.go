@@ -23,10 +23,7 @@ func TestQueryCheck(t *testing.T) {
 
 func TestClusterTraceHasTheGivenPrompts(t *testing.T) {
 	c := Config{Blocks: 2_000_000, BlockSize: 16, Prompts: []int{75, 25}, ChangePrompts: true}
-	requests, err := traceOf(c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	requests := traceOf(c)
 	w := Work{Trace: requests}
 	if first, largest := w.FirstIDs(); first != 4 || math.Abs(float64(largest)/float64(len(requests.Requests))-0.375) > 0.06 {
 		t.Errorf("%d first ids, the most frequent in %d of %d requests", first, largest, len(requests.Requests))
