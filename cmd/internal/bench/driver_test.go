@@ -85,3 +85,24 @@ func playChecked(t *testing.T, c *driver.Cluster, name string) {
 		t.Errorf("streams %v, timeline %v", streams, all)
 	}
 }
+
+// A benchmark's logs are temporary, so its error must name a node that has crashed, whichever step notices it.
+func TestACrashedNodeFailsItsScenario(t *testing.T) {
+	testtier.Long.Require(t)
+	t.Parallel()
+	bin := buildCommand(t)
+	for name, step := range map[string]func(*driver.Cluster){
+		"no step":   func(*driver.Cluster) {},
+		"a request": func(c *driver.Cluster) { c.Pick(0).Status() },
+		"a check":   (*driver.Cluster).CheckRunning,
+	} {
+		err := bench.Run(t.Context(), func(s *bench.Scenario) {
+			c := driver.Start(s, driver.Config{Command: []string{bin}}, 1)
+			c.Pick(0).Kill()
+			step(c)
+		})
+		if !errors.Is(err, bench.ErrCluster) || strings.Count(err.Error(), "n1 ended") != 1 {
+			t.Errorf("after %s: %v", name, err)
+		}
+	}
+}

@@ -45,7 +45,6 @@ func Measure(ctx context.Context, c Config) (*report.Report, error) {
 			Inputs: fmt.Sprintf("GOMAXPROCS=%d, %d workers, %d block operations", c.Cores, churnWorkers, done),
 		}
 		row.Add(report.Figures{"rss": node.PeakRSS()})
-		node.CheckRunning()
 		result := report.New("churn", "", false, 1)
 		result.Add(row)
 		return result

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -74,10 +75,11 @@ type Cluster struct {
 	Config
 	Server *QueryServer // takes the queries of Scores in place of the nodes; nil = none
 
-	given       bool           // the nodes are not ours
-	credentials client.Options // of given nodes
-	onNodeCore  []string       // the command that starts a node with Limits.Apart
-	cpuShare    float64        // 0 = unlimited
+	given        bool           // the nodes are not ours
+	credentials  client.Options // of given nodes
+	onNodeCore   []string       // the command that starts a node with Limits.Apart
+	cpuShare     float64        // 0 = unlimited
+	exitReported atomic.Bool    // by CheckRunning
 
 	mu          sync.Mutex // guards the fields below
 	nodes       []*Node    // in service, by index
@@ -97,6 +99,11 @@ func Start(s *bench.Scenario, cfg Config, nodes int) *Cluster {
 		c.Dir = s.TempDir()
 	}
 	s.Cleanup(c.Close)
+	s.Cleanup(func() { // a crash explains a failed request, and its log may be removed next
+		if !c.exitReported.Load() {
+			c.CheckRunning()
+		}
+	})
 	if c.Limits != nil {
 		c.createHosts()
 	}

@@ -16,9 +16,9 @@ import (
 // CheckRunning fails if a process has exited by itself.
 func (c *Cluster) CheckRunning() {
 	for _, n := range c.Processes() {
-		if n.Process != nil && !n.leaving.Load() {
-			err := n.Failure()
-			bench.Require(err == nil, bench.ErrCluster, "%w", err)
+		if n.Process != nil && !n.leaving.Load() && n.Failure() != nil {
+			c.exitReported.Store(true)
+			bench.Check(fmt.Errorf("%w: %w", bench.ErrCluster, n.Failure()))
 		}
 	}
 }
