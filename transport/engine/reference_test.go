@@ -429,7 +429,7 @@ func referenceNormalise(named table) (result verdict) {
 			text(v, &ev.Salt)
 		case "locality":
 			text(v, &place)
-			if place == "" {
+			if v == "" {
 				place = "?"
 			}
 		case "ownership":
