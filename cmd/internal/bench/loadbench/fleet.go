@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/url"
 	"syscall"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
@@ -38,11 +39,14 @@ func (r *run) openFleet() *driver.Fleet {
 		Libzmq:         true, // its sockets outlast an interrupt, so the nodes see no worker die
 		Replay:         true,
 	})
+	checked, checkedAt := 0, time.Now()
 	checkNodes := func() {
 		members, _ := driver.Get[[]api.Member](r, r.cluster.Pick(0), "members") // the next group asks again
 		for _, m := range members {
 			r.checkMemory(m.Name, m.Load, f.Held)
+			r.Sleep(time.Until(checkedAt.Add(fillTime(m.Load, f.Held()-checked))))
 		}
+		checked, checkedAt = f.Held(), time.Now()
 	}
 	checkNodes()
 	r.Cleanup(func() { r.Stage("removing the workers; a second interrupt would leave them registered") })
@@ -118,6 +122,17 @@ func (r *run) checkMemory(node string, load *api.NodeLoad, blocks func() int) {
 	r.Limit = &Limit{Kind: limitMemory, Text: fmt.Sprintf("the memory of %s is %.0f %% full with %d blocks in the fleet; give the nodes more memory, or add nodes",
 		client.Printable(node), 100*load.MemoryFill, blocks())}
 	bench.Check(errors.New("stopped before a node drops blocks"))
+}
+
+// fillTime returns the least time in which a node may get that many blocks. Its load can be a second old, so that
+// second's blocks must fit into the memory that was free.
+func fillTime(load *api.NodeLoad, blocks int) time.Duration {
+	const blockBytes = 57 // of all replicas and the ingest node
+	if load == nil || load.IndexLimit+load.MemoryBudget == 0 {
+		return 0
+	}
+	free := (1 - load.MemoryFill) * float64(cmp.Or(load.IndexLimit, load.MemoryBudget))
+	return time.Duration(float64(blocks) * blockBytes / free * float64(time.Second))
 }
 
 // The values of Config.Client.
