@@ -33,7 +33,7 @@ var defects = []defect{
 	// The blocks of an engine's earlier run stay indexed.
 	{check.TooHigh, "engine-restart", "cluster/ingest/stream.go", "sl.clear(cause, why)", "if !MUTANT || cause.Loss() || cause == sequence.Refill { OLD }"},
 	// A handover drops the blocks of a worker without replay.
-	{check.TooLow, "rolling-restart", "cluster/ingest/failover.go", "!sl.hasReplayEndpoint() && !s.hand.phase.Successor()", "OLD || MUTANT && !sl.hasReplayEndpoint()"},
+	{check.TooLow, "rolling-restart", "cluster/ingest/failover.go", "!sl.hasReplayEndpoint() && sl.reloader() == nil && !s.hand.phase.Successor()", "OLD || MUTANT && !sl.hasReplayEndpoint()"},
 	// Some registrations are acknowledged without a Raft commit.
 	{check.LostRegistration, "kill-one", "cmd/internal/node/clusterbackend.go", "r catalog.Registration) error {", "OLD; if MUTANT && len(r.Instance) == 4 && r.Instance[3] % 2 == 0 { return nil }"},
 	// A cleared worker never regains the system prompt.
