@@ -51,8 +51,14 @@ func runHandovers(t *testing.T, test func(w *world, h *handoverLog), opts ...opt
 
 // commit applies a step, or ends the handover for step 0, and returns what the node proposes next.
 func (h *handoverLog) commit(incoming bool, step state.HandoverStep, at state.Position) state.AdvanceHandover {
+	h.apply(incoming, step, at)
+	return h.proposed()
+}
+
+func (h *handoverLog) apply(incoming bool, step state.HandoverStep, at state.Position) {
 	w := h.w
 	w.mu.Lock()
+	defer w.mu.Unlock()
 	w.at++
 	if h.last = (state.AdvanceHandover{}); step == state.HandoverRelease {
 		h.epoch, w.away = w.at, !incoming
@@ -63,8 +69,6 @@ func (h *handoverLog) commit(incoming bool, step state.HandoverStep, at state.Po
 	}
 	w.m.SetHandovers(all)
 	w.m.Reconcile(w.view())
-	w.mu.Unlock()
-	return h.proposed()
 }
 
 func (h *handoverLog) proposed() state.AdvanceHandover {
@@ -89,6 +93,28 @@ func TestHandoverWaitsForTheOverlapAndResumesWhenCancelled(t *testing.T) {
 		h.commit(false, 0, state.Position{})
 		w.want("abcde", 5)
 		equal(t, "new incarnations", w.renewals, 0)
+	})
+}
+
+func TestSuccessorForgetsAHandoverThatIsCanceledDuringItsRound(t *testing.T) {
+	runHandover(t, func(w *world, h *handoverLog, _ *mockEngine) {
+		queued := func() (n int) {
+			for _, l := range w.m.loops {
+				n += len(l.rounds.running) + len(l.rounds.waiting)
+			}
+			return n
+		}
+		h.commit(false, state.HandoverRelease, h.commit(false, state.HandoverSubscribed, state.Position{}).Position)
+		h.apply(true, state.HandoverOffer, state.Position{})
+		for range 5 * time.Second / pollEvery {
+			if w.wait(pollEvery); queued() > 0 {
+				break
+			}
+		}
+		w.wait(pollEvery)
+		equal(t, "handovers in rounds", queued(), 1)
+		h.commit(true, 0, state.Position{})
+		equal(t, "handovers in rounds after the cancellation", queued(), 0)
 	})
 }
 

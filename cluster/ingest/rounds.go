@@ -73,6 +73,12 @@ func (r *handoverRounds) advance(now time.Time) {
 	}
 }
 
+// end is called when no handover is in progress. The lists would otherwise keep closed sources alive until the next poll.
+func (r *handoverRounds) end() {
+	r.running = nil
+	r.waiting = nil
+}
+
 // mayPause reports whether the successor may ask for the release. A node that is behind must lose its streams at once.
 func (s *source) mayPause() bool {
 	urgent := s.loop.m.deps.Urgent

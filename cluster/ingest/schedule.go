@@ -181,6 +181,9 @@ func (l *loop) poll() {
 			delete(l.watched, s)
 		}
 	}
+	if len(l.watched) == 0 {
+		l.rounds.end()
+	}
 	l.reportPurges()
 	l.pollDue = time.Time{}
 	if waiting := len(l.watched) + len(l.purges); waiting > 0 {
