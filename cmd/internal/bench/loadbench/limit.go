@@ -3,6 +3,7 @@ package loadbench
 import (
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
 	"time"
 
@@ -69,6 +70,9 @@ func (r *run) clusterLimit(phase driver.Timeline) *Limit {
 	return l
 }
 
+// userinfo matches the user and the password of a URL. A query's error names its node's address, and results get shared.
+var userinfo = regexp.MustCompile(`://[^/\s]*@`)
+
 func describeQueries(phase driver.Timeline) *Limit {
 	d := phase.Demand()
 	l := &Limit{Kind: limitQueries, Text: "the nodes served the queries more slowly than they arrived"}
@@ -79,7 +83,7 @@ func describeQueries(phase driver.Timeline) *Limit {
 		l.Text = fmt.Sprintf("%.1f %% of the queries were refused, failed or timed out", 100*d.Share(d.Failed))
 	}
 	if i := slices.IndexFunc(phase, func(s driver.Sample) bool { return s.Example != "" }); i >= 0 {
-		l.Text += " (" + phase[i].Example + ")"
+		l.Text += " (" + userinfo.ReplaceAllString(phase[i].Example, "://") + ")"
 	}
 	return l
 }

@@ -93,6 +93,14 @@ func TestLimitNamesTheCommonestSymptom(t *testing.T) {
 	}
 }
 
+func TestLimitNamesNoPassword(t *testing.T) {
+	sample := driver.Sample{Demand: driver.Demand{Failed: 1}}
+	sample.Example = "n2: no node answers at http://user:se@cret@10.0.0.2:8090: connection refused"
+	if l := describeQueries(driver.Timeline{sample}); !strings.Contains(l.Text, "at http://10.0.0.2:8090: connection refused") {
+		t.Errorf("the limit is %q", l.Text)
+	}
+}
+
 func TestOnlyALostConnectionMakesAWorkerAbandoned(t *testing.T) {
 	for _, c := range []struct {
 		status, lastError string
