@@ -201,3 +201,22 @@ func TestBenchLoadStopsWhenOtherWorkersAppear(t *testing.T) {
 		t.Errorf("exit code %d\n%s", code, errs)
 	}
 }
+
+func TestBenchLoadNoticesOtherWorkersWithoutItsFirstNode(t *testing.T) {
+	t.Parallel()
+	node := serve(t)
+	var playing atomic.Bool
+	laterLists := func(workers string) string {
+		return tampered(t, node, func(path string, body []byte) []byte {
+			playing.CompareAndSwap(false, path == "/query_by_hash")
+			if path != "/workers" || !playing.Load() {
+				return body
+			}
+			return []byte(workers)
+		})
+	}
+	servers := laterLists("unreadable") + "," + laterLists(`[{"instance_id":"1","model_name":"llama"}]`)
+	if code, _, errs := kvcluster(t, smallLoad(t, servers, oneShortStep)...); code != exitFailed || !strings.Contains(errs, "llama") {
+		t.Errorf("exit code %d\n%s", code, errs)
+	}
+}

@@ -23,9 +23,19 @@ type neighbors struct {
 	others []api.Worker
 }
 
+// listWorkers tries the nodes in turn, so that the loss of one does not hide other workers.
+func listWorkers(c *driver.Cluster) (workers []api.Worker, err error) {
+	for _, node := range c.Nodes() {
+		if workers, err = node.HTTP.Workers(c); err == nil {
+			break
+		}
+	}
+	return workers, err
+}
+
 func listNeighbors(c *driver.Cluster) neighbors {
 	n := neighbors{runs: map[string][]api.Worker{}}
-	for _, w := range bench.Must(c.Pick(0).HTTP.Workers(c)) {
+	for _, w := range bench.Must(listWorkers(c)) {
 		if strings.HasPrefix(w.Model, namePrefix) && w.Group == w.Model {
 			n.runs[w.Model] = append(n.runs[w.Model], w)
 		} else {
@@ -96,7 +106,7 @@ func (r *run) refuseOthers(others []api.Worker) {
 // countNeighbors notes who shares the cluster, and therefore its capacity. It returns the workers of no run.
 func (r *run) countNeighbors() []api.Worker {
 	var n neighbors
-	_ = bench.Try(func() { n = listNeighbors(r.cluster) }) // the loss of that node must not void a result
+	_ = bench.Try(func() { n = listNeighbors(r.cluster) }) // the loss of the given nodes must not void a result
 	delete(n.runs, r.Name)
 	r.OtherRuns = max(r.OtherRuns, len(n.runs))
 	r.OtherWorkers = max(r.OtherWorkers, len(n.others))
