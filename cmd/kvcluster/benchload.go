@@ -94,6 +94,9 @@ func (c *benchLoadCmd) config() (loadbench.Config, error) {
 	if err := unix.Access(filepath.Dir(c.Chart), unix.W_OK); c.Chart != "" && err != nil {
 		return cfg, fmt.Errorf("%w: --chart is %q, expected a file in a writable directory: %w", errUsage, c.Chart, err)
 	}
+	if info, err := os.Stat(c.Chart); err == nil && info.IsDir() {
+		return cfg, fmt.Errorf("%w: --chart %q is a directory, expected a file", errUsage, c.Chart)
+	}
 	_, err := c.client() // checks the connection flags
 	if err == nil {
 		cfg.Options, err = c.clientOptions(c.Timeout)

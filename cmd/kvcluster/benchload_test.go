@@ -50,6 +50,7 @@ func TestBenchLoadChecksItsFlagsBeforeItConnects(t *testing.T) {
 		"--timeout 0s":                      "--timeout",
 		"--bind-host eth0":                  "expected an IP address",
 		"--chart /missing/chart.svg":        "--chart",
+		"--chart .":                         "is a directory",
 		"--advertise 127.0.0.1:5557":        "without a scheme or a port",
 	} {
 		if code, _, errs := kvcluster(t, smallLoad(t, node, flags)...); code != exitUsage || !strings.Contains(errs, says) {
