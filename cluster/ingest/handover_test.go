@@ -232,6 +232,41 @@ func TestHandoverWithReplayDetectsARestartAfterTheRelease(t *testing.T) {
 }
 
 // A slot that started over during a handover would score too low without a mark.
+// The successor has adopted the blocks, and waits for the released batch. It has no cursor yet.
+func TestHandoverSurvivesADisconnectionWhileTheSuccessorLags(t *testing.T) {
+	for name, c := range map[string]struct {
+		replay, restart bool
+		want            int
+	}{
+		"the same run": {replay: true, want: 4},
+		"another run":  {replay: true, restart: true},
+		"no replay":    {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runHandoverWith(t, c.replay, func(w *world, h *handoverLog, e *mockEngine) {
+				e.publish(batch(store("abc", "d")))
+				at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
+				h.commit(false, state.HandoverRelease, at)
+				h.commit(true, state.HandoverOffer, state.Position{})
+				e.send(0, batch(store("", "abc")))
+				h.apply(true, state.HandoverRelease, at)
+				w.wait(50 * time.Millisecond)
+				e.disconnect()
+				equal(t, "last step", h.proposed().Step, state.HandoverFinish)
+				if c.restart {
+					e.next, e.buffer = 0, nil
+					e.record(batch(store("", "x")))
+					e.record(batch(store("x", "y")))
+				}
+				e.connect()
+				w.settle()
+				w.want("abcd", c.want)
+				equal(t, "incarnation continues", w.renewals == 0, c.want > 0)
+			})
+		})
+	}
+}
+
 func TestFailedAdoptionForcesAFailover(t *testing.T) {
 	runHandover(t, func(w *world, h *handoverLog, _ *mockEngine) {
 		at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position

@@ -133,11 +133,20 @@ func (st *stream) stop() {
 
 func (st *stream) onConnect() {
 	if st.Broken {
-		st.do(st.OnReconnect(st.facts()))
+		st.reconnect()
 	} else {
 		st.join()
 	}
 	st.settle()
+}
+
+// reconnect continues a Broken stream. A successor that lost its connection before the splice has no cursor yet,
+// but its adopted slots have a proof.
+func (st *stream) reconnect() {
+	if st.CanReplay(st.facts()) && st.hasSlot(func(sl *slot) bool { return sl.Phase == transfer.Unproved }) {
+		st.resumeAtProof()
+	}
+	st.do(st.OnReconnect(st.facts()))
 }
 
 // join starts the stream, or makes it wait if its handover or one of its slots requires that.
