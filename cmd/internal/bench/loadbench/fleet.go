@@ -113,7 +113,7 @@ func (r *run) checkReachable(f *driver.Fleet) {
 		"let the nodes through the firewall to all its ephemeral TCP ports; or choose another address with --bind-host or --advertise", err))
 }
 
-// checkMemory ends the run before a node warns of its memory. A full node drops blocks, also those of other workers.
+// checkMemory ends the run when a node's memory is nearly full. A full node drops blocks, also those of other workers.
 func (r *run) checkMemory(node string, load *api.NodeLoad, blocks func() int) {
 	const maxFill = api.MemoryLow - 0.05
 	if load == nil || load.MemoryFill < maxFill {
