@@ -25,6 +25,7 @@ import (
 type adoption struct {
 	deadline admission.Deadline    // Adopting: for the owners' response
 	proof    sequence.Cursor       // Unproved: the batch that the engine must send again to prove the same run
+	base     uint64                // Unproved: the handover's Loss.Base, because the stream may resume after its end
 	dump     []translate.Inherited // Unproved: the replicas, for healing if the proof fails
 	memory   *buffers.Buffer       // Unproved: of dump
 }
@@ -175,6 +176,9 @@ func (sl *slot) rebuild(h *heir) error {
 	sl.become(transfer.Adopted)
 	proof := sequence.Cursor{Set: true, Seq: uint64(indexer.LastBatch(low.Sequence)), Digest: low.Digest, Inherited: true}
 	sl.adoption = adoption{dump: in.Parts, proof: proof}
+	if sl.src.hand.phase.Successor() {
+		sl.adoption.base = sl.src.hand.Loss.Base
+	}
 	sl.adoption.memory = l.cfg.Admission.Buffers.Open(buffers.Optional)
 	if !sl.adoption.memory.TryGrow(kept * buffers.Dumped) { // hundreds of slots may be waiting for their proofs
 		sl.adoption.dump = []translate.Inherited{}
@@ -227,6 +231,10 @@ func (st *stream) resumeAtProof() {
 	for _, sl := range st.slots {
 		if p := sl.adoption.proof; p.Set && (!st.Cursor.Set || p.Seq < st.Cursor.Seq) {
 			st.Cursor = p
+		}
+		if sl.adoption.base > 0 {
+			st.History = sequence.Short
+			st.Base = sl.adoption.base
 		}
 	}
 	if st.Cursor.Set && st.src.hand.phase.Successor() {

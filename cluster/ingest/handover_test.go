@@ -231,7 +231,6 @@ func TestHandoverWithReplayDetectsARestartAfterTheRelease(t *testing.T) {
 	})
 }
 
-// A slot that started over during a handover would score too low without a mark.
 // The successor has adopted the blocks, and waits for the released batch. It has no cursor yet.
 func TestHandoverSurvivesADisconnectionWhileTheSuccessorLags(t *testing.T) {
 	for name, c := range map[string]struct {
@@ -267,6 +266,7 @@ func TestHandoverSurvivesADisconnectionWhileTheSuccessorLags(t *testing.T) {
 	}
 }
 
+// A slot that started over during a handover would score too low without a mark.
 func TestFailedAdoptionForcesAFailover(t *testing.T) {
 	runHandover(t, func(w *world, h *handoverLog, _ *mockEngine) {
 		at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position

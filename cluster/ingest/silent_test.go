@@ -52,6 +52,37 @@ func TestHandoverKeepsAWorkerWithASilentReplay(t *testing.T) {
 	})
 }
 
+// The handover ends while the engine is disconnected, so the successor starts its stream without the handover's state.
+func TestSuccessorReplaysOlderBatchesAfterADisconnection(t *testing.T) {
+	for name, connected := range map[string]time.Duration{
+		"during the adoption": 10 * time.Millisecond,
+		"after the adoption":  50 * time.Millisecond,
+	} {
+		t.Run(name, func(t *testing.T) {
+			runHandovers(t, func(w *world, h *handoverLog) {
+				e := registerSilent(w)
+				first := batch(store("", "xy"))
+				e.publish(first)
+				e.publish(batch(store("xy", "z")))
+				at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
+				h.commit(false, state.HandoverRelease, at)
+				h.commit(true, state.HandoverOffer, state.Position{})
+				e.send(1, first)
+				h.apply(true, state.HandoverRelease, at)
+				w.wait(connected)
+				e.disconnect()
+				equal(t, "last step", h.proposed().Step, state.HandoverFinish)
+				h.commit(true, 0, state.Position{})
+				e.hang = false
+				e.connect()
+				w.wait(90 * time.Second)
+				w.want("abc", 3, "xyz", 3)
+				wantLosses(w, 0)
+			})
+		})
+	}
+}
+
 // Orphans return through a replay, so the outgoing node checks the endpoint before it relies on one.
 func TestHandoverNoticesThatAReplayFellSilent(t *testing.T) {
 	runHandoverWith(t, true, func(w *world, h *handoverLog, e *mockEngine) {
