@@ -243,6 +243,7 @@ func (c *Control) step(ctx context.Context) (leads bool) {
 	if !leads {
 		c.leader = leaderState{}
 		c.deficits.Store(nil)
+		c.setRefused(nil)
 		c.replaceDeadLeader(ctx, peers)
 		c.follow(ctx, peers)
 		return false

@@ -28,11 +28,7 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 		return err
 	}
 	refused := map[identity]string{}
-	defer func() {
-		c.mu.Lock()
-		c.mu.refused = refused
-		c.mu.Unlock()
-	}()
+	defer c.setRefused(refused)
 	var errs []error
 	for _, id := range slices.Sorted(maps.Keys(peers)) {
 		p := peers[id]
@@ -58,6 +54,13 @@ func (c *Control) introduce(ctx context.Context, peers map[string]gossip.Peer) e
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// setRefused replaces the leader's reasons for refusing processes. A node that no longer leads has none.
+func (c *Control) setRefused(refused map[identity]string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.refused = refused
 }
 
 // incompatible returns the reason why a peer cannot become a member under any name, or "".

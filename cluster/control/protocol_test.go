@@ -82,3 +82,22 @@ func TestNodeOutsideTheProtocolRangeIsRefused(t *testing.T) {
 		}
 	})
 }
+
+func TestFormerLeaderForgetsItsRefusals(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := protocol7Cluster(t)
+		defer w.close()
+		w.join("x")
+		w.install("x", 8, 9)
+		leader := w.leader()
+		refusals := func() int {
+			c := leader.p().ctl
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			return len(c.mu.refused)
+		}
+		w.await("the leader refuses x", 20*time.Second, func() bool { return refusals() == 1 })
+		w.isolate(leader.name)
+		w.await("the former leader forgets x", 20*time.Second, func() bool { return refusals() == 0 })
+	})
+}
