@@ -28,7 +28,7 @@ func openStrict(t *testing.T, limboLimit uint64) (*Lane, *Reader) {
 func TestCrowdsAgreeWithTheBlockStates(t *testing.T) {
 	var got, want indexer.Result
 	crowds, shortCuts := 0, 0
-	for seed := range uint64(40) {
+	play := func(t *testing.T, seed uint64) {
 		l, r := openStrict(t, 0)
 		rng := rand.New(rand.NewPCG(seed, 7))
 		anchor := []uint64{0, indexer.HybridAnchor}[seed%2]
@@ -72,6 +72,9 @@ func TestCrowdsAgreeWithTheBlockStates(t *testing.T) {
 		if len(l.shared) != 0 {
 			t.Errorf("seed %d: %d shared records remain in an empty lane", seed, len(l.shared))
 		}
+	}
+	for seed := range uint64(40) { // a subtest closes its lane, whose address space is limited under emulation
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { play(t, seed) })
 	}
 	if crowds < 100 || shortCuts < 20 {
 		t.Errorf("only %d walks had a crowd, and %d ended with short cuts", crowds, shortCuts)
