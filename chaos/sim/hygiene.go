@@ -22,7 +22,7 @@ func (r *raftNet) tooManyTerms(steps int) string {
 	defer r.mu.Unlock()
 	// A follower waits two heartbeats on average before it stands for election.
 	if r.mu.term-min(r.mu.excused, uint64(r.mu.slowFor/(2*heartbeat))) > uint64(firstTerms+steps) {
-		return fmt.Sprintf("hygiene: %d steps have brought the log to term %d", steps, r.mu.term)
+		return fmt.Sprintf("hygiene: %d steps have brought the log to term %d: %s", steps, r.mu.term, strings.Join(r.mu.elections, "; "))
 	}
 	return ""
 }

@@ -2,7 +2,10 @@ package sim
 
 import (
 	"errors"
+	"strings"
 	"testing"
+
+	"github.com/hashicorp/raft"
 
 	"github.com/kvcluster/kvcluster/cluster/raftlog"
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -61,15 +64,15 @@ func TestUneven(t *testing.T) {
 
 func TestTerms(t *testing.T) {
 	r := newRaftNet(nil)
-	r.noteCandidacy(firstTerms + 2)
+	r.noteCandidacy("n1", &raft.RequestVoteRequest{Term: firstTerms + 2, LeadershipTransfer: true})
 	if s := r.tooManyTerms(2); s != "" {
 		t.Error(s)
 	}
-	if r.tooManyTerms(1) == "" {
-		t.Error("an election without a reason is not found")
+	if s := r.tooManyTerms(1); !strings.Contains(s, "term 5 by n1") || !strings.HasSuffix(s, "a transfer") {
+		t.Errorf("an election without a reason is reported as %q", s)
 	}
 	r.setSlowQuorum(true)
-	r.noteCandidacy(firstTerms + 9)
+	r.noteCandidacy("n2", &raft.RequestVoteRequest{Term: firstTerms + 9})
 	if r.tooManyTerms(2) == "" {
 		t.Error("a slow quorum excuses any rate of elections")
 	}

@@ -18,11 +18,14 @@ var errUnreachable = errors.New("not reachable")
 // raftNet connects the Raft transports. An address is a node name. As on raftlog.Wire, a message is
 // delivered only to the intended server ID.
 type raftNet struct {
-	net *network
-	mu  struct {
+	net   *network
+	began time.Time
+	mu    struct {
 		sync.Mutex
 		at   map[raft.ServerAddress]*raftTransport // the latest process of each node
 		term uint64                                // the highest term of any vote request
+		// elections describes the first vote request of each term, because a failed schedule seldom repeats exactly.
+		elections []string
 
 		slowQuorum bool
 		excused    uint64 // terms that began while slowQuorum was set
@@ -32,7 +35,7 @@ type raftNet struct {
 }
 
 func newRaftNet(net *network) *raftNet {
-	r := &raftNet{net: net}
+	r := &raftNet{net: net, began: time.Now()}
 	r.mu.at = map[raft.ServerAddress]*raftTransport{}
 	return r
 }
@@ -64,13 +67,22 @@ func (r *raftNet) listen(name, serverID string) *raftTransport {
 }
 
 // noteCandidacy records the term of a vote request.
-func (r *raftNet) noteCandidacy(term uint64) {
+func (r *raftNet) noteCandidacy(candidate string, request *raft.RequestVoteRequest) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.slowQuorum && term > r.mu.term {
-		r.mu.excused += term - r.mu.term
+	if request.Term <= r.mu.term {
+		return
 	}
-	r.mu.term = max(r.mu.term, term)
+	election := fmt.Sprintf("term %d by %s at %v", request.Term, candidate, time.Since(r.began).Round(time.Millisecond))
+	if request.LeadershipTransfer {
+		election += ", a transfer"
+	}
+	if r.mu.slowQuorum {
+		r.mu.excused += request.Term - r.mu.term
+		election += ", with a slow quorum"
+	}
+	r.mu.term = request.Term
+	r.mu.elections = append(r.mu.elections, election)
 }
 
 // setSlowQuorum says whether every quorum includes a slow node. Raft's timeouts then cause elections, which tooManyTerms
@@ -175,7 +187,7 @@ func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, a
 
 // RequestVote implements raft.Transport.
 func (t *raftTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, a *raft.RequestVoteRequest, r *raft.RequestVoteResponse) error {
-	t.all.noteCandidacy(a.Term)
+	t.all.noteCandidacy(t.name, a)
 	return call(t, id, to, a, nil, raftTimeout, r)
 }
 
