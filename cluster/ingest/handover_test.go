@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -100,7 +101,13 @@ func TestSuccessorForgetsAHandoverThatIsCanceledDuringItsRound(t *testing.T) {
 	runHandover(t, func(w *world, h *handoverLog, _ *mockEngine) {
 		queued := func() (n int) {
 			for _, l := range w.m.loops {
-				n += len(l.rounds.running) + len(l.rounds.waiting)
+				err := l.runAndWait(context.Background(), func() error {
+					n += len(l.rounds.running) + len(l.rounds.waiting)
+					return nil
+				})
+				if err != nil {
+					t.Fatal(err)
+				}
 			}
 			return n
 		}
