@@ -59,10 +59,12 @@ func (w *world) markAcknowledged(v *state.View, e *engine) bool {
 	// A node may rely on the previous ingest node until its shard map is too old for reads.
 	ingestNode, handed := w.ingestNodeOf(v, e)
 	handedOver := time.Since(handed) > tServe+slack
+	// During a released handover it may read the outgoing node's replicas as soon as it hears that node again (rule H3).
+	released := v.Assignment(sourceOf(v, e)).Handover.Released()
 	shown := make([]bool, w.cfg.Partitions)
 	for _, n := range w.nodes {
 		if !n.responds() {
-			if n.hasReceivedMark(v, l, e.mark, ingestNode) {
+			if n.hasReceivedMark(v, l, e.mark, !released && w.net.silence(ingestNode, n.name) > sessionOver) {
 				continue
 			}
 			return false
@@ -82,7 +84,7 @@ func (w *world) markAcknowledged(v *state.View, e *engine) bool {
 			case n.hasMarker(l, p, e.mark.markers[p]):
 				shown[p] = true
 			case handedOver && w.net.silence(ingestNode, n.name) > sessionOver:
-			case w.net.silence(n.name, ingestNode) > sessionOver && n.unreadable(own, l, p):
+			case !released && w.net.silence(n.name, ingestNode) > sessionOver && n.unreadable(own, l, p):
 			default:
 				return false
 			}
@@ -97,14 +99,13 @@ func (w *world) markAcknowledged(v *state.View, e *engine) bool {
 }
 
 // hasReceivedMark is the acknowledgement condition for a node that is not serving but may start at any
-// moment. The node must hold every marker that is sent to it, or have been cut off from the ingest node
-// for so long that it will not serve its replicas.
-func (n *node) hasReceivedMark(v *state.View, l incarnation, m *mark, ingestNode string) bool {
-	if n.process == nil || n.killed.Load() || n.gone || n.index.Load() == nil {
+// moment. The node must hold every marker that is sent to it, unless cutOff says that it will not serve its replicas.
+func (n *node) hasReceivedMark(v *state.View, l incarnation, m *mark, cutOff bool) bool {
+	if cutOff || n.process == nil || n.killed.Load() || n.gone || n.index.Load() == nil {
 		return true
 	}
 	for p, marker := range m.markers {
-		if n.receives(v, l, uint32(p)) && !n.hasMarker(l, uint32(p), marker) && n.w.net.silence(ingestNode, n.name) <= sessionOver {
+		if n.receives(v, l, uint32(p)) && !n.hasMarker(l, uint32(p), marker) {
 			return false
 		}
 	}

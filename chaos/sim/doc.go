@@ -107,7 +107,7 @@
 // at one instant in which nothing runs, every running node meets both conditions:
 //
 //   - It holds the marker of every partition that it owns or is a target of, or it has been cut off from
-//     the ingest node for longer than a session lasts.
+//     the ingest node for longer than a session lasts. The latter is no excuse during a released handover.
 //   - It knows the slot's incarnation, or its shard map has been outdated for longer than a lease. Such a
 //     node needs no markers for partitions whose frames it no longer receives.
 //

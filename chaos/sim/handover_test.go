@@ -52,3 +52,50 @@ func TestHandoverOutlastsTheSilentLinksOfASlowNode(t *testing.T) {
 		}
 	})
 }
+
+// An owner that is paused throughout a handover may read the outgoing node's replicas when it resumes (rule H3).
+// Neither the successor nor the markers may have acknowledged a later batch by then.
+func TestHandoverPastAPausedOwner(t *testing.T) {
+	testtier.System.Require(t)
+	t.Parallel()
+	for seed := range seeds(5) {
+		cfg := Config{Seed: seed + 1, Nodes: 4, Engines: 1, Partitions: 8, Replicas: 2, Log: testLog()}
+		inWorld(t, cfg, false, func(w *world) {
+			w.traffic(grace)
+			e, source := w.engines[0], w.view().Catalog.Sources()[0].ID
+			from := w.view().Assignment(source)
+			others := w.which(func(n *node) bool { return n.name != from.Node && n.name != leader(w) })
+			paused, successor := others[0], others[1]
+
+			const pause = 3500 * time.Millisecond
+			resumes := time.Now().Add(pause)
+			w.net.pause(paused.name, resumes)
+			w.changed()
+			time.AfterFunc(pause, w.changedLater)
+			w.proposeAtLeader(state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: from.Tenure, Step: state.HandoverOffer, To: successor.name}})
+
+			for !successor.member.Node().View().Assignment(source).Handover.Released() {
+				if time.Now().After(resumes) {
+					w.fail("the stream is not released")
+					return
+				}
+				w.tick(time.Millisecond)
+			}
+			for _, a := range w.nodes { // without Raft, the handover cannot end
+				for _, b := range w.nodes {
+					w.net.setCut(a.name, b.name, planeRaft)
+				}
+			}
+			w.changed()
+			atRelease := e.last()
+			e.addMarkers()
+			e.send()
+			for time.Now().Before(resumes) && !w.failed() {
+				if acked := e.acked().state; acked > atRelease {
+					w.fail("state %d is acknowledged, but %s may still read state %d", acked, paused.name, atRelease)
+				}
+				w.tick(50 * time.Millisecond)
+			}
+		})
+	}
+}

@@ -14,12 +14,18 @@ import (
 // ingestNodeOf returns an engine's ingest node and when the stream was last seen moving to it. The time is
 // zero if the stream has never moved.
 func (w *world) ingestNodeOf(v *state.View, e *engine) (name string, handed time.Time) {
+	source := sourceOf(v, e)
+	return v.Assignment(source).Node, w.handed[source]
+}
+
+// sourceOf returns the ID of an engine's source, or 0 if it is not registered.
+func sourceOf(v *state.View, e *engine) uint64 {
 	for _, s := range v.Catalog.Sources() {
 		if s.Instance == e.id {
-			return v.Assignment(s.ID).Node, w.handed[s.ID]
+			return s.ID
 		}
 	}
-	return "", time.Time{}
+	return 0
 }
 
 // named returns the node with that name if it is up, and nil otherwise.
