@@ -70,11 +70,14 @@ func (w *world) checkRoom() {
 	}
 }
 
-// noteOwnerless records whether a new job places a partition whose owners are all down or paused. The leader
+// noteOwnerless records whether a new job places a partition whose owners are all down, paused or stuck. The leader
 // expects it to be empty, but an owner may yet resume, or return with a snapshot.
 func (w *world) noteOwnerless(v *state.View, j state.Job) {
 	for _, m := range j.Moves {
-		running := slices.ContainsFunc(v.Owners[m.Partition], func(o state.Owner) bool { return w.named(o.Name).undisturbed() })
-		w.movedOwnerless = w.movedOwnerless || m.To != "" && !running
+		served := slices.ContainsFunc(v.Owners[m.Partition], func(o state.Owner) bool {
+			owner, _ := v.Member(o.Name)
+			return owner.Stuck == "" && w.named(o.Name).undisturbed()
+		})
+		w.movedOwnerless = w.movedOwnerless || m.To != "" && !served
 	}
 }
