@@ -231,3 +231,19 @@ func (r *raftNet) term() uint64 {
 	defer r.mu.Unlock()
 	return r.mu.term
 }
+
+// A member that has relapsed twice waits longer than the cluster may take to converge. The final checks must allow
+// that time also if nodes have dropped blocks.
+func TestLongestBackoffEndsAfterAMemoryLimit(t *testing.T) {
+	testtier.System.Require(t)
+	t.Parallel()
+	cfg := Config{Seed: 1, Nodes: 4, Engines: 2, Partitions: 4, Replicas: 2, Budgets: slices.Repeat([]int{ampleBlocks}, maxNodes), Log: testLog()}
+	inWorld(t, cfg, false, func(w *world) {
+		w.traffic(grace)
+		w.memoryLimit.exceeded.Store(new("the test drops blocks"))
+		victim, _ := w.view().Member(follower(w))
+		for _, cause := range []string{"cpu", "", "cpu", "", "cpu"} {
+			w.commit(state.Command{Quarantine: &state.SetQuarantine{Member: victim.Name, Boot: victim.Boot, To: state.Quarantine{Cause: cause}}})
+		}
+	})
+}

@@ -33,6 +33,7 @@ func (w *world) finish() {
 		w.awaitCatchUp()
 	}
 	if w.cfg.limitsMemory() && w.memoryLimit.exceeded.Load() != nil {
+		w.awaitReturns()
 		w.checkDrops()
 	}
 	w.awaitReturns()
