@@ -171,12 +171,14 @@ func (p SourcePhase) Splice(o Overlap) Splice {
 	if o.Same { // the outgoing node has handled every restart and reconnection before this batch (rule H1)
 		o.Restarted, o.Reconnected = false, false
 	}
+	// Only the released batch shows that lower sequences were not those of a new engine run.
+	awaitsReleased := (o.Earlier || p == Lagging) && !o.Same
 	switch {
 	case o.Restarted:
 		return SpliceRestart
-	case o.Reconnected || o.Other || !o.OwnersAgree:
+	case o.Reconnected || o.Other || !o.OwnersAgree, awaitsReleased && o.Later:
 		return SpliceProve
-	case (o.Earlier || p == Lagging) && !o.Same && !o.Later:
+	case awaitsReleased:
 		return SpliceWait
 	}
 	return SpliceContinue
