@@ -76,6 +76,9 @@ func (l *lease) isPause(d time.Duration) bool { return d > l.tserve*6/10 }
 // age returns an upper bound on the age of the view at index. Without a proof, it is the time since start.
 func (l *lease) age(index uint64) time.Duration { return l.now() - l.provedAt(index) }
 
+// expired reports whether the lease was once held, and its newest proof is now older than tserve.
+func (l *lease) expired() bool { return l.provedAt(latest) != 0 && l.age(latest) > l.tserve }
+
 // Lease reports whether this node's shard map is confirmed, and how old it may be.
 func (s *Search) Lease() (held bool, age time.Duration) {
 	return s.lease.held(latest), s.lease.age(latest)

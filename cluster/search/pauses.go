@@ -20,7 +20,7 @@ const maxPause = 200 * time.Millisecond
 type pause struct {
 	source   catalog.Source // the stream being handed over
 	released bool           // the outgoing node has released the stream
-	since    time.Time      // when this node first saw the handover past the offer
+	since    time.Time      // when this node takes the handover to have passed the offer
 	until    time.Time      // when the mark expires after a withdrawn offer; zero while the handover lasts
 }
 
@@ -49,13 +49,17 @@ func (s *Search) timePauses(v *state.View) {
 		return
 	}
 	now := time.Now()
+	began := now
+	if s.lease.expired() { // this node was away, so a handover may have begun at any time since its last proof
+		began = now.Add(-s.lease.age(latest))
+	}
 	next := map[pauseKey]pause{}
 	for _, id := range v.Handovers() {
 		if h := v.Assignment(id).Handover; h.Step != state.HandoverOffer {
 			key := pauseKey{id, h.ID}
 			p, known := before[key]
 			if !known {
-				p.since = now
+				p.since = began
 			}
 			p.source, _ = v.Catalog.Source(id)
 			p.released = h.Released()

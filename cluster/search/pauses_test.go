@@ -78,6 +78,48 @@ func TestSlowHandoverIsMarked(t *testing.T) {
 	}
 }
 
+// An owner that returns after its lease has expired cannot tell how long a handover has lasted. Its replicas may be as
+// old as its absence, which exceeds the staleness bound.
+func TestHandoverIsMarkedAtOnceAfterAnExpiredLease(t *testing.T) {
+	for absence, marked := range map[time.Duration]bool{time.Second: false, 6 * time.Second: true} {
+		inBubble(t, func(t *testing.T) *rig {
+			r := newThreeNodeRig(t, nil, mutant{})
+			time.Sleep(time.Second)
+			r.lag(true, "a")
+			r.handOver("0", state.HandoverOffer, state.HandoverSubscribed, state.HandoverRelease)
+			time.Sleep(absence)
+			r.lag(false, "a")
+			time.Sleep(maxPause / 2) // the lease is renewed
+			if got := r.query("a", 1); got.Stale || got.Partial != marked {
+				r.fail("after an absence of %v: %+v, want a current response with partial %t", absence, got.Completeness, marked)
+			}
+
+			r.handOver("0", state.HandoverFinish)
+			time.Sleep(2 * time.Second)
+			r.handOver("0", state.HandoverOffer, state.HandoverSubscribed)
+			r.check("the next handover is quick", 1, r.query("a", 1))
+			return r
+		})
+	}
+}
+
+// A process that has just started sees handovers before it has a lease, but has no replicas from before them.
+func TestHandoverBeforeTheFirstLeaseIsTimedAsUsual(t *testing.T) {
+	inBubble(t, func(t *testing.T) *rig {
+		r := newThreeNodeRig(t, nil, mutant{})
+		s := &Search{lease: newLease(5*time.Second, false)}
+		time.Sleep(time.Minute)
+		r.handOver("0", state.HandoverOffer, state.HandoverSubscribed)
+		s.timePauses(r.state.View())
+		group, _ := r.slot("0")
+		pauses := slices.Collect(maps.Values(*s.pauses.Load()))
+		if len(pauses) != 1 || pauses[0].slow(time.Now(), group) {
+			r.fail("pauses %+v, want one that is not slow", pauses)
+		}
+		return r
+	})
+}
+
 func TestSlowHandoverMarksOnlyWhatItAffects(t *testing.T) {
 	inBubble(t, func(t *testing.T) *rig {
 		r := newThreeNodeRig(t, nil, mutant{})
