@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
+	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/memory"
@@ -120,7 +122,15 @@ func (w *world) engineClock(s *Step) {
 // far puts all nodes and engines at a distance from each other, until the faults end.
 func (w *world) far(*Step) {
 	w.logf("every path takes %v", farDelay)
+	w.wasFar.Store(true)
 	w.setDistance(farDelay)
+}
+
+// markedByFarHandover reports whether distance explains all marks of a response. The leader may move a stream
+// for its event rate at any time, and the round trips of that handover then add up to over 0.2 s (promise 9).
+func (w *world) markedByFarHandover(a response) bool {
+	otherMark := func(missing string) bool { return !strings.HasSuffix(missing, search.SlowHandover) }
+	return w.wasFar.Load() && len(a.Missing) > 0 && !slices.ContainsFunc(a.Missing, otherMark)
 }
 
 func (w *world) setDistance(d time.Duration) {

@@ -37,6 +37,32 @@ func TestClockCorrectionIsNoPressure(t *testing.T) {
 	})
 }
 
+// With round trips of 50 ms a handover takes over 0.2 s, and is marked for that reason alone. Without distance it is unmarked.
+func TestDistanceSlowsAHandover(t *testing.T) {
+	testtier.System.Require(t)
+	for _, far := range []bool{false, true} {
+		cfg := Config{Seed: 1, Nodes: 3, Engines: 3, Partitions: 2, Replicas: 2, Whole: true, Unpressed: true}
+		inWorld(t, cfg, false, func(w *world) {
+			if far {
+				w.far(nil)
+			}
+			w.traffic(recovers)
+			source := w.view().Catalog.Sources()[0].ID
+			from := w.view().Assignment(source)
+			successor := w.which(func(n *node) bool { return n.name != from.Node })[0]
+			before := w.tally.late.Load()
+			w.proposeAtLeader(state.Command{Handover: &state.AdvanceHandover{Source: source, Tenure: from.Tenure, Step: state.HandoverOffer, To: successor.name}})
+			w.traffic(2 * time.Second)
+			if w.view().Assignment(source).Tenure == from.Tenure {
+				w.fail("far %t: the stream has not moved", far)
+			}
+			if marked := w.tally.late.Load() - before; (marked > 0) != far {
+				w.fail("far %t: %d responses are marked", far, marked)
+			}
+		})
+	}
+}
+
 func roomyCluster(seed uint64) Config {
 	return Config{Seed: seed, Nodes: 4, Engines: 12, Partitions: 4, Replicas: 2, Bandwidth: 10 * engineRate, Log: testLog()}
 }

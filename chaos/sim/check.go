@@ -233,7 +233,8 @@ func (w *world) checkResponse(a response, latest *state.View, i int, from []sinc
 		t.partial.Add(1)
 		if !slices.ContainsFunc(from, func(s since) bool { return s.incarnation == 0 }) {
 			t.late.Add(1)
-			if w.cfg.Whole && !slices.ContainsFunc(latest.Members, w.quarantinedForStalls) && began.Sub(w.began) > recovers {
+			excused := slices.ContainsFunc(latest.Members, w.quarantinedForStalls) || w.markedByFarHandover(a)
+			if w.cfg.Whole && !excused && began.Sub(w.began) > recovers {
 				w.fail("%s answered after %v: partial without a fault: %v", a.at, time.Since(began), a.Missing)
 			}
 		}

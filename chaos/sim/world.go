@@ -47,6 +47,7 @@ type world struct {
 	asks             sync.WaitGroup       // goroutines of queries and operator commands
 	commandsInFlight atomic.Int64         // number of commands in flight
 	given            atomic.Int64         // number of commands in the ledger; the latest command ID
+	wasFar           atomic.Bool          // the step "far" has run
 	memoryLimit      memoryLimit
 	stalledLong      sync.Map        // the boot IDs of processes whose stalls justify a quarantine
 	pressureChecked  uint64          // the latest view whose quarantines were checked
