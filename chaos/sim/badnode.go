@@ -21,6 +21,8 @@ const (
 	starvedStop, starvedEvery = 250 * time.Millisecond, 400 * time.Millisecond
 	// farDelay is half of the longest round trip that must not count as congestion.
 	farDelay = 25 * time.Millisecond
+	// No handover is marked within quickHandover of its offer. At farDelay it ends within farHandover.
+	quickHandover, farHandover = 200 * time.Millisecond, 1200 * time.Millisecond
 	// quarantineAfter outlasts the detection of a slow node and the failover of its streams.
 	quarantineAfter = 4 * time.Second
 )
@@ -122,18 +124,33 @@ func (w *world) engineClock(s *Step) {
 // far puts all nodes and engines at a distance from each other, until the faults end.
 func (w *world) far(*Step) {
 	w.logf("every path takes %v", farDelay)
-	w.wasFar.Store(true)
 	w.setDistance(farDelay)
+}
+
+// noteFarHandover records when a handover was first seen, if the nodes are far apart.
+func (w *world) noteFarHandover(source, handover uint64) {
+	if w.distance > 0 {
+		w.farHandovers.LoadOrStore([2]uint64{source, handover}, time.Now())
+	}
 }
 
 // markedByFarHandover reports whether distance explains all marks of a response. The leader may move a stream
 // for its event rate at any time, and the round trips of that handover then add up to over 0.2 s (promise 9).
 func (w *world) markedByFarHandover(a response) bool {
 	otherMark := func(missing string) bool { return !strings.HasSuffix(missing, search.SlowHandover) }
-	return w.wasFar.Load() && len(a.Missing) > 0 && !slices.ContainsFunc(a.Missing, otherMark)
+	if len(a.Missing) == 0 || slices.ContainsFunc(a.Missing, otherMark) {
+		return false
+	}
+	for _, offered := range w.farHandovers.Range {
+		if age := time.Since(offered.(time.Time)); age > quickHandover && age < farHandover {
+			return true
+		}
+	}
+	return false
 }
 
 func (w *world) setDistance(d time.Duration) {
+	w.distance = d
 	w.net.setDistance(d)
 	for _, e := range w.engines {
 		for _, address := range []string{e.endpoint, e.replay} {

@@ -61,7 +61,7 @@ type Config struct {
 	// Timely enables the timeliness check. The schedule's only faults must be pauses and stalls.
 	Timely bool
 	// Whole forbids partial responses once the streams have started. The schedule must have no failures.
-	// After the step "far", a handover may be marked as slow.
+	// At a distance, a handover may be marked as slow for about a second.
 	Whole bool
 	// Unpressed forbids backlogs and congestion.
 	Unpressed bool

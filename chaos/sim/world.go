@@ -47,7 +47,8 @@ type world struct {
 	asks             sync.WaitGroup       // goroutines of queries and operator commands
 	commandsInFlight atomic.Int64         // number of commands in flight
 	given            atomic.Int64         // number of commands in the ledger; the latest command ID
-	wasFar           atomic.Bool          // the step "far" has run
+	distance         time.Duration        // the delay of every path
+	farHandovers     sync.Map             // by source and handover ID, when each handover at a distance was first seen
 	memoryLimit      memoryLimit
 	stalledLong      sync.Map        // the boot IDs of processes whose stalls justify a quarantine
 	pressureChecked  uint64          // the latest view whose quarantines were checked
@@ -167,6 +168,7 @@ func (w *world) observe() {
 			w.endHoles()
 		}
 		if a.Handover.ID != 0 {
+			w.noteFarHandover(id, a.Handover.ID)
 			w.endHoles()
 		}
 		if a.Handover.Released() { // the old replicas stay readable until it ends (rule H3)
