@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // bufferedBatch is an undecoded batch in a backlog.
@@ -17,6 +18,10 @@ type bufferedBatch struct {
 const batchOverhead = 64 // estimated bytes per batch besides its payload
 
 func (r bufferedBatch) size() int64 { return int64(len(r.Payload)) + batchOverhead }
+
+func (r bufferedBatch) position() state.Position {
+	return state.Position{Set: true, Sequence: r.Seq, Digest: r.Digest}
+}
 
 // bufferLimit is the memory limit, in bytes, that all backlogs of a loop share.
 type bufferLimit struct{ used, max int64 }
@@ -32,6 +37,7 @@ type backlog struct {
 	bytes    int64           // total size of the queued batches
 	// If push drops the new batch too, the queue is empty and these keep that batch's flags for the next one.
 	back, afterDrop bool
+	lastDropped     state.Position // the newest batch that an overflow has dropped
 }
 
 func (l *loop) newBacklog() backlog {
@@ -50,11 +56,15 @@ func (b *backlog) push(r bufferedBatch) (dropped int) {
 	b.afterDrop = false
 	if b.len() >= b.maxItems || b.bytes+r.size() > b.maxBytes || b.shared.used+r.size() > b.shared.max {
 		r.back = r.back || slices.ContainsFunc(b.items, func(o bufferedBatch) bool { return o.back }) // keep the evidence of a restart
+		if b.len() > 0 {
+			b.lastDropped = b.items[b.len()-1].position()
+		}
 		dropped = b.clear()
 		r.afterDrop = true
 		if r.size() > b.maxBytes || b.shared.used+r.size() > b.shared.max {
 			b.back = r.back
 			b.afterDrop = true
+			b.lastDropped = r.position()
 			return dropped + 1
 		}
 	}
@@ -62,6 +72,14 @@ func (b *backlog) push(r bufferedBatch) (dropped int) {
 	b.items = append(b.items, r)
 	b.charge(r.size())
 	return dropped
+}
+
+// droppedBeforeFront returns the batch that arrived right before the queued ones, if an overflow has dropped it.
+func (b *backlog) droppedBeforeFront() state.Position {
+	if b.afterDrop || b.len() > 0 && b.front().afterDrop {
+		return b.lastDropped
+	}
+	return state.Position{}
 }
 
 func (b *backlog) charge(n int64) {

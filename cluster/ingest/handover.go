@@ -237,16 +237,15 @@ func (st *stream) splice() transfer.Splice {
 	o := transfer.Overlap{
 		Reconnected: s.n.Disconnects > 0,
 		OwnersAgree: !st.Cursor.Set && !st.hasSlot(disagrees),
+		OneRun:      s.kind.Dumps(),
 	}
 	o.Restarted = held.takeRestart()
+	// An overflow up to the released batch leaves no gap, so the dropped batches must still count as evidence.
+	if dropped := held.droppedBeforeFront(); dropped.Set && dropped.Sequence <= at.Sequence {
+		o.Add(dropped, at)
+	}
 	for i := range held.items {
-		r := &held.items[i]
-		o.Earlier = o.Earlier || r.Seq < at.Sequence
-		o.Later = r.Seq > at.Sequence
-		if r.Seq == at.Sequence {
-			o.Same = r.Digest == at.Digest
-			o.Other = !o.Same
-		}
+		o.Add(held.items[i].position(), at)
 	}
 	outcome := s.hand.phase.Splice(o)
 	for outcome != transfer.SpliceRestart && held.len() > 0 && held.front().Seq < at.Sequence {
@@ -258,7 +257,7 @@ func (st *stream) splice() transfer.Splice {
 	}
 	s.become(transfer.Compared)
 	if outcome == transfer.SpliceContinue {
-		if o.Same {
+		if held.len() > 0 && held.front().Seq == at.Sequence {
 			held.pop()
 		}
 		st.advance(at.Sequence, at.Digest)

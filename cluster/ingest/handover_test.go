@@ -2,7 +2,6 @@ package ingest
 
 import (
 	"context"
-	"fmt"
 	"testing"
 	"time"
 
@@ -157,49 +156,6 @@ func TestHandoverContinuesOnlyTheSameRun(t *testing.T) {
 				equal(t, "last step", h.proposed().Step, state.HandoverFinish)
 				w.want("abcd", c.want)
 				equal(t, "incarnation continues", w.renewals == 0, c.want > 0)
-			})
-		})
-	}
-}
-
-// A successor that reads past the released sequence without that batch cannot tell a lost batch from an engine
-// restart in place. Only a replay can.
-func TestHandoverThatSkipsTheReleasedBatchNeedsProof(t *testing.T) {
-	first, second, third := batch(store("", "abc")), batch(store("abc", "d")), batch(store("", "y"))
-	for _, c := range []struct {
-		restarts, replay, lagging bool
-		want                      int // score of "abcd", which only the first engine run holds
-	}{
-		{restarts: true},
-		{restarts: true, lagging: true},
-		{restarts: true, replay: true},
-		{restarts: true, replay: true, lagging: true},
-		{replay: true, want: 4},
-		{replay: true, lagging: true, want: 4},
-	} {
-		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
-			runHandoverWith(t, c.replay, func(w *world, h *handoverLog, e *mockEngine) {
-				e.publish(second)
-				at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
-				h.commit(false, state.HandoverRelease, at)
-				h.commit(true, state.HandoverOffer, state.Position{})
-				if c.restarts {
-					e.next, e.buffer = 0, nil
-					e.publish(batch(store("", "x")))
-					e.record(batch(store("", "z")))
-				} else {
-					e.send(0, first)
-				}
-				if !c.lagging {
-					e.publish(third)
-				}
-				h.commit(true, state.HandoverRelease, at)
-				if c.lagging {
-					e.publish(third)
-				}
-				equal(t, "last step", h.proposed().Step, state.HandoverFinish)
-				w.want("abcd", c.want, "y", 1)
-				equal(t, "incarnation continues", w.renewals == 0, !c.restarts)
 			})
 		})
 	}

@@ -20,7 +20,7 @@ const maxPause = 200 * time.Millisecond
 type pause struct {
 	source   catalog.Source // the stream being handed over
 	released bool           // the outgoing node has released the stream
-	since    time.Time      // when this node takes the handover to have passed the offer
+	since    time.Time      // when the handover passed the offer, as far as this node can tell
 	until    time.Time      // when the mark expires after a withdrawn offer; zero while the handover lasts
 }
 
@@ -50,7 +50,7 @@ func (s *Search) timePauses(v *state.View) {
 	}
 	now := time.Now()
 	began := now
-	if s.lease.expired() { // this node was away, so a handover may have begun at any time since its last proof
+	if s.lease.expired() { // a new handover may have begun at any time since the last proof
 		began = now.Add(-s.lease.age(latest))
 	}
 	next := map[pauseKey]pause{}

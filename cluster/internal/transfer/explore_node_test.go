@@ -187,9 +187,7 @@ func (m *model) splice(w *world, i int) bool {
 	at := m.view(n.view).Handover.Position
 	o := Overlap{Restarted: n.restarted, Reconnected: n.reconnected, OwnersAgree: n.slot == Unproved && n.cursor.position() == at}
 	for _, held := range w.published[n.held:n.read] {
-		p := held.position()
-		o.Earlier, o.Later = o.Earlier || p.Sequence < at.Sequence, p.Sequence > at.Sequence
-		o.Same, o.Other = o.Same || p == at, o.Other || p != at && p.Sequence == at.Sequence
+		o.Add(held.position(), at)
 	}
 	outcome := n.source.Splice(o)
 	for outcome != SpliceRestart && n.held < n.read && uint64(w.published[n.held].seq) < at.Sequence {

@@ -150,9 +150,25 @@ func (x Progress) overlapped(h state.Handover) bool {
 type Overlap struct {
 	Earlier, Later bool // the buffer has batches with lower, or higher, sequences
 	Same, Other    bool // it has that sequence, with the same or with other content
+	Adjacent       bool // it has the next sequence
 	Restarted      bool // it begins where the sequence went back
 	Reconnected    bool // the subscription has lost a connection
 	OwnersAgree    bool // every slot has adopted exactly the batches up to the released one
+	OneRun         bool // the engine cannot restart on this stream, because each run has its own
+}
+
+// Add compares one batch of the successor with the released one.
+func (o *Overlap) Add(batch, released state.Position) {
+	switch {
+	case batch.Sequence < released.Sequence:
+		o.Earlier = true
+	case batch.Sequence > released.Sequence:
+		o.Later = true
+		o.Adjacent = o.Adjacent || batch.Sequence == released.Sequence+1
+	default:
+		o.Same = batch.Digest == released.Digest
+		o.Other = !o.Same
+	}
 }
 
 // Splice is the decision on how the successor's stream continues.
@@ -171,14 +187,16 @@ func (p SourcePhase) Splice(o Overlap) Splice {
 	if o.Same { // the outgoing node has handled every restart and reconnection before this batch (rule H1)
 		o.Restarted, o.Reconnected = false, false
 	}
-	// Only the released batch shows that lower sequences were not those of a new engine run.
-	awaitsReleased := (o.Earlier || p == Lagging) && !o.Same
+	lacksReleased := (o.Earlier || p == Lagging) && !o.Same
 	switch {
 	case o.Restarted:
 		return SpliceRestart
-	case o.Reconnected || o.Other || !o.OwnersAgree, awaitsReleased && o.Later:
+	case o.Reconnected || o.Other || !o.OwnersAgree:
 		return SpliceProve
-	case awaitsReleased:
+	case lacksReleased && o.Adjacent && !o.OneRun:
+		// The lower sequences may be those of a new engine run, and the stream would find no gap to check.
+		return SpliceProve
+	case lacksReleased && !o.Later:
 		return SpliceWait
 	}
 	return SpliceContinue
