@@ -37,7 +37,7 @@ type backlog struct {
 	bytes    int64           // total size of the queued batches
 	// If push drops the new batch too, the queue is empty and these keep that batch's flags for the next one.
 	back, afterDrop bool
-	lastDropped     state.Position // the newest batch that an overflow has dropped
+	lastDropped     state.Position // the newest batch that an overflow has dropped; see droppedBeforeFront
 }
 
 func (l *loop) newBacklog() backlog {

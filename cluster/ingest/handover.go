@@ -240,8 +240,8 @@ func (st *stream) splice() transfer.Splice {
 		OneRun:      s.kind.Dumps(),
 	}
 	o.Restarted = held.takeRestart()
-	// An overflow up to the released batch leaves no gap, so the dropped batches must still count as evidence.
-	if dropped := held.droppedBeforeFront(); dropped.Set && dropped.Sequence <= at.Sequence {
+	// An overflow that ends with the released sequence leaves no gap, so that batch must still be compared.
+	if dropped := held.droppedBeforeFront(); dropped.Set && dropped.Sequence == at.Sequence {
 		o.Add(dropped, at)
 	}
 	for i := range held.items {

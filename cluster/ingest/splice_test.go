@@ -92,6 +92,19 @@ func TestOverflowDropsTheReleasedBatch(t *testing.T) {
 	}
 }
 
+// A successor whose buffer has no room must not wait for the released batch, which it would drop with the next ones.
+func TestFullSuccessorDoesNotWaitForTheReleasedBatch(t *testing.T) {
+	holdsNone := func(c *Config, _ *Deps) { c.BufferBytes = 1 }
+	runSplice(t, false, func(w *world, e *mockEngine, release func()) {
+		e.send(0, firstBatch)
+		release()
+		e.send(1, releasedBatch)
+		e.publish(batch(store("", "y")))
+		w.wait(time.Second)
+		w.want("abcd", 4, "y", 1)
+	}, holdsNone)
+}
+
 // A Dynamo rank that restarts has another publisher, so a missed batch raises no doubt about the run.
 func TestDynamoWorkerContinuesWithoutTheReleasedBatch(t *testing.T) {
 	runHandovers(t, func(w *world, h *handoverLog) {

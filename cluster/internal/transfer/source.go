@@ -149,7 +149,7 @@ func (x Progress) overlapped(h state.Handover) bool {
 // Overlap compares the successor's buffer and the adopted replicas with the released batch.
 type Overlap struct {
 	Earlier, Later bool // the buffer has batches with lower, or higher, sequences
-	Same, Other    bool // it has that sequence, with the same or with other content
+	Same, Other    bool // it has, or has just dropped, that sequence, with the same or with other content
 	Adjacent       bool // it has the next sequence
 	Restarted      bool // it begins where the sequence went back
 	Reconnected    bool // the subscription has lost a connection
