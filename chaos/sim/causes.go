@@ -24,6 +24,9 @@ type causes struct {
 	seen placement // from the latest view
 	// failover means that the stream was reassigned without a handover and has not caught up since.
 	failover bool
+	// replacement is the latest incarnation that a failover began. short is set to it once its ingest node says
+	// that it began without its replay. It then starts over when the endpoint responds again.
+	replacement, short uint64
 
 	acked since // the latest state that markers showed to be acknowledged
 	// firstAck and lastAck are when all owners were seen to have a marker of acked.incarnation.
@@ -100,6 +103,8 @@ func (c *causes) see(p placement, impaired func(node string) time.Time) (ok bool
 	c.failover = p.epoch != before.epoch && !p.released && p.incarnation < p.epoch
 	switch {
 	case failover && !c.survivesFailover(before.incarnation, impaired):
+		c.replacement = p.incarnation
+	case c.short == before.incarnation:
 	case c.lostAt > c.acked.state, c.lostAt > 0 && c.acked.incarnation != before.incarnation: // every new replay meets the hole again
 	case len(c.restarts) > 0:
 		c.restarts = c.restarts[1:]
@@ -153,10 +158,26 @@ func (w *world) noteFaults() {
 	}
 }
 
+// noteShortReplacement records that the incarnation which a failover began lacks its replay.
+func (w *world) noteShortReplacement(e *engine) {
+	c := &e.causes
+	if c.replacement != c.seen.incarnation || c.short == c.replacement {
+		return
+	}
+	if n := w.named(c.seen.ingestNode); n != nil {
+		if r, _, err := n.member.Node().Ingest().RankStatus(e.id, 0); err == nil && r.Life == c.replacement && r.Short {
+			c.short = c.replacement
+		}
+	}
+}
+
 // checkIncarnationEnds checks every view since the last call, because several incarnations can end between
 // two ticks.
 func (w *world) checkIncarnationEnds() {
 	w.noteFaults()
+	for _, e := range w.engines {
+		w.noteShortReplacement(e)
+	}
 	for _, v := range w.ledger.takeViews() {
 		for _, e := range w.engines {
 			p, registered := placementIn(v, e.id)

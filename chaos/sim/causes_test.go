@@ -48,6 +48,7 @@ var storySteps = map[rune]func(*story){
 	'c': func(s *story) { s.catchingUp = false; s.show() },
 	'h': func(s *story) { s.epoch, s.ingestNode, s.released = s.epoch+1, "n3", true; s.show() },
 	'e': func(s *story) { s.incarnation++; s.show() },
+	's': func(s *story) { s.short = s.replacement },
 	'b': func(s *story) {
 		s.incarnation, s.epoch, s.ingestNode = s.incarnation+s.epoch+1, s.incarnation+s.epoch+2, "n3"
 		s.show()
@@ -57,7 +58,7 @@ var storySteps = map[rune]func(*story){
 
 // Capitals and digits are faults: Restart, Loss, reGistration, freeZe, and node n0 to n3. The others are
 // observations: acknowledgement, move, failover, caught up, handover, end, an end and a failover in one view (b),
-// and a new source (g).
+// a new source (g), and a short history of the failover's incarnation (s).
 func TestCausesOfAnEnd(t *testing.T) {
 	for _, c := range []struct {
 		name, steps string
@@ -87,6 +88,9 @@ func TestCausesOfAnEnd(t *testing.T) {
 		{"acknowledgement before it has caught up", "12fae", true},
 		{"failover while the replicas moved", "1m2fe", true},
 		{"failover to an impaired node", "3fe", true},
+		{"its replacement lacks the replay", "3fesahe", true},
+		{"that one starts over only once", "3fesee", false},
+		{"its replacement has the replay", "3feahe", false},
 		{"failover of a frozen engine", "Zfe", true},
 		{"frozen engine alone", "Ze", false},
 		{"failover before the first cursor", "Reafe", true},

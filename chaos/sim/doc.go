@@ -90,6 +90,7 @@
 //   - A lost batch ends any incarnation that has not been acknowledged beyond it.
 //   - A failover ends one if the incarnation had no cursor yet, or if a fault affected the engine, the
 //     new ingest node or all owners of a partition later than 3 s before the last acknowledged batch.
+//     If its replacement began without a replay, that one ends too, when the endpoint responds again.
 //
 // # Memory limit
 //
