@@ -111,6 +111,9 @@ func (w *writer) Written() uint64 { return w.written.Load() }
 // Applied implements indexer.Writer. It advances by whole checkpoints, so by many frames at a time.
 func (w *writer) Applied() uint64 { return w.acks.applied(w) }
 
+// Holding implements sink.Writer.
+func (w *writer) Holding() bool { return w.f.holding() }
+
 // Flush implements indexer.Writer. It waits for every peer that may serve reads.
 func (w *writer) Flush(ctx context.Context) error {
 	target := w.written.Load()

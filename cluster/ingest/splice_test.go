@@ -2,6 +2,7 @@ package ingest
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -124,4 +125,29 @@ func TestDynamoWorkerContinuesWithoutTheReleasedBatch(t *testing.T) {
 		d.want(1, 50)
 		d.want(3, 5)
 	})
+}
+
+type holdingWriter struct {
+	indexer.Writer
+	holds *atomic.Bool
+}
+
+func (w holdingWriter) Holding() bool { return w.holds.Load() }
+
+// An owner that was not adopted may lack the released batch, although the successor has no frame to wait for (rule H3).
+func TestReleasedBatchIsNotAcknowledgedDuringAHold(t *testing.T) {
+	var holds atomic.Bool
+	withHolds := func(_ *Config, d *Deps) {
+		inner := d.NewWriter
+		d.NewWriter = func() indexer.Writer { return holdingWriter{inner(), &holds} }
+	}
+	runSplice(t, false, func(w *world, _ *mockEngine, release func()) {
+		holds.Store(true)
+		release()
+		equal(t, "acknowledged during the hold", w.rank("w1", 0).HasAcknowledged, false)
+		holds.Store(false)
+		w.wait(time.Second)
+		r := w.rank("w1", 0)
+		equal(t, "acknowledged after the hold", r.HasAcknowledged && r.Acknowledged == 1, true)
+	}, withHolds)
 }

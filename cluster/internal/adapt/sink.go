@@ -17,10 +17,13 @@ func Sink(w indexer.Writer) sink.Writer {
 		Local:   local,
 		pacer:   Or[pacer](w, local),
 		reacher: Or[reacher](w, local),
+		holder:  Or[holder](w, local),
 	}
 }
 
 type pacer interface{ GatherPeriod() time.Duration }
+
+type holder interface{ Holding() bool }
 
 type reacher interface {
 	Reach(indexer.GroupID, indexer.Slot) func() bool
@@ -30,9 +33,12 @@ type olderSink struct {
 	sink.Local
 	pacer   pacer
 	reacher reacher
+	holder  holder
 }
 
 func (s *olderSink) GatherPeriod() time.Duration { return s.pacer.GatherPeriod() }
+
+func (s *olderSink) Holding() bool { return s.holder.Holding() }
 
 func (s *olderSink) Reach(g indexer.GroupID, slot indexer.Slot) func() bool {
 	return s.reacher.Reach(g, slot)

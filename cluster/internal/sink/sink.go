@@ -21,6 +21,9 @@ type Writer interface {
 	// Reach returns a predicate that becomes true once every in-sync replica of the slot has applied all frames
 	// written so far.
 	Reach(indexer.GroupID, indexer.Slot) func() bool
+	// Holding reports whether an owner may still read replicas that a previous ingest node wrote. Applied does
+	// not advance meanwhile.
+	Holding() bool
 }
 
 // Local is the Writer of a standalone node, whose index has the only replica.
@@ -30,6 +33,9 @@ var _ Writer = Local{}
 
 // GatherPeriod implements Writer.
 func (Local) GatherPeriod() time.Duration { return 0 }
+
+// Holding implements Writer.
+func (Local) Holding() bool { return false }
 
 // Footprint implements Writer. A lane's ring is shared by all slots, so it is in the CPU cache already.
 func (Local) Footprint(indexer.GroupID, indexer.Slot) cpucache.Footprint { return cpucache.Footprint{} }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
+	"github.com/kvcluster/kvcluster/cluster/internal/sink"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -171,9 +172,10 @@ type Acknowledged struct {
 
 // TickAcknowledged completes the pending acknowledgement if possible, and reports that. It then waits for the
 // latest batch.
-func (s *Slot) TickAcknowledged(w indexer.Writer) (advanced bool) {
+func (s *Slot) TickAcknowledged(w sink.Writer) (advanced bool) {
 	a := &s.Acked
-	advanced = a.Waits && w.Applied() >= a.mark
+	// An inherited batch has no frame of this node, so its mark may have passed before the adoption.
+	advanced = a.Waits && w.Applied() >= a.mark && (a.Has || !w.Holding())
 	if advanced {
 		a.Has = true
 		a.Seq = a.next
