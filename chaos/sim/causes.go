@@ -24,9 +24,10 @@ type causes struct {
 	seen placement // from the latest view
 	// failover means that the stream was reassigned without a handover and has not caught up since.
 	failover bool
-	// replacement is the latest incarnation that a failover began. short is set to it once its ingest node says
-	// that it began without its replay. It then starts over when the endpoint responds again.
+	// replacement is the latest incarnation that a failover began. short is set to it while its ingest node says
+	// that it began without its replay. It starts over if the endpoint then responds with older batches.
 	replacement, short uint64
+	shortAt            time.Time // when the node last said so
 
 	acked since // the latest state that markers showed to be acknowledged
 	// firstAck and lastAck are when all owners were seen to have a marker of acked.incarnation.
@@ -71,6 +72,9 @@ func (c *causes) acknowledged(at since, sent, now time.Time) {
 	if c.lostUntil > 0 && c.lostUntil <= at.state {
 		c.lostAt, c.lostUntil = 0, 0
 	}
+	if sent.After(c.shortAt) {
+		c.short = 0
+	}
 	// The markers may have been checked against an older view, which does not show the failover yet.
 	c.failover = c.failover && c.seen.catchingUp
 	c.owners = slices.Clone(c.seen.owners)
@@ -104,10 +108,10 @@ func (c *causes) see(p placement, impaired func(node string) time.Time) (ok bool
 	switch {
 	case failover && !c.survivesFailover(before.incarnation, impaired):
 		c.replacement = p.incarnation
-	case c.short == before.incarnation:
 	case c.lostAt > c.acked.state, c.lostAt > 0 && c.acked.incarnation != before.incarnation: // every new replay meets the hole again
 	case len(c.restarts) > 0:
 		c.restarts = c.restarts[1:]
+	case c.short == before.incarnation:
 	default:
 		return false
 	}
@@ -158,15 +162,15 @@ func (w *world) noteFaults() {
 	}
 }
 
-// noteShortReplacement records that the incarnation which a failover began lacks its replay.
+// noteShortReplacement records whether the incarnation which a failover began lacks its replay.
 func (w *world) noteShortReplacement(e *engine) {
 	c := &e.causes
-	if c.replacement != c.seen.incarnation || c.short == c.replacement {
+	if c.replacement != c.seen.incarnation {
 		return
 	}
 	if n := w.named(c.seen.ingestNode); n != nil {
 		if r, _, err := n.member.Node().Ingest().RankStatus(e.id, 0); err == nil && r.Life == c.replacement && r.Short {
-			c.short = c.replacement
+			c.short, c.shortAt = c.replacement, time.Now()
 		}
 	}
 }

@@ -48,7 +48,7 @@ var storySteps = map[rune]func(*story){
 	'c': func(s *story) { s.catchingUp = false; s.show() },
 	'h': func(s *story) { s.epoch, s.ingestNode, s.released = s.epoch+1, "n3", true; s.show() },
 	'e': func(s *story) { s.incarnation++; s.show() },
-	's': func(s *story) { s.short = s.replacement },
+	's': func(s *story) { s.short, s.shortAt = s.replacement, s.now },
 	'b': func(s *story) {
 		s.incarnation, s.epoch, s.ingestNode = s.incarnation+s.epoch+1, s.incarnation+s.epoch+2, "n3"
 		s.show()
@@ -90,6 +90,8 @@ func TestCausesOfAnEnd(t *testing.T) {
 		{"failover to an impaired node", "3fe", true},
 		{"its replacement lacks the replay", "3fesahe", true},
 		{"that one starts over only once", "3fesee", false},
+		{"its history is no longer short", "3fes.e", false},
+		{"a restart ends it first", "3fesRee", false},
 		{"its replacement has the replay", "3feahe", false},
 		{"failover of a frozen engine", "Zfe", true},
 		{"frozen engine alone", "Ze", false},

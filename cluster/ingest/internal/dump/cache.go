@@ -144,9 +144,6 @@ func (c *Cache) remove(ev *engine.Event) {
 }
 
 // Keep returns those of a block's indexed tiers that the engine has too. Next omits them.
-//
-// A block that is now only in other tiers keeps its indexed ones until Next has stored it. Dropping it first would
-// leave a hole in its run, below which stores are lost after a failover or handover.
 func (c *Cache) Keep(hash uint64, indexed indexer.TierMask) indexer.TierMask {
 	id := *c.entry(hash)
 	if id == 0 {
@@ -154,9 +151,5 @@ func (c *Cache) Keep(hash uint64, indexed indexer.TierMask) indexer.TierMask {
 	}
 	b := c.at(id)
 	b.indexed = b.tiers & indexed
-	if b.indexed == 0 && b.tiers != 0 {
-		b.indexed = indexed
-		c.walk.moved = true
-	}
 	return b.indexed
 }

@@ -42,11 +42,8 @@ func TestPiecesCompleteTheIndex(t *testing.T) {
 		}
 		maps.DeleteFunc(held, func(_ uint64, m indexer.TierMask) bool { return m == 0 })
 		for h := range uint64(200) {
-			before := indexer.TierMask(rnd.Uint64N(1 + seed%4))
-			if kept := c.Keep(h, before); kept != 0 {
+			if kept := c.Keep(h, indexer.TierMask(rnd.Uint64N(1+seed%4))); kept != 0 {
 				indexed[h] = kept
-			} else if before != 0 && held[h] != 0 {
-				t.Fatalf("seed %d: block %d is dropped although the engine holds it", seed, h)
 			}
 		}
 		var p Piece
@@ -54,14 +51,6 @@ func TestPiecesCompleteTheIndex(t *testing.T) {
 			steps := 1 + rnd.IntN(20)
 			unused = c.Next(&p, steps, 16)
 			for _, ev := range p.Events {
-				if ev.Kind == engine.Removed {
-					for _, h := range ev.Hashes {
-						if indexed[h] &^= ev.Tier.Mask(); indexed[h] == 0 {
-							t.Fatalf("seed %d: block %d is removed before it is stored", seed, h)
-						}
-					}
-					continue
-				}
 				above := ev.Parent
 				for i, h := range ev.Hashes {
 					early := held[above] != 0 && indexed[above] == 0

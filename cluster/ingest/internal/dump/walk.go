@@ -14,8 +14,6 @@ type walk struct {
 	climb   uint32   // the next block to add to path; 0 = the path is complete
 	path    []uint32 // deepest first
 	wanted  []uint32 // beginnings that replace the passes; see Restrict
-	moved   bool     // Keep has left some block in a tier that the engine lacks
-	pruned  uint32   // blocks that were checked for such tiers
 }
 
 // scansPerStep is how many blocks can be tried as a beginning for the cost of visiting one.
@@ -27,8 +25,8 @@ type Piece struct {
 	hashes, locals []uint64
 }
 
-// Next fills p with the next stores, and after the last with the removals that Keep has put off. Each block takes
-// two steps, or three if there are such removals. It returns the unused steps, which are positive only if no block is left.
+// Next fills p with the next stores. Each block takes two steps. It returns the unused steps, which are positive
+// only if no block is left.
 func (c *Cache) Next(p *Piece, steps int, blockSize uint32) (unused int) {
 	p.Events = p.Events[:0]
 	p.hashes = p.hashes[:0]
@@ -53,8 +51,6 @@ func (c *Cache) Next(p *Piece, steps int, blockSize uint32) (unused int) {
 		case w.scanned < 2*c.n:
 			c.scan()
 			steps--
-		case w.moved && w.pruned < c.n:
-			steps -= c.prune(p, steps)
 		default:
 			return steps
 		}
@@ -99,24 +95,5 @@ func (c *Cache) descend(p *Piece, limit int, blockSize uint32) (n int) {
 			p.Events = append(p.Events, ev)
 		}
 	}
-	return n
-}
-
-// prune removes the next blocks, at most limit, from the indexed tiers that the engine lacks. It returns their number.
-func (c *Cache) prune(p *Piece, limit int) (n int) {
-	w := &c.walk
-	n = min(limit, int(c.n-w.pruned))
-	for tier := range indexer.Tier(indexer.NumTiers) {
-		from := len(p.hashes)
-		for i := range uint32(n) {
-			if b := c.at(w.pruned + 1 + i); (b.indexed &^ b.tiers).Has(tier) {
-				p.hashes = append(p.hashes, b.hash)
-			}
-		}
-		if len(p.hashes) > from {
-			p.Events = append(p.Events, engine.Event{Kind: engine.Removed, Group: -1, Tier: tier, Hashes: p.hashes[from:]})
-		}
-	}
-	w.pruned += uint32(n)
 	return n
 }
