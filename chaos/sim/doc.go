@@ -90,7 +90,7 @@
 //   - A lost batch ends any incarnation that has not been acknowledged beyond it.
 //   - A failover ends one if the incarnation had no cursor yet, or if a fault affected the engine, the
 //     new ingest node or all owners of a partition later than 3 s before the last acknowledged batch.
-//     If its replacement began without a replay, that one ends too, when the endpoint responds again.
+//     If its replacement began without a replay, that one may end too, while its history is short.
 //
 // # Memory limit
 //
@@ -133,7 +133,7 @@
 // failure is a bug:
 //
 //   - Engines evict leaves first once a stream has been reassigned (see Config.Holes), and no block
-//     is stored before its parent.
+//     is stored before its parent. A Dynamo worker has each block's parent in the same tier.
 //   - After a restart in place, an engine's first visible batch never has exactly the sequence number
 //     that the previous run would have used next.
 //   - A member leaves only if another running member stays.

@@ -63,31 +63,6 @@ func TestDumpIsLoadedInPieces(t *testing.T) {
 	})
 }
 
-// During a gap, the first blocks of a prompt move to another tier. If the dump left a hole where they were, a successor
-// could not check the blocks after it, and would ignore a host store below them.
-func TestDumpLeavesNoHoleForBlocksThatChangedTiers(t *testing.T) {
-	for _, c := range []struct {
-		from, to     indexer.Tier
-		otherPrompts int
-	}{{indexer.Host, indexer.Device, 9}, {indexer.Device, indexer.Host, 9}, {indexer.Host, indexer.Device, largePrompts}} {
-		runDynamo(t, func(f *dynamoFleet) {
-			d := f.start(1, 0, cached(c.from, 0, 0, 6), cached(indexer.Host, 0, 2, 6))
-			f.wait(3 * time.Second)
-			d.Record(append(hostPrompts(1, c.otherPrompts), cached(c.to, 0, 0, 2), evicted(c.from, 0, 0, 2))...)
-			d.publish(cached(indexer.Device, largePrompts+1, 0, 1))
-			f.wait(3 * time.Second)
-			equal(t, "dumps", d.Dumps(), 2)
-
-			f.owners.move(func() {})
-			f.wait(3 * time.Second)
-			d.publish(cached(indexer.Host, 0, 6, 10))
-			d.want(0, 10)
-			d.publish(evicted(c.to, 0, 0, 2)) // no claim of the former tier is left
-			d.want(0, 0)
-		})
-	}
-}
-
 func TestBlocksAreDroppedBetweenPieces(t *testing.T) {
 	runDynamo(t, func(f *dynamoFleet) {
 		d := f.start(1, 0, hostPrompts(0, largePrompts)...)

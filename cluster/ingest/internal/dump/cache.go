@@ -23,18 +23,8 @@ type block struct {
 	hash, local    uint64
 	parent         uint32           // 0 = the root
 	tiers, indexed indexer.TierMask // that hold it in the engine, and in the index
-	flags          flags
+	inner, visited bool             // it has had a child; see walk
 }
-
-type flags uint8
-
-const (
-	inner   flags = 1 << iota // it has had a child
-	visited                   // see walk
-	rebuilt                   // it or an ancestor is now only in tiers that the index lacked; see descend
-)
-
-func (b *block) is(f flags) bool { return b.flags&f != 0 }
 
 // Cache is the result of a sequence of events. One goroutine at a time may use it.
 type Cache struct {
@@ -135,7 +125,7 @@ func (c *Cache) store(ev *engine.Event) {
 		}
 		b.tiers |= ev.Tier.Mask()
 		if parent != 0 {
-			c.at(parent).flags |= inner
+			c.at(parent).inner = true
 		}
 		parent = id
 	}
@@ -161,8 +151,5 @@ func (c *Cache) Keep(hash uint64, indexed indexer.TierMask) indexer.TierMask {
 	}
 	b := c.at(id)
 	b.indexed = b.tiers & indexed
-	if b.indexed == 0 && indexed != 0 && b.tiers != 0 {
-		b.flags |= rebuilt
-	}
 	return b.indexed
 }

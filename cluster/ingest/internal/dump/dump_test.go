@@ -18,7 +18,6 @@ func add(c *Cache, kind engine.Kind, tier indexer.Tier, parent, hash uint64) {
 }
 
 // Whatever the order of a dump, its pieces are bounded, have parents first, and add exactly what the index lacks.
-// Only the descendants of a block that changed tiers are removed and stored again.
 func TestPiecesCompleteTheIndex(t *testing.T) {
 	for seed := range uint64(300) {
 		rnd, c := rand.New(rand.NewPCG(seed, 1)), NewCache(seed, 1000)
@@ -42,43 +41,24 @@ func TestPiecesCompleteTheIndex(t *testing.T) {
 			}
 		}
 		maps.DeleteFunc(held, func(_ uint64, m indexer.TierMask) bool { return m == 0 })
-		belowHole := map[uint64]bool{} // at or below a block that changed tiers
 		for h := range uint64(200) {
-			before := indexer.TierMask(rnd.Uint64N(1 + seed%4))
-			if kept := c.Keep(h, before); kept != 0 {
+			if kept := c.Keep(h, indexer.TierMask(rnd.Uint64N(1+seed%4))); kept != 0 {
 				indexed[h] = kept
 			}
-			belowHole[h] = held[h] != 0 && (belowHole[parents[h]] || before != 0 && indexed[h] == 0)
 		}
 		var p Piece
-		stored := map[uint64]indexer.TierMask{}
 		for unused := 0; unused == 0; {
 			steps := 1 + rnd.IntN(20)
 			unused = c.Next(&p, steps, 16)
 			for _, ev := range p.Events {
-				if ev.Kind == engine.Removed {
-					for _, h := range ev.Hashes {
-						if !belowHole[h] || !indexed[h].Has(ev.Tier) {
-							t.Fatalf("seed %d: block %d is removed without need", seed, h)
-						}
-						indexed[h] &^= ev.Tier.Mask()
-					}
-					continue
-				}
 				above := ev.Parent
 				for i, h := range ev.Hashes {
 					early := held[above] != 0 && indexed[above] == 0
 					if early || above != parents[h] || (*ev.Locals)[i] != ^h || indexed[h].Has(ev.Tier) || len(p.hashes) > steps {
 						t.Fatalf("seed %d: block %d of %+v", seed, h, ev)
 					}
-					stored[h] |= ev.Tier.Mask()
 					indexed[h], above = indexed[h]|ev.Tier.Mask(), h
 				}
-			}
-		}
-		for h, below := range belowHole {
-			if below && stored[h] != held[h] {
-				t.Fatalf("seed %d: block %d stays below a hole", seed, h)
 			}
 		}
 		if !maps.Equal(indexed, held) || c.Blocks() != uint64(len(held)) {

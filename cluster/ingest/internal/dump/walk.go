@@ -25,7 +25,7 @@ type Piece struct {
 	hashes, locals []uint64
 }
 
-// Next fills p with the next events. Each block takes two steps. It returns the unused steps, which are positive
+// Next fills p with the next stores. Each block takes two steps. It returns the unused steps, which are positive
 // only if no block is left.
 func (c *Cache) Next(p *Piece, steps int, blockSize uint32) (unused int) {
 	p.Events = p.Events[:0]
@@ -37,8 +37,8 @@ func (c *Cache) Next(p *Piece, steps int, blockSize uint32) (unused int) {
 			id := w.climb
 			b := c.at(id)
 			w.climb = 0
-			if !b.is(visited) && b.tiers != 0 {
-				b.flags |= visited
+			if !b.visited && b.tiers != 0 {
+				b.visited = true
 				w.climb = b.parent
 				w.path = append(w.path, id)
 			}
@@ -63,58 +63,37 @@ func (c *Cache) scan() {
 	w := &c.walk
 	for end := min(w.scanned+scansPerStep, 2*c.n); w.scanned < end && w.climb == 0; w.scanned++ {
 		id := c.n - w.scanned%c.n
-		if b := c.at(id); !b.is(visited) && (!b.is(inner) || w.scanned >= c.n) {
+		if b := c.at(id); !b.visited && (!b.inner || w.scanned >= c.n) {
 			w.climb = id
 		}
 	}
 }
 
 // descend stores the top blocks of the path that the same tiers lack, at most limit, and returns their number.
-//
-// A block that has changed tiers was dropped from the index, which left a hole in its run. Stores below a hole are
-// lost after a failover or handover, so the block's descendants are removed and stored again too.
 func (c *Cache) descend(p *Piece, limit int, blockSize uint32) (n int) {
 	w := &c.walk
 	from := len(p.hashes)
 	first := c.at(w.path[len(w.path)-1])
-	removed, lacking := c.changesOf(first)
+	lacking := first.tiers &^ first.indexed
 	for ; n < limit && len(w.path) > 0; n++ {
 		b := c.at(w.path[len(w.path)-1])
-		if r, l := c.changesOf(b); r != removed || l != lacking {
+		if b.tiers&^b.indexed != lacking {
 			break
 		}
 		p.hashes = append(p.hashes, b.hash)
 		p.locals = append(p.locals, b.local)
 		w.path = w.path[:len(w.path)-1]
 	}
-	p.add(engine.Event{Kind: engine.Removed, Group: -1, Hashes: p.hashes[from:]}, removed)
 	ev := engine.Event{Kind: engine.Stored, Group: -1, BlockSize: blockSize, Hashes: p.hashes[from:], Locals: new(p.locals[from:])}
 	if first.parent != 0 {
 		ev.HasParent = true
 		ev.Parent = c.at(first.parent).hash
 	}
-	p.add(ev, lacking)
-	return n
-}
-
-// changesOf returns the tiers from which a block must be removed, and those in which it must then be stored. It
-// must have been called for the block's parent.
-func (c *Cache) changesOf(b *block) (removed, stored indexer.TierMask) {
-	if b.parent != 0 {
-		b.flags |= c.at(b.parent).flags & rebuilt
-	}
-	if b.is(rebuilt) {
-		return b.indexed, b.tiers
-	}
-	return 0, b.tiers &^ b.indexed
-}
-
-// add appends an event once for each of the tiers.
-func (p *Piece) add(ev engine.Event, tiers indexer.TierMask) {
 	for tier := range indexer.Tier(indexer.NumTiers) {
-		if tiers.Has(tier) {
+		if lacking.Has(tier) {
 			ev.Tier = tier
 			p.Events = append(p.Events, ev)
 		}
 	}
+	return n
 }
