@@ -78,7 +78,7 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 		if report, ok := reports[m.Name]; ok {
 			r.members[m.Name] = measured{report.Usage, work{float64(report.Blocks), streams[m.Name]}, work{replicas: float64(report.Former)}}
 		} else if before != nil && before.Knows(m.Name) {
-			r.members[m.Name] = before.members[m.Name]
+			r.members[m.Name] = r.carried(m.Name, before)
 		}
 		// The memory of a member without blocks is a fixed cost.
 		x := r.members[m.Name]
@@ -91,6 +91,18 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 	}
 	r.cost = work{bytes.replicas / max(1, blocks.replicas), bytes.streams / max(1, blocks.streams)}
 	return r
+}
+
+// carried returns the earlier entry of a member without a report. Nothing shows that the member has freed the
+// replicas that it has lost since then, so they count as former ones.
+func (r *Room) carried(member string, before *Room) measured {
+	m := before.members[member]
+	for part := range uint32(len(before.view.Owners)) {
+		if lost := before.view.Received(part, member) &^ r.view.Received(part, member); lost != 0 {
+			m.former.replicas += r.held.of(part, lost)
+		}
+	}
+	return m
 }
 
 // Knows reports whether a member has been measured.

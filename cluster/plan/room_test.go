@@ -229,7 +229,9 @@ func TestDroppedReplicaTakesRoomUntilItIsFreed(t *testing.T) {
 	in.View = new(*in.View)
 	in.View.Owners = append([][]state.Owner{in.View.Owners[0][1:]}, in.View.Owners[1:]...)
 	before.Former = uint64(w.loads.partitions[0])
-	for _, in.Room = range []*Room{in.Room, NewRoom(in.View, w.held, 0, map[string]Memory{name: before}, in.Room)} {
+	reported := NewRoom(in.View, w.held, 0, map[string]Memory{name: before}, in.Room)
+	unreported := NewRoom(in.View, w.held, 0, nil, in.Room)
+	for _, in.Room = range []*Room{in.Room, reported, unreported, NewRoom(in.View, w.held, 0, nil, unreported)} {
 		if got := newPlanner(in).memory.free(name, repairFill); got != free {
 			t.Errorf("room for %.0f blocks, and %.0f before the drop", got, free)
 		}
