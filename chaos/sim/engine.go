@@ -251,7 +251,7 @@ func (e *engine) mayStoreBelow(p *prompt, at int, tier indexer.Tier) bool {
 	if e.published.Lookup(e.id, p.engines[at]) != model.Held {
 		return false
 	}
-	return e.dynamo == nil || e.published.Tiers(e.id, p.locals)[at]&(1<<tier) != 0
+	return e.dynamo == nil || e.tiersByHash()[p.engines[at]].Has(tier)
 }
 
 // toggle stores a prompt of one block, or removes it from all tiers if it is held.

@@ -44,9 +44,10 @@ func (w work) plus(o work) work  { return work{w.replicas + o.replicas, w.stream
 func (w work) minus(o work) work { return work{w.replicas - o.replicas, w.streams - o.streams} }
 
 type measured struct {
-	usage  budget.Usage
-	work   work
-	former work
+	usage   budget.Usage
+	work    work
+	former  work
+	unfreed work // see carried
 }
 
 // NewRoom combines the reports with the held blocks of the same time. A member without a report keeps its entry in
@@ -76,9 +77,13 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 	var bytes, blocks work
 	for _, m := range v.Members {
 		if report, ok := reports[m.Name]; ok {
-			r.members[m.Name] = measured{report.Usage, work{float64(report.Blocks), streams[m.Name]}, work{replicas: float64(report.Former)}}
+			r.members[m.Name] = measured{
+				usage:  report.Usage,
+				work:   work{float64(report.Blocks), streams[m.Name]},
+				former: work{replicas: float64(report.Former)},
+			}
 		} else if before != nil && before.Knows(m.Name) {
-			r.members[m.Name] = r.carried(m.Name, before)
+			r.members[m.Name] = r.carried(m, before)
 		}
 		// The memory of a member without blocks is a fixed cost.
 		x := r.members[m.Name]
@@ -93,13 +98,18 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 	return r
 }
 
-// carried returns the earlier entry of a member without a report. Nothing shows that the member has freed the
-// replicas that it has lost since then, so they count as former ones.
-func (r *Room) carried(member string, before *Room) measured {
-	m := before.members[member]
+// carried returns the earlier entry of a member without a report. A stuck or isolated member is not asked for one, so
+// nothing shows that it has freed the replicas that it loses meanwhile. They count until it is asked again, but no
+// longer, because a report that keeps failing must not block a repair.
+func (r *Room) carried(member state.Member, before *Room) measured {
+	m := before.members[member.Name]
+	if member.Stuck == "" && !member.Quarantine.Isolated() {
+		m.unfreed = work{}
+		return m
+	}
 	for part := range uint32(len(before.view.Owners)) {
-		if lost := before.view.Received(part, member) &^ r.view.Received(part, member); lost != 0 {
-			m.former.replicas += r.held.of(part, lost)
+		if lost := before.view.Received(part, member.Name) &^ r.view.Received(part, member.Name); lost != 0 {
+			m.unfreed.replicas += max(before.held.of(part, lost), r.held.of(part, lost)) // a new owner may still be empty
 		}
 	}
 	return m
@@ -159,7 +169,7 @@ func newTally(v *state.View, room *Room) tally {
 		}
 	}
 	for name, m := range room.members {
-		t.move(m.former, name, name)
+		t.move(m.former.plus(m.unfreed), name, name)
 	}
 	for part := uint32(0); room.view != nil && int(part) < len(v.Owners); part++ {
 		for _, name := range room.view.Receivers(part) {

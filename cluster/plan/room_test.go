@@ -229,12 +229,34 @@ func TestDroppedReplicaTakesRoomUntilItIsFreed(t *testing.T) {
 	in.View = new(*in.View)
 	in.View.Owners = append([][]state.Owner{in.View.Owners[0][1:]}, in.View.Owners[1:]...)
 	before.Former = uint64(w.loads.partitions[0])
-	reported := NewRoom(in.View, w.held, 0, map[string]Memory{name: before}, in.Room)
-	unreported := NewRoom(in.View, w.held, 0, nil, in.Room)
-	for _, in.Room = range []*Room{in.Room, reported, unreported, NewRoom(in.View, w.held, 0, nil, unreported)} {
+	for _, in.Room = range []*Room{in.Room, NewRoom(in.View, w.held, 0, map[string]Memory{name: before}, in.Room)} {
 		if got := newPlanner(in).memory.free(name, repairFill); got != free {
 			t.Errorf("room for %.0f blocks, and %.0f before the drop", got, free)
 		}
+	}
+}
+
+func TestStuckMemberKeepsItsDroppedReplicasUntilItIsAskedAgain(t *testing.T) {
+	w := newMemoryWorld(t, 3, perStripe(1000), 0.7)
+	in := w.input()
+	name := in.View.Owners[0][0].Name
+	free := func() float64 { return newPlanner(in).memory.free(name, repairFill) }
+	before := free()
+	dropped := new(*in.View)
+	dropped.Owners = append([][]state.Owner{dropped.Owners[0][1:]}, dropped.Owners[1:]...)
+	stuck := new(*dropped)
+	stuck.Members = slices.Clone(stuck.Members)
+	stuck.Members[slices.IndexFunc(stuck.Members, func(m state.Member) bool { return m.Name == name })].Stuck = "its link port"
+
+	in.View = dropped
+	for range 2 {
+		if in.Room = NewRoom(stuck, w.held, 0, nil, in.Room); free() != before {
+			t.Errorf("room for %.0f blocks, and %.0f before the drop", free(), before)
+		}
+	}
+	want := before + w.loads.partitions[0]
+	if in.Room = NewRoom(dropped, w.held, 0, nil, in.Room); free() != want {
+		t.Errorf("room for %.0f blocks after a failed report, want %.0f", free(), want)
 	}
 }
 
