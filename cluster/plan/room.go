@@ -99,13 +99,16 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 }
 
 // carried returns the earlier entry of a member without a report. A stuck or isolated member is not asked for one, so
-// nothing shows that it has freed the replicas that it loses meanwhile. They count until it is asked again, but no
-// longer, because a report that keeps failing must not block a repair.
+// nothing shows that it has freed the replicas that it loses meanwhile. They count only while that state and its
+// process last, because a report that keeps failing must not block a repair.
 func (r *Room) carried(member state.Member, before *Room) measured {
 	m := before.members[member.Name]
 	if member.Stuck == "" && !member.Quarantine.Isolated() {
 		m.unfreed = work{}
 		return m
+	}
+	if earlier, _ := before.view.Member(member.Name); earlier.Boot != member.Boot {
+		m.unfreed = work{}
 	}
 	for part := range uint32(len(before.view.Owners)) {
 		if lost := before.view.Received(part, member.Name) &^ r.view.Received(part, member.Name); lost != 0 {

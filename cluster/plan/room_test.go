@@ -236,27 +236,40 @@ func TestDroppedReplicaTakesRoomUntilItIsFreed(t *testing.T) {
 	}
 }
 
-func TestStuckMemberKeepsItsDroppedReplicasUntilItIsAskedAgain(t *testing.T) {
-	w := newMemoryWorld(t, 3, perStripe(1000), 0.7)
-	in := w.input()
-	name := in.View.Owners[0][0].Name
-	free := func() float64 { return newPlanner(in).memory.free(name, repairFill) }
-	before := free()
-	dropped := new(*in.View)
-	dropped.Owners = append([][]state.Owner{dropped.Owners[0][1:]}, dropped.Owners[1:]...)
-	stuck := new(*dropped)
-	stuck.Members = slices.Clone(stuck.Members)
-	stuck.Members[slices.IndexFunc(stuck.Members, func(m state.Member) bool { return m.Name == name })].Stuck = "its link port"
-
-	in.View = dropped
-	for range 2 {
-		if in.Room = NewRoom(stuck, w.held, 0, nil, in.Room); free() != before {
-			t.Errorf("room for %.0f blocks, and %.0f before the drop", free(), before)
+func TestUnaskedMemberKeepsItsDroppedReplicas(t *testing.T) {
+	stuck := func(m *state.Member) { m.Stuck = "its link port" }
+	isolated := func(m *state.Member) { m.Quarantine = state.Quarantine{Cause: "cpu"} }
+	restarted := func(m *state.Member) { m.Stuck, m.Boot = "its link port", m.Boot+1 }
+	failsToReport := func(*state.Member) {}
+	for name, c := range map[string]struct {
+		first, second func(*state.Member) // the member at two measurements without its report
+		freed         bool
+	}{
+		"stuck":         {stuck, stuck, false},
+		"isolated":      {isolated, isolated, false},
+		"restarted":     {stuck, restarted, true},
+		"failed report": {stuck, failsToReport, true},
+	} {
+		w := newMemoryWorld(t, 3, perStripe(1000), 0.7)
+		in := w.input()
+		member := in.View.Owners[0][0].Name
+		want := newPlanner(in).memory.free(member, repairFill)
+		if c.freed {
+			want += w.loads.partitions[0]
 		}
-	}
-	want := before + w.loads.partitions[0]
-	if in.Room = NewRoom(dropped, w.held, 0, nil, in.Room); free() != want {
-		t.Errorf("room for %.0f blocks after a failed report, want %.0f", free(), want)
+		in.View = new(*in.View)
+		in.View.Owners = append([][]state.Owner{in.View.Owners[0][1:]}, in.View.Owners[1:]...)
+		measure := func(change func(*state.Member), held ByStripe) {
+			v := new(*in.View)
+			v.Members = slices.Clone(v.Members)
+			change(&v.Members[slices.IndexFunc(v.Members, func(m state.Member) bool { return m.Name == member })])
+			in.Room = NewRoom(v, held, 0, nil, in.Room)
+		}
+		measure(c.first, perStripe(1000, 0)) // the partition's new owner is still empty
+		measure(c.second, w.held)
+		if got := newPlanner(in).memory.free(member, repairFill); got != want {
+			t.Errorf("%s: room for %.0f blocks, want %.0f", name, got, want)
+		}
 	}
 }
 
