@@ -99,23 +99,30 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 }
 
 // carried returns the earlier entry of a member without a report. A stuck or isolated member is not asked for one, so
-// nothing shows that it has freed the replicas that it loses meanwhile. They count only while that state and its
-// process last, because a report that keeps failing must not block a repair.
+// nothing shows that it has freed the replicas that it loses meanwhile. They count only while it is stuck or
+// isolated, because a report that keeps failing must not block a repair.
 func (r *Room) carried(member state.Member, before *Room) measured {
 	m := before.members[member.Name]
 	if member.Stuck == "" && !member.Quarantine.Isolated() {
 		m.unfreed = work{}
 		return m
 	}
-	if earlier, _ := before.view.Member(member.Name); earlier.Boot != member.Boot {
-		m.unfreed = work{}
-	}
+	m.unfreed = before.unfreed(member.Name, r.view)
 	for part := range uint32(len(before.view.Owners)) {
 		if lost := before.view.Received(part, member.Name) &^ r.view.Received(part, member.Name); lost != 0 {
 			m.unfreed.replicas += max(before.held.of(part, lost), r.held.of(part, lost)) // a new owner may still be empty
 		}
 	}
 	return m
+}
+
+// unfreed returns a member's unfreed replicas in a later view. A process that has started since holds none of them.
+func (r *Room) unfreed(member string, later *state.View) work {
+	then, _ := r.view.Member(member)
+	if now, _ := later.Member(member); now.Boot != then.Boot {
+		return work{}
+	}
+	return r.members[member].unfreed
 }
 
 // Knows reports whether a member has been measured.
@@ -172,7 +179,7 @@ func newTally(v *state.View, room *Room) tally {
 		}
 	}
 	for name, m := range room.members {
-		t.move(m.former.plus(m.unfreed), name, name)
+		t.move(m.former.plus(room.unfreed(name, v)), name, name)
 	}
 	for part := uint32(0); room.view != nil && int(part) < len(v.Owners); part++ {
 		for _, name := range room.view.Receivers(part) {

@@ -249,6 +249,7 @@ func TestUnaskedMemberKeepsItsDroppedReplicas(t *testing.T) {
 		"isolated":      {isolated, isolated, false},
 		"restarted":     {stuck, restarted, true},
 		"failed report": {stuck, failsToReport, true},
+		"on trial":      {stuck, func(m *state.Member) { m.Quarantine = state.Quarantine{Cause: "cpu", Step: 1} }, true},
 	} {
 		w := newMemoryWorld(t, 3, perStripe(1000), 0.7)
 		in := w.input()
@@ -269,6 +270,15 @@ func TestUnaskedMemberKeepsItsDroppedReplicas(t *testing.T) {
 		measure(c.second, w.held)
 		if got := newPlanner(in).memory.free(member, repairFill); got != want {
 			t.Errorf("%s: room for %.0f blocks, want %.0f", name, got, want)
+		}
+
+		later := new(*in.Room.view)
+		later.Members = slices.Clone(later.Members)
+		for i := range later.Members {
+			later.Members[i].Boot++
+		}
+		if got := in.Room.unfreed(member, later); got != (work{}) {
+			t.Errorf("%s: %+v are unfreed after a restart that no measurement has seen", name, got)
 		}
 	}
 }
