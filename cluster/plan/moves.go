@@ -303,8 +303,12 @@ func (p *planner) approach(u unit, wanted []string, replicas int, l *moveList) {
 	}
 }
 
+// allMeasured reports whether the room of every member that gets replicas is known. One with unfreed replicas may
+// have more than it seems, which the next measurement shows.
 func (p *planner) allMeasured() bool {
-	return !slices.ContainsFunc(p.View.Members, func(m state.Member) bool { return p.getsReplicas(m.Name) && !p.Room.Knows(m.Name) })
+	return !slices.ContainsFunc(p.View.Members, func(m state.Member) bool {
+		return p.getsReplicas(m.Name) && (!p.Room.Knows(m.Name) || p.Room.unfreed(m.Name, p.View) != work{})
+	})
 }
 
 // keepPriority ranks surplus owners, and the lowest is dropped first: Gone owners, then other unreadable ones.

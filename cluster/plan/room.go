@@ -103,11 +103,13 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 // isolated, because a report that keeps failing must not block a repair.
 func (r *Room) carried(member state.Member, before *Room) measured {
 	m := before.members[member.Name]
-	if member.Stuck == "" && !member.Quarantine.Isolated() {
+	earlier, _ := before.view.Member(member.Name)
+	restarted := earlier.Boot != member.Boot
+	asked := member.Stuck == "" && !member.Quarantine.Isolated()
+	if restarted || asked {
 		m.unfreed = work{}
 		return m
 	}
-	m.unfreed = before.unfreed(member.Name, r.view)
 	for part := range uint32(len(before.view.Owners)) {
 		if lost := before.view.Received(part, member.Name) &^ r.view.Received(part, member.Name); lost != 0 {
 			m.unfreed.replicas += max(before.held.of(part, lost), r.held.of(part, lost)) // a new owner may still be empty

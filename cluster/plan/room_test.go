@@ -271,15 +271,6 @@ func TestUnaskedMemberKeepsItsDroppedReplicas(t *testing.T) {
 		if got := newPlanner(in).memory.free(member, repairFill); got != want {
 			t.Errorf("%s: room for %.0f blocks, want %.0f", name, got, want)
 		}
-
-		later := new(*in.Room.view)
-		later.Members = slices.Clone(later.Members)
-		for i := range later.Members {
-			later.Members[i].Boot++
-		}
-		if got := in.Room.unfreed(member, later); got != (work{}) {
-			t.Errorf("%s: %+v are unfreed after a restart that no measurement has seen", name, got)
-		}
 	}
 }
 

@@ -1,0 +1,122 @@
+package plan
+
+import (
+	"testing"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+)
+
+// stuckWorld has a stuck member n1. Each of its measurements builds on the previous one, as the leader's do.
+type stuckWorld struct {
+	*memoryWorld
+	room *Room
+}
+
+func newStuckWorld(t *testing.T) *stuckWorld {
+	w := &stuckWorld{memoryWorld: newMemoryWorld(t, 3, perStripe(1000), 0.7)}
+	w.must(state.Command{RaiseProtocol: new(state.Protocol10), Boots: []uint64{1, 1, 1}})
+	for name := range w.budgets {
+		w.budgets[name] *= 4
+	}
+	w.budgets["n1"] = w.budgets["n1"] * 3 / 8 // room for all partitions, but not beside its former ones
+	w.room = w.input().Room
+	w.setStuck("its link port")
+	w.measureOthers()
+	return w
+}
+
+func (w *stuckWorld) setStuck(why string) {
+	w.must(state.Command{Stuck: &state.Stuck{Member: "n1", Boot: w.boots["n1"], Why: why}})
+}
+
+func (w *stuckWorld) measureOthers() {
+	reports := map[string]Memory{}
+	for _, m := range w.s.View().Members {
+		if m.Name != "n1" {
+			reports[m.Name] = w.memory(m.Name)
+		}
+	}
+	w.room = NewRoom(w.s.View(), w.held, 0, reports, w.room)
+}
+
+// loseReplicas lets the planner rebuild n1's replicas elsewhere.
+func (w *stuckWorld) loseReplicas() {
+	w.health["n1"] = Gone
+	w.rest()
+	w.health["n1"] = Alive
+}
+
+func (w *stuckWorld) restart() { w.join("n1") }
+
+func (w *stuckWorld) measuredInput() Input {
+	in := w.input()
+	in.Room = w.room
+	return in
+}
+
+// planWithoutMeasuring runs plans to their end on the latest measurement.
+func (w *stuckWorld) planWithoutMeasuring() {
+	for range 50 {
+		for _, c := range Next(w.measuredInput()) {
+			w.must(c)
+		}
+		for _, j := range w.s.View().Jobs {
+			for node := range j.Waiting {
+				w.do(state.Command{Report: &state.Report{Job: j.ID, Node: node, Version: w.s.View().Versions[node], Boots: j.Boots}})
+			}
+		}
+	}
+}
+
+func TestOnlyTheSameProcessHasUnfreedReplicas(t *testing.T) {
+	lose, measure, restart := (*stuckWorld).loseReplicas, (*stuckWorld).measureOthers, (*stuckWorld).restart
+	for name, c := range map[string]struct {
+		steps []func(*stuckWorld)
+		freed bool
+	}{
+		"no restart":                     {[]func(*stuckWorld){lose, measure, measure}, false},
+		"restart before the measurement": {[]func(*stuckWorld){lose, restart, measure, measure}, true},
+		"restart between two":            {[]func(*stuckWorld){lose, measure, restart, measure}, true},
+		"restart after the last":         {[]func(*stuckWorld){lose, measure, restart}, true},
+	} {
+		w := newStuckWorld(t)
+		lost := float64(w.memory("n1").Blocks)
+		for _, step := range c.steps {
+			step(w)
+		}
+		w.setStuck("")
+		want := newPlanner(w.input()).memory.free("n1", repairFill)
+		if !c.freed {
+			want -= lost
+		}
+		if got := newPlanner(w.measuredInput()).memory.free("n1", repairFill); got < 0.99*want || got > 1.01*want {
+			t.Errorf("%s: room for %.0f blocks, want %.0f", name, got, want)
+		}
+	}
+}
+
+func TestLeaveWaitsForAReturnedMembersMeasurement(t *testing.T) {
+	for _, reports := range []bool{true, false} {
+		w := newStuckWorld(t)
+		w.loseReplicas()
+		w.measureOthers()
+		w.setStuck("")
+		w.must(state.Command{Leave: new("n0")})
+		w.planWithoutMeasuring()
+		for part := range uint32(stripedPartitions) {
+			if n := w.s.View().ReadyReplicas(part, func(string) bool { return true }); n < 2 {
+				t.Fatalf("partition %d has %d replicas before the measurement", part, n)
+			}
+		}
+
+		if reports {
+			w.room = w.input().Room
+		} else {
+			w.measureOthers()
+		}
+		w.planWithoutMeasuring()
+		if _, stays := w.s.View().Member("n0"); stays {
+			t.Errorf("n1 reports: %t; the leave still waits after the measurement", reports)
+		}
+	}
+}
