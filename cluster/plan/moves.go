@@ -296,20 +296,18 @@ func (p *planner) approach(u unit, wanted []string, replicas int, l *moveList) {
 	}
 	if len(wanted) < replicas && p.memory.room != nil {
 		// An owner that returns may be the only one with room. One that leaves waits only for a measurement.
-		surplus = slices.DeleteFunc(surplus, func(name string) bool { return !p.is(name, roster.Leaving) || !p.allMeasured() })
+		surplus = slices.DeleteFunc(surplus, func(name string) bool { return !p.is(name, roster.Leaving) || p.anyReceiver(p.awaitsMeasurement) })
 	}
 	if complete && len(surplus) > 0 && !p.noDrops {
 		l.add(state.Move{Partition: part, Drop: surplus[0], Except: ^u.stripes})
 	}
 }
 
-// allMeasured reports whether the room of every member that gets replicas is known. One with unfreed replicas may
-// have more than it seems, which the next measurement shows.
-func (p *planner) allMeasured() bool {
-	return !slices.ContainsFunc(p.View.Members, func(m state.Member) bool {
-		return p.getsReplicas(m.Name) && (!p.Room.Knows(m.Name) || p.Room.unfreed(m.Name, p.View) != work{})
-	})
+func (p *planner) anyReceiver(is func(member string) bool) bool {
+	return slices.ContainsFunc(p.View.Members, func(m state.Member) bool { return p.getsReplicas(m.Name) && is(m.Name) })
 }
+
+func (p *planner) awaitsMeasurement(member string) bool { return p.Room.Awaits(member, p.View) }
 
 // keepPriority ranks surplus owners, and the lowest is dropped first: Gone owners, then other unreadable ones.
 func (p *planner) keepPriority(part uint32, name string) int {

@@ -133,6 +133,11 @@ func (r *Room) Knows(member string) bool {
 	return known
 }
 
+// Awaits reports whether a member may have more room in v than it seems to, which only a new measurement can show.
+func (r *Room) Awaits(member string, v *state.View) bool {
+	return !r.Knows(member) || r.unfreed(member, v) != work{}
+}
+
 // Fill returns the highest measured budget.Usage.Fill.
 func (r *Room) Fill() (most float64) {
 	for _, m := range r.members {

@@ -15,7 +15,7 @@ func Shortfalls(in Input) (now uint64, without map[string]uint64) {
 		return 0, nil
 	}
 	p := newPlanner(in)
-	if !p.allMeasured() {
+	if p.anyReceiver(func(member string) bool { return !in.Room.Knows(member) }) {
 		return 0, nil
 	}
 	if now = in.Room.bytes(p.homeless("")); now > 0 {

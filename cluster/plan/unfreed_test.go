@@ -120,3 +120,20 @@ func TestLeaveWaitsForAReturnedMembersMeasurement(t *testing.T) {
 		}
 	}
 }
+
+func TestShortfallsDoNotWaitForAReturnedMembersMeasurement(t *testing.T) {
+	w := newStuckWorld(t)
+	w.budgets["n1"] /= 3
+	w.room = w.input().Room
+	w.loseReplicas()
+	w.measureOthers()
+	w.setStuck("")
+	if !w.room.Awaits("n1", w.s.View()) {
+		t.Fatal("n1 has no unfreed replicas")
+	}
+	_, got := Shortfalls(w.measuredInput())
+	_, want := Shortfalls(w.input())
+	if len(want) == 0 || len(got) != len(want) {
+		t.Errorf("shortfalls %v before the measurement, and %v after it", got, want)
+	}
+}

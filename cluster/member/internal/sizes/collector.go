@@ -25,7 +25,7 @@ const (
 	memoryEvery = 4 * time.Second
 	// urgentMemoryEvery replaces it while a member is more than half full.
 	urgentMemoryEvery = time.Second
-	// newMemberEvery replaces it until a new member has responded.
+	// newMemberEvery replaces it until a new member has responded, or a returned one has been asked.
 	newMemberEvery = urgentMemoryEvery / 4
 	// memoryValid excludes a measurement from before this node became the leader.
 	memoryValid = 2 * (memoryEvery + reportTimeout)
@@ -107,9 +107,10 @@ func (c *Collector) Room() *plan.Room {
 	if m == nil || time.Since(m.At) > memoryValid {
 		return &plan.Room{}
 	}
-	unmeasured := func(x state.Member) bool { return !m.memory.Knows(x.Name) && c.deps.Peers.Available(x.Name) }
+	v := c.deps.Peers.View()
+	unmeasured := func(x state.Member) bool { return m.memory.Awaits(x.Name, v) && c.deps.Peers.Available(x.Name) }
 	switch {
-	case slices.ContainsFunc(c.deps.Peers.View().Members, unmeasured):
+	case slices.ContainsFunc(v.Members, unmeasured):
 		c.refresh(newMemberEvery)
 	case m.memory.Fill() > 0.5:
 		c.refresh(urgentMemoryEvery)
