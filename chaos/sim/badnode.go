@@ -9,7 +9,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/control"
+	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport"
@@ -223,7 +225,7 @@ func (w *world) checkPressure() {
 func (w *world) quorumIsSlow() bool {
 	healthy, anySlow := map[string]bool{}, false
 	for _, n := range w.up() {
-		slow := n.bandwidth > 0 && n.bandwidth < w.cfg.Bandwidth
+		slow := n.bandwidth > 0 && n.bandwidth < w.cfg.Bandwidth || n.fillsItsCard()
 		healthy[n.name], anySlow = !slow && !n.diskFull, anySlow || slow
 	}
 	return anySlow && slices.ContainsFunc(w.up(), func(n *node) bool {
@@ -239,6 +241,13 @@ func (w *world) quorumIsSlow() bool {
 	})
 }
 
+// fillsItsCard reports whether a node's events wait in the network. A backlog fills even a healthy card, and Raft shares it.
+func (n *node) fillsItsCard() bool {
+	return slices.ContainsFunc(n.member.AppendBacklogs(nil), func(b cluster.Backlog) bool {
+		return b.Node == n.name && b.Cause == ingest.Network
+	})
+}
+
 func minority(quarantined, members int) string {
 	if 2*quarantined >= members {
 		return fmt.Sprintf("%d of %d members are quarantined", quarantined, members)
@@ -249,11 +258,20 @@ func minority(quarantined, members int) string {
 // pressureLasts is how long a node's pressure outlasts its reason.
 const pressureLasts = 500 * time.Millisecond
 
+// leaderTick is the default of control.Config.Tick.
+const leaderTick = 200 * time.Millisecond
+
 // round returns the interval of the health checks.
 func (w *world) round() time.Duration { return w.stuckAfter() / 5 }
 
 // faultVisibleFor returns how long after its end a fault can count against a node.
 func (w *world) faultVisibleFor() time.Duration { return pressureLasts + 2*w.round() }
+
+// quarantineWithin returns how long after its end a fault can cause a quarantine. Messages that it has delayed are
+// still on their way, and each of the two rounds waits for the leader's next tick.
+func (w *world) quarantineWithin() time.Duration {
+	return 2*maxWeatherDelay + w.faultVisibleFor() + 2*leaderTick
+}
 
 // noteStall records a stall that begins now. Stalls of one index add up to a fault if four rounds of health checks
 // can see them without two good rounds in between.

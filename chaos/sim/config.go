@@ -65,7 +65,7 @@ type Config struct {
 	Whole bool
 	// Unpressed forbids backlogs and congestion.
 	Unpressed bool
-	// SlowVoters excuses the elections that take place while every quorum includes a slow node.
+	// SlowVoters excuses the elections that take place while every quorum includes a node with a slow or full card.
 	SlowVoters bool
 	// Broken lists the rules to switch off; see member.Config.
 	Broken []string

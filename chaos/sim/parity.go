@@ -63,7 +63,7 @@ func (w *world) quarantineFollows(healedAt time.Time) bool {
 		for _, n := range w.which((*node).running) { // these outlast healAll
 			faultLeft = max(faultLeft, w.net.pauseLeft(n.name), n.stall())
 		}
-		if faultLeft > -w.faultVisibleFor() {
+		if faultLeft > -w.quarantineWithin() {
 			return "the health checks may still see a fault"
 		}
 		return ""

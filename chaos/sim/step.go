@@ -337,8 +337,10 @@ func (w *world) healAll() {
 	w.changed()
 }
 
+const maxWeatherDelay = 120 * time.Millisecond
+
 func (w *world) badWeather(s *Step) {
-	b := weather{delay: []time.Duration{2, 20, 120}[s.A%3] * time.Millisecond}
+	b := weather{delay: []time.Duration{2 * time.Millisecond, 20 * time.Millisecond, maxWeatherDelay}[s.A%3]}
 	switch s.B % 4 {
 	case 0:
 		b.loss = 0.02
