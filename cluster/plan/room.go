@@ -17,6 +17,9 @@ const (
 	streamFill  = budget.FullFill // for a stream that must move
 )
 
+// maxFreeing bounds the reports for which a returned member is awaited, because it may fail to free its former replicas.
+const maxFreeing = 40
+
 // Memory is a member's report. The zero Usage of a release that reports none has no limit.
 type Memory struct {
 	Usage  budget.Usage
@@ -48,6 +51,7 @@ type measured struct {
 	work    work
 	former  work
 	unfreed work // see carried
+	freeing int  // how many reports in a row have had former replicas, from the member's return on
 }
 
 // NewRoom combines the reports with the held blocks of the same time. A member without a report keeps its entry in
@@ -78,9 +82,10 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 	for _, m := range v.Members {
 		if report, ok := reports[m.Name]; ok {
 			r.members[m.Name] = measured{
-				usage:  report.Usage,
-				work:   work{float64(report.Blocks), streams[m.Name]},
-				former: work{replicas: float64(report.Former)},
+				usage:   report.Usage,
+				work:    work{float64(report.Blocks), streams[m.Name]},
+				former:  work{replicas: float64(report.Former)},
+				freeing: before.freeingAt(report, m.Name, v),
 			}
 		} else if before != nil && before.Knows(m.Name) {
 			r.members[m.Name] = r.carried(m, before)
@@ -103,6 +108,7 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 // isolated, because a report that keeps failing must not block a repair.
 func (r *Room) carried(member state.Member, before *Room) measured {
 	m := before.members[member.Name]
+	m.freeing = 0
 	earlier, _ := before.view.Member(member.Name)
 	restarted := earlier.Boot != member.Boot
 	asked := member.Stuck == "" && !member.Quarantine.Isolated()
@@ -127,6 +133,14 @@ func (r *Room) unfreed(member string, later *state.View) work {
 	return r.members[member].unfreed
 }
 
+// freeingAt returns measured.freeing for a member's next report. r may be nil.
+func (r *Room) freeingAt(next Memory, member string, later *state.View) int {
+	if next.Former == 0 || r == nil || !r.Knows(member) || !r.Awaits(member, later) {
+		return 0
+	}
+	return r.members[member].freeing + 1
+}
+
 // Knows reports whether a member has been measured.
 func (r *Room) Knows(member string) bool {
 	_, known := r.members[member]
@@ -135,7 +149,8 @@ func (r *Room) Knows(member string) bool {
 
 // Awaits reports whether a member may have more room in v than it seems to, which only a new measurement can show.
 func (r *Room) Awaits(member string, v *state.View) bool {
-	return !r.Knows(member) || r.unfreed(member, v) != work{}
+	freeing := r.members[member].freeing
+	return !r.Knows(member) || r.unfreed(member, v) != work{} || freeing > 0 && freeing < maxFreeing
 }
 
 // Fill returns the highest measured budget.Usage.Fill.

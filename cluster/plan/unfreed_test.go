@@ -29,8 +29,14 @@ func (w *stuckWorld) setStuck(why string) {
 	w.must(state.Command{Stuck: &state.Stuck{Member: "n1", Boot: w.boots["n1"], Why: why}})
 }
 
-func (w *stuckWorld) measureOthers() {
+func (w *stuckWorld) measureOthers() { w.measure(nil) }
+
+// measure takes n1's report, or nil if it has none.
+func (w *stuckWorld) measure(report *Memory) {
 	reports := map[string]Memory{}
+	if report != nil {
+		reports["n1"] = *report
+	}
 	for _, m := range w.s.View().Members {
 		if m.Name != "n1" {
 			reports[m.Name] = w.memory(m.Name)
@@ -95,29 +101,51 @@ func TestOnlyTheSameProcessHasUnfreedReplicas(t *testing.T) {
 	}
 }
 
-func TestLeaveWaitsForAReturnedMembersMeasurement(t *testing.T) {
-	for _, reports := range []bool{true, false} {
+func TestLeaveWaitsForAReturnedMembersRoom(t *testing.T) {
+	for name, end := range map[string]func(w *stuckWorld, unfreed Memory){
+		"it frees its replicas": func(w *stuckWorld, _ Memory) { w.measure(new(w.memory("n1"))) },
+		"its report is missing": func(w *stuckWorld, _ Memory) { w.measureOthers() },
+		"it never frees them": func(w *stuckWorld, unfreed Memory) {
+			for range maxFreeing {
+				w.measure(&unfreed)
+			}
+		},
+	} {
 		w := newStuckWorld(t)
+		unfreed := w.memory("n1")
+		unfreed.Former = unfreed.Blocks
 		w.loseReplicas()
 		w.measureOthers()
 		w.setStuck("")
 		w.must(state.Command{Leave: new("n0")})
-		w.planWithoutMeasuring()
-		for part := range uint32(stripedPartitions) {
-			if n := w.s.View().ReadyReplicas(part, func(string) bool { return true }); n < 2 {
-				t.Fatalf("partition %d has %d replicas before the measurement", part, n)
+		for reports := range 3 {
+			w.planWithoutMeasuring()
+			for part := range uint32(stripedPartitions) {
+				if n := w.s.View().ReadyReplicas(part, func(string) bool { return true }); n < 2 {
+					t.Fatalf("partition %d has %d replicas after %d reports", part, n, reports)
+				}
 			}
+			unfreed.Blocks = unfreed.Former + w.memory("n1").Blocks
+			unfreed.Usage = w.memory("n1").Usage.With(int64(unfreed.Former)*indexBytes, 0)
+			w.measure(&unfreed)
 		}
 
-		if reports {
-			w.room = w.input().Room
-		} else {
-			w.measureOthers()
-		}
+		end(w, unfreed)
 		w.planWithoutMeasuring()
 		if _, stays := w.s.View().Member("n0"); stays {
-			t.Errorf("n1 reports: %t; the leave still waits after the measurement", reports)
+			t.Errorf("%s: the leave still waits", name)
 		}
+	}
+}
+
+func TestFormerReplicasOfAPresentMemberAreNotAwaited(t *testing.T) {
+	w := newStuckWorld(t)
+	w.setStuck("")
+	report := w.memory("n1")
+	report.Former = 1
+	w.measure(&report)
+	if w.room.Awaits("n1", w.s.View()) {
+		t.Error("every move would cause frequent measurements")
 	}
 }
 

@@ -25,7 +25,7 @@ const (
 	memoryEvery = 4 * time.Second
 	// urgentMemoryEvery replaces it while a member is more than half full.
 	urgentMemoryEvery = time.Second
-	// newMemberEvery replaces it until a new member has responded, or a returned one has been asked.
+	// newMemberEvery replaces it until a new member has responded, or a returned one has freed its former replicas.
 	newMemberEvery = urgentMemoryEvery / 4
 	// memoryValid excludes a measurement from before this node became the leader.
 	memoryValid = 2 * (memoryEvery + reportTimeout)
