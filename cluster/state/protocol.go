@@ -30,8 +30,10 @@ const (
 	Protocol13 = 13
 	// Protocol14 adds the fields of a registration that describe or name a pool.
 	Protocol14 = 14
+	// Protocol15 closes the cluster: members that have a key no longer accept peers or clients without credentials.
+	Protocol15 = 15
 	// LatestProtocol is the highest version that this build can apply.
-	LatestProtocol = Protocol14
+	LatestProtocol = Protocol15
 )
 
 // Supports reports whether every member, present or future, supports a protocol version.

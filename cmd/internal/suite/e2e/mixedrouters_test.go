@@ -40,7 +40,7 @@ func TestRoutersOfTwoReleases(t *testing.T) {
 func TestRoutersOfTwoReleasesFarApart(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	for _, from := range []release{release03, release05, release06, release07, release08, release09} {
+	for _, from := range []release{release03, release05, release06, release07, release08, release09, release10} {
 		t.Run(from.commit, func(t *testing.T) { testRoutersOfTwoReleases(t, from) })
 	}
 }

@@ -26,7 +26,8 @@ var (
 	release07       = release{"0c1ff02", state.Protocol11}
 	release08       = release{"0dc8868", state.Protocol12}
 	release09       = release{"24649df", state.Protocol13}
-	previousRelease = release{"2c2689a", state.Protocol13}
+	release10       = release{"2c2689a", state.Protocol13}
+	previousRelease = release{"5e70497", state.Protocol14}
 
 	oldBinary = flag.String("old-binary", "", "binary of the previous release; default: built from the Git history")
 	// building keeps parallel tests from building one release twice.

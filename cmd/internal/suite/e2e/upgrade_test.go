@@ -22,7 +22,7 @@ func TestClusterRollingUpgrade(t *testing.T) {
 func TestClusterRollingUpgradeFromOlderReleases(t *testing.T) {
 	testtier.Long.Require(t)
 	t.Parallel()
-	for _, from := range []release{release02, release03, release04, release05, release06, release07, release08, release09} {
+	for _, from := range []release{release02, release03, release04, release05, release06, release07, release08, release09, release10} {
 		t.Run(from.commit, func(t *testing.T) { testRollingUpgrade(t, from) })
 	}
 }
