@@ -86,6 +86,11 @@ func (c commands) setStanding(instance string, rank uint32, incarnation, epoch u
 	c.propose(state.Command{Standing: &state.SetStanding{Instance: instance, Rank: rank, Life: incarnation, Tenure: epoch, Standing: s}}, done)
 }
 
+// setDoubts is ingest.Deps.SetDoubts.
+func (c commands) setDoubts(d state.SetDoubts, done func(error)) {
+	c.propose(state.Command{Doubts: &d}, done)
+}
+
 // advanceHandover is ingest.Deps.Handover.
 func (c commands) advanceHandover(step state.AdvanceHandover, done func(error)) {
 	c.propose(state.Command{Handover: &step}, done)

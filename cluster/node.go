@@ -150,6 +150,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 	}
 	in := ingest.Deps{Network: deps.Network, Log: commands{n}, NewWriter: newWriter, Bigram: n.recordBigram, Traits: n.recordTraits, Logger: deps.Logger}
 	in.SetStanding, in.Handover = commands{n}.setStanding, commands{n}.advanceHandover
+	in.SetDoubts = commands{n}.setDoubts
 	in.Supports = func(protocol int) bool { return n.View().Supports(protocol) }
 	if deps.Spread != nil {
 		in.Takeover, in.Cursor, in.Ready = deps.Spread.Takeover, deps.Spread.Cursor, deps.Spread.Ready

@@ -127,6 +127,8 @@ type Deps struct {
 	// SetStanding, if set, records in the catalog whether a rank's stream is behind its engine.
 	// It follows the contract of the methods of Log.
 	SetStanding func(instance string, rank uint32, incarnation, epoch uint64, s catalog.Standing, done func(error))
+	// SetDoubts, if set, records in the catalog why a rank's scores may be wrong. It follows the same contract.
+	SetDoubts func(d state.SetDoubts, done func(error))
 	// Handover proposes a step of a handover, and follows the contract of the methods of Log. Handovers
 	// require Handover, Takeover and Cursor.
 	Handover func(step state.AdvanceHandover, done func(error))

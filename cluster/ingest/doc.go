@@ -14,12 +14,13 @@
 //	translate                 translate           Engine hashes become runs and positions.
 //	write                     internal/write      The frames go to the loop's writer, and cursors to the owners.
 //
-// Four packages stand beside the path:
+// Five packages stand beside the path:
 //
 //	internal/intake    measures how late each stream is, and pauses those that the node cannot read
 //	internal/heal      observes the interpreted events, and claims blocks whose stores were missed
 //	internal/pool      takes the place of interpret for a Mooncake master: it knows which blocks are loadable
-//	internal/diagnose  reads all stages, and derives warnings, standings, losses and totals
+//	internal/doubt     keeps the reasons why a slot's scores may be wrong, which any stage can add to
+//	internal/diagnose  reads all stages, and derives warnings, standings, doubts, losses and totals
 //
 // # Locking
 //

@@ -193,6 +193,7 @@ func (sl *slot) rebuild(h *heir) error {
 			sl.stream.Gapped = sl.stream.Gapped || c.Gapped()
 		}
 	}
+	sl.report.InheritDoubts(l.m.deps.commitsDoubts())
 	sl.N.Inherited += uint64(kept)
 	sl.N.InheritedLoose += uint64(loose)
 	sl.Missed = true // older releases do not record whether batches were missed
@@ -286,7 +287,7 @@ func (sl *slot) pollCatchUp(now time.Time, excused bool) {
 		sl.catchUpApplied = sl.appliedBarrier()
 		f.Engine = now
 	}
-	if sl.catchUpApplied() {
+	if sl.doubtsCommitted(now) && sl.catchUpApplied() {
 		l.propose(&sl.caughtUp, nil, l.cfg.RetryMax, func(done func(error)) {
 			f.Applied = now
 			l.m.deps.Log.Filled(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, done)

@@ -203,7 +203,7 @@ func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
 		s.loop.watch(s)
 	}
 	switch {
-	case recovered && !sl.currentApplied():
+	case recovered && !(sl.doubtsCommitted(now) && sl.currentApplied()):
 		return sl.Reg.Standing
 	case want == catalog.Current:
 		return sl.events.Standing()

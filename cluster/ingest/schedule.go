@@ -127,7 +127,10 @@ func (s *source) steady() bool {
 	if !s.connected || s.topicCheckDue() {
 		return false
 	}
-	unsettled := func(sl *slot) bool { return !sl.Phase.Writes() || sl.heal.Active() || !sl.report.StandingSettled() }
+	unsettled := func(sl *slot) bool {
+		proposing := !sl.report.StandingSettled() || !sl.doubtsSettled()
+		return !sl.Phase.Writes() || sl.heal.Active() || proposing
+	}
 	recovering := func(st *stream) bool { return st.Phase != sequence.Live }
 	return !slices.ContainsFunc(s.slots, unsettled) && !slices.ContainsFunc(s.streams, recovering)
 }

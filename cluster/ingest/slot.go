@@ -35,7 +35,8 @@ type slot struct {
 	report    diagnose.Rank      // Prefetch omits most of it and all later fields, which an in-order batch does not use
 
 	incarnation
-	standing  proposal           // for Deps.SetStanding
+	standing  proposal // for Deps.SetStanding
+	doubts    doubtReport
 	queue     backlog            // batches that wait for a phase that writes
 	catchUpBy admission.Deadline // Config.FillPatience of the latest failover
 	renewed   time.Time          // scheduled time of the latest new incarnation; see renewalTime
@@ -163,6 +164,7 @@ func (sl *slot) tick(now time.Time) {
 	if !sl.src.hand.phase.Buffers() && sl.Expire() {
 		sl.src.markDirty()
 	}
+	sl.tickDoubts(now)
 	sl.tickStanding(now)
 	if sl.Phase.Proposes() {
 		sl.proposeIncarnation()
@@ -250,6 +252,7 @@ func (sl *slot) announce(f *interpret.Findings, now time.Time) {
 	}
 	if f.Lost {
 		sl.report.ClearedAt = now
+		sl.Doubts.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
 	}
 	if f.Error != "" {
 		sl.fail("%s", f.Error)

@@ -36,6 +36,7 @@ type Command struct {
 	Stuck      *Stuck        `msgpack:",omitempty"`
 	Excuse     *Excuse       `msgpack:",omitempty"`
 	Standing   *SetStanding  `msgpack:",omitempty"`
+	Doubts     *SetDoubts    `msgpack:",omitempty"`
 	Reroute    *Reroute      `msgpack:",omitempty"`
 
 	// These need Protocol8.
@@ -67,7 +68,7 @@ type Command struct {
 // by its Raft index, such as a source or a job, may not.
 func (c *Command) Joins() bool {
 	return c.Unregister != nil || c.NewLife != nil || c.Filled != nil || c.Purged != nil || c.Assign != nil ||
-		c.Standing != nil || c.Reroute != nil || c.Handover != nil
+		c.Standing != nil || c.Doubts != nil || c.Reroute != nil || c.Handover != nil
 }
 
 // Excuse stops a job from waiting for a dead node. Such a node still has sources if their engines connect to
@@ -326,6 +327,8 @@ func (s *State) apply(c Command, r *Result) error {
 		return s.catalog.Filled(s.index, c.Filled.Instance, c.Filled.Rank, c.Filled.Life)
 	case c.Standing != nil:
 		return s.setStanding(*c.Standing)
+	case c.Doubts != nil && s.supports(Protocol15):
+		return s.setDoubts(*c.Doubts)
 	case c.Reroute != nil:
 		return s.reroute(*c.Reroute)
 	case c.Replicas != nil:

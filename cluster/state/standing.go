@@ -19,6 +19,23 @@ func (s *State) setStanding(c SetStanding) error {
 	return s.catalog.SetStanding(s.index, c.Instance, c.Rank, c.Life, c.Standing)
 }
 
+// SetDoubts replaces the doubts that a rank's ingest node reports. Life and Tenure are as in SetStanding.
+// It needs Protocol15.
+type SetDoubts struct {
+	Instance string
+	Rank     uint32
+	Life     uint64
+	Tenure   uint64
+	Doubts   catalog.Doubts
+}
+
+func (s *State) setDoubts(c SetDoubts) error {
+	if !s.isCurrentEpoch(c.Tenure, c.Instance, c.Rank) {
+		return nil
+	}
+	return s.catalog.SetDoubts(s.index, c.Instance, c.Rank, c.Life, c.Doubts)
+}
+
 // Reroute moves a source from a node that cannot reach its engine to one that can. It does
 // nothing unless Tenure is the source's current assignment epoch.
 type Reroute struct {

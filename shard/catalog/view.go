@@ -116,6 +116,8 @@ type Rank struct {
 	// Standing is the state of the rank's stream, and StandingSince the log index at which it was set.
 	Standing      Standing `msgpack:",omitempty"`
 	StandingSince uint64   `msgpack:",omitempty"`
+	// Reported has the doubts that the rank's ingest node reports, from protocol 15 on. Group.Doubts returns all.
+	Reported Doubts `msgpack:",omitempty"`
 }
 
 // Worker is one instance in a View. Ranks are ordered by number.

@@ -34,7 +34,7 @@ func (r *Rank) LastCleared(canReplay bool) time.Time {
 	if !r.Discarded || !r.discardedAt.After(r.ClearedAt) {
 		return r.ClearedAt
 	}
-	replayFails := st != nil && (st.Endpoint == sequence.Silent || st.Endpoint == sequence.Failed)
+	replayFails := st != nil && st.ReplayFails()
 	mayLackBatches := st == nil || !st.Cursor.Set || st.Missed()
 	if (!canReplay || replayFails) && mayLackBatches {
 		return r.discardedAt

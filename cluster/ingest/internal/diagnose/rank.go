@@ -49,6 +49,7 @@ type Rank struct {
 	UnknownAt time.Time // when a Dynamo event of an unknown kind or tier was last skipped
 	History
 	staleness
+	doubtHistory
 }
 
 // Facts is what a rank's diagnosis needs from its source and stream.

@@ -148,6 +148,7 @@ func (sl *Slot) findRoots(events []engine.Event) {
 func (sl *Slot) event(ev *engine.Event, b *batchState) {
 	switch {
 	case ev.Kind == engine.Cleared:
+		sl.Doubts.NoteClear(ev.Tier.Mask())
 		sl.count(engine.Cleared, sl.Tr.Clear(ev.Tier))
 		if ev.Tier == indexer.AllTiers {
 			sl.Degraded = "" // a full clear also removes the blocks whose removal was lost
@@ -155,9 +156,12 @@ func (sl *Slot) event(ev *engine.Event, b *batchState) {
 	case sl.stateGroup(ev):
 		sl.stateEvent(ev, sl.counting(ev, b), b.now)
 	case ev.Kind == engine.Stored:
+		sl.Doubts.NoteStore(ev.Tier)
 		sl.store(ev, b)
 	default:
+		before := sl.N.Dropped
 		sl.remove(ev, b)
+		sl.Doubts.NoteEvicted(ev.Tier, sl.N.Dropped-before)
 	}
 }
 

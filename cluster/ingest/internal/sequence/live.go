@@ -166,6 +166,9 @@ func (s *Stream) Provisional() bool { return s.History == Short || s.History == 
 // Missed reports whether the stream lacks earlier batches that it will not replay soon.
 func (s *Stream) Missed() bool { return s.History == Late || s.History == Short }
 
+// ReplayFails reports whether the latest replay has failed.
+func (s *Stream) ReplayFails() bool { return s.Endpoint == Silent || s.Endpoint == Failed }
+
 // OnUnreadable handles a batch that cannot be decoded. A live one is fetched again by replay, which distinguishes
 // a corrupted message from an engine that sends garbage.
 func (s *Stream) OnUnreadable(f Facts, seq uint64, live bool) Step {

@@ -29,6 +29,7 @@ func (s *Slot) BeginLoad(seq uint64) {
 	s.shedSeen = s.N.Shed
 	s.Emptied = true
 	s.Degraded = ""
+	s.Doubts.NoteClear(indexer.AllTiers.Mask())
 	s.Begin()
 }
 

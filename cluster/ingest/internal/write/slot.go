@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/doubt"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -60,6 +61,7 @@ type Incarnation struct {
 	Lacks    bool       // a memory limit has dropped blocks that a dump would restore
 	Expires  bool       // the engine announces no removals from host memory; see Expire
 	Degraded string     // why the blocks may differ from the engine's; "" = not degraded
+	Doubts   doubt.Ledger
 	Acked    Acknowledged
 	sent     sentCursor
 	loaded   map[indexer.PartitionID]indexer.Header // the replicas that a dump in several pieces has written; nil = none is open

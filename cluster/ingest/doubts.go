@@ -1,0 +1,47 @@
+package ingest
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// doubtReport is the state of a slot's report to the catalog. Package internal/doubt describes the mechanism.
+type doubtReport struct {
+	wanted   catalog.Doubts // as of the latest tickDoubts
+	proposal proposal
+}
+
+// commitsDoubts reports whether the catalog carries doubts.
+func (d *Deps) commitsDoubts() bool { return d.SetDoubts != nil && d.supports(state.Protocol15) }
+
+// tickDoubts proposes the slot's doubts if they differ from the catalog's, one command at a time.
+func (sl *slot) tickDoubts(now time.Time) {
+	s := sl.src
+	l := s.loop
+	want := sl.Reg.Reported
+	if sl.Phase != transfer.Adopting && sl.Phase != transfer.Unproved {
+		want = sl.report.ReviewDoubts(sl.hasReplayEndpoint(), now)
+	}
+	sl.doubts.wanted = want
+	if want == sl.Reg.Reported || sl.Reg.Life == 0 || !l.m.deps.commitsDoubts() {
+		return
+	}
+	command := state.SetDoubts{Instance: s.spec.Instance, Rank: sl.rank, Life: sl.Reg.Life, Tenure: s.epoch, Doubts: want}
+	l.propose(&sl.doubts.proposal, command, l.cfg.RetryMax, func(done func(error)) { l.m.deps.SetDoubts(command, done) }, nil)
+}
+
+// doubtsCommitted reports whether the catalog has all of the slot's doubts. The marks of a stream that is catching up
+// must last until then.
+func (sl *slot) doubtsCommitted(now time.Time) bool {
+	sl.tickDoubts(now)
+	return sl.doubts.wanted&^sl.Reg.Reported == 0 || !sl.src.loop.m.deps.commitsDoubts()
+}
+
+// doubtsSettled reports whether no change of the slot's doubts is pending.
+func (sl *slot) doubtsSettled() bool {
+	committed := sl.doubts.wanted == sl.Reg.Reported || !sl.src.loop.m.deps.commitsDoubts()
+	return committed && !sl.report.DoubtsLinger()
+}

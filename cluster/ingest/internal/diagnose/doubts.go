@@ -1,0 +1,111 @@
+package diagnose
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// doubtLinger is how long a doubt outlasts its cause. The replicas apply the change meanwhile, and a cause that
+// comes and goes does not flood the Raft log.
+const doubtLinger = time.Second
+
+// doubtHistory is what a rank remembers between two calls of ReviewDoubts.
+type doubtHistory struct {
+	missedIn  uint64         // the incarnation whose missed stores are already in its ledger
+	lingering catalog.Doubts // those that are reported whether or not their causes last
+	endedAt   time.Time      // when the first of those causes ended; zero = none has
+}
+
+// InheritDoubts continues the doubts of an adopted incarnation. complete is false if the catalog may lack some, because
+// the cluster's protocol does not carry them. The owners' cursors then tell whether stores were missed.
+func (r *Rank) InheritDoubts(complete bool) {
+	d := r.Reg.Reported &^ (catalog.DoubtJoining | catalog.DoubtEventsLost)
+	if r.Reg.Reported&catalog.DoubtEventsLost != 0 || !complete && !r.Exact && !r.listed() {
+		d |= catalog.DoubtMissedStores
+	}
+	r.Doubts.Raise(d, indexer.AllTiers.Mask())
+	r.missedIn = r.Reg.Life
+}
+
+// listed reports whether the peer can list its whole cache, so that missed events leave no lasting doubt.
+func (r *Rank) listed() bool { return r.Dumps || r.Reg.PoolURL != "" }
+
+// ReviewDoubts returns the doubts that the rank's ingest node should report. canReplay is true if a replay endpoint
+// is registered.
+func (r *Rank) ReviewDoubts(canReplay bool, now time.Time) catalog.Doubts {
+	d := catalog.DoubtJoining
+	if r.Phase.Writes() && r.Tr != nil {
+		d = r.currentDoubts(canReplay, now)
+	}
+	// The first minutes after a clear have a name of their own, which is also a problem in the status.
+	incomplete := d & (catalog.DoubtJoining | catalog.DoubtMissedStores)
+	if incomplete != 0 && now.Sub(r.LastCleared(canReplay)) < ReportedFor {
+		d = d&^incomplete | catalog.DoubtEventsLost
+		r.lingering &^= incomplete
+	}
+	return r.linger(d, now)
+}
+
+// linger adds the doubts whose causes have just ended.
+func (h *doubtHistory) linger(d catalog.Doubts, now time.Time) catalog.Doubts {
+	switch {
+	case h.lingering&^d == 0:
+		h.endedAt = time.Time{}
+	case h.endedAt.IsZero():
+		h.endedAt = now
+	case now.Sub(h.endedAt) >= doubtLinger:
+		h.lingering = 0
+		h.endedAt = time.Time{}
+	}
+	h.lingering |= d &^ catalog.DoubtJoining
+	return d | h.lingering
+}
+
+// DoubtsLinger reports whether ReviewDoubts will soon end a doubt.
+func (r *Rank) DoubtsLinger() bool { return !r.endedAt.IsZero() }
+
+func (r *Rank) currentDoubts(canReplay bool, now time.Time) catalog.Doubts {
+	ledger := &r.Doubts
+	stats := r.Tr.Stats()
+	r.reviewMissedStores(stats.Orphans, now)
+	ledger.Set(catalog.DoubtJoining, r.unheard(canReplay))
+	ledger.Set(catalog.DoubtDegraded, r.Degraded != "")
+	r.Events.ReviewDoubts(&stats)
+	return ledger.All()
+}
+
+// unheard reports whether nothing has shown yet whether the engine's cache is empty.
+func (r *Rank) unheard(canReplay bool) bool {
+	st := r.Stream
+	switch {
+	case r.Used || r.Reg.PoolURL != "":
+		return false
+	case st == nil:
+		return true
+	}
+	return !st.Cursor.Set && (!canReplay || st.ReplayFails())
+}
+
+func (r *Rank) reviewMissedStores(orphans uint64, now time.Time) {
+	ledger := &r.Doubts
+	missed := (r.MissedBatches() || r.Short() && !r.Emptied) && r.Reg.PoolURL == ""
+	switch known := r.missedIn == r.Reg.Life; {
+	case missed && !known:
+		r.missedIn = r.Reg.Life
+		ledger.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
+	case !missed && known && !r.Emptied: // an unused incarnation has continued with the engine's next run
+		r.missedIn = 0
+		ledger.Set(catalog.DoubtMissedStores, false)
+	}
+	// An orphan's ancestors are on the device, and not in the index.
+	healing := orphans > 0 && r.Events.Heal.Active() && !r.Inheriting()
+	switch {
+	case !healing || r.Reg.IsPool():
+	case now.Sub(r.ShedAt) < ReportedFor:
+		ledger.Raise(catalog.DoubtMemoryLimit, indexer.Device.Mask())
+	default:
+		ledger.Raise(catalog.DoubtMissedStores, indexer.Device.Mask())
+	}
+}

@@ -1,0 +1,133 @@
+package catalog
+
+import (
+	"fmt"
+	"math/bits"
+	"strings"
+)
+
+// Doubts is a set of reasons why a rank's scores may be too low or too high. Package cluster/ingest/internal/doubt
+// says how they begin and end, and docs/guarantees.md describes them for users.
+type Doubts uint64
+
+// The reasons. Their bits are stored in the Raft log, so a new one goes at the end, with its row in reasons.
+const (
+	DoubtJoining Doubts = 1 << iota
+	DoubtBehind
+	DoubtDead
+	DoubtEventsLost
+	DoubtMissedStores
+	DoubtMemoryLimit
+	DoubtDegraded
+	DoubtUnknownEvents
+	DoubtUnusableStores
+	DoubtNoRemovals
+	DoubtExpired
+	DoubtClearedTiers
+	DoubtUntrackedGroup
+	DoubtNoFullAttention
+	DoubtChunkedAttention
+	DoubtPartialBlocks
+	DoubtUncertainCopies
+	DoubtOverCapacity
+	DoubtPoolName
+	DoubtPoolKeys
+	DoubtPoolUnresolved
+	DoubtPoolEvictions
+	endOfDoubts
+)
+
+// Direction says how a score may differ from the engine's cache.
+type Direction uint8
+
+// The directions. A reason has one or both.
+const (
+	TooLow Direction = 1 << iota
+	TooHigh
+)
+
+// Reason describes one doubt.
+type Reason struct {
+	Name      string // in responses
+	Direction Direction
+	Text      string // completes "the score may be too low, because"
+}
+
+var reasons = map[Doubts]Reason{
+	DoubtJoining:          {"joining", TooLow, "its engine's earlier events have not arrived yet"},
+	DoubtBehind:           {"behind", TooLow | TooHigh, "its stream is disconnected, paused or fetching missed events"},
+	DoubtDead:             {"dead", TooLow, "its engine is unreachable, so its blocks are not credited"},
+	DoubtEventsLost:       {"events_lost", TooLow, "it was cleared after events were lost"},
+	DoubtMissedStores:     {"missed_stores", TooLow, "its engine may hold blocks whose stores were missed"},
+	DoubtMemoryLimit:      {"memory_limit", TooLow, "a full node has dropped some of its blocks"},
+	DoubtDegraded:         {"degraded", TooLow | TooHigh, "events were lost, and its blocks were kept"},
+	DoubtUnknownEvents:    {"unknown_events", TooLow | TooHigh, "events of an unknown type were skipped"},
+	DoubtUnusableStores:   {"unusable_stores", TooLow, "some of its stores could not be indexed"},
+	DoubtNoRemovals:       {"no_removals", TooHigh, "one of its lower tiers announces no removals"},
+	DoubtExpired:          {"expired", TooLow, "blocks of a tier without removals have expired in the index"},
+	DoubtClearedTiers:     {"cleared_tiers", TooLow, "a clear named no tier, so lower tiers may have kept their blocks"},
+	DoubtUntrackedGroup:   {"untracked_group", TooHigh, "a hit also depends on a cache group that is not tracked"},
+	DoubtNoFullAttention:  {"no_full_attention", TooLow, "its model has no full attention, so its events omit block positions"},
+	DoubtChunkedAttention: {"chunked_attention", TooLow, "its engine does not publish the size of its attention chunks"},
+	DoubtPartialBlocks:    {"partial_blocks", TooLow, "its engine can resume inside a block"},
+	DoubtUncertainCopies:  {"uncertain_copies", TooLow, "a second copy of a block could not be told from a full report"},
+	DoubtOverCapacity:     {"over_capacity", TooHigh, "the index has more of its blocks than its engine can hold"},
+	DoubtPoolName:         {"pool_name", TooLow, "no name in the pool's keys fits the model"},
+	DoubtPoolKeys:         {"pool_keys", TooLow, "some of the pool's keys cannot be used"},
+	DoubtPoolUnresolved:   {"pool_unresolved", TooLow, "the pool holds blocks whose tokens are not known yet"},
+	DoubtPoolEvictions:    {"pool_evictions", TooHigh, "the pool may have evicted blocks without announcing it"},
+}
+
+// Each yields the set's doubts one by one. It omits those of a later release.
+func (d Doubts) Each(yield func(Doubts) bool) {
+	for rest := d & (endOfDoubts - 1); rest != 0; rest &= rest - 1 {
+		if !yield(1 << bits.TrailingZeros64(uint64(rest))) {
+			return
+		}
+	}
+}
+
+// Reason describes a single doubt.
+func (d Doubts) Reason() Reason { return reasons[d] }
+
+// Names returns the names of the set's reasons.
+func (d Doubts) Names() (names []string) {
+	for one := range d.Each {
+		names = append(names, one.Reason().Name)
+	}
+	return names
+}
+
+// String joins the names.
+func (d Doubts) String() string { return strings.Join(d.Names(), ", ") }
+
+// SetDoubts replaces the doubts that an incarnation's ingest node reports. It does nothing for another incarnation.
+// A new incarnation keeps them until they are replaced, so that no view has a cleared rank without its doubt.
+func (c *Catalog) SetDoubts(index uint64, instance string, rank uint32, incarnation uint64, d Doubts) error {
+	w := c.workers[instance]
+	if w == nil || w.ranks[rank] == nil {
+		return fmt.Errorf("%w: instance %s dp_rank %d", ErrNotFound, instance, rank)
+	}
+	if r := w.ranks[rank]; r.Life == incarnation && r.Reported != d {
+		c.changedWorker(index, instance)
+		r.Reported = d
+	}
+	return nil
+}
+
+// Doubts returns all doubts of a rank: those that its ingest node reports, and those that its standing implies.
+func (g *Group) Doubts(r *Rank) Doubts {
+	switch {
+	case r.Standing == Current:
+		return r.Reported
+	case r.Standing == Dead:
+		return DoubtDead // nothing is credited, so no other reason matters
+	case g.Joining(r.Slot):
+		return DoubtJoining | r.Reported&DoubtEventsLost
+	case r.Standing == Untracked:
+		return r.Reported | DoubtUntrackedGroup
+	case r.Standing == Unindexed:
+		return r.Reported | DoubtUnusableStores
+	}
+	return r.Reported | DoubtBehind
+}
