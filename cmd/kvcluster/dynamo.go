@@ -34,7 +34,7 @@ type dynamoCmd struct {
 	HandOverTimeout  time.Duration `help:"Time to keep serving at shutdown while discovery cannot be changed. After it, the exit code is 1." default:"20s"`
 	RPCPort          *uint16       `help:"Port for the queries of Dynamo's frontends; 0 = any free one. Default: DYN_TCP_RPC_PORT, or 0." name:"rpc-port" placeholder:"PORT"`
 	MetricsListen    string        `help:"Serve /metrics, /health and /ready at this HTTP address. Default: DYN_SYSTEM_PORT, if set." placeholder:"ADDRESS"`
-	AllowFrontends   []string      `help:"Networks and IP addresses that this process may connect to: Dynamo's frontends and the other indexers. Default: all." placeholder:"CIDR"`
+	AllowFrontends   []string      `help:"The only networks and IP addresses that get responses and test queries: Dynamo's frontends and the other indexers. Default: the caller's address, and those in discovery." placeholder:"CIDR"`
 	NoRouterKVEvents bool          `name:"no-router-kv-events" hidden:""`
 	responsePortFlag
 	spreadFlag

@@ -255,6 +255,29 @@ func TestCall(t *testing.T) {
 	}
 }
 
+func TestRedirects(t *testing.T) {
+	server := netip.MustParseAddr("192.0.2.1")
+	for _, c := range []struct {
+		caller, to string
+		want       bool
+	}{
+		{"192.0.2.2", "192.0.2.2", false},
+		{"::ffff:192.0.2.2", "192.0.2.2", false},
+		{"fe80::2%eth0", "fe80::2", false},
+		{"192.0.2.1", "127.0.0.1", false},
+		{"127.0.0.6", "192.0.2.2", false}, // Istio's sidecar
+		{"192.0.2.2", "192.0.2.3", true},
+		{"192.0.2.2", "192.0.2.1", true},
+		{"192.0.2.2", "127.0.0.1", true},
+		{"192.0.2.2", "0.0.0.0", true},
+	} {
+		caller := hostOf(net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr(c.caller), 1)))
+		if got := redirects(server, caller, netip.MustParseAddr(c.to)); got != c.want {
+			t.Errorf("%s names %s: got %v", c.caller, c.to, got)
+		}
+	}
+}
+
 func TestHungHandlerStillGetsAResponseOut(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)

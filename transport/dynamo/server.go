@@ -39,6 +39,8 @@ type Server struct {
 	Timeout time.Duration
 	// MayRespond, if set, restricts the addresses that the server connects to. Its error refuses the request.
 	MayRespond func(netip.Addr) error
+	// MayRedirect, if set, is also asked if a caller on another machine names an address other than its own.
+	MayRedirect func(netip.Addr) error
 	// OnError is told of every request that gets no response.
 	OnError func(error)
 	// OnResponse, if set, is told of every request whose response was sent. It must not keep the request's body.
@@ -120,8 +122,8 @@ func (s *Server) read(ctx context.Context, conn net.Conn, running *workers) erro
 			continue
 		}
 		request, err := parseRequest(path, message)
-		if err == nil && s.MayRespond != nil {
-			err = s.MayRespond(request.replyTo.Addr())
+		if err == nil {
+			err = s.admit(conn, request.replyTo.Addr())
 		}
 		if err != nil {
 			s.OnError(fmt.Errorf("request from %s: %w", conn.RemoteAddr(), err))
@@ -147,6 +149,30 @@ func (s *Server) read(ctx context.Context, conn net.Conn, running *workers) erro
 		})
 	}
 }
+
+// admit decides whether the response to a request on conn may go to an address.
+func (s *Server) admit(conn net.Conn, to netip.Addr) error {
+	if s.MayRespond != nil {
+		if err := s.MayRespond(to); err != nil {
+			return err
+		}
+	}
+	if s.MayRedirect != nil && redirects(hostOf(conn.LocalAddr()), hostOf(conn.RemoteAddr()), plain(to)) {
+		return s.MayRedirect(plain(to))
+	}
+	return nil
+}
+
+// redirects reports whether a response would lend the server's place in the network to its caller. A caller on the
+// server's machine gains nothing, and may be a mesh's sidecar that hides the real one.
+func redirects(server, caller, to netip.Addr) bool {
+	return to != caller && caller != server && !caller.IsLoopback()
+}
+
+func hostOf(a net.Addr) netip.Addr { return plain(a.(*net.TCPAddr).AddrPort().Addr()) }
+
+// plain returns the form in which addresses are compared.
+func plain(a netip.Addr) netip.Addr { return a.Unmap().WithZone("") }
 
 // Ping checks that a Server at address reads requests. It sends a frame without a message, which only this package's
 // servers acknowledge.

@@ -41,7 +41,7 @@ const (
 // failing describes the recent requests without a response. It is immutable.
 type failing struct {
 	cause string // "" = too few to matter
-	total bool   // --allow-frontends has refused every request
+	total bool   // every request was refused for its response address
 }
 
 // requestSample has the totals at one time.
@@ -163,7 +163,7 @@ func (r *reporter) measureFailures() {
 // CollectMetrics implements metric.Source.
 func (q *QueryServer) CollectMetrics(s metric.Sink) {
 	s.Counter("kvcluster_dynamo_queries_total", "Queries from Dynamo's frontends.", q.counts.queries.Load())
-	s.Counter("kvcluster_dynamo_requests_total", "Queries, and requests that --allow-frontends refused.", q.counts.requests())
+	s.Counter("kvcluster_dynamo_requests_total", "Queries, and requests that were refused for their response address.", q.counts.requests())
 	s.Counter("kvcluster_dynamo_queries_unscored_total", "Queries that got an empty response in place of an error.", q.counts.unscored.Load())
 	s.Counter("kvcluster_dynamo_queries_partial_total", "Queries whose scores were partial or stale.", q.counts.partial.Load())
 	s.Counter("kvcluster_dynamo_requests_failed_total", "Requests that were refused, or whose response was not delivered.", q.counts.failed.Load())

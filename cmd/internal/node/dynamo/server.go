@@ -22,6 +22,7 @@ package dynamo
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"net"
@@ -43,7 +44,8 @@ type Config struct {
 	ResponsePort  uint16         // for the responses to test queries; 0 = chosen automatically
 	// Serves selects the Dynamo namespaces whose workers belong to this query server.
 	Serves func(namespace string) bool
-	// MayRespond, if set, restricts the addresses that responses go to.
+	// MayRespond, if set, decides which addresses get responses and pings. Otherwise a caller's own address and those
+	// in discovery do.
 	MayRespond func(netip.Addr) error
 	// Queries and Control are clients of the same nodes. Queries tries the next node after QueryTimeout.
 	Queries, Control *client.Client
@@ -114,11 +116,16 @@ func New(cfg Config, backend registry.Backend, log *slog.Logger) *QueryServer {
 func (q *QueryServer) Run(ctx context.Context, l net.Listener) error {
 	defer q.pinger.close()
 	serving, stopServing := context.WithCancel(context.WithoutCancel(ctx))
-	server := &plane.Server{Handle: q.query, OnResponse: q.noteResponse, OnPing: q.replyToPing, MayRespond: q.admit, OnError: func(err error) {
+	server := &plane.Server{Handle: q.query, OnResponse: q.noteResponse, OnPing: q.replyToPing, OnError: func(err error) {
 		q.faults.note(faultRequest, "%v", err)
 		q.counts.lastFailure.Store(&err)
 		q.counts.failed.Add(1)
 	}}
+	if q.cfg.MayRespond != nil {
+		server.MayRespond = q.countRefusals(q.cfg.MayRespond)
+	} else {
+		server.MayRedirect = q.countRefusals(q.requireDiscovered)
+	}
 	server.Timeout, server.Late = 2*q.cfg.QueryTimeout, new(plane.Scores).Append(nil) // a node in this process may hang
 	var running sync.WaitGroup
 	running.Go(func() { server.Serve(serving, l) })
@@ -133,16 +140,23 @@ func (q *QueryServer) Run(ctx context.Context, l net.Listener) error {
 	return err
 }
 
-// admit counts the requests whose response address is not allowed.
-func (q *QueryServer) admit(frontend netip.Addr) error {
-	if q.cfg.MayRespond == nil {
+func (q *QueryServer) countRefusals(check func(netip.Addr) error) func(netip.Addr) error {
+	return func(frontend netip.Addr) error {
+		err := check(frontend)
+		if err != nil {
+			q.counts.refused.Add(1)
+		}
+		return err
+	}
+}
+
+// requireDiscovered serves a frontend with several interfaces, which names the first one whatever its route here is.
+// Dynamo's other processes on its host announce the same. A loopback address in discovery says nothing about a remote caller.
+func (q *QueryServer) requireDiscovered(frontend netip.Addr) error {
+	if q.table.HasHost(frontend) && !frontend.IsLoopback() {
 		return nil
 	}
-	err := q.cfg.MayRespond(frontend)
-	if err != nil {
-		q.counts.refused.Add(1)
-	}
-	return err
+	return fmt.Errorf("the response address %s is neither the caller's nor in Dynamo's discovery; list the frontends and indexers in --allow-frontends", frontend)
 }
 
 // signal wakes one goroutine. Its capacity is 1.

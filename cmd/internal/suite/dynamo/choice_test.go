@@ -146,6 +146,24 @@ func TestWrongAllowListIsUnready(t *testing.T) {
 	awaitStatus(t, d.node, criticalProblems, "--allow-frontends")
 }
 
+func TestRemoteCallerCannotRedirectAResponse(t *testing.T) {
+	d := newTrial(t)
+	for _, listed := range []bool{false, true} {
+		var cfg dynamo.Config
+		if listed {
+			cfg.MayRespond = func(netip.Addr) error { return nil }
+		}
+		f := runQueryServerAt(t, "127.0.0.1:0", d.root, d.node, cfg)
+		f.awaitReadiness(http.StatusOK, "serving")
+		f.listener.remote.Store(true)
+		_, err := mockdynamo.Ask(t.Context(), &caller, f.target("dynamo"), model, nil)
+		refused := err != nil && strings.Contains(err.Error(), "neither the caller's nor in Dynamo's discovery")
+		if listed && err != nil || !listed && !refused {
+			t.Errorf("with the address listed: %v, got %v", listed, err)
+		}
+	}
+}
+
 func TestStatusShowsWhoServes(t *testing.T) {
 	d := newTrial(t)
 	const summary = "deployments.0.[name,served_by,fallback,query_servers.0.role]"

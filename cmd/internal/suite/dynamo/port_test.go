@@ -16,6 +16,7 @@ type mockPort struct {
 	accepted atomic.Int32
 	frozen   atomic.Bool // only the kernel accepts connections
 	denied   atomic.Bool // a sidecar accepts connections, and closes them
+	remote   atomic.Bool // callers seem to be on another machine
 
 	mu     sync.Mutex // guards the fields below
 	conns  []net.Conn
@@ -50,8 +51,15 @@ func (p *mockPort) Accept() (net.Conn, error) {
 	if p.closed || p.denied.Load() {
 		conn.Close()
 	}
+	if p.remote.Load() {
+		return remoteConn{conn}, nil
+	}
 	return conn, nil
 }
+
+type remoteConn struct{ net.Conn }
+
+func (remoteConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 1} }
 
 // Close also closes the connections, as the end of a process does.
 func (p *mockPort) Close() error {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -24,6 +25,31 @@ func take(t *testing.T, table *Table, ids map[Key]uint64) map[Key]uint64 {
 		}
 	}
 	return ids
+}
+
+func TestHostsFollowTheRecords(t *testing.T) {
+	table := NewTable()
+	endpoint, channel := Key{Name: "endpoint"}, Key{Name: "channel"}
+	at := func(address string) *Record {
+		return &Record{Transport: Transport{TCP: address + "/7/kv_indexer_query"}}
+	}
+	for i, step := range []struct {
+		records map[Key]*Record
+		want    []string
+	}{
+		{map[Key]*Record{channel: parse([]byte(`{"transport":{"kind":"Zmq","config":{"endpoint":"tcp://192.0.2.1:5"}}}`))}, []string{"192.0.2.1"}},
+		{map[Key]*Record{endpoint: at("192.0.2.1:6")}, []string{"192.0.2.1"}},
+		{map[Key]*Record{channel: nil}, []string{"192.0.2.1"}},
+		{map[Key]*Record{endpoint: at("[2001:db8::1]:6")}, []string{"2001:db8::1"}},
+		{map[Key]*Record{endpoint: at("name:6")}, nil},
+	} {
+		table.update(step.records)
+		for _, host := range []string{"192.0.2.1", "2001:db8::1"} {
+			if got := table.HasHost(netip.MustParseAddr(host)); got != slices.Contains(step.want, host) {
+				t.Errorf("step %d: HasHost(%s) = %v", i, host, got)
+			}
+		}
+	}
 }
 
 func TestFileChangesAddUpToTheDirectory(t *testing.T) {

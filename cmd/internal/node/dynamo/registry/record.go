@@ -5,8 +5,10 @@
 package registry
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
+	"net/netip"
 	"strings"
 
 	"github.com/tidwall/gjson"
@@ -103,6 +105,16 @@ type SourceMetadata struct {
 // Key returns the key of an Endpoint within its bucket.
 func (r *Record) Key() string {
 	return fmt.Sprintf("%s/%s/%s/%x", r.Namespace, r.Component, r.Endpoint, r.InstanceID)
+}
+
+// host returns the IP address of an Endpoint or a Channel. The record may be nil.
+func (r *Record) host() (netip.Addr, bool) {
+	if r == nil {
+		return netip.Addr{}, false
+	}
+	address, _, _ := strings.Cut(cmp.Or(r.Transport.TCP, strings.TrimPrefix(r.Transport.Config.Endpoint, "tcp://")), "/")
+	at, err := netip.ParseAddrPort(address)
+	return at.Addr().Unmap(), err == nil
 }
 
 // KeyOf returns the place of an Endpoint in a back end whose records move.

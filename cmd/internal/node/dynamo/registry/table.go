@@ -3,6 +3,7 @@ package registry
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"sync"
 	"time"
 )
@@ -55,6 +56,7 @@ type Table struct {
 	mu      sync.Mutex // guards the fields below
 	now     Snapshot
 	records map[Key]*Record
+	hosts   map[netip.Addr]int // the number of records that name each address
 	changes map[Key]Change     // since the last Take
 	relist  context.CancelFunc // ends the running Follow
 }
@@ -63,7 +65,7 @@ type Table struct {
 func NewTable() *Table {
 	return &Table{
 		changed: make(chan struct{}, 1), now: Snapshot{Err: errors.New("no response yet")},
-		records: map[Key]*Record{}, changes: map[Key]Change{}, relist: func() {},
+		records: map[Key]*Record{}, hosts: map[netip.Addr]int{}, changes: map[Key]Change{}, relist: func() {},
 	}
 }
 
@@ -132,6 +134,24 @@ func (t *Table) Channels() (channels []*Record) {
 	return channels
 }
 
+// HasHost reports whether an endpoint or a channel is at an IP address.
+func (t *Table) HasHost(host netip.Addr) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.hosts[host] > 0
+}
+
+func (t *Table) countHostLocked(r *Record, change int) {
+	host, ok := r.host()
+	if !ok {
+		return
+	}
+	t.hosts[host] += change
+	if t.hosts[host] == 0 {
+		delete(t.hosts, host)
+	}
+}
+
 func (t *Table) has(key Key) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -167,6 +187,8 @@ func (t *Table) setLocked(key Key, r *Record) {
 	if old == r {
 		return
 	}
+	t.countHostLocked(old, -1)
+	t.countHostLocked(r, 1)
 	if earlier, ok := t.changes[key]; ok {
 		old = earlier.Old
 	}
