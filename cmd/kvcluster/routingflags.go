@@ -70,7 +70,7 @@ type routingFlags struct {
 
 	ConversationMemory string `help:"Memory for the block hashes of conversations, whose later turns then wait for no tokenizer. As much again, and at least 16M, remembers their ranks. 0 = tokenize every request." default:"32M"`
 
-	AllowSidecarHeaders bool `help:"Forward the headers that name a prefill engine or another address to llm-d's sidecar, and serve SGLang's decode engines. Only for trusted clients."`
+	AllowSidecarHeaders bool `help:"Forward the headers and fields that name a prefill engine or another peer to an engine or its sidecar, and serve SGLang's decode engines. Only for trusted clients."`
 	spreadFlag
 	engineKeyFlag
 	credentialFlags

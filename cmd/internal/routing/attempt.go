@@ -80,6 +80,9 @@ func (a *Attempt) Responded(status int) http.Header {
 		a.End(Completed, nil)
 		return nil
 	}
+	if a.route.discreet {
+		return http.Header{"X-Kvcluster-Basis": {a.predicted.Basis}}
+	}
 	headers := http.Header{
 		"X-Kvcluster-Worker": {url.PathEscape(a.target.Worker)},
 		"X-Kvcluster-Rank":   {a.target.RankKey},

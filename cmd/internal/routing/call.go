@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/roles"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/screen"
 )
 
 // Call is one HTTP request at a front end. Only a POST to an inference route is routed by cache:
@@ -21,7 +21,10 @@ type Call struct {
 	route  string // the decoded path, without a gateway's prefix; "" = unknown
 	query  string
 
-	authorization, session, contentType, encoding string
+	authorization, session, contentType string
+	encoding                            string       // of the body; "" = none, and a list if it has several
+	salted                              bool         // see Salted
+	passing                             *screen.Body // see AdmitChunk
 
 	listed   bool // the path is exactly a client route
 	prefixed bool
@@ -31,7 +34,7 @@ type Call struct {
 
 // NewCall classifies a request by its method, its escaped path and query, and its headers. A
 // gateway that passes neither method nor target on gives "".
-func (f *Front) NewCall(method, target string, header func(name string) string) *Call {
+func (f *Front) NewCall(method, target string, header func(name string) (values []string)) *Call {
 	target, _, _ = strings.Cut(target, "#")
 	path, query, _ := strings.Cut(target, "?")
 	if decoded, err := url.PathUnescape(path); err == nil {
@@ -45,12 +48,12 @@ func (f *Front) NewCall(method, target string, header func(name string) string) 
 		method:        cmp.Or(method, http.MethodPost),
 		route:         path,
 		query:         query,
-		authorization: header("Authorization"),
-		contentType:   header("Content-Type"),
-		encoding:      cmp.Or(header("X-Body-Compressed"), header("Content-Encoding")), // the first is SGLang's
+		authorization: cmp.Or(header("Authorization")...),
+		contentType:   cmp.Or(header("Content-Type")...),
+		encoding:      encodingOf(header),
 	}
 	if name := f.core.cfg.SessionHeader; name != "" {
-		c.session = header(name)
+		c.session = cmp.Or(header(name)...)
 	}
 	if path != "" {
 		c.classifyPath(path)
@@ -89,16 +92,12 @@ func (c *Call) HeaderBytes() int {
 	return len(c.route) + len(c.query) + len(c.authorization) + len(c.session) + len(c.contentType) + len(c.encoding)
 }
 
-// Route routes the call. The front end sets Body, Eligible and ResponseHidden in req.
+// Route routes the call. The front end sets Body, Eligible and ResponseHidden in req. It then
+// forwards what Body holds, which Route may have changed; see Salted.
 func (c *Call) Route(ctx context.Context, req Request) (*Route, *apierror.Error) {
 	f := c.front
-	req.Body.Complete()
-	data, held := req.Body.Bytes()
-	if !held {
-		return nil, budget.ErrSlowBody
-	}
 	defer req.Body.Discharge()
-	view, refusal := budget.View(ctx, f.core.bodies, data, c.contentType, c.encoding, c.modelInURL())
+	view, refusal := c.admitBody(ctx, req.Body)
 	if refusal != nil {
 		return nil, refusal
 	}
@@ -114,6 +113,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 	if f.cfg.Gateway { // it often replaces the client's key after routing
 		req.Authorization = cmp.Or(f.core.EngineAuthorization(), c.authorization)
 	}
+	req.HasKey = c.hasKey
 	route, refusal := f.core.Route(ctx, req)
 	confirmsModel := refusal == ErrNoEngine || refusal == roles.ErrDisaggregated
 	if confirmsModel && req.Lenient && !f.cfg.Gateway {
@@ -124,7 +124,7 @@ func (c *Call) Route(ctx context.Context, req Request) (*Route, *apierror.Error)
 
 // routingPath returns Request.Path, which is "/" for a request that goes by load.
 func (c *Call) routingPath(ctx context.Context) string {
-	switch f := c.front; {
+	switch {
 	case c.route == "":
 		return ""
 	case c.method == http.MethodOptions:
@@ -132,10 +132,14 @@ func (c *Call) routingPath(ctx context.Context) string {
 		return c.route
 	case c.method != http.MethodPost || !request.HasPrompt(c.route):
 	// If the gateway keeps the prefix, the request reaches an unknown route, which may need no key.
-	case !c.prefixed || f.cfg.GatewayAuth || f.checkKey(ctx, nil, c.authorization) == nil:
+	case !c.prefixed || c.hasKey(ctx):
 		return c.route
 	}
 	return "/"
+}
+
+func (c *Call) hasKey(ctx context.Context) bool {
+	return c.front.cfg.GatewayAuth || c.front.checkKey(ctx, nil, c.authorization) == nil
 }
 
 // Next books the next attempt. For a keyless route it first has that engine check the client's key.

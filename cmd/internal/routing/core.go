@@ -57,7 +57,7 @@ type Config struct {
 	OnLongQueue func(long bool)
 	// ConversationMemory is the bytes for the block hashes of conversations; 0 = tokenize every request.
 	ConversationMemory int
-	// AllowSidecarHeaders lets clients name the prefill engine to a sidecar.
+	// AllowSidecarHeaders lets clients name an engine's peers, in headers and in the body.
 	AllowSidecarHeaders bool
 }
 

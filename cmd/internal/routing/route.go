@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/adapters"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
@@ -40,6 +41,8 @@ type Request struct {
 	Authorization string
 	// Client is the client's own Authorization value.
 	Client string
+	// HasKey reports whether the engines accept the client; nil = they do.
+	HasKey func(context.Context) bool
 	// Session is the value of Config.SessionHeader.
 	Session string
 	// Eligible limits the engines by IP address and port; nil = all, with or without one.
@@ -62,6 +65,7 @@ type Route struct {
 	adapter  bool   // it names a LoRA adapter
 	stream   bool   // the client asked for an event stream
 	hidden   bool   // see Request.ResponseHidden
+	discreet bool   // the scores may cover other tenants' prompts, so the client is not told the decision
 	tried    []*upstream.Engine
 }
 
@@ -116,6 +120,7 @@ func (r *Route) parse(req Request) *parsed {
 	}
 	r.path = p.Path
 	p.Work = p.Fields.Work(p.Path)
+	p.HasKey = req.HasKey
 	r.work = p.Work
 	r.stream = p.Fields["stream"].Bool()
 	r.request = scheduler.Request{
@@ -168,6 +173,7 @@ func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusa
 	}
 	r.request.Targets = targets
 	r.adapter = p.Model.Lora != ""
+	r.discreet = p.Model.Dialects.Has(dialect.EventsOmitSalts)
 	return nil
 }
 

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"context"
+	"net/http"
 	"os"
 	"regexp"
 	"slices"
@@ -67,15 +68,18 @@ func FuzzCall(f *testing.F) {
 	f.Add("GET", "/v1/models/..%2f..%2fsleep?model=m", "", "zstd", []byte("\x28\xb5\x2f\xfd\x20\x02\x11\x00\x00{}"))
 	f.Fuzz(func(t *testing.T, method, target, contentType, encoding string, data []byte) {
 		core := &Core{bodies: budget.New(MinBodyMemory)}
-		c := (&Front{core: core}).NewCall(method, target, func(name string) string {
-			return map[string]string{"Content-Type": contentType, "Content-Encoding": encoding}[name]
-		})
+		c := (&Front{core: core}).NewCall(method, target, http.Header{"Content-Type": {contentType}, "Content-Encoding": {encoding}}.Values)
 		if c.Listed() && (slices.Contains(strings.Split(c.route, "/"), "..") || !c.keyless && method != "OPTIONS" && !isGuarded(c.route)) {
 			t.Errorf("%s %s is forwarded as %+v", method, target, c)
 		}
-		if view, _ := budget.View(context.Background(), core.bodies, data, c.contentType, c.encoding, c.modelInURL()); view != nil {
+		body, _ := core.NewBody(0) // only a length can be refused
+		if refusal := body.Finish(context.Background(), data); refusal != nil {
+			t.Fatalf("%s", refusal.Body)
+		}
+		if view, _ := c.admitBody(context.Background(), body); view != nil {
 			view.Release()
 		}
+		body.Release()
 		if used := core.bodies.Used(); used != 0 {
 			t.Errorf("%d bytes remain", used)
 		}

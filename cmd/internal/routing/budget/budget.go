@@ -286,6 +286,21 @@ func (b *Body) Charge(bytes int) bool {
 	return true
 }
 
+// Replace gives a complete body other content, without waiting for memory. The old content counts
+// until the body is released, because routing may still read it.
+func (b *Body) Replace(data []byte) *apierror.Error {
+	b.Complete()
+	if b.grant.Grow(context.Background(), quota.Need{Bytes: int64(cap(data)), Limit: b.budget.limitFor(cap(data))}, 0) != nil {
+		return ErrOverloaded
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.released {
+		b.data = data
+	}
+	return nil
+}
+
 // Discharge ends all charges.
 func (b *Body) Discharge() {
 	b.mu.Lock()

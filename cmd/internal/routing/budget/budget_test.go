@@ -151,7 +151,7 @@ func TestCompressedBodyWithoutMemoryStillNamesItsModel(t *testing.T) {
 	_ = w.Close()
 	withBudget(t, MinMemory, func(u uploads) {
 		for _, want := range []string{text, `{"model":"org/m"}`} {
-			view, err := decodedView(u.Context(), u.memory, "gzip", compressed.Bytes())
+			view, _, err := u.memory.Decode(u.Context(), "gzip", compressed.Bytes(), io.Discard)
 			if err != nil {
 				u.Fatalf("%s", err.Body)
 			}
@@ -261,7 +261,7 @@ func TestTextPassesAQueueOfImagesWithoutLengths(t *testing.T) {
 				if waited, err := u.stream(ctx, c.text, 0); err != nil || waited > 0 {
 					u.Errorf("%+v: %v after %v", c, err, waited)
 				}
-				view, _ := decodedView(u.Context(), u.memory, "gzip", compressed.Bytes())
+				view, _, _ := u.memory.Decode(u.Context(), "gzip", compressed.Bytes(), io.Discard)
 				if view == nil {
 					u.Errorf("%+v: a compressed text has no view", c)
 					continue

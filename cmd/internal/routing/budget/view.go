@@ -7,7 +7,7 @@ import (
 	"io"
 	"mime"
 	"mime/multipart"
-	"strings"
+	"net/http"
 
 	"github.com/klauspost/compress/gzip"
 	"github.com/klauspost/compress/zlib"
@@ -28,27 +28,14 @@ const (
 	maxModelName = 1 << 10
 )
 
-// View returns the JSON that stands for a request in routing, or nil if that is its own body.
-// The engine always receives the original. A request without data stands for urlModel.
-func View(ctx context.Context, memory *Memory, data []byte, contentType, encoding, urlModel string) (*Body, *apierror.Error) {
-	switch encoding := strings.ToLower(encoding); {
-	case len(data) == 0:
-		return modelView(ctx, memory, urlModel)
-	case encoding != "" && encoding != "identity":
-		return decodedView(ctx, memory, encoding, data)
-	case strings.HasPrefix(strings.ToLower(contentType), "multipart/"):
-		return modelView(ctx, memory, modelInForm(contentType, data))
-	}
-	return nil, nil
-}
-
-// modelView returns a request that names only a model, or nil without a name.
-func modelView(ctx context.Context, memory *Memory, name string) (*Body, *apierror.Error) {
+// ModelView returns a request that names only a model, or nil without a name. It stands for a
+// request in routing.
+func (m *Memory) ModelView(ctx context.Context, name string) (*Body, *apierror.Error) {
 	if name == "" {
 		return nil, nil
 	}
 	text := append(gjson.AppendJSONString([]byte(`{"model":`), name), '}')
-	view := memory.newBody(len(text))
+	view := m.newBody(len(text))
 	if refusal := view.Append(ctx, text); refusal != nil {
 		view.Release()
 		return nil, refusal
@@ -56,7 +43,8 @@ func modelView(ctx context.Context, memory *Memory, name string) (*Body, *apierr
 	return view, nil
 }
 
-func modelInForm(contentType string, data []byte) string {
+// ModelInForm returns the model that a multipart body names, or "".
+func ModelInForm(contentType string, data []byte) string {
 	_, params, _ := mime.ParseMediaType(contentType) // without a boundary there are no parts
 	form := multipart.NewReader(bytes.NewReader(data), params["boundary"])
 	for range maxFormParts {
@@ -72,31 +60,32 @@ func modelInForm(contentType string, data []byte) string {
 	return ""
 }
 
-// decodedView returns as much of data as can be decoded; the engine rejects an encoding that is
-// unknown or corrupt. If the content finds no memory, the view names only its model: waiting for
-// memory while holding the original could deadlock.
-func decodedView(ctx context.Context, memory *Memory, encoding string, data []byte) (*Body, *apierror.Error) {
-	workspace := memory.quota.NewGrant(nil, nil)
+// Decode returns the content of compressed data, all of which it also writes to observer. If the
+// content finds no memory, the view is not whole, and at most names its model: waiting for memory
+// while holding the original could deadlock.
+func (m *Memory) Decode(ctx context.Context, encoding string, data []byte, observer io.Writer) (view *Body, whole bool, refusal *apierror.Error) {
+	workspace := m.quota.NewGrant(nil, nil)
 	defer workspace.Release()
 	// Large bodies cannot fill the last quarter of the budget.
-	need := quota.Need{Bytes: int64(decoderBytes + zstdWindow(data)), Limit: int64(memory.limit)}
+	need := quota.Need{Bytes: int64(decoderBytes + zstdWindow(data)), Limit: int64(m.limit)}
 	if workspace.Grow(ctx, need, bodyWait) != nil {
-		return nil, apierror.UnlessCanceled(ctx, ErrOverloaded)
+		return nil, false, apierror.UnlessCanceled(ctx, ErrOverloaded)
 	}
 	decoder, err := newDecoder(encoding, data)
 	if err != nil {
-		return nil, nil
+		return nil, false, undecodable(encoding, err)
 	}
 	defer decoder.Close()
+	content := io.TeeReader(decoder, observer)
 	var model modelFinder
-	view := memory.newBody(0)
+	view = m.newBody(0)
 	fits := true
 	chunk := make([]byte, 32<<10)
 	for size, n := 0, 0; err == nil; size += n {
-		n, err = decoder.Read(chunk)
+		n, err = content.Read(chunk)
 		if size+n > MaxBody {
 			view.Release()
-			return nil, errBodyTooLarge
+			return nil, false, errBodyTooLarge
 		}
 		model.scanner.Write(chunk[:n], modelPath, &model)
 		if fits && view.TryAppend(chunk[:n]) != nil {
@@ -104,12 +93,24 @@ func decodedView(ctx context.Context, memory *Memory, encoding string, data []by
 			view.Release()
 		}
 	}
-	if fits {
+	switch {
+	case !errors.Is(err, io.EOF):
+		view.Release()
+		return nil, false, undecodable(encoding, err)
+	case fits:
 		view.Complete()
-		return view, nil
+		return view, true, nil
 	}
 	workspace.Release()
-	return modelView(ctx, memory, model.name)
+	view, refusal = m.ModelView(ctx, model.name)
+	return view, false, refusal
+}
+
+// undecodable refuses a body of which an engine might read more than the router has.
+func undecodable(encoding string, cause error) *apierror.Error {
+	return apierror.New(http.StatusUnsupportedMediaType, "unreadable_body",
+		"cannot decode the request body as %.40q: %v; send it uncompressed, or compress it once with gzip, deflate or zstd with a window of at most %d MiB",
+		encoding, cause, maxZstdWindow>>20)
 }
 
 var modelPath = jsonscan.NewPaths(map[string]int{"model": 1})

@@ -3,12 +3,12 @@
 package dialect
 
 import (
-	"strconv"
-	"strings"
+	"fmt"
+	"slices"
 )
 
 // Dialect is a set of traits.
-type Dialect uint16
+type Dialect uint32
 
 // The traits.
 const (
@@ -26,6 +26,7 @@ const (
 	ReportsRole                                // its /server_info says whether it runs only prefill or only decode, and its adapter slots
 	PromptLogprobs                             // prompt_logprobs and echo make it compute the whole prompt
 	AdapterMetric                              // its /metrics names the adapters that it has used, and its slots for them
+	EventsOmitSalts                            // its events show a salted prompt as a plain one
 )
 
 // The dialects. An unknown engine is read as vLLM, but may still refuse after message_start.
@@ -42,17 +43,23 @@ func Of(owner string) Dialect {
 		return VLLM
 	case "sglang":
 		return SGLang
+	case "tensorrt_llm":
+		return Unknown | EventsOmitSalts
 	}
 	return Unknown
 }
 
-// Outgrown returns the traits that a version of SGLang no longer has. An unknown version has them all.
-func Outgrown(version string) Dialect {
-	major, _, _ := strings.Cut(version, ".")
-	if n, err := strconv.Atoi(major); err == nil && n >= 1 {
-		return EventsMayOmitAdapters
+// OfSGLang returns the dialect of a version of SGLang, which may be unknown.
+func OfSGLang(version string) Dialect {
+	release := make([]int, 3)
+	read, _ := fmt.Sscanf(version, "%d.%d.%d", &release[0], &release[1], &release[2]) // a missing number is 0
+	switch {
+	case release[0] >= 1:
+		return SGLang &^ EventsMayOmitAdapters
+	case read > 0 && slices.Compare(release, []int{0, 5, 18}) < 0:
+		return SGLang | EventsOmitSalts
 	}
-	return 0
+	return SGLang
 }
 
 // Has reports whether d has all the traits.

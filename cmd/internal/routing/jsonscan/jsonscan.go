@@ -3,19 +3,26 @@
 // not validate: malformed JSON yields unspecified values, but the same ones for any chunking.
 package jsonscan
 
-import "strings"
+import (
+	"bytes"
+	"cmp"
+	"strings"
+)
 
 const (
 	// MaxValue is the length of the longest value that is reported in full.
 	MaxValue = 128
-	maxDepth = 7
-	element  = "[]"
+	// OtherMember in a path stands for the members that no other path names.
+	OtherMember = "*"
+	maxDepth    = 7
+	element     = "[]"
 )
 
 // Paths is an immutable set of paths, each with a positive label.
 type Paths struct {
 	label   int
 	members map[string]*Paths
+	other   *Paths
 	element *Paths
 }
 
@@ -48,6 +55,7 @@ func (p *Paths) add(step string) *Paths {
 	if p.members[step] == nil {
 		p.members[step] = new(Paths)
 	}
+	p.other = p.members[OtherMember]
 	return p.members[step]
 }
 
@@ -59,8 +67,9 @@ const (
 	Literal Kind = iota
 	// String is reported without its quotes, and with its escapes as written.
 	String
-	// Container is an object or an array. It is reported when it begins, without text.
-	Container
+	// Object and Array are reported when they begin, without text.
+	Object
+	Array
 )
 
 // Visitor receives what a Scanner finds.
@@ -74,6 +83,9 @@ type Visitor interface {
 
 // Scanner reads a sequence of JSON objects and arrays. The zero value is at the start of one.
 type Scanner struct {
+	// Key maps a key, as it is written and cut like a value, to its name in paths; nil = it is that name.
+	Key func(written []byte) string
+
 	open    [maxDepth]container // the open containers that a path leads through
 	depth   int                 // of open
 	skipped int                 // open containers inside those
@@ -130,12 +142,7 @@ func (s *Scanner) keep(text []byte) {
 
 // readString returns the position of the closing quote, or len(chunk).
 func (s *Scanner) readString(chunk []byte, v Visitor) int {
-	end := 0
-	escaped := s.escaped
-	for ; end < len(chunk) && (escaped || chunk[end] != '"'); end++ {
-		escaped = !escaped && chunk[end] == '\\'
-	}
-	s.escaped = escaped
+	end := s.closingQuote(chunk)
 	if s.wantKey || s.next != nil {
 		s.keep(chunk[:end])
 	}
@@ -143,7 +150,7 @@ func (s *Scanner) readString(chunk []byte, v Visitor) int {
 		return end
 	}
 	if s.wantKey {
-		s.next = s.open[s.depth-1].paths.members[string(s.kept())]
+		s.next = s.member(s.open[s.depth-1].paths)
 		s.wantKey = false
 	} else {
 		s.report(String, v)
@@ -151,6 +158,36 @@ func (s *Scanner) readString(chunk []byte, v Visitor) int {
 	s.inString = false
 	s.length = 0
 	return end
+}
+
+// closingQuote returns the position of the first quote that is not escaped, or len(chunk).
+func (s *Scanner) closingQuote(chunk []byte) int {
+	for from := 0; ; {
+		end := len(chunk)
+		if i := bytes.IndexByte(chunk[from:], '"'); i >= 0 {
+			end = from + i
+		}
+		before := end
+		for before > from && chunk[before-1] == '\\' {
+			before--
+		}
+		odd := (end-before)%2 == 1
+		carried := s.escaped && before == 0 // the run of backslashes began in the previous chunk
+		escaped := odd != carried
+		s.escaped = escaped && end == len(chunk)
+		if !escaped || end == len(chunk) {
+			return end
+		}
+		from = end + 1
+	}
+}
+
+// member returns where the key that was just read leads.
+func (s *Scanner) member(object *Paths) *Paths {
+	if s.Key != nil {
+		return cmp.Or(object.members[s.Key(s.kept())], object.other)
+	}
+	return cmp.Or(object.members[string(s.kept())], object.other)
 }
 
 func (s *Scanner) endLiteral(v Visitor) {
@@ -173,7 +210,11 @@ func (s *Scanner) begin(object bool, root *Paths, v Visitor) {
 		at = root
 	}
 	s.length = 0
-	s.report(Container, v)
+	if object {
+		s.report(Object, v)
+	} else {
+		s.report(Array, v)
+	}
 	if at == nil || s.depth == maxDepth {
 		s.skipped++
 	} else {

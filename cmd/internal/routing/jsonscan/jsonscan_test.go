@@ -31,10 +31,12 @@ func scan(text []byte, size int) (r record) {
 
 // walk finds the same values in a decoded document.
 func (r *record) walk(path string, value any) {
-	kind := Container
+	kind := Object
 	var text []byte
 	switch value.(type) {
-	case map[string]any, []any:
+	case map[string]any:
+	case []any:
+		kind = Array
 	case string:
 		text, _ = json.Marshal(value)
 		kind = String
@@ -64,6 +66,7 @@ func FuzzScanner(f *testing.F) {
 	for _, seed := range []string{
 		`{"a":{"b":12,"x":{"b":1}},"c":[{"a":"x\"\\"},[{"a":1}],{"a":null}],"d":{"a":1},"[]":1,"a.b":1}`, `[1,"",[2],{}]`,
 		`{"a":{"a":{"a":{"a":{"a":{"a":{"a":[1]}}}}},"b":true}}`, `{"a":"` + strings.Repeat("x", 300) + `"}`, `}{"a"[,"a":1 2}]]`,
+		`{"a":"\\\"\\\\","c":[{"a":"\"\"\n"}]}`,
 	} {
 		f.Add([]byte(seed), uint8(0))
 	}

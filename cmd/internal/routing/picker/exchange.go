@@ -15,7 +15,6 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/roles"
 )
 
 const (
@@ -31,6 +30,13 @@ var errResponded = errors.New("responded")
 
 var errTooManyStreams = apierror.New(http.StatusTooManyRequests, "overloaded",
 	"the endpoint picker has too many requests in progress; retry later, or raise --max-streams")
+
+// errPartialBody refuses a body whose rest would reach the engine unscreened.
+var errPartialBody = apierror.New(http.StatusRequestEntityTooLarge, "body_too_large",
+	"the request body exceeds the gateway's buffer; raise its limit, or set request_body_mode to FULL_DUPLEX_STREAMED")
+
+var errHiddenBody = apierror.New(http.StatusInternalServerError, "body_hidden",
+	"the gateway does not show request bodies to the endpoint picker; set request_body_mode to FULL_DUPLEX_STREAMED")
 
 type phase int
 
@@ -146,7 +152,7 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	method := header(h, ":method")
 	path := header(h, ":path")
 	x.phase = awaitingBody
-	x.call = x.server.front.NewCall(method, path, func(name string) string { return header(h, name) })
+	x.call = x.server.front.NewCall(method, path, func(name string) []string { return headerValues(h, name) })
 	var refusal *apierror.Error
 	x.releaseHeaders, refusal = x.server.front.HoldHeaders(x.call.HeaderBytes())
 	if refusal != nil {
@@ -163,6 +169,10 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	// In the other modes the gateway connects to an engine before the body arrives.
 	bodyPrecedesRouting := buffered || x.requestMode == duplex
 	needsBody := !h.GetEndOfStream() && !tunnel && bodyPrecedesRouting
+	hidden := x.requestMode == filterv3.ProcessingMode_NONE && !h.GetEndOfStream() && !tunnel
+	if hidden && !x.server.cfg.AllowSidecarHeaders {
+		return x.refuse(errHiddenBody)
+	}
 	var length int64
 	if needsBody {
 		length, _ = strconv.ParseInt(header(h, "content-length"), 10, 64) // 0 lets the body grow
@@ -180,7 +190,7 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	case !needsBody:
 		return x.forward(requestHeadersReply)
 	case buffered:
-		return x.stream.Send(requestHeadersReply(withoutDestination(x.forbiddenHeaders())))
+		return x.stream.Send(requestHeadersReply(withoutDestination(x.call.HeadersToRemove())))
 	}
 	return nil // the reply waits for the body
 }
@@ -197,7 +207,10 @@ func opensTunnel(method, upgrade string) bool {
 
 func (x *exchange) requestBody(b *extprocv3.HttpBody) error {
 	if x.phase == forwarded {
-		return x.passOn(requestBodyReply, x.requestMode, b.GetBody(), b.GetEndOfStream())
+		return x.passUnrouted(b)
+	}
+	if x.requestMode == filterv3.ProcessingMode_BUFFERED_PARTIAL && !b.GetEndOfStream() {
+		return x.refuse(errPartialBody)
 	}
 	add := x.request.Body.Append
 	if x.requestMode != duplex || b.GetEndOfStream() {
@@ -216,6 +229,16 @@ func (x *exchange) requestBody(b *extprocv3.HttpBody) error {
 	return nil
 }
 
+// passUnrouted passes on a chunk of a body that arrives after its destination was chosen.
+func (x *exchange) passUnrouted(b *extprocv3.HttpBody) error {
+	if x.call != nil {
+		if refusal := x.call.AdmitChunk(b.GetBody()); refusal != nil {
+			return x.refuse(refusal)
+		}
+	}
+	return x.passOn(requestBodyReply, x.requestMode, b.GetBody(), b.GetEndOfStream())
+}
+
 // forward routes the request and sends the destination in a reply of the given kind.
 func (x *exchange) forward(reply replyKind) error {
 	route, refusal := x.call.Route(x.stream.Context(), x.request)
@@ -226,15 +249,15 @@ func (x *exchange) forward(reply replyKind) error {
 		return x.refuse(refusal)
 	}
 	x.phase = forwarded
+	if x.call.Salted() {
+		body, _ := x.request.Body.Bytes() // only a body marked as sent is evicted
+		reply = withBody(reply, body, x.requestMode)
+	}
 	endpoints := []netip.AddrPort{x.attempt.Address()}
 	if !x.call.Keyless() {
 		endpoints = append(endpoints, x.attempt.Fallbacks(x.server.cfg.Fallbacks)...)
 	}
-	return x.stream.Send(destinationReply(reply, endpoints, x.attempt.Rank(), x.forbiddenHeaders()))
-}
-
-func (x *exchange) forbiddenHeaders() []string {
-	return roles.HeadersToRemove(x.server.cfg.AllowSidecarHeaders)
+	return x.stream.Send(destinationReply(reply, endpoints, x.attempt.Rank(), x.call.HeadersToRemove()))
 }
 
 // forwardStreamed replies to the headers and returns the body, which the gateway did not keep.

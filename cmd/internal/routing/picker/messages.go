@@ -1,11 +1,14 @@
 package picker
 
 import (
+	"cmp"
 	"net/http"
 	"net/netip"
+	"strconv"
 	"strings"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	filterv3 "github.com/envoyproxy/go-control-plane/envoy/extensions/filters/http/ext_proc/v3"
 	extprocv3 "github.com/envoyproxy/go-control-plane/envoy/service/ext_proc/v3"
 	typev3 "github.com/envoyproxy/go-control-plane/envoy/type/v3"
 	"google.golang.org/protobuf/types/known/structpb"
@@ -23,19 +26,17 @@ const (
 	subsetHintSpace = "envoy.lb.subset_hint"
 )
 
-// header returns a header's value. Envoy sends raw_value, and NGINX value.
-func header(h *extprocv3.HttpHeaders, name string) string {
+// headerValues returns all values of a header. Envoy sends raw_value, and NGINX value.
+func headerValues(h *extprocv3.HttpHeaders, name string) (values []string) {
 	for _, v := range h.GetHeaders().GetHeaders() {
-		if !strings.EqualFold(v.GetKey(), name) {
-			continue
+		if strings.EqualFold(v.GetKey(), name) {
+			values = append(values, cmp.Or(string(v.GetRawValue()), v.GetValue()))
 		}
-		if raw := v.GetRawValue(); len(raw) > 0 {
-			return string(raw)
-		}
-		return v.GetValue()
 	}
-	return ""
+	return values
 }
+
+func header(h *extprocv3.HttpHeaders, name string) string { return cmp.Or(headerValues(h, name)...) }
 
 func metadata(m *extprocv3.ProcessingRequest, namespace, key string) *structpb.Value {
 	return m.GetMetadataContext().GetFilterMetadata()[namespace].GetFields()[key]
@@ -111,6 +112,18 @@ func destinationReply(reply replyKind, endpoints []netip.AddrPort, rank string, 
 		balancerSpace: structpb.NewStructValue(&structpb.Struct{Fields: fields}),
 	}}
 	return message
+}
+
+// withBody makes a reply announce a changed body. It also carries that body, unless it is streamed.
+func withBody(reply replyKind, body []byte, mode filterv3.ProcessingMode_BodySendMode) replyKind {
+	return func(r *extprocv3.CommonResponse) *extprocv3.ProcessingResponse {
+		length := setHeaders(http.Header{"content-length": {strconv.Itoa(len(body))}})
+		r.HeaderMutation.SetHeaders = append(r.HeaderMutation.SetHeaders, length.SetHeaders...)
+		if mode != duplex {
+			r.BodyMutation = &extprocv3.BodyMutation{Mutation: &extprocv3.BodyMutation_Body{Body: body}}
+		}
+		return reply(r)
+	}
 }
 
 func streamed(chunk []byte, endOfStream bool) *extprocv3.CommonResponse {

@@ -18,7 +18,6 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/roles"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scan"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/upstream"
 )
@@ -163,13 +162,13 @@ func isWebSocket(r *http.Request) bool {
 	return r.Method == http.MethodGet && strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
 }
 
-func (p *Proxy) rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, body *upload) {
+func (d *delivery) rewrite(pr *httputil.ProxyRequest, attempt *routing.Attempt, body *upload) {
 	pr.SetURL(attempt.URL())
 	pr.Out.Header["X-Forwarded-For"] = pr.In.Header["X-Forwarded-For"]
 	pr.SetXForwarded()
 	out := pr.Out
 	// Attempt.Observe needs an uncompressed response.
-	for _, name := range append(roles.HeadersToRemove(p.cfg.AllowSidecarHeaders), upstream.RankHeader, "Accept-Encoding", "Expect") {
+	for _, name := range append(d.call.HeadersToRemove(), upstream.RankHeader, "Accept-Encoding", "Expect") {
 		out.Header.Del(name)
 	}
 	if !isWebSocket(pr.In) {

@@ -1,5 +1,5 @@
 // Package proxy is a reverse proxy for the client routes of vLLM and SGLang. It forwards each
-// request unchanged to the engine that package routing chooses.
+// request to the engine that package routing chooses.
 package proxy
 
 import (
@@ -141,7 +141,7 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *apierror.Error {
 		return refusal
 	}
 	defer release()
-	call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Get)
+	call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Values)
 	switch {
 	case !call.Listed() && (r.URL.Path == "/ui" || r.URL.Path == "/status"):
 		return apierror.New(http.StatusNotFound, "unknown_route", "this is the proxy; an index node serves %s, by default on port 8090", r.URL.Path)

@@ -150,7 +150,7 @@ func TestCompressedBodiesAreRoutedByCacheAndForwardedUnchanged(t *testing.T) {
 		}
 	}
 	for _, encoding := range []string{"br", "zstd"} {
-		if res, text := r.request("POST "+chatPath, "undecodable", "Content-Encoding", encoding); res.StatusCode != http.StatusOK {
+		if res, text := r.request("POST "+chatPath, "undecodable", "Content-Encoding", encoding); res.StatusCode != http.StatusUnsupportedMediaType {
 			t.Errorf("%s: %d %s", encoding, res.StatusCode, text)
 		}
 	}

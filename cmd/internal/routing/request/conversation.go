@@ -24,7 +24,7 @@ func (f Fields) Conversation(path, session string) uint64 {
 	case !HasPrompt(path):
 		return 0
 	case session != "":
-		return xxh3.HashString(session) | 1
+		return xxh3.HashString(session+f.Salt()) | 1
 	case path == MessagesPath:
 		d.content(f["system"])
 		d.messages(f["messages"])
@@ -45,7 +45,7 @@ func (f Fields) Conversation(path, session string) uint64 {
 	if d.bytes == 0 {
 		return 0
 	}
-	d.text(f["cache_salt"].Str)
+	d.text(f.Salt())
 	return d.Sum64() | 1
 }
 

@@ -48,7 +48,7 @@ func Parse(body []byte) (Fields, error) {
 	if !json.Valid(body) {
 		return nil, json.Unmarshal(body, new(struct{})) // for the position of the fault
 	}
-	root := gjson.Parse(unsafe.String(unsafe.SliceData(body), len(body)))
+	root := gjson.Parse(stringOf(body))
 	if !root.IsObject() && root.Type != gjson.Null {
 		return nil, errors.New("it is another JSON value")
 	}
@@ -68,12 +68,29 @@ func Parse(body []byte) (Fields, error) {
 	return f, nil
 }
 
+// stringOf and bytesOf share the memory of a text that does not change.
+func stringOf(text []byte) string { return unsafe.String(unsafe.SliceData(text), len(text)) }
+func bytesOf(text string) []byte  { return unsafe.Slice(unsafe.StringData(text), len(text)) }
+
 // Text returns a copy of a string field, or "" if it is absent or has another type.
 func (f Fields) Text(name string) string { return strings.Clone(f[name].Str) }
 
 // HasAny reports whether one of the fields is present and not null.
 func (f Fields) HasAny(names ...string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return f[name].Type != gjson.Null })
+}
+
+// urlSigns are the end of a key such as image_url, and the escapes by which it could be hidden.
+var urlSigns = []string{`url"`, `\u0075`, `\u0072`, `\u006c`, `\u006C`}
+
+// MayNameURL reports whether the messages may have media that an engine would fetch.
+func (f Fields) MayNameURL() bool {
+	for _, name := range []string{"messages", "input", "previous_input_messages"} {
+		if slices.ContainsFunc(urlSigns, func(sign string) bool { return strings.Contains(f[name].Raw, sign) }) {
+			return true
+		}
+	}
+	return false
 }
 
 // InferPath names the API of a request whose gateway does not pass the path on.
@@ -139,7 +156,7 @@ func tokenIDs(array string, reserve func(bytes int) bool) ([]uint32, error) {
 	if n := strings.Count(array, ",") + 1; n > maxTokens || !reserve(n*tokenBytes) {
 		return nil, ErrNoPrompt
 	}
-	tokens, err := tokenjson.Parse(unsafe.Slice(unsafe.StringData(array), len(array)))
+	tokens, err := tokenjson.Parse(bytesOf(array))
 	if err != nil {
 		return nil, ErrNoPrompt
 	}

@@ -16,21 +16,23 @@ import (
 var ErrDisaggregated = apierror.New(http.StatusServiceUnavailable, "disaggregated_fleet",
 	"the engines run only prefill or only decode: %s", api.DisaggregationAdvice)
 
-// sidecarHeaders name addresses that llm-d's sidecar then calls. Its own allowlist is off by default.
-var sidecarHeaders = []string{
+// peerHeaders name addresses that llm-d's sidecar or SGLang then calls. The sidecar's own allowlist
+// is off by default. Package screen has the fields of a body that do the same.
+var peerHeaders = []string{
 	"x-llm-d-prefiller-host-port", "x-prefiller-host-port",
 	"x-llm-d-encoder-hosts-ports", "x-encoder-hosts-ports",
 	"x-llm-d-kv-cache-source-host-port", "x-kv-cache-source-host-port",
 	"x-data-parallel-host-port",
+	"x-override-bootstrap-host", "x-override-bootstrap-port", "x-override-bootstrap-room", "x-sgl-supernode-peer",
 }
 
 // HeadersToRemove returns the lower-case names of the request headers that must not reach an
-// engine's sidecar. The caller may append to the result, but not modify it.
+// engine or its sidecar. The caller may append to the result, but not modify it.
 func HeadersToRemove(allowed bool) []string {
 	if allowed {
 		return nil
 	}
-	return sidecarHeaders[:len(sidecarHeaders):len(sidecarHeaders)]
+	return peerHeaders[:len(peerHeaders):len(peerHeaders)]
 }
 
 // Out returns why an engine that reports a role is out of service, or "". A decode engine can

@@ -272,7 +272,7 @@ func (s *Scanner) Value(label int, kind jsonscan.Kind, text []byte) {
 		e.isError = e.isError || string(text) == "error"
 		e.stored = string(text) == "response"
 	case labelError:
-		hasContent := kind == jsonscan.Container || kind == jsonscan.String && len(text) > 0
+		hasContent := kind == jsonscan.Object || kind == jsonscan.Array || kind == jsonscan.String && len(text) > 0
 		e.isError = e.isError || hasContent
 	case labelErrorCode:
 		e.numbered = cmp.Or(e.numbered, errorNumber(text))

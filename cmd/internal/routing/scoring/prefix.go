@@ -38,7 +38,7 @@ func (p *pass) remember(tokens engineapi.Tokens) client.Blocks {
 	if !p.remembers() || n < size || p.hasUnlocatedMedia(tokens) {
 		return client.Blocks{}
 	}
-	prompt := client.Query{Tokens: tokens.IDs, Lora: p.Model.Lora, Salt: p.Fields["cache_salt"].Str, Multimodal: tokens.Media}
+	prompt := client.Query{Tokens: tokens.IDs, Lora: p.Model.Lora, Salt: p.Fields.Salt(), Multimodal: tokens.Media}
 	hashes := prompthash.Blocks(prompt, size)
 	if hashes == nil {
 		return client.Blocks{}

@@ -10,7 +10,7 @@
 // With scores, the policy also learns the conversation's rank, because a score is only a lower bound.
 // That rank comes from this router's memory (memory.go), or from a peer (shared.go).
 // A name that several models serve takes these ways once for each model (parts.go).
-// A wrong memory costs at most a cache hit, because the request is forwarded unchanged.
+// A wrong memory costs at most a cache hit, because the request is forwarded whole.
 package scoring
 
 import (
@@ -285,7 +285,7 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 		return nil
 	}
 	hashed := p.remember(tokens)
-	salt := p.Fields.Text("cache_salt")
+	salt := p.Fields.Salt()
 	ids := tokens.IDs
 	if p.readable == 0 {
 		p.out.Basis = SkipsCache

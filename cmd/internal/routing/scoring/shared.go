@@ -78,7 +78,7 @@ func (p *pass) compareWithSession(tokens []uint32) {
 	if p.Session == "" || p.known.rank != 0 && !p.known.sessionOnly {
 		return
 	}
-	seed := blockhash.NamespaceSeed(p.Session, p.Fields.Text("cache_salt"))
+	seed := blockhash.NamespaceSeed(p.Session, p.Fields.Salt())
 	key := func(n int) uint64 { return p.sharedKey(blockhash.AppendTokens(nil, tokens[:n], n, seed)[0]) }
 	// Follow-ups leave no prefixes, so the length is that of the last prompt that got here.
 	lengthKey := p.sharedKey(seed)

@@ -114,9 +114,10 @@ type Job struct {
 	Reserve             func(bytes int) bool // grants the memory of the tokens
 	Bytes               int                  // of the body
 	Model               fleet.Model
-	Needs               dialect.Dialect // of the server; the tokens hold only for engines with these traits
-	Media               bool            // each server would fetch and process it again
-	Background          bool            // no request waits for it
+	Needs               dialect.Dialect            // of the server; the tokens hold only for engines with these traits
+	Media               bool                       // each server would fetch and process it again
+	HasKey              func(context.Context) bool // the engines accept the client; nil = they do
+	Background          bool                       // no request waits for it
 }
 
 var errNoTokenizer = errors.New("no tokenizer is available")
@@ -128,6 +129,9 @@ func (p *Pool) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) 
 		return engineapi.Tokens{}, request.ErrNoPrompt
 	case tokens != nil:
 		return truncated(job, engineapi.Tokens{IDs: tokens})
+	// A tokenizer fetches media. vLLM's /tokenize needs no key, and the picker may send its own.
+	case job.HasKey != nil && job.Fields.MayNameURL() && !job.HasKey(ctx):
+		return engineapi.Tokens{}, request.ErrNoPrompt
 	case job.Background:
 		return p.askIdle(ctx, job)
 	}

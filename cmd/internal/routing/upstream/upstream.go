@@ -63,7 +63,7 @@ type Engine struct {
 	// For dialect.ReportsRole. /server_info waits for the engine's scheduler, so it is not polled.
 	outForRole atomic.Pointer[string]
 	roleKnown  atomic.Bool
-	outgrown   atomic.Uint32 // the traits that its version no longer has
+	versioned  atomic.Uint32 // the dialect of its version; 0 = not read yet
 	adapters   adapterFacts
 }
 
@@ -118,7 +118,11 @@ func (e *Engine) BaseModel() engineapi.Model {
 
 // Dialect returns the engine's traits.
 func (e *Engine) Dialect() dialect.Dialect {
-	return dialect.Of(e.BaseModel().Owner) &^ dialect.Dialect(e.outgrown.Load())
+	d := dialect.Of(e.BaseModel().Owner)
+	if d == dialect.SGLang {
+		return cmp.Or(dialect.Dialect(e.versioned.Load()), d)
+	}
+	return d
 }
 
 // Relist runs List in the background, unless it already does, and then reads the use of adapters.
@@ -200,9 +204,10 @@ func (e *Engine) readRole(ctx context.Context) {
 
 func (e *Engine) adopt(settings engineapi.Settings) {
 	e.adapters.slots.Store(int32(min(settings.AdapterSlots, math.MaxInt32)))
-	outgrown := uint32(dialect.Outgrown(settings.Version))
-	if before := e.outgrown.Swap(outgrown); before != outgrown {
-		e.cfg.Relisted(e, before == 0)
+	before := e.Dialect()
+	first := e.versioned.Swap(uint32(dialect.OfSGLang(settings.Version))) == 0
+	if e.Dialect() != before {
+		e.cfg.Relisted(e, first)
 	}
 }
 

@@ -233,3 +233,25 @@ func TestEngineThatTheGatewayCannotReachLeavesService(t *testing.T) {
 		}
 	}
 }
+
+func TestFrontEndsKeepClientsApart(t *testing.T) {
+	for name, edit := range map[string]func(*Config){"proxy": nil, "picker": nil, "picker buffered": func(c *Config) { buffered(nil, c) }} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			command, _, _ := strings.Cut(name, " ")
+			f := startFrontEnd(t, command, edit)
+			for _, c := range routingtest.ScreenedRequests() {
+				if res, text := f.request(c.Line, c.Body, c.Headers...); res.StatusCode != c.Status {
+					t.Errorf("%s: %d %s", c.Name, res.StatusCode, text)
+				}
+			}
+			body := routingtest.Compress("gzip", `{"model":"sql","prompt":[1,2,3,4,5],"extra_key":"a"}`)
+			res, text := f.request("POST /v1/completions", body, "Content-Encoding", "gzip", "X-Override-Bootstrap-Host", "192.0.2.1")
+			got, header := f.engines[2].Last("/v1/completions")
+			leftOver := header.Get("Content-Encoding") + header.Get("X-Override-Bootstrap-Host")
+			if res.StatusCode != http.StatusOK || !strings.HasSuffix(got, `-","extra_key":"a"}`) || leftOver != "" {
+				t.Errorf("%d %s; the engine received %q with %v", res.StatusCode, text, got, header)
+			}
+		})
+	}
+}
