@@ -257,6 +257,10 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 			return ctx.Err()
 		}
 		if !r.retriable(err) {
+			// During an upgrade or a rotation, another node may already know the token.
+			if refusal, ok := errors.AsType[*Error](err); ok && refusal.Status == http.StatusUnauthorized {
+				c.at.CompareAndSwap(at, (at+1)%n)
+			}
 			return err
 		}
 		failed = append(failed, err)

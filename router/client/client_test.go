@@ -12,6 +12,24 @@ import (
 )
 
 // When a node does not respond, the client retries on the next one and stays there. A 404 is not retried.
+func TestCallAfterAnUnknownTokenGoesToTheNextNode(t *testing.T) {
+	var addresses []string
+	for _, status := range []int{http.StatusUnauthorized, http.StatusOK} {
+		node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) }))
+		defer node.Close()
+		addresses = append(addresses, node.URL)
+	}
+	c, err := New(addresses[0]+","+addresses[1], time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, refused := range []bool{true, false, false} {
+		if err := c.Post(t.Context(), "/register", struct{}{}, nil); (err != nil) != refused {
+			t.Errorf("call %d: %v", i, err)
+		}
+	}
+}
+
 func TestNextNode(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.63:0") // an address on which no other server takes the port
 	if err != nil {
