@@ -539,11 +539,11 @@ func referenceNormalise(named table) (result verdict) {
 			return refuse(SkipMalformed)
 		}
 		for _, x := range last {
-			token, ok := natural(x, math.MaxUint32)
+			token, ok := tokenOf(x)
 			if !ok {
 				return refuse(SkipMalformed)
 			}
-			ev.Tokens = append(ev.Tokens, uint32(token))
+			ev.Tokens = append(ev.Tokens, token)
 		}
 		ev.Lookahead = uint32(len(last))
 	}
@@ -662,21 +662,29 @@ func tokensOf(v any) (tokens []uint32, pairs, ok bool) {
 			if !isPair || len(p) != 2 {
 				return nil, true, false
 			}
-			a, okA := natural(p[0], math.MaxUint32)
-			b, okB := natural(p[1], math.MaxUint32)
+			a, okA := tokenOf(p[0])
+			b, okB := tokenOf(p[1])
 			if i == 0 {
-				tokens = append(tokens, uint32(a))
+				tokens = append(tokens, a)
 			}
-			if !okA || !okB || tokens[i] != uint32(a) {
+			if !okA || !okB || tokens[i] != a {
 				return nil, true, false
 			}
-			tokens = append(tokens, uint32(b))
+			tokens = append(tokens, b)
 			continue
 		}
-		u, good := natural(x, math.MaxUint32)
-		tokens, ok = append(tokens, uint32(u)), ok && good
+		u, good := tokenOf(x)
+		tokens, ok = append(tokens, u), ok && good
 	}
 	return tokens, pairs, ok
+}
+
+func tokenOf(v any) (uint32, bool) {
+	u, ok := natural(v, math.MaxUint64)
+	if high := uint32(u >> 32); high != 0 {
+		return (uint32(u) ^ high) | 0x80000000, ok
+	}
+	return uint32(u), ok
 }
 
 var digestKey = regexp.MustCompile(`@(?:[[:xdigit:]]{2}){0,56}([[:xdigit:]]{16})$`)

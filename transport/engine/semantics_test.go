@@ -76,7 +76,7 @@ func TestSkippedEvents(t *testing.T) {
 		{"removal with text for a hash", raw("\x92\xacBlockRemoved\x91\xa1x"), engine.SkipMalformed, 1},
 		{"removal with an empty digest", raw("\x92\xacBlockRemoved\x91\xc4\x00"), engine.SkipMalformed, 1},
 		{"store with a negative token", raw("\x84\xa4type\xabBlockStored" + hashes + "\x91\x01" + tokens + "\x91\xff" + size + "\x01"), engine.SkipMalformed, 0},
-		{"store with a token beyond 32 bits", raw("\x84\xa4type\xabBlockStored" + hashes + "\x91\x01" + tokens + "\x91\xcf\x00\x00\x00\x01\x00\x00\x00\x00" + size + "\x01"), engine.SkipMalformed, 0},
+		{"store with a token beyond 32 bits", raw("\x84\xa4type\xabBlockStored" + hashes + "\x91\x01" + tokens + "\x91\xcf\x00\x00\x00\x01\x00\x00\x00\x00" + size + "\x01"), engine.NumSkipReasons, 0},
 		{"store with a wide small token", raw("\x84\xa4type\xabBlockStored" + hashes + "\x91\x01" + tokens + "\x91\xd3\x00\x00\x00\x00\x00\x00\x00\x05" + size + "\x01"), engine.NumSkipReasons, 0},
 		{"pairs that do not continue", raw("\x84\xa4type\xabBlockStored" + hashes + "\x91\x01" + tokens + "\x92\x92\x01\x02\x92\x03\x04" + size + "\x02"), engine.SkipMalformed, 0},
 		{"pairs and single tokens", raw("\x84\xa4type\xabBlockStored" + hashes + "\x91\x01" + tokens + "\x92\x92\x01\x02\x02" + size + "\x02"), engine.SkipMalformed, 0},

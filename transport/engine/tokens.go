@@ -164,11 +164,18 @@ func branchingTokens(dst []uint32, b []byte, i int) (next int, ok bool) {
 
 func readToken(b []byte, i int) (uint32, int, bool) {
 	v, neg, next, ok := readInt(b, i)
-	if !ok || neg || v > math.MaxUint32 {
+	if !ok || neg {
 		return 0, i, false
+	}
+	if v > math.MaxUint32 {
+		return foldToken(v), next, true
 	}
 	return uint32(v), next, true
 }
+
+// foldToken narrows one of the 64-bit values with which SGLang fills an image's positions. The result is beyond
+// every vocabulary, so the image matches no text, and different images keep different paths.
+func foldToken(v uint64) uint32 { return uint32(v^v>>32) | 1<<31 }
 
 // decodePairs folds len(dst)-1 pairs (t0,t1)(t1,t2).. to t0 t1 t2 ... It fails if a pair does not start with
 // the second token of the previous pair.

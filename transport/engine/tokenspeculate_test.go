@@ -23,7 +23,7 @@ func mixedTokens(r *rand.Rand, n int) (b []byte) {
 		case phase == 1 && r.IntN(4) == 0:
 			b = append(b, tagU32, tagU32, tagU32, tagU32, tagU32)
 		case phase == 2 && r.IntN(200) == 0:
-			b = binary.BigEndian.AppendUint64(append(b, 0xcf), uint64(v))
+			b = binary.BigEndian.AppendUint64(append(b, 0xcf), uint64(v)<<(r.IntN(2)*40))
 		case v < 128 || phase == 3 && r.IntN(8) > 0:
 			b = append(b, byte(v&127))
 		case phase == 4 && r.IntN(2) == 0:
