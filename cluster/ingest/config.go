@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/dynamokind"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/shard"
@@ -79,7 +80,7 @@ type Config struct {
 	// negative = forever.
 	DeadAfter time.Duration
 
-	// HashSeed is the PYTHONHASHSEED that healing tries besides vLLM's default seed, for
+	// HashSeed is the PYTHONHASHSEED that healing tries before vLLM's default seed and small numbers, for
 	// workers registered without one; default "0".
 	HashSeed string
 
@@ -135,7 +136,7 @@ func (c *Config) complete() error {
 	c.RestartBackoffMax = cmp.Or(c.RestartBackoffMax, 60*time.Second)
 	c.RetryMax = cmp.Or(c.RetryMax, 30*time.Second)
 	c.DeadAfter = cmp.Or(c.DeadAfter, 30*time.Second)
-	c.HashSeed = cmp.Or(c.HashSeed, "0")
+	c.HashSeed = cmp.Or(c.HashSeed, heal.DefaultSeed)
 	c.Admission = cmp.Or(c.Admission, new(admission.Node))
 	if c.Tenure == nil {
 		c.Tenure = func(s catalog.Source) uint64 { return s.ID }

@@ -237,11 +237,11 @@ func TestSuccessorHealsWithoutMissedNote(t *testing.T) {
 }
 
 func TestUnhealedNamesTheCause(t *testing.T) {
-	for seed, want := range map[string]int{"": 0, "42": 3} {
+	for seed, want := range map[string]int{"": 0, "4000000000": 3} {
 		runHealing(t, []option{func(c *Config, _ *Deps) { c.HashSeed = seed }}, func(w *world, query func(Prompt)) {
 			e := w.lateEngine("e1")
 			w.register("w1", e)
-			e.publish(batch(vllmStore("abc", "42", "")))
+			e.publish(batch(vllmStore("abc", "4000000000", "")))
 			if got := w.source("w1").Ranks[0].Unhealed; !strings.Contains(got, "no query with token_ids") {
 				t.Errorf("before any query: %q", got)
 			}
@@ -334,4 +334,51 @@ func TestHealRecordedEngines(t *testing.T) {
 			}
 		})
 	}
+}
+
+// vllmRoot returns a store of a whole path, with vLLM's hashes.
+func vllmRoot(path, seed string) encode.Event {
+	ev := store("", path)
+	ev.Hashes = enginehash.AppendPickled(nil, seed, "", ev.Tokens, testBlock)
+	return ev
+}
+
+func TestHealFindsEachEnginesSeed(t *testing.T) {
+	runHealing(t, nil, func(w *world, query func(Prompt)) {
+		stores := map[string][]encode.Event{
+			"common":  {vllmStore("abcd", "42", "")},
+			"small":   {vllmStore("abcd", "777", "")},
+			"larger":  {vllmRoot("xy", "3999"), vllmStore("abcd", "3999", "")},
+			"default": {vllmStore("abcd", enginehash.DefaultSeed, "")},
+			"salted":  {vllmStore("abcd", "7", "tenant")},
+		}
+		for name, events := range stores {
+			e := w.lateEngine(name)
+			w.register(name, e)
+			e.publish(batch(events...))
+		}
+		for _, salt := range []string{"", "tenant"} {
+			query(Prompt{Tokens: tokens("abcq"), Salt: salt})
+			w.settle()
+		}
+		for name := range stores {
+			salt := map[string]string{"salted": "tenant"}[name]
+			equal(t, name, w.scores(tokens("abcd"), "", salt)[catalog.Holder{Instance: name}], 4)
+		}
+	})
+}
+
+func TestPoolTakesTheSeedOfItsEngines(t *testing.T) {
+	runHealing(t, nil, func(w *world, query func(Prompt)) {
+		master, worker := w.engine("master", false), w.engine("e2", false)
+		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: master.endpoint, EngineType: "Mooncake"})
+		w.register("w2", worker)
+		worker.publish(batch(vllmRoot("xy", "42")))
+		for _, h := range vllmRoot("abc", "42").Hashes {
+			master.publish(batch(encode.Event{Kind: engine.Stored, Medium: "cpu", Group: -1, Hashes: []uint64{h}}))
+		}
+		w.settle()
+		query(Prompt{Tokens: tokens("abc")})
+		equal(t, "the pool's score", w.tier("abc", indexer.Host), 3)
+	})
 }

@@ -52,7 +52,7 @@ type serveCmd struct {
 	RestartGap    time.Duration `help:"Initial backoff before reindexing an engine that restarts repeatedly. Doubles up to --restart-gap-max." default:"1s" group:"ingest"`
 	RestartGapMax time.Duration `help:"Maximum restart backoff. The backoff resets after this time without a restart." default:"60s" group:"ingest"`
 	DeadAfter     time.Duration `help:"Stop crediting a worker that has been disconnected for this long. Its blocks are kept for a reconnection. 0 = never." name:"dead-worker-after" default:"30s" group:"ingest"`
-	HashSeed      string        `help:"PYTHONHASHSEED of the vLLM engines, for recomputing missed blocks. vLLM's default seed is always tried too." name:"engine-hash-seed" default:"0" group:"ingest"`
+	HashSeed      string        `help:"PYTHONHASHSEED of the vLLM engines, for recomputing missed blocks. vLLM's default seed and small numbers are found without it." name:"engine-hash-seed" default:"0" group:"ingest"`
 	SilentAfter   time.Duration `help:"Warn about a worker that sends no events for this long." default:"60s" group:"ingest"`
 
 	Index    string `help:"Index implementation: tree, or reference (the slow test oracle)." enum:"tree,reference" default:"tree" group:"index"`

@@ -36,7 +36,7 @@ const (
 // Loop is what the slots of one loop share.
 type Loop struct {
 	Healer *Healer
-	Seed   string         // PYTHONHASHSEED of the workers that are registered without one
+	Seed   string         // the first guess at the PYTHONHASHSEED of workers that are registered without one
 	chain  ancestry.Chain // buffer for the chain that is being healed
 	hash   [1]uint64      // buffer for a pooled block
 }
@@ -61,6 +61,9 @@ type Slot struct {
 	prompts  uint64           // the healer's count of the group's prompts when healing began
 	debt     uint64           // blocks restored while full, less those that the engine has stored since
 	pool     pooled           // used only for a Mooncake pool
+
+	search     *seedSearch // nil until it is needed
+	rootTested bool        // see testRoot
 }
 
 // Active reports whether the slot is healing, and so needs every Tick. A pool always is.
@@ -104,6 +107,9 @@ type Effect struct{ Stored, Orphaned, Unknown bool }
 func (sl *Slot) Observe(ev *engine.Event, effect Effect, now time.Time) {
 	if effect.Stored && ev.Kind == engine.Stored {
 		sl.debt -= min(sl.debt, uint64(len(ev.Hashes)))
+	}
+	if !sl.rootTested && ev.Kind == engine.Stored && !ev.HasParent {
+		sl.testRoot(ev)
 	}
 	if effect.Orphaned && sl.Lacks {
 		sl.Demand.Note(ev)
@@ -288,7 +294,7 @@ func (sl *Slot) hashProfile() ancestry.Profile {
 		Group:     sl.group(),
 		BlockSize: int(sl.Source.Group.BlockSize),
 		Salt:      sl.Reg.Salt,
-		Seed:      cmp.Or(sl.Reg.HashSeed, sl.Loop.Seed),
+		Seed:      sl.seed(),
 		Continued: sl.Recurrent && sl.WindowOnly(),
 	}
 }
@@ -310,6 +316,9 @@ func (sl *Slot) requestChains(now time.Time) {
 	}
 	if sl.pool.Inventory != nil {
 		r.schemes = sl.poolSchemes()
+	}
+	if sl.scheme == 0 && sl.pool.Inventory == nil {
+		r.search = sl.seedSearch()
 	}
 	if sl.needsSurvey() {
 		r.survey = sl.pool.survey
@@ -350,7 +359,7 @@ func (sl *Slot) Unhealed(now time.Time) string {
 		return "no other worker holds these hashes and no query with token_ids has arrived; query such a prompt by its tokens" + remedy
 	}
 	return "no other worker holds these hashes and hashing the queried tokens does not reproduce them; " +
-		"if the engine sets PYTHONHASHSEED, pass its value as --engine-hash-seed" + remedy
+		"if the engine sets a PYTHONHASHSEED that is no small number, pass its value as --engine-hash-seed" + remedy
 }
 
 // HashAlong computes the hashes that a model with only Mamba layers omits. It announces every token, but only the

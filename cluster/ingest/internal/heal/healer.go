@@ -48,18 +48,19 @@ type Deps struct {
 	View     func() *catalog.View
 }
 
-// Healer populates the directory of chains for healing slots. It runs in the four goroutines of
+// Healer populates the directory of chains for healing slots. It runs in the five goroutines of
 // Run, outside the loops. mu guards the fields inside it; the others are safe for concurrent use.
 type Healer struct {
 	chains  ancestry.Directory // written by the healer, read by the loops
 	running atomic.Bool        // Run is running
 	salvage chan dumpRequest   // from the loops to Run
-	wake    [3]chan struct{}   // signal a new request to hashPrompts, dumpPeers and surveyEngines
+	wake    [4]chan struct{}   // signal a new request to hashPrompts, dumpPeers, surveyEngines and searchSeeds
 
 	mu struct {
 		sync.Mutex
 		requests map[*write.Slot]chainRequest // each slot's latest request; the healer never dereferences the key
 		prompts  map[indexer.GroupID]uint64   // number of prompts hashed so far
+		seeds    map[indexer.GroupID]string   // the PYTHONHASHSEED that an engine has last revealed
 	}
 }
 
@@ -67,11 +68,12 @@ type Healer struct {
 type chainRequest struct {
 	at          time.Time        // when it was submitted; see requestLifetime
 	slot        uint32           // the requester, which is not worth dumping
-	incarnation uint64           // key of the requester's dumpSchedule
+	incarnation uint64           // key of the requester's backoff
 	profile     ancestry.Profile // parameters for hashing prompts as the engine does
 	schemes     ancestry.Schemes // hash schemes to try
 	wanted      []ancestry.Key   // last blocks of the missing chains
 	survey      *survey          // set if the requester is a pool that needs one
+	search      *seedSearch      // set while no scheme has reproduced the engine's hashes
 }
 
 // dumpRequest is a request to read the chains of a slot.
@@ -91,6 +93,7 @@ func NewHealer() *Healer {
 	}
 	h.mu.requests = map[*write.Slot]chainRequest{}
 	h.mu.prompts = map[indexer.GroupID]uint64{}
+	h.mu.seeds = map[indexer.GroupID]string{}
 	return h
 }
 
@@ -165,6 +168,7 @@ func (h *Healer) Run(ctx context.Context, deps Deps) {
 	wg.Go(func() { h.hashPrompts(ctx, deps) })
 	wg.Go(func() { h.dumpPeers(ctx, deps) })
 	wg.Go(func() { h.surveyEngines(ctx, deps) })
+	wg.Go(func() { h.searchSeeds(ctx) })
 	for {
 		select {
 		case <-ctx.Done():
@@ -204,7 +208,8 @@ func (h *Healer) hashPrompts(ctx context.Context, deps Deps) {
 			profiles[r.profile.Group][r.profile] |= r.schemes
 		}
 		hashed := 0
-		for _, p := range deps.Prompts(ctx, slices.Collect(maps.Keys(profiles))) {
+		prompts := deps.Prompts(ctx, slices.Collect(maps.Keys(profiles)))
+		for _, p := range prompts {
 			if hashed >= hashesPerRound {
 				break
 			}
@@ -215,24 +220,34 @@ func (h *Healer) hashPrompts(ctx context.Context, deps Deps) {
 			h.mu.prompts[p.Group]++
 			h.mu.Unlock()
 		}
+		offerPrompts(requests, prompts)
 		if hashed > hashesPerRound { // a long prompt uses the budget of later rounds
 			sleep(ctx, healEvery*time.Duration(hashed/hashesPerRound-1))
 		}
 	}
 }
 
-// dumpSchedule paces the dumps for one incarnation.
-type dumpSchedule struct {
-	at    time.Time     // earliest time of the next dump
-	delay time.Duration // current backoff
+// backoff paces the dumps, or the trials of seeds, for one incarnation.
+type backoff struct {
+	at    time.Time // earliest time of the next one
+	delay time.Duration
+}
+
+// wait schedules the next attempt.
+func (b *backoff) wait(succeeded bool) {
+	b.delay = min(max(2*b.delay, minDumpDelay), MaxDumpDelay)
+	if succeeded {
+		b.delay = minDumpDelay
+	}
+	b.at = time.Now().Add(b.delay)
 }
 
 // dumpPeers searches the other slots of a group for the wanted hashes, by dumping one slot at a time.
 func (h *Healer) dumpPeers(ctx context.Context, deps Deps) {
-	schedules := map[uint64]dumpSchedule{}
+	schedules := map[uint64]backoff{}
 	turns := map[indexer.GroupID]int{}
 	for requests := h.next(ctx, h.wake[1]); requests != nil; requests = h.next(ctx, h.wake[1]) {
-		maps.DeleteFunc(schedules, func(_ uint64, s dumpSchedule) bool { return time.Since(s.at) > 2*MaxDumpDelay })
+		maps.DeleteFunc(schedules, func(_ uint64, s backoff) bool { return time.Since(s.at) > 2*MaxDumpDelay })
 		i := slices.IndexFunc(requests, func(r chainRequest) bool {
 			return !time.Now().Before(schedules[r.incarnation].at) && h.unknown(r.wanted) > 0
 		})
@@ -255,11 +270,9 @@ func (h *Healer) dumpPeers(ctx context.Context, deps Deps) {
 		}
 		resolved := h.unknown(wanted) < unknown
 		for _, r := range requests {
-			delay := min(max(2*schedules[r.incarnation].delay, minDumpDelay), MaxDumpDelay)
-			if resolved {
-				delay = minDumpDelay
-			}
-			schedules[r.incarnation] = dumpSchedule{time.Now().Add(delay), delay}
+			schedule := schedules[r.incarnation]
+			schedule.wait(resolved)
+			schedules[r.incarnation] = schedule
 		}
 		sleep(ctx, min((dumpDuty-1)*time.Since(began), MaxDumpDelay))
 	}
