@@ -55,8 +55,8 @@ type Config struct {
 	ReplayAttempts int           // attempts without progress before giving up; default 3
 
 	// ProbeAfter is how long a stream with a replay endpoint may be idle before it is probed for lost
-	// batches (rule T5). The delay quadruples up to ProbeMax while the stream stays idle. A negative value
-	// disables probes. Defaults 5 s and 5 min.
+	// batches (rule T5). Further probes wait four times as long, or longer on a node with many streams, but at
+	// most ProbeMax. A negative value disables probes. Defaults 5 s and 5 min.
 	ProbeAfter, ProbeMax time.Duration
 
 	MaxRanks int // limit of ranks per source, including discovered ones; default 1,024

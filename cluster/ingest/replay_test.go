@@ -291,6 +291,35 @@ func TestProbeFindsTrailingLoss(t *testing.T) {
 	})
 }
 
+func TestProbeFindsALoneLostBatchSoon(t *testing.T) {
+	run(t, nil, func(w *world) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		e.publish(batch(store("", "abcd")))
+		for _, path := range []string{"abcd", "abc", "ab"} {
+			w.wait(10 * time.Minute)
+			e.record(batch(remove(path)))
+			w.wait(26 * time.Second)
+			w.want("abcd", len(path)-1)
+		}
+	})
+}
+
+func TestIdleProbesFollowTheNodesSize(t *testing.T) {
+	for _, c := range []struct {
+		loops, sources int
+		want           time.Duration
+	}{{1, 1, 20 * time.Second}, {4, 250, 20 * time.Second}, {4, 2_500, 200 * time.Second}, {1, 30_000, 5 * time.Minute}} {
+		l := loop{cfg: &Config{Loops: c.loops, ProbeAfter: 5 * time.Second, ProbeMax: 5 * time.Minute}, sources: map[uint64]*source{}}
+		for id := range uint64(c.sources) {
+			l.sources[id] = nil
+		}
+		if got := l.idleProbeWait(); got != c.want {
+			t.Errorf("%d loops with %d sources each wait %v, want %v", c.loops, c.sources, got, c.want)
+		}
+	}
+}
+
 // Rule T5: the engine restarts, and neither a live batch nor a disconnection reveals it.
 func TestProbeFindsSilentRestart(t *testing.T) {
 	for _, c := range []struct {
@@ -322,7 +351,7 @@ func TestProbesBackOff(t *testing.T) {
 		w.register("w1", e)
 		grow(e, 0, 3)
 		w.wait(10 * time.Minute)
-		if n := w.source("w1").Counters.Probes; n < 4 || n > 5 { // after about 5, 25, 105 and 405 s
+		if n := w.source("w1").Counters.Probes; n < 26 || n > 34 { // after about 5 s, and then every 20 s
 			t.Errorf("%d probes in ten minutes", n)
 		}
 		e.hang = true

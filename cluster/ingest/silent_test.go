@@ -177,7 +177,7 @@ func TestOversizedFirstBatchIsSkipped(t *testing.T) {
 			wantWarning(w, "exceeds --max-message (1000 bytes)", true)
 			wantWarning(w, "does not answer", false)
 			wantLosses(w, 1)
-			if n := w.source("w1").Counters; n.Replays-n.Probes != 2 || !busy && n.Probes > 12 {
+			if n := w.source("w1").Counters; n.Replays-n.Probes != 2 || !busy && n.Probes > 20 { // one per 20 s, with jitter
 				t.Errorf("%d requests, %d of them probes", n.Replays, n.Probes)
 			}
 		})

@@ -38,11 +38,11 @@ type stream struct {
 	otherTopic  string           // warning about another topic that the replay endpoint sent during this connection
 	oversized   diagnose.Message // warning about the latest batch above Config.MaxMessage
 
-	lastActivity          time.Time     // latest live batch, finished replay or probe; probeDelay counts from here
-	probeWait, probeDelay time.Duration // probe backoff without and with jitter; probeWait 0 = not scheduled
-	checkWait             time.Duration // backoff of the checks of a failed replay endpoint
-	checkAt               time.Time     // time of the next check; zero = not scheduled
-	fetch                 fetchState
+	lastActivity time.Time     // latest live batch, finished replay or probe; probeDelay counts from here
+	probeDelay   time.Duration // until the next probe; 0 = not scheduled
+	checkWait    time.Duration // backoff of the checks of a failed replay endpoint
+	checkAt      time.Time     // time of the next check; zero = not scheduled
+	fetch        fetchState
 }
 
 func (s *source) addStream(rank int64) *stream {
@@ -181,7 +181,7 @@ func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
 	s := st.src
 	seq := in.Seq
 	st.lastActivity = s.lastMsg
-	st.probeWait = 0
+	st.probeDelay = 0
 	st.flow.OnBatch(s.lastMsg, in.Time)
 	st.forgetOldRun()
 	back := st.Arrive(seq)

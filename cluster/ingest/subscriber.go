@@ -55,7 +55,7 @@ func (s *source) noteConnect(connected bool) {
 	s.markDirty()
 	s.n.Connects++
 	for _, st := range s.streams {
-		st.probeWait = 0 // a batch may precede the new subscription
+		st.probeDelay = 0 // a batch may precede the new subscription
 	}
 	s.connected = connected
 	s.outage = diagnose.Outage{}

@@ -17,12 +17,20 @@ import (
 // probesPerTick limits a loop's probes per tick. A busy loop ticks less often, and so probes less.
 const probesPerTick = 128
 
-// A publisher drops batches only during a burst or a reconnection, so the first probe after either finds them. Later
-// probes cost a connection each and are only a safeguard. A failed endpoint is still checked once per maxCheckWait.
+// The first probe after a batch or a reconnection finds most losses. Later ones find a lone batch that was lost, and cost
+// a connection each. They wait probeBackoff times as long, or longer if the node would exceed idleProbeRate per second.
+// A failed endpoint is checked at least once per maxCheckWait.
 const (
-	probeBackoff = 4
-	maxCheckWait = time.Minute
+	probeBackoff  = 4
+	idleProbeRate = 50
+	maxCheckWait  = time.Minute
 )
+
+// idleProbeWait returns the time between the later probes of an idle stream. The loops have equally many sources.
+func (l *loop) idleProbeWait() time.Duration {
+	round := time.Duration(len(l.sources)*l.cfg.Loops) * time.Second / idleProbeRate
+	return min(max(probeBackoff*l.cfg.ProbeAfter, round), l.cfg.ProbeMax)
+}
 
 // isShortage reports whether err is a local resource shortage, and thus no fault of the endpoint.
 func isShortage(err error) bool {
@@ -88,14 +96,14 @@ func (st *stream) requestDue(now time.Time) time.Time {
 		return cmp.Or(st.checkAt, now)
 	case !st.Cursor.Set || s.loop.cfg.ProbeAfter < 0:
 		return time.Time{}
-	case st.probeWait == 0:
+	case st.probeDelay == 0:
 		return now
 	}
 	return st.lastActivity.Add(st.probeDelay)
 }
 
 // tick runs the timeouts of the open replay request. Without one, it checks a replay endpoint that has failed,
-// or probes an idle engine for lost batches (rule T5). Both delays grow up to ProbeMax.
+// or probes an idle engine for lost batches (rule T5). Neither delay exceeds ProbeMax.
 func (st *stream) tick(now time.Time) {
 	l := st.src.loop
 	cfg := l.cfg
@@ -113,8 +121,7 @@ func (st *stream) tick(now time.Time) {
 	case st.NeedsCheck() && st.checkAt.IsZero():
 		st.checkWait = min(max(2*st.checkWait, cfg.RestartBackoff), cfg.ProbeMax, maxCheckWait)
 		st.checkAt = now.Add(l.jitter(st.checkWait))
-	case !st.NeedsCheck() && st.probeWait == 0:
-		st.probeWait = cfg.ProbeAfter
+	case !st.NeedsCheck() && st.probeDelay == 0:
 		st.probeDelay = l.jitter(cfg.ProbeAfter)
 	case st.flow.Watched() || cfg.Admission.Pressure().Unread: // a replay would send its backlog a second time
 	case l.probes >= probesPerTick:
@@ -124,9 +131,8 @@ func (st *stream) tick(now time.Time) {
 		st.do(st.Become(sequence.Checked))
 	default:
 		l.probes++
-		st.probeWait = min(probeBackoff*st.probeWait, cfg.ProbeMax)
 		st.lastActivity = now
-		st.probeDelay = l.jitter(st.probeWait)
+		st.probeDelay = l.jitter(l.idleProbeWait())
 		st.do(st.Become(sequence.Probed))
 	}
 }
