@@ -382,3 +382,33 @@ func TestPoolTakesTheSeedOfItsEngines(t *testing.T) {
 		equal(t, "the pool's score", w.tier("abc", indexer.Host), 3)
 	})
 }
+
+// lastWindow returns what a window-only model announces of a path: all its tokens, and the hashes of the last window.
+func lastWindow(path string) encode.Event {
+	ev := vllmRoot(path, enginehash.DefaultSeed)
+	ev.Hashes = ev.Hashes[len(path)-2:]
+	ev.Group, ev.SpecKind, ev.SlidingWindow = 0, "sliding_window", 2*testBlock
+	return ev
+}
+
+func TestWindowOnlyModelIsPlacedAfterAnIdlePeriod(t *testing.T) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
+		withHealer(w, func(w *world, query func(Prompt)) {
+			e := w.engine("e1", true)
+			w.register("w1", e)
+			e.publish(batch(lastWindow("abcde")))
+			query(Prompt{Tokens: tokens("abcde")})
+			serve := func(path string) {
+				w.wait(6 * time.Minute)
+				query(Prompt{Tokens: tokens(path)})
+				e.publish(batch(lastWindow(path)))
+				w.settle()
+				device, _ := w.reusable(w.locals(path))
+				equal(t, path, device, len(path))
+			}
+			serve("fghij")
+			x.move(func() {})
+			serve("klmno")
+		})
+	})
+}

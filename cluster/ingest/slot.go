@@ -154,6 +154,9 @@ func (sl *slot) tick(now time.Time) {
 	if sl.TickAcknowledged(sl.src.loop.w) {
 		sl.src.markFlow()
 	}
+	if sl.events.NeedsPrompts() {
+		sl.heal.Start(now)
+	}
 	sl.heal.Tick(now)
 	if sl.pool != nil {
 		sl.tickPool(now)

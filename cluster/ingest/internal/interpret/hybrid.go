@@ -143,6 +143,16 @@ func (sl *Slot) noteLoss(why string) {
 	f.Error = "blocks cleared: " + why
 }
 
+// NeedsPrompts reports whether the model has no full attention, so that only queries give its blocks their positions.
+// A query precedes its stores, so the slot must be healing before they arrive. A successor can tell before any batch.
+func (sl *Slot) NeedsPrompts() bool {
+	if sl.Tr == nil || len(sl.groups.kinds) > 0 && !sl.WindowOnly() {
+		return false
+	}
+	hybrid, _ := sl.Tr.Hybrid()
+	return hybrid
+}
+
 // stateGroup reports whether an event belongs to a tracked group besides the indexed one.
 func (sl *Slot) stateGroup(ev *engine.Event) bool {
 	if sl.Tr == nil || ev.Group < 0 || ev.Group > math.MaxUint16 {
