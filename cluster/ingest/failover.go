@@ -187,6 +187,7 @@ func (sl *slot) rebuild(h *heir) error {
 	sl.events.Restart(write.Cursor(low).CacheGroup())
 	missed := slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Missed() })
 	sl.Exact = sl.Reg.Standing != catalog.Untracked && !missed
+	sl.Disordered = slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Disordered() })
 	for _, c := range in.Cursors {
 		if c := write.Cursor(c); sl.Dumps && sl.stream != nil {
 			sl.Lacks = sl.Lacks || c.Missed()

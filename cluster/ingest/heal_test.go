@@ -8,6 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/engines/recorded"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/heal"
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -409,6 +410,74 @@ func TestWindowOnlyModelIsPlacedAfterAnIdlePeriod(t *testing.T) {
 			serve("fghij")
 			x.move(func() {})
 			serve("klmno")
+		})
+	})
+}
+
+// storeBelowEvicted has an engine break the prefix order. The path "abc" is then known to the healer, but evicted.
+func storeBelowEvicted(e *mockEngine) {
+	e.publish(batch(vllmRoot("abc", "0")))
+	e.publish(batch(vllmRemove("GPU", "abc"), vllmRemove("GPU", "ab"), vllmRemove("GPU", "a")))
+	e.publish(batch(vllmStore("abcd", "0", "")))
+}
+
+func TestSuccessorDoesNotHealEvictedAncestors(t *testing.T) {
+	for protocol, want := range map[int]int{state.Protocol14: 4, state.Protocol15: 0} {
+		speaks := func(_ *Config, d *Deps) { d.Supports = func(p int) bool { return p <= protocol } }
+		runWithOwners(t, []option{speaks}, func(w *world, x *fakeOwners) {
+			withHealer(w, func(w *world, query func(Prompt)) {
+				e := w.engine("e1", true)
+				w.register("w1", e)
+				e.publish(batch(store("", "xy")))
+				w.wait(2 * time.Second)
+				storeBelowEvicted(e)
+				for range 2 {
+					w.wait(2 * time.Second)
+					x.move(func() {})
+				}
+				e.publish(batch(vllmStore("abce", "0", "")))
+				query(Prompt{Tokens: tokens("abce")})
+				w.want("abce", want, "xy", 2)
+			})
+		})
+	}
+}
+
+func TestHandoverCarriesTheBrokenOrder(t *testing.T) {
+	runHandovers(t, func(w *world, h *handoverLog) {
+		withHealer(w, func(w *world, query func(Prompt)) {
+			e := w.engine("e1", false)
+			w.register("w1", e)
+			e.publish(batch(store("", "xy")))
+			storeBelowEvicted(e)
+			at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
+			h.commit(false, state.HandoverRelease, at)
+			h.commit(true, state.HandoverOffer, state.Position{})
+			h.commit(true, state.HandoverRelease, at)
+			h.commit(true, 0, state.Position{})
+			e.publish(batch(vllmStore("abce", "0", ""), store("xy", "z")))
+			query(Prompt{Tokens: tokens("abce")})
+			w.want("abce", 0, "xyz", 3)
+			equal(t, "new incarnations", w.renewals, 0)
+		})
+	})
+}
+
+// The parent of an orphan may also be in a store that the node could not read.
+func TestSkippedStoreIsNoBrokenOrder(t *testing.T) {
+	runWithOwners(t, nil, func(w *world, x *fakeOwners) {
+		withHealer(w, func(w *world, query func(Prompt)) {
+			e := w.engine("e1", true)
+			w.register("w1", e)
+			short := vllmRoot("abc", "0")
+			short.Tokens = short.Tokens[1:]
+			e.publish(batch(short))
+			e.publish(batch(vllmStore("abcd", "0", "")))
+			w.wait(2 * time.Second)
+			x.move(func() {})
+			e.publish(batch(vllmStore("abce", "0", "")))
+			query(Prompt{Tokens: tokens("abce")})
+			w.want("abce", 4)
 		})
 	})
 }

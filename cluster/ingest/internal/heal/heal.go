@@ -119,9 +119,13 @@ func (sl *Slot) Observe(ev *engine.Event, effect Effect, now time.Time) {
 		sl.proofs = nil
 		sl.removals = nil
 		sl.Emptied = true
+		sl.Disordered = false // the slot is complete again, and will see it anew
 	case !sl.Active() && !effect.Orphaned:
-	case !sl.MissedBatches() && sl.Complete():
 	case ev.Tier != indexer.Device || sl.WindowOnly(): // a window-only chain does not prove residency; see PlaceWindow
+	case sl.lacksNothing():
+		if effect.Orphaned && provesAncestors(ev) && !sl.skippedStores() {
+			sl.Disordered = true
+		}
 	case ev.Kind == engine.Removed:
 		if effect.Unknown && !sl.full(now) {
 			sl.Start(now)
@@ -133,6 +137,16 @@ func (sl *Slot) Observe(ev *engine.Event, effect Effect, now time.Time) {
 	case effect.Stored && provesAncestors(ev):
 		sl.healStore(ev, effect.Orphaned, now)
 	}
+}
+
+// lacksNothing reports whether the slot has seen every store, so that the parent of an orphan was evicted. A successor
+// otherwise heals to be safe, because a loss may be newer than its cursor.
+func (sl *Slot) lacksNothing() bool { return sl.Complete() && (!sl.MissedBatches() || sl.Disordered) }
+
+// skippedStores reports whether the node has discarded stores before they reached the translator.
+func (sl *Slot) skippedStores() bool {
+	skipped := &sl.N.Skipped
+	return skipped[engine.SkipMalformed]+skipped[engine.SkipTokenCount]+skipped[engine.SkipUnknownTag]+sl.N.WrongSizeBlocks > 0
 }
 
 // provesAncestors reports whether a store proves that its ancestors are resident. Stores of window and
@@ -200,8 +214,11 @@ func (sl *Slot) scope(lora uint64) ancestry.Scope {
 	return ancestry.NewScope(sl.group(), lora, salt)
 }
 
+// unprovable reports whether the engine's stores do not prove which ancestors it holds.
+func (sl *Slot) unprovable() bool { return sl.noPrefix || sl.Disordered }
+
 func (sl *Slot) mayRestore(now time.Time) bool {
-	if sl.Tr == nil || sl.Limits.NoHealing || sl.noPrefix {
+	if sl.Tr == nil || sl.Limits.NoHealing || sl.unprovable() {
 		return false
 	}
 	return !sl.Inheriting() && sl.Phase == transfer.Active && !sl.throttled(now)
@@ -301,7 +318,7 @@ func (sl *Slot) hashProfile() ancestry.Profile {
 
 // requestChains requests the chains that the slot lacks from the healer. A request expires unless repeated.
 func (sl *Slot) requestChains(now time.Time) {
-	if sl.noPrefix || sl.throttled(now) {
+	if sl.unprovable() || sl.throttled(now) {
 		return
 	}
 	if sl.full(now) && len(sl.proofs) == 0 && !sl.WindowOnly() {
@@ -345,8 +362,10 @@ func (sl *Slot) Unhealed(now time.Time) string {
 	}
 	needsChains := pooled || sl.WindowOnly() // even if no batch is missing
 	switch {
-	case !needsChains && !sl.MissedBatches() && sl.Complete():
+	case !needsChains && sl.lacksNothing():
 		return "no batch is known to be missing, so nothing is healed; " + resend
+	case sl.Disordered:
+		return "the engine has stored blocks below evicted ones, so its stores prove no ancestors; " + resend
 	case sl.noPrefix:
 		return "the engine's hashes do not cover the prefix; upgrade the engine or clear its prefix cache"
 	case sl.throttled(now), sl.full(now) && (sl.Dumps || pooled):

@@ -11,7 +11,7 @@ import (
 
 // Cursor is ingest.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
 // note: slot state as of that batch that a dump does not contain. The note is unsound, gapped, or the indexed
-// cache group's number plus 1, with the flag missed.
+// cache group's number plus 1, with the flags missed and disordered.
 type Cursor struct {
 	Group                          indexer.GroupID
 	Slot                           indexer.Slot
@@ -22,6 +22,8 @@ const (
 	unsound = 0xffff // no other ingest node may continue the incarnation
 	gapped  = 0xfffe // see sequence.Stream.Gapped
 	missed  = 0x8000 // the slot is not complete; a successor that runs protocol 7 heals only then
+	// disordered is Incarnation.Disordered. Before protocol 15, it would be read as part of the group's number.
+	disordered = 0x4000
 )
 
 // Unsound reports whether no other ingest node may continue the incarnation.
@@ -33,12 +35,15 @@ func (c Cursor) Gapped() bool { return uint16(c.Digest) == gapped }
 // Missed reports whether the slot was not Complete. If its engine can dump, it reports Incarnation.Lacks.
 func (c Cursor) Missed() bool { return c.Digest&missed != 0 }
 
+// Disordered reports whether the engine was seen to break the prefix order.
+func (c Cursor) Disordered() bool { return !c.Gapped() && c.Digest&disordered != 0 }
+
 // CacheGroup returns the indexed cache group, or -1 if none was chosen.
 func (c Cursor) CacheGroup() int64 {
 	if c.Gapped() {
 		return -1
 	}
-	return int64(uint16(c.Digest)&^missed) - 1
+	return int64(uint16(c.Digest)&^(missed|disordered)) - 1
 }
 
 // note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
@@ -46,19 +51,29 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	switch {
 	case !sound || s.sent.voided || s.Degraded != "":
 		return unsound
-	case group >= missed-2: // it does not fit into the note
+	case group >= disordered-3: // it does not fit into the note
 		return unsound
 	case s.loaded != nil, s.gapped() && !s.Out.NotesGaps():
 		return unsound
 	case s.gapped():
 		return gapped
-	case s.Dumps && s.Lacks:
-		return missed | uint16(group+1)
-	case s.Dumps:
-	case s.MissedStores() || s.Tr != nil && !s.Tr.Inheritable():
-		return missed | uint16(group+1)
 	}
-	return uint16(group + 1)
+	note := uint16(group + 1)
+	if s.incomplete() {
+		note |= missed
+	}
+	if s.Disordered && s.Out.NotesOrder() {
+		note |= disordered
+	}
+	return note
+}
+
+// incomplete reports whether a successor would lack blocks that the engine holds.
+func (s *Slot) incomplete() bool {
+	if s.Dumps {
+		return s.Lacks
+	}
+	return s.MissedStores() || s.Tr != nil && !s.Tr.Inheritable()
 }
 
 func (s *Slot) active() bool { return s.Tr != nil && s.Phase == transfer.Active }
@@ -74,6 +89,7 @@ func (s *Slot) Continuable(group int64) bool {
 // sentCursor records which Cursor of an incarnation was last sent to the owners.
 type sentCursor struct {
 	next    uint64    // batch number of the latest Cursor plus 1; 0 = none
+	note    uint16    // of that Cursor
 	voided  bool      // an unsound Cursor was sent, so no other node may continue the incarnation
 	at, due time.Time // when sendCursor last sent a Cursor, and when TickCursor next calls it
 }
@@ -132,10 +148,13 @@ func (s *Slot) sendCursor(now time.Time, group int64) {
 			digest = d
 		}
 	}
-	if seq+1 != s.sent.next || now.Sub(s.sent.at) >= resendIntervals*s.Out.CursorEvery {
+	note := s.note(group, s.Tr.Sound() && !s.Short())
+	changed := seq+1 != s.sent.next || note != s.sent.note
+	if changed || now.Sub(s.sent.at) >= resendIntervals*s.Out.CursorEvery {
 		s.sent.next = seq + 1
+		s.sent.note = note
 		s.sent.at = now
-		s.send(indexer.Sequence(seq, 0), digest, s.note(group, s.Tr.Sound() && !s.Short()))
+		s.send(indexer.Sequence(seq, 0), digest, note)
 	}
 }
 

@@ -24,6 +24,7 @@ type Output struct {
 	CursorEvery time.Duration
 	NextCursors time.Time   // when all slots next send their cursors, so that those share one message per peer
 	NotesGaps   func() bool // every possible successor knows the note gapped
+	NotesOrder  func() bool // and the flag disordered
 	Log         *slog.Logger
 	Err         error // the first one of Emit: the index is closed or broken
 }
@@ -61,10 +62,13 @@ type Incarnation struct {
 	Lacks    bool       // a memory limit has dropped blocks that a dump would restore
 	Expires  bool       // the engine announces no removals from host memory; see Expire
 	Degraded string     // why the blocks may differ from the engine's; "" = not degraded
-	Doubts   doubt.Ledger
-	Acked    Acknowledged
-	sent     sentCursor
-	loaded   map[indexer.PartitionID]indexer.Header // the replicas that a dump in several pieces has written; nil = none is open
+	// Disordered is set once the engine has stored a block below one that it had evicted. Its stores then prove
+	// nothing about their ancestors.
+	Disordered bool
+	Doubts     doubt.Ledger
+	Acked      Acknowledged
+	sent       sentCursor
+	loaded     map[indexer.PartitionID]indexer.Header // the replicas that a dump in several pieces has written; nil = none is open
 }
 
 // SetTranslator closes the slot's translator, without changing the index, and replaces it. tr may be nil.
