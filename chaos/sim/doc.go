@@ -133,7 +133,7 @@
 // failure is a bug:
 //
 //   - Engines evict leaves first once a stream has been reassigned (see Config.Holes), and no block
-//     is stored before its parent. A Dynamo worker has each block's parent in the same tier.
+//     is stored before its parent.
 //   - After a restart in place, an engine's first visible batch never has exactly the sequence number
 //     that the previous run would have used next.
 //   - A member leaves only if another running member stays.

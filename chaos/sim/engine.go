@@ -207,7 +207,7 @@ func (e *engine) random(rng *rand.Rand) {
 		from := 0
 		// Store only below a published block. An orphan may not survive a failover, which lowers
 		// scores but is not a bug.
-		if at := rng.IntN(promptBlocks); rng.IntN(3) == 0 && (at == 0 || e.mayStoreBelow(p, at-1, tier)) {
+		if at := rng.IntN(promptBlocks); rng.IntN(3) == 0 && (at == 0 || e.published.Lookup(e.id, p.engines[at-1]) == model.Held) {
 			from = at
 		}
 		if to := from + 1 + rng.IntN(promptBlocks-from); e.hybrid() {
@@ -243,15 +243,6 @@ func (e *engine) random(rng *rand.Rand) {
 			return
 		}
 	}
-}
-
-// mayStoreBelow reports whether a prompt's block can be the parent of a store. A Dynamo worker must hold it in the
-// same tier, or a dump could move it to another tier alone, which leaves a hole (docs/design/decisions/0007).
-func (e *engine) mayStoreBelow(p *prompt, at int, tier indexer.Tier) bool {
-	if e.published.Lookup(e.id, p.engines[at]) != model.Held {
-		return false
-	}
-	return e.dynamo == nil || e.tiersByHash()[p.engines[at]].Has(tier)
 }
 
 // toggle stores a prompt of one block, or removes it from all tiers if it is held.

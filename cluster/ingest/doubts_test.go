@@ -11,18 +11,17 @@ import (
 // runDoubts runs a test in which slots report their standings and doubts.
 func runDoubts(t *testing.T, opts []option, test func(w *world)) {
 	t.Helper()
-	var current *world
-	runWith(t, append(opts, func(_ *Config, d *Deps) {
-		d.SetStanding = func(instance string, rank uint32, incarnation, _ uint64, s catalog.Standing, done func(error)) {
-			current.command(func(at uint64) error { return current.catalog.SetStanding(at, instance, rank, incarnation, s) }, done)
-		}
-		d.SetDoubts = func(c state.SetDoubts, done func(error)) {
-			current.command(func(at uint64) error { return current.catalog.SetDoubts(at, c.Instance, c.Rank, c.Life, c.Doubts) }, done)
-		}
-	}), func(w *world) {
-		current = w
-		test(w)
-	})
+	runWith(t, append(opts, reportsDoubts), test)
+}
+
+func reportsDoubts(_ *Config, d *Deps) {
+	current := d.Log.(*world)
+	d.SetStanding = func(instance string, rank uint32, incarnation, _ uint64, s catalog.Standing, done func(error)) {
+		current.command(func(at uint64) error { return current.catalog.SetStanding(at, instance, rank, incarnation, s) }, done)
+	}
+	d.SetDoubts = func(c state.SetDoubts, done func(error)) {
+		current.command(func(at uint64) error { return current.catalog.SetDoubts(at, c.Instance, c.Rank, c.Life, c.Doubts) }, done)
+	}
 }
 
 func (w *world) doubts() catalog.Doubts {

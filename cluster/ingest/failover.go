@@ -190,7 +190,7 @@ func (sl *slot) rebuild(h *heir) error {
 	sl.Disordered = slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Disordered() })
 	for _, c := range in.Cursors {
 		if c := write.Cursor(c); sl.Dumps && sl.stream != nil {
-			sl.Lacks = sl.Lacks || c.Missed()
+			sl.Lacks = sl.Lacks || c.Missed() || loose > 0 // a dump stores loose blocks again
 			sl.stream.Gapped = sl.stream.Gapped || c.Gapped()
 		}
 	}

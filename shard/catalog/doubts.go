@@ -34,6 +34,7 @@ const (
 	DoubtPoolKeys
 	DoubtPoolUnresolved
 	DoubtPoolEvictions
+	DoubtHoles
 	endOfDoubts
 )
 
@@ -76,6 +77,7 @@ var reasons = map[Doubts]Reason{
 	DoubtPoolKeys:         {"pool_keys", TooLow, "some of the pool's keys cannot be used"},
 	DoubtPoolUnresolved:   {"pool_unresolved", TooLow, "the pool holds blocks whose tokens are not known yet"},
 	DoubtPoolEvictions:    {"pool_evictions", TooHigh, "the pool may have evicted blocks without announcing it"},
+	DoubtHoles:            {"holes", TooLow, "another node took its stream over while it held blocks below an evicted one"},
 }
 
 // Each yields the set's doubts one by one. It omits those of a later release.

@@ -89,7 +89,10 @@ func (t *Translator) storeLower(s *Store, at place, out *Outcome) {
 		out.Uncredited = len(ids)
 	case t.heir != nil && t.storeIsApplied(s, at, ids):
 		t.replayAppliedStore(s, at, ids, out)
-	case loose || at.kind == atTainted || t.contradiction(s, at, ids) != "":
+	case loose:
+		t.placeholder(s, out)
+		t.stats.LooseDropped += uint64(out.Unknown)
+	case at.kind == atTainted || t.contradiction(s, at, ids) != "":
 		t.placeholder(s, out)
 	default:
 		t.apply(s, at, ids, nil, out)

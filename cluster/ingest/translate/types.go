@@ -114,8 +114,8 @@ const (
 
 // Stats holds a translator's counters and gauges. Counters that are named like a field of Outcome are its sum
 // over all events. Rejected counts the events with an error. Inherited counts the blocks that Inherit mapped,
-// and LooseDropped those that a store unmapped and did not map again. Refused is set once stores fail with
-// ErrRefused.
+// and LooseDropped those that a store unmapped and did not map again, or could not place below a loose one.
+// Refused is set once stores fail with ErrRefused.
 type Stats struct {
 	// Counters of blocks, except for Rejected.
 	Stored, Claimed, Trimmed, Attached, Orphaned, Forgotten, Dropped uint64

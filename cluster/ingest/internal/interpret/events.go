@@ -56,9 +56,10 @@ type Slot struct {
 	storedZero bool // an event has stored the hash 0; see findRoots
 	zeroIsRoot bool // a device store has had the parent 0; likewise
 	// These belong to the incarnation.
-	groups groupFilter
-	chunks chunkState
-	usage  usage
+	groups       groupFilter
+	chunks       chunkState
+	usage        usage
+	looseDropped uint64 // translate.Stats.LooseDropped at the latest reviewHoles
 }
 
 // batchState is the state that the events of one batch share.

@@ -42,6 +42,7 @@ func (g *groupFilter) indexes(group int64) bool { return g.has && group == g.cho
 func (sl *Slot) Restart(group int64) {
 	sl.chunks = chunkState{}
 	sl.usage = usage{}
+	sl.looseDropped = 0
 	sl.groups = groupFilter{}
 	if group >= 0 {
 		sl.groups = groupFilter{has: true, chosen: group, kinds: map[int64]bool{group: true}}

@@ -59,7 +59,7 @@ type Incarnation struct {
 	Used     bool       // the incarnation has seen events, so it may hold blocks
 	Exact    bool       // it was inherited from a complete slot
 	Emptied  bool       // the engine cleared its device after the missed batches
-	Lacks    bool       // a memory limit has dropped blocks that a dump would restore
+	Lacks    bool       // a dump would restore blocks that are loose, or that a memory limit has dropped
 	Expires  bool       // the engine announces no removals from host memory; see Expire
 	Degraded string     // why the blocks may differ from the engine's; "" = not degraded
 	// Disordered is set once the engine has stored a block below one that it had evicted. Its stores then prove
