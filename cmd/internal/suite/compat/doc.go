@@ -13,6 +13,7 @@
 // Since 0c1ff02 the members have machines (Raft state image 5).
 // Since 0dc8868 the directories include the order of use (copies.order, format 1).
 // Since 24649df they include the file deployments (format 1), and ledger records without their block in place of format 2.
+// Since 5e70497 they include pools and their engines (Raft state image 6).
 //
 // To add a fixture, run: make fixture NAME=format-3 [FIXTURE_BIN=path].
 // Existing files are never overwritten. Writing takes up to five minutes, because Raft

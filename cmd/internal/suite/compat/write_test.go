@@ -66,6 +66,7 @@ func (c *cluster) writeExport(path string) {
 	}
 	c.addDrained("in-export")
 	c.addDynamo(70)
+	c.addPool("export", 73)
 	c.ok(0, "kvcluster export "+path)
 	must(c.t, os.Chmod(path, 0o644))
 }
@@ -82,6 +83,13 @@ func (c *cluster) addDrained(id string) {
 func (c *cluster) addDynamo(id int) {
 	c.ok(0, fmt.Sprintf(`POST /register {"instance_id":%d,"model_name":"dynamo","block_size":2,"endpoint":"ipc:///nonexistent/%[1]d",
 		"replay_endpoint":"tcp://%s","dynamo_publisher_id":%d,"dynamo_recovery_path":"recovery/%[1]d"}`, id, c.address(id), 1<<63+uint64(id)))
+}
+
+// addPool registers a pool and one of its engines, which need Raft state image 6.
+func (c *cluster) addPool(name string, port int) {
+	c.ok(0, fmt.Sprintf(`POST /register {"instance_id":"pool-%s","model_name":"pooled","block_size":2,"endpoint":"ipc:///nonexistent/pool-%[1]s",
+		"type":"Mooncake","pool_url":"http://%s","pool_model":"weights","pool_parts":2}`, name, c.address(port)))
+	c.ok(0, fmt.Sprintf("kvcluster register user-%s ipc:///nonexistent/user-%[1]s -m pooled -b 2 --pool pool-%[1]s", name))
 }
 
 // addHybrid registers a worker that has stored blocks in all groups, and has evicted the last one's full attention.
@@ -124,7 +132,7 @@ func (c *cluster) requireFormats() {
 	}
 	if c.nodes > 1 {
 		var image struct{ Format int }
-		if err := msgpack.Unmarshal(read("n1/snapshots/*/state.bin"), &image); err != nil || image.Format < 5 {
+		if err := msgpack.Unmarshal(read("n1/snapshots/*/state.bin"), &image); err != nil || image.Format < 6 {
 			c.t.Fatalf("Raft state image of format %d: %v", image.Format, err)
 		}
 	}
@@ -138,6 +146,7 @@ func (c *cluster) writeArchive(path string) {
 		if i == len(workers)-1 && c.nodes > 1 {
 			c.addDrained("in-image")
 			c.addDynamo(71)
+			c.addPool("image", 74)
 			c.forceRaftSnapshot() // the last worker is then only in the log
 		}
 		var device, lower []encode.Event
@@ -158,6 +167,7 @@ func (c *cluster) writeArchive(path string) {
 	}
 	c.addDrained("in-log")
 	c.addDynamo(72)
+	c.addPool("log", 75)
 	c.addHybrid(hybridWorker, engines[len(workers)], last, hybridBlocks+1, 1)
 	c.addHybrid(unmappedWorker, engines[len(workers)+1], last, unmappedBlocks, 1, 2)
 	c.ok(0, `POST /routing/report {"name":"server","kind":"dynamo","routing_group":"default","boot":1,"number":1,
