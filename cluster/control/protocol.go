@@ -44,7 +44,8 @@ func (c *Control) checkOwnProtocol(leads bool) error {
 }
 
 // raiseProtocol commits the highest version that all members support. A dead member blocks it,
-// because that member may return with its old binary.
+// because that member may return with its old binary. So does one that lacks the key, because the
+// raise closes the cluster.
 func (c *Control) raiseProtocol(ctx context.Context, peers map[string]gossip.Peer) error {
 	view := c.View()
 	from := c.Protocol()
@@ -59,7 +60,7 @@ func (c *Control) raiseProtocol(ctx context.Context, peers map[string]gossip.Pee
 			continue
 		}
 		p := peers[m.ServerID]
-		if !p.Alive || p.Boot != m.Boot {
+		if !p.Alive || p.Boot != m.Boot || p.LacksKey {
 			return nil
 		}
 		to = min(to, p.HighestProtocol())

@@ -16,7 +16,7 @@ import (
 //	| "KVGOSSIP" | version u8 | verdict u8 | flags u8 | label length u8 | body length u16 |  14 bytes
 //	| label | body | CR LF CR LF |
 //
-//	flags    bit 0: the body is sealed, bit 1: this is a response
+//	flags    bit 0: the body is sealed, bit 1: this is a response, bits 2 and 3: the sender's KeyStage
 //	body     nonce (12 bytes) and AES-GCM with the header and the label as additional data, if sealed;
 //	         time i64 (Unix ns) | count u8 | count x (address length u8, address, Meta length u16, Meta)
 //
@@ -39,6 +39,8 @@ const (
 const (
 	flagSealed = 1 << iota
 	flagResponse
+	stageShift = iota
+	stageMask  = 3
 )
 
 // verdict is the responder's decision on a greeting.
@@ -63,6 +65,7 @@ type greeting struct {
 	verdict    verdict
 	isResponse bool
 	sealed     bool
+	stage      KeyStage // authentic only if sealed
 	label      string
 	body       []byte // the received header, label and body; set by readGreeting
 
@@ -80,7 +83,7 @@ type rival struct {
 
 // append encodes g, and seals it if key is not empty. Only a message with the verdict welcome has a body.
 func (g greeting) append(key []byte) ([]byte, error) {
-	var flags byte
+	flags := byte(g.stage) << stageShift
 	var body []byte
 	if g.isResponse {
 		flags |= flagResponse
@@ -167,7 +170,7 @@ func readGreeting(r io.Reader) (g greeting, err error) {
 	}
 	return greeting{
 		version: head[8], verdict: verdict(head[9]), isResponse: flags&flagResponse != 0, sealed: flags&flagSealed != 0,
-		label: string(rest[:label]), body: append(head[:], rest...),
+		stage: KeyStage(flags >> stageShift & stageMask), label: string(rest[:label]), body: append(head[:], rest...),
 	}, nil
 }
 

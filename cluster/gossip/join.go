@@ -93,13 +93,14 @@ func (g *Gossip) oneCluster(found []target) error {
 
 // joinMemberlist makes memberlist exchange its full state with the greeted nodes.
 func (g *Gossip) joinMemberlist(ctx context.Context, list *memberlist.Memberlist, found []target) (int, error) {
-	var at []string
+	var at, named []string
 	for _, r := range found {
 		if id := r.meta.ClusterID; id != "" && !g.adopt(id) {
 			g.log.emit(slog.LevelWarn, "two clusters", "a node was not joined: it belongs to another cluster than one that was joined a moment ago", "at", r.address, "cluster", id)
 			continue
 		}
 		at = append(at, r.address)
+		named = append(named, nodeName(r.meta)+"/"+r.address) // mixedTransport needs the name
 	}
 	type outcome struct {
 		n   int
@@ -107,7 +108,7 @@ func (g *Gossip) joinMemberlist(ctx context.Context, list *memberlist.Memberlist
 	}
 	done := make(chan outcome, 1)
 	go func() { // memberlist's timeouts bound this to DialTimeout per address
-		n, err := list.Join(at)
+		n, err := list.Join(named)
 		done <- outcome{n, err}
 	}()
 	select {
@@ -286,8 +287,17 @@ func (g *Gossip) confirmRival(own Meta, r rival) error {
 	return nil
 }
 
-// greet sends a greeting and reads the response.
+// greet sends a greeting and reads the response. While the key is optional, it tries again without it.
 func (g *Gossip) greet(t target) (greeting, error) {
+	reply, err := g.greetWith(t, g.keys.GetPrimaryKey())
+	if errors.Is(err, ErrWrongKey) && g.KeyStage() == KeyOptional {
+		return g.greetWith(t, nil)
+	}
+	return reply, err
+}
+
+// greetWith is one exchange of greet. key may be empty.
+func (g *Gossip) greetWith(t target, key []byte) (greeting, error) {
 	conn, err := g.dial(t.address)
 	if errors.Is(err, ErrStopped) {
 		return greeting{}, err
@@ -298,14 +308,18 @@ func (g *Gossip) greet(t target) (greeting, error) {
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(g.cfg.DialTimeout))
 	own, _ := g.table.own()
-	raw, err := greeting{label: g.cfg.Label, time: g.cfg.Clock(), self: own}.append(g.keys.GetPrimaryKey())
+	if len(key) == 0 && g.KeyStage() == KeyUndecided {
+		own.ClusterID = "" // the response counts as evidence, so it must not be able to repeat this
+	}
+	raw, err := greeting{label: g.cfg.Label, time: g.cfg.Clock(), self: own}.append(key)
 	if err != nil {
 		return greeting{}, err
 	}
 	if _, err = conn.Write(raw); err == nil {
 		var reply greeting
 		if reply, err = readGreeting(conn); err == nil {
-			return reply, g.checkResponse(t, &reply)
+			err = g.checkResponse(t, &reply, len(key) == 0)
+			return reply, err
 		}
 	}
 	var timeout net.Error
@@ -335,7 +349,7 @@ func unreachable(t target, err error, waited time.Duration) error {
 }
 
 // checkResponse decodes the body of a response, or converts a refusal into an error.
-func (g *Gossip) checkResponse(t target, reply *greeting) error {
+func (g *Gossip) checkResponse(t target, reply *greeting, acceptPlaintext bool) error {
 	if reply.version != greetingVersion || reply.verdict == otherVersion {
 		return fault(ErrOtherProtocol, "The node at %s speaks version %d of the gossip, and this node %d. Run the same release on all nodes.", t, reply.version, greetingVersion)
 	}
@@ -348,7 +362,7 @@ func (g *Gossip) checkResponse(t target, reply *greeting) error {
 	}
 	if v == welcome {
 		// The peer could decrypt the greeting, but may have replied with a newer key that this node lacks.
-		if v = g.open(reply); v != welcome && v != wrongKey {
+		if v = g.open(reply, acceptPlaintext); v != welcome && v != wrongKey {
 			v = malformed
 		}
 	}
@@ -358,9 +372,9 @@ func (g *Gossip) checkResponse(t target, reply *greeting) error {
 	case otherLabel:
 		return fault(ErrOtherLabel, "The node at %s has the cluster label %q, but this node has %q. Use the same --cluster, or another address.", t, reply.label, g.cfg.Label)
 	case needsKey:
-		return fault(ErrWrongKey, "The gossip at %s is encrypted, and this node has no key. Give it the key of the cluster.", t)
+		return fault(ErrWrongKey, "The gossip at %s is encrypted, and this node has no key. Copy the key of the cluster, and set --key-file.", t)
 	case hasNoKey:
-		return fault(ErrWrongKey, "This node encrypts its gossip, and the node at %s has no key. Use the same key on all nodes, or none.", t)
+		return fault(ErrWrongKey, "This node encrypts its gossip, and the node at %s has no key. Restart the cluster's nodes with the same --key-file first, one at a time.", t)
 	case wrongKey:
 		return fault(ErrWrongKey, "The node at %s has another gossip key than this node. Use the same key on all nodes.", t)
 	}

@@ -35,14 +35,18 @@ func (g *Gossip) SetKeys(keys [][]byte) error {
 	return errors.Join(errs...)
 }
 
-// open reads a greeting with whichever key sealed it.
-func (g *Gossip) open(message *greeting) verdict {
+// open reads a greeting with whichever key sealed it, or without a key if plaintext is acceptable.
+func (g *Gossip) open(message *greeting, acceptPlaintext bool) verdict {
 	keys := g.keys.GetKeys()
-	if len(keys) == 0 {
+	if len(keys) == 0 || acceptPlaintext && !message.sealed {
 		return message.open(nil)
 	}
 	for _, key := range keys {
-		if v := message.open(key); v != wrongKey {
+		v := message.open(key)
+		if v == welcome {
+			g.noteProof(message)
+		}
+		if v != wrongKey {
 			return v
 		}
 	}

@@ -15,7 +15,7 @@ func (g *Gossip) serveGreeting(conn net.Conn) {
 		return
 	}
 	g.stats.greetings.Add(1)
-	reply := greeting{isResponse: true, label: g.cfg.Label, time: g.cfg.Clock(), verdict: malformed}
+	reply := greeting{isResponse: true, stage: g.KeyStage(), label: g.cfg.Label, time: g.cfg.Clock(), verdict: malformed}
 	switch {
 	case err != nil || request.isResponse:
 	case request.version != greetingVersion:
@@ -23,7 +23,7 @@ func (g *Gossip) serveGreeting(conn net.Conn) {
 	case request.label != g.cfg.Label:
 		reply.verdict = otherLabel
 	default:
-		reply.verdict = g.open(&request)
+		reply.verdict = g.open(&request, reply.stage == KeyOptional)
 	}
 	if reply.verdict == welcome {
 		var cluster string
@@ -40,7 +40,11 @@ func (g *Gossip) serveGreeting(conn net.Conn) {
 		g.log.emit(slog.LevelWarn, "refused "+reply.verdict.String(), "join request rejected",
 			"from", conn.RemoteAddr().String(), "reason", reply.verdict.String(), "its_label", request.label)
 	}
-	if raw, err := reply.append(g.keys.GetPrimaryKey()); err == nil {
+	var key []byte
+	if request.sealed {
+		key = g.keys.GetPrimaryKey()
+	}
+	if raw, err := reply.append(key); err == nil {
 		_, _ = conn.Write(raw)
 	}
 }

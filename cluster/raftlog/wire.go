@@ -185,7 +185,11 @@ func (s *streams) Dial(address raft.ServerAddress, timeout time.Duration) (net.C
 	}
 	for lowest, protocol := s.acceptedProtocols(); ; protocol-- {
 		hello := append([]byte(wireMagic), versionByte(protocol), byte(len(cluster)), byte(len(server)))
-		conn, v, err := s.connect(at, append(append(hello, cluster...), server...), timeout)
+		hello = append(append(hello, cluster...), server...)
+		conn, v, err := connect(at, hello, timeout, s.security)
+		if errors.Is(err, transport.ErrTryPlaintext) {
+			conn, v, err = connect(at, hello, timeout, nil)
+		}
 		if v != otherVersion || protocol <= lowest {
 			return conn, err
 		}
@@ -193,15 +197,15 @@ func (s *streams) Dial(address raft.ServerAddress, timeout time.Duration) (net.C
 }
 
 // connect dials and greets once. It returns a connection only with the verdict welcome.
-func (s *streams) connect(at string, hello []byte, timeout time.Duration) (net.Conn, verdict, error) {
+func connect(at string, hello []byte, timeout time.Duration, security transport.Security) (net.Conn, verdict, error) {
 	conn, err := net.DialTimeout("tcp", at, timeout)
 	if err != nil {
 		return nil, 0, err
 	}
 	conn = rawconn.Wrap(conn)
 	_ = conn.SetDeadline(time.Now().Add(min(timeout, greetTimeout)))
-	if s.security != nil {
-		if conn, err = s.security.Client(conn); err != nil {
+	if security != nil {
+		if conn, err = security.Client(conn); err != nil {
 			return nil, 0, err
 		}
 	}

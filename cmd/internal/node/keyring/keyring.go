@@ -12,11 +12,14 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer/metric"
+	"github.com/kvcluster/kvcluster/router/auth"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // failureLogInterval limits warnings, since a peer with the wrong key keeps reconnecting.
@@ -31,10 +34,14 @@ type Keyring struct {
 		sync.Mutex
 		keys       [][]byte
 		identities []identity // in the order of keys
+		queryToken string     // of the first key
 		open       map[*conn]struct{}
 		listener   func(keys [][]byte) error
 		failures   uint64
 		lastLog    time.Time
+
+		acceptsPlaintext bool
+		plaintext        map[*peekedConn]struct{}
 	}
 }
 
@@ -42,6 +49,7 @@ type Keyring struct {
 func New(keys [][]byte, log *slog.Logger) (*Keyring, error) {
 	k := &Keyring{log: log}
 	k.mu.open = map[*conn]struct{}{}
+	k.mu.plaintext = map[*peekedConn]struct{}{}
 	return k, k.Replace(keys)
 }
 
@@ -65,6 +73,7 @@ func (k *Keyring) Replace(keys [][]byte) error {
 		}
 	}
 	k.mu.keys, k.mu.identities = keys, identities
+	k.mu.queryToken = auth.Token(keys[0], auth.Query)
 	for c := range k.mu.open {
 		if !k.acceptsLocked(c.peer) {
 			_ = c.NetConn().Close() // its owner sees the error and reconnects
@@ -80,6 +89,13 @@ func (k *Keyring) Primary() []byte {
 	return k.mu.keys[0]
 }
 
+// QueryToken returns the token with which this process queries the other members.
+func (k *Keyring) QueryToken() string {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.mu.queryToken
+}
+
 // Follow calls fn with the keys now and at every Replace. It replaces an earlier fn.
 func (k *Keyring) Follow(fn func(keys [][]byte) error) error {
 	k.mu.Lock()
@@ -93,10 +109,36 @@ func (k *Keyring) acceptsLocked(peer any) bool {
 }
 
 // Client implements transport.Security.
-func (k *Keyring) Client(raw net.Conn) (net.Conn, error) { return k.handshake(raw, tls.Client) }
+func (k *Keyring) Client(raw net.Conn) (net.Conn, error) {
+	c, err := k.handshake(raw, tls.Client)
+	switch {
+	case err == nil:
+		return c, nil
+	case k.acceptsPlaintext() && !errors.Is(err, os.ErrDeadlineExceeded): // a node without the key fails at once
+		return nil, fmt.Errorf("%w: %w", transport.ErrTryPlaintext, err)
+	}
+	k.noteFailure(raw.RemoteAddr(), err)
+	return nil, err
+}
 
 // Server implements transport.Security.
-func (k *Keyring) Server(raw net.Conn) (net.Conn, error) { return k.handshake(raw, tls.Server) }
+func (k *Keyring) Server(raw net.Conn) (net.Conn, error) {
+	if k.acceptsPlaintext() {
+		peeked, plaintext, err := k.peek(raw)
+		if err != nil {
+			return nil, err
+		}
+		if plaintext {
+			return peeked, nil
+		}
+		raw = peeked
+	}
+	c, err := k.handshake(raw, tls.Server)
+	if err != nil {
+		k.noteFailure(raw.RemoteAddr(), err)
+	}
+	return c, err
+}
 
 func (k *Keyring) handshake(raw net.Conn, side func(net.Conn, *tls.Config) *tls.Conn) (net.Conn, error) {
 	c := &conn{ring: k}
@@ -115,7 +157,6 @@ func (k *Keyring) handshake(raw net.Conn, side func(net.Conn, *tls.Config) *tls.
 	})
 	if err := c.Handshake(); err != nil {
 		_ = c.Close()
-		k.noteFailure(raw.RemoteAddr(), err)
 		return nil, fmt.Errorf("TLS handshake with %s: %w", raw.RemoteAddr(), err)
 	}
 	return c, nil
@@ -134,7 +175,7 @@ func (k *Keyring) noteFailure(peer net.Addr, err error) {
 	}
 	k.mu.Unlock()
 	if due {
-		k.log.Warn("TLS handshake between nodes failed; all nodes need the same --key-file and protocol 8 or later", "peer", peer.String(), "error", err)
+		k.log.Warn("TLS handshake between nodes failed; all nodes need the same --key-file", "peer", peer.String(), "error", err)
 	}
 }
 

@@ -1,0 +1,145 @@
+package gossip
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// KeyStage says how a node with a key treats nodes without one. A running cluster gets its key node by node:
+//
+//	KeyUndecided --> KeyOptional --> KeyRequired
+//	      '------------------------------^
+type KeyStage uint32
+
+const (
+	// KeyRequired refuses nodes without the key. It is final.
+	KeyRequired KeyStage = iota
+	// KeyUndecided refuses them too, until InquireKeyStage has found out whether the cluster has any.
+	KeyUndecided
+	// KeyOptional uses the key with each process that has proved it, and plaintext with the others.
+	KeyOptional
+)
+
+// keyProofs holds the stage, and what greetings have shown about other processes.
+type keyProofs struct {
+	stage atomic.Uint32
+	// hasKey maps a memberlist name to true after a sealed greeting, or to false if the process has no key at all.
+	// One with another key has no entry, because its key file may change.
+	hasKey sync.Map
+}
+
+// KeyStage returns the present stage.
+func (g *Gossip) KeyStage() KeyStage { return KeyStage(g.proofs.stage.Load()) }
+
+// SetKeyStage advances the stage. It must not be called concurrently with itself.
+func (g *Gossip) SetKeyStage(stage KeyStage) {
+	if g.KeyStage() == KeyRequired {
+		return
+	}
+	g.proofs.stage.Store(uint32(stage))
+	if stage == KeyRequired {
+		g.proofs.hasKey.Clear()
+	}
+	g.table.markDirty()
+}
+
+// lacksKey reports whether a process gets plaintext.
+func (g *Gossip) lacksKey(process string) bool {
+	if g.KeyStage() != KeyOptional || process == g.table.self {
+		return false
+	}
+	hasKey, _ := g.proofs.hasKey.Load(process)
+	return hasKey != true
+}
+
+// noteProof records the sender of a greeting or response that was opened with a key.
+func (g *Gossip) noteProof(message *greeting) {
+	if !message.sealed || g.KeyStage() == KeyRequired {
+		return
+	}
+	if before, _ := g.proofs.hasKey.Swap(nodeName(message.self), true); before != true {
+		g.table.markDirty()
+	}
+}
+
+// askForProofs greets the live processes that may have the key, until it is required or ctx ends.
+func (g *Gossip) askForProofs(ctx context.Context) {
+	if g.KeyStage() == KeyRequired {
+		return
+	}
+	changed := g.table.watch()
+	for g.KeyStage() != KeyRequired {
+		var asking sync.WaitGroup
+		for process, address := range g.table.living() {
+			if _, known := g.proofs.hasKey.Load(process); known {
+				continue
+			}
+			asking.Go(func() {
+				reply, _ := g.greetWith(target{address: address}, g.keys.GetPrimaryKey())
+				if reply.verdict == hasNoKey {
+					g.proofs.hasKey.LoadOrStore(process, false)
+				}
+			})
+		}
+		asking.Wait()
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-time.After(g.cfg.Rejoin):
+		}
+	}
+}
+
+// InquireKeyStage greets the seeds, and returns the stage that their responses call for.
+//
+// A holder of the key cannot be forged, so its stage decides. Failing that, the key is optional if a seed has no
+// key and names this node's cluster. A node without data has no cluster, and therefore believes only key holders.
+func (g *Gossip) InquireKeyStage(ctx context.Context) KeyStage {
+	g.mu.Lock()
+	seeds := slices.Clone(g.mu.seeds)
+	g.mu.Unlock()
+	targets, _ := g.targets(ctx, seeds) // Run reports the seeds that do not resolve
+	replies := make([]greeting, len(targets))
+	var asking sync.WaitGroup
+	for i, t := range targets {
+		asking.Go(func() { replies[i] = g.inquire(t) })
+	}
+	asking.Wait()
+
+	own, _ := g.table.own()
+	holderAt := func(stage KeyStage) bool {
+		return slices.ContainsFunc(replies, func(r greeting) bool {
+			isMember := r.self.ClusterID != "" && !otherCluster(own.ClusterID, r.self)
+			return r.sealed && isMember && r.stage == stage
+		})
+	}
+	keylessMember := func(r greeting) bool {
+		return !r.sealed && own.HasData && own.ClusterID != "" && r.self.ClusterID == own.ClusterID
+	}
+	switch {
+	case holderAt(KeyOptional):
+		return KeyOptional
+	case holderAt(KeyRequired):
+		return KeyRequired
+	case slices.ContainsFunc(replies, keylessMember):
+		return KeyOptional
+	}
+	return KeyUndecided
+}
+
+// inquire returns a node's response, with or without the key, or the zero value.
+func (g *Gossip) inquire(t target) greeting {
+	reply, err := g.greetWith(t, g.keys.GetPrimaryKey())
+	if errors.Is(err, ErrWrongKey) && reply.verdict == hasNoKey {
+		reply, err = g.greetWith(t, nil)
+	}
+	if err != nil {
+		return greeting{}
+	}
+	return reply
+}
