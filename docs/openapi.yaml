@@ -423,7 +423,7 @@ components:
     bearer:
       type: http
       scheme: bearer
-      description: Required if the node has token files. security.md lists the role of each route. Refusals are 401 or 403.
+      description: Required beyond loopback, and wherever the node has token files. kvcluster token ROLE prints one. security.md lists the role of each route. Refusals are 401 or 403.
   responses:
     Error:
       description: >-
@@ -944,8 +944,22 @@ components:
         routing: {$ref: "#/components/schemas/RoutingSummary"}
         matches: {$ref: "#/components/schemas/Matches"}
         deployments: {type: array, items: {$ref: "#/components/schemas/Deployment"}, description: "Those of Dynamo, by name"}
+        open_access: {$ref: "#/components/schemas/OpenAccess"}
         query_servers_missing: {type: boolean, description: "A deployment's workers are alive, and all query servers that served it have stopped"}
         activity: {type: array, items: {$ref: "#/components/schemas/ActivitySample"}, description: Oldest first}
+    OpenAccess:
+      type: object
+      description: Present while a cluster has yet to close, and still admits callers without a token.
+      properties:
+        members_without_key: {type: array, items: {type: string}, description: "Members that have not proved this node's key"}
+        callers: {type: array, items: {$ref: "#/components/schemas/Caller"}, description: "Those of the last 10 minutes, at any node, that the closed cluster would refuse"}
+    Caller:
+      type: object
+      required: [address, role, route]
+      properties:
+        address: {type: string}
+        role: {type: string, description: The highest that it needs}
+        route: {type: string, description: One that needs this role}
     ActivitySample:
       type: object
       description: Five seconds of this node. A quantile is absent if nothing was measured.

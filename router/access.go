@@ -1,23 +1,30 @@
 package router
 
 import (
-	"crypto/sha256"
-	"crypto/subtle"
 	"crypto/tls"
-	"encoding/hex"
 	"fmt"
 	"net/http"
-	"strings"
-	"sync/atomic"
+
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 // Access protects the HTTP API. The zero value serves plain HTTP to every client.
 type Access struct {
+	// Closure, once closed, admits only local callers without a token. nil leaves that to the sets below.
+	Closure *Closure
+	// AnonymousAPIs exempts anonymousOperations from Closure.
+	AnonymousAPIs bool
+	// Derived holds the tokens that the cluster's keys yield, and Own those of a router in this process, which have
+	// the role route. Neither makes a route require a token.
+	Derived *DerivedTokens
+	Own     *TokenSet
 	// Query, Register and Admin hold the bearer tokens of each role. A token also grants the
 	// roles before its own. A role's routes require a token if it, or a role before it, has a set.
 	Query, Register, Admin *TokenSet
 	// Report holds the tokens of routers, a role between Query and Register. Register also protects its route.
 	Report *TokenSet
+	// Route holds the tokens that may set serving URLs, a role between Register and Admin.
+	Route *TokenSet
 	// TLS, if set, makes the API HTTPS only.
 	TLS *tls.Config
 	// Engines, if set, limits the addresses that a registration may name.
@@ -27,103 +34,84 @@ type Access struct {
 	PeerTLS   *tls.Config
 }
 
-// TokenSet is a set of bearer tokens that can be replaced while requests are served.
-// The zero value accepts no token.
-type TokenSet struct{ digests atomic.Pointer[[]tokenDigest] }
-
-// tokenDigest has a fixed size, so a comparison does not reveal a token's length.
-type tokenDigest [sha256.Size]byte
-
-// Replace makes tokens the only valid ones.
-func (s *TokenSet) Replace(tokens []string) {
-	var digests []tokenDigest
-	for _, t := range tokens {
-		digests = append(digests, sha256.Sum256([]byte(t)))
-	}
-	s.digests.Store(&digests)
-}
-
-func (s *TokenSet) contains(d *tokenDigest) bool {
-	if s == nil {
-		return false
-	}
-	found := 0
-	if digests := s.digests.Load(); digests != nil {
-		for i := range *digests {
-			found |= subtle.ConstantTimeCompare((*digests)[i][:], d[:])
-		}
-	}
-	return found == 1
-}
-
-// protects reports whether the routes of a role require a token.
-func (a *Access) protects(r role) bool {
+// protects reports whether a token file makes every caller need a token for a role.
+func (a *Access) protects(r auth.Role) bool {
 	switch {
 	case a.Query != nil:
-		return r >= roleQuery
+		return r >= auth.Query
 	case a.Report != nil, a.Register != nil:
-		return r >= roleReport
+		return r >= auth.Report
+	case a.Route != nil:
+		return r >= auth.Route
 	}
-	return a.Admin != nil && r >= roleAdmin
+	return a.Admin != nil && r >= auth.Admin
 }
 
-// caller is the holder of a valid token. The zero value is an anonymous client.
-type caller struct {
-	role        role
-	fingerprint [4]byte
+// admitsWhenClosed reports whether a closed node meets a demand.
+func (a *Access) admitsWhenClosed(r *http.Request, who caller, d demand) bool {
+	switch {
+	case who.role >= d.role:
+		return true
+	case a.protects(d.role):
+		return false
+	}
+	return d.scrape || d.anonymous && a.AnonymousAPIs || auth.Remote(r) == ""
 }
 
-// String identifies the token in logs without disclosing it.
-func (c caller) String() string {
-	if c.role == rolePublic {
-		return "anonymous"
+// admitsWhenOpen reports whether the token files alone meet a demand. Without a file for the role route, it is
+// part of register.
+func (a *Access) admitsWhenOpen(who caller, d demand) bool {
+	need := d.role
+	if need == auth.Route && a.Route == nil {
+		need = auth.Register
 	}
-	return c.role.String() + ":" + hex.EncodeToString(c.fingerprint[:])
+	return who.role >= need || !a.protects(need)
 }
 
-func (a *Access) identify(token string) caller {
-	digest := tokenDigest(sha256.Sum256([]byte(token)))
-	var who caller
-	for i, set := range [...]*TokenSet{a.Query, a.Report, a.Register, a.Admin} {
-		if set.contains(&digest) {
-			who = caller{roleQuery + role(i), [4]byte(digest[:4])}
-		}
-	}
-	return who
+// mayQuery reports whether an admitted caller is more than a client of the anonymous APIs, which reads no salts.
+func (a *Access) mayQuery(r *http.Request, who caller) bool {
+	return !a.Closure.IsClosed() || a.admitsWhenClosed(r, who, demand{role: auth.Query})
 }
 
 var crossOrigin http.CrossOriginProtection
 
-// check returns the caller of a request, and the refusal if it may not act in the given role.
-func (a *Access) check(r *http.Request, need role) (caller, *apiError) {
+// check returns the refusal of a demand, or nil.
+func (a *Access) check(r *http.Request, who caller, d demand) *apiError {
 	// Queries change nothing, and a browser hides their responses from other origins.
-	if need >= roleReport && crossOrigin.Check(r) != nil {
-		return caller{}, &apiError{
+	if d.role >= auth.Report && crossOrigin.Check(r) != nil {
+		return &apiError{
 			status: http.StatusForbidden,
 			text:   "cross-origin browser requests may not change the cluster; use the kvcluster command or another HTTP client",
 		}
 	}
-	if !a.protects(need) {
-		return caller{}, nil
+	if a.admitsWhenClosed(r, who, d) {
+		return nil
 	}
-	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	token = strings.TrimSpace(token)
-	if token == "" || !strings.EqualFold(scheme, "Bearer") {
-		return caller{}, &apiError{
-			status: http.StatusUnauthorized,
-			text:   "this route requires a token with the " + need.String() + " role; send `Authorization: Bearer TOKEN`, or use --token-file",
-		}
+	if a.Closure.IsClosed() || !a.admitsWhenOpen(who, d) {
+		return a.refusal(r, who, d)
 	}
-	switch who := a.identify(token); {
-	case who.role == rolePublic:
-		return who, &apiError{
-			status: http.StatusUnauthorized,
-			text:   "unknown bearer token; use one from this node's --" + need.String() + "-token-file",
-		}
-	case who.role < need:
-		text := fmt.Sprintf("the token has the %s role, but this route requires %s; use one from this node's --%s-token-file", who.role, need, need)
-		return who, &apiError{status: http.StatusForbidden, text: text}
-	default:
-		return who, nil
+	if a.Closure != nil {
+		a.Closure.notePending(pendingCaller{auth.Address(r), d.role}, d.route)
 	}
+	return nil
+}
+
+// refusal names the role that a demand needs, and how to get its token.
+func (a *Access) refusal(r *http.Request, who caller, d demand) *apiError {
+	remedy := fmt.Sprintf("`kvcluster token %s --key-file FILE` prints one from this node's key", d.role)
+	if a.Derived == nil {
+		remedy = fmt.Sprintf("take one from this node's --%s-token-file, or give the node a --key-file and run `kvcluster token %[1]s`", d.role)
+	}
+	needs := fmt.Sprintf("%s requires a token with the %s role", d.what, d.role)
+	switch {
+	case who.role > auth.Public:
+		text := fmt.Sprintf("the token has the %s role, but %s requires %s; %s", who.role, d.what, d.role, remedy)
+		return &apiError{status: http.StatusForbidden, text: text}
+	case who.sentToken:
+		return &apiError{status: http.StatusUnauthorized, text: fmt.Sprintf("unknown bearer token, and %s; %s", needs, remedy)}
+	case !a.protects(d.role):
+		needs += ", because " + auth.Remote(r)
+	}
+	text := fmt.Sprintf("%s; %s. Send it as `Authorization: Bearer TOKEN`, or with --token-file", needs, remedy)
+	return &apiError{status: http.StatusUnauthorized, text: text}
 }

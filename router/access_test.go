@@ -13,18 +13,20 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
-var testTokens = map[role]string{roleQuery: "secret-for-query", roleReport: "secret-for-report", roleRegister: "secret-for-register", roleAdmin: "secret-for-admin"}
+var testTokens = map[auth.Role]string{auth.Query: "secret-for-query", auth.Report: "secret-for-report", auth.Register: "secret-for-register", auth.Admin: "secret-for-admin"}
 
-func tokenSet(r role) *TokenSet {
+func tokenSet(r auth.Role) *TokenSet {
 	s := &TokenSet{}
 	s.Replace([]string{"another-" + testTokens[r], testTokens[r]})
 	return s
 }
 
 func allRoles() Access {
-	return Access{Query: tokenSet(roleQuery), Report: tokenSet(roleReport), Register: tokenSet(roleRegister), Admin: tokenSet(roleAdmin)}
+	return Access{Query: tokenSet(auth.Query), Report: tokenSet(auth.Report), Register: tokenSet(auth.Register), Admin: tokenSet(auth.Admin)}
 }
 
 // guarded returns a router with every route, and its log.
@@ -76,7 +78,7 @@ func TestEveryRouteHasADocumentedRole(t *testing.T) {
 		}
 		delete(documented, op)
 	}
-	if len(documented) > 0 || roleOf("POST", "/unlisted") != roleAdmin {
+	if len(documented) > 0 || roleOf("POST", "/unlisted") != auth.Admin {
 		t.Errorf("documented but not served: %v; an unlisted route requires %v", documented, roleOf("POST", "/unlisted"))
 	}
 }
@@ -85,9 +87,9 @@ func TestEveryRouteChecksItsToken(t *testing.T) {
 	f, log := guarded(t, allRoles())
 	for _, op := range f.operations() {
 		need := roleOf(op.method, op.path)
-		admin := testTokens[roleAdmin]
+		admin := testTokens[auth.Admin]
 		for _, header := range []string{"", "Bearer", "Bearer ", "Bearer secret-unknown", "Basic " + admin, admin, "Bearer " + admin[1:], "Bearer " + admin + "x"} {
-			if got := f.refusal(op, "Authorization", header); (got == 401) != (need > rolePublic) {
+			if got := f.refusal(op, "Authorization", header); (got == 401) != (need > auth.Public) {
 				t.Errorf("%v with %q: refusal %d", op, header, got)
 			}
 		}
@@ -104,15 +106,15 @@ func TestEveryRouteChecksItsToken(t *testing.T) {
 	if strings.Contains(log.String(), "secret") || !strings.Contains(log.String(), "request refused") {
 		t.Errorf("log:\n%s", log)
 	}
-	if metrics := f.do("GET", "/metrics", "", "", "Authorization", "Bearer "+testTokens[roleQuery]).body; !regexp.MustCompile(`access_denied_total\{role="admin"\} [1-9]`).MatchString(metrics) {
+	if metrics := f.do("GET", "/metrics", "", "", "Authorization", "Bearer "+testTokens[auth.Query]).body; !regexp.MustCompile(`access_denied_total\{role="admin"\} [1-9]`).MatchString(metrics) {
 		t.Error("refusals are not counted")
 	}
 }
 
 func TestATokenSetProtectsItsRoleAndHigherOnes(t *testing.T) {
-	for a, from := range map[Access]role{
-		{Query: &TokenSet{}}: roleQuery, {Report: tokenSet(roleReport)}: roleReport, {Register: tokenSet(roleRegister)}: roleReport,
-		{Admin: tokenSet(roleAdmin)}: roleAdmin, {}: roleAdmin + 1,
+	for a, from := range map[Access]auth.Role{
+		{Query: &TokenSet{}}: auth.Query, {Report: tokenSet(auth.Report)}: auth.Report, {Register: tokenSet(auth.Register)}: auth.Report,
+		{Admin: tokenSet(auth.Admin)}: auth.Admin, {}: auth.Admin + 1,
 	} {
 		f, _ := guarded(t, a)
 		for _, op := range f.operations() {
@@ -126,7 +128,7 @@ func TestATokenSetProtectsItsRoleAndHigherOnes(t *testing.T) {
 func TestCrossOriginWritesAreRefused(t *testing.T) {
 	f, _ := guarded(t, Access{})
 	for _, op := range f.operations() {
-		writes := roleOf(op.method, op.path) >= roleReport && op.method != "GET" && op.method != "HEAD"
+		writes := roleOf(op.method, op.path) >= auth.Report && op.method != "GET" && op.method != "HEAD"
 		for _, h := range [][]string{{"Origin", "http://other.example"}, {"Origin", "null"}, {"Sec-Fetch-Site", "cross-site"}, {"Sec-Fetch-Site", "same-site"}} {
 			if got := f.refusal(op, h...); (got == 403) != writes {
 				t.Errorf("%v with %v: refusal %d", op, h, got)
@@ -140,7 +142,7 @@ func TestCrossOriginWritesAreRefused(t *testing.T) {
 
 func TestAdminCallsAreLoggedWithTheirCaller(t *testing.T) {
 	f, log := guarded(t, allRoles())
-	token := testTokens[roleAdmin]
+	token := testTokens[auth.Admin]
 	f.do("GET", "/status", "", "", "Authorization", "Bearer "+token)
 	a := f.do("DELETE", "/members/n9%0Aforged?force=true&token="+token, "", "", "Authorization", "Bearer "+token)
 	digest := sha256.Sum256([]byte(token))
@@ -163,11 +165,11 @@ func TestStartingNodeAndPprofCheckTokens(t *testing.T) {
 		return w.Code
 	}
 	for op, need := range roles {
-		if none, wrong, valid := status(0, op, ""), status(0, op, "wrong"), status(0, op, testTokens[roleAdmin]); (none == 401) != (need > rolePublic) || wrong != none || valid == 401 {
+		if none, wrong, valid := status(0, op, ""), status(0, op, "wrong"), status(0, op, testTokens[auth.Admin]); (none == 401) != (need > auth.Public) || wrong != none || valid == 401 {
 			t.Errorf("starting node: %v: HTTP %d without a token, %d with a wrong one, %d with a valid one", op, none, wrong, valid)
 		}
 	}
-	for token, want := range map[string]int{"": 401, "wrong": 401, testTokens[roleRegister]: 403, testTokens[roleAdmin]: 200} {
+	for token, want := range map[string]int{"": 401, "wrong": 401, testTokens[auth.Register]: 403, testTokens[auth.Admin]: 200} {
 		if got := status(1, operation{http.MethodGet, "/debug/pprof/cmdline"}, token); got != want {
 			t.Errorf("pprof with %q: HTTP %d, want %d", token, got, want)
 		}
@@ -196,7 +198,7 @@ func TestWarningBeyondLoopback(t *testing.T) {
 
 func TestWorkerChangesAreLoggedWithTheirCaller(t *testing.T) {
 	f, log := guarded(t, allRoles())
-	token := testTokens[roleRegister]
+	token := testTokens[auth.Register]
 	digest := sha256.Sum256([]byte(token))
 	const worker = `{"instance_id":"w\n1","model_name":"m","block_size":4,"endpoint":"tcp://127.0.0.1:1","serving_url":`
 	for _, c := range []struct{ path, body, want string }{

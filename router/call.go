@@ -22,6 +22,7 @@ type call struct {
 	route  *route
 	w      http.ResponseWriter
 	r      *http.Request
+	caller caller
 	req    *request.Request // parsed body; nil before parsing and on routes without a body
 	body   *bodyMemory      // nil before the body is read and after releaseBody
 	tokens *tokenMemory     // backs req.Tokens; nil before parsing and after releaseBody

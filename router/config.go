@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"strings"
 	"time"
+
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 // Body limits in bytes, equal to those of Dynamo's indexer. 8 MiB holds a million tokens as JSON text.
@@ -132,7 +134,7 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("%s is negative: %v", name, d))
 		}
 	}
-	if c.Access.protects(roleAdmin) && strings.EqualFold(c.TraceIDHeader, "Authorization") {
+	if (c.Access.protects(auth.Admin) || c.Access.Derived != nil) && strings.EqualFold(c.TraceIDHeader, "Authorization") {
 		errs = append(errs, errors.New("the trace ID header Authorization would copy tokens into the access log; choose another header"))
 	}
 	if c.MaxConcurrentQueries < 0 || c.MaxLargeBodies < 0 {

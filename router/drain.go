@@ -30,6 +30,9 @@ func (c *call) changeDrain(undo bool) error {
 	if err != nil {
 		return err
 	}
+	if err := c.requireRightTo(d.Instance); err != nil {
+		return err
+	}
 	d.Undo = undo
 	if err := c.router.cluster.DrainWorker(c.r.Context(), d); err != nil {
 		return err

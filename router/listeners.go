@@ -30,6 +30,9 @@ func (c *call) control(done string, do func(context.Context, string, uint32) err
 	if err != nil {
 		return err
 	}
+	if err := c.requireRightTo(instance); err != nil {
+		return err
+	}
 	w, ok := c.router.cluster.View().Worker(instance)
 	if !ok {
 		return &apiError{status: http.StatusNotFound, text: fmt.Sprintf("instance %s not found", instance)}

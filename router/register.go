@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/internal/request"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -20,6 +21,14 @@ func (c *call) register() error {
 	}
 	c.warnIgnoredFields(request.RegisterBody)
 	reg, err := q.Registration()
+	if err != nil {
+		return err
+	}
+	if reg.ServingURL != "" {
+		err = c.require(auth.Route, "setting serving_url")
+	} else {
+		err = c.requireRightTo(reg.Instance)
+	}
 	if err != nil {
 		return err
 	}
@@ -89,6 +98,9 @@ func (c *call) unregister() error {
 	c.warnIgnoredFields(request.UnregisterBody)
 	u, err := q.Unregistration()
 	if err != nil {
+		return err
+	}
+	if err := c.requireRightTo(u.Instance); err != nil {
 		return err
 	}
 	if q.Dialect.Mooncake() {

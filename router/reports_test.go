@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/contract"
 )
 
@@ -68,14 +69,14 @@ func TestOnlyValidReportsOfRoutersAreRelayed(t *testing.T) {
 	f := &fixture{t: t, router: New(Config{Access: allRoles()}, c, slog.New(slog.DiscardHandler))}
 	defer f.router.Close()
 	for _, x := range []struct {
-		role   role
+		role   auth.Role
 		body   string
 		status int
 	}{
-		{roleQuery, sickReport, 403},
-		{roleRegister, `{"name":"p"}`, 400},
-		{roleRegister, sickReport + strings.Repeat(" ", api.MaxReportBody), 413},
-		{roleRegister, sickReport, 200},
+		{auth.Query, sickReport, 403},
+		{auth.Register, `{"name":"p"}`, 400},
+		{auth.Register, sickReport + strings.Repeat(" ", api.MaxReportBody), 413},
+		{auth.Register, sickReport, 200},
 	} {
 		if a := f.do("POST", "/routing/report", "application/json", x.body, "Authorization", "Bearer "+testTokens[x.role]); a.status != x.status {
 			t.Errorf("%v, %.40s: %d %s", x.role, x.body, a.status, a.body)

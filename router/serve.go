@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/internal/connlimit"
 )
 
@@ -52,7 +53,7 @@ func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *s
 	s := &Server{cfg: cfg, log: logger, main: main.Addr(), cancelRequests: cancelRequests}
 	g := &guard{access: cfg.Access, log: logger}
 	g.warnIfExposed(main.Addr())
-	s.handler.Store(g.protectStarting(startingHandler(starting)))
+	s.handler.Store(g.protectStarting(starting))
 	s.servers = []*http.Server{s.server(requests, http.HandlerFunc(s.serve))}
 	if cfg.MaxConnections > 0 {
 		main = connlimit.New(main, cfg.MaxConnections, logger)
@@ -69,7 +70,7 @@ func Listen(ctx context.Context, cfg Config, starting func() Starting, logger *s
 			main.Close()
 			return nil, fmt.Errorf("pprof: %w", err)
 		}
-		pprofServer := s.server(requests, g.protect("/debug/pprof", roleAdmin, pprofHandler()))
+		pprofServer := s.server(requests, g.protect(demand{role: auth.Admin, route: "/debug/pprof"}, pprofHandler()))
 		pprofServer.WriteTimeout = 0 // the client chooses a profile's duration
 		s.servers = append(s.servers, pprofServer)
 		listeners = append(listeners, debug)

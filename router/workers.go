@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/internal/request"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
@@ -32,23 +33,43 @@ func (c *call) workers() error {
 		return err
 	}
 	if !withStreams {
-		return c.respond(http.StatusOK, c.router.describeRegistrations(c.router.cluster.View(), params))
+		return c.respondWorkers(c.router.describeRegistrations(c.router.cluster.View(), params))
 	}
 	if routing {
+		if err := c.require(auth.Query, "the routing view"); err != nil {
+			return err
+		}
 		return c.routingView(params)
 	}
 	survey, err := c.router.listings.survey(c.r.Context(), c.router)
 	if err != nil {
 		return err
 	}
-	if params.Has("model_name") || params.Has("routing_group") || params.Has("instance_id") {
-		return c.respond(http.StatusOK, filterWorkers(slices.Clone(survey.workers()), params))
+	filtered := params.Has("model_name") || params.Has("routing_group") || params.Has("instance_id")
+	if filtered || !c.seesSalts() {
+		return c.respondWorkers(filterWorkers(slices.Clone(survey.workers()), params))
 	}
 	body, err := survey.listing()
 	if err == nil {
 		c.json(http.StatusOK, body)
 	}
 	return err
+}
+
+func (c *call) seesSalts() bool { return c.router.guard.access.mayQuery(c.r, c.caller) }
+
+// respondWorkers may change the slice, but not the workers' maps, which a survey shares.
+func (c *call) respondWorkers(workers []api.Worker) error {
+	if !c.seesSalts() {
+		for i, w := range workers {
+			workers[i].Listeners = map[string]api.Listener{}
+			for rank, l := range w.Listeners {
+				l.Salt = ""
+				workers[i].Listeners[rank] = l
+			}
+		}
+	}
+	return c.respond(http.StatusOK, workers)
 }
 
 // wantsStreams returns whether a request for the worker list needs the streams' states, which all nodes must supply.

@@ -5,8 +5,10 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/node/keyring"
 	"github.com/kvcluster/kvcluster/router"
 )
 
@@ -39,33 +41,36 @@ func (f *httpsFlags) serverTLS(files *secrets) (*tls.Config, error) {
 	return &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return current.Load(), nil }}, err
 }
 
-// accessFlags protect a node's HTTP API.
+// accessFlags protect a node.
 type accessFlags struct {
+	KeyFile  string `help:"The cluster's keys, one per line (16, 24 or 32 bytes as hex or base64). They secure all traffic between nodes, and yield the tokens. The first is used and all are accepted. A member beyond loopback needs it." type:"existingfile" placeholder:"FILE" group:"security"`
+	Insecure bool   `help:"Admit every caller to the routes that no token file protects, and run beyond loopback without --key-file." group:"security"`
 	httpsFlags
-	QueryTokenFile    string   `help:"Bearer tokens for queries, status and metrics, one per line. Every route except the probes then requires a token." type:"existingfile" placeholder:"FILE" group:"security"`
-	ReportTokenFile   string   `help:"Bearer tokens for proxies and pickers, which may query and report. Reports, registration and admin routes then require a token." type:"existingfile" placeholder:"FILE" group:"security"`
-	RegisterTokenFile string   `help:"Bearer tokens that may also register workers. Registration and admin routes then require a token." type:"existingfile" placeholder:"FILE" group:"security"`
-	AdminTokenFile    string   `help:"Bearer tokens that may use every route. Admin routes then require a token." type:"existingfile" placeholder:"FILE" group:"security"`
+	QueryTokenFile    string   `help:"Further bearer tokens for queries, status and metrics, one per line. Every route except the probes then requires a token, also from loopback." type:"existingfile" placeholder:"FILE" group:"security"`
+	ReportTokenFile   string   `help:"Further tokens for proxies and pickers, which may query and report. Reports and all changes then require a token, also from loopback." type:"existingfile" placeholder:"FILE" group:"security"`
+	RegisterTokenFile string   `help:"Further tokens that may also register sources of events. Reports and all changes then require a token, also from loopback." type:"existingfile" placeholder:"FILE" group:"security"`
+	RouteTokenFile    string   `help:"Further tokens that may also set serving URLs, and so decide who gets prompts. That then requires a token, also from loopback." type:"existingfile" placeholder:"FILE" group:"security"`
+	AdminTokenFile    string   `help:"Further tokens that may use every route. Admin routes then require a token, also from loopback." type:"existingfile" placeholder:"FILE" group:"security"`
 	AllowEngines      []string `help:"Addresses that registrations may name: CIDR networks, IP addresses, host names, *.suffix, ipc or bind. Default: all." placeholder:"ADDRESS" group:"security"`
 	PeerTokenFile     string   `help:"File with the bearer token for --peers." type:"existingfile" placeholder:"FILE" group:"security"`
 	PeerCAFile        string   `help:"PEM certificates to trust for --peers. Default: the system's." name:"peer-ca-file" type:"existingfile" placeholder:"FILE" group:"security"`
 }
 
-// access loads the files. ownTokens have the register role wherever that role needs a token.
-func (f *accessFlags) access(files *secrets, ownTokens ...string) (a router.Access, err error) {
-	var errs [7]error
+// access loads all files but the key's.
+func (f *accessFlags) access(files *secrets) (a router.Access, err error) {
+	if !f.Insecure {
+		a.Closure = &router.Closure{}
+	}
+	var errs [8]error
 	a.TLS, errs[0] = f.serverTLS(files)
 	a.Query, errs[1] = loadTokenSet(files, "--query-token-file", f.QueryTokenFile)
-	a.Report, errs[6] = loadTokenSet(files, "--report-token-file", f.ReportTokenFile)
-	a.Register, errs[2] = loadTokenSet(files, "--register-token-file", f.RegisterTokenFile, ownTokens...)
-	if a.Register == nil && (a.Query != nil || a.Report != nil) && len(ownTokens) > 0 {
-		a.Register = &router.TokenSet{}
-		a.Register.Replace(ownTokens)
-	}
-	a.Admin, errs[3] = loadTokenSet(files, "--admin-token-file", f.AdminTokenFile)
-	a.PeerTLS, _, errs[4] = clientTLS("--peer-ca-file", f.PeerCAFile)
+	a.Report, errs[2] = loadTokenSet(files, "--report-token-file", f.ReportTokenFile)
+	a.Register, errs[3] = loadTokenSet(files, "--register-token-file", f.RegisterTokenFile)
+	a.Route, errs[4] = loadTokenSet(files, "--route-token-file", f.RouteTokenFile)
+	a.Admin, errs[5] = loadTokenSet(files, "--admin-token-file", f.AdminTokenFile)
+	a.PeerTLS, _, errs[6] = clientTLS("--peer-ca-file", f.PeerCAFile)
 	var token func() string
-	if token, errs[5] = clientToken("--peer-token-file", f.PeerTokenFile); token != nil {
+	if token, errs[7] = clientToken("--peer-token-file", f.PeerTokenFile); token != nil {
 		a.PeerToken = token()
 	}
 	if len(f.AllowEngines) > 0 {
@@ -76,9 +81,27 @@ func (f *accessFlags) access(files *secrets, ownTokens ...string) (a router.Acce
 	return a, errors.Join(errs[:]...)
 }
 
+// loadKeys follows a key file.
+func loadKeys(files *secrets, path string, log *slog.Logger) (ring *keyring.Keyring, tokens *router.DerivedTokens, err error) {
+	tokens = &router.DerivedTokens{}
+	err = files.load("--key-file", func(contents [][]byte) error {
+		keys, err := parseKeys(contents[0])
+		if err != nil {
+			return err
+		}
+		tokens.Replace(keys)
+		if ring != nil {
+			return ring.Replace(keys)
+		}
+		ring, err = keyring.New(keys, log)
+		return err
+	}, path)
+	return ring, tokens, err
+}
+
 // loadTokenSet returns nil without a path. An empty file is a mistake at startup; later it
-// revokes every token except the permanent ones.
-func loadTokenSet(files *secrets, flag, path string, permanent ...string) (*router.TokenSet, error) {
+// revokes every token of the file.
+func loadTokenSet(files *secrets, flag, path string) (*router.TokenSet, error) {
 	if path == "" {
 		return nil, nil
 	}
@@ -92,7 +115,7 @@ func loadTokenSet(files *secrets, flag, path string, permanent ...string) (*rout
 			return errNoToken
 		}
 		starting = false
-		set.Replace(append(tokens, permanent...))
+		set.Replace(tokens)
 		return nil
 	}, path)
 }

@@ -16,7 +16,7 @@ import (
 )
 
 type benchCmd struct {
-	Load      benchLoadCmd      `cmd:"" help:"The load that your running cluster holds, with a mock fleet of your shape."`
+	Load      benchLoadCmd      `cmd:"" role:"register" help:"The load that your running cluster holds, with a mock fleet of your shape."`
 	Oplist    benchOplistCmd    `cmd:"" help:"The common op list: rate, query latency and memory, beside a plain index of Go maps."`
 	Index     benchIndexCmd     `cmd:"" help:"All measures of the index: op list, lane, open-loop replay, shapes that could collapse."`
 	Cluster   benchClusterCmd   `cmd:"" help:"Clusters of 1, 2, 4 and 8 node processes on the same work: CPU by part, bytes on the wire, balance."`

@@ -5,6 +5,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -33,6 +36,11 @@ func cleanEnvironment(t *testing.T) {
 			os.Unsetenv(name)
 		}
 	}
+}
+
+// relayTo stands in for a node, and so does not mark requests as forwarded.
+func relayTo(node *url.URL) http.Handler {
+	return &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(node) }}
 }
 
 // leaves returns every runnable command, as its words.

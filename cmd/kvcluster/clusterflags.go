@@ -3,14 +3,12 @@ package main
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"math"
 	"net"
 	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/node/keyring"
 )
 
 // clusterFlags make a node a cluster member. Without a data directory it is standalone.
@@ -23,7 +21,6 @@ type clusterFlags struct {
 	Gossip        string        `help:"Gossip address, host:port. Default: --host with port 7946; without --host, the previous address. join picks a free port if needed." default:"" group:"cluster"`
 	Raft          string        `help:"Raft address, host:port. Default: as for --gossip, with port 7947." default:"" group:"cluster"`
 	Link          string        `help:"Address for replication and queries between nodes, host:port. Default: as for --gossip, with port 7948." default:"" group:"cluster"`
-	KeyFile       string        `help:"Shared keys that authenticate and encrypt all traffic between nodes, one per line (16, 24 or 32 bytes as hex or base64). The first is used and all are accepted." type:"existingfile" group:"cluster"`
 	Zone          string        `help:"Failure zone. Replicas are placed in different zones where possible." default:"" group:"cluster"`
 	Machine       string        `help:"Name of this machine; case is ignored. Replicas are placed on different machines where possible. Default: detected." default:"" group:"cluster"`
 	Weight        float64       `help:"Share of partitions and streams relative to other nodes." default:"1" group:"cluster"`
@@ -83,25 +80,6 @@ func withPort(addr string) string {
 	return addr
 }
 
-// loadKeys returns nil without --key-file.
-func (f *clusterFlags) loadKeys(files *secrets, log *slog.Logger) (ring *keyring.Keyring, err error) {
-	if f.KeyFile == "" {
-		return nil, nil
-	}
-	err = files.load("--key-file", func(contents [][]byte) error {
-		keys, err := parseKeys(contents[0])
-		if err != nil {
-			return err
-		}
-		if ring != nil {
-			return ring.Replace(keys)
-		}
-		ring, err = keyring.New(keys, log)
-		return err
-	}, f.KeyFile)
-	return ring, err
-}
-
 // joinCmd is serve with a seed.
 type joinCmd struct {
 	Seed string `arg:"" help:"Gossip address of any member, host or host:port (default port 7946)."`
@@ -115,8 +93,8 @@ Ctrl-C during the first rebalance rolls the join back. After that, a stopped nod
 member and resumes when restarted with the same --data.
 
 Examples:
-  kvcluster join 10.0.0.1
-  kvcluster join 10.0.0.1:7946 --listen 0.0.0.0:8090 --data /var/lib/kvcluster --zone b
+  kvcluster join 10.0.0.1 --key-file cluster.key
+  kvcluster join 10.0.0.1:7946 --key-file cluster.key --listen 0.0.0.0:8090 --data /var/lib/kvcluster --zone b
   kvcluster join 127.0.0.1 --name n2 --listen 127.0.0.1:8091`
 }
 

@@ -8,17 +8,34 @@ import (
 	"sync"
 	"time"
 
+	"github.com/alecthomas/kong"
+
+	"github.com/kvcluster/kvcluster/router/auth"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // credentialFlags are shared by the commands that call a node.
 type credentialFlags struct {
-	TokenFile string `help:"File whose first token is sent to the nodes as the bearer token." type:"existingfile" placeholder:"FILE"`
+	TokenFile string `help:"File whose first token is sent to the nodes as the bearer token. It overrides --key-file." type:"existingfile" placeholder:"FILE"`
+	KeyFile   string `help:"The cluster's key file, which yields the least token that this command needs. A node in this process uses it as serve does." type:"existingfile" placeholder:"FILE"`
 	CAFile    string `help:"PEM certificates to trust for HTTPS to the nodes. Addresses without a scheme then use HTTPS." name:"ca-file" type:"existingfile" placeholder:"FILE"`
+
+	role    auth.Role // of the token that KeyFile yields
+	ownNode bool      // KeyFile is for the node in this process, and may be a pipe that only that can read
+}
+
+// AfterApply takes the role from the command's tag. The parser calls it.
+func (f *credentialFlags) AfterApply(line *kong.Context) (err error) {
+	f.ownNode = runsOwnNode(line)
+	f.role, err = auth.ParseRole(line.Selected().Tag.Get("role"))
+	return err
 }
 
 func (f *credentialFlags) clientOptions(timeout time.Duration) (client.Options, error) {
 	token, tokenErr := clientToken("--token-file", f.TokenFile)
+	if f.TokenFile == "" && f.KeyFile != "" && !f.ownNode {
+		token, tokenErr = keyToken(f.KeyFile, f.role)
+	}
 	trust, roots, trustErr := clientTLS("--ca-file", f.CAFile)
 	if err := errors.Join(tokenErr, trustErr); err != nil {
 		return client.Options{}, fmt.Errorf("%w: %w", errUsage, err)
@@ -31,17 +48,37 @@ func clientToken(flag, path string) (func() string, error) {
 	if path == "" {
 		return nil, nil
 	}
-	var token string
-	file, err := loadSecret(flag, func(contents [][]byte) error {
-		tokens, err := parseTokens(contents[0])
+	return followToken(flag, path, func(content []byte) (string, error) {
+		tokens, err := parseTokens(content)
 		if err != nil {
-			return err
+			return "", err
 		}
 		if len(tokens) == 0 {
-			return errNoToken
+			return "", errNoToken
 		}
-		token = tokens[0]
-		return nil
+		return tokens[0], nil
+	})
+}
+
+// keyToken returns a function that follows a role's token for the first key of a file.
+func keyToken(path string, role auth.Role) (func() string, error) {
+	return followToken("--key-file", path, func(content []byte) (string, error) {
+		keys, err := parseKeys(content)
+		if err != nil {
+			return "", err
+		}
+		return auth.Token(keys[0], role), nil
+	})
+}
+
+func followToken(flag, path string, parse func(content []byte) (string, error)) (func() string, error) {
+	var token string
+	file, err := loadSecret(flag, func(contents [][]byte) error {
+		parsed, err := parse(contents[0])
+		if err == nil {
+			token = parsed
+		}
+		return err
 	}, path)
 	if err != nil {
 		return nil, err

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -315,7 +314,7 @@ func TestDiscoverRegistersWhileTheIndexCannotDrain(t *testing.T) {
 		t.Fatal(err)
 	}
 	var upgraded atomic.Bool
-	forward := httputil.NewSingleHostReverseProxy(target)
+	forward := relayTo(target)
 	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/drain" && !upgraded.Load() {
 			w.WriteHeader(http.StatusNotFound)

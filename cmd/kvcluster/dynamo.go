@@ -73,7 +73,7 @@ DYN_TCP_RPC_HOST and DYN_TCP_RPC_PORT.
 
 Examples:
   kvcluster dynamo --shadow
-  ETCD_ENDPOINTS=http://10.0.0.9:2379 kvcluster dynamo --server 10.0.0.1,10.0.0.2,10.0.0.3`
+  ETCD_ENDPOINTS=http://10.0.0.9:2379 kvcluster dynamo --server 10.0.0.1,10.0.0.2,10.0.0.3 --token-file register.token`
 }
 
 // Run serves until interrupted.

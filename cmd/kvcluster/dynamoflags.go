@@ -10,7 +10,7 @@ import (
 // dynamoFlags let a command line of Dynamo's indexer start a node.
 type dynamoFlags struct {
 	// Kubernetes sets KVCLUSTER_PORT to a URL in every pod beside a Service named kvcluster.
-	Port     *uint16 `help:"Listen on this port of every interface, as Dynamo does. Replaces --listen." env:"-" group:"dynamo"`
+	Port     *uint16 `help:"Listen on this port of every interface, and serve the APIs of Dynamo's indexer and Mooncake's conductor without a token. Replaces --listen." env:"KVCLUSTER_ANONYMOUS_PORT" group:"dynamo"`
 	Threads  uint16  `help:"Same as --lanes, which takes precedence." group:"dynamo"`
 	TenantID string  `help:"Ignored, as in Dynamo; use --routing-group." name:"tenant-id" group:"dynamo"`
 

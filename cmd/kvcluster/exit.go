@@ -12,7 +12,7 @@ var errUsage = errors.New("invalid usage")
 
 func exitCode(err error) int {
 	switch {
-	case errors.Is(err, errUsage), errors.Is(err, node.ErrOnlySelf), errors.Is(err, client.ErrBadRequest):
+	case errors.Is(err, errUsage), errors.Is(err, node.ErrOnlySelf), errors.Is(err, node.ErrNeedsKey), errors.Is(err, client.ErrBadRequest):
 		return exitUsage
 	case errors.Is(err, client.ErrNotFound):
 		return exitNotFound

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
 	neturl "net/url"
 	"os"
 	"path/filepath"
@@ -67,7 +66,7 @@ func TestImportDrainsExistingRank(t *testing.T) {
 		t.Fatal(err)
 	}
 	mux := http.NewServeMux()
-	mux.Handle("/", httputil.NewSingleHostReverseProxy(target))
+	mux.Handle("/", relayTo(target))
 	mux.Handle("/status", http.NotFoundHandler())
 	front := httptest.NewServer(mux)
 	defer front.Close()

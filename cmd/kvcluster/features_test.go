@@ -3,7 +3,6 @@ package main
 import (
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -29,7 +28,7 @@ func testOptionAcrossAnUpgrade(t *testing.T, option, value, field, since string)
 		t.Fatal(err)
 	}
 	var upgraded atomic.Bool
-	forward := httputil.NewSingleHostReverseProxy(target)
+	forward := relayTo(target)
 	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/status" && !upgraded.Load() {
 			_, _ = w.Write([]byte(`{"ready":true}`))

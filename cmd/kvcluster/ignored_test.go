@@ -18,10 +18,10 @@ import (
 func TestRouterNamesTheVariablesOfItsNode(t *testing.T) {
 	cleanEnvironment(t)
 	t.Setenv("KVCLUSTER_ADMIN_TOKEN_FILE", "admin.token")
-	t.Setenv("KVCLUSTER_KEY_FILE", "cluster.key")
+	t.Setenv("KVCLUSTER_TLS_KEY_FILE", "tls.key")
 	// The invalid size ends the command after the warnings.
 	_, _, errs := kvcluster(t, "proxy", "http://127.0.0.1:1", "--data", t.TempDir(), "--memory-limit=x")
-	for _, want := range []string{"KVCLUSTER_ADMIN_TOKEN_FILE", "KVCLUSTER_KEY_FILE", "--node-flag"} {
+	for _, want := range []string{"KVCLUSTER_ADMIN_TOKEN_FILE", "KVCLUSTER_TLS_KEY_FILE", "--node-flag"} {
 		if !strings.Contains(errs, want) {
 			t.Errorf("the log lacks %s:\n%s", want, errs)
 		}
@@ -34,7 +34,7 @@ func TestRouterWithTheReportRole(t *testing.T) {
 	engine, token := newEngineSlot(t).start("m", 4, ""), inputFile(t, "secret-for-report\n")
 	address := filepath.Join(t.TempDir(), "address")
 	first := startRouter(t, "proxy", anyNodePort, engine.URL, "--config", inputFile(t, "node-flag:\n  report-token-file: "+token+"\n  address-file: "+address))
-	first.awaitLog(`worker call.* route=/register .*caller=register:.* serving_url=` + engine.URL)
+	first.awaitLog(`worker call.* route=/register .*caller=route:.* serving_url=` + engine.URL)
 	node := awaitFile(t, address)
 	startRouter(t, "proxy", "-s", node, "--token-file", token, "--router-name=second").awaitHit("m")
 	await(t, func() string { return ok(t, "status", "--json", "-s", node) }, `"second"`)
@@ -162,6 +162,7 @@ func otherValue(f *kong.Flag, file string) string {
 // Every flag of serve changes the node or is named, and does the same for the node in a router.
 func TestEveryFlagReachesBothKindsOfNode(t *testing.T) {
 	r, file := newSettingsRig(t), inputFile(t, "invalid")
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	log := newLogger(&r.log, false, false)
 	parse := func(args ...string) *kong.Context {
 		t.Helper()
@@ -172,8 +173,10 @@ func TestEveryFlagReachesBothKindsOfNode(t *testing.T) {
 		return line
 	}
 	effect := func(s *serveCmd) []any {
-		cfg, err := s.securedConfig("", &secrets{}, log)
-		return []any{cfg, s.AddressFile, err != nil}
+		cfg, err := s.securedConfig(&app{ctx: t.Context(), log: log}, "", &secrets{})
+		generatedKey := cfg.Router.Access.Derived != nil
+		cfg.Router.Access.Derived = nil // it compares by address
+		return []any{cfg, s.AddressFile, generatedKey, err != nil}
 	}
 	for _, data := range []string{"data=", "data=" + t.TempDir()} {
 		flags := parse("serve", "--"+data).Selected().Flags

@@ -39,15 +39,15 @@ var (
 		"serve": nodeRules, "join": nodeRules, "proxy": routerRules, "picker": routerRules,
 		"query":  {without("explain", "rank")},
 		"leave":  {with("no-wait", "wait")},
-		"import": {with("dry-run", "server timeout token-file ca-file")},
-		"mock":   {with("trace", "seed"), without("register", "keep token-file ca-file")},
+		"import": {with("dry-run", "server timeout token-file key-file ca-file")},
+		"mock":   {with("trace", "seed"), without("register", "keep token-file key-file ca-file")},
 		"register": {{"engine-key-file", "without an engine's HTTP URL", func(line *kong.Context) bool {
 			return !slices.ContainsFunc(line.Selected().Positional, func(v *kong.Value) bool { return isHTTP(v.Target.String()) })
 		}}},
 		"replay": {
 			without("record", "batches"),
-			with("record", "endpoint replay speedup rate stay settle register model block-size keep server token-file ca-file"),
-			without("register", "model block-size keep server token-file ca-file"),
+			with("record", "endpoint replay speedup rate stay settle register model block-size keep server token-file key-file ca-file"),
+			without("register", "model block-size keep server token-file key-file ca-file"),
 		},
 		"bench cluster": {with("no-parts", "cpuprofile")},
 		"bench goodput": {with("trace", "workloads traces")},

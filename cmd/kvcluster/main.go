@@ -37,7 +37,7 @@ const (
 	exitNoServer = 4 // no node responds at the given address
 )
 
-// commands is the whole command line.
+// commands is the whole command line. A command that calls a node has the role that it needs as a tag.
 type commands struct {
 	Config  string `help:"YAML file with flag names as keys. Flags and environment variables override it." type:"existingfile" placeholder:"FILE" short:"c"`
 	Verbose bool   `help:"Log debug messages." short:"v"`
@@ -46,34 +46,35 @@ type commands struct {
 	Demo   demoCmd   `cmd:"" section:"to run kvcluster" help:"Run a cluster and mock workers feeding it, and watch them."`
 	Serve  serveCmd  `cmd:"" section:"to run kvcluster" help:"Run a node: ingest engine events, index them, answer queries."`
 	Join   joinCmd   `cmd:"" section:"to run kvcluster" help:"Run a node and join an existing cluster through any member."`
-	Proxy  proxyCmd  `cmd:"" section:"to run kvcluster" help:"Route OpenAI and Anthropic API requests to the workers that cache their prompts."`
-	Picker pickerCmd `cmd:"" section:"to run kvcluster" help:"Serve the same routing to a gateway, as an Envoy endpoint picker."`
-	Dynamo dynamoCmd `cmd:"" section:"to run kvcluster" help:"Take the place of NVIDIA Dynamo's served indexer."`
+	Proxy  proxyCmd  `cmd:"" role:"report" section:"to run kvcluster" help:"Route OpenAI and Anthropic API requests to the workers that cache their prompts."`
+	Picker pickerCmd `cmd:"" role:"report" section:"to run kvcluster" help:"Serve the same routing to a gateway, as an Envoy endpoint picker."`
+	Dynamo dynamoCmd `cmd:"" role:"register" section:"to run kvcluster" help:"Take the place of NVIDIA Dynamo's served indexer."`
 	Switch switchCmd `cmd:"" section:"to run kvcluster" help:"Move the queries of a live Dynamo deployment to kvcluster, or back."`
 
-	Status  statusCmd  `cmd:"" section:"to inspect it" help:"Show the health, and each problem with its remedy."`
-	Top     topCmd     `cmd:"" section:"to inspect it" help:"Watch status live: events, blocks, lag, busiest workers."`
-	Members membersCmd `cmd:"" section:"to inspect it" help:"List the nodes of the cluster."`
-	Shards  shardsCmd  `cmd:"" section:"to inspect it" help:"Show the shard map and moves in progress."`
-	Workers workersCmd `cmd:"" section:"to inspect it" help:"List workers and the state of their streams."`
-	Query   queryCmd   `cmd:"" section:"to inspect it" help:"Ask how many leading tokens of a prompt every worker holds."`
+	Status  statusCmd  `cmd:"" role:"query" section:"to inspect it" help:"Show the health, and each problem with its remedy."`
+	Top     topCmd     `cmd:"" role:"query" section:"to inspect it" help:"Watch status live: events, blocks, lag, busiest workers."`
+	Members membersCmd `cmd:"" role:"query" section:"to inspect it" help:"List the nodes of the cluster."`
+	Shards  shardsCmd  `cmd:"" role:"query" section:"to inspect it" help:"Show the shard map and moves in progress."`
+	Workers workersCmd `cmd:"" role:"query" section:"to inspect it" help:"List workers and the state of their streams."`
+	Query   queryCmd   `cmd:"" role:"query" section:"to inspect it" help:"Ask how many leading tokens of a prompt every worker holds."`
 	Version versionCmd `cmd:"" section:"to inspect it" help:"Print the version."`
 
-	Register   registerCmd   `cmd:"" section:"for workers" help:"Register a worker's event stream."`
-	Unregister unregisterCmd `cmd:"" section:"for workers" help:"Unregister a worker or one of its ranks."`
-	Drain      drainCmd      `cmd:"" section:"for workers" help:"Stop routing requests to a worker, and keep its blocks."`
-	Discover   discoverCmd   `cmd:"" section:"for workers" help:"Register Kubernetes engine pods by label, and unregister deleted ones."`
-	Export     exportCmd     `cmd:"" section:"for workers" help:"Write the worker registrations to a file."`
-	Import     importCmd     `cmd:"" section:"for workers" help:"Register the workers of an exported file."`
+	Register   registerCmd   `cmd:"" role:"route" section:"for workers" help:"Register a worker's event stream."`
+	Unregister unregisterCmd `cmd:"" role:"route" section:"for workers" help:"Unregister a worker or one of its ranks."`
+	Drain      drainCmd      `cmd:"" role:"route" section:"for workers" help:"Stop routing requests to a worker, and keep its blocks."`
+	Discover   discoverCmd   `cmd:"" role:"route" section:"for workers" help:"Register Kubernetes engine pods by label, and unregister deleted ones."`
+	Export     exportCmd     `cmd:"" role:"query" section:"for workers" help:"Write the worker registrations to a file."`
+	Import     importCmd     `cmd:"" role:"route" section:"for workers" help:"Register the workers of an exported file."`
 
-	Leave    leaveCmd    `cmd:"" section:"for the cluster" help:"Move a live node's partitions and streams to other nodes, then remove it."`
-	Remove   removeCmd   `cmd:"" section:"for the cluster" help:"Remove a dead node from the cluster."`
-	Replicas replicasCmd `cmd:"" section:"for the cluster" help:"Show or change the replication factor."`
-	Snapshot snapshotCmd `cmd:"" section:"for the cluster" help:"Write a node's index snapshot to disk."`
+	Leave    leaveCmd    `cmd:"" role:"admin" section:"for the cluster" help:"Move a live node's partitions and streams to other nodes, then remove it."`
+	Remove   removeCmd   `cmd:"" role:"admin" section:"for the cluster" help:"Remove a dead node from the cluster."`
+	Replicas replicasCmd `cmd:"" role:"query" section:"for the cluster" help:"Show or change the replication factor."`
+	Snapshot snapshotCmd `cmd:"" role:"admin" section:"for the cluster" help:"Write a node's index snapshot to disk."`
+	Token    tokenCmd    `cmd:"" section:"for the cluster" help:"Print the bearer token of a role."`
 	Recover  recoverCmd  `cmd:"" section:"for the cluster" help:"Rebuild a cluster from one stopped node after a quorum of disks is lost."`
 
-	Mock   mockCmd   `cmd:"" section:"for tests" help:"Run mock inference workers that publish real event streams."`
-	Replay replayCmd `cmd:"" section:"for tests" help:"Publish a recorded stream of event batches, or record one."`
+	Mock   mockCmd   `cmd:"" role:"register" section:"for tests" help:"Run mock inference workers that publish real event streams."`
+	Replay replayCmd `cmd:"" role:"register" section:"for tests" help:"Publish a recorded stream of event batches, or record one."`
 	Bench  benchCmd  `cmd:"" section:"for tests" help:"Run benchmarks with checked results."`
 }
 
@@ -227,7 +228,7 @@ func onlyNodesByEnvironment(k *kong.Kong) error {
 			continue
 		}
 		for _, f := range c.Flags {
-			if !slices.Contains([]string{"server", "timeout", "token-file", "ca-file"}, f.Name) {
+			if !slices.Contains([]string{"server", "timeout", "token-file", "key-file", "ca-file"}, f.Name) {
 				f.Envs, f.Tag.Envs = nil, nil
 			}
 		}

@@ -15,7 +15,7 @@ import (
 // guards are the flags without which a command changes or exposes what its user meant to protect. A setting that
 // nearly gives one is refused, where others only cause a warning.
 var guards = strings.Fields(`shadow dry-run allow-frontends allow-engines key-file tls-cert-file tls-key-file node-tls-cert-file node-tls-key-file
-	query-token-file report-token-file register-token-file admin-token-file`)
+	query-token-file report-token-file register-token-file route-token-file admin-token-file`)
 
 // oneDashWord matches what the parser would read as short flags, or as one with its value.
 var oneDashWord = regexp.MustCompile(`^-([A-Za-z][\w-]{2,})(=|$)`)

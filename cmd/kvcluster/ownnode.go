@@ -32,7 +32,7 @@ const memberStartWait = 5 * time.Second
 
 // ownNodeFlags configure the node inside a router. All others are short forms of NodeFlag.
 type ownNodeFlags struct {
-	NodeListen        string   `help:"Address of the node's HTTP API and dashboard. Beyond loopback, set the token flags too." default:"127.0.0.1:8090" group:"own node"`
+	NodeListen        string   `help:"Address of the node's HTTP API and dashboard. Callers beyond loopback need a token." default:"127.0.0.1:8090" group:"own node"`
 	NodeName          string   `help:"Name of the node, unique in its cluster. Default: the host name." placeholder:"NAME" group:"own node"`
 	MemoryBudget      string   `help:"Memory for the whole process (2G). Default: the container's or the machine's memory." placeholder:"SIZE" group:"own node"`
 	MemoryLimit       string   `help:"A further limit for the index alone (512M, 1.5G). Default: none." placeholder:"SIZE" group:"own node"`
@@ -42,12 +42,12 @@ type ownNodeFlags struct {
 	Gossip            string   `help:"Gossip address. Default: --host with port 7946." placeholder:"HOST:PORT" group:"own node"`
 	Raft              string   `help:"Raft address. Default: --host with port 7947." placeholder:"HOST:PORT" group:"own node"`
 	Link              string   `help:"Address for replication and queries between nodes. Default: --host with port 7948." placeholder:"HOST:PORT" group:"own node"`
-	KeyFile           string   `help:"Shared keys that authenticate and encrypt traffic between nodes." type:"existingfile" placeholder:"FILE" group:"own node"`
+	Insecure          bool     `help:"Admit every caller to the node, and run it beyond loopback without --key-file." group:"own node"`
 	NodeTLSCertFile   string   `help:"PEM certificate chain. With its key, --node-listen serves only HTTPS." name:"node-tls-cert-file" type:"existingfile" placeholder:"FILE" group:"own node"`
 	NodeTLSKeyFile    string   `help:"PEM private key of --node-tls-cert-file." name:"node-tls-key-file" type:"existingfile" placeholder:"FILE" group:"own node"`
-	QueryTokenFile    string   `help:"Bearer tokens for the node's queries, status and metrics. They do not protect --listen." type:"existingfile" placeholder:"FILE" group:"own node"`
-	RegisterTokenFile string   `help:"Bearer tokens that may also register workers." type:"existingfile" placeholder:"FILE" group:"own node"`
-	AdminTokenFile    string   `help:"Bearer tokens that may use every route of the node." type:"existingfile" placeholder:"FILE" group:"own node"`
+	QueryTokenFile    string   `help:"Further bearer tokens for the node's queries, status and metrics. They do not protect --listen." type:"existingfile" placeholder:"FILE" group:"own node"`
+	RegisterTokenFile string   `help:"Further tokens that may also register sources of events." type:"existingfile" placeholder:"FILE" group:"own node"`
+	AdminTokenFile    string   `help:"Further tokens that may use every route of the node." type:"existingfile" placeholder:"FILE" group:"own node"`
 	AllowEngines      []string `help:"Addresses that registrations may name, as for serve. Default: all." placeholder:"ADDRESS" group:"own node"`
 	NodeFlag          []string `help:"Any flag of serve for the node, such as zone=a. Repeatable. The node reads no environment variables." placeholder:"NAME=VALUE" sep:"none" group:"own node"`
 }
@@ -61,14 +61,19 @@ func mayRunNode(line *kong.Context) bool {
 	return line.Command() == "dynamo" || slices.ContainsFunc(line.Path, func(p *kong.Path) bool { return p.Positional != nil })
 }
 
+// isShortForm reports whether a router's flag stands for one of serve.
+func isShortForm(flag *kong.Flag) bool {
+	return flag.Tag.Group == ownNodeGroup && flag.Name != "node-flag" || flag.Name == "key-file"
+}
+
 // serveArgs translates the router's flags into the command line of serve.
 func (f *ownNodeFlags) serveArgs(line *kong.Context) (args []string, err error) {
 	shortForms := map[string]string{} // the given flags, by their name in serve
 	for _, flag := range line.Flags() {
-		if flag.Tag.Group != ownNodeGroup || flag.Name == "node-flag" || !isGiven(line, flag) {
+		if !isShortForm(flag) || !isGiven(line, flag) {
 			continue
 		}
-		name, value := strings.TrimPrefix(flag.Name, "node-"), flag.Target.String()
+		name, value := strings.TrimPrefix(flag.Name, "node-"), fmt.Sprint(flag.Target.Interface())
 		if list, ok := flag.Target.Interface().([]string); ok {
 			value = kong.JoinEscaped(list, ',')
 		}
@@ -122,9 +127,11 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	}
 	var files secrets
 	token := rand.Text()
-	cfg, err := s.securedConfig("", &files, a.log, token)
+	cfg, err := s.securedConfig(a, "", &files)
 	if err == nil {
-		core.MemberToken, err = memberToken(s.QueryTokenFile)
+		cfg.Router.Access.Own = &router.TokenSet{}
+		cfg.Router.Access.Own.Replace([]string{token})
+		core.MemberToken, err = memberToken(s.QueryTokenFile, cfg.Cluster)
 	}
 	if err == nil {
 		err = cfg.Place(a.ctx, a.log)
@@ -191,12 +198,15 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 }
 
 // memberToken returns the token with which a router queries the other members of its own node's cluster. All nodes
-// have the same token files.
-func memberToken(queryTokenFile string) (func() string, error) {
-	if queryTokenFile == "" {
-		return func() string { return "" }, nil
+// have the same key and token files.
+func memberToken(queryTokenFile string, cluster *node.ClusterConfig) (func() string, error) {
+	switch {
+	case queryTokenFile != "":
+		return clientToken("--query-token-file", queryTokenFile)
+	case cluster != nil && cluster.Keys != nil:
+		return cluster.Keys.QueryToken, nil
 	}
-	return clientToken("--query-token-file", queryTokenFile)
+	return func() string { return "" }, nil
 }
 
 // dialable replaces a listener's wildcard host by loopback.

@@ -70,11 +70,11 @@ func addPairs(flag *kong.Flag, pairs []string) {
 // commandLineSets reports whether the command line sets a flag of a router's node, in either of its forms.
 func commandLineSets(line *kong.Context, serveFlag string) bool {
 	return slices.ContainsFunc(line.Path, func(p *kong.Path) bool {
-		if p.Flag == nil || p.Resolved || p.Flag.Tag.Group != ownNodeGroup {
+		if p.Flag == nil || p.Resolved {
 			return false
 		}
 		if p.Flag.Name != "node-flag" {
-			return strings.TrimPrefix(p.Flag.Name, "node-") == serveFlag
+			return isShortForm(p.Flag) && strings.TrimPrefix(p.Flag.Name, "node-") == serveFlag
 		}
 		pairs, _ := line.Value(p).Interface().([]string)
 		return slices.ContainsFunc(pairs, func(pair string) bool { return pairName(pair) == serveFlag })

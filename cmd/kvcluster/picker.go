@@ -34,7 +34,7 @@ ext_proc. It chooses engines as the proxy does. Any number of replicas may be ac
 
 Examples:
   kvcluster picker http://10.0.0.7:8000 http://10.0.0.8:8000
-  kvcluster picker --listen 0.0.0.0:9002 --health-listen 0.0.0.0:9003 --server 10.0.0.1,10.0.0.2,10.0.0.3`
+  kvcluster picker --listen 0.0.0.0:9002 --health-listen 0.0.0.0:9003 --server 10.0.0.1,10.0.0.2,10.0.0.3 --token-file report.token`
 }
 
 // Run serves until interrupted.
@@ -42,7 +42,7 @@ func (c *pickerCmd) Run(a *app, line *kong.Context) (err error) {
 	cfg := picker.Defaults(c.Server)
 	cfg.Fallbacks, cfg.MaxStreams, cfg.DrainDelay, cfg.Drain = c.Fallbacks, c.MaxStreams, c.DrainDelay, c.Drain
 	cfg.GatewayAuth = c.GatewayAuth
-	if cfg.Config, err = c.routingConfig(); err != nil {
+	if cfg.Config, err = c.routingConfig(c.Engines); err != nil {
 		return err
 	}
 	switch {

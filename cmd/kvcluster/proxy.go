@@ -15,7 +15,7 @@ import (
 type proxyCmd struct {
 	Listen          string        `help:"HTTP listen address; port 0 picks a free port. The proxy does not authenticate its clients." default:"127.0.0.1:8080"`
 	ResponseTimeout time.Duration `help:"End a request whose engine is silent for this long. Default: 10m for event streams, unlimited otherwise."`
-	PublicMetrics   bool          `help:"Keep /metrics on --listen although --metrics-listen is set."`
+	PublicMetrics   bool          `help:"Serve /metrics, which names the engines, to every client of --listen. Default: only to loopback, and not at all with --metrics-listen."`
 	AllowRoute      []string      `help:"Also forward this route of the engines, such as /version, 'POST /v1/custom' or '/plugin/*'. It needs the engines' key. Repeatable." placeholder:"ROUTE"`
 	routingFlags
 	engineArgs
@@ -31,13 +31,13 @@ cached tokens, its load and its measured speed.
 
 Examples:
   kvcluster proxy http://10.0.0.7:8000 http://10.0.0.8:8000
-  kvcluster proxy http://10.0.0.7:8000 --listen 0.0.0.0:8080 --data /var/lib/kvcluster --host 10.0.0.1
-  kvcluster proxy --listen 0.0.0.0:8080 --server 10.0.0.1,10.0.0.2,10.0.0.3`
+  kvcluster proxy http://10.0.0.7:8000 --listen 0.0.0.0:8080 --data /var/lib/kvcluster --host 10.0.0.1 --key-file cluster.key
+  kvcluster proxy --listen 0.0.0.0:8080 --server 10.0.0.1,10.0.0.2,10.0.0.3 --token-file report.token`
 }
 
 // Run serves until interrupted.
 func (c *proxyCmd) Run(a *app, line *kong.Context) (err error) {
-	core, err := c.routingConfig()
+	core, err := c.routingConfig(c.Engines)
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,8 @@ func (c *proxyCmd) Run(a *app, line *kong.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, stopEngines()) }()
 	p, err := proxy.New(proxy.Config{
-		Config: core, Drain: c.Drain, ResponseTimeout: c.ResponseTimeout, HideMetrics: c.MetricsListen != "" && !c.PublicMetrics, Routes: c.AllowRoute,
+		Config: core, Drain: c.Drain, ResponseTimeout: c.ResponseTimeout, Routes: c.AllowRoute,
+		HideMetrics: c.MetricsListen != "" && !c.PublicMetrics, PublicMetrics: c.PublicMetrics,
 	}, a.log)
 	if err != nil {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)

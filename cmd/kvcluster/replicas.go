@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 type replicasCmd struct {
@@ -22,6 +23,9 @@ Examples:
 
 // Run prints or changes the replication factor.
 func (c *replicasCmd) Run(a *app) error {
+	if c.Count != nil {
+		c.role = auth.Admin
+	}
 	cl, err := c.client()
 	if err != nil {
 		return err

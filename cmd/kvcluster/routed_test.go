@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
-	"net/http/httputil"
 	"net/url"
 	"strings"
 	"testing"
@@ -36,7 +35,7 @@ func TestCommandsShowRouters(t *testing.T) {
 
 	target, _ := url.Parse(node)
 	old := http.NewServeMux() // a node without the routes
-	old.Handle("/workers", httputil.NewSingleHostReverseProxy(target))
+	old.Handle("/workers", relayTo(target))
 	oldNode := httptest.NewServer(old)
 	defer oldNode.Close()
 	c, err := client.NewWithOptions(oldNode.URL+","+node, client.Options{Timeout: time.Minute})

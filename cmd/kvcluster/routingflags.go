@@ -16,6 +16,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 // engineKeyFlag is shared by the commands that call an engine's HTTP API.
@@ -79,7 +80,11 @@ type routingFlags struct {
 
 var headerName = regexp.MustCompile(`^[\w.-]*$`)
 
-func (f *routingFlags) routingConfig() (routing.Config, error) {
+// routingConfig is for a router that registers engines of its own, or none.
+func (f *routingFlags) routingConfig(engines []string) (routing.Config, error) {
+	if len(engines) > 0 {
+		f.role = auth.Route
+	}
 	cfg := routing.Config{
 		Index: f.Server, Group: f.Group, SessionHeader: f.SessionHeader, IndexTimeout: f.IndexTimeout, TokenizeTimeout: f.TokenizeTimeout,
 		Refresh: f.Refresh, ProbeInterval: f.ProbeInterval, ProbeTimeout: f.ProbeTimeout, AllowSidecarHeaders: f.AllowSidecarHeaders,
@@ -157,7 +162,7 @@ func (f *routingFlags) start(l net.Listener, monitoring http.Handler) (stop func
 		go func() { _ = server.Serve(metrics) }() // returns when closed
 	}
 	if f.AddressFile != "" {
-		if err := writeFileAtomic(f.AddressFile, l.Addr().String()); err != nil {
+		if err := writeFileAtomic(f.AddressFile, l.Addr().String(), 0o600); err != nil {
 			return nil, errors.Join(fmt.Errorf("write --address-file: %w", err), server.Close())
 		}
 	}

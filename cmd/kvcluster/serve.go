@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -15,11 +16,12 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/keyring"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 type serveCmd struct {
-	Listen      string `help:"HTTP listen address; port 0 picks a free port. Beyond loopback, set the security flags too." default:"127.0.0.1:8090" group:"http"`
+	Listen      string `help:"HTTP listen address; port 0 picks a free port. Callers beyond loopback need a token (kvcluster token)." default:"127.0.0.1:8090" group:"http"`
 	AddressFile string `help:"Write the HTTP address here once the node serves." type:"path" group:"http"`
 	Pprof       string `help:"Loopback address for pprof; empty = none." default:"" group:"http"`
 	AccessLog   string `help:"File for the JSON access log, one line per request." type:"path" group:"http"`
@@ -71,18 +73,18 @@ type serveCmd struct {
 // Help shows common invocations.
 func (serveCmd) Help() string {
 	return `Without --data, the node is standalone and persists nothing. With --data, it is a cluster
-member; set --host so that nodes on other machines can reach it.
+member; set --host and --key-file so that nodes on other machines can reach it.
 
 In production, give every node the same --seeds. A node with an empty data directory then
 joins the existing cluster, or bootstraps one with the other seeds. Without --seeds, an empty
 directory always bootstraps a new cluster, even after a disk loss.
 
-Every flag except --port is also an environment variable (KVCLUSTER_LISTEN) and a key in the --config file.
+Every flag is also an environment variable (KVCLUSTER_LISTEN) and a key in the --config file.
 
 Examples:
   kvcluster serve
   kvcluster serve --listen 0.0.0.0:8090 --data /var/lib/kvcluster --memory-budget 24G
-  kvcluster serve --listen 0.0.0.0:8090 --data /var/lib/kvcluster --host 10.0.0.1 --seeds 10.0.0.1,10.0.0.2,10.0.0.3
+  kvcluster serve --listen 0.0.0.0:8090 --data /var/lib/kvcluster --key-file cluster.key --host 10.0.0.1 --seeds 10.0.0.1,10.0.0.2,10.0.0.3
   kvcluster serve --workers 1=tcp://10.0.0.1:5557,2=tcp://10.0.0.2:5557 --model-name llama-3 --block-size 16`
 }
 
@@ -92,7 +94,7 @@ func (c *serveCmd) Run(a *app) error { return c.serve(a, "") }
 // serve runs the node. join is the seed of the join command, or "" for serve.
 func (c *serveCmd) serve(a *app, join string) error {
 	var files secrets
-	cfg, err := c.securedConfig(join, &files, a.log)
+	cfg, err := c.securedConfig(a, join, &files)
 	if err == nil {
 		err = cfg.Place(a.ctx, a.log)
 	}
@@ -116,23 +118,40 @@ func (c *serveCmd) writeAddress(addr net.Addr, log *slog.Logger) {
 	if c.AddressFile == "" {
 		return
 	}
-	if err := writeFileAtomic(c.AddressFile, addr.String()); err != nil {
+	if err := writeFileAtomic(c.AddressFile, addr.String(), 0o600); err != nil {
 		log.Error("address file not written", "error", err)
 	}
 }
 
-// securedConfig is config with the tokens, certificate and keys. For ownTokens, see access.
-func (c *serveCmd) securedConfig(join string, files *secrets, log *slog.Logger, ownTokens ...string) (node.Config, error) {
+// securedConfig is config with the tokens, certificate and keys.
+func (c *serveCmd) securedConfig(a *app, join string, files *secrets) (node.Config, error) {
 	cfg, err := c.config(join)
 	if err != nil {
 		return cfg, err
 	}
-	cfg.Router.Access, err = c.access(files, ownTokens...)
-	if err == nil && cfg.Cluster != nil {
-		cfg.Cluster.Keys, err = c.loadKeys(files, log)
+	access := &cfg.Router.Access
+	if *access, err = c.access(files); err != nil {
+		return cfg, err
+	}
+	access.AnonymousAPIs = c.Port != nil
+	var keys *keyring.Keyring
+	if c.KeyFile != "" {
+		keys, access.Derived, err = loadKeys(files, c.KeyFile, a.log)
 	}
 	if err == nil && cfg.Cluster != nil {
-		cfg.Cluster.ScaledAway, err = c.scaledAway(cfg.Name, log)
+		cfg.Cluster.Keys = keys
+		cfg.Cluster.Insecure = c.Insecure
+		cfg.Cluster.ScaledAway, err = c.scaledAway(cfg.Name, a.log)
+	}
+	if err == nil {
+		err = cfg.CheckKey(a.ctx)
+	}
+	// A generated key yields only tokens, because other members on this machine do not have it.
+	host, _, _ := net.SplitHostPort(cfg.Router.Address) // config has checked it
+	if err == nil && keys == nil && !c.Insecure && node.BeyondLoopback(a.ctx, host) {
+		if path := generatedKeyFile(a.log); path != "" {
+			_, access.Derived, err = loadKeys(files, path, a.log)
+		}
 	}
 	return cfg, cmp.Or(err, cfg.Router.Validate())
 }
@@ -258,15 +277,13 @@ func (c *serveCmd) worker(flag, s string) (catalog.Registration, error) {
 
 // writeFileAtomic makes the whole text appear at once, so that a waiting script never
 // reads half of it.
-func writeFileAtomic(path, text string) error {
-	tmp, err := os.CreateTemp(filepath.Dir(path), ".address-*")
+func writeFileAtomic(path, text string, mode os.FileMode) error {
+	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
 	if err != nil {
 		return err
 	}
-	if _, err = tmp.WriteString(text); err == nil {
-		err = tmp.Close()
-	}
-	if err == nil {
+	_, err = tmp.WriteString(text)
+	if err = errors.Join(err, tmp.Chmod(mode), tmp.Close()); err == nil {
 		err = os.Rename(tmp.Name(), path)
 	}
 	if err != nil {

@@ -44,6 +44,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	if s.Cluster != nil {
 		d.cluster(s.Cluster, members)
 	}
+	d.access(s.OpenAccess)
 	d.backlogs(s.Backlogs, members)
 	d.refusals(members, s.Backlogs)
 	d.loads(members)

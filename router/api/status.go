@@ -51,6 +51,8 @@ type Status struct {
 
 	Matches *Matches        `json:"matches,omitempty"` // nil without recent queries
 	Routing *RoutingSummary `json:"routing,omitempty"` // nil without routers
+	// OpenAccess is nil once the cluster has closed, and with --insecure.
+	OpenAccess *OpenAccess `json:"open_access,omitempty"`
 	// Deployments has those of Dynamo, by name.
 	Deployments []Deployment `json:"deployments,omitempty"`
 	// QueryServersMissing means that a deployment's workers are alive, and all query servers that served it have stopped.

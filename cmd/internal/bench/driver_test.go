@@ -24,7 +24,8 @@ import (
 
 // tokenOnly is a front of a node that admits one token, and serves it over TLS.
 func tokenOnly(t *testing.T, node string) *httptest.Server {
-	proxy := httputil.NewSingleHostReverseProxy(bench.Must(url.Parse(node)))
+	target := bench.Must(url.Parse(node))
+	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target) }}
 	proxy.ErrorLog = log.New(io.Discard, "", 0)
 	front := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Authorization") != "Bearer secret" {

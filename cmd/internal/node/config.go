@@ -105,6 +105,8 @@ type ClusterConfig struct {
 	LeaveTimeout    time.Duration
 	// Keys authenticate and encrypt all traffic between nodes; nil = none.
 	Keys *keyring.Keyring
+	// Insecure lets the node listen beyond loopback without Keys.
+	Insecure bool
 	// MaxProtocol caps the protocol version that this node announces; 0 = member.MaxProtocol.
 	MaxProtocol int
 	// The lease duration and timeouts, for tests; 0 = the defaults of the packages that use them.

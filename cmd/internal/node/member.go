@@ -61,6 +61,10 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if err := dataDir.SetName(cfg.Name); err != nil {
 		return err
 	}
+	access, err := newClosing(cfg, dataDir.HasData(), logger)
+	if err != nil {
+		return err
+	}
 	// A node receives partitions when it joins, so the steps that can fail at startup come before the join.
 	start := &startup{cfg: cfg, began: time.Now(), stored: storedWorkers(stores, logger)}
 	start.noteLabel(c, dataDir.HasData(), logger)
@@ -90,6 +94,9 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if err != nil {
 		return err
 	}
+	if err := c.requireKey(ctx, hostsOf(bound.Gossip, bound.Raft, bound.Link)...); err != nil {
+		return err
+	}
 	if err := bound.save(c.Data); err != nil {
 		return err
 	}
@@ -114,7 +121,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			Name: self.Name, ServerID: self.ServerID, ClusterID: identity.ClusterID, Boot: self.Boot, Raft: self.Raft, HTTP: self.HTTP,
 			Zone: self.Zone, Machine: self.Machine, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: dataDir.HasData(),
 		},
-		Bind: bound.Gossip, Advertise: at.Gossip, Label: c.Label, Seeds: seeds,
+		Bind: bound.Gossip, Advertise: at.Gossip, Label: c.Label, Seeds: seeds, KeyStage: access.firstStage(),
 		Probe: gossip.BeatFor(c.Detection), Logger: logger,
 	})
 	if err != nil {
@@ -123,6 +130,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if err := g.Start(); err != nil {
 		return err
 	}
+	access.decide(ctx, g)
 	raftNet.SetFinder(func(serverID string) string { return raftAddress(g.Peers(), serverID) })
 	raftNet.SetProtocols(func() (int, int) { own := g.Meta(); return own.Protocol, own.HighestProtocol() })
 	gossiping, stopGossip := context.WithCancel(context.WithoutCancel(ctx))
@@ -136,6 +144,9 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		}
 	}()
 	go func() { _ = dataDir.Run(gossiping) }() // stops together with gossip
+
+	stopDeciding := background(ctx, func(ctx context.Context) { access.keepDeciding(ctx, g) })
+	defer stopDeciding()
 
 	isNew := !dataDir.HasData()
 	id, bootstrap, err := findCluster(ctx, c, dataDir, g, start.waitReporter(logger), logger)
@@ -171,12 +182,16 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	defer stop()
 	err = m.Run(running, func(ctx context.Context) error {
 		warnOfIgnoredFlags(cfg, m.Node().View(), logger)
+		stopDeciding()
+		access.advance(m.Control().View(), g) // before the first request
+		access.describe(m, g, cfg.Name)
 		b := newClusterBackend(cfg, m, dataDir, g)
 		var prompts sampler
 		prompts.attach(&cfg.Router)
 		heal := ingest.HealDeps{Prompts: prompts.shared(m, cfg.Name), DumpSlot: b.DumpSlot}
 		defer background(ctx,
 			func(ctx context.Context) { m.Node().Ingest().Heal(ctx, heal) },
+			func(ctx context.Context) { access.follow(ctx, m, g) },
 			func(ctx context.Context) { b.paceSnapshots(ctx, logger) },
 			func(ctx context.Context) { b.measureLoad(ctx, m.Fanout().ResyncWaits) },
 			func(ctx context.Context) { b.adaptThreads(ctx, logger) },

@@ -127,7 +127,7 @@ func (r *reporter) failed(err error) {
 			message = "the index is older than 0.4 and cannot show this router; routing is unaffected"
 		case http.StatusUnauthorized, http.StatusForbidden:
 			message = "the index refuses this router's reports; routing is unaffected. " +
-				"To show it in status and the dashboard, put a token with the report role in --token-file"
+				"To show it in status and the dashboard, put the output of kvcluster token report in --token-file"
 		}
 		// During an upgrade, a load balancer alternates between old nodes and those that expect the next report.
 		refused = e.Status < http.StatusInternalServerError && (e.Status != http.StatusNotFound || !r.known)

@@ -80,6 +80,11 @@ func (s *Set) Follow(ctx context.Context, addresses []Address) {
 			for retry := time.Tick(retryInterval); ctx.Err() == nil; {
 				ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", address.Host)
 				warn(address.Host, err)
+				if err == nil {
+					s.mu.Lock()
+					s.resolved[address] = ips
+					s.mu.Unlock()
+				}
 				for _, ip := range ips {
 					at := netip.AddrPortFrom(ip.Unmap(), address.Port)
 					if _, busy := open.LoadOrStore(at, nil); !busy {
@@ -123,6 +128,9 @@ func (s *Set) follow(ctx context.Context, transport http.RoundTripper, at netip.
 		return err
 	}
 	defer res.Body.Close()
+	if res.StatusCode == http.StatusForbidden {
+		return errors.New("its own --load-peers does not list the address that this router connects from")
+	}
 	if res.StatusCode != http.StatusOK {
 		return fmt.Errorf("GET %s: HTTP %d", Path, res.StatusCode)
 	}

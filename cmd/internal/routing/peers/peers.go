@@ -21,10 +21,13 @@ import (
 	"log/slog"
 	"maps"
 	"net/http"
+	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 // Path is the route of the stream.
@@ -89,9 +92,10 @@ type Set struct {
 	mu          sync.Mutex
 	own         map[Rank]policy.Work // without idle ranks
 	subscribers map[*subscriber]struct{}
-	followed    map[string]bool      // by replica ID
-	others      map[Rank]policy.Work // the sum over followed, without idle ranks
-	changed     map[Rank]struct{}    // in others, since the last call of Changes
+	followed    map[string]bool          // by replica ID
+	others      map[Rank]policy.Work     // the sum over followed, without idle ranks
+	changed     map[Rank]struct{}        // in others, since the last call of Changes
+	resolved    map[Address][]netip.Addr // the latest addresses of each peer; only they may read the stream
 }
 
 // subscriber holds what a stream has yet to send. A slow reader gets only the latest totals.
@@ -120,6 +124,7 @@ func New(group string, log *slog.Logger) *Set {
 		followed:    map[string]bool{},
 		others:      map[Rank]policy.Work{},
 		changed:     map[Rank]struct{}{},
+		resolved:    map[Address][]netip.Addr{},
 	}
 }
 
@@ -192,6 +197,10 @@ func (s *Set) Count() int {
 
 // ServeHTTP streams this replica's work until the connection ends.
 func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if auth.Remote(r) != "" && !s.isPeer(auth.Address(r)) {
+		http.Error(w, "this stream has the conversations' hashes, and is only for the addresses of this router's --load-peers", http.StatusForbidden)
+		return
+	}
 	sub := s.subscribe()
 	if sub == nil {
 		http.Error(w, "too many peers follow this router", http.StatusServiceUnavailable)
@@ -230,6 +239,21 @@ func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			lines = []any{struct{}{}}
 		}
 	}
+}
+
+// isPeer refuses loopback, because such a caller has already failed the rules for local ones.
+func (s *Set) isPeer(caller netip.Addr) bool {
+	if caller == netip.IPv6Loopback() || caller == netip.AddrFrom4([4]byte{127, 0, 0, 1}) {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, ips := range s.resolved {
+		if slices.ContainsFunc(ips, func(ip netip.Addr) bool { return ip.Unmap().WithZone("") == caller }) {
+			return true
+		}
+	}
+	return false
 }
 
 // subscribe returns nil if there are too many subscribers.

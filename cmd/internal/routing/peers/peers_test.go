@@ -84,7 +84,10 @@ func piped(t *testing.T, h http.Handler) http.RoundTripper {
 	client, server := net.Pipe()
 	l := &oneConnection{conns: make(chan net.Conn, 1)}
 	l.conns <- server
-	s := &http.Server{Handler: h}
+	s := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.RemoteAddr = "127.0.0.1:2"
+		h.ServeHTTP(w, r)
+	})}
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(func() { s.Close(); time.Sleep(time.Minute) })
 	return &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return client, nil }}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 // Config configures a Proxy.
@@ -27,6 +28,7 @@ type Config struct {
 	// streamTimeout for event streams, and unlimited for other requests.
 	ResponseTimeout time.Duration
 	HideMetrics     bool     // /metrics names the workers
+	PublicMetrics   bool     // /metrics is also for clients beyond loopback
 	Routes          []string // forwarded besides the engines' client routes; see routing.CheckRoutes
 }
 
@@ -115,6 +117,15 @@ func (p *Proxy) drain(ctx context.Context, server *http.Server) {
 	}
 }
 
+// serveOwn serves the probes, and keeps /metrics from remote clients.
+func (p *Proxy) serveOwn(own http.Handler, w http.ResponseWriter, r *http.Request) {
+	if why := auth.Remote(r); why != "" && r.URL.Path == "/metrics" && !p.cfg.PublicMetrics {
+		http.Error(w, "/metrics names the engines, and "+why+"; scrape the proxy's --metrics-listen, or set --public-metrics", http.StatusForbidden)
+		return
+	}
+	own.ServeHTTP(w, r)
+}
+
 func (p *Proxy) handler() http.Handler {
 	own := p.core.Monitoring(!p.cfg.HideMetrics)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -125,7 +136,7 @@ func (p *Proxy) handler() http.Handler {
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyIdleTimeout))
 		}
 		if _, pattern := own.Handler(r); pattern != "" {
-			own.ServeHTTP(w, r)
+			p.serveOwn(own, w, r)
 		} else if refusal := p.serve(w, r); refusal != nil {
 			p.front.Refused(refusal, "client", r.RemoteAddr, "request", fmt.Sprintf("%.20s %.200s", r.Method, r.URL.Path))
 			refusal.Write(w)

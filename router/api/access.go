@@ -1,0 +1,47 @@
+package api
+
+import (
+	"fmt"
+	"strings"
+)
+
+// OpenAccess describes a cluster that has yet to close: it still admits callers without a token.
+type OpenAccess struct {
+	// MembersWithoutKey have not proved the responding node's key.
+	MembersWithoutKey []string `json:"members_without_key,omitempty"`
+	// Callers have recently made a request, at any node, that the closed cluster would refuse.
+	Callers []Caller `json:"callers,omitempty"`
+}
+
+// Caller is a client that needs a token.
+type Caller struct {
+	Address string `json:"address"`
+	Role    string `json:"role"`  // the highest that it needs
+	Route   string `json:"route"` // one that needs this role
+}
+
+// maxNamedCallers bounds the callers in a problem's text.
+const maxNamedCallers = 8
+
+func (d *diagnosis) access(open *OpenAccess) {
+	if open == nil {
+		return
+	}
+	remedy := "upgrade every node, and remove --max-protocol"
+	if len(open.MembersWithoutKey) > 0 {
+		remedy = "restart " + strings.Join(open.MembersWithoutKey, ", ") + " with this release and this node's --key-file"
+	}
+	d.add("access_open", Warning, "the cluster still admits callers without a token: to close it, %s", remedy)
+	if len(open.Callers) == 0 {
+		return
+	}
+	var named []string
+	for _, c := range open.Callers[:min(len(open.Callers), maxNamedCallers)] {
+		named = append(named, fmt.Sprintf("%s (%s, role %s)", c.Address, c.Route, c.Role))
+	}
+	if len(named) < len(open.Callers) {
+		named = append(named, "more in status --json")
+	}
+	d.add("callers_without_token", Warning, "%s would be refused once the cluster has closed: %s; give each the output of kvcluster token ROLE",
+		count(len(open.Callers), "caller"), strings.Join(named, ", "))
+}
