@@ -318,6 +318,11 @@ func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
 			return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
 		}
 	}
+	if r.PoolStandbys != "" { // ModelPath is dropped instead, because users do not choose to send it
+		if err := n.View().RequireProtocol(state.Protocol15, "pool_standbys"); err != nil {
+			return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
+		}
+	}
 	ingestNode := n.cfg.Name
 	if n.deps.Spread != nil && !catalog.Binds(r.Endpoint) {
 		ingestNode = ""

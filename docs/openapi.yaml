@@ -505,7 +505,9 @@ components:
         pool: {allOf: [{$ref: "#/components/schemas/ID"}], nullable: true, description: "The pool that this engine uses, or none. Like the pool_ fields, 409 before protocol 14."}
         pool_url: {type: string, nullable: true, description: "HTTP address of a Mooncake master, from which its keys are reloaded. Each pool_ field marks the worker as a pool."}
         pool_model: {type: string, nullable: true, description: "The model's name in the pool's keys, with the engine's prefix or tag"}
-        pool_parts: {type: integer, minimum: 0, maximum: 1024, nullable: true, description: "Objects that an engine needs to load one block from the pool; 0 = learned"}
+        pool_parts: {type: integer, minimum: 0, maximum: 1024, nullable: true, description: "Objects that an engine needs to load one block from the pool; 0 = as its keys show"}
+        pool_standbys: {type: string, nullable: true, description: "Event endpoints of the pool's other masters, separated by commas. 409 before protocol 15."}
+        model_path: {type: string, nullable: true, description: "Where the engine has loaded its weights from, which names its objects in a pool. Ignored before protocol 15."}
     Unregistration:
       type: object
       description: dp_rank applies only together with routing_group.
@@ -718,6 +720,8 @@ components:
         pool_url: {type: string}
         pool_model: {type: string}
         pool_parts: {type: integer}
+        pool_standbys: {type: string}
+        model_path: {type: string}
         serving_url: {type: string, description: "Base URL of the engine's OpenAI-compatible API"}
         status: {type: string, description: "pending, catching_up, active, paused or failed"}
         reader: {type: string, description: The ingest node}
@@ -927,7 +931,7 @@ components:
         unreachable: {type: array, items: {type: string}, description: "Members, with their addresses"}
         node: {type: string}
         version: {type: string}
-        features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports, dynamo_publisher_id, pools (pool and the pool_ fields)"}
+        features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports, dynamo_publisher_id, pools (pool, pool_url, pool_model and pool_parts), pool_standbys, model_path"}
         cannot_lose: {type: string, description: A node failure that the cluster would not tolerate; empty if there is none}
         uptime_seconds: {type: integer}
         worker_gate: {$ref: "#/components/schemas/WorkerGate"}

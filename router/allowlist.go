@@ -81,6 +81,12 @@ func (l *AllowList) check(r *catalog.Registration) error {
 	if u, err := url.Parse(r.PoolURL); r.PoolURL != "" && (err != nil || !l.allowsHost(u.Hostname())) {
 		return refuse("pool_url", r.PoolURL)
 	}
+	// A master's HTTP address that is not registered has the host of its endpoint, so the list allows it too.
+	for _, standby := range r.Standbys() {
+		if !l.allowsEndpoint(standby) {
+			return refuse("pool_standbys", standby)
+		}
+	}
 	return nil
 }
 

@@ -38,6 +38,8 @@ func TestAllowList(t *testing.T) {
 		`"endpoint":"tcp://engine-0:1","replay_endpoint":"tcp://127.0.0.1:2"}`,
 		`"endpoint":"tcp://engine-0:1","serving_url":"http://127.0.0.1:3"}`,
 		`"endpoint":"tcp://engine-0:1","pool_url":"http://127.0.0.1:3"}`,
+		`"endpoint":"tcp://engine-0:1","pool_standbys":"tcp://engine-0:2,tcp://127.0.0.1:3"}`,
+		`"endpoint":"tcp://127.0.0.1:1","pool_parts":1}`,
 	} {
 		if a := f.mustPost("/register", worker+fields, 403); !strings.Contains(a.body, "--allow-engines") {
 			t.Error(a.body)

@@ -22,6 +22,8 @@ func TestPoolRegistration(t *testing.T) {
 		`"instance_id":1,"pool_url":"http://user:secret@h:2"}`:          400,
 		`"instance_id":1,"pool_url":"http://h:2/any/path?"}`:            400,
 		`"instance_id":1,"pool_url":"http://h:2/any/path#"}`:            400,
+		`"instance_id":1,"pool_standbys":"tcp://h:2,"}`:                 400,
+		`"instance_id":1,"pool_standbys":"tcp://*:2"}`:                  400,
 		`"instance_id":1,"pool_parts":1025}`:                            400,
 		`"instance_id":1,"pool_parts":2,"type":"vLLM"}`:                 400,
 		`"instance_id":1,"pool_parts":2,"pool":7}`:                      400,

@@ -160,7 +160,7 @@ func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 
 		for _, text := range [...]string{
 			r.Topic, r.Lora, r.Salt, r.EngineType, r.ServingURL, r.HashSeed, r.HashStrategy, r.HashAlgorithm,
 			strconv.FormatBool(r.CountCopies), strconv.FormatBool(r.NoFullReports), strconv.FormatBool(r.Discovered),
-			r.Pool, r.PoolURL, r.PoolModel, strconv.FormatUint(uint64(r.PoolParts), 10),
+			r.Pool, r.PoolURL, r.PoolModel, strconv.FormatUint(uint64(r.PoolParts), 10), r.PoolStandbys, r.ModelPath,
 			string(health.state), health.fault,
 		} {
 			h = xxh3.HashStringSeed(text, h)

@@ -71,6 +71,9 @@ func (c *call) status() error {
 	if out.Cluster == nil || out.Cluster.Protocol >= 14 {
 		out.Features = append(out.Features, api.FeaturePools)
 	}
+	if out.Cluster == nil || out.Cluster.Protocol >= 15 {
+		out.Features = append(out.Features, api.FeaturePoolStandbys, api.FeatureModelPath)
+	}
 	out.OpenAccess = r.cfg.Access.Closure.describe(c.r.Context())
 	out.Deployments = r.describeDeployments()
 	out.QueryServersMissing = slices.ContainsFunc(out.Deployments, api.Deployment.Abandoned)

@@ -15,7 +15,7 @@ type warning struct{ kind, text string }
 
 // warningKinds lists the values of the "kind" label of kvcluster_stream_warnings.
 var warningKinds = []string{
-	"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint",
+	"silent", "idle_rank", "block_size", "orphans", "never_matched", "degraded", "events_lost", "refused", "shared_endpoint", "unknown_pool",
 	"memory_limit", "slow_replay", "replay_silent", "oversized_batch", "unknown_events", "awaits_dump",
 	"unusable_stores", "stream",
 }
@@ -93,6 +93,9 @@ func (r *Router) warnings(w catalog.Worker, rank catalog.Rank, s *StreamStatus) 
 	if n := max(s.RejectedBlocks[RejectedShed], s.Lacking); n > 0 && recent(s.SinceShed) {
 		add("memory_limit", "%d blocks were dropped to stay within the memory budget or --memory-limit: the engine holds more than is credited", n)
 	}
+	if problem := poolProblem(r.cluster.View(), &rank); problem != "" {
+		add("unknown_pool", "%s", problem)
+	}
 	if s.shares != "" {
 		add("shared_endpoint", "%s", s.shares)
 	}
@@ -120,3 +123,18 @@ func (s *StreamStatus) kindOf(text string) string {
 }
 
 func round(d time.Duration) time.Duration { return d.Round(time.Second) }
+
+// poolProblem says why the pool that a rank names can give it no credit, or returns "".
+func poolProblem(view *catalog.View, rank *catalog.Rank) string {
+	if rank.Pool == "" || rank.Pool == catalog.NoPool {
+		return ""
+	}
+	const remedy = "so routers credit it with no pooled blocks; register that pool, or this engine again with the right --pool"
+	switch w, ok := view.Worker(rank.Pool); {
+	case !ok || !w.Ranks[0].IsPool():
+		return fmt.Sprintf("it names the pool %q, which is not registered as one, %s", rank.Pool, remedy)
+	case w.Group.Key != rank.Group:
+		return fmt.Sprintf("it names the pool %q, which belongs to another model or routing group, %s", rank.Pool, remedy)
+	}
+	return ""
+}

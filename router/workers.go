@@ -165,6 +165,8 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 			PoolURL:            rank.PoolURL,
 			PoolModel:          rank.PoolModel,
 			PoolParts:          rank.PoolParts,
+			PoolStandbys:       rank.PoolStandbys,
+			ModelPath:          rank.ModelPath,
 		},
 	}
 	if s == nil {

@@ -1,6 +1,7 @@
 package mockpool
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -9,10 +10,13 @@ import (
 
 // Writer names the objects of an engine as vLLM 0.36 or SGLang 1.0.1 does.
 type Writer struct {
-	Model     string // as in the keys
+	Model     string // as in the keys, with a prefix or tag
+	Tenant    string // "" = default
 	Ranks     int    // tensor-parallel
 	BlockSize int
 	SGLang    bool
+	Suffix    string // that SGLang appends to the model; "" = that of bfloat16 pages
+	Salt      string // of the prompts
 }
 
 // Blocks returns the keys of each complete block of a prompt, by rank.
@@ -21,20 +25,29 @@ func (w Writer) Blocks(tokens []uint32) (blocks [][]string) {
 	var sglang enginehash.SGLang
 	var prior *enginehash.Digest
 	digest := vllm.Root(enginehash.DefaultSeed)
+	salt := w.Salt
+	if salt != "" {
+		prior = new(enginehash.StorageSaltDigest(salt))
+	}
+	name := InTenant(w.Tenant, w.Model)
+	if w.SGLang {
+		name += cmp.Or(w.Suffix, "-dtype_bfloat16")
+	}
 	for at := 0; at+w.BlockSize <= len(tokens); at += w.BlockSize {
 		block := tokens[at : at+w.BlockSize]
 		if w.SGLang {
 			digest = sglang.Page(prior, block)
 			prior = new(digest)
 		} else {
-			digest = vllm.Block(&digest, block, "")
+			digest = vllm.Block(&digest, block, salt)
+			salt = ""
 		}
 		var keys []string
 		for rank := range w.Ranks {
 			if w.SGLang {
-				keys = append(keys, fmt.Sprintf("%s_%x_%d_k", w.Model, digest, rank), fmt.Sprintf("%s_%x_%d_v", w.Model, digest, rank))
+				keys = append(keys, fmt.Sprintf("%s_%x_%d_k", name, digest, rank), fmt.Sprintf("%s_%x_%d_v", name, digest, rank))
 			} else {
-				keys = append(keys, fmt.Sprintf("%s@tp_rank:%d@pcp0@dcp0@layers:0-1@group:0@%x", w.Model, rank, digest))
+				keys = append(keys, fmt.Sprintf("%s@tp_rank:%d@pcp0@dcp0@layers:0-1@group:0@%x", name, rank, digest))
 			}
 		}
 		blocks = append(blocks, keys)

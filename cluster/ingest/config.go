@@ -103,6 +103,8 @@ type Config struct {
 	DynamoCaller dynamokind.Caller
 	// PoolTransport reaches the HTTP addresses of Mooncake masters; nil = direct connections.
 	PoolTransport http.RoundTripper
+	// PoolPort is tried on the host of a master that is registered without its HTTP address; 0 = none is.
+	PoolPort uint16
 
 	// Admission is shared with the node's other components. The default is one for this Manager alone.
 	Admission *admission.Node

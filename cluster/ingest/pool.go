@@ -2,6 +2,7 @@ package ingest
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -13,21 +14,27 @@ import (
 )
 
 // The slot of a Mooncake master passes its events to a pool.Inventory, and healing claims the loadable blocks.
-// All other work on a pool is done in pieces, between the events of the loop's streams. reload.go has the master's list.
+// All other work on a pool is done in pieces, between the events of the loop's streams. reload.go has the
+// master's list, and masters.go finds the master.
 
 const (
 	// The inventories of a node may take 1/poolShare of its memory budget, which leaves enough for the claims of their blocks.
 	poolShare = 4
 	// maxPoolBytes applies without a budget. It is enough for the most blocks that a slot can hold.
 	maxPoolBytes = 2 << 30
+
+	poolDoubts = catalog.DoubtPoolName | catalog.DoubtPoolAmbiguous | catalog.DoubtPoolKeys | catalog.DoubtPoolUnresolved |
+		catalog.DoubtPoolEvictions | catalog.DoubtPoolUnlisted
 )
 
 // poolState is the part of a slot that only a pool has.
 type poolState struct {
-	inv       *pool.Inventory
-	view      *catalog.View // that the inventory has followed
-	scheduled bool          // workOnPool will run
-	reload    *reload       // nil without a registered address
+	inv        *pool.Inventory
+	registered catalog.Registration // that followMasters has applied
+	view       *catalog.View        // that the inventory has followed
+	doubts     catalog.Doubts       // as of the latest tick
+	scheduled  bool                 // workOnPool will run
+	reload     *reload              // nil without an address to try
 }
 
 func (m *Manager) poolLimit() int64 {
@@ -39,18 +46,8 @@ func (m *Manager) poolLimit() int64 {
 
 // openPool makes the slot a pool's.
 func (sl *slot) openPool() {
-	l := sl.src.loop
-	sl.pool = &poolState{inv: pool.NewInventory(pool.Config{
-		Model:     sl.Reg.Group.Model,
-		KeyName:   sl.Reg.PoolModel,
-		Parts:     int(sl.Reg.PoolParts),
-		Room:      &l.m.pools,
-		Displaces: sl.Reg.PoolURL == "",
-	})}
-	if sl.Reg.PoolURL != "" {
-		sl.pool.reload = &reload{sl: sl, master: pool.Master{URL: sl.Reg.PoolURL, Transport: l.cfg.PoolTransport}}
-		sl.Renumber()
-	}
+	sl.pool = &poolState{inv: pool.NewInventory(&sl.src.loop.m.pools)}
+	sl.followMasters()
 	sl.followFleet()
 	sl.restartPool()
 }
@@ -76,28 +73,47 @@ func (sl *slot) closePool() {
 	}
 }
 
-// followFleet tells the inventory which other models and engines there are.
+// followFleet tells the inventory which names the catalog has, and which engines.
 func (sl *slot) followFleet() {
+	p := sl.pool
 	view := sl.src.loop.m.view()
-	if view == sl.pool.view {
+	if view == p.view {
 		return
 	}
-	sl.pool.view = view
-	own := sl.Reg.Group
-	var f pool.Fleet
-	for _, g := range view.Groups() {
-		if g.Key.Model != own.Model {
-			f.Models = append(f.Models, g.Key.Model)
+	p.view = view
+	lacked := p.inv.Lacks()
+	p.inv.Follow(fleetOf(view, sl.Reg.Registration))
+	if p.reload != nil && p.inv.Lacks() && !lacked {
+		p.reload.request()
+	}
+}
+
+func fleetOf(view *catalog.View, own catalog.Registration) pool.Fleet {
+	if w, ok := view.Worker(own.Instance); ok { // the slot may not have followed this view yet
+		if i := slices.IndexFunc(w.Ranks, func(r catalog.Rank) bool { return r.Rank == own.Rank }); i >= 0 {
+			own = w.Ranks[i].Registration
 		}
 	}
+	ours := map[string]bool{own.Group.Model: true}
+	theirs := map[string]bool{}
+	f := pool.Fleet{KeyName: own.PoolModel, Parts: int(own.PoolParts)}
 	for _, w := range view.Workers() {
-		r := &w.Ranks[0]
-		f.HasEngines = f.HasEngines || r.Group == own && !r.IsPool() && r.Endpoint != sl.Reg.Endpoint
-		if r.PoolModel != "" && r.Group.Model != own.Model {
-			f.KeyNames = append(f.KeyNames, r.PoolModel)
+		for i := range w.Ranks {
+			switch r := &w.Ranks[i]; {
+			case r.Group.Model != own.Group.Model:
+				theirs[r.Group.Model] = true
+				theirs[r.ModelPath] = true
+			case r.Group == own.Group && !r.IsPool() && r.Endpoint != own.Endpoint:
+				ours[r.ModelPath] = true
+				f.Engines = append(f.Engines, r.Life)
+			}
 		}
 	}
-	sl.pool.inv.Follow(f)
+	delete(ours, "")
+	delete(theirs, "")
+	f.Own = slices.Sorted(maps.Keys(ours))
+	f.Others = slices.Sorted(maps.Keys(theirs))
+	return f
 }
 
 // isPooled reports whether a batch is a Mooncake master's, although its worker is not registered as a pool.
@@ -105,10 +121,10 @@ func isPooled(b *engine.Batch) bool {
 	return slices.ContainsFunc(b.Objects, func(o engine.Object) bool { return b.Events[o.Event].Backend != "" })
 }
 
-// withoutPooled omits the stores with which an engine announces its writes to the pool that it names. No removal ever
-// follows them, and routers credit the pool's own score.
-func (sl *slot) withoutPooled(b *engine.Batch) []engine.Event {
-	if len(b.Objects) == 0 || sl.Reg.Pool == "" || sl.Reg.Pool == catalog.NoPool {
+// withoutWritten omits the stores with which an engine announces its writes to a pool. No removal ever follows them,
+// and routers credit the pool's own score.
+func (sl *slot) withoutWritten(b *engine.Batch) []engine.Event {
+	if len(b.Objects) == 0 {
 		return b.Events
 	}
 	var own []engine.Event
@@ -141,6 +157,13 @@ func (sl *slot) applyToPool(b *engine.Batch, now time.Time) {
 			objects = objects[1:]
 		}
 		switch {
+		case ev.Kind == engine.Cleared && o.Tenant != "" && ev.Tier == indexer.AllTiers:
+			interpret(i)
+			if !sl.clearTenant(o.Tenant) {
+				from++
+				sl.N.Events[engine.Cleared][Applied]++
+			}
+			interpret(i + 1)
 		case ev.Kind == engine.Cleared:
 			interpret(i + 1)
 			sl.clearPool(ev.Tier)
@@ -155,14 +178,23 @@ func (sl *slot) applyToPool(b *engine.Batch, now time.Time) {
 		}
 	}
 	interpret(len(b.Events))
+	sl.pool.inv.Decide()
+	if sl.pool.inv.Contested() { // the engines' caches have probably changed too
+		sl.heal.WantSurvey()
+	}
 }
 
 func (sl *slot) clearPool(tier indexer.Tier) {
 	sl.pool.inv.Clear(tier)
-	if r := sl.pool.reload; r != nil { // an open list may be older, and the clear may be one tenant's
-		r.abandon()
-		r.request()
+	sl.pool.reload.startOver()
+}
+
+// clearTenant reports whether the slot's claims must be cleared too.
+func (sl *slot) clearTenant(tenant string) bool {
+	if tenant == pool.DefaultTenant {
+		defer sl.pool.reload.startOver()
 	}
+	return sl.pool.inv.ClearTenant(tenant)
 }
 
 // applyObject applies the store or removal of an object. Its key names the block, or else the event's own hashes do.
@@ -190,10 +222,11 @@ func (sl *slot) applyObject(ev *engine.Event, o *engine.Object, now time.Time) R
 func (sl *slot) changeObject(ev *engine.Event, o pool.Object, now time.Time) {
 	inv := sl.pool.inv
 	switch {
-	case o.Verdict == pool.Ignored:
-	case o.Verdict == pool.Tracked && ev.Kind == engine.Removed:
-		c := inv.Remove(o, ev.Tier)
-		sl.heal.SyncPooled(o.Hash, c.After, sl.removedTiers(c, ev.Tier))
+	case o.Verdict == pool.Known && ev.Kind == engine.Removed:
+		// While the choice changes, a block may still be claimed because of a name that no longer fits.
+		if c := inv.Remove(o, ev.Tier); o.Fits() || c.After != c.Before || inv.Changed() && !sl.awaitsList() {
+			sl.heal.SyncPooled(o.Hash, c.After, sl.removedTiers(c, ev.Tier))
+		}
 	case ev.Kind == engine.Stored:
 		c, ok := inv.Store(o, ev.Tier)
 		if !ok || c.Displaced {
@@ -207,9 +240,9 @@ func (sl *slot) changeObject(ev *engine.Event, o pool.Object, now time.Time) {
 }
 
 // removedTiers returns the tiers that a removal may take from a block's claim. The inventory does not know the tiers
-// of an inherited block.
+// of an inherited block, or those of an earlier choice.
 func (sl *slot) removedTiers(c pool.Change, named indexer.Tier) indexer.TierMask {
-	if c.Before == 0 && sl.pool.reload != nil {
+	if c.Before == 0 && (sl.pool.reload != nil || sl.pool.inv.Changed()) {
 		return indexer.AllTiers.Mask()
 	}
 	return c.Before | named.Mask()
@@ -218,12 +251,47 @@ func (sl *slot) removedTiers(c pool.Change, named indexer.Tier) indexer.TierMask
 // tickPool drives the pool's timeouts and its work.
 func (sl *slot) tickPool(now time.Time) {
 	p := sl.pool
+	sl.followMasters()
 	sl.followFleet()
 	p.inv.Tick(now)
+	if p.inv.Disputed() {
+		sl.heal.WantSurvey()
+	}
 	if p.reload != nil {
 		p.reload.tick(now)
 	}
 	sl.workOnPool()
+	sl.reviewPoolDoubts()
+}
+
+// awaitsList reports whether the inventory may lack blocks that the slot has claimed.
+func (sl *slot) awaitsList() bool {
+	r := sl.pool.reload
+	return sl.Inheriting() || r != nil && (r.pausesClaims() || r.awaitsList())
+}
+
+// reviewPoolDoubts states the doubts of a pool. Each holds exactly as long as its condition.
+func (sl *slot) reviewPoolDoubts() {
+	p := sl.pool
+	r := p.reload
+	sl.Listed = r.responds()
+	p.inv.Unlisted = !sl.Listed
+	doubts := p.inv.Doubts()
+	if sl.heal.Unresolved() > 0 {
+		doubts |= catalog.DoubtPoolUnresolved
+	}
+	if r == nil || r.unwatched() {
+		doubts |= catalog.DoubtPoolUnlisted
+	}
+	if r != nil && r.evictions != noEvictions {
+		doubts |= catalog.DoubtPoolEvictions
+	}
+	if doubts != p.doubts {
+		p.doubts = doubts
+		sl.src.markDirty()
+	}
+	sl.Doubts.Set(doubts, true)
+	sl.Doubts.Set(poolDoubts&^doubts, false)
 }
 
 // workOnPool does one piece of the pool's work, and schedules the next.
@@ -234,11 +302,10 @@ func (sl *slot) workOnPool() {
 		return
 	}
 	now := l.tl.Now()
+	p.inv.Decide()
 	more := p.reload != nil && p.reload.work(now)
-	// The inventory may lack blocks that the slot has, and the translator's scan allows no stores.
-	paused := p.reload != nil && p.reload.pausesClaims()
-	reviews := !paused && !sl.Inheriting() && (p.reload == nil || !p.reload.awaitsList())
-	if reviews && p.inv.Reviewing() {
+	paused := p.reload != nil && p.reload.pausesClaims() // the translator's scan allows no stores
+	if !sl.awaitsList() && p.inv.Reviewing() {
 		changed := p.inv.Changed()
 		sl.BeginSynthetic()
 		sl.heal.ReviewPooled(pieceSteps)
@@ -273,7 +340,7 @@ func (sl *slot) markPool() {
 // describePool adds the pool's part to the status of a rank.
 func (sl *slot) describePool(st *RankStatus, now time.Time) {
 	p := sl.pool
-	warnings, unusable := p.inv.Warnings(p.reload != nil, now)
+	warnings, unusable := p.inv.Warnings(now)
 	st.Warnings = append(st.Warnings, warnings...)
 	st.Unusable = cmp.Or(st.Unusable, unusable)
 	st.Notes = append(st.Notes, p.inv.Notes()...)
@@ -281,5 +348,10 @@ func (sl *slot) describePool(st *RankStatus, now time.Time) {
 	st.Translator.HeapBytes += p.inv.Bytes()
 	if p.reload != nil {
 		p.reload.describe(st)
+	} else if sl.Used {
+		st.Warnings = append(st.Warnings, "evictions and lost events go unnoticed, so scores may be too high or too low; "+addPoolURL)
+	}
+	if !p.reload.responds() && st.Unresolved > 0 {
+		st.Unhealed = "the pool's earlier keys are unknown, so these may continue a prompt that it had before; " + addPoolURL
 	}
 }

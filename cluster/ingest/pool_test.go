@@ -2,13 +2,16 @@ package ingest
 
 import (
 	"fmt"
+	"net"
+	"net/http"
 	"slices"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockpool"
-	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
@@ -16,32 +19,85 @@ import (
 	"github.com/kvcluster/kvcluster/transport/engine/enginehash"
 )
 
-// poolWorld has a mock master, which is the worker w1 of the model m.
+// poolWorld has a mock master, which is the worker w1 of the model m. It answers on the default port of its host.
 type poolWorld struct {
 	*world
 	master *mockpool.Master
 	lists  stallingLists
+	hosts  mockHosts
 	socket *mockEngine
 	query  func(Prompt)
 }
 
+// mockHosts is an HTTP transport that reaches only the mocks that a test has stored, by host and port.
+type mockHosts struct{ sync.Map }
+
+func (h *mockHosts) RoundTrip(r *http.Request) (*http.Response, error) {
+	if server, ok := h.Load(r.URL.Host); ok {
+		return server.(http.RoundTripper).RoundTrip(r)
+	}
+	return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+}
+
+const masterHost = "master:9003"
+
 func runPool(t *testing.T, test func(w *poolWorld)) {
 	t.Helper()
 	p := &poolWorld{master: &mockpool.Master{}}
-	runHealing(t, []option{func(c *Config, d *Deps) {
-		p.lists.RoundTripper = p.master
-		c.PoolTransport = &p.lists
-		d.SetStanding = func(instance string, rank uint32, incarnation, _ uint64, s catalog.Standing, done func(error)) {
-			p.command(func(at uint64) error { return p.catalog.SetStanding(at, instance, rank, incarnation, s) }, done)
-		}
-	}}, func(w *world, query func(Prompt)) {
-		p.world = w
-		p.query = query
-		p.socket = w.engine("master", false)
-		p.master.Publish = func(seq uint64, payload []byte) { p.socket.send(seq, payload) }
-		test(p)
+	p.lists.RoundTripper = p.master
+	p.hosts.Store(masterHost, &p.lists)
+	runDoubts(t, []option{func(c *Config, _ *Deps) {
+		c.PoolTransport = &p.hosts
+		c.PoolPort = MooncakePort
+	}}, func(w *world) {
+		withHealer(w, func(w *world, query func(Prompt)) {
+			p.world = w
+			p.query = query
+			p.socket = w.engine("master", false)
+			p.master.Publish = func(seq uint64, payload []byte) { p.socket.send(seq, payload) }
+			test(p)
+		})
 	})
 }
+
+// addEngine registers an engine of the model m, which reports the path of its weights and holds some prompts.
+func (w *poolWorld) addEngine(instance, modelPath string, paths ...string) *mockEngine {
+	e := w.engine(instance, false)
+	w.registerAs(catalog.Registration{Instance: instance, Endpoint: e.endpoint, ModelPath: modelPath})
+	for _, path := range paths {
+		e.publish(batch(deviceStore(path)))
+	}
+	return e
+}
+
+// amend changes fields of the pool's registration in place.
+func (w *poolWorld) amend(change func(r *catalog.Registration)) {
+	w.t.Helper()
+	err := w.commit(func(at uint64) error {
+		worker, _ := w.catalog.View().Worker("w1")
+		r := worker.Ranks[0].Registration
+		change(&r)
+		_, err := w.catalog.Amend(at, r)
+		return err
+	})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.wait(3 * time.Second)
+}
+
+// wantSettled checks the pool's doubts once the master and the engines have been read again. It disregards unresolved
+// hashes, which most tests leave.
+func (w *poolWorld) wantSettled(when string, want catalog.Doubts) {
+	w.t.Helper()
+	w.wait(grace)
+	if got := w.doubts() &^ catalog.DoubtPoolUnresolved; got != want {
+		w.t.Errorf("%s: doubts %q, want %q", when, got, want)
+	}
+}
+
+// grace is longer than any doubt or warning of a pool takes to begin or to end.
+const grace = 15 * time.Second
 
 func (w *poolWorld) registerPool(r catalog.Registration) {
 	r.Instance = "w1"
@@ -53,6 +109,10 @@ func (w *poolWorld) registerPool(r catalog.Registration) {
 
 func vllmWriter(model string, ranks int) mockpool.Writer {
 	return mockpool.Writer{Model: model, Ranks: ranks, BlockSize: testBlock}
+}
+
+func sglangWriter(model string, ranks int) mockpool.Writer {
+	return mockpool.Writer{Model: model, Ranks: ranks, BlockSize: testBlock, SGLang: true}
 }
 
 // wantPooled queries a path, and then checks the pool's score.
@@ -117,74 +177,6 @@ func TestPoolIgnoresAnotherModel(t *testing.T) {
 	}
 }
 
-// As in release 1.0, the served name need not be the one in the keys.
-func TestPoolLearnsTheModelsName(t *testing.T) {
-	ours, theirs := vllmWriter("Llama-3-8B", 1), vllmWriter("Qwen3", 1)
-	t.Run("alone", func(t *testing.T) {
-		runPool(t, func(w *poolWorld) {
-			w.registerPool(catalog.Registration{})
-			w.master.Put(ours.Keys(tokens("abcd"))...)
-			w.wantPooled("the only name", "abcd", 4)
-			w.master.Put(theirs.Keys(tokens("xy"))...)
-			w.wantPooled("two names", "abcd", 0)
-			w.wait(time.Minute)
-			w.wantWarning("pool_model")
-			w.master.Remove(theirs.Keys(tokens("xy"))...)
-			w.wait(2 * time.Minute)
-			w.wantPooled("the other has left", "abcd", 4)
-			w.wantWarning("")
-		})
-	})
-	t.Run("from its engines", func(t *testing.T) {
-		runPool(t, func(w *poolWorld) {
-			e := w.engine("e2", false)
-			w.register("w2", e)
-			w.registerPool(catalog.Registration{})
-			w.master.Put(theirs.Keys(tokens("xy"))...)
-			w.wait(5 * time.Minute)
-			e.publish(batch(deviceStore("abcd")))
-			w.master.Put(ours.Keys(tokens("abcd"))...)
-			w.wait(2 * time.Second)
-			equal(t, "without a query", w.tier("abcd", indexer.Host), 4)
-			w.wantPooled("theirs", "xy", 0)
-			w.wantWarning("")
-		})
-	})
-	t.Run("engines that are registered later check a guess", func(t *testing.T) {
-		runPool(t, func(w *poolWorld) {
-			w.registerPool(catalog.Registration{})
-			w.master.Put(theirs.Keys(tokens("xy"))...)
-			w.wantPooled("guessed", "xy", 2)
-			w.register("w2", w.engine("e2", false))
-			w.wait(time.Second)
-			w.wantPooled("with an engine", "xy", 0)
-		})
-	})
-	t.Run("a second name is checked too", func(t *testing.T) {
-		runPool(t, func(w *poolWorld) {
-			e := w.engine("e2", false)
-			w.register("w2", e)
-			w.registerPool(catalog.Registration{})
-			e.publish(batch(deviceStore("abcd")))
-			w.master.Put(theirs.Keys(tokens("abcd"))...)
-			w.wait(5 * time.Minute)
-			w.wantPooled("guessed from a common prompt", "abcd", 4)
-			w.master.Put(ours.Keys(tokens("ab"))...)
-			w.wait(3 * time.Second)
-			w.wantPooled("two names", "abcd", 0)
-		})
-	})
-	t.Run("a wrong guess ends", func(t *testing.T) {
-		runPool(t, func(w *poolWorld) {
-			w.registerPool(catalog.Registration{})
-			w.master.Put(theirs.Keys(tokens("xy"))...)
-			w.wantPooled("guessed", "xy", 2)
-			w.master.Put(vllmWriter("m", 1).Keys(tokens("a"))...)
-			equal(t, "at once", w.tier("xy", indexer.Host), 0)
-		})
-	})
-}
-
 func TestPoolNeedsEveryRank(t *testing.T) {
 	two := vllmWriter("m", 2)
 	for name, c := range map[string]struct {
@@ -228,7 +220,7 @@ func TestPoolNeedsEveryRank(t *testing.T) {
 
 func TestPoolReadsSGLangsKeys(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
-		writer := mockpool.Writer{Model: "tag_m", Ranks: 2, BlockSize: testBlock, SGLang: true}
+		writer := sglangWriter("tag_m", 2)
 		w.registerPool(catalog.Registration{})
 		w.master.Put("tag_m_sglang_mooncake_store_warmup_key1d79f6eedf204128a8f4a00db45e9054")
 		w.master.Put(writer.Keys(tokens("abcd"))...)
@@ -250,7 +242,9 @@ func TestPoolWarnsOfUnknownKeys(t *testing.T) {
 		w.master.Remove(key)
 		w.wantWarning("")
 		w.master.Put(key)
-		w.wait(diagnose.ReportedFor + 5*time.Second)
+		w.wantSettled("an unknown key", catalog.DoubtPoolKeys)
+		w.master.Evict(key)
+		w.wantSettled("evicted", 0)
 		w.wantWarning("")
 	})
 }
@@ -260,8 +254,8 @@ func TestWrongPoolModelIsReportedAfterAClear(t *testing.T) {
 		w.registerPool(catalog.Registration{PoolModel: "typo"})
 		for range 2 {
 			w.master.Put(vllmWriter("m", 1).Keys(tokens("a"))...)
-			w.wait(5 * time.Second)
-			w.wantWarning("only other models")
+			w.wait(grace)
+			w.wantWarning("--pool-model m")
 			w.socket.disconnect()
 			w.master.FailOver()
 			w.socket.connect()
@@ -275,14 +269,17 @@ func TestWrongPoolModelIsReportedAfterAClear(t *testing.T) {
 func TestPoolWithoutAType(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
 		w.register("w1", w.socket)
-		w.master.Put(vllmWriter("served-as-m", 1).Keys(tokens("abcd"))...)
+		w.master.Put(vllmWriter("m", 1).Keys(tokens("abcd"))...)
 		w.wantPooled("stored", "abcd", 4)
+		w.wantSettled("no address is tried", catalog.DoubtPoolUnlisted|catalog.DoubtMissedStores)
+		w.wantWarning("--pool-url")
 	})
 }
 
 func TestPoolTiers(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
-		w.registerPool(catalog.Registration{})
+		w.hosts.Delete(masterHost)
+		w.registerPool(catalog.Registration{PoolParts: 2})
 		keys := vllmWriter("m", 2).Keys(tokens("a"))
 		for _, step := range []struct {
 			event, medium string
@@ -303,7 +300,7 @@ func TestPoolTiers(t *testing.T) {
 }
 
 // vLLM's connector announces each block that it writes to the pool as the engine's own, and never its eviction.
-func TestEngineThatNamesItsPoolIsNotCreditedWithPooledBlocks(t *testing.T) {
+func TestEngineIsNotCreditedWithPooledBlocks(t *testing.T) {
 	for _, c := range []struct {
 		pool, medium string
 		group        int64
@@ -312,8 +309,8 @@ func TestEngineThatNamesItsPoolIsNotCreditedWithPooledBlocks(t *testing.T) {
 		{"pool", "cpu", 0, 0},
 		{"pool", "CPU", 0, 1},  // vLLM's own offloading
 		{"pool", "cpu", -1, 1}, // LMCache
-		{catalog.NoPool, "cpu", 0, 1},
-		{"", "cpu", 0, 1},
+		{catalog.NoPool, "cpu", 0, 0},
+		{"", "cpu", 0, 0},
 	} {
 		runPool(t, func(w *poolWorld) {
 			e := w.engine("e1", false)

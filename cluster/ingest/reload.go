@@ -9,10 +9,9 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
-// A pool whose master has a registered address keeps its claims across gaps, restarts of the master and failovers, because
+// A pool whose master lists its keys keeps its claims across gaps, restarts of the master and failovers, because
 // only they know the tokens of old blocks. The master's list of keys then corrects them, as a worker's dump does under
 // Dynamo. The stream stays live meanwhile, and responses are marked.
 
@@ -22,8 +21,8 @@ const (
 	// The list is also read, unmarked, after refreshEvery. That takes at most 1/refreshDuty of the time.
 	refreshEvery = 5 * time.Minute
 	refreshDuty  = 100
-	// After evictions without events it is read at once, for at most 1/evictionDuty of the time. A full pool evicts all
-	// the time, so those reloads are not marked either.
+	// After evictions it is read at once, for at most 1/evictionDuty of the time. A full pool evicts all
+	// the time, so those reloads are not marked either: the pool is in doubt meanwhile.
 	evictionDuty = 10
 	// After maxReloadFailures the pool is treated as one without an address, until a further attempt succeeds.
 	maxReloadFailures = 5
@@ -41,16 +40,26 @@ const (
 	reloadIdle      reloadStage = iota
 	reloadListing               // the list is being requested or read
 	reloadSettling              // the inventory drops what the list lacks
-	reloadNaming                // the engines' dumps decide which name is the model's
+	reloadNaming                // the engines' dumps decide which layout is the model's
 	reloadRetaining             // the translator drops what the inventory lacks
 	reloadReviewing             // it gains what the inventory has and the directory knows
 	reloadSurveying             // it gains what the engines hold
 )
 
+// evictionStage says whether the claims may include blocks that the master has evicted without an event.
+type evictionStage uint8
+
+const (
+	noEvictions      evictionStage = iota
+	evictionsNoticed               // a list is due
+	evictionsListed                // one has been requested since; the next state shows whether the evictions have stopped
+)
+
 // reload is the state of a pool's requests to its master.
 type reload struct {
-	sl     *slot
-	master pool.Master
+	sl *slot
+	masters
+	evictions evictionStage
 
 	due    bool // events may have been missed since the latest list was requested
 	stale  bool // the claims may include blocks that left the pool meanwhile
@@ -71,7 +80,6 @@ type reload struct {
 	check    time.Time // when the state is next requested
 
 	state    pool.State    // the latest
-	removals uint64        // events, at that time
 	listed   pool.State    // the one before the latest list
 	took     time.Duration // by that list
 	messages uint64        // of the source when state arrived
@@ -104,6 +112,14 @@ func (r *reload) checkFirst() {
 func (r *reload) request() {
 	r.due = true
 	r.sl.markPool()
+}
+
+// startOver replaces an open list, which may be older than a clear. r may be nil.
+func (r *reload) startOver() {
+	if r != nil {
+		r.abandon()
+		r.request()
+	}
 }
 
 // keepBlocks requests a reload in place of a clear, unless the master does not respond. r may be nil.
@@ -172,19 +188,23 @@ func (r *reload) tick(now time.Time) {
 	if s.n.Connects != r.connects {
 		r.connects = s.n.Connects
 		r.last = 0
-		r.abandon()
-		r.request()
+		r.startOver()
 	}
 	live := s.connected && sl.stream != nil && sl.stream.Phase.Current() && sl.Phase == transfer.Active
 	switch {
-	case !live, now.Sub(s.lastConn) < subscribeSettle, r.cancel != nil, r.stage != reloadIdle, now.Before(r.notUntil):
-	case r.due, !now.Before(r.refresh):
+	case r.cancel != nil, r.stage != reloadIdle:
+	case r.leaderInDoubt(now):
+		r.seekLeader()
+	case !live, now.Sub(s.lastConn) < subscribeSettle, now.Before(r.notUntil):
+	case r.identity != mistaken && (r.due || !now.Before(r.refresh)):
 		r.list(now)
 	case !now.Before(r.check):
 		r.check = now.Add(checkEvery)
+		master := r.master()
+		received := r.last
 		r.send(func(ctx context.Context) func() {
-			state, err := r.master.State(ctx)
-			return func() { r.onState(state, err) }
+			state, err := master.State(ctx)
+			return func() { r.onState(state, err, received) }
 		})
 	}
 }
@@ -220,37 +240,34 @@ func (r *reload) onLoop(ctx context.Context, f func()) {
 	}
 }
 
-// onState looks for the losses that no later batch reveals: a segment's objects, the last batches before a silence,
-// and evictions.
-func (r *reload) onState(state pool.State, err error) {
+// onState looks for the losses that no later batch reveals: a client's objects, the last batches before a silence,
+// and evictions. received is the last batch that preceded the request.
+func (r *reload) onState(state pool.State, err error, received uint64) {
 	s := r.sl.src
 	r.err = err
 	if err != nil {
 		return
 	}
+	r.checkIdentity(state, received)
 	expected := r.state.Published
 	silent := s.n.Messages == r.messages && !s.loop.overloaded() && !r.sl.stream.flow.Waits()
 	switch {
-	case state.LostSegment(r.state):
-		s.lastNote = s.message("a client's segment has left the pool; its keys are reloaded")
+	case r.identity == mistaken:
+	case state.ClientsChanged(r.state):
+		s.lastNote = s.message("a client of the pool has left, fallen silent or recovered; the pool's keys are reloaded")
 		r.keepBlocks()
 	case silent && expected > r.listed.Published && expected > r.sl.stream.Cursor.Seq:
 		s.n.Gaps++
 		s.lastNote = s.message("batch %d has not arrived; the pool's keys are reloaded", expected)
 		r.keepBlocks()
-	case state.Evicted > r.state.Evicted+r.removalEvents()-r.removals:
+	case state.Evicted != r.state.Evicted: // no event says whether it is an eviction, so removals explain none
+		r.evictions = evictionsNoticed
 		r.refresh = r.requested.Add(evictionDuty * r.took)
+	case r.evictions == evictionsListed && r.failures == 0:
+		r.evictions = noEvictions
 	}
 	r.state = state
-	r.removals = r.removalEvents()
 	r.messages = s.n.Messages
-}
-
-func (r *reload) removalEvents() (n uint64) {
-	for _, events := range r.sl.N.Events[engine.Removed] {
-		n += events
-	}
-	return n
 }
 
 // list requests the master's keys. Each piece is applied before the next is read.
@@ -260,13 +277,16 @@ func (r *reload) list(now time.Time) {
 	r.marked = repairs && r.responds()
 	r.due = false
 	r.requested = now
-	r.removals = r.removalEvents()
+	if r.evictions == evictionsNoticed {
+		r.evictions = evictionsListed
+	}
 	r.enter(reloadListing)
-	sl.pool.inv.BeginListing(repairs)
+	sl.pool.inv.BeginListing()
+	master := r.master()
 	r.send(func(ctx context.Context) func() {
-		state, err := r.master.State(ctx)
+		state, err := master.State(ctx)
 		if err == nil {
-			err = r.master.List(ctx, func(lines []byte) {
+			err = master.List(ctx, func(lines []byte) {
 				r.onLoop(ctx, func() {
 					sl.N.Uncredited += uint64(sl.pool.inv.List(lines, sl.src.loop.tl.Now()))
 					sl.markPool()
@@ -287,6 +307,8 @@ func (r *reload) onList(state pool.State, err error, repairs bool) {
 	r.err = err
 	r.endListing(err == nil)
 	if err == nil {
+		unannounced := r.evictions != noEvictions || state.Evicted != r.state.Evicted || state.ClientsChanged(r.state)
+		sl.pool.inv.EndListing(state, repairs || unannounced)
 		r.failures = 0
 		r.marked = repairs
 		r.state = state
@@ -307,16 +329,20 @@ func (r *reload) onList(state pool.State, err error, repairs bool) {
 	}
 	r.notUntil = now.Add(delay)
 	if !r.responds() && r.stale {
-		r.stale = false
-		sl.Missed = true
-		sl.clear(sequence.Gap, fmt.Sprintf("events may be lost, and the pool's keys cannot be reloaded: %v", err))
+		r.giveUp(fmt.Sprintf("events may be lost, and the pool's keys cannot be reloaded: %v", err))
 	}
 	sl.workOnPool()
 }
 
+// giveUp clears a pool whose claims no list will correct.
+func (r *reload) giveUp(why string) {
+	r.stale = false
+	r.sl.Missed = true
+	r.sl.clear(sequence.Gap, why)
+}
+
 func (r *reload) endListing(complete bool) {
 	r.failed = !complete
-	r.sl.pool.inv.EndListing(complete)
 	r.enter(reloadSettling)
 }
 
@@ -336,12 +362,13 @@ func (r *reload) work(now time.Time) (more bool) {
 			r.enter(reloadIdle)
 			return false
 		}
-		if inv.Undecided() {
+		inv.Decide()
+		if inv.Contested() {
 			sl.heal.BeginSurvey(now)
 		}
 		r.enter(reloadNaming)
 	case reloadNaming:
-		if inv.Undecided() && !surveyed() {
+		if inv.Contested() && !surveyed() {
 			return false
 		}
 		sl.BeginSynthetic()
@@ -390,8 +417,10 @@ func (r *reload) describe(st *RankStatus) {
 	if r.marks() && st.State == Active {
 		st.State = CatchingUp
 	}
-	if r.err != nil {
-		st.Warnings = append(st.Warnings, fmt.Sprintf("the master at %s does not answer as expected (%v), so lost events cannot be recovered "+
-			"and scores may be too high or too low; pool_url must be its metrics port", r.master.URL, r.err))
+	if problem := r.addressProblem(); problem != "" {
+		st.Warnings = append(st.Warnings, problem)
+	}
+	if r.current > 0 {
+		st.Notes = append(st.Notes, "it follows the master at "+r.all[r.current].endpoint)
 	}
 }

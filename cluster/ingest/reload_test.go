@@ -3,6 +3,7 @@ package ingest
 import (
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -32,9 +33,8 @@ func (w *poolWorld) holdLists() (release func()) {
 
 func TestPoolIsReloadedAfterALateStart(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
-		writer, e := vllmWriter("Llama-3-8B", 2), w.engine("e2", false)
-		w.register("w2", e)
-		e.publish(batch(deviceStore("held")))
+		writer := vllmWriter("Llama-3-8B", 2)
+		w.addEngine("w2", "meta-llama/Llama-3-8B", "held")
 		w.master.Put(writer.Keys(tokens("held"))...)
 		w.master.Put(writer.Keys(tokens("abcd"))...)
 		release := w.holdLists()
@@ -58,7 +58,7 @@ func TestPoolIsReloadedAfterALateStart(t *testing.T) {
 
 func TestPoolIsRefreshedAfterAnEviction(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
-		writer := vllmWriter("Llama-3-8B", 2)
+		writer := vllmWriter("m", 2)
 		w.registerPool(reloaded)
 		w.master.Put(writer.Keys(tokens("abcd"))...)
 		w.wantPooled("stored", "abcd", 4)
@@ -100,7 +100,13 @@ func TestPoolIsReloadedAfterLosses(t *testing.T) {
 			w.master.PutIn("second", writer.Blocks(tokens("gone"))[1][0])
 			w.master.Put(writer.Keys(tokens("new"))...)
 			w.wait(2 * checkEvery)
-			w.master.Unmount("second")
+			w.master.Unmount("second") // its name stays, as after the restart of a client with a fixed port
+		},
+		"a silent client": func(w *poolWorld) {
+			w.master.PutIn("second", writer.Blocks(tokens("gone"))[1][0])
+			w.master.Put(writer.Keys(tokens("new"))...)
+			w.wait(2 * checkEvery)
+			w.master.Suspect("second", true)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -137,7 +143,7 @@ func TestPoolIsReloadedAfterLosses(t *testing.T) {
 	}
 }
 
-// A full pool evicts all the time, so that marks no response. Evictions that have events need no list.
+// A full pool evicts all the time, so that puts only the pool in doubt.
 func TestEvictionsAreNotMarked(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
 		writer := vllmWriter("m", 2)
@@ -148,11 +154,10 @@ func TestEvictionsAreNotMarked(t *testing.T) {
 		w.master.Evict(writer.Blocks(tokens("abcd"))[2][1])
 		w.wait(2 * checkEvery)
 		equal(t, "standing", w.standing(), catalog.Current)
+		equal(t, "doubts before the list", w.doubts(), catalog.DoubtPoolEvictions)
 		release()
 		equal(t, "score", w.tier("abcd", indexer.Host), 2)
-
-		w.master.Evict(writer.Blocks(tokens("abcd"))[3]...)
-		w.master.Remove(writer.Blocks(tokens("abcd"))[3]...) // as a master would that announces them
+		equal(t, "doubts after it", w.doubts(), 0)
 		w.wait(time.Minute)
 		equal(t, "lists", w.master.Lists(), 2)
 	})
@@ -163,6 +168,7 @@ func TestFullPoolWithoutAnAddressTakesNewBlocks(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
 		const limit = 100 << 10
 		w.m.usage.Store(&budget.Usage{Budget: poolShare * limit})
+		w.hosts.Delete(masterHost)
 		w.registerPool(catalog.Registration{})
 		var keys []string
 		for i := range 20_000 {
@@ -171,7 +177,9 @@ func TestFullPoolWithoutAnAddressTakesNewBlocks(t *testing.T) {
 		w.master.Put(keys...)
 		w.master.Put(vllmWriter("m", 1).Keys(tokens("a"))...)
 		w.wantPooled("the newest", "a", 1)
-		w.wantWarning("memory budget")
+		if got := w.source("w1").Ranks[0].Warnings; len(got) != 2 || !strings.Contains(got[0], "memory budget") {
+			t.Errorf("warnings %q, want one about the memory and one about the address", got)
+		}
 		if r := w.rank("w1", 0); w.m.pools.Used() > limit || r.Unresolved+r.Counters.Uncredited != 20_000 {
 			t.Errorf("%d bytes; %d blocks are kept and %d counted as lost", w.m.pools.Used(), r.Unresolved, r.Counters.Uncredited)
 		}
@@ -253,7 +261,14 @@ func TestPoolUnderRandomFaults(t *testing.T) {
 			}
 			w.master.OnList = func() { time.Sleep(700 * time.Millisecond) }
 			w.master.Put(ours.Keys(tokens("a"))...)
-			w.registerPool(reloaded)
+			// Only the registration or an object shows that a rank exists.
+			r := reloaded
+			if seed%4 < 2 {
+				r.PoolParts = uint32(len(ours.Keys(tokens("a"))))
+			} else {
+				w.master.Put(ours.Keys(tokens("z"))...)
+			}
+			w.registerPool(r)
 			exact := 0
 			for step := range 150 {
 				switch rnd.IntN(25) {

@@ -94,17 +94,19 @@ func TestPoolReturnsWithAnIdleMaster(t *testing.T) {
 	})
 }
 
-func TestEarlierRemovalsHideNoEviction(t *testing.T) {
-	runPool(t, func(w *poolWorld) {
-		writer := vllmWriter("m", 1)
-		w.registerPool(reloaded)
-		w.master.Put(writer.Keys(tokens("abcd"))...)
-		w.wantPooled("stored", "abcd", 4)
-		w.master.Put(writer.Keys(tokens("xyz"))...)
-		w.master.Remove(writer.Keys(tokens("xyz"))...)
-		w.wait(2 * checkEvery)
-		w.master.Evict(writer.Blocks(tokens("abcd"))[2]...)
-		w.wait(2 * checkEvery)
-		equal(t, "after the eviction", w.tier("abcd", indexer.Host), 2)
-	})
+func TestRemovalsHideNoEviction(t *testing.T) {
+	for _, between := range []time.Duration{0, 2 * checkEvery} {
+		runPool(t, func(w *poolWorld) {
+			writer := vllmWriter("m", 1)
+			w.registerPool(reloaded)
+			w.master.Put(writer.Keys(tokens("abcd"))...)
+			w.wantPooled("stored", "abcd", 4)
+			w.master.Put(writer.Keys(tokens("xyz"))...)
+			w.master.Remove(writer.Keys(tokens("xyz"))...)
+			w.wait(between)
+			w.master.Evict(writer.Blocks(tokens("abcd"))[2]...)
+			w.wait(2 * checkEvery)
+			equal(t, "after the eviction", w.tier("abcd", indexer.Host), 2)
+		})
+	}
 }

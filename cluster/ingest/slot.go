@@ -107,7 +107,7 @@ func (sl *slot) translatorConfig() translate.Config {
 		CountCopies:     r.CountCopies,
 		PersistCounts:   true,
 		TrustDevice:     true,
-		RetainLoose:     r.PoolURL != "",
+		RetainLoose:     r.MayBeReloaded(),
 		PersistDoubts:   func() bool { return l.m.deps.supports(state.Protocol10) },
 		PersistUnmapped: func() bool { return l.m.deps.supports(state.Protocol13) },
 		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks,
@@ -211,7 +211,7 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 func (sl *slot) applyEvents(b *engine.Batch, now time.Time) {
 	if sl.pool == nil && !isPooled(b) {
 		sl.Begin()
-		sl.announce(sl.events.Apply(sl.withoutPooled(b), now), now)
+		sl.announce(sl.events.Apply(sl.withoutWritten(b), now), now)
 		sl.End()
 		return
 	}

@@ -49,6 +49,7 @@ type source struct {
 	epoch   uint64          // assignment epoch; 0 while on standby
 	orphans *translate.Room // enforces Config.OrphanBytes
 
+	master   string        // the endpoint of the master that a pool has last followed; "" = the registered one
 	openErr  error         // why the socket could not be opened; nil = no failure
 	openAt   time.Time     // time of the next attempt to open it
 	openWait time.Duration // backoff after the next failure
@@ -93,7 +94,7 @@ func (s *source) open() {
 			s.addStream(-1)
 		}
 		s.sock, err = s.loop.connect(transport.SubscribeConfig{
-			Endpoint:   s.spec.Endpoint,
+			Endpoint:   cmp.Or(s.master, s.spec.Endpoint),
 			Topic:      s.spec.Topic,
 			HighWater:  s.loop.cfg.HighWater,
 			MaxMessage: s.loop.cfg.MaxMessage,

@@ -370,6 +370,11 @@ func (s *State) register(c Registration) error {
 	if !s.supports(Protocol14) {
 		c.Registration = c.WithoutPoolFields()
 	}
+	if !s.supports(Protocol15) {
+		c.Registration = c.WithoutProtocol15()
+	} else if amended, err := s.catalog.Amend(s.index, c.Registration); amended || err != nil {
+		return err
+	}
 	if err := s.catalog.Register(s.index, c.Registration); err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
@@ -20,14 +21,21 @@ func isHTTP(address string) bool {
 }
 
 // registrations returns the ranks that the command line describes.
-func (c *registerCmd) registrations(a *app) ([]client.Registration, error) {
+func (c *registerCmd) registrations(a *app, cl *client.Client) ([]client.Registration, error) {
 	r := client.Registration{Instance: api.ID(c.Instance), Model: c.Model, Group: c.Group, BlockSize: c.BlockSize, Rank: c.Rank, Registration: api.Registration{
 		Endpoint: c.Endpoint, Replay: c.Replay, Topic: c.Topic, Lora: c.Lora, Salt: c.Salt, CountCopies: c.CountCopies, ServingURL: c.ServingURL,
 		NoFullReports: c.NoFullReports,
 		Pool:          api.ID(c.Pool), PoolURL: c.PoolURL, PoolModel: c.PoolModel, PoolParts: c.PoolParts,
+		ModelPath: c.ModelPath,
 	}}
+	var standbys []string
+	for _, e := range c.PoolStandby {
+		standbys = append(standbys, engineEndpoint(e))
+	}
+	r.PoolStandbys = strings.Join(standbys, ",")
+	isPool := c.Mooncake || r.DescribesPool()
 	switch {
-	case (c.Mooncake || r.DescribesPool()) && (isHTTP(c.Endpoint) || c.Endpoint == ""):
+	case isPool && (isHTTP(c.Endpoint) || c.Endpoint == ""):
 		return nil, fmt.Errorf("%w: a pool needs a worker ID and its master's event endpoint, tcp://host:port; give the HTTP address as --pool-url", errUsage)
 	case isHTTP(c.Endpoint):
 		return c.discover(a, r, c.Endpoint)
@@ -36,18 +44,48 @@ func (c *registerCmd) registrations(a *app) ([]client.Registration, error) {
 		return c.discover(a, r, c.Instance)
 	case c.Endpoint == "":
 		return nil, fmt.Errorf("%w: expected an engine URL such as http://host:8000, or a worker ID and its event endpoint", errUsage)
+	case isPool && (c.Model == "" || c.BlockSize == 0):
+		if err := c.completePool(a, cl, &r); err != nil {
+			return nil, err
+		}
 	case c.Model == "" || c.BlockSize == 0:
-		return nil, fmt.Errorf("%w: an event endpoint needs --model and a --block-size above 0", errUsage)
+		return nil, fmt.Errorf("%w: an event endpoint needs --model and a --block-size above 0; for a pool's master, add --mooncake", errUsage)
 	}
 	if _, err := c.portsOf(nil); err != nil {
 		return nil, err
 	}
-	for _, e := range []string{c.Endpoint, c.Replay} {
+	for _, e := range append([]string{c.Endpoint, c.Replay}, standbys...) {
 		if err := checkDialled(e); err != nil {
 			return nil, fmt.Errorf("%w: %w", errUsage, err)
 		}
 	}
 	return []client.Registration{r}, nil
+}
+
+// completePool gives a pool the model and the block size of the group's workers, if only one model is possible.
+func (c *registerCmd) completePool(a *app, cl *client.Client, r *client.Registration) error {
+	var workers []api.Worker
+	err := whenStarted(a, c.Timeout, func() (err error) {
+		workers, err = cl.Workers(a.ctx)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("look up the pool's model: %w", err)
+	}
+	workers = slices.DeleteFunc(workers, func(w api.Worker) bool {
+		return w.Group != r.Group || w.IsStandIn() || r.Model != "" && w.Model != r.Model
+	})
+	switch {
+	case len(workers) == 0:
+		return fmt.Errorf("%w: the pool's model has no worker in group %s; register an engine first, or set --model and --block-size",
+			errUsage, client.Printable(r.Group))
+	case slices.ContainsFunc(workers, func(w api.Worker) bool { return w.Model != workers[0].Model }):
+		return fmt.Errorf("%w: group %s has several models; register the pool once for each that uses it, with --model",
+			errUsage, client.Printable(r.Group))
+	}
+	r.Model = workers[0].Model
+	r.BlockSize = cmp.Or(r.BlockSize, workers[0].BlockSize)
+	return nil
 }
 
 // discover completes r with what the engine reports. Flags take precedence.
@@ -86,5 +124,6 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 		return nil, fmt.Errorf("%w: %s does not report its block size; set --block-size", errUsage, u)
 	}
 	fmt.Fprintf(a.stderr, "%s: model %s, block size %d, ranks %d\n", u, client.Printable(r.Model), r.BlockSize, len(d.Sources))
+	d.ModelPath = cmp.Or(c.ModelPath, d.ModelPath)
 	return d.Registrations(r), nil
 }

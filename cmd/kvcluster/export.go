@@ -104,11 +104,18 @@ func (c *importCmd) Run(a *app) error {
 		name := fmt.Sprintf("worker %s rank %d", client.Printable(string(r.Instance)), r.Rank)
 		drain := r.Draining
 		r.Draining = false // not part of the registration
+		have, registered := existing[rankKey{r.Instance, r.Rank}]
+		have.ModelPath = r.ModelPath // the engine reports it, so it is no setting
+		if registered && have != r { // a node would change some fields in place
+			refused++
+			fmt.Fprintf(a.stderr, "%s: already registered with other settings\n", name)
+			continue
+		}
 		var err error
-		if !existing[r] {
+		if !registered {
 			err = cl.RequireFeaturesOf(a.ctx, r.Registration.Registration)
 		}
-		if err == nil && !existing[r] {
+		if err == nil && !registered {
 			err = cl.Post(a.ctx, "/register", r.request(), nil)
 		}
 		if err == nil && drain {
@@ -117,7 +124,7 @@ func (c *importCmd) Run(a *app) error {
 			}
 		}
 		switch status, _ := errors.AsType[*client.Error](err); {
-		case existing[r]:
+		case registered:
 			skipped++
 		case err == nil:
 			if added++; catalog.Binds(r.Endpoint) {
@@ -137,8 +144,8 @@ func (c *importCmd) Run(a *app) error {
 	return nil
 }
 
-func (c *importCmd) existing(a *app, cl *client.Client) (map[exportedRank]bool, error) {
-	out := map[exportedRank]bool{}
+func (c *importCmd) existing(a *app, cl *client.Client) (map[rankKey]exportedRank, error) {
+	out := map[rankKey]exportedRank{}
 	return out, whenStarted(a, c.Timeout, func() error {
 		workers, err := cl.Workers(a.ctx)
 		if err != nil {
@@ -147,7 +154,7 @@ func (c *importCmd) existing(a *app, cl *client.Client) (map[exportedRank]bool, 
 		ranks, err := exportRanks(workers)
 		for _, r := range ranks {
 			r.Draining = false
-			out[r] = true
+			out[rankKey{r.Instance, r.Rank}] = r
 		}
 		return err
 	})

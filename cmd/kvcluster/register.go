@@ -18,8 +18,8 @@ type registerCmd struct {
 	Instance      string   `arg:"" help:"Worker ID as gateways know it, or an engine's HTTP URL."`
 	Endpoint      string   `arg:"" optional:"" help:"The engine's HTTP URL, or its event publisher, tcp://host:port. With tcp://*:port the node binds and the engine connects."`
 	More          []string `arg:"" optional:"" name:"url" help:"Further engine URLs, if all arguments are URLs."`
-	Model         string   `help:"Model name. Required unless the engine reports it." short:"m"`
-	BlockSize     uint32   `help:"Tokens per block (the engine's block or page size). Required unless the engine reports it." short:"b"`
+	Model         string   `help:"Model name. Required unless the engine reports it, or a pool's group has one model." short:"m"`
+	BlockSize     uint32   `help:"Tokens per block (the engine's block or page size). Required unless the engine reports it, or a pool's model has workers." short:"b"`
 	ServingURL    string   `help:"Base URL of the engine's OpenAI-compatible API, for kvcluster proxy." name:"serving-url" placeholder:"URL"`
 	Group         string   `help:"Routing group." default:"default" short:"g"`
 	Rank          uint32   `help:"Data-parallel rank." default:"0" short:"r"`
@@ -30,10 +30,12 @@ type registerCmd struct {
 	CountCopies   bool     `help:"Count physical copies: a block stored twice must be removed twice."`
 	NoFullReports bool     `help:"No request to this vLLM sets kv_cache_report_mode=full. Makes scores exact when prompts repeat with prompt_logprobs."`
 	Pool          string   `help:"Worker ID of the Mooncake pool that this engine uses, or none." placeholder:"ID"`
-	Mooncake      bool     `help:"The endpoint is a Mooncake master's. --pool-url, --pool-model and --pool-parts imply it."`
-	PoolURL       string   `help:"The master's HTTP address (its metrics port), from which its keys are reloaded." name:"pool-url" placeholder:"URL"`
-	PoolModel     string   `help:"The model's name in the pool's keys, with the engine's prefix or tag. Default: learned." placeholder:"NAME"`
-	PoolParts     uint32   `help:"Objects that an engine needs to load one block from the pool. Default: learned." placeholder:"N"`
+	Mooncake      bool     `help:"The endpoint is a Mooncake master's. The flags that begin with --pool- imply it."`
+	PoolURL       string   `help:"The master's HTTP address (its metrics port), from which its keys are reloaded. Default: port 9003 of its host." name:"pool-url" placeholder:"URL"`
+	PoolModel     string   `help:"The model's name in the pool's keys, with the engine's prefix or tag. Default: the one that fits the model and its engines' blocks." placeholder:"NAME"`
+	PoolParts     uint32   `help:"Objects that an engine needs to load one block from the pool. Default: as its keys show." placeholder:"N"`
+	PoolStandby   []string `help:"Event endpoint of a further master of the pool, with the same HTTP port. Repeatable." placeholder:"ENDPOINT"`
+	ModelPath     string   `help:"Path of the engine's weights, which names its objects in a pool. An engine that is registered by URL reports it." placeholder:"PATH"`
 	JSON          bool     `help:"Print the response as JSON." name:"json"`
 	enginePortFlags
 	engineKeyFlag
@@ -49,8 +51,9 @@ URLs, an engine that fails does not keep the others from being registered.
 
 Register at any node; the cluster assigns the stream to an ingest node. Set --replay if the
 engine has a replay endpoint. Register each data-parallel rank that has its own port.
-Repeating a registration changes nothing. Register an engine that pushes (tcp://*:PORT) at
-the node that it pushes to; its stream cannot fail over.
+Repeating a registration changes nothing, except new values of --model-path and the flags of
+pools. Register an engine that pushes (tcp://*:PORT) at the node that it pushes to; its stream
+cannot fail over.
 
 Examples:
   kvcluster register http://10.0.0.7:8000 http://10.0.0.8:8000
@@ -58,7 +61,7 @@ Examples:
   kvcluster register 7 tcp://10.0.0.7:5557 --replay tcp://10.0.0.7:6557 --model llama-3 --block-size 16
   kvcluster register 7 tcp://10.0.0.7:5558 --rank 1 -m llama-3 -b 16 --replay tcp://10.0.0.7:6558
   kvcluster register pod-a 'tcp://*:5557' --topic kv@pod-a@llama-3 -m llama-3 -b 16
-  kvcluster register pool tcp://10.0.0.5:5557 --pool-url http://10.0.0.5:9003 -m llama-3 -b 16`
+  kvcluster register pool tcp://10.0.0.5:5557 --mooncake`
 }
 
 // Run registers the given rank, or every rank that the engine reports.
@@ -122,7 +125,7 @@ func (c *registerCmd) registerURLs(a *app, cl *client.Client) error {
 
 func (c *registerCmd) registerEngine(a *app, cl *client.Client) error {
 	c.Endpoint, c.Replay = engineEndpoint(c.Endpoint), engineEndpoint(c.Replay)
-	ranks, err := c.registrations(a)
+	ranks, err := c.registrations(a, cl)
 	if err != nil {
 		return err
 	}

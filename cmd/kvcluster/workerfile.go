@@ -64,10 +64,6 @@ func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 	if _, rest := decoder.Token(); err != nil || entries == nil || rest != io.EOF {
 		return nil, errors.New("expected one JSON array, as kvcluster export writes")
 	}
-	type rankKey struct {
-		instance api.ID
-		rank     uint32
-	}
 	var out []exportedRank
 	seen, trial := map[rankKey]exportedRank{}, catalog.New()
 	for i, entry := range entries {
@@ -93,6 +89,11 @@ func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 		}
 	}
 	return out, nil
+}
+
+type rankKey struct {
+	instance api.ID
+	rank     uint32
 }
 
 func parseWorkerEntry(entry json.RawMessage) ([]exportedRank, error) {
@@ -133,6 +134,9 @@ func warnOfPaddedNames(w io.Writer, ranks []exportedRank) {
 			{"lora_name", r.Lora},
 			{"topic", r.Topic},
 			{"cache_salt", r.Salt},
+			{"pool", string(r.Pool)},
+			{"pool_model", r.PoolModel},
+			{"model_path", r.ModelPath},
 		} {
 			if shown := visibleText(n.value); shown != n.value && !warned[n] {
 				warned[n] = true

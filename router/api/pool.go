@@ -10,7 +10,7 @@ const NoPool ID = "none"
 
 // DescribesPool reports whether a field is set that only a pool may have. Each of them implies TypePool.
 func (r Registration) DescribesPool() bool {
-	return r.PoolURL != "" || r.PoolModel != "" || r.PoolParts != 0
+	return r.PoolURL != "" || r.PoolModel != "" || r.PoolParts != 0 || r.PoolStandbys != ""
 }
 
 // IsPool reports whether the worker is a pool and not an engine.

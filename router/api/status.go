@@ -26,6 +26,13 @@ const FeatureDynamo = "dynamo_publisher_id"
 // FeaturePools in Status.Features means that all nodes apply Registration.Pool, PoolURL, PoolModel and PoolParts.
 const FeaturePools = "pools"
 
+// FeaturePoolStandbys in Status.Features means that all nodes apply Registration.PoolStandbys.
+const FeaturePoolStandbys = "pool_standbys"
+
+// FeatureModelPath in Status.Features means that all nodes apply Registration.ModelPath. They then also change that field
+// and those of pools in place, when a rank is registered again.
+const FeatureModelPath = "model_path"
+
 // Status is the response of GET /status. Index and Queries describe the responding node;
 // the worker and stream counts cover the whole cluster.
 type Status struct {

@@ -69,6 +69,11 @@ type Registration struct {
 	PoolModel string `json:"pool_model,omitempty"`
 	// PoolParts is the number of objects that an engine needs to load one block from the pool.
 	PoolParts uint32 `json:"pool_parts,omitempty"`
+	// PoolStandbys has the event endpoints of a pool's other masters, separated by commas. It needs FeaturePoolStandbys.
+	PoolStandbys string `json:"pool_standbys,omitempty"`
+	// ModelPath is where the engine has loaded its weights from, which names its objects in a pool.
+	// A cluster without FeatureModelPath ignores it.
+	ModelPath string `json:"model_path,omitempty"`
 }
 
 // Listener describes one rank of a worker.

@@ -31,6 +31,8 @@ func (c *Client) RequireFeature(ctx context.Context, feature string) error {
 			since = "0.6"
 		case api.FeaturePools:
 			feature, since = "a registration with pool, pool_url, pool_model or pool_parts", "1.1"
+		case api.FeaturePoolStandbys, api.FeatureModelPath:
+			since = "1.2"
 		}
 		return fmt.Errorf("%s is %w: it requires version %s or later on all nodes; upgrade them or omit it", feature, ErrUnsupported, since)
 	}
@@ -48,6 +50,9 @@ func (c *Client) RequireFeaturesOf(ctx context.Context, r api.Registration) (err
 	}
 	if err == nil && (r.Pool != "" || r.DescribesPool()) {
 		err = c.RequireFeature(ctx, api.FeaturePools)
+	}
+	if err == nil && r.PoolStandbys != "" {
+		err = c.RequireFeature(ctx, api.FeaturePoolStandbys)
 	}
 	return err
 }

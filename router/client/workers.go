@@ -114,7 +114,8 @@ type Registration struct {
 }
 
 // Register adds one rank. It is idempotent: created is false if an identical registration
-// exists. A different registration of the same rank is an *Error with status 409.
+// exists. With api.FeatureModelPath, new values of ModelPath and of the fields of pools change it in place.
+// Any other different registration of the same rank is an *Error with status 409.
 // With a field that needs a feature, an older cluster gives ErrUnsupported and registers nothing.
 func (c *Client) Register(ctx context.Context, r Registration) (created bool, err error) {
 	return c.register(ctx, r, "")
@@ -162,6 +163,7 @@ func (c *Client) isRegistered(ctx context.Context, r Registration, asPool bool) 
 	return slices.ContainsFunc(workers, func(w api.Worker) bool {
 		l, ok := w.Listeners[strconv.FormatUint(uint64(r.Rank), 10)]
 		ok = ok && (!asPool || w.IsPool())
+		l.ModelPath = r.ModelPath // the refusal shows that it is omitted, equal or not supported
 		return ok && r == Registration{w.Instance, w.Model, w.Group, w.BlockSize, r.Rank, l.Registration}
 	})
 }

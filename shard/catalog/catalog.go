@@ -113,7 +113,7 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 	if g != nil && g.blockSize != r.BlockSize {
 		return conflict("block_size mismatch for model=%s routing_group=%s: existing=%d, requested=%d", r.Group.Model, r.Group.RoutingGroup, g.blockSize, r.BlockSize)
 	}
-	if err := cmp.Or(c.checkBound(r), w.checkDynamo(r), w.checkPool(r)); err != nil {
+	if err := cmp.Or(c.checkBound(r), w.checkDynamo(r), r.checkPool(), w.checkSamePool(r)); err != nil {
 		return err
 	}
 	if w != nil && w.ranks[r.Rank] != nil { // a discovered rank keeps its incarnation if the stream is the same

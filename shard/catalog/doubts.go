@@ -35,6 +35,8 @@ const (
 	DoubtPoolUnresolved
 	DoubtPoolEvictions
 	DoubtHoles
+	DoubtPoolAmbiguous
+	DoubtPoolUnlisted
 	endOfDoubts
 )
 
@@ -78,6 +80,8 @@ var reasons = map[Doubts]Reason{
 	DoubtPoolUnresolved:   {"pool_unresolved", TooLow, "the pool holds blocks whose tokens are not known yet"},
 	DoubtPoolEvictions:    {"pool_evictions", TooHigh, "the pool may have evicted blocks without announcing it"},
 	DoubtHoles:            {"holes", TooLow, "another node took its stream over while it held blocks below an evicted one"},
+	DoubtPoolAmbiguous:    {"pool_ambiguous", TooLow | TooHigh, "its engines' blocks do not show which of the pool's names or parts are theirs"},
+	DoubtPoolUnlisted:     {"pool_unlisted", TooLow | TooHigh, "the master does not list the keys that may have come or gone without an event"},
 }
 
 // Each yields the set's doubts one by one. It omits those of a later release.

@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +14,8 @@ const (
 	NoPool = "none"
 	// MaxPoolParts bounds the objects of one pooled block.
 	MaxPoolParts = 1024
+	// maxStandbys bounds the other masters of a pool, which a node asks one after the other.
+	maxStandbys = 8
 )
 
 // IsPool reports whether the rank is a cache tier that engines share, and not an engine.
@@ -20,7 +23,20 @@ func (r Registration) IsPool() bool { return strings.EqualFold(r.EngineType, Poo
 
 // DescribesPool reports whether a field is set that only a pool may have.
 func (r Registration) DescribesPool() bool {
-	return r.PoolURL != "" || r.PoolModel != "" || r.PoolParts != 0
+	return r.PoolURL != "" || r.PoolModel != "" || r.PoolParts != 0 || r.PoolStandbys != ""
+}
+
+// MayBeReloaded reports whether the rank is a pool that has no other way to recover events than its master's list of keys.
+func (r Registration) MayBeReloaded() bool {
+	return r.IsPool() && r.ReplayEndpoint == "" && r.DynamoPublisher == 0 && !Binds(r.Endpoint)
+}
+
+// Standbys returns the endpoints in PoolStandbys, which commas separate.
+func (r Registration) Standbys() []string {
+	if r.PoolStandbys == "" {
+		return nil
+	}
+	return strings.Split(r.PoolStandbys, ",")
 }
 
 // HasPoolFields reports whether the registration needs protocol 14.
@@ -35,19 +51,71 @@ func (r Registration) WithoutPoolFields() Registration {
 	return r
 }
 
-// checkPool checks the pool fields of a registration for a worker, which may be nil.
-func (w *worker) checkPool(r Registration) error {
+// WithoutProtocol15 returns the registration as a member before protocol 15 reads it.
+func (r Registration) WithoutProtocol15() Registration {
+	r.PoolStandbys = ""
+	r.ModelPath = ""
+	return r
+}
+
+// Amend changes a registered rank in place, if r differs from it only in the fields of pools and in ModelPath. The rank keeps
+// its incarnation, and the fields that r leaves empty. Amend returns false if r is no such change, and then does nothing.
+func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) {
+	w := c.workers[r.Instance]
+	if w == nil || w.ranks[r.Rank] == nil || w.ranks[r.Rank].Discovered {
+		return false, nil
+	}
+	old := w.ranks[r.Rank].Registration
+	r.Pool = cmp.Or(r.Pool, old.Pool)
+	r.PoolURL = cmp.Or(r.PoolURL, old.PoolURL)
+	r.PoolModel = cmp.Or(r.PoolModel, old.PoolModel)
+	r.PoolParts = cmp.Or(r.PoolParts, old.PoolParts)
+	r.PoolStandbys = cmp.Or(r.PoolStandbys, old.PoolStandbys)
+	r.ModelPath = cmp.Or(r.ModelPath, old.ModelPath)
+	if r == old || r.WithoutPoolFields().WithoutProtocol15() != old.WithoutPoolFields().WithoutProtocol15() {
+		return false, nil
+	}
+	if err := r.checkPool(); err != nil {
+		return false, err
+	}
+	c.changedWorker(index, r.Instance)
+	for _, other := range w.ranks {
+		if r.Pool != "" && other.Pool != "" { // all ranks of a worker use one pool
+			other.Pool = r.Pool
+		}
+		if other.Discovered {
+			other.ModelPath = r.ModelPath
+		}
+	}
+	w.ranks[r.Rank].Registration = r
+	return true, nil
+}
+
+// checkPool checks the pool fields.
+func (r Registration) checkPool() error {
+	undialable := func(endpoint string) bool {
+		return CheckEndpoint(endpoint) != nil || !strings.HasPrefix(endpoint, "tcp://") || Binds(endpoint)
+	}
 	switch {
 	case r.DescribesPool() && !r.IsPool():
-		return fmt.Errorf("%w: pool_url, pool_model and pool_parts describe a pool, but type is %q; an engine names its pool with pool",
+		return fmt.Errorf("%w: pool_url, pool_model, pool_parts and pool_standbys describe a pool, but type is %q; an engine names its pool with pool",
 			ErrInvalid, r.EngineType)
-	case r.DescribesPool() && (r.ReplayEndpoint != "" || r.DynamoPublisher != 0 || Binds(r.Endpoint)):
+	case r.DescribesPool() && !r.MayBeReloaded():
 		return fmt.Errorf("%w: a pool needs its master's endpoint to connect to, without replay_endpoint or dynamo_publisher_id", ErrInvalid)
 	case r.PoolParts > MaxPoolParts:
 		return fmt.Errorf("%w: pool_parts is %d, at most %d", ErrInvalid, r.PoolParts, MaxPoolParts)
 	case r.Pool != "" && r.IsPool():
 		return fmt.Errorf("%w: pool names the pool that an engine uses; omit it for the pool itself", ErrInvalid)
-	case r.Pool == "" || w == nil:
+	case len(r.Standbys()) > maxStandbys || slices.ContainsFunc(r.Standbys(), undialable):
+		return fmt.Errorf("%w: pool_standbys is %q: expected at most %d endpoints of the form tcp://host:port, separated by commas",
+			ErrInvalid, r.PoolStandbys, maxStandbys)
+	}
+	return nil
+}
+
+// checkSamePool refuses a rank that names another pool than the worker's other ranks. w may be nil.
+func (w *worker) checkSamePool(r Registration) error {
+	if r.Pool == "" || w == nil {
 		return nil
 	}
 	for _, other := range w.sorted() {
@@ -62,5 +130,12 @@ func (w *worker) checkPool(r Registration) error {
 func (im Image) HasPoolFields() bool {
 	return slices.ContainsFunc(im.Workers, func(w WorkerImage) bool {
 		return slices.ContainsFunc(w.Ranks, func(r Rank) bool { return r.HasPoolFields() })
+	})
+}
+
+// NeedsProtocol15 reports whether any rank has a field of the registration that protocol 15 adds.
+func (im Image) NeedsProtocol15() bool {
+	return slices.ContainsFunc(im.Workers, func(w WorkerImage) bool {
+		return slices.ContainsFunc(w.Ranks, func(r Rank) bool { return r.Registration != r.WithoutProtocol15() })
 	})
 }

@@ -44,9 +44,13 @@ type Registration struct {
 	// Pool is the instance of the pool that an engine uses, NoPool, or "" if that is not stated.
 	// It needs protocol 14, as do the three fields that describe a pool.
 	Pool      string `msgpack:",omitempty"`
-	PoolURL   string `msgpack:",omitempty"` // the master's HTTP address; "" = its keys cannot be reloaded
-	PoolModel string `msgpack:",omitempty"` // the model's name in the keys; "" = learned
-	PoolParts uint32 `msgpack:",omitempty"` // objects per block; 0 = learned
+	PoolURL   string `msgpack:",omitempty"` // the master's HTTP address; "" = its default port is tried
+	PoolModel string `msgpack:",omitempty"` // the model's name in the keys; "" = one that fits the model
+	PoolParts uint32 `msgpack:",omitempty"` // objects per block; 0 = as the keys show
+	// PoolStandbys has the event endpoints of a pool's other masters; see Standbys. It needs protocol 15, as does
+	// ModelPath, which is where the engine says that it has loaded its weights from.
+	PoolStandbys string `msgpack:",omitempty"`
+	ModelPath    string `msgpack:",omitempty"`
 }
 
 // Group is one index group in a View. It is immutable.

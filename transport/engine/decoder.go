@@ -380,7 +380,8 @@ func (d *Decoder) event(b []byte, i int) (int, error) {
 	}
 	d.events = d.events[:len(d.events)+1]
 	written := f.lowerCPU && ev.Kind == Stored && ev.Group >= 0
-	if written || len(f.objectKey) > 0 || ev.Backend != "" {
+	ofTenant := ev.Kind == Cleared && f.tenantAt != 0
+	if written || ofTenant || len(f.objectKey) > 0 || ev.Backend != "" {
 		d.addObject(b, &f, written)
 	}
 	if d.cfg.MergeRemovals && (ev.Kind == Removed || d.series.n > 0) {

@@ -32,7 +32,8 @@ type Batch struct {
 	// LostStores counts, by tier, the skipped stores of blocks that the worker may be able to load. An unknown
 	// medium counts as indexer.External.
 	LostStores [indexer.NumTiers]uint32
-	// Objects describes the events that have one of Mooncake's object keys or a Backend, or are Written, in their order.
+	// Objects describes the events that have one of Mooncake's object keys or a Backend, are Written, or clear a tenant,
+	// in their order.
 	Objects []Object
 }
 

@@ -44,6 +44,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	caller := &dynamo.Caller{Port: cfg.DynamoRecoveryPort}
 	defer caller.Close()
 	cfg.Ingest.DynamoCaller = caller
+	cfg.Ingest.PoolPort = ingest.MooncakePort
 	var net transport.Network = sockets
 	if cfg.WrapNetwork != nil {
 		net = cfg.WrapNetwork(net)

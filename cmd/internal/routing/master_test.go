@@ -3,6 +3,7 @@ package routing_test
 import (
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"sync"
 	"testing"
 
@@ -28,11 +29,12 @@ type master struct {
 	keys    map[string]bool
 }
 
-// startMaster registers a master as release 1.0 documents it, and returns once the node reads its events.
+// startMaster registers a master as release 1.0 documents it, and returns once the node reads its events. Its endpoint
+// has no host, on which the node would look for an HTTP port.
 func startMaster(t *testing.T, index, id string) *master {
 	network := checked(zmq.New(zmq.Config{Logger: slog.New(slog.DiscardHandler)}))
 	m := &master{T: t, id: id, keys: map[string]bool{}}
-	m.events = checked(network.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:0"}))
+	m.events = checked(network.NewPublisher(transport.PublisherConfig{Endpoint: "ipc://" + filepath.Join(t.TempDir(), "m")}))
 	t.Cleanup(func() {
 		m.events.Close()
 		network.Close()

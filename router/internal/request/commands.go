@@ -62,7 +62,7 @@ func (q *Request) AppendWorker(args []any) []any {
 	for _, f := range []struct{ key, text string }{
 		{"instance", q.Instance}, {"model", q.Model()}, {"group", q.routingGroup}, {"tenant", q.tenant},
 		{"endpoint", q.endpoint}, {"replay_endpoint", q.replay}, {"serving_url", q.servingURL}, {"pool_url", q.poolURL},
-		{"by", q.by},
+		{"pool_standbys", q.standbys}, {"by", q.by},
 	} {
 		if f.text != "" {
 			args = append(args, f.key, f.text[:min(len(f.text), MaxName)])

@@ -38,6 +38,8 @@ const (
 	fPoolURL
 	fPoolModel
 	fPoolParts
+	fPoolStandbys
+	fModelPath
 	fMultimodal
 	fTopK
 	fCandidates
@@ -52,7 +54,7 @@ var fieldNames = [numFields]string{
 	"token_ids", "block_hashes", "seq_hashes", "block_hash", "url", "cache_group", "hash_profile", "topic", "count_copies",
 	"serving_url", "no_full_reports",
 	"dynamo_publisher_id", "dynamo_recovery_path",
-	"pool", "pool_url", "pool_model", "pool_parts",
+	"pool", "pool_url", "pool_model", "pool_parts", "pool_standbys", "model_path",
 	"multimodal",
 	"top_k", "candidates",
 	"by",
@@ -93,7 +95,7 @@ type Body struct {
 
 var (
 	modelFields = set(fModelName, fModelname, fModel)
-	poolFields  = set(fPool, fPoolURL, fPoolModel, fPoolParts)
+	poolFields  = set(fPool, fPoolURL, fPoolModel, fPoolParts, fPoolStandbys, fModelPath)
 	// optionFields shape the response to a query.
 	optionFields = set(fTopK, fCandidates, fPrefixes)
 )

@@ -119,6 +119,10 @@ func (q *Request) read(f field, v wire.Value) (err error) {
 		q.poolModel, err = v.String()
 	case fPoolParts:
 		q.poolParts, err = uint32Value(v)
+	case fPoolStandbys:
+		q.standbys, err = v.String()
+	case fModelPath:
+		q.modelPath, err = v.String()
 	case fCountCopies:
 		q.countCopies, err = v.Bool()
 	}
@@ -177,6 +181,10 @@ func (q *Request) unset(f field) {
 		q.poolModel = ""
 	case fPoolParts:
 		q.poolParts = 0
+	case fPoolStandbys:
+		q.standbys = ""
+	case fModelPath:
+		q.modelPath = ""
 	case fCountCopies:
 		q.countCopies = false
 	}

@@ -49,6 +49,7 @@ func checkNames(r *catalog.Registration) error {
 		{"hash_profile.strategy", r.HashStrategy}, {"hash_profile.algorithm", r.HashAlgorithm},
 		{"dynamo_recovery_path", r.DynamoRecoveryPath},
 		{"pool", r.Pool}, {"pool_url", r.PoolURL}, {"pool_model", r.PoolModel},
+		{"pool_standbys", r.PoolStandbys}, {"model_path", r.ModelPath},
 	} {
 		if len(x.text) > MaxName {
 			return invalid(x.field, "%s has %d bytes, at most %d", x.field, len(x.text), MaxName)
@@ -108,6 +109,8 @@ func (q *Request) registration() catalog.Registration {
 		PoolURL:            q.poolURL,
 		PoolModel:          q.poolModel,
 		PoolParts:          q.poolParts,
+		PoolStandbys:       q.standbys,
+		ModelPath:          q.modelPath,
 	}
 	if reg.EngineType == "" && reg.DescribesPool() {
 		reg.EngineType = catalog.PoolType

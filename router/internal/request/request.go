@@ -60,6 +60,8 @@ type Request struct {
 	poolURL   string
 	poolModel string
 	poolParts uint32
+	standbys  string
+	modelPath string
 
 	spans      []blockhash.Span
 	topK       uint32

@@ -281,7 +281,7 @@ func settledAt(g *catalog.Group, rank *catalog.Rank) uint64 {
 		return neverCredited
 	case rank.Standing == catalog.Unindexed:
 		return neverIndexed
-	case rank.Standing == catalog.Gap && rank.PoolURL != "":
+	case rank.Standing == catalog.Gap && rank.MayBeReloaded():
 		return reloading
 	}
 	return alwaysMarked

@@ -225,3 +225,11 @@ func BenchmarkBlocks(b *testing.B) {
 		b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/64, "ns/block")
 	})
 }
+
+// The digest is that of SGLang 1.0.1's storage_namespace_seed(None, "tenant-é").
+func TestStorageSaltDigest(t *testing.T) {
+	d := StorageSaltDigest("tenant-é")
+	if got := hex.EncodeToString(d[:]); got != "58c8aeb47a5113a8cfdc4cd097aff88771c2351eb6f6221994e67e2e0605e3e2" {
+		t.Error(got)
+	}
+}

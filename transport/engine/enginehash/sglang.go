@@ -26,6 +26,14 @@ func SaltDigest(salt string) Digest {
 	return sha256.Sum256(append([]byte(saltDomain), salt...))
 }
 
+// StorageSaltDigest is SaltDigest for the hashes in the keys of SGLang's storage backends.
+func StorageSaltDigest(salt string) Digest {
+	const absentExtraKey, presentSalt = 0, 1
+	b := append([]byte("sglang-cache-namespace-v1"), absentExtraKey, presentSalt)
+	b = binary.LittleEndian.AppendUint64(b, uint64(len(salt)))
+	return sha256.Sum256(append(b, salt...))
+}
+
 // Page returns the digest of one page; prior is nil for the first page without a
 // salt. With Bigram, tokens has one more than the page has pairs.
 func (s *SGLang) Page(prior *Digest, tokens []uint32) Digest {

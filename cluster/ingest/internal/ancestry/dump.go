@@ -2,6 +2,7 @@ package ancestry
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -16,6 +17,7 @@ type Dump struct {
 	Group          indexer.GroupID
 	RegisteredSalt uint64 // of the slot's worker, as blockhash.Namespace returns it
 	Leaves         []Key  // see FindLeaves
+	Failed         bool   // blocks may be missing for another reason than the limit
 
 	blocks map[Key]dumped
 	limit  int // of blocks
@@ -33,10 +35,13 @@ type dumped struct {
 	rooted   bool  // visited, and the dump has all its ancestors
 }
 
+// Full reports whether the dump has reached its limit.
+func (u *Dump) Full() bool { return len(u.blocks) >= u.limit }
+
 // Visit is the callback for indexer.Index.Dump. It returns an error once the dump is full. The
 // blocks read so far remain usable after any error.
 func (u *Dump) Visit(s indexer.Stretch) error {
-	if len(u.blocks) >= u.limit {
+	if u.Full() {
 		return errDumpFull
 	}
 	if s.Anchor == indexer.LedgerAnchor {
@@ -76,6 +81,18 @@ func (u *Dump) FindLeaves() {
 			u.Leaves = append(u.Leaves, k)
 		}
 	}
+}
+
+// Sample returns the n lowest hashes of a scope, which are a uniform sample that depends only on the slot's blocks.
+func (u *Dump) Sample(scope Scope, n int) (hashes []uint64) {
+	for k := range u.blocks {
+		if k.Scope == scope && (len(hashes) < n || k.Hash < hashes[n-1]) {
+			at, _ := slices.BinarySearch(hashes, k.Hash)
+			hashes = slices.Insert(hashes, at, k.Hash)
+			hashes = hashes[:min(len(hashes), n)]
+		}
+	}
+	return hashes
 }
 
 // Resolve is Directory.Resolve for the blocks of the dump.

@@ -30,6 +30,7 @@ type Profile struct {
 	Seed      string // PYTHONHASHSEED
 	Salt      string // the registered salt, which the engine does not know and so does not hash
 	Continued bool   // the chains are kept ready for LearnContinuation
+	Pooled    bool   // the hashes are those of a pool's keys, which SGLang salts differently
 }
 
 // LearnPrompt adds a prompt's chain under each of the schemes. It returns the number of hashes computed.
@@ -91,6 +92,9 @@ func (p Profile) hash(c *Chain, parent *enginehash.Digest, tokens []uint32, salt
 		prior := parent
 		if salt != "" {
 			digest := enginehash.SaltDigest(salt)
+			if p.Pooled {
+				digest = enginehash.StorageSaltDigest(salt)
+			}
 			prior = &digest
 		}
 		if c.Scheme == SGLang {

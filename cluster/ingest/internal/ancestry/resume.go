@@ -31,6 +31,9 @@ type resumePoint struct {
 func (d *Directory) learnResumed(p Profile, scope Scope, c *Chain, tokens []uint32, salt string) (hashed int) {
 	sequence := blockhash.AppendSequence(nil, c.Locals)
 	algorithm := xxh3.HashStringSeed(p.Seed, uint64(c.Scheme))
+	if p.Pooled && salt != "" {
+		algorithm = ^algorithm
+	}
 	keyAt := func(blocks int) Key { return Key{scope, sequence[blocks-1] ^ algorithm} }
 	from, start := d.findResumePoint(len(sequence), keyAt)
 

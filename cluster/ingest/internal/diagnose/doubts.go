@@ -30,7 +30,7 @@ func (r *Rank) InheritDoubts(complete bool) {
 }
 
 // listed reports whether the peer can list its whole cache, so that missed events leave no lasting doubt.
-func (r *Rank) listed() bool { return r.Dumps || r.Reg.PoolURL != "" }
+func (r *Rank) listed() bool { return r.Dumps || r.Listed }
 
 // ReviewDoubts returns the doubts that the rank's ingest node should report. canReplay is true if a replay endpoint
 // is registered.
@@ -80,7 +80,7 @@ func (r *Rank) currentDoubts(canReplay bool, now time.Time) catalog.Doubts {
 func (r *Rank) unheard(canReplay bool) bool {
 	st := r.Stream
 	switch {
-	case r.Used || r.Reg.PoolURL != "":
+	case r.Used || r.Listed:
 		return false
 	case st == nil:
 		return true
@@ -90,7 +90,7 @@ func (r *Rank) unheard(canReplay bool) bool {
 
 func (r *Rank) reviewMissedStores(orphans uint64, now time.Time) {
 	ledger := &r.Doubts
-	missed := (r.MissedBatches() || r.Short() && !r.Emptied) && r.Reg.PoolURL == ""
+	missed := (r.MissedBatches() || r.Short() && !r.Emptied) && !r.Listed
 	switch known := r.missedIn == r.Reg.Life; {
 	case missed && !known:
 		r.missedIn = r.Reg.Life

@@ -39,7 +39,7 @@ func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok boo
 	unfed := !c.Connected || st == nil
 	mayReplayUnmarked := r.Reg.Standing == catalog.Current && c.CanReplay
 	// A pool's Gap marks every response, so it must end with the connection even if the slot is empty.
-	markedPool := r.Reg.PoolURL != "" && !r.Reg.Standing.Follows()
+	markedPool := r.Reg.MayBeReloaded() && !r.Reg.Standing.Follows()
 	switch {
 	case r.Phase == transfer.Salvaging && !r.Reg.Filling:
 		return catalog.Gap, true

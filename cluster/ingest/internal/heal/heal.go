@@ -313,6 +313,7 @@ func (sl *Slot) hashProfile() ancestry.Profile {
 		Salt:      sl.Reg.Salt,
 		Seed:      sl.seed(),
 		Continued: sl.Recurrent && sl.WindowOnly(),
+		Pooled:    sl.pool.Inventory != nil,
 	}
 }
 
@@ -333,12 +334,9 @@ func (sl *Slot) requestChains(now time.Time) {
 	}
 	if sl.pool.Inventory != nil {
 		r.schemes = sl.poolSchemes()
-	}
-	if sl.scheme == 0 && sl.pool.Inventory == nil {
-		r.search = sl.seedSearch()
-	}
-	if sl.needsSurvey() {
 		r.survey = sl.pool.survey
+	} else if sl.scheme == 0 {
+		r.search = sl.seedSearch()
 	}
 	if !sl.Bigram && (sl.pool.Inventory == nil || !sl.Source.Group.Bigram) {
 		r.schemes &^= ancestry.SGLangBigram

@@ -72,7 +72,7 @@ type chainRequest struct {
 	profile     ancestry.Profile // parameters for hashing prompts as the engine does
 	schemes     ancestry.Schemes // hash schemes to try
 	wanted      []ancestry.Key   // last blocks of the missing chains
-	survey      *survey          // set if the requester is a pool that needs one
+	survey      *survey          // set if the requester is a pool
 	search      *seedSearch      // set while no scheme has reproduced the engine's hashes
 }
 
@@ -187,7 +187,8 @@ func (h *Healer) readDump(ctx context.Context, deps Deps, r dumpRequest) *ancest
 	dump := h.chains.NewDump(r.group)
 	_, dump.RegisteredSalt = blockhash.Namespace("", r.rank.Salt)
 	if r.inherited == nil {
-		_ = deps.DumpSlot(ctx, r.group, indexer.Slot(r.rank.Slot), r.rank.Life, dump.Visit) // a partial dump is useful too
+		err := deps.DumpSlot(ctx, r.group, indexer.Slot(r.rank.Slot), r.rank.Life, dump.Visit) // a partial dump is useful too
+		dump.Failed = err != nil && !dump.Full()
 	}
 	for _, part := range r.inherited {
 		for _, stretch := range part.Stretches {

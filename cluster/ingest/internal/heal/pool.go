@@ -38,7 +38,8 @@ type pooled struct {
 
 // SetPool makes the incarnation a pool's. wake may be called from any goroutine, when ClaimPooled has work.
 func (sl *Slot) SetPool(inv *pool.Inventory, wake func()) {
-	sl.pool = pooled{Inventory: inv, survey: newSurvey(wake), blocked: map[uint64]uint64{}}
+	scope, _ := sl.poolScope()
+	sl.pool = pooled{Inventory: inv, survey: &survey{wake: wake, scope: scope}, blocked: map[uint64]uint64{}}
 }
 
 func (sl *Slot) poolScope() (scope ancestry.Scope, lora uint64) {
@@ -133,7 +134,7 @@ func (sl *Slot) ReviewPooled(limit int) {
 func (sl *Slot) MayClaimPooled(now time.Time) bool { return sl.mayRestore(now) && !sl.full(now) }
 
 // ClaimPooled claims loadable blocks whose chains are known, and visits about limit blocks. It reports whether it has
-// more to do. Unless claim is true, it only takes a survey's evidence for the model's name.
+// more to do. Unless claim is true, it only passes a survey's sample to the inventory.
 func (sl *Slot) ClaimPooled(limit int, claim bool) (more bool) {
 	p := &sl.pool
 	c := poolClaim{Slot: sl, steps: limit}
@@ -204,10 +205,18 @@ func (c *poolClaim) claimPrompts() {
 func (c *poolClaim) claimSurveyed(claim bool) {
 	p := &c.pool
 	if p.dump == nil {
-		if p.dump = p.survey.take(); p.dump == nil {
+		next := p.survey.take()
+		if next == nil {
 			return
 		}
-		p.leaves = p.dump.Leaves
+		if !next.Failed {
+			p.Witness(next.engine, next.sample)
+		}
+		p.dump = next.Dump
+		p.leaves = next.Leaves
+	}
+	if !claim {
+		p.leaves = nil
 	}
 	healed := c.N.Healed
 	for chain := &c.Loop.chain; len(p.leaves) > 0 && c.steps > 0; {
@@ -216,9 +225,6 @@ func (c *poolClaim) claimSurveyed(claim bool) {
 		c.steps--
 		if known {
 			c.steps -= len(chain.Engines)
-			p.Witness(chain.Engines)
-		}
-		if known && claim {
 			c.claimChain()
 		}
 	}
@@ -290,5 +296,8 @@ func (sl *Slot) needsSurvey() bool {
 	if sl.pool.Inventory == nil || sl.Limits.NoHealing {
 		return false
 	}
-	return sl.pool.Undecided() || sl.pool.Contested() || sl.Unresolved() > 0
+	return sl.pool.Contested() || sl.Unresolved() > 0
 }
+
+// WantSurvey shortens the delay before the next engine is read.
+func (sl *Slot) WantSurvey() { sl.pool.survey.wanted.Store(true) }

@@ -7,11 +7,13 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/pool"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // A pool can have far more unresolved hashes than the directory has room for, so it cannot ask for them. Instead
-// the healer dumps the group's engines in turn, and the pool's slot claims what it finds in each dump.
+// the healer dumps the group's engines in turn, and the pool's slot claims what it finds in each dump. A sample of each
+// dump also shows which of the pool's objects the engines use.
 
 const (
 	// hurriedDuty replaces dumpDuty during the round after a reload.
@@ -22,25 +24,32 @@ const (
 	roundDue = -1
 )
 
+// surveyed is what one incarnation of an engine holds.
+type surveyed struct {
+	*ancestry.Dump
+	engine uint64
+	sample []uint64 // for pool.Inventory.Witness
+}
+
 // survey passes dumps from the healer to one slot.
 type survey struct {
-	wake func()
-	dump atomic.Pointer[ancestry.Dump] // that the slot has yet to finish
-	left atomic.Int64                  // engines in the hurried round; 0 = none is in progress
-	// Since the latest dump began, the slot has claimed blocks of a dump, and it has got an unresolved hash.
+	wake  func()
+	scope ancestry.Scope           // of the pool's blocks
+	dump  atomic.Pointer[surveyed] // that the slot has yet to finish
+	left  atomic.Int64             // engines in the hurried round; 0 = none is in progress
+	// Since the latest dump began, the slot has claimed blocks of a dump, and it has got a reason for another one.
 	gained, wanted atomic.Bool
 
 	// Only the healer uses these.
 	turn  int
+	soon  int // further dumps that wanted has asked for, so that it reaches every sampled engine
 	last  time.Time
 	delay time.Duration
 }
 
-func newSurvey(wake func()) *survey { return &survey{wake: wake} }
-
-func (s *survey) take() *ancestry.Dump { return s.dump.Load() }
-func (s *survey) release()             { s.dump.Store(nil) }
-func (s *survey) hurry()               { s.left.Store(roundDue) }
+func (s *survey) take() *surveyed { return s.dump.Load() }
+func (s *survey) release()        { s.dump.Store(nil) }
+func (s *survey) hurry()          { s.left.Store(roundDue) }
 
 func (s *survey) hurried() bool { return s.left.Load() != 0 || s.dump.Load() != nil }
 
@@ -53,7 +62,7 @@ func (s *survey) due() bool {
 		return true
 	case s.gained.Load():
 		delay = minDumpDelay
-	case s.wanted.Load():
+	case s.wanted.Load(), s.soon > 0:
 		delay = min(delay, wantedDelay)
 	}
 	return time.Since(s.last) >= delay
@@ -75,19 +84,23 @@ func (h *Healer) surveyNext(ctx context.Context, deps Deps, r chainRequest) {
 	s := r.survey
 	began := time.Now()
 	s.last = began
-	s.wanted.Store(false)
 	s.delay = min(max(2*s.delay, minDumpDelay), MaxDumpDelay)
 	if s.gained.Swap(false) {
 		s.delay = minDumpDelay
 	}
 	engines := slices.DeleteFunc(peersOf(deps.View(), r.profile.Group, r.slot), func(r catalog.Rank) bool { return r.IsPool() })
+	s.soon--
+	if s.wanted.Swap(false) {
+		s.soon = min(len(engines), pool.MaxSamples)
+	}
 	s.left.CompareAndSwap(roundDue, int64(len(engines)))
 	left := s.left.Load()
 	if len(engines) > 0 {
 		s.turn++
-		dump := h.readDump(ctx, deps, dumpRequest{group: r.profile.Group, rank: engines[s.turn%len(engines)], deadline: began.Add(dumpTimeout)})
+		engine := engines[s.turn%len(engines)]
+		dump := h.readDump(ctx, deps, dumpRequest{group: r.profile.Group, rank: engine, deadline: began.Add(dumpTimeout)})
 		dump.FindLeaves()
-		s.dump.Store(dump)
+		s.dump.Store(&surveyed{dump, engine.Life, dump.Sample(s.scope, pool.SampleSize)})
 	}
 	duty := time.Duration(dumpDuty)
 	if left > 0 {

@@ -4,12 +4,15 @@
 // data it holds. A block is loadable if the pool has every part that an engine needs, under this model's name.
 //
 //	key.go        the forms of vLLM's and SGLang's keys
-//	names.go      which name is this model's
-//	parts.go      which parts a block needs
+//	names.go      which names fit this model
+//	layouts.go    the names that exist, and which of their objects are tracked
+//	parts.go      which parts belong together
+//	choice.go     the rule that says which layout and parts count
 //	table.go      a row of bits for each hash
 //	inventory.go  the master's events
 //	listing.go    its list of keys, merged with the events that arrive meanwhile
 //	master.go     its HTTP API
+//	problems.go   why the choice may be wrong or incomplete, as doubts and warnings
 //
 // The inventory serves no query. Package heal claims its loadable blocks in the index once their tokens are known.
 // One goroutine uses an Inventory.

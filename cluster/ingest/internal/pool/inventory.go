@@ -2,61 +2,59 @@ package pool
 
 import (
 	"bytes"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// Config is what a registration says about a pool.
-type Config struct {
-	Model   string // the served name
-	KeyName string // the model's name in the keys; "" = learned
-	Parts   int    // of a block; 0 = learned
-	Room    *Room
-	// Displaces lets a new block take the row of an arbitrary one when the Room is full. Without a listing, evicted
-	// objects may never be removed.
-	Displaces bool
-}
+// decideEvery is the interval at which the choice follows the objects of the engines' blocks.
+const decideEvery = time.Second
 
-// Inventory has the objects of one model in a pool.
+// Inventory has the objects of a pool that may be one model's.
 type Inventory struct {
-	cfg     Config
+	// Unlisted means that no list of keys is available. Evicted objects may then never be removed, so a new block
+	// takes the row of an arbitrary one when the Room is full.
+	Unlisted bool
+
 	fleet   Fleet
+	samples []sample // oldest first
 	table   *table
 	columns columns
 
-	names      []*name
-	layouts    int
-	parts      []*part               // of all layouts
-	stems      map[string]parsedStem // see partOf
-	scratch    []byte
-	sawSpelled bool // see name.spelled
+	layouts []*layout
+	parts   []*part                // of all layouts
+	stems   map[string]*parsedStem // see parse
+	scratch []byte
 
-	// decide sets these.
-	chosen, undecided []*name
-	rivals            []*name   // of the sets with several candidates
-	counted           [][]*part // a block is loadable if it has all the parts of one element
-	changed           bool      // counted has changed since the latest complete Review
+	choice    choice
+	undecided bool      // Decide has work
+	decidedAt time.Time // by Tick
+	changed   bool      // choice.counted has changed since the latest complete Review
+	reviewed  int       // shards; numShards = no Review is due
 
-	reviewed int // shards; numShards = no Review is due
 	listing  listing
+	unsure   map[string]bool // tenants that the master does not list, and whose objects may have changed unseen
 	problems problems
 }
 
 // NewInventory returns an empty inventory. Only Clear frees its memory.
-func NewInventory(cfg Config) *Inventory {
-	return &Inventory{cfg: cfg, table: newTable(cfg.Room), stems: map[string]parsedStem{}, reviewed: numShards}
+func NewInventory(room *Room) *Inventory {
+	return &Inventory{table: newTable(room), stems: map[string]*parsedStem{}, unsure: map[string]bool{}, reviewed: numShards}
 }
 
-// Object is one object of the pool.
+// Object is one object of the pool. It is valid until the next call of Identify, Bare, Follow or Tick.
 type Object struct {
 	Hash    uint64
 	Verdict Verdict
-	part    *part // nil unless the verdict is Tracked
+	stem    *parsedStem
 }
 
 // Bare reports whether the object's key is only a hash.
-func (o Object) Bare() bool { return o.part != nil && o.part.of.name.bare() }
+func (o Object) Bare() bool { return o.Verdict == Known && o.stem.of.bare() }
+
+// Fits reports whether the object's name may be the model's.
+func (o Object) Fits() bool { return o.Verdict == Known && o.stem.of.fit == fitting }
 
 // Identify reads an object's key.
 func (inv *Inventory) Identify(tenant string, key []byte) Object {
@@ -64,17 +62,14 @@ func (inv *Inventory) Identify(tenant string, key []byte) Object {
 	if s.family == 0 && bytes.Contains(key, []byte(warmupKey)) {
 		return Object{Verdict: Ignored}
 	}
-	parsed := inv.partOf(tenant, s)
-	if parsed.part != nil && parsed.part.of.name.foreign && parsed.part.held(inv.find(hash)) == 0 {
-		return Object{Verdict: Ignored} // those that were tracked before leave with their removals
-	}
-	return Object{Hash: hash, Verdict: parsed.verdict, part: parsed.part}
+	parsed := inv.parse(tenant, s)
+	return Object{hash, parsed.verdict, parsed}
 }
 
 // Bare returns the object that an event names only by its hash.
 func (inv *Inventory) Bare(tenant string, hash uint64) Object {
-	parsed := inv.partOf(tenant, stem{family: Plain})
-	return Object{Hash: hash, Verdict: parsed.verdict, part: parsed.part}
+	parsed := inv.parse(tenant, stem{family: Plain})
+	return Object{hash, parsed.verdict, parsed}
 }
 
 func (inv *Inventory) find(hash uint64) row {
@@ -86,7 +81,7 @@ func (inv *Inventory) find(hash uint64) row {
 func (inv *Inventory) Tiers(hash uint64) indexer.TierMask { return inv.tiersOf(inv.find(hash)) }
 
 func (inv *Inventory) tiersOf(r row) (tiers indexer.TierMask) {
-	for _, parts := range inv.counted {
+	for _, parts := range inv.choice.counted {
 		tiers |= loadable(parts, r)
 	}
 	return tiers
@@ -108,9 +103,23 @@ func (s *shard) count(c Change) Change {
 	return c
 }
 
-// Store adds an object to a tier. It returns false if the object is not Tracked, or there is no memory for it.
+// Store adds an object to a tier. It returns false if the object may be the model's, and there is no memory for it.
 func (inv *Inventory) Store(o Object, tier indexer.Tier) (Change, bool) {
-	p := o.part
+	if o.Verdict != Known {
+		return Change{}, o.Verdict == Ignored
+	}
+	if inv.tracks(o.stem) {
+		if c, ok := inv.track(o, tier); ok || o.Fits() {
+			return c, ok
+		}
+	}
+	o.stem.of.skipped++
+	o.stem.of.recounted++
+	return Change{}, true
+}
+
+func (inv *Inventory) track(o Object, tier indexer.Tier) (Change, bool) {
+	p := inv.admit(o.stem)
 	if p == nil {
 		return Change{}, false
 	}
@@ -125,7 +134,8 @@ func (inv *Inventory) Store(o Object, tier indexer.Tier) (Change, bool) {
 	number, key := inv.table.locate(o.Hash)
 	s := &inv.table.shards[number]
 	r := inv.table.writable(s, key, inv.columns.width())
-	displaced := r == nil && inv.cfg.Displaces && s.used > 0 && s.width == inv.columns.width()
+	mayDisplace := o.Fits() && (inv.Unlisted || p.of.tenant != DefaultTenant)
+	displaced := r == nil && mayDisplace && s.used > 0 && s.width == inv.columns.width()
 	if displaced {
 		inv.forgetNeighbor(s, key)
 		r = inv.table.writable(s, key, s.width)
@@ -134,6 +144,7 @@ func (inv *Inventory) Store(o Object, tier indexer.Tier) (Change, bool) {
 		return Change{}, false
 	}
 	before := inv.tiersOf(r)
+	inv.undecided = inv.undecided || p.count() == 0
 	p.add(r, tier)
 	if inv.listing.covers(number) {
 		r.set(p.confirmed)
@@ -155,17 +166,19 @@ func (inv *Inventory) forgetNeighbor(s *shard, key uint64) {
 	inv.table.remove(s, s.keys[slot])
 }
 
-// Remove removes a Tracked object from a tier.
+// Remove removes a Known object from a tier.
 func (inv *Inventory) Remove(o Object, tier indexer.Tier) Change {
-	p := o.part
 	number, key := inv.table.locate(o.Hash)
 	s := &inv.table.shards[number]
-	if inv.listing.covers(number) {
-		inv.confirmRemoval(s, key, p)
+	if inv.listing.covers(number) && (o.stem.part != nil || inv.tracks(o.stem)) {
+		inv.confirmRemoval(s, key, inv.admit(o.stem))
 	}
+	p := o.stem.part
 	r := s.find(key)
-	if r == nil {
-		return Change{}
+	if p == nil || p.held(r) == 0 {
+		o.stem.of.skipped = max(0, o.stem.of.skipped-1)
+		tiers := inv.tiersOf(r)
+		return Change{Before: tiers, After: tiers}
 	}
 	before := inv.tiersOf(r)
 	if inv.listing.ever && !p.held(r).Has(tier) { // a listing has no tiers, so the object was elsewhere than assumed
@@ -179,33 +192,66 @@ func (inv *Inventory) Remove(o Object, tier indexer.Tier) Change {
 	return c
 }
 
-// Clear removes all objects from a tier, or from all. Their names and parts are remembered. An open listing must end.
+// Clear removes all objects from a tier, or from all. No further piece of an open list may be applied.
 func (inv *Inventory) Clear(tier indexer.Tier) {
-	inTier, elsewhere := 0, 0
+	if tier == indexer.AllTiers {
+		inv.listing.unsettled = 0
+	}
+	inv.drop(inv.parts, tier.Mask())
+	if inv.table.bytes == 0 {
+		for _, l := range inv.layouts {
+			l.skipped = 0
+		}
+		inv.problems.clear()
+	}
+}
+
+// ClearTenant removes all objects of a tenant. It reports whether blocks may have been claimed because of them.
+func (inv *Inventory) ClearTenant(tenant string) (counted bool) {
+	delete(inv.unsure, tenant)
+	var parts []*part
+	for _, l := range inv.layouts {
+		if l.tenant == tenant {
+			l.skipped = 0
+			existing := l.existing()
+			parts = append(parts, existing...)
+			mayCount := inv.changed || l.bare() || slices.Contains(inv.choice.leaders, l)
+			counted = counted || len(existing) > 0 && mayCount
+		}
+	}
+	if parts != nil {
+		inv.drop(parts, indexer.AllTiers.Mask())
+	}
+	return counted
+}
+
+// drop removes the objects of some parts from some tiers.
+func (inv *Inventory) drop(parts []*part, tiers indexer.TierMask) {
+	dropped, kept := 0, 0
 	for _, p := range inv.parts {
-		for t, n := range p.objects {
-			if tier.Mask().Has(indexer.Tier(t)) {
-				inTier += n
-			} else {
-				elsewhere += n
+		kept += p.count()
+	}
+	for _, p := range parts {
+		for tier, n := range p.objects {
+			if tiers.Has(indexer.Tier(tier)) {
+				dropped += n
+				kept -= n
 			}
 		}
 	}
-	if elsewhere == 0 {
+	if kept == 0 && !inv.listing.open() {
 		if inv.table.bytes > 0 {
 			inv.table.reset()
 		}
 		for _, p := range inv.parts {
 			clear(p.objects[:])
 		}
-		inv.problems.clear()
-		clear(inv.stems) // so that other models' names are noted again
 		return
 	}
-	for i := 0; inTier > 0 && i < numShards; i++ {
+	for i := 0; dropped > 0 && i < numShards; i++ {
 		inv.table.edit(&inv.table.shards[i], func(r row) {
-			for _, p := range inv.parts {
-				p.drop(r, tier.Mask())
+			for _, p := range parts {
+				p.drop(r, tiers)
 			}
 		})
 		inv.changed = true
@@ -249,13 +295,15 @@ func (inv *Inventory) Loadable() uint64 {
 // Bytes returns the memory of the rows.
 func (inv *Inventory) Bytes() uint64 { return uint64(inv.table.bytes) }
 
-// Tick lets what the inventory has learned, and its warnings, expire.
+// Tick lets the choice and the problems follow the objects that exist.
 func (inv *Inventory) Tick(now time.Time) {
-	if !inv.listing.open() { // the rows may have bits of an empty layout
-		inv.forgetEmpty(now)
+	if !inv.listing.open() {
+		inv.forgetEmpty()
 	}
-	inv.watchParts(now)
-	if len(inv.undecided) == 0 {
-		inv.problems.decidedAt = now
+	if now.Sub(inv.decidedAt) >= decideEvery {
+		inv.decidedAt = now
+		inv.undecided = true
 	}
+	inv.Decide()
+	inv.watchProblems(now)
 }

@@ -107,11 +107,12 @@ const (
 // form is what a stem says about its objects.
 type form struct {
 	family Family
-	name   string // the model with the engine's prefix or tag; "" = the key has none
+	name   string // the model with the engine's prefix, tag and suffixes; "" = the key has none
 	// layout tells apart the ways in which engines split a block. An engine loads all parts of one layout.
 	layout   string
 	part     string // unique within the layout
 	position [numAxes]int
+	object   string // what the part holds at its position, such as SGLang's keys or values
 	// sibling is a part that proves this one to be less than a block.
 	sibling string
 	// split means that a block has at least one further part.
@@ -177,6 +178,8 @@ func parseVLLM(head string) (form, bool) {
 			return form{}, false
 		case label[1] == "store_tp", !perGroup && strings.HasPrefix(field, "store_"):
 			f.layout += "@" + field
+		case strings.HasPrefix(field, "cache_"):
+			f.object += "@" + field
 		}
 	}
 	return f, true
@@ -191,7 +194,7 @@ var (
 	sglangUnified = regexp.MustCompile(`^_(ukv\d+-[0-9a-f]+)_L(\d{1,6})-(\d{1,6})(?:_H(\d{1,6}))?$`)
 )
 
-// parseSGLang reads [TAG_][MODEL][_TOPOLOGY] and the text after the digest.
+// parseSGLang reads [TAG_][MODEL[-FORMAT]-dtype_TYPE][_TOPOLOGY] and the text after the digest.
 func parseSGLang(head, tail string) (form, bool) {
 	f := form{family: SGLang, part: tail, layout: sglangTopology.FindString(head)}
 	f.name = strings.TrimSuffix(head, f.layout)
@@ -210,8 +213,8 @@ func parseSGLang(head, tail string) (form, bool) {
 	f.position[axisDecodeContext] = number(m[2])
 	f.position[axisPrefillContext] = number(m[3])
 	f.position[axisStage] = number(m[4])
-	object := m[5]
-	if object != "k" && object != "v" {
+	f.object = m[5]
+	if f.object != "k" && f.object != "v" {
 		f.position[axisSide] = 1
 	}
 	if prefix, isValue := strings.CutSuffix(tail, "_v"); isValue {

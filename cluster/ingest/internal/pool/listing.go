@@ -2,6 +2,8 @@ package pool
 
 import (
 	"bytes"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
@@ -16,8 +18,8 @@ type listing struct {
 	unsettled int  // the shards below this number may have confirmed bits; 0 = no listing is open
 	ever      bool // some object's tier is only assumed
 	complete  bool // the whole list has arrived
-	// doubted means that objects which the master does not list, those of other tenants, may be gone.
-	doubted bool
+	// vacant has the tenants that the master does not list, and that had no object after the listing began.
+	vacant map[string]bool
 	// full means that a removal could not be recorded, so the list must not add objects.
 	full             bool
 	unknown, refused int // keys in the list
@@ -26,13 +28,19 @@ type listing struct {
 func (l *listing) open() bool            { return l.unsettled > 0 }
 func (l *listing) covers(shard int) bool { return shard < l.unsettled }
 
-// BeginListing must precede the request for the list, and follow the previous listing's Settle. doubted is true if
-// events may have been lost.
-func (inv *Inventory) BeginListing(doubted bool) {
-	inv.listing = listing{unsettled: numShards, ever: true, doubted: doubted}
+// BeginListing must precede the requests for the master's state and list, and follow the previous listing's Settle.
+func (inv *Inventory) BeginListing() {
+	inv.listing = listing{unsettled: numShards, ever: true}
+	for _, l := range inv.layouts {
+		l.recounted = 0
+	}
 }
 
+// confirmRemoval keeps the list from adding an object. p is nil if it has no column.
 func (inv *Inventory) confirmRemoval(s *shard, key uint64, p *part) {
+	if p == nil {
+		return
+	}
 	if r := inv.table.writable(s, key, inv.columns.width()); r != nil {
 		r.set(p.confirmed)
 	} else {
@@ -47,11 +55,11 @@ func (inv *Inventory) List(lines []byte, now time.Time) (refused int) {
 		if len(key) == 0 {
 			continue
 		}
-		switch o := inv.Identify(defaultTenant, key); {
+		switch o := inv.Identify(DefaultTenant, key); {
 		case o.Verdict == Unknown:
 			inv.listing.unknown++
 			inv.NoteUnknown(key, 1, now)
-		case o.Verdict == Refused, o.Verdict == Tracked && !inv.listObject(o):
+		case o.Verdict == Refused, o.Verdict == Known && !inv.listObject(o):
 			refused++
 			inv.NoteRefused(now)
 		}
@@ -61,31 +69,68 @@ func (inv *Inventory) List(lines []byte, now time.Time) (refused int) {
 }
 
 func (inv *Inventory) listObject(o Object) bool {
-	p := o.part
-	r := inv.find(o.Hash)
-	if r.has(p.confirmed) {
-		return true
+	var held indexer.TierMask
+	if p := o.stem.part; p != nil {
+		r := inv.find(o.Hash)
+		if r.has(p.confirmed) {
+			return true
+		}
+		held = p.held(r)
 	}
 	tier := indexer.Host
-	if held := p.held(r); held != 0 {
+	if held != 0 {
 		for tier = 0; !held.Has(tier); tier++ {
 		}
-	} else if inv.listing.full {
-		return false
+	} else if inv.listing.full && inv.tracks(o.stem) {
+		return !o.Fits()
 	}
 	_, ok := inv.Store(o, tier)
 	return ok
 }
 
-// EndListing records whether the whole list has arrived. Settle must follow.
-func (inv *Inventory) EndListing(complete bool) {
+// EndListing records that the whole list has arrived. state preceded it. missed is true if objects may have come or gone
+// without an event. Settle must follow, also after an incomplete list.
+//
+// The master lists only the default tenant. The objects of the others are kept and doubted, because an engine never
+// stores again what the pool still has: without their first blocks, the pool would be useless to them.
+func (inv *Inventory) EndListing(state State, missed bool) {
 	l := &inv.listing
-	l.complete = complete
-	if complete {
-		inv.problems.unknown = l.unknown
-		inv.problems.refused = l.refused
+	l.complete = true
+	l.vacant = map[string]bool{}
+	inv.problems.unknown = l.unknown
+	inv.problems.refused = l.refused
+	occupied := map[string]bool{}
+	for _, layout := range inv.layouts {
+		occupied[layout.tenant] = true
+	}
+	maps.Copy(occupied, state.Tenants)
+	delete(occupied, DefaultTenant)
+	for tenant, hasObjects := range occupied {
+		if !hasObjects {
+			l.vacant[tenant] = true
+			delete(inv.unsure, tenant)
+		} else if missed && len(inv.unsure) < maxLayouts {
+			inv.unsure[tenant] = true
+		}
+	}
+	for _, layout := range inv.layouts {
+		if l.decides(layout) {
+			layout.skipped = layout.recounted
+		}
 	}
 }
+
+// decides reports whether a layout has only the objects that the list or an event has confirmed.
+func (l *listing) decides(of *layout) bool {
+	return l.complete && (of.tenant == DefaultTenant || l.vacant[of.tenant])
+}
+
+// Lacks reports whether a list would add objects that were skipped while their name did not fit.
+func (inv *Inventory) Lacks() bool {
+	return slices.ContainsFunc(inv.layouts, func(l *layout) bool { return l.lacks() && l.tenant == DefaultTenant })
+}
+
+func (l *layout) lacks() bool { return l.fit == fitting && l.skipped > 0 }
 
 // Settle visits about limit objects. If the list was complete, it removes those that neither the list nor an event
 // has confirmed. It returns true once it has visited all. A Review must follow a complete list.
@@ -96,13 +141,13 @@ func (inv *Inventory) Settle(limit int) (done bool) {
 		limit -= s.used * len(inv.parts)
 		inv.table.edit(s, func(r row) {
 			for _, p := range inv.parts {
-				listed := p.of.name.tenant == ""
-				if l.complete && (listed || l.doubted) && !r.has(p.confirmed) {
+				if !r.has(p.confirmed) && l.decides(p.of) {
 					p.drop(r, indexer.AllTiers.Mask())
 				}
 				r.unset(p.confirmed)
 			}
 		})
 	}
+	inv.undecided = inv.undecided || !l.open()
 	return !l.open()
 }

@@ -23,7 +23,7 @@ func TestListingMergesWithEvents(t *testing.T) {
 	const blocks, ranks = 8000, 5
 	for seed := range uint64(4) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
-		inv := newInventory(Config{Model: "m", Parts: ranks})
+		inv := newInventory(Fleet{Parts: ranks})
 		master := map[object]bool{}
 		var inFlight []func()
 		change := func(n int) {
@@ -51,7 +51,7 @@ func TestListingMergesWithEvents(t *testing.T) {
 		deliver(30_000)
 		inFlight = inFlight[15_000:] // lost
 
-		inv.BeginListing(true)
+		inv.BeginListing()
 		change(2000)
 		list := slices.Collect(maps.Keys(master))
 		for piece := range slices.Chunk(list, 500) {
@@ -63,12 +63,13 @@ func TestListingMergesWithEvents(t *testing.T) {
 			}
 			inv.List(lines, time.Time{})
 		}
-		inv.EndListing(true)
+		inv.EndListing(State{}, true)
 		for !inv.Settle(1000) {
 			change(100)
 			deliver(rnd.IntN(len(inFlight)))
 		}
 		deliver(len(inFlight))
+		inv.Decide()
 		inv.BeginReview()
 		inv.Review(func(hash uint64, _ indexer.TierMask) bool { return hash < blocks })
 
@@ -97,19 +98,19 @@ func TestListingMergesWithEvents(t *testing.T) {
 }
 
 func TestIncompleteListRemovesNothing(t *testing.T) {
-	inv := newInventory(Config{Model: "m"})
+	inv := newInventory(Fleet{})
 	store(t, inv, "7")
-	inv.BeginListing(true)
-	inv.EndListing(false)
+	inv.BeginListing()
 	if inv.Settle(1 << 30); inv.Tiers(7) == 0 {
 		t.Error("the block is gone")
 	}
 }
 
 func TestListedObjectLeavesWithAnyTier(t *testing.T) {
-	inv := newInventory(Config{Model: "m"})
-	inv.BeginListing(true)
+	inv := newInventory(Fleet{})
+	inv.BeginListing()
 	inv.List([]byte("7\n"), time.Time{})
+	inv.Decide()
 	if c := inv.Remove(inv.Bare("", 7), indexer.Disk); c != (Change{Before: indexer.Host.Mask()}) {
 		t.Errorf("%+v", c)
 	}
@@ -118,8 +119,8 @@ func TestListedObjectLeavesWithAnyTier(t *testing.T) {
 // A removal that there is no memory to record must not be undone by the list.
 func TestFullInventoryResurrectsNothing(t *testing.T) {
 	limit := int64(0)
-	inv := NewInventory(Config{Model: "m", Room: &Room{Limit: func() int64 { return limit }}})
-	inv.BeginListing(true)
+	inv := NewInventory(&Room{Limit: func() int64 { return limit }})
+	inv.BeginListing()
 	inv.Remove(inv.Bare("", 7), indexer.Host)
 	limit = 1 << 20
 	if refused := inv.List([]byte("7\n"), time.Time{}); refused != 1 || inv.Tiers(7) != 0 {
@@ -129,11 +130,12 @@ func TestFullInventoryResurrectsNothing(t *testing.T) {
 
 func TestLargeShardGrowsAndShrinks(t *testing.T) {
 	const rows = 100_000
-	inv := newInventory(Config{Model: "m"})
+	inv := newInventory(Fleet{})
 	hash := func(i uint64) uint64 { return inv.table.hashAt(3, i*mixer) }
 	for i := range uint64(rows) {
 		inv.Store(inv.Bare("", hash(i)), indexer.Host)
 	}
+	inv.Decide()
 	if s := &inv.table.shards[3]; s.used != rows || s.mapped == nil {
 		t.Fatalf("%d rows, %d bytes mapped", s.used, len(s.mapped))
 	}

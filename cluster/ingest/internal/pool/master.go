@@ -25,8 +25,8 @@ const (
 	listTimeout      = 30 * time.Minute
 	// pieceBytes bounds one piece of the list, and one line.
 	pieceBytes = 256 << 10
-	// maxStateBytes bounds the other responses.
-	maxStateBytes = 1 << 20
+	// maxStateBytes bounds the other responses. A segment takes about 400 bytes.
+	maxStateBytes = 16 << 20
 )
 
 // NewTransport returns the transport to masters. It uses no proxy, so it reaches only the registered address.
@@ -50,18 +50,24 @@ type Master struct {
 type State struct {
 	Published uint64 // batches, including those that it dropped
 	Evicted   uint64 // objects. Release 0.3.14 publishes no event for them.
-	// Segments has the memory that clients have given. The objects in a segment vanish with it, without events.
+	// Segments has the IDs of the memory that clients have given. The objects in a segment vanish with it, without events.
+	// A restarted client can reuse its segment's name, but not the ID.
 	Segments map[string]bool
+	// Suspicions counts the clients that have fallen silent, and those that have recovered. The master hides a silent
+	// client's objects, long before it removes the segment.
+	Suspicions uint64
+	// Tenants says which tenants have objects. It is empty unless the master keeps tenants apart.
+	Tenants map[string]bool
 }
 
-// LostSegment reports whether a segment of an earlier state is gone.
-func (s State) LostSegment(earlier State) bool {
-	for name := range earlier.Segments {
-		if !s.Segments[name] {
+// ClientsChanged reports whether a client has taken objects away or brought them back since an earlier state.
+func (s State) ClientsChanged(earlier State) bool {
+	for id := range earlier.Segments {
+		if !s.Segments[id] {
 			return true
 		}
 	}
-	return false
+	return s.Suspicions != earlier.Suspicions
 }
 
 func (m Master) get(ctx context.Context, path string) (io.ReadCloser, error) {
@@ -125,29 +131,59 @@ func (m Master) State(ctx context.Context) (State, error) {
 	if json.Unmarshal(text, &status) != nil || !status.Enabled {
 		return State{}, errors.New("GET /kv_events/status: this is no Mooncake master with --enable_kv_events")
 	}
-	if text, err = m.getAll(ctx, "/get_all_segments"); err != nil {
+	s := State{Published: status.Published + status.Dropped}
+	if s.Segments, err = m.segments(ctx); err != nil {
 		return State{}, err
 	}
-	s := State{Published: status.Published + status.Dropped, Segments: map[string]bool{}}
-	for name := range strings.FieldsSeq(string(text)) {
-		s.Segments[name] = true
+	if text, err = m.getAll(ctx, "/metrics"); err != nil {
+		return State{}, err
 	}
-	if text, err = m.getAll(ctx, "/metrics"); err == nil { // otherwise only the routine refresh finds evictions
-		s.Evicted = counter(string(text), "master_evicted_key_count")
-	}
+	s.readMetrics(string(text))
 	return s, nil
 }
 
-// counter returns the value of a metric without labels, or 0.
-func counter(metrics, name string) uint64 {
+func (m Master) segments(ctx context.Context) (map[string]bool, error) {
+	const path = "/get_segments_detail"
+	text, err := m.getAll(ctx, path)
+	if err != nil {
+		return nil, err
+	}
+	var detail struct {
+		Segments []struct {
+			ID string `json:"segment_id"`
+		}
+	}
+	if json.Unmarshal(text, &detail) != nil {
+		return nil, fmt.Errorf("GET %s: this is no list of segments", path)
+	}
+	ids := map[string]bool{}
+	for _, segment := range detail.Segments {
+		ids[segment.ID] = true
+	}
+	return ids, nil
+}
+
+func (s *State) readMetrics(metrics string) {
+	s.Tenants = map[string]bool{}
 	for line := range strings.Lines(metrics) {
-		if text, ok := strings.CutPrefix(line, name+" "); ok {
-			if value, err := strconv.ParseFloat(strings.TrimSpace(text), 64); err == nil && value > 0 && value < math.MaxInt64 {
-				return uint64(value)
+		end := max(0, strings.LastIndexByte(line, ' ')) // a label may have spaces
+		series := line[:end]
+		value, err := strconv.ParseFloat(strings.TrimSpace(line[end:]), 64)
+		if err != nil || !(value >= 0 && value < math.MaxInt64) {
+			continue
+		}
+		label, ofTenant := strings.CutPrefix(series, "mooncake_tenant_quota_charged_bytes{tenant_id=")
+		switch {
+		case series == "master_evicted_key_count":
+			s.Evicted = uint64(value)
+		case series == "master_client_liveness_suspected_transitions_total", series == "master_client_liveness_recoveries_total":
+			s.Suspicions += uint64(value)
+		case ofTenant:
+			if tenant, err := strconv.Unquote(strings.TrimSuffix(label, "}")); err == nil {
+				s.Tenants[tenant] = value > 0
 			}
 		}
 	}
-	return 0
 }
 
 // List passes the master's keys to apply, in pieces of whole lines. A piece is valid until apply returns.

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"reflect"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -35,6 +36,35 @@ func TestListArrivesInPiecesOfWholeLines(t *testing.T) {
 	})
 	if err != nil || got.String() != list {
 		t.Errorf("%d of %d bytes: %v", got.Len(), len(list), err)
+	}
+}
+
+// The responses are excerpts of Mooncake 0.3.14's, with two tenants and two suspected clients.
+func TestStateOfARealMaster(t *testing.T) {
+	responses := map[string]string{
+		"/kv_events/status": `{"enabled":true,"published_batches":4,"published_events":4,"dropped_events":0,"skipped_keyless_events":0}`,
+		"/get_segments_detail": `{"total_segments":1,"segments":[{"segment_name":"127.0.0.1:17011",` +
+			`"segment_id":"9098118731521886395-16367096148656434307","status":"OK","allocator_usage_percent":0E0}]}`,
+		"/metrics": `master_client_liveness_suspected_clients 2
+master_client_liveness_suspected_transitions_total 2
+master_client_liveness_recoveries_total 0
+master_evicted_key_count 7
+master_evicted_key_count_mem 9
+mooncake_tenant_quota_effective_bytes{tenant_id="chat"} 16777216
+mooncake_tenant_quota_charged_bytes{tenant_id="chat"} 0
+mooncake_tenant_quota_charged_bytes{tenant_id="default"} 200
+`,
+	}
+	got, err := responding(func(r *http.Request) io.Reader { return strings.NewReader(responses[r.URL.Path]) }).State(t.Context())
+	want := State{
+		Published:  4,
+		Evicted:    7,
+		Segments:   map[string]bool{"9098118731521886395-16367096148656434307": true},
+		Suspicions: 2,
+		Tenants:    map[string]bool{"chat": false, "default": true},
+	}
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("%+v: %v", got, err)
 	}
 }
 
@@ -106,12 +136,14 @@ func TestWaitsAreBounded(t *testing.T) {
 func FuzzMaster(f *testing.F) {
 	f.Add(`{"enabled":true,"published_batches":9,"published_events":30,"dropped_events":0}` + "\n")
 	f.Add("master_evicted_key_count 3.12e2\n")
-	f.Add("127.0.0.1:14100\n\n")
+	f.Add(`mooncake_tenant_quota_charged_bytes{tenant_id="a b"} 200`)
+	f.Add(`{"enabled":true,"segments":[{"segment_id":"1-2"}]}`)
 	f.Fuzz(func(t *testing.T, body string) {
 		m := responding(func(*http.Request) io.Reader { return strings.NewReader(body) })
-		if state, err := m.State(t.Context()); err == nil && state.LostSegment(state) {
+		if state, err := m.State(t.Context()); err == nil && state.ClientsChanged(state) {
 			t.Error("a state has lost its own segment")
 		}
+		new(State).readMetrics(body)
 		var got []byte
 		if err := m.List(t.Context(), func(lines []byte) { got = append(got, lines...) }); err == nil && string(got) != body {
 			t.Errorf("listed %q", got)

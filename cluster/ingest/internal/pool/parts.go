@@ -3,7 +3,6 @@ package pool
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -49,49 +48,49 @@ func (p *part) drop(r row, tiers indexer.TierMask) {
 	}
 }
 
-// layout is one way in which the engines that write under a name split their blocks.
-type layout struct {
-	name       *name
-	id         string    // see form.layout
-	parts      []*part   // all that were seen, sorted
-	overflowed bool      // a further part was seen, and has no column
-	emptySince time.Time // zero while it has objects
-}
-
-func (l *layout) insert(p *part) {
-	at, _ := slices.BinarySearchFunc(l.parts, p, func(a, b *part) int {
-		return cmp.Or(slices.Compare(a.position[:], b.position[:]), cmp.Compare(a.part, b.part))
-	})
-	l.parts = slices.Insert(l.parts, at, p)
-}
-
-func (l *layout) objects() (n int) {
-	for _, p := range l.parts {
-		for _, inTier := range p.objects {
-			n += inTier
-		}
+// count returns the number of objects. One that is in two tiers counts twice.
+func (p *part) count() (n int) {
+	for _, inTier := range p.objects {
+		n += inTier
 	}
 	return n
 }
 
-// required returns the parts that a block needs, or nil if one of them has never been seen. registered is their number,
-// or 0 to require every part that was seen. That is too few only until each rank has stored its first object.
-func (l *layout) required(registered int) []*part {
-	parts := l.parts
+// rankAxes are the axes along which an engine's ranks are numbered from 0.
+var rankAxes = []int{axisStage, axisPrefillContext, axisTensor, axisDecodeContext}
+
+// writtenWith returns a test for the parts that an engine stores if it stores the given ones: those of its ranks, unless
+// one of the given parts has the same data. Cache groups are never ruled out, because a block may lack theirs.
+func writtenWith(held []*part) func(*part) bool {
+	var highest [numAxes]int
+	for _, p := range held {
+		for _, axis := range rankAxes {
+			highest[axis] = max(highest[axis], p.position[axis])
+		}
+	}
+	return func(p *part) bool {
+		furtherRank := slices.ContainsFunc(rankAxes, func(axis int) bool { return p.position[axis] > highest[axis] })
+		return slices.Contains(held, p) || !furtherRank && !slices.ContainsFunc(held, p.replaces)
+	}
+}
+
+// replaces reports whether two parts hold the same data in different ways, so that no engine stores both.
+func (p *part) replaces(o *part) bool {
+	a, b := &p.position, &o.position
 	switch {
-	case l.name.bare():
-		return parts
-	case l.overflowed, len(parts) == 0, len(parts) < registered:
-		return nil
-	case registered > 0:
-		parts = parts[:registered]
-	case len(parts) == 1 && parts[0].split:
-		return nil
+	case p == o, p.object != o.object, a[axisGroup] != b[axisGroup]:
+		return false
+	case a[axisFirstLayer] == b[axisFirstLayer] && a[axisEndLayer] == b[axisEndLayer]:
+		return *a == *b
 	}
-	if impliesMore(parts) {
-		return nil
-	}
-	return parts
+	return a[axisFirstLayer] < b[axisEndLayer] && b[axisFirstLayer] < a[axisEndLayer]
+}
+
+// groupsOf returns the number of cache groups of some sorted parts.
+func groupsOf(parts []*part) int {
+	return len(slices.CompactFunc(slices.Clone(parts), func(a, b *part) bool {
+		return a.position[axisSide] == b.position[axisSide] && a.position[axisGroup] == b.position[axisGroup]
+	}))
 }
 
 // impliesMore reports whether some part proves that another one exists: ranks count from 0, ranges of layers adjoin,
@@ -107,7 +106,7 @@ func impliesMore(parts []*part) bool {
 		}
 	}
 	return slices.ContainsFunc(parts, func(p *part) bool {
-		for _, axis := range []int{axisStage, axisPrefillContext, axisTensor, axisDecodeContext} {
+		for _, axis := range rankAxes {
 			if at := p.position[axis]; at > 0 && !points[point{axis, at - 1}] {
 				return true
 			}

@@ -44,6 +44,7 @@ type Slot struct {
 	Dumps     bool   // see wire.Kind
 	HasSeq    bool   // Seq is set
 	Missed    bool   // batches were lost to this slot alone, or possibly before its failover
+	Listed    bool   // a pool's master lists its keys
 	Reloading bool   // a pool's claims are being compared with its keys, or will be
 	Seq       uint64 // the latest batch
 	numbering numbering

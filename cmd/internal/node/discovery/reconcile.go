@@ -52,6 +52,9 @@ func (d *Discoverer) updateRegistrations(ctx context.Context, workers []api.Work
 			return fmt.Errorf("check for %s: %w", feature, err)
 		}
 	}
+	if errors.Is(d.index.RequireFeature(ctx, api.FeatureModelPath), client.ErrUnsupported) { // no setting asks for it, so a later round may add it
+		lacking = append(lacking, api.FeatureModelPath)
+	}
 	removals, additions := d.plan(workers, lacking)
 	return errors.Join(unsupported, d.applyPlan(ctx, removals, additions))
 }
@@ -81,6 +84,9 @@ func (s server) wanted(lacking []string) []client.Registration {
 		}
 		if slices.Contains(lacking, api.FeaturePools) {
 			ranks[i].Pool = ""
+		}
+		if slices.Contains(lacking, api.FeatureModelPath) {
+			ranks[i].ModelPath = ""
 		}
 	}
 	return ranks
@@ -223,7 +229,7 @@ func registeredAt(w api.Worker, ip string) bool {
 	return false
 }
 
-// matches reports whether every registered rank is wanted as it is.
+// matches reports whether every registered rank is wanted as it is, apart from the path of its weights.
 func matches(w api.Worker, ranks []client.Registration) bool {
 	ranks = slices.DeleteFunc(slices.Clone(ranks), func(r client.Registration) bool { return r.Instance != w.Instance })
 	if len(ranks) == 0 {
@@ -244,6 +250,7 @@ func matches(w api.Worker, ranks []client.Registration) bool {
 			ok = slices.ContainsFunc(ranks, func(r client.Registration) bool { return r.Endpoint == l.Endpoint })
 			want = l.Registration
 		}
+		want.ModelPath = l.ModelPath
 		if !ok || l.Registration != want {
 			return false
 		}

@@ -92,6 +92,10 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 	for _, w := range list.Workers {
 		byID[w.Instance], byURL[firstRank(w).ServingURL] = w, w
 	}
+	var lacking []string
+	if errors.Is(s.index.RequireFeature(ctx, api.FeatureModelPath), client.ErrUnsupported) {
+		lacking = []string{api.FeatureModelPath}
+	}
 	for i, e := range s.engines {
 		r := reports[i]
 		if r == nil || r.down {
@@ -104,6 +108,7 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 			continue
 		}
 		ranks, noEvents := s.wanted(e, r, w)
+		ranks = server{ranks: ranks}.wanted(lacking)
 		switch {
 		case own && matches(w, ranks) && len(missing(w, ranks)) == 0 && !e.drained:
 			e.applied, e.refusal = r, ""
@@ -158,10 +163,11 @@ func registeredRanks(w api.Worker, servingURL string) (ranks []client.Registrati
 	return ranks
 }
 
+// missing returns the ranks that w lacks, or has with another path of the weights. Registering those changes them in place.
 func missing(w api.Worker, ranks []client.Registration) []client.Registration {
 	return slices.DeleteFunc(slices.Clone(ranks), func(r client.Registration) bool {
-		_, registered := w.Listeners[fmt.Sprint(r.Rank)]
-		return registered
+		l, registered := w.Listeners[fmt.Sprint(r.Rank)]
+		return registered && (r.ModelPath == "" || r.ModelPath == l.ModelPath)
 	})
 }
 

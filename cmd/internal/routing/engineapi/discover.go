@@ -18,9 +18,10 @@ import (
 // maxRanks bounds the ranks that one engine may report.
 const maxRanks = 1024
 
-// Description is what an engine reports about itself. Model and BlockSize are zero if unreported.
+// Description is what an engine reports about itself. Model, ModelPath and BlockSize are zero if unreported.
 type Description struct {
 	Model     string
+	ModelPath string // of the weights
 	BlockSize uint32
 	Sources   []Source // by rank; at least one
 }
@@ -66,6 +67,9 @@ func (e Engine) Describe(ctx context.Context) (Description, error) {
 		return d, err
 	}
 	d.Model = BaseModel(models)
+	if i := slices.IndexFunc(models, func(m Model) bool { return m.ID == d.Model }); i >= 0 {
+		d.ModelPath = cmp.Or(d.ModelPath, models[i].Root)
+	}
 	return d, nil
 }
 
@@ -77,8 +81,9 @@ func BaseModel(models []Model) string {
 	return ""
 }
 
-// Registrations returns a copy of r for each source, with its rank and endpoints.
+// Registrations returns a copy of r for each source, with its rank and endpoints, and the path of the weights.
 func (d Description) Registrations(r client.Registration) (ranks []client.Registration) {
+	r.ModelPath = cmp.Or(d.ModelPath, r.ModelPath)
 	for _, s := range d.Sources {
 		r.Rank = s.Rank
 		r.Endpoint = s.Endpoint
@@ -136,6 +141,7 @@ func blockSizeIn(metrics []byte) (size uint32) {
 func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 	var info struct {
 		sglangArguments
+		Path   string          `json:"model_path"`
 		Events sglangPublisher `json:"kv_events"`
 		VLLM   json.RawMessage `json:"vllm_config"` // its development mode has a route of this name
 	}
@@ -152,6 +158,7 @@ func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 		return d, nil
 	}
 	d.BlockSize = v.BlockSize
+	d.ModelPath = info.Path
 	for rank := range max(v.Ranks, 1) {
 		d.Sources = append(d.Sources, Ports{v.Port, v.ReplayPort}.source(v.Host, rank, v.Topic))
 	}

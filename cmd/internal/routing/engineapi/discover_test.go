@@ -26,7 +26,7 @@ func (c canned) at(host string) Engine {
 	return Engine{URL: &url.URL{Scheme: "http", Host: host}, Transport: c}
 }
 
-const models = `{"data":[{"id":"sql","parent":"llama"},{"id":"llama","parent":null}]}`
+const models = `{"data":[{"id":"sql","parent":"llama"},{"id":"llama","root":"/models/Llama-3-8B","parent":null}]}`
 
 const sglangConfig = `"kv_events_config":"{\"publisher\":\"zmq\",\"replay_endpoint\":\"tcp://*:6557\",\"topic\":\"t\"}"`
 
@@ -55,7 +55,7 @@ func TestDescribe(t *testing.T) {
 			"/v1/models":        models,
 			"/metrics":          "# HELP\n" + `vllm:cache_config_info{_block_size_resolved="True",block_size="32",effective_attention_block_size="None",mamba_block_size="64"} 1.0`,
 			"/kv_event_sources": `{"1":{"endpoint":"tcp://192.0.2.1:5558","replay_endpoint":null},"0":{"endpoint":"tcp://*:5557","replay_endpoint":"tcp://0.0.0.0:6557","topic":"kv"}}`,
-		}.at("pod:8000"), Description{"llama", 32, []Source{{0, "tcp://pod:5557", "tcp://pod:6557", "kv"}, {1, "tcp://192.0.2.1:5558", "", ""}}}},
+		}.at("pod:8000"), Description{"llama", "/models/Llama-3-8B", 32, []Source{{0, "tcp://pod:5557", "tcp://pod:6557", "kv"}, {1, "tcp://192.0.2.1:5558", "", ""}}}},
 		"vLLM with window blocks of another size": {canned{
 			"/metrics":          `vllm:cache_config_info{block_size="16",effective_attention_block_size="32"} 1.0`,
 			"/kv_event_sources": `{"2":{"endpoint":"tcp://*:5559"}}`,
@@ -79,8 +79,8 @@ func TestDescribe(t *testing.T) {
 		"vLLM 0.28 without metrics": {canned{}.at("pod"), Description{Sources: []Source{{0, "tcp://pod:10", "tcp://pod:20", ""}}}},
 		"SGLang": {canned{
 			"/v1/models":   models,
-			"/server_info": `{"kv_events":{"endpoint_host":"::","endpoint_port_base":5557,"replay_endpoint_port_base":6557,"topic":"","block_size":64,"dp_size":2}}`,
-		}.at("[fd00::1]:30000"), Description{"llama", 64, []Source{
+			"/server_info": `{"model_path":"org/Llama-3-8B","kv_events":{"endpoint_host":"::","endpoint_port_base":5557,"replay_endpoint_port_base":6557,"topic":"","block_size":64,"dp_size":2}}`,
+		}.at("[fd00::1]:30000"), Description{"llama", "org/Llama-3-8B", 64, []Source{
 			{0, "tcp://[fd00::1]:5557", "tcp://[fd00::1]:6557", ""}, {1, "tcp://[fd00::1]:5558", "tcp://[fd00::1]:6558", ""},
 		}}},
 	} {

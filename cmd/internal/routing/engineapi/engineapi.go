@@ -95,6 +95,7 @@ func StatusOf(err error) int {
 type Model struct {
 	ID        string `json:"id"`
 	Parent    string `json:"parent"` // set for a LoRA adapter
+	Root      string `json:"root"`   // the path of the weights; SGLang repeats the ID
 	Owner     string `json:"owned_by"`
 	MaxTokens int    `json:"max_model_len"`
 	// JSON is the whole entry.

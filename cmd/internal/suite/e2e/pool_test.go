@@ -84,14 +84,14 @@ func (m *mockMaster) awaitLookup(t *testing.T, url string, w mockpool.Writer, pr
 	})
 }
 
-// Three models share a pool, and are registered as for release 1.0.
+// Three models share a pool.
 func TestPoolCountsLoadableBlocks(t *testing.T) {
 	url, m := startNode(t, nil), newMockMaster(t)
 	one := mockpool.Writer{Model: "one", Ranks: 1, BlockSize: blockTokens}
 	two := mockpool.Writer{Model: "two", Ranks: 2, BlockSize: blockTokens}
 	sglang := mockpool.Writer{Model: "sglang", Ranks: 2, BlockSize: blockTokens, SGLang: true}
 	for _, w := range []mockpool.Writer{one, two, sglang} {
-		m.register(url, w.Model)
+		m.register(url, w.Model, "pool_url", m.url)
 		await(t, 30*time.Second, func() string {
 			m.Put(w.Keys(makePrompt(0, 0, 1, 0))...)
 			if listenerOf(t, url, w.Model).Events == 0 {

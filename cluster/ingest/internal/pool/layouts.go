@@ -1,0 +1,174 @@
+package pool
+
+import (
+	"cmp"
+	"slices"
+)
+
+const (
+	// maxLayouts bounds the layouts that are known. Those that do not fit may take half of them.
+	maxLayouts = 1024
+	// maxStems bounds the cache of parsed stems.
+	maxStems = 1 << 13
+	// spareParts bounds the parts that are tracked for unclaimed names, because each one widens every row.
+	spareParts = 32
+)
+
+// layout is a name, and one way in which the engines that write under it split their blocks.
+type layout struct {
+	name
+	id         string // see form.layout
+	fit        fit
+	parts      []*part // that have columns, sorted
+	overflowed bool    // a further part has no column
+	// skipped counts the objects that are not tracked, and recounted those since the open listing began.
+	skipped, recounted int
+}
+
+func (l *layout) insert(p *part) {
+	at, _ := slices.BinarySearchFunc(l.parts, p, func(a, b *part) int {
+		return cmp.Or(slices.Compare(a.position[:], b.position[:]), cmp.Compare(a.part, b.part))
+	})
+	l.parts = slices.Insert(l.parts, at, p)
+}
+
+// existing returns the parts that have objects.
+func (l *layout) existing() []*part {
+	return slices.DeleteFunc(slices.Clone(l.parts), func(p *part) bool { return p.count() == 0 })
+}
+
+// objects returns the number of objects, whether or not they are tracked.
+func (l *layout) objects() int {
+	n := l.skipped
+	for _, p := range l.parts {
+		n += p.count()
+	}
+	return n
+}
+
+// has reports whether any part of a row's block is there.
+func (l *layout) has(r row) bool {
+	return slices.ContainsFunc(l.parts, func(p *part) bool { return p.held(r) != 0 })
+}
+
+// Verdict says what a key is.
+type Verdict uint8
+
+// The verdicts.
+const (
+	Known   Verdict = iota // it names a part of a block
+	Ignored                // it is no block, or one of too many other models'
+	Unknown                // its form is unknown
+	Refused                // there is no memory for its layout
+)
+
+// parsedStem is what all objects with one stem and tenant share.
+type parsedStem struct {
+	verdict Verdict
+	form    form
+	of      *layout // nil unless the verdict is Known
+	part    *part   // nil while it has no columns
+}
+
+func tenantOrDefault(tenant string) string { return cmp.Or(tenant, DefaultTenant) }
+
+// parse returns what a stem says, and records its layout.
+func (inv *Inventory) parse(tenant string, s stem) *parsedStem {
+	tenant = tenantOrDefault(tenant)
+	id := append(inv.scratch[:0], byte(s.family), byte(len(s.head)), byte(len(s.head)>>8), byte(len(s.tail)), byte(len(s.tail)>>8))
+	id = append(append(append(id, s.head...), s.tail...), tenant...)
+	inv.scratch = id
+	if known, ok := inv.stems[string(id)]; ok {
+		return known
+	}
+	parsed := &parsedStem{verdict: Unknown}
+	if f, ok := s.parse(); ok && len(tenant) <= maxKey {
+		parsed = inv.place(name{f.family, tenant, f.name}, f)
+	}
+	if len(inv.stems) == maxStems {
+		clear(inv.stems)
+	}
+	if len(id) <= maxKey/8 { // real stems are far shorter
+		inv.stems[string(id)] = parsed
+	}
+	return parsed
+}
+
+// place finds or adds the layout of a form.
+func (inv *Inventory) place(n name, f form) *parsedStem {
+	if i := slices.IndexFunc(inv.layouts, func(l *layout) bool { return l.name == n && l.id == f.layout }); i >= 0 {
+		return &parsedStem{form: f, of: inv.layouts[i], part: inv.layouts[i].find(f)}
+	}
+	l := &layout{name: n, id: f.layout, fit: inv.fleet.fitOf(n)}
+	switch {
+	case l.fit != fitting && len(inv.layouts) >= maxLayouts/2:
+		return &parsedStem{verdict: Ignored}
+	case len(inv.layouts) == maxLayouts:
+		return &parsedStem{verdict: Refused}
+	}
+	// The order of the layouts decides nothing but that of messages, which should not depend on history either.
+	at, _ := slices.BinarySearchFunc(inv.layouts, l, func(a, b *layout) int {
+		return cmp.Or(cmp.Compare(a.tenant, b.tenant), cmp.Compare(a.text, b.text), cmp.Compare(a.id, b.id))
+	})
+	inv.layouts = slices.Insert(inv.layouts, at, l)
+	inv.undecided = true
+	return &parsedStem{form: f, of: l}
+}
+
+func (l *layout) find(f form) *part {
+	if i := slices.IndexFunc(l.parts, func(p *part) bool { return p.part == f.part }); i >= 0 {
+		return l.parts[i]
+	}
+	return nil
+}
+
+// tracks reports whether a stem's new objects get a bit. Those of an unclaimed name do while there is memory to spare:
+// an engine may soon report that name, and the engines' blocks may show that it is theirs.
+func (inv *Inventory) tracks(s *parsedStem) bool {
+	switch {
+	case s.of.fit == fitting:
+		return true
+	case s.of.fit == foreign, inv.fleet.KeyName != "":
+		return false
+	}
+	room := inv.table.room
+	return (s.part != nil || len(inv.parts) < spareParts) && room.Used() < room.Limit()/2
+}
+
+// admit returns the part of a stem, or nil if there is no column for it.
+func (inv *Inventory) admit(s *parsedStem) *part {
+	if s.part == nil {
+		s.part = s.of.find(s.form)
+	}
+	if s.part != nil {
+		return s.part
+	}
+	column, ok := inv.columns.take()
+	if !ok {
+		s.of.overflowed = true
+		inv.undecided = true
+		return nil
+	}
+	s.part = &part{form: s.form, of: s.of, confirmed: column}
+	s.of.insert(s.part)
+	inv.parts = append(inv.parts, s.part)
+	return s.part
+}
+
+// forgetEmpty drops the parts and layouts without objects. No listing may be open, because it has bits of theirs.
+func (inv *Inventory) forgetEmpty() {
+	before := len(inv.parts) + len(inv.layouts)
+	inv.parts = slices.DeleteFunc(inv.parts, func(p *part) bool {
+		if p.count() > 0 {
+			return false
+		}
+		inv.columns.release(p)
+		p.of.parts = p.of.existing()
+		return true
+	})
+	inv.layouts = slices.DeleteFunc(inv.layouts, func(l *layout) bool { return l.objects() == 0 })
+	if len(inv.parts)+len(inv.layouts) < before {
+		clear(inv.stems)
+		inv.undecided = true
+	}
+}

@@ -1,0 +1,97 @@
+package state
+
+import (
+	"errors"
+	"os"
+	"testing"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+var ranksOfProtocol15 = []catalog.Registration{
+	{Instance: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1", ModelPath: "/models/m-v2"},
+	{
+		Instance: "pool", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://p:1", EngineType: "Mooncake",
+		PoolStandbys: "tcp://q:1,tcp://r:1",
+	},
+}
+
+func stateWithRanks(t *testing.T, protocol int, ranks ...catalog.Registration) *State {
+	s := New()
+	s.protocol = protocol
+	s.members["a"] = &Member{Name: "a", Boot: 1, Machine: "host-1"}
+	for _, r := range ranks {
+		s.index++
+		if err := s.register(Registration{Registration: r}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return s
+}
+
+// The fixture is the image at protocol 15. Before it, every member must drop the fields, as an older one does.
+func TestImageOfFormat8(t *testing.T) {
+	fixture, err := os.ReadFile("testdata/image-8.msgpack")
+	current, err15 := stateWithRanks(t, Protocol15, ranksOfProtocol15...).Snapshot()
+	older, err14 := stateWithRanks(t, Protocol14, ranksOfProtocol15...).Snapshot()
+	if err := errors.Join(err, err15, err14); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		image  []byte
+		format int
+	}{{fixture, 8}, {current, 8}, {older, 5}} {
+		var header struct{ Format int }
+		restored, err := Restore(c.image)
+		if err := errors.Join(err, msgpack.Unmarshal(c.image, &header)); err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range ranksOfProtocol15 {
+			if c.format < 8 {
+				want = want.WithoutProtocol15()
+			}
+			if w, _ := restored.View().Catalog.Worker(want.Instance); w.Ranks[0].Registration != want || header.Format != c.format {
+				t.Errorf("image of format %d with %+v, want format %d with %+v", header.Format, w.Ranks[0].Registration, c.format, want)
+			}
+		}
+	}
+}
+
+func TestRegistrationChangesInPlace(t *testing.T) {
+	first := ranksOfProtocol15[0]
+	first.Pool = "old"
+	second := first
+	second.Rank = 1
+	for _, c := range []struct {
+		name     string
+		protocol int
+		change   func(r *catalog.Registration)
+		want     error
+	}{
+		{"another pool", Protocol15, func(r *catalog.Registration) { r.Pool, r.ModelPath = "new", "" }, nil},
+		{"beside older members", Protocol14, func(r *catalog.Registration) { r.Pool = "new" }, catalog.ErrConflict},
+		{"and another field", Protocol15, func(r *catalog.Registration) { r.Pool, r.ServingURL = "new", "http://x" }, catalog.ErrConflict},
+		{"only omissions", Protocol15, func(r *catalog.Registration) { r.Pool, r.ModelPath = "", "" }, catalog.ErrConflict},
+		{"a field of pools", Protocol15, func(r *catalog.Registration) { r.PoolParts = 2 }, catalog.ErrInvalid},
+	} {
+		s := stateWithRanks(t, c.protocol, first, second)
+		before, _ := s.catalog.View().Worker("engine")
+		again := first
+		c.change(&again)
+		s.index++
+		if err := s.register(Registration{Registration: again}); !errors.Is(err, c.want) {
+			t.Errorf("%s: %v, want %v", c.name, err, c.want)
+		}
+		after, _ := s.catalog.View().Worker("engine")
+		for i, want := range before.Ranks {
+			if c.want == nil {
+				want.Pool = "new"
+			}
+			if after.Ranks[i] != want {
+				t.Errorf("%s: %+v, want %+v", c.name, after.Ranks[i], want)
+			}
+		}
+	}
+}
