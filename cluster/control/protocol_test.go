@@ -68,6 +68,26 @@ func TestProtocolRisesWithTheLastMember(t *testing.T) {
 	})
 }
 
+func TestProtocolWaitsForEveryMembersKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := protocol7Cluster(t)
+		defer w.close()
+		lackKey := func(lack bool) {
+			for _, n := range w.running() {
+				n.set(func(p *process) { p.lacksKey = lack })
+			}
+		}
+		for _, name := range []string{"n0", "n1", "n2"} {
+			lackKey(true)
+			w.install(name, 7, 9)
+			w.settle()
+		}
+		w.wantProtocol("without proofs of the key", 7)
+		lackKey(false)
+		w.wantProtocol("with them", 9)
+	})
+}
+
 func TestNodeOutsideTheProtocolRangeIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := protocol7Cluster(t)

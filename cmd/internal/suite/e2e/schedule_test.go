@@ -22,6 +22,7 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	rig.ClearSettings()
+	serveHub(m)
 	os.Exit(m.Run())
 }
 

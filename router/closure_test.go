@@ -1,0 +1,108 @@
+package router
+
+import (
+	"context"
+	"log/slog"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/auth"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+var oldKey, newKey = []byte("the sixteen-byte"), []byte("key of a cluster")
+
+func closedAccess(keys ...[]byte) Access {
+	a := Access{Closure: &Closure{}, Derived: &DerivedTokens{}}
+	a.Derived.Replace(keys)
+	return a
+}
+
+// The fixture's requests come from beyond loopback.
+func TestEveryRouteOfAClosedNode(t *testing.T) {
+	for _, anonymousAPIs := range []bool{false, true} {
+		a := closedAccess(newKey, oldKey)
+		a.AnonymousAPIs = anonymousAPIs
+		f, _ := guarded(t, a)
+		for _, op := range f.operations() {
+			d := demandOf(op.method, op.path)
+			exempt := op.path == "/metrics" || anonymousAPIs && d.anonymous
+			for have := auth.Public; have <= auth.Admin; have++ {
+				admitted := f.refusal(op, "Authorization", "Bearer "+auth.Token(oldKey, have)) == 0
+				if admitted != (have >= d.role || exempt) {
+					t.Errorf("%v with the role %v, anonymous APIs %v: admitted %v", op, have, anonymousAPIs, admitted)
+				}
+			}
+		}
+		a.Derived.Replace([][]byte{newKey})
+		for key, want := range map[string]int{string(oldKey): 401, string(newKey): 0} {
+			if got := f.refusal(operation{"GET", "/status"}, "Authorization", "Bearer "+auth.Token([]byte(key), auth.Query)); got != want {
+				t.Errorf("after a rotation, %q: refusal %d", key, got)
+			}
+		}
+	}
+}
+
+func TestTokenFilesEndTheExceptions(t *testing.T) {
+	a := closedAccess(newKey)
+	a.AnonymousAPIs = true
+	a.Query = tokenSet(auth.Query)
+	f, _ := guarded(t, a)
+	for _, op := range f.operations() {
+		w, local := httptest.NewRecorder(), httptest.NewRequest(op.method, "http://localhost"+op.path, nil)
+		local.RemoteAddr = "127.0.0.1:1"
+		f.router.Handler().ServeHTTP(w, local)
+		if public := roleOf(op.method, op.path) == auth.Public; (w.Code != 401) != public {
+			t.Errorf("%v: HTTP %d", op, w.Code)
+		}
+	}
+}
+
+func TestAnOpenNodeListsTheCallersThatItWouldRefuse(t *testing.T) {
+	a := closedAccess(newKey)
+	a.Register = tokenSet(auth.Register)
+	a.Closure.SetOpen(true)
+	a.Closure.Describe = func(context.Context) *api.OpenAccess { return &api.OpenAccess{Callers: a.Closure.PendingCallers()} }
+	f, _ := guarded(t, a)
+	status := func() string {
+		return f.do("GET", "/status", "", "", "Authorization", "Bearer "+auth.Token(newKey, auth.Query)).body
+	}
+	register := func() int {
+		const body = `{"instance_id":"w","model_name":"m","block_size":4,"endpoint":"tcp://127.0.0.1:1","serving_url":"http://127.0.0.1:2"}`
+		return f.do("POST", "/register", "application/json", body, "Authorization", "Bearer "+testTokens[auth.Register]).status
+	}
+	f.do("GET", "/metrics", "", "")
+	if got := status(); !strings.Contains(got, `"open_access":{}`) || !strings.Contains(got, `"access_open"`) {
+		t.Errorf("without such callers: %s", got)
+	}
+	if f.do("GET", "/dump", "", "").status != 200 || register() != 201 {
+		t.Error("the open node refuses a caller")
+	}
+	if got := status(); !strings.Contains(got, `"callers":[{"address":"192.0.2.1","role":"route","route":"/register"}]`) {
+		t.Errorf("with one: %s", got)
+	}
+	a.Closure.SetOpen(false)
+	if got := register(); got != 403 || strings.Contains(status(), "open_access") {
+		t.Errorf("closed: HTTP %d, %s", got, status())
+	}
+}
+
+func TestAStartingNodeKeepsItsStoredWorkersFromAnonymousCallers(t *testing.T) {
+	a := closedAccess(newKey)
+	a.AnonymousAPIs = true
+	g := &guard{access: a, log: slog.New(slog.DiscardHandler)}
+	handler := g.protectStarting(func() Starting { return Starting{StoredWorkers: catalog.New().View} })
+	for _, c := range []struct {
+		path string
+		role auth.Role
+		want int
+	}{{"/workers", auth.Public, 503}, {"/workers", auth.Query, 200}, {"/status", auth.Public, 401}, {"/metrics", auth.Public, 200}} {
+		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", c.path, nil)
+		r.Header.Set("Authorization", "Bearer "+auth.Token(newKey, c.role))
+		if handler(w, r); w.Code != c.want {
+			t.Errorf("%+v: HTTP %d", c, w.Code)
+		}
+	}
+}
