@@ -195,6 +195,9 @@ func (sl *slot) rebuild(h *heir) error {
 		}
 	}
 	sl.report.InheritDoubts(l.m.deps.commitsDoubts())
+	if slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Repeats() }) {
+		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
+	}
 	sl.N.Inherited += uint64(kept)
 	sl.N.InheritedLoose += uint64(loose)
 	sl.Missed = true // older releases do not record whether batches were missed

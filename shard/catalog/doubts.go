@@ -37,6 +37,7 @@ const (
 	DoubtHoles
 	DoubtPoolAmbiguous
 	DoubtPoolUnlisted
+	DoubtAdapterReloaded
 	endOfDoubts
 )
 
@@ -82,6 +83,7 @@ var reasons = map[Doubts]Reason{
 	DoubtHoles:            {"holes", TooLow, "another node took its stream over while it held blocks below an evicted one"},
 	DoubtPoolAmbiguous:    {"pool_ambiguous", TooLow | TooHigh, "its engines' blocks do not show which of the pool's names or parts are theirs"},
 	DoubtPoolUnlisted:     {"pool_unlisted", TooLow | TooHigh, "the master does not list the keys that may have come or gone without an event"},
+	DoubtAdapterReloaded:  {"adapter_reloaded", TooLow, "an adapter was loaded anew, and some of its dropped blocks may be valid"},
 }
 
 // Each yields the set's doubts one by one. It omits those of a later release.

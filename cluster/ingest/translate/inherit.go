@@ -205,6 +205,9 @@ func (t *Translator) inheritRun(part uint32, of []indexer.Stretch) error {
 	b.rec = t.runs.at(b.run)
 	b.rec.hasParent = !of[0].Parent.Root
 	b.rec.parent = of[0].Parent.Engine
+	if st := &of[0]; mark.Note[0] != 0 && st.Parent.Root && len(st.Engines) > 0 {
+		t.noteAdapterRoot(first.First(), st.Engines[0])
+	}
 	t.parts.list[part].runs++
 	t.runs.live++
 	end := 0 // end of the previous stretch

@@ -29,7 +29,11 @@ func (t *Translator) Remove(tier indexer.Tier, engines []uint64) Outcome {
 		engines = t.scratch.engines
 	}
 	for part := range slices.Chunk(engines, removeBatch) {
-		t.remove(tier, part, &out)
+		if t.repeats != nil && tier == indexer.Device {
+			t.removeWithRepeats(part, &out)
+		} else {
+			t.remove(tier, part, &out)
+		}
 	}
 	t.flushRanges()
 	if len(t.loose) > 0 {
@@ -233,6 +237,7 @@ func (t *Translator) releaseUnit(run uint32, rec *runRecord) {
 	if rec.units() == 0 {
 		t.namespaces.release(rec.ns)
 		t.runs.retire(&t.parts, run)
+		t.repeats.forgetRun(run)
 	}
 }
 
@@ -254,6 +259,9 @@ func (t *Translator) Clear(tier indexer.Tier) Outcome {
 		t.lossesAtClear = t.losses()
 		t.dropDoubts()
 	}
+	if tier.Mask().Has(indexer.Device) {
+		t.repeats = nil
+	}
 	t.lacking.clear(tier.Mask())
 	t.clearGroups(tier, out.Dropped > 0)
 	if out.Dropped > 0 {
@@ -269,6 +277,7 @@ func (t *Translator) clearAll() int {
 		return 0
 	}
 	t.dropDoubts()
+	t.repeats = nil
 	t.ledger.reset()
 	t.sendClear(indexer.AllTiers)
 	n := 0

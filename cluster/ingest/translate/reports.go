@@ -20,8 +20,12 @@ func (c *copyCounts) filter(h uint64) {
 	if c.uncounted == nil {
 		c.uncounted = new(uncountedFilter)
 	}
+	c.uncounted.add(h)
+}
+
+func (d *uncountedFilter) add(h uint64) {
 	bit := h * tagMul >> 48
-	c.uncounted[bit/64] |= 1 << (bit % 64)
+	d[bit/64] |= 1 << (bit % 64)
 }
 
 func (d *uncountedFilter) has(h uint64) bool {

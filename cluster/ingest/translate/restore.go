@@ -72,6 +72,8 @@ func (t *Translator) restoreBlocks(c *Chain, i, end int, tier indexer.Tier, out 
 	if i > 0 {
 		at.kind = atBlock
 		at.id = t.blocks.find(c.Engines[i-1])
+	} else if c.Lora != 0 {
+		t.noteAdapterRoot(c.Locals[0], c.Engines[0])
 	}
 	t.scratch.fresh = t.scratch.fresh[:0]
 	content := blockhash.Content{Locals: c.Locals}

@@ -42,7 +42,9 @@ type Translator struct {
 	loose map[uint64]struct{} // inherited hashes with an unknown path tag
 	keyed keyedRoots          // roots that were stored with a salt or LoRA name
 
-	shared        map[uint64]int // the ends of shared prefixes, with the most forks that each has had
+	shared        map[uint64]int    // the ends of shared prefixes, with the most forks that each has had
+	adapterRoots  map[uint64]uint64 // by local hash: the first blocks of adapters, of which some are no longer mapped
+	repeats       *repeats          // nil while there are none
 	lacking       lackingCounts
 	lossesAtClear uint64 // losses() when the device tier was last cleared
 }
@@ -105,6 +107,9 @@ func (t *Translator) End(emit func(indexer.Frame) error) error {
 	if t.hybrid != nil {
 		t.refreshCheckpoints()
 	}
+	if r := t.repeats; r != nil && r.removed-r.swept > r.peak {
+		t.sweepRepeats()
+	}
 	if t.doubts.queued > 0 {
 		t.placeDoubts()
 	}
@@ -164,7 +169,8 @@ func (t *Translator) Stats() Stats {
 		s.Held[indexer.DeviceCheckpoint] = 0
 		s.Held[indexer.HostCheckpoint] = 0
 	}
-	s.HeapBytes = 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)) + t.ledger.bytes()
+	s.HeapBytes = 16*uint64(len(t.taint)+t.copies.len()+len(t.keyed.blocks)+len(t.doubts.parts)+len(t.adapterRoots)) + t.ledger.bytes()
+	t.repeats.addTo(&s)
 	s.Bytes = uint64(unsafe.Sizeof(*t)) + t.blocks.bytes() + t.runs.bytes() + t.parts.bytes() + s.OrphanBytes + s.HeapBytes + t.hybrid.bytes()
 	s.HeapBytes += t.hybrid.heapBytes()
 	return s

@@ -87,6 +87,7 @@ type Outcome struct {
 	OrphansLost int   // orphans evicted from the full pool
 	Settled     int   // replayed blocks that their partition has already applied (see Heir)
 	Shed        int   // blocks dropped from all tiers to meet a memory limit
+	Uncertain   int   // ended claims of which an uncounted copy may remain; see Translator.NoteRepeat
 	Err         error // set if the whole event was rejected; wraps ErrRejected or ErrRefused
 	Refusal     bool  // this event exceeded Config.MaxTainted, so all blocks were dropped
 }
@@ -130,6 +131,8 @@ type Stats struct {
 	OrphanBytes uint64 // estimated
 	Tainted     uint64 // tainted hashes
 	Loose       uint64 // loose blocks; see Heir
+	Repeated    uint64 // estimated blocks that may have an uncounted copy; see Translator.NoteRepeat
+	Unproved    uint64 // those of them that have lost their claims
 	Refused     bool
 	Bytes       uint64 // memory without Scratch, partly estimated
 	HeapBytes   uint64 // the part of Bytes that mapped blocks take outside Config.Memory

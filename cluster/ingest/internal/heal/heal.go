@@ -64,6 +64,9 @@ type Slot struct {
 
 	search     *seedSearch // nil until it is needed
 	rootTested bool        // see testRoot
+
+	discarded bool                       // the slot has dropped blocks of a reloaded adapter
+	pending   map[string]*pendingDiscard // by adapter
 }
 
 // Active reports whether the slot is healing, and so needs every Tick. A pool always is.
@@ -122,7 +125,7 @@ func (sl *Slot) Observe(ev *engine.Event, effect Effect, now time.Time) {
 		sl.Disordered = false // the slot is complete again, and will see it anew
 	case !sl.Active() && !effect.Orphaned:
 	case ev.Tier != indexer.Device || sl.WindowOnly(): // a window-only chain does not prove residency; see PlaceWindow
-	case sl.lacksNothing():
+	case sl.lacksNothing() && !sl.mayConcernDiscarded(ev):
 		if effect.Orphaned && provesAncestors(ev) && !sl.skippedStores() {
 			sl.Disordered = true
 		}
@@ -280,6 +283,7 @@ func (sl *Slot) Tick(now time.Time) {
 	if !sl.Active() {
 		return
 	}
+	sl.tickDiscards()
 	if now.After(sl.until) && sl.pool.Inventory == nil {
 		sl.until = time.Time{}
 		sl.proofs = nil
@@ -360,7 +364,7 @@ func (sl *Slot) Unhealed(now time.Time) string {
 	}
 	needsChains := pooled || sl.WindowOnly() // even if no batch is missing
 	switch {
-	case !needsChains && sl.lacksNothing():
+	case !needsChains && sl.lacksNothing() && !sl.discarded:
 		return "no batch is known to be missing, so nothing is healed; " + resend
 	case sl.Disordered:
 		return "the engine has stored blocks below evicted ones, so its stores prove no ancestors; " + resend

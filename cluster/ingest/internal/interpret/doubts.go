@@ -9,6 +9,7 @@ import (
 // ReviewDoubts states the doubts that follow from the engine's events so far, and ends those whose blocks are gone.
 func (sl *Slot) ReviewDoubts(stats *translate.Stats) {
 	sl.reviewHoles(stats)
+	sl.reviewCopies(stats)
 	held := stats.Held
 	if hybrid, _ := sl.Tr.Hybrid(); hybrid { // the other tiers hold its checkpoints
 		clear(held[indexer.Host+1:])

@@ -59,6 +59,8 @@ type Slot struct {
 	groups       groupFilter
 	chunks       chunkState
 	usage        usage
+	adapters     map[string]*adapter // by name
+	copies       copyState
 	looseDropped uint64 // translate.Stats.LooseDropped at the latest reviewHoles
 }
 
@@ -220,6 +222,13 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 	}
 	st := sl.describe(ev, sl.counting(ev, b))
 	st.Placeholder = st.Placeholder || placed == repeated
+	if !sl.admitAdapter(ev, &st, b.now) {
+		sl.count(engine.Stored, translate.Outcome{Uncredited: len(ev.Hashes)})
+		return
+	}
+	if sl.copies.unproved && deviceStore(ev) {
+		sl.proveRepeats(st)
+	}
 	if blocks := chunkBlocks(ev, sl.Source.Group.BlockSize); blocks > 0 {
 		sl.splitChunks(&st, blocks)
 		sl.reportTraits(catalog.Traits{Chunk: uint32(blocks)})
@@ -356,4 +365,7 @@ func (sl *Slot) countBlocks(out *translate.Outcome) {
 	n.Uncredited += uint64(out.Uncredited)
 	n.OrphansLost += uint64(out.OrphansLost)
 	n.Shed += uint64(out.Shed)
+	if out.Uncertain > 0 {
+		sl.doubtCopies()
+	}
 }

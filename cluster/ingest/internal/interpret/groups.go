@@ -42,6 +42,8 @@ func (g *groupFilter) indexes(group int64) bool { return g.has && group == g.cho
 func (sl *Slot) Restart(group int64) {
 	sl.chunks = chunkState{}
 	sl.usage = usage{}
+	sl.adapters = nil
+	sl.copies = copyState{}
 	sl.looseDropped = 0
 	sl.groups = groupFilter{}
 	if group >= 0 {

@@ -189,7 +189,12 @@ func (sl *Slot) stateEvent(ev *engine.Event, count translate.Counting, now time.
 	if sl.WindowOnly() && ev.Tier == indexer.Device {
 		sl.Heal.HashAlong(ev)
 		if hashesEveryBlock(ev) && ev.BlockSize == sl.Source.Group.BlockSize {
-			out = sl.Tr.Store(sl.describe(ev, translate.CountNever))
+			st := sl.describe(ev, translate.CountNever)
+			if !sl.admitAdapter(ev, &st, now) {
+				sl.count(engine.Stored, out)
+				return
+			}
+			out = sl.Tr.Store(st)
 		}
 		sl.Heal.PlaceWindow(ev, now)
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
@@ -102,7 +103,50 @@ func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
 	if report && recomputed && continued {
 		sl.groups.drafter.add(lacking)
 	}
+	if report && !continued && !sl.WindowOnly() { // a recomputation would have its new blocks in the same store
+		sl.noteRepeat(store)
+	}
 	return n, report
+}
+
+// copyState follows the root stores that were not counted, and may have been second copies.
+type copyState struct {
+	unproved bool // blocks have lost their claims while such a copy may remain
+	unkept   bool // the translator did not keep one of the stores, so it cannot tell when that ends
+}
+
+func (sl *Slot) noteRepeat(root translate.Store) {
+	if !sl.Tr.NoteRepeat(root) {
+		sl.copies.unkept = true
+		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
+	}
+}
+
+func (sl *Slot) doubtCopies() {
+	sl.copies.unproved = true
+	sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
+}
+
+// proveRepeats restores the repeated blocks above a device store.
+func (sl *Slot) proveRepeats(st translate.Store) {
+	st.HasParent = st.HasParent && !sl.Disordered // the store then proves only its own blocks
+	out := sl.Tr.ProveRepeats(st)
+	sl.N.Healed += uint64(out.Stored + out.Claimed)
+	sl.N.Attached += uint64(out.Attached)
+	sl.N.Shed += uint64(out.Shed)
+}
+
+// reviewCopies ends the doubt early once every lost block is proved or gone. No store proves a window's copies, so
+// a hybrid model waits until its cache is replaced.
+func (sl *Slot) reviewCopies(stats *translate.Stats) {
+	sl.Repeats = stats.Repeated > 0
+	sl.copies.unkept = sl.copies.unkept && sl.Doubts.All()&catalog.DoubtUncertainCopies != 0
+	if sl.copies.unproved && stats.Unproved == 0 {
+		sl.copies.unproved = false
+		if !sl.copies.unkept && !sl.groups.hybrid {
+			sl.Doubts.Set(catalog.DoubtUncertainCopies, false)
+		}
+	}
 }
 
 // endsLoad reports whether ev shows that the root stores, which end in the hash last, are a load from a lower tier.

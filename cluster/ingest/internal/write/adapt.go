@@ -22,17 +22,19 @@ func Adapt(tr translate.Interface) Translator {
 	_, heals := tr.(restorer)
 	missing := substitute{tr}
 	return &olderTranslator{
-		Interface:    tr,
-		inheritor:    or[inheritor](tr, missing),
-		cacheTracker: or[cacheTracker](tr, missing),
-		restorer:     or[restorer](tr, missing),
-		retainer:     or[retainer](tr, missing),
-		useTracker:   or[useTracker](tr, missing),
-		lister:       or[lister](tr, missing),
-		expirer:      or[expirer](tr, missing),
-		prefetcher:   or[prefetcher](tr, missing),
-		closer:       or[closer](tr, missing),
-		limits:       Limits{NoGroups: !tracksGroups, NoHealing: !heals},
+		Interface:      tr,
+		inheritor:      or[inheritor](tr, missing),
+		cacheTracker:   or[cacheTracker](tr, missing),
+		restorer:       or[restorer](tr, missing),
+		repeatTracker:  or[repeatTracker](tr, missing),
+		adapterTracker: or[adapterTracker](tr, missing),
+		retainer:       or[retainer](tr, missing),
+		useTracker:     or[useTracker](tr, missing),
+		lister:         or[lister](tr, missing),
+		expirer:        or[expirer](tr, missing),
+		prefetcher:     or[prefetcher](tr, missing),
+		closer:         or[closer](tr, missing),
+		limits:         Limits{NoGroups: !tracksGroups, NoHealing: !heals},
 	}
 }
 
@@ -48,6 +50,8 @@ type olderTranslator struct {
 	inheritor
 	cacheTracker
 	restorer
+	repeatTracker
+	adapterTracker
 	retainer
 	useTracker
 	lister
@@ -92,6 +96,12 @@ func (substitute) OrderOfUse() []uint64                        { return nil }
 func (substitute) InheritOrderOfUse([]uint64)                  {}
 func (substitute) Prefetch(int)                                {}
 func (substitute) Close()                                      {}
+
+func (substitute) NoteRepeat(translate.Store) bool                { return false }
+func (substitute) ProveRepeats(translate.Store) translate.Outcome { return translate.Outcome{} }
+func (substitute) Supersedes(translate.Store) bool                { return false }
+func (substitute) AdapterBlocks(string) (_, _ []uint64)           { return nil, nil }
+func (substitute) Discard([]uint64) translate.Outcome             { return translate.Outcome{} }
 
 func (substitute) RecentlyUsed(indexer.Tier, int, func(uint64) bool) []uint64 { return nil }
 

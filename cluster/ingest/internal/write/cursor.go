@@ -11,7 +11,7 @@ import (
 
 // Cursor is ingest.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
 // note: slot state as of that batch that a dump does not contain. The note is unsound, gapped, or the indexed
-// cache group's number plus 1, with the flags missed and disordered.
+// cache group's number plus 1, with the flags missed, disordered and repeats.
 type Cursor struct {
 	Group                          indexer.GroupID
 	Slot                           indexer.Slot
@@ -22,8 +22,10 @@ const (
 	unsound = 0xffff // no other ingest node may continue the incarnation
 	gapped  = 0xfffe // see sequence.Stream.Gapped
 	missed  = 0x8000 // the slot is not complete; a successor that runs protocol 7 heals only then
-	// disordered is Incarnation.Disordered. Before protocol 15, it would be read as part of the group's number.
-	disordered = 0x4000
+
+	// Before protocol 15, these would be read as part of the group's number.
+	disordered = 0x4000 // Incarnation.Disordered
+	repeats    = 0x2000 // Incarnation.Repeats
 )
 
 // Unsound reports whether no other ingest node may continue the incarnation.
@@ -38,12 +40,15 @@ func (c Cursor) Missed() bool { return c.Digest&missed != 0 }
 // Disordered reports whether the engine was seen to break the prefix order.
 func (c Cursor) Disordered() bool { return !c.Gapped() && c.Digest&disordered != 0 }
 
+// Repeats reports whether the engine may hold second copies that were not counted.
+func (c Cursor) Repeats() bool { return !c.Gapped() && c.Digest&repeats != 0 }
+
 // CacheGroup returns the indexed cache group, or -1 if none was chosen.
 func (c Cursor) CacheGroup() int64 {
 	if c.Gapped() {
 		return -1
 	}
-	return int64(uint16(c.Digest)&^(missed|disordered)) - 1
+	return int64(uint16(c.Digest)&^(missed|disordered|repeats)) - 1
 }
 
 // note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
@@ -51,7 +56,7 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	switch {
 	case !sound || s.sent.voided || s.Degraded != "":
 		return unsound
-	case group >= disordered-3: // it does not fit into the note
+	case group >= repeats-3: // it does not fit into the note
 		return unsound
 	case s.loaded != nil, s.gapped() && !s.Out.NotesGaps():
 		return unsound
@@ -62,8 +67,11 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	if s.incomplete() {
 		note |= missed
 	}
-	if s.Disordered && s.Out.NotesOrder() {
+	if s.Disordered && s.Out.NotesFlags() {
 		note |= disordered
+	}
+	if s.Repeats && s.Out.NotesFlags() {
+		note |= repeats
 	}
 	return note
 }

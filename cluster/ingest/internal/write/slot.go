@@ -24,7 +24,7 @@ type Output struct {
 	CursorEvery time.Duration
 	NextCursors time.Time   // when all slots next send their cursors, so that those share one message per peer
 	NotesGaps   func() bool // every possible successor knows the note gapped
-	NotesOrder  func() bool // and the flag disordered
+	NotesFlags  func() bool // and the flags disordered and repeats
 	Log         *slog.Logger
 	Err         error // the first one of Emit: the index is closed or broken
 }
@@ -63,6 +63,7 @@ type Incarnation struct {
 	Lacks    bool       // a dump would restore blocks that are loose, or that a memory limit has dropped
 	Expires  bool       // the engine announces no removals from host memory; see Expire
 	Degraded string     // why the blocks may differ from the engine's; "" = not degraded
+	Repeats  bool       // the engine may hold second copies that were not counted; see translate.Translator.NoteRepeat
 	// Disordered is set once the engine has stored a block below one that it had evicted. Its stores then prove
 	// nothing about their ancestors.
 	Disordered bool

@@ -12,6 +12,8 @@ type Translator interface {
 	inheritor
 	cacheTracker
 	restorer
+	repeatTracker
+	adapterTracker
 	retainer
 	useTracker
 	lister
@@ -53,6 +55,19 @@ type cacheTracker interface {
 // restorer heals blocks whose stores were missed.
 type restorer interface {
 	Restore(translate.Chain, func(uint64) indexer.TierMask) translate.Outcome
+}
+
+// repeatTracker restores blocks of which the engine proves to hold a copy that was not counted.
+type repeatTracker interface {
+	NoteRepeat(root translate.Store) bool
+	ProveRepeats(translate.Store) translate.Outcome
+}
+
+// adapterTracker finds and drops the blocks of an adapter that was loaded anew.
+type adapterTracker interface {
+	Supersedes(root translate.Store) bool
+	AdapterBlocks(lora string) (engines, roots []uint64)
+	Discard(engines []uint64) translate.Outcome
 }
 
 // retainer compares its blocks with a worker's dump.

@@ -1,0 +1,282 @@
+package translate
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+)
+
+// A root store of blocks that the device holds is a full report or a second copy (reports.go). It is not counted, so
+// the first removal ends the claims although a copy may remain. The translator keeps the content of such repeated
+// blocks. A later device store below one proves that copy, and brings the claims back without any hash scheme.
+
+const (
+	// maxRepeats limits the repeated blocks of a slot.
+	maxRepeats = 1 << 12
+	// repeatBytes estimates the memory of one.
+	repeatBytes = 96
+	// repeatTurnovers is how often the engine replaces its whole cache before an unused copy is certainly gone.
+	repeatTurnovers = 2
+	// maxRunsAbove limits the search for a repeated ancestor.
+	maxRunsAbove = 1 << 10
+)
+
+// repeat is a block of which the device may hold copies that were not counted.
+type repeat struct {
+	local, parent uint64 // the local hash, and the parent's engine hash
+	root          bool
+	wasLost       bool // its claim has ended at least once
+	ns            namespaceKey
+	copies        uint8  // the most uncounted copies; 0 for a block that is kept for its descendants
+	at            uint64 // repeats.removed when it was last repeated or lost
+	checked       uint64 // repeats.losses when no block above it was lost
+}
+
+// placedHash is an engine hash with its position in a run.
+type placedHash struct {
+	hash uint64
+	pos  int
+}
+
+// repeats holds a slot's repeated blocks. A nil pointer has none.
+type repeats struct {
+	blocks  map[uint64]*repeat    // by engine hash
+	lost    map[uint64]struct{}   // those whose claims have ended while a copy may remain
+	deepest map[uint32]placedHash // by run: the last of its positions whose block was lost
+	filter  uncountedFilter       // of the blocks with copies; it spares most removals the map
+	open    uint64                // the number of those blocks, or more until the next sweep
+	losses  uint64                // the number of additions to lost
+	removed uint64                // the device's removals
+	swept   uint64                // removed at the latest sweep
+	peak    uint64                // the most blocks that the device has held
+}
+
+// NoteRepeat must precede a root store that is not counted, and may be a second copy. It returns false if the store's
+// content cannot be kept.
+func (t *Translator) NoteRepeat(root Store) bool {
+	held := len(root.Engines) // up to the last block that the device holds
+	for held > 0 && !t.onDevice(root.Engines[held-1]) {
+		held--
+	}
+	if held == 0 || !root.namesPartition() {
+		return true
+	}
+	if t.repeats == nil {
+		t.repeats = &repeats{blocks: map[uint64]*repeat{}, lost: map[uint64]struct{}{}, deepest: map[uint32]placedHash{}}
+	}
+	r := t.repeats
+	var ns namespaceKey
+	lora := cmp.Or(root.Lora, t.cfg.Lora)
+	salt := cmp.Or(root.Salt, t.cfg.Salt)
+	ns.lora, ns.salt = blockhash.Namespace(lora, salt)
+	locals := appendLocals(nil, root.Content, 0, min(held, maxRepeats), blockhash.NamespaceSeed(lora, salt))
+	for i, local := range locals {
+		h := root.Engines[i]
+		b := r.blocks[h]
+		if b == nil {
+			if len(r.blocks) == maxRepeats {
+				return false
+			}
+			b = &repeat{local: local, parent: root.Engines[max(i-1, 0)], root: i == 0, ns: ns}
+			r.blocks[h] = b
+		}
+		if t.onDevice(h) {
+			if b.copies == 0 {
+				r.open++
+			}
+			r.filter.add(h)
+			b.copies = min(b.copies, maxCopies-1) + 1
+			b.at = r.removed
+		}
+	}
+	return held <= maxRepeats
+}
+
+func (t *Translator) onDevice(h uint64) bool { return t.tiersOf(h).Has(indexer.Device) }
+
+// placeRepeat updates repeats.deepest for a block that is about to be lost.
+func (t *Translator) placeRepeat(h uint64) {
+	r := t.repeats
+	id := t.blocks.find(h)
+	run := t.blocks.run(id)
+	if last, ok := r.deepest[run]; !ok || last.pos < t.blocks.pos(id) || r.blocks[last.hash] == nil {
+		r.deepest[run] = placedHash{h, t.blocks.pos(id)}
+	}
+}
+
+// removeWithRepeats is remove for the device. It stops before each repeated block, whose hash may occur twice.
+func (t *Translator) removeWithRepeats(engines []uint64, out *Outcome) {
+	r := t.repeats
+	r.peak = max(r.peak, t.stats.Held[indexer.Device])
+	from := 0
+	for i, h := range engines {
+		r.removed++
+		if !r.filter.has(h) || r.blocks[h] == nil || r.blocks[h].copies == 0 {
+			continue
+		}
+		if from < i {
+			t.remove(indexer.Device, engines[from:i], out)
+			from = i
+		}
+		t.noteRemovedRepeat(h, out)
+	}
+	t.remove(indexer.Device, engines[from:], out)
+}
+
+// noteRemovedRepeat must precede the removal of a block that may have uncounted copies.
+func (t *Translator) noteRemovedRepeat(h uint64, out *Outcome) {
+	r := t.repeats
+	b := r.blocks[h]
+	switch {
+	case t.copies.extra[indexer.Device][h] > 0: // a counted copy remains
+	case t.onDevice(h):
+		t.placeRepeat(h)
+		r.lost[h] = struct{}{}
+		r.losses++
+		b.at = r.removed
+		b.wasLost = true
+		out.Uncertain++
+	default:
+		b.copies--
+		if b.copies == 0 {
+			delete(r.lost, h)
+		}
+	}
+}
+
+// sweepRepeats forgets the blocks whose second copies would have been evicted. It keeps those that the device holds
+// after a loss, because their descendants are in a run that no longer has them. It also keeps all ancestors.
+func (t *Translator) sweepRepeats() {
+	r := t.repeats
+	r.swept = r.removed
+	r.open = 0
+	r.filter = uncountedFilter{}
+	kept := map[uint64]*repeat{}
+	for h, b := range r.blocks {
+		if r.removed-b.at > repeatTurnovers*r.peak {
+			b.copies = 0
+			delete(r.lost, h)
+		}
+		if b.copies > 0 {
+			r.open++
+			r.filter.add(h)
+		} else if !b.wasLost || !t.onDevice(h) {
+			continue
+		}
+		for ; b != nil && kept[h] == nil; b = r.blocks[h] {
+			kept[h] = b
+			h = b.parent
+		}
+	}
+	for run, last := range r.deepest {
+		for last.pos >= 0 && kept[last.hash] == nil && r.blocks[last.hash] != nil {
+			last = placedHash{r.blocks[last.hash].parent, last.pos - 1}
+		}
+		r.deepest[run] = last
+		if last.pos < 0 {
+			delete(r.deepest, run)
+		}
+	}
+	r.blocks = kept
+	if len(kept) == 0 {
+		t.repeats = nil
+	}
+}
+
+func (r *repeats) forget(h uint64) {
+	if r != nil {
+		delete(r.blocks, h)
+		delete(r.lost, h)
+	}
+}
+
+// forgetRun must be called when a run is emptied, because its index is reused.
+func (r *repeats) forgetRun(run uint32) {
+	if r != nil {
+		delete(r.deepest, run)
+	}
+}
+
+func (r *repeats) addTo(s *Stats) {
+	if r != nil {
+		s.Repeated = r.open
+		s.Unproved = uint64(len(r.lost))
+		s.HeapBytes += repeatBytes * uint64(len(r.blocks))
+	}
+}
+
+// ProveRepeats restores the lost repeated blocks above a device store of a full-attention group. It must precede that store.
+func (t *Translator) ProveRepeats(s Store) (out Outcome) {
+	r := t.repeats
+	if r == nil || len(r.lost) == 0 {
+		return out
+	}
+	for _, h := range s.Engines { // the store claims these itself
+		if r.filter.has(h) {
+			delete(r.lost, h)
+		}
+	}
+	if !s.HasParent {
+		return out
+	}
+	last, ok := t.repeatedAncestor(s.Parent)
+	if !ok || r.blocks[last].checked == r.losses {
+		return out
+	}
+	if c, lost := r.chain(last); lost {
+		out = t.Restore(c, func(uint64) indexer.TierMask { return indexer.Device.Mask() })
+		for _, h := range c.Engines {
+			if _, wasLost := r.lost[h]; wasLost && t.onDevice(h) {
+				delete(r.lost, h)
+				r.blocks[h].copies--
+			}
+		}
+	} else {
+		r.blocks[last].checked = r.losses
+	}
+	return out
+}
+
+// repeatedAncestor returns a repeated block on the path that ends in a hash, below which that path has no lost one.
+func (t *Translator) repeatedAncestor(h uint64) (last uint64, ok bool) {
+	r := t.repeats
+	for range maxRunsAbove {
+		if r.blocks[h] != nil {
+			return h, true
+		}
+		id := t.blocks.find(h)
+		if id == 0 {
+			break
+		}
+		if above := r.deepest[t.blocks.run(id)]; above.pos < t.blocks.pos(id) && r.blocks[above.hash] != nil {
+			return above.hash, true
+		}
+		rec := t.runOf(id)
+		if !rec.hasParent {
+			break
+		}
+		h = rec.parent
+	}
+	return 0, false
+}
+
+// chain returns the chain that ends in a repeated block, if it is known up to its root and has a lost block.
+func (r *repeats) chain(h uint64) (c Chain, lost bool) {
+	for b := r.blocks[h]; b != nil && len(c.Engines) < maxRepeats; b = r.blocks[h] {
+		c.Engines = append(c.Engines, h)
+		c.Locals = append(c.Locals, b.local)
+		_, isLost := r.lost[h]
+		lost = lost || isLost
+		if b.root {
+			slices.Reverse(c.Engines)
+			slices.Reverse(c.Locals)
+			c.Lora = b.ns.lora
+			c.Salt = b.ns.salt
+			return c, lost
+		}
+		h = b.parent
+	}
+	return Chain{}, false
+}
