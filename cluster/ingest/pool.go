@@ -105,7 +105,9 @@ func fleetOf(view *catalog.View, own catalog.Registration) pool.Fleet {
 				theirs[r.ModelPath] = true
 			case r.Group == own.Group && !r.IsPool() && r.Endpoint != own.Endpoint:
 				ours[r.ModelPath] = true
-				f.Engines = append(f.Engines, r.Life)
+				if r.Standing != catalog.Dead {
+					f.Engines = append(f.Engines, r.Life)
+				}
 			}
 		}
 	}

@@ -265,6 +265,43 @@ func TestPoolFollowsARollout(t *testing.T) {
 	})
 }
 
+// The former deployment's engines stay registered.
+func TestDeadEnginesChooseNoName(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		former := w.addEngine("w2", "", "PPPP")
+		w.addEngine("w3", "", "QQ")
+		w.registerPool(reloaded)
+		w.put(vllmWriter("old@m", 1), "PPPP")
+		w.put(vllmWriter("new@m", 1), "QQ")
+		w.wantSettled("both run", catalog.DoubtPoolAmbiguous)
+		former.disconnect()
+		w.wait(5 * time.Minute)
+		w.wantSettled("one is dead", 0)
+		w.wantPooled("the former", "PPPP", 0)
+		w.wantPooled("the present", "QQ", 2)
+	})
+}
+
+// The list has both names, so the first unmarked score must already follow the engine's blocks.
+func TestLateStartWaitsForTheEnginesBlocks(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		w.addEngine("w2", "", "ssQQ")
+		w.put(vllmWriter("old@m", 1), "ssPP")
+		w.put(vllmWriter("new@m", 1), "ssQQ")
+		w.master.OnList = func() { time.Sleep(2 * time.Second) }
+		w.registerPool(reloaded)
+		for range 100 {
+			w.wait(50 * time.Millisecond)
+			if w.standing() == catalog.Current {
+				break
+			}
+		}
+		equal(t, "standing", w.standing(), catalog.Current)
+		equal(t, "score", w.tier("ssQQ", indexer.Host), 4)
+		w.wantSettled("afterwards", 0)
+	})
+}
+
 func TestTiedNamesCreditWhatBothHave(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
 		w.registerPool(reloaded)

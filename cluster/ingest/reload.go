@@ -363,12 +363,12 @@ func (r *reload) work(now time.Time) (more bool) {
 			return false
 		}
 		inv.Decide()
-		if inv.Contested() {
+		if inv.AwaitsSamples() {
 			sl.heal.BeginSurvey(now)
 		}
 		r.enter(reloadNaming)
 	case reloadNaming:
-		if inv.Contested() && !surveyed() {
+		if inv.AwaitsSamples() && !surveyed() {
 			return false
 		}
 		sl.BeginSynthetic()

@@ -64,6 +64,11 @@ func (inv *Inventory) Witness(engine uint64, hashes []uint64) {
 // Contested reports whether the choice depends on Witness.
 func (inv *Inventory) Contested() bool { return inv.choice.contested }
 
+// AwaitsSamples reports whether the choice depends on engines that Witness has not shown yet.
+func (inv *Inventory) AwaitsSamples() bool {
+	return inv.Contested() && len(inv.samples) < min(len(inv.fleet.Engines), MaxSamples)
+}
+
 // Disputed reports whether the samples leave a doubt about the choice, which newer ones may end.
 func (inv *Inventory) Disputed() bool {
 	return len(inv.choice.ambiguous) > 0 || inv.choice.narrowed != nil

@@ -24,7 +24,7 @@ type Fleet struct {
 	// Own has the served name and the paths of the weights that the group's engines report. Others has those of all
 	// other models.
 	Own, Others []string
-	Engines     []uint64 // the incarnations of the group's engines
+	Engines     []uint64 // the incarnations of the group's engines, except the dead ones
 }
 
 func (f *Fleet) equal(o *Fleet) bool {
