@@ -36,7 +36,9 @@ func checkChartFlags(t *testing.T, b *binary) {
 		if strings.Contains(string(text), "%v") {
 			t.Errorf("%s prints a large number with an exponent; use kvcluster.text", file)
 		}
-		flags := regexp.MustCompile(`[ "]--([a-z][a-z-]+)`).FindAllStringSubmatch(comments.ReplaceAllString(string(text), ""), -1)
+		// The init container runs another command.
+		args := regexp.MustCompile(`args: \[token.*`).ReplaceAllString(comments.ReplaceAllString(string(text), ""), "")
+		flags := regexp.MustCompile(`[ "]--([a-z][a-z-]+)`).FindAllStringSubmatch(args, -1)
 		if len(flags) == 0 {
 			t.Errorf("%s has no flags", file)
 		}

@@ -79,7 +79,9 @@ func (c *controlPlane) makeCertificate(names []string) {
 	c.cert, c.key = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: private})
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(c.cert)
-	c.http = &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "127.0.0.1"}}}
+	// Nodes trust 127.0.0.1, from which neither probes nor Prometheus would call.
+	remote := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 3, 1)}}
+	c.http = &http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DialContext: remote.DialContext, TLSClientConfig: &tls.Config{RootCAs: roots, ServerName: "127.0.0.1"}}}
 }
 
 func (c *controlPlane) write(name string, data []byte) string {
@@ -116,6 +118,13 @@ func (c *controlPlane) spawn(name string, env []string, program string, args ...
 func (p *process) kill() {
 	_ = p.Process.Kill()
 	<-p.done
+}
+
+// succeeds waits for a process that should end at once.
+func (p *process) succeeds() bool {
+	defer time.AfterFunc(time.Minute, p.kill).Stop()
+	<-p.done
+	return p.ProcessState.Success()
 }
 
 func (p *process) exited() bool {

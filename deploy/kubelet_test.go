@@ -23,20 +23,8 @@ type podObject struct {
 	Spec   struct {
 		TerminationGracePeriodSeconds           int
 		Hostname, Subdomain, ServiceAccountName string
-		Containers                              []struct {
-			Args []string
-			Env  []struct {
-				Name, Value string
-				ValueFrom   struct{ FieldRef struct{ FieldPath string } }
-			}
-			Ports []struct {
-				Name          string
-				ContainerPort int
-			}
-			LivenessProbe, ReadinessProbe *probe
-			VolumeMounts                  []struct{ Name, MountPath string }
-		}
-		Volumes []struct {
+		InitContainers, Containers              []container
+		Volumes                                 []struct {
 			Name                  string
 			PersistentVolumeClaim struct{ ClaimName string }
 			Projected             struct {
@@ -44,6 +32,21 @@ type podObject struct {
 			}
 		}
 	}
+}
+
+type container struct {
+	Image string
+	Args  []string
+	Env   []struct {
+		Name, Value string
+		ValueFrom   struct{ FieldRef struct{ FieldPath string } }
+	}
+	Ports []struct {
+		Name          string
+		ContainerPort int
+	}
+	LivenessProbe, ReadinessProbe *probe
+	VolumeMounts                  []struct{ Name, MountPath string }
 }
 
 type probe struct {
@@ -139,7 +142,18 @@ func (k *fakeKubelet) start(pod podObject) {
 	k.api("POST", pod.path()+"/binding", object{"metadata": object{"name": name}, "target": object{"kind": "Node", "name": machine}}, nil)
 	k.api("GET", pod.path(), nil, &p.podObject) // binding adds the machine's zone label
 
-	container := p.Spec.Containers[0]
+	for _, init := range p.Spec.InitContainers {
+		if ran := k.run(p, init); !ran.succeeds() {
+			k.Fatalf("the init container of %s ended with %v", name, ran.ProcessState)
+		}
+	}
+	p.process = k.run(p, p.Spec.Containers[0])
+	k.running[name] = p
+	k.report(p)
+}
+
+func (k *fakeKubelet) run(p *runningPod, container container) *process {
+	name := p.Metadata.Name
 	replacements := []string{"-listen=:", "-listen=" + p.ip + ":"}
 	for _, mount := range container.VolumeMounts {
 		replacements = append(replacements, mount.MountPath, k.mount(p, mount.Name))
@@ -159,14 +173,16 @@ func (k *fakeKubelet) start(pod podObject) {
 	if account := p.Spec.ServiceAccountName; account != "" {
 		env = append(env, "KUBECONFIG="+k.kubeconfig(name, p.Metadata.Namespace, k.serviceAccountToken(p.Metadata.Namespace, account)))
 	}
-	p.process = k.spawn(name, env, k.binary, args...)
-	k.running[name] = p
-	k.report(p)
+	if container.Image == "kvcluster:"+previousTag {
+		return k.spawn(name, env, *previousRelease+"/kvcluster", args...)
+	}
+	return k.spawn(name, env, k.binary, args...)
 }
 
 // mount returns the directory of a volume.
 func (k *fakeKubelet) mount(p *runningPod, name string) string {
 	dir := filepath.Join("pods", p.Metadata.UID, name)
+	k.check(os.MkdirAll(filepath.Join(k.dir, dir), 0o700))
 	for _, v := range p.Spec.Volumes {
 		if v.Name != name {
 			continue

@@ -25,10 +25,14 @@ isolate=(unshare --net --mount)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 go test -tags ondemand -c -o "$work/test" .
+# Release 1.1, from which the test upgrades.
+mkdir "$work/previous"
+git -C .. archive 5e70497a | tar -x -C "$work/previous"
+go build -C "$work/previous" -o kvcluster ./cmd/kvcluster
 # Outside this module, so that go.mod stays as it is.
 upstream=sigs.k8s.io/gateway-api-inference-extension@v1.6.2
 (cd "$work" && go mod download $upstream)
 pool=$(go env GOMODCACHE)/$upstream/config/crd/bases/inference.networking.k8s.io_inferencepools.yaml
 touch "$work/hosts"
 "${isolate[@]}" sh -c 'ip link set lo up && mount --bind "$0" /etc/hosts && exec "$@"' "$work/hosts" \
-	"$work/test" -test.run '^Test(ChartValues|Kubernetes|KubernetesDynamo)$' -test.v -test.timeout 30m -kubernetes.binary "$bin" -kubernetes.hosts "$work/hosts" -kubernetes.pool-definition "$pool"
+	"$work/test" -test.run '^Test(ChartValues|Kubernetes|KubernetesDynamo)$' -test.v -test.timeout 30m -kubernetes.binary "$bin" -kubernetes.previous "$work/previous" -kubernetes.hosts "$work/hosts" -kubernetes.pool-definition "$pool"

@@ -60,6 +60,7 @@ func TestKubernetes(t *testing.T) {
 	k.testValues()
 	k.testPool()
 	k.testDefaults()
+	k.testUpgrade()
 
 	k.install("kvcluster", "full", "-f", k.write("values.yaml", []byte(allOptions)))
 	k.awaitMembers("kvcluster", 3)
@@ -99,7 +100,7 @@ func (k *fakeKubelet) exec(pod string, out any, args ...string) error {
 	if p == nil {
 		return fmt.Errorf("%s is not running", pod)
 	}
-	cmd := exec.Command(k.binary, append(args, "--json", "--timeout", "10s")...)
+	cmd := exec.Command(p.Path, append(args, "--json", "--timeout", "10s")...)
 	var stderr strings.Builder
 	cmd.Env, cmd.Stderr = p.Env, &stderr
 	text, err := cmd.Output()

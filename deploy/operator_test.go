@@ -140,17 +140,17 @@ dynamo: {enabled: true}
 inferencePool: {matchLabels: {app: engine}}
 `
 
-func renderChart(t *testing.T, name, namespace string) (manifests []manifest) {
+func renderChart[M any](t *testing.T, name, namespace, values string) (manifests []M) {
 	helm := exec.Command("../bin/helm", "template", name, "helm", "--namespace", namespace, "--values", "-")
 	var log strings.Builder
-	helm.Stdin = strings.NewReader(monitoredValues)
+	helm.Stdin = strings.NewReader(values)
 	helm.Stderr = &log
 	out, err := helm.Output()
 	if err != nil {
 		t.Fatalf("helm template: %v\n%s", err, log.String())
 	}
 	for decoder := yaml.NewDecoder(bytes.NewReader(out)); ; {
-		var m manifest
+		var m M
 		err := decoder.Decode(&m)
 		if errors.Is(err, io.EOF) {
 			return manifests
@@ -164,7 +164,7 @@ func renderChart(t *testing.T, name, namespace string) (manifests []manifest) {
 
 // installChart renders the chart with every component, and requires each to be scraped exactly once.
 func installChart(t *testing.T, name, namespace string) release {
-	manifests := renderChart(t, name, namespace)
+	manifests := renderChart[manifest](t, name, namespace, monitoredValues)
 	jobs := release{}
 	for _, monitor := range manifests {
 		if monitor.Kind != "ServiceMonitor" {

@@ -5,6 +5,7 @@ package deploy
 import (
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -46,6 +47,7 @@ func (k *fakeKubelet) testPool() {
 	const pools = "/apis/inference.networking.k8s.io/v1/namespaces/plain/inferencepools"
 	k.poll("InferencePool is defined", func() error { _, err := k.send("GET", apiServer+pools, k.token, nil, nil); return err })
 	k.api("POST", "/api/v1/namespaces/plain/secrets", object{"metadata": object{"name": "tls"}, "data": object{"tls.crt": k.cert, "tls.key": k.key}}, nil)
+	k.routeFrom("edge")
 	k.install("p", "plain", "-f", k.write("pool.yaml", []byte(poolOptions)))
 
 	k.await("all pods are ready without a worker", func() error {
@@ -78,6 +80,9 @@ func (k *fakeKubelet) testPool() {
 		}
 		return nil
 	})
+	var policy json.RawMessage
+	k.api("GET", "/apis/networking.k8s.io/v1/namespaces/plain/networkpolicies/p-kvcluster-picker", nil, &policy)
+	k.check(expect(strings.Contains(string(policy), `"values":["edge","plain"]`), "the pickers do not admit the gateway of an existing route: %s", policy))
 	var status struct {
 		Process struct {
 			Pinned []int `json:"pinned_cpus"`
@@ -126,6 +131,24 @@ func (k *fakeKubelet) testPool() {
 	})
 	awaitPicks("the picker avoids it", second)
 	k.uninstall("p")
+}
+
+// routeFrom creates an HTTPRoute with a Gateway in another namespace, and one in its own.
+func (k *fakeKubelet) routeFrom(namespace string) {
+	k.api("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", json.RawMessage(`{
+"metadata":{"name":"httproutes.gateway.networking.k8s.io","annotations":{"api-approved.kubernetes.io":"unapproved, a stand-in"}},
+"spec":{"group":"gateway.networking.k8s.io","scope":"Namespaced","names":{"plural":"httproutes","kind":"HTTPRoute"},
+"versions":[{"name":"v1","served":true,"storage":true,"schema":{"openAPIV3Schema":{"type":"object","x-kubernetes-preserve-unknown-fields":true}}}]}}`), nil)
+	route := object{
+		"apiVersion": "gateway.networking.k8s.io/v1",
+		"kind":       "HTTPRoute",
+		"metadata":   object{"name": "route"},
+		"spec":       object{"parentRefs": []object{{"name": "shared", "namespace": namespace}, {"name": "own"}}},
+	}
+	k.poll("HTTPRoute is defined", func() error {
+		_, err := k.send("POST", apiServer+"/apis/gateway.networking.k8s.io/v1/namespaces/plain/httproutes", k.token, route, nil)
+		return err
+	})
 }
 
 // runPoolPod creates a ready pod whose server reports its settings as vLLM does, and returns its endpoint.

@@ -32,6 +32,8 @@ storage:
 zoneSpread: ScheduleAnyway
 # Time for a restarted node to stay ready before the next one restarts.
 minReadySeconds: 10
+# Keeps the node protocol from rising beyond this version during an upgrade; 0 = no limit.
+maxProtocol: 0
 # Further flags of kvcluster serve, such as --allow-engines=10.1.0.0/16.
 extraArgs: []
 podAnnotations: {}
@@ -41,15 +43,30 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 
+# Every caller of the index needs a token, except probes and Prometheus. The key yields one for each role.
 auth:
-  # A Secret with the keys key, query-token, report-token, register-token and admin-token. Empty generates one.
+  # A Secret with the entry key, and with ROLE-token for the roles that "from" names. Empty generates one.
   # Set it with helm template or Argo CD, which would generate new values on every run.
   existingSecret: ""
-  # The least privileged role that needs a token: query, register or admin. none disables tokens.
+  # The nodes also accept the Secret's tokens, from this role up: query, register, admin or none.
+  # With query, /metrics needs a token too.
   from: register
-  # The token of proxies and pickers: report or register. Default: report, but register with
-  # existingSecret, which then needs no report-token.
+  # The role of proxies and pickers: report or register. With existingSecret, report needs a report-token there.
+  # Default: report, but register with existingSecret and from: query.
   routerRole: ""
+  # Admit Dynamo's and the conductor's HTTP clients, which cannot send a token, to the routes below "from".
+  anonymousClients: false
+  # Admit everybody to the routes below "from".
+  insecure: false
+
+# These need a network plugin that enforces NetworkPolicy. Each list has NetworkPolicyPeers.
+networkPolicy:
+  enabled: true
+  # The callers of the pickers. Default: Envoy Gateway's proxies, and the gateway pods of this namespace
+  # and of those that its HTTPRoutes name.
+  gateways: []
+  # Callers of Dynamo's query servers, in addition to the pods of this namespace.
+  dynamo: []
 
 tls:
   # A Secret with tls.crt, tls.key and ca.crt. Empty serves plain HTTP.
@@ -79,7 +96,7 @@ proxy:
   enabled: false
   replicas: 2
   # /metrics names the workers. It is always on port 9090, and with this also on the clients' port.
-  publicMetrics: true
+  publicMetrics: false
   extraArgs: []
   resources:
     requests: {cpu: 500m, memory: 256Mi}

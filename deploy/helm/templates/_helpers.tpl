@@ -11,18 +11,24 @@
 {{ if .Values.tls.existingSecret }}https{{ else }}http{{ end }}
 {{- end }}
 
-{{/* The roles that need a token, space-separated. */}}
+{{/* The roles whose tokens the nodes read from the Secret, space-separated. An existing Secret may lack the report token. */}}
 {{- define "kvcluster.roles" -}}
 {{- $roles := get (dict "query" "query report register admin" "register" "report register admin" "admin" "admin") .Values.auth.from }}
-{{- if and .Values.auth.existingSecret (ne (include "kvcluster.routerRole" .) "report") }}
+{{- if and .Values.auth.existingSecret (ne (toString .Values.auth.routerRole) "report") }}
 {{- $roles = replace "report " "" $roles }}
 {{- end }}
 {{- $roles }}
 {{- end }}
 
-{{/* An existing Secret may lack the report token. */}}
+{{/* Nodes of release 1.1 accept no derived token. If they protect queries, routers need a stored one during the upgrade. */}}
 {{- define "kvcluster.routerRole" -}}
-{{ .Values.auth.routerRole | default (ternary "report" "register" (empty .Values.auth.existingSecret)) }}
+{{- $needsStored := and (not (empty .Values.auth.existingSecret)) (eq .Values.auth.from "query") }}
+{{- .Values.auth.routerRole | default (ternary "register" "report" $needsStored) }}
+{{- end }}
+
+{{/* Not empty if the Secret has no token for a role. Takes (list $ ROLE). */}}
+{{- define "kvcluster.derives" -}}
+{{ if not (contains (last .) (include "kvcluster.roles" (first .))) }}true{{ end }}
 {{- end }}
 
 {{/* A value as it was typed. Helm reads numbers as floats, which print with an exponent and lose zeros. */}}
@@ -87,7 +93,9 @@ topologySpreadConstraints:
 {{- $scheme := include "kvcluster.scheme" $ }}
 - --server={{ $scheme }}://{{ include "kvcluster.name" $ }}.{{ $.Release.Namespace }}.svc:8090
   {{- range include "kvcluster.firstNodes" $ | splitList "," }},{{ $scheme }}://{{ . }}:8090{{ end }}
-{{- if contains (last .) (include "kvcluster.roles" $) }}
+{{- if include "kvcluster.derives" . }}
+- --token-file=/run/kvcluster/token
+{{- else }}
 - --token-file=/etc/kvcluster/token
 {{- end }}
 {{- if $.Values.tls.existingSecret }}
@@ -120,14 +128,45 @@ spec:
     - {name: peers, port: 9090{{ include "kvcluster.opaque" (index . 1) }}}
 {{- end }}
 
-{{/* A client receives only its own role's token. Takes (list $ ROLE). */}}
+{{/* The key gives full control, so only this container of a client mounts it. Takes (list $ ROLE RESOURCES). */}}
+{{- define "kvcluster.tokenContainer" -}}
+{{- if include "kvcluster.derives" (initial .) -}}
+initContainers:
+  - name: token
+    {{- include "kvcluster.container" (first .) | nindent 4 }}
+    args: [token, {{ index . 1 }}, --key-file=/etc/kvcluster/key, --output=/run/kvcluster/token]
+    # Those of the main container, so that the pod's quota and QoS class stay the same.
+    resources: {{ toJson (last .) }}
+    volumeMounts:
+      - {name: key, mountPath: /etc/kvcluster, readOnly: true}
+      - {name: token, mountPath: /run/kvcluster}
+{{- end }}
+{{- end }}
+
+{{/* Takes (list $ ROLE). */}}
+{{- define "kvcluster.clientMounts" -}}
+- {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
+{{- if include "kvcluster.derives" . }}
+- {name: token, mountPath: /run/kvcluster, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{/* A client receives only its own role's token. It ends with the sources of the volume secrets. Takes (list $ ROLE). */}}
 {{- define "kvcluster.clientVolume" -}}
 {{- $ := first . -}}
+{{- if include "kvcluster.derives" . -}}
+- {name: token, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+- name: key
+  projected:
+    defaultMode: 0440
+    sources:
+      - secret: {name: {{ include "kvcluster.secret" $ | quote }}, items: [{key: key, path: key}]}
+{{ end -}}
 - name: secrets
   projected:
     defaultMode: 0440
     sources:
-      {{- if contains (last .) (include "kvcluster.roles" $) }}
+      {{- if not (include "kvcluster.derives" .) }}
       - secret: {name: {{ include "kvcluster.secret" $ | quote }}, items: [{key: {{ last . }}-token, path: token}]}
       {{- end }}
       {{- with $.Values.tls.existingSecret }}

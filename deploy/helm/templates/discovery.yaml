@@ -64,12 +64,13 @@ spec:
     spec:
       {{- include "kvcluster.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}
+      {{- include "kvcluster.tokenContainer" (list . "route" $d.resources) | nindent 6 }}
       containers:
         - name: discovery
           {{- include "kvcluster.container" . | nindent 10 }}
           args:
             - discover
-            {{- include "kvcluster.clientArgs" (list . "register") | nindent 12 }}
+            {{- include "kvcluster.clientArgs" (list . "route") | nindent 12 }}
             - {{ printf "--selector=%s" $d.selector | quote }}
             {{- if $d.allNamespaces }}
             - --all-namespaces
@@ -84,7 +85,7 @@ spec:
             {{- end }}
           resources: {{ toJson $d.resources }}
           volumeMounts:
-            - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
+            {{- include "kvcluster.clientMounts" (list . "route") | nindent 12 }}
       volumes:
-        {{- include "kvcluster.clientVolume" (list . "register") | nindent 8 }}
+        {{- include "kvcluster.clientVolume" (list . "route") | nindent 8 }}
 {{- end }}

@@ -100,6 +100,7 @@ spec:
       {{- else }}
       automountServiceAccountToken: false
       {{- end }}
+      {{- include "kvcluster.tokenContainer" (list . "register" $d.resources) | nindent 6 }}
       containers:
         - name: main
           {{- include "kvcluster.container" . | nindent 10 }}
@@ -152,7 +153,7 @@ spec:
             timeoutSeconds: 5
           resources: {{ toJson $d.resources }}
           volumeMounts:
-            - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
+            {{- include "kvcluster.clientMounts" (list . "register") | nindent 12 }}
       volumes:
         {{- include "kvcluster.clientVolume" (list . "register") | nindent 8 }}
 {{- end }}

@@ -48,7 +48,11 @@ spec:
             - --name=$(POD_NAME)
             - --host=$(POD_IP)
             - --zone=$(POD_ZONE)
+            {{- if .Values.auth.anonymousClients }}
+            - --port=8090
+            {{- else }}
             - --listen=:8090
+            {{- end }}
             - --data=/var/lib/kvcluster/data
             - --cluster={{ printf "%s.%s" $name .Release.Namespace | trunc 64 }}
             {{- if gt (int .Values.nodes) 1 }}
@@ -65,6 +69,12 @@ spec:
             - --drain-delay=5s
             {{- if $leaves }}
             - --stateful-set={{ $name }}
+            {{- end }}
+            {{- with .Values.maxProtocol }}
+            - --max-protocol={{ int . }}
+            {{- end }}
+            {{- if .Values.auth.insecure }}
+            - --insecure
             {{- end }}
             - --key-file=/etc/kvcluster/key
             {{- range $roles }}
@@ -91,11 +101,9 @@ spec:
             # Without a CPU limit, the node would size itself for the whole machine.
             - {name: GOMAXPROCS, value: "{{ max 4 (mulf 2 $cores | ceil) }}"}
             {{- end }}
-            # The rest configures commands run with kubectl exec. The node logs that it ignores them.
+            # The rest configures commands run with kubectl exec. The node logs those that it ignores.
             - {name: KVCLUSTER_SERVER, value: "{{ $scheme }}://$(POD_NAME).{{ $domain }}:8090"}
-            {{- if $roles }}
-            - {name: KVCLUSTER_TOKEN_FILE, value: /etc/kvcluster/admin-token}
-            {{- end }}
+            - {name: KVCLUSTER_KEY_FILE, value: /etc/kvcluster/key}
             {{- if .Values.tls.existingSecret }}
             - {name: KVCLUSTER_CA_FILE, value: /etc/kvcluster/ca.crt}
             {{- end }}

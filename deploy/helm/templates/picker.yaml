@@ -3,6 +3,7 @@
 {{- $picker := $.Values.picker }}
 {{- $name := printf "%s-picker" (include "kvcluster.name" $) }}
 {{- $peers := printf "%ss" $name }}
+{{- $role := include "kvcluster.routerRole" $ }}
 {{- $labels := include "kvcluster.labels" (list $ "picker") }}
 apiVersion: inference.networking.k8s.io/v1
 kind: InferencePool
@@ -42,6 +43,7 @@ spec:
       automountServiceAccountToken: false
       # The picker delays its own shutdown, so it needs no preStop pause.
       terminationGracePeriodSeconds: {{ add 10 (include "kvcluster.seconds" (list $picker.extraArgs "drain-delay" "5s")) (include "kvcluster.seconds" (list $picker.extraArgs "drain" "30s")) }}
+      {{- include "kvcluster.tokenContainer" (list $ $role $picker.resources) | nindent 6 }}
       containers:
         - name: picker
           {{- include "kvcluster.container" $ | nindent 10 }}
@@ -52,7 +54,7 @@ spec:
             - --metrics-listen=:9090
             - --zone=$(POD_ZONE)
             - --load-peers={{ $peers }}.{{ $.Release.Namespace }}.svc:9090
-            {{- include "kvcluster.clientArgs" (list $ (include "kvcluster.routerRole" $)) | nindent 12 }}
+            {{- include "kvcluster.clientArgs" (list $ $role) | nindent 12 }}
             {{- if $picker.tlsSecret }}
             - --tls-cert-file=/etc/kvcluster/tls.crt
             - --tls-key-file=/etc/kvcluster/tls.key
@@ -74,9 +76,9 @@ spec:
             periodSeconds: 2
           resources: {{ toJson $picker.resources }}
           volumeMounts:
-            - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
+            {{- include "kvcluster.clientMounts" (list $ $role) | nindent 12 }}
       volumes:
-        {{- include "kvcluster.clientVolume" (list $ (include "kvcluster.routerRole" $)) | nindent 8 }}
+        {{- include "kvcluster.clientVolume" (list $ $role) | nindent 8 }}
               {{- with $picker.tlsSecret }}
               - secret: {name: {{ quote . }}, items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]}
               {{- end }}

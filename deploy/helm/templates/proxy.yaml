@@ -1,6 +1,7 @@
 {{- if .Values.proxy.enabled }}
 {{- $name := printf "%s-proxy" (include "kvcluster.name" .) }}
 {{- $peers := printf "%s-proxies" (include "kvcluster.name" .) }}
+{{- $role := include "kvcluster.routerRole" . }}
 {{- $labels := include "kvcluster.labels" (list . "proxy") }}
 apiVersion: apps/v1
 kind: Deployment
@@ -20,6 +21,7 @@ spec:
       automountServiceAccountToken: false
       # Covers the preStop pause, the drain and the exit.
       terminationGracePeriodSeconds: {{ add 15 (include "kvcluster.seconds" (list .Values.proxy.extraArgs "drain" "30s")) }}
+      {{- include "kvcluster.tokenContainer" (list . $role .Values.proxy.resources) | nindent 6 }}
       containers:
         - name: proxy
           {{- include "kvcluster.container" . | nindent 10 }}
@@ -28,11 +30,11 @@ spec:
             - --listen=:8080
             - --metrics-listen=:9090
             - --zone=$(POD_ZONE)
-            {{- if ne (toString .Values.proxy.publicMetrics) "false" }}
+            {{- if eq (toString .Values.proxy.publicMetrics) "true" }}
             - --public-metrics
             {{- end }}
             - --load-peers={{ $peers }}.{{ .Release.Namespace }}.svc:9090
-            {{- include "kvcluster.clientArgs" (list . (include "kvcluster.routerRole" .)) | nindent 12 }}
+            {{- include "kvcluster.clientArgs" (list . $role) | nindent 12 }}
             {{- range .Values.proxy.extraArgs }}
             - {{ include "kvcluster.text" . | quote }}
             {{- end }}
@@ -54,9 +56,9 @@ spec:
             periodSeconds: 2
           resources: {{ toJson .Values.proxy.resources }}
           volumeMounts:
-            - {name: secrets, mountPath: /etc/kvcluster, readOnly: true}
+            {{- include "kvcluster.clientMounts" (list . $role) | nindent 12 }}
       volumes:
-        {{- include "kvcluster.clientVolume" (list . (include "kvcluster.routerRole" .)) | nindent 8 }}
+        {{- include "kvcluster.clientVolume" (list . $role) | nindent 8 }}
 ---
 apiVersion: v1
 kind: Service

@@ -130,7 +130,7 @@ func (d *deployment) fail(format string, args ...any) {
 
 func (d *deployment) install() {
 	d.run("helm install kvcluster " + *kubeletChart + " --wait --timeout 10m --set image.repository=localhost/kvcluster,image.tag=test," +
-		"auth.from=admin,proxy.enabled=true,proxy.replicas=1,proxy.resources.requests.cpu=50m,resources.requests.cpu=100m,resources.requests.memory=256Mi")
+		"auth.from=admin,auth.insecure=true,proxy.enabled=true,proxy.replicas=1,proxy.resources.requests.cpu=50m,resources.requests.cpu=100m,resources.requests.memory=256Mi")
 	servers := indexService
 	for i := range 3 {
 		servers += fmt.Sprintf(",kvcluster-%d.kvcluster-nodes.default.svc", i)
