@@ -3,7 +3,7 @@
 #	docker build -f deploy/Dockerfile -t kvcluster .
 #
 # The image has the binary, its ZeroMQ library and the public CA certificates, and runs without
-# root. A cluster member needs --data /var/lib/kvcluster.
+# root. A cluster member needs --data /var/lib/kvcluster and --key-file.
 FROM golang:1.27.3-trixie AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libzmq3-dev pkg-config && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
@@ -21,6 +21,8 @@ RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates
 COPY --from=build /kvcluster /usr/local/bin/kvcluster
 COPY LICENSE /usr/share/doc/kvcluster/LICENSE
 USER kvcluster
+# A node without --key-file generates its key below HOME, where kvcluster token finds it.
+ENV HOME=/var/lib/kvcluster
 VOLUME /var/lib/kvcluster
 # HTTP; gossip (TCP and UDP), Raft, links between nodes.
 EXPOSE 8090 7946/tcp 7946/udp 7947 7948

@@ -41,14 +41,20 @@ var (
 	usageLine   = regexp.MustCompile(`(?m)^Usage: .*$`)
 )
 
+func compile(t *testing.T) (path string) {
+	t.Helper()
+	path = filepath.Join(t.TempDir(), "kvcluster")
+	if out, err := exec.Command("go", "build", "-o", path, "../cmd/kvcluster").CombinedOutput(); err != nil {
+		t.Fatalf("build: %v\n%s", err, out)
+	}
+	return path
+}
+
 // build builds the binary and parses its help. It also scrapes the metrics of a one-node cluster with one
 // registered worker.
 func build(t *testing.T) *binary {
 	t.Helper()
-	b := &binary{path: filepath.Join(t.TempDir(), "kvcluster"), commands: map[string]command{}}
-	if out, err := exec.Command("go", "build", "-o", b.path, "../cmd/kvcluster").CombinedOutput(); err != nil {
-		t.Fatalf("build: %v\n%s", err, out)
-	}
+	b := &binary{path: compile(t), commands: map[string]command{}}
 	for _, m := range commandLine.FindAllStringSubmatch(b.help(t), -1) {
 		b.commands[m[1]] = parseHelp(b.help(t, m[1]))
 	}

@@ -1,8 +1,9 @@
 # Three nodes, eight mock workers that feed them, and Prometheus, on one machine:
 #
-#	openssl rand -hex 32 >deploy/kvcluster.key && chmod 0444 deploy/kvcluster.key
-#	docker compose -f deploy/compose.yaml up --build
-#	curl -s localhost:8090/status        # or 8091, 8092: every node answers for all
+#	install -d -m 0700 deploy/secrets && openssl rand -hex 32 | install -m 0444 /dev/stdin deploy/secrets/kvcluster.key
+#	docker compose -f deploy/compose.yaml up --build --detach
+#	token=$(docker compose -f deploy/compose.yaml exec -T n1 kvcluster token query)
+#	curl -s -H "Authorization: Bearer $token" localhost:8090/status    # or 8091, 8092: every node answers for all
 #
 # Nodes have fixed addresses, so all share one seed list. A node that loses its volume then
 # rejoins instead of bootstrapping a second cluster.
@@ -51,17 +52,33 @@ services:
     ports: ["127.0.0.1:8092:8090"]
     networks: {kv: {ipv4_address: 10.77.0.13}}
 
+  # Derives the workers' token and exits, so that they never see the key.
+  token:
+    image: kvcluster
+    command: [token, register, --output, /var/lib/kvcluster/token]
+    secrets: [kvcluster_key]
+    environment: {KVCLUSTER_KEY_FILE: /run/secrets/kvcluster_key}
+    # At this path a new volume belongs to the image's user.
+    volumes: ["token:/var/lib/kvcluster"]
+    healthcheck: {disable: true}
+    network_mode: none
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+
   workers:
     image: kvcluster
     restart: unless-stopped
     command: [mock, --workers, "8", --bind-host, 10.77.0.21, --base-port, "5557", --register, "http://10.77.0.11:8090",
-              --model, mock, --repeat, "-1", --stay, --quiet]
+              --model, mock, --repeat, "-1", --stay, --quiet, --token-file, /var/lib/kvcluster/token]
+    volumes: ["token:/var/lib/kvcluster:ro"]
     # The image's health check needs a node, and this container runs none.
     healthcheck: {disable: true}
     depends_on:
       n1: {condition: service_healthy}
       n2: {condition: service_healthy}
       n3: {condition: service_healthy}
+      token: {condition: service_completed_successfully}
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
@@ -84,8 +101,9 @@ networks:
   kv:
     ipam: {config: [{subnet: 10.77.0.0/24}]}
 
-volumes: {n1: {}, n2: {}, n3: {}, prometheus: {}}
+volumes: {n1: {}, n2: {}, n3: {}, token: {}, prometheus: {}}
 
 secrets:
   kvcluster_key:
-    file: ./kvcluster.key
+    # Compose mounts the file with its owner and mode, so the directory has to keep other users out.
+    file: ./secrets/kvcluster.key

@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"fmt"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -27,6 +28,7 @@ type service struct {
 	Environment map[string]string
 	Secrets     []string
 	Volumes     []string
+	NetworkMode string `yaml:"network_mode"`
 	Ports       []string
 	Networks    map[string]struct {
 		Address string `yaml:"ipv4_address"`
@@ -40,6 +42,20 @@ type service struct {
 }
 
 func (s service) address() string { return s.Networks["kv"].Address }
+
+// exits reports whether the service does one job and ends.
+func (s service) exits() bool { return s.Restart == "" }
+
+// awaitedCondition returns what other services can wait for, or "".
+func (s service) awaitedCondition() string {
+	switch {
+	case s.exits():
+		return "service_completed_successfully"
+	case s.Healthcheck.Disable:
+		return ""
+	}
+	return "service_healthy"
+}
 
 // value returns the argument that follows a flag.
 func (s service) value(flag string) string {
@@ -72,7 +88,7 @@ func checkCompose(f files, b *binary) (errs []error) {
 			}
 		}
 		for on, how := range s.DependsOn {
-			if o, ok := c.Services[on]; !ok || o.Healthcheck.Disable || how.Condition != "service_healthy" {
+			if o, ok := c.Services[on]; !ok || how.Condition != o.awaitedCondition() {
 				fail("%s: waits for %s to be %s", name, on, how.Condition)
 			}
 		}
@@ -85,6 +101,12 @@ func checkCompose(f files, b *binary) (errs []error) {
 		for _, v := range s.Secrets {
 			if c.Secrets[v].File == "" || s.Environment["KVCLUSTER_KEY_FILE"] != "/run/secrets/"+v {
 				fail("%s: secret %s", name, v)
+			}
+			if s.value("--name") == "" && s.NetworkMode != "none" {
+				fail("%s: is no node, and has both the key and a network", name)
+			}
+			if directory := path.Dir(c.Secrets[v].File); !strings.Contains(f["README.md"], "install -d -m 0700 deploy/"+directory+" ") {
+				fail("%s: the README does not make the key's directory %s private", name, directory)
 			}
 		}
 		for _, p := range s.Ports {

@@ -15,10 +15,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
-	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/dynamo"
-	"github.com/kvcluster/kvcluster/transport/engine"
-	"github.com/kvcluster/kvcluster/transport/zmq"
 )
 
 const (
@@ -60,38 +57,16 @@ func TestKubernetesDynamo(t *testing.T) {
 	s.evictOne(theirs)
 }
 
-func (s *dynamoSite) serve(handle func([]byte, dynamo.Request) []byte) string {
-	address, stop, err := mockdynamo.Serve("127.0.0.1", handle)
-	s.check(err)
-	s.Cleanup(stop)
-	return address
-}
-
 // mockRecords starts the mocks, and returns the data of their resource.
 func (s *dynamoSite) mockRecords() map[string]object {
-	network, err := zmq.New(zmq.Config{})
-	s.check(err)
-	s.Cleanup(func() { s.check(network.Close()) })
-	socket, err := network.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.1:*"})
-	s.check(err)
-	s.Cleanup(func() { s.check(socket.Close()) })
-	rank := mockdynamo.NewRank(mockdynamo.Identity{Worker: 1, Publisher: 11}, 4)
-	rank.Record(mockdynamo.Event{Kind: engine.Stored, Hashes: []uint64{1}, Locals: []uint64{2}})
-	listing := mockdynamo.Listing{Identity: rank.Identity, Namespace: "dynamo", Model: "tiny", BlockSize: 16, Endpoint: socket.Endpoint()}
-	listing.Recovery = s.serve(func(dst []byte, r dynamo.Request) []byte { return rank.Recover(dst, r.Body) })
-	indexer := s.serve(func(dst []byte, _ dynamo.Request) []byte {
-		var scores dynamo.Scores
-		scores.Add([]dynamo.Rank{dynamo.NewRank(1, 0)}, [4]uint32{1})
-		return scores.Append(dst)
-	})
 	data := map[string]object{}
-	for key, record := range listing.Records() {
+	for key, record := range mockDynamo(s.T, "127.0.0.1") {
 		bucket, name, _ := strings.Cut(key, "/")
-		data[strings.NewReplacer("instances", "endpoints", "mdc", "model_cards").Replace(bucket)] = object{name: record}
-	}
-	data["endpoints"]["dynamo/backend/kv_indexer_query/7"] = object{
-		"type": "Endpoint", "namespace": "dynamo", "component": "backend", "endpoint": dynamo.QueryEndpoint, "instance_id": 7,
-		"transport": object{"tcp": indexer + "/7/" + dynamo.QueryEndpoint},
+		field := strings.NewReplacer("instances", "endpoints", "mdc", "model_cards").Replace(bucket)
+		if data[field] == nil {
+			data[field] = object{}
+		}
+		data[field][name] = record
 	}
 	return data
 }

@@ -66,6 +66,9 @@ func checkImage(f files, b *binary) (errs []error) {
 	if u := last["USER"]; u == "" || u == "root" || u == "0" {
 		errs = append(errs, fmt.Errorf("runs as %q", u))
 	}
+	if last["ENV"] != "HOME="+last["VOLUME"] {
+		errs = append(errs, errors.New("a generated key is lost or cannot be written, because HOME is not the volume"))
+	}
 	if !slices.Contains(strings.Fields(last["RUN"]), "ca-certificates") {
 		errs = append(errs, errors.New("HTTPS engines cannot be verified without ca-certificates"))
 	}

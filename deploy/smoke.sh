@@ -45,7 +45,7 @@ children() { cat /proc/"$1"/task/*/children 2>/dev/null || true; }
 # http_get ADDRESS PATH ACCEPT: the body of an answer.
 http_get() {
 	exec 3<>"/dev/tcp/${1%:*}/${1##*:}"
-	printf 'GET %s HTTP/1.0\r\nHost: smoke\r\nAccept: %s\r\n\r\n' "$2" "$3" >&3
+	printf 'GET %s HTTP/1.0\r\nHost: %s\r\nAccept: %s\r\n\r\n' "$2" "$1" "$3" >&3
 	sed '1,/^\r*$/d' <&3
 	exec 3>&-
 }

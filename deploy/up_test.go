@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -63,6 +65,7 @@ func composeUp(t *testing.T, f files, binary string) {
 		if out := p.run("n1", "members"); strings.Count(out, "active") != 3 {
 			t.Errorf("%s start: members are\n%s", when, out)
 		}
+		p.checkAccess()
 		p.down(end)
 	}
 	if err := os.RemoveAll(filepath.Join(p.dir, "n1")); err != nil {
@@ -77,13 +80,57 @@ func composeUp(t *testing.T, f files, binary string) {
 	})
 }
 
-// up starts each service once its dependencies are healthy.
+// checkAccess calls a node from an address other than 127.0.0.1, as Docker's published ports and the other services do.
+func (p *localCompose) checkAccess() {
+	query, err := p.command("n1", "token", "query").Output()
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	ofWorkers, err := os.ReadFile(filepath.Join(p.dir, "token", "token"))
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	gateway := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(p.subnet + ".1")}}
+	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DialContext: gateway.DialContext, DisableKeepAlives: true}}
+	for _, c := range []struct {
+		method, path, token string
+		want                int
+	}{
+		{"GET", "/metrics", "", http.StatusOK},
+		{"GET", "/status", "", http.StatusUnauthorized},
+		{"GET", "/status", strings.TrimSpace(string(query)), http.StatusOK},
+		{"POST", "/snapshot", strings.TrimSpace(string(ofWorkers)), http.StatusForbidden},
+	} {
+		request, _ := http.NewRequest(c.method, "http://"+p.subnet+".11:8090"+c.path, nil) // the URL is valid
+		if c.token != "" {
+			request.Header.Set("Authorization", "Bearer "+c.token)
+		}
+		response, err := client.Do(request)
+		if err != nil {
+			p.t.Fatal(err)
+		}
+		response.Body.Close()
+		if response.StatusCode != c.want {
+			p.t.Errorf("%s %s with the token %q: status %d, want %d", c.method, c.path, c.token, response.StatusCode, c.want)
+		}
+	}
+}
+
+// up runs the services that exit, and then starts each other one once its dependencies are healthy.
 func (p *localCompose) up() {
 	p.t.Helper()
+	for name, s := range p.services {
+		if !s.exits() {
+			continue
+		}
+		if out, err := p.command(name, s.Command...).CombinedOutput(); err != nil {
+			p.t.Fatalf("%s: %v: %s", name, err, out)
+		}
+	}
 	for len(p.running) < 4 {
 		var next []string
 		for name, s := range p.services {
-			started := func(on string) bool { return p.running[on] != nil }
+			started := func(on string) bool { return p.running[on] != nil || p.services[on].exits() }
 			if s.Image == "kvcluster" && !started(name) && !slices.ContainsFunc(keys(s.DependsOn), func(on string) bool { return !started(on) }) {
 				next = append(next, name)
 			}
@@ -93,6 +140,9 @@ func (p *localCompose) up() {
 		}
 		for _, name := range next {
 			for on := range p.services[name].DependsOn {
+				if p.services[on].exits() {
+					continue
+				}
 				p.await(on+" is healthy, so that "+name+" can start", func() string {
 					if out, err := p.command(on, p.health[1:]...).CombinedOutput(); err != nil {
 						return fmt.Sprintf("%v: %s", err, out)
@@ -111,12 +161,17 @@ func (p *localCompose) up() {
 func (p *localCompose) command(name string, args ...string) *exec.Cmd {
 	s := p.services[name]
 	address := strings.ReplaceAll(s.address(), "10.77.0", p.subnet)
+	volume, _, _ := strings.Cut(s.Volumes[0], ":")
+	volume = filepath.Join(p.dir, volume)
+	if err := os.MkdirAll(volume, 0o750); err != nil {
+		p.t.Fatal(err)
+	}
+	in := strings.NewReplacer("10.77.0", p.subnet, "0.0.0.0", address, "/var/lib/kvcluster", volume, "/run/secrets/kvcluster_key", filepath.Join(p.dir, "key"))
 	cmd := exec.Command(p.binary)
 	for _, a := range args {
-		cmd.Args = append(cmd.Args, strings.ReplaceAll(a, "10.77.0", p.subnet))
+		cmd.Args = append(cmd.Args, in.Replace(a))
 	}
 	cmd.Env = []string{"KVCLUSTER_SERVER=http://" + address + ":8090"}
-	in := strings.NewReplacer("10.77.0", p.subnet, "0.0.0.0", address, "/var/lib/kvcluster", filepath.Join(p.dir, name), "/run/secrets/kvcluster_key", filepath.Join(p.dir, "key"))
 	for k, v := range s.Environment {
 		cmd.Env = append(cmd.Env, k+"="+in.Replace(v))
 	}

@@ -33,7 +33,7 @@ schedulingProfiles:
 dataLayer:
   discovery: {endpoints: {pluginRef: file-discovery}}
 END
-"$picker" --config-file="$work/picker.yaml" --pool-name=local --metrics-endpoint-auth=false --tracing=false --v=0 &
+"$picker" --config-file="$work/picker.yaml" --pool-name=local --metrics-endpoint-auth=false --enable-pprof=false --tracing=false --v=0 &
 "$envoy" -c "$(dirname "$0")/../envoy.yaml" --concurrency 1 --disable-hot-restart --log-level error &
 echo "gateway at http://127.0.0.1:8080, picker metrics at http://127.0.0.1:9090/metrics"
 wait -n

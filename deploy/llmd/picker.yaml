@@ -9,6 +9,7 @@ plugins:
 - type: kvcluster
   parameters:
     server: kvcluster.inference.svc:8090
+    tokenFile: /etc/kvcluster/token # from kvcluster token query
 - type: prefix-cache-scorer
   parameters: {prefixMatchInfoProducerName: kvcluster}
 - type: prefix-based-pd-decider

@@ -15,7 +15,7 @@ done
 
 # has N HOST succeeds if the node at HOST is ready, and sees N members and all replicas.
 has() {
-	kvcluster status --server "$2" --json | python3 -c '
+	kvcluster status --server "$2" --key-file /root/cluster.key --json | python3 -c '
 import json, sys
 status, n = json.load(sys.stdin), int(sys.argv[1])
 cluster = status["cluster"]
