@@ -637,6 +637,17 @@ components:
         stalled: {type: boolean, description: A write of the Raft log makes no progress}
         snapshot_error: {type: string, description: Why the latest index snapshot could not be written}
         damaged_snapshot: {type: string, description: Path of a snapshot that was discarded at a start in the last 10 minutes}
+    Doubt:
+      type: object
+      description: A lasting reason why scores may be wrong. It does not make a response partial.
+      required: [reason]
+      properties:
+        reason: {type: string, description: "See guarantees.md, Doubts. Later releases may add reasons."}
+        too_low: {type: boolean}
+        too_high: {type: boolean}
+        text: {type: string, description: Only in /workers and /explain}
+        all: {type: boolean, description: "In a query response: it concerns every worker of the model and routing group"}
+        instances: {type: array, items: {type: string}, description: "In a query response: the workers that it concerns, unless all is set"}
     Explanation:
       type: object
       required: [instance_id, dp_rank, model_name, routing_group, block_size, blocks, gpu, cpu, disk, stops, path]
@@ -657,6 +668,7 @@ components:
         missing: {type: array, items: {type: string}}
         stale: {type: boolean}
         map_age_ms: {type: integer}
+        doubts: {type: array, items: {$ref: "#/components/schemas/Doubt"}, description: Of this rank}
     Index:
       type: object
       required: [held_blocks, distinct_blocks, chains, frames, faults, bytes, reserved_bytes, translators_bytes, limbo_bytes, lanes]
@@ -756,6 +768,7 @@ components:
         warnings: {type: array, items: {type: string}}
         warning_kinds: {type: array, items: {type: string}, description: One per warning}
         notes: {type: array, items: {type: string}, description: Recent events that need no action}
+        doubts: {type: array, items: {$ref: "#/components/schemas/Doubt"}, description: Omitted from the routing view}
     Member:
       type: object
       required: [name, address, http, role, phase, reason, alive, since_seconds, boot, zone, weight, version, partitions, ready_partitions, sources]
@@ -886,9 +899,10 @@ components:
         missing: {type: array, items: {type: string}, description: "What is unavailable; the last may be \"and 7 more\""}
         stale: {type: boolean, description: "The shard map is unconfirmed or hints from a peer were used, so scores may be too high or too low"}
         map_age_ms: {type: integer, description: 0 = unknown}
+        doubts: {type: array, items: {$ref: "#/components/schemas/Doubt"}, description: "The model's workers whose scores may be wrong, whether or not they have a score"}
         events_lost:
           type: object
-          description: Ranks that were cleared after a loss in the last 10 minutes, and may score too low
+          description: The ranks with the doubt events_lost
           required: [ranks, instances]
           properties:
             ranks: {type: integer}

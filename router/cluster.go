@@ -162,7 +162,7 @@ type Backlogs interface {
 	AppendBacklogs(dst []Backlog) []Backlog
 }
 
-// Losses is a Cluster that knows the ranks of all its nodes that have the problem events_lost.
+// Losses is a Cluster that knows ranks with the doubt events_lost, although its catalog does not have that doubt.
 type Losses interface {
 	// EventsLost is called for every query, so it must be cheap while there are none.
 	EventsLost(group uint32) api.EventsLost

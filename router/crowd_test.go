@@ -147,12 +147,12 @@ func (f *drawnFleet) limited(form queryForm) queryForm {
 	return form
 }
 
-// digest returns a hash of the responses to all forms.
+// digest returns a hash of the responses to all forms, without the field that release 1.0 lacks.
 func (f *drawnFleet) digest(t *testing.T, r *Router, forms []queryForm) string {
 	hash := sha256.New()
 	for _, form := range forms {
-		hash.Write(f.query(t, r, form).response(t))
-		hash.Write(f.query(t, r, f.limited(form)).response(t))
+		hash.Write(withoutDoubts(t, f.query(t, r, form).response(t)))
+		hash.Write(withoutDoubts(t, f.query(t, r, f.limited(form)).response(t)))
 	}
 	return fmt.Sprintf("%x", hash.Sum(nil)[:4])
 }

@@ -69,6 +69,7 @@ func (c *call) explain() error {
 	}
 	node := explain.Node{View: r.cluster.View, Stream: func() explain.Stream { return r.explainStream(instance, rank.Rank) }}
 	e := explain.Explain(c.search, node, explain.Subject{Group: g, Instance: instance, Rank: rank, Prompt: prompt})
+	e.Doubts = r.doubtsOf(g, &rank)
 	e.Completeness, err = c.endSearch(false, true)
 	if err != nil {
 		return err

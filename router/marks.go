@@ -23,8 +23,20 @@ func (c *call) beginSearch(g *catalog.Group, l *request.Limits) error {
 			backlogs = append(backlogs, b.Backlog)
 		}
 	}
-	c.search.Begin(c.r.Context(), backlogs, c.router.cluster.EventsLost(g.ID))
+	c.search.Begin(c.r.Context(), backlogs, c.router.cluster.EventsLost(g.ID), c.router.uncommittedDoubts())
 	return nil
+}
+
+func (r *Router) uncommittedDoubts() *catalog.Uncommitted {
+	if r.cfg.UncommittedDoubts == nil {
+		return nil
+	}
+	return r.cfg.UncommittedDoubts()
+}
+
+// doubtsOf describes the doubts of one rank, as a query would.
+func (r *Router) doubtsOf(g *catalog.Group, rank *catalog.Rank) []api.Doubt {
+	return score.Describe(r.uncommittedDoubts().Doubts(g, rank))
 }
 
 // delays reports whether a backlog can hold events of a query's candidates. It then marks the response whichever

@@ -95,7 +95,7 @@ func (c *call) respondWithoutGroup(g *catalog.Group, blockSize uint32) error {
 	case c.req.Dialect == request.Dynamo:
 		return noIndexer(k)
 	case c.req.Dialect == request.MooncakeMsgpack:
-		c.out = dialect.AppendConductorHead(c.out[:0], &marks, 0)
+		c.out = dialect.AppendConductorHead(c.out[:0], &marks, nil, 0)
 		c.send(http.StatusOK, "application/msgpack", c.out)
 		return nil
 	case g == nil:

@@ -139,6 +139,7 @@ func (r *Router) describeForRouting(w catalog.Worker, streams map[streamKey]stre
 	var states []StreamState
 	for _, rank := range w.Ranks {
 		l := worker.Listeners[rankKey(rank.Rank)]
+		l.Doubts = nil // the view is cached; routers get them with the scores
 		if s, ok := streams[streamKey{w.Instance, rank.Rank}]; ok {
 			l.Status = string(s.state)
 			l.LastError = s.fault

@@ -105,8 +105,9 @@ func TestMarksAddLittleToAnyResponse(t *testing.T) {
 		if readsText := form.accept == ""; strings.Contains(marked, " rank 0: ") != readsText {
 			t.Errorf("%s: %.300q", form.name, marked)
 		}
-		if len(marked) > bytes+10_000+30*workers {
-			t.Errorf("%s: %d bytes with marks, and %d without", form.name, len(marked), bytes)
+		withMarks := len(withoutDoubts(t, []byte(marked)))
+		if withMarks > bytes+10_000+30*workers || len(marked) > withMarks+20*workers {
+			t.Errorf("%s: %d bytes with marks and doubts, %d with marks, and %d without", form.name, len(marked), withMarks, bytes)
 		}
 		if n := query.allocations(t); n > allocations+workers/5 {
 			t.Errorf("%s: %.0f allocations with marks, and %.0f without", form.name, n, allocations)

@@ -150,6 +150,7 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 		Type:        rank.EngineType,
 		HashProfile: request.ProfileOf(rank.Registration).Describe(),
 		Discovered:  rank.Discovered,
+		Doubts:      r.doubtsOf(w.Group, &rank),
 		Registration: api.Registration{
 			Endpoint:           rank.Endpoint,
 			Replay:             rank.ReplayEndpoint,

@@ -25,7 +25,10 @@ func (sl *slot) tickDoubts(now time.Time) {
 	if sl.Phase != transfer.Adopting && sl.Phase != transfer.Unproved {
 		want = sl.report.ReviewDoubts(sl.hasReplayEndpoint(), now)
 	}
-	sl.doubts.wanted = want
+	if want != sl.doubts.wanted {
+		sl.doubts.wanted = want
+		s.markDirty()
+	}
 	if want == sl.Reg.Reported || sl.Reg.Life == 0 || !l.m.deps.commitsDoubts() {
 		return
 	}

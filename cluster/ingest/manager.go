@@ -173,7 +173,7 @@ func (m *Manager) newLoop(index int, tl transport.Loop) *loop {
 	}
 	l.healing = heal.Loop{Healer: m.healer, Seed: cfg.HashSeed}
 	l.schedule.sources = map[int64][]*source{}
-	l.cleared.ranks = map[*source]int{}
+	l.uncommitted.sources = map[*source]sourceDoubts{}
 	l.intake = l.newIntake()
 	l.engines = &wire.Engines{Loop: tl, Decoder: l.dec}
 	l.dynamo.Loop = tl

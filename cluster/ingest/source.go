@@ -123,7 +123,7 @@ func (s *source) close(ended func(catalog.Rank) bool) {
 		sl.leave(ended(sl.Reg))
 	}
 	s.account()
-	s.loop.noteCleared(s, nil, s.loop.tl.Now())
+	s.loop.noteUncommitted(s, nil)
 }
 
 // closeSocket closes the source's subscription, or leaves its shared listening socket.

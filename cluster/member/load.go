@@ -7,6 +7,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // Congested reports whether this node's network has recently delivered events or frames late.
@@ -17,10 +18,13 @@ func (m *Member) AppendBacklogs(dst []cluster.Backlog) []cluster.Backlog {
 	return m.pressure.AppendBacklogs(dst)
 }
 
-// AppendCleared appends the recently cleared ranks of this node and of the other members.
+// AppendCleared appends the uncommitted doubts of this node and of the other members.
 func (m *Member) AppendCleared(dst []ingest.Cleared) []ingest.Cleared {
 	return m.pressure.AppendCleared(dst)
 }
+
+// UncommittedDoubts returns the same doubts by worker, or nil.
+func (m *Member) UncommittedDoubts() *catalog.Uncommitted { return m.pressure.UncommittedDoubts() }
 
 // Delays reports whether a backlog of streams can include the events of one of the workers.
 func (m *Member) Delays(b cluster.Backlog, instances []string) bool {

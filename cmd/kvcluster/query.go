@@ -173,6 +173,18 @@ func printMissing(w io.Writer, missing []string) {
 	}
 }
 
+// doubtedWorkers names the first workers of a doubt, and counts the others.
+func doubtedWorkers(d api.Doubt) string {
+	if d.All {
+		return "all workers"
+	}
+	names := client.Printable(strings.Join(d.Instances[:min(len(d.Instances), maxMissing)], ", "))
+	if more := len(d.Instances) - maxMissing; more > 0 {
+		return fmt.Sprintf("%s and %d more", names, more)
+	}
+	return names
+}
+
 func printScores(w io.Writer, ans api.Scores, given int) error {
 	if ans.Partial {
 		fmt.Fprintln(w, "PARTIAL: scores may be too low, or too high for a worker whose stream is behind:")
@@ -180,6 +192,9 @@ func printScores(w io.Writer, ans api.Scores, given int) error {
 	}
 	if ans.Stale {
 		fmt.Fprintln(w, "STALE: the node cannot confirm that its shard map is current, or it used a dump from --peers")
+	}
+	for _, d := range ans.Doubts {
+		fmt.Fprintf(w, "IN DOUBT (%s): scores may be %s for %s\n", client.Printable(d.Reason), d.Direction(), doubtedWorkers(d))
 	}
 	if len(ans.Instances) == 0 {
 		_, err := fmt.Fprintf(w, "no worker holds the beginning of these %d tokens, or they are less than one block (add --explain --instance ID to see why)\n", given)

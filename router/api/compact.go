@@ -14,9 +14,12 @@ import (
 // size follows the number of score changes between neighboring ranks, not the number of ranks.
 //
 //	ID of the rank table: u64, little-endian
-//	flags: 1 = partial, 2 = stale, 4 = the table follows, 8 = runs have external tokens, 16 = runs have prefixes
+//	flags: 1 = partial, 2 = stale, 4 = the table follows, 8 = runs have external tokens, 16 = runs have prefixes,
+//	    32 = doubts follow
 //	number of ranks
 //	the table, for each rank: length of the worker ID, its bytes, the rank number
+//	with flag 32, the number of doubts, and for each: flags (1 = too low, 2 = too high, 4 = all ranks),
+//	    length of the reason, its bytes, length of RankDoubt.Bits, its bytes
 //	runs, to the end of the body: ranks skipped, ranks in the run, device tokens,
 //	    further tokens in host memory, further tokens on disk or in external storage;
 //	    with flag 8, the external tokens; with flag 16, the four counts of Prefixes
@@ -37,6 +40,7 @@ const (
 	flagTable
 	flagExternal
 	flagPrefixes
+	flagDoubts
 )
 
 // RankID names one data-parallel rank.
@@ -90,6 +94,8 @@ type RankScores struct {
 	// Prefixes has one entry for each run, or is nil if the query did not ask for them or the node is older than
 	// version 0.9. A run may then have prefixes and zero Tiers.
 	Prefixes []Prefixes
+	// Doubts names the ranks whose scores may be wrong, whether or not they are in a run. See InDoubt.
+	Doubts []RankDoubt
 }
 
 // AppendCompact appends s as CompactScores, without the table if its ID is known.
@@ -110,10 +116,16 @@ func (s *RankScores) AppendCompact(b []byte, known uint64) []byte {
 	if s.Prefixes != nil {
 		flags |= flagPrefixes
 	}
+	if len(s.Doubts) > 0 {
+		flags |= flagDoubts
+	}
 	b = append(binary.LittleEndian.AppendUint64(b, s.Table.ID), flags)
 	b = binary.AppendUvarint(b, uint64(len(s.Table.Ranks)))
 	if flags&flagTable != 0 {
 		b = appendRanks(b, s.Table.Ranks)
+	}
+	if flags&flagDoubts != 0 {
+		b = appendDoubts(b, s.Doubts)
 	}
 	end := 0
 	for i := range s.Runs {
@@ -190,6 +202,9 @@ func ParseCompactScores(body []byte, known *RankTable) (*RankScores, error) {
 	if s.Table == nil || s.Table.ID != id || uint64(len(s.Table.Ranks)) != ranks {
 		return nil, errCompact
 	}
+	if flags&flagDoubts != 0 {
+		s.Doubts = v.doubts()
+	}
 	const maxTokens = 1 << 40 // keeps the sums from overflowing
 	s.Runs = make([]Run, 0, min(uint64(len(v.rest)/5), ranks))
 	if flags&flagPrefixes != 0 {
@@ -260,6 +275,7 @@ func (s *Scores) ByRank() *RankScores {
 			}
 		}
 	}
+	out.addDoubts(s.Doubts)
 	return out
 }
 

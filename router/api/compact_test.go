@@ -10,6 +10,31 @@ var sampleScores = RankScores{
 	Runs: []Run{{0, 2, Tiers{16, 16, 16}}, {3, 4, Tiers{0, 4096, 1 << 33}}},
 }
 
+func sampleWithDoubts() *RankScores {
+	s := sampleScores
+	s.Doubts = []RankDoubt{{Reason: "dead", TooLow: true, Bits: []byte{0b0100}}, {Reason: "no_removals", TooHigh: true, All: true}}
+	return &s
+}
+
+func TestDoubtsSurviveBothEncodings(t *testing.T) {
+	want := sampleWithDoubts()
+	compact, err := ParseCompactScores(want.AppendCompact(nil, 0), nil)
+	if err != nil || !reflect.DeepEqual(compact, want) {
+		t.Fatalf("got %+v, %v", compact, err)
+	}
+	json := Scores{
+		Instances: map[string]Score{"a": {GPU: 16, DP: map[string]uint64{"0": 16, "300": 16}}},
+		Doubts:    []Doubt{{Reason: "dead", TooLow: true, Instances: []string{"b\n"}}, {Reason: "no_removals", TooHigh: true, All: true}},
+	}
+	for _, s := range []*RankScores{compact, json.ByRank()} {
+		for i := range 3 {
+			if low, high := s.InDoubt(i); low != (s.Table.Ranks[i].Instance == "b\n") || !high {
+				t.Errorf("%v: too low %t, too high %t", s.Table.Ranks[i], low, high)
+			}
+		}
+	}
+}
+
 func TestCompactScoresNeedTheirTable(t *testing.T) {
 	table := sampleScores.Table
 	full, short := sampleScores.AppendCompact(nil, 0), sampleScores.AppendCompact(nil, table.ID)
@@ -71,6 +96,7 @@ func FuzzParseCompactScores(f *testing.F) {
 	f.Add(sampleScores.AppendCompact(nil, 0))
 	f.Add(sampleScores.AppendCompact(nil, sampleScores.Table.ID))
 	f.Add(sampleWithPrefixes().AppendCompact(nil, 0))
+	f.Add(sampleWithDoubts().AppendCompact(nil, 0))
 	f.Fuzz(func(t *testing.T, body []byte) {
 		s, err := ParseCompactScores(body, sampleScores.Table)
 		if err != nil {

@@ -20,6 +20,7 @@ type Explanation struct {
 	Missing  []string `json:"missing,omitzero"`
 	Stale    bool     `json:"stale,omitempty"`
 	MapAgeMs *uint64  `json:"map_age_ms,omitempty"`
+	Doubts   []Doubt  `json:"doubts,omitempty"` // of this rank
 }
 
 // Stop is a block at which a score ends before the prompt does.

@@ -14,12 +14,14 @@ type Scores struct {
 	// of a peer's dump. Scores may be too high or too low.
 	Stale    bool   `json:"stale,omitempty"`
 	MapAgeMs uint64 `json:"map_age_ms,omitempty"` // 0 = unknown
-	// EventsLost means that some workers may score too low. It does not make the response partial: it lasts
-	// for minutes, so one loss in a large fleet would hide every other cause.
+	// Doubts names the workers whose scores may be wrong for a lasting reason. They do not make the response
+	// partial, or one worker of a large fleet would hide every other cause.
+	Doubts []Doubt `json:"doubts,omitempty"`
+	// EventsLost summarizes the doubt events_lost.
 	EventsLost EventsLost `json:"events_lost,omitzero"`
 }
 
-// EventsLost describes the ranks of a model and routing group that have the problem events_lost.
+// EventsLost describes the ranks of a model and routing group that have the doubt events_lost.
 type EventsLost struct {
 	Ranks     int      `json:"ranks"`
 	Instances []string `json:"instances"` // their workers, at most 16

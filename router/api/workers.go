@@ -88,6 +88,8 @@ type Listener struct {
 	Warnings     []string `json:"warnings,omitempty"`
 	WarningKinds []string `json:"warning_kinds,omitempty"` // one per warning
 	Notes        []string `json:"notes,omitempty"`         // recent events that need no action
+	// Doubts says why the rank's scores may be wrong, as query responses do.
+	Doubts []Doubt `json:"doubts,omitempty"`
 	// Type is the kind of publisher in Mooncake's dialect, and otherwise may be RolePrefill or RoleDecode.
 	// HashProfile is registered only in Mooncake's dialect.
 	Type        string      `json:"type,omitempty"`

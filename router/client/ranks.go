@@ -19,9 +19,9 @@ func (c *Client) QueryRanks(ctx context.Context, q Query) (*api.RankScores, erro
 	}
 	key := indexGroup{q.Model, q.Group}
 	known := c.tables.get(key)
-	r.accept = api.CompactScores + ", application/json"
+	r.accept = api.CompactScores + api.CompactScoresDoubts + ", application/json"
 	if q.ExternalApart {
-		r.accept = api.CompactScoresExternal + ", application/json"
+		r.accept = api.CompactScoresExternal + api.CompactScoresDoubts + ", application/json"
 	}
 	r.header = http.Header{}
 	if known != nil {

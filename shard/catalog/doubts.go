@@ -124,18 +124,34 @@ func (c *Catalog) SetDoubts(index uint64, instance string, rank uint32, incarnat
 }
 
 // Doubts returns all doubts of a rank: those that its ingest node reports, and those that its standing implies.
-func (g *Group) Doubts(r *Rank) Doubts {
+func (g *Group) Doubts(r *Rank) Doubts { return g.doubts(r, r.Reported) }
+
+func (g *Group) doubts(r *Rank, reported Doubts) Doubts {
 	switch {
 	case r.Standing == Current:
-		return r.Reported
+		return reported
 	case r.Standing == Dead:
 		return DoubtDead // nothing is credited, so no other reason matters
 	case g.Joining(r.Slot):
-		return DoubtJoining | r.Reported&DoubtEventsLost
+		return DoubtJoining | reported&DoubtEventsLost
 	case r.Standing == Untracked:
-		return r.Reported | DoubtUntrackedGroup
+		return reported | DoubtUntrackedGroup
 	case r.Standing == Unindexed:
-		return r.Reported | DoubtUnusableStores
+		return reported | DoubtUnusableStores
 	}
-	return r.Reported | DoubtBehind
+	return reported | DoubtBehind
+}
+
+// Uncommitted holds the doubts that ingest nodes report while the cluster's protocol keeps them out of the catalog.
+// It is immutable, so a pointer identifies its content. A nil pointer has none.
+type Uncommitted struct {
+	ByInstance map[string]Doubts
+}
+
+// Doubts is Group.Doubts with those of the rank's worker in u.
+func (u *Uncommitted) Doubts(g *Group, r *Rank) Doubts {
+	if u == nil {
+		return g.Doubts(r)
+	}
+	return g.doubts(r, r.Reported|u.ByInstance[r.Instance])
 }

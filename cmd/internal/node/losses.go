@@ -7,10 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// EventsLost implements router.Losses.
-func (b *backend) EventsLost(group uint32) api.EventsLost {
-	return eventsLost(b.node.Ingest().AppendCleared(nil), group)
-}
+// EventsLost implements router.Losses. A standalone node always commits its doubts.
+func (b *backend) EventsLost(uint32) api.EventsLost { return api.EventsLost{} }
 
 // EventsLost implements router.Losses.
 func (b *clusterBackend) EventsLost(group uint32) api.EventsLost {

@@ -26,6 +26,9 @@ func (w *Writer) appendCompact(b []byte, header http.Header, found *score.Result
 	if hasPrefixes(found) {
 		out.Prefixes = w.runPrefixes(found)
 	}
+	if found.Doubts != nil && strings.Contains(header.Get("Accept"), api.CompactScoresDoubts) {
+		out.Doubts = found.Doubts.ByRank()
+	}
 	return AppendRanks(b, header, &out)
 }
 

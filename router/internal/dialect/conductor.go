@@ -14,7 +14,7 @@ func appendConductor(b []byte, l *request.Limits, found *score.Result) []byte {
 	for range listed(l, found) {
 		workers++
 	}
-	b = AppendConductorHead(b, &found.Completeness, workers)
+	b = AppendConductorHead(b, &found.Completeness, found.Doubts, workers)
 	entries := repeater{found: found, format: func(b []byte, found *score.Result, w *score.Worker) []byte {
 		return conductorWorker{found, w, listsMisses(l)}.pack(b)
 	}}
@@ -25,16 +25,13 @@ func appendConductor(b []byte, l *request.Limits, found *score.Result) []byte {
 }
 
 // AppendConductorHead appends a msgpack response up to its workers. With 0 workers, the response is complete.
-func AppendConductorHead(b []byte, m *score.Marks, workers int) []byte {
+func AppendConductorHead(b []byte, m *score.Marks, doubts *score.Doubts, workers int) []byte {
 	head := len(b)
 	b = packMapHead(b, 1) // of fewer than 16 entries, so its one byte counts them
 	if m.Partial {
 		b[head] += 2
 		b = append(packKey(b, "partial"), msgpcode.True)
-		b = packArrayHead(packKey(b, "missing"), len(m.Missing))
-		for _, part := range m.Missing {
-			b = packString(b, part)
-		}
+		b = packStrings(packKey(b, "missing"), m.Missing)
 	}
 	if m.Stale {
 		b[head]++
@@ -43,6 +40,10 @@ func AppendConductorHead(b []byte, m *score.Marks, workers int) []byte {
 	if m.Stale && m.MapAge > 0 {
 		b[head]++
 		b = packUint(packKey(b, "map_age_ms"), uint64(m.MapAge.Milliseconds()))
+	}
+	if doubts != nil {
+		b[head]++
+		b = append(packKey(b, "doubts"), doubts.Encoded(score.Msgpack, doubtsAsMsgpack)...)
 	}
 	return packMapHead(packKey(b, "instances"), workers)
 }

@@ -27,12 +27,9 @@ func appendDynamo(b []byte, found *score.Result) []byte {
 	b = append(b, '}')
 	if lost := found.Completeness.EventsLost; lost.Ranks > 0 {
 		b = appendNumber(b, `,"events_lost":{"ranks":`, uint64(lost.Ranks))
-		b = append(b, `,"instances":[`...)
-		for _, instance := range lost.Instances {
-			b = wire.AppendString(wire.Comma(b), instance)
-		}
-		b = append(b, "]}"...)
+		b = append(appendStrings(append(b, `,"instances":`...), lost.Instances), '}')
 	}
+	b = appendDoubts(b, found.Doubts)
 	return append(appendCompleteness(b, &found.Completeness), '}')
 }
 

@@ -10,6 +10,14 @@ func appendNumber(b []byte, before string, n uint64) []byte {
 	return wire.AppendUint(append(b, before...), n)
 }
 
+func appendStrings(b []byte, list []string) []byte {
+	b = append(b, '[')
+	for _, s := range list {
+		b = wire.AppendString(wire.Comma(b), s)
+	}
+	return append(b, ']')
+}
+
 // appendRankKey begins an entry of a JSON object that is keyed by rank.
 func appendRankKey(b []byte, found *score.Result, p score.Place) []byte {
 	b = appendNumber(wire.Comma(b), `"`, uint64(found.Roster.Ranks[p].Number))
@@ -25,11 +33,7 @@ func appendRank(b []byte, found *score.Result, p score.Place, blocks uint32) []b
 func appendCompleteness(b []byte, m *score.Marks) []byte {
 	if m.Partial {
 		b = append(wire.AppendKey(b, "partial"), "true"...)
-		b = append(wire.AppendKey(b, "missing"), '[')
-		for _, part := range m.Missing {
-			b = wire.AppendString(wire.Comma(b), part)
-		}
-		b = append(b, ']')
+		b = appendStrings(wire.AppendKey(b, "missing"), m.Missing)
 	}
 	if m.Stale {
 		b = append(wire.AppendKey(b, "stale"), "true"...)

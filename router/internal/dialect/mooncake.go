@@ -17,7 +17,7 @@ func appendMooncakeDraft(b []byte, found *score.Result) []byte {
 		b = append(wire.Comma(b), w.Key...)
 		b = append(entries.append(b, w), '}')
 	}
-	b = append(b, '}')
+	b = appendDoubts(append(b, '}'), found.Doubts)
 	return append(appendCompleteness(b, &found.Completeness), '}')
 }
 
@@ -25,13 +25,14 @@ func appendMooncakeDraft(b []byte, found *score.Result) []byte {
 const maxRepeatedMarks = 8 << 10
 
 // appendMooncakeJSON appends a response of Mooncake's JSON conductor. Its top level may hold only tenants, so every
-// worker carries the marks. Only the first workers have entries in "missing".
+// worker carries the marks and its own doubts. Only the first workers have entries in "missing".
 func appendMooncakeJSON(b []byte, tenant string, l *request.Limits, found *score.Result) []byte {
 	marks := found.Completeness
 	end := endOfWorker(&marks)
 	repeats := max(1, maxRepeatedMarks/len(end))
 	b = append(wire.AppendKey(append(b, '{'), tenant), '{')
 	entries := repeater{found: found, format: appendHits}
+	var reasons reasonLists
 	for w := range listed(l, found) {
 		if repeats == 0 {
 			marks.Missing = nil
@@ -39,7 +40,11 @@ func appendMooncakeJSON(b []byte, tenant string, l *request.Limits, found *score
 		}
 		repeats--
 		b = append(wire.Comma(b), w.Key...)
-		b = append(entries.append(b, w), end...)
+		b = entries.append(b, w)
+		if found.Doubts != nil {
+			b = reasons.append(b, found.Doubts.Of(w))
+		}
+		b = append(b, end...)
 	}
 	return append(b, '}', '}')
 }

@@ -36,6 +36,14 @@ func packString(b []byte, s string) []byte {
 	return append(b, s...)
 }
 
+func packStrings(b []byte, list []string) []byte {
+	b = packArrayHead(b, len(list))
+	for _, s := range list {
+		b = packString(b, s)
+	}
+	return b
+}
+
 // packKey is packString for a constant of up to 31 bytes. The compiler inlines it, and copies the text without a call.
 func packKey(b []byte, key string) []byte {
 	return append(append(b, msgpcode.FixedStrLow|byte(len(key))), key...)

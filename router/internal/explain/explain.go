@@ -3,6 +3,7 @@
 package explain
 
 import (
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/request"
 	"github.com/kvcluster/kvcluster/router/internal/score"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -43,6 +44,8 @@ type Explanation struct {
 	Subject
 	// Completeness is left to the caller, who gets it from Searcher.End.
 	Completeness score.Marks
+	// Doubts is left to the caller too.
+	Doubts []api.Doubt
 
 	path
 	stops []stop

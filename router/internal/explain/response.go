@@ -41,6 +41,7 @@ func (e *Explanation) Response() api.Explanation {
 		Path:      make([]api.Block, len(e.states)),
 		Partial:   e.Completeness.Partial,
 		Stale:     e.Completeness.Stale,
+		Doubts:    e.Doubts,
 	}
 	for _, s := range e.stops {
 		stop := api.Stop{Count: s.count, Block: s.block, Reason: s.causes[0].reason}
@@ -90,6 +91,9 @@ func (e *Explanation) AppendText(b []byte) []byte {
 		for _, c := range s.causes {
 			b = fmt.Appendf(b, "  - %s: %s\n", c.reason, client.Printable(c.text))
 		}
+	}
+	for _, d := range e.Doubts {
+		b = fmt.Appendf(b, "the score may be %s (%s): %s\n", d.Direction(), d.Reason, d.Text)
 	}
 	if e.Completeness.Partial {
 		b = fmt.Appendf(b, "partial response, missing: %s\n", client.Printable(strings.Join(e.Completeness.Missing, ", ")))

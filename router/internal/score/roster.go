@@ -60,6 +60,9 @@ type Roster struct {
 	uncredited []indexer.Slot // dead or joining
 	// missing has the ranks that every response names, at most one more than it lists.
 	missing []Place
+	doubted []catalog.Doubts              // by place
+	doubts  *Doubts                       // of doubted; nil = none
+	merged  *atomic.Pointer[mergedDoubts] // the latest result of doubtsWith
 }
 
 // Values of Roster.settled that no pin reaches.
@@ -131,6 +134,8 @@ func (n *Names) emptyRoster(v *catalog.View, g *catalog.Group, workers int) *Ros
 		holders: make([]holder, 0, slots),
 		matched: make([]atomic.Uint64, (slots+63)/64),
 		settled: make([]uint64, 0, slots),
+		doubted: make([]catalog.Doubts, 0, slots),
+		merged:  new(atomic.Pointer[mergedDoubts]),
 		queries: &n.group(g.ID, v.Index).queries,
 	}
 }
@@ -138,6 +143,7 @@ func (n *Names) emptyRoster(v *catalog.View, g *catalog.Group, workers int) *Ros
 func (r *Roster) finish() {
 	r.Table = sync.OnceValue(r.newTable)
 	r.listExceptions()
+	r.doubts = newDoubts(r.Workers, r.doubted)
 }
 
 // newRoster passes over all workers of the view. If that lacks the group, the roster is empty.
@@ -167,6 +173,7 @@ func (n *Names) addWorker(r *Roster, w catalog.Worker, keys []byte) []byte {
 		r.Ranks = append(r.Ranks, Rank{Number: rank.Rank, worker: int32(len(r.Workers))})
 		r.holders = append(r.holders, holder{slot: indexer.Slot(rank.Slot), usage: n.usageOf(r.Group.ID, rank)})
 		r.settled = append(r.settled, settledAt(r.Group, rank))
+		r.doubted = append(r.doubted, r.Group.Doubts(rank))
 	}
 	r.Workers = append(r.Workers, Worker{w.Instance, slices.Clip(keys[start:]), first, Place(len(r.Ranks))})
 	return keys
@@ -184,6 +191,7 @@ func (r *Roster) copyWorkers(old *Roster, first, end int) {
 	r.Ranks = append(r.Ranks, old.Ranks[from:to]...)
 	r.holders = append(r.holders, old.holders[from:to]...)
 	r.settled = append(r.settled, old.settled[from:to]...)
+	r.doubted = append(r.doubted, old.doubted[from:to]...)
 	for i := first + workerShift; i < len(r.Workers); i++ {
 		r.Workers[i].First += placeShift
 		r.Workers[i].End += placeShift
@@ -249,7 +257,7 @@ func (n *Names) withWorkers(old *Roster, v *catalog.View, g *catalog.Group, chan
 	return r
 }
 
-// withStandings shares all but the standings. A failover makes hundreds of views, in which nothing else changes.
+// withStandings shares all but the standings and doubts. A failover makes hundreds of views, in which nothing else changes.
 func (r *Roster) withStandings(v *catalog.View, g *catalog.Group, changed []uint32) *Roster {
 	next := *r
 	next.Group = g
@@ -270,7 +278,22 @@ func (r *Roster) withStandings(v *catalog.View, g *catalog.Group, changed []uint
 		next.listExceptions()
 	}
 	next.deriveWords(r.words, changed)
+	next.deriveDoubts(changed)
 	return &next
+}
+
+// deriveDoubts updates the doubts of some slots, in a copy of a roster.
+func (r *Roster) deriveDoubts(changed []uint32) {
+	r.merged = new(atomic.Pointer[mergedDoubts])
+	doubtsOf := func(slot uint32) catalog.Doubts { return r.Group.Doubts(r.Group.Rank(slot)) }
+	if !slices.ContainsFunc(changed, func(slot uint32) bool { return doubtsOf(slot) != r.doubted[r.places[slot]] }) {
+		return
+	}
+	r.doubted = slices.Clone(r.doubted)
+	for _, slot := range changed {
+		r.doubted[r.places[slot]] = doubtsOf(slot)
+	}
+	r.doubts = newDoubts(r.Workers, r.doubted)
 }
 
 func settledAt(g *catalog.Group, rank *catalog.Rank) uint64 {

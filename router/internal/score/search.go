@@ -14,6 +14,8 @@ type Result struct {
 	Roster *Roster
 	// Details are the requested tables that the index has supplied.
 	Details indexer.Details
+	// Doubts has the ranks whose scores may be wrong, or is nil.
+	Doubts *Doubts
 	// Hinted is set if a score comes from a peer's dump.
 	Hinted bool
 	// Completeness is left to the caller, who gets it from Searcher.End.
@@ -79,6 +81,7 @@ func (s *Searcher) Search(g *catalog.Group, q *request.Query, want indexer.Detai
 		found.Roster.queries.Add(1)
 	}
 	s.collect(results, before)
+	s.findDoubts(before)
 	for _, p := range found.Roster.missing { // they may hold the prompt, whatever their scores
 		s.noteBehindAt(p)
 	}
@@ -88,6 +91,19 @@ func (s *Searcher) Search(g *catalog.Group, q *request.Query, want indexer.Detai
 	s.applyLimits(&q.Limits)
 	found.Hinted = slices.ContainsFunc(s.hinted, found.Has)
 	return found
+}
+
+// findDoubts sets the result's doubts. before is a view from before the read.
+func (s *Searcher) findDoubts(before *catalog.View) {
+	roster := s.found.Roster
+	doubts := roster.doubtsWith(s.uncommitted)
+	if earlier, ok := before.GroupByID(roster.Group.ID); ok && earlier != roster.Group && len(roster.Ranks) > 0 {
+		doubts = roster.withEnded(doubts, earlier)
+	}
+	s.found.Doubts = doubts
+	if doubts != nil && s.behind.lost.Ranks == 0 {
+		s.behind.lost = doubts.EventsLost()
+	}
 }
 
 // read scores all paths in one call. They have the options of template.

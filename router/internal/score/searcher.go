@@ -75,11 +75,15 @@ type Searcher struct {
 	keys      []uint64 // scratch for sequence hashes and selection keys
 	hinted    []Place  // ranks whose scores a peer's dump raised
 
+	uncommitted *catalog.Uncommitted // see Begin
+
 	longest int // the most blocks of any prompt, for which the buffers have grown
 }
 
-// Begin starts a request. The backlogs that can affect it make its response partial, and lost describes its group.
-func (s *Searcher) Begin(ctx context.Context, backlogs []api.Backlog, lost api.EventsLost) {
+// Begin starts a request. The backlogs that can affect it make its response partial. lost and uncommitted are
+// the doubts that the catalog lacks during an upgrade.
+func (s *Searcher) Begin(ctx context.Context, backlogs []api.Backlog, lost api.EventsLost, uncommitted *catalog.Uncommitted) {
+	s.uncommitted = uncommitted
 	s.behind.backlogs = backlogs
 	s.behind.lost = lost
 	s.Reader.Begin(ctx)

@@ -2,6 +2,7 @@ package pressure
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -41,13 +42,35 @@ func (m *Monitor) Struggles(name string) bool {
 	return !member.Quarantine.IsZero() || len(latest.Backlogs) > 0 || latest.Overloaded
 }
 
-// AppendCleared appends the recently cleared ranks of this node and of the other members.
+// AppendCleared appends the uncommitted doubts of this node and of the other members.
 func (m *Monitor) AppendCleared(dst []ingest.Cleared) []ingest.Cleared {
 	dst = m.node().Ingest().AppendCleared(dst)
 	for x := range m.notices.valid {
 		dst = append(dst, x.Cleared...)
 	}
 	return dst
+}
+
+// UncommittedDoubts returns the same doubts by worker, as of the latest sample. It returns nil if there are none.
+func (m *Monitor) UncommittedDoubts() *catalog.Uncommitted { return m.uncommitted.Load() }
+
+// sampleDoubts replaces the result of UncommittedDoubts only if it has changed, because queries cache what they derive.
+func (m *Monitor) sampleDoubts() {
+	all := map[string]catalog.Doubts{}
+	for _, c := range m.AppendCleared(nil) {
+		for instance, d := range c.Doubts {
+			all[instance] |= d
+		}
+		for _, instance := range c.Instances { // all that release 1.1 sends
+			all[instance] |= catalog.DoubtEventsLost
+		}
+	}
+	switch old := m.uncommitted.Load(); {
+	case len(all) == 0:
+		m.uncommitted.Store(nil)
+	case old == nil || !maps.Equal(old.ByInstance, all):
+		m.uncommitted.Store(&catalog.Uncommitted{ByInstance: all})
+	}
 }
 
 func (m *Monitor) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []cluster.Backlog {

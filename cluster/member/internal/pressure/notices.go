@@ -15,7 +15,7 @@ import (
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 
-// A node that is behind, or has cleared ranks after a loss, notifies all members, so that each marks its
+// A node that is behind, or has doubts that the catalog cannot carry yet, notifies all members, so that each marks its
 // responses. The notices bypass Raft, because an overloaded node cannot afford a commit for each stream.
 // Nodes before release 0.4 reject the method and mark nothing.
 const (

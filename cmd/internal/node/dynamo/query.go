@@ -24,6 +24,24 @@ const (
 type queryMemory struct {
 	plane.Scores
 	hashes []uint64
+	names  []plane.Rank // see withoutTooHigh
+}
+
+// withoutTooHigh returns a table's names, with nil for the ranks whose scores may be too high. Dynamo's response
+// cannot mark them. The result is valid until the next call.
+func (m *queryMemory) withoutTooHigh(names []plane.Rank, doubts []api.RankDoubt) []plane.Rank {
+	if !slices.ContainsFunc(doubts, func(d api.RankDoubt) bool { return d.TooHigh }) {
+		return names
+	}
+	m.names = append(m.names[:0], names...)
+	for _, d := range doubts {
+		for i := 0; d.TooHigh && i < len(names); i++ {
+			if d.Has(i) {
+				m.names[i] = nil
+			}
+		}
+	}
+	return m.names
 }
 
 // query appends the response to a request. After any failure that response has no scores, because an error would
@@ -80,7 +98,7 @@ func (q *QueryServer) score(scores *queryMemory, r plane.Request) bool {
 	if found.Partial || found.Stale {
 		q.counts.partial.Add(1)
 	}
-	names := q.namesOf(g, found.Table)
+	names := scores.withoutTooHigh(q.namesOf(g, found.Table), found.Doubts)
 	for i, run := range found.Runs {
 		var external uint64
 		if found.External != nil {

@@ -1,6 +1,7 @@
 package live
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -18,8 +19,16 @@ func StreamState(l api.Listener) string {
 	return l.Status
 }
 
-// Remarks returns what is known about a rank's stream, most urgent first.
+// Remarks returns what is known about a rank's stream, most urgent first, and then its doubts.
 func Remarks(l api.Listener) []string {
+	remarks := streamRemarks(l)
+	for _, d := range l.Doubts {
+		remarks = append(remarks, fmt.Sprintf("score may be %s (%s): %s", d.Direction(), d.Reason, d.Text))
+	}
+	return remarks
+}
+
+func streamRemarks(l api.Listener) []string {
 	switch state := StreamState(l); {
 	case state == unknown:
 		return []string{"no ingest node reports this stream"}

@@ -1,7 +1,7 @@
 // The prompt explorer: /query ranks the workers, and /explain details one of them.
 import { parse, request } from "./api.js";
 import { $, bar, cell, el, plural, update, whole } from "./dom.js";
-import { groupLabel } from "./workers.js";
+import { doubtText, groupLabel } from "./workers.js";
 
 const rankingSize = 10;
 const maxTriedGroups = 16;
@@ -92,7 +92,16 @@ function incomplete(response) {
   const notes = [];
   if (response.partial) notes.push(`Partial response; unavailable or behind: ${response.missing.join(", ")}`);
   if (response.stale) notes.push("Stale response; this node cannot confirm that its shard map is current.");
+  for (const d of response.doubts ?? []) {
+    notes.push(d.text ? `This score may be ${doubtText(d)}: ${d.text}.` : `Scores may be ${doubtText(d)} for ${doubtedWorkers(d)}.`);
+  }
   return notes.map((text) => el("p", { className: "warning" }, text));
+}
+
+function doubtedWorkers({ all, instances }) {
+  if (all) return "all workers";
+  const more = instances.length - rankingSize;
+  return instances.slice(0, rankingSize).join(", ") + (more > 0 ? ` and ${whole(more)} more` : "");
 }
 
 function rankingTable(ranking, tokens) {

@@ -29,7 +29,8 @@ export function flatten(workers, previous, seconds) {
       blocks: sum(Object.values(l.held ?? {})), events: l.events, rate: events && events / seconds,
       age: (l.last_event_age_ms ?? Infinity) / 1e3, lag: (l.lag_us ?? 0) / 1e6,
       notes: [l.last_error, ...(l.warnings ?? [])].filter(Boolean).join("; "),
-      info: [unknown && "no ingest node reports this stream", w.draining && "draining", ...(l.notes ?? [])].filter(Boolean).join("; "),
+      info: [unknown && "no ingest node reports this stream", w.draining && "draining", ...(l.notes ?? []),
+        ...(l.doubts ?? []).map((d) => `score may be ${doubtText(d)}: ${d.text}`)].filter(Boolean).join("; "),
     };
   }));
 }
@@ -70,6 +71,7 @@ function row(r, _, page) {
       r.info && el("div", { className: "muted" }, remark(r, "info", page))));
 }
 
+export const doubtText = (d) => `${[d.too_low && "too low", d.too_high && "too high"].filter(Boolean).join(" or ")} (${d.reason})`;
 export const rankLabel = (r) => (r.multiRank || Number(r.rank) ? el("span", { className: "muted" }, ` rank ${r.rank}`) : "");
 export const groupLabel = ({ model, group }) => (group === "default" ? model : `${model} (${group})`);
 
