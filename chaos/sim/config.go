@@ -13,6 +13,8 @@ type Config struct {
 	Slow       bool // the index has latency (slow.go)
 	Lanes      int  // of the tree or a slow index; 0 = 1
 	Loops      int  // event loops of each node; 0 = 1
+	// MaxProtocol keeps the cluster at an earlier protocol, as an older member would. 0 = the latest.
+	MaxProtocol int
 	// Zones has one letter for each of the first nodes, which is its zone.
 	Zones string
 	// Machines does the same for their machines. If it is set, each further node has a machine of its own.

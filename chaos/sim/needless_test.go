@@ -9,6 +9,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // await is like within, but without traffic.
@@ -33,8 +34,10 @@ func TestRestoredWorkerReportsNoLoss(t *testing.T) {
 		w.healAll()
 		w.traffic(10 * time.Second)
 		for _, n := range w.up() {
-			if cleared := n.member.AppendCleared(nil); len(cleared) > 0 {
-				w.fail("%s reports a loss of %v", n.name, cleared)
+			for _, e := range w.engines {
+				if d := n.doubts(e); d&catalog.DoubtEventsLost != 0 {
+					w.fail("%s reports %q for %s", n.name, d, e.id)
+				}
 			}
 		}
 	})

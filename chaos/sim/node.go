@@ -159,7 +159,7 @@ func (n *node) start(bootstrap bool) error {
 	})
 	m, err := member.New(member.Config{
 		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone, Machine: n.machine, Weight: w.cfg.Weights[n.name]},
-		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas,
+		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas, MaxProtocol: w.cfg.MaxProtocol,
 		Ingest: ingest.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,
 			ProbeAfter: 500 * time.Millisecond, ProbeMax: 2 * time.Second, ReplayTimeout: time.Second, CursorEvery: 200 * time.Millisecond,

@@ -14,7 +14,11 @@ func wantLosses(w *world, losses uint64) {
 	rank := w.source("w1").Ranks[0]
 	equal(w.t, "losses", rank.Counters.Degraded, losses)
 	equal(w.t, "reported as cleared", !rank.LastCleared.IsZero(), losses > 0)
-	equal(w.t, "groups whose responses are marked", uint64(len(w.m.AppendCleared(nil))), min(losses, 1))
+	marked := 0
+	for _, c := range w.m.AppendCleared(nil) {
+		marked += c.Ranks
+	}
+	equal(w.t, "ranks that responses report", uint64(marked), min(losses, 1))
 }
 
 func TestFailoverThatClearsAWorkerIsALoss(t *testing.T) {

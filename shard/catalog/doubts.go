@@ -98,6 +98,14 @@ func (d Doubts) Each(yield func(Doubts) bool) {
 // Reason describes a single doubt.
 func (d Doubts) Reason() Reason { return reasons[d] }
 
+// Direction returns the directions of all the set's reasons.
+func (d Doubts) Direction() (all Direction) {
+	for one := range d.Each {
+		all |= one.Reason().Direction
+	}
+	return all
+}
+
 // Names returns the names of the set's reasons.
 func (d Doubts) Names() (names []string) {
 	for one := range d.Each {
