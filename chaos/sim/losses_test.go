@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -33,9 +34,9 @@ func testEventsLostSurvivesFailovers(t *testing.T, protocol int) {
 		w.engineLoses(&Step{})
 		w.within(10*time.Second, unreported)
 		for _, n := range w.nodes {
-			w.traffic(3 * time.Second)
+			w.tick(3 * time.Second) // without traffic, whose evictions would end the doubt
 			n.kill()
-			w.traffic(5 * time.Second) // its notices expire
+			w.tick(5 * time.Second) // its notices expire
 			w.within(time.Second, unreported)
 			if w.failed() {
 				return
@@ -43,4 +44,59 @@ func testEventsLostSurvivesFailovers(t *testing.T, protocol int) {
 			w.restart(n)
 		}
 	})
+}
+
+// Nothing but the catalog remembers dropped blocks across planned restarts of one node and of all.
+func TestDoubtSurvivesRestarts(t *testing.T) {
+	inWorld(t, Config{Seed: 1, Nodes: 3, Engines: 1, Partitions: 4, Replicas: 2}, false, func(w *world) {
+		e := w.engines[0]
+		differs := func(want catalog.Doubts) func() string {
+			return func() string {
+				for _, n := range w.up() {
+					if got := n.doubts(e); got != want {
+						return fmt.Sprintf("%s reports the doubts %q, want %q", n.name, got, want)
+					}
+				}
+				return ""
+			}
+		}
+		w.traffic(2 * time.Second)
+		w.within(time.Second, differs(0))
+		w.tick(time.Second) // no query is under way
+		for _, n := range w.up() {
+			n.member.Node().Ingest().Shed(0.5, nil)
+		}
+		w.tick(staleness)
+		w.check(differs(catalog.DoubtMemoryLimit)())
+		incarnations := w.incarnationIDs()
+		for _, nodes := range [][]*node{w.nodes[:1], w.nodes[1:2], w.nodes[2:], w.nodes} {
+			for _, n := range nodes {
+				n.shutDown()
+			}
+			for _, n := range nodes {
+				w.await(endsWithin, func() string { return unless(n.gone, n.name+" does not end") })
+			}
+			for _, n := range nodes {
+				w.restart(n)
+			}
+			w.tick(10 * time.Second)
+			if !slices.Equal(incarnations, w.incarnationIDs()) {
+				w.fail("the worker has started over")
+			}
+			w.check(differs(catalog.DoubtMemoryLimit)())
+		}
+		e.restart()
+		w.batch(e)
+		w.tick(5 * time.Second)
+		w.check(differs(0)())
+	})
+}
+
+// doubts returns what the process's responses say about an engine.
+func (p *process) doubts(e *engine) catalog.Doubts {
+	worker, ok := p.member.Node().View().Catalog.Worker(e.id)
+	if !ok {
+		return 0
+	}
+	return p.member.UncommittedDoubts().Doubts(worker.Group, &worker.Ranks[0])
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/model"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 const (
@@ -114,37 +113,9 @@ func (w *world) checkDrops() {
 		w.fail("%v after the memory limit ended: %s", quietFor, problem)
 	}
 	for _, e := range w.engines {
-		shed := w.shedOf(e)
-		w.counts.Shed += shed
-		if shed > 0 {
-			w.requireDoubt(e, shed)
-		}
+		w.counts.Shed += w.shedOf(e)
 		e.restart()
 	}
-}
-
-// requireDoubt fails the run unless every node says that the scores of an engine with dropped blocks may be too low.
-func (w *world) requireDoubt(e *engine, shed int) {
-	problem := w.awaitAll(quietFor, func() string {
-		for _, n := range w.up() {
-			if d := n.doubts(e); d.Direction()&catalog.TooLow == 0 && w.shedOf(e) > 0 {
-				return fmt.Sprintf("%s has the doubts %q", n.name, d)
-			}
-		}
-		return ""
-	})
-	if problem != "" {
-		w.fail("the index lacks %d blocks of %s, but %s", shed, e.id, problem)
-	}
-}
-
-// doubts returns what the process's responses say about an engine.
-func (p *process) doubts(e *engine) catalog.Doubts {
-	worker, ok := p.member.Node().View().Catalog.Worker(e.id)
-	if !ok {
-		return 0
-	}
-	return p.member.UncommittedDoubts().Doubts(worker.Group, &worker.Ranks[0])
 }
 
 // shedOf counts the blocks of an engine that the cluster has dropped permanently.

@@ -5,7 +5,9 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
 // doubtReport is the state of a slot's report to the catalog. Package internal/doubt describes the mechanism.
@@ -34,6 +36,22 @@ func (sl *slot) tickDoubts(now time.Time) {
 	}
 	command := state.SetDoubts{Instance: s.spec.Instance, Rank: sl.rank, Life: sl.Reg.Life, Tenure: s.epoch, Doubts: want}
 	l.propose(&sl.doubts.proposal, command, l.cfg.RetryMax, func(done func(error)) { l.m.deps.SetDoubts(command, done) }, nil)
+}
+
+// unknownIn reports whether the decoder has skipped events that may have changed any block. An engine's store to an
+// unknown medium is only an unusable store.
+func (sl *slot) unknownIn(skipped engine.SkipCounts) bool {
+	return skipped[engine.SkipUnknownTag] > 0 || sl.Dumps && skipped[engine.SkipMedium] > 0
+}
+
+// doubtSkipped raises the doubts that follow from the events that the decoder has skipped in a batch or a dump.
+func (sl *slot) doubtSkipped(skipped engine.SkipCounts) {
+	if sl.unknownIn(skipped) {
+		sl.Doubts.Raise(catalog.DoubtUnknownEvents, indexer.AllTiers.Mask())
+	}
+	if sl.Reg.DynamoPublisher != 0 && skipped[engine.SkipIgnored] > 0 { // those of a Mamba group
+		sl.Doubts.Set(catalog.DoubtUntrackedGroup, true)
+	}
 }
 
 // doubtsCommitted reports whether the catalog has all of the slot's doubts. The marks of a stream that is catching up

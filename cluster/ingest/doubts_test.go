@@ -1,37 +1,44 @@
 package ingest
 
 import (
+	"bytes"
+	"fmt"
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport/engine"
+	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
-// runDoubts runs a test in which slots report their standings and doubts.
+// reportsDoubts makes the slots report their standings and doubts.
+func reportsDoubts(_ *Config, d *Deps) {
+	w := d.Log.(*world)
+	d.SetStanding = func(instance string, rank uint32, incarnation, _ uint64, s catalog.Standing, done func(error)) {
+		w.command(func(at uint64) error { return w.catalog.SetStanding(at, instance, rank, incarnation, s) }, done)
+	}
+	d.SetDoubts = func(c state.SetDoubts, done func(error)) {
+		w.command(func(at uint64) error { return w.catalog.SetDoubts(at, c.Instance, c.Rank, c.Life, c.Doubts) }, done)
+	}
+}
+
 func runDoubts(t *testing.T, opts []option, test func(w *world)) {
 	t.Helper()
 	runWith(t, append(opts, reportsDoubts), test)
 }
 
-func reportsDoubts(_ *Config, d *Deps) {
-	current := d.Log.(*world)
-	d.SetStanding = func(instance string, rank uint32, incarnation, _ uint64, s catalog.Standing, done func(error)) {
-		current.command(func(at uint64) error { return current.catalog.SetStanding(at, instance, rank, incarnation, s) }, done)
-	}
-	d.SetDoubts = func(c state.SetDoubts, done func(error)) {
-		current.command(func(at uint64) error { return current.catalog.SetDoubts(at, c.Instance, c.Rank, c.Life, c.Doubts) }, done)
-	}
-}
-
+// doubts returns those of the first worker.
 func (w *world) doubts() catalog.Doubts {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	worker, _ := w.catalog.View().Worker("w1")
+	worker := w.catalog.View().Workers()[0]
 	return worker.Group.Doubts(&worker.Ranks[0])
 }
 
-// wantDoubts checks the doubts of w1. New ones must appear within the staleness bound, and old ones may linger.
+// wantDoubts checks the doubts of the first worker. New ones must appear within the staleness bound, and old ones may linger.
 func (w *world) wantDoubts(when string, want catalog.Doubts) {
 	w.t.Helper()
 	w.wait(250 * time.Millisecond)
@@ -131,5 +138,130 @@ func TestKeptBlocksAreInDoubtUntilAClear(t *testing.T) {
 		w.wantDoubts("lost", catalog.DoubtDegraded|catalog.DoubtMissedStores)
 		e.publish(batch(cleared()))
 		w.wantDoubts("cleared", 0)
+	})
+}
+
+// Each cause marks the worker, survives a failover, and ends.
+func TestCausesOfDoubt(t *testing.T) {
+	publish := func(events ...encode.Event) func(*world, *mockEngine) {
+		return func(_ *world, e *mockEngine) { e.publish(batch(events...)) }
+	}
+	evict := func(medium string) func(*world, *mockEngine) {
+		return func(w *world, e *mockEngine) { w.replaceCache(e, medium) }
+	}
+	restart := func(w *world, e *mockEngine) {
+		e.restart(0)
+		e.publish(batch(store("", "ab")))
+		w.settle()
+	}
+	sized := func(size uint32, ev encode.Event) encode.Event {
+		ev.BlockSize = size
+		ev.Tokens = ev.Tokens[:len(ev.Hashes)*int(size)]
+		return ev
+	}
+	hashOnly := func(paths ...string) encode.Event {
+		return encode.Event{Kind: engine.Stored, Medium: "CPU", Group: -1, Hashes: remove(paths...).Hashes}
+	}
+	window := of(0, "sliding_window", store("", "ab"))
+	window.SlidingWindow = 2 * testBlock
+	unknown := encode.Event{Raw: append([]byte{0x91, 0xa0 | 10}, "BlockMoved"...)}
+	for name, c := range map[string]struct {
+		cause, end func(*world, *mockEngine)
+		want       catalog.Doubts
+	}{
+		"dropped blocks": {func(w *world, e *mockEngine) {
+			e.publish(batch(store("", "abc")))
+			w.settle()
+			w.m.Shed(0.5, nil)
+		}, evict(""), catalog.DoubtMemoryLimit},
+		"unknown event":  {publish(store("", "ab"), unknown), publish(cleared()), catalog.DoubtUnknownEvents},
+		"unusable store": {publish(store("", "ab"), sized(3, store("", "xy"))), evict(""), catalog.DoubtUnusableStores},
+		"clear without a tier": {
+			publish(store("", "ab"), on("CPU", store("", "ab")), cleared()),
+			func(w *world, e *mockEngine) { w.replaceCache(e, "CPU") },
+			catalog.DoubtClearedTiers,
+		},
+		"no full attention": {publish(window), restart, catalog.DoubtNoFullAttention},
+		"chunked attention": {
+			publish(fullStore("", "ab"), of(1, "chunked_local_attention", store("", "ab"))),
+			restart,
+			catalog.DoubtChunkedAttention,
+		},
+		"hits inside blocks": {func(_ *world, e *mockEngine) {
+			e.publish(batch(fullStore("", "ab"), of(1, "mamba", store("a", "b"))))
+			e.publish(batch(sized(2, fullStore("ab", "c"))))
+		}, restart, catalog.DoubtPartialBlocks},
+		"hash-only chunks": {func(_ *world, e *mockEngine) {
+			e.publish(batch(store("", "xy"), hashOnly("xy")))
+			e.publish(batch(store("", "abcd"), hashOnly("ab", "abcd")))
+			e.publish(batch(store("", "z")))
+		}, restart, catalog.DoubtHashOnlyChunks},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+				e := w.engine("e1", true)
+				w.register("w1", e)
+				w.wantDoubts("empty", 0)
+				c.cause(w, e)
+				w.wantDoubts("after the cause", c.want)
+				x.move(func() {})
+				w.wait(time.Hour)
+				w.wantDoubts("after a failover", c.want)
+				c.end(w, e)
+				w.wantDoubts("after its end", 0)
+			})
+		})
+	}
+}
+
+func TestTierWithoutRemovalsIsInDoubt(t *testing.T) {
+	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+		e := w.chunkedEngine()
+		e.converse(w, 0, 4)
+		w.wantDoubts("stored", catalog.DoubtNoRemovals)
+		w.m.LimitCaches(w.t.Context(), 2*conversationBlocks, nil)
+		x.move(func() {})
+		w.wantDoubts("expired", catalog.DoubtNoRemovals|catalog.DoubtExpired)
+		e.publishEvent(encode.Event{Kind: engine.Removed, Medium: "cpu", Group: -1, Hashes: []uint64{2}})
+		w.wantDoubts("after a removal", catalog.DoubtExpired)
+		e.restart(0)
+		e.publishEvent(cleared())
+		w.wantDoubts("after a restart", 0)
+	})
+}
+
+func TestDumpEndsTheDoubtsOfADynamoWorker(t *testing.T) {
+	runDynamo(t, func(f *dynamoFleet) {
+		d := f.start(1, 0, cached(indexer.Device, 1, 0, 5))
+		f.wantDoubts("loaded", 0)
+		frames := d.Record(evicted(indexer.Device, 1, 4, 5))
+		frames[3] = bytes.Replace(frames[3], []byte("removed"), []byte("demoted"), 1)
+		d.e.sendRaw(frames...)
+		f.wantDoubts("unknown event", catalog.DoubtUnknownEvents)
+		f.m.Shed(1, nil)
+		f.wantDoubts("dropped", catalog.DoubtUnknownEvents|catalog.DoubtMemoryLimit)
+		f.wait(time.Minute)
+		d.want(1, 4)
+		f.wantDoubts("dumped", 0)
+	}, reportsDoubts)
+}
+
+func TestDeadWorkersLoseTheirBlocksFirst(t *testing.T) {
+	runDoubts(t, nil, func(w *world) {
+		engines := []*mockEngine{w.engine("e1", true), w.engine("e2", true)}
+		for i, e := range engines {
+			w.register(fmt.Sprint("w", i+1), e)
+			e.publish(batch(store("", "abcdefgh"[:4+4*i])))
+		}
+		w.settle()
+		engines[0].disconnect()
+		w.wait(time.Minute)
+		for _, want := range [][2]uint64{{1, 8}, {0, 6}} { // a quarter of 12 blocks, and of the remaining 9
+			budget.Excess{Share: 0.25}.Free(w.m.caches(w.t.Context(), anyRank), w.m.caches(w.t.Context(), deadRank))
+			w.settle()
+			equal(t, "blocks of the dead and the live worker", [2]uint64{w.rank("w1", 0).Translator.Mapped, w.rank("w2", 0).Translator.Mapped}, want)
+		}
+		engines[0].connect()
+		w.wantDoubts("the dead worker has returned", catalog.DoubtMemoryLimit)
 	})
 }

@@ -10,6 +10,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
@@ -204,6 +206,10 @@ func (r *replay) beginLoad(now time.Time) {
 	sl.N.Shed += d.cache.Omitted
 	sl.BeginLoad(d.Seq)
 	sl.Lacks = d.cache.Omitted > 0 || d.restricted
+	if sl.Lacks {
+		sl.Doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
+	}
+	sl.doubtSkipped(d.cache.Skipped)
 	sl.heal.Demand = dump.Demand{}
 	d.uncompared = sl.Tr.BeginRetain()
 }

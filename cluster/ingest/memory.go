@@ -11,6 +11,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/internal/losses"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 const (
@@ -28,9 +29,7 @@ func (m *Manager) Usage() budget.Usage { return *m.usage.Load() }
 func (m *Manager) KeepBudget(ctx context.Context, index indexer.Index, drop func(context.Context, budget.Excess)) {
 	if drop == nil {
 		drop = func(ctx context.Context, e budget.Excess) {
-			if limit, ok := e.CacheLimit(m.CacheSizes(ctx, nil)); ok {
-				m.LimitCaches(ctx, limit, nil)
-			}
+			e.Free(m.caches(ctx, anyRank), m.caches(ctx, deadRank))
 		}
 	}
 	k := budget.Keeper{
@@ -92,9 +91,31 @@ func (m *Manager) economize(ctx context.Context) {
 // CacheSizes returns the blocks that each rank has in the partitions for which in returns true (nil = all).
 // It omits the ranks of a loop that does not respond in time.
 func (m *Manager) CacheSizes(ctx context.Context, in func(indexer.PartitionID) bool) []uint64 {
+	return m.cacheSizes(ctx, anyRank, in)
+}
+
+// DeadCacheSizes is CacheSizes for the ranks that are dead.
+func (m *Manager) DeadCacheSizes(ctx context.Context, in func(indexer.PartitionID) bool) []uint64 {
+	return m.cacheSizes(ctx, deadRank, in)
+}
+
+func anyRank(*slot) bool     { return true }
+func deadRank(sl *slot) bool { return sl.Reg.Standing == catalog.Dead }
+
+func (m *Manager) caches(ctx context.Context, of func(*slot) bool) budget.Caches {
+	return budget.Caches{
+		Sizes: func() []uint64 { return m.cacheSizes(ctx, of, nil) },
+		Limit: func(blocks uint64) { m.limitCaches(ctx, of, blocks, nil) },
+	}
+}
+
+func (m *Manager) cacheSizes(ctx context.Context, of func(*slot) bool, in func(indexer.PartitionID) bool) []uint64 {
 	var mu sync.Mutex
 	var sizes []uint64
 	m.visitSlots(ctx, func(sl *slot) (changed bool) {
+		if !of(sl) {
+			return false
+		}
 		n := sl.Size(in)
 		mu.Lock()
 		defer mu.Unlock()
@@ -109,7 +130,19 @@ func (m *Manager) CacheSizes(ctx context.Context, in func(indexer.PartitionID) b
 // LimitCaches makes each rank drop what exceeds a number of blocks in the partitions for which in returns true
 // (nil = all). It waits a short time for the owners, so that the caller's next measurement shows the effect.
 func (m *Manager) LimitCaches(ctx context.Context, blocks uint64, in func(indexer.PartitionID) bool) {
+	m.limitCaches(ctx, anyRank, blocks, in)
+}
+
+// LimitDeadCaches is LimitCaches for the ranks that are dead.
+func (m *Manager) LimitDeadCaches(ctx context.Context, blocks uint64, in func(indexer.PartitionID) bool) {
+	m.limitCaches(ctx, deadRank, blocks, in)
+}
+
+func (m *Manager) limitCaches(ctx context.Context, of func(*slot) bool, blocks uint64, in func(indexer.PartitionID) bool) {
 	m.visitSlots(ctx, func(sl *slot) (changed bool) {
+		if !of(sl) {
+			return false
+		}
 		size := sl.Size(in)
 		return size > blocks && sl.shed(float64(size-blocks)/float64(size), in)
 	})
@@ -128,7 +161,11 @@ func (m *Manager) Shed(share float64, in func(indexer.PartitionID) bool) {
 }
 
 func (sl *slot) shed(share float64, in func(indexer.PartitionID) bool) (dropped bool) {
-	return !sl.src.hand.phase.Buffers() && sl.Shed(share, in)
+	dropped = !sl.src.hand.phase.Buffers() && sl.Shed(share, in)
+	if dropped { // a successor could not tell, so the catalog must know as soon as the owners do
+		sl.tickDoubts(sl.src.loop.tl.Now())
+	}
+	return dropped
 }
 
 // visitSlots calls visit for every slot with a translator, on the slot's loop. The calls continue if ctx or

@@ -201,6 +201,9 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 			}
 		}
 	}
+	if b.Skipped != (engine.SkipCounts{}) { // after the events, because a skipped one may have followed a clear
+		sl.doubtSkipped(b.Skipped)
+	}
 	if b.LostRemovals > 0 {
 		sl.N.LostRemoval += uint64(b.LostRemovals)
 		sl.Missed = true
@@ -232,7 +235,7 @@ func (sl *slot) countBatch(skipped engine.SkipCounts, now time.Time) {
 	for i, n := range skipped {
 		sl.N.Skipped[i] += uint64(n)
 	}
-	if sl.Dumps && skipped[engine.SkipUnknownTag]+skipped[engine.SkipMedium] > 0 {
+	if sl.unknownIn(skipped) {
 		sl.report.UnknownAt = now
 	}
 }

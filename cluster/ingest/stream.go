@@ -9,6 +9,8 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine"
 )
 
@@ -327,6 +329,9 @@ func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
 		if removes && st.used() {
 			st.do(st.Clear(st.facts(), sequence.Unreadable, seq+1, "a batch with removals names no rank"))
 			return
+		}
+		for _, each := range st.slots {
+			each.Doubts.Raise(catalog.DoubtUnusableStores, indexer.AllTiers.Mask())
 		}
 	}
 	st.advance(seq, in.Digest)

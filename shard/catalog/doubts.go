@@ -38,6 +38,7 @@ const (
 	DoubtPoolAmbiguous
 	DoubtPoolUnlisted
 	DoubtAdapterReloaded
+	DoubtHashOnlyChunks
 	endOfDoubts
 )
 
@@ -84,6 +85,7 @@ var reasons = map[Doubts]Reason{
 	DoubtPoolAmbiguous:    {"pool_ambiguous", TooLow | TooHigh, "its engines' blocks do not show which of the pool's names or parts are theirs"},
 	DoubtPoolUnlisted:     {"pool_unlisted", TooLow | TooHigh, "the master does not list the keys that may have come or gone without an event"},
 	DoubtAdapterReloaded:  {"adapter_reloaded", TooLow, "an adapter was loaded anew, and some of its dropped blocks may be valid"},
+	DoubtHashOnlyChunks:   {"hash_only_chunks", TooLow, "a lower tier names only the last block of each chunk"},
 }
 
 // Each yields the set's doubts one by one. It omits those of a later release.
@@ -97,14 +99,6 @@ func (d Doubts) Each(yield func(Doubts) bool) {
 
 // Reason describes a single doubt.
 func (d Doubts) Reason() Reason { return reasons[d] }
-
-// Direction returns the directions of all the set's reasons.
-func (d Doubts) Direction() (all Direction) {
-	for one := range d.Each {
-		all |= one.Reason().Direction
-	}
-	return all
-}
 
 // Names returns the names of the set's reasons.
 func (d Doubts) Names() (names []string) {

@@ -17,10 +17,7 @@ type Excess struct {
 //
 // ok is false if most of the index belongs to other ranks, as while they fail over. These few cannot make up for them.
 func (e Excess) CacheLimit(sizes []uint64) (blocks uint64, ok bool) {
-	total := uint64(0)
-	for _, n := range sizes {
-		total += n
-	}
+	total := sum(sizes)
 	if total < e.Held/4 {
 		return 0, false
 	}
@@ -33,4 +30,40 @@ func (e Excess) CacheLimit(sizes []uint64) (blocks uint64, ok bool) {
 		keep -= n
 	}
 	return 0, false
+}
+
+// Caches is a set of ranks whose blocks a node can have dropped.
+type Caches struct {
+	Sizes func() []uint64     // the blocks of each rank
+	Limit func(blocks uint64) // makes each rank drop what exceeds that size
+}
+
+// Free has the excess dropped. The caches of dead workers, which are a part of all, go first: no response credits them.
+func (e Excess) Free(all, dead Caches) {
+	sizes := all.Sizes()
+	if deadSizes := dead.Sizes(); sum(deadSizes) > 0 {
+		total := sum(sizes)
+		excess := e.Share * float64(total)
+		ofDead := Excess{Share: min(1, excess/float64(sum(deadSizes)))}
+		if limit, ok := ofDead.CacheLimit(deadSizes); ok {
+			dead.Limit(limit)
+		}
+		sizes = all.Sizes() // a rank may have been unable to drop
+		freed := total - min(total, sum(sizes))
+		if float64(freed) >= excess {
+			return
+		}
+		e.Share = (excess - float64(freed)) / float64(total-freed)
+		e.Held -= min(e.Held, freed)
+	}
+	if limit, ok := e.CacheLimit(sizes); ok {
+		all.Limit(limit)
+	}
+}
+
+func sum(sizes []uint64) (total uint64) {
+	for _, n := range sizes {
+		total += n
+	}
+	return total
 }

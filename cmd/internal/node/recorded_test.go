@@ -133,6 +133,33 @@ func queryOf(s recorded.Step) map[string]any {
 	return map[string]any{"model_name": "m", "token_ids": s.Tokens, "cache_salt": s.Salt, "lora_name": s.Lora, "multimodal": s.Multimodal}
 }
 
+// doubts returns the reasons that a query response gives for the worker.
+func (r *engineRig) doubts() string {
+	r.t.Helper()
+	var response api.Scores
+	r.post("/query", queryOf(recorded.Step{Tokens: recorded.Tokens{1}}), &response)
+	var reasons []string
+	for _, d := range response.Doubts {
+		reasons = append(reasons, d.Reason)
+	}
+	return strings.Join(reasons, ", ")
+}
+
+// recordedDoubts has the doubts at the end of a recording. All other recordings have none.
+var recordedDoubts = map[string]string{
+	"lmcache-builtin":        "no_removals",
+	"lmcache-cbor":           "no_removals",
+	"vllm-local":             "chunked_attention",
+	"vllm-mamba-only":        "no_full_attention",
+	"vllm-min-late-report":   "missed_stores",
+	"vllm-min-offload":       "cleared_tiers",
+	"vllm-min-short-report":  "uncertain_copies",
+	"vllm-min-window-only":   "no_full_attention",
+	"vllm-window-only":       "no_full_attention",
+	"vllm-window-only-long":  "no_full_attention",
+	"vllm-window-only-steps": "no_full_attention",
+}
+
 // With default settings, /query gives the hit lengths that vLLM and SGLang reported: never
 // more, and exactly for at least 99 % of the requests. Recorded full-attention prefixes are all exact.
 func TestRecordedStreams(t *testing.T) {
@@ -162,6 +189,10 @@ func TestRecordedStreams(t *testing.T) {
 					if got := r.fullAttention(step); got != *step.FullAttention {
 						r.t.Errorf("request %d: full-attention prefix %d, the engine holds %d", i, got, *step.FullAttention)
 					}
+				}
+				time.Sleep(time.Second)
+				if got := r.doubts(); got != recordedDoubts[name] {
+					r.t.Errorf("doubts %q, want %q", got, recordedDoubts[name])
 				}
 				allowed := len(steps) / 100
 				if name == "vllm-min-drafter" { // see TestDrafterIsPublishedLikeAWindow

@@ -37,7 +37,10 @@ func (r *Rank) listed() bool { return r.Dumps || r.Listed }
 func (r *Rank) ReviewDoubts(canReplay bool, now time.Time) catalog.Doubts {
 	d := catalog.DoubtJoining
 	if r.Phase.Writes() && r.Tr != nil {
-		d = r.currentDoubts(canReplay, now)
+		d = r.currentDoubts(canReplay)
+	}
+	if r.Loading() { // the dump has ended them, but is not applied yet
+		d |= r.lingering
 	}
 	// The first minutes after a clear have a name of their own, which is also a problem in the status.
 	incomplete := d & (catalog.DoubtJoining | catalog.DoubtMissedStores)
@@ -66,10 +69,10 @@ func (h *doubtHistory) linger(d catalog.Doubts, now time.Time) catalog.Doubts {
 // DoubtsLinger reports whether ReviewDoubts will soon end a doubt.
 func (r *Rank) DoubtsLinger() bool { return !r.endedAt.IsZero() }
 
-func (r *Rank) currentDoubts(canReplay bool, now time.Time) catalog.Doubts {
+func (r *Rank) currentDoubts(canReplay bool) catalog.Doubts {
 	ledger := &r.Doubts
 	stats := r.Tr.Stats()
-	r.reviewMissedStores(stats.Orphans, now)
+	r.reviewMissedStores(stats.Orphans)
 	ledger.Set(catalog.DoubtJoining, r.unheard(canReplay))
 	ledger.Set(catalog.DoubtDegraded, r.Degraded != "")
 	r.Events.ReviewDoubts(&stats)
@@ -88,7 +91,7 @@ func (r *Rank) unheard(canReplay bool) bool {
 	return !st.Cursor.Set && (!canReplay || st.ReplayFails())
 }
 
-func (r *Rank) reviewMissedStores(orphans uint64, now time.Time) {
+func (r *Rank) reviewMissedStores(orphans uint64) {
 	ledger := &r.Doubts
 	missed := (r.MissedBatches() || r.Short() && !r.Emptied) && !r.Listed
 	switch known := r.missedIn == r.Reg.Life; {
@@ -103,7 +106,7 @@ func (r *Rank) reviewMissedStores(orphans uint64, now time.Time) {
 	healing := orphans > 0 && r.Events.Heal.Active() && !r.Inheriting()
 	switch {
 	case !healing || r.Reg.IsPool():
-	case now.Sub(r.ShedAt) < ReportedFor:
+	case ledger.Has(catalog.DoubtMemoryLimit):
 		ledger.Raise(catalog.DoubtMemoryLimit, indexer.Device.Mask())
 	default:
 		ledger.Raise(catalog.DoubtMissedStores, indexer.Device.Mask())

@@ -10,6 +10,7 @@
 //     state is unknown, as after a failover.
 //   - A past event that has left blocks wrong, and cannot tell which. Call Raise with their tiers. The doubt ends
 //     when the engine has cleared those tiers or replaced their whole content (see Review), or with Set(d, false).
+//     Replacement does not end a doubt that scores are too high: no eviction removes a block that only the index has.
 //
 // A stage that applies events without package interpret must call NoteStore, NoteEvicted and NoteClear itself.
 //
@@ -70,6 +71,12 @@ func (l *Ledger) Raise(d catalog.Doubts, tiers indexer.TierMask) {
 	}
 }
 
+// Has reports whether any of the doubts holds.
+func (l *Ledger) Has(d catalog.Doubts) bool { return l.All()&d != 0 }
+
+// Tiers returns the tiers that the engine is known to have.
+func (l *Ledger) Tiers() indexer.TierMask { return l.used }
+
 // NoteStore records that the engine has a tier.
 func (l *Ledger) NoteStore(tier indexer.Tier) { l.used |= tier.Mask() }
 
@@ -97,23 +104,27 @@ func (l *Ledger) Review(held Counts) {
 		}
 	}
 	for i := range l.raised {
-		l.raised[i].review(l, &held)
+		if r := &l.raised[i]; r.doubt.Reason().Direction == catalog.TooLow {
+			r.review(l, &held)
+		}
 	}
 	l.raised = slices.DeleteFunc(l.raised, func(r raised) bool { return r.tiers == 0 })
 }
 
 func (r *raised) review(l *Ledger, held *Counts) {
 	replaced := false
+	inflow := false // an upper tier may still offload affected blocks
 	for tier := range indexer.Tier(indexer.NumTiers) {
 		evicted := l.evicted[tier] - r.evicted[tier]
 		switch {
-		case r.fresh.Has(tier):
+		case r.fresh.Has(tier) || inflow:
 			r.evicted[tier] = l.evicted[tier]
 			r.held[tier] = held[tier]
 		case r.tiers.Has(tier) && evicted > r.held[tier] && evicted >= held[tier]:
 			r.tiers &^= tier.Mask()
 			replaced = true
 		}
+		inflow = inflow || (r.tiers & l.used).Has(tier)
 	}
 	r.fresh = 0
 	if replaced { // a tier that has had no store in that time does not exist

@@ -125,7 +125,7 @@ func (sl *Slot) dropChunk(ev *engine.Event, now time.Time) {
 	sl.N.UnplacedChunks++
 	sl.N.Uncredited += uint64(ev.BlockSize / sl.Source.Group.BlockSize)
 	sl.N.Events[engine.Stored][write.Orphaned]++
-	sl.usage.drop(ev.Tier, 1, cause, now)
+	sl.dropStores(ev.Tier, 1, cause, now)
 	sl.noteChunk(ev, cause)
 }
 

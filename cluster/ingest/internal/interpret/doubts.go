@@ -4,12 +4,15 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"time"
 )
 
 // ReviewDoubts states the doubts that follow from the engine's events so far, and ends those whose blocks are gone.
 func (sl *Slot) ReviewDoubts(stats *translate.Stats) {
 	sl.reviewHoles(stats)
 	sl.reviewCopies(stats)
+	sl.reviewModel()
+	sl.reviewTiers(stats)
 	held := stats.Held
 	if hybrid, _ := sl.Tr.Hybrid(); hybrid { // the other tiers hold its checkpoints
 		clear(held[indexer.Host+1:])
@@ -27,5 +30,52 @@ func (sl *Slot) reviewHoles(stats *translate.Stats) {
 	if stats.LooseDropped > sl.looseDropped {
 		sl.looseDropped = stats.LooseDropped
 		sl.Doubts.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
+	}
+}
+
+// reviewModel covers the cache groups whose hits the events do not show exactly. A successor keeps the doubts that it
+// has inherited until a batch has shown the groups.
+func (sl *Slot) reviewModel() {
+	g := &sl.groups
+	sl.Doubts.Set(catalog.DoubtNoFullAttention, sl.WindowOnly())
+	if g.localChunks {
+		sl.Doubts.Set(catalog.DoubtChunkedAttention, true)
+	}
+	if g.matchUnit > 0 {
+		sl.Doubts.Set(catalog.DoubtPartialBlocks, g.resumesInside(g.matchUnit))
+	}
+	if g.drafter.windowOptional() {
+		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
+	}
+}
+
+func (sl *Slot) reviewTiers(stats *translate.Stats) {
+	if sl.Expires || sl.chunks.removes {
+		sl.Doubts.Set(catalog.DoubtNoRemovals, sl.Expires)
+	}
+	if sl.sparse.found {
+		sl.Doubts.Set(catalog.DoubtHashOnlyChunks, true)
+	}
+	if stats.Refused {
+		sl.Doubts.Set(catalog.DoubtUnusableStores, true)
+	}
+}
+
+// dropStores counts stores that were not indexed, and puts their tier in doubt.
+func (sl *Slot) dropStores(tier indexer.Tier, stores uint32, cause DropCause, now time.Time) {
+	sl.usage.drop(tier, stores, cause, now)
+	d := catalog.DoubtUnusableStores
+	if gaps := sl.Doubts.All() & (catalog.DoubtMemoryLimit | catalog.DoubtMissedStores); cause == UnknownParent && gaps != 0 {
+		d = gaps // they explain the missing parent
+	}
+	sl.Doubts.Raise(d, tier.Mask())
+}
+
+// noteClear ends the doubts about the cleared tiers. vLLM's clear names no tier, although a reset of its prefix cache
+// spares the offloaded blocks. A worker that can dump its cache has the last word on its lower tiers.
+func (sl *Slot) noteClear(tier indexer.Tier) {
+	sl.Doubts.NoteClear(tier.Mask())
+	if lower := sl.Doubts.Tiers() &^ indexer.Device.Mask(); tier == indexer.AllTiers && lower != 0 && !sl.Dumps {
+		sl.Doubts.Raise(catalog.DoubtClearedTiers, lower)
 	}
 }

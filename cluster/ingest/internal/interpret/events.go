@@ -61,6 +61,7 @@ type Slot struct {
 	usage        usage
 	adapters     map[string]*adapter // by name
 	copies       copyState
+	sparse       sparseChunks
 	looseDropped uint64 // translate.Stats.LooseDropped at the latest reviewHoles
 }
 
@@ -151,7 +152,7 @@ func (sl *Slot) findRoots(events []engine.Event) {
 func (sl *Slot) event(ev *engine.Event, b *batchState) {
 	switch {
 	case ev.Kind == engine.Cleared:
-		sl.Doubts.NoteClear(ev.Tier.Mask())
+		sl.noteClear(ev.Tier)
 		sl.count(engine.Cleared, sl.Tr.Clear(ev.Tier))
 		if ev.Tier == indexer.AllTiers {
 			sl.Degraded = "" // a full clear also removes the blocks whose removal was lost
@@ -209,7 +210,7 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 		sl.WrongSize = ev.BlockSize
 		sl.N.WrongSizeBlocks += uint64(len(ev.Hashes))
 		sl.N.Events[engine.Stored][write.WrongBlockSize]++
-		sl.usage.drop(ev.Tier, 1, WrongSize, b.now)
+		sl.dropStores(ev.Tier, 1, WrongSize, b.now)
 		return
 	}
 	placed := named
@@ -236,6 +237,7 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 		sl.reportTraits(catalog.Traits{Chunk: uint32(len(ev.Hashes)), MinLoad: uint32(len(ev.Hashes))})
 	}
 	out := sl.Tr.Store(st)
+	sl.sparse.observe(ev, out.Stored, b.now)
 	if out.Trimmed > 0 && out.Stored+out.Claimed+out.Orphaned == 0 {
 		sl.N.DuplicateStores++
 	}
@@ -250,7 +252,7 @@ func (sl *Slot) store(ev *engine.Event, b *batchState) {
 	if cause == Usable {
 		sl.usage.use(ev.Tier, b.now)
 	} else {
-		sl.usage.drop(ev.Tier, 1, cause, b.now)
+		sl.dropStores(ev.Tier, 1, cause, b.now)
 	}
 	sl.count(engine.Stored, out)
 }

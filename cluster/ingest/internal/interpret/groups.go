@@ -25,6 +25,7 @@ type groupFilter struct {
 	untracked       string         // the warning about a group that is not tracked
 	matchUnit       uint32         // the size of the stores of partial blocks; 0 = none seen
 	hybrid, chunked bool           // the model is hybrid; a possible report of chunked local attention was ignored
+	localChunks     bool           // the model has chunked local attention
 	named           bool           // a batch has had stores of a full-attention group and of another kind
 	split           bool           // some group has smaller blocks than the registered ones
 
@@ -44,6 +45,7 @@ func (sl *Slot) Restart(group int64) {
 	sl.usage = usage{}
 	sl.adapters = nil
 	sl.copies = copyState{}
+	sl.sparse = sparseChunks{}
 	sl.looseDropped = 0
 	sl.groups = groupFilter{}
 	if group >= 0 {

@@ -109,6 +109,8 @@ func (sl *Slot) findGroups(events []engine.Event) {
 		if group.Window == 0 || !t.AddGroup(group) {
 			sl.untrack(ev, "register the block size of the full-attention layers, which must be a multiple or a divisor of this one")
 		}
+		chunked := ev.SpecKind == engine.SpecOther && group.Window == translate.WholePrefix
+		sl.groups.localChunks = sl.groups.localChunks || chunked
 		sl.groups.split = sl.groups.split || group.Split > 0
 		sl.Heal.Recurrent = sl.Heal.Recurrent || ev.Recurrent
 	}

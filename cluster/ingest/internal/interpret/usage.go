@@ -109,7 +109,7 @@ func (sl *Slot) NoteSkipped(b *engine.Batch, now time.Time) {
 	}
 	for tier, n := range b.LostStores {
 		if n > 0 {
-			sl.usage.drop(indexer.Tier(tier), n, cause, now)
+			sl.dropStores(indexer.Tier(tier), n, cause, now)
 		}
 	}
 }

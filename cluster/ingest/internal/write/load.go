@@ -1,6 +1,9 @@
 package write
 
-import "github.com/kvcluster/kvcluster/indexer"
+import (
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
 
 // The pieces of a dump share one applied position, so replicas at that position may differ (rule I2). The owners
 // therefore have an unsound cursor from before the first piece. After the last, an empty frame moves each replica
@@ -68,7 +71,11 @@ func (s *Slot) EndLoad() {
 // noteShed records that blocks were dropped. The counter also grows when it is carried over from another epoch.
 func (s *Slot) noteShed() {
 	s.shedSeen = s.N.Shed
-	if s.Dumps && !s.Lacks && s.Tr.Stats().Shed > 0 {
+	if s.Tr.Stats().Shed == 0 {
+		return
+	}
+	s.Doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
+	if s.Dumps && !s.Lacks {
 		s.Lacks = true
 		s.Announce()
 	}

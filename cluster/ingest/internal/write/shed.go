@@ -5,6 +5,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // maxExpiring limits the blocks of a host tier that announces no removals, and whose size is therefore unknown.
@@ -65,7 +66,10 @@ func (s *Slot) Expire() (dropped bool) {
 // expire removes at least n blocks from host memory, and returns the number of them that no other tier holds.
 func (s *Slot) expire(n int, in func(indexer.PartitionID) bool) (freed uint64) {
 	before := s.Tr.Stats().Mapped
-	s.N.Expired += uint64(s.Tr.Expire(indexer.Host, n, in).Dropped)
+	if expired := s.Tr.Expire(indexer.Host, n, in).Dropped; expired > 0 {
+		s.N.Expired += uint64(expired)
+		s.Doubts.Raise(catalog.DoubtExpired, indexer.Host.Mask())
+	}
 	return before - s.Tr.Stats().Mapped
 }
 

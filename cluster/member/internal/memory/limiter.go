@@ -19,6 +19,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 )
 
@@ -32,6 +33,9 @@ const (
 	methodCacheSizes  = "ingest.cache_sizes"  // the response has each rank's blocks in 64 bits
 	methodLimitCaches = "ingest.limit_caches" // the argument is in blocks
 	methodShed        = "ingest.shed"         // before protocol 11; the argument is the fraction to drop, as a float64
+	// These are the same for dead workers. Release 1.1 rejects them, so its workers all share one limit.
+	methodDeadSizes = "ingest.dead_cache_sizes"
+	methodLimitDead = "ingest.limit_dead_caches"
 	// feederTimeout limits one request. A slower feeder still drops its blocks.
 	feederTimeout = time.Second
 	// shedCooldown is how long further requests of methodShed for a partition are ignored. Its owners reach
@@ -76,8 +80,8 @@ type Limiter struct {
 func NewLimiter(directory *peers.Directory, manager *ingest.Manager, index indexer.Index, log *slog.Logger) *Limiter {
 	l := &Limiter{peers: directory, ingest: manager, index: index, log: log}
 	directory.Handle(methodShed, l.serveShed)
-	directory.Handle(methodCacheSizes, l.serveCacheSizes)
-	directory.Handle(methodLimitCaches, l.serveLimitCaches)
+	l.serveCaches(methodCacheSizes, methodLimitCaches, manager.CacheSizes, manager.LimitCaches)
+	l.serveCaches(methodDeadSizes, methodLimitDead, manager.DeadCacheSizes, manager.LimitDeadCaches)
 	return l
 }
 
@@ -95,9 +99,22 @@ func (l *Limiter) dropExcess(ctx context.Context, e budget.Excess) {
 		transport.Sleep(ctx, budget.LimitPeriod) // the response does not wait for the effect
 		return
 	}
-	cacheSizes := l.askFeeders(ctx, feeders, methodCacheSizes, 0)
-	if limit, ok := e.CacheLimit(cacheSizes); ok {
-		l.askFeeders(ctx, feeders, methodLimitCaches, limit)
+	withDead := feeders
+	if !slices.ContainsFunc(v.Catalog.Workers(), hasDeadRank) { // a slow feeder would delay each further request
+		withDead = nil
+	}
+	e.Free(l.caches(ctx, feeders, methodCacheSizes, methodLimitCaches), l.caches(ctx, withDead, methodDeadSizes, methodLimitDead))
+}
+
+func hasDeadRank(w catalog.Worker) bool {
+	return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.Standing == catalog.Dead })
+}
+
+// caches returns the feeders' ranks that a pair of methods reaches.
+func (l *Limiter) caches(ctx context.Context, feeders map[string]partitionSet, sizesMethod, limitMethod string) budget.Caches {
+	return budget.Caches{
+		Sizes: func() []uint64 { return l.askFeeders(ctx, feeders, sizesMethod, 0) },
+		Limit: func(blocks uint64) { l.askFeeders(ctx, feeders, limitMethod, blocks) },
 	}
 }
 
@@ -150,20 +167,29 @@ func (l *Limiter) askFeeders(ctx context.Context, feeders map[string]partitionSe
 	return numbers
 }
 
-func (l *Limiter) serveCacheSizes(ctx context.Context, _ string, req []byte) ([]byte, error) {
-	_, set, err := parseShed(req, len(l.peers.View().Owners))
-	if err != nil {
-		return nil, err
-	}
-	return binary.Append(nil, binary.LittleEndian, l.ingest.CacheSizes(ctx, set.has))
-}
+// partitionFilter selects partitions.
+type partitionFilter = func(indexer.PartitionID) bool
 
-func (l *Limiter) serveLimitCaches(ctx context.Context, _ string, req []byte) ([]byte, error) {
-	blocks, set, err := parseShed(req, len(l.peers.View().Owners))
-	if err == nil {
-		l.ingest.LimitCaches(ctx, blocks, set.has)
-	}
-	return nil, err
+// serveCaches registers the other end of Limiter.caches.
+func (l *Limiter) serveCaches(
+	sizesMethod, limitMethod string,
+	sizes func(context.Context, partitionFilter) []uint64,
+	limit func(context.Context, uint64, partitionFilter),
+) {
+	l.peers.Handle(sizesMethod, func(ctx context.Context, _ string, req []byte) ([]byte, error) {
+		_, set, err := parseShed(req, len(l.peers.View().Owners))
+		if err != nil {
+			return nil, err
+		}
+		return binary.Append(nil, binary.LittleEndian, sizes(ctx, set.has))
+	})
+	l.peers.Handle(limitMethod, func(ctx context.Context, _ string, req []byte) ([]byte, error) {
+		blocks, set, err := parseShed(req, len(l.peers.View().Owners))
+		if err == nil {
+			limit(ctx, blocks, set.has)
+		}
+		return nil, err
+	})
 }
 
 // serveShed makes this node's ingest drop blocks for an owner that exceeds its memory limit.
