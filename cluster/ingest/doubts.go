@@ -14,6 +14,7 @@ import (
 type doubtReport struct {
 	wanted   catalog.Doubts // as of the latest tickDoubts
 	proposal proposal
+	endedAt  time.Time // when tickDoubts first saw that the slot waits for an incarnation; zero = it has one
 }
 
 // commitsDoubts reports whether the catalog carries doubts.
@@ -23,6 +24,9 @@ func (d *Deps) commitsDoubts() bool { return d.SetDoubts != nil && d.supports(st
 func (sl *slot) tickDoubts(now time.Time) {
 	s := sl.src
 	l := s.loop
+	if sl.justEnded(now) {
+		return
+	}
 	want := sl.Reg.Reported
 	if sl.Phase != transfer.Adopting && sl.Phase != transfer.Unproved {
 		want = sl.report.ReviewDoubts(sl.hasReplayEndpoint(), now)
@@ -36,6 +40,20 @@ func (sl *slot) tickDoubts(now time.Time) {
 	}
 	command := state.SetDoubts{Instance: s.spec.Instance, Rank: sl.rank, Life: sl.Reg.Life, Tenure: s.epoch, Doubts: want}
 	l.propose(&sl.doubts.proposal, command, l.cfg.RetryMax, func(done func(error)) { l.m.deps.SetDoubts(command, done) }, nil)
+}
+
+// justEnded reports whether the slot has waited for its next incarnation for less than a tick. A command for its
+// doubts would only delay the one that begins it.
+func (sl *slot) justEnded(now time.Time) bool {
+	d := &sl.doubts
+	if sl.Phase.Writes() || sl.Phase == transfer.Adopting {
+		d.endedAt = time.Time{}
+		return false
+	}
+	if d.endedAt.IsZero() {
+		d.endedAt = now
+	}
+	return now.Sub(d.endedAt) < sl.src.loop.cfg.Tick
 }
 
 // unknownIn reports whether the decoder has skipped events that may have changed any block. An engine's store to an

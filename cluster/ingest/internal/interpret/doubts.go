@@ -65,8 +65,11 @@ func (sl *Slot) reviewTiers(stats *translate.Stats) {
 func (sl *Slot) dropStores(tier indexer.Tier, stores uint32, cause DropCause, now time.Time) {
 	sl.usage.drop(tier, stores, cause, now)
 	d := catalog.DoubtUnusableStores
-	if gaps := sl.Doubts.All() & (catalog.DoubtMemoryLimit | catalog.DoubtMissedStores); cause == UnknownParent && gaps != 0 {
-		d = gaps // they explain the missing parent
+	switch gaps := sl.Doubts.All() & (catalog.DoubtMemoryLimit | catalog.DoubtMissedStores); {
+	case cause == UnknownParent && gaps != 0: // they explain the missing parent
+		d = gaps
+	case sl.Doubts.Has(catalog.DoubtHoles): // a loose block takes no children
+		d = catalog.DoubtMissedStores
 	}
 	sl.Doubts.Raise(d, tier.Mask())
 }
