@@ -30,15 +30,18 @@ func runDoubts(t *testing.T, opts []option, test func(w *world)) {
 	runWith(t, append(opts, reportsDoubts), test)
 }
 
-// doubts returns those of the first worker.
+// doubts returns those of w1, or else of the only worker.
 func (w *world) doubts() catalog.Doubts {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	worker := w.catalog.View().Workers()[0]
+	worker, ok := w.catalog.View().Worker("w1")
+	if !ok {
+		worker = w.catalog.View().Workers()[0]
+	}
 	return worker.Group.Doubts(&worker.Ranks[0])
 }
 
-// wantDoubts checks the doubts of the first worker. New ones must appear within the staleness bound, and old ones may linger.
+// wantDoubts checks the result of doubts. New ones must appear within the staleness bound, and old ones may linger.
 func (w *world) wantDoubts(when string, want catalog.Doubts) {
 	w.t.Helper()
 	w.wait(250 * time.Millisecond)

@@ -75,10 +75,12 @@ func (sl *Slot) dropStores(tier indexer.Tier, stores uint32, cause DropCause, no
 }
 
 // noteClear ends the doubts about the cleared tiers. vLLM's clear names no tier, although a reset of its prefix cache
-// spares the offloaded blocks. A worker that can dump its cache has the last word on its lower tiers.
+// spares the offloaded blocks. A pool, or a worker that can dump its cache, has the last word on its lower tiers.
 func (sl *Slot) noteClear(tier indexer.Tier) {
 	sl.Doubts.NoteClear(tier.Mask())
-	if lower := sl.Doubts.Tiers() &^ indexer.Device.Mask(); tier == indexer.AllTiers && lower != 0 && !sl.Dumps {
+	lower := sl.Doubts.Tiers() &^ indexer.Device.Mask()
+	mayKeep := !sl.Dumps && !sl.Reg.IsPool()
+	if tier == indexer.AllTiers && lower != 0 && mayKeep {
 		sl.Doubts.Raise(catalog.DoubtClearedTiers, lower)
 	}
 }
