@@ -3,9 +3,11 @@ package routing_test
 import (
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -243,4 +245,63 @@ func TestNewAdapterWaitsForNoMetrics(t *testing.T) {
 			}
 		}
 	})
+}
+
+// Each engine holds all its adapters. As with --disable-log-stats, its metrics do not say so.
+func TestKnownHitOutweighsAGuessedAdapterLoad(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		for _, e := range s.engines {
+			e.Reply(routing.ModelsPath, routingtest.NewAdapters(12, 12).Models("vllm"))
+		}
+		s.start(1)
+		prompts := 0
+		send := func(holder string, adapter, tokens int) {
+			s.Helper()
+			prompts++
+			s.credit(holder, tokens-16)
+			body := fmt.Sprintf(`{"model":"a%d","prompt":[%d%s]}`, adapter, prompts, strings.Repeat(",1", tokens-1))
+			s.wantWorker(s.complete(body), holder+"/0")
+		}
+		for adapter := range 9 { // one more than the assumed slots
+			send("e0", adapter, 16000)
+		}
+		send("e1", 0, 16000)
+		send("e0", 0, 6000)
+	})
+}
+
+// As in reinforcement learning, each step begins many streams under a new name. Those of the last step may still run.
+func TestBurstUnderANewAdapterUsesAllEngines(t *testing.T) {
+	for _, kind := range []string{"vllm", "sglang", "silent"} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newAdapterFleet(kind)
+			hosts := inMemory{}
+			for i := range f.engines {
+				hosts[fmt.Sprint("e", i)] = f.handler(i, func() {})
+			}
+			core := routing.StartInMemory(t, len(hosts), hosts)
+			var running []*routing.Attempt
+			finish := func(keep int) {
+				for _, a := range running[:len(running)-keep] {
+					a.Responded(http.StatusOK)
+					a.End(routing.Completed, nil)
+				}
+				running = running[len(running)-keep:]
+			}
+			for step := range 16 {
+				served := map[string]int{}
+				for i := range 24 {
+					a := routeInMemory(t, core, f.body(step, 24*step+i)).Next()
+					served[a.URL().Host]++
+					running = append(running, a)
+				}
+				if len(served) < len(hosts) || slices.Max(slices.Collect(maps.Values(served))) > 9 {
+					t.Errorf("%s, step %d: %v", kind, step, served)
+				}
+				time.Sleep(3 * time.Second)
+				finish([]int{0, 2, 24}[step%3])
+			}
+			finish(0)
+		})
+	}
 }

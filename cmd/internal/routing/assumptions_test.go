@@ -137,3 +137,32 @@ func TestSessionReturnsToItsDocumentAfterAFollowUp(t *testing.T) {
 		}
 	})
 }
+
+// During a failover, responses leave out a worker. The others may still show the shared system prompt.
+func TestConversationStaysWhileItsScoreIsMissing(t *testing.T) {
+	const systemPrompt = `{"gpu":3008,"cpu":3008,"disk":3008,"dp":{"0":3008}}`
+	const others = `{"instances":{"e1":` + systemPrompt + `,"e2":` + systemPrompt + `}`
+	responses := []string{others + `,"partial":true}`, others + `,"stale":true}`, `{"instances":{},"partial":true}`, `no JSON`}
+	t.Parallel()
+	runScenario(t, func(s *scenario) {
+		for _, e := range s.engines {
+			e.Reply("/v1/models", `{"data":[{"id":"m","owned_by":"vllm"}]}`)
+			e.Reply(request.CompletionsPath, "{}")
+		}
+		s.start(1)
+		const each = 3 // conversations, so that their hashes cannot all lead home
+		s.credit("e0", 19984)
+		for conversation := range each * len(responses) {
+			s.wantWorker(s.complete(tokenPrompt(conversation, 20000)), "e0/0")
+		}
+		s.credit("e0", 0)
+		time.Sleep(creditPause)
+		for conversation := range each * len(responses) {
+			response := responses[conversation/each]
+			s.index.Reply("/query", response)
+			if got := s.complete(tokenPrompt(conversation, 20500)).Header.Get(workerHeader); got != "e0" {
+				s.Errorf("a conversation moved to %s after the response %s", got, response)
+			}
+		}
+	})
+}

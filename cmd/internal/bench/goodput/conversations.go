@@ -83,7 +83,7 @@ func (c *conversations) score(id int, scores []score) bool {
 		return false
 	}
 	for i, s := range scores {
-		scores[i] = score{reusable: min(s.reusable, whole), pooled: min(s.pooled, whole)}
+		scores[i] = score{reusable: min(s.reusable, whole), pooled: min(s.pooled, whole), partial: s.partial}
 		if s.pooled >= whole {
 			scores[i].pooled = max(whole, int32(c.requests[id-r.back].input))
 		}

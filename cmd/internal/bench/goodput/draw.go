@@ -62,6 +62,7 @@ type traffic struct {
 
 	samples, adapters int
 	skipsCache        bool
+	newAdapter        bool // each session has an adapter of its own
 }
 
 // kinds each turn a plain chat into another kind of client.
@@ -102,7 +103,18 @@ var kinds = []struct {
 	}},
 }
 
-// DrawWorkload returns a fleet and a mix of one to three kinds of client. Its name describes them.
+// rollouts returns the clients of reinforcement learning. Each step is a burst under a new adapter.
+func (d dice) rollouts(engines int) traffic {
+	t := d.chats()
+	t.newAdapter = true
+	t.shared = d.between(100, 1000)
+	t.opening = d.between(200, 2000)
+	t.turns = d.between(1, 3)
+	t.forks = engines * d.between(4, 12)
+	return t
+}
+
+// DrawWorkload returns a fleet and a mix of one to four kinds of client. Its name describes them.
 func DrawWorkload(seed uint64) Workload {
 	d := dice{rand.New(rand.NewPCG(seed, 3))}
 	w := d.fleet()
@@ -114,6 +126,13 @@ func DrawWorkload(seed uint64) Workload {
 		mix = append(mix, t)
 		traits = append(traits, kinds[i].name)
 	}
+	changes := dice{rand.New(rand.NewPCG(seed, 4))}
+	if changes.chance(0.2) {
+		mix = append(mix, changes.rollouts(len(w.Fleet)))
+		traits = append(traits, "rollouts")
+	}
+	w.Failovers = changes.has(&w, "failovers", 0.3)
+	w.HidesSlots = changes.has(&w, "adapter slots not stated", 0.3)
 	w.Name = fmt.Sprintf("seed %d: %s on %s", seed, strings.Join(traits, ", "), w.Name)
 	w.setMix(mix)
 	return w
@@ -131,25 +150,27 @@ func (d dice) fleet() Workload {
 	h.AdapterLoad = float64(d.between(30, 500)) / 1000
 	w := Workload{Fleet: slices.Repeat([]enginemodel.Hardware{h}, d.between(3, 8)), Streamed: 1}
 	w.Name = fmt.Sprint(len(w.Fleet), " engines")
-	has := func(trait string, p float64) bool {
-		drawn := d.chance(p)
-		if drawn {
-			w.Name += ", " + trait
-		}
-		return drawn
-	}
-	if has("one slow", 0.2) {
+	if d.has(&w, "one slow", 0.2) {
 		w.Fleet[len(w.Fleet)-1] = h.Slower(1.5)
 	}
-	if has("silent tier", 0.35) {
+	if d.has(&w, "silent tier", 0.35) {
 		w.HostTokens = d.between(3, 10) * h.KVTokens
 	}
-	if has("partly streamed", 0.3) {
+	if d.has(&w, "partly streamed", 0.3) {
 		w.Streamed = d.Float64()
 	}
-	w.Hybrid = has("hybrid", 0.2)
-	w.HidesHits = has("hits not stated", 0.3)
+	w.Hybrid = d.has(&w, "hybrid", 0.2)
+	w.HidesHits = d.has(&w, "hits not stated", 0.3)
 	return w
+}
+
+// has draws a trait, and adds it to the workload's name.
+func (d dice) has(w *Workload, trait string, p float64) bool {
+	drawn := d.chance(p)
+	if drawn {
+		w.Name += ", " + trait
+	}
+	return drawn
 }
 
 func (d dice) chats() traffic {
@@ -228,6 +249,9 @@ func (t *traffic) session(d dice, kind uint64) (requests []request) {
 	}
 	if t.adapters > 0 {
 		r.adapter = 1 + d.skewed(t.adapters)
+	}
+	if t.newAdapter {
+		r.adapter = 1 + d.IntN(math.MaxInt32)
 	}
 	content := mix(mix(kind, uint64(r.adapter)), uint64(d.skewed(t.prefixes)))
 	shared := extend(nil, t.shared, constant(content))

@@ -16,10 +16,14 @@ import (
 // session affinity and its own policy without assumptions. Odd seeds run three routers.
 // One sequence of arrivals can be off by 15 %, so every goodput is the mean of three.
 // It reports false if no load overloads the fleet.
-func overRivals(t *testing.T, seed uint64) (ratio float64, ok bool) {
+func overRivals(t *testing.T, seed uint64, edits ...func(*Workload)) (ratio float64, ok bool) {
 	t.Helper()
+	w := DrawWorkload(seed)
+	for _, edit := range edits {
+		edit(&w)
+	}
 	report, err := Run(t.Context(), Config{
-		Workloads: []Workload{DrawWorkload(seed)},
+		Workloads: []Workload{w},
 		Policies:  []Policy{Kvcluster, Exact, Affinity, LeastRequests},
 		Replicas:  []int{1 + 2*int(seed%2)},
 		Scales:    []float64{1},
@@ -54,8 +58,10 @@ func TestSharedSessionIDCostsNoGoodput(t *testing.T) {
 
 // The seed draws engines that each have a slot for every adapter.
 func TestAdaptersThatFitEverywhereCostNoGoodput(t *testing.T) {
-	if ratio, _ := overRivals(t, 5_270_074); ratio < minGoodputRatio {
-		t.Errorf("goodput is %.3f times the best rival's", ratio)
+	for _, hidden := range []bool{false, true} {
+		if ratio, _ := overRivals(t, 5_270_074, func(w *Workload) { w.HidesSlots = hidden }); ratio < minGoodputRatio {
+			t.Errorf("slots hidden %v: goodput is %.3f times the best rival's", hidden, ratio)
+		}
 	}
 }
 

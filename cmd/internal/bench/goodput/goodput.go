@@ -36,7 +36,7 @@
 //
 // All policies get scores that are 50 ms old, and tokenize at no cost. The rivals always run as one
 // router that sees all load. Session affinity sends a new session to the engine with the fewest
-// requests, and never moves it. kvcluster is told nothing about the engines but their adapter slots.
+// requests, and never moves it. kvcluster is told nothing about the engines but, mostly, their adapter slots.
 // It is flattered by timing without noise, and by a cost formula shaped like the engine model, which
 // has no preemption. In the fixed workloads, every response states its cached tokens. Without that,
 // evicted conversations stay on busy ranks.
@@ -218,6 +218,8 @@ func (b *bench) point(r Result, seeds int, load float64) Point {
 func (b *bench) simulate(r Result, seed int, load, giveUp float64) outcome {
 	s := &simulation{script: b.scripts[seed], targets: b.Targets, streamed: share(b.workload.Streamed), hybrid: b.workload.Hybrid}
 	s.hidesHits = b.workload.HidesHits
+	s.hidesSlots = b.workload.HidesSlots
+	s.failovers = b.workload.Failovers
 	s.hostTokens = int(float64(b.workload.HostTokens) / b.scale)
 	if tokens := b.workload.PoolTokens; tokens > 0 {
 		s.pool = new(newCache(s.segments, int(float64(tokens)/b.scale), s.hybrid))

@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/enginemodel"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/adapters"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/fleet"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -30,7 +30,8 @@ type replicas struct {
 	usesPool  bool
 	balancer  *rand.Rand
 	hidesHits bool
-	adapters  []enginemodel.Adapters // by engine, as the bookings of all replicas suggest
+	adapters  []adapters.Set // by engine, as the bookings of all replicas suggest
+	slots     []int          // for adapters, as each engine states them
 
 	all        []replica
 	tickets    []ticket // by request
@@ -68,8 +69,12 @@ func newReplicas(s *simulation, n int, p Policy, balancer *rand.Rand) *replicas 
 	r.hidesHits = s.hidesHits
 	r.usesPool = s.pool != nil && (p == Kvcluster || p == Exact)
 	for _, h := range s.fleet {
-		r.adapters = append(r.adapters, enginemodel.Adapters{Slots: h.AdapterSlots})
+		r.slots = append(r.slots, h.AdapterSlots)
 	}
+	if s.hidesSlots {
+		clear(r.slots)
+	}
+	r.adapters = make([]adapters.Set, engines)
 	served := newServed()
 	for i := range n {
 		r.all = append(r.all, replica{loads: make([]policy.Load, engines), peers: make([]policy.Work, engines), recent: make([]float64, engines)})
@@ -124,6 +129,9 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 		p = &policy.Prompt{Tokens: p.Tokens, Unscored: true}
 	} else if at.memory != nil {
 		p.Previous = at.memory.previous(id)
+		if scores[0].partial {
+			p.Previous.Evidence = policy.Marked
+		}
 	}
 	p.Streamed = r.streamed.has(id)
 	p.Samples = request.samples
@@ -135,9 +143,12 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 		if s.held > s.reusable && !r.previous {
 			c.Junction = s.held
 		}
-		c.Adapter = adapterState(&r.adapters[i], request.adapter)
 	}
 	policy.AssumePrevious(p, r.candidates)
+	for i := 0; p.Adapter != 0 && i < len(r.candidates); i++ {
+		c := &r.candidates[i]
+		c.Adapter = r.adapters[i].State(p.Adapter, r.slots[i], c.Cached > 0)
+	}
 	if r.usesPool && !p.SkipsCache {
 		policy.CreditPools(p, r.candidates, func(i int) int {
 			together := uint64(max(scores[i].reusable, scores[i].pooled))
@@ -152,22 +163,12 @@ func (r *replicas) route(now time.Duration, id int, scores []score) int {
 	}
 	r.change(now, at, engine, func() { r.tickets[id] = ticket{at, at.Assign(now, p, r.candidates, engine)} })
 	if r.usesPool && !p.SkipsCache {
-		r.tickets[id].booking.ExpectPool(p, int(scores[engine].reusable), int(scores[engine].pooled), true)
+		r.tickets[id].booking.ExpectPool(p, int(scores[engine].reusable), int(scores[engine].pooled), !scores[engine].partial)
 	}
-	r.adapters[engine].Use(request.adapter)
+	if p.Adapter != 0 {
+		r.adapters[engine].Begin(p.Adapter)
+	}
 	return engine
-}
-
-func adapterState(a *enginemodel.Adapters, adapter int) policy.AdapterState {
-	switch {
-	case a.Loaded(adapter):
-		return policy.AdapterReady
-	case a.Blocked(adapter):
-		return policy.AdapterBlocked
-	case a.Full():
-		return policy.AdapterEvicts
-	}
-	return policy.AdapterFits
 }
 
 func rankID(engine int) uint64 { return uint64(engine) + 1 }
@@ -190,7 +191,10 @@ func (r *replicas) firstToken(now time.Duration, id, engine int) {
 func (r *replicas) finish(now time.Duration, id, engine, cached int) {
 	t := r.output(now, id, engine)
 	request := &r.requests[id]
-	r.adapters[engine].Release(request.adapter)
+	if key := uint64(request.adapter); key != 0 {
+		r.adapters[engine].Use(key)
+		r.adapters[engine].End(key)
+	}
 	if !r.hidesHits {
 		t.booking.Reported(cached)
 	}

@@ -18,6 +18,11 @@ const (
 	hostSaving = 0.8
 	// An engine runs each sample as a request of its own, with the ID request × maxSamples + sample.
 	maxSamples = 8
+	// With Workload.Failovers, responses are partial for failoverLasts in each failoverEvery. They
+	// then omit the engines of one of indexNodes.
+	failoverEvery = 30 * time.Second
+	failoverLasts = 5 * time.Second
+	indexNodes    = 3
 )
 
 // Targets says when a request is timely. Both limits refer to the fleet's first engine when idle.
@@ -38,6 +43,7 @@ type score struct {
 	reusable int32
 	held     int32 // the full-attention prefix
 	pooled   int32 // the pool's prefix
+	partial  bool  // the response may omit any engine
 }
 
 // flight is the state of a request in one simulation.
@@ -72,6 +78,8 @@ type simulation struct {
 	hybrid     bool
 	hostTokens int // see Workload.HostTokens
 	hidesHits  bool
+	hidesSlots bool
+	failovers  bool
 	pool       *cache // that all engines write to; may be nil
 	router     router
 
@@ -156,9 +164,15 @@ func (s *simulation) score(now time.Duration, id int) {
 		f.scores, s.spare = s.spare[n-1][:0], s.spare[:n-1]
 	}
 	pooled := s.inPool(&s.requests[id])
-	for _, e := range s.engines {
+	partial := s.failovers && now%failoverEvery < failoverLasts
+	failed := int(now/failoverEvery) % indexNodes
+	for i, e := range s.engines {
 		hit, blocks := e.cache.match(s.requests[id].path)
-		f.scores = append(f.scores, score{hit * blockTokens, blocks * blockTokens, pooled})
+		if partial && i%indexNodes == failed {
+			hit = 0
+			blocks = 0
+		}
+		f.scores = append(f.scores, score{hit * blockTokens, blocks * blockTokens, pooled, partial})
 	}
 	f.arrival, s.scored = now+indexDelay, append(s.scored, id)
 }

@@ -68,6 +68,8 @@ type Workload struct {
 	HostTokens int
 	PoolTokens int  // the size of a pool that the engines share; 0 = none
 	HidesHits  bool // responses do not state their cached tokens
+	HidesSlots bool // engines do not state their adapter slots
+	Failovers  bool // the index's nodes fail in turn, and its responses are then partial
 
 	guess float64 // where the search for the goodput begins
 	draw  func(*rand.Rand) []request

@@ -46,8 +46,13 @@ func (s *Set) find(key uint64) int {
 	return slices.IndexFunc(s.entries, func(e entry) bool { return e.key == key })
 }
 
-// State says what the rank must do to use an adapter. slots is 0 if it is unknown.
-func (s *Set) State(key uint64, slots int) policy.AdapterState {
+// State says what the rank must do to use an adapter. slots is 0 if it is unknown. Scored says
+// that the rank has cached a part of the prompt under the adapter. It has then loaded it before, and
+// an assumed number of slots is no evidence that it has unloaded it since.
+func (s *Set) State(key uint64, slots int, scored bool) policy.AdapterState {
+	if slots == 0 && scored {
+		return policy.AdapterReady
+	}
 	capacity := cmp.Or(slots, assumedSlots)
 	left := capacity - s.busy // for idle adapters
 	busy := s.busy

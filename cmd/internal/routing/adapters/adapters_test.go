@@ -27,7 +27,7 @@ func TestSetFollowsAnEngine(t *testing.T) {
 			} else if len(loaded) == slots {
 				want = policy.AdapterEvicts
 			}
-			if got := set.State(key, slots); got != want {
+			if got := set.State(key, slots, false); got != want {
 				t.Fatalf("seed %d, step %d: adapter %d is in state %d, want %d", seed, step, key, got, want)
 			}
 			switch action := random.IntN(5); {
@@ -58,7 +58,7 @@ func TestSetFollowsAnEngine(t *testing.T) {
 func TestFreeSlotIsKnownOnlyFromTheEngine(t *testing.T) {
 	var set Set
 	set.Use(1)
-	if got := set.State(2, 0); got != policy.AdapterAbsent {
+	if got := set.State(2, 0, false); got != policy.AdapterAbsent {
 		t.Errorf("without a number of slots, another adapter is in state %d", got)
 	}
 }
@@ -69,8 +69,8 @@ func TestSetIsBoundedAndKeepsRequestsInFlight(t *testing.T) {
 	for key := range uint64(10 * maxIdle) {
 		set.Use(2 + key)
 	}
-	if len(set.entries) != maxIdle+1 || set.State(1, 0) != policy.AdapterReady {
-		t.Errorf("%d entries, and the one in flight is in state %d", len(set.entries), set.State(1, 0))
+	if len(set.entries) != maxIdle+1 || set.State(1, 0, false) != policy.AdapterReady {
+		t.Errorf("%d entries, and the one in flight is in state %d", len(set.entries), set.State(1, 0, false))
 	}
 	set.Forget()
 	if set.End(1); len(set.entries) != 0 || set.busy != 0 {

@@ -32,6 +32,7 @@ type numbering struct {
 // Scores translates a response of the index. The numbering is computed once for each table of a model.
 func (f *Fleet) Scores(model string, found *api.RankScores) Scores {
 	s := Scores{numbering: f.numbering(model, found.Table), runs: found.Runs, prefixes: found.Prefixes}
+	s.marked = found.Partial || found.Stale
 	s.pooled = s.readPools()
 	return s
 }
@@ -63,7 +64,11 @@ type Scores struct {
 	runs     []api.Run
 	prefixes []api.Prefixes // of each run; may be nil
 	pooled   []api.Tiers    // of each pool; see readPools
+	marked   bool           // as partial or stale
 }
+
+// MayBeLow reports whether the index says that t may hold more than its score.
+func (s Scores) MayBeLow(t *scheduler.Target) bool { return s.marked }
 
 // Known reports whether the index responded.
 func (s Scores) Known() bool { return s.numbering != nil }

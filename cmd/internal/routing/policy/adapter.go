@@ -12,6 +12,16 @@ const (
 	// spareShare of a candidate's traffic justifies one more holder. With less, chance would make
 	// equally popular adapters displace each other.
 	spareShare = 0.75
+	// A burst has burstUses for each holder, and has given each burstExcess sequences more than another candidate.
+	burstUses   = 2
+	burstExcess = 4
+	// A burst spreads to busy candidates only if it has had burstShare of the requests. Among the bursts of
+	// several adapters, the loads would cost more than the balance gains.
+	burstShare = 0.9
+	// fadedUses is what a single use has decayed to after two windows.
+	fadedUses = 0.135
+	// An adapter is lasting once adapterUses.all has reached lastingShare of its limit, which takes three windows.
+	lastingShare = 0.95
 	// maxAdapters bounds the adapters whose uses are counted.
 	maxAdapters = 1 << 12
 )
@@ -37,11 +47,16 @@ type loadCosts [AdapterBlocked + 1]float64
 
 // newLoadCosts returns the costs for an adapter with some recent uses. A load into a free slot displaces
 // nothing and serves all later requests, so they share it. Otherwise ranks that could hold every adapter
-// would stay divided by adapter, however unequal their work.
-func newLoadCosts(uses float64) loadCosts {
+// would stay divided by adapter, however unequal their work. If the slot may not be free, fewer share it,
+// and only for a lasting adapter: a new one may have no later requests.
+func newLoadCosts(uses float64, lasting bool) loadCosts {
+	sharers := 1.0
+	if lasting {
+		sharers = math.Sqrt(uses)
+	}
 	return loadCosts{
 		AdapterFits:    adapterWork / uses,
-		AdapterAbsent:  adapterWork,
+		AdapterAbsent:  adapterWork / sharers,
 		AdapterEvicts:  2 * adapterWork,
 		AdapterBlocked: 2 * adapterWork,
 	}
@@ -57,11 +72,13 @@ type adapters struct {
 
 type adapterUses struct {
 	count float32 // decayed up to seen
+	all   float32 // the same for all requests since its first use
 	seen  uint32
 }
 
 // count records a request, and returns its costs. There are none if its adapter deserves one more holder:
-// its share of the requests exceeds its holders' share of the fleet.
+// its share of the requests exceeds its holders' share of the fleet. For a burst under a new name, that
+// share rises too slowly, so it is taken from the adapter's first use on.
 func (a *adapters) count(p *Prompt, candidates []Candidate) loadCosts {
 	window := float64(recentWindow * len(candidates))
 	a.clock++
@@ -69,21 +86,48 @@ func (a *adapters) count(p *Prompt, candidates []Candidate) loadCosts {
 	if p.Adapter == 0 {
 		return loadCosts{}
 	}
+	uses, sinceFirst := a.use(p.Adapter, window)
+	holders, atHolder, elsewhere := adapterHolders(candidates)
+	deserves := func(share float64) bool { return share*float64(len(candidates)) > holders+spareShare }
+	popular := uses > usesPerHolder*holders && deserves(uses/a.all)
+	pilesUp := uses > burstUses*holders && atHolder-elsewhere >= burstExcess && deserves(uses/sinceFirst)
+	maySpread := elsewhere == 0 || uses/sinceFirst > burstShare
+	if holders > 0 && (popular || pilesUp && maySpread) {
+		return loadCosts{}
+	}
+	return newLoadCosts(uses, sinceFirst > lastingShare*window)
+}
+
+// use counts a request for an adapter, and returns the fields of adapterUses. One whose uses have faded counts as new.
+func (a *adapters) use(adapter uint64, window float64) (uses, all float64) {
 	if a.uses == nil {
 		a.uses = recent.New[uint64, adapterUses](maxAdapters)
 	}
-	last, _ := a.uses.Get(p.Adapter)
-	uses := float64(last.count)*math.Pow(1-1/window, float64(a.clock-last.seen)) + 1
-	a.uses.Put(p.Adapter, adapterUses{float32(uses), a.clock})
-	holders := 0.0
+	last, _ := a.uses.Get(adapter)
+	decay := math.Pow(1-1/window, float64(a.clock-last.seen))
+	uses = float64(last.count)*decay + 1
+	all = float64(last.all)*decay + window*(1-decay)
+	if uses-1 < fadedUses {
+		all = uses
+	}
+	a.uses.Put(adapter, adapterUses{float32(uses), float32(all), a.clock})
+	return uses, all
+}
+
+// adapterHolders counts the candidates that have the adapter. It also returns the sequences of the least
+// busy of them, and of the least busy one that could load it.
+func adapterHolders(candidates []Candidate) (holders, atHolder, elsewhere float64) {
+	atHolder = math.Inf(1)
+	elsewhere = math.Inf(1)
 	for i := range candidates {
-		if candidates[i].Adapter == AdapterReady {
+		switch c := &candidates[i]; c.Adapter {
+		case AdapterReady:
 			holders++
+			atHolder = min(atHolder, float64(c.Load.requests))
+		case AdapterBlocked:
+		default:
+			elsewhere = min(elsewhere, float64(c.Load.requests))
 		}
 	}
-	deserved := uses / a.all * float64(len(candidates))
-	if holders > 0 && uses > usesPerHolder*holders && deserved > holders+spareShare {
-		return loadCosts{}
-	}
-	return newLoadCosts(uses)
+	return holders, atHolder, elsewhere
 }

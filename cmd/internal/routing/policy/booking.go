@@ -10,6 +10,7 @@ type Booking struct {
 	Buffered   bool // set before FirstToken if that came late, so that only the whole duration is measured
 	uncertain  bool // like Unscored, but found by the policy: its hit is unknown, or it loads an adapter
 	blocked    bool // it waits for an adapter slot, so its delay shows neither speed nor slots
+	marked     bool // its previous turn is Marked
 	prompt     int  // tokens
 	proof      int  // see Candidate.proof
 	samples    int  // that it asks for; share.Requests is bounded
@@ -44,6 +45,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 		prompt:   p.Tokens,
 		samples:  max(p.Samples, 1),
 		blocked:  c.Adapter == AdapterBlocked,
+		marked:   p.Previous.Evidence == Marked,
 		waiting:  p.Streamed,
 		Unscored: p.Unscored,
 		work:     prefillWork(int(c.indexed+max(c.Awaited, c.pooled)), p.Tokens),

@@ -51,6 +51,8 @@ type Load struct {
 	early  average // the share of its recent assumed hits that responded too early for a miss
 	pool   poolUse
 
+	missedUnderMark float64 // the share of its recent assumed hits that missed, since its score was last unmarked
+
 	waiting int     // streams of this router without a first token
 	due     float64 // when the next of those tokens is overdue, in seconds
 

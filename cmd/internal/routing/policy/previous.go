@@ -7,6 +7,9 @@ import "time"
 // assumed to hold what the index does not show of it. But a low score may also be a plain eviction,
 // and only the rank's responses tell the two apart. The assumption is worth what they have confirmed:
 // by their count of cached tokens, or without one by arriving too early for a miss.
+//
+// A score that the index has marked, or put in doubt, is no sign of an eviction at all. Responses to
+// such turns are counted apart: they say nothing about silent tiers, nor those about the mark.
 
 const (
 	// maxAssumedShare values a token that the index does not report like one in host memory. It
@@ -38,6 +41,8 @@ const (
 	Scored Evidence = iota
 	// Unchecked means that no score covers the turn, or speaks against it. It counts in full.
 	Unchecked
+	// Marked means that the index was asked, and says that the rank's score may be too low.
+	Marked
 )
 
 // AssumePrevious raises Cached on the rank of the previous turn. Call it once, before Book.
@@ -60,13 +65,30 @@ func AssumePrevious(p *Prompt, candidates []Candidate) {
 	case home == nil:
 	case turn.Evidence == Unchecked:
 		home.Cached = max(home.Cached, tokens)
+	case turn.Evidence == Marked:
+		home.assumed = int32(home.Load.assumedUnderMark(p, home.Cached, best))
+		home.Cached += int(home.assumed)
 	default:
+		home.Load.missedUnderMark = 0 // the mark has ended
 		// Up to a junction the index sees the blocks, and that they lack a checkpoint.
 		unseen := max(tokens-max(home.Cached, int(home.Junction)), 0)
 		outscored := float64(best-home.Cached) > minAssumedShare*float64(unseen)
 		home.assumed = int32(home.Load.assumedShare(outscored) * float64(unseen))
 		home.Cached += int(home.assumed)
 	}
+}
+
+// assumedUnderMark returns what a marked score is raised by. The part of the turn that another rank
+// holds counts in full, so that a system prompt does not drive the conversation away. Only a known
+// hit of the whole turn does, or the misses that the rank has reported under the mark.
+func (k *Load) assumedUnderMark(p *Prompt, scored, best int) float64 {
+	belief := 1 - k.missedUnderMark
+	tokens := min(p.Previous.Tokens, p.Tokens)
+	shared := best
+	if p.covers(best, tokens) {
+		shared = scored
+	}
+	return belief*float64(shared-scored) + max(maxAssumedShare*belief, minAssumedShare)*float64(max(tokens-shared, 0))
 }
 
 // assumedShare returns the value of a token that the rank is assumed to hold. Before its first
@@ -93,14 +115,18 @@ func (b *Booking) Reported(cached int) {
 	if cached >= b.proof {
 		confirmed = 1
 	}
-	b.load.held.add(confirmed, heldMemory)
+	if b.marked {
+		b.load.missedUnderMark += (1 - confirmed - b.load.missedUnderMark) / heldMemory
+	} else {
+		b.load.held.add(confirmed, heldMemory)
+	}
 }
 
 // timeAssumedHit records whether a response came as early as a hit up to its proof allows. Work and
 // passes are as in learn, for a miss. A saving within the usual error of a prediction shows nothing.
 func (l *Ledger) timeAssumedHit(b *Booking, elapsed time.Duration, work, passes float64) {
 	speedKnown := l.fleet.prefill.evidence >= 1
-	if b.proof == 0 || b.Unscored || !speedKnown {
+	if b.proof == 0 || b.marked || b.Unscored || !speedKnown {
 		return
 	}
 	token, pass := l.seconds(b.load)

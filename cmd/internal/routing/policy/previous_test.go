@@ -13,10 +13,18 @@ func TestConversationStaysUnlessAnotherRankHoldsMoreOrLoadForbids(t *testing.T) 
 		home, other int   // scores
 		queued      int   // tokens at home
 		reports     []int // cached tokens of earlier turns that had no score
+		marked      bool  // the index had marked those scores
+		evidence    Evidence
 		stays       bool
 	}{
 		{name: "nothing is announced", stays: true},
 		{name: "only a system prompt is", home: 1024, other: 1024, stays: true},
+		{name: "its system prompt was lost", other: 3584, evidence: Marked, stays: true},
+		{name: "its score is missing, and it has shown evictions before", other: 2048, evidence: Marked, reports: []int{0, 0}, stays: true},
+		{name: "its score is missing, and it has shown evictions since", other: 2048, evidence: Marked, marked: true, reports: []int{0, 0, 0}},
+		{name: "its score is missing, and another rank holds the turn", other: 3984, evidence: Marked},
+		{name: "its score is missing, and it has a long queue", other: 1024, queued: 30_000, evidence: Marked},
+		{name: "its hits under a mark show no silent tier", other: 2048, marked: true, reports: []int{4000}},
 		{name: "another rank holds a few blocks more", home: 1024, other: 1200, stays: true},
 		{name: "a short queue", home: 1024, other: 1024, queued: 1500, stays: true},
 		{name: "a short queue, and one block more elsewhere", home: 1024, other: 1040, queued: 1500, stays: true},
@@ -33,6 +41,9 @@ func TestConversationStaysUnlessAnotherRankHoldsMoreOrLoadForbids(t *testing.T) 
 		}
 		f.loads[1].recent = 5000
 		p := &Prompt{Tokens: 4100, Previous: Turn{Rank: 2, Tokens: 4000}}
+		if c.marked {
+			p.Previous.Evidence = Marked
+		}
 		for _, cached := range c.reports {
 			home := []Candidate{{Load: &f.loads[1], ID: 2}}
 			AssumePrevious(p, home)
@@ -40,6 +51,7 @@ func TestConversationStaysUnlessAnotherRankHoldsMoreOrLoadForbids(t *testing.T) 
 			b.Reported(cached)
 			f.Refund(b)
 		}
+		p.Previous.Evidence = c.evidence
 		candidates := []Candidate{{Load: &f.loads[0], ID: 1, Cached: c.other}, {Load: &f.loads[1], ID: 2, Cached: c.home}}
 		AssumePrevious(p, candidates)
 		b := f.Book(0, p, candidates)

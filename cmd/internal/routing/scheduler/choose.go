@@ -52,12 +52,13 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 		l.credit = r.Credits(l.credit)
 	}
 	failureRates := l.listHealthiest(r, targets, now)
+	policy.AssumePrevious(r.Prompt, l.candidates)
 	if key := r.Prompt.Adapter; key != 0 {
 		for i, t := range l.targets {
-			l.candidates[i].Adapter = t.state.adapters.State(key, t.Engine.AdapterSlots())
+			c := &l.candidates[i]
+			c.Adapter = t.state.adapters.State(key, t.Engine.AdapterSlots(), c.Cached > 0)
 		}
 	}
-	policy.AssumePrevious(r.Prompt, l.candidates)
 	if r.PoolCredits != nil {
 		l.credit = r.PoolCredits(l.credit)
 		policy.CreditPools(r.Prompt, l.candidates, func(i int) int { return int(l.credit[l.targets[i].Index].Cached) })

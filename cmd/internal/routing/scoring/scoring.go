@@ -193,6 +193,9 @@ func (p *pass) setPrevious(tokenized bool) {
 		if !p.known.sessionOnly {
 			prompt.Previous = policy.Turn{Rank: p.known.rank, Tokens: cmp.Or(p.known.tokens, p.previousTokens(), prompt.Tokens)}
 		}
+		if home != nil && p.out.Scores.MayBeLow(home) {
+			prompt.Previous.Evidence = policy.Marked
+		}
 	case home != nil && p.known.sessionOnly && !p.informed:
 		prompt.Home = p.known.rank
 	case home != nil:
@@ -207,7 +210,7 @@ func (p *pass) setPrevious(tokenized bool) {
 
 // outscored reports whether scores that end at an image show that another rank holds more than home.
 func (p *pass) outscored(home *scheduler.Target) bool {
-	if home == nil || home.Unindexed || p.out.Basis != Prefix {
+	if home == nil || home.Unindexed || p.out.Basis != Prefix || p.out.Scores.MayBeLow(home) {
 		return false
 	}
 	return p.out.Scores.BestOwn() > int(p.out.Scores.Of(home).Disk)
@@ -296,8 +299,10 @@ func (p *pass) byTokens(ctx context.Context) []uint32 {
 	p.q.Prompt = policy.NewPrompt(ids, blockhash.NamespaceSeed(p.Model.Base+"\x00"+p.Model.Lora, salt))
 	p.q.Prompt.BlockSize = p.Model.BlockSize
 	p.out.tokens = len(ids)
-	if p.informed {
+	if p.informed || p.out.Basis == Partial || p.out.Basis == IndexFailed {
 		p.recallByTokens(ids)
+	}
+	if p.informed {
 		p.locateReply()
 		p.out.learnReply(p.out.Scores.BestOwn())
 	}
