@@ -257,8 +257,10 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 			return ctx.Err()
 		}
 		if !r.retriable(err) {
-			// During an upgrade or a rotation, another node may already know the token.
+			// During an upgrade or a rotation, another node may already know the token. Behind a Service,
+			// only a new connection reaches one.
 			if refusal, ok := errors.AsType[*Error](err); ok && refusal.Status == http.StatusUnauthorized {
+				c.pools[at].failed(ctx)
 				c.at.CompareAndSwap(at, (at+1)%n)
 			}
 			return err

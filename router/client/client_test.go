@@ -7,11 +7,11 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
 
-// When a node does not respond, the client retries on the next one and stays there. A 404 is not retried.
 func TestCallAfterAnUnknownTokenGoesToTheNextNode(t *testing.T) {
 	var addresses []string
 	for _, status := range []int{http.StatusUnauthorized, http.StatusOK} {
@@ -30,6 +30,28 @@ func TestCallAfterAnUnknownTokenGoesToTheNextNode(t *testing.T) {
 	}
 }
 
+// A Service keeps each connection at one node.
+func TestCallAfterAnUnknownTokenOpensANewConnection(t *testing.T) {
+	var refused atomic.Value
+	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		refused.CompareAndSwap(nil, r.RemoteAddr)
+		if refused.Load() == r.RemoteAddr {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	}))
+	defer service.Close()
+	c, err := New(service.URL, time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, wantRefusal := range []bool{true, false} {
+		if err := c.Post(t.Context(), "/register", struct{}{}, nil); (err != nil) != wantRefusal {
+			t.Errorf("call %d: %v", i, err)
+		}
+	}
+}
+
+// When a node does not respond, the client retries on the next one and stays there. A 404 is not retried.
 func TestNextNode(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.63:0") // an address on which no other server takes the port
 	if err != nil {

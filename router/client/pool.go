@@ -80,7 +80,7 @@ func (p *pool) replaceTransport() {
 	go old.CloseIdleConnections() // closing a TLS connection writes to it, which may block
 }
 
-// failed takes the context of a request that got no complete response.
+// failed takes the context of a request that got no complete response, or whose token the node does not know.
 func (p *pool) failed(ctx context.Context) {
 	canceledByCaller := errors.Is(ctx.Err(), context.Canceled) && context.Cause(ctx) != errFrozen
 	if canceledByCaller || p.custom != nil {
