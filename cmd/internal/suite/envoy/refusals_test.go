@@ -3,7 +3,9 @@
 package envoy
 
 import (
+	"bytes"
 	"context"
+	"encoding/hex"
 	"fmt"
 	"io"
 	"log/slog"
@@ -21,6 +23,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/rig"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 // balancer is Envoy in front of three nodes, each of which runs one query at a time.
@@ -29,10 +32,15 @@ type balancer struct {
 	nodes []*rig.Node
 }
 
+// nodeKey yields the queries' token. A request that Envoy forwards needs one, also on loopback.
+var nodeKey = bytes.Repeat([]byte{7}, 32)
+
 func startNodes(t *testing.T) (nodes []*rig.Node) {
 	launcher := &rig.Launcher{Command: []string{*ourBinary}, Dir: t.TempDir()}
+	keyFile := t.TempDir() + "/key"
+	must(t, os.WriteFile(keyFile, []byte(hex.EncodeToString(nodeKey)), 0o600))
 	for i := range 3 {
-		n, err := launcher.Start(t.Context(), fmt.Sprint("node", i), "--max-queries", "1")
+		n, err := launcher.Start(t.Context(), fmt.Sprint("node", i), "--max-queries", "1", "--key-file", keyFile)
 		must(t, err)
 		watch(t, n.Process)
 		must(t, n.AwaitHTTP(t.Context(), n.URL+"/ready"))
@@ -95,6 +103,7 @@ func (b balancer) query() (*http.Response, error) {
 		return nil, err
 	}
 	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("Authorization", "Bearer "+auth.Token(nodeKey, auth.Query))
 	req.Header.Set(api.TimeoutHeader, "1")
 	res, err := client.Do(req)
 	if err != nil {
