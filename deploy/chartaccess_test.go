@@ -28,6 +28,11 @@ type renderedPod struct {
 	}
 }
 
+type renderedWorkload struct {
+	Kind string
+	Spec struct{ Template struct{ Spec renderedPod } }
+}
+
 // credentials returns the Secrets' entries that the main container can read, and the tokens that are derived for it.
 func (p renderedPod) credentials() (names []string) {
 	for _, init := range p.InitContainers {
@@ -54,14 +59,10 @@ func (p renderedPod) credentials() (names []string) {
 
 func TestChartGivesEachComponentItsRole(t *testing.T) {
 	testtier.System.Require(t)
-	type workload struct {
-		Kind string
-		Spec struct{ Template struct{ Spec renderedPod } }
-	}
 	want := map[string]string{"discover": "route-token", "dynamo": "register-token", "proxy": "report-token", "picker": "report-token"}
 	for _, auth := range []string{"", "auth: {from: query}", "auth: {from: admin}", "auth: {existingSecret: s}", "auth: {existingSecret: s, from: none}"} {
 		got := map[string]string{}
-		for _, w := range renderChart[workload](t, "kvcluster", "inference", monitoredValues+auth) {
+		for _, w := range renderChart[renderedWorkload](t, "kvcluster", "inference", monitoredValues+auth) {
 			if pod := w.Spec.Template.Spec; w.Kind == "Deployment" {
 				got[pod.Containers[0].Args[0]] = strings.Join(pod.credentials(), " ")
 			}
@@ -69,6 +70,19 @@ func TestChartGivesEachComponentItsRole(t *testing.T) {
 		if !maps.Equal(got, want) {
 			t.Errorf("with %q the components have %v, want %v", auth, got, want)
 		}
+	}
+}
+
+func TestChartGivesQueryServersNoEngineKey(t *testing.T) {
+	testtier.System.Require(t)
+	got := map[string]bool{}
+	for _, w := range renderChart[renderedWorkload](t, "kvcluster", "inference", monitoredValues+"engineKeySecret: engines") {
+		if pod := w.Spec.Template.Spec; w.Kind == "Deployment" {
+			got[pod.Containers[0].Args[0]] = slices.Contains(pod.credentials(), "key")
+		}
+	}
+	if want := map[string]bool{"discover": true, "dynamo": false, "proxy": true, "picker": true}; !maps.Equal(got, want) {
+		t.Errorf("the components that can read it are %v, want %v", got, want)
 	}
 }
 

@@ -7,6 +7,8 @@
 {{- $metrics := ($d.ports).metrics | default 9090 | int }}
 {{- $kubernetes := eq (include "kvcluster.text" $env.DYN_DISCOVERY_BACKEND) "kubernetes" }}
 {{- $containers := eq ($env.DYN_KUBE_DISCOVERY_MODE | default "" | include "kvcluster.text") "container" }}
+{{- /* A query server calls no engine, so it gets no engine key. */}}
+{{- $client := list (dict "Release" .Release "Values" (omit .Values "engineKeySecret")) "register" }}
 {{- if $kubernetes }}
 apiVersion: v1
 kind: ServiceAccount
@@ -114,7 +116,7 @@ spec:
             {{- if $d.shadow }}
             - --shadow
             {{- end }}
-            {{- include "kvcluster.clientArgs" (list . "register") | replace "\n- --engine-key-file=/etc/kvcluster/engine-key" "" | nindent 12 }}
+            {{- include "kvcluster.clientArgs" $client | nindent 12 }}
             {{- range $d.extraArgs }}
             - {{ include "kvcluster.text" . | quote }}
             {{- end }}
@@ -153,7 +155,7 @@ spec:
             timeoutSeconds: 5
           resources: {{ toJson $d.resources }}
           volumeMounts:
-            {{- include "kvcluster.clientMounts" (list . "register") | nindent 12 }}
+            {{- include "kvcluster.clientMounts" $client | nindent 12 }}
       volumes:
-        {{- include "kvcluster.clientVolume" (list . "register") | nindent 8 }}
+        {{- include "kvcluster.clientVolume" $client | nindent 8 }}
 {{- end }}
