@@ -168,6 +168,8 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 			PoolParts:          rank.PoolParts,
 			PoolStandbys:       rank.PoolStandbys,
 			ModelPath:          rank.ModelPath,
+			UntrackedGroups:    rank.UntrackedGroups,
+			Capacity:           rank.Capacity,
 		},
 	}
 	if s == nil {

@@ -49,7 +49,9 @@ func (r *Rank) Record(events ...Event) [][]byte {
 	defer r.mu.Unlock()
 	var all []byte
 	for _, ev := range events {
-		r.apply(ev)
+		if !ev.Recurrent {
+			r.apply(ev)
+		}
 		r.last++
 		encoded := r.AppendEvent(nil, r.last, ev)
 		r.recent, all = append(r.recent, buffered{ev.Kind == engine.Cleared, encoded}), append(all, encoded...)
@@ -70,7 +72,7 @@ func (r *Rank) apply(ev Event) {
 			delete(r.blocks[ev.Tier], h)
 			continue
 		}
-		r.blocks[ev.Tier][h] = Event{engine.Stored, ev.Tier, ev.HasParent, ev.Parent, []uint64{h}, []uint64{ev.Locals[i]}}
+		r.blocks[ev.Tier][h] = Event{Kind: engine.Stored, Tier: ev.Tier, HasParent: ev.HasParent, Parent: ev.Parent, Hashes: []uint64{h}, Locals: []uint64{ev.Locals[i]}}
 		ev.HasParent, ev.Parent = true, h
 	}
 }

@@ -48,7 +48,8 @@ func eventsOf(t *testing.T, list dynamo.Events) (out []Event) {
 		next, err := d.Next(&list)
 		must(t, err)
 		ev := next.Batch.Events[0]
-		out = append(out, Event{ev.Kind, ev.Tier, ev.HasParent, ev.Parent, ev.Hashes, *cmp.Or(ev.Locals, new([]uint64))})
+		locals := *cmp.Or(ev.Locals, new([]uint64))
+		out = append(out, Event{Kind: ev.Kind, Tier: ev.Tier, HasParent: ev.HasParent, Parent: ev.Parent, Hashes: ev.Hashes, Locals: locals})
 	}
 	return out
 }

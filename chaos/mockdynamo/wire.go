@@ -19,6 +19,7 @@ type Event struct {
 	HasParent      bool
 	Parent         uint64
 	Hashes, Locals []uint64
+	Recurrent      bool // it belongs to a Mamba group, which dumps omit
 }
 
 // Identity names one run of a rank.
@@ -45,7 +46,13 @@ func text(b []byte, key, value string) []byte {
 func (who Identity) AppendEvent(b []byte, id uint64, ev Event) []byte {
 	b = msgp.AppendUint64(begin(b, 4, "worker_id"), who.Worker)
 	b = text(text(b, "storage_tier", tiers[ev.Tier]), "residency_domain", "worker")
-	b = msgp.AppendString(msgp.AppendUint64(begin(msgp.AppendString(b, "event"), 3, "event_id"), id), "data")
+	b = msgp.AppendString(b, "event")
+	if ev.Recurrent {
+		b = msgp.AppendString(msgp.AppendString(begin(b, 4, "cache_group"), "recurrent"), "event_id")
+	} else {
+		b = begin(b, 3, "event_id")
+	}
+	b = msgp.AppendString(msgp.AppendUint64(b, id), "data")
 	switch ev.Kind {
 	case engine.Cleared:
 		b = msgp.AppendString(b, "cleared")

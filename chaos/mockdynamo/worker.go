@@ -70,7 +70,8 @@ func (c *converter) convert(payload []byte) (frames [][]byte, err error) {
 			ev.Tier = indexer.Device
 		}
 		content := blockhash.Content{Tokens: ev.Tokens, BlockSize: int(ev.BlockSize), Window: int(ev.BlockSize)}
-		events = append(events, Event{ev.Kind, ev.Tier, ev.HasParent, ev.Parent, ev.Hashes, content.AppendLocals(nil, blockhash.NamespaceSeed(ev.LoraName, ev.Salt))})
+		locals := content.AppendLocals(nil, blockhash.NamespaceSeed(ev.LoraName, ev.Salt))
+		events = append(events, Event{Kind: ev.Kind, Tier: ev.Tier, HasParent: ev.HasParent, Parent: ev.Parent, Hashes: ev.Hashes, Locals: locals})
 	}
 	return c.rank.Record(events...), nil
 }

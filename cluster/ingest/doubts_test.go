@@ -233,6 +233,21 @@ func TestTierWithoutRemovalsIsInDoubt(t *testing.T) {
 	})
 }
 
+func TestWronglyCountedCopiesExceedTheCapacity(t *testing.T) {
+	runDoubts(t, nil, func(w *world) {
+		e := w.engine("e1", true)
+		w.registerAs(catalog.Registration{Instance: "w1", Endpoint: e.endpoint, ReplayEndpoint: e.replay, CountCopies: true, Capacity: 2})
+		e.publish(batch(store("", "ab"), store("", "ab")))
+		w.wantDoubts("full", 0)
+		e.publish(batch(remove("ab", "a"), store("", "x")))
+		w.wantDoubts("announced twice and removed once", catalog.DoubtOverCapacity)
+		w.replaceCache(e, "")
+		w.wantDoubts("after evictions", catalog.DoubtOverCapacity)
+		e.publish(batch(cleared()))
+		w.wantDoubts("cleared", 0)
+	})
+}
+
 func TestDumpEndsTheDoubtsOfADynamoWorker(t *testing.T) {
 	runDynamo(t, func(f *dynamoFleet) {
 		d := f.start(1, 0, cached(indexer.Device, 1, 0, 5))

@@ -39,7 +39,7 @@ type purgeImage struct {
 // imageFormat changes when an older version could misread an image. Format 2 adds stripes;
 // an image of format 1 reads as one without any. Format 3 adds drained workers and NoFullReports.
 // Format 4 adds quarantined members and Dynamo's workers, and format 5 the members' fields of Protocol11.
-// Format 6 adds the fields of pools, format 7 the ranks' doubts, and format 8 ModelPath and PoolStandbys.
+// Format 6 adds the fields of pools, format 7 the ranks' doubts, and format 8 the registration's fields of Protocol15.
 const imageFormat = 8
 
 // formatOf returns the oldest format that can hold a catalog, because a leader sends its image to

@@ -52,6 +52,7 @@ Kinds:
   chunks                   offloading in chunks of four blocks
   images                   an image every 4,096 tokens
   lookahead, adapter       a look-ahead of three tokens; a LoRA adapter
+  doubts, doubts-half      a plain model with every worker in doubt; with every second one
   replaced, own-blocks     row queries only: half of the workers were replaced; no shared first block
 
 Dialects:

@@ -105,7 +105,7 @@ func (c *importCmd) Run(a *app) error {
 		drain := r.Draining
 		r.Draining = false // not part of the registration
 		have, registered := existing[rankKey{r.Instance, r.Rank}]
-		have.ModelPath = r.ModelPath // the engine reports it, so it is no setting
+		have.Registration.Registration = have.WithReportOf(r.Registration.Registration)
 		if registered && have != r { // a node would change some fields in place
 			refused++
 			fmt.Fprintf(a.stderr, "%s: already registered with other settings\n", name)

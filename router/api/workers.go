@@ -74,6 +74,19 @@ type Registration struct {
 	// ModelPath is where the engine has loaded its weights from, which names its objects in a pool.
 	// A cluster without FeatureModelPath ignores it.
 	ModelPath string `json:"model_path,omitempty"`
+	// UntrackedGroups says that a hit depends on window or Mamba state that the engine's events do not describe,
+	// as under SGLang. Capacity is the most blocks that its device can hold. Engines report both, like ModelPath.
+	UntrackedGroups bool   `json:"untracked_groups,omitempty"`
+	Capacity        uint32 `json:"capacity_blocks,omitempty"`
+}
+
+// WithReportOf returns r with the fields of other that an engine reports about itself. They are no settings: a cluster
+// with FeatureModelPath changes them in place, and an older one ignores them.
+func (r Registration) WithReportOf(other Registration) Registration {
+	r.ModelPath = other.ModelPath
+	r.UntrackedGroups = other.UntrackedGroups
+	r.Capacity = other.Capacity
+	return r
 }
 
 // Listener describes one rank of a worker.

@@ -163,7 +163,7 @@ func (c *Client) isRegistered(ctx context.Context, r Registration, asPool bool) 
 	return slices.ContainsFunc(workers, func(w api.Worker) bool {
 		l, ok := w.Listeners[strconv.FormatUint(uint64(r.Rank), 10)]
 		ok = ok && (!asPool || w.IsPool())
-		l.ModelPath = r.ModelPath // the refusal shows that it is omitted, equal or not supported
+		l.Registration = l.WithReportOf(r.Registration) // the refusal shows that they are omitted, equal or not supported
 		return ok && r == Registration{w.Instance, w.Model, w.Group, w.BlockSize, r.Rank, l.Registration}
 	})
 }

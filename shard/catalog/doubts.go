@@ -125,10 +125,13 @@ func (c *Catalog) SetDoubts(index uint64, instance string, rank uint32, incarnat
 	return nil
 }
 
-// Doubts returns all doubts of a rank: those that its ingest node reports, and those that its standing implies.
+// Doubts returns all doubts of a rank: those that its ingest node reports, and those that its registration and standing imply.
 func (g *Group) Doubts(r *Rank) Doubts { return g.doubts(r, r.Reported) }
 
 func (g *Group) doubts(r *Rank, reported Doubts) Doubts {
+	if r.UntrackedGroups {
+		reported |= DoubtUntrackedGroup
+	}
 	switch {
 	case r.Standing == Current:
 		return reported

@@ -55,11 +55,14 @@ func (r Registration) WithoutPoolFields() Registration {
 func (r Registration) WithoutProtocol15() Registration {
 	r.PoolStandbys = ""
 	r.ModelPath = ""
+	r.UntrackedGroups = false
+	r.Capacity = 0
 	return r
 }
 
-// Amend changes a registered rank in place, if r differs from it only in the fields of pools and in ModelPath. The rank keeps
-// its incarnation, and the fields that r leaves empty. Amend returns false if r is no such change, and then does nothing.
+// Amend changes a registered rank in place, if r differs from it only in the fields of pools and in those that engines
+// report. The rank keeps its incarnation, and the fields that r leaves empty.
+// Amend returns false if r is no such change, and then does nothing.
 func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) {
 	w := c.workers[r.Instance]
 	if w == nil || w.ranks[r.Rank] == nil || w.ranks[r.Rank].Discovered {
@@ -72,6 +75,8 @@ func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) 
 	r.PoolParts = cmp.Or(r.PoolParts, old.PoolParts)
 	r.PoolStandbys = cmp.Or(r.PoolStandbys, old.PoolStandbys)
 	r.ModelPath = cmp.Or(r.ModelPath, old.ModelPath)
+	r.Capacity = cmp.Or(r.Capacity, old.Capacity)
+	r.UntrackedGroups = r.UntrackedGroups || old.UntrackedGroups && r.ModelPath == old.ModelPath
 	if r == old || r.WithoutPoolFields().WithoutProtocol15() != old.WithoutPoolFields().WithoutProtocol15() {
 		return false, nil
 	}
@@ -85,6 +90,8 @@ func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) 
 		}
 		if other.Discovered {
 			other.ModelPath = r.ModelPath
+			other.UntrackedGroups = r.UntrackedGroups
+			other.Capacity = r.Capacity
 		}
 	}
 	w.ranks[r.Rank].Registration = r

@@ -1,5 +1,6 @@
 // Package losses records when each rank of the cluster last lost blocks. Nodes merge each other's tables, so
-// that the next ingest node of a rank reports a loss that it did not witness.
+// that the next ingest node of a rank reports a loss that it did not witness. The table dates the problems in the status.
+// Whether scores are still affected is a doubt, which the catalog has.
 package losses
 
 import (

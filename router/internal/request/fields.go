@@ -40,6 +40,8 @@ const (
 	fPoolParts
 	fPoolStandbys
 	fModelPath
+	fUntrackedGroups
+	fCapacity
 	fMultimodal
 	fTopK
 	fCandidates
@@ -55,6 +57,7 @@ var fieldNames = [numFields]string{
 	"serving_url", "no_full_reports",
 	"dynamo_publisher_id", "dynamo_recovery_path",
 	"pool", "pool_url", "pool_model", "pool_parts", "pool_standbys", "model_path",
+	"untracked_groups", "capacity_blocks",
 	"multimodal",
 	"top_k", "candidates",
 	"by",
@@ -96,6 +99,7 @@ type Body struct {
 var (
 	modelFields = set(fModelName, fModelname, fModel)
 	poolFields  = set(fPool, fPoolURL, fPoolModel, fPoolParts, fPoolStandbys, fModelPath)
+	cacheFields = set(fUntrackedGroups, fCapacity)
 	// optionFields shape the response to a query.
 	optionFields = set(fTopK, fCandidates, fPrefixes)
 )
@@ -105,9 +109,9 @@ var (
 	RegisterBody = Body{
 		accept: modelFields | set(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
 			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports,
-			fDynamoPublisher, fDynamoRecoveryPath) | poolFields,
+			fDynamoPublisher, fDynamoRecoveryPath) | poolFields | cacheFields,
 		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile,
-			fTopic, fCountCopies, fServingURL, fNoFullReports) | poolFields,
+			fTopic, fCountCopies, fServingURL, fNoFullReports) | poolFields | cacheFields,
 		mooncake: set(fType, fCacheGroup, fHashProfile),
 	}
 	UnregisterBody = Body{

@@ -123,6 +123,10 @@ func (q *Request) read(f field, v wire.Value) (err error) {
 		q.standbys, err = v.String()
 	case fModelPath:
 		q.modelPath, err = v.String()
+	case fUntrackedGroups:
+		q.untrackedGroups, err = v.Bool()
+	case fCapacity:
+		q.capacity, err = uint32Value(v)
 	case fCountCopies:
 		q.countCopies, err = v.Bool()
 	}
@@ -185,6 +189,10 @@ func (q *Request) unset(f field) {
 		q.standbys = ""
 	case fModelPath:
 		q.modelPath = ""
+	case fUntrackedGroups:
+		q.untrackedGroups = false
+	case fCapacity:
+		q.capacity = 0
 	case fCountCopies:
 		q.countCopies = false
 	}

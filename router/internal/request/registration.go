@@ -111,6 +111,8 @@ func (q *Request) registration() catalog.Registration {
 		PoolParts:          q.poolParts,
 		PoolStandbys:       q.standbys,
 		ModelPath:          q.modelPath,
+		UntrackedGroups:    q.untrackedGroups,
+		Capacity:           q.capacity,
 	}
 	if reg.EngineType == "" && reg.DescribesPool() {
 		reg.EngineType = catalog.PoolType

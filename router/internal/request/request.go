@@ -63,6 +63,9 @@ type Request struct {
 	standbys  string
 	modelPath string
 
+	untrackedGroups bool
+	capacity        uint32
+
 	spans      []blockhash.Span
 	topK       uint32
 	candidates []string

@@ -56,6 +56,10 @@ func (sl *Slot) reviewTiers(stats *translate.Stats) {
 	if sl.sparse.found {
 		sl.Doubts.Set(catalog.DoubtHashOnlyChunks, true)
 	}
+	// Without full attention, the index also holds the ancestors of the engine's blocks.
+	if limit := uint64(sl.Reg.Capacity); limit > 0 && stats.Held[indexer.Device] > limit && !sl.WindowOnly() {
+		sl.Doubts.Raise(catalog.DoubtOverCapacity, indexer.Device.Mask())
+	}
 	if stats.Refused {
 		sl.Doubts.Set(catalog.DoubtUnusableStores, true)
 	}

@@ -38,6 +38,8 @@ type Config struct {
 	// then holds a part of one. Workers still store the system prompt. It excludes Lookahead, and a PageSize below 4,
 	// at which first blocks would repeat.
 	OwnFirstBlocks bool
+	// DoubtEvery registers every so many workers with untracked groups, which is a lasting doubt; 0 = none.
+	DoubtEvery int
 	Engine
 	// Model and RoutingGroup are those of all workers; "" = Model, and the default group. IDPrefix precedes the numbers
 	// of their IDs. The engines' HTTP API and Dynamo's format know only the defaults.

@@ -162,6 +162,7 @@ func (f *Fleet) Registration(i int) client.Registration {
 		r = w.dynamo.Registration(r.Endpoint, f.recovery)
 		r.ServingURL = w.servingURL
 	}
+	r.UntrackedGroups = f.DoubtEvery > 0 && i%f.DoubtEvery == 0
 	if f.Advertise != "" {
 		advertised := strings.NewReplacer("//"+net.JoinHostPort(f.Host, ""), "//"+net.JoinHostPort(f.Advertise, ""))
 		r.Endpoint, r.Replay = advertised.Replace(r.Endpoint), advertised.Replace(r.Replay)

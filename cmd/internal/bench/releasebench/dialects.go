@@ -67,7 +67,7 @@ func (d *dialect) call(c *pacedfleet.Case, engine pacedfleet.Engine) driver.Call
 	}
 	if d.compact {
 		call := driver.Post("/query", api.PackedQuery, driver.Packed(fields, c.Query.Tokens))
-		call.Header.Set("Accept", api.CompactScores)
+		call.Header.Set("Accept", api.CompactScores+api.CompactScoresDoubts)
 		return call
 	}
 	fields["token_ids"] = c.Query.Tokens

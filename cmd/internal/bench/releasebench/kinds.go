@@ -38,6 +38,7 @@ type kind struct {
 	host, disk bool
 	// replaced fleets had half of their workers replaced at random.
 	replaced, ownFirstBlocks bool
+	doubtEvery               int // see pacedfleet.Config
 	// allDialects is set for the plain kind and for those with the most to report.
 	allDialects bool
 }
@@ -53,6 +54,8 @@ var kinds = []kind{
 	{name: "images", engine: pacedfleet.Engine{Images: true}},
 	{name: "lookahead", engine: pacedfleet.Engine{Lookahead: 3}},
 	{name: "adapter", engine: pacedfleet.Engine{Adapter: "support-agent"}},
+	{name: "doubts", doubtEvery: 1, allDialects: true},
+	{name: "doubts-half", doubtEvery: 2}, // the most names in a response
 }
 
 func (m *Models) validate(forQueries bool) error {
@@ -106,6 +109,7 @@ func (m *Models) selects(k kind, name string) bool {
 // fleet returns small caches, so that many fleets load in minutes. One worker has large ones, for long prompts.
 func (m *Models) fleet(k kind, workers int) pacedfleet.Config {
 	c := pacedfleet.Config{Workers: workers, Large: 1, PromptBlocks: 96, Turns: 3, Batches: 5, Capacity: m.Capacity, Engine: k.engine}
+	c.DoubtEvery = k.doubtEvery
 	c.OwnFirstBlocks = k.ownFirstBlocks
 	half := m.Capacity / 2 / chunkBlocks * chunkBlocks
 	if k.host {

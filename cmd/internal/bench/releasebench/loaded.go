@@ -85,6 +85,9 @@ func (m *Models) loadArm(b *compare.Bench, s *subject, arm string) (l *loaded, e
 		if s.replaced {
 			l.ReplaceHalf()
 		}
+		if arm == compare.ArmOne { // an older release has none
+			l.awaitDoubts()
+		}
 	})
 	if err != nil {
 		end()
@@ -113,6 +116,20 @@ func (l *loaded) settle() {
 			return c.Even(maxImbalance)
 		}
 		return c.Balanced()
+	})
+}
+
+// awaitDoubts waits until responses have a doubt only if the fleet was registered with one.
+func (l *loaded) awaitDoubts() {
+	l.Cluster.AwaitFor(driver.DrainTimeout, "the fleet's doubts", func() error {
+		scores, err := l.Cluster.Pick(0).HTTP.Query(l.Cluster, l.Query(pacedfleet.SystemPrompt()))
+		if err != nil {
+			return err
+		}
+		if registered := slices.ContainsFunc(scores.Doubts, func(d api.Doubt) bool { return d.Reason == "untracked_group" }); registered != (l.DoubtEvery > 0) {
+			return fmt.Errorf("%d doubts in a response", len(scores.Doubts))
+		}
+		return nil
 	})
 }
 

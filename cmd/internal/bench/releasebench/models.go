@@ -16,6 +16,9 @@ import (
 // Small fleets of several kinds load together, because a cluster waits about 10 s before it stripes.
 const maxLoadedKinds, maxLoadedWorkers = 5, 2000
 
+// maxOverBaseline limits the CPU of a query with no worker in doubt, and with all, by kind.
+var maxOverBaseline = map[string]float64{"full": 1.05, "doubts": 1.15}
+
 // size is that of a cluster and its fleet.
 type size struct{ nodes, workers int }
 
@@ -185,7 +188,11 @@ func (m *modelsBench) row(l line) report.Series {
 	case l.baseline.err != nil:
 		s.Invalid = []string{fmt.Sprint("the baseline: ", l.baseline.err)}
 	default:
-		s.AddMeasure(report.Measure{Key: "baseline.ratio", Title: "over baseline"}, cpuOver(l.ours, l.baseline.runs))
+		overBaseline := report.Measure{Key: "baseline.ratio", Title: "over baseline"}
+		if l.dialect != events {
+			overBaseline.AtLeast = maxOverBaseline[l.kind]
+		}
+		s.AddMeasure(overBaseline, cpuOver(l.ours, l.baseline.runs))
 		addCPU("baseline.cpu", "baseline: CPU", l.baseline.runs)
 		addReads("baseline.", "", l.baseline.runs)
 	}

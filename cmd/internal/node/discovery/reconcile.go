@@ -86,7 +86,7 @@ func (s server) wanted(lacking []string) []client.Registration {
 			ranks[i].Pool = ""
 		}
 		if slices.Contains(lacking, api.FeatureModelPath) {
-			ranks[i].ModelPath = ""
+			ranks[i].Registration = ranks[i].WithReportOf(api.Registration{})
 		}
 	}
 	return ranks
@@ -250,7 +250,7 @@ func matches(w api.Worker, ranks []client.Registration) bool {
 			ok = slices.ContainsFunc(ranks, func(r client.Registration) bool { return r.Endpoint == l.Endpoint })
 			want = l.Registration
 		}
-		want.ModelPath = l.ModelPath
+		want = want.WithReportOf(l.Registration)
 		if !ok || l.Registration != want {
 			return false
 		}

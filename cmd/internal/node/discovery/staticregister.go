@@ -163,11 +163,13 @@ func registeredRanks(w api.Worker, servingURL string) (ranks []client.Registrati
 	return ranks
 }
 
-// missing returns the ranks that w lacks, or has with another path of the weights. Registering those changes them in place.
+// missing returns the ranks that w lacks, or has with another report of their engine. Registering those changes them in place.
 func missing(w api.Worker, ranks []client.Registration) []client.Registration {
 	return slices.DeleteFunc(slices.Clone(ranks), func(r client.Registration) bool {
 		l, registered := w.Listeners[fmt.Sprint(r.Rank)]
-		return registered && (r.ModelPath == "" || r.ModelPath == l.ModelPath)
+		samePath := r.ModelPath == "" || r.ModelPath == l.ModelPath
+		sameCapacity := r.Capacity == 0 || r.Capacity == l.Capacity
+		return registered && samePath && sameCapacity && (l.UntrackedGroups || !r.UntrackedGroups)
 	})
 }
 

@@ -24,6 +24,9 @@ type Description struct {
 	ModelPath string // of the weights
 	BlockSize uint32
 	Sources   []Source // by rank; at least one
+	// UntrackedGroups and Capacity are as in api.Registration.
+	UntrackedGroups bool
+	Capacity        uint32
 }
 
 // Source is the event publisher of one data-parallel rank.
@@ -81,9 +84,13 @@ func BaseModel(models []Model) string {
 	return ""
 }
 
-// Registrations returns a copy of r for each source, with its rank and endpoints, and the path of the weights.
+// Registrations returns a copy of r for each source, with its rank and endpoints, and what the engine says about its model and cache.
 func (d Description) Registrations(r client.Registration) (ranks []client.Registration) {
 	r.ModelPath = cmp.Or(d.ModelPath, r.ModelPath)
+	r.UntrackedGroups = d.UntrackedGroups
+	if r.CountCopies || r.NoFullReports { // only a wrong one of these lets the index outgrow the cache
+		r.Capacity = d.Capacity
+	}
 	for _, s := range d.Sources {
 		r.Rank = s.Rank
 		r.Endpoint = s.Endpoint
@@ -118,7 +125,7 @@ func (e Engine) describeVLLM(ctx context.Context) (d Description, err error) {
 		d.Sources = append(d.Sources, Source{rank, s.Endpoint, s.Replay, s.Topic})
 	}
 	slices.SortFunc(d.Sources, func(a, b Source) int { return cmp.Compare(a.Rank, b.Rank) })
-	d.BlockSize = blockSizeIn(e.metrics(ctx))
+	d.readCacheConfig(e.metrics(ctx))
 	return d, nil
 }
 
@@ -126,6 +133,32 @@ func (e Engine) describeVLLM(ctx context.Context) (d Description, err error) {
 func (e Engine) metrics(ctx context.Context) []byte {
 	text, _ := e.Fetch(ctx, "/metrics", nil)
 	return text
+}
+
+// capacityLabel counts the blocks of all cache groups, so it bounds those of the indexed one.
+var capacityLabel = regexp.MustCompile(`(?m)^vllm:cache_config_info\{(?:.*,)?num_gpu_blocks="([0-9]{1,9})"`)
+
+// readCacheConfig takes the block size and the largest rank's capacity from vLLM's metrics.
+func (d *Description) readCacheConfig(metrics []byte) {
+	d.BlockSize = blockSizeIn(metrics)
+	for _, m := range capacityLabel.FindAllSubmatch(metrics, maxRanks) {
+		n, _ := strconv.Atoi(string(m[1])) // nine digits always fit
+		d.Capacity = max(d.Capacity, uint32(n))
+	}
+}
+
+// sglangCache is what SGLang's /server_info says about state besides the full-attention pages.
+type sglangCache struct {
+	Mamba      bool `json:"uses_mamba_radix_cache"`
+	Schedulers []struct {
+		Memory struct {
+			WindowTokens int64 `json:"token_capacity_swa"` // null without sliding-window layers
+		} `json:"memory_usage"`
+	} `json:"internal_states"`
+}
+
+func (c sglangCache) hybrid() bool {
+	return c.Mamba || len(c.Schedulers) > 0 && c.Schedulers[0].Memory.WindowTokens > 0
 }
 
 func blockSizeIn(metrics []byte) (size uint32) {
@@ -141,6 +174,7 @@ func blockSizeIn(metrics []byte) (size uint32) {
 func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 	var info struct {
 		sglangArguments
+		sglangCache
 		Path   string          `json:"model_path"`
 		Events sglangPublisher `json:"kv_events"`
 		VLLM   json.RawMessage `json:"vllm_config"` // its development mode has a route of this name
@@ -159,6 +193,7 @@ func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 	}
 	d.BlockSize = v.BlockSize
 	d.ModelPath = info.Path
+	d.UntrackedGroups = info.hybrid()
 	for rank := range max(v.Ranks, 1) {
 		d.Sources = append(d.Sources, Ports{v.Port, v.ReplayPort}.source(v.Host, rank, v.Topic))
 	}

@@ -8,6 +8,9 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // canned responds from memory, by path.
@@ -55,7 +58,7 @@ func TestDescribe(t *testing.T) {
 			"/v1/models":        models,
 			"/metrics":          "# HELP\n" + `vllm:cache_config_info{_block_size_resolved="True",block_size="32",effective_attention_block_size="None",mamba_block_size="64"} 1.0`,
 			"/kv_event_sources": `{"1":{"endpoint":"tcp://192.0.2.1:5558","replay_endpoint":null},"0":{"endpoint":"tcp://*:5557","replay_endpoint":"tcp://0.0.0.0:6557","topic":"kv"}}`,
-		}.at("pod:8000"), Description{"llama", "/models/Llama-3-8B", 32, []Source{{0, "tcp://pod:5557", "tcp://pod:6557", "kv"}, {1, "tcp://192.0.2.1:5558", "", ""}}}},
+		}.at("pod:8000"), Description{Model: "llama", ModelPath: "/models/Llama-3-8B", BlockSize: 32, Sources: []Source{{0, "tcp://pod:5557", "tcp://pod:6557", "kv"}, {1, "tcp://192.0.2.1:5558", "", ""}}}},
 		"vLLM with window blocks of another size": {canned{
 			"/metrics":          `vllm:cache_config_info{block_size="16",effective_attention_block_size="32"} 1.0`,
 			"/kv_event_sources": `{"2":{"endpoint":"tcp://*:5559"}}`,
@@ -80,7 +83,7 @@ func TestDescribe(t *testing.T) {
 		"SGLang": {canned{
 			"/v1/models":   models,
 			"/server_info": `{"model_path":"org/Llama-3-8B","kv_events":{"endpoint_host":"::","endpoint_port_base":5557,"replay_endpoint_port_base":6557,"topic":"","block_size":64,"dp_size":2}}`,
-		}.at("[fd00::1]:30000"), Description{"llama", "org/Llama-3-8B", 64, []Source{
+		}.at("[fd00::1]:30000"), Description{Model: "llama", ModelPath: "org/Llama-3-8B", BlockSize: 64, Sources: []Source{
 			{0, "tcp://[fd00::1]:5557", "tcp://[fd00::1]:6557", ""}, {1, "tcp://[fd00::1]:5558", "tcp://[fd00::1]:6558", ""},
 		}}},
 	} {
@@ -88,6 +91,36 @@ func TestDescribe(t *testing.T) {
 		got, err := c.engine.Describe(t.Context())
 		if diff := cmp.Diff(c.want, got); err != nil || diff != "" {
 			t.Errorf("%s: %v\n%s", name, err, diff)
+		}
+	}
+}
+
+// SGLang's keys are those of its build_server_info and build_memory_usage.
+func TestRegistrationsDescribeTheCache(t *testing.T) {
+	sglang := func(fields string) canned {
+		return canned{"/server_info": `{"kv_events":{"endpoint_port_base":5557,"block_size":16},` + fields + `}`}
+	}
+	vllm := canned{
+		"/kv_event_sources": `{"0":{"endpoint":"tcp://*:5557"}}`,
+		"/metrics":          `vllm:cache_config_info{block_size="16",num_gpu_blocks="900",num_gpu_blocks_override="None"} 1.0`,
+	}
+	for name, c := range map[string]struct {
+		engine      canned
+		given, want api.Registration
+	}{
+		"full attention": {engine: sglang(`"uses_mamba_radix_cache":false,"internal_states":[{"memory_usage":{"token_capacity":9,"token_capacity_swa":null}}]`)},
+		"window":         {engine: sglang(`"internal_states":[{"memory_usage":{"token_capacity_swa":6144}}]`), want: api.Registration{UntrackedGroups: true}},
+		"Mamba":          {engine: sglang(`"uses_mamba_radix_cache":true`), want: api.Registration{UntrackedGroups: true}},
+		"vLLM":           {engine: vllm},
+		"counted copies": {vllm, api.Registration{CountCopies: true}, api.Registration{Capacity: 900}},
+	} {
+		d, err := c.engine.at("pod").Describe(t.Context())
+		if err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		ranks := d.Registrations(client.Registration{Registration: c.given})
+		if got := (api.Registration{}).WithReportOf(ranks[0].Registration); got != c.want {
+			t.Errorf("%s: %+v, want %+v", name, got, c.want)
 		}
 	}
 }

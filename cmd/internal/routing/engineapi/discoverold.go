@@ -53,7 +53,7 @@ func (e Engine) describeByPorts(ctx context.Context) (d Description, err error) 
 	for _, rank := range slices.Compact(ranks) {
 		d.Sources = append(d.Sources, e.Ports.source("*", uint32(rank), ""))
 	}
-	d.BlockSize = blockSizeIn(metrics)
+	d.readCacheConfig(metrics)
 	return d, nil
 }
 

@@ -235,6 +235,27 @@ func TestNoLossIsPermanent(t *testing.T) {
 	must(t, expect("losses", ranks(t, connect(t, server))[0].Stats().Losses, 0))
 }
 
+// Dynamo's response cannot say that a score may be too high.
+func TestWorkerWithUntrackedStateIsOmitted(t *testing.T) {
+	t.Parallel()
+	root, server := t.TempDir(), startNode(t, 0.2)
+	hybrid := newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11})
+	plain := newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 2, Publisher: 12})
+	hybrid.Record(store(1, 0, 9))
+	plain.Record(store(1, 0, 4))
+	f := runQueryServer(t, root, server, 0)
+	f.await("dynamo", model, 1, mockdynamo.Scores{{Worker: 1, Tier: "device"}: 9, {Worker: 2, Tier: "device"}: 4})
+
+	state := store(1, 8, 9)
+	state.Recurrent = true
+	hybrid.publish(state)
+	f.await("dynamo", model, 1, device(2, 4))
+
+	hybrid.unlist()
+	newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 13}).publish(store(1, 0, 7))
+	f.await("dynamo", model, 1, mockdynamo.Scores{{Worker: 1, Tier: "device"}: 7, {Worker: 2, Tier: "device"}: 4})
+}
+
 func TestWorkersComeAndGo(t *testing.T) {
 	t.Parallel()
 	root, server := t.TempDir(), startNode(t, 0)
