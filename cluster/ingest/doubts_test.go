@@ -264,6 +264,19 @@ func TestDumpEndsTheDoubtsOfADynamoWorker(t *testing.T) {
 	}, reportsDoubts)
 }
 
+func TestPoolIsInDoubtUntilItsDroppedBlocksAreResolved(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		w.registerPool(reloaded)
+		w.put(vllmWriter("m", 1), "abcd")
+		w.wantPooled("stored", "abcd", 4)
+		w.m.Shed(1, nil)
+		w.wantDoubts("dropped", catalog.DoubtMemoryLimit|catalog.DoubtPoolUnresolved)
+		w.wait(2 * time.Minute)
+		w.wantPooled("resolved", "abcd", 4)
+		w.wantDoubts("resolved", 0)
+	})
+}
+
 func TestDeadWorkersLoseTheirBlocksFirst(t *testing.T) {
 	runDoubts(t, nil, func(w *world) {
 		engines := []*mockEngine{w.engine("e1", true), w.engine("e2", true)}

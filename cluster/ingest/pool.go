@@ -281,6 +281,8 @@ func (sl *slot) reviewPoolDoubts() {
 	doubts := p.inv.Doubts()
 	if sl.heal.Unresolved() > 0 {
 		doubts |= catalog.DoubtPoolUnresolved
+	} else if !sl.awaitsList() { // the inventory keeps the dropped blocks, and all are claimed again
+		sl.Doubts.Set(catalog.DoubtMemoryLimit, false)
 	}
 	if r == nil || r.unwatched() {
 		doubts |= catalog.DoubtPoolUnlisted

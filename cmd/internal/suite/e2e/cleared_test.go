@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
+	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -73,5 +75,61 @@ func TestLossMarksResponses(t *testing.T) {
 			}
 			want("m", `{1 [2]}, header "1", complete true`)
 		})
+	}
+}
+
+// An upgraded node names the doubts of upgraded ingest nodes, and every node a loss. The catalog then takes them over.
+func TestDoubtsDuringAnUpgrade(t *testing.T) {
+	testtier.System.Require(t)
+	overlap(t, mostlyIdle)
+	c := startCluster(t, 0)
+	if err := c.startRelease(t, previousRelease, "n1"); err != nil {
+		t.Fatal(err)
+	}
+	c.start("n2")
+	c.start("n3")
+	c.awaitBalanced(3)
+	sockets, prompt := newSockets(t), makePrompt(1, 0, 8, 0)
+	const perReason = 3 // so that each node ingests some
+	want := map[string]string{}
+	for id := 1; id <= 2*perReason; id++ {
+		e := newManualEngine(t, sockets, c.nodes["n2"].url, "m", id, func(e *manualEngine) { e.noReplay = true })
+		want[fmt.Sprint(id)] = "missed_stores"
+		if id > perReason {
+			want[fmt.Sprint(id)] = "events_lost"
+			e.settle(prompt)
+		}
+		e.withhold()
+		e.settle(prompt)
+	}
+	check := func(name string, upgraded bool) {
+		t.Helper()
+		await(t, 30*time.Second, func() string {
+			var scores api.Scores
+			var workers []api.Worker
+			call(t, "POST", c.nodes[name].url+"/query", map[string]any{"model_name": "m", "token_ids": prompt}, &scores)
+			call(t, "GET", c.nodes[name].url+"/workers", nil, &workers)
+			if scores.EventsLost.Ranks != perReason || len(workers) != len(want) {
+				return fmt.Sprintf("%s lists %d workers, and reports %v", name, len(workers), scores.EventsLost)
+			}
+			for _, w := range workers {
+				id := string(w.Instance)
+				known := upgraded || name != "n1" && (want[id] == "events_lost" || w.Listeners["0"].Reader != "n1")
+				if known && !slices.ContainsFunc(scores.Doubts, func(d api.Doubt) bool { return d.Reason == want[id] && d.Concerns(id) }) {
+					return fmt.Sprintf("%s lacks %s for worker %s on %s: %+v", name, want[id], id, w.Listeners["0"].Reader, scores.Doubts)
+				}
+			}
+			return ""
+		})
+	}
+	for name := range c.nodes {
+		check(name, false)
+	}
+	c.terminate("n1")
+	c.start("n1")
+	c.awaitProtocol(member.MaxProtocol)
+	c.awaitBalanced(3)
+	for name := range c.nodes {
+		check(name, true)
 	}
 }
