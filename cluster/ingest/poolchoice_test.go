@@ -124,7 +124,7 @@ func TestPoolIsReloadedWhenANameBeginsToFit(t *testing.T) {
 		w.put(vllmWriter("Llama-3-8B", 1), "abcd")
 		w.wantSettled("only another model's", 0)
 		equal(t, "bytes", w.m.pools.Used(), 0)
-		w.addEngine("w2", "/models/Llama-3-8B")
+		w.addEngine("w2", "/models/Llama-3-8B", "ab")
 		w.wantSettled("reloaded", 0)
 		w.wantPooled("reloaded", "abcd", 4)
 	})
@@ -262,6 +262,23 @@ func TestPoolFollowsARollout(t *testing.T) {
 		equal(t, "the old prompt", w.tier("ssPP", indexer.Host), 2)
 		equal(t, "the new prompt", w.tier("ssQQ", indexer.Host), 4)
 		w.wantWarning("")
+	})
+}
+
+func TestPoolIsInDoubtUntilARestartedEngineConfirmsItsName(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		e := w.addEngine("w2", "", "PPPP")
+		w.registerPool(reloaded)
+		w.put(vllmWriter("old@m", 1), "PPPP")
+		w.wantSettled("before", 0)
+		e.restart(0)
+		e.publish(batch())
+		w.wantSettled("it holds nothing", catalog.DoubtPoolAmbiguous)
+		w.wantWarning("")
+		e.publish(batch(deviceStore("QQ")))
+		w.put(vllmWriter("old@m", 1), "QQ")
+		w.wantSettled("it has stored under the same name", 0)
+		equal(t, "the earlier prompt", w.tier("PPPP", indexer.Host), 4)
 	})
 }
 

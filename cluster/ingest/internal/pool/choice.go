@@ -29,9 +29,10 @@ type choice struct {
 	leaders   []*layout
 	contested bool // the engines' blocks can change the result or its problems
 
-	unnamed   []*layout // unclaimed ones, if none fits; the likeliest first
-	ambiguous []*layout // of which each may be some engines'; the likeliest first
-	narrowed  *layout   // a leader that has parts which are not required
+	unnamed     []*layout // unclaimed ones, if none fits; the likeliest first
+	ambiguous   []*layout // of which each may be some engines'; the likeliest first
+	unconfirmed *layout   // a leader whose name is not registered, and that has none of the engines' blocks
+	narrowed    *layout   // a leader that has parts which are not required
 }
 
 // Follow applies a change of the catalog.
@@ -123,7 +124,10 @@ func (inv *Inventory) choose(layouts []*layout) {
 		leaders = most(leaders, func(l *layout) int { return inv.blocksIn(l, inv.samples...) })
 	}
 	c.leaders = append(c.leaders, leaders...)
-	c.contested = c.contested || len(layouts) > min(1, len(leaders))
+	if len(leaders) == 1 && !inv.confirmed(leaders[0]) {
+		c.unconfirmed = leaders[0]
+	}
+	c.contested = c.contested || len(layouts) > min(1, len(leaders)) || c.unconfirmed != nil
 	switch {
 	case len(leaders) > 1:
 		c.ambiguous = append(c.ambiguous, leaders...)
@@ -143,6 +147,17 @@ func (inv *Inventory) choose(layouts []*layout) {
 	if all != nil {
 		c.counted = append(c.counted, all)
 	}
+}
+
+// confirmed reports whether a layout is known to be the engines', if there are any. After a restart they may write
+// under another prefix or tenant, which only their first store shows.
+func (inv *Inventory) confirmed(l *layout) bool {
+	if l.bare() || inv.fleet.KeyName != "" || len(inv.fleet.Engines) == 0 {
+		return true
+	}
+	return slices.ContainsFunc(inv.samples, func(s sample) bool {
+		return slices.ContainsFunc(s.hashes, func(hash uint64) bool { return l.has(inv.find(hash)) })
+	})
 }
 
 // ofOneTenant returns the layouts of the default tenant. Without any, it returns all if they have one tenant.

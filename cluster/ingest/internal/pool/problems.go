@@ -53,7 +53,7 @@ func (inv *Inventory) NoteRefused(now time.Time) {
 // problem is a reason why the loadable blocks may differ from those that an engine could load.
 type problem struct {
 	doubt    catalog.Doubts
-	text     string // with the remedy
+	text     string // with the remedy; "" = it needs none
 	unusable bool   // it concerns most objects that may be the model's
 }
 
@@ -70,6 +70,9 @@ func (inv *Inventory) choiceProblems() (all []problem) {
 	if len(c.ambiguous) > 0 {
 		add(catalog.DoubtPoolAmbiguous, len(c.leaders) == 0, "the blocks of this model's engines show no single name in the pool's keys as theirs; "+
 			"unless a rollout is in progress, register the pool again with %s", inv.flagsFor(c.ambiguous))
+	}
+	if c.unconfirmed != nil {
+		all = append(all, problem{doubt: catalog.DoubtPoolAmbiguous}) // the engines may only be idle
 	}
 	if l := c.narrowed; l != nil {
 		add(catalog.DoubtPoolAmbiguous, false, "the keys have %d parts, and blocks count with fewer; check --pool-parts, and that every rank stores",
@@ -192,7 +195,7 @@ func (inv *Inventory) Warnings(now time.Time) (out []string, unusable string) {
 			"raise the node's memory, or register the pool again with --pool-model", p.refused)
 	}
 	for _, found := range inv.choiceProblems() {
-		if began, ok := p.since[found.doubt]; ok && now.Sub(began) >= grace {
+		if began, ok := p.since[found.doubt]; ok && now.Sub(began) >= grace && found.text != "" {
 			warn(found.unusable, "%s", found.text)
 		}
 	}
