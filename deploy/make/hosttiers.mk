@@ -1,5 +1,5 @@
 TIERS_ENV ?= bin/.tiers
-TIERS     ?= lmcache-process lmcache-server mooncake mooncake-full
+TIERS     ?= lmcache-process lmcache-server mooncake mooncake-full mooncake-shared
 
 # LMCache does not run on the vLLM of ENGINES_ENV.
 tiers_python = $(abspath $(if $(filter mooncake%,$1),$(ENGINES_ENV),$(VLLM_CPU)))

@@ -7,6 +7,7 @@ import tempfile
 import time
 from collections import Counter, defaultdict
 from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -18,8 +19,19 @@ from workload import Prefixes, Truth, Workload
 PHASE = 80  # requests before the first fault, and after each
 RECORDED = 50  # requests
 RECOVERY = 30  # seconds from a fault to the next comparison
+SETTLING = 15  # the same after a change of the set-up; Mooncake suspects a dead client from 10 to 30 s after its death
 MIN_EXACT = 0.95
 NODE_PORT = 16100
+
+
+@dataclass(frozen=True)
+class Score:
+    """Tokens in the compared tier, and the directions in which the response doubts them."""
+
+    tokens: int
+    too_low: bool
+    too_high: bool
+    unlisted: bool  # the master does not tell which objects it has lost
 
 
 class Observer:
@@ -30,6 +42,7 @@ class Observer:
         self.phase = ""  # the latest fault; empty until the workers are registered
         self.queried = Prefixes(BLOCK)
         self.counts: dict[tuple[str, str], Counter[str]] = defaultdict(Counter)  # by phase and model
+        self.doubts: dict[tuple[str, str], Counter[str]] = defaultdict(Counter)  # the reasons in responses
         self.problems: dict[str, set[str]] = defaultdict(set)  # of /status, by phase
 
     def register(self, phase: str) -> None:
@@ -38,30 +51,41 @@ class Observer:
             self.cluster.call("/register", body)
         wait_for("the streams", lambda: all(stream["status"] == "active" for stream in self.cluster.streams().values()))
 
-    def scores(self, tokens: list[int], sequences: dict[str, int]) -> dict[str, int]:
+    def scores(self, tokens: list[int], sequences: dict[str, int]) -> dict[str, Score]:
         streams = self.cluster.streams()
         # A stream without replay has no position until its next batch.
         self.cluster.catch_up({name: last for name, last in sequences.items() if streams[name].get("acknowledged_sequence", -1) >= 0})
 
-        def score(engine: Engine) -> int:
+        def score(engine: Engine) -> Score:
             def unmarked() -> Any:
                 response = self.cluster.call("/query", {"model_name": engine.model, "token_ids": tokens})
                 return not (response.get("partial") or response.get("stale")) and response
 
-            return int(wait_for("a complete response", unmarked)["instances"].get(engine.scored, {}).get("cpu", 0))
+            response = wait_for("a complete response", unmarked)
+            doubts = [d for d in response.get("doubts", []) if d.get("all") or engine.scored in d["instances"]]
+            self.doubts[self.phase, engine.model].update(doubt["reason"] for doubt in doubts)
+            too_low, too_high = (any(doubt.get(direction) for doubt in doubts) for direction in ("too_low", "too_high"))
+            unlisted = any(doubt["reason"] == "pool_unlisted" for doubt in doubts)
+            return Score(int(response["instances"].get(engine.scored, {}).get("cpu", 0)), too_low, too_high, unlisted)
 
         return {engine.model: score(engine) for engine in self.setup.engines}
 
-    def count(self, tokens: list[int], scores: dict[str, int], truths: dict[str, Truth]) -> None:
+    def count(self, tokens: list[int], scores: dict[str, Score], truths: dict[str, Truth]) -> None:
         for engine in self.setup.engines:
-            score, truth = scores[engine.model], truths[engine.model]
+            response, truth = scores[engine.model], truths[engine.model]
+            score = response.tokens
             counts = self.counts[self.phase, engine.model]
             counts["beyond_device"] += truth.score > truth.on_device
             counts["evicted"] += truth.score < truth.ever_stored
             # After a fault, only an engine or an earlier query can tell a node the tokens of a pool's hashes.
             unseen = truth.score > max(truth.on_device, self.queried.longest(tokens))
+            counts["unmarked"] += score < truth.score and not response.too_low or score > truth.score and not response.too_high
             if score == truth.score:
                 counts["exact"] += 1
+            elif self.setup.changes and response.unlisted and score > truth.score:
+                counts["unannounced"] += 1
+            elif self.setup.changes:
+                counts["high" if score > truth.score else "low"] += 1
             elif score > truth.score:
                 counts["unannounced" if not engine.announces_removals and score <= truth.ever_stored else "high"] += 1
             else:
@@ -76,7 +100,10 @@ class Observer:
             warned = bool(self.problems[phase] & {"unusable_stores", "orphans"})
             # Without a replay, the chunks that LMCache stored before are unknown, and the status must say so.
             ok = counts["high"] == 0 and (exact and "unusable_stores" not in self.problems[phase] if self.replay else exact or warned)
-            columns = " ".join(f"{name}={counts[name]}" for name in ("exact", "high", "low", "unannounced", "unseen", "beyond_device", "evicted"))
+            if self.setup.changes:
+                ok = counts["unmarked"] == 0 and counts["exact"] >= MIN_EXACT * (counts["exact"] + counts["low"] + counts["high"])
+            names = ("exact", "high", "low", "unmarked", "unannounced", "unseen", "beyond_device", "evicted")
+            columns = " ".join(f"{name}={count}" for name, count in [*((name, counts[name]) for name in names), *self.doubts[phase, model].items()])
             print(f"{'ok  ' if ok else 'FAIL'} {model:20} {phase:14} nodes={self.cluster.size} {columns}", *sorted(self.problems[phase]), flush=True)
             passed &= ok
         return passed
@@ -108,15 +135,24 @@ def compare(setup: Setup, binary: Path) -> bool:
     def observer(index: int, size: int, replay: bool = True) -> Observer:
         return Observer(Cluster(setup.stack, binary, setup.directory, NODE_PORT + 20 * index, size), setup, replay)
 
-    for engine in setup.engines:
-        engine.remote.call("flush")  # waits until it has started
-    single, three, late = observer(0, 1), observer(1, 3), observer(2, 1)
-    observers = [single, three, late] if setup.master else [single, three, late, observer(3, 1, replay=False)]
+    for remote in [*(engine.remote for engine in setup.engines), *setup.bystanders]:
+        remote.call("flush")  # waits until it has started
+    single, three = observer(0, 1), observer(1, 3)
+    observers = [single, three]
     workload = Workload(setup)
     single.register("steady")
     three.register("steady")
     play(workload, observers, PHASE)
 
+    for phase, change in setup.changes.items():
+        change()
+        single.phase = three.phase = phase
+        time.sleep(SETTLING)
+        play(workload, observers, PHASE)
+    if setup.changes:
+        return all([single.report(), three.report()])
+
+    observers += [observer(2, 1)] if setup.master else [observer(2, 1), observer(3, 1, replay=False)]
     three.cluster.kill_busiest()
     three.phase = "node-kill"
     single.cluster.restart(setup.stack, setup.directory / "restarted.log")

@@ -2,6 +2,7 @@
 
 import importlib.util
 import json
+import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,12 +14,13 @@ from nodes import HTTP
 
 
 class Master:
-    """Mooncake's master on three ports, from port upwards, and a subscriber to its events."""
+    """Mooncake's master on two ports, from port upwards, and on its default metrics port. With a subscriber to its events."""
 
-    def __init__(self, stack: ExitStack, directory: Path, port: int, watermark: float) -> None:
+    def __init__(self, stack: ExitStack, directory: Path, port: int, watermark: float, tenants: tuple[str, ...] = ()) -> None:
         self.stack, self.directory, self.port, self.watermark = stack, directory, port, watermark
+        self.tenants = tenants
         self.events = f"tcp://127.0.0.1:{port + 1}"
-        self.url = f"http://127.0.0.1:{port + 2}"
+        self.url = "http://127.0.0.1:9003"  # run.sh has made the network namespace
         self.starts = 0
         self.socket = stack.enter_context(stack.enter_context(zmq.Context()).socket(zmq.SUB))
         self.socket.setsockopt(zmq.RCVHWM, 0)
@@ -32,13 +34,16 @@ class Master:
         command = [
             str(Path(package.origin).with_name("mooncake_master")),
             f"--rpc_port={self.port}",
-            f"--metrics_port={self.port + 2}",
             "--enable_kv_events",
             f"--kv_events_bind_endpoint={self.events}",
             "--kv_events_backend_id=pool",
             f"--eviction_high_watermark_ratio={self.watermark}",
             "--default_kv_lease_ttl=50ms",  # every lookup takes a lease, which prevents eviction
         ]
+        if self.tenants:
+            policy = self.directory / "tenants.yaml"
+            policy.write_text(json.dumps({"version": 1, "tenants": [{"name": name, "quota": "1GB"} for name in self.tenants]}))
+            command += ["--enable_multi_tenants", f"--tenant_quota_connector_uri={policy}"]
         self.starts += 1
         self.process = servers.start(self.stack, self.directory / f"master-{self.starts}.log", command)
         servers.await_http(self.process, f"{self.url}/kv_events/status")
@@ -47,7 +52,7 @@ class Master:
         servers.kill(self.process)
         self.start()
 
-    def client(self, segment_bytes: int) -> dict[str, Any]:
+    def client(self, segment_bytes: int, tenant: str = "default") -> dict[str, Any]:
         """Return the settings of a client that gives the pool this much memory."""
         return {
             "metadata_server": "P2PHANDSHAKE",
@@ -56,7 +61,14 @@ class Master:
             "device_name": "",
             "global_segment_size": segment_bytes,
             "local_buffer_size": 1 << 24,
+            "tenant_id": tenant,
         }
+
+    def start_client(self, segment_bytes: int) -> subprocess.Popen[bytes]:
+        """Start a process that only gives the pool memory."""
+        arguments = ("127.0.0.1", "P2PHANDSHAKE", segment_bytes, 0, "tcp", "", f"127.0.0.1:{self.port}")
+        program = f"import signal, mooncake.store; store = mooncake.store.MooncakeDistributedStore(); store.setup{arguments!r}; signal.pause()"
+        return servers.start(self.stack, self.directory / "client.log", [sys.executable, "-c", program])
 
     def get(self, path: str) -> str:
         with HTTP.open(self.url + path, timeout=30) as response:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+import servers
 from programs import Master, start_lmcache
 from remote import Remote
 from scenario import BLOCK
@@ -28,6 +29,7 @@ class Engine:
     port: int
     remote: Remote
     pool: dict[str, Any] | None = None  # further fields of its pool's registration
+    model_path: str = ""  # as it would report it
     evicts: bool = True  # its tier loses some prompts
     announces_removals: bool = True
     batches: int = 0  # published so far
@@ -46,12 +48,16 @@ class Setup:
     unit: int = CHUNK  # tokens that the tier stores together
     master: Master | None = None
     engines: list[Engine] = field(default_factory=list)
+    bystanders: list[Remote] = field(default_factory=list)  # serve requests too, and are not registered
+    changes: dict[str, Callable[[], None]] = field(default_factory=dict)  # by phase; they replace the faults of nodes
+
+    def start(self, kind: str, name: str, ranks: int, port: int, **arguments: Any) -> Remote:
+        log = self.directory / f"{name}-{port}.log"
+        return Remote(self.stack, log, kind, directory=self.directory, model=name, ranks=ranks, port=port, block=self.block, **arguments)
 
     def add(self, kind: str, model: str, ranks: int, **arguments: Any) -> Engine:
         port = ENGINE_PORT + 2 * len(self.engines)
-        log = self.directory / f"{model}.log"
-        remote = Remote(self.stack, log, kind, directory=self.directory, model=model, ranks=ranks, port=port, block=self.block, **arguments)
-        self.engines.append(Engine(model, port, remote))
+        self.engines.append(Engine(model, port, self.start(kind, model, ranks, port, **arguments)))
         return self.engines[-1]
 
     def registrations(self, replay: bool) -> list[dict[str, Any]]:
@@ -63,8 +69,8 @@ class Setup:
                 body["replay_endpoint"] = f"tcp://127.0.0.1:{engine.port + 1}"
             bodies.append(body)
             if self.master and engine.pool is not None:
-                body["pool"] = engine.scored
-                master = {"type": "Mooncake", "endpoint": self.master.events, "pool_url": self.master.url}
+                body["model_path"] = engine.model_path
+                master = {"type": "Mooncake", "endpoint": self.master.events}
                 bodies.append({**group, "instance_id": engine.scored, **master, **engine.pool})
         return bodies
 
@@ -111,9 +117,39 @@ def mooncake_full(setup: Setup) -> None:
         engine.announces_removals = False
 
 
+def mooncake_shared(setup: Setup) -> None:
+    """Two models and two tenants share a master, and no pool is registered with a name or its parts."""
+    setup.block = setup.unit = BLOCK
+    master = setup.master = Master(setup.stack, setup.directory, PROGRAM_PORT, 0.9, tenants=("default", "chat"))
+    storage = master.start_client(SEGMENT_BYTES)
+
+    def start_vllm(port: int, prefix: str, tenant: str = "default") -> Remote:
+        """Its objects outlive it, because it gives the pool no memory."""
+        client = master.client(0, tenant) | {"mode": "standalone-store"}
+        return setup.start("vllm_engine.MooncakeEngine", "weights", 1, port, client=client, prefix=prefix)
+
+    sglang = setup.add("sglang_engine.MooncakeEngine", "sglang-chat", 2, client=master.client(4 * SEGMENT_BYTES, "chat"))
+    port = ENGINE_PORT + 2
+    vllm = Engine("vllm-alias", port, start_vllm(port, "old"), model_path=str(setup.directory / "weights"))
+    setup.engines.append(vllm)
+    setup.bystanders.append(start_vllm(port + 2, "old", "chat"))
+    for engine in (sglang, vllm):
+        engine.pool = {}
+        engine.evicts = False
+
+    def roll_out() -> None:
+        vllm.remote.kill()
+        vllm.remote = start_vllm(port, "new")
+        vllm.batches = 0
+        vllm.remote.call("flush")
+
+    setup.changes = {"rollout": roll_out, "client-kill": lambda: servers.kill(storage)}
+
+
 SETUPS: dict[str, Callable[[Setup], None]] = {
     "lmcache-process": lmcache_process,
     "lmcache-server": lmcache_server,
     "mooncake": mooncake,
     "mooncake-full": mooncake_full,
+    "mooncake-shared": mooncake_shared,
 }

@@ -1,6 +1,7 @@
 """SGLang's radix cache and publisher, with its Mooncake backend once for each tensor-parallel rank.
 
-SGLang's cache controller needs a GPU. This driver takes its place: it writes every page through, under the cache's own storage hashes.
+SGLang's cache controller needs a GPU. This driver takes its place: it writes every page through, under the cache's own storage hashes
+and the controller's name for the model.
 """
 
 from pathlib import Path
@@ -11,6 +12,7 @@ import torch
 from scenario import BLOCK, Prompt, span
 
 # isort: split
+from sglang.srt.managers.cache_controller import storage_model_name
 from sglang.srt.mem_cache.hicache_storage import HiCacheStorageConfig
 from sglang.srt.mem_cache.storage.mooncake_store.mooncake_store import MooncakeStore
 from sglang.srt.mem_cache.utils import get_storage_hash_str
@@ -22,6 +24,7 @@ class HostPool:
     """Host memory in which all pages share one buffer for keys and one for values."""
 
     page_size = BLOCK
+    storage_format_tag = None
 
     def __init__(self) -> None:
         self.kv_buffer = torch.zeros(2 * PART_BYTES, dtype=torch.uint8)
@@ -48,7 +51,7 @@ class MooncakeEngine:
                 is_mla_model=False,
                 enable_storage_metrics=False,
                 is_page_first_layout=True,
-                model_name=model,
+                model_name=storage_model_name(model, HostPool(), torch.bfloat16),
                 extra_config={"local_hostname": "127.0.0.1", **client},
             )
             store = MooncakeStore(config)

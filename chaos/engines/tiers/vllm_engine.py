@@ -84,11 +84,11 @@ class Engine:
 
 
 class MooncakeEngine(Engine):
-    def __init__(self, directory: Path, model: str, ranks: int, port: int, block: int, client: dict[str, Any]) -> None:
+    def __init__(self, directory: Path, model: str, ranks: int, port: int, block: int, client: dict[str, Any], prefix: str = "") -> None:
         settings = directory / f"mooncake-{port}.json"
         settings.write_text(json.dumps(client))
         os.environ["MOONCAKE_CONFIG_PATH"] = str(settings)
-        extra = {"lookup_rpc_port": port}
+        extra = {"lookup_rpc_port": port, "cache_prefix": prefix}
         super().__init__(directory, model, ranks, port, block, "MooncakeStoreConnector", extra, worker_cls="connected.Worker")
 
     def in_tier(self, prompt: Prompt) -> int:

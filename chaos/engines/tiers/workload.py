@@ -58,7 +58,10 @@ class Workload:
         output = engine.remote.call("serve", Prompt(tokens, output=20))
         self.chats.answered(output)
         self.stored_by(engine).add(tokens + output if engine.model.startswith("sglang") else tokens)  # vLLM's connectors omit the output
-        if self.setup.master and self.draw.random() < 0.3:
+        for bystander in self.setup.bystanders:
+            if self.draw.random() < 0.3:
+                bystander.call("serve", Prompt(tokens, output=1))
+        if self.setup.master and self.setup.engines[-1].evicts and self.draw.random() < 0.3:
             keys = sorted(self.setup.master.get("/get_all_keys").split())
             for key in self.draw.sample(keys, min(len(keys), 8)):
                 self.setup.engines[-1].remote.call("remove", key)
@@ -102,7 +105,7 @@ class Workload:
             (directory / f"{name}.json.gz").write_bytes(gzip.compress(json.dumps(content).encode(), mtime=0))
 
         if self.setup.master:
-            if self.setup.engines[0].announces_removals:
+            if self.setup.engines[0].announces_removals and not self.setup.changes:
                 write("pools/mooncake", {"pools": [engine.pool for engine in self.setup.engines], "steps": self.steps})
             return
         for engine in self.setup.engines:

@@ -13,6 +13,11 @@ import (
 // A real master holds the objects of three models with the same tokens, two of them with two ranks. Each model's
 // pool scores what its engine's own lookup returned: never more, and exactly for at least 99 % of the requests.
 func TestRecordedPool(t *testing.T) {
+	t.Run("registered names", func(t *testing.T) { replayPool(t, true) })
+	t.Run("defaults", func(t *testing.T) { replayPool(t, false) })
+}
+
+func replayPool(t *testing.T, registerNames bool) {
 	pool, err := recorded.LoadPool()
 	if err != nil {
 		t.Fatal(err)
@@ -37,10 +42,15 @@ func TestRecordedPool(t *testing.T) {
 			must(r.node.Register(t.Context(), catalog.Registration{
 				Instance: m.Name, Group: group, BlockSize: recorded.BlockSize, Endpoint: endpoint(m.Name), Pool: m.Name + "-pool",
 			}))
-			must(r.node.Register(t.Context(), catalog.Registration{
+			master := catalog.Registration{
 				Instance: m.Name + "-pool", Group: group, BlockSize: recorded.BlockSize, Endpoint: endpoint(recorded.MasterStream),
-				EngineType: catalog.PoolType, PoolModel: m.Name, PoolParts: m.Parts,
-			}))
+				EngineType: catalog.PoolType,
+			}
+			if registerNames {
+				master.PoolModel = m.Name
+				master.PoolParts = m.Parts
+			}
+			must(r.node.Register(t.Context(), master))
 		}
 		time.Sleep(time.Second)
 		next := map[string]uint64{recorded.MasterStream: 1}

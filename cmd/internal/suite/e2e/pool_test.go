@@ -3,8 +3,11 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"net"
+	"net/http"
 	"net/http/httptest"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -25,6 +28,7 @@ type mockMaster struct {
 	t         testing.TB
 	sockets   transport.Network
 	publisher transport.Publisher
+	server    *httptest.Server
 	url       string
 }
 
@@ -37,9 +41,9 @@ func newMockMaster(t testing.TB) *mockMaster {
 			t.Error(err)
 		}
 	}
-	server := httptest.NewServer(&m.Master)
-	t.Cleanup(server.Close)
-	m.url = server.URL
+	m.server = httptest.NewServer(&m.Master)
+	t.Cleanup(m.server.Close)
+	m.url = m.server.URL
 	return m
 }
 
@@ -127,6 +131,44 @@ func TestPoolCountsLoadableBlocks(t *testing.T) {
 		m.Put(sglang.Keys(prompt)...)
 		check(t, sglang, 3, prompt)
 	})
+}
+
+// Two masters have the same objects and the same HTTP port. The first one dies, and the second leads.
+func TestPoolFailsOverToAStandbyMaster(t *testing.T) {
+	url, m := startNode(t, nil), newMockMaster(t)
+	w := mockpool.Writer{Model: "pooled", Ranks: 1, BlockSize: blockTokens}
+	listener, err := net.Listen("tcp", strings.Replace(m.url, "http://127.0.0.1", "127.0.0.2", 1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var leads atomic.Bool
+	standby := &httptest.Server{Listener: listener, Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if leads.Load() {
+			m.ServeHTTP(w, r)
+		} else {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	})}}
+	standby.Start()
+	defer standby.Close()
+	second, err := m.sockets.NewPublisher(transport.PublisherConfig{Endpoint: "tcp://127.0.0.2:*"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	before, after := makePrompt(1, 0, 4, 0), makePrompt(2, 0, 4, 0)
+	m.Put(w.Keys(before)...)
+	m.register(url, w.Model, "pool_url", m.url, "pool_standbys", second.Endpoint())
+	m.awaitLookup(t, url, w, before)
+
+	m.server.Close()
+	_ = m.publisher.Close()
+	m.publisher = second
+	m.FailOver()
+	m.Remove(w.Blocks(before)[2]...)
+	leads.Store(true)
+	m.awaitLookup(t, url, w, before)
+	m.Put(w.Keys(after)...)
+	m.awaitLookup(t, url, w, after)
 }
 
 // poolTraffic queries the pool's prompts at all nodes, and counts unmarked scores that differ from the expected ones.
