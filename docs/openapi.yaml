@@ -973,6 +973,7 @@ components:
       type: object
       description: Present while a cluster has yet to close, and still admits callers without a token.
       properties:
+        key_optional: {type: boolean, description: This node also accepts members without the key}
         members_without_key: {type: array, items: {type: string}, description: "Members that have not proved this node's key"}
         callers: {type: array, items: {$ref: "#/components/schemas/Caller"}, description: "Those of the last 10 minutes, at any node, that the closed cluster would refuse"}
     Caller:

@@ -68,11 +68,6 @@ func (a *Access) admitsWhenOpen(who caller, d demand) bool {
 	return who.role >= need || !a.protects(need)
 }
 
-// mayQuery reports whether an admitted caller is more than a client of the anonymous APIs, which reads no salts.
-func (a *Access) mayQuery(r *http.Request, who caller) bool {
-	return !a.Closure.IsClosed() || a.admitsWhenClosed(r, who, demand{role: auth.Query})
-}
-
 var crossOrigin http.CrossOriginProtection
 
 // check returns the refusal of a demand, or nil.

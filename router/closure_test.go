@@ -105,4 +105,9 @@ func TestAStartingNodeKeepsItsStoredWorkersFromAnonymousCallers(t *testing.T) {
 			t.Errorf("%+v: HTTP %d", c, w.Code)
 		}
 	}
+	a.Closure.SetOpen(true) // as for a member whose record of the closing is missing
+	w := httptest.NewRecorder()
+	if handler(w, httptest.NewRequest("GET", "/workers", nil)); w.Code != 503 {
+		t.Errorf("an open node: HTTP %d", w.Code)
+	}
 }

@@ -41,6 +41,19 @@ func (c *call) changeDrain(undo bool) error {
 	return c.respond(http.StatusOK, api.Drain{Instance: api.ID(d.Instance), Draining: w.Drainers != 0, DrainedBy: drainerNames(w.Drainers)})
 }
 
+// endDrains undoes every drain of a worker.
+func (c *call) endDrains(w catalog.Worker) error {
+	for _, by := range []catalog.Drainers{catalog.ByOperator, catalog.ByDiscovery} {
+		if w.Drainers&by == 0 {
+			continue
+		}
+		if err := c.router.cluster.DrainWorker(c.r.Context(), catalog.Drain{Instance: w.Instance, By: by, Undo: true}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func drainerNames(d catalog.Drainers) (names []string) {
 	if d&catalog.ByOperator != 0 {
 		names = append(names, api.ByOperator)

@@ -102,10 +102,14 @@ func (c *call) require(need auth.Role, what string) error {
 // requireRightTo refuses a change of a worker that gets prompts, unless the caller has the role route.
 func (c *call) requireRightTo(instance string) error {
 	w, _ := c.router.cluster.View().Worker(instance)
-	if !slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.ServingURL != "" }) {
+	if !getsPrompts(w) {
 		return nil
 	}
 	return c.require(auth.Route, "changing a worker that has a serving_url")
+}
+
+func getsPrompts(w catalog.Worker) bool {
+	return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.ServingURL != "" })
 }
 
 // protect makes a demand for a handler outside the route table.
@@ -127,7 +131,8 @@ func (g *guard) protect(d demand, next http.Handler) http.HandlerFunc {
 // protectStarting guards a starting node, whose responses disclose its status and change nothing.
 func (g *guard) protectStarting(now func() Starting) http.HandlerFunc {
 	whole := startingHandler(now)
-	// The stored workers have salts, so a caller who may not query gets 503 instead.
+	// The stored workers have salts, and only the log can tell whether the cluster has closed meanwhile.
+	// A caller who could not query a closed one therefore gets 503 instead.
 	limited := startingHandler(func() Starting {
 		s := now()
 		s.StoredWorkers = nil
@@ -141,7 +146,7 @@ func (g *guard) protectStarting(now func() Starting) http.HandlerFunc {
 			d.role = auth.Public
 		}
 		next := whole
-		if !g.access.mayQuery(r, g.access.identify(r)) {
+		if a := &g.access; a.Closure != nil && !a.admitsWhenClosed(r, a.identify(r), demand{role: auth.Query}) {
 			next = limited
 		}
 		g.protect(d, next)(w, r)

@@ -40,7 +40,11 @@ func (c *call) register() error {
 	if err := c.router.cfg.Access.Engines.check(&reg); err != nil {
 		return err
 	}
+	before, _ := c.router.cluster.View().Worker(reg.Instance)
 	err = c.router.cluster.Register(c.r.Context(), reg)
+	if err == nil && reg.ServingURL != "" && !getsPrompts(before) {
+		err = c.endDrains(before) // the role register may have set them
+	}
 	repeated := err != nil && q.Dialect.Mooncake() && c.router.repeats(reg, err)
 	if err != nil && !repeated {
 		return err

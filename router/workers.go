@@ -56,7 +56,11 @@ func (c *call) workers() error {
 	return err
 }
 
-func (c *call) seesSalts() bool { return c.router.guard.access.mayQuery(c.r, c.caller) }
+// seesSalts reports whether an admitted caller is more than a client of the anonymous APIs.
+func (c *call) seesSalts() bool {
+	a := &c.router.guard.access
+	return !a.Closure.IsClosed() || a.admitsWhenClosed(c.r, c.caller, demand{role: auth.Query})
+}
 
 // respondWorkers may change the slice, but not the workers' maps, which a survey shares.
 func (c *call) respondWorkers(workers []api.Worker) error {

@@ -88,6 +88,22 @@ func TestProtocolWaitsForEveryMembersKey(t *testing.T) {
 	})
 }
 
+func TestOnlyMembersMayLackTheKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		defer w.close()
+		w.cluster(3)
+		joiner := w.add("n3")
+		for _, lacksKey := range []bool{true, false} {
+			joiner.set(func(p *process) { p.lacksKey = lacksKey })
+			time.Sleep(10 * time.Second)
+			if _, admitted := w.node("n0").p().ctl.View().Member("n3"); admitted == lacksKey {
+				t.Errorf("lacks the key: %v, admitted: %v", lacksKey, admitted)
+			}
+		}
+	})
+}
+
 func TestNodeOutsideTheProtocolRangeIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := protocol7Cluster(t)

@@ -374,7 +374,7 @@ func (g *Gossip) checkResponse(t target, reply *greeting, acceptPlaintext bool) 
 	case needsKey:
 		return fault(ErrWrongKey, "The gossip at %s is encrypted, and this node has no key. Copy the key of the cluster, and set --key-file.", t)
 	case hasNoKey:
-		return fault(ErrWrongKey, "This node encrypts its gossip, and the node at %s has no key. Restart the cluster's nodes with the same --key-file first, one at a time.", t)
+		return fault(ErrWrongKey, "This node encrypts its gossip, and the node at %s has no key. Join through a member that has the key; if none has, restart them with the same --key-file, one at a time.", t)
 	case wrongKey:
 		return fault(ErrWrongKey, "The node at %s has another gossip key than this node. Use the same key on all nodes.", t)
 	}

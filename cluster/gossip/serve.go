@@ -25,6 +25,9 @@ func (g *Gossip) serveGreeting(conn net.Conn) {
 	default:
 		reply.verdict = g.open(&request, reply.stage == KeyOptional)
 	}
+	if reply.verdict == welcome && reply.stage == KeyOptional && !request.sealed && request.self.ClusterID == "" {
+		reply.verdict = needsKey // only members may still lack it
+	}
 	if reply.verdict == welcome {
 		var cluster string
 		if reply.self, cluster = g.table.own(); otherCluster(cluster, request.self) {

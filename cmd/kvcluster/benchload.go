@@ -53,7 +53,8 @@ Every address in --server must respond. The clients tokens and hashes query only
 The exit code is 1 if the given load did not hold, after a wrong score, or if memory ran low.
 
 Examples:
-  kvcluster bench load --server 10.0.0.1 --token-file register.token
+  export KVCLUSTER_TOKEN_FILE=register.token
+  kvcluster bench load --server 10.0.0.1
   kvcluster bench load -s 10.0.0.1 --workers 200 --cache-tokens 1000000 --prompt-tokens 13600 --requests 200
   kvcluster bench load -s 10.0.0.1,10.0.0.2,10.0.0.3 --client tokens --raise queries
   kvcluster bench load -s 10.0.0.1 --requests 500 --raise none --window 5m --json

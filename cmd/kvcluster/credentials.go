@@ -40,7 +40,7 @@ func (f *credentialFlags) clientOptions(timeout time.Duration) (client.Options, 
 	if err := errors.Join(tokenErr, trustErr); err != nil {
 		return client.Options{}, fmt.Errorf("%w: %w", errUsage, err)
 	}
-	return client.Options{Timeout: timeout, Token: token, TLS: trust, RootCAs: roots}, nil
+	return client.Options{Timeout: timeout, Token: token, Role: f.role.String(), TLS: trust, RootCAs: roots}, nil
 }
 
 // clientToken returns a function that follows the first token of a file, or nil without a path.

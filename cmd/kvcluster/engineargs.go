@@ -69,7 +69,7 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, core *routing.Conf
 	if err != nil || len(urls) == 0 {
 		return ctx, stopNode, err
 	}
-	index, err := client.NewWithOptions(core.Index, client.Options{Timeout: registerTimeout, Token: core.IndexToken, TLS: core.IndexTLS, RootCAs: core.IndexRoots})
+	index, err := client.NewWithOptions(core.Index, client.Options{Timeout: registerTimeout, Token: core.IndexToken, Role: core.IndexRole, TLS: core.IndexTLS, RootCAs: core.IndexRoots})
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("%w: --server: %w", errUsage, err), stopNode())
 	}

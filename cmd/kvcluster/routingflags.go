@@ -129,6 +129,7 @@ func (f *routingFlags) routingConfig(engines []string) (routing.Config, error) {
 		return cfg, err
 	}
 	index, err := f.clientOptions(0)
+	cfg.IndexRole = index.Role
 	cfg.IndexToken, cfg.IndexTLS, cfg.IndexRoots = index.Token, index.TLS, index.RootCAs
 	return cfg, err
 }

@@ -7,6 +7,8 @@ import (
 
 // OpenAccess describes a cluster that has yet to close: it still admits callers without a token.
 type OpenAccess struct {
+	// KeyOptional means that the responding node also accepts members without the key.
+	KeyOptional bool `json:"key_optional,omitempty"`
 	// MembersWithoutKey have not proved the responding node's key.
 	MembersWithoutKey []string `json:"members_without_key,omitempty"`
 	// Callers have recently made a request, at any node, that the closed cluster would refuse.
@@ -27,11 +29,15 @@ func (d *diagnosis) access(open *OpenAccess) {
 	if open == nil {
 		return
 	}
-	remedy := "upgrade every node, and remove --max-protocol"
+	admitted := "callers without a token"
+	if open.KeyOptional {
+		admitted += ", and members without the key"
+	}
+	remedy := "upgrade every node, and remove --max-protocol (on a router's node, --node-flag max-protocol)"
 	if len(open.MembersWithoutKey) > 0 {
 		remedy = "restart " + strings.Join(open.MembersWithoutKey, ", ") + " with this release and this node's --key-file"
 	}
-	d.add("access_open", Warning, "the cluster still admits callers without a token: to close it, %s", remedy)
+	d.add("access_open", Warning, "the cluster still admits %s: to close it, %s", admitted, remedy)
 	if len(open.Callers) == 0 {
 		return
 	}
@@ -42,6 +48,6 @@ func (d *diagnosis) access(open *OpenAccess) {
 	if len(named) < len(open.Callers) {
 		named = append(named, "more in status --json")
 	}
-	d.add("callers_without_token", Warning, "%s would be refused once the cluster has closed: %s; give each the output of kvcluster token ROLE",
+	d.add("callers_without_token", Warning, "%s would be refused once the cluster has closed: %s; give each its token; kvcluster token --help says which programs need a higher role",
 		count(len(open.Callers), "caller"), strings.Join(named, ", "))
 }

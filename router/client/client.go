@@ -71,6 +71,7 @@ type Client struct {
 	pools   []*pool       // parallel to bases
 	timeout time.Duration // of one attempt; 0 = none
 	token   func() string // nil = none
+	role    string        // see Options.Role
 	handler http.Handler  // see Options.Handler
 
 	checking atomic.Bool // an isolation check is running or has just run; see avoidIsolated
@@ -131,6 +132,7 @@ func newClient(bases []string, opts Options, proxy proxyFunc) *Client {
 		bases:   bases,
 		timeout: opts.Timeout,
 		token:   opts.Token,
+		role:    opts.Role,
 		handler: opts.Handler,
 		packing: make([]packing, len(bases)),
 
@@ -257,11 +259,14 @@ func (c *Client) do(ctx context.Context, r call, out any) error {
 			return ctx.Err()
 		}
 		if !r.retriable(err) {
-			// During an upgrade or a rotation, another node may already know the token. Behind a Service,
-			// only a new connection reaches one.
-			if refusal, ok := errors.AsType[*Error](err); ok && refusal.Status == http.StatusUnauthorized {
-				c.pools[at].failed(ctx)
-				c.at.CompareAndSwap(at, (at+1)%n)
+			if refusal, ok := errors.AsType[*Error](err); ok {
+				refusal.adviseRole(c.role)
+				// During an upgrade or a rotation, another node may already know the token. Behind a Service,
+				// only a new connection reaches one.
+				if refusal.Status == http.StatusUnauthorized {
+					c.pools[at].failed(ctx)
+					c.at.CompareAndSwap(at, (at+1)%n)
+				}
 			}
 			return err
 		}
@@ -406,6 +411,14 @@ type Error struct {
 
 	kind    error
 	cluster string // its api.ClusterHeader
+}
+
+// adviseRole keeps a user from following the node's advice up the roles, one refusal at a time.
+func (e *Error) adviseRole(role string) {
+	const advice = "kvcluster token "
+	if role != "" && strings.Contains(e.Text, advice) && !strings.Contains(e.Text, advice+role) {
+		e.Text += ". For all its calls, this program needs `" + advice + role + "`"
+	}
 }
 
 // Error returns the node's error text and the HTTP status.

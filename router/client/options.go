@@ -14,6 +14,8 @@ type Options struct {
 	Timeout time.Duration
 	// Token returns the bearer token. It is called for every request, so the token can rotate.
 	Token func() string
+	// Role, if set, is the role that the program needs for all its calls. A refusal of the token then names it.
+	Role string
 	// TLS configures HTTPS. If it is set, an address without a scheme defaults to HTTPS.
 	TLS *tls.Config
 	// RootCAs replaces TLS.RootCAs, so that renewed certificates are followed. It is called at most once a second,

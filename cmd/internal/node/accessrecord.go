@@ -46,7 +46,11 @@ func readAccessRecord(dir string) (record accessRecord, err error) {
 // requiresKey is false for the zero value, which says nothing.
 func (r accessRecord) requiresKey() bool { return r.Format != 0 && !r.Keyless }
 
+// save removes the file for the zero value.
 func (r accessRecord) save(dir string) error {
+	if r == (accessRecord{}) {
+		return os.RemoveAll(filepath.Join(dir, accessFile))
+	}
 	raw, err := json.Marshal(r)
 	if err != nil {
 		return err

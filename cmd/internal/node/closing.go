@@ -52,23 +52,25 @@ func newClosing(cfg Config, hasData bool, log *slog.Logger) (c *closing, err err
 
 // firstStage returns the stage at which gossip starts.
 func (c *closing) firstStage() gossip.KeyStage {
-	switch {
-	case c.keys == nil, c.saved.requiresKey():
+	if c.keys == nil || c.saved.requiresKey() {
 		return gossip.KeyRequired
-	case c.saved.Keyless:
-		return gossip.KeyOptional
 	}
 	return gossip.KeyUndecided
 }
 
-// decide asks the other nodes whether the cluster has members without the key, if that is unknown.
+// decide asks the other nodes whether the cluster has members without the key, if that is unknown. They outweigh
+// the record, because release 1.1 may have run since it was written.
 func (c *closing) decide(ctx context.Context, g *gossip.Gossip) {
 	stage := g.KeyStage()
 	if stage == gossip.KeyUndecided {
 		stage = g.InquireKeyStage(ctx)
 	}
-	if stage == gossip.KeyUndecided && c.isNew {
+	switch {
+	case stage != gossip.KeyUndecided:
+	case c.isNew:
 		stage = gossip.KeyRequired
+	case c.saved.Keyless:
+		stage = gossip.KeyOptional
 	}
 	c.setStage(g, stage)
 }
@@ -110,8 +112,10 @@ func (c *closing) advance(view *state.View, g *gossip.Gossip) (done bool) {
 		c.closure.SetOpen(!c.closed)
 	}
 	record := accessRecord{Format: accessFormat, Keyless: c.keys == nil || g.KeyStage() == gossip.KeyOptional, Closed: c.closed}
-	// A rollback remains possible before the end, and may be followed by a start without the key.
-	if record == c.saved || !record.Keyless && !done {
+	if !record.Keyless && !done && !record.Closed {
+		record = accessRecord{} // a rollback remains possible, and may be followed by a start without the key
+	}
+	if record == c.saved {
 		return done
 	}
 	if err := record.save(c.dir); err != nil {
@@ -179,6 +183,7 @@ func (c *closing) describe(m *member.Member, g *gossip.Gossip, self string) {
 		for _, callers := range callAll[[]api.Caller](ctx, m, somePeers(m, self, math.MaxInt), methodCallers, nil) {
 			open.Callers = append(open.Callers, callers...)
 		}
+		open.KeyOptional = g.KeyStage() == gossip.KeyOptional
 		if c.keys == nil && len(open.Callers) == 0 { // a cluster on one machine, with local callers
 			return nil
 		}

@@ -34,6 +34,7 @@ type Config struct {
 	Name, Version   string                // in reports; Name defaults to the host name and listen port
 	Index           string                // comma-separated node addresses
 	IndexToken      func() string         // bearer token for the nodes; nil = none
+	IndexRole       string                // see client.Options.Role
 	IndexTLS        *tls.Config           // for HTTPS to the nodes; may be nil
 	IndexRoots      func() *x509.CertPool // see client.Options.RootCAs
 	MemberToken     func() string         // see client.Options.MemberToken
@@ -182,6 +183,7 @@ func (c *Core) makeIndexClients() (err error) {
 		return client.NewWithOptions(c.cfg.Index, client.Options{
 			Timeout:     timeout,
 			Token:       c.cfg.IndexToken,
+			Role:        c.cfg.IndexRole,
 			TLS:         c.cfg.IndexTLS,
 			RootCAs:     c.cfg.IndexRoots,
 			Spread:      !c.cfg.NoSpread,
@@ -277,7 +279,7 @@ func (c *Core) routable() (*fleet.Fleet, *apierror.Error) {
 	case c.cfg.Static != nil && (f == nil || len(f.All) == 0):
 		return nil, errEnginesDown
 	case f == nil:
-		return nil, apierror.New(http.StatusServiceUnavailable, "no_workers", "the worker list has not been read yet; check --server")
+		return nil, apierror.New(http.StatusServiceUnavailable, "no_workers", "the worker list has not been read yet; check --server and --token-file, and see the router's log")
 	case len(f.All) == 0:
 		return nil, apierror.New(http.StatusServiceUnavailable, "no_workers",
 			"no worker of routing group %q has a serving URL; add one with: kvcluster register http://ENGINE:PORT", c.cfg.Group)

@@ -126,8 +126,8 @@ func (r *reporter) failed(err error) {
 		case http.StatusNotFound:
 			message = "the index is older than 0.4 and cannot show this router; routing is unaffected"
 		case http.StatusUnauthorized, http.StatusForbidden:
-			message = "the index refuses this router's reports; routing is unaffected. " +
-				"To show it in status and the dashboard, put the output of kvcluster token report in --token-file"
+			message = "the index refuses this router's reports, so status and the dashboard lack it; " +
+				"put a token with at least the report role in --token-file"
 		}
 		// During an upgrade, a load balancer alternates between old nodes and those that expect the next report.
 		refused = e.Status < http.StatusInternalServerError && (e.Status != http.StatusNotFound || !r.known)

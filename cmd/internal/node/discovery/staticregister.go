@@ -176,7 +176,8 @@ func missing(w api.Worker, ranks []client.Registration) []client.Registration {
 // replace changes the worker w, which may be the zero value, to have the given ranks.
 func (s *Static) replace(ctx context.Context, e *staticEngine, w api.Worker, ranks []client.Registration) error {
 	if w.Instance != "" && !matches(w, ranks) {
-		e.drained = e.drained || slices.Contains(w.DrainedBy, api.ByOperator)
+		gotPrompts := firstRank(w).ServingURL != "" // otherwise the role register may have drained it
+		e.drained = e.drained || gotPrompts && slices.Contains(w.DrainedBy, api.ByOperator)
 		if err := s.index.Unregister(ctx, w.Instance, w.Model); err != nil && !errors.Is(err, client.ErrNotFound) {
 			return err
 		}

@@ -33,7 +33,7 @@ const (
 const (
 	Unknown = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools | PromptLogprobs | AdapterMetric
 	VLLM    = Unknown | StartsAfterPrefill
-	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole
+	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole | EventsOmitSalts
 )
 
 // Of returns the dialect for the field owned_by of an engine's model list.
@@ -52,12 +52,12 @@ func Of(owner string) Dialect {
 // OfSGLang returns the dialect of a version of SGLang, which may be unknown.
 func OfSGLang(version string) Dialect {
 	release := make([]int, 3)
-	read, _ := fmt.Sscanf(version, "%d.%d.%d", &release[0], &release[1], &release[2]) // a missing number is 0
+	_, _ = fmt.Sscanf(version, "%d.%d.%d", &release[0], &release[1], &release[2]) // a missing number is 0
 	switch {
 	case release[0] >= 1:
-		return SGLang &^ EventsMayOmitAdapters
-	case read > 0 && slices.Compare(release, []int{0, 5, 18}) < 0:
-		return SGLang | EventsOmitSalts
+		return SGLang &^ (EventsMayOmitAdapters | EventsOmitSalts)
+	case slices.Compare(release, []int{0, 5, 18}) >= 0:
+		return SGLang &^ EventsOmitSalts
 	}
 	return SGLang
 }

@@ -68,7 +68,7 @@ func TestExtraKeyKeepsAPromptPrivate(t *testing.T) {
 }
 
 func TestEnginesThatPublishNoSaltsGiveNoPrediction(t *testing.T) {
-	for _, r := range []*rig{newTenantRig(t, "sglang", "0.5.17"), newTenantRig(t, "tensorrt_llm", "")} {
+	for _, r := range []*rig{newTenantRig(t, "sglang", "0.5.17"), newTenantRig(t, "sglang", ""), newTenantRig(t, "tensorrt_llm", "")} {
 		routingtest.Await(t, "200 cache in 1 header", func() string { // once the version is read
 			res, _ := r.request("POST "+chatPath, emptyChat)
 			return fmt.Sprintf("%d %s in %d header", res.StatusCode, res.Header.Get("X-Kvcluster-Basis"), strings.Count(fmt.Sprint(res.Header), "X-Kvcluster"))

@@ -73,6 +73,7 @@ func NewEngine(t *testing.T) *Fake {
 	e := NewFake(t)
 	e.Reply("/health", "")
 	e.Reply("/v1/models", `{"data":[{"id":"m","max_model_len":4096}]}`)
+	e.Reply("/server_info", `{"version":"0.5.18"}`) // read only if a test makes it SGLang
 	e.Reply("/tokenize", `{"tokens":[1,2,3,4,5]}`)
 	for _, path := range []string{request.ChatPath, request.CompletionsPath} {
 		e.Reply(path, `{"usage":{"prompt_tokens_details":{"cached_tokens":2}}}`)

@@ -68,6 +68,7 @@ func ScreenedRequests() []Screened {
 		{"labeled as compressed", chat, body, gzip, refused},
 		{"labeled as a form", "POST /invocations", body + "\r\n--b--\r\n", multipart, refused},
 		{"in a form", "POST /v1/audio/transcriptions", form, multipart, refused},
+		{"in an attachment", "POST /v1/audio/transcriptions", strings.Replace(form, "form-data", "attachment", 1), multipart, refused},
 		{"in a compressed form", "POST /v1/audio/transcriptions", Compress("gzip", form), append(gzip, multipart...), refused},
 		{"in a broken form", "POST /v1/audio/transcriptions", "--b\r\nbroken\r\n\r\n" + form, multipart, http.StatusBadRequest},
 

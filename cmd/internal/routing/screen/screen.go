@@ -188,8 +188,9 @@ func (b *Body) Form(contentType string, data []byte) error {
 		if part.FileName() != "" {
 			continue
 		}
+		_, disposition, _ := mime.ParseMediaType(part.Header.Get("Content-Disposition")) // Python reads the name of any type
 		field := Body{Findings: b.Findings}
-		_, _ = field.Write(append(gjson.AppendJSONString([]byte("{"), part.FormName()), ':'))
+		_, _ = field.Write(append(gjson.AppendJSONString([]byte("{"), disposition["name"]), ':'))
 		if _, err := io.CopyBuffer(&field, part, chunk); err != nil {
 			return err
 		}

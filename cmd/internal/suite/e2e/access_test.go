@@ -169,7 +169,7 @@ func TestLoneNodesAndRoutersAreClosed(t *testing.T) {
 			m.awaitReply(1, "GET "+localNode+"/ready", "")
 			proxy := m.start(2, "proxy --server 10.77.0.1 "+engine)
 			m.awaitReply(2, "POST 127.0.0.1:8080"+chatBody+"}", "choices")
-			m.awaitLog(proxy, "kvcluster token")
+			m.awaitLog(proxy, "kvcluster token route")
 		})
 		m.run("a proxy's clients", testProxyKeepsClientsApart)
 	})
@@ -198,7 +198,8 @@ func testOnlyRouteSetsServingURLs(m *machines) {
 	} {
 		m.expect(m.request(outsider, node+line, bearer(registrar)...), 403, "`kvcluster token route ")
 	}
-	m.expect(m.request(outsider, node+registration("source", ""), bearer(registrar)...), 201, "")
+	m.expect(m.request(outsider, node+registration("x", `,"dp_rank":7,"topic":"other"`), bearer(registrar)...), 201, "")
+	m.expect(m.request(outsider, node+`/drain {"instance_id":"x"}`, bearer(registrar)...), 200, "")
 	time.Sleep(300 * time.Millisecond) // the proxy reads the worker list meanwhile
 	for range 20 {
 		m.awaitReply(outsider, chat, "choices")
@@ -207,6 +208,9 @@ func testOnlyRouteSetsServingURLs(m *machines) {
 		m.Fatalf("the foreign engine got %d requests", n)
 	}
 	m.expect(m.request(outsider, node+withURL, bearer(m.mustRun(1, "token route"+withKey))...), 201, "")
+	if r := m.request(1, "GET "+localNode+"/workers?instance_id=x"); strings.Contains(r.body, `"draining":true`) {
+		m.Errorf("the registrar's drain keeps prompts from the engine: %s", r.body)
+	}
 	await(m, time.Minute, func() string {
 		if foreignRequests.Load() == 0 {
 			return "the proxy ignores an engine of the role route"

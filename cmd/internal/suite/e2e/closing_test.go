@@ -191,10 +191,14 @@ func upgradeByTheChangelog(t *testing.T, oldFlags string) {
 		if !maps.Equal(before, m.files("n1")) {
 			m.Error("a start without the key has changed the data directory")
 		}
+		if oldFlags == withKey { // as an earlier upgrade and rollback without the key would have left
+			m.write("n1/access.json", `{"format":1,"keyless":true}`)
+		}
 		c.giveToken()
 		c.resume(1, m.Binary, pinned)
-		if oldFlags == withKey { // an upgrade must not open the node ports
-			m.mustFail(outsider, "join 10.77.0.1 --name n4 --insecure", "this node has no key")
+		m.mustFail(outsider, "join 10.77.0.1 --name n4 --insecure", "this node has no key")
+		if r := m.request(1, "GET "+localNode+"/status"); strings.Contains(r.body, `"key_optional":true`) != (oldFlags == "") {
+			m.Errorf("only a keyless cluster may accept members without the key: %s", r.body)
 		}
 		c.restart(2, m.Binary, pinned)
 		c.restart(2, m.Previous, oldFlags)
