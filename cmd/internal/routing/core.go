@@ -129,6 +129,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		transport:   upstream.NewTransport(),
 	}
 	c.bodies.OnLongQueue = cfg.OnLongQueue
+	c.peers.Token = cfg.IndexToken
 	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1)}
 	c.watcher.nextSweep.Store(new(make(chan struct{})))
 	if err := c.makeIndexClients(); err != nil {

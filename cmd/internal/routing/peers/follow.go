@@ -122,14 +122,14 @@ func (s *Set) follow(ctx context.Context, transport http.RoundTripper, at netip.
 	defer cancel(nil)
 	silence := time.AfterFunc(silenceTimeout, func() { cancel(fmt.Errorf("silent for %v", silenceTimeout)) })
 	defer silence.Stop()
-	req := &http.Request{URL: &url.URL{Scheme: "http", Host: at.String(), Path: Path}, Header: http.Header{}}
+	req := &http.Request{URL: &url.URL{Scheme: "http", Host: at.String(), Path: Path}, Header: http.Header{proofHeader: {s.proof()}}}
 	res, err := transport.RoundTrip(req.WithContext(ctx))
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
 	if res.StatusCode == http.StatusForbidden {
-		return errors.New("its own --load-peers does not list the address that this router connects from")
+		return errors.New("it has another token than this router, and its --load-peers does not list the address that this one connects from")
 	}
 	if res.StatusCode != http.StatusOK {
 		return fmt.Errorf("GET %s: HTTP %d", Path, res.StatusCode)

@@ -22,12 +22,10 @@ import (
 	"maps"
 	"net/http"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
-	"github.com/kvcluster/kvcluster/router/auth"
 )
 
 // Path is the route of the stream.
@@ -85,6 +83,8 @@ type Set struct {
 	// OnTurn and OnAdapter receive what the peers announce. Set them before Follow.
 	OnTurn    func(Turn)
 	OnAdapter func(AdapterUse)
+	// Token returns this router's token for the index; nil = none. Set it before the set is used.
+	Token func() string
 
 	self hello
 	log  *slog.Logger
@@ -197,8 +197,8 @@ func (s *Set) Count() int {
 
 // ServeHTTP streams this replica's work until the connection ends.
 func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if auth.Remote(r) != "" && !s.isPeer(auth.Address(r)) {
-		http.Error(w, "this stream has the conversations' hashes, and is only for the addresses of this router's --load-peers", http.StatusForbidden)
+	if !s.admits(r) {
+		http.Error(w, "this stream has the conversations' hashes, and is only for routers with this one's token or an address of its --load-peers", http.StatusForbidden)
 		return
 	}
 	sub := s.subscribe()
@@ -239,21 +239,6 @@ func (s *Set) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			lines = []any{struct{}{}}
 		}
 	}
-}
-
-// isPeer refuses loopback, because such a caller has already failed the rules for local ones.
-func (s *Set) isPeer(caller netip.Addr) bool {
-	if caller == netip.IPv6Loopback() || caller == netip.AddrFrom4([4]byte{127, 0, 0, 1}) {
-		return false
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, ips := range s.resolved {
-		if slices.ContainsFunc(ips, func(ip netip.Addr) bool { return ip.Unmap().WithZone("") == caller }) {
-			return true
-		}
-	}
-	return false
 }
 
 // subscribe returns nil if there are too many subscribers.
