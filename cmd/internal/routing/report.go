@@ -127,7 +127,7 @@ func (r *reporter) failed(err error) {
 			message = "the index is older than 0.4 and cannot show this router; routing is unaffected"
 		case http.StatusUnauthorized, http.StatusForbidden:
 			message = "the index refuses this router's reports, so status and the dashboard lack it; " +
-				"put a token with at least the report role in --token-file"
+				"put a token with the report role, or a higher one, in --token-file"
 		}
 		// During an upgrade, a load balancer alternates between old nodes and those that expect the next report.
 		refused = e.Status < http.StatusInternalServerError && (e.Status != http.StatusNotFound || !r.known)

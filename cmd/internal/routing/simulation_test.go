@@ -289,7 +289,9 @@ func (s *simulation) get(path string) string {
 	ctx, cancel := context.WithTimeout(s.Context(), time.Millisecond)
 	defer cancel()
 	w := httptest.NewRecorder()
-	s.core.PrivateMonitoring().ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", path, nil))
+	local := httptest.NewRequestWithContext(ctx, "GET", "http://localhost"+path, nil)
+	local.RemoteAddr = "127.0.0.1:1"
+	s.core.PrivateMonitoring().ServeHTTP(w, local)
 	return w.Body.String()
 }
 

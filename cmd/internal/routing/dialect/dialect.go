@@ -33,7 +33,7 @@ const (
 const (
 	Unknown = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools | PromptLogprobs | AdapterMetric
 	VLLM    = Unknown | StartsAfterPrefill
-	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole | EventsOmitSalts
+	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole
 )
 
 // Of returns the dialect for the field owned_by of an engine's model list.
@@ -49,15 +49,15 @@ func Of(owner string) Dialect {
 	return Unknown
 }
 
-// OfSGLang returns the dialect of a version of SGLang, which may be unknown.
+// OfSGLang returns the dialect of a version of SGLang. An unknown one counts as the oldest.
 func OfSGLang(version string) Dialect {
 	release := make([]int, 3)
 	_, _ = fmt.Sscanf(version, "%d.%d.%d", &release[0], &release[1], &release[2]) // a missing number is 0
 	switch {
 	case release[0] >= 1:
-		return SGLang &^ (EventsMayOmitAdapters | EventsOmitSalts)
-	case slices.Compare(release, []int{0, 5, 18}) >= 0:
-		return SGLang &^ EventsOmitSalts
+		return SGLang &^ EventsMayOmitAdapters
+	case slices.Compare(release, []int{0, 5, 18}) < 0:
+		return SGLang | EventsOmitSalts
 	}
 	return SGLang
 }

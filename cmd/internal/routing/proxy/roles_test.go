@@ -35,7 +35,7 @@ func newRoleRig(t *testing.T, modes []string, options ...func(*Config)) (*rig, [
 }
 
 func setMode(e *routingtest.Fake, mode string) {
-	e.Reply("/server_info", fmt.Sprintf(`{"disaggregation_mode":%q}`, mode))
+	e.Reply("/server_info", fmt.Sprintf(`{"version":"0.5.18","disaggregation_mode":%q}`, mode))
 	if e.Reply(chatPath, "{}"); mode != "null" {
 		e.Fail(chatPath, http.StatusBadRequest)
 	}
