@@ -1101,6 +1101,7 @@ components:
         out_detail: {type: string}
         out_at_routers: {type: integer}
         unindexed: {type: boolean, description: "It is served without scores, because the index cannot take it"}
+        doubt: {type: string, description: "How its responses contradict its scores: `silent_tier` or `pool_unused`"}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}
         in_flight: {type: integer}
@@ -1222,6 +1223,7 @@ components:
         out: {type: string, maxLength: 256}
         out_detail: {type: string, maxLength: 256}
         unindexed: {type: boolean}
+        doubt: {type: string}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}
         in_flight: {type: integer}

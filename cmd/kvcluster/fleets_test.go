@@ -217,6 +217,7 @@ func testLabeledPodsAreServed(t *testing.T) {
 		pod.labels = map[string]string{"llm-d.ai/role": role}
 		return pod
 	}
+	kube.apply("ADDED", labeled("encode"))
 	kube.apply("ADDED", labeled("decode"))
 	kube.discover(t, node)
 	p := startRouter(t, "proxy", "-s", node, "--router-name", "front")
@@ -230,6 +231,9 @@ func testLabeledPodsAreServed(t *testing.T) {
 	p.awaitWorker("k8s/a/decode/decode")
 	p.awaitLog("WARN.*prefill workers get whole requests.*docs/llm-d.md")
 	await(t, p.status, "1 prefill worker and 1 decode worker get whole requests", "docs/llm-d.md")
+	if workers := ok(t, "workers", "-s", node); strings.Contains(workers, "encode") {
+		t.Errorf("an encoder serves no requests:\n%s", workers)
+	}
 
 	// The roles survive an export. Without one of our routers, they are no problem.
 	file, other := filepath.Join(t.TempDir(), "workers.json"), serve(t)

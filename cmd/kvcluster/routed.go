@@ -15,6 +15,12 @@ type routedWorkers map[routedKey]map[string]api.RoutedEngine
 
 type routedKey struct{ group, instance string }
 
+// routersDoubts has the remark for each value of api.RoutedEngine.Doubt.
+var routersDoubts = map[string]string{
+	api.DoubtSilentTier: "scores may be too low: it hits more than it announces",
+	api.DoubtPoolUnused: "no credit for its pool: it misses what the pool holds; check its --pool and its connector",
+}
+
 func keyOf(w *api.Worker) routedKey { return routedKey{w.Group, string(w.Instance)} }
 
 func byWorker(routing *api.Routing) routedWorkers {

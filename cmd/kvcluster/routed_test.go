@@ -41,13 +41,13 @@ func TestCommandsShowRouters(t *testing.T) {
 	c, err := client.NewWithOptions(oldNode.URL+","+node, client.Options{Timeout: time.Minute})
 	if err == nil {
 		err = c.Report(t.Context(), &api.RouterReport{Name: "front", Kind: "picker", Group: "default", Number: 1, Ranks: 2, RanksOut: 1, Engines: []api.EngineReport{
-			{Instance: "a", Out: "stalled", OutDetail: "no output"}, {Instance: "plain", Unindexed: true}, {Instance: "gone", Counts: api.Counts{Requests: 1}},
+			{Instance: "a", Out: "stalled", OutDetail: "no output", Doubt: api.DoubtPoolUnused}, {Instance: "plain", Unindexed: true}, {Instance: "gone", Counts: api.Counts{Requests: 1}},
 		}})
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	show(node, "workers", "out of service (stalled)", "front", "OUT stalled: no output", "plain")
+	show(node, "workers", "out of service (stalled)", "no credit for its pool", "front", "OUT stalled: no output", "plain")
 	show(node, "workers --model m", "OUT stalled", "!plain")
 	show(node, "workers --group other", "!front")
 	show(node, "workers --json", `"routing":{"0":{"instance_id":"a"`, `"instance_id":"plain","listeners":{}`, "!gone")

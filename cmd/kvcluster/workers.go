@@ -168,6 +168,9 @@ func (c *workersCmd) printWorkers(a *app, ws []api.Worker, routed routedWorkers)
 			} else if out := routed[keyOf(&w)][rank].Out; out != "" && out != api.OutDraining {
 				remarks = append([]string{"out of service (" + out + ")"}, remarks...)
 			}
+			if remark := routersDoubts[routed[keyOf(&w)][rank].Doubt]; remark != "" {
+				remarks = append(remarks, remark)
+			}
 			if l.Replay == "" && l.PoolURL == "" { // a pool's reload takes the place of a replay
 				remarks = append(remarks, "no replay endpoint")
 			}

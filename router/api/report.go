@@ -28,6 +28,12 @@ const (
 	OutDecodeOnly  = "decode-only"
 )
 
+// The values of RoutedEngine.Doubt. Only routers see the hits that an engine reports.
+const (
+	DoubtSilentTier = "silent_tier" // it hits more than it announces, so its scores are too low
+	DoubtPoolUnused = "pool_unused" // it misses what its pool holds, so it has lost that credit
+)
+
 // RouterReport is the request of POST /routing/report. Its counts cover the time since the router's
 // previous report, so a lost report loses only its own counts. Everything else replaces the
 // previous report.
@@ -64,6 +70,7 @@ type EngineReport struct {
 	Out       string `json:"out,omitempty"`
 	OutDetail string `json:"out_detail,omitempty"`
 	Unindexed bool   `json:"unindexed,omitempty"`
+	Doubt     string `json:"doubt,omitempty"`
 }
 
 // Counts is Traffic in a form that can be summed.

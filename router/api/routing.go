@@ -96,6 +96,8 @@ type RoutedEngine struct {
 	OutAt     int    `json:"out_at_routers,omitempty"`
 	// Unindexed means that the routers serve the engine without cache scores, because the index cannot take it.
 	Unindexed bool `json:"unindexed,omitempty"`
+	// Doubt says how its responses contradict its scores: DoubtSilentTier or DoubtPoolUnused.
+	Doubt string `json:"doubt,omitempty"`
 }
 
 // Traffic describes the requests that ended in a period, and the load at its end.

@@ -47,7 +47,7 @@ func (f *adapterFleet) handler(engine int, generate func()) http.HandlerFunc {
 		case path == "/metrics" && f.kind == "vllm":
 			fmt.Fprint(w, slots.Metrics())
 		case path == "/server_info" && f.kind == "sglang":
-			fmt.Fprintf(w, `{"version":"1.0.1","disaggregation_mode":"null","max_device_loras":%d}`, slots.Slots)
+			fmt.Fprintf(w, `{"version":"1.0.1","disaggregation_mode":"null","max_device_loras":%d}`, slots.Slots+1) // one for the base model
 		case path == request.CompletionsPath:
 			name := strings.TrimPrefix(gjson.GetBytes(checked(io.ReadAll(r.Body)), "model").Str, "m:")
 			if !strings.HasPrefix(name, "a") {

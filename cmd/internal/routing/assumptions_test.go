@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
+	"github.com/kvcluster/kvcluster/router/api"
 )
 
 // ownWords returns n tokens of a chatSite.
@@ -142,7 +144,11 @@ func TestSessionReturnsToItsDocumentAfterAFollowUp(t *testing.T) {
 func TestConversationStaysWhileItsScoreIsMissing(t *testing.T) {
 	const systemPrompt = `{"gpu":3008,"cpu":3008,"disk":3008,"dp":{"0":3008}}`
 	const others = `{"instances":{"e1":` + systemPrompt + `,"e2":` + systemPrompt + `}`
-	responses := []string{others + `,"partial":true}`, others + `,"stale":true}`, `{"instances":{},"partial":true}`, `no JSON`}
+	responses := []string{
+		others + `,"partial":true}`, others + `,"stale":true}`, `{"instances":{},"partial":true}`, `no JSON`,
+		others + `,"doubts":[{"reason":"events_lost","too_low":true,"instances":["e0"]}]}`,
+		others + `,"doubts":[{"reason":"memory_limit","too_low":true,"all":true}]}`,
+	}
 	t.Parallel()
 	runScenario(t, func(s *scenario) {
 		for _, e := range s.engines {
@@ -163,6 +169,48 @@ func TestConversationStaysWhileItsScoreIsMissing(t *testing.T) {
 			if got := s.complete(tokenPrompt(conversation, 20500)).Header.Get(workerHeader); got != "e0" {
 				s.Errorf("a conversation moved to %s after the response %s", got, response)
 			}
+		}
+	})
+}
+
+func TestOnlyADoubtThatItsScoreIsTooLowKeepsAnEvictedConversation(t *testing.T) {
+	t.Parallel()
+	runScenario(t, func(s *scenario) {
+		s.start(1)
+		doubts := []string{`"too_low":true,"instances":["e2"]`, `"too_high":true,"instances":["e0","e1"]`}
+		s.credit("e0", 3984)
+		for i := range doubts {
+			s.wantWorker(s.complete(tokenPrompt(i, 4000)), "e0/0")
+		}
+		time.Sleep(creditPause)
+		for i, doubt := range doubts {
+			s.index.Reply("/query", `{"instances":{"e1":{"gpu":2048,"cpu":2048,"disk":2048,"dp":{"0":2048}}},"doubts":[{"reason":"r",`+doubt+`}]}`)
+			res := s.complete(tokenPrompt(i, 4050))
+			s.wantWorker(res, "e1/0")
+			if got, want := res.Header.Get("X-Kvcluster-Doubt"), []string{"", "too_high"}[i]; got != want {
+				s.Errorf("%s: the response has the doubt %q", doubt, got)
+			}
+		}
+	})
+}
+
+func TestConversationStaysWhileItsEventStreamIsDead(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.start(1)
+		s.credit("e0", 3984)
+		s.wantWorker(s.complete(tokenPrompt(0, 4000)), "e0/0")
+		dead := routingtest.Worker("e0", "default", s.engines[0].URL)
+		dead.Listeners["0"] = api.Listener{Status: "pending", LastError: "connection refused", Registration: dead.Listeners["0"].Registration}
+		s.index.List(dead, routingtest.Worker("e1", "default", s.engines[1].URL))
+		s.await("ranks 2\n")
+		s.index.Reply("/query", `{"instances":{},"doubts":[{"reason":"dead","too_low":true,"instances":["e0"]}]}`)
+		res := s.complete(tokenPrompt(0, 4050))
+		s.wantWorker(res, "e0/0")
+		if got := res.Header.Get("X-Kvcluster-Doubt"); got != "too_low" {
+			s.Errorf("the response has the doubt %q", got)
+		}
+		for i := range 4 {
+			s.wantWorker(s.complete(tokenPrompt(1+i, 4000)), "e1/0")
 		}
 	})
 }

@@ -90,6 +90,9 @@ func (a *Attempt) Responded(status int) http.Header {
 	}
 	if a.predicted.Tokens >= 0 {
 		headers["X-Kvcluster-Predicted-Tokens"] = []string{strconv.Itoa(a.predicted.Tokens)}
+		if doubt := a.doubt(); doubt != "" {
+			headers["X-Kvcluster-Doubt"] = []string{doubt}
+		}
 	}
 	return headers
 }

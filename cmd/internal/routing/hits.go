@@ -2,6 +2,7 @@ package routing
 
 import (
 	"cmp"
+	"strings"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/policy"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/scheduler"
@@ -48,6 +49,7 @@ func (a *Attempt) expectPool() {
 	if p.Pooled > 0 {
 		marked := p.Basis == scoring.Partial || p.Basis == scoring.Stale
 		a.booking.ExpectPool(a.route.request.Prompt, p.Own, p.Pooled, !marked && p.Tokens >= 0)
+		a.booking.DoubtPool(p.PoolDoubt.TooHigh || p.OwnDoubt.TooHigh)
 	}
 }
 
@@ -67,7 +69,22 @@ func (a *Attempt) compareUsage() {
 	}
 	// The events of a recent request may still have been under way. Its credit is rounded down to a stride.
 	excess := int(c.ReportedTokens) - max(a.predicted.Tokens, a.predicted.Pooled, a.booking.Credited)
-	if a.predicted.Exact && a.predicted.Basis == scoring.Cache && excess > policy.Stride {
+	trusted := a.predicted.Exact && a.predicted.Basis == scoring.Cache && !a.predicted.OwnDoubt.TooLow
+	if trusted && excess > policy.Stride {
 		a.route.core.unannounced(uint64(excess))
 	}
+}
+
+// doubt returns the directions in which the prediction may be wrong for a lasting reason, or "".
+func (a *Attempt) doubt() string {
+	p := &a.predicted
+	usesPool := a.booking.LoadsFromPool
+	var directions []string
+	if p.OwnDoubt.TooLow || usesPool && p.PoolDoubt.TooLow || a.booking.SilentTier {
+		directions = append(directions, "too_low")
+	}
+	if p.Own > 0 && p.OwnDoubt.TooHigh || p.Tokens > p.Own && p.PoolDoubt.TooHigh {
+		directions = append(directions, "too_high")
+	}
+	return strings.Join(directions, ", ")
 }

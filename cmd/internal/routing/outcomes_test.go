@@ -176,7 +176,8 @@ func TestMixedFleetWorksInAnyOrder(t *testing.T) {
 			s.engines[sglang].Reply(routing.ModelsPath, sglangModels)
 			s.start(1)
 			for members, scored := range map[string]bool{
-				`"messages":[{"content":[{"type":"image_url"}]}]`: true, `"truncate_prompt_tokens":4,"truncation_side":"right"`: true, `"truncate_prompt_tokens":4`: false,
+				`"messages":[{"content":[{"type":"image_url"}]}]`: true, `"truncate_prompt_tokens":4,"truncation_side":"right"`: true, `"truncate_prompt_tokens":4`: true,
+				`"truncate_prompt_tokens":-1,"max_tokens":4092`: false,
 			} {
 				for holder := range 2 {
 					s.credit(fmt.Sprint("e", holder), 3)
@@ -241,4 +242,31 @@ func TestReportsTellWhatClientsReceive(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A sleeping vLLM passes its /health, keeps its scores, and holds requests until it wakes.
+func TestSleepingEngineGetsNoRequests(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		for _, e := range s.engines {
+			e.Reply(routing.ModelsPath, `{"data":[{"id":"m","owned_by":"vllm"}]}`)
+		}
+		sleeper := s.engines[0]
+		sleeper.Reply("/is_sleeping", `{"is_sleeping":true}`)
+		s.start(1, func(c *routing.Config) { c.ProbeInterval = 10 * time.Millisecond })
+		s.credit("e0", 3984)
+		s.await(`rank_out{rank="0",reason="probe",worker="e0"} 1`)
+		if got := s.complete(tokenPrompt(0, 4000)).Header.Get(workerHeader); got == "e0" || sleeper.Count(request.CompletionsPath) > 0 {
+			s.Errorf("served by %s", got)
+		}
+		sleeper.Reply("/is_sleeping", `{"is_sleeping":false}`)
+		routingtest.Await(s.T, `"max_tokens":1`, func() string { body, _ := sleeper.Last(request.CompletionsPath); return body })
+		prompts := 0
+		routingtest.Await(s.T, "e0", func() string {
+			prompts++
+			return s.complete(tokenPrompt(prompts, 4000)).Header.Get(workerHeader)
+		})
+		if n := s.engines[1].Count("/is_sleeping"); n > 1 {
+			s.Errorf("an engine without the route was asked %d times", n)
+		}
+	})
 }

@@ -56,7 +56,7 @@ func TestPoolCreditFollowsReportedHits(t *testing.T) {
 		{"it does not load", "", false, []int{0, 0, 0}, "[2048 0 0]"},
 		{"it names the pool, and does not load", "p", false, []int{0, 0}, "[2048 0]"},
 		{"it begins to load", "", false, []int{0, 2048, 2048}, "[2048 0 2048]"},
-		{"it stops loading", "", false, []int{2048, 0, 0, 0}, "[2048 2048 2048 0]"},
+		{"it stops loading", "", false, []int{2048, 0, 0, 0, 0, 0}, "[2048 2048 2048 2048 2048 0]"},
 		{"it reports nothing", "", false, []int{unreported, unreported}, "[2048 0]"},
 		{"it names the pool, and reports nothing", "p", false, []int{unreported, unreported}, "[2048 2048]"},
 		{"only some clients ask for usage", "", false, []int{unreported, 2048, unreported, unreported}, "[2048 0 2048 2048]"},

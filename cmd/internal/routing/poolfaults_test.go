@@ -17,6 +17,7 @@ import (
 type poolScenario struct {
 	*scenario
 	lists, prompts int
+	doubts         []api.Doubt // in the scores
 }
 
 func runPoolScenario(t *testing.T, stated api.ID, run func(*poolScenario)) {
@@ -43,7 +44,7 @@ func (s *poolScenario) relist(stated api.ID, pools ...api.Worker) {
 // wantPrediction sends a new prompt, of which each pool holds pooled tokens and the engine hits cached ones.
 func (s *poolScenario) wantPrediction(pooled uint64, cached, want int) {
 	s.Helper()
-	scores := api.Scores{Instances: map[string]api.Score{"p": inPool(pooled), "q": inPool(pooled)}}
+	scores := api.Scores{Instances: map[string]api.Score{"p": inPool(pooled), "q": inPool(pooled)}, Doubts: s.doubts}
 	s.index.Reply("/query", string(checked(json.Marshal(scores))))
 	s.engines[0].Reply(request.CompletionsPath, fmt.Sprintf(`{"usage":{"prompt_tokens_details":{"cached_tokens":%d}}}`, cached))
 	s.prompts++
@@ -61,6 +62,33 @@ func TestMissesInOnePoolDoNotCountAgainstTheNext(t *testing.T) {
 				s.wantPrediction(2048, 0, 0)
 				s.relist(stated[1], poolWorker("q", "m"))
 				s.wantPrediction(2048, 2048, 2048)
+			})
+		})
+	}
+}
+
+func TestEvictionsInAPoolCostNoCredit(t *testing.T) {
+	evictions := []api.Doubt{{Reason: "pool_evictions", TooHigh: true, Instances: []string{"p"}}}
+	for _, c := range []struct {
+		name    string
+		hits    int
+		doubts  []api.Doubt
+		excused int // misses in a row
+	}{
+		{"the engine has loaded before", 1, nil, 3},
+		{"the pool is in doubt", 0, evictions, 3},
+		{"both", 1, evictions, 15},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			runPoolScenario(t, "p", func(s *poolScenario) {
+				s.doubts = c.doubts
+				for range c.hits {
+					s.wantPrediction(2048, 2048, 2048)
+				}
+				for range c.excused + 1 {
+					s.wantPrediction(2048, 0, 2048)
+				}
+				s.wantPrediction(2048, 0, 0)
 			})
 		})
 	}

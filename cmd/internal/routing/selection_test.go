@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/tidwall/gjson"
+
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
@@ -184,13 +186,41 @@ func TestAdaptersAreServedBeforeTheyAreListed(t *testing.T) {
 	})
 }
 
-func TestLeftTruncationHasNoPrediction(t *testing.T) {
+// The tokenizer puts the token 1 before a text, unless it is a chat.
+func TestTruncatedPromptIsScoredAsTheEngineCutsIt(t *testing.T) {
 	throughBothFrontEnds(t, func(t *testing.T, start startFunc) {
-		f := newSite(t, "vllm").start(t, start)
-		for members, predicts := range map[string]bool{`3`: false, `5`: true, `3,"truncation_side":"right"`: true} {
-			res, _ := f.post(request.ChatPath, `{"model":"m","messages":[],"truncate_prompt_tokens":`+members+`}`)
-			if res.StatusCode != http.StatusOK || (res.Header[predictedHeader] != nil) != predicts {
-				t.Errorf("%s: %d %v", members, res.StatusCode, res.Header)
+		s := newSite(t, "vllm")
+		s.engines[0].Handle("/tokenize", func(w http.ResponseWriter, r *http.Request) {
+			body := gjson.ParseBytes(checked(io.ReadAll(r.Body)))
+			if body.Get("prompt").Exists() && body.Get("add_special_tokens").Raw != "false" {
+				fmt.Fprint(w, `{"tokens":[1,2,3,4,5,6]}`)
+			} else {
+				fmt.Fprint(w, `{"tokens":[2,3,4,5,6]}`)
+			}
+		})
+		f := s.start(t, start)
+		const chat, text = `"messages":[],"truncate_prompt_tokens":`, `"prompt":"a","truncate_prompt_tokens":`
+		for members, want := range map[string]string{ // queries leave out the last token
+			chat + `3`:                                    "[4,5]",
+			chat + `5`:                                    "[2,3,4,5]",
+			chat + `3,"truncation_side":"right"`:          "[2,3]",
+			chat + `-1,"max_tokens":4092`:                 "",
+			text + `4`:                                    "[1,4,5]",
+			text + `4,"add_special_tokens":false`:         "[3,4,5]",
+			text + `4,"truncation_side":"left"`:           "",
+			`"prompt":[7,8,9],"truncate_prompt_tokens":2`: "[8]",
+		} {
+			path := request.CompletionsPath
+			if strings.HasPrefix(members, chat) {
+				path = request.ChatPath
+			}
+			res, _ := f.post(path, `{"model":"m",`+members+`}`)
+			got := ""
+			if query, _ := s.index.Last("/query"); res.Header[predictedHeader] != nil {
+				got = gjson.Get(query, "token_ids").Raw
+			}
+			if res.StatusCode != http.StatusOK || got != want {
+				t.Errorf("%s: status %d, scored %q, want %q", members, res.StatusCode, got, want)
 			}
 		}
 	})

@@ -143,6 +143,8 @@ func (p parser) engine(r *api.RouterReport) error {
 			e.Out, err = p.text(api.MaxReportText)
 		case "out_detail":
 			e.OutDetail, err = p.text(api.MaxReportText)
+		case "doubt":
+			e.Doubt, err = p.text(api.MaxReportText)
 		case "unindexed":
 			e.Unindexed, err = p.Bool()
 		default:

@@ -38,7 +38,7 @@ const (
 	// maxBytes bounds the ranks, rows and deployments, with their texts. The other constants are upper bounds
 	// for one of each, without text.
 	maxBytes        = 48 << 20
-	rankBytes       = 1400
+	rankBytes       = 1424
 	rowBytes        = 64
 	deploymentBytes = 160
 )
@@ -96,6 +96,8 @@ type rank struct {
 	rows      int    // that point to it
 	inFlight  uint64 // the sum of those rows
 	unindexed bool
+	doubt     string  // one of knownDoubts, or ""
+	doubter   *router // that reported it
 	window    window
 	active    int64 // the last step in which it had traffic, or -windowSteps
 }
@@ -270,6 +272,19 @@ func (t *Table) become(r *router, s state) {
 	r.deployments = nil
 }
 
+var knownDoubts = []string{api.DoubtSilentTier, api.DoubtPoolUnused}
+
+// takeDoubt keeps a doubt until the router that has reported it last withdraws it, or has no rows.
+func (k *rank) takeDoubt(from *router, doubt string) {
+	if i := slices.Index(knownDoubts, doubt); i >= 0 {
+		k.doubt = knownDoubts[i]
+		k.doubter = from
+	} else if k.doubter == from || k.doubter != nil && k.doubter.ranks == 0 {
+		k.doubt = ""
+		k.doubter = nil
+	}
+}
+
 func (t *Table) addRows(r *router, engines []api.EngineReport) {
 	var out, others []row
 	for i := range engines {
@@ -282,6 +297,7 @@ func (t *Table) addRows(r *router, engines []api.EngineReport) {
 			t.bytes += key.bytes()
 		}
 		k.unindexed = e.Unindexed
+		k.takeDoubt(r, e.Doubt)
 		if counts := tallyOf(&e.Counts); counts != (tally{}) {
 			k.window.add(t.step, &counts)
 			k.active = t.step

@@ -381,3 +381,16 @@ func TestWhatClientsReceiveIsAProblemForOneWindow(t *testing.T) {
 		})
 	}
 }
+
+func TestDoubtLastsUntilItsRouterWithdrawsIt(t *testing.T) {
+	run(t, func(r *rig) {
+		for _, step := range []struct{ router, doubt, want string }{
+			{"a", api.DoubtSilentTier, api.DoubtSilentTier}, {"b", "", api.DoubtSilentTier}, {"a", "", ""}, {"a", "of a later release", ""},
+		} {
+			r.accept(r.report(step.router, api.EngineReport{Instance: "e", Counts: api.Counts{Requests: 1}, Doubt: step.doubt}))
+			if got := r.ranks[rankKey{"default", "e", 0}].doubt; got != step.want {
+				r.Errorf("%+v: got %q", step, got)
+			}
+		}
+	})
+}

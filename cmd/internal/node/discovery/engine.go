@@ -51,7 +51,7 @@ func (d *Discoverer) updateLocked(ctx context.Context, p pod) {
 		return
 	}
 	d.dropLocked(p.id)
-	if p.ended {
+	if p.ended || p.encoder {
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)

@@ -21,8 +21,11 @@ const (
 	listTimeout      = time.Minute
 )
 
-// roleLabel is llm-d's. Its other values mark engines that serve whole requests.
+// roleLabel is llm-d's. Values other than encoderLabel and those in roleOfLabel mark engines that serve whole requests.
 const roleLabel = "llm-d.ai/role"
+
+// encoderLabel marks an engine that has no KV cache, and ends each request without a token.
+const encoderLabel = "encode"
 
 var roleOfLabel = map[string]string{"prefill": api.RolePrefill, "encode-prefill": api.RolePrefill, "decode": api.RoleDecode}
 
@@ -40,6 +43,7 @@ type target struct {
 	id       api.ID
 	ip       string // "" = none at the moment
 	ended    bool   // all containers have stopped for good, so the IP may belong to another pod
+	encoder  bool   // it is never registered
 	restarts int64
 	role     string // api.RolePrefill, api.RoleDecode or ""
 	settings settings
@@ -50,6 +54,7 @@ func (d *Discoverer) readPod(u *unstructured.Unstructured) pod {
 	p := pod{unroutable: whyUnroutable(u)}
 	p.id = api.ID(strings.Join([]string{d.cfg.Prefix, u.GetNamespace(), u.GetName(), string(u.GetUID())}, "/"))
 	p.role = roleOfLabel[u.GetLabels()[roleLabel]]
+	p.encoder = u.GetLabels()[roleLabel] == encoderLabel
 	p.ip, _, _ = unstructured.NestedString(u.Object, "status", "podIP")
 	phase, _, _ := unstructured.NestedString(u.Object, "status", "phase")
 	p.ended = phase == "Succeeded" || phase == "Failed"

@@ -198,7 +198,7 @@ func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, la
 	case !d.listed[namespace]:
 		return ""
 	case e == nil:
-		return "its pod was deleted, has ended or no longer matches the selector"
+		return "its pod was deleted, has ended, is an encoder or no longer matches the selector"
 	case e.ip != "" && !registeredAt(w, e.ip):
 		return "its pod has a new IP"
 	case w.IsStandIn():

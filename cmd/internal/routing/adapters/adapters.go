@@ -7,7 +7,6 @@
 package adapters
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/zeebo/xxh3"
@@ -30,6 +29,23 @@ func Key(name string) uint64 {
 	return xxh3.HashString(name) | 1
 }
 
+// Slots is what an engine has said about its room for adapters. The zero value is nothing.
+type Slots struct {
+	Total int
+	Base  bool // the base model keeps one, unless adapters in use need them all
+}
+
+// kept returns how many adapters stay loaded.
+func (s Slots) kept() int {
+	switch {
+	case s.Total == 0:
+		return assumedSlots
+	case s.Base:
+		return max(s.Total-1, 1)
+	}
+	return s.Total
+}
+
 // Set is the adapters of one rank. The zero value is empty.
 type Set struct {
 	entries []entry // the most recently used first
@@ -46,14 +62,14 @@ func (s *Set) find(key uint64) int {
 	return slices.IndexFunc(s.entries, func(e entry) bool { return e.key == key })
 }
 
-// State says what the rank must do to use an adapter. slots is 0 if it is unknown. Scored says
-// that the rank has cached a part of the prompt under the adapter. It has then loaded it before, and
-// an assumed number of slots is no evidence that it has unloaded it since.
-func (s *Set) State(key uint64, slots int, scored bool) policy.AdapterState {
-	if slots == 0 && scored {
+// State says what the rank must do to use an adapter. Scored says that the rank has cached a part of
+// the prompt under the adapter. It has then loaded it before, and an assumed number of slots is no
+// evidence that it has unloaded it since.
+func (s *Set) State(key uint64, slots Slots, scored bool) policy.AdapterState {
+	if slots.Total == 0 && scored {
 		return policy.AdapterReady
 	}
-	capacity := cmp.Or(slots, assumedSlots)
+	capacity := slots.kept()
 	left := capacity - s.busy // for idle adapters
 	busy := s.busy
 	for i := 0; i < len(s.entries) && (left > 0 || busy > 0); i++ {
@@ -68,11 +84,11 @@ func (s *Set) State(key uint64, slots int, scored bool) policy.AdapterState {
 		}
 	}
 	switch {
-	case slots > 0 && s.busy >= slots:
+	case slots.Total > 0 && s.busy >= slots.Total:
 		return policy.AdapterBlocked
 	case len(s.entries) >= capacity:
 		return policy.AdapterEvicts
-	case slots > 0:
+	case slots.Total > 0:
 		return policy.AdapterFits
 	}
 	return policy.AdapterAbsent

@@ -27,7 +27,7 @@ func TestSetFollowsAnEngine(t *testing.T) {
 			} else if len(loaded) == slots {
 				want = policy.AdapterEvicts
 			}
-			if got := set.State(key, slots, false); got != want {
+			if got := set.State(key, Slots{Total: slots}, false); got != want {
 				t.Fatalf("seed %d, step %d: adapter %d is in state %d, want %d", seed, step, key, got, want)
 			}
 			switch action := random.IntN(5); {
@@ -58,7 +58,7 @@ func TestSetFollowsAnEngine(t *testing.T) {
 func TestFreeSlotIsKnownOnlyFromTheEngine(t *testing.T) {
 	var set Set
 	set.Use(1)
-	if got := set.State(2, 0, false); got != policy.AdapterAbsent {
+	if got := set.State(2, Slots{}, false); got != policy.AdapterAbsent {
 		t.Errorf("without a number of slots, another adapter is in state %d", got)
 	}
 }
@@ -69,11 +69,28 @@ func TestSetIsBoundedAndKeepsRequestsInFlight(t *testing.T) {
 	for key := range uint64(10 * maxIdle) {
 		set.Use(2 + key)
 	}
-	if len(set.entries) != maxIdle+1 || set.State(1, 0, false) != policy.AdapterReady {
-		t.Errorf("%d entries, and the one in flight is in state %d", len(set.entries), set.State(1, 0, false))
+	if len(set.entries) != maxIdle+1 || set.State(1, Slots{}, false) != policy.AdapterReady {
+		t.Errorf("%d entries, and the one in flight is in state %d", len(set.entries), set.State(1, Slots{}, false))
 	}
 	set.Forget()
 	if set.End(1); len(set.entries) != 0 || set.busy != 0 {
 		t.Errorf("%+v remains", set)
+	}
+}
+
+func TestBaseModelKeepsASlotUnlessRunningAdaptersNeedIt(t *testing.T) {
+	var set Set
+	slots := Slots{Total: 3, Base: true}
+	for key := range uint64(3) {
+		set.Use(1 + key)
+	}
+	set.Begin(2)
+	set.Begin(3)
+	if got := set.State(1, slots, false); got != policy.AdapterEvicts {
+		t.Errorf("beside two running adapters, the third is in state %d", got)
+	}
+	set.Begin(1)
+	if got := [2]policy.AdapterState{set.State(1, slots, false), set.State(4, slots, false)}; got != [2]policy.AdapterState{policy.AdapterReady, policy.AdapterBlocked} {
+		t.Errorf("with three running adapters, one of them and a fourth are in the states %d", got)
 	}
 }

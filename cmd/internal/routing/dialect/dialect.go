@@ -26,13 +26,14 @@ const (
 	ReportsRole                                // its /server_info says whether it runs only prefill or only decode, and its adapter slots
 	PromptLogprobs                             // prompt_logprobs and echo make it compute the whole prompt
 	AdapterMetric                              // its /metrics names the adapters that it has used, and its slots for them
+	MaySleep                                   // its /health passes while it sleeps, and it publishes the loss of its cache only with its next step
 	EventsOmitSalts                            // its events show a salted prompt as a plain one
 )
 
 // The dialects. An unknown engine is read as vLLM, but may still refuse after message_start.
 const (
 	Unknown = ScoresMedia | Truncates | TemplateOptions | RenamesReasoning | MayDropTools | PromptLogprobs | AdapterMetric
-	VLLM    = Unknown | StartsAfterPrefill
+	VLLM    = Unknown | StartsAfterPrefill | MaySleep
 	SGLang  = ColonAdapters | SlowHealth | FailsWithoutGeneration | EventsMayOmitAdapters | GenerateIgnoresRank | ReportsRole
 )
 

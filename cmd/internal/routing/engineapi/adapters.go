@@ -43,7 +43,11 @@ func readAdapterUse(metrics io.Reader, wanted map[string]bool) (AdapterUse, erro
 		if slots, err := strconv.ParseUint(labels["max_lora"], 10, 16); err == nil {
 			use.Slots = int(slots)
 		}
-		for name := range strings.SplitSeq(labels["running_lora_adapters"], ",") {
+		running := labels["running_lora_adapters"]
+		if use.Slots > 0 && strings.Count(running, ",") >= use.Slots { // some only waited for a slot
+			continue
+		}
+		for name := range strings.SplitSeq(running, ",") {
 			if wanted[name] && at > use.Last[name] {
 				use.Last[strings.Clone(name)] = at
 			}

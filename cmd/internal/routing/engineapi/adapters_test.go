@@ -11,6 +11,7 @@ vllm:num_requests_running{engine="0",model_name="m"} 0.0
 vllm:lora_requests_info{max_lora="2",running_lora_adapters="",waiting_lora_adapters=""} 1.7990352e+09
 vllm:lora_requests_info{max_lora="2",running_lora_adapters="a,b\"} x",waiting_lora_adapters="c"} 1.7990351e+09
 vllm:lora_requests_info{running_lora_adapters="unlisted,a", max_lora="2",} 1.799035e+09 12
+vllm:lora_requests_info{max_lora="2",running_lora_adapters="a,unlisted,c",waiting_lora_adapters="a,unlisted,c"} 1.7990353e+09
 vllm:lora_requests_info{max_lora="9",running_lora_adapters="c
 vllm:lora_requests_info{max_lora="9",running_lora_adapters="c"}
 `

@@ -13,6 +13,8 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+
+	"github.com/tidwall/gjson"
 )
 
 var (
@@ -132,6 +134,14 @@ func (e Engine) Settings(ctx context.Context) (Settings, error) {
 	err := e.call(ctx, "/server_info", nil, &info)
 	info.AdapterSlots = max(info.AdapterSlots, info.OldSlots, 0)
 	return info.Settings, err
+}
+
+// Sleeping reads vLLM's /is_sleeping, which exists wherever /sleep does. It reports whether the
+// engine has that route.
+func (e Engine) Sleeping(ctx context.Context) (sleeping, maySleep bool, err error) {
+	text, err := e.Fetch(ctx, "/is_sleeping", nil)
+	state := gjson.GetBytes(text, "is_sleeping")
+	return state.Bool(), state.Exists(), err
 }
 
 // Check sends a GET, or a POST if there is a body, and returns nil for status 200.

@@ -33,6 +33,7 @@ type numbering struct {
 func (f *Fleet) Scores(model string, found *api.RankScores) Scores {
 	s := Scores{numbering: f.numbering(model, found.Table), runs: found.Runs, prefixes: found.Prefixes}
 	s.marked = found.Partial || found.Stale
+	s.doubts = found.Doubts
 	s.pooled = s.readPools()
 	return s
 }
@@ -65,10 +66,39 @@ type Scores struct {
 	prefixes []api.Prefixes // of each run; may be nil
 	pooled   []api.Tiers    // of each pool; see readPools
 	marked   bool           // as partial or stale
+	doubts   []api.RankDoubt
+}
+
+// Doubt says in which directions a score may be wrong.
+type Doubt struct{ TooLow, TooHigh bool }
+
+// DoubtOf returns the index's lasting doubt about t's own score.
+func (s Scores) DoubtOf(t *scheduler.Target) Doubt { return s.doubtAt(int(s.number[t.Index]), Doubt{}) }
+
+// DoubtOfPool is DoubtOf for t's pool.
+func (s Scores) DoubtOfPool(t *scheduler.Target) (d Doubt) {
+	if t.Pool == scheduler.NoPool || s.pools == nil {
+		return d
+	}
+	for _, number := range s.pools[s.poolOf[t.Index]].numbers {
+		d = s.doubtAt(number, d)
+	}
+	return d
+}
+
+// doubtAt adds the doubts about a rank of the table to d. Number is -1 for a rank outside it.
+func (s Scores) doubtAt(number int, d Doubt) Doubt {
+	for i := range s.doubts {
+		if found := &s.doubts[i]; found.All || number >= 0 && found.Has(number) {
+			d.TooLow = d.TooLow || found.TooLow
+			d.TooHigh = d.TooHigh || found.TooHigh
+		}
+	}
+	return d
 }
 
 // MayBeLow reports whether the index says that t may hold more than its score.
-func (s Scores) MayBeLow(t *scheduler.Target) bool { return s.marked }
+func (s Scores) MayBeLow(t *scheduler.Target) bool { return s.marked || s.DoubtOf(t).TooLow }
 
 // Known reports whether the index responded.
 func (s Scores) Known() bool { return s.numbering != nil }

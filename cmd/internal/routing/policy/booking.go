@@ -22,6 +22,7 @@ type Booking struct {
 
 	LoadsFromPool bool // the rank is believed to, if it has a pool
 	PoolTrusted   bool // its registration or its responses support that belief
+	SilentTier    bool // see Load.SilentTier
 	poolTest      poolTest
 
 	waiting, decoding bool    // a stream before and after its first token
@@ -58,6 +59,7 @@ func (l *Ledger) Assign(now time.Duration, p *Prompt, candidates []Candidate, i 
 	b.share.Further = b.share.Requests - 1
 	b.proof = c.proof(p)
 	b.notePool(p, c)
+	b.SilentTier = k.SilentTier()
 	b.uncertain = c.hitUnknown() || c.Adapter != AdapterReady
 	if p.Streamed {
 		b.share.Queued = b.share.Tokens

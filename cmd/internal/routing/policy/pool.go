@@ -3,10 +3,16 @@ package policy
 // A pool is a cache that several engines share. The index reports what it holds, but not whether an
 // engine really loads from it. So a rank's credit is worth the share of it that its responses have
 // reported as cached. Before the first such report, the registration is believed.
+//
+// A pool announces no evictions, so a miss may be the pool's fault. Where there is a sign of that,
+// only a run of misses counts against the rank.
 
 const (
 	// poolMemory is the number of responses that poolUse.loaded averages over.
 	poolMemory = 4
+	// Each of two signs multiplies the misses in a row that count by missesPerSign: the rank has
+	// loaded before, and the index doubts the score of a pool that is more than a guess.
+	missesPerSign = 4
 	// From reliableShare on, a hit in the pool shows a rank's speed as one in host memory does. A slow
 	// pool then makes moves dearer.
 	reliableShare = 0.9
@@ -20,7 +26,40 @@ type poolUse struct {
 	presumed   bool    // its registration does not name the pool
 	unreported bool    // the last response that could have shown a load stated no hit count
 	loaded     average // the share of the pool's further tokens that its responses reported
+	// A hit at a conversation's home may come from a silent tier, so it excuses no miss of another request.
+	atHome, away poolRun
 }
+
+// poolRun is the latest responses to one kind of request.
+type poolRun struct {
+	hasLoaded bool
+	misses    int // in a row
+}
+
+// add takes the share of the pool's tokens that a response reported. It returns for how many responses
+// that counts: none while evictions may explain the run, and all of the run once they no longer do.
+func (r *poolRun) add(loaded float64, doubted bool) (responses int) {
+	needed := 1
+	if r.hasLoaded {
+		needed *= missesPerSign
+	}
+	if doubted {
+		needed *= missesPerSign
+	}
+	r.hasLoaded = r.hasLoaded || loaded >= 0.5
+	if loaded >= reliableShare {
+		r.misses = 0
+		return 1
+	}
+	r.misses++
+	if r.misses < needed {
+		return 0
+	}
+	return needed
+}
+
+// PoolUnused reports whether the rank's responses have cost it most of its pool's credit.
+func (k *Load) PoolUnused() bool { return k.pool.loaded.samples > 0 && k.pool.loaded.value < 0.5 }
 
 // share returns the part of the pool's credit that the rank gets. A presumption that no response
 // can refute would last for ever, so it gets none.
@@ -89,7 +128,7 @@ func (b *Booking) notePool(p *Prompt, c *Candidate) {
 	t.credited = c.Load.pool.share() >= 0.5
 	b.PoolTrusted = t.credited && !c.Load.pool.guessed()
 	t.home = c.ID == p.Previous.Rank || c.ID == p.Home
-	b.LoadsFromPool = t.credited || t.home && c.Load.held.value >= 0.5
+	b.LoadsFromPool = t.credited || t.home && c.Load.SilentTier()
 }
 
 // poolTest is the part of a prompt that the rank can have cached only through its pool.
@@ -98,6 +137,7 @@ type poolTest struct {
 	credited bool // the rank has most of its credit
 	home     bool // the rank served the conversation, so a tier of its own may hold that part silently
 	reliable bool // the scores can be compared with the response
+	doubted  bool // they may be too high
 	settled  bool // the response has stated its hit
 }
 
@@ -116,6 +156,9 @@ func (b *Booking) ExpectPool(p *Prompt, own, pooled int, reliable bool) {
 	}
 }
 
+// DoubtPool says whether the index doubts that the scores of ExpectPool are still as high.
+func (b *Booking) DoubtPool(doubted bool) { b.poolTest.doubted = doubted }
+
 // reportPool takes the engine's count of the request's cached tokens.
 func (b *Booking) reportPool(cached int) {
 	t := &b.poolTest
@@ -124,8 +167,19 @@ func (b *Booking) reportPool(cached int) {
 	}
 	t.settled = true
 	loaded := min(max(float64(cached-t.from)/float64(t.to-t.from), 0), 1)
-	if !t.home || loaded < 0.5 {
-		b.load.pool.loaded.add(loaded, poolMemory)
+	use := &b.load.pool
+	run := &use.away
+	if t.home {
+		run = &use.atHome
+	} else if loaded >= reliableShare {
+		use.atHome = poolRun{hasLoaded: true}
+	}
+	responses := run.add(loaded, t.doubted && !use.guessed())
+	if t.home && loaded >= 0.5 {
+		return
+	}
+	for range responses {
+		use.loaded.add(loaded, poolMemory)
 	}
 }
 

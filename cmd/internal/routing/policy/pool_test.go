@@ -93,3 +93,16 @@ func TestMissInAPresumedPoolDoesNotMakeTheEngineSlow(t *testing.T) {
 		t.Errorf("a token is believed to take %.2f times as long", after/before)
 	}
 }
+
+// Conversations stay at home, where hits restore no credit. Evictions there must not cost any.
+func TestEvictionsBetweenHitsAtHomeCostNoCredit(t *testing.T) {
+	f := newFleet(1)
+	for turn := range 40 {
+		b := f.bookTurn(0)
+		b.Reported(turnTokens * min((turn+1)%5, 1))
+		f.Finish(f.now, b)
+	}
+	if k := &f.loads[0]; k.pool.share() != 1 || k.PoolUnused() {
+		t.Errorf("the share is %g", k.pool.share())
+	}
+}

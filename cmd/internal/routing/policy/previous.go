@@ -101,6 +101,9 @@ func (k *Load) assumedShare(outscored bool) float64 {
 	return max(maxAssumedShare*k.held.value, minAssumedShare)
 }
 
+// SilentTier reports whether most of the rank's recent assumed hits were confirmed by its counts.
+func (k *Load) SilentTier() bool { return k.held.value >= 0.5 }
+
 // Reported takes the engine's count of the request's cached tokens. Some engines count the samples'
 // reuse of their own prompt, so a count for several shows nothing.
 func (b *Booking) Reported(cached int) {

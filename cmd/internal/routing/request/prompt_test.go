@@ -12,13 +12,14 @@ func TestTruncatedPromptsAreExactOrNotScored(t *testing.T) {
 	for members, want := range map[string]string{
 		`"truncate_prompt_tokens":null`:                                        "[1 2 3 4]",
 		`"truncate_prompt_tokens":4`:                                           "[1 2 3 4]",
-		`"truncate_prompt_tokens":3`:                                           "[]",
+		`"truncate_prompt_tokens":3`:                                           "[2 3 4]",
+		`"truncate_prompt_tokens":3,"truncation_side":"left"`:                  "[2 3 4]",
 		`"truncate_prompt_tokens":3,"truncation_side":"right"`:                 "[1 2 3]",
 		`"truncate_prompt_tokens":-1,"max_tokens":5`:                           "[1 2 3 4]",
 		`"truncate_prompt_tokens":-1,"max_tokens":6`:                           "[]",
 		`"truncate_prompt_tokens":-1,"max_tokens":7,"truncation_side":"right"`: "[1 2]",
 	} {
-		if got, err := mustParse(t, "{"+members+"}").Truncate([]uint32{1, 2, 3, 4}, 10); fmt.Sprint(got) != want || (err == ErrNoPrompt) != (want == "[]") {
+		if got, err := mustParse(t, "{"+members+"}").Truncate([]uint32{1, 2, 3, 4}, Added{}, 10); fmt.Sprint(got) != want || (err == ErrNoPrompt) != (want == "[]") {
 			t.Errorf("%s: %v, %v; want %s", members, got, err, want)
 		}
 	}

@@ -192,20 +192,40 @@ func (f Fields) Truncation() int64 {
 	return f["truncate_prompt_tokens"].Int()
 }
 
-// Truncate applies vLLM's truncation. It returns ErrNoPrompt for a prompt that is cut on the
-// left, because the tokens that remain depend on vLLM's version and on the tokenizer.
-func (f Fields) Truncate(tokens []uint32, contextTokens int) ([]uint32, error) {
+// CutsLeft reports whether vLLM may drop the beginning of a prompt of some tokens, or has done so.
+func (f Fields) CutsLeft(tokens int) bool {
+	return f.Truncation() > 0 && f.Truncation() <= int64(tokens) && f["truncation_side"].Str != "right"
+}
+
+// Added counts the special tokens that a tokenizer has put before and after a text.
+type Added struct{ Before, After int }
+
+// AddsSpecialTokens reports whether the tokenizer may add tokens to the request's text.
+func (f Fields) AddsSpecialTokens(path string) bool {
+	if f.HasAny("add_special_tokens") {
+		return f["add_special_tokens"].Bool()
+	}
+	return path == CompletionsPath
+}
+
+// Truncate applies vLLM's truncation, which spares the added tokens. It returns ErrNoPrompt where
+// versions differ in the tokens that remain: on the left of a prompt that is cut to fit, and of
+// added tokens if the request names the side.
+func (f Fields) Truncate(tokens []uint32, added Added, contextTokens int) ([]uint32, error) {
 	keep := f.Truncation()
 	if keep < 0 {
 		keep = int64(contextTokens - f.OutputTokens() - 1)
 	}
+	special := int64(added.Before + added.After)
 	switch {
 	case keep <= 0 || keep >= int64(len(tokens)):
 		return tokens, nil
 	case f["truncation_side"].Str == "right":
 		return tokens[:keep], nil
+	case f.Truncation() < 0, keep <= special, added.Before > 0 && f.HasAny("truncation_side"):
+		return nil, ErrNoPrompt
 	}
-	return nil, ErrNoPrompt
+	return slices.Delete(tokens, added.Before, added.Before+len(tokens)-int(keep)), nil
 }
 
 // LoraPath returns the adapter that SGLang reads from the field of that name.

@@ -70,7 +70,7 @@ func FuzzTokenizerBodies(f *testing.F) {
 		if err != nil {
 			return
 		}
-		parsed.Truncate([]uint32{1, 2, 3}, 2)
+		parsed.Truncate([]uint32{1, 2, 3}, Added{Before: 1}, 2)
 		bodies := [][]string{parsed.RenderBody(model), parsed.TokenizeBody(ChatPath, model, dialect.VLLM, false)}
 		if tokens, err := parsed.Prompt(CompletionsPath, unlimited); tokens == nil && err == nil {
 			bodies = append(bodies, parsed.TokenizeBody(CompletionsPath, model, dialect.VLLM, false))

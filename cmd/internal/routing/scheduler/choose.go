@@ -17,13 +17,16 @@ type shortlist struct {
 	failing    []*health.Share    // of the best standing with recent failures, listed or not
 }
 
-func (t *Target) standing(now time.Duration) health.Standing {
+// standing returns the rank's standing for a request. A dead event stream leaves the rank without
+// scores, which is no reason for its conversations to leave.
+func (t *Target) standing(r *Request, now time.Duration) health.Standing {
+	home := t.ID == r.Prompt.Previous.Rank || t.ID == r.Prompt.Home
 	switch h := &t.state.health; {
 	case h.State() == health.Down && t.Engine.Frozen.Load():
 		return health.Frozen
 	case h.State() == health.Down && t.Engine.Down.Load():
 		return health.Unresponsive
-	case t.StreamErr != "":
+	case t.StreamErr != "" && !home:
 		return max(h.Standing(now), health.StreamDead)
 	default:
 		return h.Standing(now)
@@ -35,9 +38,9 @@ func (r *Request) available(now time.Duration, passes func(*Target) bool) bool {
 	best := health.Frozen
 	passing := health.Frozen + 1
 	for _, t := range r.Targets {
-		best = min(best, t.standing(now))
+		best = min(best, t.standing(r, now))
 		if passes(t) {
-			passing = min(passing, t.standing(now))
+			passing = min(passing, t.standing(r, now))
 		}
 		if passing == health.InService {
 			break
@@ -84,7 +87,7 @@ func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Durat
 		h := &t.state.health
 		standing := health.InService
 		if h.State() != health.Serving || t.StreamErr != "" { // spares a healthy rank the call
-			standing = t.standing(now)
+			standing = t.standing(r, now)
 		}
 		if standing > best {
 			continue

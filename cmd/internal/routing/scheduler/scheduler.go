@@ -225,6 +225,17 @@ func (t *Target) listedReason() (reason, detail string) {
 	return "", ""
 }
 
+// doubt returns how the rank's responses contradict its scores, or "".
+func (k *rank) doubt() string {
+	switch {
+	case k.load.PoolUnused():
+		return api.DoubtPoolUnused
+	case k.load.SilentTier():
+		return api.DoubtSilentTier
+	}
+	return ""
+}
+
 // Snapshot returns the traffic and load of all ranks, and a row for each rank that is not idle,
 // indexed and in service. Take begins a new period of traffic.
 func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api.EngineReport) {
@@ -257,6 +268,7 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 				Out:       out,
 				OutDetail: detail,
 				Unindexed: t.Unindexed,
+				Doubt:     k.doubt(),
 			})
 		}
 	}

@@ -44,6 +44,8 @@ type Prediction struct {
 	Best        int  // the highest Expected of any rank; 0 if unknown
 	Prompt      int  // the length of the whole prompt, which is an estimate unless Exact is set
 	Exact       bool // Tokens is a score of the whole prompt
+
+	OwnDoubt, PoolDoubt fleet.Doubt // of the index, about Own and Pooled
 }
 
 // Predict returns the prediction for a target of q, given whether it is believed to load from its pool.
@@ -69,6 +71,8 @@ func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPoo
 	default:
 		p.Own = int(r.Scores.Of(t).Disk)
 		p.Pooled = r.Scores.InPool(t)
+		p.OwnDoubt = r.Scores.DoubtOf(t)
+		p.PoolDoubt = r.Scores.DoubtOfPool(t)
 		p.Tokens = p.Own
 		p.Expected = p.Own
 		p.Exact = !r.prefixOnly && !unchecked

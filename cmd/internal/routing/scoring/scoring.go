@@ -171,6 +171,9 @@ func (p *pass) complete() {
 		return
 	}
 	p.setCredits()
+	if p.informed && p.Needs.Has(dialect.Truncates) && p.Fields.CutsLeft(len(p.ids)) {
+		return // it no longer begins like its earlier turns
+	}
 	p.setPrevious(p.ids != nil)
 	prompt.Previous.Tokens = min(prompt.Previous.Tokens, p.readable)
 }

@@ -5,12 +5,15 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/tidwall/gjson"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
@@ -36,6 +39,8 @@ const (
 	// connection. It accepts a busy one after maxSearch engines.
 	turnsPerEngine = 16
 	maxSearch      = 128
+	// maxAddedTokens bounds the special tokens before a text. Tokenizers add one or two.
+	maxAddedTokens = 8
 	// traitsFor is how long a fact about an engine's routes is trusted.
 	traitsFor = time.Minute
 )
@@ -128,7 +133,7 @@ func (p *Pool) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) 
 	case err != nil || !job.Model.Dialects.Has(job.Needs):
 		return engineapi.Tokens{}, request.ErrNoPrompt
 	case tokens != nil:
-		return truncated(job, engineapi.Tokens{IDs: tokens})
+		return truncated(job, engineapi.Tokens{IDs: tokens}, request.Added{})
 	// A tokenizer fetches media. vLLM's /tokenize needs no key, and the picker may send its own.
 	case job.HasKey != nil && job.Fields.MayNameURL() && !job.HasKey(ctx):
 		return engineapi.Tokens{}, request.ErrNoPrompt
@@ -321,18 +326,43 @@ func (e *server) tokenize(ctx context.Context, job Job) (engineapi.Tokens, error
 	}
 	toolsUnused := f["tool_choice"].Str == "none" && f.HasAny("tools")
 	withoutTools := toolsUnused && e.Dialect().Has(dialect.MayDropTools) && excludesUnusedTools(ctx, e, server, name)
-	tokens, err := server.Tokenize(ctx, f.TokenizeBody(job.Path, name, e.Dialect(), withoutTools))
+	tokenize := func(f request.Fields) (engineapi.Tokens, error) {
+		return server.Tokenize(ctx, f.TokenizeBody(job.Path, name, e.Dialect(), withoutTools))
+	}
+	tokens, err := tokenize(f)
+	var added request.Added
+	cut := job.Needs.Has(dialect.Truncates) && f.CutsLeft(len(tokens.IDs)-1)
+	if err == nil && cut && f.AddsSpecialTokens(job.Path) {
+		added, err = addedTokens(tokens.IDs, f, tokenize)
+	}
 	if err != nil {
 		return engineapi.Tokens{}, err
 	}
-	return truncated(job, tokens)
+	return truncated(job, tokens, added)
 }
 
-func truncated(job Job, tokens engineapi.Tokens) (engineapi.Tokens, error) {
+// addedTokens finds the special tokens of a prompt by tokenizing it without them.
+func addedTokens(tokens []uint32, f request.Fields, tokenize func(request.Fields) (engineapi.Tokens, error)) (request.Added, error) {
+	f = maps.Clone(f)
+	f["add_special_tokens"] = gjson.Parse("false")
+	text, err := tokenize(f)
+	if err != nil {
+		return request.Added{}, err
+	}
+	added := len(tokens) - len(text.IDs)
+	for before := min(added, maxAddedTokens); before >= 0; before-- {
+		if slices.Equal(tokens[before:][:len(text.IDs)], text.IDs) {
+			return request.Added{Before: before, After: added - before}, nil
+		}
+	}
+	return request.Added{}, request.ErrNoPrompt
+}
+
+func truncated(job Job, tokens engineapi.Tokens, added request.Added) (engineapi.Tokens, error) {
 	if !job.Needs.Has(dialect.Truncates) {
 		return tokens, nil
 	}
-	ids, err := job.Fields.Truncate(tokens.IDs, job.Model.Context)
+	ids, err := job.Fields.Truncate(tokens.IDs, added, job.Model.Context)
 	return engineapi.Tokens{IDs: ids}, err
 }
 

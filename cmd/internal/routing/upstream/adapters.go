@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/adapters"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/dialect"
 )
 
@@ -17,13 +18,16 @@ const minMetricsGap = 5 * time.Second
 // adapterFacts is what an engine has said about its adapters.
 type adapterFacts struct {
 	slots    atomic.Int32
+	baseSlot atomic.Bool // see adapters.Slots
 	upToDate atomic.Bool // this router has sent no request for an adapter since the last read
 	read     atomic.Pointer[time.Time]
 	lastUse  atomic.Pointer[map[string]float64] // at that read
 }
 
-// AdapterSlots returns the number of adapters that each rank can hold, or 0 if it is unknown.
-func (e *Engine) AdapterSlots() int { return int(e.adapters.slots.Load()) }
+// AdapterSlots returns the room of each rank for adapters.
+func (e *Engine) AdapterSlots() adapters.Slots {
+	return adapters.Slots{Total: int(e.adapters.slots.Load()), Base: e.adapters.baseSlot.Load()}
+}
 
 // NoteAdapterRequest makes a later Relist read the engine's use of adapters again.
 func (e *Engine) NoteAdapterRequest() { e.adapters.upToDate.Store(false) }
@@ -55,6 +59,7 @@ func (e *Engine) readAdapters() {
 		return
 	}
 	facts.slots.Store(int32(use.Slots))
+	facts.baseSlot.Store(false)
 	before := *cmp.Or(facts.lastUse.Swap(&use.Last), new(map[string]float64))
 	used := slices.SortedFunc(maps.Keys(use.Last), func(a, b string) int { return cmp.Compare(use.Last[a], use.Last[b]) })
 	e.cfg.AdaptersUsed(e, slices.DeleteFunc(used, func(name string) bool { return use.Last[name] == before[name] }))

@@ -56,6 +56,8 @@ type Engine struct {
 	listing atomic.Bool
 	// For dialect.SlowHealth: it lacks /ready, a call of its /health is under way, and that failed last time.
 	noReady, checkingHealth, healthFailed atomic.Bool
+	// For dialect.MaySleep: it lacks the route, and it has not run a step since it slept.
+	neverSleeps, slept atomic.Bool
 	// A sidecar may respond to /health for a dead engine. It shows by a Server header that differs from
 	// that of the model list, or by a gateway's error in place of the list.
 	listServer       atomic.Pointer[string]
@@ -204,6 +206,7 @@ func (e *Engine) readRole(ctx context.Context) {
 
 func (e *Engine) adopt(settings engineapi.Settings) {
 	e.adapters.slots.Store(int32(min(settings.AdapterSlots, math.MaxInt32)))
+	e.adapters.baseSlot.Store(true) // only SGLang has these settings
 	before := e.Dialect()
 	first := e.versioned.Swap(uint32(dialect.OfSGLang(settings.Version))) == 0
 	if e.Dialect() != before {
@@ -227,7 +230,11 @@ func (e *Engine) Probe(thorough bool) error {
 
 func (e *Engine) probe(thorough bool) error {
 	if !e.Dialect().Has(dialect.SlowHealth) {
-		return e.checkHealth()
+		if err := e.checkHealth(); Unhealthy(err) {
+			e.neverSleeps.Store(false) // it may be restarting
+			return err
+		}
+		return e.checkAwake()
 	}
 	if !e.noReady.Load() {
 		err := e.check("/ready", 1)
@@ -260,6 +267,30 @@ func (e *Engine) checkHealth() error {
 		_, err = e.models(ctx)
 	}
 	return err
+}
+
+var errSleeping = errors.New("the engine sleeps; wake it with POST /wake_up")
+
+// checkAwake fails while the engine sleeps. Afterwards it has the engine run a step, which publishes
+// that its cache is empty. Only the engine's own word takes it out of service.
+func (e *Engine) checkAwake() error {
+	if !e.Dialect().Has(dialect.MaySleep) || e.neverSleeps.Load() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(e.Context, e.cfg.ProbeTimeout)
+	defer cancel()
+	sleeping, maySleep, err := e.API(e.cfg.Authorization).Sleeping(ctx)
+	switch {
+	case Unhealthy(err):
+	case !maySleep:
+		e.neverSleeps.Store(true)
+	case sleeping:
+		e.slept.Store(true)
+		return errSleeping
+	case e.slept.Swap(false):
+		_ = e.Test("", "") // otherwise its first request publishes that
+	}
+	return nil
 }
 
 func (e *Engine) check(path string, timeouts time.Duration) error {
