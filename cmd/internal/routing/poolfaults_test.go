@@ -160,3 +160,15 @@ func TestPresumptionEndsIfResponsesCannotBeComparedWithScores(t *testing.T) {
 		}
 	})
 }
+
+func TestLostCreditIsReported(t *testing.T) {
+	t.Parallel()
+	runScenario(t, func(s *scenario) {
+		const path = "/routing/report"
+		s.index.Reply(path, "{}")
+		s.engines = s.engines[:1]
+		s.startWithPool("p")
+		(&poolScenario{scenario: s}).wantPrediction(2048, 0, 2048)
+		routingtest.Await(s.T, `"doubt":"pool_unused"`, func() string { report, _ := s.index.Last(path); return report })
+	})
+}
