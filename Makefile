@@ -29,7 +29,7 @@ WITH_TRACES = $(if $(wildcard $(TRACES)/conversation_trace.jsonl),KVCLUSTER_TEST
 describe = awk -F':.*\#\# ' '/^[a-z0-9-]+:.*\#\# / && $$1 ~ /^($(1))$$/ && $$1 !~ /^($(2))$$/ { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 BUILD_TARGETS  := help.*|setup|build.*|install|dist|run.*|fix|clean
 ENGINE_TARGETS := engines.*|conformance.*|demo-model|dynamo.*|test-(dynamo|envoy|ai-gateway|kubernetes|llmd.*)
-FAULT_TARGETS  := chaos.*|overload.*|sim|soak|survive|protocol|parity|oplist|fuzz.*
+FAULT_TARGETS  := chaos.*|overload.*|sim.*|soak|survive|protocol|parity|oplist|fuzz.*
 
 help: ## list the main targets
 	@$(call describe,help-all|build|install|run|test|test-system|test-long|verify|fix|sim|chaos|overload|bench|dist|clean)
@@ -258,6 +258,11 @@ protocol: setup ## the models of the protocol at their larger bounds (minutes, s
 
 sim: setup ## clusters in virtual time under random faults, SCHEDULES of them starting at SEED; a failure prints the command that repeats it
 	@deploy/sim.sh $(SCHEDULES) $(SEED)
+
+.PHONY: sim-replay
+sim-replay: setup ## one TEST of the simulation in the build that repeats a run exactly; SIM_ARGS selects seed, run and steps, and -sim.log prints the nodes' logs
+	@$(GO) run ./chaos/internal/replay/build ./chaos/sim bin/sim.test
+	@cd chaos/sim && $(LONG) ../../bin/sim.test -test.run '^$(or $(TEST),$(error set TEST, as in TEST=TestChurn))$$' $(SIM_ARGS)
 
 bench: build ## the index on known work: op list, replay windows, shapes; INDEX_ARGS selects rows; JSON and chart in bench-out/
 	@mkdir -p bench-out

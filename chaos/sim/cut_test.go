@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -15,7 +14,7 @@ import (
 // withStripedCluster runs a scenario on a settled cluster with relays and a striped partition.
 // The scenario gets the leader first, then the other nodes.
 func withStripedCluster(t *testing.T, size int, scenario func(w *world, nodes []*node)) {
-	synctest.Test(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		w := newWorld(Config{Seed: uint64(size), Nodes: size, Engines: size, Partitions: 4, Replicas: 2, Stripes: true, Relays: true})
 		w.counts.Steps = map[string]int{}
 		w.begin()

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -17,7 +16,7 @@ func TestDeadMemberDoesNotSlowCommits(t *testing.T) {
 	testtier.System.Require(t)
 	t.Parallel()
 	for _, nodes := range []int{3, 5} {
-		synctest.Test(t, func(t *testing.T) {
+		inBubble(t, func(t *testing.T) {
 			w := newWorld(Config{Seed: uint64(nodes), Nodes: nodes, Engines: 1, Partitions: 4, Replicas: 2})
 			w.begin()
 			w.tick(early)

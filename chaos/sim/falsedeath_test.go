@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -22,7 +21,7 @@ func TestFalseDeathClearsNoWorker(t *testing.T) {
 		"the ingest node is alive": (*world).cutGossip,
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
 				w := newWorld(Config{Seed: 1, Nodes: 5, Engines: 5, Partitions: 16, Replicas: 2})
 				w.counts.Steps = map[string]int{}
 				w.begin()

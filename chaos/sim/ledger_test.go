@@ -3,7 +3,6 @@ package sim
 import (
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/state"
@@ -94,7 +93,7 @@ func TestLedger(t *testing.T) {
 			return l.record(log)
 		}},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		inBubble(t, func(t *testing.T) {
 			if got := c.do(newLedger()); (got != "") != (c.wrong != "") || !strings.Contains(got, c.wrong) {
 				t.Errorf("%s: found %q, want %q", c.name, got, c.wrong)
 			}

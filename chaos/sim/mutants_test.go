@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/internal/overlay"
+	"github.com/kvcluster/kvcluster/chaos/internal/replay"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 )
 
@@ -35,8 +36,8 @@ const panicInAdapter = `if MUTANT { panic("the simulation uses an adapter") }; O
 
 func TestNoAdapters(t *testing.T) {
 	testtier.System.Require(t)
+	edited := buildEdited(t, []mutant{noAdapters}) // not beside TestReplay, which builds the same packages
 	t.Parallel()
-	edited := buildEdited(t, []mutant{noAdapters})
 	if out, err := runEdited(t, edited, noAdapters.name, "-test.run=^Test(Calm|Schedules|SlowCards|DynamoWorkers)$"); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -71,14 +72,14 @@ func TestMutants(t *testing.T) {
 
 // Only the long tier builds the mutants, so a change to the code would otherwise break an edit unnoticed.
 func TestEditsMatchTheSource(t *testing.T) {
-	writeOverlay(t, mutants)
-	writeOverlay(t, []mutant{noAdapters})
+	mutate(t, mutants)
+	mutate(t, []mutant{noAdapters})
 }
 
 // runEdited runs the edited test binary with one mutant selected.
 func runEdited(t *testing.T, program, mutant string, args ...string) ([]byte, error) {
 	child := exec.CommandContext(t.Context(), program, append(args, "-test.timeout=15m")...)
-	child.Env = append(os.Environ(), mutantVariable+"="+mutant, testtier.Variable+"=long", "GOMAXPROCS=1", "GOGC=400")
+	child.Env = append(os.Environ(), mutantVariable+"="+mutant, testtier.Variable+"=long")
 	return child.CombinedOutput()
 }
 
@@ -89,7 +90,8 @@ func (m *mutant) failures(t *testing.T, seed uint64) []string {
 	}
 	cfg, steps := m.in(seed, 0)
 	cfg.Broken = m.switches
-	return run(t, cfg, steps).Failures
+	r, _ := execute(t, cfg, steps, *flagRun)
+	return r.Failures
 }
 
 // hunt runs schedules until a check detects the mutant, or for -sim.rate schedules if that is set.
@@ -110,27 +112,26 @@ func hunt(t *testing.T, m *mutant) {
 	}
 }
 
-// writeOverlay applies the edits of some mutants to copies of the source, and returns the argument for -overlay.
-func writeOverlay(t *testing.T, mutants []mutant) string {
+// mutate applies the edits of some mutants to copies of the source.
+func mutate(t *testing.T, mutants []mutant) overlay.Files {
 	var edits []overlay.Edit
 	for _, m := range mutants {
 		for _, e := range m.edits {
 			edits = append(edits, overlay.Edit{Mutant: m.name, File: e.file, Old: e.old, New: e.new})
 		}
 	}
-	list, err := overlay.Write(t.TempDir(), "../..", mutantVariable, edits)
+	files, err := overlay.Mutate("../..", mutantVariable, edits)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return list
+	return files
 }
 
-// buildEdited builds this test binary with the edits of some mutants as a build overlay, and returns its path.
+// buildEdited builds this test binary for replays, with the edits of some mutants, and returns its path.
 func buildEdited(t *testing.T, mutants []mutant) string {
-	list := writeOverlay(t, mutants)
 	program := filepath.Join(t.TempDir(), "edited.test")
-	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", program, ".").CombinedOutput(); err != nil {
-		t.Fatalf("build with edits: %v\n%s", err, out)
+	if err := replay.Build(t.Context(), "../..", "./chaos/sim", program, mutate(t, mutants)); err != nil {
+		t.Fatal(err)
 	}
 	return program
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -48,7 +47,7 @@ func TestRestoredWorkerReportsNoLoss(t *testing.T) {
 func TestDeathWithOneReplicaSparesOtherWorkers(t *testing.T) {
 	testtier.System.Require(t)
 	t.Parallel()
-	synctest.Test(t, func(*testing.T) {
+	inBubble(t, func(*testing.T) {
 		w := newWorld(Config{Seed: 1, Nodes: 1, Engines: 12, Partitions: 8, Replicas: 1, Grace: 50 * time.Second, Log: testLog()})
 		w.counts.Steps = map[string]int{}
 		w.begin()

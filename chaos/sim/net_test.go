@@ -2,7 +2,6 @@ package sim
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 )
 
@@ -14,7 +13,7 @@ func TestHeldMessageEndsSilence(t *testing.T) {
 		"cut":          func(n *network) { n.setCut("a", "b", planeLinks) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
 				n := newNetwork(1, false)
 				n.pause("a", time.Now().Add(time.Second))
 				n.note([]string{"a", "b"})

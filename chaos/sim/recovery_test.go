@@ -4,7 +4,6 @@ import (
 	"context"
 	"math/rand/v2"
 	"testing"
-	"testing/synctest"
 	"time"
 )
 
@@ -29,7 +28,7 @@ func TestStreamsRecoverQuickly(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			for seed := range seeds(5) {
-				synctest.Test(t, func(t *testing.T) { checkStreamRecovery(t, seed, c.nodes, c.most, c.do) })
+				inBubble(t, func(t *testing.T) { checkStreamRecovery(t, seed, c.nodes, c.most, c.do) })
 			}
 		})
 	}

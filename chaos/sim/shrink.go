@@ -2,10 +2,10 @@ package sim
 
 import "slices"
 
-// Shrink removes steps from a schedule as long as fails returns true for the rest. fails may be
-// nondeterministic. Shrink calls it at most budget times.
+// Shrink removes steps from a schedule as long as fails returns true for the rest. It calls fails at most budget
+// times. If that suffices, no single step can be removed from the result.
 func Shrink(steps []Step, budget int, fails func([]Step) bool) []Step {
-	for size := len(steps) / 2; size > 0; {
+	for size := (len(steps) + 1) / 2; size > 0; {
 		dropped := false
 		for at := 0; at < len(steps) && budget > 0; {
 			budget--

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -15,19 +14,23 @@ import (
 
 var (
 	flagSeed      = flag.Uint64("sim.seed", 0, "run the schedule of this seed alone; 0 = many")
+	flagSeeds     = flag.Int("sim.seeds", 1, "how many seeds each family runs from -sim.seed on")
 	flagFirst     = flag.Uint64("sim.first", 1, "first seed of many")
 	flagSteps     = flag.Int("sim.steps", 0, "steps of each schedule; 0 = what the seed says")
 	flagSchedules = testtier.System.SizeFlag("sim.schedules", 2, 12, "how many schedules")
 	flagLog       = flag.Bool("sim.log", false, "print what the nodes say")
-	flagShrink    = flag.Int("sim.shrink", 60, "how many runs may be spent on a shorter schedule that fails")
 )
 
 // family generates the schedule of a seed. If steps is 0, the family chooses the length.
 type family func(seed uint64, steps int) (Config, []Step)
 
-// run executes a schedule in its own synctest bubble.
-func run(t *testing.T, cfg Config, steps []Step) (r Report) {
-	synctest.Test(t, func(*testing.T) { r = Run(cfg, steps) })
+// familyTests matches the tests that draw schedules from a family. deploy/sim.sh runs them.
+const familyTests = "^Test(Schedules|Churn|Moves|Rebalance|Striping|Failovers|Handovers|DynamoWorkers|Pauses|SlowCards|Outgrow|BadNodes|Clocks|SmallNodes)$"
+
+// run executes a scenario's schedule in its own synctest bubble.
+func run(t *testing.T, cfg Config, steps []Step) Report {
+	noteScenario(t)
+	r, _ := execute(t, cfg, steps, *flagRun)
 	return r
 }
 
@@ -125,20 +128,14 @@ func schedules(t *testing.T, schedule family, n int) (total Counts, _ int) {
 	n = max(1, n)
 	first := *flagFirst
 	if *flagSeed != 0 {
-		first, n = *flagSeed, 1
+		first, n = *flagSeed, *flagSeeds
 	}
 	failed := 0
 	for i := range n {
-		seed := first + uint64(i)
-		cfg, steps := schedule(seed, *flagSteps)
-		cfg.Log = testLog()
-		r := run(t, cfg, steps)
-		total.Add(r.Counts)
-		if len(r.Failures) > 0 {
+		counts, passed := trySeed(t, schedule, first+uint64(i))
+		total.Add(counts)
+		if !passed {
 			failed++
-			// Shrinking takes minutes and may end with another failure, so the original is printed first.
-			fmt.Fprintf(os.Stderr, "%s, seed %d:\n  %s\n", t.Name(), seed, strings.Join(slices.Concat(r.Failures, r.Lines), "\n  "))
-			t.Error(explain(t, seed, cfg, steps, r))
 		}
 		if (i+1)%progressEvery == 0 {
 			fmt.Fprintf(os.Stderr, "%d schedules, %d failed\n", i+1, failed)
@@ -173,25 +170,6 @@ func requireCoverage(t *testing.T, c *Counts) {
 			t.Errorf("there was no step %q", k)
 		}
 	}
-}
-
-// explain shrinks a failing schedule and returns a report with the command that repeats it.
-func explain(t *testing.T, seed uint64, cfg Config, steps []Step, r Report) string {
-	cfg.Log = nil
-	Shrink(steps, *flagShrink, func(less []Step) bool {
-		s := run(t, cfg, less)
-		if len(s.Failures) == 0 {
-			return false
-		}
-		steps, r = less, s
-		return true
-	})
-	var text strings.Builder
-	for _, s := range steps {
-		fmt.Fprintf(&text, "  %#v,\n", s)
-	}
-	return fmt.Sprintf("seed %d fails:\n  %s\nshortest schedule found, %+v:\n  %s\n%sagain: go test ./chaos/sim -count=500 -failfast -run '^%s$' -sim.seed=%d -sim.steps=%d",
-		seed, strings.Join(r.Failures, "\n  "), cfg, strings.Join(r.Lines, "\n  "), text.String(), t.Name(), seed, *flagSteps)
 }
 
 func TestEveryFamilyDrawsBothIndexes(t *testing.T) {
@@ -231,6 +209,9 @@ func TestShrink(t *testing.T) {
 	short := Shrink(steps, 1000, func(s []Step) bool { return has(s, 3) && has(s, 17) })
 	if len(short) != 2 {
 		t.Errorf("%v", short)
+	}
+	if none := Shrink(steps[:1], 10, func([]Step) bool { return true }); len(none) > 0 {
+		t.Errorf("%v", none)
 	}
 	if again := Shrink(steps, 3, func([]Step) bool { return true }); len(again) >= len(steps) {
 		t.Errorf("%v", again)

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -41,7 +40,7 @@ func inWorld(t *testing.T, cfg Config, neverStuck bool, scenario func(*world)) {
 
 // failuresOf is like inWorld, but returns the failures.
 func failuresOf(t *testing.T, cfg Config, neverStuck bool, scenario func(*world)) (failures []string) {
-	synctest.Test(t, func(*testing.T) {
+	inBubble(t, func(*testing.T) {
 		w := newWorld(cfg)
 		w.counts.Steps, w.neverStuck = map[string]int{}, neverStuck
 		w.begin()

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -29,7 +28,7 @@ func TestStuck(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			for seed := range seeds(3) {
-				synctest.Test(t, func(t *testing.T) { stuck(t, seed, c.do, c.from) })
+				inBubble(t, func(t *testing.T) { stuck(t, seed, c.do, c.from) })
 			}
 		})
 	}
