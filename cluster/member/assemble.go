@@ -372,7 +372,7 @@ func (m *Member) startIngest(g *tasks.Group, index indexer.Index) (err error) {
 		return err
 	}
 	m.memory.Attach(m.node.Ingest())
-	m.reporter.Serve()
+	m.reporter.Serve(m.search)
 	limiter := memory.NewLimiter(m.peers, m.node.Ingest(), m.index, m.log)
 	uses := memory.NewUses(m.peers, m.node.Ingest(), m.index)
 

@@ -15,7 +15,7 @@ type Sizes struct {
 	// Members holds the size of each partition on each member that responded.
 	Members map[string][]uint64
 	// Partitions holds each partition's size: the sum, over its stripes, of the largest replica. A stripe
-	// whose owners did not respond keeps its previous size.
+	// does not shrink while an owner does not respond and no other is in sync.
 	Partitions []uint64
 }
 

@@ -154,8 +154,8 @@ func (p *planner) mayReceive(u unit, name string) bool {
 	return p.getsReplicas(name) && !restarted && !slices.Contains(u.owners, name)
 }
 
-// awaitsSize reports whether none of a unit's ready owners has been measured, although one still may be. The unit
-// looks empty until then, so it would fit anywhere (rule R4).
+// awaitsSize reports whether no ready owner has shown a unit's whole size, although one still may be measured. The unit
+// looks too small until then, so it could overfill its target (rule R4). A draining owner has no time to get in sync.
 func (p *planner) awaitsSize(u unit) bool {
 	if p.memory.room == nil {
 		return false
@@ -165,10 +165,11 @@ func (p *planner) awaitsSize(u unit) bool {
 		if !p.View.Ready(u.partition, name) {
 			continue
 		}
-		if p.memory.room.Knows(name) {
+		known := p.memory.room.Knows(name)
+		if p.memory.room.showsSizes(name) || known && p.is(name, roster.Draining) {
 			return false
 		}
-		awaited = awaited || !p.is(name, roster.Gone)
+		awaited = awaited || !known && !p.is(name, roster.Gone)
 	}
 	return awaited
 }

@@ -17,14 +17,18 @@ const (
 	streamFill  = budget.FullFill // for a stream that must move
 )
 
-// maxFreeing bounds the reports for which a returned member is awaited, because it may fail to free its former replicas.
-const maxFreeing = 40
+// maxAwaitedReports bounds the wait for a member to free its former replicas, or to get in sync. It may never do so.
+const maxAwaitedReports = 40
 
 // Memory is a member's report. The zero Usage of a release that reports none has no limit.
 type Memory struct {
 	Usage  budget.Usage
 	Blocks uint64 // in its replicas at that time
 	Former uint64 // those of them that it no longer owns, and has yet to free
+	// OutOfSync is set if its replicas may lack workers, so that their sizes may be too low.
+	OutOfSync bool
+	// Skipped is set, and nothing else, if the member was not asked for a report.
+	Skipped bool
 }
 
 // Room is one measurement of the members' memory. It is immutable. A member that it lacks gets no blocks, and the
@@ -51,7 +55,8 @@ type measured struct {
 	work    work
 	former  work
 	unfreed work // see carried
-	freeing int  // how many reports in a row have had former replicas, from the member's return on
+	freeing int  // how many reports in a row have had former replicas
+	syncing int  // how many reports it has made, if all were OutOfSync; otherwise 0
 }
 
 // NewRoom combines the reports with the held blocks of the same time. A member without a report keeps its entry in
@@ -80,15 +85,16 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 	}
 	var bytes, blocks work
 	for _, m := range v.Members {
-		if report, ok := reports[m.Name]; ok {
+		if report, ok := reports[m.Name]; ok && !report.Skipped {
 			r.members[m.Name] = measured{
 				usage:   report.Usage,
 				work:    work{float64(report.Blocks), streams[m.Name]},
 				former:  work{replicas: float64(report.Former)},
-				freeing: before.freeingAt(report, m.Name, v),
+				freeing: before.freeingAt(report, m.Name),
+				syncing: before.syncingAt(report, m.Name),
 			}
 		} else if before != nil && before.Knows(m.Name) {
-			r.members[m.Name] = r.carried(m, before)
+			r.members[m.Name] = r.carried(m, before, report.Skipped)
 		}
 		// The memory of a member without blocks is a fixed cost.
 		x := r.members[m.Name]
@@ -103,16 +109,15 @@ func NewRoom(v *state.View, held ByStripe, stripeFrom uint64, reports map[string
 	return r
 }
 
-// carried returns the earlier entry of a member without a report. A stuck or isolated member is not asked for one, so
-// nothing shows that it has freed the replicas that it loses meanwhile. They count only while it is stuck or
-// isolated, because a report that keeps failing must not block a repair.
-func (r *Room) carried(member state.Member, before *Room) measured {
+// carried returns the earlier entry of a member without a report. Nothing shows that it has freed the replicas
+// that it loses meanwhile. They count only while it is skipped, because a report that keeps failing must not block
+// a repair.
+func (r *Room) carried(member state.Member, before *Room, skipped bool) measured {
 	m := before.members[member.Name]
 	m.freeing = 0
 	earlier, _ := before.view.Member(member.Name)
 	restarted := earlier.Boot != member.Boot
-	asked := member.Stuck == "" && !member.Quarantine.Isolated()
-	if restarted || asked {
+	if restarted || !skipped {
 		m.unfreed = work{}
 		return m
 	}
@@ -134,11 +139,34 @@ func (r *Room) unfreed(member string, later *state.View) work {
 }
 
 // freeingAt returns measured.freeing for a member's next report. r may be nil.
-func (r *Room) freeingAt(next Memory, member string, later *state.View) int {
-	if next.Former == 0 || r == nil || !r.Knows(member) || !r.Awaits(member, later) {
+func (r *Room) freeingAt(next Memory, member string) int {
+	switch {
+	case next.Former == 0:
 		return 0
+	case r == nil:
+		return 1
 	}
 	return r.members[member].freeing + 1
+}
+
+// syncingAt returns measured.syncing for a member's next report. r may be nil.
+func (r *Room) syncingAt(next Memory, member string) int {
+	switch {
+	case !next.OutOfSync:
+		return 0
+	case r == nil || !r.Knows(member):
+		return 1
+	case r.showsSizes(member):
+		return 0
+	}
+	return r.members[member].syncing + 1
+}
+
+// showsSizes reports whether a member's reports have shown the whole sizes of its replicas. Later measurements keep
+// those sizes while it is out of sync.
+func (r *Room) showsSizes(member string) bool {
+	syncing := r.members[member].syncing
+	return r.Knows(member) && (syncing == 0 || syncing >= maxAwaitedReports)
 }
 
 // Knows reports whether a member has been measured.
@@ -148,9 +176,14 @@ func (r *Room) Knows(member string) bool {
 }
 
 // Awaits reports whether a member may have more room in v than it seems to, which only a new measurement can show.
+// The former replicas of its last report count only during a leave. Every move leaves some, and other moves can be planned later.
 func (r *Room) Awaits(member string, v *state.View) bool {
+	if !r.Knows(member) || r.unfreed(member, v) != (work{}) {
+		return true
+	}
 	freeing := r.members[member].freeing
-	return !r.Knows(member) || r.unfreed(member, v) != work{} || freeing > 0 && freeing < maxFreeing
+	leaves := func(m state.Member) bool { return m.Phase == state.Leaving }
+	return freeing > 0 && freeing < maxAwaitedReports && slices.ContainsFunc(v.Members, leaves)
 }
 
 // Fill returns the highest measured budget.Usage.Fill.

@@ -237,19 +237,13 @@ func TestDroppedReplicaTakesRoomUntilItIsFreed(t *testing.T) {
 }
 
 func TestUnaskedMemberKeepsItsDroppedReplicas(t *testing.T) {
-	stuck := func(m *state.Member) { m.Stuck = "its link port" }
-	isolated := func(m *state.Member) { m.Quarantine = state.Quarantine{Cause: "cpu"} }
-	restarted := func(m *state.Member) { m.Stuck, m.Boot = "its link port", m.Boot+1 }
-	failsToReport := func(*state.Member) {}
 	for name, c := range map[string]struct {
-		first, second func(*state.Member) // the member at two measurements without its report
-		freed         bool
+		skipped, restarted bool // at the second of two measurements without its report; the first skips it
+		freed              bool
 	}{
-		"stuck":         {stuck, stuck, false},
-		"isolated":      {isolated, isolated, false},
-		"restarted":     {stuck, restarted, true},
-		"failed report": {stuck, failsToReport, true},
-		"on trial":      {stuck, func(m *state.Member) { m.Quarantine = state.Quarantine{Cause: "cpu", Step: 1} }, true},
+		"skipped":       {skipped: true},
+		"restarted":     {skipped: true, restarted: true, freed: true},
+		"failed report": {freed: true},
 	} {
 		w := newMemoryWorld(t, 3, perStripe(1000), 0.7)
 		in := w.input()
@@ -260,14 +254,17 @@ func TestUnaskedMemberKeepsItsDroppedReplicas(t *testing.T) {
 		}
 		in.View = new(*in.View)
 		in.View.Owners = append([][]state.Owner{in.View.Owners[0][1:]}, in.View.Owners[1:]...)
-		measure := func(change func(*state.Member), held ByStripe) {
-			v := new(*in.View)
-			v.Members = slices.Clone(v.Members)
-			change(&v.Members[slices.IndexFunc(v.Members, func(m state.Member) bool { return m.Name == member })])
-			in.Room = NewRoom(v, held, 0, nil, in.Room)
+		skipped := map[string]Memory{member: {Skipped: true}}
+		in.Room = NewRoom(in.View, perStripe(1000, 0), 0, skipped, in.Room) // the partition's new owner is still empty
+		v := new(*in.View)
+		v.Members = slices.Clone(v.Members)
+		if c.restarted {
+			v.Members[slices.IndexFunc(v.Members, func(m state.Member) bool { return m.Name == member })].Boot++
 		}
-		measure(c.first, perStripe(1000, 0)) // the partition's new owner is still empty
-		measure(c.second, w.held)
+		if !c.skipped {
+			skipped = nil
+		}
+		in.Room = NewRoom(v, w.held, 0, skipped, in.Room)
 		if got := newPlanner(in).memory.free(member, repairFill); got != want {
 			t.Errorf("%s: room for %.0f blocks, want %.0f", name, got, want)
 		}
@@ -316,5 +313,56 @@ func TestRepairWaitsForTheSizeOfItsPartition(t *testing.T) {
 	w.health["n1"] = Gone
 	if !repairs() {
 		t.Error("partitions whose owners are all gone get no new ones")
+	}
+}
+
+// A new leader has only the report of an owner that may lack workers.
+func TestMoveWaitsForAnOwnerThatIsInSync(t *testing.T) {
+	type leader struct {
+		*memoryWorld
+		measure func(outOfSync bool, members ...string)
+	}
+	for name, end := range map[string]func(leader){
+		"it gets in sync":         func(l leader) { l.measure(false, "n0", "n2") },
+		"it was in sync once":     func(l leader) { l.measure(false, "n0", "n2"); l.measure(true, "n0", "n2") },
+		"the other owner reports": func(l leader) { l.measure(true, "n0", "n1", "n2") },
+		"the other owner is gone": func(l leader) { l.health["n1"] = Gone },
+		"it never gets in sync": func(l leader) {
+			for range maxAwaitedReports {
+				l.measure(true, "n0", "n2")
+			}
+		},
+	} {
+		w := newMemoryWorld(t, 3, fleets["no hot prompt"], 0.7)
+		w.health["n1"] = Dead
+		var room *Room
+		l := leader{w, func(outOfSync bool, members ...string) {
+			reports := map[string]Memory{}
+			for _, m := range members {
+				report := w.memory(m)
+				report.OutOfSync = outOfSync
+				reports[m] = report
+			}
+			room = NewRoom(w.s.View(), w.held, 0, reports, room)
+		}}
+		awaited := func() (units int) {
+			in := w.input()
+			in.Room = room
+			p := newPlanner(in)
+			for _, u := range p.units {
+				if p.awaitsSize(u) {
+					units++
+				}
+			}
+			return units
+		}
+		l.measure(true, "n0", "n2")
+		if awaited() == 0 {
+			t.Errorf("%s: partitions may move although their sizes may be too low", name)
+		}
+		end(l)
+		if n := awaited(); n > 0 {
+			t.Errorf("%s: %d partitions still wait", name, n)
+		}
 	}
 }

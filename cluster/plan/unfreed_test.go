@@ -34,6 +34,9 @@ func (w *stuckWorld) measureOthers() { w.measure(nil) }
 // measure takes n1's report, or nil if it has none.
 func (w *stuckWorld) measure(report *Memory) {
 	reports := map[string]Memory{}
+	if n1, _ := w.s.View().Member("n1"); n1.Stuck != "" {
+		reports["n1"] = Memory{Skipped: true}
+	}
 	if report != nil {
 		reports["n1"] = *report
 	}
@@ -106,7 +109,7 @@ func TestLeaveWaitsForAReturnedMembersRoom(t *testing.T) {
 		"it frees its replicas": func(w *stuckWorld, _ Memory) { w.measure(new(w.memory("n1"))) },
 		"its report is missing": func(w *stuckWorld, _ Memory) { w.measureOthers() },
 		"it never frees them": func(w *stuckWorld, unfreed Memory) {
-			for range maxFreeing {
+			for range maxAwaitedReports {
 				w.measure(&unfreed)
 			}
 		},
@@ -134,6 +137,44 @@ func TestLeaveWaitsForAReturnedMembersRoom(t *testing.T) {
 		w.planWithoutMeasuring()
 		if _, stays := w.s.View().Member("n0"); stays {
 			t.Errorf("%s: the leave still waits", name)
+		}
+	}
+}
+
+// n1 is dead in gossip for a while, but never stuck. It has room for all partitions, though not beside its former ones.
+func TestLeaveAfterAShortAbsenceKeepsReplicas(t *testing.T) {
+	for name, meanwhile := range map[string]func(w *stuckWorld, unfreed Memory){
+		"before its first report": func(w *stuckWorld, _ Memory) { w.measure(&Memory{Skipped: true}) },
+		"after its first report": func(w *stuckWorld, unfreed Memory) {
+			w.measure(&Memory{Skipped: true})
+			w.measure(&unfreed)
+		},
+		"no measurement saw its absence": func(w *stuckWorld, unfreed Memory) { w.measure(&unfreed) },
+		"under a new leader": func(w *stuckWorld, unfreed Memory) {
+			w.room = nil
+			w.measure(&unfreed)
+		},
+	} {
+		w := newStuckWorld(t)
+		w.setStuck("")
+		unfreed := w.memory("n1")
+		unfreed.Former = unfreed.Blocks
+		w.loseReplicas()
+		meanwhile(w, unfreed)
+		w.must(state.Command{Leave: new("n0")})
+		w.planWithoutMeasuring()
+		if _, stays := w.s.View().Member("n0"); !stays {
+			t.Errorf("%s: the leave has not waited for n1 to free its former replicas", name)
+		}
+		w.measure(new(w.memory("n1")))
+		w.planWithoutMeasuring()
+		if _, stays := w.s.View().Member("n0"); stays {
+			t.Errorf("%s: the leave still waits", name)
+		}
+		for part := range uint32(stripedPartitions) {
+			if n := w.s.View().ReadyReplicas(part, func(string) bool { return true }); n < 2 {
+				t.Fatalf("%s: partition %d has %d replicas", name, part, n)
+			}
 		}
 	}
 }

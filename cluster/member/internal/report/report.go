@@ -5,6 +5,7 @@ package report
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -12,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/fanout"
 	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
+	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )
@@ -32,6 +34,8 @@ type Report struct {
 	Unmeasured bool `msgpack:",omitempty"`
 	// Stripes is decoded by DecodeStripes.
 	Stripes []byte `msgpack:",omitempty"`
+	// InSync is set if Stripes was counted while the member's replicas lacked no worker. Release 1.1 never sets it.
+	InSync bool `msgpack:",omitempty"`
 	// Load is the result of Deps.Load.
 	Load []byte `msgpack:",omitempty"`
 }
@@ -51,6 +55,7 @@ type Deps struct {
 type Reporter struct {
 	deps   Deps
 	writes writeRates
+	search atomic.Pointer[search.Search] // nil until Serve
 }
 
 // New returns a Reporter that responds to other members only after Serve.
@@ -61,8 +66,9 @@ func New(deps Deps) *Reporter {
 	return r
 }
 
-// Serve registers the RPC handlers.
-func (r *Reporter) Serve() {
+// Serve registers the RPC handlers. s says which replicas are out of sync.
+func (r *Reporter) Serve(s *search.Search) {
+	r.search.Store(s)
 	r.deps.Peers.Handle(methodReport, r.serve)
 	r.serveOlderPeers()
 }
@@ -113,6 +119,9 @@ func (r *Reporter) own(ctx context.Context, req request) (out Report, err error)
 	out = Report{Memory: usage, Unmeasured: !sampled, Load: r.deps.Load()}
 	if !req.Stripes {
 		return out, nil
+	}
+	if s := r.search.Load(); s != nil { // before the count, because a resync may end during it
+		out.InSync = s.UnreadableSlots() == 0
 	}
 	out.Stripes, err = r.encodeStripes(ctx)
 	if err != nil {

@@ -25,7 +25,7 @@ const (
 	memoryEvery = 4 * time.Second
 	// urgentMemoryEvery replaces it while a member is more than half full.
 	urgentMemoryEvery = time.Second
-	// newMemberEvery replaces it until a new member has responded, or a returned one has freed its former replicas.
+	// newMemberEvery replaces it while plan.Room.Awaits a member.
 	newMemberEvery = urgentMemoryEvery / 4
 	// memoryValid excludes a measurement from before this node became the leader.
 	memoryValid = 2 * (memoryEvery + reportTimeout)
@@ -145,17 +145,25 @@ func (c *Collector) publish(m *Measurement) {
 
 func (c *Collector) measure(ctx context.Context, previous *Measurement) *Measurement {
 	v := c.deps.Peers.View()
-	stripes := map[string][]report.Stripe{}
+	stripes := map[string]holdings{}
 	memory := map[string]plan.Memory{}
-	for name, r := range c.fetchReports(ctx, v) {
+	var asked []string
+	for _, m := range v.Members {
+		if m.Name == c.deps.Peers.Self() || c.deps.Peers.Available(m.Name) {
+			asked = append(asked, m.Name)
+		} else {
+			memory[m.Name] = plan.Memory{Skipped: true}
+		}
+	}
+	for name, r := range c.fetchReports(ctx, asked) {
 		decoded, err := report.DecodeStripes(r.Stripes, len(v.Owners))
 		if err != nil {
 			c.deps.Log.Debug("ignoring a member's report", "member", name, "error", err)
 			continue
 		}
-		stripes[name] = decoded
+		stripes[name] = holdings{decoded, r.InSync}
 		if !r.Unmeasured {
-			memory[name] = memoryOf(v, name, r.Memory, decoded)
+			memory[name] = memoryOf(v, name, r.Memory, stripes[name])
 		}
 	}
 	var previousMemory *plan.Room
@@ -167,15 +175,9 @@ func (c *Collector) measure(ctx context.Context, previous *Measurement) *Measure
 	return m
 }
 
-func (c *Collector) fetchReports(ctx context.Context, v *state.View) map[string]report.Report {
+func (c *Collector) fetchReports(ctx context.Context, names []string) map[string]report.Report {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	var names []string
-	for _, m := range v.Members {
-		if m.Name == c.deps.Peers.Self() || c.deps.Peers.Available(m.Name) {
-			names = append(names, m.Name)
-		}
-	}
 	return peers.AskAll(names, func(name string) (report.Report, error) {
 		r, err := c.deps.Reporter.FetchWithStripes(ctx, name)
 		if err != nil {

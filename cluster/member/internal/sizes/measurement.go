@@ -24,8 +24,14 @@ type Measurement struct {
 // Memory returns the members' memory.
 func (m *Measurement) Memory() *plan.Room { return m.memory }
 
+// holdings is the part of a member's report that describes its replicas.
+type holdings struct {
+	stripes []report.Stripe
+	inSync  bool // see report.Report
+}
+
 // combine sums the stripes of the members that responded. previous may be nil.
-func combine(v *state.View, reports map[string][]report.Stripe, previous *Measurement, stripeFrom uint64) *Measurement {
+func combine(v *state.View, reports map[string]holdings, previous *Measurement, stripeFrom uint64) *Measurement {
 	out := &Measurement{
 		At:         time.Now(),
 		Members:    map[string][]uint64{},
@@ -33,9 +39,9 @@ func combine(v *state.View, reports map[string][]report.Stripe, previous *Measur
 		held:       plan.ByStripe{},
 	}
 	rates := plan.ByStripe{}
-	for name, stripes := range reports {
+	for name, r := range reports {
 		out.Members[name] = make([]uint64, len(v.Owners))
-		for _, stripe := range stripes {
+		for _, stripe := range r.stripes {
 			p, s := stripe.Key.Split()
 			out.Members[name][p] += stripe.Held
 			if stripe.Rate > 0 {
@@ -47,7 +53,7 @@ func combine(v *state.View, reports map[string][]report.Stripe, previous *Measur
 		}
 	}
 	if previous != nil {
-		out.keepUnreported(v, previous)
+		out.keepUnconfirmed(v, reports, previous)
 	}
 	for p, held := range out.held {
 		for _, n := range held {
@@ -58,23 +64,33 @@ func combine(v *state.View, reports map[string][]report.Stripe, previous *Measur
 	return out
 }
 
-// keepUnreported gives the stripes whose owners did not respond their previous sizes.
-func (m *Measurement) keepUnreported(v *state.View, previous *Measurement) {
-	for p, held := range previous.held {
-		unreported := shard.AllStripes
-		for name := range m.Members {
-			unreported &^= v.Owned(p, name)
+// keepUnconfirmed keeps stripes from shrinking while an owner's report is missing and no other owner is in sync.
+// A replica that is out of sync may lack whole workers.
+func (m *Measurement) keepUnconfirmed(v *state.View, reports map[string]holdings, previous *Measurement) {
+	for p, before := range previous.held {
+		var reported, missing, inSync shard.StripeSet
+		for _, owner := range v.Owners[p] {
+			r, responded := reports[owner.Name]
+			if !responded {
+				missing |= owner.Stripes()
+				continue
+			}
+			reported |= owner.Stripes()
+			if r.inSync {
+				inSync |= owner.Stripes()
+			}
 		}
-		for s := range unreported.All() {
-			m.held.Of(p)[s] = held[s]
+		confirmed := inSync | reported&^missing
+		for s := range (shard.AllStripes &^ confirmed).All() {
+			m.held.Of(p)[s] = max(m.held.Of(p)[s], before[s])
 		}
 	}
 }
 
 // memoryOf relates a member's memory to its blocks.
-func memoryOf(v *state.View, name string, u budget.Usage, stripes []report.Stripe) plan.Memory {
-	out := plan.Memory{Usage: u}
-	for _, stripe := range stripes {
+func memoryOf(v *state.View, name string, u budget.Usage, h holdings) plan.Memory {
+	out := plan.Memory{Usage: u, OutOfSync: !h.inSync}
+	for _, stripe := range h.stripes {
 		out.Blocks += stripe.Held
 		if p, s := stripe.Key.Split(); !v.Received(p, name).Has(s) {
 			out.Former += stripe.Held
