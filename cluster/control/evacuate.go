@@ -1,6 +1,7 @@
 package control
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
@@ -22,19 +23,58 @@ type evacuation struct {
 	rates  *streamRates
 }
 
-// failsOver reports whether a source is on a slow member, and its engine can replay what that member has not read.
+// failsOver reports whether a planned move of a source is a failover, although its ingest node is alive.
 func (e evacuation) failsOver(source uint64) bool {
-	if !e.rights[e.view.Assignment(source).Node].Evacuated() {
-		return false
-	}
+	return e.isEvacuated(source) || e.isOverdue(source)
+}
+
+// isEvacuated reports whether a source is on a member that loses all streams, and can be replayed.
+func (e evacuation) isEvacuated(source uint64) bool {
+	return e.rights[e.view.Assignment(source).Node].Evacuated() && e.hasReplay(source)
+}
+
+// isOverdue reports whether a source has a backlog on a member that stays behind, and can be replayed.
+func (e evacuation) isOverdue(source uint64) bool {
+	a := e.view.Assignment(source)
+	epoch, waits := e.rates.waiting[source]
+	return waits && epoch == a.Tenure && e.isSlow(a.Node) && e.hasReplay(source)
+}
+
+func (e evacuation) isSlow(member string) bool {
+	return e.rights[member].Alive() && e.rights[member].States.Any(roster.Slow)
+}
+
+// hasReplay reports whether a source's engine can replay what its ingest node has not read.
+func (e evacuation) hasReplay(source uint64) bool {
 	s, _ := e.view.Catalog.Source(source)
 	return s.ReplayEndpoint != "" && !e.rates.noReplay[source]
+}
+
+// withOverdue adds the overdue sources to plan.Streams.Movable. A member's other streams go first, because they can
+// be handed over only while they are current, and the few failovers that fit would take their places in the plan.
+func (e evacuation) withOverdue(movable map[uint64]bool) map[uint64]bool {
+	if !slices.ContainsFunc(e.view.Members, func(m state.Member) bool { return e.isSlow(m.Name) }) {
+		return movable
+	}
+	handsOver := map[string]bool{}
+	for source, a := range e.view.AllAssignments() {
+		if movable[source] && a.Handover.ID == 0 {
+			handsOver[a.Node] = true
+		}
+	}
+	out := maps.Clone(movable)
+	for source := range e.rates.waiting {
+		if e.isOverdue(source) && !handsOver[e.view.Assignment(source).Node] {
+			out[source] = true
+		}
+	}
+	return out
 }
 
 // withdrawOffers ends the handovers that a failover replaces.
 func (e evacuation) withdrawOffers() (out []state.Command) {
 	for _, source := range e.view.Handovers() {
-		if a := e.view.Assignment(source); a.Handover.Offered() && e.failsOver(source) {
+		if a := e.view.Assignment(source); a.Handover.Offered() && e.isEvacuated(source) {
 			out = append(out, advanceHandover(e.view, source, state.HandoverCancel))
 		}
 	}
@@ -44,7 +84,7 @@ func (e evacuation) withdrawOffers() (out []state.Command) {
 // split takes from a plan the failovers that fit into the receivers' budgets, and drops the others. Streams without replay
 // stay in the plan. Those that are behind wait for the member's other streams, which frees the capacity to read them.
 func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command) {
-	if !slices.ContainsFunc(e.view.Members, func(m state.Member) bool { return e.rights[m.Name].Evacuated() }) {
+	if !slices.ContainsFunc(e.view.Members, func(m state.Member) bool { return e.rights[m.Name].Evacuated() || e.isSlow(m.Name) }) {
 		return nil, cmds
 	}
 	budget := e.budgets()
@@ -73,6 +113,12 @@ func (e evacuation) split(cmds []state.Command) (failovers, rest []state.Command
 	return failovers, rest
 }
 
+// catchesUp reports whether a source has yet to catch up after its reassignment.
+func catchesUp(v *state.View, source uint64) bool {
+	s, _ := v.Catalog.Source(source)
+	return slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.Filling })
+}
+
 // budgets returns how many more streams each member may replay.
 func (e evacuation) budgets() map[string]int {
 	streams := map[string]int{}
@@ -81,7 +127,7 @@ func (e evacuation) budgets() map[string]int {
 	for _, s := range e.view.Catalog.Sources() {
 		node := e.view.Assignment(s.ID).Node
 		streams[node]++
-		if slices.ContainsFunc(s.Ranks, func(r catalog.Rank) bool { return r.Filling }) {
+		if catchesUp(e.view, s.ID) {
 			replaying[node]++
 		}
 	}

@@ -31,6 +31,7 @@ func (c *Control) plan(ctx context.Context, peers map[string]gossip.Peer) error 
 	}
 
 	input := c.plannerInput(now, view, rights)
+	input.Streams.Movable = evacuation.withOverdue(input.Streams.Movable)
 	c.publishDeficits(now, input)
 	limit, free, freeForBalance := pacing.handoverBudget(input)
 	rebalances := freeForBalance > 0 && pacing.due(now, input.Streams) && unresponsiveOwner(view, rights) == ""

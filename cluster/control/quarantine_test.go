@@ -2,6 +2,7 @@ package control
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -226,6 +227,62 @@ func TestEvacuation(t *testing.T) {
 	if got := e().withdrawOffers(); len(got) != 1 || got[0].Handover.Source != third {
 		t.Errorf("withdrawn offers: %+v", got)
 	}
+}
+
+// c is not quarantined, because it is no slower than the others. It only has too many streams.
+func TestBacklogsOfASlowMemberFailOver(t *testing.T) {
+	r := newQuarantineRounds(t, "a", "b", "c")
+	var intake Intake
+	add := func(name, replay string, s SourceIntake) uint64 {
+		r.do(state.Command{Register: &state.Registration{Node: "c", Registration: catalog.Registration{
+			Instance: name, Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://w:1", ReplayEndpoint: replay,
+		}}})
+		s.ID = r.s.Index()
+		intake.Sources = append(intake.Sources, s)
+		return s.ID
+	}
+	late := []uint64{
+		add("1", "tcp://w:2", SourceIntake{Waiting: true}),
+		add("2", "tcp://w:2", SourceIntake{Waiting: true}),
+		add("3", "tcp://w:2", SourceIntake{Waiting: true}),
+	}
+	current := add("current", "tcp://w:2", SourceIntake{})
+	add("without replay", "", SourceIntake{Waiting: true})
+	add("silent", "tcp://w:2", SourceIntake{Waiting: true, NoReplay: true})
+	add("would lose blocks", "tcp://w:2", SourceIntake{Waiting: true, Fixed: true})
+	var rates streamRates
+	c, _ := r.s.View().Member("c")
+	rates.observe(time.Now(), r.s.View(), []reply{r.responding(c, intake)})
+
+	e := func(states roster.States) evacuation {
+		rights := r.rights()
+		rights["c"] = roster.RightsOf(c, states)
+		return evacuation{r.s.View(), rights, &rates}
+	}
+	wantMovable := func(when string, states roster.States, want ...uint64) {
+		t.Helper()
+		movable := e(states).withOverdue(rates.movable)
+		got := slices.DeleteFunc(slices.Sorted(maps.Keys(movable)), func(id uint64) bool { return !movable[id] })
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: %v are movable, want %v", when, got, want)
+		}
+	}
+	const slow = roster.Backlogged | roster.Slow
+	wantMovable("while a stream can be handed over", slow, current)
+	r.do(state.Command{Handover: &state.AdvanceHandover{Source: current, Tenure: current, Step: state.HandoverOffer, To: "b"}})
+	wantMovable("during a passing backlog", roster.Backlogged, current)
+	wantMovable("when the backlog stays", slow, append(late, current)...)
+
+	var plan []state.Command
+	for _, source := range late {
+		plan = append(plan, state.Command{Assign: &state.Assign{Source: source, Node: "a"}})
+	}
+	if failovers, rest := e(slow).split(plan); len(failovers) != minReplays || len(rest) > 0 {
+		t.Errorf("%d failovers and %d handovers, want %d and none", len(failovers), len(rest), minReplays)
+	}
+	r.do(plan[0])
+	r.do(state.Command{Assign: &state.Assign{Source: late[0], Node: "c"}})
+	wantMovable("after a stream has returned", slow, late[1], late[2], current)
 }
 
 func TestSlowMemberThatLeavesIsEvacuated(t *testing.T) {

@@ -51,6 +51,7 @@ type streamRates struct {
 	totals   map[string]plan.RateTotal // see plan.Streams
 	movable  map[uint64]bool           // see plan.Streams
 	noReplay map[uint64]bool           // see SourceIntake
+	waiting  map[uint64]uint64         // the assignment epoch of each source that has a backlog, and whose blocks would survive a failover
 }
 
 // rateMeter has decaying sums of the intervals between two reports in which a source was current.
@@ -70,6 +71,7 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 		r.rates = map[uint64]float64{}
 		r.movable = map[uint64]bool{}
 		r.noReplay = map[uint64]bool{}
+		r.waiting = map[uint64]uint64{}
 	}
 	for _, reply := range replies {
 		for _, s := range reply.status.Intake.Sources {
@@ -86,6 +88,10 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 				r.movable[s.ID] = s.movable()
 			}
 			r.noReplay[s.ID] = s.NoReplay
+			delete(r.waiting, s.ID)
+			if s.Waiting && (!s.Fixed || catchesUp(v, s.ID)) { // a failover that has not ended can be repeated
+				r.waiting[s.ID] = assigned.Tenure
+			}
 			if !s.Waiting {
 				m.add(now, assigned.Tenure, s.Bytes)
 			}
@@ -105,6 +111,7 @@ func (r *streamRates) observe(now time.Time, v *state.View, replies []reply) {
 			delete(r.rates, id)
 			delete(r.movable, id)
 			delete(r.noReplay, id)
+			delete(r.waiting, id)
 		}
 	}
 }
