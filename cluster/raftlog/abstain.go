@@ -65,6 +65,7 @@ func (t gatedTransport) RequestVote(id raft.ServerID, target raft.ServerAddress,
 		resp.Term, resp.Granted = args.Term, false
 		return nil
 	}
+	t.stood.Store(new(time.Now()))
 	return t.Transport.RequestVote(id, target, args, resp)
 }
 

@@ -19,6 +19,7 @@ type replicationGate struct {
 	raft    atomic.Pointer[raft.Raft] // nil until Open has created it
 	stalled func() bool               // see Log.DiskStalled; immutable
 	beats   beats
+	stood   atomic.Pointer[time.Time] // when this server last asked for a vote, or nil
 	mu      struct {
 		sync.Mutex
 		unreachable map[raft.ServerID]bool // set when a request other than a heartbeat fails; cleared by any success

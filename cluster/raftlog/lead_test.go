@@ -286,3 +286,49 @@ func TestHoldWaitsForEntriesInFlight(t *testing.T) {
 		})
 	}
 }
+
+// withoutVotes passes pre-votes, and loses the vote requests that follow. It signals each of those.
+type withoutVotes struct {
+	*raft.InmemTransport
+	stands chan<- raft.ServerID
+}
+
+func (t withoutVotes) RequestVote(_ raft.ServerID, _ raft.ServerAddress, args *raft.RequestVoteRequest, _ *raft.RequestVoteResponse) error {
+	select {
+	case t.stands <- raft.ServerID(args.ID):
+	default:
+	}
+	return errors.New("the request is lost")
+}
+
+// A candidate may be about to win, and the election that it asks for would depose it.
+func TestCandidateAsksForNoOtherElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		stands := make(chan raft.ServerID)
+		r := newTestCluster(t)
+		r.wrap = func(tr raft.Transport) raft.Transport { return withoutVotes{tr.(*raft.InmemTransport), stands} }
+		for _, id := range []raft.ServerID{"a", "b", "c"} {
+			r.start(id)
+		}
+		defer r.close()
+		r.bootstrap()
+		r.isolate("a")
+		var candidate raft.ServerID
+		select {
+		case candidate = <-stands:
+		case <-time.After(time.Minute):
+			t.Fatal("no server stands for election")
+		}
+		other := map[raft.ServerID]raft.ServerID{"b": "c", "c": "b"}[candidate]
+		elect := func() error {
+			return r.logs[candidate].Elect(t.Context(), Server{ID: other, Address: raft.ServerAddress(other)})
+		}
+		if err := elect(); !errors.Is(err, ErrLed) {
+			t.Errorf("while its votes are outstanding: %v", err)
+		}
+		time.Sleep(500 * time.Millisecond)
+		if err := elect(); err != nil {
+			t.Errorf("after its election has failed: %v", err)
+		}
+	})
+}

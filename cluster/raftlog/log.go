@@ -30,6 +30,7 @@ type Log struct {
 	proofs    proofs         // batches ReadIndex calls; has its own mutex
 	acks      *acks          // the evidence for proofs; has its own mutex
 	beats     *beats
+	gate      *replicationGate
 	futures   pendingFutures // unresolved Raft futures; has its own mutex
 
 	// These fields synchronize themselves.
@@ -77,6 +78,7 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 		return nil, fmt.Errorf("open raft log: %w", err)
 	}
 	l.raft = r
+	l.gate = gate
 	gate.raft.Store(r)
 	l.Subscribe(func(*state.View) { l.forgetRemovedServers(gate) })
 	r.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {

@@ -153,14 +153,19 @@ func (l *Log) TransferLeadership(to Server) error {
 	}
 }
 
-// ErrLed means that this server is the leader or has heard from one recently.
+// ErrLed means that this server is the leader, is about to become it, or has heard from one recently.
 var ErrLed = errors.New("there is a leader")
 
 // Elect asks a voter to start an election immediately, as in a leadership transfer. It is for callers that
 // know from another source that the leader is dead. It returns ErrLed unless this server has missed a
 // heartbeat. Heartbeats arrive every 0.1 to 0.2 heartbeat timeouts, so the threshold is 0.3.
+//
+// A vote counts as a heartbeat, also one for this server itself. The request would depose the winner of that election.
 func (l *Log) Elect(ctx context.Context, voter Server) error {
-	if l.raft.State() == raft.Leader || time.Since(l.raft.LastContact()) < l.cfg.Heartbeat*3/10 {
+	recent := time.Now().Add(-l.cfg.Heartbeat * 3 / 10)
+	stood := l.gate.stood.Load()
+	stands := stood != nil && stood.After(recent)
+	if l.raft.State() == raft.Leader || l.raft.LastContact().After(recent) || stands {
 		return ErrLed
 	}
 	return l.callElection(ctx, voter)
