@@ -9,9 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/control"
-	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport"
@@ -190,24 +188,28 @@ func (w *world) hangDisk(s *Step) {
 	}
 }
 
-// checkPressure fails a schedule with Config.Unpressed at any sign of pressure, and any schedule in which the
-// quarantined members are no minority.
-func (w *world) checkPressure() {
-	if v := w.view(); v != nil && v.Index != w.pressureChecked {
-		w.pressureChecked = v.Index
-		quarantined := map[string]bool{}
-		for _, m := range v.Members {
-			if m.Quarantine.IsZero() {
-				continue
-			}
-			if quarantined[m.Name] = true; !w.quarantined[m.Name] {
-				w.counts.Quarantines++
-				w.logf("%s is quarantined because of its %s", m.Name, m.Quarantine.Cause)
-				defer func() { w.check(minority(len(quarantined), len(v.Members))) }()
-			}
+// checkQuarantines fails a schedule if a quarantine begins while the quarantined members are no minority.
+func (w *world) checkQuarantines(v *state.View) {
+	quarantined, begins := map[string]bool{}, false
+	for _, m := range v.Members {
+		if m.Quarantine.IsZero() {
+			continue
 		}
-		w.quarantined = quarantined
+		quarantined[m.Name] = true
+		if !w.quarantined[m.Name] {
+			begins = true
+			w.counts.Quarantines++
+			w.logf("%s is quarantined because of its %s", m.Name, m.Quarantine.Cause)
+		}
 	}
+	if begins {
+		w.check(minority(len(quarantined), len(v.Members)))
+	}
+	w.quarantined = quarantined
+}
+
+// checkPressure fails a schedule with Config.Unpressed at any sign of pressure.
+func (w *world) checkPressure() {
 	if w.cfg.SlowVoters {
 		w.raft.setSlowQuorum(w.quorumIsSlow())
 	}
@@ -241,12 +243,8 @@ func (w *world) quorumIsSlow() bool {
 	})
 }
 
-// fillsItsCard reports whether a node's events wait in the network. A backlog fills even a healthy card, and Raft shares it.
-func (n *node) fillsItsCard() bool {
-	return slices.ContainsFunc(n.member.AppendBacklogs(nil), func(b cluster.Backlog) bool {
-		return b.Node == n.name && b.Cause == ingest.Network
-	})
-}
+// fillsItsCard reports whether a node's card has had no break for a heartbeat. A backlog fills even a healthy card, and Raft shares it.
+func (n *node) fillsItsCard() bool { return n.w.net.mem.Host(n.name).BusyFor() >= heartbeat }
 
 func minority(quarantined, members int) string {
 	if 2*quarantined >= members {

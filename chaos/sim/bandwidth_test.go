@@ -44,3 +44,38 @@ func TestFullNodeLeadsItsOwnRescue(t *testing.T) {
 		}
 	})
 }
+
+// allStreamsOnOneNode leaves one of five nodes with the streams of all, and with their backlogs of half a minute.
+// It is no slower than the others, so it is not quarantined. Handovers alone would take a minute to relieve it.
+func allStreamsOnOneNode(t *testing.T, seed uint64) []string {
+	cfg := Config{Seed: seed, Nodes: 5, Engines: 10, Partitions: 4, Replicas: 2, Bandwidth: 6 * engineRate, Log: testLog()}
+	return failuresOf(t, cfg, false, func(w *world) {
+		for _, n := range w.nodes[1:] {
+			n.setEnginesCut(true)
+		}
+		w.changed()
+		w.traffic(30 * time.Second)
+		if n := w.view().Workload(w.nodes[0].name).Sources; n != cfg.Engines {
+			w.fail("%s has %d streams, want all", w.nodes[0].name, n)
+		}
+		incarnations := w.counts.Lives
+		w.healAll()
+		w.within(30*time.Second, func() string {
+			if problem := w.backlogProblem(0); problem != "" {
+				return "no relief: " + problem
+			}
+			return ""
+		})
+		if w.counts.Lives != incarnations {
+			w.fail("%d workers were cleared", w.counts.Lives-incarnations)
+		}
+	})
+}
+
+func TestBacklogsFailOverToIdleNodes(t *testing.T) {
+	testtier.System.Require(t)
+	t.Parallel()
+	for _, f := range allStreamsOnOneNode(t, 1) {
+		t.Error(f)
+	}
+}

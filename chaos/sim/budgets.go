@@ -63,21 +63,50 @@ func (e *engine) steady() {
 }
 
 // checkRoom fails a schedule with Config.Steady if a node has exceeded its budget. A new incarnation excuses that,
-// because its cache grows again, perhaps after the leader has placed its replicas. So does a move that could not wait.
+// because its cache grows again, perhaps after the leader has placed its replicas. The blocks of a move that
+// could not wait do not count.
 func (w *world) checkRoom() {
-	if excess := w.memoryLimit.exceeded.Load(); excess != nil && w.cfg.Steady && w.counts.Lives == 0 && !w.movedOwnerless {
-		w.fail("a move has overfilled its target (rule R4): %s", *excess)
+	for _, n := range w.which(func(n *node) bool { return n.process != nil }) {
+		held := int64(n.overfilled.Swap(0))
+		if held == 0 || !w.cfg.Steady || w.counts.Lives > 0 {
+			continue
+		}
+		if excused := w.blocksIn(n.unlimited); held-excused > n.budget.Load() {
+			w.fail("a move has overfilled its target (rule R4): %s holds %d blocks, of which %d came without a limit, and has room for %d",
+				n.name, held, excused, n.budget.Load())
+		}
 	}
 }
 
-// noteOwnerless records whether a new job places a partition whose owners are all down, paused or stuck. The leader
-// expects it to be empty, but an owner may yet resume, or return with a snapshot.
+// blocksIn returns how many blocks the engines hold in some partitions.
+func (w *world) blocksIn(partitions map[uint32]bool) (blocks int64) {
+	for _, e := range w.engines {
+		l, _ := incarnationIn(w.committed.latest, e.id)
+		for _, c := range e.claims() {
+			if partitions[w.layout.Partition(l.group, c.Path[0], l.slot)] {
+				blocks++
+			}
+		}
+	}
+	return blocks
+}
+
+// noteOwnerless records the moves of a new job that place a partition which no owner serves. The leader expects it to
+// be empty, but an owner may yet resume, or return with a snapshot.
 func (w *world) noteOwnerless(v *state.View, j state.Job) {
 	for _, m := range j.Moves {
-		served := slices.ContainsFunc(v.Owners[m.Partition], func(o state.Owner) bool {
-			owner, _ := v.Member(o.Name)
-			return owner.Stuck == "" && w.named(o.Name).undisturbed()
-		})
-		w.movedOwnerless = w.movedOwnerless || m.To != "" && !served
+		target := pick(w.which(func(n *node) bool { return n.name == m.To }), 0)
+		if target == nil {
+			continue
+		}
+		serves := func(o state.Owner) bool { return w.serves(v, o.Name) }
+		target.unlimited[m.Partition] = !slices.ContainsFunc(v.Owners[m.Partition], serves)
 	}
+}
+
+// serves reports whether a member is neither down nor paused, nor stuck because of a recent fault.
+func (w *world) serves(v *state.View, name string) bool {
+	member, _ := v.Member(name)
+	stuck := member.Stuck != "" && time.Since(w.impaired[name]) < recovers
+	return !stuck && w.named(name).undisturbed()
 }

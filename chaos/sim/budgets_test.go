@@ -1,10 +1,13 @@
 package sim
 
 import (
+	"context"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 func TestSmallNodes(t *testing.T) { schedules(t, smallNodes, flagSchedules()/6) }
@@ -52,4 +55,98 @@ func TestUnmeasuredPartitionsOverfillNoNode(t *testing.T) {
 		{"stop", 220, 510, 73 * time.Millisecond, 0x53f2222d18c57dbb},
 		{"pause", 676, 749, 6000 * time.Millisecond, 0x5ae417f5dc38aee6},
 	})
+}
+
+// outOfSyncOwnerReportsAlone returns a schedule in which an owner that lacks a worker returns while the other owner stops.
+func outOfSyncOwnerReportsAlone(seed uint64, _ int) (Config, []Step) {
+	cfg, steps := smallNodes(138, 0)
+	cfg.Seed += (seed - 1) * 1000 // for other interleavings
+	return cfg, steps
+}
+
+func TestOutOfSyncOwnerShrinksNoPartition(t *testing.T) {
+	t.Parallel()
+	cfg, steps := outOfSyncOwnerReportsAlone(1, 0)
+	mustPass(t, cfg, steps)
+}
+
+// steadyBlocks is what one engine holds with Config.Steady and eight partitions.
+const steadyBlocks = steadyCache + 8
+
+// leaveUnderANewLeader lets a member leave whose replicas lack the only worker. The other owner of some of its
+// partitions is the paused leader, so the new leader has never seen their sizes. A small node has just joined.
+func leaveUnderANewLeader(t *testing.T, seed uint64) []string {
+	const large, small, pausedFor = 2 * steadyBlocks, steadyBlocks / 5, 8 * time.Second
+	cfg := Config{
+		Seed: seed, Nodes: 3, Engines: 1, Partitions: 8, Replicas: 2, Steady: true, Grace: time.Minute,
+		Budgets: []int{large, large, large, small}, Log: testLog(),
+	}
+	return failuresOf(t, cfg, false, func(w *world) {
+		e, former := w.engines[0], w.named(leader(w))
+		followers := w.which(func(n *node) bool { return n != former })
+		lacking, ingesting := followers[0], followers[1]
+		w.proposeAtLeader(state.Command{Assign: &state.Assign{Source: sourceOf(w.view(), e), Node: ingesting.name}})
+		w.traffic(recovers)
+		e.clear()
+		e.send()
+		w.tick(time.Second)
+
+		// The engine stores its blocks again, and the cut outlasts the session that would resend them.
+		w.net.setCut(ingesting.name, lacking.name, planeLinks)
+		w.changed()
+		w.traffic(time.Second)
+		w.tick(lastReplicaFor)
+
+		w.net.setCut(ingesting.name, lacking.name, 0)
+		w.pauseFor(former, pausedFor)
+		w.traffic(2 * time.Second)
+		w.join(nil)
+		w.traffic(time.Second)
+		i := slices.Index(w.up(), lacking)
+		w.leave(&Step{A: i, B: i})
+		w.traffic(pausedFor + 2*time.Second)
+	})
+}
+
+func TestNewLeaderWaitsForAnOwnerThatIsInSync(t *testing.T) {
+	t.Parallel()
+	for _, f := range leaveUnderANewLeader(t, 1) {
+		t.Error(f)
+	}
+}
+
+// leaveAfterAShortAbsence lets a member leave as soon as a small one has returned. That one has room for all
+// partitions, but not beside its former replicas, which it frees a second later.
+func leaveAfterAShortAbsence(t *testing.T, seed uint64) []string {
+	const large, small, pausedFor = 2 * steadyBlocks, steadyBlocks * 6 / 5, 2 * grace
+	cfg := Config{
+		Seed: seed, Nodes: 3, Engines: 1, Partitions: 8, Replicas: 2, Steady: true, Slow: true,
+		Budgets: []int{large, large, small}, Log: testLog(),
+	}
+	return failuresOf(t, cfg, false, func(w *world) {
+		returning := w.nodes[2]
+		w.traffic(3 * time.Second)
+		w.pauseFor(returning, pausedFor)
+		returning.stalled.Store(time.Now().Add(pausedFor + time.Second).UnixNano())
+		w.traffic(pausedFor)
+		w.named(leader(w)).member.FreshSizes(context.Background(), 0) // as for a status request
+		w.leave(&Step{A: 1})
+		w.within(10*time.Second, func() string {
+			v := w.committed.latest
+			if p := slices.IndexFunc(v.Owners, func(owners []state.Owner) bool { return len(owners) < 2 }); p >= 0 {
+				w.fail("the leave has dropped a replica: partition %d has the owners %v", p, v.Owners[p])
+			}
+			if len(v.Members) > 2 {
+				return "the leave has not ended"
+			}
+			return ""
+		})
+	})
+}
+
+func TestLeaveAfterAShortAbsenceDropsNoReplica(t *testing.T) {
+	t.Parallel()
+	for _, f := range leaveAfterAShortAbsence(t, 1) {
+		t.Error(f)
+	}
 }

@@ -24,10 +24,10 @@ type causes struct {
 	seen placement // from the latest view
 	// failover means that the stream was reassigned without a handover and has not caught up since.
 	failover bool
-	// replacement is the latest incarnation that a failover began. short is set to it while its ingest node says
-	// that it began without its replay. It starts over if the endpoint then responds with older batches.
+	// replacement is the latest incarnation that a failover began. short is set to it if a fault affects its ingest node
+	// or its engine before its first acknowledgement. It may then begin without its replay, and start over once that responds.
 	replacement, short uint64
-	shortAt            time.Time // when the node last said so
+	shortAt            time.Time // when that was last so
 
 	acked since // the latest state that markers showed to be acknowledged
 	// firstAck and lastAck are when all owners were seen to have a marker of acked.incarnation.
@@ -103,8 +103,7 @@ func (c *causes) see(p placement, impaired func(node string) time.Time) (ok bool
 		return true
 	}
 	failover := c.failover
-	// Entries that commit together share a view, so the new incarnation may be in a failover already.
-	c.failover = p.epoch != before.epoch && !p.released && p.incarnation < p.epoch
+	c.failover = false
 	switch {
 	case failover && !c.survivesFailover(before.incarnation, impaired):
 		c.replacement = p.incarnation
@@ -159,39 +158,32 @@ func (w *world) noteFaults() {
 		if e.frozen {
 			e.causes.frozen = now
 		}
-	}
-}
-
-// noteShortReplacement records whether the incarnation which a failover began lacks its replay.
-func (w *world) noteShortReplacement(e *engine) {
-	c := &e.causes
-	if c.replacement != c.seen.incarnation {
-		return
-	}
-	if n := w.named(c.seen.ingestNode); n != nil {
-		if r, _, err := n.member.Node().Ingest().RankStatus(e.id, 0); err == nil && r.Life == c.replacement && r.Short {
-			c.short, c.shortAt = c.replacement, time.Now()
-		}
-	}
-}
-
-// checkIncarnationEnds checks every view since the last call, because several incarnations can end between
-// two ticks.
-func (w *world) checkIncarnationEnds() {
-	w.noteFaults()
-	for _, e := range w.engines {
 		w.noteShortReplacement(e)
 	}
-	for _, v := range w.ledger.takeViews() {
-		for _, e := range w.engines {
-			p, registered := placementIn(v, e.id)
-			before, earlier := e.causes.seen, e.causes
-			if registered && !e.causes.see(p, func(node string) time.Time { return w.impaired[node] }) {
-				w.fail("incarnation %d of engine %s ended without cause at log index %d, on %s: no restart, lost batch or registration is "+
-					"unaccounted for, and no failover lacked a replica, a cursor or the engine%s; before: %+v; now: %+v",
-					before.incarnation, e.id, p.incarnation, p.ingestNode, w.reasonOf(p.ingestNode, e), earlier, p)
-			}
+}
+
+// noteShortReplacement records whether a fault can keep the incarnation which a failover began from getting its replay.
+func (w *world) noteShortReplacement(e *engine) {
+	c := &e.causes
+	if c.replacement != c.seen.incarnation || c.replacement == c.acked.incarnation {
+		return
+	}
+	if from := time.Now().Add(-recovers); c.frozen.After(from) || w.impaired[c.seen.ingestNode].After(from) {
+		c.short, c.shortAt = c.replacement, time.Now()
+	}
+}
+
+// checkIncarnationEnds checks the next committed shard map.
+func (w *world) checkIncarnationEnds(v *state.View) {
+	for _, e := range w.engines {
+		p, registered := placementIn(v, e.id)
+		before, earlier := e.causes.seen, e.causes
+		if registered && !e.causes.see(p, func(node string) time.Time { return w.impaired[node] }) {
+			w.fail("incarnation %d of engine %s ended without cause at log index %d, on %s: no restart, lost batch or registration is "+
+				"unaccounted for, and no failover lacked a replica, a cursor or the engine%s; before: %+v; now: %+v",
+				before.incarnation, e.id, p.incarnation, p.ingestNode, w.reasonOf(p.ingestNode, e), earlier, p)
 		}
+		w.noteShortReplacement(e)
 	}
 }
 

@@ -49,16 +49,12 @@ var storySteps = map[rune]func(*story){
 	'h': func(s *story) { s.epoch, s.ingestNode, s.released = s.epoch+1, "n3", true; s.show() },
 	'e': func(s *story) { s.incarnation++; s.show() },
 	's': func(s *story) { s.short, s.shortAt = s.replacement, s.now },
-	'b': func(s *story) {
-		s.incarnation, s.epoch, s.ingestNode = s.incarnation+s.epoch+1, s.incarnation+s.epoch+2, "n3"
-		s.show()
-	},
 	'g': func(s *story) { s.source, s.incarnation = s.source+1, s.incarnation+1; s.show() },
 }
 
 // Capitals and digits are faults: Restart, Loss, reGistration, freeZe, and node n0 to n3. The others are
-// observations: acknowledgement, move, failover, caught up, handover, end, an end and a failover in one view (b),
-// a new source (g), and a short history of the failover's incarnation (s).
+// observations: acknowledgement, move, failover, caught up, handover, end, a new source (g),
+// and a fault that may leave the failover's incarnation without its replay (s).
 func TestCausesOfAnEnd(t *testing.T) {
 	for _, c := range []struct {
 		name, steps string
@@ -66,8 +62,8 @@ func TestCausesOfAnEnd(t *testing.T) {
 	}{
 		{"nothing happened", "e", false},
 		{"restart", "Re", true},
-		{"failover of an incarnation that began in the same view", "Rbe", true},
-		{"that failover ends only one", "Rbee", false},
+		{"failover of an incarnation that has just begun", "Refe", true},
+		{"that failover ends only one", "Refee", false},
 		{"restart handled twice", "Rehe", false},
 		{"restart that the incarnation outlived", "Rae", false},
 		{"two restarts and a skipped replay", "RReee", true},

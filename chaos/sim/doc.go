@@ -47,6 +47,9 @@
 //
 // # Checks
 //
+// The checks of incarnations, quarantines and moves see every committed shard map. The driver applies the entries
+// from the nodes' Raft logs to a state machine of its own (committed.go).
+//
 //   - Envelope: every score is at least what the engine held continuously since its last acknowledged
 //     state, and at most what it held at any time since then (promises 1, 2). A partial response may be
 //     lower, but a missing stripe excuses only the workers that it names. A stale response is not checked.
@@ -67,7 +70,10 @@
 //   - Liveness: after all faults have ended, all layout changes finish, all replicas are readable, every
 //     stream is ingested, all nodes have the same members and view, and every process stops on request.
 //   - Machines: after all faults have ended, the replicas of each stripe are on as many machines as possible.
-//   - Room: while the caches keep their size, no node exceeds its budget (rule R4; budgets.go).
+//   - Room: while the caches keep their size, no node exceeds its budget (rule R4; budgets.go). Only the
+//     blocks of a partition that was placed while no owner served it do not count.
+//   - Doubts: an engine whose blocks were dropped is in doubt (memlimit.go). At the end only the doubts of losses
+//     are left, and those end when the engines clear their caches (doubts.go).
 //   - Aftermath: once the cluster has converged and rested, the leader changes and a node joins. That node, and a
 //     leader that has restarted, have their share of the streams and replicas within 3 s (aftermath.go).
 //   - Remains: at the end, no mark, refusal or warning is left, and no table of a node names a member, worker or
@@ -90,7 +96,7 @@
 //   - A lost batch ends any incarnation that has not been acknowledged beyond it.
 //   - A failover ends one if the incarnation had no cursor yet, or if a fault affected the engine, the
 //     new ingest node or all owners of a partition later than 3 s before the last acknowledged batch.
-//     If its replacement began without a replay, that one may end too, while its history is short.
+//     Its replacement may end too, if a fault affects the engine or the ingest node before its first acknowledged batch.
 //
 // # Memory limit
 //
@@ -127,6 +133,17 @@
 //
 // MUTANTS.md lists the rules of the data path and the tests that detect the removal of each.
 //
+// # Allowances
+//
+// Each of these follows from a documented rule, and from a fact of the simulated world:
+//
+//   - Elections are excused, up to Raft's own rate, while every quorum needs a node whose card is slow or has no break.
+//   - At a distance, a handover's round trips exceed 0.2 s, so it may mark responses for about a second (promise 9).
+//   - A quarantine may follow a fault by two rounds of health checks, their ticks and the delay of their messages.
+//     The final checks wait for its end, which takes longer after a relapse than they allow otherwise.
+//   - The pause of a guest's stream marks only the guest's model.
+//   - The loss of a last replica marks responses until the ingest nodes give up their sessions with its owner.
+//
 // # Exclusions
 //
 // The simulation avoids situations that are known to lower scores or to need an operator, so that every
@@ -140,7 +157,7 @@
 //
 // # Repeating a run
 //
-// Time is virtual, but the seed determines neither goroutine scheduling nor Raft's timeouts. A failing
-// seed may therefore fail again only once in hundreds of runs, so the command that the test prints repeats
-// it. The test also shrinks a failing schedule and prints it.
+// In the build of chaos/internal/replay, a seed and a run number determine everything. A failure then prints
+// the command that repeats it, and its fewest steps (repeat_test.go). In a plain build the seed determines
+// only the schedule. docs/testing.md has the commands.
 package sim

@@ -29,7 +29,6 @@ type ledger struct {
 		latest uint64                  // the highest log index known to be committed
 		maps   []seenIndex             // map indexes that were the newest when first seen, ascending
 		shown  map[uint64]firstSeenMap // by map index
-		fresh  []*state.View           // the views behind maps that takeViews has not returned yet
 		asked  []*command              // all submitted commands
 		reads  int                     // number of checked reads
 		aged   int                     // number of checked age claims for outdated shard maps
@@ -81,7 +80,6 @@ func (l *ledger) checkMap(at string, v *state.View) string {
 	l.mu.latest = max(l.mu.latest, v.Index)
 	if n := len(l.mu.maps); n == 0 || l.mu.maps[n-1].index < v.Index {
 		l.mu.maps = append(l.mu.maps, seenIndex{v.Index, time.Now()})
-		l.mu.fresh = append(l.mu.fresh, v)
 	}
 	first, known := l.mu.shown[v.Index]
 	if !known {
@@ -90,14 +88,6 @@ func (l *ledger) checkMap(at string, v *state.View) string {
 		return fmt.Sprintf("order: the map with index %d is another one at %s than it was at %s", v.Index, at, first.at)
 	}
 	return ""
-}
-
-// takeViews returns the views that have appeared since its last call, in order.
-func (l *ledger) takeViews() (views []*state.View) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	views, l.mu.fresh = l.mu.fresh, nil
-	return views
 }
 
 // checkMapAge checks a node's claim that its shard map with the given index is at most age old.

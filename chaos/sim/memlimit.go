@@ -74,6 +74,7 @@ func (p *process) Memory() (budget, needed uint64) {
 		used = x.Stats().Reserved
 	}
 	if used > room {
+		p.overfilled.Store(max(p.overfilled.Load(), used/blockBytes))
 		p.node.w.memoryLimit.noteExcess(p, used, room)
 	}
 	return (idleBytes + room + 6) / 7 * 8, idleBytes + used

@@ -140,6 +140,16 @@ var mutants = []mutant{
 		{"cluster/plan/moves.go", "return shard.Place(cfg, members, &now)", "if MUTANT { cfg.Room, cfg.Sizes = nil, nil }; OLD"}}},
 	{name: "plan.everythingFits", in: drainBesideSmallNodes, wantFailure: "rule R4", edits: []edit{
 		{"cluster/plan/room.go", "t.excess(member, w, limit) == 0", "OLD || MUTANT"}}},
+	{name: "sizes.shrinksUnconfirmed", in: outOfSyncOwnerReportsAlone, wantFailure: "rule R4", edits: []edit{
+		{"cluster/member/internal/sizes/measurement.go", "if r.inSync {", "if r.inSync || MUTANT {"}}},
+	{name: "plan.trustsOutOfSync", scenario: leaveUnderANewLeader, wantFailure: "rule R4", edits: []edit{
+		{"cluster/plan/room.go", "case !next.OutOfSync:", "case !next.OutOfSync || MUTANT:"}}},
+	{name: "plan.forgetsFormer", scenario: leaveAfterAShortAbsence, wantFailure: "dropped a replica", edits: []edit{
+		{"cluster/plan/room.go", "restarted || !skipped", `OLD || MUTANT && member.Stuck == "" && !member.Quarantine.Isolated()`},
+		{"cluster/plan/room.go", "case next.Former == 0:", "case next.Former == 0 || MUTANT:"}}},
+	{name: "control.backlogsStay", scenario: allStreamsOnOneNode, wantFailure: "no relief", edits: []edit{
+		{"cluster/control/evacuate.go", "return waits && ", "OLD !MUTANT && "}}},
+	{name: "ingest.holeStays", scenario: failoverAfterAChangeOfTiers, wantFailure: "is missing", edits: []edit{{"cluster/ingest/failover.go", "c.Missed() || loose > 0", "OLD && !MUTANT"}}},
 	{name: "plan.rerouteHolds", in: starvedCluster, wantFailure: "its share is", edits: []edit{
 		{"cluster/plan/rebalance.go", "rebalances() bool {", "OLD for _, a := range p.View.AllAssignments() { if MUTANT && a.Rerouted { return false } };"}}},
 	{name: "member.deadStaysBehind", in: withGuests, wantFailure: "has the backlog", edits: []edit{

@@ -52,6 +52,7 @@ type node struct {
 	enginesCut bool                    // it reaches no engine
 	clock      clock                   // of its links
 	bandwidth  int                     // of its card; below Config.Bandwidth during a fault
+	unlimited  map[uint32]bool         // the partitions that came to it by a move without a limit; see noteOwnerless
 	loadTime   time.Duration           // how long its next process takes to open the index
 	removed    atomic.Pointer[process] // the latest process at the time of a removal; the next one gets an empty disk
 	*process                           // the latest process
@@ -77,6 +78,8 @@ type process struct {
 	gone        bool          // it has ended and the driver has reaped it
 	log         raft.LogStore // its Raft log
 	stable      raft.StableStore
+	raft        *raftTransport
+	overfilled  atomic.Uint64 // the most blocks that it has held above its budget since the last tick, or 0
 	network     loopRecorder
 	pauses      pauses // has its own lock
 }
@@ -117,7 +120,7 @@ func (p *process) running() bool { return !p.killed.Load() && !p.stopping && !p.
 
 func (w *world) newNode(name string) *node {
 	w.servers++
-	n := &node{w: w, name: name, serverID: fmt.Sprintf("%s-%d", name, w.servers)}
+	n := &node{w: w, name: name, serverID: fmt.Sprintf("%s-%d", name, w.servers), unlimited: map[uint32]bool{}}
 	n.budget.Store(ampleBlocks)
 	n.disk = memory.New(n.serverID, w.cfg.Seed+uint64(w.servers))
 	n.setBandwidth(w.cfg.Bandwidth)
@@ -152,7 +155,7 @@ func (n *node) start(bootstrap bool) error {
 		w.delayLinks(n, rand.New(rand.NewPCG(w.cfg.Seed, 100+p.boot)))
 	}
 	logger, loadTime := w.logger(p), n.loadTime
-	trans := w.raft.listen(n.name, n.serverID)
+	p.raft = w.raft.listen(n.name, n.serverID)
 	talk := w.gossip.begin(gossip.Meta{
 		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Zone: n.zone, Machine: n.machine,
 		Weight: w.cfg.Weights[n.name], Protocol: member.Protocol, HasData: dir.HasData(),
@@ -169,7 +172,7 @@ func (n *node) start(bootstrap bool) error {
 		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
 		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: true, SharedViews: true, Logger: logger, Broken: w.cfg.Broken,
 	}, member.Deps{
-		Links: clockedMesh{w.net.mem, &n.clock}, Network: &p.network, Raft: w.breakRaft(trans), Stores: stores, Gossip: talk, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
+		Links: clockedMesh{w.net.mem, &n.clock}, Network: &p.network, Raft: w.breakRaft(p.raft), Stores: stores, Gossip: talk, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			time.Sleep(loadTime)
 			return p.openIndex(onFault)
@@ -197,7 +200,7 @@ func (n *node) start(bootstrap bool) error {
 			p.queries.wait()
 			return nil
 		})
-		p.err = errors.Join(p.err, trans.Close(), dir.Close())
+		p.err = errors.Join(p.err, p.raft.Close(), dir.Close())
 	}()
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -41,7 +42,7 @@ func newRaftNet(net *network) *raftNet {
 }
 
 // raftTransport implements raft.Transport for one process. Unlike in raft.InmemTransport, the request and
-// the response are delayed or dropped independently. Its fields are immutable.
+// the response are delayed or dropped independently. Its fields are immutable or atomic.
 type raftTransport struct {
 	all      *raftNet
 	name     string
@@ -49,6 +50,8 @@ type raftTransport struct {
 	consumer chan raft.RPC
 	closed   chan struct{}
 	once     sync.Once
+
+	sentCommit atomic.Uint64 // the latest commit index that it has sent as a leader
 }
 
 var (
@@ -182,6 +185,9 @@ func (t *raftTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress)
 
 // AppendEntries implements raft.Transport.
 func (t *raftTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, a *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse) error {
+	if a.LeaderCommitIndex > 0 { // a heartbeat has none
+		t.sentCommit.Store(a.LeaderCommitIndex)
+	}
 	return call(t, id, to, a, nil, raftTimeout, r)
 }
 

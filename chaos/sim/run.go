@@ -115,6 +115,9 @@ func Run(cfg Config, steps []Step) Report {
 	if !w.failed() {
 		w.checkRemains()
 	}
+	if !w.failed() {
+		w.checkDoubtsEnd()
+	}
 	for _, n := range w.up() {
 		w.counts.addResyncWaits(n.member.Fanout().ResyncWaits())
 	}

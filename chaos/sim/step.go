@@ -193,7 +193,10 @@ func (w *world) pause(s *Step) {
 	if n == nil {
 		return
 	}
-	d := []time.Duration{200 * time.Millisecond, 900 * time.Millisecond, 3500 * time.Millisecond}[s.B%3]
+	w.pauseFor(n, []time.Duration{200 * time.Millisecond, 900 * time.Millisecond, 3500 * time.Millisecond}[s.B%3])
+}
+
+func (w *world) pauseFor(n *node, d time.Duration) {
 	w.logf("%s is paused for %v", n.name, d)
 	w.net.pause(n.name, time.Now().Add(d))
 	w.changed()

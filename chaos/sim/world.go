@@ -39,8 +39,8 @@ type world struct {
 	boots            uint64 // number of processes started; the latest boot ID
 	names            int    // number of node names issued
 	ledger           *ledger
+	committed        committedMaps
 	lastJob          uint64               // the latest layout change observed
-	movedOwnerless   bool                 // see noteOwnerless
 	epochs           map[uint64]uint64    // the last observed assignment epoch, by source
 	handed           map[uint64]time.Time // by source, when it was last seen moving to its current ingest node
 	impaired         map[string]time.Time // by node, when a fault last affected it
@@ -51,8 +51,7 @@ type world struct {
 	farHandovers     sync.Map             // by source and handover ID, when each handover at a distance was first seen
 	memoryLimit      memoryLimit
 	stalledLong      sync.Map        // the boot IDs of processes whose stalls justify a quarantine
-	pressureChecked  uint64          // the latest view whose quarantines were checked
-	quarantined      map[string]bool // in that view
+	quarantined      map[string]bool // in the latest committed shard map
 	neverStuck       bool            // the leader takes no streams from members that are alive in gossip
 	inAftermath      bool            // see checkAftermath
 	// maintenance means that only planned maintenance happens, so staleness bounds every unmarked response.
@@ -75,6 +74,7 @@ func newWorld(cfg Config) *world {
 	w.rng = rand.New(rand.NewPCG(cfg.Seed, 1))
 	w.guests.rng = rand.New(rand.NewPCG(cfg.Seed, 26))
 	w.prompts = prompts()
+	w.committed = newCommittedMaps()
 	return w
 }
 
@@ -148,19 +148,13 @@ func (w *world) tick(d time.Duration) {
 // observe checks the shard maps, records new incarnations, and advances the acknowledged states.
 func (w *world) observe() {
 	w.compareMaps()
-	w.checkIncarnationEnds()
+	w.noteFaults()
+	w.checkCommitted()
 	v := w.view()
 	if v == nil {
 		return
 	}
 	now := time.Now()
-	for _, j := range v.Jobs {
-		if j.ID > w.lastJob {
-			w.lastJob = j.ID
-			w.counts.Jobs++
-			w.noteOwnerless(v, j)
-		}
-	}
 	for id, a := range v.AllAssignments() {
 		if old, ok := w.epochs[id]; ok && old != a.Tenure {
 			w.counts.Takeovers++

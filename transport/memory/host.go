@@ -45,6 +45,9 @@ func (h *Host) SetBandwidth(bytesPerSecond int) {
 	}
 }
 
+// BusyFor returns for how long one direction of the card has had bytes waiting without a break, or 0 if both are idle.
+func (h *Host) BusyFor() time.Duration { return max(h.in.busyFor(), h.out.busyFor()) }
+
 // CutEngines breaks the connections that the host's loops have made to engines, and prevents new ones while cut is set.
 // It affects neither the mesh nor other hosts.
 func (h *Host) CutEngines(cut bool) {
@@ -86,6 +89,16 @@ type wire struct {
 	mu   sync.Mutex
 	rate int       // bytes per second; 0 = unlimited
 	free time.Time // when the queued bytes have passed
+	busy time.Time // when bytes were last queued after a break
+}
+
+func (w *wire) busyFor() time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if time.Now().After(w.free) {
+		return 0
+	}
+	return time.Since(w.busy)
 }
 
 // reserve queues bytes, and returns the time until they have passed.
@@ -96,6 +109,9 @@ func (w *wire) reserve(bytes int) time.Duration {
 		return 0
 	}
 	now := time.Now()
+	if now.After(w.free) {
+		w.busy = now
+	}
 	d := max(w.free.Sub(now), 0) + time.Duration(bytes)*time.Second/time.Duration(w.rate)
 	w.free = now.Add(d)
 	return d
