@@ -219,13 +219,16 @@ func (o *once) response(t testing.TB) []byte {
 
 // BenchmarkFleet measures the router and the index, without a network, for 2,000 workers that share a prefix.
 func BenchmarkFleet(b *testing.B) {
-	for _, kind := range append(slices.Clip(fleetKinds), fleetKind{name: "scattered", scattered: true}) {
+	for _, kind := range append(slices.Clip(fleetKinds), fleetKind{name: "scattered", scattered: true}, fleetKind{name: "doubts"}) {
 		b.Run(kind.name, func(b *testing.B) {
 			f := newFleet(b, kind, 2000)
+			if kind.name == "doubts" {
+				f.setDoubts(b, f.view.Workers(), catalog.DoubtMissedStores)
+			}
 			r := f.router(b)
 			for _, form := range queryForms {
 				b.Run(form.name, func(b *testing.B) {
-					o := f.query(b, r, form)
+					o := f.query(b, r, askingForDoubts(form))
 					if scores, err := api.ParseCompactScores(o.response(b), nil); form.accept != "" && err == nil {
 						o.req.Header.Set(api.RankTableHeader, strconv.FormatUint(scores.Table.ID, 10))
 					}
