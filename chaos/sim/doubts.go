@@ -37,3 +37,12 @@ func (w *world) requireOnlyDoubts(allowed catalog.Doubts, although string) {
 		return ""
 	})
 }
+
+// doubts returns what the process's responses say about an engine.
+func (p *process) doubts(e *engine) catalog.Doubts {
+	worker, ok := p.member.Node().View().Catalog.Worker(e.id)
+	if !ok {
+		return 0
+	}
+	return p.member.UncommittedDoubts().Doubts(worker.Group, &worker.Ranks[0])
+}

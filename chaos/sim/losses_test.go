@@ -91,12 +91,3 @@ func TestDoubtSurvivesRestarts(t *testing.T) {
 		w.check(differs(0)())
 	})
 }
-
-// doubts returns what the process's responses say about an engine.
-func (p *process) doubts(e *engine) catalog.Doubts {
-	worker, ok := p.member.Node().View().Catalog.Worker(e.id)
-	if !ok {
-		return 0
-	}
-	return p.member.UncommittedDoubts().Doubts(worker.Group, &worker.Ranks[0])
-}
