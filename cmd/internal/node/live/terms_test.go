@@ -41,3 +41,10 @@ func TestSilenceIsTheLeastUrgentWarning(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestRemarksEndWithTheDoubts(t *testing.T) {
+	l := api.Listener{Status: "active", Warnings: []string{"idle"}, Doubts: []api.Doubt{{Reason: "behind", TooLow: true, TooHigh: true, Text: "it is paused"}}}
+	if got, want := strings.Join(Remarks(l), "; "), "idle; score may be too low or too high (behind): it is paused"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
