@@ -65,8 +65,9 @@ var patches = []patch{
 	{"runtime/sema.go", "func internal_sync_nanotime() int64 {", "OLD if replaying() { return 1 }", 1},
 	{"runtime/mgcscavenge.go", "func (s *scavengerState) wake() {", "OLD if replay.active { return }", 1},
 
-	// The turn of the global run queue.
-	{"runtime/proc.go", "func execute(gp *g, inheritTime bool) {", "OLD if gp.bubble != nil { replay.switches++ }", 1},
+	// The count of switches, and with it the turn of the global run queue. The bubble's root does not count: it also
+	// wakes for stopped timers, and heap addresses decide when those are removed.
+	{"runtime/proc.go", "func execute(gp *g, inheritTime bool) {", "OLD if gp.bubble != nil && gp != gp.bubble.root { replay.switches++ }", 1},
 	{"runtime/proc.go", "pp.schedtick%61 == 0", "replayTick(pp)%61 == 0", 1},
 }
 
