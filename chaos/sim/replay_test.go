@@ -24,7 +24,7 @@ type digests struct{ outcome, log string }
 func traces(t *testing.T, program string, args ...string) map[familySeed]digests {
 	out, err := exec.CommandContext(t.Context(), program, append(args, "-sim.trace", "-sim.shrink=0")...).Output()
 	if err != nil {
-		t.Errorf("%s: %v\n%s", args, err, out)
+		t.Errorf("%s: %v\n%s", args, err, traceLine.ReplaceAll(out, nil))
 	}
 	all := map[familySeed]digests{}
 	for _, m := range traceLine.FindAllStringSubmatch(string(out), -1) {

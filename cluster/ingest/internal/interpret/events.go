@@ -164,6 +164,7 @@ func (sl *Slot) event(ev *engine.Event, b *batchState) {
 		sl.store(ev, b)
 	default:
 		before := sl.N.Dropped
+		sl.sparse.exclude(ev.Hashes)
 		sl.remove(ev, b)
 		sl.Doubts.NoteEvicted(ev.Tier, sl.N.Dropped-before)
 	}

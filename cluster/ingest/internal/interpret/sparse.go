@@ -39,13 +39,25 @@ func (c *sparseChunks) observe(ev *engine.Event, mapped int, now time.Time) {
 				c.named |= 1 << i
 			}
 		}
-	case lower || !c.hashOnly || c.found:
+	case lower:
+		c.exclude(ev.Hashes)
+	case !c.hashOnly || c.found:
 	case c.named != 0 && c.gap():
 		c.found = true
 	case mapped == len(ev.Hashes) && mapped >= minSample && (c.named != 0 || now.Sub(c.taken) > sampleLifetime):
 		c.sample = append(c.sample[:0], ev.Hashes[:min(mapped, sampleBlocks)]...)
 		c.named = 0
 		c.taken = now
+	}
+}
+
+// exclude drops the sample if it has one of the blocks. They were removed, or stored with their tokens, so the tier
+// may skip them without any chunks.
+func (c *sparseChunks) exclude(hashes []uint64) {
+	sampled := func(h uint64) bool { return slices.Contains(c.sample, h) }
+	if len(c.sample) > 0 && slices.ContainsFunc(hashes, sampled) {
+		c.sample = c.sample[:0]
+		c.named = 0
 	}
 }
 
