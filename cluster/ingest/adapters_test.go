@@ -60,7 +60,6 @@ func TestAdapterFromAnotherPath(t *testing.T) {
 		"unloaded, same prompt":    {1, 2, "ab", false, 0},
 		"unloaded, another prompt": {1, 2, "mn", false, catalog.DoubtAdapterReloaded},
 		"in place":                 {1, 1, "ab", false, catalog.DoubtAdapterReloaded},
-		"without numbers":          {0, 0, "ab", false, catalog.DoubtAdapterReloaded},
 		"after a failover":         {1, 2, "ab", true, catalog.DoubtAdapterReloaded},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -104,6 +103,62 @@ func TestAdapterFromTheSamePath(t *testing.T) {
 			e.publish(batch(again.store("abcd", "e")))
 			w.wantUnder("sql", map[string]int{"abcde": 5, "mn": 2})
 		})
+	})
+}
+
+// SGLang sends no numbers. It ends an adapter's requests before it unloads it, but may still offload their pages.
+func TestAdapterWithoutNumbersFromAnotherPath(t *testing.T) {
+	old, current := weights{"sql", "/v1", 0}, weights{"sql", "/v2", 0}
+	runAdapters(t, old, func(w *world, _ *fakeOwners, e *mockEngine) {
+		e.publish(batch(current.store("", "mn"), current.store("", "ab")))
+		w.wantDoubts("after the reload", catalog.DoubtAdapterReloaded)
+		w.wantUnder("sql", map[string]int{"abcd": 2, "xy": 0})
+
+		e.publish(batch(current.store("ab", "e"), current.store("mn", "o")))
+		w.wantUnder("sql", map[string]int{"abcd": 2, "abe": 3, "mno": 3, "xy": 0})
+
+		w.replaceCache(e, "")
+		w.replaceCache(e, "")
+		w.wantDoubts("after the cache was replaced", 0)
+
+		e.publish(batch(on("CPU", old.store("", "xy"))))
+		equal(t, "blocks in host memory", w.source("w1").Ranks[0].Translator.Held[1], 0)
+	})
+}
+
+// SGLang hashes an adapter's extra_key without publishing it, so a second key looks like a reload.
+func TestConversationsOutliveASecondExtraKey(t *testing.T) {
+	first, second := weights{"sql", "key1", 0}, weights{"sql", "key2", 0}
+	runAdapters(t, first, func(w *world, _ *fakeOwners, e *mockEngine) {
+		e.publish(batch(second.store("", "am")))
+		w.wantDoubts("after the second key", catalog.DoubtAdapterReloaded)
+		e.publish(batch(first.store("abcd", "e"), first.store("xy", "z"), second.store("am", "n")))
+		w.wantUnder("sql", map[string]int{"abcde": 5, "xyz": 3, "amn": 3})
+	})
+}
+
+// This vLLM publishes neither salts nor images, and its hashes do not cover an adapter's path.
+func TestOlderVLLMKeepsItsAdapterBlocks(t *testing.T) {
+	runDoubts(t, nil, func(w *world) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		plain, salted, again := weights{"sql", "", 1}, weights{"sql", "salt", 1}, weights{"sql", "", 2}
+		for _, ev := range []encode.Event{plain.store("", "abcd"), salted.store("", "ax"), again.store("", "mn")} {
+			e.publish(encode.Append(nil, encode.VLLM013, &encode.Batch{Time: stamp(), Events: []encode.Event{ev}}))
+		}
+		w.wantUnder("sql", map[string]int{"abcd": 4, "mn": 2})
+		w.wantDoubts("nothing was dropped", 0)
+	})
+}
+
+// Each front end of an engine numbers the adapters by itself.
+func TestLowerAdapterNumberStaysInUse(t *testing.T) {
+	lower, higher := weights{"sql", "/v1", 1}, weights{"sql", "/v1", 2}
+	runAdapters(t, lower, func(w *world, _ *fakeOwners, e *mockEngine) {
+		e.publish(batch(higher.store("", "mn")))
+		w.wait(10 * time.Minute)
+		e.publish(batch(lower.store("", "op"), lower.store("mn", "q"), higher.store("", "rs")))
+		w.wantUnder("sql", map[string]int{"op": 2, "mnq": 3, "rs": 2})
 	})
 }
 

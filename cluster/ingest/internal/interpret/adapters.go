@@ -18,20 +18,26 @@ import (
 //     valid if the path is the same, which a store that continues one of them proves.
 //
 // Either sign discards the adapter's blocks. Unless both occur together, the worker is in doubt.
+//
+// SGLang sends no lora_id, and a second extra_key gives the first sign too. But it ends an adapter's requests before it
+// unloads it, so each later store of the device is valid, and heals its prefix.
 
 const (
 	// maxAdapters limits the names that a slot remembers.
 	maxAdapters = 1 << 12
 	// oldRequestsFor is how long requests that began before a reload are expected to store blocks.
 	oldRequestsFor = 5 * time.Minute
+	// salvageGap limits the dumps for an adapter whose first sign recurs with every new extra_key.
+	salvageGap = 5 * time.Second
 )
 
 // adapter is what the stores have shown of one name.
 type adapter struct {
-	id        int64           // the highest lora_id; 0 = the engine sends none
-	oldID     int64           // the highest one whose blocks were discarded
-	oldRoots  map[uint64]bool // the first blocks that were discarded without a new lora_id
-	inPlaceAt time.Time       // when that was
+	id         int64           // the highest lora_id; 0 = the engine sends none
+	oldID      int64           // the highest one whose blocks were discarded
+	oldRoots   map[uint64]bool // the first blocks that were discarded without a new lora_id
+	signAt     time.Time       // of the latest sign
+	salvagedAt time.Time       // of the latest salvage without a lora_id
 }
 
 // admitAdapter looks for a reload in a store, and returns false if the store belongs to weights that were replaced.
@@ -40,17 +46,26 @@ func (sl *Slot) admitAdapter(ev *engine.Event, st *translate.Store, now time.Tim
 		return true
 	}
 	a := sl.adapterOf(ev)
+	newRequest := ev.Tier == indexer.Device && !ev.HasParent && now.Sub(a.signAt) >= oldRequestsFor
+	if newRequest && ev.LoraID > 0 && ev.LoraID <= a.oldID { // another front end uses that number
+		a.oldID = 0
+		sl.Doubts.Raise(catalog.DoubtAdapterReloaded, indexer.AllTiers.Mask())
+	}
 	switch {
 	case ev.LoraID > 0 && ev.LoraID <= a.oldID:
 		return false
 	case a.oldRoots != nil && ev.LoraID <= a.id && sl.continuesOldRequest(a, ev, now):
 		sl.Doubts.Raise(catalog.DoubtAdapterReloaded, ev.Tier.Mask())
 		return false
-	case ev.Tier == indexer.Device:
+	case ev.Tier == indexer.Device && mayHashPath(ev):
 		sl.findReload(a, ev, st, now)
 	}
 	return true
 }
+
+// mayHashPath is false for a vLLM that names no cache groups. It reuses an adapter's blocks after any reload, and may
+// omit salts and images, which also change hashes.
+func mayHashPath(ev *engine.Event) bool { return ev.LoraID == 0 || ev.Group >= 0 }
 
 func (sl *Slot) adapterOf(ev *engine.Event) *adapter {
 	a := sl.adapters[ev.LoraName]
@@ -67,7 +82,10 @@ func (sl *Slot) adapterOf(ev *engine.Event) *adapter {
 // continuesOldRequest reports whether a store may have the weights from before a reload that kept the lora_id. Later
 // on, the same store of the device more likely means that the name is back at its old path.
 func (sl *Slot) continuesOldRequest(a *adapter, ev *engine.Event, now time.Time) bool {
-	recent := now.Sub(a.inPlaceAt) < oldRequestsFor
+	if ev.LoraID == 0 && ev.Tier == indexer.Device {
+		return false
+	}
+	recent := now.Sub(a.signAt) < oldRequestsFor
 	if ev.HasParent {
 		return recent && sl.Tr.Lookup(ev.Parent) == translate.HashUnknown
 	}
@@ -82,26 +100,30 @@ func (sl *Slot) findReload(a *adapter, ev *engine.Event, st *translate.Store, no
 	if !newHash && (!newID || sl.reusesBlock(ev)) {
 		return
 	}
-	if newHash && !newID && sl.Heal.FinishDiscard(ev.LoraName) {
+	if newHash && !newID && ev.LoraID > 0 && sl.Heal.FinishDiscard(ev.LoraName) {
 		return // the new lora_id came first, and this is the proof
 	}
 	blocks, roots := sl.Tr.AdapterBlocks(ev.LoraName)
 	if newID {
 		*a = adapter{id: a.id, oldID: a.id - 1}
 	} else {
-		a.inPlaceAt = now
 		a.oldRoots = make(map[uint64]bool, len(roots))
 		for _, h := range roots {
 			a.oldRoots[h] = true
 		}
 	}
+	a.signAt = now
 	if len(blocks) > 0 && !(newHash && newID) {
 		sl.Doubts.Raise(catalog.DoubtAdapterReloaded, indexer.AllTiers.Mask())
 	}
-	if newHash {
-		sl.Heal.Discard(blocks)
-	} else {
+	switch {
+	case !newHash:
 		sl.Heal.DiscardUnproved(ev.LoraName, blocks, now)
+	case ev.LoraID == 0 && now.Sub(a.salvagedAt) >= salvageGap:
+		a.salvagedAt = now
+		sl.Heal.DiscardUnproved(ev.LoraName, blocks, now)
+	default:
+		sl.Heal.Discard(blocks)
 	}
 }
 
