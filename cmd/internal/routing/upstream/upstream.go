@@ -269,20 +269,31 @@ func (e *Engine) checkHealth() error {
 	return err
 }
 
+// sleepTimeoutDivisor shortens the probe timeout for /is_sleeping. That route waits for the engine's
+// step, so only a busy engine is slow to respond, and a request may be waiting for the probe.
+const sleepTimeoutDivisor = 16
+
 var errSleeping = errors.New("the engine sleeps; wake it with POST /wake_up")
 
 // checkAwake fails while the engine sleeps. Afterwards it has the engine run a step, which publishes
-// that its cache is empty. Only the engine's own word takes it out of service.
+// that its cache is empty. Only the engine's own word takes it out of service, or brings it back.
 func (e *Engine) checkAwake() error {
 	if !e.Dialect().Has(dialect.MaySleep) || e.neverSleeps.Load() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(e.Context, e.cfg.ProbeTimeout)
+	timeout := e.cfg.ProbeTimeout
+	if !e.slept.Load() {
+		timeout /= sleepTimeoutDivisor
+	}
+	ctx, cancel := context.WithTimeout(e.Context, timeout)
 	defer cancel()
 	sleeping, maySleep, err := e.API(e.cfg.Authorization).Sleeping(ctx)
 	switch {
+	case Unhealthy(err) && e.slept.Load(): // it is waking, or its ranks disagree
+		return errSleeping
 	case Unhealthy(err):
 	case !maySleep:
+		e.slept.Store(false)
 		e.neverSleeps.Store(true)
 	case sleeping:
 		e.slept.Store(true)
