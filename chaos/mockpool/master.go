@@ -243,11 +243,18 @@ func (m *Master) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (m *Master) metrics() []string {
+	silent := 0
+	for _, suspected := range m.suspected {
+		if suspected {
+			silent++
+		}
+	}
 	lines := []string{
 		"# TYPE master_evicted_key_count counter",
 		fmt.Sprint("master_evicted_key_count ", m.evicted),
 		fmt.Sprint("master_client_liveness_suspected_transitions_total ", m.suspicions),
 		fmt.Sprint("master_client_liveness_recoveries_total ", m.recoveries),
+		fmt.Sprint("master_client_liveness_suspected_clients ", silent),
 	}
 	if len(m.tenants) == 1 && m.tenants["default"] { // as without --enable_multi_tenants
 		return lines

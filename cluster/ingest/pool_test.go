@@ -277,9 +277,14 @@ func TestPoolWithoutAType(t *testing.T) {
 }
 
 func TestPoolTiers(t *testing.T) {
+	t.Run("registered parts", func(t *testing.T) { testPoolTiers(t, 2) })
+	t.Run("defaults", func(t *testing.T) { testPoolTiers(t, 0) })
+}
+
+func testPoolTiers(t *testing.T, parts uint32) {
 	runPool(t, func(w *poolWorld) {
 		w.hosts.Delete(masterHost)
-		w.registerPool(catalog.Registration{PoolParts: 2})
+		w.registerPool(catalog.Registration{PoolParts: parts})
 		keys := vllmWriter("m", 2).Keys(tokens("a"))
 		for _, step := range []struct {
 			event, medium string
@@ -294,6 +299,10 @@ func TestPoolTiers(t *testing.T) {
 		} {
 			w.socket.publish(mockpool.Batch(step.event, step.medium, step.keys...))
 			w.wantPooled(step.event+" in "+step.medium, "a", step.cpu)
+			if parts == 0 && step.disk == 0 { // the second rank has no object left
+				equal(t, "doubt", w.doubts()&catalog.DoubtPoolAmbiguous, catalog.DoubtPoolAmbiguous)
+				continue
+			}
 			equal(t, "down to disk", w.tier("a", indexer.Disk), step.disk)
 		}
 	})

@@ -220,6 +220,12 @@ func TestTenantIsInDoubtAfterASilentLoss(t *testing.T) {
 				lose(w)
 				w.wantSettled("lost", catalog.DoubtPoolUnlisted)
 				w.wantWarning(`tenant "chat"`)
+				if name == "dead client" {
+					equal(t, "before a store", w.tier("pppp", indexer.Host), 0)
+					w.master.Put(writer.Blocks(tokens("pppq"))[3]...)
+					w.wantPooled("after a store", "pppq", 4)
+					equal(t, "the lost block", w.tier("pppp", indexer.Host), 3)
+				}
 				equal(t, "the remainder", w.tier("ppp", indexer.Host), 3)
 				w.master.Clear("chat")
 				w.wantSettled("cleared", 0)
@@ -239,6 +245,65 @@ func TestTenantIsInDoubtAfterASilentLoss(t *testing.T) {
 			w.wantSettled("the master reports no bytes", 0)
 			w.wantPooled("gone", "qq", 0)
 		})
+	})
+}
+
+// The master hides a dead client's objects, and removes its segment 20 s later. Only then can engines store them again.
+func TestTenantsBlocksCountAgainBelowAStore(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		writer := inTenant("chat", vllmWriter("m", 2))
+		w.registerPool(reloaded)
+		w.put(writer, "ssPP", "ssQQ")
+		lost := []string{writer.Blocks(tokens("ssPP"))[2][1], writer.Blocks(tokens("ssQQ"))[2][0]}
+		w.master.PutIn("second", lost...)
+		w.wantPooled("stored", "ssPP", 4)
+		w.wantPooled("stored", "ssQQ", 4)
+		w.wantSettled("stored", 0)
+
+		w.master.Suspect("second", true)
+		w.wantSettled("silent", catalog.DoubtPoolUnlisted)
+		w.wantPooled("silent", "ssPP", 0)
+		w.master.Put(writer.Blocks(tokens("ssPPP"))[4]...)
+		w.wantPooled("a turn that cannot replace the object", "ssPPP", 0)
+		equal(t, "unresolved blocks, which would raise a problem", w.rank("w1", 0).Unresolved, 0)
+
+		w.master.Unmount("second")
+		w.wantSettled("expired", catalog.DoubtPoolUnlisted)
+		w.wantPooled("expired", "ssPPP", 0)
+		w.master.Put(append(writer.Blocks(tokens("ssPPPP"))[5], lost[0])...)
+		w.wantPooled("the next turn", "ssPPPP", 6)
+		w.wantPooled("the other conversation", "ssQQ", 2)
+	})
+}
+
+func TestNewTenantIsInDoubtWhileAClientIsSilent(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		w.registerPool(reloaded)
+		w.master.PutIn("second", vllmWriter("m", 1).Keys(tokens("x"))...)
+		w.wait(grace)
+		w.master.Suspect("second", true)
+		w.wantSettled("silent", 0)
+		w.put(inTenant("chat", vllmWriter("m", 1)), "pp")
+		w.wantSettled("stored", catalog.DoubtPoolUnlisted)
+	})
+}
+
+// Without the last rank's objects, the pool looks like that of an engine with fewer ranks.
+func TestPoolIsInDoubtAfterARankHasVanished(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		writer := vllmWriter("m", 2)
+		w.registerPool(reloaded)
+		for _, block := range writer.Blocks(tokens("abcd")) {
+			w.master.Put(block[0])
+			w.master.PutIn("second", block[1])
+		}
+		w.wantPooled("stored", "abcd", 4)
+		w.wantSettled("stored", 0)
+		w.master.Unmount("second")
+		w.wantSettled("vanished", catalog.DoubtPoolAmbiguous)
+		w.put(writer, "abcd")
+		w.wantSettled("stored again", 0)
+		w.wantPooled("stored again", "abcd", 4)
 	})
 }
 
@@ -505,7 +570,7 @@ func (w *poolWorld) settledScores(p *poolPresent) (scores []int, doubts catalog.
 
 func TestPoolScoresDependOnlyOnThePresent(t *testing.T) {
 	const histories = 24
-	credited, compared := 0, 0
+	credited := 0
 	for seed := range uint64(histories) {
 		var present *poolPresent
 		var got []int
@@ -516,9 +581,6 @@ func TestPoolScoresDependOnlyOnThePresent(t *testing.T) {
 			got, doubts = w.settledScores(present)
 			lacksTenant = strings.Contains(strings.Join(w.source("w1").Ranks[0].Warnings, ""), "before their name fitted")
 		})
-		if lacksTenant && doubts&catalog.DoubtPoolKeys != 0 { // no list has them, so a fresh node would lack them too
-			continue
-		}
 		runPool(t, func(w *poolWorld) {
 			w.restore(present)
 			want, wantDoubts := w.settledScores(present)
@@ -528,14 +590,18 @@ func TestPoolScoresDependOnlyOnThePresent(t *testing.T) {
 					got[i] = min(got[i], want[i])
 				}
 			}
+			if lacksTenant && doubts&catalog.DoubtPoolKeys != 0 { // no list has the skipped objects, so scores may be lower
+				for i := range want {
+					want[i] = min(got[i], want[i])
+				}
+			}
 			if !slices.Equal(got, want) || doubts&catalog.DoubtPoolName != wantDoubts&catalog.DoubtPoolName {
 				t.Errorf("seed %d: scores %v with doubts %q, but %v with %q at a fresh node", seed, got, doubts, want, wantDoubts)
 			}
 		})
-		compared++
 		credited += min(1, slices.Max(got))
 	}
-	if compared < histories*9/10 || credited < histories/3 {
-		t.Errorf("only %d histories were compared, and %d of them gave credit", compared, credited)
+	if credited < histories/3 {
+		t.Errorf("only %d histories gave credit", credited)
 	}
 }

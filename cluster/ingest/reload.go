@@ -63,6 +63,7 @@ type reload struct {
 
 	due    bool // events may have been missed since the latest list was requested
 	stale  bool // the claims may include blocks that left the pool meanwhile
+	left   bool // a client may have taken objects away since the latest list
 	stage  reloadStage
 	marked bool // the stages repair a loss, and are no routine refresh
 	failed bool // the list is incomplete
@@ -255,6 +256,7 @@ func (r *reload) onState(state pool.State, err error, received uint64) {
 	case r.identity == mistaken:
 	case state.ClientsChanged(r.state):
 		s.lastNote = s.message("a client of the pool has left, fallen silent or recovered; the pool's keys are reloaded")
+		r.left = true
 		r.keepBlocks()
 	case silent && expected > r.listed.Published && expected > r.sl.stream.Cursor.Seq:
 		s.n.Gaps++
@@ -309,6 +311,10 @@ func (r *reload) onList(state pool.State, err error, repairs bool) {
 	if err == nil {
 		unannounced := r.evictions != noEvictions || state.Evicted != r.state.Evicted || state.ClientsChanged(r.state)
 		sl.pool.inv.EndListing(state, repairs || unannounced)
+		if r.left || r.state.Segments != nil && state.ClientsChanged(r.state) {
+			sl.pool.inv.SuspectUnlisted()
+		}
+		r.left = false
 		r.failures = 0
 		r.marked = repairs
 		r.state = state

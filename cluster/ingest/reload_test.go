@@ -236,7 +236,7 @@ func TestPoolStaysWithinItsMemory(t *testing.T) {
 
 // The engine's own lookup is the oracle: an unmarked score never exceeds it, and equals it after a query.
 func TestPoolUnderRandomFaults(t *testing.T) {
-	for seed := range uint64(12) {
+	for seed := range uint64(16) {
 		runPool(t, func(w *poolWorld) {
 			rnd := rand.New(rand.NewPCG(seed, 1))
 			ours, theirs := vllmWriter("m", 2), vllmWriter("other", 2)
@@ -261,12 +261,9 @@ func TestPoolUnderRandomFaults(t *testing.T) {
 			}
 			w.master.OnList = func() { time.Sleep(700 * time.Millisecond) }
 			w.master.Put(ours.Keys(tokens("a"))...)
-			// Only the registration or an object shows that a rank exists.
 			r := reloaded
-			if seed%4 < 2 {
+			if seed >= 12 {
 				r.PoolParts = uint32(len(ours.Keys(tokens("a"))))
-			} else {
-				w.master.Put(ours.Keys(tokens("z"))...)
 			}
 			w.registerPool(r)
 			exact := 0
@@ -283,7 +280,9 @@ func TestPoolUnderRandomFaults(t *testing.T) {
 				change()
 				p := path()
 				w.query(Prompt{Tokens: tokens(p)})
-				if w.standing() != catalog.Current {
+				// While a rank has no object, only the registration shows that it exists.
+				lacksRank := r.PoolParts == 0 && w.doubts()&catalog.DoubtPoolAmbiguous != 0
+				if w.standing() != catalog.Current || lacksRank {
 					continue
 				}
 				exact++

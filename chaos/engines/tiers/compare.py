@@ -31,7 +31,6 @@ class Score:
     tokens: int
     too_low: bool
     too_high: bool
-    unlisted: bool  # the master does not tell which objects it has lost
 
 
 class Observer:
@@ -65,8 +64,7 @@ class Observer:
             doubts = [d for d in response.get("doubts", []) if d.get("all") or engine.scored in d["instances"]]
             self.doubts[self.phase, engine.model].update(doubt["reason"] for doubt in doubts)
             too_low, too_high = (any(doubt.get(direction) for doubt in doubts) for direction in ("too_low", "too_high"))
-            unlisted = any(doubt["reason"] == "pool_unlisted" for doubt in doubts)
-            return Score(int(response["instances"].get(engine.scored, {}).get("cpu", 0)), too_low, too_high, unlisted)
+            return Score(int(response["instances"].get(engine.scored, {}).get("cpu", 0)), too_low, too_high)
 
         return {engine.model: score(engine) for engine in self.setup.engines}
 
@@ -82,8 +80,6 @@ class Observer:
             counts["unmarked"] += score < truth.score and not response.too_low or score > truth.score and not response.too_high
             if score == truth.score:
                 counts["exact"] += 1
-            elif self.setup.changes and response.unlisted and score > truth.score:
-                counts["unannounced"] += 1
             elif self.setup.changes:
                 counts["high" if score > truth.score else "low"] += 1
             elif score > truth.score:

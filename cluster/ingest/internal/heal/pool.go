@@ -246,6 +246,7 @@ func (c *poolClaim) claimChain() (left []uint64) {
 	if len(left) < len(chain.Engines) { // a survey has claimed them, and does not show the scheme
 		c.scheme |= chain.Scheme
 	}
+	p.Vouch(left)
 	if len(left) > 0 && p.Tiers(left[0]) != 0 {
 		if !c.open {
 			c.open = true

@@ -35,6 +35,7 @@ type Inventory struct {
 
 	listing  listing
 	unsure   map[string]bool // tenants that the master does not list, and whose objects may have changed unseen
+	hidden   bool            // the master hides a silent client's objects, and engines cannot replace them
 	problems problems
 }
 
@@ -134,7 +135,7 @@ func (inv *Inventory) track(o Object, tier indexer.Tier) (Change, bool) {
 	number, key := inv.table.locate(o.Hash)
 	s := &inv.table.shards[number]
 	r := inv.table.writable(s, key, inv.columns.width())
-	mayDisplace := o.Fits() && (inv.Unlisted || p.of.tenant != DefaultTenant)
+	mayDisplace := o.Fits() && (inv.Unlisted || p.of.unlisted())
 	displaced := r == nil && mayDisplace && s.used > 0 && s.width == inv.columns.width()
 	if displaced {
 		inv.forgetNeighbor(s, key)
@@ -145,7 +146,15 @@ func (inv *Inventory) track(o Object, tier indexer.Tier) (Change, bool) {
 	}
 	before := inv.tiersOf(r)
 	inv.undecided = inv.undecided || p.count() == 0
+	if !inv.listing.open() { // an engine has stored it, and its other ranks follow
+		p.of.vanished = 0
+	} else if p.count() == 0 {
+		p.of.vanished = max(0, p.of.vanished-1)
+	}
 	p.add(r, tier)
+	if p.of.unlisted() {
+		p.of.setSuspect(r, inv.hidden)
+	}
 	if inv.listing.covers(number) {
 		r.set(p.confirmed)
 	}
@@ -196,6 +205,7 @@ func (inv *Inventory) Remove(o Object, tier indexer.Tier) Change {
 func (inv *Inventory) Clear(tier indexer.Tier) {
 	if tier == indexer.AllTiers {
 		inv.listing.unsettled = 0
+		inv.hidden = false
 	}
 	inv.drop(inv.parts, tier.Mask())
 	if inv.table.bytes == 0 {
@@ -245,6 +255,7 @@ func (inv *Inventory) drop(parts []*part, tiers indexer.TierMask) {
 		}
 		for _, p := range inv.parts {
 			clear(p.objects[:])
+			p.suspects = 0
 		}
 		return
 	}

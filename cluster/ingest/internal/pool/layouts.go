@@ -21,6 +21,8 @@ type layout struct {
 	fit        fit
 	parts      []*part // that have columns, sorted
 	overflowed bool    // a further part has no column
+	// vanished counts the parts that have lost their last object since the latest store. The engines may still need them.
+	vanished int
 	// skipped counts the objects that are not tracked, and recounted those since the open listing began.
 	skipped, recounted int
 }
@@ -143,13 +145,16 @@ func (inv *Inventory) admit(s *parsedStem) *part {
 	if s.part != nil {
 		return s.part
 	}
-	column, ok := inv.columns.take()
-	if !ok {
+	if inv.columns.available() < 2 {
 		s.of.overflowed = true
 		inv.undecided = true
 		return nil
 	}
-	s.part = &part{form: s.form, of: s.of, confirmed: column}
+	s.part = &part{form: s.form, of: s.of}
+	s.part.confirmed, _ = inv.columns.take()
+	if s.of.unlisted() {
+		s.part.suspect, _ = inv.columns.take()
+	}
 	s.of.insert(s.part)
 	inv.parts = append(inv.parts, s.part)
 	return s.part

@@ -20,6 +20,8 @@ type listing struct {
 	complete  bool // the whole list has arrived
 	// vacant has the tenants that the master does not list, and that had no object after the listing began.
 	vacant map[string]bool
+	// suspects means that the other objects of such tenants may have left with a client.
+	suspects bool
 	// full means that a removal could not be recorded, so the list must not add objects.
 	full             bool
 	unknown, refused int // keys in the list
@@ -91,12 +93,12 @@ func (inv *Inventory) listObject(o Object) bool {
 // EndListing records that the whole list has arrived. state preceded it. missed is true if objects may have come or gone
 // without an event. Settle must follow, also after an incomplete list.
 //
-// The master lists only the default tenant. The objects of the others are kept and doubted, because an engine never
-// stores again what the pool still has: without their first blocks, the pool would be useless to them.
+// The master lists only the default tenant. The objects of the others are kept and doubted.
 func (inv *Inventory) EndListing(state State, missed bool) {
 	l := &inv.listing
 	l.complete = true
 	l.vacant = map[string]bool{}
+	inv.hidden = state.Silent > 0
 	inv.problems.unknown = l.unknown
 	inv.problems.refused = l.refused
 	occupied := map[string]bool{}
@@ -120,14 +122,17 @@ func (inv *Inventory) EndListing(state State, missed bool) {
 	}
 }
 
+// SuspectUnlisted follows EndListing if a client may have taken objects away since the previous list.
+func (inv *Inventory) SuspectUnlisted() { inv.listing.suspects = true }
+
 // decides reports whether a layout has only the objects that the list or an event has confirmed.
 func (l *listing) decides(of *layout) bool {
-	return l.complete && (of.tenant == DefaultTenant || l.vacant[of.tenant])
+	return l.complete && (!of.unlisted() || l.vacant[of.tenant])
 }
 
 // Lacks reports whether a list would add objects that were skipped while their name did not fit.
 func (inv *Inventory) Lacks() bool {
-	return slices.ContainsFunc(inv.layouts, func(l *layout) bool { return l.lacks() && l.tenant == DefaultTenant })
+	return slices.ContainsFunc(inv.layouts, func(l *layout) bool { return l.lacks() && !l.unlisted() })
 }
 
 func (l *layout) lacks() bool { return l.fit == fitting && l.skipped > 0 }
@@ -141,8 +146,12 @@ func (inv *Inventory) Settle(limit int) (done bool) {
 		limit -= s.used * len(inv.parts)
 		inv.table.edit(s, func(r row) {
 			for _, p := range inv.parts {
-				if !r.has(p.confirmed) && l.decides(p.of) {
+				switch {
+				case !r.has(p.confirmed) && l.decides(p.of):
 					p.drop(r, indexer.AllTiers.Mask())
+				case !p.of.unlisted() || p.held(r) == 0:
+				case inv.hidden, l.suspects && !r.has(p.confirmed):
+					p.setSuspect(r, true)
 				}
 				r.unset(p.confirmed)
 			}

@@ -56,6 +56,8 @@ type State struct {
 	// Suspicions counts the clients that have fallen silent, and those that have recovered. The master hides a silent
 	// client's objects, long before it removes the segment.
 	Suspicions uint64
+	// Silent counts the clients that are silent now. No engine can load their objects, or store them again.
+	Silent uint64
 	// Tenants says which tenants have objects. It is empty unless the master keeps tenants apart.
 	Tenants map[string]bool
 }
@@ -178,6 +180,8 @@ func (s *State) readMetrics(metrics string) {
 			s.Evicted = uint64(value)
 		case series == "master_client_liveness_suspected_transitions_total", series == "master_client_liveness_recoveries_total":
 			s.Suspicions += uint64(value)
+		case series == "master_client_liveness_suspected_clients":
+			s.Silent = uint64(value)
 		case ofTenant:
 			if tenant, err := strconv.Unquote(strings.TrimSuffix(label, "}")); err == nil {
 				s.Tenants[tenant] = value > 0

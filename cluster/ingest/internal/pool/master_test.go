@@ -61,6 +61,7 @@ mooncake_tenant_quota_charged_bytes{tenant_id="default"} 200
 		Evicted:    7,
 		Segments:   map[string]bool{"9098118731521886395-16367096148656434307": true},
 		Suspicions: 2,
+		Silent:     2,
 		Tenants:    map[string]bool{"chat": false, "default": true},
 	}
 	if err != nil || !reflect.DeepEqual(got, want) {

@@ -19,6 +19,9 @@ type part struct {
 	tiers     indexer.TierMask      // that have a column
 	columns   [indexer.NumTiers]int // each says that the tier has the object
 	objects   [indexer.NumTiers]int // rows with that bit
+	// suspect is the column that says that the object may have left with a client. Only an unlisted part has one.
+	suspect  int
+	suspects int // rows with that bit
 }
 
 // held returns the tiers that have the part of a row's block.
@@ -44,6 +47,12 @@ func (p *part) drop(r row, tiers indexer.TierMask) {
 		if tiers.Has(indexer.Tier(tier)) {
 			r.unset(column)
 			p.objects[tier]--
+		}
+	}
+	if tiers != 0 && p.held(r) == 0 {
+		p.setSuspect(r, false)
+		if p.count() == 0 {
+			p.of.vanished++
 		}
 	}
 }
@@ -123,7 +132,7 @@ func loadable(parts []*part, r row) indexer.TierMask {
 	var slowest indexer.TierMask
 	for _, p := range parts {
 		held := p.held(r)
-		if held == 0 {
+		if held == 0 || p.isSuspect(r) {
 			return 0
 		}
 		common &= held
@@ -153,12 +162,18 @@ func (c *columns) take() (column int, ok bool) {
 
 func (c *columns) release(p *part) {
 	c.free = append(c.free, p.confirmed)
+	if p.of.unlisted() {
+		c.free = append(c.free, p.suspect)
+	}
 	for tier, column := range p.columns {
 		if p.tiers.Has(indexer.Tier(tier)) {
 			c.free = append(c.free, column)
 		}
 	}
 }
+
+// available returns the number of columns that can be taken.
+func (c *columns) available() int { return len(c.free) + maxColumns - c.next }
 
 // width returns the bytes of a row.
 func (c *columns) width() int { return (c.next + 7) / 8 }

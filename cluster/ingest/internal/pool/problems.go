@@ -74,6 +74,9 @@ func (inv *Inventory) choiceProblems() (all []problem) {
 	if c.unconfirmed != nil {
 		all = append(all, problem{doubt: catalog.DoubtPoolAmbiguous}) // the engines may only be idle
 	}
+	if inv.fleet.Parts == 0 && slices.ContainsFunc(c.leaders, func(l *layout) bool { return l.vanished > 0 }) {
+		all = append(all, problem{doubt: catalog.DoubtPoolAmbiguous}) // the next store shows which parts the engines need
+	}
 	if l := c.narrowed; l != nil {
 		add(catalog.DoubtPoolAmbiguous, false, "the keys have %d parts, and blocks count with fewer; check --pool-parts, and that every rank stores",
 			len(l.existing()))
@@ -107,7 +110,7 @@ func (inv *Inventory) flagsFor(layouts []*layout) string {
 func (inv *Inventory) commonestPart() (blocks uint64, of *layout) {
 	for _, l := range inv.choice.leaders {
 		for _, p := range l.parts {
-			if n := uint64(slices.Max(p.objects[:])); n > blocks && !slices.Contains(inv.choice.ambiguous, l) {
+			if n := uint64(max(0, slices.Max(p.objects[:])-p.suspects)); n > blocks && !slices.Contains(inv.choice.ambiguous, l) {
 				blocks = n
 				of = l
 			}
@@ -131,6 +134,11 @@ func (inv *Inventory) lackParts(blocks uint64, l *layout) bool {
 // unsureTenant returns a tenant whose objects may be the model's, and may differ from the inventory's.
 func (inv *Inventory) unsureTenant() (string, bool) {
 	leaders := inv.choice.leaders
+	for _, l := range leaders {
+		if hasSuspects(l.parts) {
+			return l.tenant, true
+		}
+	}
 	for _, tenant := range slices.Sorted(maps.Keys(inv.unsure)) {
 		_, allowed := inv.fleet.allowsTenant(tenant)
 		if allowed && len(leaders) == 0 || slices.ContainsFunc(leaders, func(l *layout) bool { return l.tenant == tenant }) {
