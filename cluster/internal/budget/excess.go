@@ -48,11 +48,14 @@ func (e Excess) Free(all, dead Caches) {
 		if limit, ok := ofDead.CacheLimit(deadSizes); ok {
 			dead.Limit(limit)
 		}
-		sizes = all.Sizes() // a rank may have been unable to drop
-		freed := total - min(total, sum(sizes))
-		if float64(freed) >= excess {
+		// Only the dead show what was freed, because the live grow meanwhile. Sizes are estimates, so a small
+		// shortfall is left to the next round. A large one means that some ranks are unable to drop.
+		left := sum(dead.Sizes())
+		freed := sum(deadSizes) - min(sum(deadSizes), left)
+		if float64(freed) >= excess || left > 0 && float64(freed) >= excess/2 {
 			return
 		}
+		sizes = all.Sizes()
 		e.Share = (excess - float64(freed)) / float64(total-freed)
 		e.Held -= min(e.Held, freed)
 	}
