@@ -13,6 +13,7 @@ import (
 // doubtReport is the state of a slot's report to the catalog. Package internal/doubt describes the mechanism.
 type doubtReport struct {
 	wanted   catalog.Doubts // as of the latest tickDoubts
+	inLedger catalog.Doubts // likewise; wanted can have other names for them
 	proposal proposal
 	endedAt  time.Time // when tickDoubts first saw that the slot waits for an incarnation; zero = it has one
 }
@@ -31,6 +32,7 @@ func (sl *slot) tickDoubts(now time.Time) {
 	if sl.Phase != transfer.Adopting && sl.Phase != transfer.Unproved {
 		want = sl.report.ReviewDoubts(sl.hasReplayEndpoint(), now)
 	}
+	sl.doubts.inLedger = sl.Doubts.All()
 	if want != sl.doubts.wanted {
 		sl.doubts.wanted = want
 		s.markDirty()
@@ -40,6 +42,14 @@ func (sl *slot) tickDoubts(now time.Time) {
 	}
 	command := state.SetDoubts{Instance: s.spec.Instance, Rank: sl.rank, Life: sl.Reg.Life, Tenure: s.epoch, Doubts: want}
 	l.propose(&sl.doubts.proposal, command, l.cfg.RetryMax, func(done func(error)) { l.m.deps.SetDoubts(command, done) }, nil)
+}
+
+// hastenDoubts has the next tick report what a batch has raised. On a loop with many streams, the regular visit of a
+// flowing one would exceed the staleness bound.
+func (sl *slot) hastenDoubts() {
+	if sl.Doubts.All()&^sl.doubts.inLedger != 0 {
+		sl.src.markDirty()
+	}
 }
 
 // justEnded reports whether the slot has waited for its next incarnation for less than a tick. A command for its

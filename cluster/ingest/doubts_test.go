@@ -217,6 +217,35 @@ func TestCausesOfDoubt(t *testing.T) {
 	}
 }
 
+// A loop with many streams visits a flowing one only once a second. A new doubt cannot wait for that.
+func TestDoubtIsPromptInALargeFleet(t *testing.T) {
+	runDoubts(t, nil, func(w *world) {
+		var engines []*mockEngine
+		for i := range 4 * flowingPerTick {
+			engines = append(engines, w.engine(fmt.Sprint("e", i), true))
+			w.register(fmt.Sprint("w", i), engines[i])
+		}
+		w.wait(10 * time.Second)
+		for _, e := range engines {
+			e.publish(batch(store("", "ab"), on("CPU", store("", "ab"))))
+		}
+		w.wait(10 * time.Second)
+		for _, e := range engines {
+			e.publish(batch(cleared()))
+		}
+		w.wait(250 * time.Millisecond)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		unmarked := 0
+		for _, worker := range w.catalog.View().Workers() {
+			if worker.Group.Doubts(&worker.Ranks[0]) != catalog.DoubtClearedTiers {
+				unmarked++
+			}
+		}
+		equal(t, "workers without their doubt after 250 ms", unmarked, 0)
+	})
+}
+
 func TestTierWithoutRemovalsIsInDoubt(t *testing.T) {
 	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
 		e := w.chunkedEngine()

@@ -209,6 +209,7 @@ func (sl *slot) apply(seq uint64, b *engine.Batch) {
 		sl.Missed = true
 		sl.clear(sequence.Unreadable, fmt.Sprintf("batch %d has %d unreadable events that may be removals", seq, b.LostRemovals))
 	}
+	sl.hastenDoubts()
 }
 
 func (sl *slot) applyEvents(b *engine.Batch, now time.Time) {
