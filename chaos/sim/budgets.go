@@ -104,9 +104,10 @@ func (w *world) noteOwnerless(v *state.View, j state.Job) {
 	}
 }
 
-// serves reports whether a member is neither down nor paused, nor stuck because of a recent fault.
+// serves reports whether a member is neither down nor paused, nor stuck because of a recent fault. It serves during its drain.
 func (w *world) serves(v *state.View, name string) bool {
 	member, _ := v.Member(name)
 	stuck := member.Stuck != "" && time.Since(w.impaired[name]) < recovers
-	return !stuck && w.named(name).undisturbed()
+	serving := w.which(func(n *node) bool { return n.name == name && n.responds() && n.serving.Load() })
+	return !stuck && pick(serving, 0).undisturbed()
 }
