@@ -222,6 +222,16 @@ func is(code int, body string) check {
 	}
 }
 
+// either expects one of two checks to pass.
+func either(first, second check) check {
+	return func(a Answer) string {
+		if second(a) == "" {
+			return ""
+		}
+		return first(a)
+	}
+}
+
 // has expects a status code and a JSON body with at least the given fields, recursively. Arrays must have the
 // same length.
 func has(code int, body string) check {

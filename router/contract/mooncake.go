@@ -121,8 +121,9 @@ func (s *suite) mooncakeJSON() {
 	s.expectAll(query(`"block_size":4,"instance_id":"node1","tenant_id":"default"`), is(200, `{"default":{`+node1+`}}`))
 	s.expectAll(query(`"block_size":4,"lora_name":"sql","cache_salt":"w8a8"`),
 		is(200, `{"default":{"node1":`+miss+`,"node2":{"longest_matched":12,"GPU":12,"DP":{"0":12},"CPU":0,"DISK":0}}}`))
-	s.expectAll(query(`"block_size":4,"tenant_id":"tenant"`),
-		is(200, `{"tenant":{"507":{"longest_matched":4,"GPU":0,"DP":{"3":0},"CPU":0,"DISK":4}}}`))
+	const pool = `{"tenant":{"507":{"longest_matched":4,"GPU":0,"DP":{"3":0},"CPU":0,"DISK":4`
+	s.expectAll(query(`"block_size":4,"tenant_id":"tenant"`), // a real node soon finds that the pool has no master
+		either(is(200, pool+`}}}`), is(200, pool+`,"doubts":["pool_unlisted"]}}}`)))
 	s.expectAll(post("/query_by_hash", `{"model":"deepseek","block_size":4,"cache_salt":"any","seq_hashes":[`+list(blockhash.AppendSequence(nil, b.Locals()))+`,5]}`),
 		is(200, `{"default":{`+node1+`,"node2":`+miss+`}}`))
 	for _, c := range []struct {

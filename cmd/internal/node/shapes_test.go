@@ -118,7 +118,7 @@ func TestEventShapes(t *testing.T) {
 	keyless := func(keyed edit, prompt recorded.Step) func(*engineRig) {
 		return func(r *engineRig) {
 			r.send(blocks("GPU", 1, 2, keyed))
-			r.send(blocks("cpu", 1, 1), blocks("cpu", 2, 2, ungrouped))
+			r.send(blocks("CPU", 1, 1), blocks("cpu", 2, 2, ungrouped))
 			r.send(blocks("GPU", 3, 4))
 			r.want(prompt, 64, 64, 64)
 			r.send(evict("GPU", 1, 4))

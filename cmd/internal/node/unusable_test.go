@@ -81,13 +81,14 @@ func TestUnusableStoresAreReportedWhileTheyLast(t *testing.T) {
 					r.wantUnusable("")
 					r.send(prompt(c.medium, 101, c.spoil), prompt(c.medium, 102, c.spoil))
 					r.wantUnusable(c.text)
+					medium := strings.ToUpper(c.medium) // with a cache group, "cpu" announces a write to a pool
 					switch end {
 					case "usable stores":
-						r.send(prompt(c.medium, 200), prompt(c.medium, 201), prompt(c.medium, 202))
+						r.send(prompt(medium, 200), prompt(medium, 201), prompt(medium, 202))
 					case "a usable store after a pause":
 						time.Sleep(time.Minute)
 						r.wantUnusable(c.text)
-						r.send(prompt(c.medium, 200))
+						r.send(prompt(medium, 200))
 					default:
 						time.Sleep(10 * time.Minute)
 					}
