@@ -89,6 +89,15 @@ func (sl *slot) doubtsCommitted(now time.Time) bool {
 	return sl.doubts.wanted&^sl.Reg.Reported == 0 || !sl.src.loop.m.deps.commitsDoubts()
 }
 
+// doubtsCommitted reports the same for all of a source's slots.
+func (s *source) doubtsCommitted(now time.Time) bool {
+	committed := true
+	for _, sl := range s.slots {
+		committed = sl.doubtsCommitted(now) && committed // each call also proposes
+	}
+	return committed
+}
+
 // doubtsSettled reports whether no change of the slot's doubts is pending.
 func (sl *slot) doubtsSettled() bool {
 	committed := sl.doubts.wanted == sl.Reg.Reported || !sl.src.loop.m.deps.commitsDoubts()

@@ -104,7 +104,9 @@ func (s *source) pollHandover(now time.Time) bool {
 	for ; a.Moves; a = h.phase.Poll(h.Handover.Handover, s.progress(now)) {
 		s.become(a.Event)
 	}
-	if a.Step != 0 {
+	// The successor takes the doubts from the catalog, so the release waits for them.
+	mayRelease := h.phase.Successor() || s.doubtsCommitted(now)
+	if a.Step != 0 && (a.Step != state.HandoverRelease || mayRelease) {
 		l.propose(&h.step, a, l.cfg.RetryMin, func(done func(error)) {
 			cmd := state.AdvanceHandover{Source: s.spec.ID, Tenure: h.Tenure, ID: h.ID, Step: a.Step, Position: a.At}
 			if a.Step == state.HandoverRelease {

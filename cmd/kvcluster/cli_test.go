@@ -74,7 +74,8 @@ func TestHelpOfEveryCommandHasExamplesThatParse(t *testing.T) {
 	testtier.System.Require(t)
 	cleanEnvironment(t)
 	t.Chdir(t.TempDir())
-	for _, f := range []string{"conversation_trace.jsonl", "prompt.json", "prompt.txt", "node.yaml", "worker7.rec", "kvcluster-old"} {
+	for _, f := range []string{"conversation_trace.jsonl", "prompt.json", "prompt.txt", "node.yaml", "worker7.rec", "kvcluster-old",
+		"cluster.key", "report.token", "register.token"} {
 		if err := os.WriteFile(f, []byte("{}"), 0o644); err != nil {
 			t.Fatal(err)
 		}
