@@ -12,7 +12,12 @@ import (
 )
 
 // ProcessCPU returns the CPU time of the whole process, garbage collector included.
-func ProcessCPU() time.Duration { return cpuClock(unix.CLOCK_PROCESS_CPUTIME_ID) }
+func ProcessCPU() time.Duration {
+	// During a profile, Linux advances the process's clock only at ticks, so a short measurement would be zero.
+	// Reading the thread's clock adds that thread's time so far.
+	ThreadCPU()
+	return cpuClock(unix.CLOCK_PROCESS_CPUTIME_ID)
+}
 
 // ThreadCPU returns the CPU time of the calling thread; the goroutine must be locked
 // to it.
