@@ -9,7 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/control"
+	"github.com/hashicorp/raft"
+
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/transport"
@@ -223,28 +224,34 @@ func (w *world) checkPressure() {
 	}
 }
 
-// quorumIsSlow reports whether a slow node is needed for a quorum, in any node's Raft configuration.
+// quorumIsSlow reports whether a slow node is needed for a quorum, in the Raft configuration on any running node's disk.
 func (w *world) quorumIsSlow() bool {
-	healthy, anySlow := map[string]bool{}, false
+	healthy, anySlow := map[raft.ServerID]bool{}, false
 	for _, n := range w.up() {
-		slow := n.bandwidth > 0 && n.bandwidth < w.cfg.Bandwidth || n.fillsItsCard()
-		healthy[n.name], anySlow = !slow && !n.diskFull, anySlow || slow
+		healthy[raft.ServerID(n.serverID)] = !n.hasSlowCard() && !n.diskFull
+		anySlow = anySlow || n.hasSlowCard()
 	}
 	return anySlow && slices.ContainsFunc(w.up(), func(n *node) bool {
 		voters, good := 0, 0
-		for _, m := range n.member.Control().Members() {
-			if m.Role == control.RoleLeader || m.Role == control.RoleVoter {
-				if voters++; healthy[m.Name] {
-					good++
-				}
+		for _, s := range w.committed.configurationIn(n.log).Servers {
+			if s.Suffrage != raft.Voter {
+				continue
+			}
+			voters++
+			if healthy[s.ID] {
+				good++
 			}
 		}
 		return voters > 0 && 2*good <= voters
 	})
 }
 
-// fillsItsCard reports whether a node's card has had no break for a heartbeat. A backlog fills even a healthy card, and Raft shares it.
-func (n *node) fillsItsCard() bool { return n.w.net.mem.Host(n.name).BusyFor() >= heartbeat }
+// hasSlowCard reports whether a step has slowed a node's card, or the card has had no break for a heartbeat. A backlog
+// fills even a healthy card, and Raft shares it.
+func (n *node) hasSlowCard() bool {
+	slowed := n.bandwidth > 0 && n.bandwidth < n.w.cfg.Bandwidth
+	return slowed || n.w.net.mem.Host(n.name).BusyFor() >= heartbeat
+}
 
 func minority(quarantined, members int) string {
 	if 2*quarantined >= members {

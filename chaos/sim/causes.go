@@ -159,6 +159,7 @@ func (w *world) noteFaults() {
 			e.causes.frozen = now
 		}
 		w.noteShortReplacement(e)
+		w.noteReplayFault(e)
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -29,30 +28,45 @@ type tally struct {
 	host, disk, resumed, cut, handover                                      atomic.Int64
 }
 
-// startedComplete reports whether e's ingest node has confirmed that the current incarnation began with all
-// available batches. After a failed replay the node sets RankStatus.Short instead, and starts another
-// incarnation once the engine responds. The status lags behind the node's work, so it counts only after
-// the node has acknowledged a batch of the incarnation. The result cannot change after that.
-func (w *world) startedComplete(e *engine) bool {
-	l := &e.incarnations[len(e.incarnations)-1]
-	for _, n := range w.nodes {
-		if l.startedComplete {
-			break
-		}
-		if n.responds() {
-			r, _, err := n.member.Node().Ingest().RankStatus(e.id, 0)
-			l.startedComplete = err == nil && r.Life == l.id && r.State == ingest.Active && r.HasAcknowledged && !r.Short
-		}
+const (
+	// deferredFor is how long a stream may go on before it requests the replay that it has put off. It does so after two
+	// clears in quick succession, and while it fetches a dump.
+	deferredFor = 300 * time.Millisecond
+	// refillWithin is how long a stream takes to notice that its replay endpoint responds again: an open request times
+	// out, the next one waits for the longest delay, and a second one follows it.
+	refillWithin = replayTimeout + probeMax + replayTimeout
+)
+
+// noteReplayFault records whether a fault can keep an engine's replay from its ingest node now.
+func (w *world) noteReplayFault(e *engine) {
+	blocks := func(n *node) bool {
+		return n.name == e.causes.seen.ingestNode && (n.enginesCut || n.hasSlowCard())
 	}
-	return l.startedComplete
+	if e.frozen || slices.ContainsFunc(w.nodes, blocks) {
+		e.replayFault = time.Now()
+	}
 }
 
-// markAcknowledged reports whether the state of e.mark is acknowledged, as defined in doc.go.
-func (w *world) markAcknowledged(v *state.View, e *engine) bool {
-	if len(e.incarnations) == 0 {
+// startedComplete reports whether the current incarnation must have begun with all available batches, given that it has
+// received e.mark. One that began without its replay ends once the engine responds, and so receives no later mark.
+func (e *engine) startedComplete() bool {
+	l := &e.incarnations[len(e.incarnations)-1]
+	if l.id == e.acked().incarnation {
+		return true
+	}
+	if l.firstMarked.IsZero() {
+		l.firstMarked = time.Now()
+	}
+	mayDefer := len(e.incarnations) > 1 || e.dynamo != nil
+	if mayDefer && e.mark.sent.Sub(l.firstMarked) < deferredFor {
 		return false
 	}
-	if !w.startedComplete(e) {
+	return e.mark.sent.Sub(e.replayFault) > refillWithin
+}
+
+// markHasArrived reports whether every node meets the conditions for acknowledging the state of e.mark (see doc.go).
+func (w *world) markHasArrived(v *state.View, e *engine) bool {
+	if len(e.incarnations) == 0 {
 		return false
 	}
 	l := e.incarnations[len(e.incarnations)-1]

@@ -9,9 +9,10 @@ import (
 // committedMaps is the checker's own state machine. It applies the committed entries from the nodes' disks one at a
 // time, so it has every shard map, also those that no serving node shows. The driver owns it.
 type committedMaps struct {
-	machine *state.State
-	applied uint64      // log index
-	latest  *state.View // at that index
+	machine       *state.State
+	applied       uint64             // log index
+	latest        *state.View        // at that index
+	configuration raft.Configuration // the same
 }
 
 func newCommittedMaps() committedMaps {
@@ -28,6 +29,9 @@ func (c *committedMaps) advance(log raft.LogStore, commit uint64) (views []*stat
 			break
 		}
 		c.applied++
+		if l.Type == raft.LogConfiguration {
+			c.configuration = raft.DecodeConfiguration(l.Data)
+		}
 		if l.Type != raft.LogCommand {
 			continue
 		}
@@ -40,6 +44,18 @@ func (c *committedMaps) advance(log raft.LogStore, commit uint64) (views []*stat
 		views = append(views, c.latest)
 	}
 	return views, nil
+}
+
+// configurationIn returns the latest Raft configuration of a log. A server uses it before it is committed.
+func (c *committedMaps) configurationIn(log raft.LogStore) raft.Configuration {
+	last, err := log.LastIndex()
+	for index := last; err == nil && index > c.applied; index-- {
+		var l raft.Log
+		if log.GetLog(index, &l) == nil && l.Type == raft.LogConfiguration {
+			return raft.DecodeConfiguration(l.Data)
+		}
+	}
+	return c.configuration
 }
 
 // commitIndex returns the highest index that a process knows to be committed: the one that it has sent as a leader, or

@@ -57,8 +57,8 @@
 //     no frame from an ingest node whose successor has written, and it rejects none (watched.go).
 //     A writer's mark passes only when its frames are applied.
 //   - Timeliness: if pauses are the only faults, all other owners have a batch within 150 ms (ingest.go),
-//     unless its stream is being handed over, or its ingest node reports congestion while most of its peers are
-//     paused. If replicas only move, no response is partial.
+//     unless its stream is being handed over, or most of its ingest node's peers were paused.
+//     If replicas only move, no response is partial.
 //   - Maintenance: a node marks its responses once it has seen a handover pause a stream for 250 ms.
 //     In a rolling restart no unmarked response is older, and a ready node has no other mark (maintenance.go).
 //   - Incarnations: each one that ends has a cause; see below.
@@ -124,8 +124,9 @@
 // After an incarnation's first acknowledged state, the simulation also trusts the ingest node. A batch
 // that the node reports as acknowledged counts as such, regardless of the markers.
 //
-// Nothing is acknowledged in an incarnation whose ingest node reports that it started late because the
-// replay failed. The content of older batches is then unknown.
+// An incarnation that began without its replay lacks older batches, and ends once the engine responds. Nothing is
+// acknowledged in a new one until it has outlasted that: 4 s after a fault between the engine and its ingest node, and
+// 0.3 s after its first markers if it replaces another or begins with a dump.
 //
 // An incarnation's claims end with it, so the lower bound is zero until the next acknowledged state. Until
 // then the upper bound covers everything since the engine started, because queries can see the replay

@@ -56,6 +56,7 @@ type engine struct {
 	cold         uint64        // the incarnation at the last full outage; 0 after the next acknowledgement
 	causes       causes
 	failedOver   time.Time // when a failover of its stream was last in progress
+	replayFault  time.Time // when a fault last kept its replay from its ingest node
 
 	history
 }
@@ -69,11 +70,11 @@ type mark struct {
 
 // incarnation identifies one incarnation of an engine and its slot.
 type incarnation struct {
-	group           uint32
-	slot            uint32
-	id              uint64
-	stripe          shard.Stripe
-	startedComplete bool // caches a true result of world.startedComplete
+	group       uint32
+	slot        uint32
+	id          uint64
+	stripe      shard.Stripe
+	firstMarked time.Time // when a mark had first arrived in it
 }
 
 var formats = []encode.Format{encode.VLLMMap, encode.SGLangMap, encode.VLLMArray, encode.SGLangArray}

@@ -76,7 +76,7 @@ func (w *world) late(v *state.View, e *engine) string {
 	if worker, ok := v.Catalog.Worker(e.id); ok && worker.Ranks[0].Filling {
 		return "" // a failover needs owners and a leader
 	}
-	if w.handoverWaits(v, e) || w.blamesItsNetwork(w.named(name)) {
+	if w.handoverWaits(v, e) || w.mostPeersWerePaused(w.named(name)) {
 		return ""
 	}
 	for p, marker := range e.mark.markers {
@@ -103,9 +103,9 @@ func (w *world) handoverWaits(v *state.View, e *engine) bool {
 	return false
 }
 
-// blamesItsNetwork reports whether a node may pause its streams because most of its peers were paused. A simulated pause
-// delays messages, and the same delay on most links is the sign of a node's own full network.
-func (w *world) blamesItsNetwork(n *node) bool {
+// mostPeersWerePaused reports whether a node has reason to pause its streams. A simulated pause delays messages, and
+// the same delay on most links is the sign of a node's own full network.
+func (w *world) mostPeersWerePaused(n *node) bool {
 	peers := w.which(func(other *node) bool { return other != n && other.up() })
 	paused := 0
 	for _, peer := range peers {
@@ -113,7 +113,7 @@ func (w *world) blamesItsNetwork(n *node) bool {
 			paused++
 		}
 	}
-	return 2*paused > len(peers) && n.member.Congested()
+	return 2*paused > len(peers)
 }
 
 // undisturbed reports whether n is non-nil and neither it nor its index has stalled recently.

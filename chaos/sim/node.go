@@ -34,6 +34,9 @@ const (
 	settle       = 300 * time.Millisecond
 	deadline     = 200 * time.Millisecond // of a query
 	drainTimeout = time.Second
+
+	probeMax      = 2 * time.Second // between two checks of a replay endpoint
+	replayTimeout = time.Second
 )
 
 // node is a name and a disk, which outlive its processes. The driver owns all fields except removed.
@@ -165,7 +168,7 @@ func (n *node) start(bootstrap bool) error {
 		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas, MaxProtocol: w.cfg.MaxProtocol,
 		Ingest: ingest.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,
-			ProbeAfter: 500 * time.Millisecond, ProbeMax: 2 * time.Second, ReplayTimeout: time.Second, CursorEvery: 200 * time.Millisecond,
+			ProbeAfter: 500 * time.Millisecond, ProbeMax: probeMax, ReplayTimeout: replayTimeout, CursorEvery: 200 * time.Millisecond,
 			AdoptTimeout: w.adoptTimeout(), DynamoCaller: w, Loops: w.cfg.Loops, Process: p, IndexLimit: p.indexLimit(),
 		},
 		Deadline: deadline, TServe: tServe, LinkTimeout: linkTimeout, Heartbeat: heartbeat, Grace: w.unlessPinned(cmp.Or(w.cfg.Grace, grace)), Settle: w.unlessPinned(settle),

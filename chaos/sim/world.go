@@ -188,21 +188,28 @@ func (w *world) observe() {
 		if e.causes.failover {
 			e.failedOver = now
 		}
-		if e.mark != nil && e.mark.state > 0 && w.markAcknowledged(v, e) {
-			e.ack(e.mark.state, e.incarnations[len(e.incarnations)-1].id)
-			e.causes.acknowledged(since{e.mark.state, e.incarnations[len(e.incarnations)-1].id}, e.mark.sent, now)
-			if e.cold != 0 && e.cold == e.incarnations[len(e.incarnations)-1].id {
-				w.counts.Survived++
+		if e.mark != nil && e.mark.state > 0 && w.markHasArrived(v, e) {
+			if e.startedComplete() {
+				w.acknowledgeMark(e)
 			}
-			e.cold = 0
 			e.mark = nil
-			w.counts.Acknowledged++
 		}
 		w.trustIngestAck(v, e)
 		if w.cfg.Timely {
 			w.check(w.late(v, e))
 		}
 	}
+}
+
+func (w *world) acknowledgeMark(e *engine) {
+	at := since{e.mark.state, e.incarnations[len(e.incarnations)-1].id}
+	e.ack(at.state, at.incarnation)
+	e.causes.acknowledged(at, e.mark.sent, time.Now())
+	if e.cold == at.incarnation {
+		w.counts.Survived++
+	}
+	e.cold = 0
+	w.counts.Acknowledged++
 }
 
 func incarnationIn(v *state.View, instance string) (l incarnation, ok bool) {
