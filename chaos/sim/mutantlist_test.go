@@ -152,6 +152,8 @@ var mutants = []mutant{
 	{name: "ingest.holeStays", scenario: failoverAfterAChangeOfTiers, wantFailure: "is missing", edits: []edit{{"cluster/ingest/failover.go", "c.Missed() || loose > 0", "OLD && !MUTANT"}}},
 	{name: "plan.rerouteHolds", in: starvedCluster, wantFailure: "its share is", edits: []edit{
 		{"cluster/plan/rebalance.go", "rebalances() bool {", "OLD for _, a := range p.View.AllAssignments() { if MUTANT && a.Rerouted { return false } };"}}},
+	{name: "link.lossIsOwnLag", scenario: lateReplicasUnderPacketLoss, wantFailure: "under packet loss", edits: []edit{
+		{"transport/link/lag.go", "OwnLag() (lag time.Duration) {", "OLD if MUTANT { return h.Lag() };"}}},
 	{name: "member.deadStaysBehind", in: withGuests, wantFailure: "has the backlog", edits: []edit{
 		{"cluster/member/internal/pressure/sample.go", "x.Silent && r.onlyPushed[x.Peer]", "!MUTANT && OLD"}}},
 	{name: "search.keepsPeers", in: withGuests, wantFailure: "search.Search.peers", edits: []edit{

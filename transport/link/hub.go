@@ -117,6 +117,7 @@ type peer struct {
 
 	transit      transit      // see Hub.AppendTransits
 	backlogSince atomic.Int64 // clock of acks.backlog[0], 0 = none; stored under acks
+	workingSince atomic.Int64 // since when acks.applied has been below acks.delivered, 0 = it is not; likewise
 	serving      atomic.Int64 // RPCs of this peer that are being served
 
 	// Bytes sent to the peer: for the sessions of both directions, and for RPCs.

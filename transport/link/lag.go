@@ -31,8 +31,11 @@ func (p *peer) noteBacklog(s Session, last uint64, now clock) {
 	}
 }
 
-// trimBacklog drops the entries whose frames are applied, and updates backlogSince. The caller holds p.acks.
+// trimBacklog drops the entries whose frames are applied, and updates the clocks of the lag. The caller holds p.acks.
 func (p *peer) trimBacklog() {
+	if p.acks.applied == p.acks.delivered {
+		p.workingSince.Store(0)
+	}
 	p.acks.backlog = slices.DeleteFunc(p.acks.backlog, func(d backlogEntry) bool { return d.last <= p.acks.applied })
 	if len(p.acks.backlog) == 0 {
 		p.backlogSince.Store(0)
@@ -46,12 +49,29 @@ func (p *peer) trimBacklog() {
 func (h *Hub) Lag() (lag time.Duration) {
 	now := h.now()
 	for _, p := range *h.peers.Load() {
-		since, l := clock(p.backlogSince.Load()), p.live.Load()
-		if since != 0 && l != nil && now <= clock(l.until.Load()) {
-			lag = max(lag, now-since)
+		lag = max(lag, p.lag(now))
+	}
+	return lag
+}
+
+// OwnLag returns the part of Lag during which delivered frames were always waiting to be applied. For the rest, this
+// node had nothing to apply, because frames were lost or still on their way.
+func (h *Hub) OwnLag() (lag time.Duration) {
+	now := h.now()
+	for _, p := range *h.peers.Load() {
+		if since := clock(p.workingSince.Load()); since != 0 {
+			lag = max(lag, min(p.lag(now), now-since))
 		}
 	}
 	return lag
+}
+
+func (p *peer) lag(now clock) time.Duration {
+	since, l := clock(p.backlogSince.Load()), p.live.Load()
+	if since == 0 || l == nil || now > clock(l.until.Load()) {
+		return 0
+	}
+	return now - since
 }
 
 // Silence returns the time since a message arrived directly from a peer.

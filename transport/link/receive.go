@@ -278,6 +278,9 @@ func (i *inSink) onSession(s Session) {
 func (i *inSink) onFrame(s Session, n uint64, payload []byte) {
 	p := i.p
 	p.acks.Lock()
+	if p.acks.delivered == p.acks.applied {
+		p.workingSince.Store(int64(i.h.now()))
+	}
 	p.acks.delivered = n
 	p.acks.newBytes += int64(len(payload))
 	if i.h.cfg.broken.earlyAck {

@@ -85,13 +85,20 @@ func (m *Monitor) appendOwnBacklogs(dst []cluster.Backlog, now time.Time) []clus
 func (m *Monitor) appendReplicaBacklogs(dst []cluster.Backlog) []cluster.Backlog {
 	self := m.deps.Peers.Self()
 	if lag := m.deps.Hub.Lag(); lag >= transport.LateAfter {
-		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: ingest.CPU})
+		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: m.causeOfLateFrames(lag)})
 	}
 	if lag := time.Duration(m.transitLag.Load()); lag >= admission.MarkFrom {
-		cause := cmp.Or(ingest.Cause(m.own.Pressure().Cause), ingest.Network)
-		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: cause})
+		dst = append(dst, cluster.Backlog{Node: self, Replicas: true, Age: lag, Cause: m.causeOfLateFrames(lag)})
 	}
 	return dst
+}
+
+// causeOfLateFrames blames the network unless the frames spent most of their lag in this process, or it reads late.
+func (m *Monitor) causeOfLateFrames(lag time.Duration) ingest.Cause {
+	if 2*m.deps.Hub.OwnLag() > lag {
+		return ingest.CPU
+	}
+	return cmp.Or(ingest.Cause(m.own.Pressure().Cause), ingest.Network)
 }
 
 // roles is what the members do in one view, by name. It is immutable.

@@ -20,12 +20,11 @@ func (m *Monitor) sample(overdue time.Duration) {
 	// An isolated peer is known to be slow, and says nothing about this node.
 	transits = slices.DeleteFunc(transits, func(x link.Transit) bool { return r.isolated[x.Peer] && !r.ingests[x.Peer] })
 	_, linkDelay := link.Delays(transits)
-	waited := max(overdue, hub.Lag())
 	self, _ := r.view.Member(m.self)
 
 	s := admission.Sample{
-		Unread:      waited >= transport.LateAfter,
-		Queued:      waited >= transport.LateAfter/2 || hub.SinceSuspect() < renewEvery,
+		Unread:      max(overdue, hub.OwnLag()) >= transport.LateAfter,
+		Queued:      max(overdue, hub.Lag()) >= transport.LateAfter/2 || hub.SinceSuspect() < renewEvery,
 		CPUShort:    m.timers.observe(overdue),
 		DiskStalled: m.deps.Raft.DiskStalled(),
 		Sidelined:   self.Quarantine.Share() == 0 && !self.Quarantine.Isolated(),
