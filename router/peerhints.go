@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 	"github.com/kvcluster/kvcluster/router/internal/peerdump"
 	"github.com/kvcluster/kvcluster/router/internal/score"
 )
@@ -85,7 +85,7 @@ func fetchDump(ctx context.Context, peer string, access *Access) (*peerdump.Dump
 	if res.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("GET /dump: HTTP %d", res.StatusCode)
 	}
-	return peerdump.Read(io.LimitReader(res.Body, maxDumpBytes), maxHintBlocks)
+	return peerdump.Read(bounded.NewReader(res.Body, maxDumpBytes), maxHintBlocks)
 }
 
 // usefulHints drops the ranks that the index knows from their first batch, and those that

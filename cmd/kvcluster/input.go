@@ -1,8 +1,8 @@
 package main
 
 import (
+	"errors"
 	"fmt"
-	"io"
 	"math"
 	"os"
 	"regexp"
@@ -11,6 +11,8 @@ import (
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
+
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 )
 
 // File size limits, in MiB. A prompt file may exceed the request limit because of indentation.
@@ -29,14 +31,9 @@ func readLimited(path string, limitMiB int64) ([]byte, error) {
 		}
 		defer f.Close()
 	}
-	limit := limitMiB << 20
-	tooLarge := fmt.Errorf("%q exceeds the size limit of %d MiB; check that it is the right file", f.Name(), limitMiB)
-	if info, err := f.Stat(); err == nil && info.Size() > limit {
-		return nil, tooLarge
-	}
-	raw, err := io.ReadAll(io.LimitReader(f, limit+1))
-	if int64(len(raw)) > limit {
-		return nil, tooLarge
+	raw, err := bounded.ReadAll(f, limitMiB<<20)
+	if errors.Is(err, bounded.ErrTooLarge) {
+		return nil, fmt.Errorf("%q %w; check that it is the right file", f.Name(), err)
 	}
 	return raw, err
 }

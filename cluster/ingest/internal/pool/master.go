@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 )
 
 const (
@@ -107,12 +109,12 @@ func (m Master) getAll(ctx context.Context, path string) ([]byte, error) {
 		return nil, err
 	}
 	defer body.Close()
-	text, err := io.ReadAll(io.LimitReader(body, maxStateBytes+1))
+	text, err := bounded.ReadAll(body, maxStateBytes)
+	if errors.Is(err, bounded.ErrTooLarge) {
+		return nil, fmt.Errorf("GET %s: the response %w", path, err)
+	}
 	if err != nil {
 		return nil, describe(ctx, path, err)
-	}
-	if len(text) > maxStateBytes {
-		return nil, fmt.Errorf("GET %s: more than %d bytes", path, maxStateBytes)
 	}
 	return text, nil
 }

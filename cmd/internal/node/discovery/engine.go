@@ -155,7 +155,7 @@ func (d *Discoverer) server(ctx context.Context, p target, httpPort uint32) (ser
 	case reported.unreported:
 		return server{base: r, unindexable: reported.noEvents + "; add --default events-port=5557 --default replay-port=6557, or the fixed ports of its --kv-events-config"}, nil
 	case reported.noEvents != "" || r.BlockSize == 0:
-		return server{base: r, unindexable: cmp.Or(reported.noEvents, "it does not report its block size; supply it as the block-size setting")}, nil
+		return server{base: r, unindexable: cmp.Or(reported.noEvents, reported.WhyNoBlockSize()+"; supply it as the block-size setting")}, nil
 	}
 	return server{base: r, ranks: reported.Registrations(r)}, nil
 }

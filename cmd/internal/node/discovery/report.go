@@ -3,7 +3,9 @@ package discovery
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
+	"syscall"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 )
@@ -36,6 +38,7 @@ func describe(ctx context.Context, engine engineapi.Engine) (*report, error) {
 // unavailable reports whether an error says nothing about the engine's settings.
 func unavailable(err error) bool {
 	status := engineapi.StatusOf(err)
-	return errors.Is(err, engineapi.ErrNoResponse) || errors.Is(err, context.DeadlineExceeded) ||
+	cutOff := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
+	return errors.Is(err, engineapi.ErrNoResponse) || cutOff ||
 		status >= http.StatusInternalServerError || status == http.StatusTooManyRequests
 }

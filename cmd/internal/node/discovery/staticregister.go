@@ -146,7 +146,7 @@ func (s *Static) wanted(e *staticEngine, r *report, w api.Worker) (ranks []clien
 		return registeredRanks(w, e.url.String()), ""
 	}
 	if base.BlockSize == 0 || r.noEvents != "" {
-		return nil, cmp.Or(r.noEvents, "it does not report its block size; start vLLM without --disable-log-stats, or run kvcluster register URL --block-size N")
+		return nil, cmp.Or(r.noEvents, r.WhyNoBlockSize()+"; correct that, or run kvcluster register URL --block-size N")
 	}
 	base.ServingURL = e.url.String()
 	return r.Registrations(base), ""

@@ -7,9 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/kvcluster/kvcluster/router/client"
@@ -27,6 +25,8 @@ type Description struct {
 	// UntrackedGroups and Capacity are as in api.Registration.
 	UntrackedGroups bool
 	Capacity        uint32
+	// MetricsError says why vLLM's metrics, which have BlockSize and Capacity, could not be read.
+	MetricsError string
 }
 
 // Source is the event publisher of one data-parallel rank.
@@ -101,14 +101,6 @@ func (d Description) Registrations(r client.Registration) (ranks []client.Regist
 	return ranks
 }
 
-// vLLM reports its block size only as a metric label. Events of full attention use the effective
-// size, which is larger beside smaller window blocks and with decode context parallelism. Older
-// versions, and models without full attention, have only block_size.
-var blockSizeLabels = []*regexp.Regexp{
-	regexp.MustCompile(`(?m)^vllm:cache_config_info\{(?:.*,)?effective_attention_block_size="([0-9]{1,9})"`),
-	regexp.MustCompile(`(?m)^vllm:cache_config_info\{(?:.*,)?block_size="([0-9]{1,9})"`),
-}
-
 func (e Engine) describeVLLM(ctx context.Context) (d Description, err error) {
 	var sources map[uint32]struct {
 		Endpoint string `json:"endpoint"`
@@ -125,26 +117,27 @@ func (e Engine) describeVLLM(ctx context.Context) (d Description, err error) {
 		d.Sources = append(d.Sources, Source{rank, s.Endpoint, s.Replay, s.Topic})
 	}
 	slices.SortFunc(d.Sources, func(a, b Source) int { return cmp.Compare(a.Rank, b.Rank) })
-	d.readCacheConfig(e.metrics(ctx))
+	cache, err := e.cacheConfig(ctx)
+	d.setCache(cache, err)
 	return d, nil
 }
 
-// metrics returns nil if they are disabled.
-func (e Engine) metrics(ctx context.Context) []byte {
-	text, _ := e.Fetch(ctx, "/metrics", nil)
-	return text
+// setCache takes the block size and the capacity from vLLM's metrics, or the reason why they could not be read.
+// That is no error of Describe, because the caller may know the block size.
+func (d *Description) setCache(c cacheConfig, err error) {
+	d.BlockSize = cmp.Or(c.effectiveSize, c.blockSize)
+	d.Capacity = c.capacity
+	if err != nil {
+		d.MetricsError = err.Error()
+	}
 }
 
-// capacityLabel counts the blocks of all cache groups, so it bounds those of the indexed one.
-var capacityLabel = regexp.MustCompile(`(?m)^vllm:cache_config_info\{(?:.*,)?num_gpu_blocks="([0-9]{1,9})"`)
-
-// readCacheConfig takes the block size and the largest rank's capacity from vLLM's metrics.
-func (d *Description) readCacheConfig(metrics []byte) {
-	d.BlockSize = blockSizeIn(metrics)
-	for _, m := range capacityLabel.FindAllSubmatch(metrics, maxRanks) {
-		n, _ := strconv.Atoi(string(m[1])) // nine digits always fit
-		d.Capacity = max(d.Capacity, uint32(n))
+// WhyNoBlockSize explains a BlockSize of 0.
+func (d Description) WhyNoBlockSize() string {
+	if d.MetricsError != "" {
+		return "its block size cannot be read: " + d.MetricsError
 	}
+	return "it does not report its block size, as with vLLM's --disable-log-stats"
 }
 
 // sglangCache is what SGLang's /server_info says about state besides the full-attention pages.
@@ -159,16 +152,6 @@ type sglangCache struct {
 
 func (c sglangCache) hybrid() bool {
 	return c.Mamba || len(c.Schedulers) > 0 && c.Schedulers[0].Memory.WindowTokens > 0
-}
-
-func blockSizeIn(metrics []byte) (size uint32) {
-	for _, label := range blockSizeLabels {
-		if m := label.FindSubmatch(metrics); m != nil {
-			n, _ := strconv.Atoi(string(m[1])) // nine digits always fit
-			size = cmp.Or(size, uint32(n))
-		}
-	}
-	return size
 }
 
 func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {

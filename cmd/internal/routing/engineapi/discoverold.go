@@ -5,8 +5,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
-	"regexp"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,28 +33,28 @@ func (p Ports) source(host string, rank uint32, topic string) Source {
 	return Source{rank, at(p.Events), at(p.Replay), topic}
 }
 
-var rankLabel = regexp.MustCompile(`(?m)^vllm:cache_config_info\{(?:.*,)?engine="([0-9]{1,4})"`)
-
 // describeByPorts is for vLLM before 0.31, whose metrics name its ranks. It never guesses a port,
 // because another engine of the host may publish there.
 func (e Engine) describeByPorts(ctx context.Context) (d Description, err error) {
 	if e.Ports.Events == 0 {
 		return d, fmt.Errorf("%s %w", e.URL, ErrUnreported)
 	}
-	metrics := e.metrics(ctx)
-	var ranks []int
-	for _, m := range rankLabel.FindAllSubmatch(metrics, maxRanks) {
-		rank, _ := strconv.Atoi(string(m[1])) // four digits always fit
-		ranks = append(ranks, rank)
+	cache, err := e.cacheConfig(ctx)
+	denied := StatusOf(err) == http.StatusUnauthorized || StatusOf(err) == http.StatusForbidden // lasts, like disabled metrics
+	if err != nil && !denied {
+		return d, fmt.Errorf("read the engine's ranks: %w", err)
 	}
-	if ranks == nil {
-		ranks = []int{0}
+	if len(cache.ranks) > maxRanks {
+		return d, fmt.Errorf("%s reports more than the limit of %d ranks", e.URL, maxRanks)
 	}
-	slices.Sort(ranks)
-	for _, rank := range slices.Compact(ranks) {
-		d.Sources = append(d.Sources, e.Ports.source("*", uint32(rank), ""))
+	ranks := slices.Sorted(maps.Keys(cache.ranks))
+	if len(ranks) == 0 {
+		ranks = []uint32{0}
 	}
-	d.readCacheConfig(metrics)
+	for _, rank := range ranks {
+		d.Sources = append(d.Sources, e.Ports.source("*", rank, ""))
+	}
+	d.setCache(cache, err)
 	return d, nil
 }
 

@@ -15,6 +15,8 @@ import (
 	"strings"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 )
 
 var (
@@ -146,17 +148,34 @@ func (e Engine) Sleeping(ctx context.Context) (sleeping, maySleep bool, err erro
 
 // Check sends a GET, or a POST if there is a body, and returns nil for status 200.
 func (e Engine) Check(ctx context.Context, path string, body any) error {
-	return e.call(ctx, path, body, new([]byte))
+	return e.send(ctx, path, body, func(response io.Reader) error {
+		_, err := io.Copy(io.Discard, response)
+		return err
+	})
 }
 
 // Fetch is Check, and also returns the response.
 func (e Engine) Fetch(ctx context.Context, path string, body any) (text []byte, err error) {
-	err = e.call(ctx, path, body, &text)
+	err = e.send(ctx, path, body, func(response io.Reader) error {
+		text, err = bounded.ReadAll(response, maxResponse)
+		return err
+	})
 	return text, err
 }
 
-// call sends a GET, or a POST if there is a body. out is a *[]byte or a JSON destination.
+// call is Check, and decodes the JSON response into out.
 func (e Engine) call(ctx context.Context, path string, body, out any) error {
+	return e.send(ctx, path, body, func(response io.Reader) error {
+		raw, err := bounded.ReadAll(response, maxResponse)
+		if err != nil {
+			return err
+		}
+		return json.Unmarshal(raw, out)
+	})
+}
+
+// send is exchange with a JSON body, or nil for a GET.
+func (e Engine) send(ctx context.Context, path string, body any, read func(io.Reader) error) error {
 	var parts []string
 	if body != nil {
 		payload, err := json.Marshal(body)
@@ -165,20 +184,11 @@ func (e Engine) call(ctx context.Context, path string, body, out any) error {
 		}
 		parts = []string{string(payload)}
 	}
-	return e.exchange(ctx, path, parts, func(response io.Reader) error {
-		raw, err := io.ReadAll(response)
-		if err != nil {
-			return err
-		}
-		if text, wantsText := out.(*[]byte); wantsText {
-			*text = raw
-			return nil
-		}
-		return json.Unmarshal(raw, out)
-	})
+	return e.exchange(ctx, path, parts, read)
 }
 
 // exchange sends a GET, or a POST of the concatenated parts, and reads a successful response.
+// ctx bounds the time, and read must bound its own memory.
 func (e Engine) exchange(ctx context.Context, path string, parts []string, read func(io.Reader) error) error {
 	method := http.MethodGet
 	address := e.URL.String() + path
@@ -210,7 +220,7 @@ func (e Engine) exchange(ctx context.Context, path string, parts []string, read 
 		*e.Server = res.Header.Get("Server")
 	}
 	if res.StatusCode == http.StatusOK {
-		err = read(io.LimitReader(res.Body, maxResponse))
+		err = read(res.Body)
 	} else {
 		text, _ := io.ReadAll(io.LimitReader(res.Body, maxErrorBody)) // the status is the result
 		err = &StatusError{res.StatusCode, text}

@@ -14,6 +14,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
+	"github.com/kvcluster/kvcluster/indexer/bounded"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/router/tokenjson"
 )
@@ -55,7 +56,7 @@ func (e Engine) Render(ctx context.Context, path string, parts []string) (Tokens
 
 func (e Engine) tokens(ctx context.Context, path string, parts []string, key string) (tokens Tokens, err error) {
 	err = e.exchange(ctx, path, parts, func(response io.Reader) error {
-		tokens, err = readTokens(response, key, e.Reserve)
+		tokens, err = readTokens(bounded.NewReader(response, maxResponse), key, e.Reserve)
 		return err
 	})
 	return tokens, err

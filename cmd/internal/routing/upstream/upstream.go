@@ -146,7 +146,11 @@ func (e *Engine) List() {
 	cards, err := e.models(ctx)
 	if err != nil {
 		if e.Context.Err() == nil && !errors.Is(err, engineapi.ErrNoResponse) { // the probe reports that
-			e.cfg.Warn("cannot list an engine's models; its LoRA adapters may be unroutable; check --engine-key-file", "error", err)
+			message := "cannot list an engine's models; its LoRA adapters may be unroutable"
+			if status := engineapi.StatusOf(err); status == http.StatusUnauthorized || status == http.StatusForbidden {
+				message += "; check --engine-key-file"
+			}
+			e.cfg.Warn(message, "error", err)
 		}
 		return
 	}

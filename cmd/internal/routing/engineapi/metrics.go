@@ -1,0 +1,109 @@
+package engineapi
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/indexer/bounded"
+)
+
+const (
+	cacheMetric   = "vllm:cache_config_info"
+	maxMetricLine = 1 << 20
+)
+
+// cacheConfig is what the series of cacheMetric say. There is one for each rank.
+type cacheConfig struct {
+	// Events of full attention use the effective size, which is larger beside smaller window blocks and with
+	// decode context parallelism. Older versions, and models without full attention, report only blockSize.
+	blockSize, effectiveSize uint32
+	// capacity is that of the largest rank. It counts the blocks of all cache groups, so it bounds those of the indexed one.
+	capacity uint32
+	ranks    map[uint32]bool // at most maxRanks+1
+}
+
+// cacheConfig reads vLLM's /metrics. The result is empty if they are disabled, and after an error.
+func (e Engine) cacheConfig(ctx context.Context) (cacheConfig, error) {
+	c := cacheConfig{ranks: map[uint32]bool{}}
+	err := e.exchange(ctx, "/metrics", nil, func(response io.Reader) error { return scanMetric(response, cacheMetric, c.add) })
+	switch {
+	case errors.Is(err, errNoRoute):
+		return cacheConfig{}, nil
+	case err != nil:
+		return cacheConfig{}, err
+	}
+	return c, nil
+}
+
+func (c *cacheConfig) add(labels map[string]string, _ float64) {
+	number := func(label string) uint32 {
+		n, err := strconv.ParseUint(labels[label], 10, 32)
+		if err != nil { // such as "None"
+			return 0
+		}
+		return uint32(n)
+	}
+	c.blockSize = max(c.blockSize, number("block_size"))
+	c.effectiveSize = max(c.effectiveSize, number("effective_attention_block_size"))
+	c.capacity = max(c.capacity, number("num_gpu_blocks"))
+	if rank, err := strconv.ParseUint(labels["engine"], 10, 16); err == nil && len(c.ranks) <= maxRanks {
+		c.ranks[uint32(rank)] = true
+	}
+}
+
+// scanMetric calls visit for each series of one metric in Prometheus's text format. It holds one line at a time, and
+// has no limit on the total, because vLLM's metrics grow with each set of adapters that has ever run together.
+func scanMetric(metrics io.Reader, name string, visit func(labels map[string]string, value float64)) error {
+	prefix := []byte(name + "{")
+	lines := bufio.NewReaderSize(metrics, 32<<10)
+	var series []byte
+	for {
+		part, err := lines.ReadSlice('\n')
+		part, wanted := bytes.CutPrefix(part, prefix)
+		series = append(series[:0], part...)
+		for errors.Is(err, bufio.ErrBufferFull) {
+			part, err = lines.ReadSlice('\n')
+			if wanted {
+				series = append(series, part...)
+			}
+			if len(series) > maxMetricLine {
+				return fmt.Errorf("a series of %s %w of %d MiB", name, bounded.ErrTooLarge, maxMetricLine>>20)
+			}
+		}
+		if err != nil && !errors.Is(err, io.EOF) {
+			return err
+		}
+		if wanted {
+			visit(readSeries(string(series)))
+		}
+		if err != nil {
+			return nil
+		}
+	}
+}
+
+// readSeries reads a line of Prometheus's text format from its first label on. It returns no labels for a malformed one.
+func readSeries(text string) (labels map[string]string, value float64) {
+	labels = map[string]string{}
+	for !strings.HasPrefix(text, "}") {
+		name, rest, _ := strings.Cut(text, "=")
+		quoted, err := strconv.QuotedPrefix(rest)
+		if err != nil {
+			return nil, 0
+		}
+		labels[name], _ = strconv.Unquote(quoted) // QuotedPrefix has checked it
+		text = strings.TrimLeft(rest[len(quoted):], ", ")
+	}
+	number, _, _ := strings.Cut(strings.TrimSpace(text[1:]), " ") // a timestamp may follow
+	value, err := strconv.ParseFloat(number, 64)
+	if err != nil {
+		return nil, 0
+	}
+	return labels, value
+}
