@@ -742,6 +742,7 @@ components:
         status: {type: string, description: "pending, catching_up, active, paused or failed"}
         reader: {type: string, description: The ingest node}
         last_error: {type: string}
+        error_kind: {type: string, description: "The cause of a failed or pending stream, if it is `wrong_socket`, `unknown_host`, `open_files` or `index_failed`."}
         last_event_age_ms: {type: integer}
         sequence: {type: integer, description: The latest batch}
         acknowledged_sequence: {type: integer, description: The latest batch that all owners have applied}

@@ -37,6 +37,7 @@ type StreamStatus struct {
 	State    StreamState
 	// LastError is the stream's latest error, or "".
 	LastError string
+	ErrorKind string // see api.Listener
 	// Registered is the time since the current ingest node opened the stream. LastEvent is the time since the
 	// rank's last batch, or negative if there was none yet.
 	Registered time.Duration

@@ -182,6 +182,7 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 	l.Status = string(s.State)
 	l.Reader = s.Reader
 	l.LastError = s.LastError
+	l.ErrorKind = s.ErrorKind
 	l.Stream = describeStream(rank, s)
 	l.Degraded = s.Degraded
 	l.Notes = s.Notes

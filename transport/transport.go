@@ -113,6 +113,18 @@ type OversizeHandler interface {
 	OnOversize(frames [][]byte, limit int64)
 }
 
+// FailureHandler is a SubscribeHandler or a ReplayHandler that learns why its socket has no connection.
+type FailureHandler interface {
+	// OnConnectFailure reports a failed attempt to connect, or to accept a publisher. The socket tries again.
+	OnConnectFailure(err error)
+}
+
+// ErrWrongPeer is wrapped by a failure if something listens at the endpoint, but not the expected kind of socket.
+var ErrWrongPeer = errors.New("wrong kind of socket")
+
+// ErrUnknownHost is wrapped by a failure if the endpoint's host name has no address.
+var ErrUnknownHost = errors.New("unknown host")
+
 // ReplaySocket requests replays from an engine.
 type ReplaySocket interface {
 	Socket

@@ -199,8 +199,10 @@ func (r *reply) fault() string {
 	switch {
 	case r.busy():
 		return "it is too slow to respond"
-	case r.err != nil || r.status.ServerID != r.member.ServerID:
+	case r.err != nil:
 		return fmt.Sprintf("its link port %s does not respond: check the firewall", r.member.Link)
+	case r.status.ServerID != r.member.ServerID:
+		return fmt.Sprintf("a node with another data directory responds at its link port %s: restore the directory, or remove the member", r.member.Link)
 	case r.status.Stalled != "":
 		return fmt.Sprintf("its index is stalled: %s makes no progress", r.status.Stalled)
 	case r.status.Intake.Cause == string(admission.Disk):

@@ -104,6 +104,13 @@ func (b *bound) OnDisconnect() {
 	}
 }
 
+// OnConnectFailure implements transport.FailureHandler.
+func (b *bound) OnConnectFailure(err error) {
+	for _, s := range b.sources {
+		s.noteFailure(err)
+	}
+}
+
 // topicLock pins a pushing source without a registered topic to the first topic that it receives. Two topics
 // mean two publishers, which must not feed one slot. The topic can change only after a disconnection.
 type topicLock struct {

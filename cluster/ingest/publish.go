@@ -72,6 +72,8 @@ func (sl *slot) status(now time.Time) RankStatus {
 		Mooncake:       sl.pool != nil,
 		LastConnected:  s.lastConn,
 		Outage:         s.outage,
+		OpenErrorKind:  errorKind(s.openErr),
+		Failure:        s.failure,
 		Counters:       &s.n,
 		Error:          s.lastError,
 		Note:           s.lastNote,
@@ -80,6 +82,7 @@ func (sl *slot) status(now time.Time) RankStatus {
 	var depth uint64
 	if st := sl.stream; st != nil {
 		f.Oversized = st.oversized
+		f.ReplayFailure = st.replayFailure
 		f.TopicProblem = cmp.Or(st.otherTopic, s.topicCheck.problem)
 		depth = st.depth
 	}
@@ -91,6 +94,7 @@ func (sl *slot) status(now time.Time) RankStatus {
 		Discovered:      sl.Reg.Discovered || sl.Reg.Life == 0,
 		State:           state,
 		LastError:       d.LastError,
+		ErrorKind:       d.ErrorKind,
 		Degraded:        sl.Degraded,
 		Warnings:        d.Warnings,
 		Notes:           d.Notes,

@@ -3,6 +3,7 @@ package ingest
 import (
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
@@ -186,9 +187,17 @@ func (st *stream) dropReplay() {
 
 // OnConnect queues a full replay for its turn. Unreachable engines thus never occupy a turn.
 func (r *replay) OnConnect() {
+	r.st.replayFailure = diagnose.Failure{}
 	r.responded(r.requestedAt)
 	if r.turn == needsTurn {
 		r.st.src.loop.replays.wait(r)
+	}
+}
+
+// OnConnectFailure implements transport.FailureHandler.
+func (r *replay) OnConnectFailure(err error) {
+	if s := r.st.src; r.st.replayFailure.Note(err, errorKind(err), s.loop.tl.Now()) {
+		s.markDirty()
 	}
 }
 

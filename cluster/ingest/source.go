@@ -60,6 +60,7 @@ type source struct {
 	lastError  diagnose.Message        // see fail
 	lastNote   diagnose.Message        // the latest event that needs no action
 	outage     diagnose.Outage         // while it is not connected
+	failure    diagnose.Failure        // why it cannot connect, or cannot accept a publisher
 	hand       handover                // the handover in progress, if any
 	opened     time.Time               // when the source was created
 	changed    time.Time               // the latest time at which it was found dirty or flowed
@@ -100,6 +101,10 @@ func (s *source) open() {
 			MaxMessage: s.loop.cfg.MaxMessage,
 		}, subscriber{s})
 	}
+	if s.openErr != nil {
+		s.lastError = diagnose.Message{} // it has ended, or is replaced below
+		s.markDirty()
+	}
 	s.openErr = err
 	if err != nil {
 		s.fail("open %s: %v", s.spec.Endpoint, err)
@@ -138,6 +143,7 @@ func (s *source) closeSocket() {
 		s.bound.leave(s)
 		s.bound = nil
 	}
+	s.failure = diagnose.Failure{}
 	s.connected = false
 }
 

@@ -88,6 +88,7 @@ type RankStatus struct {
 	Discovered bool   // the rank appeared in batches and is not registered
 	State      State
 	LastError  string
+	ErrorKind  string   // classifies the cause of a failed or pending stream, as in GET /workers
 	Degraded   string   // why the blocks may differ from the engine's; "" = not degraded
 	Warnings   []string // problems that need an operator's attention
 	Notes      []string // recent events that need no action

@@ -34,11 +34,12 @@ type stream struct {
 	// oldest is the first batch of such a replay while it runs, and depth the latest estimate; 0 = none.
 	oldest, depth uint64
 
-	overlap     time.Time        // until this time, live batches may still arrive that a replay has already applied
-	rebased     time.Time        // time of the latest rebase
-	sawOwnTopic bool             // the replay endpoint has sent a batch with the registered topic
-	otherTopic  string           // warning about another topic that the replay endpoint sent during this connection
-	oversized   diagnose.Message // warning about the latest batch above Config.MaxMessage
+	overlap       time.Time        // until this time, live batches may still arrive that a replay has already applied
+	rebased       time.Time        // time of the latest rebase
+	sawOwnTopic   bool             // the replay endpoint has sent a batch with the registered topic
+	otherTopic    string           // warning about another topic that the replay endpoint sent during this connection
+	oversized     diagnose.Message // warning about the latest batch above Config.MaxMessage
+	replayFailure diagnose.Failure // why the replay endpoint cannot be reached
 
 	lastActivity time.Time     // latest live batch, finished replay or probe; probeDelay counts from here
 	probeDelay   time.Duration // until the next probe; 0 = not scheduled

@@ -1,11 +1,14 @@
 package ingest
 
 import (
+	"errors"
 	"strings"
+	"syscall"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/wire"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // subscriber handles the SUB socket of a source that dials its publisher.
@@ -59,16 +62,40 @@ func (s *source) noteConnect(connected bool) {
 	}
 	s.connected = connected
 	s.outage = diagnose.Outage{}
+	s.failure = diagnose.Failure{}
 	s.lastConn = s.loop.tl.Now()
 }
 
 func (s *source) noteDisconnect(connected bool) {
 	s.markDirty()
 	s.n.Disconnects++
+	s.failure = diagnose.Failure{}
 	if s.connected && s.loop.overloaded() {
 		s.outage.Excuse(s.loop.tl.Now())
 	}
 	s.connected = connected
+}
+
+// OnConnectFailure implements transport.FailureHandler.
+func (c subscriber) OnConnectFailure(err error) { c.s.noteFailure(err) }
+
+func (s *source) noteFailure(err error) {
+	if s.failure.Note(err, errorKind(err), s.loop.tl.Now()) {
+		s.markDirty()
+	}
+}
+
+// errorKind classifies why a socket cannot be opened or connected. It returns "" for any other error.
+func errorKind(err error) string {
+	switch {
+	case errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE):
+		return diagnose.OpenFiles
+	case errors.Is(err, transport.ErrWrongPeer):
+		return diagnose.WrongSocket
+	case errors.Is(err, transport.ErrUnknownHost):
+		return diagnose.UnknownHost
+	}
+	return ""
 }
 
 // OnOversize implements transport.OversizeHandler.

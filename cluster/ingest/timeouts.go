@@ -6,6 +6,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/ingest/internal/diagnose"
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/sequence"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
 )
@@ -34,8 +35,7 @@ func (l *loop) idleProbeWait() time.Duration {
 
 // isShortage reports whether err is a local resource shortage, and thus no fault of the endpoint.
 func isShortage(err error) bool {
-	noDescriptors := errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
-	return noDescriptors || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.ENOMEM)
+	return errorKind(err) == diagnose.OpenFiles || errors.Is(err, syscall.ENOBUFS) || errors.Is(err, syscall.ENOMEM)
 }
 
 // overloaded reports whether this node reads its sockets late. An engine's silence then proves nothing.

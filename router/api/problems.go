@@ -174,18 +174,35 @@ var workerChecks = []struct {
 	{"degraded", Critical, "lost events and kept old blocks: scores may be too high or too low; reset the engine's cache", warns("degraded")},
 	{"events_lost", Critical, "cleared after lost events: scores may be too low; restart any dead nodes, or check the replay endpoint and buffer", warns("events_lost")},
 	{"memory_limit", Critical, "lost blocks to the memory limit: scores may be too low", func(l Listener) bool { return l.Stats().RecentlyShed }},
-	{"failed", Critical, "with a failed stream: correct the endpoint", func(l Listener) bool { return l.Status == "failed" }},
+	{"failed", Critical, "with a failed stream: correct the endpoint", failed("")},
+	{"failed", Critical, "with a failed stream: " + openFilesRemedy, failed("open_files")},
+	{"failed", Critical, "with a failed stream: the ingest node cannot write to the index; restart that node", failed("index_failed")},
 	{"paused", Critical, "with a paused stream", func(l Listener) bool { return l.Status == "paused" }},
-	{"no_publisher", Critical, "with no publisher: start the engine, or unregister it", func(l Listener) bool { return l.Status == "pending" && l.LastError != "" }},
+	{"no_publisher", Critical, "with no publisher: start the engine, or unregister it", unconnected("")},
+	{"no_publisher", Critical, "with another kind of socket at the endpoint: register the engine's event port", unconnected("wrong_socket")},
+	{"no_publisher", Critical, "with an unknown host in the endpoint: start the engine, correct the name, or unregister it", unconnected("unknown_host")},
+	{"no_publisher", Critical, "not connected: " + openFilesRemedy, unconnected("open_files")},
 	{"slow_replay", Critical, "not credited until a slow replay ends", warns("slow_replay")},
 	{"oversized_batch", Critical, "with a batch above --max-message: its events are lost; raise that limit", warns("oversized_batch")},
 	{"replay_silent", Warning, "with a silent replay endpoint: lost events cannot be recovered; check the replay port", warns("replay_silent")},
 	{"awaits_dump", Warning, "missing events until a dump arrives: scores may be too high or too low; if this lasts, check the recovery ports", warns("awaits_dump")},
 	{"unknown_events", Warning, "with events of an unknown kind: scores may be too high or too low; upgrade kvcluster", warns("unknown_events")},
 	{"unusable_stores", Warning, "with stores that cannot be indexed: scores are too low", warns("unusable_stores")},
+	{"unknown_pool", Warning, "naming a pool that the model and routing group lack: routers credit no pooled blocks; correct --pool", warns("unknown_pool")},
+	{"shared_endpoint", Warning, "registered with another worker's address: scores may belong to another engine", warns("shared_endpoint")},
 	{"orphans", Critical, "missing the start of cached prompts: scores are too low", warns("orphans")},
 	{"refused", Critical, "not indexed: the engine's hashes do not identify prefixes", warns("refused")},
 	{"block_size", Critical, "not indexed: the registered block size is wrong; register again", func(l Listener) bool { return l.Stats().Mismatches > 0 && l.Held.Total() == 0 }},
+}
+
+const openFilesRemedy = "the ingest node has reached its limit on open files; raise ulimit -n or LimitNOFILE, or add nodes"
+
+func failed(errorKind string) func(Listener) bool {
+	return func(l Listener) bool { return l.Status == "failed" && l.ErrorKind == errorKind }
+}
+
+func unconnected(errorKind string) func(Listener) bool {
+	return func(l Listener) bool { return l.Status == "pending" && l.LastError != "" && l.ErrorKind == errorKind }
 }
 
 func warns(kind string) func(Listener) bool {
@@ -200,7 +217,8 @@ func (d *diagnosis) workers(workers []Worker, members []Member, routing *Routing
 			for rank, l := range w.Listeners {
 				if check.applies(l) {
 					affected++
-					if check.kind == "no_publisher" && routing.namesAsDown(&w, rank) {
+					stopped := l.ErrorKind == "" || l.ErrorKind == "unknown_host" // a stopped pod loses its name
+					if check.kind == "no_publisher" && stopped && routing.namesAsDown(&w, rank) {
 						explained++ // a stopped engine is one problem
 					}
 					break

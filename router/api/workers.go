@@ -101,6 +101,9 @@ type Listener struct {
 	Warnings     []string `json:"warnings,omitempty"`
 	WarningKinds []string `json:"warning_kinds,omitempty"` // one per warning
 	Notes        []string `json:"notes,omitempty"`         // recent events that need no action
+	// ErrorKind classifies the cause of a failed or pending stream: wrong_socket, unknown_host, open_files or
+	// index_failed. It is empty for other causes.
+	ErrorKind string `json:"error_kind,omitempty"`
 	// Doubts says why the rank's scores may be wrong, as query responses do.
 	Doubts []Doubt `json:"doubts,omitempty"`
 	// Type is the kind of publisher in Mooncake's dialect, and otherwise may be RolePrefill or RoleDecode.

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/internal/framing"
 )
 
@@ -26,7 +27,10 @@ const (
 	maxHandshakeFrame = 8 << 10
 )
 
-const swapHint = "check that the event and replay endpoints are not swapped"
+const swapHint = "check that the event and replay endpoints are not swapped, and that the port ranges of ranks do not overlap"
+
+// socketUses names the socket types by what engines use them for.
+var socketUses = map[string]string{"PUB": "an event", "XPUB": "an event", "ROUTER": "a replay"}
 
 var errProtocol = errors.New("ZMTP violation")
 
@@ -65,6 +69,7 @@ type conn struct {
 	greeting    []byte          // the peer's greeting, as far as it has arrived
 	decoder     framing.Decoder // splits the input after the greeting into messages
 	unsent      []byte          // output that the kernel has not accepted yet
+	withheld    []byte          // the end of our handshake, which waits for the peer's; see dialer.peerFirst
 
 	readable bool    // the kernel may hold unread bytes
 	hungUp   bool    // the peer has closed, so a short read does not prove that there is no more
@@ -86,7 +91,7 @@ type conn struct {
 	noHeartbeat     bool // the peer may ignore a PING or treat it as an error
 }
 
-// newConn adds a descriptor to the loop. It closes fd on failure.
+// newConn adds a descriptor to the loop. It closes fd on failure. The caller begins the handshake.
 func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, error) {
 	c := &conn{loop: l, role: r, handler: h, subscription: r.subscription, connecting: connecting, pingPhase: rand.IntN(pingSweeps)}
 	c.sweepPart = rand.IntN(sweepParts)
@@ -104,7 +109,6 @@ func (l *loop) newConn(fd int, r *role, h connHandler, connecting bool) (*conn, 
 	}
 	l.conns[c] = struct{}{}
 	l.scheduleSweep()
-	c.send(r.handshake)
 	return c, nil
 }
 
@@ -296,7 +300,7 @@ func (c *conn) drain(until time.Time) (more bool) {
 		}
 		switch {
 		case err != nil:
-			c.fail(fmt.Errorf("%w: %w", errProtocol, err))
+			c.fail(fmt.Errorf("%w: %w", c.violation(), err))
 			return false
 		case c.paused:
 			return false
@@ -312,6 +316,14 @@ func (c *conn) drain(until time.Time) (more bool) {
 		c.readAhead()
 	}
 	return true
+}
+
+// violation classifies input that breaks the protocol. Before the handshake ends, it shows another kind of peer.
+func (c *conn) violation() error {
+	if c.established {
+		return errProtocol
+	}
+	return transport.ErrWrongPeer
 }
 
 // consume handles the messages in b. It returns the remainder if the turn ends first.
@@ -367,7 +379,13 @@ func (c *conn) handshake(kind framing.Kind, frame []byte) error {
 		return err
 	}
 	if got := properties["socket-type"]; !slices.Contains(c.role.peerTypes, got) {
+		if use := socketUses[got]; use != "" {
+			return fmt.Errorf("the peer is %s (%s) socket, expected %s; %s", use, got, c.role.peerTypes[0], swapHint)
+		}
 		return fmt.Errorf("the peer is a ZeroMQ socket of type %.20q, expected %s; %s", got, c.role.peerTypes[0], swapHint)
+	}
+	if len(c.withheld) > 0 {
+		c.send(c.withheld)
 	}
 	c.established, c.decoder.MaxFrame = true, c.role.maxMessage
 	if c.noHeartbeat = !framing.HasHeartbeat(c.greeting); c.noHeartbeat && !c.role.keepAlive {

@@ -47,6 +47,9 @@ type dialer struct {
 	failures  int             // failed attempts; selects among the addresses
 	warnAt    time.Time       // earliest time of the next warning
 	closed    bool            // Close was called
+	// peerFirst makes the next attempt name our socket type only after the peer has named its own. libzmq
+	// closes if it rejects our type, often before it has sent a single byte, so we would never learn its type.
+	peerFirst bool
 }
 
 // dial begins to connect. It fails only if this process cannot open another socket.
@@ -77,20 +80,27 @@ func (d *dialer) connect(address netip.Addr) error {
 	}
 	if err = unix.Connect(fd, to); err != nil && err != unix.EINPROGRESS {
 		unix.Close(fd)
-		d.warnUnreachable(err)
+		d.unreachable(err)
 		d.retryLater()
 		return nil
 	}
 	d.conn, err = d.loop.newConn(fd, &d.role, d, err != nil)
-	if err == nil {
-		d.conn.tcpWindow = window
+	if err != nil {
+		return err
 	}
-	return err
+	d.conn.tcpWindow = window
+	handshake := d.role.handshake
+	if d.peerFirst {
+		d.conn.withheld = handshake[framing.GreetingSize:]
+		handshake = handshake[:framing.GreetingSize]
+	}
+	d.conn.send(handshake)
+	return nil
 }
 
 func (d *dialer) reconnect(address netip.Addr) {
 	if err := d.connect(address); err != nil {
-		d.warn("cannot open a socket; retrying", err)
+		d.fail("cannot open a socket; retrying", err)
 		d.retryLater()
 	}
 }
@@ -137,6 +147,7 @@ func (d *dialer) resolved(addresses []netip.Addr, err error) {
 		slices.SortFunc(d.addresses, netip.Addr.Compare)
 	}
 	if len(d.addresses) == 0 {
+		d.optional().OnConnectFailure(fmt.Errorf("%w: %w", transport.ErrUnknownHost, err))
 		d.retryLater()
 		return
 	}
@@ -153,12 +164,18 @@ func (d *dialer) warn(msg string, err error) {
 	}
 }
 
+// fail reports why an attempt has failed, to the log and to the handler.
+func (d *dialer) fail(msg string, err error) {
+	d.warn(msg, err)
+	d.optional().OnConnectFailure(err)
+}
+
 // persistent reports whether more attempts have failed than an engine's shutdown would explain.
 func (d *dialer) persistent() bool { return d.backoff > 4*reconnectMin }
 
-func (d *dialer) warnUnreachable(err error) {
+func (d *dialer) unreachable(err error) {
 	if d.persistent() {
-		d.warn("cannot connect to an engine; check that it runs and publishes at this address", err)
+		d.fail("cannot connect to an engine; check that it runs and publishes at this address", err)
 	}
 }
 
@@ -172,16 +189,7 @@ func (d *dialer) ready(c *conn) {
 // lost implements connHandler.
 func (d *dialer) lost(c *conn, err error) {
 	d.conn = nil
-	if errors.Is(err, errProtocol) {
-		d.warn("closed the connection to an engine; reconnecting", err)
-	} else if c.connecting {
-		d.warnUnreachable(err)
-	} else if !c.established && d.persistent() && (c.readErr == io.EOF || c.readErr != nil && len(c.greeting) > 0) {
-		// libzmq closes if it rejects our socket type, often before it has sent a single byte. So
-		// does an engine that is shutting down, but only during the first attempts.
-		d.warn("an engine closed the connection during the handshake; reconnecting",
-			fmt.Errorf("%w: the peer may not be a ZeroMQ socket of type %s; %s", err, c.role.peerTypes[0], swapHint))
-	}
+	d.diagnose(c, err)
 	d.retryLater()
 	if c.established {
 		d.failures-- // try the same address first
@@ -193,6 +201,31 @@ func (d *dialer) lost(c *conn, err error) {
 		if !d.closed {
 			d.OnDisconnect()
 		}
+	}
+}
+
+// diagnose reports why a connection has ended, and chooses the next attempt's handshake.
+func (d *dialer) diagnose(c *conn, err error) {
+	const rejected = "the peer at an engine's endpoint does not complete the handshake; reconnecting"
+	wasPeerFirst := d.peerFirst
+	d.peerFirst = false
+	closedByPeer := errors.Is(err, io.EOF) || errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.EPIPE)
+	switch {
+	case errors.Is(err, errProtocol):
+		d.warn("closed the connection to an engine; reconnecting", err)
+	case c.established:
+	case errors.Is(err, transport.ErrWrongPeer):
+		d.peerFirst = true
+		d.fail(rejected, err)
+	case c.connecting:
+		d.unreachable(err)
+	case !d.persistent(): // an engine that is shutting down also ends the first attempts
+	case !closedByPeer:
+		d.fail(rejected, fmt.Errorf("the port is open, but its peer does not complete the ZeroMQ handshake: %w", err))
+	case wasPeerFirst: // a proxy before a stopped engine does this too, so the port may be right
+		d.fail(rejected, fmt.Errorf("the port is open, but its peer closes the connection without a ZeroMQ handshake: %w", err))
+	default:
+		d.peerFirst = true
 	}
 }
 

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // acceptsPerTurn bounds the connections that a listener accepts before other sockets are served.
@@ -83,6 +85,7 @@ func (s *listener) drain(time.Time) (more bool) {
 		if err == nil {
 			var c *conn
 			if c, err = s.loop.newConn(fd, &s.role, s, false); err == nil {
+				c.send(s.role.handshake)
 				s.conns[c] = struct{}{}
 				s.loop.net.sockets.Add(1)
 			}
@@ -93,6 +96,7 @@ func (s *listener) drain(time.Time) (more bool) {
 			return false
 		default:
 			s.warn("cannot accept a publisher; retrying", err)
+			s.optional().OnConnectFailure(err)
 			if !s.retrying {
 				s.retrying = true
 				s.loop.AfterFunc(reconnectMin, func() {
@@ -125,7 +129,7 @@ func (s *listener) lost(c *conn, err error) {
 	if !c.established {
 		return
 	}
-	if errors.Is(err, errProtocol) {
+	if errors.Is(err, errProtocol) || errors.Is(err, transport.ErrWrongPeer) {
 		s.warn("closed the connection of a publisher", err)
 	}
 	s.loop.count.disconnects.Add(1)

@@ -179,13 +179,15 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 		Rejected: map[string]uint64{}, RejectedBlocks: map[string]uint64{},
 		Healed: r.Counters.Healed, Unresolved: r.Unresolved, Unhealed: r.Unhealed, CanReplay: r.CanReplay, ReplayDepth: r.ReplayDepth,
 		SinceCleared: age(now, r.LastCleared), SinceShed: age(now, r.LastShed), ReplaySilent: r.ReplaySilent, Oversized: r.Oversized,
-		UnknownEvents: r.UnknownEvents, Gapped: r.Gapped, Unusable: r.Unusable, Lacking: r.Lacking,
+		UnknownEvents: r.UnknownEvents, Gapped: r.Gapped, Unusable: r.Unusable, Lacking: r.Lacking, ErrorKind: r.ErrorKind,
 	}
 	if out.LastError == "" {
 		out.LastError = s.LastError
 	}
 	if strings.HasPrefix(s.Endpoint, api.UnindexedEndpoint) { // a stand-in has no socket, which is no fault
-		out.State, out.LastError = router.StreamPending, ""
+		out.State = router.StreamPending
+		out.LastError = ""
+		out.ErrorKind = ""
 	}
 	if r.HasSequence {
 		out.Sequence = int64(min(r.Sequence, math.MaxInt64))

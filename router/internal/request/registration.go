@@ -78,7 +78,7 @@ func (q *Request) checkRegistration() error {
 		return nil
 	}
 	if !slices.ContainsFunc(engineTypes, func(t string) bool { return strings.EqualFold(t, q.engineType) }) {
-		return unsupported("type", "unsupported type `%s`: want vLLM, SGLang, Mooncake or TensorRT-LLM", q.engineType)
+		return unsupported("type", "unsupported type %+q: want vLLM, SGLang, Mooncake or TensorRT-LLM", q.engineType)
 	}
 	if q.has(fCacheGroup) && q.cacheGroup != 0 {
 		return unsupported("cache_group", "unsupported cache_group %d: want 0", q.cacheGroup)

@@ -7,6 +7,7 @@ import "github.com/kvcluster/kvcluster/transport"
 type Hooks struct {
 	transport.PongHandler
 	transport.OversizeHandler
+	transport.FailureHandler
 	transport.Prefetcher
 	transport.ReplayLimiter
 }
@@ -16,6 +17,7 @@ func HooksOf(handler any) Hooks {
 	return Hooks{
 		PongHandler:     or[transport.PongHandler](handler, absent{}),
 		OversizeHandler: or[transport.OversizeHandler](handler, absent{}),
+		FailureHandler:  or[transport.FailureHandler](handler, absent{}),
 		Prefetcher:      or[transport.Prefetcher](handler, absent{}),
 		ReplayLimiter:   or[transport.ReplayLimiter](handler, absent{}),
 	}
@@ -32,5 +34,6 @@ type absent struct{}
 
 func (absent) OnPong(bool)                {}
 func (absent) OnOversize([][]byte, int64) {}
+func (absent) OnConnectFailure(error)     {}
 func (absent) Prefetch(int)               {}
 func (absent) MaxMessage() int64          { return 0 }

@@ -29,3 +29,37 @@ func (o *Outage) Tick(now time.Time, overloaded bool) (ended bool) {
 	}
 	return ended
 }
+
+// The values of Diagnosis.ErrorKind: causes that neither starting the engine nor correcting its address would mend,
+// or that show which part of the address is wrong. They are those of api.Listener.ErrorKind.
+const (
+	WrongSocket = "wrong_socket"
+	UnknownHost = "unknown_host"
+	OpenFiles   = "open_files"
+	IndexFailed = "index_failed"
+)
+
+// Failure is why a socket's attempts to connect fail. The zero value is no failure.
+type Failure struct {
+	Err  error
+	Kind string // see Diagnosis.ErrorKind
+	at   time.Time
+}
+
+// Note records a failed attempt, and reports whether Err has changed. Errors of one kind replace each other only
+// after MessageLifetime, because they may alternate, and routers reload a worker whenever its error changes.
+func (f *Failure) Note(err error, kind string, now time.Time) (changed bool) {
+	if f.Err != nil && kind == f.Kind && now.Sub(f.at) < MessageLifetime {
+		return false
+	}
+	*f = Failure{Err: err, Kind: kind, at: now}
+	return true
+}
+
+// after returns a symptom, followed by the cause if one is known.
+func (f Failure) after(symptom string) string {
+	if f.Err == nil {
+		return symptom
+	}
+	return symptom + ": " + f.Err.Error()
+}

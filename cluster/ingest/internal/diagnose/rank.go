@@ -58,6 +58,8 @@ type Facts struct {
 	Connected, Mooncake    bool
 	LastConnected          time.Time
 	Outage                 Outage
+	OpenErrorKind          string  // of the error from opening the socket
+	Failure, ReplayFailure Failure // of the event socket and of the replay socket
 	Counters               *SourceCounters
 	Error, Note, Oversized Message
 	TopicProblem           string
@@ -68,6 +70,7 @@ type Facts struct {
 type Diagnosis struct {
 	LastError, ReplaySilent, Oversized, Unhealed string
 	UnknownEvents, Gapped, Unusable              string
+	ErrorKind                                    string // classifies the cause of a failed or pending stream; "" = none of the listed kinds
 	Warnings, Notes                              []string
 	Translator                                   translate.Stats
 }
@@ -75,16 +78,9 @@ type Diagnosis struct {
 // Diagnose returns the rank's problems and their remedies.
 func (r *Rank) Diagnose(f *Facts, now time.Time) (d Diagnosis) {
 	d.LastError = cmp.Or(r.Error.Shown(now, f.Stuck), f.Error.Shown(now, f.Stuck))
-	switch endpoint := r.Source.Endpoint; {
-	case !f.Pending || catalog.Binds(endpoint):
-	case f.Outage.Excused() && !f.LastConnected.IsZero():
-		d.LastError = "" // with any error, a pending rank counts as having no publisher
-		d.Notes = append(d.Notes, "reconnecting: its ingest node lost the connection while it was overloaded")
-	case f.Outage.Excused() || d.LastError != "":
-	case !f.LastConnected.IsZero():
-		d.LastError = "the publisher at " + endpoint + " is gone"
-	default:
-		d.LastError = "no publisher answers at " + endpoint
+	d.ErrorKind = f.OpenErrorKind
+	if f.Pending {
+		r.explainPending(&d, f)
 	}
 	if r.Tr != nil {
 		d.Translator = r.Tr.Stats()
@@ -94,6 +90,31 @@ func (r *Rank) Diagnose(f *Facts, now time.Time) (d Diagnosis) {
 	}
 	r.addWarnings(&d, f, now)
 	return d
+}
+
+// explainPending says why a rank has no connection. With any error, a pending rank counts as having no publisher.
+func (r *Rank) explainPending(d *Diagnosis, f *Facts) {
+	endpoint := r.Source.Endpoint
+	kind := f.Failure.Kind
+	switch binds := catalog.Binds(endpoint); {
+	case binds && f.Failure.Err != nil:
+		d.LastError = f.Failure.after("this node cannot accept a publisher at " + endpoint)
+	case binds:
+		return
+	case f.Outage.Excused() && !f.LastConnected.IsZero():
+		d.LastError = ""
+		d.Notes = append(d.Notes, "reconnecting: its ingest node lost the connection while it was overloaded")
+		return
+	case f.Outage.Excused(), d.LastError != "" && kind == "":
+		return
+	case kind == OpenFiles:
+		d.LastError = f.Failure.after("this node cannot open a socket to " + endpoint)
+	case !f.LastConnected.IsZero():
+		d.LastError = f.Failure.after("the publisher at " + endpoint + " is gone")
+	default:
+		d.LastError = f.Failure.after("no publisher answers at " + endpoint)
+	}
+	d.ErrorKind = kind
 }
 
 // Failover records the progress of a slot's latest failover or handover.

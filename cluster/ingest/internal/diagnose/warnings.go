@@ -18,11 +18,16 @@ func (r *Rank) addWarnings(d *Diagnosis, f *Facts, now time.Time) {
 			d.Warnings = append(d.Warnings, text)
 		}
 	}
+	if err := r.Out.Err; err != nil {
+		d.ErrorKind = IndexFailed
+		warn(fmt.Sprintf("its ingest node cannot write to the index: %v; restart that node", err))
+	}
 	warn(f.TopicProblem)
 	replaySilent := r.Stream != nil && r.Stream.Endpoint.Mute()
 	if f.TopicProblem == "" && replaySilent && f.Connected {
 		d.ReplaySilent = fmt.Sprintf("replay endpoint %s does not answer, so lost batches cannot be recovered; "+
 			"check the engine's replay_endpoint and the registration", f.ReplayEndpoint)
+		d.ReplaySilent = f.ReplayFailure.after(d.ReplaySilent)
 		warn(d.ReplaySilent)
 	}
 	if now.Sub(f.Oversized.At) < ReportedFor {

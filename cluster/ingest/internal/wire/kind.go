@@ -35,6 +35,7 @@ type Batch struct {
 // Receiver gets the response to a replay request.
 type Receiver interface {
 	OnConnect() // the endpoint is reachable; a full replay is requested only after that
+	transport.FailureHandler
 	OnReply(Reply)
 	OnDisconnect() // no further reply will come
 }
