@@ -9,7 +9,7 @@
 // system prompts, multi-turn sessions, long tails and Poisson arrivals. Scale lengthens a trace's prompts,
 // and Duplicate adds disjoint copies. Summarise computes statistics, for comparing two traces.
 //
-// The package is independent of engines, block sizes and indexes. It infers nothing that a file does not
+// The package is independent of engines, block sizes and indexes. It infers no sessions that a file does not
 // state, unless the caller uses InferSessions.
 //
 // File format, one JSON object a line, unknown fields ignored, blank lines skipped:
@@ -20,4 +20,7 @@
 // timestamp and delay are milliseconds. A delay is relative to the previous row, or to the previous row of
 // the same session if there is one. session_id is a number or a string, and a row without one is a
 // single-turn session. A trace that begins later than one second is shifted to begin at 0.
+//
+// If no later row of any session begins like its predecessor, each is a turn's new input, as in AIPerf. Read then
+// puts the session's earlier prompts and responses before it.
 package trace

@@ -86,7 +86,7 @@ func Read(r io.Reader) (*Trace, error) {
 	if 2*b.tooFewIDs > len(b.trace.Requests) {
 		return nil, fmt.Errorf("%w: hash_ids covers less than input_length in %d of %d rows; write one ID per %d tokens", ErrFormat, b.tooFewIDs, len(b.trace.Requests), DefaultTokensPerID)
 	}
-	if err := b.dropLeadIn(); err != nil {
+	if err := cmp.Or(b.dropLeadIn(), b.trace.completeSessions()); err != nil {
 		return nil, err
 	}
 	return b.trace, nil
