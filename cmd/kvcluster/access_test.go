@@ -88,7 +88,7 @@ func TestCommandsWithHTTPSAndTokens(t *testing.T) {
 	_, peerLog := beside(t, "serve", "--listen", "127.0.0.1:0", "--peers", "https://"+node, "--peer-ca-file", ca, "--peer-token-file", query)
 	eventually(t, "a peer loads the dump", func() bool { return strings.Contains(peerLog.String(), "loaded the peer's dump") })
 
-	following, err := clientToken("--token-file", query)
+	following, err := clientToken("--token-file", query, noLog)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -33,7 +33,7 @@ func (f *httpsFlags) serverTLS(files *secrets) (*tls.Config, error) {
 	err := files.load(prefix+"-cert-file", func(contents [][]byte) error {
 		cert, err := tls.X509KeyPair(cleanPEM(contents[0]), cleanPEM(contents[1]))
 		if err != nil {
-			return fmt.Errorf("%w; expected a PEM certificate and its unencrypted key in %s-key-file", err, prefix)
+			return fmt.Errorf("%w; expected a PEM certificate and its unencrypted key in %s-key-file %s", err, prefix, keyFile)
 		}
 		current.Store(&cert)
 		return nil
@@ -68,9 +68,9 @@ func (f *accessFlags) access(files *secrets) (a router.Access, err error) {
 	a.Register, errs[3] = loadTokenSet(files, "--register-token-file", f.RegisterTokenFile)
 	a.Route, errs[4] = loadTokenSet(files, "--route-token-file", f.RouteTokenFile)
 	a.Admin, errs[5] = loadTokenSet(files, "--admin-token-file", f.AdminTokenFile)
-	a.PeerTLS, _, errs[6] = clientTLS("--peer-ca-file", f.PeerCAFile)
+	a.PeerTLS, _, errs[6] = clientTLS("--peer-ca-file", f.PeerCAFile, noLog)
 	var token func() string
-	if token, errs[7] = clientToken("--peer-token-file", f.PeerTokenFile); token != nil {
+	if token, errs[7] = clientToken("--peer-token-file", f.PeerTokenFile, noLog); token != nil {
 		a.PeerToken = token()
 	}
 	if len(f.AllowEngines) > 0 {

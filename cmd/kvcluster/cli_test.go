@@ -219,7 +219,7 @@ func TestExitCodes(t *testing.T) {
 		{"a query without a model", []string{"query", "-s", noServer, "-t", "1"}, exitUsage, "--model"},
 		{"a query from a file that is not there", []string{"query", "-s", noServer, "-m", "m", "-f", filepath.Join(dir, "none")}, exitUsage, "no such file"},
 		{"an explanation of nobody", []string{"query", "-s", noServer, "-m", "m", "-t", "1", "--explain"}, exitUsage, "--instance"},
-		{"a rank without its group", []string{"unregister", "-s", noServer, "7", "-m", "m", "-r", "1"}, exitUsage, "--group"},
+		{"a rank whose group cannot be looked up", []string{"unregister", "-s", noServer, "7", "-m", "m", "-r", "1"}, exitNoServer, noServer},
 		{"a look that never comes", []string{"top", "-s", noServer, "--period", "0s"}, exitUsage, "--period"},
 		{"mock workers of an unknown format", []string{"mock", "--format", "vllm-yaml"}, exitUsage, "vllm-yaml"},
 		{"mock workers with an unknown fault", []string{"mock", "--fault", "explode@3"}, exitUsage, "explode"},

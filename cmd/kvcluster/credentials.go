@@ -1,10 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -20,8 +22,9 @@ type credentialFlags struct {
 	KeyFile   string `help:"The cluster's key file, which yields the least token that this command needs. A node in this process uses it as serve does." type:"existingfile" placeholder:"FILE"`
 	CAFile    string `help:"PEM certificates to trust for HTTPS to the nodes. Addresses without a scheme then use HTTPS." name:"ca-file" type:"existingfile" placeholder:"FILE"`
 
-	role    auth.Role // of the token that KeyFile yields
-	ownNode bool      // KeyFile is for the node in this process, and may be a pipe that only that can read
+	role    auth.Role    // of the token that KeyFile yields
+	ownNode bool         // KeyFile is for the node in this process, and may be a pipe that only that can read
+	log     *slog.Logger // receives the errors of reloading the files; see useLog
 }
 
 // AfterApply takes the role from the command's tag. The parser calls it.
@@ -31,12 +34,19 @@ func (f *credentialFlags) AfterApply(line *kong.Context) (err error) {
 	return err
 }
 
+// useLog is called before the command runs.
+func (f *credentialFlags) useLog(log *slog.Logger) { f.log = log }
+
+// noLog is for a file that is read only once.
+var noLog = slog.New(slog.DiscardHandler)
+
 func (f *credentialFlags) clientOptions(timeout time.Duration) (client.Options, error) {
-	token, tokenErr := clientToken("--token-file", f.TokenFile)
+	log := cmp.Or(f.log, noLog)
+	token, tokenErr := clientToken("--token-file", f.TokenFile, log)
 	if f.TokenFile == "" && f.KeyFile != "" && !f.ownNode {
-		token, tokenErr = keyToken(f.KeyFile, f.role)
+		token, tokenErr = keyToken(f.KeyFile, f.role, log)
 	}
-	trust, roots, trustErr := clientTLS("--ca-file", f.CAFile)
+	trust, roots, trustErr := clientTLS("--ca-file", f.CAFile, log)
 	if err := errors.Join(tokenErr, trustErr); err != nil {
 		return client.Options{}, fmt.Errorf("%w: %w", errUsage, err)
 	}
@@ -44,11 +54,11 @@ func (f *credentialFlags) clientOptions(timeout time.Duration) (client.Options, 
 }
 
 // clientToken returns a function that follows the first token of a file, or nil without a path.
-func clientToken(flag, path string) (func() string, error) {
+func clientToken(flag, path string, log *slog.Logger) (func() string, error) {
 	if path == "" {
 		return nil, nil
 	}
-	return followToken(flag, path, func(content []byte) (string, error) {
+	return followToken(flag, path, log, func(content []byte) (string, error) {
 		tokens, err := parseTokens(content)
 		if err != nil {
 			return "", err
@@ -61,8 +71,8 @@ func clientToken(flag, path string) (func() string, error) {
 }
 
 // keyToken returns a function that follows a role's token for the first key of a file.
-func keyToken(path string, role auth.Role) (func() string, error) {
-	return followToken("--key-file", path, func(content []byte) (string, error) {
+func keyToken(path string, role auth.Role, log *slog.Logger) (func() string, error) {
+	return followToken("--key-file", path, log, func(content []byte) (string, error) {
 		keys, err := parseKeys(content)
 		if err != nil {
 			return "", err
@@ -71,7 +81,7 @@ func keyToken(path string, role auth.Role) (func() string, error) {
 	})
 }
 
-func followToken(flag, path string, parse func(content []byte) (string, error)) (func() string, error) {
+func followToken(flag, path string, log *slog.Logger, parse func(content []byte) (string, error)) (func() string, error) {
 	var token string
 	file, err := loadSecret(flag, func(contents [][]byte) error {
 		parsed, err := parse(contents[0])
@@ -90,9 +100,8 @@ func followToken(flag, path string, parse func(content []byte) (string, error)) 
 		defer mu.Unlock()
 		if time.Since(polled) >= secretPoll {
 			// A change needs two reads, and an idle client must not send a retired token first.
-			// After an error the previous token stays, and the node reports if it is refused.
-			_, _ = file.poll()
-			_, _ = file.poll()
+			file.reload(log)
+			file.reload(log)
 			polled = time.Now()
 		}
 		return token
@@ -100,7 +109,7 @@ func followToken(flag, path string, parse func(content []byte) (string, error)) 
 }
 
 // clientTLS trusts only the certificates of a file, and roots reads that file again. Both are nil without a path.
-func clientTLS(flag, path string) (cfg *tls.Config, roots func() *x509.CertPool, err error) {
+func clientTLS(flag, path string, log *slog.Logger) (cfg *tls.Config, roots func() *x509.CertPool, err error) {
 	if path == "" {
 		return nil, nil, nil
 	}
@@ -119,9 +128,9 @@ func clientTLS(flag, path string) (cfg *tls.Config, roots func() *x509.CertPool,
 	return &tls.Config{RootCAs: pool}, func() *x509.CertPool {
 		mu.Lock()
 		defer mu.Unlock()
-		// As for the token, a change needs two reads, and an error keeps the previous content.
-		_, _ = file.poll()
-		_, _ = file.poll()
+		// As for the token, a change needs two reads.
+		file.reload(log)
+		file.reload(log)
 		return pool
 	}, nil
 }

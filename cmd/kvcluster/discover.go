@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
@@ -22,7 +21,7 @@ func isHTTP(address string) bool {
 
 // registrations returns the ranks that the command line describes.
 func (c *registerCmd) registrations(a *app, cl *client.Client) ([]client.Registration, error) {
-	r := client.Registration{Instance: api.ID(c.Instance), Model: c.Model, Group: c.Group, BlockSize: c.BlockSize, Rank: c.Rank, Registration: api.Registration{
+	r := client.Registration{Instance: api.ID(c.Instance), Model: c.Model, Group: cmp.Or(c.Group, defaultGroup), BlockSize: c.BlockSize, Rank: c.Rank, Registration: api.Registration{
 		Endpoint: c.Endpoint, Replay: c.Replay, Topic: c.Topic, Lora: c.Lora, Salt: c.Salt, CountCopies: c.CountCopies, ServingURL: c.ServingURL,
 		NoFullReports: c.NoFullReports,
 		Pool:          api.ID(c.Pool), PoolURL: c.PoolURL, PoolModel: c.PoolModel, PoolParts: c.PoolParts,
@@ -44,12 +43,6 @@ func (c *registerCmd) registrations(a *app, cl *client.Client) ([]client.Registr
 		return c.discover(a, r, c.Instance)
 	case c.Endpoint == "":
 		return nil, fmt.Errorf("%w: expected an engine URL such as http://host:8000, or a worker ID and its event endpoint", errUsage)
-	case isPool && (c.Model == "" || c.BlockSize == 0):
-		if err := c.completePool(a, cl, &r); err != nil {
-			return nil, err
-		}
-	case c.Model == "" || c.BlockSize == 0:
-		return nil, fmt.Errorf("%w: an event endpoint needs --model and a --block-size above 0; for a pool's master, add --mooncake", errUsage)
 	}
 	if _, err := c.portsOf(nil); err != nil {
 		return nil, err
@@ -59,33 +52,26 @@ func (c *registerCmd) registrations(a *app, cl *client.Client) ([]client.Registr
 			return nil, fmt.Errorf("%w: %w", errUsage, err)
 		}
 	}
+	if c.Model == "" || c.BlockSize == 0 {
+		if err := c.complete(a, cl, &r, isPool); err != nil {
+			return nil, err
+		}
+	}
 	return []client.Registration{r}, nil
 }
 
-// completePool gives a pool the model and the block size of the group's workers, if only one model is possible.
-func (c *registerCmd) completePool(a *app, cl *client.Client, r *client.Registration) error {
+// complete takes the values that the command line omits from the registered workers.
+func (c *registerCmd) complete(a *app, cl *client.Client, r *client.Registration, isPool bool) error {
 	var workers []api.Worker
 	err := whenStarted(a, c.Timeout, func() (err error) {
-		workers, err = cl.Workers(a.ctx)
+		workers, err = registeredWorkers(a, cl)
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("look up the pool's model: %w", err)
+		return fmt.Errorf("look up the defaults of --model and --block-size: %w", err)
 	}
-	workers = slices.DeleteFunc(workers, func(w api.Worker) bool {
-		return w.Group != r.Group || w.IsStandIn() || r.Model != "" && w.Model != r.Model
-	})
-	switch {
-	case len(workers) == 0:
-		return fmt.Errorf("%w: the pool's model has no worker in group %s; register an engine first, or set --model and --block-size",
-			errUsage, client.Printable(r.Group))
-	case slices.ContainsFunc(workers, func(w api.Worker) bool { return w.Model != workers[0].Model }):
-		return fmt.Errorf("%w: group %s has several models; register the pool once for each that uses it, with --model",
-			errUsage, client.Printable(r.Group))
-	}
-	r.Model = workers[0].Model
-	r.BlockSize = cmp.Or(r.BlockSize, workers[0].BlockSize)
-	return nil
+	r.Group = c.Group
+	return completeRegistration(r, isPool, workers)
 }
 
 // discover completes r with what the engine reports. Flags take precedence.
@@ -121,7 +107,7 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 		return nil, fmt.Errorf("%w: %s does not report its model; set --model", errUsage, u)
 	}
 	if r.BlockSize = cmp.Or(r.BlockSize, d.BlockSize); r.BlockSize == 0 {
-		return nil, fmt.Errorf("%w: %s does not report its block size; set --block-size", errUsage, u)
+		return nil, fmt.Errorf("%w: %s: %s; set --block-size", errUsage, u, d.WhyNoBlockSize())
 	}
 	fmt.Fprintf(a.stderr, "%s: model %s, block size %d, ranks %d\n", u, client.Printable(r.Model), r.BlockSize, len(d.Sources))
 	d.ModelPath = cmp.Or(c.ModelPath, d.ModelPath)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -89,15 +90,30 @@ func (c *importCmd) Run(a *app) error {
 	}
 	warnOfPaddedNames(a.stderr, ranks)
 	if c.DryRun {
+		warnOfReferences(a.stderr, ranks, nil)
 		return json.NewEncoder(a.stdout).Encode(ranks)
 	}
 	cl, err := c.client()
 	if err != nil {
 		return err
 	}
-	existing, err := c.existing(a, cl)
+	var workers []api.Worker
+	err = whenStarted(a, c.Timeout, func() (err error) {
+		workers, err = registeredWorkers(a, cl)
+		return err
+	})
 	if err != nil {
 		return err
+	}
+	others, err := exportRanks(workers)
+	if err != nil {
+		return err
+	}
+	warnOfReferences(a.stderr, ranks, others)
+	existing := map[rankKey]exportedRank{}
+	for _, r := range others {
+		r.Draining = false
+		existing[rankKey{r.Instance, r.Rank}] = r
 	}
 	var added, skipped, refused int
 	for _, r := range ranks {
@@ -132,7 +148,7 @@ func (c *importCmd) Run(a *app) error {
 			}
 		case status != nil && (status.Status == http.StatusConflict || errors.Is(err, client.ErrBadRequest)):
 			refused++
-			fmt.Fprintf(a.stderr, "%s: %v\n", name, err)
+			fmt.Fprintf(a.stderr, "%s: %v\n", name, cmp.Or(checkBlockSize(r.Registration, workers), err))
 		default:
 			return fmt.Errorf("register %s: %w; %d ranks were imported, repeat the import for the rest", name, err, added)
 		}
@@ -142,22 +158,6 @@ func (c *importCmd) Run(a *app) error {
 		return fmt.Errorf("%d ranks were refused; correct or unregister them and repeat the import", refused)
 	}
 	return nil
-}
-
-func (c *importCmd) existing(a *app, cl *client.Client) (map[rankKey]exportedRank, error) {
-	out := map[rankKey]exportedRank{}
-	return out, whenStarted(a, c.Timeout, func() error {
-		workers, err := cl.Workers(a.ctx)
-		if err != nil {
-			return err
-		}
-		ranks, err := exportRanks(workers)
-		for _, r := range ranks {
-			r.Draining = false
-			out[rankKey{r.Instance, r.Rank}] = r
-		}
-		return err
-	})
 }
 
 // request returns the body of POST /register. Only Mooncake's dialect has an engine type, and the

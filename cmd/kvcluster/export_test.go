@@ -130,7 +130,7 @@ func TestImportWarnsOfPaddedNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		code, _, errs := kvcluster(t, "import", "--dry-run", file)
-		if code != 0 || strings.Count(errs, "warning: "+c.warnedField) != min(len(c.warnedField), 1) {
+		if code != 0 || strings.Count(errs, " differs from ") != min(len(c.warnedField), 1) || !strings.Contains(errs, c.warnedField) {
 			t.Errorf("%s: exit code %d: %s", c.typed, code, errs)
 		}
 	}

@@ -175,6 +175,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return exitUsage
 	}
 	a := &app{ctx: ctx, stdout: stdout, stderr: stderr, log: newLogger(stderr, c.Verbose, c.LogJSON)}
+	if caller, ok := kctx.Selected().Target.Addr().Interface().(interface{ useLog(*slog.Logger) }); ok {
+		caller.useLog(a.log)
+	}
 	warnIgnored(a.log, kctx, &c, resolver)
 	err = kctx.Run(a)
 	if ctx.Err() != nil && strings.HasPrefix(kctx.Command(), "bench ") {

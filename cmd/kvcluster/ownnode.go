@@ -202,7 +202,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 func memberToken(queryTokenFile string, cluster *node.ClusterConfig) (func() string, error) {
 	switch {
 	case queryTokenFile != "":
-		return clientToken("--query-token-file", queryTokenFile)
+		return clientToken("--query-token-file", queryTokenFile, noLog)
 	case cluster != nil && cluster.Keys != nil:
 		return cluster.Keys.QueryToken, nil
 	}

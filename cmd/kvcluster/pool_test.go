@@ -66,6 +66,8 @@ func TestPoolIsAddedToARegisteredEngine(t *testing.T) {
 	awaitOutput(t, `"pool_model": "v2@Llama-3-8B"`, true, "export", "-s", node)
 
 	ok(t, "register", "other", "ipc:///nonexistent/other", "-m", "other", "-b", "16", "-s", node)
+	ok(t, append(pool, "--pool-model", "v3@Llama-3-8B")...) // a registered pool keeps its model
+	pool[1] = "second"
 	refused("--model")
 }
 

@@ -64,7 +64,6 @@ func TestProxyAndDiscoveryUsage(t *testing.T) {
 	cleanEnvironment(t)
 	for args, want := range map[string]string{
 		"register 7":                          "engine URL",
-		"register 7 tcp://h:1":                "--model",
 		"register http://user:secret@h":       "remove the credentials",
 		"register http://h --replay tcp://h:": "omit --rank",
 		"proxy --conversation-memory many":    "such as 32M",

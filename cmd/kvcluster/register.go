@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
@@ -10,18 +11,21 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/discovery"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
+
+const defaultGroup = "default"
 
 type registerCmd struct {
 	serverFlags
 	Instance      string   `arg:"" help:"Worker ID as gateways know it, or an engine's HTTP URL."`
 	Endpoint      string   `arg:"" optional:"" help:"The engine's HTTP URL, or its event publisher, tcp://host:port. With tcp://*:port the node binds and the engine connects."`
 	More          []string `arg:"" optional:"" name:"url" help:"Further engine URLs, if all arguments are URLs."`
-	Model         string   `help:"Model name. Required unless the engine reports it, or a pool's group has one model." short:"m"`
-	BlockSize     uint32   `help:"Tokens per block (the engine's block or page size). Required unless the engine reports it, or a pool's model has workers." short:"b"`
+	Model         string   `help:"Model name. Default: what the engine reports, the model of the worker's other ranks, or for a pool the only model." short:"m"`
+	BlockSize     uint32   `help:"Tokens per block (the engine's block or page size). Default: what the engine reports, or that of the model's workers." short:"b"`
 	ServingURL    string   `help:"Base URL of the engine's OpenAI-compatible API, for kvcluster proxy." name:"serving-url" placeholder:"URL"`
-	Group         string   `help:"Routing group." default:"default" short:"g"`
+	Group         string   `help:"Routing group. Default: 'default', or the one that goes with a default --model or --block-size." short:"g"`
 	Rank          uint32   `help:"Data-parallel rank." default:"0" short:"r"`
 	Replay        string   `help:"The engine's replay endpoint. Without it, a lost batch clears the worker's blocks."`
 	Topic         string   `help:"Only messages with this topic (needed when several engines push to one address)."`
@@ -59,7 +63,7 @@ Examples:
   kvcluster register http://10.0.0.7:8000 http://10.0.0.8:8000
   kvcluster register 7 http://10.0.0.7:8000 --group eu
   kvcluster register 7 tcp://10.0.0.7:5557 --replay tcp://10.0.0.7:6557 --model llama-3 --block-size 16
-  kvcluster register 7 tcp://10.0.0.7:5558 --rank 1 -m llama-3 -b 16 --replay tcp://10.0.0.7:6558
+  kvcluster register 7 tcp://10.0.0.7:5558 --rank 1 --replay tcp://10.0.0.7:6558
   kvcluster register pod-a 'tcp://*:5557' --topic kv@pod-a@llama-3 -m llama-3 -b 16
   kvcluster register pool tcp://10.0.0.5:5557 --mooncake`
 }
@@ -134,7 +138,24 @@ func (c *registerCmd) registerEngine(a *app, cl *client.Client) error {
 			return fmt.Errorf("register %s rank %d: %w", client.Printable(string(r.Instance)), r.Rank, err)
 		}
 	}
+	c.warnOfMistakes(a, cl, ranks[0])
 	return nil
+}
+
+// warnOfMistakes checks a registration that has succeeded, as import checks a file.
+func (c *registerCmd) warnOfMistakes(a *app, cl *client.Client, r client.Registration) {
+	added := []exportedRank{{Registration: r}}
+	warnOfPaddedNames(a.stderr, added)
+	if c.Pool == "" && c.ServingURL == "" {
+		return
+	}
+	workers, err := registeredWorkers(a, cl)
+	existing, exportErr := exportRanks(workers)
+	if err := cmp.Or(err, exportErr); err != nil {
+		fmt.Fprintln(a.stderr, "warning: cannot compare the registration with the other workers:", err)
+		return
+	}
+	warnOfReferences(a.stderr, added, existing)
 }
 
 func (c *registerCmd) register(a *app, cl *client.Client, r client.Registration) error {
@@ -161,9 +182,13 @@ func (c *registerCmd) register(a *app, cl *client.Client, r client.Registration)
 	return err
 }
 
-// explainConflict adds the command that removes the conflicting registration.
+// explainConflict names a wrong block size, or adds the command that removes the conflicting registration.
 func explainConflict(a *app, cl *client.Client, r client.Registration, refusal error) error {
-	workers, _ := cl.Workers(a.ctx) // without the list, the error is returned unchanged
+	workers, _ := registeredWorkers(a, cl) // without the list, the error is returned unchanged
+	others := slices.DeleteFunc(slices.Clone(workers), func(w api.Worker) bool { return w.Instance == r.Instance })
+	if err := checkBlockSize(r, others); err != nil {
+		return err
+	}
 	for _, w := range workers {
 		if w.Instance != r.Instance {
 			continue
@@ -171,6 +196,8 @@ func explainConflict(a *app, cl *client.Client, r client.Registration, refusal e
 		at, rank := "", ""
 		if l, ok := w.Listeners[strconv.FormatUint(uint64(r.Rank), 10)]; ok {
 			at, rank = " at "+client.Printable(l.Endpoint), fmt.Sprintf(" --group %s --rank %d", client.Printable(w.Group), r.Rank)
+		} else if err := checkBlockSize(r, workers); err != nil {
+			return err
 		}
 		return fmt.Errorf("%w%s; to change it, first: kvcluster unregister %s --model %s%s", refusal, at, client.Printable(string(r.Instance)), client.Printable(w.Model), rank)
 	}

@@ -76,6 +76,15 @@ func (s *secretFiles) poll() (changed bool, err error) {
 	return err == nil, err
 }
 
+// reload polls once, and logs a change or a failure.
+func (s *secretFiles) reload(log *slog.Logger) {
+	if changed, err := s.poll(); err != nil {
+		log.Error("cannot reload a secret file; its previous content stays in effect", "flag", s.flag, "file", s.paths[0], "error", err)
+	} else if changed {
+		log.Info("reloaded a secret file", "flag", s.flag, "file", s.paths[0])
+	}
+}
+
 // secrets is the set of files that a command keeps current.
 type secrets []*secretFiles
 
@@ -100,11 +109,7 @@ func (all secrets) watch(log *slog.Logger) (stop func()) {
 			case <-time.After(secretPoll):
 			}
 			for _, s := range all {
-				if changed, err := s.poll(); err != nil {
-					log.Error("cannot reload a secret file; its previous content stays in effect", "flag", s.flag, "file", s.paths[0], "error", err)
-				} else if changed {
-					log.Info("reloaded a secret file", "flag", s.flag, "file", s.paths[0])
-				}
+				s.reload(log)
 			}
 		}
 	}()

@@ -48,7 +48,7 @@ func (c *tokenCmd) Run(a *app) error {
 			return fmt.Errorf("%w: give the cluster's --key-file; no node has generated a key for this user: %w", errUsage, err)
 		}
 	}
-	token, err := keyToken(c.KeyFile, role)
+	token, err := keyToken(c.KeyFile, role, noLog)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/tidwall/gjson"
+
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -72,7 +74,7 @@ func parseWorkerFile(raw []byte) ([]exportedRank, error) {
 			return nil, fmt.Errorf("entry %d: %w", i+1, err)
 		}
 		for _, r := range ranks {
-			r.Group = cmp.Or(r.Group, "default")
+			r.Group = cmp.Or(r.Group, defaultGroup)
 			if r.DescribesPool() {
 				r.Type = cmp.Or(r.Type, api.TypePool)
 			}
@@ -121,28 +123,26 @@ func plainIntegers(entry []byte) []byte {
 	return stringOrZeroFraction.ReplaceAll(entry, []byte("$1$2$3"))
 }
 
-// warnOfPaddedNames reports each name with surrounding white space or invisible characters once. Nodes accept such
-// names, so a refusal would keep an export from being restored.
+// warnOfPaddedNames reports each text with surrounding white space or invisible characters once, in any field.
+// Nodes accept such names, so a refusal would keep an export from being restored.
 func warnOfPaddedNames(w io.Writer, ranks []exportedRank) {
 	type name struct{ field, value string }
 	warned := map[name]bool{}
-	for _, r := range ranks {
-		for _, n := range []name{
-			{"instance_id", string(r.Instance)},
-			{"model_name", r.Model},
-			{"routing_group", r.Group},
-			{"lora_name", r.Lora},
-			{"topic", r.Topic},
-			{"cache_salt", r.Salt},
-			{"pool", string(r.Pool)},
-			{"pool_model", r.PoolModel},
-			{"model_path", r.ModelPath},
-		} {
-			if shown := visibleText(n.value); shown != n.value && !warned[n] {
-				warned[n] = true
-				fmt.Fprintf(w, "warning: %s %q differs from %q; remove the invisible characters unless they are intended\n", n.field, n.value, shown)
-			}
+	var check func(field, value gjson.Result) bool
+	check = func(field, value gjson.Result) bool {
+		if value.IsObject() {
+			value.ForEach(check)
 		}
+		n := name{field.Str, value.Str}
+		if shown := visibleText(n.value); shown != n.value && !warned[n] {
+			warned[n] = true
+			fmt.Fprintf(w, "warning: %s %q differs from %q; remove the invisible characters unless they are intended\n", n.field, n.value, shown)
+		}
+		return true
+	}
+	for _, r := range ranks {
+		entry, _ := json.Marshal(r) // it has only strings, integers and booleans
+		gjson.ParseBytes(entry).ForEach(check)
 	}
 }
 

@@ -47,52 +47,6 @@ func instanceID(s string) any {
 	return s
 }
 
-type unregisterCmd struct {
-	serverFlags
-	Instance string  `arg:"" help:"Worker id."`
-	Model    string  `help:"Model name." required:"" short:"m"`
-	Group    string  `help:"Routing group; needed with --rank." short:"g"`
-	Rank     *uint32 `help:"Unregister only this rank. Removing the last rank removes the worker." short:"r"`
-	JSON     bool    `help:"Print the response as JSON." name:"json"`
-}
-
-// Help shows the two uses.
-func (unregisterCmd) Help() string {
-	return `Without --rank, all ranks of the worker are unregistered.
-
-Examples:
-  kvcluster unregister 7 --model llama-3
-  kvcluster unregister 7 -m llama-3 -g default --rank 1`
-}
-
-// Run removes a worker or a rank; it returns when its blocks are gone.
-func (c *unregisterCmd) Run(a *app) error {
-	cl, err := c.client()
-	if err != nil {
-		return err
-	}
-	if c.Rank != nil && c.Group == "" {
-		return fmt.Errorf("%w: --rank needs --group (otherwise all ranks would be unregistered)", errUsage)
-	}
-	body := map[string]any{"instance_id": instanceID(c.Instance), "model_name": c.Model}
-	if c.Group != "" {
-		body["routing_group"] = c.Group
-	}
-	if c.Rank != nil {
-		body["dp_rank"] = *c.Rank
-	}
-	var raw []byte
-	if err := cl.Post(a.ctx, "/unregister", body, &raw); err != nil {
-		return fmt.Errorf("unregister %s: %w", client.Printable(c.Instance), err)
-	}
-	if c.JSON {
-		_, err = a.stdout.Write(append(raw, '\n'))
-		return err
-	}
-	_, err = fmt.Fprintf(a.stdout, "unregistered %s; its blocks are gone from the index\n", client.Printable(c.Instance))
-	return err
-}
-
 type workersCmd struct {
 	serverFlags
 	Model string `help:"Only this model." short:"m"`
