@@ -162,7 +162,7 @@ func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 
 			r.Topic, r.Lora, r.Salt, r.EngineType, r.ServingURL, r.HashSeed, r.HashStrategy, r.HashAlgorithm,
 			strconv.FormatBool(r.CountCopies), strconv.FormatBool(r.NoFullReports), strconv.FormatBool(r.Discovered),
 			r.Pool, r.PoolURL, r.PoolModel, strconv.FormatUint(uint64(r.PoolParts), 10), r.PoolStandbys, r.ModelPath,
-			strconv.FormatBool(r.UntrackedGroups), strconv.FormatUint(uint64(r.Capacity), 10),
+			strconv.FormatBool(r.UntrackedGroups), strconv.FormatUint(uint64(r.Capacity), 10), r.UnindexedReason,
 			string(health.state), health.fault,
 		} {
 			h = xxh3.HashStringSeed(text, h)

@@ -174,6 +174,7 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 			ModelPath:          rank.ModelPath,
 			UntrackedGroups:    rank.UntrackedGroups,
 			Capacity:           rank.Capacity,
+			UnindexedReason:    rank.UnindexedReason,
 		},
 	}
 	if s == nil {

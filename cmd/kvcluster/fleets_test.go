@@ -150,6 +150,10 @@ func testPodsWithoutUsableEvents(t *testing.T) {
 	p.awaitWorker("k8s/a/silent/silent:unindexed")
 	p.awaitWorker("k8s/a/forbidden/forbidden:unindexed")
 	await(t, log.String, "--kv-events-config", "--allow-engines")
+	awaitOutput(t, "reports no KV event publisher", true, "workers", "-s", node)
+	awaitOutput(t, "--allow-engines", true, "status", "-s", node)
+	silent.start("m", 4, "[]")
+	awaitOutput(t, "/kv_event_sources: json", true, "workers", "-s", node) // the reason changes in place
 
 	kube.apply("DELETED", forbidden.pod("forbidden"))
 	silent.start("m", 4, "")

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 )
@@ -51,18 +52,22 @@ func (s *RoutingSummary) routesTo(w *Worker) bool {
 // labels alone are none: llm-d also gives them to engines that serve whole requests.
 func (d *diagnosis) fleets(workers []Worker, s *RoutingSummary) {
 	var standIns []string
+	why := "the log of kvcluster discover says why" // before protocol 15
 	roles := map[string]int{}
 	for i := range workers {
 		w := &workers[i]
 		if w.IsStandIn() {
 			standIns = append(standIns, string(w.Instance))
+			if reason := w.Listeners["0"].UnindexedReason; reason != "" && len(standIns) == 1 {
+				why = fmt.Sprintf("%s: %s (see kvcluster workers)", w.Instance, reason)
+			}
 		}
 		if role := w.Role(); role != "" && !w.Draining && s.routesTo(w) {
 			roles[role]++
 		}
 	}
 	if n := len(standIns); n > 0 {
-		d.add("unindexed", Warning, "%s without cache scores: %s; the log of kvcluster discover says why", count(n, "engine"), firstOf(standIns, n))
+		d.add("unindexed", Warning, "%s without cache scores: %s; %s", count(n, "engine"), firstOf(standIns, n), why)
 	}
 	if roles[RolePrefill] > 0 && !slices.ContainsFunc(*d, func(p Problem) bool { return p.Kind == "disaggregated" }) {
 		d.add("disaggregated", Warning, "%s and %s get whole requests, and transfer no KV: %s",

@@ -78,6 +78,8 @@ type Registration struct {
 	// as under SGLang. Capacity is the most blocks that its device can hold. Engines report both, like ModelPath.
 	UntrackedGroups bool   `json:"untracked_groups,omitempty"`
 	Capacity        uint32 `json:"capacity_blocks,omitempty"`
+	// UnindexedReason says why the index cannot take the engine of a stand-in. Discovery reports it, like ModelPath.
+	UnindexedReason string `json:"unindexed_reason,omitempty"`
 }
 
 // WithReportOf returns r with the fields of other that an engine reports about itself. They are no settings: a cluster
@@ -86,6 +88,7 @@ func (r Registration) WithReportOf(other Registration) Registration {
 	r.ModelPath = other.ModelPath
 	r.UntrackedGroups = other.UntrackedGroups
 	r.Capacity = other.Capacity
+	r.UnindexedReason = other.UnindexedReason
 	return r
 }
 

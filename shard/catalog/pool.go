@@ -57,6 +57,7 @@ func (r Registration) WithoutProtocol15() Registration {
 	r.ModelPath = ""
 	r.UntrackedGroups = false
 	r.Capacity = 0
+	r.UnindexedReason = ""
 	return r
 }
 
@@ -76,6 +77,7 @@ func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) 
 	r.PoolStandbys = cmp.Or(r.PoolStandbys, old.PoolStandbys)
 	r.ModelPath = cmp.Or(r.ModelPath, old.ModelPath)
 	r.Capacity = cmp.Or(r.Capacity, old.Capacity)
+	r.UnindexedReason = cmp.Or(r.UnindexedReason, old.UnindexedReason)
 	r.UntrackedGroups = r.UntrackedGroups || old.UntrackedGroups && r.ModelPath == old.ModelPath
 	if r == old || r.WithoutPoolFields().WithoutProtocol15() != old.WithoutPoolFields().WithoutProtocol15() {
 		return false, nil

@@ -55,6 +55,8 @@ type Registration struct {
 	// Capacity is the most blocks that its device can hold; 0 = unknown. Both need protocol 15.
 	UntrackedGroups bool   `msgpack:",omitempty"`
 	Capacity        uint32 `msgpack:",omitempty"`
+	// UnindexedReason says why discovery has registered a stand-in for an engine. It needs protocol 15.
+	UnindexedReason string `msgpack:",omitempty"`
 }
 
 // Group is one index group in a View. It is immutable.

@@ -42,6 +42,7 @@ const (
 	fModelPath
 	fUntrackedGroups
 	fCapacity
+	fUnindexedReason
 	fMultimodal
 	fTopK
 	fCandidates
@@ -57,7 +58,7 @@ var fieldNames = [numFields]string{
 	"serving_url", "no_full_reports",
 	"dynamo_publisher_id", "dynamo_recovery_path",
 	"pool", "pool_url", "pool_model", "pool_parts", "pool_standbys", "model_path",
-	"untracked_groups", "capacity_blocks",
+	"untracked_groups", "capacity_blocks", "unindexed_reason",
 	"multimodal",
 	"top_k", "candidates",
 	"by",
@@ -99,7 +100,7 @@ type Body struct {
 var (
 	modelFields = set(fModelName, fModelname, fModel)
 	poolFields  = set(fPool, fPoolURL, fPoolModel, fPoolParts, fPoolStandbys, fModelPath)
-	cacheFields = set(fUntrackedGroups, fCapacity)
+	cacheFields = set(fUntrackedGroups, fCapacity, fUnindexedReason)
 	// optionFields shape the response to a query.
 	optionFields = set(fTopK, fCandidates, fPrefixes)
 )

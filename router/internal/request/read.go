@@ -123,6 +123,8 @@ func (q *Request) read(f field, v wire.Value) (err error) {
 		q.standbys, err = v.String()
 	case fModelPath:
 		q.modelPath, err = v.String()
+	case fUnindexedReason:
+		q.unindexedReason, err = v.String()
 	case fUntrackedGroups:
 		q.untrackedGroups, err = v.Bool()
 	case fCapacity:
@@ -189,6 +191,8 @@ func (q *Request) unset(f field) {
 		q.standbys = ""
 	case fModelPath:
 		q.modelPath = ""
+	case fUnindexedReason:
+		q.unindexedReason = ""
 	case fUntrackedGroups:
 		q.untrackedGroups = false
 	case fCapacity:

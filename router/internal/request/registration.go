@@ -49,7 +49,7 @@ func checkNames(r *catalog.Registration) error {
 		{"hash_profile.strategy", r.HashStrategy}, {"hash_profile.algorithm", r.HashAlgorithm},
 		{"dynamo_recovery_path", r.DynamoRecoveryPath},
 		{"pool", r.Pool}, {"pool_url", r.PoolURL}, {"pool_model", r.PoolModel},
-		{"pool_standbys", r.PoolStandbys}, {"model_path", r.ModelPath},
+		{"pool_standbys", r.PoolStandbys}, {"model_path", r.ModelPath}, {"unindexed_reason", r.UnindexedReason},
 	} {
 		if len(x.text) > MaxName {
 			return invalid(x.field, "%s has %d bytes, at most %d", x.field, len(x.text), MaxName)
@@ -113,6 +113,7 @@ func (q *Request) registration() catalog.Registration {
 		ModelPath:          q.modelPath,
 		UntrackedGroups:    q.untrackedGroups,
 		Capacity:           q.capacity,
+		UnindexedReason:    q.unindexedReason,
 	}
 	if reg.EngineType == "" && reg.DescribesPool() {
 		reg.EngineType = catalog.PoolType

@@ -63,6 +63,7 @@ type Request struct {
 	standbys  string
 	modelPath string
 
+	unindexedReason string
 	untrackedGroups bool
 	capacity        uint32
 

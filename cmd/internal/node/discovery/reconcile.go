@@ -23,6 +23,8 @@ type addition struct {
 	server
 	role                   string
 	registered, hasStandIn bool
+	storesReason           bool   // the cluster stores the reason of a stand-in
+	storedReason           string // that of the present stand-in
 }
 
 // reconcile applies the difference between the pods and the worker list. One refused worker
@@ -177,7 +179,14 @@ func (d *Discoverer) plan(workers []api.Worker, lacking []string) (removals []re
 				blockSizes[g] = size
 				d.carryDrain(standIn)
 			}
-			additions = append(additions, addition{s, d.engines[id].role, registered, hasStandIn})
+			additions = append(additions, addition{
+				server:       s,
+				role:         d.engines[id].role,
+				registered:   registered,
+				hasStandIn:   hasStandIn,
+				storesReason: !slices.Contains(lacking, api.FeatureModelPath),
+				storedReason: standIn.Listeners["0"].UnindexedReason,
+			})
 		}
 	}
 	return removals, additions

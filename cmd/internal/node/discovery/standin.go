@@ -3,6 +3,7 @@ package discovery
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -40,12 +41,17 @@ func (e *engine) obsoleteStandIn(w api.Worker, kept map[api.ID]api.Worker) strin
 	return ""
 }
 
-// addStandIn registers the stand-in of a, unless it has one or cannot be served.
+// addStandIn registers the stand-in of a, or changes its reason in place. It does nothing if a cannot be served.
 func (d *Discoverer) addStandIn(ctx context.Context, a addition, why string) error {
-	if a.hasStandIn || a.base.ServingURL == "" {
+	standIn := standInFor(a.base)
+	if a.storesReason {
+		standIn.UnindexedReason = strings.ToValidUTF8(fmt.Sprintf("%.1000s", why), "?") // fits a registration, and survives JSON
+	}
+	upToDate := a.hasStandIn && (!a.storesReason || standIn.UnindexedReason == a.storedReason)
+	if upToDate || a.base.ServingURL == "" {
 		return nil
 	}
-	if err := d.register(ctx, standInFor(a.base), a.role); err != nil {
+	if err := d.register(ctx, standIn, a.role); err != nil {
 		return err
 	}
 	d.log.Warn("engine is served without cache scores, by conversation and load", "worker", a.base.Instance, "model", a.base.Model, "reason", why)

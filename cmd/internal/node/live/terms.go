@@ -1,6 +1,7 @@
 package live
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -33,7 +34,7 @@ func streamRemarks(l api.Listener) []string {
 	case state == unknown:
 		return []string{"no ingest node reports this stream"}
 	case strings.HasPrefix(l.Endpoint, api.UnindexedEndpoint):
-		return []string{"stands in for an engine without cache scores"}
+		return []string{"stands in for an engine without cache scores: " + cmp.Or(l.UnindexedReason, "see the log of kvcluster discover")}
 	case l.LastError != "":
 		return slices.Concat([]string{l.LastError}, l.Warnings, l.Notes)
 	case state == "pending" && len(l.Warnings) == 0:
