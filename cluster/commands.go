@@ -98,7 +98,21 @@ func (c commands) advanceHandover(step state.AdvanceHandover, done func(error)) 
 
 // Discover implements ingest.Log.
 func (c commands) Discover(source uint64, rank uint32, done func(error)) {
-	c.propose(state.Command{Discover: &state.Discover{Source: source, Rank: rank}}, done)
+	c.run(func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+		defer cancel()
+		done(c.n.discover(ctx, source, rank))
+	})
+}
+
+func (n *Node) discover(ctx context.Context, source uint64, rank uint32) error {
+	if s, ok := n.View().Catalog.Source(source); ok {
+		if err := n.admitRank(ctx, s.Instance, rank); err != nil {
+			return err
+		}
+	}
+	_, err := n.propose(ctx, state.Command{Discover: &state.Discover{Source: source, Rank: rank}})
+	return err
 }
 
 // Purged implements ingest.Log. It drops the slot's remaining blocks from the index, and then commits

@@ -97,6 +97,7 @@ type Node struct {
 	changed   watch.Watch              // notified after each view
 	batcher   batcher                  // batches proposals; has its own mutex
 	purged    purges                   // has its own mutex
+	rankRoom  budget.RankRoom          // has its own mutex
 	purging   map[catalog.Retired]bool // slots in followed for which purgeRetired has started a purge
 	// pending tracks the background goroutines that propose commands. When Run returns, it cancels
 	// runCtx by calling end, and waits for them.
@@ -172,6 +173,7 @@ func New(cfg Config, deps Deps) (*Node, error) {
 
 // onView is called by the log with every new view.
 func (n *Node) onView(v *state.View) {
+	n.rankRoom.Note(v.Catalog.NumRanks())
 	n.view.Store(v)
 	n.following.Lock()
 	if n.ingest != nil {
@@ -218,6 +220,9 @@ func (n *Node) Bigram(group uint32) bool {
 func (n *Node) Run(ctx context.Context) error {
 	defer n.pending.Wait()
 	defer n.end()
+	if n.cfg.Ingest.Process != nil {
+		commands{n}.run(n.publishRankLimit)
+	}
 	ingestCtx, stopIngest := context.WithCancel(ctx)
 	defer stopIngest()
 	parts, stopParts := context.WithCancel(context.WithoutCancel(ctx))
@@ -322,6 +327,9 @@ func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
 		if err := n.View().RequireProtocol(state.Protocol15, "pool_standbys"); err != nil {
 			return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
 		}
+	}
+	if err := n.admitRank(ctx, r.Instance, r.Rank); err != nil {
+		return err
 	}
 	ingestNode := n.cfg.Name
 	if n.deps.Spread != nil && !catalog.Binds(r.Endpoint) {

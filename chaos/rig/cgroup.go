@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 )
 
 // MockCgroup is an ordinary directory that a process sees in place of its cgroup. Nothing enforces its limit.
@@ -34,8 +35,23 @@ func (dir MockCgroup) SetMemory(bytes int) (err error) {
 	return err
 }
 
-// CPUQuota is the directory of a real cgroup, which throttles its processes as a container's CPU limit does.
-type CPUQuota string
+// Cgroup is the directory of a real cgroup, whose limits the kernel enforces.
+type Cgroup string
+
+// CPUQuota is a Cgroup that throttles its processes as a container's CPU limit does.
+type CPUQuota = Cgroup
+
+// NewMemoryLimit returns a Cgroup in which the kernel kills a process that exceeds the limit. It needs root, and the
+// memory controller of cgroup v1 or v2. The caller must call Remove.
+func NewMemoryLimit(bytes int) (Cgroup, error) {
+	parent, file := "/sys/fs/cgroup", "memory.max" // in v2, a cgroup with processes cannot have children with limits
+	groups, _ := os.ReadFile("/proc/self/cgroup")
+	if _, rest, v1 := strings.Cut(string(groups), ":memory:"); v1 {
+		own, _, _ := strings.Cut(rest, "\n")
+		parent, file = filepath.Join("/sys/fs/cgroup/memory", own), "memory.limit_in_bytes" // the caller's limits still apply
+	}
+	return newCgroup(parent, file, bytes)
+}
 
 // NewCPUQuota needs root, and the CPU controller of cgroup v1 or v2. The caller must call Remove.
 func NewCPUQuota(cores float64) (CPUQuota, error) {
@@ -44,21 +60,24 @@ func NewCPUQuota(cores float64) (CPUQuota, error) {
 	if _, err := os.Stat(filepath.Join(parent, file)); err != nil {
 		parent, file = "/sys/fs/cgroup", "cpu.max"
 	}
+	return newCgroup(parent, file, int(cores*periodMicroseconds))
+}
+
+func newCgroup(parent, file string, limit int) (Cgroup, error) {
 	dir, err := os.MkdirTemp(parent, "kvcluster-test-")
 	if err != nil {
 		return "", fmt.Errorf("create a cgroup, which needs root: %w", err)
 	}
-	quota := strconv.Itoa(int(cores * periodMicroseconds))
-	if err := os.WriteFile(filepath.Join(dir, file), []byte(quota), 0o644); err != nil {
-		return "", errors.Join(fmt.Errorf("set a quota, which needs the CPU controller: %w", err), os.Remove(dir))
+	if err := os.WriteFile(filepath.Join(dir, file), []byte(strconv.Itoa(limit)), 0o644); err != nil {
+		return "", errors.Join(fmt.Errorf("set %s, which needs its controller: %w", file, err), os.Remove(dir))
 	}
-	return CPUQuota(dir), nil
+	return Cgroup(dir), nil
 }
 
 // Command wraps a command, so that it runs in the cgroup.
-func (dir CPUQuota) Command(command ...string) []string {
+func (dir Cgroup) Command(command ...string) []string {
 	return slices.Concat([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, string(dir)}, command)
 }
 
 // Remove fails while the cgroup has processes.
-func (dir CPUQuota) Remove() error { return os.Remove(string(dir)) }
+func (dir Cgroup) Remove() error { return os.Remove(string(dir)) }

@@ -50,6 +50,9 @@ type Command struct {
 	// This needs Protocol10.
 	Quarantine *SetQuarantine `msgpack:",omitempty"`
 
+	// This needs Protocol15.
+	RankLimit *RankLimit `msgpack:",omitempty"`
+
 	// AtShutdown accompanies a Leave that applies only to the current process. It is ignored before Protocol11.
 	AtShutdown bool `msgpack:",omitempty"`
 
@@ -305,7 +308,9 @@ func (s *State) apply(c Command, r *Result) error {
 	case c.Bigram != nil:
 		return s.catalog.Bigram(s.index, *c.Bigram)
 	case c.Discover != nil:
-		return s.catalog.Discover(s.index, c.Discover.Source, c.Discover.Rank)
+		return s.discover(*c.Discover)
+	case c.RankLimit != nil && s.supports(Protocol15):
+		return s.setRankLimit(*c.RankLimit)
 	case c.NewLife != nil:
 		if !s.isCurrentEpoch(c.NewLife.Tenure, c.NewLife.Instance, c.NewLife.Rank) {
 			return nil
@@ -375,6 +380,9 @@ func (s *State) register(c Registration) error {
 	} else if amended, err := s.catalog.Amend(s.index, c.Registration); amended || err != nil {
 		return err
 	}
+	if err := s.admitRank(c.Instance, c.Rank); err != nil {
+		return err
+	}
 	if err := s.catalog.Register(s.index, c.Registration); err != nil {
 		return err
 	}
@@ -393,6 +401,15 @@ func (s *State) register(c Registration) error {
 		return s.assignSource(Assign{Source: source, Node: c.Node})
 	}
 	return nil
+}
+
+func (s *State) discover(c Discover) error {
+	if instance, ok := s.catalog.InstanceOf(c.Source); ok {
+		if err := s.admitRank(instance, c.Rank); err != nil {
+			return err
+		}
+	}
+	return s.catalog.Discover(s.index, c.Source, c.Rank)
 }
 
 // maxResults bounds the result cache. A command that is retried after this many others is applied again.

@@ -40,7 +40,8 @@ type purgeImage struct {
 // an image of format 1 reads as one without any. Format 3 adds drained workers and NoFullReports.
 // Format 4 adds quarantined members and Dynamo's workers, and format 5 the members' fields of Protocol11.
 // Format 6 adds the fields of pools, format 7 the ranks' doubts, and format 8 the registration's fields of Protocol15.
-const imageFormat = 8
+// Format 9 adds Member.MaxRanks.
+const imageFormat = 9
 
 // formatOf returns the oldest format that can hold a catalog, because a leader sends its image to
 // older members during an upgrade.
@@ -78,6 +79,8 @@ func (s *State) Snapshot() ([]byte, error) {
 	for n, m := range s.members {
 		im.Members[n] = *m
 		switch {
+		case m.MaxRanks > 0:
+			im.Format = max(im.Format, 9)
 		case m.Machine != "" || m.Reduced > 0 || m.LeavesAtShutdown:
 			im.Format = max(im.Format, 5)
 		case !m.Quarantine.IsZero():

@@ -95,11 +95,14 @@ type Member struct {
 	LeavesAtShutdown bool `msgpack:",omitempty"`
 	// Machine is equal for members that run on one machine; "" = unknown.
 	Machine string `msgpack:",omitempty"`
+	// MaxRanks is the member's latest RankLimit; 0 = none. It outlasts the process, which must be able to start again.
+	MaxRanks int `msgpack:",omitempty"`
 }
 
 // Announced returns the member without what the log has decided about it.
 func (m Member) Announced() Member {
 	m.Phase, m.Stuck, m.Draining, m.Quarantine, m.Reduced, m.LeavesAtShutdown = "", "", false, Quarantine{}, 0, false
+	m.MaxRanks = 0
 	return m
 }
 
@@ -202,6 +205,7 @@ func (s *State) introduce(m Member) error {
 		return nil
 	}
 	m.Phase, m.Stuck = old.Phase, old.Stuck
+	m.MaxRanks = old.MaxRanks
 	rebooted := old.Boot != m.Boot
 	m.Draining, m.Quarantine = old.Draining && !rebooted, Quarantine{}
 	if !rebooted {

@@ -15,7 +15,7 @@ var (
 	ErrNotFound = errors.New("not found")
 	// ErrInvalid means that the command is malformed, whatever the state.
 	ErrInvalid = errors.New("invalid")
-	// ErrExhausted means that no slot (rule G3) or group ID is free.
+	// ErrExhausted means that no slot (rule G3) or group ID is free, or that a node has no memory for another rank.
 	ErrExhausted = errors.New("slots exhausted")
 )
 
@@ -38,6 +38,7 @@ type Catalog struct {
 	workers   map[string]*worker     // by instance
 	sources   map[uint64]sourceOwner // by source ID
 	bound     map[sourceKey]*worker  // sources whose engines connect to the ingest node (Binds)
+	ranks     int                    // of all workers
 	published published              // basis of the next incremental view
 }
 
@@ -144,6 +145,7 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 		g.workers++
 	}
 	w.ranks[r.Rank] = &Rank{Registration: r, Slot: s, Life: index}
+	c.ranks++
 	k := sourceKey{r.Endpoint, r.Topic}
 	if w.sources[k] == 0 {
 		c.addSource(w, k, index)
@@ -191,6 +193,7 @@ func (c *Catalog) Discover(index uint64, source uint64, rank uint32) error {
 	}
 	c.changedWorker(index, w.instance)
 	w.ranks[rank] = &Rank{Registration: reg, Slot: s, Life: index, Discovered: true}
+	c.ranks++
 	return nil
 }
 
@@ -337,6 +340,9 @@ func (c *Catalog) Feeds(source uint64) (endpoint string, incarnations []Retired)
 	return k.endpoint, incarnations
 }
 
+// NumRanks returns the number of ranks of all workers.
+func (c *Catalog) NumRanks() int { return c.ranks }
+
 // SourceOf returns the source that feeds a rank; 0 = there is none.
 func (c *Catalog) SourceOf(instance string, rank uint32) uint64 {
 	w := c.workers[instance]
@@ -345,6 +351,15 @@ func (c *Catalog) SourceOf(instance string, rank uint32) uint64 {
 	}
 	r := w.ranks[rank]
 	return w.sources[sourceKey{r.Endpoint, r.Topic}]
+}
+
+// InstanceOf returns the worker of a source.
+func (c *Catalog) InstanceOf(source uint64) (instance string, ok bool) {
+	w, _ := c.findSource(source)
+	if w == nil {
+		return "", false
+	}
+	return w.instance, true
 }
 
 func (c *Catalog) findSource(id uint64) (*worker, sourceKey) {
@@ -364,6 +379,7 @@ func (w *worker) sorted() []*Rank {
 func (c *Catalog) removeRank(w *worker, rank uint32) Retired {
 	r := w.ranks[rank]
 	delete(w.ranks, rank)
+	c.ranks--
 	k := sourceKey{r.Endpoint, r.Topic}
 	if !slices.ContainsFunc(w.sorted(), func(o *Rank) bool { return o.Endpoint == k.endpoint && o.Topic == k.topic }) {
 		delete(c.sources, w.sources[k])

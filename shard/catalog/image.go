@@ -91,6 +91,7 @@ func FromImage(im Image) *Catalog {
 		for _, r := range wi.Ranks {
 			w.ranks[r.Rank] = &r
 		}
+		c.ranks += len(w.ranks)
 		for _, s := range wi.Sources {
 			c.addSource(w, sourceKey{s.Endpoint, s.Topic}, s.ID)
 		}

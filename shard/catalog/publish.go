@@ -66,7 +66,7 @@ func (c *Catalog) View() *View {
 		return c.view
 	}
 	p := &c.published
-	v := &View{Index: c.index, groups: map[GroupKey]*Group{}, byID: map[uint32]*Group{}, lists: new(lists), id: new(viewID)}
+	v := &View{Index: c.index, ranks: c.ranks, groups: map[GroupKey]*Group{}, byID: map[uint32]*Group{}, lists: new(lists), id: new(viewID)}
 	previous := p.view
 	if previous != nil {
 		v.follows, v.digest = previous.id, previous.digest

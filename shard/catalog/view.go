@@ -157,6 +157,7 @@ type View struct {
 	workers *btree.BTreeG[*workerEntry] // nil in the zero View, as are sources and lists
 	sources *btree.BTreeG[sourceEntry]
 	lists   *lists // cache for Workers and Sources
+	ranks   int
 	digest  uint64
 	// only replaces sources in a result of WithSources.
 	only *[]Source
@@ -216,6 +217,9 @@ func (v *View) NumWorkers() int {
 	}
 	return v.workers.Len()
 }
+
+// NumRanks returns the number of ranks of all workers.
+func (v *View) NumRanks() int { return v.ranks }
 
 // Worker returns one worker.
 func (v *View) Worker(instance string) (Worker, bool) {

@@ -13,6 +13,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/node/logflood"
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/dynamo"
 	"github.com/kvcluster/kvcluster/transport/zmq"
@@ -66,8 +67,13 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
-	for _, r := range cfg.Workers {
-		if err := n.Register(ctx, r); err != nil {
+	for i, r := range cfg.Workers {
+		err := n.Register(ctx, r)
+		if errors.Is(err, catalog.ErrExhausted) { // the node must start, also with less memory than last time
+			logger.Error("the last workers of --workers are not registered", "ranks", len(cfg.Workers)-i, "first", r.Instance, "error", err)
+			break
+		}
+		if err != nil {
 			return fmt.Errorf("register worker %s rank %d: %w", r.Instance, r.Rank, err)
 		}
 	}

@@ -108,7 +108,7 @@ func (d *Discoverer) applyPlan(ctx context.Context, removals []removal, addition
 		}
 	}
 	failed := 0
-	for _, a := range additions {
+	for _, a := range replacementsFirst(additions, removals) {
 		if err := d.add(ctx, a); err != nil {
 			failed, first = failed+1, cmp.Or(first, err)
 			if !refused(err) {
@@ -120,6 +120,23 @@ func (d *Discoverer) applyPlan(ctx context.Context, removals []removal, addition
 		return fmt.Errorf("%w (and %d more workers)", first, failed-1)
 	}
 	return first
+}
+
+// replacementsFirst keeps a changed server from losing its place to a new one, in an index without memory for both.
+func replacementsFirst(additions []addition, removals []removal) []addition {
+	removed := map[api.ID]bool{}
+	for _, r := range removals {
+		removed[serverOf(r.worker.Instance)] = true
+	}
+	var replacements, others []addition
+	for _, a := range additions {
+		if removed[a.base.Instance] {
+			replacements = append(replacements, a)
+		} else {
+			others = append(others, a)
+		}
+	}
+	return append(replacements, others...)
 }
 
 func (d *Discoverer) carryDrain(w api.Worker) {

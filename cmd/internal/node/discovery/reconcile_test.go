@@ -16,3 +16,15 @@ func TestExtraRankMatchesOnlyOnARegisteredStream(t *testing.T) {
 		}
 	}
 }
+
+func TestChangedServerIsRegisteredBeforeNewOnes(t *testing.T) {
+	var waiting, changed addition
+	waiting.base.Instance = "ns/a"
+	changed.base.Instance = "ns/b"
+	for _, removed := range []api.ID{"ns/b", "ns/b" + standInSuffix} {
+		got := replacementsFirst([]addition{waiting, changed}, []removal{{worker: api.Worker{Instance: removed}}})
+		if len(got) != 2 || got[0].base.Instance != "ns/b" {
+			t.Errorf("after the removal of %s, the order is %+v", removed, got)
+		}
+	}
+}

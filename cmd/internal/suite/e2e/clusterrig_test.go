@@ -58,6 +58,7 @@ type processes struct {
 	dir   string                  // holds each node's data directory and log
 	bin   string                  // the binary for the next node that starts
 	nodes map[string]*nodeProcess // the running nodes, by name
+	wrap  []string                // a command that runs the binary, if any
 	seed  string                  // gossip address of the first node
 	// initialMembers holds the addresses of nodes that all start with the same command: serve, with all of them
 	// as seeds. If it is empty, the first node bootstraps and the others join it.
@@ -106,7 +107,7 @@ func (c *processes) tryStart(name string, flags ...string) (*nodeProcess, error)
 
 // begin starts a node's process without waiting for it.
 func (c *processes) begin(name string, flags ...string) (*nodeProcess, error) {
-	l := rig.Launcher{Command: []string{c.bin}, Dir: c.dir, Seed: c.seed}
+	l := rig.Launcher{Command: slices.Concat(c.wrap, []string{c.bin}), Dir: c.dir, Seed: c.seed}
 	l.Env = []string{"KVCLUSTER_DRAIN_DELAY=0"} // not a flag, which an older binary would refuse
 	args := []string{"--probe-after", "300ms", "--restart-gap", "5ms", "--restart-gap-max", "20ms", "--lanes", "1", "--io-threads", "1", "--query-deadline", "1s"}
 	if len(c.initialMembers) > 0 {

@@ -18,7 +18,7 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/rig"
 )
 
-var machinesBinary = flag.String("machines.binary", "", "binary for the tests in network namespaces; default: this checkout's")
+var machinesBinary = flag.String("machines.binary", "", "binary for the tests in network namespaces and under memory limits; default: this checkout's")
 
 // hubTest tells a hub process which test to run.
 type hubTest struct{ Test, Binary, Previous string }

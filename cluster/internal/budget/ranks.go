@@ -1,0 +1,63 @@
+package budget
+
+import "sync"
+
+const (
+	// rankBytes is a rank's memory without its blocks, at a node that ingests its stream and owns every partition.
+	// Each node plans with all of it, because an engine can connect later, and a failover can bring any stream.
+	rankBytes = 1 << 20 / 10
+	// processBytes is the memory of a node without ranks.
+	processBytes = 100 << 20
+	// minRanks is the least result of reservedRanks.
+	minRanks = 64
+)
+
+// reservedRanks is what a node admits even if it is full. An engine that cannot register serves nothing, which costs
+// more than this share of the blocks.
+func (u Usage) reservedRanks() int { return max(minRanks, int(u.Budget/16/rankBytes)) }
+
+// ranksThatFit returns the most ranks with which the node stays below TightFill. ranks are those that u includes.
+func (u Usage) ranksThatFit(ranks int) int {
+	limit := int64(TightFill * float64(u.Usable()))
+	planned := (limit - processBytes - int64(u.blocks())) / rankBytes
+	measured := int64(ranks) + (limit-int64(u.Needed))/rankBytes // if ranks, or anything else, take more than planned
+	return int(min(planned, measured))
+}
+
+// RankRoom decides how many ranks a node admits. The zero value is ready for concurrent use.
+type RankRoom struct {
+	mu sync.Mutex
+	// places counts the ranks, and some that were removed. Those can be replaced however full the node is, because a
+	// change of a registration is a removal and an addition.
+	places int
+}
+
+// Note records the number of ranks after each change.
+func (r *RankRoom) Note(ranks int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.places = max(r.places, ranks)
+}
+
+// Limit returns the most ranks for a node that has some already. u must have a budget.
+func (r *RankRoom) Limit(u Usage, ranks int) int {
+	return max(u.ranksThatFit(ranks), r.guaranteed(u, ranks))
+}
+
+func (r *RankRoom) guaranteed(u Usage, ranks int) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.places = min(max(r.places, ranks), ranks+u.reservedRanks())
+	return max(r.places, u.reservedRanks())
+}
+
+// Outdated reports whether an earlier result of Limit must be replaced. The limit moves with every measurement, so a
+// change counts only if it is a considerable part of the room that is left.
+func (r *RankRoom) Outdated(earlier int, u Usage, ranks int) bool {
+	if earlier < r.guaranteed(u, ranks) {
+		return true
+	}
+	limit := r.Limit(u, ranks)
+	room := min(limit, earlier) - ranks
+	return max(limit-earlier, earlier-limit) > max(room/4, u.reservedRanks()/8)
+}
