@@ -831,7 +831,7 @@ components:
         memory_fill: {type: number, description: "Current use of the memory budget or of --memory-limit, whichever is higher. Blocks are dropped above 1."}
         memory_needed_bytes: {type: integer, description: "Of the process, including the garbage collector's headroom"}
         memory_budget_bytes: {type: integer, description: Absent before release 0.7}
-        memory_others_bytes: {type: integer, description: "What other processes, tmpfs and the kernel take of the cgroup limit. It lowers the budget."}
+        memory_others_bytes: {type: integer, description: "What other processes, tmpfs and the kernel take of the cgroup limit, or of the machine. It lowers the budget."}
         index_limit_bytes: {type: integer, description: "--memory-limit, if memory_fill refers to it"}
         resync_wait_cause: {type: string, description: "What the node's resyncs waited for longest, as in kvcluster_resync_wait_seconds_total; absent if none waited"}
         resync_wait: {type: number, description: Share of the time in which a resync waited for that cause}

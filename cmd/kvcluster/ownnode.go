@@ -34,7 +34,7 @@ const memberStartWait = 5 * time.Second
 type ownNodeFlags struct {
 	NodeListen        string   `help:"Address of the node's HTTP API and dashboard. Callers beyond loopback need a token." default:"127.0.0.1:8090" group:"own node"`
 	NodeName          string   `help:"Name of the node, unique in its cluster. Default: the host name." placeholder:"NAME" group:"own node"`
-	MemoryBudget      string   `help:"Memory for the whole process (2G). Default: the container's or the machine's memory." placeholder:"SIZE" group:"own node"`
+	MemoryBudget      string   `help:"Memory for the whole process (2G). Default: the container's limit, or what other processes leave of the machine." placeholder:"SIZE" group:"own node"`
 	MemoryLimit       string   `help:"A further limit for the index alone (512M, 1.5G). Default: none." placeholder:"SIZE" group:"own node"`
 	Data              string   `help:"Data directory. It makes the node a cluster member that others can join. Default: standalone, and nothing is stored." type:"path" placeholder:"DIR" group:"own node"`
 	Host              string   `help:"Address to listen on for other nodes. Default: loopback, or the address on the route to --seeds." placeholder:"ADDRESS" group:"own node"`

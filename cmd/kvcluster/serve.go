@@ -62,7 +62,7 @@ type serveCmd struct {
 	CPUs     string `help:"Pin the lanes to these cores, as in taskset: 2-5,8. auto chooses among the cores that the process may use." name:"cpus" default:"" group:"index"`
 	NUMANode int    `help:"Bind the threads, memory and memory budget of the process to this NUMA node (socket), and pin the lanes there; -1 = none. Use only with dedicated cores." name:"numa-node" default:"-1" group:"index"`
 
-	MemoryBudget string `help:"Memory for the whole process (2G). Near it the least recently used blocks are dropped, which lowers scores. Default: the container's or the machine's memory." default:"" group:"index"`
+	MemoryBudget string `help:"Memory for the whole process (2G). Near it the least recently used blocks are dropped, which lowers scores. Default: the container's limit, or what other processes leave of the machine." default:"" group:"index"`
 	MemoryLimit  string `help:"A further limit for the index alone (512M, 1.5G). Default: none." default:"" group:"index"`
 
 	clusterFlags

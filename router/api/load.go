@@ -24,7 +24,7 @@ type NodeLoad struct {
 	MemoryFill   float64 `json:"memory_fill,omitempty"`
 	MemoryNeeded uint64  `json:"memory_needed_bytes,omitempty"`
 	MemoryBudget uint64  `json:"memory_budget_bytes,omitempty"`
-	// MemoryOthers is what other processes, tmpfs and the kernel take of the node's cgroup limit. It lowers the budget.
+	// MemoryOthers is what other processes, tmpfs and the kernel take of the node's cgroup limit or machine. It lowers the budget.
 	MemoryOthers uint64 `json:"memory_others_bytes,omitempty"`
 	// IndexLimit is --memory-limit if that is nearer than the budget, and otherwise 0.
 	IndexLimit uint64 `json:"index_limit_bytes,omitempty"`

@@ -18,6 +18,7 @@ var processBudget struct {
 	set, available uint64
 	read           time.Time // of available and limits
 	limits         []cgroupLimit
+	ofMachine      bool // no cgroup's limit is below the machine's memory
 	halved         bool // see ShareWithFiles
 }
 
@@ -36,7 +37,9 @@ func Budget() uint64 {
 	defer b.Unlock()
 	if time.Since(b.read) >= 1500*time.Millisecond {
 		b.limits = cgroupLimits(os.DirFS("/"))
-		b.available = min(machineMemory(), cmp.Or(lowest(b.limits), unlimited))
+		machine := machineMemory()
+		b.available = min(machine, cmp.Or(lowest(b.limits), unlimited))
+		b.ofMachine = b.available == machine
 		b.read = time.Now()
 	}
 	if b.halved && b.set == 0 {
@@ -45,11 +48,13 @@ func Budget() uint64 {
 	return min(b.available, cmp.Or(b.set, unlimited))
 }
 
-// currentLimits returns those that Budget has read.
-func currentLimits() []cgroupLimit {
-	processBudget.Lock()
-	defer processBudget.Unlock()
-	return processBudget.limits
+// currentLimits returns those that Budget has read. ofMachine is true if neither they nor SetBudget have assigned
+// this process a part of the machine, so that it gets what the others leave.
+func currentLimits() (_ []cgroupLimit, ofMachine bool) {
+	b := &processBudget
+	b.Lock()
+	defer b.Unlock()
+	return b.limits, b.ofMachine && b.set == 0
 }
 
 // ShareWithFiles halves the default budget if a directory is in memory, and reports that. A snapshot grows faster

@@ -7,20 +7,21 @@ import (
 	"strings"
 )
 
-// readCounters parses lines of a name and a number, which may be in kB. A missing file has none.
+// readCounters parses lines that begin with a name and end with a number, which may be in kB. A missing file has none.
 func readCounters(root fs.FS, file string) map[string]uint64 {
 	text, _ := fs.ReadFile(root, file)
 	counters := map[string]uint64{}
 	for line := range strings.Lines(string(text)) {
+		line, inKB := strings.CutSuffix(strings.TrimSpace(line), " kB")
 		words := strings.Fields(line)
 		if len(words) < 2 {
 			continue
 		}
-		n, err := strconv.ParseUint(words[1], 10, 50)
+		n, err := strconv.ParseUint(words[len(words)-1], 10, 50)
 		if err != nil {
 			continue
 		}
-		if words[len(words)-1] == "kB" {
+		if inKB {
 			n <<= 10
 		}
 		counters[strings.TrimSuffix(words[0], ":")] = n
@@ -56,27 +57,51 @@ func unreclaimable(root fs.FS, l cgroupLimit) uint64 {
 // charge is what the kernel counts besides the resident memory of this process.
 type charge struct {
 	swapped uint64 // of this process
-	others  uint64 // of other processes, tmpfs and the kernel, in the cgroup that leaves the least
-	left    uint64 // of that cgroup's limit, for this process
+	others  uint64 // of other processes, tmpfs and the kernel, under the limit that leaves the least
+	left    uint64 // of that limit, for this process
 }
 
 func readCharge(root fs.FS, limits []cgroupLimit) charge {
 	self := readCounters(root, "proc/self/status")
 	c := charge{swapped: self["VmSwap"], left: unlimited}
 	for _, l := range limits {
-		all := unreclaimable(root, l)
 		own := self["RssAnon"]
 		if l.withSwap {
 			own += c.swapped
 		}
-		others := all - min(all, own)
-		// The others get a margin too, but none that this process is too small to provide. A node leaves a larger one
-		// of its own budget, so full nodes under one limit converge on equal parts.
-		margin := min(others, own) / 16
-		if left := l.bytes - min(l.bytes, others+margin); left < c.left {
-			c.left = left
-			c.others = others
-		}
+		c.include(l.bytes, unreclaimable(root, l), own)
 	}
 	return c
+}
+
+// include applies a further limit. used is what all processes take of it, and own is this one's part.
+func (c *charge) include(limit, used, own uint64) {
+	others := used - min(used, own)
+	// The others get a margin too, but none that this process is too small to provide. A node leaves a larger one
+	// of its own budget, so full nodes under one limit converge on equal parts.
+	margin := min(others, own) / 16
+	if left := limit - min(limit, others+margin); left < c.left {
+		c.left = left
+		c.others = others
+	}
+}
+
+// includeMachine applies the machine's memory as a limit. It returns the most memory that this process can keep
+// without the kernel killing a process. Page cache counts as free.
+func (c *charge) includeMachine(root fs.FS) (most uint64) {
+	info := readCounters(root, "proc/meminfo")
+	available, known := info["MemAvailable"]
+	if !known {
+		return unlimited
+	}
+	total := info["MemTotal"]
+	used := total - min(total, available+zfsCache(root))
+	c.include(total, used, readCounters(root, "proc/self/status")["RssAnon"])
+	return c.left + c.swapped + info["SwapFree"]
+}
+
+// zfsCache returns what ZFS can free of its cache. MemAvailable omits that, and it grows to half of the memory or more.
+func zfsCache(root fs.FS) uint64 {
+	stats := readCounters(root, "proc/spl/kstat/zfs/arcstats")
+	return stats["size"] - min(stats["size"], stats["c_min"])
 }

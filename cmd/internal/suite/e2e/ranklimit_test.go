@@ -119,7 +119,8 @@ func (w idleWorkers) replace(removeAt, registerAt string) {
 	}
 }
 
-func startForRankLimits(t *testing.T) *processes {
+// startChosenBinary returns a cluster without nodes, which runs -machines.binary if that is set.
+func startChosenBinary(t *testing.T) *processes {
 	c := startCluster(t, 0)
 	c.bin = cmp.Or(*machinesBinary, c.bin)
 	return c
@@ -161,7 +162,7 @@ func TestWrongImportUnderAKernelLimit(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	c := startForRankLimits(t)
+	c := startChosenBinary(t)
 	c.wrap = cgroup.Command()
 	n := c.start("n1")
 	c.awaitReady("n1")
@@ -209,7 +210,7 @@ func TestSmallestMemberLimitsRacingRegistrations(t *testing.T) {
 	testtier.Long.Require(t)
 	const budget, fitting = 256 << 20, 904
 	small := []string{"--memory-budget", "256M"}
-	c := startForRankLimits(t)
+	c := startChosenBinary(t)
 	large := []string{c.start("n1", "--memory-budget", "2G").url, c.start("n2", "--memory-budget", "2G").url}
 	c.start("n3", small...)
 	c.awaitBalanced(3)
@@ -246,7 +247,7 @@ func TestSmallestMemberLimitsRacingRegistrations(t *testing.T) {
 func TestNodeStartsWithMoreRanksThanFit(t *testing.T) {
 	testtier.System.Require(t)
 	const workers = 300
-	c := startForRankLimits(t)
+	c := startChosenBinary(t)
 	idle := newIdleWorkers(t)
 	n := c.start("n1")
 	c.awaitReady("n1")
