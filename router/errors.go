@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/request"
 	"github.com/kvcluster/kvcluster/router/internal/wire"
 	"github.com/kvcluster/kvcluster/shard/catalog"
@@ -56,7 +57,7 @@ func (e *plainError) Error() string { return e.text }
 // text is sent unchanged, because it is part of the HTTP contract.
 func (c *call) writeError(err error) {
 	var (
-		api     *apiError
+		refusal *apiError
 		plain   *plainError
 		invalid *request.InvalidError
 		packing *request.PackingError
@@ -64,8 +65,8 @@ func (c *call) writeError(err error) {
 		body    *wire.Error
 	)
 	switch {
-	case errors.As(err, &api):
-		c.writeAPIError(api)
+	case errors.As(err, &refusal):
+		c.writeAPIError(refusal)
 	case errors.As(err, &invalid):
 		c.writeAPIError(&apiError{status: http.StatusBadRequest, text: invalid.Text, field: invalid.Field, reason: invalid.Reason})
 	case errors.As(err, &packing):
@@ -84,7 +85,10 @@ func (c *call) writeError(err error) {
 		c.writeAPIError(&apiError{status: http.StatusNotFound, text: err.Error()})
 	case errors.Is(err, catalog.ErrInvalid), errors.Is(err, catalog.ErrEndpoint):
 		c.writeAPIError(&apiError{status: http.StatusBadRequest, text: err.Error()})
-	case errors.Is(err, ErrUnavailable), errors.Is(err, catalog.ErrExhausted), errors.Is(err, indexer.ErrClosed),
+	case errors.Is(err, catalog.ErrExhausted):
+		c.w.Header().Set(api.ExhaustedHeader, "true")
+		c.writeAPIError(&apiError{status: http.StatusServiceUnavailable, text: err.Error()})
+	case errors.Is(err, ErrUnavailable), errors.Is(err, indexer.ErrClosed),
 		errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		c.writeAPIError(&apiError{status: http.StatusServiceUnavailable, text: err.Error()})
 	default:

@@ -9,6 +9,8 @@ const (
 	// OverloadedHeader marks the response to a query that a node has refused because it gets too many. The
 	// client should go on without scores, because a retry adds to the load.
 	OverloadedHeader = "X-Kvcluster-Overloaded"
+	// ExhaustedHeader marks the 503 for a registration that does not fit. The cluster is available for other calls.
+	ExhaustedHeader = "X-Kvcluster-Exhausted"
 )
 
 // refusesQueries ignores the few refusals that a short stall causes.

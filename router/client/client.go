@@ -49,6 +49,8 @@ var (
 	ErrBadRequest = errors.New("bad request")
 	// ErrRefused is any other error status, or a truncated response.
 	ErrRefused = errors.New("the node refused")
+	// ErrExhausted means that the cluster has no memory or no slot for another rank. It wraps ErrRefused.
+	ErrExhausted = fmt.Errorf("%w: the rank does not fit", ErrRefused)
 )
 
 // A call passes through these functions:
@@ -319,6 +321,9 @@ func deliver(base, path string, res response, out any) error {
 		if res.header.Get(api.OverloadedHeader) != "" {
 			refusal.kind = ErrOverloaded
 		}
+		if res.header.Get(api.ExhaustedHeader) != "" {
+			refusal.kind = ErrExhausted
+		}
 		return refusal
 	}
 	switch out := out.(type) {
@@ -424,5 +429,5 @@ func (e *Error) adviseRole(role string) {
 // Error returns the node's error text and the HTTP status.
 func (e *Error) Error() string { return fmt.Sprintf("%s (HTTP %d)", e.Text, e.Status) }
 
-// Unwrap returns ErrNotFound, ErrBadRequest, ErrOverloaded or ErrRefused.
+// Unwrap returns ErrNotFound, ErrBadRequest, ErrOverloaded, ErrExhausted or ErrRefused.
 func (e *Error) Unwrap() error { return e.kind }

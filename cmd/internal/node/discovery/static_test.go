@@ -25,6 +25,7 @@ type fakeFleet struct {
 	workers          map[api.ID]api.Worker
 	writes           int
 	sources          map[string]string // by host; the default is one rank
+	full             api.ID            // a worker for which the index has no memory
 	calls            int               // to engines
 	running, busiest int
 }
@@ -69,6 +70,11 @@ func (f *fakeFleet) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var rank client.Registration
 	if err := json.NewDecoder(r.Body).Decode(&rank); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	if rank.Instance == f.full {
+		w.Header().Set(api.ExhaustedHeader, "true")
+		http.Error(w, "no memory", http.StatusServiceUnavailable)
 		return
 	}
 	f.writes++
@@ -140,5 +146,33 @@ func TestStaticWorkFollowsChangesInALargeFleet(t *testing.T) {
 				t.Errorf("%d ranks: %d writes, %d requests to engines, worker %+v", step.ranks, f.writes-before, f.calls, f.workers["e7"])
 			}
 		})
+	}
+}
+
+func TestStaticEngineThatDoesNotFitHoldsUpNoOther(t *testing.T) {
+	f := &fakeFleet{workers: map[api.ID]api.Worker{}, full: "a"}
+	server := httptest.NewServer(f)
+	defer server.Close()
+	index, err := client.New(server.URL, time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	urls := []*url.URL{{Scheme: "http", Host: "a"}, {Scheme: "http", Host: "b"}}
+	s := NewStatic(StaticConfig{Group: "default", Poll: 20 * time.Millisecond, URLs: urls}, index, slog.New(slog.DiscardHandler))
+	s.transport = f
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { s.Run(ctx) })
+	defer running.Wait()
+	defer cancel()
+	for want := 1; want <= 2; want++ { // the second once there is memory
+		for registered, deadline := 0, time.Now().Add(time.Minute); registered != want; time.Sleep(10 * time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatalf("%d engines are registered, want %d", registered, want)
+			}
+			f.locked(func() { registered = len(f.workers) })
+		}
+		f.locked(func() { f.full = "" })
+		s.Recheck("http://a")
 	}
 }

@@ -96,7 +96,6 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 	if errors.Is(s.index.RequireFeature(ctx, api.FeatureModelPath), client.ErrUnsupported) {
 		lacking = []string{api.FeatureModelPath}
 	}
-	var unavailable error
 	for i, e := range s.engines {
 		r := reports[i]
 		if r == nil || r.down {
@@ -119,11 +118,7 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 		case e.applied != r:
 			list, e.faultSince = nil, time.Time{}
 			err := s.replace(ctx, e, w, ranks)
-			if _, responded := errors.AsType[*client.Error](err); responded && !refused(err) {
-				unavailable = cmp.Or(unavailable, err) // an index without memory for this engine can still change the next
-				continue
-			}
-			if err != nil && !refused(err) {
+			if err != nil && !refused(err) && !errors.Is(err, client.ErrExhausted) {
 				return nil, err
 			}
 			e.applied, e.refusal = r, ""
@@ -137,7 +132,7 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 			signal(e.wake)
 		}
 	}
-	return list, unavailable
+	return list, nil
 }
 
 // wanted returns the ranks to register, or why there are none. It keeps what an operator has

@@ -73,7 +73,7 @@ func (w idleWorkers) race(urls []string, n int, fullNode string) int {
 			defer index.Close()
 			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
 				_, err := index.Register(context.Background(), w.registration(i))
-				if e, ok := errors.AsType[*client.Error](err); ok && isMemoryRefusal(e.Status, e.Text, fullNode) {
+				if e, ok := errors.AsType[*client.Error](err); ok && errors.Is(e, client.ErrExhausted) && isMemoryRefusal(e.Status, e.Text, fullNode) {
 					return nil
 				}
 				if err != nil {
