@@ -824,6 +824,7 @@ components:
         loop: {type: number, description: Utilization of the busiest event loop}
         lane: {type: number, description: Utilization of the busiest lane}
         cpu: {type: number, description: Utilization of the process's cores or CPU quota}
+        cores: {type: number, description: Those cores or that quota}
         queries_per_second: {type: number, description: Admitted; absent if 0}
         refused_queries_per_second: {type: number, description: Refused for lack of CPU; absent if 0}
         card: {type: number, description: Utilization of the host's busiest network card; absent if 0 or unknown}

@@ -221,3 +221,12 @@ func TestBenchLoadNoticesOtherWorkersWithoutItsFirstNode(t *testing.T) {
 		t.Errorf("exit code %d\n%s", code, errs)
 	}
 }
+
+func TestBenchLoadSkipsAnAddressThatIsDown(t *testing.T) {
+	t.Parallel()
+	servers := fmt.Sprint("127.0.0.1:", closedPort(t), ",", serve(t))
+	_, out, errs := kvcluster(t, smallLoad(t, servers, "--raise none --window 1s")...)
+	if !regexp.MustCompile(`[\d.]+ of [\d.]+ cores.* [\d.]+ of [\d.]+ GiB`).MatchString(out) {
+		t.Errorf("no sizes in\n%s%s", out, errs)
+	}
+}

@@ -12,6 +12,8 @@ type NodeLoad struct {
 	Loop       float64 `json:"loop"`                   // of the busiest event loop
 	Lane       float64 `json:"lane"`                   // of the busiest lane
 	CPU        float64 `json:"cpu"`                    // of the process's cores or CPU quota
+	// Cores is what the process may use, so it uses CPU × Cores. It is 0 before release 1.2.
+	Cores float64 `json:"cores,omitempty"`
 	// Queries are those that the node admitted, and RefusedQueries the excess. Both are 0 before release 1.0.
 	Queries        float64 `json:"queries_per_second,omitempty"`
 	RefusedQueries float64 `json:"refused_queries_per_second,omitempty"`

@@ -81,9 +81,11 @@ type Cluster struct {
 	cpuShare     float64        // 0 = unlimited
 	exitReported atomic.Bool    // by CheckRunning
 
-	mu          sync.Mutex // guards the fields below
-	nodes       []*Node    // in service, by index
-	beside, all []*Node    // all has every process so far
+	mu          sync.Mutex   // guards the fields below
+	nodes       []*Node      // in service, by index
+	beside, all []*Node      // all has every process so far
+	known       []*Node      // of a given cluster, also those that do not respond
+	members     []api.Member // of a given cluster, as last listed
 	addresses   map[int][]string
 	observed    []observed // by index
 	quarantined bool       // any node was, at any time
@@ -122,32 +124,6 @@ func (c *Cluster) StartNodes(nodes int) {
 		c.awaitReady(n)
 	}
 	c.Await("the cluster to form", c.Balanced)
-}
-
-// Connect returns the running cluster at some addresses, which commas separate. Of the options, Timeout applies to
-// each request. The cluster has no processes, so it takes no faults, and its timeline has the nodes' own load reports.
-func Connect(s *bench.Scenario, servers string, options client.Options) *Cluster {
-	options.Timeout = cmp.Or(options.Timeout, requestTimeout)
-	c := &Cluster{Scenario: s, Config: Config{Watch: true, Timeout: ReadyTimeout}, given: true, credentials: options}
-	for server := range strings.SplitSeq(servers, ",") {
-		n := &Node{HTTP: bench.Must(client.NewWithOptions(server, options)), ctx: s}
-		s.Cleanup(n.HTTP.Close)
-		n.control = n.HTTP
-		n.URL = n.HTTP.Base()
-		n.Name = n.Status().Node
-		c.nodes = append(c.nodes, n)
-	}
-	for _, m := range bench.Must(Get[[]api.Member](s, c.nodes[0], "members")) {
-		c.observed = append(c.observed, observed{name: m.Name, ready: true, aliveAt: map[string]bool{}})
-	}
-	for _, n := range c.nodes {
-		n.Index = c.indexOf(n.Name)
-		bench.Require(n.Index >= 0, bench.ErrCluster, "%s is no member of the cluster at %s; give the addresses of one cluster", n.URL, c.nodes[0].URL)
-	}
-	for _, n := range c.nodes {
-		c.Background(func(s *bench.Scenario) { c.watchMembers(s, n) })
-	}
-	return c
 }
 
 // NodeName returns the name of local node i, counted from 0.

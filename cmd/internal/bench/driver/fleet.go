@@ -78,6 +78,9 @@ func (f *Fleet) Register(workers []int) {
 
 // isFinal reports whether a node has refused a request, and would do so again.
 func isFinal(err error) bool {
+	if errors.Is(err, client.ErrExhausted) {
+		return true
+	}
 	var refusal *client.Error
 	return errors.As(err, &refusal) && slices.Contains([]int{http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden}, refusal.Status)
 }

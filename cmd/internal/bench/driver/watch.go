@@ -41,27 +41,31 @@ func (c *Cluster) watch(s *bench.Scenario, n *Node) {
 		s.Sleep(200 * time.Millisecond)
 	}
 	c.update(n.Index, func(o *observed) { *o = observed{name: o.name, ready: true, aliveAt: map[string]bool{}} })
-	c.watchMembers(s, n)
-}
-
-func (c *Cluster) watchMembers(s *bench.Scenario, n *Node) {
 	for ; ; s.Sleep(time.Second) {
 		members, _ := Get[[]api.Member](s, n, "members") // the queries show a node that does not respond
-		c.mu.Lock()
-		observer := c.observed[n.Index]
-		for _, m := range members {
-			c.quarantined = c.quarantined || m.Quarantine.Cause != ""
-			i := c.indexOf(m.Name)
-			if i < 0 {
-				continue
-			}
-			o := &c.observed[i]
-			o.note(n.Name, observer.avoided || observer.quarantined, m)
-			if c.given { // some members may have no address here
-				o.streams, o.leader, o.load = m.Sources, m.Role == "leader", m.Load
-			}
+		c.noteMembers(n, members)
+	}
+}
+
+// noteMembers records the members as a node has listed them.
+func (c *Cluster) noteMembers(n *Node, members []api.Member) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.given && len(members) > 0 {
+		c.members = members
+	}
+	observer := c.observed[n.Index]
+	for _, m := range members {
+		c.quarantined = c.quarantined || m.Quarantine.Cause != ""
+		i := c.indexOf(m.Name)
+		if i < 0 {
+			continue
 		}
-		c.mu.Unlock()
+		o := &c.observed[i]
+		o.note(n.Name, observer.avoided || observer.quarantined, m)
+		if c.given { // some members may have no address here
+			o.streams, o.leader, o.load = m.Sources, m.Role == "leader", m.Load
+		}
 	}
 }
 

@@ -76,6 +76,9 @@ func (c *Config) Validate() error {
 	})
 }
 
+// batchesPerRequest counts the batch of the prompt, and one for each block of output.
+func (c *Config) batchesPerRequest() int { return 1 + c.OutputTokens/c.BlockSize }
+
 // loadAt returns the load whose raised rates are a multiple of the given ones.
 func (c *Config) loadAt(factor float64) Load {
 	load := Load{Requests: c.Requests, Queries: max(MinQueries, factor*c.Queries)}

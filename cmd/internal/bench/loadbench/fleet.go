@@ -29,7 +29,7 @@ func (r *run) openFleet() *driver.Fleet {
 		PageSize:       c.BlockSize,
 		Capacity:       c.CacheTokens / c.BlockSize,
 		PromptBlocks:   c.PromptTokens / c.BlockSize,
-		Batches:        1 + c.OutputTokens/c.BlockSize,
+		Batches:        c.batchesPerRequest(),
 		OwnFirstBlocks: !c.SystemPrompt,
 		Model:          r.Name,
 		RoutingGroup:   r.Name,
@@ -49,7 +49,7 @@ func (r *run) openFleet() *driver.Fleet {
 		checked, checkedAt = f.Held(), time.Now()
 	}
 	checkNodes()
-	r.Cleanup(func() { r.Stage("removing the workers; a second interrupt would leave them registered") })
+	r.Cleanup(func() { r.Stage("%s", removalStage(r.interrupted())) })
 	r.checkReachable(f)
 
 	r.Stage("registering %d workers", c.Workers)
@@ -64,6 +64,13 @@ func (r *run) openFleet() *driver.Fleet {
 	}
 	f.Load()
 	return f
+}
+
+func removalStage(interrupted bool) string {
+	if interrupted {
+		return "removing the workers; a second interrupt would leave them registered"
+	}
+	return "removing the workers"
 }
 
 // checkOpenFiles fails early, because the lack would later look like a fault of the cluster.

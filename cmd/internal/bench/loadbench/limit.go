@@ -43,7 +43,7 @@ func (r *run) generatorLimit(step *Step, phase driver.Timeline, thread float64) 
 	limit := func(format string, args ...any) *Limit {
 		return &Limit{Kind: limitGenerator, Text: fmt.Sprintf(format, args...) + "; the cluster may take more, so use an idle machine, or divide the load among several runs"}
 	}
-	due := step.Requests * float64(1+r.Config.OutputTokens/r.Config.BlockSize) * phase.Seconds()
+	due := step.Requests * float64(r.Config.batchesPerRequest()) * phase.Seconds()
 	sent := float64(report.Sum(bench.Map(phase, func(s driver.Sample) int { return s.Batches })))
 	d, stall := phase.Demand(), phase.LongestStall()
 	switch {

@@ -122,7 +122,7 @@ func TestNodeNamesStayText(t *testing.T) {
 	const name = "<n1>\x1b[2J"
 	phase := driver.Timeline{{To: 1, Demand: driver.Demand{Complete: 20}, Nodes: []driver.NodeSample{{Name: name, Load: &api.NodeLoad{}}}}}
 	step := &Step{Factor: 1, Load: Load{Queries: 20}}
-	step.describe(phase)
+	step.describe(phase, 1)
 	r := &Result{Nodes: []string{name}, Steps: []*Step{step}, Held: step, timeline: phase}
 	var out strings.Builder
 	if err := r.Print(&out); err != nil || strings.Contains(out.String(), "\x1b") {
@@ -133,6 +133,41 @@ func TestNodeNamesStayText(t *testing.T) {
 			break
 		} else if err != nil {
 			t.Fatal(err)
+		}
+	}
+}
+
+func TestNodesAreSizedAfterAGeneratorLimit(t *testing.T) {
+	load := &api.NodeLoad{CPU: 0.075, Cores: 16, MemoryNeeded: 3 << 29, MemoryBudget: 8 << 30}
+	r := &Result{Nodes: []string{"n1", "n2"}, Config: Config{Raise: raiseBoth, MaxFactor: 10, Window: 10 * time.Second}}
+	r.search(func(factor float64, seconds int) *Step {
+		step := &Step{Factor: factor, Load: Load{Requests: 1000 * factor, Queries: 100}, Limit: &Limit{Kind: limitGenerator}}
+		sample := driver.Sample{To: float64(seconds), Batches: int(870*factor) * seconds, Nodes: []driver.NodeSample{{Name: "n1", Load: load}}}
+		step.describe(driver.Timeline{sample}, 1)
+		return step
+	})
+	var out strings.Builder
+	if err := r.Print(&out); err != nil || r.Steps[len(r.Steps)-1].Seconds != 10 {
+		t.Errorf("%v, or the last step is too short for the nodes' reports", err)
+	}
+	for _, want := range []string{"no load", "at the 870 requests/s", "n1: 1.20 of 16 cores", "1.50 of 8.00 GiB", "n2: no report"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("no %q in\n%s", want, &out)
+		}
+	}
+}
+
+func TestProgressClaimsOnlyWhatHappened(t *testing.T) {
+	stalled := &Step{Load: Load{Queries: 100}, Limit: &Limit{Kind: limitGenerator}}
+	stalled.describe(driver.Timeline{{To: 3, Demand: driver.Demand{Complete: 3}}}, 1)
+	for got, want := range map[string]string{
+		stalled.String():                   ": 1.0 % complete",
+		playingStage(stalled.Load, 4.2, 3): ": 3 of 3 s",
+		removalStage(false):                "removing the workers",
+		removalStage(true):                 "a second interrupt would leave them registered",
+	} {
+		if !strings.HasSuffix(got, want) {
+			t.Errorf("%q does not end with %q", got, want)
 		}
 	}
 }

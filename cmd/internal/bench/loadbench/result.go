@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"maps"
 	"math"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/bench"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
 	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -42,8 +42,9 @@ type Step struct {
 	Factor float64 `json:"factor"` // over the given load
 	Load
 	Seconds        float64 `json:"seconds"`
-	Complete       float64 `json:"complete_share"` // of the queries
-	P50Ms          float64 `json:"p50_ms"`
+	Sent           Load    `json:"sent"`           // less than Load if the generator fell behind
+	Complete       float64 `json:"complete_share"` // of the queries that were due
+	P50Ms          float64 `json:"p50_ms"`         // 0 if no query of the step has ended, as is P99Ms
 	P99Ms          float64 `json:"p99_ms"`
 	Mbit           float64 `json:"event_mbit_per_second"`
 	Operations     float64 `json:"block_operations_per_second"`
@@ -55,11 +56,17 @@ type Step struct {
 	from float64 // in the timeline
 }
 
-func (s *Step) describe(phase driver.Timeline) {
+func (s *Step) describe(phase driver.Timeline, batchesPerRequest int) {
 	d := phase.Demand()
 	s.from = phase[0].From
 	s.Seconds = phase.Seconds()
+	batches := report.Sum(bench.Map(phase, func(s driver.Sample) int { return s.Batches }))
+	s.Sent.Requests = float64(batches) / float64(batchesPerRequest) / s.Seconds
+	s.Sent.Queries = float64(d.Total()) / s.Seconds
 	s.Complete = d.Share(d.Complete)
+	if s.Sent.Queries < driver.MinPace*s.Queries {
+		s.Complete *= s.Sent.Queries / s.Queries
+	}
 	s.Mbit = phase.Mbit()
 	s.Operations = phase.Mean(func(s driver.Sample) float64 { return s.Operations })
 	s.GeneratorCores = phase.FleetCores()
@@ -81,7 +88,11 @@ func (s *Step) String() string {
 	if s.Limit != nil {
 		verdict = "failed (" + s.Limit.Kind + ")"
 	}
-	return fmt.Sprintf("%v %s: %.1f %% complete, p99 %.1f ms", s.Load, verdict, 100*s.Complete, s.P99Ms)
+	text := fmt.Sprintf("%v %s: %.1f %% complete", s.Load, verdict, 100*s.Complete)
+	if s.P99Ms > 0 {
+		text += fmt.Sprintf(", p99 %.1f ms", s.P99Ms)
+	}
+	return text
 }
 
 // Chart returns the timeline as an SVG image, or nil if no step was played.
@@ -116,9 +127,12 @@ func (r *Result) Print(w io.Writer) error {
 	} else {
 		line("Held", "%v for %.0f s (the given load × %.2f)", h.Load, h.Seconds, h.Factor)
 		line("", "events: %.1f Mbit/s, %.0f block operations/s; queries: p50 %.1f ms, p99 %.1f ms", h.Mbit, h.Operations, h.P50Ms, h.P99Ms)
-		for _, name := range slices.Sorted(maps.Keys(h.NodeLoads)) {
-			l := h.NodeLoads[name]
-			line("", "%s: CPU %.0f %%, busiest thread %.0f %%, memory %.0f %%", client.Printable(name), 100*l.CPU, 100*max(l.Loop, l.Lane), 100*l.MemoryFill)
+	}
+	if len(r.Steps) > 0 {
+		s := cmp.Or(r.Held, r.Steps[len(r.Steps)-1])
+		line("Nodes", "at the %v that were sent", s.Sent)
+		for _, name := range r.Nodes {
+			line("", "%s: %s", client.Printable(name), describeNode(s.NodeLoads[name]))
 		}
 	}
 	if r.Limit != nil {
@@ -131,6 +145,20 @@ func (r *Result) Print(w io.Writer) error {
 	return err
 }
 
+// describeNode gives what a node has used, in the units in which it is sized.
+func describeNode(l *api.NodeLoad) string {
+	const gib = 1 << 30
+	if l == nil {
+		return "no report; is it down?"
+	}
+	cpu := fmt.Sprintf("%.2f of %.3g cores", l.CPU*l.Cores, l.Cores)
+	if l.Cores == 0 { // before release 1.2
+		cpu = fmt.Sprintf("%.0f %% of its cores", 100*l.CPU)
+	}
+	return fmt.Sprintf("%s, busiest thread %.0f %%; %.2f of %.2f GiB, %.0f %% full",
+		cpu, 100*max(l.Loop, l.Lane), float64(l.MemoryNeeded)/gib, float64(l.MemoryBudget)/gib, 100*l.MemoryFill)
+}
+
 func (r *Result) printSteps(b *strings.Builder) {
 	const barWidth = 30
 	steps := slices.SortedStableFunc(slices.Values(r.Steps), func(a, b *Step) int { return cmp.Compare(a.Factor, b.Factor) })
@@ -141,7 +169,11 @@ func (r *Result) printSteps(b *strings.Builder) {
 	for _, s := range steps {
 		bar := strings.Repeat("█", int(math.Ceil(barWidth*s.Complete*s.Queries/steps[len(steps)-1].Queries)))
 		limit := cmp.Or(s.Limit, &Limit{Kind: "-"})
-		fmt.Fprintf(b, "%10.1f %10.0f %8.0f %8.1f %7.1f %%  %-10s %s\n", s.Requests, s.Queries, s.Seconds, s.P99Ms, 100*s.Complete, limit.Kind, bar)
+		p99 := "-"
+		if s.P99Ms > 0 {
+			p99 = fmt.Sprintf("%.1f", s.P99Ms)
+		}
+		fmt.Fprintf(b, "%10.1f %10.0f %8.0f %8s %7.1f %%  %-10s %s\n", s.Requests, s.Queries, s.Seconds, p99, 100*s.Complete, limit.Kind, bar)
 	}
 	fmt.Fprintln(b)
 }

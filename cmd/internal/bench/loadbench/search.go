@@ -41,6 +41,9 @@ func (r *Result) search(play func(factor float64, seconds int) *Step) {
 			r.Held = nil
 		}
 	}
+	if r.Held == nil && r.limitAboveHeld().Kind == limitGenerator {
+		once(1, window) // the nodes average their loads over more than a short step
+	}
 	r.Limit = r.limitAboveHeld()
 }
 

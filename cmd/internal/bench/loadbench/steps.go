@@ -29,14 +29,17 @@ type run struct {
 	cluster *driver.Cluster
 	traffic *driver.Traffic
 	client  driver.Client
+
+	interrupted func() bool
 }
 
 // Measure plays the load, and logs each step. It also returns the result so far with an error, which includes that
 // the given load did not hold. The workers are then unregistered, unless the error is driver.ErrWorkersLeft.
 func Measure(ctx context.Context, cfg Config, log io.Writer) (*Result, error) {
 	result := &Result{Name: namePrefix + strings.ToLower(rand.Text()[:8]), Time: time.Now().UTC().Truncate(time.Second), Host: report.ThisHost(), Config: cfg}
-	return result, bench.Run(ctx, func(s *bench.Scenario) {
+	err := bench.Run(ctx, func(s *bench.Scenario) {
 		r := &run{Scenario: s, Result: result, log: log}
+		r.interrupted = func() bool { return ctx.Err() != nil }
 		r.Stage("connecting to the nodes")
 		r.cluster = driver.Connect(s, cfg.Servers, cfg.Options)
 		r.Nodes, r.Version = r.cluster.Names(), r.cluster.Pick(0).Status().Version
@@ -53,6 +56,10 @@ func Measure(ctx context.Context, cfg Config, log io.Writer) (*Result, error) {
 			bench.Check(errors.New("the result is below the given load"))
 		}
 	})
+	if errors.Is(err, client.ErrExhausted) {
+		result.Limit = &Limit{Kind: limitMemory, Text: "the nodes have no memory for that many workers"}
+	}
+	return result, err
 }
 
 func (r *run) setLoad(load Load, ask driver.Client) {
@@ -77,7 +84,7 @@ func (r *run) play(factor float64, seconds int) *Step {
 	began, threads := time.Now(), threadTimes()
 	allowed := 0.01 * step.Queries * float64(seconds)
 	phase, _ := r.traffic.Until(seconds, func(phase driver.Timeline) bool {
-		r.Stage("playing %v: %.0f of %d s", step.Load, phase.Seconds(), seconds)
+		r.Stage("%s", playingStage(step.Load, phase.Seconds(), seconds))
 		for _, n := range phase.Last().Nodes {
 			r.checkMemory(n.Name, n.Load, r.blocks)
 		}
@@ -86,7 +93,7 @@ func (r *run) play(factor float64, seconds int) *Step {
 	})
 	outcomes := latencies.Since(began)
 	step.P50Ms, step.P99Ms = outcomes.LatencyMs(50), outcomes.LatencyMs(99)
-	step.describe(phase)
+	step.describe(phase, r.Config.batchesPerRequest())
 
 	generator := r.generatorLimit(step, phase, busiestThread(threads, threadTimes())/phase.Seconds())
 	switch served := phase.Served(step.Queries); {
@@ -101,6 +108,10 @@ func (r *run) play(factor float64, seconds int) *Step {
 	r.checkScores(generator)
 	fmt.Fprintln(r.log, step)
 	return step
+}
+
+func playingStage(load Load, played float64, seconds int) string {
+	return fmt.Sprintf("playing %v: %d of %d s", load, min(int(played), seconds), seconds) // a stall lengthens a sample
 }
 
 // eventsArrive reports whether the nodes have kept up with every worker. The scores cannot show that while a cache

@@ -72,6 +72,7 @@ func (m *Meter) Load() (load api.NodeLoad, ok bool) {
 		Loop:       utilization(busiest(a.Loops, b.Loops)),
 		Lane:       utilization(busiest(a.Lanes, b.Lanes)),
 		CPU:        utilization((b.CPU - a.CPU).Seconds() / b.Cores),
+		Cores:      b.Cores,
 
 		Queries:        perSecond(a.Queries, b.Queries),
 		RefusedQueries: perSecond(a.RefusedQueries, b.RefusedQueries),

@@ -26,7 +26,7 @@ func TestMeterAveragesTheLastWindow(t *testing.T) {
 				ResyncWaits: map[string]time.Duration{"cpu": time.Hour + d/10, "network": d / 2}}
 		})
 		time.Sleep(time.Second)
-		for _, want := range []api.NodeLoad{{EventBytes: 700, Loop: 0.5, Lane: 0.25, CPU: 0.2, Card: 0.9, CardSpeed: 8000, ResyncWaitCause: "network", ResyncWait: 0.5}, {CardSpeed: 80_000}} {
+		for _, want := range []api.NodeLoad{{EventBytes: 700, Loop: 0.5, Lane: 0.25, CPU: 0.2, Cores: 0.5, Card: 0.9, CardSpeed: 8000, ResyncWaitCause: "network", ResyncWait: 0.5}, {Cores: 0.5, CardSpeed: 80_000}} {
 			time.Sleep(2 * Window)
 			if got, ok := m.Load(); got != want || !ok {
 				t.Errorf("got %+v, %v; want %+v", got, ok, want)
