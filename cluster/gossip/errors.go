@@ -23,6 +23,8 @@ var (
 	ErrOtherCluster = errors.New("other cluster")
 	// ErrOtherProtocol means that the nodes have no protocol version in common.
 	ErrOtherProtocol = errors.New("other protocol version")
+	// ErrOtherNetwork means that a new node and its peer differ in address family, or that only one is on loopback.
+	ErrOtherNetwork = errors.New("other network")
 	// ErrNameInUse means that a live node has this node's name.
 	ErrNameInUse = errors.New("name in use")
 	// ErrIdentityInUse means that another process runs with this node's server ID.

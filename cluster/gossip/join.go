@@ -23,7 +23,7 @@ const maxGreetings = 8
 // Join joins no node if any address yields ErrNameInUse or ErrIdentityInUse. If this node has no cluster and
 // finds two, it joins none and returns ErrOtherCluster. If no address can be joined, it returns the errors of
 // all of them: ErrUnresolved, ErrNobody, ErrNotGossip, ErrOtherLabel, ErrWrongKey, ErrOtherCluster,
-// ErrOtherProtocol or ErrClock.
+// ErrOtherProtocol, ErrOtherNetwork or ErrClock.
 func (g *Gossip) Join(ctx context.Context, addrs []string) error {
 	_, err := g.join(ctx, addrs, true)
 	return err
@@ -38,6 +38,7 @@ func (g *Gossip) join(ctx context.Context, addrs []string, strict bool) (int, er
 	}
 	targets, errs := g.targets(ctx, addrs)
 	var found []target
+	var otherFamily []error // expected for a name with both families
 	self := false
 	for _, r := range g.greetAll(ctx, targets, strict) {
 		switch {
@@ -45,6 +46,8 @@ func (g *Gossip) join(ctx context.Context, addrs []string, strict bool) (int, er
 			self = true
 		case errors.Is(r.err, ErrNameInUse), errors.Is(r.err, ErrIdentityInUse):
 			return 0, r.err
+		case errors.Is(r.err, ErrNobody) && hostOf(r.address).Is4() != hostOf(g.Address()).Is4():
+			otherFamily = append(otherFamily, r.err)
 		case r.err != nil:
 			errs = append(errs, r.err)
 		case !strict && r.meta.ClusterID == "" && g.Cluster() != "":
@@ -57,6 +60,7 @@ func (g *Gossip) join(ctx context.Context, addrs []string, strict bool) (int, er
 		return 0, fmt.Errorf("join: %w", err)
 	}
 	if len(found) == 0 {
+		errs = append(errs, otherFamily...)
 		switch {
 		case len(errs) == 0 && self:
 			errs = append(errs, fault(ErrNobody, "Only this node responds at %s. Give the address of another node.", strings.Join(addrs, ", ")))
@@ -221,6 +225,11 @@ func (g *Gossip) examine(t target, strict bool) (Meta, error) {
 	if !own.sharesProtocol(other) {
 		return other, fault(ErrOtherProtocol, "The node %q at %s speaks protocol version %s (software %s), and this node %s (software %s). Run the same release as the cluster or the next one, and check --max-protocol.",
 			other.Name, t, other.protocols(), orUnknown(other.Version), own.protocols(), orUnknown(own.Version))
+	}
+	if cluster == "" { // members keep their cluster, also while its addresses change
+		if err := g.checkNetwork(own, other, t); err != nil {
+			return other, err
+		}
 	}
 	for _, r := range reply.rivals {
 		if err := g.confirmRival(own, r); err != nil {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
-	"strings"
 )
 
 // Survey greets the nodes at the addresses without joining them, and returns their metadata, except for this
@@ -17,23 +16,31 @@ func (g *Gossip) Survey(ctx context.Context, addrs []string) (found []Meta, err 
 	}
 	var targets []target
 	var errs []error
+	otherFamily := map[string][]target{} // by seed
 	for _, addr := range addrs {
-		switch at, err := g.cfg.resolve(ctx, strings.TrimSpace(addr)); {
-		case err != nil:
-			errs = append(errs, err)
-		default:
-			at = sameFamily(at)
-			if len(at) > 1 {
-				errs = append(errs, fault(ErrUnresolved, "%s resolves to several addresses (%s). List each node separately.", addr, strings.Join(at, ", ")))
-			}
-			for _, a := range at {
-				if !g.isOwn(a) && !slices.ContainsFunc(targets, func(t target) bool { return t.address == a }) {
-					targets = append(targets, target{address: a, given: addr})
-				}
+		all, unresolved := g.targets(ctx, []string{addr})
+		errs = append(errs, unresolved...)
+		var at []target
+		at, otherFamily[addr] = g.splitByFamily(all)
+		if len(at) > 1 {
+			errs = append(errs, fault(ErrUnresolved, "%s resolves to several addresses (%s, %s). List each node separately: "+
+				"a name may list only some of them, and two groups could then each bootstrap a cluster.", addr, at[0].address, at[1].address))
+		}
+		for _, t := range at {
+			if !g.isOwn(t.address) && !slices.ContainsFunc(targets, func(other target) bool { return other.address == t.address }) {
+				targets = append(targets, t)
 			}
 		}
 	}
 	for _, t := range g.greetAll(ctx, targets, true) {
+		if errors.Is(t.err, ErrNobody) { // the real cause may be that the node listens in the other family
+			for _, other := range g.greetAll(ctx, otherFamily[t.given], true) {
+				if errors.Is(other.err, ErrOtherNetwork) {
+					t.err = other.err
+				}
+			}
+			delete(otherFamily, t.given)
+		}
 		switch {
 		case t.err == nil:
 			found = append(found, t.meta)
@@ -44,13 +51,47 @@ func (g *Gossip) Survey(ctx context.Context, addrs []string) (found []Meta, err 
 	return found, errors.Join(errs...)
 }
 
-// sameFamily returns only the IPv4 addresses if there are any, because a node listens on one address family.
-func sameFamily(addrs []string) []string {
-	four := slices.DeleteFunc(slices.Clone(addrs), func(a string) bool { return !netip.MustParseAddrPort(a).Addr().Is4() })
-	if len(four) > 0 {
-		return four
+// splitByFamily separates a host's addresses in this node's family from the others. If it has none, all come first.
+func (g *Gossip) splitByFamily(all []target) (first, others []target) {
+	own := hostOf(g.Address())
+	for _, t := range all {
+		if hostOf(t.address).Is4() == own.Is4() {
+			first = append(first, t)
+		} else {
+			others = append(others, t)
+		}
 	}
-	return addrs
+	if len(first) == 0 {
+		return others, nil
+	}
+	return first, others
+}
+
+// hostOf returns the IP address of the first host:port that has one.
+func hostOf(addresses ...string) netip.Addr {
+	for _, address := range addresses {
+		if at, err := netip.ParseAddrPort(address); err == nil {
+			return at.Addr().Unmap()
+		}
+	}
+	return netip.Addr{}
+}
+
+// checkNetwork refuses a node with which this one could exchange a greeting, but not all other traffic: a socket
+// sends datagrams in one address family only, and other machines do not reach loopback.
+func (g *Gossip) checkNetwork(own, other Meta, t target) error {
+	here, there := hostOf(own.Raft, g.Address()), hostOf(other.Raft, t.address)
+	var cause string
+	switch {
+	case here.IsLoopback() != there.IsLoopback():
+		cause = "Other machines cannot connect to a loopback address"
+	case here.Is4() != there.Is4():
+		cause = "All nodes need the same address family"
+	default:
+		return nil
+	}
+	return fault(ErrOtherNetwork, "The node %q at %s has the address %s, and this node %s. %s, so correct --host or --advertise of one of them.",
+		other.Name, t, there, here, cause)
 }
 
 // isOwn reports whether an address refers to this node. A loopback address with this node's port counts too,

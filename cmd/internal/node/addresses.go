@@ -1,14 +1,17 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/disk"
@@ -22,6 +25,11 @@ type addresses struct {
 	Raft   string `json:"raft"`
 	Link   string `json:"link"`
 	Label  string `json:"cluster,omitempty"` // the --cluster value that gossip used with them
+	// Public is the IP address that other nodes were given for gossip, if Gossip does not show it.
+	Public netip.Addr `json:"public,omitzero"`
+	// SharesHTTPHost is false for a member that an earlier release has created. Its HTTP port stays where its
+	// clients know it, even if that is on loopback.
+	SharesHTTPHost bool `json:"shares_http_host,omitempty"`
 }
 
 const addressesFile = "addresses.json"
@@ -43,58 +51,249 @@ func lastAddresses(data string) (a addresses, err error) {
 	return a, err
 }
 
-// chooseAddresses picks each address from, in order: the configuration, the saved addresses (unless --host
-// is set), the default port, and any free port. Only a joining node falls back to a free port.
-// Saved addresses count only for a member, because they may be the reason that an earlier join failed.
-// reportWait receives a description of what the call is waiting for.
-func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, reportWait func(string)) (addresses, error) {
+// endpoint is one of the three ports on which a member listens for other nodes.
+type endpoint struct {
+	flag         string
+	host, port   string     // as configured; host is "" for the default
+	origin       origin     // of the port
+	bind, public netip.Addr // where the node listens, and where others connect
+	// name is host if that resolves to bind. It is saved in place of bind, and announced if bind is public.
+	name string
+}
+
+type origin int
+
+const (
+	fromDefault origin = iota
+	fromFlag
+	fromSaved
+)
+
+// addressPlan has a member's addresses before any socket is open.
+type addressPlan struct {
+	cfg                *ClusterConfig
+	rule               *hostRule
+	gossip, raft, link endpoint
+	sharesHTTPHost     bool
+}
+
+func (p *addressPlan) endpoints() []*endpoint { return []*endpoint{&p.gossip, &p.raft, &p.link} }
+
+// newAddressPlan takes each address from, in order: its flag, the saved addresses (unless --host or --advertise is
+// set), and the defaults. Saved addresses count only for a member, because they may be the reason that an earlier
+// join failed. The caller must call resolve.
+func newAddressPlan(cfg *ClusterConfig, member bool, network hostNetwork) (*addressPlan, error) {
 	last, err := lastAddresses(cfg.Data)
 	if err != nil && (cfg.Gossip == "" || cfg.Raft == "" || cfg.Link == "") {
-		return addresses{}, fmt.Errorf("read saved addresses: %w (delete %s to choose new ones)", err, filepath.Join(cfg.Data, addressesFile))
+		return nil, fmt.Errorf("read saved addresses: %w (delete %s to choose new ones)", err, filepath.Join(cfg.Data, addressesFile))
 	}
 	if !member {
 		last = addresses{}
 	}
-	host := "" // resolved only if needed, because a restarting member may have no route to a seed
-	out := addresses{Label: cfg.Label}
-	var probes portProbes
-	defer probes.close()
-	for _, a := range []struct {
-		to           *string
-		given, last  string
-		port, flag   string
-		alsoDatagram bool
-	}{
-		{&out.Gossip, cfg.Gossip, last.Gossip, DefaultGossipPort, "gossip", true},
-		{&out.Raft, cfg.Raft, last.Raft, DefaultRaftPort, "raft", false},
-		{&out.Link, cfg.Link, last.Link, DefaultLinkPort, "link", false},
-	} {
+	configured := func(flag, given, saved, port string) endpoint {
+		e := endpoint{flag: flag}
 		switch {
-		case a.given != "":
-			*a.to, err = probes.listen(a.given, a.alsoDatagram)
-		case a.last != "" && cfg.Host == "":
-			if *a.to, err = probes.listen(a.last, a.alsoDatagram); err != nil {
-				err = fmt.Errorf("%w. This address is saved in the data directory; stop the process that uses it, or set another address", err)
-			}
+		case given != "":
+			e.origin = fromFlag
+		case saved != "" && cfg.Host == "" && cfg.Advertise == "":
+			e.origin = fromSaved
 		default:
-			if host == "" {
-				if host, err = ownHost(ctx, cfg, reportWait); err != nil {
-					return addresses{}, err
-				}
-			}
-			joining, port := len(cfg.Seeds) > 0 && !cfg.Founders, raisePort(a.port, cfg.portOffset)
-			if joining && cfg.portOffset == 0 && seedOwnsDefaults(cfg.Seeds, host) {
-				port = "0"
-			}
-			if *a.to, err = probes.listen(net.JoinHostPort(host, port), a.alsoDatagram); err != nil && joining {
-				*a.to, err = probes.listen(net.JoinHostPort(host, "0"), a.alsoDatagram)
-			}
+			e.host = bareHost(cfg.Host)
+			e.port = raisePort(port, cfg.portOffset)
+			return e
 		}
-		if err != nil {
-			return addresses{}, fmt.Errorf("--%s: %w", a.flag, err)
+		e.host, e.port, _ = net.SplitHostPort(cmp.Or(given, saved)) // validated before
+		e.host = cmp.Or(e.host, netip.IPv4Unspecified().String())
+		return e
+	}
+	known := last.Public
+	if at, err := netip.ParseAddrPort(last.Gossip); err == nil && cfg.Advertise == "" {
+		known = cmp.Or(known, at.Addr())
+	}
+	return &addressPlan{
+		cfg:    cfg,
+		rule:   &hostRule{network: network, seeds: cfg.Seeds, founders: cfg.Founders, member: member, known: known, resolved: map[string]resolution{}},
+		gossip: configured("gossip", cfg.Gossip, last.Gossip, DefaultGossipPort),
+		raft:   configured("raft", cfg.Raft, last.Raft, DefaultRaftPort),
+		link:   configured("link", cfg.Link, last.Link, DefaultLinkPort),
+
+		sharesHTTPHost: !member || last.SharesHTTPHost,
+	}, nil
+}
+
+func bareHost(host string) string { return strings.Trim(host, "[]") }
+
+// resolve chooses the IP addresses, or says what is missing for that.
+func (p *addressPlan) resolve(ctx context.Context) (err error) {
+	var advertised netip.Addr
+	if p.cfg.Advertise != "" {
+		if advertised, err = p.rule.pick(ctx, bareHost(p.cfg.Advertise)); err != nil {
+			return fmt.Errorf("--advertise: %w", err)
+		}
+		p.rule.known = advertised
+	}
+	for _, e := range p.endpoints() {
+		if err := e.resolve(ctx, p.rule, advertised); err != nil {
+			return err
+		}
+		if e.public.IsLoopback() && !p.rule.member {
+			if seed := p.rule.remoteSeed(ctx); seed != "" {
+				return fmt.Errorf("the seed %s is on another machine, which cannot connect to the loopback address %s; "+
+					"correct --host, --advertise or --%s", seed, e.public, e.flag)
+			}
 		}
 	}
-	return out, nil
+	return nil
+}
+
+// resolve sets the addresses. advertised is invalid without --advertise.
+func (e *endpoint) resolve(ctx context.Context, rule *hostRule, advertised netip.Addr) (err error) {
+	switch {
+	case isWildcard(e.host):
+		e.bind = netip.MustParseAddr(e.host)
+	case e.host == "" && advertised.Is4():
+		e.bind = netip.IPv4Unspecified()
+	case e.host == "" && advertised.Is6():
+		e.bind = netip.IPv6Unspecified()
+	default:
+		if e.bind, err = rule.pick(ctx, e.host); err != nil {
+			return err
+		}
+	}
+	if net.ParseIP(e.host) == nil && slices.Contains(rule.resolved[e.host].ips, e.bind) {
+		e.name = e.host
+	}
+	e.public = cmp.Or(advertised, e.bind)
+	if e.public.IsUnspecified() {
+		e.public, err = rule.pick(ctx, e.host)
+	}
+	return err
+}
+
+// planAddresses waits until the node has addresses that its seeds can reach, and checks that it may use them.
+// Only a joining node gives up, because its seeds are meant to run already. reportWait receives what is missing.
+func planAddresses(ctx context.Context, cfg *ClusterConfig, member bool, network hostNetwork, reportWait func(string)) (*addressPlan, error) {
+	for began := time.Now(); ; {
+		plan, err := newAddressPlan(cfg, member, network)
+		if err != nil {
+			return nil, err
+		}
+		if err = plan.resolve(ctx); err == nil && plan.rule.joining() {
+			err = plan.rule.requireSeed(ctx)
+		}
+		if err == nil {
+			return plan, plan.requireKey()
+		}
+		if plan.rule.joining() && time.Since(began) >= joinTimeout {
+			return nil, fmt.Errorf("no usable address after %v: %w", joinTimeout, err)
+		}
+		if err := awaitRetry(ctx, "an address at which it and the other nodes reach each other", err, reportWait); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// awaitRetry reports what a starting node waits for and why, and then delays the next attempt.
+func awaitRetry(ctx context.Context, what string, cause error, reportWait func(string)) error {
+	if ctx.Err() == nil {
+		reportWait(fmt.Sprintf("%s: %v", what, cause))
+	}
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(surveyInterval):
+		return nil
+	}
+}
+
+// httpAddress returns where a member listens for --listen. It calls awaitPlan only for a name, and waits for that to resolve.
+func httpAddress(ctx context.Context, listen string, awaitPlan func() (*addressPlan, error), reportWait func(string)) (string, error) {
+	host, port, _ := net.SplitHostPort(listen) // validated before
+	if !isMachineName(host) {
+		return listen, nil
+	}
+	plan, err := awaitPlan()
+	if err != nil {
+		return "", err
+	}
+	for {
+		ips, err := plan.rule.network.usableAddresses(ctx, host)
+		if err == nil {
+			return net.JoinHostPort(plan.httpHost(host, ips), port), nil
+		}
+		if err := awaitRetry(ctx, fmt.Sprintf("the name %q of --listen to resolve", host), err, reportWait); err != nil {
+			return "", err
+		}
+	}
+}
+
+// httpHost returns the node's address for other nodes if a name stands for it, because routers must reach it too.
+// Otherwise it returns the name.
+func (p *addressPlan) httpHost(name string, ips []netip.Addr) string {
+	for _, ip := range []netip.Addr{p.gossip.bind, p.gossip.public} {
+		standsForIt := slices.Contains(ips, ip) || len(withoutLoopback(ips)) == 0
+		if p.sharesHTTPHost && standsForIt && slices.Contains(p.rule.machineAddresses(), ip) {
+			return ip.String()
+		}
+	}
+	return name
+}
+
+// choosePorts checks that the node can listen. Only a joining node falls back from a default port to a free one.
+func (p *addressPlan) choosePorts() error {
+	var probes portProbes
+	defer probes.close()
+	joining := len(p.cfg.Seeds) > 0 && !p.cfg.Founders
+	for _, e := range p.endpoints() {
+		anyPort := joining && e.origin == fromDefault
+		if anyPort && p.cfg.portOffset == 0 && seedOwnsDefaults(p.cfg.Seeds, cmp.Or(e.name, e.bind.String())) {
+			e.port = "0"
+		}
+		datagrams := e == &p.gossip
+		port, err := probes.listen(e.bound(), datagrams)
+		if err != nil && anyPort {
+			e.port = "0"
+			port, err = probes.listen(e.bound(), datagrams)
+		}
+		if err != nil && e.origin == fromSaved {
+			err = fmt.Errorf("%w. This address is saved in the data directory; stop the process that uses it, or set another address", err)
+		}
+		if err != nil {
+			return fmt.Errorf("--%s: %w", e.flag, err)
+		}
+		e.port = port
+	}
+	return nil
+}
+
+// bound is where the node listens. It has no name, so no later lookup can lead past the check of the key.
+func (e endpoint) bound() string { return net.JoinHostPort(e.bind.String(), e.port) }
+
+// reached is the IP address and port to which other nodes connect.
+func (e endpoint) reached() string { return net.JoinHostPort(e.public.String(), e.port) }
+
+// announced is for the Raft and HTTP addresses in the member list. It keeps a name, which a certificate may cover.
+func (e endpoint) announced() string {
+	if e.public != e.bind {
+		return e.reached()
+	}
+	return e.saved()
+}
+
+func (e endpoint) saved() string { return net.JoinHostPort(cmp.Or(e.name, e.bind.String()), e.port) }
+
+// toSave returns what a restart needs to choose the same addresses.
+func (p *addressPlan) toSave() addresses {
+	a := addresses{Gossip: p.gossip.saved(), Raft: p.raft.saved(), Link: p.link.saved(), Label: p.cfg.Label, SharesHTTPHost: p.sharesHTTPHost}
+	if a.Gossip != p.gossip.reached() || isMachineName(bareHost(p.cfg.Advertise)) {
+		a.Public = p.gossip.public
+	}
+	return a
+}
+
+// resolveSeed implements gossip.Config.Resolve.
+func (p *addressPlan) resolveSeed(ctx context.Context, host string) ([]netip.Addr, error) {
+	return p.rule.seedAddresses(ctx, host, p.gossip.public)
 }
 
 // seedOwnsDefaults reports whether a seed is at this host's default gossip address. The seed
@@ -128,23 +327,14 @@ func (p *portProbes) close() {
 	}
 }
 
-// listen checks that addr can be bound, also on UDP if datagrams is set, and returns it with the bound port.
-func (p *portProbes) listen(addr string, datagrams bool) (string, error) {
+// listen checks that addr can be bound, also on UDP if datagrams is set, and returns the bound port.
+func (p *portProbes) listen(addr string, datagrams bool) (port string, err error) {
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		return "", fmt.Errorf("cannot listen on %s: %w", addr, err)
 	}
 	*p = append(*p, l)
 	at := l.Addr().String()
-	host, _, err := net.SplitHostPort(addr)
-	if err != nil {
-		return "", err
-	}
-	_, port, err := net.SplitHostPort(at)
-	if err != nil {
-		return "", err
-	}
-	at = net.JoinHostPort(host, port)
 	if datagrams {
 		u, err := net.ListenPacket("udp", at)
 		if err != nil {
@@ -152,7 +342,8 @@ func (p *portProbes) listen(addr string, datagrams bool) (string, error) {
 		}
 		u.Close()
 	}
-	return at, nil
+	_, port, err = net.SplitHostPort(at)
+	return port, err
 }
 
 // raftAddress returns the Raft address of the live gossip peer with this server ID, or "" if there is none.
@@ -165,52 +356,4 @@ func raftAddress(peers []gossip.Peer, serverID string) (at string) {
 		}
 	}
 	return at
-}
-
-// ownHost returns the host at which other nodes reach this machine: --host, or else the local address on the
-// route to the seeds. With `Founders` it retries until that route is known, because bootstrap waits for all
-// seeds anyway.
-func ownHost(ctx context.Context, cfg *ClusterConfig, reportWait func(string)) (string, error) {
-	if cfg.Host != "" {
-		return cfg.Host, nil
-	}
-	for {
-		host, err := hostTowards(ctx, cfg.Seeds)
-		switch {
-		case err == nil, host != "" && !cfg.Founders:
-			return host, nil
-		case !cfg.Founders:
-			return "", fmt.Errorf("%w. Check the addresses; --host says how others reach this node", err)
-		}
-		reportWait(fmt.Sprintf("a network route to the nodes in --seeds (set --host to skip this check): %v", err))
-		select {
-		case <-ctx.Done():
-			return "", ctx.Err()
-		case <-time.After(surveyInterval):
-		}
-	}
-}
-
-// hostTowards returns the local IP address on the route to the first seed that is not on loopback, or a
-// loopback address if there is no such seed. With an error, host is the loopback address of the seeds that
-// have a route, or "" if none has. No packet is sent to a seed.
-func hostTowards(ctx context.Context, seeds []string) (host string, err error) {
-	var dialer net.Dialer
-	for _, seed := range seeds {
-		c, failed := dialer.DialContext(ctx, "udp", seed)
-		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("no route to %s: %w", seed, failed))
-			continue
-		}
-		from := c.LocalAddr().(*net.UDPAddr).IP
-		c.Close()
-		if !from.IsLoopback() {
-			return from.String(), nil
-		}
-		host = from.String() // a machine's own name often resolves to loopback, so try the other seeds
-	}
-	if len(seeds) == 0 {
-		host = "127.0.0.1"
-	}
-	return host, err
 }

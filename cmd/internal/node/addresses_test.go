@@ -2,14 +2,11 @@ package node
 
 import (
 	"context"
-	"errors"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/rig"
 )
@@ -24,6 +21,16 @@ func free(t *testing.T) string {
 		t.Fatal(err)
 	}
 	return at[0]
+}
+
+// chooseAddresses takes the steps of runMember, on a machine that resolves only localhost.
+func chooseAddresses(ctx context.Context, cfg *ClusterConfig, member bool, reportWait func(string)) (addresses, error) {
+	plan, err := planAddresses(ctx, cfg, member, machine{}.network(), reportWait)
+	if err != nil {
+		return addresses{}, err
+	}
+	err = plan.choosePorts()
+	return plan.toSave(), err
 }
 
 func TestNoPortIsChosenTwice(t *testing.T) {
@@ -105,49 +112,6 @@ func TestChangedClusterNameIsReported(t *testing.T) {
 		if reported := strings.Contains(s.waits().For, `"b" now and was "a"`); reported != c.reported {
 			t.Errorf("%+v: it waits for %s", c, s.waits().For)
 		}
-	}
-}
-
-// Without --host, a node uses its address on the route to a seed. If the seeds do not resolve, a
-// bootstrapping node waits and a joining node returns an error.
-func TestOwnHost(t *testing.T) {
-	for _, c := range []struct {
-		cfg         ClusterConfig
-		want, fault string
-		waits       bool
-	}{
-		{ClusterConfig{}, "127.0.0.1", "", false},
-		{ClusterConfig{Host: "10.1.2.3", Seeds: []string{unresolvable}}, "10.1.2.3", "", false},
-		{ClusterConfig{Seeds: []string{unresolvable, "127.0.0.1:7946"}}, "127.0.0.1", "", false},
-		{ClusterConfig{Seeds: []string{unresolvable}}, "", "--host", false},
-		{ClusterConfig{Seeds: []string{unresolvable}, Founders: true}, "", "", true},
-		// A machine's own name often resolves to loopback, where no other node can reach it.
-		{ClusterConfig{Seeds: []string{"127.0.0.1:7946", unresolvable}, Founders: true}, "", "", true},
-	} {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		waited := false
-		got, err := ownHost(ctx, &c.cfg, func(string) { waited = true; cancel() })
-		cancel()
-		switch {
-		case waited != c.waits:
-			t.Errorf("%+v: waits: %v", c.cfg, waited)
-		case c.waits && !errors.Is(err, context.Canceled):
-			t.Errorf("%+v: %q, %v after it was ended", c.cfg, got, err)
-		case !c.waits && (got != c.want || (err == nil) != (c.fault == "") || err != nil && !strings.Contains(err.Error(), c.fault)):
-			t.Errorf("%+v: %q, %v", c.cfg, got, err)
-		}
-	}
-}
-
-// An externally reachable address is preferred to loopback, if this machine has an outbound route.
-func TestHostTowardsOthers(t *testing.T) {
-	want, alone := "127.0.0.1", true
-	if c, err := net.Dial("udp", "192.0.2.1:9"); err == nil { // sends nothing
-		want, alone = c.LocalAddr().(*net.UDPAddr).IP.String(), false
-		c.Close()
-	}
-	if got, err := hostTowards(t.Context(), []string{"127.0.0.1:7946", "192.0.2.1:7946", unresolvable}); got != want || (err != nil) != alone {
-		t.Errorf("%q, %v; want %s", got, err, want)
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"strconv"
 	"strings"
 	"time"
@@ -76,7 +77,7 @@ const (
 const DefaultReplicas = 2
 
 // ClusterConfig configures a cluster member. Gossip, Raft and Link are host:port addresses. For "",
-// chooseAddresses picks the saved address, the default port or a free port.
+// addressPlan picks the saved address, the default port or a free port.
 type ClusterConfig struct {
 	Data                     string // data directory
 	Label                    string // cluster name (--cluster)
@@ -140,6 +141,14 @@ func (c *ClusterConfig) validate() error {
 		} else if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 			errs = append(errs, fmt.Errorf("invalid seed address %q: port %q must be 1 to 65535", seed, port))
 		}
+	}
+	for flag, host := range map[string]string{"host": c.Host, "advertise": c.Advertise} {
+		if _, notIP := netip.ParseAddr(bareHost(host)); notIP != nil && strings.ContainsAny(host, ":/, ") {
+			errs = append(errs, fmt.Errorf("invalid --%s %q: expected an IP address or a host name, without a port", flag, host))
+		}
+	}
+	if isWildcard(bareHost(c.Advertise)) {
+		errs = append(errs, fmt.Errorf("invalid --advertise %q: expected an address that other nodes can connect to", c.Advertise))
 	}
 	if c.Weight <= 0 || c.Weight > 1000 {
 		errs = append(errs, fmt.Errorf("weight is %g, must be above 0 and at most 1000", c.Weight))

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -68,7 +69,15 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	// A node receives partitions when it joins, so the steps that can fail at startup come before the join.
 	start := &startup{cfg: cfg, began: time.Now(), stored: storedWorkers(stores, logger)}
 	start.noteLabel(c, dataDir.HasData(), logger)
-	server, err := router.Listen(ctx, cfg.Router, start.waits, logger)
+	// The HTTP port opens first if it can, so that it reports a wait for the other addresses.
+	awaitPlan := sync.OnceValues(func() (*addressPlan, error) {
+		return planAddresses(ctx, c, dataDir.HasData(), systemNetwork, start.waitReporter(logger))
+	})
+	listen := cfg.Router
+	if listen.Address, err = httpAddress(ctx, listen.Address, awaitPlan, start.waitReporter(logger)); err != nil {
+		return err
+	}
+	server, err := router.Listen(ctx, listen, start.waits, logger)
 	if err != nil {
 		return err
 	}
@@ -86,29 +95,25 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			err = errors.Join(err, idx.Close())
 		}
 	}()
-	advertise, err := c.resolveAdvertise(ctx)
+	plan, err := awaitPlan()
 	if err != nil {
 		return err
 	}
-	bound, err := chooseAddresses(ctx, c, dataDir.HasData(), start.waitReporter(logger))
-	if err != nil {
+	if err := plan.choosePorts(); err != nil {
 		return err
 	}
-	if err := c.requireKey(ctx, hostsOf(bound.Gossip, bound.Raft, bound.Link)...); err != nil {
+	if err := plan.toSave().save(c.Data); err != nil {
 		return err
 	}
-	if err := bound.save(c.Data); err != nil {
-		return err
-	}
-	c.warnIfExposed(logger, bound.Gossip, bound.Raft, bound.Link)
-	at := bound.advertised(advertise)
+	plan.warnIfExposed(logger)
 	self := state.Member{
-		Name: cfg.Name, ServerID: dataDir.Identity().ServerID, Raft: at.Raft, Link: "tcp://" + at.Link, HTTP: advertisedHTTP(server.Address(), at.Gossip),
+		Name: cfg.Name, ServerID: dataDir.Identity().ServerID,
+		Raft: plan.raft.announced(), Link: "tcp://" + plan.link.reached(), HTTP: advertisedHTTP(server.Address(), plan.gossip.announced()),
 		Zone: c.Zone, Machine: machineName(c.Machine), Weight: c.Weight, Version: cfg.Version, Boot: newBoot(),
 	}
-	raftNet, err := raftlog.NewWire(raftlog.WireConfig{ServerID: self.ServerID, Bind: bound.Raft, Advertise: at.Raft, Pool: raftConnections, Timeout: raftTimeout, Logger: logger, Security: c.security()})
+	raftNet, err := raftlog.NewWire(raftlog.WireConfig{ServerID: self.ServerID, Bind: plan.raft.bound(), Advertise: plan.raft.reached(), Pool: raftConnections, Timeout: raftTimeout, Logger: logger, Security: c.security()})
 	if err != nil {
-		return fmt.Errorf("--raft: cannot listen on %s: %w", bound.Raft, err)
+		return fmt.Errorf("--raft: cannot listen on %s: %w", plan.raft.bound(), err)
 	}
 	defer func() { err = errors.Join(err, raftNet.Close()) }()
 
@@ -121,7 +126,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			Name: self.Name, ServerID: self.ServerID, ClusterID: identity.ClusterID, Boot: self.Boot, Raft: self.Raft, HTTP: self.HTTP,
 			Zone: self.Zone, Machine: self.Machine, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: dataDir.HasData(),
 		},
-		Bind: bound.Gossip, Advertise: at.Gossip, Label: c.Label, Seeds: seeds, KeyStage: access.firstStage(),
+		Bind: plan.gossip.bound(), Advertise: plan.gossip.reached(), Resolve: plan.resolveSeed, Label: c.Label, Seeds: seeds, KeyStage: access.firstStage(),
 		Probe: gossip.BeatFor(c.Detection), Logger: logger,
 	})
 	if err != nil {
@@ -166,7 +171,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		DrainTimeout: c.DrainTimeout, DrainDelay: c.DrainDelay, RemoveAfter: c.RemoveAfter,
 		SnapshotEvery: c.SnapshotEvery, CopyRate: c.CopyRate, StripeFrom: c.StripeFrom, Bounded: true, SharedViews: true,
 	}, member.Deps{
-		Links: translatedNetwork{zmtp.Network{Security: c.security()}, "tcp://" + bound.Link}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: dataDir.LowSpace,
+		Links: translatedNetwork{zmtp.Network{Security: c.security()}, "tcp://" + plan.link.bound()}, Network: sockets, Raft: raftNet, Stores: stores, Gossip: g, LowSpace: dataDir.LowSpace,
 		Snapshots: snapshotDir{snapshot.Dir(dataDir.Dir()), dataDir},
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			taken = true
