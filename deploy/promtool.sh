@@ -17,9 +17,7 @@ download() {
 	(cd "$work" && apt-get download -qq -o APT::Sandbox::User=root $package)
 }
 if ! download 2>/dev/null; then
-	as_root=()
-	[ "$(id -u)" -eq 0 ] || as_root=(sudo)
-	"${as_root[@]}" apt-get update -qq
+	deploy/apt.sh
 	download
 fi
 dpkg-deb -x "$work"/*.deb "$work/files"

@@ -74,19 +74,5 @@ if ! command -v apt-get >/dev/null; then
 	echo "Install the C compiler, pkg-config and the libzmq development files of your system, then run make again." >&2
 	exit 1
 fi
-as_root=()
-if [ "$(id -u)" -ne 0 ]; then
-	if ! command -v sudo >/dev/null; then
-		echo "These are missing: ${missing[*]}. Run as root: apt-get install ${missing[*]}" >&2
-		exit 1
-	fi
-	as_root=(sudo)
-fi
 echo "installing: ${missing[*]}"
-log=$(mktemp)
-trap 'rm -f "$log"' EXIT
-if ! { "${as_root[@]}" apt-get update -qq && DEBIAN_FRONTEND=noninteractive "${as_root[@]}" apt-get install -y -qq --no-install-recommends "${missing[@]}"; } >"$log" 2>&1; then
-	tail -n 20 "$log" >&2
-	echo "apt-get could not install ${missing[*]}" >&2
-	exit 1
-fi
+exec "$(dirname "$0")/apt.sh" "${missing[@]}"

@@ -4,11 +4,6 @@
 set -euo pipefail
 dir=${1:?usage: venv.sh DIR PACKAGE...}
 shift
-if ! python3 -c 'import ensurepip' 2>/dev/null; then
-	as_root=()
-	[ "$(id -u)" -eq 0 ] || as_root=(sudo)
-	"${as_root[@]}" apt-get update -qq
-	"${as_root[@]}" apt-get install -y -qq python3-venv
-fi
+python3 -c 'import ensurepip' 2>/dev/null || "$(dirname "$0")/apt.sh" python3-venv
 [ -x "$dir/bin/pip" ] || python3 -m venv "$dir"
 "$dir/bin/pip" install -q --disable-pip-version-check "$@"

@@ -13,12 +13,10 @@ cleanup() {
 }
 trap cleanup EXIT
 
-as_root=()
-[ "$(id -u)" -eq 0 ] || as_root=(sudo)
 python=$work/venv/bin/python
 if ! { python3 -m venv "$work/venv" && "$work/venv/bin/pip" install -q --disable-pip-version-check msgspec pyzmq; } >"$work/pip.log" 2>&1; then
 	echo "PyPI is not to be had here; using Debian's python3-zmq and python3-msgpack"
-	"${as_root[@]}" apt-get install -y -qq python3-zmq python3-msgpack >"$work/apt.log" 2>&1 || { tail -n 5 "$work/pip.log" "$work/apt.log" >&2; exit 1; }
+	"$here/../../deploy/apt.sh" python3-zmq python3-msgpack || { tail -n 5 "$work/pip.log" >&2; exit 1; }
 	python=/usr/bin/python3
 fi
 
