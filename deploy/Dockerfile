@@ -2,8 +2,9 @@
 #
 #	docker build -f deploy/Dockerfile -t kvcluster .
 #
-# The image has the binary, its ZeroMQ library and the public CA certificates, and runs without
-# root. A cluster member needs --data /var/lib/kvcluster and --key-file.
+# The image has the binary, its ZeroMQ library, the public CA certificates and the files that the
+# manual's commands read. It runs without root.
+# A cluster member needs --data /var/lib/kvcluster and --key-file.
 FROM golang:1.27.3-trixie AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libzmq3-dev pkg-config && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
@@ -12,6 +13,7 @@ RUN go mod download
 COPY . .
 ARG VERSION
 RUN go build -trimpath -ldflags "-s -w ${VERSION:+-X main.version=$VERSION}" -o /kvcluster ./cmd/kvcluster
+RUN deploy/dist/files.sh /share
 
 FROM debian:trixie-slim
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates libzmq5 && rm -rf /var/lib/apt/lists/* \
@@ -19,6 +21,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates
 	&& useradd --system --uid 65532 --gid kvcluster --no-create-home --shell /usr/sbin/nologin kvcluster \
 	&& install -d -o kvcluster -g kvcluster -m 0750 /var/lib/kvcluster
 COPY --from=build /kvcluster /usr/local/bin/kvcluster
+COPY --from=build /share /usr/share/kvcluster
 COPY LICENSE /usr/share/doc/kvcluster/LICENSE
 USER kvcluster
 # A node without --key-file generates its key below HOME, where kvcluster token finds it.

@@ -19,16 +19,17 @@ import (
 	"github.com/kvcluster/kvcluster/chaos/mockengine"
 )
 
-// pastePrelude stands in for the reader's first terminal and for vLLM. make run continues in the background once
-// the demo's workers hold blocks. A file named after its port starts a mock engine.
+// pastePrelude stands in for the reader's first terminal and for vLLM. The demo continues in the background once
+// its workers hold blocks. A file named after its port starts a mock engine.
 const pastePrelude = `
 set -e
 PATH=$PWD/bin:$PATH
-make() {
+first_terminal() {
 	# A busy machine must not make scores miss the query deadline.
-	KVCLUSTER_QUERY_DEADLINE=5s command make --old-file=build "$@" >make.log 2>&1 &
-	until grep -qs ' streams=14/14 ' make.log && [ $(kvcluster status --details | grep -cE '^ +[1-8] +0 +active +[1-9]') = 8 ]; do kill -0 $!; sleep 1; done
+	KVCLUSTER_QUERY_DEADLINE=5s command "$@" >demo.log 2>&1 &
+	until grep -qs ' streams=14/14 ' demo.log && [ $(kvcluster status --details | grep -cE '^ +[1-8] +0 +active +[1-9]') = 8 ]; do kill -0 $!; sleep 1; done
 }
+make() { first_terminal make --old-file=build "$@"; }
 vllm() { [[ "$*" =~ --port\ ([0-9]+).*enable_kv_cache_events.*tcp://\*:0 ]] && touch "engine-${BASH_REMATCH[1]}" && exec sleep 600; }
 `
 
@@ -88,7 +89,7 @@ func paste(t *testing.T, dir, page string) []string {
 	}
 	script := pastePrelude
 	for _, block := range regexp.MustCompile("(?s)```\\w*\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
-		script += "printf '\\f'\n" + block[1]
+		script += "printf '\\f'\n" + strings.Replace(block[1], "kvcluster demo\n", "first_terminal kvcluster demo\n", 1)
 	}
 	script += "trap '' TERM; kill 0; wait\n" // stops the demo, which is in the shell's own process group
 	for _, name := range []string{"bin", "cmd", "deploy", "go.mod", "Makefile"} {

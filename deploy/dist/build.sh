@@ -41,6 +41,7 @@ package() {
 	install -D "$from/kvcluster" "$root/usr/bin/kvcluster"
 	install -D -m 0644 LICENSE "$root/usr/share/doc/kvcluster/copyright"
 	cp -r "$from/licenses" "$root/usr/share/doc/kvcluster/"
+	deploy/dist/files.sh "$root/usr/share/kvcluster"
 	install -D -m 0644 deploy/node.env "$root/etc/kvcluster/node.env"
 	install -d "$root/lib/systemd/system" "$root/DEBIAN"
 	for unit in kvcluster{,@}.service; do
@@ -64,7 +65,8 @@ for GOARCH in "$@"; do
 	deploy/setup.sh dist "$triplet"
 	name=kvcluster-$version-linux-$GOARCH
 	binary "$work/$name/kvcluster"
-	cp LICENSE deploy/{kvcluster.service,kvcluster@.service,node.env} "$work/$name/"
+	cp LICENSE "$work/$name/"
+	deploy/dist/files.sh "$work/$name"
 	deploy/dist/licenses.sh "$zmq/source" "$work/$name/licenses"
 	tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
 	package "$work/$name"
