@@ -24,6 +24,12 @@ func (a weights) store(parent, blocks string) encode.Event {
 	return ev
 }
 
+func (a weights) remove(parent, blocks string) encode.Event {
+	ev := fullRemove()
+	ev.Hashes = a.store(parent, blocks).Hashes
+	return ev
+}
+
 // wantUnder is want for the prompts of an adapter.
 func (w *world) wantUnder(lora string, want map[string]int) {
 	w.t.Helper()
@@ -58,7 +64,7 @@ func TestAdapterFromAnotherPath(t *testing.T) {
 		doubts       catalog.Doubts
 	}{
 		"unloaded, same prompt":    {1, 2, "ab", false, 0},
-		"unloaded, another prompt": {1, 2, "mn", false, catalog.DoubtAdapterReloaded},
+		"unloaded, another prompt": {1, 2, "mn", false, catalog.DoubtAdapterUnproved},
 		"in place":                 {1, 1, "ab", false, catalog.DoubtAdapterReloaded},
 		"after a failover":         {1, 2, "ab", true, catalog.DoubtAdapterReloaded},
 	} {
@@ -70,6 +76,11 @@ func TestAdapterFromAnotherPath(t *testing.T) {
 				}
 				e.publish(batch(current.store("", c.prompt)))
 				w.wantDoubts("after the reload", c.doubts)
+				if c.doubts == catalog.DoubtAdapterUnproved { // the old score attracts a request, which settles it
+					e.publish(batch(old.store("", "uv"), current.store("", "a")))
+					w.wantDoubts("after the proof", 0)
+					w.wantUnder("sql", map[string]int{"abcd": 1, "uv": 0})
+				}
 				w.wantUnder("sql", map[string]int{c.prompt + "cd": 2, "xy": 0})
 
 				// Requests that began before the reload go on, and must not bring their prefixes back.
@@ -99,9 +110,40 @@ func TestAdapterFromTheSamePath(t *testing.T) {
 		runAdapters(t, old, func(w *world, _ *fakeOwners, e *mockEngine) {
 			e.publish(batch(again.store("", "mn")))
 			w.wait(time.Minute)
-			w.wantUnder("sql", map[string]int{"abcd": 0, "mn": 2})
+			e.publish(batch(again.store("mn", "o")))
+			w.wantUnder("sql", map[string]int{"abcd": 4, "xy": 2, "mno": 3})
+			w.wantDoubts("before the proof", catalog.DoubtAdapterUnproved)
 			e.publish(batch(again.store("abcd", "e")))
-			w.wantUnder("sql", map[string]int{"abcde": 5, "mn": 2})
+			w.wantUnder("sql", map[string]int{"abcde": 5, "xy": 2, "mno": 3})
+			w.wantDoubts("after the proof", 0)
+		})
+	})
+	t.Run("never shown", func(t *testing.T) {
+		runAdapters(t, old, func(w *world, _ *fakeOwners, e *mockEngine) {
+			e.publish(batch(again.store("", "mn"), old.remove("", "abcd")))
+			w.wantDoubts("one old prompt is left", catalog.DoubtAdapterUnproved)
+			e.publish(batch(old.remove("", "xy")))
+			w.wantDoubts("both are evicted", 0)
+		})
+	})
+	t.Run("not shown before a failover", func(t *testing.T) {
+		runAdapters(t, old, func(w *world, x *fakeOwners, e *mockEngine) {
+			e.publish(batch(again.store("", "mn")))
+			w.wantDoubts("after the reload", catalog.DoubtAdapterUnproved)
+			x.move(func() {})
+			w.wantDoubts("after the failover", catalog.DoubtAdapterUnproved)
+			for range 3 {
+				w.replaceCache(e, "")
+			}
+			w.wantDoubts("after the cache was replaced", 0)
+		})
+	})
+	t.Run("not shown before the next reload", func(t *testing.T) {
+		runAdapters(t, old, func(w *world, _ *fakeOwners, e *mockEngine) {
+			third := weights{"sql", "/v2", 3}
+			e.publish(batch(weights{"sql", "/v2", 2}.store("", "mn"), third.store("", "op"), third.store("mn", "o")))
+			w.wantUnder("sql", map[string]int{"abcd": 0, "mno": 3, "op": 2})
+			w.wantDoubts("the first load is dropped", catalog.DoubtAdapterReloaded)
 		})
 	})
 }
@@ -162,7 +204,7 @@ func TestLowerAdapterNumberStaysInUse(t *testing.T) {
 	})
 }
 
-// The proof arrives while the old blocks still wait for their salvage, and must spare the newer ones.
+// The proof arrives in the batch of the new number, and must spare the newer blocks.
 func TestAdapterReloadIsProvedAtOnce(t *testing.T) {
 	current := weights{"sql", "/v2", 2}
 	runAdapters(t, weights{"sql", "/v1", 1}, func(w *world, _ *fakeOwners, e *mockEngine) {

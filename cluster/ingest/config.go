@@ -105,6 +105,8 @@ type Config struct {
 	PoolTransport http.RoundTripper
 	// PoolPort is tried on the host of a master that is registered without its HTTP address; 0 = none is.
 	PoolPort uint16
+	// Inspector asks engines at their serving URLs for what their events do not show; nil = none is asked.
+	Inspector Inspector
 
 	// Admission is shared with the node's other components. The default is one for this Manager alone.
 	Admission *admission.Node

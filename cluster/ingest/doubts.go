@@ -44,11 +44,13 @@ func (sl *slot) tickDoubts(now time.Time) {
 	l.propose(&sl.doubts.proposal, command, l.cfg.RetryMax, func(done func(error)) { l.m.deps.SetDoubts(command, done) }, nil)
 }
 
-// hastenDoubts has the next tick report what a batch has raised. On a loop with many streams, the regular visit of a
-// flowing one would exceed the staleness bound.
+// hastenDoubts has the next tick report what a batch has raised, and review the orphans of a slot that heals. On a loop
+// with many streams, the regular visit of a flowing one would exceed the staleness bound.
 func (sl *slot) hastenDoubts() {
 	if sl.Doubts.All()&^sl.doubts.inLedger != 0 {
 		sl.src.markDirty()
+	} else if sl.heal.Active() {
+		sl.src.loop.schedule.add(sl.src, 0)
 	}
 }
 
@@ -101,5 +103,5 @@ func (s *source) doubtsCommitted(now time.Time) bool {
 // doubtsSettled reports whether no change of the slot's doubts is pending.
 func (sl *slot) doubtsSettled() bool {
 	committed := sl.doubts.wanted == sl.Reg.Reported || !sl.src.loop.m.deps.commitsDoubts()
-	return committed && !sl.report.DoubtsLinger()
+	return committed && !sl.report.DoubtsLinger() && !sl.inspection.imminent
 }

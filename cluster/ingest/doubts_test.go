@@ -219,30 +219,86 @@ func TestCausesOfDoubt(t *testing.T) {
 
 // A loop with many streams visits a flowing one only once a second. A new doubt cannot wait for that.
 func TestDoubtIsPromptInALargeFleet(t *testing.T) {
-	runDoubts(t, nil, func(w *world) {
-		var engines []*mockEngine
-		for i := range 4 * flowingPerTick {
-			engines = append(engines, w.engine(fmt.Sprint("e", i), true))
-			w.register(fmt.Sprint("w", i), engines[i])
-		}
-		w.wait(10 * time.Second)
-		for _, e := range engines {
-			e.publish(batch(store("", "ab"), on("CPU", store("", "ab"))))
-		}
-		w.wait(10 * time.Second)
-		for _, e := range engines {
-			e.publish(batch(cleared()))
-		}
-		w.wait(250 * time.Millisecond)
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		unmarked := 0
-		for _, worker := range w.catalog.View().Workers() {
-			if worker.Group.Doubts(&worker.Ranks[0]) != catalog.DoubtClearedTiers {
-				unmarked++
+	for want, cause := range map[catalog.Doubts]encode.Event{
+		catalog.DoubtClearedTiers: cleared(),
+		catalog.DoubtOverCapacity: fullStore("ab", "cd"),
+	} {
+		runDoubts(t, nil, func(w *world) {
+			var engines []*mockEngine
+			for i := range 4 * flowingPerTick {
+				e := w.engine(fmt.Sprint("e", i), true)
+				engines = append(engines, e)
+				w.registerAs(catalog.Registration{Instance: fmt.Sprint("w", i), Endpoint: e.endpoint, ReplayEndpoint: e.replay, CountCopies: true, Capacity: 3})
 			}
-		}
-		equal(t, "workers without their doubt after 250 ms", unmarked, 0)
+			w.wait(10 * time.Second)
+			for _, e := range engines {
+				e.publish(batch(fullStore("", "ab"), on("CPU", store("", "ab"))))
+			}
+			w.wait(10 * time.Second)
+			for _, e := range engines {
+				e.publish(batch(cause))
+			}
+			w.wait(250 * time.Millisecond)
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			unmarked := 0
+			for _, worker := range w.catalog.View().Workers() {
+				if worker.Group.Doubts(&worker.Ranks[0]) != want {
+					unmarked++
+				}
+			}
+			equal(t, "workers without "+want.String()+" after 250 ms", unmarked, 0)
+		})
+	}
+}
+
+// The node fails before Raft has committed a doubt, and the engine's later events do not show the cause.
+func TestSuccessorFindsAnUncommittedDoubt(t *testing.T) {
+	unknown := encode.Event{Raw: append([]byte{0x91, 0xa0 | 10}, "BlockMoved"...)}
+	for name, c := range map[string]struct {
+		cause func(*world, *mockEngine)
+		want  catalog.Doubts
+	}{
+		"dropped blocks":       {func(w *world, _ *mockEngine) { w.m.Shed(0.5, nil) }, catalog.DoubtMissedStores},
+		"clear without a tier": {func(_ *world, e *mockEngine) { e.publish(batch(cleared())) }, catalog.DoubtMissedStores},
+		"unknown event":        {func(_ *world, e *mockEngine) { e.publish(batch(store("", "x"), unknown)) }, catalog.DoubtUnknownEvents},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+				refuse := func(err error) {
+					w.mu.Lock()
+					defer w.mu.Unlock()
+					w.refuse = err
+				}
+				e := w.engine("e1", true)
+				w.register("w1", e)
+				e.publish(batch(fullStore("", "abcd"), on("CPU", store("", "ab"))))
+				w.wantDoubts("before the cause", 0)
+				incarnation := w.incarnation("w1", 0)
+				refuse(errNoLeader)
+				c.cause(w, e)
+				w.wait(3 * time.Second)
+				equal(t, "committed doubts", w.doubts(), 0)
+				x.move(func() { refuse(nil) })
+				w.wantDoubts("after the failover", c.want)
+				equal(t, "incarnation", w.incarnation("w1", 0), incarnation)
+			})
+		})
+	}
+}
+
+func TestEventsLostIsReportedOnlyWhileItsDoubtLasts(t *testing.T) {
+	runDoubts(t, nil, func(w *world) {
+		e := w.engine("e1", false)
+		w.register("w1", e)
+		e.publish(batch(store("", "ab")))
+		e.record(batch(store("", "cd")))
+		e.publish(batch(store("", "xy")))
+		w.wantDoubts("cleared", catalog.DoubtEventsLost)
+		equal(t, "recovered at once", w.rank("w1", 0).Recovered, false)
+		w.replaceCache(e, "")
+		w.wantDoubts("evicted", 0)
+		equal(t, "recovered", w.rank("w1", 0).Recovered, true)
 	})
 }
 

@@ -198,6 +198,9 @@ func (sl *slot) rebuild(h *heir) error {
 	if slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Repeats() }) {
 		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
 	}
+	if slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Doubted() }) {
+		sl.report.InheritLoss()
+	}
 	sl.N.Inherited += uint64(kept)
 	sl.N.InheritedLoose += uint64(loose)
 	sl.Missed = true // older releases do not record whether batches were missed

@@ -119,6 +119,7 @@ func (sl *slot) status(now time.Time) RankStatus {
 		ReplayDepth:     depth,
 		WrongBlockSize:  sl.events.WrongSize,
 		LastCleared:     r.LastCleared(f.ReplayEndpoint != ""),
+		Recovered:       sl.doubts.wanted&catalog.DoubtEventsLost == 0,
 		LastShed:        sl.ShedAt,
 		Counters:        RankCounters(sl.N),
 		Translator:      d.Translator,

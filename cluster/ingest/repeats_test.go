@@ -80,6 +80,53 @@ func TestContinuedReportRaisesNoDoubt(t *testing.T) {
 	})
 }
 
+// reportAndEvict has a prompt stored, reported with and without a new block, and evicted.
+func (w *world) reportAndEvict(e *mockEngine, p string) {
+	e.publish(batch(fullStore("", p)))
+	e.publish(batch(fullStore("", p), fullStore(p, "x")))
+	e.publish(batch(fullStore("", p+"x")))
+	w.wait(time.Second)
+	e.publish(batch(fullRemove(p+"x", p)))
+}
+
+func TestEngineThatOnlyReportsHasNoDoubt(t *testing.T) {
+	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		for _, p := range strings.Split("abcdefgh", "") {
+			w.reportAndEvict(e, p)
+			w.wantDoubts("after the prompt "+p, 0)
+		}
+		x.move(func() {})
+		w.wantDoubts("after a failover", 0)
+	})
+}
+
+func TestProvedCopyEndsTheBeliefInReports(t *testing.T) {
+	runDoubts(t, nil, func(w *world) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		w.reportAndEvict(e, "a")
+		e.publish(batch(fullRemove("ax")))
+		w.wantDoubts("a second removal", catalog.DoubtUncertainCopies)
+		w.reportAndEvict(e, "b")
+		w.wantDoubts("reports and copies", catalog.DoubtUncertainCopies)
+		for _, p := range strings.Split("cdefgh", "") {
+			w.reportAndEvict(e, p)
+		}
+		w.wantDoubts("only reports again", 0)
+	})
+}
+
+// With asynchronous scheduling, one batch can have two chunks of a recomputed prompt.
+func TestChunksOfASecondCopyAreNoReport(t *testing.T) {
+	runRepeated(t, func(w *world, _ *fakeOwners, e *mockEngine) {
+		e.publish(batch(fullStore("", "ab"), fullStore("ab", "c")))
+		e.publish(batch(fullRemove("ab"), fullRemove("a")))
+		w.wantDoubts("after the first removal", catalog.DoubtUncertainCopies)
+	})
+}
+
 func TestSuccessorDoubtsRepeatedBlocks(t *testing.T) {
 	runRepeated(t, func(w *world, x *fakeOwners, e *mockEngine) {
 		x.move(func() {})

@@ -35,12 +35,13 @@ type slot struct {
 	report    diagnose.Rank      // Prefetch omits most of it and all later fields, which an in-order batch does not use
 
 	incarnation
-	standing  proposal // for Deps.SetStanding
-	doubts    doubtReport
-	queue     backlog            // batches that wait for a phase that writes
-	catchUpBy admission.Deadline // Config.FillPatience of the latest failover
-	renewed   time.Time          // scheduled time of the latest new incarnation; see renewalTime
-	renewGap  time.Duration      // minimum delay from renewed to the next one
+	standing   proposal // for Deps.SetStanding
+	doubts     doubtReport
+	inspection inspection
+	queue      backlog            // batches that wait for a phase that writes
+	catchUpBy  admission.Deadline // Config.FillPatience of the latest failover
+	renewed    time.Time          // scheduled time of the latest new incarnation; see renewalTime
+	renewGap   time.Duration      // minimum delay from renewed to the next one
 }
 
 // incarnation is the part of a slot's own state that setIncarnation replaces.
@@ -150,7 +151,6 @@ func (sl *slot) deliver(in wire.Batch, b *engine.Batch) {
 // tick drives the slot's timeouts and proposals.
 func (sl *slot) tick(now time.Time) {
 	sl.tickAdoption(now)
-	sl.TickCursor(now, sl.events.IndexedGroup())
 	if sl.TickAcknowledged(sl.src.loop.w) {
 		sl.src.markFlow()
 	}
@@ -167,7 +167,9 @@ func (sl *slot) tick(now time.Time) {
 	if !sl.src.hand.phase.Buffers() && sl.Expire() {
 		sl.src.markDirty()
 	}
+	sl.tickInspection(now)
 	sl.tickDoubts(now)
+	sl.TickCursor(now, sl.events.IndexedGroup()) // it waits for the doubts that the review has found
 	sl.tickStanding(now)
 	if sl.Phase.Proposes() {
 		sl.proposeIncarnation()
@@ -182,6 +184,10 @@ func (sl *slot) fail(format string, args ...any) {
 func (sl *slot) apply(seq uint64, b *engine.Batch) {
 	l := sl.src.loop
 	now := l.tl.Now()
+	if sl.Facts.Unused { // the first batch shows whether earlier ones were missed
+		sl.Facts.Unused = false
+		sl.src.markDirty()
+	}
 	sl.Advance(seq)
 	sl.countBatch(b.Skipped, now)
 	if b.LostStores != [indexer.NumTiers]uint32{} {

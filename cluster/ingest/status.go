@@ -126,6 +126,8 @@ type RankStatus struct {
 	// LastCleared is when lost events or a newly revealed cache group last cleared the rank, and LastShed
 	// when a memory limit last dropped some of its blocks; zero if never.
 	LastCleared, LastShed time.Time
+	// Recovered is true unless the rank has the doubt events_lost, which follows such a clear.
+	Recovered bool
 	// Lacking estimates the dropped blocks that the engine still holds, for ten minutes after LastShed.
 	Lacking uint64
 

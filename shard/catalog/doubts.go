@@ -39,6 +39,8 @@ const (
 	DoubtPoolUnlisted
 	DoubtAdapterReloaded
 	DoubtHashOnlyChunks
+	DoubtAdapterUnproved
+	DoubtSilentTier
 	endOfDoubts
 )
 
@@ -86,6 +88,8 @@ var reasons = map[Doubts]Reason{
 	DoubtPoolUnlisted:     {"pool_unlisted", TooLow | TooHigh, "the master does not list the keys that may have come or gone without an event"},
 	DoubtAdapterReloaded:  {"adapter_reloaded", TooLow, "an adapter was loaded anew, and some of its dropped blocks may be valid"},
 	DoubtHashOnlyChunks:   {"hash_only_chunks", TooLow, "a lower tier names only the last block of each chunk"},
+	DoubtAdapterUnproved:  {"adapter_unproved", TooHigh, "an adapter was loaded anew, and no store has shown yet that its weights are the same"},
+	DoubtSilentTier:       {"silent_tier", TooLow, "its engine reports more cached tokens than it announces"},
 }
 
 // Each yields the set's doubts one by one. It omits those of a later release.
@@ -99,6 +103,16 @@ func (d Doubts) Each(yield func(Doubts) bool) {
 
 // Reason describes a single doubt.
 func (d Doubts) Reason() Reason { return reasons[d] }
+
+// DoubtsOf returns all doubts that have a direction.
+func DoubtsOf(direction Direction) (all Doubts) {
+	for d, r := range reasons {
+		if r.Direction&direction != 0 {
+			all |= d
+		}
+	}
+	return all
+}
 
 // Names returns the names of the set's reasons.
 func (d Doubts) Names() (names []string) {
@@ -147,7 +161,7 @@ func (g *Group) doubts(r *Rank, reported Doubts) Doubts {
 	return reported | DoubtBehind
 }
 
-// Uncommitted holds the doubts that ingest nodes report while the cluster's protocol keeps them out of the catalog.
+// Uncommitted holds the doubts that routers report, and those of ingest nodes while the cluster's protocol keeps them out of the catalog.
 // It is immutable, so a pointer identifies its content. A nil pointer has none.
 type Uncommitted struct {
 	ByInstance map[string]Doubts

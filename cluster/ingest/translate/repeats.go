@@ -17,11 +17,12 @@ const (
 	maxRepeats = 1 << 12
 	// repeatBytes estimates the memory of one.
 	repeatBytes = 96
-	// repeatTurnovers is how often the engine replaces its whole cache before an unused copy is certainly gone.
-	repeatTurnovers = 2
 	// maxRunsAbove limits the search for a repeated ancestor.
 	maxRunsAbove = 1 << 10
 )
+
+// RepeatTurnovers is how often the engine replaces its whole cache before an unused copy is certainly gone.
+const RepeatTurnovers = 2
 
 // repeat is a block of which the device may hold copies that were not counted.
 type repeat struct {
@@ -139,6 +140,7 @@ func (t *Translator) noteRemovedRepeat(h uint64, out *Outcome) {
 		b.wasLost = true
 		out.Uncertain++
 	default:
+		out.Copies++
 		b.copies--
 		if b.copies == 0 {
 			delete(r.lost, h)
@@ -155,7 +157,7 @@ func (t *Translator) sweepRepeats() {
 	r.filter = uncountedFilter{}
 	kept := map[uint64]*repeat{}
 	for h, b := range r.blocks {
-		if r.removed-b.at > repeatTurnovers*r.peak {
+		if r.removed-b.at > RepeatTurnovers*r.peak {
 			b.copies = 0
 			delete(r.lost, h)
 		}
@@ -231,6 +233,7 @@ func (t *Translator) ProveRepeats(s Store) (out Outcome) {
 			if _, wasLost := r.lost[h]; wasLost && t.onDevice(h) {
 				delete(r.lost, h)
 				r.blocks[h].copies--
+				out.Copies++
 			}
 		}
 	} else {

@@ -88,6 +88,7 @@ type Outcome struct {
 	Settled     int   // replayed blocks that their partition has already applied (see Heir)
 	Shed        int   // blocks dropped from all tiers to meet a memory limit
 	Uncertain   int   // ended claims of which an uncounted copy may remain; see Translator.NoteRepeat
+	Copies      int   // uncounted copies that a removal or a later store has proved
 	Err         error // set if the whole event was rejected; wraps ErrRejected or ErrRefused
 	Refusal     bool  // this event exceeded Config.MaxTainted, so all blocks were dropped
 }

@@ -181,6 +181,9 @@ func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) r
 		SinceCleared: age(now, r.LastCleared), SinceShed: age(now, r.LastShed), ReplaySilent: r.ReplaySilent, Oversized: r.Oversized,
 		UnknownEvents: r.UnknownEvents, Gapped: r.Gapped, Unusable: r.Unusable, Lacking: r.Lacking, ErrorKind: r.ErrorKind,
 	}
+	if r.Recovered { // the warning ends with the doubt
+		out.SinceCleared = 0
+	}
 	if out.LastError == "" {
 		out.LastError = s.LastError
 	}

@@ -45,6 +45,9 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	caller := &dynamo.Caller{Port: cfg.DynamoRecoveryPort}
 	defer caller.Close()
 	cfg.Ingest.DynamoCaller = caller
+	inspector := newInspector()
+	defer inspector.stop()
+	cfg.Ingest.Inspector = inspector
 	cfg.Ingest.PoolPort = ingest.MooncakePort
 	var net transport.Network = sockets
 	if cfg.WrapNetwork != nil {

@@ -149,9 +149,7 @@ func (r *engineRig) doubts() string {
 var recordedDoubts = map[string]string{
 	"lmcache-builtin":        "no_removals",
 	"lmcache-cbor":           "no_removals",
-	"vllm-local":             "chunked_attention, uncertain_copies",
-	"vllm-full-report":       "uncertain_copies",
-	"vllm-window-report":     "uncertain_copies",
+	"vllm-local":             "chunked_attention",
 	"vllm-mamba-only":        "no_full_attention",
 	"vllm-min-late-report":   "missed_stores",
 	"vllm-min-offload":       "cleared_tiers",

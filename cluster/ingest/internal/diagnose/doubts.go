@@ -7,8 +7,8 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
-// doubtLinger is how long a doubt outlasts its cause. The replicas apply the change meanwhile, and a cause that
-// comes and goes does not flood the Raft log.
+// doubtLinger is how long a doubt outlasts its cause. It exceeds the 0.55 s for which a replica may lag without a
+// mark, and limits a cause that comes and goes to two Raft commands a second.
 const doubtLinger = time.Second
 
 // doubtHistory is what a rank remembers between two calls of ReviewDoubts.
@@ -27,6 +27,16 @@ func (r *Rank) InheritDoubts(complete bool) {
 	}
 	r.Doubts.Raise(d, indexer.AllTiers.Mask())
 	r.missedIn = r.Reg.Life
+}
+
+// InheritLoss follows InheritDoubts if the predecessor has dropped blocks, and may have failed before Raft committed
+// the reason. An inherited doubt that lasts until all tiers are replaced covers those blocks too.
+func (r *Rank) InheritLoss() {
+	const covering = catalog.DoubtMemoryLimit | catalog.DoubtExpired | catalog.DoubtClearedTiers |
+		catalog.DoubtUnusableStores | catalog.DoubtAdapterReloaded
+	if !r.Doubts.Has(covering) {
+		r.Doubts.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
+	}
 }
 
 // listed reports whether the peer can list its whole cache, so that missed events leave no lasting doubt.
@@ -73,17 +83,17 @@ func (r *Rank) currentDoubts(canReplay bool) catalog.Doubts {
 	ledger := &r.Doubts
 	stats := r.Tr.Stats()
 	r.reviewMissedStores(stats.Orphans)
-	ledger.Set(catalog.DoubtJoining, r.unheard(canReplay))
+	ledger.Set(catalog.DoubtJoining, r.Unheard(canReplay))
 	ledger.Set(catalog.DoubtDegraded, r.Degraded != "")
 	r.Events.ReviewDoubts(&stats)
 	return ledger.All()
 }
 
-// unheard reports whether nothing has shown yet whether the engine's cache is empty.
-func (r *Rank) unheard(canReplay bool) bool {
+// Unheard reports whether nothing has shown yet whether the engine's cache is empty.
+func (r *Rank) Unheard(canReplay bool) bool {
 	st := r.Stream
 	switch {
-	case r.Used || r.Listed:
+	case r.Used || r.Listed || r.Facts.Unused:
 		return false
 	case st == nil:
 		return true

@@ -10,7 +10,7 @@
 //     state is unknown, as after a failover.
 //   - A past event that has left blocks wrong, and cannot tell which. Call Raise with their tiers. The doubt ends
 //     when the engine has cleared those tiers or replaced their whole content (see Review), or with Set(d, false).
-//     Replacement does not end a doubt that scores are too high: no eviction removes a block that only the index has.
+//     Replacement does not end a doubt about blocks that only the index has, because no eviction removes them.
 //
 // A stage that applies events without package interpret must call NoteStore, NoteEvicted and NoteClear itself.
 //
@@ -27,6 +27,9 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
+
+// lastsUntilClear has the doubts that scores are too high because of blocks which no eviction removes.
+var lastsUntilClear = catalog.DoubtsOf(catalog.TooHigh) &^ catalog.DoubtAdapterUnproved
 
 // Counts has a number of blocks for each tier.
 type Counts = [indexer.NumTiers]uint64
@@ -57,6 +60,9 @@ func (l *Ledger) Set(d catalog.Doubts, holds bool) {
 	l.stated &^= d
 	l.raised = slices.DeleteFunc(l.raised, func(r raised) bool { return r.doubt&d != 0 })
 }
+
+// Withdraw ends doubts that Set has stated, but not those that were raised or inherited.
+func (l *Ledger) Withdraw(d catalog.Doubts) { l.stated &^= d }
 
 // Raise begins or renews doubts about the blocks that the engine now has in some tiers.
 func (l *Ledger) Raise(d catalog.Doubts, tiers indexer.TierMask) {
@@ -104,7 +110,7 @@ func (l *Ledger) Review(held Counts) {
 		}
 	}
 	for i := range l.raised {
-		if r := &l.raised[i]; r.doubt.Reason().Direction == catalog.TooLow {
+		if r := &l.raised[i]; r.doubt&lastsUntilClear == 0 {
 			r.review(l, &held)
 		}
 	}
@@ -130,6 +136,14 @@ func (r *raised) review(l *Ledger, held *Counts) {
 	if replaced { // a tier that has had no store in that time does not exist
 		r.tiers &= l.used
 	}
+}
+
+// Losses returns the raised doubts that concern only blocks which the index lacks.
+func (l *Ledger) Losses() (losses catalog.Doubts) {
+	for i := range l.raised {
+		losses |= l.raised[i].doubt
+	}
+	return losses &^ (lastsUntilClear | catalog.DoubtAdapterUnproved)
 }
 
 // All returns the doubts that hold.

@@ -38,23 +38,13 @@ func (sl *Slot) DiscardUnproved(lora string, blocks []uint64, now time.Time) {
 	sl.Start(now)
 }
 
-// FinishDiscard drops an adapter's blocks without waiting for their chains, and reports whether any were waiting.
-// The caller must have begun a translator batch.
-func (sl *Slot) FinishDiscard(lora string) bool {
-	d := sl.pending[lora]
-	if d != nil {
-		delete(sl.pending, lora)
-		sl.Discard(d.blocks)
-	}
-	return d != nil
-}
-
 func (sl *Slot) tickDiscards() {
 	for lora, d := range sl.pending {
 		writes := sl.Tr != nil && sl.Phase == transfer.Active && !sl.Inheriting()
 		if writes && d.read.Load() {
 			sl.BeginSynthetic()
-			sl.FinishDiscard(lora)
+			delete(sl.pending, lora)
+			sl.Discard(d.blocks)
 			sl.Flush()
 			sl.restored = true
 		}

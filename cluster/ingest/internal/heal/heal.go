@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// healFor is how long a slot heals after the latest sign of missed blocks.
-	healFor = 5 * time.Minute
+	// For is how long a slot heals after the latest sign of missed blocks.
+	For = 5 * time.Minute
 	// maxProofs limits the unresolved proofs of a slot, and maxRemovals the hashes removed since the oldest
 	// of them. At either limit the oldest proofs are dropped; a later store brings a new proof.
 	maxProofs   = 256
@@ -95,7 +95,7 @@ type proof struct {
 // Start starts or prolongs healing.
 func (sl *Slot) Start(now time.Time) {
 	began := !sl.Active()
-	sl.until = now.Add(healFor)
+	sl.until = now.Add(For)
 	if began {
 		sl.prompts = sl.Loop.Healer.promptsOf(sl.group())
 		sl.requestChains(now)

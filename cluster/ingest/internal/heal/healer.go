@@ -131,11 +131,11 @@ func (h *Healer) promptsOf(g indexer.GroupID) uint64 {
 }
 
 // next waits for the next round that has valid requests and returns them. It frees the directory after
-// healFor without requests. It returns nil when ctx is done.
+// For without requests. It returns nil when ctx is done.
 func (h *Healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest {
-	for delay := healEvery; ; delay = healFor {
+	for delay := healEvery; ; delay = For {
 		var woken <-chan struct{}
-		if delay == healFor {
+		if delay == For {
 			woken = wake
 		}
 		idle := false
@@ -144,7 +144,7 @@ func (h *Healer) next(ctx context.Context, wake <-chan struct{}) []chainRequest 
 			return nil
 		case <-woken:
 		case <-time.After(delay):
-			idle = delay == healFor
+			idle = delay == For
 		}
 		h.mu.Lock()
 		maps.DeleteFunc(h.mu.requests, func(_ *write.Slot, r chainRequest) bool { return time.Since(r.at) > requestLifetime })

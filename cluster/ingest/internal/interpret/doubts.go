@@ -1,23 +1,37 @@
 package interpret
 
 import (
+	"cmp"
+	"time"
+
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
-	"time"
 )
 
 // ReviewDoubts states the doubts that follow from the engine's events so far, and ends those whose blocks are gone.
 func (sl *Slot) ReviewDoubts(stats *translate.Stats) {
 	sl.reviewHoles(stats)
 	sl.reviewCopies(stats)
-	sl.reviewModel()
-	sl.reviewTiers(stats)
+	sl.reviewAdapters()
+	sl.stateDoubts()
+	if stats.Refused {
+		sl.Doubts.Set(catalog.DoubtUnusableStores, true)
+	}
 	held := stats.Held
 	if hybrid, _ := sl.Tr.Hybrid(); hybrid { // the other tiers hold its checkpoints
 		clear(held[indexer.Host+1:])
 	}
 	sl.Doubts.Review(held)
+}
+
+// stateDoubts follows every batch, so it reads only flags unless the worker counts copies by registration.
+func (sl *Slot) stateDoubts() {
+	sl.reviewModel()
+	sl.reviewTiers()
+	if sl.Reg.CountCopies || sl.Reg.NoFullReports { // only a wrong one of these lets the index outgrow the cache
+		sl.reviewCapacity()
+	}
 }
 
 // reviewHoles covers the loose blocks of a successor, which lack checkpoints and can take no children. A pool's chains
@@ -38,6 +52,9 @@ func (sl *Slot) reviewHoles(stats *translate.Stats) {
 func (sl *Slot) reviewModel() {
 	g := &sl.groups
 	sl.Doubts.Set(catalog.DoubtNoFullAttention, sl.WindowOnly())
+	if sl.Facts.UntrackedGroups {
+		sl.Doubts.Set(catalog.DoubtUntrackedGroup, true)
+	}
 	if g.localChunks {
 		sl.Doubts.Set(catalog.DoubtChunkedAttention, true)
 	}
@@ -49,19 +66,20 @@ func (sl *Slot) reviewModel() {
 	}
 }
 
-func (sl *Slot) reviewTiers(stats *translate.Stats) {
+func (sl *Slot) reviewTiers() {
 	if sl.Expires || sl.chunks.removes {
 		sl.Doubts.Set(catalog.DoubtNoRemovals, sl.Expires)
 	}
 	if sl.sparse.found {
 		sl.Doubts.Set(catalog.DoubtHashOnlyChunks, true)
 	}
+}
+
+func (sl *Slot) reviewCapacity() {
+	limit := uint64(cmp.Or(sl.Facts.Capacity, sl.Reg.Capacity))
 	// Without full attention, the index also holds the ancestors of the engine's blocks.
-	if limit := uint64(sl.Reg.Capacity); limit > 0 && stats.Held[indexer.Device] > limit && !sl.WindowOnly() {
+	if limit > 0 && !sl.WindowOnly() && sl.Tr.Stats().Held[indexer.Device] > limit {
 		sl.Doubts.Raise(catalog.DoubtOverCapacity, indexer.Device.Mask())
-	}
-	if stats.Refused {
-		sl.Doubts.Set(catalog.DoubtUnusableStores, true)
 	}
 }
 
@@ -81,7 +99,9 @@ func (sl *Slot) dropStores(tier indexer.Tier, stores uint32, cause DropCause, no
 // noteClear ends the doubts about the cleared tiers. vLLM's clear names no tier, although a reset of its prefix cache
 // spares the offloaded blocks. A pool, or a worker that can dump its cache, has the last word on its lower tiers.
 func (sl *Slot) noteClear(tier indexer.Tier) {
-	sl.Doubts.NoteClear(tier.Mask())
+	if !sl.Inheriting() { // the inherited doubts may be younger than a replayed clear
+		sl.Doubts.NoteClear(tier.Mask())
+	}
 	lower := sl.Doubts.Tiers() &^ indexer.Device.Mask()
 	mayKeep := !sl.Dumps && !sl.Reg.IsPool()
 	if tier == indexer.AllTiers && lower != 0 && mayKeep {

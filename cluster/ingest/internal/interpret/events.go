@@ -60,6 +60,7 @@ type Slot struct {
 	chunks       chunkState
 	usage        usage
 	adapters     map[string]*adapter // by name
+	unproved     map[string]*adapter // those of them that have earlier blocks
 	copies       copyState
 	sparse       sparseChunks
 	looseDropped uint64 // translate.Stats.LooseDropped at the latest reviewHoles
@@ -121,6 +122,7 @@ func (sl *Slot) Apply(events []engine.Event, now time.Time) *Findings {
 	if sl.groups.split {
 		sl.placePieces(events)
 	}
+	sl.stateDoubts()
 	return &sl.Scratch.found
 }
 
@@ -167,6 +169,9 @@ func (sl *Slot) event(ev *engine.Event, b *batchState) {
 		sl.sparse.exclude(ev.Hashes)
 		sl.remove(ev, b)
 		sl.Doubts.NoteEvicted(ev.Tier, sl.N.Dropped-before)
+		if ev.Tier == indexer.Device {
+			sl.copies.evicted += sl.N.Dropped - before
+		}
 	}
 }
 
@@ -349,6 +354,7 @@ func (sl *Slot) count(kind engine.Kind, out translate.Outcome) {
 	n.Events[kind][r]++
 	if out.Refusal { // the status reports the refusal until the incarnation ends
 		n.Clears[sequence.Refused]++
+		sl.Doubts.Set(catalog.DoubtUnusableStores, true)
 		sl.Scratch.found.Cleared = append(sl.Scratch.found.Cleared, out.Err.Error())
 	}
 	if out.Err != nil {
@@ -368,7 +374,7 @@ func (sl *Slot) countBlocks(out *translate.Outcome) {
 	n.Uncredited += uint64(out.Uncredited)
 	n.OrphansLost += uint64(out.OrphansLost)
 	n.Shed += uint64(out.Shed)
-	if out.Uncertain > 0 {
-		sl.doubtCopies()
+	if out.Uncertain+out.Copies > 0 {
+		sl.noteCopies(out)
 	}
 }

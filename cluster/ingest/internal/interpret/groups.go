@@ -44,6 +44,7 @@ func (sl *Slot) Restart(group int64) {
 	sl.chunks = chunkState{}
 	sl.usage = usage{}
 	sl.adapters = nil
+	sl.unproved = nil
 	sl.copies = copyState{}
 	sl.sparse = sparseChunks{}
 	sl.looseDropped = 0

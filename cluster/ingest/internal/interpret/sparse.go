@@ -15,7 +15,8 @@ import (
 const (
 	// sampleBlocks is the most blocks of a sample, and minSample the fewest that can show a gap.
 	sampleBlocks, minSample = 64, 3
-	// sampleLifetime is how long a sample waits for its offload.
+	// sampleLifetime is how long a sample waits for its offload. vLLM starts that with its next step, and a long
+	// step takes seconds. A shorter wait would only lose samples, and a longer one delay the finding.
 	sampleLifetime = 5 * time.Second
 )
 

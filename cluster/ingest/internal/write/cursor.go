@@ -7,11 +7,12 @@ import (
 	"github.com/kvcluster/kvcluster/cluster/internal/sink"
 	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // Cursor is ingest.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
 // note: slot state as of that batch that a dump does not contain. The note is unsound, gapped, or the indexed
-// cache group's number plus 1, with the flags missed, disordered and repeats.
+// cache group's number plus 1, with the flags missed, disordered, repeats and doubted.
 type Cursor struct {
 	Group                          indexer.GroupID
 	Slot                           indexer.Slot
@@ -26,6 +27,7 @@ const (
 	// Before protocol 15, these would be read as part of the group's number.
 	disordered = 0x4000 // Incarnation.Disordered
 	repeats    = 0x2000 // Incarnation.Repeats
+	doubted    = 0x1000 // see flagDoubts
 )
 
 // Unsound reports whether no other ingest node may continue the incarnation.
@@ -43,12 +45,15 @@ func (c Cursor) Disordered() bool { return !c.Gapped() && c.Digest&disordered !=
 // Repeats reports whether the engine may hold second copies that were not counted.
 func (c Cursor) Repeats() bool { return !c.Gapped() && c.Digest&repeats != 0 }
 
+// Doubted reports whether the frames after the cursor may lack blocks for a reason that the catalog did not have yet.
+func (c Cursor) Doubted() bool { return !c.Gapped() && c.Digest&doubted != 0 }
+
 // CacheGroup returns the indexed cache group, or -1 if none was chosen.
 func (c Cursor) CacheGroup() int64 {
 	if c.Gapped() {
 		return -1
 	}
-	return int64(uint16(c.Digest)&^(missed|disordered|repeats)) - 1
+	return int64(uint16(c.Digest)&^(missed|disordered|repeats|doubted)) - 1
 }
 
 // note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
@@ -56,7 +61,7 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	switch {
 	case !sound || s.sent.voided || s.Degraded != "":
 		return unsound
-	case group >= repeats-3: // it does not fit into the note
+	case group >= doubted-3: // it does not fit into the note
 		return unsound
 	case s.loaded != nil, s.gapped() && !s.Out.NotesGaps():
 		return unsound
@@ -98,6 +103,7 @@ func (s *Slot) Continuable(group int64) bool {
 type sentCursor struct {
 	next    uint64    // batch number of the latest Cursor plus 1; 0 = none
 	note    uint16    // of that Cursor
+	last    Cursor    // the latest one of any kind
 	voided  bool      // an unsound Cursor was sent, so no other node may continue the incarnation
 	at, due time.Time // when sendCursor last sent a Cursor, and when TickCursor next calls it
 }
@@ -109,12 +115,37 @@ const resendIntervals = 10
 // CursorSent reports whether the owners were sent the cursor of the slot's stream.
 func (s *Slot) CursorSent() bool { return s.Stream.Cursor.Set && s.sent.next == s.Stream.Cursor.Seq+1 }
 
-// TickCursor sends the slot's cursor to the owners if it has changed or is due to be resent.
+// TickCursor sends the slot's cursor to the owners if it has changed or is due to be resent. It waits until the
+// catalog has the slot's doubts, so that a successor replays the batches that have caused them.
 func (s *Slot) TickCursor(now time.Time, group int64) {
-	if !now.Before(s.sent.due) {
+	if !now.Before(s.sent.due) && s.uncommitted(s.Doubts.All()) == 0 {
 		s.sent.due = s.Out.NextCursors
 		s.sendCursor(now, group)
 	}
+}
+
+// uncommitted returns those of some doubts that a successor would not inherit yet. That of a pool reloads it.
+func (s *Slot) uncommitted(d catalog.Doubts) catalog.Doubts {
+	d &^= s.Reg.Reported | catalog.DoubtJoining
+	if s.Reg.Reported&catalog.DoubtEventsLost != 0 {
+		d &^= catalog.DoubtMissedStores
+	}
+	if d == 0 || s.Reg.IsPool() || !s.Out.CommitsDoubts() {
+		return 0
+	}
+	return d
+}
+
+// flagDoubts repeats the latest cursor with the flag doubted, if blocks were dropped under a doubt that the catalog
+// lacks. It must precede the frames that drop them, because a replay does not show what the replicas no longer have.
+func (s *Slot) flagDoubts() {
+	last := s.sent.last
+	if s.uncommitted(s.Doubts.Losses()) == 0 || last.Life == 0 || last.Digest&doubted != 0 || !s.active() {
+		return
+	}
+	s.sent.note |= doubted
+	s.sent.due = time.Time{}
+	s.send(last.Sequence, last.Digest, uint16(last.Digest)|doubted)
 }
 
 // FinalCursor sends the cursor at which a handover has stopped the stream. It is exact unless the successor is to
@@ -175,14 +206,15 @@ func (s *Slot) void(at uint64) {
 
 func (s *Slot) send(at, digest uint64, note uint16) {
 	if s.Out.Cursor != nil {
-		s.Out.Cursor(Cursor{
+		s.sent.last = Cursor{
 			Group:    indexer.GroupID(s.Source.Group.ID),
 			Slot:     indexer.Slot(s.Reg.Slot),
 			Life:     s.Reg.Life,
 			Tenure:   s.Epoch,
 			Sequence: at,
 			Digest:   digest&^0xffff | uint64(note),
-		})
+		}
+		s.Out.Cursor(s.sent.last)
 	}
 }
 

@@ -68,17 +68,16 @@ func (s *Slot) EndLoad() {
 	s.Announce()
 }
 
-// noteShed records that blocks were dropped. The counter also grows when it is carried over from another epoch.
-func (s *Slot) noteShed() {
+// noteShed reports whether a memory limit has dropped blocks since the previous call, and puts the slot in doubt if so.
+// The counter also grows when it is carried over from another epoch.
+func (s *Slot) noteShed() bool {
+	changed := s.N.Shed != s.shedSeen
 	s.shedSeen = s.N.Shed
-	if s.Tr.Stats().Shed == 0 {
-		return
+	if !changed || s.Tr.Stats().Shed == 0 {
+		return false
 	}
 	s.Doubts.Raise(catalog.DoubtMemoryLimit, indexer.AllTiers.Mask())
-	if s.Dumps && !s.Lacks {
-		s.Lacks = true
-		s.Announce()
-	}
+	return true
 }
 
 // Announce sends the cursor at once, because a successor must know whether the slot needs a dump.

@@ -25,8 +25,10 @@ type Output struct {
 	NextCursors time.Time   // when all slots next send their cursors, so that those share one message per peer
 	NotesGaps   func() bool // every possible successor knows the note gapped
 	NotesFlags  func() bool // and the flags disordered and repeats
-	Log         *slog.Logger
-	Err         error // the first one of Emit: the index is closed or broken
+	// CommitsDoubts reports whether the catalog carries doubts.
+	CommitsDoubts func() bool
+	Log           *slog.Logger
+	Err           error // the first one of Emit: the index is closed or broken
 }
 
 // Slot is the indexed content of one rank, across its incarnations.
@@ -41,6 +43,7 @@ type Slot struct {
 	Incarnation
 
 	N         Counters
+	Facts     Facts
 	Dumps     bool   // see wire.Kind
 	HasSeq    bool   // Seq is set
 	Missed    bool   // batches were lost to this slot alone, or possibly before its failover
@@ -51,6 +54,12 @@ type Slot struct {
 	since     uint64    // synthetic batches since that batch
 	shedSeen  uint64    // N.Shed at the latest Flush
 	ShedAt    time.Time // when a memory limit last dropped blocks
+}
+
+// Facts is ingest.EngineFacts.
+type Facts struct {
+	Unused, UntrackedGroups bool
+	Capacity                uint32
 }
 
 // Incarnation is the part of a Slot that is replaced when it begins or inherits an incarnation.
@@ -122,13 +131,16 @@ func (s *Slot) End() {
 
 // Flush ends the translator's batch and writes its frames.
 func (s *Slot) Flush() {
+	shed := s.noteShed()
+	s.flagDoubts()
 	if s.loaded == nil {
 		s.noteError(s.Tr.End(s.Out.Emit))
 	} else {
 		s.noteError(s.Tr.End(s.emitPiece))
 	}
-	if s.N.Shed != s.shedSeen {
-		s.noteShed()
+	if shed && s.Dumps && !s.Lacks {
+		s.Lacks = true
+		s.Announce()
 	}
 }
 

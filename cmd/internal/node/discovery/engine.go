@@ -10,15 +10,12 @@ import (
 	"net/url"
 	"reflect"
 	"slices"
-	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/transport"
 )
-
-const describeTimeout = 10 * time.Second
 
 // engine is a pod that should be registered.
 type engine struct {
@@ -167,7 +164,7 @@ func (d *Discoverer) describe(ctx context.Context, u *url.URL, s settings) (*rep
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, engineapi.DescribeTimeout)
 	defer cancel()
 	ports := engineapi.Ports{Events: uint16(s.eventsPort), Replay: uint16(s.replayPort)}
 	return describe(ctx, engineapi.Engine{URL: u, Authorization: engineapi.Bearer(d.cfg.EngineKey), Transport: d.transport, Ports: ports})

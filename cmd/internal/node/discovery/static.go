@@ -177,7 +177,7 @@ func (s *Static) describe(ctx context.Context, u *url.URL, loading bool) (*repor
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, engineapi.DescribeTimeout)
 	defer cancel()
 	engine := engineapi.Engine{URL: u, Authorization: engineapi.Bearer(s.cfg.EngineKey), Transport: s.transport, Ports: s.cfg.Ports[u.String()]}
 	if loading {

@@ -142,7 +142,8 @@ func (d Description) WhyNoBlockSize() string {
 
 // sglangCache is what SGLang's /server_info says about state besides the full-attention pages.
 type sglangCache struct {
-	Mamba      bool `json:"uses_mamba_radix_cache"`
+	Mamba      bool   `json:"uses_mamba_radix_cache"`
+	Tokens     uint32 `json:"max_total_num_tokens"` // of one rank's device
 	Schedulers []struct {
 		Memory struct {
 			WindowTokens int64 `json:"token_capacity_swa"` // null without sliding-window layers
@@ -153,6 +154,9 @@ type sglangCache struct {
 func (c sglangCache) hybrid() bool {
 	return c.Mamba || len(c.Schedulers) > 0 && c.Schedulers[0].Memory.WindowTokens > 0
 }
+
+// capacity is 0 if the engine does not say.
+func (c sglangCache) capacity(pageSize uint16) uint32 { return c.Tokens / uint32(max(pageSize, 1)) }
 
 func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 	var info struct {
@@ -177,6 +181,7 @@ func (e Engine) describeSGLang(ctx context.Context) (d Description, err error) {
 	d.BlockSize = v.BlockSize
 	d.ModelPath = info.Path
 	d.UntrackedGroups = info.hybrid()
+	d.Capacity = info.capacity(info.PageSize)
 	for rank := range max(v.Ranks, 1) {
 		d.Sources = append(d.Sources, Ports{v.Port, v.ReplayPort}.source(v.Host, rank, v.Topic))
 	}

@@ -1,0 +1,51 @@
+package engineapi
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"testing"
+)
+
+func TestInspect(t *testing.T) {
+	vllm := func(running, queries, tokens string) string {
+		return fmt.Sprintf(`# TYPE vllm:prompt_tokens_total counter
+vllm:num_requests_running{engine="0",model_name="a b"} %s
+vllm:prefix_cache_queries_total{engine="0",model_name="a b"} %s
+vllm:prompt_tokens_total{engine="0",model_name="a b"} 0.0
+vllm:prompt_tokens_total{engine="1",model_name="a b"} %s
+vllm:prompt_tokens_created{engine="0",model_name="a b"} 1.7e+09
+vllm:cache_config_info{block_size="16",engine="0",num_gpu_blocks="90"} 1.0
+`, running, queries, tokens)
+	}
+	for name, c := range map[string]struct {
+		path, body string
+		status     int // of the other paths
+		want       Facts
+		retry      bool
+	}{
+		"unused":            {"/metrics", vllm("0.0", "0.0", "0.0"), 404, Facts{Unused: true, Capacity: 90}, false},
+		"a rank was used":   {"/metrics", vllm("0.0", "0.0", "1e+06"), 404, Facts{Capacity: 90}, false},
+		"an aborted prompt": {"/metrics", vllm("0.0", "64.0", "0.0"), 404, Facts{Capacity: 90}, false},
+		"a running prompt":  {"/metrics", vllm("1.0", "0.0", "0.0"), 404, Facts{Capacity: 90}, false},
+		"no counters":       {"/metrics", `vllm:cache_config_info{block_size="16"} 1`, 404, Facts{}, false},
+		"SGLang's hybrid": {"/server_info", `{"uses_mamba_radix_cache":true,"max_total_num_tokens":1600,"page_size":16}`, 404,
+			Facts{UntrackedGroups: true, Capacity: 100}, false},
+		"an API key": {"", "", 401, Facts{}, false},
+		"loading":    {"", "", 503, Facts{}, true},
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path != c.path {
+				w.WriteHeader(c.status)
+			}
+			fmt.Fprint(w, c.body)
+		}))
+		u, _ := url.Parse(server.URL)
+		got, err := Engine{URL: u, Transport: server.Client().Transport}.Inspect(t.Context())
+		server.Close()
+		if got != c.want || (err != nil) != c.retry {
+			t.Errorf("%s: got %+v and the error %v", name, got, err)
+		}
+	}
+}
