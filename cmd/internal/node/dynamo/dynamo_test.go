@@ -105,6 +105,9 @@ func TestSurvey(t *testing.T) {
 		var ranks []string
 		for _, r := range f.allRanks {
 			ranks = append(ranks, fmt.Sprintf("%s:%d:%d", r.Instance, r.Rank, r.DynamoPublisher))
+			if r.UntrackedGroups != (name == "EAGLE") {
+				t.Errorf("%s: untracked_groups is %v", name, r.UntrackedGroups)
+			}
 		}
 		if slices.Sort(ranks); fmt.Sprint(ranks) != c.ranks || !strings.Contains(fault, c.fault) || (c.fault == "") != (fault == "") {
 			t.Errorf("%s: ranks %v, fault %q", name, ranks, fault)

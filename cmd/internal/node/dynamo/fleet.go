@@ -236,12 +236,18 @@ func (f *fleet) addWorker(card *registry.Record, sources int) {
 			c.ranks += max(ranks, 1)
 			f.fault("worker %d of %.80q announces no KV events; %s", card.InstanceID, group, eventsRemedy)
 		}
-		// SGLang declares EAGLE, and frontends then hash for it. vLLM instead computes the last matched block again.
-		if !runtime.Eagle && strings.HasPrefix(string(runtime.Data.Speculation), "eagle") {
+		if recomputesLastBlock(card) {
 			f.inexact = firstText(f.inexact, fmt.Sprintf("worker %d of %.80q uses EAGLE, so its scores can be one block too high, as with Dynamo's indexer; no action is needed", card.InstanceID, group))
 		}
 	}
 	f.groups[group] = c
+}
+
+// recomputesLastBlock reports whether a hit also needs the state of vLLM's drafter, which its last block lacks.
+// SGLang instead declares EAGLE, and frontends then hash for it.
+func recomputesLastBlock(card *registry.Record) bool {
+	runtime := card.Card.Runtime
+	return !runtime.Eagle && strings.HasPrefix(string(runtime.Data.Speculation), "eagle")
 }
 
 func (f *fleet) addRanks(instance api.ID, card *registry.Record, sources []*registry.Record, channelOf func(uint64) *registry.Record) {
@@ -264,6 +270,7 @@ func (f *fleet) addRanks(instance api.ID, card *registry.Record, sources []*regi
 		}
 		r := client.Registration{Instance: instance, Model: g.model, Group: g.group, BlockSize: card.Card.BlockSize, Rank: rank}
 		r.Endpoint, r.DynamoPublisher = channel.Transport.Config.Endpoint, s.Publisher
+		r.UntrackedGroups = recomputesLastBlock(card)
 		if target := s.Metadata.Recovery; target != nil && target.Transport.TCP == "" {
 			fault("is on the NATS request plane, so lost events cannot be recovered; set DYN_REQUEST_PLANE=tcp")
 		} else if target != nil {

@@ -28,21 +28,33 @@ type queryMemory struct {
 }
 
 // withoutTooHigh returns a table's names, with nil for the ranks whose scores may be too high. Dynamo's response
-// cannot mark them. The result is valid until the next call.
+// cannot mark them. Scores stay where routing would otherwise have none: under a doubt that belongs to the model, and
+// if no rank would be left. The result is valid until the next call.
 func (m *queryMemory) withoutTooHigh(names []plane.Rank, doubts []api.RankDoubt) []plane.Rank {
-	if !slices.ContainsFunc(doubts, func(d api.RankDoubt) bool { return d.TooHigh }) {
+	if !slices.ContainsFunc(doubts, omits) {
 		return names
 	}
 	m.names = append(m.names[:0], names...)
 	for _, d := range doubts {
-		for i := 0; d.TooHigh && i < len(names); i++ {
+		if !omits(d) {
+			continue
+		}
+		for i := range names {
 			if d.Has(i) {
 				m.names[i] = nil
 			}
 		}
 	}
+	if !slices.ContainsFunc(m.names, func(name plane.Rank) bool { return name != nil }) {
+		return names
+	}
 	return m.names
 }
+
+// modelDoubt reaches the workers of a model one by one, with their first events.
+var modelDoubt = catalog.DoubtUntrackedGroup.String()
+
+func omits(d api.RankDoubt) bool { return d.TooHigh && d.Reason != modelDoubt }
 
 // query appends the response to a request. After any failure that response has no scores, because an error would
 // fail the user's request.

@@ -45,6 +45,8 @@ type registrar struct {
 	noticed   map[uint64]time.Time   // when each other registered publisher was first found
 	relisted  time.Time              // when a list was last requested
 	measured  time.Time              // when the loads were last measured
+	// takesDoubts is set once a worker needs untracked_groups, and all nodes know that field.
+	takesDoubts bool
 }
 
 // registered is a rank as the nodes list it.
@@ -146,6 +148,10 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 	if err := r.cfg.Control.RequireFeature(ctx, api.FeatureDynamo); err != nil {
 		return true, err
 	}
+	if !r.takesDoubts && fleet.inexact != "" && r.cfg.Control.RequireFeature(ctx, api.FeatureModelPath) == nil {
+		r.takesDoubts = true
+		r.list = nil // older nodes have dropped the field
+	}
 	if err := r.refresh(ctx); err != nil {
 		return true, err
 	}
@@ -154,8 +160,9 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 	}
 	outdated, missing := r.outdated(fleet, listed), rankSet{}
 	for key, rank := range fleet.allRanks {
-		_, taken := r.have[key]
-		if _, freed := outdated[key]; !taken || freed {
+		have, taken := r.have[key]
+		lacksDoubt := r.takesDoubts && rank.UntrackedGroups && !have.UntrackedGroups // registering adds it in place
+		if _, freed := outdated[key]; !taken || freed || lacksDoubt {
 			missing[key] = rank
 		}
 	}
@@ -265,6 +272,7 @@ func (r *registrar) outdated(fleet *fleet, listed time.Time) rankSet {
 	r.strays = false
 	for key, have := range r.have {
 		rank, id, wanted := have.Registration, have.DynamoPublisher, fleet.rank(key)
+		wanted.UntrackedGroups = rank.UntrackedGroups // it needs no new incarnation
 		restarted := wanted.Group == rank.Group
 		switch since, ok := r.noticed[id]; {
 		case wanted == rank:
@@ -290,6 +298,7 @@ func (r *registrar) outdated(fleet *fleet, listed time.Time) rankSet {
 }
 
 func (r *registrar) registerRank(ctx context.Context, rank client.Registration) error {
+	rank.UntrackedGroups = rank.UntrackedGroups && r.takesDoubts
 	if err := r.cfg.Control.Post(ctx, "/register", rank, nil); err != nil {
 		return fmt.Errorf("worker %s rank %d: %w", rank.Instance, rank.Rank, err)
 	}
