@@ -16,15 +16,18 @@ type Check string
 
 // The checks, and what fails them.
 const (
-	// TooHigh: an unmarked score counts a block that the engine did not hold within the staleness bound.
+	// TooHigh: an unmarked score counts a block that the engine did not hold within the staleness bound,
+	// and the response has no doubt that it may be too high.
 	TooHigh Check = "too-high"
 	// TooLow: an unmarked score lacks a block held throughout that period. Exempt are cleared workers and
-	// dropped blocks until they heal, and zero scores of prompts first stored during the fault.
+	// dropped blocks until they heal, zero scores of prompts first stored during the fault, and scores that the
+	// response doubts as too low before any fault could cost blocks.
 	TooLow Check = "too-low"
 	// NotHealed: a cleared worker lacks a block 5 s after a request proved it, and 1 s after a query contained
 	// that request's prompt.
 	NotHealed Check = "not-healed"
-	// SilentLoss: a clear is not reported as events_lost, or dropped blocks as memory_limit.
+	// SilentLoss: a clear is not reported as events_lost, or dropped blocks as memory_limit, or a response lacks those
+	// blocks without a doubt that the score may be too low.
 	SilentLoss Check = "silent-loss"
 	// NeedlessLoss: a worker is cleared although the fault does not allow it.
 	NeedlessLoss Check = "needless-loss"

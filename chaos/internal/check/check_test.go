@@ -56,7 +56,6 @@ func good() *history.History {
 		}
 		respond(h, at+500*ms, changing, blocks, blocks)
 	}
-	h.Responses[18].Cleared = []string{"1", "2"}
 	return h
 }
 
@@ -64,6 +63,22 @@ func respond(h *history.History, at time.Duration, prompt int, scores ...int) *h
 	i, _ := slices.BinarySearchFunc(h.Responses, at, func(r history.Response, at time.Duration) int { return int(r.Sent - at) })
 	h.Responses = slices.Insert(h.Responses, i, history.Response{Sent: at, Done: at + ms, Node: "n1", Ready: true, Prompt: prompt, Scores: scores})
 	return &h.Responses[i]
+}
+
+// doubtLosses has the responses doubt the workers whose loss a fault permits, unless a test has set their doubts.
+func doubtLosses(h *history.History) {
+	j := &checker{h: h, truth: NewTruth(h)}
+	for i := range h.Responses {
+		r := &h.Responses[i]
+		if r.MayBeLow != nil || r.MayBeHigh != nil {
+			continue
+		}
+		for w, worker := range h.Workers {
+			if j.lastLoss(r, w) != nil {
+				r.MayBeLow = append(r.MayBeLow, worker.Name)
+			}
+		}
+	}
 }
 
 func slowHandoverAt(h *history.History, at time.Duration) *history.Response {
@@ -181,7 +196,13 @@ func TestChecks(t *testing.T) {
 		{"not healed by a request and a later query", NotHealed, func(h H) { unhealed(h); respond(h, 22900*ms, steady, 3, 2) }},
 		{"not healed by a request and an earlier query", NotHealed, func(h H) { unhealed(h); respond(h, 18100*ms, steady, 3, 2) }},
 		{"request whose prompt was in a failed query", passes, func(h H) { unhealed(h); respond(h, 20*sec, steady).Error = "refused" }},
-		{"loss missing from responses", SilentLoss, func(h H) { h.Responses[18].Cleared = nil; respond(h, 16*sec, steady, 3, 0) }},
+		{"loss missing from responses", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0).MayBeLow = []string{"1"} }},
+		{"loss doubted as too high", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0).MayBeHigh = []string{"2"} }},
+		{"low and doubted without a loss", passes, func(h H) { respond(h, 5*sec, steady, 3, 0).MayBeLow = []string{"2"} }},
+		{"low and doubted as too high", TooLow, func(h H) { respond(h, 5*sec, steady, 3, 0).MayBeHigh = []string{"2"} }},
+		{"high and doubted", passes, func(h H) { respond(h, 14*sec, late, 1, 1).MayBeHigh = []string{"1"} }},
+		{"high and doubted as too low", TooHigh, func(h H) { respond(h, 14*sec, late, 1, 1).MayBeLow = []string{"1"} }},
+		{"high beside another worker's doubt", TooHigh, func(h H) { respond(h, 14*sec, late, 1, 1).MayBeHigh = []string{"2"} }},
 		{"loss missing from /workers", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Listings[1].Cleared = nil }},
 		{"loss missing from /status", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0); h.Statuses[1].Problems = nil }},
 
@@ -283,6 +304,7 @@ func TestChecks(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			h := good()
 			c.edit(h)
+			doubtLosses(h)
 			v := Judge(h)
 			if v.Passed() != (c.want == passes) || slices.ContainsFunc(v.Violations, func(x Violation) bool { return x.Check != c.want }) {
 				t.Errorf("violations are %+v, want only %q", v.Violations, c.want)
@@ -298,6 +320,7 @@ func TestRecoveryFigures(t *testing.T) {
 	respond(h, 16*sec, steady, 2, 3).Mark = "stale"
 	respond(h, 17*sec, steady, 2, 0)
 	slowHandoverAt(h, 14*sec)
+	doubtLosses(h)
 	want := FaultStats{Fault: h.Faults[0], Responses: 17, Marked: 2, Handover: 1, Changing: 15, Cleared: 1, Oldest: 2001 * ms, Exact: 2 * sec, Whole: 3 * sec}
 	if diff := cmp.Diff([]FaultStats{want}, Judge(h).Faults); diff != "" {
 		t.Error(diff)

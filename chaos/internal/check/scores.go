@@ -39,7 +39,9 @@ func (j *checker) scores() {
 		from := oldest(j.h, r, f)
 		for w, score := range r.Scores {
 			least, most := j.truth.bounds(w, r.Prompt, from, r.Done)
+			name := j.h.Workers[w].Name
 			switch {
+			case score > most && slices.Contains(r.MayBeHigh, name):
 			case score > most:
 				j.wrongScore(TooHigh, r, w, "at most", most, from)
 			case score >= least:
@@ -47,11 +49,15 @@ func (j *checker) scores() {
 			case score == 0 && j.behind(r, w, f):
 			default:
 				l := loss{j.lastLoss(r, w), w}
+				doubted := slices.Contains(r.MayBeLow, name)
 				switch {
+				case l.fault == nil && doubted: // admittedLosses rejects a needless clear
 				case l.fault == nil || !j.missedIn(l, r):
 					j.wrongScore(TooLow, r, w, "at least", least, from)
 				case j.mustHaveHealed(l, r):
 					j.wrongScore(NotHealed, r, w, "at least", least, from)
+				case !doubted:
+					j.wrongScore(SilentLoss, r, w, "at least", least, from)
 				case !seen[l] && (j.unreported(l, r) == "" || !j.lostEarlier(l, r)):
 					seen[l] = true
 					j.lossReported(l, r)
@@ -185,7 +191,7 @@ func (j *checker) lossReported(l loss, r *history.Response) {
 	}
 }
 
-// unreported describes the missing report of a loss, if any. /status, /workers and query responses must report a
+// unreported describes the missing report of a loss, if any. /status and /workers must report a
 // cleared worker, and /workers must report dropped blocks.
 func (j *checker) unreported(l loss, r *history.Response) string {
 	name, from, to := j.h.Workers[l.worker].Name, l.fault.Start, max(l.fault.Settled, r.Done)
@@ -202,11 +208,6 @@ func (j *checker) unreported(l loss, r *history.Response) string {
 	})
 	if !listed || !j.reported([]string{"events_lost"}, from, to) {
 		return "/status and /workers did not both report events_lost for it"
-	}
-	if !slices.ContainsFunc(j.h.Responses, func(q history.Response) bool {
-		return q.Done >= from && q.Sent <= to && slices.Contains(q.Cleared, name)
-	}) {
-		return "no query response named it in events_lost"
 	}
 	return ""
 }

@@ -75,8 +75,8 @@ type Response struct {
 	Handover bool `json:",omitempty"`
 	// Backlog means that Mark has no reason but unread events, and perhaps a slow handover.
 	Backlog bool `json:",omitempty"`
-	// Cleared has the workers that the response names in events_lost.
-	Cleared []string `json:",omitempty"`
+	// MayBeLow and MayBeHigh have the workers that the response puts in doubt, by direction.
+	MayBeLow, MayBeHigh []string `json:",omitempty"`
 }
 
 // Unmarked reports whether the response claims to be complete.

@@ -67,9 +67,14 @@ func (t *Traffic) query(ctx context.Context, n *target, rng *rand.Rand) {
 		r.Mark = "stale"
 	}
 	if err == nil {
-		r.Cleared = scores.EventsLost.Instances
 		for _, w := range t.h.Workers {
 			r.Scores = append(r.Scores, int(scores.Instances[w.Name].Longest+blockSize-1)/blockSize)
+			if slices.ContainsFunc(scores.Doubts, func(d api.Doubt) bool { return d.TooLow && d.Concerns(w.Name) }) {
+				r.MayBeLow = append(r.MayBeLow, w.Name)
+			}
+			if slices.ContainsFunc(scores.Doubts, func(d api.Doubt) bool { return d.TooHigh && d.Concerns(w.Name) }) {
+				r.MayBeHigh = append(r.MayBeHigh, w.Name)
+			}
 		}
 	}
 	t.record(func() {

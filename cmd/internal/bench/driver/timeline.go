@@ -15,8 +15,8 @@ import (
 // longStall is half of the default query deadline.
 const longStall = 50 * time.Millisecond
 
-// Scores counts probes by their result. A response is marked if it is partial or stale, or if its events_lost
-// explains a low score.
+// Scores counts probes by their result. A response is marked if it is partial or stale, or if it has a doubt
+// about the worker in the direction of its error.
 type Scores struct {
 	Exact, ExactMarked, WrongMarked, WrongUnmarked, Failed int
 
@@ -39,8 +39,8 @@ func (s Scores) Total() int {
 
 // add counts a response. order is the result of pacedfleet.Fleet.Compare, and trace describes a wrong unmarked score.
 func (s *Scores) add(node, worker string, r *api.Scores, order int, trace func() string) {
-	lost := r.EventsLost
-	s.Cleared = max(s.Cleared, lost.Ranks)
+	s.Cleared = max(s.Cleared, r.EventsLost.Ranks)
+	doubt := explainingDoubt(r, worker, order)
 	switch {
 	case !r.Complete():
 		if order == 0 {
@@ -51,9 +51,9 @@ func (s *Scores) add(node, worker string, r *api.Scores, order int, trace func()
 		s.explain("%s: %s", node, append(r.Missing, "stale")[0])
 	case order == 0:
 		s.Exact++
-	case order < 0 && (lost.Ranks > len(lost.Instances) || slices.Contains(lost.Instances, worker)):
+	case doubt != "":
 		s.WrongMarked++
-		s.explain("%s: events_lost", node)
+		s.explain("%s: %s", node, doubt)
 	default:
 		s.explain("%s: worker %s scores %d unmarked, too %s", node, worker, r.Instances[worker].GPU, map[int]string{-1: "low", 1: "high"}[order])
 		s.WrongUnmarked++
@@ -61,6 +61,22 @@ func (s *Scores) add(node, worker string, r *api.Scores, order int, trace func()
 			s.Traces += "\n     WRONG: " + trace()
 		}
 	}
+}
+
+// explainingDoubt returns the reason of a doubt that covers a wrong score, or "".
+func explainingDoubt(r *api.Scores, worker string, order int) string {
+	for _, d := range r.Doubts {
+		if d.Concerns(worker) && (order < 0 && d.TooLow || order > 0 && d.TooHigh) {
+			return d.Reason
+		}
+	}
+	// Release 1.1 has only this field, which names a limited number of workers.
+	lost := r.EventsLost
+	named := lost.Ranks > len(lost.Instances) || slices.Contains(lost.Instances, worker)
+	if order < 0 && named && len(r.Doubts) == 0 {
+		return "events_lost"
+	}
+	return ""
 }
 
 // explain keeps the first wrong unmarked score, or else the latest mark or error.

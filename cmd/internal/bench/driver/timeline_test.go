@@ -12,6 +12,10 @@ func TestOnlyAMarkExplainsAWrongScore(t *testing.T) {
 	lost := func(worker string) api.Scores {
 		return api.Scores{EventsLost: api.EventsLost{Ranks: 1, Instances: []string{worker}}}
 	}
+	low := func(worker string) api.Scores {
+		return api.Scores{Doubts: []api.Doubt{{Reason: "memory_limit", TooLow: true, Instances: []string{worker}}}}
+	}
+	high := api.Scores{Doubts: []api.Doubt{{Reason: "no_removals", TooHigh: true, All: true}}}
 	for _, c := range []struct {
 		response api.Scores
 		order    int
@@ -23,6 +27,11 @@ func TestOnlyAMarkExplainsAWrongScore(t *testing.T) {
 		{api.Scores{Partial: true}, 1, Scores{WrongMarked: 1}},
 		{lost("7"), -1, Scores{WrongMarked: 1, Cleared: 1}},
 		{lost("7"), 1, Scores{WrongUnmarked: 1, Cleared: 1}},
+		{low("7"), -1, Scores{WrongMarked: 1}},
+		{low("7"), 1, Scores{WrongUnmarked: 1}},
+		{low("8"), -1, Scores{WrongUnmarked: 1}},
+		{high, 1, Scores{WrongMarked: 1}},
+		{high, -1, Scores{WrongUnmarked: 1}},
 		{lost("8"), -1, Scores{WrongUnmarked: 1, Cleared: 1}},
 	} {
 		var got Scores
