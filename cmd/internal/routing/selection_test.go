@@ -226,6 +226,25 @@ func TestTruncatedPromptIsScoredAsTheEngineCutsIt(t *testing.T) {
 	})
 }
 
+// The context has 4,096 tokens.
+func TestPromptIsCutToFitAsTheEnginesVersionDoes(t *testing.T) {
+	throughBothFrontEnds(t, func(t *testing.T, start startFunc) {
+		for version, want := range map[string]string{"0.31.0": "[4,5]", "0.32.0rc1": "[2,3,4,5]"} {
+			s := newSite(t, "vllm")
+			s.engines[0].Reply("/version", `{"version":"`+version+`"}`)
+			s.engines[0].Handle("/tokenize", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"tokens":[2,3,4,5,6]}`) })
+			f := s.start(t, start)
+			for path, prompt := range map[string]string{request.ChatPath: `"messages":[]`, request.CompletionsPath: `"prompt":[2,3,4,5,6]`} {
+				res, _ := f.post(path, `{"model":"m","truncate_prompt_tokens":-1,"max_tokens":4093,`+prompt+`}`)
+				query, _ := s.index.Last("/query")
+				if got := gjson.Get(query, "token_ids").Raw; res.Header[predictedHeader] == nil || got != want {
+					t.Errorf("%s of %s: scored %s with the prediction %q, want %s", path, version, got, res.Header[predictedHeader], want)
+				}
+			}
+		}
+	})
+}
+
 func conversationTurn(session, turn int) string {
 	messages := fmt.Sprintf(`{"role":"user","content":"question %d"}`, session) + strings.Repeat(`,{"role":"assistant","content":"a"},{"role":"user","content":"q"}`, turn)
 	return `{"model":"m","system":"shared","messages":[` + messages + `]}`

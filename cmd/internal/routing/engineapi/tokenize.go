@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -149,4 +150,17 @@ func (e Engine) ExcludesUnusedTools(ctx context.Context, model string) (bool, er
 	body["tools"], body["tool_choice"] = []object{{"name": "a", "input_schema": object{"type": "object"}}}, object{"type": "none"}
 	err := e.call(ctx, path, body, &withTools)
 	return err == nil && plain == withTools, err
+}
+
+// FillsContext reports whether a vLLM that cuts a prompt to fit leaves room for only one token, as it does from 0.32.
+func (e Engine) FillsContext(ctx context.Context) (bool, error) {
+	var response struct{ Version string }
+	if err := e.call(ctx, "/version", nil, &response); err != nil {
+		return false, err
+	}
+	var major, minor int
+	if _, err := fmt.Sscanf(response.Version, "%d.%d", &major, &minor); err != nil {
+		return false, fmt.Errorf("%s reports the version %.40q: expected MAJOR.MINOR", e.URL, response.Version)
+	}
+	return major > 0 || minor >= 32, nil
 }

@@ -4,6 +4,7 @@ package request
 import (
 	"encoding/json"
 	"errors"
+	"maps"
 	"math"
 	"regexp"
 	"slices"
@@ -197,6 +198,27 @@ func (f Fields) CutsLeft(tokens int) bool {
 	return f.Truncation() > 0 && f.Truncation() <= int64(tokens) && f["truncation_side"].Str != "right"
 }
 
+// MayCutToFit reports whether some version of vLLM cuts a prompt of some tokens to fit its context, or has done so.
+func (f Fields) MayCutToFit(tokens, contextTokens int) bool {
+	return f.Truncation() < 0 && contextTokens > 0 && tokens >= contextTokens-max(f.OutputTokens(), 1)
+}
+
+// FittedTo returns the request with the length that it is cut to, in place of "as many as fit". fills says that the
+// engine keeps only one token for the output. Otherwise it keeps the request's limit, whose default depends on the route.
+func (f Fields) FittedTo(contextTokens int, fills bool) Fields {
+	output := f.OutputTokens()
+	if fills {
+		output = 1
+	}
+	if output == 0 || output >= contextTokens {
+		return f
+	}
+	f = maps.Clone(f)
+	delete(f, "truncation")
+	f["truncate_prompt_tokens"] = gjson.Parse(strconv.Itoa(contextTokens - output))
+	return f
+}
+
 // Added counts the special tokens that a tokenizer has put before and after a text.
 type Added struct{ Before, After int }
 
@@ -209,7 +231,7 @@ func (f Fields) AddsSpecialTokens(path string) bool {
 }
 
 // Truncate applies vLLM's truncation, which spares the added tokens. It returns ErrNoPrompt where
-// versions differ in the tokens that remain: on the left of a prompt that is cut to fit, and of
+// versions differ in the tokens that remain: on the left of a prompt that is cut to fit (see FittedTo), and of
 // added tokens if the request names the side.
 func (f Fields) Truncate(tokens []uint32, added Added, contextTokens int) ([]uint32, error) {
 	keep := f.Truncation()

@@ -163,6 +163,20 @@ func (p *pass) contextNeeded() int {
 	return prompt + max(output, 1)
 }
 
+// cutLeft reports whether the prompt's tokens have a length that vLLM cuts prompts to on the left.
+func (p *pass) cutLeft() bool {
+	f := p.Fields
+	n := len(p.ids)
+	if !f.MayCutToFit(n, p.Model.Context) {
+		return f.CutsLeft(n)
+	}
+	cutTo := func(fills bool) bool {
+		fitted := f.FittedTo(p.Model.Context, fills)
+		return fitted.Truncation() == int64(n) && fitted.CutsLeft(n)
+	}
+	return cutTo(true) || cutTo(false)
+}
+
 // complete tells the policy what the pass has found.
 func (p *pass) complete() {
 	prompt := p.q.Prompt
@@ -171,7 +185,7 @@ func (p *pass) complete() {
 		return
 	}
 	p.setCredits()
-	if p.informed && p.Needs.Has(dialect.Truncates) && p.Fields.CutsLeft(len(p.ids)) {
+	if p.informed && p.Needs.Has(dialect.Truncates) && p.cutLeft() {
 		return // it no longer begins like its earlier turns
 	}
 	p.setPrevious(p.ids != nil)

@@ -78,7 +78,7 @@ type server struct {
 	slowUntil atomic.Int64 // Pool.now
 	running   atomic.Int32
 	timeouts  atomic.Int32 // in a row
-	facts     sync.Map     // a render path or excludesTools to a fact
+	facts     sync.Map     // a render path, excludesTools or fillsContext to a fact
 }
 
 func (p *Pool) serverLocked(e *upstream.Engine) *server {
@@ -98,7 +98,10 @@ type fact struct {
 	expires time.Time
 }
 
-const excludesTools = "excludes tools"
+const (
+	excludesTools = "excludes tools"
+	fillsContext  = "fills its context"
+)
 
 func (e *server) get(name string) (value, known bool) {
 	f, ok := e.facts.Load(name)
@@ -133,6 +136,9 @@ func (p *Pool) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) 
 	case err != nil || !job.Model.Dialects.Has(job.Needs):
 		return engineapi.Tokens{}, request.ErrNoPrompt
 	case tokens != nil:
+		if job.mayCutToFit(len(tokens)) {
+			job.Fields = p.fit(ctx, job)
+		}
 		return truncated(job, engineapi.Tokens{IDs: tokens}, request.Added{})
 	// A tokenizer fetches media. vLLM's /tokenize needs no key, and the picker may send its own.
 	case job.HasKey != nil && job.Fields.MayNameURL() && !job.HasKey(ctx):
@@ -330,8 +336,11 @@ func (e *server) tokenize(ctx context.Context, job Job) (engineapi.Tokens, error
 		return server.Tokenize(ctx, f.TokenizeBody(job.Path, name, e.Dialect(), withoutTools))
 	}
 	tokens, err := tokenize(f)
+	if err == nil && job.mayCutToFit(len(tokens.IDs)) {
+		job.Fields = e.fit(ctx, job)
+	}
 	var added request.Added
-	cut := job.Needs.Has(dialect.Truncates) && f.CutsLeft(len(tokens.IDs)-1)
+	cut := job.Needs.Has(dialect.Truncates) && job.Fields.CutsLeft(len(tokens.IDs)-1)
 	if err == nil && cut && f.AddsSpecialTokens(job.Path) {
 		added, err = addedTokens(tokens.IDs, f, tokenize)
 	}
@@ -364,6 +373,35 @@ func truncated(job Job, tokens engineapi.Tokens, added request.Added) (engineapi
 	}
 	ids, err := job.Fields.Truncate(tokens.IDs, added, job.Model.Context)
 	return engineapi.Tokens{IDs: ids}, err
+}
+
+func (job *Job) mayCutToFit(tokens int) bool {
+	return job.Needs.Has(dialect.Truncates) && job.Fields.MayCutToFit(tokens, job.Model.Context)
+}
+
+// fit is server.fit for a prompt that needs no tokenizer.
+func (p *Pool) fit(ctx context.Context, job Job) request.Fields {
+	e := p.nextTokenizer(job, nil, short, false)
+	if e == nil {
+		return job.Fields
+	}
+	defer e.running.Add(-1)
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	return e.fit(ctx, job)
+}
+
+// fit returns the job's fields with the length that the server's version cuts the prompt to, if it tells its version.
+func (e *server) fit(ctx context.Context, job Job) request.Fields {
+	fills, known := e.get(fillsContext)
+	if !known {
+		var err error
+		if fills, err = e.API(job.Authorization).FillsContext(ctx); err != nil {
+			return job.Fields
+		}
+		e.set(fillsContext, fills)
+	}
+	return job.Fields.FittedTo(job.Model.Context, fills)
 }
 
 func excludesUnusedTools(ctx context.Context, e *server, server engineapi.Engine, model string) bool {
