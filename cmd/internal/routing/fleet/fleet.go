@@ -138,6 +138,9 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 			t.RankHeader = strconv.FormatUint(uint64(t.Rank-slices.Min(ranks)), 10)
 		}
 	}
+	for e, ranks := range byEngine {
+		e.Ranks.Store(slices.Max(ranks) - slices.Min(ranks) + 1)
+	}
 	slices.SortFunc(targets, func(a, b scheduler.Target) int { return int(a.Rank) - int(b.Rank) })
 	return targets
 }

@@ -5,7 +5,9 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,10 +17,17 @@ import (
 
 // sleeper is a vLLM whose /is_sleeping waits for its scheduler, unlike its other routes.
 type sleeper struct {
-	state string // "" = the scheduler is busy
+	state  string // "" = the scheduler is busy
+	mu     sync.Mutex
+	tested []string // the ranks that got a request
 }
 
 func (s *sleeper) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.Method == http.MethodPost {
+		s.mu.Lock()
+		s.tested = append(s.tested, r.Header.Get(RankHeader))
+		s.mu.Unlock()
+	}
 	if r.URL.Path == "/is_sleeping" && s.state == "" {
 		<-r.Context().Done()
 		return nil, r.Context().Err()
@@ -61,6 +70,18 @@ func TestEngineSleepsUntilItSaysOtherwise(t *testing.T) {
 			if err := e.Probe(false); !errors.Is(err, step.want) {
 				t.Errorf("state %q: got %v, want %v", step.state, err, step.want)
 			}
+		}
+	})
+}
+
+func TestEveryRankRunsAStepAfterWaking(t *testing.T) {
+	runSleeper(t, func(t *testing.T, s *sleeper, e *Engine) {
+		e.Ranks.Store(3)
+		for _, s.state = range []string{`{"is_sleeping":true}`, `{"is_sleeping":false}`, `{"is_sleeping":false}`} {
+			_ = e.Probe(false) // the test above checks the result
+		}
+		if slices.Sort(s.tested); !slices.Equal(s.tested, []string{"0", "1", "2"}) {
+			t.Errorf("requests to the ranks %q", s.tested)
 		}
 	})
 }

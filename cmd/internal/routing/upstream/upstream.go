@@ -12,6 +12,8 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
+	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -49,6 +51,7 @@ type Engine struct {
 	Frozen       atomic.Bool   // its last probe timed out
 	StatesCached atomic.Bool   // a response has stated its cached tokens
 	EarlyMisses  atomic.Uint64 // prompt tokens of the predicted misses before that
+	Ranks        atomic.Uint32 // the data-parallel ranks that it serves; 0 = unknown
 
 	cfg     *Config
 	cards   atomic.Pointer[[]engineapi.Model]
@@ -303,9 +306,23 @@ func (e *Engine) checkAwake() error {
 		e.slept.Store(true)
 		return errSleeping
 	case e.slept.Swap(false):
-		_ = e.Test("", "") // otherwise its first request publishes that
+		e.runStep()
 	}
 	return nil
+}
+
+// runStep has each rank run a step, because each has its own publisher. After a failure, its first request does that.
+func (e *Engine) runStep() {
+	ranks := int(e.Ranks.Load())
+	if ranks <= 1 {
+		_ = e.Test("", "")
+		return
+	}
+	var tests sync.WaitGroup
+	for rank := range ranks {
+		tests.Go(func() { _ = e.Test("", strconv.Itoa(rank)) })
+	}
+	tests.Wait()
 }
 
 func (e *Engine) check(path string, timeouts time.Duration) error {
