@@ -2,6 +2,7 @@ package router
 
 import (
 	"cmp"
+	"maps"
 	"strconv"
 
 	"github.com/kvcluster/kvcluster/router/api"
@@ -27,11 +28,27 @@ func (c *call) beginSearch(g *catalog.Group, l *request.Limits) error {
 	return nil
 }
 
+// doubtUnion is the sum of the ingest nodes' and the routers' uncommitted doubts.
+type doubtUnion struct{ ofNodes, ofRouters, sum *catalog.Uncommitted }
+
+// uncommittedDoubts returns the same pointer for as long as the doubts are the same.
 func (r *Router) uncommittedDoubts() *catalog.Uncommitted {
-	if r.cfg.UncommittedDoubts == nil {
-		return nil
+	u := doubtUnion{ofRouters: r.reports.Doubts()}
+	if r.cfg.UncommittedDoubts != nil {
+		u.ofNodes = r.cfg.UncommittedDoubts()
 	}
-	return r.cfg.UncommittedDoubts()
+	if u.ofNodes == nil || u.ofRouters == nil {
+		return cmp.Or(u.ofNodes, u.ofRouters)
+	}
+	if kept := r.doubtUnion.Load(); kept != nil && kept.ofNodes == u.ofNodes && kept.ofRouters == u.ofRouters {
+		return kept.sum
+	}
+	sum := &catalog.Uncommitted{ByInstance: maps.Clone(u.ofRouters.ByInstance)}
+	for instance, d := range u.ofNodes.ByInstance {
+		sum.ByInstance[instance] |= d
+	}
+	r.doubtUnion.Store(&doubtUnion{u.ofNodes, u.ofRouters, sum})
+	return sum
 }
 
 // doubtsOf describes the doubts of one rank, as a query would.

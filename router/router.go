@@ -39,8 +39,10 @@ type Router struct {
 	hints   atomic.Pointer[score.Hints] // from a peer's dump; nil = none
 	shed    shedder                     // closes client connections while the node is impaired
 	reports *reports.Table              // of proxies and pickers
-	started time.Time
-	running sync.WaitGroup // requests in progress, and the goroutines of Serve
+	// doubtUnion caches a result of uncommittedDoubts.
+	doubtUnion atomic.Pointer[doubtUnion]
+	started    time.Time
+	running    sync.WaitGroup // requests in progress, and the goroutines of Serve
 
 	queryTime    atomic.Int64 // see QueryTime
 	streamHealth streamHealthCache

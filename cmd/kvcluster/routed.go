@@ -15,9 +15,8 @@ type routedWorkers map[routedKey]map[string]api.RoutedEngine
 
 type routedKey struct{ group, instance string }
 
-// routersDoubts has the remark for each value of api.RoutedEngine.Doubt.
+// routersDoubts has the remark for each value of api.RoutedEngine.Doubt that is not among the rank's own doubts.
 var routersDoubts = map[string]string{
-	api.DoubtSilentTier: "scores may be too low: it hits more than it announces",
 	api.DoubtPoolUnused: "no credit for its pool: it misses what the pool holds; check its --pool and its connector",
 }
 

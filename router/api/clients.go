@@ -74,14 +74,15 @@ func (d *diagnosis) clients(s *RoutingSummary) {
 	}
 }
 
-// unannouncedShare of the prompt tokens is more than requests explain that overtake their engine's events.
-const unannouncedShare = 0.1
+// HidesHits reports whether hits that the index lacked are more than requests explain that overtake their engine's
+// events. share is their part of the prompt tokens.
+func HidesHits(hits uint64, share float64) bool { return hits >= minErrors && share >= 0.1 }
 
 func (d *diagnosis) unannouncedHits(s *RoutingSummary) {
 	var routers []string
 	for _, r := range s.Routers {
 		share := float64(r.Clients.UnannouncedTokens) / float64(max(r.ReportedPromptTokens, 1))
-		if r.Clients.UnannouncedHits >= minErrors && share >= unannouncedShare {
+		if HidesHits(r.Clients.UnannouncedHits, share) {
 			routers = append(routers, fmt.Sprintf("%.0f%% of the prompt tokens at %s", 100*min(share, 1), r.Name))
 		}
 	}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"encoding/json"
 	"net/http/httptest"
 	"os"
 	"strings"
@@ -36,6 +37,28 @@ func TestRegistrationPutsAHybridInDoubt(t *testing.T) {
 		r.post("/explain", request, &explanation)
 		if d := explanation.Doubts[len(explanation.Doubts)-1]; d.Reason != "untracked_group" || !d.TooHigh || d.TooLow || d.Text == "" {
 			t.Errorf("/explain has the doubt %+v", d)
+		}
+	})
+}
+
+func TestRoutersReportPutsASilentTierInDoubt(t *testing.T) {
+	steps, err := recorded.Load("sglang-chat")
+	if err != nil {
+		t.Fatal(err)
+	}
+	runEngineRig(t, func(r *engineRig) {
+		r.publish(steps[0].Batches...)
+		for i, doubt := range []string{api.DoubtSilentTier, ""} {
+			report, _ := json.Marshal(api.RouterReport{
+				Name: "p", Kind: "proxy", Group: "default", Boot: 1, Number: uint64(i + 1), Ranks: 1,
+				Engines: []api.EngineReport{{Instance: "w", Doubt: doubt}},
+			})
+			if err := r.router.AcceptReport(report); err != nil {
+				t.Fatal(err)
+			}
+			if got := r.doubts(); strings.Contains(got, api.DoubtSilentTier) != (doubt != "") {
+				t.Errorf("doubts %q, want %q", got, doubt)
+			}
 		}
 	})
 }

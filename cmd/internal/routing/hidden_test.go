@@ -74,6 +74,11 @@ func (s *liveSite) status() string {
 	return text
 }
 
+func (s *liveSite) workers() string {
+	_, text := s.fetch("http://"+s.index+"/workers", "")
+	return text
+}
+
 // mockText returns n tokens of a mock engine.
 func mockText(id, n int) string { return strings.Repeat(fmt.Sprintf("w%04d ", id), n) }
 
@@ -165,6 +170,9 @@ func TestConversationsStayWhateverHidesTheirBlocks(t *testing.T) {
 			s.wantChatsToStay(body, 3, 33)
 			if !t.Failed() {
 				routingtest.Await(t, "enable_kv_events", s.status)
+			}
+			if !t.Failed() && proxies == 1 { // each of several has too few responses per rank
+				routingtest.Await(t, `"reason":"silent_tier","too_low":true`, s.workers)
 			}
 		}
 	}

@@ -70,7 +70,9 @@ func (a *Attempt) compareUsage() {
 	// The events of a recent request may still have been under way. Its credit is rounded down to a stride.
 	excess := int(c.ReportedTokens) - max(a.predicted.Tokens, a.predicted.Pooled, a.booking.Credited)
 	trusted := a.predicted.Exact && a.predicted.Basis == scoring.Cache && !a.predicted.OwnDoubt.TooLow
+	a.outcome.Compared = trusted
 	if trusted && excess > policy.Stride {
+		a.outcome.Unannounced = excess
 		a.route.core.unannounced(uint64(excess))
 	}
 }
@@ -80,7 +82,8 @@ func (a *Attempt) doubt() string {
 	p := &a.predicted
 	usesPool := a.booking.LoadsFromPool
 	var directions []string
-	if p.OwnDoubt.TooLow || usesPool && p.PoolDoubt.TooLow || a.booking.SilentTier {
+	silentTier := p.OwnDoubt.SilentTier || a.booking.SilentTier
+	if p.OwnDoubt.TooLow || usesPool && p.PoolDoubt.TooLow || silentTier {
 		directions = append(directions, "too_low")
 	}
 	if p.Own > 0 && p.OwnDoubt.TooHigh || p.Tokens > p.Own && p.PoolDoubt.TooHigh {

@@ -15,9 +15,11 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 const (
@@ -39,7 +41,7 @@ const (
 	// for one of each, without text.
 	maxBytes        = 48 << 20
 	rankBytes       = 1424
-	rowBytes        = 64
+	rowBytes        = 80
 	deploymentBytes = 160
 )
 
@@ -76,11 +78,12 @@ type router struct {
 	rowBytes                      int // of rows and deployments
 }
 
-// row is a rank that has load, is out or is unindexed at one router.
+// row is a rank that has load or a doubt, is out or is unindexed at one router.
 type row struct {
 	rank        *rank
 	inFlight    uint64
 	out, detail string
+	doubt       string // see knownDoubt
 }
 
 type rankKey struct {
@@ -96,10 +99,10 @@ type rank struct {
 	rows      int    // that point to it
 	inFlight  uint64 // the sum of those rows
 	unindexed bool
-	doubt     string  // one of knownDoubts, or ""
-	doubter   *router // that reported it
-	window    window
-	active    int64 // the last step in which it had traffic, or -windowSteps
+	// The numbers of those rows with each doubt.
+	silentTier, poolUnused int
+	window                 window
+	active                 int64 // the last step in which it had traffic, or -windowSteps
 }
 
 type sample struct {
@@ -122,6 +125,8 @@ type Table struct {
 	total   window
 	history []sample
 	ledger  ledger
+	silent  map[*rank]bool                      // those with the doubt of a silent tier
+	doubts  atomic.Pointer[catalog.Uncommitted] // of silent; queries read it without the lock
 
 	now          time.Time // of the last advance
 	step         int64     // of now
@@ -135,7 +140,7 @@ type Table struct {
 func New(cutOff func() bool) *Table {
 	now := time.Now()
 	origin := now.Add(-now.Sub(now.Truncate(stepLength))) // keeps the monotonic clock
-	return &Table{cutOff: cutOff, created: now, origin: origin, ledger: ledger{}, routers: map[routerKey]*router{}, ranks: map[rankKey]*rank{}}
+	return &Table{cutOff: cutOff, created: now, origin: origin, ledger: ledger{}, routers: map[routerKey]*router{}, ranks: map[rankKey]*rank{}, silent: map[*rank]bool{}}
 }
 
 // Close stops the table's timer.
@@ -178,6 +183,7 @@ func (t *Table) Accept(report *api.RouterReport) error {
 	if report.Final {
 		t.become(r, ended)
 	}
+	t.publishDoubts()
 	return nil
 }
 
@@ -205,7 +211,9 @@ func (t *Table) apply(r *router, report *api.RouterReport, rows []api.EngineRepo
 	}
 }
 
-func hasRow(e *api.EngineReport) bool { return e.InFlight > 0 || e.Out != "" || e.Unindexed }
+func hasRow(e *api.EngineReport) bool {
+	return e.InFlight > 0 || e.Out != "" || e.Unindexed || knownDoubt(e.Doubt) != ""
+}
 
 func bytesOfRow(e *api.EngineReport) int { return rowBytes + len(e.Out) + len(e.OutDetail) }
 
@@ -258,6 +266,7 @@ func (t *Table) become(r *router, s state) {
 	for _, w := range r.rows {
 		w.rank.rows--
 		w.rank.inFlight -= w.inFlight
+		t.countDoubt(w, -1)
 	}
 	t.bytes -= r.rowBytes
 	r.state = s
@@ -272,19 +281,6 @@ func (t *Table) become(r *router, s state) {
 	r.deployments = nil
 }
 
-var knownDoubts = []string{api.DoubtSilentTier, api.DoubtPoolUnused}
-
-// takeDoubt keeps a doubt until the router that has reported it last withdraws it, or has no rows.
-func (k *rank) takeDoubt(from *router, doubt string) {
-	if i := slices.Index(knownDoubts, doubt); i >= 0 {
-		k.doubt = knownDoubts[i]
-		k.doubter = from
-	} else if k.doubter == from || k.doubter != nil && k.doubter.ranks == 0 {
-		k.doubt = ""
-		k.doubter = nil
-	}
-}
-
 func (t *Table) addRows(r *router, engines []api.EngineReport) {
 	var out, others []row
 	for i := range engines {
@@ -297,7 +293,6 @@ func (t *Table) addRows(r *router, engines []api.EngineReport) {
 			t.bytes += key.bytes()
 		}
 		k.unindexed = e.Unindexed
-		k.takeDoubt(r, e.Doubt)
 		if counts := tallyOf(&e.Counts); counts != (tally{}) {
 			k.window.add(t.step, &counts)
 			k.active = t.step
@@ -308,10 +303,14 @@ func (t *Table) addRows(r *router, engines []api.EngineReport) {
 		k.rows++
 		k.inFlight += e.InFlight
 		r.rowBytes += bytesOfRow(e)
+		w := row{rank: k, inFlight: e.InFlight, doubt: knownDoubt(e.Doubt)}
+		t.countDoubt(w, 1)
 		if e.Out != "" {
-			out = append(out, row{k, e.InFlight, e.Out, e.OutDetail})
+			w.out = e.Out
+			w.detail = e.OutDetail
+			out = append(out, w)
 		} else {
-			others = append(others, row{rank: k, inFlight: e.InFlight})
+			others = append(others, w)
 		}
 	}
 	r.rows = slices.Concat(out, others)
@@ -330,6 +329,7 @@ func (t *Table) tick() {
 		t.missedAt = now
 	}
 	t.advance()
+	t.publishDoubts()
 	if len(t.routers) == 0 || t.closed {
 		t.timer = nil
 		return

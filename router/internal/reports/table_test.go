@@ -388,9 +388,19 @@ func TestDoubtLastsUntilItsRouterWithdrawsIt(t *testing.T) {
 			{"a", api.DoubtSilentTier, api.DoubtSilentTier}, {"b", "", api.DoubtSilentTier}, {"a", "", ""}, {"a", "of a later release", ""},
 		} {
 			r.accept(r.report(step.router, api.EngineReport{Instance: "e", Counts: api.Counts{Requests: 1}, Doubt: step.doubt}))
-			if got := r.ranks[rankKey{"default", "e", 0}].doubt; got != step.want {
-				r.Errorf("%+v: got %q", step, got)
+			if got := r.ranks[rankKey{"default", "e", 0}].doubt(); got != step.want || (r.Doubts() == nil) != (got == "") {
+				r.Errorf("%+v: got %q and %v", step, got, r.Doubts())
 			}
+		}
+		r.accept(r.report("a", api.EngineReport{Instance: "e", Doubt: api.DoubtSilentTier}))
+		first := r.Doubts()
+		r.accept(r.report("a", api.EngineReport{Instance: "e", Doubt: api.DoubtSilentTier}))
+		if first == nil || r.Doubts() != first {
+			r.Errorf("an idle rank has the doubts %v, and then %v", first, r.Doubts())
+		}
+		time.Sleep(vanishAfter + 2*tickEvery)
+		if r.Doubts() != nil {
+			r.Error("the doubt outlasts its router")
 		}
 	})
 }

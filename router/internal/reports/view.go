@@ -181,6 +181,6 @@ func (t *Table) describe(k *rank, v verdict) api.RoutedEngine {
 		OutDetail: v.detail,
 		OutAt:     v.routers,
 		Unindexed: k.unindexed,
-		Doubt:     k.doubt,
+		Doubt:     k.doubt(),
 	}
 }

@@ -70,7 +70,11 @@ type Scores struct {
 }
 
 // Doubt says in which directions a score may be wrong.
-type Doubt struct{ TooLow, TooHigh bool }
+type Doubt struct {
+	TooLow, TooHigh bool
+	// SilentTier is kept apart from TooLow. The routers are its source, and must go on testing it.
+	SilentTier bool
+}
 
 // DoubtOf returns the index's lasting doubt about t's own score.
 func (s Scores) DoubtOf(t *scheduler.Target) Doubt { return s.doubtAt(int(s.number[t.Index]), Doubt{}) }
@@ -90,7 +94,9 @@ func (s Scores) DoubtOfPool(t *scheduler.Target) (d Doubt) {
 func (s Scores) doubtAt(number int, d Doubt) Doubt {
 	for i := range s.doubts {
 		if found := &s.doubts[i]; found.All || number >= 0 && found.Has(number) {
-			d.TooLow = d.TooLow || found.TooLow
+			silent := found.Reason == api.DoubtSilentTier
+			d.SilentTier = d.SilentTier || silent
+			d.TooLow = d.TooLow || found.TooLow && !silent
 			d.TooHigh = d.TooHigh || found.TooHigh
 		}
 	}

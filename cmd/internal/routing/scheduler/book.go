@@ -46,6 +46,9 @@ type Outcome struct {
 	Computed     bool   // the engine may have computed the prompt
 	OutputTokens int    // of a whole response; 0 = unknown
 	Counts       api.Counts
+	// Compared is true if the engine's hit was compared with a complete score. Unannounced is its excess, in tokens.
+	Compared    bool
+	Unannounced int
 }
 
 // Available reports whether health allows the request on a target that passes a filter.
@@ -166,6 +169,9 @@ func (s *Scheduler) End(b *Booking, o *Outcome) {
 	k := t.state
 	if o.Counts.ReportedPromptTokens > 0 {
 		b.Reported(int(o.Counts.ReportedTokens))
+	}
+	if o.Compared {
+		k.hidden.add(o)
 	}
 	if o.Computed {
 		s.ledger.Complete(s.syncPeers(), b.Booking, o.OutputTokens)

@@ -85,6 +85,7 @@ type rank struct {
 	generationFailed, testing bool
 	traffic                   api.Counts // since the last report
 	adapters                  adapters.Set
+	hidden                    hiddenHits
 }
 
 // server is the probing schedule of an engine.
@@ -225,19 +226,42 @@ func (t *Target) listedReason() (reason, detail string) {
 	return "", ""
 }
 
+// hiddenMemory is the number of responses that hiddenHits averages over.
+const hiddenMemory = 64
+
+// hiddenHits follows the hits that a rank reports beyond its scores. Every compared response counts, so the doubt ends
+// once the engine announces its tier.
+type hiddenHits struct {
+	hits           uint64  // since tokens last fell below one
+	tokens, prompt float64 // fading sums
+}
+
+func (h *hiddenHits) add(o *Outcome) {
+	const kept = 1 - 1.0/hiddenMemory
+	h.tokens = kept*h.tokens + float64(o.Unannounced)
+	h.prompt = kept*h.prompt + float64(o.Counts.ReportedPromptTokens)
+	if o.Unannounced > 0 {
+		h.hits++
+	} else if h.tokens < 1 {
+		h.hits = 0
+	}
+}
+
+func (h *hiddenHits) silentTier() bool { return api.HidesHits(h.hits, h.tokens/max(h.prompt, 1)) }
+
 // doubt returns how the rank's responses contradict its scores, or "".
 func (k *rank) doubt() string {
 	switch {
+	case k.hidden.silentTier():
+		return api.DoubtSilentTier
 	case k.load.PoolUnused():
 		return api.DoubtPoolUnused
-	case k.load.SilentTier():
-		return api.DoubtSilentTier
 	}
 	return ""
 }
 
 // Snapshot returns the traffic and load of all ranks, and a row for each rank that is not idle,
-// indexed and in service. Take begins a new period of traffic.
+// indexed, in service and free of a silent tier. Take begins a new period of traffic.
 func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api.EngineReport) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -260,7 +284,7 @@ func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api
 			out = listed
 			detail = why
 		}
-		if out != "" || k.traffic.Requests+k.traffic.InFlight > 0 || t.Unindexed {
+		if out != "" || k.traffic.Requests+k.traffic.InFlight > 0 || t.Unindexed || k.hidden.silentTier() {
 			rows = append(rows, api.EngineReport{
 				Instance:  t.Worker,
 				Rank:      t.Rank,
