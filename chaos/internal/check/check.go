@@ -21,7 +21,7 @@ const (
 	TooHigh Check = "too-high"
 	// TooLow: an unmarked score lacks a block held throughout that period. Exempt are cleared workers and
 	// dropped blocks until they heal, zero scores of prompts first stored during the fault, and scores that the
-	// response doubts as too low before any fault could cost blocks.
+	// response doubts as too low during an unplanned fault that costs no blocks.
 	TooLow Check = "too-low"
 	// NotHealed: a cleared worker lacks a block 5 s after a request proved it, and 1 s after a query contained
 	// that request's prompt.

@@ -198,8 +198,13 @@ func TestChecks(t *testing.T) {
 		{"request whose prompt was in a failed query", passes, func(h H) { unhealed(h); respond(h, 20*sec, steady).Error = "refused" }},
 		{"loss missing from responses", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0).MayBeLow = []string{"1"} }},
 		{"loss doubted as too high", SilentLoss, func(h H) { respond(h, 16*sec, steady, 3, 0).MayBeHigh = []string{"2"} }},
-		{"low and doubted without a loss", passes, func(h H) { respond(h, 5*sec, steady, 3, 0).MayBeLow = []string{"2"} }},
-		{"low and doubted as too high", TooLow, func(h H) { respond(h, 5*sec, steady, 3, 0).MayBeHigh = []string{"2"} }},
+		{"low and doubted without a loss", passes, func(h H) { respond(h, 16*sec, steady, 0, 3).MayBeLow = []string{"1"} }},
+		{"low and doubted without a fault", TooLow, func(h H) { respond(h, 5*sec, steady, 0, 3).MayBeLow = []string{"1"} }},
+		{"low and doubted in maintenance", TooLow, func(h H) {
+			lossless(h, history.Planned)
+			respond(h, 16*sec, steady, 0, 3).MayBeLow = []string{"1"}
+		}},
+		{"low and doubted as too high", TooLow, func(h H) { respond(h, 16*sec, steady, 0, 3).MayBeHigh = []string{"1"} }},
 		{"high and doubted", passes, func(h H) { respond(h, 14*sec, late, 1, 1).MayBeHigh = []string{"1"} }},
 		{"high and doubted as too low", TooHigh, func(h H) { respond(h, 14*sec, late, 1, 1).MayBeLow = []string{"1"} }},
 		{"high beside another worker's doubt", TooHigh, func(h H) { respond(h, 14*sec, late, 1, 1).MayBeHigh = []string{"2"} }},

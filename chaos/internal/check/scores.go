@@ -37,6 +37,7 @@ func (j *checker) scores() {
 		}
 		f := faultAt(j.h, r)
 		from := oldest(j.h, r, f)
+		unplanned := f != nil && f.Effect != history.Planned
 		for w, score := range r.Scores {
 			least, most := j.truth.bounds(w, r.Prompt, from, r.Done)
 			name := j.h.Workers[w].Name
@@ -51,7 +52,7 @@ func (j *checker) scores() {
 				l := loss{j.lastLoss(r, w), w}
 				doubted := slices.Contains(r.MayBeLow, name)
 				switch {
-				case l.fault == nil && doubted: // admittedLosses rejects a needless clear
+				case l.fault == nil && doubted && unplanned: // admittedLosses rejects a needless clear
 				case l.fault == nil || !j.missedIn(l, r):
 					j.wrongScore(TooLow, r, w, "at least", least, from)
 				case j.mustHaveHealed(l, r):
