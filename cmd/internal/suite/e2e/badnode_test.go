@@ -179,7 +179,7 @@ func TestClusterOperatorMistakes(t *testing.T) {
 		args  []string
 	}{
 		{"another cluster's name", 1, []string{"label", `"other"`}, join(c.seed, "s1", "--cluster", "other")},
-		{"a key that nobody has", 1, []string{"key", "Use the same key"}, join(c.seed, "s2", "--key-file", write("key", strings.Repeat("ab", 32)))},
+		{"a key that nobody has", 1, []string{"key", "the same --key-file"}, join(c.seed, "s2", "--key-file", write("key", strings.Repeat("ab", 32)))},
 		{"the name of a member", 1, []string{`"n2"`, "another name"}, join(c.seed, "s3", "--name", "n2")},
 		{"the folder of that attempt, under a name that is free, and another mistake", 1, []string{"label", `"other"`}, join(c.seed, "s3", "--cluster", "other")},
 		{"an address that resolves to nothing", 1, []string{"no-such-host.invalid"}, join("no-such-host.invalid:7946", "s4")},
