@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard"
 )
@@ -283,19 +284,20 @@ func (f *remoteRead) launch(c *call) {
 	q := f.x.req
 	q.index = s.horizonAt(c.index).owners
 	q.except = ^c.stripes
+	q.uncounted = f.x.uncounted && s.deps.View().Supports(state.Protocol15)
 	if c.head > 0 {
 		q.query.Locals = q.query.Locals[:c.head]
 	}
 	f.x.encoded = appendRequest(f.x.encoded[:0], &q)
 	if c.hedge {
-		s.count.hedges.Add(1)
+		f.x.counters().hedges.Add(1)
 		if !s.pacer.spend() {
 			f.unpaid++
 		}
 	} else {
 		s.pacer.earn()
 	}
-	s.count.calls.Add(1)
+	f.x.counters().calls.Add(1)
 	f.x.owners++
 	p.inFlight.Add(1)
 	start := time.Now()
@@ -339,25 +341,25 @@ func (f *remoteRead) take(r reply) {
 	c := &f.calls[r.call]
 	c.inFlight = false
 	if r.err != nil {
-		s.count.failed(r.err)
+		x.counters().failed(r.err)
 		f.fail(c, r.err)
 		return
 	}
 	a := &x.remote
 	if err := decodeResponse(r.body, &x.req, a); err != nil {
-		s.count.bad.Add(1)
+		x.counters().bad.Add(1)
 		f.fail(c, err)
 		return
 	}
 	if a.status != statusOK {
-		s.count.notOwner.Add(1)
+		x.counters().notOwner.Add(1)
 		f.replan(c, c.stripes, a)
 		return
 	}
 	a.index = max(a.index, c.index) // the owner has waited for an equivalent view
 	if !s.cfg.broken.oldView {
 		if err := s.catchUp(f.ctx, a.index); err != nil {
-			s.count.behind.Add(1)
+			x.counters().behind.Add(1)
 			x.failures = append(x.failures, failure{c.peer.name, c.stripes, err})
 			return
 		}
@@ -392,7 +394,7 @@ func (f *remoteRead) take(r reply) {
 func (f *remoteRead) accept(c *call, a *readResponse) {
 	x := f.x
 	if c.hedge && c.stripes&f.inFlight() != 0 {
-		x.s.count.hedgesWon.Add(1)
+		x.counters().hedgesWon.Add(1)
 		f.hedgeWon = true
 	}
 	if a.paused && !x.paused {
@@ -416,7 +418,7 @@ func (f *remoteRead) replan(c *call, refused shard.StripeSet, a *readResponse) {
 	if a.index <= c.index {
 		return
 	}
-	s.count.replans.Add(1)
+	x.counters().replans.Add(1)
 	if err := s.catchUp(f.ctx, a.index); err != nil {
 		x.failures = append(x.failures, failure{s.cfg.Name, refused, err})
 		return
@@ -432,7 +434,7 @@ func (f *remoteRead) replan(c *call, refused shard.StripeSet, a *readResponse) {
 func (f *remoteRead) timeout() {
 	for i := range f.calls {
 		if c := &f.calls[i]; c.inFlight {
-			f.x.s.count.failed(f.ctx.Err())
+			f.x.counters().failed(f.ctx.Err())
 			f.fail(c, f.ctx.Err())
 		}
 	}

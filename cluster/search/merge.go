@@ -56,7 +56,7 @@ func (x *Searcher) mergeSlots(plan *plan, a *readResponse, fresh shard.StripeSet
 		x.next.Keep(x.supplied)
 	}
 	if fresh != 0 {
-		x.s.count.unreadable.Add(uint64(x.next.Len()))
+		x.counters().unreadable.Add(uint64(x.next.Len()))
 	}
 	x.supplied.Remove(x.next)
 	if served == shard.AllStripes {

@@ -35,6 +35,7 @@ type Search struct {
 	heads       headSizes                          // adaptive head length per partition
 	tables      slotTables
 	count       counters
+	discarded   counters // of uncounted requests; never read
 
 	calls struct { // outgoing RPCs; guarded by the embedded mutex
 		sync.Mutex

@@ -49,6 +49,7 @@ type Searcher struct {
 type request struct {
 	onWait     func() // see OnWait; may be nil
 	ctx        context.Context
+	uncounted  bool      // see indexer.WithUncounted
 	deadline   time.Time // zero until the first remote read
 	shortfall  shortfall
 	readFrom   []string // the nodes whose replicas have been read
@@ -74,6 +75,7 @@ func (x *Searcher) OnWait(fn func()) { x.onWait = fn }
 // Begin starts a request. All reads until Completeness share one deadline.
 func (x *Searcher) Begin(ctx context.Context) {
 	x.ctx = ctx
+	x.uncounted = indexer.Uncounted(ctx)
 	x.deadline = time.Time{}
 	x.shortfall.reset()
 	x.mostOwners = 0
@@ -189,7 +191,7 @@ func (x *Searcher) readLocal() {
 		a.empty()
 		return
 	}
-	s.count.local.Add(1)
+	x.counters().local.Add(1)
 	x.owners++
 	x.readLocally |= ^a.except
 	x.merge(s.cfg.Name, a)

@@ -36,8 +36,9 @@ func (s *Search) serve(ctx context.Context, peer string, request []byte) ([]byte
 	}
 	if !s.cfg.broken.behind {
 		if err := s.catchUp(ctx, x.req.index); err != nil {
-			s.count.served.Add(1)
-			s.count.servedBehind.Add(1)
+			count := s.countersFor(x.req.uncounted)
+			count.served.Add(1)
+			count.servedBehind.Add(1)
 			return nil, fmt.Errorf("read for %s: %w", peer, err)
 		}
 	}
@@ -63,11 +64,12 @@ func (s *Search) serveMatch(_ string, request []byte) (response []byte, ok bool)
 
 // respond executes x.req and returns the encoded response.
 func (s *Search) respond(x *server) []byte {
-	s.count.served.Add(1)
+	count := s.countersFor(x.req.uncounted)
+	count.served.Add(1)
 	x.resp.paused = s.anyPaused(&x.req) && s.deps.View().Supports(state.Protocol11)
 	s.read(x.reader, x.scratch, &x.req, &x.resp)
 	if x.resp.status != statusOK {
-		s.count.servedNotOwner.Add(1)
+		count.servedNotOwner.Add(1)
 	} else if x.resp.except == x.req.except { // otherwise the requester needs the shard map too
 		x.resp.index = s.horizonAt(x.resp.index).slots
 	}

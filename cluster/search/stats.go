@@ -22,6 +22,16 @@ type counters struct {
 	byOwners                                [len(ownerBounds) + 1]atomic.Uint64 // requests, by bucket
 }
 
+// countersFor returns where a request is counted.
+func (s *Search) countersFor(uncounted bool) *counters {
+	if uncounted {
+		return &s.discarded
+	}
+	return &s.count
+}
+
+func (x *Searcher) counters() *counters { return x.s.countersFor(x.uncounted) }
+
 // failed counts an RPC that ended without a response.
 func (c *counters) failed(err error) {
 	switch {

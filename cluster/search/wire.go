@@ -14,7 +14,7 @@ import (
 
 // Messages consist of little-endian 8-byte words. Field widths below are in bits.
 //
-//	request    | version 8 | kind 8 | 0 16, or (score) sequence 1, hybrid 1, details 14 | group 32 |
+//	request    | version 8 | kind 8 | 0 15, or (score) sequence 1, hybrid 1, details 13 | uncounted 1 | group 32 |
 //	           | partition 32 | hashes 32 |
 //	           | map index that the owner must reach |
 //	           | anchor, or (score) chunk 32, min load 32 |
@@ -73,6 +73,8 @@ type readRequest struct {
 	slot   indexer.Slot    // kindExplain
 	rows   []indexer.Row   // kindPrefix: the slots, and the length of their matches across tiers
 
+	uncounted bool // see indexer.WithUncounted; from protocol 15
+
 	selection indexer.Selection // kindMatch and kindScore
 
 	// kindScore; see indexer.Read.
@@ -82,6 +84,9 @@ type readRequest struct {
 }
 
 const requestHead = 7 * 8
+
+// flagUncounted may be set in a request of any kind.
+const flagUncounted = 1 << 15
 
 // appendRequest appends the encoding of q.
 func appendRequest(b []byte, q *readRequest) []byte {
@@ -99,6 +104,9 @@ func appendRequest(b []byte, q *readRequest) []byte {
 	if q.kind == kindScore {
 		flags = q.scoreFlags()
 		anchor = uint64(q.traits.Chunk) | uint64(q.traits.MinLoad)<<32
+	}
+	if q.uncounted {
+		flags |= flagUncounted
 	}
 	b = appendWords(b,
 		wireVersion|uint64(q.kind)<<8|uint64(flags)<<16|uint64(q.query.Group)<<32,
@@ -138,6 +146,8 @@ func decodeRequest(b []byte, q *readRequest) error {
 	q.traits = indexer.Traits{}
 	q.details = 0
 	flags := uint16(head >> 16)
+	q.uncounted = flags&flagUncounted != 0
+	flags &^= flagUncounted
 	known := flags == 0
 	if q.kind == kindScore {
 		known = q.decodeScore(flags)

@@ -31,6 +31,7 @@ const (
 	// Protocol14 adds the fields of a registration that describe or name a pool.
 	Protocol14 = 14
 	// Protocol15 closes the cluster: members that have a key no longer accept peers or clients without credentials.
+	// It also adds the flag of reads that are not counted.
 	Protocol15 = 15
 	// LatestProtocol is the highest version that this build can apply.
 	LatestProtocol = Protocol15
