@@ -102,6 +102,20 @@ paths:
         "400": {$ref: "#/components/responses/Error"}
         "404": {$ref: "#/components/responses/Error"}
         default: {$ref: "#/components/responses/Error"}
+  /explore:
+    post:
+      operationId: explore
+      summary: Score and explain a prompt in any form that kvcluster query reads, without counting it as traffic
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/ExploreRequest"}}}
+      responses:
+        "200":
+          description: The scores, and the explanation if requested
+          content: {application/json: {schema: {$ref: "#/components/schemas/Exploration"}}}
+        "400": {$ref: "#/components/responses/Error"}
+        "404": {$ref: "#/components/responses/Error"}
+        default: {$ref: "#/components/responses/Error"}
   /register:
     post:
       operationId: register
@@ -468,6 +482,38 @@ components:
         top_k: {type: integer, minimum: 1, nullable: true, description: Return only the best ranks}
         candidates: {type: array, nullable: true, items: {$ref: "#/components/schemas/ID"}, description: Score only these workers}
         prefixes: {type: boolean, nullable: true, description: Add the prefixes of each rank}
+    ExploreRequest:
+      type: object
+      description: These fields override those of a request body in prompt.
+      required: [prompt]
+      properties:
+        prompt: {type: string, description: "A list of numbers, a /query or /query_by_hash body, or a /tokenize response"}
+        hashes: {type: boolean, description: A list has local block hashes}
+        model_name: {type: string, description: "Default: that of instance_id, or the best match among up to 64 models and routing groups"}
+        routing_group: {type: string}
+        lora_name: {type: string}
+        cache_salt: {type: string}
+        explain: {type: boolean, description: Explain one rank; instance_id and dp_rank default to the best match}
+        instance_id: {$ref: "#/components/schemas/ID"}
+        dp_rank: {type: integer, minimum: 0}
+    Exploration:
+      type: object
+      required: [model_name, routing_group, tokens, scores]
+      properties:
+        model_name: {type: string}
+        routing_group: {type: string}
+        searched_groups: {type: integer, description: Present if the node chose the model}
+        tokens: {type: integer, description: The length of the prompt}
+        scores: {$ref: "#/components/schemas/Scores"}
+        explanation: {$ref: "#/components/schemas/Explanation"}
+        explanation_text: {type: string}
+        unexplained:
+          type: object
+          description: The error with which /explain would have responded
+          required: [status, error]
+          properties:
+            status: {type: integer}
+            error: {type: string}
     ExplainRequest:
       type: object
       description: Send either tokens or hashes.

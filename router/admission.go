@@ -81,7 +81,11 @@ func (c *call) enterGate(timeout time.Duration) (err error) {
 	if c.body != nil {
 		size = len(c.body.raw)
 	}
-	c.ticket, err = c.router.gate.Enter(c.r.Context(), timeout, size)
+	if c.route.explains {
+		c.ticket, err = c.router.gate.EnterUncounted(c.r.Context(), timeout, size)
+	} else {
+		c.ticket, err = c.router.gate.Enter(c.r.Context(), timeout, size)
+	}
 	switch err {
 	case nil:
 		return nil

@@ -42,40 +42,22 @@ const maxExplained = 1 << 16
 
 // explain responds to a parsed request.
 func (c *call) explain() error {
-	r := c.router
 	prompt, err := c.req.ExplainedPrompt()
 	if err != nil {
 		return err
 	}
-	view := r.cluster.View()
+	view := c.router.cluster.View()
 	g, ok := view.Group(c.req.Group())
 	if !ok {
 		return c.catalogError(noIndexer(c.req.Group()))
 	}
-	instance := c.req.Instance
-	rank, err := findRank(view, g, c.req)
-	if err != nil {
-		return c.catalogError(err)
+	var number *uint32
+	if rank, named := c.req.Rank(); named {
+		number = &rank
 	}
-	n := prompt.Blocks(g.BlockSize)
-	if n > maxExplained {
-		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("the prompt has %d blocks, at most %d can be explained", n, maxExplained)}
-	}
-	if refusal := c.admit(&c.output, dumps, int64(n)*explainedBlockBytes, r.cfg.QueueTimeout); refusal != nil {
-		return refusal
-	}
-	if err := c.beginSearch(g, &request.Limits{Restricted: true, Candidates: []string{instance}}); err != nil {
-		return err
-	}
-	node := explain.Node{View: r.cluster.View, Stream: func() explain.Stream { return r.explainStream(instance, rank.Rank) }}
-	e := explain.Explain(c.search, node, explain.Subject{Group: g, Instance: instance, Rank: rank, Prompt: prompt})
-	e.Doubts = r.doubtsOf(g, &rank)
-	e.Completeness, err = c.endSearch(false, true)
+	e, err := c.explainRank(view, g, prompt, c.req.Instance, number)
 	if err != nil {
 		return err
-	}
-	if m := &e.Completeness; m.Partial && g.Joining(rank.Slot) {
-		m.Missing = append(m.Missing, fmt.Sprintf("instance %s rank %d: %s", instance, rank.Rank, score.JoiningText))
 	}
 	if wantsText(c.r) {
 		c.out = e.AppendText(c.out[:0])
@@ -83,6 +65,36 @@ func (c *call) explain() error {
 		return nil
 	}
 	return c.respond(http.StatusOK, e.Response())
+}
+
+// explainRank explains a worker's rank, or its first one if number is nil. The call must not have a searcher yet.
+func (c *call) explainRank(view *catalog.View, g *catalog.Group, prompt request.Prompt, instance string, number *uint32) (*explain.Explanation, error) {
+	r := c.router
+	rank, err := findRank(view, g, instance, number)
+	if err != nil {
+		return nil, c.catalogError(err)
+	}
+	n := prompt.Blocks(g.BlockSize)
+	if n > maxExplained {
+		return nil, badRequest(fmt.Errorf("the prompt has %d blocks, at most %d can be explained", n, maxExplained))
+	}
+	if refusal := c.admit(&c.output, dumps, int64(n)*explainedBlockBytes, r.cfg.QueueTimeout); refusal != nil {
+		return nil, refusal
+	}
+	if err := c.beginSearch(g, &request.Limits{Restricted: true, Candidates: []string{instance}}); err != nil {
+		return nil, err
+	}
+	node := explain.Node{View: r.cluster.View, Stream: func() explain.Stream { return r.explainStream(instance, rank.Rank) }}
+	e := explain.Explain(c.search, node, explain.Subject{Group: g, Instance: instance, Rank: rank, Prompt: prompt})
+	e.Doubts = r.doubtsOf(g, &rank)
+	e.Completeness, err = c.endSearch(false, true)
+	if err != nil {
+		return nil, err
+	}
+	if m := &e.Completeness; m.Partial && g.Joining(rank.Slot) {
+		m.Missing = append(m.Missing, fmt.Sprintf("instance %s rank %d: %s", instance, rank.Rank, score.JoiningText))
+	}
+	return e, nil
 }
 
 func (r *Router) explainStream(instance string, rank uint32) explain.Stream {
@@ -106,25 +118,24 @@ func (r *Router) explainStream(instance string, rank uint32) explain.Stream {
 	}
 }
 
-// findRank returns the requested rank, or the worker's first rank if the request names none.
-func findRank(view *catalog.View, g *catalog.Group, q *request.Request) (catalog.Rank, error) {
+// findRank returns a worker's rank, or its first one if number is nil.
+func findRank(view *catalog.View, g *catalog.Group, instance string, number *uint32) (catalog.Rank, error) {
 	missing := func(format string, args ...any) (catalog.Rank, error) {
 		return catalog.Rank{}, &apiError{status: http.StatusNotFound, text: fmt.Sprintf(format, args...)}
 	}
-	w, known := view.Worker(q.Instance)
-	number, named := q.Rank()
+	w, known := view.Worker(instance)
 	switch {
 	case !known:
-		return missing("instance %s not found", q.Instance)
+		return missing("instance %s not found", instance)
 	case w.Group.ID != g.ID:
 		return missing("instance %s not found in model=%s routing_group=%s: it is registered for model=%s routing_group=%s",
-			q.Instance, g.Key.Model, g.Key.RoutingGroup, w.Group.Key.Model, w.Group.Key.RoutingGroup)
-	case !named:
+			instance, g.Key.Model, g.Key.RoutingGroup, w.Group.Key.Model, w.Group.Key.RoutingGroup)
+	case number == nil:
 		return w.Ranks[0], nil
 	}
-	i := slices.IndexFunc(w.Ranks, func(x catalog.Rank) bool { return x.Rank == number })
+	i := slices.IndexFunc(w.Ranks, func(x catalog.Rank) bool { return x.Rank == *number })
 	if i < 0 {
-		return missing("instance %s dp_rank %d not found", q.Instance, number)
+		return missing("instance %s dp_rank %d not found", instance, *number)
 	}
 	return w.Ranks[i], nil
 }

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"strconv"
 
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/internal/request"
 	"github.com/kvcluster/kvcluster/router/internal/score"
@@ -24,7 +25,11 @@ func (c *call) beginSearch(g *catalog.Group, l *request.Limits) error {
 			backlogs = append(backlogs, b.Backlog)
 		}
 	}
-	c.search.Begin(c.r.Context(), backlogs, c.router.cluster.EventsLost(g.ID), c.router.uncommittedDoubts())
+	ctx := c.r.Context()
+	if c.route.explains {
+		ctx = indexer.WithUncounted(ctx)
+	}
+	c.search.Begin(ctx, backlogs, c.router.cluster.EventsLost(g.ID), c.router.uncommittedDoubts())
 	return nil
 }
 
@@ -80,11 +85,16 @@ func (r indexReader) Marks() (score.Marks, error) {
 // hinted means that the response uses unconfirmed blocks of a peer's dump, and withText that it names what it lacks.
 func (c *call) endSearch(hinted, withText bool) (score.Marks, error) {
 	m, err := c.search.End(withText)
-	if err != nil {
+	switch {
+	case c.route.explains:
+	case err != nil:
 		c.router.metrics.CountRefusal()
+	default:
+		c.router.metrics.CountResponse(m.Partial, m.Stale)
+	}
+	if err != nil {
 		return m, err
 	}
-	c.router.metrics.CountResponse(m.Partial, m.Stale)
 	m.Stale = m.Stale || hinted // not in the metric, whose alert means an outdated shard map
 	c.announce(m)
 	return m, nil

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"reflect"
@@ -40,6 +41,7 @@ func TestOpenAPIListsEveryResponseField(t *testing.T) {
 		"Status": api.Status{}, "Starting": api.Starting{}, "Readiness": api.Readiness{}, "Worker": api.Worker{}, "Member": api.Member{},
 		"Shards": api.Shards{}, "Snapshot": api.Snapshot{}, "Explanation": api.Explanation{}, "Scores": scores{}, "Drain": api.Drain{},
 		"Routing": api.Routing{}, "RouterReport": api.RouterReport{}, "WorkerChanges": api.WorkerChanges{},
+		"ExploreRequest": api.ExploreRequest{}, "Exploration": api.Exploration{},
 	} {
 		compareWithSchema(t, name, reflect.TypeOf(value), specOf(t).Components.Schemas[name].Value)
 	}
@@ -63,7 +65,7 @@ func compareWithSchema(t *testing.T, path string, typ reflect.Type, schema *open
 		want = openapi3.TypeObject
 	}
 	switch {
-	case typ == reflect.TypeFor[api.ID]():
+	case typ == reflect.TypeFor[api.ID](), typ == reflect.TypeFor[json.RawMessage]():
 	case !schema.Type.Is(want):
 		t.Errorf("%s is of type %s, but openapi.yaml has %v", path, want, schema.Type)
 	case typ.Kind() == reflect.Slice:

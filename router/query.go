@@ -67,7 +67,9 @@ func (c *call) score(g *catalog.Group, q *request.Query) (found *score.Result, e
 		return nil, err
 	}
 	found = c.search.Search(g, q, dialect.Details(c.req.Dialect, q), hints)
-	c.countMatch(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()))
+	if !c.route.explains {
+		c.countMatch(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()))
+	}
 	asText := !dialect.Compact(c.req.Dialect, c.r.Header)
 	found.Completeness, err = c.endSearch(found.Hinted, asText)
 	// Text for all workers of a large fleet costs several times their scores.

@@ -188,7 +188,7 @@ func TestIncompleteInEveryDialect(t *testing.T) {
 		t.Errorf("header %q", h)
 	}
 	body := f.get("/metrics").body
-	for completeness, want := range map[string]string{"complete": "0", "partial": "2", "stale": "0", "partial_stale": "6", "refused": "0"} {
+	for completeness, want := range map[string]string{"complete": "0", "partial": "2", "stale": "0", "partial_stale": "4", "refused": "0"} {
 		if got := series(body, `kvcluster_answers_total{completeness="`+completeness+`"}`); got != want {
 			t.Errorf("%s: %q, want %s", completeness, got, want)
 		}
@@ -216,7 +216,7 @@ func TestRefusedStaleReads(t *testing.T) {
 	for _, body := range []string{`{"token_ids":[1,2,3,4],"model":"m"}`, `{"token_ids":[1,2,3,4],"model":"m","block_size":4}`} {
 		f.post("/query", body).want(t, 503, `{"error":"`+text+`","reason":"`+text+`"}`)
 	}
-	if got := series(f.get("/metrics").body, `kvcluster_answers_total{completeness="refused"}`); got != "5" {
+	if got := series(f.get("/metrics").body, `kvcluster_answers_total{completeness="refused"}`); got != "4" { // without the explanation
 		t.Errorf("%s refused", got)
 	}
 }

@@ -19,6 +19,7 @@ var roles = map[operation]auth.Role{
 	{"POST", "/query_by_hash"}: auth.Query,
 	{"GET", "/explain"}:        auth.Query,
 	{"POST", "/explain"}:       auth.Query,
+	{"POST", "/explore"}:       auth.Query,
 	{"GET", "/workers"}:        auth.Query,
 	{"GET", "/services"}:       auth.Query,
 	{"GET", "/global_view"}:    auth.Query,

@@ -64,6 +64,7 @@ type route struct {
 	stats     metrics.Route
 
 	query          bool // its requests pass the gate before they are parsed
+	explains       bool // its reads of the index are not counted as queries
 	changesWorkers bool // its responses have api.CatalogHeader
 }
 
@@ -127,7 +128,8 @@ func (r *Router) mount() {
 	add(route{path: "/routing/report", post: markStale((*call).report), maxBody: api.MaxReportBody}) // so that a router leaves an isolated node
 	add(route{path: "/query", post: (*call).query, maxBody: MaxQueryBody, query: true})
 	add(route{path: "/query_by_hash", post: (*call).queryByHash, maxBody: MaxQueryBody, query: true})
-	add(route{path: "/explain", get: (*call).explainGet, post: (*call).explainPost, maxBody: MaxQueryBody})
+	add(route{path: "/explain", get: (*call).explainGet, post: (*call).explainPost, maxBody: MaxQueryBody, explains: true})
+	add(route{path: "/explore", post: (*call).explore, maxBody: MaxQueryBody, explains: true, uncounted: true})
 	add(route{path: "/dump", get: markStale((*call).dump)})
 	add(route{path: "/register_peer", post: (*call).registerPeer})
 	add(route{path: "/deregister_peer", post: (*call).deregisterPeer})

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"os"
@@ -22,51 +21,12 @@ func inputFile(t *testing.T, text string) string {
 	return path
 }
 
-func TestInputPrompts(t *testing.T) {
-	const plain = `{"model_name":"m","token_ids":[1,20]}`
-	for text, want := range map[string]string{
-		"\ufeff[1, 20]\r\n":            plain,
-		"\xff\xfe1\x00,\x002\x000\x00": plain,
-		"[[1.0, 2e1]]":                 plain,
-		`{"count":2,"max_model_len":9,"tokens":[1,20],"token_strs":null}`: plain,
-		`"01";"20"`: plain,
-		`{"model_name":"other","token_ids":[1.0,20]}`:                    plain,
-		`{"model":"x","tenant_id":"g","cache_salt":"s","token_ids":[1]}`: `{"cache_salt":"s","model_name":"m","routing_group":"g","token_ids":[1]}`,
-		`{"block_hashes":[18446744073709551615,-1]}`:                     `"block_hashes":[18446744073709551615,-1]`,
-		`{"block_hashes":[1.8e19]}`:                                      "was rounded",
-		"[[1],[2]]":                                                      "more than one prompt",
-		"[1]\n[2]":                                                       "more than one prompt",
-		plain + "\n" + plain:                                             "more than one prompt",
-		"1,,2":                                                           "empty entry",
-		`"12,345"`:                                                       "not a whole number",
-		"[1, 2":                                                          "truncated",
-		"1.5":                                                            "not a whole number",
-		`{"prompt":"hello"}`:                                             "no token_ids",
-	} {
-		p, err := (&queryCmd{Model: "m", File: inputFile(t, text)}).prompt()
-		got, _ := json.Marshal(p.body)
-		if err != nil {
-			got = []byte(err.Error())
-		}
-		if !strings.Contains(string(got), want) {
-			t.Errorf("%q: got %s, want %s", text, got, want)
-		}
-	}
-}
-
 func FuzzInput(f *testing.F) {
-	for _, seed := range []string{"[1,2.0]", `{"model":"m","token_ids":[1]}`, "1.5G"} {
-		f.Add([]byte(seed), false)
-	}
-	f.Fuzz(func(t *testing.T, raw []byte, hashes bool) {
-		if size, _ := parseSize(string(raw)); size > 1<<63 {
+	f.Add([]byte("1.5G"))
+	f.Add([]byte("\xff\xfe1\x00"))
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		if size, _ := parseSize(decodeText(raw)); size > 1<<63 {
 			t.Errorf("size %d", size)
-		}
-		if p, err := parsePrompt(decodeText(raw), hashes); err == nil {
-			body, _ := json.Marshal(p.body)
-			if again, err := parsePrompt(string(body), false); err != nil || again.length != p.length || again.hashes != p.hashes {
-				t.Errorf("%s does not round-trip: %v", body, err)
-			}
 		}
 	})
 }

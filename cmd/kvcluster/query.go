@@ -1,39 +1,42 @@
 package main
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"maps"
+	"net/http"
 	"slices"
 	"strings"
 	"text/tabwriter"
 
+	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 
 type queryCmd struct {
 	serverFlags
-	Model    string `help:"Model name. Required unless --file contains it." short:"m"`
-	Group    string `help:"Routing group. Default: the group in --file, or 'default'." short:"g"`
-	Tokens   string `help:"Token ids, separated by commas or spaces." short:"t"`
-	File     string `help:"File with one prompt: a JSON array, a list of token IDs, a /query body or a /tokenize response. Use - for standard input." short:"f"`
-	Hashes   bool   `help:"The numbers are local block hashes, not token ids."`
-	Lora     string `help:"LoRA adapter of the request."`
-	Salt     string `help:"Cache salt of the request."`
-	Explain  bool   `help:"Explain one worker's score block by block."`
-	Instance string `help:"With --explain: the worker." short:"i"`
-	Rank     uint32 `help:"With --explain: its rank." short:"r"`
-	JSON     bool   `help:"Print the response as JSON." name:"json"`
+	Model    string  `help:"Model name. Default: the model in --file, or the one that matches best." short:"m"`
+	Group    string  `help:"Routing group. Default: the group in --file, or 'default'." short:"g"`
+	Tokens   string  `help:"Token ids, separated by commas or spaces." short:"t"`
+	File     string  `help:"File with one prompt: a JSON array, a list of token IDs, a /query body or a /tokenize response. Use - for standard input." short:"f"`
+	Hashes   bool    `help:"The numbers are local block hashes, not token ids."`
+	Lora     string  `help:"LoRA adapter of the request."`
+	Salt     string  `help:"Cache salt of the request."`
+	Explain  bool    `help:"Explain one worker's score block by block."`
+	Instance string  `help:"With --explain: the worker. Default: the best match." short:"i"`
+	Rank     *uint32 `help:"With --explain: its rank. Default: the best match." short:"r"`
+	JSON     bool    `help:"Print the response as JSON." name:"json"`
 }
 
 // Help shows the ways to give a prompt.
 func (queryCmd) Help() string {
 	return `Scores count leading tokens, in whole blocks. GPU is the prefix in device memory. +CPU and
 +DISK extend it through host memory and disk. LONGEST is the worker's best score.
-Flags override the fields of a /query body given with --file.
+Flags override the fields of a /query body given with --file. The node reads the prompt as it does
+for the dashboard's explorer, and does not count it as traffic.
 
 Examples:
   kvcluster query --model llama-3 --tokens 1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16
@@ -47,114 +50,104 @@ func (c *queryCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	p, err := c.prompt()
+	asked, err := c.request()
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
-	body, path := p.body, "/query"
-	if p.hashes {
-		path = "/query_by_hash"
+	var found api.Exploration
+	if err := cl.Post(a.ctx, "/explore", asked, &found); err != nil {
+		return fmt.Errorf("query: %w", nameOldNode(a, cl, err))
 	}
-	if c.Explain {
-		return c.explain(a, cl, body)
+	if found.Searched > 0 {
+		fmt.Fprintf(a.stderr, "no model was named; showing model %s, routing group %s (%d searched)\n",
+			client.Printable(found.Model), client.Printable(found.Group), found.Searched)
 	}
-	if c.Instance != "" {
-		return fmt.Errorf("%w: --instance requires --explain", errUsage)
-	}
-	var raw json.RawMessage
-	if err := cl.Post(a.ctx, path, body, &raw); err != nil {
-		if errors.Is(err, client.ErrNotFound) {
-			err = fmt.Errorf("%w; %s", err, registeredModels(a, cl))
-		}
-		return fmt.Errorf("query: %w", err)
-	}
-	if c.JSON {
-		_, err = a.stdout.Write(append(raw, '\n'))
-		return err
-	}
-	var ans api.Scores
-	if err := json.Unmarshal(raw, &ans); err != nil {
-		return fmt.Errorf("unexpected response from %s: %w", path, err)
-	}
-	return printScores(a.stdout, ans, p.length)
+	return c.print(a.stdout, &found)
 }
 
-// registeredModels returns a hint that lists the models with workers.
-func registeredModels(a *app, cl *client.Client) string {
-	var ws []workerEntry
-	if err := cl.Get(a.ctx, "/workers", nil, &ws); err != nil {
-		return "see kvcluster workers"
-	}
-	models := map[string]bool{}
-	for _, w := range ws {
-		name := w.Model
-		if w.Group != "default" {
-			name += " --group " + w.Group
-		}
-		models[client.Printable(name)] = true
-	}
-	if len(models) == 0 {
-		return "no workers are registered"
-	}
-	names := slices.Sorted(maps.Keys(models))
-	if more := len(names) - maxMissing; more > 0 {
-		names = append(names[:maxMissing], fmt.Sprintf("and %d more", more))
-	}
-	return "registered models: " + strings.Join(names, ", ")
-}
-
-func (c *queryCmd) explain(a *app, cl *client.Client, body map[string]any) error {
-	if c.Instance == "" {
-		return fmt.Errorf("%w: --explain needs --instance", errUsage)
-	}
-	body["instance_id"], body["dp_rank"] = instanceID(c.Instance), c.Rank
-	accept := "text/plain"
-	if c.JSON {
-		accept = "application/json"
-	}
-	var raw []byte
-	if err := cl.PostAccept(a.ctx, "/explain", accept, body, &raw); err != nil {
-		return fmt.Errorf("explain: %w", err)
-	}
-	text := strings.TrimRight(string(raw), "\n")
-	if !c.JSON {
-		text = client.PrintableLines(text)
-	}
-	_, err := fmt.Fprintln(a.stdout, text)
-	return err
-}
-
-// prompt builds the request. Flags override the fields of a body in --file.
-func (c *queryCmd) prompt() (prompt, error) {
+// request leaves the prompt's text to the node, which has the only parser.
+func (c *queryCmd) request() (*api.ExploreRequest, error) {
 	if (c.Tokens == "") == (c.File == "") {
-		return prompt{}, errors.New("give the prompt with either --tokens or --file")
+		return nil, errors.New("give the prompt with either --tokens or --file")
+	}
+	if c.Instance != "" && !c.Explain {
+		return nil, errors.New("--instance requires --explain")
 	}
 	raw := []byte(c.Tokens)
 	if c.File != "" {
 		var err error
 		if raw, err = readLimited(c.File, maxPromptMiB); err != nil {
-			return prompt{}, err
+			return nil, err
 		}
 	}
-	p, err := parsePrompt(decodeText(raw), c.Hashes)
-	if err != nil {
-		return p, err
+	text := decodeText(raw)
+	var compact bytes.Buffer
+	if len(text) > router.MaxQueryBody/2 && json.Compact(&compact, []byte(text)) == nil { // indentation must not exceed the limit
+		text = compact.String()
 	}
-	for field, value := range map[string]string{"model_name": c.Model, "routing_group": c.Group, "lora_name": c.Lora} {
-		if value != "" {
-			p.body[field] = value
-		}
+	if len(text) > router.MaxQueryBody {
+		return nil, fmt.Errorf("the prompt exceeds the request size limit of %d MiB; shorten it", router.MaxQueryBody>>20)
 	}
-	if c.Salt != "" && !p.hashes { // hashes already include the salt
-		p.body["cache_salt"] = c.Salt
-	}
-	if p.body["model_name"] == nil {
-		return p, errors.New("missing model name: set --model")
-	}
-	return p, nil
+	return &api.ExploreRequest{
+		Prompt:   text,
+		Hashes:   c.Hashes,
+		Model:    c.Model,
+		Group:    c.Group,
+		Lora:     c.Lora,
+		Salt:     c.Salt,
+		Explain:  c.Explain,
+		Instance: api.ID(c.Instance),
+		Rank:     c.Rank,
+	}, nil
 }
 
-// maxMissing is the number of missing parts or models that text output lists.
+// nameOldNode replaces the error of a node that lacks the route. Any other 404 of a node has its own text.
+func nameOldNode(a *app, cl *client.Client, err error) error {
+	refusal, ok := errors.AsType[*client.Error](err)
+	if !ok || !strings.HasPrefix(refusal.Text, http.StatusText(http.StatusNotFound)) {
+		return err
+	}
+	var status api.Status
+	if cl.Get(a.ctx, "/status", nil, &status) != nil || status.Node == "" {
+		return err
+	}
+	return fmt.Errorf("node %s runs %s, but this command needs 1.2 or later; give --server an upgraded node, or use that node's own kvcluster binary",
+		client.Printable(status.Node), client.Printable(status.Version))
+}
+
+// print writes the explanation if there is one, and otherwise the scores.
+func (c *queryCmd) print(w io.Writer, found *api.Exploration) error {
+	switch {
+	case found.Unexplained != nil:
+		return unexplainedError(found.Unexplained)
+	case found.Explanation != nil && c.JSON:
+		return json.NewEncoder(w).Encode(found.Explanation)
+	case found.Explanation != nil:
+		_, err := fmt.Fprintln(w, client.PrintableLines(strings.TrimRight(found.ExplanationText, "\n")))
+		return err
+	case c.JSON:
+		_, err := fmt.Fprintf(w, "%s\n", found.Scores)
+		return err
+	}
+	var scores api.Scores
+	if err := json.Unmarshal(found.Scores, &scores); err != nil {
+		return fmt.Errorf("unexpected scores from /explore: %w", err)
+	}
+	return printScores(w, scores, found.Tokens)
+}
+
+func unexplainedError(u *api.Unexplained) error {
+	kind := client.ErrRefused
+	switch u.Status {
+	case http.StatusNotFound:
+		kind = client.ErrNotFound
+	case http.StatusBadRequest:
+		kind = client.ErrBadRequest
+	}
+	return fmt.Errorf("explain: %s (%w)", client.Printable(u.Text), kind)
+}
+
+// maxMissing is the number of missing parts or workers that text output lists.
 const maxMissing = 5
 
 // printMissing lists the first missing parts of a partial response, and counts the others.

@@ -2,10 +2,14 @@ package main
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
+	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
 )
 
 // For a partial response, the output lists the first missing parts with their reasons and counts the others.
@@ -34,5 +38,88 @@ func TestPartialNamesWhatIsMissing(t *testing.T) {
 		if !strings.HasPrefix(lines[0], "PARTIAL") || strings.Count(b.String(), ": taken over") != c.named || strings.TrimSpace(lines[len(lines)-2]) != c.last {
 			t.Errorf("%d missing, want %d named and %q at the end:\n%s", len(c.missing), c.named, c.last, &b)
 		}
+	}
+}
+
+// The command and the request of the dashboard's explorer give the same scores and messages.
+// deploy/browser compares the command with the page itself.
+func TestQueryAgreesWithTheExplorer(t *testing.T) {
+	cleanEnvironment(t)
+	url := serve(t)
+	t.Setenv("KVCLUSTER_SERVER", url)
+	beside(t, "mock", "--workers", "1", "--requests", "2", "--stay", "--quiet", "--model", "m", "--register", url)
+	block := strings.Repeat("0,", 15) + "0" // every prompt of the mock begins so
+	awaitTrue(t, func() string {
+		if _, out, errs := kvcluster(t, "query", "-t", block); !strings.Contains(out, "WORKER") {
+			return "no score: " + out + errs
+		}
+		return ""
+	})
+	explorer, err := client.NewWithOptions(url, client.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer explorer.Close()
+
+	const held, none = `"gpu":16`, `"instances":{}`
+	image := `"multimodal":[{"identifier":"cat","offset":1,"length":4}]`
+	for _, c := range []struct {
+		text string
+		code int
+		want string
+	}{
+		{block, exitOK, held},
+		{"\ufeff[[" + block + ".0]]\r\n", exitOK, held},
+		{`{"count":16,"max_model_len":99,"tokens":[` + block + `],"token_strs":null}`, exitOK, held},
+		{`{"model":"m","tenant_id":"default","token_ids":[` + block + `]}`, exitOK, held},
+		{`{"model_name":"m","token_ids":[` + block + `],` + image + `}`, exitOK, none},
+		{`{"block_hashes":[18446744073709551615,-1]}`, exitOK, none},
+		{"[]", exitOK, none},
+		{"\n", exitUsage, "the prompt is empty"},
+		{"{", exitUsage, "invalid JSON"},
+		{"1,two", exitUsage, `"two"`},
+		{"1,,2", exitUsage, "empty entry"},
+		{"99999999999", exitUsage, "not a token ID"},
+		{`{"model_name":"other","token_ids":[1]}`, exitNotFound, "registered models: m"},
+	} {
+		var found api.Exploration
+		err := explorer.Post(t.Context(), "/explore", api.ExploreRequest{Prompt: c.text, Explain: true}, &found)
+		code, got, errs := kvcluster(t, "query", "--json", "-f", inputFile(t, c.text))
+		shown := string(found.Scores)
+		if err != nil {
+			shown, got = err.Error(), errs
+		}
+		if code != c.code || !strings.Contains(shown, c.want) || !strings.HasSuffix(got, shown+"\n") {
+			t.Errorf("%q: exit code %d and %q, the explorer has %q; want %d and %q", c.text, code, got, shown, c.code, c.want)
+		}
+	}
+
+	for name, text := range map[string]string{
+		"UTF-16":                 "\xff\xfe" + strings.Repeat("0\x00 \x00", 16),
+		"a model that -m names":  `{"model_name":"other","token_ids":[` + block + `]}`,
+		"indented beyond a body": "[" + strings.Repeat(" ", router.MaxQueryBody) + block + "]",
+	} {
+		if out := ok(t, "query", "--json", "-m", "m", "-f", inputFile(t, text)); !strings.Contains(out, held) {
+			t.Errorf("%s: %s", name, out)
+		}
+	}
+	if _, out, errs := kvcluster(t, "query", "-t", block, "--explain"); !strings.HasPrefix(out, "worker 1 rank 0, model m") || !strings.Contains(errs, "showing model m") {
+		t.Errorf("the best match: %s%s", out, errs)
+	}
+}
+
+func TestQueryNamesANodeThatIsTooOld(t *testing.T) {
+	cleanEnvironment(t)
+	old := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/status" {
+			w.WriteHeader(http.StatusNotFound)
+			return
+		}
+		fmt.Fprint(w, `{"node":"n1","version":"1.1.0"}`)
+	}))
+	defer old.Close()
+	code, _, errs := kvcluster(t, "query", "-s", old.URL, "-m", "m", "-t", "1")
+	if code != exitFailed || !strings.Contains(errs, "node n1 runs 1.1.0, but this command needs 1.2 or later; give --server an upgraded node") {
+		t.Errorf("exit code %d: %s", code, errs)
 	}
 }

@@ -185,7 +185,7 @@ func TestRoundTrip(t *testing.T) {
 		t.Errorf("unregistered twice: exit code %d, %q", code, errs)
 	}
 	code, _, errs = kvcluster(t, "query", "--model", "nobody", "--tokens", "1 2 3")
-	if code != exitNotFound || !strings.Contains(errs, "no indexer for model=nobody") || !strings.Contains(errs, "registered models: trip\n") {
+	if code != exitNotFound || !strings.Contains(errs, "no indexer for model=nobody") || !strings.Contains(errs, "registered models: trip (HTTP 404)\n") {
 		t.Errorf("query of an unknown model: exit code %d, %q", code, errs)
 	}
 }

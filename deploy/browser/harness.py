@@ -10,8 +10,14 @@ from pathlib import Path
 from local_cluster import Cluster
 from playwright.sync_api import Page, Route, expect, sync_playwright
 
-WIDTHS = (1280, 820, 390)
+WIDTHS = (1280, 1024, 820, 390)
 HTML = '<img src=x onerror="document.title=1"><b>'
+# The cells of visible tables that have text, but are hidden or lack their column's name.
+HIDDEN_CELLS = """[...document.querySelectorAll('td')].filter(td => td.textContent && td.closest('table').checkVisibility()).filter(td => {
+    const name = td.closest('table').querySelectorAll('th')[td.cellIndex]?.textContent;
+    const labeled = getComputedStyle(td).display === 'table-cell' || getComputedStyle(td, '::before').content === JSON.stringify(name);
+    return !td.checkVisibility() || !labeled;
+}).map(td => td.textContent.slice(0, 40))"""
 
 parser = argparse.ArgumentParser(description="Tests /ui in headless Chromium. Other arguments, such as -k NAME, go to unittest.")
 parser.add_argument("binary")
@@ -37,16 +43,17 @@ class BrowserTest(unittest.TestCase):
         if not ok:
             self.errors.append(error)
 
-    def open(self, url: str, fragment: str = "") -> Page:
+    def open(self, url: str, fragment: str = "", width: int = WIDTHS[0]) -> Page:
         """Opens the dashboard. Script errors, policy violations and other origins fail the test."""
-        page = self.browser.new_page(viewport={"width": WIDTHS[0], "height": 900})
+        page = self.browser.new_page(viewport={"width": width, "height": 900})
         page.on("pageerror", lambda error: self.errors.append(str(error)))
         page.on("console", lambda m: self.check("Security Policy" not in m.text, m.text))
         page.on("request", lambda r: self.check(r.url.startswith(url + "/"), f"request to {r.url}"))
-        page.on("request", lambda r: self.check(r.method == "GET" or r.url in (f"{url}/query", f"{url}/explain"), r.url))
+        page.on("request", lambda r: self.check(r.method == "GET" or r.url == f"{url}/explore", r.url))
         for pattern, handler in self.stubs.items():
             page.route(url + pattern, handler)
         page.goto(url + "/ui/" + fragment)
+        self.assertEqual(self.errors, [], "while the page loaded")
         return page
 
     def check_layout(self, page: Page, name: str) -> None:
@@ -56,6 +63,7 @@ class BrowserTest(unittest.TestCase):
                 "[...document.querySelectorAll('html, section, .scroll')].filter(e => e.scrollWidth > e.clientWidth + 1).map(e => e.outerHTML.slice(0, 80))"
             )
             self.assertEqual(overflowing, [], f"at {width} pixels")
+            self.assertEqual(page.evaluate(HIDDEN_CELLS), [], f"at {width} pixels")
             self.screenshot(page, f"{name}-{width}", full_page=True)
 
     def screenshot(self, page: Page, name: str, full_page: bool) -> None:

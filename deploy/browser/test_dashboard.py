@@ -3,6 +3,7 @@
 import html
 import json
 import re
+import signal
 import socket
 import subprocess
 import time
@@ -33,18 +34,32 @@ class DashboardTest(BrowserTest):
         tokens = self.cluster.directory / "query.token"
         tokens.write_text("a-token-for-the-dashboard\n")
         page = self.open(self.cluster.start("guarded", "--query-token-file", str(tokens), member=False))
-        for token in ("an-unknown-token-of-some-length", " a-token-for-the-dashboard "):
-            expect(page.locator("#problems")).to_contain_text("requires a valid token")
+        for message, token in [("requires a valid token", "an-unknown-token-of-some-length"), ("That token was refused", " a-token-for-the-dashboard ")]:
+            expect(page.locator("#problems")).to_contain_text(message)
+            expect(page.get_by_label("Bearer token")).to_be_focused()
             self.check_layout(page, "sign-in")
             page.get_by_label("Bearer token").fill(token)
             with page.expect_response(lambda r: "authorization" in r.request.headers):
                 page.get_by_role("button", name="Sign in").click()
         expect(page.locator("#sign-in")).to_be_hidden()
+        expect(page.locator("main")).to_be_focused()
         page.reload()
         expect(page.locator("#identity")).to_contain_text("guarded")
         page.get_by_role("link", name="Routing", exact=True).click()
-        expect(page.get_by_text("kvcluster proxy --server")).to_be_visible()
+        expect(page.get_by_text("kvcluster proxy --server http://127.0.0.1:")).to_be_visible()
         self.check_layout(page, "routing-empty")
+
+    def test_metrics_link_sends_the_token(self) -> None:
+        tokens = self.cluster.directory / "query.token"
+        tokens.write_text("a-token-for-the-dashboard\n")
+        page = self.open(self.cluster.start("guarded", "--query-token-file", str(tokens), member=False), width=390)
+        page.get_by_label("Bearer token").fill("a-token-for-the-dashboard")
+        page.keyboard.press("Enter")
+        expect(page.locator("#identity")).to_contain_text("guarded")
+        page.get_by_role("link", name="Metrics").click()
+        expect(page.locator("body")).to_contain_text("kvcluster_ready 1")
+        self.assertEqual(page.evaluate("document.documentElement.scrollWidth"), 390)
+        self.screenshot(page, "metrics", full_page=False)
 
     def test_cluster(self) -> None:
         url = self.cluster.start("n1", "--copy-rate", "20K")
@@ -55,7 +70,7 @@ class DashboardTest(BrowserTest):
         expect(page.locator("#nodes tbody tr")).to_have_count(3)
         expect(page.locator("#nodes .usage")).to_contain_text(["loop"] * 3)
         expect(page.locator("#nodes .memory")).to_contain_text(["% of"] * 3)
-        expect(problems).to_have_text("Healthyno problems")
+        expect(problems).to_have_text(re.compile(r"^Healthyno problems(Note.*)?$"))
         expect(page.locator("#moves-section")).to_be_hidden()
         self.cluster.run("mock", "mock", "--register", url, "--model", "demo", "--repeat", "-1", "--speedup", "3", "--quiet")
         expect(page.locator("#workers tbody tr")).to_have_count(8)
@@ -74,10 +89,9 @@ class DashboardTest(BrowserTest):
 
         silent = {"instance_id": "silent", "model_name": "a-first", "block_size": 16, "endpoint": "inproc://silent"}
         call(url + "/register", silent)
-        expect(page.locator("[name=group] option")).to_have_count(2)
-        page.evaluate("document.querySelector('[name=group]').selectedIndex = 0")  # as if it had been preselected
+        expect(page.locator("[name=group] option")).to_have_count(3)
         self.explain(page, json.dumps(PROMPT))
-        expect(page.locator("[name=group]")).to_have_value(re.compile("demo"))
+        expect(page.locator("#explanation")).to_contain_text("Model demo, routing group default (the best of 2)")
         call(url + "/unregister", {"instance_id": "silent", "model_name": "a-first"})
         expect(page.locator("#workers tbody tr")).to_have_count(8)
         result = page.locator("#explanation")
@@ -85,14 +99,6 @@ class DashboardTest(BrowserTest):
         expect(result).to_contain_text("stops at block 1 (token 16)")
         expect(result.locator(".strip div")).to_have_count(2)
         self.check_layout(page, "healthy")
-        for prompt, want in [
-            ("1,,2", 'Token 2 is ""'),
-            ("hello world", "Tokenize the prompt first"),
-            (json.dumps({"model_name": "other", "token_ids": PROMPT}), "HTTP 404"),
-            ("7 " * 16, "No worker holds the first block"),
-        ]:
-            self.explain(page, prompt)
-            expect(result).to_contain_text(want)
 
         def keep_querying_for_screenshot() -> None:
             end = time.monotonic() + (25 if options.screenshots else 0)
@@ -120,7 +126,53 @@ class DashboardTest(BrowserTest):
         expect(page.locator("#moves-section")).to_be_visible()
         self.check_layout(page, "moving")
         self.cluster.kill("n1")
-        expect(problems).to_contain_text("cannot reach this node")
+        expect(problems).to_contain_text("cannot reach node n1")
+
+    def test_node_of_the_page_fails(self) -> None:
+        urls = {name: self.cluster.start(name) for name in ("north", "south", "west")}
+        wait_for("three voters", lambda: sum(m["role"] in ("leader", "voter") for m in call(urls["north"] + "/members")) == 3)
+        pages = [self.open(urls["north"], fragment) for fragment in ("", "#routing")]
+        page = pages[0]
+        problems = page.locator("#problems")
+        expect(page.locator("#totals")).to_contain_text("3 of 3")
+        with self.subTest("one machine"):
+            expect(problems).to_contain_text("this machine: all nodes run on it")
+        expect(pages[1].locator("#routing-empty")).to_be_visible()
+
+        with self.subTest("frozen"):
+            self.cluster.processes["north"].send_signal(signal.SIGSTOP)
+            expect(problems).to_contain_text("cannot reach node north: it does not respond", timeout=8000)
+        self.cluster.processes["north"].send_signal(signal.SIGCONT)
+        expect(problems).to_contain_text("Healthy")
+        expect(pages[1].locator("#problems")).to_contain_text("Healthy")
+
+        self.cluster.kill("north")
+        with self.subTest("killed"):
+            for each in pages:
+                expect(each.locator("#problems")).to_contain_text(re.compile("cannot reach node north: the connection failed.*kvcluster remove north"))
+                expect(each.locator("#other-members a")).to_have_text(["south", "west"])
+            expect(page.locator("#totals")).not_to_contain_text("3 of 3")
+            expect(page.get_by_role("link", name="south")).to_have_attribute("href", urls["south"] + "/ui")
+            self.explain(page, "1")
+            expect(page.locator("#explanation")).to_have_text("cannot reach node north: the connection failed")
+            self.check_layout(page, "killed")
+        with self.subTest("remedy"):
+            expect(self.open(urls["south"]).locator("#problems")).to_contain_text("north is dead: restart it, or run kvcluster remove north")
+
+    def test_failures_in_front_of_the_node(self) -> None:
+        page = self.open(self.cluster.start("solo", member=False))
+        problems = page.locator("#problems")
+        expect(problems).to_contain_text("Healthy")
+        for route, status, body, want in [
+            ("status*", 502, HTML, "cannot reach node solo: a gateway responds with HTTP 502; retrying. If it has stopped or hangs, restart it."),
+            ("workers", 200, HTML, "the response to /workers is not JSON"),
+            ("shards", 503, json.dumps({"error": HTML}), HTML),
+        ]:
+            page.route(f"**/{route}", lambda r, _, status=status, body=body: r.fulfill(status=status, body=body, content_type="text/html"))
+            expect(problems).to_contain_text(want)
+            page.unroute(f"**/{route}")
+        expect(page.locator("main img, main b")).to_have_count(0)
+        expect(problems).to_contain_text("Healthy")
 
     def test_many_workers_and_html_in_names(self) -> None:
         url = self.cluster.start("solo", member=False)
@@ -158,7 +210,7 @@ class DashboardTest(BrowserTest):
         self.cluster.start("n2")
         self.cluster.start("n3")
         page = self.open(url)
-        expect(page.locator("#problems")).to_have_text("Healthyno problems")
+        expect(page.locator("#problems")).to_have_text(re.compile(r"^Healthyno problems(Note.*)?$"))
         self.cluster.run("mock", "mock", "--register", url, "--requests", "20", "--stay", "--quiet")
         expect(page.locator("#totals")).to_contain_text("8 of 8")
         self.cluster.kill("n2")
@@ -179,6 +231,39 @@ class DashboardTest(BrowserTest):
         page = self.open(url)
         expect(page.locator("#workers td:last-child")).to_contain_text(["127.0.0.1", "like worker a", "like worker a"])
         self.check_layout(page, "remarks")
+
+    def test_figures_doubts_rates_and_focus_in_the_worker_table(self) -> None:
+        doubt = {"reason": "events_lost", "too_low": True, "text": "events were lost, so the blocks of this rank were cleared"}
+        listener = {"status": "active", "endpoint": "tcp://127.0.0.1:1", "events": 5000, "held": {}, "doubts": [doubt]}
+        warnings = [f"{n} blocks were dropped to stay within the memory budget" for n in (7, 7, 9000)]
+        workers = [
+            {"instance_id": i, "model_name": "m", "routing_group": "default", "listeners": {"0": listener | {"warnings": [warning]}}}
+            for i, warning in enumerate(warnings, 1)
+        ]
+        self.stubs = {"/workers": lambda route: route.fulfill(json=workers)}
+        url = self.cluster.start("solo", member=False)
+        page = self.open(url, "#routing")
+        page.evaluate("""() => {
+            const totals = document.querySelector("#totals");
+            new MutationObserver(() => (window.firstTotals ??= totals.textContent)).observe(totals, { childList: true });
+        }""")
+        page.get_by_role("link", name="Overview").click()
+        remarks = page.locator("#workers td:last-child")
+        expect(remarks).to_have_count(3)
+        with self.subTest("first rate"):
+            self.assertIn("Events per second–", page.evaluate("firstTotals"))
+            expect(page.locator("#totals")).to_contain_text("Events per second0")
+        with self.subTest("figures"):
+            expect(remarks).to_contain_text(["7 blocks", "like worker 1", "9000 blocks"])
+        with self.subTest("doubts"):
+            expect(remarks).to_contain_text(["score may be too low (events_lost)"] * 3)
+        self.check_layout(page, "doubts")
+        with self.subTest("focus"):
+            button = page.locator("#workers").get_by_role("button", name="3", exact=True)
+            button.focus()
+            del workers[0]
+            expect(remarks).to_have_count(2)
+            expect(button).to_be_focused()
 
     def test_starting_node(self) -> None:
         absent = self.cluster.addresses.pop()

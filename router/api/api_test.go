@@ -37,7 +37,7 @@ this node's shard map may be outdated: responses are stale until it reaches a le
 1 worker with no publisher: start the engine, or unregister it
 1 worker missing the start of cached prompts: scores are too low
 1 worker not indexed: the registered block size is wrong; register again
-n3 is dead: restart it, or run kvcluster remove
+n3 is dead: restart it, or run kvcluster remove n3
 n4 is stuck: its disk is full
 2 partitions under-replicated
 1 rank out of sync on this node, until a failover or resync ends

@@ -11,7 +11,7 @@ type Problem struct {
 	Kind     string `json:"kind"`     // stable identifier
 	Severity string `json:"severity"` // Critical or Warning
 	Text     string `json:"text"`     // may contain user-supplied names
-	// Node is set if Text begins with a member's name, and other members can have the same problem.
+	// Node is set if Text begins with a member's name, with which it may also end, and other members can have the same problem.
 	Node string `json:"node,omitempty"`
 }
 
@@ -33,7 +33,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 		case !m.Alive && quorumRemedy(members) != "": // a removal needs a quorum
 			d.addForNode("node_dead", Warning, "%s is dead: restart it", m.Name)
 		case !m.Alive:
-			d.addForNode("node_dead", Warning, "%s is dead: restart it, or run kvcluster remove", m.Name)
+			d.addForNode("node_dead", Warning, "%s is dead: restart it, or run kvcluster remove %[1]s", m.Name)
 		case m.Reason != "":
 			d.addForNode("node_"+m.Phase, Warning, "%s is %s: %s", m.Name, m.Phase, m.Reason)
 		}

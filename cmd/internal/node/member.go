@@ -224,7 +224,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		logger.Info("this node has left the cluster", "data", dataDir.Dir())
 		return nil
 	case err == nil && len(m.Control().View().Members) > 1:
-		logger.Info("this node is still a member: restart it with the same data directory, or run kvcluster remove", "name", cfg.Name, "data", dataDir.Dir())
+		logger.Info("this node is still a member: restart it with the same data directory, or run kvcluster remove "+cfg.Name, "name", cfg.Name, "data", dataDir.Dir())
 	}
 	return err
 }

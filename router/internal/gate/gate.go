@@ -70,6 +70,15 @@ func New(cfg Config) *Gate {
 // Enter waits until a query with a body of size bytes may run. timeout is how long its client waits for the response,
 // or 0 if that is unknown. Unless Enter fails, the caller must call Leave on the ticket.
 func (g *Gate) Enter(ctx context.Context, timeout time.Duration, size int) (Ticket, error) {
+	return g.enter(ctx, timeout, size, &g.totals)
+}
+
+// EnterUncounted is Enter for a request that Totals omits.
+func (g *Gate) EnterUncounted(ctx context.Context, timeout time.Duration, size int) (Ticket, error) {
+	return g.enter(ctx, timeout, size, new(Totals))
+}
+
+func (g *Gate) enter(ctx context.Context, timeout time.Duration, size int, totals *Totals) (Ticket, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.cores = g.cfg.Cores()
@@ -77,27 +86,27 @@ func (g *Gate) Enter(ctx context.Context, timeout time.Duration, size int) (Tick
 	g.admitWaiters() // there may be more slots now
 	q := g.queues.of(min(timeout, 4*g.cfg.MaxWait), size)
 	if ctx.Err() != nil {
-		g.totals.Abandoned++
+		totals.Abandoned++
 		return Ticket{}, ErrCanceled
 	}
 	if g.takesNew() {
 		g.takeSlot(q)
-	} else if err := g.await(ctx, q, timeout); err != nil {
+	} else if err := g.await(ctx, q, timeout, totals); err != nil {
 		return Ticket{}, err
 	}
-	g.totals.Admitted++
+	totals.Admitted++
 	g.active.Add(1)
 	return Ticket{gate: g, timeout: timeout, class: q, queue: q, since: time.Now()}, nil
 }
 
 // await gets a slot through a queue, and counts a failure.
-func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration) error {
+func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration, totals *Totals) error {
 	assumed := cmp.Or(timeout, 3*g.cfg.MaxWait)
 	if timeout == 0 && time.Now().Before(g.queues.impatientUntil) {
 		assumed = RouterTimeout
 	}
 	if !q.accepts(assumed, g.cfg.MaxWait, g.slots) {
-		g.totals.Refused++
+		totals.Refused++
 		return ErrBusy
 	}
 	hasSlot := q.wait(ctx, &g.mu, min(assumed/2, g.cfg.MaxWait))
@@ -107,13 +116,13 @@ func (g *Gate) await(ctx context.Context, q *queue, timeout time.Duration) error
 			g.freeSlot(q, 0)
 		}
 		g.queues.clientLeft(timeout)
-		g.totals.Abandoned++
+		totals.Abandoned++
 		return ErrCanceled
 	case hasSlot:
 	case g.running+g.returning.Len()+q.Len() < g.slots: // only a slow poll has held it, which is no excess of queries
 		g.takeSlot(q)
 	default:
-		g.totals.Refused++
+		totals.Refused++
 		return ErrBusy
 	}
 	return nil

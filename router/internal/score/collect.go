@@ -112,7 +112,9 @@ func (s *Searcher) creditCommon(shared *figures) {
 		for ; flip != 0; flip &= flip - 1 {
 			found.flip(roster.places[64*i+bits.TrailingZeros64(flip)])
 		}
-		roster.noteMatches(i, word)
+		if s.counted {
+			roster.noteMatches(i, word)
+		}
 		for marked := word & roster.words[i].marked; marked != 0 && !s.behind.more; marked &= marked - 1 {
 			s.noteBehindAt(roster.places[64*i+bits.TrailingZeros64(marked)])
 		}
@@ -148,7 +150,9 @@ func (s *Searcher) keepCredited(t *indexer.Table, pin uint64, before *catalog.Vi
 				kept &^= unsure & -unsure
 			}
 		}
-		roster.noteMatches(i, kept)
+		if s.counted {
+			roster.noteMatches(i, kept)
+		}
 		credited[i] = kept
 		complete = complete && kept == listed
 	}

@@ -77,7 +77,7 @@ func (s *Searcher) Search(g *catalog.Group, q *request.Query, want indexer.Detai
 	results := s.read(g, paths, read)
 
 	found := s.resetResult(g, want)
-	if q.Limits.None() { // a limited query is no evidence about the ranks that it drops
+	if s.counted && q.Limits.None() { // a limited query is no evidence about the ranks that it drops
 		found.Roster.queries.Add(1)
 	}
 	s.collect(results, before)

@@ -76,6 +76,7 @@ type Searcher struct {
 	hinted    []Place  // ranks whose scores a peer's dump raised
 
 	uncommitted *catalog.Uncommitted // see Begin
+	counted     bool                 // the request is evidence of which ranks the clients' prompts match
 
 	longest int // the most blocks of any prompt, for which the buffers have grown
 }
@@ -84,6 +85,7 @@ type Searcher struct {
 // the doubts that the catalog lacks during an upgrade.
 func (s *Searcher) Begin(ctx context.Context, backlogs []api.Backlog, lost api.EventsLost, uncommitted *catalog.Uncommitted) {
 	s.uncommitted = uncommitted
+	s.counted = !indexer.Uncounted(ctx)
 	s.behind.backlogs = backlogs
 	s.behind.lost = lost
 	s.Reader.Begin(ctx)

@@ -69,7 +69,7 @@ func mergeProblems(problems []api.Problem, nodes []api.Member) []api.Problem {
 	for _, p := range problems {
 		key := p.Text
 		if p.Node != "" {
-			key = figure.ReplaceAllString(strings.TrimPrefix(p.Text, p.Node), "")
+			key = figure.ReplaceAllString(strings.TrimSuffix(strings.TrimPrefix(p.Text, p.Node), p.Node), "")
 		}
 		if groups[key] == nil {
 			keys = append(keys, key)

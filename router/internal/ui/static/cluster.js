@@ -1,5 +1,5 @@
 // Problems, totals, nodes and moves.
-import { $, bar, bytes, cell, compact, duration, el, percent, plural, sum, update, whole, withoutFigures } from "./dom.js";
+import { $, bar, bytes, cell, compact, duration, el, percent, plural, sum, update, updateRows, whole } from "./dom.js";
 
 const severityLabels = { critical: "Critical", warning: "Warning", good: "Healthy", muted: "Note" };
 
@@ -10,9 +10,13 @@ export function showProblems(problems) {
 
 const maxAlso = 5;
 
+function withoutNodeAndFigures({ node, text }) {
+  return text.slice(node.length, text.endsWith(node) ? -node.length : undefined).replaceAll(/\d[\w.]*/g, "");
+}
+
 // mergeProblems joins the problems that differ only in their node and figures, as kvcluster status does.
 function mergeProblems(problems) {
-  const groups = Map.groupBy(problems, (p) => (p.node ? withoutFigures(p.text.slice(p.node.length)) : p));
+  const groups = Map.groupBy(problems, (p) => (p.node ? withoutNodeAndFigures(p) : p));
   return [...groups.values()].map(([first, ...others]) => {
     if (others.length === 0) return first;
     const names = others.slice(0, maxAlso).map((p) => p.node).join(", ");
@@ -24,7 +28,8 @@ function mergeProblems(problems) {
 // showStatus draws what every page shows: the problems and the node's identity.
 export function showStatus(status) {
   const problems = status.problems.length ? mergeProblems(status.problems) : [{ severity: "good", text: "no problems" }];
-  if (status.cannot_lose) problems.push({ severity: "muted", text: `the cluster cannot tolerate losing ${status.cannot_lose}` });
+  const cannotLose = status.cannot_lose || (status.cluster?.machines?.[0]?.only && "this machine: all nodes run on it");
+  if (cannotLose) problems.push({ severity: "muted", text: `the cluster cannot tolerate losing ${cannotLose}` });
   showProblems(problems);
   $("#identity").textContent = `${status.cluster ? "" : "standalone "}node ${status.node} · ${status.version} · up ${duration(status.uptime_seconds)}`;
 }
@@ -37,16 +42,21 @@ export function showCluster(status, members, shards, ranks) {
 
 function showTotals(status, members, ranks) {
   const unknown = ranks.filter((r) => r.unknown).length;
+  const rates = ranks.map((r) => r.rate).filter((rate) => rate !== undefined);
   const totals = {
     "Nodes alive": `${members.filter((m) => m.alive).length} of ${members.length}`,
     ...(status.cluster && { "Leader": status.cluster.leader || "none" }),
     "Workers": whole(status.worker_gate.workers),
     "Streams active": `${whole(status.listeners.active)} of ${whole(ranks.length)}${unknown ? `, ${whole(unknown)} unknown` : ""}`,
-    "Events per second": compact(sum(ranks.map((r) => r.rate))),
+    "Events per second": rates.length || !ranks.length ? compact(sum(rates)) : "–",
     ...(status.matches && { "Blocks matched": percent(status.matches.matched_blocks / status.matches.queried_blocks) }),
     "Blocks held": (unknown ? "≥ " : "") + compact(sum(ranks.map((r) => r.blocks))),
   };
   update($("#totals"), Object.entries(totals).map(([name, value]) => el("div", {}, el("dt", {}, name), el("dd", {}, value))));
+}
+
+export function showUnknownTotals() {
+  for (const value of document.querySelectorAll("#totals dd")) value.textContent = "–";
 }
 
 function showNodes(status, members, shards) {
@@ -66,17 +76,17 @@ function showNodes(status, members, shards) {
   update($("#shares"), mergeProblems(belowShare).map(({ text }) => el("p", {}, text)));
   const troubled = new Set(status.problems.map((p) => p.node));
   const worstFirst = members.toSorted((a, b) => a.alive - b.alive || troubled.has(b.name) - troubled.has(a.name));
-  update($("#nodes tbody"), worstFirst.map((m) => {
+  updateRows($("#nodes tbody"), worstFirst.map((m) => {
     const [state, color] = m.alive ? [m.phase, m.phase === "active" ? "good" : "warning"] : ["dead", "critical"];
     const held = blocks.get(m.name);
     return el("tr", {},
       cell("", m.name, m.zone && el("span", { className: "muted" }, ` ${m.zone}`)),
       cell(`state ${color}`, state),
-      cell("wide", m.role === "follower" ? "non-voter" : m.role),
+      cell("", m.role === "follower" ? "non-voter" : m.role),
       cell("number", `${m.ready_partitions} / ${m.partitions}`),
-      cell("number wide", whole(m.sources)),
-      cell("number wide", m.load ? `${bytes(m.load.event_bytes_per_second)}/s` : "–"),
-      cell("usage wide", ...(m.load ? usage(m.load) : ["–"])),
+      cell("number", whole(m.sources)),
+      cell("number", m.load ? `${bytes(m.load.event_bytes_per_second)}/s` : "–"),
+      cell("usage", ...(m.load ? usage(m.load) : ["–"])),
       cell("number", held === undefined ? "–" : compact(held)),
       cell("memory", m.load?.memory_budget_bytes ? memory(m.load) : "–"));
   }));
@@ -86,7 +96,7 @@ const nearlyFull = 0.8; // api.NearlyFull
 const memoryLow = 0.85; // api.MemoryLow
 
 function memory({ memory_fill: fill = 0, memory_budget_bytes: budget, index_limit_bytes: limit }) {
-  const size = el("span", { className: "muted wide" }, ` of ${bytes(limit ?? budget)}`);
+  const size = el("span", { className: "muted" }, ` of ${bytes(limit ?? budget)}`);
   return bar(fill, 1, el("span", { className: fill >= memoryLow ? "warning" : "" }, percent(fill), size));
 }
 

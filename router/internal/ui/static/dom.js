@@ -11,13 +11,28 @@ export function el(tag, properties, ...children) {
 
 export const cell = (className, ...children) => el("td", { className }, ...children);
 
-// update replaces the children only if they differ, which preserves focus and text selection.
+// update replaces the children only if they differ, which preserves text selection. The focus follows its element.
 export function update(parent, children) {
+  const focused = document.activeElement;
+  replaceChanged(parent, children);
+  if (focused?.isConnected !== false) return;
+  const successor = [...parent.querySelectorAll("a, button")].find((node) => node.isEqualNode(focused));
+  (successor ?? parent.closest("[tabindex]"))?.focus({ preventScroll: true });
+}
+
+// updateRows also gives each cell its column's name, which narrow screens show in place of the header.
+export function updateRows(body, rows) {
+  const headers = body.parentElement.tHead.rows[0].cells;
+  for (const td of rows.flatMap((row) => [...row.cells])) td.dataset.label = headers[td.cellIndex].textContent;
+  update(body, rows);
+}
+
+function replaceChanged(parent, children) {
   children.forEach((child, i) => {
     const old = parent.children[i];
     if (!old) parent.append(child);
     else if (old.isEqualNode(child)) return;
-    else if (old.tagName === "TR" && child.tagName === "TR") update(old, [...child.children]);
+    else if (old.tagName === "TR" && child.tagName === "TR") replaceChanged(old, [...child.children]);
     else old.replaceWith(child);
   });
   while (parent.children.length > children.length) parent.lastElementChild.remove();
@@ -33,7 +48,7 @@ export const compact = new Intl.NumberFormat("en", { notation: "compact", maximu
 export const whole = new Intl.NumberFormat("en").format;
 export const percent = new Intl.NumberFormat("en", { style: "percent" }).format;
 export const plural = (n, noun) => `${whole(n)} ${noun}${n === 1 ? "" : "s"}`;
-export const withoutFigures = (text) => text.replaceAll(/\d[\w.]*/g, "");
+export const optional = (value, format) => (value === undefined ? "–" : format(value));
 export const sum = (values) => values.reduce((a, b) => a + b, 0);
 
 // Each unit is [size, name], optionally followed by the value from which it is used.

@@ -1,14 +1,18 @@
 // Polls the node and feeds the visible page.
-import { request } from "./api.js";
-import { showCluster, showProblems, showStatus } from "./cluster.js";
+import { probe, request, requestText, Unreachable } from "./api.js";
+import { showCluster, showStatus } from "./cluster.js";
 import { $, compact, duration } from "./dom.js";
 import { selectWorker, showGroups } from "./explorer.js";
+import { showFailure, showInterruption, showRecovered } from "./failure.js";
 import { Plot } from "./plot.js";
 import { showRouting, showRoutingError, showRoutingLine } from "./routing.js";
+import { initSignIn } from "./signin.js";
 import { flatten, initWorkers, showWorkers } from "./workers.js";
 
 const pollMs = 2000;
-const registeredMs = 10000; // the routing page needs only the names in /workers, which rarely change
+const firstRateMs = 500; // rates need a second poll
+const slowPollMs = 1000; // after this time, the page checks whether the node responds at all
+const namesMs = 10000; // other pages need only the names in /workers and /members, which rarely change
 // Each plot has the fields of an activity sample that it draws.
 const plots = [
   [new Plot($("#plot-events"), ["events/s"], compact, "Collecting samples"), ["events_per_second"]],
@@ -16,29 +20,58 @@ const plots = [
   [new Plot($("#plot-latency"), ["p50", "p99"], duration, "No queries at this node"), ["query_p50_seconds", "query_p99_seconds"]],
 ];
 let previous; // the overview's last poll, for the workers' rates; undefined after a gap
-let registered = { time: -Infinity, ranks: [] };
+let names = { time: -Infinity, ranks: [], members: [] };
 let pageChosen = location.href.includes("#");
+let scrollPending = false; // the target of the URL's fragment will move when the tables fill
+let delayMs = pollMs; // before the next poll
 let wake = () => {}; // ends the wait for the next poll
 
-const onRoutingPage = () => location.hash === "#routing";
+const pages = { "#overview": refreshOverview, "#routing": refreshRouting, "#metrics": refreshMetrics };
+const currentPage = () => (location.hash in pages ? location.hash : "#overview");
 
 async function refresh() {
   const status = await request("status?activity=true");
-  if ("waiting_seconds" in status) return interrupt(`node ${status.node} is starting: ${status.waiting_for ?? status.reason}`);
+  if ("waiting_seconds" in status) {
+    previous = undefined;
+    if (currentPage() === "#metrics") await refreshMetricsText();
+    return showInterruption(`node ${status.node} is starting: ${status.waiting_for ?? status.reason}`);
+  }
   // A standalone node with routers is usually the one inside a proxy, whose user came for the routing.
   if (!pageChosen && !status.cluster && status.routing?.routers?.length) location.replace("#routing");
   pageChosen = true;
-  await (onRoutingPage() ? refreshRouting(status) : refreshOverview(status));
+  await pages[currentPage()](status);
   showStatus(status);
-  $("main").classList.remove("outdated");
+  showRecovered(status, names.members);
+  if (scrollPending && previous) {
+    scrollPending = false;
+    scrollToSection();
+  }
+}
+
+async function refreshNames() {
+  previous = undefined;
+  if (performance.now() - names.time < namesMs) return;
+  const [workers, members] = await Promise.all([request("workers"), request("members")]);
+  names = { time: performance.now(), ranks: flatten(workers, [], 0), members };
 }
 
 async function refreshRouting(status) {
-  previous = undefined;
-  if (performance.now() - registered.time > registeredMs) {
-    registered = { ranks: flatten(await request("workers"), [], 0), time: performance.now() };
+  await refreshNames();
+  try {
+    showRouting(await request("routing"), names.ranks, status);
+  } catch (error) {
+    if (error instanceof Unreachable || error.status === 401) throw error;
+    showRoutingError(error);
   }
-  await request("routing").then((routing) => showRouting(routing, registered.ranks, status), showRoutingError);
+}
+
+async function refreshMetrics() {
+  await Promise.all([refreshNames(), refreshMetricsText()]);
+}
+
+// refreshMetricsText reads the text once per visit, so that it can be searched and selected. A link could not send the token.
+async function refreshMetricsText() {
+  $("#metrics pre").textContent ||= await requestText("metrics");
 }
 
 // ejectedEngines never fails, because the problems already name the ejections.
@@ -60,43 +93,68 @@ async function refreshOverview(status) {
     const samples = (status.activity ?? []).map((s) => ({ time: -1000 * s.age_seconds, values: fields.map((name) => s[name]) }));
     plot.show(samples, 0, samples.at(-1)?.values);
   }
+  if (!previous) delayMs = Math.min(delayMs, firstRateMs);
   previous = { time, ranks };
+  names = { time, ranks, members };
 }
 
-// interrupt dims the last data, so that it is not mistaken for current.
-function interrupt(text) {
-  showProblems([{ severity: "critical", text }]);
-  $("main").classList.add("outdated");
-  previous = undefined;
+function scrollToSection() {
+  document.getElementById(location.hash.slice(1))?.scrollIntoView();
 }
 
 function showPage() {
-  const routing = onRoutingPage();
-  $("#routing").hidden = !routing;
-  $("#overview").hidden = routing;
-  for (const link of document.querySelectorAll("nav [data-page]")) link.ariaCurrent = $(link.dataset.page).hidden ? null : "page";
-  // The browser could not scroll to a section that was hidden.
-  if (location.hash.endsWith("-section")) document.getElementById(location.hash.slice(1))?.scrollIntoView();
+  for (const link of document.querySelectorAll("nav [data-page]")) {
+    const current = link.dataset.page === currentPage();
+    $(link.dataset.page).hidden = !current;
+    link.ariaCurrent = current ? "page" : null;
+  }
+  $("#metrics pre").textContent = "";
+  const toSection = location.hash.endsWith("-section");
+  scrollPending = toSection && !previous;
+  if (toSection) scrollToSection(); // the browser could not scroll to a section that was hidden
   else scrollTo(0, 0);
+  pollSoon();
+}
+
+function pollSoon() {
+  delayMs = 0;
   wake();
 }
 
-async function poll() {
-  const page = onRoutingPage();
-  if (!document.hidden) {
-    await refresh().catch((error) => {
-      if (error.cause === 401) interrupt("this node requires a valid token; enter one below");
-      else interrupt(`cannot reach this node (${error.message}); retrying. Every node serves this page at /ui.`);
+function fail(error) {
+  previous = undefined;
+  showFailure(error);
+}
+
+// watchedRefresh reports a frozen node long before the requests time out.
+async function watchedRefresh() {
+  let pending = true;
+  async function watch() {
+    if (!pending) return;
+    await probe().catch((error) => {
+      if (pending && error instanceof Unreachable) fail(error);
     });
+    setTimeout(watch, slowPollMs);
   }
+  setTimeout(watch, slowPollMs);
+  await refresh().catch(fail);
+  pending = false;
+}
+
+async function poll() {
+  delayMs = pollMs;
+  if (!document.hidden) await watchedRefresh();
   await new Promise((resolve) => {
     wake = resolve;
-    setTimeout(resolve, page === onRoutingPage() ? pollMs : 0);
+    setTimeout(resolve, delayMs);
   });
   poll();
 }
 
 initWorkers(selectWorker);
+initSignIn(pollSoon);
 addEventListener("hashchange", showPage);
+addEventListener("visibilitychange", pollSoon);
+for (const type of ["wheel", "touchmove"]) addEventListener(type, () => (scrollPending = false), { passive: true });
 showPage();
 poll();

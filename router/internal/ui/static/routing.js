@@ -1,5 +1,6 @@
 // The routing page, and the overview's line about it.
-import { $, bar, cell, compact, duration, el, milliseconds, percent, plural, update, whole } from "./dom.js";
+import { nodeUrl } from "./api.js";
+import { $, bar, cell, compact, duration, el, milliseconds, optional, percent, plural, update, updateRows, whole } from "./dom.js";
 import { Plot, Profile } from "./plot.js";
 import { Table } from "./table.js";
 import { cacheAnswer, engineRows, healthAnswer, hitRate, loadAnswer, matchAnswer, pools, predictedRate, reportedRate } from "./verdicts.js";
@@ -22,6 +23,8 @@ const matchPlot = new Plot($("#answer-matches"), ["matched"], percent, "No queri
 const isQueryServer = (router) => router.kind === "dynamo";
 const profile = new Profile($("#answer-load"));
 
+$("#routing-empty pre").textContent = `kvcluster register http://ENGINE:PORT --server ${nodeUrl}\nkvcluster proxy --server ${nodeUrl}`;
+
 let mostRequests = 0;
 const sortKeys = {
   state: (r) => r.severity * 1e12 + r.requests, // sick first, then busiest
@@ -39,18 +42,16 @@ const engines = new Table($("#engines-section"), {
     cell(`state ${r.tone}`, r.state),
     cell("", bar(r.requests, mostRequests, whole(r.requests))),
     ...trafficCells(r),
-    cell(r.severity ? r.tone : "absent", r.why)),
+    cell(`remarks ${r.severity ? r.tone : "absent"}`, r.why)),
 });
-
-const optional = (value, format) => (value === undefined ? "–" : format(value));
 
 function trafficCells(t) {
   return [
-    cell("number wide", whole(t.errors)),
-    cell("number wide", whole(t.in_flight)),
-    cell("number wide", optional(predictedRate(t), percent)),
-    cell("number wide", optional(reportedRate(t), percent)),
-    cell("number wide", optional(t.first_token_p50_ms, milliseconds)),
+    cell("number", whole(t.errors)),
+    cell("number", whole(t.in_flight)),
+    cell("number", optional(predictedRate(t), percent)),
+    cell("number", optional(reportedRate(t), percent)),
+    cell("number", optional(t.first_token_p50_ms, milliseconds)),
   ];
 }
 
@@ -62,7 +63,7 @@ function showNotice(id) {
 
 export function showRoutingError(error) {
   $("#routing-error p").textContent = error.message;
-  showNotice(error.cause === 404 ? "routing-unsupported" : "routing-error");
+  showNotice(error.status === 404 ? "routing-unsupported" : "routing-error");
 }
 
 // showRouting draws a response of GET /routing. The registered ranks are rows of the worker table.
@@ -141,36 +142,36 @@ function deploymentState(d) {
 function showDeployments(deployments) {
   $("#deployments").hidden = deployments.length === 0;
   const failingFirst = deployments.toSorted((a, b) => Boolean(b.failure) - Boolean(a.failure));
-  update($("#deployments tbody"), failingFirst.map((d) => el("tr", {},
+  updateRows($("#deployments tbody"), failingFirst.map((d) => el("tr", {},
     cell("", d.name),
     cell("", servedBy[d.served_by] ?? d.served_by),
     cell(fallbackTones[d.fallback] ?? "absent", d.fallback ?? "–"),
-    cell("wide", ...(d.query_servers.length ? d.query_servers.map((s) => el("div", {}, roleText(s))) : ["none"])),
+    cell("", ...(d.query_servers.length ? d.query_servers.map((s) => el("div", {}, roleText(s))) : ["none"])),
     deploymentState(d))));
 }
 
 function showQueryServers(servers) {
   $("#query-servers").hidden = servers.length === 0;
-  update($("#query-servers tbody"), servers.map((r) => {
+  updateRows($("#query-servers tbody"), servers.map((r) => {
     const { routed, unscored = 0, routing_micros: micros = 0 } = r.clients ?? {};
     return el("tr", {},
       cell("", r.name, el("span", { className: "muted" }, ` ${r.version}`)),
       stateCell(r),
-      cell("number wide", whole(r.ranks)),
+      cell("number", whole(r.ranks)),
       cell("number", whole(r.requests)),
-      cell("number wide", whole(r.errors)),
-      cell("number wide", routed ? percent(unscored / routed) : "–"),
-      cell("number wide", routed ? milliseconds(micros / routed / 1000) : "–"));
+      cell("number", whole(r.errors)),
+      cell("number", routed ? percent(unscored / routed) : "–"),
+      cell("number", routed ? milliseconds(micros / routed / 1000) : "–"));
   }));
 }
 
 function showRouters(routers) {
   $("#router-count").textContent = [routerCount(routers), ...clientFigures(routers)].join(" · ");
-  update($("#routers tbody"), routers.toSorted((a, b) => Boolean(b.vanished) - Boolean(a.vanished)).map((r) => el("tr", {},
+  updateRows($("#routers tbody"), routers.toSorted((a, b) => Boolean(b.vanished) - Boolean(a.vanished)).map((r) => el("tr", {},
     cell("", r.name, el("span", { className: "muted" }, ` ${r.kind} ${r.version}`)),
-    cell("wide", r.routing_group),
+    cell("", r.routing_group),
     stateCell(r),
-    cell("number wide", r.vanished ? "–" : `${whole(r.ranks_out)} of ${whole(r.ranks)}`),
+    cell("number", r.vanished ? "–" : `${whole(r.ranks_out)} of ${whole(r.ranks)}`),
     cell("number", whole(r.requests)),
     ...trafficCells(r))));
 }

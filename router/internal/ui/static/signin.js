@@ -10,11 +10,20 @@ export function authorization() {
 }
 
 export function showSignIn(needed) {
+  if (form.hidden !== needed) return;
+  const hadFocus = form.contains(document.activeElement);
   form.hidden = !needed;
+  if (needed) form.elements.token.focus();
+  else if (hadFocus) $("main").focus({ preventScroll: true });
 }
 
-form.addEventListener("submit", (event) => {
-  event.preventDefault();
-  sessionStorage.setItem(storageKey, form.elements.token.value.trim());
-  form.reset();
-});
+// initSignIn calls onToken after each token that the user enters.
+export function initSignIn(onToken) {
+  form.addEventListener("submit", (event) => {
+    event.preventDefault();
+    sessionStorage.setItem(storageKey, form.elements.token.value.trim());
+    form.reset();
+    form.elements.token.focus(); // for another try, if the node refuses this token
+    onToken();
+  });
+}

@@ -1,5 +1,5 @@
 // A table that is filtered, sorted and paged in the browser, so that its DOM stays small.
-import { plural, update, whole } from "./dom.js";
+import { plural, updateRows, whole } from "./dom.js";
 
 const pageSize = 25;
 const collator = new Intl.Collator("en", { numeric: true });
@@ -8,13 +8,14 @@ export class Table {
   rows = [];
   page = 0;
   descending = true;
+  noun = "rank";
 
-  // Rows have an id and a rank. The options are the first sort column, emptyText, and three
-  // functions of a row: searchText, sortKey (which also receives the column) and render.
+  // Rows have an id and a rank. The options are the first sort column, emptyText, noun, and three
+  // functions of a row: searchText (which also receives the term), sortKey (which also receives the column) and render.
   constructor(section, options) {
     Object.assign(this, options);
     const find = (selector) => section.querySelector(selector);
-    Object.assign(this, { search: find("[type=search]"), count: find("h2 .muted"), body: find("tbody"), pager: find(".pager") });
+    Object.assign(this, { search: find("[type=search]"), count: find(".count"), body: find("tbody"), pager: find(".pager") });
     [this.previous, this.position, this.next] = this.pager.children;
     this.headers = section.querySelectorAll("th");
 
@@ -44,23 +45,24 @@ export class Table {
 
   draw() {
     const terms = this.search.value.toLowerCase().split(/\s+/);
-    const matches = this.rows.filter((row) => {
-      const text = this.searchText(row).toLowerCase();
-      return terms.every((term) => text.includes(term));
-    }).sort((a, b) => this.compare(a, b));
+    const isNamed = (row) => terms.includes(row.id.toLowerCase());
+    const matches = this.rows
+      .filter((row) => terms.every((term) => this.searchText(row, term).toLowerCase().includes(term)))
+      .sort((a, b) => isNamed(b) - isNamed(a) || this.compare(a, b));
     const pages = Math.max(1, Math.ceil(matches.length / pageSize));
-    this.page = Math.min(this.page, pages - 1);
+    this.page = Math.max(0, Math.min(this.page, pages - 1));
 
     this.count.textContent = this.rows.length === 0
       ? this.emptyText
-      : `${matches.length < this.rows.length ? `${whole(matches.length)} of ` : ""}${plural(this.rows.length, "rank")}`;
+      : `${matches.length < this.rows.length ? `${whole(matches.length)} of ` : ""}${plural(this.rows.length, this.noun)}`;
     for (const th of this.headers) {
       th.ariaSort = th.dataset.sort !== this.column ? null : this.descending ? "descending" : "ascending";
     }
-    update(this.body, matches.slice(this.page * pageSize, (this.page + 1) * pageSize).map(this.render));
+    updateRows(this.body, matches.slice(this.page * pageSize, (this.page + 1) * pageSize).map(this.render));
     this.pager.hidden = pages === 1;
     this.position.textContent = `Page ${this.page + 1} of ${pages}`;
-    this.previous.disabled = this.page === 0;
-    this.next.disabled = this.page === pages - 1;
+    // A disabled button would lose the focus.
+    this.previous.ariaDisabled = this.page === 0;
+    this.next.ariaDisabled = this.page === pages - 1;
   }
 }

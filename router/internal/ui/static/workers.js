@@ -1,5 +1,5 @@
 // The worker table: one row per rank.
-import { $, cell, compact, duration, el, sum, whole, withoutFigures } from "./dom.js";
+import { $, cell, compact, duration, el, optional, sum, whole } from "./dom.js";
 import { Table } from "./table.js";
 import { outText, rankKey } from "./verdicts.js";
 
@@ -7,13 +7,15 @@ const statusColors = { active: "good", failed: "critical", unknown: "absent" };
 const table = new Table($("#workers-section"), {
   column: "notes",
   emptyText: "none yet; a router adds its engines once they have loaded, and kvcluster register adds others",
-  searchText: (r) => [r.id, r.model, r.group, r.endpoint, r.status, r.node, r.out, r.notes, r.info].join(" "),
+  // The endpoint is only in a tooltip, so only a term that looks like an address searches it.
+  searchText: (r, term) => [r.id, r.model, r.group, r.status, r.node, r.out, r.notes, r.info,
+    ...r.doubts.map((d) => `${doubtText(d)} ${d.text}`), /[.:]/.test(term) ? r.endpoint : ""].join(" "),
   // Warnings sort by presence: their texts contain ages, which would reorder rows on every poll.
-  sortKey: (r, column) => (column === "notes" ? 2 * Boolean(r.out) + Boolean(r.notes) : r[column]),
+  sortKey: (r, column) => (column === "notes" ? 2 * Boolean(r.out) + Boolean(r.notes || r.doubts.length) : r[column] ?? -1),
   render: row,
 });
 
-// flatten turns /workers into rows. Rates compare with the rows of the previous poll.
+// flatten turns /workers into rows. Rates compare with the rows of the previous poll, and are undefined without one.
 export function flatten(workers, previous, seconds) {
   const before = new Map(previous.map((r) => [r.key, r]));
   return workers.flatMap((w) => Object.entries(w.listeners).map(([rank, l]) => {
@@ -26,11 +28,11 @@ export function flatten(workers, previous, seconds) {
     return {
       unknown, key, rank, id: w.instance_id, multiRank: Object.keys(w.listeners).length > 1, routable: Boolean(l.serving_url),
       model: w.model_name, group: w.routing_group, endpoint: l.endpoint, status: unknown ? "unknown" : l.status, node: l.reader ?? "",
-      blocks: sum(Object.values(l.held ?? {})), events: l.events, rate: events && events / seconds,
+      blocks: sum(Object.values(l.held ?? {})), events: l.events, rate: earlier && !unknown ? events / seconds : undefined,
       age: (l.last_event_age_ms ?? Infinity) / 1e3, lag: (l.lag_us ?? 0) / 1e6,
       notes: [l.last_error, ...(l.warnings ?? [])].filter(Boolean).join("; "),
-      info: [unknown && "no ingest node reports this stream", w.draining && "draining", ...(l.notes ?? []),
-        ...(l.doubts ?? []).map((d) => `score may be ${doubtText(d)}: ${d.text}`)].filter(Boolean).join("; "),
+      info: [unknown && "no ingest node reports this stream", w.draining && "draining", ...(l.notes ?? [])].filter(Boolean).join("; "),
+      doubts: l.doubts ?? [],
     };
   }));
 }
@@ -51,11 +53,11 @@ export function initWorkers(onSelect) {
 
 const longRemark = 40;
 
-// remark shows a long text once per page. Later rows refer to the first, and have their own figures in a tooltip.
-function remark(r, field, page) {
-  const first = page.find((other) => withoutFigures(other[field]) === withoutFigures(r[field]));
-  if (first === r || r[field].length < longRemark) return r[field];
-  return el("span", { title: r[field] }, `like worker ${first.id}`);
+// remark shows a long text of a row once per page. Later rows with exactly that text refer to the first.
+function remark(r, text, page, textsOf) {
+  const first = page.find((other) => textsOf(other).includes(text));
+  if (first === r || text.length < longRemark) return text;
+  return el("span", { title: text }, `like worker ${first.id}`, rankLabel(first));
 }
 
 function row(r, _, page) {
@@ -63,12 +65,15 @@ function row(r, _, page) {
     cell("", el("button", { className: "link", value: r.key, title: r.endpoint }, r.id), rankLabel(r)),
     modelCell(r),
     cell(`state ${statusColors[r.status] ?? "warning"}`, r.status),
-    cell("wide", r.node),
+    cell("", r.node),
     cell("number", r.unknown ? "–" : whole(r.blocks)),
-    cell("number wide", r.unknown ? "–" : compact(r.rate)),
-    cell("number wide", r.age === Infinity ? "–" : r.age < 1 ? "now" : `${duration(Math.round(r.age))} ago`),
-    cell("warning", r.out && el("div", { className: "critical" }, r.out), remark(r, "notes", page),
-      r.info && el("div", { className: "muted" }, remark(r, "info", page))));
+    cell("number", optional(r.rate, compact)),
+    cell("number", r.age === Infinity ? "–" : r.age < 1 ? "now" : `${duration(Math.round(r.age))} ago`),
+    cell("remarks warning",
+      r.out && el("div", { className: "critical" }, r.out),
+      remark(r, r.notes, page, (other) => [other.notes]),
+      ...r.doubts.map((d) => el("div", {}, `score may be ${doubtText(d)}: `, remark(r, d.text, page, (other) => other.doubts.map(({ text }) => text)))),
+      r.info && el("div", { className: "muted" }, remark(r, r.info, page, (other) => [other.info]))));
 }
 
 export const doubtText = (d) => `${[d.too_low && "too low", d.too_high && "too high"].filter(Boolean).join(" or ")} (${d.reason})`;
@@ -76,4 +81,4 @@ export const rankLabel = (r) => (r.multiRank || Number(r.rank) ? el("span", { cl
 export const groupLabel = ({ model, group }) => (group === "default" ? model : `${model} (${group})`);
 
 // modelCell keeps a name on one line. A name that is too long is clipped, and complete in the tooltip.
-export const modelCell = (r) => cell("wide", el("span", { className: "model", title: groupLabel(r) }, groupLabel(r)));
+export const modelCell = (r) => cell("", el("span", { className: "model", title: groupLabel(r) }, groupLabel(r)));

@@ -1,0 +1,210 @@
+// Package prompttext reads a prompt as people paste or save it, for the dashboard and for kvcluster query.
+// It only rewrites the text as a request body in the Dynamo dialect. Package request validates that, as for any query.
+package prompttext
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"unicode"
+)
+
+// maxFields bounds the memory for an object's fields. No request or response has nearly as many.
+const maxFields = 256
+
+var errSeveralPrompts = errors.New("the input contains more than one prompt; query one prompt at a time")
+
+// Prompt is a body for /query or /query_by_hash. It may lack the model.
+type Prompt struct {
+	Fields map[string]json.RawMessage
+	Hashes bool // the body is for /query_by_hash
+}
+
+// Set replaces a field, unless the value is empty.
+func (p Prompt) Set(field, value string) {
+	if value != "" {
+		p.Fields[field], _ = json.Marshal(value) // strings always encode
+	}
+}
+
+// Parse reads a list of numbers or a JSON object. The hashes argument applies only to a list,
+// because an object names the kind of its numbers.
+func Parse(text string, hashes bool) (Prompt, error) {
+	text = strings.TrimSpace(strings.TrimPrefix(text, "\ufeff"))
+	if text == "" {
+		return Prompt{}, errors.New("the prompt is empty")
+	}
+	fields := map[string]json.RawMessage{}
+	field := "token_ids"
+	if hashes {
+		field = "block_hashes"
+	}
+	var err error
+	if text[0] == '{' {
+		if fields, err = parseObject(text); err != nil {
+			return Prompt{}, err
+		}
+		if err := useDynamoNames(fields); err != nil {
+			return Prompt{}, err
+		}
+		if field, err = promptField(fields); err != nil {
+			return Prompt{}, err
+		}
+		text = string(fields[field])
+	}
+	p := Prompt{Fields: fields, Hashes: field != "token_ids"}
+	fields[field], err = parseNumbers(text, p.Hashes)
+	return p, err
+}
+
+// parseObject returns the fields that are not null.
+func parseObject(text string) (map[string]json.RawMessage, error) {
+	invalid := func(err error) error {
+		return fmt.Errorf("invalid JSON in the prompt: %w; check whether it was copied completely", err)
+	}
+	fields := map[string]json.RawMessage{}
+	decoder := json.NewDecoder(strings.NewReader(text))
+	if _, err := decoder.Token(); err != nil {
+		return nil, invalid(err)
+	}
+	for decoder.More() {
+		key, err := decoder.Token()
+		if err != nil {
+			return nil, invalid(err)
+		}
+		var value json.RawMessage
+		if err := decoder.Decode(&value); err != nil {
+			return nil, invalid(err)
+		}
+		name, _ := key.(string) // the decoder accepts no other key
+		fields[name] = value
+		if string(value) == "null" {
+			delete(fields, name)
+		}
+		if len(fields) > maxFields {
+			return nil, fmt.Errorf("the JSON object has more than %d fields; check that it is a prompt", maxFields)
+		}
+	}
+	if _, err := decoder.Token(); err != nil {
+		return nil, invalid(err)
+	}
+	switch rest := strings.TrimSpace(text[decoder.InputOffset():]); {
+	case strings.ContainsAny(rest, "{["):
+		return nil, errSeveralPrompts
+	case rest != "":
+		return nil, fmt.Errorf("unexpected text %.40q after the JSON object", rest)
+	}
+	return fields, nil
+}
+
+// useDynamoNames renames the fields of an engine's /tokenize response and of Mooncake's dialect.
+func useDynamoNames(fields map[string]json.RawMessage) error {
+	if tokens := fields["tokens"]; tokens != nil && fields["token_ids"] == nil {
+		fields["token_ids"] = tokens
+		for _, name := range []string{"tokens", "count", "max_model_len", "token_strs"} {
+			delete(fields, name)
+		}
+	}
+	if fields["model_name"] != nil {
+		return nil
+	}
+	for _, names := range [][2]string{{"model", "model_name"}, {"modelname", "model_name"}, {"tenant_id", "routing_group"}} {
+		from, to := names[0], names[1]
+		value, ok := fields[from]
+		if !ok {
+			continue
+		}
+		if other := fields[to]; other != nil && string(other) != string(value) {
+			return fmt.Errorf("%s is %.40s, but its synonym is %.40s; remove one of them", from, value, other)
+		}
+		fields[to] = value
+		delete(fields, from)
+	}
+	return nil
+}
+
+// promptField returns the name of the one field that has the prompt.
+func promptField(fields map[string]json.RawMessage) (found string, err error) {
+	for _, name := range []string{"token_ids", "block_hashes", "seq_hashes", "block_hash"} {
+		if fields[name] == nil {
+			continue
+		}
+		if found != "" {
+			return "", errSeveralPrompts
+		}
+		found = name
+	}
+	if found == "" {
+		return "", errors.New("the JSON object has no token_ids, tokens, block_hashes or seq_hashes; tokenize text prompts first")
+	}
+	return found, nil
+}
+
+func isSeparator(r rune) bool {
+	return r == ',' || r == ';' || r == '[' || r == ']' || unicode.IsSpace(r)
+}
+
+// parseNumbers converts one list of numbers to a JSON array.
+func parseNumbers(text string, hashes bool) (json.RawMessage, error) {
+	if _, rest, _ := strings.Cut(text, "]"); strings.Contains(rest, "[") {
+		return nil, errSeveralPrompts
+	}
+	if strings.Count(text, "[") != strings.Count(text, "]") {
+		return nil, errors.New("the prompt has unbalanced brackets; check whether it is truncated")
+	}
+	array := append(make([]byte, 0, len(text)+2), '[')
+	for n := 1; ; n++ {
+		start := strings.IndexFunc(text, func(r rune) bool { return !isSeparator(r) })
+		if start < 0 {
+			return append(array, ']'), nil
+		}
+		gap := text[:start]
+		if commas := strings.Count(gap, ",") + strings.Count(gap, ";"); commas > min(n-1, 1) { // it would shift all later tokens
+			return nil, fmt.Errorf("the prompt has an empty entry at number %d; add the number or remove the separator", n)
+		}
+		word := text[start:]
+		if end := strings.IndexFunc(word, isSeparator); end >= 0 {
+			word = word[:end]
+		}
+		text = text[start+len(word):]
+		if n > 1 {
+			array = append(array, ',')
+		}
+		var err error
+		if array, err = appendNumber(array, word, hashes); err != nil {
+			return nil, fmt.Errorf("number %d of the prompt, %.40q, %w", n, word, err)
+		}
+	}
+}
+
+var (
+	errNotWhole = errors.New("is not a whole number; tokenize text prompts first")
+	errRounded  = errors.New("is too large or was rounded; write it as a 64-bit integer")
+	errNoToken  = fmt.Errorf("is not a token ID from 0 to %d; if the numbers are block hashes, select that option", uint32(math.MaxUint32))
+)
+
+// appendNumber appends a token ID, or a hash, which may be signed.
+func appendNumber(array []byte, word string, hashes bool) ([]byte, error) {
+	if len(word) > 2 && word[0] == '"' && word[len(word)-1] == '"' {
+		word = word[1 : len(word)-1]
+	}
+	if v, err := strconv.ParseUint(word, 10, 64); err == nil && (hashes || v <= math.MaxUint32) {
+		return strconv.AppendUint(array, v, 10), nil
+	}
+	if v, err := strconv.ParseInt(word, 10, 64); err == nil && hashes {
+		return strconv.AppendInt(array, v, 10), nil
+	}
+	v, err := strconv.ParseFloat(word, 64)
+	switch {
+	case err != nil || v != math.Trunc(v):
+		return nil, errNotWhole
+	case !hashes && (v < 0 || v > math.MaxUint32):
+		return nil, errNoToken
+	case math.Abs(v) >= 1<<53:
+		return nil, errRounded
+	}
+	return strconv.AppendInt(array, int64(v), 10), nil
+}

@@ -1,0 +1,96 @@
+package prompttext
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+)
+
+const plain = `{"token_ids":[1,20]}`
+
+// inputs maps a text to its body, or to a part of its error.
+var inputs = map[string]string{
+	"\ufeff[1, 20]\r\n": plain,
+	"[[1.0, 2e1]]":      plain,
+	`"01";"20"`:         plain,
+	"1,\n20,\n":         plain,
+	"[]":                `{"token_ids":[]}`,
+	"4294967295":        `{"token_ids":[4294967295]}`,
+
+	`{"count":2,"max_model_len":9,"tokens":[1,20],"token_strs":null}`: plain,
+	`{"token_ids":[1.0,20],"lora_name":"a","lora_name":null}`:         plain,
+	`{"model":"x","tenant_id":"g","cache_salt":"s","token_ids":[1]}`:  `{"cache_salt":"s","model_name":"x","routing_group":"g","token_ids":[1]}`,
+	`{"token_ids":[1],"multimodal":[{"offset":0}]}`:                   `{"multimodal":[{"offset":0}],"token_ids":[1]}`,
+	`{"block_hashes":[18446744073709551615,-1]}`:                      `{"block_hashes":[18446744073709551615,-1]}`,
+	`{"model":"x","modelname":"y","token_ids":[1]}`:                   `modelname is "y", but its synonym is "x"`,
+
+	`{"block_hashes":[1.8e19]}`:          "was rounded",
+	`{"token_ids":[1],"seq_hashes":[1]}`: "more than one prompt",
+	"[[1],[2]]":                          "more than one prompt",
+	"[1]\n[2]":                           "more than one prompt",
+	plain + "\n" + plain:                 "more than one prompt",
+	plain + "}":                          "unexpected text",
+	" \n":                                "is empty",
+	"1,,2":                               "empty entry at number 2",
+	"[ ,2]":                              "empty entry at number 1",
+	`"12,345"`:                           "not a whole number",
+	"1.5":                                "not a whole number",
+	"NaN":                                "not a whole number",
+	"1 -1":                               `number 2 of the prompt, "-1", is not a token ID`,
+	"99999999999":                        "is not a token ID",
+	"[1, 2":                              "truncated",
+	"{":                                  "invalid JSON",
+	`{"token_ids":[1],}`:                 "invalid JSON",
+	`{"token_ids":[1]]`:                  "invalid JSON",
+	`{"prompt":"hello"}`:                 "no token_ids",
+}
+
+func TestParse(t *testing.T) {
+	for text, want := range inputs {
+		p, err := Parse(text, false)
+		got, _ := json.Marshal(p.Fields)
+		if err != nil {
+			got = []byte(err.Error())
+		}
+		if !strings.Contains(string(got), want) {
+			t.Errorf("%q: got %s, want %s", text, got, want)
+		}
+	}
+}
+
+func TestFieldsAreBounded(t *testing.T) {
+	text := "{"
+	for i := range maxFields {
+		text += fmt.Sprintf(`"%d":0,`, i)
+	}
+	if _, err := Parse(text+`"token_ids":[1]}`, false); err == nil || !strings.Contains(err.Error(), "more than 256 fields") {
+		t.Errorf("got %v", err)
+	}
+}
+
+// An accepted object is valid JSON, and the body of any accepted text means the same when it is pasted again.
+func FuzzParse(f *testing.F) {
+	for text := range inputs {
+		f.Add(text, false)
+	}
+	f.Add("-1 18446744073709551615", true)
+	f.Fuzz(func(t *testing.T, text string, hashes bool) {
+		p, err := Parse(text, hashes)
+		if err != nil {
+			return
+		}
+		if object := strings.TrimSpace(text); object[0] == '{' && !json.Valid([]byte(object)) {
+			t.Errorf("accepted the invalid JSON %q", text)
+		}
+		body, err := json.Marshal(p.Fields)
+		if err != nil {
+			t.Fatal(err)
+		}
+		again, err := Parse(string(body), !hashes)
+		second, _ := json.Marshal(again.Fields)
+		if err != nil || string(second) != string(body) || again.Hashes != p.Hashes {
+			t.Errorf("%s became %s: %v", body, second, err)
+		}
+	})
+}
