@@ -49,11 +49,12 @@ func (g *Gossip) SetKeyStage(stage KeyStage) {
 
 // lacksKey reports whether a process gets plaintext.
 func (g *Gossip) lacksKey(process string) bool {
-	if g.KeyStage() != KeyOptional || process == g.table.self {
-		return false
-	}
+	return g.KeyStage() == KeyOptional && !g.hasProvedKey(process)
+}
+
+func (g *Gossip) hasProvedKey(process string) bool {
 	hasKey, _ := g.proofs.hasKey.Load(process)
-	return hasKey != true
+	return hasKey == true || process == g.table.self
 }
 
 // noteProof records the sender of a greeting or response that was opened with a key.
@@ -96,15 +97,12 @@ func (g *Gossip) askForProofs(ctx context.Context) {
 }
 
 // InquireKeyStage greets the seeds, and returns the stage that their responses call for.
-//
-// A holder of the key cannot be forged, so its stage decides. Failing that, the key is optional if a seed has no
-// key and names this node's cluster. A node without data has no cluster, and therefore believes only key holders.
 func (g *Gossip) InquireKeyStage(ctx context.Context) KeyStage {
 	g.mu.Lock()
 	seeds := slices.Clone(g.mu.seeds)
 	g.mu.Unlock()
 	targets, _ := g.targets(ctx, seeds) // Run reports the seeds that do not resolve
-	replies := make([]greeting, len(targets))
+	replies := make([]KeyReply, len(targets))
 	var asking sync.WaitGroup
 	for i, t := range targets {
 		asking.Go(func() { replies[i] = g.inquire(t) })
@@ -112,14 +110,29 @@ func (g *Gossip) InquireKeyStage(ctx context.Context) KeyStage {
 	asking.Wait()
 
 	own, _ := g.table.own()
+	return KeyStageFor(own, replies)
+}
+
+// KeyReply is what a node's response to a greeting shows about the key. The zero value shows nothing.
+type KeyReply struct {
+	From   Meta
+	Sealed bool     // with the key
+	Stage  KeyStage // authentic only if Sealed
+}
+
+// KeyStageFor returns the stage that some responses call for, at the node own.
+//
+// A holder of the key cannot be forged, so its stage decides. Failing that, the key is optional if a seed has no
+// key and names this node's cluster. A node without data has no cluster, and therefore believes only key holders.
+func KeyStageFor(own Meta, replies []KeyReply) KeyStage {
 	holderAt := func(stage KeyStage) bool {
-		return slices.ContainsFunc(replies, func(r greeting) bool {
-			isMember := r.self.ClusterID != "" && !otherCluster(own.ClusterID, r.self)
-			return r.sealed && isMember && r.stage == stage
+		return slices.ContainsFunc(replies, func(r KeyReply) bool {
+			isMember := r.From.ClusterID != "" && !otherCluster(own.ClusterID, r.From)
+			return r.Sealed && isMember && r.Stage == stage
 		})
 	}
-	keylessMember := func(r greeting) bool {
-		return !r.sealed && own.HasData && own.ClusterID != "" && r.self.ClusterID == own.ClusterID
+	keylessMember := func(r KeyReply) bool {
+		return !r.Sealed && own.HasData && own.ClusterID != "" && r.From.ClusterID == own.ClusterID
 	}
 	switch {
 	case holderAt(KeyOptional):
@@ -133,13 +146,13 @@ func (g *Gossip) InquireKeyStage(ctx context.Context) KeyStage {
 }
 
 // inquire returns a node's response, with or without the key, or the zero value.
-func (g *Gossip) inquire(t target) greeting {
+func (g *Gossip) inquire(t target) KeyReply {
 	reply, err := g.greetWith(t, g.keys.GetPrimaryKey())
 	if errors.Is(err, ErrWrongKey) && reply.verdict == hasNoKey {
 		reply, err = g.greetWith(t, nil)
 	}
 	if err != nil {
-		return greeting{}
+		return KeyReply{}
 	}
-	return reply
+	return KeyReply{From: reply.self, Sealed: reply.sealed, Stage: reply.stage}
 }

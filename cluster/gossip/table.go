@@ -15,7 +15,7 @@ type Peer struct {
 	Address string // host:port of its gossip port
 	Alive   bool
 	Since   time.Time // when Alive last changed
-	// LacksKey is set in the stage KeyOptional, until the process has proved this node's key.
+	// LacksKey is set before the stage KeyRequired, until the process has proved this node's key.
 	LacksKey bool
 
 	exited bool // its port refuses connections, so it is not merely slow
@@ -251,9 +251,9 @@ func (t *table) forget(serverID string) {
 // dead nodes stay in the list until Forget.
 func (g *Gossip) Peers() []Peer {
 	peers := g.table.peers()
-	if g.KeyStage() == KeyOptional {
+	if g.KeyStage() != KeyRequired {
 		for i, p := range peers {
-			peers[i].LacksKey = g.lacksKey(nodeName(p.Meta))
+			peers[i].LacksKey = !g.hasProvedKey(nodeName(p.Meta))
 		}
 	}
 	if vouch := g.table.vouch.Load(); vouch != nil {

@@ -7,48 +7,35 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/kvcluster/kvcluster/cluster/closing"
 	"github.com/kvcluster/kvcluster/cluster/disk"
 )
 
-// accessRecord tells a member how far its cluster had closed, before it has read the Raft log or met a peer.
-// Release 1.1 ignores the file, and its directories have none.
-type accessRecord struct {
-	Format int `json:"format"`
-	// Keyless means that members may lack the key. Closed means that remote callers need tokens.
-	Keyless bool `json:"keyless"`
-	Closed  bool `json:"closed"`
-}
-
-const (
-	accessFile   = "access.json"
-	accessFormat = 1
-)
+// accessFile holds a closing.Record. Release 1.1 ignores it, and its directories have none.
+const accessFile = "access.json"
 
 // readAccessRecord returns the zero value for a directory without the file.
-func readAccessRecord(dir string) (record accessRecord, err error) {
+func readAccessRecord(dir string) (record closing.Record, err error) {
 	path := filepath.Join(dir, accessFile)
 	raw, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
-		return accessRecord{}, nil
+		return closing.Record{}, nil
 	}
 	if err == nil {
 		err = json.Unmarshal(raw, &record)
 	}
-	if err == nil && record.Format != accessFormat {
+	if err == nil && record.Format != closing.RecordFormat {
 		err = fmt.Errorf("unknown format %d", record.Format)
 	}
 	if err != nil {
-		return accessRecord{}, fmt.Errorf("read %s: %w; delete the file, and the node learns its content from the other members", path, err)
+		return closing.Record{}, fmt.Errorf("read %s: %w; delete the file, and the node learns its content from the other members", path, err)
 	}
 	return record, nil
 }
 
-// requiresKey is false for the zero value, which says nothing.
-func (r accessRecord) requiresKey() bool { return r.Format != 0 && !r.Keyless }
-
-// save removes the file for the zero value.
-func (r accessRecord) save(dir string) error {
-	if r == (accessRecord{}) {
+// saveAccessRecord removes the file for the zero value.
+func saveAccessRecord(dir string, r closing.Record) error {
+	if r == (closing.Record{}) {
 		return os.RemoveAll(filepath.Join(dir, accessFile))
 	}
 	raw, err := json.Marshal(r)

@@ -53,7 +53,7 @@ func TestAccessOfAStartingMember(t *testing.T) {
 			}
 			continue
 		}
-		if stage, closed := access.firstStage(), cfg.Router.Access.Closure.IsClosed(); stage != c.stage || closed != c.closed {
+		if stage, closed := access.FirstStage(), cfg.Router.Access.Closure.IsClosed(); stage != c.stage || closed != c.closed {
 			t.Errorf("%s: stage %d, closed %v", name, stage, closed)
 		}
 	}

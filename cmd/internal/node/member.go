@@ -126,7 +126,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			Name: self.Name, ServerID: self.ServerID, ClusterID: identity.ClusterID, Boot: self.Boot, Raft: self.Raft, HTTP: self.HTTP,
 			Zone: self.Zone, Machine: self.Machine, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: dataDir.HasData(),
 		},
-		Bind: plan.gossip.bound(), Advertise: plan.gossip.reached(), Resolve: plan.resolveSeed, Label: c.Label, Seeds: seeds, KeyStage: access.firstStage(),
+		Bind: plan.gossip.bound(), Advertise: plan.gossip.reached(), Resolve: plan.resolveSeed, Label: c.Label, Seeds: seeds, KeyStage: access.FirstStage(),
 		Probe: gossip.BeatFor(c.Detection), Logger: logger,
 	})
 	if err != nil {
@@ -135,7 +135,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	if err := g.Start(); err != nil {
 		return err
 	}
-	access.decide(ctx, g)
+	access.Decide(ctx, g)
 	raftNet.SetFinder(func(serverID string) string { return raftAddress(g.Peers(), serverID) })
 	raftNet.SetProtocols(func() (int, int) { own := g.Meta(); return own.Protocol, own.HighestProtocol() })
 	gossiping, stopGossip := context.WithCancel(context.WithoutCancel(ctx))
@@ -150,7 +150,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	}()
 	go func() { _ = dataDir.Run(gossiping) }() // stops together with gossip
 
-	stopDeciding := background(ctx, func(ctx context.Context) { access.keepDeciding(ctx, g) })
+	stopDeciding := background(ctx, func(ctx context.Context) { access.KeepDeciding(ctx, g) })
 	defer stopDeciding()
 
 	isNew := !dataDir.HasData()
@@ -188,8 +188,11 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 	err = m.Run(running, func(ctx context.Context) error {
 		warnOfIgnoredFlags(cfg, m.Node().View(), logger)
 		stopDeciding()
-		access.advance(m.Control().View(), g) // before the first request
-		access.describe(m, g, cfg.Name)
+		if isNew && bootstrap {
+			access.Bootstrapped(g)
+		}
+		access.Advance(m.Control().View(), g) // before the first request
+		describeAccess(cfg, m, g)
 		b := newClusterBackend(cfg, m, dataDir, g)
 		var prompts sampler
 		prompts.attach(&cfg.Router)
@@ -197,7 +200,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		heal := ingest.HealDeps{Prompts: prompts.shared(m, cfg.Name), DumpSlot: b.DumpSlot}
 		defer background(ctx,
 			func(ctx context.Context) { m.Node().Ingest().Heal(ctx, heal) },
-			func(ctx context.Context) { access.follow(ctx, m, g) },
+			func(ctx context.Context) { access.Follow(ctx, m.Control(), g) },
 			func(ctx context.Context) { b.paceSnapshots(ctx, logger) },
 			func(ctx context.Context) { b.measureLoad(ctx, m.Fanout().ResyncWaits) },
 			func(ctx context.Context) { b.adaptThreads(ctx, logger) },
