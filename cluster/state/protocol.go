@@ -58,7 +58,7 @@ func (s *State) raiseProtocol(version int, boots []uint64) error {
 	if s.supports(version) {
 		return nil
 	}
-	if !slices.EqualFunc(s.View().Members, boots, func(m Member, boot uint64) bool { return m.Boot == boot }) {
+	if !slices.EqualFunc(s.SharedView().Members, boots, func(m Member, boot uint64) bool { return m.Boot == boot }) {
 		return fmt.Errorf("%w: the members changed while protocol %d was proposed", ErrRefused, version)
 	}
 	s.protocol, s.view = version, nil
