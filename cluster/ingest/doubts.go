@@ -31,6 +31,7 @@ func (sl *slot) tickDoubts(now time.Time) {
 	want := sl.Reg.Reported
 	if sl.Phase != transfer.Adopting && sl.Phase != transfer.Unproved {
 		want = sl.report.ReviewDoubts(sl.hasReplayEndpoint(), now)
+		sl.DoubtsCommitted = l.m.deps.commitsDoubts() && want&^sl.Reg.Reported == 0
 	}
 	sl.doubts.inLedger = sl.Doubts.All()
 	if want != sl.doubts.wanted {

@@ -194,7 +194,10 @@ func (sl *slot) rebuild(h *heir) error {
 			sl.stream.Gapped = sl.stream.Gapped || c.Gapped()
 		}
 	}
-	sl.report.InheritDoubts(l.m.deps.commitsDoubts())
+	// The predecessor may have ended before the protocol rose, or before its report was committed.
+	unreported := slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).MissedUnreported() })
+	sl.DoubtsCommitted = l.m.deps.commitsDoubts() && !unreported
+	sl.report.InheritDoubts(sl.DoubtsCommitted)
 	if slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Repeats() }) {
 		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
 	}

@@ -19,7 +19,7 @@ type doubtHistory struct {
 }
 
 // InheritDoubts continues the doubts of an adopted incarnation. complete is false if the catalog may lack some, because
-// the cluster's protocol does not carry them. The owners' cursors then tell whether stores were missed.
+// its previous ingest node could not commit them. The owners' cursors then tell whether stores were missed.
 func (r *Rank) InheritDoubts(complete bool) {
 	d := r.Reg.Reported &^ (catalog.DoubtJoining | catalog.DoubtEventsLost)
 	if r.Reg.Reported&catalog.DoubtEventsLost != 0 || !complete && !r.Exact && !r.listed() {

@@ -12,7 +12,7 @@ import (
 
 // Cursor is ingest.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
 // note: slot state as of that batch that a dump does not contain. The note is unsound, gapped, or the indexed
-// cache group's number plus 1, with the flags missed, disordered, repeats and doubted.
+// cache group's number plus 1, with the flags missed, disordered, repeats, doubted and reported.
 type Cursor struct {
 	Group                          indexer.GroupID
 	Slot                           indexer.Slot
@@ -28,6 +28,7 @@ const (
 	disordered = 0x4000 // Incarnation.Disordered
 	repeats    = 0x2000 // Incarnation.Repeats
 	doubted    = 0x1000 // see flagDoubts
+	reported   = 0x0800 // Incarnation.DoubtsCommitted; only with missed
 )
 
 // Unsound reports whether no other ingest node may continue the incarnation.
@@ -38,6 +39,9 @@ func (c Cursor) Gapped() bool { return uint16(c.Digest) == gapped }
 
 // Missed reports whether the slot was not Complete. If its engine can dump, it reports Incarnation.Lacks.
 func (c Cursor) Missed() bool { return c.Digest&missed != 0 }
+
+// MissedUnreported reports whether the slot was not Complete, and the catalog may lack the doubt that says so.
+func (c Cursor) MissedUnreported() bool { return c.Missed() && (c.Gapped() || c.Digest&reported == 0) }
 
 // Disordered reports whether the engine was seen to break the prefix order.
 func (c Cursor) Disordered() bool { return !c.Gapped() && c.Digest&disordered != 0 }
@@ -53,7 +57,7 @@ func (c Cursor) CacheGroup() int64 {
 	if c.Gapped() {
 		return -1
 	}
-	return int64(uint16(c.Digest)&^(missed|disordered|repeats|doubted)) - 1
+	return int64(uint16(c.Digest)&^(missed|disordered|repeats|doubted|reported)) - 1
 }
 
 // note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
@@ -61,7 +65,7 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	switch {
 	case !sound || s.sent.voided || s.Degraded != "":
 		return unsound
-	case group >= doubted-3: // it does not fit into the note
+	case group >= reported-3: // it does not fit into the note
 		return unsound
 	case s.loaded != nil, s.gapped() && !s.Out.NotesGaps():
 		return unsound
@@ -71,6 +75,9 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	note := uint16(group + 1)
 	if s.incomplete() {
 		note |= missed
+	}
+	if s.incomplete() && s.DoubtsCommitted {
+		note |= reported
 	}
 	if s.Disordered && s.Out.NotesFlags() {
 		note |= disordered

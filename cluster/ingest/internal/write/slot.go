@@ -75,11 +75,12 @@ type Incarnation struct {
 	Repeats  bool       // the engine may hold second copies that were not counted; see translate.Translator.NoteRepeat
 	// Disordered is set once the engine has stored a block below one that it had evicted. Its stores then prove
 	// nothing about their ancestors.
-	Disordered bool
-	Doubts     doubt.Ledger
-	Acked      Acknowledged
-	sent       sentCursor
-	loaded     map[indexer.PartitionID]indexer.Header // the replicas that a dump in several pieces has written; nil = none is open
+	Disordered      bool
+	Doubts          doubt.Ledger
+	DoubtsCommitted bool // the catalog has all of them, which needs protocol 15
+	Acked           Acknowledged
+	sent            sentCursor
+	loaded          map[indexer.PartitionID]indexer.Header // the replicas that a dump in several pieces has written; nil = none is open
 }
 
 // SetTranslator closes the slot's translator, without changing the index, and replaces it. tr may be nil.
