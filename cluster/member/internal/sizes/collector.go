@@ -104,7 +104,7 @@ func (c *Collector) Loads() *plan.Loads {
 // Room returns the members' memory for the planner. It knows no member if there is no recent measurement.
 func (c *Collector) Room() *plan.Room {
 	m := c.Cached(memoryEvery)
-	if m == nil || time.Since(m.At) > memoryValid {
+	if m == nil || !m.isRecent() {
 		return &plan.Room{}
 	}
 	v := c.deps.Peers.View()
@@ -167,7 +167,7 @@ func (c *Collector) measure(ctx context.Context, previous *Measurement) *Measure
 		}
 	}
 	var previousMemory *plan.Room
-	if previous != nil {
+	if previous != nil && previous.isRecent() { // an old one would make a silent owner seem measured
 		previousMemory = previous.memory
 	}
 	m := combine(v, stripes, previous, c.deps.StripeFrom)

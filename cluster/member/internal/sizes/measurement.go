@@ -24,6 +24,8 @@ type Measurement struct {
 // Memory returns the members' memory.
 func (m *Measurement) Memory() *plan.Room { return m.memory }
 
+func (m *Measurement) isRecent() bool { return time.Since(m.At) <= memoryValid }
+
 // holdings is the part of a member's report that describes its replicas.
 type holdings struct {
 	stripes []report.Stripe
