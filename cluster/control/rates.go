@@ -33,7 +33,7 @@ type SourceIntake struct {
 	ID       uint64 `msgpack:"i"`
 	Bytes    uint64 `msgpack:"b"`           // of live events, since the member opened the source
 	Waiting  bool   `msgpack:"w,omitempty"` // it has a backlog, so Bytes understates its load
-	Fixed    bool   `msgpack:"f,omitempty"` // a handover could lose its blocks
+	Fixed    bool   `msgpack:"f,omitempty"` // a handover could lose its blocks, or a failover its backlog
 	NoReplay bool   `msgpack:"n,omitempty"` // its replay endpoint does not respond
 	Idle     bool   `msgpack:"-"`           // it has had no events for a while
 }

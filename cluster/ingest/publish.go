@@ -42,6 +42,7 @@ func (s *source) publish(now time.Time) {
 	for _, x := range s.streams {
 		st.Held += x.held.len()
 		st.Waiting = st.Waiting || x.flow.Waits() || x.flow.Behind()
+		st.OutrunsReplay = st.OutrunsReplay || x.flow.OutrunsReplay(now)
 	}
 	for _, sl := range s.slots {
 		st.Ranks = append(st.Ranks, sl.status(now))

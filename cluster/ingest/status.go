@@ -149,6 +149,7 @@ type SourceStatus struct {
 	Opened, LastMessage, LastConnected time.Time
 	Held                               int  // live batches that the streams have buffered
 	Waiting                            bool // it has a backlog that waits for capacity on this node
+	OutrunsReplay                      bool // that backlog may be longer than the engine can replay
 	Movable                            bool // a handover would keep its blocks
 	Counters                           SourceCounters
 	Ranks                              []RankStatus // ordered by rank

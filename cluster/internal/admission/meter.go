@@ -7,6 +7,8 @@ const (
 	CurrentWithin = 250 * time.Millisecond
 	// MarkFrom is the lag from which responses are marked.
 	MarkFrom = time.Second
+
+	spacingBatches = 64
 )
 
 // Meter measures a stream's lag without trusting the engine's clock. It has two kinds of evidence:
@@ -22,6 +24,7 @@ type Meter struct {
 	age     time.Duration // of the latest batch
 	through time.Duration // all that the publisher sent before this time has been read
 	drained time.Duration // the same, as far as a ping has proved it
+	spacing time.Duration // between the timestamps of recent batches, on average
 	timed   bool          // the latest batch had a usable timestamp
 	doubted bool          // see Doubt
 }
@@ -51,6 +54,7 @@ func (m *Meter) OnBatch(now, stamp time.Duration) (late bool) {
 	} else if m.doubted { // a stream keeps its turn only while it is seen to gain
 		m.through = max(m.through, min(m.through+stamp-m.stamp, now-MarkFrom))
 	}
+	m.observeSpacing(stamp - m.stamp)
 	m.age = max(0, min(offset-m.base, now-m.drained))
 	m.stamp = stamp
 	m.base = offset - m.age
@@ -58,6 +62,22 @@ func (m *Meter) OnBatch(now, stamp time.Duration) (late bool) {
 		m.through = max(m.through, now-m.age)
 	}
 	return m.age >= CurrentWithin
+}
+
+// observeSpacing averages over about spacingBatches. A pause or a step of the clock says nothing about a busy engine.
+func (m *Meter) observeSpacing(gap time.Duration) {
+	switch {
+	case gap <= 0 || gap > MarkFrom:
+	case m.spacing == 0:
+		m.spacing = gap
+	default:
+		m.spacing += (gap - m.spacing) / spacingBatches
+	}
+}
+
+// BacklogReaches estimates when n batches will be unread, if no more are read. It fails without timestamps.
+func (m *Meter) BacklogReaches(n int) (at time.Duration, ok bool) {
+	return m.through + time.Duration(n)*m.spacing, m.spacing > 0
 }
 
 // OnDrained records that all that the publisher sent before the given time has been read.

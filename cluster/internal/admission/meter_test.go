@@ -90,3 +90,22 @@ func TestGrowingLagIsMeasured(t *testing.T) {
 		t.Errorf("age %v, lag %v", m.Age(), m.Lag(now))
 	}
 }
+
+func TestBacklogInBatches(t *testing.T) {
+	var m Meter
+	if _, ok := m.BacklogReaches(1); ok {
+		t.Error("a stream without batches has an estimate")
+	}
+	const spacing = 10 * time.Millisecond
+	now := time.Hour
+	for i := range 200 {
+		now += spacing
+		if i == 190 {
+			now += time.Minute // the engine was idle
+		}
+		m.OnBatch(now, now)
+	}
+	if at, ok := m.BacklogReaches(1000); !ok || at != now+1000*spacing {
+		t.Errorf("1000 batches are unread after %v (%t), want %v", at-now, ok, 1000*spacing)
+	}
+}

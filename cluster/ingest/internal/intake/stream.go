@@ -99,6 +99,15 @@ func (s *Stream) OnDisconnect() {
 // Watched reports whether the stream may have a backlog.
 func (s *Stream) Watched() bool { return s.watch != nil }
 
+// replayable is the backlog, in batches, that another node can be expected to replay. Engines keep twice as many by default.
+const replayable = 5000
+
+// OutrunsReplay reports whether the stream's backlog may begin before the engine's replay buffer.
+func (s *Stream) OutrunsReplay(now time.Time) bool {
+	at, known := s.meter.BacklogReaches(replayable)
+	return known && s.Watched() && s.loop.clock(now) > at
+}
+
 // Waits reports whether the stream has a backlog that admission has paused or limited.
 func (s *Stream) Waits() bool { return s.watch != nil && s.watch.State != admission.Admitted }
 

@@ -31,7 +31,7 @@ func (m *Monitor) Intake() control.Intake {
 			ID:       s.ID,
 			Bytes:    s.Counters.Bytes,
 			Waiting:  s.Waiting,
-			Fixed:    !s.Movable,
+			Fixed:    !s.Movable || s.Waiting && s.OutrunsReplay,
 			NoReplay: slices.ContainsFunc(s.Ranks, replaySilent),
 			Idle:     s.Opened.Before(idleSince) && s.LastMessage.Before(idleSince),
 		}
