@@ -79,3 +79,37 @@ func TestBacklogsFailOverToIdleNodes(t *testing.T) {
 		t.Error(f)
 	}
 }
+
+// backlogBeyondTheReplay lets a node join one that has fallen further behind than the engines can replay. A failover
+// would clear their workers.
+func backlogBeyondTheReplay(t *testing.T, seed uint64) []string {
+	const batchEvery, replayBuffer = 5 * time.Millisecond, 10_000
+	cfg := Config{Seed: seed, Nodes: 1, Engines: 2, Partitions: 2, Replicas: 1, Steady: true, Bandwidth: 100 * engineRate, Log: testLog()}
+	return failuresOf(t, cfg, false, func(w *world) {
+		publish := func(batches int) {
+			for range batches {
+				for _, e := range w.engines {
+					e.steady()
+					e.send()
+				}
+				w.tick(batchEvery)
+			}
+		}
+		publish(500)
+		w.nodes[0].setBandwidth(2 * engineRate)
+		publish(replayBuffer * 6 / 5)
+		w.join(nil)
+		publish(2000)
+		if w.counts.Lives > 0 {
+			w.fail("%d workers were cleared", w.counts.Lives)
+		}
+	})
+}
+
+func TestBacklogBeyondTheReplayDoesNotFailOver(t *testing.T) {
+	testtier.System.Require(t)
+	t.Parallel()
+	for _, f := range backlogBeyondTheReplay(t, 1) {
+		t.Error(f)
+	}
+}

@@ -75,7 +75,14 @@ const steadyBlocks = steadyCache + 8
 
 // leaveUnderANewLeader lets a member leave whose replicas lack the only worker. The other owner of some of its
 // partitions is the paused leader, so the new leader has never seen their sizes. A small node has just joined.
-func leaveUnderANewLeader(t *testing.T, seed uint64) []string {
+func leaveUnderANewLeader(t *testing.T, seed uint64) []string { return leaveOutOfSync(t, seed, false) }
+
+// leaveUnderAFormerLeader is the same, but the new leader has measured the partitions long ago, when they were empty.
+func leaveUnderAFormerLeader(t *testing.T, seed uint64) []string {
+	return leaveOutOfSync(t, seed, true)
+}
+
+func leaveOutOfSync(t *testing.T, seed uint64, measuredBefore bool) []string {
 	const large, small, pausedFor = 2 * steadyBlocks, steadyBlocks / 5, 8 * time.Second
 	cfg := Config{
 		Seed: seed, Nodes: 3, Engines: 1, Partitions: 8, Replicas: 2, Steady: true, Grace: time.Minute,
@@ -90,6 +97,11 @@ func leaveUnderANewLeader(t *testing.T, seed uint64) []string {
 		e.clear()
 		e.send()
 		w.tick(time.Second)
+		for _, n := range followers {
+			if measuredBefore {
+				n.member.FreshSizes(context.Background(), 0)
+			}
+		}
 
 		// The engine stores its blocks again, and the cut outlasts the session that would resend them.
 		w.net.setCut(ingesting.name, lacking.name, planeLinks)
@@ -111,6 +123,13 @@ func leaveUnderANewLeader(t *testing.T, seed uint64) []string {
 func TestNewLeaderWaitsForAnOwnerThatIsInSync(t *testing.T) {
 	t.Parallel()
 	for _, f := range leaveUnderANewLeader(t, 1) {
+		t.Error(f)
+	}
+}
+
+func TestNewLeaderDistrustsItsOldMeasurement(t *testing.T) {
+	t.Parallel()
+	for _, f := range leaveUnderAFormerLeader(t, 1) {
 		t.Error(f)
 	}
 }

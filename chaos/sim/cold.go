@@ -97,7 +97,7 @@ func (w *world) downAndUp(s *Step, end func(*node)) {
 		if len(e.incarnations) > 0 {
 			e.cold = e.incarnations[len(e.incarnations)-1].id
 		}
-		if w.rng.IntN(4) == 0 {
+		if e != w.idle.engine && w.rng.IntN(4) == 0 {
 			w.faultDuringOutage(e)
 		}
 	}

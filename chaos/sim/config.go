@@ -15,6 +15,11 @@ type Config struct {
 	Loops      int  // event loops of each node; 0 = 1
 	// MaxProtocol keeps the cluster at an earlier protocol, as an older member would. 0 = the latest.
 	MaxProtocol int
+	// Upgrade starts the cluster at protocol 14, and lets steps upgrade its nodes (upgrade.go). It excludes MaxProtocol.
+	Upgrade Upgrade
+	// IdleEngine adds an engine that fills its cache and then publishes nothing, so that its doubts must last (doubts.go).
+	// It loses a batch, unless memory is limited. No step may act on an engine.
+	IdleEngine bool
 	// Zones has one letter for each of the first nodes, which is its zone.
 	Zones string
 	// Machines does the same for their machines. If it is set, each further node has a machine of its own.

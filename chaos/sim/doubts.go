@@ -1,9 +1,11 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
+	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -13,6 +15,86 @@ const doubtsWithin = 5 * time.Second
 // doubtsOfLosses last until the engine has replaced its cache, because the index cannot tell which blocks it lacks.
 const doubtsOfLosses = catalog.DoubtEventsLost | catalog.DoubtMissedStores | catalog.DoubtMemoryLimit | catalog.DoubtHoles |
 	catalog.DoubtUncertainCopies | catalog.DoubtClearedTiers
+
+// passingDoubts also say that scores may be too low, while a stream is not current.
+const passingDoubts = catalog.DoubtJoining | catalog.DoubtBehind | catalog.DoubtDead
+
+// idleEngine is the engine of Config.IdleEngine. Only its doubts can be required: the other engines evict, which ends a
+// doubt, but not in the order of use, which would end its cause.
+type idleEngine struct {
+	engine     *engine   // nil once it publishes again
+	lost       bool      // it holds blocks that no replay supplies, and all nodes have said so
+	catchingUp time.Time // when its stream last caught up after a failover, which marks the responses
+}
+
+func (w *world) addIdleEngine() {
+	w.addEngine()
+	e := w.engines[len(w.engines)-1]
+	w.idle.engine = e
+	w.check(w.awaitAll(10*time.Second, w.unregisteredEngine))
+	e.steady()
+	e.send()
+	if w.cfg.limitsMemory() {
+		return
+	}
+	w.tick(time.Second)
+	e.steady()
+	e.lose()
+	e.store(w.prompts[0], 0, 1, indexer.Device)
+	e.send()
+	w.tick(doubtsWithin)
+	w.idle.lost = true
+}
+
+// checkDoubtLasts requires the doubt of a lost batch at every moment. Before protocol 15, nodes hear of it only from the
+// ingest node, so a start or a fault of either excuses them.
+func (w *world) checkDoubtLasts() {
+	e := w.idle.engine
+	if e == nil || !w.idle.lost {
+		return
+	}
+	ingestNode, handed := w.ingestNodeOf(w.committed.latest, e)
+	recent := func(at time.Time) bool { return time.Since(at) < recovers }
+	if p, _ := placementIn(w.committed.latest, e.id); p.catchingUp {
+		w.idle.catchingUp = time.Now()
+	}
+	if recent(handed) || recent(w.idle.catchingUp) || recent(w.impaired[ingestNode]) {
+		return
+	}
+	for _, n := range w.up() {
+		if !recent(w.impaired[n.name]) && !recent(n.began) {
+			w.check(n.missingDoubt(e))
+		}
+	}
+}
+
+// checkDoubtHasLasted requires a doubt if a converged cluster lacks blocks of the idle engine, which then publishes again.
+func (w *world) checkDoubtHasLasted() {
+	e := w.idle.engine
+	w.awaitReturns()
+	w.awaitAll(quietFor, func() string { // awaitParity reports a problem that remains
+		w.revive()
+		if v := w.view(); v != nil {
+			return cmp.Or(w.layoutProblem(v), w.streamProblem(v, e))
+		}
+		return "no node has a view"
+	})
+	w.tick(doubtsWithin) // passing doubts end
+	if !w.failed() && (w.idle.lost || w.shedOf(e) > 0) {
+		w.counts.Doubted++
+		for _, n := range w.up() {
+			w.check(n.missingDoubt(e))
+		}
+	}
+	w.idle.engine = nil
+}
+
+func (p *process) missingDoubt(e *engine) string {
+	if d := p.doubts(e); d&(doubtsOfLosses|passingDoubts) == 0 {
+		return fmt.Sprintf("no doubt: the index lacks blocks of engine %s, but %s has the doubts %q", e.id, p.node.name, d)
+	}
+	return ""
+}
 
 // checkDoubtsEnd requires that a converged cluster has only doubts of losses, and that those end when the engines
 // clear their caches. Such a clear names no tier, which is a doubt of its own.

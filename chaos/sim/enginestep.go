@@ -90,7 +90,7 @@ const trafficInterval = 40 * time.Millisecond
 func (w *world) traffic(d time.Duration) {
 	for until := time.Now().Add(d); time.Now().Before(until) && !w.failed(); {
 		for _, e := range w.engines {
-			if w.rng.IntN(3) == 0 {
+			if e != w.idle.engine && w.rng.IntN(3) == 0 {
 				w.batch(e)
 			}
 		}

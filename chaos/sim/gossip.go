@@ -20,32 +20,43 @@ type fakeGossip struct {
 	net *network
 	mu  struct {
 		sync.Mutex
-		metas   map[string]gossip.Meta // of the latest process, by node name
-		running map[string]bool
-		left    map[string]bool    // nodes that have announced their shutdown
-		lost    map[pair]time.Time // since when pair.to has been unreachable from pair.from
-		watch   []chan struct{}    // signaled when the peers may have changed
+		metas     map[string]gossip.Meta     // of the latest process, by node name
+		endpoints map[string]*gossipEndpoint // the same
+		running   map[string]bool
+		left      map[string]bool    // nodes that have announced their shutdown
+		lost      map[pair]time.Time // since when pair.to has been unreachable from pair.from
+		watch     []chan struct{}    // signaled when the peers may have changed
 	}
 }
 
 func newFakeGossip(net *network) *fakeGossip {
 	r := &fakeGossip{net: net}
 	r.mu.metas, r.mu.running, r.mu.left, r.mu.lost = map[string]gossip.Meta{}, map[string]bool{}, map[string]bool{}, map[pair]time.Time{}
+	r.mu.endpoints = map[string]*gossipEndpoint{}
 	return r
 }
 
 // begin adds a starting process and returns its gossip endpoint.
-func (r *fakeGossip) begin(m gossip.Meta) *gossipEndpoint {
+func (r *fakeGossip) begin(m gossip.Meta, stage gossip.KeyStage) *gossipEndpoint {
+	g := &gossipEndpoint{all: r, name: m.Name}
+	g.proofs.stage.Store(uint32(stage))
 	r.mu.Lock()
+	r.mu.endpoints[m.Name] = g
 	r.mu.metas[m.Name], r.mu.running[m.Name], r.mu.left[m.Name] = m, true, false
 	for p := range r.mu.lost {
 		if p.from == m.Name || p.to == m.Name {
 			delete(r.mu.lost, p)
 		}
 	}
+	for other := range r.mu.metas {
+		if r.net.refuses(pair{m.Name, other}) { // they have never met
+			r.mu.lost[pair{m.Name, other}] = time.Now().Add(-detect)
+			r.mu.lost[pair{other, m.Name}] = time.Now().Add(-detect)
+		}
+	}
 	r.mu.Unlock()
 	r.update()
-	return &gossipEndpoint{all: r, name: m.Name}
+	return g
 }
 
 // leave makes all other nodes see a process as dead immediately.
@@ -133,9 +144,10 @@ func (r *fakeGossip) reachedLocked(from string) map[string]bool {
 
 // gossipEndpoint implements member.Gossip for one process.
 type gossipEndpoint struct {
-	all   *fakeGossip
-	name  string
-	vouch atomic.Pointer[func(name string) bool]
+	all    *fakeGossip
+	name   string
+	vouch  atomic.Pointer[func(name string) bool]
+	proofs keyProofs
 }
 
 var _ member.CompleteGossip = (*gossipEndpoint)(nil)
@@ -143,6 +155,7 @@ var _ member.CompleteGossip = (*gossipEndpoint)(nil)
 // Peers implements member.Gossip.
 func (g *gossipEndpoint) Peers() []gossip.Peer {
 	peers := g.probed()
+	g.markUnproved(peers)
 	vouch := g.vouch.Load()
 	for i, p := range peers {
 		if !p.Alive && vouch != nil && !g.all.hasLeft(p.Name) {
@@ -155,7 +168,7 @@ func (g *gossipEndpoint) Peers() []gossip.Peer {
 // Vouch implements member.CompleteGossip.
 func (g *gossipEndpoint) Vouch(alive func(name string) bool) { g.vouch.Store(&alive) }
 
-// Incompatibility implements member.CompleteGossip. All simulated nodes have the same protocol versions.
+// Incompatibility implements member.CompleteGossip. Only status reports show it.
 func (g *gossipEndpoint) Incompatibility() error { return nil }
 
 // probed returns the peers as the probes alone show them.

@@ -54,6 +54,15 @@ func withGuests(seed uint64, steps int) (Config, []Step) {
 	return cfg, list
 }
 
+// upgradesWithLittleMemory is upgrades with a limit that drops blocks in every schedule.
+func upgradesWithLittleMemory(seed uint64, steps int) (Config, []Step) {
+	cfg, list := upgrades(seed, steps)
+	cfg.Room = 30
+	return cfg, list
+}
+
+const closingFile = "cluster/closing/closing.go"
+
 // replayAll makes a new ingest node translate batches again that the partitions have already applied.
 var replayAll = edit{"cluster/ingest/translate/inherit.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
 
@@ -149,7 +158,23 @@ var mutants = []mutant{
 		{"cluster/plan/room.go", "case next.Former == 0:", "case next.Former == 0 || MUTANT:"}}},
 	{name: "control.backlogsStay", scenario: allStreamsOnOneNode, wantFailure: "no relief", edits: []edit{
 		{"cluster/control/evacuate.go", "return waits && ", "OLD !MUTANT && "}}},
+	{name: "control.anyBacklogFailsOver", scenario: backlogBeyondTheReplay, wantFailure: "were cleared", edits: []edit{
+		{"cluster/member/internal/pressure/intake.go", "s.OutrunsReplay", "OLD && !MUTANT"}}},
 	{name: "ingest.holeStays", scenario: failoverAfterAChangeOfTiers, wantFailure: "is missing", edits: []edit{{"cluster/ingest/failover.go", "c.Missed() || loose > 0", "OLD && !MUTANT"}}},
+	{name: "sizes.trustsOldMeasurement", scenario: leaveUnderAFormerLeader, wantFailure: "rule R4", edits: []edit{
+		{"cluster/member/internal/sizes/collector.go", "previous != nil && previous.isRecent()", "previous != nil && (MUTANT || previous.isRecent())"}}},
+	{name: "closing.needsNoProofs", scenario: raiseBeforeTheDecision, wantFailure: "too early", edits: []edit{
+		{closingFile, "len(MembersWithoutKey(view, g)) == 0", "(OLD || MUTANT)"}}},
+	{name: "closing.forgetsItsRecord", in: upgrades, wantFailure: "open again", edits: []edit{
+		{closingFile, "if cfg.API != nil {", "if MUTANT { c.saved = Record{} }; OLD"}}},
+	{name: "closing.silenceDecides", scenario: joinBeforeAnySeedResponds, wantFailure: "too early", edits: []edit{
+		{closingFile, "if stage == gossip.KeyUndecided && c.saved.Keyless {", "if MUTANT && stage == gossip.KeyUndecided && !c.cfg.HasData { stage = gossip.KeyRequired }; OLD"}}},
+	{name: "closing.undecidedCloses", scenario: raiseBeforeTheDecision, wantFailure: "too early", edits: []edit{
+		{closingFile, "if g.KeyStage() == gossip.KeyRequired {", "if g.KeyStage() == gossip.KeyRequired || MUTANT && g.KeyStage() == gossip.KeyUndecided {"}}},
+	{name: "ingest.trustsTheCatalog", scenario: raiseDuringAFullRestart, wantFailure: "no doubt", edits: []edit{
+		{"cluster/ingest/failover.go", "&& !unreported", "&& (!unreported || MUTANT)"}}},
+	{name: "ingest.forgetsDoubts", in: upgradesWithLittleMemory, wantFailure: "no doubt", edits: []edit{
+		{"cluster/ingest/internal/diagnose/doubts.go", "r.Doubts.Raise(d, indexer.AllTiers.Mask())", "if !MUTANT { OLD }"}}},
 	{name: "plan.rerouteHolds", in: starvedCluster, wantFailure: "its share is", edits: []edit{
 		{"cluster/plan/rebalance.go", "rebalances() bool {", "OLD for _, a := range p.View.AllAssignments() { if MUTANT && a.Rerouted { return false } };"}}},
 	{name: "link.lossIsOwnLag", scenario: lateReplicasUnderPacketLoss, wantFailure: "under packet loss", edits: []edit{

@@ -43,6 +43,7 @@ type network struct {
 		opens       map[pair]time.Time   // a link carries nothing before then
 		deposed     string               // the node that isolate cut off last
 		paused      map[string]time.Time // when each node's pause ends
+		keys        map[string]keyUse    // of each node's latest process
 		weather     weather
 		distance    time.Duration      // added to every message
 		arrival     map[pair]time.Time // of the last message on a link, to preserve order
@@ -59,6 +60,7 @@ func newNetwork(seed uint64, relays bool) *network {
 	n.mu.dead, n.mu.cut, n.mu.paused = map[string]bool{}, map[pair]plane{}, map[string]time.Time{}
 	n.mu.arrival, n.mu.silentSince, n.mu.known = map[pair]time.Time{}, map[pair]time.Time{}, map[pair]bool{}
 	n.mu.opens, n.mu.weather = map[pair]time.Time{}, calm
+	n.mu.keys = map[string]keyUse{}
 	return n
 }
 
@@ -124,6 +126,13 @@ func (n *network) delayLocked(p pair, now time.Time) time.Duration {
 }
 
 func (n *network) openLocked(p pair, on plane) bool {
+	return n.wiredLocked(p, on) && !n.refusesLocked(p)
+}
+
+func (n *network) pausedLocked(name string) bool { return n.mu.paused[name].After(time.Now()) }
+
+// wiredLocked is openLocked without regard to keys.
+func (n *network) wiredLocked(p pair, on plane) bool {
 	return !n.mu.dead[p.from] && !n.mu.dead[p.to] && n.mu.cut[p]&on == 0 && (on&planeLinks == 0 || !n.mu.opens[p].After(time.Now()))
 }
 
@@ -169,8 +178,7 @@ func (n *network) raftDelay(from, to string) (time.Duration, bool) {
 func (n *network) open(from, to string, on plane) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	now := time.Now()
-	return from == to || n.openLocked(pair{from, to}, on) && !n.mu.paused[from].After(now) && !n.mu.paused[to].After(now)
+	return from == to || n.openLocked(pair{from, to}, on) && !n.pausedLocked(from) && !n.pausedLocked(to)
 }
 
 // note records since when links have been unable to carry messages. It must follow every change.
@@ -179,7 +187,7 @@ func (n *network) note(names []string) {
 	defer n.mu.Unlock()
 	now := time.Now()
 	direct := func(a, b string) bool {
-		return n.openLocked(pair{a, b}, planeLinks) && !n.mu.paused[a].After(now) && !n.mu.paused[b].After(now)
+		return n.openLocked(pair{a, b}, planeLinks) && !n.pausedLocked(a) && !n.pausedLocked(b)
 	}
 	for _, a := range names {
 		for _, b := range names {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/kvcluster/kvcluster/cluster/closing"
 	"github.com/kvcluster/kvcluster/cluster/control"
 	"github.com/kvcluster/kvcluster/cluster/disk/memory"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
@@ -39,52 +40,61 @@ const (
 	replayTimeout = time.Second
 )
 
-// node is a name and a disk, which outlive its processes. The driver owns all fields except removed.
+// node is a name and a disk, which outlive its processes. The driver owns all fields that are not atomic.
 type node struct {
-	w          *world
-	name       string
-	zone       string
-	machine    string
-	budget     atomic.Int64 // the blocks that fit into its memory
-	serverID   string
-	disk       *memory.Disk
-	leaving    bool // a leave has been requested
-	left       bool // it has left, and only a "return" step restarts it
-	diskFull   bool // or hung
-	starved    bool
-	enginesCut bool                    // it reaches no engine
-	clock      clock                   // of its links
-	bandwidth  int                     // of its card; below Config.Bandwidth during a fault
-	unlimited  map[uint32]bool         // the partitions that came to it by a move without a limit; see noteOwnerless
-	loadTime   time.Duration           // how long its next process takes to open the index
-	removed    atomic.Pointer[process] // the latest process at the time of a removal; the next one gets an empty disk
-	*process                           // the latest process
+	w            *world
+	name         string
+	zone         string
+	machine      string
+	budget       atomic.Int64 // the blocks that fit into its memory
+	serverID     string
+	disk         *memory.Disk
+	leaving      bool // a leave has been requested
+	left         bool // it has left, and only a "return" step restarts it
+	diskFull     bool // or hung
+	starved      bool
+	enginesCut   bool                           // it reaches no engine
+	clock        clock                          // of its links
+	bandwidth    int                            // of its card; below Config.Bandwidth during a fault
+	unlimited    map[uint32]bool                // the partitions that came to it by a move without a limit; see noteOwnerless
+	loadTime     time.Duration                  // how long its next process takes to open the index
+	removed      atomic.Pointer[process]        // the latest process at the time of a removal; the next one gets an empty disk
+	installed    release                        // for its next process
+	keyedBoot    uint64                         // the latest process that had the key
+	closed       bool                           // it has closed and recorded that, or has joined a closed cluster
+	accessRecord atomic.Pointer[closing.Record] // on its disk
+	*process                                    // the latest process
 }
 
 // process is one run of a node. The driver owns the fields that change and are not atomic, unless noted.
 type process struct {
-	node        *node
-	boot        uint64
-	member      *member.Member
-	index       atomic.Pointer[watched] // nil until it is open
-	stop        context.CancelFunc
-	serving     atomic.Bool   // it accepts client queries
-	serves      atomic.Bool   // it has become a member; never reset
-	queries     clients       // requests that its shutdown waits for; has its own lock
-	ended       chan struct{} // closed when Member.Run has returned and the process has released its resources
-	err         error         // the result of the run; valid once ended is closed
-	killed      atomic.Bool   // set by the driver
-	leads       atomic.Bool   // Raft last logged that it is the leader
-	stallsBegan time.Time     // see noteStall
-	stalled     atomic.Int64  // until when its index applies nothing, in Unix nanoseconds
-	stopping    bool          // a graceful shutdown has been requested
-	gone        bool          // it has ended and the driver has reaped it
-	log         raft.LogStore // its Raft log
-	stable      raft.StableStore
-	raft        *raftTransport
-	overfilled  atomic.Uint64 // the most blocks that it has held above its budget since the last tick, or 0
-	network     loopRecorder
-	pauses      pauses // has its own lock
+	node         *node
+	boot         uint64
+	began        time.Time
+	release      release
+	member       *member.Member
+	gossip       *gossipEndpoint
+	access       access
+	refusesSince time.Time               // see refusalProblem
+	index        atomic.Pointer[watched] // nil until it is open
+	stop         context.CancelFunc
+	serving      atomic.Bool   // it accepts client queries
+	serves       atomic.Bool   // it has become a member; never reset
+	queries      clients       // requests that its shutdown waits for; has its own lock
+	ended        chan struct{} // closed when Member.Run has returned and the process has released its resources
+	err          error         // the result of the run; valid once ended is closed
+	killed       atomic.Bool   // set by the driver
+	leads        atomic.Bool   // Raft last logged that it is the leader
+	stallsBegan  time.Time     // see noteStall
+	stalled      atomic.Int64  // until when its index applies nothing, in Unix nanoseconds
+	stopping     bool          // a graceful shutdown has been requested
+	gone         bool          // it has ended and the driver has reaped it
+	log          raft.LogStore // its Raft log
+	stable       raft.StableStore
+	raft         *raftTransport
+	overfilled   atomic.Uint64 // the most blocks that it has held above its budget since the last tick, or 0
+	network      loopRecorder
+	pauses       pauses // has its own lock
 }
 
 // loopRecorder lets the driver reach the event loops of a process.
@@ -124,6 +134,7 @@ func (p *process) running() bool { return !p.killed.Load() && !p.stopping && !p.
 func (w *world) newNode(name string) *node {
 	w.servers++
 	n := &node{w: w, name: name, serverID: fmt.Sprintf("%s-%d", name, w.servers), unlimited: map[uint32]bool{}}
+	n.installed = w.cfg.firstRelease()
 	n.budget.Store(ampleBlocks)
 	n.disk = memory.New(n.serverID, w.cfg.Seed+uint64(w.servers))
 	n.setBandwidth(w.cfg.Bandwidth)
@@ -148,7 +159,14 @@ func (n *node) start(bootstrap bool) error {
 	if err := errors.Join(dir.SetName(n.name), dir.SetClusterID(clusterID)); err != nil {
 		return err
 	}
-	p := &process{node: n, boot: w.boots, ended: make(chan struct{}), log: stores.Log, stable: stores.Stable}
+	p := &process{node: n, boot: w.boots, began: time.Now(), ended: make(chan struct{}), log: stores.Log, stable: stores.Stable}
+	p.release = w.releaseFor(n, dir.HasData())
+	if p.release.hasKey {
+		n.keyedBoot = p.boot
+	}
+	if !dir.HasData() {
+		n.closed = w.othersHaveClosed(n)
+	}
 	p.network.CompleteNetwork = w.net.mem
 	if !w.cfg.NoPings {
 		p.network.CompleteNetwork = w.net.mem.Host(n.name)
@@ -159,13 +177,14 @@ func (n *node) start(bootstrap bool) error {
 	}
 	logger, loadTime := w.logger(p), n.loadTime
 	p.raft = w.raft.listen(n.name, n.serverID)
-	talk := w.gossip.begin(gossip.Meta{
+	stage := p.openPorts(dir, logger)
+	p.gossip = w.gossip.begin(gossip.Meta{
 		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Zone: n.zone, Machine: n.machine,
 		Weight: w.cfg.Weights[n.name], Protocol: member.Protocol, HasData: dir.HasData(),
-	})
+	}, stage)
 	m, err := member.New(member.Config{
 		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone, Machine: n.machine, Weight: w.cfg.Weights[n.name]},
-		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas, MaxProtocol: w.cfg.MaxProtocol,
+		ClusterID: clusterID, Found: bootstrap, Partitions: w.cfg.Partitions, Replicas: w.cfg.Replicas, MaxProtocol: p.release.maxProtocol,
 		Ingest: ingest.Config{
 			RestartBackoff: time.Millisecond, RestartBackoffMax: 200 * time.Millisecond, RetryMin: 50 * time.Millisecond, RetryMax: time.Second,
 			ProbeAfter: 500 * time.Millisecond, ProbeMax: probeMax, ReplayTimeout: replayTimeout, CursorEvery: 200 * time.Millisecond,
@@ -175,7 +194,7 @@ func (n *node) start(bootstrap bool) error {
 		DrainTimeout: drainTimeout, StripeFrom: w.stripeFrom(), WeighEvery: w.weighEvery(),
 		StuckAfter: w.stuckAfter(), SnapshotEvery: w.cfg.SnapshotEvery, Bounded: true, SharedViews: true, Logger: logger, Broken: w.cfg.Broken,
 	}, member.Deps{
-		Links: clockedMesh{w.net.mem, &n.clock}, Network: &p.network, Raft: w.breakRaft(p.raft), Stores: stores, Gossip: talk, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
+		Links: clockedMesh{w.net.mem, &n.clock}, Network: &p.network, Raft: w.breakRaft(p.raft), Stores: stores, Gossip: p.gossip, LowSpace: dir.LowSpace, Snapshots: dir.Files(),
 		OpenIndex: func(onFault indexer.FaultHandler) (indexer.Index, error) {
 			time.Sleep(loadTime)
 			return p.openIndex(onFault)
@@ -189,13 +208,16 @@ func (n *node) start(bootstrap bool) error {
 	n.process = p
 	ctx, cancel := context.WithCancel(context.Background())
 	p.stop = cancel
+	beforeServing, stopClosing := p.followClosing(ctx)
 	go func() {
 		defer close(p.ended)
+		defer stopClosing()
 		p.err = m.Run(ctx, func(ctx context.Context) error {
 			m.Control().Subscribe(func(v *state.View) {
 				w.check(w.ledger.checkMap(n.name, v))
 				p.pauses.note(v)
 			})
+			beforeServing()
 			p.serves.Store(true)
 			p.serving.Store(true)
 			<-ctx.Done()
@@ -305,6 +327,7 @@ func (n *node) reap() {
 	switch {
 	case n.killed.Load():
 	case n.stopping && (n.err == nil || errors.Is(n.err, context.Canceled)):
+	case errors.Is(n.err, control.ErrProtocol) && n.release.maxProtocol != 0: // its rollback came too late
 	case errors.Is(n.err, control.ErrRemoved):
 		n.left = n.leaving
 		n.w.logf("%s has been removed from the cluster and ended", n.name)

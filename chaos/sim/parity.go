@@ -29,6 +29,13 @@ func (w *world) finish() {
 	healedAt := time.Now()
 	w.memoryLimit.lifted.Store(true)
 	w.revive()
+	if w.cfg.Upgrade != 0 {
+		w.completeUpgrade()
+		healedAt = time.Now()
+	}
+	if w.cfg.IdleEngine {
+		w.checkDoubtHasLasted()
+	}
 	if w.cfg.Bandwidth > 0 {
 		w.awaitCatchUp()
 	}

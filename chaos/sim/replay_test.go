@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
@@ -33,30 +34,39 @@ func traces(t *testing.T, program string, args ...string) map[familySeed]digests
 	return all
 }
 
-// A schedule has the same report and the same number of goroutine switches within a batch and alone, with logging
-// and without. The long tier also compares the logs.
+// A schedule has the same report and the same number of goroutine switches within a batch, alone, and alone with logging.
+// The long tier runs over 100 schedules, and also compares their logs with those of a batch.
 func TestReplay(t *testing.T) {
 	testtier.System.Require(t)
 	program := buildEdited(t, nil)
 	t.Parallel()
-	seeds := testtier.Long.Size(2, 8)
+	seeds := testtier.Long.Size(2, 7)
 	batch := []string{"-test.run=" + familyTests, "-sim.seed=1", fmt.Sprint("-sim.seeds=", seeds)}
+	var loggedBatch map[familySeed]digests
+	var logging sync.WaitGroup
+	if testtier.Long.Runs() {
+		logging.Go(func() { loggedBatch = traces(t, program, append(batch, "-sim.log")...) })
+	}
 	quiet := traces(t, program, batch...)
+	logging.Wait()
 	if want := seeds * len(strings.Split(familyTests, "|")); len(quiet) != want {
 		t.Fatalf("%d schedules have followed their seeds, want %d", len(quiet), want)
 	}
-	var logged map[familySeed]digests
-	if testtier.Long.Runs() {
-		logged = traces(t, program, append(batch, "-sim.log")...)
-	}
 	for s, want := range quiet {
-		alone := traces(t, program, "-test.run=^"+s.test+"$", "-sim.seed="+s.seed, "-sim.log")[s]
-		if alone.outcome != want.outcome {
-			t.Errorf("%v: %s within a batch, and %s alone with logging", s, want.outcome, alone.outcome)
-		}
-		if logged != nil && alone != logged[s] {
-			t.Errorf("%v, with logging: %v within a batch, and %v alone", s, logged[s], alone)
-		}
+		t.Run(s.test+"-"+s.seed, func(t *testing.T) {
+			t.Parallel()
+			one := []string{"-test.run=^" + s.test + "$", "-sim.seed=" + s.seed}
+			if alone := traces(t, program, one...)[s]; alone != want {
+				t.Errorf("%v within a batch, and %v alone", want, alone)
+			}
+			logged := traces(t, program, append(one, "-sim.log")...)[s]
+			if logged.outcome != want.outcome {
+				t.Errorf("%s within a batch, and %s alone with logging", want.outcome, logged.outcome)
+			}
+			if loggedBatch != nil && logged != loggedBatch[s] {
+				t.Errorf("with logging: %v within a batch, and %v alone", loggedBatch[s], logged)
+			}
+		})
 	}
 }
 

@@ -23,6 +23,7 @@ type Counts struct {
 	Striped                int64                    // checked responses from striped partitions
 	Jobs, Takeovers        int                      // layout changes; stream reassignments
 	Survived, Refused      int                      // incarnations that survived a full outage; nodes that rejected a damaged snapshot
+	Doubted                int                      // idle engines whose missing blocks required a doubt at the end
 	Shed                   int                      // blocks missing at the end because of the memory limit
 	Decided, Undecided     int                      // commands in the ledger with and without a response
 	Reads, Vouched         int                      // checked read indexes; checked age claims for outdated shard maps
@@ -56,6 +57,7 @@ func (c *Counts) Add(o Counts) {
 	c.Survived += o.Survived
 	c.Refused += o.Refused
 	c.Shed += o.Shed
+	c.Doubted += o.Doubted
 	c.Asked += o.Asked
 	c.None += o.None
 	c.Partial += o.Partial

@@ -80,6 +80,8 @@ var kinds = []struct {
 	{"far", 0, (*world).far, true},
 	{"node clock", 0, (*world).nodeClock, true},
 	{"engine clock", 0, (*world).engineClock, true},
+	{"upgrade", 0, (*world).upgrade, false},    // needs Config.Upgrade
+	{"roll back", 0, (*world).rollBack, false}, // the same
 }
 
 // do executes a step.

@@ -53,7 +53,9 @@ type world struct {
 	stalledLong      sync.Map        // the boot IDs of processes whose stalls justify a quarantine
 	quarantined      map[string]bool // in the latest committed shard map
 	neverStuck       bool            // the leader takes no streams from members that are alive in gossip
-	inAftermath      bool            // see checkAftermath
+	mayClose         bool            // the protocol is 15, and every member has had the key
+	idle             idleEngine
+	inAftermath      bool // see checkAftermath
 	// maintenance means that only planned maintenance happens, so staleness bounds every unmarked response.
 	maintenance atomic.Bool
 	counts      Counts
@@ -143,6 +145,8 @@ func (w *world) tick(d time.Duration) {
 	w.observe()
 	w.checkPressure()
 	w.checkRoom()
+	w.checkAccess()
+	w.checkDoubtLasts()
 }
 
 // observe checks the shard maps, records new incarnations, and advances the acknowledged states.
@@ -261,6 +265,9 @@ func (w *world) begin() {
 	}
 	if w.cfg.NoReplay { // a batch that precedes the subscription would be lost
 		w.tick(time.Second)
+	}
+	if w.cfg.IdleEngine {
+		w.addIdleEngine()
 	}
 }
 

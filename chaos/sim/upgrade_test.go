@@ -1,0 +1,121 @@
+package sim
+
+import (
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/gossip"
+)
+
+func TestUpgrades(t *testing.T) {
+	if total, n := schedules(t, upgrades, flagSchedules()/6); n >= 10 && total.Doubted == 0 {
+		t.Errorf("no doubt was required: %+v", total)
+	}
+}
+
+// upgradeScenario returns the failures of a scenario on three nodes without a key.
+func upgradeScenario(t *testing.T, seed uint64, scenario func(*world)) []string {
+	cfg := Config{Seed: seed, Nodes: 3, Engines: 1, Partitions: 4, Replicas: 2, Upgrade: KeylessToKeyed, IdleEngine: true, Log: testLog()}
+	return failuresOf(t, cfg, false, scenario)
+}
+
+func (w *world) upgradeInPeace(n *node, r release) {
+	w.restartAs(n, r)
+	w.traffic(2 * time.Second)
+}
+
+// isolateFromAll cuts a node off on all planes, until the next heal.
+func (w *world) isolateFromAll(name string) {
+	for _, other := range w.nodes {
+		w.net.setCut(name, other.name, allPlanes)
+		w.net.setCut(other.name, name, allPlanes)
+	}
+	w.changed()
+}
+
+// joinBeforeAnySeedResponds starts a new node that reaches no member at first, while only one member has the key.
+func joinBeforeAnySeedResponds(t *testing.T, seed uint64) []string {
+	return upgradeScenario(t, seed, func(w *world) {
+		w.upgradeInPeace(w.nodes[0], finalRelease)
+		w.isolateFromAll("n3")
+		joiner := w.addNode(false)
+		w.traffic(time.Second)
+		w.heal(nil)
+		w.within(10*time.Second, func() string { return w.shareProblem(joiner) })
+	})
+}
+
+func TestNewNodeWaitsToLearnWhetherTheKeyIsOptional(t *testing.T) {
+	t.Parallel()
+	for _, f := range joinBeforeAnySeedResponds(t, 1) {
+		t.Error(f)
+	}
+}
+
+// raiseBeforeTheDecision lets the last node start with the key while it reaches no member. The leader has none, and runs
+// with --insecure. It raises the protocol and dies. The last node hears of that from the next leader before it asks again.
+func raiseBeforeTheDecision(t *testing.T, seed uint64) []string {
+	return upgradeScenario(t, seed, func(w *world) {
+		keyless, holder, last := w.nodes[0], w.nodes[1], w.nodes[2]
+		w.upgradeInPeace(keyless, insecureRelease)
+		w.upgradeInPeace(holder, finalRelease)
+		w.raft.timeOut(keyless.name)
+		w.traffic(time.Second)
+		w.isolateFromAll(last.name)
+		w.restartAs(last, finalRelease)
+		w.heal(nil)
+		w.await(time.Second, func() string { return unless(w.protocolHasRisen(), "the protocol has not risen") })
+		w.gossip.leave(keyless.name) // or the last node would wait for its notices
+		keyless.kill()
+		w.raft.timeOut(holder.name)
+		w.await(time.Second, func() string { return unless(last.up(), last.name+" does not serve") })
+		w.check(unless(last.gossip.KeyStage() == gossip.KeyUndecided, last.name+" has already decided"))
+		w.traffic(2 * recovers)
+	})
+}
+
+func TestUndecidedNodeDoesNotCloseBesideAKeylessMember(t *testing.T) {
+	t.Parallel()
+	for _, f := range raiseBeforeTheDecision(t, 1) {
+		t.Error(f)
+	}
+}
+
+// raiseDuringAFullRestart lets the protocol rise while no node ingests the idle engine, whose doubt was never committed.
+func raiseDuringAFullRestart(t *testing.T, seed uint64) []string {
+	return upgradeScenario(t, seed, func(w *world) {
+		for _, n := range w.nodes {
+			n.installed = finalRelease
+			n.shutDown()
+		}
+		for _, n := range w.nodes {
+			w.await(endsWithin, func() string { return unless(n.gone, n.name+" does not end") })
+		}
+	})
+}
+
+func TestDoubtSurvivesTheRiseOfTheProtocol(t *testing.T) {
+	t.Parallel()
+	for _, f := range raiseDuringAFullRestart(t, 1) {
+		t.Error(f)
+	}
+}
+
+// A node whose disk was full when it closed records that once it can, and so starts closed although it reaches no member.
+func TestClosureIsRecordedAfterAFullDisk(t *testing.T) {
+	t.Parallel()
+	for _, f := range upgradeScenario(t, 1, func(w *world) {
+		first := w.nodes[0]
+		w.upgradeInPeace(first, finalRelease)
+		first.disk.SetLow(true)
+		w.upgradeInPeace(w.nodes[1], finalRelease)
+		w.upgradeInPeace(w.nodes[2], finalRelease)
+		w.within(5*time.Second, func() string { return unless(first.access.saveFails.Load(), "no record was refused") })
+		first.disk.SetLow(false)
+		w.within(2*time.Second, func() string { return unless(first.closed, "the record was not saved again") })
+		w.isolateFromAll(first.name)
+		w.upgradeInPeace(first, finalRelease)
+	}) {
+		t.Error(f)
+	}
+}
