@@ -17,6 +17,7 @@ func TestStoredNotes(t *testing.T) {
 		0xa1b2c3d4e5f64001: {disordered: true},
 		0xa1b2c3d4e5f62001: {repeats: true},
 		0xa1b2c3d4e5f61000: {group: -1, doubted: true},
+		0xa1b2c3d4e5f68803: {group: 2, missed: true}, // and reported
 		0xa1b2c3d4e5f6f003: {group: 2, missed: true, disordered: true, repeats: true, doubted: true},
 	} {
 		c := Cursor{Digest: digest}
