@@ -2,7 +2,6 @@ package match
 
 import (
 	"cmp"
-	"slices"
 	"sort"
 	"strconv"
 	"sync"
@@ -21,7 +20,8 @@ type server struct {
 	blockSize int
 	draining  bool
 	ranks     []uint32
-	pool      []api.RankID // the ranks of the pool that its registration names
+	pool      []api.RankID // the ranks of the pool that it uses
+	presumed  bool         // no registration names that pool
 	hybrid    atomic.Bool  // the index has reported blocks without a checkpoint
 }
 
@@ -35,6 +35,7 @@ func newFleet(workers []api.Worker, group string) *fleet {
 	f := &fleet{servers: map[Address]*server{}}
 	group = cmp.Or(group, "default")
 	pools := poolRanks(workers, group)
+	presumed := presumedPools(workers, group)
 	for _, w := range workers {
 		if w.Group != group || w.BlockSize == 0 { // older nodes list all groups
 			continue
@@ -54,6 +55,10 @@ func newFleet(workers []api.Worker, group string) *fleet {
 			if s == nil || s.draining && !w.Draining {
 				s = &server{worker: w.Instance, model: w.Model, blockSize: int(w.BlockSize), draining: w.Draining}
 				s.pool = pools[workerOfModel{w.Model, w.Pool()}]
+				if w.Pool() == "" && presumed[w.Model] != "" {
+					s.pool = pools[workerOfModel{w.Model, presumed[w.Model]}]
+					s.presumed = true
+				}
 				f.servers[at] = s
 			}
 			if s.worker == w.Instance && s.model == w.Model {
@@ -70,8 +75,7 @@ type workerOfModel struct {
 	id    api.ID
 }
 
-// poolRanks returns the ranks of each pool. The plugin sees no hits that could refute a guess, and a wrong
-// one would skip remote prefills. So only the engines that name a pool get its credit.
+// poolRanks returns the ranks of each pool.
 func poolRanks(workers []api.Worker, group string) map[workerOfModel][]api.RankID {
 	pools := map[workerOfModel][]api.RankID{}
 	for _, w := range workers {
@@ -90,15 +94,20 @@ func poolRanks(workers []api.Worker, group string) map[workerOfModel][]api.RankI
 	return pools
 }
 
-// unnamedPool returns a pool that no engine of its model names or declines, or "".
-func unnamedPool(workers []api.Worker) api.ID {
-	for _, pool := range workers {
-		states := func(w api.Worker) bool { return w.Model == pool.Model && w.Pool() != "" }
-		if pool.IsPool() && !slices.ContainsFunc(workers, states) {
-			return pool.Instance
+// presumedPools returns the pool of each model that has only one, unless an engine names any. The others have "".
+func presumedPools(workers []api.Worker, group string) map[string]api.ID {
+	pools := map[string]api.ID{}
+	for _, w := range workers {
+		_, seen := pools[w.Model]
+		switch {
+		case w.Group != group:
+		case w.IsPool() && !seen:
+			pools[w.Model] = w.Instance
+		case w.IsPool(), w.Pool() != "" && w.Pool() != api.NoPool:
+			pools[w.Model] = ""
 		}
 	}
-	return ""
+	return pools
 }
 
 // numbering inverts a rank table. It is immutable.
@@ -130,7 +139,7 @@ func (f *fleet) scores(model string, found *api.RankScores) scores {
 // their mean is what a request can expect. Each continues in the pool where its own cache ends.
 func (s scores) addTo(m *Match, of *server) {
 	var sum api.Tiers
-	var junction, host, storage uint64
+	var junction, host, storage, withoutPool uint64
 	var pool api.Tiers
 	for _, id := range of.pool {
 		held, _ := s.rank(id)
@@ -139,6 +148,7 @@ func (s scores) addTo(m *Match, of *server) {
 	}
 	for _, rank := range of.ranks {
 		tiers, own := s.rank(api.RankID{Instance: of.worker, Rank: rank})
+		withoutPool += tiers.Disk
 		tiers.CPU = max(tiers.CPU, pool.CPU)
 		tiers.Disk = max(tiers.Disk, pool.Disk)
 		sum.GPU += tiers.GPU
@@ -158,7 +168,11 @@ func (s scores) addTo(m *Match, of *server) {
 	m.Pending += blocks(junction) - blocks(sum.Disk)
 	m.Host += blocks(host)
 	m.Storage += blocks(storage)
-	m.Pool += int(pool.Disk) / of.blockSize
+	if of.presumed {
+		m.Presumed += blocks(sum.Disk) - blocks(withoutPool)
+	} else {
+		m.Pool += int(pool.Disk) / of.blockSize
+	}
 }
 
 // rank returns what one rank holds. Without prefixes, a lower tier shows only where it extends the match.

@@ -112,10 +112,6 @@ func (x *Index) refresh(ctx context.Context) {
 	case list != x.workers:
 		x.workers = list
 		x.fleet.Store(newFleet(list.Workers, x.cfg.Group))
-		if pool := unnamedPool(list.Workers); pool != "" {
-			x.warn("no engine gets credit for a pool; name it on the engines that use it, with kvcluster register --pool or the annotation kvcluster/pool",
-				"pool", pool)
-		}
 	}
 }
 

@@ -43,12 +43,17 @@ type Match struct {
 	Total          int // at least 1, because llm-d divides by it
 	GPU, CPU, Disk int // what it can reuse; cumulative, and with its pool
 	Host, Storage  int // each lower tier's own prefix
-	Pool           int // its pool's prefix
+	Pool           int // the prefix of the pool that it names
+	Presumed       int // of Disk, those that only a pool has which it does not name
 	Credited       int // just routed to the endpoint by this picker
 	// Pending blocks follow Disk on a hybrid model, and lack a checkpoint. The request cannot reuse
 	// them, but leaves a checkpoint for later ones.
 	Pending int
 }
+
+// Cached returns the blocks that may replace a remote prefill. The plugin sees no hits that could refute a presumed
+// pool, and a decode engine must never compute a prompt that it cannot reuse.
+func (m Match) Cached() int { return m.Disk - m.Presumed }
 
 // Weighted returns the value of the match for ranking endpoints.
 func (m Match) Weighted() int {
@@ -176,7 +181,7 @@ func (x *Index) Routed(r *Result, to Address) {
 	}
 	m, now := r.Matches[i], time.Now()
 	x.metrics.routed.Add(float64(m.Total * m.BlockSize))
-	x.metrics.cached.Add(float64(m.Disk * m.BlockSize))
+	x.metrics.cached.Add(float64(m.Cached() * m.BlockSize))
 	if r.servers[i] == nil {
 		return
 	}

@@ -41,23 +41,35 @@ func TestEnginesContinueInThePoolThatTheyName(t *testing.T) {
 	f.expect("cached_tokens_total", "", 32)
 }
 
+func TestPresumedPoolRanksEnginesButSkipsNoPrefill(t *testing.T) {
+	n := nodeWithPools("", "")
+	n.workers = n.workers[:3]
+	got := open(t, serve(t, n)).match(request(50), a).Matches[0]
+	if got.Weighted() != 2+4 || got.Cached() != 2 || !maps.Equal(got.Tiers(), map[string]int{"gpu": 2}) {
+		t.Errorf("%+v", got)
+	}
+}
+
 func TestPoolIsNotPresumed(t *testing.T) {
 	for _, c := range []struct {
-		name          string
-		stated, warns api.ID
-		model         string
+		name           string
+		stated, second api.ID
+		model          string
+		pools          int
 	}{
-		{"no engine names it", "", "p", "m"},
-		{"the engine declines", api.NoPool, "", "m"},
-		{"its pool is gone", "gone", "", "m"},
-		{"its pool is another model's", "p", "p", "other"},
+		{"there are two", "", "", "m", 2},
+		{"only another engine names it", "", "p", "m", 1},
+		{"the engine declines", api.NoPool, "", "m", 1},
+		{"its pool is gone", "gone", "", "m", 1},
+		{"its pool is another model's", "p", "", "other", 1},
+		{"the only pool is another model's", "", "", "other", 1},
 	} {
-		n := nodeWithPools(c.stated, "")
-		n.workers = n.workers[:3]
+		n := nodeWithPools(c.stated, c.second)
+		n.workers = n.workers[:2+c.pools]
 		n.workers[2].Model = c.model
 		got := open(t, serve(t, n)).match(request(50), a).Matches[0]
-		if got != (Match{BlockSize: 4, Total: 12, GPU: 2, CPU: 2, Disk: 2}) || unnamedPool(n.workers) != c.warns {
-			t.Errorf("%s: %+v, and a warning about %q", c.name, got, unnamedPool(n.workers))
+		if got != (Match{BlockSize: 4, Total: 12, GPU: 2, CPU: 2, Disk: 2}) {
+			t.Errorf("%s: %+v", c.name, got)
 		}
 	}
 }

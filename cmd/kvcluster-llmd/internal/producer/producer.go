@@ -113,7 +113,7 @@ func (p *Producer) Produce(ctx context.Context, r *scheduling.InferenceRequest, 
 	for i, m := range result.Matches {
 		// The cached count decides on remote prefill. It leaves out credit and pending blocks,
 		// so that a decode engine never computes a prompt that it cannot reuse yet.
-		endpoints[i].Put(p.matches, prefix.NewPrefixCacheMatchInfo(m.Weighted(), m.Total, m.BlockSize).WithCachedBlockCount(m.Disk).WithCachedBlocksByTier(m.Tiers()))
+		endpoints[i].Put(p.matches, prefix.NewPrefixCacheMatchInfo(m.Weighted(), m.Total, m.BlockSize).WithCachedBlockCount(m.Cached()).WithCachedBlocksByTier(m.Tiers()))
 	}
 	r.PutAttribute(p.result, result)
 	return nil
