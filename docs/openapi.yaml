@@ -555,6 +555,7 @@ components:
         pool_standbys: {type: string, nullable: true, description: "Event endpoints of the pool's other masters, separated by commas. 409 before protocol 15."}
         model_path: {type: string, nullable: true, description: "Where the engine has loaded its weights from, which names its objects in a pool. Ignored before protocol 15."}
         unindexed_reason: {type: string, nullable: true, description: "Why discovery has registered this stand-in for an engine. Ignored before protocol 15."}
+        unset: {type: string, nullable: true, description: "Fields of a registered rank that return to their defaults, separated by commas: pool, pool_model, pool_parts or pool_standbys. Ignored before protocol 15."}
         untracked_groups: {type: boolean, nullable: true, description: "A hit depends on window or Mamba state that the events do not describe, which is the doubt untracked_group. Ignored before protocol 15."}
         capacity_blocks: {type: integer, nullable: true, description: "The most blocks that the device can hold. More in the index are the doubt over_capacity. Ignored before protocol 15."}
     Unregistration:

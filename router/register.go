@@ -72,7 +72,10 @@ func ParseRegistration(body []byte) (catalog.Registration, error) {
 // Mooncake's clients register their workers at every start and expect success.
 func (r *Router) repeats(reg catalog.Registration, err error) bool {
 	w, _ := r.cluster.View().Worker(reg.Instance)
-	return errors.Is(err, catalog.ErrConflict) && slices.ContainsFunc(w.Ranks, func(have catalog.Rank) bool { return have.Registration == reg })
+	return errors.Is(err, catalog.ErrConflict) && slices.ContainsFunc(w.Ranks, func(have catalog.Rank) bool {
+		amended, err := reg.Over(have.Registration)
+		return err == nil && amended == have.Registration
+	})
 }
 
 // checkService rejects an endpoint and topic that another instance uses, as Mooncake's msgpack conductor does.

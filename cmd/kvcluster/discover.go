@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
@@ -32,6 +33,9 @@ func (c *registerCmd) registrations(a *app, cl *client.Client) ([]client.Registr
 		standbys = append(standbys, engineEndpoint(e))
 	}
 	r.PoolStandbys = strings.Join(standbys, ",")
+	if c.Endpoint != "" && !isHTTP(c.Endpoint) && c.Model == "" { // otherwise it may be an engine's script with empty variables
+		c.Mooncake = c.Mooncake || slices.ContainsFunc(c.unset, func(field string) bool { return field != "pool" })
+	}
 	isPool := c.Mooncake || r.DescribesPool()
 	switch {
 	case isPool && (isHTTP(c.Endpoint) || c.Endpoint == ""):

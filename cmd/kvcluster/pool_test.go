@@ -64,6 +64,20 @@ func TestPoolIsAddedToARegisteredEngine(t *testing.T) {
 	awaitOutput(t, "names the pool", false, "workers", "-s", node)
 	ok(t, append(pool, "--pool-model", "v2@Llama-3-8B")...)
 	awaitOutput(t, `"pool_model": "v2@Llama-3-8B"`, true, "export", "-s", node)
+	ok(t, append(pool, "--pool-parts", "2", "--pool-standby", "tcp://"+strings.TrimPrefix(engine, "http://"))...)
+	for _, c := range []struct{ flag, value, gone, kept string }{
+		{"--pool-model", "", "pool_model", "pool_parts"},
+		{"--pool-parts", "0", "pool_parts", "pool_standbys"},
+		{"--pool-standby", "", "pool_standbys", "model_path"},
+	} {
+		for range 2 {
+			ok(t, "register", "pool", "ipc:///nonexistent/master", c.flag, c.value, "-s", node)
+		}
+		awaitOutput(t, c.gone, false, "export", "-s", node)
+		awaitOutput(t, c.kept, true, "export", "-s", node)
+	}
+	ok(t, "register", engine, "--pool", "", "-s", node)
+	awaitOutput(t, `"pool":`, false, "export", "-s", node)
 
 	ok(t, "register", "other", "ipc:///nonexistent/other", "-m", "other", "-b", "16", "-s", node)
 	ok(t, append(pool, "--pool-model", "v3@Llama-3-8B")...) // a registered pool keeps its model

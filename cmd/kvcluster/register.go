@@ -5,10 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/discovery"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -44,7 +48,21 @@ type registerCmd struct {
 	enginePortFlags
 	engineKeyFlag
 
-	key string // from --engine-key-file, which may be a pipe that can be read only once
+	key   string   // from --engine-key-file, which may be a pipe that can be read only once
+	unset []string // the fields whose flags are given without a value
+}
+
+// noteEmptyFlags finds the flags that return a registered rank's fields to their defaults.
+func (c *registerCmd) noteEmptyFlags(line *kong.Context) {
+	fields := map[string]string{"pool": "pool", "pool-model": "pool_model", "pool-parts": "pool_parts", "pool-standby": "pool_standbys"}
+	for _, given := range line.Path {
+		if given.Flag == nil || fields[given.Flag.Name] == "" {
+			continue
+		}
+		if value := given.Flag.Target; value.IsZero() || value.Kind() == reflect.Slice && value.Len() == 0 {
+			c.unset = append(c.unset, fields[given.Flag.Name])
+		}
+	}
 }
 
 // Help shows how engines are registered.
@@ -56,8 +74,8 @@ URLs, an engine that fails does not keep the others from being registered.
 Register at any node; the cluster assigns the stream to an ingest node. Set --replay if the
 engine has a replay endpoint. Register each data-parallel rank that has its own port.
 Repeating a registration changes nothing, except new values of --model-path and the flags of
-pools. Register an engine that pushes (tcp://*:PORT) at the node that it pushes to; its stream
-cannot fail over.
+pools, where an empty value restores the default. Register an engine that pushes (tcp://*:PORT)
+at the node that it pushes to; its stream cannot fail over.
 
 Examples:
   kvcluster register http://10.0.0.7:8000 http://10.0.0.8:8000
@@ -69,7 +87,8 @@ Examples:
 }
 
 // Run registers the given rank, or every rank that the engine reports.
-func (c *registerCmd) Run(a *app) error {
+func (c *registerCmd) Run(a *app, line *kong.Context) error {
+	c.noteEmptyFlags(line)
 	cl, err := c.client()
 	if err != nil {
 		return err
@@ -163,6 +182,7 @@ func (c *registerCmd) register(a *app, cl *client.Client, r client.Registration)
 	if c.Mooncake {
 		register = cl.RegisterPool
 	}
+	r.Unset = strings.Join(c.unset, ",")
 	var created bool
 	err := whenStarted(a, c.Timeout, func() (err error) {
 		created, err = register(a.ctx, r)

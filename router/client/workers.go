@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/kvcluster/kvcluster/router/api"
 )
@@ -111,6 +112,9 @@ type Registration struct {
 	BlockSize uint32 `json:"block_size"`
 	Rank      uint32 `json:"dp_rank"`
 	api.Registration
+	// Unset names the fields of a registered rank that return to their defaults, separated by commas:
+	// pool, pool_model, pool_parts or pool_standbys. It needs api.FeatureModelPath.
+	Unset string `json:"unset,omitempty"`
 }
 
 // Register adds one rank. It is idempotent: created is false if an identical registration
@@ -162,10 +166,30 @@ func (c *Client) isRegistered(ctx context.Context, r Registration, asPool bool) 
 	}
 	return slices.ContainsFunc(workers, func(w api.Worker) bool {
 		l, ok := w.Listeners[strconv.FormatUint(uint64(r.Rank), 10)]
+		r := r.keeping(l.Registration)
 		ok = ok && (!asPool || w.IsPool())
 		l.Registration = l.WithReportOf(r.Registration) // the refusal shows that they are omitted, equal or not supported
-		return ok && r == Registration{w.Instance, w.Model, w.Group, w.BlockSize, r.Rank, l.Registration}
+		return ok && r == Registration{w.Instance, w.Model, w.Group, w.BlockSize, r.Rank, l.Registration, r.Unset}
 	})
+}
+
+// keeping returns r with the fields of pools that a registered rank keeps if r omits them.
+func (r Registration) keeping(have api.Registration) Registration {
+	unset := strings.Split(r.Unset, ",")
+	if !slices.Contains(unset, "pool") {
+		r.Pool = cmp.Or(r.Pool, have.Pool)
+	}
+	if !slices.Contains(unset, "pool_model") {
+		r.PoolModel = cmp.Or(r.PoolModel, have.PoolModel)
+	}
+	if !slices.Contains(unset, "pool_parts") {
+		r.PoolParts = cmp.Or(r.PoolParts, have.PoolParts)
+	}
+	if !slices.Contains(unset, "pool_standbys") {
+		r.PoolStandbys = cmp.Or(r.PoolStandbys, have.PoolStandbys)
+	}
+	r.PoolURL = cmp.Or(r.PoolURL, have.PoolURL)
+	return r
 }
 
 // Unregister removes all ranks of a worker. It returns once no query sees the worker's blocks.

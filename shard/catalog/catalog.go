@@ -117,6 +117,7 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 	if err := cmp.Or(c.checkBound(r), w.checkDynamo(r), r.checkPool(), w.checkSamePool(r)); err != nil {
 		return err
 	}
+	r.Unset = ""                            // a new rank has nothing to reset
 	if w != nil && w.ranks[r.Rank] != nil { // a discovered rank keeps its incarnation if the stream is the same
 		old := w.ranks[r.Rank]
 		if old.Endpoint != r.Endpoint || old.Topic != r.Topic {

@@ -54,6 +54,7 @@ func (r Registration) WithoutPoolFields() Registration {
 // WithoutProtocol15 returns the registration as a member before protocol 15 reads it.
 func (r Registration) WithoutProtocol15() Registration {
 	r.PoolStandbys = ""
+	r.Unset = ""
 	r.ModelPath = ""
 	r.UntrackedGroups = false
 	r.Capacity = 0
@@ -62,7 +63,7 @@ func (r Registration) WithoutProtocol15() Registration {
 }
 
 // Amend changes a registered rank in place, if r differs from it only in the fields of pools and in those that engines
-// report. The rank keeps its incarnation, and the fields that r leaves empty.
+// report. The rank keeps its incarnation, and the fields that r leaves empty, except those in Unset.
 // Amend returns false if r is no such change, and then does nothing.
 func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) {
 	w := c.workers[r.Instance]
@@ -70,15 +71,9 @@ func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) 
 		return false, nil
 	}
 	old := w.ranks[r.Rank].Registration
-	r.Pool = cmp.Or(r.Pool, old.Pool)
-	r.PoolURL = cmp.Or(r.PoolURL, old.PoolURL)
-	r.PoolModel = cmp.Or(r.PoolModel, old.PoolModel)
-	r.PoolParts = cmp.Or(r.PoolParts, old.PoolParts)
-	r.PoolStandbys = cmp.Or(r.PoolStandbys, old.PoolStandbys)
-	r.ModelPath = cmp.Or(r.ModelPath, old.ModelPath)
-	r.Capacity = cmp.Or(r.Capacity, old.Capacity)
-	r.UnindexedReason = cmp.Or(r.UnindexedReason, old.UnindexedReason)
-	r.UntrackedGroups = r.UntrackedGroups || old.UntrackedGroups && r.ModelPath == old.ModelPath
+	if r, err = r.Over(old); err != nil {
+		return false, err
+	}
 	if r == old || r.WithoutPoolFields().WithoutProtocol15() != old.WithoutPoolFields().WithoutProtocol15() {
 		return false, nil
 	}
@@ -100,8 +95,50 @@ func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) 
 	return true, nil
 }
 
+// Over returns r with the fields of a registered rank that Amend keeps.
+func (r Registration) Over(old Registration) (Registration, error) {
+	kept, err := old.without(r.Unset)
+	if err != nil {
+		return r, err
+	}
+	r.Unset = ""
+	r.Pool = cmp.Or(r.Pool, kept.Pool)
+	r.PoolURL = cmp.Or(r.PoolURL, old.PoolURL)
+	r.PoolModel = cmp.Or(r.PoolModel, kept.PoolModel)
+	r.PoolParts = cmp.Or(r.PoolParts, kept.PoolParts)
+	r.PoolStandbys = cmp.Or(r.PoolStandbys, kept.PoolStandbys)
+	r.ModelPath = cmp.Or(r.ModelPath, old.ModelPath)
+	r.Capacity = cmp.Or(r.Capacity, old.Capacity)
+	r.UnindexedReason = cmp.Or(r.UnindexedReason, old.UnindexedReason)
+	r.UntrackedGroups = r.UntrackedGroups || old.UntrackedGroups && r.ModelPath == old.ModelPath
+	return r, nil
+}
+
+// without resets the fields that unset names.
+func (r Registration) without(unset string) (Registration, error) {
+	for field := range strings.SplitSeq(unset, ",") {
+		switch field {
+		case "":
+		case "pool":
+			r.Pool = ""
+		case "pool_model":
+			r.PoolModel = ""
+		case "pool_parts":
+			r.PoolParts = 0
+		case "pool_standbys":
+			r.PoolStandbys = ""
+		default:
+			return r, fmt.Errorf("%w: unset has %q: expected pool, pool_model, pool_parts or pool_standbys, separated by commas", ErrInvalid, field)
+		}
+	}
+	return r, nil
+}
+
 // checkPool checks the pool fields.
 func (r Registration) checkPool() error {
+	if _, err := r.without(r.Unset); err != nil {
+		return err
+	}
 	undialable := func(endpoint string) bool {
 		return CheckEndpoint(endpoint) != nil || !strings.HasPrefix(endpoint, "tcp://") || Binds(endpoint)
 	}

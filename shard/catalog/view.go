@@ -51,6 +51,8 @@ type Registration struct {
 	// ModelPath, which is where the engine says that it has loaded its weights from.
 	PoolStandbys string `msgpack:",omitempty"`
 	ModelPath    string `msgpack:",omitempty"`
+	// Unset names the fields that Amend resets, separated by commas. It needs protocol 15, and no rank has it.
+	Unset string `msgpack:",omitempty"`
 	// UntrackedGroups: a hit depends on window or Mamba state that the engine's events do not describe.
 	// Capacity is the most blocks that its device can hold; 0 = unknown. Both need protocol 15.
 	UntrackedGroups bool   `msgpack:",omitempty"`

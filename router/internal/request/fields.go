@@ -40,6 +40,7 @@ const (
 	fPoolParts
 	fPoolStandbys
 	fModelPath
+	fUnset
 	fUntrackedGroups
 	fCapacity
 	fUnindexedReason
@@ -57,7 +58,7 @@ var fieldNames = [numFields]string{
 	"token_ids", "block_hashes", "seq_hashes", "block_hash", "url", "cache_group", "hash_profile", "topic", "count_copies",
 	"serving_url", "no_full_reports",
 	"dynamo_publisher_id", "dynamo_recovery_path",
-	"pool", "pool_url", "pool_model", "pool_parts", "pool_standbys", "model_path",
+	"pool", "pool_url", "pool_model", "pool_parts", "pool_standbys", "model_path", "unset",
 	"untracked_groups", "capacity_blocks", "unindexed_reason",
 	"multimodal",
 	"top_k", "candidates",
@@ -99,7 +100,7 @@ type Body struct {
 
 var (
 	modelFields = set(fModelName, fModelname, fModel)
-	poolFields  = set(fPool, fPoolURL, fPoolModel, fPoolParts, fPoolStandbys, fModelPath)
+	poolFields  = set(fPool, fPoolURL, fPoolModel, fPoolParts, fPoolStandbys, fModelPath, fUnset)
 	cacheFields = set(fUntrackedGroups, fCapacity, fUnindexedReason)
 	// optionFields shape the response to a query.
 	optionFields = set(fTopK, fCandidates, fPrefixes)

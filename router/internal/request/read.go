@@ -125,6 +125,8 @@ func (q *Request) read(f field, v wire.Value) (err error) {
 		q.modelPath, err = v.String()
 	case fUnindexedReason:
 		q.unindexedReason, err = v.String()
+	case fUnset:
+		q.unsetFields, err = v.String()
 	case fUntrackedGroups:
 		q.untrackedGroups, err = v.Bool()
 	case fCapacity:
@@ -193,6 +195,8 @@ func (q *Request) unset(f field) {
 		q.modelPath = ""
 	case fUnindexedReason:
 		q.unindexedReason = ""
+	case fUnset:
+		q.unsetFields = ""
 	case fUntrackedGroups:
 		q.untrackedGroups = false
 	case fCapacity:

@@ -50,6 +50,7 @@ func checkNames(r *catalog.Registration) error {
 		{"dynamo_recovery_path", r.DynamoRecoveryPath},
 		{"pool", r.Pool}, {"pool_url", r.PoolURL}, {"pool_model", r.PoolModel},
 		{"pool_standbys", r.PoolStandbys}, {"model_path", r.ModelPath}, {"unindexed_reason", r.UnindexedReason},
+		{"unset", r.Unset},
 	} {
 		if len(x.text) > MaxName {
 			return invalid(x.field, "%s has %d bytes, at most %d", x.field, len(x.text), MaxName)
@@ -111,6 +112,7 @@ func (q *Request) registration() catalog.Registration {
 		PoolParts:          q.poolParts,
 		PoolStandbys:       q.standbys,
 		ModelPath:          q.modelPath,
+		Unset:              q.unsetFields,
 		UntrackedGroups:    q.untrackedGroups,
 		Capacity:           q.capacity,
 		UnindexedReason:    q.unindexedReason,

@@ -56,12 +56,13 @@ type Request struct {
 	dynamoPublisher    uint64
 	dynamoRecoveryPath string
 
-	pool      string
-	poolURL   string
-	poolModel string
-	poolParts uint32
-	standbys  string
-	modelPath string
+	pool        string
+	poolURL     string
+	poolModel   string
+	poolParts   uint32
+	standbys    string
+	modelPath   string
+	unsetFields string
 
 	unindexedReason string
 	untrackedGroups bool
