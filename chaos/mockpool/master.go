@@ -1,9 +1,10 @@
 // Package mockpool imitates a Mooncake 0.3.14 master and the engines that write to it, for tests. It opens no socket:
-// the test supplies the publisher, and serves the Master's HTTP handler.
+// the test supplies the publisher, and serves the Master's HTTP handler and its RPCs.
 package mockpool
 
 import (
 	"fmt"
+	"hash/maphash"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -15,8 +16,14 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// batchEvents is the most events in one of the master's batches.
-const batchEvents = 64
+const (
+	// batchEvents is the most events in one of the master's batches.
+	batchEvents = 64
+	// WarmupKey begins the key of the object that each rank of SGLang stores at its start.
+	WarmupKey   = "sglang_mooncake_store_warmup_key"
+	warmupBytes = 4096
+	objectBytes = 1 << 20
+)
 
 // Master is safe for concurrent use, once its exported fields are set. Its methods take the key of a tenant other than
 // default in the form of InTenant.
@@ -29,11 +36,13 @@ type Master struct {
 	mu                     sync.Mutex        // guards the fields below
 	segments               map[string]string // by key
 	seq                    uint64
+	seed                   maphash.Seed
 	silent                 bool
 	broken                 bool
 	lists                  int
 	evicted                int
 	tenants                map[string]bool // that have ever stored
+	overQuota              map[string]int  // evicted bytes, by tenant
 	mounts                 map[string]int  // by segment: how often it was unmounted, which changes its ID
 	suspected              map[string]bool // by segment
 	suspicions, recoveries int
@@ -137,7 +146,9 @@ func (m *Master) locked(f func()) {
 	defer m.mu.Unlock()
 	if m.segments == nil {
 		m.segments = map[string]string{}
+		m.seed = maphash.MakeSeed()
 		m.tenants = map[string]bool{}
+		m.overQuota = map[string]int{}
 		m.mounts = map[string]int{}
 		m.suspected = map[string]bool{}
 	}
@@ -175,6 +186,11 @@ func (m *Master) Suspect(segment string, silent bool) {
 	})
 }
 
+// segmentID differs between masters, as a real one's random IDs do.
+func (m *Master) segmentID(name string) string {
+	return fmt.Sprint(maphash.String(m.seed, name), "-", m.mounts[name])
+}
+
 func (m *Master) serves(key string) bool {
 	return m.segments[key] != "" && !m.suspected[m.segments[key]]
 }
@@ -186,6 +202,15 @@ func (m *Master) Evict(keys ...string) {
 			delete(m.segments, key)
 		}
 		m.evicted += len(keys)
+	})
+}
+
+// EvictForQuota is Evict for a tenant that has exceeded its quota, which only another metric counts.
+func (m *Master) EvictForQuota(key string) {
+	m.locked(func() {
+		delete(m.segments, key)
+		tenant, _ := cutTenant(key)
+		m.overQuota[tenant] += objectBytes
 	})
 }
 
@@ -216,8 +241,8 @@ func (m *Master) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			lines = []string{fmt.Sprintf(`{"enabled":true,"published_batches":%d,"dropped_events":0}`, m.seq)}
 		case path == "/get_segments_detail":
 			var segments []string
-			for name, mounts := range m.mounts {
-				segments = append(segments, fmt.Sprintf(`{"segment_name":%q,"segment_id":"%x-%d","status":"OK"}`, name, name, mounts))
+			for name := range m.mounts {
+				segments = append(segments, fmt.Sprintf(`{"segment_name":%q,"segment_id":%q,"status":"OK"}`, name, m.segmentID(name)))
 			}
 			lines = []string{fmt.Sprintf(`{"total_segments":%d,"segments":[%s]}`, len(segments), strings.Join(segments, ","))}
 		case path == "/get_all_segments":
@@ -251,6 +276,7 @@ func (m *Master) metrics() []string {
 	}
 	lines := []string{
 		"# TYPE master_evicted_key_count counter",
+		fmt.Sprint("master_active_clients ", len(m.mounts)),
 		fmt.Sprint("master_evicted_key_count ", m.evicted),
 		fmt.Sprint("master_client_liveness_suspected_transitions_total ", m.suspicions),
 		fmt.Sprint("master_client_liveness_recoveries_total ", m.recoveries),
@@ -259,13 +285,19 @@ func (m *Master) metrics() []string {
 	if len(m.tenants) == 1 && m.tenants["default"] { // as without --enable_multi_tenants
 		return lines
 	}
-	objects := map[string]int{}
-	for key := range m.segments {
-		tenant, _ := cutTenant(key)
-		objects[tenant]++
+	bytes := map[string]int{}
+	for name := range m.segments {
+		if tenant, key := cutTenant(name); strings.Contains(key, WarmupKey) {
+			bytes[tenant] += warmupBytes
+		} else {
+			bytes[tenant] += objectBytes
+		}
+	}
+	for tenant, evicted := range m.overQuota {
+		lines = append(lines, fmt.Sprintf("mooncake_tenant_evict_bytes_total{tenant_id=%q} %d", tenant, evicted))
 	}
 	for tenant := range m.tenants {
-		lines = append(lines, fmt.Sprintf("mooncake_tenant_quota_charged_bytes{tenant_id=%q} %d", tenant, 100*objects[tenant]))
+		lines = append(lines, fmt.Sprintf("mooncake_tenant_quota_charged_bytes{tenant_id=%q} %d", tenant, bytes[tenant]))
 	}
 	return lines
 }

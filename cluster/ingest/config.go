@@ -2,8 +2,10 @@ package ingest
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"time"
 
@@ -105,6 +107,8 @@ type Config struct {
 	PoolTransport http.RoundTripper
 	// PoolPort is tried on the host of a master that is registered without its HTTP address; 0 = none is.
 	PoolPort uint16
+	// PoolDial reaches the RPC ports of masters, which know the tenants that their HTTP API omits; nil = none is tried.
+	PoolDial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Inspector asks engines at their serving URLs for what their events do not show; nil = none is asked.
 	Inspector Inspector
 

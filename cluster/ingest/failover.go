@@ -95,6 +95,7 @@ func (sl *slot) adopt(h *heir) {
 	in := h.Inheritance
 	err := h.err
 	s := sl.src
+	sl.reloader().inheritIdentity()
 	handover := s.hand.phase.Successor()
 	empty := len(in.Cursors) == 0 && !slices.ContainsFunc(in.Parts, func(p translate.Inherited) bool { return len(p.Stretches) > 0 })
 	if err == nil && handover && empty { // the engine has not published yet

@@ -30,9 +30,10 @@ type masterAddress struct{ endpoint, url string }
 type identity uint8
 
 const (
-	certain  identity = iota // it is registered, or its count of batches has matched the stream
-	presumed                 // it is the default port of the publisher's host
-	mistaken                 // its count has differed, so it is another pool's master
+	certain   identity = iota // it is registered, or its count of batches has matched the stream
+	presumed                  // it is the default port of the publisher's host
+	inherited                 // likewise, and the previous ingest node did not doubt it
+	mistaken                  // its count has differed, so it is another pool's master
 )
 
 // masters is the part of a reload that knows where the master is.
@@ -113,7 +114,8 @@ func (r *reload) follow(master int) {
 func (r *reload) master() pool.Master { return r.masterAt(r.current) }
 
 func (r *reload) masterAt(i int) pool.Master {
-	return pool.Master{URL: r.all[i].url, Transport: r.sl.src.loop.cfg.PoolTransport}
+	cfg := r.sl.src.loop.cfg
+	return pool.Master{URL: r.all[i].url, Transport: cfg.PoolTransport, Dial: cfg.PoolDial}
 }
 
 // leaderInDoubt reports whether it is time to ask the other masters.
@@ -173,8 +175,19 @@ func (r *reload) checkIdentity(state pool.State, received uint64) {
 	}
 }
 
+// inheritIdentity believes the previous ingest node until the next batch, because an idle master gives no evidence.
+// r may be nil.
+func (r *reload) inheritIdentity() {
+	if r != nil && r.identity == presumed && r.sl.Reg.Reported&(catalog.DoubtPoolUnlisted|catalog.DoubtJoining) == 0 {
+		r.identity = inherited
+	}
+}
+
 // unwatched reports whether the pool can lose objects without this node's knowledge.
-func (r *reload) unwatched() bool { return !r.responds() || r.err != nil || r.identity != certain }
+func (r *reload) unwatched() bool {
+	believed := r.identity == certain || r.identity == inherited
+	return !believed || !r.responds() || r.err != nil
+}
 
 // addressProblem returns the warning about the master's HTTP address, or "".
 func (r *reload) addressProblem() string {

@@ -44,6 +44,7 @@ func TestPoolNeedsOnlyItsMastersEndpoint(t *testing.T) {
 		w.wantSettled("before the first batch", catalog.DoubtPoolUnlisted)
 		equal(t, "listed", w.tier("abcd", indexer.Host), 4)
 		w.put(writer, "x")
+		w.resolve("x")
 		w.wantSettled("the master's count matches the stream", 0)
 		w.master.Evict(writer.Blocks(tokens("abcd"))[2]...)
 		w.wantSettled("after an eviction", 0)
@@ -61,17 +62,46 @@ func TestPoolWithoutAnAnswerOnTheDefaultPort(t *testing.T) {
 		w.registerPool(catalog.Registration{})
 		equal(t, "standing", w.standing(), catalog.Current)
 		w.master.Put(slices.Concat(writer.Blocks(tokens("ssab"))[2:]...)...)
-		w.wantPooled("its beginning is unknown", "ssab", 0)
-		w.wantSettled("no answer", catalog.DoubtPoolUnlisted|catalog.DoubtMissedStores)
-		w.wantWarning("--pool-url")
+		w.settle()
 		if remedy := w.rank("w1", 0).Unhealed; !strings.Contains(remedy, "--pool-url") {
 			t.Errorf("the remedy for unresolved hashes is %q", remedy)
 		}
+		w.wantPooled("its beginning is unknown", "ssab", 0)
+		w.wantSettled("no answer", catalog.DoubtPoolUnlisted|catalog.DoubtMissedStores)
+		w.wantWarning("--pool-url")
 		w.amend(func(r *catalog.Registration) { r.PoolURL = "http://master:1" })
 		w.wantPooled("with the address", "ssab", 4)
 		w.wantSettled("with the address", 0)
 		w.wantWarning("")
 	})
+}
+
+func TestSuccessorBelievesTheDefaultPortOfAnIdlePool(t *testing.T) {
+	for published, want := range map[bool]catalog.Doubts{true: 0, false: catalog.DoubtPoolUnlisted} {
+		var owners *fakeOwners
+		withOwners := func(t *testing.T, opts []option, test func(*world)) {
+			runWithOwners(t, opts, func(w *world, x *fakeOwners) {
+				owners = x
+				test(w)
+			})
+		}
+		runPoolIn(t, withOwners, func(w *poolWorld) {
+			writer := vllmWriter("m", 1)
+			w.put(writer, "ab")
+			w.registerPool(catalog.Registration{})
+			if published {
+				w.put(writer, "abcd")
+			}
+			w.resolve("abcd")
+			w.wantSettled("before the failover", want)
+			owners.assign(false)
+			w.settle()
+			owners.assign(true)
+			w.wantSettled("after the failover", want)
+			equal(t, "adoptions", owners.adopted, 1)
+			equal(t, "score", w.tier("abcd", indexer.Host), writer.Lookup(w.master, tokens("abcd")))
+		})
+	}
 }
 
 // Two pools have their masters on one host, and the other one has the default port.

@@ -34,6 +34,8 @@ type poolState struct {
 	view       *catalog.View        // that the inventory has followed
 	doubts     catalog.Doubts       // as of the latest tick
 	scheduled  bool                 // workOnPool will run
+	watching   bool                 // the timer of watchRecentBlocks is set
+	withheld   bool                 // the status has an earlier batch than the acknowledged one
 	reload     *reload              // nil without an address to try
 }
 
@@ -227,7 +229,7 @@ func (sl *slot) changeObject(ev *engine.Event, o pool.Object, now time.Time) {
 	case o.Verdict == pool.Known && ev.Kind == engine.Removed:
 		// While the choice changes, a block may still be claimed because of a name that no longer fits.
 		if c := inv.Remove(o, ev.Tier); o.Fits() || c.After != c.Before || inv.Changed() && !sl.awaitsList() {
-			sl.heal.SyncPooled(o.Hash, c.After, sl.removedTiers(c, ev.Tier))
+			sl.heal.SyncPooled(o.Hash, c.After, sl.removedTiers(c, ev.Tier), now)
 		}
 	case ev.Kind == engine.Stored:
 		c, ok := inv.Store(o, ev.Tier)
@@ -236,7 +238,7 @@ func (sl *slot) changeObject(ev *engine.Event, o pool.Object, now time.Time) {
 			sl.N.Uncredited++
 		}
 		if c.After != c.Before {
-			sl.heal.SyncPooled(o.Hash, c.After, c.Before)
+			sl.heal.SyncPooled(o.Hash, c.After, c.Before, now)
 		}
 	}
 }
@@ -263,7 +265,10 @@ func (sl *slot) tickPool(now time.Time) {
 		p.reload.tick(now)
 	}
 	sl.workOnPool()
-	sl.reviewPoolDoubts()
+	sl.reviewPoolDoubts(now)
+	if p.withheld {
+		sl.src.markFlow()
+	}
 }
 
 // awaitsList reports whether the inventory may lack blocks that the slot has claimed.
@@ -273,13 +278,13 @@ func (sl *slot) awaitsList() bool {
 }
 
 // reviewPoolDoubts states the doubts of a pool. Each holds exactly as long as its condition.
-func (sl *slot) reviewPoolDoubts() {
+func (sl *slot) reviewPoolDoubts(now time.Time) {
 	p := sl.pool
 	r := p.reload
 	sl.Listed = r.responds()
 	p.inv.Unlisted = !sl.Listed
 	doubts := p.inv.Doubts()
-	if sl.heal.Unresolved() > 0 {
+	if sl.heal.Overdue(now) {
 		doubts |= catalog.DoubtPoolUnresolved
 	} else if !sl.awaitsList() { // the inventory keeps the dropped blocks, and all are claimed again
 		sl.Doubts.Set(catalog.DoubtMemoryLimit, false)
@@ -302,7 +307,7 @@ func (sl *slot) reviewPoolDoubts() {
 func (sl *slot) workOnPool() {
 	p := sl.pool
 	l := sl.src.loop
-	if sl.Phase != transfer.Active || sl.Tr == nil || sl.src.hand.phase == transfer.Frozen {
+	if !sl.mayWorkOnPool() {
 		return
 	}
 	now := l.tl.Now()
@@ -321,13 +326,47 @@ func (sl *slot) workOnPool() {
 	}
 	more = sl.heal.ClaimPooled(pieceSteps, !paused && sl.heal.MayClaimPooled(now)) || more
 	sl.markPool()
-	if more && !p.scheduled {
+	sl.watchRecentBlocks(now)
+	if more {
+		sl.schedulePool()
+	}
+}
+
+func (sl *slot) mayWorkOnPool() bool {
+	return sl.Phase == transfer.Active && sl.Tr != nil && sl.src.hand.phase != transfer.Frozen
+}
+
+func (sl *slot) schedulePool() {
+	if p := sl.pool; !p.scheduled {
 		p.scheduled = true
-		l.tl.AfterFunc(pieceEvery, func() {
+		sl.src.loop.tl.AfterFunc(pieceEvery, func() {
 			p.scheduled = false
 			sl.workOnPool()
 		})
 	}
+}
+
+// watchRecentBlocks raises the doubt as soon as a block is overdue. The next tick would exceed the bound on staleness.
+func (sl *slot) watchRecentBlocks(now time.Time) {
+	p := sl.pool
+	if p.watching {
+		return
+	}
+	due := sl.heal.NextOverdue()
+	if due.IsZero() {
+		return
+	}
+	p.watching = true
+	tl := sl.src.loop.tl
+	tl.AfterFunc(max(pieceEvery, due.Sub(now)), func() {
+		sl.workOnPool()
+		p.watching = false
+		if sl.mayWorkOnPool() {
+			sl.reviewPoolDoubts(tl.Now())
+			sl.tickDoubts(tl.Now())
+			sl.watchRecentBlocks(tl.Now())
+		}
+	})
 }
 
 // markPool records whether the slot's claims may differ from the pool's loadable blocks.
@@ -350,6 +389,9 @@ func (sl *slot) describePool(st *RankStatus, now time.Time) {
 	st.Notes = append(st.Notes, p.inv.Notes()...)
 	st.Translator.Bytes += p.inv.Bytes()
 	st.Translator.HeapBytes += p.inv.Bytes()
+	resolved := sl.heal.Resolved(st.Acknowledged, now)
+	p.withheld = resolved < st.Acknowledged
+	st.Acknowledged = resolved
 	if p.reload != nil {
 		p.reload.describe(st)
 	} else if sl.Used {

@@ -1,6 +1,7 @@
 package ingest
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"net/http"
@@ -39,16 +40,37 @@ func (h *mockHosts) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 }
 
-const masterHost = "master:9003"
+func (h *mockHosts) dial(_ context.Context, _, address string) (net.Conn, error) {
+	master, ok := h.Load(address)
+	if !ok {
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+	}
+	client, server := net.Pipe()
+	go master.(*mockpool.Master).ServeRPC(server)
+	return client, nil
+}
+
+const (
+	masterHost = "master:9003"
+	masterRPC  = "master:50051"
+)
 
 func runPool(t *testing.T, test func(w *poolWorld)) {
+	t.Helper()
+	runPoolIn(t, runWith, test)
+}
+
+// runPoolIn takes the function that makes the world.
+func runPoolIn(t *testing.T, run func(*testing.T, []option, func(*world)), test func(w *poolWorld)) {
 	t.Helper()
 	p := &poolWorld{master: &mockpool.Master{}}
 	p.lists.RoundTripper = p.master
 	p.hosts.Store(masterHost, &p.lists)
-	runDoubts(t, []option{func(c *Config, _ *Deps) {
+	p.hosts.Store(masterRPC, p.master)
+	run(t, []option{reportsDoubts, func(c *Config, _ *Deps) {
 		c.PoolTransport = &p.hosts
 		c.PoolPort = MooncakePort
+		c.PoolDial = p.hosts.dial
 	}}, func(w *world) {
 		withHealer(w, func(w *world, query func(Prompt)) {
 			p.world = w
@@ -86,12 +108,11 @@ func (w *poolWorld) amend(change func(r *catalog.Registration)) {
 	w.wait(3 * time.Second)
 }
 
-// wantSettled checks the pool's doubts once the master and the engines have been read again. It disregards unresolved
-// hashes, which most tests leave.
+// wantSettled checks the pool's doubts once the master and the engines have been read again.
 func (w *poolWorld) wantSettled(when string, want catalog.Doubts) {
 	w.t.Helper()
 	w.wait(grace)
-	if got := w.doubts() &^ catalog.DoubtPoolUnresolved; got != want {
+	if got := w.doubts(); got != want {
 		w.t.Errorf("%s: doubts %q, want %q", when, got, want)
 	}
 }
@@ -120,6 +141,13 @@ func (w *poolWorld) wantPooled(what, path string, want int) {
 	w.t.Helper()
 	w.query(Prompt{Tokens: tokens(path)})
 	equal(w.t, what+": score of "+path, w.tier(path, indexer.Host), want)
+}
+
+// resolve queries paths, so that their hashes are known.
+func (w *poolWorld) resolve(paths ...string) {
+	for _, path := range paths {
+		w.query(Prompt{Tokens: tokens(path)})
+	}
 }
 
 // wantWarning checks that the pool has one warning, which contains text, or none if text is "".
@@ -215,6 +243,63 @@ func TestPoolNeedsEveryRank(t *testing.T) {
 			w.master.Put(withRank(two.Keys(tokens("a")), "1")...)
 			equal(t, "at once", w.tier("abcd", indexer.Host), 1)
 		})
+	})
+}
+
+// No further query shows the prompts that continue below the block.
+func TestBlocksBelowAMissingOneAreResolved(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		writer := vllmWriter("m", 1)
+		missing := writer.Blocks(tokens("ss"))[1]
+		w.registerPool(reloaded)
+		for _, path := range []string{"ssPP", "ssQQ"} {
+			w.master.Put(slices.DeleteFunc(writer.Keys(tokens(path)), func(key string) bool { return key == missing[0] })...)
+			w.wantPooled("without the block", path, 1)
+			equal(t, "down to the slowest tier", w.tier(path, indexer.External), 1)
+		}
+		w.wantSettled("without the block", 0)
+		w.master.Put(missing...)
+		w.wait(50 * time.Millisecond)
+		equal(t, "the first prompt", w.tier("ssPP", indexer.Host), 4)
+		equal(t, "the second prompt", w.tier("ssQQ", indexer.Host), 4)
+	})
+}
+
+// SGLang stores an answer's blocks, which no query has had.
+func TestAnswersAreResolvedWithoutADoubt(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		d := &deployment{writer: sglangWriter("m", 1)}
+		e := w.addEngine("w2", "")
+		w.addEngine("w3", "")
+		w.registerPool(catalog.Registration{PoolURL: reloaded.PoolURL, PoolModel: "m"})
+		w.wantSettled("idle", 0)
+		for _, path := range []string{"ab", "abcd", "abcdef", "xy"} {
+			d.publish(e, path)
+			w.put(d.writer, path)
+			for range 5 {
+				w.wait(50 * time.Millisecond)
+				equal(t, "doubts after "+path, w.doubts(), 0)
+			}
+			equal(t, "score of "+path, w.tier(path, indexer.Host), len(path))
+		}
+		w.put(d.writer, "q")
+		w.wantDoubts("a block that no engine holds", catalog.DoubtPoolUnresolved)
+	})
+}
+
+func TestPoolIsNotDoubtedAfterAClientHasBrokenMostBlocks(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		writer := sglangWriter("m", 2)
+		w.registerPool(reloaded)
+		w.put(writer, "abcde")
+		w.wantPooled("stored", "abcde", 5)
+		for part, block := range writer.Blocks(tokens("abcde"))[1:] {
+			w.master.PutIn("second", block[part])
+		}
+		w.wait(2 * checkEvery)
+		w.master.Unmount("second")
+		w.wantSettled("afterwards", 0)
+		w.wantPooled("afterwards", "abcde", 1)
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/mockpool"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport/engine/enginehash"
@@ -93,6 +94,7 @@ func TestPoolDoubtsANameThatLacksTheEnginesBlocks(t *testing.T) {
 		w.registerPool(catalog.Registration{})
 		w.put(vllmWriter("m", 1), "xy")
 		w.put(vllmWriter("m-v2", 1), "abcd")
+		w.resolve("xy")
 		w.wantSettled("two names", catalog.DoubtPoolAmbiguous)
 		w.wantWarning("with --pool-model m-v2 or --pool-model m")
 	})
@@ -125,8 +127,9 @@ func TestPoolIsReloadedWhenANameBeginsToFit(t *testing.T) {
 		w.wantSettled("only another model's", 0)
 		equal(t, "bytes", w.m.pools.Used(), 0)
 		w.addEngine("w2", "/models/Llama-3-8B", "ab")
-		w.wantSettled("reloaded", 0)
+		w.wantSettled("the engine holds only half of them", catalog.DoubtPoolUnresolved)
 		w.wantPooled("reloaded", "abcd", 4)
+		w.wantSettled("reloaded", 0)
 	})
 }
 
@@ -142,6 +145,7 @@ func TestPoolOutlivesATrialWithMoreRanks(t *testing.T) {
 			w.wantPooled("before", "old", 3)
 			w.wait(5 * time.Second)
 			w.put(vllmWriter("m", 2), "q")
+			w.resolve("xy", "q")
 			if hasEngine {
 				w.wantSettled("during the trial", catalog.DoubtPoolAmbiguous)
 				equal(t, "during the trial", w.tier("old", indexer.Host), 3)
@@ -202,7 +206,75 @@ func TestRegistrationSelectsOneTenant(t *testing.T) {
 	})
 }
 
-// The master lists only the default tenant, so nothing shows which of another one's objects are gone.
+func TestTenantIsExactAfterASilentLoss(t *testing.T) {
+	for _, writer := range []mockpool.Writer{inTenant("chat", vllmWriter("m", 2)), inTenant("chat", sglangWriter("m", 2))} {
+		runPool(t, func(w *poolWorld) {
+			part := func(path string) string { return writer.Blocks(tokens(path))[len(path)-1][1] }
+			w.registerPool(reloaded)
+			w.put(writer, "ssPP", "ssQQ")
+			w.master.PutIn("second", part("ssP"))
+			w.resolve("ssPP", "ssQQ")
+			for _, step := range []struct {
+				name string
+				do   func()
+			}{
+				{"stored", func() {}},
+				{"an eviction", func() { w.master.Evict(part("ssQQ")) }},
+				{"one for the quota", func() { w.master.EvictForQuota(part("ssPP")) }},
+				{"a silent client", func() { w.master.Suspect("second", true) }},
+				{"a store meanwhile", func() { w.master.Put(part("ssQQ")) }},
+				{"its recovery", func() { w.master.Suspect("second", false) }},
+				{"its silence", func() { w.master.Suspect("second", true) }},
+				{"its removal", func() { w.master.Unmount("second") }},
+				{"the next store", func() { w.master.Put(part("ssP")) }},
+			} {
+				step.do()
+				w.wantSettled(step.name, 0)
+				for _, path := range []string{"ssPP", "ssQQ"} {
+					equal(t, step.name+": score of "+path, w.tier(path, indexer.Host), writer.Lookup(w.master, tokens(path)))
+				}
+			}
+			w.master.Lose(func() { w.put(writer, "x") })
+			w.wantSettled("a lost store", catalog.DoubtPoolUnlisted)
+		})
+	}
+}
+
+// Two masters share a host, and the other one has the default RPC port.
+func TestAnotherMastersProbesAreNotBelieved(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		writer := inTenant("chat", vllmWriter("m", 1))
+		other := &mockpool.Master{Publish: func(uint64, []byte) {}}
+		other.Put("1")
+		w.hosts.Store(masterRPC, other)
+		w.registerPool(reloaded)
+		w.put(writer, "pppp")
+		w.resolve("pppp")
+		w.master.Evict(writer.Blocks(tokens("pppp"))[3]...)
+		w.wantSettled("the other master", catalog.DoubtPoolUnlisted)
+		w.wantWarning("knows no segment")
+		equal(t, "the remainder", w.tier("ppp", indexer.Host), 3)
+		w.hosts.Store(masterRPC, w.master)
+		w.wait(refreshEvery)
+		w.wantSettled("its own master", 0)
+		equal(t, "the evicted block", w.tier("pppp", indexer.Host), 3)
+	})
+}
+
+func TestWarmupObjectsPutNoTenantInDoubt(t *testing.T) {
+	runPool(t, func(w *poolWorld) {
+		for _, rank := range []string{"first", "second"} {
+			w.master.PutIn(rank, mockpool.InTenant("chat", mockpool.WarmupKey+rank))
+		}
+		w.registerPool(reloaded)
+		w.wantSettled("idle", 0)
+		w.put(inTenant("chat", sglangWriter("m", 2)), "abcd")
+		w.wantPooled("stored", "abcd", 4)
+		w.wantSettled("stored", 0)
+	})
+}
+
+// Without the master's RPC port, nothing shows which of a tenant's objects are gone.
 func TestTenantIsInDoubtAfterASilentLoss(t *testing.T) {
 	writer := inTenant("chat", vllmWriter("m", 1))
 	last := writer.Blocks(tokens("pppp"))[3]
@@ -212,6 +284,7 @@ func TestTenantIsInDoubtAfterASilentLoss(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			runPool(t, func(w *poolWorld) {
+				w.hosts.Delete(masterRPC)
 				w.registerPool(reloaded)
 				w.put(writer, "pppp")
 				w.master.PutIn("second", last...)
@@ -252,6 +325,7 @@ func TestTenantIsInDoubtAfterASilentLoss(t *testing.T) {
 func TestTenantsBlocksCountAgainBelowAStore(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
 		writer := inTenant("chat", vllmWriter("m", 2))
+		w.hosts.Delete(masterRPC)
 		w.registerPool(reloaded)
 		w.put(writer, "ssPP", "ssQQ")
 		lost := []string{writer.Blocks(tokens("ssPP"))[2][1], writer.Blocks(tokens("ssQQ"))[2][0]}
@@ -276,7 +350,7 @@ func TestTenantsBlocksCountAgainBelowAStore(t *testing.T) {
 	})
 }
 
-func TestNewTenantIsInDoubtWhileAClientIsSilent(t *testing.T) {
+func TestNewTenantCountsWhileAClientIsSilent(t *testing.T) {
 	runPool(t, func(w *poolWorld) {
 		w.registerPool(reloaded)
 		w.master.PutIn("second", vllmWriter("m", 1).Keys(tokens("x"))...)
@@ -284,7 +358,8 @@ func TestNewTenantIsInDoubtWhileAClientIsSilent(t *testing.T) {
 		w.master.Suspect("second", true)
 		w.wantSettled("silent", 0)
 		w.put(inTenant("chat", vllmWriter("m", 1)), "pp")
-		w.wantSettled("stored", catalog.DoubtPoolUnlisted)
+		w.wantPooled("stored", "pp", 2)
+		w.wantSettled("stored", 0)
 	})
 }
 
@@ -389,9 +464,9 @@ func TestTiedNamesCreditWhatBothHave(t *testing.T) {
 		w.registerPool(reloaded)
 		w.put(vllmWriter("a@m", 1), "ssPP")
 		w.put(vllmWriter("b@m", 1), "ssQQ")
-		w.wantSettled("no engine", catalog.DoubtPoolAmbiguous)
 		w.wantPooled("one name", "ssPP", 2)
 		w.wantPooled("the other", "ssQQ", 2)
+		w.wantSettled("no engine", catalog.DoubtPoolAmbiguous)
 	})
 }
 
@@ -522,7 +597,7 @@ func (w *poolWorld) playHistory(rnd *rand.Rand, sglang bool) *poolPresent {
 					continue
 				}
 				delete(p.objects, key)
-				if listed := !strings.HasPrefix(key, "chat"); listed && choice > 7 {
+				if choice > 7 {
 					w.master.Evict(key)
 				} else {
 					w.master.Remove(key)
@@ -569,7 +644,7 @@ func (w *poolWorld) settledScores(p *poolPresent) (scores []int, doubts catalog.
 }
 
 func TestPoolScoresDependOnlyOnThePresent(t *testing.T) {
-	const histories = 24
+	histories := testtier.Long.Size(24, 240)
 	credited := 0
 	for seed := range uint64(histories) {
 		var present *poolPresent
@@ -584,12 +659,6 @@ func TestPoolScoresDependOnlyOnThePresent(t *testing.T) {
 		runPool(t, func(w *poolWorld) {
 			w.restore(present)
 			want, wantDoubts := w.settledScores(present)
-			// Blocks below an evicted one stay resolved, and can continue the other kind's prefix. A fresh node cannot resolve them.
-			if len(w.rank("w1", 0).Notes) > 1 && doubts&catalog.DoubtPoolAmbiguous != 0 && wantDoubts&catalog.DoubtPoolUnresolved != 0 {
-				for i := range got {
-					got[i] = min(got[i], want[i])
-				}
-			}
 			if lacksTenant && doubts&catalog.DoubtPoolKeys != 0 { // no list has the skipped objects, so scores may be lower
 				for i := range want {
 					want[i] = min(got[i], want[i])

@@ -61,9 +61,9 @@ type reload struct {
 	masters
 	evictions evictionStage
 
-	due    bool // events may have been missed since the latest list was requested
-	stale  bool // the claims may include blocks that left the pool meanwhile
-	left   bool // a client may have taken objects away since the latest list
+	due    bool        // events may have been missed since the latest list was requested
+	stale  bool        // the claims may include blocks that left the pool meanwhile
+	losses pool.Losses // since the latest complete list
 	stage  reloadStage
 	marked bool // the stages repair a loss, and are no routine refresh
 	failed bool // the list is incomplete
@@ -111,6 +111,7 @@ func (r *reload) checkFirst() {
 
 // request makes a reload due. One that is in progress continues, so that frequent gaps cannot keep every list from ending.
 func (r *reload) request() {
+	r.losses.Batches = true
 	r.due = true
 	r.sl.markPool()
 }
@@ -256,8 +257,10 @@ func (r *reload) onState(state pool.State, err error, received uint64) {
 	case r.identity == mistaken:
 	case state.ClientsChanged(r.state):
 		s.lastNote = s.message("a client of the pool has left, fallen silent or recovered; the pool's keys are reloaded")
-		r.left = true
+		r.losses.Clients = true
+		missed := r.losses.Batches
 		r.keepBlocks()
+		r.losses.Batches = missed // the stream is complete
 	case silent && expected > r.listed.Published && expected > r.sl.stream.Cursor.Seq:
 		s.n.Gaps++
 		s.lastNote = s.message("batch %d has not arrived; the pool's keys are reloaded", expected)
@@ -296,11 +299,43 @@ func (r *reload) list(now time.Time) {
 				})
 			})
 		}
-		return func() { r.onList(state, err, repairs) }
+		var probeErr error
+		if err == nil {
+			probeErr = r.probe(ctx, master, state)
+		}
+		return func() { r.onList(state, err, probeErr, repairs) }
 	})
 }
 
-func (r *reload) onList(state pool.State, err error, repairs bool) {
+// probe runs in the request's goroutine, and asks for the known objects that the list omits.
+func (r *reload) probe(ctx context.Context, master pool.Master, state pool.State) error {
+	type step struct {
+		questions []*pool.Question
+		last      bool
+	}
+	var asked []*pool.Question
+	return master.Probe(ctx, state, func() []*pool.Question {
+		for {
+			steps := make(chan step, 1) // an abandoned request does not wait for the loop
+			answered := asked
+			r.onLoop(ctx, func() {
+				inv := r.sl.pool.inv
+				questions := inv.NextQuestions(answered)
+				steps <- step{questions, !inv.Probing()}
+			})
+			if len(steps) == 0 {
+				return nil
+			}
+			next := <-steps
+			asked = next.questions
+			if len(asked) > 0 || next.last {
+				return asked
+			}
+		}
+	})
+}
+
+func (r *reload) onList(state pool.State, err, probeErr error, repairs bool) {
 	sl := r.sl
 	s := sl.src
 	now := s.loop.tl.Now()
@@ -309,12 +344,10 @@ func (r *reload) onList(state pool.State, err error, repairs bool) {
 	r.err = err
 	r.endListing(err == nil)
 	if err == nil {
-		unannounced := r.evictions != noEvictions || state.Evicted != r.state.Evicted || state.ClientsChanged(r.state)
-		sl.pool.inv.EndListing(state, repairs || unannounced)
-		if r.left || r.state.Segments != nil && state.ClientsChanged(r.state) {
-			sl.pool.inv.SuspectUnlisted()
-		}
-		r.left = false
+		r.losses.Evictions = r.evictions != noEvictions || state.Evicted != r.state.Evicted
+		r.losses.Clients = r.losses.Clients || r.state.Segments != nil && state.ClientsChanged(r.state)
+		sl.pool.inv.EndListing(state, r.losses, probeErr)
+		r.losses = pool.Losses{Batches: r.losses.Batches && r.due}
 		r.failures = 0
 		r.marked = repairs
 		r.state = state

@@ -228,11 +228,15 @@ func (sl *slot) applyEvents(b *engine.Batch, now time.Time) {
 	if sl.pool == nil {
 		sl.openPool()
 	}
+	changed := sl.pool.inv.Changed()
 	sl.Begin()
 	sl.applyToPool(b, now)
 	sl.End()
-	if sl.pool.inv.Changed() && !sl.pool.scheduled { // a new part or name can disprove claims
+	if sl.pool.inv.Changed() && !changed { // a new part or name can disprove claims
 		sl.workOnPool()
+	}
+	if sl.heal.HasCandidates() {
+		sl.schedulePool()
 	}
 }
 

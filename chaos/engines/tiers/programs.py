@@ -12,14 +12,16 @@ import servers
 import zmq
 from nodes import HTTP
 
+RPC_ADDRESS = "127.0.0.1:50051"  # in the network namespace that run.sh has made
+
 
 class Master:
-    """Mooncake's master on two ports, from port upwards, and on its default metrics port. With a subscriber to its events."""
+    """Mooncake's master on its default ports, and with its events on port. With a subscriber to those."""
 
     def __init__(self, stack: ExitStack, directory: Path, port: int, watermark: float, tenants: tuple[str, ...] = ()) -> None:
-        self.stack, self.directory, self.port, self.watermark = stack, directory, port, watermark
+        self.stack, self.directory, self.watermark = stack, directory, watermark
         self.tenants = tenants
-        self.events = f"tcp://127.0.0.1:{port + 1}"
+        self.events = f"tcp://127.0.0.1:{port}"
         self.url = "http://127.0.0.1:9003"  # run.sh has made the network namespace
         self.starts = 0
         self.socket = stack.enter_context(stack.enter_context(zmq.Context()).socket(zmq.SUB))
@@ -33,7 +35,6 @@ class Master:
         assert package and package.origin
         command = [
             str(Path(package.origin).with_name("mooncake_master")),
-            f"--rpc_port={self.port}",
             "--enable_kv_events",
             f"--kv_events_bind_endpoint={self.events}",
             "--kv_events_backend_id=pool",
@@ -56,7 +57,7 @@ class Master:
         """Return the settings of a client that gives the pool this much memory."""
         return {
             "metadata_server": "P2PHANDSHAKE",
-            "master_server_address": f"127.0.0.1:{self.port}",
+            "master_server_address": RPC_ADDRESS,
             "protocol": "tcp",
             "device_name": "",
             "global_segment_size": segment_bytes,
@@ -66,7 +67,7 @@ class Master:
 
     def start_client(self, segment_bytes: int) -> subprocess.Popen[bytes]:
         """Start a process that only gives the pool memory."""
-        arguments = ("127.0.0.1", "P2PHANDSHAKE", segment_bytes, 0, "tcp", "", f"127.0.0.1:{self.port}")
+        arguments = ("127.0.0.1", "P2PHANDSHAKE", segment_bytes, 0, "tcp", "", RPC_ADDRESS)
         program = f"import signal, mooncake.store; store = mooncake.store.MooncakeDistributedStore(); store.setup{arguments!r}; signal.pause()"
         return servers.start(self.stack, self.directory / "client.log", [sys.executable, "-c", program])
 

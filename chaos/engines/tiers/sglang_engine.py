@@ -67,6 +67,7 @@ class MooncakeEngine:
         output = span(prompt.tokens[-1] + 1, prompt.output)
         whole = Prompt(prompt.tokens + output, salt=prompt.salt)
         self.device.run(whole)
+        self.device.publish()  # the scheduler publishes in every step, and pages reach the pool after their copy to the host
         keys = self.keys(whole, len(whole.tokens))
         for store in self.stores:
             store.batch_set_v1(keys, torch.arange(len(keys) * BLOCK))

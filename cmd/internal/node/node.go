@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"net"
 
 	"github.com/kvcluster/kvcluster/cluster"
 	"github.com/kvcluster/kvcluster/cluster/ingest"
@@ -49,12 +50,13 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	defer inspector.stop()
 	cfg.Ingest.Inspector = inspector
 	cfg.Ingest.PoolPort = ingest.MooncakePort
-	var net transport.Network = sockets
+	cfg.Ingest.PoolDial = new(net.Dialer).DialContext
+	var network transport.Network = sockets
 	if cfg.WrapNetwork != nil {
-		net = cfg.WrapNetwork(net)
+		network = cfg.WrapNetwork(network)
 	}
 	if cfg.Cluster != nil {
-		return runMember(ctx, cfg, net, logger)
+		return runMember(ctx, cfg, network, logger)
 	}
 	idx, err := openIndex(cfg, logger, nil)
 	if err != nil {
@@ -66,7 +68,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		return err
 	}
 	solo.ShareViews()
-	n, err := cluster.New(cluster.Config{Name: cfg.Name, Ingest: cfg.Ingest}, cluster.Deps{Log: solo, Index: idx, Network: net, Logger: logflood.Limit(logger)})
+	n, err := cluster.New(cluster.Config{Name: cfg.Name, Ingest: cfg.Ingest}, cluster.Deps{Log: solo, Index: idx, Network: network, Logger: logflood.Limit(logger)})
 	if err != nil {
 		return err
 	}

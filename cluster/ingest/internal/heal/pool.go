@@ -1,7 +1,7 @@
 package heal
 
 import (
-	"slices"
+	"maps"
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/ancestry"
@@ -12,34 +12,42 @@ import (
 )
 
 // A Mooncake master announces hashes without tokens or parents. The pool.Inventory knows which of them are loadable.
-// The slot claims such a block once its chain is known, from a prompt or from a survey, and all its ancestors are
-// loadable too. The claim lasts until the block leaves the pool, whether or not an engine still holds it.
+// The slot claims such a block once its chain is known, from a prompt or from a survey. A score ends at the first
+// ancestor that is not loadable. The claim lasts until the block leaves the pool, whether or not an engine still holds it.
 
 const (
 	// maxCandidates bounds the hashes that wait for ClaimPooled. Beyond it, a review of the inventory finds them.
 	maxCandidates = 1 << 16
-	// maxBlocked bounds pooled.blocked.
-	maxBlocked = 1 << 14
+	// maxTips bounds pooled.tips.
+	maxTips = 1 << 14
+	// resolveWithin is how long a new block may wait for its chain before it counts as Overdue. No query contains an
+	// answer's blocks, so each answer waits for a survey. With the commit of the doubt, it is the bound on staleness.
+	resolveWithin = 200 * time.Millisecond
 )
 
 // pooled is the pool state of one incarnation.
 type pooled struct {
-	*pool.Inventory          // nil unless the slot is a pool
-	candidates      []uint64 // loadable hashes that are not claimed, newest last
-	tips            []uint64 // the last hashes of prompts, newest last
-	tipCursor       uint64   // for Directory.Tips
-	// blocked maps the first block of a chain that the pool lacks to the chain's last one. A prompt's query precedes
-	// the stores of its blocks, and those arrive in any order.
-	blocked map[uint64]uint64
-	survey  *survey
-	dump    *ancestry.Dump // of the survey; nil = none
-	leaves  []ancestry.Key // of dump, which have yet to be claimed
+	*pool.Inventory                    // nil unless the slot is a pool
+	candidates      []uint64           // loadable hashes that are not claimed, newest last
+	tips            []uint64           // the last hashes of prompts, newest last
+	tipCursor       uint64             // for Directory.Tips
+	proposed        arrival            // of the oldest candidate
+	awaited         map[uint64]arrival // recent candidates whose chains were not known
+	survey          *survey
+	dump            *ancestry.Dump // of the survey; nil = none
+	leaves          []ancestry.Key // of dump, which have yet to be claimed
+}
+
+// arrival says when a block became loadable.
+type arrival struct {
+	at    time.Time
+	after uint64 // the slot's batch before it
 }
 
 // SetPool makes the incarnation a pool's. wake may be called from any goroutine, when ClaimPooled has work.
 func (sl *Slot) SetPool(inv *pool.Inventory, wake func()) {
 	scope, _ := sl.poolScope()
-	sl.pool = pooled{Inventory: inv, survey: &survey{wake: wake, scope: scope}, blocked: map[uint64]uint64{}}
+	sl.pool = pooled{Inventory: inv, survey: &survey{wake: wake, scope: scope}, awaited: map[uint64]arrival{}}
 }
 
 func (sl *Slot) poolScope() (scope ancestry.Scope, lora uint64) {
@@ -71,11 +79,13 @@ func (sl *Slot) poolSchemes() (schemes ancestry.Schemes) {
 
 // SyncPooled gives a block the tiers from which it is loadable. It drops only those in mayLack, because the inventory
 // need not know an inherited block. The caller must have begun a translator batch.
-func (sl *Slot) SyncPooled(hash uint64, tiers, mayLack indexer.TierMask) {
+func (sl *Slot) SyncPooled(hash uint64, tiers, mayLack indexer.TierMask, now time.Time) {
 	p := &sl.pool
 	if sl.Tr.Lookup(hash) == translate.HashUnknown {
 		if tiers != 0 {
-			p.survey.wanted.Store(true)
+			if len(p.candidates) == 0 {
+				p.proposed = arrival{now, max(sl.Seq, 1) - 1}
+			}
 			p.propose(hash)
 		}
 		return
@@ -141,7 +151,7 @@ func (sl *Slot) ClaimPooled(limit int, claim bool) (more bool) {
 	c.scope, c.lora = sl.poolScope()
 	if claim {
 		p.tips, p.tipCursor = sl.Loop.Healer.chains.Tips(p.tips, c.scope, p.tipCursor)
-		p.tips = p.tips[max(0, len(p.tips)-maxBlocked):]
+		p.tips = p.tips[max(0, len(p.tips)-maxTips):]
 		c.claimAnnounced()
 		c.claimPrompts()
 	}
@@ -178,20 +188,26 @@ func (c *poolClaim) resolve(hash uint64) bool {
 // claimAnnounced begins with the newest hashes, whose chains have the others.
 func (c *poolClaim) claimAnnounced() {
 	p := &c.pool
-	var tried []uint64 // of Loop.chain, the part that could not be claimed
 	for len(p.candidates) > 0 && c.steps > 0 {
 		hash := pop(&p.candidates)
 		c.steps--
-		if c.Tr.Lookup(hash) == translate.HashHeld || slices.Contains(tried, hash) {
-			continue
-		}
-		tried = nil
-		tip, awaited := p.blocked[hash]
-		delete(p.blocked, hash)
-		if awaited && c.resolve(tip) || c.resolve(hash) {
-			tried = c.claimChain()
+		switch {
+		case !c.lacks(hash):
+		case c.resolve(hash):
+			c.claimChain()
+		default:
+			p.survey.wanted.Store(true)
+			if len(p.awaited) < maxCandidates {
+				p.awaited[hash] = p.proposed
+				p.survey.awaited.Store(true)
+			}
 		}
 	}
+}
+
+// lacks reports whether a block is loadable and not claimed.
+func (sl *Slot) lacks(hash uint64) bool {
+	return sl.Tr.Lookup(hash) != translate.HashHeld && sl.pool.Tiers(hash) != 0
 }
 
 func (c *poolClaim) claimPrompts() {
@@ -238,31 +254,44 @@ func (c *poolClaim) claimSurveyed(claim bool) {
 	}
 }
 
-// claimChain claims the loadable prefix of Loop.chain, and returns the remainder.
-func (c *poolClaim) claimChain() (left []uint64) {
+// claimChain claims the loadable blocks of Loop.chain. The translator maps a block only below a mapped one, so the
+// ancestors that the pool lacks are claimed too, in the slowest tier, and dropped in the same batch. That leaves the
+// state that their eviction would, and the blocks below count as soon as they are stored again.
+func (c *poolClaim) claimChain() {
 	p := &c.pool
 	chain := &c.Loop.chain
-	left = c.unclaimed(chain.Engines)
+	left := c.unclaimed(chain.Engines)
 	if len(left) < len(chain.Engines) { // a survey has claimed them, and does not show the scheme
 		c.scheme |= chain.Scheme
 	}
 	p.Vouch(left)
-	if len(left) > 0 && p.Tiers(left[0]) != 0 {
-		if !c.open {
-			c.open = true
-			c.Used = true
-			c.BeginSynthetic()
-		}
-		c.restoreChain(c.lora, p.Tiers)
-		left = c.unclaimed(left)
+	end := len(chain.Engines)
+	claimed := end - len(left)
+	for end > claimed && !c.lacks(chain.Engines[end-1]) {
+		end--
 	}
-	if len(left) > 0 {
-		if len(p.blocked) == maxBlocked {
-			clear(p.blocked)
-		}
-		p.blocked[left[0]] = left[len(left)-1]
+	if end == claimed {
+		return
 	}
-	return left
+	chain.Engines = chain.Engines[:end]
+	chain.Locals = chain.Locals[:end]
+	if !c.open {
+		c.open = true
+		c.Used = true
+		c.BeginSynthetic()
+	}
+	var holes []uint64
+	c.restoreChain(c.lora, func(hash uint64) indexer.TierMask {
+		tiers := p.Tiers(hash)
+		if tiers == 0 && c.Tr.Lookup(hash) == translate.HashUnknown {
+			holes = append(holes, hash)
+			return indexer.External.Mask()
+		}
+		return tiers
+	})
+	if len(holes) > 0 {
+		c.N.Healed -= uint64(c.Tr.Remove(indexer.External, holes).Dropped)
+	}
 }
 
 // unclaimed returns a chain from its first block that is not claimed.
@@ -280,6 +309,41 @@ func (sl *Slot) Unresolved() uint64 {
 	}
 	loadable := sl.pool.Loadable()
 	return loadable - min(loadable, sl.Tr.Stats().Mapped)
+}
+
+// Overdue reports whether some Unresolved block is not merely recent.
+func (sl *Slot) Overdue(now time.Time) bool {
+	p := &sl.pool
+	maps.DeleteFunc(p.awaited, func(hash uint64, a arrival) bool {
+		return now.Sub(a.at) >= resolveWithin || sl.Tr == nil || !sl.lacks(hash)
+	})
+	p.survey.awaited.Store(len(p.awaited) > 0)
+	return sl.Unresolved() > uint64(len(p.awaited))
+}
+
+// NextOverdue returns the time at which Overdue can next become true without an event, or the zero time.
+func (sl *Slot) NextOverdue() (next time.Time) {
+	for _, a := range sl.pool.awaited {
+		if due := a.at.Add(resolveWithin); next.IsZero() || due.Before(next) {
+			next = due
+		}
+	}
+	return next
+}
+
+// HasCandidates reports whether ClaimPooled has new blocks to try.
+func (sl *Slot) HasCandidates() bool { return len(sl.pool.candidates) > 0 }
+
+// Resolved lowers a batch of the slot to one whose blocks, and all earlier ones, are claimed or Overdue.
+func (sl *Slot) Resolved(seq uint64, now time.Time) uint64 {
+	p := &sl.pool
+	if len(p.candidates) > 0 && now.Sub(p.proposed.at) < resolveWithin {
+		seq = min(seq, p.proposed.after)
+	}
+	for _, a := range p.awaited {
+		seq = min(seq, a.after)
+	}
+	return seq
 }
 
 // BeginSurvey has the healer read all engines of the group without its usual delays.

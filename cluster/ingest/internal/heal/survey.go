@@ -39,6 +39,7 @@ type survey struct {
 	left  atomic.Int64             // engines in the hurried round; 0 = none is in progress
 	// Since the latest dump began, the slot has claimed blocks of a dump, and it has got a reason for another one.
 	gained, wanted atomic.Bool
+	awaited        atomic.Bool // recent blocks wait for their chains, so only dumpDuty paces the dumps
 
 	// Only the healer uses these.
 	turn  int
@@ -58,7 +59,7 @@ func (s *survey) due() bool {
 	switch {
 	case s.dump.Load() != nil:
 		return false
-	case s.left.Load() != 0:
+	case s.left.Load() != 0, s.awaited.Load():
 		return true
 	case s.gained.Load():
 		delay = minDumpDelay

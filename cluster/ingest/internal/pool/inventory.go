@@ -20,6 +20,7 @@ type Inventory struct {
 	fleet   Fleet
 	samples []sample // oldest first
 	table   *table
+	digests *table // of the blocks with unlisted objects; it has the same seed
 	columns columns
 
 	layouts []*layout
@@ -34,14 +35,22 @@ type Inventory struct {
 	reviewed  int       // shards; numShards = no Review is due
 
 	listing  listing
-	unsure   map[string]bool // tenants that the master does not list, and whose objects may have changed unseen
+	unsure   map[string]bool // tenants that the master does not list, and whose stores may have been missed
+	probeErr error           // of the latest listing
 	hidden   bool            // the master hides a silent client's objects, and engines cannot replace them
 	problems problems
 }
 
 // NewInventory returns an empty inventory. Only Clear frees its memory.
 func NewInventory(room *Room) *Inventory {
-	return &Inventory{table: newTable(room), stems: map[string]*parsedStem{}, unsure: map[string]bool{}, reviewed: numShards}
+	blocks := newTable(room)
+	return &Inventory{
+		table:    blocks,
+		digests:  &table{room: room, seed: blocks.seed},
+		stems:    map[string]*parsedStem{},
+		unsure:   map[string]bool{},
+		reviewed: numShards,
+	}
 }
 
 // Object is one object of the pool. It is valid until the next call of Identify, Bare, Follow or Tick.
@@ -49,6 +58,9 @@ type Object struct {
 	Hash    uint64
 	Verdict Verdict
 	stem    *parsedStem
+
+	key                  []byte // the caller's
+	digestFrom, digestTo int
 }
 
 // Bare reports whether the object's key is only a hash.
@@ -64,13 +76,13 @@ func (inv *Inventory) Identify(tenant string, key []byte) Object {
 		return Object{Verdict: Ignored}
 	}
 	parsed := inv.parse(tenant, s)
-	return Object{hash, parsed.verdict, parsed}
+	return Object{Hash: hash, Verdict: parsed.verdict, stem: parsed, key: key, digestFrom: s.from, digestTo: s.to}
 }
 
 // Bare returns the object that an event names only by its hash.
 func (inv *Inventory) Bare(tenant string, hash uint64) Object {
 	parsed := inv.parse(tenant, stem{family: Plain})
-	return Object{hash, parsed.verdict, parsed}
+	return Object{Hash: hash, Verdict: parsed.verdict, stem: parsed}
 }
 
 func (inv *Inventory) find(hash uint64) row {
@@ -138,7 +150,7 @@ func (inv *Inventory) track(o Object, tier indexer.Tier) (Change, bool) {
 	mayDisplace := o.Fits() && (inv.Unlisted || p.of.unlisted())
 	displaced := r == nil && mayDisplace && s.used > 0 && s.width == inv.columns.width()
 	if displaced {
-		inv.forgetNeighbor(s, key)
+		inv.forgetNeighbor(number, key)
 		r = inv.table.writable(s, key, s.width)
 	}
 	if r == nil {
@@ -153,6 +165,10 @@ func (inv *Inventory) track(o Object, tier indexer.Tier) (Change, bool) {
 	}
 	p.add(r, tier)
 	if p.of.unlisted() {
+		inv.keepKey(p, o)
+		p.setSuspect(r, false)
+	}
+	if p.of.unprobed {
 		p.of.setSuspect(r, inv.hidden)
 	}
 	if inv.listing.covers(number) {
@@ -162,7 +178,8 @@ func (inv *Inventory) track(o Object, tier indexer.Tier) (Change, bool) {
 }
 
 // forgetNeighbor erases the row that is nearest to a key's place.
-func (inv *Inventory) forgetNeighbor(s *shard, key uint64) {
+func (inv *Inventory) forgetNeighbor(number int, key uint64) {
+	s := &inv.table.shards[number]
 	slot := s.home(key)
 	for s.keys[slot] == 0 {
 		slot = s.next(slot)
@@ -172,6 +189,7 @@ func (inv *Inventory) forgetNeighbor(s *shard, key uint64) {
 	for _, p := range inv.parts {
 		p.drop(r, indexer.AllTiers.Mask())
 	}
+	inv.forgetDigest(number, s.keys[slot])
 	inv.table.remove(s, s.keys[slot])
 }
 
@@ -197,6 +215,7 @@ func (inv *Inventory) Remove(o Object, tier indexer.Tier) Change {
 	c := s.count(Change{Before: before, After: inv.tiersOf(r)})
 	if r.empty() {
 		inv.table.erase(s, key)
+		inv.forgetDigest(number, key)
 	}
 	return c
 }
@@ -223,6 +242,7 @@ func (inv *Inventory) ClearTenant(tenant string) (counted bool) {
 	for _, l := range inv.layouts {
 		if l.tenant == tenant {
 			l.skipped = 0
+			l.unsure = false
 			existing := l.existing()
 			parts = append(parts, existing...)
 			mayCount := inv.changed || l.bare() || slices.Contains(inv.choice.leaders, l)
@@ -252,6 +272,7 @@ func (inv *Inventory) drop(parts []*part, tiers indexer.TierMask) {
 	if kept == 0 && !inv.listing.open() {
 		if inv.table.bytes > 0 {
 			inv.table.reset()
+			inv.digests.reset()
 		}
 		for _, p := range inv.parts {
 			clear(p.objects[:])
@@ -260,7 +281,7 @@ func (inv *Inventory) drop(parts []*part, tiers indexer.TierMask) {
 		return
 	}
 	for i := 0; dropped > 0 && i < numShards; i++ {
-		inv.table.edit(&inv.table.shards[i], func(r row) {
+		inv.edit(i, func(r row) {
 			for _, p := range parts {
 				p.drop(r, tiers)
 			}
@@ -304,7 +325,7 @@ func (inv *Inventory) Loadable() uint64 {
 }
 
 // Bytes returns the memory of the rows.
-func (inv *Inventory) Bytes() uint64 { return uint64(inv.table.bytes) }
+func (inv *Inventory) Bytes() uint64 { return uint64(inv.table.bytes + inv.digests.bytes) }
 
 // Tick lets the choice and the problems follow the objects that exist.
 func (inv *Inventory) Tick(now time.Time) {

@@ -22,7 +22,8 @@ const (
 	// maxKey is far beyond any engine's key, in bytes.
 	maxKey = 4096
 	// warmupKey begins the object with which each rank of SGLang tests the pool.
-	warmupKey = "sglang_mooncake_store_warmup_key"
+	warmupKey   = "sglang_mooncake_store_warmup_key"
+	warmupBytes = 4096
 	// hashDigits is the number of a digest's hexadecimal digits that events have.
 	hashDigits = 16
 	// sglangDigits is the length of SGLang's digest.
@@ -33,6 +34,7 @@ const (
 type stem struct {
 	family     Family // Plain for a bare hash; 0 = the key has no digest
 	head, tail []byte // the text before and after the digest
+	from, to   int    // where the digest is in the key
 }
 
 // cutDigest returns the engine hash in a key, and the remainder.
@@ -43,13 +45,13 @@ func cutDigest(key []byte) (uint64, stem) {
 	if at := bytes.LastIndexByte(key, '@'); at >= 0 {
 		digest := key[at+1:]
 		if n := len(digest); n >= hashDigits && n%2 == 0 && isHex(digest) {
-			return parseHex(digest[n-hashDigits:]), stem{family: VLLM, head: key[:at]}
+			return parseHex(digest[n-hashDigits:]), stem{family: VLLM, head: key[:at], from: at + 1, to: len(key)}
 		}
 	}
 	for end := bytes.LastIndexByte(key, '_'); end >= sglangDigits; {
 		before := bytes.LastIndexByte(key[:end], '_')
 		if digest := key[before+1 : end]; len(digest) == sglangDigits && isHex(digest) {
-			return parseHex(digest[:hashDigits]), stem{family: SGLang, head: key[:max(before, 0)], tail: key[end:]}
+			return parseHex(digest[:hashDigits]), stem{family: SGLang, head: key[:max(before, 0)], tail: key[end:], from: before + 1, to: end}
 		}
 		end = before
 	}
@@ -112,7 +114,8 @@ type form struct {
 	layout   string
 	part     string // unique within the layout
 	position [numAxes]int
-	object   string // what the part holds at its position, such as SGLang's keys or values
+	ranks    [numAxes]int // along each axis, if the key states it
+	object   string       // what the part holds at its position, such as SGLang's keys or values
 	// sibling is a part that proves this one to be less than a block.
 	sibling string
 	// split means that a block has at least one further part.
@@ -176,7 +179,10 @@ func parseVLLM(head string) (form, bool) {
 			f.layout += "@layers"
 		case label == nil:
 			return form{}, false
-		case label[1] == "store_tp", !perGroup && strings.HasPrefix(field, "store_"):
+		case label[1] == "store_tp":
+			f.layout += "@" + field
+			f.ranks[axisTensor] = number(strings.TrimPrefix(field, "store_tp:"))
+		case !perGroup && strings.HasPrefix(field, "store_"):
 			f.layout += "@" + field
 		case strings.HasPrefix(field, "cache_"):
 			f.object += "@" + field
@@ -186,7 +192,7 @@ func parseVLLM(head string) (form, bool) {
 }
 
 var (
-	sglangTopology = regexp.MustCompile(`(^|_)tp\d+_dcp\d+_page\d+_pp\d+_cp\d+$`)
+	sglangTopology = regexp.MustCompile(`(^|_)tp\d+_dcp(\d+)_page\d+_pp(\d+)_cp\d+$`)
 	// sglangObject has the tensor rank or pipeline stage, the context ranks, the pipeline stage, and the object.
 	sglangObject = regexp.MustCompile(`^_(?:(?:(\d{1,6})|dcp(\d{1,6})_cp(\d{1,6}))(?:_(\d{1,6}))?)?_?` +
 		`(k|v|temporal|conv_\d+|(?:mamba|draft|swa|window|indexer|deepseek_v4)\w*)$`)
@@ -213,6 +219,10 @@ func parseSGLang(head, tail string) (form, bool) {
 	f.position[axisDecodeContext] = number(m[2])
 	f.position[axisPrefillContext] = number(m[3])
 	f.position[axisStage] = number(m[4])
+	if topology := sglangTopology.FindStringSubmatch(head); topology != nil && m[2] != "" {
+		f.ranks[axisDecodeContext] = number(topology[2])
+		f.ranks[axisStage] = number(topology[3])
+	}
 	f.object = m[5]
 	if f.object != "k" && f.object != "v" {
 		f.position[axisSide] = 1

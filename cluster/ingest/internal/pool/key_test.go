@@ -32,7 +32,7 @@ func newInventory(f Fleet) *Inventory {
 func reload(inv *Inventory, list string, visit func(hash uint64)) {
 	inv.BeginListing()
 	inv.List([]byte(list), time.Time{})
-	inv.EndListing(State{}, true)
+	inv.EndListing(State{}, Losses{Batches: true}, nil)
 	inv.Settle(1 << 30)
 	inv.Decide()
 	inv.BeginReview()
@@ -113,6 +113,9 @@ func TestSomePartsProveOthers(t *testing.T) {
 		"m_#_0_k",
 		"m_#_1_k m_#_1_v",
 		"m_#_0_k m_#_0_v m_#_1_v",
+		"m@store_tp:2@store_format:attention_head_major@tp_rank:0@pcp0@dcp0@layers:0-2@group:0@#",
+		"m_tp4_dcp4_page64_pp1_cp1_#_dcp0_cp0_k m_tp4_dcp4_page64_pp1_cp1_#_dcp1_cp0_k",
+		"m_tp2_dcp2_page64_pp2_cp1_#_dcp0_cp0_0_k m_tp2_dcp2_page64_pp2_cp1_#_dcp1_cp0_0_k",
 		// Parts of different layouts do not add up.
 		"m@store_format:a@tp_rank:1@pcp0@dcp0@layers:0-2@group:0@# m@store_format:b@tp_rank:2@pcp0@dcp0@layers:0-2@group:0@#",
 	} {

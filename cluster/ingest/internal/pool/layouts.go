@@ -25,6 +25,11 @@ type layout struct {
 	vanished int
 	// skipped counts the objects that are not tracked, and recounted those since the open listing began.
 	skipped, recounted int
+
+	// Only an unlisted layout has these.
+	lacksKeys bool // the open listing cannot probe some object
+	unprobed  bool // the latest listing has not probed all objects
+	unsure    bool // objects may have left unseen since they were last probed
 }
 
 func (l *layout) insert(p *part) {

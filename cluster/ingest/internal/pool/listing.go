@@ -2,7 +2,6 @@ package pool
 
 import (
 	"bytes"
-	"maps"
 	"slices"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 // listing is the state of a reload.
 type listing struct {
 	unsettled int  // the shards below this number may have confirmed bits; 0 = no listing is open
+	probed    int  // the shards below this number have been asked about
 	ever      bool // some object's tier is only assumed
 	complete  bool // the whole list has arrived
 	// vacant has the tenants that the master does not list, and that had no object after the listing began.
@@ -35,6 +35,7 @@ func (inv *Inventory) BeginListing() {
 	inv.listing = listing{unsettled: numShards, ever: true}
 	for _, l := range inv.layouts {
 		l.recounted = 0
+		l.lacksKeys = false
 	}
 }
 
@@ -90,40 +91,48 @@ func (inv *Inventory) listObject(o Object) bool {
 	return ok
 }
 
-// EndListing records that the whole list has arrived. state preceded it. missed is true if objects may have come or gone
-// without an event. Settle must follow, also after an incomplete list.
-//
-// The master lists only the default tenant. The objects of the others are kept and doubted.
-func (inv *Inventory) EndListing(state State, missed bool) {
+// Losses says what may have happened without an event since the previous list.
+type Losses struct {
+	Batches   bool // were missed, or preceded the subscription
+	Evictions bool
+	Clients   bool // have left, fallen silent or recovered
+}
+
+// EndListing records that the whole list has arrived. state preceded it, and probeErr is the result of Master.Probe.
+// Settle must follow, also after an incomplete list.
+func (inv *Inventory) EndListing(state State, losses Losses, probeErr error) {
 	l := &inv.listing
 	l.complete = true
+	l.suspects = losses.Clients
 	l.vacant = map[string]bool{}
 	inv.hidden = state.Silent > 0
+	inv.probeErr = probeErr
 	inv.problems.unknown = l.unknown
 	inv.problems.refused = l.refused
-	occupied := map[string]bool{}
-	for _, layout := range inv.layouts {
-		occupied[layout.tenant] = true
-	}
-	maps.Copy(occupied, state.Tenants)
-	delete(occupied, DefaultTenant)
-	for tenant, hasObjects := range occupied {
-		if !hasObjects {
-			l.vacant[tenant] = true
-			delete(inv.unsure, tenant)
-		} else if missed && len(inv.unsure) < maxLayouts {
+	doubt := func(tenant string) {
+		if losses.Batches && tenant != DefaultTenant && len(inv.unsure) < maxLayouts {
 			inv.unsure[tenant] = true
 		}
 	}
+	for tenant, bytes := range state.Tenants {
+		l.vacant[tenant] = bytes == 0
+		if state.onlyWarmup(bytes) {
+			delete(inv.unsure, tenant)
+		} else {
+			doubt(tenant)
+		}
+	}
 	for _, layout := range inv.layouts {
+		if _, reported := state.Tenants[layout.tenant]; !reported {
+			doubt(layout.tenant)
+		}
 		if l.decides(layout) {
 			layout.skipped = layout.recounted
 		}
+		layout.unprobed = !l.decides(layout) && (probeErr != nil || layout.lacksKeys)
+		layout.unsure = layout.unprobed && (layout.unsure || losses != Losses{})
 	}
 }
-
-// SuspectUnlisted follows EndListing if a client may have taken objects away since the previous list.
-func (inv *Inventory) SuspectUnlisted() { inv.listing.suspects = true }
 
 // decides reports whether a layout has only the objects that the list or an event has confirmed.
 func (l *listing) decides(of *layout) bool {
@@ -144,14 +153,13 @@ func (inv *Inventory) Settle(limit int) (done bool) {
 	for ; l.open() && limit > 0; l.unsettled-- {
 		s := &inv.table.shards[l.unsettled-1]
 		limit -= s.used * len(inv.parts)
-		inv.table.edit(s, func(r row) {
+		inv.edit(l.unsettled-1, func(r row) {
 			for _, p := range inv.parts {
 				switch {
 				case !r.has(p.confirmed) && l.decides(p.of):
 					p.drop(r, indexer.AllTiers.Mask())
-				case !p.of.unlisted() || p.held(r) == 0:
-				case inv.hidden, l.suspects && !r.has(p.confirmed):
-					p.setSuspect(r, true)
+				case p.of.unlisted() && p.held(r) != 0 && l.complete:
+					inv.settleUnlisted(p, r)
 				}
 				r.unset(p.confirmed)
 			}
@@ -159,4 +167,19 @@ func (inv *Inventory) Settle(limit int) (done bool) {
 	}
 	inv.undecided = inv.undecided || !l.open()
 	return !l.open()
+}
+
+func (inv *Inventory) settleUnlisted(p *part, r row) {
+	confirmed := r.has(p.confirmed)
+	switch {
+	case p.of.unprobed:
+		if inv.hidden || inv.listing.suspects && !confirmed {
+			p.setSuspect(r, true)
+		}
+	case confirmed:
+	case inv.hidden:
+		p.setSuspect(r, true)
+	default:
+		p.drop(r, indexer.AllTiers.Mask())
+	}
 }

@@ -63,7 +63,7 @@ func TestListingMergesWithEvents(t *testing.T) {
 			}
 			inv.List(lines, time.Time{})
 		}
-		inv.EndListing(State{}, true)
+		inv.EndListing(State{}, Losses{Batches: true}, nil)
 		for !inv.Settle(1000) {
 			change(100)
 			deliver(rnd.IntN(len(inFlight)))

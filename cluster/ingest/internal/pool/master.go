@@ -42,16 +42,17 @@ func NewTransport() http.RoundTripper {
 	}
 }
 
-// Master is the HTTP API of a Mooncake master. It follows no redirect, and its errors quote no response.
+// Master is the API of a Mooncake master. It follows no redirect, and its errors quote no response.
 type Master struct {
 	URL       string
 	Transport http.RoundTripper
+	Dial      Dialer // reaches the RPC port of the URL's host; nil = it is not tried
 }
 
 // State is what shows losses that the master's events do not.
 type State struct {
 	Published uint64 // batches, including those that it dropped
-	Evicted   uint64 // objects. Release 0.3.14 publishes no event for them.
+	Evicted   uint64 // objects, plus the bytes that tenants' quotas have evicted. Release 0.3.14 publishes no event for either.
 	// Segments has the IDs of the memory that clients have given. The objects in a segment vanish with it, without events.
 	// A restarted client can reuse its segment's name, but not the ID.
 	Segments map[string]bool
@@ -59,9 +60,16 @@ type State struct {
 	// client's objects, long before it removes the segment.
 	Suspicions uint64
 	// Silent counts the clients that are silent now. No engine can load their objects, or store them again.
-	Silent uint64
-	// Tenants says which tenants have objects. It is empty unless the master keeps tenants apart.
-	Tenants map[string]bool
+	Silent  uint64
+	Clients uint64
+	// Tenants has the bytes of each tenant's objects. It is empty unless the master keeps tenants apart.
+	Tenants map[string]uint64
+}
+
+// onlyWarmup reports whether a tenant's bytes are at most one warm-up object for each client. The keys and values of a
+// single token take more.
+func (s State) onlyWarmup(bytes uint64) bool {
+	return bytes%warmupBytes == 0 && bytes/warmupBytes <= s.Clients
 }
 
 // ClientsChanged reports whether a client has taken objects away or brought them back since an earlier state.
@@ -168,7 +176,7 @@ func (m Master) segments(ctx context.Context) (map[string]bool, error) {
 }
 
 func (s *State) readMetrics(metrics string) {
-	s.Tenants = map[string]bool{}
+	s.Tenants = map[string]uint64{}
 	for line := range strings.Lines(metrics) {
 		end := max(0, strings.LastIndexByte(line, ' ')) // a label may have spaces
 		series := line[:end]
@@ -178,15 +186,17 @@ func (s *State) readMetrics(metrics string) {
 		}
 		label, ofTenant := strings.CutPrefix(series, "mooncake_tenant_quota_charged_bytes{tenant_id=")
 		switch {
-		case series == "master_evicted_key_count":
-			s.Evicted = uint64(value)
+		case series == "master_evicted_key_count", strings.HasPrefix(series, "mooncake_tenant_evict_bytes_total{"):
+			s.Evicted += uint64(value)
 		case series == "master_client_liveness_suspected_transitions_total", series == "master_client_liveness_recoveries_total":
 			s.Suspicions += uint64(value)
 		case series == "master_client_liveness_suspected_clients":
 			s.Silent = uint64(value)
+		case series == "master_active_clients":
+			s.Clients = uint64(value)
 		case ofTenant:
 			if tenant, err := strconv.Unquote(strings.TrimSuffix(label, "}")); err == nil {
-				s.Tenants[tenant] = value > 0
+				s.Tenants[tenant] = uint64(value)
 			}
 		}
 	}

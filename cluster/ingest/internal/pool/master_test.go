@@ -48,8 +48,10 @@ func TestStateOfARealMaster(t *testing.T) {
 		"/metrics": `master_client_liveness_suspected_clients 2
 master_client_liveness_suspected_transitions_total 2
 master_client_liveness_recoveries_total 0
+master_active_clients 1
 master_evicted_key_count 7
 master_evicted_key_count_mem 9
+mooncake_tenant_evict_bytes_total{tenant_id="chat"} 589824
 mooncake_tenant_quota_effective_bytes{tenant_id="chat"} 16777216
 mooncake_tenant_quota_charged_bytes{tenant_id="chat"} 0
 mooncake_tenant_quota_charged_bytes{tenant_id="default"} 200
@@ -58,11 +60,12 @@ mooncake_tenant_quota_charged_bytes{tenant_id="default"} 200
 	got, err := responding(func(r *http.Request) io.Reader { return strings.NewReader(responses[r.URL.Path]) }).State(t.Context())
 	want := State{
 		Published:  4,
-		Evicted:    7,
+		Evicted:    7 + 589824,
 		Segments:   map[string]bool{"9098118731521886395-16367096148656434307": true},
 		Suspicions: 2,
 		Silent:     2,
-		Tenants:    map[string]bool{"chat": false, "default": true},
+		Clients:    1,
+		Tenants:    map[string]uint64{"chat": 0, "default": 200},
 	}
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v: %v", got, err)

@@ -19,9 +19,11 @@ type part struct {
 	tiers     indexer.TierMask      // that have a column
 	columns   [indexer.NumTiers]int // each says that the tier has the object
 	objects   [indexer.NumTiers]int // rows with that bit
-	// suspect is the column that says that the object may have left with a client. Only an unlisted part has one.
-	suspect  int
-	suspects int // rows with that bit
+
+	// Only an unlisted part has these.
+	suspect                   int    // the column that says that the object is hidden, or may have left with a client
+	suspects                  int    // rows with that bit
+	beforeDigest, afterDigest string // the rest of its keys
 }
 
 // held returns the tiers that have the part of a row's block.
@@ -102,8 +104,8 @@ func groupsOf(parts []*part) int {
 	}))
 }
 
-// impliesMore reports whether some part proves that another one exists: ranks count from 0, ranges of layers adjoin,
-// and SGLang's values come with keys.
+// impliesMore reports whether some part proves that another one exists: ranks count from 0 up to any number that the
+// keys state, ranges of layers adjoin, and SGLang's values come with keys.
 func impliesMore(parts []*part) bool {
 	type point struct{ axis, at int }
 	points := map[point]bool{}
@@ -117,6 +119,9 @@ func impliesMore(parts []*part) bool {
 	return slices.ContainsFunc(parts, func(p *part) bool {
 		for _, axis := range rankAxes {
 			if at := p.position[axis]; at > 0 && !points[point{axis, at - 1}] {
+				return true
+			}
+			if n := p.ranks[axis]; n > 0 && !points[point{axis, n - 1}] {
 				return true
 			}
 		}

@@ -1,6 +1,8 @@
 package pool
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -89,8 +91,13 @@ func (inv *Inventory) choiceProblems() (all []problem) {
 		add(catalog.DoubtPoolKeys, false, "objects that were stored before their name fitted this model are not credited until the master lists them")
 	}
 	if tenant, unsure := inv.unsureTenant(); unsure {
-		add(catalog.DoubtPoolUnlisted, false, "objects of the tenant %.100q may have come or gone without an event, and the master lists only the tenant default; "+
+		add(catalog.DoubtPoolUnlisted, false, "stores of the tenant %.100q may have been missed, and the master lists only the tenant default; "+
 			"if this model's engines use it, move them to default and keep them apart by a prefix or tag", tenant)
+	}
+	if at := slices.IndexFunc(c.leaders, func(l *layout) bool { return l.unsure || hasUnprobedSuspects(l.parts) }); at >= 0 {
+		add(catalog.DoubtPoolUnlisted, false, "objects of the tenant %.100q may have left without an event, and cannot be probed at the master's port %s (%v); "+
+			"make that its --rpc_port and reachable, or move the engines to the tenant default",
+			c.leaders[at].tenant, RPCPort, cmp.Or(inv.probeErr, errors.New("their keys are not known")))
 	}
 	return all
 }
@@ -128,17 +135,21 @@ func (inv *Inventory) lackParts(blocks uint64, l *layout) bool {
 	case groupsOf(l.parts) > 1:
 		return 9*blocks > 10*inv.Loadable()
 	}
-	return blocks > 2*inv.Loadable()
-}
-
-// unsureTenant returns a tenant whose objects may be the model's, and may differ from the inventory's.
-func (inv *Inventory) unsureTenant() (string, bool) {
-	leaders := inv.choice.leaders
-	for _, l := range leaders {
-		if hasSuspects(l.parts) {
-			return l.tenant, true
+	rarest := blocks
+	for _, parts := range inv.choice.counted {
+		for _, p := range parts {
+			if p.of == l {
+				rarest = min(rarest, uint64(p.count()-p.suspects))
+			}
 		}
 	}
+	// A client that leaves breaks most blocks, but takes a similar share of every part.
+	return blocks > 2*rarest || inv.Loadable() == 0
+}
+
+// unsureTenant returns a tenant whose objects may be the model's, and may be missing from the inventory.
+func (inv *Inventory) unsureTenant() (string, bool) {
+	leaders := inv.choice.leaders
 	for _, tenant := range slices.Sorted(maps.Keys(inv.unsure)) {
 		_, allowed := inv.fleet.allowsTenant(tenant)
 		if allowed && len(leaders) == 0 || slices.ContainsFunc(leaders, func(l *layout) bool { return l.tenant == tenant }) {

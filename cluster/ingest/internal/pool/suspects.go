@@ -2,14 +2,14 @@ package pool
 
 import "slices"
 
-// The objects of a block lie in the memory of arbitrary clients, so a client that leaves breaks nearly every prompt.
-// For a tenant that the master does not list, nothing says where. All its objects are then suspect, and give no credit.
-// They cannot be forgotten, because an engine never stores again what the pool still has. But a store shows that its
-// engine has probably found or replaced the earlier blocks of the prompt, so those count again. That does not hold
-// while the master hides a silent client's objects, so new objects are then suspect too.
-
-// unlisted reports whether the master omits the name's objects from its list.
-func (n name) unlisted() bool { return n.tenant != DefaultTenant }
+// A suspect object gives no credit, but is not forgotten: an engine never stores again what the pool still has, and no
+// list would restore it. Only unlisted tenants have such objects:
+//
+//   - One that a probe misses while a client is silent, because it returns if the client recovers.
+//   - If the probes fail, all of them after a client has left. The objects of a block lie in the memory of arbitrary
+//     clients, so that breaks nearly every prompt. But a store shows that its engine has probably found or replaced the
+//     earlier blocks of the prompt, so those count again. That does not hold while the master hides a silent client's
+//     objects, so new objects are then suspect too.
 
 func (p *part) isSuspect(r row) bool { return p.suspects > 0 && r.has(p.suspect) }
 
@@ -32,14 +32,15 @@ func (l *layout) setSuspect(r row, suspect bool) {
 	}
 }
 
-func hasSuspects(parts []*part) bool {
-	return slices.ContainsFunc(parts, func(p *part) bool { return p.suspects > 0 })
+// hasUnprobedSuspects reports whether some suspect objects may well be loadable.
+func hasUnprobedSuspects(parts []*part) bool {
+	return slices.ContainsFunc(parts, func(p *part) bool { return p.suspects > 0 && p.of.unprobed })
 }
 
 // Vouch lets the suspect blocks of a prompt count again if a later one is loadable.
 func (inv *Inventory) Vouch(chain []uint64) {
 	for _, parts := range inv.choice.counted {
-		if !hasSuspects(parts) {
+		if !hasUnprobedSuspects(parts) {
 			continue
 		}
 		vouched := false

@@ -1,0 +1,115 @@
+package pool
+
+import (
+	"bytes"
+	"encoding/hex"
+	"slices"
+)
+
+// The master lists only the default tenant, but it can say which of some keys another tenant has. A listing therefore
+// probes the known objects of those tenants. That needs whole keys, so a second table has the digests of their blocks.
+
+// digestWidth is a row of Inventory.digests: a length, and at most the bytes of SHA-256.
+const digestWidth = 1 + 32
+
+// unlisted reports whether the master omits the name's objects from its list.
+func (n name) unlisted() bool { return n.tenant != DefaultTenant }
+
+// Question asks which of some objects a tenant has.
+type Question struct {
+	Tenant  string
+	Keys    []string
+	Present []bool // the answer for each key
+
+	parts  []*part // of each key
+	hashes []uint64
+}
+
+// keepKey records what probes need of an unlisted object's key, if there is memory for it.
+func (inv *Inventory) keepKey(p *part, o Object) {
+	digest := o.key[o.digestFrom:o.digestTo]
+	if len(digest) == 0 || len(digest) >= 2*digestWidth || bytes.ContainsAny(digest, "ABCDEF") {
+		return
+	}
+	if p.beforeDigest == "" && p.afterDigest == "" {
+		p.beforeDigest = string(o.key[:o.digestFrom])
+		p.afterDigest = string(o.key[o.digestTo:])
+	}
+	number, key := inv.digests.locate(o.Hash)
+	if r := inv.digests.writable(&inv.digests.shards[number], key, digestWidth); r != nil {
+		n, _ := hex.Decode(r[1:], digest) // cutDigest has checked the digits
+		r[0] = byte(n)
+	}
+}
+
+// forgetDigest follows the removal of a block's row.
+func (inv *Inventory) forgetDigest(number int, key uint64) {
+	s := &inv.digests.shards[number]
+	if r := s.find(key); r != nil {
+		clear(r)
+		inv.digests.erase(s, key)
+	}
+}
+
+// edit is table.edit for the blocks of a shard and their digests.
+func (inv *Inventory) edit(number int, change func(row)) {
+	blocks, digests := &inv.table.shards[number], &inv.digests.shards[number]
+	inv.table.edit(blocks, change)
+	for slot, key := range digests.keys {
+		if key != 0 && blocks.find(key) == nil {
+			clear(digests.row(slot))
+		}
+	}
+	inv.digests.edit(digests, func(row) {})
+}
+
+// NextQuestions applies the answers to its previous result, and returns the open listing's next questions. They can be
+// none although Probing is still true.
+func (inv *Inventory) NextQuestions(answered []*Question) (questions []*Question) {
+	for _, q := range answered {
+		for i, p := range q.parts {
+			if r := inv.find(q.hashes[i]); q.Present[i] && p.held(r) != 0 {
+				r.set(p.confirmed)
+				p.setSuspect(r, false)
+			}
+		}
+	}
+	l := &inv.listing
+	parts := filter(inv.parts, func(p *part) bool { return p.of.unlisted() })
+	if len(parts) == 0 {
+		l.probed = numShards
+	}
+	for visited := 0; inv.Probing() && visited < keysPerCall; l.probed++ {
+		visited += inv.table.shards[l.probed].used * len(parts)
+		for _, p := range parts {
+			at := slices.IndexFunc(questions, func(q *Question) bool { return q.Tenant == p.of.tenant })
+			if at < 0 {
+				at = len(questions)
+				questions = append(questions, &Question{Tenant: p.of.tenant})
+			}
+			inv.addKeys(questions[at], p, l.probed)
+		}
+	}
+	return slices.DeleteFunc(questions, func(q *Question) bool { return len(q.Keys) == 0 })
+}
+
+// Probing reports whether NextQuestions has further blocks to visit.
+func (inv *Inventory) Probing() bool { return inv.listing.probed < numShards }
+
+// addKeys adds a part's objects in one shard, except those that an event has settled.
+func (inv *Inventory) addKeys(q *Question, p *part, number int) {
+	s := &inv.table.shards[number]
+	for slot, key := range s.keys {
+		if r := s.row(slot); key == 0 || p.held(r) == 0 || r.has(p.confirmed) {
+			continue
+		}
+		digest := inv.digests.shards[number].find(key)
+		if digest == nil {
+			p.of.lacksKeys = true
+			continue
+		}
+		q.Keys = append(q.Keys, p.beforeDigest+hex.EncodeToString(digest[1:][:digest[0]])+p.afterDigest)
+		q.parts = append(q.parts, p)
+		q.hashes = append(q.hashes, inv.table.hashAt(number, key))
+	}
+}
