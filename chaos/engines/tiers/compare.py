@@ -21,7 +21,7 @@ RECORDED = 50  # requests
 RECOVERY = 30  # seconds from a fault to the next comparison
 SETTLING = 15  # the same after a change of the set-up; Mooncake suspects a dead client from 10 to 30 s after its death
 MIN_EXACT = 0.95
-NODE_PORT = 16100
+NODE_PORT = 18100  # Mooncake's clients take random ports from 15000 to 17000
 
 
 @dataclass(frozen=True)
