@@ -12,7 +12,8 @@ name: kvcluster
 x-node: &node
   image: kvcluster
   restart: unless-stopped
-  stop_grace_period: 645s
+  # 645 s for the node, after 1805 s for the responses if the command is a proxy or picker.
+  stop_grace_period: 2450s
   secrets: [kvcluster_key]
   environment: &node-environment
     KVCLUSTER_LISTEN: 0.0.0.0:8090

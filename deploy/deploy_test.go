@@ -25,6 +25,7 @@ func TestFiles(t *testing.T) {
 	t.Run("panels", func(t *testing.T) { checkPanelsOfStandaloneNode(t, f, b.path) })
 	t.Run("damage is seen", func(t *testing.T) { checkDamageIsDetected(t, f, b) })
 	t.Run("tools", func(t *testing.T) { checkWithTools(t, f, b) })
+	t.Run("stop timeouts", func(t *testing.T) { checkStopTimeouts(t, f, b) })
 	t.Run("chart flags", func(t *testing.T) { checkChartFlags(t, b) })
 	t.Run("chart monitoring", func(t *testing.T) {
 		own, neighbors := installReleases(t)

@@ -59,7 +59,7 @@ func (k *fakeKubelet) testPool() {
 		return expect(len(k.running) == 5, "%d pods run", len(k.running))
 	})
 	for _, p := range k.running {
-		want := map[string]int{"node": 995, "picker": 105, "proxy": 45, "discovery": 30}[p.Metadata.Labels["app.kubernetes.io/component"]]
+		want := map[string]int{"node": 995, "picker": 105, "proxy": 1815, "discovery": 30}[p.Metadata.Labels["app.kubernetes.io/component"]]
 		k.check(expect(p.Spec.TerminationGracePeriodSeconds == want, "%s has a grace period of %d s, want %d", p.Metadata.Name, p.Spec.TerminationGracePeriodSeconds, want))
 	}
 	k.await("the pickers follow each other, and the proxy has a metrics port", func() error {

@@ -40,7 +40,7 @@ Examples:
 // Run serves until interrupted.
 func (c *pickerCmd) Run(a *app, line *kong.Context) (err error) {
 	cfg := picker.Defaults(c.Server)
-	cfg.Fallbacks, cfg.MaxStreams, cfg.DrainDelay, cfg.Drain = c.Fallbacks, c.MaxStreams, c.DrainDelay, c.Drain
+	cfg.Fallbacks, cfg.MaxStreams, cfg.DrainDelay, cfg.Drain = c.Fallbacks, c.MaxStreams, c.DrainDelay, c.drainLimit()
 	cfg.GatewayAuth = c.GatewayAuth
 	if cfg.Config, err = c.routingConfig(c.Engines); err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 )
 
 type proxyCmd struct {
-	Listen          string        `help:"HTTP listen address; port 0 picks a free port. The proxy does not authenticate its clients." default:"127.0.0.1:8080"`
+	Listen          string        `help:"HTTP listen address; port 0 picks a free port. A socket from systemd replaces it. The proxy does not authenticate its clients." default:"127.0.0.1:8080"`
 	ResponseTimeout time.Duration `help:"End a request whose engine is silent for this long. Default: 10m for event streams, unlimited otherwise."`
 	PublicMetrics   bool          `help:"Serve /metrics, which names the engines, to every client of --listen. Default: only to loopback, and not at all with --metrics-listen."`
 	AllowRoute      []string      `help:"Also forward this route of the engines, such as /version, 'POST /v1/custom' or '/plugin/*'. It needs the engines' key. Repeatable." placeholder:"ROUTE"`
@@ -59,13 +59,16 @@ func (c *proxyCmd) Run(a *app, line *kong.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, stopEngines()) }()
 	p, err := proxy.New(proxy.Config{
-		Config: core, Drain: c.Drain, ResponseTimeout: c.ResponseTimeout, Routes: c.AllowRoute,
+		Config: core, Drain: c.drainLimit(), ResponseTimeout: c.ResponseTimeout, Routes: c.AllowRoute,
 		HideMetrics: c.MetricsListen != "" && !c.PublicMetrics, PublicMetrics: c.PublicMetrics,
 	}, a.log)
 	if err != nil {
 		return fmt.Errorf("%w: --server: %w", errUsage, err)
 	}
-	l, err := listenTCP("--listen", c.Listen)
+	l, err := inheritedListener()
+	if l == nil && err == nil {
+		l, err = listenTCP("--listen", c.Listen)
+	}
 	if err != nil {
 		return err
 	}

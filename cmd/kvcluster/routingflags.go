@@ -13,6 +13,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/coreos/go-systemd/v22/activation"
+
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -53,21 +55,21 @@ type spreadFlag struct {
 
 // routingFlags are shared by the proxy and the endpoint picker.
 type routingFlags struct {
-	Server          string        `help:"Comma-separated addresses of index nodes. If it is set, engine URLs are registered there and no node is started." default:"http://127.0.0.1:8090" short:"s"`
-	AddressFile     string        `help:"Write the address of --listen here once the port is open." type:"path"`
-	MetricsListen   string        `help:"Serve /metrics, /health, /ready and /load (for --load-peers) at this HTTP address. The proxy's --listen then has no /metrics." placeholder:"ADDRESS"`
-	LoadPeers       string        `help:"Comma-separated --metrics-listen addresses of the proxies or pickers, which then count each other's load. A DNS name may stand for several, and for this one." placeholder:"HOST:PORT"`
-	Group           string        `help:"Routing group whose workers receive requests." default:"default" short:"g"`
-	RouterName      string        `help:"Name of this router in status and the dashboard. Default: the host name and the port of --listen." placeholder:"NAME"`
-	TokenizerURL    []string      `help:"Server that tokenizes in place of the engines while it works, such as 'vllm launch render'. Repeatable." name:"tokenizer-url" placeholder:"URL"`
-	SessionHeader   string        `help:"Request header that names a conversation, so that it stays with its engine. Without it, the messages identify a conversation. Default: X-Session-Id." default:"X-Session-Id" placeholder:"NAME"`
-	IndexTimeout    time.Duration `help:"Query the next node after this time. After twice this time, route without scores." default:"250ms"`
-	TokenizeTimeout time.Duration `help:"Route without scores if tokenization takes longer." default:"2s"`
-	Refresh         time.Duration `help:"Interval between reads of the worker list." default:"2s"`
-	ProbeInterval   time.Duration `help:"Interval between health probes of a silent engine with requests in flight. Idle engines get fewer." default:"2s"`
-	ProbeTimeout    time.Duration `help:"Take an engine out of service if a probe takes longer." default:"2s"`
-	BodyMemory      string        `help:"Memory for request bodies. A request that gets none within 10 s receives 503." default:"96M"`
-	Drain           time.Duration `help:"Time for requests in flight to finish at shutdown." default:"30s"`
+	Server          string         `help:"Comma-separated addresses of index nodes. If it is set, engine URLs are registered there and no node is started." default:"http://127.0.0.1:8090" short:"s"`
+	AddressFile     string         `help:"Write the address of --listen here once the port is open." type:"path"`
+	MetricsListen   string         `help:"Serve /metrics, /health, /ready and /load (for --load-peers) at this HTTP address. The proxy's --listen then has no /metrics." placeholder:"ADDRESS"`
+	LoadPeers       string         `help:"Comma-separated --metrics-listen addresses of the proxies or pickers, which then count each other's load. A DNS name may stand for several, and for this one." placeholder:"HOST:PORT"`
+	Group           string         `help:"Routing group whose workers receive requests." default:"default" short:"g"`
+	RouterName      string         `help:"Name of this router in status and the dashboard. Default: the host name and the port of --listen." placeholder:"NAME"`
+	TokenizerURL    []string       `help:"Server that tokenizes in place of the engines while it works, such as 'vllm launch render'. Repeatable." name:"tokenizer-url" placeholder:"URL"`
+	SessionHeader   string         `help:"Request header that names a conversation, so that it stays with its engine. Without it, the messages identify a conversation. Default: X-Session-Id." default:"X-Session-Id" placeholder:"NAME"`
+	IndexTimeout    time.Duration  `help:"Query the next node after this time. After twice this time, route without scores." default:"250ms"`
+	TokenizeTimeout time.Duration  `help:"Route without scores if tokenization takes longer." default:"2s"`
+	Refresh         time.Duration  `help:"Interval between reads of the worker list." default:"2s"`
+	ProbeInterval   time.Duration  `help:"Interval between health probes of a silent engine with requests in flight. Idle engines get fewer." default:"2s"`
+	ProbeTimeout    time.Duration  `help:"Take an engine out of service if a probe takes longer." default:"2s"`
+	BodyMemory      string         `help:"Memory for request bodies. A request that gets none within 10 s receives 503." default:"96M"`
+	Drain           *time.Duration `help:"Time for requests in flight to finish at shutdown. Default: as long as they advance, up to 30m." placeholder:"DURATION"`
 
 	ConversationMemory string `help:"Memory for the block hashes of conversations, whose later turns then wait for no tokenizer. As much again, and at least 16M, remembers their ranks. 0 = tokenize every request." default:"32M"`
 
@@ -89,7 +91,7 @@ func (f *routingFlags) routingConfig(engines []string) (routing.Config, error) {
 		Index: f.Server, Group: f.Group, SessionHeader: f.SessionHeader, IndexTimeout: f.IndexTimeout, TokenizeTimeout: f.TokenizeTimeout,
 		Refresh: f.Refresh, ProbeInterval: f.ProbeInterval, ProbeTimeout: f.ProbeTimeout, AllowSidecarHeaders: f.AllowSidecarHeaders,
 	}
-	if min(f.IndexTimeout, f.TokenizeTimeout, f.Refresh, f.ProbeInterval, f.ProbeTimeout, f.Drain) <= 0 {
+	if min(f.IndexTimeout, f.TokenizeTimeout, f.Refresh, f.ProbeInterval, f.ProbeTimeout) <= 0 || f.Drain != nil && *f.Drain <= 0 {
 		return cfg, fmt.Errorf("%w: --index-timeout, --tokenize-timeout, --refresh, --probe-interval, --probe-timeout and --drain must be above 0", errUsage)
 	}
 	if len(f.RouterName) > api.MaxReportText {
@@ -132,6 +134,14 @@ func (f *routingFlags) routingConfig(engines []string) (routing.Config, error) {
 	cfg.IndexRole = index.Role
 	cfg.IndexToken, cfg.IndexTLS, cfg.IndexRoots = index.Token, index.TLS, index.RootCAs
 	return cfg, err
+}
+
+// drainLimit returns --drain, or 0 without it.
+func (f *routingFlags) drainLimit() time.Duration {
+	if f.Drain == nil {
+		return 0
+	}
+	return *f.Drain
 }
 
 // ballastBytes are allocated and never touched. They count as live, so a router with a small heap
@@ -180,6 +190,19 @@ func listenTCP(flag, address string) (net.Listener, error) {
 		return nil, fmt.Errorf("%w; choose another address with %s", err, flag)
 	}
 	return l, nil
+}
+
+// inheritedListener returns the socket that systemd has passed to this process, or nil. systemd keeps it open during a
+// restart, so connections wait instead of being refused.
+func inheritedListener() (net.Listener, error) {
+	listeners, err := activation.Listeners()
+	if err != nil || len(listeners) == 0 {
+		return nil, err
+	}
+	if _, isTCP := listeners[0].(*net.TCPListener); !isTCP || len(listeners) > 1 {
+		return nil, fmt.Errorf("%w: cannot serve the sockets that systemd passed; give the socket unit one ListenStream with a TCP port", errUsage)
+	}
+	return listeners[0], nil
 }
 
 func isLoopback(l net.Listener) bool { return l.Addr().(*net.TCPAddr).IP.IsLoopback() }

@@ -1,8 +1,12 @@
 package main
 
 import (
+	"fmt"
 	"runtime/debug"
+	"strings"
 	"testing"
+
+	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 )
 
 func TestLongQueueLowersTheGCPercentageUnlessGOGCIsSet(t *testing.T) {
@@ -18,5 +22,13 @@ func TestLongQueueLowersTheGCPercentageUnlessGOGCIsSet(t *testing.T) {
 		if got := debug.SetGCPercent(byUser); got != c.want {
 			t.Errorf("%+v: the percentage is %d", c, got)
 		}
+	}
+}
+
+// The files in deploy are checked against the help.
+func TestHelpGivesTheLongestDrain(t *testing.T) {
+	want := fmt.Sprintf("advance, up to %.0fm.", routing.MaxDrain.Minutes())
+	if help := strings.Join(strings.Fields(ok(t, "proxy", "--help")), " "); !strings.Contains(help, want) {
+		t.Errorf("no %q in %s", want, help)
 	}
 }

@@ -44,7 +44,7 @@ package() {
 	deploy/dist/files.sh "$root/usr/share/kvcluster"
 	install -D -m 0644 deploy/node.env "$root/etc/kvcluster/node.env"
 	install -d "$root/lib/systemd/system" "$root/DEBIAN"
-	for unit in kvcluster{,@}.service; do
+	for unit in kvcluster{,@}.service kvcluster.socket; do
 		sed 's|/usr/local/bin/|/usr/bin/|' "deploy/$unit" >"$root/lib/systemd/system/$unit"
 	done
 	install deploy/dist/debian/{postinst,prerm,postrm} "$root/DEBIAN/"

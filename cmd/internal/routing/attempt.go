@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"sync/atomic"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/health"
@@ -27,6 +28,8 @@ type Attempt struct {
 	status    int // 0 until the engine responds
 	scanner   scan.Scanner
 	outcome   *scheduler.Outcome // nil until it has ended
+
+	awaitsClient, hasOutput atomic.Bool // for a drain
 }
 
 // URL returns the engine's base URL.
@@ -76,6 +79,9 @@ func (a *Attempt) ServedBy(address netip.AddrPort) *Attempt {
 // engines' key what other users have sent.
 func (a *Attempt) Responded(status int) http.Header {
 	a.status = status
+	if status == http.StatusSwitchingProtocols { // only its frames show that a session is in use
+		a.AwaitsClient(true)
+	}
 	if status >= http.StatusBadRequest {
 		a.End(Completed, nil)
 		return nil
@@ -102,6 +108,7 @@ func (a *Attempt) Opening() scan.Opening { return a.scanner.Opening }
 
 // Observe reads a chunk of the response before the client does.
 func (a *Attempt) Observe(chunk []byte) {
+	a.noteOutput(chunk)
 	if a.outcome != nil {
 		return
 	}
@@ -124,6 +131,7 @@ func (a *Attempt) Observe(chunk []byte) {
 
 func (a *Attempt) recordFirstOutput() {
 	r := a.route
+	a.hasOutput.Store(true)
 	a.scored.Served(a.target)
 	if !r.stream {
 		return
@@ -161,6 +169,7 @@ func (a *Attempt) End(ending Ending, cause error) {
 		return
 	}
 	c := a.route.core
+	c.activity.attempts.Delete(a)
 	a.outcome = a.classify(ending, cause)
 	served := a.outcome.Event == health.Served
 	if served && ending == Completed {

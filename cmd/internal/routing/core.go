@@ -86,12 +86,13 @@ const (
 
 // Core routes requests to the engines of one routing group. It is safe for concurrent use.
 type Core struct {
-	cfg    Config
-	log    *slog.Logger
-	warned sync.Map // message to the time.Time it was last logged
-	seed   maphash.Seed
-	ctx    context.Context // ends when the core stops
-	cancel context.CancelFunc
+	cfg     Config
+	log     *slog.Logger
+	warned  sync.Map // message to the time.Time it was last logged
+	seed    maphash.Seed
+	created time.Time
+	ctx     context.Context // ends when the core stops
+	cancel  context.CancelFunc
 
 	index     *client.Client // for queries
 	reports   *client.Client // for reports, which must not share a connection with queries
@@ -107,6 +108,7 @@ type Core struct {
 	peers     *peers.Set
 	metrics   *metrics
 	clients   clients
+	activity  activity
 	ejected   signal
 
 	responses   *recent.Shared[uint64, storedResponse] // by the hash of its ID
@@ -120,6 +122,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 		cfg:         cfg,
 		log:         log,
 		seed:        maphash.MakeSeed(),
+		created:     time.Now(),
 		bodies:      budget.NewWithin(cfg.BodyMemory, cfg.ProcessMemory),
 		peers:       peers.New(cfg.Group, log),
 		ejected:     make(signal, 1),
@@ -130,7 +133,7 @@ func New(cfg Config, log *slog.Logger) (*Core, error) {
 	}
 	c.bodies.OnLongQueue = cfg.OnLongQueue
 	c.peers.Token = cfg.IndexToken
-	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1)}
+	c.watcher = watcher{core: c, relisted: make(signal, 1), sweepWanted: make(signal, 1), settled: make(chan struct{})}
 	c.watcher.nextSweep.Store(new(make(chan struct{})))
 	if err := c.makeIndexClients(); err != nil {
 		return nil, err

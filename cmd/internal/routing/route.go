@@ -249,6 +249,7 @@ func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
 	}
 	b.Unscored = !a.predicted.Exact
 	a.expectPool()
+	r.core.activity.attempts.Store(a, nil)
 	r.tried = append(r.tried, t.Engine)
 	if r.hidden {
 		scored.Served(t)

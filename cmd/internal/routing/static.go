@@ -12,9 +12,10 @@ import (
 // StaticEngine is an engine that the router was given by URL. It receives requests even if the
 // index does not list it or cannot read its events.
 type StaticEngine struct {
-	ID    api.ID
-	URL   string
-	Model string // "" until the engine has loaded
+	ID      api.ID
+	URL     string
+	Model   string // "" until the engine has loaded
+	Pending bool   // the first request for its settings has not ended
 }
 
 // StaticEngines follows a fixed set of engines. It is safe for concurrent use.

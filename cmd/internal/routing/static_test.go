@@ -24,7 +24,7 @@ func TestStaticEnginesAreMergedIntoTheWorkers(t *testing.T) {
 	}
 	var static []StaticEngine
 	for _, name := range []string{"ok", "named", "cut", "changed", "unlisted"} {
-		static = append(static, StaticEngine{api.ID(name), "http://" + name, "m"})
+		static = append(static, StaticEngine{ID: api.ID(name), URL: "http://" + name, Model: "m"})
 	}
 	static = append(static, StaticEngine{ID: "loading", URL: "http://loading"})
 	var got []string

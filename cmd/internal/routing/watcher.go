@@ -27,6 +27,7 @@ type watcher struct {
 	core                  *Core
 	registry              *client.Client // has a longer timeout than queries
 	relisted, sweepWanted signal
+	settled               chan struct{}                 // closed once the fleet reflects a first request to the index and to each static engine
 	outdated              atomic.Bool                   // the fleet lacks a change of the workers or of a model list
 	nextSweep             atomic.Pointer[chan struct{}] // closed when that sweep ends
 
@@ -63,6 +64,7 @@ func (w *watcher) followWorkers(ctx context.Context) {
 	var last *fleet.Workers
 	var static, lastStatic []StaticEngine
 	var staticChanged <-chan struct{}
+	settle := sync.OnceFunc(func() { close(w.settled) })
 	for running := true; running; running = await(ctx, staticChanged, cfg.Refresh) {
 		if cfg.Static != nil { // read first, so that the worker list has their registrations
 			static = cfg.Static.Engines()
@@ -84,6 +86,9 @@ func (w *watcher) followWorkers(ctx context.Context) {
 			w.outdated.Store(true)
 			w.mu.Unlock()
 			w.rebuild()
+		}
+		if !slices.ContainsFunc(static, func(s StaticEngine) bool { return s.Pending }) {
+			settle()
 		}
 	}
 }

@@ -42,7 +42,7 @@ spec:
       {{- include "kvcluster.spread" (list $ "picker") | nindent 6 }}
       automountServiceAccountToken: false
       # The picker delays its own shutdown, so it needs no preStop pause.
-      terminationGracePeriodSeconds: {{ add 10 (include "kvcluster.seconds" (list $picker.extraArgs "drain-delay" "5s")) (include "kvcluster.seconds" (list $picker.extraArgs "drain" "30s")) }}
+      terminationGracePeriodSeconds: {{ add 10 (include "kvcluster.seconds" (list $picker.extraArgs "drain-delay" "5s")) (include "kvcluster.seconds" (list $picker.extraArgs "drain" "30m")) }}
       {{- include "kvcluster.tokenContainer" (list $ $role $picker.resources) | nindent 6 }}
       containers:
         - name: picker

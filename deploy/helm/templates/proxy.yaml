@@ -20,7 +20,7 @@ spec:
       {{- include "kvcluster.spread" (list . "proxy") | nindent 6 }}
       automountServiceAccountToken: false
       # Covers the preStop pause, the drain and the exit.
-      terminationGracePeriodSeconds: {{ add 15 (include "kvcluster.seconds" (list .Values.proxy.extraArgs "drain" "30s")) }}
+      terminationGracePeriodSeconds: {{ add 15 (include "kvcluster.seconds" (list .Values.proxy.extraArgs "drain" "30m")) }}
       {{- include "kvcluster.tokenContainer" (list . $role .Values.proxy.resources) | nindent 6 }}
       containers:
         - name: proxy

@@ -61,6 +61,7 @@ type staticEngine struct {
 	url    *url.URL
 	wake   chan struct{}
 	report atomic.Pointer[report] // nil until it has loaded
+	failed atomic.Bool            // a request for its settings has failed
 
 	registration // only Run uses it
 }
@@ -103,6 +104,8 @@ func (s *Static) publish(reports []*report) {
 		list[i] = routing.StaticEngine{ID: e.id, URL: e.url.String()}
 		if reports[i] != nil {
 			list[i].Model = reports[i].Model
+		} else {
+			list[i].Pending = !e.failed.Load()
 		}
 	}
 	if old := s.published.Swap(&list); old != nil && !slices.Equal(*old, list) {
@@ -138,6 +141,8 @@ func (s *Static) watch(ctx context.Context, e *staticEngine) {
 			}
 			if last != nil {
 				e.report.Store(&report{last.Description, last.noEvents, last.unreported, true})
+			} else if !e.failed.Swap(true) {
+				signal(s.described)
 			}
 		case r.noEvents != "" && last != nil && last.noEvents == "" && !doubted:
 			doubted = true // an engine that is stopping closes its publishers first

@@ -149,6 +149,7 @@ func (x *exchange) requestHeaders(h *extprocv3.HttpHeaders) error {
 	if x.shed {
 		return x.refuse(errTooManyStreams)
 	}
+	x.server.core.AwaitStart(x.stream.Context())
 	method := header(h, ":method")
 	path := header(h, ":path")
 	x.phase = awaitingBody
@@ -212,6 +213,7 @@ func (x *exchange) requestBody(b *extprocv3.HttpBody) error {
 	if x.requestMode == filterv3.ProcessingMode_BUFFERED_PARTIAL && !b.GetEndOfStream() {
 		return x.refuse(errPartialBody)
 	}
+	x.server.core.NoteProgress()
 	add := x.request.Body.Append
 	if x.requestMode != duplex || b.GetEndOfStream() {
 		add = x.request.Body.Finish

@@ -408,3 +408,26 @@ func TestHealthAndDraining(t *testing.T) {
 	g.cancel()
 	<-r.stopped
 }
+
+// Only the picker can end a request on a frozen engine, because the gateway keeps waiting.
+func TestDrainLastsWhileTheEngineResponds(t *testing.T) {
+	const probeTimeout = 100 * time.Millisecond
+	r := newRig(t, func(c *Config) {
+		c.Drain = 0
+		c.ProbeInterval = probeTimeout
+		c.ProbeTimeout = probeTimeout
+	})
+	r.open().send(withSubset(requestHeaders(true), r.a.Address())).expect("request_headers " + r.a.Address() + noRank)
+	r.stop()
+	select {
+	case <-r.stopped:
+		t.Fatal("stopped while the engine was working")
+	case <-time.After(r.server.cfg.StallTimeout() + 5*probeTimeout):
+	}
+	r.a.Handle("*", routingtest.Stall)
+	select {
+	case <-r.stopped:
+	case <-time.After(routingtest.Timeout / 2):
+		t.Error("still waiting for a frozen engine")
+	}
+}

@@ -29,14 +29,14 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/budget"
 )
 
-// Config configures a Server. Every duration except DrainDelay must be positive.
+// Config configures a Server. Every duration except DrainDelay and Drain must be positive.
 type Config struct {
 	routing.Config
 	TLS        *tls.Config   // nil = plain text
 	Fallbacks  int           // endpoints listed after the chosen one
 	MaxStreams int           // requests in progress
 	DrainDelay time.Duration // for gateways to notice a shutdown, while new requests are still served
-	Drain      time.Duration // for the remaining requests to finish
+	Drain      time.Duration // the limit of routing.Core.Drain
 	// RequestTimeout is the time in which a request's headers and body must arrive.
 	RequestTimeout time.Duration
 	// UnobservedFor is how long a request stays booked if the gateway does not report its end.
@@ -53,7 +53,6 @@ func Defaults(index string) Config {
 		Config:         routing.Defaults(index),
 		MaxStreams:     10000,
 		DrainDelay:     5 * time.Second,
-		Drain:          30 * time.Second,
 		RequestTimeout: time.Minute,
 		UnobservedFor:  10 * time.Second,
 		Keepalive:      15 * time.Second,
@@ -140,17 +139,17 @@ func (s *Server) grpcOptions() []grpc.ServerOption {
 	return options
 }
 
-// drain keeps serving for Config.DrainDelay, and then gives the remaining requests Config.Drain to finish.
+// drain keeps serving for Config.DrainDelay, and then lets the remaining requests finish.
 func (s *Server) drain(picker *grpc.Server) {
 	s.draining.Store(true)
 	s.log.Info("picker draining", "requests", s.streams.Load())
 	time.Sleep(s.cfg.DrainDelay)
-	deadline := time.AfterFunc(s.cfg.Drain, func() {
-		s.log.Warn("cutting requests that did not finish in time; raise --drain", "requests", s.streams.Load())
-		picker.Stop()
-	})
-	defer deadline.Stop()
-	picker.GracefulStop()
+	finished := make(chan struct{})
+	go func() {
+		defer close(finished)
+		picker.GracefulStop()
+	}()
+	s.core.Drain(s.cfg.Drain, finished)
 }
 
 var errRequestTimeout = status.Error(codes.DeadlineExceeded, "the request's headers or body did not arrive in time")

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -156,8 +157,10 @@ func (c *meteredConn) refused(e *apierror.Error) {
 }
 
 // CloseWrite lets a client read a refusal although its request was not read to the end.
-func (c *meteredConn) CloseWrite() error {
-	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+func (c *meteredConn) CloseWrite() error { return closeWrite(c.Conn) }
+
+func closeWrite(conn io.Closer) error {
+	if half, ok := conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}
 	return errors.ErrUnsupported

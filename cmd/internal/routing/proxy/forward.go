@@ -132,7 +132,10 @@ func (d *delivery) accept(res *http.Response, observed *response) error {
 	maps.Copy(res.Header, d.call.Responded(observed.attempt, res.StatusCode))
 	if res.StatusCode == http.StatusSwitchingProtocols {
 		d.body.Release()
-		observed.watchdog.waiting(false) // a WebSocket may be silent for any time
+		observed.watchdog.waiting(false)                   // a WebSocket may be silent for any time
+		if conn, ok := res.Body.(io.ReadWriteCloser); ok { // otherwise ReverseProxy fails the request
+			res.Body = tunnel{conn, observed.attempt}
+		}
 		return nil
 	}
 	if d.call.ListsModels() && res.StatusCode == http.StatusOK {

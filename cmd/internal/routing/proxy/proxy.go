@@ -4,7 +4,6 @@ package proxy
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -23,7 +22,7 @@ import (
 // Config configures a Proxy.
 type Config struct {
 	routing.Config
-	Drain time.Duration // for requests in flight at shutdown
+	Drain time.Duration // the limit of routing.Core.Drain
 	// ResponseTimeout is the longest silence of an engine during a request. With 0 it is
 	// streamTimeout for event streams, and unlimited for other requests.
 	ResponseTimeout time.Duration
@@ -34,17 +33,18 @@ type Config struct {
 
 // Defaults returns the default configuration for an index.
 func Defaults(index string) Config {
-	return Config{Config: routing.Defaults(index), Drain: 30 * time.Second}
+	return Config{Config: routing.Defaults(index)}
 }
 
 // Proxy routes requests to the engines of one routing group.
 type Proxy struct {
-	cfg     Config
-	log     *slog.Logger
-	core    *routing.Core
-	front   *routing.Front
-	windows *semaphore.Weighted // unread bytes of the HTTP/2 uploads that wait for memory
-	tunnels atomic.Int64        // upgraded connections, which http.Server does not drain
+	cfg      Config
+	log      *slog.Logger
+	core     *routing.Core
+	front    *routing.Front
+	windows  *semaphore.Weighted // unread bytes of the HTTP/2 uploads that wait for memory
+	tunnels  atomic.Int64        // upgraded connections, which http.Server does not drain
+	newConns sync.Map            // the set of connections that have not sent a request yet
 }
 
 // New returns a proxy. It does no I/O.
@@ -68,18 +68,12 @@ func (p *Proxy) Monitoring() http.Handler { return p.core.PrivateMonitoring() }
 func (p *Proxy) Serve(ctx context.Context, l net.Listener) error {
 	defer p.core.Start()()
 	defer p.core.Report("proxy", l.Addr())()
-	var background sync.WaitGroup
-	defer background.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	requests, cutRequests := context.WithCancel(context.Background())
+	defer cutRequests()
 	server := p.newServer(requests)
-	background.Go(func() {
-		defer cutRequests()
-		<-ctx.Done()
-		p.drain(context.WithoutCancel(ctx), server)
-	})
-	if err := server.Serve(meteredListener{l, p.front}); !errors.Is(err, http.ErrServerClosed) {
+	defer p.drain(server)
+	defer context.AfterFunc(ctx, func() { l.Close() })()
+	if err := server.Serve(meteredListener{l, p.front}); ctx.Err() == nil {
 		return fmt.Errorf("serve proxy: %w", err)
 	}
 	return nil
@@ -94,7 +88,7 @@ func (p *Proxy) newServer(requests context.Context) *http.Server {
 		MaxHeaderBytes:               routing.MaxHeaders,
 		BaseContext:                  func(net.Listener) context.Context { return requests },
 		ConnContext:                  withMeter,
-		ConnState:                    meterNextRequest,
+		ConnState:                    p.trackConn,
 		Protocols:                    new(http.Protocols),
 		ErrorLog:                     slog.NewLogLogger(p.log.Handler(), slog.LevelWarn),
 		HTTP2:                        http2Config(),
@@ -103,18 +97,6 @@ func (p *Proxy) newServer(requests context.Context) *http.Server {
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	return server
-}
-
-// drain stops the server, and gives its requests and tunnels Config.Drain to finish.
-func (p *Proxy) drain(ctx context.Context, server *http.Server) {
-	ctx, cancel := context.WithTimeout(ctx, p.cfg.Drain)
-	defer cancel()
-	if server.Shutdown(ctx) != nil {
-		server.Close()
-	}
-	for p.tunnels.Load() > 0 && ctx.Err() == nil {
-		time.Sleep(20 * time.Millisecond)
-	}
 }
 
 // serveOwn serves the probes, and keeps /metrics from remote clients.
@@ -152,6 +134,7 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) *apierror.Error {
 		return refusal
 	}
 	defer release()
+	p.core.AwaitStart(r.Context())
 	call := p.front.NewCall(r.Method, r.URL.RequestURI(), r.Header.Values)
 	switch {
 	case !call.Listed() && (r.URL.Path == "/ui" || r.URL.Path == "/status"):

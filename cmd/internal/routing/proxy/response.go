@@ -76,6 +76,8 @@ func (r *response) observe(c chunk) {
 func (r *response) Read(p []byte) (n int, err error) {
 	r.watchdog.waiting(true)
 	defer r.watchdog.waiting(false)
+	r.attempt.AwaitsClient(false)
+	defer r.attempt.AwaitsClient(true)
 	if len(r.held) == 0 && r.pending != nil {
 		r.hold(<-r.pending)
 		r.pending = nil

@@ -50,6 +50,7 @@ func (p *Proxy) readBody(w http.ResponseWriter, r *http.Request, body *budget.Bo
 		_ = flow.SetReadDeadline(time.Now().Add(min(bodyIdleTimeout, time.Until(end))))
 		n, err := r.Body.Read(buffer)
 		received += int64(n)
+		p.core.NoteProgress()
 		switch {
 		case errors.Is(err, io.EOF):
 			_ = flow.SetReadDeadline(time.Time{}) // an expired deadline would cancel a long generation

@@ -9,12 +9,7 @@ import (
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 )
 
-const (
-	streamTimeout = 10 * time.Minute
-	// frozenTimeouts is the silence, in probe timeouts, that ends a request on an engine
-	// whose probes time out as well.
-	frozenTimeouts = 15
-)
+const streamTimeout = 10 * time.Minute
 
 var errSilent = errors.New("the engine stopped responding")
 
@@ -28,7 +23,7 @@ type watchdog struct {
 
 func (p *Proxy) watch(route *routing.Route, attempt *routing.Attempt, cancel context.CancelCauseFunc) *watchdog {
 	limit := p.cfg.ResponseTimeout
-	frozenLimit := frozenTimeouts * p.cfg.ProbeTimeout
+	frozenLimit := p.cfg.StallTimeout()
 	if limit == 0 && route.Streams() {
 		limit = streamTimeout
 	}

@@ -97,6 +97,14 @@ func (s *Scheduler) seemsStuck(k *rank, now time.Duration) bool {
 	return k.generations > 0 && k.health.State() < health.Failing && now-max(k.waitingSince, k.progress.get()) >= silence
 }
 
+// Stalled reports whether a booking's rank is ejected because it has produced no output.
+func (s *Scheduler) Stalled(b *Booking) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	reason, _ := b.Target.state.health.Out(s.now())
+	return reason == health.OutStalled
+}
+
 // confirm reports whether a booking may stand. It releases the lock while it waits for a probe.
 func (s *Scheduler) confirm(b *Booking) bool {
 	e := b.Target.server
