@@ -1151,7 +1151,7 @@ components:
         out: {type: string, description: "loading, unreachable, probe, errors, stalled, refusing, stream, draining, prefill-only or decode-only"}
         out_detail: {type: string}
         out_at_routers: {type: integer}
-        unindexed: {type: boolean, description: "It is served without scores, because the index cannot take it"}
+        unindexed: {type: boolean, description: "It is served without scores, because the index cannot take it or read its events"}
         doubt: {type: string, description: "How its responses contradict its scores: `silent_tier` or `pool_unused`"}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}

@@ -19,7 +19,7 @@ const ReportInterval = 2 * time.Second
 // The values of RoutedEngine.Out that have a meaning for a node. It shows any other as a fault.
 const (
 	OutDraining    = "draining" // no fault
-	OutStream      = "stream"   // the index itself reports the cause
+	OutStream      = "stream"   // only from routers up to 1.1; the index itself reports the cause
 	OutUnreachable = "unreachable"
 	OutProbe       = "probe"
 	OutLoading     = "loading" // given by URL, and not ready since the router started

@@ -94,7 +94,7 @@ type RoutedEngine struct {
 	// OutDetail is the error behind Out, and OutAt counts the routers that report it as out.
 	OutDetail string `json:"out_detail,omitempty"`
 	OutAt     int    `json:"out_at_routers,omitempty"`
-	// Unindexed means that the routers serve the engine without cache scores, because the index cannot take it.
+	// Unindexed means that the routers serve the engine without cache scores, because the index cannot take it or read its events.
 	Unindexed bool `json:"unindexed,omitempty"`
 	// Doubt says how its responses contradict its scores: DoubtSilentTier or DoubtPoolUnused.
 	Doubt string `json:"doubt,omitempty"`

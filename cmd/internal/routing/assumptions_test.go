@@ -206,11 +206,26 @@ func TestConversationStaysWhileItsEventStreamIsDead(t *testing.T) {
 		s.index.Reply("/query", `{"instances":{},"doubts":[{"reason":"dead","too_low":true,"instances":["e0"]}]}`)
 		res := s.complete(tokenPrompt(0, 4050))
 		s.wantWorker(res, "e0/0")
-		if got := res.Header.Get("X-Kvcluster-Doubt"); got != "too_low" {
-			s.Errorf("the response has the doubt %q", got)
+		if got := res.Header.Get("X-Kvcluster-Basis"); got != "no_events" {
+			s.Errorf("the response has the basis %q", got)
 		}
-		for i := range 4 {
-			s.wantWorker(s.complete(tokenPrompt(1+i, 4000)), "e1/0")
+	})
+}
+
+func TestStreamThatDiesAttractsNoKnownConversation(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.start(1)
+		s.credit("e1", 3984)
+		const conversations = 12
+		for i := range conversations {
+			s.wantWorker(s.complete(tokenPrompt(i, 4000)), "e1/0")
+		}
+		dead := routingtest.Worker("e0", "default", s.engines[0].URL)
+		dead.Listeners["0"] = api.Listener{Status: "pending", LastError: "connection refused", Registration: dead.Listeners["0"].Registration}
+		s.index.List(dead, routingtest.Worker("e1", "default", s.engines[1].URL))
+		s.await("ranks 2\n")
+		for i := range conversations {
+			s.wantWorker(s.complete(tokenPrompt(i, 4050)), "e1/0")
 		}
 	})
 }

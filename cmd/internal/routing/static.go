@@ -1,7 +1,6 @@
 package routing
 
 import (
-	"maps"
 	"net/http"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
@@ -74,7 +73,7 @@ func withStatic(workers []api.Worker, static []StaticEngine, group string) (merg
 			merged = append(merged, w)
 		case s.Model == "" || ids[w.Instance] && w.Model != s.Model: // registered before the engine's restart
 		default:
-			merged = append(merged, withoutDeadStreams(w))
+			merged = append(merged, w)
 			listed[s.URL] = true
 		}
 	}
@@ -90,18 +89,6 @@ func withStatic(workers []api.Worker, static []StaticEngine, group string) (merg
 		}
 	}
 	return merged
-}
-
-// withoutDeadStreams keeps the ranks of w in service whose events the index cannot read.
-func withoutDeadStreams(w api.Worker) api.Worker {
-	w.Listeners = maps.Clone(w.Listeners)
-	for rank, l := range w.Listeners {
-		if StreamFault(l) != "" {
-			l.Status = fleet.StatusUnindexed
-			w.Listeners[rank] = l
-		}
-	}
-	return w
 }
 
 // StreamFault is fleet.StreamFault, for implementations of StaticEngines.

@@ -28,10 +28,10 @@ func TestStaticEnginesAreMergedIntoTheWorkers(t *testing.T) {
 	}
 	static = append(static, StaticEngine{ID: "loading", URL: "http://loading"})
 	var got []string
-	for _, r := range new(fleet.Fleet).Next(withStatic(workers, static, "g"), "g", true, coreWithRanks(t, 0).newEngine).All {
+	for _, r := range new(fleet.Fleet).Next(withStatic(workers, static, "g"), "g", coreWithRanks(t, 0).newEngine).All {
 		got = append(got, fmt.Sprintf("%s %s %v %s", r.Worker, r.Model, r.Unindexed, r.StreamErr))
 	}
-	want := []string{"other m false refused", "ok m false ", "7 alias false ", "cut m true ", "changed m true ", "unlisted m true "}
+	want := []string{"other m true refused", "ok m false ", "7 alias false ", "cut m true refused", "changed m true ", "unlisted m true "}
 	if !slices.Equal(got, want) || workers[3].Listeners["0"].Status != "pending" {
 		t.Errorf("got  %q\nwant %q, and the input unchanged", got, want)
 	}

@@ -33,7 +33,6 @@ type watcher struct {
 
 	mu      sync.Mutex // serializes rebuilds
 	workers []api.Worker
-	current bool // the last read of the workers succeeded
 }
 
 // signal wakes one goroutine. It has capacity 1.
@@ -77,12 +76,11 @@ func (w *watcher) followWorkers(ctx context.Context) {
 		if err != nil {
 			w.core.warn("cannot read the worker list; keeping the previous one", "error", err)
 		}
-		if current := err == nil; list != last || current != w.current || !slices.Equal(static, lastStatic) {
+		if list != last || !slices.Equal(static, lastStatic) {
 			last = list
 			lastStatic = static
 			w.mu.Lock()
 			w.workers = withStatic(cmp.Or(list, &fleet.Workers{}).List, static, cfg.Group)
-			w.current = current
 			w.outdated.Store(true)
 			w.mu.Unlock()
 			w.rebuild()
@@ -127,7 +125,7 @@ func (w *watcher) rebuild() {
 	}
 	c := w.core
 	old := cmp.Or(c.fleet.Load(), &fleet.Fleet{})
-	f := old.Next(w.workers, c.cfg.Group, w.current, c.newEngine)
+	f := old.Next(w.workers, c.cfg.Group, c.newEngine)
 	c.scheduler.Attach(f.All, slices.Concat(f.Engines, c.tokenizer.Dedicated))
 	c.fleet.Store(f)
 	for worker := range old.Workers {

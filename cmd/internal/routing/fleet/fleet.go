@@ -40,9 +40,8 @@ type rankOfModel struct {
 	scheduler.Key
 }
 
-// Next builds the fleet for a worker list. Engines carry over from f. Current is false if
-// the index is unreachable.
-func (f *Fleet) Next(workers []api.Worker, group string, current bool, newEngine func(*url.URL) *upstream.Engine) *Fleet {
+// Next builds the fleet for a worker list. Engines carry over from f.
+func (f *Fleet) Next(workers []api.Worker, group string, newEngine func(*url.URL) *upstream.Engine) *Fleet {
 	next := &Fleet{
 		Workers:         map[string]bool{},
 		engines:         map[string]*upstream.Engine{},
@@ -70,12 +69,6 @@ func (f *Fleet) Next(workers []api.Worker, group string, current bool, newEngine
 		next.assignPools(workers, group)
 	}
 	next.Catalog = newCatalog(next.All, f.Catalog)
-	// If most streams are dead, the fault is likely on the index's side of the network.
-	if !current || 2*next.deadStreams() > len(next.All) {
-		for _, t := range next.All {
-			t.StreamErr = ""
-		}
-	}
 	return next
 }
 
@@ -88,15 +81,6 @@ func (f *Fleet) add(t *scheduler.Target) {
 	if t.Unindexed {
 		f.Unindexed++
 	}
-}
-
-func (f *Fleet) deadStreams() (n int) {
-	for _, t := range f.All {
-		if t.StreamErr != "" {
-			n++
-		}
-	}
-	return n
 }
 
 // ranksOf returns the ranks of a worker that have a serving URL, in order, and adds their engines.
@@ -119,7 +103,7 @@ func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upst
 			MaxTokens: math.MaxInt,
 			BlockSize: int(w.BlockSize),
 			StreamErr: StreamFault(l),
-			Unindexed: l.Status == StatusUnindexed,
+			Unindexed: l.Status == StatusUnindexed || StreamFault(l) != "",
 		}
 		if out := e.OutForRole(); out != "" && !w.Draining {
 			t.RoleOut = out

@@ -22,7 +22,7 @@ func fleetWith(pools []api.Worker, stated ...api.ID) *Fleet {
 		l := api.Listener{Registration: api.Registration{ServingURL: fmt.Sprint("http://e", i), Pool: id}}
 		workers = append(workers, api.Worker{Instance: api.ID(fmt.Sprint("e", i)), Model: "m", Group: "g", Listeners: map[string]api.Listener{"0": l}})
 	}
-	return new(Fleet).Next(workers, "g", true, func(u *url.URL) *upstream.Engine { return &upstream.Engine{URL: u} })
+	return new(Fleet).Next(workers, "g", func(u *url.URL) *upstream.Engine { return &upstream.Engine{URL: u} })
 }
 
 func TestWhichEnginesUseAPool(t *testing.T) {

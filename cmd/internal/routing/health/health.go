@@ -203,11 +203,10 @@ func (h *Rank) Out(now time.Duration) (reason string, hold time.Duration) {
 // Standing orders ranks, best first. A request goes to the best standing among its candidates.
 type Standing uint8
 
-// The standings. The caller knows the facts behind StreamDead, Unresponsive and Frozen.
+// The standings. The caller knows the facts behind Unresponsive and Frozen.
 const (
 	InService Standing = iota
 	Paced
-	StreamDead // the index cannot reach the engine's event publisher
 	Doubted
 	Ejected
 	Unresponsive // its engine's last probe failed

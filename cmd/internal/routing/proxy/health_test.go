@@ -216,15 +216,15 @@ func TestDrainingAndDeadStreams(t *testing.T) {
 	draining := func(w api.Worker) api.Worker { w.Draining = true; return w }
 
 	r.index.List(draining(workers[0]), dead(workers[1]), workers[2], workers[3])
-	r.await("/metrics", out("e0", "draining")+out("e1", "stream"))
-	if got := r.send(8); got["e2"]+got["e3"] != 8 {
+	r.await("/metrics", out("e0", "draining"))
+	if got := r.send(8); got["e1"]+got["e2"]+got["e3"] != 8 {
 		t.Errorf("responses: %v", got)
 	}
 	routingtest.Await(t, "worker=e0 rank=0 reason=draining", r.log.String)
-	routingtest.Await(t, `worker=e1 rank=0 reason=stream error="the publisher is gone"`, r.log.String)
+	routingtest.Await(t, `worker=e1 rank=0 error="the publisher is gone"`, r.log.String)
 
 	r.index.List(dead(workers[0]), dead(workers[1]), dead(workers[2]), workers[3])
-	r.awaitAllIn() // most streams are dead, so they say nothing about the engines
+	r.awaitAllIn()
 
 	r.index.List(draining(workers[0]))
 	r.await("/ready", "draining")

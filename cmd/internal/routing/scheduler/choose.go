@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -17,17 +18,12 @@ type shortlist struct {
 	failing    []*health.Share    // of the best standing with recent failures, listed or not
 }
 
-// standing returns the rank's standing for a request. A dead event stream leaves the rank without
-// scores, which is no reason for its conversations to leave.
-func (t *Target) standing(r *Request, now time.Duration) health.Standing {
-	home := t.ID == r.Prompt.Previous.Rank || t.ID == r.Prompt.Home
+func (t *Target) standing(now time.Duration) health.Standing {
 	switch h := &t.state.health; {
 	case h.State() == health.Down && t.Engine.Frozen.Load():
 		return health.Frozen
 	case h.State() == health.Down && t.Engine.Down.Load():
 		return health.Unresponsive
-	case t.StreamErr != "" && !home:
-		return max(h.Standing(now), health.StreamDead)
 	default:
 		return h.Standing(now)
 	}
@@ -38,9 +34,9 @@ func (r *Request) available(now time.Duration, passes func(*Target) bool) bool {
 	best := health.Frozen
 	passing := health.Frozen + 1
 	for _, t := range r.Targets {
-		best = min(best, t.standing(r, now))
+		best = min(best, t.standing(now))
 		if passes(t) {
-			passing = min(passing, t.standing(r, now))
+			passing = min(passing, t.standing(now))
 		}
 		if passing == health.InService {
 			break
@@ -69,9 +65,21 @@ func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
 	if failureRates > 0 {
 		l.limitShares(r, failureRates/float64(len(l.candidates)), now)
 	}
-	// Unindexed ranks would lose every comparison of cached tokens. Each gets the conversations that
-	// it would get in a fleet without any scores, within the same load bound.
-	if home, ok := policy.Home(&policy.Prompt{Conversation: r.Mixed}, l.candidates); ok {
+	if r.Mixed != 0 {
+		l.shareWithUnindexed(r)
+	}
+}
+
+// shareWithUnindexed decides between the unindexed ranks and the others, because the former would lose every
+// comparison of cached tokens. Each gets the new conversations that it would get in a fleet without any scores,
+// within the same load bound. A known conversation keeps its side, so a stream that fails or returns moves none.
+func (l *shortlist) shareWithUnindexed(r *Request) {
+	conversation := policy.Prompt{Conversation: r.Mixed}
+	known := cmp.Or(r.Prompt.Previous.Rank, r.Prompt.Home)
+	if slices.ContainsFunc(l.targets, func(t *Target) bool { return t.ID == known }) {
+		conversation.Home = known
+	}
+	if home, ok := policy.Home(&conversation, l.candidates); ok {
 		unindexed := l.targets[home].Unindexed
 		l.keep(func(i int, t *Target) bool { return i == home || !unindexed && !t.Unindexed })
 	}
@@ -86,8 +94,8 @@ func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Durat
 	for _, t := range targets {
 		h := &t.state.health
 		standing := health.InService
-		if h.State() != health.Serving || t.StreamErr != "" { // spares a healthy rank the call
-			standing = t.standing(r, now)
+		if h.State() != health.Serving { // spares a healthy rank the call
+			standing = t.standing(now)
 		}
 		if standing > best {
 			continue

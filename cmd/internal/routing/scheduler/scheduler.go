@@ -49,7 +49,7 @@ type Target struct {
 	Draining  bool   // it gets no new requests: it is drained, or RoleOut is set
 	Unindexed bool   // it has no scores
 	Pool      PoolUse
-	StreamErr string // why its event stream is dead; "" = it is not
+	StreamErr string // why its event stream is dead, which makes it Unindexed; "" = it is not
 	MaxTokens int    // its context length; math.MaxInt if unknown
 	Engine    *upstream.Engine
 
@@ -198,8 +198,11 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 	s.logListing(was, t)
 }
 
-// logListing logs a change in why the fleet takes a rank out.
+// logListing logs a change in why the fleet takes a rank out, or leaves it without scores.
 func (s *Scheduler) logListing(was, t *Target) {
+	if t.StreamErr != "" && was.StreamErr == "" { // the index warns of it
+		s.cfg.Log.Info("worker is served without cache scores until its event stream works", "worker", t.Worker, "rank", t.Rank, "error", t.StreamErr)
+	}
 	before, _ := was.listedReason()
 	reason, detail := t.listedReason()
 	switch reason {
@@ -220,8 +223,6 @@ func (t *Target) listedReason() (reason, detail string) {
 		return t.RoleOut, api.DisaggregationAdvice
 	case t.Draining:
 		return api.OutDraining, t.StreamErr
-	case t.StreamErr != "":
-		return api.OutStream, t.StreamErr
 	}
 	return "", ""
 }
