@@ -100,6 +100,46 @@ func TestSharedPromptSpreads(t *testing.T) {
 	}
 }
 
+func TestChatsBelowAShortPrefixUseAllIdleEngines(t *testing.T) {
+	for _, system := range []int{32, 100, 128, 256, 400, 512} {
+		for _, own := range []int{12, 50, 300} {
+			f := newFleet(4)
+			served := make([]int, 4)
+			shared := f.extend(nil, system)
+			for range 24 {
+				served[f.serve(f.extend(shared, own))]++
+			}
+			if slices.Min(served) < 3 || slices.Max(served) > 11 {
+				t.Errorf("%d shared and %d own tokens: %v", system, own, served)
+			}
+		}
+	}
+}
+
+func TestShortConversationsAndRepeatedPromptsStay(t *testing.T) {
+	for _, system := range []int{0, 32, 256} {
+		f := newFleet(4)
+		shared := f.extend(nil, system)
+		for range 24 {
+			f.serve(f.extend(shared, 40))
+		}
+		histories := make([][]uint32, 6)
+		homes := make([]int, len(histories))
+		for i := range histories {
+			histories[i] = f.extend(shared, 40)
+			homes[i] = f.serve(histories[i])
+		}
+		for turn := range 8 {
+			for i := range histories {
+				histories[i] = f.extend(histories[i], turn%2*20)
+				if e := f.serve(histories[i]); e != homes[i] {
+					t.Fatalf("%d shared tokens: turn %d of conversation %d moved from engine %d to %d", system, turn, i, homes[i], e)
+				}
+			}
+		}
+	}
+}
+
 func TestNewPromptIsComputedByAtMostTwoEngines(t *testing.T) {
 	for _, length := range []int{2048, 8000, 100000} {
 		for _, own := range []int{0, 32} {

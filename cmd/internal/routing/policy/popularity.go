@@ -7,9 +7,11 @@ import (
 )
 
 const (
-	// usesPerHolder is how many recent requests justify one more copy of a prefix. It is half
+	// usesPerHolder is how many recent requests justify one more copy of a long prefix. It is half
 	// of a candidate's fair share of the window, and limits the copies' cost to 1/8 of the reuse.
 	usesPerHolder = recentWindow / 2
+	// openingTokens identify a shared prefix that is shorter than a stride.
+	openingTokens = 16
 	// minBranches separates a shared prefix from one conversation with an edited turn.
 	minBranches = 3
 	// maxPrefixes bounds the tracked strides.
@@ -19,7 +21,7 @@ const (
 // popularity finds prefixes that many independent requests share. An engine computes such a
 // prefix once, so charging it in every decision would keep all its traffic on the first holder.
 type popularity struct {
-	prefixes *recent.Map[uint64, prefix] // by stride
+	prefixes *recent.Map[uint64, prefix] // by stride, or by the hash of an opening
 	clock    uint32                      // counts requests; differences survive wrapping
 }
 
@@ -42,24 +44,66 @@ func (t *popularity) apply(p *Prompt, candidates []Candidate) {
 		t.prefixes = recent.New[uint64, prefix](maxPrefixes)
 	}
 	t.clock++
-	depth, fork := t.countUses(p, float64(recentWindow*len(candidates)))
-	if depth > 0 {
-		h := holdersOf(p, depth*Stride, candidates)
-		if branches(p, depth, fork, h.busy) {
-			fork.branches = min(fork.branches+1, minBranches)
-			t.prefixes.Put(p.strides[depth-1], fork)
-			if fork.branches == minBranches {
-				h.spread(fork.uses, candidates)
-			}
+	window := float64(recentWindow * len(candidates))
+	depth, fork := t.countUses(p, window)
+	switch {
+	case depth > 0:
+		t.leave(p, depth, fork, candidates)
+	case p.Tokens > openingTokens:
+		opening, known := t.prefixes.Get(p.prefixKey(0))
+		opening.use(t.clock, opening.decay(t.clock, window))
+		t.prefixes.Put(p.prefixKey(0), opening)
+		if known {
+			t.leave(p, 0, opening, candidates)
 		}
 	}
-	if n := len(p.strides); n > 0 {
-		last, _ := t.prefixes.Get(p.strides[n-1])
-		last.tailLength = uint16(p.Tokens - n*Stride)
-		last.tailHash = p.hashAfter(n, int(last.tailLength)-templateTail)
-		t.prefixes.Put(p.strides[n-1], last)
+	if p.Tokens > openingTokens {
+		t.recordTail(p)
 	}
 	p.hashAfter = nil
+}
+
+// prefixKey identifies the first strides of p, or its opening for a depth of 0.
+func (p *Prompt) prefixKey(depth int) uint64 {
+	if depth == 0 {
+		return ^p.hashAfter(0, openingTokens) // differs from the first stride's, even if the hashes are coarser
+	}
+	return p.strides[depth-1]
+}
+
+// leave handles a request whose longest known prefix is fork.
+func (t *popularity) leave(p *Prompt, depth int, fork prefix, candidates []Candidate) {
+	h := holdersOf(p, depth*Stride, candidates)
+	if !branches(p, depth, fork, h.busy) {
+		return
+	}
+	fork.branches = min(fork.branches+1, minBranches)
+	t.prefixes.Put(p.prefixKey(depth), fork)
+	if fork.branches == minBranches {
+		h.spread(fork.uses/usesPerCopy(depth), candidates)
+	}
+}
+
+// usesPerCopy returns how many recent requests justify one more copy of a prefix. A short prefix costs little beside
+// the rest of a request's work, so one use pays for each stride.
+func usesPerCopy(depth int) float32 { return float32(min(max(depth, 1), usesPerHolder)) }
+
+func (t *popularity) recordTail(p *Prompt) {
+	n := len(p.strides)
+	last, _ := t.prefixes.Get(p.prefixKey(n))
+	last.tailLength = uint16(p.Tokens - n*Stride)
+	last.tailHash = p.hashAfter(n, int(last.tailLength)-templateTail)
+	t.prefixes.Put(p.prefixKey(n), last)
+}
+
+// decay returns the share of x's uses that remains at a clock value.
+func (x *prefix) decay(clock uint32, window float64) float32 {
+	return float32(math.Exp(-float64(clock-x.seen) / window))
+}
+
+func (x *prefix) use(clock uint32, decay float32) {
+	x.uses = x.uses*decay + 1
+	x.seen = clock
 }
 
 // countUses adds a use to each prefix of p. It returns the longest known one, and its depth in strides.
@@ -75,10 +119,9 @@ func (t *popularity) countUses(p *Prompt, window float64) (depth int, fork prefi
 		}
 		if known && x.seen != seen {
 			seen = x.seen
-			decay = float32(math.Exp(-float64(t.clock-x.seen) / window))
+			decay = x.decay(t.clock, window)
 		}
-		x.uses = x.uses*decay + 1
-		x.seen = t.clock
+		x.use(t.clock, decay)
 		t.prefixes.Put(stride, x)
 		if known {
 			depth = i + 1
@@ -116,14 +159,14 @@ func holdersOf(p *Prompt, tokens int, candidates []Candidate) holders {
 	return h
 }
 
-// spread stops charging for a prefix with too few ready holders. While the pending ones would
-// suffice, it does so only for them. Otherwise the requests would scatter over a large fleet, and
+// spread stops charging for a prefix with fewer ready holders than copies. While the pending
+// ones would suffice, it does so only for them. Otherwise the requests would scatter over a large fleet, and
 // no engine would get the second one that its checkpoint needs.
-func (h *holders) spread(uses float32, candidates []Candidate) {
-	if h.ready+h.pending == 0 || uses <= float32(usesPerHolder*h.ready) {
+func (h *holders) spread(copies float32, candidates []Candidate) {
+	if h.ready+h.pending == 0 || copies <= float32(h.ready) {
 		return
 	}
-	everywhere := uses > float32(usesPerHolder*(h.ready+h.pending))
+	everywhere := copies > float32(h.ready+h.pending)
 	if h.ready == 0 && !everywhere {
 		return // their junctions attract the request
 	}
