@@ -558,6 +558,7 @@ components:
         unset: {type: string, nullable: true, description: "Fields of a registered rank that return to their defaults, separated by commas: pool, pool_model, pool_parts or pool_standbys. Ignored before protocol 15."}
         untracked_groups: {type: boolean, nullable: true, description: "A hit depends on window or Mamba state that the events do not describe, which is the doubt untracked_group. Ignored before protocol 15."}
         capacity_blocks: {type: integer, nullable: true, description: "The most blocks that the device can hold. More in the index are the doubt over_capacity. Ignored before protocol 15."}
+        maintainers: {type: string, nullable: true, description: "operator: nodes follow the event ports that serving_url reports. Otherwise the routers and nodes that have the worker on their command line, separated by commas. Ignored before protocol 15."}
     Unregistration:
       type: object
       description: dp_rank applies only together with routing_group.
@@ -787,6 +788,7 @@ components:
         unindexed_reason: {type: string}
         untracked_groups: {type: boolean}
         capacity_blocks: {type: integer}
+        maintainers: {type: string}
         serving_url: {type: string, description: "Base URL of the engine's OpenAI-compatible API"}
         status: {type: string, description: "pending, catching_up, active, paused or failed"}
         reader: {type: string, description: The ingest node}

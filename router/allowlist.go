@@ -57,8 +57,8 @@ func ParseAllowList(entries []string) (*AllowList, error) {
 
 func canonicalHost(host string) string { return strings.TrimSuffix(strings.ToLower(host), ".") }
 
-// check refuses a registration that names an address outside the list. A nil list allows all.
-func (l *AllowList) check(r *catalog.Registration) error {
+// Check refuses a registration that names an address outside the list. A nil list allows all.
+func (l *AllowList) Check(r *catalog.Registration) error {
 	if l == nil {
 		return nil
 	}

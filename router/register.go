@@ -37,7 +37,7 @@ func (c *call) register() error {
 			return err
 		}
 	}
-	if err := c.router.cfg.Access.Engines.check(&reg); err != nil {
+	if err := c.router.cfg.Access.Engines.Check(&reg); err != nil {
 		return err
 	}
 	before, _ := c.router.cluster.View().Worker(reg.Instance)

@@ -162,7 +162,7 @@ func routingDigest(w catalog.Worker, streams map[streamKey]streamHealth) uint32 
 			r.Topic, r.Lora, r.Salt, r.EngineType, r.ServingURL, r.HashSeed, r.HashStrategy, r.HashAlgorithm,
 			strconv.FormatBool(r.CountCopies), strconv.FormatBool(r.NoFullReports), strconv.FormatBool(r.Discovered),
 			r.Pool, r.PoolURL, r.PoolModel, strconv.FormatUint(uint64(r.PoolParts), 10), r.PoolStandbys, r.ModelPath,
-			strconv.FormatBool(r.UntrackedGroups), strconv.FormatUint(uint64(r.Capacity), 10), r.UnindexedReason,
+			strconv.FormatBool(r.UntrackedGroups), strconv.FormatUint(uint64(r.Capacity), 10), r.UnindexedReason, r.Maintainers,
 			string(health.state), health.fault,
 		} {
 			h = xxh3.HashStringSeed(text, h)
@@ -187,6 +187,9 @@ func (c *call) routingTag(view *catalog.View, streams map[streamKey]streamHealth
 			}
 			if r.Pool != "" { // without it, nodes of release 1.0 have the same tag
 				b = append(binary.AppendUvarint(b, uint64(len(r.Pool))), r.Pool...)
+			}
+			if r.Maintainers != "" { // a router adds its name again if another has overwritten it
+				b = append(binary.AppendUvarint(b, uint64(len(r.Maintainers))), r.Maintainers...)
 			}
 		}
 	}

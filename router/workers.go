@@ -175,6 +175,7 @@ func (r *Router) describeListener(w catalog.Worker, rank catalog.Rank, s *Stream
 			UntrackedGroups:    rank.UntrackedGroups,
 			Capacity:           rank.Capacity,
 			UnindexedReason:    rank.UnindexedReason,
+			Maintainers:        rank.Maintainers,
 		},
 	}
 	if s == nil {

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/node/maintainers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -107,6 +108,9 @@ func (c *registerCmd) discover(a *app, r client.Registration, address string) ([
 		return nil, fmt.Errorf("discover engine: %w", err)
 	}
 	r.Instance, r.ServingURL = cmp.Or(r.Instance, api.ID(u.Host)), cmp.Or(r.ServingURL, u.String())
+	if r.ServingURL == u.String() { // otherwise a node would ask another server for the event ports
+		r.Maintainers = maintainers.Operator
+	}
 	if r.Model = cmp.Or(r.Model, d.Model); r.Model == "" {
 		return nil, fmt.Errorf("%w: %s does not report its model; set --model", errUsage, u)
 	}

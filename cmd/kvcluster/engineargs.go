@@ -5,12 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"os"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/alecthomas/kong"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/discovery"
+	"github.com/kvcluster/kvcluster/cmd/internal/node/maintainers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -51,7 +54,7 @@ func parseEngineURLs(arguments []string) (urls []*url.URL, err error) {
 
 // startEngines follows the engine URLs, if there are any, and points core at them and at their index. The router
 // must serve until ctx ends, and call stop once it has drained.
-func (f *engineArgs) startEngines(a *app, line *kong.Context, core *routing.Config) (ctx context.Context, stop func() error, err error) {
+func (f *engineArgs) startEngines(a *app, line *kong.Context, listen string, core *routing.Config) (ctx context.Context, stop func() error, err error) {
 	urls, err := parseEngineURLs(f.Engines)
 	if err != nil {
 		return nil, nil, err
@@ -73,7 +76,14 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, core *routing.Conf
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("%w: --server: %w", errUsage, err), stopNode())
 	}
-	static := discovery.NewStatic(discovery.StaticConfig{URLs: urls, Ports: ports, Group: core.Group, EngineKey: core.EngineKey, Poll: core.Refresh}, index, a.log)
+	static := discovery.NewStatic(discovery.StaticConfig{
+		URLs:       urls,
+		Ports:      ports,
+		Group:      core.Group,
+		EngineKey:  core.EngineKey,
+		Poll:       core.Refresh,
+		Maintainer: f.maintainer(core.Name, listen),
+	}, index, a.log)
 	core.Static = static
 	following, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
@@ -84,6 +94,20 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, core *routing.Conf
 		index.Close()
 		return stopNode()
 	}, nil
+}
+
+// maintainer returns the name by which a router recognizes its registrations after a restart.
+func (f *engineArgs) maintainer(routerName, listen string) string {
+	host, err := os.Hostname()
+	switch {
+	case f.member != "":
+		return maintainers.Name("member", f.member)
+	case routerName != "":
+		return maintainers.Name("router", routerName)
+	case err != nil || strings.HasSuffix(listen, ":0"):
+		return maintainers.Unnamed
+	}
+	return maintainers.Name("router", host+"/"+listen)
 }
 
 // refuseNodeFlags is for a router without a node. It accepts keys of --config, which nodes may share.

@@ -62,9 +62,12 @@ func testProxyWaitsForEnginesAndFollowsRestarts(t *testing.T) {
 
 	a.start("plain", 8, "{}")
 	await(t, func() string { return p.chat("plain", "a") }, "200 OK", "Basis:[no_events]")
-	if text := workers(); strings.Count(text, "\n") != strings.Count(text, " ranks=0 ") { // the proxy's report lists it without ranks
-		t.Errorf("an engine without events stays registered: %s", text)
-	}
+	awaitTrue(t, func() string { // its dead stream alone gives that basis
+		if text := workers(); strings.Count(text, "\n") != strings.Count(text, " ranks=0 ") { // the proxy's report lists it without ranks
+			return "an engine without events stays registered: " + text
+		}
+		return ""
+	})
 	a.start("m", 16, "")
 	p.awaitHit("m")
 
@@ -145,7 +148,9 @@ func testNodeJoinsAProxyThatThenRestarts(t *testing.T) {
 	p = startRouter(t, "proxy", flags...)
 	p.awaitHit("new")
 	second.awaitHit("new")
-	p.awaitLog("also routing to .* first=" + dropped.id())
+	if text := p.chat("old", "a") + p.workers(); strings.Contains(text, dropped.id()) {
+		t.Errorf("the dropped engine is still in use: %s", text)
+	}
 	await(t, func() string { return ok(t, "members", "-s", p.node) }, "n1", "n2")
 }
 

@@ -50,6 +50,8 @@ type ownNodeFlags struct {
 	AdminTokenFile    string   `help:"Further tokens that may use every route of the node." type:"existingfile" placeholder:"FILE" group:"own node"`
 	AllowEngines      []string `help:"Addresses that registrations may name, as for serve. Default: all." placeholder:"ADDRESS" group:"own node"`
 	NodeFlag          []string `help:"Any flag of serve for the node, such as zone=a. Repeatable. The node reads no environment variables." placeholder:"NAME=VALUE" sep:"none" group:"own node"`
+
+	member string // the node's name, once it has started as a cluster member
 }
 
 // runsOwnNode reports whether the command is dynamo or a router with engine URLs, and has no --server.
@@ -138,6 +140,9 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", errUsage, err)
+	}
+	if cfg.Cluster != nil {
+		f.member = cfg.Name
 	}
 	opened, serving := make(chan net.Addr, 2), make(chan struct{})
 	cfg.AdaptThreads = false // the router needs the same threads

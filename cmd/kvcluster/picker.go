@@ -63,7 +63,7 @@ func (c *pickerCmd) Run(a *app, line *kong.Context) (err error) {
 			return fmt.Errorf("create a self-signed certificate: %w", err)
 		}
 	}
-	ctx, stopEngines, err := c.startEngines(a, line, &cfg.Config)
+	ctx, stopEngines, err := c.startEngines(a, line, c.Listen, &cfg.Config)
 	if err != nil {
 		return err
 	}

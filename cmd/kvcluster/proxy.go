@@ -53,7 +53,7 @@ func (c *proxyCmd) Run(a *app, line *kong.Context) (err error) {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	defer files.watch(a.log)()
-	ctx, stopEngines, err := c.startEngines(a, line, &core)
+	ctx, stopEngines, err := c.startEngines(a, line, c.Listen, &core)
 	if err != nil {
 		return err
 	}

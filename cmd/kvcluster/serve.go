@@ -34,7 +34,7 @@ type serveCmd struct {
 	Name         string        `help:"Name of this node, unique in the cluster; empty = the host name." default:"" group:"node"`
 	PerSocket    bool          `help:"Let the nodes of one host share their settings. With --numa-node N, the name ends in -N, the data is in DATA/socket-N, and every port is 10 x N higher." group:"node"`
 	FixedThreads bool          `help:"Keep all threads (GOMAXPROCS) while they wait for a core. By default, a node uses fewer while it serves queries under a CPU quota or beside busy neighbors." group:"node"`
-	Workers      []string      `help:"Workers to register at the start: id[:rank]=address, comma separated." placeholder:"ID=ADDRESS" group:"node"`
+	Workers      []string      `help:"Workers to register at the start: id[:rank]=address, comma separated. A member unregisters those that have left the list." placeholder:"ID=ADDRESS" group:"node"`
 	Replays      []string      `help:"Replay endpoints of --workers: id[:rank]=address, comma separated." name:"replay-endpoints" placeholder:"ID=ADDRESS" group:"node"`
 	ModelName    string        `help:"Model of --workers." default:"default" group:"node"`
 	RoutingGroup string        `help:"Routing group of --workers." default:"default" group:"node"`

@@ -80,15 +80,19 @@ type Registration struct {
 	Capacity        uint32 `json:"capacity_blocks,omitempty"`
 	// UnindexedReason says why the index cannot take the engine of a stand-in. Discovery reports it, like ModelPath.
 	UnindexedReason string `json:"unindexed_reason,omitempty"`
+	// Maintainers says why the rank is registered, and changes in place like ModelPath. It is "operator" after
+	// kvcluster register URL, or the comma-separated names of the routers and nodes that have it on their command line.
+	Maintainers string `json:"maintainers,omitempty"`
 }
 
-// WithReportOf returns r with the fields of other that an engine reports about itself. They are no settings: a cluster
-// with FeatureModelPath changes them in place, and an older one ignores them.
+// WithReportOf returns r with the fields of other that an engine reports about itself, and its maintainers. They are no
+// settings: a cluster with FeatureModelPath changes them in place, and an older one ignores them.
 func (r Registration) WithReportOf(other Registration) Registration {
 	r.ModelPath = other.ModelPath
 	r.UntrackedGroups = other.UntrackedGroups
 	r.Capacity = other.Capacity
 	r.UnindexedReason = other.UnindexedReason
+	r.Maintainers = other.Maintainers
 	return r
 }
 

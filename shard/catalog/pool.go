@@ -59,11 +59,12 @@ func (r Registration) WithoutProtocol15() Registration {
 	r.UntrackedGroups = false
 	r.Capacity = 0
 	r.UnindexedReason = ""
+	r.Maintainers = ""
 	return r
 }
 
-// Amend changes a registered rank in place, if r differs from it only in the fields of pools and in those that engines
-// report. The rank keeps its incarnation, and the fields that r leaves empty, except those in Unset.
+// Amend changes a registered rank in place, if r differs from it only in its maintainers, the fields of pools and those
+// that engines report. The rank keeps its incarnation, and the fields that r leaves empty, except those in Unset.
 // Amend returns false if r is no such change, and then does nothing.
 func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) {
 	w := c.workers[r.Instance]
@@ -89,6 +90,7 @@ func (c *Catalog) Amend(index uint64, r Registration) (amended bool, err error) 
 			other.ModelPath = r.ModelPath
 			other.UntrackedGroups = r.UntrackedGroups
 			other.Capacity = r.Capacity
+			other.Maintainers = r.Maintainers
 		}
 	}
 	w.ranks[r.Rank].Registration = r
@@ -110,6 +112,7 @@ func (r Registration) Over(old Registration) (Registration, error) {
 	r.ModelPath = cmp.Or(r.ModelPath, old.ModelPath)
 	r.Capacity = cmp.Or(r.Capacity, old.Capacity)
 	r.UnindexedReason = cmp.Or(r.UnindexedReason, old.UnindexedReason)
+	r.Maintainers = cmp.Or(r.Maintainers, old.Maintainers)
 	r.UntrackedGroups = r.UntrackedGroups || old.UntrackedGroups && r.ModelPath == old.ModelPath
 	return r, nil
 }

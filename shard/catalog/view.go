@@ -59,6 +59,8 @@ type Registration struct {
 	Capacity        uint32 `msgpack:",omitempty"`
 	// UnindexedReason says why discovery has registered a stand-in for an engine. It needs protocol 15.
 	UnindexedReason string `msgpack:",omitempty"`
+	// Maintainers is api.Registration.Maintainers. It needs protocol 15.
+	Maintainers string `msgpack:",omitempty"`
 }
 
 // Group is one index group in a View. It is immutable.

@@ -28,7 +28,6 @@ import (
 	"github.com/kvcluster/kvcluster/indexer/metric"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/shard"
-	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/zmtp"
 )
@@ -204,11 +203,12 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 			func(ctx context.Context) { b.paceSnapshots(ctx, logger) },
 			func(ctx context.Context) { b.measureLoad(ctx, m.Fanout().ResyncWaits) },
 			func(ctx context.Context) { b.adaptThreads(ctx, logger) },
+			func(ctx context.Context) { b.followPorts(ctx, b, logger) },
 		)()
 		if isNew && !bootstrap {
 			defer background(ctx, func(ctx context.Context) { reportJoin(ctx, b.joinProgress, logger) })()
 		}
-		if err := registerWorkers(ctx, b, cfg.Workers, logger); err != nil {
+		if err := registerWorkers(ctx, b, cfg, logger); err != nil {
 			return err
 		}
 		cfg.Router.ClusterID = id
@@ -270,28 +270,6 @@ func advertisedHTTP(listening net.Addr, gossip string) string {
 		return net.JoinHostPort(other, port)
 	}
 	return at
-}
-
-// registerWorkers registers the workers of --workers, and retries while the cluster is unavailable. A
-// rejected registration is only logged: the node already owns partitions and must keep running.
-func registerWorkers(ctx context.Context, b *clusterBackend, workers []catalog.Registration, logger *slog.Logger) error {
-	for _, r := range workers {
-		for {
-			err := b.Register(ctx, r)
-			if err == nil {
-				break
-			}
-			if ctx.Err() != nil {
-				return ctx.Err()
-			}
-			if !errors.Is(err, router.ErrUnavailable) {
-				logger.Error("a worker of --workers is not registered; the cluster refuses it", "worker", r.Instance, "rank", r.Rank, "endpoint", r.Endpoint, "error", err)
-				break
-			}
-			logger.Warn("workers are not registered yet; trying again", "worker", r.Instance, "rank", r.Rank, "error", err)
-		}
-	}
-	return nil
 }
 
 // warnOfIgnoredFlags warns of flags that apply only at bootstrap and differ from the cluster's values. A flag

@@ -25,6 +25,8 @@ type StaticEngines interface {
 	Changed() <-chan struct{}
 	// Recheck reports that the engine at a URL may have restarted. It does not block.
 	Recheck(url string)
+	// Dropped reports whether a worker is registered only because an earlier run of this router was given its URL.
+	Dropped(api.Worker) bool
 }
 
 var errEnginesDown = apierror.New(http.StatusServiceUnavailable, "no_workers",

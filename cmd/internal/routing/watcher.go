@@ -79,8 +79,12 @@ func (w *watcher) followWorkers(ctx context.Context) {
 		if list != last || !slices.Equal(static, lastStatic) {
 			last = list
 			lastStatic = static
+			workers := cmp.Or(list, &fleet.Workers{}).List
+			if cfg.Static != nil { // unregistering them needs a quorum
+				workers = slices.DeleteFunc(slices.Clone(workers), cfg.Static.Dropped)
+			}
 			w.mu.Lock()
-			w.workers = withStatic(cmp.Or(list, &fleet.Workers{}).List, static, cfg.Group)
+			w.workers = withStatic(workers, static, cfg.Group)
 			w.outdated.Store(true)
 			w.mu.Unlock()
 			w.rebuild()

@@ -44,6 +44,7 @@ const (
 	fUntrackedGroups
 	fCapacity
 	fUnindexedReason
+	fMaintainers
 	fMultimodal
 	fTopK
 	fCandidates
@@ -59,7 +60,7 @@ var fieldNames = [numFields]string{
 	"serving_url", "no_full_reports",
 	"dynamo_publisher_id", "dynamo_recovery_path",
 	"pool", "pool_url", "pool_model", "pool_parts", "pool_standbys", "model_path", "unset",
-	"untracked_groups", "capacity_blocks", "unindexed_reason",
+	"untracked_groups", "capacity_blocks", "unindexed_reason", "maintainers",
 	"multimodal",
 	"top_k", "candidates",
 	"by",
@@ -111,9 +112,9 @@ var (
 	RegisterBody = Body{
 		accept: modelFields | set(fRoutingGroup, fTenant, fInstance, fRank, fBlockSize, fEndpoint, fReplay, fLora,
 			fCacheSalt, fAdditionalSalt, fAdditionalsalt, fType, fCacheGroup, fHashProfile, fTopic, fCountCopies, fServingURL, fNoFullReports,
-			fDynamoPublisher, fDynamoRecoveryPath) | poolFields | cacheFields,
+			fDynamoPublisher, fDynamoRecoveryPath, fMaintainers) | poolFields | cacheFields,
 		nullable: set(fRank, fReplay, fLora, fCacheSalt, fAdditionalSalt, fAdditionalsalt, fCacheGroup, fHashProfile,
-			fTopic, fCountCopies, fServingURL, fNoFullReports) | poolFields | cacheFields,
+			fTopic, fCountCopies, fServingURL, fNoFullReports, fMaintainers) | poolFields | cacheFields,
 		mooncake: set(fType, fCacheGroup, fHashProfile),
 	}
 	UnregisterBody = Body{

@@ -131,6 +131,8 @@ func (q *Request) read(f field, v wire.Value) (err error) {
 		q.untrackedGroups, err = v.Bool()
 	case fCapacity:
 		q.capacity, err = uint32Value(v)
+	case fMaintainers:
+		q.maintainers, err = v.String()
 	case fCountCopies:
 		q.countCopies, err = v.Bool()
 	}
@@ -201,6 +203,8 @@ func (q *Request) unset(f field) {
 		q.untrackedGroups = false
 	case fCapacity:
 		q.capacity = 0
+	case fMaintainers:
+		q.maintainers = ""
 	case fCountCopies:
 		q.countCopies = false
 	}

@@ -51,6 +51,7 @@ func checkNames(r *catalog.Registration) error {
 		{"pool", r.Pool}, {"pool_url", r.PoolURL}, {"pool_model", r.PoolModel},
 		{"pool_standbys", r.PoolStandbys}, {"model_path", r.ModelPath}, {"unindexed_reason", r.UnindexedReason},
 		{"unset", r.Unset},
+		{"maintainers", r.Maintainers},
 	} {
 		if len(x.text) > MaxName {
 			return invalid(x.field, "%s has %d bytes, at most %d", x.field, len(x.text), MaxName)
@@ -116,6 +117,7 @@ func (q *Request) registration() catalog.Registration {
 		UntrackedGroups:    q.untrackedGroups,
 		Capacity:           q.capacity,
 		UnindexedReason:    q.unindexedReason,
+		Maintainers:        q.maintainers,
 	}
 	if reg.EngineType == "" && reg.DescribesPool() {
 		reg.EngineType = catalog.PoolType

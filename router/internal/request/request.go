@@ -65,6 +65,8 @@ type Request struct {
 	unsetFields string
 
 	unindexedReason string
+	maintainers     string
+
 	untrackedGroups bool
 	capacity        uint32
 

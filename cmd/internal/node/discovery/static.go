@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/node/maintainers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/api"
@@ -39,6 +40,8 @@ type StaticConfig struct {
 	Group     string
 	EngineKey string
 	Poll      time.Duration // between two reads of the worker list
+	// Maintainer is this router's entry in the maintainers of its workers. See package maintainers.
+	Maintainer string
 }
 
 // Static keeps a fixed list of engines registered, and implements routing.StaticEngines.
@@ -50,6 +53,7 @@ type Static struct {
 
 	engines   []*staticEngine
 	byURL     map[string]*staticEngine
+	listed    map[api.ID]bool
 	describes chan struct{} // semaphore
 	described chan struct{} // wakes Run
 	changed   chan struct{} // wakes the router
@@ -72,13 +76,14 @@ func WorkerID(u *url.URL) api.ID { return api.ID(u.Host + u.Path) }
 // NewStatic sends no request.
 func NewStatic(cfg StaticConfig, index *client.Client, log *slog.Logger) *Static {
 	s := &Static{
-		cfg: cfg, index: index, log: log, byURL: map[string]*staticEngine{},
+		cfg: cfg, index: index, log: log, byURL: map[string]*staticEngine{}, listed: map[api.ID]bool{},
 		transport: &http.Transport{DisableKeepAlives: true, DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext},
 		describes: make(chan struct{}, maxDescribes), described: make(chan struct{}, 1), changed: make(chan struct{}, 1),
 	}
 	for _, u := range cfg.URLs {
 		e := &staticEngine{id: WorkerID(u), url: u, wake: make(chan struct{}, 1)}
 		s.engines, s.byURL[u.String()] = append(s.engines, e), e
+		s.listed[e.id] = true
 	}
 	s.publish(make([]*report, len(s.engines)))
 	return s
@@ -95,6 +100,20 @@ func (s *Static) Recheck(url string) {
 	if e := s.byURL[url]; e != nil {
 		signal(e.wake)
 	}
+}
+
+// Dropped implements routing.StaticEngines.
+func (s *Static) Dropped(w api.Worker) bool {
+	others, dropped := s.dropped(w)
+	return dropped && others == ""
+}
+
+// dropped reports whether only an earlier command line of this router had w, and returns its other maintainers.
+func (s *Static) dropped(w api.Worker) (others string, dropped bool) {
+	if w.Group == s.cfg.Group && s.listed[w.Instance] {
+		return "", false
+	}
+	return maintainers.Without(firstRank(w).Maintainers, s.cfg.Maintainer)
 }
 
 // publish gives the router the model of each report.

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cmd/internal/node/maintainers"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
@@ -36,16 +37,19 @@ type registration struct {
 func (s *Static) keepRegistered(ctx context.Context) {
 	var list *client.WorkerList
 	reports := make([]*report, len(s.engines))
-	for first, failing := true, false; ; {
+	for released, failing := false, false; ; {
 		for i, e := range s.engines {
 			reports[i] = e.report.Load()
 		}
 		var err error
-		if list, err = s.index.RoutingWorkers(ctx, s.cfg.Group, list); err == nil {
-			if first {
-				first = false
-				s.logOthers(list.Workers)
-			}
+		if !released { // first, because a dropped worker may have the ID or the model of a listed one
+			err = s.releaseDropped(ctx)
+			released = err == nil
+		}
+		if released {
+			list, err = s.index.RoutingWorkers(ctx, s.cfg.Group, list)
+		}
+		if err == nil {
 			list, err = s.reconcile(ctx, list, reports)
 		}
 		if ctx.Err() != nil {
@@ -67,11 +71,51 @@ func (s *Static) keepRegistered(ctx context.Context) {
 	}
 }
 
-// logOthers points out workers that an earlier command line may have left.
+// releaseDropped takes this router from the maintainers of the workers that have left its command line, in any group.
+// It runs only at the start, so that two routers with one name cannot keep undoing each other's work.
+func (s *Static) releaseDropped(ctx context.Context) error {
+	workers, err := s.index.Workers(ctx)
+	if err != nil {
+		return err
+	}
+	for _, w := range workers {
+		others, dropped := s.dropped(w)
+		if !dropped {
+			continue
+		}
+		if err := s.release(ctx, w, others); refused(err) {
+			s.log.Warn("cannot release an engine that has left the command line; run kvcluster unregister", "worker", w.Instance, "error", err)
+		} else if err != nil {
+			return err
+		}
+	}
+	s.logOthers(workers)
+	return nil
+}
+
+// release leaves a worker to its other maintainers, or unregisters it if there are none.
+func (s *Static) release(ctx context.Context, w api.Worker, others string) error {
+	if others == "" {
+		err := s.index.Unregister(ctx, w.Instance, w.Model)
+		if err == nil {
+			s.log.Info("unregistered an engine that has left the command line", "worker", w.Instance)
+		}
+		return err
+	}
+	for _, r := range registeredRanks(w, firstRank(w).ServingURL) {
+		r.Maintainers = others
+		if _, err := s.index.Register(ctx, r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// logOthers points out the workers that get requests although they are not on the command line.
 func (s *Static) logOthers(workers []api.Worker) {
 	others := slices.DeleteFunc(slices.Clone(workers), func(w api.Worker) bool {
 		address := firstRank(w).ServingURL
-		return address == "" || s.byURL[address] != nil
+		return w.Group != s.cfg.Group || address == "" || s.byURL[address] != nil || s.Dropped(w)
 	})
 	if len(others) > 0 {
 		s.log.Info("also routing to workers that are already registered; kvcluster unregister removes them", "workers", len(others), "first", others[0].Instance)
@@ -149,6 +193,7 @@ func (s *Static) wanted(e *staticEngine, r *report, w api.Worker) (ranks []clien
 		return nil, cmp.Or(r.noEvents, r.WhyNoBlockSize()+"; correct that, or run kvcluster register URL --block-size N")
 	}
 	base.ServingURL = e.url.String()
+	base.Maintainers = maintainers.With(firstRank(w).Maintainers, s.cfg.Maintainer)
 	return r.Registrations(base), ""
 }
 
@@ -163,13 +208,16 @@ func registeredRanks(w api.Worker, servingURL string) (ranks []client.Registrati
 	return ranks
 }
 
-// missing returns the ranks that w lacks, or has with another report of their engine. Registering those changes them in place.
+// missing returns the ranks that w lacks, or has with another report of their engine or other maintainers.
+// Registering those changes them in place.
 func missing(w api.Worker, ranks []client.Registration) []client.Registration {
 	return slices.DeleteFunc(slices.Clone(ranks), func(r client.Registration) bool {
 		l, registered := w.Listeners[fmt.Sprint(r.Rank)]
 		samePath := r.ModelPath == "" || r.ModelPath == l.ModelPath
 		sameCapacity := r.Capacity == 0 || r.Capacity == l.Capacity
-		return registered && samePath && sameCapacity && (l.UntrackedGroups || !r.UntrackedGroups)
+		sameReport := samePath && sameCapacity && (l.UntrackedGroups || !r.UntrackedGroups)
+		sameMaintainers := r.Maintainers == "" || r.Maintainers == l.Maintainers
+		return registered && sameReport && sameMaintainers
 	})
 }
 

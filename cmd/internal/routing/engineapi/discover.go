@@ -37,6 +37,23 @@ type Source struct {
 
 // Describe asks a vLLM or SGLang server for its model, block size and publishers.
 func (e Engine) Describe(ctx context.Context) (Description, error) {
+	d, err := e.Publishers(ctx)
+	if err != nil {
+		return d, err
+	}
+	models, err := e.Models(ctx)
+	if err != nil && !errors.Is(err, errNoRoute) {
+		return d, err
+	}
+	d.Model = BaseModel(models)
+	if i := slices.IndexFunc(models, func(m Model) bool { return m.ID == d.Model }); i >= 0 {
+		d.ModelPath = cmp.Or(d.ModelPath, models[i].Root)
+	}
+	return d, nil
+}
+
+// Publishers is Describe without the model list, which needs vLLM's API key.
+func (e Engine) Publishers(ctx context.Context) (Description, error) {
 	d, err := e.describeVLLM(ctx)
 	vllm := !errors.Is(err, errNoRoute)
 	if !vllm {
@@ -62,18 +79,7 @@ func (e Engine) Describe(ctx context.Context) (Description, error) {
 		d.Sources[i].Endpoint = e.reachable(s.Endpoint)
 		d.Sources[i].Replay = e.reachable(s.Replay)
 	}
-	if err := e.checkLayout(ctx, d.Sources, origins); err != nil {
-		return d, err
-	}
-	models, err := e.Models(ctx)
-	if err != nil && !errors.Is(err, errNoRoute) {
-		return d, err
-	}
-	d.Model = BaseModel(models)
-	if i := slices.IndexFunc(models, func(m Model) bool { return m.ID == d.Model }); i >= 0 {
-		d.ModelPath = cmp.Or(d.ModelPath, models[i].Root)
-	}
-	return d, nil
+	return d, e.checkLayout(ctx, d.Sources, origins)
 }
 
 // BaseModel returns the name of the first model that is not an adapter, or "".

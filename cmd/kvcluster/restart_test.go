@@ -1,0 +1,212 @@
+package main
+
+import (
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/chaos/testtier"
+	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+)
+
+var anyMemberPorts = []string{"--gossip=127.0.0.1:0", "--raft=127.0.0.1:0", "--link=127.0.0.1:0"}
+
+// The subtests mostly wait, so they share one environment and run in parallel.
+func TestRestarts(t *testing.T) {
+	testtier.System.Require(t)
+	cleanEnvironment(t)
+	t.Run("other ports", testEngineReturnsWithOtherEventPorts)
+	t.Run("exchanged ports", testEnginesExchangeTheirEventPorts)
+	t.Run("dropped URLs", testDroppedURLsOfTwoProxies)
+	t.Run("other group", testProxyMovesToAnotherGroup)
+	t.Run("workers flag", testMemberFollowsItsWorkersFlag)
+}
+
+// ranksAt returns each worker's first rank.
+func ranksAt(t *testing.T, node string) map[string]api.Listener {
+	ranks := map[string]api.Listener{}
+	for _, w := range parsed[[]api.Worker](t, ok(t, "workers", "--json", "-s", node)) {
+		if l, registered := w.Listeners["0"]; registered {
+			ranks[string(w.Instance)] = l
+		}
+	}
+	return ranks
+}
+
+// withKey makes the running engine refuse its model list to clients without a key, as vLLM does.
+func (s *engineSlot) withKey() *engineSlot {
+	inner := *s.handler.Load()
+	s.handler.Store(new(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/v1/models" && r.Header.Get("Authorization") == "" {
+			w.WriteHeader(http.StatusUnauthorized)
+			return
+		}
+		inner(w, r)
+	})))
+	return s
+}
+
+func testEngineReturnsWithOtherEventPorts(t *testing.T) {
+	t.Parallel()
+	host := startRouter(t, "proxy", append(anyMemberPorts, anyNodePort, "--data", t.TempDir(), "--group=host", newEngineSlot(t).URL)...)
+	engines := map[string]*engineSlot{}
+	for _, name := range []string{"plain", "keyed", "changed"} {
+		engines[name] = newEngineSlot(t).start(name, 4, "")
+		ok(t, "register", name, engines[name].URL, "--count-copies", "-s", host.node)
+	}
+	relayed := newEngineSlot(t).start("relayed", 4, "")
+	ok(t, "register", "relayed", fmt.Sprint("tcp://127.0.0.1:", closedPort(t)), "-m", "relayed", "-b", "4", "--serving-url", relayed.URL, "-s", host.node)
+	p := startRouter(t, "proxy", "--server", host.node)
+	p.awaitHit("plain")
+	ok(t, "drain", "keyed", "-s", host.node)
+	before := ranksAt(t, host.node)
+
+	engines["plain"].start("plain", 4, "")
+	engines["keyed"].start("keyed", 4, "").withKey()
+	engines["changed"].start("other", 4, "")
+	awaitTrue(t, func() string {
+		now := ranksAt(t, host.node)
+		for _, name := range []string{"plain", "keyed"} {
+			if l := now[name]; l.Endpoint == before[name].Endpoint || l.Status != "active" || !l.CountCopies {
+				return fmt.Sprintf("%s has %+v", name, l)
+			}
+		}
+		return ""
+	})
+	p.awaitHit("plain")
+	await(t, func() string { return p.workers() }, "keyed keyed block=4 ranks=1 draining=true")
+	host.awaitLog("cannot follow .* worker=changed .*another model")
+	for _, name := range []string{"changed", "relayed"} {
+		if got := ranksAt(t, host.node)[name].Endpoint; got != before[name].Endpoint {
+			t.Errorf("%s has moved from %s to %s", name, before[name].Endpoint, got)
+		}
+	}
+}
+
+// The engines exchange their publishers right after their registration, so no stream ever fails.
+func testEnginesExchangeTheirEventPorts(t *testing.T) {
+	t.Parallel()
+	host := startRouter(t, "proxy", anyNodePort, "--group=host", newEngineSlot(t).URL)
+	slots := []*engineSlot{newEngineSlot(t).start("m", 4, ""), newEngineSlot(t).start("m", 4, "")}
+	engines := []http.HandlerFunc{*slots[0].handler.Load(), *slots[1].handler.Load()}
+	var publishers []string
+	for i, s := range slots {
+		d, err := engineapi.Engine{URL: &url.URL{Scheme: "http", Host: s.id()}, Transport: http.DefaultTransport}.Describe(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		publishers = append(publishers, d.Sources[0].Endpoint)
+		var registered atomic.Bool
+		s.handler.Store(new(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/kv_event_sources" && registered.Swap(true) {
+				engines[1-i](w, r)
+			} else {
+				engines[i](w, r)
+			}
+		})))
+		ok(t, "register", fmt.Sprint("e", i), s.URL, "-s", host.node)
+	}
+	await(t, func() string {
+		ranks := ranksAt(t, host.node)
+		return fmt.Sprintln(ranks["e1"].Endpoint, ranks["e0"].Endpoint)
+	}, fmt.Sprintln(publishers[0], publishers[1]))
+}
+
+func testDroppedURLsOfTwoProxies(t *testing.T) {
+	t.Parallel()
+	engines := map[string]*engineSlot{}
+	urls := func(names ...string) (list []string) {
+		for _, name := range names {
+			list = append(list, engines[name].URL)
+		}
+		return list
+	}
+	all := []string{"kept", "dropped", "old", "shared", "foreign", "operator", "named"}
+	for _, name := range all {
+		engines[name] = newEngineSlot(t).start(name, 4, "")
+	}
+	flags := []string{anyNodePort, "--node-name=n1", "--data", t.TempDir()}
+	first := startRouter(t, "proxy", slices.Concat(flags, anyMemberPorts, urls("kept"))...)
+	ok(t, "register", engines["operator"].URL, "-s", first.node)
+	ok(t, "register", "7", engines["named"].URL, "-s", first.node)
+	registerAsRelease11(t, first.node, engines["old"])
+	second := startRouter(t, "proxy", append(urls("shared", "foreign"), "--router-name=second", "--server", first.node)...)
+	second.awaitHit("shared")
+	second.awaitHit("foreign")
+	second.stop()
+	first.stop()
+
+	first = startRouter(t, "proxy", append(urls("kept", "dropped", "old", "shared", "operator", "named"), flags...)...)
+	for _, name := range all {
+		first.awaitHit(name)
+	}
+	first.stop()
+
+	first = startRouter(t, "proxy", append(urls("kept"), flags...)...)
+	expect := func(r *runningRouter, gone ...string) {
+		t.Helper()
+		for _, name := range all {
+			id := engines[name].id()
+			if name == "named" {
+				id = "7"
+			}
+			served := strings.Contains(r.chat(name, "a"), "Worker:["+id+"]")
+			registered := strings.Contains(r.workers(), " "+name+" block=")
+			if want := !slices.Contains(gone, name); served != want || registered != want {
+				t.Errorf("without %v: engine %s is served: %v, and registered: %v", gone, name, served, registered)
+			}
+		}
+	}
+	expect(first, "dropped", "old")
+	second = startRouter(t, "proxy", append(urls("foreign"), "--router-name=second", "--server", first.node)...)
+	expect(second, "dropped", "old", "shared")
+}
+
+// registerAsRelease11 registers an engine as that release's routers did, which named no maintainer.
+func registerAsRelease11(t *testing.T, node string, e *engineSlot) {
+	ok(t, "register", e.URL, "-s", node)
+	l := ranksAt(t, node)[e.id()]
+	ok(t, "unregister", e.id(), "-m", "old", "-s", node)
+	index, err := client.New(node, registerTimeout)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer index.Close()
+	r := api.Registration{Endpoint: l.Endpoint, Replay: l.Replay, Topic: l.Topic, ServingURL: l.ServingURL}
+	if _, err := index.Register(t.Context(), client.Registration{Instance: api.ID(e.id()), Model: "old", BlockSize: 4, Registration: r}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func testProxyMovesToAnotherGroup(t *testing.T) {
+	t.Parallel()
+	flags := []string{anyNodePort, "--node-name=n1", "--data", t.TempDir(), newEngineSlot(t).start("m", 4, "").URL}
+	p := startRouter(t, "proxy", slices.Concat(flags, anyMemberPorts)...)
+	p.awaitHit("m")
+	p.stop()
+	startRouter(t, "proxy", append(flags, "--group=other")...).awaitHit("m")
+}
+
+func testMemberFollowsItsWorkersFlag(t *testing.T) {
+	t.Parallel()
+	a := fmt.Sprint("tcp://127.0.0.1:", closedPort(t))
+	b := fmt.Sprint("tcp://127.0.0.1:", closedPort(t))
+	flags := []string{anyNodePort, "--node-name=n1", "--data", t.TempDir(), "--node-flag=block-size=4", newEngineSlot(t).URL}
+	p := startRouter(t, "proxy", slices.Concat(flags, anyMemberPorts, []string{"--node-flag=workers=kept=" + a + ",moved=" + a + ",dropped=" + a})...)
+	ok(t, "register", "operator", a, "-m", "default", "-b", "4", "-s", p.node)
+	p.stop()
+	p = startRouter(t, "proxy", append(flags, "--node-flag=workers=kept="+a+",moved="+b)...)
+	await(t, func() string {
+		endpoints := map[string]string{}
+		for id, l := range ranksAt(t, p.node) {
+			endpoints[id] = l.Endpoint
+		}
+		return fmt.Sprint(endpoints)
+	}, fmt.Sprint(map[string]string{"kept": a, "moved": b, "operator": a}))
+}
