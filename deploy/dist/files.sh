@@ -11,4 +11,4 @@ mkdir -p "$to"
 cp -RL --parents --no-preserve=mode -t "$to" \
 	deploy/{engines,helm,envoy.yaml,llmd/picker.yaml} \
 	deploy/{prometheus.yml,alerts.yml,grafana.json} \
-	deploy/{kvcluster.service,kvcluster@.service,node.env}
+	deploy/{kvcluster.service,kvcluster@.service,kvcluster.socket,node.env}
