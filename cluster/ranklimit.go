@@ -38,7 +38,8 @@ func (n *Node) changedRankLimit() (_ state.RankLimit, outdated bool) {
 func (n *Node) rankLimit(v *state.View, u budget.Usage) state.RankLimit {
 	limit := state.RankLimit{Member: n.cfg.Name}
 	if u.Budget > 0 {
-		limit.Ranks = n.rankRoom.Limit(u, v.Catalog.NumRanks())
+		self, _ := v.Member(n.cfg.Name)
+		limit.Ranks = n.rankRoom.Limit(self.MaxRanks, u, v.Catalog.NumRanks())
 	}
 	return limit
 }

@@ -12,7 +12,7 @@ const (
 	minRanks = 64
 )
 
-// reservedRanks is what a node admits even if it is full. An engine that cannot register serves nothing, which costs
+// reservedRanks is how many ranks a node admits even if it is full. An engine that cannot register serves nothing, which costs
 // more than this share of the blocks.
 func (u Usage) reservedRanks() int { return max(minRanks, int(u.Budget/16/rankBytes)) }
 
@@ -39,9 +39,21 @@ func (r *RankRoom) Note(ranks int) {
 	r.places = max(r.places, ranks)
 }
 
-// Limit returns the most ranks for a node that has some already. u must have a budget.
-func (r *RankRoom) Limit(u Usage, ranks int) int {
-	return max(u.ranksThatFit(ranks), r.guaranteed(u, ranks))
+// Limit returns the most ranks for a node that has some already. u must have a budget. earlier is the result that is
+// in force, or 0.
+func (r *RankRoom) Limit(earlier int, u Usage, ranks int) int {
+	return max(u.ranksThatFit(ranks), u.keptFromBlocks(earlier, ranks), r.guaranteed(u, ranks))
+}
+
+// keptFromBlocks is the part of an earlier limit that growing blocks do not take, so that a fleet of any size can
+// add engines to a full node. It never exceeds that limit, so the new ranks use it up.
+func (u Usage) keptFromBlocks(earlier, ranks int) int {
+	withoutBlocks := u.With(-int64(u.Index), -int64(u.Ingest))
+	kept := min(ranks+u.reservedRanks(), withoutBlocks.ranksThatFit(ranks))
+	if earlier == 0 {
+		return kept
+	}
+	return min(kept, earlier)
 }
 
 func (r *RankRoom) guaranteed(u Usage, ranks int) int {
@@ -57,7 +69,10 @@ func (r *RankRoom) Outdated(earlier int, u Usage, ranks int) bool {
 	if earlier < r.guaranteed(u, ranks) {
 		return true
 	}
-	limit := r.Limit(u, ranks)
+	limit := r.Limit(earlier, u, ranks)
+	if limit <= ranks && ranks < earlier { // status must show that the node refuses ranks
+		return true
+	}
 	room := min(limit, earlier) - ranks
 	return max(limit-earlier, earlier-limit) > max(room/4, u.reservedRanks()/8)
 }

@@ -19,7 +19,7 @@ func TestRankLimit(t *testing.T) {
 		{"a tiny node too", Usage{Budget: 64 * mib, Needed: 70 * mib}, 0, minRanks},
 		{"more ranks than fit", Usage{Budget: 256 * mib, Needed: 700 * mib}, 12_000, 12_000},
 	} {
-		if got := new(RankRoom).Limit(c.usage, c.ranks); got != c.want {
+		if got := new(RankRoom).Limit(minRanks, c.usage, c.ranks); got != c.want {
 			t.Errorf("%s: the limit is %d, want %d", c.name, got, c.want)
 		}
 	}
@@ -29,11 +29,39 @@ func TestOverfullNodeReplacesRanksButForgetsAMassRemoval(t *testing.T) {
 	u := Usage{Budget: 256 * mib, Needed: 700 * mib}
 	var room RankRoom
 	room.Note(12_000)
-	if got := room.Limit(u, 11_990); got != 12_000 {
+	if got := room.Limit(12_000, u, 11_990); got != 12_000 {
 		t.Errorf("after 10 removals, the limit is %d", got)
 	}
-	if got := room.Limit(u, 0); got != 160 {
+	if got := room.Limit(12_000, u, 0); got != 160 {
 		t.Errorf("after all were removed, the limit is %d", got)
+	}
+}
+
+// The fleet has more ranks than the reserve, and its blocks fill the node.
+func TestFullNodeAddsEnginesToALargeFleet(t *testing.T) {
+	const fleet, reserve = 2000, 1280
+	full := Usage{Budget: 2048 * mib, Needed: 1780 * mib, Index: 900 * mib, Ingest: 600 * mib}
+	for name, limit := range map[string]int{"while it had room": 14_000, "at an earlier release": 0} {
+		ranks := fleet
+		for ; ranks < 3*fleet; ranks++ {
+			room := new(RankRoom) // a restart must not renew the reserve
+			if room.Outdated(limit, full, ranks) {
+				limit = room.Limit(limit, full, ranks)
+			}
+			if ranks >= limit {
+				break
+			}
+		}
+		if ranks != fleet+reserve {
+			t.Errorf("with the limit that it had %s, the node takes %d further ranks, want %d", name, ranks-fleet, reserve)
+		}
+	}
+}
+
+func TestReachedRankLimitIsCommitted(t *testing.T) {
+	u := Usage{Budget: 256 * mib, Needed: 200 * mib}
+	if !new(RankRoom).Outdated(301, u, 300) {
+		t.Error("the node refuses a rank that its committed limit admits")
 	}
 }
 
@@ -47,7 +75,7 @@ func TestRankLimitFollowsAFillingNodeWithFewCommits(t *testing.T) {
 		u.Index = min(10*second, 6600)*mib + rng.Uint64N(100*mib)
 		u.Needed = u.Index + 200*mib
 		if room.Outdated(committed, u, ranks) {
-			committed = room.Limit(u, ranks)
+			committed = room.Limit(committed, u, ranks)
 			commits++
 		}
 		free := max(0, int(u.Usable())-int(u.Needed))
@@ -55,7 +83,8 @@ func TestRankLimitFollowsAFillingNodeWithFewCommits(t *testing.T) {
 			t.Fatalf("after %d s, the limit is %d with %d MiB free", second, committed, free/mib)
 		}
 	}
-	if commits > 30 || committed > 6000 {
+	reserve := Usage{Budget: 8100 * mib}.reservedRanks()
+	if commits > 30 || committed > ranks+reserve*5/4 { // a limit may be a quarter of its room too high
 		t.Errorf("%d commits in an hour, the last of %d ranks", commits, committed)
 	}
 }
