@@ -158,12 +158,16 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 	if r.settled == fleet {
 		return false, r.measureLoads(ctx, fleet)
 	}
-	outdated, missing := r.outdated(fleet, listed), rankSet{}
+	outdated := r.outdated(fleet, listed)
+	changed, missing := rankSet{}, rankSet{}
 	for key, rank := range fleet.allRanks {
 		have, taken := r.have[key]
 		lacksDoubt := r.takesDoubts && rank.UntrackedGroups && !have.UntrackedGroups // registering adds it in place
-		if _, freed := outdated[key]; !taken || freed || lacksDoubt {
+		switch _, freed := outdated[key]; {
+		case !taken:
 			missing[key] = rank
+		case freed || lacksDoubt:
+			changed[key] = rank
 		}
 	}
 	dropped, dropErr := each(ctx, outdated, r.unregister)
@@ -172,13 +176,16 @@ func (r *registrar) reconcile(ctx context.Context, fleet *fleet, listed time.Tim
 		r.expect(rank, fleet.indexed)
 	}
 	// A conflict with another query server is gone by the next round, before it counts as a fault.
+	// Changed ranks go first, so that a restarted one keeps its place in a cluster without memory for a further rank.
+	replaced, replaceErr := each(ctx, changed, r.registerRank)
+	r.added(replaced)
 	added, addErr := each(ctx, missing, r.registerRank)
 	r.added(added)
-	r.settled, pending = fleet, len(missing)+len(outdated)+len(r.noticed) > 0
+	r.settled, pending = fleet, len(changed)+len(missing)+len(outdated)+len(r.noticed) > 0
 	if pending {
 		r.settled = nil
 	}
-	return pending, errors.Join(cmp.Or(dropErr, addErr), r.measureLoads(ctx, fleet))
+	return pending, errors.Join(cmp.Or(dropErr, replaceErr, addErr), r.measureLoads(ctx, fleet))
 }
 
 func (r *registrar) added(ranks rankSet) {
