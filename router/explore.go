@@ -54,19 +54,19 @@ func (c *call) explore() error {
 	if err != nil {
 		return err
 	}
-	q, key, err := c.parsePromptText(asked)
+	q, err := c.parsePromptText(asked)
 	if err != nil {
 		return badRequest(err)
 	}
 	asked.Prompt = "" // chargePrompt does not account for it
 	view := c.router.cluster.View()
-	groups, err := c.groupsToSearch(view, key, string(asked.Instance))
+	groups, err := c.groupsToSearch(view, q.key, string(asked.Instance))
 	if err != nil {
 		return err
 	}
 	var best *ranking
 	for _, g := range groups {
-		r, err := c.rank(g, &q, string(asked.Instance))
+		r, err := c.rank(g, &q.Query, string(asked.Instance))
 		if err != nil {
 			return err
 		}
@@ -76,12 +76,13 @@ func (c *call) explore() error {
 	}
 
 	out := api.Exploration{
-		Model:  best.group.Key.Model,
-		Group:  best.group.Key.RoutingGroup,
-		Tokens: len(q.Tokens) + len(q.Hashes)*int(best.group.BlockSize),
-		Scores: best.scores,
+		Model:   best.group.Key.Model,
+		Group:   best.group.Key.RoutingGroup,
+		Tokens:  len(q.Tokens) + len(q.Hashes)*int(best.group.BlockSize),
+		Scores:  best.scores,
+		Ignored: q.ignored,
 	}
-	if key.Model == "" {
+	if q.key.Model == "" {
 		out.Searched = len(groups)
 	}
 	if asked.Explain && best.instance != "" {
@@ -121,11 +122,18 @@ func (c *call) readExploreRequest() (*api.ExploreRequest, error) {
 	return &asked, nil
 }
 
-// parsePromptText sets c.req to the prompt's query. The model and routing group of key are empty unless they are named.
-func (c *call) parsePromptText(asked *api.ExploreRequest) (q request.Query, key catalog.GroupKey, err error) {
+// textQuery is the query in a prompt's text.
+type textQuery struct {
+	request.Query
+	key     catalog.GroupKey // its parts are empty unless they are named
+	ignored []string         // the quoted names of fields that a query does not have
+}
+
+// parsePromptText also sets c.req to the prompt's query.
+func (c *call) parsePromptText(asked *api.ExploreRequest) (q textQuery, err error) {
 	p, err := prompttext.Parse(asked.Prompt, asked.Hashes)
 	if err != nil {
-		return q, key, err
+		return q, err
 	}
 	p.Set("model_name", asked.Model)
 	p.Set("routing_group", asked.Group)
@@ -140,23 +148,24 @@ func (c *call) parsePromptText(asked *api.ExploreRequest) (q request.Query, key 
 	}
 	body, err := json.Marshal(p.Fields)
 	if err != nil {
-		return q, key, err
+		return q, err
 	}
 
 	req := c.newRequest()
 	if err := req.Parse(fields, body); err != nil {
-		return q, key, withoutPosition(err)
+		return q, withoutPosition(err)
 	}
 	if err := req.Resolve(); err != nil {
-		return q, key, err
+		return q, err
 	}
 	c.model = req.Model()
-	key = req.Group()
-	if key.Model == "" && p.Fields["routing_group"] == nil {
-		key.RoutingGroup = ""
+	q.key = req.Group()
+	if q.key.Model == "" && p.Fields["routing_group"] == nil {
+		q.key.RoutingGroup = ""
 	}
-	q, err = validate(req)
-	return q, key, err
+	q.ignored = req.IgnoredFields(fields, body)
+	q.Query, err = validate(req)
+	return q, err
 }
 
 // withoutPosition drops the position from a parser's error, because it is not one in the user's text.

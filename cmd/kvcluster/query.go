@@ -62,6 +62,9 @@ func (c *queryCmd) Run(a *app) error {
 		fmt.Fprintf(a.stderr, "no model was named; showing model %s, routing group %s (%d searched)\n",
 			client.Printable(found.Model), client.Printable(found.Group), found.Searched)
 	}
+	if len(found.Ignored) > 0 {
+		fmt.Fprintf(a.stderr, "warning: a query ignores the fields %s; check their spelling\n", client.Printable(strings.Join(found.Ignored, ", ")))
+	}
 	return c.print(a.stdout, &found)
 }
 
@@ -81,9 +84,8 @@ func (c *queryCmd) request() (*api.ExploreRequest, error) {
 		}
 	}
 	text := decodeText(raw)
-	var compact bytes.Buffer
-	if len(text) > router.MaxQueryBody/2 && json.Compact(&compact, []byte(text)) == nil { // indentation must not exceed the limit
-		text = compact.String()
+	if len(text) > router.MaxQueryBody/2 {
+		text = compactPrompt(text)
 	}
 	if len(text) > router.MaxQueryBody {
 		return nil, fmt.Errorf("the prompt exceeds the request size limit of %d MiB; shorten it", router.MaxQueryBody>>20)
@@ -99,6 +101,15 @@ func (c *queryCmd) request() (*api.ExploreRequest, error) {
 		Instance: api.ID(c.Instance),
 		Rank:     c.Rank,
 	}, nil
+}
+
+// compactPrompt keeps indentation and line ends from taking a prompt beyond the limit of a request.
+func compactPrompt(text string) string {
+	var compact bytes.Buffer
+	if json.Compact(&compact, []byte(text)) == nil {
+		return compact.String()
+	}
+	return strings.ReplaceAll(strings.Join(strings.Fields(text), " "), ", ", ",")
 }
 
 // nameOldNode replaces the error of a node that lacks the route. Any other 404 of a node has its own text.

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -121,5 +123,27 @@ func TestQueryNamesANodeThatIsTooOld(t *testing.T) {
 	code, _, errs := kvcluster(t, "query", "-s", old.URL, "-m", "m", "-t", "1")
 	if code != exitFailed || !strings.Contains(errs, "node n1 runs 1.1.0, but this command needs 1.2 or later; give --server an upgraded node") {
 		t.Errorf("exit code %d: %s", code, errs)
+	}
+}
+
+func TestQueryReadsSavedPrompts(t *testing.T) {
+	cleanEnvironment(t)
+	url := serve(t)
+	if code, _, errs := kvcluster(t, "register", "--server", url, "--model", "m", "--block-size", "16", "1", "ipc://"+t.TempDir()+"/none"); code != 0 {
+		t.Fatal(errs)
+	}
+	for name, c := range map[string]struct{ text, tokens, warning string }{
+		"a million lines of Windows": {strings.Repeat("150000\r\n", 1e6), "1000000", ""},
+		"a tokenizer's response":     {`{"count":2,"max_model_len":9,"tokens":[1,2]}`, "2", ""},
+		"a misspelled field":         {`{"token_ids":[1],"cache_slat":"s"}`, "1", `warning: a query ignores the fields "cache_slat"; check their spelling`},
+	} {
+		file := filepath.Join(t.TempDir(), "prompt")
+		if err := os.WriteFile(file, []byte(c.text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		code, out, errs := kvcluster(t, "query", "--server", url, "--model", "m", "--file", file)
+		if code != 0 || !strings.Contains(out, "these "+c.tokens+" tokens") || strings.TrimSpace(errs) != c.warning {
+			t.Errorf("%s: exit code %d: %s%s", name, code, out, errs)
+		}
 	}
 }

@@ -43,6 +43,11 @@ class ExplorerTest(BrowserTest):
         page.get_by_role("button", name="Explain").click()
         expect(page.locator("#explanation")).not_to_be_empty()
 
+    def test_misspelled_field(self) -> None:
+        page = self.open_explorer()
+        self.explain(page, BODY | {HTML: 1})
+        expect(page.locator("#explanation .warning")).to_contain_text('A query ignores the fields "<img src=x')
+
     def test_same_as_the_command(self) -> None:
         page = self.open_explorer()
         result = page.locator("#explanation")

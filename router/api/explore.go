@@ -26,6 +26,8 @@ type Exploration struct {
 	Searched int `json:"searched_groups,omitempty"`
 	// Tokens is the length of the prompt. A hash counts as a block of tokens.
 	Tokens int `json:"tokens"`
+	// Ignored has the quoted names of the first fields in Prompt that a query does not have.
+	Ignored []string `json:"ignored_fields,omitempty"`
 	// Scores is the response of /query, which decodes into the type Scores.
 	Scores json.RawMessage `json:"scores"`
 

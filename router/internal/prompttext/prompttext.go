@@ -199,7 +199,7 @@ func appendNumber(array []byte, word string, hashes bool) ([]byte, error) {
 	}
 	v, err := strconv.ParseFloat(word, 64)
 	switch {
-	case err != nil || v != math.Trunc(v):
+	case err != nil || v != math.Trunc(v) || math.IsInf(v, 0):
 		return nil, errNotWhole
 	case !hashes && (v < 0 || v > math.MaxUint32):
 		return nil, errNoToken

@@ -101,6 +101,7 @@ function summary(found) {
   const searched = found.searched_groups > 1 ? ` (the best of ${whole(found.searched_groups)})` : "";
   const parts = [el("p", {}, "Model ", el("strong", {}, found.model_name), ", routing group ", el("strong", {}, found.routing_group), searched)];
   const warnings = new Set([found.scores, found.explanation ?? {}].flatMap(incomplete));
+  if (found.ignored_fields) warnings.add(`A query ignores the fields ${found.ignored_fields.join(", ")}; check their spelling.`);
   parts.push(...[...warnings].map((text) => el("p", { className: "warning" }, text)));
   if (Object.keys(found.scores.instances).length === 0) {
     const advice = found.explanation ? "" : " Enter a worker to see why.";
