@@ -504,6 +504,7 @@ components:
         routing_group: {type: string}
         searched_groups: {type: integer, description: Present if the node chose the model}
         tokens: {type: integer, description: The length of the prompt}
+        ignored_fields: {type: array, items: {type: string}, description: The quoted names of the first fields in the prompt that a query does not have}
         scores: {$ref: "#/components/schemas/Scores"}
         explanation: {$ref: "#/components/schemas/Explanation"}
         explanation_text: {type: string}
@@ -863,6 +864,7 @@ components:
         sources: {type: integer}
         held_blocks: {type: integer, description: "Absent if none, or if the node did not report"}
         max_protocol: {type: integer, description: Highest node protocol version that the member supports; absent if unknown}
+        max_ranks: {type: integer, description: The most ranks for which the member has memory; absent if unknown}
         load: {$ref: "#/components/schemas/NodeLoad"}
     NodeLoad:
       type: object

@@ -32,6 +32,7 @@ func (r *Router) describeMembers() []api.Member {
 			Weight:      fourDigits(m.Weight),
 			Version:     m.Version,
 			MaxProtocol: m.MaxProtocol,
+			MaxRanks:    m.MaxRanks,
 			Partitions:  m.Partitions,
 			Ready:       m.Ready,
 			Sources:     m.Sources,

@@ -33,6 +33,8 @@ type MemberStatus struct {
 	Version string
 	// MaxProtocol is the highest protocol version that it announces; 0 = not known.
 	MaxProtocol int
+	// MaxRanks is the most ranks for which it has memory; 0 = not known.
+	MaxRanks int
 	// Partitions counts the partitions that it owns, and Ready those that it can serve. A dead member has Ready 0.
 	Partitions, Ready int
 	Sources           int    // streams that it ingests

@@ -12,7 +12,7 @@ func TestDiagnose(t *testing.T) {
 		Readiness: Readiness{WaitingFor: "a quorum"},
 		Cluster:   &Cluster{Unowned: 1, Unready: 2, Unreadable: 1, Disk: &Disk{Low: true, Free: 5 << 20}},
 	}
-	members := []Member{{Name: "n3"}, {Name: "n1", Alive: true}, {Name: "n4", Alive: true, Phase: "stuck", Reason: "its disk is full"}}
+	members := []Member{{Name: "n3", Partitions: 1}, {Name: "n1", Alive: true, Partitions: 1}, {Name: "n4", Alive: true, Phase: "stuck", Reason: "its disk is full"}}
 	var workers []Worker
 	for _, l := range []Listener{
 		{Status: "active"}, {Status: "pending"}, {WarningKinds: []string{"silent", "memory_limit"}},
@@ -28,7 +28,7 @@ func TestDiagnose(t *testing.T) {
 	}
 	const want = `this node is not ready: a quorum
 no leader: registrations and repairs need a quorum of voters
-1 partition unavailable: responses are partial; restart a dead owner (see kvcluster shards)
+1 partition unavailable: responses are partial; restart n3 (see kvcluster shards)
 this node's shard map may be outdated: responses are stale until it reaches a leader
 2 workers lost events and kept old blocks: scores may be too high or too low; reset the engine's cache
 1 worker cleared after lost events: scores may be too low; restart any dead nodes, or check the replay endpoint and buffer
@@ -63,8 +63,8 @@ func TestProblemsOfThisNode(t *testing.T) {
 }
 
 func TestQuorumRemedy(t *testing.T) {
-	members := []Member{{Role: "voter", Alive: true}, {Role: "follower", Alive: true}, {Role: "voter"}, {Role: "voter"}}
-	if got := quorumRemedy(members); !strings.Contains(got, "kvcluster recover") {
+	members := []Member{{Role: "voter", Alive: true}, {Role: "follower", Alive: true}, {Name: "n3", Role: "voter"}, {Name: "n4", Role: "voter"}, {Name: "n5", Role: "follower"}}
+	if got := quorumRemedy(members); !strings.Contains(got, "restart n3, n4, or see kvcluster recover") {
 		t.Errorf("one of three voters: %q", got)
 	}
 	members[2].Alive = true

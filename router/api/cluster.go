@@ -27,6 +27,7 @@ type Member struct {
 	Machine string `json:"machine,omitempty"` // its --machine, or the detected ID; absent if unknown
 
 	MaxProtocol int `json:"max_protocol,omitempty"` // highest supported version; absent if unknown
+	MaxRanks    int `json:"max_ranks,omitempty"`    // for which it has memory; absent if unknown
 
 	Load *NodeLoad `json:"load,omitempty"` // nil if the node did not report
 

@@ -103,3 +103,22 @@ func (d *diagnosis) memory(members []Member) {
 		d.addForNode("memory_low", Warning, "%s's memory is %.0f %% full, and blocks are dropped at 100 %%: %s, or add nodes", m.Name, 100*m.Load.MemoryFill, remedy)
 	}
 }
+
+// rankLimits adds one problem for each member that makes the cluster refuse new ranks.
+func (d *diagnosis) rankLimits(members []Member, workers []Worker) {
+	ranks := 0
+	for _, w := range workers {
+		ranks += len(w.Listeners)
+	}
+	for _, m := range members {
+		if m.MaxRanks == 0 || ranks < m.MaxRanks {
+			continue
+		}
+		remedy := "give it more memory"
+		if !m.Alive {
+			remedy = "restart or remove that dead node"
+		}
+		d.addForNode("rank_limit", Warning, "%s has no memory for more than %s, so new ones are refused: unregister workers that are gone, or %s",
+			m.Name, count(ranks, "rank"), remedy)
+	}
+}

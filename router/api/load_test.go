@@ -45,3 +45,24 @@ func TestMemoryLowNamesTheNearerLimit(t *testing.T) {
 		}
 	}
 }
+
+func TestRankLimitNamesTheMembersThatRefuse(t *testing.T) {
+	workers := []Worker{{Listeners: map[string]Listener{"0": {}, "1": {}}}}
+	members := []Member{
+		{Name: "old", Alive: true},
+		{Name: "large", Alive: true, MaxRanks: 3},
+		{Name: "small", Alive: true, MaxRanks: 2},
+		{Name: "dead", MaxRanks: 1},
+	}
+	var got []string
+	for _, p := range Diagnose(&Status{}, members, workers) {
+		if p.Kind == "rank_limit" {
+			got = append(got, p.Text)
+		}
+	}
+	const want = `small has no memory for more than 2 ranks, so new ones are refused: unregister workers that are gone, or give it more memory
+dead has no memory for more than 2 ranks, so new ones are refused: unregister workers that are gone, or restart or remove that dead node`
+	if got := strings.Join(got, "\n"); got != want {
+		t.Errorf("got\n%s", got)
+	}
+}

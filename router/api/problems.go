@@ -49,6 +49,7 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	d.refusals(members, s.Backlogs)
 	d.loads(members)
 	d.memory(members)
+	d.rankLimits(members, workers)
 	d.deployments(s)
 	d.routing(s.Routing)
 	d.workers(workers, members, s.Routing)
@@ -75,7 +76,7 @@ func (d *diagnosis) cluster(c *Cluster, members []Member) {
 		d.add("no_leader", Critical, "no leader: registrations and repairs need a quorum of voters%s", quorumRemedy(members))
 	}
 	if c.Unowned > 0 {
-		d.add("partitions_unavailable", Critical, "%s unavailable: responses are partial; restart a dead owner (see kvcluster shards)", count(c.Unowned, "partition"))
+		d.add("partitions_unavailable", Critical, "%s unavailable: responses are partial%s (see kvcluster shards)", count(c.Unowned, "partition"), ownerRemedy(members))
 	}
 	if !c.LeaseHeld {
 		d.add("stale_map", Critical, "this node's shard map may be outdated: responses are stale until it reaches a leader")
@@ -127,19 +128,33 @@ func (d *diagnosis) disk(disk *Disk) {
 // quorumRemedy is empty while enough voters are alive for an election.
 func quorumRemedy(members []Member) string {
 	voters := 0
-	alive := 0
+	var dead []string
 	for _, m := range members {
 		if m.Role == "voter" || m.Role == "leader" {
 			voters++
-			if m.Alive {
-				alive++
+			if !m.Alive {
+				dead = append(dead, m.Name)
 			}
 		}
 	}
-	if voters == 0 || 2*alive > voters {
+	if voters == 0 || 2*len(dead) < voters {
 		return ""
 	}
-	return "; restart the dead voters, or see kvcluster recover --help if their disks are lost"
+	return fmt.Sprintf("; restart %s, or see kvcluster recover --help if their disks are lost", firstOf(dead, len(dead)))
+}
+
+// ownerRemedy is empty if no dead member owns a partition, as while live owners resync.
+func ownerRemedy(members []Member) string {
+	var dead []string
+	for _, m := range members {
+		if !m.Alive && m.Partitions > 0 {
+			dead = append(dead, m.Name)
+		}
+	}
+	if len(dead) == 0 {
+		return ""
+	}
+	return "; restart " + firstOf(dead, len(dead))
 }
 
 // repairOutlook describes when missing replicas will be rebuilt. It predicts no resync without a leader and a

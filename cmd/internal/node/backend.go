@@ -102,7 +102,7 @@ func (b *backend) Members() []router.MemberStatus {
 	for _, m := range v.Members {
 		x := router.MemberStatus{
 			Name: m.Name, Address: m.Link, HTTP: m.HTTP, Role: "leader", Phase: string(m.Phase), Alive: true,
-			Boot: m.Boot, Zone: m.Zone, Weight: m.Weight, Version: m.Version, Sources: v.NumAssignments(),
+			Boot: m.Boot, Zone: m.Zone, Weight: m.Weight, Version: m.Version, Sources: v.NumAssignments(), MaxRanks: m.MaxRanks,
 		}
 		for p := range v.Owners {
 			if v.Ready(uint32(p), m.Name) {

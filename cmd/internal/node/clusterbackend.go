@@ -146,7 +146,7 @@ func (b *clusterBackend) Members() []router.MemberStatus {
 	for _, m := range members {
 		x := router.MemberStatus{
 			Name: m.Name, Address: m.Link, HTTP: m.HTTP, Role: string(m.Role), Phase: string(m.Phase), Boot: m.Boot,
-			Alive: alive[m.Name], Reason: m.Reason, MaxProtocol: protocols[m.ServerID],
+			Alive: alive[m.Name], Reason: m.Reason, MaxProtocol: protocols[m.ServerID], MaxRanks: m.MaxRanks,
 			Zone: m.Zone, Machine: m.Machine, Weight: m.Weight, Version: m.Version, Partitions: m.Owned, Sources: m.Sources, Blocks: sizes.Held(m.Name),
 		}
 		if alive[m.Name] {

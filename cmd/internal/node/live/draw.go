@@ -197,6 +197,9 @@ func detailLines(w io.Writer, prev, now *Snapshot) {
 	fmt.Fprintf(w, "  ingest    batches %s/s   degraded %d   gaps %d   orphans %d\n", Count(batches), now.Degraded, now.Gaps, now.Orphans)
 	fmt.Fprintf(w, "  tiers     device %s   host %s   disk %s   external %s\n",
 		Count(float64(now.Held[0])), Count(float64(now.Held[1])), Count(float64(now.Held[2])), Count(float64(now.Held[3])))
+	if m, ok := lowestRankLimit(now.Nodes); ok {
+		fmt.Fprintf(w, "  ranks     %d of the %d for which %s has memory\n", len(now.Workers), m.MaxRanks, shortName(m.Name))
+	}
 	fmt.Fprintf(w, "  this node %s distinct blocks   index memory %s\n", Count(float64(now.Distinct)), Size(now.Reserved))
 	fmt.Fprintf(w, "  process   %s\n", processText(now.Process))
 	for i, l := range now.Lanes {

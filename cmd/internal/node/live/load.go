@@ -30,6 +30,17 @@ func memoryText(l *api.NodeLoad) string {
 	return text
 }
 
+// lowestRankLimit returns the member that limits the cluster's ranks. ok is false if none has a limit.
+func lowestRankLimit(members []api.Member) (lowest api.Member, ok bool) {
+	for _, m := range members {
+		if m.MaxRanks > 0 && (!ok || m.MaxRanks < lowest.MaxRanks) {
+			lowest = m
+			ok = true
+		}
+	}
+	return lowest, ok
+}
+
 // busiestText names the resource that a node would exhaust first.
 func busiestText(l *api.NodeLoad) string {
 	if l == nil {

@@ -260,5 +260,6 @@ func TestNodeStartsWithMoreRanksThanFit(t *testing.T) {
 	c.awaitReady("n1")
 	awaitRanks(t, n.url, workers)
 	idle.expectRefusals(n.url, "n1")
+	awaitProblem(t, n.url, "rank_limit")
 	idle.replace(n.url, n.url)
 }
