@@ -276,7 +276,9 @@ func (r *hostRule) seedAddresses(ctx context.Context, host string, own netip.Add
 	if !isMachineName(host) || own.IsLoopback() {
 		return ips, nil
 	}
-	if r.allLocal(named) && (len(named) == 0 || slices.Contains(named, own)) { // this machine's name
+	// In a list of initial members, a name stands for one node. Any other may stand for several on this machine.
+	oneNode := r.founders && len(r.seeds) > 1
+	if len(named) == 0 || oneNode && r.allLocal(named) && slices.Contains(named, own) {
 		return []netip.Addr{own}, nil
 	}
 	return named, nil

@@ -265,6 +265,16 @@ func TestGossipFindsSeedsByTheSameRule(t *testing.T) {
 	}
 }
 
+func TestOneNameForSeveralNodesOnThisMachineCanBeJoined(t *testing.T) {
+	m := machine{own: "10.0.0.1 10.0.0.2", names: "all=10.0.0.1,10.0.0.2"}
+	for _, line := range []string{"join all host=10.0.0.2", "serve all host=10.0.0.2"} {
+		plan, _ := resolveOnce(t, configOf(t, line), false, m)
+		if got, err := plan.resolveSeed(t.Context(), "all"); err != nil || !slices.Equal(got, parseIPs(m.own)) {
+			t.Errorf("%s: got %v, %v; want %s", line, got, err, m.own)
+		}
+	}
+}
+
 func TestHTTPAddressOfAName(t *testing.T) {
 	for _, c := range []struct {
 		line, names string
