@@ -202,6 +202,16 @@ func (h *Hub) Relay(name string) string {
 	return ""
 }
 
+// CutLasts reports whether the direct path to a peer has failed for longer than Timeout since the peer became alive.
+// A shorter failure says nothing about the network: a peer that has just started, or is busy, often responds
+// through a relay first.
+func (h *Hub) CutLasts(name string, aliveFor time.Duration) bool {
+	p := (*h.peers.Load())[name]
+	h.dispatch.Lock()
+	defer h.dispatch.Unlock()
+	return p != nil && p.route.rounds > 0 && min(h.now()-p.route.suspected, aliveFor) > h.cfg.Timeout
+}
+
 // state reports whether the direct path has failed, and the name of the relay, if any.
 func (r *route) state(cfg *Config, now clock) (failed bool, relay string) {
 	if via := r.via.Load(); via != nil {

@@ -62,6 +62,34 @@ func TestRelay(t *testing.T) {
 	}
 }
 
+func TestOnlyALongCutOfALivePeerLasts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, 1, "a", "b", "c")
+		f.cfg = func(c *Config) { c.Heartbeat, c.Timeout = 0, 0 }
+		f.startAll()
+		defer f.stopAll()
+		a := f.nodes[0]
+		time.Sleep(2 * time.Second)
+		f.net.CutMesh("b", "a")
+		time.Sleep(2 * time.Second)
+		if a.Relay("b") != "c" || a.CutLasts("b", time.Hour) {
+			t.Error("after 2 s: want a relay, and no lasting cut")
+		}
+		time.Sleep(2 * time.Second)
+		if !a.CutLasts("b", time.Hour) {
+			t.Error("a cut of 4 s does not last")
+		}
+		if a.CutLasts("b", time.Second) {
+			t.Error("the time before the peer's restart counts")
+		}
+		f.heal()
+		time.Sleep(time.Second)
+		if a.CutLasts("b", time.Hour) || a.CutLasts("unknown", time.Hour) {
+			t.Error("a cut lasts after the repair")
+		}
+	})
+}
+
 func TestRelaysAreLoggedOnceWithTheirCause(t *testing.T) {
 	for name, c := range map[string]struct {
 		overloaded                bool

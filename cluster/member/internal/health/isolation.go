@@ -89,7 +89,7 @@ func (c *Checker) ownBrokenLinks() (broken []BrokenLink) {
 	v := c.deps.Peers.View()
 	for name, stats := range c.deps.Hub.PeerStats() {
 		_, isMember := v.Member(name)
-		if stats.Cut && isMember && c.deps.Peers.Alive(name) {
+		if stats.Cut && isMember && c.deps.Hub.CutLasts(name, c.deps.Peers.AliveFor(name)) {
 			broken = append(broken, BrokenLink{From: c.deps.Peers.Self(), To: name, Via: stats.Relay})
 		}
 	}

@@ -67,6 +67,16 @@ func (d *Directory) Alive(name string) bool {
 	return slices.ContainsFunc(d.deps.Gossip.Peers(), func(p gossip.Peer) bool { return p.Name == name && p.Alive })
 }
 
+// AliveFor returns how long gossip has had a node as alive, or 0 if it is not.
+func (d *Directory) AliveFor(name string) time.Duration {
+	for _, p := range d.deps.Gossip.Peers() {
+		if p.Name == name && p.Alive {
+			return time.Since(p.Since)
+		}
+	}
+	return 0
+}
+
 // DeadSince reports whether a node is not alive in gossip, and since when. The time is zero if gossip has never seen it.
 func (d *Directory) DeadSince(name string) (died time.Time, dead bool) {
 	for _, p := range d.deps.Gossip.Peers() {

@@ -123,12 +123,9 @@ func (m *machines) awaitCluster(family rune) (listed string) {
 		for _, text := range []string{`"alive":3`, `"changes":0`, `"unready_partitions":0`} {
 			m.awaitReply(other, "GET "+node+"/status", text, token...)
 		}
-		await(m, time.Minute, func() string {
-			if r := m.request(other, "GET "+node+"/status", token...); r.status != http.StatusOK || strings.Contains(r.body, "link_cut") {
-				return fmt.Sprintf("n%d: %d %s", h, r.status, r.body)
-			}
-			return ""
-		})
+		if r := m.request(other, "GET "+node+"/status", token...); r.status != http.StatusOK || strings.Contains(r.body, "link_cut") {
+			m.Errorf("n%d: %d %s", h, r.status, r.body)
+		}
 		if err := json.Unmarshal([]byte(m.request(other, "GET "+node+"/members", token...).body), &members); err != nil {
 			m.Fatal(err)
 		}
