@@ -32,6 +32,8 @@ func completeRegistration(r *client.Registration, isPool bool, workers []api.Wor
 		fitting = fitting[own : own+1]
 	case !isPool && r.Model == "":
 		return fmt.Errorf("%w: a new worker's event endpoint needs --model; for a pool's master, add --mooncake", errUsage)
+	case slices.ContainsFunc(fitting, func(w api.Worker) bool { return w.Model != fitting[0].Model }):
+		return fmt.Errorf("%w: several models are registered; register the pool once for each that uses it, with --model", errUsage)
 	case r.Group == "" && (!isPool || slices.ContainsFunc(fitting, inDefault)):
 		fitting = slices.DeleteFunc(fitting, func(w api.Worker) bool { return !inDefault(w) })
 	}
@@ -40,8 +42,6 @@ func completeRegistration(r *client.Registration, isPool bool, workers []api.Wor
 		return fmt.Errorf("%w: no worker has the pool's model and routing group; register an engine first, or set --model and --block-size", errUsage)
 	case len(fitting) == 0:
 		return fmt.Errorf("%w: the first worker of model %q in its routing group needs a --block-size above 0", errUsage, r.Model)
-	case slices.ContainsFunc(fitting, func(w api.Worker) bool { return w.Model != fitting[0].Model }):
-		return fmt.Errorf("%w: several models are registered; register the pool once for each that uses it, with --model", errUsage)
 	case slices.ContainsFunc(fitting, func(w api.Worker) bool { return w.Group != fitting[0].Group }):
 		return fmt.Errorf("%w: the model has several routing groups; register the pool once for each that uses it, with --group", errUsage)
 	}

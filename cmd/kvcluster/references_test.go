@@ -48,6 +48,41 @@ func TestOmittedValuesAreTheOnlyOnesThatFit(t *testing.T) {
 	expect("a/1 m eu 32, p/0 m eu 32")
 }
 
+func TestDefaultsNeverChooseBetweenTwoModels(t *testing.T) {
+	cleanEnvironment(t)
+	t.Setenv("KVCLUSTER_SERVER", serve(t))
+	ok(t, "register", "7", "ipc:///nonexistent/a", "-m", "m", "-b", "16")
+	ok(t, "register", "007", "ipc:///nonexistent/b", "-m", "n", "-g", "eu", "-b", "32")
+	fails(t, exitUsage, []string{"register", "p", "ipc:///nonexistent/p", "--mooncake"}, "several models")
+	for _, wrong := range []string{"007 -m m", "007 -m m --rank 0", "007 -g default", "7 -g eu --rank 0", "07"} {
+		fails(t, exitNotFound, strings.Fields("unregister "+wrong), "unregister")
+	}
+	ok(t, "unregister", "007")
+	if left := parsed[[]exportedRank](t, ok(t, "export")); len(left) != 1 || left[0].Instance != "7" {
+		t.Errorf("left: %+v", left)
+	}
+}
+
+func TestRepeatedRegistrationMayOmitThePoolsFields(t *testing.T) {
+	cleanEnvironment(t)
+	t.Setenv("KVCLUSTER_SERVER", serve(t))
+	master := fmt.Sprint("127.0.0.1:", closedPort(t))
+	pool := "register p tcp://" + master + " -m m -b 16 "
+	const engine = "register e ipc:///nonexistent/e -m m -b 16 "
+	ok(t, strings.Fields(pool+"--pool-model x --pool-parts 2 --pool-url http://"+master)...)
+	ok(t, strings.Fields(engine+"--pool p")...)
+	before := ok(t, "export")
+	for _, line := range []string{pool + "--mooncake", pool + "--pool-parts 2", engine} {
+		if out := ok(t, strings.Fields(line)...); !strings.Contains(out, "already registered") {
+			t.Errorf("%s: %s", line, out)
+		}
+	}
+	fails(t, exitFailed, strings.Fields(pool+"--mooncake --topic other"), "to change it")
+	if after := ok(t, "export"); after != before {
+		t.Errorf("got %s, want %s", after, before)
+	}
+}
+
 func TestWrongReferencesAreReported(t *testing.T) {
 	cleanEnvironment(t)
 	t.Setenv("KVCLUSTER_SERVER", serve(t))
