@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/alecthomas/kong"
+	"go.yaml.in/yaml/v3"
 )
 
 // foreignVariable matches variables set by the test suite, and by Kubernetes for a
@@ -42,6 +43,9 @@ func warnIgnored(log *slog.Logger, line *kong.Context, c *commands, file *fileRe
 		}
 		if keys := ignoredKeys(line, file); len(keys) > 0 {
 			log.Warn("this command ignores configuration keys; "+remedy, "file", file.path, "keys", strings.Join(keys, " "))
+		}
+		if keys := emptyKeys(line, file); len(keys) > 0 {
+			log.Warn("configuration keys are empty, so their defaults apply; give each a value, or write null", "file", file.path, "keys", strings.Join(keys, " "))
 		}
 	}
 	warnIgnoredFlags(log, line, command)
@@ -91,6 +95,29 @@ func ignoredKeys(line *kong.Context, file *fileResolver) []string {
 		f := flagNamed(line, key)
 		return f != nil && (f.Tag.Group != ownNodeGroup || runsOwnNode(line))
 	})
+}
+
+// emptyKeys returns the keys of this command that lack their value, as when a template's variable was unset.
+func emptyKeys(line *kong.Context, file *fileResolver) (keys []string) {
+	isEmpty := func(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.Value == "" }
+	for _, key := range slices.Sorted(maps.Keys(file.values)) {
+		f := flagNamed(line, key)
+		if f == nil {
+			continue
+		}
+		value := file.values[key]
+		if isEmpty(&value) && !isGiven(line, f) {
+			keys = append(keys, key)
+		}
+		if value.Kind == yaml.MappingNode {
+			for pair := range slices.Chunk(value.Content, 2) {
+				if isEmpty(pair[1]) {
+					keys = append(keys, key+"."+pair[0].Value)
+				}
+			}
+		}
+	}
+	return keys
 }
 
 // flagNamed returns nil if the command has no such flag.

@@ -29,6 +29,13 @@ func TestRouterNamesTheVariablesOfItsNode(t *testing.T) {
 }
 
 // A router with the report role routes and appears in the status, but its token redirects nothing.
+func TestEmptyConfigurationValuesAreNamed(t *testing.T) {
+	cleanEnvironment(t)
+	file := inputFile(t, "group:\nnode-name: ''\nlisten:\nengine-key-file: null\nnode-flag: {zone: , weight: 2}\n")
+	p := startRouter(t, "proxy", anyNodePort, newEngineSlot(t).URL, "--config", file)
+	p.awaitLog(`keys are empty.*keys="group node-flag.zone node-name"`) // the command line has --listen
+}
+
 func TestRouterWithTheReportRole(t *testing.T) {
 	cleanEnvironment(t)
 	engine, token := newEngineSlot(t).start("m", 4, ""), inputFile(t, "secret-for-report\n")
