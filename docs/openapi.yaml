@@ -1006,6 +1006,7 @@ components:
         version: {type: string}
         features: {type: array, items: {type: string}, description: "Request fields that all nodes apply and that older versions ignore: no_full_reports, dynamo_publisher_id, pools (pool, pool_url, pool_model and pool_parts), pool_standbys, model_path"}
         cannot_lose: {type: string, description: A node failure that the cluster would not tolerate; empty if there is none}
+        refused_workers: {type: string, description: "The entries of this node's --workers that are not registered, and the cause"}
         uptime_seconds: {type: integer}
         worker_gate: {$ref: "#/components/schemas/WorkerGate"}
         models: {type: integer}
@@ -1087,6 +1088,8 @@ components:
         ranks: {type: integer}
         ranks_out: {type: integer, description: "At one router or more, not counting drained ranks"}
         outages: {type: array, items: {$ref: "#/components/schemas/Outage"}}
+        ranks_unindexed: {type: integer, description: "Those with an unindexed_reason"}
+        unindexed: {type: array, items: {$ref: "#/components/schemas/RoutedEngine"}, description: "The first few of them"}
     Routing:
       type: object
       description: RoutingSummary with the engines and the history
@@ -1098,6 +1101,8 @@ components:
         ranks: {type: integer}
         ranks_out: {type: integer, description: "At one router or more, not counting drained ranks"}
         outages: {type: array, items: {$ref: "#/components/schemas/Outage"}}
+        ranks_unindexed: {type: integer, description: "Those with an unindexed_reason"}
+        unindexed: {type: array, items: {$ref: "#/components/schemas/RoutedEngine"}, description: "The first few of them"}
         engines: {type: array, items: {$ref: "#/components/schemas/RoutedEngine"}, description: "Omits idle ranks that are in service and indexed"}
         history: {type: array, items: {$ref: "#/components/schemas/RoutingSample"}, description: "The last 10 minutes, oldest first"}
         step_seconds: {type: integer}
@@ -1156,6 +1161,7 @@ components:
         out_detail: {type: string}
         out_at_routers: {type: integer}
         unindexed: {type: boolean, description: "It is served without scores, because the index cannot take it or read its events"}
+        unindexed_reason: {type: string, description: "Why, if a router was given the engine by URL"}
         doubt: {type: string, description: "How its responses contradict its scores: `silent_tier` or `pool_unused`"}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}
@@ -1278,6 +1284,7 @@ components:
         out: {type: string, maxLength: 256}
         out_detail: {type: string, maxLength: 256}
         unindexed: {type: boolean}
+        unindexed_reason: {type: string, maxLength: 1024}
         doubt: {type: string}
         requests: {type: integer}
         errors: {type: integer, description: "Those that an engine failed or refused"}

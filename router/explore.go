@@ -189,6 +189,7 @@ func (c *call) groupsToSearch(view *catalog.View, key catalog.GroupKey, instance
 	all := slices.SortedFunc(slices.Values(view.Groups()), func(a, b *catalog.Group) int {
 		return cmp.Or(cmp.Compare(a.Key.Model, b.Key.Model), cmp.Compare(a.Key.RoutingGroup, b.Key.RoutingGroup))
 	})
+	all = slices.DeleteFunc(all, func(g *catalog.Group) bool { return g.Key.RoutingGroup == api.RefusedGroup }) // it has no model
 	groups := slices.DeleteFunc(slices.Clone(all), func(g *catalog.Group) bool { return !fits(g) })
 	if len(groups) > maxSearchedGroups {
 		return nil, badRequest(fmt.Errorf("name the model, because at most %d are searched; %s", maxSearchedGroups, registeredModels(all)))

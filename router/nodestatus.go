@@ -31,6 +31,8 @@ type NodeStatus struct {
 	Peers []PeerTraffic
 	// Placement is where the threads run.
 	Placement api.Placement
+	// RefusedWorkers names the workers that the node could not register at its start, and the cause.
+	RefusedWorkers string
 }
 
 // EventCounts counts engine events since the node started.

@@ -74,6 +74,7 @@ func (c *call) status() error {
 	if out.Cluster == nil || out.Cluster.Protocol >= 15 {
 		out.Features = append(out.Features, api.FeaturePoolStandbys, api.FeatureModelPath)
 	}
+	out.RefusedWorkers = node.RefusedWorkers
 	out.OpenAccess = r.cfg.Access.Closure.describe(c.r.Context())
 	out.Deployments = r.describeDeployments()
 	out.QueryServersMissing = slices.ContainsFunc(out.Deployments, api.Deployment.Abandoned)

@@ -4,10 +4,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -155,4 +157,60 @@ func TestClientLogsABrokenTokenFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	router.awaitLog("cannot reload a secret file.*--token-file")
+}
+
+func TestStatusNamesARefusedEntryOfWorkers(t *testing.T) {
+	cleanEnvironment(t)
+	member := []string{"--data", t.TempDir(), "--name=n1", "--gossip=127.0.0.1:0", "--raft=127.0.0.1:0", "--link=127.0.0.1:0",
+		"--partitions=8", "--drain-delay=0", "--block-size=16"}
+	t.Run("first start", func(t *testing.T) {
+		node := serve(t, append(member, "--workers=kept=ipc:///nonexistent/kept")...)
+		ok(t, "register", "moved", "ipc:///nonexistent/old", "-m", "default", "-s", node)
+	})
+	node := serve(t, append(member, "--workers=kept=ipc:///nonexistent/kept,moved=ipc:///nonexistent/new")...)
+	status := func() string { return ok(t, "status", "--json", "-s", node) }
+	await(t, status, "--workers were not all registered: worker moved rank 0 at ipc:///nonexistent/new", "already registered; correct that")
+
+	ok(t, "unregister", "moved", "-s", node)
+	ok(t, "register", "moved", "ipc:///nonexistent/new", "-m", "default", "-s", node)
+	awaitOutput(t, "--workers were not", false, "status", "--json", "-s", node)
+}
+
+func TestStatusSaysWhyDiscoveryCannotUseAPod(t *testing.T) {
+	cleanEnvironment(t)
+	node, kube := serve(t), newFakeAPIServer(t)
+	var locked atomic.Bool
+	locked.Store(true)
+	engine := startEngineBehind(t, func(w http.ResponseWriter, _ string) bool {
+		refuse := locked.Load()
+		if refuse {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+		return refuse
+	})
+	ip, port, _ := net.SplitHostPort(strings.TrimPrefix(engine, "http://"))
+	pod := fakePod{namespace: "a", name: "e", uid: "1", ip: ip, annotations: map[string]string{"kvcluster/http-port": "web"}}
+	kube.apply("ADDED", pod)
+	kube.discover(t, node, "--resync", "1h")
+	awaitOutput(t, `discovery cannot use this pod: invalid http-port "web"`, true, "workers", "-s", node)
+	awaitOutput(t, "discovery cannot use 1 pod: k8s/a/e/1:refused: invalid http-port", true, "status", "--json", "-s", node)
+	fails(t, exitNotFound, []string{"query", "--tokens", "1,2", "-s", node}, "no workers are registered")
+
+	pod.annotations = map[string]string{"kvcluster/http-port": port}
+	kube.apply("MODIFIED", pod)
+	awaitOutput(t, "401", true, "workers", "-s", node)
+	locked.Store(false)
+	awaitRegistered(t, node, "k8s/a/e/1[]")
+}
+
+func TestReasonsStayText(t *testing.T) {
+	cleanEnvironment(t)
+	node := serve(t)
+	ok(t, "import", "-s", node, inputFile(t, `[{"instance_id":"a:unindexed","model_name":"m","routing_group":"default/unindexed","block_size":1,
+		"endpoint":"inproc://unindexed/a","serving_url":"http://127.0.0.1:1","unindexed_reason":"red\u001b[31m\rtext"}]`))
+	for _, command := range []string{"workers", "status", "status --details"} {
+		if out := ok(t, strings.Fields(command+" -s "+node)...); !strings.Contains(out, "[31m") || strings.ContainsAny(out, "\x1b\r") {
+			t.Errorf("%s: %q", command, out)
+		}
+	}
 }

@@ -194,7 +194,8 @@ func TestDiscoverFollowsPodEvents(t *testing.T) {
 	kube.apply("DELETED", one)
 	one.uid = "5"
 	kube.apply("ADDED", one)
-	awaitRanks(t, node, "k8s/a/e/5 0 m 16 tcp://127.0.0.12:1", "k8s/b/e/2 0 other 16 tcp://[::1]:1")
+	const notice = "k8s/b/e/2:refused 0 unknown 1 inproc://unindexed/k8s/b/e/2:refused"
+	awaitRanks(t, node, "k8s/a/e/5 0 m 16 tcp://127.0.0.12:1", "k8s/b/e/2 0 other 16 tcp://[::1]:1", notice)
 	awaitLog(t, log, "invalid ranks")
 
 	one.phase = "Failed"

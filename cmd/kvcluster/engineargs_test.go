@@ -104,6 +104,9 @@ func testProxyServesEnginesWithoutEvents(t *testing.T) {
 		p.awaitLog(fmt.Sprintf(`WARN.*(%s.*engine=%s |engine=%[2]s .*%[1]s)`, reason, url))
 	}
 	p.awaitLog(`workers=4`)
+	await(t, p.status, "3 engines without cache scores")
+	await(t, func() string { return ok(t, "workers", "-s", p.node) },
+		"no scores: the index refuses it", "no scores: the index cannot read", "--kv-events-config", "base URL of vLLM", "--engine-key-file")
 
 	const conversations = 64
 	shares, worker := map[string]int{}, regexp.MustCompile(`^200 OK.*Worker:\[(\S+?)\]`)

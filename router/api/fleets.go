@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -20,6 +21,10 @@ const DisaggregationAdvice = "kvcluster's proxy and picker do not pair prefill w
 // without events for an engine that the index cannot take. The routers of the group serve it
 // without scores, and no other client of the group sees it.
 func UnindexedGroup(group string) string { return group + "/unindexed" }
+
+// RefusedGroup is the routing group of the stand-ins that only say why discovery cannot use a pod.
+// They have no serving URL, and no router reads them.
+const RefusedGroup = "/refused"
 
 // UnindexedEndpoint begins the endpoint of a stand-in. Nothing publishes there.
 const UnindexedEndpoint = "inproc://unindexed/"
@@ -51,26 +56,56 @@ func (s *RoutingSummary) routesTo(w *Worker) bool {
 // fleets adds the problems of workers that are served, but not as their fleet intends. Decode
 // labels alone are none: llm-d also gives them to engines that serve whole requests.
 func (d *diagnosis) fleets(workers []Worker, s *RoutingSummary) {
-	var standIns []string
-	why := "the log of kvcluster discover says why" // before protocol 15
+	var unindexed, refused explained
 	roles := map[string]int{}
 	for i := range workers {
 		w := &workers[i]
-		if w.IsStandIn() {
-			standIns = append(standIns, string(w.Instance))
-			if reason := w.Listeners["0"].UnindexedReason; reason != "" && len(standIns) == 1 {
-				why = fmt.Sprintf("%s: %s (see kvcluster workers)", w.Instance, reason)
-			}
+		if w.IsStandIn() && w.Group == RefusedGroup {
+			refused.add(string(w.Instance), w.Listeners["0"].UnindexedReason)
+		} else if w.IsStandIn() {
+			unindexed.add(string(w.Instance), w.Listeners["0"].UnindexedReason)
 		}
 		if role := w.Role(); role != "" && !w.Draining && s.routesTo(w) {
 			roles[role]++
 		}
 	}
-	if n := len(standIns); n > 0 {
-		d.add("unindexed", Warning, "%s without cache scores: %s; %s", count(n, "engine"), firstOf(standIns, n), why)
+	if s != nil {
+		for _, e := range s.Unindexed {
+			unindexed.add(e.Instance, e.UnindexedReason)
+		}
+		unindexed.total += s.RanksUnindexed - len(s.Unindexed)
+	}
+	if unindexed.total > 0 {
+		d.add("unindexed", Warning, "%s without cache scores: %v", count(unindexed.total, "engine"), unindexed)
+	}
+	if refused.total > 0 {
+		d.add("pod_refused", Warning, "discovery cannot use %s: %v", count(refused.total, "pod"), refused)
 	}
 	if roles[RolePrefill] > 0 && !slices.ContainsFunc(*d, func(p Problem) bool { return p.Kind == "disaggregated" }) {
 		d.add("disaggregated", Warning, "%s and %s get whole requests, and transfer no KV: %s",
 			count(roles[RolePrefill], "prefill worker"), count(roles[RoleDecode], "decode worker"), DisaggregationAdvice)
 	}
+}
+
+// explained lists engines with one kind of problem, and the first known reason.
+type explained struct {
+	total  int
+	names  []string
+	reason string
+}
+
+func (e *explained) add(name, reason string) {
+	e.total++
+	e.names = append(e.names, name)
+	if e.reason == "" && reason != "" {
+		e.reason = fmt.Sprintf("%s: %s (see kvcluster workers)", name, reason)
+	}
+}
+
+func (e explained) String() string {
+	const beforeProtocol15 = "the log of kvcluster discover says why"
+	if e.total == 1 && e.reason != "" {
+		return e.reason
+	}
+	return firstOf(e.names, e.total) + "; " + cmp.Or(e.reason, beforeProtocol15)
 }

@@ -41,6 +41,9 @@ func Diagnose(s *Status, members []Member, workers []Worker) []Problem {
 	if p := s.Process; p != nil && p.PlacementFault != "" {
 		d.add("numa_unbound", Warning, "%s", p.PlacementFault)
 	}
+	if s.RefusedWorkers != "" {
+		d.add("worker_refused", Warning, "this node's --workers were not all registered: %s; correct that, and restart the node", s.RefusedWorkers)
+	}
 	if s.Cluster != nil {
 		d.cluster(s.Cluster, members)
 	}

@@ -10,6 +10,7 @@ const (
 	MaxReportBody    = 4 << 20
 	MaxReportEngines = 16384
 	MaxReportText    = 256  // a router's name, kind and version, and why a rank is out
+	MaxReportReason  = 1024 // why a rank is unindexed
 	MaxReportID      = 4096 // a worker ID or a routing group, as in a registration
 )
 
@@ -71,6 +72,8 @@ type EngineReport struct {
 	OutDetail string `json:"out_detail,omitempty"`
 	Unindexed bool   `json:"unindexed,omitempty"`
 	Doubt     string `json:"doubt,omitempty"`
+	// UnindexedReason is set for an engine that the router was given by URL. A stand-in has its own.
+	UnindexedReason string `json:"unindexed_reason,omitempty"`
 }
 
 // Counts is Traffic in a form that can be summed.

@@ -22,6 +22,9 @@ type RoutingSummary struct {
 	RanksOut      int      `json:"ranks_out"` // out of service at one router or more, not counting drained ranks
 	// Outages has an entry for each routing group that contributes to RanksOut.
 	Outages []Outage `json:"outages,omitempty"`
+	// RanksUnindexed counts the ranks that have an UnindexedReason, and Unindexed holds the first few.
+	RanksUnindexed int            `json:"ranks_unindexed,omitempty"`
+	Unindexed      []RoutedEngine `json:"unindexed,omitempty"`
 }
 
 // Outage describes the ranks of one routing group that are out of service and not drained.
@@ -96,6 +99,8 @@ type RoutedEngine struct {
 	OutAt     int    `json:"out_at_routers,omitempty"`
 	// Unindexed means that the routers serve the engine without cache scores, because the index cannot take it or read its events.
 	Unindexed bool `json:"unindexed,omitempty"`
+	// UnindexedReason says why, if a router was given the engine by URL and has it in service.
+	UnindexedReason string `json:"unindexed_reason,omitempty"`
 	// Doubt says how its responses contradict its scores: DoubtSilentTier or DoubtPoolUnused.
 	Doubt string `json:"doubt,omitempty"`
 }

@@ -58,6 +58,8 @@ type Status struct {
 
 	Matches *Matches        `json:"matches,omitempty"` // nil without recent queries
 	Routing *RoutingSummary `json:"routing,omitempty"` // nil without routers
+	// RefusedWorkers names the entries of this node's --workers that are not registered, and the cause.
+	RefusedWorkers string `json:"refused_workers,omitempty"`
 	// OpenAccess is nil once the cluster has closed, and with --insecure.
 	OpenAccess *OpenAccess `json:"open_access,omitempty"`
 	// Deployments has those of Dynamo, by name.

@@ -33,6 +33,8 @@ type backend struct {
 
 	meter  nodeload.Meter                // synchronizes itself
 	router atomic.Pointer[router.Router] // nil until the node serves
+
+	refusals atomic.Pointer[[]refusal] // of --workers; nil until those have been tried
 }
 
 func (b *backend) View() *catalog.View  { return b.node.View().Catalog }
@@ -239,7 +241,7 @@ func (b *backend) status(index indexer.Stats) router.NodeStatus {
 		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: index, Placement: b.cfg.placement(),
 		Events: router.EventCounts{Applied: map[router.EventResult]uint64{}}, Lag: b.node.Ingest().Lag().Histogram,
 		CannotLose: cannotLoseOnlyNode, Resident: resources.Resident(), MemoryLimit: resources.MemoryLimit(),
-		CPUs: threads.Configured(),
+		CPUs: threads.Configured(), RefusedWorkers: b.refusedWorkers(),
 	}
 	out.Translators, _ = b.node.Ingest().Memory()
 	kinds := map[engine.Kind]string{engine.Stored: "stored", engine.Removed: "removed", engine.Cleared: "cleared"}

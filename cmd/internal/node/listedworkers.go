@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"slices"
 
@@ -11,11 +12,17 @@ import (
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
+// refusal is an entry of --workers that could not be registered.
+type refusal struct {
+	entry catalog.Registration
+	cause error
+}
+
 // registerWorkers makes the cluster follow a member's --workers, and retries while it is unavailable. A
-// rejected registration is only logged: the node already owns partitions and must keep running.
-func registerWorkers(ctx context.Context, cluster router.CompleteCluster, cfg Config, logger *slog.Logger) error {
+// refusal is no error: the node already owns partitions and must keep running.
+func registerWorkers(ctx context.Context, cluster router.CompleteCluster, cfg Config, logger *slog.Logger) (refusals []refusal, err error) {
 	if len(cfg.Workers) == 0 {
-		return nil
+		return nil, nil
 	}
 	name := maintainers.Name("node", cfg.Name)
 	listed := map[catalog.Registration]bool{}
@@ -36,11 +43,16 @@ func registerWorkers(ctx context.Context, cluster router.CompleteCluster, cfg Co
 		}
 	}
 	for _, r := range cfg.Workers {
-		if err := registerListed(ctx, cluster, r, name, logger); err != nil {
-			return err
+		err := registerListed(ctx, cluster, r, name, logger)
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		if err != nil && !isRegistered(cluster.View(), r) {
+			logger.Error("a worker of --workers is not registered; the cluster refuses it", "worker", r.Instance, "rank", r.Rank, "endpoint", r.Endpoint, "error", err)
+			refusals = append(refusals, refusal{r, err})
 		}
 	}
-	return nil
+	return refusals, nil
 }
 
 // release leaves a rank to its other maintainers, or unregisters it if there are none.
@@ -52,7 +64,7 @@ func release(ctx context.Context, cluster router.CompleteCluster, r catalog.Regi
 	return cluster.Register(ctx, r)
 }
 
-// registerListed returns an error only if ctx has ended.
+// registerListed retries until the rank is registered or refused, or ctx has ended.
 func registerListed(ctx context.Context, cluster router.CompleteCluster, r catalog.Registration, name string, logger *slog.Logger) error {
 	for {
 		w, _ := cluster.View().Worker(r.Instance)
@@ -65,15 +77,38 @@ func registerListed(ctx context.Context, cluster router.CompleteCluster, r catal
 			return nil
 		}
 		err := cluster.Register(ctx, r)
-		switch {
-		case err == nil:
-			return nil
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case !errors.Is(err, router.ErrUnavailable):
-			logger.Error("a worker of --workers is not registered; the cluster refuses it", "worker", r.Instance, "rank", r.Rank, "endpoint", r.Endpoint, "error", err)
-			return nil
+		if ctx.Err() != nil || !errors.Is(err, router.ErrUnavailable) {
+			return err
 		}
 		logger.Warn("workers are not registered yet; trying again", "worker", r.Instance, "rank", r.Rank, "error", err)
 	}
+}
+
+// isRegistered reports whether a rank is registered with the settings that --workers can give it.
+func isRegistered(v *catalog.View, r catalog.Registration) bool {
+	w, _ := v.Worker(r.Instance)
+	return slices.ContainsFunc(w.Ranks, func(have catalog.Rank) bool {
+		sameIndex := have.Group == r.Group && have.BlockSize == r.BlockSize
+		sameStream := have.Endpoint == r.Endpoint && (r.ReplayEndpoint == "" || have.ReplayEndpoint == r.ReplayEndpoint)
+		return have.Rank == r.Rank && sameIndex && sameStream
+	})
+}
+
+// refusedWorkers implements router.NodeStatus.RefusedWorkers. It omits the entries that have been registered since.
+func (b *backend) refusedWorkers() string {
+	all := b.refusals.Load()
+	if all == nil {
+		return ""
+	}
+	v := b.View()
+	left := slices.DeleteFunc(slices.Clone(*all), func(r refusal) bool { return isRegistered(v, r.entry) })
+	if len(left) == 0 {
+		return ""
+	}
+	first := left[0].entry
+	text := fmt.Sprintf("worker %s rank %d at %s: %v", first.Instance, first.Rank, first.Endpoint, left[0].cause)
+	if len(left) > 1 {
+		text += fmt.Sprintf(" (and %d more)", len(left)-1)
+	}
+	return text
 }

@@ -208,9 +208,11 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		if isNew && !bootstrap {
 			defer background(ctx, func(ctx context.Context) { reportJoin(ctx, b.joinProgress, logger) })()
 		}
-		if err := registerWorkers(ctx, b, cfg, logger); err != nil {
+		refusals, err := registerWorkers(ctx, b, cfg, logger)
+		if err != nil {
 			return err
 		}
+		b.refusals.Store(&refusals)
 		cfg.Router.ClusterID = id
 		r := router.New(cfg.Router, b, logger)
 		b.router.Store(r)

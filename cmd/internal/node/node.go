@@ -72,10 +72,14 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
+	var refusals []refusal
 	for i, r := range cfg.Workers {
 		err := n.Register(ctx, r)
 		if errors.Is(err, catalog.ErrExhausted) { // the node must start, also with less memory than last time
 			logger.Error("the last workers of --workers are not registered", "ranks", len(cfg.Workers)-i, "first", r.Instance, "error", err)
+			for _, rest := range cfg.Workers[i:] {
+				refusals = append(refusals, refusal{rest, err})
+			}
 			break
 		}
 		if err != nil {
@@ -83,6 +87,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 		}
 	}
 	b := &backend{node: n, cfg: cfg}
+	b.refusals.Store(&refusals)
 	var prompts sampler
 	prompts.attach(&cfg.Router)
 	defer background(ctx,

@@ -158,7 +158,7 @@ func (c *Core) nextReport(report api.RouterReport) *api.RouterReport {
 			report.RanksOut++
 		}
 	}
-	c.reportLoading(&report)
+	c.reportStatic(&report)
 	report.Engines = fitReport(report.Engines)
 	return &report
 }
@@ -182,13 +182,13 @@ func rowsThatFit(rows []api.EngineReport) int {
 	// Upper bounds of the JSON.
 	const (
 		headBytes   = 64 << 10 // all but the rows
-		rowBytes    = 400      // a row without texts and buckets
+		rowBytes    = 430      // a row without texts and buckets
 		bucketBytes = 7
 	)
 	left := api.MaxReportBody - headBytes
 	for i := range rows {
 		e := &rows[i]
-		left -= rowBytes + bucketBytes*len(e.FirstTokens) + escapedSize(e.Instance) + escapedSize(e.OutDetail)
+		left -= rowBytes + bucketBytes*len(e.FirstTokens) + escapedSize(e.Instance) + escapedSize(e.OutDetail) + escapedSize(e.UnindexedReason)
 		if left < 0 || i == api.MaxReportEngines {
 			return i
 		}
@@ -216,4 +216,6 @@ func mayBeEscaped(c byte) bool {
 }
 
 // clip shortens a text to the limit of a report, as valid UTF-8.
-func clip(s string) string { return strings.ToValidUTF8(s[:min(len(s), api.MaxReportText)], "") }
+func clip(s string) string { return clipTo(s, api.MaxReportText) }
+
+func clipTo(s string, bytes int) string { return strings.ToValidUTF8(s[:min(len(s), bytes)], "") }

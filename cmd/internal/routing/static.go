@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"net/http"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/apierror"
@@ -15,6 +16,7 @@ type StaticEngine struct {
 	URL     string
 	Model   string // "" until the engine has loaded
 	Pending bool   // the first request for its settings has not ended
+	Fault   string // why it cannot be used, or once it has a Model, why it has no scores
 }
 
 // StaticEngines follows a fixed set of engines. It is safe for concurrent use.
@@ -32,20 +34,28 @@ type StaticEngines interface {
 var errEnginesDown = apierror.New(http.StatusServiceUnavailable, "no_workers",
 	"no engine is ready: they are still loading or unreachable; retry later, or see the router's log")
 
-// reportLoading adds the static engines that are not in the fleet yet, so that a wrong URL is visible.
-func (c *Core) reportLoading(report *api.RouterReport) {
+// reportStatic adds the static engines that are not in the fleet yet, so that a wrong URL is visible.
+// It also says why others have no scores.
+func (c *Core) reportStatic(report *api.RouterReport) {
 	if c.cfg.Static == nil {
 		return
 	}
+	faults := map[string]string{}
 	for _, s := range c.cfg.Static.Engines() {
+		faults[string(s.ID)] = s.Fault
 		if s.Model == "" {
 			report.Ranks++
 			report.RanksOut++
 			report.Engines = append(report.Engines, api.EngineReport{
 				Instance:  string(s.ID),
 				Out:       api.OutLoading,
-				OutDetail: "if it has loaded, check its URL and the router's log",
+				OutDetail: clip(cmp.Or(s.Fault, "if it has loaded, check its URL and the router's log")),
 			})
+		}
+	}
+	for i, row := range report.Engines {
+		if row.Unindexed {
+			report.Engines[i].UnindexedReason = clipTo(faults[row.Instance], api.MaxReportReason)
 		}
 	}
 }

@@ -145,6 +145,8 @@ func (p parser) engine(r *api.RouterReport) error {
 			e.OutDetail, err = p.text(api.MaxReportText)
 		case "doubt":
 			e.Doubt, err = p.text(api.MaxReportText)
+		case "unindexed_reason":
+			e.UnindexedReason, err = p.text(api.MaxReportReason)
 		case "unindexed":
 			e.Unindexed, err = p.Bool()
 		default:

@@ -72,18 +72,19 @@ type router struct {
 	// These are zero unless it is reporting.
 	ranks, ranksOut, ranksDrained int
 	inFlight                      uint64
-	rows                          []row // those that are out come first
-	outRows                       int
+	rows                          []row // those that are out come first, and then those that say why they are unindexed
+	outRows, unindexedRows        int
 	deployments                   []api.DeploymentReport
 	rowBytes                      int // of rows and deployments
 }
 
 // row is a rank that has load or a doubt, is out or is unindexed at one router.
 type row struct {
-	rank        *rank
-	inFlight    uint64
-	out, detail string
-	doubt       string // see knownDoubt
+	rank     *rank
+	inFlight uint64
+	out      string
+	detail   string // the error behind out, or else why the rank is unindexed
+	doubt    string // see knownDoubt
 }
 
 type rankKey struct {
@@ -215,7 +216,9 @@ func hasRow(e *api.EngineReport) bool {
 	return e.InFlight > 0 || e.Out != "" || e.Unindexed || knownDoubt(e.Doubt) != ""
 }
 
-func bytesOfRow(e *api.EngineReport) int { return rowBytes + len(e.Out) + len(e.OutDetail) }
+func bytesOfRow(e *api.EngineReport) int {
+	return rowBytes + len(e.Out) + len(e.OutDetail) + len(e.UnindexedReason)
+}
 
 // bytesFor returns an upper bound for the memory of a report's rows, deployments and new ranks.
 func (t *Table) bytesFor(report *api.RouterReport) int {
@@ -276,13 +279,14 @@ func (t *Table) become(r *router, s state) {
 	r.inFlight = 0
 	r.rows = nil
 	r.outRows = 0
+	r.unindexedRows = 0
 	r.rowBytes = 0
 	r.clients.last = api.Clients{}
 	r.deployments = nil
 }
 
 func (t *Table) addRows(r *router, engines []api.EngineReport) {
-	var out, others []row
+	var out, unindexed, others []row
 	for i := range engines {
 		e := &engines[i]
 		key := rankKey{r.group, e.Instance, e.Rank}
@@ -305,16 +309,21 @@ func (t *Table) addRows(r *router, engines []api.EngineReport) {
 		r.rowBytes += bytesOfRow(e)
 		w := row{rank: k, inFlight: e.InFlight, doubt: knownDoubt(e.Doubt)}
 		t.countDoubt(w, 1)
-		if e.Out != "" {
+		switch {
+		case e.Out != "":
 			w.out = e.Out
 			w.detail = e.OutDetail
 			out = append(out, w)
-		} else {
+		case e.Unindexed && e.UnindexedReason != "":
+			w.detail = e.UnindexedReason
+			unindexed = append(unindexed, w)
+		default:
 			others = append(others, w)
 		}
 	}
-	r.rows = slices.Concat(out, others)
+	r.rows = slices.Concat(out, unindexed, others)
 	r.outRows = len(out)
+	r.unindexedRows = len(unindexed)
 	t.bytes += r.rowBytes
 }
 

@@ -9,10 +9,10 @@ import (
 	"github.com/kvcluster/kvcluster/router/api"
 )
 
-// maxOutageEngines bounds api.Outage.Engines.
+// maxOutageEngines bounds api.Outage.Engines and api.RoutingSummary.Unindexed.
 const maxOutageEngines = 8
 
-// Summary describes the routers. Its cost follows the ranks that are out, not the size of the fleet.
+// Summary describes the routers. Its cost follows the ranks that are out or unindexed, not the size of the fleet.
 func (t *Table) Summary() api.RoutingSummary {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -47,9 +47,12 @@ func (t *Table) unsorted(onlyOut bool) api.Routing {
 		return out
 	}
 	out.Engines = slices.Grow(out.Engines, len(t.ranks))
+	reasons := unindexedReasons(t.sortedRouters())
 	for _, k := range t.ranks {
 		if k.listed(t.step) {
-			out.Engines = append(out.Engines, t.describe(k, verdicts[k]))
+			e := t.describe(k, verdicts[k])
+			e.UnindexedReason = reasons[k]
+			out.Engines = append(out.Engines, e)
 		}
 	}
 	for _, s := range t.history {
@@ -104,7 +107,32 @@ func (t *Table) summary() api.RoutingSummary {
 			s.Outages = append(s.Outages, o)
 		}
 	}
+	s.RanksUnindexed, s.Unindexed = t.unindexed()
 	return s
+}
+
+// unindexed counts the ranks for which a router says why they have no scores, and describes the first few.
+func (t *Table) unindexed() (total int, first []api.RoutedEngine) {
+	reasons := unindexedReasons(t.sortedRouters())
+	ranks := slices.SortedFunc(maps.Keys(reasons), func(a, b *rank) int {
+		return cmp.Or(cmp.Compare(a.group, b.group), cmp.Compare(a.instance, b.instance), cmp.Compare(a.rank, b.rank))
+	})
+	for _, k := range ranks[:min(len(ranks), maxOutageEngines)] {
+		e := t.describe(k, verdict{})
+		e.UnindexedReason = reasons[k]
+		first = append(first, e)
+	}
+	return len(ranks), first
+}
+
+func unindexedReasons(routers []*router) map[*rank]string {
+	reasons := map[*rank]string{}
+	for _, r := range routers {
+		for _, w := range r.rows[r.outRows:][:r.unindexedRows] {
+			reasons[w.rank] = cmp.Or(reasons[w.rank], w.detail)
+		}
+	}
+	return reasons
 }
 
 // outage combines the routers of one routing group.

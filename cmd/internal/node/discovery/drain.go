@@ -27,7 +27,7 @@ func (d *Discoverer) updateDrains(ctx context.Context, workers []api.Worker) err
 // updateDrain makes discovery's drain of a worker follow its pod. It never undoes an operator's drain.
 func (d *Discoverer) updateDrain(ctx context.Context, w api.Worker) error {
 	reason, known := d.unroutable(w.Instance)
-	if !known {
+	if !known || w.Group == api.RefusedGroup {
 		return nil
 	}
 	if d.carried[serverOf(w.Instance)] {

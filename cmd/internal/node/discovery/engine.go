@@ -22,6 +22,7 @@ type engine struct {
 	pod                        // unroutable is guarded by Discoverer.mu
 	servers []server           // nil until they are known; guarded by Discoverer.mu
 	cancel  context.CancelFunc // stops resolve
+	fault   string             // why the servers cannot be known; guarded by Discoverer.mu
 }
 
 // server is one HTTP server of a pod. Each is a worker, because requests address it by its own port.
@@ -57,6 +58,7 @@ func (d *Discoverer) updateLocked(ctx context.Context, p pod) {
 	d.notify() // its worker may be registered already, and need a drain
 	switch {
 	case p.invalid != "":
+		e.fault = p.invalid + "; correct its " + annotationPrefix + " annotations or --default"
 		d.log.Warn("cannot register a pod; correct its "+annotationPrefix+" annotations or --default", "worker", p.id, "error", p.invalid)
 	case p.ip != "":
 		d.tasks.Go(func() { d.resolve(ctx, e) })
@@ -85,6 +87,7 @@ func (d *Discoverer) resolve(ctx context.Context, e *engine) {
 		default:
 			logged = err.Error()
 			d.log.Warn("cannot register a pod", "worker", e.id, "error", err)
+			d.setFault(e, err)
 		}
 		delay := retry.next()
 		if known {
@@ -101,6 +104,17 @@ func (d *Discoverer) setServers(e *engine, servers []server) {
 	defer d.mu.Unlock()
 	if !reflect.DeepEqual(e.servers, servers) {
 		e.servers = servers
+		e.fault = ""
+		d.notify()
+	}
+}
+
+// setFault ignores the error of an engine whose servers are known, because those stay registered.
+func (d *Discoverer) setFault(e *engine, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if e.servers == nil {
+		e.fault = err.Error()
 		d.notify()
 	}
 }

@@ -58,7 +58,11 @@ func (d *Discoverer) updateRegistrations(ctx context.Context, workers []api.Work
 		lacking = append(lacking, api.FeatureModelPath)
 	}
 	removals, additions := d.plan(workers, lacking)
-	return errors.Join(unsupported, d.applyPlan(ctx, removals, additions))
+	err := errors.Join(unsupported, d.applyPlan(ctx, removals, additions))
+	if slices.Contains(lacking, api.FeatureModelPath) { // the cluster would drop a notice's reason
+		return err
+	}
+	return errors.Join(err, d.addNotices(ctx, workers))
 }
 
 // wantedFeatures returns the features of the cluster that the pods' settings need.
@@ -225,6 +229,10 @@ func (d *Discoverer) obsoleteLocked(w api.Worker, kept map[api.ID]api.Worker, la
 		return ""
 	case e == nil:
 		return "its pod was deleted, has ended, is an encoder or no longer matches the selector"
+	case w.Group == api.RefusedGroup && e.fault == "":
+		return "its pod no longer has that fault"
+	case w.Group == api.RefusedGroup:
+		return ""
 	case e.ip != "" && !registeredAt(w, e.ip):
 		return "its pod has a new IP"
 	case w.IsStandIn():

@@ -45,7 +45,7 @@ func (e *engine) obsoleteStandIn(w api.Worker, kept map[api.ID]api.Worker) strin
 func (d *Discoverer) addStandIn(ctx context.Context, a addition, why string) error {
 	standIn := standInFor(a.base)
 	if a.storesReason {
-		standIn.UnindexedReason = strings.ToValidUTF8(fmt.Sprintf("%.1000s", why), "?") // fits a registration, and survives JSON
+		standIn.UnindexedReason = storedReason(why)
 	}
 	upToDate := a.hasStandIn && (!a.storesReason || standIn.UnindexedReason == a.storedReason)
 	if upToDate || a.base.ServingURL == "" {
@@ -55,6 +55,44 @@ func (d *Discoverer) addStandIn(ctx context.Context, a addition, why string) err
 		return err
 	}
 	d.log.Warn("engine is served without cache scores, by conversation and load", "worker", a.base.Instance, "model", a.base.Model, "reason", why)
+	return nil
+}
+
+// storedReason returns a text that fits a registration, and survives JSON.
+func storedReason(why string) string { return strings.ToValidUTF8(fmt.Sprintf("%.1000s", why), "?") }
+
+// missingNotices returns the stand-ins in api.RefusedGroup that the index lacks, or has with another reason.
+func (d *Discoverer) missingNotices(workers []api.Worker) (notices []client.Registration) {
+	stored := map[api.ID]string{}
+	for _, w := range workers {
+		if w.Group == api.RefusedGroup {
+			stored[w.Instance] = w.Listeners["0"].UnindexedReason
+		}
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for pod, e := range d.engines {
+		id := pod + ":refused"
+		if reason := storedReason(e.fault); reason != "" && reason != stored[id] {
+			notices = append(notices, client.Registration{
+				Instance:     id,
+				Model:        "unknown",
+				Group:        api.RefusedGroup,
+				BlockSize:    1,
+				Registration: api.Registration{Endpoint: api.UnindexedEndpoint + string(id), UnindexedReason: reason},
+			})
+		}
+	}
+	return notices
+}
+
+// addNotices makes the faults of pods visible in the worker list. It stops at the first error, whose cause is the index.
+func (d *Discoverer) addNotices(ctx context.Context, workers []api.Worker) error {
+	for _, notice := range d.missingNotices(workers) {
+		if _, err := d.index.Register(ctx, notice); err != nil {
+			return fmt.Errorf("register %s: %w", notice.Instance, err)
+		}
+	}
 	return nil
 }
 

@@ -61,11 +61,12 @@ type Static struct {
 }
 
 type staticEngine struct {
-	id     api.ID
-	url    *url.URL
-	wake   chan struct{}
-	report atomic.Pointer[report] // nil until it has loaded
-	failed atomic.Bool            // a request for its settings has failed
+	id       api.ID
+	url      *url.URL
+	wake     chan struct{}
+	report   atomic.Pointer[report] // nil until it has loaded
+	failed   atomic.Bool            // a request for its settings has failed
+	unusable atomic.Value           // a string: why it has no report although it responds
 
 	registration // only Run uses it
 }
@@ -116,14 +117,16 @@ func (s *Static) dropped(w api.Worker) (others string, dropped bool) {
 	return maintainers.Without(firstRank(w).Maintainers, s.cfg.Maintainer)
 }
 
-// publish gives the router the model of each report.
+// publish gives the router the model of each report, and what is wrong with the engine.
 func (s *Static) publish(reports []*report) {
 	list := make([]routing.StaticEngine, len(s.engines))
 	for i, e := range s.engines {
 		list[i] = routing.StaticEngine{ID: e.id, URL: e.url.String()}
 		if reports[i] != nil {
 			list[i].Model = reports[i].Model
+			list[i].Fault = e.noScores
 		} else {
+			list[i].Fault, _ = e.unusable.Load().(string)
 			list[i].Pending = !e.failed.Load()
 		}
 	}
@@ -153,8 +156,14 @@ func (s *Static) watch(ctx context.Context, e *staticEngine) {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
+			level, message := explain(err)
+			if unavailable(err) {
+				e.unusable.Store("")
+			} else {
+				e.unusable.Store(fmt.Sprintf("%s: %v", message, err))
+			}
 			// The router reports an engine that it has used and that stops responding.
-			if level, message := explain(err); level > logged && (last == nil || level > slog.LevelInfo) {
+			if level > logged && (last == nil || level > slog.LevelInfo) {
 				logged = level
 				s.log.Log(ctx, level, message, "engine", e.url.String(), "error", err)
 			}

@@ -31,6 +31,7 @@ type registration struct {
 	suspect    *report   // the report at faultSince
 	drained    bool      // an operator's drain must outlast a new registration
 	logged     string    // the last state in the log
+	noScores   string    // the reason in that state
 }
 
 // keepRegistered compares the reports with the worker list until ctx ends.
@@ -272,6 +273,7 @@ func (s *Static) logState(e *staticEngine, r *report, noEvents string) {
 		return
 	}
 	e.logged = state
+	e.noScores = noEvents
 	if noEvents != "" {
 		s.log.Warn("engine is served without cache scores, by conversation and load", "engine", e.url.String(), "model", r.Model, "reason", noEvents)
 	} else {

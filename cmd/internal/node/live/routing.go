@@ -158,6 +158,8 @@ func engineTable(w io.Writer, indent string, engines []api.RoutedEngine, limit i
 			state = e.Out + ": " + e.OutDetail
 		case e.Out != "":
 			state = e.Out
+		case details && e.UnindexedReason != "":
+			state = "no scores: " + e.UnindexedReason
 		case e.Unindexed:
 			state = "no scores"
 		}

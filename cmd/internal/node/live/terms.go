@@ -33,6 +33,8 @@ func streamRemarks(l api.Listener) []string {
 	switch state := StreamState(l); {
 	case state == unknown:
 		return []string{"no ingest node reports this stream"}
+	case strings.HasPrefix(l.Endpoint, api.UnindexedEndpoint) && l.ServingURL == "":
+		return []string{"discovery cannot use this pod: " + l.UnindexedReason}
 	case strings.HasPrefix(l.Endpoint, api.UnindexedEndpoint):
 		return []string{"stands in for an engine without cache scores: " + cmp.Or(l.UnindexedReason, "see the log of kvcluster discover")}
 	case l.LastError != "":

@@ -80,7 +80,7 @@ function condition(r, typicalMs, routers) {
   if (firstToken(r) > 3 * typicalMs + 250) {
     return { state: "slow", tone: "warning", severity: 1, why: `first token after ${milliseconds(firstToken(r))}; ${milliseconds(typicalMs)} is typical` };
   }
-  const well = { severity: 0, why: r.unindexed ? "no cache scores; routed by conversation and load" : "" };
+  const well = { severity: 0, why: r.unindexed ? ["no cache scores; routed by conversation and load", r.unindexed_reason].filter(Boolean).join(": ") : "" };
   return r.requests || r.in_flight ? { state: "serving", tone: "good", ...well } : { state: "idle", tone: "absent", ...well };
 }
 
