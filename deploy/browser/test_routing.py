@@ -238,5 +238,6 @@ if options.screenshots:
             wait_for("90 s of history", has_history, 150)
             page = self.open(url, "#routing")
             expect(page.locator("#answer-cache")).to_contain_text("Yes")
-            expect(page.locator("#problems")).to_have_text("Healthyno problems")
+            one_machine = "Notethe cluster cannot tolerate losing this machine: all nodes run on it"
+            expect(page.locator("#problems li")).to_have_text(["Healthyno problems", one_machine])
             self.screenshot(page, "routing", full_page=True)
