@@ -22,6 +22,9 @@ func StreamState(l api.Listener) string {
 
 // Remarks returns what is known about a rank's stream, most urgent first, and then its doubts.
 func Remarks(l api.Listener) []string {
+	if strings.HasPrefix(l.Endpoint, api.UnindexedEndpoint) { // it has no stream, and no score to doubt
+		return []string{standInRemark(l)}
+	}
 	remarks := streamRemarks(l)
 	for _, d := range l.Doubts {
 		remarks = append(remarks, fmt.Sprintf("score may be %s (%s): %s", d.Direction(), d.Reason, d.Text))
@@ -29,14 +32,17 @@ func Remarks(l api.Listener) []string {
 	return remarks
 }
 
+func standInRemark(l api.Listener) string {
+	if l.ServingURL == "" {
+		return "discovery cannot use this pod: " + l.UnindexedReason
+	}
+	return "stands in for an engine without cache scores: " + cmp.Or(l.UnindexedReason, "see the log of kvcluster discover")
+}
+
 func streamRemarks(l api.Listener) []string {
 	switch state := StreamState(l); {
 	case state == unknown:
 		return []string{"no ingest node reports this stream"}
-	case strings.HasPrefix(l.Endpoint, api.UnindexedEndpoint) && l.ServingURL == "":
-		return []string{"discovery cannot use this pod: " + l.UnindexedReason}
-	case strings.HasPrefix(l.Endpoint, api.UnindexedEndpoint):
-		return []string{"stands in for an engine without cache scores: " + cmp.Or(l.UnindexedReason, "see the log of kvcluster discover")}
 	case l.LastError != "":
 		return slices.Concat([]string{l.LastError}, l.Warnings, l.Notes)
 	case state == "pending" && len(l.Warnings) == 0:
