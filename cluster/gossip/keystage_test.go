@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -106,6 +107,7 @@ func TestPlaintextIsRefusedUnlessTheKeyIsOptional(t *testing.T) {
 			if (pingErr == nil) != admits || (streamErr == nil) != admits || errors.Is(greetErr, ErrWrongKey) == admits {
 				t.Errorf("stages %v: packet: %v; stream: %v; greeting: %v", stages, pingErr, streamErr, greetErr)
 			}
+			synctest.Wait() // the keyed node merges the state after it has responded
 			if (at.NumMembers() == 2) != admits {
 				t.Errorf("stages %v: %d members", stages, at.NumMembers())
 			}

@@ -88,8 +88,15 @@ func (n *rigNode) readIndex(ctx context.Context) (uint64, error) {
 	return index, nil
 }
 
+// applied waits for a view's subscribers, as the Raft log does.
+func (n *rigNode) applied() uint64 {
+	n.r.mu.Lock()
+	defer n.r.mu.Unlock()
+	return n.view.Load().Index
+}
+
 func (n *rigNode) waitApplied(ctx context.Context, index uint64) error {
-	for n.view.Load().Index < index {
+	for n.applied() < index {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
