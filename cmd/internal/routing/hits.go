@@ -65,6 +65,7 @@ func (a *Attempt) compareUsage() {
 	a.scored.Check(a.predicted, a.scanner.Cached)
 	// A pool scores too low until its hashes are resolved, so it may explain any hit.
 	if a.target.Pool != scheduler.NoPool && a.booking.PoolTrusted {
+		a.outcome.Compared = true
 		return
 	}
 	// The events of a recent request may still have been under way. Its credit is rounded down to a stride.

@@ -3,9 +3,11 @@ package routing_test
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/cmd/internal/routing/request"
@@ -164,11 +166,65 @@ func TestPresumptionEndsIfResponsesCannotBeComparedWithScores(t *testing.T) {
 func TestLostCreditIsReported(t *testing.T) {
 	t.Parallel()
 	runScenario(t, func(s *scenario) {
-		const path = "/routing/report"
-		s.index.Reply(path, "{}")
+		s.index.Reply(reportPath, "{}")
 		s.engines = s.engines[:1]
 		s.startWithPool("p")
 		(&poolScenario{scenario: s}).wantPrediction(2048, 0, 2048)
-		routingtest.Await(s.T, `"doubt":"pool_unused"`, func() string { report, _ := s.index.Last(path); return report })
+		routingtest.Await(s.T, `"doubt":"pool_unused"`, func() string { report, _ := s.index.Last(reportPath); return report })
+	})
+}
+
+const reportPath = "/routing/report"
+
+// awaitSilentTier waits for a report with or without that doubt.
+func (s *poolScenario) awaitSilentTier(want bool) {
+	s.Helper()
+	routingtest.Await(s.T, fmt.Sprint(want), func() string {
+		report, _ := s.index.Last(reportPath)
+		return fmt.Sprint(strings.Contains(report, api.DoubtSilentTier))
+	})
+}
+
+func (s *poolScenario) showSilentTier() {
+	s.Helper()
+	s.index.Reply(reportPath, "{}")
+	for range 3 {
+		s.wantPrediction(0, 2048, 0)
+	}
+	s.awaitSilentTier(true)
+}
+
+func TestSilentTierEndsOnceAPoolExplainsIt(t *testing.T) {
+	t.Parallel()
+	for name, explain := range map[string]func(*poolScenario){
+		"the engine names the pool": func(s *poolScenario) { s.relist("p", poolWorker("p", "m")) },
+		"it is seen to load from it": func(s *poolScenario) {
+			for range 30 {
+				s.wantPrediction(2048, 2048, 2048)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			runPoolScenario(t, "", func(s *poolScenario) {
+				s.showSilentTier()
+				explain(s)
+				s.awaitSilentTier(false)
+			})
+		})
+	}
+}
+
+func TestSilentTierEndsWithTheEngine(t *testing.T) {
+	t.Parallel()
+	runScenario(t, func(base *scenario) {
+		s := &poolScenario{scenario: base}
+		s.engines = s.engines[:1]
+		s.start(1, func(cfg *routing.Config) { cfg.ProbeInterval = 20 * time.Millisecond })
+		s.showSilentTier()
+		s.engines[0].Fail("/health", http.StatusServiceUnavailable)
+		routingtest.Await(s.T, `"out":`, func() string { report, _ := s.index.Last(reportPath); return report })
+		s.engines[0].Reply("/health", "")
+		s.awaitSilentTier(false)
 	})
 }

@@ -46,7 +46,8 @@ type Outcome struct {
 	Computed     bool   // the engine may have computed the prompt
 	OutputTokens int    // of a whole response; 0 = unknown
 	Counts       api.Counts
-	// Compared is true if the engine's hit was compared with a complete score. Unannounced is its excess, in tokens.
+	// Compared is true if the engine's hit was compared with a complete score, or a pool explains it.
+	// Unannounced is its excess, in tokens.
 	Compared    bool
 	Unannounced int
 }

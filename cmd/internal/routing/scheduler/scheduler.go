@@ -191,9 +191,11 @@ func (s *Scheduler) attach(t *Target, now time.Duration) {
 		k.generationFailed = false
 		k.load.Forget()
 		k.adapters.Forget()
+		k.hidden = hiddenHits{}
 	}
 	if was.Pool != t.Pool || was.PoolID != t.PoolID {
 		k.load.SetPool(t.Pool == PoolPresumed)
+		k.hidden = hiddenHits{} // the pool may explain them
 	}
 	s.logListing(was, t)
 }
@@ -231,7 +233,7 @@ func (t *Target) listedReason() (reason, detail string) {
 const hiddenMemory = 64
 
 // hiddenHits follows the hits that a rank reports beyond its scores. Every compared response counts, so the doubt ends
-// once the engine announces its tier.
+// once the engine announces its tier, or a pool explains its hits.
 type hiddenHits struct {
 	hits           uint64  // since tokens last fell below one
 	tokens, prompt float64 // fading sums

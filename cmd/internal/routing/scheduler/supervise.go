@@ -149,6 +149,9 @@ func (s *Scheduler) probe(e *server, thenList bool) {
 		returned := s.applyToEngine(e, health.ProbePassed, nil)
 		if returned {
 			s.cfg.Returned(e.Engine)
+			for _, t := range e.targets {
+				t.state.hidden = hiddenHits{} // it may have restarted with other tiers
+			}
 		}
 		if thenList || returned || len(e.Models()) == 0 { // it may have restarted with other adapters
 			e.listed = s.now()
