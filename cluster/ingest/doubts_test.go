@@ -262,6 +262,11 @@ func TestSuccessorFindsAnUncommittedDoubt(t *testing.T) {
 		"dropped blocks":       {func(w *world, _ *mockEngine) { w.m.Shed(0.5, nil) }, catalog.DoubtMissedStores},
 		"clear without a tier": {func(_ *world, e *mockEngine) { e.publish(batch(cleared())) }, catalog.DoubtMissedStores},
 		"unknown event":        {func(_ *world, e *mockEngine) { e.publish(batch(store("", "x"), unknown)) }, catalog.DoubtUnknownEvents},
+		"reloaded adapter": {func(w *world, e *mockEngine) {
+			e.publish(batch(weights{"sql", "/v1", 1}.store("", "ab")))
+			w.wait(3 * time.Second)
+			e.publish(batch(weights{"sql", "/v2", 2}.store("", "mn")))
+		}, catalog.DoubtAdapterUnproved},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {

@@ -101,6 +101,7 @@ func (sl *slot) adopt(h *heir) {
 	if err == nil && handover && empty { // the engine has not published yet
 		sl.openTranslator()
 		sl.become(transfer.AdoptedEmpty)
+		sl.inheritUnused()
 	} else if err == nil {
 		err = sl.rebuild(h)
 	}
@@ -186,9 +187,11 @@ func (sl *slot) rebuild(h *heir) error {
 	}
 	sl.report.Failover.Kept = &kept
 	sl.events.Restart(write.Cursor(low).CacheGroup())
-	missed := slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Missed() })
-	sl.Exact = sl.Reg.Standing != catalog.Untracked && !missed
-	sl.Disordered = slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Disordered() })
+	anyCursor := func(has func(write.Cursor) bool) bool {
+		return slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return has(write.Cursor(c)) })
+	}
+	sl.Exact = sl.Reg.Standing != catalog.Untracked && !anyCursor(write.Cursor.Missed)
+	sl.Disordered = anyCursor(write.Cursor.Disordered)
 	for _, c := range in.Cursors {
 		if c := write.Cursor(c); sl.Dumps && sl.stream != nil {
 			sl.Lacks = sl.Lacks || c.Missed() || loose > 0 // a dump stores loose blocks again
@@ -196,14 +199,17 @@ func (sl *slot) rebuild(h *heir) error {
 		}
 	}
 	// The predecessor may have ended before the protocol rose, or before its report was committed.
-	unreported := slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).MissedUnreported() })
+	unreported := anyCursor(write.Cursor.MissedUnreported)
 	sl.DoubtsCommitted = l.m.deps.commitsDoubts() && !unreported
 	sl.report.InheritDoubts(sl.DoubtsCommitted)
-	if slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Repeats() }) {
+	if anyCursor(write.Cursor.Repeats) {
 		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
 	}
-	if slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return write.Cursor(c).Doubted() }) {
+	if anyCursor(write.Cursor.Doubted) {
 		sl.report.InheritLoss()
+	}
+	if anyCursor(write.Cursor.AdapterUnproved) {
+		sl.Doubts.Raise(catalog.DoubtAdapterUnproved, indexer.AllTiers.Mask())
 	}
 	sl.N.Inherited += uint64(kept)
 	sl.N.InheritedLoose += uint64(loose)

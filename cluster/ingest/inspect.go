@@ -5,11 +5,12 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/internal/write"
+	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
 // EngineFacts is what an engine's HTTP server says, and its events do not. The zero value says nothing.
 type EngineFacts struct {
-	Unused bool // it has served no prompt, so its cache is empty
+	Unused bool // the rank has served no prompt, so its cache is empty
 	// UntrackedGroups and Capacity are as in catalog.Registration.
 	UntrackedGroups bool
 	Capacity        uint32
@@ -17,7 +18,7 @@ type EngineFacts struct {
 
 // Inspector asks engines for their facts, within a bounded time. An error means that a later attempt may succeed.
 type Inspector interface {
-	Inspect(server *url.URL) (EngineFacts, error)
+	Inspect(server *url.URL, rank uint32) (EngineFacts, error)
 }
 
 // inspection is the state of a slot's requests for EngineFacts. It belongs to one connection, because the next may
@@ -37,11 +38,7 @@ func (sl *slot) tickInspection(now time.Time) {
 	s := sl.src
 	l := s.loop
 	in := &sl.inspection
-	if in.connection != s.n.Connects {
-		// The subscription must be in effect first, or a prompt could fall between the response and the first batch.
-		*in = inspection{connection: s.n.Connects, server: sl.ownServer(), retryAt: s.lastConn.Add(l.cfg.Tick)}
-		sl.Facts = write.Facts{}
-	}
+	sl.followConnection()
 	wanted := in.server != nil && s.connected && (sl.Reg.ModelPath == "" || sl.report.Unheard(sl.hasReplayEndpoint()))
 	early := now.Before(in.retryAt)
 	in.imminent = wanted && early && in.delay == 0
@@ -50,14 +47,37 @@ func (sl *slot) tickInspection(now time.Time) {
 	}
 	in.busy = true
 	asked := *in
+	rank := sl.rank
 	go func() {
-		facts, err := l.cfg.Inspector.Inspect(asked.server)
+		facts, err := l.cfg.Inspector.Inspect(asked.server, rank)
 		l.tl.Post(func() {
 			if in.connection == asked.connection {
 				sl.onInspection(facts, err)
 			}
 		})
 	}()
+}
+
+// followConnection forgets the facts of an earlier connection.
+func (sl *slot) followConnection() {
+	s := sl.src
+	if sl.inspection.connection == s.n.Connects {
+		return
+	}
+	// The subscription must be in effect first, or a prompt could fall between the response and the first batch.
+	sl.inspection = inspection{connection: s.n.Connects, server: sl.ownServer(), retryAt: s.lastConn.Add(s.loop.cfg.Tick)}
+	sl.Facts = write.Facts{}
+}
+
+// inheritUnused follows the handover of a stream without batches. Only the engine's response can have ended the
+// predecessor's doubt, and it still holds because the two subscriptions have overlapped.
+func (sl *slot) inheritUnused() {
+	s := sl.src
+	proved := s.loop.m.deps.commitsDoubts() && sl.Reg.Reported&(catalog.DoubtJoining|catalog.DoubtEventsLost) == 0
+	if proved && !sl.hasReplayEndpoint() && s.n.Disconnects == 0 {
+		sl.followConnection()
+		sl.Facts.Unused = true
+	}
 }
 
 func (sl *slot) onInspection(facts EngineFacts, err error) {

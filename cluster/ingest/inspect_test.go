@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 
@@ -18,7 +19,7 @@ type fakeServer struct {
 	requests int
 }
 
-func (s *fakeServer) Inspect(*url.URL) (EngineFacts, error) {
+func (s *fakeServer) Inspect(*url.URL, uint32) (EngineFacts, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.requests++
@@ -87,4 +88,23 @@ func TestEngineCompletesARegistrationByEndpoint(t *testing.T) {
 		e.publish(batch(remove("ab", "a"), store("", "x")))
 		w.wantDoubts("announced twice and removed once", catalog.DoubtUntrackedGroup|catalog.DoubtOverCapacity)
 	})
+}
+
+func TestHandoverOfASilentEngineKeepsItsDoubts(t *testing.T) {
+	for want, facts := range map[catalog.Doubts]EngineFacts{0: {Unused: true}, catalog.DoubtJoining: {}} {
+		s := &fakeServer{facts: facts}
+		runHandovers(t, func(w *world, h *handoverLog) {
+			r := described
+			r.Instance = "w1"
+			r.Endpoint = w.engine("e1", false).endpoint
+			w.registerAs(r)
+			w.wantDoubts("before the handover", want)
+			s.set(EngineFacts{}, errors.New("timeout"))
+			at := h.commit(false, state.HandoverSubscribed, state.Position{}).Position
+			h.commit(false, state.HandoverRelease, at)
+			h.commit(true, state.HandoverOffer, state.Position{})
+			equal(t, "last step", h.commit(true, state.HandoverRelease, at).Step, state.HandoverFinish)
+			w.wantDoubts("after the handover", want)
+		}, reportsDoubts, func(c *Config, _ *Deps) { c.Inspector = s })
+	}
 }

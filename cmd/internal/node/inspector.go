@@ -25,7 +25,7 @@ func newInspector() *inspector {
 	return &inspector{ctx: ctx, stop: stop, turns: make(chan struct{}, maxInspections), transport: &http.Transport{DisableKeepAlives: true}}
 }
 
-func (in *inspector) Inspect(server *url.URL) (ingest.EngineFacts, error) {
+func (in *inspector) Inspect(server *url.URL, rank uint32) (ingest.EngineFacts, error) {
 	ctx, cancel := context.WithTimeout(in.ctx, engineapi.DescribeTimeout)
 	defer cancel()
 	select {
@@ -34,6 +34,6 @@ func (in *inspector) Inspect(server *url.URL) (ingest.EngineFacts, error) {
 	case <-ctx.Done():
 		return ingest.EngineFacts{}, ctx.Err()
 	}
-	facts, err := engineapi.Engine{URL: server, Transport: in.transport}.Inspect(ctx)
+	facts, err := engineapi.Engine{URL: server, Transport: in.transport}.Inspect(ctx, rank)
 	return ingest.EngineFacts(facts), err
 }

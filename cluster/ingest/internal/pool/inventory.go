@@ -8,7 +8,8 @@ import (
 	"github.com/kvcluster/kvcluster/indexer"
 )
 
-// decideEvery is the interval at which the choice follows the objects of the engines' blocks.
+// decideEvery is the interval at which the choice follows the objects of the engines' blocks. A decision looks up every
+// sampled block in every layout, which is too much for each batch. A part's first object does not wait for it.
 const decideEvery = time.Second
 
 // Inventory has the objects of a pool that may be one model's.

@@ -12,7 +12,7 @@ import (
 
 // Cursor is ingest.Cursor. The upper 48 bits of Digest come from the digest of the batch. The low 16 bits are the
 // note: slot state as of that batch that a dump does not contain. The note is unsound, gapped, or the indexed
-// cache group's number plus 1, with the flags missed, disordered, repeats, doubted and reported.
+// cache group's number plus 1, with the flags missed, disordered, repeats, doubted, reported and unproved.
 type Cursor struct {
 	Group                          indexer.GroupID
 	Slot                           indexer.Slot
@@ -29,6 +29,7 @@ const (
 	repeats    = 0x2000 // Incarnation.Repeats
 	doubted    = 0x1000 // see flagDoubts
 	reported   = 0x0800 // Incarnation.DoubtsCommitted; only with missed
+	unproved   = 0x0400 // see flagDoubts
 )
 
 // Unsound reports whether no other ingest node may continue the incarnation.
@@ -52,12 +53,15 @@ func (c Cursor) Repeats() bool { return !c.Gapped() && c.Digest&repeats != 0 }
 // Doubted reports whether the frames after the cursor may lack blocks for a reason that the catalog did not have yet.
 func (c Cursor) Doubted() bool { return !c.Gapped() && c.Digest&doubted != 0 }
 
+// AdapterUnproved reports whether a batch after the cursor has reloaded an adapter, and the catalog did not have that doubt yet.
+func (c Cursor) AdapterUnproved() bool { return !c.Gapped() && c.Digest&unproved != 0 }
+
 // CacheGroup returns the indexed cache group, or -1 if none was chosen.
 func (c Cursor) CacheGroup() int64 {
 	if c.Gapped() {
 		return -1
 	}
-	return int64(uint16(c.Digest)&^(missed|disordered|repeats|doubted|reported)) - 1
+	return int64(uint16(c.Digest)&^(missed|disordered|repeats|doubted|reported|unproved)) - 1
 }
 
 // note returns the note for the slot's current state. Here and below, group is as in Cursor.CacheGroup.
@@ -65,7 +69,7 @@ func (s *Slot) note(group int64, sound bool) uint16 {
 	switch {
 	case !sound || s.sent.voided || s.Degraded != "":
 		return unsound
-	case group >= reported-3: // it does not fit into the note
+	case group >= unproved-3: // it does not fit into the note
 		return unsound
 	case s.loaded != nil, s.gapped() && !s.Out.NotesGaps():
 		return unsound
@@ -143,16 +147,25 @@ func (s *Slot) uncommitted(d catalog.Doubts) catalog.Doubts {
 	return d
 }
 
-// flagDoubts repeats the latest cursor with the flag doubted, if blocks were dropped under a doubt that the catalog
-// lacks. It must precede the frames that drop them, because a replay does not show what the replicas no longer have.
+// flagDoubts repeats the latest cursor with flags for the doubts that the catalog lacks, and that a replay would not
+// show. A successor sees neither the blocks that were dropped nor an adapter's earlier lora_id. The flags must precede
+// the batch's frames.
 func (s *Slot) flagDoubts() {
+	var flags uint16
+	if s.uncommitted(s.Doubts.Losses()) != 0 {
+		flags |= doubted
+	}
+	if s.uncommitted(s.Doubts.All()&catalog.DoubtAdapterUnproved) != 0 {
+		flags |= unproved
+	}
 	last := s.sent.last
-	if s.uncommitted(s.Doubts.Losses()) == 0 || last.Life == 0 || last.Digest&doubted != 0 || !s.active() {
+	note := uint16(last.Digest)
+	if note&flags == flags || last.Life == 0 || !s.active() {
 		return
 	}
-	s.sent.note |= doubted
+	s.sent.note |= flags
 	s.sent.due = time.Time{}
-	s.send(last.Sequence, last.Digest, uint16(last.Digest)|doubted)
+	s.send(last.Sequence, last.Digest, note|flags)
 }
 
 // FinalCursor sends the cursor at which a handover has stopped the stream. It is exact unless the successor is to

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"time"
 )
@@ -13,7 +14,7 @@ const DescribeTimeout = 10 * time.Second
 
 // Facts is what an engine says about its cache. The zero value says nothing.
 type Facts struct {
-	Unused bool // it has served no prompt
+	Unused bool // the rank has served no prompt
 	// UntrackedGroups and Capacity are as in api.Registration.
 	UntrackedGroups bool
 	Capacity        uint32
@@ -25,14 +26,17 @@ var usageMetrics = []string{"vllm:prefix_cache_queries_total", "vllm:num_request
 
 // Inspect reads vLLM's metrics, or else SGLang's /server_info. It fails only if a later attempt may learn more.
 // SGLang is never Unused, because it runs a prompt when it starts.
-func (e Engine) Inspect(ctx context.Context) (Facts, error) {
+func (e Engine) Inspect(ctx context.Context, rank uint32) (Facts, error) {
 	cache, err := e.cacheConfig(ctx)
 	if passing(err) {
 		return Facts{}, err
 	}
 	if cache.blockSize > 0 {
-		unused, err := e.unused(ctx)
-		return Facts{Unused: unused, Capacity: cache.capacity}, err
+		facts := Facts{Capacity: cache.capacity}
+		if cache.covers(rank) {
+			facts.Unused, err = e.unused(ctx)
+		}
+		return facts, err
 	}
 	var info struct {
 		sglangArguments
@@ -44,7 +48,16 @@ func (e Engine) Inspect(ctx context.Context) (Facts, error) {
 	return Facts{UntrackedGroups: info.hybrid(), Capacity: info.capacity(info.PageSize)}, nil
 }
 
+// covers reports whether the metrics include a rank. With external or hybrid load balancing, each of vLLM's servers
+// has only its own.
+func (c cacheConfig) covers(rank uint32) bool { return c.ranks[rank] || len(c.ranks) == 0 && rank == 0 }
+
+// passing reports whether the response was missing or cut off, or the server was not ready.
 func passing(err error) bool {
+	_, interrupted := errors.AsType[net.Error](err) // timeouts too
+	if interrupted || errors.Is(err, io.ErrUnexpectedEOF) {
+		return true
+	}
 	return errors.Is(err, ErrNoResponse) || StatusOf(err) >= http.StatusInternalServerError
 }
 

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"strings"
 	"testing"
 )
 
@@ -29,7 +30,9 @@ vllm:cache_config_info{block_size="16",engine="0",num_gpu_blocks="90"} 1.0
 		"a rank was used":   {"/metrics", vllm("0.0", "0.0", "1e+06"), 404, Facts{Capacity: 90}, false},
 		"an aborted prompt": {"/metrics", vllm("0.0", "64.0", "0.0"), 404, Facts{Capacity: 90}, false},
 		"a running prompt":  {"/metrics", vllm("1.0", "0.0", "0.0"), 404, Facts{Capacity: 90}, false},
-		"no counters":       {"/metrics", `vllm:cache_config_info{block_size="16"} 1`, 404, Facts{}, false},
+		"another rank's server": {"/metrics", strings.ReplaceAll(vllm("0.0", "0.0", "0.0"), `engine="0"`, `engine="2"`), 404,
+			Facts{Capacity: 90}, false},
+		"no counters": {"/metrics", `vllm:cache_config_info{block_size="16"} 1`, 404, Facts{}, false},
 		"SGLang's hybrid": {"/server_info", `{"uses_mamba_radix_cache":true,"max_total_num_tokens":1600,"page_size":16}`, 404,
 			Facts{UntrackedGroups: true, Capacity: 100}, false},
 		"an API key": {"", "", 401, Facts{}, false},
@@ -42,10 +45,30 @@ vllm:cache_config_info{block_size="16",engine="0",num_gpu_blocks="90"} 1.0
 			fmt.Fprint(w, c.body)
 		}))
 		u, _ := url.Parse(server.URL)
-		got, err := Engine{URL: u, Transport: server.Client().Transport}.Inspect(t.Context())
+		got, err := Engine{URL: u, Transport: server.Client().Transport}.Inspect(t.Context(), 0)
 		server.Close()
 		if got != c.want || (err != nil) != c.retry {
 			t.Errorf("%s: got %+v and the error %v", name, got, err)
+		}
+	}
+}
+
+// Otherwise a hybrid model would lack its doubt for as long as the stream stays connected.
+func TestInspectionIsRepeatedAfterACutResponse(t *testing.T) {
+	for _, path := range []string{"/metrics", "/server_info"} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path != path {
+				http.NotFound(w, r)
+				return
+			}
+			w.Header().Set("Content-Length", "1000")
+			fmt.Fprint(w, `{"uses_mamba_radix_cache":true`)
+		}))
+		u, _ := url.Parse(server.URL)
+		got, err := Engine{URL: u, Transport: server.Client().Transport}.Inspect(t.Context(), 0)
+		server.Close()
+		if err == nil {
+			t.Errorf("%s: got %+v and no error", path, got)
 		}
 	}
 }
