@@ -235,8 +235,8 @@ func TestNoLossIsPermanent(t *testing.T) {
 	must(t, expect("losses", ranks(t, connect(t, server))[0].Stats().Losses, 0))
 }
 
-// Dynamo's response cannot say that a score may be too high.
-func TestWorkerWithUntrackedStateIsOmitted(t *testing.T) {
+// The doubt belongs to the model, so omitting its workers would leave the router without scores.
+func TestWorkerWithUntrackedStateKeepsItsScoreInDoubt(t *testing.T) {
 	t.Parallel()
 	root, server := t.TempDir(), startNode(t, 0.2)
 	hybrid := newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 11})
@@ -249,11 +249,22 @@ func TestWorkerWithUntrackedStateIsOmitted(t *testing.T) {
 	state := store(1, 8, 9)
 	state.Recurrent = true
 	hybrid.publish(state)
-	f.await("dynamo", model, 1, device(2, 4))
+	index := connect(t, server)
+	awaitUntracked := func(want int) {
+		await(t, "the doubt is current", func() error {
+			inDoubt := slices.DeleteFunc(ranks(t, index), func(l api.Listener) bool {
+				return !slices.ContainsFunc(l.Doubts, func(d api.Doubt) bool { return d.Reason == "untracked_group" })
+			})
+			return expect("ranks with untracked state", len(inDoubt), want)
+		})
+	}
+	awaitUntracked(1)
+	f.await("dynamo", model, 1, mockdynamo.Scores{{Worker: 1, Tier: "device"}: 9, {Worker: 2, Tier: "device"}: 4})
 
 	hybrid.unlist()
 	newWorker(t, root, "dynamo", mockdynamo.Identity{Worker: 1, Publisher: 13}).publish(store(1, 0, 7))
 	f.await("dynamo", model, 1, mockdynamo.Scores{{Worker: 1, Tier: "device"}: 7, {Worker: 2, Tier: "device"}: 4})
+	awaitUntracked(0)
 }
 
 func TestWorkersComeAndGo(t *testing.T) {
