@@ -65,8 +65,6 @@ Examples:
   kvcluster workers --model llama-3 --json | jq '.[].listeners'`
 }
 
-type workerEntry = api.Worker
-
 // Run prints one line per rank.
 func (c *workersCmd) Run(a *app) error {
 	cl, err := c.client()
