@@ -331,11 +331,23 @@ func (n *Node) Register(ctx context.Context, r catalog.Registration) error {
 	if err := n.admitRank(ctx, r.Instance, r.Rank); err != nil {
 		return err
 	}
+	return n.proposeRank(ctx, r, 0)
+}
+
+// Replace gives an incarnation of a rank another registration in one Raft entry. See catalog.Replace.
+func (n *Node) Replace(ctx context.Context, r catalog.Registration, incarnation uint64) error {
+	if err := n.View().RequireProtocol(state.Protocol15, "replacing a rank"); err != nil {
+		return fmt.Errorf("%w: %w", catalog.ErrConflict, err)
+	}
+	return n.proposeRank(ctx, r, incarnation)
+}
+
+func (n *Node) proposeRank(ctx context.Context, r catalog.Registration, replaces uint64) error {
 	ingestNode := n.cfg.Name
 	if n.deps.Spread != nil && !catalog.Binds(r.Endpoint) {
 		ingestNode = ""
 	}
-	_, err := n.propose(ctx, state.Command{Register: &state.Registration{Registration: r, Node: ingestNode, EvenStripes: true}})
+	_, err := n.propose(ctx, state.Command{Register: &state.Registration{Registration: r, Node: ingestNode, EvenStripes: true, Replaces: replaces}})
 	return err
 }
 

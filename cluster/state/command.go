@@ -98,6 +98,8 @@ type Registration struct {
 	// EvenStripes puts a new source into the emptiest stripe. Entries from before striping
 	// lack it, and their sources get shard.HashStripe.
 	EvenStripes bool `msgpack:",omitempty"`
+	// Replaces is the incarnation of a registered rank that this one replaces (catalog.Replace). It needs Protocol15.
+	Replaces uint64 `msgpack:",omitempty"`
 }
 
 // Unregister removes a worker or a rank.
@@ -299,9 +301,7 @@ func (s *State) apply(c Command, r *Result) error {
 			return err
 		}
 		r.Retired = retired
-		s.retire(retired...)
-		s.removedSources = append(s.removedSources, slices.DeleteFunc(sources, s.catalog.HasSource)...)
-		s.sourcesMoved = true
+		s.ranksEnded(retired, sources)
 		return nil
 	case c.Learn != nil:
 		return s.catalog.Learn(s.index, c.Learn.Group, c.Learn.Traits)
@@ -377,6 +377,8 @@ func (s *State) register(c Registration) error {
 	}
 	if !s.supports(Protocol15) {
 		c.Registration = c.WithoutProtocol15()
+	} else if c.Replaces != 0 {
+		return s.replace(c)
 	} else if amended, err := s.catalog.Amend(s.index, c.Registration); amended || err != nil {
 		return err
 	}
@@ -386,6 +388,29 @@ func (s *State) register(c Registration) error {
 	if err := s.catalog.Register(s.index, c.Registration); err != nil {
 		return err
 	}
+	return s.rankAdded(c)
+}
+
+// replace adds no rank, so no limit of ranks applies.
+func (s *State) replace(c Registration) error {
+	sources := s.catalog.SourcesOf(c.Instance)
+	retired, err := s.catalog.Replace(s.index, c.Registration, c.Replaces)
+	if err != nil {
+		return err
+	}
+	s.ranksEnded(retired, sources)
+	return s.rankAdded(c)
+}
+
+// ranksEnded has the members purge the retired slots, and drops those of the worker's former sources that are gone.
+func (s *State) ranksEnded(retired []catalog.Retired, formerSources []uint64) {
+	s.retire(retired...)
+	s.removedSources = append(s.removedSources, slices.DeleteFunc(formerSources, s.catalog.HasSource)...)
+	s.sourcesMoved = true
+}
+
+// rankAdded gives a new rank its standing and its source an ingest node.
+func (s *State) rankAdded(c Registration) error {
 	s.catalog.ExpectReplay(s.index, c.Instance, c.Rank)
 	if c.Node == "" && s.supports(Protocol9) { // joining even without replay: it has no replica until it is assigned
 		_ = s.catalog.SetStanding(s.index, c.Instance, c.Rank, s.index, catalog.Replaying) // the rank exists

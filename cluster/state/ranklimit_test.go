@@ -63,6 +63,38 @@ func TestSmallestMemberLimitsTheRanks(t *testing.T) {
 	expect("a further worker without it", registerWorker(3, true), nil)
 }
 
+func TestRankIsReplacedBeyondTheLimit(t *testing.T) {
+	s, apply := limitedState(t, Protocol15)
+	if err := apply(registerWorker(0, true)); err != nil {
+		t.Fatal(err)
+	}
+	old := s.catalog.SourceOf("0", 0)
+	err := errors.Join(
+		apply(Command{Discover: &Discover{old, 1}}),
+		apply(Command{DrainWorker: &catalog.Drain{Instance: "0", By: 1}}),
+		apply(Command{RankLimit: &RankLimit{"b", 1}}),
+	)
+	moved := registerWorker(0, true)
+	moved.Register.Endpoint = "tcp://moved:1"
+	moved.Register.Replaces = old
+	if err := errors.Join(err, apply(moved)); err != nil {
+		t.Fatal(err)
+	}
+	w, _ := s.View().Catalog.Worker("0")
+	if len(w.Ranks) != 1 || w.Ranks[0].Endpoint != "tcp://moved:1" || w.Ranks[0].Life != s.index || w.Drainers != 1 {
+		t.Errorf("the worker is %+v, want one new incarnation at the new endpoint, still drained", w)
+	}
+	if _, assigned := s.assignments.get(old); assigned || s.unassigned[old] || s.catalog.HasSource(old) {
+		t.Error("the old source remains")
+	}
+	if got := s.View().ToPurge["b"]; len(got) != 2 {
+		t.Errorf("a member is to purge %v, want both old slots", got)
+	}
+	if err := apply(moved); !errors.Is(err, catalog.ErrConflict) {
+		t.Errorf("a late replacement: %v, want a conflict", err)
+	}
+}
+
 // The fixture is the image of limitedState with two workers. Before protocol 15, an image has no limit.
 func TestImageOfFormat9(t *testing.T) {
 	imageAt := func(protocol int) []byte {

@@ -145,13 +145,55 @@ func (c *Catalog) Register(index uint64, r Registration) error {
 		c.workers[r.Instance] = w
 		g.workers++
 	}
-	w.ranks[r.Rank] = &Rank{Registration: r, Slot: s, Life: index}
-	c.ranks++
-	k := sourceKey{r.Endpoint, r.Topic}
-	if w.sources[k] == 0 {
-		c.addSource(w, k, index)
-	}
+	c.addRank(index, w, r, s)
 	return nil
+}
+
+// Replace gives a rank another registration in one step, and returns the retired slots. The rank begins a new
+// incarnation with a new source, and the ranks that were discovered in its old source end. The worker keeps its drains.
+// Replace changes nothing if the rank has another incarnation, or another registered rank uses the new source.
+func (c *Catalog) Replace(index uint64, r Registration, incarnation uint64) ([]Retired, error) {
+	w := c.workers[r.Instance]
+	if w == nil || w.ranks[r.Rank] == nil || w.ranks[r.Rank].Life != incarnation {
+		return nil, conflict("instance %s dp_rank %d has changed meanwhile", r.Instance, r.Rank)
+	}
+	if r.Group != w.group.key || r.BlockSize != w.group.blockSize || r.Endpoint == "" {
+		return nil, fmt.Errorf("%w: a replacement needs an endpoint, and the rank's model, routing group and block size", ErrInvalid)
+	}
+	if err := cmp.Or(c.checkBound(r), w.checkDynamo(r), r.checkPool(), w.checkSamePool(r)); err != nil {
+		return nil, err
+	}
+	from, to := w.ranks[r.Rank].source(), r.source()
+	var ending []uint32
+	for _, other := range w.sorted() {
+		switch {
+		case other.Rank == r.Rank || other.Discovered && other.source() == from:
+			ending = append(ending, other.Rank)
+		case other.source() == to: // the rank would miss what that source has read
+			return nil, conflict("instance %s dp_rank %d already uses %s", r.Instance, other.Rank, r.Endpoint)
+		}
+	}
+	s, err := w.group.acquire(Holder{Instance: r.Instance, Rank: r.Rank, Life: index})
+	if err != nil {
+		return nil, err
+	}
+	c.changedWorker(index, r.Instance)
+	var retired []Retired
+	for _, rank := range ending {
+		retired = append(retired, c.removeRank(w, rank))
+	}
+	c.addRank(index, w, r, s)
+	return retired, nil
+}
+
+func (r Registration) source() sourceKey { return sourceKey{r.Endpoint, r.Topic} }
+
+func (c *Catalog) addRank(index uint64, w *worker, r Registration, slot uint32) {
+	w.ranks[r.Rank] = &Rank{Registration: r, Slot: slot, Life: index}
+	c.ranks++
+	if w.sources[r.source()] == 0 {
+		c.addSource(w, r.source(), index)
+	}
 }
 
 func (c *Catalog) addSource(w *worker, k sourceKey, id uint64) {

@@ -48,6 +48,10 @@ func (b *backend) Register(ctx context.Context, r catalog.Registration) error {
 	return b.node.Register(ctx, r)
 }
 
+func (b *backend) Replace(ctx context.Context, r catalog.Registration, incarnation uint64) error {
+	return b.node.Replace(ctx, r, incarnation)
+}
+
 func (b *backend) Unregister(ctx context.Context, u catalog.Unregistration) error {
 	return b.node.Unregister(ctx, u)
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -22,12 +23,10 @@ const (
 	// The delay between two requests to one engine doubles from portPoll to maxPortDelay.
 	portPoll     = time.Second
 	maxPortDelay = 8 * portPoll
-	// portTimeout limits the requests to one engine, and one attempt to change its worker.
+	// portTimeout limits the requests to one engine, and the changes to its worker.
 	portTimeout = 10 * time.Second
 	// maxPortRequests bounds the engines that are asked at once.
 	maxPortRequests = 32
-	// maxReplaceAttempts outlasts an election, and a short loss of the quorum.
-	maxReplaceAttempts = 30
 )
 
 // portFollower registers an engine again that has returned with other event ports. It follows only workers that an
@@ -35,7 +34,7 @@ const (
 // a worker's first rank asks the engine while that stream fails, and once in each incarnation, because engines can
 // also exchange their ports.
 type portFollower struct {
-	cluster   router.CompleteCluster
+	cluster   rankEditor
 	streams   func() []router.StreamStatus // of this node
 	allowed   *router.AllowList
 	transport http.RoundTripper
@@ -43,17 +42,25 @@ type portFollower struct {
 	checks    map[string]*portCheck // by worker
 }
 
+// rankEditor is the part of a node that changes the catalog.
+type rankEditor interface {
+	View() *catalog.View
+	Register(ctx context.Context, r catalog.Registration) error
+	Replace(ctx context.Context, r catalog.Registration, incarnation uint64) error
+	Unregister(ctx context.Context, u catalog.Unregistration) error
+}
+
 type portCheck struct {
-	confirmed uint64 // the last incarnation in which the engine has responded
+	confirmed uint64 // the last incarnation in which the engine has responded, and no change was left to make
 	due       time.Time
 	delay     time.Duration
 	warned    string
 }
 
-// followPorts runs a portFollower for b's streams until ctx ends. It changes the workers through cluster.
-func (b *backend) followPorts(ctx context.Context, cluster router.CompleteCluster, log *slog.Logger) {
+// followPorts runs a portFollower for b's streams until ctx ends.
+func (b *backend) followPorts(ctx context.Context, log *slog.Logger) {
 	f := &portFollower{
-		cluster:   cluster,
+		cluster:   b,
 		streams:   b.Streams,
 		allowed:   b.cfg.Router.Access.Engines,
 		transport: &http.Transport{DisableKeepAlives: true},
@@ -120,9 +127,13 @@ func (f *portFollower) check(ctx context.Context, w catalog.Worker, c *portCheck
 		return
 	}
 	err = f.follow(ctx, w, d)
-	if err != nil && err.Error() != c.warned {
+	if err == nil || ctx.Err() != nil {
+		return
+	}
+	c.confirmed = 0
+	if err.Error() != c.warned {
 		c.warned = err.Error()
-		f.log.Warn("cannot follow an engine to its new event ports; unregister it and register it again", "worker", w.Instance, "error", err)
+		f.log.Warn("cannot follow an engine to its new event ports; if this lasts, unregister it and register it again", "worker", w.Instance, "error", err)
 	}
 }
 
@@ -145,8 +156,7 @@ func (f *portFollower) describe(ctx context.Context, servingURL string) (enginea
 // hasMoved reports whether a registered rank has another publisher now, or none.
 func hasMoved(w catalog.Worker, sources []engineapi.Source) bool {
 	return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool {
-		registered := engineapi.Source{Rank: r.Rank, Endpoint: r.Endpoint, Replay: r.ReplayEndpoint, Topic: r.Topic}
-		return !r.Discovered && !slices.Contains(sources, registered)
+		return !r.Discovered && !slices.Contains(sources, sourceOf(r.Registration))
 	})
 }
 
@@ -178,31 +188,68 @@ func (f *portFollower) follow(ctx context.Context, w catalog.Worker, d engineapi
 	if !ok || now.Ranks[0].Registration != base { // an operator or a router was faster
 		return nil
 	}
-	if err := replaceWorker(ctx, f.cluster, now, ranks); err != nil {
+	ctx, cancel := context.WithTimeout(ctx, portTimeout)
+	defer cancel()
+	if err := changeRanks(ctx, f.cluster, w.Instance, ranks); err != nil {
 		return err
 	}
 	f.log.Info("an engine has new event ports; registered it again", "worker", w.Instance, "endpoint", ranks[0].Endpoint, "ranks", len(ranks))
 	return nil
 }
 
-// replaceWorker gives a worker other ranks, and keeps its drains. If the cluster refuses them, it restores the old ones.
-func replaceWorker(ctx context.Context, cluster router.CompleteCluster, w catalog.Worker, ranks []catalog.Registration) error {
-	err := persist(ctx, func(ctx context.Context) error {
-		return cluster.Unregister(ctx, catalog.Unregistration{Instance: w.Instance, Model: w.Group.Key.Model})
-	})
-	if err != nil && !errors.Is(err, catalog.ErrNotFound) { // an earlier attempt may have been applied
-		return err
+// changeRanks gives a worker the wanted ranks. No step removes a rank that is wanted, so a crash or a refusal loses
+// none, and the next check continues from there.
+func changeRanks(ctx context.Context, cluster rankEditor, instance string, wanted []catalog.Registration) error {
+	var errs []error
+	// A rank can take another's port only after that one has moved, so a pass may complete only one of them.
+	for range len(wanted) + 1 {
+		errs = nil
+		changed := false
+		record := func(err error) {
+			errs = append(errs, err)
+			changed = changed || err == nil
+		}
+		now, exists := cluster.View().Worker(instance)
+		if !exists || !isFollowed(now) { // an operator has removed it
+			return nil
+		}
+		for _, r := range wanted {
+			switch old, exists := findRank(now, r.Rank); {
+			case exists && sourceOf(old.Registration) != sourceOf(r):
+				record(cluster.Replace(ctx, r, old.Life))
+			case !exists && usesEndpoint(now, r.Endpoint):
+				errs = append(errs, fmt.Errorf("rank %d has the endpoint %s of another rank", r.Rank, r.Endpoint))
+			case !exists:
+				record(cluster.Register(ctx, r))
+			}
+		}
+		for _, old := range registeredRanks(now) {
+			isWanted := slices.ContainsFunc(wanted, func(r catalog.Registration) bool { return r.Rank == old.Rank })
+			if now, _ := cluster.View().Worker(instance); !isWanted && len(registeredRanks(now)) > 1 {
+				record(unregisterRank(ctx, cluster, old))
+			}
+		}
+		if !changed {
+			break
+		}
 	}
-	err = registerRanks(ctx, cluster, ranks)
-	if _, exists := cluster.View().Worker(w.Instance); !exists {
-		err = errors.Join(err, registerRanks(ctx, cluster, registeredRanks(w)))
+	return errors.Join(errs...)
+}
+
+func sourceOf(r catalog.Registration) engineapi.Source {
+	return engineapi.Source{Rank: r.Rank, Endpoint: r.Endpoint, Replay: r.ReplayEndpoint, Topic: r.Topic}
+}
+
+func findRank(w catalog.Worker, rank uint32) (catalog.Rank, bool) {
+	i := slices.IndexFunc(w.Ranks, func(r catalog.Rank) bool { return r.Rank == rank })
+	if i < 0 {
+		return catalog.Rank{}, false
 	}
-	if w.Drainers == 0 {
-		return err
-	}
-	return errors.Join(err, persist(ctx, func(ctx context.Context) error {
-		return cluster.DrainWorker(ctx, catalog.Drain{Instance: w.Instance, By: w.Drainers})
-	}))
+	return w.Ranks[i], true
+}
+
+func usesEndpoint(w catalog.Worker, endpoint string) bool {
+	return slices.ContainsFunc(w.Ranks, func(r catalog.Rank) bool { return r.Endpoint == endpoint })
 }
 
 func registeredRanks(w catalog.Worker) (ranks []catalog.Registration) {
@@ -212,28 +259,4 @@ func registeredRanks(w catalog.Worker) (ranks []catalog.Registration) {
 		}
 	}
 	return ranks
-}
-
-func registerRanks(ctx context.Context, cluster router.CompleteCluster, ranks []catalog.Registration) error {
-	for _, r := range ranks {
-		err := persist(ctx, func(ctx context.Context) error { return cluster.Register(ctx, r) })
-		if w, _ := cluster.View().Worker(r.Instance); err != nil && !slices.Contains(registeredRanks(w), r) {
-			return err
-		}
-	}
-	return nil
-}
-
-// persist repeats a change while the cluster is unavailable. A shutdown does not interrupt an attempt, because the
-// worker may be unregistered at that moment.
-func persist(ctx context.Context, change func(context.Context) error) error {
-	for attempts := 1; ; attempts++ {
-		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), portTimeout)
-		err := change(attempt)
-		cancel()
-		passing := errors.Is(err, router.ErrUnavailable) || errors.Is(err, context.DeadlineExceeded)
-		if !passing || attempts == maxReplaceAttempts || transport.Sleep(ctx, portPoll) != nil {
-			return err
-		}
-	}
 }

@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/kvcluster/kvcluster/cmd/internal/node/maintainers"
 	"github.com/kvcluster/kvcluster/router"
 	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
 )
 
 // refusal is an entry of --workers that could not be registered.
@@ -20,10 +22,7 @@ type refusal struct {
 
 // registerWorkers makes the cluster follow a member's --workers, and retries while it is unavailable. A
 // refusal is no error: the node already owns partitions and must keep running.
-func registerWorkers(ctx context.Context, cluster router.CompleteCluster, cfg Config, logger *slog.Logger) (refusals []refusal, err error) {
-	if len(cfg.Workers) == 0 {
-		return nil, nil
-	}
+func registerWorkers(ctx context.Context, cluster rankEditor, cfg Config, logger *slog.Logger) (refusals []refusal, err error) {
 	name := maintainers.Name("node", cfg.Name)
 	listed := map[catalog.Registration]bool{}
 	for _, r := range cfg.Workers {
@@ -35,7 +34,9 @@ func registerWorkers(ctx context.Context, cluster router.CompleteCluster, cfg Co
 			if !maintained || listed[r.WithoutPoolFields().WithoutProtocol15()] {
 				continue
 			}
-			if err := persist(ctx, func(ctx context.Context) error { return release(ctx, cluster, r, rest) }); err != nil {
+			if err := release(ctx, cluster, r, rest); ctx.Err() != nil {
+				return nil, ctx.Err()
+			} else if err != nil {
 				logger.Error("cannot release a rank that has left --workers; run kvcluster unregister", "worker", r.Instance, "rank", r.Rank, "error", err)
 			} else if rest == "" {
 				logger.Info("unregistered a rank that has left --workers", "worker", r.Instance, "rank", r.Rank, "endpoint", r.Endpoint)
@@ -55,17 +56,46 @@ func registerWorkers(ctx context.Context, cluster router.CompleteCluster, cfg Co
 	return refusals, nil
 }
 
-// release leaves a rank to its other maintainers, or unregisters it if there are none.
-func release(ctx context.Context, cluster router.CompleteCluster, r catalog.Registration, others string) error {
-	if others == "" {
-		return cluster.Unregister(ctx, catalog.Unregistration{Instance: r.Instance, Model: r.Group.Model, Rank: &r.Rank})
-	}
+// release leaves a rank to its other maintainers, or unregisters it if there are none. It retries while the cluster is
+// unavailable.
+func release(ctx context.Context, cluster rankEditor, r catalog.Registration, others string) (err error) {
 	r.Maintainers = others
-	return cluster.Register(ctx, r)
+	for {
+		if others == "" {
+			err = unregisterRank(ctx, cluster, r)
+		} else {
+			err = cluster.Register(ctx, r)
+		}
+		if !errors.Is(err, router.ErrUnavailable) || transport.Sleep(ctx, time.Second) != nil {
+			return err
+		}
+	}
+}
+
+// unregisterRank removes a rank, and those that only its stream has shown. The worker's other ranks stay.
+func unregisterRank(ctx context.Context, cluster rankEditor, r catalog.Registration) error {
+	w, _ := cluster.View().Worker(r.Instance)
+	u := catalog.Unregistration{Instance: r.Instance, Model: r.Group.Model, Group: &r.Group.RoutingGroup}
+	if registered := registeredRanks(w); len(registered) == 1 && registered[0].Rank == r.Rank {
+		return cluster.Unregister(ctx, u) // in one step, so that no rank is discovered meanwhile
+	}
+	var ending []uint32
+	for _, other := range w.Ranks {
+		if other.Discovered && other.Endpoint == r.Endpoint && other.Topic == r.Topic {
+			ending = append(ending, other.Rank)
+		}
+	}
+	for _, rank := range append(ending, r.Rank) {
+		u.Rank = &rank
+		if err := cluster.Unregister(ctx, u); err != nil && !errors.Is(err, catalog.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
 }
 
 // registerListed retries until the rank is registered or refused, or ctx has ended.
-func registerListed(ctx context.Context, cluster router.CompleteCluster, r catalog.Registration, name string, logger *slog.Logger) error {
+func registerListed(ctx context.Context, cluster rankEditor, r catalog.Registration, name string, logger *slog.Logger) error {
 	for {
 		w, _ := cluster.View().Worker(r.Instance)
 		existing := registeredRanks(w)

@@ -93,7 +93,7 @@ func Run(ctx context.Context, cfg Config, logger *slog.Logger) (err error) {
 	defer background(ctx,
 		func(ctx context.Context) { b.measureLoad(ctx, nil) },
 		func(ctx context.Context) { b.adaptThreads(ctx, logger) },
-		func(ctx context.Context) { b.followPorts(ctx, b, logger) },
+		func(ctx context.Context) { b.followPorts(ctx, logger) },
 		func(ctx context.Context) {
 			n.Ingest().Heal(ctx, ingest.HealDeps{Prompts: prompts.local, DumpSlot: b.DumpSlot})
 		},
