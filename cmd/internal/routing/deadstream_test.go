@@ -42,3 +42,30 @@ func TestEngineWithADeadStreamGetsItsShare(t *testing.T) {
 		}
 	})
 }
+
+// The dead stream says nothing about the engine, so only the router's own probes keep requests from it.
+func TestDeadEngineWithADeadStreamGetsNothing(t *testing.T) {
+	throughBothFrontEnds(t, func(t *testing.T, start startFunc) {
+		index := routingtest.NewFake(t)
+		index.Reply("/query", `{"instances":{}}`)
+		gone := routingtest.NewEngine(t)
+		sick := routingtest.NewEngine(t)
+		sick.Handle("/health", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) })
+		workers := []api.Worker{routingtest.Worker("live", "default", routingtest.NewEngine(t).URL)}
+		for id, engine := range map[string]*routingtest.Fake{"gone": gone, "sick": sick} {
+			w := routingtest.Worker(id, "default", engine.URL)
+			w.Listeners["0"] = api.Listener{Status: "failed", LastError: "connection refused", Registration: w.Listeners["0"].Registration}
+			workers = append(workers, w)
+		}
+		gone.Close()
+		index.List(workers...)
+		router := start(t, routingtest.Config(index))
+		for i := range 30 {
+			body := fmt.Sprintf(`{"model":"m","messages":[{"role":"user","content":"%s"}]}`, strings.Repeat(fmt.Sprint(i, " "), 4))
+			res, text, err := routingtest.Send(t.Context(), router.url, "POST "+request.ChatPath, body)
+			if err != nil || res.StatusCode != http.StatusOK || res.Header.Get("X-Kvcluster-Worker") != "live" {
+				t.Fatalf("chat %d: %v, %+v, %s", i, err, res, text)
+			}
+		}
+	})
+}

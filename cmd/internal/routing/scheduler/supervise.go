@@ -109,7 +109,12 @@ func (s *Scheduler) Stalled(b *Booking) bool {
 func (s *Scheduler) confirm(b *Booking) bool {
 	e := b.Target.server
 	h := &b.Target.state.health
-	if b.began-e.lastAlive.get() <= s.cfg.ProbeInterval+s.cfg.ProbeInterval/ticksPerInterval || h.State() >= health.Silent {
+	lastAlive := e.lastAlive.get()
+	trusted := b.began-lastAlive <= s.cfg.ProbeInterval+s.cfg.ProbeInterval/ticksPerInterval
+	if lastAlive == 0 && b.Target.StreamErr != "" { // a router that has just started knows only of the dead stream
+		trusted = false
+	}
+	if trusted || h.State() >= health.Silent {
 		return true
 	}
 	s.probe(e, false)
