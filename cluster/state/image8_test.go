@@ -59,6 +59,24 @@ func TestImageOfFormat8(t *testing.T) {
 	}
 }
 
+func TestMaintainersAloneNeedFormat8(t *testing.T) {
+	r := catalog.Registration{Instance: "engine", Group: catalog.GroupKey{Model: "m"}, BlockSize: 16, Endpoint: "tcp://e:1", Maintainers: "operator"}
+	for protocol, want := range map[int]struct {
+		format      int
+		maintainers string
+	}{Protocol14: {5, ""}, Protocol15: {8, "operator"}} {
+		image, snapshotErr := stateWithRanks(t, protocol, r).Snapshot()
+		restored, err := Restore(image)
+		var header struct{ Format int }
+		if err := errors.Join(snapshotErr, err, msgpack.Unmarshal(image, &header)); err != nil {
+			t.Fatal(err)
+		}
+		if w, _ := restored.View().Catalog.Worker("engine"); w.Ranks[0].Maintainers != want.maintainers || header.Format != want.format {
+			t.Errorf("protocol %d: format %d with %+v, want %+v", protocol, header.Format, w.Ranks[0].Registration, want)
+		}
+	}
+}
+
 func TestRegistrationChangesInPlace(t *testing.T) {
 	first := ranksOfProtocol15[0]
 	first.Pool = "old"

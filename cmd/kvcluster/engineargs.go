@@ -69,7 +69,8 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, listen string, cor
 	} else {
 		err = refuseNodeFlags(line)
 	}
-	if err != nil || len(urls) == 0 {
+	maintainer := f.maintainer(core.Name, listen)
+	if err != nil || len(urls) == 0 && maintainer == maintainers.Unnamed {
 		return ctx, stopNode, err
 	}
 	index, err := client.NewWithOptions(core.Index, client.Options{Timeout: registerTimeout, Token: core.IndexToken, Role: core.IndexRole, TLS: core.IndexTLS, RootCAs: core.IndexRoots})
@@ -82,12 +83,16 @@ func (f *engineArgs) startEngines(a *app, line *kong.Context, listen string, cor
 		Group:      core.Group,
 		EngineKey:  core.EngineKey,
 		Poll:       core.Refresh,
-		Maintainer: f.maintainer(core.Name, listen),
+		Maintainer: maintainer,
 	}, index, a.log)
-	core.Static = static
 	following, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	running.Go(func() { static.Run(following) })
+	if len(urls) == 0 {
+		running.Go(func() { static.Release(following) })
+	} else {
+		core.Static = static
+		running.Go(func() { static.Run(following) })
+	}
 	return ctx, func() error {
 		cancel()
 		running.Wait()

@@ -127,7 +127,7 @@ func testDroppedURLsOfTwoProxies(t *testing.T) {
 		}
 		return list
 	}
-	all := []string{"kept", "dropped", "old", "shared", "foreign", "operator", "named"}
+	all := []string{"kept", "dropped", "old", "shared", "foreign", "operator", "named", "manual"}
 	for _, name := range all {
 		engines[name] = newEngineSlot(t).start(name, 4, "")
 	}
@@ -135,6 +135,7 @@ func testDroppedURLsOfTwoProxies(t *testing.T) {
 	first := startRouter(t, "proxy", slices.Concat(flags, anyMemberPorts, urls("kept"))...)
 	ok(t, "register", engines["operator"].URL, "-s", first.node)
 	ok(t, "register", "7", engines["named"].URL, "-s", first.node)
+	ok(t, "register", engines["manual"].id(), fmt.Sprint("tcp://127.0.0.1:", closedPort(t)), "-m", "manual", "-b", "4", "-s", first.node)
 	registerAsRelease11(t, first.node, engines["old"])
 	second := startRouter(t, "proxy", append(urls("shared", "foreign"), "--router-name=second", "--server", first.node)...)
 	second.awaitHit("shared")
@@ -142,7 +143,7 @@ func testDroppedURLsOfTwoProxies(t *testing.T) {
 	second.stop()
 	first.stop()
 
-	first = startRouter(t, "proxy", append(urls("kept", "dropped", "old", "shared", "operator", "named"), flags...)...)
+	first = startRouter(t, "proxy", append(urls("kept", "dropped", "old", "shared", "operator", "named", "manual"), flags...)...)
 	for _, name := range all {
 		first.awaitHit(name)
 	}
@@ -166,6 +167,17 @@ func testDroppedURLsOfTwoProxies(t *testing.T) {
 	expect(first, "dropped", "old")
 	second = startRouter(t, "proxy", append(urls("foreign"), "--router-name=second", "--server", first.node)...)
 	expect(second, "dropped", "old", "shared")
+
+	second.stop()
+	second = startRouter(t, "proxy", "--router-name=second", "--server", first.node)
+	second.awaitLog("unregistered an engine .*" + engines["foreign"].id())
+	awaitTrue(t, func() string {
+		if strings.Contains(second.chat("foreign", "a"), engines["foreign"].id()) {
+			return "a proxy without URLs still serves its last one"
+		}
+		return ""
+	})
+	expect(second, "dropped", "old", "shared", "foreign")
 }
 
 // registerAsRelease11 registers an engine as that release's routers did, which named no maintainer.
@@ -199,14 +211,21 @@ func testMemberFollowsItsWorkersFlag(t *testing.T) {
 	b := fmt.Sprint("tcp://127.0.0.1:", closedPort(t))
 	flags := []string{anyNodePort, "--node-name=n1", "--data", t.TempDir(), "--node-flag=block-size=4", newEngineSlot(t).URL}
 	p := startRouter(t, "proxy", slices.Concat(flags, anyMemberPorts, []string{"--node-flag=workers=kept=" + a + ",moved=" + a + ",dropped=" + a})...)
+	ok(t, "register", "dropped", b, "--rank=1", "-m", "default", "-b", "4", "-s", p.node)
 	ok(t, "register", "operator", a, "-m", "default", "-b", "4", "-s", p.node)
 	p.stop()
 	p = startRouter(t, "proxy", append(flags, "--node-flag=workers=kept="+a+",moved="+b)...)
-	await(t, func() string {
-		endpoints := map[string]string{}
-		for id, l := range ranksAt(t, p.node) {
-			endpoints[id] = l.Endpoint
+	endpoints := func() string {
+		byRank := map[string]string{}
+		for _, w := range parsed[[]api.Worker](t, ok(t, "workers", "--json", "-s", p.node)) {
+			for rank, l := range w.Listeners {
+				byRank[fmt.Sprint(w.Instance, ":", rank)] = l.Endpoint
+			}
 		}
-		return fmt.Sprint(endpoints)
-	}, fmt.Sprint(map[string]string{"kept": a, "moved": b, "operator": a}))
+		return fmt.Sprint(byRank)
+	}
+	await(t, endpoints, fmt.Sprint(map[string]string{"kept:0": a, "moved:0": b, "operator:0": a, "dropped:1": b}))
+	p.stop()
+	p = startRouter(t, "proxy", flags...)
+	await(t, endpoints, fmt.Sprint(map[string]string{"operator:0": a, "dropped:1": b}))
 }

@@ -32,6 +32,9 @@ type registration struct {
 	drained    bool      // an operator's drain must outlast a new registration
 	logged     string    // the last state in the log
 	noScores   string    // the reason in that state
+
+	maintainers string // of its worker, which outlast a new registration too
+	replacing   bool   // this router has unregistered the worker, and not registered it again yet
 }
 
 // keepRegistered compares the reports with the worker list until ctx ends.
@@ -72,6 +75,16 @@ func (s *Static) keepRegistered(ctx context.Context) {
 	}
 }
 
+// Release is Run for a router without engine URLs. It returns once the workers of an earlier command line are released.
+func (s *Static) Release(ctx context.Context) {
+	for {
+		err := s.releaseDropped(ctx)
+		if err == nil || refused(err) || transport.Sleep(ctx, s.cfg.Poll) != nil {
+			return
+		}
+	}
+}
+
 // releaseDropped takes this router from the maintainers of the workers that have left its command line, in any group.
 // It runs only at the start, so that two routers with one name cannot keep undoing each other's work.
 func (s *Static) releaseDropped(ctx context.Context) error {
@@ -90,7 +103,9 @@ func (s *Static) releaseDropped(ctx context.Context) error {
 			return err
 		}
 	}
-	s.logOthers(workers)
+	if len(s.engines) > 0 {
+		s.logOthers(workers)
+	}
 	return nil
 }
 
@@ -152,6 +167,11 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 			s.checkStreams(e, r, other)
 			continue
 		}
+		if own {
+			e.maintainers = maintainersOf(e, w)
+		} else if !e.replacing {
+			e.maintainers = ""
+		}
 		ranks, noEvents := s.wanted(e, r, w)
 		ranks = server{ranks: ranks}.wanted(lacking)
 		switch {
@@ -194,8 +214,18 @@ func (s *Static) wanted(e *staticEngine, r *report, w api.Worker) (ranks []clien
 		return nil, cmp.Or(r.noEvents, r.WhyNoBlockSize()+"; correct that, or run kvcluster register URL --block-size N")
 	}
 	base.ServingURL = e.url.String()
-	base.Maintainers = maintainers.With(firstRank(w).Maintainers, s.cfg.Maintainer)
+	base.Maintainers = maintainers.With(e.maintainers, s.cfg.Maintainer)
 	return r.Registrations(base), ""
+}
+
+// maintainersOf returns the maintainers of an engine's worker. Routers up to 1.1 named none, but they always
+// registered the engine's URL, so a worker without it is an operator's.
+func maintainersOf(e *staticEngine, w api.Worker) string {
+	first := firstRank(w)
+	if first.Maintainers == "" && first.ServingURL != e.url.String() {
+		return maintainers.Unnamed
+	}
+	return first.Maintainers
 }
 
 // registeredRanks returns the ranks that an operator has registered for w, with a serving URL.
@@ -227,6 +257,7 @@ func (s *Static) replace(ctx context.Context, e *staticEngine, w api.Worker, ran
 	if w.Instance != "" && !matches(w, ranks) {
 		gotPrompts := firstRank(w).ServingURL != "" // otherwise the role register may have drained it
 		e.drained = e.drained || gotPrompts && slices.Contains(w.DrainedBy, api.ByOperator)
+		e.replacing = true
 		if err := s.index.Unregister(ctx, w.Instance, w.Model); err != nil && !errors.Is(err, client.ErrNotFound) {
 			return err
 		}
@@ -236,6 +267,7 @@ func (s *Static) replace(ctx context.Context, e *staticEngine, w api.Worker, ran
 		if _, err := s.index.Register(ctx, r); err != nil {
 			return err
 		}
+		e.replacing = false
 	}
 	if e.drained && len(ranks) > 0 {
 		if _, err := s.index.Drain(ctx, e.id, api.ByOperator); err != nil {
