@@ -12,8 +12,7 @@ name: kvcluster
 x-node: &node
   image: kvcluster
   restart: unless-stopped
-  # 645 s for the node, after 1805 s for the responses if the command is a proxy or picker.
-  stop_grace_period: 2450s
+  stop_grace_period: 645s
   secrets: [kvcluster_key]
   environment: &node-environment
     KVCLUSTER_LISTEN: 0.0.0.0:8090

@@ -22,10 +22,13 @@ func checkStopTimeouts(t *testing.T, f files, b *binary) {
 	}
 	help := b.help(t, "picker")
 	drain := find(help, `advance,\s+up\s+to\s+(\w+)`, "")
-	needed := find(help, `--drain-delay=(\w+)`, "") + drain + nodeStop
-	for _, name := range []string{"kvcluster.service", "kvcluster@.service", "compose.yaml"} {
-		if got := find(f[name], `(?:TimeoutStopSec=|stop_grace_period: )(\d+)`, "s"); got < needed {
-			t.Errorf("%s waits %v; a router needs %v", name, got, needed)
+	for name, needed := range map[string]time.Duration{
+		"kvcluster.service":  find(help, `--drain-delay=(\w+)`, "") + drain + nodeStop,
+		"kvcluster@.service": nodeStop, // these two run only nodes
+		"compose.yaml":       nodeStop,
+	} {
+		if got := find(f[name], `(?:TimeoutStopSec=|stop_grace_period: )(\d+)`, "s"); got != needed {
+			t.Errorf("%s waits %v; its command needs %v", name, got, needed)
 		}
 	}
 	for _, name := range []string{"helm/templates/proxy.yaml", "helm/templates/picker.yaml"} {
