@@ -24,6 +24,7 @@ func TestRestarts(t *testing.T) {
 	t.Run("other ports", testEngineReturnsWithOtherEventPorts)
 	t.Run("exchanged ports", testEnginesExchangeTheirEventPorts)
 	t.Run("dropped URLs", testDroppedURLsOfTwoProxies)
+	t.Run("same name", testProxiesWithOneName)
 	t.Run("other group", testProxyMovesToAnotherGroup)
 	t.Run("workers flag", testMemberFollowsItsWorkersFlag)
 }
@@ -178,6 +179,23 @@ func testDroppedURLsOfTwoProxies(t *testing.T) {
 		return ""
 	})
 	expect(second, "dropped", "old", "shared", "foreign")
+}
+
+// The second proxy takes the first one's engine for a dropped one. The first must restore it, and its drain.
+func testProxiesWithOneName(t *testing.T) {
+	t.Parallel()
+	engine := newEngineSlot(t).start("m", 4, "")
+	other := newEngineSlot(t).start("other", 4, "")
+	first := startRouter(t, "proxy", anyNodePort, "--router-name=twin", engine.URL, other.URL)
+	first.awaitHit("m")
+	first.awaitHit("other")
+	ok(t, "drain", engine.id(), "-s", first.node)
+	// The first proxy registers this engine from a worker list that has the drain.
+	ok(t, "unregister", other.id(), "-s", first.node)
+	await(t, func() string { return first.workers() }, " other block=")
+	second := startRouter(t, "proxy", "--router-name=twin", "--server", first.node)
+	second.awaitLog("unregistered an engine .*" + engine.id())
+	await(t, func() string { return first.workers() }, engine.id()+" m block=4 ranks=1 draining=true")
 }
 
 // registerAsRelease11 registers an engine as that release's routers did, which named no maintainer.

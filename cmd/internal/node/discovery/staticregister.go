@@ -34,6 +34,7 @@ type registration struct {
 	noScores   string    // the reason in that state
 
 	maintainers string // of its worker, which outlast a new registration too
+	seenDrained bool   // an operator had drained the worker when it was last listed
 	replacing   bool   // this router has unregistered the worker, and not registered it again yet
 }
 
@@ -167,11 +168,7 @@ func (s *Static) reconcile(ctx context.Context, list *client.WorkerList, reports
 			s.checkStreams(e, r, other)
 			continue
 		}
-		if own {
-			e.maintainers = maintainersOf(e, w)
-		} else if !e.replacing {
-			e.maintainers = ""
-		}
+		e.remember(w)
 		ranks, noEvents := s.wanted(e, r, w)
 		ranks = server{ranks: ranks}.wanted(lacking)
 		switch {
@@ -218,6 +215,21 @@ func (s *Static) wanted(e *staticEngine, r *report, w api.Worker) (ranks []clien
 	return r.Registrations(base), ""
 }
 
+// remember records what must outlast a new registration of w, which is the zero value if the worker is gone.
+// Another router with the same name may have removed it.
+func (e *staticEngine) remember(w api.Worker) {
+	if w.Instance != "" {
+		gotPrompts := firstRank(w).ServingURL != "" // otherwise the role register may have drained it
+		e.seenDrained = gotPrompts && slices.Contains(w.DrainedBy, api.ByOperator)
+		e.maintainers = maintainersOf(e, w)
+		return
+	}
+	e.drained = e.drained || e.seenDrained
+	if !e.replacing {
+		e.maintainers = ""
+	}
+}
+
 // maintainersOf returns the maintainers of an engine's worker. Routers up to 1.1 named none, but they always
 // registered the engine's URL, so a worker without it is an operator's.
 func maintainersOf(e *staticEngine, w api.Worker) string {
@@ -255,8 +267,7 @@ func missing(w api.Worker, ranks []client.Registration) []client.Registration {
 // replace changes the worker w, which may be the zero value, to have the given ranks.
 func (s *Static) replace(ctx context.Context, e *staticEngine, w api.Worker, ranks []client.Registration) error {
 	if w.Instance != "" && !matches(w, ranks) {
-		gotPrompts := firstRank(w).ServingURL != "" // otherwise the role register may have drained it
-		e.drained = e.drained || gotPrompts && slices.Contains(w.DrainedBy, api.ByOperator)
+		e.drained = e.drained || e.seenDrained
 		e.replacing = true
 		if err := s.index.Unregister(ctx, w.Instance, w.Model); err != nil && !errors.Is(err, client.ErrNotFound) {
 			return err
