@@ -310,24 +310,24 @@ func (r *reload) list(now time.Time) {
 // probe runs in the request's goroutine, and asks for the known objects that the list omits.
 func (r *reload) probe(ctx context.Context, master pool.Master, state pool.State) error {
 	type step struct {
-		questions []*pool.Question
-		last      bool
+		requests []*pool.KeyRequest
+		last     bool
 	}
-	var asked []*pool.Question
-	return master.Probe(ctx, state, func() []*pool.Question {
+	var asked []*pool.KeyRequest
+	return master.Probe(ctx, state, func() []*pool.KeyRequest {
 		for {
 			steps := make(chan step, 1) // an abandoned request does not wait for the loop
 			answered := asked
 			r.onLoop(ctx, func() {
 				inv := r.sl.pool.inv
-				questions := inv.NextQuestions(answered)
-				steps <- step{questions, !inv.Probing()}
+				requests := inv.NextRequests(answered)
+				steps <- step{requests, !inv.Probing()}
 			})
 			if len(steps) == 0 {
 				return nil
 			}
 			next := <-steps
-			asked = next.questions
+			asked = next.requests
 			if len(asked) > 0 || next.last {
 				return asked
 			}

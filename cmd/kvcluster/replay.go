@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/recording"
+	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )
@@ -145,7 +146,7 @@ func (c *replayCmd) register(a *app, p *recording.Player) (unregister func(), er
 	if err != nil {
 		return nil, err
 	}
-	body := map[string]any{"instance_id": instanceID(c.Register), "endpoint": p.Endpoint(), "model_name": c.Model, "block_size": c.Block}
+	body := map[string]any{"instance_id": api.ID(c.Register), "endpoint": p.Endpoint(), "model_name": c.Model, "block_size": c.Block}
 	if r := p.ReplayEndpoint(); r != "" {
 		body["replay_endpoint"] = r
 	}
@@ -155,7 +156,7 @@ func (c *replayCmd) register(a *app, p *recording.Player) (unregister func(), er
 	return func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(a.ctx), 5*time.Second)
 		defer cancel()
-		if err := cl.Post(ctx, "/unregister", map[string]any{"instance_id": instanceID(c.Register), "model_name": c.Model}, nil); err != nil {
+		if err := cl.Post(ctx, "/unregister", map[string]any{"instance_id": api.ID(c.Register), "model_name": c.Model}, nil); err != nil {
 			fmt.Fprintf(a.stderr, "unregister %s: %v\n", c.Register, err)
 		}
 	}, nil

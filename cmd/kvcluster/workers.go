@@ -39,14 +39,6 @@ func (f *serverFlags) clientOf(servers string) (*client.Client, error) {
 	return c, nil
 }
 
-// instanceID keeps a decimal number a JSON number, which every dialect accepts.
-func instanceID(s string) any {
-	if n, err := strconv.ParseUint(s, 10, 64); err == nil && strconv.FormatUint(n, 10) == s {
-		return n
-	}
-	return s
-}
-
 type workersCmd struct {
 	serverFlags
 	Model string `help:"Only this model." short:"m"`

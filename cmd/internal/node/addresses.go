@@ -112,7 +112,7 @@ func newAddressPlan(cfg *ClusterConfig, member bool, network hostNetwork) (*addr
 	}
 	return &addressPlan{
 		cfg:    cfg,
-		rule:   &hostRule{network: network, seeds: cfg.Seeds, founders: cfg.Founders, member: member, known: known, resolved: map[string]resolution{}},
+		rule:   &hostRule{network: network, seeds: cfg.Seeds, bootstraps: cfg.Founders, member: member, known: known, resolved: map[string]resolution{}},
 		gossip: configured("gossip", cfg.Gossip, last.Gossip, DefaultGossipPort),
 		raft:   configured("raft", cfg.Raft, last.Raft, DefaultRaftPort),
 		link:   configured("link", cfg.Link, last.Link, DefaultLinkPort),

@@ -22,10 +22,10 @@ import (
 //
 // An error says what is missing. That may appear later, so a hostRule serves one attempt and caches its lookups.
 type hostRule struct {
-	network  hostNetwork
-	seeds    []string
-	founders bool // see ClusterConfig.Founders
-	member   bool
+	network    hostNetwork
+	seeds      []string
+	bootstraps bool // the seeds are the initial members of the cluster
+	member     bool
 	// known is the address at which other nodes know this one. It is invalid if none is saved or chosen yet.
 	known netip.Addr
 
@@ -46,7 +46,7 @@ type route struct {
 var loopback = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 
 // joining reports whether the node is new and its seeds are members that already run.
-func (r *hostRule) joining() bool { return !r.member && !r.founders && len(r.seeds) > 0 }
+func (r *hostRule) joining() bool { return !r.member && !r.bootstraps && len(r.seeds) > 0 }
 
 // pick returns the address that a host of this node stands for. A wildcard stands for this machine.
 func (r *hostRule) pick(ctx context.Context, host string) (netip.Addr, error) {
@@ -136,7 +136,7 @@ func (r *hostRule) towardSeeds(ctx context.Context) (netip.Addr, error) {
 func (r *hostRule) sourceFor(targets []netip.AddrPort) (netip.Addr, error) {
 	var listed []netip.Addr // where the other initial members look for this one
 	for _, target := range targets {
-		if r.founders && r.isLocal(target.Addr()) {
+		if r.bootstraps && r.isLocal(target.Addr()) {
 			listed = append(listed, target.Addr())
 		}
 	}
@@ -165,7 +165,7 @@ func (r *hostRule) seedTargets(ctx context.Context) ([]netip.AddrPort, error) {
 		return nil, unresolved
 	}
 	seeds = narrow(seeds, seed.beyondLoopback)
-	if !seeds[0].beyondLoopback() && unresolved != nil && r.founders {
+	if !seeds[0].beyondLoopback() && unresolved != nil && r.bootstraps {
 		return nil, unresolved
 	}
 	var all []netip.AddrPort
@@ -277,7 +277,7 @@ func (r *hostRule) seedAddresses(ctx context.Context, host string, own netip.Add
 		return ips, nil
 	}
 	// In a list of initial members, a name stands for one node. Any other may stand for several on this machine.
-	oneNode := r.founders && len(r.seeds) > 1
+	oneNode := r.bootstraps && len(r.seeds) > 1
 	if len(named) == 0 || oneNode && r.allLocal(named) && slices.Contains(named, own) {
 		return []netip.Addr{own}, nil
 	}

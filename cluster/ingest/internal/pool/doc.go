@@ -11,10 +11,10 @@
 //	table.go      a row of bits for each hash
 //	inventory.go  the master's events
 //	listing.go    its list of keys, merged with the events that arrive meanwhile
-//	probe.go      the questions that replace the list for the tenants that it omits
+//	probe.go      the requests that replace the list for the tenants that it omits
 //	suspects.go   those tenants' objects that may be gone
 //	master.go     the master's HTTP API
-//	rpc.go        its RPC port, which answers the questions
+//	rpc.go        its RPC port, which answers the requests
 //	problems.go   why the choice may be wrong or incomplete, as doubts and warnings
 //
 // The inventory serves no query. Package heal claims its loadable blocks in the index once their tokens are known.

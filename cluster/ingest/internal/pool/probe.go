@@ -15,8 +15,8 @@ const digestWidth = 1 + 32
 // unlisted reports whether the master omits the name's objects from its list.
 func (n name) unlisted() bool { return n.tenant != DefaultTenant }
 
-// Question asks which of some objects a tenant has.
-type Question struct {
+// KeyRequest asks which of some objects a tenant has.
+type KeyRequest struct {
 	Tenant  string
 	Keys    []string
 	Present []bool // the answer for each key
@@ -63,9 +63,9 @@ func (inv *Inventory) edit(number int, change func(row)) {
 	inv.digests.edit(digests, func(row) {})
 }
 
-// NextQuestions applies the answers to its previous result, and returns the open listing's next questions. They can be
+// NextRequests applies the answers to its previous result, and returns the open listing's next requests. They can be
 // none although Probing is still true.
-func (inv *Inventory) NextQuestions(answered []*Question) (questions []*Question) {
+func (inv *Inventory) NextRequests(answered []*KeyRequest) (requests []*KeyRequest) {
 	for _, q := range answered {
 		for i, p := range q.parts {
 			if r := inv.find(q.hashes[i]); q.Present[i] && p.held(r) != 0 {
@@ -82,22 +82,22 @@ func (inv *Inventory) NextQuestions(answered []*Question) (questions []*Question
 	for visited := 0; inv.Probing() && visited < keysPerCall; l.probed++ {
 		visited += inv.table.shards[l.probed].used * len(parts)
 		for _, p := range parts {
-			at := slices.IndexFunc(questions, func(q *Question) bool { return q.Tenant == p.of.tenant })
+			at := slices.IndexFunc(requests, func(q *KeyRequest) bool { return q.Tenant == p.of.tenant })
 			if at < 0 {
-				at = len(questions)
-				questions = append(questions, &Question{Tenant: p.of.tenant})
+				at = len(requests)
+				requests = append(requests, &KeyRequest{Tenant: p.of.tenant})
 			}
-			inv.addKeys(questions[at], p, l.probed)
+			inv.addKeys(requests[at], p, l.probed)
 		}
 	}
-	return slices.DeleteFunc(questions, func(q *Question) bool { return len(q.Keys) == 0 })
+	return slices.DeleteFunc(requests, func(q *KeyRequest) bool { return len(q.Keys) == 0 })
 }
 
-// Probing reports whether NextQuestions has further blocks to visit.
+// Probing reports whether NextRequests has further blocks to visit.
 func (inv *Inventory) Probing() bool { return inv.listing.probed < numShards }
 
 // addKeys adds a part's objects in one shard, except those that an event has settled.
-func (inv *Inventory) addKeys(q *Question, p *part, number int) {
+func (inv *Inventory) addKeys(q *KeyRequest, p *part, number int) {
 	s := &inv.table.shards[number]
 	for slot, key := range s.keys {
 		if r := s.row(slot); key == 0 || p.held(r) == 0 || r.has(p.confirmed) {

@@ -56,11 +56,11 @@ var (
 // Dialer connects to a TCP address.
 type Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Probe answers the questions that next returns, until it returns none. next runs again once they have their answers.
-// state must be the master's, from just before. Without any question, Probe opens no connection.
-func (m Master) Probe(ctx context.Context, state State, next func() []*Question) error {
-	questions := next()
-	if len(questions) == 0 {
+// Probe answers the requests that next returns, until it returns none. next runs again once they have their answers.
+// state must be the master's, from just before. Without any request, Probe opens no connection.
+func (m Master) Probe(ctx context.Context, state State, next func() []*KeyRequest) error {
+	requests := next()
+	if len(requests) == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
@@ -74,8 +74,8 @@ func (m Master) Probe(ctx context.Context, state State, next func() []*Question)
 	if err := checkSegments(conn, state); err != nil {
 		return err
 	}
-	for ; len(questions) > 0; questions = next() {
-		for _, q := range questions {
+	for ; len(requests) > 0; requests = next() {
+		for _, q := range requests {
 			if err := ask(conn, q); err != nil {
 				return err
 			}
@@ -116,7 +116,7 @@ func checkSegments(conn net.Conn, state State) error {
 	return errors.New("it knows no segment of this pool")
 }
 
-func ask(conn net.Conn, q *Question) error {
+func ask(conn net.Conn, q *KeyRequest) error {
 	for keys := range slices.Chunk(q.Keys, keysPerCall) {
 		arguments := binary.LittleEndian.AppendUint64(make([]byte, 8), 1) // the policy: no lease, and groups of one key
 		arguments = binary.LittleEndian.AppendUint32(arguments, uint32(len(keys)))

@@ -41,7 +41,7 @@ func (scriptedConn) SetDeadline(time.Time) error  { return nil }
 func scripted(responses []byte) net.Conn { return scriptedConn{responses: bytes.NewReader(responses)} }
 
 func TestResponsesOfARealMaster(t *testing.T) {
-	q := &Question{Tenant: "chat", Keys: []string{"k0", "none", "k1"}}
+	q := &KeyRequest{Tenant: "chat", Keys: []string{"k0", "none", "k1"}}
 	if err := ask(scripted(unhex(realAnswers)), q); err != nil || !slices.Equal(q.Present, []bool{true, false, true}) {
 		t.Errorf("%v: %v", q.Present, err)
 	}
@@ -57,14 +57,14 @@ func TestProbeOfASilentServerEnds(t *testing.T) {
 		defer server.Close()
 		m := Master{URL: "http://master", Dial: func(context.Context, string, string) (net.Conn, error) { return client, nil }}
 		began := time.Now()
-		err := m.Probe(t.Context(), State{Segments: map[string]bool{"1-2": true}}, func() []*Question { return []*Question{{}} })
+		err := m.Probe(t.Context(), State{Segments: map[string]bool{"1-2": true}}, func() []*KeyRequest { return []*KeyRequest{{}} })
 		if err == nil || time.Since(began) != stateTimeout {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})
 }
 
-// The keys take several calls, and events arrive between the questions and their answers.
+// The keys take several calls, and events arrive between the requests and their answers.
 func TestProbesFindATenantsObjects(t *testing.T) {
 	const blocks = 3 * keysPerCall
 	master := &mockpool.Master{Publish: func(uint64, []byte) {}}
@@ -84,9 +84,9 @@ func TestProbesFindATenantsObjects(t *testing.T) {
 	}}
 	inv.BeginListing()
 	state, _ := m.State(t.Context())
-	var asked []*Question
+	var asked []*KeyRequest
 	changed := map[int]bool{} // whether the block is there afterwards
-	err := m.Probe(t.Context(), state, func() []*Question {
+	err := m.Probe(t.Context(), state, func() []*KeyRequest {
 		if len(asked) > 0 {
 			gone, kept := int(asked[0].hashes[slices.Index(asked[0].Present, false)]), int(asked[0].hashes[slices.Index(asked[0].Present, true)])
 			inv.Store(object(gone), indexer.Host)
@@ -94,7 +94,7 @@ func TestProbesFindATenantsObjects(t *testing.T) {
 			changed[gone] = true
 			changed[kept] = false
 		}
-		asked = inv.NextQuestions(asked)
+		asked = inv.NextRequests(asked)
 		return asked
 	})
 	if err != nil || inv.Probing() {
@@ -126,7 +126,7 @@ func FuzzRPCResponse(f *testing.F) {
 	f.Add(unhex(realAnswers))
 	f.Add(unhex(realUnknownSegment))
 	f.Fuzz(func(t *testing.T, response []byte) {
-		q := &Question{Keys: make([]string, 3)}
+		q := &KeyRequest{Keys: make([]string, 3)}
 		if ask(scripted(response), q) == nil && len(q.Present) != len(q.Keys) {
 			t.Errorf("%d answers", len(q.Present))
 		}
