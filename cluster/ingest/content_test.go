@@ -238,6 +238,19 @@ func TestPlaceholders(t *testing.T) {
 	})
 }
 
+// A device removal anticipates only the offloads that follow it in its batch.
+func TestEvictedOffloadDoesNotReturnWithADeviceRemoval(t *testing.T) {
+	run(t, nil, func(w *world) {
+		e := w.engine("e1", false)
+		w.register("w1", e)
+		e.publish(batch(store("", "ab")))
+		offload := encode.Event{Kind: engine.Stored, Hashes: []uint64{hash("a"), hash("ab")}, Medium: "CPU", Group: -1}
+		e.publish(batch(remove("ab"), offload, on("CPU", remove("a")), remove("a")))
+		w.want("ab", 0)
+		equal(t, "host", w.tier("ab", indexer.Host), 0)
+	})
+}
+
 // Remote blocks, and those of unknown backends or media, do not count for this worker.
 func TestNotLocal(t *testing.T) {
 	run(t, nil, func(w *world) {

@@ -69,9 +69,10 @@ type Slot struct {
 // batchState is the state that the events of one batch share.
 type batchState struct {
 	now      time.Time
-	report   bool                        // the current event may be part of a full report (reports.go)
-	offloads map[uint64]indexer.TierMask // see findOffloads
-	early    map[uint64]bool             // see claimOffloads
+	position int32                   // of the current event
+	report   bool                    // the current event may be part of a full report (reports.go)
+	offloads map[uint64]lastOffloads // see findOffloads
+	early    map[uint64]bool         // see claimOffloads
 }
 
 // Apply translates the events of a batch, between the slot's Begin and End.
@@ -85,6 +86,7 @@ func (sl *Slot) Apply(events []engine.Event, now time.Time) *Findings {
 	roots := 0 // root stores that b.report still applies to
 	for i := range events {
 		ev := &events[i]
+		b.position = int32(i)
 		if sl.groups.hybrid && i+1 < len(events) {
 			sl.orderRemovals(ev, &events[i+1])
 		}

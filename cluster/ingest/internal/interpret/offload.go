@@ -2,6 +2,7 @@ package interpret
 
 import (
 	"math/bits"
+	"slices"
 
 	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
@@ -79,9 +80,12 @@ func (sl *Slot) withChunks(hashes []uint64) []uint64 {
 	return sc.names
 }
 
-// findOffloads returns the hashes that a batch stores in a lower tier after a device removal, with their tiers.
+// lastOffloads has, for each tier, the position of a block's last offload in its batch, or 0 if there is none.
+type lastOffloads [indexer.NumTiers]int32
+
+// findOffloads returns the hashes that a batch stores in a lower tier after a device removal.
 // Connectors put their events last, and often omit the data needed to index a block that was just removed.
-func (sl *Slot) findOffloads(events []engine.Event) (offloads map[uint64]indexer.TierMask) {
+func (sl *Slot) findOffloads(events []engine.Event) (offloads map[uint64]lastOffloads) {
 	removed := false
 	for i := range events {
 		ev := &events[i]
@@ -93,10 +97,12 @@ func (sl *Slot) findOffloads(events []engine.Event) (offloads map[uint64]indexer
 			continue
 		}
 		if offloads == nil {
-			offloads = map[uint64]indexer.TierMask{}
+			offloads = map[uint64]lastOffloads{}
 		}
 		for _, h := range ev.Hashes {
-			offloads[h] |= ev.Tier.Mask()
+			last := offloads[h]
+			last[ev.Tier] = int32(i)
+			offloads[h] = last
 		}
 	}
 	return offloads
@@ -109,15 +115,16 @@ func incompleteOffload(ev *engine.Event) bool {
 }
 
 // claimOffloads claims the lower tiers of blocks before their device removal is applied. It marks them in
-// b.early, so that their later stores are not counted as additional physical copies.
+// b.early, so that their later stores are not counted as additional physical copies. An offload that precedes the
+// removal has been applied, and its tier may have evicted the block since.
 func (sl *Slot) claimOffloads(hashes []uint64, b *batchState) {
 	for i, h := range hashes {
-		tiers := b.offloads[h]
-		if tiers == 0 || sl.Tr.Lookup(h) == translate.HashUnknown {
+		last := b.offloads[h]
+		if slices.Max(last[:]) <= b.position || sl.Tr.Lookup(h) == translate.HashUnknown {
 			continue
 		}
 		for tier := indexer.Host; tier < indexer.NumTiers; tier++ {
-			if tiers.Has(tier) {
+			if last[tier] > b.position {
 				out := sl.Tr.Store(translate.Store{Tier: tier, Engines: hashes[i : i+1], Placeholder: true, Count: translate.CountNever})
 				sl.N.Claimed += uint64(out.Claimed)
 			}
