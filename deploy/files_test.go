@@ -19,7 +19,6 @@ type files map[string]string
 func load() (files, error) {
 	f := files{}
 	for _, name := range []string{"Dockerfile", "Dockerfile.dockerignore", "compose.yaml", "prometheus.yml", "alerts.yml", "alerts_test.yml", "grafana.json",
-		"helm/templates/proxy.yaml", "helm/templates/picker.yaml",
 		"kvcluster.service", "kvcluster@.service", "node.env", "engines/vllm.json", "engines/sglang.json", "README.md", "../go.mod", "../README.md", "../docs/operating.md",
 		"../docs/getting-started.md", "../docs/troubleshooting.md", "../docs/runbook.md", "../docs/cluster.md", "../docs/restoring.md", "../docs/failures.md", "../docs/metrics.md", "../docs/engines.md"} {
 		b, err := os.ReadFile(name)

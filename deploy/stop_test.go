@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"os"
 	"regexp"
 	"testing"
 	"time"
@@ -32,7 +33,11 @@ func checkStopTimeouts(t *testing.T, f files, b *binary) {
 		}
 	}
 	for _, name := range []string{"helm/templates/proxy.yaml", "helm/templates/picker.yaml"} {
-		if got := find(f[name], `"drain" "(\w+)"`, ""); got != drain {
+		template, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := find(string(template), `"drain" "(\w+)"`, ""); got != drain {
 			t.Errorf("%s assumes a drain of %v instead of %v", name, got, drain)
 		}
 	}
