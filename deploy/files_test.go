@@ -171,11 +171,12 @@ func checkUnit(f files, b *binary) (errs []error) {
 	return errs
 }
 
-// checkTemplate keeps the template equal to the plain unit, apart from the flags for its socket.
+// checkTemplate keeps the template equal to the plain unit, apart from the flags for its socket. It runs no proxy, so
+// it has a stop timeout of its own, which checkStopTimeouts covers.
 func checkTemplate(f files, b *binary) (errs []error) {
 	const flags = " --numa-node %i --per-socket"
 	settings := func(name string) string {
-		return regexp.MustCompile(`(?m)^(#.*|Description=.*|)\n`).ReplaceAllString(f[name], "")
+		return regexp.MustCompile(`(?m)^(#.*|Description=.*|TimeoutStopSec=.*|)\n`).ReplaceAllString(f[name], "")
 	}
 	if settings("kvcluster@.service") != strings.Replace(settings("kvcluster.service"), "$COMMAND", "$COMMAND"+flags, 1) {
 		errs = append(errs, errors.New("its settings differ from those of kvcluster.service"))

@@ -3,8 +3,11 @@ package sim
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // early is the extra time that a failover may take just after the nodes have started. The new ingest node
@@ -42,10 +45,27 @@ func requestLeave(w *world, n *node) {
 	}, func(error) {})
 }
 
+// missingVoter names a node that does not know three voters yet. A new cluster promotes them one at a time, and survives
+// no failure before the last.
+func (w *world) missingVoter() string {
+	for _, n := range w.nodes {
+		servers := w.committed.configurationIn(n.log).Servers
+		if len(servers) < 3 || slices.ContainsFunc(servers, func(s raft.Server) bool { return s.Suffrage != raft.Voter }) {
+			return n.name + " knows fewer than three voters"
+		}
+	}
+	return ""
+}
+
 func checkStreamRecovery(t *testing.T, seed uint64, nodes int, most time.Duration, do func(*world, *node)) {
-	w := newWorld(Config{Seed: seed, Nodes: nodes, Engines: 3, Partitions: 4, Replicas: 2})
+	w := newWorld(Config{Seed: seed, Nodes: nodes, Engines: 3, Partitions: 4, Replicas: 2, Log: testLog()})
 	w.counts.Steps = map[string]int{}
 	w.begin()
+	if nodes == 3 {
+		if problem := w.awaitAll(time.Second, w.missingVoter); problem != "" {
+			w.fail("%s", problem)
+		}
+	}
 	w.rng = rand.New(rand.NewPCG(seed, 5))
 	var victim *node
 	w.awaitAll(5*time.Second, func() string {
