@@ -61,11 +61,6 @@ func checkStreamRecovery(t *testing.T, seed uint64, nodes int, most time.Duratio
 	w := newWorld(Config{Seed: seed, Nodes: nodes, Engines: 3, Partitions: 4, Replicas: 2, Log: testLog()})
 	w.counts.Steps = map[string]int{}
 	w.begin()
-	if nodes == 3 {
-		if problem := w.awaitAll(time.Second, w.missingVoter); problem != "" {
-			w.fail("%s", problem)
-		}
-	}
 	w.rng = rand.New(rand.NewPCG(seed, 5))
 	var victim *node
 	w.awaitAll(5*time.Second, func() string {
@@ -82,6 +77,11 @@ func checkStreamRecovery(t *testing.T, seed uint64, nodes int, most time.Duratio
 		w.traffic(early)
 	} else {
 		most += early
+	}
+	if nodes == 3 && w.missingVoter() != "" {
+		if problem := w.awaitAll(time.Second, w.missingVoter); problem != "" {
+			w.fail("%s", problem)
+		}
 	}
 	do(w, victim)
 	began := time.Now()

@@ -70,6 +70,9 @@ func (c *Control) transferLeadership(ctx context.Context, peers map[string]gossi
 	acceptLowSpace := why != transferReasons{lowSpace: true}
 	if successor(servers, acceptLowSpace) != nil {
 		c.lastTransfer = time.Now()
+		if !why.isolated && !why.unfit && !why.lowSpace {
+			c.deps.Log.AnnounceCommit() // the check would otherwise wait for Raft to announce the last entry's commit
+		}
 		if !why.isolated { // an isolated leader cannot poll the servers, so it relies on Raft's own check
 			c.checkCaughtUp(ctx, servers)
 		}

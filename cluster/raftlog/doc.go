@@ -25,7 +25,7 @@
 //     because its state machine may be behind until then.
 //   - A ReadIndex needs a quorum's responses to requests that were sent after the call (acks).
 //   - Followers learn of a commit with the next entry, or else after CommitTimeout. The leader therefore
-//     appends a barrier after commands (announceCommit).
+//     appends a barrier after commands (AnnounceCommit).
 //   - Entries for an unreachable server wait until a heartbeat succeeds (replicationGate). Otherwise Raft's
 //     backoff would delay them by up to ten seconds after the server returns.
 //   - Heartbeats wait briefly for the wall-clock times at which the nodes wake anyway (beats).

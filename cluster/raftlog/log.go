@@ -34,7 +34,7 @@ type Log struct {
 	futures   pendingFutures // unresolved Raft futures; has its own mutex
 
 	// These fields synchronize themselves.
-	announcing atomic.Bool  // a barrier is scheduled; see announceCommit
+	announcing atomic.Bool  // a barrier is scheduled; see AnnounceCommit
 	held       atomic.Bool  // proposals are refused; see Hold
 	appending  atomic.Int32 // number of appends in flight, counted before they check held
 	applied    watch.Watch  // notified for every new view
@@ -66,7 +66,7 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	rc.LocalID = raft.ServerID(cfg.ServerID)
 	rc.HeartbeatTimeout, rc.ElectionTimeout = cfg.Heartbeat, cfg.Heartbeat
 	rc.LeaderLeaseTimeout = cfg.Heartbeat / 2
-	rc.CommitTimeout = cfg.Heartbeat / 4 // detects lost connections; announceCommit propagates commits sooner
+	rc.CommitTimeout = cfg.Heartbeat / 4 // detects lost connections; AnnounceCommit propagates commits sooner
 	rc.SnapshotThreshold, rc.TrailingLogs = cfg.SnapshotEvery, cfg.KeepLogs
 	rc.NoLegacyTelemetry = true // peer IDs belong in labels, not in metric names
 	rc.ShutdownOnRemove = false // the whole process exits when it learns of its removal

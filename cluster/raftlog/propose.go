@@ -87,7 +87,7 @@ func (l *Log) Serve(ctx context.Context, raw []byte) (state.Result, error) {
 	f, err := await(ctx, &l.futures, func() raft.ApplyFuture { return l.raft.Apply(raw, timeout) })
 	switch {
 	case err == nil:
-		l.announceCommit()
+		l.AnnounceCommit()
 		return f.Response().(state.Result), nil
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return state.Result{}, ErrNoLeader
@@ -96,12 +96,12 @@ func (l *Log) Serve(ctx context.Context, raw []byte) (state.Result, error) {
 	}
 }
 
-// announceDelay is how long announceCommit waits, so that one barrier covers several commands.
+// announceDelay is how long AnnounceCommit waits, so that one barrier covers several commands.
 const announceDelay = 2 * time.Millisecond
 
-// announceCommit schedules a barrier so that followers learn the new commit index promptly. Raft sends that
+// AnnounceCommit schedules a barrier so that followers learn the new commit index promptly. Raft sends that
 // index with the next entry, or only after CommitTimeout if there is none.
-func (l *Log) announceCommit() {
+func (l *Log) AnnounceCommit() {
 	if l.announcing.Swap(true) {
 		return
 	}
