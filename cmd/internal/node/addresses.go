@@ -30,6 +30,14 @@ type addresses struct {
 	// SharesHTTPHost is false for a member that an earlier release has created. Its HTTP port stays where its
 	// clients know it, even if that is on loopback.
 	SharesHTTPHost bool `json:"shares_http_host,omitempty"`
+	// Picked marks the ports that the system chose. It may give them to another program while the node is down.
+	Picked pickedPorts `json:"picked,omitzero"`
+}
+
+type pickedPorts struct {
+	Gossip bool `json:"gossip,omitempty"`
+	Raft   bool `json:"raft,omitempty"`
+	Link   bool `json:"link,omitempty"`
 }
 
 const addressesFile = "addresses.json"
@@ -56,6 +64,7 @@ type endpoint struct {
 	flag         string
 	host, port   string     // as configured; host is "" for the default
 	origin       origin     // of the port
+	picked       bool       // the system chose the port, now or at an earlier start
 	bind, public netip.Addr // where the node listens, and where others connect
 	// name is host if that resolves to bind. It is saved in place of bind, and announced if bind is public.
 	name string
@@ -90,13 +99,14 @@ func newAddressPlan(cfg *ClusterConfig, member bool, network hostNetwork) (*addr
 	if !member {
 		last = addresses{}
 	}
-	configured := func(flag, given, saved, port string) endpoint {
+	configured := func(flag, given, saved string, picked bool, port string) endpoint {
 		e := endpoint{flag: flag}
 		switch {
 		case given != "":
 			e.origin = fromFlag
 		case saved != "" && cfg.Host == "" && cfg.Advertise == "":
 			e.origin = fromSaved
+			e.picked = picked
 		default:
 			e.host = bareHost(cfg.Host)
 			e.port = raisePort(port, cfg.portOffset)
@@ -113,9 +123,9 @@ func newAddressPlan(cfg *ClusterConfig, member bool, network hostNetwork) (*addr
 	return &addressPlan{
 		cfg:    cfg,
 		rule:   &hostRule{network: network, seeds: cfg.Seeds, bootstraps: cfg.Founders, member: member, known: known, resolved: map[string]resolution{}},
-		gossip: configured("gossip", cfg.Gossip, last.Gossip, DefaultGossipPort),
-		raft:   configured("raft", cfg.Raft, last.Raft, DefaultRaftPort),
-		link:   configured("link", cfg.Link, last.Link, DefaultLinkPort),
+		gossip: configured("gossip", cfg.Gossip, last.Gossip, last.Picked.Gossip, DefaultGossipPort),
+		raft:   configured("raft", cfg.Raft, last.Raft, last.Picked.Raft, DefaultRaftPort),
+		link:   configured("link", cfg.Link, last.Link, last.Picked.Link, DefaultLinkPort),
 
 		sharesHTTPHost: !member || last.SharesHTTPHost,
 	}, nil
@@ -239,7 +249,8 @@ func (p *addressPlan) httpHost(name string, ips []netip.Addr) string {
 	return name
 }
 
-// choosePorts checks that the node can listen. Only a joining node falls back from a default port to a free one.
+// choosePorts checks that the node can listen. A free port replaces one that is in use only if nobody has
+// planned for that: the system had picked it, or it is a joining node's default.
 func (p *addressPlan) choosePorts() error {
 	var probes portProbes
 	defer probes.close()
@@ -251,7 +262,7 @@ func (p *addressPlan) choosePorts() error {
 		}
 		datagrams := e == &p.gossip
 		port, err := probes.listen(e.bound(), datagrams)
-		if err != nil && anyPort {
+		if err != nil && (anyPort || e.picked) {
 			e.port = "0"
 			port, err = probes.listen(e.bound(), datagrams)
 		}
@@ -261,6 +272,7 @@ func (p *addressPlan) choosePorts() error {
 		if err != nil {
 			return fmt.Errorf("--%s: %w", e.flag, err)
 		}
+		e.picked = e.picked || e.port == "0"
 		e.port = port
 	}
 	return nil
@@ -285,6 +297,7 @@ func (e endpoint) saved() string { return net.JoinHostPort(cmp.Or(e.name, e.bind
 // toSave returns what a restart needs to choose the same addresses.
 func (p *addressPlan) toSave() addresses {
 	a := addresses{Gossip: p.gossip.saved(), Raft: p.raft.saved(), Link: p.link.saved(), Label: p.cfg.Label, SharesHTTPHost: p.sharesHTTPHost}
+	a.Picked = pickedPorts{Gossip: p.gossip.picked, Raft: p.raft.picked, Link: p.link.picked}
 	if a.Gossip != p.gossip.reached() || isMachineName(bareHost(p.cfg.Advertise)) {
 		a.Public = p.gossip.public
 	}

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -58,6 +59,29 @@ func TestAddressesOfAMember(t *testing.T) {
 				t.Errorf("%+v, %v; it was at %+v", got, err, was)
 			}
 		})
+	}
+}
+
+// A firewall may have a rule for a port that a flag once named, so only a picked port is replaced.
+func TestSavedPortInUse(t *testing.T) {
+	other, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+	for _, picked := range []bool{false, true} {
+		cfg := ClusterConfig{Data: t.TempDir()}
+		was := addresses{Gossip: free(t), Raft: free(t), Link: other.Addr().String(), Picked: pickedPorts{Link: picked}}
+		if err := was.save(cfg.Data); err != nil {
+			t.Fatal(err)
+		}
+		got, err := chooseAddresses(t.Context(), &cfg, true, nil)
+		if !picked && (err == nil || !strings.Contains(err.Error(), "saved in the data directory")) {
+			t.Errorf("a named port: %+v, %v", got, err)
+		}
+		if picked && (err != nil || got.Link == was.Link || got.Raft != was.Raft || got.Picked != was.Picked) {
+			t.Errorf("a picked port: %+v, %v; it was at %+v", got, err, was)
+		}
 	}
 }
 
