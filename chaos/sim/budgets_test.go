@@ -75,14 +75,21 @@ const steadyBlocks = steadyCache + 8
 
 // leaveUnderANewLeader lets a member leave whose replicas lack the only worker. The other owner of some of its
 // partitions is the paused leader, so the new leader has never seen their sizes. A small node has just joined.
-func leaveUnderANewLeader(t *testing.T, seed uint64) []string { return leaveOutOfSync(t, seed, false) }
+func leaveUnderANewLeader(t *testing.T, seed uint64) []string {
+	return goOutOfSync(t, seed, false, requestLeave)
+}
 
 // leaveUnderAFormerLeader is the same, but the new leader has measured the partitions long ago, when they were empty.
 func leaveUnderAFormerLeader(t *testing.T, seed uint64) []string {
-	return leaveOutOfSync(t, seed, true)
+	return goOutOfSync(t, seed, true, requestLeave)
 }
 
-func leaveOutOfSync(t *testing.T, seed uint64, measuredBefore bool) []string {
+// stopUnderANewLeader is leaveUnderANewLeader with a shutdown, which cannot wait for the paused owner.
+func stopUnderANewLeader(t *testing.T, seed uint64) []string {
+	return goOutOfSync(t, seed, false, func(_ *world, n *node) { n.shutDown() })
+}
+
+func goOutOfSync(t *testing.T, seed uint64, measuredBefore bool, depart func(*world, *node)) []string {
 	const large, small, pausedFor = 2 * steadyBlocks, steadyBlocks / 5, 8 * time.Second
 	cfg := Config{
 		Seed: seed, Nodes: 3, Engines: 1, Partitions: 8, Replicas: 2, Steady: true, Grace: time.Minute,
@@ -114,8 +121,7 @@ func leaveOutOfSync(t *testing.T, seed uint64, measuredBefore bool) []string {
 		w.traffic(2 * time.Second)
 		w.join(nil)
 		w.traffic(time.Second)
-		i := slices.Index(w.up(), lacking)
-		w.leave(&Step{A: i, B: i})
+		depart(w, lacking)
 		w.traffic(pausedFor + 2*time.Second)
 	})
 }
@@ -130,6 +136,13 @@ func TestNewLeaderWaitsForAnOwnerThatIsInSync(t *testing.T) {
 func TestNewLeaderDistrustsItsOldMeasurement(t *testing.T) {
 	t.Parallel()
 	for _, f := range leaveUnderAFormerLeader(t, 1) {
+		t.Error(f)
+	}
+}
+
+func TestCopyOfUnknownSizeOverfillsNoNode(t *testing.T) {
+	t.Parallel()
+	for _, f := range stopUnderANewLeader(t, 1) {
 		t.Error(f)
 	}
 }

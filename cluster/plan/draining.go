@@ -38,14 +38,35 @@ func (p *planner) copyFromDraining(l *moveList) {
 		if !p.served(u) || stays { // an owner that keeps running is in sync, or is being resynced
 			continue
 		}
-		to := slices.MaxFunc(running, func(a, b shard.Member) int {
-			return cmp.Compare(score(a, uint64(u.partition)), score(b, uint64(u.partition)))
-		})
-		if !p.memory.fits(to.Name, p.size(u), repairFill) {
-			to.Name = p.memory.emptiest(running, p.size(u), repairFill, nil)
-		}
-		if p.mayReceive(u, to.Name) {
-			p.addMove(l, u, "", to.Name)
+		if to := p.heir(u, running); p.mayOwn(u, to) {
+			p.addMove(l, u, "", to)
 		}
 	}
+}
+
+// heir returns the running member that gets a copy of a draining owner's unit, or "" if there is none.
+func (p *planner) heir(u unit, running []shard.Member) string {
+	if p.awaitsSize(u) {
+		return p.heirOfUnknownSize(u, running)
+	}
+	to := slices.MaxFunc(running, func(a, b shard.Member) int {
+		return cmp.Compare(score(a, uint64(u.partition)), score(b, uint64(u.partition)))
+	})
+	if p.memory.fits(to.Name, p.size(u), repairFill) {
+		return to.Name
+	}
+	return p.memory.emptiest(running, p.size(u), repairFill, nil)
+}
+
+// heirOfUnknownSize returns the member with the most room, because the unit may be larger than reported. The copy
+// cannot wait for the draining owner to get in sync, but it does wait for that owner's first report.
+func (p *planner) heirOfUnknownSize(u unit, running []shard.Member) string {
+	reported := func(name string) bool { return p.serves(u.partition, name) && p.memory.room.Knows(name) }
+	to := slices.MaxFunc(running, func(a, b shard.Member) int {
+		return cmp.Compare(p.memory.free(a.Name, repairFill), p.memory.free(b.Name, repairFill))
+	})
+	if !slices.ContainsFunc(u.owners, reported) || !p.memory.fits(to.Name, p.size(u), repairFill) {
+		return ""
+	}
+	return to.Name
 }

@@ -147,15 +147,17 @@ func (p *planner) addMove(l *moveList, u unit, drop, to string) {
 // mayReceive reports whether a member can become an owner of a unit now. After a restart, its own stripes of the
 // partition must be resynced first.
 func (p *planner) mayReceive(u unit, name string) bool {
-	if p.awaitsSize(u) {
-		return false
-	}
+	return !p.awaitsSize(u) && p.mayOwn(u, name)
+}
+
+// mayOwn is mayReceive for a move that cannot wait for the unit's size.
+func (p *planner) mayOwn(u unit, name string) bool {
 	restarted := p.View.Owned(u.partition, name) != 0 && !p.View.Ready(u.partition, name)
 	return p.getsReplicas(name) && !restarted && !slices.Contains(u.owners, name)
 }
 
 // awaitsSize reports whether no ready owner has shown a unit's whole size, although one still may be measured. The unit
-// looks too small until then, so it could overfill its target (rule R4). A draining owner has no time to get in sync.
+// looks too small until then, so it could overfill its target (rule R4).
 func (p *planner) awaitsSize(u unit) bool {
 	if p.memory.room == nil {
 		return false
@@ -165,11 +167,10 @@ func (p *planner) awaitsSize(u unit) bool {
 		if !p.View.Ready(u.partition, name) {
 			continue
 		}
-		known := p.memory.room.Knows(name)
-		if p.memory.room.showsSizes(name) || known && p.is(name, roster.Draining) {
+		if p.memory.room.showsSizes(name) {
 			return false
 		}
-		awaited = awaited || !known && !p.is(name, roster.Gone)
+		awaited = awaited || !p.memory.room.Knows(name) && !p.is(name, roster.Gone)
 	}
 	return awaited
 }
