@@ -98,13 +98,14 @@ func (g *gossipEndpoint) greetAll() (replies []gossip.KeyReply) {
 
 // markUnproved sets Peer.LacksKey.
 func (g *gossipEndpoint) markUnproved(peers []gossip.Peer) {
-	if g.KeyStage() == gossip.KeyRequired {
-		return
+	own, stage := g.Meta(), g.KeyStage()
+	own.Keyless = !g.all.net.keyUse(g.name).hasKey // the old release does not announce it
+	if stage != gossip.KeyRequired {
+		g.greetAll()
 	}
-	g.greetAll()
 	for i, p := range peers {
 		_, proved := g.proofs.proved.Load(p.Boot)
-		peers[i].LacksKey = !proved && p.Name != g.name
+		peers[i].LacksKey = gossip.LacksKey(own, p.Meta, stage, proved || p.Name == g.name)
 	}
 }
 

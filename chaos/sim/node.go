@@ -180,7 +180,7 @@ func (n *node) start(bootstrap bool) error {
 	stage := p.openPorts(dir, logger)
 	p.gossip = w.gossip.begin(gossip.Meta{
 		Name: n.name, ServerID: n.serverID, ClusterID: clusterID, Boot: p.boot, Raft: n.name, Zone: n.zone, Machine: n.machine,
-		Weight: w.cfg.Weights[n.name], Protocol: member.Protocol, HasData: dir.HasData(),
+		Weight: w.cfg.Weights[n.name], Protocol: member.Protocol, HasData: dir.HasData(), Keyless: p.release.upgraded && !p.release.hasKey,
 	}, stage)
 	m, err := member.New(member.Config{
 		Self:      state.Member{Name: n.name, ServerID: n.serverID, Boot: p.boot, Raft: n.name, Link: "link-" + n.name, Zone: n.zone, Machine: n.machine, Weight: w.cfg.Weights[n.name]},

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/kvcluster/kvcluster/cluster/closing"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 )
 
@@ -101,21 +102,127 @@ func TestDoubtSurvivesTheRiseOfTheProtocol(t *testing.T) {
 	}
 }
 
+// closeWithAFullDisk upgrades all nodes, and returns the one that could not record the closure.
+func (w *world) closeWithAFullDisk() *node {
+	first := w.nodes[0]
+	w.upgradeInPeace(first, finalRelease)
+	first.disk.SetLow(true)
+	w.upgradeInPeace(w.nodes[1], finalRelease)
+	w.upgradeInPeace(w.nodes[2], finalRelease)
+	w.within(5*time.Second, func() string { return unless(first.access.saveFails.Load(), "no record was refused") })
+	return first
+}
+
 // A node whose disk was full when it closed records that once it can, and so starts closed although it reaches no member.
-func TestClosureIsRecordedAfterAFullDisk(t *testing.T) {
-	t.Parallel()
-	for _, f := range upgradeScenario(t, 1, func(w *world) {
-		first := w.nodes[0]
-		w.upgradeInPeace(first, finalRelease)
-		first.disk.SetLow(true)
-		w.upgradeInPeace(w.nodes[1], finalRelease)
-		w.upgradeInPeace(w.nodes[2], finalRelease)
-		w.within(5*time.Second, func() string { return unless(first.access.saveFails.Load(), "no record was refused") })
+func restartAfterAFullDisk(t *testing.T, seed uint64) []string {
+	return upgradeScenario(t, seed, func(w *world) {
+		first := w.closeWithAFullDisk()
 		first.disk.SetLow(false)
 		w.within(2*time.Second, func() string { return unless(first.closed, "the record was not saved again") })
 		w.isolateFromAll(first.name)
 		w.upgradeInPeace(first, finalRelease)
-	}) {
+	})
+}
+
+func TestClosureIsRecordedAfterAFullDisk(t *testing.T) {
+	t.Parallel()
+	for _, f := range restartAfterAFullDisk(t, 1) {
+		t.Error(f)
+	}
+}
+
+// returnToAClosedCluster lets a node that has not recorded the closure start with the given record, while it reaches no
+// member. It then joins beside a dead member, which cannot prove the key to it. It returns once the node serves.
+func (w *world) returnToAClosedCluster(record closing.Record) *node {
+	returning, holder, dead := w.closeWithAFullDisk(), w.nodes[1], w.nodes[2]
+	returning.shutDown()
+	w.await(endsWithin, func() string { return unless(returning.gone, returning.name+" does not end") })
+	returning.disk.SetLow(false)
+	returning.accessRecord.Store(&record)
+	w.isolateFromAll(returning.name)
+	w.restart(returning)
+	w.gossip.leave(dead.name) // or the returning node would wait for its notices
+	dead.kill()
+	w.heal(nil)
+	w.raft.timeOut(holder.name)
+	w.await(recovers, func() string { return unless(returning.up(), returning.name+" does not serve") })
+	return returning
+}
+
+func returnWithoutARecord(t *testing.T, seed uint64) []string {
+	return upgradeScenario(t, seed, func(w *world) {
+		n := w.returnToAClosedCluster(closing.Record{})
+		w.check(unless(n.gossip.KeyStage() == gossip.KeyUndecided, n.name+" has already decided"))
+		w.check(unless(n.access.IsClosed(), n.name+" serves an open API in a closed cluster"))
+	})
+}
+
+func TestNodeWithoutARecordServesNoOpenAPIInAClosedCluster(t *testing.T) {
+	t.Parallel()
+	for _, f := range returnWithoutARecord(t, 1) {
+		t.Error(f)
+	}
+}
+
+func returnWithAnOutdatedRecord(t *testing.T, seed uint64) []string {
+	return upgradeScenario(t, seed, func(w *world) {
+		n := w.returnToAClosedCluster(closing.Record{Format: closing.RecordFormat, Keyless: true})
+		w.within(2*time.Second, func() string { return unless(n.closed, n.name+" stays open in a closed cluster") })
+	})
+}
+
+func TestNodeThatMissedTheClosureClosesBesideADeadMember(t *testing.T) {
+	t.Parallel()
+	for _, f := range returnWithAnOutdatedRecord(t, 1) {
+		t.Error(f)
+	}
+}
+
+// leaveInPeace returns once a node has left the cluster.
+func (w *world) leaveInPeace(n *node) {
+	requestLeave(w, n)
+	w.within(10*time.Second, func() string { return unless(n.left, n.name+" has not left") })
+}
+
+// closeBesideAKeylessNode closes the cluster while a former member asks for admission without the key.
+func closeBesideAKeylessNode(t *testing.T, seed uint64) []string {
+	return upgradeScenario(t, seed, func(w *world) {
+		members, keyless := w.nodes[:2], w.nodes[2]
+		for _, n := range members {
+			w.upgradeInPeace(n, heldRelease)
+		}
+		w.upgradeInPeace(keyless, insecureRelease)
+		w.leaveInPeace(keyless)
+		w.restart(keyless)
+		for _, n := range members {
+			w.upgradeInPeace(n, finalRelease)
+		}
+		w.within(recovers, func() string { return unless(members[0].closed, "the cluster has not closed") })
+		w.traffic(detect)
+		_, admitted := w.committed.latest.Member(keyless.name)
+		w.check(unless(!admitted, keyless.name+" was admitted without the key"))
+	})
+}
+
+func TestClosureAdmitsNoKeylessNode(t *testing.T) {
+	t.Parallel()
+	for _, f := range closeBesideAKeylessNode(t, 1) {
+		t.Error(f)
+	}
+}
+
+// leaveAfterTheRise removes a member that was in the view at which the protocol rose.
+func leaveAfterTheRise(t *testing.T, seed uint64) []string {
+	return upgradeScenario(t, seed, func(w *world) {
+		w.completeUpgrade()
+		w.leaveInPeace(w.nodes[2])
+		w.requireNothing(w.entriesOfTheGone)
+	})
+}
+
+func TestRiseOfTheProtocolKeepsNoOldView(t *testing.T) {
+	t.Parallel()
+	for _, f := range leaveAfterTheRise(t, 1) {
 		t.Error(f)
 	}
 }

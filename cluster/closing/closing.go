@@ -134,7 +134,10 @@ func (c *Closing) Advance(view *state.View, g Gossip) (done bool) {
 	done = view.Supports(state.Protocol15) && len(MembersWithoutKey(view, g)) == 0
 	switch stage := g.KeyStage(); {
 	case !done && stage == gossip.KeyUndecided:
-		return false // the cluster may be open or closed, so the access of the start stays
+		if c.cfg.API != nil && view.Supports(state.Protocol15) {
+			c.cfg.API.SetOpen(false) // the cluster may have closed
+		}
+		return false
 	case done && stage == gossip.KeyOptional:
 		c.cfg.Logger.Info("every member has proved the key; nodes without it are now refused")
 	}
@@ -188,7 +191,21 @@ func (c *Closing) Follow(ctx context.Context, log Log, g Gossip) {
 		case <-changed:
 		case <-retry.C:
 			c.Decide(ctx, g)
+			c.askAboutDeadMembers(ctx, log.View(), g)
 		}
+	}
+}
+
+// askAboutDeadMembers requires the key if another member does, and only the proofs of dead members are missing.
+// They may have proved it before this process started.
+func (c *Closing) askAboutDeadMembers(ctx context.Context, view *state.View, g Gossip) {
+	if g.KeyStage() != gossip.KeyOptional || !view.Supports(state.Protocol15) {
+		return
+	}
+	unproved := MembersWithoutKey(view, g)
+	mayStillProve := func(p gossip.Peer) bool { return p.Alive && slices.Contains(unproved, p.Name) }
+	if !slices.ContainsFunc(g.Peers(), mayStillProve) && g.InquireKeyStage(ctx) == gossip.KeyRequired {
+		c.setStage(g, gossip.KeyRequired)
 	}
 }
 

@@ -47,6 +47,17 @@ func (g *Gossip) SetKeyStage(stage KeyStage) {
 	g.table.markDirty()
 }
 
+// LacksKey reports whether a peer may lack the key of the node own.
+//
+// At KeyRequired, no proofs are collected. A peer without the key may still be listed as alive: until its probes
+// have failed, or while a member that has not closed yet relays its messages.
+func LacksKey(own, peer Meta, stage KeyStage, hasProved bool) bool {
+	if stage == KeyRequired {
+		return peer.Keyless && !own.Keyless
+	}
+	return !hasProved
+}
+
 // lacksKey reports whether a process gets plaintext.
 func (g *Gossip) lacksKey(process string) bool {
 	return g.KeyStage() == KeyOptional && !g.hasProvedKey(process)
@@ -128,7 +139,8 @@ func KeyStageFor(own Meta, replies []KeyReply) KeyStage {
 	holderAt := func(stage KeyStage) bool {
 		return slices.ContainsFunc(replies, func(r KeyReply) bool {
 			isMember := r.From.ClusterID != "" && !otherCluster(own.ClusterID, r.From)
-			return r.Sealed && isMember && r.Stage == stage
+			isSelf := r.From.ServerID == own.ServerID // the seeds often include it
+			return r.Sealed && isMember && !isSelf && r.Stage == stage
 		})
 	}
 	keylessMember := func(r KeyReply) bool {

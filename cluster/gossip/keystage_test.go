@@ -169,3 +169,30 @@ func TestEvidenceForTheKeyStage(t *testing.T) {
 		})
 	}
 }
+
+func TestOwnResponseShowsNoStage(t *testing.T) {
+	own := Meta{ServerID: "a", ClusterID: "c1", HasData: true}
+	other := Meta{ServerID: "b", ClusterID: "c1", HasData: true}
+	replies := []KeyReply{{From: own, Sealed: true, Stage: KeyOptional}, {From: other, Sealed: true, Stage: KeyRequired}}
+	if got := KeyStageFor(own, replies); got != KeyRequired {
+		t.Errorf("stage %d, want %d", got, KeyRequired)
+	}
+}
+
+func TestKeylessPeerStillLacksTheKeyAfterTheClosure(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		closing := w.restart(1, clusterKey, KeyOptional)
+		cfg := w.config(2)
+		cfg.Meta.Keyless = true
+		cfg.Seeds = []string{addrOf(1)}
+		keyless := w.startConfig(cfg, addrOf(2))
+		w.await("all see all", 10*time.Second, func() bool { return w.allSee(2) })
+		closing.SetKeyStage(KeyRequired)
+		if got := closing.withoutKey(); got != "n2" {
+			t.Errorf("%q lack the key, want n2", got)
+		}
+		if got := keyless.withoutKey(); got != "" {
+			t.Errorf("for a node without a key, %q lack it", got)
+		}
+	})
+}

@@ -15,7 +15,7 @@ type Peer struct {
 	Address string // host:port of its gossip port
 	Alive   bool
 	Since   time.Time // when Alive last changed
-	// LacksKey is set before the stage KeyRequired, until the process has proved this node's key.
+	// LacksKey is set if the process may lack this node's key. See the function LacksKey.
 	LacksKey bool
 
 	exited bool // its port refuses connections, so it is not merely slow
@@ -251,10 +251,11 @@ func (t *table) forget(serverID string) {
 // dead nodes stay in the list until Forget.
 func (g *Gossip) Peers() []Peer {
 	peers := g.table.peers()
-	if g.KeyStage() != KeyRequired {
-		for i, p := range peers {
-			peers[i].LacksKey = !g.hasProvedKey(nodeName(p.Meta))
-		}
+	own, _ := g.table.own()
+	stage := g.KeyStage()
+	for i, p := range peers {
+		hasProved := stage != KeyRequired && g.hasProvedKey(nodeName(p.Meta))
+		peers[i].LacksKey = LacksKey(own, p.Meta, stage, hasProved)
 	}
 	if vouch := g.table.vouch.Load(); vouch != nil {
 		for i, p := range peers {

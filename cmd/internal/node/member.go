@@ -124,6 +124,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		Meta: gossip.Meta{
 			Name: self.Name, ServerID: self.ServerID, ClusterID: identity.ClusterID, Boot: self.Boot, Raft: self.Raft, HTTP: self.HTTP,
 			Zone: self.Zone, Machine: self.Machine, Weight: self.Weight, Version: self.Version, Protocol: member.Protocol, MaxProtocol: cmp.Or(c.MaxProtocol, member.MaxProtocol), HasData: dataDir.HasData(),
+			Keyless: c.Keys == nil,
 		},
 		Bind: plan.gossip.bound(), Advertise: plan.gossip.reached(), Resolve: plan.resolveSeed, Label: c.Label, Seeds: seeds, KeyStage: access.FirstStage(),
 		Probe: gossip.BeatFor(c.Detection), Logger: logger,
