@@ -171,6 +171,22 @@ var mutants = []mutant{
 		{closingFile, "if stage == gossip.KeyUndecided && c.saved.Keyless {", "if MUTANT && stage == gossip.KeyUndecided && !c.cfg.HasData { stage = gossip.KeyRequired }; OLD"}}},
 	{name: "closing.undecidedCloses", scenario: raiseBeforeTheDecision, wantFailure: "too early", edits: []edit{
 		{closingFile, "if g.KeyStage() == gossip.KeyRequired {", "if g.KeyStage() == gossip.KeyRequired || MUTANT && g.KeyStage() == gossip.KeyUndecided {"}}},
+	{name: "closing.savesOnce", scenario: restartAfterAFullDisk, wantFailure: "not saved again", edits: []edit{
+		{closingFile, "record == c.saved && !c.saveFails", "OLD || MUTANT && record == c.saved"}}},
+	{name: "closing.undecidedStaysOpen", scenario: returnWithoutARecord, wantFailure: "serves an open API", edits: []edit{
+		{closingFile, "c.cfg.API.SetOpen(false)", "if !MUTANT { OLD }"}}},
+	{name: "closing.awaitsTheDead", scenario: returnWithAnOutdatedRecord, wantFailure: "stays open", edits: []edit{
+		{closingFile, "c.askAboutDeadMembers(ctx, log.View(), g)", "if !MUTANT { OLD }"}}},
+	{name: "gossip.closureAdmitsKeyless", scenario: closeBesideAKeylessNode, wantFailure: "admitted without the key", edits: []edit{
+		{"cluster/gossip/keystage.go", "peer.Keyless && !own.Keyless", "OLD && !MUTANT"}}},
+	{name: "state.riseKeepsAView", scenario: leaveAfterTheRise, wantFailure: "has the entry", edits: []edit{
+		{"cluster/state/protocol.go", "s.protocol, s.view = version, nil", "if MUTANT { s.View() }; OLD"}}},
+	{name: "control.handsOverLate", scenario: stopAfterACommand, wantFailure: "no successor", edits: []edit{
+		{"cluster/control/leadership.go", "c.deps.Log.AnnounceCommit()", "if !MUTANT { OLD }"}}},
+	{name: "interpret.offloadReturns", scenario: evictAnOffloadInItsBatch, wantFailure: "is too much", edits: []edit{
+		{"cluster/ingest/internal/interpret/events.go", "b.position = int32(i)", "if !MUTANT { OLD }"}}},
+	{name: "plan.drainTrustsOutOfSync", scenario: stopUnderANewLeader, wantFailure: "rule R4", edits: []edit{
+		{"cluster/plan/moves.go", "p.memory.room.showsSizes(name)", "OLD || MUTANT && p.memory.room.Knows(name) && p.is(name, roster.Draining)"}}},
 	{name: "ingest.trustsTheCatalog", scenario: raiseDuringAFullRestart, wantFailure: "no doubt", edits: []edit{
 		{"cluster/ingest/failover.go", "&& !unreported", "&& (!unreported || MUTANT)"}}},
 	{name: "ingest.forgetsDoubts", in: upgradesWithLittleMemory, wantFailure: "no doubt", edits: []edit{

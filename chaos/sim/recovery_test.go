@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // early is the extra time that a failover may take just after the nodes have started. The new ingest node
@@ -34,6 +36,34 @@ func TestStreamsRecoverQuickly(t *testing.T) {
 				inBubble(t, func(t *testing.T) { checkStreamRecovery(t, seed, c.nodes, c.most, c.do) })
 			}
 		})
+	}
+}
+
+// stopAfterACommand stops the leader just after a commit, which Raft alone would tell an idle follower only after
+// commitTimeout or more.
+func stopAfterACommand(t *testing.T, seed uint64) []string {
+	const commitTimeout = heartbeat / 4
+	cfg := Config{Seed: seed, Nodes: 3, Engines: 1, Partitions: 4, Replicas: 2, Log: testLog()}
+	return failuresOf(t, cfg, false, func(w *world) {
+		former := w.named(leader(w))
+		follower := w.which(func(n *node) bool { return n != former })[0]
+		w.proposeAtLeader(state.Command{Assign: &state.Assign{Source: sourceOf(w.view(), w.engines[0]), Node: follower.name}})
+		w.traffic(recovers) // the drain then needs no command, which would announce the commit too
+		w.background(time.Second, former, func(ctx context.Context, p *process) error {
+			return w.propose(ctx, p, state.Command{Abort: new(uint64(1))})
+		}, func(error) {}) // it commits without an effect
+		w.tick(5 * time.Millisecond)
+		former.shutDown()
+		w.tick(commitTimeout - 5*time.Millisecond)
+		successors := w.which(func(n *node) bool { return n != former && n.leads.Load() })
+		w.check(unless(len(successors) > 0, "the leader has no successor yet"))
+	})
+}
+
+func TestStoppingLeaderHandsOverAtOnce(t *testing.T) {
+	t.Parallel()
+	for _, f := range stopAfterACommand(t, 1) {
+		t.Error(f)
 	}
 }
 
