@@ -73,12 +73,24 @@ func (p *peak) findCapacity() {
 	p.settle()
 }
 
-// The limits of a kill under load.
+// killLimits are the limits of a kill at a part of the capacity.
+type killLimits struct {
+	part        float64
+	maxSlowdown float64 // over a kill without queries
+	minScored   float64
+}
+
+// A node's queries give way to its own failover. On the shared core they still take CPU from the other node's, so the
+// failover lasts in inverse proportion to the spare capacity. At half, both together need more than that core.
+var (
+	killAtQuarter = killLimits{part: 0.25, maxSlowdown: 3, minScored: 0.9}
+	killAtHalf    = killLimits{part: 0.5, maxSlowdown: 3 * 0.75 / 0.5}
+)
+
+// The limits of markedCost.
 const (
-	maxKillSlowdown = 3    // over a kill without queries
-	minScoredInKill = 0.9  // at a quarter of the capacity
-	maxMarkedCost   = 1.5  // CPU of a marked query over a complete one
-	minMarked       = 0.99 // of the responses while that is measured
+	maxMarkedCost = 1.5  // CPU of a marked query over a complete one
+	minMarked     = 0.99 // of the responses while that is measured
 )
 
 // outage is the time from an event until the responses are good again.
@@ -128,28 +140,28 @@ func (p *peak) kill(leader bool, rate float64, good func(driver.Demand) bool) (v
 func killUnderLoad(leader bool) func(*peak) {
 	return func(p *peak) {
 		victim, idle := p.kill(leader, idleDemand, driver.Demand.Normal)
-		// At half, the failover and the queries together need more than the nodes' one core.
-		for _, step := range []struct{ part, minScored float64 }{{0.25, minScoredInKill}, {0.5, 0}} {
+		for _, limits := range []killLimits{killAtQuarter, killAtHalf} {
 			p.BeginNode(victim)
 			p.settle()
 			p.findCapacity()
-			rate := step.part * p.Capacity
+			rate := limits.part * p.Capacity
 			var loaded outage
 			victim, loaded = p.kill(leader, rate, driver.Demand.Normal)
-			p.result.checkKill(idle, loaded, rate, step.minScored)
+			p.result.checkKill(idle, loaded, rate, limits)
 		}
 	}
 }
 
-func (r *result) checkKill(idle, loaded outage, rate, minScored float64) {
+func (r *result) checkKill(idle, loaded outage, rate float64, limits killLimits) {
 	if !idle.ended || !loaded.ended {
 		r.Add("recovery", false, "responses are incomplete %d s after a kill", maxRecoverySeconds)
 		return
 	}
-	r.Add("recovery", loaded.duration <= maxKillSlowdown*idle.duration, "complete after %.1f s at %.0f queries/s, and after %.1f s without them",
+	inTime := loaded.duration.Seconds() <= limits.maxSlowdown*idle.duration.Seconds()
+	r.Add("recovery", inTime, "complete after %.1f s at %.0f queries/s, and after %.1f s without them",
 		loaded.duration.Seconds(), rate, idle.duration.Seconds())
 	scored := 1 - float64(loaded.unscored)/max(1, rate*loaded.duration.Seconds())
-	r.Add("scored", scored >= minScored, "%.1f %% of the queries meanwhile got scores", 100*scored)
+	r.Add("scored", scored >= limits.minScored, "%.1f %% of the queries meanwhile got scores", 100*scored)
 }
 
 // markedCost kills two nodes. No failover can then begin, so responses stay stale, and lack stripes and ranks.

@@ -32,12 +32,14 @@ func TestPeakChecksRejectTheirDefects(t *testing.T) {
 		check func(*result)
 	}{
 		{"", func(r *result) {
-			r.checkKill(lasting(2, marked), lasting(6, driver.Demand{Marked: 910, Failed: 90}), 1000, minScoredInKill)
+			r.checkKill(lasting(2, marked), lasting(6, driver.Demand{Marked: 910, Failed: 90}), 1000, killAtQuarter)
 		}},
-		{"recovery", func(r *result) { r.checkKill(lasting(2, marked), lasting(7, marked), 1000, minScoredInKill) }},
-		{"recovery", func(r *result) { r.checkKill(lasting(9, marked), lasting(16, marked), 1000, minScoredInKill) }},
+		{"recovery", func(r *result) { r.checkKill(lasting(2, marked), lasting(7, marked), 1000, killAtQuarter) }},
+		{"recovery", func(r *result) { r.checkKill(lasting(9, marked), lasting(16, marked), 1000, killAtQuarter) }},
+		{"", func(r *result) { r.checkKill(lasting(2, marked), lasting(8, marked), 1000, killAtHalf) }},
+		{"recovery", func(r *result) { r.checkKill(lasting(2, marked), lasting(10, marked), 1000, killAtHalf) }},
 		{"scored", func(r *result) {
-			r.checkKill(lasting(2, marked), lasting(3, driver.Demand{Marked: 890, Unscored: 110}), 1000, minScoredInKill)
+			r.checkKill(lasting(2, marked), lasting(3, driver.Demand{Marked: 890, Unscored: 110}), 1000, killAtQuarter)
 		}},
 		{"", func(r *result) { r.checkSurge(troubled(5, marked), 1000, minGoodput, lasting(5, marked)) }},
 		{"goodput,recovery", func(r *result) { r.checkSurge(troubled(7, marked), 1000, minGoodput, lasting(6, driver.Demand{})) }},
