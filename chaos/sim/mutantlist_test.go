@@ -183,6 +183,8 @@ var mutants = []mutant{
 		{"cluster/state/protocol.go", "s.protocol, s.view = version, nil", "if MUTANT { s.View() }; OLD"}}},
 	{name: "control.handsOverLate", scenario: stopAfterACommand, wantFailure: "no successor", edits: []edit{
 		{"cluster/control/leadership.go", "c.deps.Log.AnnounceCommit()", "if !MUTANT { OLD }"}}},
+	{name: "control.deposesTheSuccessor", scenario: replaceTheLeaderUnheard, wantFailure: "has been deposed", edits: []edit{
+		{"cluster/control/succession.go", "slices.ContainsFunc(statuses, leads)", "OLD && !MUTANT"}}},
 	{name: "interpret.offloadReturns", scenario: evictAnOffloadInItsBatch, wantFailure: "is too much", edits: []edit{
 		{"cluster/ingest/internal/interpret/events.go", "b.position = int32(i)", "if !MUTANT { OLD }"}}},
 	{name: "plan.drainTrustsOutOfSync", scenario: stopUnderANewLeader, wantFailure: "rule R4", edits: []edit{

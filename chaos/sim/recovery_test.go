@@ -67,6 +67,32 @@ func TestStoppingLeaderHandsOverAtOnce(t *testing.T) {
 	}
 }
 
+// replaceTheLeaderUnheard lets a voter succeed a dead leader, while its messages do not reach the voter that is the first
+// to ask for an election once gossip reports the death.
+func replaceTheLeaderUnheard(t *testing.T, seed uint64) []string {
+	cfg := Config{Seed: seed, Nodes: 5, Engines: 1, Partitions: 4, Replicas: 2, Log: testLog()}
+	return failuresOf(t, cfg, true, func(w *world) {
+		dead := w.named(leader(w))
+		others := w.which(func(n *node) bool { return n != dead })
+		asker, successor := others[0], others[1]
+		w.tick(time.Second) // the logs become equal
+		w.net.setCut(successor.name, asker.name, planeRaft)
+		dead.kill()
+		w.raft.timeOut(successor.name)
+		w.tick(heartbeat)
+		w.check(unless(successor.leads.Load(), successor.name+" has not won"))
+		w.traffic(detect + time.Second)
+		w.check(unless(successor.leads.Load(), successor.name+" has been deposed"))
+	})
+}
+
+func TestDeadLeaderDoesNotCostItsSuccessorTheLeadership(t *testing.T) {
+	t.Parallel()
+	for _, f := range replaceTheLeaderUnheard(t, 1) {
+		t.Error(f)
+	}
+}
+
 // requestLeave asks a node to leave the cluster.
 func requestLeave(w *world, n *node) {
 	n.leaving = true

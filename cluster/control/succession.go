@@ -112,7 +112,8 @@ func (c *Control) requestElection(ctx context.Context, peers map[string]gossip.P
 }
 
 // electionCandidate returns the other voter with the longest log. It skips voters that abstain, and
-// those that are already candidates, because they would ignore the request.
+// those that are already candidates, because they would ignore the request. It returns none if a voter
+// leads, although this node has not heard from it yet.
 func (c *Control) electionCandidate(ctx context.Context, liveVoters []server) (best server, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, voterStatusTimeout)
 	defer cancel()
@@ -128,6 +129,10 @@ func (c *Control) electionCandidate(ctx context.Context, liveVoters []server) (b
 		}
 	}
 	wg.Wait()
+	leads := func(st status) bool { return st.ServerID != "" && !st.Follows && !st.Leaderless && !st.Abstains }
+	if slices.ContainsFunc(statuses, leads) {
+		return server{}, false
+	}
 	last := uint64(0)
 	for i, st := range statuses {
 		if st.Follows && !st.Abstains && st.Last > last {

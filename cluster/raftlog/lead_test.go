@@ -332,3 +332,35 @@ func TestCandidateAsksForNoOtherElection(t *testing.T) {
 		}
 	})
 }
+
+// A new leader's first entries do not fit the log of a follower that lags, and its first heartbeat comes later.
+func TestFollowerOfANewLeaderAsksForNoElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestCluster(t, "a", "b", "c")
+		defer r.close()
+		r.bootstrap()
+		r.isolate("b")
+		time.Sleep(5 * time.Second)
+
+		_, newLeader := raft.NewInmemTransport("c")
+		newLeader.Connect("b", r.trans["b"])
+		request := raft.AppendEntriesRequest{
+			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("c"), Addr: []byte("c")},
+			Term:      100, PrevLogEntry: 1000, PrevLogTerm: 99,
+		}
+		var response raft.AppendEntriesResponse
+		if err := newLeader.AppendEntries("b", "b", &request, &response); err != nil || response.Success {
+			t.Fatalf("accepted: %t, error: %v", response.Success, err)
+		}
+		r.trans["b"].Connect("a", r.trans["a"])
+		elect := func() error { return r.logs["b"].Elect(t.Context(), Server{ID: "a", Address: "a"}) }
+		if err := elect(); !errors.Is(err, ErrLed) {
+			t.Errorf("before the first heartbeat: %v", err)
+		}
+		r.trans["b"].Disconnect("a")
+		time.Sleep(500 * time.Millisecond)
+		if err := elect(); errors.Is(err, ErrLed) {
+			t.Errorf("after a missed heartbeat: %v", err)
+		}
+	})
+}

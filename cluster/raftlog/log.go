@@ -39,6 +39,8 @@ type Log struct {
 	appending  atomic.Int32 // number of appends in flight, counted before they check held
 	applied    watch.Watch  // notified for every new view
 	leader     watch.Watch  // notified when the known leader changes
+	// leaderFound is when this server last learned of a new leader, or nil.
+	leaderFound atomic.Pointer[time.Time]
 	// barrierTerm holds the latest term in which this server, as leader, has applied a barrier. Receiving the
 	// value locks it. It is a channel of capacity one instead of a mutex because the holder may wait for a
 	// quorum, and other callers must be able to give up.
@@ -82,7 +84,10 @@ func Open(cfg Config, stores Stores, transport raft.Transport, fwd Forwarder) (*
 	gate.raft.Store(r)
 	l.Subscribe(func(*state.View) { l.forgetRemovedServers(gate) })
 	r.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
-		if _, ok := o.Data.(raft.LeaderObservation); ok {
+		if change, ok := o.Data.(raft.LeaderObservation); ok {
+			if change.LeaderID != "" {
+				l.leaderFound.Store(new(time.Now()))
+			}
 			l.leader.Notify()
 		}
 		return false // the filter does the work, so the observer needs no channel

@@ -161,11 +161,11 @@ var ErrLed = errors.New("there is a leader")
 // heartbeat. Heartbeats arrive every 0.1 to 0.2 heartbeat timeouts, so the threshold is 0.3.
 //
 // A vote counts as a heartbeat, also one for this server itself. The request would depose the winner of that election.
+// A new leader's first message counts too, although Raft records no contact if the logs differ.
 func (l *Log) Elect(ctx context.Context, voter Server) error {
-	recent := time.Now().Add(-l.cfg.Heartbeat * 3 / 10)
-	stood := l.gate.stood.Load()
-	stands := stood != nil && stood.After(recent)
-	if l.raft.State() == raft.Leader || l.raft.LastContact().After(recent) || stands {
+	isRecent := func(at *time.Time) bool { return at != nil && time.Since(*at) < l.cfg.Heartbeat*3/10 }
+	contacts := []*time.Time{new(l.raft.LastContact()), l.gate.stood.Load(), l.leaderFound.Load()}
+	if l.raft.State() == raft.Leader || slices.ContainsFunc(contacts, isRecent) {
 		return ErrLed
 	}
 	return l.callElection(ctx, voter)
