@@ -161,6 +161,8 @@ var mutants = []mutant{
 	{name: "control.anyBacklogFailsOver", scenario: backlogBeyondTheReplay, wantFailure: "were cleared", edits: []edit{
 		{"cluster/member/internal/pressure/intake.go", "s.OutrunsReplay", "OLD && !MUTANT"}}},
 	{name: "ingest.holeStays", scenario: failoverAfterAChangeOfTiers, wantFailure: "is missing", edits: []edit{{"cluster/ingest/failover.go", "c.Missed() || loose > 0", "OLD && !MUTANT"}}},
+	{name: "translate.replayRepeats", scenario: evictAReplayedPrompt, wantFailure: "uncertain_copies", edits: []edit{
+		{"cluster/ingest/translate/repeats.go", "t.rootIsApplied(root)", "OLD && !MUTANT"}}},
 	{name: "sizes.trustsOldMeasurement", scenario: leaveUnderAFormerLeader, wantFailure: "rule R4", edits: []edit{
 		{"cluster/member/internal/sizes/collector.go", "previous != nil && previous.isRecent()", "previous != nil && (MUTANT || previous.isRecent())"}}},
 	{name: "closing.needsNoProofs", scenario: raiseBeforeTheDecision, wantFailure: "too early", edits: []edit{

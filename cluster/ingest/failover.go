@@ -202,9 +202,7 @@ func (sl *slot) rebuild(h *heir) error {
 	unreported := anyCursor(write.Cursor.MissedUnreported)
 	sl.DoubtsCommitted = l.m.deps.commitsDoubts() && !unreported
 	sl.report.InheritDoubts(sl.DoubtsCommitted)
-	if anyCursor(write.Cursor.Repeats) {
-		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
-	}
+	sl.events.InheritCopies(anyCursor(write.Cursor.Repeats))
 	if anyCursor(write.Cursor.Doubted) {
 		sl.report.InheritLoss()
 	}

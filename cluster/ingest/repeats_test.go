@@ -136,6 +136,48 @@ func TestSuccessorDoubtsRepeatedBlocks(t *testing.T) {
 	})
 }
 
+// The owners' cursor precedes the store, so the successor gets it again, while its blocks are already indexed.
+func TestReplayedRootStoreIsNoSecondCopy(t *testing.T) {
+	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		e.publish(batch(fullStore("", "xy")))
+		w.wait(2 * time.Second)
+		e.publish(batch(fullStore("", "abc")))
+		x.move(func() {})
+		e.publish(batch(fullRemove("abc", "ab", "a")))
+		w.wantDoubts("after the only copy was evicted", 0)
+		w.want("abc", 0, "xy", 2)
+	})
+}
+
+// The successor cannot see that the replayed store was a second one, so the cursor must say so before the next tick.
+func TestFailoverRightAfterASecondCopy(t *testing.T) {
+	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		e.publish(batch(fullStore("", "abc")))
+		w.wait(2 * time.Second)
+		e.publish(batch(fullStore("", "abc")))
+		e.publish(batch(fullStore("abc", "d")))
+		x.move(func() {})
+		e.publish(batch(fullRemove("abc", "ab", "a")))
+		w.wantDoubts("after the first copy was evicted", catalog.DoubtUncertainCopies)
+	})
+}
+
+func TestProofOfAnotherCopyKeepsAnInheritedDoubt(t *testing.T) {
+	runRepeated(t, func(w *world, x *fakeOwners, e *mockEngine) {
+		x.move(func() {})
+		e.publish(batch(fullStore("", "mn")))
+		e.publish(batch(fullStore("", "mn")))
+		e.publish(batch(fullRemove("mn", "m")))
+		e.publish(batch(fullStore("mn", "o")))
+		w.want("mno", 3)
+		w.wantDoubts("abc may still have two copies", catalog.DoubtUncertainCopies)
+	})
+}
+
 // These streams of vLLM repeat prompts with prompt_logprobs. Without no_full_reports, each score is exact or in doubt.
 func TestRecordedCopiesAreExactOrInDoubt(t *testing.T) {
 	for _, name := range []string{"vllm-min-logprobs-no-reports", "vllm-logprobs-no-reports"} {

@@ -54,15 +54,17 @@ type repeats struct {
 	peak    uint64                // the most blocks that the device has held
 }
 
-// NoteRepeat must precede a root store that is not counted, and may be a second copy. It returns false if the store's
-// content cannot be kept.
-func (t *Translator) NoteRepeat(root Store) bool {
+// NoteRepeat must precede a root store that is not counted, and may be a second copy. It reports whether the store
+// repeats any block, and whether its content is kept.
+//
+// A replayed store finds its own blocks on the device. Only the previous ingest node could tell whether it repeats any.
+func (t *Translator) NoteRepeat(root Store) (repeated, kept bool) {
 	held := len(root.Engines) // up to the last block that the device holds
 	for held > 0 && !t.onDevice(root.Engines[held-1]) {
 		held--
 	}
-	if held == 0 || !root.namesPartition() {
-		return true
+	if held == 0 || !root.namesPartition() || t.rootIsApplied(root) {
+		return false, true
 	}
 	if t.repeats == nil {
 		t.repeats = &repeats{blocks: map[uint64]*repeat{}, lost: map[uint64]struct{}{}, deepest: map[uint32]placedHash{}}
@@ -78,7 +80,7 @@ func (t *Translator) NoteRepeat(root Store) bool {
 		b := r.blocks[h]
 		if b == nil {
 			if len(r.blocks) == maxRepeats {
-				return false
+				return true, false
 			}
 			b = &repeat{local: local, parent: root.Engines[max(i-1, 0)], root: i == 0, ns: ns}
 			r.blocks[h] = b
@@ -92,7 +94,7 @@ func (t *Translator) NoteRepeat(root Store) bool {
 			b.at = r.removed
 		}
 	}
-	return held <= maxRepeats
+	return true, held <= maxRepeats
 }
 
 func (t *Translator) onDevice(h uint64) bool { return t.tiersOf(h).Has(indexer.Device) }

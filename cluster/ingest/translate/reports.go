@@ -52,9 +52,7 @@ func (t *Translator) StoreMayBeReport(root Store, missed bool) bool {
 	if t.heir == nil || !root.namesPartition() {
 		return t.MayBeReport(root.Engines, missed)
 	}
-	at, _ := t.startPlace(&root, 0)
-	defer t.namespaces.release(t.namespaces.hold(at.ns))
-	applied := t.storeIsApplied(&root, at, nil)
+	applied := t.rootIsApplied(root)
 	// If the previous ingest node had not counted the store, its first hash would have a doubt.
 	_, doubted := t.doubts.parts[root.Engines[0]]
 	counted := !doubted && len(t.doubts.parts) < maxDoubts
@@ -62,6 +60,16 @@ func (t *Translator) StoreMayBeReport(root Store, missed bool) bool {
 		return true
 	}
 	return t.mayBeReport(root.Engines, missed || applied)
+}
+
+// rootIsApplied reports whether the previous ingest node has applied a store that names its partition.
+func (t *Translator) rootIsApplied(root Store) bool {
+	if t.heir == nil {
+		return false
+	}
+	at, _ := t.startPlace(&root, 0)
+	defer t.namespaces.release(t.namespaces.hold(at.ns))
+	return t.storeIsApplied(&root, at, nil)
 }
 
 // namesPartition reports whether a store has a first block of a chain, whose content selects the partition.

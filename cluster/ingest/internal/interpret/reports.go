@@ -143,10 +143,23 @@ func (c *copyState) recent(at uint64) bool {
 func (c *copyState) onlyReports() bool { return c.recent(c.reportAt) && !c.recent(c.copyAt) }
 
 func (sl *Slot) noteRepeat(root translate.Store) {
-	if !sl.Tr.NoteRepeat(root) && !sl.copies.onlyReports() {
+	repeated, kept := sl.Tr.NoteRepeat(root)
+	if sl.copies.onlyReports() {
+		return
+	}
+	sl.Repeats = sl.Repeats || repeated
+	if !kept {
 		sl.copies.unkept = true
 		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
 	}
+}
+
+// InheritCopies follows a failover. The predecessor kept the repeated stores, so no later one ends an inherited doubt.
+func (sl *Slot) InheritCopies(repeats bool) {
+	if repeats {
+		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
+	}
+	sl.copies.unkept = sl.Doubts.Has(catalog.DoubtUncertainCopies)
 }
 
 // noteCopies follows an event that has ended uncertain claims, or has proved second copies.

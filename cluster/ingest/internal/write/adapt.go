@@ -97,7 +97,7 @@ func (substitute) InheritOrderOfUse([]uint64)                  {}
 func (substitute) Prefetch(int)                                {}
 func (substitute) Close()                                      {}
 
-func (substitute) NoteRepeat(translate.Store) bool                { return false }
+func (substitute) NoteRepeat(translate.Store) (bool, bool)        { return false, false }
 func (substitute) ProveRepeats(translate.Store) translate.Outcome { return translate.Outcome{} }
 func (substitute) Supersedes(translate.Store) bool                { return false }
 func (substitute) AdapterBlocks(string) (_, _ []uint64)           { return nil, nil }

@@ -148,8 +148,8 @@ func (s *Slot) uncommitted(d catalog.Doubts) catalog.Doubts {
 }
 
 // flagDoubts repeats the latest cursor with flags for the doubts that the catalog lacks, and that a replay would not
-// show. A successor sees neither the blocks that were dropped nor an adapter's earlier lora_id. The flags must precede
-// the batch's frames.
+// show. A successor does not see the blocks that were dropped, an adapter's earlier lora_id, or whether the device held
+// a stored block before. The flags must precede the batch's frames.
 func (s *Slot) flagDoubts() {
 	var flags uint16
 	if s.uncommitted(s.Doubts.Losses()) != 0 {
@@ -157,6 +157,9 @@ func (s *Slot) flagDoubts() {
 	}
 	if s.uncommitted(s.Doubts.All()&catalog.DoubtAdapterUnproved) != 0 {
 		flags |= unproved
+	}
+	if s.Repeats && s.Out.NotesFlags() {
+		flags |= repeats
 	}
 	last := s.sent.last
 	note := uint16(last.Digest)

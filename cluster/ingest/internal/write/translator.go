@@ -59,7 +59,7 @@ type restorer interface {
 
 // repeatTracker restores blocks of which the engine proves to hold a copy that was not counted.
 type repeatTracker interface {
-	NoteRepeat(root translate.Store) bool
+	NoteRepeat(root translate.Store) (repeated, kept bool)
 	ProveRepeats(translate.Store) translate.Outcome
 }
 
