@@ -176,7 +176,11 @@ var mutants = []mutant{
 	{name: "closing.savesOnce", scenario: restartAfterAFullDisk, wantFailure: "not saved again", edits: []edit{
 		{closingFile, "record == c.saved && !c.saveFails", "OLD || MUTANT && record == c.saved"}}},
 	{name: "closing.undecidedStaysOpen", scenario: returnWithoutARecord, wantFailure: "serves an open API", edits: []edit{
-		{closingFile, "c.cfg.API.SetOpen(false)", "if !MUTANT { OLD }"}}},
+		{closingFile, "c.closed || view.Supports(state.Protocol15)", "OLD && !MUTANT"}}},
+	{name: "closing.undecidedStaysClosed", scenario: joinAfterAHeldFullRestart, wantFailure: "too early", edits: []edit{
+		{closingFile, "c.cfg.API.SetOpen(!mayHaveClosed)", "if !MUTANT { OLD }"}}},
+	{name: "gossip.optionalOutweighsClosed", scenario: returnTogetherWithOutdatedRecords, wantFailure: "stays open", edits: []edit{
+		{"cluster/gossip/keystage.go", "holderAt(KeyRequired, state.Protocol15)", "OLD && !MUTANT"}}},
 	{name: "closing.awaitsTheDead", scenario: returnWithAnOutdatedRecord, wantFailure: "stays open", edits: []edit{
 		{closingFile, "c.askAboutDeadMembers(ctx, log.View(), g)", "if !MUTANT { OLD }"}}},
 	{name: "gossip.closureAdmitsKeyless", scenario: closeBesideAKeylessNode, wantFailure: "admitted without the key", edits: []edit{

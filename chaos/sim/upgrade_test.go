@@ -178,6 +178,68 @@ func TestNodeThatMissedTheClosureClosesBesideADeadMember(t *testing.T) {
 	}
 }
 
+// returnTogetherWithOutdatedRecords lets two nodes start that have missed the closure, beside a dead member.
+func returnTogetherWithOutdatedRecords(t *testing.T, seed uint64) []string {
+	cfg := Config{Seed: seed, Nodes: 4, Engines: 1, Partitions: 4, Replicas: 2, Upgrade: KeylessToKeyed, IdleEngine: true, Log: testLog()}
+	return failuresOf(t, cfg, false, func(w *world) {
+		w.completeUpgrade()
+		returning, dead := w.nodes[:2], w.nodes[3]
+		for _, n := range returning {
+			n.shutDown()
+			w.await(endsWithin, func() string { return unless(n.gone, n.name+" does not end") })
+			n.accessRecord.Store(&closing.Record{Format: closing.RecordFormat, Keyless: true})
+			n.closed = false
+		}
+		w.gossip.leave(dead.name) // or the returning nodes would wait for its notices
+		dead.kill()
+		w.isolateFromAll(returning[0].name)
+		w.restart(returning[0])
+		w.heal(nil)
+		w.restart(returning[1])
+		for _, n := range returning {
+			w.await(3*recovers, func() string { return unless(n.up(), n.name+" does not serve") })
+		}
+		for _, n := range returning {
+			w.within(2*time.Second, func() string { return unless(n.closed, n.name+" stays open in a closed cluster") })
+		}
+	})
+}
+
+func TestNodesThatMissedTheClosureDoNotKeepEachOtherOpen(t *testing.T) {
+	t.Parallel()
+	for _, f := range returnTogetherWithOutdatedRecords(t, 1) {
+		t.Error(f)
+	}
+}
+
+// joinAfterAHeldFullRestart adds a node to a cluster at protocol 14 in which no node has decided its key stage.
+func joinAfterAHeldFullRestart(t *testing.T, seed uint64) []string {
+	cfg := Config{Seed: seed, Nodes: 3, Engines: 1, Partitions: 4, Replicas: 2, Upgrade: KeyedToKeyed, IdleEngine: true, Log: testLog()}
+	return failuresOf(t, cfg, false, func(w *world) {
+		for _, n := range w.nodes {
+			n.installed = heldRelease
+			n.shutDown()
+		}
+		for _, n := range w.nodes {
+			w.await(endsWithin, func() string { return unless(n.gone, n.name+" does not end") })
+		}
+		for _, n := range w.nodes {
+			w.restart(n)
+		}
+		joiner := w.addNode(false)
+		w.await(3*recovers, func() string { return unless(joiner.up(), joiner.name+" does not serve") })
+		w.check(unless(joiner.gossip.KeyStage() == gossip.KeyUndecided, joiner.name+" has already decided"))
+		w.check(unless(!joiner.access.IsClosed(), joiner.name+" has closed its API too early"))
+	})
+}
+
+func TestNewNodeOfAHeldClusterServesAnOpenAPI(t *testing.T) {
+	t.Parallel()
+	for _, f := range joinAfterAHeldFullRestart(t, 1) {
+		t.Error(f)
+	}
+}
+
 // leaveInPeace returns once a node has left the cluster.
 func (w *world) leaveInPeace(n *node) {
 	requestLeave(w, n)

@@ -134,8 +134,9 @@ func (c *Closing) Advance(view *state.View, g Gossip) (done bool) {
 	done = view.Supports(state.Protocol15) && len(MembersWithoutKey(view, g)) == 0
 	switch stage := g.KeyStage(); {
 	case !done && stage == gossip.KeyUndecided:
-		if c.cfg.API != nil && view.Supports(state.Protocol15) {
-			c.cfg.API.SetOpen(false) // the cluster may have closed
+		if c.cfg.API != nil {
+			mayHaveClosed := c.closed || view.Supports(state.Protocol15)
+			c.cfg.API.SetOpen(!mayHaveClosed)
 		}
 		return false
 	case done && stage == gossip.KeyOptional:

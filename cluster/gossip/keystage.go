@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 // KeyStage says how a node with a key treats nodes without one. A running cluster gets its key node by node:
@@ -135,21 +137,27 @@ type KeyReply struct {
 //
 // A holder of the key cannot be forged, so its stage decides. Failing that, the key is optional if a seed has no
 // key and names this node's cluster. A node without data has no cluster, and therefore believes only key holders.
+//
+// Holders may disagree. One that requires the key at protocol 15 has seen the cluster close, and the others have
+// missed that. At an earlier protocol it may run release 1.1, which requires its key in any cluster.
 func KeyStageFor(own Meta, replies []KeyReply) KeyStage {
-	holderAt := func(stage KeyStage) bool {
+	holderAt := func(stage KeyStage, protocol int) bool {
 		return slices.ContainsFunc(replies, func(r KeyReply) bool {
 			isMember := r.From.ClusterID != "" && !otherCluster(own.ClusterID, r.From)
 			isSelf := r.From.ServerID == own.ServerID // the seeds often include it
-			return r.Sealed && isMember && !isSelf && r.Stage == stage
+			isHolder := r.Sealed && isMember && !isSelf
+			return isHolder && r.Stage == stage && r.From.Protocol >= protocol
 		})
 	}
 	keylessMember := func(r KeyReply) bool {
 		return !r.Sealed && own.HasData && own.ClusterID != "" && r.From.ClusterID == own.ClusterID
 	}
 	switch {
-	case holderAt(KeyOptional):
+	case holderAt(KeyRequired, state.Protocol15):
+		return KeyRequired
+	case holderAt(KeyOptional, 0):
 		return KeyOptional
-	case holderAt(KeyRequired):
+	case holderAt(KeyRequired, 0):
 		return KeyRequired
 	case slices.ContainsFunc(replies, keylessMember):
 		return KeyOptional

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
 )
 
 var clusterKey = bytes.Repeat([]byte{7}, 32)
@@ -176,6 +178,19 @@ func TestOwnResponseShowsNoStage(t *testing.T) {
 	replies := []KeyReply{{From: own, Sealed: true, Stage: KeyOptional}, {From: other, Sealed: true, Stage: KeyRequired}}
 	if got := KeyStageFor(own, replies); got != KeyRequired {
 		t.Errorf("stage %d, want %d", got, KeyRequired)
+	}
+}
+
+func TestOnlyAClosedHolderOutweighsAnOptionalOne(t *testing.T) {
+	own := Meta{ServerID: "a", ClusterID: "c1", HasData: true}
+	for protocol, want := range map[int]KeyStage{state.Protocol14: KeyOptional, state.Protocol15: KeyRequired} {
+		replies := []KeyReply{
+			{From: Meta{ServerID: "b", ClusterID: "c1", Protocol: protocol}, Sealed: true, Stage: KeyOptional},
+			{From: Meta{ServerID: "c", ClusterID: "c1", Protocol: protocol}, Sealed: true, Stage: KeyRequired},
+		}
+		if got := KeyStageFor(own, replies); got != want {
+			t.Errorf("protocol %d: stage %d, want %d", protocol, got, want)
+		}
 	}
 }
 
