@@ -186,6 +186,7 @@ func (sl *slot) rebuild(h *heir) error {
 		sl.adoption.dump = []translate.Inherited{}
 	}
 	sl.report.Failover.Kept = &kept
+	sl.InheritCursor(write.Cursor(low))
 	sl.events.Restart(write.Cursor(low).CacheGroup())
 	anyCursor := func(has func(write.Cursor) bool) bool {
 		return slices.ContainsFunc(in.Cursors, func(c Cursor) bool { return has(write.Cursor(c)) })

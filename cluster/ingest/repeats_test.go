@@ -166,6 +166,28 @@ func TestFailoverRightAfterASecondCopy(t *testing.T) {
 	})
 }
 
+// The first successor replays a second copy, and fails before it has sent a cursor of its own.
+func TestSecondCopyBetweenTwoFailovers(t *testing.T) {
+	runWithOwners(t, []option{reportsDoubts}, func(w *world, x *fakeOwners) {
+		e := w.engine("e1", true)
+		w.register("w1", e)
+		e.publish(batch(fullStore("", "abc")))
+		w.wait(2 * time.Second)
+		x.assign(false)
+		w.settle()
+		e.publish(batch(fullStore("", "abc")))
+		e.publish(batch(fullStore("abc", "d")))
+		x.assign(true)
+		for i := 0; i < 1000 && w.score("abcd") < 4; i++ {
+			w.wait(time.Millisecond)
+		}
+		w.want("abcd", 4)
+		x.move(func() {})
+		e.publish(batch(fullRemove("abc", "ab", "a")))
+		w.wantDoubts("after the first copy was evicted", catalog.DoubtUncertainCopies)
+	})
+}
+
 func TestProofOfAnotherCopyKeepsAnInheritedDoubt(t *testing.T) {
 	runRepeated(t, func(w *world, x *fakeOwners, e *mockEngine) {
 		x.move(func() {})

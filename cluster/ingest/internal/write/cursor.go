@@ -114,7 +114,7 @@ func (s *Slot) Continuable(group int64) bool {
 type sentCursor struct {
 	next    uint64    // batch number of the latest Cursor plus 1; 0 = none
 	note    uint16    // of that Cursor
-	last    Cursor    // the latest one of any kind
+	last    Cursor    // the latest one of any kind, or the inherited one
 	voided  bool      // an unsound Cursor was sent, so no other node may continue the incarnation
 	at, due time.Time // when sendCursor last sent a Cursor, and when TickCursor next calls it
 }
@@ -146,6 +146,9 @@ func (s *Slot) uncommitted(d catalog.Doubts) catalog.Doubts {
 	}
 	return d
 }
+
+// InheritCursor records the cursor that the owners have after an adoption. flagDoubts repeats it until the slot has its own.
+func (s *Slot) InheritCursor(c Cursor) { s.sent.last = c }
 
 // flagDoubts repeats the latest cursor with flags for the doubts that the catalog lacks, and that a replay would not
 // show. A successor does not see the blocks that were dropped, an adapter's earlier lora_id, or whether the device held
