@@ -169,7 +169,7 @@ func (p *process) followClosing(ctx context.Context) (beforeServing, stop func()
 	beforeServing = func() {
 		stopDeciding()
 		running.Wait()
-		c.Advance(p.member.Control().View(), p.gossip)
+		c.PrepareToServe(following, p.member.Control().View(), p.gossip)
 		running.Go(func() { c.Follow(following, p.member.Control(), p.gossip) })
 	}
 	return beforeServing, func() {

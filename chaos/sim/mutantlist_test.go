@@ -181,7 +181,9 @@ var mutants = []mutant{
 		{closingFile, "c.cfg.API.SetOpen(!mayHaveClosed)", "if !MUTANT { OLD }"}}},
 	{name: "gossip.optionalOutweighsClosed", scenario: returnTogetherWithOutdatedRecords, wantFailure: "stays open", edits: []edit{
 		{"cluster/gossip/keystage.go", "holderAt(KeyRequired, state.Protocol15)", "OLD && !MUTANT"}}},
-	{name: "closing.awaitsTheDead", scenario: returnWithAnOutdatedRecord, wantFailure: "stays open", edits: []edit{
+	{name: "closing.servesByItsRecord", scenario: returnWithAnOutdatedRecord, wantFailure: "serves an open API", edits: []edit{
+		{closingFile, "if mayHaveMissedClosure(view, g) {", "if mayHaveMissedClosure(view, g) && !MUTANT {"}}},
+	{name: "closing.awaitsTheDead", scenario: closeAfterADeath, wantFailure: "stays open", edits: []edit{
 		{closingFile, "c.askAboutDeadMembers(ctx, log.View(), g)", "if !MUTANT { OLD }"}}},
 	{name: "gossip.closureAdmitsKeyless", scenario: closeBesideAKeylessNode, wantFailure: "admitted without the key", edits: []edit{
 		{"cluster/gossip/keystage.go", "peer.Keyless && !own.Keyless", "OLD && !MUTANT"}}},

@@ -167,6 +167,7 @@ func TestNodeWithoutARecordServesNoOpenAPIInAClosedCluster(t *testing.T) {
 func returnWithAnOutdatedRecord(t *testing.T, seed uint64) []string {
 	return upgradeScenario(t, seed, func(w *world) {
 		n := w.returnToAClosedCluster(closing.Record{Format: closing.RecordFormat, Keyless: true})
+		w.check(unless(n.access.IsClosed(), n.name+" serves an open API in a closed cluster"))
 		w.within(2*time.Second, func() string { return unless(n.closed, n.name+" stays open in a closed cluster") })
 	})
 }
@@ -174,6 +175,33 @@ func returnWithAnOutdatedRecord(t *testing.T, seed uint64) []string {
 func TestNodeThatMissedTheClosureClosesBesideADeadMember(t *testing.T) {
 	t.Parallel()
 	for _, f := range returnWithAnOutdatedRecord(t, 1) {
+		t.Error(f)
+	}
+}
+
+// closeAfterADeath gives the last member the key while another is dead. Only one process still has the dead one's proof.
+func closeAfterADeath(t *testing.T, seed uint64) []string {
+	cfg := Config{Seed: seed, Nodes: 4, Engines: 1, Partitions: 4, Replicas: 2, Upgrade: KeylessToKeyed, IdleEngine: true, Log: testLog()}
+	return failuresOf(t, cfg, false, func(w *world) {
+		last, restarted, dead := w.nodes[0], w.nodes[1], w.nodes[3]
+		w.upgradeInPeace(last, insecureRelease)
+		for _, n := range w.nodes[1:] {
+			w.upgradeInPeace(n, finalRelease)
+		}
+		w.raft.timeOut(last.name) // a leader with the key would not raise the protocol
+		w.within(recovers, func() string { return unless(w.protocolHasRisen(), "the protocol has not risen") })
+		dead.kill()
+		w.traffic(recovers)
+		w.upgradeInPeace(restarted, finalRelease)
+		w.within(recovers, func() string { return unless(restarted.up(), restarted.name+" does not serve") })
+		w.upgradeInPeace(last, finalRelease)
+		w.within(recovers, func() string { return unless(restarted.closed, restarted.name+" stays open in a closed cluster") })
+	})
+}
+
+func TestServingNodeClosesWithoutTheProofOfADeadMember(t *testing.T) {
+	t.Parallel()
+	for _, f := range closeAfterADeath(t, 1) {
 		t.Error(f)
 	}
 }

@@ -4,7 +4,7 @@
 //	HTTP API     admits remote callers without a token
 //
 // Both end once the cluster runs protocol 15 and every member has proved the key. A member calls Decide before it
-// joins, KeepDeciding until it serves, Advance before its first request, and then Follow.
+// joins, KeepDeciding until it serves, PrepareToServe before its first request, and then Follow.
 package closing
 
 import (
@@ -129,8 +129,28 @@ func (c *Closing) KeepDeciding(ctx context.Context, g Gossip) {
 	}
 }
 
-// Advance applies what the log and gossip show now. It reports whether nothing is left to do.
-func (c *Closing) Advance(view *state.View, g Gossip) (done bool) {
+// PrepareToServe sets the access for the first request. It asks the other nodes again if the cluster may have closed,
+// because Decide may have had only an outdated record.
+func (c *Closing) PrepareToServe(ctx context.Context, view *state.View, g Gossip) {
+	if mayHaveMissedClosure(view, g) {
+		c.askWhetherClosed(ctx, g)
+	}
+	c.advance(view, g)
+}
+
+func mayHaveMissedClosure(view *state.View, g Gossip) bool {
+	return g.KeyStage() == gossip.KeyOptional && view.Supports(state.Protocol15) && len(MembersWithoutKey(view, g)) > 0
+}
+
+// askWhetherClosed requires the key if another member does.
+func (c *Closing) askWhetherClosed(ctx context.Context, g Gossip) {
+	if g.InquireKeyStage(ctx) == gossip.KeyRequired {
+		c.setStage(g, gossip.KeyRequired)
+	}
+}
+
+// advance applies what the log and gossip show now. It reports whether nothing is left to do.
+func (c *Closing) advance(view *state.View, g Gossip) (done bool) {
 	done = view.Supports(state.Protocol15) && len(MembersWithoutKey(view, g)) == 0
 	switch stage := g.KeyStage(); {
 	case !done && stage == gossip.KeyUndecided:
@@ -184,7 +204,7 @@ func (c *Closing) Follow(ctx context.Context, log Log, g Gossip) {
 	changed := g.Watch()
 	retry := time.NewTicker(retryEvery)
 	defer retry.Stop()
-	for !c.Advance(log.View(), g) {
+	for !c.advance(log.View(), g) {
 		select {
 		case <-ctx.Done():
 			return
@@ -200,13 +220,13 @@ func (c *Closing) Follow(ctx context.Context, log Log, g Gossip) {
 // askAboutDeadMembers requires the key if another member does, and only the proofs of dead members are missing.
 // They may have proved it before this process started.
 func (c *Closing) askAboutDeadMembers(ctx context.Context, view *state.View, g Gossip) {
-	if g.KeyStage() != gossip.KeyOptional || !view.Supports(state.Protocol15) {
+	if !mayHaveMissedClosure(view, g) {
 		return
 	}
 	unproved := MembersWithoutKey(view, g)
 	mayStillProve := func(p gossip.Peer) bool { return p.Alive && slices.Contains(unproved, p.Name) }
-	if !slices.ContainsFunc(g.Peers(), mayStillProve) && g.InquireKeyStage(ctx) == gossip.KeyRequired {
-		c.setStage(g, gossip.KeyRequired)
+	if !slices.ContainsFunc(g.Peers(), mayStillProve) {
+		c.askWhetherClosed(ctx, g)
 	}
 }
 

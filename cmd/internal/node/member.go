@@ -191,7 +191,7 @@ func runMember(ctx context.Context, cfg Config, sockets transport.Network, logge
 		if isNew && bootstrap {
 			access.Bootstrapped(g)
 		}
-		access.Advance(m.Control().View(), g) // before the first request
+		access.PrepareToServe(ctx, m.Control().View(), g)
 		describeAccess(cfg, m, g)
 		b := newClusterBackend(cfg, m, dataDir, g)
 		var prompts sampler
