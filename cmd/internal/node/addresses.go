@@ -249,8 +249,8 @@ func (p *addressPlan) httpHost(name string, ips []netip.Addr) string {
 	return name
 }
 
-// choosePorts checks that the node can listen. A free port replaces one that is in use only if nobody has
-// planned for that: the system had picked it, or it is a joining node's default.
+// choosePorts checks that the node can listen. A free port replaces one that is in use only if the system had
+// picked it, or if it is a joining node's default. A firewall rule may name any other port.
 func (p *addressPlan) choosePorts() error {
 	var probes portProbes
 	defer probes.close()
