@@ -183,6 +183,8 @@ var mutants = []mutant{
 		{"cluster/gossip/keystage.go", "holderAt(KeyRequired, state.Protocol15)", "OLD && !MUTANT"}}},
 	{name: "closing.servesByItsRecord", scenario: returnWithAnOutdatedRecord, wantFailure: "serves an open API", edits: []edit{
 		{closingFile, "if mayHaveMissedClosure(view, g) {", "if mayHaveMissedClosure(view, g) && !MUTANT {"}}},
+	{name: "closing.forgetsItsJoin", scenario: restartDuringTheJoin, wantFailure: "open again", edits: []edit{
+		{closingFile, "!c.saved.Joining && !c.closed", "OLD || MUTANT && cfg.HasData && !c.closed"}}},
 	{name: "closing.awaitsTheDead", scenario: closeAfterADeath, wantFailure: "stays open", edits: []edit{
 		{closingFile, "c.askAboutDeadMembers(ctx, log.View(), g)", "if !MUTANT { OLD }"}}},
 	{name: "gossip.closureAdmitsKeyless", scenario: closeBesideAKeylessNode, wantFailure: "admitted without the key", edits: []edit{

@@ -179,6 +179,35 @@ func TestNodeThatMissedTheClosureClosesBesideADeadMember(t *testing.T) {
 	}
 }
 
+// restartDuringTheJoin kills a new member of a closed cluster that has Raft state, but has not served yet.
+func restartDuringTheJoin(t *testing.T, seed uint64) []string {
+	return upgradeScenario(t, seed, func(w *world) {
+		w.completeUpgrade()
+		joiner := w.addNode(false)
+		hasEntries := func() bool {
+			last, err := joiner.log.LastIndex()
+			return err == nil && last > 0
+		}
+		for began := time.Now(); !hasEntries() && time.Since(began) < recovers; {
+			time.Sleep(100 * time.Microsecond)
+		}
+		w.check(unless(hasEntries() && !joiner.up(), joiner.name+" is not in the middle of its join"))
+		joiner.kill()
+		w.await(endsWithin, func() string { return unless(joiner.gone, joiner.name+" does not end") })
+		w.isolateFromAll(joiner.name)
+		w.restart(joiner)
+		w.checkAccess()
+		w.heal(nil)
+	})
+}
+
+func TestNodeThatRestartsDuringItsJoinStaysClosed(t *testing.T) {
+	t.Parallel()
+	for _, f := range restartDuringTheJoin(t, 1) {
+		t.Error(f)
+	}
+}
+
 // closeAfterADeath gives the last member the key while another is dead. Only one process still has the dead one's proof.
 func closeAfterADeath(t *testing.T, seed uint64) []string {
 	cfg := Config{Seed: seed, Nodes: 4, Engines: 1, Partitions: 4, Replicas: 2, Upgrade: KeylessToKeyed, IdleEngine: true, Log: testLog()}

@@ -27,11 +27,12 @@ const RecordFormat = 1
 // The zero value says nothing.
 type Record struct {
 	Format  int  `json:"format"`
-	Keyless bool `json:"keyless"` // members may lack the key
-	Closed  bool `json:"closed"`  // remote callers need tokens
+	Keyless bool `json:"keyless"`           // members may lack the key
+	Closed  bool `json:"closed"`            // remote callers need tokens
+	Joining bool `json:"joining,omitempty"` // the member has not yet seen its cluster's access
 }
 
-func (r Record) requiresKey() bool { return r.Format != 0 && !r.Keyless }
+func (r Record) requiresKey() bool { return r.Format != 0 && !r.Keyless && !r.Joining }
 
 // Gossip is the part of gossip.Gossip that knows who has the key.
 type Gossip interface {
@@ -73,12 +74,16 @@ type Closing struct {
 	closed    bool // the API stays closed, even if the node ports get a key later
 }
 
-// New sets the access of a starting member. A new one is closed until it has seen its cluster's state.
+// New sets the access of a starting member. A new one is closed until it has seen its cluster's state. It records that
+// before it receives data, because data without a record come from an open cluster.
 func New(cfg Config) *Closing {
 	c := &Closing{cfg: cfg, saved: cfg.Saved}
+	if !cfg.HasData {
+		c.save(Record{Format: RecordFormat, Joining: true})
+	}
 	if cfg.API != nil {
 		c.closed = c.saved.Closed || c.saved.requiresKey() // the latter after a run with --insecure
-		cfg.API.SetOpen(cfg.HasData && !c.closed)
+		cfg.API.SetOpen(!c.saved.Joining && !c.closed)
 	}
 	return c
 }

@@ -31,6 +31,7 @@ func TestAccessOfAStartingMember(t *testing.T) {
 	}{
 		"a new node":                  {"", false, gossip.KeyUndecided, true, ""},
 		"after a failed join":         {`{"format":1,"keyless":true}`, false, gossip.KeyUndecided, true, ""},
+		"after an interrupted join":   {`{"format":1,"joining":true}`, true, gossip.KeyUndecided, true, ""},
 		"from release 1.1":            {"", true, gossip.KeyUndecided, false, ""},
 		"while it gets a key":         {`{"format":1,"keyless":true}`, true, gossip.KeyUndecided, false, ""},
 		"from loopback without a key": {string(fixture), true, gossip.KeyUndecided, true, ""},
