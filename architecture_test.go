@@ -33,6 +33,8 @@ var leaves = []string{"transport", "transport/zmq", "transport/zmtp", "transport
 
 type pkg struct {
 	ImportPath   string
+	GoFiles      []string
+	CgoFiles     []string
 	Imports      []string
 	Deps         []string // direct and indirect imports
 	TestImports  []string
@@ -173,7 +175,7 @@ func TestIngestStagesKnowNoSocket(t *testing.T) {
 }
 
 var listPackages = sync.OnceValues(func() ([]byte, error) {
-	cmd := exec.Command("go", "list", "-json=ImportPath,Imports,Deps,TestImports,XTestImports", "./...")
+	cmd := exec.Command("go", "list", "-json=ImportPath,GoFiles,CgoFiles,Imports,Deps,TestImports,XTestImports", "./...")
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()

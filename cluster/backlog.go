@@ -9,20 +9,20 @@ import (
 
 // Backlog reports that a node has not applied some engine events in time, so scores may be outdated.
 type Backlog struct {
-	Node string
-	Age  time.Duration // upper bound on the age of the oldest event
+	Node string        `msgpack:"Node"`
+	Age  time.Duration `msgpack:"Age"` // upper bound on the age of the oldest event
 	// Replicas is set if the events are frames from other ingest nodes.
-	Replicas bool
+	Replicas bool `msgpack:"Replicas"`
 	// Streams is the number of late streams in Group, and Instance is the worker that is furthest behind.
 	// If Streams is 0, any group may be affected.
-	Streams  int
-	Group    uint32
-	Instance string
+	Streams  int    `msgpack:"Streams"`
+	Group    uint32 `msgpack:"Group"`
+	Instance string `msgpack:"Instance"`
 	// Cause and Paused are those of ingest.Behind. Release 0.4 reports neither.
-	Cause  ingest.Cause
-	Paused int
+	Cause  ingest.Cause `msgpack:"Cause"`
+	Paused int          `msgpack:"Paused"`
 	// Workers is that of ingest.Behind. If it is empty, any worker that Node ingests may be late.
-	Workers admission.WorkerSet `msgpack:",omitempty"`
+	Workers admission.WorkerSet `msgpack:"Workers,omitempty"`
 }
 
 // AppendBacklogs appends the backlogs of the streams that this node ingests.

@@ -16,16 +16,16 @@ const (
 
 // Intake is a member's report on the streams that it ingests. Release 0.4 and earlier report none.
 type Intake struct {
-	Behind  bool // it has paused streams, or is about to
-	Sources []SourceIntake
+	Behind  bool           `msgpack:"Behind"` // it has paused streams, or is about to
+	Sources []SourceIntake `msgpack:"Sources"`
 	// Cause is the result of Pressure.Behind. Utilization is that of its network link or CPU, if it knows
 	// their limits. Release 0.5 reports neither.
-	Cause       string  `msgpack:",omitempty"`
-	Utilization float64 `msgpack:",omitempty"`
-	Queued      bool    `msgpack:",omitempty"` // see admission.Pressure
-	Loading     bool    `msgpack:",omitempty"` // see ingest.Manager.Loading
+	Cause       string  `msgpack:"Cause,omitempty"`
+	Utilization float64 `msgpack:"Utilization,omitempty"`
+	Queued      bool    `msgpack:"Queued,omitempty"`  // see admission.Pressure
+	Loading     bool    `msgpack:"Loading,omitempty"` // see ingest.Manager.Loading
 	// Unreachable has the sources whose engines it cannot connect to. Release 0.7 reports none.
-	Unreachable []uint64 `msgpack:",omitempty"`
+	Unreachable []uint64 `msgpack:"Unreachable,omitempty"`
 }
 
 // SourceIntake describes one source in an Intake.

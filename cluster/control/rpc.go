@@ -42,28 +42,28 @@ const (
 
 // identity identifies one process of a node.
 type identity struct {
-	ServerID string
-	Boot     uint64
+	ServerID string `msgpack:"ServerID"`
+	Boot     uint64 `msgpack:"Boot"`
 }
 
 // status is a node's report of its Raft progress and health. The field names are part of the wire format.
 type status struct {
-	ServerID   string
-	Applied    uint64 // last log index that it has applied
-	Committed  uint64 // last log index that it knows to be committed
-	Last       uint64 // last log index that it has stored
-	Follows    bool   // it is neither leader nor candidate
-	Removed    bool   // it knows that it was removed
-	LowSpace   bool   // its disk is nearly full or full
-	Member     bool   // it knows that it is a member
-	Leaderless bool   // it receives nothing from a Raft leader
-	Abstains   bool   // it does not stand for election
-	Stalled    string // the lane or event loop that makes no progress
+	ServerID   string `msgpack:"ServerID"`
+	Applied    uint64 `msgpack:"Applied"`    // last log index that it has applied
+	Committed  uint64 `msgpack:"Committed"`  // last log index that it knows to be committed
+	Last       uint64 `msgpack:"Last"`       // last log index that it has stored
+	Follows    bool   `msgpack:"Follows"`    // it is neither leader nor candidate
+	Removed    bool   `msgpack:"Removed"`    // it knows that it was removed
+	LowSpace   bool   `msgpack:"LowSpace"`   // its disk is nearly full or full
+	Member     bool   `msgpack:"Member"`     // it knows that it is a member
+	Leaderless bool   `msgpack:"Leaderless"` // it receives nothing from a Raft leader
+	Abstains   bool   `msgpack:"Abstains"`   // it does not stand for election
+	Stalled    string `msgpack:"Stalled"`    // the lane or event loop that makes no progress
 
-	LeaderUnheard bool     // see leaderDeadInGossip
-	Unreached     []string `msgpack:",omitempty"` // see Node.Unreached; release 0.2 reports none
-	Resigned      bool     `msgpack:",omitempty"` // see roster.Roster.Resigned
-	Intake        Intake
+	LeaderUnheard bool     `msgpack:"LeaderUnheard"`       // see leaderDeadInGossip
+	Unreached     []string `msgpack:"Unreached,omitempty"` // see Node.Unreached; release 0.2 reports none
+	Resigned      bool     `msgpack:"Resigned,omitempty"`  // see roster.Roster.Resigned
+	Intake        Intake   `msgpack:"Intake"`
 }
 
 // statusDetail is the request for a status. Release 0.6 ignores it.
@@ -299,8 +299,8 @@ func (c *Control) serveVotes(ctx context.Context, _ string, req []byte) ([]byte,
 
 // voterList has the voters in a node's Raft configuration, and the last index of its log.
 type voterList struct {
-	Last   uint64
-	Voters []state.Member
+	Last   uint64         `msgpack:"Last"`
+	Voters []state.Member `msgpack:"Voters"`
 }
 
 func (c *Control) serveVoters(context.Context, string, []byte) ([]byte, error) {

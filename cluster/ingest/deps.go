@@ -71,9 +71,10 @@ type Inheritance struct {
 
 // Prompt is the token sequence and namespace of a query.
 type Prompt struct {
-	Group      indexer.GroupID
-	Tokens     []uint32
-	Lora, Salt string
+	Group  indexer.GroupID `msgpack:"Group"`
+	Tokens []uint32        `msgpack:"Tokens"`
+	Lora   string          `msgpack:"Lora"`
+	Salt   string          `msgpack:"Salt"`
 }
 
 // HealDeps are the sources from which a Manager learns what engine hashes mean.

@@ -18,10 +18,10 @@ const MaxClearedNames = 16
 // Cleared describes the doubts of one index group that the catalog lacks. Release 1.1 knows only events_lost, and
 // ignores the field Doubts. It is read-only.
 type Cleared struct {
-	Group     indexer.GroupID
-	Ranks     int                       // with the doubt events_lost
-	Instances []string                  // the workers of those ranks, at most MaxClearedNames
-	Doubts    map[string]catalog.Doubts `msgpack:",omitempty"` // by worker
+	Group     indexer.GroupID           `msgpack:"Group"`
+	Ranks     int                       `msgpack:"Ranks"`            // with the doubt events_lost
+	Instances []string                  `msgpack:"Instances"`        // the workers of those ranks, at most MaxClearedNames
+	Doubts    map[string]catalog.Doubts `msgpack:"Doubts,omitempty"` // by worker
 }
 
 // sourceDoubts is a source's part of a Cleared.

@@ -14,10 +14,10 @@ import (
 // Deficit explains why a member has less than its share of the work. The zero value means that it has its share.
 // The field names are part of the wire format.
 type Deficit struct {
-	Cause   string // one of the codes in docs/design/holds.md
-	Reason  string // a clause for operators, in which "it" is the member
-	Streams int    // its full share, in streams of average load
-	Passing bool   // the cause is a normal step of rebalancing, and needs no action
+	Cause   string `msgpack:"Cause"`   // one of the codes in docs/design/holds.md
+	Reason  string `msgpack:"Reason"`  // a clause for operators, in which "it" is the member
+	Streams int    `msgpack:"Streams"` // its full share, in streams of average load
+	Passing bool   `msgpack:"Passing"` // the cause is a normal step of rebalancing, and needs no action
 }
 
 // CauseMoving is the Deficit.Cause of a member for which the planner knows no obstacle.

@@ -14,57 +14,57 @@ import (
 // Command is one Raft log entry. Exactly one operation is set; ID, Boots and Protocol accompany it.
 type Command struct {
 	// ID makes the command idempotent: 16 random bytes chosen by the proposer. A zero ID is not deduplicated.
-	ID [16]byte
+	ID [16]byte `msgpack:"ID"`
 
-	Found      *Founding     `msgpack:",omitempty"` // bootstraps the cluster
-	Introduce  *Member       `msgpack:",omitempty"` // adds a member, or records its new process
-	Leave      *string       `msgpack:",omitempty"` // name of a member that is to move its data away and leave
-	Remove     *string       `msgpack:",omitempty"` // name of a member to remove immediately
-	Boots      []uint64      `msgpack:",omitempty"` // Leave, Remove: boot IDs of the targeted processes; empty = any
-	Register   *Registration `msgpack:",omitempty"`
-	Unregister *Unregister   `msgpack:",omitempty"`
-	Discover   *Discover     `msgpack:",omitempty"`
-	Bigram     *uint32       `msgpack:",omitempty"` // ID of a group whose engines send EAGLE pages
-	Learn      *Learn        `msgpack:",omitempty"`
-	NewLife    *NewLife      `msgpack:",omitempty"`
-	Filled     *Filled       `msgpack:",omitempty"`
-	Purged     *Purged       `msgpack:",omitempty"`
-	Assign     *Assign       `msgpack:",omitempty"`
-	Begin      *Begin        `msgpack:",omitempty"`
-	Report     *Report       `msgpack:",omitempty"`
-	Abort      *uint64       `msgpack:",omitempty"` // ID of a job to abort
-	Stuck      *Stuck        `msgpack:",omitempty"`
-	Excuse     *Excuse       `msgpack:",omitempty"`
-	Standing   *SetStanding  `msgpack:",omitempty"`
-	Doubts     *SetDoubts    `msgpack:",omitempty"`
-	Reroute    *Reroute      `msgpack:",omitempty"`
+	Found      *Founding     `msgpack:"Found,omitempty"`     // bootstraps the cluster
+	Introduce  *Member       `msgpack:"Introduce,omitempty"` // adds a member, or records its new process
+	Leave      *string       `msgpack:"Leave,omitempty"`     // name of a member that is to move its data away and leave
+	Remove     *string       `msgpack:"Remove,omitempty"`    // name of a member to remove immediately
+	Boots      []uint64      `msgpack:"Boots,omitempty"`     // Leave, Remove: boot IDs of the targeted processes; empty = any
+	Register   *Registration `msgpack:"Register,omitempty"`
+	Unregister *Unregister   `msgpack:"Unregister,omitempty"`
+	Discover   *Discover     `msgpack:"Discover,omitempty"`
+	Bigram     *uint32       `msgpack:"Bigram,omitempty"` // ID of a group whose engines send EAGLE pages
+	Learn      *Learn        `msgpack:"Learn,omitempty"`
+	NewLife    *NewLife      `msgpack:"NewLife,omitempty"`
+	Filled     *Filled       `msgpack:"Filled,omitempty"`
+	Purged     *Purged       `msgpack:"Purged,omitempty"`
+	Assign     *Assign       `msgpack:"Assign,omitempty"`
+	Begin      *Begin        `msgpack:"Begin,omitempty"`
+	Report     *Report       `msgpack:"Report,omitempty"`
+	Abort      *uint64       `msgpack:"Abort,omitempty"` // ID of a job to abort
+	Stuck      *Stuck        `msgpack:"Stuck,omitempty"`
+	Excuse     *Excuse       `msgpack:"Excuse,omitempty"`
+	Standing   *SetStanding  `msgpack:"Standing,omitempty"`
+	Doubts     *SetDoubts    `msgpack:"Doubts,omitempty"`
+	Reroute    *Reroute      `msgpack:"Reroute,omitempty"`
 
 	// These need Protocol8.
-	Replicas *int             `msgpack:",omitempty"` // the new replication factor
-	Drain    *Drain           `msgpack:",omitempty"`
-	Handover *AdvanceHandover `msgpack:",omitempty"`
+	Replicas *int             `msgpack:"Replicas,omitempty"` // the new replication factor
+	Drain    *Drain           `msgpack:"Drain,omitempty"`
+	Handover *AdvanceHandover `msgpack:"Handover,omitempty"`
 
 	// This needs Protocol9.
-	DrainWorker *catalog.Drain `msgpack:",omitempty"`
+	DrainWorker *catalog.Drain `msgpack:"DrainWorker,omitempty"`
 
 	// This needs Protocol10.
-	Quarantine *SetQuarantine `msgpack:",omitempty"`
+	Quarantine *SetQuarantine `msgpack:"Quarantine,omitempty"`
 
 	// This needs Protocol15.
-	RankLimit *RankLimit `msgpack:",omitempty"`
+	RankLimit *RankLimit `msgpack:"RankLimit,omitempty"`
 
 	// AtShutdown accompanies a Leave that applies only to the current process. It is ignored before Protocol11.
-	AtShutdown bool `msgpack:",omitempty"`
+	AtShutdown bool `msgpack:"AtShutdown,omitempty"`
 
 	// RaiseProtocol raises the cluster's protocol version. Boots lists every member's process.
-	RaiseProtocol *int `msgpack:",omitempty"`
+	RaiseProtocol *int `msgpack:"RaiseProtocol,omitempty"`
 	// Protocol is the highest version that the node of a Found or Introduce supports; 0 = unknown.
-	Protocol int `msgpack:",omitempty"`
+	Protocol int `msgpack:"Protocol,omitempty"`
 
 	// Batch holds commands that are applied in order as one entry. Their consequences for jobs are computed
 	// once, and a view reflects all of them or none. Each has its own ID and result; the batch needs no ID.
 	// Only commands for which Joins is true may be batched.
-	Batch []Command `msgpack:",omitempty"`
+	Batch []Command `msgpack:"Batch,omitempty"`
 }
 
 // Joins reports whether a command may be part of a batch. A command that creates something identified only
@@ -77,16 +77,16 @@ func (c *Command) Joins() bool {
 // Excuse stops a job from waiting for a dead node. Such a node still has sources if their engines connect to
 // it, because those sources cannot fail over.
 type Excuse struct {
-	Job  uint64
-	Node string
+	Job  uint64 `msgpack:"Job"`
+	Node string `msgpack:"Node"`
 }
 
 // Stuck records that a member does not participate in the cluster although gossip reports it alive.
 // Why is the reason; "" clears the mark. The command applies only to the process with boot ID Boot.
 type Stuck struct {
-	Member string
-	Boot   uint64
-	Why    string
+	Member string `msgpack:"Member"`
+	Boot   uint64 `msgpack:"Boot"`
+	Why    string `msgpack:"Why"`
 }
 
 // Registration adds a rank of a worker. Node, if set, is the source's first ingest node; otherwise the leader
@@ -94,12 +94,12 @@ type Stuck struct {
 // connect to. Such a source stays on that node, even a dead one, until the node is removed.
 type Registration struct {
 	catalog.Registration
-	Node string
+	Node string `msgpack:"Node"`
 	// EvenStripes puts a new source into the emptiest stripe. Entries from before striping
 	// lack it, and their sources get shard.HashStripe.
-	EvenStripes bool `msgpack:",omitempty"`
+	EvenStripes bool `msgpack:"EvenStripes,omitempty"`
 	// Replaces is the incarnation of a registered rank that this one replaces (catalog.Replace). It needs Protocol15.
-	Replaces uint64 `msgpack:",omitempty"`
+	Replaces uint64 `msgpack:"Replaces,omitempty"`
 }
 
 // Unregister removes a worker or a rank.
@@ -107,66 +107,68 @@ type Unregister struct{ catalog.Unregistration }
 
 // Discover adds a rank seen in a source.
 type Discover struct {
-	Source uint64
-	Rank   uint32
+	Source uint64 `msgpack:"Source"`
+	Rank   uint32 `msgpack:"Rank"`
 }
 
 // NewLife begins a new incarnation of a rank in a fresh slot. It does nothing if the source has a different
 // assignment epoch, because a partitioned ingest node may have proposed it long ago.
 type NewLife struct {
-	Instance string
-	Rank     uint32
-	Life     uint64 // the incarnation that ends
-	Tenure   uint64 // the proposer's assignment epoch; 0 = not checked
+	Instance string `msgpack:"Instance"`
+	Rank     uint32 `msgpack:"Rank"`
+	Life     uint64 `msgpack:"Life"`   // the incarnation that ends
+	Tenure   uint64 `msgpack:"Tenure"` // the proposer's assignment epoch; 0 = not checked
 }
 
 // Filled ends a rank's catch-up after a failover: its slot has everything that the engine can replay.
 type Filled struct {
-	Instance string
-	Rank     uint32
-	Life     uint64 // the incarnation that has caught up
-	Tenure   uint64 // the proposer's assignment epoch; 0 = not checked
+	Instance string `msgpack:"Instance"`
+	Rank     uint32 `msgpack:"Rank"`
+	Life     uint64 `msgpack:"Life"`   // the incarnation that has caught up
+	Tenure   uint64 `msgpack:"Tenure"` // the proposer's assignment epoch; 0 = not checked
 }
 
 // Purged reports that a member has dropped all data of a retired slot and accepts no more for it.
 // Boot is the boot ID of the process that purged it; 0 = any.
 type Purged struct {
-	Member string
-	Boot   uint64 `msgpack:",omitempty"`
-	Slot   catalog.Retired
+	Member string          `msgpack:"Member"`
+	Boot   uint64          `msgpack:"Boot,omitempty"`
+	Slot   catalog.Retired `msgpack:"Slot"`
 }
 
 // Assign assigns a source to an ingest node.
 type Assign struct {
-	Source uint64
-	Node   string
+	Source uint64 `msgpack:"Source"`
+	Node   string `msgpack:"Node"`
 	// Over applies when Node already ingests the source. If Over is the current assignment epoch, the source
 	// gets a new epoch on the same node. Otherwise, and for 0, the command changes nothing.
-	Over uint64
+	Over uint64 `msgpack:"Over"`
 	// Lost, if set, is the incarnation whose data was lost. The command does nothing if that incarnation has
 	// already ended.
-	Lost catalog.Retired
+	Lost catalog.Retired `msgpack:"Lost"`
 }
 
 // Begin starts a Job that changes the shard map.
-type Begin struct{ Moves []Move }
+type Begin struct {
+	Moves []Move `msgpack:"Moves"`
+}
 
 // Report records that an ingest node has resynced its slots to the targets of a job (rule M3).
 type Report struct {
-	Job     uint64
-	Node    string
-	Version uint64            // the View.Versions entry of Node that the report covers
-	Boots   map[string]uint64 // boot IDs of the resynced targets, by name
+	Job     uint64            `msgpack:"Job"`
+	Node    string            `msgpack:"Node"`
+	Version uint64            `msgpack:"Version"` // the View.Versions entry of Node that the report covers
+	Boots   map[string]uint64 `msgpack:"Boots"`   // boot IDs of the resynced targets, by name
 }
 
 // Result is the outcome of a command, equal on every node.
 type Result struct {
-	Index   uint64 // Raft index at which the command was first applied
-	Code    Code
-	Text    string            // error message for the operator if Code is not OK
-	Retired []catalog.Retired // slots that this command ended
-	Job     uint64            // for Begin: the ID of the new job
-	Parts   []Result          `msgpack:",omitempty"` // for a batch: the result of each command, in order
+	Index   uint64            `msgpack:"Index"` // Raft index at which the command was first applied
+	Code    Code              `msgpack:"Code"`
+	Text    string            `msgpack:"Text"`            // error message for the operator if Code is not OK
+	Retired []catalog.Retired `msgpack:"Retired"`         // slots that this command ended
+	Job     uint64            `msgpack:"Job"`             // for Begin: the ID of the new job
+	Parts   []Result          `msgpack:"Parts,omitempty"` // for a batch: the result of each command, in order
 }
 
 // Code is the kind of outcome.
@@ -443,8 +445,8 @@ const maxResults = 4096
 
 // resultCache holds the results of recent commands for deduplication. It is part of the snapshot.
 type resultCache struct {
-	Order []([16]byte) // command IDs, oldest first
-	ByID  map[[16]byte]Result
+	Order []([16]byte)        `msgpack:"Order"` // command IDs, oldest first
+	ByID  map[[16]byte]Result `msgpack:"ByID"`
 }
 
 func (d *resultCache) find(id [16]byte) (Result, bool) {

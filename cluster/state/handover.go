@@ -33,8 +33,9 @@ const (
 
 // Position names a batch of a stream. The zero value names none.
 type Position struct {
-	Set              bool
-	Sequence, Digest uint64
+	Set      bool   `msgpack:"Set"`
+	Sequence uint64 `msgpack:"Sequence"`
+	Digest   uint64 `msgpack:"Digest"`
 }
 
 // Loss describes the stream's event losses to the successor. It affects only status, metrics and replay
@@ -42,14 +43,14 @@ type Position struct {
 type Loss struct {
 	// Cleared has the RankBit of each rank that lost blocks, and Age is the time since the latest
 	// loss, or else since a rank was discarded.
-	Cleared uint64
-	Age     time.Duration
+	Cleared uint64        `msgpack:"Cleared"`
+	Age     time.Duration `msgpack:"Age"`
 	// Discarded has the RankBit of each rank that started over and has had no batch since.
-	Discarded uint64
+	Discarded uint64 `msgpack:"Discarded"`
 	// Silent: the replay endpoint does not respond. Base, if not 0, is the batch at which the
 	// stream began because its replay had failed.
-	Silent bool   `msgpack:",omitempty"`
-	Base   uint64 `msgpack:",omitempty"`
+	Silent bool   `msgpack:"Silent,omitempty"`
+	Base   uint64 `msgpack:"Base,omitempty"`
 }
 
 // IsZero lets the encoder omit an empty Loss.
@@ -60,16 +61,17 @@ func RankBit(rank uint32) uint64 { return 1 << (rank % 64) }
 
 // Handover is the progress of a planned move. The zero value means that none is under way.
 type Handover struct {
-	ID       uint64       // Raft index of the offer
-	Step     HandoverStep // the latest: Offer, Subscribed or Release
-	From, To string
+	ID   uint64       `msgpack:"ID"`   // Raft index of the offer
+	Step HandoverStep `msgpack:"Step"` // the latest: Offer, Subscribed or Release
+	From string       `msgpack:"From"`
+	To   string       `msgpack:"To"`
 	// Position is the successor's first batch after Subscribed, and the last batch that From
 	// applied after Release.
-	Position Position
+	Position Position `msgpack:"Position"`
 	// FromTenure is the assignment epoch of From.
-	FromTenure uint64
+	FromTenure uint64 `msgpack:"FromTenure"`
 	// Loss is set by Release.
-	Loss Loss `msgpack:",omitempty"`
+	Loss Loss `msgpack:"Loss,omitempty"`
 }
 
 // Offered reports that From still ingests the source and To is to subscribe.
@@ -81,17 +83,19 @@ func (h Handover) Released() bool { return h.Step == HandoverRelease }
 // AdvanceHandover applies a step. It does nothing unless the source still has the assignment
 // epoch Tenure and the handover ID, which is 0 for an offer.
 type AdvanceHandover struct {
-	Source, Tenure, ID uint64
-	Step               HandoverStep
-	To                 string   `msgpack:",omitempty"`
-	Position           Position `msgpack:",omitempty"`
-	Loss               Loss     `msgpack:",omitempty"`
+	Source   uint64       `msgpack:"Source"`
+	Tenure   uint64       `msgpack:"Tenure"`
+	ID       uint64       `msgpack:"ID"`
+	Step     HandoverStep `msgpack:"Step"`
+	To       string       `msgpack:"To,omitempty"`
+	Position Position     `msgpack:"Position,omitempty"`
+	Loss     Loss         `msgpack:"Loss,omitempty"`
 }
 
 // Drain records that a member's process, with boot ID Boot, is shutting down.
 type Drain struct {
-	Member string
-	Boot   uint64
+	Member string `msgpack:"Member"`
+	Boot   uint64 `msgpack:"Boot"`
 }
 
 // TakesStreams reports whether sources may be assigned to the member.

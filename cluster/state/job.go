@@ -11,21 +11,21 @@ import (
 // Job is a shard map change in progress. The ingest nodes resync replicas to the new owners. Until the job
 // commits, the old owners stay in sync and only they serve reads.
 type Job struct {
-	ID    uint64 // Raft index of the Begin command
-	Moves []Move
+	ID    uint64 `msgpack:"ID"` // Raft index of the Begin command
+	Moves []Move `msgpack:"Moves"`
 	// Boots holds the boot IDs of the targets when the job began, by name.
-	Boots map[string]uint64
+	Boots map[string]uint64 `msgpack:"Boots"`
 	// Waiting are the ingest nodes that have not reported.
-	Waiting map[string]bool
+	Waiting map[string]bool `msgpack:"Waiting"`
 }
 
 // Move adds a replica of a partition, drops one, or replaces one with another.
 type Move struct {
-	Partition uint32
-	To        string // the new owner; "" = only drop a replica, which other owners also hold
-	Drop      string // the owner to drop; "" = add a replica, or resync a restarted owner
+	Partition uint32 `msgpack:"Partition"`
+	To        string `msgpack:"To"`   // the new owner; "" = only drop a replica, which other owners also hold
+	Drop      string `msgpack:"Drop"` // the owner to drop; "" = add a replica, or resync a restarted owner
 	// Except are the stripes that the move leaves alone; none moves the whole partition.
-	Except shard.StripeSet `msgpack:",omitempty"`
+	Except shard.StripeSet `msgpack:"Except,omitempty"`
 }
 
 // begin starts a job. If the cluster has no sources, there is nothing to resync and the job commits at once.

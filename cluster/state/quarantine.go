@@ -2,10 +2,10 @@ package state
 
 // Quarantine limits the work of a member that could not keep up. The zero value limits nothing.
 type Quarantine struct {
-	Cause string // "cpu", "network" or "disk"
+	Cause string `msgpack:"Cause"` // "cpu", "network" or "disk"
 	// Step is how far the member has returned. At 0 it gives up everything, and at 1 it holds replicas again. Each
 	// further step adds a quarter of its share of the streams.
-	Step uint8
+	Step uint8 `msgpack:"Step"`
 }
 
 // lastQuarantineStep precedes the full share.
@@ -35,10 +35,10 @@ func (q Quarantine) Next() Quarantine {
 
 // SetQuarantine replaces Member.Quarantine and Member.Reduced. It applies only to the process with boot ID Boot.
 type SetQuarantine struct {
-	Member  string
-	Boot    uint64
-	To      Quarantine
-	Reduced uint8 `msgpack:",omitempty"` // ignored before Protocol11
+	Member  string     `msgpack:"Member"`
+	Boot    uint64     `msgpack:"Boot"`
+	To      Quarantine `msgpack:"To"`
+	Reduced uint8      `msgpack:"Reduced,omitempty"` // ignored before Protocol11
 }
 
 func (s *State) setQuarantine(c SetQuarantine) error {

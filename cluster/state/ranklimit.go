@@ -8,8 +8,8 @@ import (
 // RankLimit is the most ranks for which a member has memory. Every member holds the whole catalog, so the lowest
 // limit applies to the cluster. A limit refuses further ranks, and never removes one.
 type RankLimit struct {
-	Member string
-	Ranks  int // 0 = no limit
+	Member string `msgpack:"Member"`
+	Ranks  int    `msgpack:"Ranks"` // 0 = no limit
 }
 
 // Admit returns an error that wraps catalog.ErrExhausted if a catalog with that many ranks may get no further one.

@@ -13,27 +13,27 @@ import (
 
 // image is the stored form of a State.
 type image struct {
-	Format  int
-	Index   uint64
-	Cluster Founding
-	Members map[string]Member
-	Catalog catalog.Image
-	Owners  [][]Owner
-	Assign  map[uint64]Assignment
-	Stripes map[uint64]shard.Stripe
-	Begun   map[uint64]bool
-	Version map[string]uint64
-	Jobs    []Job
-	Purges  []purgeImage
-	Removed []Removal
-	Done    resultCache
+	Format  int                     `msgpack:"Format"`
+	Index   uint64                  `msgpack:"Index"`
+	Cluster Founding                `msgpack:"Cluster"`
+	Members map[string]Member       `msgpack:"Members"`
+	Catalog catalog.Image           `msgpack:"Catalog"`
+	Owners  [][]Owner               `msgpack:"Owners"`
+	Assign  map[uint64]Assignment   `msgpack:"Assign"`
+	Stripes map[uint64]shard.Stripe `msgpack:"Stripes"`
+	Begun   map[uint64]bool         `msgpack:"Begun"`
+	Version map[string]uint64       `msgpack:"Version"`
+	Jobs    []Job                   `msgpack:"Jobs"`
+	Purges  []purgeImage            `msgpack:"Purges"`
+	Removed []Removal               `msgpack:"Removed"`
+	Done    resultCache             `msgpack:"Done"`
 
-	Protocol int `msgpack:",omitempty"`
+	Protocol int `msgpack:"Protocol,omitempty"`
 }
 
 type purgeImage struct {
-	Slot    catalog.Retired
-	Members []string
+	Slot    catalog.Retired `msgpack:"Slot"`
+	Members []string        `msgpack:"Members"`
 }
 
 // imageFormat changes when an older version could misread an image. Format 2 adds stripes;

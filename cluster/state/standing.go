@@ -5,11 +5,11 @@ import "github.com/kvcluster/kvcluster/shard/catalog"
 // SetStanding records whether a rank's stream is behind its engine. It does nothing unless Life is the
 // current incarnation and Tenure is the current assignment epoch or 0.
 type SetStanding struct {
-	Instance string
-	Rank     uint32
-	Life     uint64
-	Tenure   uint64
-	Standing catalog.Standing
+	Instance string           `msgpack:"Instance"`
+	Rank     uint32           `msgpack:"Rank"`
+	Life     uint64           `msgpack:"Life"`
+	Tenure   uint64           `msgpack:"Tenure"`
+	Standing catalog.Standing `msgpack:"Standing"`
 }
 
 func (s *State) setStanding(c SetStanding) error {
@@ -22,11 +22,11 @@ func (s *State) setStanding(c SetStanding) error {
 // SetDoubts replaces the doubts that a rank's ingest node reports. Life and Tenure are as in SetStanding.
 // It needs Protocol15.
 type SetDoubts struct {
-	Instance string
-	Rank     uint32
-	Life     uint64
-	Tenure   uint64
-	Doubts   catalog.Doubts
+	Instance string         `msgpack:"Instance"`
+	Rank     uint32         `msgpack:"Rank"`
+	Life     uint64         `msgpack:"Life"`
+	Tenure   uint64         `msgpack:"Tenure"`
+	Doubts   catalog.Doubts `msgpack:"Doubts"`
 }
 
 func (s *State) setDoubts(c SetDoubts) error {
@@ -39,8 +39,9 @@ func (s *State) setDoubts(c SetDoubts) error {
 // Reroute moves a source from a node that cannot reach its engine to one that can. It does
 // nothing unless Tenure is the source's current assignment epoch.
 type Reroute struct {
-	Source, Tenure uint64
-	Node           string
+	Source uint64 `msgpack:"Source"`
+	Tenure uint64 `msgpack:"Tenure"`
+	Node   string `msgpack:"Node"`
 }
 
 func (s *State) reroute(c Reroute) error {

@@ -57,9 +57,9 @@ type State struct {
 
 // Founding holds the settings that the cluster's bootstrap entry fixes. Only Replicas can change later.
 type Founding struct {
-	ClusterID  string
-	Partitions uint32
-	Replicas   int
+	ClusterID  string `msgpack:"ClusterID"`
+	Partitions uint32 `msgpack:"Partitions"`
+	Replicas   int    `msgpack:"Replicas"`
 }
 
 // Phase is the stage of a node's membership.
@@ -73,30 +73,30 @@ const (
 
 // Member is a node of the cluster.
 type Member struct {
-	Name     string
-	ServerID string // Raft server ID; stable for a data directory
-	Raft     string // Raft, Link and HTTP are host:port addresses
-	Link     string
-	HTTP     string
-	Zone     string
-	Weight   float64
-	Version  string // software version
-	Boot     uint64 // boot ID of the most recently introduced process
-	Phase    Phase
+	Name     string  `msgpack:"Name"`
+	ServerID string  `msgpack:"ServerID"` // Raft server ID; stable for a data directory
+	Raft     string  `msgpack:"Raft"`     // Raft, Link and HTTP are host:port addresses
+	Link     string  `msgpack:"Link"`
+	HTTP     string  `msgpack:"HTTP"`
+	Zone     string  `msgpack:"Zone"`
+	Weight   float64 `msgpack:"Weight"`
+	Version  string  `msgpack:"Version"` // software version
+	Boot     uint64  `msgpack:"Boot"`    // boot ID of the most recently introduced process
+	Phase    Phase   `msgpack:"Phase"`
 	// Stuck is the reason why the member does not participate although gossip reports it alive; "" = it does.
-	Stuck string `msgpack:",omitempty"`
+	Stuck string `msgpack:"Stuck,omitempty"`
 	// Draining is set while this process shuts down and hands its sources over.
-	Draining bool `msgpack:",omitempty"`
+	Draining bool `msgpack:"Draining,omitempty"`
 	// Quarantine limits this process. A restart ends it.
-	Quarantine Quarantine `msgpack:",omitempty"`
+	Quarantine Quarantine `msgpack:"Quarantine,omitempty"`
 	// Reduced is how many quarters of its share of the streams this process has lost outside a quarantine.
-	Reduced uint8 `msgpack:",omitempty"`
+	Reduced uint8 `msgpack:"Reduced,omitempty"`
 	// LeavesAtShutdown is set if this process itself asked for the phase Leaving. A restart ends that leave.
-	LeavesAtShutdown bool `msgpack:",omitempty"`
+	LeavesAtShutdown bool `msgpack:"LeavesAtShutdown,omitempty"`
 	// Machine is equal for members that run on one machine; "" = unknown.
-	Machine string `msgpack:",omitempty"`
+	Machine string `msgpack:"Machine,omitempty"`
 	// MaxRanks is the member's latest RankLimit; 0 = none. It outlasts the process, which must be able to start again.
-	MaxRanks int `msgpack:",omitempty"`
+	MaxRanks int `msgpack:"MaxRanks,omitempty"`
 }
 
 // Announced returns the member without what the log has decided about it.
@@ -109,8 +109,8 @@ func (m Member) Announced() Member {
 // Removal identifies a process of a removed member, which may not rejoin. A new process on the same data
 // directory may.
 type Removal struct {
-	ServerID string
-	Boot     uint64
+	ServerID string `msgpack:"ServerID"`
+	Boot     uint64 `msgpack:"Boot"`
 }
 
 // maxRemovals bounds the list of removals. A removed process exits as soon as it learns of its removal,
@@ -119,23 +119,23 @@ const maxRemovals = 1024
 
 // Owner is a node that holds a partition.
 type Owner struct {
-	Name string
+	Name string `msgpack:"Name"`
 	// Boot is the boot ID of the process that has the complete replica. The replica is readable only while
 	// this is the member's current boot ID.
-	Boot uint64
+	Boot uint64 `msgpack:"Boot"`
 	// Except are the stripes that the node does not hold; none unless the partition is striped.
-	Except shard.StripeSet `msgpack:",omitempty"`
+	Except shard.StripeSet `msgpack:"Except,omitempty"`
 }
 
 // Assignment names the ingest node of a source.
 type Assignment struct {
-	Node string
+	Node string `msgpack:"Node"`
 	// Tenure is the assignment epoch, a fencing token: the Raft index of the entry that made the assignment.
 	// A source's first assignment uses the source ID, which is the index of its registration.
-	Tenure uint64
+	Tenure uint64 `msgpack:"Tenure"`
 	// Rerouted is set if another node could not reach the engine. Only leaders up to release 0.7 read it.
-	Rerouted bool     `msgpack:",omitempty"`
-	Handover Handover `msgpack:",omitempty"`
+	Rerouted bool     `msgpack:"Rerouted,omitempty"`
+	Handover Handover `msgpack:"Handover,omitempty"`
 }
 
 // New returns the state before the first entry.

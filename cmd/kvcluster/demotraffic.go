@@ -86,7 +86,11 @@ func (u chatUser) send(ctx context.Context, messages []chatMessage) (string, err
 	}
 	var reply strings.Builder
 	for line := range bytes.Lines(stream) {
-		var chunk struct{ Choices []struct{ Delta chatMessage } }
+		var chunk struct {
+			Choices []struct {
+				Delta chatMessage `json:"delta"`
+			} `json:"choices"`
+		}
 		if json.Unmarshal(bytes.TrimPrefix(line, []byte("data:")), &chunk) == nil && len(chunk.Choices) > 0 {
 			reply.WriteString(chunk.Choices[0].Delta.Content)
 		}

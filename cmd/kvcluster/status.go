@@ -96,7 +96,9 @@ func (c *statusCmd) Run(a *app) error {
 
 // statusWithEngines replaces the routing summary of a status, if it has one, with the whole report.
 func statusWithEngines(ctx context.Context, cl *client.Client, status []byte) ([]byte, error) {
-	var has struct{ Routing *struct{} }
+	var has struct {
+		Routing *struct{} `json:"routing"`
+	}
 	if json.Unmarshal(status, &has) != nil || has.Routing == nil {
 		return status, nil
 	}

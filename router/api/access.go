@@ -17,9 +17,9 @@ type OpenAccess struct {
 
 // Caller is a client that needs a token.
 type Caller struct {
-	Address string `json:"address"`
-	Role    string `json:"role"`  // the highest that it needs
-	Route   string `json:"route"` // one that needs this role
+	Address string `json:"address" msgpack:"Address"`
+	Role    string `json:"role" msgpack:"Role"`   // the highest that it needs
+	Route   string `json:"route" msgpack:"Route"` // one that needs this role
 }
 
 // maxNamedCallers bounds the callers in a problem's text.

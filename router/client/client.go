@@ -388,7 +388,9 @@ func (s *Starting) Error() string {
 func (s *Starting) Unwrap() error { return ErrNoServer }
 
 func statusError(code int, body []byte, at *url.URL) *Error {
-	var e struct{ Error string }
+	var e struct {
+		Error string `json:"error"`
+	}
 	text := strings.TrimSpace(string(body))
 	if json.Unmarshal(body, &e) == nil && e.Error != "" {
 		text = e.Error

@@ -20,7 +20,9 @@ func (c *Client) RequireFeature(ctx context.Context, feature string) error {
 	if _, ok := c.features.Load(feature); ok {
 		return nil
 	}
-	var status struct{ Features []string }
+	var status struct {
+		Features []string `json:"features"`
+	}
 	if err := c.do(ctx, call{method: http.MethodGet, path: "/status", readOnly: true}, &status); err != nil {
 		return err
 	}

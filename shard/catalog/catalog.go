@@ -93,8 +93,9 @@ func New() *Catalog {
 // Retired identifies a slot and its incarnation (Life). Commands return it for an incarnation that has ended:
 // the slot's data must be cleared, and Purged then frees the slot.
 type Retired struct {
-	Group, Slot uint32
-	Life        uint64
+	Group uint32 `msgpack:"Group"`
+	Slot  uint32 `msgpack:"Slot"`
+	Life  uint64 `msgpack:"Life"`
 }
 
 // Register adds one rank. index must increase with every command. Registering a rank twice returns
@@ -318,10 +319,10 @@ func (c *Catalog) Filled(index uint64, instance string, rank uint32, incarnation
 // and ignores Rank. With Group alone, it removes the whole worker. With Group and Rank, it removes that rank,
 // and the worker if that was its last rank.
 type Unregistration struct {
-	Instance string
-	Model    string
-	Group    *string // routing group
-	Rank     *uint32
+	Instance string  `msgpack:"Instance"`
+	Model    string  `msgpack:"Model"`
+	Group    *string `msgpack:"Group"` // routing group
+	Rank     *uint32 `msgpack:"Rank"`
 }
 
 // Unregister removes a worker or a rank and returns the retired slots.

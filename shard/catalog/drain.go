@@ -12,9 +12,9 @@ const (
 
 // Drain adds parties to a worker's Drainers, or removes them.
 type Drain struct {
-	Instance string
-	By       Drainers
-	Undo     bool `msgpack:",omitempty"`
+	Instance string   `msgpack:"Instance"`
+	By       Drainers `msgpack:"By"`
+	Undo     bool     `msgpack:"Undo,omitempty"`
 }
 
 // Drain changes a worker's Drainers. Its slots and sources are not affected.

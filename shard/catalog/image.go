@@ -7,41 +7,42 @@ import (
 
 // Image is the whole catalog as plain data, for snapshots of the log.
 type Image struct {
-	Index     uint64
-	NextGroup uint32
-	Groups    []GroupImage  // ordered by ID
-	Workers   []WorkerImage // ordered by instance
+	Index     uint64        `msgpack:"Index"`
+	NextGroup uint32        `msgpack:"NextGroup"`
+	Groups    []GroupImage  `msgpack:"Groups"`  // ordered by ID
+	Workers   []WorkerImage `msgpack:"Workers"` // ordered by instance
 }
 
 // GroupImage is one group of an Image.
 type GroupImage struct {
-	ID        uint32
-	Key       GroupKey
-	BlockSize uint32
-	Bigram    bool   `msgpack:",omitempty"`
-	Traits    Traits `msgpack:",omitempty"`
-	Slots     []SlotImage
+	ID        uint32      `msgpack:"ID"`
+	Key       GroupKey    `msgpack:"Key"`
+	BlockSize uint32      `msgpack:"BlockSize"`
+	Bigram    bool        `msgpack:"Bigram,omitempty"`
+	Traits    Traits      `msgpack:"Traits,omitempty"`
+	Slots     []SlotImage `msgpack:"Slots"`
 }
 
 // SlotImage is one slot of an Image; State 0 = free, 1 = live, 2 = retired.
 type SlotImage struct {
-	Holder Holder
-	State  uint8
+	Holder Holder `msgpack:"Holder"`
+	State  uint8  `msgpack:"State"`
 }
 
 // WorkerImage is one worker of an Image.
 type WorkerImage struct {
-	Instance string
-	Group    GroupKey
-	Ranks    []Rank // ordered by number
-	Sources  []SourceImage
-	Drainers Drainers `msgpack:",omitempty"`
+	Instance string        `msgpack:"Instance"`
+	Group    GroupKey      `msgpack:"Group"`
+	Ranks    []Rank        `msgpack:"Ranks"` // ordered by number
+	Sources  []SourceImage `msgpack:"Sources"`
+	Drainers Drainers      `msgpack:"Drainers,omitempty"`
 }
 
 // SourceImage is one source of an Image.
 type SourceImage struct {
-	Endpoint, Topic string
-	ID              uint64
+	Endpoint string `msgpack:"Endpoint"`
+	Topic    string `msgpack:"Topic"`
+	ID       uint64 `msgpack:"ID"`
 }
 
 // Image returns a copy of the state.

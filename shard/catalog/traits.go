@@ -6,14 +6,14 @@ import "fmt"
 // them from events. They only grow while the group exists.
 type Traits struct {
 	// Hybrid: some engine has sliding-window or Mamba cache groups (indexer.HybridAnchor).
-	Hybrid bool `msgpack:",omitempty"`
+	Hybrid bool `msgpack:"Hybrid,omitempty"`
 	// Lookahead is the number of tokens after a block that its hash covers, if more than one.
 	// See Group.Bigram for one token.
-	Lookahead uint32 `msgpack:",omitempty"`
+	Lookahead uint32 `msgpack:"Lookahead,omitempty"`
 	// Chunk is the number of blocks that lower tiers store and load as a unit, if more than one.
-	Chunk uint32 `msgpack:",omitempty"`
+	Chunk uint32 `msgpack:"Chunk,omitempty"`
 	// MinLoad is the least number of blocks that an engine loads from a lower tier.
-	MinLoad uint32 `msgpack:",omitempty"`
+	MinLoad uint32 `msgpack:"MinLoad,omitempty"`
 }
 
 // Merge returns the larger value of each trait.

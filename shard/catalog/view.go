@@ -11,56 +11,56 @@ import (
 
 // GroupKey names an index group.
 type GroupKey struct {
-	Model        string
-	RoutingGroup string
+	Model        string `msgpack:"Model"`
+	RoutingGroup string `msgpack:"RoutingGroup"`
 }
 
 // Registration describes one rank, as submitted by an operator or an engine.
 type Registration struct {
-	Instance       string // identity as text; a JSON number 7 and the string "7" are one worker
-	Rank           uint32
-	Group          GroupKey
-	BlockSize      uint32 // tokens per block
-	Endpoint       string // ZMQ address of the publisher; with tcp://*:port, the node binds and engines connect
-	ReplayEndpoint string // "" = none
-	Topic          string // only messages with this topic belong to it; "" = all
-	Lora           string // namespace of events that carry no LoRA name
-	Salt           string // namespace of events that carry no salt
-	EngineType     string // as given ("vLLM", "SGLang", ...); the decoder does not depend on it
-	HashSeed       string // PYTHONHASHSEED of an engine whose hash profile was registered, "" = none; shown, not used
-	CountCopies    bool   // count physical copies of a block instead of one claim per hash
+	Instance       string   `msgpack:"Instance"` // identity as text; a JSON number 7 and the string "7" are one worker
+	Rank           uint32   `msgpack:"Rank"`
+	Group          GroupKey `msgpack:"Group"`
+	BlockSize      uint32   `msgpack:"BlockSize"`      // tokens per block
+	Endpoint       string   `msgpack:"Endpoint"`       // ZMQ address of the publisher; with tcp://*:port, the node binds and engines connect
+	ReplayEndpoint string   `msgpack:"ReplayEndpoint"` // "" = none
+	Topic          string   `msgpack:"Topic"`          // only messages with this topic belong to it; "" = all
+	Lora           string   `msgpack:"Lora"`           // namespace of events that carry no LoRA name
+	Salt           string   `msgpack:"Salt"`           // namespace of events that carry no salt
+	EngineType     string   `msgpack:"EngineType"`     // as given ("vLLM", "SGLang", ...); the decoder does not depend on it
+	HashSeed       string   `msgpack:"HashSeed"`       // PYTHONHASHSEED of an engine whose hash profile was registered, "" = none; shown, not used
+	CountCopies    bool     `msgpack:"CountCopies"`    // count physical copies of a block instead of one claim per hash
 	// ServingURL is the base URL of the engine's OpenAI-compatible API; "" = not routable by the proxy.
-	ServingURL string `msgpack:",omitempty"`
+	ServingURL string `msgpack:"ServingURL,omitempty"`
 	// HashStrategy and HashAlgorithm complete the hash profile; "" = vllm_v1 and sha256_cbor.
-	HashStrategy  string `msgpack:",omitempty"`
-	HashAlgorithm string `msgpack:",omitempty"`
+	HashStrategy  string `msgpack:"HashStrategy,omitempty"`
+	HashAlgorithm string `msgpack:"HashAlgorithm,omitempty"`
 	// NoFullReports: no request to this vLLM sets kv_cache_report_mode=full, so every store is a
 	// new copy. It needs protocol 9.
-	NoFullReports bool `msgpack:",omitempty"`
+	NoFullReports bool `msgpack:"NoFullReports,omitempty"`
 	// DynamoPublisher, if not 0, means that Endpoint belongs to Dynamo's event plane, and names one run of the
 	// rank. ReplayEndpoint and DynamoRecoveryPath then locate its recovery endpoint. They need protocol 10.
-	DynamoPublisher    uint64 `msgpack:",omitempty"`
-	DynamoRecoveryPath string `msgpack:",omitempty"`
+	DynamoPublisher    uint64 `msgpack:"DynamoPublisher,omitempty"`
+	DynamoRecoveryPath string `msgpack:"DynamoRecoveryPath,omitempty"`
 	// Pool is the instance of the pool that an engine uses, NoPool, or "" if that is not stated.
 	// It needs protocol 14, as do the three fields that describe a pool.
-	Pool      string `msgpack:",omitempty"`
-	PoolURL   string `msgpack:",omitempty"` // the master's HTTP address; "" = its default port is tried
-	PoolModel string `msgpack:",omitempty"` // the model's name in the keys; "" = one that fits the model
-	PoolParts uint32 `msgpack:",omitempty"` // objects per block; 0 = as the keys show
+	Pool      string `msgpack:"Pool,omitempty"`
+	PoolURL   string `msgpack:"PoolURL,omitempty"`   // the master's HTTP address; "" = its default port is tried
+	PoolModel string `msgpack:"PoolModel,omitempty"` // the model's name in the keys; "" = one that fits the model
+	PoolParts uint32 `msgpack:"PoolParts,omitempty"` // objects per block; 0 = as the keys show
 	// PoolStandbys has the event endpoints of a pool's other masters; see Standbys. It needs protocol 15, as does
 	// ModelPath, which is where the engine says that it has loaded its weights from.
-	PoolStandbys string `msgpack:",omitempty"`
-	ModelPath    string `msgpack:",omitempty"`
+	PoolStandbys string `msgpack:"PoolStandbys,omitempty"`
+	ModelPath    string `msgpack:"ModelPath,omitempty"`
 	// Unset names the fields that Amend resets, separated by commas. It needs protocol 15, and no rank has it.
-	Unset string `msgpack:",omitempty"`
+	Unset string `msgpack:"Unset,omitempty"`
 	// UntrackedGroups: a hit depends on window or Mamba state that the engine's events do not describe.
 	// Capacity is the most blocks that its device can hold; 0 = unknown. Both need protocol 15.
-	UntrackedGroups bool   `msgpack:",omitempty"`
-	Capacity        uint32 `msgpack:",omitempty"`
+	UntrackedGroups bool   `msgpack:"UntrackedGroups,omitempty"`
+	Capacity        uint32 `msgpack:"Capacity,omitempty"`
 	// UnindexedReason says why discovery has registered a stand-in for an engine. It needs protocol 15.
-	UnindexedReason string `msgpack:",omitempty"`
+	UnindexedReason string `msgpack:"UnindexedReason,omitempty"`
 	// Maintainers is api.Registration.Maintainers. It needs protocol 15.
-	Maintainers string `msgpack:",omitempty"`
+	Maintainers string `msgpack:"Maintainers,omitempty"`
 }
 
 // Group is one index group in a View. It is immutable.
@@ -79,12 +79,12 @@ type Group struct {
 
 // Holder identifies the incarnation of a rank that occupies a slot.
 type Holder struct {
-	Instance string
-	Rank     uint32
-	Life     uint64 // the incarnation: the log index at which it began; 0 = the slot is free or retired
+	Instance string `msgpack:"Instance"`
+	Rank     uint32 `msgpack:"Rank"`
+	Life     uint64 `msgpack:"Life"` // the incarnation: the log index at which it began; 0 = the slot is free or retired
 	// Whole is the log index from which the slot is complete, having caught up after a failover. It is NotYet
 	// during the catch-up, and 0 if the incarnation has never had to catch up.
-	Whole uint64
+	Whole uint64 `msgpack:"Whole"`
 }
 
 // NotYet is the Whole of a slot that is catching up after a failover: its new ingest node is still replaying
@@ -123,15 +123,15 @@ func (g *Group) NumSlots() int { return g.slots }
 // Rank is one rank of a worker in a View.
 type Rank struct {
 	Registration
-	Slot       uint32
-	Life       uint64 // the incarnation: the log index at which this run of the rank began
-	Discovered bool   // seen in a stream, not registered
-	Filling    bool   // catching up after a failover; its holder's Whole is NotYet
+	Slot       uint32 `msgpack:"Slot"`
+	Life       uint64 `msgpack:"Life"`       // the incarnation: the log index at which this run of the rank began
+	Discovered bool   `msgpack:"Discovered"` // seen in a stream, not registered
+	Filling    bool   `msgpack:"Filling"`    // catching up after a failover; its holder's Whole is NotYet
 	// Standing is the state of the rank's stream, and StandingSince the log index at which it was set.
-	Standing      Standing `msgpack:",omitempty"`
-	StandingSince uint64   `msgpack:",omitempty"`
+	Standing      Standing `msgpack:"Standing,omitempty"`
+	StandingSince uint64   `msgpack:"StandingSince,omitempty"`
 	// Reported has the doubts that the rank's ingest node reports, from protocol 15 on. Group.Doubts returns all.
-	Reported Doubts `msgpack:",omitempty"`
+	Reported Doubts `msgpack:"Reported,omitempty"`
 }
 
 // Worker is one instance in a View. Ranks are ordered by number.

@@ -15,11 +15,11 @@ type Process interface {
 
 // Usage is a node's memory in bytes. The zero value has no limits.
 type Usage struct {
-	Budget     uint64 // of the process; 0 = none
-	Needed     uint64 // by the process, including Index and Ingest
-	Index      uint64 // the replicas on this node
-	IndexLimit uint64 // limits Index alone; 0 = none
-	Ingest     uint64 // the translators of the streams that this node ingests
+	Budget     uint64 `json:"Budget" msgpack:"Budget"`         // of the process; 0 = none
+	Needed     uint64 `json:"Needed" msgpack:"Needed"`         // by the process, including Index and Ingest
+	Index      uint64 `json:"Index" msgpack:"Index"`           // the replicas on this node
+	IndexLimit uint64 `json:"IndexLimit" msgpack:"IndexLimit"` // limits Index alone; 0 = none
+	Ingest     uint64 `json:"Ingest" msgpack:"Ingest"`         // the translators of the streams that this node ingests
 }
 
 // Level classifies a Usage.

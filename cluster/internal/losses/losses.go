@@ -18,17 +18,17 @@ const sameLoss = 5 * time.Second
 
 // Rank identifies a rank. Source IDs are never reused.
 type Rank struct {
-	Source uint64
-	Number uint32
+	Source uint64 `msgpack:"Source"`
+	Number uint32 `msgpack:"Number"`
 	// Drops selects the rank's entry for a Drop. A node before protocol 12 would take it for lost events.
-	Drops bool `msgpack:",omitempty"`
+	Drops bool `msgpack:"Drops,omitempty"`
 }
 
 // Loss is an entry as it is sent to another node.
 type Loss struct {
-	Rank   Rank
-	Age    time.Duration // when it was sent; clocks need not agree
-	Blocks uint64        `msgpack:",omitempty"` // see Drop
+	Rank   Rank          `msgpack:"Rank"`
+	Age    time.Duration `msgpack:"Age"`              // when it was sent; clocks need not agree
+	Blocks uint64        `msgpack:"Blocks,omitempty"` // see Drop
 }
 
 type entry struct {

@@ -37,9 +37,9 @@ const (
 )
 
 type streamControl struct {
-	Instance string
-	Rank     uint32
-	Pause    bool
+	Instance string `msgpack:"Instance"`
+	Rank     uint32 `msgpack:"Rank"`
+	Pause    bool   `msgpack:"Pause"`
 }
 
 const (
@@ -160,10 +160,12 @@ func (s *streams) ingestPeers() (names []string) {
 
 // streamPosition is how far a rank with a replay endpoint has been read.
 type streamPosition struct {
-	_msgpack                    struct{} `msgpack:",as_array"` //lint:ignore U1000 read by reflection
-	Instance                    string
-	Rank                        uint32
-	Life, Sequence, ReplayDepth uint64
+	_msgpack    struct{} `msgpack:",as_array"` //lint:ignore U1000 read by reflection
+	Instance    string   `msgpack:"Instance"`
+	Rank        uint32   `msgpack:"Rank"`
+	Life        uint64   `msgpack:"Life"`
+	Sequence    uint64   `msgpack:"Sequence"`
+	ReplayDepth uint64   `msgpack:"ReplayDepth"`
 }
 
 func (s *streams) ownPositions() (out []streamPosition) {

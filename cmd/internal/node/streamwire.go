@@ -32,7 +32,7 @@ func encodeStreams(streams []router.StreamStatus) ([]byte, error) {
 		}
 		err = errors.Join(err, e.EncodeMapLen(len(set)))
 		for _, f := range set {
-			err = errors.Join(err, e.EncodeString(f.Name), e.EncodeValue(stream.Field(f.Index[0])))
+			err = errors.Join(err, e.EncodeString(f.Tag.Get("msgpack")), e.EncodeValue(stream.Field(f.Index[0])))
 		}
 	}
 	return out.Bytes(), err

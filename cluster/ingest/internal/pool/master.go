@@ -163,7 +163,7 @@ func (m Master) segments(ctx context.Context) (map[string]bool, error) {
 	var detail struct {
 		Segments []struct {
 			ID string `json:"segment_id"`
-		}
+		} `json:"segments"`
 	}
 	if json.Unmarshal(text, &detail) != nil {
 		return nil, fmt.Errorf("GET %s: this is no list of segments", path)

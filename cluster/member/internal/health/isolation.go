@@ -30,13 +30,14 @@ const (
 
 // BrokenLink says that member From cannot reach the live member To directly.
 type BrokenLink struct {
-	From, To string
-	Via      string // the relay; empty if there is none
+	From string `msgpack:"From"`
+	To   string `msgpack:"To"`
+	Via  string `msgpack:"Via"` // the relay; empty if there is none
 }
 
 // connectivity is what one or several members report about themselves.
 type connectivity struct {
-	Healthy string       // the name of one that is not impaired, if any
+	Healthy string       `msgpack:"Healthy"` // the name of one that is not impaired, if any
 	Broken  []BrokenLink `msgpack:"Cuts"`
 }
 

@@ -30,12 +30,12 @@ const (
 
 // notice is the request of methodBehind. It replaces the sender's previous one.
 type notice struct {
-	Boot       uint64 // the sender's boot ID
-	Number     uint64 // orders the notices of that process
-	Backlogs   []cluster.Backlog
-	Cleared    []ingest.Cleared
-	Overloaded bool // see State.UnderPressure
-	Adopting   bool // see State.Adopting
+	Boot       uint64            `msgpack:"Boot"`   // the sender's boot ID
+	Number     uint64            `msgpack:"Number"` // orders the notices of that process
+	Backlogs   []cluster.Backlog `msgpack:"Backlogs"`
+	Cleared    []ingest.Cleared  `msgpack:"Cleared"`
+	Overloaded bool              `msgpack:"Overloaded"` // see State.UnderPressure
+	Adopting   bool              `msgpack:"Adopting"`   // see State.Adopting
 
 	// The receiver sets these. They are not encoded.
 	peer      string

@@ -23,21 +23,21 @@ const methodReport = "member.report"
 
 type request struct {
 	// Stripes asks for Report.Stripes, which takes a round trip to every lane.
-	Stripes bool `msgpack:",omitempty"`
+	Stripes bool `msgpack:"Stripes,omitempty"`
 }
 
 // Report is what a member says about itself.
 type Report struct {
 	// Memory describes the same blocks as Stripes, if those were requested.
-	Memory budget.Usage
+	Memory budget.Usage `msgpack:"Memory"`
 	// Unmeasured is set until the member has sampled its memory.
-	Unmeasured bool `msgpack:",omitempty"`
+	Unmeasured bool `msgpack:"Unmeasured,omitempty"`
 	// Stripes is decoded by DecodeStripes.
-	Stripes []byte `msgpack:",omitempty"`
+	Stripes []byte `msgpack:"Stripes,omitempty"`
 	// InSync is set if Stripes was counted while the member's replicas lacked no worker. Release 1.1 never sets it.
-	InSync bool `msgpack:",omitempty"`
+	InSync bool `msgpack:"InSync,omitempty"`
 	// Load is the result of Deps.Load.
-	Load []byte `msgpack:",omitempty"`
+	Load []byte `msgpack:"Load,omitempty"`
 }
 
 // Deps holds the dependencies of a Reporter. All are required.

@@ -70,22 +70,22 @@ func ask(ctx context.Context, caller *plane.Caller, indexer entry, model string,
 		return scores{}, fmt.Errorf("the indexer at %.80q %w", address, errEnded)
 	}
 	type hit struct {
-		Rank   scoredRank
-		Blocks uint32
+		Rank   scoredRank `msgpack:"Rank"`
+		Blocks uint32     `msgpack:"Blocks"`
 	}
 	type tier struct {
 		Scores []hit `msgpack:"scores"`
 		Hits   []hit `msgpack:"hits"`
 	}
 	var r struct {
-		Error        string
+		Error        string `msgpack:"Error"`
 		TieredScores *struct {
 			Device tier `msgpack:"device"`
 			Lower  []struct {
-				Name string
-				Tier tier
+				Name string `msgpack:"Name"`
+				Tier tier   `msgpack:"Tier"`
 			} `msgpack:"lower_tier"`
-		}
+		} `msgpack:"TieredScores"`
 	}
 	if err == nil {
 		err = msgpack.Unmarshal(response, &r)

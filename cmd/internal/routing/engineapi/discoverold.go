@@ -80,8 +80,10 @@ type sglangArguments struct {
 // replay port. 0.5.17 also omits the factor of decode context parallelism from the block size.
 func (a sglangArguments) complete(p sglangPublisher) sglangPublisher {
 	config := struct {
-		Publisher, Endpoint, Topic string
-		Replay                     string `json:"replay_endpoint"`
+		Publisher string `json:"publisher"`
+		Endpoint  string `json:"endpoint"`
+		Topic     string `json:"topic"`
+		Replay    string `json:"replay_endpoint"`
 	}{Endpoint: "tcp://*:5557"}
 	if json.Unmarshal([]byte(a.EventsConfig), &config) != nil || config.Publisher != "zmq" {
 		return p

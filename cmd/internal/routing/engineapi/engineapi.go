@@ -115,7 +115,9 @@ func (m *Model) UnmarshalJSON(raw []byte) error {
 
 // Models lists the engine's model names and loaded adapters.
 func (e Engine) Models(ctx context.Context) ([]Model, error) {
-	var list struct{ Data []Model }
+	var list struct {
+		Data []Model `json:"data"`
+	}
 	err := e.call(ctx, "/v1/models", nil, &list)
 	return list.Data, err
 }

@@ -154,7 +154,9 @@ func (e Engine) ExcludesUnusedTools(ctx context.Context, model string) (bool, er
 
 // FillsContext reports whether a vLLM that cuts a prompt to fit leaves room for only one token, as it does from 0.32.
 func (e Engine) FillsContext(ctx context.Context) (bool, error) {
-	var response struct{ Version string }
+	var response struct {
+		Version string `json:"version"`
+	}
 	if err := e.call(ctx, "/version", nil, &response); err != nil {
 		return false, err
 	}
