@@ -60,7 +60,7 @@ dist: setup ## archives, Debian packages and checksums for ARCHS in bin/dist, ch
 	@deploy/dist/check.sh $(ARCHS)
 
 .PHONY: test-arm64
-ARM64_PKGS ?= ./indexer/ospage ./indexer/blockhash ./indexer/tree ./cluster/ingest/translate ./cluster/copywire ./transport/engine/... ./router/internal/wire
+ARM64_PKGS ?= ./indexer/ospage ./indexer/blockhash ./indexer/tree ./indexer/translate ./cluster/replication/wire ./indexer/event/... ./router/internal/wire
 test-arm64: ## the tree, translator and decoders on arm64 with 64 KiB pages, in short mode; installs qemu
 	@deploy/arm64.sh $(ARM64_PKGS)
 
@@ -97,10 +97,10 @@ test-explore: setup ## the property tests with CHECKS new cases each; SEED repea
 		$$($(call tests_with,pgregory.net/rapid|"KVCLUSTER_SEED"))
 
 test-traces: setup ## the published statistics and answers of the public traces in TRACES
-	KVCLUSTER_TEST_TRACES=$(abspath $(TRACES)) $(GO) test -tags ondemand -timeout 1h -run PublicTrace ./chaos/trace ./chaos/oplist ./chaos/differential
+	KVCLUSTER_TEST_TRACES=$(abspath $(TRACES)) $(GO) test -tags ondemand -timeout 1h -run PublicTrace ./chaos/mock/trace ./chaos/oplist ./chaos/differential
 
 test-captures: setup ## recompute the hashes of two captured vLLM events, vllm-kv-event-*.json in CAPTURES
-	KVCLUSTER_TEST_CAPTURES=$(abspath $(CAPTURES)) $(GO) test -tags ondemand -run Captures ./transport/engine/enginehash
+	KVCLUSTER_TEST_CAPTURES=$(abspath $(CAPTURES)) $(GO) test -tags ondemand -run Captures ./indexer/event/enginehash
 
 test-ui: build ## the dashboard in headless Chromium; installs Chromium and Playwright
 	@deploy/setup.sh chromium && deploy/venv.sh bin/.ui playwright==1.66.1
@@ -150,13 +150,13 @@ $(ENVOY): Makefile
 
 .PHONY: test-envoy bench-routers demo-model
 test-envoy: build $(ENVOY) ## the picker behind Envoy: set-ups, routes, faults, and both routers' peak memory; installs Envoy
-	$(GO) test -tags ondemand -count=1 -parallel 8 -skip AIGateway ./cmd/internal/suite/envoy -envoy=$(abspath $(ENVOY)) -kvcluster=$(abspath $(BIN))
+	$(GO) test -tags ondemand -count=1 -parallel 8 -skip AIGateway ./chaos/e2e/envoy -envoy=$(abspath $(ENVOY)) -kvcluster=$(abspath $(BIN))
 
 AIGW := $(abspath bin/.aigw)
 .PHONY: test-ai-gateway
 test-ai-gateway: build ## the picker behind Envoy AI Gateway, in a network namespace; installs the gateway
 	@deploy/setup.sh namespaces
-	$(GO) test -tags ondemand -count=1 -v -exec '$(abspath deploy/aigateway.sh) $(AIGW)' -run '^TestAIGateway$$' ./cmd/internal/suite/envoy \
+	$(GO) test -tags ondemand -count=1 -v -exec '$(abspath deploy/aigateway.sh) $(AIGW)' -run '^TestAIGateway$$' ./chaos/e2e/envoy \
 		-aigw=$(AIGW)/aigw -envoy=$(AIGW)/bin/envoy -kvcluster=$(abspath $(BIN))
 
 .PHONY: test-readme
@@ -185,7 +185,7 @@ $(INFERENCE_SIM):
 
 bench-inference-sim: build $(INFERENCE_SIM) ## the proxy and least requests in front of llm-d-inference-sim, in a network namespace; BASELINE adds another kvcluster binary
 	@deploy/setup.sh namespaces
-	$(GO) test -tags ondemand -c -o bin/inferencesim.test ./cmd/internal/suite/inferencesim
+	$(GO) test -tags ondemand -c -o bin/inferencesim.test ./chaos/e2e/inferencesim
 	$(IN_NAMESPACE) bin/inferencesim.test -test.v -simulator $(INFERENCE_SIM) -kvcluster $(BIN) $(addprefix -baseline ,$(BASELINE))
 
 .PHONY: demo-model-vllm demo-model-sglang
@@ -205,14 +205,14 @@ engines-record: ## record the streams that make test replays from vLLM and SGLan
 	@for engine in $(ENGINES); do chaos/engines/run.sh $(abspath $(ENGINES_ENV)) $$engine $(SCENARIOS) --record chaos/engines/recorded/testdata || exit; done
 
 parity: setup ## the whole conversation trace through real sockets in every format, every answer compared (half an hour)
-	$(WITH_TRACES) $(LONG) $(GO) test ./cmd/internal/suite/e2e -run '^TestParity' -parity.requests=-1 -timeout 3h -v
+	$(WITH_TRACES) $(LONG) $(GO) test ./chaos/e2e -run '^TestParity' -parity.requests=-1 -timeout 3h -v
 
 soak: setup ## check for SOAK that no score is too high under traffic, restarts and loss
-	$(LONG) $(GO) test ./cmd/internal/suite/e2e -run '^TestPromise2NeverMore$$' -soak=$(SOAK) -timeout 24h -v
+	$(LONG) $(GO) test ./chaos/e2e -run '^TestPromise2NeverMore$$' -soak=$(SOAK) -timeout 24h -v
 
 NODES     ?= 5
 survive: setup ## check scores and failover times on NODES nodes during joins, leaves, kills and pauses
-	$(LONG) $(GO) test ./cmd/internal/suite/e2e -run '^TestCluster(Survives|PausedOwner)$$' -survive.nodes=$(NODES) -timeout 1h -v
+	$(LONG) $(GO) test ./chaos/e2e -run '^TestCluster(Survives|PausedOwner)$$' -survive.nodes=$(NODES) -timeout 1h -v
 
 BINARY   ?= $(BIN)
 FAULTS   ?= 0
@@ -229,7 +229,7 @@ chaos-short: chaos ## the chaos run of CI: a kill, a network partition and a rol
 .PHONY: chaos-broken
 chaos-broken: setup ## prove that the chaos checks fail on builds with deliberate defects; DEFECTS selects some
 	@deploy/setup.sh chaos
-	@$(GO) run ./chaos/internal/broken $(DEFECTS)
+	@$(GO) run ./chaos/run/internal/broken $(DEFECTS)
 
 .PHONY: overload overload-short bench-scale-out overload-runner
 overload: overload-runner ## full and slow nodes under a real-time fleet: rescue, quarantine, restarts, marks and balance; OVERLOAD_ARGS selects rows
@@ -243,14 +243,14 @@ bench-scale-out: overload-runner ## the highest real-time load of 1 to 8 nodes w
 
 overload-runner: setup $(if $(filter $(BIN),$(BINARY)),build)
 	@deploy/setup.sh chaos
-	@$(GO) build -o bin/overload ./cmd/internal/bench/overload
+	@$(GO) build -o bin/overload ./chaos/bench/overload
 
 chaos-runner: setup
 	@deploy/setup.sh chaos
 	@$(GO) build -o bin/chaos ./chaos/run
 
 oplist: setup ## the op lists with known answers through sockets: a node alone, and every node of a cluster of five (half an hour)
-	$(WITH_TRACES) $(LONG) $(GO) test ./cmd/internal/suite/e2e -run '^TestOpList$$' -oplist.full -timeout 2h -v
+	$(WITH_TRACES) $(LONG) $(GO) test ./chaos/e2e -run '^TestOpList$$' -oplist.full -timeout 2h -v
 
 protocol: setup ## the models of the protocol at their larger bounds (minutes, some GB)
 	$(GO) test -tags ondemand ./chaos/protocol -timeout 2h -v -run Deep
@@ -340,7 +340,7 @@ vulncheck: setup ## known vulnerabilities that the shipped code can reach; VULND
 FIXTURE_BIN ?= $(BIN)
 .PHONY: fixture
 fixture: setup $(if $(filter $(BIN),$(FIXTURE_BIN)),build) ## record data directories and golden responses as compatibility fixture NAME (five minutes)
-	$(GO) test -tags ondemand ./cmd/internal/suite/compat -count=1 -v -timeout 20m -run '^TestWriteFixture$$' \
+	$(GO) test -tags ondemand ./chaos/e2e/compat -count=1 -v -timeout 20m -run '^TestWriteFixture$$' \
 		-fixture.name=$(or $(NAME),$(error usage: make fixture NAME=format-3)) -fixture.bin=$(abspath $(FIXTURE_BIN)) $(FIXTURE_ARGS)
 
 include $(wildcard deploy/make/*.mk)

@@ -19,7 +19,7 @@ const module = "github.com/kvcluster/kvcluster/"
 var mayImport = map[string][]string{
 	"indexer":   {},
 	"shard":     {},
-	"transport": {"indexer"}, // transport/engine decodes into indexer's tiers and hashes multimodal keys
+	"transport": {"indexer"}, // indexer/event decodes into indexer's tiers and hashes multimodal keys
 	"cluster":   {"shard", "indexer", "transport"},
 	"router":    {"shard", "indexer"},
 	"chaos":     {"cluster", "router", "shard", "indexer", "transport"},
@@ -94,7 +94,7 @@ func TestNothingImportsChaosButCommands(t *testing.T) {
 var commandGroups = []string{"routing", "node", "bench", "suite"}
 
 // envoyLauncher is the exception: benchmarks start Envoy with it, so it may import no group.
-const envoyLauncher = module + "cmd/internal/suite/envoy"
+const envoyLauncher = module + "chaos/e2e/envoy"
 
 func TestCommandGroupsImportOneWay(t *testing.T) {
 	groupOf := func(path string) (position int, inside bool) {
@@ -127,12 +127,12 @@ func TestCommandGroupsImportOneWay(t *testing.T) {
 var benchSupport = []string{"meter", "report", "cpuprofile", "mockfleet", "pacedfleet", "routerload", "workload", "driver", "compare"}
 
 func TestBenchSupportImportsOneWay(t *testing.T) {
-	const bench = module + "cmd/internal/bench/"
+	const bench = module + "chaos/bench/"
 	for _, p := range packages(t) {
 		from := slices.Index(benchSupport, strings.TrimPrefix(p.ImportPath, bench))
 		for _, imp := range p.Imports {
 			if name, inside := strings.CutPrefix(imp, bench); from >= 0 && inside && !slices.Contains(benchSupport[:from], name) {
-				t.Errorf("%s imports %s: imports point one way (see cmd/internal/bench/doc.go)", p.ImportPath, imp)
+				t.Errorf("%s imports %s: imports point one way (see chaos/bench/doc.go)", p.ImportPath, imp)
 			}
 		}
 	}
@@ -143,7 +143,7 @@ func TestBenchSupportImportsOneWay(t *testing.T) {
 func TestRoutingDoesNotDependOnTheHTTPServer(t *testing.T) {
 	checked := 0
 	for _, p := range packages(t) {
-		if !strings.HasPrefix(p.ImportPath+"/", module+"cmd/internal/routing/") {
+		if !strings.HasPrefix(p.ImportPath+"/", module+"router/routing/") {
 			continue
 		}
 		checked++
@@ -152,7 +152,7 @@ func TestRoutingDoesNotDependOnTheHTTPServer(t *testing.T) {
 		}
 	}
 	if checked == 0 {
-		t.Error("found no package in cmd/internal/routing")
+		t.Error("found no package in router/routing")
 	}
 }
 
@@ -161,7 +161,7 @@ func TestIngestStagesKnowNoSocket(t *testing.T) {
 	stages := []string{"sequence", "interpret", "heal", "write", "diagnose"}
 	checked := 0
 	for _, p := range packages(t) {
-		if !slices.Contains(stages, strings.TrimPrefix(p.ImportPath, module+"cluster/ingest/internal/")) {
+		if !slices.Contains(stages, strings.TrimPrefix(p.ImportPath, module+"cluster/stream/internal/")) {
 			continue
 		}
 		checked++

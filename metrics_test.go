@@ -68,7 +68,7 @@ func (f metricFinder) readFile(path string, _ fs.DirEntry, err error) error {
 		return err
 	}
 	prefix := ""
-	if filepath.Dir(path) == "cmd/internal/routing" { // its registry adds the prefix
+	if filepath.Dir(path) == "router/routing" { // its registry adds the prefix
 		prefix = "kvcluster_proxy_"
 	}
 	variable := ""

@@ -36,7 +36,7 @@ var exportFiles = sync.OnceValues(func() (map[string]string, error) {
 func typedPackages(t *testing.T, set *token.FileSet) (typed []typedPackage) {
 	for _, p := range packages(t) {
 		dir, inside := strings.CutPrefix(p.ImportPath, module)
-		if !inside || strings.HasPrefix(dir, "chaos/") || strings.HasPrefix(dir, "cmd/internal/bench") || dir == "router/contract" {
+		if !inside || strings.HasPrefix(dir, "chaos/") || strings.HasSuffix(dir, "test") {
 			continue
 		}
 		sources := map[string]any{}

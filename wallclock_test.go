@@ -11,7 +11,7 @@ import (
 var wallClockAllowlist = []string{
 	"cluster/gossip/config.go",                  // the node's start time, announced to peers
 	"cluster/gossip/greeting.go",                // the current time, sent to detect clock skew
-	"cluster/ingest/slot.go",                    // an engine's publication time, for the reported lag
+	"cluster/stream/slot.go",                    // an engine's publication time, for the reported lag
 	"cluster/member/internal/snapshots/save.go", // the time of writing, for operators
 }
 

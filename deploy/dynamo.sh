@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the tests of cmd/internal/suite/dynamo that need Dynamo itself. Dynamo binds its event
+# Runs the tests of chaos/e2e/dynamo that need Dynamo itself. Dynamo binds its event
 # sockets to all addresses, so they run in a network namespace that has only loopback.
 #
 # usage: deploy/dynamo.sh path/to/kvcluster [TEST_FLAG...]
@@ -17,6 +17,6 @@ if ! command -v etcd >/dev/null || ! command -v kube-apiserver >/dev/null; then
 	fi
 	"$conda" create -y -q -p "$tools" --override-channels -c conda-forge etcd kubernetes-server=1.34 openssl
 fi
-go test -tags ondemand -c -o bin/dynamo.test ./cmd/internal/suite/dynamo
+go test -tags ondemand -c -o bin/dynamo.test ./chaos/e2e/dynamo
 exec unshare --map-root-user --net sh -c 'ip link set lo up && exec "$@"' - \
 	bin/dynamo.test -test.v -test.timeout 90m -test.run '^TestReal' -python "$PWD/bin/.dynamo/bin/python" -vllm "$PWD/bin/.dynamo-vllm" -kvcluster "$bin" "$@"

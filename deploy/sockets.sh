@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs cmd/internal/suite/sockets in an emulated x86-64 host without a network. It has two sockets of two CPUs.
+# Runs chaos/e2e/sockets in an emulated x86-64 host without a network. It has two sockets of two CPUs.
 #
 # usage: deploy/sockets.sh BINARY
 set -euo pipefail
@@ -21,7 +21,7 @@ fi
 
 root=$work/root
 mkdir -p "$root"/{bin,dev,proc,sys,tmp}
-go test -tags ondemand -c -o "$root/bin/sockets.test" ./cmd/internal/suite/sockets
+go test -tags ondemand -c -o "$root/bin/sockets.test" ./chaos/e2e/sockets
 cp "$binary" "$root/bin/kvcluster"
 cp "$(command -v busybox)" "$root/bin/"
 { ldd "$root"/bin/* 2>/dev/null || true; } | grep -oP '\s\K/\S+' | sort -u | xargs -r cp -L --parents -t "$root"

@@ -11,7 +11,7 @@
 // It has no locks or goroutines; each interface states its concurrency contract.
 //
 //	indexer/blockhash   local block hashes (XXH3 over tokens)
-//	indexer/contract    the test suite that every implementation passes
+//	indexer/indextest    the test suite that every implementation passes
 //	indexer/reference   the reference model: plain maps, easy to verify
 //	indexer/tree        the production index: lanes, chains, coverage, lock-free readers
 //

@@ -8,7 +8,7 @@ import (
 // Frame holds all operations of one engine batch for one slot and partition in a flat slice. It is atomic
 // with respect to failure: it is applied completely or not at all. The translator writes it and a lane reads
 // it in place, so the local path has no encoding step and no pointers for the garbage collector. Links carry
-// a packed form (cluster/copywire), and both formats need validation and fuzz tests.
+// a packed form (cluster/replication/wire), and both formats need validation and fuzz tests.
 //
 //	word 0   words (32) | operations (32)         low half first
 //	word 1   group (32) | partition (32)

@@ -1,7 +1,7 @@
 // Package transport defines the interfaces for moving bytes: the sockets that engines publish on, and the mesh
 // between nodes. It has no knowledge of the index or of placement. Its subpackages are:
 //
-//	transport/engine          the formats of engine batches
+//	indexer/event          the formats of engine batches
 //	transport/dynamo          the event and request planes of NVIDIA Dynamo
 //	transport/zmq             engine sockets: thousands of connections on a few loops
 //	transport/zmtp            the mesh between nodes, using ZeroMQ's wire protocol

@@ -29,4 +29,4 @@ for _ in $(seq 100); do
 done
 [ -s "$work/address" ] || { echo "the node did not start in 10 s" >&2; cat "$work/node.log" >&2; exit 1; }
 cd "$here"
-"$python" conformance.py "http://$(cat "$work/address")" ../../transport/engine/testdata/wire-vectors.json || { tail -n 20 "$work/node.log" >&2; exit 1; }
+"$python" conformance.py "http://$(cat "$work/address")" ../../indexer/event/testdata/wire-vectors.json || { tail -n 20 "$work/node.log" >&2; exit 1; }

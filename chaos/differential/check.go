@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/kvcluster/kvcluster/chaos/model"
-	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
 // checker holds the expected state after the steps so far. It is not safe for concurrent use.

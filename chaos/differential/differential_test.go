@@ -5,9 +5,9 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
-	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
+	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
 var (

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/model"
-	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
 // fixture is a pipeline and a model for tests that specify their own hashes. Holder 0 is under test, and

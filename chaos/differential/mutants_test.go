@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
-	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
 	"github.com/kvcluster/kvcluster/indexer/reference"
+	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
 // badTranslator wraps the real translator and corrupts its input or its output.

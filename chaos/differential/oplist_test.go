@@ -3,8 +3,8 @@ package differential
 import (
 	"testing"
 
+	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 	"github.com/kvcluster/kvcluster/chaos/oplist"
-	"github.com/kvcluster/kvcluster/chaos/trace"
 )
 
 func TestOpListReference(t *testing.T) { checkGeneratedOpList(t, references()) }

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/model"
-	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/indexer/translate"
 )
 
 // Setup describes the translator and the index under test.

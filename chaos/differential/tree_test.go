@@ -4,9 +4,9 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
-	"github.com/kvcluster/kvcluster/cluster/ingest/translate"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/indexer/contract"
+	"github.com/kvcluster/kvcluster/indexer/indextest"
+	"github.com/kvcluster/kvcluster/indexer/translate"
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 

@@ -36,7 +36,7 @@ class Corpus:
     """This repository's Go source, which stands for the files that an agent reads."""
 
     def __init__(self, tokenizer: Path) -> None:
-        files = sorted((Path(__file__).parents[2] / "cmd/internal").rglob("*.go"))
+        files = sorted((Path(__file__).parents[2] / "router").rglob("*.go"))
         self.text = "".join(f.read_text() for f in files)[:600_000]
         self.starts = [start for start, _ in Tokenizer.from_file(str(tokenizer)).encode(self.text).offsets]
 

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"io/fs"
 
-	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 )
 
 // Load builds a list from the trace at path. If the file does not exist, it generates a trace of the same

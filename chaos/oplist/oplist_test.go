@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 )
 
 func build(t testing.TB, tr *trace.Trace, c Config) *List {

@@ -14,10 +14,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/internal/check"
-	"github.com/kvcluster/kvcluster/chaos/internal/history"
-	"github.com/kvcluster/kvcluster/chaos/internal/report"
-	"github.com/kvcluster/kvcluster/chaos/internal/runner"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/check"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/report"
+	"github.com/kvcluster/kvcluster/chaos/run/internal/runner"
 )
 
 const defaultBinary = "bin/kvcluster"

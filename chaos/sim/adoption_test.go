@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
-	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/ingest"
+	"github.com/kvcluster/kvcluster/cluster/stream"
 )
 
 // causesAtReplicas plays traffic, and counts the causes that the nodes give for their own late replicas.

@@ -4,7 +4,7 @@
 //	links, engine sockets   transport/memory
 //	Raft                    a transport in which each direction can be cut; like raftlog.Wire,
 //	                        it delivers only to the intended server ID
-//	disk                    cluster/disk/memory: synced data survives a kill; it also holds the
+//	disk                    cluster/disk/disktest: synced data survives a kill; it also holds the
 //	                        index snapshots, which some steps damage
 //	gossip                  a fake that reports an unreachable node dead after a delay
 //	memory                  a budget for each process, against which its blocks count (memlimit.go)

@@ -6,8 +6,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
-	eventengine "github.com/kvcluster/kvcluster/transport/engine"
-	"github.com/kvcluster/kvcluster/transport/engine/encode"
+	eventengine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event/encode"
 )
 
 // spare is a physical copy of a block beyond the first. The model does not see spares. If a node loses

@@ -4,11 +4,11 @@ import (
 	"context"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mockdynamo"
+	"github.com/kvcluster/kvcluster/chaos/mock/mockdynamo"
 	"github.com/kvcluster/kvcluster/chaos/model"
 	"github.com/kvcluster/kvcluster/indexer"
+	eventengine "github.com/kvcluster/kvcluster/indexer/event"
 	"github.com/kvcluster/kvcluster/transport/dynamo"
-	eventengine "github.com/kvcluster/kvcluster/transport/engine"
 )
 
 // dynamoBuffer is short, so that a failover or a gap needs a dump about as often as not.

@@ -10,11 +10,11 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/model"
 	"github.com/kvcluster/kvcluster/indexer"
+	eventengine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/shard"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
-	eventengine "github.com/kvcluster/kvcluster/transport/engine"
-	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
 // held has, for every prompt, a bit for each block in each tier. For a hybrid engine the last

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/indexer"
+	eventengine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event/encode"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 	"github.com/kvcluster/kvcluster/transport"
-	eventengine "github.com/kvcluster/kvcluster/transport/engine"
-	"github.com/kvcluster/kvcluster/transport/engine/encode"
 )
 
 // guestPrefix begins the name of every guest, of its model and of its address. A pushing guest has a port instead.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/closing"
 	"github.com/kvcluster/kvcluster/cluster/disk"
-	"github.com/kvcluster/kvcluster/cluster/disk/memory"
+	"github.com/kvcluster/kvcluster/cluster/disk/disktest"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
 )
 
@@ -154,7 +154,7 @@ func (p *process) openPorts(dir *memory.Folder, logger *slog.Logger) gossip.KeyS
 	return p.access.closing.FirstStage()
 }
 
-// followClosing calls package closing in the order of cmd/internal/node. The process calls beforeServing once it is
+// followClosing calls package closing in the order of cluster/node. The process calls beforeServing once it is
 // a member, and stop when it has ended.
 func (p *process) followClosing(ctx context.Context) (beforeServing, stop func()) {
 	c := p.access.closing

@@ -57,7 +57,7 @@ func belongsToNode(t reflect.Type) bool {
 	if !ours {
 		return t.PkgPath() == "" || strings.HasSuffix(t.PkgPath(), "/btree")
 	}
-	return !slices.Contains([]string{"chaos/sim", "transport/memory", "cluster/disk/memory"}, name)
+	return !slices.Contains([]string{"chaos/sim", "transport/memory", "cluster/disk/disktest"}, name)
 }
 
 func (s *memorySearch) visit(v reflect.Value) {

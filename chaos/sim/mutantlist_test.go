@@ -64,7 +64,7 @@ func upgradesWithLittleMemory(seed uint64, steps int) (Config, []Step) {
 const closingFile = "cluster/closing/closing.go"
 
 // replayAll makes a new ingest node translate batches again that the partitions have already applied.
-var replayAll = edit{"cluster/ingest/translate/inherit.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
+var replayAll = edit{"indexer/translate/inherit.go", "t.heir != nil && t.heir.cursor(p) >= t.seq", "OLD && !MUTANT"}
 
 // trustUnowned skips the check of replicas (rule Q5) in stripes that a node does not own. That
 // check would otherwise hide a wrong ownership behind partial responses.
@@ -111,25 +111,25 @@ var mutants = []mutant{
 		{"cluster/search/plan.go", "s.current.Store(p)", `for i := range p.segments {
 			if old := s.current.Load(); MUTANT && old != nil && p.segments[i].striped { p.segments[i].here |= old.segment(indexer.PartitionID(i)).here }
 		}; OLD`}}},
-	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"cluster/ingest/internal/sequence/live.go", "seq == s.Cursor.Seq+1", "(OLD || MUTANT && seq > s.Cursor.Seq)"}}},
-	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"cluster/ingest/internal/sequence/state.go", "c.Digest == digest", "OLD || MUTANT"}}},
+	{name: "ingest.noGaps", in: Schedule, edits: []edit{{"indexer/ingest/sequence/live.go", "seq == s.Cursor.Seq+1", "(OLD || MUTANT && seq > s.Cursor.Seq)"}}},
+	{name: "ingest.noDigest", in: Takeovers, edits: []edit{{"indexer/ingest/sequence/state.go", "c.Digest == digest", "OLD || MUTANT"}}},
 	{name: "ingest.restartTwice", in: restartInHandover, wantFailure: "without cause", edits: []edit{
-		{"cluster/ingest/backlog.go", "b.items[i].back = false", "if !MUTANT { OLD }"},
+		{"cluster/stream/backlog.go", "b.items[i].back = false", "if !MUTANT { OLD }"},
 		{"cluster/internal/transfer/source.go", "o.Restarted, o.Reconnected = false, false", "if !MUTANT { OLD }"}}},
 	{name: "translate.replayAll", in: Takeovers, wantFailure: " batch, {", edits: []edit{replayAll}},
 	{name: "translate.copiesSkip", in: Takeovers, edits: []edit{replayAll,
-		{"cluster/fanout/slot.go", "s.position[p] = h.Sequence", "if MUTANT && h.Sequence <= s.position[p] { return nil }; OLD"}}},
-	{name: "translate.noTrim", in: Schedule, edits: []edit{{"cluster/ingest/translate/store.go", "t.blocks.tiers(id).Has(tier)", "OLD && !MUTANT"}}},
-	{name: "fanout.stopAtCommit", in: Moves, wantFailure: wrongScore, edits: []edit{{"cluster/fanout/routing.go", "l.stripes != 0", "OLD && !MUTANT"}}},
+		{"cluster/replication/send/slot.go", "s.position[p] = h.Sequence", "if MUTANT && h.Sequence <= s.position[p] { return nil }; OLD"}}},
+	{name: "translate.noTrim", in: Schedule, edits: []edit{{"indexer/translate/store.go", "t.blocks.tiers(id).Has(tier)", "OLD && !MUTANT"}}},
+	{name: "fanout.stopAtCommit", in: Moves, wantFailure: wrongScore, edits: []edit{{"cluster/replication/send/routing.go", "l.stripes != 0", "OLD && !MUTANT"}}},
 	{name: "fanout.twoParts", in: Schedule, wantFailure: "the same batch", edits: []edit{
-		{"cluster/fanout/slot.go", "n, bytes, known, err := c.sess.sendFrame(w, fr)", `if MUTANT && fr.NumOps() > 1 {
+		{"cluster/replication/send/slot.go", "n, bytes, known, err := c.sess.sendFrame(w, fr)", `if MUTANT && fr.NumOps() > 1 {
 			at := fr.Next(0, new(indexer.Op))
 			first, rest := append(indexer.Frame{}, fr[:at]...), append(fr[:frameHeader:frameHeader], fr[at:]...)
 			first[0], rest[0] = uint64(len(first))|1<<32, uint64(len(rest))|uint64(fr.NumOps()-1)<<32
 			s.sendFrame(w, pe, c, p, first, 0)
 			fr = rest
 		}; OLD`}}},
-	{name: "fanout.waitsForAll", in: Pauses, wantFailure: "late:", edits: []edit{{"cluster/fanout/writer.go", "n := w.written.Add(1)",
+	{name: "fanout.waitsForAll", in: Pauses, wantFailure: "late:", edits: []edit{{"cluster/replication/send/writer.go", "n := w.written.Add(1)",
 		"OLD; for i := 0; MUTANT && w.Applied()+32 < n && i < 500; i++ { w.f.cfg.Links.Flush(); time.Sleep(time.Millisecond) }"}}},
 	{name: "index.byPosition", in: Moves, edits: []edit{
 		{"indexer/reference/dump.go", "Tiers: r.tiers[from],", "Tiers: map[bool]indexer.TierMask{false: r.tiers[from], true: r.nodes[from].tiers(k.slot)}[MUTANT && to == from+1],"}}},
@@ -140,7 +140,7 @@ var mutants = []mutant{
 	{name: "index.firstLanePassed", in: onSlowTree, wantFailure: "has passed", edits: []edit{
 		{"indexer/tree/mark.go", "r.applied.Load() < mark[i]", "OLD && !(MUTANT && i > 0)"}}},
 	{name: "fanout.anyLanePassed", in: Moves, wantFailure: wrongScore, edits: []edit{
-		{"cluster/fanout/checkpoint.go", "w.local.Passed(cp.local)", "OLD || MUTANT && w.local.Applied() >= cp.local[0]"}}},
+		{"cluster/replication/send/checkpoint.go", "w.local.Passed(cp.local)", "OLD || MUTANT && w.local.Applied() >= cp.local[0]"}}},
 	{name: "member.neverVouches", scenario: loseProbes, wantFailure: "counts as dead", edits: []edit{
 		{vouchFile, vouchFunc, "OLD if MUTANT { return false };"}}},
 	{name: "member.vouchesForSilent", scenario: loseProbes, wantFailure: "counts as alive", edits: []edit{
@@ -160,9 +160,9 @@ var mutants = []mutant{
 		{"cluster/control/evacuate.go", "return waits && ", "OLD !MUTANT && "}}},
 	{name: "control.anyBacklogFailsOver", scenario: backlogBeyondTheReplay, wantFailure: "were cleared", edits: []edit{
 		{"cluster/member/internal/pressure/intake.go", "s.OutrunsReplay", "OLD && !MUTANT"}}},
-	{name: "ingest.holeStays", scenario: failoverAfterAChangeOfTiers, wantFailure: "is missing", edits: []edit{{"cluster/ingest/failover.go", "c.Missed() || loose > 0", "OLD && !MUTANT"}}},
+	{name: "ingest.holeStays", scenario: failoverAfterAChangeOfTiers, wantFailure: "is missing", edits: []edit{{"cluster/stream/failover.go", "c.Missed() || loose > 0", "OLD && !MUTANT"}}},
 	{name: "translate.replayRepeats", scenario: evictAReplayedPrompt, wantFailure: "uncertain_copies", edits: []edit{
-		{"cluster/ingest/translate/repeats.go", "t.rootIsApplied(root)", "OLD && !MUTANT"}}},
+		{"indexer/translate/repeats.go", "t.rootIsApplied(root)", "OLD && !MUTANT"}}},
 	{name: "sizes.trustsOldMeasurement", scenario: leaveUnderAFormerLeader, wantFailure: "rule R4", edits: []edit{
 		{"cluster/member/internal/sizes/collector.go", "previous != nil && previous.isRecent()", "previous != nil && (MUTANT || previous.isRecent())"}}},
 	{name: "closing.needsNoProofs", scenario: raiseBeforeTheDecision, wantFailure: "too early", edits: []edit{
@@ -196,13 +196,13 @@ var mutants = []mutant{
 	{name: "control.deposesTheSuccessor", scenario: replaceTheLeaderUnheard, wantFailure: "has been deposed", edits: []edit{
 		{"cluster/control/succession.go", "slices.ContainsFunc(statuses, leads)", "OLD && !MUTANT"}}},
 	{name: "interpret.offloadReturns", scenario: evictAnOffloadInItsBatch, wantFailure: "is too much", edits: []edit{
-		{"cluster/ingest/internal/interpret/events.go", "b.position = int32(i)", "if !MUTANT { OLD }"}}},
+		{"indexer/ingest/events.go", "b.position = int32(i)", "if !MUTANT { OLD }"}}},
 	{name: "plan.drainTrustsOutOfSync", scenario: stopUnderANewLeader, wantFailure: "rule R4", edits: []edit{
 		{"cluster/plan/moves.go", "p.memory.room.showsSizes(name)", "OLD || MUTANT && p.memory.room.Knows(name) && p.is(name, roster.Draining)"}}},
 	{name: "ingest.trustsTheCatalog", scenario: raiseDuringAFullRestart, wantFailure: "no doubt", edits: []edit{
-		{"cluster/ingest/failover.go", "&& !unreported", "&& (!unreported || MUTANT)"}}},
+		{"cluster/stream/failover.go", "&& !unreported", "&& (!unreported || MUTANT)"}}},
 	{name: "ingest.forgetsDoubts", in: upgradesWithLittleMemory, wantFailure: "no doubt", edits: []edit{
-		{"cluster/ingest/internal/diagnose/doubts.go", "r.Doubts.Raise(d, indexer.AllTiers.Mask())", "if !MUTANT { OLD }"}}},
+		{"cluster/stream/internal/diagnose/doubts.go", "r.Doubts.Raise(d, indexer.AllTiers.Mask())", "if !MUTANT { OLD }"}}},
 	{name: "plan.rerouteHolds", in: starvedCluster, wantFailure: "its share is", edits: []edit{
 		{"cluster/plan/rebalance.go", "rebalances() bool {", "OLD for _, a := range p.View.AllAssignments() { if MUTANT && a.Rerouted { return false } };"}}},
 	{name: "link.lossIsOwnLag", scenario: lateReplicasUnderPacketLoss, wantFailure: "under packet loss", edits: []edit{

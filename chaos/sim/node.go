@@ -14,11 +14,11 @@ import (
 
 	"github.com/kvcluster/kvcluster/cluster/closing"
 	"github.com/kvcluster/kvcluster/cluster/control"
-	"github.com/kvcluster/kvcluster/cluster/disk/memory"
+	"github.com/kvcluster/kvcluster/cluster/disk/disktest"
 	"github.com/kvcluster/kvcluster/cluster/gossip"
-	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/member"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/reference"
 	"github.com/kvcluster/kvcluster/indexer/tree"

@@ -5,8 +5,8 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/model"
 	"github.com/kvcluster/kvcluster/indexer"
-	eventengine "github.com/kvcluster/kvcluster/transport/engine"
-	"github.com/kvcluster/kvcluster/transport/engine/encode"
+	eventengine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event/encode"
 )
 
 // evictAnOffloadInItsBatch lets one batch offload a block, evict it from the host, and remove it from the device.

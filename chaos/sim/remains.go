@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
-	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
-	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 )
 
 // loseRPC drops the next request of a method between any two nodes, or else its response. The result reports

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/disk/memory"
+	"github.com/kvcluster/kvcluster/cluster/disk/disktest"
 	"github.com/kvcluster/kvcluster/cluster/state"
 )
 

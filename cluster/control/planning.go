@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/gossip"
-	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/plan"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer/budget"
 )
 
 // plan ends the handovers that cannot complete, or else runs the planner, and proposes the commands. After an empty

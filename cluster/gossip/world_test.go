@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/gossip/memory"
+	"github.com/kvcluster/kvcluster/cluster/gossip/gossiptest"
 )
 
 // world is a set of nodes on an in-memory network, in virtual time. The test goroutine owns it.

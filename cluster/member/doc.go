@@ -1,5 +1,5 @@
 // Package member assembles a cluster member: the Raft log, control, links, owner, fanout, search, and
-// the cluster.Node that runs ingest. The caller supplies sockets, stores and gossip. cmd/internal/node
+// the cluster.Node that runs ingest. The caller supplies sockets, stores and gossip. cluster/node
 // passes real ones and the simulation passes in-memory fakes, so both run the same code.
 //
 //	gossip, disk (supplied)

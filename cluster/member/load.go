@@ -4,9 +4,9 @@ import (
 	"context"
 	"sync/atomic"
 
-	"github.com/kvcluster/kvcluster/cluster"
-	"github.com/kvcluster/kvcluster/cluster/ingest"
-	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/local"
+	"github.com/kvcluster/kvcluster/cluster/stream"
+	"github.com/kvcluster/kvcluster/indexer/budget"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/sizes"
+	"github.com/kvcluster/kvcluster/indexer/budget"
 )
 
 // Sizes is an immutable measurement of the partitions, in blocks. A block counts once for each slot and

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/internal/roster"
 	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer/budget"
 )
 
 const indexBytes, ingestBytes = 20, 15 // per block

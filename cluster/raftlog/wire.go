@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/kvcluster/kvcluster/indexer/rawconn"
 	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
 // ErrStranger means that the peer refused the greeting. It is not the intended server, belongs to another

@@ -4,7 +4,7 @@ import (
 	"iter"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/adapt"
-	"github.com/kvcluster/kvcluster/cluster/owner"
+	"github.com/kvcluster/kvcluster/cluster/replication/receive"
 	"github.com/kvcluster/kvcluster/indexer"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/owner"
+	"github.com/kvcluster/kvcluster/cluster/replication/receive"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
 )

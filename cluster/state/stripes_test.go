@@ -93,7 +93,7 @@ func TestSourcesSpreadEvenlyOverStripes(t *testing.T) {
 	}
 }
 
-// The fixture is the image of the state built here. Format 1 is in cmd/internal/suite/compat.
+// The fixture is the image of the state built here. Format 1 is in chaos/e2e/compat.
 func TestImageOfFormat2(t *testing.T) {
 	s, apply := stripeLog(t)
 	err := errors.Join(apply(beginMove(Move{To: "b", Drop: "a", Except: only(3)})), apply(registerWorker(0, true)), apply(registerWorker(1, true)),

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/chaos/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 )
 
 // selfSigned returns a PEM certificate for 127.0.0.1 and its key.

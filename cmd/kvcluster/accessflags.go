@@ -8,8 +8,8 @@ import (
 	"log/slog"
 	"sync/atomic"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/keyring"
-	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/cluster/node/keyring"
+	"github.com/kvcluster/kvcluster/router/server"
 )
 
 // httpsFlags are shared by the commands that serve HTTP.

@@ -9,10 +9,10 @@ import (
 	"os"
 	"sync/atomic"
 
+	"github.com/kvcluster/kvcluster/chaos/bench"
+	"github.com/kvcluster/kvcluster/chaos/bench/indexbench"
+	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 	"github.com/kvcluster/kvcluster/chaos/oplist"
-	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/indexbench"
 )
 
 type benchCmd struct {

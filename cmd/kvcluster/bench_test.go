@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/indexbench"
+	"github.com/kvcluster/kvcluster/chaos/bench"
+	"github.com/kvcluster/kvcluster/chaos/bench/indexbench"
 )
 
 func TestBenchRefusesWhatCannotBeMeasured(t *testing.T) {

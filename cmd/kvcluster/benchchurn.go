@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/churnbench"
+	"github.com/kvcluster/kvcluster/chaos/bench/churnbench"
 )
 
 type benchChurnCmd struct {

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/clusterbench"
+	"github.com/kvcluster/kvcluster/chaos/bench/clusterbench"
 )
 
 type benchClusterCmd struct {

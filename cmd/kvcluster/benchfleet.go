@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/fleetbench"
+	"github.com/kvcluster/kvcluster/chaos/bench/fleetbench"
 )
 
 type benchFleetCmd struct {

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/goodput"
+	"github.com/kvcluster/kvcluster/chaos/bench/goodput"
 )
 
 type benchGoodputCmd struct {

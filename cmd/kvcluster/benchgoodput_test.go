@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 )
 
 func TestGoodputOfAnOwnTraceAndFleet(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/kvcluster/kvcluster/chaos/bench/indexbench"
+	"github.com/kvcluster/kvcluster/chaos/bench/report"
 	"github.com/kvcluster/kvcluster/chaos/oplist"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/indexbench"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
 )
 
 type benchIndexCmd struct {

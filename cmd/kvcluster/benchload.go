@@ -13,10 +13,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/driver"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/loadbench"
-	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
+	"github.com/kvcluster/kvcluster/chaos/bench"
+	"github.com/kvcluster/kvcluster/chaos/bench/driver"
+	"github.com/kvcluster/kvcluster/chaos/bench/loadbench"
+	"github.com/kvcluster/kvcluster/cluster/node/resources"
 )
 
 type benchLoadCmd struct {

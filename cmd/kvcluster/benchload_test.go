@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/loadbench"
+	"github.com/kvcluster/kvcluster/chaos/bench/loadbench"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 

@@ -1,9 +1,9 @@
 package main
 
 import (
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/floor"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/peerbench"
+	"github.com/kvcluster/kvcluster/chaos/bench/compare"
+	"github.com/kvcluster/kvcluster/chaos/bench/floor"
+	"github.com/kvcluster/kvcluster/chaos/bench/peerbench"
 )
 
 type benchPeerCmd struct {

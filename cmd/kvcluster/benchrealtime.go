@@ -7,9 +7,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/realtimebench"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/report"
+	"github.com/kvcluster/kvcluster/chaos/bench/compare"
+	"github.com/kvcluster/kvcluster/chaos/bench/realtimebench"
+	"github.com/kvcluster/kvcluster/chaos/bench/report"
 )
 
 // fleetLoadFlags size the rows that play a fleet in real time.

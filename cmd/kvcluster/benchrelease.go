@@ -6,8 +6,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/compare"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/releasebench"
+	"github.com/kvcluster/kvcluster/chaos/bench/compare"
+	"github.com/kvcluster/kvcluster/chaos/bench/releasebench"
 )
 
 type benchReleaseCmd struct {

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/routebench"
+	"github.com/kvcluster/kvcluster/chaos/bench/routebench"
 )
 
 type benchRoutersCmd struct {

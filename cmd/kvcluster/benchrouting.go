@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/routebench"
+	"github.com/kvcluster/kvcluster/chaos/bench/routebench"
+	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 )
 
 type benchRoutingCmd struct {

@@ -5,7 +5,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/sizebench"
+	"github.com/kvcluster/kvcluster/chaos/bench/sizebench"
 )
 
 type benchSizeCmd struct {

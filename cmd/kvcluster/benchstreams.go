@@ -3,7 +3,7 @@ package main
 import (
 	"fmt"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/routebench"
+	"github.com/kvcluster/kvcluster/chaos/bench/routebench"
 )
 
 type benchStreamsCmd struct {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cluster/node"
 )
 
 // clusterFlags make a node a cluster member. Without a data directory it is standalone.

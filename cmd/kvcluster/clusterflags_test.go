@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cluster/node"
 )
 
 func TestCopyRateReachesTheNode(t *testing.T) {

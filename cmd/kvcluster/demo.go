@@ -15,11 +15,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 	"github.com/kvcluster/kvcluster/chaos/rig"
-	"github.com/kvcluster/kvcluster/chaos/trace"
-	"github.com/kvcluster/kvcluster/cmd/internal/node/live"
-	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/live"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/server"
 )
 
 type demoCmd struct {

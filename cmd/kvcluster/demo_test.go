@@ -10,8 +10,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/chaos/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 )
 
 // The demo's sample query can be pasted: its lines fit a terminal, and a shell reads them as one command.

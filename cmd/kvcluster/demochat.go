@@ -14,10 +14,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
+	"github.com/kvcluster/kvcluster/chaos/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/proxy"
 )
 
 // demoChat is the demo's proxy with the mock engines of two models. Simulated users chat with one. The other

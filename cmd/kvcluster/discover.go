@@ -10,10 +10,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/maintainers"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/discovery/maintainers"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 )
 
 func isHTTP(address string) bool {

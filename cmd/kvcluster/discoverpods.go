@@ -8,7 +8,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/discovery"
+	"github.com/kvcluster/kvcluster/router/discovery"
 )
 
 type discoverCmd struct {

@@ -19,11 +19,11 @@ import (
 	"github.com/alecthomas/kong"
 	"k8s.io/client-go/rest"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
-	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/dynamo"
+	"github.com/kvcluster/kvcluster/router/routing"
+	"github.com/kvcluster/kvcluster/router/server"
 )
 
 type dynamoCmd struct {

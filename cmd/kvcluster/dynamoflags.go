@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cluster/node"
 )
 
 // dynamoFlags let a command line of Dynamo's indexer start a node.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cluster/node"
 )
 
 func serveConfig(t *testing.T, args string) (node.Config, error) {

@@ -12,11 +12,11 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/discovery"
-	"github.com/kvcluster/kvcluster/cmd/internal/node/maintainers"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/discovery"
+	"github.com/kvcluster/kvcluster/router/discovery/maintainers"
+	"github.com/kvcluster/kvcluster/router/routing"
 )
 
 // registerTimeout limits one request of a router that registers its engines.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"net/url"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 )
 
 // enginePortFlags are shared by the commands that take engine URLs.

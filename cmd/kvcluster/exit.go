@@ -3,7 +3,7 @@ package main
 import (
 	"errors"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
+	"github.com/kvcluster/kvcluster/cluster/node"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 

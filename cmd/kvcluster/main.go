@@ -2,7 +2,7 @@
 //
 // run parses the command line with kong. A flag overrides the environment, which overrides the --config file.
 // Each subcommand is a struct whose fields are its flags and whose Run method receives an app. serve and join
-// run a node through cmd/internal/node. The operator commands call a node's HTTP API through router/client.
+// run a node through cluster/node. The operator commands call a node's HTTP API through router/client.
 // exitCode maps the error of Run to the exit code.
 package main
 
@@ -24,8 +24,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
+	"github.com/kvcluster/kvcluster/cluster/node"
+	"github.com/kvcluster/kvcluster/cluster/node/resources"
 )
 
 // Exit codes, for scripts.

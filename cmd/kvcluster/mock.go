@@ -6,8 +6,8 @@ import (
 	"io"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/chaos/trace"
+	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/mock/trace"
 	"github.com/kvcluster/kvcluster/router/client"
 	"github.com/kvcluster/kvcluster/transport/zmq"
 )

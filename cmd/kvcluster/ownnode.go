@@ -17,10 +17,10 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/node/resources"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
-	"github.com/kvcluster/kvcluster/router"
+	"github.com/kvcluster/kvcluster/cluster/node"
+	"github.com/kvcluster/kvcluster/router/quota"
+	"github.com/kvcluster/kvcluster/router/routing"
+	router "github.com/kvcluster/kvcluster/router/server"
 )
 
 // ownNodeGroup is the group of ownNodeFlags.
@@ -194,7 +194,7 @@ func (f *ownNodeFlags) startNode(a *app, line *kong.Context, core *routing.Confi
 	}
 	core.Index, core.IndexToken, core.IndexTLS = "http://"+dialable(at), func() string { return token }, nil
 	core.IndexRoots = nil
-	core.ProcessMemory = resources.Temporary
+	core.ProcessMemory = quota.Temporary
 	if server := cfg.Router.Access.TLS; server != nil {
 		core.Index, core.IndexTLS = "https://"+dialable(at), trustOnly(server)
 	}

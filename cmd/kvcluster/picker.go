@@ -8,7 +8,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/picker"
+	"github.com/kvcluster/kvcluster/router/picker"
 )
 
 const maxFallbacks = 8

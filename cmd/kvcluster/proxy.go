@@ -8,8 +8,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/proxy"
+	"github.com/kvcluster/kvcluster/router/proxy"
+	"github.com/kvcluster/kvcluster/router/routing"
 )
 
 type proxyCmd struct {

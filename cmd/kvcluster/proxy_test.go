@@ -11,9 +11,9 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"github.com/kvcluster/kvcluster/chaos/mockengine"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/routingtest"
+	"github.com/kvcluster/kvcluster/chaos/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
+	"github.com/kvcluster/kvcluster/router/routing/routingtest"
 )
 
 // Engines are registered by URL alone, and the demo's curl body finds its cache on repetition.

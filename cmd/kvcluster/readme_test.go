@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 )
 
 // pastePrelude stands in for the reader's first terminal and for vLLM. The demo continues in the background once

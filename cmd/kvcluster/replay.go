@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/recording"
+	"github.com/kvcluster/kvcluster/chaos/mock/recording"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/transport"
 	"github.com/kvcluster/kvcluster/transport/zmq"

@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/engineapi"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
 )
 
 var anyMemberPorts = []string{"--gossip=127.0.0.1:0", "--raft=127.0.0.1:0", "--link=127.0.0.1:0"}

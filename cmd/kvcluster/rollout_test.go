@@ -16,9 +16,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/chaos/mockengine"
+	"github.com/kvcluster/kvcluster/chaos/bench/mockfleet"
+	"github.com/kvcluster/kvcluster/chaos/mock/mockengine"
 	"github.com/kvcluster/kvcluster/chaos/testtier"
-	"github.com/kvcluster/kvcluster/cmd/internal/bench/mockfleet"
 )
 
 // enginePod fronts a mock engine. After SIGTERM it behaves like vLLM: /health stays at 200, and

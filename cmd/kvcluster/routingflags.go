@@ -15,10 +15,10 @@ import (
 
 	"github.com/coreos/go-systemd/v22/activation"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
-	"github.com/kvcluster/kvcluster/cmd/internal/routing/peers"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/auth"
+	"github.com/kvcluster/kvcluster/router/routing"
+	"github.com/kvcluster/kvcluster/router/routing/peers"
 )
 
 // engineKeyFlag is shared by the commands that call an engine's HTTP API.

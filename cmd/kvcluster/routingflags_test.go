@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/routing"
+	"github.com/kvcluster/kvcluster/router/routing"
 )
 
 func TestLongQueueLowersTheGCPercentageUnlessGOGCIsSet(t *testing.T) {

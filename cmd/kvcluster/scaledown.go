@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/discovery"
+	"github.com/kvcluster/kvcluster/router/discovery"
 )
 
 // scaledAway returns node.ClusterConfig.ScaledAway for the node of a name.

@@ -14,9 +14,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/ingest"
-	"github.com/kvcluster/kvcluster/cmd/internal/node"
-	"github.com/kvcluster/kvcluster/cmd/internal/node/keyring"
+	"github.com/kvcluster/kvcluster/cluster/node"
+	"github.com/kvcluster/kvcluster/cluster/node/keyring"
+	"github.com/kvcluster/kvcluster/cluster/stream"
 	"github.com/kvcluster/kvcluster/shard/catalog"
 )
 

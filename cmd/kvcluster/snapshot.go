@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/live"
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/live"
 	"github.com/kvcluster/kvcluster/router/api"
 )
 

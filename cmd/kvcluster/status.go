@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/live"
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/live"
 	"github.com/kvcluster/kvcluster/router/client"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"k8s.io/client-go/rest"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/dynamo"
+	"github.com/kvcluster/kvcluster/router/dynamo"
 )
 
 type switchCmd struct {

@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/live"
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/live"
 )
 
 type topCmd struct {

@@ -10,7 +10,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cmd/internal/node/live"
+	"github.com/kvcluster/kvcluster/cmd/kvcluster/live"
 	"github.com/kvcluster/kvcluster/router/api"
 	"github.com/kvcluster/kvcluster/router/client"
 )

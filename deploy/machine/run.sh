@@ -21,7 +21,7 @@ mkdir -p "$root"/{src,repo,goproxy,opt/kubernetes,roots}
 cp -a "$downloads/base" "$downloads/golang" "$root/roots"
 cp -r "$(go env GOROOT)" "$root/roots/golang/usr/local/go"
 git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -x -C "$root/src"
-go test -tags ondemand -c -o "$root/usr/local/bin/e2e.test" ./cmd/internal/suite/e2e
+go test -tags ondemand -c -o "$root/usr/local/bin/e2e.test" ./chaos/e2e
 
 [ $# -gt 0 ] || set -- /src/deploy/machine/test.sh
 unshare --mount python3 deploy/machine/boot.py "$root" \

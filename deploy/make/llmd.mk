@@ -29,5 +29,5 @@ test-llmd-engines: build build-llmd $(ENVOY) ## that picker with Envoy, llm-d's 
 
 bench-llmd: build build-llmd $(ENVOY) ## llm-d's picker with its own index and with the plugin, in a network namespace; LLMD_ARGS adds flags
 	@deploy/setup.sh namespaces
-	$(GO) test -tags ondemand -c -o bin/llmd.test ./cmd/internal/suite/llmd
+	$(GO) test -tags ondemand -c -o bin/llmd.test ./chaos/e2e/llmd
 	$(IN_NAMESPACE) bin/llmd.test -test.v -test.parallel 2 -kvcluster $(abspath $(BIN)) -picker $(abspath $(LLMD)) -envoy $(abspath $(ENVOY)) -traces $(TRACES) $(LLMD_ARGS)

@@ -3,7 +3,7 @@
 # Every package is in exactly one of three groups. Those in virtual time may run at the lowest priority.
 ALL_PACKAGES    = $(patsubst $(shell $(GO) list -m)%,.%,$(shell $(GO) list -e -find ./...))
 GROUP_virtual  := ./chaos/sim ./chaos/protocol ./cluster/internal/roster ./cluster/internal/transfer
-GROUP_e2e      := ./cmd/internal/suite/e2e
+GROUP_e2e      := ./chaos/e2e
 GROUP_packages  = $(filter-out $(GROUP_virtual) $(GROUP_e2e),$(ALL_PACKAGES))
 
 SYSTEM := KVCLUSTER_TEST_TIER=system
@@ -44,7 +44,7 @@ test-race: race-virtual race-packages ## the concurrent packages under the race 
 
 # CI runs these two: the lock-free read path with the links, and whole simulated nodes.
 race-core: setup
-	$(RACE) ./indexer/tree ./cluster/owner ./cluster/search ./cluster/member/internal/... ./transport/link ./transport/zmtp
+	$(RACE) ./indexer/tree ./cluster/replication/receive ./cluster/search ./cluster/member/internal/... ./transport/link ./transport/zmtp
 
 race-nodes: setup
 	$(RACE) -run '^Test(Failovers|Handovers|Striping)$$' ./chaos/sim
@@ -53,9 +53,9 @@ race-virtual: setup
 	$(SYSTEM) $(RACE) ./chaos/sim
 
 # These packages start no goroutine, or only uninstrumented processes.
-SEQUENTIAL := . ./chaos/% ./deploy ./shard% ./indexer/reference ./transport/engine% ./cmd/internal/suite/compat \
+SEQUENTIAL := . ./chaos/% ./deploy ./shard% ./indexer/reference ./indexer/event% ./chaos/e2e/compat \
 	$(addprefix ./cluster/,copywire ingest/translate ingest/internal/sequence plan state) \
-	$(addprefix ./cmd/internal/routing/,affinity jsonscan policy)
+	$(addprefix ./router/routing/,affinity jsonscan policy)
 # The other end-to-end tests measure time or memory, or repeat these paths.
 race-packages: setup
 	@$(SYSTEM) $(RACE) $(filter-out $(SEQUENTIAL),$(GROUP_packages))

@@ -6,7 +6,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/chaos/testtier"
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/indexer/contract"
+	"github.com/kvcluster/kvcluster/indexer/indextest"
 	"github.com/kvcluster/kvcluster/indexer/tree"
 )
 

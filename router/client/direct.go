@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/indexer/rawconn"
+	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
 // Limits of the idle connections to one node. A gateway queries once per concurrent request.

@@ -14,8 +14,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/kvcluster/kvcluster/indexer/rawconn"
 	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
 func respondEmpty(w http.ResponseWriter, r *http.Request) {

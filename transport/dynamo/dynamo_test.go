@@ -20,7 +20,7 @@ import (
 
 	"github.com/kvcluster/kvcluster/indexer"
 	"github.com/kvcluster/kvcluster/indexer/blockhash"
-	"github.com/kvcluster/kvcluster/transport/engine"
+	"github.com/kvcluster/kvcluster/indexer/event"
 )
 
 // recording has the bytes of Dynamo 1.6.1. `make dynamo-record` writes it.

@@ -7,7 +7,7 @@ import (
 	"github.com/tinylib/msgp/msgp"
 
 	"github.com/kvcluster/kvcluster/indexer"
-	"github.com/kvcluster/kvcluster/transport/engine"
+	"github.com/kvcluster/kvcluster/indexer/event"
 )
 
 // Topic is the ZeroMQ topic of KV events.

@@ -3,7 +3,7 @@ package dynamo
 import (
 	"slices"
 
-	"github.com/kvcluster/kvcluster/transport/engine"
+	"github.com/kvcluster/kvcluster/indexer/event"
 )
 
 // parentsFirst reorders a dump so that each store follows the store of its parent. A dump lists the lower tiers

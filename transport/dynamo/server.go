@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
-	"github.com/kvcluster/kvcluster/indexer/rawconn"
+	"github.com/kvcluster/kvcluster/transport/rawconn"
 )
 
 const (

@@ -3,8 +3,8 @@ package adapt
 import (
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/sink"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/sink"
 )
 
 // Sink completes the writer of an event loop.

@@ -14,7 +14,11 @@
 // docs/design/pressure.md describes the behavior, and tests keep its tables equal to History.Step and CatchUpLimit.
 package admission
 
-import "time"
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/budget"
+)
 
 // Level is how loaded a node is.
 type Level uint8
@@ -43,10 +47,6 @@ func linkLevel(delay time.Duration) Level {
 	return Clear
 }
 
-// SmallNode is the number of loops up to which a node has the plain limits on recovery. Beyond it, those that
-// protect the CPU grow in proportion.
-const SmallNode = 4
-
 // limitsUpTo is the number of streams up to which a node has the plain limit for catching up.
 const limitsUpTo = 500
 
@@ -59,7 +59,7 @@ func (p Pressure) CatchUpLimit(streams, loops int) int {
 	plain := p.Level.turns()
 	limit := min(plain*max(streams, limitsUpTo)/limitsUpTo, mostTurns(streams))
 	if p.Cause != Network {
-		limit = max(limit, plain*loops/SmallNode)
+		limit = max(limit, plain*loops/budget.SmallNode)
 	}
 	return limit
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/internal/buffers"
+	"github.com/kvcluster/kvcluster/indexer/budget"
 )
 
 // Node is the admission state that the components of one node share. The zero value is clear. It is safe for
@@ -117,15 +118,15 @@ const (
 // memory, because a dump expires at its owner while its adoption waits.
 func (b burst) limit(loops int, memory *buffers.Pool) int {
 	if b.succeeded == 0 {
-		return SmallNode
+		return budget.SmallNode
 	}
-	large := min(SmallNode+b.succeeded, loops)
-	if large > SmallNode {
+	large := min(budget.SmallNode+b.succeeded, loops)
+	if large > budget.SmallNode {
 		each := int64(max(b.largest, 1) * (buffers.Dumped + buffers.Translated))
 		large = int(min(int64(large), memory.Total()/each))
 	}
 	small := min(b.begun/burstRounds, burstBlocks/max(b.largest, 1), maxAdoptions)
-	return max(SmallNode, large, small)
+	return max(budget.SmallNode, large, small)
 }
 
 // EndAdoption admits the next adoptions. blocks is the size of the one that has ended, or negative if it failed.
@@ -145,7 +146,7 @@ func (n *Node) EndAdoption(blocks int) {
 }
 
 func (n *Node) admitLocked() {
-	limit := SmallNode
+	limit := budget.SmallNode
 	if n.Pressure().Level < Full {
 		limit = n.burst.limit(n.loops, &n.Buffers)
 	}

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/copywire"
 	"github.com/kvcluster/kvcluster/cluster/internal/watch"
+	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 )
 
 // Bytes of memory per block.

@@ -1,5 +1,7 @@
 package transfer
 
+import "github.com/kvcluster/kvcluster/indexer/ingest/write"
+
 // owner has one replica of the slot.
 type owner struct {
 	view logID
@@ -69,7 +71,7 @@ func (m *model) ownerSteps(w *world, try stepper) {
 			l.down, l.silent = false, l.queue[0].kind != 0
 		})
 	}
-	adopting := w.nodes[b].slot == Adopting
+	adopting := w.nodes[b].slot == write.Adopting
 	try("b adopts", adopting, func(w *world) { m.adopt(w, true) })
 	try("b adopts, and takes x for dead", adopting && w.wasPartitioned, func(w *world) { m.adopt(w, false) })
 }
@@ -228,7 +230,7 @@ func (m *model) acknowledge(w *world) {
 	}
 	head := m.view(w.log)
 	for i := range w.nodes {
-		if n := &w.nodes[i]; uint64(n.epoch) == head.Tenure && n.slot == Active && n.holds == [2]Hold{} && w.applied(i) {
+		if n := &w.nodes[i]; uint64(n.epoch) == head.Tenure && n.slot == write.Active && n.holds == [2]Hold{} && w.applied(i) {
 			w.acked, w.ackedIncarnation = n.cursor, n.incarnation
 		}
 	}

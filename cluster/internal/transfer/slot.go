@@ -1,6 +1,10 @@
 package transfer
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+)
 
 // transition lists the phases that accept an event, and the resulting phase. An empty from allows every phase.
 type transition[Phase comparable] struct {
@@ -13,26 +17,6 @@ func (t transition[Phase]) apply(p Phase) (Phase, bool) {
 		return p, false
 	}
 	return t.to, true
-}
-
-// SlotPhase is the phase of one rank at its ingest node.
-type SlotPhase uint8
-
-// The phases of a slot.
-const (
-	Unassigned SlotPhase = iota // a discovered rank waits for its first incarnation
-	Adopting                    // the owners are being fenced, and their replicas fetched
-	Stranded                    // adoption failed in a handover; it waits for a failover, which marks responses
-	Unproved                    // the replicas are adopted, and the engine has yet to send their last batch again
-	Active                      // batches are applied
-	Salvaging                   // the incarnation has ended, and is dumped for healing before it is cleared
-	Renewing                    // it waits for a new incarnation, while its stream continues
-	Replacing                   // the same for an inherited incarnation; its stream waits too
-	Gone                        // unregistered, or moved to another node
-)
-
-func (p SlotPhase) String() string {
-	return [...]string{"unassigned", "adopting", "stranded", "unproved", "active", "salvaging", "renewing", "replacing", "gone"}[p]
 }
 
 // SlotEvent is a cause for a slot to change its phase.
@@ -55,30 +39,23 @@ const (
 	Left
 )
 
-var slotTransitions = [...]transition[SlotPhase]{
-	Inherited:      {nil, Adopting},
-	Begun:          {nil, Active},
-	Adopted:        {[]SlotPhase{Adopting}, Unproved},
-	AdoptedEmpty:   {[]SlotPhase{Adopting}, Active},
-	AdoptionFailed: {[]SlotPhase{Adopting}, Replacing},
-	HandoverFailed: {[]SlotPhase{Adopting}, Stranded},
-	Proved:         {[]SlotPhase{Unproved}, Active},
-	Disproved:      {[]SlotPhase{Unproved}, Replacing},
-	Ended:          {[]SlotPhase{Active}, Renewing},
-	Lost:           {[]SlotPhase{Active}, Salvaging},
-	Salvaged:       {[]SlotPhase{Salvaging}, Renewing},
-	RenewalRefused: {[]SlotPhase{Replacing}, Renewing},
-	Left:           {nil, Gone},
+var slotTransitions = [...]transition[write.SlotPhase]{
+	Inherited:      {nil, write.Adopting},
+	Begun:          {nil, write.Active},
+	Adopted:        {[]write.SlotPhase{write.Adopting}, write.Unproved},
+	AdoptedEmpty:   {[]write.SlotPhase{write.Adopting}, write.Active},
+	AdoptionFailed: {[]write.SlotPhase{write.Adopting}, write.Replacing},
+	HandoverFailed: {[]write.SlotPhase{write.Adopting}, write.Stranded},
+	Proved:         {[]write.SlotPhase{write.Unproved}, write.Active},
+	Disproved:      {[]write.SlotPhase{write.Unproved}, write.Replacing},
+	Ended:          {[]write.SlotPhase{write.Active}, write.Renewing},
+	Lost:           {[]write.SlotPhase{write.Active}, write.Salvaging},
+	Salvaged:       {[]write.SlotPhase{write.Salvaging}, write.Renewing},
+	RenewalRefused: {[]write.SlotPhase{write.Replacing}, write.Renewing},
+	Left:           {nil, write.Gone},
 }
 
-// Next returns the phase after an event, and false for an event that the phase ignores.
-func (p SlotPhase) Next(e SlotEvent) (SlotPhase, bool) { return slotTransitions[e].apply(p) }
-
-// Writes reports whether batches reach the slot's translator. Otherwise they are queued.
-func (p SlotPhase) Writes() bool { return p == Active || p == Unproved }
-
-// Proposes reports whether the slot proposes an incarnation to Raft.
-func (p SlotPhase) Proposes() bool { return p == Unassigned || p == Renewing || p == Replacing }
-
-// HoldsStream reports whether the slot's stream must wait, because the slot decides where it resumes.
-func (p SlotPhase) HoldsStream() bool { return p == Adopting || p == Stranded || p == Replacing }
+// After returns the phase that follows the event, and false if the phase ignores it.
+func (e SlotEvent) After(p write.SlotPhase) (write.SlotPhase, bool) {
+	return slotTransitions[e].apply(p)
+}

@@ -1,4 +1,4 @@
-//! The same clocks as in `cmd/internal/bench/meter`, so that both indexes pay the same for being timed.
+//! The same clocks as in `chaos/bench/meter`, so that both indexes pay the same for being timed.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The op list file. `cmd/internal/bench/indexbench/tape.go` defines its format.
+//! The op list file. `chaos/bench/indexbench/tape.go` defines its format.
 
 use kv_index::{ContentHash, SequenceHash, StoredBlock};
 

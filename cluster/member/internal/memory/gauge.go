@@ -6,8 +6,8 @@ import (
 	"math"
 	"sync/atomic"
 
-	"github.com/kvcluster/kvcluster/cluster/ingest"
-	"github.com/kvcluster/kvcluster/cluster/internal/budget"
+	"github.com/kvcluster/kvcluster/cluster/stream"
+	"github.com/kvcluster/kvcluster/indexer/budget"
 )
 
 // Gauge measures this node's memory. It is safe for concurrent use.

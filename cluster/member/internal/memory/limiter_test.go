@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/budget"
 )
 
 // If two owners of a partition reach their limits at the same time, blocks are dropped only once.

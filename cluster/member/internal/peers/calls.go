@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/copywire"
+	"github.com/kvcluster/kvcluster/cluster/replication/wire"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 

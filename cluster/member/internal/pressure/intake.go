@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/kvcluster/kvcluster/cluster/control"
-	"github.com/kvcluster/kvcluster/cluster/ingest"
 	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/stream"
 )
 
 // idleAfter is the silence after which a source counts as idle.

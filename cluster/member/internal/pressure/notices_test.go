@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster"
+	"github.com/kvcluster/kvcluster/cluster/local"
 	"github.com/kvcluster/kvcluster/transport/link"
 )
 

@@ -10,12 +10,12 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 
-	"github.com/kvcluster/kvcluster/cluster/fanout"
-	"github.com/kvcluster/kvcluster/cluster/internal/budget"
 	"github.com/kvcluster/kvcluster/cluster/member/internal/peers"
+	"github.com/kvcluster/kvcluster/cluster/replication/send"
 	"github.com/kvcluster/kvcluster/cluster/search"
 	"github.com/kvcluster/kvcluster/cluster/state"
 	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/budget"
 )
 
 // methodReport takes a request and returns a Report, both in msgpack.

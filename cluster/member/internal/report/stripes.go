@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/kvcluster/kvcluster/cluster/fanout"
+	"github.com/kvcluster/kvcluster/cluster/replication/send"
 	"github.com/kvcluster/kvcluster/shard"
 )
 

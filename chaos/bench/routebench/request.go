@@ -1,0 +1,127 @@
+package routebench
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strconv"
+
+	"github.com/kvcluster/kvcluster/chaos/bench/workload"
+	"github.com/kvcluster/kvcluster/chaos/mock/trace"
+)
+
+// wire is how a request reaches its engine.
+type wire int
+
+const (
+	direct   wire = iota // a function call
+	tokenIDs             // HTTP, with a prompt of token IDs
+	text                 // HTTP, with a chat of words
+)
+
+const chatPath = "/v1/chat/completions"
+
+// requestBody returns the path and body of a streamed request.
+func (r *replayer) requestBody(request, output int) (path string, body []byte) {
+	tr := r.cfg.Trace
+	body = fmt.Appendf(make([]byte, 0, 128+4*tr.PromptTokens(request)), `{"model":%q,"stream":true,"max_tokens":%d,`, model, output)
+	if r.wire == text {
+		return chatPath, append(appendMessages(body, tr, request, r.turnEnds), '}')
+	}
+	body = append(body, `"prompt":[`...)
+	for _, token := range tr.AppendTokens(nil, request) {
+		body = append(strconv.AppendUint(body, uint64(token), 10), ',')
+	}
+	return "/v1/completions", append(bytes.TrimSuffix(body, []byte(",")), "]}"...)
+}
+
+// asChats returns a trace in which each later turn begins with all of the previous one, and the
+// IDs after which a turn ends. A recorded turn ends inside a block that the next one renames, so
+// it is cut to whole blocks.
+func asChats(tr *trace.Trace) (chats *trace.Trace, turnEnds map[uint32]bool) {
+	chats, turnEnds = &trace.Trace{Requests: slices.Clone(tr.Requests), TokensPerID: tr.TokensPerID}, map[uint32]bool{}
+	for _, previous := range workload.PreviousTurns(tr) {
+		if previous >= 0 {
+			r, whole := &chats.Requests[previous], tr.PromptTokens(previous)/tr.TokensPerID
+			r.IDs, r.Input = r.IDs[:whole], uint32(whole*tr.TokensPerID)
+			turnEnds[r.IDs[whole-1]] = true
+		}
+	}
+	return chats, turnEnds
+}
+
+// appendMessages writes one random word of three letters per token, seeded by the trace's block ID.
+// Text and tokens therefore share the same prefixes, at the four bytes per token of English. The
+// first and last token of a turn are the roles that the mock engines add.
+func appendMessages(dst []byte, tr *trace.Trace, request int, turnEnds map[uint32]bool) []byte {
+	const user, reply = `{"role":"user","content":"`, `"},{"role":"assistant","content":""},`
+	dst = append(dst, `"messages":[`+user...)
+	left, opens := tr.PromptTokens(request), true
+	for _, id := range tr.Requests[request].IDs {
+		words, n := rand.NewPCG(uint64(id), 0), min(left, tr.TokensPerID)
+		left -= n
+		closes := left == 0 || turnEnds[id]
+		for i := range n {
+			if x := words.Uint64(); !(opens && i == 0 || closes && i == n-1) {
+				dst = append(dst, 'a'+byte(x%26), 'a'+byte(x>>16%26), 'a'+byte(x>>32%26), ' ')
+			}
+		}
+		if closes && left > 0 {
+			dst = append(dst, reply+user...)
+		}
+		opens = closes
+	}
+	return append(dst, `"}]`...)
+}
+
+// chunk reports that the client received the first or the last part of a response.
+type chunk struct {
+	request   int
+	via       *generation // nil without a router
+	last      bool
+	predicted int
+	basis     string
+	err       error
+}
+
+// stream posts a request, reports the first chunk, and returns at the end of the response.
+func (r *replayer) stream(ctx context.Context, url string, body []byte, c *chunk) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	req.Header.Set("Content-Type", "application/json")
+	res, err := r.http.Do(req)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	if res.StatusCode != http.StatusOK {
+		reason, _ := io.ReadAll(io.LimitReader(res.Body, 500)) // the status is the error
+		return fmt.Errorf("%s: %q", res.Status, reason)
+	}
+	c.basis = res.Header.Get("X-Kvcluster-Basis")
+	c.predicted, _ = strconv.Atoi(res.Header.Get("X-Kvcluster-Predicted-Tokens")) // only kvcluster sets it
+	lines, events, complete := bufio.NewScanner(res.Body), 0, false
+	lines.Buffer(nil, 1<<20)
+	for lines.Scan() {
+		data, ok := bytes.CutPrefix(lines.Bytes(), []byte("data: "))
+		if !ok {
+			continue // a separator or a keep-alive comment
+		}
+		if events++; events == 1 {
+			r.chunks <- *c
+		}
+		complete = string(data) == "[DONE]"
+	}
+	if !complete {
+		return errors.Join(errors.New("the stream ended early"), lines.Err())
+	}
+	return lines.Err()
+}

@@ -1,0 +1,97 @@
+package compat
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/rig"
+	"github.com/kvcluster/kvcluster/chaos/testtier"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/event/encode"
+)
+
+func TestCompatibility(t *testing.T) {
+	testtier.System.Require(t)
+	bin := filepath.Join(t.TempDir(), "kvcluster")
+	command(t, "go", "build", "-o", bin, "../../../cmd/kvcluster")
+	flags := flagsOf(t, bin)
+	fixtures, err := os.ReadDir("testdata")
+	must(t, err)
+	for _, f := range fixtures {
+		dir := filepath.Join("testdata", f.Name())
+		t.Run(f.Name()+"/flags", func(t *testing.T) {
+			must(t, missing(readJSON[[]string](t, filepath.Join(dir, "flags.json")), flags))
+		})
+		if export, _ := filepath.Glob(filepath.Join(dir, "export.json")); export != nil { // since 0.2
+			t.Run(f.Name()+"/export", func(t *testing.T) { checkImport(t, newCluster(t, bin, topologies[0]), export[0]) })
+		}
+		for _, top := range topologies {
+			t.Run(f.Name()+"/"+top.name, func(t *testing.T) { checkUpgrade(t, newCluster(t, bin, top), dir) })
+		}
+	}
+	t.Run("unadmitted node", func(t *testing.T) { checkUnadmittedNode(t, newCluster(t, bin, topologies[1])) })
+	t.Run("warning fields", func(t *testing.T) { checkWarningFields(t, newCluster(t, bin, topologies[0])) })
+	t.Run("newer format", func(t *testing.T) { checkNewerFormat(t, newCluster(t, bin, topologies[0])) })
+}
+
+func checkUpgrade(t *testing.T, c *cluster, fixture string) {
+	engines := c.restore(fixture)
+	recorded := readJSON[golden](t, filepath.Join(fixture, c.name+".json"))
+	c.checkGolden(recorded)
+	for _, p := range c.processes {
+		// No score shows an unreadable copies.order.
+		if log := rig.LastLines(p.Log, 1000); strings.Contains(log, "copies.order") {
+			t.Errorf("%s has lost its order of use:\n%s", p.Name, log)
+		}
+	}
+	if strings.Contains(jsonText(recorded), `"instance_id":"`+hybridWorker+`"`) {
+		c.checkLedger(engines[len(workers)])
+	}
+	if strings.Contains(jsonText(recorded), `"instance_id":"`+unmappedWorker+`"`) { // since 0.9
+		c.checkUnmappedRecords(engines[len(workers)+1])
+		c.checkDeployments()
+	}
+
+	// An eviction takes effect only if the engine hashes were restored too.
+	eviction := encode.Event{Kind: engine.Removed, Medium: "GPU", Group: -1}
+	for p := range prompts {
+		eviction.Hashes = append(eviction.Hashes, engineHash(p, 1))
+	}
+	for _, e := range engines[:len(workers)] {
+		must(t, e.Publish("", lastSequence+1, c.payload(eviction)))
+	}
+	evicted := func(int) [3]int { return [3]int{1, 1, 1} }
+	c.awaitScores(evicted)
+
+	rig.StopAll(c.processes)
+	for i := range c.nodes {
+		if id := readJSON[struct{ Format int }](t, filepath.Join(c.data(i), "identity.json")); id.Format < 2 {
+			t.Errorf("node %d has format %d, which 99f2702 would open", i+1, id.Format)
+		}
+	}
+	c.start()
+	c.awaitScores(evicted)
+}
+
+func checkNewerFormat(t *testing.T, c *cluster) {
+	c.extract("testdata/99f2702")
+	// A newer format may change the type of every other field.
+	writeJSON(t, filepath.Join(c.data(0), "identity.json"), map[string]any{"format": 99, "check": []int{1}})
+	archive := func() []byte { return command(t, "tar", "-cf", "-", "--sort=name", "-C", c.dir, ".") }
+	before := archive()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, c.bin, append([]string{"serve"}, c.serveFlags(0)...)...).CombinedOutput()
+	if err == nil || !strings.Contains(string(out), "newer version") || !strings.Contains(string(out), "format 99") {
+		t.Errorf("serve: %v\n%s", err, out)
+	}
+	if !bytes.Equal(before, archive()) {
+		t.Error("the refused directory was modified")
+	}
+}

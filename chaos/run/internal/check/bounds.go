@@ -1,0 +1,72 @@
+package check
+
+import (
+	"sort"
+	"time"
+
+	"github.com/kvcluster/kvcluster/chaos/run/internal/history"
+)
+
+// The bounds of docs/guarantees.md and docs/recovery.md.
+const (
+	// transit bounds the age of an unmarked score while no fault is active.
+	transit = 250 * time.Millisecond
+	// healing bounds the time from a request until a cleared worker is credited with its prompt.
+	healing = 5 * time.Second
+	// resolving bounds the time from a query until the hashes of its tokens are known to every healing stream.
+	resolving = time.Second
+	// RecoveryLimit bounds the time from the end of a fault until the cluster has recovered.
+	RecoveryLimit = 60 * time.Second
+	// ReturnLimit replaces it after a quarantine.
+	ReturnLimit = 10 * time.Minute
+	// RefillLimit replaces it after blocks were dropped, because healing then pauses for a minute.
+	RefillLimit = 2 * time.Minute
+	// SlowLimit bounds the time for which a slow node affects the others. HandoverLimit is added if it ingests a stream
+	// without replay.
+	SlowLimit, HandoverLimit = 30 * time.Second, 70 * time.Second
+	// Calm is how long a cluster must be whole and exact to count as recovered.
+	Calm = 2 * time.Second
+)
+
+// staleness is added to transit during a fault.
+var staleness = map[history.Effect]time.Duration{
+	history.Planned:       0,
+	history.MemoryFull:    0,
+	history.EngineRestart: time.Second,
+	history.ReplaySilent:  time.Second,
+	history.Overload:      300 * time.Millisecond,
+	history.CardFull:      5 * time.Second, // the run's cards are so slow that links fall silent
+	history.NodeExit:      3 * time.Second,
+	history.NodeSilent:    5 * time.Second,
+	history.EngineCut:     8 * time.Second,
+	history.NodeImpaired:  10 * time.Second,
+}
+
+// before returns the time that lies d of running time before t. Measured stalls do not count.
+func before(h *history.History, t, d time.Duration) time.Duration {
+	i := sort.Search(len(h.Stalls), func(i int) bool { return h.Stalls[i].From >= t })
+	for i--; i >= 0 && h.Stalls[i].To > t-d; i-- {
+		d -= max(t-h.Stalls[i].To, 0)
+		t = h.Stalls[i].From
+	}
+	return t - d
+}
+
+// faultAt returns the fault that was active, or not yet recovered from, during a response.
+func faultAt(h *history.History, r *history.Response) *history.Fault {
+	i := sort.Search(len(h.Faults), func(i int) bool { return h.Faults[i].Start > r.Done }) - 1
+	if i < 0 || r.Sent > h.Faults[i].Settled {
+		return nil
+	}
+	return &h.Faults[i]
+}
+
+// oldest returns the earliest time whose cache contents a response may show. Stalls extend only
+// the transit time, because timeouts run on. A fault does not excuse contents from before its start.
+func oldest(h *history.History, r *history.Response, f *history.Fault) time.Duration {
+	from := before(h, r.Sent, transit)
+	if f != nil {
+		from = min(from, max(before(h, f.Start, transit), from-staleness[f.Effect]))
+	}
+	return from
+}

@@ -1,0 +1,271 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/local"
+	"github.com/kvcluster/kvcluster/cluster/node/nodeload"
+	"github.com/kvcluster/kvcluster/cluster/node/resources"
+	"github.com/kvcluster/kvcluster/cluster/node/threads"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cluster/stream"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server"
+	"github.com/kvcluster/kvcluster/shard"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+var _ router.CompleteCluster = (*backend)(nil)
+
+// backend implements the router's interfaces for a standalone node. Its fields are immutable after
+// construction.
+type backend struct {
+	router.Standalone
+	node *cluster.Node
+	cfg  Config
+
+	meter  nodeload.Meter                // synchronizes itself
+	router atomic.Pointer[router.Router] // nil until the node serves
+
+	refusals atomic.Pointer[[]refusal] // of --workers; nil until those have been tried
+}
+
+func (b *backend) View() *catalog.View  { return b.node.View().Catalog }
+func (b *backend) Layout() shard.Layout { return b.node.Layout() }
+func (b *backend) Bigram(g uint32) bool { return b.node.Bigram(g) }
+func (b *backend) NewSearcher() router.Searcher {
+	return router.NewLocalSearcher(b.node.Index().NewReader(), func() uint64 { return b.node.View().Index })
+}
+
+func (b *backend) Register(ctx context.Context, r catalog.Registration) error {
+	return b.node.Register(ctx, r)
+}
+
+func (b *backend) Replace(ctx context.Context, r catalog.Registration, incarnation uint64) error {
+	return b.node.Replace(ctx, r, incarnation)
+}
+
+func (b *backend) Unregister(ctx context.Context, u catalog.Unregistration) error {
+	return b.node.Unregister(ctx, u)
+}
+
+func (b *backend) PauseStream(ctx context.Context, instance string, rank uint32) error {
+	return b.node.Ingest().Pause(ctx, instance, rank)
+}
+
+func (b *backend) ResumeStream(ctx context.Context, instance string, rank uint32) error {
+	return b.node.Ingest().Resume(ctx, instance, rank)
+}
+
+func (b *backend) DumpSlot(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error {
+	// The index copies a stretch before the callback runs. If the incarnation still holds the slot at that
+	// point, the stretch belongs to it and not to a later user of the slot ID.
+	own := func(x indexer.Stretch) error {
+		if group, ok := b.View().GroupByID(uint32(g)); ok {
+			if h, _ := group.Holder(uint32(s)); h.Life == incarnation {
+				return visit(x)
+			}
+		}
+		return nil
+	}
+	partitions := make([]indexer.PartitionID, b.node.Layout().Partitions)
+	for p := range partitions {
+		partitions[p] = indexer.PartitionID(p)
+	}
+	occupied, err := indexer.Occupied(ctx, b.node.Index(), g, s, partitions)
+	if err != nil {
+		return err
+	}
+	for _, p := range partitions {
+		if !occupied[p] {
+			continue
+		}
+		if err := b.node.Index().Dump(ctx, g, p, s, own); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (b *backend) Ready() (bool, router.Wait) {
+	if n := b.View().NumWorkers(); n < b.cfg.MinWorkers {
+		return false, router.Wait{Reason: router.ReasonInitialWorkers, For: fmt.Sprintf("%d workers to be registered (currently %d)", b.cfg.MinWorkers, n)}
+	}
+	return true, router.Wait{}
+}
+
+// Members implements router.Cluster.
+func (b *backend) Members() []router.MemberStatus {
+	v := b.node.View()
+	var out []router.MemberStatus
+	for _, m := range v.Members {
+		x := router.MemberStatus{
+			Name: m.Name, Address: m.Link, HTTP: m.HTTP, Role: "leader", Phase: string(m.Phase), Alive: true,
+			Boot: m.Boot, Zone: m.Zone, Weight: m.Weight, Version: m.Version, Sources: v.NumAssignments(), MaxRanks: m.MaxRanks,
+		}
+		for p := range v.Owners {
+			if v.Ready(uint32(p), m.Name) {
+				x.Partitions, x.Ready = x.Partitions+1, x.Ready+1
+			}
+		}
+		out = append(out, x)
+	}
+	return out
+}
+
+// Shards implements router.Cluster.
+func (b *backend) Shards(ctx context.Context) router.ShardsStatus {
+	v := b.node.View()
+	held := make([]uint64, len(v.Owners))
+	err := b.node.Index().PartitionBlocks(ctx, held)
+	return shards(v, func(p int, _ string) int64 {
+		if err != nil {
+			return -1
+		}
+		return int64(held[p])
+	})
+}
+
+// shards lists the owners of each partition. held returns the number of blocks in an owner's replica, or -1
+// if that is unknown.
+func shards(v *state.View, held func(partition int, owner string) int64) router.ShardsStatus {
+	out := router.ShardsStatus{Partitions: make([]router.PartitionStatus, len(v.Owners))}
+	for p, owners := range v.Owners {
+		x := &out.Partitions[p]
+		for _, o := range owners {
+			x.Owners = append(x.Owners, router.OwnerStatus{Name: o.Name, Alive: true, Ready: v.Ready(uint32(p), o.Name), Blocks: held(p, o.Name), Except: o.Except})
+			x.Blocks = max(x.Blocks, uint64(max(0, held(p, o.Name))))
+		}
+	}
+	return out
+}
+
+// Leave implements router.Cluster.
+func (b *backend) Leave(_ context.Context, name string) error {
+	if _, ok := b.node.View().Member(name); !ok {
+		return fmt.Errorf("member %s: %w", name, catalog.ErrNotFound)
+	}
+	return fmt.Errorf("%w: %s is the only member: stop it instead", catalog.ErrConflict, name)
+}
+
+// Remove implements router.Cluster.
+func (b *backend) Remove(ctx context.Context, name string, _ bool) error { return b.Leave(ctx, name) }
+
+// Snapshot implements router.Cluster.
+func (b *backend) Snapshot(context.Context) (router.SnapshotResult, error) {
+	return router.SnapshotResult{}, fmt.Errorf("%w: this node has no data directory; start it with --data", catalog.ErrConflict)
+}
+
+// Streams implements router.Cluster.
+func (b *backend) Streams() []router.StreamStatus {
+	now := time.Now()
+	sources := b.node.Ingest().Status()
+	out := make([]router.StreamStatus, 0, len(sources))
+	for _, s := range sources {
+		for i := range s.Ranks {
+			out = append(out, streamStatus(now, s, &s.Ranks[i]))
+		}
+	}
+	return out
+}
+
+func streamStatus(now time.Time, s *ingest.SourceStatus, r *ingest.RankStatus) router.StreamStatus {
+	out := router.StreamStatus{
+		Instance: s.Instance, Rank: r.Rank, Group: uint32(s.Group), State: router.StreamState(r.State.String()), LastError: r.LastError,
+		Registered: now.Sub(s.Opened), LastEvent: -1, Life: r.Life, Sequence: -1, Acknowledged: -1, Batches: r.Counters.Batches, Gaps: s.Counters.Gaps, Replays: s.Counters.Replays,
+		Lives: 1 + r.Counters.Lives, Inherited: r.Counters.Inherited, Loose: r.Counters.InheritedLoose, Orphans: r.Translator.Orphans, OrphanBytes: r.Translator.OrphanBytes, OrphansLost: r.Counters.OrphansLost, Held: r.Translator.Held,
+		Degraded: r.Degraded, Refused: r.Translator.Refused, Lag: r.Lag, Warnings: r.Warnings, Notes: r.Notes, Losses: s.Counters.Losses,
+		Rejected: map[string]uint64{}, RejectedBlocks: map[string]uint64{},
+		Healed: r.Counters.Healed, Unresolved: r.Unresolved, Unhealed: r.Unhealed, CanReplay: r.CanReplay, ReplayDepth: r.ReplayDepth,
+		SinceCleared: age(now, r.LastCleared), SinceShed: age(now, r.LastShed), ReplaySilent: r.ReplaySilent, Oversized: r.Oversized,
+		UnknownEvents: r.UnknownEvents, Gapped: r.Gapped, Unusable: r.Unusable, Lacking: r.Lacking, ErrorKind: r.ErrorKind,
+	}
+	if r.Recovered { // the warning ends with the doubt
+		out.SinceCleared = 0
+	}
+	if out.LastError == "" {
+		out.LastError = s.LastError
+	}
+	if strings.HasPrefix(s.Endpoint, api.UnindexedEndpoint) { // a stand-in has no socket, which is no fault
+		out.State = router.StreamPending
+		out.LastError = ""
+		out.ErrorKind = ""
+	}
+	if r.HasSequence {
+		out.Sequence = int64(min(r.Sequence, math.MaxInt64))
+	}
+	if r.HasAcknowledged {
+		out.Acknowledged = int64(min(r.Acknowledged, math.MaxInt64))
+	}
+	if !r.LastEvent.IsZero() {
+		out.LastEvent = now.Sub(r.LastEvent)
+	}
+	for kind := range r.Counters.Events {
+		for result, n := range r.Counters.Events[kind] {
+			out.Events += n
+			if res := ingest.Result(result); n > 0 && (res == ingest.Rejected || res == ingest.Refused || res == ingest.OtherGroup || res == ingest.WrongBlockSize) {
+				out.Rejected[res.String()] += n
+			}
+		}
+	}
+	for reason, n := range r.Counters.Skipped {
+		if n > 0 {
+			out.Rejected[engine.SkipReason(reason).String()] += uint64(n)
+		}
+	}
+	for reason, n := range map[string]uint64{"unplaced_chunk": r.Counters.UnplacedChunks, "partial_chunk": r.Counters.PartialChunks} {
+		if n > 0 {
+			out.Rejected[reason] = n
+		}
+	}
+	for reason, n := range map[string]uint64{
+		ingest.OtherGroup.String(): r.Counters.OtherGroupBlocks, ingest.WrongBlockSize.String(): r.Counters.WrongSizeBlocks,
+		"uncredited": r.Counters.Uncredited, "expired": r.Counters.Expired, router.RejectedShed: r.Counters.Shed,
+	} {
+		if n > 0 {
+			out.RejectedBlocks[reason] = n
+		}
+	}
+	out.BlockSizeMismatches, out.SeenBlockSize = r.Counters.Events[engine.Stored][ingest.WrongBlockSize], r.WrongBlockSize
+	return out
+}
+
+// Status implements router.Cluster.
+func (b *backend) Status() router.NodeStatus { return b.status(b.node.Index().Stats()) }
+
+func (b *backend) status(index indexer.Stats) router.NodeStatus {
+	out := router.NodeStatus{
+		Node: b.cfg.Name, Version: b.cfg.Version, MinWorkers: b.cfg.MinWorkers, Index: index, Placement: b.cfg.placement(),
+		Events: router.EventCounts{Applied: map[router.EventResult]uint64{}}, Lag: b.node.Ingest().Lag().Histogram,
+		CannotLose: cannotLoseOnlyNode, Resident: resources.Resident(), MemoryLimit: resources.MemoryLimit(),
+		CPUs: threads.Configured(), RefusedWorkers: b.refusedWorkers(),
+	}
+	out.Translators, _ = b.node.Ingest().Memory()
+	kinds := map[engine.Kind]string{engine.Stored: "stored", engine.Removed: "removed", engine.Cleared: "cleared"}
+	_, c := b.node.Ingest().Totals()
+	for kind, name := range kinds {
+		for result, n := range c.Events[kind] {
+			if n > 0 {
+				out.Events.Applied[router.EventResult{Type: name, Status: ingest.Result(result).String()}] = n
+			}
+		}
+	}
+	out.Events.UnknownRemoves, out.Events.UnknownLowerRemoves = c.Unknown-c.UnknownLower, c.UnknownLower
+	out.Events.DuplicateStores = c.DuplicateStores
+	return out
+}
+
+// age returns the time since t. It is 0 only for the zero time.
+func age(now, t time.Time) time.Duration {
+	if t.IsZero() {
+		return 0
+	}
+	return max(1, now.Sub(t))
+}

@@ -1,0 +1,144 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"math"
+	"os"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/cluster/node/nodeload"
+	"github.com/kvcluster/kvcluster/cluster/node/resources"
+	"github.com/kvcluster/kvcluster/cluster/node/threads"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// methodLoad returns a node's api.NodeLoad as JSON. Nodes before 0.5 refuse it, and the member's report replaces
+// it from protocol 12 on.
+const methodLoad = "node.load"
+
+// measureLoad feeds the meter until ctx ends. resyncWaits is nil on a standalone node.
+func (b *backend) measureLoad(ctx context.Context, resyncWaits func() map[string]time.Duration) {
+	cards := nodeload.FindCards(os.DirFS("/sys/class/net"))
+	b.meter.Run(ctx, func() nodeload.Counters {
+		lanes := b.node.Index().Stats().Lanes // first, because it waits for every lane
+		c := nodeload.Counters{CPU: resources.CPUTime(), Cores: resources.Cores(), Cards: cards()}
+		for _, l := range lanes {
+			c.Lanes = append(c.Lanes, l.Busy)
+		}
+		for _, l := range b.node.Ingest().Loops() {
+			c.EventBytes += l.Bytes
+			c.Loops = append(c.Loops, l.Busy)
+		}
+		if r := b.router.Load(); r != nil {
+			c.Queries, c.RefusedQueries = r.QueryTotals()
+		}
+		if resyncWaits != nil {
+			c.ResyncWaits = resyncWaits()
+		}
+		return c
+	})
+}
+
+// adaptThreads spares a node with pinned lanes, because one that waits for its core could hold the only thread.
+func (b *backend) adaptThreads(ctx context.Context, log *slog.Logger) {
+	pinned := b.cfg.Index.CPUs != "" || b.cfg.Index.NUMANode >= 0
+	if !b.cfg.AdaptThreads || pinned {
+		return
+	}
+	threads.Adapt(ctx, log, func() time.Duration {
+		if r := b.router.Load(); r != nil {
+			return r.QueryTime()
+		}
+		return 0
+	})
+}
+
+// IngestTotals feeds the router's history.
+func (b *backend) IngestTotals() (events uint64, lag indexer.Histogram) {
+	_, c := b.node.Ingest().Totals()
+	for _, results := range c.Events {
+		for _, n := range results {
+			events += n
+		}
+	}
+	return events, b.node.Ingest().Lag().Histogram
+}
+
+// NodeLoads implements router.Loads.
+func (b *backend) NodeLoads() map[string]api.NodeLoad {
+	return b.withOwnLoad(map[string]api.NodeLoad{})
+}
+
+// NodeLoads implements router.Loads.
+func (b *clusterBackend) NodeLoads() map[string]api.NodeLoad {
+	return b.withOwnLoad(b.peerLoads.Loads(somePeers(b.m, b.cfg.Name, math.MaxInt)))
+}
+
+func (b *backend) ownLoad() (load api.NodeLoad, ok bool) {
+	load, ok = b.meter.Load()
+	load.MemoryOthers = resources.Others()
+	return withMemory(load, b.node.Ingest().Usage()), ok
+}
+
+func withMemory(load api.NodeLoad, u member.Memory) api.NodeLoad {
+	load.MemoryFill = math.Round(u.Fill()*1000) / 1000
+	load.MemoryNeeded = u.Needed
+	load.MemoryBudget = u.Budget
+	if u.IndexLimitIsNearer() {
+		load.IndexLimit = u.IndexLimit
+	}
+	return load
+}
+
+func (b *backend) withOwnLoad(loads map[string]api.NodeLoad) map[string]api.NodeLoad {
+	if own, ok := b.ownLoad(); ok {
+		loads[b.cfg.Name] = own
+	}
+	return loads
+}
+
+// exchangeLoads sets up the exchange of loads between members, and the utilization that the leader sees.
+func (b *clusterBackend) exchangeLoads() {
+	b.m.SetUtilization(func() float64 {
+		own, _ := b.meter.Load()
+		return max(own.Card, own.CPU)
+	})
+	b.m.Handle(methodLoad, func(context.Context, string, []byte) ([]byte, error) {
+		own, ok := b.ownLoad()
+		if !ok {
+			return nil, errors.New("the load is unknown while a lane is stalled")
+		}
+		return json.Marshal(own)
+	})
+	b.m.SetLoad(func() []byte {
+		own, ok := b.meter.Load()
+		if !ok {
+			return nil
+		}
+		own.MemoryOthers = resources.Others()
+		encoded, _ := json.Marshal(own) // nil, like an unknown load, if a ratio is not finite
+		return encoded
+	})
+	b.peerLoads.Fetch = b.fetchLoad
+}
+
+func (b *clusterBackend) fetchLoad(ctx context.Context, name string) (load api.NodeLoad, err error) {
+	if !b.node.View().Supports(state.Protocol12) {
+		encoded, err := b.m.Call(ctx, name, methodLoad, nil)
+		if err == nil {
+			err = json.Unmarshal(encoded, &load)
+		}
+		return load, err
+	}
+	memory, encoded, err := b.m.Report(ctx, name)
+	if err == nil {
+		err = json.Unmarshal(encoded, &load)
+	}
+	return withMemory(load, memory), err
+}

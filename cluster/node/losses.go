@@ -1,0 +1,33 @@
+package node
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cluster/stream"
+	"github.com/kvcluster/kvcluster/router/api"
+)
+
+// EventsLost implements router.Losses. A standalone node always commits its doubts.
+func (b *backend) EventsLost(uint32) api.EventsLost { return api.EventsLost{} }
+
+// EventsLost implements router.Losses.
+func (b *clusterBackend) EventsLost(group uint32) api.EventsLost {
+	return eventsLost(b.m.AppendCleared(nil), group)
+}
+
+// eventsLost sums the reports of all ingest loops for one index group.
+func eventsLost(all []ingest.Cleared, group uint32) (lost api.EventsLost) {
+	for _, c := range all {
+		if uint32(c.Group) != group {
+			continue
+		}
+		lost.Ranks += c.Ranks
+		for _, instance := range c.Instances {
+			if len(lost.Instances) < ingest.MaxClearedNames && !slices.Contains(lost.Instances, instance) {
+				lost.Instances = append(lost.Instances, instance)
+			}
+		}
+	}
+	slices.Sort(lost.Instances)
+	return lost
+}

@@ -1,0 +1,201 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/kvcluster/kvcluster/cluster/member"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/router/server"
+)
+
+// streams reports and controls the streams of the whole cluster. Each stream has one ingest node, but any
+// node may receive a request about it. The fields outside mu are immutable after construction.
+type streams struct {
+	name string // this node
+	m    *member.Member
+	own  func() []router.StreamStatus // returns the streams that this node ingests
+	mu   struct {
+		sync.Mutex                       // guards last and at; not held during RPCs
+		last       []router.StreamStatus // cached result of remote
+		at         time.Time             // when last was fetched
+	}
+}
+
+// RPC methods for streams. Requests and responses are msgpack.
+const (
+	methodStreams   = "node.streams"   // nothing -> []router.StreamStatus
+	methodPositions = "node.positions" // nothing -> []streamPosition
+	methodControl   = "node.stream"    // streamControl -> nothing
+)
+
+type streamControl struct {
+	Instance string `msgpack:"Instance"`
+	Rank     uint32 `msgpack:"Rank"`
+	Pause    bool   `msgpack:"Pause"`
+}
+
+const (
+	// streamsCacheTTL is how long the streams of other nodes are cached.
+	streamsCacheTTL = 250 * time.Millisecond
+	// degradedAgePerSource lets one count use the streams that were fetched for the rest of a large fleet's status.
+	degradedAgePerSource = 200 * time.Microsecond
+	// streamsTimeout bounds the wait for another node.
+	streamsTimeout = time.Second
+)
+
+func newStreams(name string, m *member.Member, own func() []router.StreamStatus) *streams {
+	s := &streams{name: name, m: m, own: own}
+	m.Handle(methodStreams, func(context.Context, string, []byte) ([]byte, error) {
+		return encodeStreams(s.local())
+	})
+	m.Handle(methodPositions, func(context.Context, string, []byte) ([]byte, error) { return msgpack.Marshal(s.ownPositions()) })
+	m.Handle(methodControl, func(ctx context.Context, _ string, req []byte) ([]byte, error) {
+		var c streamControl
+		if err := msgpack.Unmarshal(req, &c); err != nil {
+			return nil, fmt.Errorf("decode: %w", err)
+		}
+		return nil, s.controlLocal(ctx, c)
+	})
+	return s
+}
+
+func (s *streams) local() []router.StreamStatus {
+	own := s.own()
+	for i := range own {
+		own[i].Reader = s.name
+	}
+	return own
+}
+
+func (s *streams) controlLocal(ctx context.Context, c streamControl) error {
+	if c.Pause {
+		return s.m.Node().Ingest().Pause(ctx, c.Instance, c.Rank)
+	}
+	return s.m.Node().Ingest().Resume(ctx, c.Instance, c.Rank)
+}
+
+// control pauses or resumes a stream at its ingest node.
+func (s *streams) control(ctx context.Context, instance string, rank uint32, pause bool) error {
+	c := streamControl{instance, rank, pause}
+	ingestNode := s.name
+	v := s.m.Node().View()
+	w, _ := v.Catalog.Worker(instance)
+	for _, r := range w.Ranks {
+		if src, ok := v.Catalog.SlotSource(w.Group.ID, r.Slot); ok && r.Rank == rank {
+			ingestNode = v.Assignment(src.ID).Node
+		}
+	}
+	if ingestNode == s.name {
+		return s.controlLocal(ctx, c)
+	}
+	req, err := msgpack.Marshal(c)
+	if err != nil {
+		return err
+	}
+	_, err = s.m.Call(ctx, ingestNode, methodControl, req)
+	return err
+}
+
+// all returns the streams of every node. Local ones are never cached: they feed counters, and
+// a slow refresh could replace newer values with older ones.
+func (s *streams) all() []router.StreamStatus {
+	return slices.Concat(s.remote(streamsCacheTTL), s.local())
+}
+
+// degraded counts the ranks in all that lost events and kept their blocks.
+func (s *streams) degraded() (n int) {
+	sources := s.m.Node().View().Catalog.NumSources()
+	remote := s.remote(max(streamsCacheTTL, time.Duration(sources)*degradedAgePerSource))
+	for i := range remote {
+		if remote[i].Degraded != "" {
+			n++
+		}
+	}
+	for _, source := range s.m.Node().Ingest().Status() {
+		for i := range source.Ranks {
+			if source.Ranks[i].Degraded != "" {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// remote asks the other ingest nodes; the result must not be modified. The ranks of a node
+// that does not respond in time are missing, and are shown as pending.
+func (s *streams) remote(maxAge time.Duration) []router.StreamStatus {
+	s.mu.Lock()
+	if time.Since(s.mu.at) < maxAge {
+		defer s.mu.Unlock()
+		return s.mu.last
+	}
+	s.mu.Unlock()
+	ctx, cancel := context.WithTimeout(context.Background(), streamsTimeout)
+	defer cancel()
+	out := slices.Concat(slices.Collect(maps.Values(callAll[[]router.StreamStatus](ctx, s.m, s.ingestPeers(), methodStreams, nil)))...)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.last, s.mu.at = out, time.Now()
+	return out
+}
+
+// ingestPeers returns the other live ingest nodes.
+func (s *streams) ingestPeers() (names []string) {
+	v := s.m.Node().View()
+	for _, m := range v.Members {
+		if m.Name != s.name && v.Workload(m.Name).Sources > 0 && s.m.Alive(m.Name) {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}
+
+// streamPosition is how far a rank with a replay endpoint has been read.
+type streamPosition struct {
+	_msgpack    struct{} `msgpack:",as_array"` //lint:ignore U1000 read by reflection
+	Instance    string   `msgpack:"Instance"`
+	Rank        uint32   `msgpack:"Rank"`
+	Life        uint64   `msgpack:"Life"`
+	Sequence    uint64   `msgpack:"Sequence"`
+	ReplayDepth uint64   `msgpack:"ReplayDepth"`
+}
+
+func (s *streams) ownPositions() (out []streamPosition) {
+	for _, source := range s.m.Node().Ingest().Status() {
+		for i := range source.Ranks {
+			if r := &source.Ranks[i]; r.CanReplay && r.HasSequence {
+				out = append(out, streamPosition{Instance: source.Instance, Rank: r.Rank, Life: r.Life, Sequence: r.Sequence, ReplayDepth: r.ReplayDepth})
+			}
+		}
+	}
+	return out
+}
+
+// positions is like all, but sets only the fields that pace snapshots and is cheap enough to poll.
+func (s *streams) positions(ctx context.Context) []router.StreamStatus {
+	if !s.m.Node().View().Supports(state.Protocol8) {
+		return s.all()
+	}
+	ctx, cancel := context.WithTimeout(ctx, streamsTimeout)
+	defer cancel()
+	all := s.ownPositions()
+	for _, theirs := range callAll[[]streamPosition](ctx, s.m, s.ingestPeers(), methodPositions, nil) {
+		all = append(all, theirs...)
+	}
+	out := make([]router.StreamStatus, len(all))
+	for i, p := range all {
+		out[i] = router.StreamStatus{
+			Instance: p.Instance, Rank: p.Rank, Life: p.Life, CanReplay: true,
+			Sequence: int64(min(p.Sequence, math.MaxInt64)), ReplayDepth: p.ReplayDepth,
+		}
+	}
+	return out
+}

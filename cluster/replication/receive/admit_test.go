@@ -1,0 +1,53 @@
+package owner
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/kvcluster/kvcluster/cluster/replication/wire"
+)
+
+// An owner is silent while its stream is released, and receives the outgoing node's last messages
+// only after the fence. The replica that misses one must be neither read nor continued as current.
+func TestHandoverRefusesAReplicaThatMissedAMessage(t *testing.T) {
+	const successor = 9
+	for name, last := range map[string]func(*stream) []byte{
+		"frame": func(s *stream) []byte { return copywire.AppendFrame(nil, s.drop(0, 2)) },
+		"close": func(s *stream) []byte { return copywire.AppendClose(nil, s.SlotLife, s.epoch, list(0)) },
+		"fill":  func(s *stream) []byte { return s.resyncPayloads(0)[0] },
+	} {
+		for _, fenceFirst := range []bool{false, true} {
+			err := inWorld(t, mutant{}, func(w *world) error {
+				a, s, err := opened(w)
+				if err != nil {
+					return err
+				}
+				begin := func() { w.owner.BeginHandover(s.SlotLife, s.epoch, successor) }
+				if !fenceFirst {
+					begin()
+				}
+				w.owner.Fence(s.SlotLife, successor)
+				a.send(last(s))
+				if err := a.awaitAcks(); err != nil {
+					return err
+				}
+				if fenceFirst {
+					begin()
+				}
+				var current []bool
+				for _, l := range w.owner.Labels(s.SlotLife).Copies {
+					current = append(current, l.Current)
+				}
+				if !slices.Equal(current, []bool{false, true}) {
+					err = fmt.Errorf("the labels of partitions 0 and 5 are current: %v", current)
+				}
+				return errors.Join(err, w.wantUnreadable("missed a message", s, 0), w.wantReadable("missed nothing", s, 5))
+			})
+			if err != nil {
+				t.Errorf("%s, fence first %t: %v", name, fenceFirst, err)
+			}
+		}
+	}
+}

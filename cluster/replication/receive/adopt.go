@@ -1,0 +1,154 @@
+package owner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/cluster/replication/wire"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport/link"
+)
+
+// Adopt fences all assignment epochs of a slot below epoch and returns the applied positions of the slot's
+// replicas (rule T1). On return, all frames admitted under older epochs are applied, and no more will be
+// admitted. The error wraps ErrTenure if a higher epoch is known, and ErrLife if the incarnation has ended.
+func (o *Owner) Adopt(ctx context.Context, l copywire.SlotLife, epoch uint64) (copywire.Labels, error) {
+	fail := func(err error) (copywire.Labels, error) {
+		return copywire.Labels{}, fmt.Errorf("adopt %v under assignment epoch %d: %w", l, epoch, err)
+	}
+	sl, v := o.admit(transfer.MessageClaim, header(l, epoch, 0), noCarrier)
+	switch v {
+	case transfer.RefusedLife:
+		return fail(ErrLife)
+	case transfer.RefusedEpoch:
+		return fail(ErrTenure)
+	}
+	if !o.cfg.broken.adoptNoWait {
+		if err := o.quiesce(ctx, l.Group, l.Slot, nil); err != nil {
+			return fail(err)
+		}
+	}
+	sl.quiescedEpoch.Store(epoch)
+	sl.reportedEpoch.Store(epoch)
+	positions := o.Labels(l)
+	if sl.epoch.Load() != epoch {
+		return fail(ErrTenure)
+	}
+	return positions, nil
+}
+
+// reported reports whether the slot's ingest node got the positions from this process. Those of an earlier process
+// may have described other content at a position that repeats.
+func (o *Owner) reported(l copywire.SlotLife) bool {
+	sl := o.table.lookup(l.Group, l.Slot)
+	return sl != nil && sl.reportedEpoch.Load() == sl.epoch.Load()
+}
+
+// Labels returns the applied positions (Label) of the slot's intact replicas, and its last cursor. The
+// positions are exact after Adopt. Before that, they may include frames that are in flight to the index.
+func (o *Owner) Labels(l copywire.SlotLife) copywire.Labels {
+	var out copywire.Labels
+	sl := o.table.lookup(l.Group, l.Slot)
+	if sl == nil || sl.incarnation.Load() != l.Life {
+		return out
+	}
+	check := o.newReadCheck(^uint64(0), ^uint64(0))
+	out.Copies = slices.Grow(out.Copies, len(elements(&sl.group.columns)))
+	for p, r := range sl.group.ofSlot(l.Slot) {
+		if s := r.state.Load(); intact(s) {
+			out.Copies = append(out.Copies, copywire.Label{
+				Partition: p, Current: phase(s) == open && check.current(carrierOf(s)), Tenure: r.epoch.Load(), Sequence: r.sequence.Load(),
+			})
+		}
+	}
+	sl.mu.Lock()
+	defer sl.mu.Unlock()
+	out.Cursor = sl.mu.cursor
+	return out
+}
+
+func (o *Owner) serveAdopt(ctx context.Context, _ string, req []byte) ([]byte, error) {
+	r, err := copywire.DecodeAdoptRequest(req)
+	if err != nil {
+		return nil, err
+	}
+	positions, err := o.Adopt(ctx, r.SlotLife, r.Tenure)
+	if err != nil {
+		return nil, err
+	}
+	return positions.Append(nil), nil
+}
+
+// Methods returns the owner's RPC handlers by method name, for link.Hub.Handle.
+func (o *Owner) Methods() map[string]link.CallHandler {
+	return map[string]link.CallHandler{
+		copywire.MethodDump: o.serveDump, copywire.MethodPeek: o.servePeek, copywire.MethodAdopt: o.serveAdopt,
+	}
+}
+
+// retirement is a queued call of Retire.
+type retirement struct {
+	slot catalog.Retired
+	done func(error)
+}
+
+// Retire queues the end of an incarnation: Run refuses its further messages and purges it from the index.
+// A goroutine of Run then calls done with nil, or with the error if the purge failed. If Run has ended,
+// Retire itself calls done with ErrClosed. done must not block.
+func (o *Owner) Retire(r catalog.Retired, done func(error)) {
+	o.mu.Lock()
+	ended := o.mu.ended
+	if !ended {
+		o.mu.retires = append(o.mu.retires, retirement{r, done})
+	}
+	o.mu.Unlock()
+	if ended {
+		done(fmt.Errorf("retire slot %d of group %d: %w", r.Slot, r.Group, ErrClosed))
+		return
+	}
+	o.signal()
+}
+
+// retire performs a batch of retirements. It waits for the sessions' writes once for the whole batch.
+func (o *Owner) retire(ctx context.Context, all []retirement) {
+	purge := make([]bool, len(all))
+	for i, r := range all {
+		g, s := indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot)
+		if inBounds(g, s) {
+			// Do not purge if the slot already has a newer incarnation.
+			purge[i] = o.table.slot(g, s).update(func(g transfer.Gate) transfer.Gate { return g.Retire(r.slot.Life) }).Life == 0
+		}
+	}
+	var err error
+	if !o.cfg.broken.purgeNoWait {
+		err = o.awaitAll(ctx, nil)
+	}
+	for i, r := range all {
+		failed := err
+		if failed == nil && purge[i] && o.cfg.FlushLocal != nil {
+			// A local replica may be in a resync, whose writer awaitAll does not cover.
+			failed = o.cfg.FlushLocal(ctx, indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot))
+		}
+		if failed == nil && purge[i] {
+			failed = o.index.Purge(ctx, indexer.GroupID(r.slot.Group), indexer.Slot(r.slot.Slot))
+		}
+		if failed != nil && !errors.Is(failed, context.Canceled) {
+			o.log.Error("slot not purged", "group", r.slot.Group, "slot", r.slot.Slot, "life", r.slot.Life, "error", failed)
+		}
+		if failed != nil {
+			failed = fmt.Errorf("retire slot %d of group %d, incarnation %d: %w", r.slot.Slot, r.slot.Group, r.slot.Life, failed)
+		}
+		r.done(failed)
+	}
+	for _, r := range all {
+		o.table.drop(at(&o.table.groups, int(r.slot.Group)))
+	}
+}
+
+// ForgetGroup frees the slots of a group that has left the catalog, and refuses all its further messages. It does
+// nothing until Retire has ended the group's last incarnation on this node.
+func (o *Owner) ForgetGroup(g indexer.GroupID) { o.table.remove(at(&o.table.groups, int(g))) }

@@ -1,0 +1,459 @@
+package owner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/replication/wire"
+	"github.com/kvcluster/kvcluster/indexer"
+)
+
+func oldEpoch(w *world) error {
+	a, s, err := opened(w)
+	if err != nil {
+		return err
+	}
+	if _, err := w.owner.Adopt(context.Background(), s.SlotLife, 7); err != nil {
+		return err
+	}
+	if err := errors.Join(w.wantUnreadable("fenced off", s, 0), w.wantUnreadable("fenced off", s, 5)); err != nil {
+		return err
+	}
+	want := w.have(s, 0)
+	old := *s
+	a.send(copywire.AppendFrame(nil, old.frame(0, 1)))
+	for _, p := range old.resyncPayloads(0) {
+		a.send(p)
+	}
+	a.send(copywire.AppendClose(nil, old.SlotLife, 4, list(0)))
+	a.send(copywire.AppendOpen(nil, old.SlotLife, 4, list(6)))
+	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: old.SlotLife, Tenure: 4, Sequence: 1 << 40}))
+	if err := a.awaitAcks(); err != nil {
+		return err
+	}
+	l := w.owner.Labels(s.SlotLife)
+	switch {
+	case w.have(s, 0) != want:
+		return fmt.Errorf("copy has %s, want %s", w.have(s, 0), want)
+	case len(l.Copies) != 2 || l.Cursor.Sequence != 0:
+		return fmt.Errorf("labels %+v", l)
+	case w.owner.Stats().Ignored["tenure"] == 0:
+		return errors.New("nothing was counted")
+	}
+	if _, err := w.owner.Adopt(context.Background(), s.SlotLife, 6); !errors.Is(err, ErrTenure) {
+		return fmt.Errorf("adopted under an older tenure: %v", err)
+	}
+	if _, err := w.owner.Adopt(context.Background(), newStream(3, 9, 1).SlotLife, 9); !errors.Is(err, ErrLife) {
+		return fmt.Errorf("adopted an older life: %v", err)
+	}
+	// The sentinel error also survives an RPC.
+	_, err = a.call(context.Background(), copywire.MethodAdopt, copywire.AdoptRequest{SlotLife: s.SlotLife, Tenure: 6}.Append(nil))
+	if !errors.Is(err, ErrTenure) {
+		return fmt.Errorf("call: %v", err)
+	}
+	b, err := a.call(context.Background(), copywire.MethodAdopt, copywire.AdoptRequest{SlotLife: s.SlotLife, Tenure: 8}.Append(nil))
+	if err != nil {
+		return err
+	}
+	if l, err = copywire.DecodeLabels(b); err != nil || len(l.Copies) != 2 || l.Copies[1].Sequence != 2 {
+		return fmt.Errorf("labels %+v, %v", l, err)
+	}
+	return nil
+}
+
+func adoptWaits(w *world) error {
+	a, s, err := opened(w)
+	if err != nil {
+		return err
+	}
+	w.index.shut()
+	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	a.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 4, Sequence: s.seq, Digest: 5}))
+	time.Sleep(50 * time.Millisecond)
+	opening := time.AfterFunc(100*time.Millisecond, w.index.open)
+	defer opening.Stop()
+	l, err := w.owner.Adopt(context.Background(), s.SlotLife, 9)
+	if err != nil {
+		return err
+	}
+	if have, want := w.have(s, 0), s.want(0); have != want {
+		return fmt.Errorf("adopted with %s in the copy; of its label it has %s", have, want)
+	}
+	if len(l.Copies) != 2 || l.Copies[0].Sequence != 3 || l.Copies[1].Sequence != 2 || l.Cursor.Sequence != 3 || l.Cursor.Digest != 5 {
+		return fmt.Errorf("labels %+v", l)
+	}
+	return nil
+}
+
+// failoverByResync has c take over a slot while frames from a are in flight to the index.
+func failoverByResync(w *world) error {
+	a, s, err := opened(w)
+	if err != nil {
+		return err
+	}
+	c := w.start("c")
+	w.stallFrames(a, s)
+	next := c.failOver(s, 6)
+	w.index.open()
+	if err := errors.Join(a.awaitAcks(), c.awaitAcks(), w.wantReadable("taken over", next, 0)); err != nil {
+		return err
+	}
+	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	c.send(copywire.AppendFrame(nil, next.frame(0, 1)))
+	return errors.Join(a.awaitAcks(), c.awaitAcks(), w.wantReadable("the old one ignored", next, 0))
+}
+
+// localWrite writes a frame as the fanout of this node does.
+func (w *world) localWrite(f indexer.Frame) bool {
+	if !w.owner.NoteLocal(f.Header()) {
+		return false
+	}
+	if err := w.local.Write(f); err != nil {
+		panic(err)
+	}
+	return true
+}
+
+func (w *world) localResync(s *stream, p indexer.PartitionID) bool {
+	if !w.owner.BeginLocal(s.SlotLife, s.epoch, p) {
+		return false
+	}
+	for _, b := range s.resyncPayloads(p) {
+		m, err := copywire.Decode(b)
+		if err == nil {
+			err = w.local.Write(m.Frame)
+		}
+		if err != nil {
+			panic(err)
+		}
+	}
+	if err := w.local.Flush(context.Background()); err != nil {
+		panic(err)
+	}
+	return w.owner.EndLocal(s.SlotLife, s.epoch, p, s.seq)
+}
+
+func localReplicas(w *world) error {
+	s := newStream(6, 10, 2)
+	w.owner.OpenLocal(s.SlotLife, 2, list(0, 1))
+	ok := w.localWrite(s.frame(0, 2)) && w.localWrite(s.frame(1, 1)) && w.localWrite(s.drop(0, 1))
+	w.owner.CursorLocal(copywire.Cursor{SlotLife: s.SlotLife, Tenure: 2, Sequence: 3, Digest: 8})
+	if err := w.local.Flush(context.Background()); err != nil || !ok {
+		return fmt.Errorf("written: %t, %v", ok, err)
+	}
+	l := w.owner.Labels(s.SlotLife)
+	if err := errors.Join(w.wantReadable("local", s, 0), w.wantReadable("local", s, 1)); err != nil || len(l.Copies) != 2 || l.Copies[0].Sequence != 3 || !l.Copies[0].Current || l.Cursor.Digest != 8 {
+		return fmt.Errorf("labels %+v, %v", l, err)
+	}
+	// A closed replica, another incarnation and an older epoch are refused.
+	if w.localWrite(newStream(6, 10, 2).frame(2, 1)) || w.localWrite(newStream(6, 9, 2).frame(0, 1)) || w.localWrite(newStream(6, 10, 1).frame(0, 1)) {
+		return errors.New("a frame was allowed")
+	}
+	// A fault closes the replica, and a resync reopens it unless the resync has a fault too.
+	bad := *s
+	w.localWrite(bad.bad(0))
+	if err := errors.Join(w.local.Flush(context.Background()), w.wantUnreadable("fault", s, 0), w.wantReported("o", s, 0)); err != nil {
+		return err
+	}
+	if w.localWrite(newStream(6, 10, 2).frame(0, 1)) {
+		return errors.New("a frame was allowed on a closed copy")
+	}
+	mark := w.owner.Mark()
+	if !w.localResync(s, 0) {
+		return errors.New("filled, but not open")
+	}
+	if err := w.wantReadable("filled", s, 0); err != nil || w.readable(s, 0, mark) {
+		return fmt.Errorf("filled during a query: %v", err)
+	}
+	if !w.owner.BeginLocal(s.SlotLife, 2, 1) {
+		return errors.New("fill refused")
+	}
+	if err := w.local.Write(bad.bad(1)); err != nil {
+		return err
+	}
+	if err := w.local.Flush(context.Background()); err != nil || w.owner.EndLocal(s.SlotLife, 2, 1, 9) {
+		return fmt.Errorf("faulty fill is open (%v)", err)
+	}
+	w.owner.OpenLocal(s.SlotLife, 2, list(1)) // it has had content
+	if err := w.wantUnreadable("opened as new", s, 1); err != nil {
+		return err
+	}
+	w.owner.CloseLocal(s.SlotLife, 1, list(0)) // an older epoch
+	if err := w.wantReadable("not closed", s, 0); err != nil {
+		return err
+	}
+	w.owner.CloseLocal(s.SlotLife, 2, list(0))
+	return w.wantUnreadable("closed", s, 0)
+}
+
+// failoverFromThisNode has another node take over a slot that this node ingested.
+func failoverFromThisNode(w *world) error {
+	s := newStream(6, 10, 2)
+	w.owner.OpenLocal(s.SlotLife, 2, list(0))
+	c := w.start("c")
+	w.index.shut()
+	if !w.localWrite(s.frame(0, 2)) {
+		return errors.New("not written")
+	}
+	next := newStream(6, 10, 3)
+	next.seq = 50
+	next.frame(0, 1)
+	for _, p := range next.resyncPayloads(0) {
+		c.send(p)
+	}
+	time.Sleep(100 * time.Millisecond)
+	if w.localWrite(s.frame(0, 1)) || w.owner.BeginLocal(s.SlotLife, 2, 0) {
+		return errors.New("this node goes on")
+	}
+	w.index.open()
+	return errors.Join(c.awaitAcks(), w.wantReadable("taken over", next, 0))
+}
+
+// fencedByTheLog has the log reassign a local slot to a node that then sends nothing.
+func fencedByTheLog(w *world) error {
+	s := newStream(6, 10, 2)
+	w.owner.OpenLocal(s.SlotLife, 2, list(0))
+	if ok := w.localWrite(s.frame(0, 2)); !ok || w.local.Flush(context.Background()) != nil {
+		return errors.New("not written")
+	}
+	for _, other := range []copywire.SlotLife{{Group: 99, Slot: 6, Life: 10}, {Group: s.Group, Slot: s.Slot, Life: s.Life + 1}} {
+		w.owner.Fence(other, 9)
+	}
+	w.owner.Fence(s.SlotLife, 2)
+	if err := w.wantReadable("not fenced", s, 0); err != nil {
+		return err
+	}
+	w.owner.Fence(s.SlotLife, 3)
+	if w.readable(s, 0, w.owner.Mark()) || w.localWrite(s.frame(0, 1)) {
+		return errors.New("this node goes on")
+	}
+	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 1 {
+		return fmt.Errorf("the next reader finds %+v", l)
+	}
+	return nil
+}
+
+// failoverToThisNode has this node take over a slot that another node ingested.
+func failoverToThisNode(w *world) error {
+	a, s, err := opened(w)
+	if err != nil {
+		return err
+	}
+	w.index.shut()
+	a.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	time.Sleep(50 * time.Millisecond)
+	opening := time.AfterFunc(50*time.Millisecond, w.index.open)
+	defer opening.Stop()
+	l, err := w.owner.Adopt(context.Background(), s.SlotLife, 9)
+	if err != nil || len(l.Copies) != 2 {
+		return fmt.Errorf("labels %+v, %v", l, err)
+	}
+	old := *s
+	s.epoch = 9
+	if !w.localResync(s, 0) || !w.localWrite(s.frame(0, 1)) {
+		return errors.New("this node may not write")
+	}
+	a.send(copywire.AppendFrame(nil, old.drop(5, 1)))
+	return errors.Join(a.awaitAcks(), w.local.Flush(context.Background()), w.wantReadable("taken over", s, 0))
+}
+
+// swapIngestNodes has two nodes take over each other's slots at the same time. Each session waits for the
+// other's writes, which must not deadlock.
+func swapIngestNodes(w *world) error {
+	a, c := w.start("a"), w.start("c")
+	x, y := newStream(1, 10, 4), newStream(2, 11, 4)
+	a.send(copywire.AppendOpen(nil, x.SlotLife, 4, list(0)))
+	c.send(copywire.AppendOpen(nil, y.SlotLife, 4, list(0)))
+	if err := errors.Join(a.awaitAcks(), c.awaitAcks()); err != nil {
+		return err
+	}
+	for round := range 5 {
+		w.index.shut()
+		for range 10 {
+			a.send(copywire.AppendFrame(nil, x.frame(0, 1)))
+			c.send(copywire.AppendFrame(nil, y.frame(0, 1)))
+		}
+		x.epoch, y.epoch = x.epoch+1, y.epoch+1
+		for _, p := range y.resyncPayloads(0) {
+			a.send(p)
+		}
+		for _, p := range x.resyncPayloads(0) {
+			c.send(p)
+		}
+		time.Sleep(20 * time.Millisecond)
+		w.index.open()
+		if err := errors.Join(a.awaitAcks(), c.awaitAcks(), w.wantReadable("changed", x, 0), w.wantReadable("changed", y, 0)); err != nil {
+			return fmt.Errorf("round %d: %w", round, err)
+		}
+		a, c = c, a
+	}
+	return nil
+}
+
+// carriedOn checks that a new ingest node continues the replicas that are at the positions it saw.
+func carriedOn(w *world) error {
+	a, s, err := opened(w)
+	if err != nil {
+		return err
+	}
+	c := w.start("c")
+	a.stop()
+	w.owner.Forget("a") // ends the session; its replicas are kept but unreadable
+	if !w.await(func() bool { return w.owner.Stats().Copies == 0 }) {
+		return fmt.Errorf("stats %+v", w.owner.Stats())
+	}
+	l, err := w.owner.Adopt(context.Background(), s.SlotLife, 6)
+	if err != nil || len(l.Copies) != 2 || l.Copies[0].Current || l.Copies[0].Sequence != 1 || l.Copies[1].Sequence != 2 {
+		return fmt.Errorf("labels %+v, %v", l, err)
+	}
+	c.send(copywire.AppendFence(nil, 9, s.SlotLife, list(0)))
+	if d, err := fetch(c, 9); err != nil || !d[0].Open || d[0].Tenure != 4 || d[0].Sequence != 1 || text(d[0].Stretches) != s.want(0) {
+		return fmt.Errorf("dump %+v, %v", d, err)
+	}
+	if err := errors.Join(w.wantUnreadable("nobody's", s, 0), w.wantUnreadable("nobody's", s, 5)); err != nil {
+		return err
+	}
+	mark := w.owner.Mark()
+	l.Copies[1].Sequence++ // does not match the replica
+	c.send(copywire.AppendCarry(nil, s.SlotLife, 6, l.Copies))
+	s.epoch = 6
+	c.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	if err := errors.Join(c.awaitAcks(), w.wantReadable("carried on", s, 0), w.wantUnreadable("other label", s, 5), w.wantReported("c", s, 5)); err != nil {
+		return err
+	}
+	if w.readable(s, 0, mark) {
+		return errors.New("carried on during a query, and readable for it")
+	}
+	// Then this node takes the replicas over.
+	if l, err = w.owner.Adopt(context.Background(), s.SlotLife, 7); err != nil {
+		return err
+	}
+	s.epoch = 7
+	if got := w.owner.CarryLocal(s.SlotLife, 7, l.Copies); !slices.Equal(got, list(0)) && !slices.Equal(got, list(0, 5)) {
+		return fmt.Errorf("carried %v of %+v", got, l.Copies)
+	}
+	if !w.localWrite(s.frame(0, 1)) {
+		return errors.New("this node may not write")
+	}
+	return errors.Join(w.local.Flush(context.Background()), w.wantReadable("carried on here", s, 0))
+}
+
+// cursorOfNewIngestNode has a new ingest node continue only one of two replicas, for example because this
+// node no longer owns the other's partition. If that partition returns, the omitted replica must not count
+// as complete up to the new ingest node's cursor.
+func cursorOfNewIngestNode(w *world) error {
+	_, s, err := opened(w)
+	if err != nil {
+		return err
+	}
+	c := w.start("c")
+	l, err := w.owner.Adopt(context.Background(), s.SlotLife, 6)
+	if err != nil || len(l.Copies) != 2 {
+		return fmt.Errorf("labels %+v, %v", l, err)
+	}
+	c.send(copywire.AppendCarry(nil, s.SlotLife, 6, l.Copies[:1]))
+	s.epoch = 6
+	c.send(copywire.AppendFrame(nil, s.frame(0, 1)))
+	c.send(copywire.AppendCursor(nil, copywire.Cursor{SlotLife: s.SlotLife, Tenure: 6, Sequence: s.seq, Digest: 1 << 20}))
+	if err := c.awaitAcks(); err != nil {
+		return err
+	}
+	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 1 || l.Copies[0].Partition != 0 || l.Cursor.Sequence != s.seq {
+		return fmt.Errorf("one is carried on: labels %+v", l)
+	}
+	return w.wantReadable("carried on", s, 0)
+}
+
+// carryToRestartedOwner sends a Carry with positions from the owner's previous process. The restarted owner
+// has no such replicas and requests their resync.
+func carryToRestartedOwner(w *world) error {
+	a, s := w.start("a"), newStream(3, 5, 6)
+	a.send(copywire.AppendCarry(nil, s.SlotLife, 6, []copywire.Label{{Partition: 0, Tenure: 4, Sequence: 1}, {Partition: 5, Tenure: 4}}))
+	return errors.Join(a.awaitAcks(), w.wantUnreadable("never there", s, 0), w.wantReported("a", s, 0, 5))
+}
+
+// cursorAfterLapse ends a session. The next session resyncs one replica and sends a cursor while frames for
+// the other replica are still buffered. That replica must not be offered for adoption under this cursor.
+func cursorAfterLapse(w *world) error {
+	a, s, err := opened(w)
+	if err != nil {
+		return err
+	}
+	cursor := func() copywire.Cursor {
+		return copywire.Cursor{SlotLife: s.SlotLife, Tenure: s.epoch, Sequence: s.seq, Digest: 1 << 20}
+	}
+	a.send(copywire.AppendCursor(nil, cursor()))
+	if err := a.awaitAcks(); err != nil {
+		return err
+	}
+	a = w.start("a")
+	a.send(copywire.AppendCursor(nil, cursor())) // unchanged, so it is valid for both replicas
+	if err := a.awaitAcks(); err != nil {
+		return err
+	}
+	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 2 || l.Cursor.Sequence != s.seq {
+		return fmt.Errorf("after the session: labels %+v", l)
+	}
+	s.frame(5, 1) // buffered, not sent
+	s.frame(0, 1)
+	for _, p := range s.resyncPayloads(0) {
+		a.send(p)
+	}
+	a.send(copywire.AppendCursor(nil, cursor()))
+	if err := a.awaitAcks(); err != nil {
+		return err
+	}
+	if l := w.owner.Labels(s.SlotLife); len(l.Copies) != 1 || l.Copies[0].Partition != 0 || l.Cursor.Sequence != s.seq {
+		return fmt.Errorf("one is filled: labels %+v", l)
+	}
+	for _, p := range s.resyncPayloads(5) {
+		a.send(p)
+	}
+	err = errors.Join(a.awaitAcks(), w.wantReadable("filled", s, 0), w.wantReadable("filled", s, 5))
+	if l := w.owner.Labels(s.SlotLife); err != nil || len(l.Copies) != 2 {
+		return fmt.Errorf("both are filled: labels %+v, %v", l, err)
+	}
+	return nil
+}
+
+// cursorDuringResync has a later ingest node resync one of two replicas. The old cursor stays valid for the other
+// replica until the resync completes.
+func cursorDuringResync(w *world) error {
+	a := w.start("a")
+	return wantCursorUntilResynced(w, func(s *stream, last bool) error {
+		var b indexer.FrameBuilder
+		b.Reset(s.header(6))
+		b.Clear(indexer.AllTiers)
+		a.send(copywire.AppendFill(nil, !last, last, b.Frame()))
+		return a.awaitAcks()
+	})
+}
+
+func cursorDuringLocalResync(w *world) error {
+	return wantCursorUntilResynced(w, func(s *stream, last bool) error {
+		if !last && w.owner.BeginLocal(s.SlotLife, s.epoch, 6) || last && w.owner.EndLocal(s.SlotLife, s.epoch, 6, s.seq) {
+			return nil
+		}
+		return errors.New("the local resync was refused")
+	})
+}
+
+func wantCursorUntilResynced(w *world, resyncPart func(s *stream, last bool) error) error {
+	s, err := keepTwo(w)
+	if err != nil {
+		return err
+	}
+	s.epoch = 6
+	err = resyncPart(s, false)
+	if l := w.owner.Labels(s.SlotLife); err != nil || len(l.Copies) != 1 || l.Cursor.Sequence != 9 {
+		return fmt.Errorf("during the resync: labels %+v, %v", l, err)
+	}
+	err = resyncPart(s, true)
+	if l := w.owner.Labels(s.SlotLife); err != nil || l.Cursor.Life != 0 {
+		return fmt.Errorf("after the resync: labels %+v, %v", l, err)
+	}
+	return nil
+}

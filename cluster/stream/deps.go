@@ -1,0 +1,168 @@
+package ingest
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/budget"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/translate"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// Log proposes ingest's commands to the catalog. In a cluster each command is a Raft round trip, so the
+// methods are asynchronous and must not block. Each calls done exactly once, from any goroutine, possibly
+// before it returns. The error is nil if the command was applied or was unnecessary. The resulting view
+// reaches Manager.Follow or Manager.Reconcile before or after done is called.
+type Log interface {
+	// NewLife proposes a new incarnation (Life), and thus a new slot, for a rank. It has no effect if the
+	// given incarnation or assignment epoch is no longer current.
+	NewLife(instance string, rank uint32, incarnation, epoch uint64, done func(error))
+	// Filled reports that a rank has caught up after a failover: the owners have applied everything that the
+	// engine can replay for this incarnation. Until then, responses that lack the rank are marked partial.
+	Filled(instance string, rank uint32, incarnation, epoch uint64, done func(error))
+	// Discover proposes a slot for an unregistered rank that appears in a source's batches.
+	Discover(source uint64, rank uint32, done func(error))
+	// Purged reports that this node will write no more frames for a retired slot, and that all its frames,
+	// including a final clear, have been applied. indexer.Index.Purge must run before the slot ID is reused.
+	Purged(r catalog.Retired, done func(error))
+}
+
+// Cursor is the progress of a slot's stream: the frames written before it contain every batch up to Sequence.
+type Cursor struct {
+	Group        indexer.GroupID
+	Slot         indexer.Slot
+	Life, Tenure uint64 // the incarnation and the assignment epoch
+	// Sequence is encoded by indexer.Sequence. Digest combines that batch's digest with slot state that a
+	// dump lacks. It is opaque outside this package.
+	Sequence, Digest uint64
+}
+
+// Unsound reports whether the cursor forbids other ingest nodes to continue its incarnation.
+func (c Cursor) Unsound() bool { return write.Cursor(c).Unsound() }
+
+// Takeover fetches the owners' replicas of a slot in a failover or handover. The slot was written by another
+// ingest node, or by an earlier process of this one (rules T1, T2).
+type Takeover interface {
+	// Adopt fences all earlier assignment epochs of the slot at every node that holds a replica. It must not
+	// block. It calls done exactly once, from any goroutine, possibly before it returns. done builds the slot's
+	// translator, so it takes time in proportion to the blocks.
+	//
+	// done receives the adopted replicas, or an error if some partition has no complete, reachable replica.
+	// After an error the slot starts over. After a success, every replica either equals the Inheritance or
+	// is out of sync until it has been resynced from one that does.
+	Adopt(group indexer.GroupID, slot indexer.Slot, incarnation, epoch uint64, done func(Inheritance, error))
+}
+
+// Inheritance is the adopted content of a slot, as dumped by its owners.
+type Inheritance struct {
+	// Cursors are the latest cursors received by the nodes whose replicas are in Parts. A replica contains
+	// all batches up to its node's cursor.
+	Cursors []Cursor
+	// Parts has one entry per partition of the layout. Each names the batch up to which it is complete: its
+	// node's cursor, or its latest frame if that is later.
+	Parts []translate.Inherited
+}
+
+// Prompt is the token sequence and namespace of a query.
+type Prompt struct {
+	Group  indexer.GroupID `msgpack:"Group"`
+	Tokens []uint32        `msgpack:"Tokens"`
+	Lora   string          `msgpack:"Lora"`
+	Salt   string          `msgpack:"Salt"`
+}
+
+// HealDeps are the sources from which a Manager learns what engine hashes mean.
+type HealDeps struct {
+	// Prompts returns a bounded sample of the prompts queried in the groups since its last call.
+	Prompts func(ctx context.Context, groups []indexer.GroupID) []Prompt
+	// DumpSlot visits the blocks of an incarnation, on whichever nodes own them.
+	DumpSlot func(ctx context.Context, g indexer.GroupID, s indexer.Slot, incarnation uint64, visit func(indexer.Stretch) error) error
+}
+
+// Decoder is the part of engine.Decoder that a loop uses. It need not be safe for concurrent use.
+type Decoder interface {
+	Decode(payload []byte) (*engine.Batch, error)
+	// Announce registers f, which Decode calls for the events of a batch while it is still decoding.
+	Announce(f func(hasParent bool, parent uint64, hashes []uint64))
+	// Rest releases the latest batch. It returns the bytes that large batches have left to the garbage
+	// collector since the previous call.
+	Rest() int
+}
+
+// Gatherer is an optional interface of a writer that batches its frames until it is flushed.
+type Gatherer interface {
+	// Gather enables batching and returns the flush function. The loop calls flush soon after every Write.
+	Gather() (flush func())
+}
+
+// Deps holds the dependencies of a Manager. Network, Log and NewWriter are required.
+type Deps struct {
+	Network transport.Network
+	Log     Log
+	// NewWriter creates the writer of one loop. The Manager closes it.
+	NewWriter func() indexer.Writer
+	// NewTranslator creates the translator of one incarnation; nil = translate.New.
+	NewTranslator func(translate.Config) translate.Interface
+	// NewDecoder creates the decoder of one loop; nil = engine.NewDecoder.
+	NewDecoder func() Decoder
+	// Takeover lets this node continue slots that another ingest node wrote. If it is nil, they start over.
+	Takeover Takeover
+	// AwaitsOwners, if set, reports whether Takeover is waiting for owners that have shut down. Config.AdoptTimeout
+	// does not apply meanwhile, so Takeover must bound that wait. It is called on a loop and must not block.
+	AwaitsOwners func() bool
+	// Urgent, if set, reports whether a member's streams should leave it even if their pauses mark responses. It is called
+	// on a loop and must not block.
+	Urgent func(member string) bool
+	// Succession, if set, lets such slots keep their order of use.
+	Succession Succession
+	// Cursor, if set, receives each slot's progress, normally at most once per Config.CursorEvery. It is
+	// called on the slot's loop, after the frames that it covers. It must deliver the cursor to every owner
+	// in order with the frames. A failover cannot continue a slot whose owners have no cursor.
+	Cursor func(Cursor)
+	// SetStanding, if set, records in the catalog whether a rank's stream is behind its engine.
+	// It follows the contract of the methods of Log.
+	SetStanding func(instance string, rank uint32, incarnation, epoch uint64, s catalog.Standing, done func(error))
+	// SetDoubts, if set, records in the catalog why a rank's scores may be wrong. It follows the same contract.
+	SetDoubts func(d state.SetDoubts, done func(error))
+	// Handover proposes a step of a handover, and follows the contract of the methods of Log. Handovers
+	// require Handover, Takeover and Cursor.
+	Handover func(step state.AdvanceHandover, done func(error))
+	// Ready, if set, reports whether this node can reach the owners. Until it can, it accepts no
+	// handover. It is called on a loop and must not block.
+	Ready func() bool
+	// OwnersUsage, if set, returns the recent memory of the other owners, and whether each has reported it. It
+	// must not block.
+	OwnersUsage func() (_ []budget.Usage, known bool)
+	// Supports is state.View.Supports of the current view; nil = every version. It must not block.
+	Supports func(protocol int) bool
+	// Bigram, if set, is called on a loop, once per group, when an engine of the group announces EAGLE pages.
+	// Prompts of that group must then be hashed with overlapping blocks. It must not block.
+	Bigram func(indexer.GroupID)
+	// Traits, if set, is called on a loop when events show traits that the group lacks in the
+	// catalog. It must not block.
+	Traits func(indexer.GroupID, catalog.Traits)
+	Logger *slog.Logger // nil = discard
+}
+
+func (d *Deps) supports(protocol int) bool { return d.Supports == nil || d.Supports(protocol) }
+
+func (d *Deps) applyDefaults() {
+	if d.NewTranslator == nil {
+		d.NewTranslator = func(c translate.Config) translate.Interface { return translate.New(c) }
+	}
+	if d.NewDecoder == nil {
+		d.NewDecoder = func() Decoder {
+			return engine.NewDecoder(engine.DecoderConfig{KeepSparse: true, MergeRemovals: true})
+		}
+	}
+	if d.Succession == nil {
+		d.Succession = noSuccession{}
+	}
+	d.Logger = cmp.Or(d.Logger, slog.New(slog.DiscardHandler))
+}

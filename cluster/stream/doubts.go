@@ -1,0 +1,108 @@
+package ingest
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/indexer"
+	engine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// doubtReport is the state of a slot's report to the catalog. Package internal/doubt describes the mechanism.
+type doubtReport struct {
+	wanted   catalog.Doubts // as of the latest tickDoubts
+	inLedger catalog.Doubts // likewise; wanted can have other names for them
+	proposal proposal
+	endedAt  time.Time // when tickDoubts first saw that the slot waits for an incarnation; zero = it has one
+}
+
+// commitsDoubts reports whether the catalog carries doubts.
+func (d *Deps) commitsDoubts() bool { return d.SetDoubts != nil && d.supports(state.Protocol15) }
+
+// tickDoubts proposes the slot's doubts if they differ from the catalog's, one command at a time.
+func (sl *slot) tickDoubts(now time.Time) {
+	s := sl.src
+	l := s.loop
+	if sl.justEnded(now) {
+		return
+	}
+	want := sl.Reg.Reported
+	if sl.Phase != write.Adopting && sl.Phase != write.Unproved {
+		want = sl.report.ReviewDoubts(sl.hasReplayEndpoint(), now)
+		sl.DoubtsCommitted = l.m.deps.commitsDoubts() && want&^sl.Reg.Reported == 0
+	}
+	sl.doubts.inLedger = sl.Doubts.All()
+	if want != sl.doubts.wanted {
+		sl.doubts.wanted = want
+		s.markDirty()
+	}
+	if want == sl.Reg.Reported || sl.Reg.Life == 0 || !l.m.deps.commitsDoubts() {
+		return
+	}
+	command := state.SetDoubts{Instance: s.spec.Instance, Rank: sl.rank, Life: sl.Reg.Life, Tenure: s.epoch, Doubts: want}
+	l.propose(&sl.doubts.proposal, command, l.cfg.RetryMax, func(done func(error)) { l.m.deps.SetDoubts(command, done) }, nil)
+}
+
+// hastenDoubts has the next tick report what a batch has raised, and review the orphans of a slot that heals. On a loop
+// with many streams, the regular visit of a flowing one would exceed the staleness bound.
+func (sl *slot) hastenDoubts() {
+	if sl.Doubts.All()&^sl.doubts.inLedger != 0 {
+		sl.src.markDirty()
+	} else if sl.heal.Active() {
+		sl.src.loop.schedule.add(sl.src, 0)
+	}
+}
+
+// justEnded reports whether the slot has waited for its next incarnation for less than a tick. A command for its
+// doubts would only delay the one that begins it.
+func (sl *slot) justEnded(now time.Time) bool {
+	d := &sl.doubts
+	if sl.Phase.Writes() || sl.Phase == write.Adopting {
+		d.endedAt = time.Time{}
+		return false
+	}
+	if d.endedAt.IsZero() {
+		d.endedAt = now
+	}
+	return now.Sub(d.endedAt) < sl.src.loop.cfg.Tick
+}
+
+// unknownIn reports whether the decoder has skipped events that may have changed any block. An engine's store to an
+// unknown medium is only an unusable store.
+func (sl *slot) unknownIn(skipped engine.SkipCounts) bool {
+	return skipped[engine.SkipUnknownTag] > 0 || sl.Dumps && skipped[engine.SkipMedium] > 0
+}
+
+// doubtSkipped raises the doubts that follow from the events that the decoder has skipped in a batch or a dump.
+func (sl *slot) doubtSkipped(skipped engine.SkipCounts) {
+	if sl.unknownIn(skipped) {
+		sl.Doubts.Raise(catalog.DoubtUnknownEvents, indexer.AllTiers.Mask())
+	}
+	if sl.Reg.DynamoPublisher != 0 && skipped[engine.SkipIgnored] > 0 { // those of a Mamba group
+		sl.Doubts.Set(catalog.DoubtUntrackedGroup, true)
+	}
+}
+
+// doubtsCommitted reports whether the catalog has all of the slot's doubts. The marks of a stream that is catching up
+// must last until then.
+func (sl *slot) doubtsCommitted(now time.Time) bool {
+	sl.tickDoubts(now)
+	return sl.doubts.wanted&^sl.Reg.Reported == 0 || !sl.src.loop.m.deps.commitsDoubts()
+}
+
+// doubtsCommitted reports the same for all of a source's slots.
+func (s *source) doubtsCommitted(now time.Time) bool {
+	committed := true
+	for _, sl := range s.slots {
+		committed = sl.doubtsCommitted(now) && committed // each call also proposes
+	}
+	return committed
+}
+
+// doubtsSettled reports whether no change of the slot's doubts is pending.
+func (sl *slot) doubtsSettled() bool {
+	committed := sl.doubts.wanted == sl.Reg.Reported || !sl.src.loop.m.deps.commitsDoubts()
+	return committed && !sl.report.DoubtsLinger() && !sl.inspection.imminent
+}

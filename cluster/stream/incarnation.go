@@ -1,0 +1,209 @@
+package ingest
+
+import (
+	"errors"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
+	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
+	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// become is the only function that changes a slot's phase.
+func (sl *slot) become(e transfer.SlotEvent) {
+	if next, ok := e.After(sl.Phase); ok {
+		sl.adoption.memory.Release()
+		sl.Phase = next
+		sl.adoption = adoption{}
+		sl.src.markDirty()
+		sl.src.loop.log.Debug("slot phase changed", "instance", sl.src.spec.Instance, "rank", sl.rank, "phase", next)
+	}
+}
+
+// follow applies the rank from a new view, whose incarnation is the current one, an inherited one or a new one.
+func (sl *slot) follow(r catalog.Rank) {
+	switch {
+	case r.Life == sl.Reg.Life:
+		if sl.Reg.Filling && !r.Filling {
+			sl.report.LogFailover(sl.src.loop.tl.Now())
+		}
+		sl.Reg = r
+	case r.Life < sl.src.epoch:
+		sl.inherit(r)
+	default:
+		sl.begin(r)
+	}
+}
+
+// begin starts an empty incarnation and applies the queued batches.
+func (sl *slot) begin(r catalog.Rank) {
+	s := sl.src
+	now := s.loop.tl.Now()
+	unproposed := sl.Phase.Writes() // by this node
+	healing := sl.heal.Active()
+	if unproposed && sl.Used {
+		sl.report.NoteDiscard(sequence.Failover, now)
+	}
+	if sl.Reg.Life != 0 {
+		sl.Wipe()
+		sl.retire()
+		sl.N.Lives++
+		s.logWarning("new incarnation", "rank", sl.rank, "slot", r.Slot, "life", r.Life)
+	}
+	sl.setIncarnation(r, true)
+	sl.become(transfer.Begun)
+	if healing {
+		sl.heal.Start(now)
+	}
+	sl.openTranslator()
+	sl.drain()
+	// If a previous ingest node proposed the incarnation, it lacks the batches that were applied here.
+	if st := sl.stream; unproposed && st != nil {
+		st.do(st.Clear(st.facts(), sequence.Restart, 0, "another node ended the incarnation"))
+	}
+}
+
+// clear ends the incarnation because its blocks can no longer be trusted. It counts the cause, clears the blocks
+// and proposes a new incarnation (rule G1). If the engine may still hold the blocks, their chains are first
+// salvaged for healing. Under KeepOnLoss, a loss only degrades the slot. An unused slot keeps its incarnation.
+func (sl *slot) clear(cause sequence.Cause, why string) {
+	now := sl.src.loop.tl.Now()
+	held := sl.Used && sl.Phase.Writes() || sl.Phase == write.Unproved
+	switch {
+	case sl.reloader().keepBlocks():
+		return
+	case cause.Loss() && sl.src.loop.cfg.OnLoss == KeepOnLoss:
+		sl.heal.DropProofs()
+		if sl.Degrade(why) {
+			sl.src.logWarning("slot degraded", "rank", sl.rank, "why", why)
+		}
+		return
+	case cause.Loss():
+		sl.N.Degraded++
+		sl.N.Clears[cause]++
+	case held && cause == sequence.Refill:
+		sl.N.Clears[cause]++
+	case held:
+		sl.report.NoteDiscard(cause, now)
+	}
+	switch {
+	case !sl.Phase.Writes():
+		sl.queue.clear()
+	case sl.Phase == write.Active && !sl.Used:
+		sl.Degraded = ""
+	default:
+		sl.endIncarnation(cause, why, now)
+	}
+}
+
+// endIncarnation salvages or clears the blocks of a slot that writes, and schedules its next incarnation.
+func (sl *slot) endIncarnation(cause sequence.Cause, why string, now time.Time) {
+	event := transfer.Ended
+	f := &sl.report.Failover
+	f.Recent = sl.Phase == write.Unproved
+	if f.Recent {
+		event = transfer.Disproved
+		f.Why = why
+		// An inherited incarnation counts as having missed batches. The next one does only if the stream cannot begin anew.
+		resumed := sl.stream != nil && sl.stream.Cursor.Set
+		sl.Missed = sl.Missed && (resumed || cause.Loss())
+	}
+	if cause >= sequence.Unproved {
+		if sl.salvage() {
+			event = transfer.Lost
+		}
+		sl.heal.Start(now)
+	}
+	if event != transfer.Lost {
+		sl.Wipe()
+	}
+	sl.src.logWarning("incarnation ended", "rank", sl.rank, "slot", sl.Reg.Slot, "life", sl.Reg.Life, "why", why)
+	sl.report.Error = diagnose.Message{Text: why, At: now}
+	sl.renewal.retryAt = sl.renewalTime(now)
+	sl.become(event)
+	sl.tick(now)
+}
+
+// salvage lets healing read the ended incarnation. It returns true if the slot must be dumped first. The slot is
+// then cleared when the dump ends or heal.SalvageTimeout expires.
+func (sl *slot) salvage() bool {
+	l := sl.src.loop
+	incarnation := sl.Reg.Life
+	finish := func() {
+		if sl.Reg.Life == incarnation && sl.Phase == write.Salvaging {
+			sl.become(transfer.Salvaged)
+			sl.Wipe()
+			sl.tick(l.tl.Now())
+		}
+	}
+	if !sl.heal.Salvage(sl.adoption.dump, func() { l.tl.Post(finish) }) {
+		return false
+	}
+	l.tl.AfterFunc(heal.SalvageTimeout, finish)
+	return sl.adoption.dump == nil
+}
+
+// renewalTime returns when the next incarnation may be proposed. Repeated restarts back off exponentially, so
+// that they cannot flood the Raft log.
+func (sl *slot) renewalTime(now time.Time) time.Time {
+	cfg := sl.src.loop.cfg
+	due := sl.renewed.Add(sl.renewGap)
+	if sl.renewed.IsZero() || now.Sub(sl.renewed) >= cfg.RestartBackoffMax {
+		sl.renewed = now
+		sl.renewGap = cfg.RestartBackoff
+		return now
+	}
+	sl.renewed = now
+	sl.renewGap = min(2*sl.renewGap, cfg.RestartBackoffMax)
+	if due.After(now) {
+		sl.renewed = due
+	}
+	return sl.renewed
+}
+
+// proposeIncarnation proposes the slot's first or next incarnation to Raft.
+func (sl *slot) proposeIncarnation() {
+	s := sl.src
+	l := s.loop
+	what := "new incarnation"
+	send := func(done func(error)) { l.m.deps.Log.NewLife(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, done) }
+	if sl.Phase == write.Unassigned {
+		what = "slot for discovered rank"
+		send = func(done func(error)) { l.m.deps.Log.Discover(s.spec.ID, sl.rank, done) }
+	}
+	l.propose(&sl.renewal, nil, l.cfg.RetryMax, send, func(err error) {
+		if err == nil || sl.Phase == write.Gone {
+			return
+		}
+		sl.fail("%s: %v", what, err)
+		if sl.Phase == write.Replacing { // the other ranks of the stream do not wait for it
+			sl.become(transfer.RenewalRefused)
+			s.resumeStreams()
+		}
+		if errors.Is(err, catalog.ErrExhausted) {
+			s.logWarning("no slot", "rank", sl.rank, "error", err)
+		}
+	})
+}
+
+// leave removes the rank from this node. It clears the rank's blocks only if ended is true.
+func (sl *slot) leave(ended bool) {
+	sl.become(transfer.Left)
+	sl.queue.clear()
+	sl.closePool()
+	if ended {
+		sl.Wipe()
+	}
+	sl.SetTranslator(nil)
+}
+
+// retire queues the slot's purge report, if this node owns the incarnation.
+func (sl *slot) retire() {
+	if sl.own {
+		sl.own = false
+		sl.src.loop.retire(incarnationOf(sl.src.spec, sl.Reg))
+	}
+}

@@ -1,0 +1,89 @@
+package ingest
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/intake"
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// Package intake pauses and resumes late streams. A stream is its intake.Owner.
+
+func (l *loop) newIntake() *intake.Loop {
+	return intake.NewLoop(intake.Config{
+		Transport: l.tl,
+		Node:      l.cfg.Admission,
+		Loops:     l.cfg.Loops,
+		Publish:   l.publishLagging,
+		Sources:   func() int { return len(l.sources) },
+		Frames:    func() (written, applied uint64) { return l.w.Written(), l.w.Applied() },
+		Streams: func(yield func(*intake.Stream) bool) {
+			for _, s := range l.sources {
+				if s.sock != nil && !yield(&s.streams[0].flow) {
+					return
+				}
+			}
+		},
+	})
+}
+
+// FlowSocket implements intake.Owner.
+func (st *stream) FlowSocket() transport.FlowSocket {
+	if sock := st.src.sock; sock != nil && sock.CanPing() {
+		return sock
+	}
+	return nil
+}
+
+// Move implements intake.Owner.
+func (st *stream) Move() intake.Move {
+	switch st.src.hand.phase {
+	case transfer.Steady:
+		return intake.Staying
+	case transfer.Frozen:
+		return intake.Frozen
+	}
+	return intake.Moving
+}
+
+// CanFailOver implements intake.Owner.
+func (st *stream) CanFailOver() bool { return st.src.spec.ReplayEndpoint != "" && !st.Endpoint.Mute() }
+
+// OnLag implements intake.Owner.
+func (st *stream) OnLag(changed bool) {
+	l := st.src.loop
+	if now := l.tl.Now(); now.Before(st.overlap) { // the batches that a replay has overtaken are still to come
+		st.overlap = now.Add(3 * l.cfg.ReplayTimeout)
+	}
+	if changed {
+		st.src.markDirty()
+	}
+}
+
+// DropBacklog implements intake.Owner.
+func (st *stream) DropBacklog(lag time.Duration) {
+	s := st.src
+	s.logWarning("dropping a backlog that this node cannot read; see kvcluster status", "lag", lag.Round(time.Second))
+	subscriber{s}.OnDisconnect()
+	s.outage.Excuse(s.loop.tl.Now())
+	s.closeSocket()
+	s.open()
+}
+
+// OnPong implements transport.PongHandler.
+func (c subscriber) OnPong(drained bool) { c.s.streams[0].flow.OnPong(drained) }
+
+// stopAtOverlap ends the reading of a late stream as soon as its successor has the remainder of the backlog.
+func (st *stream) stopAtOverlap(seq uint64) {
+	s := st.src
+	h := &s.hand
+	overlaps := h.phase == transfer.Offering && h.Position.Set && seq >= h.Position.Sequence
+	if !overlaps || st.FlowSocket() == nil {
+		return
+	}
+	s.pollHandover(s.lastMsg)
+	if h.phase == transfer.Frozen {
+		st.flow.Pause()
+	}
+}

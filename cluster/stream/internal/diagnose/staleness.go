@@ -1,0 +1,105 @@
+package diagnose
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// A rank's standing (catalog.Standing) records whether its stream is behind its engine. Each slot reports its
+// standing to the catalog, so that every node marks the responses that credit a lagging rank.
+
+// standingGrace keeps gaps and reconnections that last less than a tick out of the Raft log.
+const standingGrace = 100 * time.Millisecond
+
+// Connection is what a rank's standing needs from its source and stream.
+type Connection struct {
+	Paused, Connected, CanReplay bool
+	Proved                       bool          // see sequence.Stream.Proved
+	Overloaded                   bool          // this node may be the cause of a missing connection
+	DeadAfter                    time.Duration // see ingest.Config
+}
+
+// staleness records how long a rank has not been current.
+type staleness struct {
+	seen   catalog.Standing   // the latest result of observedStanding
+	behind time.Time          // when seen ceased to be Current
+	dead   admission.Deadline // runs while seen is Disconnected
+}
+
+// StandingSettled reports whether the catalog has the standing that was last observed.
+func (r *Rank) StandingSettled() bool { return r.Reg.Standing == r.seen }
+
+// observedStanding derives the standing from the stream's state. If ok is false, the standing should not change.
+func (r *Rank) observedStanding(c Connection) (standing catalog.Standing, ok bool) {
+	st := r.Stream
+	unfed := !c.Connected || st == nil
+	mayReplayUnmarked := r.Reg.Standing == catalog.Current && c.CanReplay
+	// A pool's Gap marks every response, so it must end with the connection even if the slot is empty.
+	markedPool := r.Reg.MayBeReloaded() && !r.Reg.Standing.Follows()
+	switch {
+	case r.Phase == write.Salvaging && !r.Reg.Filling:
+		return catalog.Gap, true
+	case r.Phase.Writes() && r.liveWithGap():
+		return catalog.Gap, true
+	case r.Phase.Writes() && r.Reloading && c.Connected && !c.Paused:
+		return catalog.Gap, true
+	case r.Phase.Writes() && r.Reloading && r.Used && !c.Paused: // also while it catches up after a failover
+		return catalog.Disconnected, true
+	case !r.Phase.Writes() || r.Reg.Filling: // nothing is credited
+		return 0, false
+	case !r.Used && unfed && !mayReplayUnmarked && !markedPool:
+		return 0, false // the slot is empty, and no replay of old batches can begin unmarked
+	case c.Paused:
+		return catalog.Paused, true
+	case !c.Connected:
+		return catalog.Disconnected, true
+	case st == nil:
+		return 0, false
+	case st.Phase == sequence.Joining:
+		return catalog.Replaying, true
+	case st.Phase.Replays():
+		return catalog.Gap, true
+	default:
+		return catalog.Current, st.Phase.Current() && c.Proved
+	}
+}
+
+// liveWithGap reports whether the stream applies live batches although earlier ones may be missing.
+func (r *Rank) liveWithGap() bool {
+	return r.Stream != nil && r.Stream.Gapped && r.Stream.Phase.Current()
+}
+
+// Standing returns the standing that the stream has now, without regard to cache groups. If recovered is true, the
+// stream has become current again, which holds only once the replicas have applied its catch-up.
+func (r *Rank) Standing(c Connection, now time.Time) (standing catalog.Standing, recovered bool) {
+	have := r.Reg.Standing
+	if have.Follows() {
+		have = catalog.Current
+	}
+	seen, ok := r.observedStanding(c)
+	if !ok {
+		return have, false
+	}
+	if r.seen == catalog.Current {
+		r.behind = now
+	}
+	if seen == catalog.Disconnected && r.seen != seen {
+		r.dead = admission.NewDeadline(now, c.DeadAfter)
+	}
+	r.seen = seen
+	immediate := seen == catalog.Replaying || seen == catalog.Paused || r.Phase == write.Salvaging || r.Reloading
+	switch {
+	case seen == catalog.Current && have != catalog.Current:
+		return seen, true
+	case have == catalog.Dead: // it stays Dead until the engine run is proved and the stream has caught up
+	case seen == catalog.Disconnected && c.DeadAfter > 0 && r.dead.Expired(now, c.Overloaded):
+		return catalog.Dead, false
+	case immediate || now.Sub(r.behind) >= standingGrace:
+		return seen, false
+	}
+	return have, false
+}

@@ -1,0 +1,80 @@
+package diagnose
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
+	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+)
+
+// dropCauses has the diagnosis for a tier whose stores are mostly dropped.
+var dropCauses = map[interpret.DropCause]string{
+	interpret.Malformed:      skipCauses[engine.SkipMalformed],
+	interpret.TokenCount:     skipCauses[engine.SkipTokenCount],
+	interpret.UnknownMedium:  "they name an unknown storage medium; upgrade kvcluster, or turn off that tier's events",
+	interpret.UnknownBackend: "they belong to an unknown storage backend; upgrade kvcluster, or turn off that backend's events",
+	interpret.WrongSize:      "their block size does not fit the registered one; register the engine's, and make chunks a multiple of it",
+	interpret.Contradiction:  "their hashes contradict earlier events; check that only one engine publishes at this endpoint, and restart it",
+	interpret.UnknownNamespace: "the connector omits the cache salt or LoRA name of their prompts; " +
+		"such prompts are scored on the device only",
+	interpret.UnknownParent: "they continue prompts whose beginning was not indexed; " +
+		"if its announcement was missed, restart the engine and the cache that holds them",
+	interpret.UnknownHashes: "they have no tokens, and the device does not hold their hashes; make the connector publish tokens",
+}
+
+var tierNames = [indexer.NumTiers]string{
+	indexer.Device:   "the device",
+	indexer.Host:     "host memory",
+	indexer.Disk:     "disk",
+	indexer.External: "other tiers",
+}
+
+// addUnusable warns if the rank has stored nothing, or drops most stores of a tier.
+func (r *Rank) addUnusable(d *Diagnosis, f *Facts, now time.Time) {
+	empty := d.Translator.Mapped+d.Translator.Orphans+r.Events.Heal.Unresolved() == 0
+	if empty && r.N.Stored+r.N.Healed+r.N.Inherited == 0 {
+		if cause := r.whyNothingStored(f); cause != "" {
+			text := "no score: " + cause
+			d.Warnings = append(d.Warnings, text)
+			if r.unusableEvents(f) >= interpret.MinDropped {
+				d.Unusable = text
+			}
+			return
+		}
+	}
+	for tier := range indexer.Tier(indexer.NumTiers) {
+		drops, percent, ok := r.Events.MostlyDropped(tier)
+		if !ok || now.Sub(drops.At) >= ReportedFor {
+			continue
+		}
+		cause := dropCauses[drops.Cause]
+		switch orphaned := drops.Cause == interpret.UnknownParent; {
+		case empty && drops.Cause == interpret.WrongSize: // reported as a wrong registration
+			continue
+		case orphaned && now.Sub(r.ShedAt) < ReportedFor: // reported as a memory limit
+			continue
+		case orphaned && tier == indexer.Device && d.Unhealed != "":
+			cause = "they continue prompts whose beginning was not indexed: " + d.Unhealed
+		}
+		d.Unusable = fmt.Sprintf("score too low: %d %% of the recent stores to %s were not indexed: %s", percent, tierNames[tier], cause)
+		d.Warnings = append(d.Warnings, d.Unusable)
+		return
+	}
+}
+
+// unusableEvents counts the events of a rank without blocks that might have been stores. A pool's stores can all
+// belong to other models.
+func (r *Rank) unusableEvents(f *Facts) uint64 {
+	skipped := &r.N.Skipped
+	n := skipped[engine.SkipMalformed] + skipped[engine.SkipUnknownTag] + skipped[engine.SkipTokenCount]
+	n += skipped[engine.SkipMedium] + skipped[engine.SkipNotLocal] + skipped[engine.SkipForeign]
+	n += f.Counters.Malformed + f.Counters.Undecodable + f.Counters.NoRank
+	if !f.Mooncake {
+		stores := &r.N.Events[engine.Stored]
+		n += stores[write.Applied] + stores[write.OtherGroup]
+	}
+	return n
+}

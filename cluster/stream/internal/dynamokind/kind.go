@@ -1,0 +1,146 @@
+// Package dynamokind is the wire.Kind of a rank on Dynamo's event plane.
+//
+// Each event is a batch, and its ID is the sequence. Recovery encodes events anew, so the digest covers only the
+// publisher ID and the event ID. That proves the engine run, because a restarted rank has a new publisher ID and
+// is registered as a new source.
+//
+// All types belong to the goroutine of their loop. Only a recovery request runs on a goroutine of its own.
+package dynamokind
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"sync"
+
+	"github.com/zeebo/xxh3"
+
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest/dump"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+	"github.com/kvcluster/kvcluster/transport"
+	"github.com/kvcluster/kvcluster/transport/dynamo"
+)
+
+// Caller is dynamo.Caller, or an in-memory fake.
+type Caller interface {
+	Call(context.Context, dynamo.Call) ([]byte, error)
+}
+
+// Shared is what the sources of one loop share.
+type Shared struct {
+	Loop   transport.Loop
+	Caller Caller // nil = lost events cannot be recovered
+	Pool   *dump.Pool
+
+	// parsing lets one response at a time use a CPU. Many would delay the loop in the scheduler.
+	parsing sync.Mutex
+
+	// Finding the end of an event takes as long as decoding it, so Split keeps the decoded events for Decode.
+	live    dynamo.Decoder
+	decoded []dynamo.Event // of the latest message, without those that Decode has passed
+	other   dynamo.Decoder // for buffered and recovered batches
+	events  []dynamo.Event // backs decoded
+	batch   engine.Batch   // the result of Decode
+}
+
+// Rest releases the memory of large batches.
+func (s *Shared) Rest() {
+	clear(s.events)
+	s.decoded = nil
+	s.live.Rest()
+	s.other.Rest()
+}
+
+// Kind returns the kind of a source, whose only rank has a DynamoPublisher.
+func (s *Shared) Kind(source catalog.Source) wire.Kind {
+	r := &source.Ranks[0]
+	worker, _ := catalog.DynamoWorkerID(source.Instance) // checked by the catalog
+	return &kind{
+		Shared:    s,
+		publisher: r.DynamoPublisher,
+		worker:    worker,
+		rank:      r.Rank,
+		blockSize: source.Group.BlockSize,
+		path:      r.DynamoRecoveryPath,
+	}
+}
+
+type kind struct {
+	*Shared
+	publisher, worker uint64
+	rank, blockSize   uint32
+	path              string // of the recovery endpoint
+
+	published, stamped float64 // the time of the latest message, and that of its latest batch
+}
+
+func (k *kind) batchOf(id uint64, payload []byte) wire.Batch {
+	var b [8]byte
+	binary.LittleEndian.PutUint64(b[:], id)
+	return wire.Batch{Seq: id, Digest: xxh3.HashSeed(b[:], k.publisher), Payload: payload}
+}
+
+var topic = []byte(dynamo.Topic)
+
+// Dumps implements wire.Kind.
+func (*kind) Dumps() bool { return true }
+
+// Split implements wire.Kind. It rejects a message whole, so that the next one shows a gap.
+func (k *kind) Split(dst []wire.Batch, frames [][]byte) ([]byte, []wire.Batch, error) {
+	m, err := dynamo.ParseMessage(frames)
+	if err != nil {
+		return nil, dst, err
+	}
+	if m.Publisher != k.publisher {
+		return nil, dst, fmt.Errorf("publisher %d has taken the address of publisher %d; kvcluster dynamo updates the registration",
+			m.Publisher, k.publisher)
+	}
+	k.live.Reset()
+	k.events = k.events[:0]
+	k.decoded = nil
+	for m.Events.Len() > 0 {
+		ev, err := k.live.Next(&m.Events)
+		if err != nil {
+			return nil, dst[:len(dst)-len(k.events)], err
+		}
+		b := k.batchOf(ev.ID, ev.Payload)
+		b.Time = k.stamp(m.Time)
+		k.events = append(k.events, ev)
+		dst = append(dst, b)
+	}
+	k.decoded = k.events
+	return topic, dst, nil
+}
+
+// stamp returns the time of a batch. Admission takes equal times for a clock that has stopped, and would then ping
+// the worker. The events of one millisecond are therefore a microsecond apart.
+func (k *kind) stamp(published float64) float64 {
+	if published == k.published && published != 0 {
+		k.stamped += 1e-6
+	} else {
+		k.published = published
+		k.stamped = published
+	}
+	return k.stamped
+}
+
+// Decode implements wire.Kind.
+func (k *kind) Decode(b wire.Batch) (_ *engine.Batch, err error) {
+	if len(k.decoded) > 0 && len(b.Payload) > 0 && &k.decoded[0].Payload[0] == &b.Payload[0] {
+		k.batch = k.decoded[0].Batch
+		k.decoded = k.decoded[1:]
+	} else {
+		k.batch, err = k.other.Decode(b.Payload)
+	}
+	if err != nil {
+		return nil, err
+	}
+	k.batch.Time = b.Time
+	k.batch.Rank = int64(k.rank)
+	for i := range k.batch.Events {
+		k.batch.Events[i].BlockSize = k.blockSize
+	}
+	return &k.batch, nil
+}

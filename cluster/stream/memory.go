@@ -1,0 +1,207 @@
+package ingest
+
+import (
+	"context"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/budget"
+	"github.com/kvcluster/kvcluster/indexer/losses"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+const (
+	// visitBlocks is the number of blocks after whose slots visitSlots lets a loop read its sockets.
+	visitBlocks = 1 << 20
+	// visitTimeout limits the wait of visitSlots for the loops.
+	visitTimeout = 5 * time.Second
+)
+
+// Usage returns the node's memory as KeepBudget last measured it.
+func (m *Manager) Usage() budget.Usage { return *m.usage.Load() }
+
+// KeepBudget keeps the node within Config.Process's budget and the index's limit, until ctx is done (rule N8).
+// drop makes the ingest nodes that feed the index drop blocks; nil = this is the only one.
+func (m *Manager) KeepBudget(ctx context.Context, index indexer.Index, drop func(context.Context, budget.Excess)) {
+	if drop == nil {
+		drop = func(ctx context.Context, e budget.Excess) {
+			e.Free(m.caches(ctx, anyRank), m.caches(ctx, deadRank))
+		}
+	}
+	k := budget.Keeper{
+		Process:    m.cfg.Process,
+		IndexLimit: m.cfg.IndexLimit,
+		Index:      index.Stats,
+		Ingest:     m.translatorBytes,
+		Publish:    m.setUsage,
+		Economize:  m.economize,
+		Drop:       m.logFirst(drop),
+	}
+	k.Run(ctx)
+}
+
+// logFirst logs each call of drop that follows a long time without one.
+func (m *Manager) logFirst(drop func(context.Context, budget.Excess)) func(context.Context, budget.Excess) {
+	var latest time.Time
+	return func(ctx context.Context, e budget.Excess) {
+		if u := m.Usage(); time.Since(latest) >= losses.ReportedFor {
+			m.deps.Logger.Warn("the node is full and drops blocks, which lowers scores; "+
+				"raise its memory or add nodes (kvcluster status estimates the need)",
+				"budget_bytes", u.Budget, "needed_bytes", u.Needed, "index_bytes", u.Index, "index_limit_bytes", u.IndexLimit)
+		}
+		latest = time.Now()
+		drop(ctx, e)
+	}
+}
+
+func (m *Manager) setUsage(u budget.Usage) {
+	m.usage.Store(&u)
+	m.network.LimitReadAhead(u.ForBacklog())
+	m.healer.Follow(u)
+	m.orphans.SetMax(u.ForCache(m.cfg.AllOrphanBytes))
+	select {
+	case m.usageMeasured <- struct{}{}:
+	default:
+	}
+}
+
+func (m *Manager) translatorBytes() uint64 {
+	_, bytes := m.memory.Reserved()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, e := range m.mu.entries {
+		st := e.status.Load()
+		for i := 0; st != nil && i < len(st.Ranks); i++ {
+			bytes += st.Ranks[i].Translator.HeapBytes
+		}
+	}
+	return bytes
+}
+
+func (m *Manager) economize(ctx context.Context) {
+	m.healer.Economize()
+	m.visitSlots(ctx, func(sl *slot) (changed bool) { return sl.Economize() })
+	m.memory.Trim(math.MaxInt)
+}
+
+// CacheSizes returns the blocks that each rank has in the partitions for which in returns true (nil = all).
+// It omits the ranks of a loop that does not respond in time.
+func (m *Manager) CacheSizes(ctx context.Context, in func(indexer.PartitionID) bool) []uint64 {
+	return m.cacheSizes(ctx, anyRank, in)
+}
+
+// DeadCacheSizes is CacheSizes for the ranks that are dead.
+func (m *Manager) DeadCacheSizes(ctx context.Context, in func(indexer.PartitionID) bool) []uint64 {
+	return m.cacheSizes(ctx, deadRank, in)
+}
+
+func anyRank(*slot) bool     { return true }
+func deadRank(sl *slot) bool { return sl.Reg.Standing == catalog.Dead }
+
+func (m *Manager) caches(ctx context.Context, of func(*slot) bool) budget.Caches {
+	return budget.Caches{
+		Sizes: func() []uint64 { return m.cacheSizes(ctx, of, nil) },
+		Limit: func(blocks uint64) { m.limitCaches(ctx, of, blocks, nil) },
+	}
+}
+
+func (m *Manager) cacheSizes(ctx context.Context, of func(*slot) bool, in func(indexer.PartitionID) bool) []uint64 {
+	var mu sync.Mutex
+	var sizes []uint64
+	m.visitSlots(ctx, func(sl *slot) (changed bool) {
+		if !of(sl) {
+			return false
+		}
+		n := sl.Size(in)
+		mu.Lock()
+		defer mu.Unlock()
+		sizes = append(sizes, n)
+		return false
+	})
+	mu.Lock()
+	defer mu.Unlock()
+	return slices.Clone(sizes)
+}
+
+// LimitCaches makes each rank drop what exceeds a number of blocks in the partitions for which in returns true
+// (nil = all). It waits a short time for the owners, so that the caller's next measurement shows the effect.
+func (m *Manager) LimitCaches(ctx context.Context, blocks uint64, in func(indexer.PartitionID) bool) {
+	m.limitCaches(ctx, anyRank, blocks, in)
+}
+
+// LimitDeadCaches is LimitCaches for the ranks that are dead.
+func (m *Manager) LimitDeadCaches(ctx context.Context, blocks uint64, in func(indexer.PartitionID) bool) {
+	m.limitCaches(ctx, deadRank, blocks, in)
+}
+
+func (m *Manager) limitCaches(ctx context.Context, of func(*slot) bool, blocks uint64, in func(indexer.PartitionID) bool) {
+	m.visitSlots(ctx, func(sl *slot) (changed bool) {
+		if !of(sl) {
+			return false
+		}
+		size := sl.Size(in)
+		return size > blocks && sl.shed(float64(size-blocks)/float64(size), in)
+	})
+	ctx, cancel := context.WithTimeout(ctx, budget.LimitPeriod)
+	defer cancel()
+	_ = m.Flush(ctx) // an owner may be dead
+}
+
+// Shed makes every translator drop a fraction (share, at most 1) of its blocks in the partitions for which
+// in returns true (rule N8). A nil in selects all partitions. Shed is asynchronous: the loops may call in
+// after Shed has returned.
+func (m *Manager) Shed(share float64, in func(indexer.PartitionID) bool) {
+	if share > 0 {
+		m.postVisits(func(sl *slot) (changed bool) { return sl.shed(min(1, share), in) })
+	}
+}
+
+func (sl *slot) shed(share float64, in func(indexer.PartitionID) bool) (dropped bool) {
+	dropped = !sl.src.hand.phase.Buffers() && sl.Shed(share, in)
+	if dropped { // a successor could not tell, so the catalog must know as soon as the owners do
+		sl.tickDoubts(sl.src.loop.tl.Now())
+	}
+	return dropped
+}
+
+// visitSlots calls visit for every slot with a translator, on the slot's loop. The calls continue if ctx or
+// visitTimeout ends the wait.
+func (m *Manager) visitSlots(ctx context.Context, visit func(*slot) (changed bool)) {
+	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
+	defer cancel()
+	done := m.postVisits(visit)
+	for range m.loops {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// postVisits returns a channel that receives a value from each loop that has finished.
+func (m *Manager) postVisits(visit func(*slot) (changed bool)) <-chan struct{} {
+	done := make(chan struct{}, len(m.loops))
+	for _, l := range m.loops {
+		l.tl.Post(func() { l.visitSources(slices.Sorted(maps.Keys(l.sources)), visit, done) })
+	}
+	return done
+}
+
+func (l *loop) visitSources(ids []uint64, visit func(*slot) (changed bool), done chan<- struct{}) {
+	for work := uint64(0); len(ids) > 0 && (work < visitBlocks || budget.Outrun(l.cfg.Process)); ids = ids[1:] {
+		s := l.sources[ids[0]]
+		for i := 0; s != nil && i < len(s.slots); i++ {
+			if sl := s.slots[i]; sl.Tr != nil && visit(sl) {
+				work += sl.Size(nil)
+				s.markDirty()
+			}
+		}
+	}
+	if len(ids) == 0 || !l.tl.Post(func() { l.visitSources(ids, visit, done) }) {
+		done <- struct{}{}
+	}
+}

@@ -1,0 +1,246 @@
+package ingest
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/losses"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// publishEvery is the minimum interval between the status snapshots that a source publishes on ticks.
+const publishEvery = 250 * time.Millisecond
+
+// publish stores a new immutable snapshot of the source for Manager.Status.
+func (s *source) publish(now time.Time) {
+	s.account()
+	if s.dirty || s.flowed {
+		s.dirty = false
+		s.flowed = false
+		s.changed = now
+	}
+	s.publishAt = now.Add(publishEvery)
+	st := &SourceStatus{
+		ID:             s.spec.ID,
+		Instance:       s.spec.Instance,
+		Group:          s.group(),
+		Endpoint:       s.spec.Endpoint,
+		ReplayEndpoint: s.spec.ReplayEndpoint,
+		Topic:          s.spec.Topic,
+		Binds:          s.bindsHere(),
+		Loop:           s.loop.index,
+		Connected:      s.connected,
+		Opened:         s.opened,
+		LastMessage:    s.lastMsg,
+		LastConnected:  s.lastConn,
+		Counters:       SourceCounters(s.n),
+	}
+	for _, x := range s.streams {
+		st.Held += x.held.len()
+		st.Waiting = st.Waiting || x.flow.Waits() || x.flow.Behind()
+		st.OutrunsReplay = st.OutrunsReplay || x.flow.OutrunsReplay(now)
+	}
+	for _, sl := range s.slots {
+		st.Ranks = append(st.Ranks, sl.status(now))
+	}
+	st.State = s.state(nil)
+	st.Movable = s.movable()
+	st.LastError = s.lastError.Shown(now, st.State == Failed)
+	s.entry.status.Store(st)
+	s.loop.noteUncommitted(s, s.slots)
+	if !st.Connected && !st.Binds {
+		s.loop.m.unconnected.Add(1)
+	}
+}
+
+// status returns a snapshot of the rank.
+func (sl *slot) status(now time.Time) RankStatus {
+	s := sl.src
+	r := &sl.report
+	state := s.state(sl)
+	if !sl.Phase.Writes() && (state == Active || state == CatchingUp) {
+		state = Buffering
+	}
+	f := diagnose.Facts{
+		Pending:        state == Pending,
+		Active:         state == Active,
+		Stuck:          state == Failed || state == Buffering,
+		Connected:      s.connected,
+		Mooncake:       sl.pool != nil,
+		LastConnected:  s.lastConn,
+		Outage:         s.outage,
+		OpenErrorKind:  errorKind(s.openErr),
+		Failure:        s.failure,
+		Counters:       &s.n,
+		Error:          s.lastError,
+		Note:           s.lastNote,
+		ReplayEndpoint: s.replayEndpoint(int64(sl.rank)),
+	}
+	var depth uint64
+	if st := sl.stream; st != nil {
+		f.Oversized = st.oversized
+		f.ReplayFailure = st.replayFailure
+		f.TopicProblem = cmp.Or(st.otherTopic, s.topicCheck.problem)
+		depth = st.depth
+	}
+	d := r.Diagnose(&f, now)
+	status := RankStatus{
+		Rank:            sl.rank,
+		Slot:            indexer.Slot(sl.Reg.Slot),
+		Life:            sl.Reg.Life,
+		Discovered:      sl.Reg.Discovered || sl.Reg.Life == 0,
+		State:           state,
+		LastError:       d.LastError,
+		ErrorKind:       d.ErrorKind,
+		Degraded:        sl.Degraded,
+		Warnings:        d.Warnings,
+		Notes:           d.Notes,
+		Short:           sl.Short(),
+		ReplaySilent:    d.ReplaySilent,
+		Oversized:       d.Oversized,
+		Unresolved:      sl.heal.Unresolved(),
+		Unhealed:        d.Unhealed,
+		UnknownEvents:   d.UnknownEvents,
+		Unusable:        d.Unusable,
+		Gapped:          d.Gapped,
+		Lacking:         r.Lacking,
+		HasSequence:     sl.HasSeq && !sl.Loading(),
+		Sequence:        sl.Seq,
+		HasAcknowledged: sl.Acked.Has,
+		Acknowledged:    sl.Acked.Seq,
+		LastBatch:       r.LastBatch,
+		LastEvent:       r.LastEvent,
+		Lag:             r.Lag,
+		Waiting:         sl.queue.len(),
+		CanReplay:       f.ReplayEndpoint != "",
+		ReplayDepth:     depth,
+		WrongBlockSize:  sl.events.WrongSize,
+		LastCleared:     r.LastCleared(f.ReplayEndpoint != ""),
+		Recovered:       sl.doubts.wanted&catalog.DoubtEventsLost == 0,
+		LastShed:        sl.ShedAt,
+		Counters:        RankCounters(sl.N),
+		Translator:      d.Translator,
+	}
+	if sl.pool != nil {
+		sl.describePool(&status, now)
+	}
+	return status
+}
+
+// account adds the source's counter increments since the last call to the totals, and shares its ranks' losses
+// with the other nodes. It must run before the source or one of its slots is discarded.
+func (s *source) account() {
+	m := s.loop.m
+	now := s.loop.tl.Now()
+	m.totals.Lock()
+	defer m.totals.Unlock()
+	diagnose.AddGrowth(&m.totals.Sources, &s.accounted, &s.n)
+	s.accounted = s.n
+	for _, sl := range s.slots {
+		sl.report.Account(&m.totals.Ranks, m.cfg.OnLoss == KeepOnLoss, now)
+		id := losses.Rank{Source: s.spec.ID, Number: sl.rank}
+		sl.report.ClearedAt = m.losses.Latest(id, sl.report.ClearedAt, now)
+		sl.report.ShareDrops(&m.losses, id, now)
+	}
+}
+
+// continueHistory carries over the losses of a handover, and the counters of the closed source, if any, that s
+// replaces under a new assignment epoch. Both sources export the same series, which must not decrease.
+func (s *source) continueHistory(closed *source, loss state.Loss) {
+	if closed != nil {
+		diagnose.AddGrowth(&s.n, &diagnose.SourceCounters{}, &closed.accounted)
+		s.accounted = closed.accounted
+	}
+	for _, sl := range s.slots {
+		if closed != nil && closed.slot(sl.rank) != nil {
+			sl.report.Continue(&closed.slot(sl.rank).report)
+		}
+		sl.report.ContinueLoss(loss, state.RankBit(sl.rank), s.loop.tl.Now())
+	}
+}
+
+// state returns the State of the whole source, or, if sl is not nil, of the stream that feeds sl.
+func (s *source) state(sl *slot) State {
+	switch {
+	case s.paused:
+		return Paused
+	case s.openErr != nil || s.loop.out.Err != nil:
+		return Failed
+	}
+	st := Pending
+	for _, x := range s.streams {
+		switch {
+		case sl != nil && x != sl.stream:
+		case x.Phase == sequence.Conflicted:
+			return Failed
+		case x.Phase.Replays() || x.Phase == sequence.Waiting || x.awaitsDump():
+			st = CatchingUp
+		case x.Phase.Current() && st == Pending:
+			st = Active
+		}
+	}
+	if !s.connected && (st == Active || st == CatchingUp) {
+		return Pending
+	}
+	return st
+}
+
+// wantedStanding is the standing that the catalog should have now.
+func (sl *slot) wantedStanding(now time.Time) catalog.Standing {
+	s := sl.src
+	st := sl.stream
+	conn := diagnose.Connection{
+		Paused:     s.paused,
+		Connected:  s.connected,
+		CanReplay:  sl.hasReplayEndpoint(),
+		Proved:     st != nil && st.Proved(st.facts()),
+		Overloaded: !s.connected && s.loop.overloaded(),
+		DeadAfter:  s.loop.cfg.DeadAfter,
+	}
+	want, recovered := sl.report.Standing(conn, now)
+	if !recovered {
+		sl.currentApplied = nil
+	} else if sl.currentApplied == nil {
+		sl.currentApplied = sl.appliedBarrier()
+		s.loop.watch(s)
+	}
+	switch {
+	case recovered && !(sl.doubtsCommitted(now) && sl.currentApplied()):
+		return sl.Reg.Standing
+	case want == catalog.Current:
+		return sl.events.Standing()
+	}
+	return want
+}
+
+// tickStanding proposes the wanted standing if it differs from the catalog's, one command at a time.
+func (sl *slot) tickStanding(now time.Time) {
+	s := sl.src
+	l := s.loop
+	if l.m.deps.SetStanding == nil {
+		return
+	}
+	if want := sl.wantedStanding(now); want != sl.Reg.Standing {
+		l.propose(&sl.standing, [2]uint64{sl.Reg.Life, uint64(want)}, l.cfg.RetryMin, func(done func(error)) {
+			l.m.deps.SetStanding(s.spec.Instance, sl.rank, sl.Reg.Life, s.epoch, want, done)
+		}, func(error) { sl.tickStanding(l.tl.Now()) }) // the stream may have changed meanwhile
+	}
+}
+
+// postStanding runs tickStanding as soon as the current step is complete.
+func (sl *slot) postStanding() {
+	if l := sl.src.loop; l.m.deps.SetStanding != nil {
+		l.tl.Post(func() { sl.tickStanding(l.tl.Now()) })
+	}
+}
+
+// updateStanding reports a change of the stream's state without waiting for the next tick.
+func (st *stream) updateStanding() {
+	for _, sl := range st.slots {
+		sl.postStanding()
+	}
+}

@@ -1,0 +1,319 @@
+package ingest
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
+	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// replay is one replay request and its response. Each request has its own socket, because replies do not
+// identify their request. The loop's tick drives its timeouts.
+type replay struct {
+	refills  bool // it asks only for blocks that a memory limit has dropped
+	measures bool // it asks only whether the engine still has the first requested batch; see orphanReach
+
+	st          *stream                // the replay is abandoned once st.rep differs from it
+	sock        transport.ReplaySocket // nil if opening it failed
+	err         error                  // from opening the socket or sending the request
+	deadline    admission.Deadline     // restarted by every reply that makes progress
+	requestedAt time.Time              // when the request was sent; before that, when the socket was opened
+	start       uint64                 // first requested batch
+	connCounts  connCounts             // the source's counts at opening; the response describes the engine run of that time
+	turn        turn                   // see replayQueue
+	bytes       int64                  // payload bytes received so far
+	ended       bool                   // the end marker has arrived
+	stuck       bool                   // the latest reply made no progress
+	busy        bool                   // the engine has refused the request because of its load
+	applied     backlog                // Fetching: the live batches since the request
+	load        *load                  // the dump that has arrived; nil = none
+}
+
+// begin opens the replay request for the stream's phase.
+func (st *stream) begin() {
+	s := st.src
+	l := s.loop
+	r := &replay{
+		measures:    st.measuresBuffer(),
+		st:          st,
+		start:       st.RequestFrom(),
+		connCounts:  s.connCounts(),
+		requestedAt: l.tl.Now(),
+		applied:     l.newBacklog(),
+	}
+	if r.measures {
+		r.start -= min(r.start, orphanReach)
+	}
+	r.extend(r.requestedAt)
+	st.rep = r
+	s.n.Replays++
+	if !st.Phase.Replays() && st.Phase != sequence.Fetching {
+		s.n.Probes++
+	}
+	sock, err := s.kind.OpenReplay(s.replayEndpoint(st.rank), l.cfg.MaxMessage, r)
+	switch {
+	case err != nil:
+		r.failed(err)
+	case r.mustQueue():
+		r.sock = sock
+		r.turn = needsTurn
+	default:
+		r.sock = sock
+		r.sendRequest()
+	}
+}
+
+// mustQueue reports whether a new replay waits for its turn. A full replay does, unless its endpoint did not respond
+// last time. On a node that is behind, every replay does.
+func (r *replay) mustQueue() bool {
+	st := r.st
+	responds := !st.Endpoint.Mute()
+	full := st.Phase == sequence.Joining || !st.Cursor.Set || r.start != st.Cursor.Seq && !r.measures
+	switch {
+	case responds && full:
+		return true
+	case !st.Phase.Replays():
+		return false
+	case st.src.loop.cfg.Admission.Pressure().Level != admission.Clear:
+		return true
+	}
+	return st.src.kind.Dumps() && responds // the response may be a dump
+}
+
+// sendRequest sends the request and restarts the timeout.
+func (r *replay) sendRequest() {
+	l := r.st.src.loop
+	r.requestedAt = l.tl.Now()
+	r.extend(r.requestedAt)
+	if err := r.sock.Request(r.start); err != nil {
+		r.failed(err)
+	}
+}
+
+// extend restarts the timeout. An engine sends nothing while it builds a dump.
+func (r *replay) extend(now time.Time) {
+	timeout := r.st.src.loop.cfg.ReplayTimeout
+	if r.st.src.kind.Dumps() {
+		timeout = max(timeout, dumpTimeout)
+	}
+	r.deadline = admission.NewDeadline(now, timeout)
+}
+
+// failed records an error and leaves its handling to a later tick, because the caller may be inside a step.
+func (r *replay) failed(err error) {
+	s := r.st.src
+	s.fail("replay from %s: %v", s.replayEndpoint(r.st.rank), err)
+	var wait time.Duration
+	if isShortage(err) {
+		wait = s.loop.jitter(s.loop.cfg.RetryMin)
+	}
+	r.err = err
+	r.deadline = admission.NewDeadline(s.loop.tl.Now(), wait)
+}
+
+// tick handles the replay's timeouts. They do not run while the replay waits for its turn, or while a dump arrives
+// or is loaded.
+func (r *replay) tick(now time.Time) {
+	st := r.st
+	l := st.src.loop
+	if r.turn == waitsForTurn {
+		return
+	}
+	if r.loadable() || r.dumpArriving() {
+		r.extend(now)
+		r.noteLoading(now)
+		if r.load != nil {
+			return
+		}
+	}
+	expired := r.deadline.Expired(now, r.excused(now))
+	switch {
+	case expired && isShortage(r.err):
+		st.do(sequence.Step{Ask: true})
+	case expired:
+		r.expire()
+	case r.turn == hasTurn && r.turnExpired(now):
+		l.replays.release(r) // the replay continues, but a slow or silent engine must not block other replays
+	}
+}
+
+func (r *replay) dumpArriving() bool { return r.st.src.kind.Dumps() && r.err == nil && !r.sock.Idle() }
+
+// turnExpired reports whether the response is too long, or has stalled for a quarter of ReplayTimeout.
+func (r *replay) turnExpired(now time.Time) bool {
+	if now.Sub(r.requestedAt) > maxTurn {
+		return true
+	}
+	return r.deadline.Waited(now) > r.st.src.loop.cfg.ReplayTimeout/4 && r.sock.Idle()
+}
+
+// expire ends an attempt that has failed or stalled.
+func (r *replay) expire() {
+	st := r.st
+	f := st.facts()
+	fetching := st.Phase == sequence.Fetching
+	if !st.Phase.Replays() && !fetching && st.Answer.Stage < sequence.Begun {
+		st.src.n.ProbesSilent++
+	}
+	if f.Dumps && !r.stuck { // live batches have waited for dumpTimeout
+		f.Attempts = 1
+	}
+	st.do(st.OnTimeout(f, r.err != nil))
+	if fetching && !r.busy {
+		st.fetchFailed()
+	}
+	st.settle()
+}
+
+// dropReplay abandons the open replay, if any.
+func (st *stream) dropReplay() {
+	r := st.rep
+	st.rep = nil
+	if r == nil {
+		return
+	}
+	r.applied.clear()
+	if r.load != nil {
+		r.endLoad()
+	}
+	if r.sock != nil {
+		r.sock.Close()
+		st.src.loop.replays.release(r)
+	}
+}
+
+// OnConnect queues a full replay for its turn. Unreachable engines thus never occupy a turn.
+func (r *replay) OnConnect() {
+	r.st.replayFailure = diagnose.Failure{}
+	r.responded(r.requestedAt)
+	if r.turn == needsTurn {
+		r.st.src.loop.replays.wait(r)
+	}
+}
+
+// OnConnectFailure implements transport.FailureHandler.
+func (r *replay) OnConnectFailure(err error) {
+	if s := r.st.src; r.st.replayFailure.Note(err, errorKind(err), s.loop.tl.Now()) {
+		s.markDirty()
+	}
+}
+
+// OnDisconnect shortens the timeout, because the remaining replies will not arrive on this connection.
+func (r *replay) OnDisconnect() {
+	r.deadline.Shorten(r.st.src.loop.tl.Now(), r.st.src.loop.cfg.RetryMin)
+}
+
+func (st *stream) noteOversize(limit int64) {
+	st.oversized = st.src.message("a batch exceeds --max-message (%d bytes), so its events are lost; raise the limit", limit)
+}
+
+// OnReply implements wire.Receiver.
+func (r *replay) OnReply(reply wire.Reply) {
+	st := r.st
+	s := st.src
+	switch {
+	case st.rep != r:
+	case reply.Type == wire.Malformed:
+		r.stuck = true
+		s.n.Malformed++
+		s.fail("%v", reply.Err)
+	case reply.Type == wire.Busy:
+		r.stuck = true
+		r.busy = true
+		st.OnBusy()
+		s.lastNote = s.message("%v", reply.Err)
+	case reply.Cache != nil:
+		r.onCache(reply)
+	case reply.Type == wire.TooLarge:
+		st.noteOversize(reply.Limit)
+		st.do(st.OnOversize(st.facts(), reply.Seq))
+		st.settle()
+	default:
+		r.receive(reply)
+	}
+}
+
+// receive handles a batch, a dump or the end marker.
+func (r *replay) receive(reply wire.Reply) {
+	st := r.st
+	s := st.src
+	if r.bytes == 0 {
+		r.responded(r.requestedAt)
+	}
+	s.markDirty()
+	r.bytes += int64(len(reply.Payload))
+	r.ended = reply.Type == wire.End
+	r.stuck = true
+	before := st.Answer
+	switch {
+	case r.ended:
+		st.do(st.OnEnd(st.facts()))
+	case reply.HasTopic && !s.acceptsTopic(reply.Topic):
+		st.onOtherTopic(reply.Topic)
+	case reply.Type == wire.Dump:
+		r.dump(reply.Batch)
+	default:
+		r.batch(reply.Batch)
+	}
+	// Only progress extends the deadline: a response that repeats itself must not block the live batches.
+	if st.rep == r && st.Answer != before && st.Answer.Stage >= sequence.Begun {
+		r.stuck = false
+		r.extend(s.loop.tl.Now())
+	}
+	st.settle()
+}
+
+// batch passes a replayed batch to package sequence, and applies it or uses it as proof.
+func (r *replay) batch(in wire.Batch) {
+	st := r.st
+	seq := in.Seq
+	digest := in.Digest
+	cursor := st.Cursor
+	beganLate := seq > r.start+1 // if this is the first reply; some publishers count from 1
+	st.sawOwnTopic = true
+	if r.measures {
+		st.src.hand.shortBuffer = beganLate
+	}
+	step := st.Stream.OnReply(st.facts(), seq, digest)
+	st.do(step)
+	switch {
+	case step.Fate == sequence.Proof && cursor.Inherited:
+		st.seen.Add(seq, digest)
+		fallthrough
+	case step.Fate == sequence.Proof:
+		st.verify(seq, digest)
+	case step.Fate == sequence.Apply:
+		if !cursor.Set {
+			st.oldest = 0
+			if beganLate {
+				st.oldest = seq
+			}
+		}
+		st.src.n.ReplayedBatches++
+		st.process(in, nil, true)
+	}
+	st.do(st.Merge(st.facts()))
+}
+
+// dump replaces the content of the stream's slots as one batch, so their incarnations continue.
+func (r *replay) dump(in wire.Batch) {
+	st := r.st
+	step := st.OnDump(st.facts(), in.Seq, in.Digest)
+	st.do(step)
+	if step.Fate == sequence.Postpone {
+		return
+	}
+	for _, sl := range st.slots { // whatever they inherited is about to be replaced, or is as of this batch
+		if p := sl.adoption.proof; p.Set && p.Seq <= in.Seq {
+			st.verify(p.Seq, p.Digest)
+		}
+	}
+	st.dropHeldBefore(in.Seq + 1)
+	if step.Fate == sequence.Apply {
+		st.src.n.ReplayedBatches++
+		st.process(in, nil, true)
+	}
+}

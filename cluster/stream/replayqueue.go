@@ -1,0 +1,110 @@
+package ingest
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+)
+
+// replayQueue is a loop's admission queue for full replays, which request an engine's whole buffer. A node that starts
+// with many engines makes many such requests. An engine sends its buffer at once and silently drops the replies
+// that are not read in time, so all responses must fit into the sockets' read-ahead budget. The number of
+// concurrent full replays is therefore turnBytes divided by the largest recent response.
+//
+// Replays from the cursor wait only while the node is behind, because they are then long too.
+type replayQueue struct {
+	node    *replayTurns      // each turn is also one of the node's
+	post    func(func()) bool // to the loop
+	running int               // replays that have a turn
+	waiting []*replay         // next one first; may contain abandoned replays
+}
+
+// maxTurn limits the duration of a turn, so that an endless response cannot block the other replays.
+const maxTurn = 15 * time.Second
+
+const (
+	// turnBytes is the memory budget for all concurrent full replays of a loop.
+	turnBytes = 256 << 20
+	minTurns  = 4
+	// maxTurns limits concurrency while responses are small, because the next one may be large.
+	maxTurns = 128
+)
+
+// turn is the state of a replay or a handover in its queue.
+type turn uint8
+
+const (
+	noTurn    turn = iota
+	needsTurn      // a full replay that is not connected yet
+	waitsForTurn
+	hasTurn
+)
+
+// limit returns how many full replays may run concurrently.
+func (t *replayQueue) limit() int {
+	return int(min(max(turnBytes/max(t.node.responseSize(), 1), minTurns), maxTurns))
+}
+
+// wait queues a replay. Its request is sent when it gets a turn, which may be immediately.
+func (t *replayQueue) wait(r *replay) {
+	r.turn = waitsForTurn
+	if r.st.Phase == sequence.Joining && r.st.Cursor.Set { // it continues an earlier response, and is usually short
+		t.waiting = slices.Insert(t.waiting, 0, r)
+	} else {
+		t.waiting = append(t.waiting, r)
+	}
+	t.next()
+}
+
+// release ends a replay's turn, or removes it from the queue.
+func (t *replayQueue) release(r *replay) {
+	had := r.turn == hasTurn
+	r.turn = noTurn
+	if had {
+		t.running--
+		if r.bytes > 0 || r.ended {
+			t.node.measure(r.bytes)
+		}
+		t.node.release()
+		t.next()
+	}
+}
+
+func (t *replayQueue) next() {
+	for t.wantsTurn() && t.node.take(t) {
+		t.start()
+	}
+}
+
+// onTurn receives a turn that the loop has waited for.
+func (t *replayQueue) onTurn() {
+	if !t.wantsTurn() {
+		t.node.release()
+		return
+	}
+	t.start()
+	t.next()
+}
+
+// wantsTurn drops the abandoned replays at the head of the queue, and reports whether the loop can start another.
+func (t *replayQueue) wantsTurn() bool {
+	for len(t.waiting) > 0 && t.waiting[0].turn != waitsForTurn {
+		t.pop()
+	}
+	return len(t.waiting) > 0 && t.running < t.limit()
+}
+
+func (t *replayQueue) pop() *replay {
+	r := t.waiting[0]
+	t.waiting[0] = nil
+	t.waiting = t.waiting[1:]
+	return r
+}
+
+func (t *replayQueue) start() {
+	r := t.pop()
+	t.running++
+	r.turn = hasTurn
+	r.sendRequest()
+}

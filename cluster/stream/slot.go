@@ -1,0 +1,296 @@
+package ingest
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/admission"
+	"github.com/kvcluster/kvcluster/cluster/state"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/cpucache"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest"
+	"github.com/kvcluster/kvcluster/indexer/ingest/heal"
+	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/translate"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// slot is one rank of a source, across its incarnations. It takes each batch through the stages interpret and
+// write. In a phase that does not write, the slot queues its batches while the stream and the other ranks continue.
+type slot struct {
+	src    *source // constant
+	rank   uint32  // constant
+	stream *stream // that feeds the slot; nil until its engine has pushed something
+	write.Slot
+	events    interpret.Slot
+	heal      heal.Slot
+	pool      *poolState         // nil unless the publisher is a Mooncake master
+	adoption  adoption           // reset at every phase change
+	footprint cpucache.Footprint // see noteFootprint
+	report    diagnose.Rank      // Prefetch omits most of it and all later fields, which an in-order batch does not use
+
+	incarnation
+	standing   proposal // for Deps.SetStanding
+	doubts     doubtReport
+	inspection inspection
+	queue      backlog            // batches that wait for a phase that writes
+	catchUpBy  admission.Deadline // Config.FillPatience of the latest failover
+	renewed    time.Time          // scheduled time of the latest new incarnation; see renewalTime
+	renewGap   time.Duration      // minimum delay from renewed to the next one
+}
+
+// incarnation is the part of a slot's own state that setIncarnation replaces.
+type incarnation struct {
+	own               bool     // this node must report its purge
+	renewal, caughtUp proposal // for Log.NewLife or Log.Discover, and for Log.Filled
+	// catchUpApplied is the appliedBarrier from when the slot caught up after a failover. currentApplied is
+	// the one from when its stream became current again. Each is nil while that condition does not hold.
+	catchUpApplied, currentApplied func() bool
+}
+
+func newSlot(s *source, rank uint32) *slot {
+	sl := &slot{src: s, rank: rank, queue: s.loop.newBacklog()}
+	sl.Slot = write.Slot{Out: &s.loop.out, Source: &s.spec, Epoch: s.epoch, Dumps: s.kind.Dumps()}
+	sl.events = interpret.Slot{Slot: &sl.Slot, Heal: &sl.heal, Scratch: &s.loop.scratch}
+	sl.report = diagnose.Rank{Slot: &sl.Slot, Events: &sl.events}
+	sl.setIncarnation(catalog.Rank{}, false)
+	i, _ := s.position(rank)
+	s.setSlots(slices.Insert(slices.Clone(s.slots), i, sl))
+	s.markDirty()
+	return sl
+}
+
+// setIncarnation replaces the state of the incarnation in every stage.
+func (sl *slot) setIncarnation(r catalog.Rank, own bool) {
+	sl.SetTranslator(nil)
+	sl.Reg = r
+	sl.Incarnation = write.Incarnation{}
+	sl.incarnation = incarnation{own: own}
+	sl.heal = heal.Slot{Slot: &sl.Slot, Loop: &sl.src.loop.healing}
+	sl.events.Restart(-1)
+	sl.report.Error = diagnose.Message{}
+	sl.report.Failover.Kept = nil
+	switch {
+	case sl.pool != nil:
+		sl.restartPool()
+	case r.IsPool():
+		sl.openPool()
+	}
+}
+
+func (sl *slot) openTranslator() {
+	sl.SetTranslator(write.Adapt(sl.src.loop.m.deps.NewTranslator(sl.translatorConfig())))
+}
+
+// translatorConfig returns a configuration whose functions any goroutine may call.
+func (sl *slot) translatorConfig() translate.Config {
+	s := sl.src
+	l := s.loop
+	r := &sl.Reg
+	group := s.spec.Group.ID
+	number := r.Slot
+	return translate.Config{
+		Group:     s.group(),
+		Slot:      indexer.Slot(r.Slot),
+		Life:      r.Life,
+		Tenure:    s.epoch,
+		BlockSize: int(s.spec.Group.BlockSize),
+		Partition: func(first uint64) indexer.PartitionID {
+			return indexer.PartitionID(l.cfg.Layout.Partition(group, first, number))
+		},
+		Lora:            r.Lora,
+		Salt:            r.Salt,
+		CountCopies:     r.CountCopies,
+		PersistCounts:   true,
+		TrustDevice:     true,
+		RetainLoose:     r.MayBeReloaded(),
+		PersistDoubts:   func() bool { return l.m.deps.supports(state.Protocol10) },
+		PersistUnmapped: func() bool { return l.m.deps.supports(state.Protocol13) },
+		MaxOrphanBlocks: l.cfg.MaxOrphanBlocks,
+		OrphanRoom:      s.orphans,
+		MaxTainted:      l.cfg.MaxTainted,
+		MaxBlocks:       l.cfg.MaxBlocks,
+		Memory:          l.m.memory,
+		Scratch:         l.shared,
+	}
+}
+
+// drain applies the batches that were queued while the slot waited for an incarnation.
+func (sl *slot) drain() {
+	for sl.Phase.Writes() && sl.queue.len() > 0 {
+		r := sl.queue.pop()
+		b, err := sl.src.decode(r.Batch, sl)
+		if err != nil { // unexpected: it was decoded successfully before it was queued
+			sl.fail("batch %d: %v", r.Seq, err)
+			continue
+		}
+		sl.apply(r.Seq, b)
+	}
+}
+
+// deliver applies a batch, or queues it until the slot has an incarnation. A full queue drops the older
+// batches. That is safe because a new incarnation is empty and can begin at any batch.
+func (sl *slot) deliver(in wire.Batch, b *engine.Batch) {
+	if sl.Phase.Writes() {
+		sl.apply(in.Seq, b)
+		return
+	}
+	dropped := sl.queue.push(bufferedBatch{Batch: in})
+	sl.N.DroppedWait += uint64(dropped)
+	if dropped > 0 {
+		sl.Missed = true
+		sl.report.Discarded = true
+	}
+}
+
+// tick drives the slot's timeouts and proposals.
+func (sl *slot) tick(now time.Time) {
+	sl.tickAdoption(now)
+	if sl.TickAcknowledged(sl.src.loop.w) {
+		sl.src.markFlow()
+	}
+	if sl.events.NeedsPrompts() {
+		sl.heal.Start(now)
+	}
+	sl.heal.Tick(now)
+	if sl.pool != nil {
+		sl.tickPool(now)
+	}
+	if sl.heal.Restored() {
+		sl.src.markDirty()
+	}
+	if !sl.src.hand.phase.Buffers() && sl.Expire() {
+		sl.src.markDirty()
+	}
+	sl.tickInspection(now)
+	sl.tickDoubts(now)
+	sl.TickCursor(now, sl.events.IndexedGroup()) // it waits for the doubts that the review has found
+	sl.tickStanding(now)
+	if sl.Phase.Proposes() {
+		sl.proposeIncarnation()
+	}
+}
+
+func (sl *slot) fail(format string, args ...any) {
+	sl.report.Error = sl.src.message(format, args...)
+}
+
+// apply interprets, translates and writes one batch.
+func (sl *slot) apply(seq uint64, b *engine.Batch) {
+	l := sl.src.loop
+	now := l.tl.Now()
+	if sl.Facts.Unused { // the first batch shows whether earlier ones were missed
+		sl.Facts.Unused = false
+		sl.src.markDirty()
+	}
+	sl.Advance(seq)
+	sl.countBatch(b.Skipped, now)
+	if b.LostStores != [indexer.NumTiers]uint32{} {
+		sl.events.NoteSkipped(b, now)
+	}
+	if r := sl.reloader(); r != nil {
+		r.noteBatch(seq)
+	}
+	if len(b.Events) > 0 {
+		sl.report.LastEvent = now
+		before := l.w.Written()
+		sl.applyEvents(b, now)
+		if from := sl.lagFrom(b, now); !from.IsZero() {
+			sl.report.Lag = max(0, now.Sub(from))
+			if l.w.Written() != before {
+				l.sampleLag(from)
+			}
+		}
+	}
+	if b.Skipped != (engine.SkipCounts{}) { // after the events, because a skipped one may have followed a clear
+		sl.doubtSkipped(b.Skipped)
+	}
+	if b.LostRemovals > 0 {
+		sl.N.LostRemoval += uint64(b.LostRemovals)
+		sl.Missed = true
+		sl.clear(sequence.Unreadable, fmt.Sprintf("batch %d has %d unreadable events that may be removals", seq, b.LostRemovals))
+	}
+	sl.hastenDoubts()
+}
+
+func (sl *slot) applyEvents(b *engine.Batch, now time.Time) {
+	if sl.pool == nil && !isPooled(b) {
+		sl.Begin()
+		sl.announce(sl.events.Apply(sl.withoutWritten(b), now), now)
+		sl.End()
+		return
+	}
+	if sl.pool == nil {
+		sl.openPool()
+	}
+	changed := sl.pool.inv.Changed()
+	sl.Begin()
+	sl.applyToPool(b, now)
+	sl.End()
+	if sl.pool.inv.Changed() && !changed { // a new part or name can disprove claims
+		sl.workOnPool()
+	}
+	if sl.heal.HasCandidates() {
+		sl.schedulePool()
+	}
+}
+
+func (sl *slot) countBatch(skipped engine.SkipCounts, now time.Time) {
+	sl.report.LastBatch = now
+	sl.N.Batches++
+	for i, n := range skipped {
+		sl.N.Skipped[i] += uint64(n)
+	}
+	if sl.unknownIn(skipped) {
+		sl.report.UnknownAt = now
+	}
+}
+
+// announce passes the findings of a batch to the catalog, the status and the log.
+func (sl *slot) announce(f *interpret.Findings, now time.Time) {
+	s := sl.src
+	l := s.loop
+	if f.Bigram {
+		l.m.setBigram(s.group())
+	}
+	for i := 0; i < len(f.Traits) && l.m.deps.Traits != nil; i++ {
+		l.m.deps.Traits(s.group(), f.Traits[i])
+	}
+	if f.Untracked {
+		sl.postStanding()
+	}
+	for _, why := range f.Cleared {
+		s.logWarning("blocks cleared", "rank", sl.rank, "why", why)
+	}
+	if f.Lost {
+		sl.report.ClearedAt = now
+		sl.Doubts.Raise(catalog.DoubtMissedStores, indexer.AllTiers.Mask())
+	}
+	if f.Error != "" {
+		sl.fail("%s", f.Error)
+	}
+	if sl.heal.Restored() {
+		s.markDirty()
+	}
+}
+
+// lagFrom returns the start of a batch's lag: its timestamp without the skew of the engine's clock, or the time of
+// the connection if that is later. It returns the zero time if the batch has no valid timestamp.
+func (sl *slot) lagFrom(b *engine.Batch, now time.Time) time.Time {
+	st := sl.stream
+	if b.Time <= 0 || b.Time > 1e11 || st == nil {
+		return time.Time{}
+	}
+	if b.Time > float64(now.UnixNano())/1e9 {
+		sl.src.loop.lag.Skewed.Add(1)
+	}
+	if sent, known := st.flow.Sent(b.Time); known && sent.After(sl.src.lastConn) {
+		return sent
+	}
+	return sl.src.lastConn
+}

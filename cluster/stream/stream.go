@@ -1,0 +1,400 @@
+package ingest
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/intake"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
+	"github.com/kvcluster/kvcluster/indexer"
+	engine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// stream is one sequence of batches: all messages of a dialing socket, or those of one rank of a pushing source.
+// The embedded sequence.Stream makes the decisions; stream supplies its inputs and carries out each Step.
+type stream struct {
+	sequence.Stream
+	src   *source          // constant
+	rank  int64            // the rank of a pushing engine; -1 = the stream carries all ranks of a dialing source
+	slots []*slot          // that it feeds; see source.setSlots
+	seen  sequence.Digests // of the latest applied batches
+	held  backlog          // live batches that wait for a replay, an adoption or a handover
+	rep   *replay          // the open replay request; nil = none
+
+	flow intake.Stream // the lag of the current connection
+
+	// The connection counts of a pushing source at the cursor's batch, at the latest live batch, and at a conflict.
+	cursorConns, arrivedConns, conflictConns connCounts
+
+	// The size of the engine's replay buffer shows only after it has rolled over: a full replay then begins late.
+	// oldest is the first batch of such a replay while it runs, and depth the latest estimate; 0 = none.
+	oldest, depth uint64
+
+	overlap       time.Time        // until this time, live batches may still arrive that a replay has already applied
+	rebased       time.Time        // time of the latest rebase
+	sawOwnTopic   bool             // the replay endpoint has sent a batch with the registered topic
+	otherTopic    string           // warning about another topic that the replay endpoint sent during this connection
+	oversized     diagnose.Message // warning about the latest batch above Config.MaxMessage
+	replayFailure diagnose.Failure // why the replay endpoint cannot be reached
+
+	lastActivity time.Time     // latest live batch, finished replay or probe; probeDelay counts from here
+	probeDelay   time.Duration // until the next probe; 0 = not scheduled
+	checkWait    time.Duration // backoff of the checks of a failed replay endpoint
+	checkAt      time.Time     // time of the next check; zero = not scheduled
+	fetch        fetchState
+}
+
+func (s *source) addStream(rank int64) *stream {
+	st := &stream{src: s, rank: rank, held: s.loop.newBacklog()}
+	st.flow = s.loop.intake.NewStream(st)
+	s.streams = append(s.streams, st)
+	s.setSlots(s.slots)
+	return st
+}
+
+// used reports whether any slot of the stream may hold blocks.
+func (st *stream) used() bool { return st.hasSlot(func(sl *slot) bool { return sl.Used }) }
+
+func (st *stream) facts() sequence.Facts {
+	s := st.src
+	cfg := s.loop.cfg
+	f := sequence.Facts{
+		Endpoint: s.replayEndpoint(st.rank) != "",
+		Attempts: cfg.ReplayAttempts,
+		Keep:     cfg.OnLoss == KeepOnLoss,
+		Dumps:    s.dumps(),
+		Hurried:  s.loop.tl.Now().Sub(st.rebased) < cfg.RestartBackoff,
+		Pushed:   s.bound != nil,
+		Opened:   s.connCounts().connects > st.cursorConns.connects,
+		Replaced: s.replaced(st.cursorConns),
+	}
+	if st.held.len() > 0 {
+		f.Held = sequence.Mark{Set: true, Seq: st.held.front().Seq}
+		f.Overflowed = st.held.front().afterDrop
+	}
+	return f
+}
+
+// do carries out a step. The caller handles step.Fate.
+func (st *stream) do(step sequence.Step) {
+	s := st.src
+	r := st.rep
+	if step == (sequence.Step{Fate: step.Fate}) {
+		return
+	}
+	s.markDirty()
+	if !step.Bypassed || step.Event != 0 { // a gap does not outdate the dump that is on its way
+		st.dropReplay()
+	}
+	if step.Bypassed {
+		st.acceptRun()
+		s.sole.Announce()
+	}
+	if step.Failure == sequence.TooLarge {
+		s.n.ReplayOversized++
+	} else if step.Failed {
+		s.n.ReplayFailed[step.Failure]++
+	}
+	switch step.Event {
+	case sequence.Started:
+		s.noteResumed()
+	case sequence.Joined, sequence.Abandoned:
+		st.updateStanding()
+	case sequence.Finished:
+		st.updateStanding()
+		if st.oldest != 0 && st.Cursor.Seq >= st.oldest {
+			st.depth = st.Cursor.Seq - st.oldest + 1
+		}
+		st.oldest = 0
+		st.disprove("")
+		s.noteResumed()
+		st.lastActivity = s.loop.tl.Now()
+		st.cursorConns = r.connCounts
+		st.overlap = st.lastActivity.Add(3 * s.loop.cfg.ReplayTimeout)
+	}
+	if step.Why != "" {
+		st.rebase(step)
+	} else if step.Ask {
+		st.begin()
+	}
+}
+
+// stop handles the end of the subscription's connection.
+func (st *stream) stop() {
+	st.do(st.OnDisconnect(st.used()))
+	st.flow.OnDisconnect()
+	st.held.clear()
+	// The next connection may reach another process.
+	st.otherTopic = ""
+	st.checkWait = 0
+	st.checkAt = time.Time{}
+}
+
+func (st *stream) onConnect() {
+	if st.Broken {
+		st.reconnect()
+	} else {
+		st.join()
+	}
+	st.settle()
+}
+
+// reconnect continues a Broken stream. A successor that lost its connection before the splice has no cursor yet,
+// but its adopted slots have a proof.
+func (st *stream) reconnect() {
+	if st.CanReplay(st.facts()) && st.hasSlot(func(sl *slot) bool { return sl.Phase == write.Unproved }) {
+		st.resumeAtProof()
+	}
+	st.do(st.OnReconnect(st.facts()))
+}
+
+// join starts the stream, or makes it wait if its handover or one of its slots requires that.
+func (st *stream) join() {
+	h := &st.src.hand
+	outcome := transfer.SpliceProve
+	if h.phase.Compares() && !st.heldBySlot() {
+		outcome = st.splice()
+	}
+	proved := outcome == transfer.SpliceContinue
+	waits := h.phase.Buffers() || outcome == transfer.SpliceWait
+	needsProof := h.Position.Set && !proved // by a replay, so the endpoint is tried again
+	if h.phase.Successor() && h.Loss.Silent && !needsProof {
+		st.Endpoint = sequence.Silent
+	}
+	if !waits && !proved {
+		st.resumeAtProof()
+	}
+	if h.phase.Successor() && h.Loss.Base > 0 && st.Cursor.Set {
+		st.History = sequence.Short
+		st.Base = h.Loss.Base
+	}
+	if waits || st.heldBySlot() {
+		st.do(st.Become(sequence.Held))
+	} else {
+		st.do(st.Start(st.facts(), proved))
+	}
+}
+
+// onLive handles a batch from the subscription. b is its content if already decoded.
+func (st *stream) onLive(in wire.Batch, b *engine.Batch) {
+	s := st.src
+	seq := in.Seq
+	st.lastActivity = s.lastMsg
+	st.probeDelay = 0
+	st.flow.OnBatch(s.lastMsg, in.Time)
+	st.forgetOldRun()
+	back := st.Arrive(seq)
+	st.arrivedConns = s.connCounts()
+	switch {
+	case st.Phase == sequence.Probing:
+		st.do(st.Become(sequence.Dismissed))
+	case st.Phase != sequence.Conflicted:
+	case s.connCounts() == st.conflictConns:
+		s.n.Conflicts++
+		return
+	default: // a publisher came or went
+		st.do(st.Become(sequence.Parted))
+		st.join()
+	}
+	if st.Phase.Current() && st.held.len() == 0 {
+		back = back || st.held.back // a dropped batch has revealed a restart
+		st.held.back = false
+		st.held.afterDrop = false
+		if st.handle(in, back, b) {
+			if st.flow.Watched() {
+				st.stopAtOverlap(seq)
+			}
+			return
+		}
+		back = false // the step has handled the lower sequence, and the stream resumes at this batch
+	}
+	if back && s.bound == nil {
+		// The buffered batches belong to an engine run that has ended. A replay may already return the new run,
+		// and would be mistaken for the history of those batches.
+		st.held.clear()
+	}
+	if st.Phase.Replays() && s.dumps() {
+		st.acceptRun()
+		if st.rep.turn == waitsForTurn { // the response will cover them
+			st.held.clear()
+		}
+	}
+	s.n.Overflow += uint64(st.held.push(bufferedBatch{Batch: in, back: back}))
+	st.do(st.Merge(st.facts()))
+	st.settle()
+}
+
+// forgetOldRun drops a pushing source's buffered batches if a publisher may have been replaced since they
+// arrived. A replay would describe the new engine run, and must not be merged with them.
+func (st *stream) forgetOldRun() {
+	if st.src.replaced(st.arrivedConns) && st.Arrived.Set {
+		st.held.clear()
+		st.Arrived.Set = false
+	}
+}
+
+// dropHeldBefore drops the buffered batches of this engine run that precede seq.
+func (st *stream) dropHeldBefore(seq uint64) {
+	for st.held.len() > 0 && st.held.front().Seq < seq && !st.held.front().back {
+		st.held.pop()
+	}
+}
+
+// settle processes the buffered batches as far as the phase allows. Every event handler calls it last.
+func (st *stream) settle() {
+	st.forgetOldRun()
+	for st.Phase.Current() && st.held.len() > 0 {
+		r := st.held.pop()
+		if !st.handle(r.Batch, r.back, nil) {
+			r.back = false
+			st.held.unpop(r)
+		}
+		if st.Phase == sequence.Conflicted {
+			st.src.n.Conflicts += uint64(st.held.clear())
+		}
+	}
+}
+
+// handle checks the sequence of one live batch, and applies or drops the batch. It returns false if the caller
+// must buffer the batch and retry it after the phase has changed.
+func (st *stream) handle(in wire.Batch, back bool, b *engine.Batch) bool {
+	s := st.src
+	seq := in.Seq
+	if !back && st.Continues(seq) && !s.replaced(st.cursorConns) {
+		st.process(in, b, false)
+		return true
+	}
+	known, ok := st.seen.Get(seq) // a source that is one run needs no digest to show a repeat
+	before := st.Cursor.Seq
+	step := st.OnBatch(st.facts(), sequence.Batch{
+		Seq:       seq,
+		Back:      back,
+		Repeated:  ok && known == in.Digest || s.kind.Dumps(),
+		Overtaken: !ok && s.loop.tl.Now().Before(st.overlap),
+	})
+	if step.Event == sequence.Skipped || step.Bypassed || step.Cause == sequence.Gap {
+		s.n.Gaps++
+		s.fail("gap: batch %d came after %d", seq, before)
+	}
+	st.do(step)
+	switch {
+	case step.Fate == sequence.Apply:
+		st.process(in, b, false)
+	case step.Fate == sequence.Repeat:
+		s.n.Duplicates++
+	case step.Event == sequence.Collided:
+		s.n.Conflicts++
+		st.conflictConns = s.connCounts()
+		s.fail("two publishers send as rank %d on %s; give each its own topic", st.rank, s.spec.Endpoint)
+	default:
+		return false
+	}
+	return true
+}
+
+// process decodes and delivers the stream's first batch, or the one that follows its cursor.
+func (st *stream) process(in wire.Batch, b *engine.Batch, fromReplay bool) {
+	s := st.src
+	seq := in.Seq
+	var err error
+	if b == nil {
+		b, err = s.decode(in, s.sole)
+	}
+	if err != nil {
+		step := st.OnUnreadable(st.facts(), seq, !fromReplay)
+		if !step.Ask {
+			s.n.Undecodable++
+		}
+		st.do(step)
+		return
+	}
+	if b.Trailing {
+		s.n.Trailing++
+	}
+	rank, ok := s.rankOf(b)
+	var sl *slot
+	switch {
+	case ok:
+		sl = s.slot(rank)
+		if sl == nil && len(b.Events) > 0 {
+			sl = s.discover(rank)
+		}
+	case len(b.Events) > 0 || b.LostRemovals > 0:
+		s.n.NoRank++
+		s.fail("batch %d names no rank, and %d are registered", seq, len(s.spec.Ranks))
+		removes := b.LostRemovals > 0 || slices.ContainsFunc(b.Events, func(ev engine.Event) bool { return ev.Kind != engine.Stored })
+		if removes && st.used() {
+			st.do(st.Clear(st.facts(), sequence.Unreadable, seq+1, "a batch with removals names no rank"))
+			return
+		}
+		for _, each := range st.slots {
+			each.Doubts.Raise(catalog.DoubtUnusableStores, indexer.AllTiers.Mask())
+		}
+	}
+	st.advance(seq, in.Digest)
+	if st.Phase == sequence.Fetching && st.rep.turn != waitsForTurn {
+		st.rep.applied.push(bufferedBatch{Batch: in})
+	}
+	if sl != nil {
+		sl.deliver(in, b)
+	}
+}
+
+// advance moves the cursor to a batch, and checks that batch against the proofs of unproved slots.
+func (st *stream) advance(seq, digest uint64) {
+	st.Advance(seq, digest)
+	st.seen.Add(seq, digest)
+	st.cursorConns = st.src.connCounts()
+	if st.Phase.Replays() || st.Phase == sequence.Probing {
+		st.cursorConns = st.rep.connCounts
+	}
+	st.verify(seq, digest)
+}
+
+// rebase carries out a step that breaks the stream's continuity. Its slots begin new incarnations. They are
+// only marked as degraded if the engine run is provably the same and the policy is KeepOnLoss.
+func (st *stream) rebase(step sequence.Step) {
+	s := st.src
+	cause := step.Cause
+	why := step.Why
+	if step.Resubscribe {
+		s.closeSocket()
+		st.held.clear()
+		defer s.open()
+	}
+	switch {
+	case st.hasSlot(func(sl *slot) bool { return sl.reloader().responds() }):
+		s.lastNote = s.message("%s; the pool's keys are reloaded", why)
+	case cause.Loss():
+		s.n.Losses++
+		s.fail("%s", why)
+		if s.loop.cfg.OnLoss != KeepOnLoss {
+			s.lastError.Text += ": what the worker held before does not count any more"
+		}
+	case cause == sequence.Unproved:
+		s.n.Restarts++
+		s.fail("%s", why)
+	case cause == sequence.Refill:
+		s.n.Refills++
+		s.lastNote = s.message("%s", why)
+	default: // earlier errors concern the previous engine run
+		s.n.Restarts++
+		s.lastError = diagnose.Message{}
+		s.lastNote = s.message("the stream started over, as after an engine restart (%s)", why)
+	}
+	for _, sl := range st.slots {
+		sl.Missed = sl.Missed && cause.Loss()
+		sl.clear(cause, why)
+	}
+	st.dropHeldBefore(step.Next)
+	st.seen.Reset()
+	st.rebased = s.loop.tl.Now()
+	if s.engineMayBeUp() && st.Phase == sequence.Idle {
+		st.join()
+	}
+}

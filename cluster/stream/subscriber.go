@@ -1,0 +1,120 @@
+package ingest
+
+import (
+	"errors"
+	"strings"
+	"syscall"
+
+	"github.com/kvcluster/kvcluster/cluster/internal/transfer"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/diagnose"
+	"github.com/kvcluster/kvcluster/cluster/stream/internal/wire"
+	"github.com/kvcluster/kvcluster/transport"
+)
+
+// subscriber handles the SUB socket of a source that dials its publisher.
+type subscriber struct{ s *source }
+
+func (c subscriber) OnMessage(frames [][]byte) {
+	s := c.s
+	if s.paused || s.sock == nil {
+		return
+	}
+	_, batches, ok := s.split(frames)
+	if !ok {
+		return
+	}
+	if !s.connected {
+		if !strings.HasPrefix(s.spec.Endpoint, "inproc:") {
+			// The message is from a connection that is already closed. Drop it, and replay it after reconnecting.
+			// Treating it as the next connection's first batch would credit an engine that may have restarted.
+			return
+		}
+		c.OnConnect() // inproc sockets have no connection events
+	}
+	for i := 0; i < len(batches) && s.connected; i++ { // a batch may cause the subscription to be reopened
+		s.streams[0].onLive(batches[i], nil)
+	}
+}
+
+func (c subscriber) OnConnect() {
+	s := c.s
+	was := s.connected
+	s.noteConnect(was || !s.paused)
+	if s.connected && !was && s.hand.phase != transfer.Frozen {
+		s.streams[0].onConnect()
+	}
+}
+
+func (c subscriber) OnDisconnect() {
+	was := c.s.connected
+	c.s.noteDisconnect(false)
+	if was {
+		c.s.streams[0].stop()
+	}
+}
+
+// noteConnect and noteDisconnect count an event of the socket, and record whether a publisher is now connected.
+func (s *source) noteConnect(connected bool) {
+	s.markDirty()
+	s.n.Connects++
+	for _, st := range s.streams {
+		st.probeDelay = 0 // a batch may precede the new subscription
+	}
+	s.connected = connected
+	s.outage = diagnose.Outage{}
+	s.failure = diagnose.Failure{}
+	s.lastConn = s.loop.tl.Now()
+}
+
+func (s *source) noteDisconnect(connected bool) {
+	s.markDirty()
+	s.n.Disconnects++
+	s.failure = diagnose.Failure{}
+	if s.connected && s.loop.overloaded() {
+		s.outage.Excuse(s.loop.tl.Now())
+	}
+	s.connected = connected
+}
+
+// OnConnectFailure implements transport.FailureHandler.
+func (c subscriber) OnConnectFailure(err error) { c.s.noteFailure(err) }
+
+func (s *source) noteFailure(err error) {
+	if s.failure.Note(err, errorKind(err), s.loop.tl.Now()) {
+		s.markDirty()
+	}
+}
+
+// errorKind classifies why a socket cannot be opened or connected. It returns "" for any other error.
+func errorKind(err error) string {
+	switch {
+	case errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE):
+		return diagnose.OpenFiles
+	case errors.Is(err, transport.ErrWrongPeer):
+		return diagnose.WrongSocket
+	case errors.Is(err, transport.ErrUnknownHost):
+		return diagnose.UnknownHost
+	}
+	return ""
+}
+
+// OnOversize implements transport.OversizeHandler.
+func (c subscriber) OnOversize(_ [][]byte, limit int64) { c.s.streams[0].noteOversize(limit) }
+
+// split returns the batches of a live message, in the loop's buffer, and counts it.
+func (s *source) split(frames [][]byte) (topic []byte, batches []wire.Batch, ok bool) {
+	s.markFlow()
+	s.lastMsg = s.loop.tl.Now()
+	s.n.Messages++
+	topic, batches, err := s.kind.Split(s.loop.batches[:0], frames)
+	if err != nil {
+		s.n.Malformed++
+		s.fail("%v", err)
+		return nil, nil, false
+	}
+	s.loop.batches = batches
+	for i := range batches {
+		s.n.Bytes += uint64(len(batches[i].Payload))
+	}
+	return topic, batches, true
+}

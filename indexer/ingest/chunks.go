@@ -1,0 +1,144 @@
+package interpret
+
+import (
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/translate"
+)
+
+// LMCache in an engine's process announces each chunk in an event of its own, and never a removal. A prompt's first
+// chunk has no parent. The first chunk of a call that continues a prompt has the parent 0. Its hash covers the hash
+// of the true parent, so a candidate is accepted only if it reproduces that hash (parents.go).
+
+// chunkState is what a slot knows about its engine's chunks.
+type chunkState struct {
+	size    uint32    // tokens of a whole chunk: the largest one since the latest that was continued
+	cause   DropCause // why the chunk with the hash dropped was not indexed, while its call continues
+	dropped uint64
+	search  *parentSearch // nil until a chunk has lacked its parent
+
+	inProcess bool // a chunk has had a token too many or an unnamed parent, which no other publisher sends
+	removes   bool // the engine has announced a removal from host memory
+}
+
+// placement is the result of placeChunk.
+type placement uint8
+
+const (
+	named    placement = iota // the event has its true parent
+	repeated                  // the slot has the chunk already, so its parent does not matter
+	unplaced                  // the slot lacks its parent
+)
+
+// chunkForm reports whether an event has the form of LMCache's stores. Other connectors can use it too.
+func chunkForm(ev *engine.Event) bool {
+	if ev.Tier != indexer.Host || ev.Kind != engine.Stored || ev.Group >= 0 {
+		return false
+	}
+	return len(ev.Hashes) == 1 && len(ev.Tokens) > 0 && len(ev.Tokens) == int(ev.BlockSize)
+}
+
+// unnamedParent reports whether a store of chunkForm continues a prompt without naming the previous chunk.
+func (sl *Slot) unnamedParent(ev *engine.Event) bool {
+	return ev.HasParent && ev.Parent == 0 && !sl.storedZero
+}
+
+// notePublisher records whether a store of chunkForm shows LMCache in the engine's process.
+func (sl *Slot) notePublisher(ev *engine.Event) {
+	c := &sl.chunks
+	c.inProcess = c.inProcess || ev.Continued || sl.unnamedParent(ev)
+	sl.Expires = c.inProcess && !c.removes
+}
+
+// noteHostRemoval records that the engine announces its evictions from host memory.
+func (sl *Slot) noteHostRemoval() {
+	sl.chunks.removes = true
+	sl.Expires = false
+}
+
+// partialChunk reports whether a store is the end of a prompt, which LMCache keeps with save_unfull_chunk. Only an
+// equal prompt can load it, so it is not indexed.
+func (sl *Slot) partialChunk(ev *engine.Event) bool {
+	smaller := ev.BlockSize < sl.chunks.size && !ev.Continued
+	return smaller && sl.chunks.inProcess && sl.Tr.Lookup(ev.Hashes[0]) == translate.HashUnknown
+}
+
+// placeChunk gives a store of chunkForm its true parent.
+func (sl *Slot) placeChunk(ev *engine.Event) placement {
+	c := &sl.chunks
+	follows := c.cause != Usable && ev.HasParent && ev.Parent == c.dropped
+	if !follows {
+		c.cause = Usable
+	}
+	split := chunkBlocks(ev, sl.Source.Group.BlockSize) > 0
+	if split {
+		c.size = max(c.size, ev.BlockSize)
+	}
+	if ev.Continued {
+		c.size = ev.BlockSize
+	}
+	known := func(h uint64) bool {
+		if split {
+			return sl.isChunk(h)
+		}
+		return sl.Tr.Lookup(h) != translate.HashUnknown
+	}
+	switch {
+	case !follows && (!sl.unnamedParent(ev) || known(0)):
+		return named
+	case known(ev.Hashes[0]):
+		return repeated
+	case follows: // as an orphan it would wait for ever
+		return unplaced
+	}
+	if c.search == nil {
+		c.search = newParentSearch()
+	}
+	parent, ok := c.search.find(ev, &sl.Scratch.chunk, known, func(limit int) []uint64 { return sl.heldChunks(split, limit) })
+	if !ok {
+		c.cause = UnknownParent
+		return unplaced
+	}
+	ev.Parent = parent
+	return named
+}
+
+// heldChunks returns the hashes of the slot's latest chunks, the most recently used last. split is false if a
+// chunk is one block.
+func (sl *Slot) heldChunks(split bool, limit int) []uint64 {
+	hashes := sl.Tr.RecentlyUsed(indexer.Host, limit, func(name uint64) bool {
+		next := name - chunkFactor // the name of the next block, if the chunk has one
+		return !split || sl.Tr.Lookup(next) == translate.HashUnknown
+	})
+	for i := 0; split && i < len(hashes); i++ {
+		hashes[i] = chunkOf(hashes[i])
+	}
+	return hashes
+}
+
+// dropChunk counts a chunk that placeChunk could not place.
+func (sl *Slot) dropChunk(ev *engine.Event, now time.Time) {
+	cause := sl.chunks.cause
+	sl.N.UnplacedChunks++
+	sl.N.Uncredited += uint64(ev.BlockSize / sl.Source.Group.BlockSize)
+	sl.N.Events[engine.Stored][write.Orphaned]++
+	sl.dropStores(ev.Tier, 1, cause, now)
+	sl.noteChunk(ev, cause)
+}
+
+// noteChunk records what became of a store of chunkForm, for the chunks that may follow it.
+func (sl *Slot) noteChunk(ev *engine.Event, cause DropCause) {
+	c := &sl.chunks
+	c.cause = Usable
+	if ev.Continued {
+		c.cause = cause
+		c.dropped = ev.Hashes[0]
+	}
+	if c.search != nil {
+		c.search.learn(ev, &sl.Scratch.chunk)
+		c.search.add(ev.Hashes[0], ev.Continued)
+	}
+}

@@ -1,0 +1,155 @@
+// Package dump holds an engine's whole cache between its arrival and the index.
+//
+// A dump lists blocks in no order, so none can be indexed before the last has arrived. A Cache keeps them in a
+// seventh of the bytes that a lower tier takes on the wire, and returns them in pieces: parents first, and in the
+// longest possible stores. A Pool bounds the memory of all caches of a node.
+package dump
+
+import (
+	"math/bits"
+	"math/rand/v2"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/event"
+)
+
+// BlockBytes is the memory of a Cache per block: the block, and two table entries.
+const BlockBytes = 24 + 2*4
+
+const chunkBlocks = 1 << 10
+
+// block is a hash that an event has named. One without tiers was removed, or is only known as a parent.
+type block struct {
+	hash, local    uint64
+	parent         uint32           // 0 = the root
+	tiers, indexed indexer.TierMask // that hold it in the engine, and in the index
+	inner, visited bool             // it has had a child; see walk
+}
+
+// Cache is the result of a sequence of events. One goroutine at a time may use it.
+type Cache struct {
+	Skipped engine.SkipCounts // of the added batches
+	Omitted uint64            // blocks that exceeded the limit
+
+	chunks []*[chunkBlocks]block // by ID, from 1
+	table  []uint32              // IDs by hash, with linear probing
+	mul    uint64                // random, so that an engine cannot force collisions
+	n      uint32                // the highest ID
+	limit  uint32                // of n
+	held   uint64                // blocks with a tier
+	walk   walk
+}
+
+// NewCache returns a cache for about expected blocks. It omits those beyond limit.
+func NewCache(expected, limit uint64) *Cache {
+	limit = min(limit, 1<<30)
+	return &Cache{table: make([]uint32, 2*min(expected, limit)+8), mul: rand.Uint64() | 1, limit: uint32(limit)}
+}
+
+// Blocks returns the number of blocks that the engine holds.
+func (c *Cache) Blocks() uint64 { return c.held + c.Omitted }
+
+func (c *Cache) at(id uint32) *block { return &c.chunks[id/chunkBlocks][id%chunkBlocks] }
+
+// entry returns the table entry of a hash, which is 0 if the hash is new.
+func (c *Cache) entry(hash uint64) *uint32 {
+	mixed := hash * c.mul
+	i, _ := bits.Mul64((mixed^mixed>>32)*c.mul, uint64(len(c.table)))
+	for c.table[i] != 0 && c.at(c.table[i]).hash != hash {
+		i++
+		if i == uint64(len(c.table)) {
+			i = 0
+		}
+	}
+	return &c.table[i]
+}
+
+// intern returns the ID of a hash, or 0 if it is new and the cache is full.
+func (c *Cache) intern(hash uint64) uint32 {
+	if int(c.n) > len(c.table)/4*3 {
+		c.table = make([]uint32, 2*len(c.table))
+		for id := uint32(1); id <= c.n; id++ {
+			*c.entry(c.at(id).hash) = id
+		}
+	}
+	e := c.entry(hash)
+	if *e == 0 && c.n < c.limit {
+		c.n++
+		if int(c.n/chunkBlocks) == len(c.chunks) {
+			c.chunks = append(c.chunks, new([chunkBlocks]block))
+		}
+		*e = c.n
+		*c.at(c.n) = block{hash: hash}
+	}
+	return *e
+}
+
+// Add applies a batch whose stores have local hashes. It must precede Keep and Next.
+func (c *Cache) Add(b *engine.Batch) {
+	for reason, n := range b.Skipped {
+		c.Skipped[reason] += n
+	}
+	for i := range b.Events {
+		switch ev := &b.Events[i]; {
+		case ev.Kind == engine.Stored:
+			c.store(ev)
+		case ev.Kind == engine.Removed:
+			c.remove(ev)
+		case c.n > 0:
+			c.table = make([]uint32, 8)
+			c.n = 0
+			c.held = 0
+			c.Omitted = 0
+		}
+	}
+}
+
+func (c *Cache) store(ev *engine.Event) {
+	var parent uint32
+	if ev.HasParent {
+		parent = c.intern(ev.Parent)
+	}
+	for i, hash := range ev.Hashes {
+		id := c.intern(hash)
+		if id == 0 || parent == 0 && ev.HasParent {
+			c.Omitted += uint64(len(ev.Hashes) - i)
+			return
+		}
+		b := c.at(id)
+		if b.tiers == 0 {
+			c.held++
+		}
+		if b.tiers == 0 || ev.Tier == indexer.Device { // a lower tier may have hashed it without its salt
+			b.parent = parent
+			b.local = (*ev.Locals)[i]
+		}
+		b.tiers |= ev.Tier.Mask()
+		if parent != 0 {
+			c.at(parent).inner = true
+		}
+		parent = id
+	}
+}
+
+func (c *Cache) remove(ev *engine.Event) {
+	for _, hash := range ev.Hashes {
+		if id := *c.entry(hash); id != 0 {
+			b := c.at(id)
+			if b.tiers == ev.Tier.Mask() {
+				c.held--
+			}
+			b.tiers &^= ev.Tier.Mask()
+		}
+	}
+}
+
+// Keep returns those of a block's indexed tiers that the engine has too. Next omits them.
+func (c *Cache) Keep(hash uint64, indexed indexer.TierMask) indexer.TierMask {
+	id := *c.entry(hash)
+	if id == 0 {
+		return 0
+	}
+	b := c.at(id)
+	b.indexed = b.tiers & indexed
+	return b.indexed
+}

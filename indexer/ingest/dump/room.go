@@ -1,0 +1,77 @@
+package dump
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/budget"
+)
+
+const (
+	// The estimated memory of a block in a replica and in a translator.
+	indexBytes  = 19
+	ingestBytes = 17
+	// heapBytes is what a block of a Cache counts in the budget, which includes space for garbage.
+	heapBytes = BlockBytes * 3 / 2
+	// calmFor is how long no node may have been full before dropped blocks are requested. A node that keeps dropping
+	// has free memory for a moment after each round.
+	calmFor = 10 * time.Second
+	// While memory is full, a loop requests one block of a dump per demandPace.
+	demandPace = time.Microsecond
+	// DemandEvery is the minimum delay between two such requests of one rank.
+	DemandEvery = 3 * time.Second
+)
+
+// Room decides whether dropped blocks can return without displacing others. It has no I/O or clock.
+type Room struct {
+	self           budget.Usage
+	owners         []budget.Usage
+	observed, calm time.Time // the latest observation, and since when each has shown free memory
+	nextDemand     time.Time // see GrantsDemand
+}
+
+// Observe records the usage of this node and of the other owners. known is false if some owner's is missing.
+func (r *Room) Observe(now time.Time, self budget.Usage, owners []budget.Usage, known bool) {
+	r.self = self
+	r.owners = owners
+	if !known || r.Fill() >= budget.FullFill || now.Sub(r.observed) > calmFor {
+		r.calm = now
+	}
+	r.observed = now
+}
+
+// Fill returns the highest of any node.
+func (r *Room) Fill() float64 {
+	fill := r.self.Fill()
+	for _, u := range r.owners {
+		fill = max(fill, u.Fill())
+	}
+	return fill
+}
+
+// Fits reports whether no node is full after it has gained these blocks. Any owner may get all of them.
+func (r *Room) Fits(blocks uint64) bool {
+	n := int64(blocks)
+	return r.self.With(n*indexBytes, n*ingestBytes).Level() != budget.Full &&
+		!slices.ContainsFunc(r.owners, func(u budget.Usage) bool { return u.With(n*indexBytes, 0).Level() == budget.Full })
+}
+
+// Invites reports whether to request a dump of size blocks, of which the index lacks some.
+func (r *Room) Invites(size, lacking uint64) bool {
+	during := *r
+	during.self = r.self.With(0, int64(size*heapBytes))
+	return r.observed.Sub(r.calm) >= calmFor && size*BlockBytes <= largest(r.self) && during.Fits(lacking)
+}
+
+// GrantsDemand reports whether to request a dump of size blocks for a Demand, whose blocks displace colder ones.
+// If so, it delays the next such request.
+func (r *Room) GrantsDemand(size uint64) bool {
+	if r.observed.Before(r.nextDemand) || size*BlockBytes > largest(r.self) {
+		return false
+	}
+	if saved := r.observed.Add(-time.Second); r.nextDemand.Before(saved) { // ranks ask about once a second
+		r.nextDemand = saved
+	}
+	r.nextDemand = r.nextDemand.Add(time.Duration(size) * demandPace)
+	return true
+}

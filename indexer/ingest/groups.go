@@ -1,0 +1,189 @@
+package interpret
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// maxCacheGroups limits the entries of groupFilter.kinds.
+const maxCacheGroups = 256
+
+// groupFilter decides which KV cache group of an engine is indexed. One hash can occur in several groups, which
+// evict it independently, so exactly one group is indexed: the first prefix-indexable one with the registered
+// block size. Events without a group also belong to it, because some offload connectors name none.
+// hybrid.go handles sliding-window and Mamba groups, and further.go the other full-attention groups.
+type groupFilter struct {
+	kinds  map[int64]bool // by group: whether it is prefix-indexable, as learned from stores
+	chosen int64          // the indexed group
+	has    bool           // chosen is set
+
+	traits          catalog.Traits // the traits that this slot has reported or found in the catalog
+	untracked       string         // the warning about a group that is not tracked
+	matchUnit       uint32         // the size of the stores of partial blocks; 0 = none seen
+	hybrid, chunked bool           // the model is hybrid; a possible report of chunked local attention was ignored
+	localChunks     bool           // the model has chunked local attention
+	named           bool           // a batch has had stores of a full-attention group and of another kind
+	split           bool           // some group has smaller blocks than the registered ones
+
+	otherSizes            []int64 // the full-attention groups without the registered block size
+	unindexed             uint32  // the size of one of them, if they are several and none is indexed
+	stateSize, windowSize uint32  // the largest blocks of the Mamba groups, and of the windows
+	drafter               drafterSigns
+}
+
+// indexes reports whether a group has been chosen as the indexed one.
+func (g *groupFilter) indexes(group int64) bool { return g.has && group == g.chosen }
+
+// Restart forgets what the events have shown, for another incarnation. group is its indexed cache group, or -1 if
+// none was chosen.
+func (sl *Slot) Restart(group int64) {
+	sl.chunks = chunkState{}
+	sl.usage = usage{}
+	sl.adapters = nil
+	sl.unproved = nil
+	sl.copies = copyState{}
+	sl.sparse = sparseChunks{}
+	sl.looseDropped = 0
+	sl.groups = groupFilter{}
+	if group >= 0 {
+		sl.groups = groupFilter{has: true, chosen: group, kinds: map[int64]bool{group: true}}
+	}
+}
+
+// IndexedGroup returns the indexed cache group, or -1.
+func (sl *Slot) IndexedGroup() int64 {
+	if !sl.groups.has {
+		return -1
+	}
+	return sl.groups.chosen
+}
+
+// Standing returns the standing of a current stream, which says whether its cache groups make scores wrong.
+// A successor keeps the catalog's until a batch has shown the groups.
+func (sl *Slot) Standing() catalog.Standing {
+	switch g := &sl.groups; {
+	case g.unindexed > 0, sl.Reg.Standing == catalog.Unindexed && !g.has:
+		return catalog.Unindexed
+	case g.untracked != "", sl.Reg.Standing == catalog.Untracked && !g.named:
+		return catalog.Untracked
+	}
+	return catalog.Current
+}
+
+// verdict is a groupFilter's decision on a store event.
+type verdict uint8
+
+const (
+	admit        verdict = iota // index the event
+	otherGroup                  // it belongs to a group that is not indexed
+	unnamedGroup                // the engine has several groups and does not name their kinds
+	wrongSize                   // its block size differs from the registered one
+	disproved                   // the indexed group has turned out not to be prefix-indexable
+)
+
+// store classifies a store event and records its group's kind, which removals do not carry.
+func (g *groupFilter) store(ev *engine.Event, blockSize uint32) verdict {
+	ok, known := ev.SpecKind.PrefixIndexable()
+	if ev.Group < 0 {
+		if known && !ok {
+			return otherGroup
+		}
+		return checkBlockSize(ev, blockSize)
+	}
+	if known {
+		if g.kinds == nil {
+			g.kinds = map[int64]bool{}
+		}
+		if _, have := g.kinds[ev.Group]; have || len(g.kinds) < maxCacheGroups {
+			g.kinds[ev.Group] = ok
+		}
+	} else if kind, learned := g.kinds[ev.Group]; learned {
+		ok = kind
+	} else {
+		if ev.Group > 0 && ev.Tier == indexer.Device {
+			return unnamedGroup
+		}
+		ok = ev.Group == 0 // an engine with a single group may omit the kind
+	}
+	switch {
+	case g.indexes(ev.Group) && !ok:
+		return disproved
+	case !ok || g.has && ev.Group != g.chosen:
+		return otherGroup
+	}
+	v := checkBlockSize(ev, blockSize)
+	if v == wrongSize && g.partial(ev, blockSize) {
+		v = otherGroup
+		g.matchUnit = ev.BlockSize
+	}
+	if v == admit && !g.has && slices.Contains(g.otherSizes, ev.Group) {
+		v = otherGroup // a partial store
+	}
+	if v == admit && !g.has {
+		g.chosen = ev.Group
+		g.has = true
+	}
+	return v
+}
+
+// partial reports whether a store announces the end of a prompt inside a full-attention block. vLLM does so if
+// it hashes smaller blocks, but resumes there only with a Mamba group; see resumesInside.
+func (g *groupFilter) partial(ev *engine.Event, blockSize uint32) bool {
+	if !g.hybrid || !deviceStore(ev) || ev.SpecKind == engine.SpecOther {
+		return false
+	}
+	smaller := ev.BlockSize > 0 && ev.BlockSize < blockSize
+	return len(ev.Hashes) == 1 && smaller && blockSize%ev.BlockSize == 0
+}
+
+func checkBlockSize(ev *engine.Event, blockSize uint32) verdict {
+	hasContent := !ev.Placeholder && len(ev.Hashes) > 0
+	if hasContent && ev.BlockSize != blockSize && chunkBlocks(ev, blockSize) == 0 {
+		return wrongSize
+	}
+	return admit
+}
+
+// remove reports whether a removal applies to the index. Until a group is chosen, all removals apply: only
+// blocks without a group are indexed then, and a removal with a group may refer to them.
+func (g *groupFilter) remove(ev *engine.Event) bool {
+	return ev.Group < 0 || !g.has || ev.Group == g.chosen
+}
+
+// AppendWarnings appends the reasons why the engine's cache groups make scores inexact.
+func (sl *Slot) AppendWarnings(causes []string) []string {
+	if sl.groups.untracked != "" {
+		causes = append(causes, sl.groups.untracked)
+	}
+	if size := sl.groups.unindexed; size > 0 {
+		causes = append(causes, fmt.Sprintf("no score: the model's full-attention layers have several block sizes, which vLLM does not report; "+
+			"unregister its workers and register them with --block-size %d", size))
+	}
+	if unit := sl.groups.matchUnit; unit > 0 && sl.groups.resumesInside(unit) && sl.WrongSize == 0 {
+		why := "start it without --prefix-match-unit for exact scores"
+		if sl.groups.split {
+			why = "vLLM does so because a cache group has smaller blocks than the Mamba layers"
+		}
+		causes = append(causes, fmt.Sprintf("score too low: vLLM resumes inside blocks, every %d tokens, "+
+			"and only whole blocks are indexed; %s", unit, why))
+	}
+	if sl.groups.chunked && sl.MissedStores() {
+		causes = append(causes, "score too low: new prompts of a model with chunked local attention cannot be told from full reports; "+
+			"register with no_full_reports, or clear the engine's prefix cache")
+	}
+	if sl.groups.drafter.windowOptional() {
+		causes = append(causes, "score can be too low: "+
+			"recomputed or loaded short prompts cannot be told from full reports of an engine with a DFlash drafter; "+
+			"register with no_full_reports if no client asks for reports")
+	}
+	if sl.Heal.Unplaced() {
+		causes = append(causes, fmt.Sprintf("score too low: the model has only sliding-window layers, "+
+			"its events omit block positions, and no queried tokens have reproduced its hashes yet; "+
+			"check --engine-hash-seed, or start vLLM with --prefix-cache-retention-interval %d", sl.Source.Group.BlockSize))
+	}
+	return causes
+}

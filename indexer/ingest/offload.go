@@ -1,0 +1,146 @@
+package interpret
+
+import (
+	"math/bits"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/translate"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// maxChunk limits the number of blocks in an offload chunk.
+const maxChunk = 1 << 14
+
+// The product of these is 1, modulo 2^64.
+const (
+	chunkFactor  = 0xd6e8feb86659fd93
+	chunkInverse = 0xcfee444d8b59a89b
+)
+
+// chunkBlocks returns the number of registered blocks that each hash of a store covers, if the store has
+// chunks larger than a block, as LMCache's do. Otherwise it returns 0.
+func chunkBlocks(ev *engine.Event, blockSize uint32) int {
+	n := ev.BlockSize / blockSize
+	if ev.Tier == indexer.Device || ev.Placeholder || len(ev.Tokens) == 0 {
+		return 0
+	}
+	if n < 2 || n > maxChunk || ev.BlockSize%blockSize != 0 {
+		return 0
+	}
+	return int(n)
+}
+
+// chunkName derives an engine hash for the block at distance fromEnd from a chunk's end. The last block also
+// gets a derived hash, because the chunk's hash may equal the engine's own hash of that block.
+func chunkName(chunk uint64, fromEnd int) uint64 {
+	return (bits.RotateLeft64(chunk, 29) + uint64(fromEnd) + 1) * chunkFactor
+}
+
+// chunkOf is the inverse of chunkName for a chunk's last block.
+func chunkOf(name uint64) uint64 { return bits.RotateLeft64(name*chunkInverse-1, -29) }
+
+// splitChunks rewrites a store of chunks as a store of blocks.
+func (sl *Slot) splitChunks(st *translate.Store, blocks int) {
+	sc := sl.Scratch
+	sc.names = sc.names[:0]
+	for _, chunk := range st.Engines {
+		for i := blocks - 1; i >= 0; i-- {
+			sc.names = append(sc.names, chunkName(chunk, i))
+		}
+	}
+	st.Engines = sc.names
+	st.Parent = chunkName(st.Parent, 0)
+	st.Keyless = true
+}
+
+// isChunk reports whether a hash names a stored chunk.
+func (sl *Slot) isChunk(h uint64) bool { return sl.Tr.Lookup(chunkName(h, 0)) != translate.HashUnknown }
+
+// withChunks returns the hashes of a lower-tier removal with each chunk replaced by its blocks.
+func (sl *Slot) withChunks(hashes []uint64) []uint64 {
+	sc := sl.Scratch
+	sc.names = sc.names[:0]
+	var seen map[uint64]bool // a repeated chunk must not multiply the work
+	for _, h := range hashes {
+		n := 0
+		for ; n < maxChunk && !seen[h] && sl.Tr.Lookup(chunkName(h, n)) != translate.HashUnknown; n++ {
+			sc.names = append(sc.names, chunkName(h, n))
+		}
+		if n == 0 {
+			sc.names = append(sc.names, h)
+			continue
+		}
+		if seen == nil {
+			seen = map[uint64]bool{}
+		}
+		seen[h] = true
+	}
+	return sc.names
+}
+
+// lastOffloads has, for each tier, the position of a block's last offload in its batch, or 0 if there is none.
+type lastOffloads [indexer.NumTiers]int32
+
+// findOffloads returns the hashes that a batch stores in a lower tier after a device removal.
+// Connectors put their events last, and often omit the data needed to index a block that was just removed.
+func (sl *Slot) findOffloads(events []engine.Event) (offloads map[uint64]lastOffloads) {
+	removed := false
+	for i := range events {
+		ev := &events[i]
+		removed = removed || ev.Kind == engine.Removed && ev.Tier == indexer.Device
+		if !removed || !incompleteOffload(ev) {
+			continue
+		}
+		if !sl.groups.remove(ev) || sl.stateGroup(ev) || chunkBlocks(ev, sl.Source.Group.BlockSize) > 0 {
+			continue
+		}
+		if offloads == nil {
+			offloads = map[uint64]lastOffloads{}
+		}
+		for _, h := range ev.Hashes {
+			last := offloads[h]
+			last[ev.Tier] = int32(i)
+			offloads[h] = last
+		}
+	}
+	return offloads
+}
+
+// incompleteOffload reports whether an event is a lower-tier store without tokens or without its namespace.
+func incompleteOffload(ev *engine.Event) bool {
+	lowerStore := ev.Kind == engine.Stored && ev.Tier != indexer.Device
+	return lowerStore && (ev.Placeholder || ev.Keyless)
+}
+
+// claimOffloads claims the lower tiers of blocks before their device removal is applied. It marks them in
+// b.early, so that their later stores are not counted as additional physical copies. An offload that precedes the
+// removal has been applied, and its tier may have evicted the block since.
+func (sl *Slot) claimOffloads(hashes []uint64, b *batchState) {
+	for i, h := range hashes {
+		last := b.offloads[h]
+		if slices.Max(last[:]) <= b.position || sl.Tr.Lookup(h) == translate.HashUnknown {
+			continue
+		}
+		for tier := indexer.Host; tier < indexer.NumTiers; tier++ {
+			if last[tier] > b.position {
+				out := sl.Tr.Store(translate.Store{Tier: tier, Engines: hashes[i : i+1], Placeholder: true, Count: translate.CountNever})
+				sl.N.Claimed += uint64(out.Claimed)
+			}
+		}
+		if b.early == nil {
+			b.early = map[uint64]bool{}
+		}
+		b.early[h] = true
+	}
+}
+
+// reportTraits adds traits that the catalog lacks to the findings.
+func (sl *Slot) reportTraits(t catalog.Traits) {
+	known := sl.groups.traits.Merge(sl.Source.Group.Traits)
+	if known.Merge(t) != known {
+		sl.groups.traits = known.Merge(t)
+		sl.Scratch.found.Traits = append(sl.Scratch.found.Traits, t)
+	}
+}

@@ -1,0 +1,72 @@
+package interpret
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest/write"
+	"github.com/kvcluster/kvcluster/indexer/translate"
+)
+
+// orderRemovals lets another group's removal overtake the indexed group's. They commute, and a block that no group
+// holds is cheaper to remove.
+func (sl *Slot) orderRemovals(first, second *engine.Event) {
+	if first.Kind != engine.Removed || second.Kind != engine.Removed || first.Tier != second.Tier {
+		return
+	}
+	if !sl.stateGroup(first) && sl.stateGroup(second) {
+		*first, *second = *second, *first
+	}
+}
+
+// remove translates a removal that belongs to no tracked group besides the indexed one.
+func (sl *Slot) remove(ev *engine.Event, b *batchState) {
+	if ev.Tier == indexer.Host {
+		sl.noteHostRemoval()
+	}
+	switch {
+	case !sl.groups.remove(ev):
+		sl.N.OtherGroupBlocks += uint64(len(ev.Hashes))
+		sl.N.Events[engine.Removed][write.OtherGroup] += sentEvents(ev)
+	case ev.Tier == indexer.Device:
+		if b.offloads != nil {
+			sl.claimOffloads(ev.Hashes, b)
+		}
+		sl.countRemoval(ev, sl.Tr.Remove(ev.Tier, ev.Hashes))
+	case !ev.Merged:
+		sl.count(engine.Removed, sl.removeLower(ev.Tier, sl.withChunks(ev.Hashes)))
+	case slices.ContainsFunc(ev.Hashes, sl.isChunk): // each event has several blocks, but one result
+		for hash := range slices.Chunk(ev.Hashes, 1) {
+			sl.count(engine.Removed, sl.removeLower(ev.Tier, sl.withChunks(hash)))
+		}
+	default:
+		sl.countRemoval(ev, sl.removeLower(ev.Tier, ev.Hashes))
+	}
+}
+
+func (sl *Slot) removeLower(tier indexer.Tier, hashes []uint64) translate.Outcome {
+	out := sl.Tr.Remove(tier, hashes)
+	sl.N.UnknownLower += uint64(out.Unknown)
+	return out
+}
+
+// sentEvents returns the number of the engine's events that a decoded one stands for.
+func sentEvents(ev *engine.Event) uint64 {
+	if ev.Merged {
+		return uint64(len(ev.Hashes))
+	}
+	return 1
+}
+
+// countRemoval is count for a removal with one hash for each block. Merged events count as the engine sent them.
+func (sl *Slot) countRemoval(ev *engine.Event, out translate.Outcome) {
+	if !ev.Merged {
+		sl.count(engine.Removed, out)
+		return
+	}
+	sl.countBlocks(&out)
+	results := &sl.N.Events[engine.Removed]
+	results[write.UnknownBlock] += uint64(out.Unknown)
+	results[write.Applied] += uint64(len(ev.Hashes) - out.Unknown)
+}

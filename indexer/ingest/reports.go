@@ -1,0 +1,221 @@
+package interpret
+
+import (
+	"slices"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/translate"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// vLLM announces and removes every physical copy of a block, so ingest counts its stores. A request with
+// kv_cache_report_mode=full also announces the blocks that it reuses. This full report has the same form as a
+// store, but no removal of its own follows. It consists of one store from the root per cache group, and lists
+// every position, including those that a window group does not hold.
+//
+// Mistaking a store for a report lowers a score, and the opposite mistake raises one. A store of this form is
+// therefore counted only if the engine cannot have hit it, because some group lacked a block that the hit needs.
+// That is the usual case: vLLM recomputes a prompt from the root as soon as its window is gone.
+
+func deviceStore(ev *engine.Event) bool {
+	return ev.Kind == engine.Stored && ev.Tier == indexer.Device
+}
+
+func hashesEveryBlock(ev *engine.Event) bool { return len(ev.Tokens) > 0 && !ev.Sparse }
+
+// neededForHit returns the hashes of a root store that its group must hold for a hit at the store's end. They
+// are all that a report proves. Events do not show where the last chunk of chunked local attention begins.
+func neededForHit(ev *engine.Event, g translate.Group) []uint64 {
+	if g.Window == translate.WholePrefix && !fullStore(ev) {
+		return nil
+	}
+	return ev.Hashes[len(ev.Hashes)-int(min(uint32(len(ev.Hashes)), g.Window)):]
+}
+
+// lackingBlock returns a block that a hit at the hash last needs, and that a group besides the indexed one
+// provably lacks.
+func (sl *Slot) lackingBlock(roots []engine.Event, last uint64) (_ groupBlock, ok bool) {
+	if sl.MissedStores() {
+		return groupBlock{}, false
+	}
+	for i := range roots {
+		ev := &roots[i]
+		if !sl.stateGroup(ev) || len(ev.Hashes) == 0 || ev.Hashes[len(ev.Hashes)-1] != last {
+			continue
+		}
+		g, _ := sl.Tr.Group(uint16(ev.Group))
+		for hash := range slices.Chunk(neededForHit(ev, g), 1) {
+			if sl.Tr.Lacks(g.ID, hash) {
+				return groupBlock{ev.Group, hash[0]}, true
+			}
+		}
+	}
+	return groupBlock{}, false
+}
+
+// rootStores examines the root stores at the start of events, at most one per cache group. It returns their
+// number and whether they may be a full report. before is the earlier part of the batch.
+func (sl *Slot) rootStores(before, events []engine.Event) (n int, report bool) {
+	var hashes []uint64
+	var root *engine.Event // has them
+	dense := true
+	group := int64(-1)
+	blockSize := sl.Source.Group.BlockSize
+	for ; n < len(events); n++ {
+		ev := &events[n]
+		if n > 0 && sl.partial(ev) {
+			continue
+		}
+		if !deviceStore(ev) || ev.HasParent || ev.Group <= group {
+			break
+		}
+		if ev.BlockSize == blockSize {
+			root = ev
+			hashes = ev.Hashes
+		}
+		group = ev.Group
+		dense = dense && hashesEveryBlock(ev)
+	}
+	if sl.Limits.NoGroups || !dense || len(hashes) == 0 {
+		return n, false
+	}
+	last := hashes[len(hashes)-1]
+	if len(before) > 0 && sl.endsLoad(&before[len(before)-1], events[:n], last) {
+		return n, false
+	}
+	if n < len(events) && sl.endsLoad(&events[n], events[:n], last) {
+		return n, false
+	}
+	next := slices.IndexFunc(events[n:], func(ev engine.Event) bool { return deviceStore(&ev) && !sl.partial(&ev) })
+	continued := next >= 0 && events[n+next].HasParent && events[n+next].Parent == last
+	lacking, recomputed := sl.lackingBlock(events[:n], last)
+	if recomputed && !continued && !sl.groups.drafter.windowOptional() {
+		return n, false
+	}
+	// A request's new blocks follow its report. This identifies a report even if it names blocks that were missed.
+	// They also follow the load of a prefix that fits into the windows, whose blocks a lower tier has kept mapped.
+	identified := continued && sl.Tr.Lookup(last) != translate.HashHeld
+	// A hybrid slot must mark every uncounted store, because it then lacks the blocks before the last window.
+	store := sl.describe(root, translate.CountNever)
+	missed := sl.MissedStores() || identified && sl.groups.hybrid
+	report = sl.Tr.StoreMayBeReport(store, missed) || identified
+	if report && recomputed && continued {
+		sl.groups.drafter.add(lacking)
+	}
+	if report && continued && !recomputed && sl.extendsHeld(&events[n+next]) {
+		sl.copies.reportAt = sl.copies.evicted + 1
+	}
+	if report && !continued && !sl.WindowOnly() { // a recomputation would have its new blocks in the same store
+		sl.noteRepeat(store)
+	}
+	return n, report
+}
+
+// extendsHeld reports whether a store begins exactly where the known blocks end, as that of a hit does. The second
+// chunk of a recomputed prompt can also be in the batch of its first, but begins anywhere.
+func (sl *Slot) extendsHeld(ev *engine.Event) bool {
+	if len(ev.Hashes) == 0 {
+		return false
+	}
+	return sl.Tr.Lookup(ev.Parent) == translate.HashHeld && sl.Tr.Lookup(ev.Hashes[0]) == translate.HashUnknown
+}
+
+// copyState follows the root stores that were not counted, and may have been second copies.
+//
+// No event tells such a store from a report, but other stores show which of the two an engine's clients cause. With
+// reports alone, every prompt that adds no block would renew the doubt for ever. Each sign counts until the engine has
+// evicted what it held at the time.
+type copyState struct {
+	unproved bool // blocks have lost their claims while such a copy may remain
+	unkept   bool // the translator did not keep one of the stores, so it cannot tell when that ends
+
+	evicted, peak uint64 // device blocks: all that were evicted, and the most that were held
+	// evicted+1 when a request last continued its report, and when a second copy was last proved; 0 = never.
+	reportAt, copyAt uint64
+}
+
+func (c *copyState) recent(at uint64) bool {
+	return at > 0 && c.evicted < at+translate.RepeatTurnovers*c.peak
+}
+
+// onlyReports reports whether the engine has lately sent full reports, and has shown no second copy.
+func (c *copyState) onlyReports() bool { return c.recent(c.reportAt) && !c.recent(c.copyAt) }
+
+func (sl *Slot) noteRepeat(root translate.Store) {
+	repeated, kept := sl.Tr.NoteRepeat(root)
+	if sl.copies.onlyReports() {
+		return
+	}
+	sl.Repeats = sl.Repeats || repeated
+	if !kept {
+		sl.copies.unkept = true
+		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
+	}
+}
+
+// InheritCopies follows a failover. The predecessor kept the repeated stores, so no later one ends an inherited doubt.
+func (sl *Slot) InheritCopies(repeats bool) {
+	if repeats {
+		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
+	}
+	sl.copies.unkept = sl.Doubts.Has(catalog.DoubtUncertainCopies)
+}
+
+// noteCopies follows an event that has ended uncertain claims, or has proved second copies.
+func (sl *Slot) noteCopies(out *translate.Outcome) {
+	c := &sl.copies
+	c.unproved = c.unproved || out.Uncertain > 0
+	doubt := out.Uncertain > 0 && !c.onlyReports()
+	if out.Copies > 0 {
+		doubt = doubt || c.onlyReports() // the other lost blocks may be copies too
+		c.copyAt = c.evicted + 1
+	}
+	if doubt {
+		sl.Doubts.Raise(catalog.DoubtUncertainCopies, indexer.Device.Mask())
+	}
+}
+
+// proveRepeats restores the repeated blocks above a device store.
+func (sl *Slot) proveRepeats(st translate.Store) {
+	st.HasParent = st.HasParent && !sl.Disordered // the store then proves only its own blocks
+	out := sl.Tr.ProveRepeats(st)
+	sl.N.Healed += uint64(out.Stored + out.Claimed)
+	sl.N.Attached += uint64(out.Attached)
+	sl.N.Shed += uint64(out.Shed)
+	sl.noteCopies(&out)
+}
+
+// reviewCopies ends the doubt early once every lost block is proved or gone. No store proves a window's copies, so
+// a hybrid model waits until its cache is replaced.
+func (sl *Slot) reviewCopies(stats *translate.Stats) {
+	sl.copies.peak = max(sl.copies.peak, stats.Held[indexer.Device])
+	sl.Repeats = stats.Repeated > 0 && !sl.copies.onlyReports()
+	sl.copies.unkept = sl.copies.unkept && sl.Doubts.All()&catalog.DoubtUncertainCopies != 0
+	if sl.copies.unproved && stats.Unproved == 0 {
+		sl.copies.unproved = false
+		if !sl.copies.unkept && !sl.groups.hybrid {
+			sl.Doubts.Set(catalog.DoubtUncertainCopies, false)
+		}
+	}
+}
+
+// endsLoad reports whether ev shows that the root stores, which end in the hash last, are a load from a lower tier.
+// A load stores the whole prefix again, but the store of a window or Mamba group begins at the last window. A report
+// would list that group from the root too. The store's hashes say nothing, because it names only the blocks that
+// the group retains: all, none, or those before a checkpoint inside the window.
+func (sl *Slot) endsLoad(ev *engine.Event, roots []engine.Event, last uint64) bool {
+	if !deviceStore(ev) || !ev.HasParent || ev.Parent == last {
+		return false
+	}
+	return sl.stateGroup(ev) && !slices.ContainsFunc(roots, func(root engine.Event) bool { return root.Group == ev.Group })
+}
+
+// partial reports whether a store ends inside a block of a full-attention group.
+func (sl *Slot) partial(ev *engine.Event) bool {
+	if !sl.stateGroup(ev) {
+		return sl.groups.partial(ev, sl.Source.Group.BlockSize)
+	}
+	g, _ := sl.Tr.Group(uint16(ev.Group))
+	return inside(ev, g, sl.Source.Group.BlockSize)
+}

@@ -1,0 +1,240 @@
+// Package write is the last stage of an event's path. A Slot holds the translator of one rank, writes its frames
+// at increasing applied positions, and records what the index may lack of the engine's cache. It also sends the
+// owners the cursor that a successor needs. One loop goroutine uses an Output and all its slots.
+package write
+
+import (
+	"log/slog"
+	"strconv"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	engine "github.com/kvcluster/kvcluster/indexer/event"
+	"github.com/kvcluster/kvcluster/indexer/ingest/doubt"
+	"github.com/kvcluster/kvcluster/indexer/ingest/sequence"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// Output is the destination of a loop's frames and cursors.
+type Output struct {
+	Emit        func(indexer.Frame) error
+	Repeats     func() bool  // every member knows that a position may repeat; see transfer.Repeats
+	Cursor      func(Cursor) // nil = no other node continues a slot
+	CursorEvery time.Duration
+	NextCursors time.Time   // when all slots next send their cursors, so that those share one message per peer
+	NotesGaps   func() bool // every possible successor knows the note gapped
+	NotesFlags  func() bool // and the flags disordered and repeats
+	// CommitsDoubts reports whether the catalog carries doubts.
+	CommitsDoubts func() bool
+	Log           *slog.Logger
+	Err           error // the first one of Emit: the index is closed or broken
+}
+
+// Slot is the indexed content of one rank, across its incarnations.
+type Slot struct {
+	Out    *Output
+	Source *catalog.Source   // in the latest view
+	Epoch  uint64            // the source's assignment epoch
+	Stream *sequence.Stream  // read-only; nil until the engine has pushed something
+	Seen   *sequence.Digests // of that stream
+	Reg    catalog.Rank      // the rank in the latest view; Life 0 = no slot ID yet
+	Phase  SlotPhase         // changed only by ingest's slot.become
+	Incarnation
+
+	N         Counters
+	Facts     Facts
+	Dumps     bool   // see wire.Kind
+	HasSeq    bool   // Seq is set
+	Missed    bool   // batches were lost to this slot alone, or possibly before its failover
+	Listed    bool   // a pool's master lists its keys
+	Reloading bool   // a pool's claims are being compared with its keys, or will be
+	Seq       uint64 // the latest batch
+	numbering numbering
+	since     uint64    // synthetic batches since that batch
+	shedSeen  uint64    // N.Shed at the latest Flush
+	ShedAt    time.Time // when a memory limit last dropped blocks
+}
+
+// Facts is ingest.EngineFacts.
+type Facts struct {
+	Unused, UntrackedGroups bool
+	Capacity                uint32
+}
+
+// Incarnation is the part of a Slot that is replaced when it begins or inherits an incarnation.
+type Incarnation struct {
+	Tr       Translator // nil before adoption and once cleared
+	Limits   Limits     // of Tr
+	Used     bool       // the incarnation has seen events, so it may hold blocks
+	Exact    bool       // it was inherited from a complete slot
+	Emptied  bool       // the engine cleared its device after the missed batches
+	Lacks    bool       // a dump would restore blocks that are loose, or that a memory limit has dropped
+	Expires  bool       // the engine announces no removals from host memory; see Expire
+	Degraded string     // why the blocks may differ from the engine's; "" = not degraded
+	Repeats  bool       // the engine may hold second copies that were not counted; see translate.Translator.NoteRepeat
+	// Disordered is set once the engine has stored a block below one that it had evicted. Its stores then prove
+	// nothing about their ancestors.
+	Disordered      bool
+	Doubts          doubt.Ledger
+	DoubtsCommitted bool // the catalog has all of them, which needs protocol 15
+	Acked           Acknowledged
+	sent            sentCursor
+	loaded          map[indexer.PartitionID]indexer.Header // the replicas that a dump in several pieces has written; nil = none is open
+}
+
+// SetTranslator closes the slot's translator, without changing the index, and replaces it. tr may be nil.
+func (s *Slot) SetTranslator(tr Translator) {
+	if s.Tr != nil {
+		s.Tr.Close()
+	}
+	s.Tr = tr
+	s.Limits = limitsOf(tr)
+}
+
+// Advance makes seq the slot's latest batch.
+func (s *Slot) Advance(seq uint64) {
+	if s.numbering.own {
+		seq = s.numbering.next(seq, s.Seq)
+	}
+	s.advance(seq)
+}
+
+func (s *Slot) advance(seq uint64) {
+	s.HasSeq = true
+	s.Seq = seq
+	s.since = 0
+	s.Acked.behind = true
+}
+
+// position returns the applied position of the latest batch, which may be synthetic.
+func (s *Slot) position() uint64 {
+	if !s.HasSeq {
+		return 0
+	}
+	return indexer.Sequence(s.Seq, s.since)
+}
+
+// Begin begins the translation of the latest batch.
+func (s *Slot) Begin() {
+	s.Used = true
+	s.Tr.Begin(s.position())
+}
+
+// End writes the frames of the latest batch. If the batch has made the translator unsound, the incarnation is
+// voided first, so that no owner has those frames without the unsound cursor.
+func (s *Slot) End() {
+	if !s.sent.voided && !s.Tr.Sound() {
+		s.void(indexer.Sequence(s.Seq-1, 0))
+	}
+	s.Flush()
+}
+
+// Flush ends the translator's batch and writes its frames.
+func (s *Slot) Flush() {
+	shed := s.noteShed()
+	s.flagDoubts()
+	if s.loaded == nil {
+		s.noteError(s.Tr.End(s.Out.Emit))
+	} else {
+		s.noteError(s.Tr.End(s.emitPiece))
+	}
+	if shed && s.Dumps && !s.Lacks {
+		s.Lacks = true
+		s.Announce()
+	}
+}
+
+func (s *Slot) noteError(err error) {
+	if err != nil && s.Out.Err == nil {
+		s.Out.Err = err
+		s.Out.Log.Error("writing frames failed", "error", err)
+	}
+}
+
+// BeginSynthetic begins a batch of changes that no engine batch caused, such as shedding and healing. Flush ends
+// it. Each such batch gets its own applied position, until the last one repeats.
+func (s *Slot) BeginSynthetic() {
+	if s.Exhausted() {
+		s.void(s.position()) // replicas with different content may now have the same applied position
+	}
+	if s.loaded == nil { // otherwise it shares the position of a dump's pieces
+		s.since = min(s.since+1, indexer.MaxSince)
+	}
+	s.Tr.Begin(s.position())
+}
+
+// Exhausted reports whether no applied position is left before the engine's next batch.
+func (s *Slot) Exhausted() bool {
+	atLast := s.since == indexer.MaxSince && s.loaded == nil
+	return atLast && s.Out.Cursor != nil && !s.Out.Repeats()
+}
+
+// Inheriting reports whether the slot replays batches that owners already have. A synthetic batch has no valid
+// applied position then.
+func (s *Slot) Inheriting() bool { return s.Tr != nil && s.Tr.Inheriting() }
+
+// Wipe clears the slot's blocks in the index and closes its translator.
+func (s *Slot) Wipe() {
+	if s.Tr == nil {
+		return
+	}
+	s.Tr.Disinherit()
+	s.void(s.position())
+	s.Tr.Begin(s.position())
+	s.Tr.Clear(indexer.AllTiers)
+	s.Flush()
+	s.SetTranslator(nil)
+	s.Used = false
+}
+
+// Degrade marks the slot's blocks as possibly different from the engine's, and reports whether that is new.
+func (s *Slot) Degrade(why string) bool {
+	s.Emptied = false
+	if !s.Used || s.Degraded != "" {
+		return false
+	}
+	s.N.Degraded++
+	s.Degraded = why
+	s.void(s.position())
+	return true
+}
+
+// Short reports whether the slot's stream began late and may still start over to replay older batches. Only
+// a handover can pass that state on, so a failover must not continue the slot.
+func (s *Slot) Short() bool { return s.Stream != nil && s.Stream.Provisional() }
+
+// MissedBatches reports whether the engine may hold blocks whose stores this incarnation never saw. It is
+// conservative: it is also true for an inherited incarnation.
+func (s *Slot) MissedBatches() bool {
+	missed := s.Missed || s.Stream != nil && s.Stream.Missed()
+	return missed && !s.Emptied
+}
+
+// MissedStores reports whether the engine may hold blocks that no ingest node of this
+// incarnation has indexed. Unlike MissedBatches, it is false after an exact failover.
+func (s *Slot) MissedStores() bool {
+	if s.MissedBatches() && !s.Exact {
+		return true
+	}
+	return s.Degraded != "" || s.Short()
+}
+
+// Complete reports whether the index has every physical copy of a block that the engine holds.
+func (s *Slot) Complete() bool { return !s.MissedStores() && (s.Tr == nil || s.Tr.Complete()) }
+
+// WindowOnly reports whether the model has no full-attention group.
+func (s *Slot) WindowOnly() (only bool) {
+	if s.Tr != nil {
+		_, only = s.Tr.Hybrid()
+	}
+	return only
+}
+
+// Lora returns the adapter that an event names. One that is known only by the engine's numeric ID gets a namespace
+// that no query can name, which keeps its blocks apart from those of the base model.
+func (s *Slot) Lora(ev *engine.Event) string {
+	if ev.LoraName == "" && ev.LoraID != 0 && s.Reg.Lora == "" {
+		return "\x00lora_id:" + strconv.FormatInt(ev.LoraID, 10)
+	}
+	return ev.LoraName
+}

@@ -1,0 +1,265 @@
+package routing
+
+import (
+	"cmp"
+	"errors"
+	"hash/maphash"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strconv"
+	"sync/atomic"
+
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
+	"github.com/kvcluster/kvcluster/router/routing/health"
+	"github.com/kvcluster/kvcluster/router/routing/scan"
+	"github.com/kvcluster/kvcluster/router/routing/scheduler"
+	"github.com/kvcluster/kvcluster/router/routing/scoring"
+)
+
+// Attempt is a request booked on one rank. It stays booked until End.
+type Attempt struct {
+	route     *Route
+	booking   *scheduler.Booking
+	target    *scheduler.Target
+	scored    *scoring.Result // under the target's model
+	predicted scoring.Prediction
+	status    int // 0 until the engine responds
+	scanner   scan.Scanner
+	outcome   *scheduler.Outcome // nil until it has ended
+
+	awaitsClient, hasOutput atomic.Bool // for a drain
+}
+
+// URL returns the engine's base URL.
+func (a *Attempt) URL() *url.URL { return a.target.Engine.URL }
+
+// Address returns the engine's IP address and port. Request.Eligible must have been set.
+func (a *Attempt) Address() netip.AddrPort { return *a.target.Engine.Address() }
+
+// Rank returns the value of upstream.RankHeader, or "" if the engine needs none.
+func (a *Attempt) Rank() string { return a.target.RankHeader }
+
+// EngineFrozen reports whether the engine's last probe timed out. Any goroutine may call it.
+func (a *Attempt) EngineFrozen() bool { return a.target.Engine.Frozen.Load() }
+
+// interchangeable reports whether t accepts the request as it was prepared for a's engine.
+func (a *Attempt) interchangeable(t *scheduler.Target) bool {
+	return t.Engine != a.target.Engine && t.RankHeader == a.target.RankHeader
+}
+
+// Fallbacks returns the addresses of up to n other engines, best first. They are not booked.
+func (a *Attempt) Fallbacks(n int) (addresses []netip.AddrPort) {
+	for _, e := range a.route.core.scheduler.Fallbacks(&a.route.request, n, a.interchangeable) {
+		addresses = append(addresses, *e.Address())
+	}
+	return addresses
+}
+
+// ServedBy moves the booking to the engine that a gateway really used, and returns the
+// attempt that replaces a. It returns nil if that engine is not a candidate.
+func (a *Attempt) ServedBy(address netip.AddrPort) *Attempt {
+	if address == a.Address() {
+		return a
+	}
+	targets := scheduler.Filter(a.route.request.Targets, func(t *scheduler.Target) bool { return *t.Engine.Address() == address })
+	if slices.ContainsFunc(targets, a.interchangeable) {
+		targets = scheduler.Filter(targets, a.interchangeable)
+	}
+	a.End(Bypassed, nil)
+	if len(targets) == 0 {
+		return nil
+	}
+	return a.route.book(targets, false)
+}
+
+// Responded records the response's status and returns the headers that describe the decision.
+// An error status ends the attempt and gets no headers: they would tell a client without the
+// engines' key what other users have sent.
+func (a *Attempt) Responded(status int) http.Header {
+	a.status = status
+	if status == http.StatusSwitchingProtocols { // only its frames show that a session is in use
+		a.AwaitsClient(true)
+	}
+	if status >= http.StatusBadRequest {
+		a.End(Completed, nil)
+		return nil
+	}
+	if a.route.discreet {
+		return http.Header{"X-Kvcluster-Basis": {a.predicted.Basis}}
+	}
+	headers := http.Header{
+		"X-Kvcluster-Worker": {url.PathEscape(a.target.Worker)},
+		"X-Kvcluster-Rank":   {a.target.RankKey},
+		"X-Kvcluster-Basis":  {a.predicted.Basis},
+	}
+	if a.predicted.Tokens >= 0 {
+		headers["X-Kvcluster-Predicted-Tokens"] = []string{strconv.Itoa(a.predicted.Tokens)}
+		if doubt := a.doubt(); doubt != "" {
+			headers["X-Kvcluster-Doubt"] = []string{doubt}
+		}
+	}
+	return headers
+}
+
+// Opening says how the response has begun, as far as Observe has seen it.
+func (a *Attempt) Opening() scan.Opening { return a.scanner.Opening }
+
+// Observe reads a chunk of the response before the client does.
+func (a *Attempt) Observe(chunk []byte) {
+	a.noteOutput(chunk)
+	if a.outcome != nil {
+		return
+	}
+	r := a.route
+	idBefore := a.scanner.ID
+	usageBefore := usageOf(&a.scanner)
+	eventsBefore := a.scanner.Events
+	a.scanner.Write(chunk)
+	if id, usage := a.scanner.ID, usageOf(&a.scanner); id != "" && (id != idBefore || usage != usageBefore) {
+		r.core.responses.Put(maphash.String(r.core.seed, id), storedResponse{a.target.Key, usage})
+	}
+	if a.scanner.Events == eventsBefore {
+		return
+	}
+	r.core.scheduler.Progress(a.booking)
+	if eventsBefore == 0 {
+		a.recordFirstOutput()
+	}
+}
+
+func (a *Attempt) recordFirstOutput() {
+	r := a.route
+	a.hasOutput.Store(true)
+	a.scored.Served(a.target)
+	if !r.stream {
+		return
+	}
+	// Only a retry needs these.
+	r.scored.DropScores()
+	r.request.Credits = nil
+	r.request.PoolCredits = nil
+	r.request.Targets = nil
+
+	a.booking.Buffered = a.scanner.Buffered()
+	waited := r.core.scheduler.FirstToken(a.booking)
+	if r.request.Generation {
+		r.core.metrics.firstToken.Observe(waited.Seconds())
+	}
+}
+
+// Ending is what a front end saw of the end of an attempt.
+type Ending int
+
+// The endings.
+const (
+	Completed   Ending = iota // the engine's response ended normally
+	Canceled                  // the client or the gateway gave up
+	Unobserved                // the gateway does not report the response
+	Withheld                  // the front end or the gateway did not send the request
+	Broken                    // the engine timed out or dropped the connection
+	Unreachable               // no connection to the engine could be made
+	Bypassed                  // the gateway used another engine
+)
+
+// End releases the booking and accounts for the attempt. Only the first call counts.
+func (a *Attempt) End(ending Ending, cause error) {
+	if a.outcome != nil {
+		return
+	}
+	c := a.route.core
+	c.activity.attempts.Delete(a)
+	a.outcome = a.classify(ending, cause)
+	served := a.outcome.Event == health.Served
+	if served && ending == Completed {
+		c.scheduler.Progress(a.booking)
+	}
+	a.compareUsage()
+	c.metrics.attempted(a)
+	c.metrics.forgetUnlisted(c.fleet.Load(), a.target.Worker)
+	c.scheduler.End(a.booking, a.outcome)
+	a.relistIfAdaptersChanged(served)
+}
+
+// relistIfAdaptersChanged reads the engine's model list again if the response contradicts it.
+func (a *Attempt) relistIfAdaptersChanged(served bool) {
+	r := a.route
+	_, seen := r.core.servedNames.Get(r.unlisted)
+	switch {
+	case served && r.unlisted != 0 && !seen: // the engine may have loaded an adapter for this request
+		r.core.servedNames.Put(r.unlisted, struct{}{})
+		a.target.Engine.Relist()
+	case a.status == http.StatusNotFound && r.adapter && r.unlisted == 0: // or unloaded this one
+		a.target.Engine.Relist()
+	}
+}
+
+var endingStatuses = map[Ending]int{Broken: http.StatusBadGateway, Unreachable: http.StatusBadGateway}
+
+var errNoOutput = errors.New("the request was canceled before any output")
+
+// classify is the only place that interprets how an attempt ended.
+func (a *Attempt) classify(ending Ending, cause error) *scheduler.Outcome {
+	r := &a.route.request
+	status := cmp.Or(a.scanner.Status, a.status)
+	o := &scheduler.Outcome{Label: "canceled", Cause: cause, Status: cmp.Or(endingStatuses[ending], status)}
+	if status != 0 {
+		o.Label = strconv.Itoa(status)
+	}
+	if status >= http.StatusBadRequest {
+		o.Cause = &engineapi.StatusError{Status: status}
+	}
+	progressed, lately := a.route.core.scheduler.Progressed(a.booking)
+	hasOutput := a.scanner.Events > 0
+	plainResponseBegan := status != 0 && !r.Prompt.Streamed
+	switch {
+	case ending == Withheld:
+	case ending == Unreachable:
+		o.Event = health.Unreachable
+		o.Label = "error"
+		o.Counts.Errors = 1
+	case ending == Bypassed:
+		o.Event = health.Refused
+		o.Label = "error"
+		o.Counts.Errors = 1
+	case scan.Refusal(status):
+		o.Event = health.Refused
+		o.Counts.Errors = 1
+	case scan.ServerError(status):
+		o.Event = health.Failed
+		o.Counts.Errors = 1
+	case !r.Generation && (status == http.StatusNotFound || status == http.StatusMethodNotAllowed):
+	case status == http.StatusUnauthorized || status == http.StatusForbidden:
+		o.Event = health.Missed // a client without a key must not drive conversations from their cache
+	case status >= http.StatusBadRequest:
+		o.Event = health.Rejected
+	case ending == Broken:
+		o.Event = health.Failed
+		o.Label = "error"
+		o.Counts.Errors = 1
+	case ending == Unobserved && status == 0:
+		o.Computed = true
+		o.Label = "unknown"
+	case ending != Canceled, hasOutput && lately: // many clients leave at the last event
+		o.Computed = true
+		o.Event = health.Served
+	case hasOutput || !r.Generation || plainResponseBegan:
+		o.Computed = true
+	case progressed:
+		o.Computed = true
+		o.Event = health.Missed
+	default: // only a test can tell whether the rank is stuck
+		o.Computed = true
+		o.Event = health.Abandoned
+		o.Cause = errNoOutput
+	}
+	accepted := status == http.StatusOK || ending == Unobserved
+	if o.Computed && r.Generation && accepted {
+		a.countHits(&o.Counts)
+		if ending == Completed || a.scanner.Finished {
+			o.OutputTokens = a.route.work.Output(a.scanner.OutputTokens())
+		}
+	}
+	return o
+}

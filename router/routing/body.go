@@ -1,0 +1,162 @@
+package routing
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/router/routing/apierror"
+	"github.com/kvcluster/kvcluster/router/routing/budget"
+	"github.com/kvcluster/kvcluster/router/routing/request"
+	"github.com/kvcluster/kvcluster/router/routing/roles"
+	"github.com/kvcluster/kvcluster/router/routing/screen"
+)
+
+// Every body is screened, on every route. A body that cannot be screened is refused.
+
+// encodingHeaders say how a body is compressed. The first is SGLang's.
+var encodingHeaders = []string{"x-body-compressed", "content-encoding"}
+
+var (
+	errWideBody = apierror.New(http.StatusUnsupportedMediaType, "unreadable_body",
+		"the request body is in UTF-16 or UTF-32; send it in UTF-8")
+	errCompressedStream = apierror.New(http.StatusUnsupportedMediaType, "unreadable_body",
+		"this gateway cannot pass on a compressed request body; send it uncompressed")
+	errFixedBody = apierror.New(http.StatusBadRequest, "extra_key_unsupported",
+		"extra_key would not keep this prompt private behind this gateway; use cache_salt instead")
+)
+
+// encodingOf returns the body's encodings in lower case. Both headers may name the same one.
+func encodingOf(header func(name string) []string) string {
+	var encodings []string
+	for _, name := range encodingHeaders {
+		if value := strings.ToLower(strings.Join(header(name), ", ")); value != "" && value != "identity" {
+			encodings = append(encodings, value)
+		}
+	}
+	return strings.Join(slices.Compact(encodings), ", ")
+}
+
+// admitBody screens a whole body, and salts it if it has an extra_key. It returns the JSON that
+// stands for the request in routing, or nil if that is the body itself.
+func (c *Call) admitBody(ctx context.Context, body *budget.Body) (view *budget.Body, refusal *apierror.Error) {
+	memory := c.front.core.bodies
+	body.Complete()
+	content, held := body.Bytes()
+	switch {
+	case !held:
+		return nil, budget.ErrSlowBody
+	case len(content) == 0:
+		return memory.ModelView(ctx, c.modelInURL())
+	}
+	var found screen.Body
+	var decoded *budget.Body
+	if c.isCompressed(content) {
+		var whole bool
+		decoded, whole, refusal = memory.Decode(ctx, c.encoding, content, &found)
+		if refusal != nil {
+			return nil, refusal
+		}
+		content = nil
+		if whole {
+			content, _ = decoded.Bytes() // only a body marked as sent is evicted
+		}
+	} else {
+		_, _ = found.Write(content) // never fails
+	}
+	view, refusal = c.admitContent(ctx, body, content, &found)
+	if refusal == nil && view == nil && !c.salted {
+		return decoded, nil
+	}
+	if decoded != nil {
+		decoded.Release()
+	}
+	return view, refusal
+}
+
+// isCompressed ignores a label on plain JSON, as engines do. No known encoding begins like that.
+func (c *Call) isCompressed(opening []byte) bool {
+	return c.encoding != "" && !bytes.HasPrefix(opening, []byte("{"))
+}
+
+// admitContent is admitBody after decoding. The content is nil if it found no memory.
+func (c *Call) admitContent(ctx context.Context, body *budget.Body, content []byte, found *screen.Body) (*budget.Body, *apierror.Error) {
+	isForm := strings.HasPrefix(strings.ToLower(c.contentType), "multipart/")
+	if refusal := c.refusalFor(found.Findings); refusal != nil {
+		return nil, refusal
+	}
+	switch {
+	case !isForm && !found.ExtraKey:
+		return nil, nil
+	case content == nil:
+		return nil, budget.ErrOverloaded
+	case found.ExtraKey:
+		return nil, c.salt(body, content)
+	}
+	if err := found.Form(c.contentType, content); err != nil {
+		return nil, apierror.New(http.StatusBadRequest, "unreadable_body", "cannot read the multipart body: %.200q; check its boundary", err)
+	}
+	if refusal := c.refusalFor(found.Findings); refusal != nil {
+		return nil, refusal
+	}
+	return c.front.core.bodies.ModelView(ctx, budget.ModelInForm(c.contentType, content))
+}
+
+func (c *Call) refusalFor(found screen.Findings) *apierror.Error {
+	switch {
+	case found.Wide:
+		return errWideBody
+	case found.Peer != "" && !c.front.core.cfg.AllowSidecarHeaders:
+		return apierror.New(http.StatusForbidden, "peer_not_allowed",
+			"%s could make the engine call a peer; remove it, or start the router with --allow-sidecar-headers if all its clients are trusted", found.Peer)
+	}
+	return nil
+}
+
+// salt gives the body a cache_salt that follows its extra_key. SGLang publishes only the former, so
+// the index would otherwise show the prompt to every client.
+func (c *Call) salt(body *budget.Body, content []byte) *apierror.Error {
+	if c.route == "" { // such a gateway also ignores a changed body
+		return errFixedBody
+	}
+	salted, err := request.SaltExtraKey(content)
+	if err != nil {
+		return apierror.New(http.StatusBadRequest, "invalid_body", "cannot read a request body with an extra_key: %.200q; correct it, or use cache_salt instead", err)
+	}
+	c.salted = true
+	return body.Replace(salted)
+}
+
+// Salted reports whether Route has replaced the body by an uncompressed one with a cache_salt.
+func (c *Call) Salted() bool { return c.salted }
+
+// AdmitChunk screens a body that a gateway streams after routing. The chunk that completes a
+// forbidden field is refused, so the engine never has a whole request.
+func (c *Call) AdmitChunk(chunk []byte) *apierror.Error {
+	if len(chunk) == 0 {
+		return nil
+	}
+	if c.passing == nil {
+		if c.isCompressed(chunk) {
+			return errCompressedStream
+		}
+		c.passing = new(screen.Body)
+	}
+	_, _ = c.passing.Write(chunk) // never fails
+	if c.passing.ExtraKey {
+		return errFixedBody
+	}
+	return c.refusalFor(c.passing.Findings)
+}
+
+// HeadersToRemove returns the lower-case names of the request headers that must not reach the
+// engine. The caller may append to the result, but not modify it.
+func (c *Call) HeadersToRemove() []string {
+	names := roles.HeadersToRemove(c.front.core.cfg.AllowSidecarHeaders)
+	if c.salted {
+		return append(names, encodingHeaders...)
+	}
+	return names
+}

@@ -1,0 +1,168 @@
+package engineapi
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/indexer/bounded"
+	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/routing/request"
+	"github.com/kvcluster/kvcluster/router/tokenjson"
+)
+
+var (
+	// ErrTooManyTokens is wrapped when the token IDs exceed maxTokenText or the memory that Reserve grants.
+	ErrTooManyTokens = errors.New("too many token IDs")
+	errNoTokens      = errors.New("no token IDs in the response")
+)
+
+const (
+	// maxTokenText fits about a million token IDs.
+	maxTokenText = 7 << 20
+	// memoryPerByte covers the text of token IDs, their values, and a query made of them.
+	memoryPerByte = 4
+)
+
+// Tokens is a tokenized prompt.
+type Tokens struct {
+	IDs   []uint32
+	Media []client.Media // nil unless the response identifies them
+}
+
+// Tokenize posts the concatenated parts to /tokenize. It returns at least one token.
+func (e Engine) Tokenize(ctx context.Context, parts []string) (Tokens, error) {
+	return e.tokens(ctx, "/tokenize", parts, `"tokens"`)
+}
+
+// Render posts an inference request to the render route of its path, which vLLM serves with
+// --enable-scale-out. It returns at least one token.
+func (e Engine) Render(ctx context.Context, path string, parts []string) (Tokens, error) {
+	tokens, err := e.tokens(ctx, path+"/render", parts, `"token_ids"`)
+	needsRender := path == request.ResponsesPath || path == request.MessagesPath // /tokenize can stand in for the others
+	if StatusOf(err) == http.StatusForbidden && e.RenderRefused != nil && needsRender {
+		e.RenderRefused(path, e.URL)
+	}
+	return tokens, err
+}
+
+func (e Engine) tokens(ctx context.Context, path string, parts []string, key string) (tokens Tokens, err error) {
+	err = e.exchange(ctx, path, parts, func(response io.Reader) error {
+		tokens, err = readTokens(bounded.NewReader(response, maxResponse), key, e.Reserve)
+		return err
+	})
+	return tokens, err
+}
+
+// readTokens returns the first array under a quoted key. It stops soon after, because a render
+// response continues with image tensors many times the size of the request.
+func readTokens(response io.Reader, key string, reserve func(int) bool) (Tokens, error) {
+	r := bufio.NewReaderSize(response, 32<<10)
+	for {
+		segment, err := readThroughBracket(r, reserve)
+		if err != nil {
+			return Tokens{}, err
+		}
+		open := bytes.LastIndexByte(segment, '[')
+		name, isMember := bytes.CutSuffix(bytes.TrimSpace(segment[:max(open, 0)]), []byte(":"))
+		if !isMember || !bytes.HasSuffix(bytes.TrimSpace(name), []byte(key)) {
+			continue
+		}
+		tokens, err := tokenjson.Parse(segment[open:])
+		if err != nil || len(tokens) == 0 {
+			return Tokens{}, errNoTokens
+		}
+		rest, _ := io.ReadAll(io.LimitReader(r, 64<<10)) // reaching the end keeps the connection reusable
+		return Tokens{tokens, readMedia(rest, len(tokens))}, nil
+	}
+}
+
+// readMedia reads the members that follow the tokens of a render response, which may be cut off.
+// It returns nil unless every item has an identifier and a place of its own.
+func readMedia(rest []byte, tokens int) (media []client.Media) {
+	object := "{" + string(rest)
+	var hashes map[string][]string
+	var places map[string][]client.Media
+	decode := func(path string, into any) bool {
+		return json.Unmarshal([]byte(gjson.Get(object, path).Raw), into) == nil
+	}
+	if !decode("features.mm_hashes", &hashes) || !decode("features.mm_placeholders", &places) {
+		return nil
+	}
+	for modality, items := range places {
+		if len(hashes[modality]) != len(items) {
+			return nil
+		}
+		for i, item := range items {
+			item.Identifier = hashes[modality][i]
+			media = append(media, item)
+		}
+	}
+	slices.SortFunc(media, func(a, b client.Media) int { return cmp.Compare(a.Offset, b.Offset) })
+	end := 0
+	for _, m := range media {
+		fits := m.Offset >= end && m.Length >= 1 && m.Length <= tokens-m.Offset
+		if m.Identifier == "" || !fits {
+			return nil
+		}
+		end = m.Offset + m.Length
+	}
+	return media
+}
+
+func readThroughBracket(r *bufio.Reader, reserve func(int) bool) (segment []byte, err error) {
+	for {
+		part, err := r.ReadSlice(']')
+		if len(segment)+len(part) > maxTokenText || reserve != nil && !reserve(memoryPerByte*len(part)) {
+			return nil, ErrTooManyTokens
+		}
+		segment = append(segment, part...)
+		if errors.Is(err, io.EOF) {
+			return nil, errNoTokens
+		} else if !errors.Is(err, bufio.ErrBufferFull) {
+			return segment, err
+		}
+	}
+}
+
+// ExcludesUnusedTools reports whether vLLM leaves the tools out of a prompt with tool_choice
+// "none" (--exclude-tools-when-tool-choice-none). Its /tokenize ignores that setting, but its
+// token counter does not.
+func (e Engine) ExcludesUnusedTools(ctx context.Context, model string) (bool, error) {
+	type object = map[string]any
+	body := object{"model": model, "messages": []object{{"role": "user", "content": "a"}}}
+	var plain, withTools struct {
+		Tokens int `json:"input_tokens"`
+	}
+	const path = "/v1/messages/count_tokens"
+	if err := e.call(ctx, path, body, &plain); err != nil {
+		return false, err
+	}
+	body["tools"], body["tool_choice"] = []object{{"name": "a", "input_schema": object{"type": "object"}}}, object{"type": "none"}
+	err := e.call(ctx, path, body, &withTools)
+	return err == nil && plain == withTools, err
+}
+
+// FillsContext reports whether a vLLM that cuts a prompt to fit leaves room for only one token, as it does from 0.32.
+func (e Engine) FillsContext(ctx context.Context) (bool, error) {
+	var response struct {
+		Version string `json:"version"`
+	}
+	if err := e.call(ctx, "/version", nil, &response); err != nil {
+		return false, err
+	}
+	var major, minor int
+	if _, err := fmt.Sscanf(response.Version, "%d.%d", &major, &minor); err != nil {
+		return false, fmt.Errorf("%s reports the version %.40q: expected MAJOR.MINOR", e.URL, response.Version)
+	}
+	return major > 0 || minor >= 32, nil
+}

@@ -1,0 +1,178 @@
+// Package fleet turns the worker list and the engines' model lists into an immutable view: the
+// ranks, the names that select them, and their numbers in the index's scores.
+package fleet
+
+import (
+	"math"
+	"net/url"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/routing/affinity"
+	"github.com/kvcluster/kvcluster/router/routing/scheduler"
+	"github.com/kvcluster/kvcluster/router/routing/upstream"
+)
+
+// Fleet is an immutable view of the workers that have a serving URL.
+type Fleet struct {
+	All           []*scheduler.Target // in the order of the worker list
+	Engines       []*upstream.Engine  // in that order
+	Workers       map[string]bool
+	Catalog       *Catalog
+	WithoutModels int // engines whose model list is not known
+	Unindexed     int // targets
+	Prefill       int // workers that are labeled as prefill engines, and get whole requests
+	PoolUnknown   int // targets whose model has several pools, of which no worker names one
+
+	engines         map[string]*upstream.Engine // by URL
+	targets         map[rankOfModel]*scheduler.Target
+	pools           map[string][]api.ID // by model
+	poolOf          []int32             // by Target.Index: the position of its pool in pools, if it has one
+	shortestContext int
+	numberings      sync.Map // a cache: model to *numbering
+}
+
+// rankOfModel is a rank in the index, where the workers of two models may have one ID.
+type rankOfModel struct {
+	model string
+	scheduler.Key
+}
+
+// Next builds the fleet for a worker list. Engines carry over from f.
+func (f *Fleet) Next(workers []api.Worker, group string, newEngine func(*url.URL) *upstream.Engine) *Fleet {
+	next := &Fleet{
+		Workers:         map[string]bool{},
+		engines:         map[string]*upstream.Engine{},
+		targets:         map[rankOfModel]*scheduler.Target{},
+		pools:           map[string][]api.ID{},
+		shortestContext: math.MaxInt,
+	}
+	var targets []scheduler.Target // one array, because every decision passes over it
+	for _, w := range workers {
+		if w.Group == group {
+			ranks := next.ranksOf(w, f, newEngine)
+			if len(ranks) > 0 && !ranks[0].Draining && w.Role() == api.RolePrefill {
+				next.Prefill++
+			}
+			if len(ranks) == 0 && w.IsPool() {
+				next.pools[w.Model] = append(next.pools[w.Model], w.Instance)
+			}
+			targets = append(targets, ranks...)
+		}
+	}
+	for i := range targets {
+		next.add(&targets[i])
+	}
+	if len(next.pools) > 0 {
+		next.assignPools(workers, group)
+	}
+	next.Catalog = newCatalog(next.All, f.Catalog)
+	return next
+}
+
+func (f *Fleet) add(t *scheduler.Target) {
+	t.Index = int32(len(f.All))
+	f.All = append(f.All, t)
+	f.targets[rankOfModel{t.Model, t.Key}] = t
+	f.Workers[t.Worker] = true
+	f.shortestContext = min(f.shortestContext, t.MaxTokens)
+	if t.Unindexed {
+		f.Unindexed++
+	}
+}
+
+// ranksOf returns the ranks of a worker that have a serving URL, in order, and adds their engines.
+func (f *Fleet) ranksOf(w api.Worker, old *Fleet, newEngine func(*url.URL) *upstream.Engine) (targets []scheduler.Target) {
+	byEngine := map[*upstream.Engine][]uint32{}
+	for key, l := range w.Listeners {
+		rank, badRank := strconv.ParseUint(key, 10, 32)
+		u, badURL := api.ParseServingURL(l.ServingURL)
+		if badRank != nil || badURL != nil {
+			continue
+		}
+		e := f.engineAt(u, old, newEngine)
+		t := scheduler.Target{
+			Key:       scheduler.Key{Worker: string(w.Instance), Rank: uint32(rank)},
+			Model:     w.Model,
+			RankKey:   key,
+			Engine:    e,
+			ID:        affinity.RankID(string(w.Instance), uint32(rank)),
+			Draining:  w.Draining,
+			MaxTokens: math.MaxInt,
+			BlockSize: int(w.BlockSize),
+			StreamErr: StreamFault(l),
+			Unindexed: l.Status == StatusUnindexed || StreamFault(l) != "",
+		}
+		if out := e.OutForRole(); out != "" && !w.Draining {
+			t.RoleOut = out
+			t.Draining = true
+		}
+		if limit := e.BaseModel().MaxTokens; limit > 0 {
+			t.MaxTokens = limit
+		}
+		targets = append(targets, t)
+		byEngine[e] = append(byEngine[e], t.Rank)
+	}
+	for i := range targets {
+		// A vLLM server that fronts only some of the ranks numbers them from 0.
+		t := &targets[i]
+		if ranks := byEngine[t.Engine]; len(ranks) > 1 {
+			t.RankHeader = strconv.FormatUint(uint64(t.Rank-slices.Min(ranks)), 10)
+		}
+	}
+	for e, ranks := range byEngine {
+		e.Ranks.Store(slices.Max(ranks) - slices.Min(ranks) + 1)
+	}
+	slices.SortFunc(targets, func(a, b scheduler.Target) int { return int(a.Rank) - int(b.Rank) })
+	return targets
+}
+
+// engineAt returns the engine with a URL. If f lacks it, it adds the one of the old fleet, or a new one.
+func (f *Fleet) engineAt(u *url.URL, old *Fleet, newEngine func(*url.URL) *upstream.Engine) *upstream.Engine {
+	address := u.String()
+	if e := f.engines[address]; e != nil {
+		return e
+	}
+	e := old.engines[address]
+	if e == nil {
+		e = newEngine(u)
+	}
+	f.engines[address] = e
+	f.Engines = append(f.Engines, e)
+	if len(e.Models()) == 0 {
+		f.WithoutModels++
+	}
+	return e
+}
+
+// Disaggregated reports whether one of the targets is out of service for its role.
+func Disaggregated(targets []*scheduler.Target) bool {
+	return slices.ContainsFunc(targets, func(t *scheduler.Target) bool { return t.RoleOut != "" })
+}
+
+// Fitting returns the targets whose context holds a number of tokens. If none does, it returns
+// those with the longest context, which then answer.
+func (f *Fleet) Fitting(targets []*scheduler.Target, tokens int) []*scheduler.Target {
+	if tokens <= f.shortestContext {
+		return targets
+	}
+	longest := 0
+	for _, t := range targets {
+		longest = max(longest, t.MaxTokens)
+	}
+	return scheduler.Filter(targets, func(t *scheduler.Target) bool { return t.MaxTokens >= min(tokens, longest) })
+}
+
+// StreamFault returns why the index cannot read a rank's events. It is "" while the stream works
+// or is still connecting.
+func StreamFault(l api.Listener) string {
+	if l.Status == "pending" || l.Status == "failed" {
+		return l.LastError
+	}
+	return ""
+}
+
+// StatusUnindexed replaces the stream status of a rank that has no scores.
+const StatusUnindexed = "unindexed"

@@ -1,0 +1,94 @@
+package routing
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+	"github.com/kvcluster/kvcluster/router/routing/scheduler"
+	"github.com/kvcluster/kvcluster/router/routing/scoring"
+)
+
+// countHits defines the hit rates, for a generation that an engine has accepted. Reports and metrics
+// only sum its counts. A request without a prediction counts as a predicted miss.
+func (a *Attempt) countHits(c *api.Counts) {
+	s := &a.scanner
+	prompt := a.predicted.Prompt
+	if !a.predicted.Exact {
+		prompt = cmp.Or(s.PromptTokens(), prompt)
+	}
+	ofPrompt := func(tokens int) uint64 { return uint64(min(max(tokens, 0), prompt)) }
+	c.PromptTokens = uint64(prompt)
+	c.BestTokens = ofPrompt(a.predicted.Best)
+	c.PredictedTokens = ofPrompt(a.predicted.Expected)
+	// Some engines omit a count of 0 from the usage. Only their first hit tells them from those that never report one.
+	engine := a.target.Engine
+	switch {
+	case !a.route.work.ReportsItsHit():
+	case s.HasCached || engine.StatesCached.Load() && s.Generated > 0:
+		engine.StatesCached.Store(true)
+		c.ReportedPromptTokens = c.PromptTokens + engine.EarlyMisses.Swap(0)
+		c.ReportedPredictedTokens = c.PredictedTokens
+		c.ReportedTokens = ofPrompt(s.Cached)
+		if a.predicted.Tokens < 0 { // without a score, the hit is all that shows what was possible
+			c.BestTokens = max(c.BestTokens, c.ReportedTokens)
+		}
+	case s.Generated == 0: // no usage
+	case a.predicted.Expected == 0:
+		engine.EarlyMisses.Add(c.PromptTokens)
+	default: // it may not report hits, and may be restarted to do so
+		engine.EarlyMisses.Store(0)
+	}
+}
+
+// expectPool lets the response show whether its rank loads from its pool. A marked score may be too high
+// or too low, so the response to it shows nothing. Nor does a response without a prediction.
+func (a *Attempt) expectPool() {
+	p := &a.predicted
+	if p.Pooled > 0 {
+		marked := p.Basis == scoring.Partial || p.Basis == scoring.Stale
+		a.booking.ExpectPool(a.route.request.Prompt, p.Own, p.Pooled, !marked && p.Tokens >= 0)
+		a.booking.DoubtPool(p.PoolDoubt.TooHigh || p.OwnDoubt.TooHigh)
+	}
+}
+
+// compareUsage corrects the conversation's memory by the engine's counts, and records a hit that the index lacked.
+func (a *Attempt) compareUsage() {
+	c := &a.outcome.Counts
+	if c.PromptTokens > 0 && a.scanner.PromptTokens() > 0 {
+		a.scored.Measured(a.target, int(c.PromptTokens))
+	}
+	if c.ReportedPromptTokens == 0 {
+		return
+	}
+	a.scored.Check(a.predicted, a.scanner.Cached)
+	// A pool scores too low until its hashes are resolved, so it may explain any hit.
+	if a.target.Pool != scheduler.NoPool && a.booking.PoolTrusted {
+		a.outcome.Compared = true
+		return
+	}
+	// The events of a recent request may still have been under way. Its credit is rounded down to a stride.
+	excess := int(c.ReportedTokens) - max(a.predicted.Tokens, a.predicted.Pooled, a.booking.Credited)
+	trusted := a.predicted.Exact && a.predicted.Basis == scoring.Cache && !a.predicted.OwnDoubt.TooLow
+	a.outcome.Compared = trusted
+	if trusted && excess > policy.Stride {
+		a.outcome.Unannounced = excess
+		a.route.core.unannounced(uint64(excess))
+	}
+}
+
+// doubt returns the directions in which the prediction may be wrong for a lasting reason, or "".
+func (a *Attempt) doubt() string {
+	p := &a.predicted
+	usesPool := a.booking.LoadsFromPool
+	var directions []string
+	silentTier := p.OwnDoubt.SilentTier || a.booking.SilentTier
+	if p.OwnDoubt.TooLow || usesPool && p.PoolDoubt.TooLow || silentTier {
+		directions = append(directions, "too_low")
+	}
+	if p.Own > 0 && p.OwnDoubt.TooHigh || p.Tokens > p.Own && p.PoolDoubt.TooHigh {
+		directions = append(directions, "too_high")
+	}
+	return strings.Join(directions, ", ")
+}

@@ -1,0 +1,168 @@
+package routing
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"strconv"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/routing/fleet"
+	"github.com/kvcluster/kvcluster/router/routing/health"
+	"github.com/kvcluster/kvcluster/router/routing/peers"
+	"github.com/kvcluster/kvcluster/router/routing/scoring"
+)
+
+type metrics struct {
+	registry                             *prometheus.Registry
+	requests, decisions, predicted       *prometheus.CounterVec
+	ejections, refusals, responses       *prometheus.CounterVec
+	prompt, actual, unpredicted, retries prometheus.Counter
+	best, reportedPrompt, unannounced    prometheus.Counter
+	routing, firstToken                  prometheus.Histogram
+}
+
+func newMetrics(c *Core) *metrics {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	prefixed := prometheus.WrapRegistererWithPrefix("kvcluster_proxy_", registry)
+	prefixed.MustRegister(fleetCollector{c})
+	f := promauto.With(prefixed)
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "body_bytes", Help: "Memory reserved for request bodies."},
+		func() float64 { return float64(c.bodies.Used()) })
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "peers", Help: "Other replicas whose load this one counts."},
+		func() float64 { return float64(c.peers.Count()) })
+	f.NewGaugeFunc(prometheus.GaugeOpts{Name: "models_without_workers", Help: "Models whose workers all drain or have recently left."},
+		func() float64 { return float64(len(c.modelsWithoutWorkers())) })
+	counters := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	}
+	m := &metrics{
+		registry:       registry,
+		requests:       counters("requests_total", "Attempts by worker and outcome: the status of the response or of an error in its body, error or canceled.", "worker", "status"),
+		decisions:      counters("decisions_total", "Requests by the basis of their routing decision.", "basis"),
+		predicted:      counters("predicted_cached_tokens_total", "Cached tokens predicted for successful requests, by whether the engine reported the actual number.", "reported"),
+		prompt:         counters("prompt_tokens_total", "Prompt tokens of successful requests; estimated where neither a tokenizer nor the engine counted them.").WithLabelValues(),
+		actual:         counters("actual_cached_tokens_total", "Cached tokens that the engines reported.").WithLabelValues(),
+		unpredicted:    counters("unpredicted_cached_tokens_total", "The part of the actual cached tokens for which there was no prediction.").WithLabelValues(),
+		best:           counters("best_cached_tokens_total", "Cached tokens predicted for successful requests on the rank that held the most.").WithLabelValues(),
+		reportedPrompt: counters("reported_prompt_tokens_total", "Prompt tokens of the requests for which the engine reported its cached tokens.").WithLabelValues(),
+		unannounced:    counters("unannounced_cached_tokens_total", "Cached tokens that the engines reported beyond a complete score of the whole prompt.").WithLabelValues(),
+		retries:        counters("retries_total", "Requests sent to another engine after a connection failure or a refusal.").WithLabelValues(),
+		refusals:       counters("refusals_total", "Requests that ended with an error of the proxy or picker instead of an engine's response.", "reason"),
+		responses:      counters("responses_total", "Requests by what their client received: ok, failed (5xx, 429 or a broken response) or rejected (another 4xx).", "result"),
+		ejections:      counters("ejections_total", "Times that an engine or a rank was taken out of service, by reason.", "reason"),
+		routing: f.NewHistogram(prometheus.HistogramOpts{
+			Name:    "routing_seconds",
+			Help:    "Time to parse, tokenize and score a request.",
+			Buckets: prometheus.ExponentialBuckets(0.00025, 2, 14),
+		}),
+		firstToken: f.NewHistogram(prometheus.HistogramOpts{
+			Name:    "first_token_seconds",
+			Help:    "Time from sending a streamed request to an engine until its first output.",
+			Buckets: prometheus.ExponentialBuckets(0.004, 2, 16),
+		}),
+	}
+	m.initLabels()
+	return m
+}
+
+// initLabels creates the series of the known label values, so that each starts at 0.
+func (m *metrics) initLabels() {
+	bases := []string{
+		scoring.Cache, scoring.Prefix, scoring.Partial, scoring.Stale,
+		scoring.IndexFailed, scoring.TokenizerFailed, scoring.NoPrompt, scoring.StoredResponse,
+		scoring.NoEvents, scoring.SkipsCache,
+	}
+	for _, basis := range bases {
+		m.decisions.WithLabelValues(basis)
+	}
+	for _, reason := range []string{health.OutErrors, health.OutStalled, api.OutUnreachable, api.OutProbe} {
+		m.ejections.WithLabelValues(reason)
+	}
+	for _, result := range []string{"ok", "failed", "rejected"} {
+		m.responses.WithLabelValues(result)
+	}
+}
+
+// Monitoring returns a mux with /health, /ready and optionally /metrics.
+func (c *Core) Monitoring(withMetrics bool) *http.ServeMux {
+	mux := http.NewServeMux()
+	if withMetrics {
+		mux.Handle("GET /metrics", promhttp.HandlerFor(c.metrics.registry, promhttp.HandlerOpts{}))
+	}
+	mux.HandleFunc("GET /health", func(http.ResponseWriter, *http.Request) {})
+	mux.HandleFunc("GET /ready", func(w http.ResponseWriter, _ *http.Request) {
+		if err := c.Ready(); err != nil {
+			err.Write(w)
+		}
+	})
+	return mux
+}
+
+// PrivateMonitoring adds the peers' stream to Monitoring. That stream never ends, so it must stay
+// off a server that drains.
+func (c *Core) PrivateMonitoring() *http.ServeMux {
+	mux := c.Monitoring(true)
+	mux.Handle("GET "+peers.Path, c.peers)
+	return mux
+}
+
+var (
+	ranksDesc    = prometheus.NewDesc("ranks", "Ranks that have a serving URL.", nil, nil)
+	unlistedDesc = prometheus.NewDesc("engines_without_models", "Engines whose model list, and so their adapters and context length, is not known.", nil, nil)
+	inFlightDesc = prometheus.NewDesc("requests_in_flight", "Requests that the engines are serving.", nil, nil)
+	outDesc      = prometheus.NewDesc("rank_out", "1 for each rank that is out of service, with the reason.", []string{"worker", "rank", "reason"}, nil)
+)
+
+type fleetCollector struct{ *Core }
+
+func (fleetCollector) Describe(out chan<- *prometheus.Desc) {
+	out <- ranksDesc
+	out <- unlistedDesc
+	out <- inFlightDesc
+	out <- outDesc
+}
+
+func (c fleetCollector) Collect(out chan<- prometheus.Metric) {
+	f := cmp.Or(c.fleet.Load(), &fleet.Fleet{})
+	out <- prometheus.MustNewConstMetric(ranksDesc, prometheus.GaugeValue, float64(len(f.All)))
+	out <- prometheus.MustNewConstMetric(unlistedDesc, prometheus.GaugeValue, float64(f.WithoutModels))
+	total, _, rows := c.scheduler.Snapshot(false)
+	out <- prometheus.MustNewConstMetric(inFlightDesc, prometheus.GaugeValue, float64(total.InFlight))
+	for _, row := range rows {
+		if row.Out != "" {
+			out <- prometheus.MustNewConstMetric(outDesc, prometheus.GaugeValue, 1, row.Instance, fmt.Sprint(row.Rank), row.Out)
+		}
+	}
+}
+
+func (m *metrics) attempted(a *Attempt) {
+	m.requests.WithLabelValues(a.target.Worker, a.outcome.Label).Inc()
+	c := &a.outcome.Counts
+	if c.PromptTokens == 0 {
+		return
+	}
+	m.prompt.Add(float64(c.PromptTokens))
+	m.best.Add(float64(c.BestTokens))
+	m.reportedPrompt.Add(float64(c.ReportedPromptTokens))
+	m.actual.Add(float64(c.ReportedTokens))
+	if a.predicted.Expected < 0 {
+		m.unpredicted.Add(float64(c.ReportedTokens))
+	} else {
+		m.predicted.WithLabelValues(strconv.FormatBool(c.ReportedPromptTokens > 0)).Add(float64(c.PredictedTokens))
+	}
+}
+
+// forgetUnlisted drops the series of a worker that has left. It follows each new fleet and each
+// count, so that neither order of the two leaves a series behind.
+func (m *metrics) forgetUnlisted(f *fleet.Fleet, worker string) {
+	if !f.Workers[worker] {
+		m.requests.DeletePartialMatch(prometheus.Labels{"worker": worker})
+	}
+}

@@ -1,0 +1,216 @@
+package request
+
+import (
+	"hash/maphash"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/router/routing/dialect"
+)
+
+const (
+	// maxMarks bounds the memory for one request. The oldest marks are dropped.
+	maxMarks = 1024
+	// mediaBytes of text stand for an image, whose encoded size says little about its tokens.
+	mediaBytes = 4096
+	// maxNesting covers the parts inside a tool result.
+	maxNesting = 3
+)
+
+// shapingFields affect a conversation's tokens or its cache namespace, besides its messages.
+var shapingFields = slices.Concat(
+	dialect.VLLM.ChatFields(),
+	dialect.SGLang.ChatFields(),
+	[]string{"system", "instructions", "cache_salt", "output_config", "text"},
+)
+
+// textFields are the shaping fields that differ between conversations without selecting another template.
+var textFields = []string{"tools", "documents", "system", "instructions", "cache_salt", "response_format", "text"}
+
+// Mark is the end of a message in a conversation.
+type Mark struct {
+	Digest  uint64 // of the messages so far, and of all else that shapes their tokens
+	Bytes   int    // of that text
+	Replies int    // of the model so far
+	Traits  Traits // of this message
+	Media   bool   // in this message
+	Open    Traits // of the messages after the last user message, which templates often render in more detail
+}
+
+// History describes the messages of a request without their text.
+type History struct {
+	Marks          []Mark // none unless it is a chat, Messages or Responses request
+	Template       uint64 // a digest of the scope, the API and the options of the chat template
+	ReplyEnd       int    // Mark.Bytes of the model's last message
+	Media          bool   // it has an image, a video, audio or a file
+	OpensWithMedia bool   // before the model's first reply
+}
+
+// Last returns the end of the last message, or a zero Mark.
+func (h *History) Last() Mark {
+	if len(h.Marks) == 0 {
+		return Mark{}
+	}
+	return h.Marks[len(h.Marks)-1]
+}
+
+// Previous returns the end of the conversation's previous request, or a zero Mark.
+func (h *History) Previous() Mark {
+	for _, m := range slices.Backward(h.Marks) {
+		if m.Replies < h.Last().Replies {
+			return m
+		}
+	}
+	return Mark{}
+}
+
+// History reads the messages. Digests of different seeds or scopes are unrelated.
+func (f Fields) History(path string, seed maphash.Seed, scope string) History {
+	w := historyWriter{History: History{Media: f.HasAny("image_data", "video_data", "audio_data")}}
+	w.OpensWithMedia = w.Media
+	if !hasMessages(path) {
+		return w.History
+	}
+	list := f["messages"]
+	if path == ResponsesPath {
+		list = f["input"]
+	}
+	w.hash.SetSeed(seed)
+	w.label(path + "\x00" + scope)
+	w.options(f, seed)
+	if list.IsArray() {
+		eachItem(list.Raw, w.message)
+	} else if list.Type == gjson.String {
+		w.message("", list.Raw)
+	}
+	return w.History
+}
+
+// historyWriter hashes what messages say. Between turns, clients turn strings into lists of parts
+// and move their cache_control marks.
+type historyWriter struct {
+	History
+	hash        maphash.Hash
+	mark        Mark
+	awaitsReply bool   // the last message was not the model's
+	found       Traits // in the current message
+}
+
+// options adds the shaping fields, and sets Template.
+func (w *historyWriter) options(f Fields, seed maphash.Seed) {
+	w.Template = w.hash.Sum64()
+	for i, name := range shapingFields {
+		value, ok := f[name]
+		if !ok || name == "messages" || slices.Index(shapingFields, name) != i {
+			continue
+		}
+		w.label(name)
+		w.content(value.Raw, 0)
+		if slices.Contains(textFields, name) {
+			value.Raw = ""
+		}
+		w.Template = maphash.Comparable(seed, [...]uint64{w.Template, uint64(i), maphash.String(seed, value.Raw)})
+	}
+}
+
+func (w *historyWriter) label(s string) {
+	w.hash.WriteString(s)
+	w.hash.WriteByte(0)
+}
+
+// message, content and object read the value with which from begins, and return the text after it.
+func (w *historyWriter) message(_, from string) (rest string) {
+	role := "user"
+	kind := ""
+	w.found = 0
+	w.mark.Media = false
+	if from[0] == '{' {
+		role, kind, rest = w.object(from, 0)
+	} else {
+		rest = w.content(from, 0)
+	}
+	w.label(role)
+	reply := role == "assistant" || kind == "reasoning" || strings.HasSuffix(kind, "_call")
+	w.mark.Traits = traitsOfMessage(role, from[:len(from)-len(rest)], reply, w.found)
+	w.mark.Open |= w.mark.Traits
+	if w.mark.Traits == User { // text beside a tool result may or may not count as a user message
+		w.mark.Open = 0
+	}
+	if reply && w.awaitsReply {
+		w.mark.Replies++
+	}
+	if reply {
+		w.ReplyEnd = w.mark.Bytes
+	}
+	w.awaitsReply = !reply && (w.awaitsReply || role != "system")
+	w.mark.Digest = w.hash.Sum64()
+	w.OpensWithMedia = w.OpensWithMedia || w.Media && w.mark.Replies == 0
+	if len(w.Marks) == maxMarks {
+		w.Marks = slices.Delete(w.Marks, 0, maxMarks/2)
+	}
+	w.Marks = append(w.Marks, w.mark)
+	return rest
+}
+
+func (w *historyWriter) content(from string, depth int) (rest string) {
+	if from[0] == '[' && depth < maxNesting {
+		return eachItem(from, func(_, part string) string {
+			if part[0] != '{' {
+				return w.content(part, maxNesting)
+			}
+			_, _, rest := w.object(part, depth+1)
+			return rest
+		})
+	}
+	value, rest := cutValue(from)
+	if !strings.HasPrefix(value[1:], billingPrefix) {
+		w.label(value)
+		w.mark.Bytes += len(value)
+	}
+	return rest
+}
+
+// object adds a message, a part or a tool, apart from the role and the type that it returns.
+func (w *historyWriter) object(from string, depth int) (role, kind, rest string) {
+	before := w.mark.Bytes
+	rest = eachItem(from, func(key, from string) (rest string) {
+		switch key {
+		case `"role"`:
+			role, rest = cutValue(from)
+		case `"type"`:
+			kind, rest = cutValue(from)
+		case `"cache_control"`:
+			_, rest = cutValue(from)
+		case `"content"`, `"text"`, `"output"`:
+			rest = w.content(from, depth)
+		default:
+			w.label(key)
+			rest = w.content(from, maxNesting)
+			w.found |= traitsOfField(key, from[:len(from)-len(rest)])
+		}
+		return rest
+	})
+	role = strings.Trim(role, `"`)
+	kind = strings.Trim(kind, `"`)
+	traits := traitsOfType(kind)
+	if traits == 0 && depth == 1 {
+		traits = User
+	}
+	w.found |= traits
+	if isMedia(kind) {
+		w.Media = true
+		w.mark.Media = true
+		w.mark.Bytes = before + mediaBytes
+	}
+	return role, kind, rest
+}
+
+func isMedia(kind string) bool {
+	switch strings.TrimPrefix(kind, "input_") {
+	case "image", "video", "audio", "file", "document":
+		return true
+	}
+	return strings.HasSuffix(kind, "_url") || strings.HasSuffix(kind, "_embeds")
+}

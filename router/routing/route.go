@@ -1,0 +1,258 @@
+package routing
+
+import (
+	"cmp"
+	"context"
+	"hash/maphash"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/routing/adapters"
+	"github.com/kvcluster/kvcluster/router/routing/apierror"
+	"github.com/kvcluster/kvcluster/router/routing/budget"
+	"github.com/kvcluster/kvcluster/router/routing/dialect"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+	"github.com/kvcluster/kvcluster/router/routing/request"
+	"github.com/kvcluster/kvcluster/router/routing/scan"
+	"github.com/kvcluster/kvcluster/router/routing/scheduler"
+	"github.com/kvcluster/kvcluster/router/routing/scoring"
+	"github.com/kvcluster/kvcluster/router/routing/upstream"
+)
+
+const (
+	// maxAttempts bounds the engines that one request tries.
+	maxAttempts      = 3
+	codeUnknownModel = "model_not_found"
+)
+
+// ErrNoEngine means that every worker for a request has left, is draining or is excluded by the gateway.
+var ErrNoEngine = apierror.New(http.StatusServiceUnavailable, "no_workers",
+	"no worker is available for this request; check for missing or draining workers with: kvcluster workers")
+
+// Request is an inference request.
+type Request struct {
+	// Path is the URL path without the query; "" = unknown.
+	Path string
+	Body *budget.Body
+	// Authorization is sent with the calls to engines that routing needs.
+	Authorization string
+	// Client is the client's own Authorization value.
+	Client string
+	// HasKey reports whether the engines accept the client; nil = they do.
+	HasKey func(context.Context) bool
+	// Session is the value of Config.SessionHeader.
+	Session string
+	// Eligible limits the engines by IP address and port; nil = all, with or without one.
+	Eligible func(netip.AddrPort) bool
+	// Lenient routes a request with an unknown model to any engine, which then answers it.
+	Lenient bool
+	// ResponseHidden says that the front end will not see the response body.
+	ResponseHidden bool
+}
+
+// Route is a request with what the index knows about its prompt. It does not keep the body.
+// One goroutine at a time may use it and its attempts.
+type Route struct {
+	core     *Core
+	request  scheduler.Request
+	path     string // of its API; "" = it has no prompt
+	work     request.Work
+	scored   scoring.Result
+	unlisted uint64 // the hash of a model name that no engine lists; 0 = it is listed
+	adapter  bool   // it names a LoRA adapter
+	stream   bool   // the client asked for an event stream
+	hidden   bool   // see Request.ResponseHidden
+	discreet bool   // the scores may cover other tenants' prompts, so the client is not told the decision
+	tried    []*upstream.Engine
+}
+
+// parsed is what the first stage passes to the second. It shares the body's memory.
+type parsed struct {
+	scoring.Input
+	responseID string        // of a stored response that the request needs
+	stored     scoring.Usage // of that response
+}
+
+// Route parses and scores a request. The first Next on the result succeeds.
+func (c *Core) Route(ctx context.Context, req Request) (*Route, *apierror.Error) {
+	began := time.Now()
+	r := &Route{core: c, scored: scoring.Result{Basis: scoring.NoPrompt}, hidden: req.ResponseHidden}
+	p := r.parse(req)
+	if refusal := r.findTargets(ctx, req, p); refusal != nil {
+		if !req.Lenient && p.Fleet != nil { // the error tells whether the model exists
+			refusal = cmp.Or(c.authenticate(ctx, p.Fleet, req.Authorization), refusal)
+		}
+		return nil, refusal
+	}
+	switch {
+	case p.Fields == nil || !r.request.Generation:
+	case p.responseID == "":
+		c.scorer.Score(ctx, p.Input, &r.request, &r.scored)
+	default:
+		c.scorer.Continue(p.Input, p.stored, &r.request, &r.scored)
+	}
+	if ctx.Err() != nil {
+		return nil, apierror.Canceled
+	}
+	r.describeWork(p)
+	r.request.Canceled = ctx.Done()
+	c.routed(r.scored.Basis, time.Since(began))
+	return r, nil
+}
+
+func (r *Route) parse(req Request) *parsed {
+	req.Body.Complete()
+	body, _ := req.Body.Bytes()
+	p := &parsed{Input: scoring.Input{Session: req.Session, Client: req.Client}}
+	p.Authorization = req.Authorization
+	p.Reserve = req.Body.Charge
+	p.Bytes = len(body)
+	p.Fields, _ = request.Parse(body) // nil for a body that is not JSON, which the engine rejects
+	p.Path, p.responseID = request.Classify(req.Path)
+	if req.Path == "" {
+		p.Path = p.Fields.InferPath()
+	}
+	if p.Path == request.ResponsesPath {
+		p.responseID = p.Fields.Text("previous_response_id")
+	}
+	r.path = p.Path
+	p.Work = p.Fields.Work(p.Path)
+	p.HasKey = req.HasKey
+	r.work = p.Work
+	r.stream = p.Fields["stream"].Bool()
+	r.request = scheduler.Request{
+		Generation:  p.Path != "",
+		Fingerprint: maphash.Bytes(r.core.seed, body),
+		Prompt:      &policy.Prompt{Tokens: scoring.Estimate(len(body))},
+	}
+	return p
+}
+
+// describeWork tells the policy what the engine will do besides the prefill.
+func (r *Route) describeWork(p *parsed) {
+	prompt := r.request.Prompt
+	prompt.Streamed = r.stream && !r.hidden
+	if r.request.Generation {
+		prompt.MaxOutput = p.Fields.OutputTokens()
+		prompt.Samples = r.work.Samples
+		prompt.Batch = r.work.Batch
+		prompt.Adapter = adapters.Key(p.Model.Lora)
+		r.request.Unlisted = p.Model.Unlisted
+	}
+}
+
+// findTargets sets the ranks that can serve the request, whatever their health.
+func (r *Route) findTargets(ctx context.Context, req Request, p *parsed) (refusal *apierror.Error) {
+	p.Fleet, refusal = r.core.routable()
+	if refusal != nil {
+		return refusal
+	}
+	if refusal := r.selectModel(ctx, req, p); refusal != nil {
+		return refusal
+	}
+	holders := p.Model.Targets
+	targets := p.Model.Serving
+	if req.Eligible != nil {
+		holders = scheduler.Filter(holders, func(t *scheduler.Target) bool {
+			address := t.Engine.Address()
+			return address != nil && req.Eligible(*address)
+		})
+		targets = scheduler.Filter(holders, func(t *scheduler.Target) bool { return !t.Draining })
+	}
+	// Only its own engine has a stored response, so health and draining do not apply.
+	if owner, usage := r.core.responseOwner(ctx, p.responseID, holders, req.Authorization); owner != nil {
+		p.stored = usage
+		targets = []*scheduler.Target{owner}
+		r.scored.Basis = scoring.StoredResponse
+	}
+	if len(targets) == 0 {
+		return noEngineAmong(holders)
+	}
+	r.request.Targets = targets
+	r.adapter = p.Model.Lora != ""
+	r.discreet = p.Model.Dialects.Has(dialect.EventsOmitSalts)
+	return nil
+}
+
+// selectModel sets the model, or returns why no engine should get the request.
+func (r *Route) selectModel(ctx context.Context, req Request, p *parsed) *apierror.Error {
+	name := p.Fields.Text("model")
+	known := r.resolve(ctx, p, name)
+	needsModel := name != "" || p.Path != "" && p.responseID == ""
+	switch {
+	case p.Fleet.Catalog.Miss(name):
+		return ErrNoEngine
+	case known:
+	case !req.Lenient && p.Fields != nil && needsModel:
+		return apierror.New(http.StatusNotFound, codeUnknownModel,
+			"no worker serves model %.200q; available models: %.1000s", name, strings.Join(p.Fleet.Catalog.Names(), ", "))
+	default:
+		p.Model = p.Fleet.Catalog.All
+	}
+	return nil
+}
+
+// resolve sets the model. An engine may just have loaded an adapter of an unlisted name, so the
+// model lists are read again, unless engines are known to serve that name without listing it.
+func (r *Route) resolve(ctx context.Context, p *parsed, name string) (known bool) {
+	p.Model, known = p.Fleet.Catalog.Resolve(p.Path, p.Fields)
+	if !p.Model.Unlisted && (known || name == "") {
+		return known
+	}
+	wanted := maphash.String(r.core.seed, cmp.Or(p.Model.Lora, name))
+	if _, served := r.core.servedNames.Get(wanted); !served {
+		r.core.watcher.awaitSweep(ctx)
+	}
+	p.Fleet = r.core.fleet.Load()
+	p.Model, known = p.Fleet.Catalog.Resolve(p.Path, p.Fields)
+	if p.Model.Unlisted || !known {
+		r.unlisted = wanted
+	}
+	return known
+}
+
+// Streams reports whether the client asked for an event stream.
+func (r *Route) Streams() bool { return r.stream }
+
+func (r *Route) untried(t *scheduler.Target) bool { return !slices.Contains(r.tried, t.Engine) }
+
+// HasNext reports whether another engine may be tried.
+func (r *Route) HasNext() bool {
+	return len(r.tried) < maxAttempts && r.core.scheduler.Available(&r.request, r.untried)
+}
+
+// Next books the request on an engine that it has not tried. HasNext must have been true.
+func (r *Route) Next() *Attempt {
+	if r.tried == nil {
+		return r.book(r.request.Targets, true)
+	}
+	return r.book(scheduler.Filter(r.request.Targets, r.untried), true)
+}
+
+func (r *Route) book(targets []*scheduler.Target, confirm bool) *Attempt {
+	if r.tried != nil {
+		r.core.metrics.retries.Inc()
+	}
+	b := r.core.scheduler.Book(&r.request, targets, confirm)
+	t := &b.Target
+	scored := r.scored.Of(t)
+	a := &Attempt{
+		route:     r,
+		booking:   b,
+		target:    t,
+		scored:    scored,
+		predicted: scored.Predict(&r.request, t, b.LoadsFromPool),
+		scanner:   scan.Scanner{Dialect: t.Engine.Dialect(), WantID: r.path == request.ResponsesPath},
+	}
+	b.Unscored = !a.predicted.Exact
+	a.expectPool()
+	r.core.activity.attempts.Store(a, nil)
+	r.tried = append(r.tried, t.Engine)
+	if r.hidden {
+		scored.Served(t)
+	}
+	return a
+}

@@ -1,0 +1,224 @@
+package scheduler
+
+import (
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/routing/health"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+	"github.com/kvcluster/kvcluster/router/routing/upstream"
+)
+
+// maxChoices bounds the silent engines for whose probes one booking waits.
+const maxChoices = 3
+
+// Request is what a decision needs to know.
+type Request struct {
+	Targets     []*Target
+	Prompt      *policy.Prompt
+	Credits     func(dst []Credit) []Credit // by Target.Index; nil = unknown
+	PoolCredits func(dst []Credit) []Credit // the same together with each rank's pool; nil = no pool holds the prompt
+	Mixed       uint64                      // the conversation of a scored request with unindexed targets; otherwise 0
+	Fingerprint uint64                      // equal for a client's retries
+	Generation  bool                        // it asks for generated tokens
+	Unlisted    bool                        // no engine lists its adapter, which may be a mistyped name
+	Canceled    <-chan struct{}
+}
+
+// Credit is what the index reports of a request on one rank. The fields are those of policy.Candidate.
+type Credit struct{ Cached, Junction int32 }
+
+// Booking is a request in flight on one rank. End it exactly once.
+type Booking struct {
+	Target Target // a copy, because a long request must not keep the fleet's array alive
+	policy.Booking
+	request *Request
+	began   time.Duration
+}
+
+// Outcome is the one classification of an attempt. Health, learning, metrics and reports read it.
+type Outcome struct {
+	Event        health.Event
+	Cause        error
+	Label        string // in metrics: the status of the response or of an error in its body, or a word
+	Status       int    // that the attempt amounts to for its client; 0 = none
+	Computed     bool   // the engine may have computed the prompt
+	OutputTokens int    // of a whole response; 0 = unknown
+	Counts       api.Counts
+	// Compared is true if the engine's hit was compared with a complete score, or a pool explains it.
+	// Unannounced is its excess, in tokens.
+	Compared    bool
+	Unannounced int
+}
+
+// Available reports whether health allows the request on a target that passes a filter.
+func (s *Scheduler) Available(r *Request, passes func(*Target) bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return r.available(s.now(), passes)
+}
+
+// Fallbacks returns up to n available engines among the targets that pass, best first. It books nothing.
+func (s *Scheduler) Fallbacks(r *Request, n int, passes func(*Target) bool) (engines []*upstream.Engine) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	left := func(t *Target) bool { return passes(t) && !slices.Contains(engines, t.Engine) }
+	for now := s.now(); len(engines) < n && r.available(now, left); {
+		s.list.build(r, Filter(r.Targets, left), now)
+		engines = append(engines, s.list.targets[s.ledger.Cheapest(now, r.Prompt, s.list.candidates, 0)].Engine)
+	}
+	return engines
+}
+
+// Book books the request on the best of at least one of its targets. With confirm, it first waits
+// briefly for the probe of a silent engine, and chooses again unless that passes.
+func (s *Scheduler) Book(r *Request, targets []*Target, confirm bool) *Booking {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for choices := 1; ; choices++ {
+		now := s.syncPeers()
+		s.list.build(r, targets, now)
+		b := &Booking{Booking: s.ledger.Book(now, r.Prompt, s.list.candidates), request: r, began: now}
+		b.Target = *s.list.targets[b.Index]
+		for _, share := range s.list.failing {
+			share.PassOver()
+		}
+		s.apply(&b.Target, health.Booked, 0, nil)
+		s.count(b, 1)
+		s.beginAdapter(b)
+		mayChooseAgain := confirm && len(targets) != 1 && choices <= maxChoices
+		if !mayChooseAgain || s.confirm(b) {
+			if r.Prompt.Adapter != 0 && !r.Unlisted {
+				s.announceAdapter(b)
+			}
+			return b
+		}
+		s.endAdapter(b, false)
+		s.ledger.Refund(b.Booking)
+		s.count(b, -1)
+	}
+}
+
+// syncPeers brings the other replicas' work up to date, and returns the time.
+func (s *Scheduler) syncPeers() time.Duration {
+	now := s.now()
+	s.cfg.Peers.Changes(func(key Key, work policy.Work) {
+		if k := s.ranks[key]; k != nil {
+			s.ledger.SetPeers(now, &k.load, work)
+		}
+	})
+	return now
+}
+
+// count adds n to the requests in flight, and tells the peers the rank's load.
+func (s *Scheduler) count(b *Booking, n int) {
+	r := b.request
+	k := b.Target.state
+	b.Target.server.requests += n
+	k.traffic.InFlight += uint64(n)
+	s.traffic.InFlight += uint64(n)
+	if k.generations == 0 {
+		k.waitingSince = b.began
+	}
+	if r.Generation {
+		k.generations += n
+		if r.Prompt.Streamed {
+			k.streams += n
+		}
+	}
+	s.cfg.Peers.Publish(b.Target.Key, k.load.Work())
+}
+
+// Progress records output, without the lock. A model list, for example, proves nothing about generation.
+func (s *Scheduler) Progress(b *Booking) {
+	if b.request.Generation {
+		now := s.now()
+		b.Target.state.progress.set(now)
+		b.Target.server.lastAlive.set(now)
+	}
+}
+
+// Progressed reports whether the rank has had any output since the booking, and in the last probe
+// interval. It takes no lock.
+func (s *Scheduler) Progressed(b *Booking) (since, lately bool) {
+	last := b.Target.state.progress.get()
+	return last > b.began, s.now()-last < s.cfg.ProbeInterval
+}
+
+// FirstToken records the first output of a stream, and returns the time since the booking.
+func (s *Scheduler) FirstToken(b *Booking) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.syncPeers()
+	s.ledger.FirstToken(now, &b.Booking)
+	s.count(b, 0)
+	if bucket := api.FirstTokenBucket(now - b.began); b.request.Generation {
+		for _, c := range []*api.Counts{&s.traffic, &b.Target.state.traffic} {
+			c.FirstTokens = append(c.FirstTokens, make([]uint32, max(bucket+1-len(c.FirstTokens), 0))...)
+			c.FirstTokens[bucket]++
+		}
+	}
+	return now - b.began
+}
+
+// End releases a booking and accounts for its outcome.
+func (s *Scheduler) End(b *Booking, o *Outcome) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	t := &b.Target
+	k := t.state
+	if o.Counts.ReportedPromptTokens > 0 {
+		b.Reported(int(o.Counts.ReportedTokens))
+	}
+	if o.Compared {
+		k.hidden.add(o)
+	}
+	if o.Computed {
+		s.ledger.Complete(s.syncPeers(), b.Booking, o.OutputTokens)
+	} else {
+		s.ledger.Refund(b.Booking)
+	}
+	s.count(b, -1)
+	s.endAdapter(b, o.Computed)
+	for _, c := range []*api.Counts{&s.traffic, &k.traffic} {
+		c.Requests++
+		c.Errors += o.Counts.Errors
+		c.PromptTokens += o.Counts.PromptTokens
+		c.BestTokens += o.Counts.BestTokens
+		c.ReportedPredictedTokens += o.Counts.ReportedPredictedTokens
+		c.PredictedTokens += o.Counts.PredictedTokens
+		c.ReportedPromptTokens += o.Counts.ReportedPromptTokens
+		c.ReportedTokens += o.Counts.ReportedTokens
+	}
+	event := s.trackGeneration(b, o.Event)
+	s.apply(t, event, b.request.Fingerprint, o.Cause)
+	if message := warnings[event]; message != "" && (event != health.Rejected || k.health.KeepsFailing()) {
+		s.cfg.Warn(message, "engine", t.Engine.URL.String(), "status", o.Label, "error", o.Cause)
+	}
+}
+
+// trackGeneration records whether the rank and its model generate, and returns the event for the
+// rank's health. A response without generation does not show that generation works again.
+func (s *Scheduler) trackGeneration(b *Booking, event health.Event) health.Event {
+	k := b.Target.state
+	model := b.Target.Model
+	switch generation := b.request.Generation; {
+	case generation && event == health.Served:
+		k.generationFailed = false
+		s.generates[model] = true
+	case generation && event >= health.Rejected:
+		k.generationFailed = true
+	case event == health.Served && !s.generates[model]:
+		s.generates[model] = false
+	case event == health.Served && k.generationFailed:
+		return health.Responded
+	}
+	return event
+}
+
+var warnings = map[health.Event]string{
+	health.Refused:  "engine refused a request; sending it fewer",
+	health.Failed:   "engine failed a request",
+	health.Rejected: "engine keeps rejecting requests; sending it fewer unless the others reject as many",
+}

@@ -1,0 +1,168 @@
+package scheduler
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/routing/health"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+)
+
+// shortlist holds the ranks among which the policy decides. It is reused, so a decision allocates
+// nothing in proportion to the fleet.
+type shortlist struct {
+	targets    []*Target
+	candidates []policy.Candidate // of each target
+	credit     []Credit           // by Target.Index
+	failing    []*health.Share    // of the best standing with recent failures, listed or not
+}
+
+func (t *Target) standing(now time.Duration) health.Standing {
+	switch h := &t.state.health; {
+	case h.State() == health.Down && t.Engine.Frozen.Load():
+		return health.Frozen
+	case h.State() == health.Down && t.Engine.Down.Load():
+		return health.Unresponsive
+	default:
+		return h.Standing(now)
+	}
+}
+
+// available reports whether a target that passes a filter may take the request.
+func (r *Request) available(now time.Duration, passes func(*Target) bool) bool {
+	best := health.Frozen
+	passing := health.Frozen + 1
+	for _, t := range r.Targets {
+		best = min(best, t.standing(now))
+		if passes(t) {
+			passing = min(passing, t.standing(now))
+		}
+		if passing == health.InService {
+			break
+		}
+	}
+	return passing.Available(best)
+}
+
+// build lists the healthiest of targets with their scores and load. It changes no rank.
+func (l *shortlist) build(r *Request, targets []*Target, now time.Duration) {
+	if r.Credits != nil {
+		l.credit = r.Credits(l.credit)
+	}
+	failureRates := l.listHealthiest(r, targets, now)
+	policy.AssumePrevious(r.Prompt, l.candidates)
+	if key := r.Prompt.Adapter; key != 0 {
+		for i, t := range l.targets {
+			c := &l.candidates[i]
+			c.Adapter = t.state.adapters.State(key, t.Engine.AdapterSlots(), c.Cached > 0)
+		}
+	}
+	if r.PoolCredits != nil {
+		l.credit = r.PoolCredits(l.credit)
+		policy.CreditPools(r.Prompt, l.candidates, func(i int) int { return int(l.credit[l.targets[i].Index].Cached) })
+	}
+	if failureRates > 0 {
+		l.limitShares(r, failureRates/float64(len(l.candidates)), now)
+	}
+	if r.Mixed != 0 {
+		l.shareWithUnindexed(r)
+	}
+}
+
+// shareWithUnindexed decides between the unindexed ranks and the others, because the former would lose every
+// comparison of cached tokens. Each gets the new conversations that it would get in a fleet without any scores,
+// within the same load bound. A known conversation keeps its side, so a stream that fails or returns moves none.
+func (l *shortlist) shareWithUnindexed(r *Request) {
+	conversation := policy.Prompt{Conversation: r.Mixed}
+	known := cmp.Or(r.Prompt.Previous.Rank, r.Prompt.Home)
+	if slices.ContainsFunc(l.targets, func(t *Target) bool { return t.ID == known }) {
+		conversation.Home = known
+	}
+	if home, ok := policy.Home(&conversation, l.candidates); ok {
+		unindexed := l.targets[home].Unindexed
+		l.keep(func(i int, t *Target) bool { return i == home || !unindexed && !t.Unindexed })
+	}
+}
+
+// listHealthiest lists the targets of the best standing, and returns the sum of their failure rates.
+func (l *shortlist) listHealthiest(r *Request, targets []*Target, now time.Duration) (failureRates float64) {
+	listed := slices.Grow(l.targets[:0], len(targets))[:len(targets)]
+	candidates := slices.Grow(l.candidates[:0], len(targets))[:len(targets)]
+	n := 0
+	best := health.Frozen + 1
+	for _, t := range targets {
+		h := &t.state.health
+		standing := health.InService
+		if h.State() != health.Serving { // spares a healthy rank the call
+			standing = t.standing(now)
+		}
+		if standing > best {
+			continue
+		}
+		if standing < best {
+			n = 0
+			best = standing
+			failureRates = 0
+			l.failing = l.failing[:0]
+		}
+		if rate := h.FailureRate(); rate > 0 {
+			failureRates += rate
+			l.failing = append(l.failing, &h.Share)
+		}
+		c := &candidates[n] // assigning fields in place spares a copy
+		*c = policy.Candidate{}
+		listed[n] = t
+		c.Load = &t.state.load
+		c.ID = t.ID
+		if r.Credits != nil {
+			credit := l.credit[t.Index]
+			c.Cached = int(credit.Cached)
+			c.Junction = credit.Junction
+		}
+		n++
+	}
+	l.targets = listed[:n]
+	l.candidates = candidates[:n]
+	return failureRates
+}
+
+// limitShares drops the ranks that have failed this very request, and those that have had their
+// share. A few failures may be the clients' fault, so they do not cost a conversation its cache.
+func (l *shortlist) limitShares(r *Request, meanFailureRate float64, now time.Duration) {
+	n := len(l.targets)
+	elsewhere := 0
+	for i, t := range l.targets {
+		if !t.state.health.Spent(meanFailureRate, n) {
+			elsewhere = max(elsewhere, l.candidates[i].Cached)
+		}
+	}
+	home, hasHome := policy.Home(r.Prompt, l.candidates)
+	l.keep(func(i int, t *Target) bool {
+		h := &t.state.health
+		if h.FailureRate() == 0 {
+			return true
+		}
+		if h.HasFailed(now, r.Fingerprint) {
+			return false
+		}
+		needed := l.candidates[i].Cached > elsewhere || hasHome && i == home
+		return needed && !h.KeepsFailing() || !h.Spent(meanFailureRate, n)
+	})
+}
+
+// keep drops the other ranks, unless none would remain.
+func (l *shortlist) keep(wanted func(int, *Target) bool) {
+	kept := 0
+	for i, t := range l.targets {
+		if wanted(i, t) {
+			l.targets[kept] = t
+			l.candidates[kept] = l.candidates[i]
+			kept++
+		}
+	}
+	if kept > 0 {
+		l.targets = l.targets[:kept]
+		l.candidates = l.candidates[:kept]
+	}
+}

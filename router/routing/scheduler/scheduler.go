@@ -1,0 +1,303 @@
+// Package scheduler owns all that requests change about the ranks: load, health and traffic. It
+// books requests (book.go), and runs the probes and tests that package health needs (supervise.go).
+//
+// One mutex guards this state. Exported methods and the goroutines that they start take it, all
+// other methods expect it, and none holds it during I/O.
+package scheduler
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/routing/adapters"
+	"github.com/kvcluster/kvcluster/router/routing/health"
+	"github.com/kvcluster/kvcluster/router/routing/peers"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+	"github.com/kvcluster/kvcluster/router/routing/upstream"
+)
+
+// keepUnlisted is how long the state of an unregistered rank is kept after its last use. A request
+// that was routed by an earlier list may still be booked on it.
+const keepUnlisted = time.Minute
+
+// Key identifies a rank.
+type Key = peers.Rank
+
+// PoolUse says why a rank is taken to use a pool.
+type PoolUse uint8
+
+// The uses of a pool.
+const (
+	NoPool       PoolUse = iota
+	PoolNamed            // its registration names the pool
+	PoolPresumed         // it is its model's only one
+)
+
+// Target is one rank of a worker in one fleet. It is immutable after Attach. The fields that every
+// decision reads come first.
+type Target struct {
+	state     *rank
+	ID        uint64 // affinity.RankID
+	Index     int32  // in its fleet
+	Draining  bool   // it gets no new requests: it is drained, or RoleOut is set
+	Unindexed bool   // it has no scores
+	Pool      PoolUse
+	StreamErr string // why its event stream is dead, which makes it Unindexed; "" = it is not
+	MaxTokens int    // its context length; math.MaxInt if unknown
+	Engine    *upstream.Engine
+
+	Key
+	BlockSize      int
+	Model, RankKey string
+	RankHeader     string // "" if the engine serves only this rank
+	RoleOut        string // see upstream.Engine.OutForRole
+	PoolID         api.ID // "" unless Pool is set
+	server         *server
+}
+
+// Filter returns targets itself if it keeps them all.
+func Filter(targets []*Target, keep func(*Target) bool) []*Target {
+	drop := func(t *Target) bool { return !keep(t) }
+	if !slices.ContainsFunc(targets, drop) {
+		return targets
+	}
+	return slices.DeleteFunc(slices.Clone(targets), drop)
+}
+
+// rank outlives changes of the fleet and a new registration, so that requests in flight keep counting.
+type rank struct {
+	health health.Rank // beside load, because every decision reads both
+	load   policy.Load
+	target *Target       // in the current fleet; nil = it is not listed
+	used   time.Duration // see keepUnlisted
+
+	generations, streams      int           // in flight; streams are those whose output is visible as it comes
+	waitingSince              time.Duration // since when there have been generations
+	progress                  atomicTime    // its last output
+	cause                     error         // of its last failure
+	generationFailed, testing bool
+	traffic                   api.Counts // since the last report
+	adapters                  adapters.Set
+	hidden                    hiddenHits
+}
+
+// server is the probing schedule of an engine.
+type server struct {
+	*upstream.Engine
+	targets        []*Target     // none for a dedicated tokenizer
+	requests       int           // in flight
+	probing        chan struct{} // closed when the probe under way ends; nil = none
+	probed, listed time.Duration // when the last probe began, and the last read of its models
+	lastAlive      atomicTime    // its last output or passed probe
+}
+
+// atomicTime is a value of Scheduler.now that needs no lock.
+type atomicTime struct{ atomic.Int64 }
+
+func (t *atomicTime) get() time.Duration    { return time.Duration(t.Load()) }
+func (t *atomicTime) set(now time.Duration) { t.Store(int64(now)) }
+
+// Config configures a Scheduler. Its functions run under the lock, and must not block.
+type Config struct {
+	ProbeInterval, ProbeTimeout time.Duration
+	Peers                       *peers.Set
+	Log                         *slog.Logger
+	Warn                        func(message string, args ...any) // logs at a bounded rate
+	Ejected                     func(reason string)
+	Returned                    func(*upstream.Engine) // after it was down
+}
+
+// Scheduler is safe for concurrent use.
+type Scheduler struct {
+	cfg   Config
+	began time.Time
+
+	mu        sync.Mutex
+	ledger    policy.Ledger
+	targets   []*Target
+	ranks     map[Key]*rank
+	servers   map[*upstream.Engine]*server
+	generates map[string]bool // by model: a rank has generated; false = only other requests were served so far
+	traffic   api.Counts      // of all ranks
+	list      shortlist
+}
+
+// New returns a scheduler without ranks.
+func New(cfg Config) *Scheduler {
+	return &Scheduler{cfg: cfg, began: time.Now(), ranks: map[Key]*rank{}, generates: map[string]bool{}}
+}
+
+func (s *Scheduler) now() time.Duration { return time.Since(s.began) }
+
+// Attach replaces the fleet, and stops the engines that have left it. Engines holds those of the
+// targets, and any others that should be probed.
+func (s *Scheduler) Attach(targets []*Target, engines []*upstream.Engine) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.now()
+	servers := make(map[*upstream.Engine]*server, len(engines))
+	models := map[string]bool{}
+	for _, e := range engines {
+		servers[e] = s.servers[e]
+		if servers[e] == nil {
+			servers[e] = s.newServer(e, len(engines))
+		}
+	}
+	for e, old := range s.servers {
+		old.targets = nil
+		if servers[e] == nil {
+			e.Stop()
+		}
+	}
+	for _, t := range targets {
+		t.server = servers[t.Engine]
+		models[t.Model] = true
+		s.attach(t, now)
+	}
+	for _, old := range s.targets {
+		if old.state.target == old {
+			old.state.target = nil
+			old.state.used = now
+		}
+	}
+	maps.DeleteFunc(s.ranks, func(_ Key, k *rank) bool {
+		return k.target == nil && k.traffic.InFlight == 0 && now-k.used > keepUnlisted
+	})
+	maps.DeleteFunc(s.generates, func(model string, _ bool) bool { return !models[model] })
+	s.targets = targets
+	s.servers = servers
+}
+
+func (s *Scheduler) attach(t *Target, now time.Duration) {
+	k := s.ranks[t.Key]
+	if k == nil {
+		k = new(rank)
+		s.ledger.SetPeers(now, &k.load, s.cfg.Peers.Work(t.Key))
+		s.ranks[t.Key] = k
+	}
+	was := cmp.Or(k.target, &Target{})
+	t.state = k
+	k.target = t
+	t.server.targets = append(t.server.targets, t)
+	if was.Engine != t.Engine { // the faults and the speed were another engine's
+		k.health = health.Rank{}
+		k.generationFailed = false
+		k.load.Forget()
+		k.adapters.Forget()
+		k.hidden = hiddenHits{}
+	}
+	if was.Pool != t.Pool || was.PoolID != t.PoolID {
+		k.load.SetPool(t.Pool == PoolPresumed)
+		k.hidden = hiddenHits{} // the pool may explain them
+	}
+	s.logListing(was, t)
+}
+
+// logListing logs a change in why the fleet takes a rank out, or leaves it without scores.
+func (s *Scheduler) logListing(was, t *Target) {
+	if t.StreamErr != "" && was.StreamErr == "" { // the index warns of it
+		s.cfg.Log.Info("worker is served without cache scores until its event stream works", "worker", t.Worker, "rank", t.Rank, "error", t.StreamErr)
+	}
+	before, _ := was.listedReason()
+	reason, detail := t.listedReason()
+	switch reason {
+	case before:
+	case "":
+		s.cfg.Log.Info("worker is routable again", "worker", t.Worker, "rank", t.Rank)
+	case api.OutDraining:
+		s.cfg.Log.Info("worker is out of service", "worker", t.Worker, "rank", t.Rank, "reason", reason)
+	default:
+		s.cfg.Log.Warn("worker is out of service", "worker", t.Worker, "rank", t.Rank, "reason", reason, "error", detail)
+	}
+}
+
+// listedReason returns why the fleet takes the rank out, or "".
+func (t *Target) listedReason() (reason, detail string) {
+	switch {
+	case t.RoleOut != "":
+		return t.RoleOut, api.DisaggregationAdvice
+	case t.Draining:
+		return api.OutDraining, t.StreamErr
+	}
+	return "", ""
+}
+
+// hiddenMemory is the number of responses that hiddenHits averages over.
+const hiddenMemory = 64
+
+// hiddenHits follows the hits that a rank reports beyond its scores. Every compared response counts, so the doubt ends
+// once the engine announces its tier, or a pool explains its hits.
+type hiddenHits struct {
+	hits           uint64  // since tokens last fell below one
+	tokens, prompt float64 // fading sums
+}
+
+func (h *hiddenHits) add(o *Outcome) {
+	const kept = 1 - 1.0/hiddenMemory
+	h.tokens = kept*h.tokens + float64(o.Unannounced)
+	h.prompt = kept*h.prompt + float64(o.Counts.ReportedPromptTokens)
+	if o.Unannounced > 0 {
+		h.hits++
+	} else if h.tokens < 1 {
+		h.hits = 0
+	}
+}
+
+func (h *hiddenHits) silentTier() bool { return api.HidesHits(h.hits, h.tokens/max(h.prompt, 1)) }
+
+// doubt returns how the rank's responses contradict its scores, or "".
+func (k *rank) doubt() string {
+	switch {
+	case k.hidden.silentTier():
+		return api.DoubtSilentTier
+	case k.load.PoolUnused():
+		return api.DoubtPoolUnused
+	}
+	return ""
+}
+
+// Snapshot returns the traffic and load of all ranks, and a row for each rank that is not idle,
+// indexed, in service and free of a silent tier. Take begins a new period of traffic.
+func (s *Scheduler) Snapshot(take bool) (total api.Counts, ranks int, rows []api.EngineReport) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	read := func(c *api.Counts) api.Counts {
+		if !take {
+			return api.Counts{InFlight: c.InFlight}
+		}
+		counts := *c
+		*c = api.Counts{InFlight: counts.InFlight}
+		return counts
+	}
+	now := s.now()
+	for _, t := range s.targets {
+		k := t.state
+		detail := ""
+		out, _ := k.health.Out(now)
+		if k.health.State() >= health.Failing && !t.Draining {
+			detail = fmt.Sprint(k.cause)
+		} else if listed, why := t.listedReason(); listed != "" {
+			out = listed
+			detail = why
+		}
+		if out != "" || k.traffic.Requests+k.traffic.InFlight > 0 || t.Unindexed || k.hidden.silentTier() {
+			rows = append(rows, api.EngineReport{
+				Instance:  t.Worker,
+				Rank:      t.Rank,
+				Counts:    read(&k.traffic),
+				Out:       out,
+				OutDetail: detail,
+				Unindexed: t.Unindexed,
+				Doubt:     k.doubt(),
+			})
+		}
+	}
+	return read(&s.traffic), len(s.targets), rows
+}

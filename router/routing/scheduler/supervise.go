@@ -1,0 +1,276 @@
+package scheduler
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/routing/dialect"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
+	"github.com/kvcluster/kvcluster/router/routing/health"
+	"github.com/kvcluster/kvcluster/router/routing/scan"
+	"github.com/kvcluster/kvcluster/router/routing/upstream"
+)
+
+// An engine's output proves its health, so only silent engines are probed:
+//
+//	with requests in flight, or down   every probe interval
+//	idle                               every idleInterval, and before its next request
+//
+// The probe before a request keeps requests from an engine that fell sick while idle, so the idle
+// interval only delays the log, the metrics and the reports.
+const (
+	idleIntervals = 5
+	// idleProbes bounds the probes of idle engines per probe interval, in a fleet of any size.
+	idleProbes = 64
+	// ticksPerInterval is the resolution of the schedule.
+	ticksPerInterval = 4
+	maxProbeWait     = 500 * time.Millisecond
+	// The probe intervals without output after which a rank with requests in flight is tested.
+	streamSilence   = 5
+	responseSilence = 15
+)
+
+func (s *Scheduler) idleInterval(engines int) time.Duration {
+	return s.cfg.ProbeInterval * time.Duration(max(idleIntervals, engines/idleProbes))
+}
+
+// newServer reads an engine's models, and spreads the first probes of a large fleet over the idle interval.
+func (s *Scheduler) newServer(e *upstream.Engine, engines int) *server {
+	e.Relist()
+	spread := s.cfg.ProbeInterval * time.Duration(max(engines/idleProbes-1, 0))
+	probed := s.now() - s.idleInterval(engines) + s.cfg.ProbeInterval + rand.N(spread+1)
+	return &server{Engine: e, probed: probed, listed: probed}
+}
+
+// Supervise starts the probes and tests that are due, until ctx ends.
+func (s *Scheduler) Supervise(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(s.cfg.ProbeInterval / ticksPerInterval):
+		}
+		s.mu.Lock()
+		now := s.syncPeers()
+		for _, e := range s.servers {
+			s.supervise(e, now)
+		}
+		s.mu.Unlock()
+	}
+}
+
+func (s *Scheduler) supervise(e *server, now time.Duration) {
+	down := false
+	for _, t := range e.targets {
+		k := t.state
+		if s.seemsStuck(k, now) || k.health.WantsTest(health.None, now) {
+			s.test(t)
+		}
+		down = down || k.health.State() == health.Down
+	}
+	idle := s.idleInterval(len(s.servers))
+	lastAlive := e.lastAlive.get()
+	interval := idle
+	if e.requests > 0 || down || e.targets == nil { // no request waits for the probe of a tokenizer
+		interval = s.cfg.ProbeInterval
+	}
+	switch silent := lastAlive == 0 || now-lastAlive >= interval || down; {
+	case silent && now-e.probed >= interval:
+		s.probe(e, now-e.listed >= idle*3/2) // the model list can use the same connection
+	case now-e.listed >= idle*5/2:
+		e.listed = now
+		e.Relist()
+	}
+}
+
+// seemsStuck reports whether a rank in service has generations in flight, and has had no output for too long.
+func (s *Scheduler) seemsStuck(k *rank, now time.Duration) bool {
+	silence := responseSilence * s.cfg.ProbeInterval
+	if k.streams > 0 {
+		silence = streamSilence * s.cfg.ProbeInterval
+	}
+	return k.generations > 0 && k.health.State() < health.Failing && now-max(k.waitingSince, k.progress.get()) >= silence
+}
+
+// Stalled reports whether a booking's rank is ejected because it has produced no output.
+func (s *Scheduler) Stalled(b *Booking) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	reason, _ := b.Target.state.health.Out(s.now())
+	return reason == health.OutStalled
+}
+
+// confirm reports whether a booking may stand. It releases the lock while it waits for a probe.
+func (s *Scheduler) confirm(b *Booking) bool {
+	e := b.Target.server
+	h := &b.Target.state.health
+	lastAlive := e.lastAlive.get()
+	trusted := b.began-lastAlive <= s.cfg.ProbeInterval+s.cfg.ProbeInterval/ticksPerInterval
+	if lastAlive == 0 && b.Target.StreamErr != "" { // a router that has just started knows only of the dead stream
+		trusted = false
+	}
+	if trusted || h.State() >= health.Silent {
+		return true
+	}
+	s.probe(e, false)
+	probed := e.probing
+	late := false
+	s.mu.Unlock()
+	select {
+	case <-probed:
+	case <-b.request.Canceled:
+	case <-time.After(min(s.cfg.ProbeTimeout/4, maxProbeWait)):
+		late = true
+	}
+	s.mu.Lock()
+	if late && e.probing == probed {
+		s.applyToEngine(e, health.ProbeLate, nil)
+	}
+	return h.State() < health.Silent
+}
+
+func (s *Scheduler) probe(e *server, thenList bool) {
+	if e.probing != nil {
+		return
+	}
+	e.probing = make(chan struct{})
+	e.probed = s.now()
+	go func() {
+		err := e.Probe(thenList)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		close(e.probing)
+		e.probing = nil
+		if err != nil {
+			s.applyToEngine(e, health.ProbeFailed, err)
+			return
+		}
+		e.lastAlive.set(s.now())
+		returned := s.applyToEngine(e, health.ProbePassed, nil)
+		if returned {
+			s.cfg.Returned(e.Engine)
+			for _, t := range e.targets {
+				t.state.hidden = hiddenHits{} // it may have restarted with other tiers
+			}
+		}
+		if thenList || returned || len(e.Models()) == 0 { // it may have restarted with other adapters
+			e.listed = s.now()
+			e.Relist()
+		}
+	}()
+}
+
+// test has a rank generate one token, which tells its own fault from a request's, and a stall from
+// a long generation.
+func (s *Scheduler) test(t *Target) {
+	k := t.state
+	began := s.now()
+	if k.testing {
+		return
+	}
+	k.testing = true
+	late := time.AfterFunc(s.cfg.ProbeTimeout, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if k.testing && k.progress.get() <= began {
+			s.apply(t, health.TestLate, 0, nil)
+		}
+	})
+	go func() {
+		err := t.Engine.Test(t.Model, t.RankHeader)
+		late.Stop()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.applyTestResult(t, began, err)
+		k.testing = false
+		k.waitingSince = s.now()
+	}()
+}
+
+func (s *Scheduler) applyTestResult(t *Target, began time.Duration, err error) {
+	k := t.state
+	generates, known := s.generates[t.Model]
+	applies := generates || !known && !t.Engine.Dialect().Has(dialect.FailsWithoutGeneration)
+	dial, _ := errors.AsType[*net.OpError](err)
+	switch timedOut := errors.Is(err, context.DeadlineExceeded); {
+	case err == nil:
+		k.generationFailed = false
+		s.generates[t.Model] = true
+		s.apply(t, health.TestPassed, 0, nil)
+	case dial != nil && dial.Op == "dial":
+		s.apply(t, health.Unreachable, 0, err)
+	case timedOut && k.progress.get() <= began: // otherwise it is only busy
+		s.apply(t, health.TestTimedOut, 0, errors.New("no output, and no token for a probe"))
+	case !timedOut && applies && scan.ServerError(cmp.Or(engineapi.StatusOf(err), http.StatusBadGateway)):
+		s.apply(t, health.TestFailed, 0, err)
+	default:
+		s.apply(t, health.TestUnclear, 0, nil)
+	}
+}
+
+// apply gives an event to a rank's health, unless the rank has left or has another engine by now.
+func (s *Scheduler) apply(t *Target, event health.Event, fingerprint uint64, cause error) {
+	if event == health.Rejected { // as an engine does after a restart with a role
+		t.Engine.DoubtRole()
+	}
+	switch k := t.state; {
+	case event == health.Unreachable:
+		t.Engine.Down.Store(true)
+		s.applyToEngine(t.server, event, cause)
+	case k.target != nil && k.target.Engine == t.Engine:
+		if s.step(t, event, fingerprint, cause) {
+			s.announce(t, "worker", t.Worker, "rank", t.Rank)
+		}
+	}
+}
+
+// applyToEngine gives an event to all ranks of an engine, and reports whether one left or returned.
+func (s *Scheduler) applyToEngine(e *server, event health.Event, cause error) (changed bool) {
+	if e.targets == nil && cause != nil && e.Context.Err() == nil {
+		s.cfg.Warn("tokenizer is out of service", "engine", e.URL.String(), "error", cause)
+	}
+	for _, t := range e.targets {
+		if s.step(t, event, 0, cause) && !changed {
+			changed = true
+			s.announce(t)
+		}
+	}
+	return changed
+}
+
+// step reports whether the event ejected the rank or returned it.
+func (s *Scheduler) step(t *Target, event health.Event, fingerprint uint64, cause error) bool {
+	if t.Engine.Context.Err() != nil {
+		return false
+	}
+	h := &t.state.health
+	now := s.now()
+	from := h.State()
+	h.Apply(event, fingerprint, now, s.cfg.ProbeInterval)
+	if cause != nil && from != health.Down {
+		t.state.cause = cause
+	}
+	if h.WantsTest(event, now) {
+		if event == health.Abandoned && t.state.testing { // the test has outlasted a client's timeout
+			h.Apply(health.TestLate, 0, now, s.cfg.ProbeInterval)
+		}
+		s.test(t)
+	}
+	return h.State() != from && max(h.State(), from) >= health.Failing
+}
+
+func (s *Scheduler) announce(t *Target, rank ...any) {
+	log := s.cfg.Log.With("engine", t.Engine.URL.String())
+	if reason, hold := t.state.health.Out(s.now()); reason != "" {
+		s.cfg.Ejected(reason)
+		details := []any{"reason", reason, "error", t.state.cause, "at_least", hold.Round(time.Millisecond)}
+		log.Warn("engine is out of service", append(details, rank...)...)
+	} else {
+		log.Info("engine is back in service", rank...)
+	}
+}

@@ -1,0 +1,168 @@
+package scoring
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"sync"
+
+	"github.com/kvcluster/kvcluster/router/routing/scheduler"
+)
+
+// Each model behind a name has its own tokenizer, block size and scores, so each gets a pass. The
+// policy then decides once, among all their ranks. It knows the prompt as one pass does, the lead.
+
+// maxScoredParts bounds the tokenizers and queries that one request occupies. The ranks of further
+// models count as holding nothing.
+const maxScoredParts = 8
+
+// part is the result for the targets of one model.
+type part struct {
+	*Result
+	targets []*scheduler.Target
+}
+
+// scoreParts is Score for a name that several models serve. It returns the lead.
+func (s *Scorer) scoreParts(ctx context.Context, in Input, q *scheduler.Request, out *Result) *pass {
+	passes := s.passesByModel(in, q, out.Basis)
+	slices.SortStableFunc(passes, leadFirst)
+	first := passes[0]
+	if first.scorable() && first.byPrefix(ctx) { // a later turn still waits for no tokenizer
+		for _, p := range passes[1:] {
+			p.out.Basis = first.out.Basis
+			p.q.Prompt.Tokens = first.q.Prompt.Tokens
+		}
+	} else {
+		byTokens(ctx, passes[:min(len(passes), maxScoredParts)])
+	}
+	targets := fitting(passes)
+	slices.SortStableFunc(passes, leadFirst)
+	lead := passes[0]
+	out.Basis = lead.out.Basis
+	best := 0
+	// If the lead knows where the conversation is, no pass may place it by its hash. That pass would not
+	// remember a turn that moves to its model.
+	located := lead.informed || lead.home() != nil
+	for _, p := range passes {
+		if p == lead || !located {
+			p.complete()
+		} else {
+			p.setCredits()
+		}
+		best = max(best, p.out.best())
+		out.parts = append(out.parts, part{p.out, p.q.Targets})
+	}
+	for _, p := range passes {
+		p.out.bestOfName = best
+	}
+	*q = *lead.q
+	q.Targets = targets
+	q.Credits = mergedCredits(passes, func(own *scheduler.Request) credits { return own.Credits })
+	q.PoolCredits = mergedCredits(passes, func(own *scheduler.Request) credits { return own.PoolCredits })
+	return lead
+}
+
+// passesByModel returns a pass for each model that has one of the request's targets.
+func (s *Scorer) passesByModel(in Input, q *scheduler.Request, basis string) (passes []*pass) {
+	allowed := make([]bool, len(in.Fleet.All))
+	for _, t := range q.Targets {
+		allowed[t.Index] = true
+	}
+	for _, model := range in.Model.Parts {
+		own := *q
+		own.Prompt = new(*q.Prompt)
+		own.Targets = scheduler.Filter(model.Serving, func(t *scheduler.Target) bool { return allowed[t.Index] })
+		if len(own.Targets) > 0 {
+			in.Model = model
+			passes = append(passes, s.newPass(in, &own, &Result{Basis: basis}))
+		}
+	}
+	return passes
+}
+
+// leadFirst prefers the model that has the conversation's latest turn, then one that has its session, and
+// then one with scores.
+func leadFirst(a, b *pass) int {
+	type claim struct{ home, bytes, tokens, informed int }
+	claimOf := func(p *pass) (c claim) {
+		switch {
+		case p.home() == nil:
+		case p.known.sessionOnly:
+			c = claim{home: 1, tokens: p.known.tokens}
+		default:
+			c = claim{home: 2, bytes: p.known.bytes, tokens: p.known.tokens}
+		}
+		if p.informed {
+			c.informed = 1
+		}
+		return c
+	}
+	x, y := claimOf(a), claimOf(b)
+	return cmp.Or(y.home-x.home, y.bytes-x.bytes, y.tokens-x.tokens, y.informed-x.informed)
+}
+
+func byTokens(ctx context.Context, passes []*pass) {
+	var running sync.WaitGroup
+	for _, p := range passes {
+		if p.scorable() {
+			running.Go(func() { p.ids = p.byTokens(ctx) })
+		}
+	}
+	running.Wait()
+}
+
+// fitting is Fleet.Fitting for all passes together. It leaves each of them its part of the result.
+func fitting(passes []*pass) (targets []*scheduler.Target) {
+	spare := math.MinInt // of the context that holds the prompt best
+	for _, p := range passes {
+		needed := p.contextNeeded()
+		for _, t := range p.q.Targets {
+			spare = max(spare, t.MaxTokens-needed)
+		}
+	}
+	for _, p := range passes {
+		needed := p.contextNeeded() + min(spare, 0)
+		p.q.Targets = scheduler.Filter(p.q.Targets, func(t *scheduler.Target) bool { return t.MaxTokens >= needed })
+		targets = append(targets, p.q.Targets...)
+	}
+	return targets
+}
+
+type credits = func(dst []scheduler.Credit) []scheduler.Credit
+
+// mergedCredits gives each rank the share of the lead's prompt that it holds of its own model's.
+func mergedCredits(passes []*pass, creditsOf func(*scheduler.Request) credits) credits {
+	lead := passes[0]
+	var merged, own []scheduler.Credit
+	for _, p := range passes {
+		read := creditsOf(p.q)
+		if read == nil {
+			continue
+		}
+		own = read(own)
+		if merged == nil {
+			merged = make([]scheduler.Credit, len(own))
+		}
+		scaled := func(tokens int32) int32 {
+			return int32(int64(tokens) * int64(lead.q.Prompt.Tokens) / int64(cmp.Or(p.q.Prompt.Tokens, 1)))
+		}
+		for _, t := range p.q.Targets {
+			merged[t.Index] = scheduler.Credit{Cached: scaled(own[t.Index].Cached), Junction: scaled(own[t.Index].Junction)}
+		}
+	}
+	if merged == nil {
+		return nil
+	}
+	return func(dst []scheduler.Credit) []scheduler.Credit { return append(dst[:0], merged...) }
+}
+
+// Of returns the result under the model of one of the request's targets.
+func (r *Result) Of(t *scheduler.Target) *Result {
+	for _, p := range r.parts {
+		if slices.ContainsFunc(p.targets, func(own *scheduler.Target) bool { return own.Index == t.Index }) {
+			return p.Result
+		}
+	}
+	return r
+}

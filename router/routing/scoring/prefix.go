@@ -1,0 +1,139 @@
+package scoring
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/client/prompthash"
+	"github.com/kvcluster/kvcluster/router/routing/dialect"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
+	"github.com/kvcluster/kvcluster/router/routing/scheduler"
+)
+
+const (
+	// MinBytes of messages are tokenized in a few milliseconds, and are not worth an estimate.
+	MinBytes = 4 << 10
+	// RefreshBelow is the share of a request's bytes that its prefix must cover, or be refreshed.
+	RefreshBelow = 0.75
+	// refreshMemory bounds the refreshes that wait or run.
+	refreshMemory = 16 << 20
+	// templateTail is the tokens at the end of a prompt that the next turn may render differently.
+	templateTail = 16
+)
+
+// remembers reports whether the request's hashes can stand for the beginning of its next turn.
+func (p *pass) remembers() bool {
+	if p.cfg.Memory <= 0 || p.Model.BlockSize <= 0 {
+		return false
+	}
+	return p.history.Last().Bytes >= MinBytes && !p.Needs.Has(dialect.Truncates) && !p.Fields.HasAny("input_ids")
+}
+
+// remember returns the prompt's hashes if it has computed them.
+func (p *pass) remember(tokens engineapi.Tokens) client.Blocks {
+	size := p.Model.BlockSize
+	n := len(tokens.IDs) - templateTail
+	if !p.remembers() || n < size || p.hasUnlocatedMedia(tokens) {
+		return client.Blocks{}
+	}
+	prompt := client.Query{Tokens: tokens.IDs, Lora: p.Model.Lora, Salt: p.Fields.Salt(), Multimodal: tokens.Media}
+	hashes := prompthash.Blocks(prompt, size)
+	if hashes == nil {
+		return client.Blocks{}
+	}
+	now := &prefix{Mark: p.history.Last(), hashes: hashes[:n/size], blockSize: size, tokens: len(tokens.IDs)}
+	now.rest = now.restOf(tokens.IDs)
+	p.learn(now, tokens.IDs)
+	p.memory.replace(p.known.prefix, now)
+	return client.Blocks{Size: size, Hashes: hashes}
+}
+
+// byPrefix reports whether the request needs no tokens. It does need them if its template may have
+// rewritten the prefix, or if the prefix leaves open where the rest is cached: after an eviction, on
+// a model that keeps only its latest state, or if another replica may have moved the conversation.
+func (p *pass) byPrefix(ctx context.Context) bool {
+	known := p.known.prefix
+	last := p.history.Last()
+	home := p.home()
+	if known == nil || home == nil || !p.remembers() || p.readable == 0 {
+		return false
+	}
+	if known.Digest == last.Digest || known.blockSize != p.Model.BlockSize {
+		return false
+	}
+	p.q.Prompt.Tokens = known.tokens * last.Bytes / known.Bytes
+	if known.contradicted.Load() || !p.appends() {
+		return false
+	}
+	// Near the end of the shortest context, only the exact length tells which ranks can hold the prompt.
+	most := known.tokens + last.Bytes - known.Bytes + p.Fields.OutputTokens()
+	if len(p.Fleet.Fitting(p.q.Targets, most)) != len(p.Fleet.Fitting(p.q.Targets, known.tokens)) {
+		return false
+	}
+	cached := p.estimateWhole()
+	whole := api.WholePrompt{Blocks: uint32(p.out.tokens / known.blockSize), Matched: uint32(cached / known.blockSize)}
+	found := p.query(ctx, client.Query{Hashes: known.hashes, Whole: whole})
+	if found == nil {
+		return true
+	}
+	if !p.confirmsHome(found, home) {
+		return false
+	}
+	p.use(found, Prefix)
+	p.out.expected = int(whole.Matched) * known.blockSize
+	previousPrompt := p.out.reply.from / known.blockSize * known.blockSize // engines seldom store a reply in the pool
+	p.out.estimated = p.out.Scores.Beyond(len(known.hashes)*known.blockSize, previousPrompt)
+	p.informed = true
+	p.out.prefix = known.Digest
+	checkDue := p.turnChecks.trusted(p.kind())
+	if checkDue || float64(known.Bytes) < RefreshBelow*float64(last.Bytes) {
+		p.refresh(ctx)
+	}
+	return true
+}
+
+// confirmsHome reports whether the scores of the remembered prefix show that the conversation is still at home.
+func (p *pass) confirmsHome(found *api.RankScores, home *scheduler.Target) bool {
+	whole := len(p.known.prefix.hashes) * p.known.prefix.blockSize
+	scores := p.Fleet.Scores(p.Model.Base, found)
+	evicted := scores.Of(home).GPU < uint64(whole)
+	mayHaveMoved := p.known.unseen && scores.Holders(whole) > 1
+	return !evicted && !mayHaveMoved
+}
+
+// refresh tokenizes the request in the background once an engine serves it, so that the two do not
+// compete. Without memory or an idle tokenizer, a later turn tries again.
+func (p *pass) refresh(request context.Context) {
+	old := cmp.Or(p.known.prefix, &prefix{})
+	mediaFailed := p.Media && p.out.Basis == TokenizerFailed
+	if !p.remembers() || mediaFailed || !old.refreshing.CompareAndSwap(false, true) {
+		return
+	}
+	served := make(chan struct{}, 1)
+	job := p.Job
+	p.out.served = served
+	held, _ := p.refreshes.NewBody(0) // only a length can be refused
+	job.Reserve = held.Charge
+	job.Background = true
+	go func() {
+		replaced := false // a request that has already recalled old must then not refresh it again
+		defer func() { old.refreshing.Store(replaced) }()
+		defer held.Release()
+		if !held.Charge(job.Bytes) {
+			return
+		}
+		select {
+		case <-served:
+		case <-request.Done():
+			if len(served) == 0 {
+				return
+			}
+		}
+		if tokens, err := p.cfg.Tokenize(p.ctx, job); err == nil {
+			p.remember(tokens)
+			replaced = true
+		}
+	}()
+}

@@ -1,0 +1,141 @@
+package scoring
+
+import (
+	"cmp"
+
+	"github.com/kvcluster/kvcluster/router/routing/dialect"
+	"github.com/kvcluster/kvcluster/router/routing/fleet"
+	"github.com/kvcluster/kvcluster/router/routing/peers"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+	"github.com/kvcluster/kvcluster/router/routing/request"
+	"github.com/kvcluster/kvcluster/router/routing/scheduler"
+)
+
+// Result is the scores of a request. It does not keep the body.
+type Result struct {
+	Basis  string
+	Scores fleet.Scores
+
+	estimated  fleet.Scores    // Scores, with what the pools are assumed to hold beyond a remembered prefix
+	prefixOnly bool            // the scores cover only the beginning of the prompt
+	needs      dialect.Dialect // they hold only for engines with these traits
+	native     bool            // the request is for /generate
+	scorer     *Scorer
+	digest     uint64   // under which this router remembers its rank; 0 = none
+	keys       []uint64 // under which all routers do
+	tokens     int      // of the prompt, counted or derived from an earlier turn; 0 = unknown
+	expected   int      // the estimated hit at its home, if it was scored by a prefix or continues a stored response
+	reply      reply
+	prefix     uint64          // the digest of the prefix that was scored; 0 = none
+	served     chan<- struct{} // starts a refresh; may be nil
+	work       request.Work
+
+	// If several models serve the name, the request's own result has only Basis and parts.
+	parts      []part
+	bestOfName int // in each part: the highest best of all
+}
+
+// Prediction is what a request will find on one rank.
+type Prediction struct {
+	Basis       string
+	Tokens      int  // that the index reports: Own, or Pooled if that is longer and the rank loads it; -1 = unknown
+	Own, Pooled int  // in the rank's own cache, and in its pool
+	Expected    int  // Tokens, plus an estimate for the turns after a remembered prefix
+	Best        int  // the highest Expected of any rank; 0 if unknown
+	Prompt      int  // the length of the whole prompt, which is an estimate unless Exact is set
+	Exact       bool // Tokens is a score of the whole prompt
+
+	OwnDoubt, PoolDoubt fleet.Doubt // of the index, about Own and Pooled
+}
+
+// Predict returns the prediction for a target of q, given whether it is believed to load from its pool.
+func (r *Result) Predict(q *scheduler.Request, t *scheduler.Target, loadsFromPool bool) Prediction {
+	p := Prediction{Basis: r.Basis, Tokens: -1, Expected: -1, Prompt: cmp.Or(r.tokens, q.Prompt.Tokens)}
+	p.Best = max(r.best(), r.bestOfName)
+	previous := q.Prompt.Previous
+	unchecked := previous.Evidence == policy.Unchecked && previous.Rank == t.ID
+	d := t.Engine.Dialect()
+	rankIgnored := r.native && t.RankHeader != "" && d.Has(dialect.GenerateIgnoresRank)
+	switch {
+	case r.Basis == SkipsCache && r.work.Readable(d) == 0:
+		p.Tokens = 0
+		p.Expected = 0
+		p.Exact = true
+	case r.Basis == StoredResponse && r.tokens > 0:
+		p.Expected = r.expected
+	case !r.Scores.Known():
+	case t.Unindexed:
+		p.Basis = NoEvents
+	case !d.Has(r.needs) || rankIgnored:
+		p.Pooled = r.Scores.InPool(t)
+	default:
+		p.Own = int(r.Scores.Of(t).Disk)
+		p.Pooled = r.Scores.InPool(t)
+		p.OwnDoubt = r.Scores.DoubtOf(t)
+		p.PoolDoubt = r.Scores.DoubtOfPool(t)
+		p.Tokens = p.Own
+		p.Expected = p.Own
+		p.Exact = !r.prefixOnly && !unchecked
+		if loadsFromPool {
+			p.Tokens = max(p.Own, p.Pooled)
+			p.Expected = max(p.Own, r.estimated.InPool(t))
+		}
+		if unchecked {
+			p.Expected = max(p.Expected, r.expected)
+		}
+	}
+	return p
+}
+
+func (r *Result) best() int { return max(r.Scores.Best(), r.expected) }
+
+// DropScores frees what only a further attempt needs.
+func (r *Result) DropScores() {
+	r.Scores = fleet.Scores{}
+	r.estimated = fleet.Scores{}
+	for _, p := range r.parts {
+		p.DropScores()
+	}
+	r.parts = nil
+}
+
+// Served records that the conversation is now cached on t.
+func (r *Result) Served(t *scheduler.Target) {
+	r.remember(t)
+	select {
+	case r.served <- struct{}{}:
+	default:
+	}
+}
+
+// Measured replaces the estimated length of a prompt that t has served by the engine's count.
+func (r *Result) Measured(t *scheduler.Target, tokens int) {
+	if tokens != r.tokens {
+		r.tokens = tokens
+		r.keys = nil // a later request of the session may have gone elsewhere
+		r.remember(t)
+	}
+}
+
+func (r *Result) remember(t *scheduler.Target) {
+	if r.digest != 0 {
+		r.scorer.memory.served(r.digest, turn{rank: t.ID, tokens: r.tokens})
+	}
+	for _, key := range r.keys {
+		served := peers.Turn{Key: key, Rank: t.ID, Tokens: uint32(r.tokens)}
+		r.scorer.Learn(served)
+		if r.scorer.cfg.HasPeers {
+			r.scorer.cfg.Announce(served)
+		}
+	}
+}
+
+// Check stops trusting a remembered prefix if the engine reports fewer cached tokens than it predicted.
+func (r *Result) Check(p Prediction, cached int) {
+	if p.Pooled <= p.Own { // a pool may lack a reply that its engine holds
+		r.learnReply(cached)
+	}
+	if r.prefix != 0 && cached < p.Tokens {
+		r.scorer.memory.contradict(r.prefix)
+	}
+}

@@ -1,0 +1,400 @@
+// Package scoring finds out what each rank caches of a request. It takes the first way that works:
+//
+//  1. A later turn is scored by the remembered block hashes of an earlier one, if turns of its kind
+//     are trusted to keep them (turns.go) and the index confirms that the conversation's rank still
+//     holds them. It waits for no tokenizer (prefix.go).
+//  2. The whole prompt is tokenized and scored.
+//  3. If that fails or cannot see the whole prompt, the request stays with its conversation: on the
+//     remembered rank, or else on one that all replicas derive from its first messages.
+//
+// With scores, the policy also learns the conversation's rank, because a score is only a lower bound.
+// That rank comes from this router's memory (memory.go), or from a peer (shared.go).
+// A name that several models serve takes these ways once for each model (parts.go).
+// A wrong memory costs at most a cache hit, because the request is forwarded whole.
+package scoring
+
+import (
+	"cmp"
+	"container/list"
+	"context"
+	"errors"
+	"hash/maphash"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/blockhash"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/routing/budget"
+	"github.com/kvcluster/kvcluster/router/routing/dialect"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
+	"github.com/kvcluster/kvcluster/router/routing/fleet"
+	"github.com/kvcluster/kvcluster/router/routing/peers"
+	"github.com/kvcluster/kvcluster/router/routing/policy"
+	"github.com/kvcluster/kvcluster/router/routing/recent"
+	"github.com/kvcluster/kvcluster/router/routing/request"
+	"github.com/kvcluster/kvcluster/router/routing/scheduler"
+	"github.com/kvcluster/kvcluster/router/routing/tokenizer"
+)
+
+// The basis of a routing decision, as shown in metrics and X-Kvcluster-Basis.
+const (
+	Cache           = "cache"
+	Prefix          = "prefix" // the score covers only the beginning of the prompt
+	Partial         = "partial"
+	Stale           = "stale"
+	IndexFailed     = "index_failed"
+	TokenizerFailed = "tokenizer_failed"
+	NoPrompt        = "no_prompt"
+	NoEvents        = "no_events"
+	StoredResponse  = "stored_response"
+	SkipsCache      = "skips_cache" // the engine computes the whole prompt, so the index was not asked
+)
+
+// Estimate returns the tokens of a text that was not tokenized. The cap keeps an upload from
+// counting as millions of tokens.
+func Estimate(bytes int) int { return min(bytes/4, 1<<16) }
+
+// Config configures a Scorer.
+type Config struct {
+	Query    func(context.Context, client.Query) (*api.RankScores, error)
+	Tokenize func(context.Context, tokenizer.Job) (engineapi.Tokens, error)
+	Memory   int // bytes for block hashes, and as many for the ranks of turns; 0 = every request is tokenized
+	Warn     func(message string, args ...any)
+	// Rewritten is called when a model's chat template has again changed cached tokens at such a message.
+	Rewritten func(model, message string)
+	// Announce passes a turn to the other routers, if HasPeers is set.
+	Announce func(peers.Turn)
+	HasPeers bool
+}
+
+// Scorer is safe for concurrent use.
+type Scorer struct {
+	cfg        Config
+	ctx        context.Context
+	seed       maphash.Seed
+	memory     memory
+	replies    *recent.Shared[uint64, bool] // by History.Template: engines hit the previous reply too
+	hashUntil  atomic.Int64                 // see placeByHash; Unix seconds
+	turnChecks turnChecks
+	refreshes  *budget.Memory // for their bodies and tokens
+}
+
+// New returns a scorer whose background work ends with ctx.
+func New(ctx context.Context, cfg Config) *Scorer {
+	return &Scorer{
+		cfg:        cfg,
+		ctx:        ctx,
+		seed:       maphash.MakeSeed(),
+		replies:    recent.NewShared[uint64, bool](maxKinds),
+		refreshes:  budget.New(refreshMemory),
+		turnChecks: turnChecks{kinds: recent.New[turnKind, kindChecks](maxKinds)},
+		memory:     memory{limit: cfg.Memory, ranks: recent.New[uint64, turn](maxTurns(cfg.Memory)), prefixes: map[uint64]*list.Element{}},
+	}
+}
+
+// Input is a parsed request. It shares the body's memory.
+type Input struct {
+	tokenizer.Job
+	Fleet   *fleet.Fleet
+	Work    request.Work
+	Session string
+	Client  string // its credentials, which separate its conversations from those of other clients
+}
+
+// pass is the scoring of one request.
+type pass struct {
+	*Scorer
+	Input
+	out      *Result
+	q        *scheduler.Request
+	history  request.History
+	known    earlierTurns
+	informed bool     // the scores show where the prompt is cached
+	readable int      // the most tokens that an engine takes from its cache
+	ids      []uint32 // the prompt's tokens; nil = it was not tokenized
+}
+
+// Score completes q, drops the targets that cannot hold the prompt, and sets out. The request's ctx must end eventually.
+func (s *Scorer) Score(ctx context.Context, in Input, q *scheduler.Request, out *Result) {
+	unindexed := in.unindexed(q.Targets)
+	var p *pass
+	if in.Model.Parts != nil {
+		p = s.scoreParts(ctx, in, q, out)
+	} else {
+		p = s.newPass(in, q, out)
+		if p.scorable() && !p.byPrefix(ctx) {
+			p.ids = p.byTokens(ctx)
+		}
+		q.Targets = in.Fleet.Fitting(q.Targets, p.contextNeeded())
+		p.complete()
+	}
+	if p.informed && unindexed > 0 {
+		q.Mixed = p.Fields.Conversation(p.Path, p.Session)
+	}
+}
+
+func (in *Input) unindexed(targets []*scheduler.Target) int {
+	if in.Fleet.Unindexed == 0 {
+		return 0
+	}
+	return len(scheduler.Filter(targets, func(t *scheduler.Target) bool { return t.Unindexed }))
+}
+
+func (s *Scorer) newPass(in Input, q *scheduler.Request, out *Result) *pass {
+	p := &pass{Scorer: s, Input: in, out: out, q: q, readable: in.Work.Readable(in.Model.Dialects)}
+	p.read()
+	out.work = in.Work
+	if in.unindexed(q.Targets) == len(q.Targets) {
+		out.Basis = NoEvents
+	}
+	return p
+}
+
+// scorable reports whether the index can know the prompt.
+func (p *pass) scorable() bool { return p.out.Basis != NoEvents && p.Model.Base != "" }
+
+// contextNeeded returns the tokens that a rank's context must hold.
+func (p *pass) contextNeeded() int {
+	prompt, output := p.Fields.ContextNeeded(p.ids)
+	if p.ids == nil {
+		prompt = p.q.Prompt.Tokens
+	}
+	return prompt + max(output, 1)
+}
+
+// cutLeft reports whether the prompt's tokens have a length that vLLM cuts prompts to on the left.
+func (p *pass) cutLeft() bool {
+	f := p.Fields
+	n := len(p.ids)
+	if !f.MayCutToFit(n, p.Model.Context) {
+		return f.CutsLeft(n)
+	}
+	cutTo := func(fills bool) bool {
+		fitted := f.FittedTo(p.Model.Context, fills)
+		return fitted.Truncation() == int64(n) && fitted.CutsLeft(n)
+	}
+	return cutTo(true) || cutTo(false)
+}
+
+// complete tells the policy what the pass has found.
+func (p *pass) complete() {
+	prompt := p.q.Prompt
+	if p.readable == 0 {
+		prompt.SkipsCache = true
+		return
+	}
+	p.setCredits()
+	if p.informed && p.Needs.Has(dialect.Truncates) && p.cutLeft() {
+		return // it no longer begins like its earlier turns
+	}
+	p.setPrevious(p.ids != nil)
+	prompt.Previous.Tokens = min(prompt.Previous.Tokens, p.readable)
+}
+
+func (p *pass) setCredits() {
+	if p.out.Scores.Known() {
+		p.q.Credits = p.out.Scores.Credits
+	}
+	if p.out.estimated.Pooled() {
+		p.q.PoolCredits = p.out.estimated.PoolCredits
+	}
+}
+
+// setPrevious tells the policy where the request's conversation is.
+func (p *pass) setPrevious(tokenized bool) {
+	prompt := p.q.Prompt
+	home := p.home()
+	switch {
+	case tokenized && (p.informed || p.outscored(home)):
+		if !p.known.sessionOnly {
+			prompt.Previous = policy.Turn{Rank: p.known.rank, Tokens: cmp.Or(p.known.tokens, p.previousTokens(), prompt.Tokens)}
+		}
+		if home != nil && p.out.Scores.MayBeLow(home) {
+			prompt.Previous.Evidence = policy.Marked
+		}
+	case home != nil && p.known.sessionOnly && !p.informed:
+		prompt.Home = p.known.rank
+	case home != nil:
+		prompt.Previous = policy.Turn{Rank: p.known.rank, Tokens: p.previousTokens(), Evidence: policy.Unchecked}
+		if !p.informed {
+			prompt.Home = p.known.rank
+		}
+	case !p.informed:
+		p.placeByHash()
+	}
+}
+
+// outscored reports whether scores that end at an image show that another rank holds more than home.
+func (p *pass) outscored(home *scheduler.Target) bool {
+	if home == nil || home.Unindexed || p.out.Basis != Prefix || p.out.Scores.MayBeLow(home) {
+		return false
+	}
+	return p.out.Scores.BestOwn() > int(p.out.Scores.Of(home).Disk)
+}
+
+// otherRoutersFor is how long a later turn of an unknown conversation suggests routers that are not peers.
+const otherRoutersFor = 10 * time.Minute
+
+// placeByHash places an unknown conversation where any router finds it. The hash spreads unevenly, so one that
+// opens with an image yields to load while no other router seems to depend on it.
+func (p *pass) placeByHash() {
+	prompt := p.q.Prompt
+	prompt.Conversation = p.Fields.Conversation(p.Path, p.Session)
+	if p.out.Basis == TokenizerFailed || p.out.Basis == IndexFailed {
+		return
+	}
+	if p.history.OpensWithMedia {
+		now := time.Now()
+		if p.history.Last().Replies > 0 {
+			p.hashUntil.Store(now.Add(otherRoutersFor).Unix())
+		}
+		prompt.Even = now.Unix() > p.hashUntil.Load()
+	}
+	if !prompt.Even { // routers keep agreeing without a memory
+		p.out.digest = 0
+		p.out.keys = nil
+	}
+}
+
+// read finds the request's earlier turns, and the traits that its tokens depend on.
+func (p *pass) read() {
+	scope := p.Client + "\x00" + p.Model.Base + "\x00" + p.Model.Lora
+	p.history = p.Fields.History(p.Path, p.seed, scope)
+	p.known = p.memory.recall(&p.history)
+	p.recallFromPeers()
+	p.recallSession()
+	p.Media = p.history.Media
+	if p.Media {
+		p.Needs = dialect.ScoresMedia
+		p.q.Prompt.Tokens = Estimate(p.history.Last().Bytes)
+	}
+	if p.Fields.Truncation() != 0 {
+		p.Needs |= p.Model.Dialects & dialect.Truncates
+	}
+	p.out.scorer = p.Scorer
+	p.out.digest = p.history.Last().Digest
+	p.out.needs = p.Needs
+	p.out.native = p.Path == request.GeneratePath
+}
+
+// home returns the target that served the conversation last, or nil.
+func (p *pass) home() *scheduler.Target {
+	for i := 0; p.known.rank != 0 && i < len(p.q.Targets); i++ {
+		if t := p.q.Targets[i]; t.ID == p.known.rank {
+			return t
+		}
+	}
+	return nil
+}
+
+// previousTokens estimates the length of the conversation's previous request. It is 0 for a first turn.
+func (p *pass) previousTokens() int {
+	return p.q.Prompt.Tokens * p.history.Previous().Bytes / max(p.history.Last().Bytes, 1)
+}
+
+// byTokens scores the whole prompt, and returns its tokens if it got any.
+func (p *pass) byTokens(ctx context.Context) []uint32 {
+	tokens, err := p.cfg.Tokenize(ctx, p.Job)
+	if err != nil {
+		if !errors.Is(err, request.ErrNoPrompt) && ctx.Err() == nil {
+			p.cfg.Warn("cannot tokenize; routing by conversation and load", "error", err)
+			p.out.Basis = TokenizerFailed
+			p.refresh(ctx)
+		}
+		return nil
+	}
+	hashed := p.remember(tokens)
+	salt := p.Fields.Salt()
+	ids := tokens.IDs
+	if p.readable == 0 {
+		p.out.Basis = SkipsCache
+	} else {
+		p.queryTokens(ctx, tokens, hashed, salt)
+	}
+	p.separateMedia(tokens)
+	p.q.Prompt = policy.NewPrompt(ids, blockhash.NamespaceSeed(p.Model.Base+"\x00"+p.Model.Lora, salt))
+	p.q.Prompt.BlockSize = p.Model.BlockSize
+	p.out.tokens = len(ids)
+	if p.informed || p.out.Basis == Partial || p.out.Basis == IndexFailed {
+		p.recallByTokens(ids)
+	}
+	if p.informed {
+		p.locateReply()
+		p.out.learnReply(p.out.Scores.BestOwn())
+	}
+	return ids
+}
+
+// queryTokens scores the part of a prompt that an engine may take from its cache.
+func (p *pass) queryTokens(ctx context.Context, tokens engineapi.Tokens, hashed client.Blocks, salt string) {
+	q := client.Query{
+		Lora:       p.Model.Lora,
+		Salt:       salt,
+		Tokens:     tokens.IDs[:len(tokens.IDs)-1], // engines always compute the last token
+		Multimodal: tokens.Media,
+		Hashed:     hashed,
+		Prefixes:   true,
+	}
+	if p.readable < len(q.Tokens) { // only /generate has such a limit, and it has neither hashes nor media
+		q.Tokens = q.Tokens[:p.readable]
+	}
+	found := p.query(ctx, q)
+	if found == nil {
+		return
+	}
+	p.use(found, Cache)
+	unnamed := p.Model.Lora != "" && p.Model.Dialects.Has(dialect.EventsMayOmitAdapters)
+	p.informed = p.out.Scores.Holders(0) > 0 || !found.Partial && !unnamed
+	if p.hasUnlocatedMedia(tokens) { // the scores end at the first image
+		p.use(found, Prefix)
+		p.informed = p.informed && !p.history.OpensWithMedia && p.known.rank == 0
+	}
+}
+
+// hasUnlocatedMedia reports whether the prompt has media whose positions the tokenizer did not give.
+func (p *pass) hasUnlocatedMedia(tokens engineapi.Tokens) bool { return p.Media && tokens.Media == nil }
+
+// separateMedia changes a token of each image, because different images have equal tokens. Without
+// their positions, it takes the estimated start of each message that has one.
+func (p *pass) separateMedia(tokens engineapi.Tokens) {
+	for _, m := range tokens.Media {
+		tokens.IDs[m.Offset] = uint32(blockhash.ItemHash([]byte(m.Identifier)))
+	}
+	if !p.hasUnlocatedMedia(tokens) {
+		return
+	}
+	start := 0
+	for _, m := range p.history.Marks {
+		if m.Media {
+			tokens.IDs[min(start, len(tokens.IDs)-1)] ^= uint32(m.Digest)
+		}
+		start = len(tokens.IDs) * m.Bytes / max(p.history.Last().Bytes, 1)
+	}
+}
+
+// query returns nil if the index fails.
+func (p *pass) query(ctx context.Context, q client.Query) *api.RankScores {
+	q.Model = p.Model.Base
+	found, err := p.cfg.Query(ctx, q)
+	if err == nil {
+		return found
+	}
+	if ctx.Err() == nil {
+		p.cfg.Warn("cannot query the index; routing by conversation and load", "error", err)
+	}
+	p.out.Basis = IndexFailed
+	return nil
+}
+
+func (p *pass) use(found *api.RankScores, basis string) {
+	p.out.Scores = p.Fleet.Scores(p.Model.Base, found)
+	p.out.estimated = p.out.Scores
+	p.out.Basis = basis
+	p.out.prefixOnly = basis == Prefix
+	if found.Partial {
+		p.out.Basis = Partial
+	} else if found.Stale {
+		p.out.Basis = Stale
+	}
+}

@@ -1,0 +1,200 @@
+// Package screen finds the fields of a request body by which a client could make an engine call a
+// peer, or use a cache namespace that the engine's events do not name. It is pure.
+//
+// It accepts more than JSON, because Python's parser does, and it reads every repeated key. So
+// whatever an engine can read, it has seen.
+package screen
+
+import (
+	"bytes"
+	"io"
+	"mime"
+	"mime/multipart"
+	"strings"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/router/routing/jsonscan"
+)
+
+// peerFields make an engine connect to an address, or join a transfer that belongs to another request.
+var peerFields = []string{
+	"bootstrap_host", "bootstrap_port", "bootstrap_room", // SGLang's prefill engine
+	"encoder_urls", "encoder_handoff", // SGLang's encoders
+	"kv_hints", "supernode_peer", // SGLang's peers that hold a prefix
+	"http_worker_ipc",      // the socket to which SGLang sends the output
+	"disaggregated_params", // TensorRT-LLM
+}
+
+// connectorFields are objects that vLLM hands to a connector. Each connector has its own keys for
+// addresses and files, so only localOptions pass.
+var connectorFields = []string{"kv_transfer_params", "ec_transfer_params"}
+
+// lmcacheOption stands for all keys that begin with it and a dot.
+const lmcacheOption = "lmcache"
+
+var localOptions = []string{lmcacheOption, "cached_token_stats", "max_load_tokens", "max_offload_tokens", "prompt_token_ids"}
+
+// requestObjects hold the fields of a request. The second is that of SGLang's /vertex_generate.
+var requestObjects = []string{"", "parameters."}
+
+// optionObjects are the objects within a request whose members engines read as they read its own.
+var optionObjects = []string{
+	"", "vllm_xargs.", "sampling_params.extra_args.",
+	"custom_params.", "sampling_params.custom_params.", "sampling_params.[].custom_params.",
+}
+
+// rule says what a value at a path means.
+type rule struct {
+	kind  ruleKind
+	field string
+}
+
+type ruleKind int
+
+const (
+	harmless ruleKind = iota
+	namesPeer
+	connectorObject
+	extraKey
+)
+
+// rules is indexed by the labels of paths.
+var paths, rules = compile()
+
+func compile() (*jsonscan.Paths, []rule) {
+	labels := map[string]int{}
+	rules := []rule{{}}
+	add := func(path string, kind ruleKind, field string) {
+		labels[path] = len(rules)
+		rules = append(rules, rule{kind, field})
+	}
+	for _, request := range requestObjects {
+		add(request+"extra_key", extraKey, "")
+		for _, options := range optionObjects {
+			for _, field := range peerFields {
+				add(request+options+field, namesPeer, field)
+			}
+			for _, field := range connectorFields {
+				path := request + options + field
+				add(path, connectorObject, field)
+				add(path+"."+jsonscan.OtherMember, namesPeer, field)
+				for _, option := range localOptions {
+					add(path+"."+option, harmless, "")
+				}
+			}
+		}
+	}
+	return jsonscan.NewPaths(labels), rules
+}
+
+// canonicalKey undoes escapes, and ignores case as Go's parser in a sidecar does.
+func canonicalKey(written []byte) string {
+	key := string(written)
+	if strings.Contains(key, `\`) {
+		key = gjson.Parse(`"` + key + `"`).Str
+	}
+	key = strings.ToLower(strings.ToUpper(key)) // ſ and K are other cases of s and k
+	if strings.HasPrefix(key, lmcacheOption+".") {
+		return lmcacheOption
+	}
+	return key
+}
+
+// Findings is what a body has shown so far.
+type Findings struct {
+	Peer     string // the first field that names a peer; "" = none
+	ExtraKey bool   // it has SGLang's extra_key
+	Wide     bool   // it is JSON in UTF-16 or UTF-32, which Python reads and this package does not
+}
+
+// Body screens a request body that is written to it in chunks. It uses constant memory.
+type Body struct {
+	Findings
+	format  format
+	sawZero bool
+	scanner jsonscan.Scanner
+}
+
+type format int
+
+const (
+	undecided format = iota // only white space and a byte order mark so far
+	opened                  // the first brace was the last byte
+	other
+	object
+)
+
+// Write implements io.Writer. It never fails.
+func (b *Body) Write(chunk []byte) (int, error) {
+	rest := chunk
+	for len(rest) > 0 && b.format < other {
+		rest = b.readOpening(rest)
+	}
+	if b.format == object {
+		b.scanner.Write(rest, paths, (*visitor)(&b.Findings))
+	}
+	return len(chunk), nil
+}
+
+// readOpening reads one byte of those that decide on the format. In UTF-16 and UTF-32, a zero
+// precedes or follows the first brace.
+func (b *Body) readOpening(text []byte) (rest []byte) {
+	c := text[0]
+	b.sawZero = b.sawZero || c == 0
+	switch {
+	case b.format == opened:
+		b.format = object
+		b.Wide = b.sawZero
+		return text
+	case c == '{':
+		b.format = opened
+		b.scanner.Key = canonicalKey
+		b.scanner.Write(text[:1], paths, (*visitor)(&b.Findings))
+	case strings.IndexByte(" \t\r\n\x00\xef\xbb\xbf\xfe\xff", c) < 0:
+		b.format = other
+	}
+	return text[1:]
+}
+
+type visitor Findings
+
+func (v *visitor) Value(label int, kind jsonscan.Kind, text []byte) {
+	unset := kind == jsonscan.Literal && (string(text) == "null" || string(text) == "false")
+	switch r := rules[label]; {
+	case unset, r.kind == harmless:
+	case r.kind == extraKey:
+		v.ExtraKey = v.ExtraKey || kind != jsonscan.String || len(text) > 0
+	case r.kind == connectorObject && kind == jsonscan.Object:
+	case v.Peer == "":
+		v.Peer = r.field
+	}
+}
+
+func (*visitor) End() {}
+
+// Form screens the fields of a multipart body, each as the member of an object.
+func (b *Body) Form(contentType string, data []byte) error {
+	_, params, _ := mime.ParseMediaType(contentType) // without a boundary, the first part fails
+	form := multipart.NewReader(bytes.NewReader(data), params["boundary"])
+	chunk := make([]byte, 4<<10)
+	for {
+		part, err := form.NextRawPart()
+		if err == io.EOF { // a wrapped one means that the form is cut off
+			return nil
+		} else if err != nil {
+			return err
+		}
+		if part.FileName() != "" {
+			continue
+		}
+		_, disposition, _ := mime.ParseMediaType(part.Header.Get("Content-Disposition")) // Python reads the name of any type
+		field := Body{Findings: b.Findings}
+		_, _ = field.Write(append(gjson.AppendJSONString([]byte("{"), disposition["name"]), ':'))
+		if _, err := io.CopyBuffer(&field, part, chunk); err != nil {
+			return err
+		}
+		_, _ = field.Write([]byte("}"))
+		b.Peer = field.Peer
+	}
+}

@@ -1,0 +1,417 @@
+// Package tokenizer has a prompt tokenized by an engine or by a dedicated server.
+package tokenizer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/tidwall/gjson"
+
+	"github.com/kvcluster/kvcluster/router/routing/dialect"
+	"github.com/kvcluster/kvcluster/router/routing/engineapi"
+	"github.com/kvcluster/kvcluster/router/routing/fleet"
+	"github.com/kvcluster/kvcluster/router/routing/request"
+	"github.com/kvcluster/kvcluster/router/routing/upstream"
+)
+
+const (
+	// maxAttempts bounds the servers that are asked for one prompt.
+	maxAttempts = 3
+	// A second tokenizer is asked after hedgeDelay plus hedgePerByte for each byte of the request.
+	// Tokenizing 32 KB takes vLLM about 25 ms.
+	hedgeDelay   = 100 * time.Millisecond
+	hedgePerByte = 2 * time.Microsecond
+	// backgroundTimeouts is the number of timeouts given to a job for which no request waits.
+	backgroundTimeouts = 15
+	// slowFor is how long a slow or failing tokenizer is a last resort.
+	slowFor = 10 * time.Second
+	// After timeoutsToSkip timeouts in a row, a tokenizer gets one request in each slowFor.
+	timeoutsToSkip = 3
+	// The search for a tokenizer begins at one engine for turnsPerEngine requests, which reuse a
+	// connection. It accepts a busy one after maxSearch engines.
+	turnsPerEngine = 16
+	maxSearch      = 128
+	// maxAddedTokens bounds the special tokens before a text. Tokenizers add one or two.
+	maxAddedTokens = 8
+	// traitsFor is how long a fact about an engine's routes is trusted.
+	traitsFor = time.Minute
+)
+
+// Pool chooses among the servers that can tokenize. It is safe for concurrent use.
+type Pool struct {
+	Dedicated []*upstream.Engine // preferred to the engines
+	timeout   time.Duration
+	began     time.Time
+
+	mu      sync.Mutex
+	servers map[*upstream.Engine]*server
+	turn    uint64
+}
+
+// New returns a pool that gives up on a request after timeout.
+func New(dedicated []*upstream.Engine, timeout time.Duration) *Pool {
+	return &Pool{
+		Dedicated: dedicated,
+		timeout:   timeout,
+		began:     time.Now(),
+		servers:   map[*upstream.Engine]*server{},
+		turn:      uint64(rand.Uint32()) * turnsPerEngine, // replicas begin at different engines
+	}
+}
+
+func (p *Pool) now() time.Duration { return time.Since(p.began) }
+
+func (p *Pool) markSlow(e *server) { e.slowUntil.Store(int64(p.now() + slowFor)) }
+
+// server is what is known about an engine as a tokenizer.
+type server struct {
+	*upstream.Engine
+	dedicated bool
+	slowUntil atomic.Int64 // Pool.now
+	running   atomic.Int32
+	timeouts  atomic.Int32 // in a row
+	facts     sync.Map     // a render path, excludesTools or fillsContext to a fact
+}
+
+func (p *Pool) serverLocked(e *upstream.Engine) *server {
+	if p.servers[e] == nil {
+		p.servers[e] = &server{Engine: e, dedicated: slices.Contains(p.Dedicated, e)}
+		context.AfterFunc(e.Context, func() {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			delete(p.servers, e)
+		})
+	}
+	return p.servers[e]
+}
+
+type fact struct {
+	value   bool
+	expires time.Time
+}
+
+const (
+	excludesTools = "excludes tools"
+	fillsContext  = "fills its context"
+)
+
+func (e *server) get(name string) (value, known bool) {
+	f, ok := e.facts.Load(name)
+	if !ok || time.Now().After(f.(fact).expires) {
+		return false, false
+	}
+	return f.(fact).value, true
+}
+
+func (e *server) set(name string, value bool) {
+	e.facts.Store(name, fact{value, time.Now().Add(traitsFor)})
+}
+
+// Job is one request to tokenize.
+type Job struct {
+	Path, Authorization string
+	Fields              request.Fields
+	Reserve             func(bytes int) bool // grants the memory of the tokens
+	Bytes               int                  // of the body
+	Model               fleet.Model
+	Needs               dialect.Dialect            // of the server; the tokens hold only for engines with these traits
+	Media               bool                       // each server would fetch and process it again
+	HasKey              func(context.Context) bool // the engines accept the client; nil = they do
+	Background          bool                       // no request waits for it
+}
+
+var errNoTokenizer = errors.New("no tokenizer is available")
+
+// Tokenize returns the prompt's tokens, or request.ErrNoPrompt if it cannot be scored.
+func (p *Pool) Tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
+	switch tokens, err := job.Fields.Prompt(job.Path, job.Reserve); {
+	case err != nil || !job.Model.Dialects.Has(job.Needs):
+		return engineapi.Tokens{}, request.ErrNoPrompt
+	case tokens != nil:
+		if job.mayCutToFit(len(tokens)) {
+			job.Fields = p.fit(ctx, job)
+		}
+		return truncated(job, engineapi.Tokens{IDs: tokens}, request.Added{})
+	// A tokenizer fetches media. vLLM's /tokenize needs no key, and the picker may send its own.
+	case job.HasKey != nil && job.Fields.MayNameURL() && !job.HasKey(ctx):
+		return engineapi.Tokens{}, request.ErrNoPrompt
+	case job.Background:
+		return p.askIdle(ctx, job)
+	}
+	return p.askTokenizers(ctx, job)
+}
+
+// askIdle asks one server that tokenizes nothing else for this replica, and gives it time.
+func (p *Pool) askIdle(ctx context.Context, job Job) (engineapi.Tokens, error) {
+	e := p.nextTokenizer(job, nil, idle, true)
+	if e == nil {
+		return engineapi.Tokens{}, errNoTokenizer
+	}
+	defer e.running.Add(-1)
+	ctx, cancel := context.WithTimeout(ctx, backgroundTimeouts*p.timeout)
+	defer cancel()
+	return e.tokenize(ctx, job)
+}
+
+// askTokenizers asks another server when one fails or is slow. Tokenizing has no side effects.
+func (p *Pool) askTokenizers(ctx context.Context, job Job) (engineapi.Tokens, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, p.timeout, errNoTokenizer)
+	defer cancel()
+	type result struct {
+		engine *server
+		tokens engineapi.Tokens
+		err    error
+	}
+	results := make(chan result, maxAttempts)
+	var asked []*server
+	running := 0
+	hedge := time.NewTimer(time.Hour)
+	defer hedge.Stop()
+	ask := func(worst fitness, dedicated bool) {
+		// The last attempt is kept for an engine.
+		e := p.nextTokenizer(job, asked, worst, dedicated && len(asked) < maxAttempts-1)
+		if e == nil {
+			return
+		}
+		asked = append(asked, e)
+		running++
+		if !job.Media {
+			hedge.Reset(hedgeDelay + time.Duration(job.Bytes)*hedgePerByte)
+		}
+		go func() {
+			tokens, err := e.tokenize(ctx, job)
+			e.running.Add(-1)
+			results <- result{e, tokens, err}
+		}()
+	}
+	err := errNoTokenizer
+	ask(slow, true)
+	for running > 0 {
+		select {
+		case <-hedge.C:
+			late := asked[len(asked)-1]
+			p.markSlow(late)
+			// If every engine is slow or busy, asking a second one only adds to their load.
+			ask(idle, true)
+			if late.dedicated && late == asked[len(asked)-1] {
+				ask(slow, false)
+			}
+		case r := <-results:
+			running--
+			err = r.err
+			switch t := r.engine; {
+			case err == nil:
+				t.slowUntil.Store(0)
+				t.timeouts.Store(0)
+				return r.tokens, nil
+			case ctx.Err() != nil:
+				// A render route downloads media, which may be what is slow.
+				if context.Cause(ctx) == errNoTokenizer && !job.Media {
+					p.markSlow(t)
+					t.timeouts.Add(1)
+				}
+			case errors.Is(err, engineapi.ErrTooManyTokens):
+				return engineapi.Tokens{}, request.ErrNoPrompt
+			case !errors.Is(err, request.ErrNoPrompt) && upstream.Unhealthy(err):
+				p.markSlow(t)
+				ask(slow, true)
+			case t.dedicated: // it may lack a route, a key or a model that the engines have
+				ask(slow, false)
+			default:
+				return engineapi.Tokens{}, err // another engine would say the same
+			}
+		}
+	}
+	return engineapi.Tokens{}, err
+}
+
+// fitness orders the servers that could tokenize a request, best first.
+type fitness int
+
+const (
+	idle  fitness = iota
+	busy          // tokenizing for this replica
+	short         // its context may be too short, and a render route then rejects the prompt
+	slow
+	unusable
+)
+
+func (e *server) fitness(job Job, now time.Duration) fitness {
+	wasSlow := int64(now) < e.slowUntil.Load()
+	switch context := e.BaseModel().MaxTokens; {
+	case e.Frozen.Load(), !e.Dialect().Has(job.Needs), wasSlow && e.timeouts.Load() >= timeoutsToSkip:
+		return unusable
+	case e.Down.Load() || wasSlow:
+		return slow
+	case context > 0 && context < min(job.Bytes/2, job.Model.Context): // few prompts have under two bytes a token
+		return short
+	case e.running.Load() > 0:
+		return busy
+	}
+	return idle
+}
+
+// nextTokenizer returns the fittest server that was not asked yet, and counts a request as
+// running there. It returns nil if none is as fit as worst. A dedicated tokenizer that works is
+// preferred to the engines.
+func (p *Pool) nextTokenizer(job Job, asked []*server, worst fitness, dedicated bool) *server {
+	if len(asked) == maxAttempts {
+		return nil
+	}
+	var best *server
+	now := p.now()
+	bestFitness := worst + 1
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	consider := func(engine *upstream.Engine) {
+		e := p.serverLocked(engine)
+		f := e.fitness(job, now)
+		lessBusy := f == bestFitness && best != nil && e.running.Load() < best.running.Load()
+		if (f < bestFitness || lessBusy) && !slices.Contains(asked, e) {
+			best = e
+			bestFitness = f
+		}
+	}
+	p.turn++
+	for i := 0; dedicated && i < len(p.Dedicated); i++ {
+		if e := p.Dedicated[(p.turn+uint64(i))%uint64(len(p.Dedicated))]; len(e.Models()) == 0 || e.Lists(job.Model.Base) {
+			consider(e)
+		}
+	}
+	if targets := job.Model.Targets; best == nil || bestFitness > busy {
+		for i := range targets {
+			goodEnough := bestFitness == idle || i >= maxSearch && bestFitness <= busy
+			if goodEnough {
+				break
+			}
+			if t := targets[(p.turn/turnsPerEngine+uint64(i))%uint64(len(targets))]; !t.Draining {
+				consider(t.Engine)
+			}
+		}
+	}
+	if best == nil {
+		return nil
+	}
+	best.running.Add(1)
+	if best.timeouts.Load() >= timeoutsToSkip {
+		best.slowUntil.Store(int64(now + slowFor))
+	}
+	return best
+}
+
+// tokenize prefers the engine's render route, which shares the code of its inference route.
+func (e *server) tokenize(ctx context.Context, job Job) (engineapi.Tokens, error) {
+	server := e.API(job.Authorization)
+	f := job.Fields
+	server.Reserve = job.Reserve
+	name := job.Model.Base
+	if !e.Lists(name) { // a worker may be registered under a name that its engine does not serve
+		name = cmp.Or(e.BaseModel().ID, name)
+	}
+	if absent, _ := e.get(job.Path); !absent && job.Path != request.GeneratePath {
+		tokens, err := server.Render(ctx, job.Path, f.RenderBody(name))
+		switch engineapi.StatusOf(err) {
+		// vLLM 0.35 responds with 403 unless it has --enable-scale-out.
+		case http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusNotImplemented:
+			e.set(job.Path, true)
+		case http.StatusUnauthorized: // vLLM's key does not guard /tokenize
+		default:
+			return tokens, err
+		}
+	}
+	if job.Path == request.ResponsesPath || job.Path == request.MessagesPath {
+		return engineapi.Tokens{}, request.ErrNoPrompt
+	}
+	toolsUnused := f["tool_choice"].Str == "none" && f.HasAny("tools")
+	withoutTools := toolsUnused && e.Dialect().Has(dialect.MayDropTools) && excludesUnusedTools(ctx, e, server, name)
+	tokenize := func(f request.Fields) (engineapi.Tokens, error) {
+		return server.Tokenize(ctx, f.TokenizeBody(job.Path, name, e.Dialect(), withoutTools))
+	}
+	tokens, err := tokenize(f)
+	if err == nil && job.mayCutToFit(len(tokens.IDs)) {
+		job.Fields = e.fit(ctx, job)
+	}
+	var added request.Added
+	cut := job.Needs.Has(dialect.Truncates) && job.Fields.CutsLeft(len(tokens.IDs)-1)
+	if err == nil && cut && f.AddsSpecialTokens(job.Path) {
+		added, err = addedTokens(tokens.IDs, f, tokenize)
+	}
+	if err != nil {
+		return engineapi.Tokens{}, err
+	}
+	return truncated(job, tokens, added)
+}
+
+// addedTokens finds the special tokens of a prompt by tokenizing it without them.
+func addedTokens(tokens []uint32, f request.Fields, tokenize func(request.Fields) (engineapi.Tokens, error)) (request.Added, error) {
+	f = maps.Clone(f)
+	f["add_special_tokens"] = gjson.Parse("false")
+	text, err := tokenize(f)
+	if err != nil {
+		return request.Added{}, err
+	}
+	added := len(tokens) - len(text.IDs)
+	for before := min(added, maxAddedTokens); before >= 0; before-- {
+		if slices.Equal(tokens[before:][:len(text.IDs)], text.IDs) {
+			return request.Added{Before: before, After: added - before}, nil
+		}
+	}
+	return request.Added{}, request.ErrNoPrompt
+}
+
+func truncated(job Job, tokens engineapi.Tokens, added request.Added) (engineapi.Tokens, error) {
+	if !job.Needs.Has(dialect.Truncates) {
+		return tokens, nil
+	}
+	ids, err := job.Fields.Truncate(tokens.IDs, added, job.Model.Context)
+	return engineapi.Tokens{IDs: ids}, err
+}
+
+func (job *Job) mayCutToFit(tokens int) bool {
+	return job.Needs.Has(dialect.Truncates) && job.Fields.MayCutToFit(tokens, job.Model.Context)
+}
+
+// fit is server.fit for a prompt that needs no tokenizer.
+func (p *Pool) fit(ctx context.Context, job Job) request.Fields {
+	e := p.nextTokenizer(job, nil, short, false)
+	if e == nil {
+		return job.Fields
+	}
+	defer e.running.Add(-1)
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	return e.fit(ctx, job)
+}
+
+// fit returns the job's fields with the length that the server's version cuts the prompt to, if it tells its version.
+func (e *server) fit(ctx context.Context, job Job) request.Fields {
+	fills, known := e.get(fillsContext)
+	if !known {
+		var err error
+		if fills, err = e.API(job.Authorization).FillsContext(ctx); err != nil {
+			return job.Fields
+		}
+		e.set(fillsContext, fills)
+	}
+	return job.Fields.FittedTo(job.Model.Context, fills)
+}
+
+func excludesUnusedTools(ctx context.Context, e *server, server engineapi.Engine, model string) bool {
+	excludes, known := e.get(excludesTools)
+	if !known {
+		var err error
+		excludes, err = server.ExcludesUnusedTools(ctx, model)
+		if status := engineapi.StatusOf(err); err == nil || status != 0 && status != http.StatusUnauthorized {
+			e.set(excludesTools, excludes)
+		}
+	}
+	return excludes
+}

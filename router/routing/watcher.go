@@ -1,0 +1,180 @@
+package routing
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/routing/fleet"
+	"github.com/kvcluster/kvcluster/router/routing/upstream"
+)
+
+const (
+	// Requests for unlisted names make the watcher read at most sweepSize model lists a second.
+	sweepSize = 64
+	// maxServedNames bounds the names that engines serve without listing them.
+	maxServedNames = 1 << 10
+)
+
+// watcher keeps the core's fleet current.
+type watcher struct {
+	core                  *Core
+	registry              *client.Client // has a longer timeout than queries
+	relisted, sweepWanted signal
+	settled               chan struct{}                 // closed once the fleet reflects a first request to the index and to each static engine
+	outdated              atomic.Bool                   // the fleet lacks a change of the workers or of a model list
+	nextSweep             atomic.Pointer[chan struct{}] // closed when that sweep ends
+
+	mu      sync.Mutex // serializes rebuilds
+	workers []api.Worker
+}
+
+// signal wakes one goroutine. It has capacity 1.
+type signal chan struct{}
+
+func (s signal) send() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
+
+// await returns after a signal or a delay, or reports false once ctx ends. A nil channel never signals.
+func await(ctx context.Context, s <-chan struct{}, delay time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-s:
+	case <-time.After(delay):
+	}
+	return ctx.Err() == nil
+}
+
+const forever = time.Duration(math.MaxInt64 / 2)
+
+// followWorkers keeps the last workers in use while the index is unreachable.
+func (w *watcher) followWorkers(ctx context.Context) {
+	cfg := &w.core.cfg
+	var last *fleet.Workers
+	var static, lastStatic []StaticEngine
+	var staticChanged <-chan struct{}
+	settle := sync.OnceFunc(func() { close(w.settled) })
+	for running := true; running; running = await(ctx, staticChanged, cfg.Refresh) {
+		if cfg.Static != nil { // read first, so that the worker list has their registrations
+			static = cfg.Static.Engines()
+			staticChanged = cfg.Static.Changed()
+		}
+		list, err := fleet.ReadWorkers(ctx, w.registry, cfg.Group, last)
+		if ctx.Err() != nil {
+			return
+		}
+		if err != nil {
+			w.core.warn("cannot read the worker list; keeping the previous one", "error", err)
+		}
+		if list != last || !slices.Equal(static, lastStatic) {
+			last = list
+			lastStatic = static
+			workers := cmp.Or(list, &fleet.Workers{}).List
+			if cfg.Static != nil { // unregistering them needs a quorum
+				workers = slices.DeleteFunc(slices.Clone(workers), cfg.Static.Dropped)
+			}
+			w.mu.Lock()
+			w.workers = withStatic(workers, static, cfg.Group)
+			w.outdated.Store(true)
+			w.mu.Unlock()
+			w.rebuild()
+		}
+		if !slices.ContainsFunc(static, func(s StaticEngine) bool { return s.Pending }) {
+			settle()
+		}
+	}
+}
+
+func (w *watcher) modelsChanged(e *upstream.Engine, first bool) {
+	if !first {
+		w.recheck(e)
+	}
+	w.outdated.Store(true)
+	w.relisted.send()
+}
+
+// recheck reports that an engine may have restarted.
+func (w *watcher) recheck(e *upstream.Engine) {
+	if static := w.core.cfg.Static; static != nil {
+		static.Recheck(e.URL.String())
+	}
+}
+
+// followModels rebuilds the fleet when model lists change. At the start all of them do, so it
+// leaves most of the time to other work.
+func (w *watcher) followModels(ctx context.Context) {
+	for await(ctx, w.relisted, forever) {
+		began := time.Now()
+		w.rebuild()
+		await(ctx, nil, 4*time.Since(began))
+	}
+}
+
+// rebuild returns when the fleet reflects all changes so far.
+func (w *watcher) rebuild() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !w.outdated.Swap(false) {
+		return
+	}
+	c := w.core
+	old := cmp.Or(c.fleet.Load(), &fleet.Fleet{})
+	f := old.Next(w.workers, c.cfg.Group, c.newEngine)
+	c.scheduler.Attach(f.All, slices.Concat(f.Engines, c.tokenizer.Dedicated))
+	c.fleet.Store(f)
+	for worker := range old.Workers {
+		c.metrics.forgetUnlisted(f, worker)
+	}
+	if len(f.All) != len(old.All) {
+		c.log.Info("routable workers changed", "workers", len(f.Workers), "ranks", len(f.All))
+	}
+	if f.Prefill > 0 && old.Prefill == 0 {
+		c.log.Warn("prefill workers get whole requests, and transfer no KV: "+api.DisaggregationAdvice, "workers", f.Prefill)
+	}
+	if f.PoolUnknown > 0 && old.PoolUnknown == 0 {
+		c.log.Warn("a model has several pools, so its engines get credit for none; name each engine's pool with: kvcluster register --pool", "ranks", f.PoolUnknown)
+	}
+}
+
+// awaitSweep waits until model lists have been read again.
+func (w *watcher) awaitSweep(ctx context.Context) {
+	done := *w.nextSweep.Load()
+	w.sweepWanted.send()
+	await(ctx, done, w.core.cfg.ProbeTimeout)
+}
+
+// sweep serves awaitSweep. In a large fleet, successive sweeps take the engines in turn. It does not
+// wait long for a slow engine, whose list takes effect when it arrives.
+func (w *watcher) sweep(ctx context.Context) {
+	for next := 0; await(ctx, w.sweepWanted, forever); {
+		done := *w.nextSweep.Swap(new(make(chan struct{})))
+		all := w.core.fleet.Load().Engines
+		var lists sync.WaitGroup
+		n := min(len(all), sweepSize)
+		listed := make(signal, 1)
+		for range n {
+			next++
+			if e := all[next%len(all)]; !e.Down.Load() {
+				lists.Go(e.List)
+			}
+		}
+		go func() {
+			lists.Wait()
+			listed.send()
+		}()
+		await(ctx, listed, w.core.cfg.ProbeTimeout/4)
+		w.rebuild()
+		close(done)
+		await(ctx, nil, time.Duration(n)*time.Second/sweepSize)
+	}
+}

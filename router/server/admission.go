@@ -1,0 +1,141 @@
+package router
+
+import (
+	"bytes"
+	"net"
+	"net/http"
+	"runtime"
+	"strconv"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer/metric"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server/internal/connlimit"
+	"github.com/kvcluster/kvcluster/router/server/internal/connqueue"
+	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
+	"github.com/kvcluster/kvcluster/router/server/internal/gate"
+	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+func newGate(cfg Config) *gate.Gate {
+	return gate.New(gate.Config{
+		Slots:   cfg.MaxConcurrentQueries,
+		MaxWait: cfg.QueueTimeout,
+		Cores:   threads,
+		GiveWay: gate.AwaitPoll,
+	})
+}
+
+// threads changes when the container is resized, and when the node adapts to the CPU that it gets.
+func threads() int { return runtime.GOMAXPROCS(0) }
+
+// connectionsPerTurn is per core. Their first requests take about as long as one turn of the gate.
+const connectionsPerTurn = 16
+
+func withConnectionQueue(l net.Listener) net.Listener {
+	return connqueue.New(l, connqueue.Config{
+		PerTurn: func() int { return connectionsPerTurn * threads() },
+		GiveWay: gate.AwaitPoll,
+		HasLeft: connlimit.HasLeft,
+	})
+}
+
+// The responses to a query that the gate has not admitted.
+var (
+	errTooManyQueries = &apiError{status: http.StatusServiceUnavailable, text: gate.ErrBusy.Error()}
+	errClientLeft     = &apiError{status: http.StatusServiceUnavailable, text: gate.ErrCanceled.Error()}
+)
+
+// envoyRateLimited keeps Envoy from repeating a refused query, even with a policy to retry on 503.
+const envoyRateLimited = "X-Envoy-Ratelimited"
+
+var overloaded = []string{"true"}
+
+// admitQuery precedes the parsing of a query, which can cost more than its scores. If it returns nil without a
+// ticket, the caller must use respondWithoutScores.
+func (c *call) admitQuery(format int) error {
+	timeout := c.clientTimeout()
+	earlierRouter := timeout == 0 && format == formatPacked && dialect.Compact(request.Dynamo, c.r.Header)
+	if earlierRouter { // before release 1.0, they stated no timeout
+		timeout = gate.RouterTimeout
+	}
+	err := c.enterGate(timeout)
+	if err == errTooManyQueries && earlierRouter {
+		return nil
+	}
+	if err != nil && format == formatJSON && !bytes.Contains(c.body.raw, []byte(`"model_name"`)) {
+		c.req.Dialect = request.MooncakeJSON // its errors have a further field
+	}
+	return err
+}
+
+// enterGate admits the call as a query, unless that has happened. The body must have been read, so that a slow
+// upload holds no slot, and so that net/http notices a client that leaves.
+func (c *call) enterGate(timeout time.Duration) (err error) {
+	if c.ticket.Held() {
+		return nil
+	}
+	size := 0
+	if c.body != nil {
+		size = len(c.body.raw)
+	}
+	if c.route.explains {
+		c.ticket, err = c.router.gate.EnterUncounted(c.r.Context(), timeout, size)
+	} else {
+		c.ticket, err = c.router.gate.Enter(c.r.Context(), timeout, size)
+	}
+	switch err {
+	case nil:
+		return nil
+	case gate.ErrCanceled:
+		return errClientLeft
+	}
+	c.w.Header()[api.OverloadedHeader] = overloaded
+	c.w.Header()[envoyRateLimited] = overloaded
+	return errTooManyQueries
+}
+
+// clientTimeout returns the api.TimeoutHeader, or 0 if that is absent or invalid.
+func (c *call) clientTimeout() time.Duration {
+	values := c.r.Header[api.TimeoutHeader]
+	if len(values) == 0 {
+		return 0
+	}
+	ms, _ := strconv.ParseUint(values[0], 10, 32)
+	return time.Duration(ms) * time.Millisecond
+}
+
+// respondWithoutScores refuses the query of an earlier router. It would send one that fails to three or more nodes, whose
+// refusals alone would then fill them. It takes a partial response as final.
+func (c *call) respondWithoutScores(view *catalog.View, g *catalog.Group) error {
+	if !dialect.Compact(c.req.Dialect, c.r.Header) {
+		return errTooManyQueries
+	}
+	c.announce(score.Marks{Partial: true})
+	c.out = dialect.AppendRanks(c.out[:0], c.r.Header, &api.RankScores{Table: c.router.names.Table(view, g), Partial: true})
+	c.send(http.StatusOK, api.CompactScores, c.out)
+	return nil
+}
+
+// QueryTotals returns how many queries the router has admitted since New, and how many it has refused for lack of CPU.
+func (r *Router) QueryTotals() (admitted, refused uint64) {
+	t := r.gate.Totals()
+	return t.Admitted, t.Refused
+}
+
+// QueryTime returns the total duration of the queries since New. Its rate is the mean number of queries in progress.
+func (r *Router) QueryTime() time.Duration { return time.Duration(r.queryTime.Load()) }
+
+// gateMetrics implements metric.Source.
+type gateMetrics struct{ *gate.Gate }
+
+func (g gateMetrics) CollectMetrics(out metric.Sink) {
+	t := g.Totals()
+	for result, count := range map[string]uint64{"admitted": t.Admitted, "refused": t.Refused, "abandoned": t.Abandoned} {
+		out.Counter("kvcluster_query_admissions_total",
+			"Queries that were admitted, refused for lack of CPU or by --max-queries, or abandoned by their client before their turn.",
+			count, "result", result)
+	}
+}

@@ -1,0 +1,101 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/client"
+	"github.com/kvcluster/kvcluster/router/server/internal/gate"
+)
+
+var oneSlot = Config{MaxConcurrentQueries: 1, QueueTimeout: time.Millisecond}
+
+// fillGate takes the only slot.
+func (f *fixture) fillGate(t *testing.T) (leave func()) {
+	ticket, err := f.router.gate.Enter(t.Context(), 0, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ticket.Leave
+}
+
+func TestRefusalPrecedesParsing(t *testing.T) {
+	f := setup(t, oneSlot)
+	defer f.fillGate(t)()
+	for body, hasReason := range map[string]bool{`{"model_name":"m", no JSON`: false, `{"model":"m", no JSON`: true} {
+		got := f.post("/query", body)
+		if got.status != 503 || got.header.Get(api.OverloadedHeader) == "" || got.header.Get("x-envoy-ratelimited") == "" || strings.Contains(got.body, `"reason"`) != hasReason {
+			t.Errorf("%s: %+v", body, got)
+		}
+	}
+	if admitted, refused := f.router.QueryTotals(); admitted != 1 || refused != 2 {
+		t.Errorf("%d admitted, %d refused", admitted, refused)
+	}
+	f.register("1", 0) // other routes do not wait
+}
+
+func TestEachRouterGetsARefusalThatItDoesNotRepeat(t *testing.T) {
+	for _, statesTimeout := range []bool{true, false} {
+		f := setup(t, oneSlot)
+		f.register("1", 0)
+		f.fake.hold("1", 0, indexer.Device, 0, 1)
+		c, err := client.NewWithOptions("node", client.Options{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if !statesTimeout {
+				r.Header.Del(api.TimeoutHeader)
+			}
+			f.router.serve(w, r)
+		})})
+		if err != nil {
+			t.Fatal(err)
+		}
+		q := client.Query{Model: "m", Hashes: []uint64{1}}
+		before, err := c.QueryRanks(t.Context(), q)
+		if err != nil || len(before.Runs) != 1 {
+			t.Fatal(before, err)
+		}
+		leave := f.fillGate(t)
+		got, err := c.QueryRanks(t.Context(), q)
+		leave()
+		if statesTimeout && !errors.Is(err, client.ErrOverloaded) {
+			t.Errorf("a current router got %+v, %v", got, err)
+		}
+		if !statesTimeout && (err != nil || !got.Partial || len(got.Runs) > 0 || got.Table != before.Table) {
+			t.Errorf("an earlier router got %+v, %v", got, err)
+		}
+	}
+}
+
+func TestNoWorkForAClientThatHasLeft(t *testing.T) {
+	f := setup(t, Config{})
+	f.register("1", 0)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	req := httptest.NewRequestWithContext(ctx, http.MethodPost, "/query_by_hash", strings.NewReader(`{"block_hashes":[1],"model_name":"m"}`))
+	req.Header.Set("Content-Type", "application/json")
+	f.router.serve(httptest.NewRecorder(), req)
+	if got := f.router.gate.Totals(); got != (gate.Totals{Abandoned: 1}) || f.fake.live != 0 {
+		t.Errorf("%+v, with %d searchers", got, f.fake.live)
+	}
+}
+
+type clusterWithoutSearchers struct{ *fakeCluster }
+
+func (clusterWithoutSearchers) NewSearcher() Searcher { panic("no searcher") }
+
+func TestPanicInNewSearcherLosesNoSlot(t *testing.T) {
+	c := clusterWithoutSearchers{newFake()}
+	f := &fixture{t, c.fakeCluster, New(oneSlot, c, slog.New(slog.DiscardHandler))}
+	defer f.router.Close()
+	f.register("1", 0)
+	for range 3 {
+		f.mustPost("/query_by_hash", `{"block_hashes":[1],"model_name":"m"}`, 500)
+	}
+}

@@ -1,0 +1,115 @@
+package router
+
+import (
+	"strconv"
+
+	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
+	"github.com/kvcluster/kvcluster/router/server/internal/metrics"
+)
+
+var (
+	descModels    = metrics.Desc("dynamo_kvindexer_models", "Index groups: pairs of model and routing group.")
+	descWorkers   = metrics.Desc("dynamo_kvindexer_workers", "Registered workers.")
+	descListeners = metrics.Desc("dynamo_kvindexer_listeners", "Streams by state.", "status")
+	descApplied   = metrics.Desc("dynamo_kvrouter_kv_cache_events_applied", "Engine events by type and result.", "event_type", "status")
+	descEventWarn = metrics.Desc("dynamo_kvrouter_kv_cache_event_warnings", "Valid events that changed nothing.", "warning_kind")
+	descMutation  = metrics.Desc("dynamo_kvrouter_ckf_mutation_total", "Changes of the index that could not be made.", "outcome")
+	descLower     = metrics.Desc("dynamo_kvrouter_lower_tier_removal_total", "Removals below the device tier.", "outcome")
+
+	descReady    = metrics.Desc("kvcluster_ready", "1 when the node is ready to serve queries.")
+	descDegraded = metrics.Desc("kvcluster_degraded_streams", "Ranks that lost events and kept their blocks under --on-loss=keep.")
+	descWarnings = metrics.Desc("kvcluster_stream_warnings", "Ranks with a warning in /workers, by kind.", "kind")
+	descLag      = metrics.Desc("kvcluster_lag_seconds", "Time from a batch's engine timestamp until it is applied. For batches older than the connection, time since connecting.")
+	descLostLog  = metrics.Desc("kvcluster_access_log_lost_total", "Access log records that could not be written.")
+
+	descHeld        = metrics.Desc("kvcluster_index_held_blocks", "Blocks held, each counted for every rank that holds it.", "tier")
+	descDistinct    = metrics.Desc("kvcluster_index_distinct_blocks", "Blocks stored and held by at least one rank, summed over lanes.")
+	descStored      = metrics.Desc("kvcluster_index_stored_blocks", "Blocks that have storage, held or not.")
+	descChains      = metrics.Desc("kvcluster_index_chains", "Chains in the tree: sequences of blocks that are stored once for all holders.")
+	descFrames      = metrics.Desc("kvcluster_index_frames_total", "Frames applied.")
+	descFaults      = metrics.Desc("kvcluster_index_faults_total", "Frames rejected because they violate an invariant.")
+	descBytes       = metrics.Desc("kvcluster_index_bytes", "Live bytes of the index.", "purpose")
+	descReserved    = metrics.Desc("kvcluster_index_reserved_bytes", "Bytes that the index has taken from the operating system. This is what --memory-limit bounds.")
+	descTranslators = metrics.Desc("kvcluster_translators_reserved_bytes", "Bytes reserved for the engine hashes of the streams that this node ingests.")
+	descLimbo       = metrics.Desc("kvcluster_index_limbo_bytes", "Bytes that wait for readers before they can be used again.")
+
+	descOldestPin = metrics.Desc("kvcluster_index_oldest_pin_seconds", "Age of the oldest running index read.")
+	descRevoked   = metrics.Desc("kvcluster_index_revoked_queries_total", "Queries that started again because their reader stalled while memory ran short.")
+	descWantShed  = metrics.Desc("kvcluster_index_want_shed_blocks", "Blocks to drop to come below the memory limit.")
+
+	descLaneApply   = metrics.Desc("kvcluster_lane_apply_seconds", "Time that a frame takes from the queue of a lane into the tree, sampled for one frame in 64.", "lane")
+	descLaneQueued  = metrics.Desc("kvcluster_lane_queued_frames", "Frames waiting for a lane.", "lane")
+	descLaneBusy    = metrics.Desc("kvcluster_lane_busy_seconds_total", "Time in which a lane had work; its rate is the share of a core.", "lane")
+	descLaneCPU     = metrics.Desc("kvcluster_lane_cpu", "Core that a lane is pinned to; -1 = none.", "lane")
+	descLaneFrames  = metrics.Desc("kvcluster_lane_frames_total", "Frames applied by a lane.", "lane")
+	descLaneStalled = metrics.Desc("kvcluster_lane_stalled_total", "Times a writer waited for room in a lane's ring.", "lane")
+)
+
+// collectStatus emits what the Cluster interface reports.
+func (r *Router) collectStatus(e metrics.Emitter, node *NodeStatus) {
+	view := r.cluster.View()
+	ready, _ := r.cluster.Ready()
+	e.Gauge(descModels, float64(len(view.Groups())))
+	e.Gauge(descWorkers, float64(view.NumWorkers()))
+	e.Gauge(descReady, metrics.Bool(ready))
+	e.Counter(descLostLog, r.access.lost())
+	e.Histogram(descLag, node.Lag)
+	collectEvents(e, node.Events)
+	collectIndex(e, node)
+	if node.Cluster.ID != "" {
+		collectCluster(e, node)
+	}
+	r.collectStreams(e, node.Node)
+}
+
+func collectEvents(e metrics.Emitter, n EventCounts) {
+	for _, typ := range []string{"stored", "removed", "cleared"} { // exported even at 0
+		e.Counter(descApplied, n.Applied[EventResult{Type: typ, Status: "ok"}], typ, "ok")
+	}
+	for r, count := range n.Applied {
+		if r.Status != "ok" {
+			e.Counter(descApplied, count, r.Type, r.Status)
+		}
+	}
+	e.Counter(descEventWarn, n.DuplicateStores, "duplicate_store")
+	e.Counter(descMutation, n.UnknownRemoves, "unknown_remove")
+	e.Counter(descMutation, n.CapacityExhausted, "capacity_exhausted")
+	e.Counter(descLower, n.UnknownLowerRemoves, "removal_hashes_unknown")
+	// There are no cache owners and no fan-out here: these outcomes cannot occur.
+	for _, outcome := range []string{
+		"removals_fanout_chunks", "removal_hashes_member_covered", "removal_hashes_legacy_deleted",
+		"removal_hashes_owner_protected", "entries_kept_shared_owner",
+	} {
+		e.Counter(descLower, 0, outcome)
+	}
+}
+
+func collectIndex(e metrics.Emitter, node *NodeStatus) {
+	x := node.Index
+	for t, n := range x.Held {
+		e.Gauge(descHeld, float64(n), dialect.TierNames[t])
+	}
+	e.Gauge(descDistinct, float64(x.Distinct))
+	e.Gauge(descStored, float64(x.Stored))
+	e.Gauge(descChains, float64(x.Chains))
+	e.Counter(descFrames, x.Frames)
+	e.Counter(descFaults, x.Faults)
+	for purpose, n := range x.Bytes {
+		e.Gauge(descBytes, float64(n), purpose)
+	}
+	e.Gauge(descReserved, float64(x.Reserved))
+	e.Gauge(descTranslators, float64(node.Translators))
+	e.Gauge(descLimbo, float64(x.Limbo))
+	e.Gauge(descOldestPin, x.OldestPin.Seconds())
+	e.Counter(descRevoked, x.Revoked)
+	e.Gauge(descWantShed, float64(x.WantShed))
+	for i, l := range x.Lanes {
+		lane := strconv.Itoa(i)
+		e.Gauge(descLaneQueued, float64(l.Queued), lane)
+		e.Gauge(descLaneCPU, float64(l.CPU), lane)
+		e.Seconds(descLaneBusy, l.Busy, lane)
+		e.Counter(descLaneFrames, l.Frames, lane)
+		e.Counter(descLaneStalled, l.Stalled, lane)
+		e.Histogram(descLaneApply, l.Apply, lane)
+	}
+}

@@ -1,0 +1,27 @@
+package router
+
+import (
+	"github.com/kvcluster/kvcluster/indexer"
+	"github.com/kvcluster/kvcluster/router/server/internal/activity"
+	"github.com/kvcluster/kvcluster/router/server/internal/ui"
+)
+
+// dashboard serves GET /ui and its assets.
+func (c *call) dashboard() error {
+	c.code = ui.Serve(c.w, c.r)
+	return nil
+}
+
+// IngestCounter is a Cluster that can read this node's totals without waiting for its lanes, unlike Status.
+type IngestCounter interface {
+	IngestTotals() (events uint64, lag indexer.Histogram)
+}
+
+// activityTotals is called once per step.
+func (r *Router) activityTotals() (t activity.Totals) {
+	t.Events, t.Lag = r.cluster.IngestTotals()
+	t.Queries = r.metrics.Latency("/query", "/query_by_hash")
+	r.stepMatches()
+	t.Matches = r.matches.Sum()
+	return t
+}

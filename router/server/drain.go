@@ -1,0 +1,65 @@
+package router
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// Drainer is implemented by a Cluster whose workers can be drained.
+type Drainer interface {
+	// DrainWorker returns when View has the change. A refusal wraps catalog.ErrConflict.
+	DrainWorker(ctx context.Context, d catalog.Drain) error
+}
+
+// drain serves POST /drain.
+func (c *call) drain() error { return c.changeDrain(false) }
+
+// undrain serves POST /undrain.
+func (c *call) undrain() error { return c.changeDrain(true) }
+
+func (c *call) changeDrain(undo bool) error {
+	q, err := c.parse(request.DrainBody, false)
+	if err != nil {
+		return err
+	}
+	d, err := q.Drain()
+	if err != nil {
+		return err
+	}
+	if err := c.requireRightTo(d.Instance); err != nil {
+		return err
+	}
+	d.Undo = undo
+	if err := c.router.cluster.DrainWorker(c.r.Context(), d); err != nil {
+		return err
+	}
+	w, _ := c.router.cluster.View().Worker(d.Instance)
+	return c.respond(http.StatusOK, api.Drain{Instance: api.ID(d.Instance), Draining: w.Drainers != 0, DrainedBy: drainerNames(w.Drainers)})
+}
+
+// endDrains undoes every drain of a worker.
+func (c *call) endDrains(w catalog.Worker) error {
+	for _, by := range []catalog.Drainers{catalog.ByOperator, catalog.ByDiscovery} {
+		if w.Drainers&by == 0 {
+			continue
+		}
+		if err := c.router.cluster.DrainWorker(c.r.Context(), catalog.Drain{Instance: w.Instance, By: by, Undo: true}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func drainerNames(d catalog.Drainers) (names []string) {
+	if d&catalog.ByOperator != 0 {
+		names = append(names, api.ByOperator)
+	}
+	if d&catalog.ByDiscovery != 0 {
+		names = append(names, api.ByDiscovery)
+	}
+	return names
+}

@@ -1,0 +1,116 @@
+// Package connlimit bounds the connections of an HTTP server, so that clients cannot use up the process's file
+// descriptors. At the limit, a new connection replaces the one that has been idle longest. A client that leaks
+// connections therefore does not lock out the others.
+package connlimit
+
+import (
+	"crypto/tls"
+	"log/slog"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/kvcluster/kvcluster/transport/rawconn"
+)
+
+const (
+	// minIdle is how long a connection must be idle to be closed. It gives a new one time to send its request.
+	minIdle = 250 * time.Millisecond
+	// poll is the delay between searches for an idle connection.
+	poll      = 10 * time.Millisecond
+	warnEvery = time.Minute
+)
+
+// listener has at most limit open connections, and one that waits in Accept.
+type listener struct {
+	net.Listener
+	limit  int
+	log    *slog.Logger
+	began  time.Time
+	warned time.Time // belongs to the caller of Accept
+	closed atomic.Bool
+	mu     sync.Mutex
+	open   map[*conn]struct{}
+}
+
+// New limits a TCP listener. The server's ConnState must be Track.
+func New(l net.Listener, limit int, log *slog.Logger) net.Listener {
+	return &listener{Listener: l, limit: limit, log: log, began: time.Now(), open: map[*conn]struct{}{}}
+}
+
+type conn struct {
+	*rawconn.Conn
+	from      *listener
+	idleSince atomic.Int64 // time since from.began; 0 during a request
+}
+
+// Track records whether a connection has a request in progress.
+func Track(c net.Conn, state http.ConnState) {
+	if secured, ok := c.(*tls.Conn); ok {
+		c = secured.NetConn()
+	}
+	switch c := c.(*conn); state {
+	case http.StateNew, http.StateIdle:
+		c.idleSince.Store(int64(time.Since(c.from.began)))
+	default:
+		c.idleSince.Store(0)
+	}
+}
+
+func (c *conn) Close() error {
+	c.from.mu.Lock()
+	delete(c.from.open, c)
+	c.from.mu.Unlock()
+	return c.TCPConn.Close()
+}
+
+func (l *listener) Close() error {
+	l.closed.Store(true)
+	return l.Listener.Close()
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	accepted, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	c := &conn{Conn: rawconn.New(accepted.(*net.TCPConn)), from: l}
+	for !l.closed.Load() {
+		added, idlest := l.add(c)
+		if added {
+			return c, nil
+		}
+		if time.Since(l.warned) >= warnEvery {
+			l.warned = time.Now()
+			l.log.Warn("too many HTTP connections, so idle ones are closed; look for a client that leaks them, or raise the limit on open files",
+				"limit", l.limit)
+		}
+		if idlest != nil {
+			idlest.Close()
+		} else {
+			time.Sleep(poll)
+		}
+	}
+	accepted.Close()
+	return nil, net.ErrClosed
+}
+
+// add records c if the limit allows. Otherwise it returns the connection to close, or nil.
+func (l *listener) add(c *conn) (added bool, idlest *conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.open) < l.limit {
+		l.open[c] = struct{}{}
+		return true, nil
+	}
+	oldest := int64(time.Since(l.began) - minIdle)
+	for other := range l.open {
+		if since := other.idleSince.Load(); since != 0 && since <= oldest {
+			idlest = other
+			oldest = since
+		}
+	}
+	return false, idlest
+}

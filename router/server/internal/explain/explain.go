@@ -1,0 +1,84 @@
+// Package explain describes which blocks of a prompt one rank holds, and why its score ends where it does. Unlike a
+// query, it reads the index block by block.
+package explain
+
+import (
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// Node gives the state that an explanation reads beside the index.
+type Node struct {
+	View   func() *catalog.View
+	Stream func() Stream // of the explained rank
+}
+
+// Stream is what a rank's stream may have missed. See router.StreamStatus.
+type Stream struct {
+	State     string
+	Stopped   bool // paused or failed
+	Fetching  bool // older events
+	Silent    bool // no event has arrived
+	LastError string
+	Degraded  string
+	Refused   bool
+
+	Dropped              uint64 // blocks, for lack of memory
+	Orphans, OrphansLost uint64
+	BlockSizeMismatches  uint64
+	SeenBlockSize        uint32
+}
+
+// Subject is what a client wants explained.
+type Subject struct {
+	Group    *catalog.Group
+	Instance string
+	Rank     catalog.Rank
+	Prompt   request.Prompt
+}
+
+// Explanation is the result of Explain. It is valid until the searcher's next request.
+type Explanation struct {
+	Subject
+	// Completeness is left to the caller, who gets it from Searcher.End.
+	Completeness score.Marks
+	// Doubts is left to the caller too.
+	Doubts []api.Doubt
+
+	path
+	stops []stop
+}
+
+// stop is a block at which a score ends before the end of the prompt.
+type stop struct {
+	count  string // "device" or "all tiers"
+	block  int
+	causes []cause // most certain first
+}
+
+// cause is one reason, possible or certain.
+type cause struct{ reason, text string }
+
+// explainer performs the reads of one explanation.
+type explainer struct {
+	*Explanation
+	searcher *score.Searcher
+	node     Node
+}
+
+// Explain reads the rank's blocks with a searcher whose request has begun.
+func Explain(s *score.Searcher, node Node, subject Subject) *Explanation {
+	e := explainer{&Explanation{Subject: subject}, s, node}
+	if e.Prompt.Kind == request.SequenceHashes {
+		e.path = e.readSequence(e.Prompt.Hashes)
+	} else {
+		e.path = e.readBestPath()
+	}
+	e.findStops()
+	if e.Rank.Standing != catalog.Current && e.walk.Longest() > 0 {
+		s.NoteBehind(e.Instance, e.Rank.Rank, e.Rank.Standing)
+	}
+	return e.Explanation
+}

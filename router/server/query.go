@@ -1,0 +1,117 @@
+package router
+
+import (
+	"fmt"
+	"net/http"
+
+	"github.com/kvcluster/kvcluster/router/server/internal/dialect"
+	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/router/server/internal/score"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// query serves POST /query: scores of a prompt given as tokens.
+func (c *call) query() error { return c.serveQuery(request.QueryBody, (*request.Request).TokenQuery) }
+
+// queryByHash serves POST /query_by_hash: scores of a prompt given as hashes.
+func (c *call) queryByHash() error {
+	return c.serveQuery(request.QueryByHashBody, (*request.Request).HashQuery)
+}
+
+// serveQuery takes a query through its stages, which are the packages request, score and dialect.
+func (c *call) serveQuery(body request.Body, validate func(*request.Request) (request.Query, error)) error {
+	req, err := c.parse(body, true)
+	if err != nil {
+		return err
+	}
+	q, err := validate(req)
+	if err != nil {
+		return err
+	}
+
+	view := c.router.cluster.View()
+	c.announceCatalog(view)
+	g, known := view.Group(req.Group())
+	if !known || q.BlockSize != 0 && q.BlockSize != g.BlockSize {
+		return c.respondWithoutGroup(g, q.BlockSize)
+	}
+	if err := c.negotiateHashes(g, &q); err != nil {
+		return err
+	}
+	if !c.ticket.Held() {
+		return c.respondWithoutScores(view, g)
+	}
+	found, err := c.score(g, &q)
+	if err != nil {
+		return err
+	}
+
+	var mediaType string
+	c.out, mediaType = c.writer.Append(c.out[:0], c.r.Header, req, &q.Limits, found)
+	c.send(http.StatusOK, mediaType, c.out)
+	return nil
+}
+
+// score reads the index. The result is valid until the response is sent.
+func (c *call) score(g *catalog.Group, q *request.Query) (found *score.Result, err error) {
+	r := c.router
+	if q.Kind == request.Tokens && r.cfg.OnPrompt != nil {
+		r.cfg.OnPrompt(g.ID, q.LeadingText(), q.Lora, q.Salt)
+	}
+	var hints score.Hints
+	if h := r.hints.Load(); h != nil && c.req.Dialect == request.Dynamo {
+		hints = *h
+	}
+	c.chargePrompt(&q.Prompt, g.BlockSize)
+	if err := c.beginSearch(g, &q.Limits); err != nil {
+		return nil, err
+	}
+	found = c.search.Search(g, q, dialect.Details(c.req.Dialect, q), hints)
+	if !c.route.explains {
+		c.countMatch(uint64(q.Blocks(g.BlockSize)), uint64(found.Best()))
+	}
+	asText := !dialect.Compact(c.req.Dialect, c.r.Header)
+	found.Completeness, err = c.endSearch(found.Hinted, asText)
+	// Text for all workers of a large fleet costs several times their scores.
+	if err == nil && asText && q.Limits.TopK == 0 && c.ticket.Return(c.r.Context()) != nil {
+		err = errClientLeft
+	}
+	return found, err
+}
+
+// BeforeWait implements score.Request.
+func (c *call) BeforeWait() {
+	if c.route.query && !c.req.InBody {
+		c.releaseBody()
+	}
+	c.ticket.StepAway()
+}
+
+// respondWithoutGroup responds to a query for an unknown index group, or for g with another block size. Mooncake's
+// msgpack dialect requires an empty response. Its JSON dialects leave the case open, so it is an error there too.
+func (c *call) respondWithoutGroup(g *catalog.Group, blockSize uint32) error {
+	marks, err := c.announceStaleness()
+	switch k := c.req.Group(); {
+	case err != nil:
+		return err
+	case c.req.Dialect == request.Dynamo:
+		return noIndexer(k)
+	case c.req.Dialect == request.MooncakeMsgpack:
+		c.out = dialect.AppendConductorHead(c.out[:0], &marks, nil, 0)
+		c.send(http.StatusOK, "application/msgpack", c.out)
+		return nil
+	case g == nil:
+		return &apiError{
+			status: http.StatusNotFound,
+			text:   fmt.Sprintf("no indexer for model=%s tenant_id=%s", k.Model, k.RoutingGroup),
+			field:  "model",
+		}
+	default:
+		text := fmt.Sprintf("block_size mismatch for model=%s tenant_id=%s: existing=%d, requested=%d", k.Model, k.RoutingGroup, g.BlockSize, blockSize)
+		return &apiError{status: http.StatusBadRequest, text: text, field: "block_size"}
+	}
+}
+
+func noIndexer(k catalog.GroupKey) error {
+	return &apiError{status: http.StatusNotFound, text: fmt.Sprintf("no indexer for model=%s routing_group=%s", k.Model, k.RoutingGroup)}
+}

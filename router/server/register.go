@@ -1,0 +1,155 @@
+package router
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/kvcluster/kvcluster/router/auth"
+	"github.com/kvcluster/kvcluster/router/server/internal/request"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// register serves POST /register in all dialects. It validates in the same order as Dynamo: the body's shape,
+// the endpoints, then conflicts with existing registrations.
+func (c *call) register() error {
+	q, err := c.parse(request.RegisterBody, true)
+	if err != nil {
+		return err
+	}
+	c.warnIgnoredFields(request.RegisterBody)
+	reg, err := q.Registration()
+	if err != nil {
+		return err
+	}
+	if reg.ServingURL != "" {
+		err = c.require(auth.Route, "setting serving_url")
+	} else {
+		err = c.requireRightTo(reg.Instance)
+	}
+	if err != nil {
+		return err
+	}
+	if q.Dialect == request.MooncakeMsgpack {
+		if err := c.router.checkService(&reg); err != nil {
+			return err
+		}
+	}
+	if err := c.router.cfg.Access.Engines.Check(&reg); err != nil {
+		return err
+	}
+	before, _ := c.router.cluster.View().Worker(reg.Instance)
+	err = c.router.cluster.Register(c.r.Context(), reg)
+	if err == nil && reg.ServingURL != "" && !getsPrompts(before) {
+		err = c.endDrains(before) // the role register may have set them
+	}
+	repeated := err != nil && q.Dialect.Mooncake() && c.router.repeats(reg, err)
+	if err != nil && !repeated {
+		return err
+	}
+	if !q.Dialect.Mooncake() {
+		return c.ok(http.StatusCreated)
+	}
+	return c.reply(http.StatusOK, map[string]any{"status": "registered successfully", "instance_id": q.Instance})
+}
+
+// ParseRegistration reads a JSON body of POST /register. It applies every check that does not
+// depend on a cluster's state or configuration.
+func ParseRegistration(body []byte) (catalog.Registration, error) {
+	var q request.Request
+	if err := q.Parse(request.RegisterBody, body); err != nil {
+		return catalog.Registration{}, err
+	}
+	if err := q.Resolve(); err != nil {
+		return catalog.Registration{}, err
+	}
+	return q.Registration()
+}
+
+// repeats reports whether a registration failed only because an identical one exists.
+// Mooncake's clients register their workers at every start and expect success.
+func (r *Router) repeats(reg catalog.Registration, err error) bool {
+	w, _ := r.cluster.View().Worker(reg.Instance)
+	return errors.Is(err, catalog.ErrConflict) && slices.ContainsFunc(w.Ranks, func(have catalog.Rank) bool {
+		amended, err := reg.Over(have.Registration)
+		return err == nil && amended == have.Registration
+	})
+}
+
+// checkService rejects an endpoint and topic that another instance uses, as Mooncake's msgpack conductor does.
+// A pool is registered once for each index group that shares it.
+func (r *Router) checkService(reg *catalog.Registration) error {
+	for _, s := range r.cluster.View().Sources() {
+		if s.Endpoint == reg.Endpoint && s.Instance != reg.Instance && s.Topic == reg.Topic {
+			if reg.IsPool() && s.Ranks[0].IsPool() && (s.Group.Key != reg.Group || s.Ranks[0].PoolModel != reg.PoolModel) {
+				continue
+			}
+			return &apiError{
+				status: http.StatusConflict,
+				text:   fmt.Sprintf("endpoint %s already belongs to instance %s", reg.Endpoint, s.Instance),
+				field:  "endpoint",
+			}
+		}
+	}
+	return nil
+}
+
+// unregister serves POST /unregister in all dialects.
+func (c *call) unregister() error {
+	q, err := c.parse(request.UnregisterBody, true)
+	if err != nil {
+		return err
+	}
+	c.warnIgnoredFields(request.UnregisterBody)
+	u, err := q.Unregistration()
+	if err != nil {
+		return err
+	}
+	if err := c.requireRightTo(u.Instance); err != nil {
+		return err
+	}
+	if q.Dialect.Mooncake() {
+		return c.unregisterService(u)
+	}
+	if err := c.router.cluster.Unregister(c.r.Context(), u); err != nil {
+		return err
+	}
+	return c.ok(http.StatusOK)
+}
+
+// unregisterService removes what Mooncake calls a service: (instance, tenant, rank), or
+// every rank of the instance when none is named. The model may be left out.
+func (c *call) unregisterService(u catalog.Unregistration) error {
+	w, ok := c.router.cluster.View().Worker(u.Instance)
+	if !ok {
+		return &apiError{status: http.StatusNotFound, text: fmt.Sprintf("instance %s not found", u.Instance), field: "instance_id"}
+	}
+	if !c.req.NamesModel() {
+		u.Model = w.Group.Key.Model
+	}
+	removed := []string{}
+	for _, r := range w.Ranks {
+		if u.Rank == nil || r.Rank == *u.Rank {
+			removed = append(removed, fmt.Sprintf("%s|%s|%d", u.Instance, *u.Group, r.Rank))
+		}
+	}
+	if err := c.router.cluster.Unregister(c.r.Context(), u); err != nil {
+		return err
+	}
+	return c.reply(http.StatusOK, map[string]any{"status": "unregistered successfully", "removed_instances": removed})
+}
+
+// reply responds to a Mooncake client in the encoding of its request.
+func (c *call) reply(status int, v map[string]any) error {
+	if c.isMsgpack() {
+		return c.msgpack(status, v)
+	}
+	b, err := json.Marshal(v)
+	if err != nil {
+		return errors.Join(errors.New("encode answer"), err)
+	}
+	c.json(status, b)
+	return nil
+}

@@ -1,0 +1,71 @@
+package router
+
+import (
+	"fmt"
+	"net/http"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server/internal/reports"
+)
+
+// ReportRelay is implemented by a Cluster that passes the reports of proxies and pickers to its other nodes.
+type ReportRelay interface {
+	// RelayReport has the other nodes call Router.AcceptReport. It must not wait for them or keep body.
+	// final marks a router's last report, whose loss would make the router seem to have vanished.
+	RelayReport(body []byte, final bool)
+	// CutOff reports whether this node has lost contact with the cluster, and may be missing reports.
+	CutOff() bool
+}
+
+// AcceptReport applies a body of POST /routing/report that another node has relayed, or that node's own figures.
+func (r *Router) AcceptReport(body []byte) error {
+	if r.receiveMatches(body) || r.reports.MergeLedger(body) {
+		return nil
+	}
+	_, err := r.acceptReport(body)
+	return err
+}
+
+func (r *Router) acceptReport(body []byte) (final bool, err error) {
+	report, err := reports.Parse(body)
+	if err != nil {
+		return false, &apiError{status: http.StatusBadRequest, text: "invalid report: " + err.Error()}
+	}
+	if err := r.reports.Accept(report); err != nil {
+		return false, &apiError{status: http.StatusTooManyRequests, text: "cannot store the report: " + err.Error()}
+	}
+	return report.Final, nil
+}
+
+// report serves POST /routing/report.
+func (c *call) report() error {
+	if bodyFormat(c.r.Header.Get("Content-Type")) != formatJSON {
+		return errNotJSON
+	}
+	if err := c.readBody(); err != nil {
+		return err
+	}
+	final, err := c.router.acceptReport(c.body.raw)
+	if err != nil {
+		return err
+	}
+	c.router.cluster.RelayReport(c.body.raw, final)
+	return c.ok(http.StatusOK)
+}
+
+// routing serves GET /routing.
+func (c *call) routing() error {
+	engines := c.r.URL.Query().Get("engines")
+	if engines != "" && engines != "out" {
+		return &apiError{status: http.StatusBadRequest, text: fmt.Sprintf("invalid engines %.80q: expected out, or no value", engines)}
+	}
+	return c.respond(http.StatusOK, c.router.reports.Routing(engines == "out"))
+}
+
+// describeRouting returns nil without routers.
+func (r *Router) describeRouting() *api.RoutingSummary {
+	if s := r.reports.Summary(); len(s.Routers) > 0 {
+		return &s
+	}
+	return nil
+}

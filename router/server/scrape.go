@@ -1,0 +1,38 @@
+package router
+
+import (
+	"net/http"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/kvcluster/kvcluster/router/server/internal/metrics"
+)
+
+// serveMetrics serves GET /metrics.
+func (c *call) serveMetrics() error {
+	c.code = http.StatusOK
+	c.router.metrics.ServeHTTP(c.w, c.r)
+	return nil
+}
+
+// collect reads the state of the node for /metrics.
+func (r *Router) collect(e metrics.Emitter) {
+	r.names.Prune(r.cluster.View())
+	node := r.cluster.Status()
+	r.collectStatus(e, &node)
+	e.Node(&metrics.Node{
+		Name:        node.Node,
+		Members:     r.describeMembers(),
+		Backlogs:    r.describeBacklogs(),
+		Matches:     r.matches.Totals(),
+		Routing:     r.reports.Summary(),
+		Deployments: r.describeDeployments(),
+	})
+}
+
+// RegisterMetrics adds collectors to /metrics. It panics if one is invalid.
+func (r *Router) RegisterMetrics(cs ...prometheus.Collector) { r.metrics.Register(cs...) }
+
+// Registry returns a registry with all of /metrics. Scrapes go through it from then on, which is
+// several times slower with many streams; to add collectors, prefer RegisterMetrics.
+func (r *Router) Registry() *prometheus.Registry { return r.metrics.Registry() }

@@ -1,0 +1,72 @@
+package router
+
+import (
+	"cmp"
+	"encoding/json"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/kvcluster/kvcluster/router/api"
+	"github.com/kvcluster/kvcluster/router/server/internal/ui"
+	"github.com/kvcluster/kvcluster/shard/catalog"
+)
+
+// Wait describes what a node is waiting for before it can serve its part of the index.
+type Wait struct {
+	Reason string // machine-readable code, such as ReasonInitialWorkers
+	For    string // human-readable description; "" if Reason suffices
+	// Unreachable lists the members that the node is waiting for, each with its address.
+	Unreachable []string
+}
+
+// Starting is the status of a node that has no Router yet.
+type Starting struct {
+	Node, Version string
+	Since         time.Time
+	Wait
+	// StoredWorkers, if set, returns the catalog in the node's Raft log, or nil. GET /workers then serves it.
+	StoredWorkers func() *catalog.View
+}
+
+// startingHeader marks the status and error responses of a node that has no Router yet.
+const startingHeader = "X-Kvcluster-Starting"
+
+// startingHandler serves a node that has no Router yet. /health and /status return 200 with what the node is
+// waiting for, so that a supervisor does not restart it. The dashboard, the stored workers and a minimal
+// /metrics are also served. Every other route returns 503 with the same status.
+func startingHandler(now func() Starting) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet && ui.Owns(r.URL.Path) {
+			ui.Serve(w, r)
+			return
+		}
+		s := now()
+		if serveStoredWorkers(w, r, s.StoredWorkers) {
+			return
+		}
+		out := api.Starting{
+			Readiness:      readiness(false, s.Wait),
+			Node:           s.Node,
+			Version:        s.Version,
+			WaitingSeconds: uint64(time.Since(s.Since) / time.Second),
+		}
+		status := http.StatusOK
+		switch r.URL.Path {
+		case "/health", "/status":
+		case "/metrics": // so that the not-ready alert also fires for a starting node
+			w.Header().Set("Content-Type", "text/plain; version=0.0.4")
+			_, _ = io.WriteString(w, "# TYPE kvcluster_ready gauge\nkvcluster_ready 0\n")
+			return
+		default:
+			status = http.StatusServiceUnavailable
+			w.Header().Set("Retry-After", "1")
+			out.Error = "the node is starting and waits for: " + cmp.Or(s.For, s.Reason)
+		}
+		w.Header().Set(startingHeader, "true")
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(status)
+		b, _ := json.Marshal(out) // strings and integers always encode
+		_, _ = w.Write(b)         // fails only if the client has disconnected
+	}
+}
